@@ -25,7 +25,7 @@ func TestPackageDocs(t *testing.T) {
 
 // TestNoMarkersOrPanics checks that the sources contain no markers of unfinished work and that
 // production code does not panic.
-func TestWords(t *testing.T) {
+func TestNoMarkersOrPanics(t *testing.T) {
 	for _, path := range goFiles(t) {
 		if path == "hygiene_test.go" {
 			continue
@@ -34,13 +34,13 @@ func TestWords(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, word := range []string{"TODO", "FIXME", "XXX", "not implemented"} {
-			if bytes.Contains(data, []byte(word)) {
-				t.Errorf("%s: %s: finish it, or say in docs what is missing", path, word)
+		for _, marker := range []string{"TODO", "FIXME", "XXX", "not implemented"} {
+			if bytes.Contains(data, []byte(marker)) {
+				t.Errorf("%s: %s: finish it, or say in docs what is missing", path, marker)
 			}
 		}
 		for i, line := range bytes.Split(data, []byte("\n")) {
-			if panics(path, string(line)) {
+			if raisesPanic(path, string(line)) {
 				t.Errorf("%s:%d: panic: return an error", path, i+1)
 			}
 		}
@@ -49,7 +49,7 @@ func TestWords(t *testing.T) {
 
 // raisesPanic reports whether a line of production code starts a panic. Re-raising a recovered
 // value with panic(p) is allowed.
-func panics(path, line string) bool {
+func raisesPanic(path, line string) bool {
 	if strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test") {
 		return false
 	}
@@ -57,7 +57,7 @@ func panics(path, line string) bool {
 	return strings.HasPrefix(strings.TrimSpace(code), "panic(") && strings.TrimSpace(code) != "panic(p)"
 }
 
-func TestPanicsAreSeen(t *testing.T) {
+func TestRaisesPanic(t *testing.T) {
 	for _, test := range []struct {
 		path, line string
 		want       bool
@@ -65,7 +65,7 @@ func TestPanicsAreSeen(t *testing.T) {
 		{"store/db.go", "\tpanic(\"no\")", true}, {"store/db.go", "\t\tpanic(err) // never", true}, {"store/db.go", "panic(p)", false},
 		{"store/db_test.go", "panic(err)", false}, {"vm/qmp/qmptest/server.go", "panic(err)", false}, {"store/db.go", "// panic(err)", false},
 	} {
-		if panics(test.path, test.line) != test.want {
+		if raisesPanic(test.path, test.line) != test.want {
 			t.Errorf("%s: %q: want %v", test.path, test.line, test.want)
 		}
 	}
@@ -82,7 +82,7 @@ func TestTools(t *testing.T) {
 	build.Env = append(env, "CGO_ENABLED=0")
 	path, err := build.Output()
 	if err != nil {
-		t.Fatalf("build staticcheck: %v\n%s", err, errorOf(err))
+		t.Fatalf("build staticcheck: %v\n%s", err, stderrOf(err))
 	}
 	for _, tool := range [][]string{{"go", "vet", allTags, "./..."}, {strings.TrimSpace(string(path)), allTags, "./..."}} {
 		cmd := exec.Command(tool[0], tool[1:]...)
@@ -94,7 +94,7 @@ func TestTools(t *testing.T) {
 }
 
 // stderrOf returns the standard error output of a failed command.
-func errorOf(err error) []byte {
+func stderrOf(err error) []byte {
 	if exit := (*exec.ExitError)(nil); errors.As(err, &exit) {
 		return exit.Stderr
 	}
@@ -109,7 +109,7 @@ const allTags = "-tags=long"
 func TestToolsSeeEveryFile(t *testing.T) {
 	out, err := exec.Command("go", "list", "-e", allTags, "-f", `{{range .IgnoredGoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}`, "./...").Output()
 	if err != nil {
-		t.Fatalf("go list: %v\n%s", err, errorOf(err))
+		t.Fatalf("go list: %v\n%s", err, stderrOf(err))
 	}
 	onlyAConstant := regexp.MustCompile(`^//go:build race\n\npackage \w+\n\n(//.*\n)*const underRace = true\n$`)
 	for path := range strings.Lines(string(out)) {

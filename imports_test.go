@@ -13,7 +13,7 @@ import (
 // layers lists the module's layers, highest first. A package may import only from its own layer or
 // from a layer on a lower line. A package that is not listed belongs to the layer of its nearest
 // listed parent directory. A layer may be listed before it has any package.
-var rooms = []string{
+var layers = []string{
 	".",
 	"node/cli node/e2e packaging",
 	"node node/witness",
@@ -33,11 +33,11 @@ var rooms = []string{
 }
 
 // layerLevels maps each layer to its level. Higher layers have higher levels.
-var levels = func() map[string]int {
+var layerLevels = func() map[string]int {
 	levels := map[string]int{}
-	for i, line := range rooms {
-		for _, room := range strings.Fields(line) {
-			levels[room] = len(rooms) - i
+	for i, line := range layers {
+		for _, layer := range strings.Fields(line) {
+			levels[layer] = len(layers) - i
 		}
 	}
 	return levels
@@ -45,7 +45,7 @@ var levels = func() map[string]int {
 
 // allowedImporters maps an external module, or a package that is an implementation detail of
 // another, to the only layers that may import it.
-var only = map[string][]string{
+var allowedImporters = map[string][]string{
 	"go.etcd.io/bbolt":                    {"store"},
 	"github.com/urfave/cli/v2":            {"node/cli"},
 	"github.com/vishvananda/netlink":      {"vm", "node/e2e"},
@@ -77,13 +77,13 @@ func packages(t *testing.T) []goPackage {
 }
 
 // layerOf returns the layer of a package: the longest listed path that contains the package.
-func roomOf(importPath string) (room string, known bool) {
+func layerOf(importPath string) (layer string, known bool) {
 	path := strings.TrimPrefix(strings.TrimPrefix(importPath, "vmctl"), "/")
 	if path == "" {
 		return ".", true
 	}
 	for r := path; r != "."; r = filepath.Dir(r) {
-		if _, ok := levels[r]; ok {
+		if _, ok := layerLevels[r]; ok {
 			return r, true
 		}
 	}
@@ -92,30 +92,30 @@ func roomOf(importPath string) (room string, known bool) {
 
 // checkImport returns why an import is forbidden, or "" if it is allowed. A test may also import
 // layers on the same level and the module's own restricted packages, but never a higher layer.
-func badArrow(from, to string, test bool) string {
-	room, known := roomOf(from)
+func checkImport(from, to string, test bool) string {
+	layer, known := layerOf(from)
 	if !known {
 		return from + " is in no room"
 	}
-	ours := within(to, "vmctl")
-	if room == "ha" && !ours && strings.Contains(to, ".") {
+	internal := within(to, "vmctl")
+	if layer == "ha" && !internal && strings.Contains(to, ".") {
 		return from + " imports " + to + ": ha uses the standard library only"
 	}
-	for path, importers := range only {
-		if within(to, path) && !slices.Contains(importers, room) && !(test && ours) {
+	for path, importers := range allowedImporters {
+		if within(to, path) && !slices.Contains(importers, layer) && !(test && internal) {
 			return from + " imports " + to + ", which belongs to " + strings.Join(importers, ", ")
 		}
 	}
-	if !ours {
+	if !internal {
 		return ""
 	}
-	target, known := roomOf(to)
+	target, known := layerOf(to)
 	switch {
 	case !known:
 		return to + " is in no room"
-	case room == target, levels[target] < levels[room], test && levels[target] == levels[room]:
+	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
-	case room == "node/e2e" && within(to, "vmctl/packaging/testguest"):
+	case layer == "node/e2e" && within(to, "vmctl/packaging/testguest"):
 		return "" // the guest that these tests run
 	}
 	return from + " imports " + to + ": arrows run down only"
@@ -124,15 +124,15 @@ func badArrow(from, to string, test bool) string {
 // within reports whether path is dir or lies below dir.
 func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
-func TestArrows(t *testing.T) {
+func TestImportLayers(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, to := range slices.Concat(p.TestImports, p.XTestImports) {
-			if bad := badArrow(p.ImportPath, to, true); bad != "" {
+			if bad := checkImport(p.ImportPath, to, true); bad != "" {
 				t.Errorf("a test of %s", bad)
 			}
 		}
 		for _, to := range p.Imports {
-			if bad := badArrow(p.ImportPath, to, false); bad != "" {
+			if bad := checkImport(p.ImportPath, to, false); bad != "" {
 				t.Error(bad)
 			}
 			if within(to, "vmctl") && strings.HasSuffix(to, "test") && !strings.HasSuffix(p.ImportPath, "test") {
@@ -143,10 +143,10 @@ func TestArrows(t *testing.T) {
 }
 
 // TestCheckImport proves that TestImportLayers can fail.
-func TestArrowsAreSeen(t *testing.T) {
+func TestCheckImport(t *testing.T) {
 	for _, test := range []struct {
-		from, to     string
-		good, tested bool // allowed in production code, allowed in a test
+		from, to               string
+		allowed, allowedInTest bool // allowed in production code, allowed in a test
 	}{
 		{"vmctl", "vmctl/node/cli", true, true},
 		{"vmctl/node/e2e/lab", "vmctl/packaging/testguest/work", true, true},
@@ -176,10 +176,10 @@ func TestArrowsAreSeen(t *testing.T) {
 		{"vmctl/node/api", "github.com/urfave/cli/v2", false, false},
 		{"vmctl/attic", "fmt", false, false},
 	} {
-		if bad := badArrow(test.from, test.to, false); (bad == "") != test.good {
+		if bad := checkImport(test.from, test.to, false); (bad == "") != test.allowed {
 			t.Errorf("%s -> %s: %q", test.from, test.to, bad)
 		}
-		if bad := badArrow(test.from, test.to, true); (bad == "") != test.tested {
+		if bad := checkImport(test.from, test.to, true); (bad == "") != test.allowedInTest {
 			t.Errorf("a test of %s -> %s: %q", test.from, test.to, bad)
 		}
 	}

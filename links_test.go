@@ -67,15 +67,15 @@ func readPage(t *testing.T, path string) string {
 }
 
 var (
-	inlineLink  = regexp.MustCompile(`\]\(\s*<?([^)\s>]+)>?(?:\s+"[^"]*")?\s*\)`)
-	definedLink = regexp.MustCompile(`(?m)^ {0,3}\[[^\]]+\]:\s*<?([^\s>]+)`)
-	codeSpan    = regexp.MustCompile("(?s)``.+?``|`[^`]+`")
-	heading     = regexp.MustCompile(`(?m)^ {0,3}#{1,6}[ \t]+(.*?)(?:[ \t]+#+)?[ \t]*$`)
-	ownAnchor   = regexp.MustCompile(`<a (?:id|name)="([^"]+)"`)
+	inlineLink     = regexp.MustCompile(`\]\(\s*<?([^)\s>]+)>?(?:\s+"[^"]*")?\s*\)`)
+	definedLink    = regexp.MustCompile(`(?m)^ {0,3}\[[^\]]+\]:\s*<?([^\s>]+)`)
+	codeSpan       = regexp.MustCompile("(?s)``.+?``|`[^`]+`")
+	heading        = regexp.MustCompile(`(?m)^ {0,3}#{1,6}[ \t]+(.*?)(?:[ \t]+#+)?[ \t]*$`)
+	explicitAnchor = regexp.MustCompile(`<a (?:id|name)="([^"]+)"`)
 )
 
 func linksOf(text string) (links []string) {
-	text = codeSpan.ReplaceAllString(prose(text), "")
+	text = codeSpan.ReplaceAllString(stripCodeBlocks(text), "")
 	for _, link := range slices.Concat(inlineLink.FindAllStringSubmatch(text, -1), definedLink.FindAllStringSubmatch(text, -1)) {
 		links = append(links, link[1])
 	}
@@ -83,8 +83,8 @@ func linksOf(text string) (links []string) {
 }
 
 // stripCodeBlocks returns a Markdown page without its fenced code blocks.
-func prose(text string) string {
-	var kept strings.Builder
+func stripCodeBlocks(text string) string {
+	var out strings.Builder
 	fence := ""
 	for line := range strings.Lines(text) {
 		trimmed := strings.TrimSpace(line)
@@ -96,18 +96,18 @@ func prose(text string) string {
 		case fence == "" && len(marks) >= 3:
 			fence = marks
 		case fence == "":
-			kept.WriteString(line)
+			out.WriteString(line)
 		case trimmed == marks && strings.HasPrefix(marks, fence):
 			fence = ""
 		}
 	}
-	return kept.String()
+	return out.String()
 }
 
 // anchorsOf returns a page's anchors as GitHub generates them: the heading in lower case, without
 // punctuation and with a dash for each space. Repeated headings get a numeric suffix.
 func anchorsOf(text string) (anchors []string) {
-	text = prose(text)
+	text = stripCodeBlocks(text)
 	for _, found := range heading.FindAllStringSubmatch(text, -1) {
 		title := regexp.MustCompile(`!?\[([^\]]*)\]\([^)]*\)`).ReplaceAllString(found[1], "$1")
 		anchor := strings.Map(func(r rune) rune {
@@ -119,20 +119,20 @@ func anchorsOf(text string) (anchors []string) {
 			}
 			return -1
 		}, title)
-		free := anchor
-		for n := 1; slices.Contains(anchors, free); n++ {
-			free = fmt.Sprintf("%s-%d", anchor, n)
+		unique := anchor
+		for n := 1; slices.Contains(anchors, unique); n++ {
+			unique = fmt.Sprintf("%s-%d", anchor, n)
 		}
-		anchors = append(anchors, free)
+		anchors = append(anchors, unique)
 	}
-	for _, own := range ownAnchor.FindAllStringSubmatch(text, -1) {
+	for _, own := range explicitAnchor.FindAllStringSubmatch(text, -1) {
 		anchors = append(anchors, own[1])
 	}
 	return anchors
 }
 
 // TestDeadLinksAreDetected proves that TestLinks can fail.
-func TestDeadLinksAreSeen(t *testing.T) {
+func TestDeadLinksAreDetected(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for path, text := range map[string]string{
 		"docs/other.md": "# Other\n## What `vmctl vm` does, and why: it's *quick*\n## Twice\n## Twice\n```\n# no heading\n```\n## See [this](x.md) ##\n",

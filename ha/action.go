@@ -57,14 +57,14 @@ type Yield struct {
 
 // ReplicaDetached reports that the standby's replica is durably marked outdated. The replication
 // engine may now acknowledge writes that the replica lacks.
-type Detached struct {
+type ReplicaDetached struct {
 	Guest GuestID
 	Epoch uint64
 }
 
 // ReplicaAttached reports that the standby's replica is marked in sync and that the peer has stored
 // this.
-type Attached struct {
+type ReplicaAttached struct {
 	Guest GuestID
 	Epoch uint64
 }
@@ -79,7 +79,7 @@ type Settled struct {
 }
 
 // GuestRemoved reports that the owner removed the guest. The caller deletes the local replica.
-type Forgotten struct{ Guest GuestID }
+type GuestRemoved struct{ Guest GuestID }
 
 // Fence tells the caller to power off the peer's host and to answer with Fenced and the same ID. At
 // most one Fence is outstanding. An operation that the device does not confirm counts as failed.
@@ -127,18 +127,18 @@ type Note struct {
 	Reason  string
 }
 
-func (Persist) action()        {}
-func (PersistCluster) action() {}
-func (Erase) action()          {}
-func (Send) action()           {}
-func (Renew) action()          {}
-func (TakeOver) action()       {}
-func (Yield) action()          {}
-func (Detached) action()       {}
-func (Attached) action()       {}
-func (Settled) action()        {}
-func (Forgotten) action()      {}
-func (Fence) action()          {}
-func (Reply) action()          {}
-func (Alarm) action()          {}
-func (Note) action()           {}
+func (Persist) action()         {}
+func (PersistCluster) action()  {}
+func (Erase) action()           {}
+func (Send) action()            {}
+func (Renew) action()           {}
+func (TakeOver) action()        {}
+func (Yield) action()           {}
+func (ReplicaDetached) action() {}
+func (ReplicaAttached) action() {}
+func (Settled) action()         {}
+func (GuestRemoved) action()    {}
+func (Fence) action()           {}
+func (Reply) action()           {}
+func (Alarm) action()           {}
+func (Note) action()            {}

@@ -8,32 +8,32 @@ import (
 // advanceArbiter moves an owned guest towards its desired arbiter, one safe step per call. A change
 // from one arbiter to another passes through a state without an arbiter, in which the guest cannot
 // be claimed. See "Changing the third vote" in ha/DESIGN.md.
-func (c *Core) turn(g *guest) {
-	want, h, r := c.wants(g), &g.hold, &g.rec
+func (c *Core) advanceArbiter(g *guest) {
+	want, h, r := c.desiredArbiter(g), &g.hold, &g.rec
 	switch {
 	case r.Bound == "" && want == "":
 		h.arm, h.armFor, h.armSent = 0, "", false
 	case r.Bound == "":
-		c.bind(g, want)
+		c.bindArbiter(g, want)
 	case r.Bound == want:
 		if r.Arbiter != want {
 			r.Arbiter = want
-			c.changed(g)
+			c.bumpRevision(g)
 		}
 	case r.Arbiter != "":
 		r.Arbiter = "" // blocks all claims once a voter has stored it
-		c.changed(g)
+		c.bumpRevision(g)
 		if c.mutant.has(mutantForeverAtOnce) {
 			r.Bound = ""
 		}
-	case c.known(g):
+	case c.isRevisionStored(g):
 		r.Bound = ""
 	}
 }
 
 // desiredArbiter returns the arbiter that an owned guest should have. An unprotected guest never
 // fails over, so it needs no lease and keeps running when both the peer and the witness are lost.
-func (c *Core) wants(g *guest) NodeID {
+func (c *Core) desiredArbiter(g *guest) NodeID {
 	if g.rec.Level == LevelNone {
 		return ""
 	}
@@ -43,34 +43,34 @@ func (c *Core) wants(g *guest) NodeID {
 // bindArbiter starts to put a guest under an arbiter. Before any voter may learn that the guest can
 // be claimed, the arbiter must have stored the current record and granted a lease, and the guard
 // must enforce that lease.
-func (c *Core) bind(g *guest, want NodeID) {
+func (c *Core) bindArbiter(g *guest, want NodeID) {
 	h := &g.hold
 	if h.arm != 0 && h.armFor == want {
 		return
 	}
 	h.arm, h.armFor, h.armSent = 0, "", false
-	stored, lease := h.from == want && h.witnessRev == g.rec.Rev, h.witness
+	stored, lease := h.witnessID == want && h.witnessRev == g.rec.Rev, h.witnessDeadline
 	switch want {
 	case FenceVote: // needs no lease: the standby powers this node off before it takes over
 		g.rec.Bound, g.rec.Arbiter = want, want
-		c.changed(g)
+		c.bumpRevision(g)
 		return
 	case c.peer():
-		stored, lease = h.peerRev == g.rec.Rev, h.peer
+		stored, lease = h.peerRev == g.rec.Rev, h.peerDeadline
 	}
-	if !stored || lease-c.now <= h.length/4 {
+	if !stored || lease-c.now <= h.leaseLength/4 {
 		return
 	}
 	if c.mutant.has(mutantArmAtOnce) {
 		g.rec.Bound, g.rec.Arbiter = want, want
-		c.changed(g)
+		c.bumpRevision(g)
 		return
 	}
-	c.arms++
-	h.arm, h.armFor = c.arms, want
+	c.lastArm++
+	h.arm, h.armFor = c.lastArm, want
 }
 
-func (c *Core) armed(e Armed) {
+func (c *Core) onArmed(e Armed) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.hold.arm == 0 || g.hold.arm != e.Arm {
 		return
@@ -78,7 +78,7 @@ func (c *Core) armed(e Armed) {
 	h := &g.hold
 	g.rec.Bound, g.rec.Arbiter = h.armFor, h.armFor
 	h.arm, h.armFor, h.armSent = 0, "", false
-	c.changed(g)
+	c.bumpRevision(g)
 }
 
 func (c *Core) setCluster(e SetCluster) {
@@ -90,7 +90,7 @@ func (c *Core) setCluster(e SetCluster) {
 		c.reply(e.ID, CodeConflict, fmt.Sprintf("generation %d is not newer than %d", e.Cluster.Gen, c.cluster.Gen))
 		return
 	}
-	c.changeCluster(e.Cluster)
+	c.applyCluster(e.Cluster)
 	c.reply(e.ID, OK, "")
 }
 
@@ -106,15 +106,15 @@ func (c *Core) clusterRefusal(n Cluster) string {
 		return fmt.Sprintf("the mode bias needs one of the nodes %v, not %q", n.Nodes, n.Bias)
 	case n.FenceDelay < 0 || n.FenceDelay > time.Hour:
 		return fmt.Sprintf("a fence delay of %v is not between 0 and 1h", n.FenceDelay)
-	case n.Lease != 0 && (n.Lease < ShortestLease || n.Lease > LongestLease):
-		return fmt.Sprintf("a lease of %v is not between %v and %v", n.Lease, ShortestLease, LongestLease)
+	case n.Lease != 0 && (n.Lease < MinLease || n.Lease > MaxLease):
+		return fmt.Sprintf("a lease of %v is not between %v and %v", n.Lease, MinLease, MaxLease)
 	case n.Mode == ModeWitness && n.Witness == "":
 		return "the mode witness needs a witness"
 	case n.has(n.Witness):
 		return fmt.Sprintf("%s cannot be a node and the witness", n.Witness)
 	}
-	was := c.peer()
-	if was == "" || n.peerOf(c.self) == was {
+	oldPeer := c.peer()
+	if oldPeer == "" || n.peerOf(c.self) == oldPeer {
 		return ""
 	}
 	for i := range c.guests {
@@ -130,24 +130,24 @@ func (c *Core) clusterRefusal(n Cluster) string {
 	return ""
 }
 
-func (c *Core) changeCluster(n Cluster) {
-	was := c.peer()
+func (c *Core) applyCluster(n Cluster) {
+	oldPeer := c.peer()
 	c.cluster = n
-	c.pace = c.paceOf(n)
-	c.urgent, c.since = true, c.now
+	c.timers = c.timersFor(n)
+	c.sendNow, c.configuredAt = true, c.now
 	peer := c.peer()
-	if peer == was {
+	if peer == oldPeer {
 		return
 	}
-	c.peerBeat, c.peerUp = c.now, false
+	c.peerBeatAt, c.peerUp = c.now, false
 	for i := range c.guests {
 		g := &c.guests[i]
 		if g.rec.Owner != c.self {
 			continue
 		}
-		g.hold.sure = true
-		g.hold.peer, g.hold.peerRev = 0, 0
+		g.hold.confirmed = true
+		g.hold.peerDeadline, g.hold.peerRev = 0, 0
 		g.rec.Standby, g.rec.Outdated = peer, true
-		c.changed(g)
+		c.bumpRevision(g)
 	}
 }

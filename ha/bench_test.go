@@ -9,28 +9,28 @@ import (
 )
 
 const (
-	nodeA NodeID = "node-a"
-	nodeB NodeID = "node-b"
-	third NodeID = "witness-1"
+	nodeA    NodeID = "node-a"
+	nodeB    NodeID = "node-b"
+	witness1 NodeID = "witness-1"
 )
 
 // harness runs two nodes and a witness on one clock, over a network that delivers either
 // immediately or not at all. Its log records decisions, not traffic.
-type bench struct {
-	t       *testing.T
-	now     Time
-	core    map[NodeID]*Core
-	witness *Witness
-	boot    map[NodeID]uint64
-	disk    map[NodeID]map[GuestID]Record
-	cluster map[NodeID]Cluster
-	down    map[NodeID]bool
-	cut     map[[2]NodeID]bool
-	broken  map[NodeID]bool // voters whose store fails
-	all     map[NodeID][]Action
-	device  func(node NodeID) string // the fencing device's error; "" confirms the power-off
-	log     strings.Builder
-	queue   []envelope
+type harness struct {
+	t           *testing.T
+	now         Time
+	core        map[NodeID]*Core
+	witness     *Witness
+	boot        map[NodeID]uint64
+	disk        map[NodeID]map[GuestID]Record
+	cluster     map[NodeID]Cluster
+	down        map[NodeID]bool
+	cut         map[[2]NodeID]bool
+	storeFails  map[NodeID]bool // voters whose store fails
+	actions     map[NodeID][]Action
+	fenceDevice func(node NodeID) string // the fencing device's error; "" confirms the power-off
+	log         strings.Builder
+	queue       []envelope
 }
 
 type envelope struct {
@@ -38,19 +38,19 @@ type envelope struct {
 	ev Event
 }
 
-func newBench(t *testing.T, mode Mode) *bench {
-	b := &bench{
+func newHarness(t *testing.T, mode Mode) *harness {
+	b := &harness{
 		t: t, now: Time(100 * time.Second), core: map[NodeID]*Core{}, boot: map[NodeID]uint64{},
 		disk: map[NodeID]map[GuestID]Record{}, cluster: map[NodeID]Cluster{}, down: map[NodeID]bool{},
-		device: func(NodeID) string { return "" },
-		cut:    map[[2]NodeID]bool{}, broken: map[NodeID]bool{}, all: map[NodeID][]Action{},
+		fenceDevice: func(NodeID) string { return "" },
+		cut:         map[[2]NodeID]bool{}, storeFails: map[NodeID]bool{}, actions: map[NodeID][]Action{},
 	}
-	for _, id := range []NodeID{nodeA, nodeB, third} {
+	for _, id := range []NodeID{nodeA, nodeB, witness1} {
 		b.disk[id] = map[GuestID]Record{}
 		b.cluster[id] = Cluster{Gen: 1, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: mode}
 		if mode == ModeWitness {
 			c := b.cluster[id]
-			c.Witness = third
+			c.Witness = witness1
 			b.cluster[id] = c
 		}
 		if mode == ModeBias || mode == ModeFence {
@@ -63,7 +63,7 @@ func newBench(t *testing.T, mode Mode) *bench {
 	return b
 }
 
-func (b *bench) start(id NodeID) {
+func (b *harness) start(id NodeID) {
 	b.t.Helper()
 	b.boot[id]++
 	b.down[id] = false
@@ -72,7 +72,7 @@ func (b *bench) start(id NodeID) {
 		records = append(records, r)
 	}
 	var err error
-	if id == third {
+	if id == witness1 {
 		b.witness, err = NewWitness(WitnessSetup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Records: records})
 	} else {
 		b.core[id], err = NewCore(Setup{Self: id, Boot: b.boot[id], Timing: DefaultTiming(), Start: b.now, Cluster: b.cluster[id], Records: records})
@@ -82,24 +82,24 @@ func (b *bench) start(id NodeID) {
 	}
 }
 
-func (b *bench) say(format string, args ...any) {
+func (b *harness) logf(format string, args ...any) {
 	fmt.Fprintf(&b.log, "%7.2f "+format+"\n", append([]any{float64(b.now)/1e9 - 100}, args...)...)
 }
 
-func (b *bench) stop(id NodeID)   { b.say("-- %s is off", id); b.down[id] = true }
-func (b *bench) back(id NodeID)   { b.say("-- %s is back", id); b.start(id) }
-func (b *bench) part(x, y NodeID) { b.say("-- no link %s %s", x, y); b.link(x, y, true) }
-func (b *bench) join(x, y NodeID) { b.say("-- link %s %s", x, y); b.link(x, y, false) }
-func (b *bench) link(x, y NodeID, cut bool) {
+func (b *harness) stop(id NodeID)        { b.logf("-- %s is off", id); b.down[id] = true }
+func (b *harness) restart(id NodeID)     { b.logf("-- %s is back", id); b.start(id) }
+func (b *harness) partition(x, y NodeID) { b.logf("-- no link %s %s", x, y); b.setCut(x, y, true) }
+func (b *harness) reconnect(x, y NodeID) { b.logf("-- link %s %s", x, y); b.setCut(x, y, false) }
+func (b *harness) setCut(x, y NodeID, cut bool) {
 	b.cut[[2]NodeID{x, y}], b.cut[[2]NodeID{y, x}] = cut, cut
 }
 
 // feed delivers an event, and then every event that it causes at the same instant.
-func (b *bench) feed(id NodeID, ev Event) {
+func (b *harness) feed(id NodeID, ev Event) {
 	switch ev.(type) {
 	case Tick, Received, Armed, TakenOver:
 	default:
-		b.say("%s <- %T%+v", id, ev, ev)
+		b.logf("%s <- %T%+v", id, ev, ev)
 	}
 	b.queue = append(b.queue, envelope{id, ev})
 	for len(b.queue) > 0 {
@@ -112,8 +112,8 @@ func (b *bench) feed(id NodeID, ev Event) {
 }
 
 // step steps a voter and checks that a clone of it behaves identically.
-func (b *bench) step(id NodeID, ev Event) []Action {
-	if id == third {
+func (b *harness) step(id NodeID, ev Event) []Action {
+	if id == witness1 {
 		twin := b.witness.Clone()
 		got, want := b.witness.Step(b.now, ev), twin.Step(b.now, ev)
 		if !reflect.DeepEqual(got, want) || b.witness.Digest(b.now) != twin.Digest(b.now) {
@@ -129,11 +129,11 @@ func (b *bench) step(id NodeID, ev Event) []Action {
 	return got
 }
 
-func (b *bench) execute(id NodeID, list []Action) {
+func (b *harness) execute(id NodeID, list []Action) {
 	for _, a := range list {
 		switch a := a.(type) {
 		case Persist:
-			if b.broken[id] {
+			if b.storeFails[id] {
 				b.execute(id, b.step(id, PersistFailed{Err: "no space"}))
 				return
 			}
@@ -151,83 +151,83 @@ func (b *bench) execute(id NodeID, list []Action) {
 				b.queue = append(b.queue, envelope{id, Armed{Guest: a.Guest, Arm: a.Arm}})
 			}
 		case Fence:
-			b.say("%s -> Fence %s", id, a.Node)
-			trouble := b.device(a.Node)
-			if trouble == "" {
+			b.logf("%s -> Fence %s", id, a.Node)
+			fenceErr := b.fenceDevice(a.Node)
+			if fenceErr == "" {
 				b.stop(a.Node)
 			}
-			b.queue = append(b.queue, envelope{id, Fenced{ID: a.ID, OK: trouble == "", Err: trouble}})
+			b.queue = append(b.queue, envelope{id, Fenced{ID: a.ID, OK: fenceErr == "", Err: fenceErr}})
 		case TakeOver:
 			b.queue = append(b.queue, envelope{id, TakenOver{Guest: a.Guest, Epoch: a.Epoch}})
 		}
-		b.all[id] = append(b.all[id], a)
+		b.actions[id] = append(b.actions[id], a)
 		b.record(id, a)
 	}
 }
 
-func (b *bench) record(id NodeID, a Action) {
+func (b *harness) record(id NodeID, a Action) {
 	switch a := a.(type) {
 	case Send:
 		switch m := a.Message.(type) {
 		case Claim:
-			b.say("%s -> claim epoch %d of %s", id, m.Epoch, m.Guest)
+			b.logf("%s -> claim epoch %d of %s", id, m.Epoch, m.Guest)
 		case ClaimReply:
-			b.say("%s -> claim of epoch %d: ok %v", id, m.Epoch, m.OK)
+			b.logf("%s -> claim of epoch %d: ok %v", id, m.Epoch, m.OK)
 		}
 	case Renew:
 		if a.Deadline == Forever && a.Arm == 0 {
 			return // repeated periodically, so not logged
 		}
 		if a.Arm != 0 {
-			b.say("%s -> Renew %s epoch %d for %.2f s, to be armed", id, a.Guest, a.Epoch, float64(a.Deadline-b.now)/1e9)
+			b.logf("%s -> Renew %s epoch %d for %.2f s, to be armed", id, a.Guest, a.Epoch, float64(a.Deadline-b.now)/1e9)
 		}
 	case TakeOver:
 		left := fmt.Sprintf("%.2f s", float64(a.Deadline-b.now)/1e9)
 		if a.Deadline == Forever {
 			left = "ever"
 		}
-		b.say("%s -> TakeOver %s epoch %d for %s", id, a.Guest, a.Epoch, left)
+		b.logf("%s -> TakeOver %s epoch %d for %s", id, a.Guest, a.Epoch, left)
 	case Note:
-		b.say("%s -> note %s %s: %s", id, a.Guest, a.Verdict, a.Reason)
+		b.logf("%s -> note %s %s: %s", id, a.Guest, a.Verdict, a.Reason)
 	case Alarm:
 		state := "over"
 		if a.On {
 			state = a.Text
 		}
-		b.say("%s -> alarm %s %s: %s", id, a.Kind, a.Guest, state)
-	case Yield, Detached, Attached, Forgotten, Reply, Settled:
-		b.say("%s -> %s%+v", id, strings.TrimPrefix(fmt.Sprintf("%T", a), "ha."), a)
+		b.logf("%s -> alarm %s %s: %s", id, a.Kind, a.Guest, state)
+	case Yield, ReplicaDetached, ReplicaAttached, GuestRemoved, Reply, Settled:
+		b.logf("%s -> %s%+v", id, strings.TrimPrefix(fmt.Sprintf("%T", a), "ha."), a)
 	}
 }
 
 // run advances time in ticks of 100 ms.
-func (b *bench) run(d time.Duration) {
+func (b *harness) run(d time.Duration) {
 	for end := b.now + Time(d); b.now < end; {
 		b.now += Time(100 * time.Millisecond)
-		for _, id := range []NodeID{nodeA, nodeB, third} {
+		for _, id := range []NodeID{nodeA, nodeB, witness1} {
 			b.feed(id, Tick{})
 		}
 	}
 }
 
 // addProtectedGuest creates a protected guest on node A whose replica on B is in sync.
-func (b *bench) guest() {
+func (b *harness) addProtectedGuest() {
 	b.run(200 * time.Millisecond)
-	b.feed(nodeA, Own{ID: 1, Record: Record{Guest: "web", Run: true, Level: LevelResume}})
+	b.feed(nodeA, AddGuest{ID: 1, Record: Record{Guest: "web", Run: true, Level: LevelResume}})
 	b.run(200 * time.Millisecond)
-	b.inSync(nodeA, nodeB)
+	b.markInSync(nodeA, nodeB)
 	b.run(3 * time.Second)
 }
 
-func (b *bench) inSync(owner, standby NodeID) {
+func (b *harness) markInSync(owner, standby NodeID) {
 	epoch := b.disk[owner]["web"].Epoch
 	b.feed(standby, CandidateState{Guest: "web", Ready: true, Epoch: epoch, Sequence: 7})
 	b.feed(owner, ReplicaState{Guest: "web", Epoch: epoch, InSync: true})
 }
 
 // last returns the newest action of type A that a voter emitted.
-func last[A Action](b *bench, id NodeID) (found A, ok bool) {
-	for _, a := range b.all[id] {
+func last[A Action](b *harness, id NodeID) (found A, ok bool) {
+	for _, a := range b.actions[id] {
 		if x, is := a.(A); is {
 			found, ok = x, true
 		}

@@ -3,95 +3,97 @@ package ha
 import "fmt"
 
 // stepStandby advances the failover state machine for one guest that the peer owns.
-func (c *Core) stand(g *guest) {
+func (c *Core) stepStandby(g *guest) {
 	if g.rec.Gone || g.rec.Owner != c.peer() {
 		return
 	}
 	if g.rec.Promised != 0 {
-		c.pursue(g)
+		c.retryClaim(g)
 		return
 	}
-	verdict, reason := c.obstacle(g)
+	verdict, reason := c.failoverBlocker(g)
 	if verdict != "" {
 		c.explain(g, verdict, func() string { return "not taking over: " + reason() })
-		c.endForce(g, CodeUnsafe, "")
-		g.cand = g.cand.ended()
+		c.finishPromote(g, CodeUnsafe, "")
+		g.cand = g.cand.reset()
 		return
 	}
 	switch c.cluster.arbiter(g.rec.Owner) {
 	case FenceVote:
-		c.aim(g)
+		c.fenceOwner(g)
 		return
 	case c.self:
-		c.takeByBias(g)
+		c.takeOverByBias(g)
 		return
 	}
-	c.ask(g)
+	c.askWitness(g)
 }
 
 // askWitness asks the witness whether it would grant a claim, at most once per heartbeat interval.
-func (c *Core) ask(g *guest) {
-	if g.cand.force && c.now > g.cand.forceEnd {
-		c.endForce(g, CodeUnreachable, fmt.Sprintf("the witness %s did not answer", c.cluster.witness()))
-		g.cand = g.cand.ended()
+func (c *Core) askWitness(g *guest) {
+	if g.cand.force && c.now > g.cand.promoteDeadline {
+		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the witness %s did not answer", c.cluster.witness()))
+		g.cand = g.cand.reset()
 		return
 	}
-	if g.cand.askFirst != 0 && c.now-g.cand.askedAt < Time(c.timing.Heartbeat) {
+	if g.cand.firstAskSeq != 0 && c.now-g.cand.askedAt < Time(c.timing.Heartbeat) {
 		return
 	}
 	seq := c.nextSeq()
-	if g.cand.askFirst == 0 {
-		g.cand.askFirst = seq
+	if g.cand.firstAskSeq == 0 {
+		g.cand.firstAskSeq = seq
 		c.explain(g, Asking, func() string {
 			return fmt.Sprintf("the lease of %s has ended; asking %s for epoch %d", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
 		})
 	}
 	g.cand.askedAt = c.now
-	c.do(Send{To: c.cluster.witness(), Message: Ask{
+	c.emit(Send{To: c.cluster.witness(), Message: Ask{
 		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force,
 	}})
 }
 
-func why(verdict Verdict, text string) (Verdict, func() string) {
+func blockedBy(verdict Verdict, text string) (Verdict, func() string) {
 	return verdict, func() string { return text }
 }
 
 // failoverBlocker returns what prevents this standby from taking the guest over, or "" if nothing
 // does. Lasting causes are checked before transient ones, so that the verdict names what needs
 // repair.
-func (c *Core) obstacle(g *guest) (Verdict, func() string) {
-	r, third := &g.rec, c.cluster.arbiter(g.rec.Owner)
-	if third == "" && c.cluster.Mode == ModeBias {
-		return NoThirdVote, func() string {
+func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
+	r, arbiter := &g.rec, c.cluster.arbiter(g.rec.Owner)
+	if arbiter == "" && c.cluster.Mode == ModeBias {
+		return NoTiebreaker, func() string {
 			return fmt.Sprintf("only %s takes guests over automatically; you can promote the guest by hand", c.cluster.Bias)
 		}
 	}
-	if third == "" {
-		return why(NoThirdVote, "there is no third vote; you can promote the guest by hand")
+	if arbiter == "" {
+		return blockedBy(NoTiebreaker, "there is no third vote; you can promote the guest by hand")
 	}
 	if !g.cand.force {
-		if verdict, reason := c.flagObstacle(g, third); verdict != "" {
+		if verdict, reason := c.recordBlocker(g, arbiter); verdict != "" {
 			return verdict, reason
 		}
 	}
-	if verdict, reason := c.leaseObjection(g); verdict != "" {
+	if verdict, reason := c.leaseBlocker(g); verdict != "" {
 		return verdict, reason
 	}
 	// Any recent message proves that the owner is alive, even if its heartbeats are being lost.
-	if at := c.contact(r.Owner).at; c.hears(r.Owner) && (c.now-c.peerBeat <= c.pace.patience || c.now-at <= 2*Time(c.timing.Heartbeat)) {
-		return LeaseAlive, func() string { return fmt.Sprintf("%s was heard %s ago", r.Owner, age(c.now, c.contact(r.Owner).at)) }
+	if at := c.contact(r.Owner).lastSeen; c.isReachable(r.Owner) && (c.now-c.peerBeatAt <= c.timers.failureTimeout || c.now-at <= 2*Time(c.timing.Heartbeat)) {
+		return LeaseAlive, func() string {
+			return fmt.Sprintf("%s was heard %s ago", r.Owner, formatAge(c.now, c.contact(r.Owner).lastSeen))
+		}
 	}
-	if third == FenceVote || third == c.self {
-		return c.aloneObstacle(g)
+	if arbiter == FenceVote || arbiter == c.self {
+		return c.witnesslessBlocker(g)
 	}
-	if !c.hears(third) {
-		return NoWitness, func() string { return fmt.Sprintf("%s is silent, and the witness %s is silent too", r.Owner, third) }
+	if !c.isReachable(arbiter) {
+		return NoWitness, func() string { return fmt.Sprintf("%s is silent, and the witness %s is silent too", r.Owner, arbiter) }
 	}
-	if k := c.contact(third); !g.cand.force && g.rec.Promised == 0 && c.now-k.back < 2*Time(c.timing.Heartbeat) {
+	if k := c.contact(arbiter); !g.cand.force && g.rec.Promised == 0 && c.now-k.reachableSince < 2*Time(c.timing.Heartbeat) {
 		// After a network outage the owner is probably about to return too, with the guest's memory
 		// intact. A failover would roll the guest back.
 		return NoWitness, func() string {
-			return fmt.Sprintf("the witness %s answers again; waiting a moment for %s to answer too", third, r.Owner)
+			return fmt.Sprintf("the witness %s answers again; waiting a moment for %s to answer too", arbiter, r.Owner)
 		}
 	}
 	return "", nil
@@ -99,26 +101,26 @@ func (c *Core) obstacle(g *guest) (Verdict, func() string) {
 
 // recordBlocker returns the blockers that follow from the guest's record and replica. An operator's
 // Promote overrides these.
-func (c *Core) flagObstacle(g *guest, third NodeID) (Verdict, func() string) {
+func (c *Core) recordBlocker(g *guest, arbiter NodeID) (Verdict, func() string) {
 	r := &g.rec
 	switch {
 	case !r.Run:
-		return why(Stopped, "the user wants it stopped")
+		return blockedBy(Stopped, "the user wants it stopped")
 	case r.Level == LevelNone || r.Level == "":
-		return why(Unprotected, "its protection level is none")
+		return blockedBy(Unprotected, "its protection level is none")
 	case r.Standby != c.self:
-		return why(NotStandby, "this node does not hold its replica")
-	case r.Arbiter != third:
+		return blockedBy(NotStandby, "this node does not hold its replica")
+	case r.Arbiter != arbiter:
 		return OwnerUnleased, func() string {
-			if third == FenceVote {
+			if arbiter == FenceVote {
 				return fmt.Sprintf("%s has not agreed yet that the guest may be taken over after fencing", r.Owner)
 			}
-			return fmt.Sprintf("%s does not run it with leases from %s", r.Owner, third)
+			return fmt.Sprintf("%s does not run it with leases from %s", r.Owner, arbiter)
 		}
 	case r.Outdated && !c.mutant.has(mutantOutdatedClaims):
-		return why(ReplicaOutdated, "the replica here lacks acknowledged writes")
+		return blockedBy(ReplicaOutdated, "the replica here lacks acknowledged writes")
 	case !g.cand.ready:
-		return why(ReplicaNotReady, "the replica here is not complete")
+		return blockedBy(ReplicaNotReady, "the replica here is not complete")
 	case g.cand.epoch != r.Epoch:
 		return ReplicaNotReady, func() string {
 			return fmt.Sprintf("the replica here is of epoch %d, the guest of epoch %d", g.cand.epoch, r.Epoch)
@@ -127,7 +129,7 @@ func (c *Core) flagObstacle(g *guest, third NodeID) (Verdict, func() string) {
 	return "", nil
 }
 
-func (c *Core) candidateState(e CandidateState) {
+func (c *Core) onCandidateState(e CandidateState) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner == c.self {
 		return
@@ -137,21 +139,21 @@ func (c *Core) candidateState(e CandidateState) {
 
 // onAskReply handles the witness's answer to an Ask. If the witness agrees, this node promises the
 // next epoch and claims it.
-func (c *Core) answered(m AskReply) {
+func (c *Core) onAskReply(m AskReply) {
 	g := c.find(m.Guest)
 	if g == nil || m.From != c.cluster.witness() {
 		return
 	}
 	if m.Record.newerThan(g.rec) && m.Record.Epoch > g.rec.Epoch {
-		c.learn(m.Record)
+		c.learnRecord(m.Record)
 		return
 	}
 	current := g.rec.Owner != c.self && g.rec.Promised == 0 && m.Epoch == g.rec.Epoch+1 &&
-		g.cand.askFirst != 0 && m.Seq >= g.cand.askFirst
+		g.cand.firstAskSeq != 0 && m.Seq >= g.cand.firstAskSeq
 	if !current {
 		return
 	}
-	if verdict, _ := c.obstacle(g); verdict != "" {
+	if verdict, _ := c.failoverBlocker(g); verdict != "" {
 		return // stepStandby reports the blocker at the end of this step
 	}
 	if !m.Would {
@@ -160,29 +162,29 @@ func (c *Core) answered(m AskReply) {
 			verdict = ReplicaOutdated
 		}
 		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a takeover: %s", m.From, m.Reason) })
-		c.endForce(g, CodeUnsafe, fmt.Sprintf("the witness does not agree to a takeover: %s", m.Reason))
+		c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness does not agree to a takeover: %s", m.Reason))
 		return
 	}
-	if g.cand.force && !g.cand.accept && m.Record.Outdated {
-		c.endForce(g, CodeOutdated, fmt.Sprintf("not promoting: %s knows that the replica here lacks acknowledged writes", m.From))
-		g.cand = g.cand.ended()
+	if g.cand.force && !g.cand.acceptOutdated && m.Record.Outdated {
+		c.finishPromote(g, CodeOutdated, fmt.Sprintf("not promoting: %s knows that the replica here lacks acknowledged writes", m.From))
+		g.cand = g.cand.reset()
 		return
 	}
 	if c.mutant.has(mutantAskIsEnough) {
-		c.become(g, m.Epoch, m.From)
+		c.becomeOwner(g, m.Epoch, m.From)
 		return
 	}
 	g.rec.Promised = m.Epoch
 	if c.mutant.has(mutantNoPromise) {
 		g.rec.Promised = 0
 	}
-	c.claim(g, m.FromBoot)
+	c.startClaim(g, m.FromBoot)
 }
 
 // startClaim starts a new claim. The promise is durable before the claim is sent.
-func (c *Core) claim(g *guest, to uint64) {
-	c.claims++
-	g.cand.claimID, g.cand.claimTo = c.claims, to
+func (c *Core) startClaim(g *guest, witnessBoot uint64) {
+	c.lastClaimID++
+	g.cand.claimID, g.cand.witnessBoot = c.lastClaimID, witnessBoot
 	c.sendClaim(g)
 	c.explain(g, Claiming, func() string {
 		return fmt.Sprintf("asked for epoch %d at %s; until it answers, this node confirms no lease of %s", g.rec.Epoch+1, g.rec.Arbiter, g.rec.Owner)
@@ -190,9 +192,9 @@ func (c *Core) claim(g *guest, to uint64) {
 }
 
 func (c *Core) sendClaim(g *guest) {
-	g.cand.claimAt = c.now
-	c.do(Send{To: c.claimWitness(g), Message: Claim{
-		From: c.self, Boot: c.boot, Seq: c.nextSeq(), ID: g.cand.claimID, To: g.cand.claimTo,
+	g.cand.claimSentAt = c.now
+	c.emit(Send{To: c.claimWitness(g), Message: Claim{
+		From: c.self, Boot: c.boot, Seq: c.nextSeq(), ID: g.cand.claimID, To: g.cand.witnessBoot,
 		Guest: g.rec.Guest, Prior: g.rec.Epoch, Epoch: g.rec.Epoch + 1, Force: g.cand.force,
 	}})
 }
@@ -208,43 +210,43 @@ func (c *Core) claimWitness(g *guest) NodeID {
 
 // retryClaim resends the outstanding claim. For a promise made by an earlier incarnation it starts
 // a new claim, whose answer also ends that incarnation's claims.
-func (c *Core) pursue(g *guest) {
+func (c *Core) retryClaim(g *guest) {
 	w := c.contact(c.claimWitness(g))
 	switch {
 	case w.boot == 0:
 	case g.cand.claimID == 0:
-		c.claim(g, w.boot)
-	case c.now-g.cand.claimAt >= Time(c.timing.Heartbeat):
+		c.startClaim(g, w.boot)
+	case c.now-g.cand.claimSentAt >= Time(c.timing.Heartbeat):
 		c.sendClaim(g)
 	}
 }
 
-func (c *Core) claimAnswered(m ClaimReply) {
+func (c *Core) onClaimReply(m ClaimReply) {
 	g := c.find(m.Guest)
 	if g == nil {
 		return
 	}
 	if g.rec.Owner == c.self || g.cand.claimID == 0 || m.ID != g.cand.claimID || m.Epoch != g.rec.Epoch+1 {
-		c.learn(m.Record)
+		c.learnRecord(m.Record)
 		return
 	}
 	if m.OK {
-		c.won(g, m)
+		c.onClaimGranted(g, m)
 		return
 	}
 	g.rec.Promised = 0
-	c.endForce(g, CodeUnsafe, fmt.Sprintf("the witness refused: %s", m.Reason))
-	g.cand = g.cand.ended()
+	c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness refused: %s", m.Reason))
+	g.cand = g.cand.reset()
 	c.explain(g, Withdrawn, func() string { return fmt.Sprintf("%s refused the takeover: %s", m.From, m.Reason) })
-	c.learn(m.Record)
+	c.learnRecord(m.Record)
 }
 
-func (c *Core) won(g *guest, m ClaimReply) {
+func (c *Core) onClaimGranted(g *guest, m ClaimReply) {
 	former := g.rec.Owner
-	c.endForce(g, OK, fmt.Sprintf("took over at epoch %d", m.Epoch))
-	length := min(c.pace.lease, c.orUsual(g.rec.Lease), c.orUsual(m.Record.Lease))
-	c.become(g, m.Epoch, m.From)
-	g.hold.from, g.hold.witness, g.hold.length = m.From, c.leaseFrom(m.Seq, length), length
+	c.finishPromote(g, OK, fmt.Sprintf("took over at epoch %d", m.Epoch))
+	length := min(c.timers.lease, c.leaseOrDefault(g.rec.Lease), c.leaseOrDefault(m.Record.Lease))
+	c.becomeOwner(g, m.Epoch, m.From)
+	g.hold.witnessID, g.hold.witnessDeadline, g.hold.leaseLength = m.From, c.leaseDeadline(m.Seq, length), length
 	c.explain(g, TookOver, func() string {
 		return fmt.Sprintf("took over from %s: %s granted epoch %d", former, m.From, m.Epoch)
 	})
@@ -252,15 +254,15 @@ func (c *Core) won(g *guest, m ClaimReply) {
 
 // finishPromote answers the pending Promote request, if there is one. An empty text is replaced
 // with the current failover blocker.
-func (c *Core) endForce(g *guest, code Code, text string) {
+func (c *Core) finishPromote(g *guest, code Code, text string) {
 	if !g.cand.force {
 		return
 	}
 	if text == "" {
-		if verdict, reason := c.obstacle(g); verdict != "" {
+		if verdict, reason := c.failoverBlocker(g); verdict != "" {
 			text = reason()
 		}
 	}
-	c.reply(g.cand.forceID, code, text)
-	g.cand.force, g.cand.forceID = false, 0
+	c.reply(g.cand.promoteID, code, text)
+	g.cand.force, g.cand.promoteID = false, 0
 }

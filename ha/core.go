@@ -19,30 +19,30 @@ type Setup struct {
 // for concurrent use.
 type Core struct {
 	voter
-	cluster     Cluster
-	clusterDisk Cluster
-	clusterSafe bool // the store is known to hold storedCluster
+	cluster       Cluster
+	storedCluster Cluster
+	clusterStored bool // the store is known to hold storedCluster
 
-	seq      uint64
-	claims   uint64 // last claim ID used
-	arms     uint64 // last Renew.Arm used
-	beatAt   Time
-	thirdAt  Time // when the witnesses were last sent a heartbeat
-	urgent   bool
-	sent     []sentBeat
-	contacts []contact // sorted by ID
-	peerUp   bool
-	peerBeat Time // when the peer's last heartbeat arrived
-	lastTick Time
-	since    Time // last configuration change, or startup
-	pace     pace
-	retry    []Event
-	alarms   []alarmKey // raised alarms, sorted
-	knows    bool       // the peer has seen this incarnation
-	shot     shot
+	seq           uint64
+	lastClaimID   uint64 // last claim ID used
+	lastArm       uint64 // last Renew.Arm used
+	heartbeatAt   Time
+	witnessBeatAt Time // when the witnesses were last sent a heartbeat
+	sendNow       bool
+	sent          []sentMessage
+	contacts      []contact // sorted by ID
+	peerUp        bool
+	peerBeatAt    Time // when the peer's last heartbeat arrived
+	lastTick      Time
+	configuredAt  Time // last configuration change, or startup
+	timers        timers
+	retry         []Event
+	alarms        []alarmKey // raised alarms, sorted
+	peerSawBoot   bool       // the peer has seen this incarnation
+	fence         fenceState
 
-	step Event // the event being handled
-	undo *Core
+	event Event // the event being handled
+	undo  *Core
 }
 
 // NewCore returns a Core that holds no leases yet.
@@ -61,18 +61,18 @@ func NewCore(s Setup) (*Core, error) {
 	}
 	c := &Core{
 		voter:   newVoter(s.Self, s.Boot, s.Timing, s.Start, s.Records),
-		cluster: s.Cluster, clusterDisk: s.Cluster, clusterSafe: true,
-		beatAt: s.Start - Time(s.Timing.Heartbeat), thirdAt: s.Start - Time(LongestLease), peerBeat: s.Start, lastTick: s.Start, since: s.Start,
-		urgent: true,
+		cluster: s.Cluster, storedCluster: s.Cluster, clusterStored: true,
+		heartbeatAt: s.Start - Time(s.Timing.Heartbeat), witnessBeatAt: s.Start - Time(MaxLease), peerBeatAt: s.Start, lastTick: s.Start, configuredAt: s.Start,
+		sendNow: true,
 	}
-	c.node = true
-	c.pace = c.paceOf(c.cluster)
+	c.isNode = true
+	c.timers = c.timersFor(c.cluster)
 	for i := range c.guests {
-		c.guests[i].part = &part{}
+		c.guests[i].nodeRoles = &nodeRoles{}
 		// The record does not say how an unfinished takeover began, so leases that this node
 		// granted to the former owner may still be valid.
 		if g := &c.guests[i]; g.rec.Owner == c.self && g.rec.Taking {
-			g.hold.quiet = c.start + c.windowOf(&g.rec)
+			g.hold.quietUntil = c.start + c.windowOf(&g.rec)
 		}
 	}
 	return c, nil
@@ -81,27 +81,27 @@ func NewCore(s Setup) (*Core, error) {
 // Step handles one event that happened at local time now and returns the actions to execute.
 func (c *Core) Step(now Time, ev Event) []Action {
 	if failed, ok := ev.(PersistFailed); ok {
-		return c.recover(failed)
+		return c.rollBack(failed)
 	}
-	c.step = ev
-	c.save()
-	c.pace = c.paceOf(c.cluster)
-	c.clock(now, ev)
-	if c.stored && c.broken {
-		c.broken = false
-		c.alarm(AlarmStorage, "", false, "")
+	c.event = ev
+	c.saveUndo()
+	c.timers = c.timersFor(c.cluster)
+	c.advanceClock(now, ev)
+	if c.didPersist && c.storeFailed {
+		c.storeFailed = false
+		c.setAlarm(AlarmStorage, "", false, "")
 	}
-	again := c.retry // replayed first, because the order of the engine's events matters
+	replay := c.retry // replayed first, because the order of the engine's events matters
 	c.retry = nil
-	for _, e := range again {
+	for _, e := range replay {
 		c.handle(e)
 	}
 	c.handle(ev)
-	c.settle()
+	c.reconcile()
 	var durable []Action
-	if !c.clusterSafe || c.clusterDisk != c.cluster {
+	if !c.clusterStored || c.storedCluster != c.cluster {
 		durable = append(durable, PersistCluster{Cluster: c.cluster})
-		c.clusterDisk, c.clusterSafe = c.cluster, true
+		c.storedCluster, c.clusterStored = c.cluster, true
 	}
 	return c.flush(&c.undo.voter, durable)
 }
@@ -109,16 +109,16 @@ func (c *Core) Step(now Time, ev Event) []Action {
 func (c *Core) handle(ev Event) {
 	switch e := ev.(type) {
 	case Received:
-		c.message(e.Message)
+		c.onMessage(e.Message)
 	case PeerLink:
-		c.urgent = c.urgent || (e.Up && !c.peerUp)
+		c.sendNow = c.sendNow || (e.Up && !c.peerUp)
 		c.peerUp = e.Up
 	case WitnessLink:
-		c.urgent = c.urgent || e.Up
-	case Own:
-		c.own(e)
-	case Forget:
-		c.forget(e)
+		c.sendNow = c.sendNow || e.Up
+	case AddGuest:
+		c.addGuest(e)
+	case RemoveGuest:
+		c.removeGuest(e)
 	case SetRun:
 		c.setRun(e)
 	case SetLevel:
@@ -126,47 +126,47 @@ func (c *Core) handle(ev Event) {
 	case SetCluster:
 		c.setCluster(e)
 	case ReplicaState:
-		c.replicaState(e)
+		c.onReplicaState(e)
 	case CandidateState:
-		c.candidateState(e)
+		c.onCandidateState(e)
 	case Armed:
-		c.armed(e)
+		c.onArmed(e)
 	case TakenOver:
-		c.takenOver(e)
+		c.onTakenOver(e)
 	case Fenced:
-		c.fenced(e)
+		c.onFenced(e)
 	case Promote:
 		c.promote(e)
-	case Handover:
-		c.handover(e)
+	case Switchover:
+		c.switchOver(e)
 	}
 }
 
 // reconcile advances every guest after an event, then sends a heartbeat if one is due and updates
 // the alarms.
-func (c *Core) settle() {
+func (c *Core) reconcile() {
 	for i := range c.guests {
 		g := &c.guests[i]
 		if g.rec.Owner != c.self {
-			c.stand(g)
+			c.stepStandby(g)
 		}
 		if g.rec.Owner == c.self {
-			c.hold(g)
+			c.stepOwner(g)
 		}
 	}
-	c.defend()
-	c.bury()
-	if c.urgent || c.now-c.beatAt >= c.pace.beat {
-		c.beat()
+	c.fencePreemptively()
+	c.purgeTombstones()
+	if c.sendNow || c.now-c.heartbeatAt >= c.timers.heartbeat {
+		c.sendHeartbeat()
 	}
-	c.watch()
+	c.updateAlarms()
 }
 
 // advanceClock sets the core's time without letting it run backwards. It raises an alarm if the
 // clock went back or a tick came late.
-func (c *Core) clock(now Time, ev Event) {
+func (c *Core) advanceClock(now Time, ev Event) {
 	if now < c.now {
-		c.alarmWhy(AlarmClock, "", true, func() string { return fmt.Sprintf("the clock went back by %s", age(c.now, now)) })
+		c.setAlarmLazy(AlarmClock, "", true, func() string { return fmt.Sprintf("the clock went back by %s", formatAge(c.now, now)) })
 		return
 	}
 	c.now = now
@@ -174,13 +174,13 @@ func (c *Core) clock(now Time, ev Event) {
 		return
 	}
 	late := now - c.lastTick
-	c.alarmWhy(AlarmClock, "", late > min(c.pace.lease, Time(c.timing.Lease))/2, func() string { return fmt.Sprintf("the agent did not run for %s", age(now, now-late)) })
+	c.setAlarmLazy(AlarmClock, "", late > min(c.timers.lease, Time(c.timing.Lease))/2, func() string { return fmt.Sprintf("the agent did not run for %s", formatAge(now, now-late)) })
 	c.lastTick = now
 }
 
 func (c *Core) peer() NodeID { return c.cluster.peerOf(c.self) }
 
-func (c *Core) message(m Message) {
+func (c *Core) onMessage(m Message) {
 	from := m.Sender()
 	if from == "" || (from != c.peer() && !c.witnessInUse(from)) {
 		return
@@ -188,60 +188,60 @@ func (c *Core) message(m Message) {
 	switch m := m.(type) {
 	case Heartbeat:
 		if from == c.peer() {
-			c.heartbeat(m)
+			c.onHeartbeat(m)
 		}
 	case Ack:
-		c.heard(from, m.FromBoot)
+		c.markSeen(from, m.FromBoot)
 		if m.Boot == c.boot || c.mutant.has(mutantAckOfOtherBoot) {
-			c.acked(m)
+			c.onAck(m)
 		}
 	case AskReply:
-		c.heard(from, m.FromBoot)
+		c.markSeen(from, m.FromBoot)
 		if m.Boot == c.boot {
-			c.answered(m)
+			c.onAskReply(m)
 		}
 	case ClaimReply:
-		c.heard(from, m.FromBoot)
+		c.markSeen(from, m.FromBoot)
 		if m.Boot == c.boot {
-			c.claimAnswered(m)
+			c.onClaimReply(m)
 		}
 	}
 }
 
 // onHeartbeat handles a heartbeat from the peer and acknowledges its leases.
-func (c *Core) heartbeat(m Heartbeat) {
-	c.heard(m.From, m.Boot)
-	if !c.fresh(m.From, m.Boot, m.Seq) {
+func (c *Core) onHeartbeat(m Heartbeat) {
+	c.markSeen(m.From, m.Boot)
+	if !c.acceptSeq(m.From, m.Boot, m.Seq) {
 		return
 	}
-	c.peerBeat = c.now
-	c.knows = c.knows || m.To == c.boot
-	c.shot.heard = true
+	c.peerBeatAt = c.now
+	c.peerSawBoot = c.peerSawBoot || m.To == c.boot
+	c.fence.peerSeen = true
 	if m.Cluster.newerThan(c.cluster) && c.clusterRefusal(m.Cluster) == "" {
-		c.changeCluster(m.Cluster)
+		c.applyCluster(m.Cluster)
 	}
 	for _, r := range m.Handovers {
-		c.gift(m.From, r)
+		c.acceptSwitchover(m.From, r)
 	}
-	ack := c.receive(m)
-	c.compare()
+	ack := c.acknowledge(m)
+	c.applyHeartbeatChanges()
 	for _, r := range m.Renewals {
 		if r.Gone {
 			ack.Beat = c.seq
 		}
 	}
-	c.do(Send{To: m.From, Message: ack})
+	c.emit(Send{To: m.From, Message: ack})
 }
 
 // sendHeartbeat sends one heartbeat to the peer and, unless they can be skipped, to the witnesses.
-func (c *Core) beat() {
+func (c *Core) sendHeartbeat() {
 	to := c.voters()
-	if c.calm() {
+	if c.canSkipWitness() {
 		to = to[:1]
 	} else {
-		c.thirdAt = c.now
+		c.witnessBeatAt = c.now
 	}
-	c.beatAt, c.urgent = c.now, false
+	c.heartbeatAt, c.sendNow = c.now, false
 	if len(to) == 0 {
 		return
 	}
@@ -255,19 +255,19 @@ func (c *Core) beat() {
 			hb.Renewals = append(hb.Renewals, r.shared())
 		}
 		if r.Handed {
-			if h := &c.guests[i].hold; h.given == 0 {
-				h.given = hb.Seq
+			if h := &c.guests[i].hold; h.switchoverSeq == 0 {
+				h.switchoverSeq = hb.Seq
 			}
 			hb.Handovers = append(hb.Handovers, r.shared())
 		}
 	}
 	for _, id := range to {
-		c.do(Send{To: id, Message: hb})
+		c.emit(Send{To: id, Message: hb})
 	}
 }
 
 func (c *Core) reply(id uint64, code Code, text string) {
 	if id != 0 {
-		c.do(Reply{ID: id, Code: code, Text: text})
+		c.emit(Reply{ID: id, Code: code, Text: text})
 	}
 }

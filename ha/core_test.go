@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func ackFor(b *bench, hb Heartbeat, from NodeID) Ack {
+func ackFor(b *harness, hb Heartbeat, from NodeID) Ack {
 	ack := Ack{From: from, FromBoot: 1, Boot: hb.Boot, Seq: hb.Seq}
 	for _, r := range hb.Renewals {
 		ack.Grants = append(ack.Grants, Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev, OK: true})
@@ -16,9 +16,9 @@ func ackFor(b *bench, hb Heartbeat, from NodeID) Ack {
 
 // A lease counts from the time at which the acknowledged heartbeat was sent.
 func TestLeaseCountsFromSending(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.down[nodeB], b.down[third] = true, true
-	b.feed(nodeA, Own{Record: Record{Guest: "web", Run: true, Level: LevelResume}})
+	b := newHarness(t, ModeWitness)
+	b.down[nodeB], b.down[witness1] = true, true
+	b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Run: true, Level: LevelResume}})
 	sent, _ := last[Send](b, nodeA)
 	hb := sent.Message.(Heartbeat)
 	at := b.now
@@ -29,17 +29,17 @@ func TestLeaseCountsFromSending(t *testing.T) {
 		t.Fatalf("deadline %d, want %d", renew.Deadline, want)
 	}
 	b.run(3 * time.Second)
-	b.all[nodeA] = nil
-	b.feed(nodeA, Received{Message: ackFor(b, hb, third)})
+	b.actions[nodeA] = nil
+	b.feed(nodeA, Received{Message: ackFor(b, hb, witness1)})
 	if _, ok := last[Renew](b, nodeA); ok {
 		t.Error("an acknowledgement of a heartbeat older than a lease gave one")
 	}
 }
 
 func TestForeignAcknowledgementsDoNotCount(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.down[nodeB], b.down[third] = true, true
-	b.feed(nodeA, Own{Record: Record{Guest: "web", Run: true, Level: LevelResume}})
+	b := newHarness(t, ModeWitness)
+	b.down[nodeB], b.down[witness1] = true, true
+	b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Run: true, Level: LevelResume}})
 	sent, _ := last[Send](b, nodeA)
 	hb := sent.Message.(Heartbeat)
 	stale := hb
@@ -58,7 +58,7 @@ func TestForeignAcknowledgementsDoNotCount(t *testing.T) {
 
 // When the clock goes back, the core's time does not follow, and an alarm is raised.
 func TestClockGoesBack(t *testing.T) {
-	b := newBench(t, ModeNone)
+	b := newHarness(t, ModeNone)
 	c := b.core[nodeA]
 	c.Step(b.now+Time(second), Tick{})
 	list := c.Step(b.now, Tick{})
@@ -78,15 +78,15 @@ func TestClockGoesBack(t *testing.T) {
 
 // A node that learns from the witness that it owns a guest, without having promised the epoch,
 // waits for the leases that it granted to expire.
-func TestQuietAfterOwnAcknowledgements(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.guest()
+func TestInheritedOwnerWaitsForOldLeases(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addProtectedGuest()
 	granted := b.now
 	b.stop(nodeA)
 	r := b.disk[nodeB]["web"].shared()
 	r.Epoch, r.Rev, r.Owner, r.Standby = 2, 0, nodeB, nodeA
 	b.witness.find("web").rec = r
-	b.feed(nodeB, Received{Message: Ack{From: third, FromBoot: 1, Boot: 1, Seq: 1, Records: []Record{r}}})
+	b.feed(nodeB, Received{Message: Ack{From: witness1, FromBoot: 1, Boot: 1, Seq: 1, Records: []Record{r}}})
 	for {
 		if _, ok := last[TakeOver](b, nodeB); ok {
 			break
@@ -103,15 +103,15 @@ func TestQuietAfterOwnAcknowledgements(t *testing.T) {
 
 // The wait for old leases ends as soon as the former owner itself announces the switchover, however
 // late that message arrives.
-func TestGiftAfterTheWitnessToldOfIt(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.guest()
+func TestLateSwitchoverMessageEndsWait(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addProtectedGuest()
 	granted := b.now
 	b.stop(nodeA)
 	r := b.disk[nodeB]["web"].shared()
 	r.Epoch, r.Rev, r.Owner, r.Standby = 2, 0, nodeB, nodeA
 	b.witness.find("web").rec = r
-	b.feed(nodeB, Received{Message: Ack{From: third, FromBoot: 1, Boot: 1, Seq: 1, Records: []Record{r}}})
+	b.feed(nodeB, Received{Message: Ack{From: witness1, FromBoot: 1, Boot: 1, Seq: 1, Records: []Record{r}}})
 	b.feed(nodeB, Received{Message: Heartbeat{From: nodeA, Boot: 1, Seq: 1 << 20, Cluster: b.core[nodeB].cluster, Handovers: []Record{r}}})
 	b.run(300 * time.Millisecond)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
@@ -121,39 +121,39 @@ func TestGiftAfterTheWitnessToldOfIt(t *testing.T) {
 
 // If the first announcement of a switchover is lost and the new owner learns of it from the
 // witness, the former owner keeps announcing it, even after it has seen the new owner's heartbeats.
-func TestGiftIsRepeated(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.guest()
-	way := [2]NodeID{nodeA, nodeB}
-	b.cut[way] = true
-	given := b.now
-	b.feed(nodeA, Handover{ID: 7, Guest: "web"})
+func TestSwitchoverIsRepeated(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addProtectedGuest()
+	aToB := [2]NodeID{nodeA, nodeB}
+	b.cut[aToB] = true
+	switchedAt := b.now
+	b.feed(nodeA, Switchover{ID: 7, Guest: "web"})
 	for n := 0; n < 50 && b.disk[nodeB]["web"].Owner != nodeB; n++ {
 		b.run(20 * time.Millisecond)
 	}
 	if r := b.disk[nodeB]["web"]; r.Owner != nodeB {
 		t.Fatalf("the witness has not told of it: %+v", r)
 	}
-	b.cut[way] = false
+	b.cut[aToB] = false
 	b.run(400 * time.Millisecond)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
-		t.Errorf("not taken over %v after its owner gave it away", time.Duration(b.now-given))
+		t.Errorf("not taken over %v after its owner gave it away", time.Duration(b.now-switchedAt))
 	}
 }
 
 // The wait for the former owner's leases still applies after the agent restarts in the middle of
 // it.
-func TestQuietOutlivesRestart(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.guest()
+func TestOldLeaseWaitSurvivesRestart(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addProtectedGuest()
 	b.stop(nodeA)
 	r := b.disk[nodeB]["web"].shared()
-	r.Epoch, r.Rev, r.Owner, r.Standby, r.Taking, r.Bound = 2, 1, nodeB, nodeA, true, third
+	r.Epoch, r.Rev, r.Owner, r.Standby, r.Taking, r.Bound = 2, 1, nodeB, nodeA, true, witness1
 	b.disk[nodeB]["web"] = r
 	b.witness.find("web").rec = r.shared()
-	b.all[nodeB] = nil
+	b.actions[nodeB] = nil
 	start := b.now
-	b.back(nodeB)
+	b.restart(nodeB)
 	b.run(4 * second)
 	if _, ok := last[TakeOver](b, nodeB); !ok {
 		t.Fatal("the takeover was forgotten")
@@ -168,21 +168,21 @@ func TestQuietOutlivesRestart(t *testing.T) {
 }
 
 // A promise survives a restart, is claimed again, and ends with the witness's answer.
-func TestPromiseOutlivesRestart(t *testing.T) {
+func TestPromiseSurvivesRestart(t *testing.T) {
 	for _, grant := range []bool{true, false} {
-		b := newBench(t, ModeWitness)
-		b.guest()
+		b := newHarness(t, ModeWitness)
+		b.addProtectedGuest()
 		b.stop(nodeA)
-		b.part(nodeB, third)
+		b.partition(nodeB, witness1)
 		r := b.disk[nodeB]["web"]
 		r.Promised = 2
 		b.disk[nodeB]["web"] = r
 		b.run(3 * second)
 		b.stop(nodeB)
-		b.back(nodeB)
-		b.join(nodeA, nodeB)
+		b.restart(nodeB)
+		b.reconnect(nodeA, nodeB)
 		if !grant {
-			b.back(nodeA)
+			b.restart(nodeA)
 			b.run(500 * time.Millisecond) // runs on the witness's leases
 			if got := b.core[nodeA].Status().Guests[0]; got.Deadline <= b.now {
 				t.Fatal("the witness does not renew")
@@ -191,7 +191,7 @@ func TestPromiseOutlivesRestart(t *testing.T) {
 				t.Fatal("the promise is gone")
 			}
 		}
-		b.join(nodeB, third)
+		b.reconnect(nodeB, witness1)
 		b.run(second)
 		rec := b.disk[nodeB]["web"]
 		if rec.Promised != 0 || (rec.Owner == nodeB) != grant {
@@ -202,27 +202,27 @@ func TestPromiseOutlivesRestart(t *testing.T) {
 
 // Engine events received while the store is failing are replayed later, in order.
 func TestEngineEventsSurviveStoreFailure(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.guest()
-	b.all[nodeA] = nil
-	b.broken[nodeA] = true
+	b := newHarness(t, ModeWitness)
+	b.addProtectedGuest()
+	b.actions[nodeA] = nil
+	b.storeFails[nodeA] = true
 	b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1})
 	b.feed(nodeA, SetRun{ID: 9, Guest: "web"})
 	if reply, _ := last[Reply](b, nodeA); reply.ID != 9 || reply.Code != CodeStorage {
 		t.Errorf("reply %+v, want a storage error", reply)
 	}
-	if _, ok := last[Detached](b, nodeA); ok {
+	if _, ok := last[ReplicaDetached](b, nodeA); ok {
 		t.Fatal("detached without a stored record")
 	}
 	b.run(second)
-	if b.disk[third]["web"].Outdated {
+	if b.disk[witness1]["web"].Outdated {
 		t.Fatal("the witness heard what was never stored")
 	}
-	b.broken[nodeA] = false
+	b.storeFails[nodeA] = false
 	b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1, InSync: true})
 	b.run(second)
 	r := b.disk[nodeA]["web"]
-	if r.Outdated || !r.Run || b.core[nodeA].Status().Storage == false {
+	if r.Outdated || !r.Run || b.core[nodeA].Status().StorageOK == false {
 		t.Errorf("ended as %+v, want in sync and running", r)
 	}
 	if r.Rev != 4 {
@@ -231,9 +231,9 @@ func TestEngineEventsSurviveStoreFailure(t *testing.T) {
 }
 
 // Durable actions come first in a list, and no message is sent after the store fails.
-func TestNothingLeavesBeforeItIsStored(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.guest()
+func TestPersistPrecedesSend(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addProtectedGuest()
 	list := b.core[nodeA].Step(b.now, ReplicaState{Guest: "web", Epoch: 1})
 	if _, ok := list[0].(Persist); !ok {
 		t.Fatalf("the list begins with %T", list[0])
@@ -251,9 +251,9 @@ func TestNothingLeavesBeforeItIsStored(t *testing.T) {
 }
 
 func TestRequests(t *testing.T) {
-	own := func(id GuestID) Own { return Own{ID: 5, Record: Record{Guest: id, Run: true}} }
+	own := func(id GuestID) AddGuest { return AddGuest{ID: 5, Record: Record{Guest: id, Run: true}} }
 	cluster := func(change func(*Cluster)) SetCluster {
-		c := Cluster{Gen: 2, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeWitness, Witness: third}
+		c := Cluster{Gen: 2, By: nodeA, Nodes: [2]NodeID{nodeA, nodeB}, Mode: ModeWitness, Witness: witness1}
 		change(&c)
 		return SetCluster{ID: 5, Cluster: c}
 	}
@@ -265,16 +265,16 @@ func TestRequests(t *testing.T) {
 	}{
 		"own twice":              {nodeA, own("web"), CodeConflict, "exists"},
 		"own without id":         {nodeA, own(""), CodeInvalid, "id"},
-		"forget unknown":         {nodeA, Forget{ID: 5, Guest: "x"}, CodeNotFound, ""},
-		"forget the peer's":      {nodeB, Forget{ID: 5, Guest: "web"}, CodeNotOwner, "node-a"},
+		"forget unknown":         {nodeA, RemoveGuest{ID: 5, Guest: "x"}, CodeNotFound, ""},
+		"forget the peer's":      {nodeB, RemoveGuest{ID: 5, Guest: "web"}, CodeNotOwner, "node-a"},
 		"level unknown":          {nodeA, SetLevel{ID: 5, Guest: "web", Level: "gold"}, CodeInvalid, "gold"},
 		"level":                  {nodeA, SetLevel{ID: 5, Guest: "web", Level: LevelFT}, OK, ""},
 		"promote own":            {nodeA, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeConflict, "already"},
 		"promote unconfirmed":    {nodeB, Promote{ID: 5, Guest: "web"}, CodeUnsafe, "confirm"},
 		"promote, owner alive":   {nodeB, Promote{ID: 5, Guest: "web", ConfirmPeerOff: true}, CodeUnsafe, "alive"},
-		"handover of the peer's": {nodeB, Handover{ID: 5, Guest: "web"}, CodeNotOwner, ""},
+		"handover of the peer's": {nodeB, Switchover{ID: 5, Guest: "web"}, CodeNotOwner, ""},
 		"unknown mode":           {nodeA, cluster(func(c *Cluster) { c.Mode = "luck" }), CodeConflict, "luck"},
-		"bias of a stranger":     {nodeA, cluster(func(c *Cluster) { c.Mode, c.Bias = ModeBias, third }), CodeConflict, "needs one of"},
+		"bias of a stranger":     {nodeA, cluster(func(c *Cluster) { c.Mode, c.Bias = ModeBias, witness1 }), CodeConflict, "needs one of"},
 		"endless fence delay":    {nodeA, cluster(func(c *Cluster) { c.Mode, c.FenceDelay = ModeFence, 2*time.Hour }), CodeConflict, "fence delay"},
 		"witness without name":   {nodeA, cluster(func(c *Cluster) { c.Witness = "" }), CodeConflict, "needs"},
 		"node as witness":        {nodeA, cluster(func(c *Cluster) { c.Witness = nodeB }), CodeConflict, "cannot"},
@@ -284,12 +284,12 @@ func TestRequests(t *testing.T) {
 		"leave with peer's":      {nodeB, cluster(func(c *Cluster) { c.Nodes[0] = "" }), CodeConflict, "still owns"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBench(t, ModeWitness)
-			b.guest()
-			b.all[c.on] = nil
+			b := newHarness(t, ModeWitness)
+			b.addProtectedGuest()
+			b.actions[c.on] = nil
 			b.feed(c.on, c.ev)
 			n := 0
-			for _, a := range b.all[c.on] {
+			for _, a := range b.actions[c.on] {
 				if r, ok := a.(Reply); ok {
 					n++
 					if r.ID != 5 || r.Code != c.code || !strings.Contains(r.Text, c.text) {
@@ -311,7 +311,7 @@ func TestJoin(t *testing.T) {
 		t.Fatal(err)
 	}
 	forever := false
-	for _, a := range c.Step(1, Own{Record: Record{Guest: "web", Run: true, Level: LevelResume}}) {
+	for _, a := range c.Step(1, AddGuest{Record: Record{Guest: "web", Run: true, Level: LevelResume}}) {
 		if r, ok := a.(Renew); ok && r.Deadline == Forever {
 			forever = true
 		}
@@ -328,26 +328,26 @@ func TestJoin(t *testing.T) {
 
 // A node that lost its record of a guest can re-add the guest at an epoch above the other voters',
 // but may not run it until the peer has acknowledged that.
-func TestOwnAgain(t *testing.T) {
+func TestReAddLostGuest(t *testing.T) {
 	for _, level := range []Level{LevelNone, LevelRestart} {
-		b := newBench(t, ModeWitness)
-		b.feed(nodeA, Own{Record: Record{Guest: "web", Level: level}})
+		b := newHarness(t, ModeWitness)
+		b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Level: level}})
 		b.run(second)
 		b.stop(nodeA)
 		b.run(5 * second)
 		b.disk[nodeA] = map[GuestID]Record{}
-		b.back(nodeA)
+		b.restart(nodeA)
 		b.run(second)
 		if list := b.core[nodeA].Status().Guests; len(list) != 0 {
 			t.Fatalf("it knows %+v", list)
 		}
-		b.part(nodeA, nodeB)
-		b.part(nodeA, third)
-		b.feed(nodeA, Own{Record: Record{Guest: "web", Level: level, Epoch: 3}})
+		b.partition(nodeA, nodeB)
+		b.partition(nodeA, witness1)
+		b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Level: level, Epoch: 3}})
 		if at := b.core[nodeA].Status().Guests[0]; at.Deadline != 0 {
 			t.Errorf("nobody has heard of it, and it may run: %+v", at)
 		}
-		b.join(nodeA, nodeB)
+		b.reconnect(nodeA, nodeB)
 		b.run(second)
 		if at := b.core[nodeA].Status().Guests[0]; at.Owner != nodeA || at.Epoch != 3 || at.Deadline <= b.now {
 			t.Errorf("the owner: %+v", at)
@@ -360,11 +360,11 @@ func TestOwnAgain(t *testing.T) {
 
 // An unprotected guest keeps running when all other voters are lost.
 func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
-	b := newBench(t, ModeWitness)
-	b.feed(nodeA, Own{Record: Record{Guest: "web", Run: true}})
+	b := newHarness(t, ModeWitness)
+	b.feed(nodeA, AddGuest{Record: Record{Guest: "web", Run: true}})
 	b.run(second)
 	b.stop(nodeB)
-	b.stop(third)
+	b.stop(witness1)
 	b.run(5 * second)
 	if got := b.core[nodeA].Status().Guests[0].Deadline; got != Forever {
 		t.Errorf("deadline %d, want none", got)
@@ -374,9 +374,9 @@ func TestUnprotectedGuestNeedsNoLease(t *testing.T) {
 	if got := b.core[nodeA].Status().Guests[0]; got.Bound != "" || got.Deadline != Forever {
 		t.Errorf("bound to %q without a first lease", got.Bound)
 	}
-	b.back(third)
+	b.restart(witness1)
 	b.run(second)
-	if got := b.core[nodeA].Status().Guests[0]; got.Bound != third || got.Deadline == Forever {
+	if got := b.core[nodeA].Status().Guests[0]; got.Bound != witness1 || got.Deadline == Forever {
 		t.Errorf("still not bound: %+v", got)
 	}
 }
@@ -392,7 +392,7 @@ func TestBadSetups(t *testing.T) {
 			t.Errorf("%s: accepted", name)
 		}
 	}
-	if _, err := NewWitness(WitnessSetup{Self: third, Timing: DefaultTiming()}); err == nil {
+	if _, err := NewWitness(WitnessSetup{Self: witness1, Timing: DefaultTiming()}); err == nil {
 		t.Error("a witness without an incarnation is accepted")
 	}
 }
@@ -400,23 +400,23 @@ func TestBadSetups(t *testing.T) {
 // A delayed heartbeat from a former owner does not bring back a guest that has since failed over
 // and been removed.
 func TestLateHeartbeatAfterRemoval(t *testing.T) {
-	b := newBench(t, ModeBias)
-	b.guest() // A owns the guest; B is the preferred node
-	b.part(nodeA, nodeB)
+	b := newHarness(t, ModeBias)
+	b.addProtectedGuest() // A owns the guest; B is the preferred node
+	b.partition(nodeA, nodeB)
 	b.run(4 * second) // B takes the guest over
-	said := func(list []Action, what func(Message) bool) (found Message) {
+	lastSent := func(list []Action, match func(Message) bool) (found Message) {
 		for _, a := range list {
-			if send, ok := a.(Send); ok && what(send.Message) {
+			if send, ok := a.(Send); ok && match(send.Message) {
 				found = send.Message
 			}
 		}
 		return found
 	}
-	beat := func(m Message) bool { _, ok := m.(Heartbeat); return ok }
-	late := said(b.all[nodeA], beat)
-	b.feed(nodeB, Forget{Guest: "web"})
-	told := said(b.all[nodeB], beat)
-	ack := said(b.step(nodeA, Received{Message: told}), func(m Message) bool { _, ok := m.(Ack); return ok })
+	isHeartbeat := func(m Message) bool { _, ok := m.(Heartbeat); return ok }
+	late := lastSent(b.actions[nodeA], isHeartbeat)
+	b.feed(nodeB, RemoveGuest{Guest: "web"})
+	removal := lastSent(b.actions[nodeB], isHeartbeat)
+	ack := lastSent(b.step(nodeA, Received{Message: removal}), func(m Message) bool { _, ok := m.(Ack); return ok })
 	b.step(nodeB, Received{Message: ack})
 	if b.core[nodeB].find("web") != nil {
 		t.Fatal("b still knows the removed guest")

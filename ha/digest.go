@@ -66,22 +66,22 @@ func (d *digest) voter(v *voter) {
 	d.text(string(v.self))
 	d.num(v.boot)
 	d.time(v.start)
-	d.flags(v.broken, v.stored)
+	d.flags(v.storeFailed, v.didPersist)
 	d.num(uint64(len(v.guests)))
 	for i := range v.guests {
 		g := &v.guests[i]
 		d.record(g.rec)
-		d.flags(g.saved)
-		d.time(g.granted)
-		own := g.part
-		if own == nil {
-			own = &part{}
+		d.flags(g.persisted)
+		d.time(g.lastGranted)
+		roles := g.nodeRoles
+		if roles == nil {
+			roles = &nodeRoles{}
 		}
-		d.holding(&own.hold)
-		d.candidacy(&own.cand)
+		d.ownerState(&roles.hold)
+		d.candidacy(&roles.cand)
 	}
-	d.num(uint64(len(v.scrub)))
-	for _, id := range v.scrub {
+	d.num(uint64(len(v.toErase)))
+	for _, id := range v.toErase {
 		d.text(string(id))
 	}
 	d.num(uint64(len(v.senders)))
@@ -92,24 +92,24 @@ func (d *digest) voter(v *voter) {
 	}
 }
 
-func (d *digest) holding(h *holding) {
-	for _, t := range []Time{h.peer, h.witness, h.deadline, h.renewed, h.quiet, h.since} {
+func (d *digest) ownerState(h *ownerState) {
+	for _, t := range []Time{h.peerDeadline, h.witnessDeadline, h.deadline, h.renewedAt, h.quietUntil, h.since} {
 		d.time(t)
 	}
-	d.text(string(h.from))
+	d.text(string(h.witnessID))
 	d.text(string(h.armFor))
-	for _, n := range []uint64{h.peerRev, h.witnessRev, h.shotRev, h.offRev, h.goneBoot, h.goneBeat, h.arm, h.settled, h.given, h.leaseRev, uint64(h.length)} {
+	for _, n := range []uint64{h.peerRev, h.witnessRev, h.fenceRev, h.peerOffRev, h.removalBoot, h.removalSeq, h.arm, h.settledRev, h.switchoverSeq, h.leaseRev, uint64(h.leaseLength)} {
 		d.num(n)
 	}
-	d.flags(h.armSent, h.sure, h.takeSent, h.detach, h.attach)
+	d.flags(h.armSent, h.confirmed, h.takeOverSent, h.awaitDetach, h.awaitAttach)
 }
 
 func (d *digest) candidacy(k *candidacy) {
-	d.flags(k.ready, k.force, k.accept, k.shooting)
-	for _, n := range []uint64{k.epoch, k.sequence, k.askFirst, k.claimID, k.claimTo, k.forceID} {
+	d.flags(k.ready, k.force, k.acceptOutdated, k.awaitFence)
+	for _, n := range []uint64{k.epoch, k.sequence, k.firstAskSeq, k.claimID, k.witnessBoot, k.promoteID} {
 		d.num(n)
 	}
-	for _, t := range []Time{k.askedAt, k.claimAt, k.forceEnd} {
+	for _, t := range []Time{k.askedAt, k.claimSentAt, k.promoteDeadline} {
 		d.time(t)
 	}
 }
@@ -117,18 +117,18 @@ func (d *digest) candidacy(k *candidacy) {
 // Digest returns a canonical encoding of all state that affects the core's future behaviour: cores
 // with equal digests behave the same. Notes already emitted and the undo state are left out.
 func (c *Core) Digest(now Time) string {
-	d := &digest{now: now, cap: max(c.pace.patience+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
+	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.Grace)) + 1}
 	d.voter(&c.voter)
 	d.cluster(c.cluster)
-	d.flags(c.clusterSafe, c.clusterDisk == c.cluster, c.urgent, c.peerUp, c.knows, c.shot.heard)
-	for _, n := range []uint64{c.seq, c.claims, c.arms, c.shot.last, c.shot.id, uint64(len(c.retry))} {
+	d.flags(c.clusterStored, c.storedCluster == c.cluster, c.sendNow, c.peerUp, c.peerSawBoot, c.fence.peerSeen)
+	for _, n := range []uint64{c.seq, c.lastClaimID, c.lastArm, c.fence.lastID, c.fence.id, uint64(len(c.retry))} {
 		d.num(n)
 	}
-	for _, t := range []Time{c.beatAt, c.thirdAt, c.peerBeat, c.lastTick, c.since, c.shot.again, c.shot.off} {
+	for _, t := range []Time{c.heartbeatAt, c.witnessBeatAt, c.peerBeatAt, c.lastTick, c.configuredAt, c.fence.retryAt, c.fence.offAt} {
 		d.time(t)
 	}
 	for _, s := range c.sent {
-		if now-s.at <= c.pace.lease {
+		if now-s.at <= c.timers.lease {
 			d.num(c.seq - s.seq)
 			d.time(s.at)
 		}
@@ -136,8 +136,8 @@ func (c *Core) Digest(now Time) string {
 	for _, k := range c.contacts {
 		d.text(string(k.id))
 		d.num(k.boot)
-		d.time(k.at)
-		d.time(k.back)
+		d.time(k.lastSeen)
+		d.time(k.reachableSince)
 	}
 	for _, a := range c.alarms {
 		d.text(string(a.kind))
@@ -148,7 +148,7 @@ func (c *Core) Digest(now Time) string {
 
 // Digest returns a canonical encoding of the witness's state. See Core.Digest.
 func (w *Witness) Digest(now Time) string {
-	d := &digest{now: now, cap: w.longest(w.window) + 1}
+	d := &digest{now: now, cap: w.maxWindow(w.window) + 1}
 	d.voter(&w.voter)
 	for _, k := range w.claims {
 		d.text(string(k.from))

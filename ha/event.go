@@ -25,14 +25,14 @@ type WitnessLink struct{ Up bool }
 // Record, and the core fills in the rest. To re-add a guest whose record this node has lost, the
 // caller also sets an Epoch above all earlier ones, and must be sure that no other node runs or can
 // claim the guest.
-type Own struct {
+type AddGuest struct {
 	ID     uint64
 	Record Record
 }
 
 // RemoveGuest removes a guest that this node owns and that the caller has stopped. Until Settled
 // follows, a standby that is cut off may still fail the guest over and so revive it.
-type Forget struct {
+type RemoveGuest struct {
 	ID    uint64
 	Guest GuestID
 }
@@ -115,7 +115,7 @@ type Promote struct {
 // Switchover transfers ownership of a guest to the peer. The caller must have stopped the guest
 // permanently on this node and revoked its guard's lease. The peer must have all of the guest's
 // state: either a replica that is in sync, or the result of a completed migration (Streamed).
-type Handover struct {
+type Switchover struct {
 	ID       uint64
 	Guest    GuestID
 	Streamed bool
@@ -126,8 +126,8 @@ func (Received) event()       {}
 func (PersistFailed) event()  {}
 func (PeerLink) event()       {}
 func (WitnessLink) event()    {}
-func (Own) event()            {}
-func (Forget) event()         {}
+func (AddGuest) event()       {}
+func (RemoveGuest) event()    {}
 func (SetRun) event()         {}
 func (SetLevel) event()       {}
 func (SetCluster) event()     {}
@@ -137,14 +137,14 @@ func (Armed) event()          {}
 func (TakenOver) event()      {}
 func (Fenced) event()         {}
 func (Promote) event()        {}
-func (Handover) event()       {}
+func (Switchover) event()     {}
 
 // requestID returns the ID of a request, or 0 if the event is not a request.
 func requestID(ev Event) uint64 {
 	switch e := ev.(type) {
-	case Own:
+	case AddGuest:
 		return e.ID
-	case Forget:
+	case RemoveGuest:
 		return e.ID
 	case SetRun:
 		return e.ID
@@ -154,7 +154,7 @@ func requestID(ev Event) uint64 {
 		return e.ID
 	case Promote:
 		return e.ID
-	case Handover:
+	case Switchover:
 		return e.ID
 	}
 	return 0
@@ -162,7 +162,7 @@ func requestID(ev Event) uint64 {
 
 // needsReplay reports whether the core must replay the event after a failed persist, because the
 // caller will not send it again.
-func keepsOn(ev Event) bool {
+func needsReplay(ev Event) bool {
 	switch ev.(type) {
 	case ReplicaState, CandidateState, Armed, TakenOver, Fenced, PeerLink, WitnessLink:
 		return true

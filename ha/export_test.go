@@ -5,34 +5,34 @@ type Mutant = mutant
 
 // The mutants of mutant.go, exported for external tests.
 const (
-	MutantLeaseFromReceipt   = mutantLeaseFromReceipt
-	MutantNoPromise          = mutantNoPromise
-	MutantNoRestartWait      = mutantNoRestartWait
-	MutantAckAfterPromise    = mutantAckAfterPromise
-	MutantDetachAtOnce       = mutantDetachAtOnce
-	MutantForeverAtOnce      = mutantForeverAtOnce
-	MutantNoQuiet            = mutantNoQuiet
-	MutantSayBeforeStored    = mutantSayBeforeStored
-	MutantOldRevision        = mutantOldRevision
-	MutantRefusalNotFinal    = mutantRefusalNotFinal
-	MutantOutdatedClaims     = mutantOutdatedClaims
-	MutantHandoverKeepsEpoch = mutantHandoverKeepsEpoch
-	MutantArmAtOnce          = mutantArmAtOnce
-	MutantKnownAnyRevision   = mutantKnownAnyRevision
-	MutantBuryEarly          = mutantBuryEarly
-	MutantLearnSameEpoch     = mutantLearnSameEpoch
-	MutantAckOfOtherBoot     = mutantAckOfOtherBoot
-	MutantNoDistrust         = mutantNoDistrust
-	MutantSeizeKeepsEpoch    = mutantSeizeKeepsEpoch
-	MutantNoColdStartWait    = mutantNoColdStartWait
-	MutantForceBreaksLeases  = mutantForceBreaksLeases
-	MutantAskIsEnough        = mutantAskIsEnough
-	MutantGrantNotNoted      = mutantGrantNotNoted
-	MutantUnconfirmedShot    = mutantUnconfirmedShot
-	MutantFencedColdStart    = mutantFencedColdStart
-	MutantShortenAtOnce      = mutantShortenAtOnce
-	MutantAnyLength          = mutantAnyLength
-	MutantUnheardOwner       = mutantUnheardOwner
+	MutantLeaseFromReceipt     = mutantLeaseFromReceipt
+	MutantNoPromise            = mutantNoPromise
+	MutantNoRestartWait        = mutantNoRestartWait
+	MutantAckAfterPromise      = mutantAckAfterPromise
+	MutantDetachAtOnce         = mutantDetachAtOnce
+	MutantForeverAtOnce        = mutantForeverAtOnce
+	MutantNoQuietWait          = mutantNoQuietWait
+	MutantSendBeforePersist    = mutantSendBeforePersist
+	MutantOldRevision          = mutantOldRevision
+	MutantRefusalNotFinal      = mutantRefusalNotFinal
+	MutantOutdatedClaims       = mutantOutdatedClaims
+	MutantSwitchoverKeepsEpoch = mutantSwitchoverKeepsEpoch
+	MutantArmAtOnce            = mutantArmAtOnce
+	MutantKnownAnyRevision     = mutantKnownAnyRevision
+	MutantPurgeEarly           = mutantPurgeEarly
+	MutantLearnSameEpoch       = mutantLearnSameEpoch
+	MutantAckOfOtherBoot       = mutantAckOfOtherBoot
+	MutantTrustFailedWrite     = mutantTrustFailedWrite
+	MutantPromoteKeepsEpoch    = mutantPromoteKeepsEpoch
+	MutantNoColdStartWait      = mutantNoColdStartWait
+	MutantForceBreaksLeases    = mutantForceBreaksLeases
+	MutantAskIsEnough          = mutantAskIsEnough
+	MutantGrantNotRecorded     = mutantGrantNotRecorded
+	MutantUnconfirmedFence     = mutantUnconfirmedFence
+	MutantFencedColdStart      = mutantFencedColdStart
+	MutantShortenAtOnce        = mutantShortenAtOnce
+	MutantAnyLength            = mutantAnyLength
+	MutantUnseenOwner          = mutantUnseenOwner
 )
 
 // Mutate disables rules in a new core.
@@ -42,12 +42,12 @@ func (c *Core) Mutate(m Mutant) { c.mutate(m) }
 func (w *Witness) Mutate(m Mutant) { w.mutate(m) }
 
 // OmitWindowTerm removes one term ("drift", "stop" or "tick") from the core's window.
-func (c *Core) LeaveOut(term string) { c.leaveOut(term) }
+func (c *Core) OmitWindowTerm(term string) { c.omitWindowTerm(term) }
 
 // OmitWindowTerm removes one term ("drift", "stop" or "tick") from the witness's window.
-func (w *Witness) LeaveOut(term string) { w.leaveOut(term) }
+func (w *Witness) OmitWindowTerm(term string) { w.omitWindowTerm(term) }
 
-func (v *voter) leaveOut(term string) {
+func (v *voter) omitWindowTerm(term string) {
 	t := v.timing
 	switch term {
 	case "drift":
@@ -64,7 +64,7 @@ func (v *voter) mutate(m Mutant) {
 	v.mutant = m
 	if m.has(mutantNoRestartWait) {
 		for i := range v.guests {
-			v.guests[i].granted = v.start - 2*v.window
+			v.guests[i].lastGranted = v.start - 2*v.window
 		}
 	}
 }

@@ -7,32 +7,32 @@ import "fmt"
 // "Fencing" and "Bias" in ha/DESIGN.md.
 
 // fenceState tracks the fence operations against the peer.
-type shot struct {
-	id    uint64 // outstanding operation, or 0
-	heard bool   // the peer sent a heartbeat since the operation began, so it may be back
-	last  uint64 // highest ID used
-	again Time   // earliest retry after a failure
-	off   Time   // when the peer was last confirmed off
+type fenceState struct {
+	id       uint64 // outstanding operation, or 0
+	peerSeen bool   // the peer sent a heartbeat since the operation began, so it may be back
+	lastID   uint64 // highest ID used
+	retryAt  Time   // earliest retry after a failure
+	offAt    Time   // when the peer was last confirmed off
 }
 
 // witnesslessBlocker returns what prevents a failover in ModeFence or ModeBias. After startup, this
 // node and its peer must first have seen each other: while this node was down, the peer may have
 // continued without it, or an operator may have moved the guest.
-func (c *Core) aloneObstacle(g *guest) (Verdict, func() string) {
-	if (!c.knows || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnheardOwner) {
-		return OwnerUnheard, func() string {
+func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
+	if (!c.peerSawBoot || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnseenOwner) {
+		return OwnerNotSeen, func() string {
 			return fmt.Sprintf("%s has been silent since this node started; it may have continued without this node", g.rec.Owner)
 		}
 	}
-	if g.cand.shooting || c.cluster.Mode != ModeFence {
+	if g.cand.awaitFence || c.cluster.Mode != ModeFence {
 		return "", nil
 	}
-	if wait := c.pace.patience + c.fenceDelay(); c.now-c.peerBeat <= wait {
+	if wait := c.timers.failureTimeout + c.fenceDelay(); c.now-c.peerBeatAt <= wait {
 		return FenceDelayed, func() string {
-			return fmt.Sprintf("%s may switch this node off first; waiting until it has been silent for %s", g.rec.Owner, age(wait, 0))
+			return fmt.Sprintf("%s may switch this node off first; waiting until it has been silent for %s", g.rec.Owner, formatAge(wait, 0))
 		}
 	}
-	if c.shot.id == 0 && c.now < c.shot.again || c.shot.id != 0 && c.shot.heard {
+	if c.fence.id == 0 && c.now < c.fence.retryAt || c.fence.id != 0 && c.fence.peerSeen {
 		return FenceFailed, func() string { return fmt.Sprintf("%s could not be switched off; trying again soon", g.rec.Owner) }
 	}
 	return "", nil
@@ -40,10 +40,10 @@ func (c *Core) aloneObstacle(g *guest) (Verdict, func() string) {
 
 // takeOverByBias fails a guest over on this node's vote alone. That is safe because only this node
 // grants the owner's leases, and the last lease has expired.
-func (c *Core) takeByBias(g *guest) {
+func (c *Core) takeOverByBias(g *guest) {
 	former := g.rec.Owner
-	c.become(g, g.rec.Epoch+1, "")
-	g.hold.sure = true
+	c.becomeOwner(g, g.rec.Epoch+1, "")
+	g.hold.confirmed = true
 	c.explain(g, TookOver, func() string {
 		return fmt.Sprintf("took over from %s: its lease from this node has ended (mode bias)", former)
 	})
@@ -51,40 +51,40 @@ func (c *Core) takeByBias(g *guest) {
 
 // fenceOwner fences the guest's owner. Until the operation ends, this node acknowledges nothing for
 // the guest, so that the record on which it based the decision cannot change.
-func (c *Core) aim(g *guest) {
-	c.shoot()
-	g.cand.shooting = true
+func (c *Core) fenceOwner(g *guest) {
+	c.startFence()
+	g.cand.awaitFence = true
 	c.explain(g, Fencing, func() string { return fmt.Sprintf("%s is silent; switching it off", g.rec.Owner) })
 }
 
-func (c *Core) shoot() {
-	if c.shot.id != 0 {
+func (c *Core) startFence() {
+	if c.fence.id != 0 {
 		return
 	}
-	c.shot.last++
-	c.shot.id, c.shot.heard = c.shot.last, false
+	c.fence.lastID++
+	c.fence.id, c.fence.peerSeen = c.fence.lastID, false
 	for i := range c.guests {
 		if g := &c.guests[i]; g.rec.Owner == c.self {
-			g.hold.shotRev = g.rec.Rev
+			g.hold.fenceRev = g.rec.Rev
 		}
 	}
-	c.do(Fence{ID: c.shot.id, Node: c.peer()})
+	c.emit(Fence{ID: c.fence.id, Node: c.peer()})
 }
 
 // fencePreemptively fences an unreachable peer before the peer fences this node. It does so if the
 // peer could take over one of this node's guests, or if a guest's writes are blocked until the
 // peer's replica can no longer be promoted.
-func (c *Core) defend() {
+func (c *Core) fencePreemptively() {
 	peer := c.peer()
-	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.shot.again || c.hears(peer) || c.now-max(c.contact(peer).at, c.since) <= c.pace.patience+c.fenceDelay() {
+	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.fence.retryAt || c.isReachable(peer) || c.now-max(c.contact(peer).lastSeen, c.configuredAt) <= c.timers.failureTimeout+c.fenceDelay() {
 		return
 	}
 	for i := range c.guests {
 		g := &c.guests[i]
-		if !c.stalled(g) && !c.exposed(g) {
+		if !c.writesStalled(g) && !c.isClaimable(g) {
 			continue
 		}
-		c.shoot()
+		c.startFence()
 		c.explain(g, Fencing, func() string {
 			return fmt.Sprintf("%s is silent; switching it off so that this node can continue without it", peer)
 		})
@@ -93,16 +93,16 @@ func (c *Core) defend() {
 
 // writesStalled reports whether the guest's writes are blocked until the peer either stores that
 // its replica is outdated or is powered off.
-func (c *Core) stalled(g *guest) bool {
-	return g.rec.Owner == c.self && g.rec.Bound == FenceVote && g.hold.detach && g.rec.Outdated && !c.known(g)
+func (c *Core) writesStalled(g *guest) bool {
+	return g.rec.Owner == c.self && g.rec.Bound == FenceVote && g.hold.awaitDetach && g.rec.Outdated && !c.isRevisionStored(g)
 }
 
 // isClaimable reports whether the guest runs here and could be taken over by the peer, which is not
 // known to be powered off.
-func (c *Core) exposed(g *guest) bool {
+func (c *Core) isClaimable(g *guest) bool {
 	r := &g.rec
-	return r.Owner == c.self && r.Bound == FenceVote && r.Run && !r.Gone && !r.Outdated && g.hold.sure &&
-		c.shot.off <= c.contact(c.peer()).at
+	return r.Owner == c.self && r.Bound == FenceVote && r.Run && !r.Gone && !r.Outdated && g.hold.confirmed &&
+		c.fence.offAt <= c.contact(c.peer()).lastSeen
 }
 
 // fenceDelay returns how long this node waits beyond the window before it fences the peer. The node
@@ -123,27 +123,27 @@ func (c *Core) fenceDelay() Time {
 }
 
 // onFenced handles the result of a fence operation.
-func (c *Core) fenced(e Fenced) {
-	if e.ID == 0 || e.ID != c.shot.id {
+func (c *Core) onFenced(e Fenced) {
+	if e.ID == 0 || e.ID != c.fence.id {
 		return
 	}
-	c.shot.id = 0
-	if c.mutant.has(mutantUnconfirmedShot) {
+	c.fence.id = 0
+	if c.mutant.has(mutantUnconfirmedFence) {
 		e.OK = true
 	}
 	if e.OK {
-		c.shot.off = c.now
+		c.fence.offAt = c.now
 	} else {
-		c.shot.again = c.now + Time(c.timing.Grace)
+		c.fence.retryAt = c.now + Time(c.timing.Grace)
 	}
-	c.alarm(AlarmFence, "", !e.OK, fmt.Sprintf("%s could not be switched off: %s", c.peer(), e.Err))
+	c.setAlarm(AlarmFenceFailed, "", !e.OK, fmt.Sprintf("%s could not be switched off: %s", c.peer(), e.Err))
 	for i := range c.guests {
 		g := &c.guests[i]
 		switch {
 		case g.rec.Owner == c.self && e.OK:
-			g.hold.offRev = max(g.hold.offRev, g.hold.shotRev)
-		case g.rec.Owner != c.self && g.cand.shooting:
-			c.shotEnded(g, e)
+			g.hold.peerOffRev = max(g.hold.peerOffRev, g.hold.fenceRev)
+		case g.rec.Owner != c.self && g.cand.awaitFence:
+			c.finishFenceFailover(g, e)
 		}
 	}
 }
@@ -151,20 +151,20 @@ func (c *Core) fenced(e Fenced) {
 // finishFenceFailover decides whether to take over one guest of the fenced node. What was known
 // about the owner when fencing began still holds, but the user's settings or the local replica may
 // have changed.
-func (c *Core) shotEnded(g *guest, e Fenced) {
-	g.cand.shooting = false
+func (c *Core) finishFenceFailover(g *guest, e Fenced) {
+	g.cand.awaitFence = false
 	if !e.OK {
 		c.explain(g, FenceFailed, func() string {
 			return fmt.Sprintf("not taking over: %s could not be switched off: %s", g.rec.Owner, e.Err)
 		})
 		return
 	}
-	if verdict, reason := c.flagObstacle(g, FenceVote); verdict != "" {
+	if verdict, reason := c.recordBlocker(g, FenceVote); verdict != "" {
 		c.explain(g, verdict, func() string { return "not taking over: " + reason() })
 		return
 	}
 	former := g.rec.Owner
-	c.become(g, g.rec.Epoch+1, FenceVote)
-	g.hold.sure, g.hold.offRev = true, g.rec.Rev
+	c.becomeOwner(g, g.rec.Epoch+1, FenceVote)
+	g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
 	c.explain(g, TookOver, func() string { return fmt.Sprintf("took over from %s: it was switched off", former) })
 }

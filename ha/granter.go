@@ -6,7 +6,7 @@ import (
 )
 
 // grantRenewal grants or refuses one lease renewal. Nodes and the witness apply the same rule.
-func (v *voter) renew(from NodeID, r Record) Grant {
+func (v *voter) grantRenewal(from NodeID, r Record) Grant {
 	r = r.shared()
 	grant := Grant{Guest: r.Guest, Epoch: r.Epoch, Rev: r.Rev}
 	g := v.find(r.Guest)
@@ -21,7 +21,7 @@ func (v *voter) renew(from NodeID, r Record) Grant {
 		g = v.add(r.Guest)
 		g.rec = r
 	default:
-		if verdict := v.refuses(g, from, r); verdict != "" {
+		if verdict := v.renewalRefusal(g, from, r); verdict != "" {
 			grant.Verdict, grant.Record = verdict, g.rec.shared()
 			return grant
 		}
@@ -29,23 +29,23 @@ func (v *voter) renew(from NodeID, r Record) Grant {
 			g.adopt(r)
 		}
 		// A record stored by an older release of this agent lacks the lease length.
-		g.rec.Lease = v.longer(g.rec.Lease, r.Lease)
+		g.rec.Lease = v.longerLease(g.rec.Lease, r.Lease)
 	}
 	grant.OK, grant.Verdict = true, Granted
-	if !g.rec.Gone && !v.mutant.has(mutantGrantNotNoted) {
-		g.granted = v.now
+	if !g.rec.Gone && !v.mutant.has(mutantGrantNotRecorded) {
+		g.lastGranted = v.now
 	}
 	return grant
 }
 
-func (v *voter) refuses(g *guest, from NodeID, r Record) Verdict {
+func (v *voter) renewalRefusal(g *guest, from NodeID, r Record) Verdict {
 	switch {
 	case r.Epoch < g.rec.Epoch:
 		return StaleEpoch
 	case r.Epoch == g.rec.Epoch && from != g.rec.Owner:
 		return WrongOwner
-	case (g.rec.Promised > r.Epoch || (g.part != nil && g.cand.shooting)) && !v.mutant.has(mutantAckAfterPromise):
-		return PromisedAway
+	case (g.rec.Promised > r.Epoch || (g.nodeRoles != nil && g.cand.awaitFence)) && !v.mutant.has(mutantAckAfterPromise):
+		return EpochPromised
 	case r.Epoch == g.rec.Epoch && r.Rev < g.rec.Rev && !v.mutant.has(mutantOldRevision):
 		return StaleRevision
 	}
@@ -64,17 +64,17 @@ func (g *guest) adopt(r Record) {
 }
 
 // acknowledge processes the records in a heartbeat and returns the Ack.
-func (v *voter) receive(hb Heartbeat) Ack {
+func (v *voter) acknowledge(hb Heartbeat) Ack {
 	ack := Ack{From: v.self, FromBoot: v.boot, Boot: hb.Boot, Seq: hb.Seq, Lengths: true}
 	for _, r := range hb.Handovers {
-		v.handed(hb.From, r)
+		v.storeSwitchover(hb.From, r)
 	}
 	for _, r := range hb.Renewals {
-		ack.Grants = append(ack.Grants, v.renew(hb.From, r))
+		ack.Grants = append(ack.Grants, v.grantRenewal(hb.From, r))
 	}
 	for i := range v.guests {
 		rec := v.guests[i].rec
-		if rec.Owner == hb.From && !rec.Gone && !lists(hb.Renewals, rec.Guest) {
+		if rec.Owner == hb.From && !rec.Gone && !containsGuest(hb.Renewals, rec.Guest) {
 			ack.Records = append(ack.Records, rec.shared())
 		}
 	}
@@ -84,7 +84,7 @@ func (v *voter) receive(hb Heartbeat) Ack {
 
 // storeSwitchover records that a guest's owner transferred it to another node. It ignores a
 // transfer to this voter, which Core.acceptSwitchover handles.
-func (v *voter) handed(from NodeID, r Record) {
+func (v *voter) storeSwitchover(from NodeID, r Record) {
 	g := v.find(r.Guest)
 	if g == nil || r.Owner == v.self || g.rec.Owner != from || g.rec.Epoch+1 != r.Epoch {
 		return
@@ -97,7 +97,7 @@ func (v *voter) handed(from NodeID, r Record) {
 func (v *voter) dropTombstones(hb Heartbeat) {
 	for i := len(v.guests) - 1; i >= 0; i-- {
 		rec := v.guests[i].rec
-		if rec.Gone && rec.Owner == hb.From && !lists(hb.Renewals, rec.Guest) {
+		if rec.Gone && rec.Owner == hb.From && !containsGuest(hb.Renewals, rec.Guest) {
 			v.remove(rec.Guest)
 		}
 	}
@@ -105,7 +105,7 @@ func (v *voter) dropTombstones(hb Heartbeat) {
 
 // containsGuest reports whether a heartbeat renews a guest. Senders sort renewals by guest, which
 // makes the usual case fast, but the result does not depend on the order.
-func lists(renewals []Record, id GuestID) bool {
+func containsGuest(renewals []Record, id GuestID) bool {
 	if i := sort.Search(len(renewals), func(i int) bool { return renewals[i].Guest >= id }); i < len(renewals) && renewals[i].Guest == id {
 		return true
 	}
@@ -118,7 +118,7 @@ func lists(renewals []Record, id GuestID) bool {
 }
 
 // claimRefusal returns why the witness refuses an Ask or a Claim, or "" if it agrees.
-func (v *voter) objection(g *guest, from NodeID, epoch uint64, force bool) (Verdict, string) {
+func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (Verdict, string) {
 	r := g.rec
 	switch {
 	case r.Gone:
@@ -129,7 +129,7 @@ func (v *voter) objection(g *guest, from NodeID, epoch uint64, force bool) (Verd
 		return WrongEpoch, fmt.Sprintf("epoch %d does not follow epoch %d of %s", epoch, r.Epoch, r.Owner)
 	}
 	// Check the lease first: if the owner is alive, nothing else needs attention.
-	if verdict, reason := v.leaseObjection(g); verdict != "" && !(force && v.mutant.has(mutantForceBreaksLeases)) {
+	if verdict, reason := v.leaseBlocker(g); verdict != "" && !(force && v.mutant.has(mutantForceBreaksLeases)) {
 		return verdict, reason()
 	}
 	if !force {
@@ -151,16 +151,16 @@ func (v *voter) objection(g *guest, from NodeID, epoch uint64, force bool) (Verd
 
 // leaseBlocker returns a verdict while a lease that this voter acknowledged may still be valid, and
 // "" afterwards.
-func (v *voter) leaseObjection(g *guest) (Verdict, func() string) {
+func (v *voter) leaseBlocker(g *guest) (Verdict, func() string) {
 	switch {
-	case v.now-g.granted > v.windowOf(&g.rec):
+	case v.now-g.lastGranted > v.windowOf(&g.rec):
 		return "", nil
-	case g.granted == v.start:
+	case g.lastGranted == v.start:
 		return JustStarted, func() string {
-			return fmt.Sprintf("%s started %s ago; leases that it confirmed before may last %s longer", v.self, age(v.now, v.start), age(v.windowOf(&g.rec), 0))
+			return fmt.Sprintf("%s started %s ago; leases that it confirmed before may last %s longer", v.self, formatAge(v.now, v.start), formatAge(v.windowOf(&g.rec), 0))
 		}
 	}
 	return LeaseAlive, func() string {
-		return fmt.Sprintf("%s's lease was renewed by %s %s ago", g.rec.Owner, v.self, age(v.now, g.granted))
+		return fmt.Sprintf("%s's lease was renewed by %s %s ago", g.rec.Owner, v.self, formatAge(v.now, g.lastGranted))
 	}
 }

@@ -34,7 +34,7 @@ func TestWindow(t *testing.T) {
 }
 
 func granterWith(r Record) *voter {
-	v := newVoter(third, 1, DefaultTiming(), 0, nil)
+	v := newVoter(witness1, 1, DefaultTiming(), 0, nil)
 	v.now = Time(10 * time.Second)
 	if r.Guest != "" {
 		v.add(r.Guest).rec = r
@@ -43,41 +43,41 @@ func granterWith(r Record) *voter {
 }
 
 func TestRenewalRule(t *testing.T) {
-	have := Record{Guest: "web", Epoch: 5, Rev: 3, Owner: nodeA, Standby: nodeB, Run: true}
+	stored := Record{Guest: "web", Epoch: 5, Rev: 3, Owner: nodeA, Standby: nodeB, Run: true}
 	with := func(change func(*Record)) Record {
-		r := have
+		r := stored
 		change(&r)
 		return r
 	}
 	promised := with(func(r *Record) { r.Promised = 6 })
 	for name, c := range map[string]struct {
-		have, renewal Record
-		from          NodeID
-		want          Verdict
-		then          uint64 // revision stored afterwards
+		stored, renewal Record
+		from            NodeID
+		want            Verdict
+		wantRev         uint64 // revision stored afterwards
 	}{
-		"unknown guest is adopted":         {Record{}, have, nodeA, Granted, 3},
-		"same version":                     {have, have, nodeA, Granted, 3},
-		"newer revision is stored":         {have, with(func(r *Record) { r.Rev = 4; r.Outdated = true }), nodeA, Granted, 4},
-		"delayed revision is refused":      {have, with(func(r *Record) { r.Rev = 2 }), nodeA, StaleRevision, 3},
-		"lower epoch is refused":           {have, with(func(r *Record) { r.Epoch = 4; r.Rev = 9 }), nodeA, StaleEpoch, 3},
-		"higher epoch is adopted":          {have, with(func(r *Record) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
-		"same epoch of another is refused": {have, with(func(r *Record) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
-		"for somebody else":                {have, have, nodeB, WrongOwner, 3},
-		"promised away":                    {promised, with(func(r *Record) { r.Rev = 4 }), nodeA, PromisedAway, 3},
+		"unknown guest is adopted":         {Record{}, stored, nodeA, Granted, 3},
+		"same version":                     {stored, stored, nodeA, Granted, 3},
+		"newer revision is stored":         {stored, with(func(r *Record) { r.Rev = 4; r.Outdated = true }), nodeA, Granted, 4},
+		"delayed revision is refused":      {stored, with(func(r *Record) { r.Rev = 2 }), nodeA, StaleRevision, 3},
+		"lower epoch is refused":           {stored, with(func(r *Record) { r.Epoch = 4; r.Rev = 9 }), nodeA, StaleEpoch, 3},
+		"higher epoch is adopted":          {stored, with(func(r *Record) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
+		"same epoch of another is refused": {stored, with(func(r *Record) { r.Owner = nodeB; r.Rev = 9 }), nodeB, WrongOwner, 3},
+		"for somebody else":                {stored, stored, nodeB, WrongOwner, 3},
+		"promised away":                    {promised, with(func(r *Record) { r.Rev = 4 }), nodeA, EpochPromised, 3},
 		"promise ends with the epoch":      {promised, with(func(r *Record) { r.Epoch = 6; r.Rev = 1; r.Owner = nodeB }), nodeB, Granted, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := granterWith(c.have)
-			grant := v.renew(c.from, c.renewal)
+			v := granterWith(c.stored)
+			grant := v.grantRenewal(c.from, c.renewal)
 			if grant.Verdict != c.want || grant.OK != (c.want == Granted) {
 				t.Errorf("got %+v, want %s", grant, c.want)
 			}
 			g := v.find("web")
-			if g.rec.Rev != c.then {
-				t.Errorf("revision %d is stored, want %d", g.rec.Rev, c.then)
+			if g.rec.Rev != c.wantRev {
+				t.Errorf("revision %d is stored, want %d", g.rec.Rev, c.wantRev)
 			}
-			if renewed := g.granted == v.now; renewed != grant.OK {
+			if renewed := g.lastGranted == v.now; renewed != grant.OK {
 				t.Errorf("acknowledged %v but the wait was restarted: %v", grant.OK, renewed)
 			}
 			if !grant.OK && c.from == c.renewal.Owner && grant.Record != g.rec.shared() {
@@ -92,7 +92,7 @@ func TestRenewalRule(t *testing.T) {
 
 func TestClaimRule(t *testing.T) {
 	window := Time(DefaultTiming().Window())
-	have := Record{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: third, Run: true, Level: LevelResume}
+	stored := Record{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}
 	for name, c := range map[string]struct {
 		change  func(*Record)
 		from    NodeID
@@ -116,14 +116,14 @@ func TestClaimRule(t *testing.T) {
 		"removed, even by force": {func(r *Record) { r.Gone = true }, nodeB, 6, window + 1, true, Removed},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := have
+			r := stored
 			if c.change != nil {
 				c.change(&r)
 			}
 			v := granterWith(r)
 			g := v.find("web")
-			g.granted = v.now - c.granted
-			if got, why := v.objection(g, c.from, c.epoch, c.force); got != c.want {
+			g.lastGranted = v.now - c.granted
+			if got, why := v.claimRefusal(g, c.from, c.epoch, c.force); got != c.want {
 				t.Errorf("got %q (%s), want %q", got, why, c.want)
 			}
 		})
@@ -131,13 +131,13 @@ func TestClaimRule(t *testing.T) {
 }
 
 func TestRestartedGranterWaits(t *testing.T) {
-	v := newVoter(third, 2, DefaultTiming(), Time(50*time.Second), []Record{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: third, Run: true, Level: LevelResume}})
+	v := newVoter(witness1, 2, DefaultTiming(), Time(50*time.Second), []Record{{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume}})
 	v.now = Time(50*time.Second) + v.window
-	if got, _ := v.objection(v.find("web"), nodeB, 6, false); got != JustStarted {
+	if got, _ := v.claimRefusal(v.find("web"), nodeB, 6, false); got != JustStarted {
 		t.Errorf("at the end of the window: %q, want %q", got, JustStarted)
 	}
 	v.now++
-	if got, why := v.objection(v.find("web"), nodeB, 6, false); got != "" {
+	if got, why := v.claimRefusal(v.find("web"), nodeB, 6, false); got != "" {
 		t.Errorf("after the window: %q (%s)", got, why)
 	}
 }
@@ -148,19 +148,19 @@ func TestOldMessagesAreDropped(t *testing.T) {
 		boot, seq uint64
 		want      bool
 	}{{1, 5, true}, {1, 5, false}, {1, 4, false}, {1, 6, true}, {2, 1, true}, {1, 7, false}, {2, 2, true}} {
-		if got := v.fresh(nodeA, c.boot, c.seq); got != c.want {
+		if got := v.acceptSeq(nodeA, c.boot, c.seq); got != c.want {
 			t.Errorf("message %d.%d: %v, want %v", c.boot, c.seq, got, c.want)
 		}
 	}
-	if !v.fresh(nodeB, 1, 1) {
+	if !v.acceptSeq(nodeB, 1, 1) {
 		t.Error("another sender's messages are counted together")
 	}
 }
 
 // A refused claim stays refused, whatever changes afterwards.
 func TestRefusalIsFinal(t *testing.T) {
-	w, err := NewWitness(WitnessSetup{Self: third, Boot: 4, Timing: DefaultTiming(), Records: []Record{
-		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: third, Run: true, Level: LevelResume},
+	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultTiming(), Records: []Record{
+		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume},
 	}})
 	if err != nil {
 		t.Fatal(err)
@@ -192,7 +192,7 @@ func TestRefusalIsFinal(t *testing.T) {
 			t.Errorf("claim %d: answered %v ok %v, want %v %v", i, answered, ok, c.answered, c.ok)
 		}
 	}
-	want := Record{Guest: "web", Epoch: 6, Owner: nodeB, Standby: nodeA, Arbiter: third, Run: true, Level: LevelResume, Outdated: true}
+	want := Record{Guest: "web", Epoch: 6, Owner: nodeB, Standby: nodeA, Arbiter: witness1, Run: true, Level: LevelResume, Outdated: true}
 	if got := w.guests[0].rec; got != want {
 		t.Errorf("stored %+v, want %+v", got, want)
 	}

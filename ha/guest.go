@@ -3,23 +3,23 @@ package ha
 // guest is one voter's state for one guest. All fields are plain values except nodeRoles, so use
 // copyGuests to copy guests.
 type guest struct {
-	rec   Record
-	saved bool // between steps: the store is believed to hold rec
+	rec       Record
+	persisted bool // between steps: the store is believed to hold rec
 
 	// lastGranted is when this voter last acknowledged a lease for the guest. It starts at the
 	// voter's own start time, because the acknowledgements of earlier incarnations are not stored.
 	// One comparison therefore covers both the lease wait and the restart wait.
-	granted Time
+	lastGranted Time
 
-	note Verdict
+	lastVerdict Verdict
 
 	// nodeRoles is nil on a witness, which may vote on thousands of guests.
-	*part
+	*nodeRoles
 }
 
 // nodeRoles is the per-guest state that only a node has, as owner or as standby.
-type part struct {
-	hold holding
+type nodeRoles struct {
+	hold ownerState
 	cand candidacy
 }
 
@@ -29,12 +29,12 @@ func copyGuests(dst, src []guest) []guest {
 	spare := dst[:cap(dst)]
 	dst = dst[:0]
 	for i, g := range src {
-		if own := g.part; own != nil {
-			g.part = &part{}
-			if i < len(spare) && spare[i].part != nil {
-				g.part = spare[i].part
+		if roles := g.nodeRoles; roles != nil {
+			g.nodeRoles = &nodeRoles{}
+			if i < len(spare) && spare[i].nodeRoles != nil {
+				g.nodeRoles = spare[i].nodeRoles
 			}
-			*g.part = *own
+			*g.nodeRoles = *roles
 		}
 		dst = append(dst, g)
 	}
@@ -43,31 +43,31 @@ func copyGuests(dst, src []guest) []guest {
 
 // ownerState is the owner's state for a guest: its leases and the revisions that other voters have
 // stored.
-type holding struct {
-	peer       Time   // end of the lease granted by the peer
-	witness    Time   // end of the lease granted by the witness
-	from       NodeID // the witness that witnessDeadline and witnessRev refer to
-	peerRev    uint64 // highest revision the peer has stored
-	shotRev    uint64 // revision when the outstanding fence operation began
-	goneBoot   uint64 // with removalSeq: the peer's last heartbeat from before it knew of the removal
-	goneBeat   uint64
-	offRev     uint64 // the peer was off after this revision, so must see it before claiming
-	witnessRev uint64 // highest revision the witness has stored
-	deadline   Time   // last deadline passed to the guard
-	renewed    Time   // when that deadline was passed
-	quiet      Time   // no lease is used before this: the former owner's leases may be valid
-	since      Time   // when this incarnation gained ownership or lost it to the peer
-	leaseRev   uint64 // revision that set the current lease length
-	length     Time   // length of the last acknowledged lease
-	arm        uint64 // non-zero while the guard switches from Forever to a lease
-	armFor     NodeID // the arbiter that grants that lease
-	armSent    bool
-	sure       bool // without a lease: the peer did not promote the guest while this node was down
-	takeSent   bool // this incarnation has emitted TakeOver
-	detach     bool // the engine waits for ReplicaDetached
-	attach     bool // the engine waits for ReplicaAttached
-	settled    uint64
-	given      uint64 // Seq of the first heartbeat that announced a switchover
+type ownerState struct {
+	peerDeadline    Time   // end of the lease granted by the peer
+	witnessDeadline Time   // end of the lease granted by the witness
+	witnessID       NodeID // the witness that witnessDeadline and witnessRev refer to
+	peerRev         uint64 // highest revision the peer has stored
+	fenceRev        uint64 // revision when the outstanding fence operation began
+	removalBoot     uint64 // with removalSeq: the peer's last heartbeat from before it knew of the removal
+	removalSeq      uint64
+	peerOffRev      uint64 // the peer was off after this revision, so must see it before claiming
+	witnessRev      uint64 // highest revision the witness has stored
+	deadline        Time   // last deadline passed to the guard
+	renewedAt       Time   // when that deadline was passed
+	quietUntil      Time   // no lease is used before this: the former owner's leases may be valid
+	since           Time   // when this incarnation gained ownership or lost it to the peer
+	leaseRev        uint64 // revision that set the current lease length
+	leaseLength     Time   // length of the last acknowledged lease
+	arm             uint64 // non-zero while the guard switches from Forever to a lease
+	armFor          NodeID // the arbiter that grants that lease
+	armSent         bool
+	confirmed       bool // without a lease: the peer did not promote the guest while this node was down
+	takeOverSent    bool // this incarnation has emitted TakeOver
+	awaitDetach     bool // the engine waits for ReplicaDetached
+	awaitAttach     bool // the engine waits for ReplicaAttached
+	settledRev      uint64
+	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover
 }
 
 // candidacy is the standby's state for a guest: its replica and any failover in progress.
@@ -76,19 +76,19 @@ type candidacy struct {
 	epoch    uint64
 	sequence uint64
 
-	askFirst uint64 // Seq of the first Ask, or 0
-	askedAt  Time
-	claimID  uint64 // outstanding claim, or 0
-	claimTo  uint64
-	claimAt  Time // when the claim was last sent
-	shooting bool // fencing is in progress; no lease or revision is acknowledged
-	force    bool
-	accept   bool   // with force: the operator accepts losing writes
-	forceID  uint64 // ID of the Promote request to answer
-	forceEnd Time
+	firstAskSeq     uint64 // Seq of the first Ask, or 0
+	askedAt         Time
+	claimID         uint64 // outstanding claim, or 0
+	witnessBoot     uint64
+	claimSentAt     Time // when the claim was last sent
+	awaitFence      bool // fencing is in progress; no lease or revision is acknowledged
+	force           bool
+	acceptOutdated  bool   // with force: the operator accepts losing writes
+	promoteID       uint64 // ID of the Promote request to answer
+	promoteDeadline Time
 }
 
 // reset returns a candidacy that retains only the state of the replica.
-func (c candidacy) ended() candidacy {
+func (c candidacy) reset() candidacy {
 	return candidacy{ready: c.ready, epoch: c.epoch, sequence: c.sequence}
 }

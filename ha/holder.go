@@ -3,28 +3,28 @@ package ha
 import "fmt"
 
 // stepOwner advances the state machine for one guest that this node owns.
-func (c *Core) hold(g *guest) {
+func (c *Core) stepOwner(g *guest) {
 	if g.rec.Gone {
-		c.settled(g)
+		c.reportSettled(g)
 		return
 	}
-	c.turn(g)
-	g.fit(c)
-	c.settled(g)
-	c.lease(g)
+	c.advanceArbiter(g)
+	g.adjustLeaseLength(c)
+	c.reportSettled(g)
+	c.publishLease(g)
 }
 
 // onAck records the leases that an Ack grants and the revisions that it confirms as stored.
-func (c *Core) acked(m Ack) {
+func (c *Core) onAck(m Ack) {
 	for i := range c.guests {
-		if g := &c.guests[i]; g.rec.Handed && m.From == c.peer() && g.part != nil && g.hold.given != 0 && m.Seq >= g.hold.given {
+		if g := &c.guests[i]; g.rec.Handed && m.From == c.peer() && g.nodeRoles != nil && g.hold.switchoverSeq != 0 && m.Seq >= g.hold.switchoverSeq {
 			g.rec.Handed = false
 		}
 	}
 	for i := range m.Grants {
 		grant := &m.Grants[i]
 		if !grant.OK {
-			c.learn(grant.Record)
+			c.learnRecord(grant.Record)
 			continue
 		}
 		g := c.find(grant.Guest)
@@ -32,83 +32,83 @@ func (c *Core) acked(m Ack) {
 			continue
 		}
 		if g.rec.Gone && m.From == c.peer() {
-			g.hold.goneBoot, g.hold.goneBeat = m.FromBoot, m.Beat
+			g.hold.removalBoot, g.hold.removalSeq = m.FromBoot, m.Beat
 		}
 		var deadline Time
 		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // otherwise the voter waits for a different lease length
-			g.hold.length = c.pace.leaseBy(m.Lengths, Time(c.timing.Lease))
-			deadline = c.leaseFrom(m.Seq, g.hold.length)
+			g.hold.leaseLength = c.timers.grantLength(m.Lengths, Time(c.timing.Lease))
+			deadline = c.leaseDeadline(m.Seq, g.hold.leaseLength)
 		}
-		c.grantedBy(g, m.From, grant.Rev, deadline)
+		c.recordGrant(g, m.From, grant.Rev, deadline)
 	}
 	for _, r := range m.Records {
-		c.learn(r)
+		c.learnRecord(r)
 	}
 }
 
-func (c *Core) grantedBy(g *guest, from NodeID, rev uint64, deadline Time) {
+func (c *Core) recordGrant(g *guest, from NodeID, rev uint64, deadline Time) {
 	h := &g.hold
 	switch from {
 	case c.peer():
-		h.peer = max(h.peer, deadline)
+		h.peerDeadline = max(h.peerDeadline, deadline)
 		h.peerRev = max(h.peerRev, rev)
-	case c.leaser(g):
-		if h.from != from {
-			h.from, h.witness, h.witnessRev = from, 0, 0
+	case c.leaseArbiter(g):
+		if h.witnessID != from {
+			h.witnessID, h.witnessDeadline, h.witnessRev = from, 0, 0
 		}
-		h.witness = max(h.witness, deadline)
+		h.witnessDeadline = max(h.witnessDeadline, deadline)
 		h.witnessRev = max(h.witnessRev, rev)
 	default:
 		return
 	}
-	h.sure = true
+	h.confirmed = true
 }
 
 // leaseArbiter returns the arbiter whose acknowledgements count for the guest: the one that the
 // guest is bound to, or else the one that it is about to be bound to.
-func (c *Core) leaser(g *guest) NodeID {
+func (c *Core) leaseArbiter(g *guest) NodeID {
 	if g.rec.Bound != "" {
 		return g.rec.Bound
 	}
-	return c.wants(g)
+	return c.desiredArbiter(g)
 }
 
 // isRevisionStored reports whether at least one voter that a claim would need has stored the
 // owner's current revision.
-func (c *Core) known(g *guest) bool {
+func (c *Core) isRevisionStored(g *guest) bool {
 	h := &g.hold
 	if g.rec.Bound == "" && g.rec.Arbiter == "" {
 		return true // no claim is possible
 	}
-	if c.mutant.has(mutantKnownAnyRevision) && (h.peerRev > 0 || h.from == g.rec.Bound && h.witnessRev > 0) {
+	if c.mutant.has(mutantKnownAnyRevision) && (h.peerRev > 0 || h.witnessID == g.rec.Bound && h.witnessRev > 0) {
 		return true
 	}
-	return h.peerRev == g.rec.Rev || (h.from == g.rec.Bound && h.witnessRev == g.rec.Rev) ||
-		(g.rec.Bound == FenceVote && h.offRev == g.rec.Rev)
+	return h.peerRev == g.rec.Rev || (h.witnessID == g.rec.Bound && h.witnessRev == g.rec.Rev) ||
+		(g.rec.Bound == FenceVote && h.peerOffRev == g.rec.Rev)
 }
 
 // isStoredEverywhere reports whether every voter of the guest has stored the current revision.
-func (c *Core) both(g *guest) bool {
+func (c *Core) isStoredEverywhere(g *guest) bool {
 	h := &g.hold
-	return h.peerRev == g.rec.Rev && (g.rec.Bound == "" || (h.from == g.rec.Bound && h.witnessRev == g.rec.Rev))
+	return h.peerRev == g.rec.Rev && (g.rec.Bound == "" || (h.witnessID == g.rec.Bound && h.witnessRev == g.rec.Rev))
 }
 
 // reportSettled emits ReplicaDetached, ReplicaAttached and Settled once the other voters have
 // stored the revision that each depends on.
-func (c *Core) settled(g *guest) {
-	known := c.known(g)
-	g.rec.Alone = g.rec.Bound == FenceVote && g.rec.Outdated && (known || g.rec.Alone)
-	if g.hold.detach && g.rec.Outdated && (known || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
-		g.hold.detach = false
-		c.do(Detached{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
+func (c *Core) reportSettled(g *guest) {
+	stored := c.isRevisionStored(g)
+	g.rec.Alone = g.rec.Bound == FenceVote && g.rec.Outdated && (stored || g.rec.Alone)
+	if g.hold.awaitDetach && g.rec.Outdated && (stored || g.rec.Alone || c.mutant.has(mutantDetachAtOnce)) {
+		g.hold.awaitDetach = false
+		c.emit(ReplicaDetached{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
 	}
-	if g.hold.attach && !g.rec.Outdated && g.hold.peerRev == g.rec.Rev {
-		g.hold.attach = false
-		c.do(Attached{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
+	if g.hold.awaitAttach && !g.rec.Outdated && g.hold.peerRev == g.rec.Rev {
+		g.hold.awaitAttach = false
+		c.emit(ReplicaAttached{Guest: g.rec.Guest, Epoch: g.rec.Epoch})
 	}
-	if known && g.hold.settled < g.rec.Rev {
-		g.hold.settled = g.rec.Rev
-		c.do(Settled{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Rev: g.rec.Rev})
+	if stored && g.hold.settledRev < g.rec.Rev {
+		g.hold.settledRev = g.rec.Rev
+		c.emit(Settled{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Rev: g.rec.Rev})
 	}
 }
 
@@ -119,63 +119,63 @@ func (c *Core) deadline(g *guest) Time {
 	if g.rec.Owner != c.self || g.rec.Gone {
 		return 0
 	}
-	if c.unleased(g) {
-		if h.sure || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) || (!perhapsTaken(c, g) && c.now-c.start > Time(c.timing.Grace)) {
+	if c.needsNoLease(g) {
+		if h.confirmed || c.peer() == "" || c.mutant.has(mutantNoColdStartWait) || (!mayHaveFailedOver(c, g) && c.now-c.start > Time(c.timing.Grace)) {
 			return Forever
 		}
 		return 0
 	}
-	if c.leaser(g) == c.peer() { // in ModeBias the peer waits only for its own leases, not a former witness's
-		return h.peer
+	if c.leaseArbiter(g) == c.peer() { // in ModeBias the peer waits only for its own leases, not a former witness's
+		return h.peerDeadline
 	}
-	return max(h.peer, h.witness)
+	return max(h.peerDeadline, h.witnessDeadline)
 }
 
 // mayHaveFailedOver reports whether the peer may have fenced this node and taken the guest over
 // while this node was down.
-func perhapsTaken(c *Core, g *guest) bool {
+func mayHaveFailedOver(c *Core, g *guest) bool {
 	return g.rec.Bound == FenceVote && !g.rec.Alone && !c.mutant.has(mutantFencedColdStart)
 }
 
 // inStartupGrace reports whether this node has just started and will run the guest without a lease
 // as soon as the peer answers or Timing.Grace has passed.
-func starts(c *Core, g *guest) bool {
-	return c.unleased(g) && !perhapsTaken(c, g) && c.now-c.start <= Time(c.timing.Grace)
+func inStartupGrace(c *Core, g *guest) bool {
+	return c.needsNoLease(g) && !mayHaveFailedOver(c, g) && c.now-c.start <= Time(c.timing.Grace)
 }
 
 // needsNoLease reports whether the guest runs without a lease, because the peer cannot take it over
 // while this node is powered on.
-func (c *Core) unleased(g *guest) bool {
+func (c *Core) needsNoLease(g *guest) bool {
 	return (g.rec.Bound == "" || g.rec.Bound == FenceVote) && g.hold.arm == 0
 }
 
 // publishLease emits Renew when the guest's deadline has advanced, or TakeOver for the first lease
 // of a new owner.
-func (c *Core) lease(g *guest) {
+func (c *Core) publishLease(g *guest) {
 	h, r := &g.hold, g.rec
 	d := c.deadline(g)
 	if d <= c.now {
-		c.explain(g, Waiting, func() string { return c.whyUnleased(g) })
+		c.explain(g, WaitingForLease, func() string { return c.noLeaseReason(g) })
 		return
 	}
-	if c.now <= h.quiet {
+	if c.now <= h.quietUntil {
 		return
 	}
 	switch {
-	case r.Taking && !h.takeSent:
-		h.takeSent, h.deadline = true, d
-		c.do(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level})
-	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewed > Time(c.timing.Lease)/2):
+	case r.Taking && !h.takeOverSent:
+		h.takeOverSent, h.deadline = true, d
+		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level})
+	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewedAt > Time(c.timing.Lease)/2):
 		// Forever is repeated periodically, in case the guard missed it.
-		h.deadline, h.renewed = d, c.now
+		h.deadline, h.renewedAt = d, c.now
 		h.armSent = h.arm != 0
-		c.do(Renew{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Arm: h.arm})
+		c.emit(Renew{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Arm: h.arm})
 	}
 	if d == Forever {
-		if c.shot.id != 0 && (c.stalled(g) || c.exposed(g)) {
+		if c.fence.id != 0 && (c.writesStalled(g) || c.isClaimable(g)) {
 			return // keep the verdict about the fence operation
 		}
-		c.explain(g, NoLeased, func() string {
+		c.explain(g, Unleased, func() string {
 			if r.Bound == FenceVote {
 				return fmt.Sprintf("runs without a lease: %s switches this node off before it takes the guest over", c.peer())
 			}
@@ -184,53 +184,53 @@ func (c *Core) lease(g *guest) {
 		return
 	}
 	c.explain(g, Leased, func() string {
-		if c.leaser(g) == c.peer() {
+		if c.leaseArbiter(g) == c.peer() {
 			return fmt.Sprintf("runs with leases from %s", c.peer())
 		}
-		return fmt.Sprintf("runs with leases from %s or %s", c.peer(), c.leaser(g))
+		return fmt.Sprintf("runs with leases from %s or %s", c.peer(), c.leaseArbiter(g))
 	})
 }
 
-func (c *Core) whyUnleased(g *guest) string {
+func (c *Core) noLeaseReason(g *guest) string {
 	switch {
 	case g.rec.Bound == FenceVote && !g.rec.Alone:
 		return fmt.Sprintf("this node just started: waiting for %s, which may have taken the guest over", c.peer())
-	case c.leaser(g) == c.peer() && g.rec.Bound != "":
+	case c.leaseArbiter(g) == c.peer() && g.rec.Bound != "":
 		return fmt.Sprintf("%s does not confirm the lease of epoch %d", c.peer(), g.rec.Epoch)
-	case c.unleased(g):
+	case c.needsNoLease(g):
 		return fmt.Sprintf("this node just started: waiting up to %v for %s to confirm that it did not promote the guest", c.timing.Grace, c.peer())
 	}
-	return fmt.Sprintf("neither %s nor %s acknowledges the lease of epoch %d", c.peer(), c.leaser(g), g.rec.Epoch)
+	return fmt.Sprintf("neither %s nor %s acknowledges the lease of epoch %d", c.peer(), c.leaseArbiter(g), g.rec.Epoch)
 }
 
 // onReplicaState marks the standby's replica outdated or in sync, as the replication engine
 // reports.
-func (c *Core) replicaState(e ReplicaState) {
+func (c *Core) onReplicaState(e ReplicaState) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch || g.rec.Gone {
 		return
 	}
-	g.hold.attach, g.hold.detach = e.InSync, !e.InSync
+	g.hold.awaitAttach, g.hold.awaitDetach = e.InSync, !e.InSync
 	if e.InSync {
 		if g.rec.Outdated {
 			g.rec.Outdated = false
-			c.changed(g)
+			c.bumpRevision(g)
 		}
 		return
 	}
 	if !g.rec.Outdated {
 		g.rec.Outdated = true
-		c.changed(g)
+		c.bumpRevision(g)
 	}
 }
 
 // bumpRevision numbers a change to an owned record and has it sent to the other voters immediately.
-func (c *Core) changed(g *guest) {
+func (c *Core) bumpRevision(g *guest) {
 	g.rec.Rev++
-	c.urgent = true
+	c.sendNow = true
 }
 
-func (c *Core) takenOver(e TakenOver) {
+func (c *Core) onTakenOver(e TakenOver) {
 	g := c.find(e.Guest)
 	if g == nil || g.rec.Owner != c.self || g.rec.Epoch != e.Epoch {
 		return

@@ -15,35 +15,35 @@ import "time"
 // Limits of Cluster.Lease. On a busy host a shorter lease would expire before the next
 // acknowledgement. A longer one would make failover too slow to be useful.
 const (
-	ShortestLease = 500 * time.Millisecond
-	LongestLease  = 30 * time.Second
+	MinLease = 500 * time.Millisecond
+	MaxLease = 30 * time.Second
 )
 
 // timers holds the durations derived from the configured lease length.
-type pace struct {
+type timers struct {
 	lease Time
 	// heartbeat is the heartbeat interval. It shrinks for a short lease but does not grow for a
 	// long one, so that connections stay up.
-	beat     Time
-	patience Time // a node unreachable for longer holds no valid lease
+	heartbeat      Time
+	failureTimeout Time // a node unreachable for longer holds no valid lease
 }
 
-func (v *voter) paceOf(c Cluster) pace {
-	lease := v.orUsual(c.Lease)
-	return pace{lease: lease, beat: min(Time(v.timing.Heartbeat), lease/5), patience: v.longest(v.windowFor(c.Lease))}
+func (v *voter) timersFor(c Cluster) timers {
+	lease := v.leaseOrDefault(c.Lease)
+	return timers{lease: lease, heartbeat: min(Time(v.timing.Heartbeat), lease/5), failureTimeout: v.maxWindow(v.windowFor(c.Lease))}
 }
 
 // grantLength returns how long an acknowledgement lets an owned guest run. A voter from a release
 // without configurable lease lengths waits only for the default length, so its grants are capped at
 // that length.
-func (p pace) leaseBy(lengths bool, usual Time) Time {
-	if !lengths {
-		return min(p.lease, usual)
+func (t timers) grantLength(supportsLengths bool, defaultLease Time) Time {
+	if !supportsLengths {
+		return min(t.lease, defaultLease)
 	}
-	return p.lease
+	return t.lease
 }
 
-func (v *voter) orUsual(length time.Duration) Time {
+func (v *voter) leaseOrDefault(length time.Duration) Time {
 	if length == 0 {
 		length = v.timing.Lease
 	}
@@ -52,8 +52,8 @@ func (v *voter) orUsual(length time.Duration) Time {
 
 // longerLease returns the longer of two lease lengths, or a if they are equal. Zero means the
 // default length.
-func (v *voter) longer(a, b time.Duration) time.Duration {
-	if v.orUsual(b) > v.orUsual(a) {
+func (v *voter) longerLease(a, b time.Duration) time.Duration {
+	if v.leaseOrDefault(b) > v.leaseOrDefault(a) {
 		return b
 	}
 	return a
@@ -73,7 +73,7 @@ func (v *voter) windowFor(length time.Duration) Time {
 }
 
 // maxWindow returns the longest of w and the windows of all records.
-func (v *voter) longest(w Time) Time {
+func (v *voter) maxWindow(w Time) Time {
 	for i := range v.guests {
 		w = max(w, v.windowOf(&v.guests[i].rec))
 	}
@@ -82,21 +82,21 @@ func (v *voter) longest(w Time) Time {
 
 // adjustLeaseLength sets the lease length in an owned guest's record to the cluster's, as soon as
 // that is safe.
-func (g *guest) fit(c *Core) {
-	r, h, want := &g.rec, &g.hold, c.pace.lease
+func (g *guest) adjustLeaseLength(c *Core) {
+	r, h, want := &g.rec, &g.hold, c.timers.lease
 	if r.Lease == c.cluster.Lease {
 		return
 	}
-	if c.orUsual(r.Lease) > want && !c.mutant.has(mutantShortenAtOnce) {
-		last := max(h.peer, h.witness)
+	if c.leaseOrDefault(r.Lease) > want && !c.mutant.has(mutantShortenAtOnce) {
+		last := max(h.peerDeadline, h.witnessDeadline)
 		if h.deadline != Forever {
 			last = max(last, h.deadline)
 		}
-		if r.Taking || last > c.now+want || c.now <= max(h.quiet, c.start+c.windowOf(r)) {
+		if r.Taking || last > c.now+want || c.now <= max(h.quietUntil, c.start+c.windowOf(r)) {
 			return // a longer lease may still be valid, possibly from an earlier incarnation
 		}
 	}
 	r.Lease = c.cluster.Lease
-	c.changed(g)
+	c.bumpRevision(g)
 	h.leaseRev = r.Rev
 }

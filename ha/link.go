@@ -3,17 +3,17 @@ package ha
 import "sort"
 
 // sentMessage records when a heartbeat or claim was sent. Leases count from that time.
-type sentBeat struct {
+type sentMessage struct {
 	seq uint64
 	at  Time
 }
 
 // contact records when a voter was last seen, and its incarnation.
 type contact struct {
-	id   NodeID
-	at   Time
-	back Time // when the voter last became reachable
-	boot uint64
+	id             NodeID
+	lastSeen       Time
+	reachableSince Time // when the voter last became reachable
+	boot           uint64
 }
 
 // voters returns the peer followed by every witness in use, in a fixed order.
@@ -64,16 +64,16 @@ func (c *Core) witnessInUse(id NodeID) bool {
 func (c *Core) nextSeq() uint64 {
 	c.seq++
 	old := 0
-	for old < len(c.sent) && c.now-c.sent[old].at > c.pace.lease {
+	for old < len(c.sent) && c.now-c.sent[old].at > c.timers.lease {
 		old++
 	}
-	c.sent = append(c.sent[old:], sentBeat{seq: c.seq, at: c.now})
+	c.sent = append(c.sent[old:], sentMessage{seq: c.seq, at: c.now})
 	return c.seq
 }
 
 // leaseDeadline returns the deadline granted by an acknowledgement of seq, or 0 if seq is too old.
 // The lease counts from the send time, which always precedes the start of the granter's wait.
-func (c *Core) leaseFrom(seq uint64, length Time) Time {
+func (c *Core) leaseDeadline(seq uint64, length Time) Time {
 	if c.mutant.has(mutantLeaseFromReceipt) {
 		return c.now + length
 	}
@@ -85,16 +85,16 @@ func (c *Core) leaseFrom(seq uint64, length Time) Time {
 	return 0
 }
 
-func (c *Core) heard(id NodeID, boot uint64) {
+func (c *Core) markSeen(id NodeID, boot uint64) {
 	i := sort.Search(len(c.contacts), func(i int) bool { return c.contacts[i].id >= id })
 	if i == len(c.contacts) || c.contacts[i].id != id {
 		c.contacts = append(c.contacts, contact{})
 		copy(c.contacts[i+1:], c.contacts[i:])
-		c.contacts[i] = contact{id: id, back: c.now}
-	} else if c.now-c.contacts[i].at > c.pace.patience {
-		c.contacts[i].back = c.now
+		c.contacts[i] = contact{id: id, reachableSince: c.now}
+	} else if c.now-c.contacts[i].lastSeen > c.timers.failureTimeout {
+		c.contacts[i].reachableSince = c.now
 	}
-	c.contacts[i].at = c.now
+	c.contacts[i].lastSeen = c.now
 	c.contacts[i].boot = max(c.contacts[i].boot, boot)
 }
 
@@ -106,27 +106,27 @@ func (c *Core) contact(id NodeID) contact {
 			return k
 		}
 	}
-	return contact{id: id, at: c.start}
+	return contact{id: id, lastSeen: c.start}
 }
 
 // isReachable reports whether a voter was seen within the failure timeout.
-func (c *Core) hears(id NodeID) bool {
+func (c *Core) isReachable(id NodeID) bool {
 	k := c.contact(id)
-	return k.boot != 0 && c.now-k.at <= c.pace.patience
+	return k.boot != 0 && c.now-k.lastSeen <= c.timers.failureTimeout
 }
 
 // canSkipWitness reports whether the next heartbeat may go to the peer alone: the peer is
 // acknowledging, and the witness has every current revision and was sent a heartbeat within the
 // last third of a lease. A witness serves many clusters, often over a slow link.
-func (c *Core) calm() bool {
+func (c *Core) canSkipWitness() bool {
 	peer := c.peer()
-	if peer == "" || c.urgent || c.now-c.thirdAt >= min(c.pace.lease, Time(c.timing.Lease))/3 || c.now-c.contact(peer).at > 2*c.pace.beat {
+	if peer == "" || c.sendNow || c.now-c.witnessBeatAt >= min(c.timers.lease, Time(c.timing.Lease))/3 || c.now-c.contact(peer).lastSeen > 2*c.timers.heartbeat {
 		return false
 	}
 	for i := range c.guests {
 		g := &c.guests[i]
 		mine := g.rec.Owner == c.self
-		if g.rec.Promised != 0 || g.rec.Handed || mine && (g.rec.Gone || g.rec.Bound != c.wants(g) || !c.both(g)) {
+		if g.rec.Promised != 0 || g.rec.Handed || mine && (g.rec.Gone || g.rec.Bound != c.desiredArbiter(g) || !c.isStoredEverywhere(g)) {
 			return false
 		}
 	}

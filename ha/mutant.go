@@ -11,28 +11,28 @@ const (
 	mutantAckAfterPromise
 	mutantDetachAtOnce
 	mutantForeverAtOnce
-	mutantNoQuiet
-	mutantSayBeforeStored
+	mutantNoQuietWait
+	mutantSendBeforePersist
 	mutantOldRevision
 	mutantRefusalNotFinal
 	mutantOutdatedClaims
-	mutantHandoverKeepsEpoch
+	mutantSwitchoverKeepsEpoch
 	mutantArmAtOnce
 	mutantKnownAnyRevision
-	mutantBuryEarly
+	mutantPurgeEarly
 	mutantLearnSameEpoch
 	mutantAckOfOtherBoot
-	mutantNoDistrust
-	mutantSeizeKeepsEpoch
+	mutantTrustFailedWrite
+	mutantPromoteKeepsEpoch
 	mutantNoColdStartWait
 	mutantForceBreaksLeases
 	mutantAskIsEnough
-	mutantGrantNotNoted
-	mutantUnconfirmedShot
+	mutantGrantNotRecorded
+	mutantUnconfirmedFence
 	mutantFencedColdStart
 	mutantShortenAtOnce
 	mutantAnyLength
-	mutantUnheardOwner
+	mutantUnseenOwner
 )
 
 func (m mutant) has(x mutant) bool { return m&x != 0 }

@@ -6,6 +6,6 @@ import (
 
 // Fault mixes that expose certain mutants quickly.
 var (
-	late    = []sim.Kind{sim.LaggyLink, sim.CopyLink, sim.NoisyLink, sim.CutOneWay, sim.CutLink, sim.CrashAgent}
-	removal = []sim.Kind{sim.Replace, sim.CutLink, sim.CutOneWay, sim.Isolate, sim.CrashAgent, sim.PowerOff}
+	delayFaults   = []sim.Kind{sim.LaggyLink, sim.DuplicateLink, sim.NoisyLink, sim.CutOneWay, sim.CutLink, sim.CrashAgent}
+	removalFaults = []sim.Kind{sim.Replace, sim.CutLink, sim.CutOneWay, sim.Isolate, sim.CrashAgent, sim.PowerOff}
 )

@@ -16,69 +16,69 @@ func (c *Core) promote(e Promote) {
 		refuse(CodeNotFound, "this node does not know the guest")
 		return
 	}
-	third := c.cluster.witness()
-	witness := third != "" && c.hears(third)
+	witnessID := c.cluster.witness()
+	witnessUp := witnessID != "" && c.isReachable(witnessID)
 	switch {
-	case g.rec.Owner == c.self && c.deadline(g) > c.now && !c.stalled(g):
+	case g.rec.Owner == c.self && c.deadline(g) > c.now && !c.writesStalled(g):
 		refuse(CodeConflict, "the guest already belongs to this node and may run")
 	case !e.ConfirmPeerOff:
 		refuse(CodeUnsafe, "the guest could run twice unless %s is off: switch that node off, then confirm it", c.peer())
-	case c.peer() != "" && c.hears(c.peer()):
-		refuse(CodeUnsafe, "%s is alive, heard %s ago", c.peer(), age(c.now, c.contact(c.peer()).at))
-	case c.now-c.start <= c.pace.patience:
-		refuse(CodeUnsafe, "this node just started; try again in %v", time.Duration(c.pace.patience-(c.now-c.start)))
-	case g.rec.Owner == c.self && witness:
-		refuse(CodeUnsafe, "the witness %s answers, but does not confirm the lease", third)
+	case c.peer() != "" && c.isReachable(c.peer()):
+		refuse(CodeUnsafe, "%s is alive, heard %s ago", c.peer(), formatAge(c.now, c.contact(c.peer()).lastSeen))
+	case c.now-c.start <= c.timers.failureTimeout:
+		refuse(CodeUnsafe, "this node just started; try again in %v", time.Duration(c.timers.failureTimeout-(c.now-c.start)))
+	case g.rec.Owner == c.self && witnessUp:
+		refuse(CodeUnsafe, "the witness %s answers, but does not confirm the lease", witnessID)
 	case g.rec.Owner == c.self:
-		c.unbind(g, e)
+		c.forceUnleased(g, e)
 	case (g.rec.Outdated || !g.cand.ready) && !e.AcceptOutdated:
 		refuse(CodeOutdated, "the replica here lacks acknowledged writes or is not complete")
-	case witness && g.rec.Promised == 0:
-		g.cand.force, g.cand.forceID, g.cand.accept = true, e.ID, e.AcceptOutdated
-		g.cand.askFirst, g.cand.forceEnd = 0, c.now+2*Time(c.timing.Lease)
-	case witness:
+	case witnessUp && g.rec.Promised == 0:
+		g.cand.force, g.cand.promoteID, g.cand.acceptOutdated = true, e.ID, e.AcceptOutdated
+		g.cand.firstAskSeq, g.cand.promoteDeadline = 0, c.now+2*Time(c.timing.Lease)
+	case witnessUp:
 		refuse(CodeConflict, "a takeover is already in progress")
 	default:
-		c.seize(g, e)
+		c.forcePromote(g, e)
 	}
 }
 
 // forcePromote takes the guest over on the operator's confirmation alone.
-func (c *Core) seize(g *guest, e Promote) {
+func (c *Core) forcePromote(g *guest, e Promote) {
 	former := g.rec.Owner
-	heard := age(c.now, c.contact(former).at)
+	lastSeen := formatAge(c.now, c.contact(former).lastSeen)
 	arbiter := NodeID("")
 	if c.cluster.Mode == ModeFence {
 		arbiter = FenceVote
 	}
 	epoch := g.rec.Epoch + 1
-	if c.mutant.has(mutantSeizeKeepsEpoch) {
+	if c.mutant.has(mutantPromoteKeepsEpoch) {
 		epoch--
 	}
-	c.become(g, epoch, arbiter)
-	g.hold.sure, g.hold.offRev = true, g.rec.Rev
+	c.becomeOwner(g, epoch, arbiter)
+	g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
 	c.explain(g, Promoted, func() string {
 		return fmt.Sprintf("an operator confirmed that %s is off: promoted at epoch %d", former, g.rec.Epoch)
 	})
-	c.reply(e.ID, OK, fmt.Sprintf("promoted at epoch %d; what %s wrote after it was last heard, %s ago, is missing here", g.rec.Epoch, former, heard))
+	c.reply(e.ID, OK, fmt.Sprintf("promoted at epoch %d; what %s wrote after it was last heard, %s ago, is missing here", g.rec.Epoch, former, lastSeen))
 }
 
 // forceUnleased lets a guest that this node owns continue although no voter renews its lease, on
 // the operator's confirmation that the peer is off.
-func (c *Core) unbind(g *guest, e Promote) {
-	g.hold.sure = true
+func (c *Core) forceUnleased(g *guest, e Promote) {
+	g.hold.confirmed = true
 	if g.rec.Bound == FenceVote {
-		g.hold.offRev, c.shot.off = g.rec.Rev, c.now
+		g.hold.peerOffRev, c.fence.offAt = g.rec.Rev, c.now
 	} else {
 		g.rec.Bound, g.rec.Arbiter = "", ""
 		g.hold.arm, g.hold.armFor, g.hold.armSent = 0, "", false
-		c.changed(g)
+		c.bumpRevision(g)
 	}
 	c.explain(g, Promoted, func() string { return "an operator confirmed that the peer is off: runs without a lease" })
 	c.reply(e.ID, OK, "runs without a lease")
 }
 
-func (c *Core) own(e Own) {
+func (c *Core) addGuest(e AddGuest) {
 	switch {
 	case e.Record.Guest == "":
 		c.reply(e.ID, CodeInvalid, "a guest needs an id")
@@ -96,18 +96,18 @@ func (c *Core) own(e Own) {
 		Guest: e.Record.Guest, Epoch: max(1, e.Record.Epoch), Rev: 1, Owner: c.self, Standby: c.peer(),
 		Run: e.Record.Run, Level: level, Outdated: true, Lease: c.cluster.Lease,
 	}
-	g.rec.Arbiter = c.wants(g) // the guest never ran without a lease, so no arming is needed
+	g.rec.Arbiter = c.desiredArbiter(g) // the guest never ran without a lease, so no arming is needed
 	g.rec.Bound = g.rec.Arbiter
 	g.hold.since = c.now
 	if g.rec.Epoch == 1 { // no other voter knows the guest yet
-		g.hold.sure, g.hold.offRev = true, g.rec.Rev
+		g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
 	}
-	c.urgent = true
+	c.sendNow = true
 	c.reply(e.ID, OK, "")
 }
 
 // ownedGuest returns a guest that this node owns. Otherwise it refuses the request and returns nil.
-func (c *Core) mine(id uint64, guest GuestID) *guest {
+func (c *Core) ownedGuest(id uint64, guest GuestID) *guest {
 	g := c.find(guest)
 	switch {
 	case g == nil || g.rec.Gone:
@@ -121,17 +121,17 @@ func (c *Core) mine(id uint64, guest GuestID) *guest {
 }
 
 func (c *Core) setRun(e SetRun) {
-	if g := c.mine(e.ID, e.Guest); g != nil {
+	if g := c.ownedGuest(e.ID, e.Guest); g != nil {
 		if g.rec.Run != e.Run {
 			g.rec.Run = e.Run
-			c.changed(g)
+			c.bumpRevision(g)
 		}
 		c.reply(e.ID, OK, "")
 	}
 }
 
 func (c *Core) setLevel(e SetLevel) {
-	g := c.mine(e.ID, e.Guest)
+	g := c.ownedGuest(e.ID, e.Guest)
 	if g == nil {
 		return
 	}
@@ -143,40 +143,40 @@ func (c *Core) setLevel(e SetLevel) {
 	}
 	if g.rec.Level != e.Level {
 		g.rec.Level = e.Level
-		c.changed(g)
+		c.bumpRevision(g)
 	}
 	c.reply(e.ID, OK, "")
 }
 
 // removeGuest turns the record into a tombstone, which purgeTombstones deletes once every voter has
 // stored it.
-func (c *Core) forget(e Forget) {
-	g := c.mine(e.ID, e.Guest)
+func (c *Core) removeGuest(e RemoveGuest) {
+	g := c.ownedGuest(e.ID, e.Guest)
 	if g == nil {
 		return
 	}
 	g.rec.Gone, g.rec.Run, g.rec.Taking = true, false, false
-	c.changed(g)
+	c.bumpRevision(g)
 	c.reply(e.ID, OK, "")
 }
 
-func (c *Core) bury() {
+func (c *Core) purgeTombstones() {
 	for i := len(c.guests) - 1; i >= 0; i-- {
 		g := &c.guests[i]
 		r, h := g.rec, &g.hold
 		if !r.Gone || r.Owner != c.self {
 			continue
 		}
-		witness := c.leaser(g)
+		witness := c.leaseArbiter(g)
 		if witness == FenceVote || c.cluster.has(witness) {
 			witness = ""
 		}
-		peer := c.peer() == "" || h.peerRev == r.Rev
-		if c.mutant.has(mutantBuryEarly) || peer && (witness == "" || (h.from == witness && h.witnessRev == r.Rev)) {
+		peerStored := c.peer() == "" || h.peerRev == r.Rev
+		if c.mutant.has(mutantPurgeEarly) || peerStored && (witness == "" || (h.witnessID == witness && h.witnessRev == r.Rev)) {
 			c.clearAlarms(r.Guest)
 			// Heartbeats that the peer sent before it knew of the removal may still be in flight.
 			// Reject them, or they would bring the guest back as the peer's.
-			c.fresh(c.peer(), h.goneBoot, h.goneBeat)
+			c.acceptSeq(c.peer(), h.removalBoot, h.removalSeq)
 			c.remove(r.Guest)
 		}
 	}

@@ -1,70 +1,70 @@
 package ha
 
 // Outcome is what happens to a guest when a voter is lost.
-type Fate string
+type Outcome string
 
 // Values of Outcome.
 const (
-	GoesOn    Fate = "goes-on"
-	Halts     Fate = "halts" // the guest's lease expires
-	IsTaken   Fate = "taken-over"
-	StaysDown Fate = "stays-down"
+	KeepsRunning Outcome = "goes-on"
+	Halts        Outcome = "halts" // the guest's lease expires
+	FailsOver    Outcome = "taken-over"
+	StaysDown    Outcome = "stays-down"
 )
 
 // Prediction is the expected outcome for one guest, with the reason.
-type Outlook struct {
-	Guest  GuestID
-	Fate   Fate
-	Reason string
+type Prediction struct {
+	Guest   GuestID
+	Outcome Outcome
+	Reason  string
 }
 
 // PredictLoss returns what this node would decide if the peer (or the witness, if peer is false)
 // became unreachable now. It covers the guests that should run on this node and, if the peer is
 // lost, the peer's guests. It does not modify c.
-func Without(c *Core, peer bool) (list []Outlook) {
+func PredictLoss(c *Core, peer bool) (list []Prediction) {
 	c = c.Clone()
 	for i := range c.guests {
 		g := &c.guests[i]
 		if own := g.rec.Owner == c.self; g.rec.Run && !g.rec.Gone && (own || peer) {
-			fate, reason := takesOver(c, g)
+			outcome, reason := predictFailover(c, g)
 			if own {
-				fate, reason = keeps(c, g, peer)
+				outcome, reason = predictOwned(c, g, peer)
 			}
-			list = append(list, Outlook{g.rec.Guest, fate, reason})
+			list = append(list, Prediction{g.rec.Guest, outcome, reason})
 		}
 	}
 	return list
 }
 
-func keeps(c *Core, g *guest, peerLost bool) (Fate, string) {
-	left := c.peer()
+func predictOwned(c *Core, g *guest, peerLost bool) (Outcome, string) {
+	remaining := c.peer()
 	if peerLost {
-		left = c.cluster.witness()
+		remaining = c.cluster.witness()
 	}
 	switch {
-	case c.unleased(g):
-		return GoesOn, "it needs no lease"
-	case left != "" && c.hears(left) && (!peerLost || c.leaser(g) != c.peer()):
-		return GoesOn, string(left) + " confirms its lease"
+	case c.needsNoLease(g):
+		return KeepsRunning, "it needs no lease"
+	case remaining != "" && c.isReachable(remaining) && (!peerLost || c.leaseArbiter(g) != c.peer()):
+		return KeepsRunning, string(remaining) + " confirms its lease"
 	}
 	return Halts, "nobody would be left to confirm its lease"
 }
 
-func takesOver(c *Core, g *guest) (Fate, string) {
-	third := c.cluster.arbiter(g.rec.Owner)
-	verdict, reason := c.flagObstacle(g, third)
-	if third == "" {
-		verdict, reason = c.obstacle(g)
+func predictFailover(c *Core, g *guest) (Outcome, string) {
+	arbiter := c.cluster.arbiter(g.rec.Owner)
+	verdict, reason := c.recordBlocker(g, arbiter)
+	if arbiter == "" {
+		verdict, reason = c.failoverBlocker(g)
 	}
 	switch {
 	case verdict != "":
 		return StaysDown, reason()
-	case third == FenceVote:
-		return IsTaken, "if its fencing device still answers, and says that the host is off"
-	case third == c.self:
-		return IsTaken, "its lease from " + string(c.self) + " would end"
-	case !c.hears(third):
-		return StaysDown, "the witness " + string(third) + " is silent"
+	case arbiter == FenceVote:
+		return FailsOver, "if its fencing device still answers, and says that the host is off"
+	case arbiter == c.self:
+		return FailsOver, "its lease from " + string(c.self) + " would end"
+	case !c.isReachable(arbiter):
+		return StaysDown, "the witness " + string(arbiter) + " is silent"
 	}
-	return IsTaken, string(c.self) + " and " + string(third) + " would vote for it"
+	return FailsOver, string(c.self) + " and " + string(arbiter) + " would vote for it"
 }

@@ -5,7 +5,7 @@ import "fmt"
 // This file holds the transitions by which a node gains or loses ownership of a guest.
 
 // applyHeartbeatChanges reacts to guests whose owner a heartbeat changed, or that it removed.
-func (c *Core) compare() {
+func (c *Core) applyHeartbeatChanges() {
 	for i := range c.guests {
 		g := &c.guests[i]
 		before := c.undo.findAt(i, g.rec.Guest)
@@ -14,93 +14,93 @@ func (c *Core) compare() {
 		}
 		switch {
 		case before.rec.Owner == c.self:
-			c.yielded(g)
+			c.yieldOwnership(g)
 		case g.rec.Gone && !before.rec.Gone:
-			c.endForce(g, CodeNotFound, "the guest was removed by its owner")
+			c.finishPromote(g, CodeNotFound, "the guest was removed by its owner")
 			g.cand = candidacy{}
-			c.do(Forgotten{Guest: g.rec.Guest})
+			c.emit(GuestRemoved{Guest: g.rec.Guest})
 		case g.rec.Epoch != before.rec.Epoch:
-			c.endForce(g, CodeConflict, "the guest has a new owner now")
-			g.cand = g.cand.ended()
+			c.finishPromote(g, CodeConflict, "the guest has a new owner now")
+			g.cand = g.cand.reset()
 		}
 	}
 }
 
 // yieldOwnership gives up a guest because another node owns a higher epoch.
-func (c *Core) yielded(g *guest) {
-	g.hold, g.cand = holding{since: c.now}, candidacy{}
-	c.do(Yield{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
+func (c *Core) yieldOwnership(g *guest) {
+	g.hold, g.cand = ownerState{since: c.now}, candidacy{}
+	c.emit(Yield{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Owner: g.rec.Owner})
 	c.explain(g, Yielded, func() string {
 		return fmt.Sprintf("%s is the owner now, at epoch %d", g.rec.Owner, g.rec.Epoch)
 	})
 }
 
 // learnRecord adopts another voter's stored record if its epoch is higher.
-func (c *Core) learn(r Record) {
+func (c *Core) learnRecord(r Record) {
 	g := c.find(r.Guest)
 	if g == nil || r.Gone || r.Epoch < g.rec.Epoch || (r.Epoch == g.rec.Epoch && !c.mutant.has(mutantLearnSameEpoch)) {
 		return
 	}
 	if r.Owner == c.self {
-		c.inherit(g, r)
+		c.inheritOwnership(g, r)
 		return
 	}
 	mine := g.rec.Owner == c.self
 	g.adopt(r)
 	if mine {
-		c.yielded(g)
+		c.yieldOwnership(g)
 		return
 	}
-	c.endForce(g, CodeConflict, "the guest has a new owner now")
-	g.cand = g.cand.ended()
+	c.finishPromote(g, CodeConflict, "the guest has a new owner now")
+	g.cand = g.cand.reset()
 }
 
 // inheritOwnership handles learning from another voter that this node owns a guest. That happens
 // when the answer to a claim was lost, or when news of a switchover arrives through the witness.
 // Unless this node had promised the epoch, leases that it granted to the former owner may still be
 // valid, and it waits for them to expire.
-func (c *Core) inherit(g *guest, r Record) {
-	quiet := g.granted + c.windowOf(&g.rec)
-	if g.rec.Promised == r.Epoch || c.mutant.has(mutantNoQuiet) {
-		quiet = 0
+func (c *Core) inheritOwnership(g *guest, r Record) {
+	quietUntil := g.lastGranted + c.windowOf(&g.rec)
+	if g.rec.Promised == r.Epoch || c.mutant.has(mutantNoQuietWait) {
+		quietUntil = 0
 	}
 	arbiter := r.Arbiter
 	if arbiter == c.self {
 		arbiter = ""
 	}
-	c.become(g, r.Epoch, arbiter)
-	g.hold.quiet = quiet
-	if quiet > c.now {
-		c.explain(g, Quiet, func() string {
+	c.becomeOwner(g, r.Epoch, arbiter)
+	g.hold.quietUntil = quietUntil
+	if quietUntil > c.now {
+		c.explain(g, WaitingForOldLeases, func() string {
 			return fmt.Sprintf("this node is the owner at epoch %d; waiting until the leases of the former owner have ended", r.Epoch)
 		})
 	}
 }
 
 // becomeOwner makes this node the guest's owner at the given epoch.
-func (c *Core) become(g *guest, epoch uint64, arbiter NodeID) {
+func (c *Core) becomeOwner(g *guest, epoch uint64, arbiter NodeID) {
 	r := &g.rec
 	r.Epoch, r.Rev = epoch, 1
 	r.Owner, r.Standby = c.self, c.peer()
 	r.Arbiter, r.Bound = arbiter, arbiter
 	r.Outdated, r.Taking = true, true
 	r.Promised, r.Handed, r.Alone = 0, false, false
-	g.hold, g.cand = holding{since: c.now}, candidacy{}
-	c.urgent = true
+	g.hold, g.cand = ownerState{since: c.now}, candidacy{}
+	c.sendNow = true
 }
 
 // acceptSwitchover handles a switchover announced by the former owner itself. That node has stopped
 // the guest, so there is no lease to wait for.
-func (c *Core) gift(from NodeID, r Record) {
+func (c *Core) acceptSwitchover(from NodeID, r Record) {
 	g := c.find(r.Guest)
 	if g == nil || r.Owner != c.self {
 		return
 	}
-	if g.rec.Owner == c.self && g.rec.Standby == from && g.rec.Epoch == r.Epoch && g.hold.quiet > c.now {
+	if g.rec.Owner == c.self && g.rec.Standby == from && g.rec.Epoch == r.Epoch && g.hold.quietUntil > c.now {
 		// The witness reported the switchover first, but only the former owner can confirm that the
 		// guest is stopped there. End the wait now.
-		g.hold.quiet, g.hold.sure = 0, true
-		c.urgent = true
+		g.hold.quietUntil, g.hold.confirmed = 0, true
+		c.sendNow = true
 		c.explain(g, TookOver, func() string { return fmt.Sprintf("%s says that it has handed it over at epoch %d", from, r.Epoch) })
 		return
 	}
@@ -111,14 +111,14 @@ func (c *Core) gift(from NodeID, r Record) {
 	if arbiter == c.self { // the former owner ran on this node's leases
 		arbiter = ""
 	}
-	c.become(g, r.Epoch, arbiter)
+	c.becomeOwner(g, r.Epoch, arbiter)
 	g.rec.Run, g.rec.Level = run, level
-	g.hold.sure = true
+	g.hold.confirmed = true
 	c.explain(g, TookOver, func() string { return fmt.Sprintf("%s handed it over at epoch %d", from, r.Epoch) })
 }
 
 // switchOver transfers ownership of a guest to the peer.
-func (c *Core) handover(e Handover) {
+func (c *Core) switchOver(e Switchover) {
 	g := c.find(e.Guest)
 	switch {
 	case g == nil || g.rec.Gone:
@@ -127,7 +127,7 @@ func (c *Core) handover(e Handover) {
 		c.reply(e.ID, CodeNotOwner, fmt.Sprintf("the guest belongs to %s", g.rec.Owner))
 	case g.rec.Taking:
 		c.reply(e.ID, CodeConflict, "the guest is being taken over here")
-	case c.peer() == "" || !c.hears(c.peer()):
+	case c.peer() == "" || !c.isReachable(c.peer()):
 		c.reply(e.ID, CodeUnreachable, "the peer is silent")
 	case g.rec.Outdated && !e.Streamed:
 		c.reply(e.ID, CodeOutdated, "the replica on the peer is not in sync")
@@ -138,13 +138,13 @@ func (c *Core) handover(e Handover) {
 		r.Epoch, r.Rev = r.Epoch+1, 0
 		r.Owner, r.Standby = c.peer(), c.self
 		r.Outdated, r.Handed, r.Bound = true, true, ""
-		g.hold, g.cand = holding{}, candidacy{}
-		c.urgent = true
-		if c.mutant.has(mutantHandoverKeepsEpoch) {
+		g.hold, g.cand = ownerState{}, candidacy{}
+		c.sendNow = true
+		if c.mutant.has(mutantSwitchoverKeepsEpoch) {
 			r.Epoch--
 		}
-		c.do(Yield{Guest: r.Guest, Epoch: r.Epoch, Owner: r.Owner})
-		c.explain(g, HandedOut, func() string { return fmt.Sprintf("handed over to %s at epoch %d", r.Owner, r.Epoch) })
+		c.emit(Yield{Guest: r.Guest, Epoch: r.Epoch, Owner: r.Owner})
+		c.explain(g, SwitchedOver, func() string { return fmt.Sprintf("handed over to %s at epoch %d", r.Owner, r.Epoch) })
 		c.reply(e.ID, OK, "")
 	}
 }

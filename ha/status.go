@@ -2,17 +2,17 @@ package ha
 
 // Status is a snapshot of a core's state, for display. All instants are local CLOCK_BOOTTIME.
 type Status struct {
-	Self         NodeID
-	Boot         uint64
-	Now          Time
-	Cluster      Cluster
-	PeerHeard    Time // 0 if not seen in this incarnation
-	WitnessHeard Time // 0 if not seen in this incarnation
-	Storage      bool // the record store works
-	Lease        Time // configured lease length
-	Patience     Time // a node unreachable for longer holds no valid lease
-	Guests       []GuestStatus
-	Alarms       []AlarmStatus
+	Self            NodeID
+	Boot            uint64
+	Now             Time
+	Cluster         Cluster
+	PeerLastSeen    Time // 0 if not seen in this incarnation
+	WitnessLastSeen Time // 0 if not seen in this incarnation
+	StorageOK       bool // the record store works
+	Lease           Time // configured lease length
+	FailureTimeout  Time // a node unreachable for longer holds no valid lease
+	Guests          []GuestStatus
+	Alarms          []AlarmStatus
 }
 
 // GuestStatus is this node's view of one guest.
@@ -44,17 +44,17 @@ func (c *Core) StatusOf(id GuestID) Status {
 
 func (c *Core) status(guests []guest) Status {
 	s := Status{
-		Self: c.self, Boot: c.boot, Now: c.now, Cluster: c.cluster, Storage: !c.broken, Lease: c.pace.lease, Patience: c.pace.patience,
-		PeerHeard: c.heardAt(c.peer()), WitnessHeard: c.heardAt(c.cluster.witness()),
+		Self: c.self, Boot: c.boot, Now: c.now, Cluster: c.cluster, StorageOK: !c.storeFailed, Lease: c.timers.lease, FailureTimeout: c.timers.failureTimeout,
+		PeerLastSeen: c.lastSeenAt(c.peer()), WitnessLastSeen: c.lastSeenAt(c.cluster.witness()),
 	}
 	for i := range guests {
 		g := &guests[i]
 		gs := GuestStatus{
 			Record: g.rec, Deadline: c.deadline(g), Ready: g.cand.ready,
-			Sequence: g.cand.sequence, Verdict: g.note,
+			Sequence: g.cand.sequence, Verdict: g.lastVerdict,
 		}
-		if g.granted != c.start {
-			gs.LastGranted = g.granted
+		if g.lastGranted != c.start {
+			gs.LastGranted = g.lastGranted
 		}
 		s.Guests = append(s.Guests, gs)
 	}
@@ -64,15 +64,15 @@ func (c *Core) status(guests []guest) Status {
 	return s
 }
 
-func (c *Core) heardAt(id NodeID) Time {
+func (c *Core) lastSeenAt(id NodeID) Time {
 	if k := c.contact(id); id != "" && k.boot != 0 {
-		return k.at
+		return k.lastSeen
 	}
 	return 0
 }
 
 // GuestCount returns the number of guests that the witness has records for.
-func (w *Witness) Guests() int { return len(w.guests) }
+func (w *Witness) GuestCount() int { return len(w.guests) }
 
 // HasGuest reports whether the witness has a record for the guest.
-func (w *Witness) Knows(id GuestID) bool { return w.find(id) != nil }
+func (w *Witness) HasGuest(id GuestID) bool { return w.find(id) != nil }

@@ -39,9 +39,9 @@ func DefaultTiming() Timing {
 // Window returns how long a voter must wait after its last acknowledgement before it may vote for a
 // failover: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
 func (t Timing) Window() time.Duration {
-	busy := int64(t.Lease + t.Stop)
+	maxRun := int64(t.Lease + t.Stop)
 	up, down := 1_000_000+t.DriftPPM, 1_000_000-t.DriftPPM
-	scaled := (busy/1000*up + down - 1) / down * 1000
+	scaled := (maxRun/1000*up + down - 1) / down * 1000
 	w := time.Duration(scaled) + t.Tick
 	return (w + time.Millisecond - 1).Truncate(time.Millisecond)
 }
@@ -61,6 +61,6 @@ func (t Timing) validate() error {
 	return nil
 }
 
-func age(now, since Time) string {
+func formatAge(now, since Time) string {
 	return fmt.Sprintf("%.1f s", float64(now-since)/1e9)
 }

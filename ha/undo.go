@@ -3,7 +3,7 @@ package ha
 import "fmt"
 
 // saveUndo copies the state before a step, in case the step's result cannot be persisted.
-func (c *Core) save() {
+func (c *Core) saveUndo() {
 	if c.undo == nil {
 		c.undo = &Core{}
 	}
@@ -12,28 +12,28 @@ func (c *Core) save() {
 
 // rollBack restores the state from before the step whose result could not be persisted. No message
 // from that step has been sent, because the durable actions come first in a list.
-func (c *Core) recover(failed PersistFailed) []Action {
+func (c *Core) rollBack(failed PersistFailed) []Action {
 	if c.undo == nil {
 		return nil
 	}
-	ev := c.step
-	back := c.undo
-	if !c.mutant.has(mutantNoDistrust) {
-		back.distrust(&c.voter)
+	ev := c.event
+	previous := c.undo
+	if !c.mutant.has(mutantTrustFailedWrite) {
+		previous.markUnpersisted(&c.voter)
 	}
-	if c.clusterDisk != back.clusterDisk || !back.clusterSafe {
-		back.clusterSafe = false
+	if c.storedCluster != previous.storedCluster || !previous.clusterStored {
+		previous.clusterStored = false
 	}
-	back.lastTick = c.lastTick
-	*c = *back
-	c.undo, c.step, c.stored = nil, nil, false
-	if keepsOn(ev) {
+	previous.lastTick = c.lastTick
+	*c = *previous
+	c.undo, c.event, c.didPersist = nil, nil, false
+	if needsReplay(ev) {
 		c.retry = append(c.retry, ev)
 	}
 	if id := requestID(ev); id != 0 {
 		c.reply(id, CodeStorage, "the decision could not be stored: "+failed.Err+"; it may still take effect after this agent restarts")
 	}
-	c.alarm(AlarmStorage, "", true, "cannot store a record; nothing is confirmed until this works: "+failed.Err)
+	c.setAlarm(AlarmStorage, "", true, "cannot store a record; nothing is confirmed until this works: "+failed.Err)
 	list := c.out
 	c.out = nil
 	return list
@@ -49,14 +49,14 @@ func (c *Core) copyTo(dst *Core) {
 	dst.contacts = append(old.contacts[:0], c.contacts...)
 	dst.alarms = append(old.alarms[:0], c.alarms...)
 	dst.retry = append(old.retry[:0], c.retry...)
-	dst.undo, dst.step = nil, nil
+	dst.undo, dst.event = nil, nil
 }
 
 // Clone returns a deep copy, for exploring possible futures.
 func (c *Core) Clone() *Core {
 	n := &Core{}
 	c.copyTo(n)
-	n.step = c.step
+	n.event = c.event
 	if c.undo != nil {
 		n.undo = &Core{}
 		c.undo.copyTo(n.undo)

@@ -7,7 +7,7 @@ type Verdict string
 // about a renewal or claim.
 const (
 	// Verdicts of a standby.
-	NoThirdVote     Verdict = "no-third-vote"     // the cluster is in ModeNone
+	NoTiebreaker    Verdict = "no-third-vote"     // the cluster is in ModeNone
 	Stopped         Verdict = "stopped"           // the user wants the guest stopped
 	Unprotected     Verdict = "unprotected"       // the protection level is none
 	OwnerUnleased   Verdict = "owner-unleased"    // the owner is not (yet) bound to the arbiter
@@ -18,7 +18,7 @@ const (
 	LeaseAlive      Verdict = "lease-alive"  // the owner's lease may still be valid
 	NoWitness       Verdict = "no-witness"   // the witness is unreachable
 	Asking          Verdict = "asking"
-	OwnerUnheard    Verdict = "owner-unheard" // not seen since this node started
+	OwnerNotSeen    Verdict = "owner-unheard" // not seen since this node started
 	FenceDelayed    Verdict = "fence-delayed" // the owner gets to fence first
 	Fencing         Verdict = "fencing"
 	FenceFailed     Verdict = "fence-failed"
@@ -27,23 +27,23 @@ const (
 	Withdrawn       Verdict = "withdrawn"
 
 	// Verdicts of an owner.
-	TookOver  Verdict = "took-over"
-	Promoted  Verdict = "promoted" // by an operator
-	HandedOut Verdict = "handed-over"
-	Yielded   Verdict = "yielded"
-	Leased    Verdict = "leased"
-	NoLeased  Verdict = "unleased" // the guest runs without a lease
-	Waiting   Verdict = "waiting-for-lease"
-	Quiet     Verdict = "waiting-for-old-leases"
+	TookOver            Verdict = "took-over"
+	Promoted            Verdict = "promoted" // by an operator
+	SwitchedOver        Verdict = "handed-over"
+	Yielded             Verdict = "yielded"
+	Leased              Verdict = "leased"
+	Unleased            Verdict = "unleased" // the guest runs without a lease
+	WaitingForLease     Verdict = "waiting-for-lease"
+	WaitingForOldLeases Verdict = "waiting-for-old-leases"
 
 	// Verdicts of a granter.
 	Granted       Verdict = "granted"
-	Unknown       Verdict = "unknown-guest"
+	UnknownGuest  Verdict = "unknown-guest"
 	Removed       Verdict = "removed"
 	StaleEpoch    Verdict = "stale-epoch"
 	StaleRevision Verdict = "stale-revision"
 	WrongOwner    Verdict = "wrong-owner"
-	PromisedAway  Verdict = "promised"
+	EpochPromised Verdict = "promised"
 	WrongEpoch    Verdict = "wrong-epoch"
-	OldClaim      Verdict = "old-claim"
+	StaleClaim    Verdict = "old-claim"
 )

@@ -15,12 +15,12 @@ type voter struct {
 	start  Time
 	now    Time
 
-	guests  []guest   // sorted by ID
-	node    bool      // false on a witness, whose guests have no nodeRoles
-	scrub   []GuestID // removed guests that may still be in the store
-	senders []sender  // sorted by ID
-	broken  bool      // the last durable action failed
-	stored  bool      // the previous step had durable actions
+	guests      []guest   // sorted by ID
+	isNode      bool      // false on a witness, whose guests have no nodeRoles
+	toErase     []GuestID // removed guests that may still be in the store
+	senders     []sender  // sorted by ID
+	storeFailed bool      // the last durable action failed
+	didPersist  bool      // the previous step had durable actions
 
 	out []Action
 
@@ -35,13 +35,13 @@ type sender struct {
 
 // maxExactCapacity is the size up to which the guest table grows one entry at a time, to save
 // memory on a witness with many small clusters.
-const fewGuests = 16
+const maxExactCapacity = 16
 
 func newVoter(self NodeID, boot uint64, t Timing, start Time, records []Record) voter {
 	v := voter{self: self, boot: boot, timing: t, window: Time(t.Window()), start: start, now: start}
 	for _, r := range records {
 		g := v.add(r.Guest)
-		g.rec, g.saved = r, true
+		g.rec, g.persisted = r, true
 	}
 	return v
 }
@@ -70,12 +70,12 @@ func (v *voter) findAt(i int, id GuestID) *guest {
 func (v *voter) add(id GuestID) *guest {
 	i, ok := v.index(id)
 	if !ok {
-		if n := len(v.guests); n == cap(v.guests) && n < fewGuests { // grow by exactly one
+		if n := len(v.guests); n == cap(v.guests) && n < maxExactCapacity { // grow by exactly one
 			v.guests = append(make([]guest, 0, n+1), v.guests...)
 		}
-		v.guests = slices.Insert(v.guests, i, guest{rec: Record{Guest: id}, granted: v.start})
-		if v.node {
-			v.guests[i].part = &part{}
+		v.guests = slices.Insert(v.guests, i, guest{rec: Record{Guest: id}, lastGranted: v.start})
+		if v.isNode {
+			v.guests[i].nodeRoles = &nodeRoles{}
 		}
 	}
 	return &v.guests[i]
@@ -84,15 +84,15 @@ func (v *voter) add(id GuestID) *guest {
 func (v *voter) remove(id GuestID) {
 	if i, ok := v.index(id); ok {
 		v.guests = slices.Delete(v.guests, i, i+1) // clears the vacated slot, as copyGuests requires
-		v.scrub = append(v.scrub, id)
+		v.toErase = append(v.toErase, id)
 	}
 }
 
-func (v *voter) do(a Action) { v.out = append(v.out, a) }
+func (v *voter) emit(a Action) { v.out = append(v.out, a) }
 
 // acceptSeq reports whether a message is newer than all earlier ones from its sender, and records
 // it if so.
-func (v *voter) fresh(from NodeID, boot, seq uint64) bool {
+func (v *voter) acceptSeq(from NodeID, boot, seq uint64) bool {
 	i := sort.Search(len(v.senders), func(i int) bool { return v.senders[i].id >= from })
 	if i == len(v.senders) || v.senders[i].id != from {
 		v.senders = append(v.senders, sender{})
@@ -111,20 +111,20 @@ func (v *voter) fresh(from NodeID, boot, seq uint64) bool {
 // step is persisted ahead of all other actions. Only flush emits Persist, so no message can be sent
 // before the state that it reports is durable.
 func (v *voter) flush(before *voter, durable []Action) []Action {
-	for _, id := range v.scrub {
+	for _, id := range v.toErase {
 		durable = append(durable, Erase{Guest: id})
 	}
-	v.scrub = nil
+	v.toErase = nil
 	for i := range v.guests {
 		g := &v.guests[i]
-		if was := before.findAt(i, g.rec.Guest); !g.saved || was == nil || was.rec != g.rec {
+		if previous := before.findAt(i, g.rec.Guest); !g.persisted || previous == nil || previous.rec != g.rec {
 			durable = append(durable, Persist{Record: g.rec})
-			g.saved = true
+			g.persisted = true
 		}
 	}
-	v.stored = len(durable) > 0
+	v.didPersist = len(durable) > 0
 	list := append(durable, v.out...)
-	if v.mutant.has(mutantSayBeforeStored) {
+	if v.mutant.has(mutantSendBeforePersist) {
 		list = append(v.out, durable...)
 	}
 	v.out = nil
@@ -133,36 +133,36 @@ func (v *voter) flush(before *voter, durable []Action) []Action {
 
 // markUnpersisted marks every record that the failed step tried to store as unknown, since the
 // store may hold either version. The next action list begins by storing the current version again.
-func (v *voter) distrust(failed *voter) {
+func (v *voter) markUnpersisted(failed *voter) {
 	for i := range v.guests {
 		g := &v.guests[i]
 		f := failed.find(g.rec.Guest)
-		if f == nil || f.rec != g.rec || !g.saved {
-			g.saved = false
+		if f == nil || f.rec != g.rec || !g.persisted {
+			g.persisted = false
 		}
 	}
 	for i := range failed.guests {
 		if id := failed.guests[i].rec.Guest; v.find(id) == nil {
-			v.scrub = append(v.scrub, id)
+			v.toErase = append(v.toErase, id)
 		}
 	}
-	v.broken = true
+	v.storeFailed = true
 }
 
 // copyTo makes dst a deep copy of v, reusing dst's memory.
 func (v *voter) copyTo(dst *voter) {
-	guests, senders, scrub := dst.guests, dst.senders, dst.scrub
+	guests, senders, toErase := dst.guests, dst.senders, dst.toErase
 	*dst = *v
 	dst.guests = copyGuests(guests, v.guests)
 	dst.senders = append(senders[:0], v.senders...)
-	dst.scrub = append(scrub[:0], v.scrub...)
+	dst.toErase = append(toErase[:0], v.toErase...)
 	dst.out = nil
 }
 
 // explain emits a Note if the verdict about a guest has changed.
 func (v *voter) explain(g *guest, verdict Verdict, reason func() string) {
-	if g.note != verdict {
-		g.note = verdict
-		v.do(Note{Guest: g.rec.Guest, Verdict: verdict, Reason: reason()})
+	if g.lastVerdict != verdict {
+		g.lastVerdict = verdict
+		v.emit(Note{Guest: g.rec.Guest, Verdict: verdict, Reason: reason()})
 	}
 }

@@ -21,13 +21,13 @@ type WitnessSetup struct {
 // but runs no guests.
 type Witness struct {
 	voter
-	claims []claimMark // sorted by (from, guest)
+	claims []lastClaim // sorted by (from, guest)
 	undo   *Witness
 }
 
 // lastClaim records a sender's newest claim for a guest, so that a refusal is final and a delayed
 // copy of an older claim is dropped.
-type claimMark struct {
+type lastClaim struct {
 	from     NodeID
 	guest    GuestID
 	boot, id uint64
@@ -49,30 +49,30 @@ func NewWitness(s WitnessSetup) (*Witness, error) {
 // PersistFailed and Received with a Heartbeat, Ask or Claim.
 func (w *Witness) Step(now Time, ev Event) []Action {
 	if failed, ok := ev.(PersistFailed); ok {
-		return w.recover(failed)
+		return w.rollBack(failed)
 	}
 	if w.undo == nil {
-		w.undo = spares.Get().(*Witness)
+		w.undo = undoPool.Get().(*Witness)
 	}
 	w.copyTo(w.undo)
 	w.now = max(now, w.now)
-	if w.stored && w.broken {
-		w.broken = false
-		w.do(Alarm{Kind: AlarmStorage, On: false, Text: "the store works again"})
+	if w.didPersist && w.storeFailed {
+		w.storeFailed = false
+		w.emit(Alarm{Kind: AlarmStorage, On: false, Text: "the store works again"})
 	}
 	if in, ok := ev.(Received); ok {
 		switch m := in.Message.(type) {
 		case Heartbeat:
-			w.heartbeat(m)
+			w.onHeartbeat(m)
 		case Ask:
-			w.ask(m)
+			w.onAsk(m)
 		case Claim:
-			w.claim(m)
+			w.onClaim(m)
 		}
 	}
 	actions := w.flush(&w.undo.voter, nil)
-	if !w.stored { // nothing can fail, so the undo copy is not needed; true of almost every step
-		spares.Put(w.undo)
+	if !w.didPersist { // nothing can fail, so the undo copy is not needed; true of almost every step
+		undoPool.Put(w.undo)
 		w.undo = nil
 	}
 	return actions
@@ -80,58 +80,58 @@ func (w *Witness) Step(now Time, ev Event) []Action {
 
 // undoPool holds unused undo copies, so that a process with a thousand mostly idle witnesses needs
 // only a few. The contents of a pooled copy are meaningless.
-var spares = sync.Pool{New: func() any { return &Witness{} }}
+var undoPool = sync.Pool{New: func() any { return &Witness{} }}
 
-func (w *Witness) recover(failed PersistFailed) []Action {
+func (w *Witness) rollBack(failed PersistFailed) []Action {
 	if w.undo == nil {
 		return nil
 	}
-	back := w.undo
-	back.distrust(&w.voter)
-	back.undo = nil
-	already := w.broken
-	*w = *back
-	w.stored = false
-	if already {
+	previous := w.undo
+	previous.markUnpersisted(&w.voter)
+	previous.undo = nil
+	alreadyFailed := w.storeFailed
+	*w = *previous
+	w.didPersist = false
+	if alreadyFailed {
 		return nil
 	}
 	return []Action{Alarm{Kind: AlarmStorage, On: true, Text: "cannot store a record; nothing is confirmed until this works: " + failed.Err}}
 }
 
-func (w *Witness) heartbeat(m Heartbeat) {
-	if !w.fresh(m.From, m.Boot, m.Seq) {
+func (w *Witness) onHeartbeat(m Heartbeat) {
+	if !w.acceptSeq(m.From, m.Boot, m.Seq) {
 		return
 	}
-	w.do(Send{To: m.From, Message: w.receive(m)})
+	w.emit(Send{To: m.From, Message: w.acknowledge(m)})
 }
 
-func (w *Witness) ask(m Ask) {
+func (w *Witness) onAsk(m Ask) {
 	reply := AskReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch}
 	if g := w.find(m.Guest); g == nil {
-		reply.Verdict, reply.Reason = Unknown, "the witness does not know the guest"
+		reply.Verdict, reply.Reason = UnknownGuest, "the witness does not know the guest"
 	} else {
 		reply.Record = g.rec.shared()
-		reply.Verdict, reply.Reason = w.objection(g, m.From, m.Epoch, m.Force)
+		reply.Verdict, reply.Reason = w.claimRefusal(g, m.From, m.Epoch, m.Force)
 		reply.Would = reply.Verdict == ""
 	}
-	w.do(Send{To: m.From, Message: reply})
+	w.emit(Send{To: m.From, Message: reply})
 }
 
-func (w *Witness) claim(m Claim) {
-	mark := w.mark(m)
-	if m.Boot < mark.boot || (m.Boot == mark.boot && m.ID < mark.id) {
+func (w *Witness) onClaim(m Claim) {
+	latest := w.lastClaimOf(m)
+	if m.Boot < latest.boot || (m.Boot == latest.boot && m.ID < latest.id) {
 		return
 	}
-	if m.Boot > mark.boot || m.ID > mark.id {
-		mark.boot, mark.id, mark.refused = m.Boot, m.ID, false
+	if m.Boot > latest.boot || m.ID > latest.id {
+		latest.boot, latest.id, latest.refused = m.Boot, m.ID, false
 	}
 	reply := ClaimReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, ID: m.ID, Guest: m.Guest, Epoch: m.Epoch}
 	g := w.find(m.Guest)
-	reply.Verdict, reply.Reason = w.judge(g, m, mark.refused)
+	reply.Verdict, reply.Reason = w.decideClaim(g, m, latest.refused)
 	reply.OK = reply.Verdict == ""
-	mark.refused = !reply.OK
+	latest.refused = !reply.OK
 	if reply.OK {
-		w.award(g, m)
+		w.grantClaim(g, m)
 	}
 	if g != nil {
 		reply.Record = g.rec.shared()
@@ -139,7 +139,7 @@ func (w *Witness) claim(m Claim) {
 		if reply.OK {
 			verdict = Granted
 		}
-		g.note = ""
+		g.lastVerdict = ""
 		w.explain(g, verdict, func() string {
 			if reply.OK {
 				return fmt.Sprintf("granted epoch %d to %s", m.Epoch, m.From)
@@ -147,25 +147,25 @@ func (w *Witness) claim(m Claim) {
 			return fmt.Sprintf("refused epoch %d to %s: %s", m.Epoch, m.From, reply.Reason)
 		})
 	}
-	w.do(Send{To: m.From, Message: reply})
+	w.emit(Send{To: m.From, Message: reply})
 }
 
 // decideClaim returns why a claim is refused, or "" to grant it.
-func (w *Witness) judge(g *guest, m Claim, refused bool) (Verdict, string) {
+func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (Verdict, string) {
 	switch {
 	case refused && !w.mutant.has(mutantRefusalNotFinal):
-		return OldClaim, "this claim was refused before"
+		return StaleClaim, "this claim was refused before"
 	case g == nil:
-		return Unknown, "the witness does not know the guest"
+		return UnknownGuest, "the witness does not know the guest"
 	case g.rec.Epoch == m.Epoch && g.rec.Owner == m.From && !g.rec.Gone:
 		return "", "" // a repeat of a granted claim
 	case m.To != w.boot:
-		return OldClaim, "the claim was for the witness before it restarted"
+		return StaleClaim, "the claim was for the witness before it restarted"
 	}
-	return w.objection(g, m.From, m.Epoch, m.Force)
+	return w.claimRefusal(g, m.From, m.Epoch, m.Force)
 }
 
-func (w *Witness) award(g *guest, m Claim) {
+func (w *Witness) grantClaim(g *guest, m Claim) {
 	if g.rec.Epoch != m.Epoch {
 		former := g.rec
 		g.rec = Record{
@@ -173,18 +173,18 @@ func (w *Witness) award(g *guest, m Claim) {
 			Arbiter: w.self, Run: former.Run, Level: former.Level, Outdated: true, Lease: former.Lease,
 		}
 	}
-	g.granted = w.now
+	g.lastGranted = w.now
 }
 
-func (w *Witness) mark(m Claim) *claimMark {
+func (w *Witness) lastClaimOf(m Claim) *lastClaim {
 	i := sort.Search(len(w.claims), func(i int) bool {
 		c := w.claims[i]
 		return c.from > m.From || (c.from == m.From && c.guest >= m.Guest)
 	})
 	if i == len(w.claims) || w.claims[i].from != m.From || w.claims[i].guest != m.Guest {
-		w.claims = append(w.claims, claimMark{})
+		w.claims = append(w.claims, lastClaim{})
 		copy(w.claims[i+1:], w.claims[i:])
-		w.claims[i] = claimMark{from: m.From, guest: m.Guest}
+		w.claims[i] = lastClaim{from: m.From, guest: m.Guest}
 	}
 	return &w.claims[i]
 }

@@ -7,9 +7,9 @@ import (
 
 // Goal sets the downtime and throttling limits of a migration.
 type Goal struct {
-	Downtime time.Duration // target downtime
-	Limit    time.Duration // maximum downtime, if the target cannot be met
-	Slowdown float64       // maximum throttling, as a fraction of run time (0 to 1)
+	Downtime    time.Duration // target downtime
+	MaxDowntime time.Duration // maximum downtime, if the target cannot be met
+	Slowdown    float64       // maximum throttling, as a fraction of run time (0 to 1)
 }
 
 // DefaultSlowdown is the Goal.Slowdown used if the user sets none.
@@ -31,20 +31,20 @@ type Verdict string
 
 // The verdicts.
 const (
-	Again    Verdict = "again"     // run another round
-	HandOver Verdict = "hand over" // the remainder is small enough for stop-and-copy
-	GiveUp   Verdict = "give up"   // pre-copy will not converge
+	Again      Verdict = "again"     // run another round
+	SwitchOver Verdict = "hand over" // the remainder is small enough for stop-and-copy
+	GiveUp     Verdict = "give up"   // pre-copy will not converge
 )
 
 const (
 	// progressRatio is the fraction of the best expected downtime that a round must beat to count
 	// as progress.
-	better = 0.8
+	progressRatio = 0.8
 	// maxStalledRounds is the number of rounds without progress after which throttling or the
 	// allowed downtime is increased.
-	patience = 3
+	maxStalledRounds = 3
 	// slowdownStep is the amount by which throttling is increased.
-	slowStep = 0.25
+	slowdownStep = 0.25
 )
 
 // Convergence decides when pre-copy ends. After each round it estimates the downtime from the dirty
@@ -57,38 +57,38 @@ const (
 // dominates, further rounds are useless, because each pauses the guest almost as long as the
 // switchover would. The expected downtime is then accepted at once, up to the limit.
 type Convergence struct {
-	goal     Goal
-	allowed  time.Duration
-	best     time.Duration // lowest expected downtime under the current limits
-	stalled  int
-	slowdown float64
-	shortest sending // fastest round so far; zero before the first
-	writes   float64 // bytes per second
-	link     float64 // bytes per second; 0 if unknown
-	fixed    time.Duration
-	expected time.Duration // overhead plus the time to send dirty memory
+	goal      Goal
+	allowed   time.Duration
+	best      time.Duration // lowest expected downtime under the current limits
+	stalled   int
+	slowdown  float64
+	shortest  transfer // fastest round so far; zero before the first
+	dirtyRate float64  // bytes per second
+	linkRate  float64  // bytes per second; 0 if unknown
+	overhead  time.Duration
+	expected  time.Duration // overhead plus the time to send dirty memory
 }
 
 // transfer is the size and duration of a round.
-type sending struct {
+type transfer struct {
 	bytes int64
 	took  time.Duration
 }
 
 // minSizeDifference is the number of bytes by which two rounds must differ to estimate the link's
 // throughput. Below that, the difference in duration is noise.
-const telling = 1 << 20
+const minSizeDifference = 1 << 20
 
 // NewConvergence returns a Convergence that initially allows the goal's target downtime.
 func NewConvergence(goal Goal) *Convergence {
-	goal.Limit = max(goal.Limit, goal.Downtime)
+	goal.MaxDowntime = max(goal.MaxDowntime, goal.Downtime)
 	return &Convergence{goal: goal, allowed: goal.Downtime}
 }
 
 // updateLinkRate updates the estimate of the link's throughput.
-func (c *Convergence) measure(now sending, known int64) {
-	if c.link == 0 {
-		c.link = float64(known)
+func (c *Convergence) updateLinkRate(now transfer, knownRate int64) {
+	if c.linkRate == 0 {
+		c.linkRate = float64(knownRate)
 	}
 	short, long := c.shortest, now
 	if short.took == 0 || now.took < short.took {
@@ -96,47 +96,47 @@ func (c *Convergence) measure(now sending, known int64) {
 	}
 	c.shortest = short
 	more, longer := long.bytes-short.bytes, long.took-short.took
-	if more >= telling && longer >= short.took {
-		c.link = rate(more, longer)
+	if more >= minSizeDifference && longer >= short.took {
+		c.linkRate = rate(more, longer)
 	} else {
-		c.link = max(c.link, rate(now.bytes, now.took)) // a lower bound
+		c.linkRate = max(c.linkRate, rate(now.bytes, now.took)) // a lower bound
 	}
 }
 
 // Next records a completed round and returns what to do next.
 func (c *Convergence) Next(r Round) Verdict {
-	now := sending{r.Bytes, r.Sent - r.Waited}
-	c.measure(now, r.Rate)
+	now := transfer{r.Bytes, r.Sent - r.Waited}
+	c.updateLinkRate(now, r.Rate)
 	if r.Span == 0 { // the initial copy reveals no dirty rate
 		return Again
 	}
-	c.writes = rate(r.Bytes, r.Span)
-	carried := time.Duration(float64(now.bytes) / max(c.link, 1) * float64(time.Second))
-	c.fixed = r.Pause + max(now.took-carried, 0)
+	c.dirtyRate = rate(r.Bytes, r.Span)
+	transferTime := time.Duration(float64(now.bytes) / max(c.linkRate, 1) * float64(time.Second))
+	c.overhead = r.Pause + max(now.took-transferTime, 0)
 	// The final round, which is not rate-limited, must send what the guest dirtied while this round
 	// was in transit.
-	c.expected = c.fixed + time.Duration(float64(carried)*float64(r.Sent)/float64(max(r.Span, time.Millisecond)))
+	c.expected = c.overhead + time.Duration(float64(transferTime)*float64(r.Sent)/float64(max(r.Span, time.Millisecond)))
 	switch {
 	case c.expected <= c.allowed:
-		return HandOver
-	case c.best == 0 || float64(c.expected) < better*float64(c.best):
+		return SwitchOver
+	case c.best == 0 || float64(c.expected) < progressRatio*float64(c.best):
 		c.best, c.stalled = c.expected, 0
 		return Again
 	}
 	c.stalled++
-	if !c.Busy() && c.expected <= c.goal.Limit {
+	if !c.IsDirtyRateBound() && c.expected <= c.goal.MaxDowntime {
 		c.allowed = c.expected
-		return HandOver
+		return SwitchOver
 	}
-	if c.stalled < patience {
+	if c.stalled < maxStalledRounds {
 		return Again
 	}
 	c.stalled, c.best = 0, 0
 	switch {
-	case c.slowdown < c.goal.Slowdown && c.Busy():
-		c.slowdown = min(c.slowdown+slowStep, c.goal.Slowdown)
-	case c.allowed < c.goal.Limit:
-		c.allowed = min(2*c.allowed, c.goal.Limit)
+	case c.slowdown < c.goal.Slowdown && c.IsDirtyRateBound():
+		c.slowdown = min(c.slowdown+slowdownStep, c.goal.Slowdown)
+	case c.allowed < c.goal.MaxDowntime:
+		c.allowed = min(2*c.allowed, c.goal.MaxDowntime)
 	default:
 		return GiveUp
 	}
@@ -153,32 +153,32 @@ func rate(bytes int64, span time.Duration) float64 {
 func (c *Convergence) Slowdown() float64 { return c.slowdown }
 
 // AllowedDowntime returns the downtime that is currently accepted.
-func (c *Convergence) Allowed() time.Duration { return c.allowed }
+func (c *Convergence) AllowedDowntime() time.Duration { return c.allowed }
 
 // ExpectedDowntime returns the estimated downtime of an immediate switchover.
-func (c *Convergence) Expected() time.Duration { return c.expected }
+func (c *Convergence) ExpectedDowntime() time.Duration { return c.expected }
 
 // DirtyRate returns how many bytes per second the guest dirties.
-func (c *Convergence) Writes() int64 { return int64(c.writes) }
+func (c *Convergence) DirtyRate() int64 { return int64(c.dirtyRate) }
 
 // LinkRate returns the link's estimated throughput in bytes per second.
-func (c *Convergence) Link() int64 { return int64(c.link) }
+func (c *Convergence) LinkRate() int64 { return int64(c.linkRate) }
 
 // IsDirtyRateBound reports whether the expected downtime is dominated by the guest's writes rather
 // than by the fixed overhead.
-func (c *Convergence) Busy() bool { return c.expected > 2*c.fixed }
+func (c *Convergence) IsDirtyRateBound() bool { return c.expected > 2*c.overhead }
 
 // Overhead returns the downtime of a guest that dirties no memory.
-func (c *Convergence) Fixed() time.Duration { return c.fixed }
+func (c *Convergence) Overhead() time.Duration { return c.overhead }
 
 // Failure returns an error that explains a GiveUp verdict and how to proceed.
-func (c *Convergence) Why() error {
-	still := fmt.Sprintf("so that it would stand still for %v, not for %v", c.expected.Round(10*time.Millisecond), c.allowed)
-	if !c.Busy() {
+func (c *Convergence) Failure() error {
+	downtime := fmt.Sprintf("so that it would stand still for %v, not for %v", c.expected.Round(10*time.Millisecond), c.allowed)
+	if !c.IsDirtyRateBound() {
 		return fmt.Errorf("the hosts and the link between them take %v for the least change of its memory, %s; accept that with --max-downtime",
-			c.fixed.Round(10*time.Millisecond), still)
+			c.overhead.Round(10*time.Millisecond), downtime)
 	}
 	return fmt.Errorf("it changes %s of its memory a second and the link takes %s, %s; "+
 		"accept that with --max-downtime, slow the guest with --max-slowdown, or use --mode stop",
-		megabytes(c.writes), megabytes(c.link), still)
+		megabytes(c.dirtyRate), megabytes(c.linkRate), downtime)
 }

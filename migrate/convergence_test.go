@@ -7,29 +7,29 @@ import (
 )
 
 // simulatedGuest models a guest that dirties memory at a constant rate, and its migration link.
-type copied struct {
-	writes, set float64       // dirty rate in bytes per second; working set in bytes
-	link        float64       // bytes per second
-	delay       time.Duration // link latency
-	busy        time.Duration // occasional extra delay from load on the hosts
+type simulatedGuest struct {
+	dirtyRate, workingSet float64       // dirty rate in bytes per second; working set in bytes
+	link                  float64       // bytes per second
+	delay                 time.Duration // link latency
+	busy                  time.Duration // occasional extra delay from load on the hosts
 }
 
-// guestMemory is the size of the initial round.
-const memory = 512 << 20
+// defaultGuestMemory is the size of the initial round.
+const guestMemory = 512 << 20
 
 // migrate simulates rounds until Convergence decides.
-func (g copied) move(goal Goal) (verdict Verdict, rounds int, c *Convergence) {
+func (g simulatedGuest) migrate(goal Goal) (verdict Verdict, rounds int, c *Convergence) {
 	c = NewConvergence(goal)
 	send := func(bytes float64) time.Duration {
 		return g.delay + g.busy*time.Duration(rounds%4)/3 + time.Duration(bytes/g.link*float64(time.Second))
 	}
-	sent := send(memory)
-	if verdict = c.Next(Round{Bytes: memory, Sent: sent}); verdict != Again {
+	sent := send(guestMemory)
+	if verdict = c.Next(Round{Bytes: guestMemory, Sent: sent}); verdict != Again {
 		return verdict, 0, c
 	}
 	for rounds = 1; rounds <= 1000; rounds++ {
 		span := max(sent, 100*time.Millisecond)
-		bytes := min(g.writes*(1-c.Slowdown())*span.Seconds(), g.set)
+		bytes := min(g.dirtyRate*(1-c.Slowdown())*span.Seconds(), g.workingSet)
 		sent = send(bytes)
 		if verdict = c.Next(Round{Bytes: int64(bytes), Span: span, Sent: sent, Pause: 2 * time.Millisecond}); verdict != Again {
 			return verdict, rounds, c
@@ -43,40 +43,40 @@ func (g copied) move(goal Goal) (verdict Verdict, rounds int, c *Convergence) {
 // throttling.
 func TestConvergence(t *testing.T) {
 	const mb = 1e6
-	goal := Goal{Downtime: 100 * time.Millisecond, Limit: 2 * time.Second, Slowdown: 0.5}
+	goal := Goal{Downtime: 100 * time.Millisecond, MaxDowntime: 2 * time.Second, Slowdown: 0.5}
 	for _, test := range []struct {
-		name             string
-		guest            copied
-		goal             Goal
-		verdict          Verdict
-		rounds           int // at most
-		slowed, lessened bool
+		name            string
+		guest           simulatedGuest
+		goal            Goal
+		verdict         Verdict
+		rounds          int // at most
+		slowed, relaxed bool
 	}{
-		{"idle", copied{0.1 * mb, 10 * mb, 100 * mb, time.Millisecond, 0}, goal, HandOver, 1, false, false},
-		{"10 MB/s", copied{10 * mb, 500 * mb, 117 * mb, time.Millisecond, 0}, goal, HandOver, 1, false, false},
-		{"nearly as fast as the link", copied{90 * mb, 2000 * mb, 117 * mb, time.Millisecond, 0}, goal, HandOver, 20, false, false},
-		{"faster than the link", copied{150 * mb, 4000 * mb, 117 * mb, time.Millisecond, 0}, goal, HandOver, 60, true, false},
-		{"faster, and may not be slowed", copied{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, Goal{goal.Downtime, goal.Limit, 0}, HandOver, 60, false, true},
-		{"much faster", copied{1000 * mb, 8000 * mb, 117 * mb, time.Millisecond, 0}, goal, GiveUp, 100, true, true},
-		{"a far link", copied{mb, 10 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, HandOver, 2, false, true},
-		{"a far link, and not idle", copied{8 * mb, 100 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, HandOver, 60, false, true},
-		{"a far and slow link", copied{mb / 10, 10 * mb, 2 * mb, 300 * time.Millisecond, 0}, goal, HandOver, 2, false, true},
-		{"a busy host", copied{mb / 10, 10 * mb, 100 * mb, 120 * time.Millisecond, 400 * time.Millisecond}, goal, HandOver, 4, false, true},
-		{"too far", copied{mb, 10 * mb, 100 * mb, 3 * time.Second, 0}, goal, GiveUp, 60, false, true},
+		{"idle", simulatedGuest{0.1 * mb, 10 * mb, 100 * mb, time.Millisecond, 0}, goal, SwitchOver, 1, false, false},
+		{"10 MB/s", simulatedGuest{10 * mb, 500 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 1, false, false},
+		{"nearly as fast as the link", simulatedGuest{90 * mb, 2000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 20, false, false},
+		{"faster than the link", simulatedGuest{150 * mb, 4000 * mb, 117 * mb, time.Millisecond, 0}, goal, SwitchOver, 60, true, false},
+		{"faster, and may not be slowed", simulatedGuest{150 * mb, 100 * mb, 117 * mb, time.Millisecond, 0}, Goal{goal.Downtime, goal.MaxDowntime, 0}, SwitchOver, 60, false, true},
+		{"much faster", simulatedGuest{1000 * mb, 8000 * mb, 117 * mb, time.Millisecond, 0}, goal, GiveUp, 100, true, true},
+		{"a far link", simulatedGuest{mb, 10 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 2, false, true},
+		{"a far link, and not idle", simulatedGuest{8 * mb, 100 * mb, 100 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 60, false, true},
+		{"a far and slow link", simulatedGuest{mb / 10, 10 * mb, 2 * mb, 300 * time.Millisecond, 0}, goal, SwitchOver, 2, false, true},
+		{"a busy host", simulatedGuest{mb / 10, 10 * mb, 100 * mb, 120 * time.Millisecond, 400 * time.Millisecond}, goal, SwitchOver, 4, false, true},
+		{"too far", simulatedGuest{mb, 10 * mb, 100 * mb, 3 * time.Second, 0}, goal, GiveUp, 60, false, true},
 	} {
-		verdict, rounds, c := test.guest.move(test.goal)
-		if verdict != test.verdict || rounds > test.rounds || (c.Slowdown() > 0) != test.slowed || (c.Allowed() > test.goal.Downtime) != test.lessened {
-			t.Errorf("%s: %s after %d rounds, slowed by %v, %v of %v allowed", test.name, verdict, rounds, c.Slowdown(), c.Expected(), c.Allowed())
+		verdict, rounds, c := test.guest.migrate(test.goal)
+		if verdict != test.verdict || rounds > test.rounds || (c.Slowdown() > 0) != test.slowed || (c.AllowedDowntime() > test.goal.Downtime) != test.relaxed {
+			t.Errorf("%s: %s after %d rounds, slowed by %v, %v of %v allowed", test.name, verdict, rounds, c.Slowdown(), c.ExpectedDowntime(), c.AllowedDowntime())
 		}
-		if verdict == HandOver && c.Expected() > c.Allowed() {
-			t.Errorf("%s: stands still for %v, not %v", test.name, c.Expected(), c.Allowed())
+		if verdict == SwitchOver && c.ExpectedDowntime() > c.AllowedDowntime() {
+			t.Errorf("%s: stands still for %v, not %v", test.name, c.ExpectedDowntime(), c.AllowedDowntime())
 		}
-		if link := float64(c.Link()); link < 0.7*test.guest.link || link > 1.3*test.guest.link {
+		if link := float64(c.LinkRate()); link < 0.7*test.guest.link || link > 1.3*test.guest.link {
 			t.Errorf("%s: the link takes %.1f MB/s, measured are %.1f", test.name, test.guest.link/mb, link/mb)
 		}
 		why := map[bool]string{true: "the link takes 11", false: "take 3s for the least change"}[test.slowed]
-		if verdict == GiveUp && !strings.Contains(c.Why().Error(), why) {
-			t.Errorf("%s: %v", test.name, c.Why())
+		if verdict == GiveUp && !strings.Contains(c.Failure().Error(), why) {
+			t.Errorf("%s: %v", test.name, c.Failure())
 		}
 	}
 }

@@ -17,31 +17,31 @@ const (
 )
 
 // PhaseTime is a completed phase and its duration.
-type Stretch struct {
+type PhaseTime struct {
 	Phase Phase
 	Took  time.Duration
 }
 
 // Timeline records the phases of a migration. The zero value has not started.
-type Course struct {
-	ended []Stretch
-	phase Phase
-	began time.Time
+type Timeline struct {
+	completed []PhaseTime
+	phase     Phase
+	began     time.Time
 }
 
 // Enter ends the current phase and begins the given one.
-func (c *Course) Enter(phase Phase, now time.Time) {
+func (c *Timeline) Enter(phase Phase, now time.Time) {
 	if c.phase != "" {
-		c.ended = append(c.ended, Stretch{c.phase, now.Sub(c.began)})
+		c.completed = append(c.completed, PhaseTime{c.phase, now.Sub(c.began)})
 	}
 	c.phase, c.began = phase, now
 }
 
 // End ends the last phase.
-func (c *Course) End(now time.Time) { c.Enter("", now) }
+func (c *Timeline) End(now time.Time) { c.Enter("", now) }
 
 // Phase returns the current phase, or "" if there is none.
-func (c *Course) Phase() Phase { return c.phase }
+func (c *Timeline) Phase() Phase { return c.phase }
 
 // Completed returns the completed phases in order.
-func (c *Course) Ended() []Stretch { return c.ended }
+func (c *Timeline) Completed() []PhaseTime { return c.completed }

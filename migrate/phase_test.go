@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-func TestCourse(t *testing.T) {
-	var c Course
+func TestTimeline(t *testing.T) {
+	var c Timeline
 	at := time.Unix(100, 0)
 	for _, p := range []Phase{PreMigration, Reservation, PreCopy} {
 		c.Enter(p, at)
@@ -17,8 +17,8 @@ func TestCourse(t *testing.T) {
 		at = at.Add(time.Second)
 	}
 	c.End(at.Add(time.Second))
-	want := []Stretch{{PreMigration, time.Second}, {Reservation, time.Second}, {PreCopy, 2 * time.Second}}
-	if !slices.Equal(c.Ended(), want) || c.Phase() != "" {
-		t.Errorf("%v, then in %q", c.Ended(), c.Phase())
+	want := []PhaseTime{{PreMigration, time.Second}, {Reservation, time.Second}, {PreCopy, 2 * time.Second}}
+	if !slices.Equal(c.Completed(), want) || c.Phase() != "" {
+		t.Errorf("%v, then in %q", c.Completed(), c.Phase())
 	}
 }

@@ -9,9 +9,9 @@ import (
 
 // TestDuplicateMACIsRefused checks that two guests of a cluster cannot share a MAC address without
 // --force, whichever nodes they are on.
-func TestAddressTaken(t *testing.T) {
+func TestDuplicateMACIsRefused(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	spec := func(name, mac string) []byte {
 		return fmt.Appendf(nil, "{name: %s, memory: 16M, nics: [{bridge: lo, mac: '%s'}]}", name, mac)
@@ -20,12 +20,12 @@ func TestAddressTaken(t *testing.T) {
 	if _, err := a.Create(ctx, spec("web", mac)); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a copy on the other host", of(b.Create(ctx, spec("copy", mac))), api.Unsafe, "guest web on node a")
+	wantError(t, "a copy on the other host", errOf(b.Create(ctx, spec("copy", mac))), api.Unsafe, "guest web on node a")
 	if _, err := b.Create(ctx, spec("copy", "52:54:00:00:00:02")); err != nil {
 		t.Fatal(err)
 	}
 	change := fmt.Appendf(nil, "{nics: [{bridge: lo, mac: '%s'}]}", mac)
-	want(t, "a change", of(b.Change(ctx, "copy", change)), api.Unsafe, "guest web on node a")
+	wantError(t, "a change", errOf(b.Change(ctx, "copy", change)), api.Unsafe, "guest web on node a")
 	b.Force = true
 	v, err := b.Change(ctx, "copy", change)
 	if err != nil || len(v.Warnings) != 1 {

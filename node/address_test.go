@@ -9,18 +9,18 @@ import (
 )
 
 // TestPeerAddressChange checks that a node finds its peer at a new address without user action.
-func TestAddressMayChange(t *testing.T) {
+func TestPeerAddressChange(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	b.stop()
 	b.config.Listen = freeAddr(t)
-	b = nodeRun(t, b.config)
+	b = runAgent(t, b.config)
 	eventually(t, "the peer to be found at its new address", func() bool {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && cluster.Members[1].Addr == b.addr && cluster.Members[1].Reachable
 	})
 	a.stop() // a must then find b from its stored state
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	eventually(t, "the peer to be heard after a restart", func() bool {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && cluster.Members[1].Reachable
@@ -31,12 +31,12 @@ func TestAddressMayChange(t *testing.T) {
 // is given the other's address.
 func TestBothAddressesChange(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	a.stop()
 	b.stop()
 	a.config.Listen, b.config.Listen = freeAddr(t), freeAddr(t)
-	a, b = nodeRun(t, a.config), nodeRun(t, b.config)
-	want(t, "a join where nobody is", of(b.Join(t.Context(), freeAddr(t), a.token(t))), api.Conflict, "its peer a does not answer there")
+	a, b = runAgent(t, a.config), runAgent(t, b.config)
+	wantError(t, "a join where nobody is", errOf(b.Join(t.Context(), freeAddr(t), a.token(t))), api.Conflict, "its peer a does not answer there")
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -50,16 +50,16 @@ func TestBothAddressesChange(t *testing.T) {
 
 // TestAgentStartsWithoutPeerListener checks that a cluster member that cannot bind its address
 // still starts, raises an alarm, and listens as soon as it can.
-func TestGuestsDoNotNeedTheListener(t *testing.T) {
+func TestAgentStartsWithoutPeerListener(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	b.stop()
 	taken, err := net.Listen("tcp", b.addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b = nodeRun(t, b.config)
-	listens := func() bool { return !slices.Contains(b.alarms(t), "peer-listener") }
+	b = runAgent(t, b.config)
+	listens := func() bool { return !slices.Contains(b.alarmKinds(t), "peer-listener") }
 	eventually(t, "an alarm", func() bool { return !listens() })
 	if err := taken.Close(); err != nil {
 		t.Fatal(err)
@@ -73,20 +73,20 @@ func TestGuestsDoNotNeedTheListener(t *testing.T) {
 
 // TestListenNameResolvesToLoopback checks that an alarm is raised if the listen name resolves to a
 // loopback address, as a host's own name does on Debian.
-func TestNameOfLoopback(t *testing.T) {
+func TestListenNameResolvesToLoopback(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
+	config := newConfig(t, "a")
 	_, port, err := net.SplitHostPort(config.Listen)
 	if err != nil {
 		t.Fatal(err)
 	}
 	config.Listen = net.JoinHostPort("localhost", port)
-	a := nodeRun(t, config)
-	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarms(t), "peer-listener") })
+	a := runAgent(t, config)
+	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarmKinds(t), "peer-listener") })
 	a.stop()
 	config.Listen = net.JoinHostPort("127.0.0.1", port)
-	a = nodeRun(t, config)
-	eventually(t, "the alarm to end", func() bool { return !slices.Contains(a.alarms(t), "peer-listener") })
+	a = runAgent(t, config)
+	eventually(t, "the alarm to end", func() bool { return !slices.Contains(a.alarmKinds(t), "peer-listener") })
 }
 
 // TestRenamedHost checks that a node keeps its original name regardless of the host name.
@@ -96,7 +96,7 @@ func TestRenamedHost(t *testing.T) {
 	a.stop()
 	config := a.config
 	config.Name = ""
-	a = nodeRun(t, config)
+	a = runAgent(t, config)
 	if status, err := a.Status(t.Context()); err != nil || status.Node.Name != "a" {
 		t.Errorf("it is %q, %v", status.Node.Name, err)
 	}
@@ -104,24 +104,24 @@ func TestRenamedHost(t *testing.T) {
 
 // TestClonedHostsWithSameName checks that a host cloned from its peer's image can take a new node
 // name before it joins, but not afterwards.
-func TestHostsOfOneImage(t *testing.T) {
+func TestClonedHostsWithSameName(t *testing.T) {
 	t.Parallel()
 	a, b := startAgent(t, "debian"), startAgent(t, "debian")
 	if _, err := a.Init(t.Context(), "shop"); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a second debian", of(b.Join(t.Context(), a.addr, a.token(t))), api.Conflict, "`name` in /etc/vmctl/vmctl.yaml")
+	wantError(t, "a second debian", errOf(b.Join(t.Context(), a.addr, a.token(t))), api.Conflict, "`name` in /etc/vmctl/vmctl.yaml")
 	b.stop()
 	b.config.Name = "b"
-	b = nodeRun(t, b.config)
+	b = runAgent(t, b.config)
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
 		t.Fatal(err)
 	}
 	b.stop()
 	b.config.Name = "c"
-	if err := refusedStart(t, b.config); err.Code != api.Conflict {
+	if err := startError(t, b.config); err.Code != api.Conflict {
 		t.Errorf("a member takes another name: %v", err)
 	}
 	b.config.Name = "b"
-	nodeRun(t, b.config)
+	runAgent(t, b.config)
 }

@@ -39,7 +39,7 @@ func freeAddr(t testing.TB) string {
 
 // newConfig returns a config with temporary directories. Their paths are short because they contain
 // sockets.
-func dirs(t *testing.T, name string) node.Config {
+func newConfig(t *testing.T, name string) node.Config {
 	t.Helper()
 	root, err := os.MkdirTemp("", "n")
 	if err != nil {
@@ -58,17 +58,17 @@ func dirs(t *testing.T, name string) node.Config {
 
 func startAgent(t *testing.T, name string) *agent {
 	t.Helper()
-	return nodeRun(t, dirs(t, name))
+	return runAgent(t, newConfig(t, name))
 }
 
 // runAgent starts an agent and returns once it is ready.
-func nodeRun(t *testing.T, config node.Config) *agent {
+func runAgent(t *testing.T, config node.Config) *agent {
 	t.Helper()
-	return runBy(t, config, func(ctx context.Context, ready func(*node.Node)) error { return node.Run(ctx, config, ready) })
+	return runAgentWith(t, config, func(ctx context.Context, ready func(*node.Node)) error { return node.Run(ctx, config, ready) })
 }
 
 // runAgentWith is like runAgent, but starts the agent with the given function.
-func runBy(t *testing.T, config node.Config, start func(context.Context, func(*node.Node)) error) *agent {
+func runAgentWith(t *testing.T, config node.Config, start func(context.Context, func(*node.Node)) error) *agent {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	ready, done := make(chan struct{}), make(chan error, 1)
@@ -102,7 +102,7 @@ func runBy(t *testing.T, config node.Config, start func(context.Context, func(*n
 }
 
 // startError returns the error of an agent that is expected not to start.
-func refusedStart(t *testing.T, config node.Config) *api.Error {
+func startError(t *testing.T, config node.Config) *api.Error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -114,7 +114,7 @@ func refusedStart(t *testing.T, config node.Config) *api.Error {
 }
 
 // startPair starts a cluster of two connected agents.
-func pair(t *testing.T) (a, b *agent) {
+func startPair(t *testing.T) (a, b *agent) {
 	t.Helper()
 	a, b = startAgent(t, "a"), startAgent(t, "b")
 	join(t, a, b)
@@ -184,21 +184,21 @@ func eventually(t *testing.T, what string, test func() bool) {
 }
 
 // wantError checks that err has the given code and that its message or hint contains substr.
-func want(t *testing.T, what string, err error, code api.Code, say string) {
+func wantError(t *testing.T, what string, err error, code api.Code, substr string) {
 	t.Helper()
 	if err == nil {
 		t.Errorf("%s: done, not refused as %s", what, code)
 		return
 	}
 	e := api.AsError(err)
-	if e.Code != code || !strings.Contains(e.Message+" "+e.Hint, say) {
-		t.Errorf("%s: %s %q, hint %q; want %s and %q", what, e.Code, e.Message, e.Hint, code, say)
+	if e.Code != code || !strings.Contains(e.Message+" "+e.Hint, substr) {
+		t.Errorf("%s: %s %q, hint %q; want %s and %q", what, e.Code, e.Message, e.Hint, code, substr)
 	}
 	if strings.Contains(e.Message, "goroutine ") || strings.Contains(e.Message, "0x") {
 		t.Errorf("%s: not for people: %q", what, e.Message)
 	}
 }
 
-func of(_ any, err error) error { return err }
+func errOf(_ any, err error) error { return err }
 
 var _ = fmt.Sprint

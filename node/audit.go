@@ -5,12 +5,12 @@ import (
 	"vmctl/vm"
 )
 
-func trailOf(n *Node) *audit.Trail {
+func newAuditTrail(n *Node) *audit.Trail {
 	return &audit.Trail{Journal: n.journal, Guest: func(name string) (vm.Spec, bool) {
 		if name == "" {
 			return vm.Spec{}, false
 		}
-		g, err := n.guests.Named(name)
+		g, err := n.guests.Lookup(name)
 		if err != nil {
 			return vm.Spec{}, false
 		}

@@ -15,22 +15,22 @@ import (
 // a user had stopped them. A restart of the agent alone starts nothing.
 func TestAutostart(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
+	config := newConfig(t, "a")
 	config.BootID = "boot-1"
-	a := nodeRun(t, config)
-	a.make(t, "{name: db, memory: 64M, autostart: true}")
-	a.make(t, "{name: app, memory: 64M, autostart: true, recovery: {after: [db], priority: 9}}")
-	a.make(t, "{name: other, memory: 64M}")
+	a := runAgent(t, config)
+	a.createGuest(t, "{name: db, memory: 64M, autostart: true}")
+	a.createGuest(t, "{name: app, memory: 64M, autostart: true, recovery: {after: [db], priority: 9}}")
+	a.createGuest(t, "{name: other, memory: 64M}")
 	defer func() { // runs before the last agent is stopped
 		for _, name := range []string{"app", "db", "other"} {
 			_ = a.Remove(context.Background(), name, true)
 		}
 	}()
-	again := func(boot string) {
+	restartAgent := func(boot string) {
 		t.Helper()
 		a.stop()
 		config.BootID = boot
-		a = nodeRun(t, config)
+		a = runAgent(t, config)
 	}
 	wanted := func() (names []string) {
 		t.Helper()
@@ -45,7 +45,7 @@ func TestAutostart(t *testing.T) {
 		}
 		return names
 	}
-	again("boot-1")
+	restartAgent("boot-1")
 	time.Sleep(200 * time.Millisecond)
 	if names := wanted(); len(names) > 0 {
 		t.Errorf("a start of the agent starts %v", names)
@@ -53,7 +53,7 @@ func TestAutostart(t *testing.T) {
 	if _, err := a.Maintenance(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}
-	again("boot-2")
+	restartAgent("boot-2")
 	time.Sleep(200 * time.Millisecond)
 	if names := wanted(); len(names) > 0 {
 		t.Errorf("in maintenance start %v", names)
@@ -74,7 +74,7 @@ func TestAutostart(t *testing.T) {
 	if _, err := a.Act(t.Context(), "db", api.Kill, 0); err != nil {
 		t.Fatal(err)
 	}
-	again("boot-2")
+	restartAgent("boot-2")
 	time.Sleep(200 * time.Millisecond)
 	if names := wanted(); !slices.Equal(names, []string{"app"}) {
 		t.Errorf("wanted after the user has stopped db: %v", names)

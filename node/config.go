@@ -33,12 +33,12 @@ type Config struct {
 	// DirtyTracking is auto (the default), uffd-sync or hashing.
 	DirtyTracking string `yaml:"dirty-tracking"`
 	// Fence is the device that powers off the peer, or nil if this node has none.
-	Fence    *cluster.Device `yaml:"fence"`
-	Watchdog string          `yaml:"watchdog"` // device that resets this host; empty disables it
+	Fence    *cluster.FenceDevice `yaml:"fence"`
+	Watchdog string               `yaml:"watchdog"` // device that resets this host; empty disables it
 	// GuestMemory limits the total memory of guests and replicas, for example 6G. The default is
 	// all of the host's memory.
 	GuestMemory string `yaml:"guest-memory"`
-	// MemoryReserve is the amount of host memory to leave free; see [host.Budget]. The default is
+	// MemoryReserve is the amount of host memory to leave free; see [host.MemoryBudget]. The default is
 	// 5%.
 	MemoryReserve string `yaml:"memory-reserve"`
 
@@ -47,7 +47,7 @@ type Config struct {
 	Jail      *bool    `yaml:"jail"`
 	JailPaths []string `yaml:"jail-paths"`
 
-	Notify events.Config `yaml:"notify"` // notification targets for events and alarms
+	Notify events.NotifyConfig `yaml:"notify"` // notification targets for events and alarms
 
 	// Metrics is the address or Unix socket path of the Prometheus endpoint. Empty disables the
 	// endpoint.
@@ -56,7 +56,7 @@ type Config struct {
 	// Thresholds are the host and guest load levels that raise alarms.
 	Thresholds metrics.Thresholds `yaml:"thresholds"`
 
-	ownTmpfs bool // RAMDir was not configured
+	defaultRAMDir bool // RAMDir was not configured
 
 	Verbose bool `yaml:"verbose"` // applied by the caller that creates Log
 
@@ -71,24 +71,24 @@ type Config struct {
 	KeptCopies string        `yaml:"kept-copies"`
 	KeptFor    time.Duration `yaml:"kept-for"`
 
-	// ConfigError explains why the agent ignores all or part of its config file. It is empty if the
+	// Mistake explains why the agent ignores all or part of its config file. It is empty if the
 	// file is fully in effect.
-	Mistake string       `yaml:"-"`
-	Version string       `yaml:"-"`
-	Log     *slog.Logger `yaml:"-"`
-	Host    HostPower    `yaml:"-"` // nil selects this host's systemd, if any
-	BootID  string       `yaml:"-"` // empty selects the kernel's boot ID
+	Mistake string         `yaml:"-"`
+	Version string         `yaml:"-"`
+	Log     *slog.Logger   `yaml:"-"`
+	Host    ServiceManager `yaml:"-"` // nil selects this host's systemd, if any
+	BootID  string         `yaml:"-"` // empty selects the kernel's boot ID
 
 	dirsFile string // records the directories in use across reboots; optional
 }
 
 // configTypeNames describes the config file's Go types for parse errors.
-var words = parse.Words{
-	Parts: map[string]string{"Config": "the settings", "Device": "fence", "Target": "a target of notify", "Thresholds": "thresholds", "Guest": "a guest of thresholds"},
-	Kinds: map[string]string{
-		"node.Config": "a list of settings (name: NAME and so on)", "fence.Device": "a mapping (agent: NAME and so on)",
-		"notify.Config": "a list of targets", "notify.Target": "a target (syslog: true and so on)",
-		"thresholds.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]thresholds.Guest": "a list of guests", "thresholds.Guest": "a guest (vm: NAME and so on)",
+var configTypeNames = parse.Hints{
+	StructNames: map[string]string{"Config": "the settings", "Device": "fence", "Target": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
+	Expected: map[string]string{
+		"node.Config": "a list of settings (name: NAME and so on)", "cluster.Device": "a mapping (agent: NAME and so on)",
+		"events.Config": "a list of targets", "events.Target": "a target (syslog: true and so on)",
+		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests", "metrics.GuestThresholds": "a guest (vm: NAME and so on)",
 	},
 }
 
@@ -109,7 +109,7 @@ func readConfig(path string) (data []byte, config Config, err error) {
 
 func parseConfig(path string, data []byte) (Config, error) {
 	var c Config
-	if err := parse.Read(data, &c, words); err != nil && !errors.Is(err, parse.ErrEmpty) {
+	if err := parse.Decode(data, &c, configTypeNames); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return c, api.Errorf(api.Usage, "read the config file %s: %v", path, err).
 			WithHint("See `vmctl node run --help` and the example /usr/share/vmctl/vmctl.yaml for the settings.")
 	}
@@ -125,13 +125,13 @@ func (c *Config) check() error {
 		}
 		c.Name = strings.ToLower(host) // host names are case-insensitive
 	}
-	if !cluster.ValidName(c.Name) {
+	if !cluster.IsValidName(c.Name) {
 		return api.Errorf(api.Usage, "node name %q: use lower-case letters, digits, '-' and '.', 63 at most", c.Name).
 			WithHint("Give one with --name, or as `name` in the config file.")
 	}
-	for _, given := range []struct{ flag, addr string }{{"listen", c.Listen}, {"advertise", c.Advertise}} {
-		if err := transport.CheckAddr(given.addr, transport.NodePort); given.addr != "" && err != nil {
-			return api.Errorf(api.Usage, "--%s: %v", given.flag, err).WithHint("In the config file it is `%s`.", given.flag)
+	for _, option := range []struct{ flag, addr string }{{"listen", c.Listen}, {"advertise", c.Advertise}} {
+		if err := transport.CheckAddr(option.addr, transport.NodePort); option.addr != "" && err != nil {
+			return api.Errorf(api.Usage, "--%s: %v", option.flag, err).WithHint("In the config file it is `%s`.", option.flag)
 		}
 	}
 	if c.Advertise == "" {
@@ -141,30 +141,30 @@ func (c *Config) check() error {
 		return api.Errorf(api.Usage, "--accel %q: use auto, kvm or tcg", c.Accel)
 	}
 	if c.Fence != nil {
-		if err := c.Fence.Check(); err != nil {
+		if err := c.Fence.Validate(); err != nil {
 			return api.Errorf(api.Usage, "the config file's fence: %v", err)
 		}
 	}
 	if c.Watchdog != "" && !filepath.IsAbs(c.Watchdog) {
 		return api.Errorf(api.Usage, "--watchdog %q: give the device's path, such as /dev/watchdog", c.Watchdog)
 	}
-	if err := metrics.Check(c.Metrics); c.Metrics != "" && err != nil {
+	if err := metrics.CheckAddr(c.Metrics); c.Metrics != "" && err != nil {
 		return api.Errorf(api.Usage, "--metrics: %v", err).WithHint("In the config file it is `metrics`.")
 	}
 	if err := errors.Join(c.Notify.Check(), c.Thresholds.Check()); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
 	}
-	if _, err := trackingOf(c.DirtyTracking); err != nil {
+	if _, err := dirtyTrackingSelector(c.DirtyTracking); err != nil {
 		return err
 	}
 	if c.RAMDir == "" {
-		c.RAMDir, c.ownTmpfs = filepath.Join("/dev/shm", "vmctl-"+c.Name), true
+		c.RAMDir, c.defaultRAMDir = filepath.Join("/dev/shm", "vmctl-"+c.Name), true
 	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	if c.Host == nil {
-		c.Host = New(c.Log)
+		c.Host = NewSystemd(c.Log)
 	}
 	if c.BootID == "" {
 		c.BootID = vm.BootID()
@@ -172,7 +172,7 @@ func (c *Config) check() error {
 	if c.ShutdownTimeout < 0 || c.ShutdownTimeout > time.Hour {
 		return api.Errorf(api.Usage, "shutdown-timeout %v: use at most one hour", c.ShutdownTimeout)
 	}
-	if _, err := c.keptPolicy(); err != nil {
+	if _, err := c.divergedDiskPolicy(); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
 	}
 	for flag, dir := range map[string]*string{"state-dir": &c.StateDir, "runtime-dir": &c.RuntimeDir, "ram-dir": &c.RAMDir} {
@@ -206,28 +206,28 @@ func (c *Config) Socket() string { return filepath.Join(c.RuntimeDir, "vmctl.soc
 
 // Default retention of diverged disks.
 const (
-	keptNewest = 2
-	keptLeast  = 7 * 24 * time.Hour
+	defaultDivergedCopies    = 2
+	defaultDivergedRetention = 7 * 24 * time.Hour
 )
 
-func (c *Config) keptPolicy() (replication.KeptPolicy, error) {
-	p := replication.KeptPolicy{Newest: keptNewest, Least: keptLeast}
+func (c *Config) divergedDiskPolicy() (replication.DivergedPolicy, error) {
+	p := replication.DivergedPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
 	if c.KeptFor < 0 {
 		return p, fmt.Errorf("kept-for %v: use a time of zero or more", c.KeptFor)
 	}
 	if c.KeptFor > 0 {
-		p.Least, p.Any = c.KeptFor, true
+		p.MinAge, p.MinAgeForAll = c.KeptFor, true
 	}
 	switch c.KeptCopies {
 	case "":
 	case "all":
-		p.Newest = -1
+		p.KeepNewest = -1
 	default:
 		n, err := strconv.ParseUint(c.KeptCopies, 10, 16)
 		if err != nil {
 			return p, fmt.Errorf("kept-copies %q: use a number or all", c.KeptCopies)
 		}
-		p.Newest = int(n)
+		p.KeepNewest = int(n)
 	}
 	return p, nil
 }

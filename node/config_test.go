@@ -21,7 +21,7 @@ func TestConfigFile(t *testing.T) {
 		}
 		return node.ReadConfig(file)
 	}
-	for text, say := range map[string]string{
+	for text, wantText := range map[string]string{
 		" name: a\nlisten: 127.0.0.1:1\n":     "goes on behind its end",
 		"name: a\n---\nlisten: 127.0.0.1:1\n": "second YAML document",
 		"nmae: a\n":                           `unknown field "nmae" of the settings; did you mean "name"?`,
@@ -31,7 +31,7 @@ func TestConfigFile(t *testing.T) {
 		"thresholds: {guests: [{fan: 1}]}\n":  `unknown field "fan" of a guest of thresholds`,
 	} {
 		_, err := read(text)
-		want(t, text, err, api.Usage, say)
+		wantError(t, text, err, api.Usage, wantText)
 	}
 	config, err := read("---\nname: a\nkept-for: 7d\nshutdown-timeout: 120\nkept-copies: 3\n")
 	if err != nil || config.Name != "a" || config.KeptFor != 7*24*time.Hour || config.ShutdownTimeout != 2*time.Minute || config.KeptCopies != "3" {

@@ -24,7 +24,7 @@ const alarmConfiguration = "configuration"
 
 // lastConfigName is the file in the state directory that holds a copy of the config file from the
 // last successful start.
-const lastConfig = "last-config.yaml"
+const lastConfigName = "last-config.yaml"
 
 // RunFile calls Run with the settings in the config file at path. complete applies flags and
 // defaults to the parsed settings.
@@ -32,42 +32,42 @@ const lastConfig = "last-config.yaml"
 // A host without an agent loses its guests. If the agent cannot start with the file, RunFile
 // therefore falls back to the settings of the last successful start and raises an alarm.
 func RunFile(ctx context.Context, path string, complete func(*Config), ready func(*Node)) error {
-	data, config, wrong := readConfig(path)
-	if wrong != nil {
-		config = Config{StateDir: namedStateDir(data)}
+	data, config, startErr := readConfig(path)
+	if startErr != nil {
+		config = Config{StateDir: extractStateDir(data)}
 	}
 	complete(&config)
 	config.dirsFile = persistentDirsFile(path)
 	served := false
-	if wrong == nil {
-		wrong = Run(ctx, config, func(n *Node) {
+	if startErr == nil {
+		startErr = Run(ctx, config, func(n *Node) {
 			served = true
-			keepConfig(n.config.StateDir, data, n.log)
+			saveLastConfig(n.config.StateDir, data, n.log)
 			ready(n)
 		})
 	}
-	if wrong == nil || served || ctx.Err() != nil {
-		return wrong
+	if startErr == nil || served || ctx.Err() != nil {
+		return startErr
 	}
-	last, since, err := readLastConfig(config.StateDir, data, wrong)
+	last, savedAt, err := readLastConfig(config.StateDir, data, startErr)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
 			config.Log.Warn("the agent cannot start with its last settings either", "reason", err)
 		}
-		return wrong
+		return startErr
 	}
 	complete(&last)
 	last.StateDir, last.dirsFile = config.StateDir, config.dirsFile
-	last.Mistake = mistake("the agent runs with its last settings, of "+since.Format(time.DateTime), wrong)
+	last.Mistake = configAlarmText("the agent runs with its last settings, of "+savedAt.Format(time.DateTime), startErr)
 	last.Log.Error(last.Mistake)
 	if err := Run(ctx, last, func(n *Node) { served = true; ready(n) }); served {
 		return err
 	}
-	return wrong
+	return startErr
 }
 
 // configAlarmText formats the text of alarmConfiguration.
-func mistake(effect string, err error) string {
+func configAlarmText(effect string, err error) string {
 	return fmt.Sprintf("%s, because of a mistake in the configuration: %s", effect, strings.ReplaceAll(redact.Text(api.AsError(err).Message), "\n ", ";"))
 }
 
@@ -75,10 +75,10 @@ func mistake(effect string, err error) string {
 // matches any mention of the key outside a comment.
 var (
 	stateDirLine = regexp.MustCompile(`(?m)^["']?state-dir["']?\s*:\s*["']?([^"'#\s]+)`)
-	stateDirWord = regexp.MustCompile(`(?m)^[^#\n]*state-dir`)
+	stateDirKey  = regexp.MustCompile(`(?m)^[^#\n]*state-dir`)
 )
 
-func namedStateDir(data []byte) string {
+func extractStateDir(data []byte) string {
 	if m := stateDirLine.FindSubmatch(data); m != nil {
 		return string(m[1])
 	}
@@ -88,35 +88,35 @@ func namedStateDir(data []byte) string {
 // readLastConfig returns the settings of the last successful start from stateDir, and the time they
 // were saved. It fails if they equal data, the current file, or if startErr may concern the state
 // directory.
-func readLastConfig(stateDir string, data []byte, wrong error) (Config, time.Time, error) {
+func readLastConfig(stateDir string, data []byte, startErr error) (Config, time.Time, error) {
 	// Never fall back to an older state directory, because it holds stale votes.
-	if strings.Contains(api.AsError(wrong).Message, "state-dir") || stateDirWord.Match(data) && namedStateDir(data) == "" {
+	if strings.Contains(api.AsError(startErr).Message, "state-dir") || stateDirKey.Match(data) && extractStateDir(data) == "" {
 		return Config{}, time.Time{}, errors.New("the mistake may be about the state directory")
 	}
-	path := filepath.Join(stateDir, lastConfig)
+	path := filepath.Join(stateDir, lastConfigName)
 	info, err := os.Stat(path)
 	if err != nil {
 		return Config{}, time.Time{}, err
 	}
-	kept, err := os.ReadFile(path)
+	saved, err := os.ReadFile(path)
 	if err != nil {
 		return Config{}, time.Time{}, err
 	}
-	if string(kept) == string(data) {
+	if string(saved) == string(data) {
 		return Config{}, time.Time{}, errors.New("the last ones were the same")
 	}
-	config, err := parseConfig(path, kept)
+	config, err := parseConfig(path, saved)
 	return config, info.ModTime(), err
 }
 
 // saveLastConfig saves a copy of the config file after a successful start.
-func keepConfig(stateDir string, data []byte, log *slog.Logger) {
-	path := filepath.Join(stateDir, lastConfig)
-	if kept, err := os.ReadFile(path); err == nil && string(kept) == string(data) {
+func saveLastConfig(stateDir string, data []byte, log *slog.Logger) {
+	path := filepath.Join(stateDir, lastConfigName)
+	if saved, err := os.ReadFile(path); err == nil && string(saved) == string(data) {
 		return
 	}
 	files := durable.Files{}
-	file, err := files.Place(path, func(f *durable.File) error {
+	file, err := files.WriteAtomic(path, func(f *durable.File) error {
 		_, err := f.Write(data)
 		return errors.Join(err, f.Sync())
 	})
@@ -147,12 +147,12 @@ func CheckFile(path string, complete func(*Config)) error {
 		return err
 	}
 	host, _ := vm.FindHost(vm.AccelTCG) // the memory size is set even on error
-	if _, _, err := config.bounds(host.Memory); err != nil {
+	if _, _, err := config.memoryLimits(host.Memory); err != nil {
 		return err
 	}
-	notifier, err := events.New(config.Notify, config.Log)
+	notifier, err := events.NewNotifier(config.Notify, config.Log)
 	if err != nil {
 		return err
 	}
-	return notifier.Missing()
+	return notifier.SetupError()
 }

@@ -12,9 +12,9 @@ import (
 
 // TestInvalidConfigFallsBack checks that an agent with an invalid config file starts with its last
 // working settings, and that the alarm names the file, line and key.
-func TestMistakeInConfigFile(t *testing.T) {
+func TestInvalidConfigFallsBack(t *testing.T) {
 	t.Parallel()
-	w := newWithFile(t)
+	w := newConfigFileAgent(t)
 	good := "name: a\nlisten: " + w.config.Listen + "\n"
 	w.write(t, good)
 	first := w.run(t)
@@ -22,7 +22,7 @@ func TestMistakeInConfigFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	first.stop()
-	for text, say := range map[string]string{
+	for text, wantText := range map[string]string{
 		"name: a\nlissten: 127.0.0.1:1\n": w.path + `: line 2: unknown field "lissten" of the settings; did you mean "listen"?`,
 		"name: a\nram-dir: /proc/x\n":     "--ram-dir /proc/x is on",
 		"name: b\n":                       "belongs to node a",
@@ -31,7 +31,7 @@ func TestMistakeInConfigFile(t *testing.T) {
 		"name: [\n":                       "line 1",
 	} {
 		w.write(t, text)
-		if err := node.CheckFile(w.path, w.complete); text != "name: b\n" && (err == nil || !strings.Contains(err.Error(), say)) {
+		if err := node.CheckFile(w.path, w.complete); text != "name: b\n" && (err == nil || !strings.Contains(err.Error(), wantText)) {
 			t.Errorf("%q: the check says %v", text, err)
 		}
 		a := w.run(t)
@@ -39,8 +39,8 @@ func TestMistakeInConfigFile(t *testing.T) {
 		if err != nil || status.Node.Listen != w.config.Listen || len(status.Node.Alarms) != 1 {
 			t.Fatalf("%q: %+v, %v", text, status.Node, err)
 		}
-		if alarm := status.Node.Alarms[0]; alarm.Kind != "configuration" || !strings.Contains(alarm.Text, say) || strings.Contains(alarm.Text, "\n") {
-			t.Errorf("%q: %+v, want %q", text, alarm, say)
+		if alarm := status.Node.Alarms[0]; alarm.Kind != "configuration" || !strings.Contains(alarm.Text, wantText) || strings.Contains(alarm.Text, "\n") {
+			t.Errorf("%q: %+v, want %q", text, alarm, wantText)
 		}
 		a.stop()
 	}
@@ -49,7 +49,7 @@ func TestMistakeInConfigFile(t *testing.T) {
 		t.Error(err)
 	}
 	a := w.run(t)
-	if got := a.alarms(t); len(got) != 0 || !slices.Contains(a.eventKinds(t), "configuration-over") {
+	if got := a.alarmKinds(t); len(got) != 0 || !slices.Contains(a.eventKinds(t), "configuration-over") {
 		t.Errorf("alarms %q after the file was mended", got)
 	}
 }

@@ -13,45 +13,45 @@ import (
 
 // configFileAgent starts an agent from a config file, overriding only its directories and test
 // defaults.
-type withFile struct {
+type configFileAgent struct {
 	config node.Config
 	path   string
 }
 
-func newWithFile(t *testing.T) withFile {
+func newConfigFileAgent(t *testing.T) configFileAgent {
 	t.Helper()
-	return withFile{dirs(t, "a"), filepath.Join(t.TempDir(), "vmctl.yaml")}
+	return configFileAgent{newConfig(t, "a"), filepath.Join(t.TempDir(), "vmctl.yaml")}
 }
 
-func (w withFile) write(t *testing.T, text string) {
+func (w configFileAgent) write(t *testing.T, text string) {
 	t.Helper()
 	if err := os.WriteFile(w.path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (w withFile) complete(c *node.Config) {
+func (w configFileAgent) complete(c *node.Config) {
 	c.StateDir, c.RuntimeDir, c.Log = w.config.StateDir, w.config.RuntimeDir, w.config.Log
 	c.RAMDir, c.Accel = cmp.Or(c.RAMDir, w.config.RAMDir), cmp.Or(c.Accel, w.config.Accel)
 }
 
-func (w withFile) run(t *testing.T) *agent {
+func (w configFileAgent) run(t *testing.T) *agent {
 	t.Helper()
-	return runBy(t, w.config, func(ctx context.Context, ready func(*node.Node)) error {
+	return runAgentWith(t, w.config, func(ctx context.Context, ready func(*node.Node)) error {
 		return node.RunFile(ctx, w.path, w.complete, ready)
 	})
 }
 
 // TestInvalidConfigWithoutFallback checks that the agent does not start if there are no earlier
 // settings, or if they may belong to another state directory with stale votes.
-func TestMistakeWithoutEarlierSettings(t *testing.T) {
+func TestInvalidConfigWithoutFallback(t *testing.T) {
 	t.Parallel()
-	w := newWithFile(t)
-	refused := func(text, say string) {
+	w := newConfigFileAgent(t)
+	refused := func(text, wantText string) {
 		t.Helper()
 		w.write(t, text)
 		err := node.RunFile(t.Context(), w.path, w.complete, func(*node.Node) { t.Errorf("%q: an agent runs", text) })
-		want(t, text, err, api.Usage, say)
+		wantError(t, text, err, api.Usage, wantText)
 	}
 	refused("nmae: a\n", "line 1")
 	w.write(t, "name: a\n")

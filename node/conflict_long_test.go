@@ -12,9 +12,9 @@ import (
 	"vmctl/node/api"
 )
 
-func TestPeerThatIsGone(t *testing.T) {
+func TestUnreachablePeer(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	for name, level := range map[string]string{"web": "resume", "db": "none", "theirs": "none"} {
 		owner := a
@@ -25,13 +25,13 @@ func TestPeerThatIsGone(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	want(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "")
+	wantError(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "")
 	eventually(t, "both to know all guests", func() bool {
 		ours, err1 := a.VMs(ctx)
 		theirs, err2 := b.VMs(ctx)
 		return err1 == nil && err2 == nil && len(ours) == 3 && len(theirs) == 3
 	})
-	want(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict, "replica")
+	wantError(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict, "replica")
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool {
 		cluster, err := a.Cluster(ctx)
@@ -45,12 +45,12 @@ func TestPeerThatIsGone(t *testing.T) {
 		t.Errorf("%d guests, %v", len(vms), err)
 	}
 	for _, verb := range []api.Verb{api.Start, api.Stop, api.Kill} {
-		want(t, string(verb)+" of the gone peer's guest", of(a.Act(ctx, "theirs", verb, 0)), api.Unreachable, "b")
+		wantError(t, string(verb)+" of the gone peer's guest", errOf(a.Act(ctx, "theirs", verb, 0)), api.Unreachable, "b")
 	}
-	want(t, "a change of the gone peer's guest", of(a.Change(ctx, "theirs", []byte("cpus: 1"))), api.Unreachable, "b")
-	want(t, "a removal of the gone peer's guest", a.Remove(ctx, "theirs", true), api.Unreachable, "b")
-	want(t, "a promotion without a word", of(a.Promote(ctx, "theirs", false)), api.Unsafe, "")
-	want(t, "a removal while the peer is gone", a.Remove(ctx, "db", false), api.Unreachable, "--force")
+	wantError(t, "a change of the gone peer's guest", errOf(a.Change(ctx, "theirs", []byte("cpus: 1"))), api.Unreachable, "b")
+	wantError(t, "a removal of the gone peer's guest", a.Remove(ctx, "theirs", true), api.Unreachable, "b")
+	wantError(t, "a promotion without a word", errOf(a.Promote(ctx, "theirs", false)), api.Unsafe, "")
+	wantError(t, "a removal while the peer is gone", a.Remove(ctx, "db", false), api.Unreachable, "--force")
 	if err := a.Remove(ctx, "db", true); err != nil {
 		t.Errorf("a forced removal: %v", err)
 	}
@@ -58,7 +58,7 @@ func TestPeerThatIsGone(t *testing.T) {
 	if err != nil || status.Protected || status.Summary == "" {
 		t.Errorf("%+v, %v", status, err)
 	}
-	b = nodeRun(t, b.config)
+	b = runAgent(t, b.config)
 	eventually(t, "the removal to reach the peer", func() bool {
 		vms, err := b.VMs(ctx)
 		return err == nil && len(vms) == 2
@@ -70,7 +70,7 @@ func TestPeerThatIsGone(t *testing.T) {
 // permanently lost.
 func TestLeave(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	names := func(n *agent) (list []string) {
 		vms, err := n.VMs(ctx)
@@ -82,7 +82,7 @@ func TestLeave(t *testing.T) {
 		}
 		return list
 	}
-	know := func(n *agent, want ...string) {
+	waitForGuests := func(n *agent, want ...string) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("%s to know %q", n.config.Name, want), func() bool { return slices.Equal(names(n), want) })
 	}
@@ -93,10 +93,10 @@ func TestLeave(t *testing.T) {
 	if _, err := b.Create(ctx, []byte("{name: theirs, memory: 64M}")); err != nil {
 		t.Fatal(err)
 	}
-	know(a, "theirs of b", "web of a")
-	know(b, "theirs of b", "web of a")
-	want(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "First run `vmctl vm set web --protection none`.")
-	want(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict, "If node a is lost and will not come back, take the guest over with `vmctl ha promote web")
+	waitForGuests(a, "theirs of b", "web of a")
+	waitForGuests(b, "theirs of b", "web of a")
+	wantError(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "First run `vmctl vm set web --protection none`.")
+	wantError(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict, "If node a is lost and will not come back, take the guest over with `vmctl ha promote web")
 	if _, err := a.Change(ctx, "web", []byte("protection: {level: none}")); err != nil {
 		t.Fatal(err)
 	}
@@ -105,24 +105,24 @@ func TestLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "b to leave", func() bool { err := b.Leave(ctx); t.Log(err); return err == nil })
-	know(b, "theirs of b")
+	waitForGuests(b, "theirs of b")
 	if _, err := os.Stat(left); err != nil || !slices.Contains(b.eventKinds(t), "guest-left") {
 		t.Errorf("what was here of the other's guest: %v, %q", err, b.eventKinds(t))
 	}
 	if list, err := b.Unregistered(ctx); err != nil || len(list) != 1 || !list[0].Left {
 		t.Errorf("who looks for guests here finds %+v, %v", list, err)
 	}
-	want(t, "a second leave", b.Leave(ctx), api.Conflict, "not in a cluster")
+	wantError(t, "a second leave", b.Leave(ctx), api.Conflict, "not in a cluster")
 	b.stop()
-	b = nodeRun(t, b.config)
-	know(b, "theirs of b")
+	b = runAgent(t, b.config)
+	waitForGuests(b, "theirs of b")
 	if _, err := (api.Gate{Client: b.Client}).SetAccount(ctx, api.Account{Name: "stranger", Role: api.Administer}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
 		t.Fatalf("a node that comes back: %v", err)
 	}
-	know(b, "theirs of b", "web of a")
+	waitForGuests(b, "theirs of b", "web of a")
 	for _, n := range []*agent{a, b} {
 		if accounts, err := (api.Gate{Client: n.Client}).Accounts(ctx); err != nil || len(accounts) > 0 {
 			t.Errorf("%s has the accounts of a node that has joined: %v, %v", n.config.Name, accounts, err)
@@ -137,7 +137,7 @@ func TestLeave(t *testing.T) {
 	if err := a.Leave(ctx); err != nil {
 		t.Fatalf("a leave when the peer is lost: %v", err)
 	}
-	know(a, "web of a")
+	waitForGuests(a, "web of a")
 	if !slices.Contains(a.eventKinds(t), "peer-lost-over") {
 		t.Errorf("the alarm that the peer is silent stands: %q", a.eventKinds(t))
 	}

@@ -34,14 +34,14 @@ func TestMain(m *testing.M) {
 		os.Exit(0)
 	}
 	if len(os.Args) == 4 && os.Args[1] == "watchdog" {
-		keepFake(os.Args[2], os.Args[3])
+		runFakeWatchdogDaemon(os.Args[2], os.Args[3])
 	}
 	os.Exit(m.Run())
 }
 
 // TestFailedStartIsReported checks that a start that cannot succeed fails promptly and is not
 // retried forever.
-func TestStartThatFails(t *testing.T) {
+func TestFailedStartIsReported(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -55,18 +55,18 @@ func TestStartThatFails(t *testing.T) {
 	if err := os.Remove(disk); err != nil {
 		t.Fatal(err)
 	}
-	bound, cancel := context.WithTimeout(ctx, 30*time.Second)
+	startCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	err := of(a.Act(bound, "web", api.Start, 0))
-	if err == nil || bound.Err() != nil {
+	err := errOf(a.Act(startCtx, "web", api.Start, 0))
+	if err == nil || startCtx.Err() != nil {
 		t.Fatalf("a start without its disk: %v", err)
 	}
-	want(t, "a start without its disk", err, api.AsError(err).Code, disk)
+	wantError(t, "a start without its disk", err, api.AsError(err).Code, disk)
 	v, err := a.VM(ctx, "web")
 	if err != nil || v.State != "stopped" || v.Run || v.PID != 0 {
 		t.Errorf("after a failed start: %+v, %v", v, err)
 	}
-	if got := a.alarms(t); len(got) != 0 || !slices.Contains(a.eventKinds(t), "guest-failed-over") {
+	if got := a.alarmKinds(t); len(got) != 0 || !slices.Contains(a.eventKinds(t), "guest-failed-over") {
 		t.Errorf("it is not to run any more, and these are raised: %q", got)
 	}
 	if err := a.Remove(ctx, "web", false); err != nil {
@@ -74,7 +74,7 @@ func TestStartThatFails(t *testing.T) {
 	}
 }
 
-func TestWitnessOfACluster(t *testing.T) {
+func TestAddAndRemoveWitness(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -106,16 +106,16 @@ func TestWitnessOfACluster(t *testing.T) {
 		}
 		return text
 	}
-	a, b := pair(t)
-	want(t, "a witness where nobody is", of(a.AddWitness(ctx, freeAddr(t), token())), api.Unreachable, "cannot be reached")
-	want(t, "a witness at a node's address", of(a.AddWitness(ctx, b.addr, token())), api.Unsafe, "certificate")
-	want(t, "a witness by a join token", of(a.AddWitness(ctx, addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
-	want(t, "a witness at no address", of(a.AddWitness(ctx, "nonsense", token())), api.Usage, "write nonsense:7441")
+	a, b := startPair(t)
+	wantError(t, "a witness where nobody is", errOf(a.AddWitness(ctx, freeAddr(t), token())), api.Unreachable, "cannot be reached")
+	wantError(t, "a witness at a node's address", errOf(a.AddWitness(ctx, b.addr, token())), api.Unsafe, "certificate")
+	wantError(t, "a witness by a join token", errOf(a.AddWitness(ctx, addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
+	wantError(t, "a witness at no address", errOf(a.AddWitness(ctx, "nonsense", token())), api.Usage, "write nonsense:7441")
 	used := token()
 	if _, err := a.AddWitness(ctx, addr, used); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a witness by a used token", of(b.AddWitness(ctx, addr, used)), api.Unsafe, "witness token")
+	wantError(t, "a witness by a used token", errOf(b.AddWitness(ctx, addr, used)), api.Unsafe, "witness token")
 	for _, n := range []*agent{a, b} {
 		eventually(t, "both nodes to reach the witness", func() bool {
 			cluster, err := n.Cluster(ctx)

@@ -10,9 +10,9 @@ import (
 
 // TestDuplicateNameAfterPartition checks that commands do not confuse two guests that were given
 // the same name while the nodes were disconnected.
-func TestOneNameTwice(t *testing.T) {
+func TestDuplicateNameAfterPartition(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool {
@@ -24,19 +24,19 @@ func TestOneNameTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.stop()
-	b = nodeRun(t, b.config)
+	b = runAgent(t, b.config)
 	theirs, err := b.Create(ctx, []byte("{name: web, memory: 64M}"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	for _, n := range []*agent{a, b} {
 		eventually(t, "both to know both", func() bool {
 			vms, err := n.VMs(ctx)
 			return err == nil && len(vms) == 2 && vms[0].Owner != "" && vms[1].Owner != "" && vms[0].State == "stopped" && vms[1].State == "stopped"
 		})
-		want(t, "a name that two have", of(n.VM(ctx, "web")), api.Conflict, "UUID")
-		want(t, "the removal of a name that two have", n.Remove(ctx, "web", false), api.Conflict, ours.UUID)
+		wantError(t, "a name that two have", errOf(n.VM(ctx, "web")), api.Conflict, "UUID")
+		wantError(t, "the removal of a name that two have", n.Remove(ctx, "web", false), api.Conflict, ours.UUID)
 		if v, err := n.VM(ctx, theirs.UUID); err != nil || v.Owner != "b" {
 			t.Errorf("by UUID: %+v, %v", v, err)
 		}

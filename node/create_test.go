@@ -100,7 +100,7 @@ func TestCreateRefused(t *testing.T) {
 				}
 			}
 		} else {
-			want(t, test.spec, err, test.code, test.say)
+			wantError(t, test.spec, err, test.code, test.say)
 		}
 		if after := a.files(t); len(after) != len(before) {
 			t.Fatalf("%s left files: %v", test.spec, after)
@@ -124,7 +124,7 @@ func TestCreateFromJSON(t *testing.T) {
 		t.Errorf("by UUID: %+v, %v", again, err)
 	}
 	a.stop()
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	if again, err = a.VM(t.Context(), "web"); err != nil || again.UUID != v.UUID || again.Owner != "a" {
 		t.Errorf("after a restart: %+v, %v", again, err)
 	}
@@ -134,23 +134,23 @@ func TestCreateFromJSON(t *testing.T) {
 	if left := a.files(t); len(left) != 0 {
 		t.Errorf("a removed guest leaves %v", left)
 	}
-	want(t, "a removed guest", of(a.VM(t.Context(), "web")), api.NotFound, "vm ls")
+	wantError(t, "a removed guest", errOf(a.VM(t.Context(), "web")), api.NotFound, "vm ls")
 	made, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: web, memory: 64M, uuid: %s}", v.UUID))
 	if err != nil || made.UUID != v.UUID || len(made.Warnings) > 0 || made.Epoch <= v.Epoch {
 		t.Errorf("made again by its spec: %+v, %v", made, err)
 	}
-	want(t, "another with its UUID", of(a.Create(t.Context(), fmt.Appendf(nil, "{name: db, memory: 64M, uuid: %s}", made.UUID))), api.Conflict, "Leave out the `uuid`")
+	wantError(t, "another with its UUID", errOf(a.Create(t.Context(), fmt.Appendf(nil, "{name: db, memory: 64M, uuid: %s}", made.UUID))), api.Conflict, "Leave out the `uuid`")
 }
 
-func TestOneNameOnBothNodes(t *testing.T) {
+func TestNamesAreUniqueInCluster(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	if _, err := a.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "the same name here", of(a.Create(ctx, []byte("{name: web}"))), api.Conflict, "on node a")
-	want(t, "the same name there", of(b.Create(ctx, []byte("{name: web}"))), api.Conflict, "on node a")
+	wantError(t, "the same name here", errOf(a.Create(ctx, []byte("{name: web}"))), api.Conflict, "on node a")
+	wantError(t, "the same name there", errOf(b.Create(ctx, []byte("{name: web}"))), api.Conflict, "on node a")
 	v, err := b.VM(ctx, "web")
 	if err != nil || v.Owner != "a" || v.Node != "a" {
 		t.Errorf("seen from the other node: %+v, %v", v, err)
@@ -158,7 +158,7 @@ func TestOneNameOnBothNodes(t *testing.T) {
 	if _, err := b.Change(ctx, "web", []byte("autostart: true")); err != nil {
 		t.Errorf("changed from the other node: %v", err)
 	}
-	want(t, "started from the other node", of(b.Act(ctx, "web", api.Stop, 0)), api.Conflict, "already stopped")
+	wantError(t, "started from the other node", errOf(b.Act(ctx, "web", api.Stop, 0)), api.Conflict, "already stopped")
 	if err := b.Remove(ctx, "web", false); err != nil {
 		t.Errorf("removed from the other node: %v", err)
 	}
@@ -175,13 +175,13 @@ func TestOneNameOnBothNodes(t *testing.T) {
 
 // TestConcurrentCreateWithSameName checks that exactly one of several concurrent requests for a
 // name succeeds.
-func TestOneNameAtOnce(t *testing.T) {
+func TestConcurrentCreateWithSameName(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	var wait sync.WaitGroup
 	made := make(chan error, 8)
 	for range cap(made) {
-		wait.Go(func() { made <- of(a.Create(t.Context(), []byte("{name: web, memory: 64M}"))) })
+		wait.Go(func() { made <- errOf(a.Create(t.Context(), []byte("{name: web, memory: 64M}"))) })
 	}
 	wait.Wait()
 	close(made)
@@ -191,7 +191,7 @@ func TestOneNameAtOnce(t *testing.T) {
 			done++
 			continue
 		}
-		want(t, "a second one", err, api.Conflict, "web")
+		wantError(t, "a second one", err, api.Conflict, "web")
 	}
 	if done != 1 {
 		t.Errorf("%d guests got the name", done)
@@ -200,7 +200,7 @@ func TestOneNameAtOnce(t *testing.T) {
 
 // TestDiskExceedsMaxFileSize checks the error for a disk larger than the file system allows.
 // RLIMIT_FSIZE stands in for that limit, because the kernel reports both the same way.
-func TestDiskLargerThanTheFileSystemTakes(t *testing.T) {
+func TestDiskExceedsMaxFileSize(t *testing.T) {
 	a := startAgent(t, "a")
 	before := a.files(t)
 	var limit syscall.Rlimit
@@ -212,18 +212,18 @@ func TestDiskLargerThanTheFileSystemTakes(t *testing.T) {
 	if err := syscall.Setrlimit(syscall.RLIMIT_FSIZE, &syscall.Rlimit{Cur: 1 << 40, Max: limit.Max}); err != nil {
 		t.Fatal(err)
 	}
-	err := of(a.Create(t.Context(), []byte("{name: x, memory: 64M, disks: [{size: 1G}, {size: 2T, preallocate: true}]}")))
+	err := errOf(a.Create(t.Context(), []byte("{name: x, memory: 64M, disks: [{size: 1G}, {size: 2T, preallocate: true}]}")))
 	if err := syscall.Setrlimit(syscall.RLIMIT_FSIZE, &limit); err != nil {
 		t.Error(err)
 	}
-	want(t, "a disk that no file can be", err, api.Usage, "cannot hold so large a file")
-	want(t, "a disk that no file can be", err, api.Usage, "XFS")
+	wantError(t, "a disk that no file can be", err, api.Usage, "cannot hold so large a file")
+	wantError(t, "a disk that no file can be", err, api.Usage, "XFS")
 	if after := a.files(t); !slices.Equal(before, after) {
 		t.Errorf("left are %q", after)
 	}
 }
 
-func TestConflictsOfAStoppedGuest(t *testing.T) {
+func TestInvalidOperationsOnStoppedGuest(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -231,16 +231,16 @@ func TestConflictsOfAStoppedGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, verb := range []api.Verb{api.Stop, api.Kill, api.Reset, api.Pause, api.Unpause} {
-		want(t, string(verb)+" of a stopped guest", of(a.Act(ctx, "web", verb, 0)), api.Conflict, "stopped")
-		want(t, string(verb)+" of no guest", of(a.Act(ctx, "none", verb, 0)), api.NotFound, `"none"`)
+		wantError(t, string(verb)+" of a stopped guest", errOf(a.Act(ctx, "web", verb, 0)), api.Conflict, "stopped")
+		wantError(t, string(verb)+" of no guest", errOf(a.Act(ctx, "none", verb, 0)), api.NotFound, `"none"`)
 	}
-	want(t, "start of no guest", of(a.Act(ctx, "none", api.Start, 0)), api.NotFound, `"none"`)
-	want(t, "console of a stopped guest", of(a.Console(ctx, "web")), api.Conflict, "stopped")
-	want(t, "logs of a guest that never ran", of(a.Logs(ctx, "web", false)), api.NotFound, "no serial log")
-	want(t, "removal of no guest", a.Remove(ctx, "none", true), api.NotFound, `"none"`)
-	want(t, "why of no guest", of(a.Why(ctx, "none")), api.NotFound, `"none"`)
-	want(t, "promotion of no guest", of(a.Promote(ctx, "none", true)), api.NotFound, `"none"`)
-	want(t, "promotion of one's own guest", of(a.Promote(ctx, "web", true)), api.Conflict, "")
+	wantError(t, "start of no guest", errOf(a.Act(ctx, "none", api.Start, 0)), api.NotFound, `"none"`)
+	wantError(t, "console of a stopped guest", errOf(a.Console(ctx, "web")), api.Conflict, "stopped")
+	wantError(t, "logs of a guest that never ran", errOf(a.Logs(ctx, "web", false)), api.NotFound, "no serial log")
+	wantError(t, "removal of no guest", a.Remove(ctx, "none", true), api.NotFound, `"none"`)
+	wantError(t, "why of no guest", errOf(a.Why(ctx, "none")), api.NotFound, `"none"`)
+	wantError(t, "promotion of no guest", errOf(a.Promote(ctx, "none", true)), api.NotFound, `"none"`)
+	wantError(t, "promotion of one's own guest", errOf(a.Promote(ctx, "web", true)), api.Conflict, "")
 	for _, test := range []struct {
 		change string
 		code   api.Code
@@ -257,7 +257,7 @@ func TestConflictsOfAStoppedGuest(t *testing.T) {
 		{"[]", api.Usage, ""},
 		{"hello", api.Usage, ""},
 	} {
-		want(t, "change "+test.change, of(a.Change(ctx, "web", []byte(test.change))), test.code, test.say)
+		wantError(t, "change "+test.change, errOf(a.Change(ctx, "web", []byte(test.change))), test.code, test.say)
 	}
 	v, err := a.Change(ctx, "web", []byte(`{"memory": "128M", "protection": {"level": "restart"}}`))
 	if err != nil || v.Protection.Level != "restart" || !strings.HasPrefix(v.Memory, "128M") {
@@ -270,9 +270,9 @@ func TestConflictsOfAStoppedGuest(t *testing.T) {
 
 // TestCreateWarnsIfPeerCannotRunGuest checks that creating a protected guest returns a warning if
 // the peer is missing a prerequisite.
-func TestCreateSaysWhatThePeerLacks(t *testing.T) {
+func TestCreateWarnsIfPeerCannotRunGuest(t *testing.T) {
 	t.Parallel()
-	a, _ := pair(t)
+	a, _ := startPair(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -283,25 +283,25 @@ func TestCreateSaysWhatThePeerLacks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if said := strings.Join(v.Warnings, "\n"); strings.Count(said, "would not work on b: nic 0: port tcp") != want {
-			t.Errorf("%s: %q", level, said)
+		if warnings := strings.Join(v.Warnings, "\n"); strings.Count(warnings, "would not work on b: nic 0: port tcp") != want {
+			t.Errorf("%s: %q", level, warnings)
 		}
 	}
 }
 
 // TestSlowCreateDoesNotBlock checks that a slow disk creation blocks neither other creations nor
 // maintenance, and that the guest's name is reserved meanwhile.
-func TestLongCreate(t *testing.T) {
+func TestSlowCreateDoesNotBlock(t *testing.T) {
 	dir := t.TempDir()
 	tool, err := exec.LookPath("qemu-img")
 	if err != nil {
 		t.Fatal(err)
 	}
-	turn := filepath.Join(dir, "turn")
-	if err := syscall.Mkfifo(turn, 0o600); err != nil {
+	fifo := filepath.Join(dir, "turn")
+	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *slow*) read x <%s;; esac\nexec %s \"$@\"\n", turn, tool)
+	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *slow*) read x <%s;; esac\nexec %s \"$@\"\n", fifo, tool)
 	if err := os.WriteFile(filepath.Join(dir, "qemu-img"), []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -314,7 +314,7 @@ func TestLongCreate(t *testing.T) {
 		long, err = a.Create(ctx, []byte("{name: long, disks: [{name: slow, size: 10M, format: qcow2}]}"))
 		made <- err
 	}()
-	next, err := os.OpenFile(turn, os.O_WRONLY, 0) // blocks until disk creation has started
+	next, err := os.OpenFile(fifo, os.O_WRONLY, 0) // blocks until disk creation has started
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -322,7 +322,7 @@ func TestLongCreate(t *testing.T) {
 		t.Error(err)
 	}
 	_, err = a.Create(ctx, []byte("{name: long}"))
-	want(t, "the same name", err, api.Conflict, "is being made")
+	wantError(t, "the same name", err, api.Conflict, "is being made")
 	if _, err := a.Maintenance(ctx, true); err != nil {
 		t.Error(err)
 	}

@@ -10,7 +10,7 @@ import (
 // seen.
 func (n *Node) deliver(m ha.Message) {
 	if other, ok := n.members.Peer(); ok && m.Sender() == ha.NodeID(other.Name) {
-		n.contact.Heard(time.Now())
+		n.contact.MarkSeen(time.Now())
 	}
 	n.core.Deliver(m)
 }

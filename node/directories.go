@@ -54,10 +54,10 @@ func (c *Config) dirsFiles() []string {
 // checkDirs rejects directories that would make the agent abandon its guests or forget its cluster.
 // Only errors about the state directory may contain "state-dir"; see readLastConfig.
 func (c *Config) checkDirs() error {
-	if point := disk.Unmounted(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
+	if point := disk.MissingMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
 		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).WithHint("Mount it.")
 	}
-	for _, launch := range guard.Running() {
+	for _, launch := range guard.ListRunning() {
 		if err := c.checkRunning(launch); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (c *Config) checkLastUsed(file string) error {
 	case !hasDatabase(last.State) && !hasDatabase(c.StateDir):
 		return api.Errorf(api.Conflict, "start the agent: state-dir has changed from %s to %s, and neither has this node's database", last.State, c.StateDir).
 			WithHint("Set state-dir to where the directory is. To start as a new node without guests, delete %s.", strings.Join(c.dirsFiles(), " and "))
-	case hasDatabase(last.State) && inUse(last.State):
+	case hasDatabase(last.State) && isStateDirInUse(last.State):
 		return api.Errorf(api.Conflict, "start the agent: state-dir has changed to %s, but this node's guests or cluster are in %s", c.StateDir, last.State).
 			WithHint("Set state-dir back. %s If %s is a complete copy, rename or delete the old directory.", moveAdvice, c.StateDir)
 	}
@@ -128,7 +128,7 @@ func (c *Config) checkLastUsed(file string) error {
 
 // isStateDirInUse reports whether a state directory holds guests or a cluster, or cannot be read.
 // It returns false for a locked directory, which belongs to another running agent.
-func inUse(stateDir string) bool {
+func isStateDirInUse(stateDir string) bool {
 	db, err := store.Open(filepath.Join(stateDir, databaseName), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return !errors.Is(err, store.ErrLocked)
@@ -136,7 +136,7 @@ func inUse(stateDir string) bool {
 	defer db.Close()
 	used := false
 	err = db.View(func(tx *store.Tx) error {
-		_, err := cluster.Clusters.Get(tx, store.Only)
+		_, err := cluster.Clusters.Get(tx, store.SingletonKey)
 		used = !errors.Is(err, store.ErrNotFound)
 		for row, err := range records.Guests.Prefix(tx, "") {
 			used = used || err != nil || !row.Value.Removed
@@ -150,7 +150,7 @@ func inUse(stateDir string) bool {
 // their old absolute path. A restore or a disk relocation creates such records.
 func checkMovedState(db *store.DB, stateDir string) error {
 	return db.View(func(tx *store.Tx) error {
-		for row, err := range records.Places.Prefix(tx, "") {
+		for row, err := range records.LocalStates.Prefix(tx, "") {
 			if err != nil {
 				continue // loading the guest reports it
 			}
@@ -194,7 +194,7 @@ func readUsedDirs(file string) (dirs usedDirs, err error) {
 
 func writeUsedDirs(path string, dirs usedDirs) error {
 	files := durable.Files{}
-	file, err := files.Place(path, func(f *durable.File) error { return errors.Join(json.NewEncoder(f).Encode(dirs), f.Sync()) })
+	file, err := files.WriteAtomic(path, func(f *durable.File) error { return errors.Join(json.NewEncoder(f).Encode(dirs), f.Sync()) })
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 // No QEMU runs then and the runtime directory is empty, so only the record next to the config file
 // shows the change.
 func TestStateDirChangedAcrossReboot(t *testing.T) {
-	config, file := dirs(t, "a"), filepath.Join(t.TempDir(), "vmctl.yaml")
+	config, file := newConfig(t, "a"), filepath.Join(t.TempDir(), "vmctl.yaml")
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -36,14 +36,14 @@ func TestStateDirChangedAcrossReboot(t *testing.T) {
 		return boot(stateDir)(ctx, func(*node.Node) { cancel() })
 	}
 	unused, old, moved := config.StateDir+"0", config.StateDir+"1", config.StateDir+"2"
-	runBy(t, config, boot(unused)).stop() // a node without guests or a cluster may switch directories
-	a := runBy(t, config, boot(old))
-	check(of(a.Create(t.Context(), []byte("{name: db, memory: 32M, disks: [{size: 1M}]}"))))
+	runAgentWith(t, config, boot(unused)).stop() // a node without guests or a cluster may switch directories
+	a := runAgentWith(t, config, boot(old))
+	check(errOf(a.Create(t.Context(), []byte("{name: db, memory: 32M, disks: [{size: 1M}]}"))))
 	a.stop()
 
-	want(t, "an empty directory", refusal(moved), api.Conflict, "guests or cluster are in "+old)
-	want(t, "an earlier directory", refusal(unused), api.Conflict, "guests or cluster are in "+old)
+	wantError(t, "an empty directory", refusal(moved), api.Conflict, "guests or cluster are in "+old)
+	wantError(t, "an earlier directory", refusal(unused), api.Conflict, "guests or cluster are in "+old)
 	check(os.Rename(old, moved))
-	want(t, "a misspelled directory", refusal(moved+"x"), api.Conflict, "neither has this node's database")
-	check(of(runBy(t, config, boot(moved)).VM(t.Context(), "db")))
+	wantError(t, "a misspelled directory", refusal(moved+"x"), api.Conflict, "neither has this node's database")
+	check(errOf(runAgentWith(t, config, boot(moved)).VM(t.Context(), "db")))
 }

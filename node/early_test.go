@@ -12,51 +12,51 @@ import (
 
 // TestDelayedAlarms checks that an alarm that clears while held back is never raised, and that a
 // persistent alarm is raised once.
-func TestEarlyAlarms(t *testing.T) {
-	var e early
-	var told []string
-	say := func(a ha.Alarm) {
-		told = append(told, string(a.Guest)+map[bool]string{true: " on", false: " off"}[a.On])
+func TestDelayedAlarms(t *testing.T) {
+	var e delayedAlarms
+	var raised []string
+	raise := func(a ha.Alarm) {
+		raised = append(raised, string(a.Guest)+map[bool]string{true: " on", false: " off"}[a.On])
 	}
 	held := true
-	hold := func(heldBack) bool { return held }
-	pass := func(guest ha.GuestID, on bool) {
-		e.pass(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: guest, On: on}, time.Time{}, hold, say)
+	hold := func(heldAlarm) bool { return held }
+	submit := func(guest ha.GuestID, on bool) {
+		e.submit(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: guest, On: on}, time.Time{}, hold, raise)
 	}
-	want := func(words ...string) {
+	want := func(expected ...string) {
 		t.Helper()
-		if !slices.Equal(told, words) {
-			t.Errorf("told was %q, not %q", told, words)
+		if !slices.Equal(raised, expected) {
+			t.Errorf("told was %q, not %q", raised, expected)
 		}
-		told = nil
+		raised = nil
 	}
-	pass("short", true)
-	pass("long", true)
+	submit("short", true)
+	submit("long", true)
 	want()
-	pass("short", false)
+	submit("short", false)
 	want("short off") // clears an alarm that was never raised
-	e.look(hold, say)
+	e.release(hold, raise)
 	want()
 	held = false
-	e.look(hold, say)
-	e.look(hold, say)
+	e.release(hold, raise)
+	e.release(hold, raise)
 	want("long on")
-	pass("long", false)
-	pass("at once", true)
+	submit("long", false)
+	submit("at once", true)
 	want("long off", "at once on")
 	held = true
-	pass("another core's", true)
-	e.forget()
+	submit("another core's", true)
+	e.reset()
 	held = false
-	e.look(hold, say)
+	e.release(hold, raise)
 	want()
 }
 
 // TestIsInitialSync checks that only a replica's first sync, or a migration, delays the alarm.
-func TestStartsAreEarly(t *testing.T) {
+func TestIsInitialSync(t *testing.T) {
 	moved := state.State{Phase: state.Synced}
-	moved.Record.Move = &records.Move{}
-	if !begins(moved) {
+	moved.Record.Move = &records.Migration{}
+	if !isInitialSync(moved) {
 		t.Error("the replica of a guest that is moved is made anew")
 	}
 	for _, test := range []struct {
@@ -67,7 +67,7 @@ func TestStartsAreEarly(t *testing.T) {
 		{state.Unreplicated, "", true}, {state.Connecting, "", true}, {state.Resync, "", true},
 		{state.Connecting, "connection refused", false}, {state.Outdated, "", false}, {state.Synced, "", false},
 	} {
-		if got := begins(state.State{Phase: test.phase, Reason: test.reason}); got != test.want {
+		if got := isInitialSync(state.State{Phase: test.phase, Reason: test.reason}); got != test.want {
 			t.Errorf("%s, %q: %t", test.phase, test.reason, got)
 		}
 	}

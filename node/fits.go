@@ -12,30 +12,30 @@ import (
 const (
 	// alarmWouldNotFit is active while one node alone could not run the guests of both. This
 	// happens after a forced admission or when a node's memory shrinks.
-	alarmFit = "would-not-fit"
-	fitEvery = time.Second
+	alarmWouldNotFit      = "would-not-fit"
+	capacityCheckInterval = time.Second
 )
 
 // alarmPeerLacks is active while the peer is missing a prerequisite of a protected guest.
-const alarmLacks = "peer-lacks"
+const alarmPeerLacks = "peer-lacks"
 
 // watchFailoverCapacity updates alarmWouldNotFit and alarmPeerLacks until ctx is done. It also
 // releases delayed alarms.
-func (n *Node) watchFit(ctx context.Context) {
-	task.Every(ctx, fitEvery, func() {
-		n.early.look(isEarly(n), n.raise)
-		if text, known := n.commands.Both().TooTight(); known {
-			n.alarms.Set(alarmFit, "", text != "", text)
+func (n *Node) watchFailoverCapacity(ctx context.Context) {
+	task.Every(ctx, capacityCheckInterval, func() {
+		n.delayedAlarms.release(shouldDelayAlarm(n), n.raiseCoreAlarm)
+		if text, known := n.commands.AdmissionState().CapacityProblem(); known {
+			n.alarms.Set(alarmWouldNotFit, "", text != "", text)
 		}
-		said, heard := n.exchange.Said()
+		peerInfo, received := n.exchange.PeerInfo()
 		for _, g := range n.guests.List() {
-			now, lacks := g.Now(), said.Lacks[g.ID]
-			wants := heard != 0 && now.Mine() && now.Running() && now.Record.Spec.Protection.Level != vm.ProtectNone && lacks != ""
+			now, missing := g.State(), peerInfo.Lacks[g.ID]
+			active := received != 0 && now.IsOwner() && now.IsRunning() && now.Record.Spec.Protection.Level != vm.ProtectNone && missing != ""
 			name, text := now.Record.Spec.Name, ""
-			if wants {
-				text = fmt.Sprintf("%s would not work on the peer: %s", name, lacks)
+			if active {
+				text = fmt.Sprintf("%s would not work on the peer: %s", name, missing)
 			}
-			n.alarms.Set(alarmLacks, name, wants, text)
+			n.alarms.Set(alarmPeerLacks, name, active, text)
 		}
 	})
 }

@@ -16,9 +16,9 @@ import (
 func TestWouldNotFit(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
-	small := dirs(t, "b")
+	small := newConfig(t, "b")
 	small.GuestMemory = "600M"
-	b := nodeRun(t, small)
+	b := runAgent(t, small)
 	join(t, a, b)
 	ctx := t.Context()
 	for _, name := range []string{"one", "two"} {
@@ -37,12 +37,12 @@ func TestWouldNotFit(t *testing.T) {
 	if _, err := a.Change(ctx, "one", protect); err != nil {
 		t.Fatalf("one guest fits: %v", err)
 	}
-	want(t, "a second guest for b", of(a.Change(ctx, "two", protect)), api.Unsafe, "b must run")
+	wantError(t, "a second guest for b", errOf(a.Change(ctx, "two", protect)), api.Unsafe, "b must run")
 	raised := func(n *agent) func() bool {
-		return func() bool { return slices.Contains(n.alarms(t), "would-not-fit") }
+		return func() bool { return slices.Contains(n.alarmKinds(t), "would-not-fit") }
 	}
 	if raised(a)() || raised(b)() {
-		t.Errorf("what fits is alarmed of: %q, %q", a.alarms(t), b.alarms(t))
+		t.Errorf("what fits is alarmed of: %q, %q", a.alarmKinds(t), b.alarmKinds(t))
 	}
 	a.Force = true
 	if v, err := a.Change(ctx, "two", protect); err != nil || len(v.Warnings) == 0 {
@@ -64,7 +64,7 @@ func TestWouldNotFit(t *testing.T) {
 	}
 	b.stop()
 	small.GuestMemory = "100M"
-	b = nodeRun(t, small)
+	b = runAgent(t, small)
 	eventually(t, "an alarm when a node has less memory", raised(b))
 	eventually(t, "its peer to say so, too", raised(a))
 	for _, name := range []string{"one", "two"} {

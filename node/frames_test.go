@@ -38,7 +38,7 @@ var badFrames = map[string][]byte{
 
 // TestBadFramesFromUnauthenticatedClient checks that malformed frames only close the sender's
 // connection.
-func TestBadFramesOfAStranger(t *testing.T) {
+func TestBadFramesFromUnauthenticatedClient(t *testing.T) {
 	t.Parallel()
 	a, b := startAgent(t, "a"), startAgent(t, "b")
 	if _, err := a.Init(t.Context(), "shop"); err != nil {
@@ -49,7 +49,7 @@ func TestBadFramesOfAStranger(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		hangsUp(t, what, conn, frame)
+		wantHangup(t, what, conn, frame)
 	}
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
 		t.Errorf("after all that a peer cannot join: %v", err)
@@ -58,7 +58,7 @@ func TestBadFramesOfAStranger(t *testing.T) {
 
 // TestBadFramesFromMember checks that a member's malformed frames only close that connection,
 // whatever its purpose.
-func TestBadFramesOfAMember(t *testing.T) {
+func TestBadFramesFromMember(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -79,7 +79,7 @@ func TestBadFramesOfAMember(t *testing.T) {
 	}
 	for _, purpose := range []string{"lease", "records", "disks", "checkpoint", "boot", "trial", "api"} {
 		for what, frame := range badFrames {
-			hangsUp(t, purpose+", "+what, dialAs(t, member, a.addr, purpose, v.UUID), frame)
+			wantHangup(t, purpose+", "+what, dialAs(t, member, a.addr, purpose, v.UUID), frame)
 		}
 	}
 	if again, err := a.VM(ctx, "web"); err != nil || again.UUID != v.UUID || again.Owner != "a" || again.Epoch != v.Epoch {
@@ -107,7 +107,7 @@ func dialAs(t *testing.T, member *transport.Identity, addr, purpose, guest strin
 }
 
 // wantHangup sends a frame followed by EOF, and checks that the agent closes the connection.
-func hangsUp(t *testing.T, what string, conn *tls.Conn, frame []byte) {
+func wantHangup(t *testing.T, what string, conn *tls.Conn, frame []byte) {
 	t.Helper()
 	defer conn.Close()
 	if _, err := conn.Write(frame); err != nil {
@@ -122,18 +122,18 @@ func hangsUp(t *testing.T, what string, conn *tls.Conn, frame []byte) {
 
 // TestBadFramesInJoinReply checks that a join answered with malformed frames leaves no partial
 // cluster state.
-func TestBadFramesInAnswerToAJoin(t *testing.T) {
+func TestBadFramesInJoinReply(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
-	certDER, keyDER, err := transport.NewWitnessPair("x")
+	certDER, keyDER, err := transport.NewWitnessKeyPair("x")
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, err := transport.OpenWitnessPair(certDER, keyDER)
+	pair, err := transport.ParseWitnessKeyPair(certDER, keyDER)
 	if err != nil {
 		t.Fatal(err)
 	}
-	welcome := frameOf(2, map[string]any{"version": 1, "node": "x"})
+	welcome := encodeFrame(2, map[string]any{"version": 1, "node": "x"})
 	before := a.files(t)
 	for what, frame := range badFrames {
 		for name, answer := range map[string][]byte{"at once": frame, "after a good handshake": slices.Concat(welcome, frame)} {
@@ -141,12 +141,12 @@ func TestBadFramesInAnswerToAJoin(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			_, err = a.Join(t.Context(), answers(t, pair, answer), token.String())
-			want(t, what+" "+name, err, api.Failed, "join through")
+			_, err = a.Join(t.Context(), startCannedServer(t, pair, answer), token.String())
+			wantError(t, what+" "+name, err, api.Failed, "join through")
 			if after := a.files(t); !slices.Equal(before, after) {
 				t.Errorf("%s %s left %v", what, name, after)
 			}
-			want(t, "the cluster after "+what, of(a.Cluster(t.Context())), api.Conflict, "cluster init")
+			wantError(t, "the cluster after "+what, errOf(a.Cluster(t.Context())), api.Conflict, "cluster init")
 		}
 	}
 	if _, err := a.Init(t.Context(), "shop"); err != nil {
@@ -156,7 +156,7 @@ func TestBadFramesInAnswerToAJoin(t *testing.T) {
 
 // startCannedServer starts a TLS server that replies to the first read with answer and then closes
 // the connection.
-func answers(t *testing.T, pair tls.Certificate, answer []byte) (addr string) {
+func startCannedServer(t *testing.T, pair tls.Certificate, answer []byte) (addr string) {
 	t.Helper()
 	listener, err := tls.Listen("tcp", "127.0.0.1:0", &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS13})
 	if err != nil {
@@ -179,7 +179,7 @@ func answers(t *testing.T, pair tls.Certificate, answer []byte) (addr string) {
 }
 
 // encodeFrame returns a well-formed frame.
-func frameOf(kind wire.Kind, body any) []byte {
+func encodeFrame(kind wire.Kind, body any) []byte {
 	near, far := net.Pipe()
 	defer far.Close()
 	go func() {

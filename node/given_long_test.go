@@ -19,10 +19,10 @@ import (
 // TestUncertainSwitchoverKillsLocalGuest covers an agent that could not tell whether a switchover
 // was persisted and let the guest continue. The next agent must kill the local QEMU before it
 // contacts the peer, because the peer then starts the guest immediately.
-func TestGivenAwayInDoubt(t *testing.T) {
+func TestUncertainSwitchoverKillsLocalGuest(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	v := a.make(t, "{name: web, memory: 64M, disks: [{name: root, size: 1M}], protection: {level: restart}}")
+	a, b := startPair(t)
+	v := a.createGuest(t, "{name: web, memory: 64M, disks: [{name: root, size: 1M}], protection: {level: restart}}")
 	if _, err := a.Act(t.Context(), "web", "start", 0); err != nil {
 		t.Fatal(err)
 	}
@@ -31,15 +31,15 @@ func TestGivenAwayInDoubt(t *testing.T) {
 		return err == nil && now.Replica != nil && now.Replica.State == "synced"
 	})
 	a.stop()
-	left := qemus(t, v.UUID, 0)
+	left := qemuPIDs(t, v.UUID, 0)
 	if len(left) != 1 {
 		t.Fatalf("processes %v run on without their agent", left)
 	}
 	// Stop the guard, so that the agent cannot rely on a timely response from it.
-	if err := syscall.Kill(parent(t, left[0]), syscall.SIGSTOP); err != nil {
+	if err := syscall.Kill(parentPID(t, left[0]), syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	a.store(t, func(tx *store.Tx) error {
+	a.updateStore(t, func(tx *store.Tx) error {
 		row, err := records.Leases.Get(tx, v.UUID)
 		if err == nil {
 			r := row.Value
@@ -56,9 +56,9 @@ func TestGivenAwayInDoubt(t *testing.T) {
 				break
 			}
 		}
-		served <- qemus(t, v.UUID, 0)
+		served <- qemuPIDs(t, v.UUID, 0)
 	}()
-	nodeRun(t, a.config)
+	runAgent(t, a.config)
 	if now := <-served; slices.Contains(now, left[0]) {
 		t.Errorf("the peer may run the guest, and this node still does: processes %v, it was %v", now, left)
 	}
@@ -71,7 +71,7 @@ func TestGivenAwayInDoubt(t *testing.T) {
 	}
 }
 
-func parent(t *testing.T, pid int) (parent int) {
+func parentPID(t *testing.T, pid int) (parent int) {
 	t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

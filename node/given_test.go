@@ -13,10 +13,10 @@ import (
 // TestInterruptedSwitchoverResumesGuest covers an agent that dies after the final checkpoint of a
 // switchover but before the switchover is persisted. The guard leaves the guest paused, and the
 // next agent must resume it.
-func TestNotGivenAway(t *testing.T) {
+func TestInterruptedSwitchoverResumesGuest(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
-	v := a.make(t, "{name: web, memory: 64M, disks: [{name: root, size: 1M}]}")
+	v := a.createGuest(t, "{name: web, memory: 64M, disks: [{name: root, size: 1M}]}")
 	if _, err := a.Act(t.Context(), "web", "start", 0); err != nil {
 		t.Fatal(err)
 	}
@@ -28,19 +28,19 @@ func TestNotGivenAway(t *testing.T) {
 	if err := errors.Join(monitor.Execute(t.Context(), "stop", nil, nil), monitor.Close()); err != nil {
 		t.Fatal(err)
 	}
-	a.store(t, func(tx *store.Tx) error {
+	a.updateStore(t, func(tx *store.Tx) error {
 		lease, err := records.Leases.Get(tx, v.UUID)
 		if err != nil {
 			return err
 		}
-		row, err := records.Places.Get(tx, v.UUID)
+		row, err := records.LocalStates.Get(tx, v.UUID)
 		if err == nil {
 			row.Value.Giving = lease.Value.Epoch
-			_, err = records.Places.Put(tx, v.UUID, row.Value)
+			_, err = records.LocalStates.Put(tx, v.UUID, row.Value)
 		}
 		return err
 	})
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	eventually(t, "the guest to go on", func() bool {
 		now, err := a.VM(t.Context(), "web")
 		return err == nil && now.State == "running"
@@ -51,7 +51,7 @@ func TestNotGivenAway(t *testing.T) {
 }
 
 // updateStore modifies the database of a stopped agent.
-func (a *agent) store(t *testing.T, change func(*store.Tx) error) {
+func (a *agent) updateStore(t *testing.T, change func(*store.Tx) error) {
 	t.Helper()
 	db, err := store.Open(filepath.Join(a.config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema, Log: a.config.Log})
 	if err != nil {

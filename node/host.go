@@ -15,37 +15,37 @@ import (
 )
 
 // probeHost detects the host's QEMU, memory and accelerator.
-func (n *Node) findHost(ctx context.Context) (err error) {
+func (n *Node) probeHost(ctx context.Context) (err error) {
 	if n.host, err = vm.FindHost(strings.TrimPrefix(n.config.Accel, vm.AccelAuto)); err != nil {
 		return fmt.Errorf("this host cannot run guests yet: %w", err)
 	}
 	n.memory = n.host.Memory
-	guests, reserve, err := n.config.bounds(n.memory)
+	guests, reserve, err := n.config.memoryLimits(n.memory)
 	if err != nil {
 		return err
 	}
 	n.host.Memory = guests
-	if err := n.setReserve(reserve); err != nil {
+	if err := n.initMemoryBudget(reserve); err != nil {
 		return err
 	}
 	if n.host.Accel == "" {
 		path := filepath.Join(n.config.StateDir, "accel.json")
-		if n.accel, err = host.Find(ctx, path, n.host.QEMU, n.host.Firmware, n.log); err != nil {
+		if n.accel, err = host.DetectAccel(ctx, path, n.host.QEMU, n.host.Firmware, n.log); err != nil {
 			return fmt.Errorf("test whether KVM works on this host: %w", err)
 		}
 	}
-	n.qemu = qemuVersion(n.host.QEMU)
+	n.qemuVersion = qemuVersion(n.host.QEMU)
 	return nil
 }
 
-var versionWord = regexp.MustCompile(`version (\d[\w.]*)`)
+var qemuVersionPattern = regexp.MustCompile(`version (\d[\w.]*)`)
 
 // qemuVersion returns QEMU's version for display, or "unknown" if it cannot be determined.
 func qemuVersion(program string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, program, "--version").Output()
-	if found := versionWord.FindSubmatch(out); err == nil && found != nil {
+	if found := qemuVersionPattern.FindSubmatch(out); err == nil && found != nil {
 		return string(found[1])
 	}
 	return "unknown"
@@ -53,48 +53,48 @@ func qemuVersion(program string) string {
 
 // accelerator returns the accelerator for guests on this host. The result is provisional while the
 // KVM probe is pending.
-func (n *Node) accelerator() host.Result {
+func (n *Node) accelerator() host.AccelResult {
 	if n.accel == nil {
-		return host.Result{Accel: n.host.Accel}
+		return host.AccelResult{Accel: n.host.Accel}
 	}
-	return n.accel.Now()
+	return n.accel.Current()
 }
 
 // accelProbeTimeout limits how long guest creation waits for the KVM probe.
-const accelWait = 30 * time.Second
+const accelProbeTimeout = 30 * time.Second
 
 // waitForAccelerator is like accelerator, but waits for a pending KVM probe.
-func (n *Node) settledAccelerator(ctx context.Context) host.Result {
+func (n *Node) waitForAccelerator(ctx context.Context) host.AccelResult {
 	if n.accel == nil {
 		return n.accelerator()
 	}
-	return n.accel.Wait(ctx, accelWait)
+	return n.accel.Wait(ctx, accelProbeTimeout)
 }
 
 // watchAccelerator records a warning if guests must be emulated, and repeats the KVM probe until
 // its result is conclusive.
-func (n *Node) tellAccel(ctx context.Context) {
+func (n *Node) watchAccelerator(ctx context.Context) {
 	if n.accel == nil {
 		return
 	}
-	slow := func(found host.Result) {
+	warnEmulated := func(found host.AccelResult) {
 		n.journal.Record(events.Warning, "no-kvm", "", "guests run slowly, because QEMU must emulate the CPU: "+found.Reason)
 	}
-	first := n.accel.Now()
+	first := n.accel.Current()
 	switch {
 	case first.Pending:
 		n.journal.Record(events.Warning, "kvm-silent", "", "KVM has not answered yet whether it works here, and is asked again: "+first.Reason)
 	case first.Accel == host.TCG:
-		slow(first)
+		warnEmulated(first)
 	}
 	if !first.Pending && !first.Passing {
 		return
 	}
 	n.accel.Run(ctx)
-	switch found := n.accel.Now(); {
+	switch found := n.accel.Current(); {
 	case found.Accel == host.KVM:
 		n.journal.Record(events.Info, "kvm-works", "", "KVM works: "+found.Reason)
 	case first.Pending && !found.Pending:
-		slow(found)
+		warnEmulated(found)
 	}
 }

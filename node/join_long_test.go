@@ -16,11 +16,11 @@ func TestJoinRefused(t *testing.T) {
 	t.Parallel()
 	a, b, other := startAgent(t, "a"), startAgent(t, "b"), startAgent(t, "x")
 	ctx := t.Context()
-	want(t, "a token without a cluster", of(a.NewToken(ctx)), api.Conflict, "cluster init")
-	want(t, "a status without a cluster", of(a.Cluster(ctx)), api.Conflict, "cluster init")
-	want(t, "a leave without a cluster", a.Leave(ctx), api.Conflict, "not in a cluster")
+	wantError(t, "a token without a cluster", errOf(a.NewToken(ctx)), api.Conflict, "cluster init")
+	wantError(t, "a status without a cluster", errOf(a.Cluster(ctx)), api.Conflict, "cluster init")
+	wantError(t, "a leave without a cluster", a.Leave(ctx), api.Conflict, "not in a cluster")
 	for _, name := range []string{"", "../x", "Shop", "a b", strings.Repeat("a", 64)} {
-		want(t, "a cluster named "+name, of(a.Init(ctx, name)), api.Usage, "lower-case")
+		wantError(t, "a cluster named "+name, errOf(a.Init(ctx, name)), api.Usage, "lower-case")
 	}
 	for name, agent := range map[string]*agent{"shop": a, "bank": other} {
 		if _, err := agent.Init(ctx, name); err != nil {
@@ -29,22 +29,22 @@ func TestJoinRefused(t *testing.T) {
 	}
 	good := a.token(t)
 	for _, bad := range []string{"", "vmctl-", "hello", good[:len(good)-5], good + "!", "vmctl-" + strings.Repeat("A", 100000)} {
-		want(t, "a malformed token", of(b.Join(ctx, a.addr, bad)), api.Usage, "token")
+		wantError(t, "a malformed token", errOf(b.Join(ctx, a.addr, bad)), api.Usage, "token")
 	}
-	want(t, "a token of another cluster", of(b.Join(ctx, a.addr, other.token(t))), api.Unsafe, "certificate")
-	for bad, say := range map[string]string{
+	wantError(t, "a token of another cluster", errOf(b.Join(ctx, a.addr, other.token(t))), api.Unsafe, "certificate")
+	for bad, wantText := range map[string]string{
 		"": "ADDR:PORT", "nonsense": "write nonsense:7440", "127.0.0.1": "write 127.0.0.1:7440", "a:b:c": "ADDR:PORT",
 		"127.0.0.1:": "write 127.0.0.1:7440", "127.0.0.1:99999": "ADDR:PORT", "127.0.0.1:x": "ADDR:PORT",
 	} {
-		want(t, "the address "+bad, of(b.Join(ctx, bad, good)), api.Usage, say)
+		wantError(t, "the address "+bad, errOf(b.Join(ctx, bad, good)), api.Usage, wantText)
 	}
-	want(t, "an address where nobody is", of(b.Join(ctx, freeAddr(t), good)), api.Unreachable, "cannot be reached")
-	want(t, "an address that does not answer", of(b.Join(ctx, silent(t), good)), api.Unreachable, "cannot be reached")
-	want(t, "an address of something else", of(b.Join(ctx, chatty(t), good)), api.Unreachable, "cannot be reached")
-	want(t, "its own address", of(b.Join(ctx, b.addr, good)), api.Unreachable, "of this node itself")
+	wantError(t, "an address where nobody is", errOf(b.Join(ctx, freeAddr(t), good)), api.Unreachable, "cannot be reached")
+	wantError(t, "an address that does not answer", errOf(b.Join(ctx, startSilentServer(t), good)), api.Unreachable, "cannot be reached")
+	wantError(t, "an address of something else", errOf(b.Join(ctx, startSSHBannerServer(t), good)), api.Unreachable, "cannot be reached")
+	wantError(t, "its own address", errOf(b.Join(ctx, b.addr, good)), api.Unreachable, "of this node itself")
 
 	same := startAgent(t, "a")
-	want(t, "a node of the same name", of(same.Join(ctx, a.addr, good)), api.Conflict, "--name")
+	wantError(t, "a node of the same name", errOf(same.Join(ctx, a.addr, good)), api.Conflict, "--name")
 	joined, err := b.Join(ctx, a.addr, good)
 	if err != nil {
 		t.Fatalf("after all the refusals the token is good: %v", err)
@@ -53,27 +53,27 @@ func TestJoinRefused(t *testing.T) {
 		t.Errorf("who has just joined sees its peer as %+v", them)
 	}
 	third := startAgent(t, "c")
-	want(t, "a used token, a third node", of(third.Join(ctx, a.addr, good)), api.Conflict, "already has two nodes")
-	want(t, "a third node", of(third.Join(ctx, a.addr, a.token(t))), api.Conflict, "already has two nodes")
-	want(t, "a third node through the second", of(third.Join(ctx, b.addr, b.token(t))), api.Conflict, "already has two nodes")
+	wantError(t, "a used token, a third node", errOf(third.Join(ctx, a.addr, good)), api.Conflict, "already has two nodes")
+	wantError(t, "a third node", errOf(third.Join(ctx, a.addr, a.token(t))), api.Conflict, "already has two nodes")
+	wantError(t, "a third node through the second", errOf(third.Join(ctx, b.addr, b.token(t))), api.Conflict, "already has two nodes")
 	for _, n := range []*agent{same, third} {
-		want(t, "the refused one's cluster", of(n.Cluster(ctx)), api.Conflict, "not in a cluster")
+		wantError(t, "the refused one's cluster", errOf(n.Cluster(ctx)), api.Conflict, "not in a cluster")
 	}
 }
 
 // TestForeignNodeIsNotPeer checks that a node of another cluster is not accepted as the peer, even
 // with the peer's name and address.
-func TestAnotherClustersNodeIsNoPeer(t *testing.T) {
+func TestForeignNodeIsNotPeer(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool {
 		cluster, err := a.Cluster(t.Context())
 		return err == nil && !cluster.Members[1].Reachable
 	})
-	config := dirs(t, "b")
+	config := newConfig(t, "b")
 	config.Listen = b.addr
-	stranger := nodeRun(t, config)
+	stranger := runAgent(t, config)
 	if _, err := stranger.Init(t.Context(), "shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestAnotherClustersNodeIsNoPeer(t *testing.T) {
 	}
 }
 
-func silent(t *testing.T) string {
+func startSilentServer(t *testing.T) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func silent(t *testing.T) string {
 }
 
 // startSSHBannerServer starts a server that speaks another protocol, and returns its address.
-func chatty(t *testing.T) string {
+func startSSHBannerServer(t *testing.T) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -121,13 +121,13 @@ func chatty(t *testing.T) string {
 // the quorum mode when it joins.
 func TestReplacedHost(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	for range 3 {
 		b.stop()
-		b = nodeRun(t, b.config)
+		b = runAgent(t, b.config)
 	}
-	heard := func(name string) {
+	createAndWaitForOwner := func(name string) {
 		t.Helper()
 		if _, err := b.Create(ctx, []byte("{name: "+name+", memory: 64M}")); err != nil {
 			t.Fatal(err)
@@ -137,14 +137,14 @@ func TestReplacedHost(t *testing.T) {
 			return err == nil && slices.ContainsFunc(ha.Guests, func(g api.HAGuest) bool { return g.VM == name && g.Owner == "b" })
 		})
 	}
-	heard("old")
+	createAndWaitForOwner("old")
 	if _, err := a.SetMode(ctx, api.ModeChange{Mode: "bias", Bias: "a"}); err != nil {
 		t.Fatal(err)
 	}
 	b.stop()
-	config := dirs(t, "b")
+	config := newConfig(t, "b")
 	config.Listen = b.addr
-	b = nodeRun(t, config)
+	b = runAgent(t, config)
 	joined, err := b.Join(ctx, a.addr, a.token(t))
 	if err != nil {
 		t.Fatal(err)
@@ -152,5 +152,5 @@ func TestReplacedHost(t *testing.T) {
 	if joined.Mode != "bias" || joined.Bias != "a" {
 		t.Errorf("who has just joined is told of the third vote %q %q", joined.Mode, joined.Bias)
 	}
-	heard("new")
+	createAndWaitForOwner("new")
 }

@@ -10,21 +10,21 @@ import (
 
 func TestInitTokenJoin(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	for _, n := range []*agent{a, b} {
 		cluster, err := n.Cluster(ctx)
 		if err != nil || cluster.Name != "shop" || cluster.Mode != "none" || cluster.Self != n.config.Name || len(cluster.Members) != 2 {
 			t.Errorf("%+v, %v", cluster, err)
 		}
-		want(t, "a second cluster", of(n.Init(ctx, "bank")), api.Conflict, "already in cluster shop")
-		want(t, "a join of a member", of(n.Join(ctx, a.addr, a.token(t))), api.Conflict, "already in cluster shop")
+		wantError(t, "a second cluster", errOf(n.Init(ctx, "bank")), api.Conflict, "already in cluster shop")
+		wantError(t, "a join of a member", errOf(n.Join(ctx, a.addr, a.token(t))), api.Conflict, "already in cluster shop")
 		if ha, err := n.HA(ctx); err != nil || ha.Peer == nil || !ha.Peer.Reachable {
 			t.Errorf("%+v, %v", ha, err)
 		}
 	}
 	b.stop()
-	b = nodeRun(t, b.config)
+	b = runAgent(t, b.config)
 	eventually(t, "a restarted node to be heard again", func() bool {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && cluster.Members[1].Reachable
@@ -48,31 +48,31 @@ func TestUsedAndForeignTokens(t *testing.T) {
 	if err := b.Leave(ctx); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a used token", of(b.Join(ctx, a.addr, token)), api.Unsafe, "used already, by b")
+	wantError(t, "a used token", errOf(b.Join(ctx, a.addr, token)), api.Unsafe, "used already, by b")
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
 		t.Errorf("a node that comes back: %v", err)
 	}
 	witnessToken := "vmctl-g6FrpHdpdG5lc3M" // truncated as well
-	want(t, "a token of the wrong kind", of(startAgent(t, "c").Join(ctx, a.addr, witnessToken)), api.Usage, "token")
-	want(t, "a join token for a witness", of(a.AddWitness(ctx, a.addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
-	want(t, "no witness to remove", a.RemoveWitness(ctx), api.NotFound, "there is none")
+	wantError(t, "a token of the wrong kind", errOf(startAgent(t, "c").Join(ctx, a.addr, witnessToken)), api.Usage, "token")
+	wantError(t, "a join token for a witness", errOf(a.AddWitness(ctx, a.addr, a.token(t))), api.Usage, "what is needed is a witness token, which `vmctl witness token` prints")
+	wantError(t, "no witness to remove", a.RemoveWitness(ctx), api.NotFound, "there is none")
 }
 
 func TestStartRefused(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
-	second := dirs(t, "a")
+	second := newConfig(t, "a")
 	second.StateDir = a.config.StateDir
-	e := refusedStart(t, second)
-	want(t, "a second agent on a state directory", e, api.Conflict, "in use by another process")
+	e := startError(t, second)
+	wantError(t, "a second agent on a state directory", e, api.Conflict, "in use by another process")
 
-	second = dirs(t, "b")
+	second = newConfig(t, "b")
 	second.RuntimeDir = a.config.RuntimeDir
-	want(t, "a second agent on a runtime directory", refusedStart(t, second), api.Conflict, "--runtime-dir")
+	wantError(t, "a second agent on a runtime directory", startError(t, second), api.Conflict, "--runtime-dir")
 
-	second = dirs(t, "b")
+	second = newConfig(t, "b")
 	second.Listen = a.addr
-	want(t, "a second agent on an address", refusedStart(t, second), api.Conflict, "--listen")
+	wantError(t, "a second agent on an address", startError(t, second), api.Conflict, "--listen")
 	if _, err := a.Status(t.Context()); err != nil {
 		t.Errorf("the first agent after all that: %v", err)
 	}
@@ -83,7 +83,7 @@ func TestStartRefused(t *testing.T) {
 	a.stop()
 	renamed := a.config
 	renamed.Name = "b"
-	want(t, "another name", refusedStart(t, renamed), api.Conflict, "--name a")
+	wantError(t, "another name", startError(t, renamed), api.Conflict, "--name a")
 
 	file := filepath.Join(a.config.StateDir, "vmctl.db")
 	for what, test := range map[string]struct {
@@ -103,8 +103,8 @@ func TestStartRefused(t *testing.T) {
 		"an advertised nonsense":         {func(n *agent) { n.config.Advertise = "nonsense" }, api.Usage, "--advertise"},
 		"an accelerator":                 {func(n *agent) { n.config.Accel = "turbo" }, api.Usage, "turbo"},
 	} {
-		n := &agent{config: dirs(t, "n")}
+		n := &agent{config: newConfig(t, "n")}
 		test.change(n)
-		want(t, what, refusedStart(t, n.config), test.code, test.say)
+		wantError(t, what, startError(t, n.config), test.code, test.say)
 	}
 }

@@ -8,22 +8,22 @@ import (
 	"vmctl/node/replication"
 )
 
-func TestKeptPolicy(t *testing.T) {
+func TestDivergedDiskPolicy(t *testing.T) {
 	const day = 24 * time.Hour
 	for _, c := range []struct {
 		config Config
-		want   replication.KeptPolicy
+		want   replication.DivergedPolicy
 		wrong  bool
 	}{
-		{config: Config{}, want: replication.KeptPolicy{Newest: 2, Least: 7 * day}},
-		{config: Config{KeptCopies: "4"}, want: replication.KeptPolicy{Newest: 4, Least: 7 * day}},
-		{config: Config{KeptCopies: "0", KeptFor: time.Minute}, want: replication.KeptPolicy{Newest: 0, Least: time.Minute, Any: true}},
-		{config: Config{KeptCopies: "all"}, want: replication.KeptPolicy{Newest: -1, Least: 7 * day}},
+		{config: Config{}, want: replication.DivergedPolicy{KeepNewest: 2, MinAge: 7 * day}},
+		{config: Config{KeptCopies: "4"}, want: replication.DivergedPolicy{KeepNewest: 4, MinAge: 7 * day}},
+		{config: Config{KeptCopies: "0", KeptFor: time.Minute}, want: replication.DivergedPolicy{KeepNewest: 0, MinAge: time.Minute, MinAgeForAll: true}},
+		{config: Config{KeptCopies: "all"}, want: replication.DivergedPolicy{KeepNewest: -1, MinAge: 7 * day}},
 		{config: Config{KeptCopies: "-1"}, wrong: true},
 		{config: Config{KeptCopies: "some"}, wrong: true},
 		{config: Config{KeptFor: -time.Second}, wrong: true},
 	} {
-		got, err := c.config.keptPolicy()
+		got, err := c.config.divergedDiskPolicy()
 		if c.wrong != (err != nil) || err == nil && got != c.want {
 			t.Errorf("%+v: %s, %v", c.config, fmt.Sprint(got), err)
 		}

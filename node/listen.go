@@ -61,7 +61,7 @@ func (n *Node) listenPeer() (net.Listener, error) {
 }
 
 // listenRetryInterval is the delay between attempts to bind the peer address.
-const listenEvery = time.Second
+const listenRetryInterval = time.Second
 
 // servePeer serves peer connections until ctx is done. If listener is nil or fails, servePeer
 // retries until the address can be bound.
@@ -73,20 +73,20 @@ func (n *Node) servePeer(ctx context.Context, listener net.Listener) {
 			listener, err = net.Listen("tcp", n.config.Listen)
 		}
 		if err == nil {
-			lonely := onlyHere(n.config.Listen, listener.Addr())
-			n.alarms.Set(alarmListener, "", lonely != "", lonely)
+			warning := loopbackWarning(n.config.Listen, listener.Addr())
+			n.alarms.Set(alarmListener, "", warning != "", warning)
 			err = server.Serve(ctx, listener)
 			listener = nil
 		}
 		if err != nil && ctx.Err() == nil {
-			n.alarms.Set(alarmListener, "", true, "the peer cannot reach this node: "+err.Error()+wayOut(err))
+			n.alarms.Set(alarmListener, "", true, "the peer cannot reach this node: "+err.Error()+listenAdvice(err))
 		}
-		task.Pause(ctx, listenEvery)
+		task.Sleep(ctx, listenRetryInterval)
 	}
 }
 
 // listenAdvice returns advice to append to a bind error, or "" if there is none.
-func wayOut(err error) string {
+func listenAdvice(err error) string {
 	switch {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
 		return "; if this host has another address, give `listen` that one, and run `systemctl restart vmctl`"
@@ -99,9 +99,9 @@ func wayOut(err error) string {
 // loopbackWarning returns an alarm text if the host name in listen resolved to a loopback address,
 // as a host's own name does on Debian. It returns "" for a literal loopback address, which is taken
 // as intentional.
-func onlyHere(listen string, at net.Addr) string {
+func loopbackWarning(listen string, boundAddr net.Addr) string {
 	name, _, _ := net.SplitHostPort(listen)
-	addr, ok := at.(*net.TCPAddr)
+	addr, ok := boundAddr.(*net.TCPAddr)
 	if !ok || !addr.IP.IsLoopback() || net.ParseIP(name) != nil {
 		return ""
 	}
@@ -122,11 +122,11 @@ func listenError(err error) error {
 func (n *Node) peerServer() *transport.Server {
 	handlers := map[string]transport.Handler{
 		transport.PurposeJoin: n.cluster.ServeJoin, lease.Purpose: n.links.Serve, cluster.PurposeRecords: n.exchange.Serve, purposeAPI: n.serveAPI,
-		purposeSnapshots: bothSnapshots{n}.serve, cluster.Purpose: n.networks.Serve,
+		purposeSnapshots: snapshotSharing{n}.serve, cluster.PurposeNetwork: n.networks.Serve,
 	}
 	maps.Copy(handlers, n.guests.Handlers())
 	return &transport.Server{
-		Self: n.config.Name, Gate: transport.NodeGate{Identity: n.members.Identity, Member: n.members.Member},
+		Self: n.config.Name, Gate: transport.NodeGate{Identity: n.members.Identity, CheckMember: n.members.CheckMember},
 		Log: n.log, Handlers: handlers, Options: wire.Options{},
 	}
 }

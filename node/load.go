@@ -12,18 +12,18 @@ import (
 // watchLoad records the load history of hosts and guests, and raises threshold alarms, until ctx is
 // done.
 func watchLoad(ctx context.Context, n *Node) {
-	watch := metrics.Watch{
+	watch := metrics.ThresholdMonitor{
 		Thresholds: n.config.Thresholds, Node: n.config.Name,
-		Set: func(kind, guest string, on bool, text string) { n.alarms.Set(kind, guest, on, text) },
-		Low: func() bool {
-			return slices.ContainsFunc(n.alarms.List(), func(a api.Alarm) bool { return a.Kind == alarmSpace })
+		SetAlarm: func(kind, guest string, on bool, text string) { n.alarms.Set(kind, guest, on, text) },
+		IsSpaceLow: func() bool {
+			return slices.ContainsFunc(n.alarms.List(), func(a api.Alarm) bool { return a.Kind == alarmDiskLow })
 		},
 	}
-	past, err := n.history.History(ctx, time.Now().Add(-metrics.Kept), metrics.Points)
+	past, err := n.history.History(ctx, time.Now().Add(-metrics.HistoryRetention), metrics.MaxHistoryPoints)
 	if err != nil {
 		n.log.Warn("alarms about the load begin without the past", "error", err)
 	}
-	watch.Begin(n.alarms.List(), past.Points)
-	n.history.Told = func(load api.Load) { watch.Step(time.Now(), load) }
+	watch.Init(n.alarms.List(), past.Points)
+	n.history.OnSample = func(load api.Load) { watch.Step(time.Now(), load) }
 	n.history.Run(ctx)
 }

@@ -10,15 +10,15 @@ import (
 
 // logTrimInterval is how often the size of guest logs is checked. A guest controls how much it
 // writes to its console and must not be able to fill the host's disk.
-const logsEvery = 5 * time.Second
+const logTrimInterval = 5 * time.Second
 
 // trimGuestLogs limits the size of the serial and QEMU logs until ctx is done.
-func (n *Node) keepLogsShort(ctx context.Context) {
+func (n *Node) trimGuestLogs(ctx context.Context) {
 	failed := map[string]bool{} // paths whose failure is already logged
-	task.Every(ctx, logsEvery, func() {
+	task.Every(ctx, logTrimInterval, func() {
 		for _, g := range n.guests.List() {
 			for _, path := range []string{g.Layout.SerialLog(), g.Layout.QEMULog()} {
-				err := vm.KeepShort(path, vm.Bound)
+				err := vm.RotateLog(path, vm.MaxLogSize)
 				if err != nil && !failed[path] {
 					g.Log.Warn("cannot limit the size of a log of the guest", "error", err)
 				}

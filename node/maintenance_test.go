@@ -15,11 +15,11 @@ import (
 
 // TestMaintenanceMovesStoppedGuests checks that maintenance also drains stopped guests, protected
 // or not. Their home node is unchanged, and they return only on request.
-func TestMaintenanceTakesAll(t *testing.T) {
+func TestMaintenanceMovesStoppedGuests(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	ctx, image := t.Context(), written(t, 64<<20)
-	plain, covered := a.stopped(t, "plain", image, ""), a.stopped(t, "covered", image, ", protection: {level: restart}")
+	a, b := startPair(t)
+	ctx, image := t.Context(), newSparseImage(t, 64<<20)
+	plain, covered := a.createStoppedGuest(t, "plain", image, ""), a.createStoppedGuest(t, "covered", image, ", protection: {level: restart}")
 	for _, on := range []*agent{a, b} {
 		report, err := on.Maintenance(ctx, true)
 		if err != nil || strings.Join(report.Moved, " ") != "covered plain" || len(report.Stay)+len(report.Stopped) != 0 || report.MovedStates["plain"] != api.MovedStopped {
@@ -27,12 +27,12 @@ func TestMaintenanceTakesAll(t *testing.T) {
 		}
 		to := map[*agent]*agent{a: b, b: a}[on]
 		for _, v := range []api.VM{plain, covered} {
-			to.hasDisks(t, v, image)
+			to.wantDisks(t, v, image)
 			if now, err := to.VM(ctx, v.Name); err != nil || now.Home != "a" {
 				t.Errorf("home %s, %v", now.Home, err)
 			}
 		}
-		on.hasNothing(t, plain)
+		on.wantNoDisks(t, plain)
 		if _, err := on.Maintenance(ctx, false); err != nil {
 			t.Fatal(err)
 		}
@@ -41,11 +41,11 @@ func TestMaintenanceTakesAll(t *testing.T) {
 
 // TestMaintenanceDuringResync checks that maintenance migrates a protected guest whose replica is
 // still resyncing, as happens after maintenance of the peer.
-func TestMaintenanceDuringAResync(t *testing.T) {
+func TestMaintenanceDuringResync(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	v := a.stopped(t, "web", written(t, 64<<20), ", protection: {level: restart, resync_rate: 16M}")
-	endAfter(t, v.UUID)
+	a, b := startPair(t)
+	v := a.createStoppedGuest(t, "web", newSparseImage(t, 64<<20), ", protection: {level: restart, resync_rate: 16M}")
+	killQEMUOnCleanup(t, v.UUID)
 	if _, err := a.Act(t.Context(), "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -66,10 +66,10 @@ func TestMaintenanceDuringAResync(t *testing.T) {
 // host, even though the lost host had an in-sync replica.
 func TestReplacedHostHasNoReplicas(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	ctx, image := t.Context(), written(t, 64<<20)
-	v := a.stopped(t, "web", image, ", protection: {level: restart}")
-	endAfter(t, v.UUID)
+	a, b := startPair(t)
+	ctx, image := t.Context(), newSparseImage(t, 64<<20)
+	v := a.createStoppedGuest(t, "web", image, ", protection: {level: restart}")
+	killQEMUOnCleanup(t, v.UUID)
 	if _, err := a.Act(ctx, "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -85,19 +85,19 @@ func TestReplacedHostHasNoReplicas(t *testing.T) {
 	if _, err := b.Join(ctx, a.addr, a.token(t)); err != nil {
 		t.Fatal(err)
 	}
-	hear(t, a, b)
+	waitForPeers(t, a, b)
 	report, err := a.Maintenance(ctx, true)
 	if err != nil || len(report.Moved) != 1 {
 		t.Errorf("%+v, %v", report, err)
 	}
-	b.hasDisks(t, v, image)
+	b.wantDisks(t, v, image)
 }
 
 // TestMaintenanceLiveMigrates checks that a guest with disk-only protection is live-migrated rather
 // than rebooted, and that a paused guest stays paused.
-func TestMaintenanceKeepsMemory(t *testing.T) {
+func TestMaintenanceLiveMigrates(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	t.Cleanup(func() { // otherwise a running agent keeps restarting the guests
 		for _, name := range []string{"paused", "plain", "running"} {
@@ -105,8 +105,8 @@ func TestMaintenanceKeepsMemory(t *testing.T) {
 		}
 	})
 	for name, level := range map[string]string{"paused": "restart", "plain": "none", "running": "restart"} {
-		v := a.make(t, fmt.Sprintf("{name: %s, memory: 64M, disks: [{name: root, size: 1M}], protection: {level: %s}}", name, level))
-		endAfter(t, v.UUID)
+		v := a.createGuest(t, fmt.Sprintf("{name: %s, memory: 64M, disks: [{name: root, size: 1M}], protection: {level: %s}}", name, level))
+		killQEMUOnCleanup(t, v.UUID)
 		if _, err := a.Act(ctx, name, api.Start, 0); err != nil {
 			t.Fatal(err)
 		}
@@ -130,12 +130,12 @@ func TestMaintenanceKeepsMemory(t *testing.T) {
 			v, err := b.VM(ctx, name)
 			return err == nil && v.Owner == "b" && v.State == name && v.Protection.Level == "restart"
 		})
-		if kinds := b.kinds(t, name); slices.Contains(kinds, "guest-started") || !slices.Contains(kinds, "guest-resumed") {
+		if kinds := b.guestEventKinds(t, name); slices.Contains(kinds, "guest-started") || !slices.Contains(kinds, "guest-resumed") {
 			t.Errorf("%s was booted: %v", name, kinds)
 		}
 	}
 	// The user did not ask to protect plain, so it must not raise an "unprotected" alarm.
-	if kinds := slices.Concat(a.kinds(t, "plain"), b.kinds(t, "plain")); slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
+	if kinds := slices.Concat(a.guestEventKinds(t, "plain"), b.guestEventKinds(t, "plain")); slices.Contains(kinds, "unprotected") || !slices.Contains(kinds, "guest-migrated") {
 		t.Errorf("of the move of an unprotected guest is told: %v", kinds)
 	}
 }

@@ -19,26 +19,26 @@ func (a *agent) mustAct(t *testing.T, name string, verb api.Verb) {
 
 // TestBandwidthLimitAppliesToDisks checks that 4 MiB of disk data cannot be copied in 2 s at 1
 // MiB/s.
-func TestBandwidthBoundsDisks(t *testing.T) {
+func TestBandwidthLimitAppliesToDisks(t *testing.T) {
 	t.Parallel()
-	a, _ := pair(t)
-	image := written(t, 4<<20)
-	a.stopped(t, "off", image, "")
-	endAfter(t, a.stopped(t, "on", image, "").UUID)
+	a, _ := startPair(t)
+	image := newSparseImage(t, 4<<20)
+	a.createStoppedGuest(t, "off", image, "")
+	killQEMUOnCleanup(t, a.createStoppedGuest(t, "on", image, "").UUID)
 	a.mustAct(t, "on", api.Start)
 	for _, name := range []string{"off", "on"} {
 		_, err := a.migrate(t.Context(), name, api.MigrationOptions{Mode: api.MovePostcopy, MaxBandwidth: 1 << 20, TimeoutSeconds: 2})
-		want(t, name, err, api.Failed, "not copied within")
+		wantError(t, name, err, api.Failed, "not copied within")
 	}
 	a.mustAct(t, "on", api.Kill)
 }
 
 // TestMigratePausedGuest checks that the result reports a paused guest, and that the downtime limit
 // applies to a guest unpaused during the copy.
-func TestMovePaused(t *testing.T) {
+func TestMigratePausedGuest(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	endAfter(t, a.stopped(t, "web", written(t, 4<<20), ", protection: {level: restart, resync_rate: 1M}").UUID)
+	a, b := startPair(t)
+	killQEMUOnCleanup(t, a.createStoppedGuest(t, "web", newSparseImage(t, 4<<20), ", protection: {level: restart, resync_rate: 1M}").UUID)
 	a.mustAct(t, "web", api.Start)
 	a.mustAct(t, "web", api.Pause)
 	unpause := sync.OnceFunc(func() { a.mustAct(t, "web", api.Unpause) })
@@ -48,7 +48,7 @@ func TestMovePaused(t *testing.T) {
 		}
 		return nil
 	})
-	want(t, "a downtime that cannot be met", err, api.Failed, "would stand still")
+	wantError(t, "a downtime that cannot be met", err, api.Failed, "would stand still")
 	a.mustAct(t, "web", api.Pause)
 	if _, err := a.Change(t.Context(), "web", []byte("{protection: {resync_rate: 0}}")); err != nil {
 		t.Fatal(err)

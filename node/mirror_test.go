@@ -10,9 +10,9 @@ import (
 )
 
 // recordingMonitor is a fake QMP monitor that records the arguments of each command.
-type asked map[string]map[string]any
+type recordingMonitor map[string]map[string]any
 
-func (c asked) Execute(_ context.Context, command string, args, _ any) error {
+func (c recordingMonitor) Execute(_ context.Context, command string, args, _ any) error {
 	if args, ok := args.(map[string]any); ok {
 		c[command] = args
 	}
@@ -23,16 +23,16 @@ func (c asked) Execute(_ context.Context, command string, args, _ any) error {
 // guard has frozen the guest. If QEMU gave up earlier, the guest would continue with unreplicated
 // writes.
 func TestMirrorWaitsLongerThanALease(t *testing.T) {
-	was := asked{}
-	mirror := vm.Mirror{Numbers: []int{0}, Monitor: was, Target: "t", Export: "e", Disks: []string{"d"}}
+	commands := recordingMonitor{}
+	mirror := vm.DiskMirror{Numbers: []int{0}, Monitor: commands, TargetSocket: "t", NBDSocket: "e", Disks: []string{"d"}}
 	if err := mirror.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	seconds, _ := was["blockdev-add"]["reconnect-delay"].(int)
-	if waits, freezes := time.Duration(seconds)*time.Second, ha.LongestLease+ha.DefaultTiming().Stop; waits < freezes+5*time.Second {
+	seconds, _ := commands["blockdev-add"]["reconnect-delay"].(int)
+	if waits, freezes := time.Duration(seconds)*time.Second, ha.MaxLease+ha.DefaultTiming().Stop; waits < freezes+5*time.Second {
 		t.Errorf("the mirror waits %v for the agent, the guard freezes the guest after %v", waits, freezes)
 	}
-	if was["blockdev-mirror"]["on-target-error"] != "stop" || was["blockdev-mirror"]["copy-mode"] != "write-blocking" {
-		t.Errorf("the mirror job is %v", was["blockdev-mirror"])
+	if commands["blockdev-mirror"]["on-target-error"] != "stop" || commands["blockdev-mirror"]["copy-mode"] != "write-blocking" {
+		t.Errorf("the mirror job is %v", commands["blockdev-mirror"])
 	}
 }

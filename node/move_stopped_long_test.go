@@ -19,13 +19,13 @@ func (a *agent) migrate(ctx context.Context, name string, options api.MigrationO
 	return a.Migrate(ctx, name, options, func(api.Migration) error { return nil })
 }
 
-func (a *agent) disksOf(uuid string) string {
+func (a *agent) diskDir(uuid string) string {
 	return filepath.Join(a.config.StateDir, "guests", uuid, "disks")
 }
 
 // wantDisks checks that the node owns the stopped guest and that its disks match image and are
 // still sparse.
-func (a *agent) hasDisks(t *testing.T, v api.VM, image string) {
+func (a *agent) wantDisks(t *testing.T, v api.VM, image string) {
 	t.Helper()
 	eventually(t, v.Name+" to be "+a.config.Name+"'s", func() bool {
 		now, err := a.VM(t.Context(), v.Name)
@@ -36,9 +36,9 @@ func (a *agent) hasDisks(t *testing.T, v api.VM, image string) {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"q", "r"} {
-		path := filepath.Join(a.disksOf(v.UUID), name+".raw")
+		path := filepath.Join(a.diskDir(v.UUID), name+".raw")
 		if _, err := os.Stat(path); err != nil {
-			path = filepath.Join(a.disksOf(v.UUID), name+".qcow2")
+			path = filepath.Join(a.diskDir(v.UUID), name+".qcow2")
 		}
 		info, err := (disk.Tool{}).Info(t.Context(), path)
 		if err != nil {
@@ -47,17 +47,17 @@ func (a *agent) hasDisks(t *testing.T, v api.VM, image string) {
 		if info.ActualSize > 4<<20 {
 			t.Errorf("%s takes %d bytes on %s, 2 MiB of it are data", path, info.ActualSize, a.config.Name)
 		}
-		if got := content(t, path, info.Format); !bytes.Equal(got, want) {
+		if got := diskContent(t, path, info.Format); !bytes.Equal(got, want) {
 			t.Errorf("%s on %s differs from what it was", path, a.config.Name)
 		}
 	}
 }
 
 // diskContent returns the guest-visible content of a disk image.
-func content(t *testing.T, path, format string) []byte {
+func diskContent(t *testing.T, path, format string) []byte {
 	t.Helper()
 	raw := filepath.Join(t.TempDir(), "raw")
-	if err := (disk.Tool{}).Create(t.Context(), disk.Request{Path: raw, Format: "raw", Image: path, ImageFormat: format}); err != nil {
+	if err := (disk.Tool{}).Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: path, ImageFormat: format}); err != nil {
 		t.Fatal(err)
 	}
 	data, err := os.ReadFile(raw)
@@ -68,7 +68,7 @@ func content(t *testing.T, path, format string) []byte {
 }
 
 // wantNoDisks checks that the node has no disks or replicas of the guest.
-func (a *agent) hasNothing(t *testing.T, v api.VM) {
+func (a *agent) wantNoDisks(t *testing.T, v api.VM) {
 	t.Helper()
 	eventually(t, "nothing of "+v.Name+" to be left on "+a.config.Name, func() bool {
 		for _, pattern := range []string{"disks", "replica/*", "kept-*"} {
@@ -83,11 +83,11 @@ func (a *agent) hasNothing(t *testing.T, v api.VM) {
 
 // TestOfflineMigration migrates a stopped guest back and forth. The guest is never started, its
 // disks are unchanged, and the source keeps them only if the guest is protected.
-func TestMoveStopped(t *testing.T) {
+func TestOfflineMigration(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	ctx, image := t.Context(), written(t, 64<<20)
-	v := a.stopped(t, "web", image, "")
+	a, b := startPair(t)
+	ctx, image := t.Context(), newSparseImage(t, 64<<20)
+	v := a.createStoppedGuest(t, "web", image, "")
 	if m, err := a.migrate(ctx, "web", api.MigrationOptions{DryRun: true}); err != nil || m.Phase != api.MigrationChecked {
 		t.Fatalf("dry run: %+v, %v", m, err)
 	}
@@ -97,8 +97,8 @@ func TestMoveStopped(t *testing.T) {
 		if err != nil || !m.Stopped || m.To != to.config.Name {
 			t.Fatalf("%+v, %v", m, err)
 		}
-		to.hasDisks(t, v, image)
-		from.hasNothing(t, v)
+		to.wantDisks(t, v, image)
+		from.wantNoDisks(t, v)
 		now, err := to.VM(ctx, "web")
 		if err != nil || now.Home != to.config.Name || now.Protection.Level != "none" {
 			t.Errorf("%+v, %v", now, err)
@@ -107,36 +107,36 @@ func TestMoveStopped(t *testing.T) {
 	if _, err := a.migrate(ctx, "web", api.MigrationOptions{Protect: true}); err != nil {
 		t.Fatal(err)
 	}
-	b.hasDisks(t, v, image)
+	b.wantDisks(t, v, image)
 	eventually(t, "it to be protected", func() bool { now, err := b.VM(ctx, "web"); return err == nil && now.Protection.Level == "resume" })
-	a.hasDisksLeft(t, v)
+	a.wantDisksRetained(t, v)
 	began := time.Now()
 	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil { // the replica is outdated, but a's copy only needs comparing
 		t.Fatal(err)
 	}
 	t.Logf("back in %v", time.Since(began))
-	a.hasDisks(t, v, image)
-	b.hasDisksLeft(t, v)
+	a.wantDisks(t, v, image)
+	b.wantDisksRetained(t, v)
 	if kinds := strings.Join(a.eventKinds(t), " "); strings.Contains(kinds, "guest-started") || strings.Contains(kinds, "disks-kept") {
 		t.Error(kinds)
 	}
 }
 
 // wantDisksRetained checks that the node still has the disks of a guest that migrated away.
-func (a *agent) hasDisksLeft(t *testing.T, v api.VM) {
+func (a *agent) wantDisksRetained(t *testing.T, v api.VM) {
 	t.Helper()
-	if left, err := os.ReadDir(a.disksOf(v.UUID)); err != nil || len(left) < 2 {
+	if left, err := os.ReadDir(a.diskDir(v.UUID)); err != nil || len(left) < 2 {
 		t.Errorf("%s has left %v of a protected guest, %v", a.config.Name, left, err)
 	}
 }
 
 // TestOfflineMigrationInProgress checks that a guest cannot be started or changed while its disks
 // are copied, and that the error says why. A canceled migration leaves nothing behind.
-func TestMoveStoppedInTheMiddle(t *testing.T) {
+func TestOfflineMigrationInProgress(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	ctx, image := t.Context(), written(t, 64<<20)
-	v := a.stopped(t, "web", image, ", protection: {level: restart, resync_rate: 4M}")
+	a, b := startPair(t)
+	ctx, image := t.Context(), newSparseImage(t, 64<<20)
+	v := a.createStoppedGuest(t, "web", image, ", protection: {level: restart, resync_rate: 4M}")
 	moving, cancel := context.WithCancel(ctx)
 	defer cancel()
 	copied, moved := make(chan struct{}), make(chan error, 1)
@@ -158,50 +158,50 @@ func TestMoveStoppedInTheMiddle(t *testing.T) {
 	case err := <-moved:
 		t.Fatalf("moved before it was copied: %v", err)
 	}
-	want(t, "start", of(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being moved to the other node")
-	want(t, "resize", of(a.ResizeDisk(ctx, "web", "r", "+1M")), api.Conflict, "being moved")
-	want(t, "remove", a.Remove(ctx, "web", false), api.Conflict, "being moved")
-	want(t, "change", of(a.Change(ctx, "web", []byte("{cpus: 2}"))), api.Conflict, "being moved")
-	want(t, "a second move", of(a.migrate(ctx, "web", api.MigrationOptions{})), api.Conflict, "being moved already")
+	wantError(t, "start", errOf(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being moved to the other node")
+	wantError(t, "resize", errOf(a.ResizeDisk(ctx, "web", "r", "+1M")), api.Conflict, "being moved")
+	wantError(t, "remove", a.Remove(ctx, "web", false), api.Conflict, "being moved")
+	wantError(t, "change", errOf(a.Change(ctx, "web", []byte("{cpus: 2}"))), api.Conflict, "being moved")
+	wantError(t, "a second move", errOf(a.migrate(ctx, "web", api.MigrationOptions{})), api.Conflict, "being moved already")
 	cancel()
 	if err := <-moved; err == nil {
 		t.Error("it was moved although that was broken off")
 	}
 	eventually(t, "it to have all it had", func() bool {
-		return of(a.Change(ctx, "web", []byte("{protection: {level: none, resync_rate: 0}}"))) == nil
+		return errOf(a.Change(ctx, "web", []byte("{protection: {level: none, resync_rate: 0}}"))) == nil
 	})
-	a.hasDisks(t, v, image)
+	a.wantDisks(t, v, image)
 	_, err := a.migrate(ctx, "web", api.MigrationOptions{TimeoutSeconds: 0.05})
-	want(t, "a move without time", err, api.Failed, "it stays on node a")
-	if kinds := a.kinds(t, "web"); count(kinds, "migration-failed") != 2 {
+	wantError(t, "a move without time", err, api.Failed, "it stays on node a")
+	if kinds := a.guestEventKinds(t, "web"); count(kinds, "migration-failed") != 2 {
 		t.Errorf("one move was cancelled and one timed out: %v", kinds)
 	}
-	a.hasDisks(t, v, image)
-	b.hasNothing(t, v)
+	a.wantDisks(t, v, image)
+	b.wantNoDisks(t, v)
 	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	b.hasDisks(t, v, image)
-	a.hasNothing(t, v)
+	b.wantDisks(t, v, image)
+	a.wantNoDisks(t, v)
 }
 
 // TestCrossingMigrations checks that two nodes can migrate guests to each other at the same time.
-func TestMovesCross(t *testing.T) {
+func TestCrossingMigrations(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	ctx, image := t.Context(), written(t, 64<<20)
-	one, two := a.stopped(t, "one", image, ""), b.stopped(t, "two", image, "")
-	eventually(t, "both to be known", func() bool { return of(a.VM(ctx, "two")) == nil && of(b.VM(ctx, "one")) == nil })
+	a, b := startPair(t)
+	ctx, image := t.Context(), newSparseImage(t, 64<<20)
+	one, two := a.createStoppedGuest(t, "one", image, ""), b.createStoppedGuest(t, "two", image, "")
+	eventually(t, "both to be known", func() bool { return errOf(a.VM(ctx, "two")) == nil && errOf(b.VM(ctx, "one")) == nil })
 	moved := make(chan error, 2)
-	go func() { moved <- of(a.migrate(ctx, "one", api.MigrationOptions{})) }()
-	go func() { moved <- of(b.migrate(ctx, "two", api.MigrationOptions{})) }()
+	go func() { moved <- errOf(a.migrate(ctx, "one", api.MigrationOptions{})) }()
+	go func() { moved <- errOf(b.migrate(ctx, "two", api.MigrationOptions{})) }()
 	for range 2 {
 		if err := <-moved; err != nil {
 			t.Error(err)
 		}
 	}
-	b.hasDisks(t, one, image)
-	a.hasDisks(t, two, image)
-	a.hasNothing(t, one)
-	b.hasNothing(t, two)
+	b.wantDisks(t, one, image)
+	a.wantDisks(t, two, image)
+	a.wantNoDisks(t, one)
+	b.wantNoDisks(t, two)
 }

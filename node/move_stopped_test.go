@@ -11,7 +11,7 @@ import (
 )
 
 // newSparseImage creates an image with random data at both ends and a hole in between.
-func written(t *testing.T, size int64) (path string) {
+func newSparseImage(t *testing.T, size int64) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "image")
 	file, err := os.Create(path)
@@ -32,9 +32,9 @@ func written(t *testing.T, size int64) (path string) {
 
 // createStoppedGuest creates a guest with one qcow2 and one raw copy of image. extraSpec is
 // appended to its spec.
-func (a *agent) stopped(t *testing.T, name, image, more string) api.VM {
+func (a *agent) createStoppedGuest(t *testing.T, name, image, extraSpec string) api.VM {
 	t.Helper()
-	v, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: %s, memory: 64M, disks: [{name: q, image: %s, format: qcow2}, {name: r, image: %s, format: raw}]%s}", name, image, image, more))
+	v, err := a.Create(t.Context(), fmt.Appendf(nil, "{name: %s, memory: 64M, disks: [{name: q, image: %s, format: qcow2}, {name: r, image: %s, format: raw}]%s}", name, image, image, extraSpec))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 
 // TestPollMigratedGuests checks that a guest is polled until it runs on the peer, and that guests
 // that do not run are reported.
-func TestMovedStates(t *testing.T) {
+func TestPollMigratedGuests(t *testing.T) {
 	asked := map[string]int{}
 	ask := func(ctx context.Context, name string) (api.VM, error) {
 		asked[name]++
@@ -29,7 +29,7 @@ func TestMovedStates(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	got := movedStates(ctx, []string{"web", "off", "slow"}, ask)
+	got := pollMigratedGuests(ctx, []string{"web", "off", "slow"}, ask)
 	if want := map[string]string{"off": api.MovedStopped, "slow": api.MovedStarting}; !maps.Equal(got, want) || asked["web"] != 3 {
 		t.Errorf("%v after %v, want %v", got, asked, want)
 	}

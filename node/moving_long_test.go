@@ -17,10 +17,10 @@ import (
 
 // startSlowMigration starts an unprotected guest and begins a migration whose disk copy would take
 // a minute. The returned channel receives the migration's result.
-func (a *agent) moving(t *testing.T) (v api.VM, moved <-chan error) {
+func (a *agent) startSlowMigration(t *testing.T) (v api.VM, moved <-chan error) {
 	t.Helper()
-	v = a.stopped(t, "web", written(t, 64<<20), ", protection: {resync_rate: 2M}")
-	endAfter(t, v.UUID)
+	v = a.createStoppedGuest(t, "web", newSparseImage(t, 64<<20), ", protection: {resync_rate: 2M}")
+	killQEMUOnCleanup(t, v.UUID)
 	if _, err := a.Act(t.Context(), "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -48,18 +48,18 @@ func (a *agent) moving(t *testing.T) (v api.VM, moved <-chan error) {
 // TestFailedMigrationReportsFrozenGuest covers an unprotected guest, which holds a lease while it
 // migrates and is frozen if the other voters go silent. The error must say so and explain what to
 // do.
-func TestMoveLeavesAFrozenGuest(t *testing.T) {
+func TestFailedMigrationReportsFrozenGuest(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	if _, err := a.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"}); err != nil { // only b grants leases
 		t.Fatal(err)
 	}
-	_, moved := a.moving(t)
+	_, moved := a.startSlowMigration(t)
 	b.stop()
 	err := <-moved
-	want(t, "a move to a node that is gone", err, api.Failed, "it stays on node a: node b has been silent for 10s; it is frozen there")
-	want(t, "the same", err, api.Failed, "it is frozen there, because its lease has ended: neither the peer nor the witness confirms that this node may run it web continues by itself as soon as the peer or the witness answers")
-	nodeRun(t, b.config)
+	wantError(t, "a move to a node that is gone", err, api.Failed, "it stays on node a: node b has been silent for 10s; it is frozen there")
+	wantError(t, "the same", err, api.Failed, "it is frozen there, because its lease has ended: neither the peer nor the witness confirms that this node may run it web continues by itself as soon as the peer or the witness answers")
+	runAgent(t, b.config)
 	eventually(t, "the guest to continue", func() bool {
 		v, err := a.VM(t.Context(), "web")
 		return err == nil && v.State == string(vm.StateRunning) && v.Protection.Level == vm.ProtectNone
@@ -67,38 +67,38 @@ func TestMoveLeavesAFrozenGuest(t *testing.T) {
 }
 
 // TestRemoveDuringMigration checks that the migration reports the guest as removed, not as stopped.
-func TestMoveOfARemovedGuest(t *testing.T) {
+func TestRemoveDuringMigration(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	v, moved := a.moving(t)
+	a, b := startPair(t)
+	v, moved := a.startSlowMigration(t)
 	if err := a.Remove(t.Context(), "web", true); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a move of a guest that is removed", <-moved, api.Conflict, "migrate web: it was removed in the middle of its move")
-	b.hasNothing(t, v)
+	wantError(t, "a move of a guest that is removed", <-moved, api.Conflict, "migrate web: it was removed in the middle of its move")
+	b.wantNoDisks(t, v)
 }
 
 // TestChangeMigratedGuestThatFailsToStart checks that such a guest can be reconfigured, since a
 // change may be the fix.
-func TestMovedGuestThatDoesNotStart(t *testing.T) {
+func TestChangeMigratedGuestThatFailsToStart(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
-	v := a.make(t, "{name: web, memory: 64M, disks: [{name: root, size: 1M, format: qcow2}]}")
+	v := a.createGuest(t, "{name: web, memory: 64M, disks: [{name: root, size: 1M, format: qcow2}]}")
 	a.stop()
-	disks, err := filepath.Glob(filepath.Join(a.disksOf(v.UUID), "*"))
+	disks, err := filepath.Glob(filepath.Join(a.diskDir(v.UUID), "*"))
 	if err != nil || len(disks) != 1 {
 		t.Fatalf("its disks are %v, %v", disks, err)
 	}
 	if err := os.WriteFile(disks[0], []byte("no image"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a.store(t, func(tx *store.Tx) error { // simulate a guest that just arrived from the peer
+	a.updateStore(t, func(tx *store.Tx) error { // simulate a guest that just arrived from the peer
 		row, err := records.Guests.Get(tx, v.UUID)
 		if err != nil {
 			return err
 		}
 		guest := row.Value
-		guest.Run, guest.Move = true, &records.Move{From: "b", Protection: guest.Spec.Protection}
+		guest.Run, guest.Move = true, &records.Migration{From: "b", Protection: guest.Spec.Protection}
 		guest.Spec.Protection.Level = vm.ProtectResume
 		if _, err := records.Guests.Put(tx, v.UUID, guest); err != nil {
 			return err
@@ -110,7 +110,7 @@ func TestMovedGuestThatDoesNotStart(t *testing.T) {
 		}
 		return err
 	})
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	eventually(t, "its start to fail", func() bool {
 		now, err := a.VM(t.Context(), "web")
 		return err == nil && now.Run && strings.Contains(now.Reason, "format")
@@ -123,11 +123,11 @@ func TestMovedGuestThatDoesNotStart(t *testing.T) {
 
 // TestReplicaStaysInRelocatedDirectory checks that a node keeps a guest's replica in the directory
 // to which the disk was relocated. This is how a user relocates a replica.
-func TestReplicaStaysWhereItsUserMovedTheDisk(t *testing.T) {
+func TestReplicaStaysInRelocatedDirectory(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	ctx, image, dir := t.Context(), written(t, 64<<20), t.TempDir()
-	v := a.stopped(t, "web", image, ", protection: {level: restart}")
+	a, b := startPair(t)
+	ctx, image, dir := t.Context(), newSparseImage(t, 64<<20), t.TempDir()
+	v := a.createStoppedGuest(t, "web", image, ", protection: {level: restart}")
 	if _, err := a.migrate(ctx, "web", api.MigrationOptions{}); err != nil {
 		t.Fatal(err)
 	}
@@ -140,8 +140,8 @@ func TestReplicaStaysWhereItsUserMovedTheDisk(t *testing.T) {
 	if _, err := b.migrate(ctx, "web", api.MigrationOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	a.hasDisks(t, v, image)
-	endAfter(t, v.UUID)
+	a.wantDisks(t, v, image)
+	killQEMUOnCleanup(t, v.UUID)
 	if _, err := a.Act(ctx, "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -152,23 +152,23 @@ func TestReplicaStaysWhereItsUserMovedTheDisk(t *testing.T) {
 	if has, err := filepath.Glob(filepath.Join(dir, "web-[qr].raw.undo")); err != nil || len(has) != 2 {
 		t.Errorf("the replica is not in the directory, there are %v, %v", has, err)
 	}
-	if has, _ := filepath.Glob(filepath.Join(b.disksOf(v.UUID), "*.raw")); len(has) != 0 {
+	if has, _ := filepath.Glob(filepath.Join(b.diskDir(v.UUID), "*.raw")); len(has) != 0 {
 		t.Errorf("it is in %v", has)
 	}
 }
 
 // TestKillDuringMigration checks that a guest killed during its migration can be restarted
 // immediately, and that the migration leaves nothing behind.
-func TestMoveOfAStoppedGuest(t *testing.T) {
+func TestKillDuringMigration(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
-	v, moved := a.moving(t)
+	a, b := startPair(t)
+	v, moved := a.startSlowMigration(t)
 	if _, err := a.Act(t.Context(), "web", api.Kill, 0); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a move of a guest that is stopped", <-moved, api.Failed, "it stays on node a: it has stopped")
+	wantError(t, "a move of a guest that is stopped", <-moved, api.Failed, "it stays on node a: it has stopped")
 	if now, err := a.Act(t.Context(), "web", api.Start, 0); err != nil || now.State != string(vm.StateRunning) || now.Protection.Level != vm.ProtectNone {
 		t.Errorf("started again it is %s, protected by %s, %v", now.State, now.Protection.Level, err)
 	}
-	b.hasNothing(t, v)
+	b.wantNoDisks(t, v)
 }

@@ -5,14 +5,14 @@ import (
 )
 
 // TestDrainProgress checks that the progress of a drain can be queried while it runs.
-func TestEmptyingIsTold(t *testing.T) {
+func TestDrainProgress(t *testing.T) {
 	t.Parallel()
-	a, _ := pair(t)
-	ctx, image := t.Context(), written(t, 64<<20)
-	a.stopped(t, "db", image, ", protection: {resync_rate: 4M}")
-	a.stopped(t, "web", image, ", protection: {resync_rate: 4M}")
+	a, _ := startPair(t)
+	ctx, image := t.Context(), newSparseImage(t, 64<<20)
+	a.createStoppedGuest(t, "db", image, ", protection: {resync_rate: 4M}")
+	a.createStoppedGuest(t, "web", image, ", protection: {resync_rate: 4M}")
 	ended := make(chan error, 1)
-	go func() { ended <- of(a.Maintenance(ctx, true)) }()
+	go func() { ended <- errOf(a.Maintenance(ctx, true)) }()
 	eventually(t, "both to be copied", func() bool {
 		now, err := a.Emptying(ctx)
 		if err != nil {

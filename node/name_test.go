@@ -8,7 +8,7 @@ import (
 )
 
 // TestHostNameIsLowercased checks that the default node name is the host name in lower case.
-func TestNameOfAHost(t *testing.T) {
+func TestHostNameIsLowercased(t *testing.T) {
 	runtime.LockOSThread() // never unlocked, so the thread and its UTS namespace end with the test
 	if err := unix.Unshare(unix.CLONE_NEWUTS); err != nil {
 		t.Fatal(err)

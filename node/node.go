@@ -34,54 +34,54 @@ import (
 
 // Node is a running agent.
 type Node struct {
-	config   Config
-	log      *slog.Logger
-	host     vm.Host
-	platform vm.Platform
-	starts   *vm.Starts
-	memory   vm.Size      // total host memory
-	qemu     string       // version, for display
-	accel    *host.Finder // nil if the user chose the accelerator
-	started  time.Time
-	self     *cluster.Self
+	config      Config
+	log         *slog.Logger
+	host        vm.Host
+	platform    vm.Platform
+	starts      *vm.StartChecker
+	memory      vm.Size             // total host memory
+	qemuVersion string              // version, for display
+	accel       *host.AccelDetector // nil if the user chose the accelerator
+	started     time.Time
+	self        *cluster.Self
 
-	db        *store.DB
-	notifier  *events.Notifier
-	journal   *events.Journal
-	trail     *audit.Trail
-	alarms    *events.Alarms
-	early     early
-	peer      *cluster.Peer
-	members   *cluster.Members
-	exchange  *cluster.Exchange
-	core      *lease.Decider
-	links     *lease.Links
-	planner   *guest.PlannerPlanner
-	guests    *guest.All
-	budget    *host.Budget
-	contact   cluster.Contact
-	watchdog  *cluster.Agent
-	commands  *service.Commands
-	register  *service.Register
-	migration *service.Migration
-	cluster   *service.Cluster
-	kept      replication.KeptPolicy
-	snapshots *snapshot.Local
+	db             *store.DB
+	notifier       *events.Notifier
+	journal        *events.Journal
+	trail          *audit.Trail
+	alarms         *events.Alarms
+	delayedAlarms  delayedAlarms
+	peer           *cluster.Peer
+	members        *cluster.Members
+	exchange       *cluster.Exchange
+	core           *lease.Driver
+	links          *lease.Links
+	planner        *guest.StartPlanner
+	guests         *guest.Manager
+	budget         *host.MemoryBudget
+	contact        cluster.Contact
+	watchdog       *cluster.Watchdog
+	commands       *service.Commands
+	register       *service.Registrar
+	migration      *service.Migrator
+	cluster        *service.Cluster
+	divergedPolicy replication.DivergedPolicy
+	snapshots      *snapshot.LocalStore
 
 	console     *web.Server
-	balancing   *service.Balancing
+	balancing   *service.Balancer
 	networks    *cluster.Networks
-	history     *metrics.Keeper
+	history     *metrics.HistoryRecorder
 	snapshotter *backup.Snapshots
 	backups     *backup.Backups
 
-	tasks    sync.WaitGroup
-	emptied  emptied
-	emptying sync.Mutex // held during a drain for shutdown
-	draining sync.Mutex // held during a drain for maintenance
-	endOnce  sync.Once
-	adopted  chan struct{} // closed once running guests are adopted, or after adoptTimeout
-	left     chan struct{} // closed after a node shutdown, to stop the agent
+	tasks         sync.WaitGroup
+	drain         drainProgress
+	shutdownMu    sync.Mutex // held during a drain for shutdown
+	maintenanceMu sync.Mutex // held during a drain for maintenance
+	shutdownOnce  sync.Once
+	adopted       chan struct{} // closed once running guests are adopted, or after adoptTimeout
+	shutdownDone  chan struct{} // closed after a node shutdown, to stop the agent
 }
 
 // Run runs the agent until ctx is done or the node is shut down. It calls ready once the API is
@@ -89,7 +89,7 @@ type Node struct {
 // down.
 func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	if config.Name == "" { // the node keeps its name if the host is renamed
-		config.Name = cluster.NameIn(filepath.Join(config.StateDir, "vmctl.db"))
+		config.Name = cluster.ReadNodeName(filepath.Join(config.StateDir, "vmctl.db"))
 	}
 	if err := config.check(); err != nil {
 		return err
@@ -119,11 +119,11 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 	if err := errors.Join(makeDir("runtime-dir", config.RuntimeDir), makeDir("ram-dir", config.RAMDir)); err != nil {
 		return err
 	}
-	if config.ownTmpfs {
+	if config.defaultRAMDir {
 		defer mountRAMDir(config.RAMDir, config.Log)()
 	}
-	n := &Node{config: config, log: config.Log, db: db, started: time.Now(), adopted: make(chan struct{}), left: make(chan struct{})}
-	if n.kept, err = config.keptPolicy(); err != nil {
+	n := &Node{config: config, log: config.Log, db: db, started: time.Now(), adopted: make(chan struct{}), shutdownDone: make(chan struct{})}
+	if n.divergedPolicy, err = config.divergedDiskPolicy(); err != nil {
 		return err
 	}
 	if err := n.load(ctx); err != nil {
@@ -134,16 +134,16 @@ func Run(ctx context.Context, config Config, ready func(*Node)) (err error) {
 
 // load reads the persisted state and builds the agent's components in dependency order.
 func (n *Node) load(ctx context.Context) (err error) {
-	if n.self, err = cluster.CountStart(n.db, n.config.Name); err != nil {
+	if n.self, err = cluster.RecordAgentStart(n.db, n.config.Name); err != nil {
 		return err
 	}
-	if n.notifier, err = events.New(n.config.Notify, n.log); err != nil {
+	if n.notifier, err = events.NewNotifier(n.config.Notify, n.log); err != nil {
 		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
-	if err := n.notifier.Missing(); err != nil && n.config.Mistake == "" {
-		n.config.Mistake = mistake("a target of notifications cannot be told anything", err)
+	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" {
+		n.config.Mistake = configAlarmText("a target of notifications cannot be told anything", err)
 	}
-	if err := n.findHost(ctx); err != nil {
+	if err := n.probeHost(ctx); err != nil {
 		return err
 	}
 	n.journal = events.NewJournal(n.db, n.config.Name, n.log, n.notifier.Notify)
@@ -164,20 +164,22 @@ func (n *Node) load(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	n.core = lease.NewDecider(n.db, n.log)
+	n.core = lease.NewDriver(n.db, n.log)
 	n.exchange = cluster.NewExchange(n.db, n.members, n.log)
-	n.planner = guest.PlannerNew(n.config.Name)
+	n.planner = guest.NewStartPlanner(n.config.Name)
 	if err := n.wireGuests(ctx); err != nil {
 		return err
 	}
-	n.core.Guests, n.core.Notice = n.guests, n.notice
-	n.core.Shared = func(ha.Cluster) { n.exchange.Soon() }
-	n.exchange.Changed, n.exchange.Self, n.exchange.Heard = n.guests.Learn, n.describeSelf, n.heard
-	n.exchange.Tell = func() (cluster.State, map[string][]records.Kept) { return n.state(), n.commands.KeptHere() }
+	n.core.Guests, n.core.OnNotice = n.guests, n.onCoreNotice
+	n.core.OnClusterChange = func(ha.Cluster) { n.exchange.Trigger() }
+	n.exchange.OnGuestRecord, n.exchange.LocalInfo, n.exchange.OnPeerState = n.guests.MergeRecord, n.advertisedInfo, n.onPeerState
+	n.exchange.LocalState = func() (cluster.NodeState, map[string][]records.DivergedDisks) {
+		return n.advertisedState(), n.commands.LocalDivergedDisks()
+	}
 	n.planner.Guests, n.planner.Core, n.planner.Members, n.planner.Exchange = n.guests, n.core, n.members, n.exchange
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
-	n.wireUsers()
-	if err := errors.Join(vm.RemoveParts(n.config.StateDir), backup.Sweep(n.config.StateDir)); err != nil {
+	n.wireServices()
+	if err := errors.Join(vm.RemovePartialDirs(n.config.StateDir), backup.Sweep(n.config.StateDir)); err != nil {
 		n.log.Warn("cannot tidy up after an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {
@@ -192,16 +194,16 @@ func (n *Node) loadCore() error {
 	if err != nil {
 		return err
 	}
-	n.early.forget()
+	n.delayedAlarms.reset()
 	for _, record := range owned {
-		n.guests.EndGiven(record)
-		n.guests.Owned(record)
+		n.guests.KillTransferred(record)
+		n.guests.SetOwner(record)
 		if err := n.guests.FinishRemoval(record); err != nil {
 			return err
 		}
 	}
 	for _, g := range n.guests.List() {
-		g.Change(func(*state.State) {}) // wake the guests only after all are loaded
+		g.Update(func(*state.State) {}) // wake the guests only after all are loaded
 	}
 	return nil
 }
@@ -214,43 +216,43 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 		return err
 	}
 	defer socket.Close()
-	peers, err := n.listenPeer()
+	peerListener, err := n.listenPeer()
 	if err != nil {
 		return err
 	}
-	if peers != nil {
-		defer peers.Close()
+	if peerListener != nil {
+		defer peerListener.Close()
 	}
 
 	// The notifier and the event log must outlive everything that records events.
-	asked, ctx := ctx, context.WithoutCancel(ctx)
-	defer n.journal.FlushHeard()
+	callerCtx, ctx := ctx, context.WithoutCancel(ctx)
+	defer n.journal.FlushCursors()
 	defer task.Start(ctx, n.notifier.Run)()
-	defer n.lastWords()
-	defer task.Start(ctx, n.journal.Keep)()
+	defer n.flushNotifications()
+	defer task.Start(ctx, n.journal.Run)()
 	ctx, cancel := context.WithCancel(ctx)
 	defer n.tasks.Wait()
 	defer cancel()
-	n.runTasks(ctx, peers)
+	n.runTasks(ctx, peerListener)
 	server := &http.Server{Handler: n.trail.Local(n.backend().Handler()), ConnContext: audit.ConnContext, ReadHeaderTimeout: 10 * time.Second, BaseContext: func(net.Listener) context.Context { return ctx }}
 	served, limited := make(chan error, 1), api.LimitSocket(server, socket)
 	go func() { served <- server.Serve(limited) }()
-	n.journal.Record(events.Info, "agent-started", "", fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.qemu, n.accelerator().Accel))
+	n.journal.Record(events.Info, "agent-started", "", fmt.Sprintf("agent %s started, QEMU %s, %s", n.config.Version, n.qemuVersion, n.accelerator().Accel))
 	n.alarms.Set(alarmConfiguration, "", n.config.Mistake != "", n.config.Mistake)
 	n.recordDirs()
-	n.guests.Settle(asked, adoptBound)
+	n.guests.WaitForAdoption(callerCtx, adoptTimeout)
 	close(n.adopted)
 	ready(n)
-	word := "the agent stops; guests keep running"
+	stopMessage := "the agent stops; guests keep running"
 	select {
-	case <-asked.Done():
-		if n.hostStops() {
-			word = "the agent stops, because the host shuts down"
+	case <-callerCtx.Done():
+		if n.drainIfHostStopping() {
+			stopMessage = "the agent stops, because the host shuts down"
 		}
-	case <-n.left:
-		word = "the agent stops, because this node was shut down"
+	case <-n.shutdownDone:
+		stopMessage = "the agent stops, because this node was shut down"
 		n.stopService()
-		endCalls(server)
+		finishRequests(server)
 	case err = <-n.core.Fatal():
 	case err = <-served:
 		served <- nil
@@ -258,77 +260,77 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 	cancel()
 	_ = server.Close()
 	<-served
-	n.journal.Record(events.Info, "agent-stopping", "", word)
+	n.journal.Record(events.Info, "agent-stopping", "", stopMessage)
 	return err
 }
 
 // runTasks starts the background goroutines, which run until ctx is done.
-func (n *Node) runTasks(ctx context.Context, peers net.Listener) {
-	n.links = lease.New(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
-	n.links.Length = n.core.LeaseTime
+func (n *Node) runTasks(ctx context.Context, peerListener net.Listener) {
+	n.links = lease.NewLinks(ctx, n.members.DialVoter, n.deliver, n.linkChanged, n.log)
+	n.links.LeaseTime = n.core.LeaseTime
 	n.core.Send = n.links.Send
-	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.SwitchOff(ctx, order) }) }
+	n.core.Fence = func(order ha.Fence) { n.tasks.Go(func() { n.cluster.FencePeer(ctx, order) }) }
 	n.tasks.Go(n.links.Wait)
 	n.tasks.Go(func() { n.core.Run(ctx) })
 	n.tasks.Go(func() { n.exchange.Run(ctx) })
 	n.tasks.Go(func() { n.watchdog.Run(ctx) })
-	n.tasks.Go(func() { n.tellAccel(ctx) })
-	n.tasks.Go(func() { n.host.Offers.Keep(ctx) })
+	n.tasks.Go(func() { n.watchAccelerator(ctx) })
+	n.tasks.Go(func() { n.host.Capabilities.Run(ctx) })
 	n.tasks.Go(func() { n.guests.Run(ctx) })
 	n.tasks.Go(func() { n.cluster.WatchFence(ctx) })
 	n.tasks.Go(func() { n.planner.Run(ctx) })
 	n.tasks.Go(func() { n.commands.Autostart(ctx, n.config.BootID) })
-	n.tasks.Go(func() { n.alarms.Expire(ctx, n.coreStatus, n.guests.NameOf) })
-	n.tasks.Go(func() { n.watchFit(ctx) })
-	n.tasks.Go(func() { n.watchRoom(ctx) })
+	n.tasks.Go(func() { n.alarms.ExpireInherited(ctx, n.coreStatus, n.guests.NameOf) })
+	n.tasks.Go(func() { n.watchFailoverCapacity(ctx) })
+	n.tasks.Go(func() { n.watchMemory(ctx) })
 	n.tasks.Go(func() { n.watchSpace(ctx) })
-	n.tasks.Go(func() { n.keepLogsShort(ctx) })
-	n.tasks.Go(func() { n.keepOnBridges(ctx) })
-	n.tasks.Go(func() { n.commands.KeepPruning(ctx) })
-	n.tasks.Go(func() { n.register.Keep(ctx) })
-	n.tasks.Go(func() { n.migration.Keep(ctx) })
-	n.tasks.Go(func() { n.guests.KeepShelf(ctx) })
-	n.tasks.Go(func() { n.snapshotter.Keep(ctx) })
-	n.tasks.Go(func() { n.backups.Keep(ctx) })
-	n.tasks.Go(func() { n.backups.KeepFilling(ctx) })
-	n.tasks.Go(func() { n.commands.KeepVerified(ctx) })
+	n.tasks.Go(func() { n.trimGuestLogs(ctx) })
+	n.tasks.Go(func() { n.watchBridges(ctx) })
+	n.tasks.Go(func() { n.commands.RunDivergedPruning(ctx) })
+	n.tasks.Go(func() { n.register.Run(ctx) })
+	n.tasks.Go(func() { n.migration.Run(ctx) })
+	n.tasks.Go(func() { n.guests.ExpirePostCopyMemory(ctx) })
+	n.tasks.Go(func() { n.snapshotter.Run(ctx) })
+	n.tasks.Go(func() { n.backups.Run(ctx) })
+	n.tasks.Go(func() { n.backups.RunStreaming(ctx) })
+	n.tasks.Go(func() { n.commands.RunVerification(ctx) })
 	n.tasks.Go(func() { n.networks.Run(ctx) })
 	n.tasks.Go(func() { n.console.Run(ctx) })
 	n.tasks.Go(func() { n.trail.Run(ctx) })
 	n.tasks.Go(func() { n.balancing.Run(ctx) })
-	n.tasks.Go(func() { n.balancing.KeepServices(ctx) })
+	n.tasks.Go(func() { n.balancing.RunServices(ctx) })
 	n.tasks.Go(func() { watchLoad(ctx, n) })
 	if n.config.Listen != "" {
-		n.tasks.Go(func() { n.servePeer(ctx, peers) })
+		n.tasks.Go(func() { n.servePeer(ctx, peerListener) })
 	}
 	if n.config.Metrics != "" {
-		server := &metrics.Server{Addr: n.config.Metrics, Source: measuresOf(n).Spare(), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
+		server := &metrics.Server{Addr: n.config.Metrics, Source: newMeasures(n).Cached(), Alarm: func(on bool, text string) { n.alarms.Set("metrics", "", on, text) }, Log: n.log}
 		n.tasks.Go(func() { server.Run(ctx) })
 	}
 }
 
 // adoptTimeout limits how long startup waits for running guests to be adopted before the agent
 // reports that it is ready.
-const adoptBound = 3 * time.Second
+const adoptTimeout = 3 * time.Second
 
 // linkChanged notifies the lease core that the link to a voter went up or down.
 func (n *Node) linkChanged(to ha.NodeID, up bool) {
 	if other, ok := n.members.Peer(); ok && other.Name == string(to) {
 		if up {
-			n.exchange.Soon()
+			n.exchange.Trigger()
 		}
-		n.core.Tell(ha.PeerLink{Up: up})
+		n.core.Submit(ha.PeerLink{Up: up})
 		return
 	}
-	n.core.Tell(ha.WitnessLink{Up: up})
+	n.core.Submit(ha.WitnessLink{Up: up})
 }
 
 // Socket returns the path of the API socket.
 func (n *Node) Socket() string { return n.config.Socket() }
 
 // IsHealthy reports whether the lease core responds within timeout.
-func (n *Node) Healthy(ctx context.Context, bound time.Duration) bool {
-	ctx, cancel := context.WithTimeout(ctx, bound)
+func (n *Node) IsHealthy(ctx context.Context, timeout time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return n.core.Inspect(ctx, func(*ha.Core) {}) == nil
 }

@@ -12,34 +12,34 @@ import (
 
 // onCoreNotice handles the lease core's informational actions: alarms, the reasons for its
 // decisions, and guests that it has forgotten.
-func (n *Node) notice(action ha.Action) {
+func (n *Node) onCoreNotice(action ha.Action) {
 	switch a := action.(type) {
 	case ha.Alarm:
-		a.Text = n.members.Named(a.Text)
-		n.early.pass(a, time.Now(), isEarly(n), n.raise)
+		a.Text = n.members.ReplaceWitnessIDs(a.Text)
+		n.delayedAlarms.submit(a, time.Now(), shouldDelayAlarm(n), n.raiseCoreAlarm)
 	case ha.Note:
-		a.Reason = n.members.Named(a.Reason)
+		a.Reason = n.members.ReplaceWitnessIDs(a.Reason)
 		n.journal.Record(events.Info, "decision", n.guests.NameOf(a.Guest), a.Reason, "verdict", string(a.Verdict))
 		n.guests.Explain(a)
-	case ha.Forgotten:
+	case ha.GuestRemoved:
 		n.guests.Forgotten(a.Guest)
 	}
 }
 
 // raiseCoreAlarm publishes an alarm of the lease core. An alarm about a silent peer goes through
 // [cluster.Peer], because the peer may have announced its absence.
-func (n *Node) raise(a ha.Alarm) {
-	if a.Kind == ha.AlarmPeer {
-		n.peer.Silent(a.On, a.Text)
+func (n *Node) raiseCoreAlarm(a ha.Alarm) {
+	if a.Kind == ha.AlarmPeerLost {
+		n.peer.SetLost(a.On, a.Text)
 		return
 	}
 	text := a.Text
-	if state := n.peer.Announced(); a.Kind == ha.AlarmUnprotected && a.On && state != "" {
+	if state := n.peer.DescribeState(); a.Kind == ha.AlarmUnprotected && a.On && state != "" {
 		text += ": " + state
 	}
 	name := n.guests.NameOf(a.Guest)
 	var advice []string
-	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTaken && a.On && g != nil && service.Lasts(g.Now().Verdict.Verdict) {
+	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.IsPersistentVerdict(g.State().Verdict.Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, service.PromoteCommand(name)))
 	}
 	n.alarms.Set(string(a.Kind), name, a.On, text, advice...)

@@ -13,23 +13,23 @@ import (
 
 // TestUnprotectedAlarmIncludesPeerState checks that the alarm for a guest without a replica
 // includes the state that the peer announced.
-func TestUnprotectedSaysWhy(t *testing.T) {
+func TestUnprotectedAlarmIncludesPeerState(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
-	d := eventstest.NewDesk(t, db)
+	d := eventstest.NewFixture(t, db)
 	n := &Node{alarms: d.Alarms, journal: d.Journal, peer: cluster.NewPeer(db, d.Journal, d.Alarms, slog.New(slog.DiscardHandler)), members: cluster.NewMembers(db, "a", "")}
-	n.guests = guest.NewAll(&guest.Host{})
-	n.peer.Heard(cluster.State{Node: "b", Maintenance: true, Version: 1})
-	n.notice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})
-	n.notice(ha.Alarm{Kind: ha.AlarmPeer, On: true, Text: "silent"})
+	n.guests = guest.NewManager(&guest.Host{})
+	n.peer.SetState(cluster.NodeState{Node: "b", Maintenance: true, Version: 1})
+	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmUnprotected, Guest: "u", On: true, Text: "not in sync"})
+	n.onCoreNotice(ha.Alarm{Kind: ha.AlarmPeerLost, On: true, Text: "silent"})
 	d.Want(t, "unprotected", []string{"peer-maintenance", "u/unprotected"}, []string{"peer-maintenanceon", "u/unprotectedon", "peer-away"})
 	if text := d.Alarms.List()[1].Text; text != "not in sync: b is in maintenance" {
 		t.Error(text)
 	}
-	for _, kind := range []ha.AlarmKind{ha.AlarmWitness, ha.AlarmLeaseLow, ha.AlarmLeaseOut, ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromise} {
-		n.notice(ha.Alarm{Kind: kind, On: true, Text: "x"})
-		n.notice(ha.Alarm{Kind: kind})
-		d.Told = d.Told[max(0, len(d.Told)-2):]
+	for _, kind := range []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired, ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromiseStuck} {
+		n.onCoreNotice(ha.Alarm{Kind: kind, On: true, Text: "x"})
+		n.onCoreNotice(ha.Alarm{Kind: kind})
+		d.Notified = d.Notified[max(0, len(d.Notified)-2):]
 		d.Want(t, string(kind), []string{"peer-maintenance", "u/unprotected"}, []string{string(kind) + "on", string(kind) + "off"})
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // fileSystemNames names the file systems that a misconfigured ram-dir is likely to be on.
-var fileSystems = map[int64]string{
+var fileSystemNames = map[int64]string{
 	unix.EXT4_SUPER_MAGIC: "ext4", unix.XFS_SUPER_MAGIC: "xfs", unix.BTRFS_SUPER_MAGIC: "btrfs", unix.OVERLAYFS_SUPER_MAGIC: "overlay",
 	unix.NFS_SUPER_MAGIC: "nfs", unix.HUGETLBFS_MAGIC: "hugetlbfs", unix.RAMFS_MAGIC: "ramfs",
 }
@@ -27,26 +27,26 @@ var fileSystems = map[int64]string{
 // If the directory already holds guest RAM, the problem is only logged. Earlier releases accepted
 // such directories, and the guests would freeze without an agent.
 func checkRAMDir(dir string, log *slog.Logger) error {
-	there := dir
+	existing := dir
 	for {
-		_, err := os.Stat(there)
+		_, err := os.Stat(existing)
 		if err == nil {
 			break
 		}
-		if up := filepath.Dir(there); errors.Is(err, fs.ErrNotExist) && up != there {
-			there = up
+		if parent := filepath.Dir(existing); errors.Is(err, fs.ErrNotExist) && parent != existing {
+			existing = parent
 			continue
 		}
 		return api.Errorf(api.Usage, "start the agent: look at --ram-dir: %v", err)
 	}
 	var stat unix.Statfs_t
-	if err := unix.Statfs(there, &stat); err != nil {
-		return fmt.Errorf("start the agent: look at the file system of --ram-dir %s: %w", there, err)
+	if err := unix.Statfs(existing, &stat); err != nil {
+		return fmt.Errorf("start the agent: look at the file system of --ram-dir %s: %w", existing, err)
 	}
 	if stat.Type == unix.TMPFS_MAGIC {
 		return nil
 	}
-	name, ok := fileSystems[stat.Type]
+	name, ok := fileSystemNames[stat.Type]
 	if !ok {
 		name = fmt.Sprintf("a file system of type %#x", stat.Type)
 	}
@@ -59,7 +59,7 @@ func checkRAMDir(dir string, log *slog.Logger) error {
 }
 
 // ramMountSource is the source name in /proc/mounts of the tmpfs that the agent mounts.
-const ramSource = "vmctl-ram"
+const ramMountSource = "vmctl-ram"
 
 // mountRAMDir mounts a tmpfs on the default ram-dir. The tmpfs uses transparent huge pages and can
 // hold all of the host's memory. A directory that contains files or is already a mount point is
@@ -68,7 +68,7 @@ const ramSource = "vmctl-ram"
 func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	unmount = func() {
 		mounts, _ := os.ReadFile("/proc/self/mounts")
-		if real, _ := filepath.EvalSymlinks(dir); strings.Contains("\n"+string(mounts), "\n"+ramSource+" "+real+" ") && isEmpty(dir) {
+		if real, _ := filepath.EvalSymlinks(dir); strings.Contains("\n"+string(mounts), "\n"+ramMountSource+" "+real+" ") && isEmptyDir(dir) {
 			_ = unix.Unmount(dir, 0) // a busy mount stays for the next agent
 		}
 	}
@@ -78,14 +78,14 @@ func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	}
 	var err error
 	switch {
-	case !isEmpty(dir):
+	case !isEmptyDir(dir):
 		err = errors.New("it is in use; the tmpfs is mounted after the host's next reboot")
 	case !inHostMountNamespace():
 		err = errors.New("the agent has a mount namespace of its own, so the next agent would not find the guests' memory")
 	default:
 		const flags, options = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC, "size=100%,mode=0700"
-		if err = unix.Mount(ramSource, dir, "tmpfs", flags, options+",huge=within_size"); errors.Is(err, unix.EINVAL) {
-			err = unix.Mount(ramSource, dir, "tmpfs", flags, options) // the kernel lacks huge page support
+		if err = unix.Mount(ramMountSource, dir, "tmpfs", flags, options+",huge=within_size"); errors.Is(err, unix.EINVAL) {
+			err = unix.Mount(ramMountSource, dir, "tmpfs", flags, options) // the kernel lacks huge page support
 		}
 	}
 	if err != nil {
@@ -94,7 +94,7 @@ func mountRAMDir(dir string, log *slog.Logger) (unmount func()) {
 	return unmount
 }
 
-func isEmpty(dir string) bool {
+func isEmptyDir(dir string) bool {
 	entries, err := os.ReadDir(dir)
 	return err == nil && len(entries) == 0
 }

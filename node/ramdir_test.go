@@ -12,7 +12,7 @@ import (
 
 // TestRAMDirMustBeTmpfs checks that a ram-dir outside a tmpfs is rejected even if it does not exist
 // yet, and that the check creates nothing.
-func TestRAMDirIsInMemory(t *testing.T) {
+func TestRAMDirMustBeTmpfs(t *testing.T) {
 	root, err := os.MkdirTemp("/dev/shm", "ram-")
 	if err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ import (
 // TestRecoveryGivesUpAfterAttempts checks that recovery stops after the configured number of failed
 // starts, even across an agent restart. The guest's desired state stays "running", and a user can
 // start it again.
-func TestGivenUpAfterItsAttempts(t *testing.T) {
+func TestRecoveryGivesUpAfterAttempts(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -27,7 +27,7 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 	if err := os.WriteFile(disk, make([]byte, 1<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a.make(t, fmt.Sprintf("{name: web, memory: 64M, disks: [{path: %s, format: raw}], recovery: {attempts: 2, backoff_seconds: 0.2}}", disk))
+	a.createGuest(t, fmt.Sprintf("{name: web, memory: 64M, disks: [{path: %s, format: raw}], recovery: {attempts: 2, backoff_seconds: 0.2}}", disk))
 	v, err := a.Act(ctx, "web", api.Start, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 	if err := errors.Join(os.Rename(disk, disk+".away"), os.Mkdir(disk, 0o700)); err != nil { // QEMU rejects a directory
 		t.Fatal(err)
 	}
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	givenUp := func() bool {
 		v, err := a.VM(ctx, "web")
 		return err == nil && v.Recovery != nil && v.Recovery.State == "failed"
@@ -48,13 +48,13 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || v.State != "stopped" {
 		t.Errorf("given up: %+v, %v", v, err)
 	}
-	if kinds := a.kinds(t, "web"); !slices.Contains(kinds, "recovery-retry") || kinds[len(kinds)-1] != "recovery-failed" {
+	if kinds := a.guestEventKinds(t, "web"); !slices.Contains(kinds, "recovery-retry") || kinds[len(kinds)-1] != "recovery-failed" {
 		t.Errorf("events %v", kinds)
 	}
 	a.stop()
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	eventually(t, "the next agent to know", givenUp)
-	if n := count(a.kinds(t, "web"), "start-failed"); n != 2 {
+	if n := count(a.guestEventKinds(t, "web"), "start-failed"); n != 2 {
 		t.Errorf("%d failed starts, two attempts were allowed", n)
 	}
 	if err := errors.Join(os.Remove(disk), os.Rename(disk+".away", disk)); err != nil {
@@ -73,7 +73,7 @@ func TestGivenUpAfterItsAttempts(t *testing.T) {
 
 // TestRecoveryWaitsForMissingDisk checks that a disk on a file system that is mounted late uses up
 // no start attempt, and that the guest starts once the disk appears.
-func TestLateDiskIsWaitedFor(t *testing.T) {
+func TestRecoveryWaitsForMissingDisk(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -81,7 +81,7 @@ func TestLateDiskIsWaitedFor(t *testing.T) {
 	if err := os.WriteFile(disk, make([]byte, 1<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a.make(t, fmt.Sprintf("{name: web, memory: 64M, disks: [{path: %s, format: raw}], recovery: {attempts: 1, backoff_seconds: 0.2}}", disk))
+	a.createGuest(t, fmt.Sprintf("{name: web, memory: 64M, disks: [{path: %s, format: raw}], recovery: {attempts: 1, backoff_seconds: 0.2}}", disk))
 	v, err := a.Act(ctx, "web", api.Start, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -90,8 +90,8 @@ func TestLateDiskIsWaitedFor(t *testing.T) {
 	if err := errors.Join(syscall.Kill(v.PID, syscall.SIGKILL), os.Rename(disk, disk+".away")); err != nil {
 		t.Fatal(err)
 	}
-	a = nodeRun(t, a.config)
-	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarms(t), "guest-failed") })
+	a = runAgent(t, a.config)
+	eventually(t, "an alarm", func() bool { return slices.Contains(a.alarmKinds(t), "guest-failed") })
 	if v, err := a.VM(ctx, "web"); err != nil || !v.Run || !strings.Contains(v.Reason, disk) { // only one attempt is allowed
 		t.Errorf("it does not wait: %+v, %v", v, err)
 	}

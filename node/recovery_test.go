@@ -7,7 +7,7 @@ import (
 	"vmctl/node/api"
 )
 
-func (a *agent) make(t *testing.T, spec string) api.VM {
+func (a *agent) createGuest(t *testing.T, spec string) api.VM {
 	t.Helper()
 	v, err := a.Create(t.Context(), []byte(spec))
 	if err != nil {
@@ -18,11 +18,11 @@ func (a *agent) make(t *testing.T, spec string) api.VM {
 
 // TestAdmissionChecksPeerCapacity checks that a protected guest that the peer could not run in
 // addition to its own is refused unless forced.
-func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
+func TestAdmissionChecksPeerCapacity(t *testing.T) {
 	t.Parallel()
-	small := dirs(t, "b")
+	small := newConfig(t, "b")
 	small.GuestMemory = "600M"
-	a, b := startAgent(t, "a"), nodeRun(t, small)
+	a, b := startAgent(t, "a"), runAgent(t, small)
 	join(t, a, b)
 	ctx := t.Context()
 	eventually(t, "a to know what b has", func() bool {
@@ -30,12 +30,12 @@ func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 		return err == nil && cluster.Members[1].MemoryBytes == 600<<20 && cluster.Members[1].Fits != nil && *cluster.Members[1].Fits
 	})
 	const web = "{name: web, memory: 256M, protection: {level: resume}}" // 641 MiB including QEMU's overhead
-	want(t, "a guest that b cannot hold", of(a.Create(ctx, []byte(web))), api.Unsafe, "b must run guests with 641MiB of memory, but has only 600MiB")
-	want(t, "its hint", of(a.Create(ctx, []byte(web))), api.Unsafe, "--force")
+	wantError(t, "a guest that b cannot hold", errOf(a.Create(ctx, []byte(web))), api.Unsafe, "b must run guests with 641MiB of memory, but has only 600MiB")
+	wantError(t, "its hint", errOf(a.Create(ctx, []byte(web))), api.Unsafe, "--force")
 	if vms, err := a.VMs(ctx); err != nil || len(vms) != 0 {
 		t.Errorf("the refused guest was made: %+v, %v", vms, err)
 	}
-	if v := a.make(t, "{name: plain, memory: 256M}"); len(v.Warnings) != 0 {
+	if v := a.createGuest(t, "{name: plain, memory: 256M}"); len(v.Warnings) != 0 {
 		t.Errorf("a guest that stays here is warned of: %q", v.Warnings)
 	}
 	forced := api.NewClient(a.config.Socket())
@@ -45,7 +45,7 @@ func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 	if err != nil || len(v.Warnings) != 1 || !strings.Contains(v.Warnings[0], "641MiB") {
 		t.Errorf("by force: %q, %v", v.Warnings, err)
 	}
-	want(t, "a start of it", of(a.Act(ctx, "web", api.Start, 0)), api.Unsafe, "start web: if the other node fails, b must run")
+	wantError(t, "a start of it", errOf(a.Act(ctx, "web", api.Start, 0)), api.Unsafe, "start web: if the other node fails, b must run")
 	if v, err := a.VM(ctx, "web"); err != nil || v.Run || v.State != "stopped" {
 		t.Errorf("after the refusal: %+v, %v", v, err)
 	}
@@ -53,17 +53,17 @@ func TestAdmissionOfWhatThePeerCannotHold(t *testing.T) {
 
 // TestRecoverySettingsAreValidated checks that invalid start dependencies and home nodes are
 // rejected when they are set.
-func TestRecoveryPlaceIsChecked(t *testing.T) {
+func TestRecoverySettingsAreValidated(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
-	want(t, "after a guest that is not there", of(a.Create(ctx, []byte("{name: web, recovery: {after: [db]}}"))), api.Usage, `recovery after "db": there is no guest of that name`)
-	want(t, "a home that is not there", of(a.Create(ctx, []byte("{name: web, recovery: {home: z}}"))), api.Usage, `recovery home "z"`)
-	if v := a.make(t, "{name: db, memory: 64M}"); v.Home != "a" {
+	wantError(t, "after a guest that is not there", errOf(a.Create(ctx, []byte("{name: web, recovery: {after: [db]}}"))), api.Usage, `recovery after "db": there is no guest of that name`)
+	wantError(t, "a home that is not there", errOf(a.Create(ctx, []byte("{name: web, recovery: {home: z}}"))), api.Usage, `recovery home "z"`)
+	if v := a.createGuest(t, "{name: db, memory: 64M}"); v.Home != "a" {
 		t.Errorf("home is %q", v.Home)
 	}
-	a.make(t, "{name: web, memory: 64M, recovery: {after: [db], priority: 7}}")
-	want(t, "a cycle", of(a.Change(ctx, "db", []byte("recovery: {after: [web]}"))), api.Usage, "they would wait for each other (db after web after db)")
+	a.createGuest(t, "{name: web, memory: 64M, recovery: {after: [db], priority: 7}}")
+	wantError(t, "a cycle", errOf(a.Change(ctx, "db", []byte("recovery: {after: [web]}"))), api.Usage, "they would wait for each other (db after web after db)")
 	if err := a.Remove(ctx, "db", false); err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func TestRecoveryPlaceIsChecked(t *testing.T) {
 }
 
 // guestEventKinds returns the kinds of a guest's events, oldest first.
-func (a *agent) kinds(t *testing.T, vm string) (kinds []string) {
+func (a *agent) guestEventKinds(t *testing.T, vm string) (kinds []string) {
 	t.Helper()
 	err := a.Events(t.Context(), api.EventFilter{VM: vm}, func(e api.Event) error {
 		kinds = append(kinds, e.Kind)

@@ -16,29 +16,29 @@ func TestRegister(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
-	was, disk := a.precious(t, "{name: web, memory: 32M, disks: [{size: 1M}], nics: [{bridge: lo}]}")
+	was, disk := a.createWithData(t, "{name: web, memory: 32M, disks: [{size: 1M}], nics: [{bridge: lo}]}")
 	spec, err := a.VM(ctx, "web")
 	if err != nil {
 		t.Fatal(err)
 	}
-	a = a.forget(t)
-	alarm := func() bool { return slices.Contains(a.alarms(t), "guest-unregistered") }
+	a = a.restartWithoutDatabase(t)
+	alarm := func() bool { return slices.Contains(a.alarmKinds(t), "guest-unregistered") }
 	eventually(t, "an alarm", alarm)
 	if _, err := a.Create(ctx, []byte("{name: web, memory: 16M}")); err != nil {
 		t.Fatal(err)
 	}
-	want(t, "a name that is taken", of(a.Register(ctx, "web", api.Registration{})), api.Conflict, "--name")
-	want(t, "another guest", of(a.Register(ctx, "nosuch", api.Registration{})), api.NotFound, "no files")
+	wantError(t, "a name that is taken", errOf(a.Register(ctx, "web", api.Registration{})), api.Conflict, "--name")
+	wantError(t, "another guest", errOf(a.Register(ctx, "nosuch", api.Registration{})), api.NotFound, "no files")
 	v, err := a.Register(ctx, was.UUID, api.Registration{Name: "web2"})
 	if err != nil || v.UUID != was.UUID || v.Name != "web2" || v.State != "stopped" || v.Owner != "a" || v.Memory != was.Memory {
 		t.Fatalf("%+v, %v", v, err)
 	}
-	if now, err := a.VM(ctx, "web2"); err != nil || mac(now) != mac(spec) {
-		t.Errorf("its card was %s, and is %s, %v", mac(spec), mac(now), err)
+	if now, err := a.VM(ctx, "web2"); err != nil || firstMAC(now) != firstMAC(spec) {
+		t.Errorf("its card was %s, and is %s, %v", firstMAC(spec), firstMAC(now), err)
 	}
-	holds(t, disk)
+	wantDiskData(t, disk)
 	eventually(t, "the alarm to end", func() bool { return !alarm() })
-	want(t, "once more", of(a.Register(ctx, "web2", api.Registration{})), api.Conflict, "known")
+	wantError(t, "once more", errOf(a.Register(ctx, "web2", api.Registration{})), api.Conflict, "known")
 	if err := a.Remove(ctx, "web2", false); err != nil {
 		t.Error(err)
 	}

@@ -9,17 +9,17 @@ import (
 )
 
 // restartWithoutDatabase stops the agent, deletes its database and returns a new agent.
-func (a *agent) forget(t *testing.T) *agent {
+func (a *agent) restartWithoutDatabase(t *testing.T) *agent {
 	t.Helper()
 	a.stop()
 	if err := os.Remove(filepath.Join(a.config.StateDir, "vmctl.db")); err != nil {
 		t.Fatal(err)
 	}
-	return nodeRun(t, a.config)
+	return runAgent(t, a.config)
 }
 
 // createWithData creates a guest and writes a marker to its disk.
-func (a *agent) precious(t *testing.T, spec string) (v api.VM, disk string) {
+func (a *agent) createWithData(t *testing.T, spec string) (v api.VM, disk string) {
 	t.Helper()
 	v, err := a.Create(t.Context(), []byte(spec))
 	if err != nil {
@@ -32,14 +32,14 @@ func (a *agent) precious(t *testing.T, spec string) (v api.VM, disk string) {
 	return v, disk
 }
 
-func holds(t *testing.T, disk string) {
+func wantDiskData(t *testing.T, disk string) {
 	t.Helper()
 	if data, err := os.ReadFile(disk); err != nil || string(data) != "precious" {
 		t.Errorf("the disk has %q, %v", data, err)
 	}
 }
 
-func mac(v api.VM) string {
+func firstMAC(v api.VM) string {
 	spec, _ := v.Spec.(map[string]any)
 	nics, _ := spec["nics"].([]any)
 	if len(nics) == 0 {
@@ -54,24 +54,24 @@ func mac(v api.VM) string {
 // and that the peer's record of the guest is honored.
 func TestRegisterInPair(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
-	_, disk := a.precious(t, "{name: web, memory: 16M, disks: [{size: 1M}]}")
+	_, disk := a.createWithData(t, "{name: web, memory: 16M, disks: [{size: 1M}]}")
 	eventually(t, "the label to be written", func() bool {
 		_, err := os.Stat(filepath.Join(filepath.Dir(filepath.Dir(disk)), "guest.json"))
 		return err == nil
 	})
-	a = a.forget(t)
-	want(t, "out of its cluster", of(a.Register(ctx, "web", api.Registration{})), api.Unsafe, "Node b may run the guest")
+	a = a.restartWithoutDatabase(t)
+	wantError(t, "out of its cluster", errOf(a.Register(ctx, "web", api.Registration{})), api.Unsafe, "Node b may run the guest")
 	if _, err := a.Join(ctx, b.addr, b.token(t)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the guest to be heard of", func() bool { return of(a.VM(ctx, "web")) == nil })
+	eventually(t, "the guest to be heard of", func() bool { return errOf(a.VM(ctx, "web")) == nil })
 	v, err := a.Register(ctx, "web", api.Registration{})
 	if err != nil || v.Owner != "a" || v.State != "stopped" || v.Epoch < 2 {
 		t.Fatalf("%+v, %v", v, err)
 	}
-	holds(t, disk)
+	wantDiskData(t, disk)
 	eventually(t, "the other node to know whose it is", func() bool {
 		seen, err := b.VM(ctx, "web")
 		return err == nil && seen.Owner == "a" && seen.Epoch == v.Epoch && seen.State == "stopped"
@@ -86,21 +86,21 @@ func TestRegisterInPair(t *testing.T) {
 
 // TestRemoveLostGuest checks that a guest can be removed after its host was replaced and no node
 // has its files.
-func TestRemoveLost(t *testing.T) {
+func TestRemoveLostGuest(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
-	_, disk := a.precious(t, "{name: web, memory: 16M, disks: [{size: 1M}]}")
+	_, disk := a.createWithData(t, "{name: web, memory: 16M, disks: [{size: 1M}]}")
 	a.stop()
 	if err := os.RemoveAll(filepath.Dir(filepath.Dir(disk))); err != nil {
 		t.Fatal(err)
 	}
-	a = a.forget(t)
+	a = a.restartWithoutDatabase(t)
 	if _, err := a.Join(ctx, b.addr, b.token(t)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the guest to be heard of", func() bool { return of(a.VM(ctx, "web")) == nil })
-	want(t, "without force", b.Remove(ctx, "web", false), api.Conflict, "vmctl vm rm web --force")
+	eventually(t, "the guest to be heard of", func() bool { return errOf(a.VM(ctx, "web")) == nil })
+	wantError(t, "without force", b.Remove(ctx, "web", false), api.Conflict, "vmctl vm rm web --force")
 	if err := b.Remove(ctx, "web", true); err != nil {
 		t.Fatal(err)
 	}
@@ -113,31 +113,31 @@ func TestRemoveLost(t *testing.T) {
 
 // TestRegisterCopiedGuest checks that registering files copied from another host needs
 // confirmation, because the guest may still run there.
-func TestRegisterOfAnother(t *testing.T) {
+func TestRegisterCopiedGuest(t *testing.T) {
 	t.Parallel()
 	a, b := startAgent(t, "a"), startAgent(t, "b")
 	ctx := t.Context()
-	v, disk := a.precious(t, "{name: web, memory: 16M, disks: [{size: 1M}]}")
-	there := filepath.Join(b.config.StateDir, "guests", v.UUID)
-	if err := os.CopyFS(there, os.DirFS(filepath.Dir(filepath.Dir(disk)))); err != nil {
+	v, disk := a.createWithData(t, "{name: web, memory: 16M, disks: [{size: 1M}]}")
+	copyDir := filepath.Join(b.config.StateDir, "guests", v.UUID)
+	if err := os.CopyFS(copyDir, os.DirFS(filepath.Dir(filepath.Dir(disk)))); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.CopyFS(there+".old", os.DirFS(there)); err != nil {
+	if err := os.CopyFS(copyDir+".old", os.DirFS(copyDir)); err != nil {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{"lost+found", "00000000-0000-4000-8000-000000000000/disks"} {
-		if err := os.MkdirAll(filepath.Join(filepath.Dir(there), dir), 0o700); err != nil {
+		if err := os.MkdirAll(filepath.Join(filepath.Dir(copyDir), dir), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want(t, "without a word", of(b.Register(ctx, v.UUID, api.Registration{})), api.Unsafe, "Node a may run the guest")
-	want(t, "a second copy", of(b.Register(ctx, v.UUID+".old", api.Registration{ConfirmPeerOff: true})), api.Conflict, "a copy of the directory")
-	want(t, "without a label", of(b.Register(ctx, "00000000-0000-4000-8000-000000000000", api.Registration{})), api.Conflict, "does not say")
+	wantError(t, "without a word", errOf(b.Register(ctx, v.UUID, api.Registration{})), api.Unsafe, "Node a may run the guest")
+	wantError(t, "a second copy", errOf(b.Register(ctx, v.UUID+".old", api.Registration{ConfirmPeerOff: true})), api.Conflict, "a copy of the directory")
+	wantError(t, "without a label", errOf(b.Register(ctx, "00000000-0000-4000-8000-000000000000", api.Registration{})), api.Conflict, "does not say")
 	if list, err := b.Unregistered(ctx); err != nil || len(list) != 3 {
 		t.Errorf("%+v, %v", list, err)
 	}
 	if _, err := b.Register(ctx, v.UUID, api.Registration{ConfirmPeerOff: true}); err != nil {
 		t.Error(err)
 	}
-	holds(t, filepath.Join(there, "disks", "disk0.raw"))
+	wantDiskData(t, filepath.Join(copyDir, "disks", "disk0.raw"))
 }

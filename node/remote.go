@@ -20,37 +20,37 @@ import (
 const purposeAPI = "api"
 
 // ownerWaitTimeout limits how long a request waits for its guest's owner to become known.
-const ownerBound = 2 * time.Second
+const ownerWaitTimeout = 2 * time.Second
 
 // Route implements api.Router. It returns a transport to the peer if the peer owns the named guest,
 // or nil if this node should handle the request.
 func (n *Node) Route(name string) (http.RoundTripper, error) {
-	g, err := n.guests.Named(name)
+	g, err := n.guests.Lookup(name)
 	if err != nil {
 		return nil, nil // the local handler reports "not found"
 	}
 	// A guest's record may arrive shortly before the heartbeat that names its owner.
-	wait, cancel := context.WithTimeout(context.Background(), ownerBound)
+	wait, cancel := context.WithTimeout(context.Background(), ownerWaitTimeout)
 	defer cancel()
 	owner := ""
 	_ = g.Await(wait, func(s *state.State) bool { owner = string(s.Owner); return owner != "" })
 	if owner == n.config.Name || owner == "" {
 		return nil, nil
 	}
-	if !n.core.PeerHeard() {
+	if !n.core.IsPeerReachable() {
 		return nil, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", name, owner).
 			WithHint("See `vmctl ha why %s`.", name)
 	}
-	return n.toPeer(), nil
+	return n.peerTransport(), nil
 }
 
 // peerTransport returns an HTTP transport to the peer's agent.
-func (n *Node) toPeer() http.RoundTripper {
-	return &http.Transport{DisableKeepAlives: true, DialContext: dialFor(n.members, purposeAPI)}
+func (n *Node) peerTransport() http.RoundTripper {
+	return &http.Transport{DisableKeepAlives: true, DialContext: peerDialer(n.members, purposeAPI)}
 }
 
 // peerDialer returns a DialContext function that connects to the peer for the given purpose.
-func dialFor(members *cluster.Members, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
+func peerDialer(members *cluster.Members, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := members.Dial(ctx, purpose, "", wire.Options{})
 		if err != nil {
@@ -67,20 +67,20 @@ func (n *Node) serveAPI(ctx context.Context, conn *wire.Conn, hello wire.Hello) 
 
 func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *slog.Logger) {
 	raw := conn.Raw()
-	one := &oneConn{conn: raw, done: make(chan struct{}), addr: raw.LocalAddr()}
+	listener := &singleConnListener{conn: raw, done: make(chan struct{}), addr: raw.LocalAddr()}
 	server := &http.Server{
 		Handler:           handler,
 		ReadHeaderTimeout: 10 * time.Second,
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ConnState: func(_ net.Conn, state http.ConnState) {
 			if state == http.StateClosed {
-				one.Close()
+				listener.Close()
 			}
 		},
 	}
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
-	if err := server.Serve(one); err != nil && !errors.Is(err, net.ErrClosed) {
+	if err := server.Serve(listener); err != nil && !errors.Is(err, net.ErrClosed) {
 		log.Debug("request of the peer ended", "error", err)
 	}
 	_ = server.Close()
@@ -89,17 +89,17 @@ func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *
 // singleConnListener is a net.Listener that yields one connection. Further calls to Accept block
 // until the connection is closed, so the server also waits for a hijacked connection such as a
 // console.
-type oneConn struct {
-	conn net.Conn
-	addr net.Addr
-	once sync.Once
-	shut sync.Once
-	done chan struct{}
+type singleConnListener struct {
+	conn       net.Conn
+	addr       net.Addr
+	acceptOnce sync.Once
+	closeOnce  sync.Once
+	done       chan struct{}
 }
 
-func (l *oneConn) Accept() (net.Conn, error) {
+func (l *singleConnListener) Accept() (net.Conn, error) {
 	var conn net.Conn
-	l.once.Do(func() { conn = &closing{Conn: l.conn, closed: l.Close} })
+	l.acceptOnce.Do(func() { conn = &closeNotifyConn{Conn: l.conn, onClose: l.Close} })
 	if conn != nil {
 		return conn, nil
 	}
@@ -107,29 +107,29 @@ func (l *oneConn) Accept() (net.Conn, error) {
 	return nil, net.ErrClosed
 }
 
-func (l *oneConn) Close() error {
-	l.shut.Do(func() { close(l.done) })
+func (l *singleConnListener) Close() error {
+	l.closeOnce.Do(func() { close(l.done) })
 	return nil
 }
 
-func (l *oneConn) Addr() net.Addr { return l.addr }
+func (l *singleConnListener) Addr() net.Addr { return l.addr }
 
-type closing struct {
+type closeNotifyConn struct {
 	net.Conn
-	closed func() error
+	onClose func() error
 }
 
-func (c *closing) Close() error {
-	defer c.closed()
+func (c *closeNotifyConn) Close() error {
+	defer c.onClose()
 	return c.Conn.Close()
 }
 
 // peerIdleTimeout is how long an idle connection to the peer's agent is kept for reuse. Callers
 // that wait for a guest poll frequently, and each new connection costs both hosts milliseconds.
-const peerIdle = time.Second
+const peerIdleTimeout = time.Second
 
 // peerClient returns an API client for the peer's agent.
 func (n *Node) peerClient() *api.Client {
 	other, _ := n.members.Peer()
-	return api.NewRemoteClient(other.Name, &http.Transport{IdleConnTimeout: peerIdle, DialContext: dialFor(n.members, purposeAPI)})
+	return api.NewRemoteClient(other.Name, &http.Transport{IdleConnTimeout: peerIdleTimeout, DialContext: peerDialer(n.members, purposeAPI)})
 }

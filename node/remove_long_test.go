@@ -12,7 +12,7 @@ import (
 
 // TestRemoveWhileStarting checks that a starting guest can be removed only by force, and that no
 // orphaned QEMU remains.
-func TestRemoveWhileItIsStarted(t *testing.T) {
+func TestRemoveWhileStarting(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -20,27 +20,27 @@ func TestRemoveWhileItIsStarted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	endAfter(t, v.UUID)
+	killQEMUOnCleanup(t, v.UUID)
 	started := make(chan error, 1)
-	go func() { started <- of(a.Act(ctx, "web", api.Start, 0)) }()
-	eventually(t, "a QEMU", func() bool { return len(qemus(t, v.UUID, 0)) > 0 })
-	bound, cancel := context.WithTimeout(ctx, 30*time.Second)
+	go func() { started <- errOf(a.Act(ctx, "web", api.Start, 0)) }()
+	eventually(t, "a QEMU", func() bool { return len(qemuPIDs(t, v.UUID, 0)) > 0 })
+	removeCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	want(t, "remove a guest that is being started", a.Remove(bound, "web", false), api.Conflict, "it is running")
+	wantError(t, "remove a guest that is being started", a.Remove(removeCtx, "web", false), api.Conflict, "it is running")
 	if err := <-started; err != nil {
 		t.Errorf("the start: %v", err)
 	}
 	if err := a.Remove(ctx, "web", true); err != nil {
 		t.Error(err)
 	}
-	wantNothingOf(t, a, v.UUID)
+	wantFullyRemoved(t, a, v.UUID)
 }
 
 // TestRemoveFrozen checks that removing a frozen guest leaves no process, although the agent cannot
 // adopt the guest without a lease.
 func TestRemoveFrozen(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	if _, err := a.SetMode(ctx, api.ModeChange{Mode: "bias", Bias: "b"}); err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ func TestRemoveFrozen(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	endAfter(t, v.UUID)
+	killQEMUOnCleanup(t, v.UUID)
 	if _, err := a.Act(ctx, "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -59,9 +59,9 @@ func TestRemoveFrozen(t *testing.T) {
 		return err == nil && v.State == "frozen"
 	})
 	a.stop()
-	a = nodeRun(t, a.config)
+	a = runAgent(t, a.config)
 	if err := a.Remove(ctx, "web", true); err != nil {
 		t.Error(err)
 	}
-	wantNothingOf(t, a, v.UUID)
+	wantFullyRemoved(t, a, v.UUID)
 }

@@ -10,9 +10,9 @@ import (
 
 // TestInterruptedRemoval checks that the next agent completes a removal that was interrupted at
 // either step.
-func TestRemovalCutOff(t *testing.T) {
+func TestInterruptedRemoval(t *testing.T) {
 	t.Parallel()
-	for name, half := range map[string]func(*store.Tx, string) error{
+	for name, partialRemoval := range map[string]func(*store.Tx, string) error{
 		"forgotten by the lease core": func(tx *store.Tx, id string) error {
 			row, err := records.Leases.Get(tx, id)
 			if err == nil {
@@ -42,23 +42,23 @@ func TestRemovalCutOff(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := db.Update(func(tx *store.Tx) error { return half(tx, v.UUID) }); err != nil {
+			if err := db.Update(func(tx *store.Tx) error { return partialRemoval(tx, v.UUID) }); err != nil {
 				t.Fatal(err)
 			}
 			if err := db.Close(); err != nil {
 				t.Fatal(err)
 			}
-			a = nodeRun(t, a.config)
+			a = runAgent(t, a.config)
 			eventually(t, "the guest's files to be gone", func() bool { return len(a.files(t)) == 0 })
-			wantNothingOf(t, a, v.UUID)
+			wantFullyRemoved(t, a, v.UUID)
 		})
 	}
 }
 
 // wantFullyRemoved checks that the node's only guest left no process, file or record behind.
-func wantNothingOf(t *testing.T, a *agent, uuid string) {
+func wantFullyRemoved(t *testing.T, a *agent, uuid string) {
 	t.Helper()
-	if left := qemus(t, uuid, 0); len(left) > 0 {
+	if left := qemuPIDs(t, uuid, 0); len(left) > 0 {
 		t.Errorf("processes %v are left", left)
 	}
 	if left := a.files(t); len(left) > 0 {

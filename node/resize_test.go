@@ -17,7 +17,7 @@ import (
 // rejected resize changes nothing.
 func TestResizeStopped(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	outside := filepath.Join(t.TempDir(), "outside")
 	if err := os.WriteFile(outside, make([]byte, 1<<20), 0o600); err != nil {
@@ -54,7 +54,7 @@ func TestResizeStopped(t *testing.T) {
 		v, err := client.ResizeDisk(ctx, "web", step.disk, step.size)
 		switch {
 		case step.code != "":
-			want(t, what, err, step.code, step.say)
+			wantError(t, what, err, step.code, step.say)
 		case err != nil:
 			t.Errorf("%s: %v", what, err)
 		case step.force != (len(v.Warnings) > 0):
@@ -65,16 +65,16 @@ func TestResizeStopped(t *testing.T) {
 			t.Errorf("%s: it has %d bytes, want %d, %v", what, info.VirtualSize, step.is, err)
 		}
 		for _, n := range []*agent{a, b} {
-			if said := n.specSize(t, "web", step.disk); said != step.spec {
-				t.Errorf("%s: on %s the spec says %v, want %v", what, n.config.Name, said, step.spec)
+			if got := n.specSize(t, "web", step.disk); got != step.spec {
+				t.Errorf("%s: on %s the spec says %v, want %v", what, n.config.Name, got, step.spec)
 			}
 		}
 	}
 	if info, err := (disk.Tool{}).Info(ctx, paths["p"]); err != nil || info.ActualSize < 4<<20 {
 		t.Errorf("the preallocated one takes %d bytes, %v", info.ActualSize, err)
 	}
-	want(t, "no such disk", of(a.ResizeDisk(ctx, "web", "x", "1G")), api.NotFound, "r, q, o, p")
-	want(t, "no such guest", of(a.ResizeDisk(ctx, "db", "r", "1G")), api.NotFound, "vm ls")
+	wantError(t, "no such disk", errOf(a.ResizeDisk(ctx, "web", "x", "1G")), api.NotFound, "r, q, o, p")
+	wantError(t, "no such guest", errOf(a.ResizeDisk(ctx, "db", "r", "1G")), api.NotFound, "vm ls")
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool {
 		cluster, err := a.Cluster(ctx)
@@ -83,7 +83,7 @@ func TestResizeStopped(t *testing.T) {
 	if _, err := a.ResizeDisk(ctx, "web", "r", "+1M"); err != nil || a.specSize(t, "web", "r") != 21*vm.MiB {
 		t.Errorf("without the peer: %v", err)
 	}
-	b = nodeRun(t, b.config)
+	b = runAgent(t, b.config)
 	eventually(t, "the peer to hear of it", func() bool { return b.specSize(t, "web", "r") == 21*vm.MiB })
 	if kinds := strings.Join(a.eventKinds(t), " "); !strings.Contains(kinds, "disk-resized") || !strings.Contains(kinds, "overcommitted") {
 		t.Errorf("events: %s", kinds)

@@ -14,7 +14,7 @@ import (
 
 // TestStopWhileRestarting checks that a guest stopped while its restart policy is starting it is
 // down when the command returns, and stays down.
-func TestStopWhileItIsStarted(t *testing.T) {
+func TestStopWhileRestarting(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -29,22 +29,22 @@ func TestStopWhileItIsStarted(t *testing.T) {
 	if err := syscall.Kill(v.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a new QEMU", func() bool { return len(qemus(t, v.UUID, v.PID)) > 0 })
+	eventually(t, "a new QEMU", func() bool { return len(qemuPIDs(t, v.UUID, v.PID)) > 0 })
 	if v, err = a.Act(ctx, "web", api.Stop, 100*time.Millisecond); err != nil || v.State != "stopped" || v.Run {
 		t.Errorf("stopped: %s, wanted %v, %v", v.State, v.Run, err)
 	}
-	if said := strings.Join(v.Warnings, "; "); said != "web did not shut down within 100ms and was ended by force" {
-		t.Errorf("a guest that ignores its power button: %q", said)
+	if warnings := strings.Join(v.Warnings, "; "); warnings != "web did not shut down within 100ms and was ended by force" {
+		t.Errorf("a guest that ignores its power button: %q", warnings)
 	}
-	if left := qemus(t, v.UUID, 0); len(left) > 0 {
+	if left := qemuPIDs(t, v.UUID, 0); len(left) > 0 {
 		t.Errorf("it runs: processes %v", left)
 	}
 }
 
 // killQEMUOnCleanup kills any QEMU process of the guest that a failed test leaves behind.
-func endAfter(t *testing.T, uuid string) {
+func killQEMUOnCleanup(t *testing.T, uuid string) {
 	t.Cleanup(func() {
-		for _, pid := range qemus(t, uuid, 0) {
+		for _, pid := range qemuPIDs(t, uuid, 0) {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 	})
@@ -53,7 +53,7 @@ func endAfter(t *testing.T, uuid string) {
 // TestCanceledRequests checks that canceling a start, or a kill of a starting guest, leaves no
 // guest running against its desired state. It also checks that a canceled stop that the guest
 // ignores can be undone by a start.
-func TestBrokenOff(t *testing.T) {
+func TestCanceledRequests(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -62,26 +62,26 @@ func TestBrokenOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = a.Remove(context.Background(), "web", true) })
-	breakOff := func(verb api.Verb, when func() bool) error {
+	actAndCancel := func(verb api.Verb, when func() bool) error {
 		t.Helper()
-		leaving, leave := context.WithCancel(ctx)
-		defer leave()
+		requestCtx, cancel := context.WithCancel(ctx)
+		defer cancel()
 		done := make(chan error)
-		go func() { _, err := a.Act(leaving, "web", verb, 0); done <- err }()
+		go func() { _, err := a.Act(requestCtx, "web", verb, 0); done <- err }()
 		eventually(t, "the time to leave", when)
-		leave()
+		cancel()
 		return <-done
 	}
 	unwanted := func() bool { v, err := a.VM(ctx, "web"); return err == nil && !v.Run }
 	off := func() bool {
 		v, err := a.VM(ctx, "web")
-		return err == nil && !v.Run && v.State == "stopped" && len(qemus(t, v.UUID, 0)) == 0
+		return err == nil && !v.Run && v.State == "stopped" && len(qemuPIDs(t, v.UUID, 0)) == 0
 	}
 	up := func() bool { v, err := a.VM(ctx, "web"); return err == nil && v.Run && v.State == "running" }
-	wished := func() bool { v, err := a.VM(ctx, "web"); return err == nil && v.Run }
-	begun := func() bool { return len(qemus(t, v.UUID, 0)) > 0 }
+	wanted := func() bool { v, err := a.VM(ctx, "web"); return err == nil && v.Run }
+	begun := func() bool { return len(qemuPIDs(t, v.UUID, 0)) > 0 }
 	for rounds := 1; ; rounds++ {
-		_ = breakOff(api.Start, begun)
+		_ = actAndCancel(api.Start, begun)
 		eventually(t, "the guest to be off after a start that was broken off", func() bool { return off() || up() })
 		if off() {
 			break
@@ -90,7 +90,7 @@ func TestBrokenOff(t *testing.T) {
 			t.Fatal("no start could be broken off")
 		}
 		if rounds == 3 { // on a busy host the guest is up before its process is found
-			begun = wished
+			begun = wanted
 		}
 		// The guest was up before the request was canceled, although the client may not have seen
 		// the reply.
@@ -106,21 +106,21 @@ func TestBrokenOff(t *testing.T) {
 	if err := syscall.Kill(v.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a new QEMU", func() bool { return len(qemus(t, v.UUID, v.PID)) > 0 })
-	_ = breakOff(api.Kill, unwanted)
+	eventually(t, "a new QEMU", func() bool { return len(qemuPIDs(t, v.UUID, v.PID)) > 0 })
+	_ = actAndCancel(api.Kill, unwanted)
 	eventually(t, "the guest to be off after a kill that was broken off", off)
 
 	if _, err = a.Act(ctx, "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
-	_ = breakOff(api.Stop, unwanted) // the guest has no OS to handle the power button
+	_ = actAndCancel(api.Stop, unwanted) // the guest has no OS to handle the power button
 	if v, err = a.Act(ctx, "web", api.Start, 0); err != nil || !v.Run || v.State != "running" {
 		t.Errorf("a stop that was taken back: %s, wanted %t, %v", v.State, v.Run, err)
 	}
 }
 
 // TestChangeWhileStarting checks that the hardware of a starting guest cannot be changed.
-func TestChangeWhileItIsStarted(t *testing.T) {
+func TestChangeWhileStarting(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -138,31 +138,31 @@ func TestChangeWhileItIsStarted(t *testing.T) {
 	if err := syscall.Kill(v.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a new QEMU", func() bool { return len(qemus(t, v.UUID, v.PID)) > 0 })
-	want(t, "change a guest that is being started", of(a.Change(ctx, "web", []byte("{memory: 96M}"))), api.Conflict, "only while it is stopped")
+	eventually(t, "a new QEMU", func() bool { return len(qemuPIDs(t, v.UUID, v.PID)) > 0 })
+	wantError(t, "change a guest that is being started", errOf(a.Change(ctx, "web", []byte("{memory: 96M}"))), api.Conflict, "only while it is stopped")
 }
 
 // TestShutdownWhileGuestStarts checks that a node shutdown also stops a guest that was still
 // starting.
-func TestShutdownWhileOneIsStarted(t *testing.T) {
+func TestShutdownWhileGuestStarts(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
+	config := newConfig(t, "a")
 	config.ShutdownTimeout = 10 * time.Second // the guest has no OS to handle the power button
-	a := nodeRun(t, config)
+	a := runAgent(t, config)
 	ctx := t.Context()
 	v, err := a.Create(ctx, []byte("{name: web, memory: 64M}"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	endAfter(t, v.UUID)
+	killQEMUOnCleanup(t, v.UUID)
 	go func() { _, _ = a.Act(ctx, "web", api.Start, 0) }()
-	eventually(t, "a QEMU", func() bool { return len(qemus(t, v.UUID, 0)) > 0 })
+	eventually(t, "a QEMU", func() bool { return len(qemuPIDs(t, v.UUID, 0)) > 0 })
 	report, err := a.Shutdown(ctx)
 	if err != nil || len(report.Stopped) != 1 {
 		t.Errorf("%+v, %v", report, err)
 	}
 	a.stop()
-	if left := qemus(t, v.UUID, 0); len(left) > 0 {
+	if left := qemuPIDs(t, v.UUID, 0); len(left) > 0 {
 		t.Errorf("processes %v are left", left)
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // TestKillDuringStop checks that a kill does not wait for a pending stop of a guest that ignores
 // its power button.
-func TestKillWhileItShutsDown(t *testing.T) {
+func TestKillDuringStop(t *testing.T) {
 	t.Parallel()
 	a := startAgent(t, "a")
 	ctx := t.Context()
@@ -40,18 +40,18 @@ func TestKillWhileItShutsDown(t *testing.T) {
 }
 
 // qemuPIDs returns the PIDs of the guest's QEMU processes, omitting except.
-func qemus(t *testing.T, uuid string, but int) (pids []int) {
+func qemuPIDs(t *testing.T, uuid string, except int) (pids []int) {
 	t.Helper()
 	files, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, file := range files {
-		words, err := os.ReadFile(file)
-		if err != nil || !strings.Contains(string(words), fmt.Sprintf("-uuid\x00%s\x00", uuid)) || strings.Contains(string(words), "\x00guard\x00") {
+		cmdline, err := os.ReadFile(file)
+		if err != nil || !strings.Contains(string(cmdline), fmt.Sprintf("-uuid\x00%s\x00", uuid)) || strings.Contains(string(cmdline), "\x00guard\x00") {
 			continue
 		}
-		if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil && pid != but {
+		if pid, err := strconv.Atoi(filepath.Base(filepath.Dir(file))); err == nil && pid != except {
 			pids = append(pids, pid)
 		}
 	}

@@ -38,7 +38,7 @@ func BenchmarkDefinedGuests(b *testing.B) {
 		for range created {
 			level := []string{"none", "resume"}[defined/2%2]
 			spec := fmt.Appendf(nil, "{name: g%04d, memory: 64M, disks: [{size: 1M}], nics: [{type: user}], protection: {level: %s}}", defined, level)
-			succeed(b, of(nodes[defined%2].Create(ctx, spec)))
+			mustSucceed(b, errOf(nodes[defined%2].Create(ctx, spec)))
 			defined++
 		}
 		return time.Since(began) / created
@@ -50,9 +50,9 @@ func BenchmarkDefinedGuests(b *testing.B) {
 				n.cloneGuests(b, (count-created-defined)/2)
 			}
 			defined = count - created
-			await(b, "the nodes to know each other's guests", func() bool { return knowsAll(a, defined) && knowsAll(nodes[1], defined) })
+			await(b, "the nodes to know each other's guests", func() bool { return listsAllGuests(a, defined) && listsAllGuests(nodes[1], defined) })
 			perCreate := create(b)
-			listsAll := func() bool { return knowsAll(a, count) }
+			listsAll := func() bool { return listsAllGuests(a, count) }
 			await(b, "all guests to be listed", listsAll)
 			b.Run("ls", func(b *testing.B) {
 				for b.Loop() {
@@ -64,7 +64,7 @@ func BenchmarkDefinedGuests(b *testing.B) {
 			})
 			b.Run("status", func(b *testing.B) {
 				for b.Loop() {
-					succeed(b, of(a.Status(ctx)))
+					mustSucceed(b, errOf(a.Status(ctx)))
 				}
 			})
 			b.Run("idle", func(b *testing.B) {
@@ -89,7 +89,7 @@ func BenchmarkDefinedGuests(b *testing.B) {
 
 // listsAllGuests reports whether the node lists count guests, all stopped. The peer's guests count
 // as stopped only once the peer has responded.
-func knowsAll(a *benchAgent, count int) bool {
+func listsAllGuests(a *benchAgent, count int) bool {
 	list, err := a.VMs(context.Background())
 	return err == nil && len(list) == count && !slices.ContainsFunc(list, func(v api.VM) bool { return v.State != "stopped" })
 }
@@ -99,25 +99,25 @@ func knowsAll(a *benchAgent, count int) bool {
 func (a *benchAgent) cloneGuests(b *testing.B, count int) {
 	a.stop()
 	db, err := store.Open(filepath.Join(a.config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
-	succeed(b, err)
-	succeed(b, db.Update(func(tx *store.Tx) error {
+	mustSucceed(b, err)
+	mustSucceed(b, db.Update(func(tx *store.Tx) error {
 		leases, err := records.Leases.List(tx, "")
-		succeed(b, err)
+		mustSucceed(b, err)
 		known := len(leases)
 		leases = slices.DeleteFunc(leases, func(row store.Row[ha.Record]) bool { return string(row.Value.Owner) != a.config.Name })
 		for i := range count {
 			lease := leases[i%len(leases)].Value
 			row, err := records.Guests.Get(tx, string(lease.Guest))
-			succeed(b, err)
+			mustSucceed(b, err)
 			id := fmt.Sprintf("%s%07x-0000-4000-8000-000000000000", a.config.Name, known+i)
 			lease.Guest, row.Value.Spec.UUID, row.Value.Spec.Name = ha.GuestID(id), id, "g"+id[:8]
-			succeed(b, of(records.Guests.Create(tx, id, row.Value)))
-			succeed(b, of(records.Leases.PutEpoch(tx, id, lease, lease.Epoch)))
-			succeed(b, os.MkdirAll(vm.NewLayout(a.config.StateDir, "", "", id).Disks(), 0o700))
+			mustSucceed(b, errOf(records.Guests.Create(tx, id, row.Value)))
+			mustSucceed(b, errOf(records.Leases.PutEpoch(tx, id, lease, lease.Epoch)))
+			mustSucceed(b, os.MkdirAll(vm.NewLayout(a.config.StateDir, "", "", id).Disks(), 0o700))
 		}
 		return nil
 	}))
-	succeed(b, db.Close())
+	mustSucceed(b, db.Close())
 	a.start(b)
 }
 
@@ -129,9 +129,9 @@ type benchAgent struct {
 
 func newBenchAgent(b *testing.B, name string) *benchAgent {
 	root, err := os.MkdirTemp("", "n") // a short path, for sockets
-	succeed(b, err)
+	mustSucceed(b, err)
 	ram, err := os.MkdirTemp("/dev/shm", "n")
-	succeed(b, err)
+	mustSucceed(b, err)
 	a := &benchAgent{config: node.Config{
 		Name: name, StateDir: filepath.Join(root, "s"), RuntimeDir: filepath.Join(root, "r"), RAMDir: ram, Listen: freeAddr(b), Accel: "tcg",
 	}}
@@ -164,10 +164,10 @@ func serveUntilStopped(b *testing.B, serve func(ctx context.Context, ready func(
 
 func formPair(b *testing.B, first, second *benchAgent) {
 	ctx, dir, addr := b.Context(), b.TempDir(), freeAddr(b)
-	succeed(b, of(first.Init(ctx, "shop")))
+	mustSucceed(b, errOf(first.Init(ctx, "shop")))
 	token, err := first.NewToken(ctx)
-	succeed(b, err)
-	succeed(b, of(second.Join(ctx, first.config.Listen, token.Token)))
+	mustSucceed(b, err)
+	mustSucceed(b, errOf(second.Join(ctx, first.config.Listen, token.Token)))
 	b.Cleanup(serveUntilStopped(b, func(ctx context.Context, ready func()) error {
 		return witness.Run(ctx, witness.Config{
 			Name: "w", StateDir: dir, Listen: addr, Log: slog.New(slog.DiscardHandler),
@@ -179,8 +179,8 @@ func formPair(b *testing.B, first, second *benchAgent) {
 		return err == nil && len(cluster.Members) == 2 && cluster.Members[0].Reachable && cluster.Members[1].Reachable
 	})
 	secret, err := witness.ReadToken(dir)
-	succeed(b, err)
-	succeed(b, of(first.AddWitness(ctx, addr, secret)))
+	mustSucceed(b, err)
+	mustSucceed(b, errOf(first.AddWitness(ctx, addr, secret)))
 }
 
 func await(b *testing.B, what string, test func() bool) {
@@ -192,7 +192,7 @@ func await(b *testing.B, what string, test func() bool) {
 	}
 }
 
-func succeed(b *testing.B, err error) {
+func mustSucceed(b *testing.B, err error) {
 	b.Helper()
 	if err != nil {
 		b.Fatal(err)
@@ -201,6 +201,6 @@ func succeed(b *testing.B, err error) {
 
 func cpuTime(b *testing.B) time.Duration {
 	var usage syscall.Rusage
-	succeed(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	mustSucceed(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }

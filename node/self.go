@@ -19,48 +19,48 @@ import (
 // backend returns the implementations behind the API's routes.
 func (n *Node) backend() *api.Backend {
 	return &api.Backend{
-		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.Holder{Commands: n.commands},
+		Node: n.config.Name, Machines: n.commands, Operator: n.commands, Observer: n.commands, Verifier: n.commands, KeptExporter: n.commands, Migrator: n.migration, Resizer: n.commands, DiskMover: &service.DiskMover{Commands: n.commands}, Holder: &service.FTBenchmark{Commands: n.commands},
 		Clusters: n.cluster, Witnesses: n.cluster, Thirds: n.cluster, Hosts: n, Router: n, Registrar: n.register, Log: n.log,
-		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: measuresOf(n), Historian: n.history,
-		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.Outlook{Commands: n.commands},
+		Snapshotter: n.snapshotter, Backups: n.backups, Measurer: newMeasures(n), Historian: n.history,
+		Gatekeeper: n.console, Balancer: n.balancing, Forecaster: service.Forecaster{Commands: n.commands},
 		Adopted:  n.adopted,
 		Alarmer:  service.Alarms{Commands: n.commands},
-		Fitter:   &service.Hardware{Commands: service.Beside{Commands: n.commands}},
+		Fitter:   &service.Hardware{Commands: service.InternalAPI{Commands: n.commands}},
 		Images:   &service.Images{Library: &disk.Library{Dir: filepath.Join(n.config.StateDir, "images")}},
-		Exporter: &backup.Exports{Commands: service.Beside{Commands: n.commands}, Snapshots: n.snapshotter},
+		Exporter: &backup.Exports{Commands: service.InternalAPI{Commands: n.commands}, Snapshots: n.snapshotter},
 	}
 }
 
 // newMeasures returns the source of metrics for this node and its guests.
-func measuresOf(n *Node) *service.Measures {
-	return &service.Measures{Commands: service.Beside{Commands: n.commands}}
+func newMeasures(n *Node) *service.Monitor {
+	return &service.Monitor{Commands: service.InternalAPI{Commands: n.commands}}
 }
 
 // advertisedInfo returns the capabilities, resources and guest states that this node advertises to
 // the peer.
-func (n *Node) describeSelf() cluster.Info {
-	info := cluster.Info{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.Maintenance() || n.down(), Running: []string{}, Standbys: map[string]records.Standby{}, Fallbacks: map[string]records.Fallback{}, Lacks: map[string]string{}}
-	info.Alarm, _ = n.alarms.Standing()
+func (n *Node) advertisedInfo() cluster.NodeInfo {
+	info := cluster.NodeInfo{CPUs: n.host.CPUs, Memory: int64(n.host.Memory), Maintenance: n.self.InMaintenance() || n.isShuttingDown(), Running: []string{}, Standbys: map[string]records.Standby{}, Fallbacks: map[string]records.Fallback{}, Lacks: map[string]string{}}
+	info.Alarm, _ = n.alarms.MigrationBlockers()
 	info.Lists = true
-	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.Additions
+	info.Moves, info.Snapshots, info.Holds, info.Words = true, true, true, vm.NewSpecFields
 	info.Buckets = true
 	info.Ledgers = true
-	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Offers.Known(), true, int64(n.commands.Files()), n.config.Advertise
+	info.QEMU, info.Grows, info.Files, info.Addr = n.host.Capabilities.Cached(), true, int64(n.commands.RAMDirSize()), n.config.Advertise
 	if free, err := n.commands.Space.Free(n.config.StateDir); err == nil {
-		info.Room, info.Short = free, n.commands.Space.Short()
+		info.Room, info.Short = free, n.commands.Space.Shortfall()
 	}
-	if bridges, err := network.Leading(); err == nil {
+	if bridges, err := network.BridgesWithUplink(); err == nil {
 		info.Leading = bridges
 	}
 	for _, g := range n.guests.List() {
 		if g.IsRunning() {
 			info.Running = append(info.Running, g.ID)
 		}
-		now := g.Now()
-		if now.Lacks != "" && !now.Mine() {
-			info.Lacks[g.ID] = now.Lacks
+		now := g.State()
+		if now.MissingPrerequisites != "" && !now.IsOwner() {
+			info.Lacks[g.ID] = now.MissingPrerequisites
 		}
-		if s, ok := replication.Waiting(&now); ok {
+		if s, ok := replication.StandbyStatus(&now); ok {
 			info.Standbys[g.ID] = s
 		}
 		if f, ok := replication.Fallback(&now); ok {
@@ -74,14 +74,14 @@ func (n *Node) describeSelf() cluster.Info {
 func (n *Node) describe() api.Node {
 	own := 0
 	for _, g := range n.guests.List() {
-		if g.IsMine() {
+		if g.IsOwner() {
 			own++
 		}
 	}
 	return api.Node{
 		Name: n.config.Name, Version: n.config.Version, PID: os.Getpid(), Started: api.Time{Time: n.started}, Listen: n.config.Listen,
-		Accel: n.accelerator().Accel, QEMU: n.qemu, CPUs: n.host.CPUs, MemoryBytes: int64(n.host.Memory),
-		Maintenance: n.self.Maintenance(), Guests: own, Alarms: n.alarms.List(),
+		Accel: n.accelerator().Accel, QEMU: n.qemuVersion, CPUs: n.host.CPUs, MemoryBytes: int64(n.host.Memory),
+		Maintenance: n.self.InMaintenance(), Guests: own, Alarms: n.alarms.List(),
 		Notify: n.notifyTargets(), Watchdog: n.watchdog.Device(context.Background()), WatchdogLeaseSeconds: n.watchdog.ShortestLease().Seconds(),
 	}
 }

@@ -21,14 +21,14 @@ import (
 )
 
 // webhookRecorder is a webhook server that records the notifications it receives.
-type ear struct {
+type webhookRecorder struct {
 	*httptest.Server
-	mu    sync.Mutex
-	heard []string
+	mu       sync.Mutex
+	received []string
 }
 
-func newEar(t *testing.T) *ear {
-	e := &ear{}
+func newWebhookRecorder(t *testing.T) *webhookRecorder {
+	e := &webhookRecorder{}
 	e.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var d events.Delivery
 		if err := json.NewDecoder(r.Body).Decode(&d); err != nil {
@@ -36,29 +36,29 @@ func newEar(t *testing.T) *ear {
 		}
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.heard = append(e.heard, strings.TrimPrefix(d.VM+"/", "/")+d.Kind+string(d.State))
+		e.received = append(e.received, strings.TrimPrefix(d.VM+"/", "/")+d.Kind+string(d.State))
 	}))
 	t.Cleanup(e.Close)
 	return e
 }
 
-func (e *ear) has(word string) func() bool {
+func (e *webhookRecorder) has(entry string) func() bool {
 	return func() bool {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		return slices.Contains(e.heard, word)
+		return slices.Contains(e.received, entry)
 	}
 }
 
 // all returns the received notifications, separated by spaces.
-func (e *ear) all() string {
+func (e *webhookRecorder) all() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return strings.Join(e.heard, " ")
+	return strings.Join(e.received, " ")
 }
 
 // alarmKinds returns the kinds of the node's active alarms.
-func (a *agent) alarms(t *testing.T) (kinds []string) {
+func (a *agent) alarmKinds(t *testing.T) (kinds []string) {
 	t.Helper()
 	status, err := a.Status(t.Context())
 	if err != nil {
@@ -84,7 +84,7 @@ func (a *agent) eventKinds(t *testing.T) (kinds []string) {
 }
 
 // waitForPeers waits until each agent reports both nodes as reachable.
-func hear(t *testing.T, agents ...*agent) {
+func waitForPeers(t *testing.T, agents ...*agent) {
 	t.Helper()
 	for _, n := range agents {
 		eventually(t, "the nodes to hear each other", func() bool {
@@ -99,7 +99,7 @@ func hear(t *testing.T, agents ...*agent) {
 // notification identifies the failing targets.
 func TestNotifications(t *testing.T) {
 	t.Parallel()
-	ear := newEar(t)
+	recorder := newWebhookRecorder(t)
 	release := make(chan struct{})
 	hangs := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-release }))
 	defer hangs.Close()
@@ -110,17 +110,17 @@ func TestNotifications(t *testing.T) {
 	if err := os.WriteFile(program, []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	config := dirs(t, "a")
-	config.Notify = events.Config{
-		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: ear.URL, Least: events.NotifyAlarm}, {Exec: program, Least: events.NotifyAlarm},
+	config := newConfig(t, "a")
+	config.Notify = events.NotifyConfig{
+		{Webhook: hangs.URL, Timeout: time.Second}, {Webhook: recorder.URL, Least: events.NotifyAlarm}, {Exec: program, Least: events.NotifyAlarm},
 	}
-	a, b := nodeRun(t, config), startAgent(t, "b")
+	a, b := runAgent(t, config), startAgent(t, "b")
 	join(t, a, b)
 	b.stop()
-	eventually(t, "the webhook to hear of the failure", ear.has("peer-loston"))
-	b = nodeRun(t, b.config)
-	eventually(t, "the webhook to hear of the return", ear.has("peer-lostoff"))
-	if ear.has("agent-started")() {
+	eventually(t, "the webhook to hear of the failure", recorder.has("peer-loston"))
+	b = runAgent(t, b.config)
+	eventually(t, "the webhook to hear of the return", recorder.has("peer-lostoff"))
+	if recorder.has("agent-started")() {
 		t.Error("a webhook for alarms hears of everything")
 	}
 	eventually(t, "the program to have run", func() bool {
@@ -139,62 +139,62 @@ func TestNotifications(t *testing.T) {
 	if err != nil || len(tests) != 3 || tests[0].OK || !tests[1].OK || tests[2].OK || !strings.Contains(tests[2].Error, "exit status 1") {
 		t.Errorf("%+v, %v", tests, err)
 	}
-	if !ear.has("notify-test")() {
+	if !recorder.has("notify-test")() {
 		t.Error("the webhook did not hear of the test")
 	}
-	want(t, "a test without targets", of(b.NotifyTest(t.Context())), api.Conflict, "notify")
+	wantError(t, "a test without targets", errOf(b.NotifyTest(t.Context())), api.Conflict, "notify")
 }
 
 // TestNotificationsAfterRestart checks that the next agent delivers pending notifications, and
 // delivers none twice.
-func TestNotificationsAfterARestart(t *testing.T) {
+func TestNotificationsAfterRestart(t *testing.T) {
 	t.Parallel()
-	var away atomic.Bool
-	away.Store(true)
-	ear := newEar(t)
-	shut := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if away.Load() {
+	var unavailable atomic.Bool
+	unavailable.Store(true)
+	recorder := newWebhookRecorder(t)
+	flaky := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if unavailable.Load() {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
 		}
-		ear.Config.Handler.ServeHTTP(w, r)
+		recorder.Config.Handler.ServeHTTP(w, r)
 	}))
-	defer shut.Close()
-	config := dirs(t, "a")
-	config.Notify = events.Config{{Webhook: shut.URL}}
+	defer flaky.Close()
+	config := newConfig(t, "a")
+	config.Notify = events.NotifyConfig{{Webhook: flaky.URL}}
 	create := func(a *agent, name string) {
 		t.Helper()
 		if _, err := a.Create(t.Context(), []byte("{name: "+name+", memory: 64M}")); err != nil {
 			t.Fatal(err)
 		}
 	}
-	a := nodeRun(t, config)
+	a := runAgent(t, config)
 	create(a, "one")
 	a.stop()
-	away.Store(false)
+	unavailable.Store(false)
 	for _, name := range []string{"two", "three"} { // delivery is ordered, so the last event implies the others
-		a = nodeRun(t, config)
+		a = runAgent(t, config)
 		create(a, name)
-		eventually(t, name+" to be told", ear.has(name+"/guest-created"))
+		eventually(t, name+" to be told", recorder.has(name+"/guest-created"))
 		a.stop()
 	}
-	if got := ear.all(); !strings.HasPrefix(got, "agent-started ") || strings.Count(got, "one/guest-created agent-stopping") != 1 ||
+	if got := recorder.all(); !strings.HasPrefix(got, "agent-started ") || strings.Count(got, "one/guest-created agent-stopping") != 1 ||
 		strings.Count(got, "one/guest-created") != 1 || strings.Count(got, "two/guest-created") != 1 {
 		t.Errorf("told %q", got)
 	}
 }
 
-func TestNotifyThatCannotWork(t *testing.T) {
+func TestInvalidNotifyTarget(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
-	config.Notify = events.Config{{Exec: filepath.Join(t.TempDir(), "none")}}
-	a := nodeRun(t, config) // a missing program must not keep the agent from starting
+	config := newConfig(t, "a")
+	config.Notify = events.NotifyConfig{{Exec: filepath.Join(t.TempDir(), "none")}}
+	a := runAgent(t, config) // a missing program must not keep the agent from starting
 	if status, err := a.Status(t.Context()); err != nil || len(status.Node.Alarms) != 1 || !strings.Contains(status.Node.Alarms[0].Text, "notify: target 1: find the program") {
 		t.Errorf("%+v, %v", status.Node.Alarms, err)
 	}
 	a.stop()
 	file := filepath.Join(t.TempDir(), "c")
-	for text, say := range map[string]string{
+	for text, wantText := range map[string]string{
 		"notify: [{webhok: x}]":                           "webhok",
 		"notify: [{webhook: 'https://x/', syslog: true}]": "",
 	} {
@@ -202,34 +202,34 @@ func TestNotifyThatCannotWork(t *testing.T) {
 			t.Fatal(err)
 		}
 		config, err := node.ReadConfig(file)
-		if say != "" {
-			want(t, text, err, api.Usage, say)
+		if wantText != "" {
+			wantError(t, text, err, api.Usage, wantText)
 			continue
 		}
 		config.StateDir, config.RuntimeDir, config.RAMDir = t.TempDir(), t.TempDir(), t.TempDir()
-		want(t, text, refusedStart(t, config), api.Usage, "target 1")
+		wantError(t, text, startError(t, config), api.Usage, "target 1")
 	}
 }
 
 // TestGuestCountExcludesPeer checks that a node lists the peer's guests but does not count them as
 // its own.
-func TestGuestsOfANode(t *testing.T) {
+func TestGuestCountExcludesPeer(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	if _, err := b.Create(t.Context(), []byte("{name: web, memory: 64M}")); err != nil {
 		t.Fatal(err)
 	}
 	for {
-		there, err := a.Status(t.Context())
+		statusA, err := a.Status(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(there.VMs) == 0 {
+		if len(statusA.VMs) == 0 {
 			continue // not yet synchronized
 		}
-		here, err := b.Status(t.Context())
-		if err != nil || there.Node.Guests != 0 || here.Node.Guests != 1 {
-			t.Errorf("a counts %d, b %d, %v", there.Node.Guests, here.Node.Guests, err)
+		statusB, err := b.Status(t.Context())
+		if err != nil || statusA.Node.Guests != 0 || statusB.Node.Guests != 1 {
+			t.Errorf("a counts %d, b %d, %v", statusA.Node.Guests, statusB.Node.Guests, err)
 		}
 		return
 	}
@@ -238,9 +238,9 @@ func TestGuestsOfANode(t *testing.T) {
 // TestMaintenanceMode checks that maintenance persists across an agent restart and that the peer
 // does not treat the node's absence as a failure. A node in maintenance does not create, start or
 // receive guests.
-func TestMaintenanceOfANode(t *testing.T) {
+func TestMaintenanceMode(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	if _, err := b.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
 		t.Fatal(err)
@@ -256,23 +256,23 @@ func TestMaintenanceOfANode(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The peer was notified before the command returned.
-	if got := a.alarms(t); !slices.Equal(got, []string{"peer-maintenance"}) {
+	if got := a.alarmKinds(t); !slices.Equal(got, []string{"peer-maintenance"}) {
 		t.Errorf("the peer shows %q", got)
 	}
 	cluster, err := a.Cluster(ctx)
 	if err != nil || cluster.Members[1].State != api.MemberMaintenance {
 		t.Errorf("%+v, %v", cluster, err)
 	}
-	want(t, "a guest made in maintenance", of(b.Create(ctx, []byte("{name: x, memory: 64M}"))), api.Conflict, "maintenance off")
-	want(t, "a start in maintenance", of(b.Act(ctx, "web", api.Start, 0)), api.Conflict, "maintenance off")
+	wantError(t, "a guest made in maintenance", errOf(b.Create(ctx, []byte("{name: x, memory: 64M}"))), api.Conflict, "maintenance off")
+	wantError(t, "a start in maintenance", errOf(b.Act(ctx, "web", api.Start, 0)), api.Conflict, "maintenance off")
 
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool { return slices.Contains(a.eventKinds(t), "peer-away") })
-	if got := a.alarms(t); !slices.Equal(got, []string{"peer-maintenance"}) {
+	if got := a.alarmKinds(t); !slices.Equal(got, []string{"peer-maintenance"}) {
 		t.Errorf("while it is away: %q", got)
 	}
-	b = nodeRun(t, b.config)
-	hear(t, a, b)
+	b = runAgent(t, b.config)
+	waitForPeers(t, a, b)
 	status, err := b.Status(ctx)
 	if err != nil || !status.Node.Maintenance {
 		t.Errorf("after a start of the agent: %+v, %v", status.Node, err)
@@ -285,14 +285,14 @@ func TestMaintenanceOfANode(t *testing.T) {
 	if err != nil || !strings.Contains(why.Reason, "a is in maintenance: guests cannot be handed over to it") {
 		t.Errorf("why: %+v, %v", why, err)
 	}
-	eventually(t, "the guest to be known to the peer", func() bool { return of(a.VM(ctx, "web")) == nil })
+	eventually(t, "the guest to be known to the peer", func() bool { return errOf(a.VM(ctx, "web")) == nil })
 	for _, n := range []*agent{a, b} {
 		if _, err := n.Maintenance(ctx, false); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, n := range []*agent{a, b} {
-		eventually(t, "the alarms to end", func() bool { return len(n.alarms(t)) == 0 })
+		eventually(t, "the alarms to end", func() bool { return len(n.alarmKinds(t)) == 0 })
 	}
 	if slices.Contains(a.eventKinds(t), "peer-lost") {
 		t.Error("maintenance was taken for a failure")
@@ -301,9 +301,9 @@ func TestMaintenanceOfANode(t *testing.T) {
 
 // TestNodeShutdown checks that the agent exits after the shutdown command, and that the peer does
 // not treat this as a failure.
-func TestShutdownOfANode(t *testing.T) {
+func TestNodeShutdown(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	report, err := b.Shutdown(ctx)
 	if err != nil || report.Node != "b" {
@@ -311,12 +311,12 @@ func TestShutdownOfANode(t *testing.T) {
 	}
 	eventually(t, "the agent to end", func() bool { _, err := b.Status(ctx); return err != nil })
 	b.stop()
-	if got := a.alarms(t); !slices.Equal(got, []string{"peer-off"}) {
+	if got := a.alarmKinds(t); !slices.Equal(got, []string{"peer-off"}) {
 		t.Errorf("the peer shows %q", got)
 	}
 	eventually(t, "the peer to be missed", func() bool { return slices.Contains(a.eventKinds(t), "peer-away") })
-	b = nodeRun(t, b.config)
-	eventually(t, "the alarm to end", func() bool { return len(a.alarms(t)) == 0 })
+	b = runAgent(t, b.config)
+	eventually(t, "the alarm to end", func() bool { return len(a.alarmKinds(t)) == 0 })
 	if _, err := b.Create(ctx, []byte("{name: web, memory: 64M}")); err != nil {
 		t.Errorf("after the return: %v", err)
 	}
@@ -326,32 +326,32 @@ func TestShutdownOfANode(t *testing.T) {
 }
 
 // fakeServiceManager simulates a host that is or is not shutting down.
-type power struct {
+type fakeServiceManager struct {
 	stopping bool
 	mu       sync.Mutex
 	extended int
 }
 
-func (p *power) Stopping(context.Context) bool { return p.stopping }
-func (p *power) Extend(time.Duration) {
+func (p *fakeServiceManager) IsStopping(context.Context) bool { return p.stopping }
+func (p *fakeServiceManager) ExtendTimeout(time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.extended++
 }
-func (p *power) StopService(context.Context) (bool, error) { return false, nil }
+func (p *fakeServiceManager) StopService(context.Context) (bool, error) { return false, nil }
 
 // TestHostShutdownIsAnnounced checks that the agent notifies the peer when its host shuts down, but
 // not when only the agent stops.
-func TestStopOfTheHost(t *testing.T) {
+func TestHostShutdownIsAnnounced(t *testing.T) {
 	t.Parallel()
 	for _, stopping := range []bool{false, true} {
-		config, p := dirs(t, "b"), &power{stopping: stopping}
+		config, p := newConfig(t, "b"), &fakeServiceManager{stopping: stopping}
 		config.Host = p
-		a, b := startAgent(t, "a"), nodeRun(t, config)
+		a, b := startAgent(t, "a"), runAgent(t, config)
 		join(t, a, b)
 		b.stop()
 		want := map[bool]string{false: "peer-lost", true: "peer-off"}[stopping]
-		eventually(t, "the alarm "+want, func() bool { return slices.Equal(a.alarms(t), []string{want}) })
+		eventually(t, "the alarm "+want, func() bool { return slices.Equal(a.alarmKinds(t), []string{want}) })
 		if p.extended > 0 != stopping {
 			t.Errorf("host going down: %v, asked %d times for time", stopping, p.extended)
 		}
@@ -361,9 +361,9 @@ func TestStopOfTheHost(t *testing.T) {
 
 // TestDivergedDisks checks that diverged disks are listed on both nodes and can be removed through
 // either.
-func TestKeptDisks(t *testing.T) {
+func TestDivergedDisks(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
 	v, err := a.Create(ctx, []byte("{name: web, memory: 64M}"))
 	if err != nil {
@@ -385,7 +385,7 @@ func TestKeptDisks(t *testing.T) {
 		}
 		return true
 	})
-	want(t, "disks of no epoch", a.RemoveKept(ctx, "web", 8, false), api.NotFound, "vm kept")
+	wantError(t, "disks of no epoch", a.RemoveKept(ctx, "web", 8, false), api.NotFound, "vm kept")
 	if err := a.RemoveKept(ctx, "web", 7, false); err != nil {
 		t.Fatal(err)
 	}

@@ -15,31 +15,31 @@ import (
 const purposeSnapshots = "snapshots"
 
 // snapshotIdleTimeout is how long an idle snapshot connection is kept for reuse.
-const idleSnapshots = 30 * time.Second
+const snapshotIdleTimeout = 30 * time.Second
 
 // snapshotSharing gives each node access to the other's snapshot store.
-type bothSnapshots struct{ *Node }
+type snapshotSharing struct{ *Node }
 
 // peer returns a client for the peer's snapshot store.
-func (n bothSnapshots) peer() *backup.Peer {
-	return &backup.Peer{Name: n.other, Transport: &http.Transport{DialContext: dialFor(n.members, purposeSnapshots), IdleConnTimeout: idleSnapshots}}
+func (n snapshotSharing) peer() *backup.Peer {
+	return &backup.Peer{Name: n.peerName, Transport: &http.Transport{DialContext: peerDialer(n.members, purposeSnapshots), IdleConnTimeout: snapshotIdleTimeout}}
 }
 
 // peerName returns the peer's name, or "" if there is no reachable peer that supports snapshots.
-func (n bothSnapshots) other() string {
+func (n snapshotSharing) peerName() string {
 	other, paired := n.members.Peer()
-	if said, _ := n.exchange.Said(); !paired || !said.Snapshots || !n.core.PeerHeard() {
+	if peerInfo, _ := n.exchange.PeerInfo(); !paired || !peerInfo.Snapshots || !n.core.IsPeerReachable() {
 		return ""
 	}
 	return other.Name
 }
 
 // serve serves this node's snapshot store to the peer on one connection.
-func (n bothSnapshots) serve(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
-	if _, err := n.snapshots.Shelf(ctx); err != nil { // creates the store on first use
+func (n snapshotSharing) serve(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
+	if _, err := n.snapshots.Open(ctx); err != nil { // creates the store on first use
 		n.log.Warn("cannot open the snapshots of this node for the peer", "error", err)
 		conn.Close()
 		return
 	}
-	serveHTTP(ctx, conn, repository.Handler(n.snapshots.Place()), n.log)
+	serveHTTP(ctx, conn, repository.NewBackendHandler(n.snapshots.Backend()), n.log)
 }

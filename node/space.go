@@ -15,37 +15,37 @@ import (
 const (
 	// alarmDiskLow is active while a file system with guest disks is low on space. It warns before
 	// guests are paused and replicas become outdated for lack of space.
-	alarmSpace = "disk-low"
-	spaceEvery = time.Second
+	alarmDiskLow       = "disk-low"
+	spaceCheckInterval = time.Second
 	// maxLowSpaceThreshold caps the alarm threshold on large file systems.
-	mostLow = 10 << 30
+	maxLowSpaceThreshold = 10 << 30
 )
 
 // isSpaceLow reports whether free space is below 5% of total, capped at maxLowSpaceThreshold. If
 // space was already low, the threshold is 20% higher so that the alarm does not flap.
-func spaceLow(free, total int64, was bool) bool {
-	bound := min(total/20, mostLow)
-	if was {
-		bound += bound / 5
+func isSpaceLow(free, total int64, wasLow bool) bool {
+	threshold := min(total/20, maxLowSpaceThreshold)
+	if wasLow {
+		threshold += threshold / 5
 	}
-	return free < bound
+	return free < threshold
 }
 
 // watchSpace updates alarmDiskLow until ctx is done.
 func (n *Node) watchSpace(ctx context.Context) {
 	low := map[string]bool{}
-	task.Every(ctx, spaceEvery, func() {
+	task.Every(ctx, spaceCheckInterval, func() {
 		var texts []string
 		for _, dir := range n.diskDirectories() {
 			free, total, err := disk.Space(dir)
 			if err != nil {
 				continue // writers to the directory report the error
 			}
-			if low[dir] = spaceLow(free, total, low[dir]); low[dir] {
+			if low[dir] = isSpaceLow(free, total, low[dir]); low[dir] {
 				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s", vm.Size(free)/vm.MiB*vm.MiB, vm.Size(total)/vm.MiB*vm.MiB, dir))
 			}
 		}
-		n.alarms.Set(alarmSpace, "", len(texts) > 0, strings.Join(texts, ", and ")+". When it is full, guests that write are paused, and replicas on this node become outdated")
+		n.alarms.Set(alarmDiskLow, "", len(texts) > 0, strings.Join(texts, ", and ")+". When it is full, guests that write are paused, and replicas on this node become outdated")
 	})
 }
 
@@ -54,9 +54,9 @@ func (n *Node) watchSpace(ctx context.Context) {
 func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
 	for _, g := range n.guests.List() {
-		for _, d := range g.Now().Place.Files() {
+		for _, d := range g.State().Local.DiskFiles() {
 			dirs = append(dirs, filepath.Dir(d.Path))
 		}
 	}
-	return disk.PerFileSystem(dirs)
+	return disk.OnePerFileSystem(dirs)
 }

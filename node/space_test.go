@@ -2,7 +2,7 @@ package node
 
 import "testing"
 
-func TestSpaceLow(t *testing.T) {
+func TestIsSpaceLow(t *testing.T) {
 	const gib = 1 << 30
 	for _, c := range []struct {
 		free, total int64
@@ -17,7 +17,7 @@ func TestSpaceLow(t *testing.T) {
 		{9 * gib, 4000 * gib, false, true},
 		{0, 10, false, false}, // the threshold rounds down to zero
 	} {
-		if low := spaceLow(c.free, c.total, c.was); low != c.low {
+		if low := isSpaceLow(c.free, c.total, c.was); low != c.low {
 			t.Errorf("%d of %d, low before %t: low %t", c.free, c.total, c.was, low)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // systemdConn is the subset of the systemd D-Bus API that the agent uses.
-type manager interface {
+type systemdConn interface {
 	SystemStateContext(ctx context.Context) (*dbus.Property, error)
 	GetUnitNameByPID(ctx context.Context, pid uint32) (string, error)
 	StopUnitContext(ctx context.Context, name, mode string, result chan<- string) (int, error)
@@ -22,27 +22,27 @@ type manager interface {
 
 // Systemd implements [ServiceManager] for systemd. It is also usable on a host without systemd, and
 // is safe for concurrent use.
-type Host struct {
-	log    *slog.Logger
-	dial   func(context.Context) (manager, error)
-	notify func(state string)
-	booted bool // systemd is this host's init system
-	served bool // this process runs as a systemd service
+type Systemd struct {
+	log       *slog.Logger
+	dial      func(context.Context) (systemdConn, error)
+	notify    func(state string)
+	booted    bool // systemd is this host's init system
+	isService bool // this process runs as a systemd service
 }
 
 // NewSystemd detects whether systemd manages this host and this process.
-func New(log *slog.Logger) *Host {
+func NewSystemd(log *slog.Logger) *Systemd {
 	info, err := os.Lstat("/run/systemd/system") // the same check as sd_booted(3)
-	return &Host{
-		log: log, booted: err == nil && info.IsDir(), served: os.Getenv("NOTIFY_SOCKET") != "",
-		dial:   connect,
+	return &Systemd{
+		log: log, booted: err == nil && info.IsDir(), isService: os.Getenv("NOTIFY_SOCKET") != "",
+		dial:   dialSystemd,
 		notify: func(state string) { _, _ = daemon.SdNotify(false, state) },
 	}
 }
 
 // dialSystemd connects to systemd. It prefers systemd's private socket, because the D-Bus daemon
 // may stop before the agent does.
-func connect(ctx context.Context) (manager, error) {
+func dialSystemd(ctx context.Context) (systemdConn, error) {
 	m, err := dbus.NewSystemdConnectionContext(ctx)
 	if err == nil {
 		return m, nil
@@ -51,7 +51,7 @@ func connect(ctx context.Context) (manager, error) {
 }
 
 // IsStopping reports whether the host is shutting down or rebooting.
-func (h *Host) Stopping(ctx context.Context) bool {
+func (h *Systemd) IsStopping(ctx context.Context) bool {
 	if !h.booted {
 		return false
 	}
@@ -67,22 +67,22 @@ func (h *Host) Stopping(ctx context.Context) bool {
 		return false
 	}
 	// The value may be quoted, as in D-Bus text format.
-	word, _ := state.Value.Value().(string)
-	return strings.Trim(word, `"`) == "stopping"
+	value, _ := state.Value.Value().(string)
+	return strings.Trim(value, `"`) == "stopping"
 }
 
 // ExtendTimeout asks systemd to wait d from now for this process to exit or to extend the timeout
 // again.
-func (h *Host) Extend(d time.Duration) {
-	if h.served {
+func (h *Systemd) ExtendTimeout(d time.Duration) {
+	if h.isService {
 		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=handing guests over", d.Microseconds()))
 	}
 }
 
 // StopService asks systemd to stop this process's service, so that it is not restarted, and does
 // not wait for the result. It reports whether the process runs as a service.
-func (h *Host) StopService(ctx context.Context) (bool, error) {
-	if !h.booted || !h.served {
+func (h *Systemd) StopService(ctx context.Context) (bool, error) {
+	if !h.booted || !h.isService {
 		return false, nil
 	}
 	m, err := h.dial(ctx)

@@ -20,7 +20,7 @@ esac
 `
 
 // newFenceDevice returns a fence device that reports the given power state.
-func device(t *testing.T, power string) *cluster.Device {
+func newFenceDevice(t *testing.T, power string) *cluster.FenceDevice {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range map[string]string{"agent": fenceScript, "power": power} {
@@ -28,36 +28,36 @@ func device(t *testing.T, power string) *cluster.Device {
 			t.Fatal(err)
 		}
 	}
-	return &cluster.Device{Agent: filepath.Join(dir, "agent")}
+	return &cluster.FenceDevice{Agent: filepath.Join(dir, "agent")}
 }
 
 // TestQuorumModes checks which changes of the quorum mode are refused, and what the nodes report
 // after a change.
-func TestModes(t *testing.T) {
+func TestQuorumModes(t *testing.T) {
 	t.Parallel()
-	a, b := pair(t)
+	a, b := startPair(t)
 	ctx := t.Context()
-	set := func(n *agent, change api.ModeChange) error { return of(n.SetMode(ctx, change)) }
-	want(t, "an unknown mode", set(a, api.ModeChange{Mode: "luck"}), api.Usage, "none, fence or bias")
-	want(t, "the mode witness", set(a, api.ModeChange{Mode: "witness"}), api.Usage, "witness add")
-	want(t, "a bias to nobody", set(a, api.ModeChange{Mode: "bias", Bias: "c"}), api.Usage, "--bias")
-	want(t, "fencing without a device", set(a, api.ModeChange{Mode: "fence"}), api.Conflict, "no fencing device")
+	set := func(n *agent, change api.ModeChange) error { return errOf(n.SetMode(ctx, change)) }
+	wantError(t, "an unknown mode", set(a, api.ModeChange{Mode: "luck"}), api.Usage, "none, fence or bias")
+	wantError(t, "the mode witness", set(a, api.ModeChange{Mode: "witness"}), api.Usage, "witness add")
+	wantError(t, "a bias to nobody", set(a, api.ModeChange{Mode: "bias", Bias: "c"}), api.Usage, "--bias")
+	wantError(t, "fencing without a device", set(a, api.ModeChange{Mode: "fence"}), api.Conflict, "no fencing device")
 	for _, step := range []struct {
 		name         string
-		ours, theirs *cluster.Device
+		ours, theirs *cluster.FenceDevice
 		code         api.Code
 		say          string
 	}{
-		{"fencing when only one side has a device", device(t, "ON"), nil, api.Conflict, "node b has no fencing device"},
-		{"a device that is another machine's", device(t, "OFF"), device(t, "ON"), api.Failed, "another machine"},
-		{"the peer's device that is another machine's", device(t, "ON"), device(t, "OFF"), api.Failed, "node b"},
+		{"fencing when only one side has a device", newFenceDevice(t, "ON"), nil, api.Conflict, "node b has no fencing device"},
+		{"a device that is another machine's", newFenceDevice(t, "OFF"), newFenceDevice(t, "ON"), api.Failed, "another machine"},
+		{"the peer's device that is another machine's", newFenceDevice(t, "ON"), newFenceDevice(t, "OFF"), api.Failed, "node b"},
 	} {
-		a, b = again(t, a, step.ours), again(t, b, step.theirs)
-		hear(t, a, b)
-		want(t, step.name, set(a, api.ModeChange{Mode: "fence"}), step.code, step.say)
+		a, b = restartWithFence(t, a, step.ours), restartWithFence(t, b, step.theirs)
+		waitForPeers(t, a, b)
+		wantError(t, step.name, set(a, api.ModeChange{Mode: "fence"}), step.code, step.say)
 	}
-	b = again(t, b, device(t, "ON"))
-	hear(t, a, b)
+	b = restartWithFence(t, b, newFenceDevice(t, "ON"))
+	waitForPeers(t, a, b)
 	cluster, err := a.SetMode(ctx, api.ModeChange{Mode: "fence", DelaySeconds: 3})
 	if err != nil || cluster.Mode != "fence" || cluster.FenceDelaySeconds != 3 {
 		t.Errorf("the mode fence: %+v, %v", cluster, err)
@@ -71,15 +71,15 @@ func TestModes(t *testing.T) {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && !cluster.Members[1].Reachable
 	})
-	want(t, "a change while the peer is silent", set(a, api.ModeChange{Mode: "none"}), api.Unsafe, "silent")
-	want(t, "a witness while the peer is silent", of(a.AddWitness(ctx, "127.0.0.1:1", "vmctl-x")), api.Usage, "token")
+	wantError(t, "a change while the peer is silent", set(a, api.ModeChange{Mode: "none"}), api.Unsafe, "silent")
+	wantError(t, "a witness while the peer is silent", errOf(a.AddWitness(ctx, "127.0.0.1:1", "vmctl-x")), api.Usage, "token")
 }
 
 // restartWithFence restarts an agent with another fence device.
-func again(t *testing.T, a *agent, d *cluster.Device) *agent {
+func restartWithFence(t *testing.T, a *agent, d *cluster.FenceDevice) *agent {
 	t.Helper()
 	a.stop()
 	config := a.config
 	config.Fence = d
-	return nodeRun(t, config)
+	return runAgent(t, config)
 }

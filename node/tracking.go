@@ -11,10 +11,10 @@ import (
 
 // dirtyTrackingSelector returns a function that selects the dirty page tracking mode for the
 // dirty-tracking setting. An error from that function selects hashing.
-func trackingOf(setting string) (func() (uffd.Mode, error), error) {
+func dirtyTrackingSelector(setting string) (func() (uffd.Mode, error), error) {
 	switch setting {
 	case "", "auto":
-		return uffd.Supported, nil
+		return uffd.SupportedMode, nil
 	case string(uffd.Sync):
 		return sync.OnceValues(func() (uffd.Mode, error) {
 			if err := uffd.SelfTest(uffd.Sync); err != nil {

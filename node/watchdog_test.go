@@ -37,9 +37,9 @@ func (f fakeWatchdog) Feed() error            { return nil }
 func (f fakeWatchdog) Disarm() error          { return f.write("V") }
 
 // runFakeWatchdogDaemon runs the watchdog daemon on a fakeWatchdog and exits the process.
-func keepFake(device, socket string) {
+func runFakeWatchdogDaemon(device, socket string) {
 	err := watchdog.Main(context.Background(), watchdog.Config{
-		Device: device, Socket: socket, Stop: ha.DefaultTiming().Stop, Log: slog.New(slog.DiscardHandler),
+		Device: device, Socket: socket, StopTimeout: ha.DefaultTiming().Stop, Log: slog.New(slog.DiscardHandler),
 		Open: func(path string) (watchdog.Device, error) { return fakeWatchdog{path}, fakeWatchdog{path}.write("O") },
 	})
 	if err != nil {
@@ -50,7 +50,7 @@ func keepFake(device, socket string) {
 }
 
 // watchdogState queries the agent's watchdog daemon.
-func (a *agent) keeper(t *testing.T) (watchdog.State, error) {
+func (a *agent) watchdogState(t *testing.T) (watchdog.State, error) {
 	t.Helper()
 	client, err := watchdog.Dial(t.Context(), filepath.Join(a.config.RuntimeDir, "watchdog.sock"))
 	if err != nil {
@@ -60,10 +60,10 @@ func (a *agent) keeper(t *testing.T) (watchdog.State, error) {
 	return client.State(t.Context())
 }
 
-func (a *agent) looksAfter(t *testing.T, guests int) {
+func (a *agent) waitForWatchedGuests(t *testing.T, guests int) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("%d guests looked after", guests), func() bool {
-		s, err := a.keeper(t)
+		s, err := a.watchdogState(t)
 		return err == nil && s.Guests == guests && s.Failure == ""
 	})
 }
@@ -71,39 +71,39 @@ func (a *agent) looksAfter(t *testing.T, guests int) {
 // TestWatchdogDaemon checks that the watchdog daemon outlives the agent while guests run, is
 // restarted when killed, and exits when no longer needed. A guest without a lease never arms the
 // device.
-func TestWatchdogKeeper(t *testing.T) {
+func TestWatchdogDaemon(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
+	config := newConfig(t, "a")
 	config.Watchdog = filepath.Join(t.TempDir(), "device")
 	if err := os.WriteFile(config.Watchdog, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a := nodeRun(t, config)
+	a := runAgent(t, config)
 	if _, err := a.Create(t.Context(), []byte("{name: web, memory: 16M}")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := a.Act(t.Context(), "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
-	a.looksAfter(t, 1)
+	a.waitForWatchedGuests(t, 1)
 
 	a.stop() // the guest and the daemon keep running
-	if s, err := a.keeper(t); err != nil || s.Guests != 1 {
+	if s, err := a.watchdogState(t); err != nil || s.Guests != 1 {
 		t.Errorf("without the agent: %+v, %v", s, err)
 	}
-	a = nodeRun(t, config)
-	a.looksAfter(t, 1)
+	a = runAgent(t, config)
+	a.waitForWatchedGuests(t, 1)
 
-	if err := syscall.Kill(keeperPID(t, config), syscall.SIGKILL); err != nil {
+	if err := syscall.Kill(watchdogDaemonPID(t, config), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	a.looksAfter(t, 1)
+	a.waitForWatchedGuests(t, 1)
 	if _, err := a.Act(t.Context(), "web", api.Kill, 0); err != nil {
 		t.Fatal(err)
 	}
-	a.looksAfter(t, 0)
+	a.waitForWatchedGuests(t, 0)
 	a.stop()
-	eventually(t, "the keeper to end", func() bool { _, err := a.keeper(t); return err != nil })
+	eventually(t, "the keeper to end", func() bool { _, err := a.watchdogState(t); return err != nil })
 	if did, err := os.ReadFile(config.Watchdog); err != nil || len(did) != 0 {
 		t.Errorf("the device was opened for a guest without a lease: %s, %v", did, err)
 	}
@@ -112,14 +112,14 @@ func TestWatchdogKeeper(t *testing.T) {
 // TestLeaseTooShortForInheritedWatchdog checks that a short lease is refused while an earlier
 // agent's watchdog daemon still covers guests, even if the current agent has no watchdog. That
 // daemon would reset the host.
-func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
+func TestLeaseTooShortForInheritedWatchdog(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
+	config := newConfig(t, "a")
 	config.Watchdog = filepath.Join(t.TempDir(), "device")
 	if err := os.WriteFile(config.Watchdog, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a := nodeRun(t, config)
+	a := runAgent(t, config)
 	if _, err := a.Init(t.Context(), "two"); err != nil {
 		t.Fatal(err)
 	}
@@ -129,13 +129,13 @@ func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
 	if _, err := a.Act(t.Context(), "web", api.Start, 0); err != nil {
 		t.Fatal(err)
 	}
-	a.looksAfter(t, 1)
+	a.waitForWatchedGuests(t, 1)
 	a.stop()
 	config.Watchdog = ""
-	a = nodeRun(t, config)
+	a = runAgent(t, config)
 	const short = 0.5
 	_, err := a.SetLease(t.Context(), short)
-	want(t, "a short lease while a guest has the watchdog", err, api.Conflict, "the watchdog ")
+	wantError(t, "a short lease while a guest has the watchdog", err, api.Conflict, "the watchdog ")
 	if _, err := a.Act(t.Context(), "web", api.Kill, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +143,7 @@ func TestLeaseTooShortForTheWatchdogLeft(t *testing.T) {
 }
 
 // watchdogDaemonPID finds the agent's watchdog daemon in /proc.
-func keeperPID(t *testing.T, config node.Config) int {
+func watchdogDaemonPID(t *testing.T, config node.Config) int {
 	t.Helper()
 	lines, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
@@ -151,8 +151,8 @@ func keeperPID(t *testing.T, config node.Config) int {
 	}
 	for _, line := range lines {
 		data, _ := os.ReadFile(line)
-		words := strings.Split(strings.TrimRight(string(data), "\x00"), "\x00")
-		if len(words) == 4 && words[1] == "watchdog" && words[2] == config.Watchdog {
+		args := strings.Split(strings.TrimRight(string(data), "\x00"), "\x00")
+		if len(args) == 4 && args[1] == "watchdog" && args[2] == config.Watchdog {
 			var pid int
 			if _, err := fmt.Sscanf(line, "/proc/%d/cmdline", &pid); err == nil {
 				return pid
@@ -167,13 +167,13 @@ func keeperPID(t *testing.T, config node.Config) int {
 // prevent the agent from starting.
 func TestWatchdogMissing(t *testing.T) {
 	t.Parallel()
-	config := dirs(t, "a")
+	config := newConfig(t, "a")
 	config.Watchdog = "watchdog"
-	want(t, "a relative path", refusedStart(t, config), api.Usage, "--watchdog")
+	wantError(t, "a relative path", startError(t, config), api.Usage, "--watchdog")
 
-	config = dirs(t, "b")
+	config = newConfig(t, "b")
 	config.Watchdog = "/nonexistent/watchdog"
-	a := nodeRun(t, config)
+	a := runAgent(t, config)
 	eventually(t, "an alarm", func() bool {
 		status, err := a.Status(t.Context())
 		return err == nil && len(status.Node.Alarms) == 1 && status.Node.Alarms[0].Kind == "watchdog" && strings.Contains(status.Node.Alarms[0].Text, config.Watchdog)

@@ -5,14 +5,14 @@ import "fmt"
 // LimitTarget returns a Target that rejects writes beyond size bytes. A snapshot may come from an
 // untrusted source and understate its size, and a few deduplicated blocks can expand to fill any
 // disk.
-func Bounded(to Target, size int64) Target { return bounded{to, size} }
+func LimitTarget(to Target, size int64) Target { return limitedTarget{to, size} }
 
-type bounded struct {
+type limitedTarget struct {
 	Target
 	size int64
 }
 
-func (b bounded) WriteAt(p []byte, off int64) (int, error) {
+func (b limitedTarget) WriteAt(p []byte, off int64) (int, error) {
 	if off+int64(len(p)) > b.size {
 		return 0, fmt.Errorf("it has more than the %d bytes that it says: the snapshot is damaged, or not made by vmctl", b.size)
 	}

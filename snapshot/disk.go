@@ -17,11 +17,11 @@ import (
 // DiskView holds the NBD connections to a disk as it was at the time of the capture. Live and Old
 // are only queried for allocation. If they are nil, View reports its own holes and accepts reads of
 // any size and alignment; see vm.ViewExports.
-type Shown struct{ View, Now, Old *nbd.Client }
+type DiskView struct{ View, Live, Old *nbd.Client }
 
 // Close closes the connections.
-func (s Shown) Close() (err error) {
-	for _, client := range []*nbd.Client{s.View, s.Now, s.Old} {
+func (s DiskView) Close() (err error) {
+	for _, client := range []*nbd.Client{s.View, s.Live, s.Old} {
 		if client == nil {
 			continue
 		}
@@ -33,85 +33,85 @@ func (s Shown) Close() (err error) {
 }
 
 // DirtyExtents returns the extents that are set in the dirty bitmap for which client was dialled.
-func Marked(client *nbd.Client) (repository.Extents, error) {
-	marked := repository.Extents{} // nil would mean "unknown"
+func DirtyExtents(client *nbd.Client) (repository.Extents, error) {
+	dirty := repository.Extents{} // nil would mean "unknown"
 	for from := int64(0); from < client.Size(); {
-		run, err := data(client, from)
+		run, err := nextData(client, from)
 		if err != nil {
 			return nil, err
 		}
 		if run.End == 0 {
 			break
 		}
-		marked, from = append(marked, run), run.End
+		dirty, from = append(dirty, run), run.End
 	}
-	return marked, nil
+	return dirty, nil
 }
 
 // maxReopens limits how often a disk is reopened without a successful request in between.
-const tries = 5
+const maxReopens = 5
 
 // viewSource adapts a DiskView to repository.Source. Replication may stop QEMU's NBD server at any
 // time, so viewSource reopens the view after a failure.
-type shownDisk struct {
+type viewSource struct {
 	ctx  context.Context
-	open func(context.Context) (Shown, error)
+	open func(context.Context) (DiskView, error)
 
-	mu     sync.Mutex
-	shown  Shown // zero while closed
-	failed int   // failures since the last success
+	mu       sync.Mutex
+	view     DiskView // zero while closed
+	failures int      // failures since the last success
 }
 
-func (d *shownDisk) get() (Shown, error) {
+func (d *viewSource) get() (DiskView, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.shown.View != nil {
-		return d.shown, nil
+	if d.view.View != nil {
+		return d.view, nil
 	}
 	var err error
-	d.shown, err = d.open(d.ctx)
-	return d.shown, err
+	d.view, err = d.open(d.ctx)
+	return d.view, err
 }
 
 // shouldRetry closes the failed view and reports, after a backoff, whether to try again.
-func (d *shownDisk) again(shown Shown) bool {
+func (d *viewSource) shouldRetry(view DiskView) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if shown.View != nil && d.shown == shown {
-		_ = shown.Close()
-		d.shown = Shown{}
+	if view.View != nil && d.view == view {
+		_ = view.Close()
+		d.view = DiskView{}
 	}
-	d.failed++
-	if d.failed > tries || d.ctx.Err() != nil {
+	d.failures++
+	if d.failures > maxReopens || d.ctx.Err() != nil {
 		return false
 	}
-	time.Sleep(time.Duration(d.failed) * 50 * time.Millisecond)
+	time.Sleep(time.Duration(d.failures) * 50 * time.Millisecond)
 	return true
 }
 
-func (d *shownDisk) try(do func(Shown) error) error {
+func (d *viewSource) withRetry(do func(DiskView) error) error {
 	for {
-		shown, err := d.get()
+		view, err := d.get()
 		if err == nil {
-			err = do(shown)
+			err = do(view)
 		}
 		if err == nil {
 			d.mu.Lock()
 			defer d.mu.Unlock()
-			d.failed = 0
+			d.failures = 0
 			return nil
 		}
-		if !d.again(shown) {
+		if !d.shouldRetry(view) {
 			return errors.Join(err, d.ctx.Err())
 		}
 	}
 }
 
 // ReadAt implements io.ReaderAt.
-func (d *shownDisk) ReadAt(p []byte, off int64) (n int, err error) {
-	err = d.try(func(s Shown) (err error) {
+func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
+	err = d.withRetry(func(s DiskView) (err error) {
 		wanted := p[:min(int64(len(p)), max(0, s.View.Size()-off))]
-		if n = len(wanted); s.Now == nil {
+		if n = len(wanted); s.Live == nil {
 			_, err = s.View.ReadAt(wanted, off)
 			return err
 		}
@@ -125,10 +125,10 @@ func (d *shownDisk) ReadAt(p []byte, off int64) (n int, err error) {
 
 // readPieces reads p from a view with one concurrent request per vm.ViewReadSize piece.
 func readPieces(view *nbd.Client, p []byte, off int64) error {
-	results := make(chan error, len(p)/vm.ViewPiece+2)
+	results := make(chan error, len(p)/vm.ViewReadSize+2)
 	count := 0
 	for ; len(p) > 0; count++ {
-		length := min(int64(len(p)), vm.ViewPiece-off%vm.ViewPiece)
+		length := min(int64(len(p)), vm.ViewReadSize-off%vm.ViewReadSize)
 		part, at := p[:length], off
 		go func() { _, err := view.ReadAt(part, at); results <- err }()
 		p, off = p[length:], off+length
@@ -141,13 +141,13 @@ func readPieces(view *nbd.Client, p []byte, off int64) error {
 }
 
 // Data implements repository.Source.
-func (d *shownDisk) Data(from int64) (run repository.Extent, err error) {
-	err = d.try(func(s Shown) (err error) {
-		if s.Now == nil {
-			run, err = data(s.View, from)
+func (d *viewSource) Data(from int64) (run repository.Extent, err error) {
+	err = d.withRetry(func(s DiskView) (err error) {
+		if s.Live == nil {
+			run, err = nextData(s.View, from)
 			return err
 		}
-		run, err = dataInEither(s.Now, s.Old, from)
+		run, err = dataInEither(s.Live, s.Old, from)
 		return err
 	})
 	switch {
@@ -169,9 +169,9 @@ const (
 // dataInEither returns the first run at or after from that may be non-zero in live or in old, or
 // the zero Extent. It searches both window by window: old is mostly empty, and searching old to its
 // end for every run of live would cost the number of runs times the disk size.
-func dataInEither(now, old *nbd.Client, from int64) (repository.Extent, error) {
-	for end := from + firstWindow; from < max(now.Size(), old.Size()); from, end = end, end+holeWindow {
-		run, err := dataBefore(now, from, end)
+func dataInEither(live, old *nbd.Client, from int64) (repository.Extent, error) {
+	for end := from + firstWindow; from < max(live.Size(), old.Size()); from, end = end, end+holeWindow {
+		run, err := dataBefore(live, from, end)
 		if err != nil {
 			return run, err
 		}
@@ -189,7 +189,7 @@ func dataInEither(now, old *nbd.Client, from int64) (repository.Extent, error) {
 
 // nextData returns the first run at or after from that may be non-zero, or the zero Extent if there
 // is none.
-func data(client *nbd.Client, from int64) (run repository.Extent, err error) {
+func nextData(client *nbd.Client, from int64) (run repository.Extent, err error) {
 	for end := from + firstWindow; from < client.Size() && run.End == 0 && err == nil; from, end = end, end+holeWindow {
 		run, err = dataBefore(client, from, end)
 	}
@@ -226,8 +226,8 @@ func dataBefore(client *nbd.Client, from, end int64) (run repository.Extent, err
 	return run, nil
 }
 
-func (d *shownDisk) close() error {
+func (d *viewSource) close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.shown.Close()
+	return d.view.Close()
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // Holes returns the large all-zero ranges of a snapshot's disk. It needs only a few reads.
-func (s *Shelf) Holes(ctx context.Context, key, disk string) (repository.Extents, error) {
+func (s *Store) Holes(ctx context.Context, key, disk string) (repository.Extents, error) {
 	stream, err := s.repository.OpenStream(ctx, key, diskPart+disk)
 	if err != nil {
 		return nil, err
@@ -19,7 +19,7 @@ func (s *Shelf) Holes(ctx context.Context, key, disk string) (repository.Extents
 }
 
 // DataSize returns how many bytes of a disk are not holes. A restore or an export reads that many.
-func (s *Shelf) DataSize(ctx context.Context, key, disk string) (int64, error) {
+func (s *Store) DataSize(ctx context.Context, key, disk string) (int64, error) {
 	stream, err := s.OpenDisk(ctx, key, disk)
 	if err != nil {
 		return 0, err

@@ -64,15 +64,15 @@ func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	for i := range int64(32) {
 		now.runs = append(now.runs, repository.Extent{Start: i << 31, End: i<<31 + 4096})
 	}
-	shown := Shown{Now: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
-	shown.View = shown.Now
-	disk := &shownDisk{ctx: t.Context(), shown: shown}
+	shown := DiskView{Live: dialExport(t, nbd.Export{Device: now}), Old: dialExport(t, nbd.Export{Device: old})}
+	shown.View = shown.Live
+	disk := &viewSource{ctx: t.Context(), view: shown}
 	var found repository.Extents
 	run, err := disk.Data(0)
 	for ; err == nil; run, err = disk.Data(run.End) {
 		found = append(found, run)
 	}
-	if want := now.runs.Join(old.runs); !errors.Is(err, io.EOF) || !slices.Equal(found, want) {
+	if want := now.runs.Union(old.runs); !errors.Is(err, io.EOF) || !slices.Equal(found, want) {
 		t.Errorf("the data is at %v, want %v: %v", found, want, err)
 	}
 	if queries := old.queries.Load(); queries > 3*int64(len(found)) {
@@ -80,19 +80,19 @@ func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	}
 }
 
-func TestLoanReportsHoles(t *testing.T) {
-	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place"), content: make([]byte, size)}
+func TestDiskExportReportsHoles(t *testing.T) {
+	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place"), content: make([]byte, size)}
 	l.content[20<<20] = 1
-	shelf, err := NewLocal(l.place).Shelf(t.Context())
+	store, err := NewLocalStore(l.storeDir).Open(t.Context())
 	l.must(err)
-	l.keepIn(shelf.repository)
-	loan := &Loan{Disk: Disk{"disk0", size}, Key: l.key, Waits: func(error) {}, Shelf: func(context.Context) (*Shelf, error) { return shelf, nil }}
-	have, err := dialExport(t, loan.Lend(t.Context())).Extents(0, size)
+	l.createSnapshotIn(store.repository)
+	export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(context.Context) (*Store, error) { return store, nil }}
+	have, err := dialExport(t, export.NBDExport(t.Context())).Extents(0, size)
 	want := []nbd.Extent{{Length: 20 << 20, Zero: true}, {Length: 64 << 10}, {Length: size - 20<<20 - 64<<10, Zero: true}}
 	if err != nil || !slices.Equal(have, want) {
 		t.Errorf("the block status is %v, want %v: %v", have, want, err)
 	}
-	if data, err := shelf.DataSize(t.Context(), l.key, "disk0"); err != nil || data != 64<<10 {
+	if data, err := store.DataSize(t.Context(), l.key, "disk0"); err != nil || data != 64<<10 {
 		t.Errorf("the disk has %d bytes of data: %v", data, err)
 	}
 }
@@ -125,7 +125,7 @@ func TestQEMUAnswersLongQueries(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if found, err := Marked(client); err != nil || !slices.Equal(found, want) {
+		if found, err := DirtyExtents(client); err != nil || !slices.Equal(found, want) {
 			t.Errorf("%s: found %v, want %v: %v", name, found, want, err)
 		}
 		client.Close()

@@ -14,26 +14,26 @@ import (
 
 // TestReadAfterLongOutage checks that an attempt to read still has a usable, finite timeout after
 // many failures.
-func TestReadAfterALongAbsence(t *testing.T) {
-	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place")}
-	l.keep()
+func TestReadAfterLongOutage(t *testing.T) {
+	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
+	l.createSnapshot()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer end()
 		tries := 0
-		loan := &Loan{Disk: Disk{"disk0", size}, Key: l.key, Waits: func(error) {}}
-		loan.Shelf = func(ctx context.Context) (*Shelf, error) {
+		export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}}
+		export.OpenStore = func(ctx context.Context) (*Store, error) {
 			if tries++; tries < 100 {
-				return nil, repository.ErrAway
+				return nil, repository.ErrUnreachable
 			}
 			if tries == 100 { // simulate a dead connection
 				<-ctx.Done()
 			}
-			opened, err := repository.Open(ctx, &repository.Directory{Path: l.place}, repository.Options{})
-			return NewShelf(opened), err
+			opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
+			return NewStore(opened), err
 		}
-		loan.Lend(ctx)
-		if _, err := loan.ReadAt(make([]byte, 10), 0); err != nil {
+		export.NBDExport(ctx)
+		if _, err := export.ReadAt(make([]byte, 10), 0); err != nil {
 			t.Errorf("after %d tries: %v", tries, err)
 		}
 	})

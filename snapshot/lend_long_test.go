@@ -21,7 +21,7 @@ func TestReadsFromABucket(t *testing.T) {
 	store := s3mem.New()
 	server := httptest.NewServer(gofakes3.New(store).Server())
 	t.Cleanup(server.Close)
-	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place")}
+	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.must(store.CreateBucket("backups"))
 	open := func() *repository.Bucket {
 		bucket, err := repository.NewBucket(repository.BucketOptions{URL: "s3:" + server.URL + "/backups/site", AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
@@ -31,20 +31,20 @@ func TestReadsFromABucket(t *testing.T) {
 	options := repository.Options{Key: []byte("key")}
 	r, err := repository.Init(t.Context(), open(), options)
 	l.must(err)
-	l.keep()
-	l.keepIn(r)
-	loan := &Loan{Disk: Disk{"disk0", size}, Key: l.key, Waits: func(why error) { t.Log(why) }, Shelf: func(ctx context.Context) (*Shelf, error) {
+	l.createSnapshot()
+	l.createSnapshotIn(r)
+	export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(why error) { t.Log(why) }, OpenStore: func(ctx context.Context) (*Store, error) {
 		opened, err := repository.Open(ctx, open(), options)
-		return NewShelf(opened), err
+		return NewStore(opened), err
 	}}
-	loan.Lend(t.Context())
+	export.NBDExport(t.Context())
 	var readers sync.WaitGroup
 	for range 4 {
 		readers.Go(func() {
 			for range 50 {
-				at := lendRandom.IntN(size - 1<<20)
-				got := make([]byte, 1+lendRandom.IntN(1<<20))
-				if _, err := loan.ReadAt(got, int64(at)); err != nil || !bytes.Equal(got, l.content[at:at+len(got)]) {
+				at := exportRandom.IntN(size - 1<<20)
+				got := make([]byte, 1+exportRandom.IntN(1<<20))
+				if _, err := export.ReadAt(got, int64(at)); err != nil || !bytes.Equal(got, l.content[at:at+len(got)]) {
 					t.Errorf("%d bytes at %d are others, or: %v", len(got), at, err)
 				}
 			}

@@ -23,18 +23,18 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-var lendRandom = seedtest.New()
+var exportRandom = seedtest.New()
 
 // exportFixture is a snapshot of one disk, served over NBD from a backend that can be taken away.
-type lent struct {
-	t          *testing.T
-	dir, place string
-	key        string
-	content    []byte
-	end        func()
+type exportFixture struct {
+	t             *testing.T
+	dir, storeDir string
+	key           string
+	content       []byte
+	stop          func()
 }
 
-func (l *lent) must(err error) {
+func (l *exportFixture) must(err error) {
 	l.t.Helper()
 	if err != nil {
 		l.t.Fatal(err)
@@ -42,54 +42,54 @@ func (l *lent) must(err error) {
 }
 
 // emptyRange is a large range of the disk that has no data.
-var empty = repository.Extent{Start: 16 << 20, End: 32 << 20}
+var emptyRange = repository.Extent{Start: 16 << 20, End: 32 << 20}
 
 // createSnapshot stores a snapshot of a sparse disk.
-func (l *lent) keep() {
+func (l *exportFixture) createSnapshot() {
 	l.t.Helper()
 	l.content = make([]byte, size)
 	for range 40 {
-		at := lendRandom.IntN(size - 300<<10)
-		if int64(at)+300<<10 > empty.Start && int64(at) < empty.End {
+		at := exportRandom.IntN(size - 300<<10)
+		if int64(at)+300<<10 > emptyRange.Start && int64(at) < emptyRange.End {
 			continue
 		}
 		for i := range 300 << 10 {
-			l.content[at+i] = byte(lendRandom.Int())
+			l.content[at+i] = byte(exportRandom.Int())
 		}
 	}
-	shelf, err := NewLocal(l.place).Shelf(l.t.Context())
+	store, err := NewLocalStore(l.storeDir).Open(l.t.Context())
 	l.must(err)
-	l.keepIn(shelf.repository)
+	l.createSnapshotIn(store.repository)
 }
 
-func (l *lent) keepIn(r *repository.Repository) {
+func (l *exportFixture) createSnapshotIn(r *repository.Repository) {
 	l.t.Helper()
 	w, err := r.Begin(l.t.Context(), nil)
 	l.must(err)
-	l.must(w.Stream(l.t.Context(), diskPart+"disk0", size, repository.BytesSource(l.content), nil))
+	l.must(w.AddStream(l.t.Context(), diskPart+"disk0", size, repository.BytesSource(l.content), nil))
 	record, err := json.Marshal(Record{ID: "one", VM: "guest", Name: "one", Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}})
 	l.must(err)
-	kept, err := w.Commit(l.t.Context(), repository.Description{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordWord: string(record)}})
+	stored, err := w.Commit(l.t.Context(), repository.Description{Guest: "guest", Name: "one", Time: time.Now(), More: map[string]string{recordKey: string(record)}})
 	l.must(err)
-	l.key = kept.ID
+	l.key = stored.ID
 }
 
 // serve simulates an agent that starts and serves the disk. l.stop stops the agent.
-func (l *lent) serve() {
+func (l *exportFixture) serve() {
 	l.t.Helper()
 	ctx, cancel := context.WithCancel(l.t.Context())
-	loan := &Loan{Disk: Disk{"disk0", size}, Key: l.key, Waits: func(error) {}, Shelf: func(ctx context.Context) (*Shelf, error) {
-		opened, err := repository.Open(ctx, &repository.Directory{Path: l.place}, repository.Options{})
-		return NewShelf(opened), err
+	export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key, OnStall: func(error) {}, OpenStore: func(ctx context.Context) (*Store, error) {
+		opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
+		return NewStore(opened), err
 	}}
 	socket := filepath.Join(l.dir, "backing")
 	_ = os.Remove(socket)
 	listener, err := net.Listen("unix", socket)
 	l.must(err)
 	done := make(chan error, 1)
-	server := nbd.NewServer(map[string]nbd.Export{"disk0": loan.Lend(ctx)}, slog.New(slog.DiscardHandler))
+	server := nbd.NewServer(map[string]nbd.Export{"disk0": export.NBDExport(ctx)}, slog.New(slog.DiscardHandler))
 	go func() { done <- server.Serve(ctx, listener) }()
-	l.end = func() { cancel(); l.must(<-done) }
+	l.stop = func() { cancel(); l.must(<-done) }
 }
 
 // TestGuestRunsFromASnapshot checks instant restore. QEMU reads and writes a disk that is backed by
@@ -97,24 +97,24 @@ func (l *lent) serve() {
 // and return the right data, and the local image must end up with the whole disk and the guest's
 // writes.
 func TestGuestRunsFromASnapshot(t *testing.T) {
-	l := &lent{t: t, dir: t.TempDir()}
-	l.place = filepath.Join(l.dir, "place")
-	l.keep()
+	l := &exportFixture{t: t, dir: t.TempDir()}
+	l.storeDir = filepath.Join(l.dir, "place")
+	l.createSnapshot()
 	image := filepath.Join(l.dir, "disk.qcow2")
-	l.must(disk.Tool{}.Create(t.Context(), disk.Request{Path: image, Format: "qcow2", Size: size}))
-	l.must(disk.Tool{}.Base(t.Context(), image, filepath.Join(l.dir, "backing"), "disk0"))
-	shelf, err := NewLocal(l.place).Shelf(t.Context())
+	l.must(disk.Tool{}.Create(t.Context(), disk.CreateOptions{Path: image, Format: "qcow2", Size: size}))
+	l.must(disk.Tool{}.SetNBDBacking(t.Context(), image, filepath.Join(l.dir, "backing"), "disk0"))
+	store, err := NewLocalStore(l.storeDir).Open(t.Context())
 	l.must(err)
-	holes, err := shelf.Holes(t.Context(), l.key, "disk0")
-	if err != nil || !slices.Contains(holes, empty) {
-		t.Errorf("the holes are %v, without %v: %v", holes, empty, err)
+	holes, err := store.Holes(t.Context(), l.key, "disk0")
+	if err != nil || !slices.Contains(holes, emptyRange) {
+		t.Errorf("the holes are %v, without %v: %v", holes, emptyRange, err)
 	}
 	for _, hole := range holes {
-		l.must(disk.Tool{}.Empty(t.Context(), image, [][2]int64{{hole.Start, hole.End - hole.Start}}))
+		l.must(disk.Tool{}.ZeroRanges(t.Context(), image, [][2]int64{{hole.Start, hole.End - hole.Start}}))
 	}
-	l.must(os.Rename(l.place, l.place+"-away"))
+	l.must(os.Rename(l.storeDir, l.storeDir+"-away"))
 	l.serve()
-	back := time.AfterFunc(500*time.Millisecond, func() { _ = os.Rename(l.place+"-away", l.place) })
+	back := time.AfterFunc(500*time.Millisecond, func() { _ = os.Rename(l.storeDir+"-away", l.storeDir) })
 	defer back.Stop()
 	qemu := qmptest.StartQEMU(t, l.dir, image)
 	write := func(at int) {
@@ -124,11 +124,11 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	write(3 << 20)
 	write(size - 5000)
 
-	told, cut := 0, false
-	l.must(vm.BlocksDisk{Monitor: qemu, Name: "disk0"}.Fill(t.Context(), func(done, total int64) {
-		if told++; !cut && done < total {
+	reports, cut := 0, false
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.Stream(t.Context(), func(done, total int64) {
+		if reports++; !cut && done < total {
 			cut = true
-			l.end()
+			l.stop()
 			l.serve()
 			// The job concludes while nobody is watching. Listing the block nodes must not crash
 			// QEMU then.
@@ -138,61 +138,61 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 			l.must(qemu.Execute(t.Context(), "query-named-block-nodes", map[string]any{"flat": true}, nil))
 		}
 	}))
-	l.end()
+	l.stop()
 	write(9 << 20)
 	write(20 << 20)
 	qemu.IO(t, "flush")
 	if info, err := (disk.Tool{}).Info(t.Context(), image); err != nil || info.Backing != "" {
 		t.Errorf("the disk is based on %q: %v", info.Backing, err)
 	}
-	l.must(vm.BlocksDisk{Monitor: qemu, Name: "disk0"}.Fill(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.Stream(t.Context(), func(int64, int64) { t.Error("it is filled twice") }))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	raw := filepath.Join(l.dir, "disk.raw")
-	l.must(disk.Tool{}.Create(t.Context(), disk.Request{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))
+	l.must(disk.Tool{}.Create(t.Context(), disk.CreateOptions{Path: raw, Format: "raw", Image: image, ImageFormat: "qcow2", ImageShared: true}))
 	got, err := os.ReadFile(raw)
 	if err != nil || !bytes.Equal(got, l.content) {
 		t.Errorf("the disk has another content than the snapshot with what was written since: %v", err)
 	}
-	t.Logf("told %d times, cut off: %v", told, cut)
+	t.Logf("told %d times, cut off: %v", reports, cut)
 }
 
 // TestReadsWaitForBackend checks that a read from an unreachable backend completes when the backend
 // returns, stays unanswered when the agent exits, and is reported if it stalls.
-func TestReadsWaitForTheirPlace(t *testing.T) {
-	l := &lent{t: t, place: filepath.Join(t.TempDir(), "place")}
-	l.keep()
+func TestReadsWaitForBackend(t *testing.T) {
+	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
+	l.createSnapshot()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
-		began, away := time.Now(), 3*time.Second
-		var told []string
-		loan := &Loan{Disk: Disk{"disk0", size}, Key: l.key}
-		loan.Waits = func(why error) { told = append(told, fmt.Sprint(time.Since(began).Round(time.Second), " ", why)) }
-		loan.Shelf = func(ctx context.Context) (*Shelf, error) {
-			if time.Since(began) < away {
+		began, outage := time.Now(), 3*time.Second
+		var reports []string
+		export := &DiskExport{Disk: Disk{"disk0", size}, Key: l.key}
+		export.OnStall = func(why error) { reports = append(reports, fmt.Sprint(time.Since(began).Round(time.Second), " ", why)) }
+		export.OpenStore = func(ctx context.Context) (*Store, error) {
+			if time.Since(began) < outage {
 				return nil, errors.New("away")
 			}
-			opened, err := repository.Open(ctx, &repository.Directory{Path: l.place}, repository.Options{})
-			return NewShelf(opened), err
+			opened, err := repository.Open(ctx, &repository.Directory{Path: l.storeDir}, repository.Options{})
+			return NewStore(opened), err
 		}
-		loan.Lend(ctx)
+		export.NBDExport(ctx)
 		read := func() {
 			t.Helper()
 			got := make([]byte, 100<<10)
-			if n, err := loan.ReadAt(got, 12345); err != nil || n != len(got) || !bytes.Equal(got, l.content[12345:12345+len(got)]) {
+			if n, err := export.ReadAt(got, 12345); err != nil || n != len(got) || !bytes.Equal(got, l.content[12345:12345+len(got)]) {
 				t.Errorf("%d bytes, the right ones: %v, %v", n, bytes.Equal(got, l.content[12345:12345+len(got)]), err)
 			}
 		}
-		if read(); len(told) != 0 {
-			t.Errorf("of a short wait is told %q", told)
+		if read(); len(reports) != 0 {
+			t.Errorf("of a short wait is told %q", reports)
 		}
-		began, away, loan.stream = time.Now(), 25*time.Second, nil
-		if read(); fmt.Sprint(told) != "[10s away 25s <nil>]" {
-			t.Errorf("of a long wait is told %q", told)
+		began, outage, export.stream = time.Now(), 25*time.Second, nil
+		if read(); fmt.Sprint(reports) != "[10s away 25s <nil>]" {
+			t.Errorf("of a long wait is told %q", reports)
 		}
-		began, loan.stream = time.Now(), nil
+		began, export.stream = time.Now(), nil
 		time.AfterFunc(20*time.Second, end)
-		if _, err := loan.ReadAt(make([]byte, 10), 0); !errors.Is(err, nbd.ErrHangup) || len(told) != 3 {
-			t.Errorf("when the agent ends: %v; told is %q", err, told)
+		if _, err := export.ReadAt(make([]byte, 10), 0); !errors.Is(err, nbd.ErrHangup) || len(reports) != 3 {
+			t.Errorf("when the agent ends: %v; told is %q", err, reports)
 		}
 	})
 }

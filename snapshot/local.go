@@ -14,40 +14,40 @@ import (
 
 // LocalStore is this host's snapshot store, in a directory of the agent. The store is opened on
 // first use.
-type Local struct {
+type LocalStore struct {
 	dir   string
 	mu    sync.Mutex
-	shelf *Shelf
+	store *Store
 }
 
 // NewLocalStore returns the store in dir. The directory need not exist yet.
-func NewLocal(dir string) *Local { return &Local{dir: dir} }
+func NewLocalStore(dir string) *LocalStore { return &LocalStore{dir: dir} }
 
 // Exists reports whether the store's directory exists. If it does not, there are no local
 // snapshots.
-func (l *Local) There() bool {
+func (l *LocalStore) Exists() bool {
 	_, err := os.Stat(l.dir)
 	return err == nil
 }
 
 // reservedSpaceAt returns ReservedSpace for the file system that holds dir, or 0 if its size is
 // unknown.
-func spare(dir string) int64 {
+func reservedSpaceAt(dir string) int64 {
 	_, total, err := disk.Space(filepath.Dir(dir))
 	if err != nil {
 		return 0
 	}
-	return Spare(total)
+	return ReservedSpace(total)
 }
 
 // ReservedSpace returns how many bytes snapshots leave free for guests on a file system of total
 // bytes.
-func Spare(total int64) int64 { return min(total/50, int64(2*vm.GiB)) }
+func ReservedSpace(total int64) int64 { return min(total/50, int64(2*vm.GiB)) }
 
 // Backend returns the store's storage backend, to be served to the peer, which may also write to
 // it.
-func (l *Local) Place() repository.Place {
-	return &repository.Directory{Path: l.dir, Spare: spare(l.dir)}
+func (l *LocalStore) Backend() repository.Backend {
+	return &repository.Directory{Path: l.dir, Spare: reservedSpaceAt(l.dir)}
 }
 
 // localWriter is the repository.Options.Writer of this host's agent in its own store. The peer
@@ -56,29 +56,29 @@ const localWriter = "local"
 
 // WriterID returns the name under which this host's agent writes to other repositories: the ID of
 // its local repository, which no other host has.
-func (l *Local) Writer(ctx context.Context) (string, error) {
-	shelf, err := l.Shelf(ctx)
+func (l *LocalStore) WriterID(ctx context.Context) (string, error) {
+	store, err := l.Open(ctx)
 	if err != nil {
 		return "", err
 	}
-	return shelf.repository.ID(), nil
+	return store.repository.ID(), nil
 }
 
 // Open returns the store, and opens or creates its repository on the first call.
-func (l *Local) Shelf(ctx context.Context) (*Shelf, error) {
+func (l *LocalStore) Open(ctx context.Context) (*Store, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.shelf != nil {
-		return l.shelf, nil
+	if l.store != nil {
+		return l.store, nil
 	}
-	place, options := l.Place(), repository.Options{Writer: localWriter}
-	opened, err := repository.Open(ctx, place, options)
-	if errors.Is(err, repository.ErrAway) {
-		opened, err = repository.Init(ctx, place, options)
+	backend, options := l.Backend(), repository.Options{Writer: localWriter}
+	opened, err := repository.Open(ctx, backend, options)
+	if errors.Is(err, repository.ErrUnreachable) {
+		opened, err = repository.Init(ctx, backend, options)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.shelf = NewShelf(opened)
-	return l.shelf, nil
+	l.store = NewStore(opened)
+	return l.store, nil
 }

@@ -7,6 +7,6 @@ import (
 )
 
 // OpenDisk opens a disk of a snapshot for reading.
-func (s *Shelf) OpenDisk(ctx context.Context, key, disk string) (*repository.Stream, error) {
+func (s *Store) OpenDisk(ctx context.Context, key, disk string) (*repository.Stream, error) {
 	return s.repository.OpenStream(ctx, key, diskPart+disk)
 }

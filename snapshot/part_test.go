@@ -19,17 +19,17 @@ import (
 var partRandom = seedtest.New()
 
 // denseReader is content without holes that counts the bytes read.
-type solid struct {
+type denseReader struct {
 	data []byte
 	read int
 }
 
-func (s *solid) ReadAt(p []byte, off int64) (int, error) {
+func (s *denseReader) ReadAt(p []byte, off int64) (int, error) {
 	s.read += len(p)
 	return bytes.NewReader(s.data).ReadAt(p, off)
 }
 
-func (s *solid) Data(from int64) (start, end int64, err error) {
+func (s *denseReader) Data(from int64) (start, end int64, err error) {
 	if from >= int64(len(s.data)) {
 		return 0, 0, io.EOF
 	}
@@ -37,14 +37,14 @@ func (s *solid) Data(from int64) (start, end int64, err error) {
 }
 
 // bufferTarget is a Target in memory.
-type back []byte
+type bufferTarget []byte
 
-func (b back) WriteAt(p []byte, off int64) (int, error) { return copy(b[off:], p), nil }
+func (b bufferTarget) WriteAt(p []byte, off int64) (int, error) { return copy(b[off:], p), nil }
 
 // TestUnchangedDiskIsNotRead checks that a snapshot of a stopped guest reads a disk only if the
 // fingerprint of its file has changed or is unknown.
-func TestDiskThatNobodyTouched(t *testing.T) {
-	shelf, err := NewLocal(filepath.Join(t.TempDir(), "snapshots")).Shelf(t.Context())
+func TestUnchangedDiskIsNotRead(t *testing.T) {
+	store, err := NewLocalStore(filepath.Join(t.TempDir(), "snapshots")).Open(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,26 +58,26 @@ func TestDiskThatNobodyTouched(t *testing.T) {
 		if c.written {
 			disk[partRandom.IntN(len(disk))]++
 		}
-		source := &solid{data: disk}
-		taking := Taking{
+		source := &denseReader{data: disk}
+		request := PutRequest{
 			Record: Record{
 				ID: string(rune('A' + i)), VM: "guest", Name: "one", Time: time.Now(), Disks: []Disk{{"disk0", int64(len(disk))}}, Files: []string{c.stamp},
 				Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}},
 			},
-			Earlier: []string{last}, Same: func() error { return nil }, Plain: func(int) Plain { return source },
+			Bases: []string{last}, CheckConsistent: func() error { return nil }, StaticDisk: func(int) SparseReader { return source },
 		}
-		taking.Changed = func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
-			return shelf.Untouched(ctx, taking.Record, disk, earlier)
+		request.Changed = func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+			return store.OfflineChanges(ctx, request.Record, disk, earlier)
 		}
-		made, err := shelf.Put(t.Context(), taking, func(int64) {})
+		made, err := store.Put(t.Context(), request, func(int64) {})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if reads := source.read > 0; reads != c.reads {
 			t.Errorf("%d: %d bytes were read", i, source.read)
 		}
-		has := make(back, len(disk))
-		if err := shelf.Disk(t.Context(), made.Key, "disk0", has, func(int) {}); err != nil || !bytes.Equal(has, disk) {
+		has := make(bufferTarget, len(disk))
+		if err := store.RestoreDisk(t.Context(), made.Key, "disk0", has, func(int) {}); err != nil || !bytes.Equal(has, disk) {
 			t.Errorf("%d: the snapshot has another disk: %v", i, err)
 		}
 		last = made.ID
@@ -86,15 +86,15 @@ func TestDiskThatNobodyTouched(t *testing.T) {
 
 // TestPartialMemoryNeedsBase checks that a partial copy of memory cannot be stored once its base
 // snapshot is gone.
-func TestPartWithoutItsRest(t *testing.T) {
-	shelf, err := NewLocal(filepath.Join(t.TempDir(), "snapshots")).Shelf(t.Context())
+func TestPartialMemoryNeedsBase(t *testing.T) {
+	store, err := NewLocalStore(filepath.Join(t.TempDir(), "snapshots")).Open(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	const size = 1 << 20
 	put := func(id, since string, content *memory.Content) (Snapshot, error) {
-		return shelf.Put(t.Context(), Taking{
-			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true}, Same: func() error { return nil }, Memory: content, Since: since,
+		return store.Put(t.Context(), PutRequest{
+			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Memory: true}, CheckConsistent: func() error { return nil }, Memory: content, MemoryBase: since,
 		}, func(int64) {})
 	}
 	path := filepath.Join(t.TempDir(), "ram")
@@ -107,7 +107,7 @@ func TestPartWithoutItsRest(t *testing.T) {
 	}
 	defer image.Close()
 	take := func(id string, since *memory.Baseline) (*memory.Content, *memory.Baseline) {
-		spool, err := memory.NewSpool(image, memory.Untracked(image.Pages()), memory.SpoolOptions{Baseline: since})
+		spool, err := memory.NewSpool(image, memory.NewUntrackedLog(image.Pages()), memory.SpoolOptions{Baseline: since})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,13 +126,13 @@ func TestPartWithoutItsRest(t *testing.T) {
 	if _, err := put("second", "first", some); err != nil {
 		t.Error(err)
 	}
-	if !shelf.Remembers(t.Context(), "guest", "first") || shelf.Remembers(t.Context(), "other", "first") {
+	if !store.HasMemory(t.Context(), "guest", "first") || store.HasMemory(t.Context(), "other", "first") {
 		t.Error("it is not known that the first one has memory")
 	}
-	if err := shelf.Remove(t.Context(), first.Key); err != nil {
+	if err := store.Remove(t.Context(), first.Key); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := put("third", "first", some); !errors.Is(err, memory.ErrPart) {
+	if _, err := put("third", "first", some); !errors.Is(err, memory.ErrNotCopied) {
 		t.Errorf("the rest is gone: %v", err)
 	}
 	if err := errors.Join(all.Close(), some.Close()); err != nil {

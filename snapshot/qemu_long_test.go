@@ -24,31 +24,31 @@ import (
 var qemuRandom = seedtest.New()
 
 // qemuFixture is a QEMU that writes to a disk, and a store for snapshots of the disk.
-type bench struct {
+type qemuFixture struct {
 	t      *testing.T
 	dir    string
 	image  string
 	qemu   qmptest.QEMU
-	views  vm.Views
-	shelf  *Shelf
+	views  vm.DiskViews
+	store  *Store
 	wrote  int
 	opened int
 }
 
-func newBench(t *testing.T) *bench {
+func newQEMUFixture(t *testing.T) *qemuFixture {
 	dir := t.TempDir()
-	b := &bench{t: t, dir: dir, image: filepath.Join(dir, "disk.raw")}
+	b := &qemuFixture{t: t, dir: dir, image: filepath.Join(dir, "disk.raw")}
 	b.must(os.WriteFile(b.image, nil, 0o600))
 	b.must(os.Truncate(b.image, size))
 	b.qemu = qmptest.StartQEMU(t, dir, b.image)
-	b.views = vm.Views{{Monitor: b.qemu, Name: "disk0"}}
+	b.views = vm.DiskViews{{Monitor: b.qemu, Name: "disk0"}}
 	var err error
-	b.shelf, err = NewLocal(filepath.Join(dir, "snapshots")).Shelf(t.Context())
+	b.store, err = NewLocalStore(filepath.Join(dir, "snapshots")).Open(t.Context())
 	b.must(err)
 	return b
 }
 
-func (b *bench) must(err error) {
+func (b *qemuFixture) must(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatal(err)
@@ -56,7 +56,7 @@ func (b *bench) must(err error) {
 }
 
 // write writes, zeroes or discards a random range as the guest would.
-func (b *bench) write() {
+func (b *qemuFixture) write() {
 	b.wrote++
 	at, length := qemuRandom.IntN(size>>12)<<12, (1+qemuRandom.IntN(64))<<12
 	length = min(length, size-at)
@@ -72,37 +72,37 @@ func (b *bench) write() {
 
 // open opens the disk's point-in-time view. The second call first stops QEMU's NBD server, as the
 // start of replication does.
-func (b *bench) open(ctx context.Context, _ int) (shown Shown, err error) {
+func (b *qemuFixture) open(ctx context.Context, _ int) (view DiskView, err error) {
 	if b.opened++; b.opened == 2 {
 		b.must(b.qemu.Execute(ctx, "nbd-server-stop", nil, nil))
 	}
 	socket := filepath.Join(b.dir, "nbd")
-	names, err := b.views.Show(ctx, 0, socket, "")
+	names, err := b.views.Export(ctx, 0, socket, "")
 	b.must(err)
-	shown.View, err = nbd.Dial(ctx, socket, names.View)
+	view.View, err = nbd.Dial(ctx, socket, names.View)
 	b.must(err)
-	shown.Now, err = nbd.Dial(ctx, socket, names.Now)
+	view.Live, err = nbd.Dial(ctx, socket, names.Live)
 	b.must(err)
-	shown.Old, err = nbd.Dial(ctx, socket, names.Old)
-	return shown, err
+	view.Old, err = nbd.Dial(ctx, socket, names.Old)
+	return view, err
 }
 
-func (b *bench) changed(ctx context.Context, _ int, earlier string) (repository.Extents, error) {
+func (b *qemuFixture) changed(ctx context.Context, _ int, earlier string) (repository.Extents, error) {
 	socket := filepath.Join(b.dir, "nbd")
-	names, err := b.views.Show(ctx, 0, socket, earlier)
+	names, err := b.views.Export(ctx, 0, socket, earlier)
 	b.must(err)
-	client, err := nbd.DialBitmap(ctx, socket, names.Changed, vm.Changes)
+	client, err := nbd.DialBitmap(ctx, socket, names.Changed, vm.ChangesBitmap)
 	b.must(err)
 	defer client.Close()
-	marked, err := Marked(client)
+	marked, err := DirtyExtents(client)
 	b.must(err)
 	return marked, nil
 }
 
 // TestSnapshotIsPointInTime checks that every snapshot of a disk under constant writes holds the
 // content at the time of its capture, even after another snapshot is removed.
-func TestDiskOfOneInstant(t *testing.T) {
-	b := newBench(t)
+func TestSnapshotIsPointInTime(t *testing.T) {
+	b := newQEMUFixture(t)
 	want := map[string][]byte{}
 	for n := range 4 {
 		for range 60 {
@@ -130,32 +130,32 @@ func TestDiskOfOneInstant(t *testing.T) {
 		for range 30 { // let the guest write before the first read
 			time.Sleep(time.Millisecond)
 		}
-		taking := Taking{
+		request := PutRequest{
 			Record: Record{ID: id, VM: "guest", Name: id, Time: time.Now(), Disks: []Disk{{"disk0", size}}, Spec: vm.Spec{Disks: []vm.Disk{{Name: "disk0"}}}},
-			Open:   b.open, Same: func() error { return nil }, Changed: b.changed,
+			Open:   b.open, CheckConsistent: func() error { return nil }, Changed: b.changed,
 		}
-		taking.Earlier, err = b.views.Since(t.Context())
+		request.Bases, err = b.views.IncrementalBases(t.Context())
 		b.must(err)
-		taking.Earlier = slices.DeleteFunc(taking.Earlier, func(other string) bool { return other == id })
-		if len(taking.Earlier) != min(n, 1) {
-			t.Errorf("it is known what has changed since %v", taking.Earlier)
+		request.Bases = slices.DeleteFunc(request.Bases, func(other string) bool { return other == id })
+		if len(request.Bases) != min(n, 1) {
+			t.Errorf("it is known what has changed since %v", request.Bases)
 		}
 		var read int64
-		made, err := b.shelf.Put(t.Context(), taking, func(now int64) { read = now })
+		made, err := b.store.Put(t.Context(), request, func(now int64) { read = now })
 		close(writing)
 		<-done
 		b.must(err)
-		b.must(errors.Join(b.views.End(t.Context()), b.views.Forget(t.Context(), func(other string) bool { return other != id })))
+		b.must(errors.Join(b.views.End(t.Context()), b.views.DropBitmaps(t.Context(), func(other string) bool { return other != id })))
 		t.Logf("%d KiB, %d KiB of them new, %d KiB read", made.Bytes>>10, made.Stored>>10, read>>10)
 		want[made.Key] = was
 	}
-	list, err := b.shelf.List(t.Context())
+	list, err := b.store.List(t.Context())
 	b.must(err)
 	if len(list) != len(want) {
 		t.Fatalf("there are %d snapshots, not %d", len(list), len(want))
 	}
-	b.must(b.shelf.Remove(t.Context(), list[1].Key))
-	_, err = b.shelf.Prune(t.Context())
+	b.must(b.store.Remove(t.Context(), list[1].Key))
+	_, err = b.store.Prune(t.Context())
 	b.must(err)
 	for i, s := range list {
 		if i == 1 {
@@ -165,13 +165,13 @@ func TestDiskOfOneInstant(t *testing.T) {
 		file, err := os.Create(path)
 		b.must(err)
 		b.must(file.Truncate(size))
-		b.must(errors.Join(b.shelf.Disk(t.Context(), s.Key, "disk0", file, func(int) {}), file.Close()))
+		b.must(errors.Join(b.store.RestoreDisk(t.Context(), s.Key, "disk0", file, func(int) {}), file.Close()))
 		got, err := os.ReadFile(path)
 		b.must(err)
 		if !bytes.Equal(got, want[s.Key]) {
 			t.Errorf("snapshot %s has another content than the disk had", s.Name)
 		}
-		if read, err := b.shelf.Verify(t.Context(), s.Key); err != nil || read == 0 {
+		if read, err := b.store.Verify(t.Context(), s.Key); err != nil || read == 0 {
 			t.Errorf("verified %d bytes: %v", read, err)
 		}
 	}

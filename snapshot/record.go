@@ -56,13 +56,13 @@ type Snapshot struct {
 }
 
 // maxAncestors limits the length of Record.Before.
-const mostBefore = 64
+const maxAncestors = 64
 
 // Lineage returns the IDs of s and its ancestors, nearest first. They are the ancestors of a guest
 // that continues from s.
-func (s Snapshot) From() []string {
+func (s Snapshot) Lineage() []string {
 	before := append([]string{s.ID}, s.Before...)
-	return before[:min(len(before), mostBefore)]
+	return before[:min(len(before), maxAncestors)]
 }
 
 // check rejects a record with an invalid name or disk. The record may come from a backend that
@@ -81,7 +81,7 @@ func (r Record) check() error {
 
 // CheckComplete fails unless the snapshot has exactly the disks of its spec, which creating a guest
 // from it requires.
-func (r Record) Whole() error {
+func (r Record) CheckComplete() error {
 	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
 	if !same {
 		return fmt.Errorf("snapshot %s has other disks than its guest: it is damaged", r.Name)
@@ -89,11 +89,11 @@ func (r Record) Whole() error {
 	return nil
 }
 
-var goodName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // CheckName fails if name is not a valid snapshot name.
 func CheckName(name string) error {
-	if goodName.MatchString(name) {
+	if validName.MatchString(name) {
 		return nil
 	}
 	return fmt.Errorf("%q is not a name for a snapshot: use up to 63 letters, digits, dots, dashes and underscores, and begin with a letter or a digit", name)

@@ -47,43 +47,43 @@ func TestHostileRecords(t *testing.T) {
 	lacks, other := record("a", "disk0", "disk1"), record("a", "disk0")
 	lacks.Spec.Disks, other.Spec.Disks[0].Name = lacks.Spec.Disks[:1], "disk1"
 	for _, bad := range []Record{record("a/b"), record("a", ".."), record("a", "../x"), record("a", "/x"), record("a", "x/y"), record("a", ""), lacks, other} {
-		if errors.Join(bad.check(), bad.Whole()) == nil {
+		if errors.Join(bad.check(), bad.CheckComplete()) == nil {
 			t.Errorf("it passed: %+v", bad)
 		}
 	}
-	if good := record("a", "disk0", "data"); errors.Join(good.check(), good.Whole()) != nil {
-		t.Error(good.check(), good.Whole())
+	if good := record("a", "disk0", "data"); errors.Join(good.check(), good.CheckComplete()) != nil {
+		t.Error(good.check(), good.CheckComplete())
 	}
 }
 
 // TestUnderstatedDiskSize checks that a disk made of a few often repeated blocks cannot write past
 // its declared size.
-func TestSizesThatLie(t *testing.T) {
-	shelf, err := NewLocal(filepath.Join(t.TempDir(), "place")).Shelf(t.Context())
+func TestUnderstatedDiskSize(t *testing.T) {
+	store, err := NewLocalStore(filepath.Join(t.TempDir(), "place")).Open(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	w, err := shelf.repository.Begin(t.Context(), nil)
+	w, err := store.repository.Begin(t.Context(), nil)
 	if err == nil {
-		err = w.Stream(t.Context(), diskPart+"disk0", 64<<20, repository.BytesSource(bytes.Repeat([]byte("bomb"), 16<<20)), nil)
+		err = w.AddStream(t.Context(), diskPart+"disk0", 64<<20, repository.BytesSource(bytes.Repeat([]byte("bomb"), 16<<20)), nil)
 	}
-	kept, failed := w.Commit(t.Context(), repository.Description{})
+	stored, failed := w.Commit(t.Context(), repository.Description{})
 	if err = errors.Join(err, failed); err != nil {
 		t.Fatal(err)
 	}
-	for _, says := range []int64{64 << 20, 1 << 20} {
+	for _, declared := range []int64{64 << 20, 1 << 20} {
 		var end atomic.Int64
-		err := shelf.Disk(t.Context(), kept.ID, "disk0", Bounded(furthest{&end}, says), func(int) {})
-		if (err == nil) != (says == 64<<20) || end.Load() > says {
-			t.Errorf("of a disk that says %d bytes, those until %d were written: %v", says, end.Load(), err)
+		err := store.RestoreDisk(t.Context(), stored.ID, "disk0", LimitTarget(highWaterMark{&end}, declared), func(int) {})
+		if (err == nil) != (declared == 64<<20) || end.Load() > declared {
+			t.Errorf("of a disk that says %d bytes, those until %d were written: %v", declared, end.Load(), err)
 		}
 	}
 }
 
 // highWaterMark is a Target that records the end of the furthest write.
-type furthest struct{ *atomic.Int64 }
+type highWaterMark struct{ *atomic.Int64 }
 
-func (f furthest) WriteAt(p []byte, off int64) (int, error) {
+func (f highWaterMark) WriteAt(p []byte, off int64) (int, error) {
 	for now := f.Load(); off+int64(len(p)) > now && !f.CompareAndSwap(now, off+int64(len(p))); now = f.Load() {
 	}
 	return len(p), nil
@@ -96,7 +96,7 @@ func TestTree(t *testing.T) {
 	for i, id := range []string{"a", "b", "c", "d"} {
 		s := Snapshot{Record: Record{ID: id, VM: "guest", Time: time.Unix(int64(i), 0)}}
 		if i > 0 {
-			s.Before = all[i-1].From()
+			s.Before = all[i-1].Lineage()
 		}
 		all = append(all, s)
 	}
@@ -112,10 +112,10 @@ func TestTree(t *testing.T) {
 		t.Errorf("alone, d came from %q", got)
 	}
 	long := last
-	for range 2 * mostBefore {
-		long.Before = long.From()
+	for range 2 * maxAncestors {
+		long.Before = long.Lineage()
 	}
-	if len(long.Before) != mostBefore {
+	if len(long.Before) != maxAncestors {
 		t.Errorf("it comes from %d", len(long.Before))
 	}
 }

@@ -2,7 +2,7 @@ package snapshot
 
 import "testing"
 
-func TestNext(t *testing.T) {
+func TestEstimateGrowth(t *testing.T) {
 	var all []Snapshot
 	for _, s := range []struct {
 		vm    string
@@ -10,12 +10,12 @@ func TestNext(t *testing.T) {
 	}{{"web", 1000}, {"db", 5000}, {"web", 90}, {"web", 10}, {"db", 200}, {"web", 30}, {"web", 20}, {"once", 700}} {
 		all = append(all, Snapshot{Record: Record{VM: s.vm}, Stored: s.added})
 	}
-	if next := Next(all); next != 230 {
+	if next := EstimateGrowth(all); next != 230 {
 		t.Errorf("the next snapshots will add %d bytes, not 230", next)
 	}
 }
 
-func TestShort(t *testing.T) {
+func TestIsSpaceLow(t *testing.T) {
 	const gib = 1 << 30
 	for _, c := range []struct {
 		left, total, next int64
@@ -29,7 +29,7 @@ func TestShort(t *testing.T) {
 		{11 * gib, 4000 * gib, gib, false, false},
 		{0, 0, 0, false, false}, // a size of zero is never low
 	} {
-		if short := Short(c.left, c.total, c.next, c.was); short != c.short {
+		if short := IsSpaceLow(c.left, c.total, c.next, c.was); short != c.short {
 			t.Errorf("%+v: short %t", c, short)
 		}
 	}

@@ -22,9 +22,9 @@ const (
 	diskPart   = "disk."
 	memoryPart = "memory"
 	devicePart = "devices"
-	recordWord = "record" // key of the Record
+	recordKey  = "record" // key of the Record
 
-	provenanceWord = "provenance" // key of a backup's provenance
+	provenanceKey = "provenance" // key of a backup's provenance
 )
 
 // Part names of the boot files.
@@ -34,82 +34,82 @@ const (
 )
 
 // Store stores snapshots of guests in a repository.
-type Shelf struct{ repository *repository.Repository }
+type Store struct{ repository *repository.Repository }
 
 // NewStore returns a Store that uses r.
-func NewShelf(r *repository.Repository) *Shelf { return &Shelf{r} }
+func NewStore(r *repository.Repository) *Store { return &Store{r} }
 
 // PutRequest holds the metadata of a new snapshot and the sources of its content.
-type Taking struct {
+type PutRequest struct {
 	Record
 	// Open opens the point-in-time view of the disk with that index in Record.Disks. It may be
 	// called again after a failure.
-	Open func(ctx context.Context, disk int) (Shown, error)
+	Open func(ctx context.Context, disk int) (DiskView, error)
 	// StaticDisk, if set, provides the disks instead of Open.
-	Plain func(disk int) Plain
+	StaticDisk func(disk int) SparseReader
 	// Bases lists the IDs of the snapshots since which disk changes were tracked, best first.
 	// Changed returns the changes of one disk since one of these snapshots.
-	Earlier []string
+	Bases   []string
 	Changed func(ctx context.Context, disk int, earlier string) (repository.Extents, error)
 	// CheckConsistent is called after all content has been read. It fails unless the content
 	// belongs to a single point in time.
-	Same   func() error
-	Memory *memory.Content // nil for a snapshot without memory
+	CheckConsistent func() error
+	Memory          *memory.Content // nil for a snapshot without memory
 	// MemoryBase is the ID of an earlier snapshot if Memory holds only the pages that may have
 	// changed since that snapshot.
-	Since   string
-	Devices []byte
-	Boot    map[string]string // file paths by part name
+	MemoryBase string
+	Devices    []byte
+	BootFiles  map[string]string // file paths by part name
 }
 
 // progressInterval is the time between two progress reports.
-const tellEvery = 200 * time.Millisecond
+const progressInterval = 200 * time.Millisecond
 
 // Put stores a snapshot and calls progress with the number of bytes read so far. If Put fails, no
 // snapshot is stored.
-func (s *Shelf) Put(ctx context.Context, t Taking, tell func(read int64)) (made Snapshot, err error) {
-	earlier, id := s.earlier(ctx, t)
-	w, err := s.repository.Begin(ctx, earlier)
+func (s *Store) Put(ctx context.Context, t PutRequest, progress func(read int64)) (created Snapshot, err error) {
+	base, id := s.findBase(ctx, t)
+	w, err := s.repository.Begin(ctx, base)
 	if err != nil {
-		return made, err
+		return created, err
 	}
 	defer func() { err = errors.Join(err, w.Abort()) }()
-	defer telling(func() { tell(w.Read()) })()
-	if err := s.takeRest(ctx, w, t); err != nil {
-		return made, err
+	defer startProgress(func() { progress(w.BytesRead()) })()
+	if err := s.setMemoryBase(ctx, w, t); err != nil {
+		return created, err
 	}
 	t.Bytes, err = s.putContent(ctx, w, t, id)
-	if err = errors.Join(err, t.Same()); err != nil {
-		return made, err
+	if err = errors.Join(err, t.CheckConsistent()); err != nil {
+		return created, err
 	}
 	record, err := json.Marshal(t.Record)
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	about := repository.Description{
-		Guest: t.VM, Name: t.Name, Text: t.Description, Time: t.Time, More: map[string]string{recordWord: string(record)},
+	description := repository.Description{
+		Guest: t.VM, Name: t.Name, Text: t.Description, Time: t.Time, More: map[string]string{recordKey: string(record)},
 	}
 	if len(t.Before) > 0 {
-		about.Parent = t.Before[0]
+		description.Parent = t.Before[0]
 	}
-	kept, err := w.Commit(ctx, about)
+	stored, err := w.Commit(ctx, description)
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	return Parse(kept)
+	return Parse(stored)
 }
 
 // startProgress calls report every progressInterval until stop is called.
-func telling(tell func()) (stop func()) {
+func startProgress(report func()) (stop func()) {
 	end, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
-		ticker := time.NewTicker(tellEvery)
+		ticker := time.NewTicker(progressInterval)
 		defer ticker.Stop()
 		for {
 			select {
 			case <-ticker.C:
-				tell()
+				report()
 			case <-end:
 				return
 			}
@@ -120,20 +120,20 @@ func telling(tell func()) (stop func()) {
 
 // findBase returns the first of t.Bases that still exists, and its ID. If there is none, it returns
 // nil and the disks are read in full.
-func (s *Shelf) earlier(ctx context.Context, t Taking) (*repository.Snapshot, string) {
-	for _, id := range t.Earlier {
-		if kept := s.find(ctx, t.VM, id); kept != nil {
-			return kept, id
+func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapshot, string) {
+	for _, id := range t.Bases {
+		if stored := s.find(ctx, t.VM, id); stored != nil {
+			return stored, id
 		}
 	}
 	return nil, ""
 }
 
 // find returns the guest's snapshot with that ID, or nil if it is absent or unreadable.
-func (s *Shelf) find(ctx context.Context, vm, id string) *repository.Snapshot {
+func (s *Store) find(ctx context.Context, vm, id string) *repository.Snapshot {
 	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot is no use as a base
-	for i, kept := range all {
-		if one, err := Parse(kept); err == nil && one.ID == id && one.VM == vm {
+	for i, stored := range all {
+		if snap, err := Parse(stored); err == nil && snap.ID == id && snap.VM == vm {
 			return &all[i]
 		}
 	}
@@ -141,49 +141,49 @@ func (s *Shelf) find(ctx context.Context, vm, id string) *repository.Snapshot {
 }
 
 // putContent writes all parts of a snapshot and returns the data size of its memory and disks.
-func (s *Shelf) putContent(ctx context.Context, w *repository.Writer, t Taking, earlier string) (bytes int64, err error) {
+func (s *Store) putContent(ctx context.Context, w *repository.Writer, t PutRequest, baseID string) (bytes int64, err error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	booted := make(chan error, 1)
+	bootFilesDone := make(chan error, 1)
 	go func() { // overlaps with the waits for QEMU below
-		err := putFiles(ctx, w, t.Boot)
+		err := putFiles(ctx, w, t.BootFiles)
 		if err != nil {
 			fail(err)
 		}
-		booted <- err
+		bootFilesDone <- err
 	}()
-	defer func() { err = cmp.Or(<-booted, err) }()
+	defer func() { err = cmp.Or(<-bootFilesDone, err) }()
 	if t.Memory != nil {
-		if err := w.Blob(devicePart, t.Devices); err != nil {
+		if err := w.AddBlob(devicePart, t.Devices); err != nil {
 			return bytes, err
 		}
-		if err := w.Scattered(ctx, memoryPart, t.Memory.Size(), plainSource{t.Memory}, copied(t.Memory)); err != nil {
+		if err := w.AddRandomAccessStream(ctx, memoryPart, t.Memory.Size(), sparseSource{t.Memory}, copiedExtents(t.Memory)); err != nil {
 			return bytes, err
 		}
-		if _, bytes, err = scan(plainSource{t.Memory}); err != nil {
+		if _, bytes, err = scan(sparseSource{t.Memory}); err != nil {
 			return bytes, err
 		}
 	}
 	for i, d := range t.Disks {
-		shown := &shownDisk{ctx: ctx, open: func(ctx context.Context) (Shown, error) { return t.Open(ctx, i) }}
-		disk := repository.Source(shown)
-		if t.Plain != nil {
-			disk = plainSource{t.Plain(i)}
+		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (DiskView, error) { return t.Open(ctx, i) }}
+		disk := repository.Source(view)
+		if t.StaticDisk != nil {
+			disk = sparseSource{t.StaticDisk(i)}
 		}
 		var changed repository.Extents
-		if earlier != "" {
-			if known, err := t.Changed(ctx, i, earlier); err == nil {
+		if baseID != "" {
+			if known, err := t.Changed(ctx, i, baseID); err == nil {
 				changed = known
 			}
 		}
-		scanned, has, err := scan(disk)
+		scanned, dataSize, err := scan(disk)
 		if err == nil {
-			err = w.Stream(ctx, diskPart+d.Name, d.Size, scanned, changed)
+			err = w.AddStream(ctx, diskPart+d.Name, d.Size, scanned, changed)
 		}
-		if err = errors.Join(err, shown.close()); err != nil {
+		if err = errors.Join(err, view.close()); err != nil {
 			return bytes, err
 		}
-		bytes += has
+		bytes += dataSize
 	}
 	return bytes, nil
 }
@@ -207,62 +207,62 @@ func putFile(ctx context.Context, w *repository.Writer, name, path string) error
 	if err != nil {
 		return err
 	}
-	return w.Stream(ctx, name, info.Size(), repository.FileSource(file), nil)
+	return w.AddStream(ctx, name, info.Size(), repository.FileSource(file), nil)
 }
 
 // SparseReader is unchanging content, such as a copy of memory. Data returns the first run of bytes
 // at or after from that may be non-zero, or io.EOF if there is none.
-type Plain interface {
+type SparseReader interface {
 	io.ReaderAt
 	Data(from int64) (start, end int64, err error)
 }
 
 // sparseSource adapts a SparseReader to repository.Source.
-type plainSource struct{ Plain }
+type sparseSource struct{ SparseReader }
 
-func (p plainSource) Data(from int64) (repository.Extent, error) {
-	start, end, err := p.Plain.Data(from)
+func (p sparseSource) Data(from int64) (repository.Extent, error) {
+	start, end, err := p.SparseReader.Data(from)
 	return repository.Extent{Start: start, End: end}, err
 }
 
 // Parse decodes and validates the Record that is stored in a repository snapshot.
-func Parse(kept repository.Snapshot) (s Snapshot, err error) {
-	if err := json.Unmarshal([]byte(kept.More[recordWord]), &s.Record); err != nil {
-		return s, fmt.Errorf("snapshot %s does not say what guest it is of: %w", kept.ID, err)
+func Parse(stored repository.Snapshot) (s Snapshot, err error) {
+	if err := json.Unmarshal([]byte(stored.More[recordKey]), &s.Record); err != nil {
+		return s, fmt.Errorf("snapshot %s does not say what guest it is of: %w", stored.ID, err)
 	}
-	s.Key, s.Stored, s.Provenance = kept.ID, kept.Added, kept.More[provenanceWord]
+	s.Key, s.Stored, s.Provenance = stored.ID, stored.Added, stored.More[provenanceKey]
 	if err := s.check(); err != nil {
-		return s, fmt.Errorf("snapshot %s: %w", kept.ID, err)
+		return s, fmt.Errorf("snapshot %s: %w", stored.ID, err)
 	}
 	return s, nil
 }
 
 // List returns all snapshots, oldest first. If some records are unreadable, it returns the other
 // snapshots together with an error; see UnreadableKeys.
-func (s *Shelf) List(ctx context.Context) (list []Snapshot, err error) {
+func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	all, err := s.repository.Snapshots(ctx)
-	for _, kept := range all {
-		one, bad := Parse(kept)
+	for _, stored := range all {
+		snap, bad := Parse(stored)
 		if bad != nil {
-			err = errors.Join(err, repository.RecordError{ID: kept.ID, Err: bad})
+			err = errors.Join(err, repository.RecordError{ID: stored.ID, Err: bad})
 			continue
 		}
-		list = append(list, one)
+		list = append(list, snap)
 	}
 	return list, err
 }
 
 // UnreadableKeys returns the keys of the unreadable records that err reports. If an error from List
 // has any such keys, the list contains all other snapshots.
-func Unreadable(err error) (keys []string) {
+func UnreadableKeys(err error) (keys []string) {
 	switch err := err.(type) {
 	case repository.RecordError:
 		return []string{err.ID}
 	case interface{ Unwrap() error }:
-		return Unreadable(err.Unwrap())
+		return UnreadableKeys(err.Unwrap())
 	case interface{ Unwrap() []error }:
 		for _, one := range err.Unwrap() {
-			keys = append(keys, Unreadable(one)...)
+			keys = append(keys, UnreadableKeys(one)...)
 		}
 	}
 	return keys
@@ -273,63 +273,63 @@ type Target interface{ io.WriterAt }
 
 // zeroedTarget adapts a Target to repository.Target. Punch does nothing, because the file starts
 // out as zeroes.
-type whole struct {
+type zeroedTarget struct {
 	io.WriterAt
 	wrote func(int)
 }
 
-func (w whole) Punch(int64, int64) error { return nil }
+func (w zeroedTarget) Punch(int64, int64) error { return nil }
 
-func (w whole) WriteAt(p []byte, off int64) (int, error) {
+func (w zeroedTarget) WriteAt(p []byte, off int64) (int, error) {
 	n, err := w.WriterAt.WriteAt(p, off)
 	w.wrote(n)
 	return n, err
 }
 
-func (s *Shelf) write(ctx context.Context, key, part string, to Target, wrote func(int)) error {
+func (s *Store) write(ctx context.Context, key, part string, to Target, wrote func(int)) error {
 	stream, err := s.repository.OpenStream(ctx, key, part)
 	if err != nil {
 		return err
 	}
-	return stream.WriteTo(whole{to, wrote}, nil)
+	return stream.WriteTo(zeroedTarget{to, wrote}, nil)
 }
 
 // RestoreDisk writes a disk to a new, all-zero file of the disk's size. wrote is called with the
 // length of each write, from several goroutines.
-func (s *Shelf) Disk(ctx context.Context, key, disk string, to Target, wrote func(int)) error {
+func (s *Store) RestoreDisk(ctx context.Context, key, disk string, to Target, wrote func(int)) error {
 	return s.write(ctx, key, diskPart+disk, to, wrote)
 }
 
 // RestoreBootFile writes a kernel or initrd to a new file.
-func (s *Shelf) BootFile(ctx context.Context, key, name string, to Target) error {
+func (s *Store) RestoreBootFile(ctx context.Context, key, name string, to Target) error {
 	return s.write(ctx, key, name, to, func(int) {})
 }
 
-// MemoryFile is the file that backs a guest's RAM. It may already hold much of the content to be
+// MemoryFileSize is the file that backs a guest's RAM. It may already hold much of the content to be
 // restored.
-type Memory interface {
+type MemoryFile interface {
 	io.ReaderAt
 	io.WriterAt
-	Has(from, end int64) (bool, error) // see repository.SyncTarget
+	HasData(from, end int64) (bool, error) // see repository.SyncTarget
 	// Zero makes a range read as zeroes.
 	Zero(off, length int64) error
 }
 
-// memoryTarget adapts a MemoryFile to repository.SyncTarget.
-type renewed struct{ Memory }
+// memoryTarget adapts a MemoryFileSize to repository.SyncTarget.
+type memoryTarget struct{ MemoryFile }
 
-func (r renewed) Punch(off, length int64) error { return r.Zero(off, length) }
+func (r memoryTarget) Punch(off, length int64) error { return r.Zero(off, length) }
 
-// KnownMemory describes the current content of a MemoryFile: the memory of the guest's snapshot ID,
+// KnownMemory describes the current content of a MemoryFileSize: the memory of the guest's snapshot ID,
 // except for the Changed extents.
-type Known struct {
+type KnownMemory struct {
 	ID      string
 	Changed repository.Extents
 }
 
 // RestoreMemory restores a snapshot's memory into a file of size bytes and returns the device
 // state. known may be nil.
-func (s *Shelf) Memory(ctx context.Context, key string, to Memory, size int64, known *Known) (devices []byte, err error) {
+func (s *Store) RestoreMemory(ctx context.Context, key string, to MemoryFile, size int64, known *KnownMemory) (devices []byte, err error) {
 	if devices, err = s.repository.Blob(ctx, key, devicePart); err != nil {
 		return nil, err
 	}
@@ -340,24 +340,24 @@ func (s *Shelf) Memory(ctx context.Context, key string, to Memory, size int64, k
 	if stream.Size() != size {
 		return nil, fmt.Errorf("it has a memory of %d bytes, and its guest one of %d: the snapshot is damaged, or not made by vmctl", stream.Size(), size)
 	}
-	return devices, stream.Renew(renewed{to}, s.differing(ctx, key, stream, known))
+	return devices, stream.SyncTo(memoryTarget{to}, s.memoryDiff(ctx, key, stream, known))
 }
 
 // memoryDiff returns the extents in which the memory file may differ from the snapshot's memory, or
 // nil if they are unknown.
-func (s *Shelf) differing(ctx context.Context, key string, stream *repository.Stream, known *Known) repository.Extents {
+func (s *Store) memoryDiff(ctx context.Context, key string, stream *repository.Stream, known *KnownMemory) repository.Extents {
 	if known == nil {
 		return nil
 	}
-	one, err := s.Get(ctx, key)
+	snap, err := s.Get(ctx, key)
 	if err != nil {
 		return nil
 	}
-	has := s.find(ctx, one.VM, known.ID)
-	if has == nil {
+	base := s.find(ctx, snap.VM, known.ID)
+	if base == nil {
 		return nil
 	}
-	other, err := s.repository.OpenStream(ctx, has.ID, memoryPart)
+	other, err := s.repository.OpenStream(ctx, base.ID, memoryPart)
 	if err != nil || other.Size() != stream.Size() {
 		return nil
 	}
@@ -365,99 +365,99 @@ func (s *Shelf) differing(ctx context.Context, key string, stream *repository.St
 	if err != nil {
 		return nil
 	}
-	return changed.Join(known.Changed)
+	return changed.Union(known.Changed)
 }
 
 // Copy copies a snapshot to another store. It writes only the blocks that the destination lacks, so
 // an interrupted copy resumes. progress is called with the number of bytes read so far.
-func (s *Shelf) Copy(ctx context.Context, one Snapshot, to *Shelf, tell func(read int64)) (made Snapshot, err error) {
-	return s.CopyAsBackup(ctx, one, to, "", tell)
+func (s *Store) Copy(ctx context.Context, snap Snapshot, to *Store, progress func(read int64)) (created Snapshot, err error) {
+	return s.CopyAsBackup(ctx, snap, to, "", progress)
 }
 
 // CopyAsBackup is like Copy, but stores provenance with the copy, replacing any that the snapshot
 // has.
-func (s *Shelf) CopyAsBackup(ctx context.Context, one Snapshot, to *Shelf, provenance string, tell func(read int64)) (made Snapshot, err error) {
-	kept, err := s.repository.Get(ctx, one.Key)
+func (s *Store) CopyAsBackup(ctx context.Context, snap Snapshot, to *Store, provenance string, progress func(read int64)) (created Snapshot, err error) {
+	stored, err := s.repository.Get(ctx, snap.Key)
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	if delete(kept.More, provenanceWord); provenance != "" && kept.More != nil {
-		kept.More[provenanceWord] = provenance
+	if delete(stored.More, provenanceKey); provenance != "" && stored.More != nil {
+		stored.More[provenanceKey] = provenance
 	}
 	w, err := to.repository.Begin(ctx, nil)
 	if err != nil {
-		return made, err
+		return created, err
 	}
 	defer func() {
-		end := w.Leave
+		end := w.Suspend
 		if errors.Is(err, repository.ErrFull) { // other writers may need the space
 			end = w.Abort
 		}
 		err = errors.Join(err, end())
 	}()
-	stopProgress := sync.OnceFunc(telling(func() { tell(w.Read()) }))
+	stopProgress := sync.OnceFunc(startProgress(func() { progress(w.BytesRead()) }))
 	defer stopProgress()
-	for _, part := range kept.Parts {
-		stream, err := s.repository.OpenStream(ctx, one.Key, part.Name)
+	for _, part := range stored.Parts {
+		stream, err := s.repository.OpenStream(ctx, snap.Key, part.Name)
 		if err != nil {
-			return made, err
+			return created, err
 		}
 		if !part.Blob {
-			err = w.Stream(ctx, part.Name, part.Size, stream, nil)
-		} else if blob, failed := s.repository.Blob(ctx, one.Key, part.Name); failed != nil {
+			err = w.AddStream(ctx, part.Name, part.Size, stream, nil)
+		} else if blob, failed := s.repository.Blob(ctx, snap.Key, part.Name); failed != nil {
 			err = failed
 		} else {
-			err = w.Blob(part.Name, blob)
+			err = w.AddBlob(part.Name, blob)
 		}
 		if err != nil {
-			return made, err
+			return created, err
 		}
 	}
 	stopProgress()
-	tell(w.Read()) // the commit may be slow and reports no progress
-	if kept, err = w.Commit(ctx, kept.Description); err != nil {
-		return made, err
+	progress(w.BytesRead()) // the commit may be slow and reports no progress
+	if stored, err = w.Commit(ctx, stored.Description); err != nil {
+		return created, err
 	}
-	return Parse(kept)
+	return Parse(stored)
 }
 
 // Get returns the snapshot with that key.
-func (s *Shelf) Get(ctx context.Context, key string) (Snapshot, error) {
-	kept, err := s.repository.Get(ctx, key)
+func (s *Store) Get(ctx context.Context, key string) (Snapshot, error) {
+	stored, err := s.repository.Get(ctx, key)
 	if err != nil {
 		return Snapshot{}, err
 	}
-	return Parse(kept)
+	return Parse(stored)
 }
 
 // Remove removes a snapshot without affecting any other. The next Prune frees its space.
-func (s *Shelf) Remove(ctx context.Context, key string) error { return s.repository.Remove(ctx, key) }
+func (s *Store) Remove(ctx context.Context, key string) error { return s.repository.Remove(ctx, key) }
 
 // Prune frees the space that no snapshot needs and returns the number of bytes freed.
-func (s *Shelf) Prune(ctx context.Context) (freed int64, err error) {
+func (s *Store) Prune(ctx context.Context) (freed int64, err error) {
 	done, err := s.repository.Prune(ctx)
 	return done.Freed, err
 }
 
 // Verify reads and checks all data of a snapshot and returns the number of bytes read.
-func (s *Shelf) Verify(ctx context.Context, key string) (read int64, err error) {
-	return s.ReadAll(ctx, key, func(int64) {})
+func (s *Store) Verify(ctx context.Context, key string) (read int64, err error) {
+	return s.VerifyWithProgress(ctx, key, func(int64) {})
 }
 
 // VerifyWithProgress is like Verify, and calls progress with the number of bytes read so far.
-func (s *Shelf) ReadAll(ctx context.Context, key string, tell func(read int64)) (read int64, err error) {
-	s.repository.Reread()
-	kept, err := s.repository.Get(ctx, key)
+func (s *Store) VerifyWithProgress(ctx context.Context, key string, progress func(read int64)) (read int64, err error) {
+	s.repository.DropCache()
+	stored, err := s.repository.Get(ctx, key)
 	if err != nil {
 		return 0, err
 	}
-	if _, err := Parse(kept); err != nil {
+	if _, err := Parse(stored); err != nil {
 		return 0, err
 	}
 	var total atomic.Int64
-	defer telling(func() { tell(total.Load()) })()
-	for _, part := range kept.Parts {
-		if bad := s.write(ctx, key, part.Name, nowhere{}, func(n int) { total.Add(int64(n)) }); bad != nil {
+	defer startProgress(func() { progress(total.Load()) })()
+	for _, part := range stored.Parts {
+		if bad := s.write(ctx, key, part.Name, discardWriter{}, func(n int) { total.Add(int64(n)) }); bad != nil {
 			err = errors.Join(err, fmt.Errorf("%s: %w", part.Name, bad))
 		}
 	}
@@ -466,12 +466,12 @@ func (s *Shelf) ReadAll(ctx context.Context, key string, tell func(read int64)) 
 
 // Repair reads all snapshots and replaces damaged blocks with good copies from another store, if
 // that store has them.
-func (s *Shelf) Mend(ctx context.Context, from *Shelf) error {
+func (s *Store) Repair(ctx context.Context, from *Store) error {
 	_, err := s.repository.Check(ctx, true, from.repository)
 	return err
 }
 
 // discardWriter discards all writes.
-type nowhere struct{}
+type discardWriter struct{}
 
-func (nowhere) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
+func (discardWriter) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }

@@ -33,9 +33,9 @@ func (db *DB) backupTo(path string) error {
 }
 
 func (db *DB) backup(path string) (err error) {
-	if here, err := db.file.Stat(); err != nil {
+	if source, err := db.file.Stat(); err != nil {
 		return err
-	} else if there, err := os.Stat(path); err == nil && os.SameFile(here, there) {
+	} else if target, err := os.Stat(path); err == nil && os.SameFile(source, target) {
 		return errors.New("that is the store itself, choose another file")
 	}
 	db.removeStale(path)

@@ -22,7 +22,7 @@ func (db *DB) check() (err error) {
 	return db.begin(true, func(tx *Tx) error {
 		// Run our check first, because bbolt's can crash the process on a damaged structure.
 		if _, err := verifyFile(db.file); err != nil {
-			return corrupt(db.path, "%v", err)
+			return corruptError(db.path, "%v", err)
 		}
 		var found []error
 		for e := range tx.bolt.Check() {
@@ -35,7 +35,7 @@ func (db *DB) check() (err error) {
 		if len(found) > maxFindings {
 			found = append(found[:maxFindings:maxFindings], fmt.Errorf("and %d more", len(found)-maxFindings))
 		}
-		return corrupt(db.path, "%v", errors.Join(found...))
+		return corruptError(db.path, "%v", errors.Join(found...))
 	})
 }
 

@@ -63,17 +63,17 @@ func crashWrite(tx *Tx) (uint64, error) {
 }
 
 // No acknowledged transaction is lost or half applied when the writer is killed repeatedly.
-func TestKill(t *testing.T) {
+func TestCommitsSurviveKill(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "killed.db")
 	random := rand.New(rand.NewPCG(3, 4))
 	acked, total := uint64(0), uint64(0)
 	for i := range kills {
-		answers := 1 + random.IntN(6) // a count, since a fixed time would allow too few on a busy machine
+		acks := 1 + random.IntN(6) // a count, since a fixed time would allow too few on a busy machine
 		if i%8 == 0 {
-			answers = 0
+			acks = 0
 		}
-		if last := killOne(t, path, answers, time.Duration(random.IntN(30_000))*time.Microsecond); last > 0 {
+		if last := killWriter(t, path, acks, time.Duration(random.IntN(30_000))*time.Microsecond); last > 0 {
 			acked = last
 		}
 		db := openTest(t, path, crashSchema...)
@@ -113,7 +113,7 @@ func TestKill(t *testing.T) {
 
 // killWriter starts a writer, waits for acks acknowledgements and then for the given delay, and
 // kills it. It returns the last sequence number acknowledged.
-func killOne(t *testing.T, path string, answers int, after time.Duration) (last uint64) {
+func killWriter(t *testing.T, path string, acks int, after time.Duration) (last uint64) {
 	t.Helper()
 	child := exec.Command(os.Args[0])
 	child.Env = append(os.Environ(), crashChildEnv+"="+path)
@@ -126,7 +126,7 @@ func killOne(t *testing.T, path string, answers int, after time.Duration) (last 
 		t.Fatal(err)
 	}
 	lines := bufio.NewReader(out)
-	note := func() bool {
+	readAck := func() bool {
 		line, err := lines.ReadString('\n')
 		if err != nil && err != io.EOF {
 			t.Errorf("read from the child: %v", err)
@@ -139,13 +139,13 @@ func killOne(t *testing.T, path string, answers int, after time.Duration) (last 
 		}
 		return true
 	}
-	for range answers {
-		if !note() {
+	for range acks {
+		if !readAck() {
 			t.Error("the child ended by itself")
 		}
 	}
 	killer := time.AfterFunc(after, func() { _ = child.Process.Kill() })
-	for note() {
+	for readAck() {
 	}
 	killer.Stop()
 	_ = child.Process.Kill()

@@ -73,14 +73,14 @@ func open(path string, o Options) (*DB, error) {
 	current, err := verifyFile(file)
 	if err != nil {
 		_ = file.Close()
-		return nil, corrupt(path, "%v", err)
+		return nil, corruptError(path, "%v", err)
 	}
 	if current.otherDamaged {
 		o.Log.Warn("store: one of the two meta pages is damaged, as a power cut during a commit leaves it; going on with the other",
 			"path", path, "transaction", current.txid)
 	}
 	db := &DB{path: path, file: file, log: o.Log}
-	if err := db.start(); err != nil {
+	if err := db.openBolt(); err != nil {
 		_ = release(file)
 		return nil, err
 	}
@@ -94,7 +94,7 @@ func open(path string, o Options) (*DB, error) {
 
 // openBolt passes the locked file to bbolt. bbolt panics on corruption, and reading past the end of
 // a mapped file faults; both become ErrCorrupt.
-func (db *DB) start() (err error) {
+func (db *DB) openBolt() (err error) {
 	defer db.recoverDamage(&err, anyPanic)()
 	db.bolt, err = bolt.Open(db.path, 0o600, &bolt.Options{
 		PageSize:        pageSize,
@@ -103,7 +103,7 @@ func (db *DB) start() (err error) {
 		OpenFile:        func(string, int, os.FileMode) (*os.File, error) { return db.file, nil },
 	})
 	if err != nil {
-		return corrupt(db.path, "%v", err)
+		return corruptError(db.path, "%v", err)
 	}
 	db.bolt.AllocSize = growStep
 	return nil
@@ -142,15 +142,15 @@ func (db *DB) Update(fn func(*Tx) error) error { return db.update(fn, true) }
 
 // UpdateIfChanged is like Update, but skips the commit if fn wrote nothing. Success then does not
 // prove that the disk works.
-func (db *DB) Amend(fn func(*Tx) error) error { return db.update(fn, false) }
+func (db *DB) UpdateIfChanged(fn func(*Tx) error) error { return db.update(fn, false) }
 
-func (db *DB) update(fn func(*Tx) error, always bool) (err error) {
+func (db *DB) update(fn func(*Tx) error, alwaysCommit bool) (err error) {
 	if why := db.broken.Load(); why != nil {
 		return *why
 	}
 	defer db.recoverDamage(&err, damageOnly)()
 	return db.begin(true, func(tx *Tx) error {
-		if err := fn(tx); err != nil || !always && !tx.wrote {
+		if err := fn(tx); err != nil || !alwaysCommit && !tx.wrote {
 			return err
 		}
 		return db.commit(tx.bolt)

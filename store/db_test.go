@@ -47,7 +47,7 @@ func TestOpenMakesAPrivateFile(t *testing.T) {
 	}
 }
 
-func TestOpenElsewhere(t *testing.T) {
+func TestOpenRejectsBadPaths(t *testing.T) {
 	dir := t.TempDir()
 	_, err := Open(filepath.Join(dir, "missing", "test.db"), Options{})
 	wantErr(t, err, fs.ErrNotExist, filepath.Join(dir, "missing"), "create it first")
@@ -94,11 +94,11 @@ func TestASecondOpenerIsRefused(t *testing.T) {
 	}
 }
 
-func TestHolder(t *testing.T) {
+func TestFindLockPID(t *testing.T) {
 	const locks = "1: POSIX  ADVISORY  WRITE 7 fe:00:42 0 EOF\n2: FLOCK  ADVISORY  WRITE -1 fe:00:42 0 EOF\n" +
 		"2: -> FLOCK  ADVISORY  WRITE 8 fe:00:42 0 EOF\nrubbish\n3: FLOCK  ADVISORY  WRITE 9 fe:00:42 0 EOF\n"
 	for id, want := range map[string]string{"fe:00:42": "9", "fe:00:4": "", "": ""} {
-		if got := holderIn(bufio.NewScanner(strings.NewReader(locks)), id); got != want {
+		if got := findLockPID(bufio.NewScanner(strings.NewReader(locks)), id); got != want {
 			t.Errorf("%q is held by %q, want %q", id, got, want)
 		}
 	}

@@ -33,9 +33,9 @@ var (
 
 // isNoSpace reports whether err is ENOSPC or EDQUOT. It also matches the message, because bbolt
 // flattens some system errors to text.
-func full(err error) bool {
-	for _, no := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT} {
-		if errors.Is(err, no) || strings.Contains(err.Error(), no.Error()) {
+func isNoSpace(err error) bool {
+	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT} {
+		if errors.Is(err, errno) || strings.Contains(err.Error(), errno.Error()) {
 			return true
 		}
 	}
@@ -45,7 +45,7 @@ func full(err error) bool {
 // explainFull wraps an out-of-space error in ErrFull and adds advice. Other errors are returned
 // unchanged.
 func explainFull(err error, path string) error {
-	if !full(err) || errors.Is(err, ErrFull) {
+	if !isNoSpace(err) || errors.Is(err, ErrFull) {
 		return err
 	}
 	return fmt.Errorf("%w of %s (%w); nothing was stored, free some space and try again", ErrFull, path, err)
@@ -53,7 +53,7 @@ func explainFull(err error, path string) error {
 
 // corruptError returns an ErrCorrupt that describes the damage and the remedy. Starting with an
 // empty file is safe, because its owner rejoins the cluster; restoring a backup is not.
-func corrupt(path, what string, args ...any) error {
+func corruptError(path, what string, args ...any) error {
 	return fmt.Errorf("%w in %s: %s; stop vmctl and move the file away, to begin with an empty one and join the cluster again. "+
 		"Put no backup in its place: it has forgotten the votes given since, and a guest could run twice", ErrCorrupt, path, fmt.Sprintf(what, args...))
 }

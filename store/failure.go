@@ -38,15 +38,15 @@ func (db *DB) markBroken(err error) error {
 // recoverDamage returns a function to defer around any code in which bbolt reads the mapped file.
 // Panics for which isDamage returns true mark the DB broken and become ErrCorrupt in *err; other
 // panics propagate.
-func (db *DB) recoverDamage(err *error, take func(any) bool) func() {
+func (db *DB) recoverDamage(err *error, isDamage func(any) bool) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
 		debug.SetPanicOnFault(before)
 		if p := recover(); p != nil {
-			if !take(p) {
+			if !isDamage(p) {
 				panic(p)
 			}
-			*err = db.markBroken(corrupt(db.path, "%v", p))
+			*err = db.markBroken(corruptError(db.path, "%v", p))
 		}
 	}
 }
@@ -61,8 +61,8 @@ func damageOnly(p any) bool {
 	case interface{ Addr() uintptr }:
 		return true
 	case string:
-		for _, sign := range []string{"assertion failed: ", "invalid freelist page", " already freed", "bolt.DB.meta()"} {
-			if strings.Contains(p, sign) {
+		for _, marker := range []string{"assertion failed: ", "invalid freelist page", " already freed", "bolt.DB.meta()"} {
+			if strings.Contains(p, marker) {
 				return true
 			}
 		}

@@ -31,7 +31,7 @@ func contents(t *testing.T, db *DB) map[string]string {
 }
 
 // largeChange is a transaction that touches many pages and grows the file.
-func change(tx *Tx) error {
+func largeChange(tx *Tx) error {
 	for i := range 40 {
 		if _, err := guests.Put(tx, fmt.Sprint(i), guest{Name: "new", Blob: make([]byte, 300*i)}); err != nil {
 			return err
@@ -73,13 +73,13 @@ func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 			return reason
 		}
 		return 0
-	}, func() { err = db.Update(change) })
+	}, func() { err = db.Update(largeChange) })
 	if fail == total-1 {
 		wantErr(t, err, ErrUncertain, path, "restart")
 		if errors.Is(err, ErrFull) {
 			t.Error("ErrFull promises that nothing was stored")
 		}
-		wantErr(t, db.Update(change), ErrUncertain)
+		wantErr(t, db.Update(largeChange), ErrUncertain)
 		contents(t, db) // still readable
 		if err := db.Close(); err != nil {
 			t.Fatal(err)
@@ -96,7 +96,7 @@ func failCall(t *testing.T, reason syscall.Errno, fail int) int {
 	if err := db.check(); err != nil {
 		t.Fatalf("call %d of %d fails: %v", fail, total, err)
 	}
-	update(t, db, change)
+	update(t, db, largeChange)
 	if after := contents(t, db); len(after) < 41 {
 		t.Errorf("call %d of %d fails, and then %d records", fail, total, len(after))
 	}
@@ -108,7 +108,7 @@ func countCalls(t *testing.T) (calls int) {
 	db := openTest(t, filepath.Join(memoryDir(t), "count.db"))
 	put(t, db, "1", guest{Name: "old"})
 	interpose(t, func(call) syscall.Errno { calls++; return 0 }, func() {
-		if err := db.Update(change); err != nil {
+		if err := db.Update(largeChange); err != nil {
 			t.Error(err)
 		}
 	})

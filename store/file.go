@@ -14,7 +14,7 @@ import (
 )
 
 // lockPollInterval is how often a lock held by another process is retried.
-const lockPoll = 20 * time.Millisecond
+const lockPollInterval = 20 * time.Millisecond
 
 // openLocked opens the file, creating it if necessary, and locks it. The flock belongs to the open
 // file description, so bbolt shares the lock when it is given the same file.
@@ -58,9 +58,9 @@ func lock(file *os.File, path string, deadline time.Time) (bool, error) {
 		}
 		if time.Now().After(deadline) {
 			return false, fmt.Errorf("%s is %w: %s has it; stop that one first, or give this one a state directory of its own",
-				path, ErrLocked, holder(file))
+				path, ErrLocked, describeLockHolder(file))
 		}
-		time.Sleep(lockPoll)
+		time.Sleep(lockPollInterval)
 	}
 	info, err := file.Stat()
 	if err != nil {

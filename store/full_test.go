@@ -76,7 +76,7 @@ func TestFullDisk(t *testing.T) {
 		if err := db.check(); err != nil {
 			t.Fatal(err)
 		}
-		wantErr(t, db.Update(change), ErrFull)
+		wantErr(t, db.Update(largeChange), ErrFull)
 		wantErr(t, db.backupTo(filepath.Join(dir, "backup")), ErrFull)
 		_, err := Open(filepath.Join(dir, "new.db"), Options{})
 		wantErr(t, err, ErrFull, "new.db")
@@ -101,7 +101,7 @@ func TestFullDisk(t *testing.T) {
 	if err := unix.Mount("store-test", dir, "tmpfs", unix.MS_REMOUNT, "size=4m"); err != nil {
 		t.Fatal(err)
 	}
-	update(t, db, change)
+	update(t, db, largeChange)
 	if len(contents(t, db)) <= len(before) {
 		t.Error("the change is not there")
 	}
@@ -121,7 +121,7 @@ func TestFullDiskBeforeAMigration(t *testing.T) {
 		t.Fatal(err)
 	}
 	filler := fill(t, dir)
-	schema := []Migration{{"one", change}}
+	schema := []Migration{{"one", largeChange}}
 	_, err = Open(path, Options{Schema: schema})
 	wantErr(t, err, ErrFull, "test.db.v0.bak")
 	if after, err := os.ReadFile(path); err != nil || !reflect.DeepEqual(before, after) {

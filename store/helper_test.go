@@ -84,12 +84,12 @@ func get(t *testing.T, db *DB, key string) (row Row[guest]) {
 }
 
 // wantErr checks that err wraps want and that its message contains every fragment.
-func wantErr(t *testing.T, err, want error, says ...string) {
+func wantErr(t *testing.T, err, want error, fragments ...string) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Fatalf("error %v, want %v", err, want)
 	}
-	for _, s := range says {
+	for _, s := range fragments {
 		if !strings.Contains(err.Error(), s) {
 			t.Errorf("error %q does not say %q", err, s)
 		}
@@ -97,7 +97,7 @@ func wantErr(t *testing.T, err, want error, says ...string) {
 }
 
 // removeStaleDirs removes the directories left by killed test processes.
-func sweep() {
+func removeStaleDirs() {
 	left, _ := filepath.Glob("/dev/shm/store-test-*-*")
 	for _, dir := range left {
 		var pid int
@@ -114,7 +114,7 @@ func sweep() {
 // syncs.
 func memoryDir(t testing.TB) string {
 	t.Helper()
-	sweep()
+	removeStaleDirs()
 	dir, err := os.MkdirTemp("/dev/shm", fmt.Sprintf("store-test-%d-", os.Getpid()))
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 
 // describeLockHolder describes the process that holds the file's lock, as far as /proc shows it. In
 // a container the holder may be invisible.
-func holder(file *os.File) string {
+func describeLockHolder(file *os.File) string {
 	const unknown = "another vmctl process"
 	var st unix.Stat_t
 	if err := unix.Fstat(int(file.Fd()), &st); err != nil {
@@ -23,7 +23,7 @@ func holder(file *os.File) string {
 		return unknown
 	}
 	defer func() { _ = locks.Close() }()
-	pid := holderIn(bufio.NewScanner(locks), fmt.Sprintf("%02x:%02x:%d", unix.Major(st.Dev), unix.Minor(st.Dev), st.Ino))
+	pid := findLockPID(bufio.NewScanner(locks), fmt.Sprintf("%02x:%02x:%d", unix.Major(st.Dev), unix.Minor(st.Dev), st.Ino))
 	if pid == "" {
 		return unknown
 	}
@@ -31,14 +31,14 @@ func holder(file *os.File) string {
 	if err != nil || len(command) == 0 {
 		return unknown + " (pid " + pid + ")"
 	}
-	words := bytes.ReplaceAll(bytes.TrimRight(command, "\x00"), []byte{0}, []byte{' '})
-	return fmt.Sprintf("%s (pid %s: %.80s)", unknown, pid, words)
+	args := bytes.ReplaceAll(bytes.TrimRight(command, "\x00"), []byte{0}, []byte{' '})
+	return fmt.Sprintf("%s (pid %s: %.80s)", unknown, pid, args)
 }
 
 // findLockPID returns the holder's PID from the /proc/locks line for a file ID
 // ("major:minor:inode"), or "". Such a line looks like "1: FLOCK ADVISORY WRITE 1234 fe:00:5678 0
 // EOF".
-func holderIn(lines *bufio.Scanner, id string) string {
+func findLockPID(lines *bufio.Scanner, id string) string {
 	for lines.Scan() {
 		f := strings.Fields(lines.Text())
 		if len(f) >= 6 && f[1] == "FLOCK" && f[5] == id && f[4] != "0" && f[4] != "-1" {

@@ -18,9 +18,9 @@ type call struct {
 	offset int64  // write offset, or the size for ftruncate
 }
 
-func (c call) sync() bool { return c.nr == unix.SYS_FDATASYNC || c.nr == unix.SYS_FSYNC }
+func (c call) isSync() bool { return c.nr == unix.SYS_FDATASYNC || c.nr == unix.SYS_FSYNC }
 
-var caught = []uint32{unix.SYS_PWRITE64, unix.SYS_FDATASYNC, unix.SYS_FSYNC, unix.SYS_FTRUNCATE}
+var interceptedCalls = []uint32{unix.SYS_PWRITE64, unix.SYS_FDATASYNC, unix.SYS_FSYNC, unix.SYS_FTRUNCATE}
 
 // interpose runs fn on its own thread and passes each intercepted system call to decide before it
 // executes. If decide returns a nonzero errno, the call fails with it instead. Interception uses
@@ -55,8 +55,8 @@ func interpose(t *testing.T, decide func(call) syscall.Errno, fn func()) {
 
 func installFilter() (int, error) {
 	program := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}} // load the system call number
-	for i, nr := range caught {
-		program = append(program, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: nr, Jt: uint8(len(caught) - i)})
+	for i, nr := range interceptedCalls {
+		program = append(program, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: nr, Jt: uint8(len(interceptedCalls) - i)})
 	}
 	program = append(program,
 		unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},

@@ -31,7 +31,7 @@ func (l Log[T]) Append(tx *Tx, value T) (uint64, error) {
 	}
 	seq, err := b.NextSequence()
 	if err != nil {
-		return 0, fmt.Errorf("append to %s: %w", name(l.bucket), err)
+		return 0, fmt.Errorf("append to %s: %w", describeBucket(l.bucket), err)
 	}
 	key := seqKey(seq)
 	b.FillPercent = 1 // append-only, so pages can be filled completely
@@ -40,7 +40,7 @@ func (l Log[T]) Append(tx *Tx, value T) (uint64, error) {
 		return 0, err
 	}
 	if err := b.Put(key, record); err != nil {
-		return 0, fmt.Errorf("append to %s: %w", name(l.bucket), err)
+		return 0, fmt.Errorf("append to %s: %w", describeBucket(l.bucket), err)
 	}
 	return seq, nil
 }
@@ -70,7 +70,7 @@ func (l Log[T]) Last(tx *Tx) (Entry[T], error) {
 	for e, err := range l.Backward(tx) {
 		return e, err
 	}
-	return Entry[T]{}, fmt.Errorf("%s is empty: %w", name(l.bucket), ErrNotFound)
+	return Entry[T]{}, fmt.Errorf("%s is empty: %w", describeBucket(l.bucket), ErrNotFound)
 }
 
 // Backward yields the entries newest first, for example to find the start of a time range. A
@@ -105,7 +105,7 @@ func (l Log[T]) Trim(tx *Tx, keep int) (int, error) {
 	}
 	for _, key := range old {
 		if err := b.Delete(key); err != nil {
-			return 0, fmt.Errorf("trim %s: %w", name(l.bucket), err)
+			return 0, fmt.Errorf("trim %s: %w", describeBucket(l.bucket), err)
 		}
 	}
 	return len(old), nil
@@ -118,17 +118,17 @@ func (l Log[T]) Remove(tx *Tx, seq uint64) error {
 		return err
 	}
 	if err := b.Delete(seqKey(seq)); err != nil {
-		return fmt.Errorf("remove from %s: %w", name(l.bucket), err)
+		return fmt.Errorf("remove from %s: %w", describeBucket(l.bucket), err)
 	}
 	return nil
 }
 
 func (l Log[T]) entry(key, raw []byte) (Entry[T], error) {
 	if key == nil {
-		return Entry[T]{}, fmt.Errorf("read %s: transaction %w", name(l.bucket), ErrClosed)
+		return Entry[T]{}, fmt.Errorf("read %s: transaction %w", describeBucket(l.bucket), ErrClosed)
 	}
 	if len(key) != 8 {
-		return Entry[T]{}, fmt.Errorf("%w: %s has a key of %d bytes", ErrCorrupt, name(l.bucket), len(key))
+		return Entry[T]{}, fmt.Errorf("%w: %s has a key of %d bytes", ErrCorrupt, describeBucket(l.bucket), len(key))
 	}
 	e := Entry[T]{Seq: seqOf(key)}
 	if _, err := decodeRecord(l.bucket, key, raw, &e.Value); err != nil {

@@ -29,9 +29,9 @@ type recording struct {
 	base   image               // the fully synced file before the run
 	states []map[string]string // contents after each transaction
 
-	mu     sync.Mutex
-	events []event
-	kill   bool // fail the next sync that follows a meta page write
+	mu           sync.Mutex
+	events       []event
+	failMetaSync bool // fail the next sync that follows a meta page write
 }
 
 // image is a file's content: data, followed by zeros up to size.
@@ -79,14 +79,14 @@ func TestPowerCut(t *testing.T) {
 		for n := range 3 {
 			image := durable.clone()
 			for _, p := range pending {
-				whole := random.IntN(3)
-				image = apply(image, p, func(int) bool { return whole == 0 || whole == 1 && random.IntN(2) == 0 })
+				mode := random.IntN(3)
+				image = apply(image, p, func(int) bool { return mode == 0 || mode == 1 && random.IntN(2) == 0 })
 			}
 			check(image, "cut in call %d, random subset %d", i, n)
 		}
 		if e.ack {
 			acked++
-		} else if e.sync() {
+		} else if e.isSync() {
 			for _, p := range pending {
 				if !p.lost {
 					durable = apply(durable, p, nil)
@@ -173,12 +173,12 @@ func record(t *testing.T) *recording {
 		r.session(t, path, 0, 14)
 		// This transaction is not acknowledged itself; the next acknowledgement covers it.
 		db := openTest(t, path)
-		r.setKill(true)
-		wantErr(t, db.Update(func(tx *Tx) error { return work(tx, 14) }), ErrUncertain)
+		r.setFailMetaSync(true)
+		wantErr(t, db.Update(func(tx *Tx) error { return runTransaction(tx, 14) }), ErrUncertain)
 		if err := db.Close(); err != nil {
 			t.Error(err)
 		}
-		r.setKill(false)
+		r.setFailMetaSync(false)
 		r.session(t, path, 15, 24)
 	})
 	return r
@@ -187,7 +187,7 @@ func record(t *testing.T) *recording {
 func (r *recording) decide(c call) syscall.Errno {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if n := len(r.events); r.kill && n > 0 && c.sync() {
+	if n := len(r.events); r.failMetaSync && n > 0 && c.isSync() {
 		if last := &r.events[n-1]; len(last.data) == pageSize && last.offset < 2*pageSize {
 			last.lost = true
 			return syscall.EIO
@@ -197,10 +197,10 @@ func (r *recording) decide(c call) syscall.Errno {
 	return 0
 }
 
-func (r *recording) setKill(on bool) {
+func (r *recording) setFailMetaSync(on bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.kill = on
+	r.failMetaSync = on
 }
 
 // acknowledge records that Update has returned, so the state must now be durable.
@@ -217,7 +217,7 @@ func (r *recording) session(t *testing.T, path string, from, to int) {
 		r.acknowledge(now) // left by the session whose sync failed
 	}
 	for i := from; i < to; i++ {
-		update(t, db, func(tx *Tx) error { return work(tx, i) })
+		update(t, db, func(tx *Tx) error { return runTransaction(tx, i) })
 		r.acknowledge(contents(t, db))
 	}
 	if err := db.Close(); err != nil {
@@ -227,7 +227,7 @@ func (r *recording) session(t *testing.T, path string, from, to int) {
 
 // runTransaction performs the i-th transaction of a mix of small writes, multi-page writes and
 // deletes.
-func work(tx *Tx, i int) error {
+func runTransaction(tx *Tx, i int) error {
 	for j := range i%4 + 1 {
 		g := guest{Name: fmt.Sprint(i), Blob: bytes.Repeat([]byte{byte(i)}, (i*977+j*313)%6000)}
 		if _, err := guests.Put(tx, fmt.Sprint((i*7+j)%11), g); err != nil {

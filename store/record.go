@@ -37,7 +37,7 @@ func encodeRecord(bucket, key []byte, s stamp, value any) ([]byte, error) {
 	_ = enc.EncodeUint(s.revision)
 	_ = enc.EncodeUint(s.epoch)
 	if err := enc.Encode(value); err != nil {
-		return nil, fmt.Errorf("encode %s %q: %w", name(bucket), key, err)
+		return nil, fmt.Errorf("encode %s %q: %w", describeBucket(bucket), key, err)
 	}
 	raw := buf.Bytes()
 	raw[0] = recordFormat
@@ -50,18 +50,18 @@ func encodeRecord(bucket, key []byte, s stamp, value any) ([]byte, error) {
 func decodeRecord(bucket, key, raw []byte, value any) (stamp, error) {
 	var s stamp
 	if len(raw) < recordHeader {
-		return s, fmt.Errorf("%w: record %s %q is %d bytes", ErrCorrupt, name(bucket), key, len(raw))
+		return s, fmt.Errorf("%w: record %s %q is %d bytes", ErrCorrupt, describeBucket(bucket), key, len(raw))
 	}
 	if raw[0] != recordFormat {
-		return s, fmt.Errorf("%w: record %s %q has unknown format %d", ErrCorrupt, name(bucket), key, raw[0])
+		return s, fmt.Errorf("%w: record %s %q has unknown format %d", ErrCorrupt, describeBucket(bucket), key, raw[0])
 	}
 	body := raw[recordHeader:]
 	if checksum(bucket, key, body) != binary.BigEndian.Uint32(raw[1:]) {
-		return s, fmt.Errorf("%w: record %s %q has a wrong checksum", ErrCorrupt, name(bucket), key)
+		return s, fmt.Errorf("%w: record %s %q has a wrong checksum", ErrCorrupt, describeBucket(bucket), key)
 	}
 	s, err := decodeBody(body, value)
 	if err != nil {
-		return stamp{}, fmt.Errorf("%w: record %s %q does not decode: %w", ErrCorrupt, name(bucket), key, err)
+		return stamp{}, fmt.Errorf("%w: record %s %q does not decode: %w", ErrCorrupt, describeBucket(bucket), key, err)
 	}
 	return s, nil
 }
@@ -103,6 +103,6 @@ const (
 )
 
 // describeBucket returns a bucket's name for messages, such as "table guests".
-func name(bucket []byte) string {
+func describeBucket(bucket []byte) string {
 	return string(bytes.Replace(bucket, []byte("/"), []byte(" "), 1))
 }

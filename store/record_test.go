@@ -92,9 +92,9 @@ type fuzzed struct {
 // decoder.
 func FuzzDecodeRecord(f *testing.F) {
 	bucket, key := []byte("table/t"), []byte("k")
-	whole := fuzzed{guest: guest{Name: "n", Notes: map[string]string{"a": "b"}}, When: time.Unix(1, 2), Any: []any{1, "x", nil},
+	seed := fuzzed{guest: guest{Name: "n", Notes: map[string]string{"a": "b"}}, When: time.Unix(1, 2), Any: []any{1, "x", nil},
 		Map: map[string]any{"m": 1.5}, Inner: &fuzzed{}, Ints: [4]int16{1, -2, 3}}
-	raw, err := encodeRecord(bucket, key, stamp{300, 1 << 40}, whole)
+	raw, err := encodeRecord(bucket, key, stamp{300, 1 << 40}, seed)
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -32,7 +32,7 @@ func (tx *Tx) descend(bucket []byte) iter.Seq2[[]byte, []byte] {
 // walk iterates with a cursor. A write to the bucket invalidates bbolt's cursor, so in a write
 // transaction every step uses reseek instead of next.
 func (tx *Tx) walk(bucket []byte, first func(*bolt.Cursor) ([]byte, []byte),
-	again func(c *bolt.Cursor, last []byte) ([]byte, []byte), next func(*bolt.Cursor) ([]byte, []byte),
+	reseek func(c *bolt.Cursor, last []byte) ([]byte, []byte), next func(*bolt.Cursor) ([]byte, []byte),
 ) iter.Seq2[[]byte, []byte] {
 	return func(yield func([]byte, []byte) bool) {
 		b, err := tx.read(bucket)
@@ -54,7 +54,7 @@ func (tx *Tx) walk(bucket []byte, first func(*bolt.Cursor) ([]byte, []byte),
 				yield(nil, nil)
 				return
 			case tx.bolt.Writable():
-				k, v = again(c, last)
+				k, v = reseek(c, last)
 			default:
 				k, v = next(c)
 			}

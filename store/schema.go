@@ -36,7 +36,7 @@ func (db *DB) upgrade(schema []Migration, current meta) error {
 		return fmt.Errorf("%s has %w: it is of version %d, this vmctl knows up to %d; install the vmctl that wrote it. "+
 			"The backup %s is safe only if nothing has run since the upgrade", db.path, ErrSchema, version, len(schema), backupName(db.path, len(schema)))
 	}
-	if err := db.settle(current); err != nil {
+	if err := db.syncMetaPage(current); err != nil {
 		return err
 	}
 	if version == len(schema) {
@@ -75,7 +75,7 @@ func (db *DB) version() (version int, empty bool, err error) {
 		format, err1 := strconv.Atoi(string(b.Get(formatKey)))
 		number, err2 := strconv.Atoi(string(b.Get(schemaKey)))
 		if err := errors.Join(err1, err2); err != nil || number < 0 {
-			return corrupt(db.path, "its version cannot be read (%v)", err)
+			return corruptError(db.path, "its version cannot be read (%v)", err)
 		}
 		if format != fileFormat {
 			return fmt.Errorf("%s has %w: its file format is %d, this vmctl knows %d; install the vmctl that wrote it",
@@ -105,7 +105,7 @@ func setVersion(tx *bolt.Tx, version int) error {
 // between writing its meta page and syncing it leaves a state that exists only in the page cache.
 // The next commit would reuse pages of the previous state, which may be the one on disk. The page
 // is rewritten and not just synced, because the kernel marks it clean after a failed sync.
-func (db *DB) settle(current meta) error {
+func (db *DB) syncMetaPage(current meta) error {
 	page := make([]byte, pageSize)
 	offset := int64(current.slot) * pageSize
 	if _, err := db.file.ReadAt(page, offset); err != nil {

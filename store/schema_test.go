@@ -87,7 +87,7 @@ func TestAFailedMigrationChangesNothing(t *testing.T) {
 	}
 }
 
-func TestANewerFileIsLeftAlone(t *testing.T) {
+func TestNewerFileIsNotModified(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "test.db")
 	closeTest(t, openTest(t, path, step("1"), step("2"), step("3")))
@@ -122,7 +122,7 @@ func TestANewerFormatIsRefused(t *testing.T) {
 
 // The corruption error advises against restoring a backup, whose missing votes could let a guest
 // run twice.
-func TestNoBackupOfVotes(t *testing.T) {
+func TestCorruptionErrorWarnsAgainstBackups(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	if err := os.WriteFile(path, bytes.Repeat([]byte("no database "), 4096), 0o600); err != nil {
 		t.Fatal(err)

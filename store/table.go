@@ -14,7 +14,7 @@ type Table[T any] struct {
 }
 
 // SingletonKey is the key used in tables that have a single row.
-const Only = "this"
+const SingletonKey = "this"
 
 // Row is one record of a table. Revision changes with every write and is never reused in the life
 // of the file. Epoch is the highest value passed to PutEpoch since the row was created.
@@ -42,7 +42,7 @@ func (t Table[T]) Get(tx *Tx, key string) (Row[T], error) {
 			return t.row([]byte(key), raw)
 		}
 	}
-	return Row[T]{}, t.missing(key)
+	return Row[T]{}, t.notFoundError(key)
 }
 
 func (t Table[T]) row(key, raw []byte) (Row[T], error) {
@@ -55,8 +55,8 @@ func (t Table[T]) row(key, raw []byte) (Row[T], error) {
 	return row, nil
 }
 
-func (t Table[T]) missing(key string) error {
-	return fmt.Errorf("%s has no %q: %w", name(t.bucket), key, ErrNotFound)
+func (t Table[T]) notFoundError(key string) error {
+	return fmt.Errorf("%s has no %q: %w", describeBucket(t.bucket), key, ErrNotFound)
 }
 
 // Put creates or replaces a row and returns its new revision. The row's epoch is unchanged.
@@ -67,11 +67,11 @@ func (t Table[T]) Put(tx *Tx, key string, value T) (uint64, error) {
 // PutEpoch is like Put, but also sets the row's epoch. It fails with ErrStaleEpoch if the row has a
 // higher one.
 func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (uint64, error) {
-	return tx.put(t.bucket, key, value, func(old stamp, _ bool, store *uint64) error {
+	return tx.put(t.bucket, key, value, func(old stamp, _ bool, newEpoch *uint64) error {
 		if old.epoch > epoch {
 			return fmt.Errorf("epoch %d is over, the row is at %d: %w", epoch, old.epoch, ErrStaleEpoch)
 		}
-		*store = epoch
+		*newEpoch = epoch
 		return nil
 	})
 }
@@ -104,7 +104,7 @@ func (t Table[T]) Delete(tx *Tx, key string) error {
 	}
 	// The row is not decoded, so that a damaged row can be deleted.
 	if key == "" || b.Get([]byte(key)) == nil {
-		return t.missing(key)
+		return t.notFoundError(key)
 	}
 	return b.Delete([]byte(key))
 }
@@ -128,7 +128,7 @@ func (t Table[T]) Prefix(tx *Tx, prefix string) iter.Seq2[Row[T], error] {
 	return func(yield func(Row[T], error) bool) {
 		for key, raw := range tx.ascend(t.bucket, []byte(prefix)) {
 			if key == nil {
-				yield(Row[T]{}, fmt.Errorf("read %s: transaction %w", name(t.bucket), ErrClosed))
+				yield(Row[T]{}, fmt.Errorf("read %s: transaction %w", describeBucket(t.bucket), ErrClosed))
 				return
 			}
 			if !strings.HasPrefix(string(key), prefix) || !yield(t.row(key, raw)) {

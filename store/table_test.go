@@ -164,7 +164,7 @@ func TestList(t *testing.T) {
 }
 
 // Rows can be deleted and written during iteration.
-func TestWritesInsideARange(t *testing.T) {
+func TestWritesDuringIteration(t *testing.T) {
 	db := newTest(t)
 	table := NewTable[string]("t")
 	update(t, db, func(tx *Tx) error {
@@ -198,7 +198,7 @@ func TestWritesInsideARange(t *testing.T) {
 	}
 }
 
-func TestADamagedRowHidesNoOther(t *testing.T) {
+func TestDamagedRowDoesNotAffectOthers(t *testing.T) {
 	db := newTest(t)
 	for _, key := range []string{"a", "b", "c"} {
 		put(t, db, key, guest{Name: key})
@@ -228,14 +228,14 @@ func TestADamagedRowHidesNoOther(t *testing.T) {
 
 func TestMisuse(t *testing.T) {
 	db := newTest(t)
-	var kept *Tx
-	err := db.View(func(tx *Tx) error { kept = tx; _, err := guests.Put(tx, "a", guest{}); return err })
+	var leaked *Tx
+	err := db.View(func(tx *Tx) error { leaked = tx; _, err := guests.Put(tx, "a", guest{}); return err })
 	wantErr(t, err, ErrReadOnly, "guests")
-	_, err = guests.Get(kept, "a")
+	_, err = guests.Get(leaked, "a")
 	wantErr(t, err, ErrClosed)
-	_, err = guests.List(kept, "")
+	_, err = guests.List(leaked, "")
 	wantErr(t, err, ErrClosed)
-	_, err = NewLog[int]("l").Append(kept, 1)
+	_, err = NewLog[int]("l").Append(leaked, 1)
 	wantErr(t, err, ErrClosed)
 	for _, key := range []string{"", strings.Repeat("k", bolt.MaxKeySize+1)} {
 		if err := db.Update(func(tx *Tx) error { _, err := guests.Put(tx, key, guest{}); return err }); err == nil || !strings.Contains(err.Error(), "key") {
@@ -257,17 +257,17 @@ func TestMisuse(t *testing.T) {
 	}
 }
 
-func TestAmendCommitsOnlyWhatWrites(t *testing.T) {
+func TestUpdateIfChangedSkipsEmptyCommit(t *testing.T) {
 	db := newTest(t)
 	commits := func() (id int) {
 		view(t, db, func(tx *Tx) error { id = tx.bolt.ID(); return nil })
 		return id
 	}
 	before := commits()
-	if err := db.Amend(func(tx *Tx) error { _, err := guests.List(tx, ""); return err }); err != nil || commits() != before {
+	if err := db.UpdateIfChanged(func(tx *Tx) error { _, err := guests.List(tx, ""); return err }); err != nil || commits() != before {
 		t.Errorf("reading: %v, %d commits", err, commits()-before)
 	}
-	if err := db.Amend(func(tx *Tx) error { _, err := guests.Put(tx, "a", guest{}); return err }); err != nil {
+	if err := db.UpdateIfChanged(func(tx *Tx) error { _, err := guests.Put(tx, "a", guest{}); return err }); err != nil {
 		t.Fatal(err)
 	}
 	view(t, db, func(tx *Tx) error { _, err := guests.Get(tx, "a"); return err })

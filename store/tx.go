@@ -18,7 +18,7 @@ type Tx struct {
 // read returns a bucket, or nil if it was never written to.
 func (tx *Tx) read(bucket []byte) (*bolt.Bucket, error) {
 	if tx.bolt == nil {
-		return nil, fmt.Errorf("read %s: transaction %w", name(bucket), ErrClosed)
+		return nil, fmt.Errorf("read %s: transaction %w", describeBucket(bucket), ErrClosed)
 	}
 	return tx.bolt.Bucket(bucket), nil
 }
@@ -26,15 +26,15 @@ func (tx *Tx) read(bucket []byte) (*bolt.Bucket, error) {
 // write returns a bucket for writing, and creates it if necessary.
 func (tx *Tx) write(bucket []byte) (*bolt.Bucket, error) {
 	if tx.bolt == nil {
-		return nil, fmt.Errorf("write %s: transaction %w", name(bucket), ErrClosed)
+		return nil, fmt.Errorf("write %s: transaction %w", describeBucket(bucket), ErrClosed)
 	}
 	if !tx.bolt.Writable() {
-		return nil, fmt.Errorf("write %s: %w", name(bucket), ErrReadOnly)
+		return nil, fmt.Errorf("write %s: %w", describeBucket(bucket), ErrReadOnly)
 	}
 	tx.wrote = true
 	b, err := tx.bolt.CreateBucketIfNotExists(bucket)
 	if err != nil {
-		return nil, fmt.Errorf("write %s: %w", name(bucket), err)
+		return nil, fmt.Errorf("write %s: %w", describeBucket(bucket), err)
 	}
 	return b, nil
 }
@@ -65,7 +65,7 @@ func (tx *Tx) put(bucket []byte, key string, value any, check func(old stamp, ex
 	}
 	epoch := old.epoch
 	if err := check(old, raw != nil, &epoch); err != nil {
-		return 0, fmt.Errorf("write %s %q: %w", name(bucket), key, err)
+		return 0, fmt.Errorf("write %s %q: %w", describeBucket(bucket), key, err)
 	}
 	revision, err := tx.nextRevision()
 	if err != nil {
@@ -76,7 +76,7 @@ func (tx *Tx) put(bucket []byte, key string, value any, check func(old stamp, ex
 		return 0, err
 	}
 	if err := b.Put(k, record); err != nil {
-		return 0, fmt.Errorf("write %s %q: %w", name(bucket), key, explainKey(err))
+		return 0, fmt.Errorf("write %s %q: %w", describeBucket(bucket), key, explainKey(err))
 	}
 	return revision, nil
 }

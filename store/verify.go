@@ -26,7 +26,7 @@ const (
 	flagFreelist = 0x10
 )
 
-var order = binary.NativeEndian // bbolt writes pages in host byte order
+var byteOrder = binary.NativeEndian // bbolt writes pages in host byte order
 
 // meta is the valid meta page with the highest transaction ID.
 type meta struct {
@@ -100,19 +100,19 @@ func parseMeta(r io.ReaderAt, slot int) (meta, error) {
 	sum := fnv.New64a()
 	sum.Write(b[:metaLen-8])
 	switch {
-	case order.Uint32(b) != boltMagic:
+	case byteOrder.Uint32(b) != boltMagic:
 		return meta{}, errors.New("not a meta page")
-	case order.Uint32(b[4:]) != boltVersion:
-		return meta{}, fmt.Errorf("version %d", order.Uint32(b[4:]))
-	case order.Uint64(b[metaLen-8:]) != sum.Sum64():
+	case byteOrder.Uint32(b[4:]) != boltVersion:
+		return meta{}, fmt.Errorf("version %d", byteOrder.Uint32(b[4:]))
+	case byteOrder.Uint64(b[metaLen-8:]) != sum.Sum64():
 		return meta{}, errors.New("wrong checksum")
 	}
 	return meta{
 		slot:     slot,
-		pageSize: order.Uint32(b[8:]),
-		root:     order.Uint64(b[16:]),
-		freelist: order.Uint64(b[32:]),
-		pages:    order.Uint64(b[40:]),
-		txid:     order.Uint64(b[48:]),
+		pageSize: byteOrder.Uint32(b[8:]),
+		root:     byteOrder.Uint64(b[16:]),
+		freelist: byteOrder.Uint64(b[32:]),
+		pages:    byteOrder.Uint64(b[40:]),
+		txid:     byteOrder.Uint64(b[48:]),
 	}, nil
 }

@@ -112,7 +112,7 @@ func TestRefusedFiles(t *testing.T) {
 }
 
 // Truncating an open file causes a memory fault in bbolt, which is reported as ErrCorrupt.
-func TestFileCutOffWhileOpen(t *testing.T) {
+func TestFileTruncatedWhileOpen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	db := openTestBroken(t, path)
 	for i := range 100 {
@@ -124,7 +124,7 @@ func TestFileCutOffWhileOpen(t *testing.T) {
 	read := func(tx *Tx) error { _, err := guests.List(tx, ""); return err }
 	wantErr(t, db.View(read), ErrCorrupt, path)
 	wantErr(t, db.View(read), ErrCorrupt)
-	wantErr(t, db.Update(change), ErrCorrupt)
+	wantErr(t, db.Update(largeChange), ErrCorrupt)
 	wantErr(t, db.check(), ErrCorrupt)
 	closeTest(t, db)
 	_, err := Open(path, Options{LockTimeout: -1})

@@ -38,10 +38,10 @@ func (w *walker) load(id uint64) (page []byte, flags, count int, err error) {
 	if _, err := w.r.ReadAt(header[:], int64(id)*pageSize); err != nil {
 		return nil, 0, 0, fmt.Errorf("page %d: %w", id, err)
 	}
-	if said := order.Uint64(header[:]); said != id {
-		return nil, 0, 0, fmt.Errorf("page %d says it is page %d", id, said)
+	if headerID := byteOrder.Uint64(header[:]); headerID != id {
+		return nil, 0, 0, fmt.Errorf("page %d says it is page %d", id, headerID)
 	}
-	overflow := uint64(order.Uint32(header[12:]))
+	overflow := uint64(byteOrder.Uint32(header[12:]))
 	for next := id + 1; next <= id+overflow; next++ {
 		if err := w.claim(next); err != nil {
 			return nil, 0, 0, fmt.Errorf("overflow of page %d: %w", id, err)
@@ -51,7 +51,7 @@ func (w *walker) load(id uint64) (page []byte, flags, count int, err error) {
 	if _, err := w.r.ReadAt(page, int64(id)*pageSize); err != nil {
 		return nil, 0, 0, fmt.Errorf("page %d: %w", id, err)
 	}
-	return page, int(order.Uint16(header[8:])), int(order.Uint16(header[10:])), nil
+	return page, int(byteOrder.Uint16(header[8:])), int(byteOrder.Uint16(header[10:])), nil
 }
 
 // tree checks a page and its subtree. Keys must ascend and lie in [low, high); a nil bound is open.
@@ -86,7 +86,7 @@ func (w *walker) branch(page []byte, count int, low, high []byte, depth int) err
 		if err != nil {
 			return err
 		}
-		if err := inOrder(key, low, high, i > 0); err != nil {
+		if err := checkKeyOrder(key, low, high, i > 0); err != nil {
 			return err
 		}
 		end, nextKey, nextChild := high, []byte(nil), uint64(0)
@@ -107,8 +107,8 @@ func branchElement(page []byte, count, i int) (key []byte, child uint64, err err
 	if err != nil {
 		return nil, 0, err
 	}
-	key, err = span(page, count, at, order.Uint32(page[at:]), order.Uint32(page[at+4:]))
-	return key, order.Uint64(page[at+8:]), err
+	key, err = span(page, count, at, byteOrder.Uint32(page[at:]), byteOrder.Uint32(page[at+4:]))
+	return key, byteOrder.Uint64(page[at+8:]), err
 }
 
 // leaf checks a leaf page. A negative depth marks an inline page, which must not contain buckets.
@@ -118,8 +118,8 @@ func (w *walker) leaf(page []byte, count int, low, high []byte, depth int) error
 		if err != nil {
 			return err
 		}
-		flags, pos := order.Uint32(page[at:]), order.Uint32(page[at+4:])
-		keyLen, valueLen := order.Uint32(page[at+8:]), order.Uint32(page[at+12:])
+		flags, pos := byteOrder.Uint32(page[at:]), byteOrder.Uint32(page[at+4:])
+		keyLen, valueLen := byteOrder.Uint32(page[at+8:]), byteOrder.Uint32(page[at+12:])
 		key, err := span(page, count, at, pos, keyLen)
 		if err != nil {
 			return err
@@ -128,7 +128,7 @@ func (w *walker) leaf(page []byte, count int, low, high []byte, depth int) error
 		if err != nil {
 			return err
 		}
-		if err := inOrder(key, low, high, i > 0); err != nil {
+		if err := checkKeyOrder(key, low, high, i > 0); err != nil {
 			return err
 		}
 		low = key
@@ -150,14 +150,14 @@ func (w *walker) bucket(value []byte, depth int) error {
 	if len(value) < 16 {
 		return fmt.Errorf("%d bytes", len(value))
 	}
-	if root := order.Uint64(value); root != 0 {
+	if root := byteOrder.Uint64(value); root != 0 {
 		return w.tree(root, nil, nil, depth+1)
 	}
 	page := value[16:]
-	if len(page) < headerLen || order.Uint16(page[8:]) != flagLeaf {
+	if len(page) < headerLen || byteOrder.Uint16(page[8:]) != flagLeaf {
 		return errors.New("its inline page is not a leaf")
 	}
-	return w.leaf(page, int(order.Uint16(page[10:])), nil, nil, -1)
+	return w.leaf(page, int(byteOrder.Uint16(page[10:])), nil, nil, -1)
 }
 
 // freelist checks that no free page is also in use.
@@ -172,13 +172,13 @@ func (w *walker) freelist(id uint64) error {
 	ids := page[headerLen:]
 	n := uint64(count)
 	if count == 0xFFFF { // the real count is in the first entry
-		n, ids = order.Uint64(ids), ids[8:]
+		n, ids = byteOrder.Uint64(ids), ids[8:]
 	}
 	if n > uint64(len(ids))/8 {
 		return fmt.Errorf("page %d: %d free pages do not fit in the list", id, n)
 	}
 	for i := range n {
-		if err := w.claim(order.Uint64(ids[8*i:])); err != nil {
+		if err := w.claim(byteOrder.Uint64(ids[8*i:])); err != nil {
 			return fmt.Errorf("list of free pages: %w", err)
 		}
 	}
@@ -203,9 +203,9 @@ func span(page []byte, count, at int, pos, length uint32) ([]byte, error) {
 	return page[start:end], nil
 }
 
-func inOrder(key, low, high []byte, above bool) error {
+func checkKeyOrder(key, low, high []byte, strict bool) error {
 	cmp := bytes.Compare(key, low)
-	if cmp < 0 || above && cmp == 0 {
+	if cmp < 0 || strict && cmp == 0 {
 		return fmt.Errorf("key %q is out of order", key)
 	}
 	if high != nil && bytes.Compare(key, high) >= 0 {

@@ -7,9 +7,9 @@ import (
 
 // NewSpecFields lists the spec fields that the last release does not know. That release would
 // ignore them and run different virtual hardware.
-var Additions = slices.Sorted(maps.Keys(Spec{}.additions()))
+var NewSpecFields = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
 
-func (s Spec) additions() map[string]bool {
+func (s Spec) newFieldUse() map[string]bool {
 	return map[string]bool{
 		"cloud_init": s.CloudInit != nil, "os": s.OS != "", "firmware": s.Firmware != "", "tpm": s.TPM != nil, "tablet": s.Tablet != nil,
 		"cdroms": len(s.CDROMs) > 0, "boot": len(s.Boot) > 0,
@@ -23,7 +23,7 @@ func (s Spec) additions() map[string]bool {
 }
 
 // UsedNewFields returns the entries of NewSpecFields that the spec uses.
-func (s Spec) Additions() []string {
-	has := s.additions()
-	return slices.DeleteFunc(slices.Clone(Additions), func(word string) bool { return !has[word] })
+func (s Spec) UsedNewFields() []string {
+	used := s.newFieldUse()
+	return slices.DeleteFunc(slices.Clone(NewSpecFields), func(field string) bool { return !used[field] })
 }

@@ -17,58 +17,58 @@ import (
 // guest's memory file, because a read would allocate the page and leave it zero.
 
 const (
-	ramBlock  = "ram"      // QEMU's name for the guest's RAM
-	biosBlock = "isa-bios" // alias of the end of the flash
-	feedName  = "vmctl-feed"
+	ramBlock       = "ram"      // QEMU's name for the guest's RAM
+	biosBlock      = "isa-bios" // alias of the end of the flash
+	postcopyFDName = "vmctl-feed"
 )
 
 // ErrPostcopyUnsupported means that this host cannot receive the guest by post-copy.
-var ErrAhead = errors.New("this host cannot run a guest before its memory is there")
+var ErrPostcopyUnsupported = errors.New("this host cannot run a guest before its memory is there")
 
 // PreparePostcopy enables post-copy on a machine that was started with Options.Incoming and empty
 // memory.
-func (m *Machine) ExpectMemory(ctx context.Context) error {
-	if err := qmp.ExpectPostcopy(ctx, m.monitor); err != nil {
-		return fmt.Errorf("%w: %w", ErrAhead, err)
+func (m *Machine) PreparePostcopy(ctx context.Context) error {
+	if err := qmp.EnablePostcopy(ctx, m.monitor); err != nil {
+		return fmt.Errorf("%w: %w", ErrPostcopyUnsupported, err)
 	}
-	_, err := m.otherMemory(ctx, nil, nil, nil)
+	_, err := m.auxiliaryRAMBlocks(ctx, nil, nil, nil)
 	return err
 }
 
 // LoadPostcopy loads the device state and the video memory after PreparePostcopy, and returns the
 // feed that delivers the pages. Devices request pages while they load; AwaitLoaded waits until the
 // guest can be resumed.
-func (m *Machine) LoadAhead(ctx context.Context, h Host, state, screen []byte) (_ *postcopy.Feed, err error) {
+func (m *Machine) LoadPostcopy(ctx context.Context, h Host, state, vram []byte) (_ *postcopy.Source, err error) {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
 		return nil, err
 	}
-	state, flash, err := Board{m}.firmwareOf(ctx, h, state)
+	state, flash, err := Board{m}.splitFirmware(ctx, h, state)
 	if err != nil {
 		return nil, fmt.Errorf("read the firmware: %w", err)
 	}
-	others, err := m.otherMemory(ctx, flash, screen, a.SynIC)
+	blocks, err := m.auxiliaryRAMBlocks(ctx, flash, vram, a.SynIC)
 	if err != nil {
 		return nil, err
 	}
-	theirs, ours, err := postcopy.Connect()
+	qemuEnd, agentEnd, err := postcopy.SocketPair()
 	if err != nil {
 		return nil, err
 	}
-	defer theirs.Close()
-	defer ours.Close()
-	if err := qmp.TakeStream(ctx, m.monitor, theirs, ours, feedName); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrState, err)
+	defer qemuEnd.Close()
+	defer agentEnd.Close()
+	if err := qmp.StartIncoming(ctx, m.monitor, qemuEnd, agentEnd, postcopyFDName); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
-	conn, err := net.FileConn(ours) // last, since QEMU makes the shared socket blocking
+	conn, err := net.FileConn(agentEnd) // last, since QEMU makes the shared socket blocking
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU: %w", err)
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	feed, err := postcopy.Begin(conn, state, ramBlock, int64(m.Spec().RAM()), others)
+	feed, err := postcopy.Start(conn, state, ramBlock, int64(m.Spec().RAM()), blocks)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%w: %w", ErrState, err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("%w: %w", ErrDeviceState, err), conn.Close())
 	}
 	return feed, nil
 }
@@ -77,48 +77,50 @@ func (m *Machine) LoadAhead(ctx context.Context, h Host, state, screen []byte) (
 // feed meanwhile.
 func (m *Machine) AwaitLoaded(ctx context.Context) error {
 	if err := qmp.AwaitLoaded(ctx, m.monitor); err != nil {
-		return fmt.Errorf("%w: %w", ErrState, err)
+		return fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
 	return nil
 }
 
 // IsPostcopyComplete reports whether all of the guest's memory has arrived.
-func (m *Machine) HasMemory(ctx context.Context) (bool, error) {
-	return qmp.HasStream(ctx, m.monitor)
+func (m *Machine) IsPostcopyComplete(ctx context.Context) (bool, error) {
+	return qmp.IsMigrationCompleted(ctx, m.monitor)
 }
 
 // ClosePostcopyStream makes QEMU close the descriptor on which it received the guest's memory.
-func (m *Machine) EndFeed(ctx context.Context) error { return qmp.CloseFD(ctx, m.monitor, feedName) }
+func (m *Machine) ClosePostcopyStream(ctx context.Context) error {
+	return qmp.CloseFD(ctx, m.monitor, postcopyFDName)
+}
 
 // auxiliaryRAMBlocks returns QEMU's RAM blocks other than the guest's RAM, with their content. QEMU
 // discards these blocks when post-copy starts, and a reboot needs the firmware.
-func (m *Machine) otherMemory(ctx context.Context, flash, screen []byte, synic map[string][]byte) (others []postcopy.Block, err error) {
-	sizes, err := qmp.Blocks(ctx, m.monitor)
+func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, synic map[string][]byte) (blocks []postcopy.RAMBlock, err error) {
+	sizes, err := qmp.RAMBlocks(ctx, m.monitor)
 	if err != nil {
 		return nil, err
 	}
 	if sizes[ramBlock] != int64(m.Spec().RAM()) {
-		return nil, fmt.Errorf("%w: QEMU has the memory %v", ErrAhead, sizes)
+		return nil, fmt.Errorf("%w: QEMU has the memory %v", ErrPostcopyUnsupported, sizes)
 	}
 	for name, size := range sizes {
-		block := postcopy.Block{Name: name, Size: size, Content: synic[name]}
+		block := postcopy.RAMBlock{Name: name, Size: size, Content: synic[name]}
 		switch {
 		case name == ramBlock:
 			continue
-		case name == Block:
+		case name == flashBlock:
 			block.Content = flash
 		case name == biosBlock:
 			block.Content = flash[max(0, int64(len(flash))-size):]
 		case name == videoBlock:
-			block.Content = screen
+			block.Content = vram
 		}
-		others = append(others, block)
+		blocks = append(blocks, block)
 	}
-	slices.SortFunc(others, func(a, b postcopy.Block) int { return strings.Compare(a.Name, b.Name) })
-	return others, nil
+	slices.SortFunc(blocks, func(a, b postcopy.RAMBlock) int { return strings.Compare(a.Name, b.Name) })
+	return blocks, nil
 }
 
-// FindPostcopyFeed reattaches to a post-copy transfer after an agent restart; see postcopy.Find.
-func FindFeed(ctx context.Context, pid int, l Layout, memory Size) (*postcopy.Feed, error) {
-	return postcopy.Find(ctx, pid, l.RAM(), ramBlock, int64(memory))
+// FindPostcopyFeed reattaches to a post-copy transfer after an agent restart; see postcopy.Reattach.
+func FindPostcopyFeed(ctx context.Context, pid int, l Layout, memory Size) (*postcopy.Source, error) {
+	return postcopy.Reattach(ctx, pid, l.RAM(), ramBlock, int64(memory))
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // withRAMOnTmpfs returns l with the memory file on tmpfs, as in production.
-func onMemory(t *testing.T, l Layout) Layout {
+func withRAMOnTmpfs(t *testing.T, l Layout) Layout {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "vmctl-test-")
 	if err != nil {
@@ -28,23 +28,23 @@ func onMemory(t *testing.T, l Layout) Layout {
 
 // servePages answers the guest's page requests from memory until the transfer is complete or ctx
 // ends.
-func serve(ctx context.Context, feed *postcopy.Feed, memory *os.File) (wanted int, err error) {
+func servePages(ctx context.Context, feed *postcopy.Source, memory *os.File) (requested int, err error) {
 	defer context.AfterFunc(ctx, func() { feed.Close() })()
 	for {
-		offset, err := feed.Next()
+		offset, err := feed.NextRequest()
 		if errors.Is(err, io.EOF) || ctx.Err() != nil {
-			return wanted, nil
+			return requested, nil
 		}
 		if err != nil {
-			return wanted, err
+			return requested, err
 		}
-		wanted++
-		data := make([]byte, postcopy.Page)
+		requested++
+		data := make([]byte, postcopy.PageSize)
 		if _, err := memory.ReadAt(data, offset); err != nil {
-			return wanted, err
+			return requested, err
 		}
-		if err := feed.Put(offset, data); err != nil {
-			return wanted, err
+		if err := feed.SendPages(offset, data); err != nil {
+			return requested, err
 		}
 	}
 }
@@ -52,22 +52,22 @@ func serve(ctx context.Context, feed *postcopy.Feed, memory *os.File) (wanted in
 // TestPostcopy checks that a guest resumes in another QEMU without any of its memory, and that a
 // second agent can take over the transfer. The guest then continues where it stopped and can
 // reboot.
-func TestRunsAhead(t *testing.T) {
+func TestPostcopy(t *testing.T) {
 	for name, change := range map[string]func(*Spec){
 		"plain":  func(s *Spec) { s.NICs = []NIC{{}} },
 		"screen": func(s *Spec) { s.Display = DisplayVNC },
 	} {
-		t.Run(name, func(t *testing.T) { testRunsAhead(t, change) })
+		t.Run(name, func(t *testing.T) { testPostcopy(t, change) })
 	}
 }
 
-func testRunsAhead(t *testing.T, change func(*Spec)) {
+func testPostcopy(t *testing.T, change func(*Spec)) {
 	p := realPlatform(t)
 	r := testRequest(t, change)
-	r.Layout = onMemory(t, r.Layout)
+	r.Layout = withRAMOnTmpfs(t, r.Layout)
 	source := mustStart(t, p, r)
 	awaitCount(t, r.Layout, 5)
-	if err := source.StandStill(t.Context()); err != nil {
+	if err := source.StopCPUs(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	var screen []byte
@@ -88,25 +88,25 @@ func testRunsAhead(t *testing.T, change func(*Spec)) {
 	}
 	reached := lastCount(t, r.Layout)
 
-	there := r
-	there.Layout = onMemory(t, testLayout(t, r.Spec.UUID))
-	there.Options, there.DeadlineNS = Options{Incoming: true, Ahead: true}, guard.Forever
+	dest := r
+	dest.Layout = withRAMOnTmpfs(t, testLayout(t, r.Spec.UUID))
+	dest.Options, dest.DeadlineNS = Options{Incoming: true, Postcopy: true}, guard.Forever
 	for _, d := range r.Spec.Disks {
-		mustRun(t, "cp", r.Layout.Disk(d, false).Path, there.Layout.Disk(d, false).Path)
+		mustRun(t, "cp", r.Layout.Disk(d, false).Path, dest.Layout.Disk(d, false).Path)
 	}
-	m := mustStart(t, p, there)
-	if err := m.ExpectMemory(t.Context()); err != nil {
+	m := mustStart(t, p, dest)
+	if err := m.PreparePostcopy(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	feed, err := m.LoadAhead(t.Context(), r.Host, state, screen)
+	feed, err := m.LoadPostcopy(t.Context(), r.Host, state, screen)
 	if err != nil {
 		t.Fatal(err)
 	}
 	first, end := context.WithCancel(t.Context())
 	served := make(chan error, 1)
 	go func() {
-		wanted, err := serve(first, feed, memory)
-		t.Logf("the guest wanted %d pages, %v", wanted, err)
+		requested, err := servePages(first, feed, memory)
+		t.Logf("the guest wanted %d pages, %v", requested, err)
 		served <- err
 	}()
 	if err := m.AwaitLoaded(t.Context()); err != nil {
@@ -115,50 +115,50 @@ func testRunsAhead(t *testing.T, change func(*Spec)) {
 	if err := m.Continue(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	awaitCount(t, there.Layout, reached+5)
+	awaitCount(t, dest.Layout, reached+5)
 	end()
 	if err := <-served; err != nil {
 		t.Fatal(err)
 	}
 
-	feed, err = FindFeed(t.Context(), m.Guard().PID(), there.Layout, there.Spec.Memory)
+	feed, err = FindPostcopyFeed(t.Context(), m.Guard().PID(), dest.Layout, dest.Spec.Memory)
 	if err != nil {
 		t.Fatal(err)
 	}
-	there0 := 0
-	for at := int64(0); at < int64(there.Spec.Memory); at += postcopy.Page {
-		if feed.Has(at) {
-			there0++
+	presentPages := 0
+	for at := int64(0); at < int64(dest.Spec.Memory); at += postcopy.PageSize {
+		if feed.HasSent(at) {
+			presentPages++
 		}
 	}
-	t.Logf("%d pages were there", there0)
+	t.Logf("%d pages were there", presentPages)
 	data := make([]byte, 1<<20)
-	for at := int64(0); at < int64(there.Spec.Memory); at += int64(len(data)) {
+	for at := int64(0); at < int64(dest.Spec.Memory); at += int64(len(data)) {
 		if _, err := memory.ReadAt(data, at); err != nil {
 			t.Fatal(err)
 		}
-		if err := feed.Put(at, data); err != nil {
+		if err := feed.SendPages(at, data); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := feed.End(); err != nil {
+	if err := feed.Finish(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := serve(t.Context(), feed, memory); err != nil {
+	if _, err := servePages(t.Context(), feed, memory); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.EndFeed(t.Context()); err != nil {
+	if err := m.ClosePostcopyStream(t.Context()); err != nil {
 		t.Error(err)
 	}
-	awaitCount(t, there.Layout, reached+10)
+	awaitCount(t, dest.Layout, reached+10)
 	if err := m.Reset(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	awaitTrue(t, func() error {
-		if n := lastCount(t, there.Layout); n > reached {
+		if n := lastCount(t, dest.Layout); n > reached {
 			return errors.New("the guest has not rebooted")
 		}
 		return nil
 	})
-	awaitCount(t, there.Layout, 3)
+	awaitCount(t, dest.Layout, 3)
 }

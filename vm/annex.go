@@ -27,7 +27,7 @@ const (
 	streamHeader = 8
 	// packagedCommand is QEMU's MIG_CMD_PACKAGED up to its argument, which is the length of the
 	// nested stream.
-	packaged = "\x08\x00\x07\x00\x04"
+	packagedCommand = "\x08\x00\x07\x00\x04"
 	// annexMark ends the nested stream and identifies the bytes that follow.
 	annexMark = "\x00vmctl"
 	// maxAnnex is large enough for the SynIC pages of 255 vCPUs. A limit is needed because a state
@@ -44,12 +44,12 @@ func (a annex) addTo(state []byte) ([]byte, error) {
 		return nil, err
 	}
 	length := binary.BigEndian.AppendUint32(nil, uint32(len(annexMark)+len(body)))
-	return slices.Concat(state[:streamHeader], []byte(packaged), length, []byte(annexMark), body, state[streamHeader:]), nil
+	return slices.Concat(state[:streamHeader], []byte(packagedCommand), length, []byte(annexMark), body, state[streamHeader:]), nil
 }
 
 // cutAnnex splits state into QEMU's part and the annex. The annex is empty if the state has none.
 func cutAnnex(state []byte) (rest []byte, a annex, err error) {
-	nested, ok := bytes.CutPrefix(state[min(streamHeader, len(state)):], []byte(packaged))
+	nested, ok := bytes.CutPrefix(state[min(streamHeader, len(state)):], []byte(packagedCommand))
 	if !ok {
 		return state, a, nil
 	}
@@ -70,9 +70,9 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 }
 
 // collectAnnex returns the annex for a state that was just saved. The caller holds m.devices.mu.
-func (m *Machine) annexOf(ctx context.Context, state []byte) (a annex, err error) {
+func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err error) {
 	if m.devices.cpuid.Words == nil {
-		if m.devices.cpuid, err = host.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
+		if m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
 			return a, err
 		}
 	}
@@ -88,13 +88,13 @@ func (m *Machine) annexOf(ctx context.Context, state []byte) (a annex, err error
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {
-		var here host.CPUID
-		if here, err = host.Query(ctx, m.monitor, m.Spec().Accel == AccelKVM); err == nil {
-			err = host.Check(a.CPU, here)
+		var localCPU host.CPUID
+		if localCPU, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM); err == nil {
+			err = host.CheckCPUCompatibility(a.CPU, localCPU)
 		}
 	}
 	if err != nil {
-		return nil, a, fmt.Errorf("%w: %w", ErrState, err)
+		return nil, a, fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
 	return state, a, nil
 }

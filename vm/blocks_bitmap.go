@@ -13,11 +13,11 @@ import (
 
 // WriteTracker controls how QEMU records writes to a guest's disks: in dirty bitmaps, which last as
 // long as the QEMU process, and through the activity log filter.
-type Tracking struct {
-	Monitor qmp.Executor
-	Disks   []BlocksDisk
-	Intent  string // the agent's NBD server, with one export per disk
-	Export  string // QEMU's NBD server
+type WriteTracker struct {
+	Monitor           qmp.Executor
+	Disks             []BlockDevice
+	ActivityLogSocket string // the agent's NBD server, with one export per disk
+	NBDSocket         string // QEMU's NBD server
 }
 
 // writtenPrefix is the prefix of the tracker's bitmap names. The union of these bitmaps covers
@@ -26,30 +26,30 @@ const writtenPrefix = "written-"
 
 // Rotate adds an empty bitmap to every disk and returns its name. QEMU drains in-flight writes
 // first, so every write that only an older bitmap records has been mirrored by then.
-func (t *Tracking) Rotate(ctx context.Context) (name string, err error) {
+func (t *WriteTracker) Rotate(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
-	var actions []object
+	var actions []qmpObject
 	for _, d := range t.Disks {
-		bitmap := object{"node": First(d.Number).Top, "name": name, "granularity": chunk}
-		actions = append(actions, object{"type": "block-dirty-bitmap-add", "data": bitmap})
+		bitmap := qmpObject{"node": InitialNodes(d.Number).Top, "name": name, "granularity": dirtyChunk}
+		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
-	if err := t.Monitor.Execute(ctx, "transaction", object{"actions": actions}, nil); err != nil {
+	if err := t.Monitor.Execute(ctx, "transaction", qmpObject{"actions": actions}, nil); err != nil {
 		return "", fmt.Errorf("add dirty bitmaps to the disks: %w", err)
 	}
 	return name, nil
 }
 
 // DropBitmaps removes all of the tracker's bitmaps except keep, a name returned by Rotate.
-func (t *Tracking) DropBitmaps(ctx context.Context, keep string) error {
-	there, err := list(ctx, t.Monitor)
+func (t *WriteTracker) DropBitmaps(ctx context.Context, keep string) error {
+	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err
 	}
 	for _, d := range t.Disks {
-		top := First(d.Number).Top
-		names, _ := writtenBitmaps(there[top])
+		top := InitialNodes(d.Number).Top
+		names, _ := writtenBitmaps(graph[top])
 		for _, name := range slices.DeleteFunc(names, func(name string) bool { return name == keep }) {
-			if err := d.do(ctx, "block-dirty-bitmap-remove", object{"node": top, "name": name}); err != nil {
+			if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": name}); err != nil {
 				return fmt.Errorf("remove a dirty bitmap of disk %s: %w", d.Name, err)
 			}
 		}
@@ -57,7 +57,7 @@ func (t *Tracking) DropBitmaps(ctx context.Context, keep string) error {
 	return nil
 }
 
-func writtenBitmaps(top node) (names []string, bytes int64) {
+func writtenBitmaps(top blockNodeInfo) (names []string, bytes int64) {
 	for _, b := range top.Bitmaps {
 		if strings.HasPrefix(b.Name, writtenPrefix) {
 			names, bytes = append(names, b.Name), bytes+b.Count
@@ -69,13 +69,13 @@ func writtenBitmaps(top node) (names []string, bytes int64) {
 // ReadBitmaps calls read for each disk that has bitmaps. export names both an NBD export and the
 // merged bitmap in that export; it is empty if nothing was written. Concurrent callers must use
 // different labels.
-func (t *Tracking) ReadBitmaps(ctx context.Context, label string, read func(disk, export string) error) error {
-	there, err := list(ctx, t.Monitor)
+func (t *WriteTracker) ReadBitmaps(ctx context.Context, label string, read func(disk, export string) error) error {
+	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
 		return err
 	}
 	for _, d := range t.Disks {
-		switch names, bytes := writtenBitmaps(there[First(d.Number).Top]); {
+		switch names, bytes := writtenBitmaps(graph[InitialNodes(d.Number).Top]); {
 		case len(names) == 0:
 		case bytes == 0:
 			err = read(d.Name, "")
@@ -91,37 +91,37 @@ func (t *Tracking) ReadBitmaps(ctx context.Context, label string, read func(disk
 
 // readBitmap merges the bitmaps into a disabled copy and exports the copy, because QEMU does not
 // export a bitmap that is still recording.
-func (t *Tracking) readBitmap(ctx context.Context, d BlocksDisk, name string, from []string, read func(disk, export string) error) (err error) {
-	top := First(d.Number).Top
+func (t *WriteTracker) readBitmap(ctx context.Context, d BlockDevice, name string, from []string, read func(disk, export string) error) (err error) {
+	top := InitialNodes(d.Number).Top
 	remove := func() error {
-		_, err := d.endExports(ctx, func(id, _ string) bool { return id == name })
+		_, err := d.removeExports(ctx, func(id, _ string) bool { return id == name })
 		if err == nil {
-			err = d.do(ctx, "block-dirty-bitmap-remove", object{"node": top, "name": name})
+			err = d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": name})
 		}
 		return err
 	}
-	add := object{"node": top, "name": name, "granularity": chunk, "disabled": true}
-	if d.do(ctx, "block-dirty-bitmap-add", add) != nil { // possibly left by an earlier agent
-		if err := errors.Join(remove(), d.do(ctx, "block-dirty-bitmap-add", add)); err != nil {
+	add := qmpObject{"node": top, "name": name, "granularity": dirtyChunk, "disabled": true}
+	if d.execute(ctx, "block-dirty-bitmap-add", add) != nil { // possibly left by an earlier agent
+		if err := errors.Join(remove(), d.execute(ctx, "block-dirty-bitmap-add", add)); err != nil {
 			return err
 		}
 	}
 	defer func() { err = errors.Join(err, remove()) }()
-	if err := d.do(ctx, "block-dirty-bitmap-merge", object{"node": top, "target": name, "bitmaps": from}); err != nil {
+	if err := d.execute(ctx, "block-dirty-bitmap-merge", qmpObject{"node": top, "target": name, "bitmaps": from}); err != nil {
 		return err
 	}
-	if err := d.serve(ctx, t.Export); err != nil {
+	if err := d.ensureNBDServer(ctx, t.NBDSocket); err != nil {
 		return err
 	}
-	if err := d.do(ctx, "block-export-add", object{"type": "nbd", "id": name, "node-name": top, "name": name, "bitmaps": []string{name}}); err != nil {
+	if err := d.execute(ctx, "block-export-add", qmpObject{"type": "nbd", "id": name, "node-name": top, "name": name, "bitmaps": []string{name}}); err != nil {
 		return err
 	}
 	return read(d.Name, name)
 }
 
 // ensureNBDServer starts QEMU's NBD server unless it is already running.
-func (d BlocksDisk) serve(ctx context.Context, socket string) error {
-	err := d.do(ctx, "nbd-server-start", object{"addr": object{"type": "unix", "data": object{"path": socket}}})
+func (d BlockDevice) ensureNBDServer(ctx context.Context, socket string) error {
+	err := d.execute(ctx, "nbd-server-start", qmpObject{"addr": qmpObject{"type": "unix", "data": qmpObject{"path": socket}}})
 	if err != nil && strings.Contains(err.Error(), "already running") {
 		return nil
 	}

@@ -9,7 +9,7 @@ import (
 
 // pausedByENOSPC reports whether the guest is paused because a disk ran out of space, with no other
 // I/O error.
-func Full(ctx context.Context, monitor qmp.Executor) (bool, error) {
+func pausedByENOSPC(ctx context.Context, monitor qmp.Executor) (bool, error) {
 	var guest struct {
 		Status string `json:"status"`
 	}

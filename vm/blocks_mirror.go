@@ -13,44 +13,44 @@ import (
 
 // DiskMirror is the QEMU side of disk replication. Each disk has a write-blocking mirror job to an
 // NBD server, and a read-only export for resync comparisons.
-type Mirror struct {
-	Monitor qmp.Executor
-	Disks   []string // disk names, in command line order
-	Numbers []int    // disk numbers, parallel to Disks
-	Target  string   // the target NBD server, with one export per disk
-	Export  string   // QEMU's NBD server, with the same export names
+type DiskMirror struct {
+	Monitor      qmp.Executor
+	Disks        []string // disk names, in command line order
+	Numbers      []int    // disk numbers, parallel to Disks
+	TargetSocket string   // the target NBD server, with one export per disk
+	NBDSocket    string   // QEMU's NBD server, with the same export names
 }
 
 // MirrorReconnectSeconds is how long QEMU blocks mirrored writes while the agent is unreachable. It
 // exceeds the longest lease, so the guard freezes the guest before QEMU gives up and allows
 // unreplicated writes. Together with ActivityLogReconnectSeconds, a write waits at most 40 s.
-const ReconnectDelay = 36
+const MirrorReconnectSeconds = 36
 
 // mirrorCancelTimeout limits the wait for cancelled mirror jobs to end.
-const cancelBound = 5 * time.Second
+const mirrorCancelTimeout = 5 * time.Second
 
-func (m *Mirror) run(ctx context.Context, command string, args object) error {
+func (m *DiskMirror) execute(ctx context.Context, command string, args qmpObject) error {
 	if args == nil {
-		args = object{}
+		args = qmpObject{}
 	}
 	return m.Monitor.Execute(ctx, command, args, nil)
 }
 
-func targetNode(i int) string { return fmt.Sprintf("t%d", i) }
-func mirrorJob(i int) string  { return fmt.Sprintf("m%d", i) }
-func diskExport(i int) string { return "ex-" + First(i).Base }
+func targetNode(i int) string   { return fmt.Sprintf("t%d", i) }
+func mirrorJobID(i int) string  { return fmt.Sprintf("m%d", i) }
+func diskExportID(i int) string { return "ex-" + InitialNodes(i).Base }
 
 // Start creates the mirror jobs and exports, after removing any left by an earlier agent. A server
 // must already be listening on TargetSocket.
-func (m *Mirror) Start(ctx context.Context) error {
+func (m *DiskMirror) Start(ctx context.Context) error {
 	if err := m.Stop(ctx); err != nil {
 		return err
 	}
-	server := object{"addr": object{"type": "unix", "data": object{"path": m.Export}}}
-	if err := m.run(ctx, "nbd-server-start", server); err != nil {
+	server := qmpObject{"addr": qmpObject{"type": "unix", "data": qmpObject{"path": m.NBDSocket}}}
+	if err := m.execute(ctx, "nbd-server-start", server); err != nil {
 		return fmt.Errorf("export the disks: %w", err)
 	}
-	nodes, _, err := Of(ctx, m.Monitor, m.Numbers...)
+	nodes, _, err := queryDiskNodes(ctx, m.Monitor, m.Numbers...)
 	if err != nil {
 		return err
 	}
@@ -62,69 +62,69 @@ func (m *Mirror) Start(ctx context.Context) error {
 	return nil
 }
 
-func (m *Mirror) startDisk(ctx context.Context, i int, name string, disk Nodes) error {
-	target := object{
-		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": ReconnectDelay,
+func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodes) error {
+	target := qmpObject{
+		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": MirrorReconnectSeconds,
 		// Zeroes take no space in the replica either. If QEMU's mirror forwards a discard (up to
 		// 10.0 its filter node drops discards before they reach any disk), the target must not
 		// ignore it, or the disks would diverge.
 		"discard": "unmap", "detect-zeroes": "unmap",
-		"server": object{"type": "unix", "path": m.Target},
+		"server": qmpObject{"type": "unix", "path": m.TargetSocket},
 	}
-	if err := m.run(ctx, "blockdev-add", target); err != nil {
+	if err := m.execute(ctx, "blockdev-add", target); err != nil {
 		return err
 	}
-	job := object{
-		"job-id": mirrorJob(i), "device": disk.Top, "target": targetNode(i), "sync": "none",
+	job := qmpObject{
+		"job-id": mirrorJobID(i), "device": disk.Top, "target": targetNode(i), "sync": "none",
 		"copy-mode": "write-blocking", "on-target-error": "stop", "auto-dismiss": true,
 	}
-	if err := m.run(ctx, "blockdev-mirror", job); err != nil {
+	if err := m.execute(ctx, "blockdev-mirror", job); err != nil {
 		return err
 	}
-	export := object{"type": "nbd", "id": diskExport(i), "node-name": disk.Base, "name": name, "writable": false}
-	return m.run(ctx, "block-export-add", export)
+	export := qmpObject{"type": "nbd", "id": diskExportID(i), "node-name": disk.Base, "name": name, "writable": false}
+	return m.execute(ctx, "block-export-add", export)
 }
 
 // Stop removes all mirror jobs, targets and exports, and waits for in-flight writes. It returns
 // ErrMirror if a job has failed or its target does not answer; such a job needs ForceStop.
-func (m *Mirror) Stop(ctx context.Context) error { return m.end(ctx, false) }
+func (m *DiskMirror) Stop(ctx context.Context) error { return m.cancelJobs(ctx, false) }
 
 // ForceStop is Stop for failed mirror jobs. No guest write may be in flight, or QEMU crashes with a
 // use after free.
-func (m *Mirror) Force(ctx context.Context) error { return m.end(ctx, true) }
+func (m *DiskMirror) ForceStop(ctx context.Context) error { return m.cancelJobs(ctx, true) }
 
-func (m *Mirror) end(ctx context.Context, force bool) error {
+func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
 	jobs, err := m.jobs(ctx)
 	if err != nil {
 		return err
 	}
 	for _, j := range jobs {
 		switch {
-		case !m.ours(j.Device):
+		case !m.ownsJob(j.Device):
 			continue
 		case j.Paused && !force:
 			return fmt.Errorf("end mirror job %s: it is paused, I/O %s: %w", j.Device, j.IOStatus, ErrMirror)
 		}
-		if err := m.run(ctx, "block-job-cancel", object{"device": j.Device, "force": force}); err != nil {
+		if err := m.execute(ctx, "block-job-cancel", qmpObject{"device": j.Device, "force": force}); err != nil {
 			return fmt.Errorf("end mirror job %s: %w", j.Device, err)
 		}
 	}
-	if err := m.waitGone(ctx, force); err != nil {
+	if err := m.waitForJobsToEnd(ctx, force); err != nil {
 		return err
 	}
-	return m.clear(ctx)
+	return m.removeTargets(ctx)
 }
 
 // removeTargets removes the target nodes and the exports. The jobs must have ended.
-func (m *Mirror) clear(ctx context.Context) error {
+func (m *DiskMirror) removeTargets(ctx context.Context) error {
 	// Stopping the server also removes its exports. The server may not be running.
-	if err := m.run(ctx, "nbd-server-stop", nil); err != nil && !strings.Contains(err.Error(), "not running") {
+	if err := m.execute(ctx, "nbd-server-stop", nil); err != nil && !strings.Contains(err.Error(), "not running") {
 		return fmt.Errorf("end the export of the disks: %w", err)
 	}
 	var nodes []struct {
 		Name string `json:"node-name"`
 	}
-	if err := m.Monitor.Execute(ctx, "query-named-block-nodes", object{"flat": true}, &nodes); err != nil {
+	if err := m.Monitor.Execute(ctx, "query-named-block-nodes", qmpObject{"flat": true}, &nodes); err != nil {
 		return fmt.Errorf("list block nodes: %w", err)
 	}
 	for i := range m.Disks {
@@ -132,7 +132,7 @@ func (m *Mirror) clear(ctx context.Context) error {
 			if node.Name != targetNode(i) {
 				continue
 			}
-			if err := m.run(ctx, "blockdev-del", object{"node-name": targetNode(i)}); err != nil {
+			if err := m.execute(ctx, "blockdev-del", qmpObject{"node-name": targetNode(i)}); err != nil {
 				return fmt.Errorf("remove mirror target %s: %w", targetNode(i), err)
 			}
 		}
@@ -142,37 +142,37 @@ func (m *Mirror) clear(ctx context.Context) error {
 
 // waitForJobsToEnd waits for the cancelled jobs to end. A cancelled job may block on its target;
 // yank then cuts the connection, which fails the job.
-func (m *Mirror) waitGone(ctx context.Context, force bool) error {
-	ctx, cancel := context.WithTimeout(ctx, cancelBound)
+func (m *DiskMirror) waitForJobsToEnd(ctx context.Context, force bool) error {
+	ctx, cancel := context.WithTimeout(ctx, mirrorCancelTimeout)
 	defer cancel()
 	for round := 0; ; round++ {
 		jobs, err := m.jobs(ctx)
 		if err != nil {
 			return err
 		}
-		left := slices.DeleteFunc(jobs, func(j blockJob) bool { return !m.ours(j.Device) })
-		if len(left) == 0 {
+		remaining := slices.DeleteFunc(jobs, func(j blockJob) bool { return !m.ownsJob(j.Device) })
+		if len(remaining) == 0 {
 			return nil
 		}
 		if round == 50 {
 			for i := range m.Disks {
-				_ = m.run(ctx, "yank", object{"instances": []object{{"type": "block-node", "node-name": targetNode(i)}}})
+				_ = m.execute(ctx, "yank", qmpObject{"instances": []qmpObject{{"type": "block-node", "node-name": targetNode(i)}}})
 			}
 		}
-		if !force && slices.ContainsFunc(left, func(j blockJob) bool { return j.Paused }) {
-			return fmt.Errorf("end mirror job %s: its target does not answer: %w", left[0].Device, ErrMirror)
+		if !force && slices.ContainsFunc(remaining, func(j blockJob) bool { return j.Paused }) {
+			return fmt.Errorf("end mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirror)
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("end mirror job %s: %w", left[0].Device, ctx.Err())
+			return fmt.Errorf("end mirror job %s: %w", remaining[0].Device, ctx.Err())
 		}
 	}
 }
 
-func (m *Mirror) ours(job string) bool {
+func (m *DiskMirror) ownsJob(job string) bool {
 	for i := range m.Disks {
-		if job == mirrorJob(i) {
+		if job == mirrorJobID(i) {
 			return true
 		}
 	}
@@ -190,7 +190,7 @@ type blockJob struct {
 	Error    string `json:"error"`
 }
 
-func (m *Mirror) jobs(ctx context.Context) (jobs []blockJob, err error) {
+func (m *DiskMirror) jobs(ctx context.Context) (jobs []blockJob, err error) {
 	if err := m.Monitor.Execute(ctx, "query-block-jobs", nil, &jobs); err != nil {
 		return nil, fmt.Errorf("query mirror jobs: %w", err)
 	}
@@ -201,13 +201,13 @@ func (m *Mirror) jobs(ctx context.Context) (jobs []blockJob, err error) {
 var ErrMirror = errors.New("the mirror of a disk has failed")
 
 // Check returns nil if every disk's mirror job is currently replicating writes.
-func (m *Mirror) Check(ctx context.Context) error {
+func (m *DiskMirror) Check(ctx context.Context) error {
 	jobs, err := m.jobs(ctx)
 	if err != nil {
 		return err
 	}
 	for i, name := range m.Disks {
-		n := slices.IndexFunc(jobs, func(j blockJob) bool { return j.Device == mirrorJob(i) })
+		n := slices.IndexFunc(jobs, func(j blockJob) bool { return j.Device == mirrorJobID(i) })
 		if n < 0 {
 			return fmt.Errorf("disk %s has no mirror job: %w", name, ErrMirror)
 		}
@@ -223,7 +223,7 @@ func (m *Mirror) Check(ctx context.Context) error {
 // BlockedDisk returns the name of a disk in disconnected that has a write in flight, or "" if there
 // is none. disconnected lists the disks whose mirror has not connected to the target. BlockedDisk
 // fails if a mirror job or an export is unhealthy.
-func (m *Mirror) Waiting(ctx context.Context, missing []string) (waiting string, err error) {
+func (m *DiskMirror) BlockedDisk(ctx context.Context, disconnected []string) (blocked string, err error) {
 	if err := m.Check(ctx); err != nil {
 		return "", err
 	}
@@ -236,16 +236,16 @@ func (m *Mirror) Waiting(ctx context.Context, missing []string) (waiting string,
 		return "", err
 	}
 	for i, name := range m.Disks {
-		if !slices.ContainsFunc(exports, func(e struct{ ID string }) bool { return e.ID == diskExport(i) }) {
+		if !slices.ContainsFunc(exports, func(e struct{ ID string }) bool { return e.ID == diskExportID(i) }) {
 			return "", fmt.Errorf("disk %s is not exported", name)
 		}
-		n := slices.IndexFunc(jobs, func(j blockJob) bool { return j.Device == mirrorJob(i) })
+		n := slices.IndexFunc(jobs, func(j blockJob) bool { return j.Device == mirrorJobID(i) })
 		if n < 0 {
 			return "", fmt.Errorf("disk %s: %w", name, ErrMirror)
 		}
-		if slices.Contains(missing, name) && jobs[n].Len != jobs[n].Offset {
-			waiting = name
+		if slices.Contains(disconnected, name) && jobs[n].Len != jobs[n].Offset {
+			blocked = name
 		}
 	}
-	return waiting, nil
+	return blocked, nil
 }

@@ -9,10 +9,10 @@ import (
 	"vmctl/vm/qmp"
 )
 
-type object = map[string]any
+type qmpObject = map[string]any
 
 // BlockNodes holds the names of the nodes in a disk's block graph.
-type Nodes struct {
+type BlockNodes struct {
 	Top  string // used by the device and the mirror job
 	Low  string // reopened by views and relocations, below the activity log filter
 	Base string // the format node
@@ -20,18 +20,18 @@ type Nodes struct {
 }
 
 // InitialNodes returns the node names that a disk has when QEMU starts.
-func First(disk int) Nodes { return named(disk, "") }
+func InitialNodes(disk int) BlockNodes { return nodesWithSuffix(disk, "") }
 
 // alternateNodes returns the node names of a relocated disk. The next relocation switches back to
 // the initial names.
-func second(disk int) Nodes { return named(disk, "b") }
+func alternateNodes(disk int) BlockNodes { return nodesWithSuffix(disk, "b") }
 
-func named(disk int, suffix string) Nodes {
-	return Nodes{fmt.Sprintf("top%d", disk), fmt.Sprintf("low%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
+func nodesWithSuffix(disk int, suffix string) BlockNodes {
+	return BlockNodes{fmt.Sprintf("top%d", disk), fmt.Sprintf("low%d", disk), fmt.Sprintf("d%d%s", disk, suffix), fmt.Sprintf("f%d%s", disk, suffix)}
 }
 
 // blockNodeInfo is an entry of query-named-block-nodes.
-type node struct {
+type blockNodeInfo struct {
 	Name   string `json:"node-name"`
 	Driver string `json:"drv"`
 	File   string `json:"file"`
@@ -40,18 +40,18 @@ type node struct {
 	Image   struct {
 		Size int64 `json:"virtual-size"`
 	} `json:"image"`
-	Bitmaps []bitmap `json:"dirty-bitmaps"`
+	Bitmaps []bitmapInfo `json:"dirty-bitmaps"`
 }
 
-type bitmap struct {
+type bitmapInfo struct {
 	Name  string `json:"name"`
 	Count int64  `json:"count"` // dirty bytes
 }
 
 // path returns the file underlying the node, resolving QEMU's "json:" pseudo file names.
-func (n node) path() string {
-	text, described := strings.CutPrefix(n.File, "json:")
-	if !described {
+func (n blockNodeInfo) path() string {
+	text, isJSON := strings.CutPrefix(n.File, "json:")
+	if !isJSON {
 		return n.File
 	}
 	type level struct {
@@ -59,24 +59,24 @@ func (n node) path() string {
 		File json.RawMessage `json:"file"`
 	}
 	for next := json.RawMessage(text); next != nil; {
-		var now level
-		if json.Unmarshal(next, &now) != nil {
+		var current level
+		if json.Unmarshal(next, &current) != nil {
 			return ""
 		}
-		if now.Name != "" {
-			return now.Name
+		if current.Name != "" {
+			return current.Name
 		}
-		next = now.File
+		next = current.File
 	}
 	return ""
 }
 
-func list(ctx context.Context, monitor qmp.Executor) (map[string]node, error) {
-	var nodes []node
-	if err := monitor.Execute(ctx, "query-named-block-nodes", object{"flat": true}, &nodes); err != nil {
+func queryBlockNodes(ctx context.Context, monitor qmp.Executor) (map[string]blockNodeInfo, error) {
+	var nodes []blockNodeInfo
+	if err := monitor.Execute(ctx, "query-named-block-nodes", qmpObject{"flat": true}, &nodes); err != nil {
 		return nil, fmt.Errorf("list block nodes: %w", err)
 	}
-	byName := make(map[string]node, len(nodes))
+	byName := make(map[string]blockNodeInfo, len(nodes))
 	for _, n := range nodes {
 		byName[n.Name] = n
 	}
@@ -85,17 +85,17 @@ func list(ctx context.Context, monitor qmp.Executor) (map[string]node, error) {
 
 // reopenParent returns the node whose child is replaced by views and relocations. A QEMU started by
 // an earlier release has no Low node.
-func anchor(there map[string]node, disk int) string {
-	if nodes := First(disk); there[nodes.Low].Name == "" {
+func reopenParent(graph map[string]blockNodeInfo, disk int) string {
+	if nodes := InitialNodes(disk); graph[nodes.Low].Name == "" {
 		return nodes.Top
 	}
-	return First(disk).Low
+	return InitialNodes(disk).Low
 }
 
 // activeNodes returns the set of node names that a disk currently uses, and the other set.
-func present(there map[string]node, disk int) (used, unused Nodes) {
-	used, unused = First(disk), second(disk)
-	if other, ok := there[unused.File]; ok && other.File == there[anchor(there, disk)].path() {
+func activeNodes(graph map[string]blockNodeInfo, disk int) (used, unused BlockNodes) {
+	used, unused = InitialNodes(disk), alternateNodes(disk)
+	if other, ok := graph[unused.File]; ok && other.File == graph[reopenParent(graph, disk)].path() {
 		return unused, used
 	}
 	return used, unused
@@ -103,15 +103,15 @@ func present(there map[string]node, disk int) (used, unused Nodes) {
 
 // queryDiskNodes returns the active nodes and the virtual size of each of the given disks. The size
 // is 0 if QEMU does not know the disk.
-func Of(ctx context.Context, monitor qmp.Executor, disks ...int) ([]Nodes, []int64, error) {
-	there, err := list(ctx, monitor)
+func queryDiskNodes(ctx context.Context, monitor qmp.Executor, disks ...int) ([]BlockNodes, []int64, error) {
+	graph, err := queryBlockNodes(ctx, monitor)
 	if err != nil {
 		return nil, nil, err
 	}
-	nodes, sizes := make([]Nodes, len(disks)), make([]int64, len(disks))
+	nodes, sizes := make([]BlockNodes, len(disks)), make([]int64, len(disks))
 	for i := range nodes {
-		nodes[i], _ = present(there, disks[i])
-		sizes[i] = there[nodes[i].Top].Image.Size
+		nodes[i], _ = activeNodes(graph, disks[i])
+		sizes[i] = graph[nodes[i].Top].Image.Size
 	}
 	return nodes, sizes, nil
 }

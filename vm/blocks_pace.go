@@ -7,23 +7,23 @@ import "time"
 // halve the remaining data throttles the guest's writes further.
 
 const (
-	chunk     = 64 << 10 // granularity of the dirty bitmaps
-	little    = 2 << 20  // most bytes left for the paused final pass
-	leastRate = 16       // floor of the throttle, in writes per second
+	dirtyChunk   = 64 << 10 // granularity of the dirty bitmaps
+	maxFinalCopy = 2 << 20  // most bytes left for the paused final pass
+	minWriteRate = 16       // floor of the throttle, in writes per second
 )
 
 // writeThrottle is the number of writes per second that the guest is allowed; 0 means unlimited.
-type pace int64
+type writeThrottle int64
 
 // afterPass returns the throttle for the next pass, given the bytes copied in the last pass, the
 // bytes the guest wrote meanwhile and the duration of the pass.
-func (p pace) round(copied, written int64, took time.Duration) pace {
-	if written <= little || 2*written <= copied {
+func (p writeThrottle) afterPass(copied, written int64, took time.Duration) writeThrottle {
+	if written <= maxFinalCopy || 2*written <= copied {
 		return p
 	}
-	rate := pace(float64(copied/chunk) / max(took.Seconds(), 0.001) / 2)
+	rate := writeThrottle(float64(copied/dirtyChunk) / max(took.Seconds(), 0.001) / 2)
 	if p != 0 {
 		rate = min(rate, p/2)
 	}
-	return max(rate, leastRate)
+	return max(rate, minWriteRate)
 }

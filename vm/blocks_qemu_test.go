@@ -15,10 +15,10 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-const size = 64 << 20
+const testDiskSize = 64 << 20
 
 // diskFixture is a QEMU with one disk, together with the agent's record of that disk.
-type bench struct {
+type diskFixture struct {
 	t      *testing.T
 	dir    string
 	qemu   qmptest.QEMU
@@ -26,23 +26,23 @@ type bench struct {
 	wrote  int
 }
 
-func newBench(t *testing.T) *bench {
+func newDiskFixture(t *testing.T) *diskFixture {
 	dir := t.TempDir()
-	b := &bench{t: t, dir: dir, record: filepath.Join(dir, "first.raw")}
-	b.make(b.record, "raw")
+	b := &diskFixture{t: t, dir: dir, record: filepath.Join(dir, "first.raw")}
+	b.createImage(b.record, "raw")
 	b.qemu = qmptest.StartQEMU(t, dir, b.record)
 	return b
 }
 
-func (b *bench) make(path, format string) {
+func (b *diskFixture) createImage(path, format string) {
 	b.t.Helper()
-	if err := (disk.Tool{}).Create(b.t.Context(), disk.Request{Path: path, Format: format, Size: size}); err != nil {
+	if err := (disk.Tool{}).Create(b.t.Context(), disk.CreateOptions{Path: path, Format: format, Size: testDiskSize}); err != nil {
 		b.t.Fatal(err)
 	}
 }
 
 // write makes the guest write a new pattern to the next of 32 offsets.
-func (b *bench) write() {
+func (b *diskFixture) write() {
 	b.t.Helper()
 	b.wrote++
 	b.qemu.IO(b.t, fmt.Sprintf("write -P %d %dM 64k", b.wrote%250+1, b.wrote%32))
@@ -50,12 +50,12 @@ func (b *bench) write() {
 
 // checkDisk verifies that QEMU uses the recorded file, that all writes can be read back, and that
 // no other file is open.
-func (b *bench) holds(what string) {
+func (b *diskFixture) checkDisk(what string) {
 	b.t.Helper()
 	for i := max(1, b.wrote-31); i <= b.wrote; i++ {
 		b.qemu.IO(b.t, fmt.Sprintf("read -P %d %dM 64k", i%250+1, i%32))
 	}
-	nodes, err := list(b.t.Context(), b.qemu)
+	nodes, err := queryBlockNodes(b.t.Context(), b.qemu)
 	if err != nil {
 		b.t.Fatal(err)
 	}
@@ -65,55 +65,55 @@ func (b *bench) holds(what string) {
 			names = append(names, name)
 		}
 	}
-	now, sizes, err := Of(b.t.Context(), b.qemu, 0)
-	if err != nil || len(names) != 3 || sizes[0] != size || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Base].Bitmaps) > 0 {
+	now, sizes, err := queryDiskNodes(b.t.Context(), b.qemu, 0)
+	if err != nil || len(names) != 3 || sizes[0] != testDiskSize || nodes[now[0].File].File != b.record || nodes["top0"].path() != b.record || len(nodes[now[0].Base].Bitmaps) > 0 {
 		b.t.Fatalf("%s: %v: QEMU has %v, the disk of %d bytes in %s, and not in %s", what, err, names, sizes[0], nodes[now[0].File].File, b.record)
 	}
 }
 
 // relocate relocates the disk as the agent does, updating the record before the pivot.
-func (b *bench) move(d BlocksDisk, to, format string) (told int64, err error) {
-	err = d.Copy(b.t.Context(), to, format, func(done, _ int64) { told = done })
+func (b *diskFixture) relocate(d BlockDevice, to, format string) (reported int64, err error) {
+	err = d.Copy(b.t.Context(), to, format, func(done, _ int64) { reported = done })
 	if err == nil {
-		err = d.Finish(b.t.Context())
+		err = d.FinishCopy(b.t.Context())
 	}
 	if err == nil {
 		b.record = to
-		_, _, err = d.Settle(b.t.Context(), to)
+		_, _, err = d.SettleRelocation(b.t.Context(), to)
 	}
-	return told, err
+	return reported, err
 }
 
 // TestRelocate relocates a mirrored disk between files and formats. The disk must stay sparse,
 // later writes must reach only the new file and the mirror target, and the export must serve the
 // new file.
-func TestMove(t *testing.T) {
-	b := newBench(t)
+func TestRelocate(t *testing.T) {
+	b := newDiskFixture(t)
 	peer := filepath.Join(b.dir, "peer.raw")
-	b.make(peer, "raw")
+	b.createImage(peer, "raw")
 	for _, c := range []struct {
 		command string
-		args    object
+		args    qmpObject
 	}{
-		{"blockdev-add", object{"driver": "file", "node-name": "p", "filename": peer}},
-		{"blockdev-mirror", object{"job-id": "m0", "device": "top0", "target": "p", "sync": "none", "copy-mode": "write-blocking"}},
-		{"nbd-server-start", object{"addr": object{"type": "unix", "data": object{"path": filepath.Join(b.dir, "nbd")}}}},
-		{"block-export-add", object{"type": "nbd", "id": "ex-d0", "node-name": "d0", "name": "disk", "writable": false}},
+		{"blockdev-add", qmpObject{"driver": "file", "node-name": "p", "filename": peer}},
+		{"blockdev-mirror", qmpObject{"job-id": "m0", "device": "top0", "target": "p", "sync": "none", "copy-mode": "write-blocking"}},
+		{"nbd-server-start", qmpObject{"addr": qmpObject{"type": "unix", "data": qmpObject{"path": filepath.Join(b.dir, "nbd")}}}},
+		{"block-export-add", qmpObject{"type": "nbd", "id": "ex-d0", "node-name": "d0", "name": "disk", "writable": false}},
 	} {
 		if err := b.qemu.Execute(t.Context(), c.command, c.args, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
-	d := BlocksDisk{Monitor: b.qemu, Name: "disk", Device: blocksDevice}
+	d := BlockDevice{Monitor: b.qemu, Name: "disk", ThrottleID: testThrottleID}
 	for n, format := range []string{"qcow2", "raw", "raw", "qcow2"} {
 		b.write()
 		from, to := b.record, filepath.Join(b.dir, fmt.Sprintf("%d, \"x\".%s", n, format))
-		b.make(to, format)
-		if told, err := b.move(d, to, format); err != nil || told != size {
-			t.Fatalf("%s: %v; %d bytes were told", to, err, told)
+		b.createImage(to, format)
+		if reported, err := b.relocate(d, to, format); err != nil || reported != testDiskSize {
+			t.Fatalf("%s: %v; %d bytes were told", to, err, reported)
 		}
 		b.write()
-		b.holds(to)
+		b.checkDisk(to)
 		b.qemu.IO(t, "flush") // or other programs cannot see the write in a qcow2 image
 		var stat syscall.Stat_t
 		if err := syscall.Stat(to, &stat); err != nil || stat.Blocks*512 > 4<<20 {
@@ -122,13 +122,13 @@ func TestMove(t *testing.T) {
 		if out, err := exec.Command("qemu-img", "compare", "-U", from, to).CombinedOutput(); err == nil {
 			t.Errorf("the old file has what was written after the move: %s", out)
 		}
-		shown := filepath.Join(b.dir, "shown.raw")
-		if out, err := exec.Command("qemu-img", "convert", "-O", "raw", "nbd+unix:///disk?socket="+filepath.Join(b.dir, "nbd"), shown).CombinedOutput(); err != nil {
+		exportCopy := filepath.Join(b.dir, "shown.raw")
+		if out, err := exec.Command("qemu-img", "convert", "-O", "raw", "nbd+unix:///disk?socket="+filepath.Join(b.dir, "nbd"), exportCopy).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		here, err := os.ReadFile(shown)
-		there, failed := os.ReadFile(peer)
-		if err != nil || failed != nil || !bytes.Equal(here, there) {
+		exported, err := os.ReadFile(exportCopy)
+		mirrored, failed := os.ReadFile(peer)
+		if err != nil || failed != nil || !bytes.Equal(exported, mirrored) {
 			t.Errorf("after the move to %s its mirror has another content: %v, %v", to, err, failed)
 		}
 	}
@@ -137,24 +137,24 @@ func TestMove(t *testing.T) {
 // TestRunningGuestKeepsItsFile checks that a running guest is not switched to the recorded file,
 // because it may have written since the copy.
 func TestRunningGuestKeepsItsFile(t *testing.T) {
-	b := newBench(t)
+	b := newDiskFixture(t)
 	b.write()
 	to := filepath.Join(b.dir, "to.raw")
-	b.make(to, "raw")
-	d := BlocksDisk{Monitor: b.qemu, Device: blocksDevice}
-	if err := errors.Join(d.Copy(t.Context(), to, "raw", func(int64, int64) {}), d.Finish(t.Context()), d.slow(t.Context(), leastRate)); err != nil {
+	b.createImage(to, "raw")
+	d := BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}
+	if err := errors.Join(d.Copy(t.Context(), to, "raw", func(int64, int64) {}), d.FinishCopy(t.Context()), d.throttleWrites(t.Context(), minWriteRate)); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.qemu.Execute(t.Context(), "cont", nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	if is, format, err := d.Settle(t.Context(), to); err != nil || is != b.record || format != "raw" {
-		t.Fatalf("in %s, %s: %v", is, format, err)
+	if current, format, err := d.SettleRelocation(t.Context(), to); err != nil || current != b.record || format != "raw" {
+		t.Fatalf("in %s, %s: %v", current, format, err)
 	}
-	for range leastRate * 4 {
+	for range minWriteRate * 4 {
 		b.write()
 	}
-	b.holds("after it went on")
+	b.checkDisk("after it went on")
 }
 
-const blocksDevice = "/machine/peripheral/vd0/virtio-backend"
+const testThrottleID = "/machine/peripheral/vd0/virtio-backend"

@@ -12,31 +12,31 @@ import (
 // is paused and QEMU has the image at path open, the disk switches to that image; otherwise it
 // stays where it is. current and format describe the image in use as soon as that is certain. An
 // error returned along with them concerns only the cleanup, such as closing the other image.
-func (d BlocksDisk) Settle(ctx context.Context, path string) (is, format string, err error) {
-	if err := d.endJob(ctx); err != nil {
+func (d BlockDevice) SettleRelocation(ctx context.Context, path string) (current, format string, err error) {
+	if err := d.cancelRelocationJob(ctx); err != nil {
 		return "", "", err
 	}
-	there, err := list(ctx, d.Monitor)
+	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err != nil {
 		return "", "", err
 	}
-	used, unused := present(there, d.Number)
-	if there[used.File].File != path && there[unused.File].File == path && there[unused.Base].Name != "" {
-		if used, unused, err = d.exchange(ctx, anchor(there, d.Number), used, unused); used.Top == "" {
+	used, unused := activeNodes(graph, d.Number)
+	if graph[used.File].File != path && graph[unused.File].File == path && graph[unused.Base].Name != "" {
+		if used, unused, err = d.pivot(ctx, reopenParent(graph, d.Number), used, unused); used.Top == "" {
 			return "", "", err
 		}
 	}
-	err = errors.Join(err, d.clear(ctx, there, used, unused), d.slow(ctx, 0))
-	return there[used.File].File, there[used.Base].Driver, err
+	err = errors.Join(err, d.removeUnused(ctx, graph, used, unused), d.throttleWrites(ctx, 0))
+	return graph[used.File].File, graph[used.Base].Driver, err
 }
 
 // pivot switches the disk from one set of nodes to the other, unless the guest is running. It
 // returns the nodes that are in use and unused afterwards, or zero values if that is unknown.
-func (d BlocksDisk) exchange(ctx context.Context, parent string, from, to Nodes) (used, unused Nodes, err error) {
+func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNodes) (used, unused BlockNodes, err error) {
 	var guest struct {
 		Running bool `json:"running"`
 	}
-	if err := d.Monitor.Execute(ctx, "query-status", object{}, &guest); err != nil {
+	if err := d.Monitor.Execute(ctx, "query-status", qmpObject{}, &guest); err != nil {
 		return used, unused, fmt.Errorf("look whether the guest stands still: %w", err)
 	}
 	if guest.Running {
@@ -47,58 +47,58 @@ func (d BlocksDisk) exchange(ctx context.Context, parent string, from, to Nodes)
 	if err != nil {
 		return used, unused, err
 	}
-	if d.do(ctx, "blockdev-reopen", object{"options": []object{d.raw(parent, to.Base)}}) == nil {
+	if d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(parent, to.Base)}}) == nil {
 		used, unused = to, from
 	} else {
-		there, err := list(ctx, d.Monitor)
+		graph, err := queryBlockNodes(ctx, d.Monitor)
 		if err != nil {
 			return used, unused, err
 		}
-		used, unused = present(there, d.Number)
+		used, unused = activeNodes(graph, d.Number)
 	}
 	for _, id := range exports {
-		export := object{"type": "nbd", "id": id, "node-name": used.Base, "name": d.Name, "writable": false}
-		if failed := d.do(ctx, "block-export-add", export); failed != nil {
-			err = errors.Join(err, fmt.Errorf("export a disk that has moved: %w", failed))
+		export := qmpObject{"type": "nbd", "id": id, "node-name": used.Base, "name": d.Name, "writable": false}
+		if exportErr := d.execute(ctx, "block-export-add", export); exportErr != nil {
+			err = errors.Join(err, fmt.Errorf("export a disk that has moved: %w", exportErr))
 		}
 	}
 	return used, unused, err
 }
 
 // unexport removes the exports of a disk's format node and returns their IDs.
-func (d BlocksDisk) unexport(ctx context.Context, nodes Nodes) (ids []string, err error) {
-	return d.endExports(ctx, func(_, node string) bool { return node == nodes.Base })
+func (d BlockDevice) unexport(ctx context.Context, nodes BlockNodes) (ids []string, err error) {
+	return d.removeExports(ctx, func(_, node string) bool { return node == nodes.Base })
 }
 
 // removeExports removes the exports selected by match, waits until they are gone and returns their
 // IDs.
-func (d BlocksDisk) endExports(ctx context.Context, meant func(id, node string) bool) (ids []string, err error) {
+func (d BlockDevice) removeExports(ctx context.Context, match func(id, node string) bool) (ids []string, err error) {
 	for {
 		var exports []struct {
 			ID   string `json:"id"`
 			Node string `json:"node-name"`
 		}
-		if err := d.Monitor.Execute(ctx, "query-block-exports", object{}, &exports); err != nil {
+		if err := d.Monitor.Execute(ctx, "query-block-exports", qmpObject{}, &exports); err != nil {
 			return ids, fmt.Errorf("list the exports of a disk: %w", err)
 		}
-		left := false
+		remaining := false
 		for _, e := range exports {
-			if !meant(e.ID, e.Node) {
+			if !match(e.ID, e.Node) {
 				continue
 			}
-			if left = true; slices.Contains(ids, e.ID) {
+			if remaining = true; slices.Contains(ids, e.ID) {
 				continue
 			}
-			if err := d.do(ctx, "block-export-del", object{"id": e.ID, "mode": "hard"}); err != nil {
+			if err := d.execute(ctx, "block-export-del", qmpObject{"id": e.ID, "mode": "hard"}); err != nil {
 				return ids, fmt.Errorf("end the export of a disk: %w", err)
 			}
 			ids = append(ids, e.ID)
 		}
-		if !left {
+		if !remaining {
 			return ids, nil
 		}
 		select {
-		case <-time.After(soon):
+		case <-time.After(fastPollInterval):
 		case <-ctx.Done():
 			return ids, context.Cause(ctx)
 		}
@@ -106,48 +106,48 @@ func (d BlocksDisk) endExports(ctx context.Context, meant func(id, node string) 
 }
 
 // removeUnused removes the relocation's bitmap and the nodes that the disk does not use.
-func (d BlocksDisk) clear(ctx context.Context, there map[string]node, used, unused Nodes) error {
-	for _, bitmap := range there[used.Base].Bitmaps {
-		if bitmap.Name != written {
+func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNodeInfo, used, unused BlockNodes) error {
+	for _, bitmap := range graph[used.Base].Bitmaps {
+		if bitmap.Name != relocationBitmap {
 			continue
 		}
-		if err := d.do(ctx, "block-dirty-bitmap-remove", object{"node": used.Base, "name": written}); err != nil {
+		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": used.Base, "name": relocationBitmap}); err != nil {
 			return fmt.Errorf("forget what was written to a disk: %w", err)
 		}
 	}
 	if _, err := d.unexport(ctx, unused); err != nil {
 		return err
 	}
-	for _, name := range []string{d.source(), unused.Base, unused.File} {
-		if _, ok := there[name]; !ok {
+	for _, name := range []string{d.sourceNode(), unused.Base, unused.File} {
+		if _, ok := graph[name]; !ok {
 			continue
 		}
-		if err := d.do(ctx, "blockdev-del", object{"node-name": name}); err != nil {
-			return fmt.Errorf("close %s: %w", there[name].path(), err)
+		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": name}); err != nil {
+			return fmt.Errorf("close %s: %w", graph[name].path(), err)
 		}
 	}
 	return nil
 }
 
 // cancelRelocationJob cancels the relocation's copy job, if any, and waits until it is gone.
-func (d BlocksDisk) endJob(ctx context.Context) error {
-	for asked := false; ; {
-		now, err := d.find(ctx)
-		if err != nil || now == nil {
+func (d BlockDevice) cancelRelocationJob(ctx context.Context) error {
+	for cancelled := false; ; {
+		info, err := d.relocationJob(ctx)
+		if err != nil || info == nil {
 			return err
 		}
 		switch {
-		case now.Status == "concluded":
-			err = d.do(ctx, "job-dismiss", object{"id": d.job()})
-		case !asked:
-			err = d.do(ctx, "job-cancel", object{"id": d.job()})
-			asked = err == nil // an error means the job has changed state
+		case info.Status == "concluded":
+			err = d.execute(ctx, "job-dismiss", qmpObject{"id": d.relocationJobID()})
+		case !cancelled:
+			err = d.execute(ctx, "job-cancel", qmpObject{"id": d.relocationJobID()})
+			cancelled = err == nil // an error means the job has changed state
 		}
 		if err != nil && ctx.Err() != nil {
 			return fmt.Errorf("end the copy of a disk: %w", err)
 		}
 		select {
-		case <-time.After(soon):
+		case <-time.After(fastPollInterval):
 		case <-ctx.Done():
 			return fmt.Errorf("end the copy of a disk: %w", context.Cause(ctx))
 		}

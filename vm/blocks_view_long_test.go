@@ -13,18 +13,18 @@ import (
 
 // TestViewInterruptedAnywhere kills the agent after each command in turn. The next agent must be
 // able to remove the partial view, and the disk must have all writes.
-func TestViewCutAnywhere(t *testing.T) {
-	b := newBench(t)
+func TestViewInterruptedAnywhere(t *testing.T) {
+	b := newDiskFixture(t)
 	for commands := 0; ; commands++ {
 		b.write()
-		views := Views{{Monitor: &dying{b.qemu, commands}, Name: "disk"}}
+		views := DiskViews{{Monitor: &dyingMonitor{b.qemu, commands}, Name: "disk"}}
 		err := views.Prepare(t.Context(), disk.Tool{}, b.scratch())
 		if err == nil {
 			err = views.Begin(t.Context(), "x")
 		}
 		b.write()
 		if err == nil {
-			_, err = views.Show(t.Context(), 0, filepath.Join(b.dir, "nbd"), "x")
+			_, err = views.Export(t.Context(), 0, filepath.Join(b.dir, "nbd"), "x")
 		}
 		if err == nil {
 			err = views.End(t.Context())
@@ -32,11 +32,11 @@ func TestViewCutAnywhere(t *testing.T) {
 		if err != nil && !errors.Is(err, errDead) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
-		left := Views{{Monitor: b.qemu}}
-		if err := errors.Join(left.End(t.Context()), left.Forget(t.Context(), func(string) bool { return true })); err != nil {
+		leftover := DiskViews{{Monitor: b.qemu}}
+		if err := errors.Join(leftover.End(t.Context()), leftover.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 			t.Fatalf("cut after %d commands: %v", commands, err)
 		}
-		b.holds(fmt.Sprintf("cut after %d commands", commands))
+		b.checkDisk(fmt.Sprintf("cut after %d commands", commands))
 		if err == nil {
 			if commands < 10 {
 				t.Errorf("it took %d commands only", commands)

@@ -17,17 +17,17 @@ import (
 )
 
 // readView reads a view in requests of ViewReadSize.
-func (b *bench) seen(socket string, of Exports) []byte {
+func (b *diskFixture) readView(socket string, exports ViewExports) []byte {
 	b.t.Helper()
 	path := filepath.Join(b.dir, "seen.raw")
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", ViewPiece), "if=nbd+unix:///"+of.View+"?socket="+socket, "of="+path).CombinedOutput()
+	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", ViewReadSize), "if=nbd+unix:///"+exports.View+"?socket="+socket, "of="+path).CombinedOutput()
 	if err != nil {
 		b.t.Fatalf("%v: %s", err, out)
 	}
 	return b.content(path)
 }
 
-func (b *bench) content(path string) []byte {
+func (b *diskFixture) content(path string) []byte {
 	b.t.Helper()
 	content, err := os.ReadFile(path)
 	if err != nil {
@@ -37,13 +37,13 @@ func (b *bench) content(path string) []byte {
 }
 
 // nodeNames returns the names of QEMU's block nodes, except generated ones.
-func (b *bench) nodes() (names []string) {
+func (b *diskFixture) nodeNames() (names []string) {
 	b.t.Helper()
-	there, err := list(b.t.Context(), b.qemu)
+	graph, err := queryBlockNodes(b.t.Context(), b.qemu)
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	for name := range there {
+	for name := range graph {
 		if !strings.HasPrefix(name, "#") {
 			names = append(names, name)
 		}
@@ -55,11 +55,11 @@ func (b *bench) nodes() (names []string) {
 // and zeroes data, with and without a mirror. The mirror must receive all writes, and End must
 // leave no nodes behind.
 func TestView(t *testing.T) {
-	b := newBench(t)
-	views, socket := Views{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	b := newDiskFixture(t)
+	views, socket := DiskViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
 	for n, mirrored := range []bool{false, true, true} {
 		if mirrored && n == 1 {
-			b.mirror()
+			b.startMirror()
 		}
 		for range 5 {
 			b.write()
@@ -78,28 +78,28 @@ func TestView(t *testing.T) {
 		b.qemu.IO(t, "discard 0 1M")
 		b.qemu.IO(t, "write -P 7 0 64k")
 		b.qemu.IO(t, "flush")
-		known, err := views.Since(t.Context())
-		if err != nil || len(known) != min(n+1, 2) || known[0] != fmt.Sprint(n) {
-			t.Fatalf("round %d: it is known what was written since %v: %v", n, known, err)
+		bases, err := views.IncrementalBases(t.Context())
+		if err != nil || len(bases) != min(n+1, 2) || bases[0] != fmt.Sprint(n) {
+			t.Fatalf("round %d: it is known what was written since %v: %v", n, bases, err)
 		}
 		earlier := "" // the previous view
 		if n > 0 {
-			earlier = known[1]
+			earlier = bases[1]
 		}
-		if _, err := views.Show(t.Context(), 0, socket, earlier); err != nil {
+		if _, err := views.Export(t.Context(), 0, socket, earlier); err != nil {
 			t.Fatal(err)
 		}
-		names, err := views.Show(t.Context(), 0, socket, earlier) // again, as after an NBD server restart
+		names, err := views.Export(t.Context(), 0, socket, earlier) // again, as after an NBD server restart
 		if err != nil {
 			t.Fatal(err)
 		}
-		if seen := b.seen(socket, names); !bytes.Equal(seen, was) {
+		if seen := b.readView(socket, names); !bytes.Equal(seen, was) {
 			t.Errorf("round %d: the disk is not seen as it was: %s", n, differences(seen, was))
 		}
 		if bytes.Equal(b.content(b.record), was) {
 			t.Errorf("round %d: the guest has written nothing", n)
 		}
-		if err := errors.Join(views.End(t.Context()), views.End(t.Context()), views.Forget(t.Context(), func(name string) bool { return name != fmt.Sprint(n) })); err != nil {
+		if err := errors.Join(views.End(t.Context()), views.End(t.Context()), views.DropBitmaps(t.Context(), func(name string) bool { return name != fmt.Sprint(n) })); err != nil {
 			t.Fatal(err)
 		}
 		if mirrored {
@@ -107,7 +107,7 @@ func TestView(t *testing.T) {
 				t.Errorf("round %d: the mirror has lost writes", n)
 			}
 		}
-		for _, name := range b.nodes() {
+		for _, name := range b.nodeNames() {
 			if strings.ContainsAny(name[:1], "cosv") {
 				t.Errorf("round %d: %s is left", n, name)
 			}
@@ -117,16 +117,16 @@ func TestView(t *testing.T) {
 }
 
 // whitelistQEMU fakes a QEMU with a block driver whitelist, like RHEL's.
-type listed map[string]bool // the names of its nodes
+type whitelistQEMU map[string]bool // the names of its nodes
 
-func (l listed) Execute(_ context.Context, command string, args, reply any) error {
-	a, _ := args.(object)
+func (l whitelistQEMU) Execute(_ context.Context, command string, args, reply any) error {
+	a, _ := args.(qmpObject)
 	name, _ := a["node-name"].(string)
 	switch command {
 	case "query-named-block-nodes":
-		var nodes []object
+		var nodes []qmpObject
 		for name := range l {
-			nodes = append(nodes, object{"node-name": name, "image": object{"virtual-size": size}})
+			nodes = append(nodes, qmpObject{"node-name": name, "image": qmpObject{"virtual-size": testDiskSize}})
 		}
 		data, err := json.Marshal(nodes)
 		return errors.Join(err, json.Unmarshal(data, reply))
@@ -143,9 +143,9 @@ func (l listed) Execute(_ context.Context, command string, args, reply any) erro
 
 // TestViewUnsupported checks that the error advises the user when QEMU lacks the drivers for views,
 // and that no nodes are left behind.
-func TestNoView(t *testing.T) {
-	qemu := listed{"top0": true, "d0": true, "f0": true}
-	views := Views{{Monitor: qemu, Name: "disk"}}
+func TestViewUnsupported(t *testing.T) {
+	qemu := whitelistQEMU{"top0": true, "d0": true, "f0": true}
+	views := DiskViews{{Monitor: qemu, Name: "disk"}}
 	if err := views.Prepare(t.Context(), disk.Tool{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
 		t.Errorf("prepare: %v", err)
 	}
@@ -156,8 +156,8 @@ func TestNoView(t *testing.T) {
 
 // differences describes each 64 KiB chunk in which two disks differ, by its first byte.
 func differences(got, want []byte) (text string) {
-	for at := 0; at < min(len(got), len(want)); at += chunk {
-		if !bytes.Equal(got[at:at+chunk], want[at:at+chunk]) {
+	for at := 0; at < min(len(got), len(want)); at += dirtyChunk {
+		if !bytes.Equal(got[at:at+dirtyChunk], want[at:at+dirtyChunk]) {
 			text += fmt.Sprintf("%d KiB: %d, not %d; ", at>>10, got[at], want[at])
 		}
 	}
@@ -165,7 +165,7 @@ func differences(got, want []byte) (text string) {
 }
 
 // scratch returns a new empty directory.
-func (b *bench) scratch() string {
+func (b *diskFixture) scratch() string {
 	b.t.Helper()
 	dir, err := os.MkdirTemp(b.dir, "scratch")
 	if err != nil {
@@ -175,7 +175,7 @@ func (b *bench) scratch() string {
 }
 
 // startMirror copies the disk in full and starts a mirror job to the copy.
-func (b *bench) mirror() {
+func (b *diskFixture) startMirror() {
 	b.t.Helper()
 	b.qemu.IO(b.t, "flush")
 	peer := filepath.Join(b.dir, "peer.raw")
@@ -184,10 +184,10 @@ func (b *bench) mirror() {
 	}
 	for _, c := range []struct {
 		command string
-		args    object
+		args    qmpObject
 	}{
-		{"blockdev-add", object{"driver": "file", "node-name": "p", "filename": peer}},
-		{"blockdev-mirror", object{"job-id": "m0", "device": "top0", "target": "p", "sync": "none", "copy-mode": "write-blocking"}},
+		{"blockdev-add", qmpObject{"driver": "file", "node-name": "p", "filename": peer}},
+		{"blockdev-mirror", qmpObject{"job-id": "m0", "device": "top0", "target": "p", "sync": "none", "copy-mode": "write-blocking"}},
 	} {
 		if err := b.qemu.Execute(b.t.Context(), c.command, c.args, nil); err != nil {
 			b.t.Fatal(err)
@@ -197,25 +197,25 @@ func (b *bench) mirror() {
 
 // TestViewScratchFull makes the guest overwrite more than fits in the scratch file. Reading the
 // view must fail, and the guest must be unaffected.
-func TestViewWithoutRoom(t *testing.T) {
+func TestViewScratchFull(t *testing.T) {
 	// Mount first, because a QEMU in its own mount namespace does not see later mounts.
 	small := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=512k", "none", small).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	defer exec.Command("umount", "-l", small).Run()
-	b := newBench(t)
+	b := newDiskFixture(t)
 	for range 32 {
 		b.write()
 	}
-	views, socket := Views{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	views, socket := DiskViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
 	if err := errors.Join(views.Prepare(t.Context(), disk.Tool{}, small), views.Begin(t.Context(), "x")); err != nil {
 		t.Fatal(err)
 	}
 	for range 32 {
 		b.write()
 	}
-	names, err := views.Show(t.Context(), 0, socket, "")
+	names, err := views.Export(t.Context(), 0, socket, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -223,8 +223,8 @@ func TestViewWithoutRoom(t *testing.T) {
 	if err == nil {
 		t.Errorf("a view that has lost something can be read: %s", out)
 	}
-	if err := errors.Join(views.End(t.Context()), views.Forget(t.Context(), func(string) bool { return true })); err != nil {
+	if err := errors.Join(views.End(t.Context()), views.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
 		t.Fatal(err)
 	}
-	b.holds("after a view without room")
+	b.checkDisk("after a view without room")
 }

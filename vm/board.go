@@ -26,17 +26,17 @@ const SATAPorts = 6
 const bootCD = "cdrom"
 
 // isTrue returns the value of an optional flag that defaults to false.
-func yes(b *bool) bool { return b != nil && *b }
+func isTrue(b *bool) bool { return b != nil && *b }
 
 // HasTPM reports whether the guest has a TPM.
-func (s Spec) HasTPM() bool { return yes(s.TPM) }
+func (s Spec) HasTPM() bool { return isTrue(s.TPM) }
 
 // IsInternal reports whether the disk backs the UEFI flash or the TPM, and so is not visible to the
 // guest as a disk.
-func (d Disk) OnBoard() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }
+func (d Disk) IsInternal() bool { return d.Bus == BusFirmware || d.Bus == BusTPM }
 
 // firstDiskOn returns the index of the first disk on bus, or -1 if there is none.
-func (s Spec) diskOn(bus string) int {
+func (s Spec) firstDiskOn(bus string) int {
 	return slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Bus == bus })
 }
 
@@ -45,56 +45,56 @@ func (s Spec) diskOn(bus string) int {
 // version 0.1.0 understands the spec.
 func (s Spec) boardDefaults(h Host) Spec {
 	windows := s.OS == OSWindows
-	word := func(said *string, usual, forWindows string) {
+	normalize := func(value *string, usual, forWindows string) {
 		if windows {
-			*said = either(*said, forWindows)
-		} else if *said == usual {
-			*said = ""
+			*value = orDefault(*value, forWindows)
+		} else if *value == usual {
+			*value = ""
 		}
 	}
-	if yes(s.SecureBoot) {
-		s.Firmware = either(s.Firmware, FirmwareUEFI)
+	if isTrue(s.SecureBoot) {
+		s.Firmware = orDefault(s.Firmware, FirmwareUEFI)
 	}
-	word(&s.OS, OSLinux, OSWindows)
-	word(&s.Firmware, FirmwareBIOS, FirmwareUEFI)
-	s.Disks, s.NICs, s.CDROMs = slices.Clone(s.Disks), slices.Clone(s.NICs), Named(s.CDROMs)
+	normalize(&s.OS, OSLinux, OSWindows)
+	normalize(&s.Firmware, FirmwareBIOS, FirmwareUEFI)
+	s.Disks, s.NICs, s.CDROMs = slices.Clone(s.Disks), slices.Clone(s.NICs), AssignISOCopyNames(s.CDROMs)
 	for i := range s.Disks {
-		word(&s.Disks[i].Bus, BusVirtio, BusSATA)
+		normalize(&s.Disks[i].Bus, BusVirtio, BusSATA)
 	}
 	for i := range s.NICs {
-		word(&s.NICs[i].Model, ModelVirtio, ModelE1000E)
+		normalize(&s.NICs[i].Model, ModelVirtio, ModelE1000E)
 	}
-	for said, forWindows := range map[**bool]bool{&s.SecureBoot: s.Firmware == FirmwareUEFI, &s.TPM: s.Firmware == FirmwareUEFI, &s.Tablet: true} {
+	for value, forWindows := range map[**bool]bool{&s.SecureBoot: s.Firmware == FirmwareUEFI, &s.TPM: s.Firmware == FirmwareUEFI, &s.Tablet: true} {
 		if windows {
-			*said = either(*said, &forWindows)
-		} else if !yes(*said) {
-			*said = nil
+			*value = orDefault(*value, &forWindows)
+		} else if !isTrue(*value) {
+			*value = nil
 		}
 	}
 	if windows {
-		s.CPUs, s.Memory = either(s.CPUs, min(2, either(h.CPUs, 2))), either(s.Memory, 4*GiB)
+		s.CPUs, s.Memory = orDefault(s.CPUs, min(2, orDefault(h.CPUs, 2))), orDefault(s.Memory, 4*GiB)
 	}
 	if windows || len(s.CDROMs) > 0 { // installers need a display
-		s.Display = either(s.Display, DisplayVNC)
+		s.Display = orDefault(s.Display, DisplayVNC)
 	}
-	if s.Firmware == FirmwareUEFI && s.diskOn(BusFirmware) < 0 {
+	if s.Firmware == FirmwareUEFI && s.firstDiskOn(BusFirmware) < 0 {
 		s.Disks = append(s.Disks, Disk{Name: BusFirmware, Bus: BusFirmware})
 	}
-	if s.HasTPM() && s.diskOn(BusTPM) < 0 {
-		s.Disks = append(s.Disks, Disk{Name: BusTPM, Bus: BusTPM, Size: DiskSize})
+	if s.HasTPM() && s.firstDiskOn(BusTPM) < 0 {
+		s.Disks = append(s.Disks, Disk{Name: BusTPM, Bus: BusTPM, Size: tpmDiskSize})
 	}
 	return s
 }
 
-func (s Spec) checkBoard(f *findings) {
-	oneOf := func(field, said, first, second string) {
-		if said != "" && said != first && said != second {
-			f.add("%s %q: use %s or %s", field, said, first, second)
+func (s Spec) checkBoard(f *problemList) {
+	oneOf := func(field, value, first, second string) {
+		if value != "" && value != first && value != second {
+			f.add("%s %q: use %s or %s", field, value, first, second)
 		}
 	}
 	oneOf("firmware", s.Firmware, FirmwareBIOS, FirmwareUEFI)
 	oneOf("os", s.OS, OSLinux, OSWindows)
-	if yes(s.SecureBoot) && s.Firmware != FirmwareUEFI {
+	if isTrue(s.SecureBoot) && s.Firmware != FirmwareUEFI {
 		f.add("secure_boot needs firmware uefi")
 	}
 	if s.Firmware == FirmwareUEFI && s.Memory < 128*MiB {
@@ -106,15 +106,15 @@ func (s Spec) checkBoard(f *findings) {
 	var boots []string
 	for i, d := range s.Disks {
 		switch wanted := map[string]bool{BusFirmware: s.Firmware == FirmwareUEFI, BusTPM: s.HasTPM()}; {
-		case !d.OnBoard():
+		case !d.IsInternal():
 			oneOf(fmt.Sprintf("disk %q: bus", d.Name), d.Bus, BusVirtio, BusSATA)
 			boots = append(boots, d.Name)
-		case !wanted[d.Bus] || s.diskOn(d.Bus) != i:
+		case !wanted[d.Bus] || s.firstDiskOn(d.Bus) != i:
 			f.add("disk %q: it is for a %s that the guest would not have; firmware and tpm are chosen when a guest is created", d.Name, d.Bus)
 		}
 	}
-	if n := s.port(len(s.Disks)) + len(s.CDROMs); n > SATAPorts || len(s.CDROMs) > MostDrives {
-		f.add("%d SATA disks and cdroms: at most %d, and %d of them cdroms; put disks on bus virtio", n, SATAPorts, MostDrives)
+	if n := s.sataPort(len(s.Disks)) + len(s.CDROMs); n > SATAPorts || len(s.CDROMs) > MaxCDROMs {
+		f.add("%d SATA disks and cdroms: at most %d, and %d of them cdroms; put disks on bus virtio", n, SATAPorts, MaxCDROMs)
 	}
 	for _, d := range s.CDROMs {
 		checkPath(f, "cdrom", d.Image)
@@ -128,7 +128,7 @@ func (s Spec) checkBoard(f *findings) {
 }
 
 // sataPort returns the SATA port of the disk with the given index.
-func (s Spec) port(disk int) (n int) {
+func (s Spec) sataPort(disk int) (n int) {
 	for _, d := range s.Disks[:disk] {
 		if d.Bus == BusSATA {
 			n++
@@ -140,40 +140,40 @@ func (s Spec) port(disk int) (n int) {
 // bootIndex returns a device's bootindex. Devices named in Spec.Boot come first; the others keep
 // the default order of disks, then CD-ROMs. An installer therefore boots only while the disk is
 // empty.
-func (s Spec) bootIndex(name string, place int) int {
+func (s Spec) bootIndex(name string, position int) int {
 	rank := slices.Index(s.Boot, name)
 	if rank < 0 {
 		rank = len(s.Boot)
 	}
-	return rank*(maxDisks+MostDrives) + place + 1
+	return rank*(maxDisks+MaxCDROMs) + position + 1
 }
 
 // diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
-func (s Spec) diskDevice(i int, l Layout) []string {
-	d, n, top := s.Disks[i], s.DiskNumber(i), First(s.DiskNumber(i)).Top
-	rest := fmt.Sprintf("serial=%s,bootindex=%d", escape(d.Name), s.bootIndex(d.Name, i))
+func (s Spec) diskDeviceArguments(i int, l Layout) []string {
+	d, n, top := s.Disks[i], s.DiskNumber(i), InitialNodes(s.DiskNumber(i)).Top
+	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(d.Name), s.bootIndex(d.Name, i))
 	switch d.Bus {
 	case BusFirmware:
 		// S3 is disabled because a suspended guest cannot be checkpointed. With Secure Boot only
 		// the firmware may write the flash.
 		line := []string{"-machine", "pflash0=" + top, "-global", "ICH9-LPC.disable_s3=1"}
-		if yes(s.SecureBoot) {
+		if isTrue(s.SecureBoot) {
 			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 		}
 		return line
 	case BusTPM: // tpm-crb and ppi have memory that the device state omits
 		return []string{
-			"-chardev", "socket,id=swtpm,path=" + escape(l.TPMSocket()),
+			"-chardev", "socket,id=swtpm,path=" + escapeOption(l.TPMSocket()),
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case BusSATA:
 		if s.Protection.Level != ProtectNone { // a drain during a TRIM hangs QEMU before 10.0.10; the mirror drops TRIMs anyway
 			rest += ",discard_granularity=0"
 		}
-		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.port(i), top, rest)}
+		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest)}
 	}
 	// The number of queues is part of the device state, so it must not follow the number of vCPUs.
-	return []string{"-device", plugged(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest}
+	return []string{"-device", pciDevice(deviceDisk, fmt.Sprintf("vd%d", n), slotDisk+n, d.Removable) + ",drive=" + top + fmt.Sprintf(",num-queues=%d,", max(s.Queues, 1)) + rest}
 }
 
 // boardArguments returns the QEMU arguments of the CD-ROM drives and the tablet.
@@ -181,13 +181,13 @@ func boardArguments(s Spec, o Options) (line []string) {
 	for i := range s.CDROMs {
 		drive := fmt.Sprintf("if=none,id=medium%d,media=cdrom,readonly=on", i)
 		if i < len(o.CDs) && o.CDs[i] != "" {
-			drive += ",format=raw,file=" + escape(o.CDs[i])
+			drive += ",format=raw,file=" + escapeOption(o.CDs[i])
 		}
 		line = append(line, "-drive", drive, "-device", fmt.Sprintf("ide-cd,id=%s,bus=ide.%d,drive=medium%d,bootindex=%d",
-			Device(i), SATAPorts-len(s.CDROMs)+i, i, s.bootIndex(bootCD, len(s.Disks)+i)))
+			cdromDeviceID(i), SATAPorts-len(s.CDROMs)+i, i, s.bootIndex(bootCD, len(s.Disks)+i)))
 	}
-	if yes(s.Tablet) {
-		line = append(line, "-device", device("qemu-xhci", "usb0", slotUSB), "-device", "usb-tablet,id=tablet0,bus=usb0.0,port=1")
+	if isTrue(s.Tablet) {
+		line = append(line, "-device", rootBusDevice("qemu-xhci", "usb0", slotUSB), "-device", "usb-tablet,id=tablet0,bus=usb0.0,port=1")
 	}
 	return line
 }

@@ -18,11 +18,11 @@ import (
 
 // Limits on the number of CD-ROM drives per guest and on the size of an ISO image in bytes.
 const (
-	MostDrives = 2
-	MostSize   = 64 << 30
+	MaxCDROMs  = 2
+	MaxISOSize = 64 << 30
 )
 
-const sector = 2048
+const isoSectorSize = 2048
 
 // Drive is a CD-ROM drive in a Spec.
 type Drive struct {
@@ -32,64 +32,64 @@ type Drive struct {
 	Copy string `yaml:"copy,omitempty" json:"copy,omitempty" msgpack:"copy,omitempty"`
 }
 
-var copyForm = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
+var isoCopyPattern = regexp.MustCompile(`^cd-[0-9a-f]{16}\.iso$`)
 
 // IsISOCopyName reports whether name is the file name of a private copy of an ISO image.
-func IsCopy(name string) bool { return copyForm.MatchString(name) }
+func IsISOCopyName(name string) bool { return isoCopyPattern.MatchString(name) }
 
 // AssignISOCopyNames returns a copy of drives in which every drive with an image has a Copy name,
 // derived from the image's path, size and modification time.
-func Named(drives []Drive) []Drive {
+func AssignISOCopyNames(drives []Drive) []Drive {
 	drives = slices.Clone(drives)
 	for i, d := range drives {
 		if d.Image == "" {
 			drives[i].Copy = ""
-		} else if !IsCopy(d.Copy) {
-			of := d.Image
+		} else if !IsISOCopyName(d.Copy) {
+			identity := d.Image
 			if info, err := os.Stat(d.Image); err == nil {
-				of = fmt.Sprint(of, info.Size(), info.ModTime().UnixNano())
+				identity = fmt.Sprint(identity, info.Size(), info.ModTime().UnixNano())
 			}
-			drives[i].Copy = fmt.Sprintf("cd-%.8x.iso", sha256.Sum256([]byte(of)))
+			drives[i].Copy = fmt.Sprintf("cd-%.8x.iso", sha256.Sum256([]byte(identity)))
 		}
 	}
 	return drives
 }
 
 // EmptyDrives returns the same number of drives, without media.
-func Empty(drives []Drive) []Drive { return append([]Drive(nil), make([]Drive, len(drives))...) }
+func EmptyDrives(drives []Drive) []Drive { return append([]Drive(nil), make([]Drive, len(drives))...) }
 
 // PathIn returns the path of the drive's private copy in dir, or "" if there is none.
-func (d Drive) In(dir string) string {
+func (d Drive) PathIn(dir string) string {
 	path := filepath.Join(dir, d.Copy)
-	if _, err := os.Stat(path); err != nil || !IsCopy(d.Copy) {
+	if _, err := os.Stat(path); err != nil || !IsISOCopyName(d.Copy) {
 		return ""
 	}
 	return path
 }
 
 // checkISO verifies that path is a complete CD or DVD image and returns its size in bytes.
-func CdromCheck(path string) (size int64, err error) {
+func checkISO(path string) (size int64, err error) {
 	info, err := os.Stat(path) // first, because opening a FIFO would block
 	if err != nil {
 		return 0, err
 	}
-	if !info.Mode().IsRegular() || info.Size() > MostSize {
-		return 0, fmt.Errorf("%s is not a file of %d GiB at most", path, MostSize>>30)
+	if !info.Mode().IsRegular() || info.Size() > MaxISOSize {
+		return 0, fmt.Errorf("%s is not a file of %d GiB at most", path, MaxISOSize>>30)
 	}
 	file, err := os.Open(path)
 	if err != nil {
 		return 0, err
 	}
 	defer file.Close()
-	volume := make([]byte, sector)
-	if _, err := file.ReadAt(volume, 16*sector); err != nil && !errors.Is(err, io.EOF) {
+	volume := make([]byte, isoSectorSize)
+	if _, err := file.ReadAt(volume, 16*isoSectorSize); err != nil && !errors.Is(err, io.EOF) {
 		return 0, err
 	}
 	switch kind := string(volume[:6]); {
 	case kind == "\x01CD001":
 		// Some tools count a few sectors of padding that they do not write.
-		if whole := int64(binary.LittleEndian.Uint32(volume[80:])) * sector; info.Size() < whole-1<<20 {
-			return 0, fmt.Errorf("%s is cut off: it has %d of its %d bytes; fetch it again", path, info.Size(), whole)
+		if declared := int64(binary.LittleEndian.Uint32(volume[80:])) * isoSectorSize; info.Size() < declared-1<<20 {
+			return 0, fmt.Errorf("%s is cut off: it has %d of its %d bytes; fetch it again", path, info.Size(), declared)
 		}
 	case kind[1:] != "CD001" && kind[1:] != "BEA01":
 		return 0, fmt.Errorf("%s is no image of a CD or DVD (ISO 9660 or UDF); if it is packed, unpack it", path)
@@ -98,15 +98,15 @@ func CdromCheck(path string) (size int64, err error) {
 }
 
 // CopyTo creates the drive's private copy in dir, unless it already exists.
-func (d Drive) Bring(ctx context.Context, dir string) error {
-	if d.Image == "" || d.In(dir) != "" {
+func (d Drive) CopyTo(ctx context.Context, dir string) error {
+	if d.Image == "" || d.PathIn(dir) != "" {
 		return nil
 	}
-	size, err := CdromCheck(d.Image)
+	size, err := checkISO(d.Image)
 	if err != nil {
 		return err
 	}
-	if err := Fits(dir, size); err != nil {
+	if err := CheckISOSpace(dir, size); err != nil {
 		return err
 	}
 	source, err := os.Open(d.Image)
@@ -120,9 +120,9 @@ func (d Drive) Bring(ctx context.Context, dir string) error {
 	}
 	defer os.Remove(target.Name()) // a no-op after the rename
 	defer target.Close()
-	const piece = 64 << 20
-	for ; size > 0; size -= piece {
-		if _, err := io.CopyN(target, source, min(size, piece)); err != nil || ctx.Err() != nil {
+	const step = 64 << 20
+	for ; size > 0; size -= step {
+		if _, err := io.CopyN(target, source, min(size, step)); err != nil || ctx.Err() != nil {
 			return fmt.Errorf("copy %s: %w", d.Image, errors.Join(err, ctx.Err()))
 		}
 	}
@@ -134,7 +134,7 @@ func (d Drive) Bring(ctx context.Context, dir string) error {
 
 // CheckISOSpace creates dir, and fails if a copy of size bytes would use up the free space that
 // guest disks on the same file system need.
-func Fits(dir string, size int64) error {
+func CheckISOSpace(dir string, size int64) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -146,14 +146,14 @@ func Fits(dir string, size int64) error {
 }
 
 // RemoveUnusedISOs removes the complete and partial ISO copies in dir that none of the drives uses.
-func CdromSweep(dir string, drives []Drive) error {
+func RemoveUnusedISOs(dir string, drives []Drive) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	for _, e := range entries {
 		name, _, _ := strings.Cut(e.Name(), ".")
-		if name += ".iso"; IsCopy(name) && !slices.ContainsFunc(drives, func(d Drive) bool { return d.Copy == name }) {
+		if name += ".iso"; IsISOCopyName(name) && !slices.ContainsFunc(drives, func(d Drive) bool { return d.Copy == name }) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 		}
 	}

@@ -8,11 +8,11 @@ import (
 	"testing"
 )
 
-func image(t *testing.T, kind string, sectors uint32) string {
+func writeTestISO(t *testing.T, kind string, sectors uint32) string {
 	t.Helper()
-	content := make([]byte, 20*sector)
-	copy(content[16*sector:], kind)
-	binary.LittleEndian.PutUint32(content[16*sector+80:], sectors)
+	content := make([]byte, 20*isoSectorSize)
+	copy(content[16*isoSectorSize:], kind)
+	binary.LittleEndian.PutUint32(content[16*isoSectorSize+80:], sectors)
 	path := filepath.Join(t.TempDir(), "my disc, 1.iso")
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
@@ -20,23 +20,23 @@ func image(t *testing.T, kind string, sectors uint32) string {
 	return path
 }
 
-func TestCdromCheck(t *testing.T) {
+func TestCheckISO(t *testing.T) {
 	for path, want := range map[string]string{
-		image(t, "\x01CD001", 20): "", image(t, "\x00BEA01", 0): "", image(t, "\x01CD001", 300000): "cut off",
-		image(t, "<html>", 0): "no image of a CD", t.TempDir(): "not a file", "/nowhere.iso": "no such file",
+		writeTestISO(t, "\x01CD001", 20): "", writeTestISO(t, "\x00BEA01", 0): "", writeTestISO(t, "\x01CD001", 300000): "cut off",
+		writeTestISO(t, "<html>", 0): "no image of a CD", t.TempDir(): "not a file", "/nowhere.iso": "no such file",
 	} {
-		if _, err := CdromCheck(path); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if _, err := checkISO(path); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
 }
 
-func TestCopies(t *testing.T) {
+func TestISOCopies(t *testing.T) {
 	dir := t.TempDir()
-	drives := Named([]Drive{{Image: image(t, "\x01CD001", 20)}, {Image: image(t, "\x01CD001", 20), Copy: "../kernel"}})
+	drives := AssignISOCopyNames([]Drive{{Image: writeTestISO(t, "\x01CD001", 20)}, {Image: writeTestISO(t, "\x01CD001", 20), Copy: "../kernel"}})
 	for _, d := range drives {
-		if err := d.Bring(t.Context(), dir); err != nil || filepath.Dir(d.In(dir)) != dir {
-			t.Fatalf("%+v is at %q: %v", d, d.In(dir), err)
+		if err := d.CopyTo(t.Context(), dir); err != nil || filepath.Dir(d.PathIn(dir)) != dir {
+			t.Fatalf("%+v is at %q: %v", d, d.PathIn(dir), err)
 		}
 	}
 	for _, name := range []string{"kernel", drives[0].Copy + ".123"} {
@@ -44,7 +44,7 @@ func TestCopies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	err := CdromSweep(dir, drives[1:])
+	err := RemoveUnusedISOs(dir, drives[1:])
 	if left, _ := os.ReadDir(dir); err != nil || len(left) != 2 || left[0].Name() != drives[1].Copy || left[1].Name() != "kernel" {
 		t.Errorf("left are %v: %v", left, err)
 	}

@@ -12,7 +12,7 @@ import (
 // ChangeSpec applies change, a partial spec in YAML or JSON, to s. Lists are replaced rather than
 // merged. The result still needs Defaults and Validate.
 func ChangeSpec(s Spec, change []byte) (Spec, error) {
-	if len(change) > maxSpec {
+	if len(change) > maxSpecSize {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
 	}
 	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
@@ -37,31 +37,31 @@ func ChangeSpec(s Spec, change []byte) (Spec, error) {
 		if _, ok := fields["boot"]; ok {
 			s.Boot = nil
 		}
-		if has(fields["recovery"], "apart_from") {
+		if hasYAMLKey(fields["recovery"], "apart_from") {
 			s.Recovery.ApartFrom = nil
 		}
-		if has(fields["recovery"], "after") {
+		if hasYAMLKey(fields["recovery"], "after") {
 			s.Recovery.After = nil
 		}
 	}
 	if c := s.CloudInit; c != nil {
 		for key, list := range map[string]*[]string{"ssh_keys": &c.SSHKeys, "ip": &c.IP, "dns": &c.DNS} {
-			if has(fields["cloud_init"], key) {
+			if hasYAMLKey(fields["cloud_init"], key) {
 				*list = nil
 			}
 		}
 	}
-	if err := parse.Read(change, &s, words); err != nil && !errors.Is(err, parse.ErrEmpty) {
+	if err := parse.Decode(change, &s, specTerms); err != nil && !errors.Is(err, parse.ErrEmpty) {
 		return Spec{}, parseError(s.Name, err)
 	}
-	if problems := zeroes(change); problems != nil {
+	if problems := zeroValueProblems(change); problems != nil {
 		return Spec{}, &SpecError{Name: s.Name, Problems: problems}
 	}
 	return s, nil
 }
 
 // hasYAMLKey reports whether a YAML mapping contains key.
-func has(mapping yaml.Node, key string) bool {
+func hasYAMLKey(mapping yaml.Node, key string) bool {
 	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
 		if mapping.Content[i].Value == key {
 			return true

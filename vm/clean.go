@@ -10,7 +10,7 @@ import (
 // Clean removes what a stopped guest left outside its state directory: taps, sockets and, unless
 // keepRAM is set, the memory file. Set keepRAM if the memory file belongs to a replica.
 func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
-	if running(l) {
+	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)
 	}
 	errs := []error{clearRuntime(l)}

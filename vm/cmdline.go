@@ -15,19 +15,19 @@ type Options struct {
 	Incoming bool
 	// Postcopy, with Incoming, starts with empty memory that is filled on demand; see
 	// Machine.LoadPostcopy.
-	Ahead bool
+	Postcopy bool
 	// Disconnected keeps network traffic from the NICs of a QEMU that may wait a long time for its
 	// guest; see Machine.ConnectNICs.
-	Offline bool
+	Disconnected bool
 	// Paused starts with the vCPUs stopped.
 	Paused bool
 	// Replica runs from the replica's disks, which are raw files in the guest's state directory.
 	Replica bool
 	// NoHostNetwork connects bridge and tap NICs to dummy hubs. The host's network is untouched,
 	// and the device state is the same as with taps.
-	Unplugged bool
+	NoHostNetwork bool
 	// ReuseTaps reuses the taps left by the guest's previous QEMU, which had the same NICs.
-	SameTaps bool
+	ReuseTaps bool
 	// NoVhost runs NICs that are configured for vhost-net without it. Start sets it if the host
 	// lacks vhost-net.
 	NoVhost bool
@@ -38,16 +38,16 @@ type Options struct {
 // PCI slots on the root bus. They must never change, because a device state loads only into the
 // same devices at the same addresses. The machine type reserves 0, 1 and 0x1f.
 const (
-	slotSerialBus = 0x2
-	slotRNG       = 0x3
-	slotPanic     = 0x4
-	slotVGA       = 0x5
-	slotUSB       = 0x6
-	slotPlugs     = 0x7
-	slotDisk      = 0x8  // to 0x13
-	slotNIC       = 0x14 // to 0x1b
-	slotSeed      = 0x1c
-	slotBalloon   = 0x1d
+	slotSerialBus     = 0x2
+	slotRNG           = 0x3
+	slotPanic         = 0x4
+	slotVGA           = 0x5
+	slotUSB           = 0x6
+	slotHotplugBridge = 0x7
+	slotDisk          = 0x8  // to 0x13
+	slotNIC           = 0x14 // to 0x1b
+	slotSeed          = 0x1c
+	slotBalloon       = 0x1d
 )
 
 // Cmdline returns the QEMU command line of a guest, starting with the program. It is a pure
@@ -58,7 +58,7 @@ const (
 // flash because a device state contains no ROMs, and a resumed guest could otherwise not reboot.
 func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 	line := []string{h.QEMU,
-		"-name", "guest=" + escape(s.Name) + ",process=" + escape("vm-"+s.Name),
+		"-name", "guest=" + escapeOption(s.Name) + ",process=" + escapeOption("vm-"+s.Name),
 		"-uuid", s.UUID,
 		"-nodefaults", "-no-user-config",
 		"-vga", "none", "-display", "none",
@@ -68,11 +68,11 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 		"-cpu", s.cpuArgument(h),
 		"-smp", smpArgument(s),
 		"-m", s.RAM().QEMU(),
-		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escape(l.RAM()) + ",size=" + s.RAM().QEMU() + alignment(s.RAM()),
+		"-object", "memory-backend-file,id=ram,share=on,mem-path=" + escapeOption(l.RAM()) + ",size=" + s.RAM().QEMU() + ramAlignment(s.RAM()),
 		"-global", "migration.send-configuration=off",
 	}
 	if s.Firmware != FirmwareUEFI {
-		line = append(line, "-drive", "if=pflash,format=raw,readonly=on,file="+escape(h.Firmware))
+		line = append(line, "-drive", "if=pflash,format=raw,readonly=on,file="+escapeOption(h.Firmware))
 	}
 	clock := "utc"
 	if s.OS == OSWindows {
@@ -85,12 +85,12 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 		// what happens next.
 		"-action", "panic=pause",
 	)
-	line = append(line, controls(s, l)...)
+	line = append(line, controlArguments(s, l)...)
 	line = append(line, displayArguments(s, l, h, o)...)
 	line = append(line, slotArguments(s)...)
 	for i, d := range s.Disks {
 		line = append(line, diskArguments(s.DiskNumber(i), d, l.Disk(d, o.Replica))...)
-		line = append(line, s.diskDevice(i, l)...)
+		line = append(line, s.diskDeviceArguments(i, l)...)
 	}
 	line = append(line, boardArguments(s, o)...)
 	line = append(line, seedArguments(s, l)...)
@@ -113,14 +113,14 @@ func Cmdline(s Spec, l Layout, h Host, o Options) []string {
 		line = append(line, "-S")
 	}
 	if s.HasTPM() {
-		return l.TPM().Beside(l.TPMSocket(), line)
+		return l.TPM().WrapCommand(l.TPMSocket(), line)
 	}
 	return line
 }
 
 // ramAlignment returns the option that lets the host map guest RAM with huge pages. By default QEMU
 // aligns a tmpfs file to only 4 KiB. The alignment is not part of the guest's state.
-func alignment(ram Size) string {
+func ramAlignment(ram Size) string {
 	if ram%(2*MiB) != 0 {
 		return ""
 	}
@@ -144,34 +144,34 @@ func accelArgument(accel string) string {
 		return "kvm"
 	}
 	// The translation cache is limited so that ResourceUse is accurate.
-	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(translations/MiB))
+	return "tcg,thread=multi,tb-size=" + strconv.Itoa(int(tcgCacheSize/MiB))
 }
 
 // controlArguments returns the QEMU arguments for the two QMP sockets (QEMU serves one client on
 // each), the serial console, the guest agent channel, the RNG and pvpanic.
-func controls(s Spec, l Layout) []string {
+func controlArguments(s Spec, l Layout) []string {
 	socket := func(id, path string) string {
-		return "socket,id=" + id + ",path=" + escape(path) + ",server=on,wait=off"
+		return "socket,id=" + id + ",path=" + escapeOption(path) + ",server=on,wait=off"
 	}
 	line := []string{
 		"-chardev", socket("qmp-agent", l.AgentQMP()), "-qmp", "chardev:qmp-agent",
 		"-chardev", socket("qmp-guard", l.GuardQMP()), "-qmp", "chardev:qmp-guard",
-		"-chardev", socket("serial", l.Serial()) + ",logfile=" + escape(l.SerialLog()) + ",logappend=on",
+		"-chardev", socket("serial", l.Serial()) + ",logfile=" + escapeOption(l.SerialLog()) + ",logappend=on",
 		"-serial", "chardev:serial",
 	}
-	if on(s.GuestAgent) {
+	if isTrueOrUnset(s.GuestAgent) {
 		line = append(line,
 			"-chardev", socket("qga", l.GuestAgent()),
-			"-device", device(deviceSerialBus, "vserial0", slotSerialBus),
+			"-device", rootBusDevice(deviceSerialBus, "vserial0", slotSerialBus),
 			"-device", "virtserialport,id=qga0,bus=vserial0.0,nr=1,chardev=qga,name=org.qemu.guest_agent.0")
 	}
-	if on(s.RNG) {
+	if isTrueOrUnset(s.RNG) {
 		line = append(line,
 			"-object", "rng-random,id=rng0,filename=/dev/urandom",
-			"-device", device(deviceRNG, "vrng0", slotRNG)+",rng=rng0")
+			"-device", rootBusDevice(deviceRNG, "vrng0", slotRNG)+",rng=rng0")
 	}
-	if on(s.PVPanic) {
-		line = append(line, "-device", device(devicePanic, "pvpanic0", slotPanic))
+	if isTrueOrUnset(s.PVPanic) {
+		line = append(line, "-device", rootBusDevice(devicePanic, "pvpanic0", slotPanic))
 	}
 	return line
 }
@@ -187,15 +187,15 @@ func diskArguments(i int, d Disk, file DiskFile) []string {
 	if d.Preallocate {
 		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
 	}
-	node := First(i)
+	node := InitialNodes(i)
 	line := []string{
-		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escape(file.Path), common),
+		"-blockdev", fmt.Sprintf("driver=file,node-name=%s,filename=%s,aio=threads%s", node.File, escapeOption(file.Path), common),
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file=%s%s%s", file.Format, node.Base, node.File, common, zeroes),
 		"-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Low, node.Base, common),
 	}
 	if d.Bus == BusTPM { // no device uses it, and -drive can name a child node only in JSON
 		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.Low)
-		return append(line, "-drive", "if=none,id="+TpmDrive+",file="+escape(top)+common)
+		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
 	}
 	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.Low, common))
 }
@@ -207,14 +207,14 @@ func nicArguments(s Spec, i int, n NIC, o Options) []string {
 	case n.Type == NICUser:
 		fmt.Fprintf(&backend, "user,id=n%d", i)
 		for _, text := range n.Forward {
-			if f, err := Parse(text); err == nil {
+			if f, err := ParsePortForward(text); err == nil {
 				fmt.Fprintf(&backend, ",hostfwd=%s:%v-:%d", f.Protocol, f.Host, f.Guest)
 			}
 		}
-	case o.Unplugged:
+	case o.NoHostNetwork:
 		fmt.Fprintf(&backend, "hubport,id=n%d,hubid=%d", i, i)
 	default:
-		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=%s", i, escape(tap), tapOptions)
+		fmt.Fprintf(&backend, "tap,id=n%d,ifname=%s,script=,downscript=%s", i, escapeOption(tap), tapOptions)
 	}
 	driver := deviceNIC
 	if n.Model == ModelE1000E {
@@ -223,14 +223,14 @@ func nicArguments(s Spec, i int, n NIC, o Options) []string {
 	return []string{
 		"-netdev", backend.String(),
 		// No option ROM: the device state omits it, so it would have to be identical on both hosts.
-		"-device", plugged(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
+		"-device", pciDevice(driver, fmt.Sprintf("net%d", i), slotNIC+i, n.Removable) +
 			fmt.Sprintf(",netdev=n%d,mac=%s,romfile=%s", i, n.MAC, options),
 	}
 }
 
-func device(driver, id string, slot int) string {
+func rootBusDevice(driver, id string, slot int) string {
 	return fmt.Sprintf("%s,id=%s,bus=pcie.0,addr=0x%x", driver, id, slot)
 }
 
 // escapeOption doubles commas, which separate QEMU's options.
-func escape(value string) string { return strings.ReplaceAll(value, ",", ",,") }
+func escapeOption(value string) string { return strings.ReplaceAll(value, ",", ",,") }

@@ -44,15 +44,15 @@ func TestCmdlineGolden(t *testing.T) {
 }
 
 // hardwareArguments returns the arguments that must be identical on both hosts.
-func hardware(line []string) string {
-	var kept []string
+func hardwareArguments(line []string) string {
+	var arguments []string
 	for i := 1; i < len(line); i++ {
 		switch line[i] {
 		case "-device", "-machine", "-cpu", "-smp", "-m", "-global", "-uuid", "-accel", "-rtc", "-append":
-			kept = append(kept, line[i]+" "+line[i+1])
+			arguments = append(arguments, line[i]+" "+line[i+1])
 		}
 	}
-	return strings.Join(kept, "\n")
+	return strings.Join(arguments, "\n")
 }
 
 func TestCmdlineSameHardwareEverywhere(t *testing.T) {
@@ -64,7 +64,7 @@ func TestCmdlineSameHardwareEverywhere(t *testing.T) {
 		other.QEMU, other.Firmware, other.CPUs = "/opt/qemu", "/opt/bios", 64
 		source := Cmdline(s, here, testHost(), Options{})
 		target := Cmdline(s, there, other, Options{Incoming: true, Replica: true})
-		if a, b := hardware(source), hardware(target); a != b {
+		if a, b := hardwareArguments(source), hardwareArguments(target); a != b {
 			t.Errorf("%s: hardware differs:\n%s\n--\n%s", name, a, b)
 		}
 		text := strings.Join(target, " ")

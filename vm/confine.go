@@ -13,19 +13,19 @@ import (
 )
 
 // jailFor returns the sandbox for the QEMU of a start request, or nil if sandboxing is disabled.
-func jailOf(p Platform, r Request) (*guard.Jail, error) {
+func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 	if !p.Jail {
 		return nil, nil
 	}
 	s, l := r.Spec, r.Layout
-	j := &guard.Jail{User: guard.User(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Ahead}
+	j := &guard.Jail{User: guard.JailUID(s.UUID), Sockets: l.Runtime, Shown: slices.Clone(p.JailPaths), Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy}
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
-		j.Shown = append(j.Shown, guard.Installation(program)...)
+		j.Shown = append(j.Shown, guard.InstallPaths(program)...)
 	}
 	if s.Accel == AccelKVM {
 		j.Devices = append(j.Devices, "/dev/kvm")
 	}
-	if yes(s.Vhost) && !r.Options.NoVhost {
+	if isTrue(s.Vhost) && !r.Options.NoVhost {
 		j.Devices = append(j.Devices, host.VhostDevice)
 	}
 	log, err := os.OpenFile(l.SerialLog(), os.O_CREATE|os.O_WRONLY, 0o600)
@@ -41,15 +41,15 @@ func jailOf(p Platform, r Request) (*guard.Jail, error) {
 		if file := l.Disk(d, r.Options.Replica); file.Path != d.Path {
 			j.Own = append(j.Own, file.Path)
 		} else {
-			needs, failed := disk.NeedsOf(d.Path, d.Format, r.UsedDisks)
-			j.Lend(d.Path, needs)
-			err = cmp.Or(err, failed)
+			needs, needsErr := disk.ResolveDependencies(d.Path, d.Format, r.UsedDisks)
+			j.AddExternalDisk(d.Path, needs)
+			err = cmp.Or(err, needsErr)
 		}
 	}
 	for _, n := range s.NICs {
 		j.Network = j.Network || n.Type == NICUser
 		for _, text := range n.Forward {
-			port, _ := Parse(text)
+			port, _ := ParsePortForward(text)
 			j.LowPorts = j.LowPorts || port.Host.Port() < 1024
 		}
 	}
@@ -58,20 +58,20 @@ func jailOf(p Platform, r Request) (*guard.Jail, error) {
 
 // externalDiskNeeds reports whether path is one of the spec's existing disks (Disk.Path), and
 // returns what the sandbox must expose for that disk.
-func lent(s Spec, path string) (needs disk.Needs, is bool, err error) {
+func externalDiskNeeds(s Spec, path string) (needs disk.Dependencies, found bool, err error) {
 	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Path == path })
 	if i >= 0 {
-		needs, err = disk.NeedsOf(path, s.Disks[i].Format, nil) // the caller that adds a disk checks for conflicts
+		needs, err = disk.ResolveDependencies(path, s.Disks[i].Format, nil) // the caller that adds a disk checks for conflicts
 	}
 	return needs, i >= 0, err
 }
 
 // jailedMonitor wraps the monitor of a QEMU that may be sandboxed.
-type confined struct {
+type jailedMonitor struct {
 	Monitor
-	door *guard.Door
+	door *guard.JailMounter
 }
 
-func (c confined) Execute(ctx context.Context, command string, args, reply any) error {
+func (c jailedMonitor) Execute(ctx context.Context, command string, args, reply any) error {
 	return c.door.Execute(ctx, c.Monitor, command, args, reply)
 }

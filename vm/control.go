@@ -10,30 +10,30 @@ import (
 )
 
 // ShutdownResult reports how Machine.Shutdown stopped a guest.
-type Ended string
+type ShutdownResult string
 
 // Values of ShutdownResult.
 const (
-	EndedByGuest  Ended = "guest"      // the guest powered off on request
-	EndedByQuit   Ended = "terminated" // QEMU was terminated gracefully
-	EndedByKill   Ended = "killed"     // QEMU had to be killed
-	EndedAlready  Ended = "stopped"    // QEMU had already exited
-	quitBound           = 5 * time.Second
-	powerdownEach       = 5 * time.Second
+	ShutdownByGuest        ShutdownResult = "guest"      // the guest powered off on request
+	ShutdownTerminated     ShutdownResult = "terminated" // QEMU was terminated gracefully
+	ShutdownKilled         ShutdownResult = "killed"     // QEMU had to be killed
+	ShutdownAlreadyStopped ShutdownResult = "stopped"    // QEMU had already exited
+	terminateTimeout                      = 5 * time.Second
+	powerdownInterval                     = 5 * time.Second
 )
 
 // WasForced reports whether QEMU was stopped without a guest shutdown, which loses the guest's
 // unwritten data.
-func (e Ended) ByForce() bool { return e == EndedByQuit || e == EndedByKill }
+func (e ShutdownResult) WasForced() bool { return e == ShutdownTerminated || e == ShutdownKilled }
 
 // RunState queries QEMU for the guest's run state. It returns StateStopped if QEMU has exited.
 func (m *Machine) RunState(ctx context.Context) (RunState, error) {
-	if m.isGone() {
+	if m.hasExited() {
 		return StateStopped, nil
 	}
-	state, err := m.query(ctx)
+	state, err := m.queryRunState(ctx)
 	if err != nil {
-		if m.isGone() {
+		if m.hasExited() {
 			return StateStopped, nil
 		}
 		return "", fmt.Errorf("ask guest %q for its state: %w", m.Spec().Name, err)
@@ -41,7 +41,7 @@ func (m *Machine) RunState(ctx context.Context) (RunState, error) {
 	return state, nil
 }
 
-func (m *Machine) query(ctx context.Context) (RunState, error) {
+func (m *Machine) queryRunState(ctx context.Context) (RunState, error) {
 	var reply struct {
 		Status RunState `json:"status"`
 	}
@@ -52,17 +52,17 @@ func (m *Machine) query(ctx context.Context) (RunState, error) {
 }
 
 // UnresponsiveMessage returns the advice shown to the user when a guest's QEMU does not answer.
-func Silent(name string) string {
+func UnresponsiveMessage(name string) string {
 	return fmt.Sprintf("its QEMU does not answer; if that lasts, end it with `vmctl vm kill %s` and boot the guest with `vmctl vm start %s`", name, name)
 }
 
 // execute runs a QMP command that has no arguments and should complete immediately.
 func (m *Machine) execute(ctx context.Context, command string, reply any) error {
-	ctx, cancel := context.WithTimeout(ctx, answer)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	err := m.monitor.Execute(ctx, command, nil, reply)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%s (%w)", Silent(m.Spec().Name), err)
+		return fmt.Errorf("%s (%w)", UnresponsiveMessage(m.Spec().Name), err)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", command, err)
@@ -71,31 +71,33 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 }
 
 // changeRunState runs a QMP command under Exclusive. verb names the operation in errors.
-func (m *Machine) change(ctx context.Context, what, command string) error {
+func (m *Machine) changeRunState(ctx context.Context, verb, command string) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
-			return fmt.Errorf("%s guest %q: %w", what, m.Spec().Name, err)
+			return fmt.Errorf("%s guest %q: %w", verb, m.Spec().Name, err)
 		}
 		return nil
 	})
 }
 
 // Pause stops the guest's vCPUs until Unpause.
-func (m *Machine) Pause(ctx context.Context) error { return m.change(ctx, "pause", "stop") }
+func (m *Machine) Pause(ctx context.Context) error { return m.changeRunState(ctx, "pause", "stop") }
 
 // Unpause resumes the guest's vCPUs.
-func (m *Machine) Unpause(ctx context.Context) error { return m.change(ctx, "unpause", "cont") }
+func (m *Machine) Unpause(ctx context.Context) error { return m.changeRunState(ctx, "unpause", "cont") }
 
 // IsPausedByENOSPC reports whether the guest is paused because a disk write found no free space on
 // the host.
-func LacksRoom(ctx context.Context, m *Machine) (bool, error) { return Full(ctx, m.monitor) }
+func IsPausedByENOSPC(ctx context.Context, m *Machine) (bool, error) {
+	return pausedByENOSPC(ctx, m.monitor)
+}
 
 // ResumeAfterENOSPC resumes the guest if, and only if, it is paused for lack of free space. QEMU
 // retries the failed writes.
-func WriteAgain(ctx context.Context, m *Machine) error {
+func ResumeAfterENOSPC(ctx context.Context, m *Machine) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
-		lacks, err := LacksRoom(ctx, m)
-		if err == nil && lacks {
+		full, err := IsPausedByENOSPC(ctx, m)
+		if err == nil && full {
 			err = m.execute(ctx, "cont", nil)
 		}
 		return err
@@ -108,7 +110,7 @@ func (m *Machine) Reset(ctx context.Context) error {
 		err := m.execute(ctx, "system_reset", nil)
 		if err == nil {
 			var state RunState
-			if state, err = m.query(ctx); err == nil && state != StateRunning && state != StatePaused {
+			if state, err = m.queryRunState(ctx); err == nil && state != StateRunning && state != StatePaused {
 				err = m.execute(ctx, "cont", nil)
 			}
 		}
@@ -122,56 +124,56 @@ func (m *Machine) Reset(ctx context.Context) error {
 // Shutdown presses the ACPI power button and waits up to timeout for the guest to power off. After
 // that it terminates QEMU, gracefully if possible. It returns once QEMU has exited. If ctx ends
 // first, the guest may keep running.
-func (m *Machine) Shutdown(ctx context.Context, bound time.Duration) (Ended, error) {
-	if m.isGone() {
-		return EndedAlready, nil
+func (m *Machine) Shutdown(ctx context.Context, timeout time.Duration) (ShutdownResult, error) {
+	if m.hasExited() {
+		return ShutdownAlreadyStopped, nil
 	}
-	m.markRequested()
-	if m.powerdown(ctx, bound) {
-		return EndedByGuest, nil
+	m.markStopRequested()
+	if m.powerdown(ctx, timeout) {
+		return ShutdownByGuest, nil
 	}
 	if ctx.Err() != nil {
 		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, ctx.Err())
 	}
 	// QEMU itself may hang, for example on a write to the peer's disk. The guard then kills it, so
 	// this step has a time limit too.
-	if err := m.guard.Terminate(ctx, quitBound); err != nil {
+	if err := m.guard.Terminate(ctx, terminateTimeout); err != nil {
 		m.log.Warn("the guest does not shut down; killing it", "error", err)
-		return EndedByKill, m.Kill(ctx)
+		return ShutdownKilled, m.Kill(ctx)
 	}
-	if err := m.awaitGone(ctx, quitBound+killWait); err != nil {
+	if err := m.waitForExit(ctx, terminateTimeout+killTimeout); err != nil {
 		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, err)
 	}
 	if record, known := m.guard.Exit(); !known || record.Signal != 0 {
-		return EndedByKill, nil
+		return ShutdownKilled, nil
 	}
-	return EndedByQuit, nil
+	return ShutdownTerminated, nil
 }
 
 // powerdown presses the power button repeatedly and reports whether the guest shut down within
 // timeout.
-func (m *Machine) powerdown(ctx context.Context, bound time.Duration) bool {
-	limit := time.NewTimer(bound)
+func (m *Machine) powerdown(ctx context.Context, timeout time.Duration) bool {
+	limit := time.NewTimer(timeout)
 	defer limit.Stop()
-	again := time.NewTicker(powerdownEach)
-	defer again.Stop()
+	retry := time.NewTicker(powerdownInterval)
+	defer retry.Stop()
 	// A hung monitor or a long checkpoint must not extend the timeout.
-	pressing, cancel := context.WithTimeout(ctx, bound)
+	pressCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
-		if !m.press(pressing) {
+		if !m.pressPowerButton(pressCtx) {
 			return false
 		}
 		select {
 		case <-m.guard.Done():
-			<-m.finished
+			<-m.watcherDone
 			record, known := m.guard.Exit()
 			return known && record.Signal == 0
 		case <-limit.C:
 			return false
 		case <-ctx.Done():
 			return false
-		case <-again.C:
+		case <-retry.C:
 			// A guest that was still booting has missed the previous press.
 		}
 	}
@@ -179,9 +181,9 @@ func (m *Machine) powerdown(ctx context.Context, bound time.Duration) bool {
 
 // pressPowerButton resumes or wakes the guest if necessary and presses the power button. It reports
 // whether a shutdown can be expected.
-func (m *Machine) press(ctx context.Context) bool {
+func (m *Machine) pressPowerButton(ctx context.Context) bool {
 	err := m.Exclusive(ctx, func(ctx context.Context) error {
-		state, err := m.query(ctx)
+		state, err := m.queryRunState(ctx)
 		if err != nil {
 			return err
 		}
@@ -199,7 +201,7 @@ func (m *Machine) press(ctx context.Context) bool {
 		}
 		return m.execute(ctx, "system_powerdown", nil)
 	})
-	if m.isGone() { // QEMU may exit before it replies
+	if m.hasExited() { // QEMU may exit before it replies
 		return true
 	}
 	if err != nil && ctx.Err() == nil {
@@ -211,7 +213,7 @@ func (m *Machine) press(ctx context.Context) bool {
 // WaitAfterShutdown sets whether QEMU waits for Quit after the guest has shut down, instead of
 // exiting.
 func (m *Machine) WaitAfterShutdown(ctx context.Context, wait bool) error {
-	ctx, cancel := context.WithTimeout(ctx, answer)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return m.monitor.Execute(ctx, "set-action", map[string]any{"shutdown": map[bool]string{false: "poweroff", true: "pause"}[wait]}, nil)
 }
@@ -226,9 +228,9 @@ func (m *Machine) Quit(ctx context.Context) error {
 
 // Kill kills QEMU, which the guest experiences as a power cut, and waits for it to exit.
 func (m *Machine) Kill(ctx context.Context) error {
-	m.markRequested()
-	killErr := killBy(ctx, m.guard)
-	if err := m.awaitGone(ctx, killWait); err != nil {
+	m.markStopRequested()
+	killErr := killViaGuard(ctx, m.guard)
+	if err := m.waitForExit(ctx, killTimeout); err != nil {
 		return errors.Join(fmt.Errorf("kill guest %q: %w", m.Spec().Name, err), killErr)
 	}
 	return nil
@@ -236,30 +238,32 @@ func (m *Machine) Kill(ctx context.Context) error {
 
 // KillAsFailed kills the QEMU of a failed guest and waits for it to exit. The exit is reported with
 // reason, unless the user has also requested a stop.
-func (m *Machine) GiveUp(ctx context.Context, why ExitReason) error {
-	m.failed.Store(why)
+func (m *Machine) KillAsFailed(ctx context.Context, reason ExitReason) error {
+	m.failureReason.Store(reason)
 	return m.guard.Kill(ctx)
 }
 
 // Liveness holds a guest's externally visible signs of life: whether its guest agent port is open,
 // and its disk activity.
-type Signs = qmp.Signs
+type Liveness = qmp.Activity
 
 // Liveness queries QEMU for the guest's signs of life.
-func (m *Machine) Signs(ctx context.Context) (Signs, error) { return qmp.Look(ctx, m.monitor, "qga") }
+func (m *Machine) Liveness(ctx context.Context) (Liveness, error) {
+	return qmp.QueryActivity(ctx, m.monitor, "qga")
+}
 
 // waitForExit waits up to timeout for QEMU to exit. It also works after Close, when the watcher has
 // stopped.
-func (m *Machine) awaitGone(ctx context.Context, bound time.Duration) error {
-	limit := time.NewTimer(bound)
+func (m *Machine) waitForExit(ctx context.Context, timeout time.Duration) error {
+	limit := time.NewTimer(timeout)
 	defer limit.Stop()
 	select {
 	case <-m.guard.Done():
-		<-m.finished // the watcher is about to return
+		<-m.watcherDone // the watcher is about to return
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-limit.C:
-		return fmt.Errorf("QEMU still runs after %v; it may hang in the kernel", bound)
+		return fmt.Errorf("QEMU still runs after %v; it may hang in the kernel", timeout)
 	}
 }

@@ -16,32 +16,32 @@ import (
 )
 
 // scriptedQEMU fakes both the monitor and the guard, for tests in a synctest bubble.
-type scripted struct {
-	mu       sync.Mutex
-	commands []string
-	state    RunState
-	hung     bool // the monitor does not answer
-	deaf     bool // the guest ignores the power button
-	stuck    bool // the guard does not answer
-	events   chan qmp.Event
-	gone     chan struct{}
-	record   *guard.ExitRecord
+type scriptedQEMU struct {
+	mu                 sync.Mutex
+	commands           []string
+	state              RunState
+	hung               bool // the monitor does not answer
+	ignoresPowerButton bool // the guest ignores the power button
+	guardHung          bool // the guard does not answer
+	events             chan qmp.Event
+	gone               chan struct{}
+	record             *guard.ExitRecord
 	Guard
 	qmp.FileExecutor
 }
 
-func newScripted(t *testing.T) (*scripted, *Machine) {
+func newScriptedQEMU(t *testing.T) (*scriptedQEMU, *Machine) {
 	t.Helper()
-	s := &scripted{state: StateRunning, events: make(chan qmp.Event, 100), gone: make(chan struct{})}
+	s := &scriptedQEMU{state: StateRunning, events: make(chan qmp.Event, 100), gone: make(chan struct{})}
 	p := Platform{Log: slog.New(slog.DiscardHandler)}
-	m := Found(p, Spec{Name: "a"}, Layout{}, s)
-	if err := m.join(t.Context(), s); err != nil {
+	m := NewMachine(p, Spec{Name: "a"}, Layout{}, s)
+	if err := m.attach(t.Context(), s); err != nil {
 		t.Fatal(err)
 	}
 	return s, m
 }
 
-func (s *scripted) Execute(ctx context.Context, command string, _, reply any) error {
+func (s *scriptedQEMU) Execute(ctx context.Context, command string, _, reply any) error {
 	s.mu.Lock()
 	hung := s.hung
 	s.commands = append(s.commands, command)
@@ -55,7 +55,7 @@ func (s *scripted) Execute(ctx context.Context, command string, _, reply any) er
 		data, _ := json.Marshal(map[string]RunState{"status": s.state})
 		return json.Unmarshal(data, reply)
 	case "system_powerdown":
-		if !s.deaf {
+		if !s.ignoresPowerButton {
 			s.events <- qmp.Event{Name: "SHUTDOWN", Data: json.RawMessage(`{"guest":true,"reason":"guest-shutdown"}`)}
 			s.end(guard.ExitRecord{Reason: guard.ReasonExited})
 		}
@@ -63,25 +63,25 @@ func (s *scripted) Execute(ctx context.Context, command string, _, reply any) er
 	return nil
 }
 
-func (s *scripted) end(record guard.ExitRecord) {
+func (s *scriptedQEMU) end(record guard.ExitRecord) {
 	s.record = &record
 	close(s.events)
 	close(s.gone)
 }
 
-func (s *scripted) Events() (<-chan qmp.Event, func()) { return s.events, func() {} }
-func (s *scripted) Close() error                       { return nil }
-func (s *scripted) Done() <-chan struct{}              { return s.gone }
+func (s *scriptedQEMU) Events() (<-chan qmp.Event, func()) { return s.events, func() {} }
+func (s *scriptedQEMU) Close() error                       { return nil }
+func (s *scriptedQEMU) Done() <-chan struct{}              { return s.gone }
 
-func (s *scripted) Exit() (guard.ExitRecord, bool) {
+func (s *scriptedQEMU) Exit() (guard.ExitRecord, bool) {
 	if s.record == nil {
 		return guard.ExitRecord{}, false
 	}
 	return *s.record, true
 }
 
-func (s *scripted) Kill(ctx context.Context) error {
-	if s.stuck {
+func (s *scriptedQEMU) Kill(ctx context.Context) error {
+	if s.guardHung {
 		<-ctx.Done()
 		return ctx.Err()
 	}
@@ -89,41 +89,41 @@ func (s *scripted) Kill(ctx context.Context) error {
 	return nil
 }
 
-func (s *scripted) Terminate(ctx context.Context, _ time.Duration) error {
-	if s.stuck {
+func (s *scriptedQEMU) Terminate(ctx context.Context, _ time.Duration) error {
+	if s.guardHung {
 		return errors.New("the guard does not answer")
 	}
 	s.end(guard.ExitRecord{Reason: guard.ReasonTerminated})
 	return nil
 }
 
-func (s *scripted) KillNow() error {
+func (s *scriptedQEMU) KillNow() error {
 	s.end(guard.ExitRecord{Reason: guard.ReasonExited, Code: -1, Signal: 9})
 	return nil
 }
 
 func TestShutdownIsBounded(t *testing.T) {
 	tests := map[string]struct {
-		set  func(*scripted)
-		want Ended
-		most time.Duration
+		set         func(*scriptedQEMU)
+		want        ShutdownResult
+		maxDuration time.Duration
 	}{
-		"obedient guest":       {func(*scripted) {}, EndedByGuest, time.Second},
-		"deaf guest":           {func(s *scripted) { s.deaf = true }, EndedByQuit, 30 * time.Second},
-		"hung monitor":         {func(s *scripted) { s.hung = true }, EndedByQuit, 30 * time.Second},
-		"panicked guest":       {func(s *scripted) { s.state = StatePanicked }, EndedByQuit, time.Second},
-		"everything is broken": {func(s *scripted) { s.hung, s.stuck = true, true }, EndedByKill, 30*time.Second + guardAnswer},
+		"obedient guest":       {func(*scriptedQEMU) {}, ShutdownByGuest, time.Second},
+		"deaf guest":           {func(s *scriptedQEMU) { s.ignoresPowerButton = true }, ShutdownTerminated, 30 * time.Second},
+		"hung monitor":         {func(s *scriptedQEMU) { s.hung = true }, ShutdownTerminated, 30 * time.Second},
+		"panicked guest":       {func(s *scriptedQEMU) { s.state = StatePanicked }, ShutdownTerminated, time.Second},
+		"everything is broken": {func(s *scriptedQEMU) { s.hung, s.guardHung = true, true }, ShutdownKilled, 30*time.Second + guardTimeout},
 	}
 	for name, test := range tests {
 		synctest.Test(t, func(t *testing.T) {
-			s, g := newScripted(t)
+			s, g := newScriptedQEMU(t)
 			test.set(s)
 			begin := time.Now()
 			how, err := g.Shutdown(t.Context(), 30*time.Second)
 			if err != nil || how != test.want {
 				t.Errorf("%s: %v, %v; want %s", name, how, err, test.want)
 			}
-			if took := time.Since(begin); took > test.most {
+			if took := time.Since(begin); took > test.maxDuration {
 				t.Errorf("%s: took %v", name, took)
 			}
 			if exit := g.Exit(); exit.Reason != ExitStopped {
@@ -136,8 +136,8 @@ func TestShutdownIsBounded(t *testing.T) {
 
 func TestShutdownPressesAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
-		s.deaf = true
+		s, g := newScriptedQEMU(t)
+		s.ignoresPowerButton = true
 		if _, err := g.Shutdown(t.Context(), 12*time.Second); err != nil {
 			t.Fatal(err)
 		}
@@ -154,10 +154,10 @@ func TestShutdownPressesAgain(t *testing.T) {
 	})
 }
 
-func TestShutdownGivenUp(t *testing.T) {
+func TestShutdownCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
-		s.deaf = true
+		s, g := newScriptedQEMU(t)
+		s.ignoresPowerButton = true
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if how, err := g.Shutdown(ctx, time.Minute); !errors.Is(err, context.DeadlineExceeded) || how != "" {
@@ -174,29 +174,29 @@ func TestShutdownGivenUp(t *testing.T) {
 
 func TestShortPausesAreNotReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
+		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
 		for range 20 { // checkpoints
 			s.events <- qmp.Event{Name: "STOP"}
-			time.Sleep(Settle / 2)
+			time.Sleep(runStateDebounce / 2)
 			s.events <- qmp.Event{Name: "RESUME"}
-			time.Sleep(Settle / 2)
+			time.Sleep(runStateDebounce / 2)
 		}
 		synctest.Wait()
 		if len(events) != 0 {
 			t.Errorf("a checkpoint was reported: %+v", <-events)
 		}
 		s.events <- qmp.Event{Name: "STOP"}
-		time.Sleep(2 * Settle)
+		time.Sleep(2 * runStateDebounce)
 		if e := <-events; e.Kind != EventRunState || e.State != StatePaused {
 			t.Errorf("event %+v", e)
 		}
 		for range 20 { // the guest resumes, and checkpoints continue
 			s.events <- qmp.Event{Name: "RESUME"}
-			time.Sleep(Settle / 2)
+			time.Sleep(runStateDebounce / 2)
 			s.events <- qmp.Event{Name: "STOP"}
-			time.Sleep(Settle / 10)
+			time.Sleep(runStateDebounce / 10)
 		}
 		s.events <- qmp.Event{Name: "RESUME"}
 		synctest.Wait()
@@ -212,11 +212,11 @@ func TestShortPausesAreNotReported(t *testing.T) {
 
 func TestMonitorLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
+		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
 		close(s.events)
-		time.Sleep(2 * lastWords)
+		time.Sleep(2 * exitGracePeriod)
 		if e := <-events; e.Kind != EventMonitorLost || e.State != StateRunning {
 			t.Errorf("event %+v", e)
 		}
@@ -224,11 +224,11 @@ func TestMonitorLost(t *testing.T) {
 		g.Close()
 	})
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
+		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
 		close(s.events)
-		time.Sleep(lastWords / 2)
+		time.Sleep(exitGracePeriod / 2)
 		s.record = &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}
 		close(s.gone)
 		if e := <-events; e.Kind != EventExited || e.Exit.Reason != ExitCrashed {
@@ -241,7 +241,7 @@ func TestMonitorLost(t *testing.T) {
 // TestHungMonitor checks that the error from a hung QEMU tells the user how to kill the guest.
 func TestHungMonitor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
+		s, g := newScriptedQEMU(t)
 		s.hung = true
 		if err := g.Reset(t.Context()); err == nil || !strings.Contains(err.Error(), "`vmctl vm kill "+g.Spec().Name+"`") {
 			t.Error(err)
@@ -255,7 +255,7 @@ func TestHungMonitor(t *testing.T) {
 
 func TestExclusive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, g := newScripted(t)
+		s, g := newScriptedQEMU(t)
 		paused := make(chan error, 1)
 		err := g.Exclusive(t.Context(), func(context.Context) error {
 			go func() { paused <- g.Pause(t.Context()) }()
@@ -285,4 +285,4 @@ func TestExclusive(t *testing.T) {
 	})
 }
 
-func (*scripted) PID() int { return 0 }
+func (*scriptedQEMU) PID() int { return 0 }

@@ -17,8 +17,8 @@ import (
 // comes from FindImages, and used lists the disk files of all other guests (see DiskPaths). fill,
 // if not nil, writes the disks' content at the paths of the Layout that it receives. If Create
 // fails or ctx ends, nothing is left behind.
-func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used []string, fill func(context.Context, Layout) error) (err error) {
-	defer func() { err = creating(s, err) }()
+func Create(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, used []string, fill func(context.Context, Layout) error) (err error) {
+	defer func() { err = wrapCreateError(s, err) }()
 	if err := l.Check(); err != nil {
 		return err
 	}
@@ -28,8 +28,8 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used [
 	if _, err := os.Lstat(l.State); err == nil {
 		return fmt.Errorf("%w: %s", ErrExists, l.State)
 	}
-	whole := l.State
-	l.State = l.Part()
+	finalDir := l.State
+	l.State = l.PartialDir()
 	if err := os.RemoveAll(l.State); err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used [
 			return err
 		}
 	}
-	if err := copyBoot(ctx, s, l); err != nil {
+	if err := copyKernelFiles(ctx, s, l); err != nil {
 		return err
 	}
 	if fill != nil {
@@ -56,34 +56,34 @@ func Create(ctx context.Context, s Spec, l Layout, h Host, images Images, used [
 		}
 	}
 	for _, d := range s.CDROMs {
-		if err := d.Bring(ctx, l.Boot()); err != nil {
+		if err := d.CopyTo(ctx, l.Boot()); err != nil {
 			return err
 		}
 	}
-	if i := s.diskOn(BusFirmware); i >= 0 {
-		if err := errors.Join(Install(l.Disk(s.Disks[i], false).Path, yes(s.SecureBoot)), disk.SyncDirectory(l.Disks())); err != nil {
+	if i := s.firstDiskOn(BusFirmware); i >= 0 {
+		if err := errors.Join(installUEFI(l.Disk(s.Disks[i], false).Path, isTrue(s.SecureBoot)), disk.SyncDirectory(l.Disks())); err != nil {
 			return err
 		}
 	}
-	if err := os.Rename(l.State, whole); err != nil {
+	if err := os.Rename(l.State, finalDir); err != nil {
 		return err
 	}
-	return disk.SyncDirectory(filepath.Dir(whole))
+	return disk.SyncDirectory(filepath.Dir(finalDir))
 }
 
 // partialSuffix marks the state directory of a guest that is still being created.
-const partSuffix = ".part"
+const partialSuffix = ".part"
 
 // PartialDir returns the guest's state directory while the guest is being created.
-func (l Layout) Part() string { return l.State + partSuffix }
+func (l Layout) PartialDir() string { return l.State + partialSuffix }
 
 // IsPartialDir reports whether dir belongs to a guest that is being created.
-func IsPart(dir string) bool { return strings.HasSuffix(dir, partSuffix) }
+func IsPartialDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
 
 // RemovePartialDirs removes the directories of guests whose creation was interrupted by an agent's
 // exit. It must not run concurrently with Create.
-func RemoveParts(stateDir string) error {
-	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partSuffix).State)
+func RemovePartialDirs(stateDir string) error {
+	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
@@ -94,7 +94,7 @@ func RemoveParts(stateDir string) error {
 }
 
 // wrapCreateError adds the operation and the guest's name to a non-nil error.
-func creating(s Spec, err error) error {
+func wrapCreateError(s Spec, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -106,11 +106,11 @@ func createDisk(ctx context.Context, tool disk.Tool, d Disk, l Layout, source di
 		return nil
 	}
 	file := l.Disk(d, false)
-	request := disk.Request{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
+	request := disk.CreateOptions{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
 	return source.CopyTo(ctx, tool, request)
 }
 
-func copyBoot(ctx context.Context, s Spec, l Layout) error {
+func copyKernelFiles(ctx context.Context, s Spec, l Layout) error {
 	if s.Kernel == "" {
 		return nil
 	}
@@ -149,7 +149,7 @@ func copyFile(from, to string) (err error) {
 }
 
 // DiskPaths returns the paths of a guest's disk files on this host, for conflict checks.
-func Files(s Spec, l Layout, replica bool) []string {
+func DiskPaths(s Spec, l Layout, replica bool) []string {
 	var files []string
 	for _, d := range s.Disks {
 		files = append(files, l.Disk(d, replica).Path)
@@ -160,11 +160,11 @@ func Files(s Spec, l Layout, replica bool) []string {
 // checkConflicts fails if one of the guest's disks is the same file, under any name, as another of
 // its disks or a file in used.
 func checkConflicts(s Spec, l Layout, o Options, used []string) error {
-	var mine []string
-	for _, path := range Files(s, l, o.Replica) {
-		other, err := disk.Conflict(path, mine)
+	var checked []string
+	for _, path := range DiskPaths(s, l, o.Replica) {
+		other, err := disk.FindSameFile(path, checked)
 		if err == nil && other == "" {
-			other, err = disk.Conflict(path, used)
+			other, err = disk.FindSameFile(path, used)
 		}
 		if err != nil {
 			return err
@@ -172,18 +172,18 @@ func checkConflicts(s Spec, l Layout, o Options, used []string) error {
 		if other != "" {
 			return fmt.Errorf("disk %s: %w: it is the same file as %s of another guest or disk", path, ErrInUse, other)
 		}
-		mine = append(mine, path)
+		checked = append(checked, path)
 	}
 	return nil
 }
 
 // CheckReusable returns an error if the guest cannot be run from its existing files on this host.
 // used lists the disk files of all other guests.
-func Reusable(s Spec, l Layout, replica bool, used []string) error {
-	if running(l) {
+func CheckReusable(s Spec, l Layout, replica bool, used []string) error {
+	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU is still here", ErrRunning)
 	}
-	files := Files(s, l, replica)
+	files := DiskPaths(s, l, replica)
 	if s.Kernel != "" {
 		files = append(files, l.Kernel())
 	}
@@ -201,7 +201,7 @@ func Reusable(s Spec, l Layout, replica bool, used []string) error {
 // Remove deletes all files of a stopped guest on this host, except disks outside its state
 // directory.
 func Remove(l Layout) error {
-	if running(l) {
+	if isGuardRunning(l) {
 		return fmt.Errorf("remove guest: %w: stop it first", ErrRunning)
 	}
 	if err := errors.Join(os.RemoveAll(l.Runtime), removeFile(l.RAM()), os.RemoveAll(l.State)); err != nil {

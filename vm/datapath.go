@@ -14,29 +14,29 @@ const (
 	defaultQueues = 4
 	// maxSynICsForVhost keeps a guest within the 64 memory regions of vhost-net. The two SynIC
 	// pages of a vCPU take up to four regions.
-	mostSynICsForVhost = 12
+	maxSynICsForVhost = 12
 )
 
 // WithFastIO enables one queue per vCPU and vhost-net for a new KVM guest, as far as both hosts
 // support them and requested leaves them unset. s is requested with its defaults applied. A guest
 // with protection ft gets neither, because it is paused many times a second.
-func (s Spec) Accelerated(asked Spec, h Host) Spec {
+func (s Spec) WithFastIO(requested Spec, h Host) Spec {
 	if h.Paired {
-		return s.accelerated(asked, h.offer(), h.Peer)
+		return s.withFastIO(requested, h.capabilities(), h.Peer)
 	}
-	return s.accelerated(asked, h.offer())
+	return s.withFastIO(requested, h.capabilities())
 }
 
-func (s Spec) accelerated(asked Spec, hosts ...host.QEMU) Spec {
-	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMU) bool { return !o.KVM.Known() }) {
+func (s Spec) withFastIO(requested Spec, hosts ...host.QEMUCapabilities) Spec {
+	if s.Accel != AccelKVM || s.Protection.Level == ProtectFT || slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.KVM.Known() }) {
 		return s
 	}
-	if asked.Queues == 0 {
+	if requested.Queues == 0 {
 		s.Queues = min(s.CPUs, defaultQueues)
 	}
-	fits := !host.HasHyperV(s.CPU) || max(s.CPUs, s.MaxCPUs) <= mostSynICsForVhost
-	if asked.Vhost == nil && fits && slices.ContainsFunc(s.NICs, NIC.takesVhost) {
-		s.Vhost = new(!slices.ContainsFunc(hosts, func(o host.QEMU) bool { return !o.Vhost }))
+	fits := !host.HasHyperV(s.CPU) || max(s.CPUs, s.MaxCPUs) <= maxSynICsForVhost
+	if requested.Vhost == nil && fits && slices.ContainsFunc(s.NICs, NIC.supportsVhost) {
+		s.Vhost = new(!slices.ContainsFunc(hosts, func(o host.QEMUCapabilities) bool { return !o.Vhost }))
 	}
 	return s.dataPathDefaults()
 }
@@ -47,7 +47,7 @@ func (s Spec) dataPathDefaults() Spec {
 	if s.Queues == 1 {
 		s.Queues = 0
 	}
-	if !yes(s.Vhost) {
+	if !isTrue(s.Vhost) {
 		s.Vhost = nil
 	}
 	return s
@@ -62,16 +62,18 @@ func (m *Machine) HasVhost() bool {
 
 // supportsVhost reports whether the NIC can use vhost-net and multiqueue. A user-supplied tap may
 // have been created without them.
-func (n NIC) takesVhost() bool {
-	return n.Type == NICBridge && either(n.Model, ModelVirtio) == ModelVirtio
+func (n NIC) supportsVhost() bool {
+	return n.Type == NICBridge && orDefault(n.Model, ModelVirtio) == ModelVirtio
 }
 
 // UsesVhost reports whether a NIC's packets bypass QEMU, which then cannot buffer them for ft.
-func (s Spec) UsesVhost() bool { return yes(s.Vhost) && slices.ContainsFunc(s.NICs, NIC.takesVhost) }
+func (s Spec) UsesVhost() bool {
+	return isTrue(s.Vhost) && slices.ContainsFunc(s.NICs, NIC.supportsVhost)
+}
 
 // NICQueues returns the number of queue pairs of the i-th NIC.
 func (s Spec) NICQueues(i int) int {
-	if yes(s.Vhost) && s.NICs[i].takesVhost() {
+	if isTrue(s.Vhost) && s.NICs[i].supportsVhost() {
 		return max(s.Queues, 1)
 	}
 	return 1
@@ -80,7 +82,7 @@ func (s Spec) NICQueues(i int) int {
 // tapOptions returns the options of the i-th NIC's tap backend.
 func (s Spec) tapOptions(i int, o Options) string {
 	options := ",vhost=off"
-	if yes(s.Vhost) && s.NICs[i].takesVhost() && !o.NoVhost {
+	if isTrue(s.Vhost) && s.NICs[i].supportsVhost() && !o.NoVhost {
 		options = ",vhost=on"
 	}
 	if n := s.NICQueues(i); n > 1 {
@@ -94,21 +96,21 @@ func (s Spec) nicOptions(i int) (options string) {
 	if n := s.NICQueues(i); n > 1 {
 		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)
 	}
-	if !yes(s.Vhost) || !s.NICs[i].takesVhost() {
+	if !isTrue(s.Vhost) || !s.NICs[i].supportsVhost() {
 		return options
 	}
 	// The kernel offers these features only from Linux 6.2, and a guest that has accepted one could
 	// not be resumed on an older host.
-	if host.MachineSince(s.Machine, "7.2", "9.2.0") {
+	if host.IsMachineAtLeast(s.Machine, "7.2", "9.2.0") {
 		options += ",queue_reset=off"
 	}
-	if host.MachineSince(s.Machine, "8.2", "9.4.0") {
+	if host.IsMachineAtLeast(s.Machine, "8.2", "9.4.0") {
 		options += ",host_uso=off,guest_uso4=off,guest_uso6=off"
 	}
 	return options
 }
 
-func (s Spec) checkDataPath(f *findings) {
+func (s Spec) checkDataPath(f *problemList) {
 	if s.Queues < 0 || s.Queues > maxQueues {
 		f.add("queues %d: use 1 to %d", s.Queues, maxQueues)
 	}

@@ -7,19 +7,19 @@ import (
 	"vmctl/vm/host"
 )
 
-func TestAccelerated(t *testing.T) {
-	modern := host.QEMU{Vhost: true, KVM: host.Support{Vendor: "GenuineIntel"}}
-	bare := host.QEMU{KVM: modern.KVM}
+func TestWithFastIO(t *testing.T) {
+	modern := host.QEMUCapabilities{Vhost: true, KVM: host.CPUSupport{Vendor: "GenuineIntel"}}
+	bare := host.QEMUCapabilities{KVM: modern.KVM}
 	const queues, vhost = "num-queues=4", "vhost=on,queues=4"
 	for name, test := range map[string]struct {
-		peer   host.QEMU
+		peer   host.QEMUCapabilities
 		change func(*Spec)
 		want   []string
 	}{
 		"everything":           {modern, nil, []string{queues, vhost}},
 		"many SynICs":          {modern, func(s *Spec) { s.CPU, s.MaxCPUs = "max,hv-synic", 32 }, []string{queues}},
 		"a peer without vhost": {bare, nil, []string{queues}},
-		"a peer of 74ae0454":   {host.QEMU{}, nil, nil},
+		"a peer of 74ae0454":   {host.QEMUCapabilities{}, nil, nil},
 		"ft":                   {modern, func(s *Spec) { s.Protection.Level = ProtectFT }, nil},
 		"emulation":            {modern, func(s *Spec) { s.Accel = AccelTCG }, nil},
 		"the user's choice":    {modern, func(s *Spec) { s.Vhost, s.Queues = new(false), 1 }, nil},
@@ -29,9 +29,9 @@ func TestAccelerated(t *testing.T) {
 		if test.change != nil {
 			test.change(&s)
 		}
-		s = s.Defaults(Host{}).accelerated(s, modern, test.peer)
-		if test.want == nil && len(s.Additions()) > 0 {
-			t.Errorf("%s: a peer of 74ae0454 does not know %q", name, s.Additions())
+		s = s.Defaults(Host{}).withFastIO(s, modern, test.peer)
+		if test.want == nil && len(s.UsedNewFields()) > 0 {
+			t.Errorf("%s: a peer of 74ae0454 does not know %q", name, s.UsedNewFields())
 		}
 		line := strings.Join(Cmdline(s, Layout{}, Host{}, Options{}), " ")
 		for _, option := range []string{queues, vhost} {

@@ -16,17 +16,17 @@ const (
 	DefaultMachine = "pc-q35-7.2"
 	defaultMemory  = 512 * MiB
 
-	defaultInterval = 0.5   // seconds
-	defaultLatency  = 0.025 // seconds
-	defaultAttempts = 3     // restarts
-	defaultWindow   = 3600  // seconds
-	defaultBackoff  = 2     // seconds
-	defaultSilence  = 120   // seconds
-	leastSilence    = 10    // seconds
+	defaultInterval        = 0.5   // seconds
+	defaultLatency         = 0.025 // seconds
+	defaultRestartAttempts = 3     // restarts
+	defaultRestartWindow   = 3600  // seconds
+	defaultRestartBackoff  = 2     // seconds
+	defaultSilence         = 120   // seconds
+	minSilence             = 10    // seconds
 
-	defaultStarts       = 3  // attempts
-	defaultStartBackoff = 5  // seconds
-	defaultSettle       = 60 // seconds
+	defaultStartAttempts = 3  // attempts
+	defaultStartBackoff  = 5  // seconds
+	defaultSettle        = 60 // seconds
 )
 
 // Defaults returns the spec with all unset fields filled in, so that it means the same on both
@@ -41,24 +41,24 @@ func (s Spec) Defaults(h Host) Spec {
 	if s.Accel == "" || s.Accel == AccelAuto {
 		s.Accel = h.accel()
 	}
-	if s = s.boardDefaults(h); !s.Plugs() {
+	if s = s.boardDefaults(h); !s.HasHotplug() {
 		s.Hotplug = nil
 	}
 	s = s.dataPathDefaults()
 	s.CPU = s.cpuDefault(h)
-	s.CPUs = either(s.CPUs, 1)
-	s.Memory = either(s.Memory, defaultMemory)
-	s.Machine = either(s.Machine, h.machine())
-	s.Display = either(s.Display, DisplayNone)
+	s.CPUs = orDefault(s.CPUs, 1)
+	s.Memory = orDefault(s.Memory, defaultMemory)
+	s.Machine = orDefault(s.Machine, h.defaultMachineType())
+	s.Display = orDefault(s.Display, DisplayNone)
 	s.Protection = s.Protection.defaults()
 	s.Restart = s.Restart.defaults()
-	s.CloudInit = s.CloudInit.Defaults()
-	s.Isolation = either(s.Isolation, IsolationFreeze)
+	s.CloudInit = s.CloudInit.Normalized()
+	s.Isolation = orDefault(s.Isolation, IsolationFreeze)
 	s.Recovery = s.Recovery.Defaults()
 	for device, p := range map[string]**bool{devicePanic: &s.PVPanic, deviceRNG: &s.RNG, deviceSerialBus: &s.GuestAgent} {
-		value := on(*p)
+		value := isTrueOrUnset(*p)
 		if *p == nil { // optional, so enabled only if both hosts have it
-			value = offered(h.offer().Devices, device) && offered(h.Peer.Devices, device)
+			value = isSupported(h.capabilities().Devices, device) && isSupported(h.Peer.Devices, device)
 		}
 		*p = &value
 	}
@@ -66,21 +66,21 @@ func (s Spec) Defaults(h Host) Spec {
 	disks, nics := s.Disks, s.NICs
 	s.Disks, s.NICs = nil, nil
 	for i, d := range disks {
-		d.Name = either(d.Name, "disk"+strconv.Itoa(i))
+		d.Name = orDefault(d.Name, "disk"+strconv.Itoa(i))
 		if d.Path == "" {
-			d.Format = either(d.Format, FormatRaw)
+			d.Format = orDefault(d.Format, FormatRaw)
 		}
 		s.Disks = append(s.Disks, d)
 	}
 	for i, n := range nics {
 		if n.Network != "" {
-			n.Bridge = either(n.Bridge, network.Private(n.Network))
+			n.Bridge = orDefault(n.Bridge, network.PrivateBridge(n.Network))
 		}
 		if n.Filter == network.FilterOff {
 			n.Filter = ""
 		}
-		n.Type = either(n.Type, n.guessType())
-		n.MAC = either(n.MAC, deriveMAC(s.UUID, either(n.Slot, i+1)-1))
+		n.Type = orDefault(n.Type, n.inferType())
+		n.MAC = orDefault(n.MAC, deriveMAC(s.UUID, orDefault(n.Slot, i+1)-1))
 		n.Forward = append([]string(nil), n.Forward...)
 		s.NICs = append(s.NICs, n)
 	}
@@ -88,29 +88,29 @@ func (s Spec) Defaults(h Host) Spec {
 }
 
 func (p Protection) defaults() Protection {
-	p.Level = either(p.Level, ProtectNone)
+	p.Level = orDefault(p.Level, ProtectNone)
 	if p.Resumes() {
-		p.IntervalSeconds = either(p.IntervalSeconds, defaultInterval)
+		p.IntervalSeconds = orDefault(p.IntervalSeconds, defaultInterval)
 	}
 	if p.Level == ProtectFT {
-		p.LatencySeconds = either(p.LatencySeconds, defaultLatency)
-		p.Degraded = either(p.Degraded, DegradedRun)
+		p.LatencySeconds = orDefault(p.LatencySeconds, defaultLatency)
+		p.Degraded = orDefault(p.Degraded, DegradedRun)
 	}
 	return p
 }
 
 func (r Restart) defaults() Restart {
-	r.Policy = either(r.Policy, RestartOnFailure)
+	r.Policy = orDefault(r.Policy, RestartOnFailure)
 	if r.Policy != RestartNever {
-		r.Attempts = either(r.Attempts, defaultAttempts)
-		r.WindowSeconds = either(r.WindowSeconds, defaultWindow)
-		r.BackoffSeconds = either(r.BackoffSeconds, defaultBackoff)
+		r.Attempts = orDefault(r.Attempts, defaultRestartAttempts)
+		r.WindowSeconds = orDefault(r.WindowSeconds, defaultRestartWindow)
+		r.BackoffSeconds = orDefault(r.BackoffSeconds, defaultRestartBackoff)
 	}
 	return r
 }
 
 // inferType returns the NIC type implied by the other fields.
-func (n NIC) guessType() string {
+func (n NIC) inferType() string {
 	switch {
 	case n.Bridge != "":
 		return NICBridge
@@ -127,7 +127,7 @@ func deriveMAC(id string, i int) string {
 	return fmt.Sprintf("52:54:00:%02x:%02x:%02x", sum[0], sum[1], sum[2])
 }
 
-func either[T comparable](value, fallback T) T {
+func orDefault[T comparable](value, fallback T) T {
 	var zero T
 	if value == zero {
 		return fallback

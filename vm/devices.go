@@ -13,13 +13,13 @@ import (
 )
 
 // ErrDeviceState means that a device state could not be loaded.
-var ErrState = errors.New("load the device state")
+var ErrDeviceState = errors.New("load the device state")
 
 // deviceStateSaver caches the resources needed to save a machine's device state repeatedly.
-type devices struct {
+type deviceStateSaver struct {
 	mu    sync.Mutex
 	file  *qmp.StateFile // nil until first used
-	flash *Flash         // nil until first used, and without UEFI
+	flash *uefiFlash     // nil until first used, and without UEFI
 	cpuid host.CPUID     // empty until first used
 	synic host.SynIC
 }
@@ -40,7 +40,7 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	a, err := m.annexOf(ctx, state)
+	a, err := m.collectAnnex(ctx, state)
 	if err == nil {
 		state, err = a.addTo(state)
 	}
@@ -51,13 +51,13 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return flash.Join(state)
+	return flash.AppendVariables(state)
 }
 
 // stateFileCloseTimeout is how long QEMU may take to close the state file.
-const closeBound = 500 * time.Millisecond
+const stateFileCloseTimeout = 500 * time.Millisecond
 
-func (d *devices) close() error {
+func (d *deviceStateSaver) close() error {
 	_ = d.synic.Close() // read-only
 	if d.flash != nil {
 		_ = d.flash.Close() // read-only
@@ -65,7 +65,7 @@ func (d *devices) close() error {
 	if d.file == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), closeBound)
+	ctx, cancel := context.WithTimeout(context.Background(), stateFileCloseTimeout)
 	defer cancel()
 	return d.file.Close(ctx)
 }
@@ -79,30 +79,30 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 		return err
 	}
 	for block, page := range a.SynIC {
-		if state, err = InsertBeginning(state, block, page); err != nil {
-			return fmt.Errorf("%w: %w", ErrState, err)
+		if state, err = insertRAMBlockPrefix(state, block, page); err != nil {
+			return fmt.Errorf("%w: %w", ErrDeviceState, err)
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		devices, variables, err := Split(state)
+		devices, variables, err := splitVariables(state)
 		if err == nil {
-			state, err = InsertBeginning(devices, Block, variables)
+			state, err = insertRAMBlockPrefix(devices, flashBlock, variables)
 		}
 		if err != nil {
-			return fmt.Errorf("%w: %w", ErrState, err)
+			return fmt.Errorf("%w: %w", ErrDeviceState, err)
 		}
 	}
 	if size := int64(m.Spec().VideoMemory()); size != 0 {
-		content, err := Read(ram, int64(m.Spec().RAM()), size)
+		content, err := ReadVRAMCopy(ram, int64(m.Spec().RAM()), size)
 		if err != nil {
 			return err
 		}
-		if state, err = Insert(state, videoBlock, content); err != nil {
-			return fmt.Errorf("%w: %w", ErrState, err)
+		if state, err = InsertRAMBlock(state, videoBlock, content); err != nil {
+			return fmt.Errorf("%w: %w", ErrDeviceState, err)
 		}
 	}
 	if err := qmp.LoadDeviceState(ctx, m.monitor, bytes.NewReader(state)); err != nil {
-		return fmt.Errorf("%w: %w", ErrState, err)
+		return fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
 	return nil
 }

@@ -15,8 +15,8 @@ const userfaultName = "vmctl-userfaultfd"
 // trackingMode returns the dirty page tracking mode for a new QEMU, or "" if tracking is
 // unavailable. TrackDirtyPages reports the reason.
 func (p Platform) trackingMode() (mode uffd.Mode) {
-	if p.Tracking != nil {
-		mode, _ = p.Tracking()
+	if p.DirtyPageMode != nil {
+		mode, _ = p.DirtyPageMode()
 	}
 	return mode
 }
@@ -27,12 +27,12 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 	if mode == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, answer)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	if mode == uffd.Sync {
-		device, failed := os.OpenFile(uffd.Device, os.O_RDWR, 0)
-		if failed != nil {
-			m.log.Warn("cannot track the guest's dirty pages", "error", failed)
+		device, openErr := os.OpenFile(uffd.Device, os.O_RDWR, 0)
+		if openErr != nil {
+			m.log.Warn("cannot track the guest's dirty pages", "error", openErr)
 			return nil
 		}
 		defer device.Close()
@@ -63,7 +63,7 @@ func (m *Machine) AbandonTracking(ctx context.Context) error {
 func (m *Machine) DistrustTracking() error {
 	// QEMU can write to this directory. Unlike creating a file, mkdir does not follow a symlink
 	// planted there.
-	if err := os.Mkdir(m.layout.Distrusted(), 0o700); !errors.Is(err, os.ErrExist) {
+	if err := os.Mkdir(m.layout.DistrustMarker(), 0o700); !errors.Is(err, os.ErrExist) {
 		return err
 	}
 	return nil
@@ -73,16 +73,16 @@ func (m *Machine) DistrustTracking() error {
 // current path, which a failover may have changed since the launch. Only one tracker may exist at a
 // time.
 func (m *Machine) TrackDirtyPages(ram string) (*uffd.Tracker, error) {
-	if m.platform.Tracking == nil {
+	if m.platform.DirtyPageMode == nil {
 		return nil, errors.New("dirty page tracking is disabled")
 	}
-	if _, err := m.platform.Tracking(); err != nil {
+	if _, err := m.platform.DirtyPageMode(); err != nil {
 		return nil, err
 	}
-	if _, err := os.Lstat(m.layout.Distrusted()); err == nil {
+	if _, err := os.Lstat(m.layout.DistrustMarker()); err == nil {
 		return nil, errors.New("the audit of an earlier agent found that the tracker had missed a page")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), guardAnswer)
+	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
 	descriptor, mode, err := m.guard.Userfault(ctx)
 	if err != nil {
@@ -91,7 +91,7 @@ func (m *Machine) TrackDirtyPages(ram string) (*uffd.Tracker, error) {
 	return uffd.Track(uffd.Target{
 		PID: m.guard.PID(), RAM: ram, Mode: mode, Descriptor: descriptor,
 		Supervise: func(memory uffd.Range) error {
-			ctx, cancel := context.WithTimeout(context.Background(), guardAnswer)
+			ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 			defer cancel()
 			return m.guard.Supervise(ctx, memory)
 		},

@@ -18,7 +18,7 @@ import (
 // tracker reports every page the guest writes. A dead QEMU must yield an error rather than no dirty
 // pages.
 func TestTrackDirtyPages(t *testing.T) {
-	best, err := uffd.Supported()
+	best, err := uffd.SupportedMode()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestTrackDirtyPages(t *testing.T) {
 				}
 			}
 			p, r := realPlatform(t), testRequest(t, nil)
-			p.Tracking = func() (uffd.Mode, error) { return mode, nil }
+			p.DirtyPageMode = func() (uffd.Mode, error) { return mode, nil }
 			r.Layout.RAMFile = fmt.Sprintf("/dev/shm/vmctl-test-%d-ram", os.Getpid())
 			defer os.Remove(r.Layout.RAMFile)
 			g := mustStart(t, p, r)
@@ -59,7 +59,7 @@ func TestTrackDirtyPages(t *testing.T) {
 				check(tracker.Collect(note))
 				read()
 				awaitCount(t, r.Layout, lastCount(t, r.Layout)+2)
-				check(errors.Join(g.StandStill(t.Context()), tracker.Peek(0, math.MaxInt32, note)))
+				check(errors.Join(g.StopCPUs(t.Context()), tracker.Peek(0, math.MaxInt32, note)))
 				if !bytes.Equal(read(), replica) {
 					t.Fatalf("round %d: the tracker has missed a page", round)
 				}
@@ -78,13 +78,13 @@ func TestTrackDirtyPages(t *testing.T) {
 // heartbeat stops, even for a guest without a lease.
 func TestSilentTrackerIsReleased(t *testing.T) {
 	p, r := realPlatform(t), testRequest(t, nil)
-	p.Tracking = func() (uffd.Mode, error) { return uffd.Sync, nil }
+	p.DirtyPageMode = func() (uffd.Mode, error) { return uffd.Sync, nil }
 	r.Layout.RAMFile = fmt.Sprintf("/dev/shm/vmctl-test-%d-silent", os.Getpid())
 	defer os.Remove(r.Layout.RAMFile)
 	g := mustStart(t, p, r)
 	awaitCount(t, r.Layout, 1)
 	descriptor, mode, err := g.Guard().Userfault(t.Context())
-	if err = errors.Join(err, g.StandStill(t.Context())); err != nil {
+	if err = errors.Join(err, g.StopCPUs(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	var first sync.Once

@@ -17,7 +17,7 @@ const videoDevice = "vga0"
 
 // vgaROMName is the fw_cfg name of the option ROM, formed from the PCI vendor and device ID of
 // QEMU's standard VGA.
-const screenROMName = "pci1234,1111.rom"
+const vgaROMName = "pci1234,1111.rom"
 
 // videoBlock is the name of the VGA's RAM block in a migration stream.
 var videoBlock = fmt.Sprintf("0000:00:%02x.0/vga.vram", slotVGA)
@@ -33,21 +33,21 @@ func (s Spec) VideoMemory() Size {
 
 // MemoryFileSize returns the size of the guest's memory file. The file holds the RAM, which QEMU
 // maps, followed by a copy of the video memory as of the last checkpoint.
-func (s Spec) MemoryFile() Size { return s.RAM().Add(s.VideoMemory()) }
+func (s Spec) MemoryFileSize() Size { return s.RAM().Add(s.VideoMemory()) }
 
 func displayArguments(s Spec, l Layout, h Host, o Options) []string {
 	if s.Display != DisplayVNC {
 		return nil
 	}
 	line := []string{
-		"-vnc", "unix:" + escape(l.VNC()),
-		"-device", device(deviceVGA, videoDevice, slotVGA) + fmt.Sprintf(",vgamem_mb=%d", videoMemory/MiB),
+		"-vnc", "unix:" + escapeOption(l.VNC()),
+		"-device", rootBusDevice(deviceVGA, videoDevice, slotVGA) + fmt.Sprintf(",vgamem_mb=%d", videoMemory/MiB),
 	}
-	if o.Incoming && h.ScreenROM != "" {
+	if o.Incoming && h.VGAROM != "" {
 		// Since 8.1 QEMU expects the VGA's ROM in the incoming state, which contains none, so the
 		// guest would have no display after its next reboot. The firmware looks for a fw_cfg file
 		// of this name before it reads the device's ROM.
-		line = append(line, "-fw_cfg", "name="+escape(screenROMName)+",file="+escape(h.ScreenROM))
+		line = append(line, "-fw_cfg", "name="+escapeOption(vgaROMName)+",file="+escapeOption(h.VGAROM))
 	}
 	return line
 }

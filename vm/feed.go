@@ -4,35 +4,35 @@ import "sync"
 
 // subscriberBacklog is the number of events buffered for a subscriber before the oldest are
 // dropped.
-const Backlog = 64
+const subscriberBacklog = 64
 
 // Broadcaster delivers events to any number of subscribers without ever blocking on one. The zero
 // value is ready to use.
-type Feed[Event any] struct {
-	mu      sync.Mutex
-	readers map[chan Event]struct{}
-	closed  bool
+type Broadcaster[Event any] struct {
+	mu          sync.Mutex
+	subscribers map[chan Event]struct{}
+	closed      bool
 }
 
 // Subscribe returns a channel of future events and a function that cancels the subscription.
 // Cancelling or Close closes the channel.
-func (f *Feed[Event]) Subscribe() (<-chan Event, func()) {
-	ch := make(chan Event, Backlog)
+func (f *Broadcaster[Event]) Subscribe() (<-chan Event, func()) {
+	ch := make(chan Event, subscriberBacklog)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.closed {
 		close(ch)
 		return ch, func() {}
 	}
-	if f.readers == nil {
-		f.readers = map[chan Event]struct{}{}
+	if f.subscribers == nil {
+		f.subscribers = map[chan Event]struct{}{}
 	}
-	f.readers[ch] = struct{}{}
+	f.subscribers[ch] = struct{}{}
 	return ch, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if _, ok := f.readers[ch]; ok {
-			delete(f.readers, ch)
+		if _, ok := f.subscribers[ch]; ok {
+			delete(f.subscribers, ch)
 			close(ch)
 		}
 	}
@@ -40,10 +40,10 @@ func (f *Feed[Event]) Subscribe() (<-chan Event, func()) {
 
 // Publish sends e to all subscribers and returns how many had a full backlog. Those lose their
 // oldest event, never the newest, because the final event reports how the guest exited.
-func (f *Feed[Event]) Publish(e Event) (slow int) {
+func (f *Broadcaster[Event]) Publish(e Event) (slow int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for ch := range f.readers {
+	for ch := range f.subscribers {
 		select {
 		case ch <- e:
 			continue
@@ -60,12 +60,12 @@ func (f *Feed[Event]) Publish(e Event) (slow int) {
 }
 
 // Close closes the channels of all current and future subscribers.
-func (f *Feed[Event]) Close() {
+func (f *Broadcaster[Event]) Close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closed = true
-	for ch := range f.readers {
+	for ch := range f.subscribers {
 		close(ch)
 	}
-	f.readers = nil
+	f.subscribers = nil
 }

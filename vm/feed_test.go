@@ -2,11 +2,11 @@ package vm
 
 import "testing"
 
-func TestFeedKeepsTheLastEvent(t *testing.T) {
-	var f Feed[int]
+func TestBroadcasterKeepsTheLastEvent(t *testing.T) {
+	var f Broadcaster[int]
 	events, cancel := f.Subscribe()
 	slow := 0
-	for range Backlog {
+	for range subscriberBacklog {
 		slow += f.Publish(0)
 	}
 	if slow != 0 {
@@ -21,7 +21,7 @@ func TestFeedKeepsTheLastEvent(t *testing.T) {
 	for last = range events {
 		n++
 	}
-	if n != Backlog || last != 7 {
+	if n != subscriberBacklog || last != 7 {
 		t.Errorf("%d events, the last is %d", n, last)
 	}
 	late, cancel := f.Subscribe()

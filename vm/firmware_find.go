@@ -14,19 +14,19 @@ import (
 // firmwareDescriptorDirs lists the directories in which distributions and administrators put QEMU
 // firmware descriptors. A file in a later directory overrides a file of the same name in an earlier
 // one.
-var Directories = []string{"/usr/share/qemu/firmware", "/etc/qemu/firmware"}
+var firmwareDescriptorDirs = []string{"/usr/share/qemu/firmware", "/etc/qemu/firmware"}
 
 // uefiImage holds the paths of a UEFI firmware's code and variable store template on the host.
-type Image struct{ Code, Variables string }
+type uefiImage struct{ Code, Variables string }
 
-type file struct{ Filename, Format string }
+type firmwareFile struct{ Filename, Format string }
 
 // firmwareDescriptor is a descriptor as specified by QEMU's docs/interop/firmware.json.
-type description struct {
+type firmwareDescriptor struct {
 	Interfaces []string `json:"interface-types"`
 	Mapping    struct {
-		Executable file
-		Variables  file `json:"nvram-template"`
+		Executable firmwareFile
+		Variables  firmwareFile `json:"nvram-template"`
 	}
 	Targets []struct {
 		Architecture string
@@ -35,7 +35,7 @@ type description struct {
 	Features []string
 }
 
-func (d description) fits(secure bool) bool {
+func (d firmwareDescriptor) matches(secure bool) bool {
 	q35 := false
 	for _, t := range d.Targets {
 		q35 = q35 || t.Architecture == "x86_64" && slices.ContainsFunc(t.Machines, func(m string) bool { return strings.Contains(m, "q35") })
@@ -46,7 +46,7 @@ func (d description) fits(secure bool) bool {
 
 // findUEFI returns the first suitable firmware described in directories. If secure is set, the
 // firmware has Secure Boot with enrolled keys.
-func Find(directories []string, secure bool) (Image, error) {
+func findUEFI(directories []string, secure bool) (uefiImage, error) {
 	paths := map[string]string{}
 	for _, dir := range directories {
 		entries, _ := os.ReadDir(dir) // most hosts lack one of the directories
@@ -55,42 +55,42 @@ func Find(directories []string, secure bool) (Image, error) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(paths)) {
-		var d description
-		if data, err := os.ReadFile(paths[name]); err == nil && json.Unmarshal(data, &d) == nil && d.fits(secure) {
-			return Image{Code: d.Mapping.Executable.Filename, Variables: d.Mapping.Variables.Filename}, nil
+		var d firmwareDescriptor
+		if data, err := os.ReadFile(paths[name]); err == nil && json.Unmarshal(data, &d) == nil && d.matches(secure) {
+			return uefiImage{Code: d.Mapping.Executable.Filename, Variables: d.Mapping.Variables.Filename}, nil
 		}
 	}
 	kind := "UEFI firmware"
 	if secure {
 		kind += " with Secure Boot"
 	}
-	return Image{}, fmt.Errorf("this host has no %s for guests: install package ovmf, or edk2-ovmf", kind)
+	return uefiImage{}, fmt.Errorf("this host has no %s for guests: install package ovmf, or edk2-ovmf", kind)
 }
 
 // installUEFI writes the host's firmware to the flash image at path if that is missing or all
 // zeroes. A flash restored from a snapshot is left unchanged.
-func Install(path string, secure bool) error {
-	has, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, os.ErrNotExist) || slices.ContainsFunc(has, func(b byte) bool { return b != 0 }) {
+func installUEFI(path string, secure bool) error {
+	existing, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) || slices.ContainsFunc(existing, func(b byte) bool { return b != 0 }) {
 		return err
 	}
-	image, err := Find(Directories, secure)
+	image, err := findUEFI(firmwareDescriptorDirs, secure)
 	if err != nil {
 		return err
 	}
 	variables, err := os.ReadFile(image.Variables)
-	code, failed := os.ReadFile(image.Code)
-	if err = errors.Join(err, failed); err != nil {
+	code, codeErr := os.ReadFile(image.Code)
+	if err = errors.Join(err, codeErr); err != nil {
 		return fmt.Errorf("read the host's UEFI firmware: %w", err)
 	}
-	whole := append(withLoaders(variables), code...)
-	if len(has) != 0 && len(has) != len(whole) {
-		return fmt.Errorf("the host's UEFI firmware has %d bytes, and the disk for it %d: leave that disk out of the spec", len(whole), len(has))
+	content := append(addBootEntries(variables), code...)
+	if len(existing) != 0 && len(existing) != len(content) {
+		return fmt.Errorf("the host's UEFI firmware has %d bytes, and the disk for it %d: leave that disk out of the spec", len(content), len(existing))
 	}
 	flash, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = flash.Write(whole)
+	_, err = flash.Write(content)
 	return errors.Join(err, flash.Sync(), flash.Close())
 }

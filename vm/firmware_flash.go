@@ -14,38 +14,38 @@ import (
 )
 
 // flashBlock is the name of the flash's RAM block in QEMU.
-const Block = "system.flash0"
+const flashBlock = "system.flash0"
 
 const (
-	page = 4096
+	flashPageSize = 4096
 	// flashEndAddress is the guest-physical address at which the flash ends.
-	top = 1 << 32
+	flashEndAddress = 1 << 32
 	// maxVariableStore covers the variable store of every OVMF build. The 4 MiB build has 528 KiB.
-	mostVariables = 528 << 10
+	maxVariableStore = 528 << 10
 	// variablesTrailer ends a device state that includes UEFI variables. QEMU's own state ends with
 	// a zero byte.
-	mark = "VARS"
+	variablesTrailer = "VARS"
 )
 
 // uefiFlash reads the flash from the memory of a running QEMU. The variables must be saved with the
 // device state, because QEMU reads the firmware disk only at startup and writes its whole copy back
 // after loading a state. A standby would otherwise restore stale variables.
-type Flash struct {
+type uefiFlash struct {
 	process       *os.File
 	address, size int64
 }
 
 // openFlash locates the flash in the QEMU process behind monitor. It fails while the guest is
 // writing to the flash.
-func Open(ctx context.Context, monitor qmp.Executor, pid int) (_ *Flash, err error) {
-	f := &Flash{}
+func openFlash(ctx context.Context, monitor qmp.Executor, pid int) (_ *uefiFlash, err error) {
+	f := &uefiFlash{}
 	// Open the memory first: if QEMU answers afterwards, the PID cannot have been reused.
 	if f.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 		return nil, fmt.Errorf("find the guest's firmware: %w", err)
 	}
-	sizes, err := qmp.Blocks(ctx, monitor)
-	if f.size = sizes[Block]; err == nil {
-		f.address, err = qmp.HostAddress(ctx, monitor, top-f.size, Block)
+	sizes, err := qmp.RAMBlocks(ctx, monitor)
+	if f.size = sizes[flashBlock]; err == nil {
+		f.address, err = qmp.HostAddress(ctx, monitor, flashEndAddress-f.size, flashBlock)
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("find the guest's firmware: %w", err), f.Close())
@@ -54,12 +54,12 @@ func Open(ctx context.Context, monitor qmp.Executor, pid int) (_ *Flash, err err
 }
 
 // Close closes the handle to QEMU's memory.
-func (f *Flash) Close() error { return f.process.Close() }
+func (f *uefiFlash) Close() error { return f.process.Close() }
 
 // Content returns the whole flash image.
-func (f *Flash) Content() ([]byte, error) { return f.read(f.size) }
+func (f *uefiFlash) Content() ([]byte, error) { return f.read(f.size) }
 
-func (f *Flash) read(size int64) ([]byte, error) {
+func (f *uefiFlash) read(size int64) ([]byte, error) {
 	content := make([]byte, size)
 	if _, err := f.process.ReadAt(content, f.address); err != nil {
 		return nil, fmt.Errorf("read the guest's firmware: %w", err)
@@ -69,30 +69,30 @@ func (f *Flash) read(size int64) ([]byte, error) {
 
 // AppendVariables appends the compressed UEFI variables to a device state. The guest must be
 // paused.
-func (f *Flash) Join(state []byte) ([]byte, error) {
-	variables, err := f.read(min(f.size, mostVariables))
+func (f *uefiFlash) AppendVariables(state []byte) ([]byte, error) {
+	variables, err := f.read(min(f.size, maxVariableStore))
 	if err != nil {
 		return nil, err
 	}
-	return join(state, variables), nil
+	return appendVariables(state, variables), nil
 }
 
-func join(state, variables []byte) []byte {
+func appendVariables(state, variables []byte) []byte {
 	// The firmware volume header gives the length of the variable store. The code that follows does
 	// not compress.
 	const lengthAt = 0x20
-	if n := binary.LittleEndian.Uint64(variables[lengthAt:]); n > 0 && n < uint64(len(variables)) && n%page == 0 {
+	if n := binary.LittleEndian.Uint64(variables[lengthAt:]); n > 0 && n < uint64(len(variables)) && n%flashPageSize == 0 {
 		variables = variables[:n]
 	}
-	packed := s2.Encode(nil, variables)
-	return append(binary.BigEndian.AppendUint32(append(state, packed...), uint32(len(packed))), mark...)
+	compressed := s2.Encode(nil, variables)
+	return append(binary.BigEndian.AppendUint32(append(state, compressed...), uint32(len(compressed))), variablesTrailer...)
 }
 
 var errVariables = errors.New("the state lacks the variables of the guest's firmware")
 
 // splitVariables reverses AppendVariables. The variables are the first bytes of the flash.
-func Split(joined []byte) (state, variables []byte, err error) {
-	rest, ok := bytes.CutSuffix(joined, []byte(mark))
+func splitVariables(joined []byte) (state, variables []byte, err error) {
+	rest, ok := bytes.CutSuffix(joined, []byte(variablesTrailer))
 	end := len(rest) - 4
 	if !ok || end < 0 {
 		return nil, nil, errVariables
@@ -101,7 +101,7 @@ func Split(joined []byte) (state, variables []byte, err error) {
 	if start < 0 {
 		return nil, nil, errVariables
 	}
-	if n, err := s2.DecodedLen(rest[start:end]); err != nil || n > mostVariables {
+	if n, err := s2.DecodedLen(rest[start:end]); err != nil || n > maxVariableStore {
 		return nil, nil, errVariables
 	}
 	variables, err = s2.Decode(nil, rest[start:end])

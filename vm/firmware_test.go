@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-func TestFind(t *testing.T) {
+func TestFindUEFI(t *testing.T) {
 	dirs := []string{t.TempDir(), t.TempDir(), "/nowhere"}
 	describe := func(dir, name, architecture, format, features string) {
 		text := fmt.Sprintf(`{"interface-types": ["uefi"], "targets": [{"architecture": %q, "machines": ["pc-q35-*"]}], "features": [%s],
@@ -19,7 +19,7 @@ func TestFind(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := Find(dirs, true); err == nil || !strings.Contains(err.Error(), "ovmf") {
+	if _, err := findUEFI(dirs, true); err == nil || !strings.Contains(err.Error(), "ovmf") {
 		t.Errorf("without any: %v", err)
 	}
 	describe(dirs[0], "10", "aarch64", "raw", "")
@@ -30,29 +30,29 @@ func TestFind(t *testing.T) {
 	describe(dirs[1], "50", "", "", "")
 	describe(dirs[0], "60", "x86_64", "raw", "")
 	for secure, want := range map[bool]string{true: "40", false: "60"} {
-		if got, err := Find(dirs, secure); err != nil || got.Code != want {
+		if got, err := findUEFI(dirs, secure); err != nil || got.Code != want {
 			t.Errorf("secure %v: %+v, %v; want %s", secure, got, err, want)
 		}
 	}
 }
 
-func TestVariablesTravel(t *testing.T) {
-	for says, want := range map[uint64]int{128 << 10: 128 << 10, 0: mostVariables, 1 << 63: mostVariables, 5: mostVariables} {
-		flash := bytes.Repeat([]byte{0xff}, mostVariables)
-		binary.LittleEndian.PutUint64(flash[0x20:], says)
-		joined := join([]byte("QEVM\x00"), flash)
-		state, variables, err := Split(joined)
-		if err != nil || string(state) != "QEVM\x00" || !bytes.Equal(variables, flash[:want]) || len(joined) > page {
-			t.Errorf("a store that says %d: %q and %d bytes in %d, %v", says, state, len(variables), len(joined), err)
+func TestVariablesRoundTrip(t *testing.T) {
+	for declared, want := range map[uint64]int{128 << 10: 128 << 10, 0: maxVariableStore, 1 << 63: maxVariableStore, 5: maxVariableStore} {
+		flash := bytes.Repeat([]byte{0xff}, maxVariableStore)
+		binary.LittleEndian.PutUint64(flash[0x20:], declared)
+		joined := appendVariables([]byte("QEVM\x00"), flash)
+		state, variables, err := splitVariables(joined)
+		if err != nil || string(state) != "QEVM\x00" || !bytes.Equal(variables, flash[:want]) || len(joined) > flashPageSize {
+			t.Errorf("a store that says %d: %q and %d bytes in %d, %v", declared, state, len(variables), len(joined), err)
 		}
 	}
 }
 
 func FuzzSplit(f *testing.F) {
-	f.Add(join([]byte("QEVM\x00"), make([]byte, page)))
-	f.Add([]byte("\xff\xff\xff\xff" + mark))
+	f.Add(appendVariables([]byte("QEVM\x00"), make([]byte, flashPageSize)))
+	f.Add([]byte("\xff\xff\xff\xff" + variablesTrailer))
 	f.Fuzz(func(t *testing.T, joined []byte) {
-		if state, variables, err := Split(joined); err == nil && (!bytes.HasPrefix(joined, state) || len(variables) > mostVariables) {
+		if state, variables, err := splitVariables(joined); err == nil && (!bytes.HasPrefix(joined, state) || len(variables) > maxVariableStore) {
 			t.Errorf("%d and %d bytes", len(state), len(variables))
 		}
 	})

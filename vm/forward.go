@@ -9,7 +9,7 @@ import (
 )
 
 // PortForward forwards a host port to a guest with user networking.
-type Port struct {
+type PortForward struct {
 	Protocol string         // tcp or udp
 	Host     netip.AddrPort // IPv4 listen address on the host
 	Guest    uint16         // port in the guest
@@ -17,9 +17,9 @@ type Port struct {
 
 // ParsePortForward parses "tcp:127.0.0.1:8080:80": protocol, host address, host port and guest
 // port.
-func Parse(text string) (Port, error) {
-	bad := func(why string) (Port, error) {
-		return Port{}, fmt.Errorf("forward %q: %s; write tcp:127.0.0.1:8080:80", text, why)
+func ParsePortForward(text string) (PortForward, error) {
+	bad := func(why string) (PortForward, error) {
+		return PortForward{}, fmt.Errorf("forward %q: %s; write tcp:127.0.0.1:8080:80", text, why)
 	}
 	parts := strings.Split(text, ":")
 	if len(parts) != 4 {
@@ -37,29 +37,29 @@ func Parse(text string) (Port, error) {
 	if errHost != nil || errGuest != nil || host == 0 || guest == 0 {
 		return bad("a port is 1 to 65535")
 	}
-	return Port{parts[0], netip.AddrPortFrom(address, uint16(host)), uint16(guest)}, nil
+	return PortForward{parts[0], netip.AddrPortFrom(address, uint16(host)), uint16(guest)}, nil
 }
 
 // checkForwardPortFree parses a port forward and fails if its host port cannot be bound.
-func Check(text string) error {
-	f, err := Parse(text)
+func checkForwardPortFree(text string) error {
+	f, err := ParsePortForward(text)
 	if err != nil {
 		return err
 	}
-	var taken error
+	var bindErr error
 	if f.Protocol == "udp" {
 		conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(f.Host))
-		if taken = err; err == nil {
-			taken = conn.Close()
+		if bindErr = err; err == nil {
+			bindErr = conn.Close()
 		}
 	} else {
 		listener, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.AddrPort(f.Host)))
-		if taken = err; err == nil {
-			taken = listener.Close()
+		if bindErr = err; err == nil {
+			bindErr = listener.Close()
 		}
 	}
-	if taken != nil {
-		return fmt.Errorf("port %s %v of the host cannot be forwarded: %w", f.Protocol, f.Host, taken)
+	if bindErr != nil {
+		return fmt.Errorf("port %s %v of the host cannot be forwarded: %w", f.Protocol, f.Host, bindErr)
 	}
 	return nil
 }

@@ -7,7 +7,7 @@ func FuzzParse(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		port, err := Parse(text)
+		port, err := ParsePortForward(text)
 		if err != nil {
 			return
 		}

@@ -9,27 +9,27 @@ import (
 )
 
 // DiskResize is a requested disk size, either absolute or relative to the current size.
-type Growth struct {
+type DiskResize struct {
 	Size     Size
 	Relative bool
 }
 
 // ParseDiskResize parses an absolute size such as "20G" or an increment such as "+5G".
-func ParseGrowth(text string) (Growth, error) {
+func ParseDiskResize(text string) (DiskResize, error) {
 	rest, relative := strings.CutPrefix(strings.TrimSpace(text), "+")
 	size, err := ParseSize(rest)
 	if err != nil {
-		return Growth{}, err
+		return DiskResize{}, err
 	}
-	return Growth{size, relative}, nil
+	return DiskResize{size, relative}, nil
 }
 
 // TargetSize returns the new size in bytes of a disk whose size is current. The result may be
 // smaller than current.
-func (g Growth) Of(now int64) (int64, error) {
+func (g DiskResize) TargetSize(current int64) (int64, error) {
 	size := g.Size
 	if g.Relative {
-		size = size.Add(Size(now))
+		size = size.Add(Size(current))
 	}
 	if size < MiB || size%512 != 0 || size > PiB {
 		return 0, fmt.Errorf("a disk of %v: use at least 1M, at most 1P, a multiple of 512 bytes", size)
@@ -39,7 +39,7 @@ func (g Growth) Of(now int64) (int64, error) {
 
 // WithDiskSize returns a copy of the spec with a new size for the given disk. An existing file
 // (Disk.Path) has no size in the spec, so its entry is unchanged.
-func (s Spec) Resized(disk int, size int64) Spec {
+func (s Spec) WithDiskSize(disk int, size int64) Spec {
 	s.Disks = append([]Disk(nil), s.Disks...)
 	if d := &s.Disks[disk]; d.Path == "" {
 		d.Size = Size(size)
@@ -49,21 +49,21 @@ func (s Spec) Resized(disk int, size int64) Spec {
 
 // CheckDiskSize returns disk.ErrTooLarge if the file system cannot hold the file at the given size.
 // Call it before changing anything for a resize.
-func MayGrow(file DiskFile, size int64) error {
+func CheckDiskSize(file DiskFile, size int64) error {
 	if file.Format != FormatRaw {
 		return nil // a qcow2 file grows only with its data
 	}
-	return disk.Takes(file.Path, size)
+	return disk.CheckMaxFileSize(file.Path, size)
 }
 
 // GrowStoppedDisk durably enlarges a disk of a stopped guest.
-func GrowStopped(ctx context.Context, h Host, d Disk, file DiskFile, size int64) error {
+func GrowStoppedDisk(ctx context.Context, h Host, d Disk, file DiskFile, size int64) error {
 	return disk.Tool{Path: h.QEMUImg}.Grow(ctx, file.Path, file.Format, size, d.Preallocate)
 }
 
 // DiskSizes returns the virtual size of each disk, in spec order.
 func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
-	_, sizes, err := Of(ctx, m.monitor, m.Spec().diskNumbers()...)
+	_, sizes, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return nil, fmt.Errorf("ask for the sizes of the disks: %w", err)
 	}
@@ -78,16 +78,16 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 // GrowDisk durably enlarges the i-th disk of the running guest, which is stored in file. QEMU
 // refuses to resize a disk that has a mirror job.
 func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64) error {
-	nodes, now, err := Of(ctx, m.monitor, m.Spec().diskNumbers()...)
+	nodes, current, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
 		return err
 	}
-	if now[i] > size { // QEMU would shrink the disk
+	if current[i] > size { // QEMU would shrink the disk
 		return disk.ErrShrink
 	}
 	d := m.Spec().Disks[i]
 	if d.Preallocate && file.Format == FormatRaw { // block_resize does not allocate space
-		if err := disk.Reserve(file.Path, now[i], size); err != nil {
+		if err := disk.Preallocate(file.Path, current[i], size); err != nil {
 			return err
 		}
 	}

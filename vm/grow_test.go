@@ -2,7 +2,7 @@ package vm
 
 import "testing"
 
-func TestParseGrowth(t *testing.T) {
+func TestParseDiskResize(t *testing.T) {
 	for _, test := range []struct {
 		text string
 		now  Size
@@ -24,10 +24,10 @@ func TestParseGrowth(t *testing.T) {
 		{"2P", GiB, 0},
 		{"+8000P", PiB, 0},
 	} {
-		growth, err := ParseGrowth(test.text)
+		growth, err := ParseDiskResize(test.text)
 		var got int64
 		if err == nil {
-			got, err = growth.Of(int64(test.now))
+			got, err = growth.TargetSize(int64(test.now))
 		}
 		if (err == nil) != (test.want != 0) || err == nil && Size(got) != test.want {
 			t.Errorf("%q of %v: %v, %v", test.text, test.now, Size(got), err)
@@ -35,9 +35,9 @@ func TestParseGrowth(t *testing.T) {
 	}
 }
 
-func TestResizedLeavesTheSpecAlone(t *testing.T) {
+func TestWithDiskSizeCopiesTheSpec(t *testing.T) {
 	was := Spec{Disks: []Disk{{Name: "a", Size: MiB}, {Name: "b", Path: "/x"}}}
-	now := was.Resized(0, int64(GiB)).Resized(1, int64(GiB))
+	now := was.WithDiskSize(0, int64(GiB)).WithDiskSize(1, int64(GiB))
 	if was.Disks[0].Size != MiB || now.Disks[0].Size != GiB || now.Disks[1].Size != 0 {
 		t.Errorf("%+v became %+v", was.Disks, now.Disks)
 	}

@@ -33,7 +33,7 @@ func realPlatform(t *testing.T) Platform {
 	if err != nil {
 		t.Fatal(err)
 	}
-	session := &guard.Session{}
+	session := &guard.SessionLauncher{}
 	t.Cleanup(session.Wait)
 	p := NewPlatform(exe, session, slog.New(slog.DiscardHandler))
 	p.Network = newFakeNetwork()
@@ -115,9 +115,9 @@ func (g *processGuard) Exit() (guard.ExitRecord, bool) {
 type fakeNetwork struct {
 	mu     sync.Mutex
 	taps   map[string]string
-	links  map[string]network.Link // the last state passed to SetLink
-	fail   string                  // the tap for which Attach fails
-	bridge error                   // the result of CheckBridge
+	links  map[string]network.LinkState // the last state passed to SetLink
+	fail   string                       // the tap for which Attach fails
+	bridge error                        // the result of CheckBridge
 }
 
 func (n *fakeNetwork) Attach(tap, bridge, _ string, _ int) error {
@@ -140,7 +140,7 @@ func (n *fakeNetwork) Remove(tap string) error {
 func (n *fakeNetwork) CheckTap(string) error    { return nil }
 func (n *fakeNetwork) CheckBridge(string) error { return n.bridge }
 
-func (n *fakeNetwork) SetLink(tap string, to network.Link) error {
+func (n *fakeNetwork) SetLink(tap string, to network.LinkState) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.taps[tap] == "" {
@@ -161,14 +161,14 @@ func (n *fakeNetwork) count() int {
 }
 
 func newFakeNetwork() *fakeNetwork {
-	return &fakeNetwork{taps: map[string]string{}, links: map[string]network.Link{}}
+	return &fakeNetwork{taps: map[string]string{}, links: map[string]network.LinkState{}}
 }
 
 // testPlatform returns a Platform with a processGuard and a fake network.
 func testPlatform() (Platform, *fakeNetwork) {
 	n := newFakeNetwork()
 	p := NewPlatform("", nil, slog.New(slog.DiscardHandler))
-	p.Tracking = nil // processGuard cannot create a userfaultfd
+	p.DirtyPageMode = nil // processGuard cannot create a userfaultfd
 	p.Launch, p.Network = launchProcess, n
 	return p, n
 }

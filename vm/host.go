@@ -23,8 +23,8 @@ type Host struct {
 	PhysBits int
 	// Capabilities queries what the local QEMU supports; nil means unknown. Peer holds the
 	// capabilities of the peer's QEMU, which matter for protected guests.
-	Offers *host.Asker
-	Peer   host.QEMU
+	Capabilities *host.QEMUProber
+	Peer         host.QEMUCapabilities
 	// Paired is set if the host has a peer, even if the peer's capabilities are unknown.
 	Paired bool
 
@@ -32,18 +32,18 @@ type Host struct {
 	QEMUImg  string // path of qemu-img
 	Firmware string // path of SeaBIOS, 256 KiB
 	// VGAROM is the path of the VGA's option ROM, or "" if none was found.
-	ScreenROM string
+	VGAROM string
 }
 
-func (h Host) accel() string { return either(h.Accel, AccelTCG) }
+func (h Host) accel() string { return orDefault(h.Accel, AccelTCG) }
 
-var firmwares = []string{
+var biosPaths = []string{
 	"/usr/share/seabios/bios-256k.bin",
 	"/usr/share/qemu/bios-256k.bin",
 	"/usr/share/qemu-kvm/bios-256k.bin",
 }
 
-var screenROMs = []string{
+var vgaROMPaths = []string{
 	"/usr/share/seabios/vgabios-stdvga.bin",
 	"/usr/share/seavgabios/vgabios-stdvga.bin",
 	"/usr/share/qemu/vgabios-stdvga.bin",
@@ -64,7 +64,7 @@ func firstFile(paths []string) string {
 // the accelerator that the caller has found to work. The error lists everything that is missing;
 // the Host is still filled in as far as possible.
 func FindHost(accel string) (Host, error) {
-	h := Host{Accel: accel, CPUs: runtime.NumCPU(), PhysBits: host.HostPhysBits()}
+	h := Host{Accel: accel, CPUs: runtime.NumCPU(), PhysBits: host.PhysBits()}
 	var missing []error
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
@@ -91,10 +91,10 @@ func FindHost(accel string) (Host, error) {
 		}
 	}
 	if h.QEMU != "" {
-		h.Offers = host.New(h.QEMU, allDevices)
+		h.Capabilities = host.NewQEMUProber(h.QEMU, allDevices)
 	}
-	h.ScreenROM = firstFile(screenROMs)
-	if h.Firmware = firstFile(firmwares); h.Firmware == "" {
+	h.VGAROM = firstFile(vgaROMPaths)
+	if h.Firmware = firstFile(biosPaths); h.Firmware == "" {
 		missing = append(missing, errors.New("firmware bios-256k.bin not found: install package seabios"))
 	}
 	return h, errors.Join(missing...)

@@ -7,28 +7,28 @@ import (
 )
 
 // vncWriteTimeout limits how long a write to an unresponsive QEMU can delay a checkpoint.
-const writeBound = 250 * time.Millisecond
+const vncWriteTimeout = 250 * time.Millisecond
 
 // ExclusiveRunner runs a function while no other operation can pause the guest. Machine implements
 // it.
-type KeyboardMachine interface {
+type ExclusiveRunner interface {
 	Exclusive(ctx context.Context, do func(context.Context) error) error
 }
 
 // NewVNCConn wraps a connection to a guest's VNC socket so that each write waits for the current
 // checkpoint pause, or ctx, to end. QEMU drops input that arrives while the guest is paused.
-func Between(ctx context.Context, m KeyboardMachine, vnc net.Conn) net.Conn {
-	return line{Conn: vnc, exclusive: func(do func(context.Context) error) error { return m.Exclusive(ctx, do) }}
+func NewVNCConn(ctx context.Context, m ExclusiveRunner, vnc net.Conn) net.Conn {
+	return vncConn{Conn: vnc, exclusive: func(do func(context.Context) error) error { return m.Exclusive(ctx, do) }}
 }
 
-type line struct {
+type vncConn struct {
 	net.Conn
 	exclusive func(func(context.Context) error) error
 }
 
-func (l line) Write(p []byte) (n int, err error) {
+func (l vncConn) Write(p []byte) (n int, err error) {
 	err = l.exclusive(func(context.Context) (err error) {
-		if err = l.SetWriteDeadline(time.Now().Add(writeBound)); err == nil {
+		if err = l.SetWriteDeadline(time.Now().Add(vncWriteTimeout)); err == nil {
 			n, err = l.Conn.Write(p)
 		}
 		return err

@@ -10,9 +10,9 @@ import (
 )
 
 // fakeExclusive is an ExclusiveRunner that counts as paused while the channel holds a token.
-type keyboardMachine chan struct{}
+type fakeExclusive chan struct{}
 
-func (m keyboardMachine) Exclusive(ctx context.Context, do func(context.Context) error) error {
+func (m fakeExclusive) Exclusive(ctx context.Context, do func(context.Context) error) error {
 	m <- struct{}{}
 	defer func() { <-m }()
 	return do(ctx)
@@ -22,8 +22,8 @@ func TestKeysWaitForThePause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, qemu := net.Pipe()
 		defer ours.Close()
-		m, read, written := make(keyboardMachine, 1), make(chan string, 1), make(chan error, 1)
-		keys := Between(t.Context(), m, ours)
+		m, read, written := make(fakeExclusive, 1), make(chan string, 1), make(chan error, 1)
+		keys := NewVNCConn(t.Context(), m, ours)
 		go func() { p := make([]byte, 9); n, _ := qemu.Read(p); read <- string(p[:n]) }()
 		m <- struct{}{}
 		go func() { _, err := keys.Write([]byte("key")); written <- err }()

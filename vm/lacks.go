@@ -11,20 +11,20 @@ import (
 // ErrMissingPrerequisite means that the host lacks something that the guest needs, such as a
 // bridge, a tap, a free port, a disk's file system or KVM. It may become available at any time, so
 // the error implies nothing about the guest, its disks or its checkpoint.
-var ErrLacks = errors.New("this host lacks what the guest needs")
+var ErrMissingPrerequisite = errors.New("this host lacks what the guest needs")
 
 // CheckPrerequisites returns an ErrMissingPrerequisite that lists everything the host lacks for the
 // guest, or nil. The guest must not be running on this host.
-func (p Platform) Lacks(s Spec) error {
-	var lacks []error
+func (p Platform) CheckPrerequisites(s Spec) error {
+	var missing []error
 	if s.Accel == AccelKVM && p.KVM != "" {
 		if err := checkKVM(p.KVM); err != nil {
-			lacks = append(lacks, err)
+			missing = append(missing, err)
 		}
 	}
 	if s.HasTPM() {
-		if err := TpmCheck(); err != nil {
-			lacks = append(lacks, err)
+		if err := checkSwtpm(); err != nil {
+			missing = append(missing, err)
 		}
 	}
 	for i, nic := range s.NICs {
@@ -36,16 +36,16 @@ func (p Platform) Lacks(s Spec) error {
 			err = p.Network.CheckTap(s.TapName(i))
 		}
 		for _, text := range nic.Forward {
-			err = errors.Join(err, Check(text))
+			err = errors.Join(err, checkForwardPortFree(text))
 		}
 		if err != nil {
-			lacks = append(lacks, fmt.Errorf("nic %d: %w", i, err))
+			missing = append(missing, fmt.Errorf("nic %d: %w", i, err))
 		}
 	}
-	if len(lacks) == 0 {
+	if len(missing) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: %w", ErrLacks, errors.Join(lacks...))
+	return fmt.Errorf("%w: %w", ErrMissingPrerequisite, errors.Join(missing...))
 }
 
 // checkKVM fails if the KVM device cannot be opened. The host may load the KVM modules after the
@@ -63,13 +63,15 @@ func checkKVM(device string) error {
 
 // isKVMInitFailure reports whether QEMU's output shows that KVM could not be initialized, for
 // example because another hypervisor is using the CPU.
-func KVMRefuses(output string) bool { return strings.Contains(output, "failed to initialize kvm") }
+func isKVMInitFailure(output string) bool {
+	return strings.Contains(output, "failed to initialize kvm")
+}
 
 // diskError wraps an error from accessing a disk. A missing disk outside the guest's directory is
 // an ErrMissingPrerequisite rather than a lost disk, because its file system may be mounted later.
-func diskError(r Request, path string, err error) error {
+func diskError(r StartRequest, path string, err error) error {
 	if errors.Is(err, os.ErrNotExist) && filepath.Dir(path) != r.Layout.Disks() {
-		return fmt.Errorf("%w: disk: %w", ErrLacks, err)
+		return fmt.Errorf("%w: disk: %w", ErrMissingPrerequisite, err)
 	}
 	return fmt.Errorf("disk: %w", err)
 }

@@ -17,11 +17,11 @@ type Layout struct {
 	RAMFile string
 	// Relocated maps the names of relocated disks to their files. The guest owns these files like
 	// those in its state directory.
-	Moved map[string]DiskFile
+	Relocated map[string]DiskFile
 }
 
 // maxSocketPath is the maximum length of a unix socket path, including the terminating NUL.
-const maxSocket = 104
+const maxSocketPath = 104
 
 // NewLayout returns the layout of the guest with the given UUID.
 func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
@@ -35,9 +35,9 @@ func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 // Check fails if the runtime directory's path is too long for unix sockets.
 func (l Layout) Check() error {
 	for _, path := range []string{l.AgentQMP(), l.GuardQMP(), l.Serial(), l.GuestAgent(), l.Guard(), l.VNC(), l.Backing(), l.Sentinel()} {
-		if len(path) >= maxSocket {
+		if len(path) >= maxSocketPath {
 			return fmt.Errorf("socket path %s has %d characters, a unix socket takes %d: use a shorter runtime directory",
-				path, len(path), maxSocket-1)
+				path, len(path), maxSocketPath-1)
 		}
 	}
 	return nil
@@ -79,7 +79,7 @@ func (l Layout) Seed() string { return filepath.Join(l.Runtime, "seed.iso") }
 func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock") }
 
 // TPM returns swtpm's state directory.
-func (l Layout) TPM() Dir { return Dir(filepath.Join(l.State, "tpm")) }
+func (l Layout) TPM() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
 
 // Backing returns the path of the NBD socket that serves the disks' backing images during an
 // instant restore.
@@ -87,13 +87,13 @@ func (l Layout) Backing() string { return filepath.Join(l.Runtime, "base.sock") 
 
 // OutputSockets returns the paths of the output buffering sockets of NIC number i. QEMU writes
 // outgoing frames to out and reads released frames from in.
-func (l Layout) Output(i int) (out, in string) {
+func (l Layout) OutputSockets(i int) (out, in string) {
 	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", i)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", i))
 }
 
 // DistrustMarker returns the path of a marker that exists once an audit has found that the dirty
 // page tracker of the running QEMU missed a page.
-func (l Layout) Distrusted() string { return filepath.Join(l.Runtime, "distrusted") }
+func (l Layout) DistrustMarker() string { return filepath.Join(l.Runtime, "distrusted") }
 
 // GuardConfig returns the path of the guard's launch configuration.
 func (l Layout) GuardConfig() string { return filepath.Join(l.Runtime, "guard.json") }
@@ -128,7 +128,7 @@ type DiskFile struct {
 // Disk returns the image file of d on this host. Unless relocated, a replica is a raw file in the
 // guest's state directory, whatever the disk's path and format on the primary.
 func (l Layout) Disk(d Disk, replica bool) DiskFile {
-	if file, ok := l.Moved[d.Name]; ok {
+	if file, ok := l.Relocated[d.Name]; ok {
 		return file
 	}
 	if replica {

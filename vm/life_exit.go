@@ -27,7 +27,7 @@ const (
 )
 
 // IsCrash reports whether the guest or its QEMU failed while running.
-func (r ExitReason) Crashed() bool {
+func (r ExitReason) IsCrash() bool {
 	return r == ExitCrashed || r == ExitPanicked || r == ExitSilent
 }
 
@@ -61,7 +61,7 @@ func (e Exit) String() string {
 }
 
 // ExitEvidence is what the agent observed before QEMU exited.
-type Ending struct {
+type ExitEvidence struct {
 	Requested bool       // this agent requested the stop
 	Failed    ExitReason // the reason passed to Machine.KillAsFailed
 	Cause     string     // the reason in QEMU's SHUTDOWN event
@@ -70,7 +70,7 @@ type Ending struct {
 }
 
 // Exit combines the evidence with the guard's exit record, which is nil if there is none.
-func (e Ending) Exit(record *guard.ExitRecord) Exit {
+func (e ExitEvidence) Exit(record *guard.ExitRecord) Exit {
 	if record == nil {
 		exit := Exit{Reason: ExitLost, Code: -1}
 		if e.Requested {
@@ -78,7 +78,7 @@ func (e Ending) Exit(record *guard.ExitRecord) Exit {
 		}
 		return exit
 	}
-	exit := Exit{Code: record.Code, Signal: record.Signal, Time: record.Time, Output: messageOf(record), DiskError: e.DiskError}
+	exit := Exit{Code: record.Code, Signal: record.Signal, Time: record.Time, Output: exitMessage(record), DiskError: e.DiskError}
 	switch {
 	case record.Reason == guard.ReasonRevoked || record.Reason == guard.ReasonExpired:
 		exit.Reason = ExitRevoked
@@ -103,10 +103,10 @@ func (e Ending) Exit(record *guard.ExitRecord) Exit {
 }
 
 // ExitFromGuard is Exit with the record that the given guard reports.
-func (e Ending) ExitOf(warden interface {
+func (e ExitEvidence) ExitFromGuard(guardConn interface {
 	Exit() (guard.ExitRecord, bool)
 }) Exit {
-	if record, known := warden.Exit(); known {
+	if record, known := guardConn.Exit(); known {
 		return e.Exit(&record)
 	}
 	return e.Exit(nil)
@@ -114,13 +114,13 @@ func (e Ending) ExitOf(warden interface {
 
 // harmlessWarnings matches QEMU's warnings about fw_cfg file names and about the activity log
 // filter.
-var harmless = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|The target block device doesn't provide information about the block size).*\n?`)
+var harmlessWarnings = regexp.MustCompile(`(?m)^.*warning: (externally provided fw_cfg item names|The target block device doesn't provide information about the block size).*\n?`)
 
 // exitMessage returns the guard's message and QEMU's last output, without harmless warnings or the
 // program name prefix.
-func messageOf(record *guard.ExitRecord) string {
+func exitMessage(record *guard.ExitRecord) string {
 	text := record.Message
-	if output := strings.TrimSpace(harmless.ReplaceAllString(record.Output, "")); output != "" {
+	if output := strings.TrimSpace(harmlessWarnings.ReplaceAllString(record.Output, "")); output != "" {
 		if text != "" {
 			text += ": "
 		}

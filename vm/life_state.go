@@ -52,20 +52,20 @@ type Event struct {
 }
 
 // runStateDebounce is how long a guest must remain stopped before the change is reported.
-const Settle = 500 * time.Millisecond
+const runStateDebounce = 500 * time.Millisecond
 
 // runStateTracker derives the run state and guest events from QMP events. It does no I/O, reads no
 // clock and is not safe for concurrent use.
-type Tracker struct {
+type runStateTracker struct {
 	State    RunState
 	Reported RunState
-	Ending   Ending
+	Evidence ExitEvidence
 	IOError  bool
 }
 
 // Apply processes one QMP event. It returns the kind of event to publish immediately, or "" if
 // there is none.
-func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
+func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	var detail struct {
 		Guest  bool   `json:"guest"`
 		Reason string `json:"reason"`
@@ -76,7 +76,7 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 	case "STOP":
 		switch {
 		case t.State == StateShutdown:
-		case t.Ending.Panicked:
+		case t.Evidence.Panicked:
 			t.State = StatePanicked
 		case t.IOError:
 			t.State = StateIOError
@@ -84,31 +84,31 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 			t.State = StatePaused
 		}
 	case "RESUME", "WAKEUP":
-		t.State, t.IOError, t.Ending.Panicked = StateRunning, false, false
+		t.State, t.IOError, t.Evidence.Panicked = StateRunning, false, false
 	case "DEVICE_DELETED":
 		return EventUnplugged
 	case "SUSPEND":
 		t.State = StateSuspended
 	case "BLOCK_IO_ERROR":
-		t.IOError, t.Ending.DiskError = t.IOError || detail.Action == "stop", true
+		t.IOError, t.Evidence.DiskError = t.IOError || detail.Action == "stop", true
 	case "BLOCK_JOB_ERROR":
-		t.Ending.DiskError = true
+		t.Evidence.DiskError = true
 	case "GUEST_PANICKED":
 		if detail.Action == "run" {
 			return "" // a crash kernel takes over
 		}
-		t.Ending.Panicked, t.State, t.Reported = true, StatePanicked, StatePanicked
+		t.Evidence.Panicked, t.State, t.Reported = true, StatePanicked, StatePanicked
 		return EventPanicked
 	case "RESET":
 		if detail.Guest || detail.Reason == "host-qmp-system-reset" {
-			t.Ending.Panicked = false
+			t.Evidence.Panicked = false
 			return EventReset
 		}
 	case "SHUTDOWN":
 		if t.State == StateShutdown { // caused by Quit after the guest's shutdown
 			return ""
 		}
-		t.Ending.Cause = detail.Reason
+		t.Evidence.Cause = detail.Reason
 		if detail.Reason == "guest-shutdown" {
 			t.State, t.Reported = StateShutdown, StateShutdown
 			return EventShutdown
@@ -119,7 +119,7 @@ func (t *Tracker) Apply(name string, data json.RawMessage) (kind EventKind) {
 
 // MarkReported marks the current state as reported, and reports whether it differs from the
 // previously reported state.
-func (t *Tracker) Changed() bool {
+func (t *runStateTracker) MarkReported() bool {
 	changed := t.State != t.Reported
 	t.Reported = t.State
 	return changed

@@ -8,7 +8,7 @@ import (
 	"vmctl/vm/guard"
 )
 
-func TestTracker(t *testing.T) {
+func TestRunStateTracker(t *testing.T) {
 	type event struct{ name, data string }
 	tests := []struct {
 		name   string
@@ -32,7 +32,7 @@ func TestTracker(t *testing.T) {
 		{"nonsense", []event{{"SHUTDOWN", `[1]`}, {"RESET", `{"guest":7}`}, {"FOO", `{`}}, nil, StateRunning},
 	}
 	for _, test := range tests {
-		tracker := Tracker{State: StateRunning, Reported: StateRunning}
+		tracker := runStateTracker{State: StateRunning, Reported: StateRunning}
 		var kinds []EventKind
 		for _, e := range test.events {
 			if kind := tracker.Apply(e.name, json.RawMessage(e.data)); kind != "" {
@@ -47,39 +47,39 @@ func TestTracker(t *testing.T) {
 
 func TestExitReason(t *testing.T) {
 	tests := []struct {
-		name   string
-		seen   Ending
-		record *guard.ExitRecord
-		want   ExitReason
+		name     string
+		evidence ExitEvidence
+		record   *guard.ExitRecord
+		want     ExitReason
 	}{
-		{"nothing known", Ending{}, nil, ExitLost},
-		{"guard died while it was being stopped", Ending{Requested: true}, nil, ExitStopped},
-		{"guest shut down", Ending{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
-		{"nobody watched", Ending{}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
-		{"status", Ending{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: 1}, ExitCrashed},
-		{"signal", Ending{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: -1, Signal: 11}, ExitCrashed},
-		{"crash after the guest shut down", Ending{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 6}, ExitCrashed},
-		{"panic", Ending{Panicked: true}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitPanicked},
-		{"panicked guest stopped by its user", Ending{Panicked: true, Requested: true}, &guard.ExitRecord{Reason: guard.ReasonKilled}, ExitStopped},
-		{"panicked guest that was given up", Ending{Panicked: true, Failed: ExitPanicked}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked},
-		{"its user was faster", Ending{Requested: true, Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
-		{"it had crashed before", Ending{Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
-		{"lease over", Ending{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitRevoked},
-		{"lease over before the start", Ending{}, &guard.ExitRecord{Reason: guard.ReasonExpired}, ExitRevoked},
-		{"stopped at the lease's end", Ending{}, &guard.ExitRecord{Reason: guard.ReasonIsolated, Code: -1, Signal: 9}, ExitIsolated},
-		{"killed by another agent", Ending{}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
-		{"its guard was told to end by a signal", Ending{}, &guard.ExitRecord{Reason: guard.ReasonTerminated, Signal: 15}, ExitSignaled},
-		{"QEMU was told to end by a signal", Ending{Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitSignaled},
-		{"asked to end by its user", Ending{Requested: true, Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonTerminated}, ExitStopped},
-		{"quit by hand", Ending{Cause: "host-qmp-quit"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitStopped},
-		{"not executable", Ending{}, &guard.ExitRecord{Reason: guard.ReasonFailed}, ExitFailed},
+		{"nothing known", ExitEvidence{}, nil, ExitLost},
+		{"guard died while it was being stopped", ExitEvidence{Requested: true}, nil, ExitStopped},
+		{"guest shut down", ExitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
+		{"nobody watched", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitShutdown},
+		{"status", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: 1}, ExitCrashed},
+		{"signal", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExited, Code: -1, Signal: 11}, ExitCrashed},
+		{"crash after the guest shut down", ExitEvidence{Cause: "guest-shutdown"}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 6}, ExitCrashed},
+		{"panic", ExitEvidence{Panicked: true}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitPanicked},
+		{"panicked guest stopped by its user", ExitEvidence{Panicked: true, Requested: true}, &guard.ExitRecord{Reason: guard.ReasonKilled}, ExitStopped},
+		{"panicked guest that was given up", ExitEvidence{Panicked: true, Failed: ExitPanicked}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitPanicked},
+		{"its user was faster", ExitEvidence{Requested: true, Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
+		{"it had crashed before", ExitEvidence{Failed: ExitSilent}, &guard.ExitRecord{Reason: guard.ReasonExited, Signal: 11}, ExitCrashed},
+		{"lease over", ExitEvidence{Requested: true}, &guard.ExitRecord{Reason: guard.ReasonRevoked}, ExitRevoked},
+		{"lease over before the start", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonExpired}, ExitRevoked},
+		{"stopped at the lease's end", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonIsolated, Code: -1, Signal: 9}, ExitIsolated},
+		{"killed by another agent", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonKilled, Signal: 9}, ExitStopped},
+		{"its guard was told to end by a signal", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonTerminated, Signal: 15}, ExitSignaled},
+		{"QEMU was told to end by a signal", ExitEvidence{Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitSignaled},
+		{"asked to end by its user", ExitEvidence{Requested: true, Cause: "host-signal"}, &guard.ExitRecord{Reason: guard.ReasonTerminated}, ExitStopped},
+		{"quit by hand", ExitEvidence{Cause: "host-qmp-quit"}, &guard.ExitRecord{Reason: guard.ReasonExited}, ExitStopped},
+		{"not executable", ExitEvidence{}, &guard.ExitRecord{Reason: guard.ReasonFailed}, ExitFailed},
 	}
 	for _, test := range tests {
-		if got := test.seen.Exit(test.record); got.Reason != test.want {
+		if got := test.evidence.Exit(test.record); got.Reason != test.want {
 			t.Errorf("%s: got %s, want %s", test.name, got.Reason, test.want)
 		}
 	}
-	text := Ending{}.Exit(&guard.ExitRecord{Reason: guard.ReasonExited, Code: 1, Output: "qemu-system-x86_64: warning: externally provided fw_cfg item names should be prefixed with \"opt/\"\nqemu-system-x86_64: -foo: invalid option\n"}).String()
+	text := ExitEvidence{}.Exit(&guard.ExitRecord{Reason: guard.ReasonExited, Code: 1, Output: "qemu-system-x86_64: warning: externally provided fw_cfg item names should be prefixed with \"opt/\"\nqemu-system-x86_64: -foo: invalid option\n"}).String()
 	if text != "crashed (exit status 1): -foo: invalid option" {
 		t.Errorf("text: %s", text)
 	}

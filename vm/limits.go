@@ -25,7 +25,7 @@ func (l Limits) IsZero() bool { return l == Limits{} }
 
 // Check returns the problems with the limits, for a guest that needs minMemory. hasNonBridgeNIC is
 // set if a NIC has no tap created by vmctl.
-func (l Limits) Check(needs parse.Size, otherCard bool) (problems []string) {
+func (l Limits) Check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []string) {
 	add := func(wrong bool, format string, args ...any) {
 		if wrong {
 			problems = append(problems, "limits "+fmt.Sprintf(format, args...))
@@ -33,18 +33,18 @@ func (l Limits) Check(needs parse.Size, otherCard bool) (problems []string) {
 	}
 	add(l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "cpu %v: use 0.1 to 1024 processors, or 0 for no limit", l.CPU)
 	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; others have 100", l.CPUWeight)
-	add(l.Memory != 0 && l.Memory < needs, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (needs+1<<20-1)>>20)
+	add(l.Memory != 0 && l.Memory < minMemory, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (minMemory+1<<20-1)>>20)
 	for i, rate := range []parse.Size{l.IORead, l.IOWrite, l.NetRate} {
 		add(rate != 0 && (rate < 64<<10 || rate > 16<<30), "%s %v: use 64K to 16G bytes a second, or 0 for no limit", []string{"io_read", "io_write", "net_rate"}[i], rate)
 	}
-	add(l.NetRate != 0 && otherCard, "net_rate is for cards on a bridge or a network")
+	add(l.NetRate != 0 && hasNonBridgeNIC, "net_rate is for cards on a bridge or a network")
 	return problems
 }
 
 // ThrottleDisks applies the I/O limits to the given QEMU devices, as one throttle group.
-func (l Limits) Throttle(ctx context.Context, monitor qmp.Executor, devices []string) error {
+func (l Limits) ThrottleDisks(ctx context.Context, monitor qmp.Executor, devices []string) error {
 	for _, id := range devices {
-		if err := monitor.Execute(ctx, "block_set_io_throttle", l.Throttling(id), nil); err != nil {
+		if err := monitor.Execute(ctx, "block_set_io_throttle", l.ThrottleArguments(id), nil); err != nil {
 			return fmt.Errorf("limit its disks: %w", err)
 		}
 	}
@@ -52,7 +52,7 @@ func (l Limits) Throttle(ctx context.Context, monitor qmp.Executor, devices []st
 }
 
 // ThrottleArguments returns the block_set_io_throttle arguments for one device.
-func (l Limits) Throttling(device string) map[string]any {
+func (l Limits) ThrottleArguments(device string) map[string]any {
 	args := map[string]any{"id": device, "bps": 0, "bps_rd": int64(l.IORead), "bps_wr": int64(l.IOWrite), "iops": 0, "iops_rd": 0, "iops_wr": 0}
 	if l.IORead+l.IOWrite != 0 {
 		args["group"] = "disks"

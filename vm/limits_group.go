@@ -17,28 +17,28 @@ import (
 )
 
 const (
-	groups      = "/sys/fs/cgroup"
-	groupPrefix = "vmctl-guest-"
+	cgroupRoot   = "/sys/fs/cgroup"
+	cgroupPrefix = "vmctl-guest-"
 	// cpuQuotaPeriod is in microseconds. It is short because a checkpoint pause may have to wait
 	// for the next period.
-	period = 20000
+	cpuQuotaPeriod = 20000
 )
 
 // cgroup is the control group of a process for one controller.
-type group struct {
+type cgroup struct {
 	dir     string
 	unified bool
 }
 
-func groupOf(pid int, controller string) (g group, err error) {
+func cgroupOf(pid int, controller string) (g cgroup, err error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	for line := range strings.Lines(string(text)) {
-		switch words := strings.SplitN(strings.TrimSpace(line), ":", 3); {
-		case len(words) != 3:
-		case slices.Contains(strings.Split(words[1], ","), controller):
-			return group{dir: filepath.Join(groups, controller, words[2])}, nil
-		case words[1] == "":
-			g = group{filepath.Join(groups, words[2]), true}
+		switch fields := strings.SplitN(strings.TrimSpace(line), ":", 3); {
+		case len(fields) != 3:
+		case slices.Contains(strings.Split(fields[1], ","), controller):
+			return cgroup{dir: filepath.Join(cgroupRoot, controller, fields[2])}, nil
+		case fields[1] == "":
+			g = cgroup{filepath.Join(cgroupRoot, fields[2]), true}
 		}
 	}
 	if err == nil && g.dir == "" {
@@ -48,8 +48,8 @@ func groupOf(pid int, controller string) (g group, err error) {
 }
 
 // set writes alternating file names and values to the cgroup.
-func (g group) set(words ...any) error {
-	for pair := range slices.Chunk(words, 2) {
+func (g cgroup) set(pairs ...any) error {
+	for pair := range slices.Chunk(pairs, 2) {
 		file, err := os.OpenFile(filepath.Join(g.dir, fmt.Sprint(pair[0])), os.O_WRONLY, 0)
 		if err != nil {
 			return err
@@ -61,28 +61,28 @@ func (g group) set(words ...any) error {
 	return nil
 }
 
-func (g group) ours() bool { return strings.HasPrefix(filepath.Base(g.dir), groupPrefix) }
+func (g cgroup) isGuestGroup() bool { return strings.HasPrefix(filepath.Base(g.dir), cgroupPrefix) }
 
 // guestParent returns the cgroup under which to create a guest cgroup for a process of g. In the
 // unified hierarchy a cgroup cannot contain both processes and child cgroups.
-func (g group) above() group {
-	if g.ours() || g.unified && g.dir != groups {
+func (g cgroup) guestParent() cgroup {
+	if g.isGuestGroup() || g.unified && g.dir != cgroupRoot {
 		g.dir = filepath.Dir(g.dir)
 	}
 	return g
 }
 
 // ApplyCgroup applies the CPU and memory limits to the process pid.
-func (l Limits) Bound(ctx context.Context, pid int) error {
+func (l Limits) ApplyCgroup(ctx context.Context, pid int) error {
 	var err error
-	if unit := unitOf(pid); unit != "" {
-		err = l.tell(ctx, unit)
+	if unit := systemdUnitOf(pid); unit != "" {
+		err = l.setUnitProperties(ctx, unit)
 	} else {
-		quota, weight := int64(l.CPU*period), cmp.Or(l.CPUWeight, 100)
+		quota, weight := int64(l.CPU*cpuQuotaPeriod), cmp.Or(l.CPUWeight, 100)
 		err = errors.Join(
-			bound(pid, "cpu", l.CPU != 0 || l.CPUWeight != 0, []any{"cpu.max", fmt.Sprint(most(quota), " ", period), "cpu.weight", weight},
-				[]any{"cpu.cfs_period_us", period, "cpu.cfs_quota_us", cmp.Or(quota, -1), "cpu.shares", weight * 1024 / 100}),
-			bound(pid, "memory", l.Memory != 0, []any{"memory.max", most(int64(l.Memory))}, []any{"memory.limit_in_bytes", cmp.Or(int64(l.Memory), -1)}))
+			setCgroupLimits(pid, "cpu", l.CPU != 0 || l.CPUWeight != 0, []any{"cpu.max", fmt.Sprint(cgroupMax(quota), " ", cpuQuotaPeriod), "cpu.weight", weight},
+				[]any{"cpu.cfs_period_us", cpuQuotaPeriod, "cpu.cfs_quota_us", cmp.Or(quota, -1), "cpu.shares", weight * 1024 / 100}),
+			setCgroupLimits(pid, "memory", l.Memory != 0, []any{"memory.max", cgroupMax(int64(l.Memory))}, []any{"memory.limit_in_bytes", cmp.Or(int64(l.Memory), -1)}))
 	}
 	if err != nil {
 		return fmt.Errorf("limit its processors and memory: %w", err)
@@ -90,7 +90,7 @@ func (l Limits) Bound(ctx context.Context, pid int) error {
 	return nil
 }
 
-func most(n int64) string {
+func cgroupMax(n int64) string {
 	if n == 0 {
 		return "max"
 	}
@@ -99,21 +99,21 @@ func most(n int64) string {
 
 // setCgroupLimits moves pid to its own cgroup and writes the settings for cgroup v2 or v1. It is
 // used when the guest has no systemd unit.
-func bound(pid int, controller string, wanted bool, unified, older []any) error {
-	g, err := groupOf(pid, controller)
-	if !wanted && !g.ours() {
+func setCgroupLimits(pid int, controller string, wanted bool, v2, v1 []any) error {
+	g, err := cgroupOf(pid, controller)
+	if !wanted && !g.isGuestGroup() {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	settings := older
-	if g = g.above(); g.unified {
-		if settings = unified; wanted {
+	settings := v1
+	if g = g.guestParent(); g.unified {
+		if settings = v2; wanted {
 			err = g.set("cgroup.subtree_control", "+"+controller)
 		}
 	}
-	g.dir = filepath.Join(g.dir, groupPrefix+strconv.Itoa(pid))
+	g.dir = filepath.Join(g.dir, cgroupPrefix+strconv.Itoa(pid))
 	if err = cmp.Or(err, os.MkdirAll(g.dir, 0o755), g.set(append(settings, "cgroup.procs", pid)...)); !wanted && errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -121,17 +121,17 @@ func bound(pid int, controller string, wanted bool, unified, older []any) error 
 }
 
 // RemoveStaleCgroups removes the cgroups of QEMU processes that have exited.
-func Sweep() {
+func RemoveStaleCgroups() {
 	for _, controller := range []string{"cpu", "memory"} {
-		g, err := groupOf(os.Getpid(), controller)
+		g, err := cgroupOf(os.Getpid(), controller)
 		if err != nil {
 			continue
 		}
-		entries, _ := os.ReadDir(g.above().dir)
+		entries, _ := os.ReadDir(g.guestParent().dir)
 		for _, entry := range entries {
-			if pid, ok := strings.CutPrefix(entry.Name(), groupPrefix); ok && !strings.HasSuffix(pid, ".service") {
+			if pid, ok := strings.CutPrefix(entry.Name(), cgroupPrefix); ok && !strings.HasSuffix(pid, ".service") {
 				if _, err := os.Stat("/proc/" + pid); err != nil {
-					_ = os.Remove(filepath.Join(g.above().dir, entry.Name())) // retried after the next exit
+					_ = os.Remove(filepath.Join(g.guestParent().dir, entry.Name())) // retried after the next exit
 				}
 			}
 		}
@@ -139,9 +139,9 @@ func Sweep() {
 }
 
 // systemdUnitOf returns the name of the guest's systemd service, or "" if it has none.
-func unitOf(pid int) string {
-	g, _ := groupOf(pid, "name=systemd")
-	if g.ours() && strings.HasSuffix(g.dir, ".service") {
+func systemdUnitOf(pid int) string {
+	g, _ := cgroupOf(pid, "name=systemd")
+	if g.isGuestGroup() && strings.HasSuffix(g.dir, ".service") {
 		return filepath.Base(g.dir)
 	}
 	return ""
@@ -149,7 +149,7 @@ func unitOf(pid int) string {
 
 // setUnitProperties applies the limits through systemd. The guard shares the cgroup, but the CPU
 // quota does not apply to its real-time threads.
-func (l Limits) tell(ctx context.Context, unit string) error {
+func (l Limits) setUnitProperties(ctx context.Context, unit string) error {
 	systemd, err := dbus.NewWithContext(ctx)
 	if err != nil {
 		return err
@@ -157,7 +157,7 @@ func (l Limits) tell(ctx context.Context, unit string) error {
 	defer systemd.Close()
 	var properties []dbus.Property
 	for name, value := range map[string]uint64{
-		"CPUQuotaPerSecUSec": uint64(l.CPU * 1e6), "CPUQuotaPeriodUSec": period, "CPUWeight": uint64(l.CPUWeight), "MemoryMax": uint64(l.Memory),
+		"CPUQuotaPerSecUSec": uint64(l.CPU * 1e6), "CPUQuotaPeriodUSec": cpuQuotaPeriod, "CPUWeight": uint64(l.CPUWeight), "MemoryMax": uint64(l.Memory),
 	} {
 		properties = append(properties, dbus.Property{Name: name, Value: godbus.MakeVariant(cmp.Or(value, math.MaxUint64))})
 	}

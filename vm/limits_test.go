@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestCheck(t *testing.T) {
+func TestLimitsCheck(t *testing.T) {
 	for want, l := range map[string]Limits{
 		"":                  {CPU: 1.5, CPUWeight: 50, Memory: 1 << 30, IORead: 1 << 20, IOWrite: 1 << 20},
 		"limits cpu NaN":    {CPU: math.NaN()},

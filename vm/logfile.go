@@ -8,21 +8,21 @@ import (
 )
 
 // MaxLogSize is the size in bytes above which a guest's log is rotated.
-const Bound = 8 << 20
+const MaxLogSize = 8 << 20
 
 // RotatedLogPath returns the path of the previous generation of the log at path.
-func Older(path string) string { return path + ".1" }
+func RotatedLogPath(path string) string { return path + ".1" }
 
 // RotateLog rotates the log at path if it is larger than maxSize. It copies the log to
 // RotatedLogPath and truncates it, because the writer, such as QEMU, never reopens the file. Data
 // appended between the copy and the truncation is lost. A missing log is not an error.
-func KeepShort(path string, most int64) error {
+func RotateLog(path string, maxSize int64) error {
 	info, err := os.Stat(path)
-	if errors.Is(err, os.ErrNotExist) || err == nil && info.Size() <= most {
+	if errors.Is(err, os.ErrNotExist) || err == nil && info.Size() <= maxSize {
 		return nil
 	}
 	if err == nil {
-		err = cutLog(path)
+		err = copyTruncateLog(path)
 	}
 	if err != nil {
 		return fmt.Errorf("keep log %s short: %w", path, err)
@@ -30,13 +30,13 @@ func KeepShort(path string, most int64) error {
 	return nil
 }
 
-func cutLog(path string) (err error) {
+func copyTruncateLog(path string) (err error) {
 	log, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	partial := Older(path) + ".partial"
+	partial := RotatedLogPath(path) + ".partial"
 	older, err := os.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -52,7 +52,7 @@ func cutLog(path string) (err error) {
 	}
 	// Rename before truncating, so that a crash in between duplicates lines rather than losing
 	// them.
-	if err := os.Rename(partial, Older(path)); err != nil {
+	if err := os.Rename(partial, RotatedLogPath(path)); err != nil {
 		return err
 	}
 	return log.Truncate(0)

@@ -10,9 +10,9 @@ import (
 
 // TestRotateLog checks that the rotated and the current log together hold the most recent lines in
 // order, and that their total size is limited.
-func TestKeepShort(t *testing.T) {
+func TestRotateLog(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "serial.log")
-	if err := KeepShort(path, 100); err != nil {
+	if err := RotateLog(path, 100); err != nil {
 		t.Errorf("a log that is not there: %v", err)
 	}
 	writer, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600) // stays open, as in QEMU
@@ -27,17 +27,17 @@ func TestKeepShort(t *testing.T) {
 		if _, err := writer.WriteString(line); err != nil {
 			t.Fatal(err)
 		}
-		if err := KeepShort(path, 100); err != nil {
+		if err := RotateLog(path, 100); err != nil {
 			t.Fatal(err)
 		}
-		older, _ := os.ReadFile(Older(path))
+		older, _ := os.ReadFile(RotatedLogPath(path))
 		now, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		kept := append(older, now...)
-		if !bytes.HasSuffix(all.Bytes(), kept) || len(kept) > 220 || all.Len() > 100 && len(kept) < 100 {
-			t.Fatalf("after line %d %q is kept", n, kept)
+		retained := append(older, now...)
+		if !bytes.HasSuffix(all.Bytes(), retained) || len(retained) > 220 || all.Len() > 100 && len(retained) < 100 {
+			t.Fatalf("after line %d %q is kept", n, retained)
 		}
 	}
 	files, err := os.ReadDir(filepath.Dir(path))
@@ -45,14 +45,14 @@ func TestKeepShort(t *testing.T) {
 		t.Errorf("%v, %v", files, err)
 	}
 	// If the copy fails, the log is left unchanged.
-	if err := os.Mkdir(Older(path)+".partial", 0o700); err != nil {
+	if err := os.Mkdir(RotatedLogPath(path)+".partial", 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := writer.Write(make([]byte, 300)); err != nil {
 		t.Fatal(err)
 	}
 	before, _ := os.ReadFile(path)
-	err = KeepShort(path, 100)
+	err = RotateLog(path, 100)
 	if after, _ := os.ReadFile(path); err == nil || !bytes.Equal(before, after) {
 		t.Errorf("%v, the log has %d bytes, %d before", err, len(after), len(before))
 	}

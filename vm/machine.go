@@ -14,14 +14,14 @@ import (
 
 const (
 	// commandTimeout limits a QMP command that completes immediately unless QEMU hangs.
-	answer = 10 * time.Second
+	commandTimeout = 10 * time.Second
 	// guardTimeout is how long the guard may take to handle a request, such as killing QEMU.
-	guardAnswer = 5 * time.Second
+	guardTimeout = 5 * time.Second
 	// killTimeout is how long a killed QEMU may take to exit.
-	killWait = 15 * time.Second
+	killTimeout = 15 * time.Second
 	// exitGracePeriod is how long events may lag behind QEMU's exit, and how long the exit may lag
 	// behind the loss of the monitor.
-	lastWords = 2 * time.Second
+	exitGracePeriod = 2 * time.Second
 )
 
 // Machine is a handle to the QEMU process of a guest on this host, with the connections to its
@@ -34,19 +34,19 @@ type Machine struct {
 	log      *slog.Logger
 	monitor  Monitor // nil until Adopt or Start has attached
 	guard    Guard
-	devices  devices
-	screen   screen
+	devices  deviceStateSaver
+	screen   screenCopier
 
-	feed      Feed[Event]
-	exclusive chan struct{} // lock on the run state; holds a token while unlocked
-	failed    atomic.Value  // the ExitReason passed to KillAsFailed, or nil
-	requested chan struct{} // closed once this agent has requested a stop
-	asked     chan struct{} // one token: the right to close stopRequested
-	closing   chan struct{}
-	closeOnce chan struct{} // one token: the right to close closing
-	finished  chan struct{} // closed when the watcher has returned
-	done      chan struct{} // closed when QEMU has exited and exit is set
-	exit      Exit
+	broadcaster     Broadcaster[Event]
+	exclusive       chan struct{} // lock on the run state; holds a token while unlocked
+	failureReason   atomic.Value  // the ExitReason passed to KillAsFailed, or nil
+	stopRequested   chan struct{} // closed once this agent has requested a stop
+	stopRequestOnce chan struct{} // one token: the right to close stopRequested
+	closing         chan struct{}
+	closeOnce       chan struct{} // one token: the right to close closing
+	watcherDone     chan struct{} // closed when the watcher has returned
+	done            chan struct{} // closed when QEMU has exited and exit is set
+	exit            Exit
 
 	pausedAt atomic.Pointer[time.Time] // set by WatchPauses; nil while the guest runs
 }
@@ -54,28 +54,28 @@ type Machine struct {
 // NewMachine returns a handle to a QEMU that is already running under its guard, such as one
 // started by an earlier agent. It does not contact QEMU until Adopt, because a QEMU that is
 // flushing its disks does not answer until its mirror targets are served.
-func Found(p Platform, s Spec, l Layout, warden Guard) *Machine {
+func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 	m := &Machine{
-		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: warden,
-		exclusive: token(), requested: make(chan struct{}), asked: token(),
-		closing: make(chan struct{}), closeOnce: token(), finished: make(chan struct{}), done: make(chan struct{}),
+		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: guardConn,
+		exclusive: newToken(), stopRequested: make(chan struct{}), stopRequestOnce: newToken(),
+		closing: make(chan struct{}), closeOnce: newToken(), watcherDone: make(chan struct{}), done: make(chan struct{}),
 	}
 	m.spec.Store(&s)
 	return m
 }
 
 // attach takes over monitor, reads the run state and starts the watcher.
-func (m *Machine) join(ctx context.Context, monitor Monitor) error {
-	m.monitor = confined{monitor, &guard.Door{PID: m.guard.PID(), Lent: func(path string) (disk.Needs, bool, error) { return lent(m.Spec(), path) }}}
+func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
+	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.PID(), Lent: func(path string) (disk.Dependencies, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
-	state, err := m.query(ctx)
+	state, err := m.queryRunState(ctx)
 	if err != nil {
 		cancel()
 		err = errors.Join(err, monitor.Close())
 		select {
 		case <-m.guard.Done():
-			return &endedError{Ending{}.ExitOf(m.guard)}
+			return &exitedError{ExitEvidence{}.ExitFromGuard(m.guard)}
 		default:
 			return err
 		}
@@ -83,20 +83,20 @@ func (m *Machine) join(ctx context.Context, monitor Monitor) error {
 	if m.Spec().Firmware == FirmwareUEFI {
 		_, _ = Board{m}.flash(ctx) // open early, as it fails during flash writes; retried on save
 	}
-	w := watcher{machine: m, events: events, tracker: Tracker{State: state, Reported: state}}
-	w.tracker.Ending.Panicked = state == StatePanicked
+	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
+	w.tracker.Evidence.Panicked = state == StatePanicked
 	w.tracker.IOError = state == StateIOError
-	w.tracker.Ending.DiskError = state == StateIOError
+	w.tracker.Evidence.DiskError = state == StateIOError
 	go func() {
-		defer close(m.finished)
-		defer m.feed.Close()
+		defer close(m.watcherDone)
+		defer m.broadcaster.Close()
 		defer cancel()
 		w.run()
 	}()
 	return nil
 }
 
-func token() chan struct{} {
+func newToken() chan struct{} {
 	ch := make(chan struct{}, 1)
 	ch <- struct{}{}
 	return ch
@@ -106,7 +106,7 @@ func token() chan struct{} {
 func (m *Machine) Spec() Spec { return *m.spec.Load() }
 
 // SetSpec records the machine's spec after a change to the running guest.
-func (m *Machine) Plugged(s Spec) {
+func (m *Machine) SetSpec(s Spec) {
 	m.spec.Store(&s)
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
@@ -124,7 +124,7 @@ func (m *Machine) Guard() Guard { return m.guard }
 
 // Events subscribes to future events. The channel is closed after QEMU exits, after Close, and by
 // cancel. A slow subscriber loses the oldest events.
-func (m *Machine) Events() (events <-chan Event, cancel func()) { return m.feed.Subscribe() }
+func (m *Machine) Events() (events <-chan Event, cancel func()) { return m.broadcaster.Subscribe() }
 
 // Done returns a channel that is closed when QEMU has exited.
 func (m *Machine) Done() <-chan struct{} { return m.done }
@@ -136,7 +136,7 @@ func (m *Machine) Exit() Exit {
 }
 
 // Exited is the non-blocking form of Exit. It reports whether QEMU has exited.
-func (m *Machine) Ended() (exit Exit, ended bool) {
+func (m *Machine) Exited() (exit Exit, exited bool) {
 	select {
 	case <-m.done:
 		return m.exit, true
@@ -152,10 +152,10 @@ func (m *Machine) Close() error {
 	case <-m.closeOnce:
 		close(m.closing)
 	default:
-		<-m.finished
+		<-m.watcherDone
 		return nil
 	}
-	<-m.finished
+	<-m.watcherDone
 	return errors.Join(m.devices.close(), m.screen.close(), m.monitor.Close())
 }
 
@@ -168,20 +168,20 @@ func (m *Machine) Exclusive(ctx context.Context, f func(context.Context) error) 
 	case <-ctx.Done():
 		return fmt.Errorf("wait for another operation on guest %q: %w", m.Spec().Name, ctx.Err())
 	case <-m.done:
-		return m.gone()
+		return m.stoppedError()
 	}
 	defer func() { m.exclusive <- struct{}{} }()
-	if m.isGone() {
-		return m.gone()
+	if m.hasExited() {
+		return m.stoppedError()
 	}
 	err := f(ctx)
-	if err != nil && m.isGone() {
-		return errors.Join(m.gone(), err)
+	if err != nil && m.hasExited() {
+		return errors.Join(m.stoppedError(), err)
 	}
 	return err
 }
 
-func (m *Machine) isGone() bool {
+func (m *Machine) hasExited() bool {
 	select {
 	case <-m.guard.Done():
 		return true
@@ -190,14 +190,14 @@ func (m *Machine) isGone() bool {
 	}
 }
 
-func (m *Machine) gone() error { return fmt.Errorf("guest %q: %w", m.Spec().Name, ErrStopped) }
+func (m *Machine) stoppedError() error { return fmt.Errorf("guest %q: %w", m.Spec().Name, ErrStopped) }
 
 // markStopRequested records that the coming exit is intentional, so that it is not reported as a
 // failure.
-func (m *Machine) markRequested() {
+func (m *Machine) markStopRequested() {
 	select {
-	case <-m.asked:
-		close(m.requested)
+	case <-m.stopRequestOnce:
+		close(m.stopRequested)
 	default:
 	}
 }

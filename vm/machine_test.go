@@ -17,7 +17,7 @@ import (
 
 // testRequest creates a guest that prints a counter, as the agent would, and returns its start
 // request.
-func testRequest(t *testing.T, change func(*Spec)) Request {
+func testRequest(t *testing.T, change func(*Spec)) StartRequest {
 	t.Helper()
 	h := realHost(t)
 	boot := filepath.Join(shortDir(t), "boot.img")
@@ -45,10 +45,10 @@ func testRequest(t *testing.T, change func(*Spec)) Request {
 	if err := Create(t.Context(), s, l, h, images, nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	return Request{Spec: s, Layout: l, Host: h, DeadlineNS: guard.Forever}
+	return StartRequest{Spec: s, Layout: l, Host: h, DeadlineNS: guard.Forever}
 }
 
-func mustStart(t *testing.T, p Platform, r Request) *Machine {
+func mustStart(t *testing.T, p Platform, r StartRequest) *Machine {
 	t.Helper()
 	g, err := Start(t.Context(), p, r)
 	if err != nil {
@@ -75,7 +75,7 @@ func mustState(t *testing.T, g *Machine, want RunState) {
 
 func mustEvent(t *testing.T, events <-chan Event, kind EventKind) Event {
 	t.Helper()
-	late := time.After(vmPatience)
+	late := time.After(qemuTestTimeout)
 	for {
 		select {
 		case e, ok := <-events:
@@ -92,17 +92,17 @@ func mustEvent(t *testing.T, events <-chan Event, kind EventKind) Event {
 }
 
 // TestGuestLifecycle takes a guest from start to removal, with both the minimal and the real guard.
-func TestGuestLife(t *testing.T) {
+func TestGuestLifecycle(t *testing.T) {
 	plain, _ := testPlatform()
 	for name, p := range map[string]Platform{"plain": plain, "guard": realPlatform(t)} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			testGuestLife(t, p)
+			testGuestLifecycle(t, p)
 		})
 	}
 }
 
-func testGuestLife(t *testing.T, p Platform) {
+func testGuestLifecycle(t *testing.T, p Platform) {
 	r := testRequest(t, nil)
 	g := mustStart(t, p, r)
 	events, cancel := g.Events()
@@ -141,8 +141,8 @@ func testGuestLife(t *testing.T, p Platform) {
 	if err := g.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	how, err := g.Shutdown(t.Context(), vmPatience)
-	if err != nil || how != EndedByGuest {
+	how, err := g.Shutdown(t.Context(), qemuTestTimeout)
+	if err != nil || how != ShutdownByGuest {
 		t.Errorf("shutdown: %v, %v", how, err)
 	}
 	mustEvent(t, events, EventShutdown)
@@ -153,7 +153,7 @@ func testGuestLife(t *testing.T, p Platform) {
 		t.Error("an event after the last")
 	}
 	mustState(t, g, StateStopped)
-	if how, err := g.Shutdown(t.Context(), vmPatience); err != nil || how != EndedAlready {
+	if how, err := g.Shutdown(t.Context(), qemuTestTimeout); err != nil || how != ShutdownAlreadyStopped {
 		t.Errorf("second shutdown: %v, %v", how, err)
 	}
 	if err := g.Pause(t.Context()); !errors.Is(err, ErrStopped) {
@@ -176,7 +176,7 @@ func testGuestLife(t *testing.T, p Platform) {
 
 // TestGuestExitReasons checks that a guest poweroff, a requested stop and an external kill yield
 // different exit reasons.
-func TestGuestEnds(t *testing.T) {
+func TestGuestExitReasons(t *testing.T) {
 	p := realPlatform(t)
 	tests := map[string]struct {
 		bootable bool
@@ -189,7 +189,7 @@ func TestGuestEnds(t *testing.T) {
 			}
 		}, ExitShutdown},
 		"deaf guest": {false, func(t *testing.T, g *Machine) {
-			if how, err := g.Shutdown(t.Context(), 50*time.Millisecond); err != nil || how != EndedByQuit {
+			if how, err := g.Shutdown(t.Context(), 50*time.Millisecond); err != nil || how != ShutdownTerminated {
 				t.Errorf("shutdown: %v, %v", how, err)
 			}
 		}, ExitStopped},
@@ -222,7 +222,7 @@ func TestGuestEnds(t *testing.T) {
 			test.end(t, g)
 			select {
 			case <-g.Done():
-			case <-time.After(vmPatience):
+			case <-time.After(qemuTestTimeout):
 				t.Fatal("the guest did not end")
 			}
 			if exit := g.Exit(); exit.Reason != test.want {
@@ -235,37 +235,37 @@ func TestGuestEnds(t *testing.T) {
 func TestStartLeavesNothingBehind(t *testing.T) {
 	bad := errors.New("no guard")
 	tests := map[string]struct {
-		spec    func(*Spec)
-		request func(*Request, *Platform, *fakeNetwork)
-		is      error
-		says    string
+		spec     func(*Spec)
+		request  func(*StartRequest, *Platform, *fakeNetwork)
+		is       error
+		wantText string
 	}{
-		"QEMU refuses": {nil, func(r *Request, _ *Platform, _ *fakeNetwork) { r.Spec.CPU = "qemu64,z80=on" }, errLaunch, "z80' not found"},
-		"no guard": {nil, func(_ *Request, p *Platform, _ *fakeNetwork) {
+		"QEMU refuses": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.Spec.CPU = "qemu64,z80=on" }, errLaunch, "z80' not found"},
+		"no guard": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.Launch = func(context.Context, guard.Launch) (Guard, error) { return nil, bad }
 		}, bad, "no guard"},
-		"guard says why": {nil, func(_ *Request, p *Platform, _ *fakeNetwork) {
+		"guard says why": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.Launch = func(context.Context, guard.Launch) (Guard, error) {
 				return nil, &guard.GoneError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: no such thing\n"}}
 			}
 		}, errLaunch, "exit status 1): no such thing"},
-		"another hypervisor has the CPU": {nil, func(_ *Request, p *Platform, _ *fakeNetwork) {
+		"another hypervisor has the CPU": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
 			p.Launch = func(context.Context, guard.Launch) (Guard, error) {
 				return nil, &guard.GoneError{Record: &guard.ExitRecord{Code: 1, Output: "qemu-system-x86_64: -accel kvm: failed to initialize kvm: Device or resource busy\n"}}
 			}
-		}, ErrLacks, "resource busy"},
+		}, ErrMissingPrerequisite, "resource busy"},
 		"second bridge missing": {func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}, {Bridge: "br1"}} },
-			func(r *Request, _ *Platform, n *fakeNetwork) { n.fail = r.Spec.TapName(1) }, nil, "nic 1: no such bridge br1"},
-		"monitor does not answer": {nil, func(_ *Request, p *Platform, _ *fakeNetwork) {
-			p.Dial = func(context.Context, string) (Monitor, error) { return &deafMonitor{}, nil }
+			func(r *StartRequest, _ *Platform, n *fakeNetwork) { n.fail = r.Spec.TapName(1) }, nil, "nic 1: no such bridge br1"},
+		"monitor does not answer": {nil, func(_ *StartRequest, p *Platform, _ *fakeNetwork) {
+			p.Dial = func(context.Context, string) (Monitor, error) { return &unresponsiveMonitor{}, nil }
 		}, errLaunch, "did not answer in time"},
-		"disk is gone": {nil, func(r *Request, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.Disks()) }, os.ErrNotExist, "disk"},
-		"moved disk is late": {nil, func(r *Request, _ *Platform, _ *fakeNetwork) {
-			r.Layout.Moved = map[string]DiskFile{r.Spec.Disks[0].Name: {Path: "/srv/late/disk.raw", Format: FormatRaw}}
-		}, ErrLacks, "/srv/late/disk.raw"},
-		"disk is in use":  {nil, func(r *Request, _ *Platform, _ *fakeNetwork) { r.UsedDisks = Files(r.Spec, r.Layout, false) }, ErrInUse, "same file"},
-		"not created":     {nil, func(r *Request, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.State) }, ErrNotFound, "no directory"},
-		"nothing to load": {nil, func(r *Request, _ *Platform, _ *fakeNetwork) { r.Options.Incoming = true }, os.ErrNotExist, "to be resumed"},
+		"disk is gone": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.Disks()) }, os.ErrNotExist, "disk"},
+		"moved disk is late": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) {
+			r.Layout.Relocated = map[string]DiskFile{r.Spec.Disks[0].Name: {Path: "/srv/late/disk.raw", Format: FormatRaw}}
+		}, ErrMissingPrerequisite, "/srv/late/disk.raw"},
+		"disk is in use":  {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.UsedDisks = DiskPaths(r.Spec, r.Layout, false) }, ErrInUse, "same file"},
+		"not created":     {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { os.RemoveAll(r.Layout.State) }, ErrNotFound, "no directory"},
+		"nothing to load": {nil, func(r *StartRequest, _ *Platform, _ *fakeNetwork) { r.Options.Incoming = true }, os.ErrNotExist, "to be resumed"},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -274,7 +274,7 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 			r := testRequest(t, test.spec)
 			test.request(&r, &p, n)
 			_, err := Start(t.Context(), p, r)
-			if err == nil || test.is != nil && !errors.Is(err, test.is) || !strings.Contains(err.Error(), test.says) {
+			if err == nil || test.is != nil && !errors.Is(err, test.is) || !strings.Contains(err.Error(), test.wantText) {
 				t.Errorf("error: %v", err)
 			}
 			left, _ := filepath.Glob(r.Layout.Runtime + "/*")
@@ -292,13 +292,13 @@ func TestStartLeavesNothingBehind(t *testing.T) {
 }
 
 // unresponsiveMonitor is a Monitor whose commands all time out.
-type deafMonitor struct{ qmp.FileExecutor }
+type unresponsiveMonitor struct{ qmp.FileExecutor }
 
-func (*deafMonitor) Execute(context.Context, string, any, any) error {
+func (*unresponsiveMonitor) Execute(context.Context, string, any, any) error {
 	return fmt.Errorf("deaf: %w", context.DeadlineExceeded)
 }
-func (*deafMonitor) Events() (<-chan qmp.Event, func()) { return nil, func() {} }
-func (*deafMonitor) Close() error                       { return nil }
+func (*unresponsiveMonitor) Events() (<-chan qmp.Event, func()) { return nil, func() {} }
+func (*unresponsiveMonitor) Close() error                       { return nil }
 
 // TestFailedIncomingKeepsMemory checks that a failed start does not remove a replica's memory file,
 // which is the only copy.
@@ -363,7 +363,7 @@ func TestAdopt(t *testing.T) {
 		t.Error("an event after Close")
 	}
 	reached := lastCount(t, r.Layout)
-	second := Found(p, r.Spec, r.Layout, first.guard)
+	second := NewMachine(p, r.Spec, r.Layout, first.guard)
 	if err := second.Adopt(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -373,13 +373,13 @@ func TestAdopt(t *testing.T) {
 	if err := second.Kill(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if err := Found(p, r.Spec, r.Layout, first.guard).Adopt(t.Context()); !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), ": stopped (signal 9)") {
+	if err := NewMachine(p, r.Spec, r.Layout, first.guard).Adopt(t.Context()); !errors.Is(err, ErrStopped) || !strings.Contains(err.Error(), ": stopped (signal 9)") {
 		t.Errorf("adopt of a guest that is gone: %v", err)
 	}
 }
 
 func TestStartUsesTheRenewedLease(t *testing.T) {
 	r := testRequest(t, nil)
-	r.DeadlineNS, r.Renewed = guard.Now(), func() int64 { return guard.Forever }
+	r.DeadlineNS, r.CurrentDeadline = guard.Now(), func() int64 { return guard.Forever }
 	mustState(t, mustStart(t, realPlatform(t), r), StateRunning)
 }

@@ -7,8 +7,8 @@ import (
 )
 
 // DiskMirror returns a DiskMirror for the machine's disks. It does not contact QEMU.
-func (m *Machine) Mirror(target, export string) *Mirror {
-	mirror := &Mirror{Monitor: lateMonitor{m}, Target: target, Export: export, Numbers: m.Spec().diskNumbers()}
+func (m *Machine) DiskMirror(targetSocket, nbdSocket string) *DiskMirror {
+	mirror := &DiskMirror{Monitor: lazyMonitor{m}, TargetSocket: targetSocket, NBDSocket: nbdSocket, Numbers: m.Spec().diskNumbers()}
 	for _, d := range m.Spec().Disks {
 		mirror.Disks = append(mirror.Disks, d.Name)
 	}
@@ -16,12 +16,12 @@ func (m *Machine) Mirror(target, export string) *Mirror {
 }
 
 // WriteTracker returns a WriteTracker for the machine's disks. It does not contact QEMU.
-func (m *Machine) Tracking(intent, export string) *Tracking {
-	return m.tracking(lateMonitor{m}, intent, export)
+func (m *Machine) WriteTracker(activityLogSocket, nbdSocket string) *WriteTracker {
+	return m.writeTrackerOn(lazyMonitor{m}, activityLogSocket, nbdSocket)
 }
 
-func (m *Machine) tracking(monitor qmp.Executor, intent, export string) *Tracking {
-	t := &Tracking{Monitor: monitor, Intent: intent, Export: export, Disks: m.Views()}
+func (m *Machine) writeTrackerOn(monitor qmp.Executor, activityLogSocket, nbdSocket string) *WriteTracker {
+	t := &WriteTracker{Monitor: monitor, ActivityLogSocket: activityLogSocket, NBDSocket: nbdSocket, Disks: m.DiskViews()}
 	for i := range t.Disks {
 		t.Disks[i].Monitor = monitor
 	}
@@ -30,8 +30,8 @@ func (m *Machine) tracking(monitor qmp.Executor, intent, export string) *Trackin
 
 // lazyMonitor looks up the machine's monitor on each call, because the monitor is nil until Adopt;
 // see NewMachine.
-type lateMonitor struct{ machine *Machine }
+type lazyMonitor struct{ machine *Machine }
 
-func (l lateMonitor) Execute(ctx context.Context, command string, args, reply any) error {
+func (l lazyMonitor) Execute(ctx context.Context, command string, args, reply any) error {
 	return l.machine.monitor.Execute(ctx, command, args, reply)
 }

@@ -8,8 +8,8 @@ import (
 )
 
 // cpuTarget returns the hosts whose CPUs must be able to run a guest with this accelerator.
-func (h Host) cpuTarget(accel string) host.Target {
-	t := host.Target{Hosts: []host.Support{h.offer().CPU(accel)}, KVM: accel == AccelKVM}
+func (h Host) cpuTarget(accel string) host.CPUTarget {
+	t := host.CPUTarget{Hosts: []host.CPUSupport{h.capabilities().CPU(accel)}, KVM: accel == AccelKVM}
 	if h.Paired {
 		t.Hosts = append(t.Hosts, h.Peer.CPU(accel))
 	}
@@ -20,7 +20,7 @@ func (h Host) cpuTarget(accel string) host.Target {
 func (s Spec) cpuDefault(h Host) string {
 	if expanded := h.cpuTarget(s.Accel).Expand(s.CPU); expanded != s.CPU {
 		s.CPU = expanded
-		return s.Tailored(h).CPU
+		return s.WithTunedCPU(h).CPU
 	}
 	return s.CPU
 }
@@ -28,7 +28,7 @@ func (s Spec) cpuDefault(h Host) string {
 // WithTunedCPU completes the CPU model of a KVM guest with the hosts' physical address width and,
 // for Windows, the Hyper-V enlightenments. Use it only for a newly chosen model, because an
 // existing guest must keep its hardware.
-func (s Spec) Tailored(h Host) Spec {
+func (s Spec) WithTunedCPU(h Host) Spec {
 	if s.Accel != AccelKVM {
 		return s
 	}
@@ -52,13 +52,13 @@ func (s Spec) cpuArgument(h Host) string {
 // CheckCPULevel returns a *SpecError if a host that may run the guest lacks features of its CPU
 // level. QEMU would only warn, and boot the guest without them.
 func (s Spec) CheckCPULevel(h Host) error {
-	var f findings
-	check := func(support host.Support, where string) {
+	var f problemList
+	check := func(support host.CPUSupport, where string) {
 		if missing := support.Missing(s.CPU); len(missing) > 0 {
 			f.add("cpu: %s supports only %s with accel %s, and lacks %s; use that level or auto, without these flags", where, support.Level(), s.Accel, strings.Join(missing, ", "))
 		}
 	}
-	check(h.offer().CPU(s.Accel), "this host")
+	check(h.capabilities().CPU(s.Accel), "this host")
 	if s.Protection.Level != ProtectNone {
 		check(h.Peer.CPU(s.Accel), "the other host")
 	}
@@ -75,7 +75,7 @@ func (s Spec) CPUWarning(h Host) string {
 		return ""
 	case !t.Known():
 		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: it is unreachable, lacks KVM or runs an earlier vmctl. "+
-			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.Describe(model))
+			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, host.DescribeCPU(model))
 	case t.MixesVendors():
 		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on both. Do not load ptp_kvm in it; see docs/cpu.md", s.Name)
 	}
@@ -85,8 +85,8 @@ func (s Spec) CPUWarning(h Host) string {
 // CheckAutoCPU returns a *SpecError if the spec asks for the best common CPU level and that level
 // is unknown. Falling back to the baseline could prevent an existing guest from booting.
 func (s Spec) CheckAutoCPU(h Host) error {
-	var f findings
-	if host.IsAuto(s.CPU) && !h.cpuTarget(s.Accel).Known() {
+	var f problemList
+	if host.IsAutoCPU(s.CPU) && !h.cpuTarget(s.Accel).Known() {
 		f.add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; try again later, or name a level such as x86-64-v3")
 	}
 	return f.err(s.Name)

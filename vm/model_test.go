@@ -17,14 +17,14 @@ func TestCPUWithUnknownPeer(t *testing.T) {
 			t.Errorf("cpu %q: warning %q, error %v", model, text, s.CheckAutoCPU(h))
 		}
 	}
-	if s := (Spec{Accel: AccelKVM, CPU: host.Baseline}); s.CPUWarning(h) != "" || s.CheckAutoCPU(h) != nil {
+	if s := (Spec{Accel: AccelKVM, CPU: host.BaselineCPU}); s.CPUWarning(h) != "" || s.CheckAutoCPU(h) != nil {
 		t.Errorf("a stored model: warning %q, error %v", s.CPUWarning(h), s.CheckAutoCPU(h))
 	}
 }
 
 func TestCPULevelOfPeer(t *testing.T) {
 	h := Host{Paired: true}
-	h.Peer.TCG = host.Support{Vendor: "AuthenticAMD"}
+	h.Peer.TCG = host.CPUSupport{Vendor: "AuthenticAMD"}
 	s := Spec{Name: "db", CPU: "x86-64-v3"}.Defaults(h)
 	if err := s.CheckCPULevel(h); err != nil {
 		t.Errorf("an unprotected guest: %v", err)
@@ -38,7 +38,7 @@ func TestCPULevelOfPeer(t *testing.T) {
 // TestStoredWindowsCPU checks that Windows guests created by release 74ae0454 keep their CPU model,
 // with or without enlightenments.
 func TestStoredWindowsCPU(t *testing.T) {
-	for _, model := range []string{"Haswell", host.Baseline + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
+	for _, model := range []string{"Haswell", host.BaselineCPU + ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"} {
 		if got := (Spec{OS: OSWindows, Accel: AccelKVM, CPU: model}).Defaults(Host{}).CPU; got != model {
 			t.Errorf("%q became %q", model, got)
 		}

@@ -10,30 +10,32 @@ import (
 // closed.
 var ErrClosed = qmp.ErrClosed
 
-func (m *Machine) disk(i int) BlocksDisk {
+func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
-	return BlocksDisk{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, Device: m.Spec().DiskDevice(i), Limits: m.Spec().Limits}
+	return BlockDevice{Monitor: m.monitor, Number: m.Spec().DiskNumber(i), Name: d.Name, Preallocated: d.Preallocate, ThrottleID: m.Spec().DiskThrottleID(i), Limits: m.Spec().Limits}
 }
 
 // CopyDisk starts to relocate the i-th disk to an existing empty image of the same size, while the
 // guest runs; see BlockDevice.Copy.
-func (m *Machine) CopyDisk(ctx context.Context, i int, to DiskFile, tell func(done, total int64)) error {
-	return m.disk(i).Copy(ctx, to.Path, to.Format, tell)
+func (m *Machine) CopyDisk(ctx context.Context, i int, to DiskFile, progress func(done, total int64)) error {
+	return m.blockDevice(i).Copy(ctx, to.Path, to.Format, progress)
 }
 
 // FinishDiskCopy copies the remaining data of the i-th disk while the guest is paused. Both images
 // then durably hold the same content until the guest resumes.
-func (m *Machine) FinishDisk(ctx context.Context, i int) error { return m.disk(i).Finish(ctx) }
+func (m *Machine) FinishDiskCopy(ctx context.Context, i int) error {
+	return m.blockDevice(i).FinishCopy(ctx)
+}
 
 // StreamDisk copies all missing data from the i-th disk's backing image; see BlockDevice.Stream.
-func (m *Machine) FillDisk(ctx context.Context, i int, tell func(done, total int64)) error {
-	return m.disk(i).Fill(ctx, tell)
+func (m *Machine) StreamDisk(ctx context.Context, i int, progress func(done, total int64)) error {
+	return m.blockDevice(i).Stream(ctx, progress)
 }
 
 // SettleRelocation completes or rolls back the relocation of the i-th disk. path is the image in
 // the caller's persistent record; a paused guest is switched to that image. current is the image in
 // use, and is set even if the cleanup fails. Its path is empty if the image in use is unknown.
-func (m *Machine) SettleDisk(ctx context.Context, i int, path string) (is DiskFile, err error) {
-	is.Path, is.Format, err = m.disk(i).Settle(ctx, path)
-	return is, err
+func (m *Machine) SettleRelocation(ctx context.Context, i int, path string) (current DiskFile, err error) {
+	current.Path, current.Format, err = m.blockDevice(i).SettleRelocation(ctx, path)
+	return current, err
 }

@@ -21,18 +21,20 @@ var allDevices = []string{deviceDisk, deviceNIC, deviceSerialBus, deviceRNG, dev
 
 // isSupported reports whether list contains name. An empty list means unknown, which counts as
 // supported.
-func offered(list []string, name string) bool { return len(list) == 0 || slices.Contains(list, name) }
+func isSupported(list []string, name string) bool {
+	return len(list) == 0 || slices.Contains(list, name)
+}
 
 // capabilities returns what the local QEMU supports, as far as that is known.
-func (h Host) offer() host.QEMU {
-	o, _ := h.Offers.Now() // a broken QEMU is reported when it is started
+func (h Host) capabilities() host.QEMUCapabilities {
+	o, _ := h.Capabilities.Current() // a broken QEMU is reported when it is started
 	return o
 }
 
 // commonMachineTypes returns the machine types that both hosts support.
-func (h Host) both() (names []string) {
-	for _, name := range h.offer().Machines {
-		if offered(h.Peer.Machines, name) {
+func (h Host) commonMachineTypes() (names []string) {
+	for _, name := range h.capabilities().Machines {
+		if isSupported(h.Peer.Machines, name) {
 			names = append(names, name)
 		}
 	}
@@ -41,29 +43,29 @@ func (h Host) both() (names []string) {
 
 // defaultMachineType returns the machine type for a new guest: DefaultMachine if available, else
 // the newest type that both hosts support, else the newest local type.
-func (h Host) machine() string {
-	here, both := h.offer().Machines, h.both()
+func (h Host) defaultMachineType() string {
+	local, common := h.capabilities().Machines, h.commonMachineTypes()
 	switch {
-	case len(here) == 0 || slices.Contains(both, DefaultMachine):
+	case len(local) == 0 || slices.Contains(common, DefaultMachine):
 		return DefaultMachine
-	case len(both) > 0:
-		return both[0]
+	case len(common) > 0:
+		return common[0]
 	}
-	return here[0]
+	return local[0]
 }
 
 // requiredDevices maps each device type that the guest needs to the spec field that requires it.
-func (s Spec) devices() map[string]string {
+func (s Spec) requiredDevices() map[string]string {
 	wanted := map[string]string{}
-	for device, word := range map[string]struct {
+	for device, use := range map[string]struct {
 		field string
 		is    bool
 	}{
 		deviceDisk: {"disks", len(s.Disks) > 0 || s.CloudInit != nil}, deviceNIC: {"nics", len(s.NICs) > 0}, deviceVGA: {"display", s.VideoMemory() > 0},
-		deviceSerialBus: {"guest_agent", on(s.GuestAgent)}, deviceRNG: {"rng", on(s.RNG)}, devicePanic: {"pvpanic", on(s.PVPanic)},
+		deviceSerialBus: {"guest_agent", isTrueOrUnset(s.GuestAgent)}, deviceRNG: {"rng", isTrueOrUnset(s.RNG)}, devicePanic: {"pvpanic", isTrueOrUnset(s.PVPanic)},
 	} {
-		if word.is {
-			wanted[device] = word.field
+		if use.is {
+			wanted[device] = use.field
 		}
 	}
 	return wanted
@@ -71,8 +73,8 @@ func (s Spec) devices() map[string]string {
 
 // DisabledDevices returns the optional device types (guest agent channel, RNG, pvpanic) that the
 // guest does not have.
-func (s Spec) Without() (names []string) {
-	wanted := s.devices()
+func (s Spec) DisabledDevices() (names []string) {
+	wanted := s.requiredDevices()
 	for _, device := range []string{deviceSerialBus, deviceRNG, devicePanic} {
 		if wanted[device] == "" {
 			names = append(names, device)
@@ -83,17 +85,17 @@ func (s Spec) Without() (names []string) {
 
 // checkCapabilities adds a problem for each part of the guest's hardware that a QEMU does not
 // support. where names the host, as in "on this host".
-func (s Spec) checkOffer(f *findings, o host.QEMU, where string) {
-	if !offered(o.Machines, s.Machine) {
+func (s Spec) checkCapabilities(f *problemList, o host.QEMUCapabilities, where string) {
+	if !isSupported(o.Machines, s.Machine) {
 		f.add("machine %q: QEMU %s does not have it; it has %s", s.Machine, where, strings.Join(o.Machines, ", "))
 	}
 	for _, device := range allDevices {
-		field, wanted := s.devices()[device]
-		if wanted && !offered(o.Devices, device) {
+		field, wanted := s.requiredDevices()[device]
+		if wanted && !isSupported(o.Devices, device) {
 			f.add("%s: QEMU %s has no device %s, so the guest must do without", field, where, device)
 		}
 	}
-	if model, _, _ := strings.Cut(s.CPU, ","); strings.Trim(model, "0123456789") != "" && !offered(o.CPUs, model) {
+	if model, _, _ := strings.Cut(s.CPU, ","); strings.Trim(model, "0123456789") != "" && !isSupported(o.CPUs, model) {
 		f.add("cpu %q: QEMU %s does not have it; use auto, a level from x86-64-v1 to x86-64-v4, or a model that `qemu-system-x86_64 -cpu help` lists", model, where)
 	}
 }

@@ -55,7 +55,7 @@ name "virtio-rng-pci", bus PCI, alias "virtio-rng"
 name "virtio-serial-pci", bus PCI, alias "virtio-serial"
 name "VGA", bus PCI
 `
-	allOfThem = someDevices + `name "pvpanic-pci", bus PCI
+	fullDevices = someDevices + `name "pvpanic-pci", bus PCI
 `
 	models = `
 Available CPUs:
@@ -74,7 +74,7 @@ func fakeQEMU(t *testing.T, machines, devices string) Host {
 	program := filepath.Join(t.TempDir(), "qemu")
 	writeQEMU(t, program, machines, devices)
 	h := testHost()
-	h.QEMU, h.Offers = program, host.New(program, allDevices)
+	h.QEMU, h.Capabilities = program, host.NewQEMUProber(program, allDevices)
 	return h
 }
 
@@ -95,7 +95,7 @@ func writeQEMU(t *testing.T, program, machines, devices string) {
 // TestHardwareOfDistributions checks that a new guest gets a machine type that both hosts support,
 // and no device that either host lacks.
 func TestHardwareOfDistributions(t *testing.T) {
-	old, debian := fakeQEMU(t, rhel9, someDevices), fakeQEMU(t, debian13, allOfThem)
+	old, debian := fakeQEMU(t, rhel9, someDevices), fakeQEMU(t, debian13, fullDevices)
 	for _, test := range []struct {
 		name       string
 		here, peer Host
@@ -109,11 +109,11 @@ func TestHardwareOfDistributions(t *testing.T) {
 		{"RHEL 10 and 9", fakeQEMU(t, rhel10, someDevices), old, "pc-q35-rhel9.4.0", false, ""},
 		{"RHEL 10 twice", fakeQEMU(t, rhel10, someDevices), fakeQEMU(t, rhel10, someDevices), "pc-q35-rhel10.0.0", false, ""},
 		{"Debian and one that lacks a device", debian, fakeQEMU(t, debian13, someDevices), "pc-q35-7.2", false, ""},
-		{"a QEMU to come", fakeQEMU(t, future, allOfThem), testHost(), "pc-q35-14.0", true, ""},
+		{"a QEMU to come", fakeQEMU(t, future, fullDevices), testHost(), "pc-q35-14.0", true, ""},
 		{"Debian and RHEL", debian, old, "pc-q35-10.0", false, `QEMU on the other host does not have it; it has pc-q35-rhel9.4.0, pc-q35-rhel9.2.0, pc-q35-rhel8.6.0`},
 	} {
 		h := test.here
-		h.Peer = test.peer.offer()
+		h.Peer = test.peer.capabilities()
 		s := Spec{Name: "web", Protection: Protection{Level: ProtectResume}}.Defaults(h)
 		if s.Machine != test.machine || *s.PVPanic != test.panics || !*s.RNG || !*s.GuestAgent {
 			t.Errorf("%s: %s, pvpanic %v, rng %v, guest agent %v", test.name, s.Machine, *s.PVPanic, *s.RNG, *s.GuestAgent)
@@ -126,7 +126,7 @@ func TestHardwareOfDistributions(t *testing.T) {
 
 // TestUnsupportedHardware checks that hardware which QEMU lacks is rejected by name, and that
 // Defaults does not alter a stored spec.
-func TestHardwareThatIsAskedFor(t *testing.T) {
+func TestUnsupportedHardware(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
 	released := Spec{Name: "web", CPU: "pdp11"}.Defaults(testHost())
 	if again := released.Defaults(h); again.Machine != "pc-q35-7.2" || !*again.PVPanic {
@@ -142,18 +142,18 @@ func TestHardwareThatIsAskedFor(t *testing.T) {
 	if err := os.MkdirAll(l.State, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := checkStart(Request{Spec: released, Layout: l, Host: h}); err == nil || !strings.Contains(err.Error(), "pvpanic-pci") {
+	if err := checkStart(StartRequest{Spec: released, Layout: l, Host: h}); err == nil || !strings.Contains(err.Error(), "pvpanic-pci") {
 		t.Errorf("start: %v", err)
 	}
 }
 
-func TestOffersFollowAnUpgrade(t *testing.T) {
+func TestCapabilitiesFollowAnUpgrade(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
-	if got, err := h.Offers.Now(); err != nil || !slices.Equal(got.CPUs, []string{"Haswell", "qemu64", "max"}) || len(got.Devices) != 5 {
+	if got, err := h.Capabilities.Current(); err != nil || !slices.Equal(got.CPUs, []string{"Haswell", "qemu64", "max"}) || len(got.Devices) != 5 {
 		t.Errorf("%+v, %v", got, err)
 	}
-	writeQEMU(t, h.QEMU, debian13, allOfThem)
-	if got, err := h.Offers.Now(); err != nil || !slices.Equal(got.Machines, []string{"pc-q35-10.0", "pc-q35-9.2", "pc-q35-7.2", "pc-q35-7.0"}) {
+	writeQEMU(t, h.QEMU, debian13, fullDevices)
+	if got, err := h.Capabilities.Current(); err != nil || !slices.Equal(got.Machines, []string{"pc-q35-10.0", "pc-q35-9.2", "pc-q35-7.2", "pc-q35-7.0"}) {
 		t.Errorf("after an upgrade: %+v, %v", got, err)
 	}
 	if err := os.WriteFile(h.QEMU, []byte("#!/bin/sh\nexit 3\n"), 0o755); err != nil {
@@ -162,14 +162,14 @@ func TestOffersFollowAnUpgrade(t *testing.T) {
 	if err := os.Chtimes(h.QEMU, time.Time{}, time.Now().Add(time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := h.Offers.Now(); err == nil || len(got.Machines) > 0 {
+	if got, err := h.Capabilities.Current(); err == nil || len(got.Machines) > 0 {
 		t.Errorf("a QEMU that does not answer: %+v, %v", got, err)
 	}
 }
 
 // TestLocalQEMUCapabilities checks that this host's QEMU supports all default hardware.
-func TestQEMUOffers(t *testing.T) {
-	found, err := realHost(t).Offers.Now()
+func TestLocalQEMUCapabilities(t *testing.T) {
+	found, err := realHost(t).Capabilities.Current()
 	if err != nil || len(found.Devices) != len(allDevices) || !slices.Contains(found.Machines, DefaultMachine) || !slices.Contains(found.CPUs, "qemu64") {
 		t.Errorf("%+v, %v", found, err)
 	}

@@ -18,47 +18,47 @@ import (
 const (
 	// maxBufferedOutput limits the buffered bytes per NIC, about a quarter of a second at 1 Gbit/s.
 	// Excess frames are dropped, which makes the guest's TCP slow down.
-	outputMost = 32 << 20
+	maxBufferedOutput = 32 << 20
 	// maxFrameSize is the largest frame that QEMU passes on, including its header.
-	longest = 128 << 10
+	maxFrameSize = 128 << 10
 	// frameHeaderSize is the size of the prefix of each frame: the frame's length and the length of
 	// the vnet header within it.
-	outputHeader = 8
+	frameHeaderSize = 8
 	// batchWindow is the time within which consecutive frames join the same batch.
-	together = time.Millisecond
+	batchWindow = time.Millisecond
 )
 
 // frameBatch holds frames that were sent at about the same time and belong to the same checkpoint.
-type batch struct {
+type frameBatch struct {
 	frames     []byte
 	checkpoint uint64 // 0 until the next checkpoint is marked
 	since      time.Time
 }
 
 // nicBuffer buffers the output of one NIC.
-type card struct {
+type nicBuffer struct {
 	out, in *net.UnixConn
 	raw     syscall.RawConn // the descriptor of out
-	delays  *delays
-	waits   chan<- time.Time // see OutputBuffer.Pending
+	delays  *delayWindow
+	pending chan<- time.Time // see OutputBuffer.Pending
 
-	mu      sync.Mutex
-	some    *sync.Cond // signalled when released grows or the buffer closes
-	read    []byte     // an incomplete frame
-	held    []batch    // oldest first
-	free    net.Buffers
-	size    int64 // bytes in held and released
-	dropped int64
-	open    bool
-	closed  bool
+	mu          sync.Mutex
+	wake        *sync.Cond   // signalled when released grows or the buffer closes
+	readBuf     []byte       // an incomplete frame
+	held        []frameBatch // oldest first
+	released    net.Buffers
+	size        int64 // bytes in held and released
+	dropped     int64
+	passThrough bool
+	closed      bool
 }
 
-func newCard(ctx context.Context, sockets Sockets, delays *delays, waits chan<- time.Time) (*card, error) {
-	in, err := outputDial(ctx, sockets.In)
+func newNICBuffer(ctx context.Context, sockets redirectorSockets, delays *delayWindow, pending chan<- time.Time) (*nicBuffer, error) {
+	in, err := dialRedirector(ctx, sockets.In)
 	if err != nil {
 		return nil, err
 	}
-	out, err := outputDial(ctx, sockets.Out)
+	out, err := dialRedirector(ctx, sockets.Out)
 	if err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
@@ -66,30 +66,30 @@ func newCard(ctx context.Context, sockets Sockets, delays *delays, waits chan<- 
 	if err != nil {
 		return nil, errors.Join(err, in.Close(), out.Close())
 	}
-	c := &card{out: out, in: in, raw: raw, delays: delays, waits: waits, read: make([]byte, 0, 2*longest)}
-	c.some = sync.NewCond(&c.mu)
+	c := &nicBuffer{out: out, in: in, raw: raw, delays: delays, pending: pending, readBuf: make([]byte, 0, 2*maxFrameSize)}
+	c.wake = sync.NewCond(&c.mu)
 	return c, nil
 }
 
 // receive buffers the NIC's frames until the connection ends.
-func (c *card) receive() error {
-	var why error
+func (c *nicBuffer) receive() error {
+	var readErr error
 	err := c.raw.Read(func(fd uintptr) (ended bool) {
-		why = c.drain(fd)
-		return why != nil
+		readErr = c.drain(fd)
+		return readErr != nil
 	})
-	return errors.Join(why, err)
+	return errors.Join(readErr, err)
 }
 
-var errEnded = errors.New("QEMU has closed the connection")
+var errOutputClosed = errors.New("QEMU has closed the connection")
 
 // drain reads everything that QEMU has written so far. It returns nil when the read would block.
-func (c *card) drain(fd uintptr) error {
+func (c *nicBuffer) drain(fd uintptr) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
 	for {
-		n, err := unix.Read(int(fd), c.read[len(c.read):cap(c.read)])
+		n, err := unix.Read(int(fd), c.readBuf[len(c.readBuf):cap(c.readBuf)])
 		switch {
 		case errors.Is(err, unix.EAGAIN):
 			return nil
@@ -98,89 +98,89 @@ func (c *card) drain(fd uintptr) error {
 		case err != nil:
 			return err
 		case n == 0:
-			return errEnded
+			return errOutputClosed
 		}
-		c.read = c.read[:len(c.read)+n]
-		if err := c.split(now); err != nil {
+		c.readBuf = c.readBuf[:len(c.readBuf)+n]
+		if err := c.splitFrames(now); err != nil {
 			return err
 		}
 	}
 }
 
 // splitFrames moves the complete frames from the read buffer to the held batches.
-func (c *card) split(now time.Time) error {
-	rest := c.read
-	for len(rest) >= outputHeader {
-		size := outputHeader + int64(binary.BigEndian.Uint32(rest))
-		if size > longest {
+func (c *nicBuffer) splitFrames(now time.Time) error {
+	rest := c.readBuf
+	for len(rest) >= frameHeaderSize {
+		size := frameHeaderSize + int64(binary.BigEndian.Uint32(rest))
+		if size > maxFrameSize {
 			return fmt.Errorf("QEMU sends a frame of %d bytes", size)
 		}
 		if int64(len(rest)) < size {
 			break
 		}
-		c.take(whole(rest[:size]), now)
+		c.enqueue(ensureVnetHeader(rest[:size]), now)
 		rest = rest[size:]
 	}
-	c.read = c.read[:copy(c.read, rest)]
+	c.readBuf = c.readBuf[:copy(c.readBuf, rest)]
 	return nil
 }
 
 // ensureVnetHeader prepends a zeroed vnet header to a frame that lacks one, as QEMU's
 // self-announcements do. QEMU still declares a header length for such a frame, and on reinjection
 // would mistake the start of the frame for the header.
-func whole(frame []byte) []byte {
-	own := binary.BigEndian.Uint32(frame[4:])
-	if own == 0 || own > longest || !bytes.HasPrefix(frame[outputHeader:], broadcast) { // no vnet header starts like that
+func ensureVnetHeader(frame []byte) []byte {
+	vnetLen := binary.BigEndian.Uint32(frame[4:])
+	if vnetLen == 0 || vnetLen > maxFrameSize || !bytes.HasPrefix(frame[frameHeaderSize:], broadcastMAC) { // no vnet header starts like that
 		return frame
 	}
-	size := uint32(len(frame) - outputHeader)
-	mended := binary.BigEndian.AppendUint32(make([]byte, 0, len(frame)+int(own)), size+own)
-	mended = append(mended, frame[4:outputHeader]...)
-	return append(append(mended, make([]byte, own)...), frame[outputHeader:]...)
+	size := uint32(len(frame) - frameHeaderSize)
+	fixed := binary.BigEndian.AppendUint32(make([]byte, 0, len(frame)+int(vnetLen)), size+vnetLen)
+	fixed = append(fixed, frame[4:frameHeaderSize]...)
+	return append(append(fixed, make([]byte, vnetLen)...), frame[frameHeaderSize:]...)
 }
 
 // broadcastMAC is the destination address at the start of a broadcast frame.
-var broadcast = bytes.Repeat([]byte{0xff}, 6)
+var broadcastMAC = bytes.Repeat([]byte{0xff}, 6)
 
-func (c *card) take(frame []byte, now time.Time) {
-	if c.size+int64(len(frame)) > outputMost {
+func (c *nicBuffer) enqueue(frame []byte, now time.Time) {
+	if c.size+int64(len(frame)) > maxBufferedOutput {
 		c.dropped += int64(len(frame))
 		return
 	}
 	c.size += int64(len(frame))
-	if last := len(c.held) - 1; last >= 0 && c.held[last].checkpoint == 0 && now.Sub(c.held[last].since) < together {
+	if last := len(c.held) - 1; last >= 0 && c.held[last].checkpoint == 0 && now.Sub(c.held[last].since) < batchWindow {
 		c.held[last].frames = append(c.held[last].frames, frame...)
 	} else {
-		c.held = append(c.held, batch{frames: append([]byte(nil), frame...), since: now})
+		c.held = append(c.held, frameBatch{frames: append([]byte(nil), frame...), since: now})
 	}
-	if c.open {
-		c.let(len(c.held))
+	if c.passThrough {
+		c.releaseBatches(len(c.held))
 		return
 	}
 	select {
-	case c.waits <- now:
+	case c.pending <- now:
 	default: // a notification is already pending
 	}
 }
 
 // releaseBatches queues the first n batches for sending. The caller holds c.mu.
-func (c *card) let(n int) {
+func (c *nicBuffer) releaseBatches(n int) {
 	if n == 0 {
 		return
 	}
 	now := time.Now()
 	for _, b := range c.held[:n] {
-		c.free = append(c.free, b.frames)
+		c.released = append(c.released, b.frames)
 		c.delays.add(now.Sub(b.since))
 	}
 	c.held = slices.Delete(c.held, 0, n) // also drops the references to the frames
-	c.some.Signal()
+	c.wake.Signal()
 }
 
 // mark assigns all unassigned frames to checkpoint n. The guest is paused, so QEMU has already
 // written them all. Read errors are ignored here: receive reports a lost connection, and no frame
 // leaves early.
-func (c *card) mark(n uint64) {
+func (c *nicBuffer) mark(n uint64) {
 	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -189,33 +189,33 @@ func (c *card) mark(n uint64) {
 	}
 }
 
-func (c *card) release(n uint64) {
+func (c *nicBuffer) release(n uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	free := 0
-	for free < len(c.held) && c.held[free].checkpoint != 0 && c.held[free].checkpoint <= n {
-		free++
+	count := 0
+	for count < len(c.held) && c.held[count].checkpoint != 0 && c.held[count].checkpoint <= n {
+		count++
 	}
-	c.let(free)
+	c.releaseBatches(count)
 }
 
-func (c *card) setOpen(open bool) {
+func (c *nicBuffer) setPassThrough(enabled bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.open = open; open {
-		c.let(len(c.held))
+	if c.passThrough = enabled; enabled {
+		c.releaseBatches(len(c.held))
 	}
 }
 
 // send writes released frames back to QEMU until the buffer is closed.
-func (c *card) send() error {
+func (c *nicBuffer) send() error {
 	for {
 		c.mu.Lock()
-		for len(c.free) == 0 && !c.closed {
-			c.some.Wait()
+		for len(c.released) == 0 && !c.closed {
+			c.wake.Wait()
 		}
-		frames := c.free
-		c.free = nil
+		frames := c.released
+		c.released = nil
 		closed := c.closed
 		c.mu.Unlock()
 		if closed {
@@ -232,9 +232,9 @@ func (c *card) send() error {
 }
 
 // isEmpty reports whether QEMU has read back every frame that the NIC has sent.
-func (c *card) empty() bool {
+func (c *nicBuffer) isEmpty() bool {
 	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
-	if held, _ := c.waiting(); held > 0 {
+	if held, _ := c.stats(); held > 0 {
 		return false
 	}
 	unread := 0
@@ -244,16 +244,16 @@ func (c *card) empty() bool {
 	return unread == 0
 }
 
-func (c *card) waiting() (held, dropped int64) {
+func (c *nicBuffer) stats() (held, dropped int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.size, c.dropped
 }
 
-func (c *card) close() {
+func (c *nicBuffer) close() {
 	c.mu.Lock()
 	c.closed = true
-	c.some.Signal()
+	c.wake.Signal()
 	c.mu.Unlock()
 	_ = c.out.Close()
 	_ = c.in.Close()

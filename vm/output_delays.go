@@ -7,33 +7,33 @@ import (
 )
 
 // delayWindow is a ring buffer of the most recent buffering delays.
-type delays struct {
-	mu   sync.Mutex
-	last [1000]time.Duration
-	n    int
+type delayWindow struct {
+	mu      sync.Mutex
+	samples [1000]time.Duration
+	n       int
 }
 
-func (d *delays) add(t time.Duration) {
+func (d *delayWindow) add(t time.Duration) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.last[d.n%len(d.last)] = t
+	d.samples[d.n%len(d.samples)] = t
 	d.n++
 }
 
 // reset discards the samples, for when they no longer predict future delays.
-func (d *delays) forget() {
+func (d *delayWindow) reset() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.n = 0
 }
 
-func (d *delays) quantiles() (median, p99 time.Duration) {
+func (d *delayWindow) quantiles() (median, p99 time.Duration) {
 	d.mu.Lock()
-	known := slices.Clone(d.last[:min(d.n, len(d.last))])
+	sorted := slices.Clone(d.samples[:min(d.n, len(d.samples))])
 	d.mu.Unlock()
-	if len(known) == 0 {
+	if len(sorted) == 0 {
 		return 0, 0
 	}
-	slices.Sort(known)
-	return known[len(known)/2], known[len(known)*99/100]
+	slices.Sort(sorted)
+	return sorted[len(sorted)/2], sorted[len(sorted)*99/100]
 }

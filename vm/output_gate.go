@@ -11,40 +11,40 @@ import (
 
 // redirectorSockets holds the sockets on which QEMU listens for one NIC. QEMU writes the NIC's
 // outgoing frames to Out and reads released frames from In.
-type Sockets struct{ Out, In string }
+type redirectorSockets struct{ Out, In string }
 
 // OutputBuffer holds a guest's outgoing frames until their checkpoint is released. A new
 // OutputBuffer is buffering.
-type Gate struct {
-	cards  []*card
-	delays delays
-	work   sync.WaitGroup
-	once   sync.Once
-	waits  chan time.Time // arrival time of the first frame without a checkpoint
-	broken chan struct{}  // closed when a NIC's connection is lost
-	why    error          // the reason for broken
+type OutputBuffer struct {
+	nics    []*nicBuffer
+	delays  delayWindow
+	workers sync.WaitGroup
+	once    sync.Once
+	pending chan time.Time // arrival time of the first frame without a checkpoint
+	broken  chan struct{}  // closed when a NIC's connection is lost
+	err     error          // the reason for broken
 }
 
 // connectOutputBuffer connects to the redirector sockets of a guest's NICs and starts buffering.
-func Join(ctx context.Context, cards []Sockets) (*Gate, error) {
-	g := &Gate{broken: make(chan struct{}), waits: make(chan time.Time, 1)}
-	for i, sockets := range cards {
-		c, err := newCard(ctx, sockets, &g.delays, g.waits)
+func connectOutputBuffer(ctx context.Context, nics []redirectorSockets) (*OutputBuffer, error) {
+	g := &OutputBuffer{broken: make(chan struct{}), pending: make(chan time.Time, 1)}
+	for i, sockets := range nics {
+		c, err := newNICBuffer(ctx, sockets, &g.delays, g.pending)
 		if err != nil {
 			return nil, errors.Join(fmt.Errorf("hold the output of network card %d: %w", i, err), g.Close())
 		}
-		g.cards = append(g.cards, c)
-		g.work.Go(func() { g.lost(c.receive()) })
-		g.work.Go(func() { g.lost(c.send()) })
+		g.nics = append(g.nics, c)
+		g.workers.Go(func() { g.fail(c.receive()) })
+		g.workers.Go(func() { g.fail(c.send()) })
 	}
 	return g, nil
 }
 
 // redirectorDialTimeout is how long QEMU may take to accept a connection.
-const dialBound = 2 * time.Second
+const redirectorDialTimeout = 2 * time.Second
 
-func outputDial(ctx context.Context, path string) (*net.UnixConn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialBound)
+func dialRedirector(ctx context.Context, path string) (*net.UnixConn, error) {
+	ctx, cancel := context.WithTimeout(ctx, redirectorDialTimeout)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if err != nil {
@@ -53,54 +53,54 @@ func outputDial(ctx context.Context, path string) (*net.UnixConn, error) {
 	return conn.(*net.UnixConn), nil
 }
 
-func (g *Gate) lost(err error) {
+func (g *OutputBuffer) fail(err error) {
 	g.once.Do(func() {
-		g.why = err
+		g.err = err
 		close(g.broken)
 	})
 }
 
 // Broken returns a channel that is closed when a connection to QEMU is lost or the buffer is
 // closed.
-func (g *Gate) Broken() <-chan struct{} { return g.broken }
+func (g *OutputBuffer) Broken() <-chan struct{} { return g.broken }
 
 // Mark assigns all frames sent since the previous Mark to checkpoint n. The guest must be paused
 // for that checkpoint.
-func (g *Gate) Mark(n uint64) {
-	for _, c := range g.cards {
+func (g *OutputBuffer) Mark(n uint64) {
+	for _, c := range g.nics {
 		c.mark(n)
 	}
 	select {
-	case <-g.waits:
+	case <-g.pending:
 	default:
 	}
 }
 
 // Pending returns a channel that delivers the arrival time of the first frame buffered since the
 // last Mark.
-func (g *Gate) Waits() <-chan time.Time { return g.waits }
+func (g *OutputBuffer) Pending() <-chan time.Time { return g.pending }
 
 // Release sends the frames of checkpoint n and all earlier checkpoints.
-func (g *Gate) Release(n uint64) {
-	for _, c := range g.cards {
+func (g *OutputBuffer) Release(n uint64) {
+	for _, c := range g.nics {
 		c.release(n)
 	}
 }
 
 // PassThrough sends all buffered frames and stops buffering. Call it only while no failover can
 // roll the guest back.
-func (g *Gate) Open() {
-	for _, c := range g.cards {
-		c.setOpen(true)
+func (g *OutputBuffer) PassThrough() {
+	for _, c := range g.nics {
+		c.setPassThrough(true)
 	}
 }
 
 // Flush calls PassThrough and waits until QEMU has read all frames, a connection is lost or ctx
 // ends.
-func (g *Gate) Flush(ctx context.Context) {
-	g.Open()
-	for _, c := range g.cards {
-		for !c.empty() {
+func (g *OutputBuffer) Flush(ctx context.Context) {
+	g.PassThrough()
+	for _, c := range g.nics {
+		for !c.isEmpty() {
 			select {
 			case <-ctx.Done():
 				return
@@ -114,33 +114,33 @@ func (g *Gate) Flush(ctx context.Context) {
 
 // Hold resumes buffering. The next checkpoint that a failover may use must be taken after this
 // call.
-func (g *Gate) Hold() {
-	g.delays.forget()
-	for _, c := range g.cards {
-		c.setOpen(false)
+func (g *OutputBuffer) Hold() {
+	g.delays.reset()
+	for _, c := range g.nics {
+		c.setPassThrough(false)
 	}
 }
 
 // Stats returns the bytes currently buffered and the total bytes dropped because the buffer was
 // full.
-func (g *Gate) Held() (held, dropped int64) {
-	for _, c := range g.cards {
-		h, d := c.waiting()
+func (g *OutputBuffer) Stats() (held, dropped int64) {
+	for _, c := range g.nics {
+		h, d := c.stats()
 		held, dropped = held+h, dropped+d
 	}
 	return held, dropped
 }
 
 // Delay returns the median and the 99th percentile of recent buffering delays.
-func (g *Gate) Delay() (median, p99 time.Duration) { return g.delays.quantiles() }
+func (g *OutputBuffer) Delay() (median, p99 time.Duration) { return g.delays.quantiles() }
 
 // Close drops the buffered frames. QEMU also drops all later frames for as long as its filters are
 // installed.
-func (g *Gate) Close() error {
-	for _, c := range g.cards {
+func (g *OutputBuffer) Close() error {
+	for _, c := range g.nics {
 		c.close()
 	}
-	g.work.Wait()
-	g.lost(net.ErrClosed) // without NICs, no connection would report the close
+	g.workers.Wait()
+	g.fail(net.ErrClosed) // without NICs, no connection would report the close
 	return nil
 }

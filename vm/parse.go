@@ -7,39 +7,39 @@ import (
 	"vmctl/vm/parse"
 )
 
-const maxSpec = parse.MostFile
+const maxSpecSize = parse.MaxFileSize
 
 // ParseSpec parses a spec file, which must be a single YAML document without unknown fields. It
 // neither fills in defaults nor checks values; see Defaults and Validate. The error is a *SpecError
 // that lists every problem with its line number.
 func ParseSpec(data []byte) (Spec, error) {
 	var s Spec
-	if len(data) > maxSpec {
-		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpec))}}
+	if len(data) > maxSpecSize {
+		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpecSize))}}
 	}
-	data = parse.UTF8(data)
-	if err := parse.Read(data, &s, words); err != nil {
+	data = parse.NormalizeText(data)
+	if err := parse.Decode(data, &s, specTerms); err != nil {
 		return Spec{}, parseError(s.Name, err)
 	}
-	if problems := zeroes(data); problems != nil {
+	if problems := zeroValueProblems(data); problems != nil {
 		return Spec{}, &SpecError{Name: s.Name, Problems: problems}
 	}
 	return s, nil
 }
 
-// specTerms holds the user-facing names of a spec's parts for parse errors. Parts and Kinds are
+// specTerms holds the user-facing names of a spec's parts for parse errors. Both maps are
 // keyed by Go type name.
-var words = parse.Words{
-	Parts: map[string]string{
+var specTerms = parse.Hints{
+	StructNames: map[string]string{
 		"Spec": "a guest", "Disk": "a disk", "NIC": "a nic", "Drive": "a cdrom", "Limits": "limits", "Protection": "protection", "Restart": "restart", "Recovery": "recovery", "CloudInit": "cloud_init",
 	},
-	Kinds: map[string]string{
+	Expected: map[string]string{
 		"vm.Spec": "a guest (name: NAME and so on)", "vm.Protection": "a mapping (level: resume and so on)", "vm.Restart": "a mapping (policy: always and so on)",
 		"vm.Recovery": "a mapping (action: resume and so on)", "[]vm.Disk": "a list of disks", "vm.Disk": "a disk (size: 10G and so on)",
-		"limits.Limits": "a mapping (cpu: 1.5 and so on)", "[]cdrom.Drive": "a list of CD drives", "cdrom.Drive": "a CD drive (image: FILE)",
-		"seed.CloudInit": "a mapping (user: NAME and so on)", "[]vm.NIC": "a list of network cards", "vm.NIC": "a network card (bridge: br0 and so on)",
+		"vm.Limits": "a mapping (cpu: 1.5 and so on)", "[]vm.Drive": "a list of CD drives", "vm.Drive": "a CD drive (image: FILE)",
+		"cloudinit.CloudInit": "a mapping (user: NAME and so on)", "[]vm.NIC": "a list of network cards", "vm.NIC": "a network card (bridge: br0 and so on)",
 	},
-	Else: map[string]string{
+	Synonyms: map[string]string{
 		"ram": "memory", "mem": "memory", "vcpus": "cpus", "smp": "cpus", "cores": "cpus", "image": "disks: [{image: FILE}]", "size": "disks: [{size: SIZE}]",
 		"network": "nics: [{bridge: BRIDGE}]", "net": "nics: [{bridge: BRIDGE}]", "bridge": "nics: [{bridge: BRIDGE}]", "cmdline": "append",
 		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // a host-wide setting

@@ -55,7 +55,7 @@ type Network interface {
 	Remove(tap string) error
 	CheckTap(tap string) error
 	CheckBridge(bridge string) error
-	SetLink(tap string, to network.Link) error
+	SetLink(tap string, to network.LinkState) error
 	Rejoin(tap, bridge string) (joined bool, err error)
 }
 
@@ -75,8 +75,8 @@ type Platform struct {
 	JailPaths []string
 	// DirtyPageMode returns the dirty page tracking mode for new QEMU processes, or the reason why
 	// tracking is unavailable. If it is nil, tracking is disabled.
-	Tracking func() (uffd.Mode, error)
-	Log      *slog.Logger
+	DirtyPageMode func() (uffd.Mode, error)
+	Log           *slog.Logger
 }
 
 // NewPlatform returns the Platform of this host. launcher starts each guard by running program, the
@@ -97,10 +97,10 @@ func NewPlatform(program string, launcher guard.Launcher, log *slog.Logger) Plat
 			}
 			return client, nil
 		},
-		Network:  hostNetwork{},
-		KVM:      "/dev/kvm",
-		Tracking: uffd.Supported,
-		Log:      log,
+		Network:       hostNetwork{},
+		KVM:           "/dev/kvm",
+		DirtyPageMode: uffd.SupportedMode,
+		Log:           log,
 	}
 }
 
@@ -108,14 +108,16 @@ func NewPlatform(program string, launcher guard.Launcher, log *slog.Logger) Plat
 type hostNetwork struct{}
 
 func (hostNetwork) Attach(tap, bridge, mac string, queues int) error {
-	return network.Attach(tap, bridge, mac, queues)
+	return network.AttachTap(tap, bridge, mac, queues)
 }
 
-func (hostNetwork) Remove(tap string) error                   { return network.Remove(tap) }
-func (hostNetwork) CheckTap(tap string) error                 { return network.CheckTap(tap) }
-func (hostNetwork) CheckBridge(bridge string) error           { return network.CheckBridge(bridge) }
-func (hostNetwork) SetLink(tap string, to network.Link) error { return network.SetLink(tap, to) }
+func (hostNetwork) Remove(tap string) error                        { return network.RemoveTap(tap) }
+func (hostNetwork) CheckTap(tap string) error                      { return network.CheckTap(tap) }
+func (hostNetwork) CheckBridge(bridge string) error                { return network.CheckBridge(bridge) }
+func (hostNetwork) SetLink(tap string, to network.LinkState) error { return network.SetLink(tap, to) }
 
-func (hostNetwork) Rejoin(tap, bridge string) (bool, error) { return network.Rejoin(tap, bridge) }
+func (hostNetwork) Rejoin(tap, bridge string) (bool, error) { return network.ReattachTap(tap, bridge) }
 
-func (hostNetwork) Restrict(tap string, user int, r network.Rules) error { return r.Begin(tap, user) }
+func (hostNetwork) Restrict(tap string, user int, r network.Rules) error {
+	return r.PrepareTap(tap, user)
+}

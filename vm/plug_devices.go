@@ -7,21 +7,21 @@ import (
 	"strings"
 )
 
-type plugObject = map[string]any
+type hotplugArgs = map[string]any
 
 // hotplugDevice describes a disk, NIC or vCPU in the form that QMP needs to add or remove it.
-type plugDevice struct {
+type hotplugDevice struct {
 	id, name  string // QEMU's device ID, and a name for messages
 	removable bool
-	words     plugObject
-	backends  []plugObject // lowest node first
+	args      hotplugArgs
+	backends  []hotplugArgs // lowest node first
 	nic       NIC
 	tap       string
 	queues    int // number of tap queues
 }
 
-func find(list []plugDevice, id string) *plugDevice {
-	if i := slices.IndexFunc(list, func(d plugDevice) bool { return d.id == id }); i >= 0 {
+func findDevice(list []hotplugDevice, id string) *hotplugDevice {
+	if i := slices.IndexFunc(list, func(d hotplugDevice) bool { return d.id == id }); i >= 0 {
 		return &list[i]
 	}
 	return nil
@@ -29,28 +29,28 @@ func find(list []plugDevice, id string) *plugDevice {
 
 // hotplugDevices extracts the disks, NICs and vCPUs from the spec's command line, where each device
 // follows its backends.
-func devicesOf(s Spec, l Layout, o Options) (list []plugDevice) {
-	known := map[any]plugDevice{}
+func hotplugDevices(s Spec, l Layout, o Options) (list []hotplugDevice) {
+	known := map[any]hotplugDevice{}
 	for i, d := range s.Disks {
-		known[fmt.Sprint("vd", s.DiskNumber(i))] = plugDevice{name: "disk " + d.Name, removable: d.Removable}
+		known[fmt.Sprint("vd", s.DiskNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}
 	}
 	for i, n := range s.NICs {
-		known[fmt.Sprint("net", s.NICNumber(i))] = plugDevice{name: "card " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
+		known[fmt.Sprint("net", s.NICNumber(i))] = hotplugDevice{name: "card " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
 	}
 	for i := range s.CPUs {
-		known[fmt.Sprint("cpu", i)] = plugDevice{name: fmt.Sprint("CPU ", i), removable: true}
+		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}
 	}
-	var backends []plugObject
+	var backends []hotplugArgs
 	line := Cmdline(s, l, Host{}, o)
 	for i, flag := range line[:len(line)-1] {
 		switch flag {
 		case "-blockdev", "-netdev":
-			backends = append(backends, plugParse(line[i+1], "type"))
+			backends = append(backends, parseQEMUOptions(line[i+1], "type"))
 		case "-device":
-			words := plugParse(line[i+1], "driver")
-			delete(words, "bootindex") // not in the device state, and another device may have the index
-			if d, ok := known[words["id"]]; ok {
-				d.id, d.words, d.backends = fmt.Sprint(words["id"]), words, backends
+			args := parseQEMUOptions(line[i+1], "driver")
+			delete(args, "bootindex") // not in the device state, and another device may have the index
+			if d, ok := known[args["id"]]; ok {
+				d.id, d.args, d.backends = fmt.Sprint(args["id"]), args, backends
 				list = append(list, d)
 			}
 			backends = nil
@@ -63,21 +63,21 @@ func devicesOf(s Spec, l Layout, o Options) (list []plugDevice) {
 
 // parseQEMUOptions converts a command line option string to QMP arguments with the proper types.
 // impliedKey is the key of a value that is given without one.
-func plugParse(options, first string) plugObject {
-	words := plugObject{}
+func parseQEMUOptions(options, impliedKey string) hotplugArgs {
+	args := hotplugArgs{}
 	for option := range strings.SplitSeq(strings.ReplaceAll(options, ",,", "\x00"), ",") {
 		key, value, ok := strings.Cut(strings.ReplaceAll(option, "\x00", ","), "=")
 		switch {
 		case !ok:
-			words[first] = key
+			args[impliedKey] = key
 		case strings.HasPrefix(key, "cache."): // these match QEMU's defaults
 		case key == "vhost" || key == "mq" || key == "queue_reset" || strings.Contains(key, "_uso"):
-			words[key] = value == "on"
+			args[key] = value == "on"
 		case key == "num-queues" || key == "queues" || key == "vectors" || strings.HasSuffix(key, "-id"):
-			words[key] = json.Number(value)
+			args[key] = json.Number(value)
 		default:
-			words[key] = value
+			args[key] = value
 		}
 	}
-	return words
+	return args
 }

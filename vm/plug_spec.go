@@ -11,18 +11,18 @@ import (
 
 // WithCreationDefaults applies the defaults that only new guests get: hotplug support and MAC
 // anti-spoofing filters. Values set by the user are preserved.
-func Equip(s Spec) Spec {
+func WithCreationDefaults(s Spec) Spec {
 	s.Hotplug = cmp.Or(s.Hotplug, new(true))
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {
-		s.NICs[i] = Filtered(n)
+		s.NICs[i] = WithDefaultFilter(n)
 	}
 	return s
 }
 
 // WithDefaultFilter enables the MAC filter on a bridge or network NIC that has no filter setting,
 // if the host supports filtering.
-func Filtered(n NIC) NIC {
+func WithDefaultFilter(n NIC) NIC {
 	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanFilter() {
 		n.Filter = network.FilterMAC
 	}
@@ -31,10 +31,10 @@ func Filtered(n NIC) NIC {
 
 // WithExplicitFilters sets Filter to "off" on unfiltered bridge NICs of a guest with hotplug, so
 // that a guest created from the returned spec does not get the default filter.
-func Spelled(s Spec) Spec {
+func WithExplicitFilters(s Spec) Spec {
 	s.NICs = slices.Clone(s.NICs)
 	for i, n := range s.NICs {
-		if s.Plugs() && n.Type == NICBridge && n.Filter == "" && len(n.IP) == 0 {
+		if s.HasHotplug() && n.Type == NICBridge && n.Filter == "" && len(n.IP) == 0 {
 			s.NICs[i].Filter = network.FilterOff
 		}
 	}
@@ -44,7 +44,7 @@ func Spelled(s Spec) Spec {
 // InheritNICSettings returns to with each replacement NIC inheriting the slot, removability and
 // filter of the NIC at the same index in from, unless it sets its own. Added NICs get the default
 // filter if the guest has hotplug.
-func Inherit(from, to Spec) Spec {
+func InheritNICSettings(from, to Spec) Spec {
 	if reflect.DeepEqual(from.NICs, to.NICs) {
 		return to
 	}
@@ -53,12 +53,12 @@ func Inherit(from, to Spec) Spec {
 		switch n := &to.NICs[i]; {
 		case n.Bridge+n.Network == "":
 		case i < len(from.NICs) && from.NICs[i].Type == NICBridge:
-			was := from.NICs[i]
-			if n.Filter, n.Removable = cmp.Or(n.Filter, was.Filter), n.Removable || was.Removable && to.Plugs(); len(to.NICs) <= len(from.NICs) {
-				n.Slot = cmp.Or(n.Slot, was.Slot)
+			old := from.NICs[i]
+			if n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && to.HasHotplug(); len(to.NICs) <= len(from.NICs) {
+				n.Slot = cmp.Or(n.Slot, old.Slot)
 			}
-		case to.Plugs():
-			*n = Filtered(*n)
+		case to.HasHotplug():
+			*n = WithDefaultFilter(*n)
 		}
 	}
 	return to
@@ -68,7 +68,7 @@ func Inherit(from, to Spec) Spec {
 // bus and removability.
 func SameFiles(a, b Spec) bool {
 	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b Disk) bool {
-		if !a.OnBoard() && !b.OnBoard() {
+		if !a.IsInternal() && !b.IsInternal() {
 			a.Bus, a.Removable = b.Bus, b.Removable
 		}
 		return a == b
@@ -77,10 +77,10 @@ func SameFiles(a, b Spec) bool {
 
 // editSlotted removes the i-th element of list, unless i is -1, and appends more. Existing elements
 // keep their slots, and new ones without a slot get the lowest free slot.
-func edit[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
+func editSlotted[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
 	var taken []int
-	for at, one := range slices.Concat(list, more) {
-		n := slot(&one)
+	for at, item := range slices.Concat(list, more) {
+		n := slot(&item)
 		switch {
 		case at == i:
 			continue
@@ -94,55 +94,55 @@ func edit[T any](list []T, slot func(*T) *int, i int, more ...T) (edited []T) {
 		if taken = append(taken, *n); *n == len(edited)+1 {
 			*n = 0
 		}
-		edited = append(edited, one)
+		edited = append(edited, item)
 	}
 	return edited
 }
 
 // EditDisks returns the spec without its i-th disk, unless i is -1, and with more appended.
-func Disks(s Spec, i int, more ...Disk) Spec {
+func EditDisks(s Spec, i int, more ...Disk) Spec {
 	if i >= 0 {
 		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[i].Name })
 	}
-	s.Disks = edit(s.Disks, func(d *Disk) *int { return &d.Slot }, i, more...)
+	s.Disks = editSlotted(s.Disks, func(d *Disk) *int { return &d.Slot }, i, more...)
 	return s
 }
 
 // EditNICs returns the spec without its i-th NIC, unless i is -1, and with more appended.
-func NICs(s Spec, i int, more ...NIC) Spec {
+func EditNICs(s Spec, i int, more ...NIC) Spec {
 	if i >= 0 {
-		s.CloudInit = s.CloudInit.WithoutCard(i)
+		s.CloudInit = s.CloudInit.WithoutNIC(i)
 	}
-	s.NICs = edit(s.NICs, func(n *NIC) *int { return &n.Slot }, i, more...)
+	s.NICs = editSlotted(s.NICs, func(n *NIC) *int { return &n.Slot }, i, more...)
 	return s
 }
 
 // RestartReason returns why a running guest cannot be changed from one spec to the other, or "" if
 // it can.
-func NeedsRestart(from, to Spec) string {
-	const again = "while it is stopped"
+func RestartReason(from, to Spec) string {
+	const whileStopped = "while it is stopped"
 	switch {
 	case from.UsesVhost() && to.Protection.Level == ProtectFT:
-		return "vhost-net bypasses the output buffering of ft, so it can get that protection only " + again
+		return "vhost-net bypasses the output buffering of ft, so it can get that protection only " + whileStopped
 	case !reflect.DeepEqual(from.Vhost, to.Vhost) || from.Queues != to.Queues:
-		return "vhost-net and the number of its queues can change only " + again
+		return "vhost-net and the number of its queues can change only " + whileStopped
 	case from.CPUs != to.CPUs && from.MaxCPUs == 0:
-		return "without --max-cpus the number of its CPUs can change only " + again
+		return "without --max-cpus the number of its CPUs can change only " + whileStopped
 	case from.CPUs > to.CPUs && from.Accel != AccelKVM:
-		return "QEMU crashes when it loses an emulated CPU, so their number can fall only " + again
+		return "QEMU crashes when it loses an emulated CPU, so their number can fall only " + whileStopped
 	case from.Memory != to.Memory && from.MaxMemory == 0:
-		return "without --max-memory its memory can change only " + again
-	case !from.Plugs() && (len(from.Disks) != len(to.Disks) || len(from.NICs) != len(to.NICs)):
-		return "without --hotplug its disks and cards can change only " + again
+		return "without --max-memory its memory can change only " + whileStopped
+	case !from.HasHotplug() && (len(from.Disks) != len(to.Disks) || len(from.NICs) != len(to.NICs)):
+		return "without --hotplug its disks and cards can change only " + whileStopped
 	}
-	had, wanted := devicesOf(from, Layout{}, Options{}), devicesOf(to, Layout{}, Options{})
+	had, wanted := hotplugDevices(from, Layout{}, Options{}), hotplugDevices(to, Layout{}, Options{})
 	for _, d := range slices.Concat(had, wanted) {
-		a, b := find(had, d.id), find(wanted, d.id)
+		a, b := findDevice(had, d.id), findDevice(wanted, d.id)
 		switch {
 		case (a == nil || b == nil) && !d.removable:
-			return fmt.Sprintf("%s is not removable (that takes removable=true, and bus virtio or a bridge), and can come or go only %s", d.name, again)
-		case a != nil && b != nil && !reflect.DeepEqual([]any{a.words, a.backends, a.nic.Bridge}, []any{b.words, b.backends, b.nic.Bridge}):
-			return fmt.Sprintf("%s can change in this way only %s", d.name, again)
+			return fmt.Sprintf("%s is not removable (that takes removable=true, and bus virtio or a bridge), and can come or go only %s", d.name, whileStopped)
+		case a != nil && b != nil && !reflect.DeepEqual([]any{a.args, a.backends, a.nic.Bridge}, []any{b.args, b.backends, b.nic.Bridge}):
+			return fmt.Sprintf("%s can change in this way only %s", d.name, whileStopped)
 		}
 	}
 	if len(to.Disks) < len(from.Disks) {
@@ -150,7 +150,7 @@ func NeedsRestart(from, to Spec) string {
 	}
 	to.CPUs, to.Memory, to.Disks, to.NICs = from.CPUs, from.Memory, from.Disks, from.NICs
 	if !slices.Equal(Cmdline(from, Layout{}, Host{}, Options{}), Cmdline(to, Layout{}, Host{}, Options{})) {
-		return "this part of its hardware can change only " + again
+		return "this part of its hardware can change only " + whileStopped
 	}
 	return ""
 }

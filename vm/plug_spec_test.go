@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/cloudinit"
 )
 
-func plugRunning() Spec {
+func hotplugTestSpec() Spec {
 	return Spec{
 		Name: "web", UUID: "1b4e28ba-2fa1-11d2-883f-0016d3cca427", CPU: "qemu64", CPUs: 2, Memory: 128 * MiB, Accel: AccelKVM, Hotplug: new(true),
 		Disks: []Disk{{Name: "system", Format: "raw", Bus: BusVirtio}},
@@ -19,71 +19,71 @@ func plugRunning() Spec {
 
 // TestDisksKeepTheirSlots checks that a disk's slot survives adding and removing other disks. A
 // peer must be able to build the same machine from the spec alone.
-func TestDisksKeepTheirPlaces(t *testing.T) {
-	random, s, places := rand.New(rand.NewPCG(1, 2)), plugRunning(), map[string]int{"system": 0}
+func TestDisksKeepTheirSlots(t *testing.T) {
+	random, s, slots := rand.New(rand.NewPCG(1, 2)), hotplugTestSpec(), map[string]int{"system": 0}
 	for n := range 500 {
 		was := s
 		if len(s.Disks) == 12 || len(s.Disks) > 1 && random.IntN(2) == 0 {
-			s = Disks(s, 1+random.IntN(len(s.Disks)-1))
+			s = EditDisks(s, 1+random.IntN(len(s.Disks)-1))
 		} else {
-			s = Disks(s, -1, Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: BusVirtio, Removable: true})
-			places[fmt.Sprint("d", n)] = s.DiskNumber(len(s.Disks) - 1)
+			s = EditDisks(s, -1, Disk{Name: fmt.Sprint("d", n), Format: "raw", Bus: BusVirtio, Removable: true})
+			slots[fmt.Sprint("d", n)] = s.DiskNumber(len(s.Disks) - 1)
 		}
 		taken := map[int]bool{}
 		for i, d := range s.Disks {
 			at := s.DiskNumber(i)
-			if at != places[d.Name] || taken[at] || at >= 12 {
-				t.Fatalf("step %d: %s is at %d, and was at %d: %+v", n, d.Name, at, places[d.Name], s.Disks)
+			if at != slots[d.Name] || taken[at] || at >= 12 {
+				t.Fatalf("step %d: %s is at %d, and was at %d: %+v", n, d.Name, at, slots[d.Name], s.Disks)
 			}
 			taken[at] = true
 		}
-		if why := NeedsRestart(was, s); why != "" {
+		if why := RestartReason(was, s); why != "" {
 			t.Fatalf("step %d: %s", n, why)
 		}
 	}
 }
 
-func TestNeedsRestart(t *testing.T) {
-	roomy := func(s *Spec) { s.MaxCPUs, s.MaxMemory = 4, 256*MiB }
+func TestRestartReason(t *testing.T) {
+	withMaxima := func(s *Spec) { s.MaxCPUs, s.MaxMemory = 4, 256*MiB }
 	for _, test := range []struct {
 		want       string
 		is, become func(*Spec)
 	}{
-		{"", roomy, func(s *Spec) { s.CPUs, s.Memory = 4, 192*MiB }},
-		{"", roomy, func(s *Spec) { s.CPUs = 1 }},
+		{"", withMaxima, func(s *Spec) { s.CPUs, s.Memory = 4, 192*MiB }},
+		{"", withMaxima, func(s *Spec) { s.CPUs = 1 }},
 		{"--max-cpus", nil, func(s *Spec) { s.CPUs = 4 }},
 		{"--max-memory", nil, func(s *Spec) { s.Memory *= 2 }},
-		{"emulated CPU", func(s *Spec) { roomy(s); s.Accel = AccelTCG }, func(s *Spec) { s.CPUs = 1 }},
+		{"emulated CPU", func(s *Spec) { withMaxima(s); s.Accel = AccelTCG }, func(s *Spec) { s.CPUs = 1 }},
 		{"--hotplug", func(s *Spec) { s.Hotplug = nil }, func(s *Spec) { s.NICs = nil }},
-		{"disk system is not removable", nil, func(s *Spec) { *s = Disks(*s, 0) }},
+		{"disk system is not removable", nil, func(s *Spec) { *s = EditDisks(*s, 0) }},
 		{"can change in this way only", nil, func(s *Spec) { s.NICs = []NIC{{Type: NICBridge, Bridge: "br1", MAC: s.NICs[0].MAC}} }},
 		{"this part of its hardware", nil, func(s *Spec) { s.CPU = "max" }},
 	} {
-		from := plugRunning()
+		from := hotplugTestSpec()
 		if test.is != nil {
 			test.is(&from)
 		}
 		to := from
 		test.become(&to)
-		if got := NeedsRestart(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
+		if got := RestartReason(from, to); !strings.Contains(got, test.want) || (got == "") != (test.want == "") {
 			t.Errorf("%q, want %q", got, test.want)
 		}
 	}
 }
 
-func TestCardTakesItsAddressAlong(t *testing.T) {
-	s := NICs(plugRunning(), -1, NIC{Network: "back"})
+func TestRemovingNICRemovesItsAddress(t *testing.T) {
+	s := EditNICs(hotplugTestSpec(), -1, NIC{Network: "back"})
 	s.CloudInit = &cloudinit.CloudInit{IP: []string{"10.0.0.5/24", "10.1.0.5/24"}, Gateway: "10.0.0.1"}
-	if c := NICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
+	if c := EditNICs(s, 0).CloudInit; fmt.Sprint(c.IP) != "[10.1.0.5/24]" || c.Gateway != "" {
 		t.Errorf("without the first: %+v", c)
 	}
-	if c := NICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
+	if c := EditNICs(s, 1).CloudInit; fmt.Sprint(c.IP) != "[10.0.0.5/24]" || c.Gateway != "10.0.0.1" {
 		t.Errorf("without the second: %+v", c)
 	}
 }
 
-func TestGuestOfASpelledSpecHasNoNewFilter(t *testing.T) {
-	if got := Equip(Spelled(plugRunning())).NICs[0].Filter; got != "off" {
+func TestExplicitFiltersSuppressTheDefault(t *testing.T) {
+	if got := WithCreationDefaults(WithExplicitFilters(hotplugTestSpec())).NICs[0].Filter; got != "off" {
 		t.Errorf("filter %q", got)
 	}
 }

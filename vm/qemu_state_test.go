@@ -159,7 +159,7 @@ func checkBoot(t *testing.T, s Spec, lines []string) {
 func TestQEMUTakesLargestGuest(t *testing.T) {
 	t.Parallel()
 	h := realHost(t)
-	s := Spec{Name: "big", CPUs: 4, Memory: 32 * MiB, CPU: host.Baseline}
+	s := Spec{Name: "big", CPUs: 4, Memory: 32 * MiB, CPU: host.BaselineCPU}
 	for range maxDisks {
 		s.Disks = append(s.Disks, Disk{})
 	}

@@ -21,7 +21,7 @@ import (
 // These tests run the generated command lines in a real QEMU. The guests are the tiny programs in
 // testdata/boot, which print a counter.
 
-const vmPatience = 60 * time.Second // generous, as the test host may be busy
+const qemuTestTimeout = 60 * time.Second // generous, as the test host may be busy
 
 func realHost(t *testing.T) Host {
 	t.Helper()
@@ -64,7 +64,7 @@ func mustRun(t *testing.T, name string, args ...string) {
 }
 
 // qemuProcess is a QEMU started by a test, without a guard.
-type process struct {
+type qemuProcess struct {
 	t      *testing.T
 	layout Layout
 	cmd    *exec.Cmd
@@ -72,14 +72,14 @@ type process struct {
 	qmp    *textQMP
 }
 
-func launch(t *testing.T, line []string, l Layout) *process {
+func launch(t *testing.T, line []string, l Layout) *qemuProcess {
 	t.Helper()
 	log, err := os.Create(l.QEMULog())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer log.Close()
-	p := &process{t: t, layout: l, cmd: exec.Command(line[0], line[1:]...), done: make(chan struct{})}
+	p := &qemuProcess{t: t, layout: l, cmd: exec.Command(line[0], line[1:]...), done: make(chan struct{})}
 	p.cmd.Stderr = log
 	if err := p.cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -90,22 +90,22 @@ func launch(t *testing.T, line []string, l Layout) *process {
 	return p
 }
 
-func (p *process) said() string {
+func (p *qemuProcess) stderr() string {
 	text, _ := os.ReadFile(p.layout.QEMULog())
 	return string(text)
 }
 
-func (p *process) kill() {
+func (p *qemuProcess) kill() {
 	p.cmd.Process.Kill()
 	<-p.done
 }
 
-func (p *process) dial(path string) *textQMP {
+func (p *qemuProcess) dial(path string) *textQMP {
 	p.t.Helper()
-	for deadline := time.Now().Add(vmPatience); ; time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(qemuTestTimeout); ; time.Sleep(5 * time.Millisecond) {
 		select {
 		case <-p.done:
-			p.t.Fatalf("QEMU ended: %s", p.said())
+			p.t.Fatalf("QEMU ended: %s", p.stderr())
 		default:
 		}
 		conn, err := net.Dial("unix", path)
@@ -166,14 +166,14 @@ func (q *textQMP) Execute(_ context.Context, command string, args, reply any) er
 	}
 }
 
-func (p *process) execute(command string, args any) {
+func (p *qemuProcess) execute(command string, args any) {
 	p.t.Helper()
 	if err := p.qmp.Execute(context.Background(), command, args, nil); err != nil {
-		p.t.Fatalf("%v\n%s", err, p.said())
+		p.t.Fatalf("%v\n%s", err, p.stderr())
 	}
 }
 
-func (p *process) state() string {
+func (p *qemuProcess) state() string {
 	p.t.Helper()
 	var reply struct{ Status string }
 	if err := p.qmp.Execute(context.Background(), "query-status", nil, &reply); err != nil {
@@ -182,11 +182,11 @@ func (p *process) state() string {
 	return reply.Status
 }
 
-func (p *process) awaitState(want string) {
+func (p *qemuProcess) awaitState(want string) {
 	p.t.Helper()
 	awaitTrue(p.t, func() error {
 		if got := p.state(); got != want {
-			return fmt.Errorf("state is %s, want %s: %s", got, want, p.said())
+			return fmt.Errorf("state is %s, want %s: %s", got, want, p.stderr())
 		}
 		return nil
 	})
@@ -194,7 +194,7 @@ func (p *process) awaitState(want string) {
 
 func awaitTrue(t *testing.T, check func() error) {
 	t.Helper()
-	for deadline := time.Now().Add(vmPatience); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(qemuTestTimeout); ; time.Sleep(10 * time.Millisecond) {
 		err := check()
 		if err == nil {
 			return
@@ -243,7 +243,7 @@ func awaitCount(t *testing.T, l Layout, n uint64) {
 }
 
 // saveState returns the device state of a paused guest.
-func (p *process) saveState() []byte {
+func (p *qemuProcess) saveState() []byte {
 	p.t.Helper()
 	path := filepath.Join(p.layout.State, "state")
 	p.execute("xen-save-devices-state", map[string]any{"filename": path, "live": false})
@@ -254,7 +254,7 @@ func (p *process) saveState() []byte {
 	return blob
 }
 
-func (p *process) loadState(blob []byte) {
+func (p *qemuProcess) loadState(blob []byte) {
 	p.t.Helper()
 	path := filepath.Join(p.layout.Runtime, "in.sock")
 	p.execute("migrate-incoming", map[string]any{"uri": "unix:" + path})

@@ -14,10 +14,10 @@ import (
 )
 
 // idleObservation is how long a test watches a QEMU that must not execute.
-const still = time.Second
+const idleObservation = time.Second
 
 // hmp runs a command of QEMU's human monitor.
-func (p *process) hmp(command string) (text string) {
+func (p *qemuProcess) hmp(command string) (text string) {
 	p.t.Helper()
 	if err := p.qmp.Execute(context.Background(), "human-monitor-command", map[string]string{"command-line": command}, &text); err != nil {
 		p.t.Fatalf("%s: %v", command, err)
@@ -27,7 +27,7 @@ func (p *process) hmp(command string) (text string) {
 
 // translatedBlocks returns the number of guest code blocks that TCG has translated. TCG translates
 // before it executes, so zero proves that no instruction has run.
-func (p *process) translated() uint64 {
+func (p *qemuProcess) translatedBlocks() uint64 {
 	p.t.Helper()
 	for line := range strings.Lines(p.hmp("info jit")) {
 		if rest, found := strings.CutPrefix(line, "TB count"); found {
@@ -43,7 +43,7 @@ func (p *process) translated() uint64 {
 }
 
 // vcpuTime returns the CPU time used by the vCPU threads.
-func (p *process) vcpuTime() (used time.Duration) {
+func (p *qemuProcess) vcpuTime() (used time.Duration) {
 	p.t.Helper()
 	var cpus []struct {
 		Thread int `json:"thread-id"`
@@ -66,20 +66,20 @@ func (p *process) vcpuTime() (used time.Duration) {
 }
 
 // executionEvidence holds the values that executing guest code would change.
-type facts struct {
+type executionEvidence struct {
 	state, registers string
 	blocks           uint64
 	ram              [sha256.Size]byte
 	serial           string
 }
 
-func (p *process) facts() facts {
+func (p *qemuProcess) evidence() executionEvidence {
 	p.t.Helper()
 	ram, err := os.ReadFile(p.layout.RAM())
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	return facts{p.state(), p.hmp("info registers -a"), p.translated(), sha256.Sum256(ram), strings.Join(serialLines(p.t, p.layout), "\n")}
+	return executionEvidence{p.state(), p.hmp("info registers -a"), p.translatedBlocks(), sha256.Sum256(ram), strings.Join(serialLines(p.t, p.layout), "\n")}
 }
 
 // TestQEMUWaitsWithoutExecuting checks that a standby QEMU executes no guest code, before or after
@@ -95,7 +95,7 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	source := launch(t, Cmdline(s, here, h, Options{}), here)
 	awaitCount(t, here, 5)
 	source.execute("stop", nil)
-	blob, left := source.saveState(), source.hmp("info registers -a")
+	blob, savedRegisters := source.saveState(), source.hmp("info registers -a")
 	source.execute("quit", nil)
 	<-source.done
 	mustRun(t, "cp", "--sparse=always", here.RAM(), there.RAM())
@@ -109,7 +109,7 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 
 	target := launch(t, Cmdline(s, there, h, Options{Incoming: true, Replica: true}), there)
 	t.Logf("to start, the vCPU threads took %v", target.vcpuTime())
-	executedNothing(t, target, "inmigrate", func(f facts) {
+	assertNoExecution(t, target, "inmigrate", func(f executionEvidence) {
 		if f.blocks != 0 || f.ram != sum || strings.Count(f.registers, "EIP=0000fff0") != s.CPUs || strings.Count(f.registers, "CS =f000 ffff0000") != s.CPUs {
 			t.Errorf("it is not at the reset vector: %d blocks translated, %s", f.blocks, f.registers)
 		}
@@ -117,36 +117,36 @@ func TestQEMUWaitsWithoutExecuting(t *testing.T) {
 	before := target.vcpuTime()
 	target.loadState(blob)
 	t.Logf("to load the state, they took %v", target.vcpuTime()-before)
-	executedNothing(t, target, "paused", func(f facts) {
-		if f.blocks != 0 || f.ram != sum || f.registers != left {
-			t.Errorf("it is not where the guest was left: %d blocks translated, %s, left at %s", f.blocks, f.registers, left)
+	assertNoExecution(t, target, "paused", func(f executionEvidence) {
+		if f.blocks != 0 || f.ram != sum || f.registers != savedRegisters {
+			t.Errorf("it is not where the guest was left: %d blocks translated, %s, left at %s", f.blocks, f.registers, savedRegisters)
 		}
 	})
 	// As a control, the same evidence must change once the guest runs.
-	loaded, count := target.facts(), lastCount(t, there)
+	loaded, count := target.evidence(), lastCount(t, there)
 	before = target.vcpuTime()
 	target.execute("cont", nil)
 	awaitCount(t, there, count+1)
 	t.Logf("to go on, they took %v", target.vcpuTime()-before)
 	target.execute("stop", nil)
-	if now := target.facts(); now.blocks == 0 || now.registers == loaded.registers || now.ram == loaded.ram || now.serial == loaded.serial {
+	if now := target.evidence(); now.blocks == 0 || now.registers == loaded.registers || now.ram == loaded.ram || now.serial == loaded.serial {
 		t.Errorf("an execution is not seen: %+v", now)
 	}
 }
 
 // assertNoExecution watches QEMU for idleObservation and fails the test if any guest code runs.
-func executedNothing(t *testing.T, p *process, state string, check func(facts)) {
+func assertNoExecution(t *testing.T, p *qemuProcess, state string, check func(executionEvidence)) {
 	t.Helper()
-	first, used := p.facts(), p.vcpuTime()
+	first, used := p.evidence(), p.vcpuTime()
 	check(first)
 	if first.state != state {
 		t.Errorf("it is %s, not %s", first.state, state)
 	}
 	for range 10 {
-		time.Sleep(still / 10)
-		if now := p.facts(); now != first {
+		time.Sleep(idleObservation / 10)
+		if now := p.evidence(); now != first {
 			t.Errorf("something changed while it was %s: %+v, first %+v", state, now, first)
 		}
 	}
-	t.Logf("while it was %s for %v, they took %v", state, still, p.vcpuTime()-used)
+	t.Logf("while it was %s for %v, they took %v", state, idleObservation, p.vcpuTime()-used)
 }

@@ -11,7 +11,7 @@ import (
 
 // createRAMFile creates the guest's memory as a sparse file. A leftover file is unlinked rather
 // than truncated, because a QEMU that hangs in the kernel may still have it mapped.
-func makeRAM(path string, size Size) (err error) {
+func createRAMFile(path string, size Size) (err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("make guest memory: %w", err)
 	}
@@ -23,7 +23,7 @@ func makeRAM(path string, size Size) (err error) {
 	if free, err := freeSpace(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("make guest memory: %w", err)
 	} else if free < size {
-		return fmt.Errorf("make guest memory %s: %w: it needs %v, the file system has %v free", path, ErrNoRoom, size, free/MiB*MiB)
+		return fmt.Errorf("make guest memory %s: %w: it needs %v, the file system has %v free", path, ErrNoSpace, size, free/MiB*MiB)
 	}
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {
@@ -39,7 +39,7 @@ func makeRAM(path string, size Size) (err error) {
 
 // checkRAMFile verifies that the memory file of a guest to be resumed exists and has the right
 // size.
-func checkRAM(path string, size Size) error {
+func checkRAMFile(path string, size Size) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		return fmt.Errorf("memory of the guest to be resumed: %w", err)

@@ -52,12 +52,12 @@ func (r Recovery) Settle() time.Duration { return seconds(r.SettleSeconds) }
 
 // Defaults returns the policy with all unset fields filled in.
 func (r Recovery) Defaults() Recovery {
-	r.Action = either(r.Action, RecoverResume)
-	r.Attempts = either(r.Attempts, defaultStarts)
-	r.BackoffSeconds = either(r.BackoffSeconds, defaultStartBackoff)
-	r.Failback = either(r.Failback, FailbackNever)
+	r.Action = orDefault(r.Action, RecoverResume)
+	r.Attempts = orDefault(r.Attempts, defaultStartAttempts)
+	r.BackoffSeconds = orDefault(r.BackoffSeconds, defaultStartBackoff)
+	r.Failback = orDefault(r.Failback, FailbackNever)
 	if r.Failback != FailbackNever {
-		r.SettleSeconds = either(r.SettleSeconds, defaultSettle)
+		r.SettleSeconds = orDefault(r.SettleSeconds, defaultSettle)
 	}
 	r.After = append([]string(nil), r.After...)
 	return r
@@ -65,14 +65,14 @@ func (r Recovery) Defaults() Recovery {
 
 // Limits of the Recovery fields.
 const (
-	maxPriority     = 1000
-	maxAfter        = 64
-	maxStarts       = 1000
-	maxStartBackoff = 600   // seconds
-	maxSettle       = 86400 // seconds
+	maxPriority      = 1000
+	maxAfter         = 64
+	maxStartAttempts = 1000
+	maxStartBackoff  = 600   // seconds
+	maxSettle        = 86400 // seconds
 )
 
-func (s Spec) checkRecovery(f *findings) {
+func (s Spec) checkRecovery(f *problemList) {
 	r := s.Recovery
 	if len(r.ApartFrom) > maxAfter || slices.ContainsFunc(r.ApartFrom, func(name string) bool { return CheckName(name) != nil || name == s.Name }) {
 		f.add("recovery apart_from: use up to %d names of other guests", maxAfter)
@@ -85,8 +85,8 @@ func (s Spec) checkRecovery(f *findings) {
 	if r.Priority < -maxPriority || r.Priority > maxPriority {
 		f.add("recovery priority %d: use %d to %d", r.Priority, -maxPriority, maxPriority)
 	}
-	if r.Attempts < 1 || r.Attempts > maxStarts {
-		f.add("recovery attempts %d: use 1 to %d", r.Attempts, maxStarts)
+	if r.Attempts < 1 || r.Attempts > maxStartAttempts {
+		f.add("recovery attempts %d: use 1 to %d", r.Attempts, maxStartAttempts)
 	}
 	if !(r.BackoffSeconds >= 0 && r.BackoffSeconds <= maxStartBackoff) {
 		f.add("recovery backoff_seconds %v: use more than 0, at most %d", r.BackoffSeconds, maxStartBackoff)
@@ -106,7 +106,7 @@ func (s Spec) checkRecovery(f *findings) {
 
 // checkAfter checks only the names in Recovery.After. Checking that the guests exist and form no
 // cycle needs the whole cluster.
-func (s Spec) checkAfter(f *findings) {
+func (s Spec) checkAfter(f *problemList) {
 	after := s.Recovery.After
 	if len(after) > maxAfter {
 		f.add("recovery after: %d guests are too many; the maximum is %d", len(after), maxAfter)
@@ -116,7 +116,7 @@ func (s Spec) checkAfter(f *findings) {
 		switch {
 		case name == s.Name:
 			f.add("recovery after %q: a guest cannot wait for itself", name)
-		case !nameForm.MatchString(name):
+		case !guestNamePattern.MatchString(name):
 			f.add("recovery after %q: this is not a valid guest name", name)
 		case slices.Contains(after[:i], name):
 			f.add("recovery after %q: it is named twice", name)

@@ -15,7 +15,7 @@ const maxBackoff = 10 * time.Minute
 // was revoked may no longer start on this host. A guest killed at lease expiry has not failed and
 // always restarts. A guest terminated by another program, such as the service manager, also
 // restarts, but only a limited number of times.
-func Decide(policy Restart, history []time.Time, now time.Time, exit ExitReason) (restart bool, after time.Duration, reason string) {
+func DecideRestart(policy Restart, history []time.Time, now time.Time, exit ExitReason) (restart bool, after time.Duration, reason string) {
 	switch {
 	case exit == ExitStopped:
 		return false, 0, "it was stopped on request"
@@ -28,7 +28,7 @@ func Decide(policy Restart, history []time.Time, now time.Time, exit ExitReason)
 			policy = Restart{}.defaults()
 		}
 	case policy.Policy != RestartAlways && policy.Policy != RestartOnFailure:
-		return false, 0, "restart policy is " + either(policy.Policy, RestartNever)
+		return false, 0, "restart policy is " + orDefault(policy.Policy, RestartNever)
 	case exit == ExitShutdown && policy.Policy == RestartOnFailure:
 		return false, 0, "the guest shut itself down, which is no failure"
 	}
@@ -51,11 +51,11 @@ func Decide(policy Restart, history []time.Time, now time.Time, exit ExitReason)
 
 // SilenceTimeout returns how long a guest may show no sign of life before it counts as crashed.
 // Zero disables the check.
-func (r Restart) Silence() time.Duration {
+func (r Restart) SilenceTimeout() time.Duration {
 	if r.OnCrash == "" || r.Policy == RestartNever {
 		return 0
 	}
-	return seconds(either(r.SilenceSeconds, defaultSilence))
+	return seconds(orDefault(r.SilenceSeconds, defaultSilence))
 }
 
 func seconds(n float64) time.Duration { return time.Duration(n * float64(time.Second)) }

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestDecide(t *testing.T) {
+func TestDecideRestart(t *testing.T) {
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	ago := func(seconds ...int) (times []time.Time) {
 		for _, s := range seconds {
@@ -18,13 +18,13 @@ func TestDecide(t *testing.T) {
 		return Restart{Policy: name, Attempts: 3, WindowSeconds: 60, BackoffSeconds: 2}
 	}
 	tests := []struct {
-		name    string
-		policy  Restart
-		history []time.Time
-		exit    ExitReason
-		restart bool
-		after   time.Duration
-		says    string
+		name       string
+		policy     Restart
+		history    []time.Time
+		exit       ExitReason
+		restart    bool
+		after      time.Duration
+		wantReason string
 	}{
 		{"never", policy(RestartNever), nil, ExitCrashed, false, 0, "policy is never"},
 		{"no policy", Restart{}, nil, ExitCrashed, false, 0, "policy is never"},
@@ -48,8 +48,8 @@ func TestDecide(t *testing.T) {
 		{"bounded", Restart{Policy: RestartAlways, Attempts: 1000, WindowSeconds: 1e6, BackoffSeconds: 60}, ago(make([]int, 900)...), ExitCrashed, true, maxBackoff, "901 of 1000"},
 	}
 	for _, test := range tests {
-		restart, after, reason := Decide(test.policy, test.history, now, test.exit)
-		if restart != test.restart || after != test.after || !strings.Contains(reason, test.says) {
+		restart, after, reason := DecideRestart(test.policy, test.history, now, test.exit)
+		if restart != test.restart || after != test.after || !strings.Contains(reason, test.wantReason) {
 			t.Errorf("%s: got %v, %v, %q", test.name, restart, after, reason)
 		}
 	}

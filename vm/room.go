@@ -8,24 +8,24 @@ import (
 )
 
 // SourceImages maps the disk names of a new guest to the images that provide their initial content.
-type Images map[string]disk.Image
+type SourceImages map[string]disk.Image
 
 // FindImages inspects the images that a new guest's disks are copied from, and its existing disk
 // files.
-func FindImages(ctx context.Context, s Spec, h Host) (Images, error) {
-	tool, images := disk.Tool{Path: h.QEMUImg}, Images{}
+func FindImages(ctx context.Context, s Spec, h Host) (SourceImages, error) {
+	tool, images := disk.Tool{Path: h.QEMUImg}, SourceImages{}
 	for _, d := range s.Disks {
 		switch {
 		case d.Image != "":
 			source, err := disk.Inspect(ctx, tool, d.Image)
 			if err != nil {
-				return nil, creating(s, err)
+				return nil, wrapCreateError(s, err)
 			}
 			images[d.Name] = source
 		case d.Path != "":
-			existing, err := disk.Existing(ctx, tool, d.Path, either(d.Format, FormatRaw))
+			existing, err := disk.InspectInPlace(ctx, tool, d.Path, orDefault(d.Format, FormatRaw))
 			if err != nil {
-				return nil, creating(s, err)
+				return nil, wrapCreateError(s, err)
 			}
 			images[d.Name] = existing
 		}
@@ -35,7 +35,7 @@ func FindImages(ctx context.Context, s Spec, h Host) (Images, error) {
 
 // Warnings returns a warning for each file that an image refers to, such as a backing file, and
 // that is read although the user did not name it.
-func (i Images) Warnings(s Spec) (warnings []string) {
+func (i SourceImages) Warnings(s Spec) (warnings []string) {
 	for _, d := range s.Disks {
 		for _, path := range i[d.Name].Chain {
 			warnings = append(warnings, fmt.Sprintf("disk %s: reading %q too, because %s refers to it", d.Name, path, i[d.Name].Path))
@@ -46,38 +46,38 @@ func (i Images) Warnings(s Spec) (warnings []string) {
 
 // CheckFileSizes fails if a new disk would exceed the maximum file size of the file system that
 // holds file, regardless of free space.
-func (i Images) Possible(s Spec, file string) error {
+func (i SourceImages) CheckFileSizes(s Spec, file string) error {
 	for _, d := range s.Disks {
 		if d.Path != "" || d.Format == FormatQcow2 && !d.Preallocate {
 			continue
 		}
-		if err := disk.Takes(file, max(int64(d.Size), i[d.Name].Size)); err != nil {
-			return creating(s, fmt.Errorf("disk %s: %w", d.Name, err))
+		if err := disk.CheckMaxFileSize(file, max(int64(d.Size), i[d.Name].Size)); err != nil {
+			return wrapCreateError(s, fmt.Errorf("disk %s: %w", d.Name, err))
 		}
 	}
 	return nil
 }
 
 // DiskSpace is the space that a guest's disks occupy, in bytes.
-type Room struct {
-	Now  int64 // right after creation
-	Full int64 // once the disks are fully written
+type DiskSpace struct {
+	Initial int64 // right after creation
+	Full    int64 // once the disks are fully written
 }
 
 // RequiredSpace returns the space that a new guest's disks need on this host and on the host of
 // their replica.
-func (i Images) Room(s Spec) (here, replica Room) {
+func (i SourceImages) RequiredSpace(s Spec) (local, replica DiskSpace) {
 	for _, d := range s.Disks {
 		source := i[d.Name]
 		full := max(int64(d.Size), source.Size)
-		replica.Now, replica.Full = replica.Now+source.Data, replica.Full+full
+		replica.Initial, replica.Full = replica.Initial+source.DataSize, replica.Full+full
 		switch {
 		case d.Path != "": // an existing file needs no new space
 		case d.Preallocate:
-			here.Now, here.Full = here.Now+full, here.Full+full
+			local.Initial, local.Full = local.Initial+full, local.Full+full
 		default:
-			here.Now, here.Full = here.Now+source.Data, here.Full+full
+			local.Initial, local.Full = local.Initial+source.DataSize, local.Full+full
 		}
 	}
-	return here, replica
+	return local, replica
 }

@@ -6,7 +6,7 @@ import (
 )
 
 // TestRequiredSpace checks the initial and the full space requirement for each kind of disk.
-func TestRoom(t *testing.T) {
+func TestRequiredSpace(t *testing.T) {
 	file := t.TempDir() + "/image.raw"
 	image, err := os.Create(file)
 	if err != nil {
@@ -21,22 +21,22 @@ func TestRoom(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		disk          Disk
-		here, replica Room
+		here, replica DiskSpace
 	}{
-		"empty":             {Disk{Size: 10 * MiB}, Room{0, 10}, Room{0, 10}},
-		"empty, taken":      {Disk{Size: 10 * MiB, Preallocate: true}, Room{10, 10}, Room{0, 10}},
-		"a copy":            {Disk{Image: file}, Room{3, 20}, Room{3, 20}},
-		"a copy, larger":    {Disk{Image: file, Size: 30 * MiB}, Room{3, 30}, Room{3, 30}},
-		"a copy, taken":     {Disk{Image: file, Size: 30 * MiB, Preallocate: true}, Room{30, 30}, Room{3, 30}},
-		"a disk that is so": {Disk{Path: file}, Room{}, Room{3, 20}},
+		"empty":             {Disk{Size: 10 * MiB}, DiskSpace{0, 10}, DiskSpace{0, 10}},
+		"empty, taken":      {Disk{Size: 10 * MiB, Preallocate: true}, DiskSpace{10, 10}, DiskSpace{0, 10}},
+		"a copy":            {Disk{Image: file}, DiskSpace{3, 20}, DiskSpace{3, 20}},
+		"a copy, larger":    {Disk{Image: file, Size: 30 * MiB}, DiskSpace{3, 30}, DiskSpace{3, 30}},
+		"a copy, taken":     {Disk{Image: file, Size: 30 * MiB, Preallocate: true}, DiskSpace{30, 30}, DiskSpace{3, 30}},
+		"a disk that is so": {Disk{Path: file}, DiskSpace{}, DiskSpace{3, 20}},
 	} {
 		spec := Spec{Name: "x", Disks: []Disk{c.disk}}
 		images, err := FindImages(t.Context(), spec, Host{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		here, replica := images.Room(spec)
-		mib := func(r Room) Room { return Room{r.Now >> 20, r.Full >> 20} }
+		here, replica := images.RequiredSpace(spec)
+		mib := func(r DiskSpace) DiskSpace { return DiskSpace{r.Initial >> 20, r.Full >> 20} }
 		if mib(here) != c.here || mib(replica) != c.replica {
 			t.Errorf("%s: %+v here and %+v for the replica, want %+v and %+v", name, here, replica, c.here, c.replica)
 		}

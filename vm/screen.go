@@ -5,17 +5,17 @@ import (
 )
 
 // ErrScreenHidden means that the guest's video memory cannot be located at the moment.
-var ErrScreenHidden = ErrHidden
+var ErrScreenHidden = ErrVRAMUnmapped
 
 // screenCopier copies the guest's video memory into the memory file.
-type screen struct{ mirror *VideoMirror } // nil until first used
+type screenCopier struct{ mirror *VRAMMirror } // nil until first used
 
 // RefreshScreen updates the copy of the video memory that follows the guest's RAM in the memory
 // file ram. It calls written with the file offset of each changed page. The guest must have a
 // display and be paused, and calls must not overlap.
 func (m *Machine) RefreshScreen(ctx context.Context, ram string, written func(offset int64)) (err error) {
 	if m.screen.mirror == nil {
-		m.screen.mirror, err = VideoOpen(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))
+		m.screen.mirror, err = OpenVRAMMirror(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))
 		if err != nil {
 			return err
 		}
@@ -23,7 +23,7 @@ func (m *Machine) RefreshScreen(ctx context.Context, ram string, written func(of
 	return m.screen.mirror.Refresh(written)
 }
 
-func (s *screen) close() error {
+func (s *screenCopier) close() error {
 	if s.mirror == nil {
 		return nil
 	}

@@ -15,8 +15,8 @@ func seedArguments(s Spec, l Layout) []string {
 		return nil
 	}
 	return []string{
-		"-blockdev", "driver=file,node-name=seed,filename=" + escape(l.Seed()) + ",read-only=on",
-		"-device", device(deviceDisk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init",
+		"-blockdev", "driver=file,node-name=seed,filename=" + escapeOption(l.Seed()) + ",read-only=on",
+		"-device", rootBusDevice(deviceDisk, "seed0", slotSeed) + ",drive=seed,num-queues=1,serial=cloud-init",
 	}
 }
 
@@ -26,11 +26,11 @@ func WriteSeed(s Spec, l Layout) (err error) {
 	if s.CloudInit == nil {
 		return nil
 	}
-	of := cloudinit.Guest{UUID: s.UUID, Name: s.Name}
+	guest := cloudinit.Guest{UUID: s.UUID, Name: s.Name}
 	for _, n := range s.NICs {
-		of.MACs = append(of.MACs, n.MAC)
+		guest.MACs = append(guest.MACs, n.MAC)
 	}
-	image, err := s.CloudInit.Image(of)
+	image, err := s.CloudInit.Image(guest)
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)
 	}

@@ -8,16 +8,16 @@ import (
 
 // DiskNumber returns the number that determines the i-th disk's PCI slot and its names in QEMU. It
 // does not change when other disks are added or removed.
-func (s Spec) DiskNumber(i int) int { return either(s.Disks[i].Slot, i+1) - 1 }
+func (s Spec) DiskNumber(i int) int { return orDefault(s.Disks[i].Slot, i+1) - 1 }
 
 // NICNumber is like DiskNumber for the i-th NIC.
-func (s Spec) NICNumber(i int) int { return either(s.NICs[i].Slot, i+1) - 1 }
+func (s Spec) NICNumber(i int) int { return orDefault(s.NICs[i].Slot, i+1) - 1 }
 
 // DiskThrottleID returns the device ID by which QEMU throttles the i-th disk, or "" for an internal
 // disk.
-func (s Spec) DiskDevice(i int) string {
+func (s Spec) DiskThrottleID(i int) string {
 	switch id := fmt.Sprint("vd", s.DiskNumber(i)); {
-	case s.Disks[i].OnBoard():
+	case s.Disks[i].IsInternal():
 		return ""
 	case s.Disks[i].Bus == BusSATA:
 		return id
@@ -38,15 +38,15 @@ func (s Spec) diskNumbers() (numbers []int) {
 func (s Spec) RAM() Size { return max(s.Memory, s.MaxMemory) }
 
 // HasHotplug reports whether disks and NICs can be added while the guest runs.
-func (s Spec) Plugs() bool { return yes(s.Hotplug) }
+func (s Spec) HasHotplug() bool { return isTrue(s.Hotplug) }
 
 // pciDevice returns the -device value of a PCI device. A removable device sits behind a PCI bridge,
 // because the q35 root bus does not support hotplug.
-func plugged(driver, id string, slot int, removable bool) string {
+func pciDevice(driver, id string, slot int, removable bool) string {
 	if removable {
 		return fmt.Sprintf("%s,id=%s,bus=plugs,addr=0x%x", driver, id, slot)
 	}
-	return device(driver, id, slot)
+	return rootBusDevice(driver, id, slot)
 }
 
 func smpArgument(s Spec) string {
@@ -57,14 +57,14 @@ func smpArgument(s Spec) string {
 }
 
 func slotArguments(s Spec) (line []string) {
-	if s.Plugs() { // the firmware assigns an empty bridge only the ranges it reserves
-		line = append(line, "-device", device("pci-bridge", "plugs", slotPlugs)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
+	if s.HasHotplug() { // the firmware assigns an empty bridge only the ranges it reserves
+		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
-	if s.Plugs() && s.Firmware == FirmwareUEFI { // OVMF ignores the reservation, so add a dummy device
-		line = append(line, "-device", plugged(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
+	if s.HasHotplug() && s.Firmware == FirmwareUEFI { // OVMF ignores the reservation, so add a dummy device
+		line = append(line, "-device", pciDevice(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
 	}
 	if s.MaxMemory != 0 {
-		line = append(line, "-device", device("virtio-balloon-pci", "balloon0", slotBalloon))
+		line = append(line, "-device", rootBusDevice("virtio-balloon-pci", "balloon0", slotBalloon))
 	}
 	model, _, _ := strings.Cut(s.CPU, ",")
 	for i := 1; i < min(s.CPUs, s.MaxCPUs); i++ {
@@ -73,7 +73,7 @@ func slotArguments(s Spec) (line []string) {
 	return line
 }
 
-func (s Spec) checkSlots(f *findings, h Host) {
+func (s Spec) checkSlots(f *problemList, h Host) {
 	if s.MaxCPUs != 0 && (s.MaxCPUs < s.CPUs || s.MaxCPUs > maxCPUs) {
 		f.add("max_cpus %d: use %d, which is cpus, to %d", s.MaxCPUs, s.CPUs, maxCPUs)
 	}
@@ -83,18 +83,18 @@ func (s Spec) checkSlots(f *findings, h Host) {
 		f.add("max_memory %v: use a multiple of 1M from %v, which is memory, to what this host has", s.MaxMemory, s.Memory)
 	}
 	var taken []int
-	check := func(what string, first, number, most int, refused bool) {
-		if number < 0 || number >= most || slices.Contains(taken, first+number) {
-			f.add("%s: slot %d: use one of 1 to %d that no other has", what, number+1, most)
+	check := func(what string, first, number, limit int, badRemovable bool) {
+		if number < 0 || number >= limit || slices.Contains(taken, first+number) {
+			f.add("%s: slot %d: use one of 1 to %d that no other has", what, number+1, limit)
 		}
-		if taken = append(taken, first+number); refused {
+		if taken = append(taken, first+number); badRemovable {
 			f.add("%s: removable needs hotplug, and bus virtio or a bridge", what)
 		}
 	}
 	for i, d := range s.Disks[:min(len(s.Disks), maxDisks)] {
-		check(fmt.Sprintf("disk %q", d.Name), slotDisk, s.DiskNumber(i), maxDisks, d.Removable && (!s.Plugs() || either(d.Bus, BusVirtio) != BusVirtio))
+		check(fmt.Sprintf("disk %q", d.Name), slotDisk, s.DiskNumber(i), maxDisks, d.Removable && (!s.HasHotplug() || orDefault(d.Bus, BusVirtio) != BusVirtio))
 	}
 	for i, n := range s.NICs[:min(len(s.NICs), maxNICs)] {
-		check(fmt.Sprintf("nic %d", i), slotNIC, s.NICNumber(i), maxNICs, n.Removable && (!s.Plugs() || n.Type != NICBridge))
+		check(fmt.Sprintf("nic %d", i), slotNIC, s.NICNumber(i), maxNICs, n.Removable && (!s.HasHotplug() || n.Type != NICBridge))
 	}
 }

@@ -147,11 +147,11 @@ func (p Protection) Resumes() bool { return p.Level == ProtectResume || p.Level 
 
 // Latency returns the target delay of output buffering.
 func (p Protection) Latency() time.Duration {
-	return time.Duration(either(p.LatencySeconds, defaultLatency) * float64(time.Second))
+	return time.Duration(orDefault(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
 
 // HotSetLimit returns the limit of the activity log in bytes.
-func (p Protection) HotSetLimit() int64 { return int64(either(p.HotSet, 4*GiB)) }
+func (p Protection) HotSetLimit() int64 { return int64(orDefault(p.HotSet, 4*GiB)) }
 
 // Interval returns the time between two checkpoints.
 func (p Protection) Interval() time.Duration {
@@ -236,10 +236,10 @@ const (
 )
 
 // isTrueOrUnset returns the value of an optional flag that defaults to true.
-func on(b *bool) bool { return b == nil || *b }
+func isTrueOrUnset(b *bool) bool { return b == nil || *b }
 
 // ResourceUse is the amount of host resources that a guest needs.
-type Use struct {
+type ResourceUse struct {
 	Memory Size // guest RAM plus QEMU's overhead
 	Files  Size // the part of Memory that is a file on tmpfs
 	CPUs   int
@@ -248,17 +248,17 @@ type Use struct {
 // QEMU's own memory. A small guest was measured at about 55 MB, plus page tables and I/O buffers.
 // TCG adds its translation cache.
 const (
-	overhead     = 128 * MiB
-	translations = 256 * MiB
+	qemuOverhead = 128 * MiB
+	tcgCacheSize = 256 * MiB
 )
 
 // ResourceUse returns the maximum host resources that the guest uses. RAM counts in full although
 // its file is sparse, because the guest may write all of it. Video memory counts twice: once in
 // QEMU and once in the memory file.
-func (s Spec) ResourceUse() Use {
-	memory := s.MemoryFile().Add(s.VideoMemory()).Add(overhead).Add(s.RAM() / 256)
+func (s Spec) ResourceUse() ResourceUse {
+	memory := s.MemoryFileSize().Add(s.VideoMemory()).Add(qemuOverhead).Add(s.RAM() / 256)
 	if s.Accel != AccelKVM {
-		memory = memory.Add(translations)
+		memory = memory.Add(tcgCacheSize)
 	}
-	return Use{Memory: memory, Files: s.MemoryFile(), CPUs: s.CPUs}
+	return ResourceUse{Memory: memory, Files: s.MemoryFileSize(), CPUs: s.CPUs}
 }

@@ -96,7 +96,7 @@ func TestParseSpecRefuses(t *testing.T) {
 		"two documents":        {"name: a\n---\nname: b\n", "second YAML document"},
 		"empty":                {"", "empty"},
 		"not YAML":             {"name: [", "line 1"},
-		"too large":            {strings.Repeat("#", maxSpec+1), "larger than 1MiB"},
+		"too large":            {strings.Repeat("#", maxSpecSize+1), "larger than 1MiB"},
 	}
 	for name, test := range tests {
 		_, err := ParseSpec([]byte(test.file))
@@ -112,7 +112,7 @@ func TestParseSpecRefuses(t *testing.T) {
 
 // TestAlternativeSyntax checks that quoted numbers, durations with units and alternative boolean
 // spellings are accepted.
-func TestWaysToWrite(t *testing.T) {
+func TestAlternativeSyntax(t *testing.T) {
 	s, err := ParseSpec([]byte(`{name: a, cpus: "2", memory: 67108864, autostart: on, rng: "no", protection: {interval_seconds: 250ms}, restart: {window_seconds: 7d, backoff_seconds: "2"}}`))
 	off := false
 	want := Spec{
@@ -169,8 +169,8 @@ func TestTagsAgree(t *testing.T) {
 		typ := reflect.TypeOf(value)
 		for i := range typ.NumField() {
 			field := typ.Field(i)
-			word := func(key string) string { w, _, _ := strings.Cut(field.Tag.Get(key), ","); return w }
-			if word("yaml") == "" || word("yaml") != word("json") || word("yaml") != word("msgpack") {
+			tagName := func(key string) string { w, _, _ := strings.Cut(field.Tag.Get(key), ","); return w }
+			if tagName("yaml") == "" || tagName("yaml") != tagName("json") || tagName("yaml") != tagName("msgpack") {
 				t.Errorf("%s.%s: tags differ: %s", typ.Name(), field.Name, field.Tag)
 			}
 		}
@@ -199,10 +199,10 @@ func TestDefaults(t *testing.T) {
 	if a, b := fixed.Defaults(testHost()), fixed.Defaults(testHost()); !reflect.DeepEqual(a, b) {
 		t.Error("defaults of the same UUID differ")
 	}
-	if kvm := (Spec{Accel: AccelAuto}).Defaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.Baseline {
+	if kvm := (Spec{Accel: AccelAuto}).Defaults(Host{Accel: AccelKVM}); kvm.Accel != AccelKVM || kvm.CPU != host.BaselineCPU {
 		t.Errorf("on KVM: accel %s, cpu %s", kvm.Accel, kvm.CPU)
 	}
-	if s.Accel != AccelTCG || s.CPU != host.Baseline {
+	if s.Accel != AccelTCG || s.CPU != host.BaselineCPU {
 		t.Errorf("on TCG: accel %s, cpu %s", s.Accel, s.CPU)
 	}
 }

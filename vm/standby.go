@@ -3,11 +3,11 @@ package vm
 // NoStandbyReason returns why the guest gets no standby QEMU on the peer, or "" if it gets one. A
 // standby would open forwarded ports and user-supplied taps in advance, and so accept connections
 // or queue packets long before the guest arrives.
-func (s Spec) NoStandby() string {
+func (s Spec) NoStandbyReason() string {
 	switch {
 	case !s.Protection.Resumes():
 		return "the guest has no checkpoints (protection " + s.Protection.Level + ")"
-	case !on(s.Standby):
+	case !isTrueOrUnset(s.Standby):
 		return "the guest's spec says standby: false"
 	case s.Recovery.Action == RecoverRestart:
 		return "the guest's recovery policy boots it"

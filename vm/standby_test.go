@@ -12,10 +12,10 @@ import (
 	"vmctl/vm/network"
 )
 
-func TestNoStandby(t *testing.T) {
+func TestNoStandbyReason(t *testing.T) {
 	tests := map[string]struct {
-		spec Spec
-		says string
+		spec       Spec
+		wantReason string
 	}{
 		"waits":       {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{Type: NICBridge}, {Type: NICUser}}}, ""},
 		"unprotected": {Spec{Protection: Protection{Level: ProtectNone}}, "no checkpoints"},
@@ -26,8 +26,8 @@ func TestNoStandby(t *testing.T) {
 		"ports":       {Spec{Protection: Protection{Level: ProtectResume}, NICs: []NIC{{Type: NICUser, Forward: []string{"tcp:127.0.0.1:1:1"}}}}, "ports"},
 	}
 	for name, test := range tests {
-		got := test.spec.NoStandby()
-		if (got == "") != (test.says == "") || !strings.Contains(got, test.says) {
+		got := test.spec.NoStandbyReason()
+		if (got == "") != (test.wantReason == "") || !strings.Contains(got, test.wantReason) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
@@ -36,8 +36,8 @@ func TestNoStandby(t *testing.T) {
 // TestDisconnectedLinkState checks that a standby's tap is already active on its bridge while QEMU
 // waits. With post-copy the link must be down instead, because QEMU loads the devices before the
 // switchover and would announce the guest too early.
-func TestOffline(t *testing.T) {
-	for ahead, want := range map[bool]network.Link{false: network.Ready, true: network.Down} {
+func TestDisconnectedLinkState(t *testing.T) {
+	for isPostcopy, want := range map[bool]network.LinkState{false: network.LinkReady, true: network.LinkDown} {
 		p, n := testPlatform()
 		p.Launch = func(context.Context, guard.Launch) (Guard, error) { return nil, errors.New("enough") }
 		r := testRequest(t, func(s *Spec) { s.NICs = []NIC{{Bridge: "br0"}} })
@@ -45,12 +45,12 @@ func TestOffline(t *testing.T) {
 			t.Fatal(err)
 		}
 		putRAM(t, r.Layout, r.Spec.Memory)
-		r.Options = Options{Incoming: true, Offline: true, Ahead: ahead}
+		r.Options = Options{Incoming: true, Disconnected: true, Postcopy: isPostcopy}
 		if _, err := Start(t.Context(), p, r); err == nil || !strings.Contains(err.Error(), "enough") {
 			t.Fatal(err)
 		}
 		if got, set := n.links[r.Spec.TapName(0)]; !set || got != want {
-			t.Errorf("ahead %v: the link is %v, set %v; want %v", ahead, got, set, want)
+			t.Errorf("ahead %v: the link is %v, set %v; want %v", isPostcopy, got, set, want)
 		}
 	}
 }

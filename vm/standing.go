@@ -12,32 +12,32 @@ import (
 // notifies the guard before it pauses the guest and after it resumes the guest.
 
 // QueryStatus returns QEMU's run state. Unlike RunState, it fails if QEMU has exited.
-func (m *Machine) Doing(ctx context.Context) (string, error) {
+func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
 	status, err := qmp.QueryStatus(ctx, m.monitor)
 	return status.Status, err
 }
 
 // StopCPUs pauses the guest and flushes its disks. Unlike Pause, it does not take the Exclusive
 // lock.
-func (m *Machine) StandStill(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }
+func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.monitor) }
 
 // Continue resumes a paused guest. Unlike Unpause, it does not take the Exclusive lock.
 func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
 // BeginPause notifies the guard that the guest is about to be paused. The guard resumes the guest
 // itself after timeout.
-func (m *Machine) BeginPause(ctx context.Context, id uint64, bound time.Duration) error {
-	return m.guard.BeginPause(ctx, id, bound)
+func (m *Machine) BeginPause(ctx context.Context, id uint64, timeout time.Duration) error {
+	return m.guard.BeginPause(ctx, id, timeout)
 }
 
 // EndPause notifies the guard that the pause is over. expired reports whether the guard had already
 // resumed the guest.
-func (m *Machine) EndPause(ctx context.Context, id uint64) (ended bool, err error) {
+func (m *Machine) EndPause(ctx context.Context, id uint64) (expired bool, err error) {
 	return m.guard.EndPause(ctx, id)
 }
 
 // EndStalePause resumes the guest if the guard still records a pause that an earlier agent began.
-func (m *Machine) EndLeftPause(ctx context.Context) error {
+func (m *Machine) EndStalePause(ctx context.Context) error {
 	status, err := m.guard.Status(ctx)
 	if err != nil || status.Pause == 0 {
 		return err
@@ -50,10 +50,10 @@ func (m *Machine) EndLeftPause(ctx context.Context) error {
 
 // WatchPauses calls onResume with the length of each pause, whatever its cause. It returns when ctx
 // ends or the monitor closes.
-func (m *Machine) WatchStops(ctx context.Context, stood func(time.Duration)) {
+func (m *Machine) WatchPauses(ctx context.Context, onResume func(time.Duration)) {
 	events, cancel := m.monitor.Events()
 	defer cancel()
-	if now, err := m.RunState(ctx); err == nil && now != StateRunning { // adopted or loaded while paused
+	if state, err := m.RunState(ctx); err == nil && state != StateRunning { // adopted or loaded while paused
 		m.pausedAt.Store(new(time.Now()))
 	}
 	for {
@@ -66,7 +66,7 @@ func (m *Machine) WatchStops(ctx context.Context, stood func(time.Duration)) {
 				m.pausedAt.Store(&event.Time)
 			case event.Name == "RESUME":
 				if stopped := m.pausedAt.Swap(nil); stopped != nil {
-					stood(event.Time.Sub(*stopped))
+					onResume(event.Time.Sub(*stopped))
 				}
 			}
 		case <-ctx.Done():
@@ -85,17 +85,17 @@ func (m *Machine) PausedFor() time.Duration {
 }
 
 // exitAfterCloseTimeout is how long QEMU may take to exit after closing its monitor.
-const dyingBound = time.Second
+const exitAfterCloseTimeout = time.Second
 
 // IsExitError reports whether err was caused by QEMU exiting. It may wait briefly for the exit.
-func (m *Machine) Dying(ctx context.Context, err error) bool {
+func (m *Machine) IsExitError(ctx context.Context, err error) bool {
 	if !errors.Is(err, qmp.ErrClosed) {
 		return false
 	}
 	select {
 	case <-m.guard.Dead():
 		return true
-	case <-time.After(dyingBound):
+	case <-time.After(exitAfterCloseTimeout):
 	case <-ctx.Done():
 	}
 	return false

@@ -16,10 +16,10 @@ import (
 
 // tpmDriveID is the QEMU drive ID of the TPM disk. Writes to this drive are mirrored like guest
 // writes.
-const TpmDrive = "tpmstate"
+const tpmDriveID = "tpmstate"
 
 // checkSwtpm fails if swtpm is not installed on this host.
-func TpmCheck() error {
+func checkSwtpm() error {
 	if _, err := exec.LookPath("swtpm"); err != nil {
 		return errors.New("there is no swtpm for its TPM: install package swtpm")
 	}
@@ -28,67 +28,67 @@ func TpmCheck() error {
 
 // swtpmWrapperScript starts swtpm and then execs QEMU; swtpm is killed when that process exits.
 // Directories are kept out of swtpm's options, which cannot contain a comma.
-const beside = `mkdir -p "$1" && rm -f "$2" && cd "${2%/*}" || exit
+const swtpmWrapperScript = `mkdir -p "$1" && rm -f "$2" && cd "${2%/*}" || exit
 TPM_PATH=$1 setpriv --pdeathsig KILL swtpm socket --tpm2 --ctrl "type=unixio,path=${2##*/}" &
 until [ -S "$2" ]; do kill -0 $! 2>/dev/null || exit; sleep 0.01; done
 cd /; shift 2; exec "$@"`
 
 // TPMDir is swtpm's state directory for one guest.
-type Dir string
+type TPMDir string
 
 // WrapCommand returns a command line that starts swtpm on socket and then runs qemu.
-func (d Dir) Beside(socket string, qemu []string) []string {
-	return append([]string{"/bin/sh", "-c", beside, "tpm", string(d), socket}, qemu...)
+func (d TPMDir) WrapCommand(socket string, qemu []string) []string {
+	return append([]string{"/bin/sh", "-c", swtpmWrapperScript, "tpm", string(d), socket}, qemu...)
 }
 
 // statePath returns the path of swtpm's persistent state.
-func (d Dir) state() string { return filepath.Join(string(d), "tpm2-00.permall") }
+func (d TPMDir) statePath() string { return filepath.Join(string(d), "tpm2-00.permall") }
 
 // storedPath returns the path of a copy of the record that this host last wrote to the TPM disk.
-func (d Dir) stored() string { return filepath.Join(string(d), "stored") }
+func (d TPMDir) storedPath() string { return filepath.Join(string(d), "stored") }
 
 // Clear removes the directory, for a QEMU that receives its TPM state with the device state.
-func (d Dir) Empty() error { return os.RemoveAll(string(d)) }
+func (d TPMDir) Clear() error { return os.RemoveAll(string(d)) }
 
 // PrepareBoot restores swtpm's state from content, the TPM disk. If the disk is unchanged since
 // this host last wrote it, swtpm's file is retained, because it may also hold the guest's last
 // changes.
-func (d Dir) Boot(content []byte) error {
-	record, state, err := choose(content)
+func (d TPMDir) PrepareBoot(content []byte) error {
+	record, state, err := newestTPMRecord(content)
 	if err != nil {
 		return err
 	}
-	stored, _ := os.ReadFile(d.stored())
-	if own, _ := os.ReadFile(d.state()); record != nil && len(own) > 0 && bytes.Equal(stored, record) {
+	stored, _ := os.ReadFile(d.storedPath())
+	if local, _ := os.ReadFile(d.statePath()); record != nil && len(local) > 0 && bytes.Equal(stored, record) {
 		return nil
 	}
-	if err := d.Empty(); err != nil || record == nil {
+	if err := d.Clear(); err != nil || record == nil {
 		return err
 	}
-	return errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.state(), state, 0o600))
+	return errors.Join(os.Mkdir(string(d), 0o700), os.WriteFile(d.statePath(), state, 0o600))
 }
 
 // HasUnsavedChanges reports whether swtpm's state differs from the record last written to the TPM
 // disk.
-func (d Dir) Changed() bool {
-	state, err := os.ReadFile(d.state())
-	stored, _ := os.ReadFile(d.stored())
-	return err == nil && !bytes.Equal(stored[min(header, len(stored)):], state)
+func (d TPMDir) HasUnsavedChanges() bool {
+	state, err := os.ReadFile(d.statePath())
+	stored, _ := os.ReadFile(d.storedPath())
+	return err == nil && !bytes.Equal(stored[min(tpmRecordHeaderSize, len(stored)):], state)
 }
 
 // Store writes swtpm's state to the TPM disk. The guest must have run in this QEMU. read returns
 // the disk's content to verify each write, because the monitor does not report write errors.
-func (d Dir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func() ([]byte, error)) error {
-	state, err := os.ReadFile(d.state()) // swtpm replaces the file atomically
+func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func() ([]byte, error)) error {
+	state, err := os.ReadFile(d.statePath()) // swtpm replaces the file atomically
 	if err != nil {
 		return err
 	}
-	record, err := encode(state)
+	record, err := encodeTPMRecord(state)
 	if err != nil {
 		return err
 	}
-	next := d.stored() + ".new"
-	if err := errors.Join(disk.Sync(d.state()), os.WriteFile(next, record, 0o600)); err != nil {
+	next := d.storedPath() + ".new"
+	if err := errors.Join(disk.Sync(d.statePath()), os.WriteFile(next, record, 0o600)); err != nil {
 		return err
 	}
 	file, err := os.Open(next)
@@ -96,14 +96,14 @@ func (d Dir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func
 		return err
 	}
 	defer file.Close()
-	name, err := guard.Pass(pid, file, record) // qemu-io cannot take a path with spaces
+	name, err := guard.ExposeFile(pid, file, record) // qemu-io cannot take a path with spaces
 	if err != nil {
 		return err
 	}
-	for _, at := range copies { // one copy is intact whenever the power fails
-		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, TpmDrive, name, at, len(record))
-		var said string
-		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &said); err != nil {
+	for _, at := range tpmRecordOffsets { // one copy is intact whenever the power fails
+		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, tpmDriveID, name, at, len(record))
+		var output string
+		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output); err != nil {
 			return err
 		}
 		content, err := read()
@@ -111,8 +111,8 @@ func (d Dir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func
 			return err
 		}
 		if !bytes.HasPrefix(content[min(at, len(content)):], record) {
-			return fmt.Errorf("its disk did not take it; is the file system full? %.200s", said)
+			return fmt.Errorf("its disk did not take it; is the file system full? %.200s", output)
 		}
 	}
-	return os.Rename(next, d.stored())
+	return os.Rename(next, d.storedPath())
 }

@@ -10,15 +10,15 @@ import (
 
 // tpmDiskSize is the size of the TPM disk in bytes. The disk holds two copies of a record, which
 // consists of a length, a CRC-32 and swtpm's state.
-const DiskSize = 1 << 20
+const tpmDiskSize = 1 << 20
 
-const header = 8
+const tpmRecordHeaderSize = 8
 
 // tpmRecordOffsets holds the offsets of the two copies, in the order in which they are written.
-var copies = []int{0, DiskSize / 2}
+var tpmRecordOffsets = []int{0, tpmDiskSize / 2}
 
-func encode(state []byte) ([]byte, error) {
-	if len(state) == 0 || len(state) > DiskSize/2-header {
+func encodeTPMRecord(state []byte) ([]byte, error) {
+	if len(state) == 0 || len(state) > tpmDiskSize/2-tpmRecordHeaderSize {
 		return nil, fmt.Errorf("swtpm has a state of %d bytes", len(state))
 	}
 	record := binary.BigEndian.AppendUint32(nil, uint32(len(state)))
@@ -27,23 +27,23 @@ func encode(state []byte) ([]byte, error) {
 
 // errTPMDiskDamaged prevents a guest from silently getting a new TPM, which would overwrite what is
 // left of the old state.
-var errDamaged = errors.New("the disk with the state of its TPM is damaged: restore a snapshot or a backup")
+var errTPMDiskDamaged = errors.New("the disk with the state of its TPM is damaged: restore a snapshot or a backup")
 
 // newestTPMRecord returns the newest intact record on a TPM disk and the state within it, or nil if
 // no record was ever completely written.
-func choose(content []byte) (record, state []byte, err error) {
-	if len(content) != DiskSize {
-		return nil, nil, errDamaged
+func newestTPMRecord(content []byte) (record, state []byte, err error) {
+	if len(content) != tpmDiskSize {
+		return nil, nil, errTPMDiskDamaged
 	}
-	for _, at := range copies {
-		part := content[at : at+DiskSize/2]
-		end := header + int(binary.BigEndian.Uint32(part))
-		if end > header && end <= len(part) && crc32.ChecksumIEEE(part[header:end]) == binary.BigEndian.Uint32(part[4:]) {
-			return part[:end], part[header:end], nil
+	for _, at := range tpmRecordOffsets {
+		part := content[at : at+tpmDiskSize/2]
+		end := tpmRecordHeaderSize + int(binary.BigEndian.Uint32(part))
+		if end > tpmRecordHeaderSize && end <= len(part) && crc32.ChecksumIEEE(part[tpmRecordHeaderSize:end]) == binary.BigEndian.Uint32(part[4:]) {
+			return part[:end], part[tpmRecordHeaderSize:end], nil
 		}
 	}
-	if slices.ContainsFunc(content[copies[1]:], func(b byte) bool { return b != 0 }) {
-		return nil, nil, errDamaged
+	if slices.ContainsFunc(content[tpmRecordOffsets[1]:], func(b byte) bool { return b != 0 }) {
+		return nil, nil, errTPMDiskDamaged
 	}
 	return nil, nil, nil
 }

@@ -18,33 +18,33 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
+// ErrIncompatibleCPU means that QEMU cannot load the state or provides an incompatible CPU. The
 // wrapping error explains why.
-var ErrRefused = errors.New("the state would not load")
+var ErrIncompatible = errors.New("the state would not load")
 
 // CompatState is the device state and the CPU description saved for a compatibility check.
-type State struct {
-	Devices  []byte      `msgpack:"devices"`
-	CPU      []host.Word `msgpack:"cpu"`
-	Vendor   string      `msgpack:"vendor,omitempty"`
-	PhysBits int         `msgpack:"phys_bits,omitempty"`
+type CompatState struct {
+	Devices  []byte             `msgpack:"devices"`
+	CPU      []host.FeatureWord `msgpack:"cpu"`
+	Vendor   string             `msgpack:"vendor,omitempty"`
+	PhysBits int                `msgpack:"phys_bits,omitempty"`
 }
 
 // CompatEnv is the environment of compatibility checks. Runtime is a directory with a path short
 // enough for sockets, and RAMDir is a directory on tmpfs.
-type Place struct {
+type CompatEnv struct {
 	Host            Host
 	Runtime, RAMDir string
 }
 
 // HardwareShape reduces a spec to its virtual hardware. Guests with the same shape share the result
 // of one compatibility check.
-func Shape(s Spec) Spec {
+func HardwareShape(s Spec) Spec {
 	shape := Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
 		Hotplug: s.Hotplug, MaxCPUs: s.MaxCPUs, MaxMemory: s.MaxMemory, Queues: s.Queues, Vhost: s.Vhost,
 		PVPanic: s.PVPanic, RNG: s.RNG, GuestAgent: s.GuestAgent,
-		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: Empty(s.CDROMs),
+		Firmware: s.Firmware, SecureBoot: s.SecureBoot, TPM: s.TPM, Tablet: s.Tablet, CDROMs: EmptyDrives(s.CDROMs),
 	}
 	if s.CloudInit != nil {
 		shape.CloudInit = new(cloudinit.CloudInit)
@@ -53,17 +53,17 @@ func Shape(s Spec) Spec {
 		shape.Disks = append(shape.Disks, Disk{Name: fmt.Sprintf("disk%d", i), Format: FormatRaw, Preallocate: d.Preallocate, Bus: d.Bus, Removable: d.Removable, Slot: d.Slot})
 	}
 	for i, n := range s.NICs {
-		card := NIC{Type: NICBridge, Model: n.Model, Removable: n.Removable, Slot: n.Slot, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
+		nic := NIC{Type: NICBridge, Model: n.Model, Removable: n.Removable, Slot: n.Slot, MAC: fmt.Sprintf("52:54:00:00:00:%02x", i)}
 		if n.Type == NICUser {
-			card.Type = NICUser // user networking has its own migration state
+			nic.Type = NICUser // user networking has its own migration state
 		}
-		shape.NICs = append(shape.NICs, card)
+		shape.NICs = append(shape.NICs, nic)
 	}
 	return shape
 }
 
 // ShapeKey returns a hash that identifies a result of HardwareShape.
-func Key(shape Spec) string {
+func ShapeKey(shape Spec) string {
 	data, err := json.Marshal(shape)
 	if err != nil {
 		return ""
@@ -72,9 +72,9 @@ func Key(shape Spec) string {
 }
 
 // SaveCompatState starts a paused machine with the given shape and returns its state.
-func Save(ctx context.Context, p Place, shape Spec) (state State, err error) {
-	err = with(ctx, p, shape, Options{Paused: true, Unplugged: true}, func(ctx context.Context, m *machine) error {
-		id, err := host.Query(ctx, m.monitor, shape.Accel == AccelKVM)
+func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state CompatState, err error) {
+	err = withCompatMachine(ctx, p, shape, Options{Paused: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
+		id, err := host.QueryCPUID(ctx, m.monitor, shape.Accel == AccelKVM)
 		if err != nil {
 			return err
 		}
@@ -87,32 +87,32 @@ func Save(ctx context.Context, p Place, shape Spec) (state State, err error) {
 		return errors.Join(err, file.Close(ctx))
 	})
 	if err != nil {
-		return State{}, fmt.Errorf("save a trial state: %w", err)
+		return CompatState{}, fmt.Errorf("save a trial state: %w", err)
 	}
 	return state, nil
 }
 
 // LoadCompatState loads a state that SaveCompatState produced on another host. The error wraps
-// ErrIncompatible if QEMU or its CPU is the cause; any other error means that the check was
+// ErrIncompatibleCPU if QEMU or its CPU is the cause; any other error means that the check was
 // inconclusive.
-func TrialLoad(ctx context.Context, p Place, shape Spec, state State) error {
-	if bytes.Contains(state.Devices, userNetwork) {
+func LoadCompatState(ctx context.Context, p CompatEnv, shape Spec, state CompatState) error {
+	if bytes.Contains(state.Devices, slirpSectionName) {
 		// Version 0.1.0 saves every NIC with user networking.
 		shape.NICs = slices.Clone(shape.NICs)
 		for i := range shape.NICs {
 			shape.NICs[i].Type = NICUser
 		}
 	}
-	err := with(ctx, p, shape, Options{Incoming: true, Unplugged: true}, func(ctx context.Context, m *machine) error {
-		here, err := host.Query(ctx, m.monitor, shape.Accel == AccelKVM)
+	err := withCompatMachine(ctx, p, shape, Options{Incoming: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
+		localCPU, err := host.QueryCPUID(ctx, m.monitor, shape.Accel == AccelKVM)
 		if err != nil {
 			return err
 		}
-		if err := host.Check(host.CPUID{Vendor: state.Vendor, Words: state.CPU, PhysBits: state.PhysBits}, here); err != nil {
-			return fmt.Errorf("%w: %w", ErrRefused, err)
+		if err := host.CheckCPUCompatibility(host.CPUID{Vendor: state.Vendor, Words: state.CPU, PhysBits: state.PhysBits}, localCPU); err != nil {
+			return fmt.Errorf("%w: %w", ErrIncompatible, err)
 		}
 		if err := qmp.LoadDeviceState(ctx, m.monitor, bytes.NewReader(state.Devices)); err != nil && ctx.Err() == nil {
-			return fmt.Errorf("%w: %w%s", ErrRefused, err, m.words())
+			return fmt.Errorf("%w: %w%s", ErrIncompatible, err, m.stderrSuffix())
 		} else if err != nil {
 			return err
 		}
@@ -126,10 +126,10 @@ func TrialLoad(ctx context.Context, p Place, shape Spec, state State) error {
 
 // slirpSectionName marks the state of a user network in a migration stream: a length byte and the
 // section name.
-var userNetwork = []byte("\x05slirp")
+var slirpSectionName = []byte("\x05slirp")
 
 // hashQEMUBinary returns a hash of the QEMU executable.
-func Identity(program string) (string, error) {
+func hashQEMUBinary(program string) (string, error) {
 	file, err := os.Open(program)
 	if err != nil {
 		return "", fmt.Errorf("read QEMU's program: %w", err)
@@ -142,4 +142,4 @@ func Identity(program string) (string, error) {
 	return fmt.Sprintf("%x", hash.Sum(nil)[:16]), nil
 }
 
-func newID() string { return uuid.NewString() }
+func newUUID() string { return uuid.NewString() }

@@ -9,7 +9,7 @@ import (
 
 // InstalledQEMU identifies the QEMU executable that a start would use now, which a package upgrade
 // can replace while the agent runs. It is safe for concurrent use.
-type Installed struct {
+type InstalledQEMU struct {
 	program string
 
 	mu   sync.Mutex
@@ -18,11 +18,11 @@ type Installed struct {
 }
 
 // NewInstalledQEMU returns an InstalledQEMU for the executable at the path program.
-func NewInstalled(program string) *Installed { return &Installed{program: program} }
+func NewInstalledQEMU(program string) *InstalledQEMU { return &InstalledQEMU{program: program} }
 
 // Identity returns a string that changes whenever the set of loadable states may change: with the
 // QEMU executable, with each boot (for the kernel and its settings) and with the CPU microcode.
-func (i *Installed) Identity() (string, error) {
+func (i *InstalledQEMU) Identity() (string, error) {
 	id, err := i.programIdentity()
 	if err != nil {
 		return "", err
@@ -32,7 +32,7 @@ func (i *Installed) Identity() (string, error) {
 	return fmt.Sprintf("%s-%.8s-%s", id, boot, bytes.TrimSpace(microcode)), nil
 }
 
-func (i *Installed) programIdentity() (string, error) {
+func (i *InstalledQEMU) programIdentity() (string, error) {
 	info, err := os.Stat(i.program)
 	if err != nil {
 		return "", fmt.Errorf("look at QEMU's program: %w", err)
@@ -42,7 +42,7 @@ func (i *Installed) programIdentity() (string, error) {
 	if i.info != nil && os.SameFile(info, i.info) && info.ModTime().Equal(i.info.ModTime()) && info.Size() == i.info.Size() {
 		return i.id, nil
 	}
-	id, err := Identity(i.program)
+	id, err := hashQEMUBinary(i.program)
 	if err == nil {
 		i.info, i.id = info, id
 	}

@@ -9,9 +9,9 @@ import (
 
 // TestInstalledQEMUIdentity checks that an upgrade changes QEMU's identity although its path stays
 // the same.
-func TestIdentity(t *testing.T) {
+func TestInstalledQEMUIdentity(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "qemu")
-	installed := NewInstalled(program)
+	installed := NewInstalledQEMU(program)
 	if _, err := installed.Identity(); err == nil {
 		t.Error("what is not there has an identity")
 	}

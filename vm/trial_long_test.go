@@ -11,7 +11,7 @@ import (
 // one, as during a rolling upgrade. VMCTL_NEWER_QEMU names the newer executable (`make
 // newer-qemu`).
 func TestMixedVersions(t *testing.T) {
-	older := place(t)
+	older := newCompatEnv(t)
 	newer := older
 	if newer.Host.QEMU = os.Getenv("VMCTL_NEWER_QEMU"); newer.Host.QEMU == "" {
 		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
@@ -22,15 +22,15 @@ func TestMixedVersions(t *testing.T) {
 		"a screen":            func(s *Spec) { s.Display = DisplayVNC },
 		"a user network":      func(s *Spec) { s.NICs = []NIC{{Type: NICUser, MAC: s.NICs[0].MAC}} },
 	} {
-		s := spec(older)
+		s := compatTestSpec(older)
 		change(&s)
-		for way, hosts := range map[string][2]Place{"to the newer": {older, newer}, "to the older": {newer, older}} {
-			state, err := Save(t.Context(), hosts[0], Shape(s))
+		for direction, hosts := range map[string][2]CompatEnv{"to the newer": {older, newer}, "to the older": {newer, older}} {
+			state, err := SaveCompatState(t.Context(), hosts[0], HardwareShape(s))
 			if err == nil {
-				err = TrialLoad(t.Context(), hosts[1], Shape(s), state)
+				err = LoadCompatState(t.Context(), hosts[1], HardwareShape(s), state)
 			}
 			if err != nil {
-				t.Errorf("%s, %s: %v", name, way, err)
+				t.Errorf("%s, %s: %v", name, direction, err)
 			}
 		}
 	}

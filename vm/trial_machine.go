@@ -18,24 +18,24 @@ import (
 )
 
 // CompatCheckTimeout limits each half of a compatibility check.
-const TrialBound = 20 * time.Second
+const CompatCheckTimeout = 20 * time.Second
 
 // compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
-const diskSize = 1 << 20
+const compatDiskSize = 1 << 20
 
 // compatMachine is a temporary QEMU that never executes guest code.
-type machine struct {
-	layout  Layout
-	monitor *qmp.Client
-	said    string // the file that receives QEMU's standard error
+type compatMachine struct {
+	layout     Layout
+	monitor    *qmp.Client
+	stderrPath string // the file that receives QEMU's standard error
 }
 
 // withCompatMachine starts a machine with the given shape, calls use, and then removes the machine
 // and its files.
-func with(ctx context.Context, p Place, shape Spec, o Options, use func(context.Context, *machine) error) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, TrialBound)
+func withCompatMachine(ctx context.Context, p CompatEnv, shape Spec, o Options, use func(context.Context, *compatMachine) error) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
-	m, remove, err := prepare(p, &shape)
+	m, remove, err := prepareCompatMachine(p, &shape)
 	if err != nil {
 		return err
 	}
@@ -43,38 +43,38 @@ func with(ctx context.Context, p Place, shape Spec, o Options, use func(context.
 	// Pdeathsig kills QEMU when the thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	p.Host.ScreenROM = "" // nothing boots
+	p.Host.VGAROM = "" // nothing boots
 	line := Cmdline(shape, m.layout, p.Host, o)
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	said, err := os.Create(m.said)
+	stderr, err := os.Create(m.stderrPath)
 	if err != nil {
 		return err
 	}
-	defer said.Close()
-	qemu.Stderr = said
+	defer stderr.Close()
+	qemu.Stderr = stderr
 	if err := qemu.Start(); err != nil {
 		return err
 	}
-	ended := make(chan struct{})
-	go func() { defer close(ended); _ = qemu.Wait() }()
-	defer func() { _ = qemu.Process.Kill(); <-ended }()
-	if m.monitor, err = dial(ctx, m.layout.AgentQMP(), ended); err != nil {
-		words := m.words()
-		if KVMRefuses(words) { // not an incompatibility, and possibly transient
-			return fmt.Errorf("QEMU does not start%s", words)
+	exited := make(chan struct{})
+	go func() { defer close(exited); _ = qemu.Wait() }()
+	defer func() { _ = qemu.Process.Kill(); <-exited }()
+	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMP(), exited); err != nil {
+		output := m.stderrSuffix()
+		if isKVMInitFailure(output) { // not an incompatibility, and possibly transient
+			return fmt.Errorf("QEMU does not start%s", output)
 		}
-		return fmt.Errorf("%w%s", err, words)
+		return fmt.Errorf("%w%s", err, output)
 	}
 	defer m.monitor.Close()
 	return use(ctx, m)
 }
 
 // RemoveStaleCompatFiles removes the files of compatibility checks that a killed agent left behind.
-func TrialSweep(p Place) error {
+func RemoveStaleCompatFiles(p CompatEnv) error {
 	dirs, err := filepath.Glob(filepath.Join(p.Runtime, "t-*"))
-	files, failed := filepath.Glob(filepath.Join(p.RAMDir, "trial-*"))
-	err = errors.Join(err, failed)
+	files, globErr := filepath.Glob(filepath.Join(p.RAMDir, "trial-*"))
+	err = errors.Join(err, globErr)
 	for _, path := range append(dirs, files...) {
 		err = errors.Join(err, os.RemoveAll(path))
 	}
@@ -82,12 +82,12 @@ func TrialSweep(p Place) error {
 }
 
 // prepareCompatMachine creates the files of a temporary machine and gives shape a new UUID.
-func prepare(p Place, shape *Spec) (m *machine, remove func() error, err error) {
+func prepareCompatMachine(p CompatEnv, shape *Spec) (m *compatMachine, remove func() error, err error) {
 	dir, err := os.MkdirTemp(p.Runtime, "t-")
 	if err != nil {
 		return nil, nil, err
 	}
-	shape.UUID = newID()
+	shape.UUID = newUUID()
 	ram := filepath.Join(p.RAMDir, "trial-"+shape.UUID)
 	remove = func() error {
 		err := os.Remove(ram)
@@ -96,13 +96,13 @@ func prepare(p Place, shape *Spec) (m *machine, remove func() error, err error) 
 		}
 		return errors.Join(os.RemoveAll(dir), err)
 	}
-	m = &machine{layout: Layout{State: dir, Runtime: dir, RAMFile: ram}, said: filepath.Join(dir, "said")}
-	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.Disks(), 0o700), sparse(ram, int64(shape.RAM())))
+	m = &compatMachine{layout: Layout{State: dir, Runtime: dir, RAMFile: ram}, stderrPath: filepath.Join(dir, "said")}
+	err = errors.Join(os.MkdirAll(p.RAMDir, 0o700), os.MkdirAll(m.layout.Disks(), 0o700), createSparseFile(ram, int64(shape.RAM())))
 	for _, d := range shape.Disks {
-		err = errors.Join(err, sparse(m.layout.Disk(d, false).Path, diskSize))
+		err = errors.Join(err, createSparseFile(m.layout.Disk(d, false).Path, compatDiskSize))
 	}
 	if shape.CloudInit != nil {
-		err = errors.Join(err, sparse(m.layout.Seed(), diskSize))
+		err = errors.Join(err, createSparseFile(m.layout.Seed(), compatDiskSize))
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, remove())
@@ -111,14 +111,14 @@ func prepare(p Place, shape *Spec) (m *machine, remove func() error, err error) 
 }
 
 // createSparseFile creates a file of the given size without allocating space.
-func sparse(path string, size int64) error {
+func createSparseFile(path string, size int64) error {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		return err
 	}
 	return os.Truncate(path, size)
 }
 
-func dial(ctx context.Context, socket string, ended <-chan struct{}) (*qmp.Client, error) {
+func dialCompatMachine(ctx context.Context, socket string, exited <-chan struct{}) (*qmp.Client, error) {
 	retry := time.NewTicker(10 * time.Millisecond)
 	defer retry.Stop()
 	for {
@@ -127,8 +127,8 @@ func dial(ctx context.Context, socket string, ended <-chan struct{}) (*qmp.Clien
 			return client, nil
 		}
 		select {
-		case <-ended:
-			return nil, fmt.Errorf("%w: QEMU does not start", ErrRefused)
+		case <-exited:
+			return nil, fmt.Errorf("%w: QEMU does not start", ErrIncompatible)
 		case <-ctx.Done():
 			return nil, fmt.Errorf("its monitor does not answer: %w", err)
 		case <-retry.C:
@@ -138,8 +138,8 @@ func dial(ctx context.Context, socket string, ended <-chan struct{}) (*qmp.Clien
 
 // stderrSuffix returns the start of QEMU's standard error as a suffix for an error message, or ""
 // if there is no output.
-func (m *machine) words() string {
-	file, err := os.Open(m.said)
+func (m *compatMachine) stderrSuffix() string {
+	file, err := os.Open(m.stderrPath)
 	if err != nil {
 		return ""
 	}

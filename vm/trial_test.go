@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func place(t *testing.T) Place {
+func newCompatEnv(t *testing.T) CompatEnv {
 	t.Helper()
 	host, err := FindHost(AccelTCG)
 	if err != nil {
@@ -20,7 +20,7 @@ func place(t *testing.T) Place {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := Place{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
+	p := CompatEnv{Host: host, Runtime: dir, RAMDir: filepath.Join(dir, "ram")}
 	t.Cleanup(func() {
 		left, err := filepath.Glob(dir + "/*/*")
 		more, _ := filepath.Glob(dir + "/t-*")
@@ -33,7 +33,7 @@ func place(t *testing.T) Place {
 }
 
 // compatTestSpec returns a realistic spec whose files and networks do not exist on this host.
-func spec(p Place) Spec {
+func compatTestSpec(p CompatEnv) Spec {
 	return Spec{
 		Name: "till", Memory: 64 * MiB, CPUs: 2, Kernel: "/nowhere/kernel",
 		Disks: []Disk{{Path: "/nowhere/root.qcow2", Format: FormatQcow2}, {Name: "data", Preallocate: true}},
@@ -44,22 +44,22 @@ func spec(p Place) Spec {
 // TestHypervisorInUse checks that a compatibility check is inconclusive, not negative, while
 // another hypervisor keeps KVM from starting.
 func TestHypervisorInUse(t *testing.T) {
-	p := place(t)
+	p := newCompatEnv(t)
 	p.Host.QEMU = filepath.Join(t.TempDir(), "qemu")
 	script := "#!/bin/sh\necho 'qemu: -accel kvm: failed to initialize kvm: Device or resource busy' >&2\nexit 1\n"
 	if err := os.WriteFile(p.Host.QEMU, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := TrialLoad(t.Context(), p, Shape(spec(p)), State{}); err == nil || errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "resource busy") {
+	if err := LoadCompatState(t.Context(), p, HardwareShape(compatTestSpec(p)), CompatState{}); err == nil || errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), "resource busy") {
 		t.Errorf("%v", err)
 	}
 }
 
 // TestCompatCheck checks that QEMU loads its own state, and that different devices or a weaker CPU
 // are rejected with a reason.
-func TestTrial(t *testing.T) {
-	p := place(t)
-	state, err := Save(t.Context(), p, Shape(spec(p)))
+func TestCompatCheck(t *testing.T) {
+	p := newCompatEnv(t)
+	state, err := SaveCompatState(t.Context(), p, HardwareShape(compatTestSpec(p)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,12 +80,12 @@ func TestTrial(t *testing.T) {
 		"another machine":    {func(s *Spec) { s.Machine = "pc-i440fx-7.2" }, "Bus 'pcie.0' not found"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := spec(p)
+			s := compatTestSpec(p)
 			test.change(&s)
 			began := time.Now()
-			err := TrialLoad(t.Context(), p, Shape(s), state)
+			err := LoadCompatState(t.Context(), p, HardwareShape(s), state)
 			t.Logf("after %v: %v", time.Since(began).Round(time.Millisecond), err)
-			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), test.reason)) {
+			if test.reason == "" && err != nil || test.reason != "" && (!errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), test.reason)) {
 				t.Errorf("got %v, want a refusal with %q", err, test.reason)
 			}
 		})
@@ -94,17 +94,17 @@ func TestTrial(t *testing.T) {
 
 // TestCompatCheckWithDisplay checks that a display changes the guest's shape, and that such a guest
 // passes the check.
-func TestTrialWithScreen(t *testing.T) {
-	p := place(t)
-	s := spec(p)
-	plain := Key(Shape(s))
+func TestCompatCheckWithDisplay(t *testing.T) {
+	p := newCompatEnv(t)
+	s := compatTestSpec(p)
+	plain := ShapeKey(HardwareShape(s))
 	s.Display = DisplayVNC
-	if Key(Shape(s)) == plain {
+	if ShapeKey(HardwareShape(s)) == plain {
 		t.Error("the proof of a guest without a screen counts for one with it")
 	}
-	state, err := Save(t.Context(), p, Shape(s))
+	state, err := SaveCompatState(t.Context(), p, HardwareShape(s))
 	if err == nil {
-		err = TrialLoad(t.Context(), p, Shape(s), state)
+		err = LoadCompatState(t.Context(), p, HardwareShape(s), state)
 	}
 	if err != nil {
 		t.Error(err)
@@ -112,49 +112,49 @@ func TestTrialWithScreen(t *testing.T) {
 }
 
 // TestCompatCheckInconclusive checks that errors not caused by QEMU are not reported as
-// ErrIncompatible.
-func TestNothingFoundOut(t *testing.T) {
-	p := place(t)
-	gone, cancel := context.WithCancel(t.Context())
+// ErrIncompatibleCPU.
+func TestCompatCheckInconclusive(t *testing.T) {
+	p := newCompatEnv(t)
+	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := Save(gone, p, Shape(spec(p))); err == nil || errors.Is(err, ErrRefused) {
+	if _, err := SaveCompatState(cancelled, p, HardwareShape(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
 		t.Errorf("a caller that gave up: %v", err)
 	}
 	none := p
 	none.Host.QEMU = "/nowhere/qemu"
-	if _, err := Save(t.Context(), none, Shape(spec(p))); err == nil || errors.Is(err, ErrRefused) {
+	if _, err := SaveCompatState(t.Context(), none, HardwareShape(compatTestSpec(p))); err == nil || errors.Is(err, ErrIncompatible) {
 		t.Errorf("no QEMU: %v", err)
 	}
-	if _, err := Identity("/nowhere/qemu"); err == nil {
+	if _, err := hashQEMUBinary("/nowhere/qemu"); err == nil {
 		t.Error("no QEMU has an identity")
 	}
 }
 
 // TestHardwareShape checks that guests with the same hardware have the same shape key, whatever
 // else differs.
-func TestShape(t *testing.T) {
-	p := place(t)
-	one, two := spec(p), spec(p)
+func TestHardwareShape(t *testing.T) {
+	p := newCompatEnv(t)
+	one, two := compatTestSpec(p), compatTestSpec(p)
 	two.Name, two.Protection.Level, two.Disks[0].Path, two.NICs[0].Bridge = "other", ProtectResume, "/elsewhere", "br1"
-	if a, b := Key(Shape(one)), Key(Shape(two)); a != b || a == "" {
+	if a, b := ShapeKey(HardwareShape(one)), ShapeKey(HardwareShape(two)); a != b || a == "" {
 		t.Errorf("%s and %s", a, b)
 	}
 	two.CPUs++
-	if Key(Shape(one)) == Key(Shape(two)) {
+	if ShapeKey(HardwareShape(one)) == ShapeKey(HardwareShape(two)) {
 		t.Error("another number of CPUs shares the proof")
 	}
 }
 
 // TestCompatCheckWithReleasedPeer checks against version 0.1.0, which saves all NICs with user
 // networking and, on a newer QEMU, includes the CPU features derived from the vCPU count.
-func TestReleasedPeer(t *testing.T) {
-	p := place(t)
-	s := spec(p)
-	released := Shape(s)
+func TestCompatCheckWithReleasedPeer(t *testing.T) {
+	p := newCompatEnv(t)
+	s := compatTestSpec(p)
+	released := HardwareShape(s)
 	for i := range released.NICs {
 		released.NICs[i].Type = NICUser
 	}
-	state, err := Save(t.Context(), p, released)
+	state, err := SaveCompatState(t.Context(), p, released)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,12 +164,12 @@ func TestReleasedPeer(t *testing.T) {
 		}
 	}
 	state.Vendor = ""
-	if err := TrialLoad(t.Context(), p, Shape(s), state); err != nil {
+	if err := LoadCompatState(t.Context(), p, HardwareShape(s), state); err != nil {
 		t.Error(err)
 	}
 	// In the other direction, version 0.1.0 loads the state into a machine with user networking.
-	if state, err = Save(t.Context(), p, Shape(s)); err == nil {
-		err = TrialLoad(t.Context(), p, released, state)
+	if state, err = SaveCompatState(t.Context(), p, HardwareShape(s)); err == nil {
+		err = LoadCompatState(t.Context(), p, released, state)
 	}
 	if err != nil {
 		t.Error(err)
@@ -178,25 +178,25 @@ func TestReleasedPeer(t *testing.T) {
 
 // TestStartChecker checks that a success is cached per shape, a refusal carries QEMU's reason, and
 // an inconclusive check returns nil.
-func TestStarts(t *testing.T) {
-	p := place(t)
-	starts := NewStarts(p, NewInstalled(p.Host.QEMU))
-	s := spec(p)
+func TestStartChecker(t *testing.T) {
+	p := newCompatEnv(t)
+	checker := NewStartChecker(p, NewInstalledQEMU(p.Host.QEMU))
+	s := compatTestSpec(p)
 	for range 2 {
-		if err := starts.Try(t.Context(), s); err != nil {
+		if err := checker.Check(t.Context(), s); err != nil {
 			t.Error(err)
 		}
 	}
-	if len(starts.known) != 1 {
-		t.Errorf("%d machines are known", len(starts.known))
+	if len(checker.known) != 1 {
+		t.Errorf("%d machines are known", len(checker.known))
 	}
 	s.CPU = "qemu64,z80=on"
-	if err := starts.Try(t.Context(), s); err == nil || !strings.HasPrefix(err.Error(), "QEMU does not start: ") || !strings.Contains(err.Error(), "z80' not found") {
+	if err := checker.Check(t.Context(), s); err == nil || !strings.HasPrefix(err.Error(), "QEMU does not start: ") || !strings.Contains(err.Error(), "z80' not found") {
 		t.Errorf("what QEMU does not know: %v", err)
 	}
-	gone, cancel := context.WithCancel(t.Context())
+	cancelled, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := starts.Try(gone, s); err != nil {
+	if err := checker.Check(cancelled, s); err != nil {
 		t.Errorf("nothing was found out: %v", err)
 	}
 }

@@ -15,4 +15,4 @@ const (
 )
 
 // ParseSize parses a size such as "512M", "1GiB", "1.5G" or "1048576".
-func ParseSize(text string) (Size, error) { return parse.Parse(text) }
+func ParseSize(text string) (Size, error) { return parse.ByteSize(text) }

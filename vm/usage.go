@@ -12,22 +12,22 @@ import (
 
 // clockTick is the unit of CPU times in /proc (USER_HZ). It is the same on all Linux architectures
 // on which QEMU runs guests.
-const tick = time.Second / 100
+const clockTick = time.Second / 100
 
 // SystemStats reads counters from /proc and /sys under Root. The zero value reads those of this
 // host.
-type System struct{ Root string }
+type SystemStats struct{ Root string }
 
-func (s System) path(name string) string { return filepath.Join("/", s.Root, name) }
+func (s SystemStats) path(name string) string { return filepath.Join("/", s.Root, name) }
 
 // ProcessUsage is the resource usage of a process.
-type Process struct {
+type ProcessUsage struct {
 	CPU      time.Duration // total for all threads since the start
 	Resident int64         // current resident memory, in bytes
 }
 
 // Process returns the resource usage of the process pid.
-func (s System) Process(pid int) (p Process, err error) {
+func (s SystemStats) Process(pid int) (p ProcessUsage, err error) {
 	stat, err := os.ReadFile(s.path(fmt.Sprintf("/proc/%d/stat", pid)))
 	if err != nil {
 		return p, err
@@ -44,18 +44,18 @@ func (s System) Process(pid int) (p Process, err error) {
 			return p, fmt.Errorf("process %d: %w", pid, err)
 		}
 	}
-	return Process{CPU: time.Duration(numbers[0]+numbers[1]) * tick, Resident: numbers[2] * int64(os.Getpagesize())}, nil
+	return ProcessUsage{CPU: time.Duration(numbers[0]+numbers[1]) * clockTick, Resident: numbers[2] * int64(os.Getpagesize())}, nil
 }
 
 // NICStats holds the counters of a network interface since its creation.
-type Card struct {
+type NICStats struct {
 	ReceivedBytes, SentBytes     int64
 	ReceivedPackets, SentPackets int64
 	Errors, Dropped              int64 // both directions
 }
 
 // Reversed swaps the sent and received counters, which turns a tap's counters into the guest's.
-func (c Card) Turned() Card {
+func (c NICStats) Reversed() NICStats {
 	c.ReceivedBytes, c.SentBytes = c.SentBytes, c.ReceivedBytes
 	c.ReceivedPackets, c.SentPackets = c.SentPackets, c.ReceivedPackets
 	return c
@@ -63,9 +63,9 @@ func (c Card) Turned() Card {
 
 // NICs returns the counters of all network interfaces, including taps, by name. It reads the single
 // file /proc/net/dev, whereas /sys would need eight files per interface.
-func (s System) Cards() map[string]Card {
+func (s SystemStats) NICs() map[string]NICStats {
 	table, _ := os.ReadFile(s.path("/proc/net/dev")) // an error yields an empty result
-	cards := map[string]Card{}
+	nics := map[string]NICStats{}
 	for line := range strings.Lines(string(table)) {
 		name, rest, _ := strings.Cut(line, ":")
 		const bytes, packets, errs, dropped, sent = 0, 1, 2, 3, 8 // receive columns; the transmit columns start at sent
@@ -76,11 +76,11 @@ func (s System) Cards() map[string]Card {
 			}
 		}
 		if len(n) == 2*sent {
-			cards[strings.TrimSpace(name)] = Card{
+			nics[strings.TrimSpace(name)] = NICStats{
 				ReceivedBytes: n[bytes], SentBytes: n[sent+bytes], ReceivedPackets: n[packets], SentPackets: n[sent+packets],
 				Errors: n[errs] + n[sent+errs], Dropped: n[dropped] + n[sent+dropped],
 			}
 		}
 	}
-	return cards
+	return nics
 }

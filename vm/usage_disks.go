@@ -10,7 +10,7 @@ import (
 )
 
 // DiskStats holds the I/O counters of one disk of a guest.
-type UsageDisk struct {
+type DiskStats struct {
 	ReadBytes, WrittenBytes        int64
 	Reads, Writes, Flushes         int64
 	ReadTime, WriteTime, FlushTime time.Duration // summed over all requests
@@ -18,14 +18,14 @@ type UsageDisk struct {
 }
 
 // DiskStatsSample holds the counters of a guest's disks from one query of QEMU.
-type UsageDisks struct {
-	Asked   time.Time
-	devices []string
-	done    []UsageDisk
+type DiskStatsSample struct {
+	QueriedAt time.Time
+	devices   []string
+	stats     []DiskStats
 }
 
 // queryDiskStats returns QEMU's I/O counters for the disks with the given device IDs.
-func askDisks(ctx context.Context, monitor qmp.Executor, disks []string) ([]UsageDisk, error) {
+func queryDiskStats(ctx context.Context, monitor qmp.Executor, disks []string) ([]DiskStats, error) {
 	var devices []struct {
 		Device string `json:"qdev"`
 		Stats  struct {
@@ -45,11 +45,11 @@ func askDisks(ctx context.Context, monitor qmp.Executor, disks []string) ([]Usag
 	if err := monitor.Execute(ctx, "query-blockstats", nil, &devices); err != nil {
 		return nil, fmt.Errorf("ask QEMU what its disks have done: %w", err)
 	}
-	done := make([]UsageDisk, len(disks))
+	stats := make([]DiskStats, len(disks))
 	for i, disk := range disks {
 		for _, device := range devices {
 			if s := device.Stats; strings.Contains("/"+device.Device+"/", "/"+disk+"/") {
-				done[i] = UsageDisk{
+				stats[i] = DiskStats{
 					ReadBytes: s.ReadBytes, WrittenBytes: s.WrittenBytes, Reads: s.Reads, Writes: s.Writes, Flushes: s.Flushes,
 					ReadTime: time.Duration(s.ReadTime), WriteTime: time.Duration(s.WriteTime), FlushTime: time.Duration(s.FlushTime),
 					Failed: s.FailedReads + s.FailedWrites + s.FailedFlushes,
@@ -57,5 +57,5 @@ func askDisks(ctx context.Context, monitor qmp.Executor, disks []string) ([]Usag
 			}
 		}
 	}
-	return done, nil
+	return stats, nil
 }

@@ -8,39 +8,39 @@ import (
 )
 
 // GuestUsage is the resource usage of a guest since it started on this host.
-type Guest struct {
-	Process
-	Disks []UsageDisk
-	Said  *UsageDisks // the sample that Disks comes from
-	Cards []*Card     // from the guest's side; nil for a NIC without a tap
+type GuestUsage struct {
+	ProcessUsage
+	Disks      []DiskStats
+	DiskSample *DiskStatsSample // the sample that Disks comes from
+	NICs       []*NICStats      // from the guest's side; nil for a NIC without a tap
 }
 
 // ReadGuestUsage returns the guest's resource usage. nics holds the counters of all host
 // interfaces. If cached is not nil and covers the guest's current disks, it is used instead of
 // querying QEMU.
-func UsageOf(ctx context.Context, m *Machine, cards map[string]Card, said *UsageDisks) (g Guest, err error) {
-	if g.Process, err = (System{}).Process(m.Guard().PID()); err != nil {
+func ReadGuestUsage(ctx context.Context, m *Machine, nics map[string]NICStats, cached *DiskStatsSample) (g GuestUsage, err error) {
+	if g.ProcessUsage, err = (SystemStats{}).Process(m.Guard().PID()); err != nil {
 		return g, err
 	}
 	spec := m.Spec()
 	for i := range spec.NICs {
-		var card *Card
-		if counted, ok := cards[spec.TapName(i)]; ok {
-			counted = counted.Turned()
-			card = &counted
+		var nic *NICStats
+		if stats, ok := nics[spec.TapName(i)]; ok {
+			stats = stats.Reversed()
+			nic = &stats
 		}
-		g.Cards = append(g.Cards, card)
+		g.NICs = append(g.NICs, nic)
 	}
 	var devices []string
 	for i := range spec.Disks {
 		devices = append(devices, fmt.Sprintf("vd%d", spec.DiskNumber(i)))
 	}
-	if said == nil || !slices.Equal(said.devices, devices) {
-		said = &UsageDisks{Asked: time.Now(), devices: devices}
-		if said.done, err = askDisks(ctx, m.Monitor(), devices); err != nil {
+	if cached == nil || !slices.Equal(cached.devices, devices) {
+		cached = &DiskStatsSample{QueriedAt: time.Now(), devices: devices}
+		if cached.stats, err = queryDiskStats(ctx, m.Monitor(), devices); err != nil {
 			return g, err
 		}
 	}
-	g.Disks, g.Said = said.done, said
+	g.Disks, g.DiskSample = cached.stats, cached
 	return g, nil
 }

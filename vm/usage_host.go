@@ -10,23 +10,23 @@ import (
 )
 
 // HostUsage holds the host's counters since boot, and its current memory and temperature readings.
-type UsageHost struct {
+type HostUsage struct {
 	CPUs      int
 	Busy      time.Duration // summed over all CPUs, including guests
-	Waiting   time.Duration // idle with disk I/O outstanding
+	IOWait    time.Duration // idle with disk I/O outstanding
 	Stolen    time.Duration // taken by the hypervisor under this host
 	Memory    int64
 	Available int64 // bytes of Memory that are available
 	// MemoryPressure is the fraction of the last ten seconds in which a task stalled on memory
 	// (PSI), or nil if the kernel does not report it.
-	Squeezed *float64
+	MemoryPressure *float64
 	// Celsius is the temperature of the hottest sensor, or nil if there is no sensor.
 	Celsius *float64
-	Cards   map[string]Card // physical interfaces only
+	NICs    map[string]NICStats // physical interfaces only
 }
 
 // Host returns the resource usage of the host.
-func (s System) Host() (h UsageHost, err error) {
+func (s SystemStats) Host() (h HostUsage, err error) {
 	stat, err := os.ReadFile(s.path("/proc/stat"))
 	if err != nil {
 		return h, err
@@ -40,36 +40,36 @@ func (s System) Host() (h UsageHost, err error) {
 			h.CPUs++
 			continue
 		}
-		const user, nice, system, idle, waiting, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // user and nice include guest time
-		times, err := durations(rest)
+		const user, nice, system, idle, iowait, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // user and nice include guest time
+		times, err := parseTicks(rest)
 		if err != nil || len(times) <= steal {
 			return h, fmt.Errorf("%s makes no sense: %q", s.path("/proc/stat"), line)
 		}
 		h.Busy = times[user] + times[nice] + times[system] + times[irq] + times[softirq]
-		h.Waiting, h.Stolen = times[waiting], times[steal]
+		h.IOWait, h.Stolen = times[iowait], times[steal]
 	}
 	memory, err := os.ReadFile(s.path("/proc/meminfo"))
 	if err != nil {
 		return h, err
 	}
-	h.Memory, h.Available = kilobytes(string(memory), "MemTotal:"), kilobytes(string(memory), "MemAvailable:")
-	h.Squeezed, h.Celsius, h.Cards = s.squeezed(), s.celsius(), s.cards()
+	h.Memory, h.Available = meminfoBytes(string(memory), "MemTotal:"), meminfoBytes(string(memory), "MemAvailable:")
+	h.MemoryPressure, h.Celsius, h.NICs = s.memoryPressure(), s.celsius(), s.physicalNICs()
 	return h, nil
 }
 
-func durations(text string) (times []time.Duration, err error) {
+func parseTicks(text string) (times []time.Duration, err error) {
 	for _, field := range strings.Fields(text) {
 		n, err := strconv.ParseInt(field, 10, 64)
 		if err != nil {
 			return nil, err
 		}
-		times = append(times, time.Duration(n)*tick)
+		times = append(times, time.Duration(n)*clockTick)
 	}
 	return times, nil
 }
 
-func kilobytes(text, word string) int64 {
-	_, rest, _ := strings.Cut(text, word)
+func meminfoBytes(text, key string) int64 {
+	_, rest, _ := strings.Cut(text, key)
 	fields := strings.Fields(rest[:min(len(rest), 80)])
 	if len(fields) == 0 {
 		return 0
@@ -78,16 +78,16 @@ func kilobytes(text, word string) int64 {
 	return n << 10
 }
 
-// memoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
+// defaultMemoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
 // avg60=...".
-func (s System) squeezed() *float64 {
+func (s SystemStats) memoryPressure() *float64 {
 	data, err := os.ReadFile(s.path("/proc/pressure/memory"))
 	if err != nil {
 		return nil
 	}
 	_, rest, _ := strings.Cut(string(data), "some avg10=")
-	word, _, _ := strings.Cut(rest, " ")
-	percent, err := strconv.ParseFloat(word, 64)
+	value, _, _ := strings.Cut(rest, " ")
+	percent, err := strconv.ParseFloat(value, 64)
 	if err != nil {
 		return nil
 	}
@@ -95,7 +95,7 @@ func (s System) squeezed() *float64 {
 	return &part
 }
 
-func (s System) celsius() (hottest *float64) {
+func (s SystemStats) celsius() (hottest *float64) {
 	sensors, _ := filepath.Glob(s.path("/sys/class/hwmon/hwmon*/temp*_input"))
 	zones, _ := filepath.Glob(s.path("/sys/class/thermal/thermal_zone*/temp"))
 	for _, path := range append(sensors, zones...) {
@@ -104,8 +104,8 @@ func (s System) celsius() (hottest *float64) {
 			continue
 		}
 		thousandths, err := strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
-		const least, most = 1000, 150_000 // a disconnected sensor reports arbitrary values
-		if err != nil || thousandths < least || thousandths > most {
+		const minValid, maxValid = 1000, 150_000 // a disconnected sensor reports arbitrary values
+		if err != nil || thousandths < minValid || thousandths > maxValid {
 			continue
 		}
 		if degrees := float64(thousandths) / 1000; hottest == nil || degrees > *hottest {
@@ -117,14 +117,14 @@ func (s System) celsius() (hottest *float64) {
 
 // physicalNICs returns the counters of the interfaces that have a device, which excludes bridges
 // and taps.
-func (s System) cards() map[string]Card {
-	cards, all := map[string]Card{}, s.Cards()
+func (s SystemStats) physicalNICs() map[string]NICStats {
+	nics, all := map[string]NICStats{}, s.NICs()
 	devices, _ := filepath.Glob(s.path("/sys/class/net/*/device"))
 	for _, path := range devices {
 		name := filepath.Base(filepath.Dir(path))
-		if card, ok := all[name]; ok {
-			cards[name] = card
+		if stats, ok := all[name]; ok {
+			nics[name] = stats
 		}
 	}
-	return cards
+	return nics
 }

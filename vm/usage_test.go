@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func write(t *testing.T, files map[string]string) System {
+func fakeSystemStats(t *testing.T, files map[string]string) SystemStats {
 	t.Helper()
 	root := t.TempDir()
 	for name, content := range files {
@@ -21,16 +21,16 @@ func write(t *testing.T, files map[string]string) System {
 			t.Fatal(err)
 		}
 	}
-	return System{Root: root}
+	return SystemStats{Root: root}
 }
 
-func TestProcess(t *testing.T) {
-	s := write(t, map[string]string{
+func TestProcessUsage(t *testing.T) {
+	s := fakeSystemStats(t, map[string]string{
 		"/proc/7/stat": "7 (vm-a) b (c)) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 5 0 1000 900000 1024 18446744073709551615 1 1 0 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0",
 		"/proc/8/stat": "8 (x) S 1",
 	})
 	got, err := s.Process(7)
-	if want := (Process{CPU: 3 * time.Second, Resident: 1024 * int64(os.Getpagesize())}); err != nil || got != want {
+	if want := (ProcessUsage{CPU: 3 * time.Second, Resident: 1024 * int64(os.Getpagesize())}); err != nil || got != want {
 		t.Errorf("got %+v, %v, want %+v", got, err, want)
 	}
 	for _, pid := range []int{8, 9} {
@@ -40,13 +40,13 @@ func TestProcess(t *testing.T) {
 	}
 }
 
-func TestProcessHere(t *testing.T) {
-	before, err := System{}.Process(os.Getpid())
+func TestOwnProcessUsage(t *testing.T) {
+	before, err := SystemStats{}.Process(os.Getpid())
 	if err != nil || before.Resident < 1<<20 {
 		t.Fatalf("%+v, %v", before, err)
 	}
 	for {
-		now, err := System{}.Process(os.Getpid())
+		now, err := SystemStats{}.Process(os.Getpid())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -56,7 +56,7 @@ func TestProcessHere(t *testing.T) {
 	}
 }
 
-func TestHost(t *testing.T) {
+func TestHostUsage(t *testing.T) {
 	files := map[string]string{
 		"/proc/stat":                            "cpu  100 100 100 5000 200 50 50 300 90 0\ncpu0 1 1 1 1 1 1 1 1 1 1\ncpu1 1 1 1 1 1 1 1 1 1 1\nintr 7\n",
 		"/proc/meminfo":                         "MemTotal:       2048 kB\nMemFree:        100 kB\nMemAvailable:   1024 kB\n",
@@ -67,29 +67,29 @@ func TestHost(t *testing.T) {
 		"/sys/class/net/eth0/device/vendor":     "0x1\n",
 	}
 	files["/proc/net/dev"] = "Inter-| Receive | Transmit\n face |bytes packets\n  eth0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n   br0: 9 8 1 2 0 0 0 0 7 6 10 20 0 0 0 0\n"
-	h, err := write(t, files).Host()
+	h, err := fakeSystemStats(t, files).Host()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if h.CPUs != 2 || h.Busy != 4*time.Second || h.Waiting != 2*time.Second || h.Stolen != 3*time.Second || h.Memory != 2<<20 || h.Available != 1<<20 {
+	if h.CPUs != 2 || h.Busy != 4*time.Second || h.IOWait != 2*time.Second || h.Stolen != 3*time.Second || h.Memory != 2<<20 || h.Available != 1<<20 {
 		t.Errorf("got %+v", h)
 	}
-	if h.Squeezed == nil || *h.Squeezed != 0.125 || h.Celsius == nil || *h.Celsius != 45.5 {
-		t.Errorf("pressure %v, temperature %v", h.Squeezed, h.Celsius)
+	if h.MemoryPressure == nil || *h.MemoryPressure != 0.125 || h.Celsius == nil || *h.Celsius != 45.5 {
+		t.Errorf("pressure %v, temperature %v", h.MemoryPressure, h.Celsius)
 	}
-	if names := slices.Collect(maps.Keys(h.Cards)); !slices.Equal(names, []string{"eth0"}) || h.Cards["eth0"] != (Card{9, 7, 8, 6, 11, 22}) {
-		t.Errorf("cards: %+v", h.Cards)
+	if names := slices.Collect(maps.Keys(h.NICs)); !slices.Equal(names, []string{"eth0"}) || h.NICs["eth0"] != (NICStats{9, 7, 8, 6, 11, 22}) {
+		t.Errorf("cards: %+v", h.NICs)
 	}
 	delete(files, "/proc/pressure/memory")
 	delete(files, "/sys/class/hwmon/hwmon0/temp1_input")
 	delete(files, "/sys/class/thermal/thermal_zone0/temp")
-	if h, err = write(t, files).Host(); err != nil || h.Squeezed != nil || h.Celsius != nil {
-		t.Errorf("what is not known is %v, %v: %v", h.Squeezed, h.Celsius, err)
+	if h, err = fakeSystemStats(t, files).Host(); err != nil || h.MemoryPressure != nil || h.Celsius != nil {
+		t.Errorf("what is not known is %v, %v: %v", h.MemoryPressure, h.Celsius, err)
 	}
 }
 
-func TestCardsHere(t *testing.T) {
-	if _, ok := (System{}).Cards()["lo"]; !ok {
-		t.Errorf("no loopback among %v", System{}.Cards())
+func TestLocalNICStats(t *testing.T) {
+	if _, ok := (SystemStats{}).NICs()["lo"]; !ok {
+		t.Errorf("no loopback among %v", SystemStats{}.NICs())
 	}
 }

@@ -14,18 +14,18 @@ import (
 )
 
 var (
-	nameForm = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,62}$`)
-	cpuForm  = regexp.MustCompile(`^[A-Za-z0-9_.+=,-]+$`)
+	guestNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,62}$`)
+	cpuPattern       = regexp.MustCompile(`^[A-Za-z0-9_.+=,-]+$`)
 )
 
 // maxCPUModelLength is checked separately from cpuPattern, because a counted repetition would grow
 // the compiled pattern to half a megabyte in every vmctl process.
-const maxCPU = 512
+const maxCPUModelLength = 512
 
 // problemList collects validation problems, so that the user sees all of them at once.
-type findings []string
+type problemList []string
 
-func (f *findings) add(format string, args ...any) {
+func (f *problemList) add(format string, args ...any) {
 	*f = append(*f, fmt.Sprintf(format, args...))
 }
 
@@ -41,20 +41,20 @@ func (s Spec) Validate(h Host) error {
 // change introduces, because a guest may run on a smaller host than it was created on, and its
 // source files may be gone.
 func (s Spec) ValidateChange(before Spec, h Host) error {
-	stood := before.check(h)
-	f := slices.DeleteFunc(s.check(h), func(problem string) bool { return slices.Contains(stood, problem) })
+	existing := before.check(h)
+	f := slices.DeleteFunc(s.check(h), func(problem string) bool { return slices.Contains(existing, problem) })
 	return f.err(s.Name)
 }
 
-func (f findings) err(name string) error {
+func (f problemList) err(name string) error {
 	if len(f) == 0 {
 		return nil
 	}
 	return &SpecError{Name: name, Problems: f}
 }
 
-func (s Spec) check(h Host) findings {
-	var f findings
+func (s Spec) check(h Host) problemList {
+	var f problemList
 	s.checkIdentity(&f)
 	s.checkMachine(&f, h)
 	s.checkDisks(&f)
@@ -77,14 +77,14 @@ func CheckName(name string) error {
 	if name == "" {
 		return &SpecError{Problems: []string{"name is missing"}}
 	}
-	if !nameForm.MatchString(name) || strings.Contains(name, "..") {
+	if !guestNamePattern.MatchString(name) || strings.Contains(name, "..") {
 		return &SpecError{Problems: []string{fmt.Sprintf(
 			"name %q: use 1 to 63 of a-z, 0-9, '-' and '.', begin with a letter or digit, no '..'", name)}}
 	}
 	return nil
 }
 
-func (s Spec) checkIdentity(f *findings) {
+func (s Spec) checkIdentity(f *problemList) {
 	if err := CheckName(s.Name); err != nil {
 		*f = append(*f, err.(*SpecError).Problems...)
 	}
@@ -94,7 +94,7 @@ func (s Spec) checkIdentity(f *findings) {
 	}
 }
 
-func (s Spec) checkMachine(f *findings, h Host) {
+func (s Spec) checkMachine(f *problemList, h Host) {
 	if s.CPUs < 1 || s.CPUs > maxCPUs {
 		f.add("cpus %d: use 1 to %d", s.CPUs, maxCPUs)
 	} else if h.CPUs > 0 && s.CPUs > h.CPUs {
@@ -110,12 +110,12 @@ func (s Spec) checkMachine(f *findings, h Host) {
 	}
 	// The fixed PCI addresses assume a q35. An unversioned name would select a different machine
 	// type in each QEMU version.
-	if !host.Machine.MatchString(s.Machine) {
-		f.add("machine %q: use a versioned q35 such as %s", s.Machine, h.machine())
+	if !host.MachineTypePattern.MatchString(s.Machine) {
+		f.add("machine %q: use a versioned q35 such as %s", s.Machine, h.defaultMachineType())
 	} else {
-		s.checkOffer(f, h.offer(), "on this host")
+		s.checkCapabilities(f, h.capabilities(), "on this host")
 		if s.Protection.Level != ProtectNone {
-			s.checkOffer(f, h.Peer, "on the other host")
+			s.checkCapabilities(f, h.Peer, "on the other host")
 		}
 	}
 	switch s.Accel {
@@ -129,7 +129,7 @@ func (s Spec) checkMachine(f *findings, h Host) {
 	}
 	if s.CPU != "" && strings.Trim(s.CPU, "0123456789") == "" {
 		f.add("cpu %q is the model; the number of CPUs is cpus", s.CPU)
-	} else if len(s.CPU) > maxCPU || !cpuForm.MatchString(s.CPU) {
+	} else if len(s.CPU) > maxCPUModelLength || !cpuPattern.MatchString(s.CPU) {
 		f.add("cpu %q is neither a level such as x86-64-v3 nor a CPU model of QEMU such as Haswell", s.CPU)
 	}
 	if model, _, _ := strings.Cut(s.CPU, ","); model == "host" {
@@ -145,7 +145,7 @@ func (s Spec) checkMachine(f *findings, h Host) {
 	}
 }
 
-func (s Spec) checkBoot(f *findings) {
+func (s Spec) checkBoot(f *problemList) {
 	if s.Kernel == "" && (s.Initrd != "" || s.Append != "") {
 		f.add("initrd and append need a kernel")
 	}
@@ -156,7 +156,7 @@ func (s Spec) checkBoot(f *findings) {
 	}
 }
 
-func (s Spec) checkProtection(f *findings) {
+func (s Spec) checkProtection(f *problemList) {
 	p := s.Protection
 	if p.HotSet != 0 && (p.HotSet < 64*MiB || p.HotSet > 256*GiB) {
 		f.add("protection hot_set %v: use 64M to 256G", p.HotSet)
@@ -191,7 +191,7 @@ func (s Spec) checkProtection(f *findings) {
 	}
 }
 
-func (s Spec) checkRestart(f *findings) {
+func (s Spec) checkRestart(f *problemList) {
 	if s.Isolation != IsolationFreeze && s.Isolation != IsolationStop && s.Isolation != "" {
 		f.add("isolation %q: use freeze or stop", s.Isolation)
 	}
@@ -213,8 +213,8 @@ func (s Spec) checkRestart(f *findings) {
 	if r.Attempts < 0 || r.Attempts > 1000 {
 		f.add("restart attempts %d: use 1 to 1000", r.Attempts)
 	}
-	if s := r.SilenceSeconds; s != 0 && (r.OnCrash == "" || s < leastSilence) {
-		f.add("restart silence_seconds %v: use %v at least, with on_crash", s, leastSilence)
+	if s := r.SilenceSeconds; s != 0 && (r.OnCrash == "" || s < minSilence) {
+		f.add("restart silence_seconds %v: use %v at least, with on_crash", s, minSilence)
 	}
 	for name, seconds := range map[string]float64{"silence_seconds": r.SilenceSeconds, "backoff_seconds": r.BackoffSeconds, "window_seconds": r.WindowSeconds} {
 		if !(seconds >= 0 && seconds <= 30*86400) {
@@ -223,7 +223,7 @@ func (s Spec) checkRestart(f *findings) {
 	}
 }
 
-func checkPath(f *findings, field, path string) {
+func checkPath(f *problemList, field, path string) {
 	if path == "" {
 		return
 	}

@@ -14,11 +14,11 @@ import (
 )
 
 var (
-	diskForm      = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,19}$`)
-	interfaceForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,14}$`)
+	diskNamePattern      = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,19}$`)
+	interfaceNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,14}$`)
 )
 
-func (s Spec) checkDisks(f *findings) {
+func (s Spec) checkDisks(f *problemList) {
 	if len(s.Disks) > maxDisks {
 		f.add("%d disks: at most %d", len(s.Disks), maxDisks)
 	}
@@ -26,7 +26,7 @@ func (s Spec) checkDisks(f *findings) {
 	for i, d := range s.Disks {
 		// The name is the disk's file name and its serial number, of which a guest sees only 20
 		// characters.
-		if !diskForm.MatchString(d.Name) {
+		if !diskNamePattern.MatchString(d.Name) {
 			f.add("disk %d: name %q: use 1 to 20 of a-z, 0-9 and '-'", i, d.Name)
 		} else if names[d.Name] {
 			f.add("disk %q is listed twice", d.Name)
@@ -40,7 +40,7 @@ func (s Spec) checkDisks(f *findings) {
 	}
 }
 
-func (d Disk) check(f *findings) {
+func (d Disk) check(f *problemList) {
 	switch {
 	case d.Format == "" && d.Path != "":
 		f.add("disk %q: say the format of %s, which is raw or qcow2", d.Name, d.Path)
@@ -61,7 +61,7 @@ func (d Disk) check(f *findings) {
 	}
 }
 
-func (s Spec) checkNICs(f *findings) {
+func (s Spec) checkNICs(f *problemList) {
 	if len(s.NICs) > maxNICs {
 		f.add("%d nics: at most %d", len(s.NICs), maxNICs)
 	}
@@ -84,7 +84,7 @@ func (s Spec) checkNICs(f *findings) {
 		}
 		taps[n.Tap] = true
 		for _, text := range n.Forward {
-			port, err := Parse(text)
+			port, err := ParsePortForward(text)
 			if err != nil {
 				f.add("nic %d: %v", i, err)
 				continue
@@ -98,7 +98,7 @@ func (s Spec) checkNICs(f *findings) {
 	}
 }
 
-func (n NIC) check(f *findings, i int) {
+func (n NIC) check(f *problemList, i int) {
 	if err := cmp.Or(network.CheckPrivate(n.Network, n.Bridge), n.Rules().Check(n.Type == NICBridge)); err != nil {
 		f.add("nic %d: %v", i, err)
 		return
@@ -116,7 +116,7 @@ func (n NIC) check(f *findings, i int) {
 			f.add("nic %d: type %s needs %s: the name of an interface of the host", i, n.Type, link.field)
 		case !needs[link.field] && link.name != "":
 			f.add("nic %d: type %s takes no %s", i, n.Type, link.field)
-		case link.name != "" && !interfaceForm.MatchString(link.name):
+		case link.name != "" && !interfaceNamePattern.MatchString(link.name):
 			f.add("nic %d: %s %q is not the name of an interface", i, link.field, link.name)
 		}
 	}
@@ -126,20 +126,20 @@ func (n NIC) check(f *findings, i int) {
 }
 
 // checkFiles checks the files on this host that the spec names.
-func (s Spec) checkFiles(f *findings) {
+func (s Spec) checkFiles(f *problemList) {
 	checkFile(f, "kernel", s.Kernel)
 	checkFile(f, "initrd", s.Initrd)
 	for _, d := range s.CDROMs {
-		if _, err := CdromCheck(d.Image); d.Image != "" && err != nil {
+		if _, err := checkISO(d.Image); d.Image != "" && err != nil {
 			f.add("cdrom: %v", err)
 		}
 	}
-	if i := s.diskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // otherwise the disk supplies the firmware
-		if _, err := Find(Directories, yes(s.SecureBoot)); err != nil {
+	if i := s.firstDiskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // otherwise the disk supplies the firmware
+		if _, err := findUEFI(firmwareDescriptorDirs, isTrue(s.SecureBoot)); err != nil {
 			f.add("firmware: %v", err)
 		}
 	}
-	if err := TpmCheck(); s.HasTPM() && err != nil {
+	if err := checkSwtpm(); s.HasTPM() && err != nil {
 		f.add("tpm: %v", err)
 	}
 	for _, d := range s.Disks {
@@ -155,7 +155,7 @@ func (s Spec) checkFiles(f *findings) {
 
 // checkFile adds a problem unless path is a readable, non-empty regular file, and returns up to
 // four of its first bytes.
-func checkFile(f *findings, field, path string) []byte {
+func checkFile(f *problemList, field, path string) []byte {
 	if path == "" {
 		return nil
 	}

@@ -132,8 +132,8 @@ func TestValidateReportsAll(t *testing.T) {
 // TestValidateChange checks that a guest can still be changed after a failover to a smaller host
 // that lacks its source image.
 func TestValidateChange(t *testing.T) {
-	stood := Spec{Name: "a", CPUs: 8, Disks: []Disk{{Image: "/gone.qcow2"}}, Kernel: "/gone"}.Defaults(testHost())
-	if stood.Validate(testHost()) == nil {
+	before := Spec{Name: "a", CPUs: 8, Disks: []Disk{{Image: "/gone.qcow2"}}, Kernel: "/gone"}.Defaults(testHost())
+	if before.Validate(testHost()) == nil {
 		t.Fatal("a new guest may be like that")
 	}
 	for name, test := range map[string]struct {
@@ -145,9 +145,9 @@ func TestValidateChange(t *testing.T) {
 		"for the worse":  {func(s *Spec) { s.CPUs = 9 }, "cpus 9: this host has 4"},
 		"wrong together": {func(s *Spec) { s.Recovery.Failback = FailbackWhenSynced }, "needs protection resume"},
 	} {
-		changed := stood
+		changed := before
 		test.change(&changed)
-		err := changed.ValidateChange(stood, testHost())
+		err := changed.ValidateChange(before, testHost())
 		if (err == nil) != (test.want == "") || err != nil && (!strings.Contains(err.Error(), test.want) || strings.Contains(err.Error(), "gone")) {
 			t.Errorf("%s: %v, want %q", name, err, test.want)
 		}
@@ -169,13 +169,13 @@ func TestLayout(t *testing.T) {
 	d := Disk{Name: "root", Format: FormatQcow2}
 	outside := Disk{Name: "data", Format: FormatQcow2, Path: "/srv/data.qcow2"}
 	moved := l
-	moved.Moved = map[string]DiskFile{"root": {"/srv/fast/web-root.raw", "raw"}}
+	moved.Relocated = map[string]DiskFile{"root": {"/srv/fast/web-root.raw", "raw"}}
 	for _, test := range []struct {
 		got  DiskFile
 		want DiskFile
 	}{
-		{moved.Disk(d, false), moved.Moved["root"]},
-		{moved.Disk(d, true), moved.Moved["root"]},
+		{moved.Disk(d, false), moved.Relocated["root"]},
+		{moved.Disk(d, true), moved.Relocated["root"]},
 		{moved.Disk(outside, false), DiskFile{"/srv/data.qcow2", "qcow2"}},
 		{l.Disk(d, false), DiskFile{l.State + "/disks/root.qcow2", "qcow2"}},
 		{l.Disk(d, true), DiskFile{l.State + "/disks/root.raw", "raw"}},

@@ -10,11 +10,11 @@ import (
 
 // ErrVRAMUnmapped means that the guest has not mapped its video memory, for example because the
 // firmware has not run yet. QEMU cannot report the memory's address then.
-var ErrHidden = errors.New("the guest has not mapped its screen's memory")
+var ErrVRAMUnmapped = errors.New("the guest has not mapped its screen's memory")
 
 // findVRAM returns the address of a VGA's memory in the QEMU process. The address is stable for the
 // life of the process.
-func videoFind(ctx context.Context, c qmp.Executor, device string, size int64) (uint64, error) {
+func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (uint64, error) {
 	var buses []struct {
 		Devices []struct {
 			ID      string `json:"qdev_id"`
@@ -32,20 +32,20 @@ func videoFind(ctx context.Context, c qmp.Executor, device string, size int64) (
 		for _, d := range bus.Devices {
 			for _, r := range d.Regions {
 				if d.ID == device && r.BAR == 0 && r.Size == size && r.Address > 0 {
-					return translate(ctx, c, r.Address)
+					return vramHostAddress(ctx, c, r.Address)
 				}
 			}
 		}
 	}
-	return 0, fmt.Errorf("find the screen's memory: %w", ErrHidden)
+	return 0, fmt.Errorf("find the screen's memory: %w", ErrVRAMUnmapped)
 }
 
 // vramHostAddress translates a guest-physical address of the video memory to an address in the QEMU
 // process.
-func translate(ctx context.Context, c qmp.Executor, address int64) (uint64, error) {
+func vramHostAddress(ctx context.Context, c qmp.Executor, address int64) (uint64, error) {
 	at, err := qmp.HostAddress(ctx, c, address, "vga.vram")
 	if errors.Is(err, qmp.ErrNotMapped) { // the guest has moved the BAR or disabled decoding
-		err = fmt.Errorf("%w: %w", ErrHidden, err)
+		err = fmt.Errorf("%w: %w", ErrVRAMUnmapped, err)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("find the screen's memory: %w", err)

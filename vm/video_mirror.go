@@ -19,7 +19,7 @@ import (
 const (
 	videoPage = 4096
 	// vramReadSize is the number of bytes read from QEMU at a time.
-	window = 1 << 20
+	vramReadSize = 1 << 20
 	// Bits of a /proc/PID/pagemap entry.
 	pagePresent = 1 << 63
 	pageSwapped = 1 << 62
@@ -27,23 +27,23 @@ const (
 
 // VRAMMirror copies the video memory of a running guest into the memory file, after the guest's
 // RAM. It is not safe for concurrent use.
-type VideoMirror struct {
+type VRAMMirror struct {
 	pid     int
 	process *os.File // /proc/PID/mem
 	pagemap *os.File
 	address uint64 // of the video memory in the QEMU process
 	file    *os.File
 	offset  int64
-	have    []byte // the file's content from offset on
+	shadow  []byte // the file's content from offset on
 	blank   []bool // pages of shadow that are known to be zero
-	read    []byte
+	readBuf []byte
 }
 
 // OpenVRAMMirror locates size bytes of VGA memory in the QEMU process behind c, and mirrors them to
 // the memory file at offset. The file must be large enough. ErrVRAMUnmapped is transient, so the
 // caller may retry later.
-func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string, offset, size int64) (_ *VideoMirror, err error) {
-	m := &VideoMirror{pid: pid, offset: offset, have: make([]byte, size), blank: make([]bool, size/videoPage), read: make([]byte, window)}
+func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file string, offset, size int64) (_ *VRAMMirror, err error) {
+	m := &VRAMMirror{pid: pid, offset: offset, shadow: make([]byte, size), blank: make([]bool, size/videoPage), readBuf: make([]byte, vramReadSize)}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, m.Close())
@@ -58,13 +58,13 @@ func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string
 	if m.pagemap, err = os.Open(filepath.Join(proc, "pagemap")); err != nil {
 		return nil, fmt.Errorf("copy the screen's memory: %w", err)
 	}
-	if m.address, err = videoFind(ctx, c, device, size); err != nil {
+	if m.address, err = findVRAM(ctx, c, device, size); err != nil {
 		return nil, err
 	}
 	if m.file, err = os.OpenFile(file, os.O_RDWR, 0); err != nil {
 		return nil, fmt.Errorf("copy the screen's memory: %w", err)
 	}
-	if _, err := io.ReadFull(io.NewSectionReader(m.file, offset, size), m.have); err != nil {
+	if _, err := io.ReadFull(io.NewSectionReader(m.file, offset, size), m.shadow); err != nil {
 		return nil, fmt.Errorf("copy the screen's memory: read the last copy: %w", err)
 	}
 	return m, nil
@@ -73,27 +73,27 @@ func VideoOpen(ctx context.Context, c qmp.Executor, pid int, device, file string
 // Refresh brings the copy up to date with the video memory. The guest must stay paused until
 // Refresh returns. written receives the file offset of every changed page, because dirty page
 // tracking of QEMU does not see these writes.
-func (m *VideoMirror) Refresh(written func(offset int64)) error {
-	for at := 0; at < len(m.have); at += window {
-		if err := m.part(at, min(at+window, len(m.have)), written); err != nil {
+func (m *VRAMMirror) Refresh(written func(offset int64)) error {
+	for at := 0; at < len(m.shadow); at += vramReadSize {
+		if err := m.refreshRange(at, min(at+vramReadSize, len(m.shadow)), written); err != nil {
 			return fmt.Errorf("copy the screen's memory: %w", err)
 		}
 	}
 	return nil
 }
 
-func (m *VideoMirror) part(from, to int, written func(int64)) error {
-	known := make([]byte, (to-from)/videoPage*8)
-	if _, err := m.pagemap.ReadAt(known, int64((m.address+uint64(from))/videoPage*8)); err != nil {
+func (m *VRAMMirror) refreshRange(from, to int, written func(int64)) error {
+	entries := make([]byte, (to-from)/videoPage*8)
+	if _, err := m.pagemap.ReadAt(entries, int64((m.address+uint64(from))/videoPage*8)); err != nil {
 		return err
 	}
 	for first := 0; first < to-from; {
-		present := there(known, first)
+		present := isPageAllocated(entries, first)
 		last := first + videoPage
-		for last < to-from && there(known, last) == present {
+		for last < to-from && isPageAllocated(entries, last) == present {
 			last += videoPage
 		}
-		if err := m.run(from+first, last-first, present, written); err != nil {
+		if err := m.refreshRun(from+first, last-first, present, written); err != nil {
 			return err
 		}
 		first = last
@@ -103,16 +103,16 @@ func (m *VideoMirror) part(from, to int, written func(int64)) error {
 
 // refreshRun refreshes a run of consecutive pages. Pages that QEMU has never touched are zero; they
 // are not read, so that they stay unallocated.
-func (m *VideoMirror) run(at, size int, present bool, written func(int64)) error {
+func (m *VRAMMirror) refreshRun(at, size int, present bool, written func(int64)) error {
 	if present {
 		if err := m.fetch(at, size); err != nil {
 			return err
 		}
 	}
 	for off := 0; off < size; off += videoPage {
-		now, was, blank := videoZeroes[:], m.have[at+off:][:videoPage], &m.blank[(at+off)/videoPage]
+		now, was, blank := zeroPage[:], m.shadow[at+off:][:videoPage], &m.blank[(at+off)/videoPage]
 		if present {
-			now = m.read[off:][:videoPage]
+			now = m.readBuf[off:][:videoPage]
 		} else if *blank {
 			continue
 		}
@@ -131,24 +131,24 @@ func (m *VideoMirror) run(at, size int, present bool, written func(int64)) error
 // fetch reads part of the video memory into m.readBuf. process_vm_readv copies once where
 // /proc/PID/mem copies twice, but it addresses the process by PID. Reading one more byte through
 // the open file proves that the PID is still QEMU's.
-func (m *VideoMirror) fetch(at, size int) error {
+func (m *VRAMMirror) fetch(at, size int) error {
 	address := m.address + uint64(at)
-	local := []unix.Iovec{{Base: &m.read[0], Len: uint64(size)}}
+	local := []unix.Iovec{{Base: &m.readBuf[0], Len: uint64(size)}}
 	if n, _ := unix.ProcessVMReadv(m.pid, local, []unix.RemoteIovec{{Base: uintptr(address), Len: size}}, 0); n == size {
 		size = 1
 	}
-	_, err := m.process.ReadAt(m.read[:size], int64(address))
+	_, err := m.process.ReadAt(m.readBuf[:size], int64(address))
 	return err
 }
 
 // isPageAllocated reports whether the page at offset is present or swapped, given the pagemap
 // entries from offset 0.
-func there(entries []byte, offset int) bool {
+func isPageAllocated(entries []byte, offset int) bool {
 	return binary.LittleEndian.Uint64(entries[offset/videoPage*8:])&(pagePresent|pageSwapped) != 0
 }
 
 // Close closes the files. The copy remains in the memory file.
-func (m *VideoMirror) Close() (err error) {
+func (m *VRAMMirror) Close() (err error) {
 	for _, f := range []*os.File{m.process, m.pagemap, m.file} {
 		if f != nil {
 			err = errors.Join(err, f.Close())
@@ -158,7 +158,7 @@ func (m *VideoMirror) Close() (err error) {
 }
 
 // ReadVRAMCopy returns the copy of the video memory at offset in a memory file.
-func Read(file string, offset, size int64) ([]byte, error) {
+func ReadVRAMCopy(file string, offset, size int64) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, fmt.Errorf("read the screen's memory: %w", err)

@@ -8,13 +8,13 @@ import (
 
 // Constants of QEMU's migration stream, which is big-endian; see migration/savevm.c and ram.c.
 const (
-	magic         = 0x5145564d
-	version       = 3
-	videoHeader   = 8 // magic and version, in bytes
-	sectionFull   = 0x04
-	sectionFooter = 0x7e
-	sectionID     = 0x7fffffff // unused by QEMU, which counts from 0
-	memoryVersion = 4
+	streamMagic       = 0x5145564d
+	streamVersion     = 3
+	streamHeaderSize  = 8 // magic and version, in bytes
+	sectionFull       = 0x04
+	sectionFooter     = 0x7e
+	sectionID         = 0x7fffffff // unused by QEMU, which counts from 0
+	ramSectionVersion = 4
 
 	flagZero     = 0x02 // a page filled with a single byte value
 	flagSizes    = 0x04 // the list of RAM blocks and their sizes
@@ -24,62 +24,62 @@ const (
 )
 
 // errNotDeviceState means that the data is not a QEMU migration stream.
-var errState = errors.New("not a QEMU device state")
+var errNotDeviceState = errors.New("not a QEMU device state")
 
-var videoZeroes [videoPage]byte
+var zeroPage [videoPage]byte
 
 // InsertRAMBlock returns state with a RAM section that holds the full content of one RAM block, in
 // the format of a migration. The section comes first, because devices read the memory while they
 // load. Other blocks are unaffected.
-func Insert(state []byte, block string, content []byte) ([]byte, error) {
-	return insert(state, block, content, true)
+func InsertRAMBlock(state []byte, block string, content []byte) ([]byte, error) {
+	return insertRAMSection(state, block, content, true)
 }
 
 // insertRAMBlockPrefix is like InsertRAMBlock for only the first pages of a block.
-func InsertBeginning(state []byte, block string, content []byte) ([]byte, error) {
-	return insert(state, block, content, false)
+func insertRAMBlockPrefix(state []byte, block string, content []byte) ([]byte, error) {
+	return insertRAMSection(state, block, content, false)
 }
 
-func insert(state []byte, block string, content []byte, whole bool) ([]byte, error) {
-	if len(state) < videoHeader || binary.BigEndian.Uint32(state) != magic || binary.BigEndian.Uint32(state[4:]) != version {
-		return nil, fmt.Errorf("add memory to a state: %w", errState)
+func insertRAMSection(state []byte, block string, content []byte, fullBlock bool) ([]byte, error) {
+	if len(state) < streamHeaderSize || binary.BigEndian.Uint32(state) != streamMagic || binary.BigEndian.Uint32(state[4:]) != streamVersion {
+		return nil, fmt.Errorf("add memory to a state: %w", errNotDeviceState)
 	}
 	if len(content) == 0 || len(content)%videoPage != 0 || block == "" || len(block) > 255 {
 		return nil, fmt.Errorf("add memory to a state: %d bytes of block %q", len(content), block)
 	}
 	out := make([]byte, 0, len(state)+len(content)+len(content)/videoPage*9+1024)
-	out = append(out, state[:videoHeader]...)
+	out = append(out, state[:streamHeaderSize]...)
 	out = append(out, sectionFull)
 	out = binary.BigEndian.AppendUint32(out, sectionID)
-	out = name(out, "ram")
+	out = appendName(out, "ram")
 	out = binary.BigEndian.AppendUint32(out, 0) // instance ID
-	out = binary.BigEndian.AppendUint32(out, memoryVersion)
-	if whole {
+	out = binary.BigEndian.AppendUint32(out, ramSectionVersion)
+	if fullBlock {
 		out = binary.BigEndian.AppendUint64(out, uint64(len(content))|flagSizes)
-		out = name(out, block)
+		out = appendName(out, block)
 		out = binary.BigEndian.AppendUint64(out, uint64(len(content)))
 	}
 	for off := 0; off < len(content); off += videoPage {
-		out = onePage(out, block, uint64(off), content[off:off+videoPage])
+		out = appendPage(out, block, uint64(off), content[off:off+videoPage])
 	}
 	out = binary.BigEndian.AppendUint64(out, flagEnd)
 	out = append(out, sectionFooter)
 	out = binary.BigEndian.AppendUint32(out, sectionID)
-	return append(out, state[videoHeader:]...), nil
+	return append(out, state[streamHeaderSize:]...), nil
 }
 
-func onePage(out []byte, block string, offset uint64, data []byte) []byte {
-	zero := [videoPage]byte(data) == videoZeroes
-	word := offset | flagPage
+func appendPage(out []byte, block string, offset uint64, data []byte) []byte {
+	zero := [videoPage]byte(data) == zeroPage
+	pageHeader := offset | flagPage
 	if zero {
-		word = offset | flagZero
+		pageHeader = offset | flagZero
 	}
 	if offset > 0 {
-		word |= flagContinue
+		pageHeader |= flagContinue
 	}
-	out = binary.BigEndian.AppendUint64(out, word)
+	out = binary.BigEndian.AppendUint64(out, pageHeader)
 	if offset == 0 {
-		out = name(out, block)
+		out = appendName(out, block)
 	}
 	if zero {
 		return append(out, 0)
@@ -87,6 +87,6 @@ func onePage(out []byte, block string, offset uint64, data []byte) []byte {
 	return append(out, data...)
 }
 
-func name(out []byte, text string) []byte {
+func appendName(out []byte, text string) []byte {
 	return append(append(out, byte(len(text))), text...)
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // qemuTimeout limits any wait for QEMU. It is generous because the test host may be busy.
-const patience = time.Minute
+const qemuTimeout = time.Minute
 
 // guest is a real QEMU with a display, running only its firmware.
 type guest struct {
@@ -41,20 +41,20 @@ func launch(t *testing.T, o vm.Options) *guest {
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	g := &guest{spec: vm.Spec{Name: "video", Memory: 64 * vm.MiB, Accel: vm.AccelTCG, Display: vm.DisplayVNC}.Defaults(host)}
 	g.layout = vm.Layout{State: dir, Runtime: dir, RAMFile: filepath.Join(dir, "ram")}
-	if err := errors.Join(os.WriteFile(g.layout.RAM(), nil, 0o600), os.Truncate(g.layout.RAM(), int64(g.spec.MemoryFile()))); err != nil {
+	if err := errors.Join(os.WriteFile(g.layout.RAM(), nil, 0o600), os.Truncate(g.layout.RAM(), int64(g.spec.MemoryFileSize()))); err != nil {
 		t.Fatal(err)
 	}
 	line := vm.Cmdline(g.spec, g.layout, host, o)
 	qemu := exec.Command(line[0], line[1:]...)
-	said := &bytes.Buffer{}
-	qemu.Stderr = said
+	stderr := &bytes.Buffer{}
+	qemu.Stderr = stderr
 	if err := qemu.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		_, _ = qemu.Process.Kill(), qemu.Wait()
 		if t.Failed() {
-			t.Logf("QEMU said: %s", said)
+			t.Logf("QEMU said: %s", stderr)
 		}
 	})
 	g.pid = qemu.Process.Pid
@@ -71,7 +71,7 @@ func await(t *testing.T, try func() error) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(patience); ; <-tick.C {
+	for end := time.Now().Add(qemuTimeout); ; <-tick.C {
 		err := try()
 		if err == nil {
 			return
@@ -82,17 +82,17 @@ func await(t *testing.T, try func() error) {
 	}
 }
 
-func (g *guest) open(ctx context.Context) (*vm.VideoMirror, error) {
-	return vm.VideoOpen(ctx, g.monitor, g.pid, "vga0", g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
+func (g *guest) open(ctx context.Context) (*vm.VRAMMirror, error) {
+	return vm.OpenVRAMMirror(ctx, g.monitor, g.pid, "vga0", g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
 }
 
 // copied refreshes the mirror and returns the video memory as stored in the memory file.
-func (g *guest) copied(t *testing.T, m *vm.VideoMirror) []byte {
+func (g *guest) copied(t *testing.T, m *vm.VRAMMirror) []byte {
 	t.Helper()
 	if err := m.Refresh(func(int64) {}); err != nil {
 		t.Fatal(err)
 	}
-	content, err := vm.Read(g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
+	content, err := vm.ReadVRAMCopy(g.layout.RAM(), int64(g.spec.Memory), int64(g.spec.VideoMemory()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,9 +117,9 @@ func (g *guest) pixels(t *testing.T) [32]byte {
 
 // draw writes random pages directly into the video memory. They form runs with gaps, and include
 // the last page.
-func (g *guest) draw(t *testing.T, m *vm.VideoMirror) {
+func (g *guest) draw(t *testing.T, m *vm.VRAMMirror) {
 	t.Helper()
-	memory, address, size := m.Where()
+	memory, address, size := m.Source()
 	process, err := os.OpenFile(memory, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -141,13 +141,13 @@ func (g *guest) draw(t *testing.T, m *vm.VideoMirror) {
 func TestScreenSurvives(t *testing.T) {
 	ctx := t.Context()
 	from := launch(t, vm.Options{Paused: true})
-	if _, err := from.open(ctx); !errors.Is(err, vm.ErrHidden) {
+	if _, err := from.open(ctx); !errors.Is(err, vm.ErrVRAMUnmapped) {
 		t.Errorf("before the firmware has run: %v", err)
 	}
 	if err := qmp.Cont(ctx, from.monitor); err != nil {
 		t.Fatal(err)
 	}
-	var m *vm.VideoMirror
+	var m *vm.VRAMMirror
 	await(t, func() (err error) { m, err = from.open(ctx); return err })
 	defer m.Close()
 	// Wait for the firmware's text to appear on the screen.
@@ -170,7 +170,7 @@ func TestScreenSurvives(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	whole, err := vm.Insert(blob, "0000:00:05.0/vga.vram", want)
+	withVRAM, err := vm.InsertRAMBlock(blob, "0000:00:05.0/vga.vram", want)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -183,28 +183,28 @@ func TestScreenSurvives(t *testing.T) {
 	if err := rewrite(to.layout.RAM(), ram[:from.spec.Memory]); err != nil {
 		t.Fatal(err)
 	}
-	if err := qmp.LoadDeviceState(ctx, to.monitor, bytes.NewReader(whole)); err != nil {
+	if err := qmp.LoadDeviceState(ctx, to.monitor, bytes.NewReader(withVRAM)); err != nil {
 		t.Fatal(err)
 	}
-	there, err := to.open(ctx)
+	targetMirror, err := to.open(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer there.Close()
-	if got := to.copied(t, there); !bytes.Equal(got, want) {
+	defer targetMirror.Close()
+	if got := to.copied(t, targetMirror); !bytes.Equal(got, want) {
 		t.Error("the screen's memory is another one")
 	}
 	if got := to.pixels(t); got != pixels {
 		t.Error("the screen shows something else")
 	}
-	to.reboot(t, there)
+	to.reboot(t, targetMirror)
 }
 
 // reboot resets the guest and checks that the firmware's text reappears, although the device state
 // does not contain the VGA's ROM.
-func (g *guest) reboot(t *testing.T, m *vm.VideoMirror) {
+func (g *guest) reboot(t *testing.T, m *vm.VRAMMirror) {
 	t.Helper()
-	memory, address, size := m.Where()
+	memory, address, size := m.Source()
 	process, err := os.OpenFile(memory, os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -235,7 +235,7 @@ func rewrite(path string, data []byte) error {
 // left by an earlier one.
 func TestRefreshKeepsUp(t *testing.T) {
 	g := launch(t, vm.Options{})
-	var m *vm.VideoMirror
+	var m *vm.VRAMMirror
 	await(t, func() (err error) { m, err = g.open(t.Context()); return err })
 	if err := qmp.Stop(t.Context(), g.monitor); err != nil {
 		t.Fatal(err)
@@ -245,7 +245,7 @@ func TestRefreshKeepsUp(t *testing.T) {
 	first := g.copied(t, m)
 	// Stale data from an earlier agent must be overwritten.
 	stale := bytes.Repeat([]byte{1}, vm.Page)
-	copied, offset := m.Copy()
+	copied, offset := m.Target()
 	if _, err := copied.WriteAt(stale, offset+7*vm.Page); err != nil {
 		t.Fatal(err)
 	}
@@ -265,7 +265,7 @@ func TestRefreshKeepsUp(t *testing.T) {
 func TestInsertRefuses(t *testing.T) {
 	good := append([]byte("QEVM\x00\x00\x00\x03"), 0)
 	content := make([]byte, vm.Page)
-	if _, err := vm.Insert(good, "block", content); err != nil {
+	if _, err := vm.InsertRAMBlock(good, "block", content); err != nil {
 		t.Fatal(err)
 	}
 	for name, test := range map[string]struct {
@@ -278,7 +278,7 @@ func TestInsertRefuses(t *testing.T) {
 		"nothing":         {good, nil, "block"},
 		"no name":         {good, content, ""},
 	} {
-		if _, err := vm.Insert(test.state, test.block, test.content); err == nil {
+		if _, err := vm.InsertRAMBlock(test.state, test.block, test.content); err == nil {
 			t.Errorf("%s is taken", name)
 		}
 	}

@@ -11,13 +11,13 @@ import (
 type watcher struct {
 	machine *Machine
 	events  <-chan qmp.Event
-	tracker Tracker
+	tracker runStateTracker
 }
 
 func (w *watcher) run() {
-	settled, lost := stopped(), stopped()
-	defer settled.Stop()
-	defer lost.Stop()
+	debounce, monitorLost := newStoppedTimer(), newStoppedTimer()
+	defer debounce.Stop()
+	defer monitorLost.Stop()
 	for {
 		select {
 		case <-w.machine.closing:
@@ -30,28 +30,28 @@ func (w *watcher) run() {
 			if !ok {
 				// Usually this is the first sign that QEMU has exited.
 				w.events = nil
-				lost.Reset(lastWords)
+				monitorLost.Reset(exitGracePeriod)
 				continue
 			}
 			before := w.tracker.State
-			w.take(e)
+			w.handle(e)
 			switch {
 			case w.tracker.State == w.tracker.Reported:
-				settled.Stop()
+				debounce.Stop()
 			case w.tracker.State == StateRunning:
 				// Report this immediately, because checkpoints may pause the guest again before the
 				// debounce timer fires.
-				settled.Stop()
-				w.tracker.Changed()
+				debounce.Stop()
+				w.tracker.MarkReported()
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
 			case w.tracker.State != before:
-				settled.Reset(Settle)
+				debounce.Reset(runStateDebounce)
 			}
-		case <-settled.C:
-			if w.tracker.Changed() {
+		case <-debounce.C:
+			if w.tracker.MarkReported() {
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
 			}
-		case <-lost.C:
+		case <-monitorLost.C:
 			w.machine.log.Warn("the guest runs but its monitor is gone; adopt it again")
 			w.publish(Event{Kind: EventMonitorLost, Time: time.Now()})
 		}
@@ -59,13 +59,13 @@ func (w *watcher) run() {
 }
 
 // newStoppedTimer returns a timer that is not running.
-func stopped() *time.Timer {
+func newStoppedTimer() *time.Timer {
 	t := time.NewTimer(time.Hour)
 	t.Stop()
 	return t
 }
 
-func (w *watcher) take(e qmp.Event) {
+func (w *watcher) handle(e qmp.Event) {
 	if kind := w.tracker.Apply(e.Name, e.Data); kind != "" {
 		w.publish(Event{Kind: kind, Time: e.Time})
 	}
@@ -73,7 +73,7 @@ func (w *watcher) take(e qmp.Event) {
 
 // drain processes the events that QEMU sent before it exited.
 func (w *watcher) drain() {
-	late := time.NewTimer(lastWords)
+	late := time.NewTimer(exitGracePeriod)
 	defer late.Stop()
 	for w.events != nil {
 		select {
@@ -81,7 +81,7 @@ func (w *watcher) drain() {
 			if !ok {
 				return
 			}
-			w.take(e)
+			w.handle(e)
 		case <-late.C:
 			return
 		case <-w.machine.closing:
@@ -92,12 +92,12 @@ func (w *watcher) drain() {
 
 func (w *watcher) finish() {
 	select {
-	case <-w.machine.requested:
-		w.tracker.Ending.Requested = true
+	case <-w.machine.stopRequested:
+		w.tracker.Evidence.Requested = true
 	default:
 	}
-	w.tracker.Ending.Failed, _ = w.machine.failed.Load().(ExitReason)
-	w.machine.exit = w.tracker.Ending.ExitOf(w.machine.guard)
+	w.tracker.Evidence.Failed, _ = w.machine.failureReason.Load().(ExitReason)
+	w.machine.exit = w.tracker.Evidence.ExitFromGuard(w.machine.guard)
 	w.tracker.State = StateStopped
 	close(w.machine.done)
 	w.machine.log.Info("guest ended", "reason", w.machine.exit.Reason, "code", w.machine.exit.Code, "signal", w.machine.exit.Signal)
@@ -106,7 +106,7 @@ func (w *watcher) finish() {
 
 func (w *watcher) publish(e Event) {
 	e.State = w.tracker.State
-	if slow := w.machine.feed.Publish(e); slow > 0 {
+	if slow := w.machine.broadcaster.Publish(e); slow > 0 {
 		w.machine.log.Warn("a reader of events is too slow and missed some", "readers", slow)
 	}
 }

@@ -8,8 +8,8 @@ import (
 
 // TestExplicitZeroIsRejected checks that a 0 which would silently select the default is rejected,
 // in a spec and in a change, and that the error names the default.
-func TestZeroIsNoDefault(t *testing.T) {
-	for _, test := range []struct{ text, say string }{
+func TestExplicitZeroIsRejected(t *testing.T) {
+	for _, test := range []struct{ text, wantText string }{
 		{"cpus: 0", "line 1: cpus: use more than 0; 1 is the default"},
 		{"memory: 0", "memory: use more than 0; 512MiB is"},
 		{"memory: 0M", "memory: use more than 0"},
@@ -30,8 +30,8 @@ func TestZeroIsNoDefault(t *testing.T) {
 		_, parsed := ParseSpec([]byte(test.text))
 		_, changed := ChangeSpec(Spec{Name: "web", CPUs: 2}, []byte(test.text))
 		for what, err := range map[string]error{"a spec": parsed, "a change": changed} {
-			if (err == nil) != (test.say == "") || err != nil && (!errors.Is(err, ErrBadSpec) || !strings.Contains(err.Error(), test.say)) {
-				t.Errorf("%s %q: %v, want %q", what, test.text, err, test.say)
+			if (err == nil) != (test.wantText == "") || err != nil && (!errors.Is(err, ErrBadSpec) || !strings.Contains(err.Error(), test.wantText)) {
+				t.Errorf("%s %q: %v, want %q", what, test.text, err, test.wantText)
 			}
 		}
 	}

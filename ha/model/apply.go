@@ -9,47 +9,47 @@ func (w *world) apply(c Choice) {
 		w.faults++
 	}
 	switch c.Kind {
-	case Second:
-		w.second()
+	case PassSecond:
+		w.passSecond()
 	case Write:
 		e := &w.engine[a]
-		e.asked, e.attached = true, false
+		e.detachRequested, e.attached = true, false
 		w.feed(e.host, ha.ReplicaState{Guest: guests[a], Epoch: e.epoch})
 	case Heal:
 		w.link[a][b], w.link[b][a] = linkUp, linkUp
 	case Cut:
 		w.link[a][b], w.link[b][a] = linkCut, linkCut
-	case CutOff:
+	case Isolate:
 		for j := range hosts {
 			if j != a {
 				w.link[a][j], w.link[j][a] = linkCut, linkCut
 			}
 		}
-	case OneWay:
+	case CutOneWay:
 		w.link[a][b] = linkCut
 	case Hold:
 		w.link[a][b] = linkHolds
-	case Deliver, Twice:
+	case Deliver, Duplicate:
 		e := w.held[a]
 		if c.Kind == Deliver {
 			w.held = append(w.held[:a:a], w.held[a+1:]...)
 		}
 		w.feed(e.to, ha.Received{Message: e.message})
-	case HandOver:
+	case Switchover:
 		i := w.engine[a].host
 		w.host[i].machine[a] = machine{}
-		w.feed(i, ha.Handover{Guest: guests[a]})
-	case Mode:
+		w.feed(i, ha.Switchover{Guest: guests[a]})
+	case SetMode:
 		w.gen++
 		n := ha.Cluster{Gen: w.gen, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeNone}
 		if a == 1 {
-			n.Mode, n.Witness = ha.ModeWitness, ids[third]
+			n.Mode, n.Witness = ha.ModeWitness, ids[witnessIndex]
 		}
 		w.feed(0, ha.SetCluster{Cluster: n})
-	case Length:
+	case SetLease:
 		w.gen++
 		n := w.host[0].cluster
-		n.Gen, n.By, n.Lease = w.gen, ids[0], lengths[a]
+		n.Gen, n.By, n.Lease = w.gen, ids[0], leaseLengths[a]
 		w.feed(0, ha.SetCluster{Cluster: n})
 	default:
 		w.hostEvent(c.Kind, a, b)
@@ -65,14 +65,14 @@ func (w *world) hostEvent(k Kind, i, r int) {
 		w.start(i)
 	case Resume:
 		h.paused, h.suspended = false, false
-		late := h.inbox
+		queued := h.inbox
 		h.inbox = nil
-		for _, l := range late {
+		for _, l := range queued {
 			w.feed(i, l.event)
 		}
-	case Empty:
+	case FreeStore:
 		h.full = false
-	case Fill:
+	case FillStore:
 		h.full = true
 	case Crash:
 		w.stop(i)
@@ -88,26 +88,26 @@ func (w *world) hostEvent(k Kind, i, r int) {
 		h.suspended = true
 	case Drift:
 		w.rate = i
-	case Hit, Confirm, Miss:
-		w.fire(k, i)
+	case FenceExecute, FenceConfirm, FenceFail:
+		w.fenceEvent(k, i)
 	}
 }
 
 // fenceEvent performs a transition of the fencing device that node i is using.
-func (w *world) fire(k Kind, i int) {
-	s := &w.shots[i]
-	if k == Hit {
-		if s.id != 0 && !s.hit {
-			s.hit = true
+func (w *world) fenceEvent(k Kind, i int) {
+	s := &w.fences[i]
+	if k == FenceExecute {
+		if s.id != 0 && !s.executed {
+			s.executed = true
 		} else {
 			s.stray = false
 		}
 		w.hostEvent(PowerOff, 1-i, 0)
 		return
 	}
-	answer := ha.Fenced{ID: s.id, OK: k == Confirm, Err: "failed"}
+	answer := ha.Fenced{ID: s.id, OK: k == FenceConfirm, Err: "failed"}
 	current := s.boot == w.host[i].boot
-	s.id, s.hit, s.stray = 0, false, s.stray || !s.hit
+	s.id, s.executed, s.stray = 0, false, s.stray || !s.executed
 	if current {
 		w.feed(i, answer)
 	}
@@ -115,15 +115,15 @@ func (w *world) fire(k Kind, i int) {
 
 // requestFence records a Fence action of node i. The device may still execute a request from an
 // earlier incarnation.
-func (w *world) order(i int, a ha.Fence) {
-	s := &w.shots[i]
-	s.stray = s.stray || s.id != 0 && !s.hit
-	s.id, s.boot, s.hit = a.ID, w.host[i].boot, false
+func (w *world) requestFence(i int, a ha.Fence) {
+	s := &w.fences[i]
+	s.stray = s.stray || s.id != 0 && !s.executed
+	s.id, s.boot, s.executed = a.ID, w.host[i].boot, false
 }
 
 // hostCount returns the number of hosts that take part: the two nodes, plus the witness in
 // ModeWitness.
-func (w *world) hosts() int {
+func (w *world) hostCount() int {
 	if w.mode == ha.ModeWitness {
 		return hosts
 	}
@@ -131,13 +131,13 @@ func (w *world) hosts() int {
 }
 
 // passSecond advances time by one second, first for the guards and then for the agents.
-func (w *world) second() {
+func (w *world) passSecond() {
 	for i := range w.host {
 		h := &w.host[i]
 		h.now += rates[w.rate][i]
-		w.mind[i] = ""
+		w.agentKeys[i] = ""
 		for g := range h.machine {
-			if w.variant == Relative && h.suspended && h.machine[g].deadline != ha.Forever {
+			if w.variant == RelativeTimer && h.suspended && h.machine[g].deadline != ha.Forever {
 				h.machine[g].deadline += rates[w.rate][i]
 			}
 		}
@@ -147,9 +147,9 @@ func (w *world) second() {
 		w.feed(i, ha.Tick{})
 	}
 	if w.variant == NoArbiter {
-		w.presume()
+		w.promoteOnSilence()
 	}
-	for g := range w.count {
+	for g := range w.guestCount {
 		w.resync(g)
 	}
 }
@@ -157,28 +157,28 @@ func (w *world) second() {
 // resync brings the standby's replica in sync, if replication is possible.
 func (w *world) resync(g int) {
 	e := &w.engine[g]
-	if !w.serves(g) || e.attached || !w.follows(g) {
+	if !w.isServing(g) || e.attached || !w.canReplicate(g) {
 		return
 	}
 	peer := 1 - e.host
 	w.host[peer].replica[g] = replica{complete: true, epoch: e.epoch}
-	e.attached, e.detached, e.asked = true, false, false
+	e.attached, e.detached, e.detachRequested = true, false, false
 	w.feed(peer, ha.CandidateState{Guest: guests[g], Ready: true, Epoch: e.epoch})
 	w.feed(e.host, ha.ReplicaState{Guest: guests[g], Epoch: e.epoch, InSync: true})
 }
 
 // initialState returns the state at which a search begins: every guest runs on its owner, and its
 // replica is in sync.
-func first(b Bounds) *world {
+func initialState(b Bounds) *world {
 	v, count := b.Variant, max(b.Guests, 1)
-	w := &world{variant: v, count: count, gen: 1, mode: b.Mode}
+	w := &world{variant: v, guestCount: count, gen: 1, mode: b.Mode}
 	if w.mode == "" {
 		w.mode = ha.ModeWitness
 	}
 	for i := range w.host {
 		h := &w.host[i]
 		h.now, h.power = ha.Time(100e9), true
-		h.cluster = ha.Cluster{Gen: 1, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeWitness, Witness: ids[third]}
+		h.cluster = ha.Cluster{Gen: 1, By: ids[0], Nodes: [2]ha.NodeID{ids[0], ids[1]}, Mode: ha.ModeWitness, Witness: ids[witnessIndex]}
 		switch {
 		case v == NoArbiter:
 			h.cluster.Mode, h.cluster.Witness = ha.ModeNone, ""
@@ -187,12 +187,12 @@ func first(b Bounds) *world {
 		}
 		w.start(i)
 	}
-	w.second()
+	w.passSecond()
 	for g := range count {
-		w.feed(g, ha.Own{Record: ha.Record{Guest: guests[g], Run: true, Level: ha.LevelResume}})
+		w.feed(g, ha.AddGuest{Record: ha.Record{Guest: guests[g], Run: true, Level: ha.LevelResume}})
 	}
 	for range 8 {
-		w.second()
+		w.passSecond()
 	}
 	return w
 }

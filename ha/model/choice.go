@@ -13,31 +13,31 @@ type Kind uint8
 // Kinds of transition, where A and B are the fields of Choice. Those from Cut onwards are faults
 // and operator actions, which count against Bounds.Faults.
 const (
-	Second   Kind = iota // one second passes on every clock
-	Write                // guest A makes a write that cannot be replicated
-	Heal                 // restore the link between A and B, both ways
-	Deliver              // deliver held message A
-	Start                // power on host A and start its agent
-	Resume               // resume the paused agent or suspended host A
-	Empty                // the store of A has free space again
-	Hit                  // the fence request of A powers off the other node
-	Confirm              // the device confirms to A that the other node is off
-	Cut                  // cut the link between A and B, both ways
-	CutOff               // cut all links of A
-	OneWay               // cut the link from A to B
-	Hold                 // hold the messages from A to B
-	Twice                // deliver held message A and keep a copy
-	Crash                // crash the agent of A
-	Restart              // restart the agent of A immediately
-	PowerOff             // power off host A
-	Pause                // pause the agent of A
-	Suspend              // suspend host A
-	Fill                 // fill the store of A
-	Drift                // switch the clocks to rates[A]
-	HandOver             // switch guest A over to the peer
-	Mode                 // add (A=1) or remove (A=0) the witness
-	Length               // set the lease length to leaseLengths[A]; only if listed in Bounds.Only
-	Miss                 // the device reports failure to A, but may still power the node off
+	PassSecond   Kind = iota // one second passes on every clock
+	Write                    // guest A makes a write that cannot be replicated
+	Heal                     // restore the link between A and B, both ways
+	Deliver                  // deliver held message A
+	Start                    // power on host A and start its agent
+	Resume                   // resume the paused agent or suspended host A
+	FreeStore                // the store of A has free space again
+	FenceExecute             // the fence request of A powers off the other node
+	FenceConfirm             // the device confirms to A that the other node is off
+	Cut                      // cut the link between A and B, both ways
+	Isolate                  // cut all links of A
+	CutOneWay                // cut the link from A to B
+	Hold                     // hold the messages from A to B
+	Duplicate                // deliver held message A and keep a copy
+	Crash                    // crash the agent of A
+	Restart                  // restart the agent of A immediately
+	PowerOff                 // power off host A
+	Pause                    // pause the agent of A
+	Suspend                  // suspend host A
+	FillStore                // fill the store of A
+	Drift                    // switch the clocks to rates[A]
+	Switchover               // switch guest A over to the peer
+	SetMode                  // add (A=1) or remove (A=0) the witness
+	SetLease                 // set the lease length to leaseLengths[A]; only if listed in Bounds.Only
+	FenceFail                // the device reports failure to A, but may still power the node off
 )
 
 var kindNames = [...]string{
@@ -59,20 +59,20 @@ type Choice struct {
 func (w *world) describe(c Choice) string {
 	text := kindNames[c.Kind]
 	switch c.Kind {
-	case Second:
+	case PassSecond:
 		return text
-	case Write, HandOver:
+	case Write, Switchover:
 		return fmt.Sprintf(text, guests[c.A])
-	case Deliver, Twice:
+	case Deliver, Duplicate:
 		e := w.held[c.A]
 		return fmt.Sprintf(text, fmt.Sprintf("%T from %s to %s", e.message, ids[e.from], ids[e.to]))
 	case Drift:
 		return fmt.Sprintf(text, fmt.Sprint(rates[c.A]))
-	case Mode:
+	case SetMode:
 		return fmt.Sprintf(text, []ha.Mode{ha.ModeNone, ha.ModeWitness}[c.A])
-	case Length:
-		return fmt.Sprintf(text, lengths[c.A])
-	case Heal, Cut, OneWay, Hold:
+	case SetLease:
+		return fmt.Sprintf(text, leaseLengths[c.A])
+	case Heal, Cut, CutOneWay, Hold:
 		return fmt.Sprintf(text, ids[c.A], ids[c.B])
 	}
 	return fmt.Sprintf(text, ids[c.A])
@@ -82,11 +82,11 @@ func (w *world) describe(c Choice) string {
 // fault, because without faults every second is like the one before.
 func (w *world) choices(b Bounds) []Choice {
 	if w.faults == 0 {
-		return w.trouble(nil, b.Only)
+		return w.appendFaults(nil, b.Only)
 	}
-	list := append(make([]Choice, 0, 40), Choice{Kind: Second})
+	list := append(make([]Choice, 0, 40), Choice{Kind: PassSecond})
 	add := func(k Kind, a, b int) { list = append(list, Choice{k, uint8(a), uint8(b)}) }
-	for g := range w.count {
+	for g := range w.guestCount {
 		if w.mayWrite(g) {
 			add(Write, g, 0)
 		}
@@ -103,7 +103,7 @@ func (w *world) choices(b Bounds) []Choice {
 			add(Resume, i, 0)
 		}
 		if h.full {
-			add(Empty, i, 0)
+			add(FreeStore, i, 0)
 		}
 		for j := i + 1; j < hosts; j++ {
 			if w.link[i][j] != linkUp || w.link[j][i] != linkUp {
@@ -111,84 +111,84 @@ func (w *world) choices(b Bounds) []Choice {
 			}
 		}
 	}
-	for i, s := range w.shots {
-		if s.id != 0 && !s.hit || s.stray {
-			add(Hit, i, 0)
+	for i, s := range w.fences {
+		if s.id != 0 && !s.executed || s.stray {
+			add(FenceExecute, i, 0)
 		}
-		if s.id != 0 && (s.hit || w.variant == Unconfirmed) {
-			add(Confirm, i, 0)
+		if s.id != 0 && (s.executed || w.variant == UnconfirmedFence) {
+			add(FenceConfirm, i, 0)
 		}
 	}
 	if w.faults < b.Faults {
-		return w.trouble(list, b.Only)
+		return w.appendFaults(list, b.Only)
 	}
 	return list
 }
 
 // appendFaults appends the possible faults to list. If only is not nil, it appends only those
 // kinds.
-func (w *world) trouble(list []Choice, only []Kind) []Choice {
+func (w *world) appendFaults(list []Choice, only []Kind) []Choice {
 	add := func(k Kind, a, b int) {
 		if only == nil || slices.Contains(only, k) {
 			list = append(list, Choice{k, uint8(a), uint8(b)})
 		}
 	}
-	for i := range w.hosts() {
-		for j := i + 1; j < w.hosts(); j++ {
+	for i := range w.hostCount() {
+		for j := i + 1; j < w.hostCount(); j++ {
 			if w.link[i][j] != linkCut || w.link[j][i] != linkCut {
 				add(Cut, i, j)
 			}
 		}
-		add(CutOff, i, 0)
-		for j := range w.hosts() {
+		add(Isolate, i, 0)
+		for j := range w.hostCount() {
 			if i != j && w.link[i][j] == linkUp {
-				add(OneWay, i, j)
+				add(CutOneWay, i, j)
 				add(Hold, i, j)
 			}
 		}
-		if w.runs(i) {
+		if w.agentRuns(i) {
 			add(Crash, i, 0)
 			add(Restart, i, 0)
 			add(Pause, i, 0)
-			if i != third {
+			if i != witnessIndex {
 				add(PowerOff, i, 0)
 				add(Suspend, i, 0)
 			}
 			if !w.host[i].full {
-				add(Fill, i, 0)
+				add(FillStore, i, 0)
 			}
 		}
 	}
 	for i := range w.held {
-		add(Twice, i, 0)
+		add(Duplicate, i, 0)
 	}
 	for r := range rates {
 		if r != w.rate {
 			add(Drift, r, 0)
 		}
 	}
-	for g := range w.count {
-		if w.mayHandOver(g) {
-			add(HandOver, g, 0)
+	for g := range w.guestCount {
+		if w.maySwitchOver(g) {
+			add(Switchover, g, 0)
 		}
 	}
-	for i, s := range w.shots {
-		if s.id != 0 && !s.hit {
-			add(Miss, i, 0)
+	for i, s := range w.fences {
+		if s.id != 0 && !s.executed {
+			add(FenceFail, i, 0)
 		}
 	}
-	if slices.Contains(only, Length) && w.runs(0) {
-		for n := range lengths {
-			if w.host[0].cluster.Lease != lengths[n] {
-				add(Length, n, 0)
+	if slices.Contains(only, SetLease) && w.agentRuns(0) {
+		for n := range leaseLengths {
+			if w.host[0].cluster.Lease != leaseLengths[n] {
+				add(SetLease, n, 0)
 			}
 		}
 	}
-	if w.variant == "" && w.mode == ha.ModeWitness && w.runs(0) {
+	if w.variant == "" && w.mode == ha.ModeWitness && w.agentRuns(0) {
 		if w.host[0].cluster.Mode == ha.ModeWitness {
-			add(Mode, 0, 0)
+			add(SetMode, 0, 0)
 		} else {
-			add(Mode, 1, 0)
+			add(SetMode, 1, 0)
 		}
 	}
 	return list
@@ -196,16 +196,16 @@ func (w *world) trouble(list []Choice, only []Kind) []Choice {
 
 // linked reports whether both agents are running and data flows both ways between the nodes.
 func (w *world) linked() bool {
-	return w.runs(0) && w.runs(1) && w.link[0][1] == linkUp && w.link[1][0] == linkUp
+	return w.agentRuns(0) && w.agentRuns(1) && w.link[0][1] == linkUp && w.link[1][0] == linkUp
 }
 
-func (w *world) serves(g int) bool {
+func (w *world) isServing(g int) bool {
 	e := w.engine[g]
 	m := w.host[e.host].machine[g]
-	return w.runs(e.host) && m.alive && m.epoch == e.epoch && w.executes(e.host, g)
+	return w.agentRuns(e.host) && m.alive && m.epoch == e.epoch && w.executes(e.host, g)
 }
 
-func (w *world) follows(g int) bool {
+func (w *world) canReplicate(g int) bool {
 	e := w.engine[g]
 	s := w.host[1-e.host].store[g]
 	return w.linked() && s.ok && s.rec.Epoch == e.epoch && s.rec.Owner == ids[e.host] && s.rec.Promised == 0 && !s.rec.Gone
@@ -213,9 +213,9 @@ func (w *world) follows(g int) bool {
 
 func (w *world) mayWrite(g int) bool {
 	e := w.engine[g]
-	return w.serves(g) && !e.asked && !e.detached && !(e.attached && w.follows(g))
+	return w.isServing(g) && !e.detachRequested && !e.detached && !(e.attached && w.canReplicate(g))
 }
 
-func (w *world) mayHandOver(g int) bool {
-	return w.serves(g) && w.engine[g].attached && w.follows(g)
+func (w *world) maySwitchOver(g int) bool {
+	return w.isServing(g) && w.engine[g].attached && w.canReplicate(g)
 }

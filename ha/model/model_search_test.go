@@ -18,14 +18,14 @@ func TestUnsafe(t *testing.T) {
 		depth int
 		only  []Kind
 	}{
-		Receipt:       {ha.ModeWitness, 12, []Kind{CutOff, Hold}},
-		Relative:      {ha.ModeWitness, 12, []Kind{Cut, Suspend}},
-		AgentEnforced: {ha.ModeWitness, 12, []Kind{Pause, Crash, CutOff}},
-		Forgetful:     {ha.ModeWitness, 12, []Kind{CutOff, Restart}},
-		Gateway:       {ha.ModeWitness, 12, []Kind{Cut, CutOff, Crash}},
-		NoArbiter:     {ha.ModeWitness, 12, []Kind{Cut, CutOff, Crash}},
-		Unconfirmed:   {ha.ModeFence, 12, []Kind{Cut, Pause}},
-		OldBeat:       {ha.ModeFence, 20, []Kind{Cut}},
+		LeaseFromReceipt: {ha.ModeWitness, 12, []Kind{Isolate, Hold}},
+		RelativeTimer:    {ha.ModeWitness, 12, []Kind{Cut, Suspend}},
+		AgentEnforced:    {ha.ModeWitness, 12, []Kind{Pause, Crash, Isolate}},
+		ForgetfulWitness: {ha.ModeWitness, 12, []Kind{Isolate, Restart}},
+		GatewayArbiter:   {ha.ModeWitness, 12, []Kind{Cut, Isolate, Crash}},
+		NoArbiter:        {ha.ModeWitness, 12, []Kind{Cut, Isolate, Crash}},
+		UnconfirmedFence: {ha.ModeFence, 12, []Kind{Cut, Pause}},
+		OldHeartbeat:     {ha.ModeFence, 20, []Kind{Cut}},
 	} {
 		only := u.only
 		t.Run(string(v), func(t *testing.T) {

@@ -23,14 +23,14 @@ func TestSafe(t *testing.T) {
 	bounds := []Bounds{
 		{Depth: 11, Faults: 1},
 		{Depth: 6, Faults: 2},
-		{Depth: 9, Faults: 2, Only: []Kind{CutOff, Restart, Pause, Drift}},
+		{Depth: 9, Faults: 2, Only: []Kind{Isolate, Restart, Pause, Drift}},
 		{Depth: 7, Faults: 1, Guests: 2},
-		{Depth: 9, Faults: 3, Only: []Kind{Length, CutOff}},
-		{Depth: 6, Faults: 3, Only: []Kind{Length, CutOff, Restart}},
-		{Mode: ha.ModeBias, Depth: 9, Faults: 2, Only: []Kind{Length, Cut}},
+		{Depth: 9, Faults: 3, Only: []Kind{SetLease, Isolate}},
+		{Depth: 6, Faults: 3, Only: []Kind{SetLease, Isolate, Restart}},
+		{Mode: ha.ModeBias, Depth: 9, Faults: 2, Only: []Kind{SetLease, Cut}},
 		{Mode: ha.ModeFence, Depth: 12, Faults: 1},
 		{Mode: ha.ModeFence, Depth: 7, Faults: 2},
-		{Mode: ha.ModeFence, Depth: 18, Faults: 1, Only: []Kind{Cut, CutOff}},
+		{Mode: ha.ModeFence, Depth: 18, Faults: 1, Only: []Kind{Cut, Isolate}},
 		{Mode: ha.ModeFence, Depth: 8, Faults: 1, Guests: 2},
 		{Mode: ha.ModeBias, Depth: 11, Faults: 1, Guests: 2},
 		{Mode: ha.ModeBias, Depth: 6, Faults: 2},
@@ -50,7 +50,7 @@ func TestSafe(t *testing.T) {
 			at := time.Now()
 			r := Search(b)
 			t.Logf("%d states, %d transitions, depth %d, at most %d at once, %v",
-				r.States, r.Transitions, r.Depth, r.Widest, time.Since(at).Round(time.Millisecond))
+				r.States, r.Transitions, r.Depth, r.MaxWidth, time.Since(at).Round(time.Millisecond))
 			if r.Violation != "" {
 				t.Errorf("%s", strings.Join(r.Trace, "\n"))
 			}

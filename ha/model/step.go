@@ -29,10 +29,10 @@ func (w *world) start(i int) {
 	h := &w.host[i]
 	h.agent, h.paused, h.inbox = true, false, nil
 	h.boot++
-	w.mind[i] = ""
+	w.agentKeys[i] = ""
 	var records []ha.Record
-	for g := range w.count {
-		if i == third && w.variant == Forgetful {
+	for g := range w.guestCount {
+		if i == witnessIndex && w.variant == ForgetfulWitness {
 			h.store[g] = slot{}
 		}
 		if h.store[g].ok {
@@ -40,7 +40,7 @@ func (w *world) start(i int) {
 		}
 	}
 	var err error
-	if i == third {
+	if i == witnessIndex {
 		w.witness, err = ha.NewWitness(ha.WitnessSetup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Records: records})
 	} else {
 		w.core[i], err = ha.NewCore(ha.Setup{Self: ids[i], Boot: h.boot, Timing: timing(), Start: h.now, Cluster: h.cluster, Records: records})
@@ -49,26 +49,26 @@ func (w *world) start(i int) {
 		w.violate("%v", err)
 		return
 	}
-	w.own[i] = true
-	for g := range w.count {
-		if m := h.machine[g]; i != third && m.alive && m.epoch >= w.engine[g].epoch {
+	w.exclusive[i] = true
+	for g := range w.guestCount {
+		if m := h.machine[g]; i != witnessIndex && m.alive && m.epoch >= w.engine[g].epoch {
 			w.engine[g] = engine{host: i, epoch: m.epoch}
 		}
-		if r := h.replica[g]; i != third && r.complete {
+		if r := h.replica[g]; i != witnessIndex && r.complete {
 			w.feed(i, ha.CandidateState{Guest: guests[g], Ready: true, Epoch: r.epoch})
 		}
 	}
 	w.feed(i, ha.Tick{})
-	if i != third {
-		w.believe(i)
+	if i != witnessIndex {
+		w.replayOldHeartbeat(i)
 	}
 }
 
 func (w *world) stop(i int) {
 	h := &w.host[i]
 	h.agent, h.paused, h.inbox = false, false, nil
-	w.mind[i] = ""
-	if i == third {
+	w.agentKeys[i] = ""
+	if i == witnessIndex {
 		w.witness = nil
 	} else {
 		w.core[i] = nil
@@ -103,7 +103,7 @@ func (w *world) handle(i int, ev ha.Event) {
 	}
 	if h.paused || h.suspended {
 		if _, tick := ev.(ha.Tick); !tick {
-			h.inbox = append(h.inbox, late{ev, fmt.Sprint(ev)})
+			h.inbox = append(h.inbox, queuedEvent{ev, fmt.Sprint(ev)})
 		}
 		return
 	}
@@ -111,24 +111,24 @@ func (w *world) handle(i int, ev ha.Event) {
 }
 
 func (w *world) step(i int, ev ha.Event) []ha.Action {
-	w.mind[i] = ""
-	w.late(i, ev)
-	if in, ok := ev.(ha.Received); ok && w.variant == OldBeat && i != third {
+	w.agentKeys[i] = ""
+	w.extendFromReceipt(i, ev)
+	if in, ok := ev.(ha.Received); ok && w.variant == OldHeartbeat && i != witnessIndex {
 		if beat, ok := in.Message.(ha.Heartbeat); ok && beat.From == ids[1-i] {
-			w.beat[i] = beat
+			w.lastHeartbeat[i] = beat
 		}
 	}
-	if i == third {
-		if w.variant == Gateway {
+	if i == witnessIndex {
+		if w.variant == GatewayArbiter {
 			return gateway(ev)
 		}
-		if !w.own[i] {
-			w.witness, w.own[i] = w.witness.Clone(), true
+		if !w.exclusive[i] {
+			w.witness, w.exclusive[i] = w.witness.Clone(), true
 		}
 		return w.witness.Step(w.host[i].now, ev)
 	}
-	if !w.own[i] {
-		w.core[i], w.own[i] = w.core[i].Clone(), true
+	if !w.exclusive[i] {
+		w.core[i], w.exclusive[i] = w.core[i].Clone(), true
 	}
 	return w.core[i].Step(w.host[i].now, ev)
 }
@@ -145,7 +145,7 @@ func (w *world) execute(i int, list []ha.Action) {
 			w.save(i, a)
 		case ha.Send:
 			if to := indexOf(a.To); to >= 0 {
-				w.honest(i, a.Message)
+				w.checkDurable(i, a.Message)
 				w.send(i, to, a.Message)
 			}
 		case ha.Renew:
@@ -153,14 +153,14 @@ func (w *world) execute(i int, list []ha.Action) {
 		case ha.TakeOver:
 			w.takeOver(i, a)
 		case ha.Fence:
-			w.order(i, a)
+			w.requestFence(i, a)
 		case ha.Yield:
 			h.machine[guestIndex(a.Guest)] = machine{}
-		case ha.Detached:
+		case ha.ReplicaDetached:
 			e := &w.engine[guestIndex(a.Guest)]
-			if e.host == i && e.epoch == a.Epoch && e.asked {
-				e.asked, e.detached = false, true
-				w.host[1-i].replica[guestIndex(a.Guest)].lacks = true
+			if e.host == i && e.epoch == a.Epoch && e.detachRequested {
+				e.detachRequested, e.detached = false, true
+				w.host[1-i].replica[guestIndex(a.Guest)].outdated = true
 			}
 		}
 	}
@@ -195,8 +195,8 @@ func (w *world) send(from, to int, m ha.Message) {
 }
 
 // checkDurable checks that a message reports only state that its sender has stored.
-func (w *world) honest(i int, m ha.Message) {
-	if w.variant == Gateway && i == third {
+func (w *world) checkDurable(i int, m ha.Message) {
+	if w.variant == GatewayArbiter && i == witnessIndex {
 		return
 	}
 	h := &w.host[i]
@@ -240,15 +240,15 @@ func (w *world) renew(i int, a ha.Renew) {
 		*m = machine{alive: true, epoch: a.Epoch, deadline: a.Deadline}
 		w.engine[g] = engine{host: i, epoch: a.Epoch}
 	}
-	w.executing(g, a.Epoch, i)
+	w.checkExecution(g, a.Epoch, i)
 	if a.Arm != 0 {
 		w.queue = append(w.queue, delivery{i, ha.Armed{Guest: a.Guest, Arm: a.Arm}})
 	}
 }
 
-func (w *world) executing(g int, epoch uint64, i int) {
-	if epoch < w.top[g] {
-		w.violate("%s runs %s at epoch %d after epoch %d was taken over", ids[i], guests[g], epoch, w.top[g])
+func (w *world) checkExecution(g int, epoch uint64, i int) {
+	if epoch < w.topEpoch[g] {
+		w.violate("%s runs %s at epoch %d after epoch %d was taken over", ids[i], guests[g], epoch, w.topEpoch[g])
 	}
 	w.check()
 }
@@ -256,16 +256,16 @@ func (w *world) executing(g int, epoch uint64, i int) {
 func (w *world) takeOver(i int, a ha.TakeOver) {
 	h, g := &w.host[i], guestIndex(a.Guest)
 	r := &h.replica[g]
-	if a.Epoch > w.top[g] && r.lacks {
+	if a.Epoch > w.topEpoch[g] && r.outdated {
 		w.violate("%s takes %s over at epoch %d without acknowledged writes", ids[i], a.Guest, a.Epoch)
 	}
-	w.top[g] = max(w.top[g], a.Epoch)
+	w.topEpoch[g] = max(w.topEpoch[g], a.Epoch)
 	r.complete = false
 	h.machine[g] = machine{}
 	if a.Deadline > h.now && a.Run {
 		h.machine[g] = machine{alive: true, epoch: a.Epoch, deadline: a.Deadline}
 		w.engine[g] = engine{host: i, epoch: a.Epoch}
-		w.executing(g, a.Epoch, i)
+		w.checkExecution(g, a.Epoch, i)
 	}
 	w.queue = append(w.queue, delivery{i, ha.TakenOver{Guest: a.Guest, Epoch: a.Epoch}})
 }

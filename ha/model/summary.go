@@ -11,7 +11,7 @@ import (
 func (w *world) summary(what string) string {
 	var parts []string
 	for i := range nodes {
-		for g := range w.count {
+		for g := range w.guestCount {
 			m := w.host[i].machine[g]
 			state := "-"
 			switch {

@@ -7,24 +7,24 @@ type Variant string
 
 // Variants that are known to be unsafe.
 const (
-	Receipt       Variant = "lease-from-receipt"      // leases count from receipt, not from the send time
-	Relative      Variant = "relative-timer"          // the guard's timer stops while the host is suspended
-	AgentEnforced Variant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
-	Forgetful     Variant = "witness-forgets"         // the witness loses its records when it restarts
-	Gateway       Variant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
-	NoArbiter     Variant = "no-arbiter"              // an unreachable peer is assumed to be dead
-	Unconfirmed   Variant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
-	OldBeat       Variant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat sent to an earlier incarnation
+	LeaseFromReceipt Variant = "lease-from-receipt"      // leases count from receipt, not from the send time
+	RelativeTimer    Variant = "relative-timer"          // the guard's timer stops while the host is suspended
+	AgentEnforced    Variant = "agent-enforces-deadline" // no guard, so a paused agent enforces no deadline
+	ForgetfulWitness Variant = "witness-forgets"         // the witness loses its records when it restarts
+	GatewayArbiter   Variant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
+	NoArbiter        Variant = "no-arbiter"              // an unreachable peer is assumed to be dead
+	UnconfirmedFence Variant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
+	OldHeartbeat     Variant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat sent to an earlier incarnation
 )
 
 // Variants lists every Variant.
-var Variants = []Variant{Receipt, Relative, AgentEnforced, Forgetful, Gateway, NoArbiter, Unconfirmed, OldBeat}
+var Variants = []Variant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
 
 // extendFromReceipt implements LeaseFromReceipt: it counts a lease from the arrival of its
 // acknowledgement.
-func (w *world) late(i int, ev ha.Event) {
+func (w *world) extendFromReceipt(i int, ev ha.Event) {
 	in, ok := ev.(ha.Received)
-	if !ok || w.variant != Receipt {
+	if !ok || w.variant != LeaseFromReceipt {
 		return
 	}
 	if ack, ok := in.Message.(ha.Ack); ok && ack.Boot == w.host[i].boot {
@@ -43,7 +43,7 @@ func gateway(ev ha.Event) []ha.Action {
 	if !ok {
 		return nil
 	}
-	me := ids[third]
+	me := ids[witnessIndex]
 	switch m := in.Message.(type) {
 	case ha.Heartbeat:
 		ack := ha.Ack{From: me, FromBoot: 1, Boot: m.Boot, Seq: m.Seq}
@@ -65,18 +65,18 @@ func gateway(ev ha.Event) []ha.Action {
 
 // replayOldHeartbeat implements OldHeartbeat: it gives a restarted node the last heartbeat that an
 // earlier incarnation received, readdressed to the new one.
-func (w *world) believe(i int) {
-	if beat := w.beat[i]; w.variant == OldBeat && beat.Boot != 0 {
+func (w *world) replayOldHeartbeat(i int) {
+	if beat := w.lastHeartbeat[i]; w.variant == OldHeartbeat && beat.Boot != 0 {
 		beat.To = w.host[i].boot
 		w.feed(i, ha.Received{Message: beat})
 	}
 }
 
 // promoteOnSilence implements NoArbiter: it promotes the guests of an unreachable peer.
-func (w *world) presume() {
+func (w *world) promoteOnSilence() {
 	for i := range nodes {
-		for g := range w.count {
-			if r := w.host[i].store[g]; w.runs(i) && r.ok && r.rec.Owner == ids[1-i] {
+		for g := range w.guestCount {
+			if r := w.host[i].store[g]; w.agentRuns(i) && r.ok && r.rec.Owner == ids[1-i] {
 				w.feed(i, ha.Promote{Guest: guests[g], ConfirmPeerOff: true})
 			}
 		}

@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	nodes     = 2
-	third     = 2
-	hosts     = 3
-	maxGuests = 2
-	maxHeld   = 3
+	nodes        = 2
+	witnessIndex = 2
+	hosts        = 3
+	maxGuests    = 2
+	maxHeld      = 3
 )
 
 var (
@@ -31,7 +31,7 @@ func timing() ha.Timing {
 }
 
 // leaseLengths are the lease lengths that can be set: the default, a shorter one and a longer one.
-var lengths = [...]time.Duration{0, time.Second, 5 * time.Second}
+var leaseLengths = [...]time.Duration{0, time.Second, 5 * time.Second}
 
 // rates lists by how much each host's clock may advance in one step.
 var rates = [...][hosts]ha.Time{
@@ -58,15 +58,15 @@ type machine struct {
 // replica is a host's copy of a guest's disk.
 type replica struct {
 	complete bool
-	lacks    bool // it lacks acknowledged writes
+	outdated bool // it lacks acknowledged writes
 	epoch    uint64
 }
 
 // engine is the owner's replication engine, whose state lives in the agent's memory.
 type engine struct {
-	host                      int
-	epoch                     uint64
-	attached, asked, detached bool
+	host                                int
+	epoch                               uint64
+	attached, detachRequested, detached bool
 }
 
 type slot struct {
@@ -86,11 +86,11 @@ type host struct {
 	store     [maxGuests]slot
 	machine   [maxGuests]machine
 	replica   [maxGuests]replica
-	inbox     []late
+	inbox     []queuedEvent
 }
 
 // queuedEvent is an event that a paused or suspended agent has not read yet.
-type late struct {
+type queuedEvent struct {
 	event ha.Event
 	text  string // cached encoding for world.key
 }
@@ -102,34 +102,34 @@ type envelope struct {
 }
 
 // fenceRequest is a request to the fencing device to power off the other node.
-type shot struct {
+type fenceRequest struct {
 	id, boot uint64 // identify the request; id 0 means none
-	hit      bool   // the other node is off, but the requester does not know yet
+	executed bool   // the other node is off, but the requester does not know yet
 	stray    bool   // an abandoned request, or an earlier incarnation's, may still be executed
 }
 
 // world is one state of the model. Copies share the state machines until they step them (copy on
 // write).
 type world struct {
-	variant Variant
-	count   int // number of guests
-	core    [nodes]*ha.Core
-	witness *ha.Witness
-	own     [hosts]bool   // the state machine is not shared with another copy
-	mind    [hosts]string // each agent's cached part of the key; "" if stale
-	host    [hosts]host
-	link    [hosts][hosts]linkMode
-	held    []envelope
-	engine  [maxGuests]engine
-	shots   [nodes]shot
-	mode    ha.Mode
-	beat    [nodes]ha.Heartbeat // the peer's last heartbeat, for OldHeartbeat
-	top     [maxGuests]uint64   // highest epoch taken over
-	rate    int
-	gen     uint64
-	faults  int
-	queue   []delivery // empty between transitions
-	bad     string
+	variant       Variant
+	guestCount    int // number of guests
+	core          [nodes]*ha.Core
+	witness       *ha.Witness
+	exclusive     [hosts]bool   // the state machine is not shared with another copy
+	agentKeys     [hosts]string // each agent's cached part of the key; "" if stale
+	host          [hosts]host
+	link          [hosts][hosts]linkMode
+	held          []envelope
+	engine        [maxGuests]engine
+	fences        [nodes]fenceRequest
+	mode          ha.Mode
+	lastHeartbeat [nodes]ha.Heartbeat // the peer's last heartbeat, for OldHeartbeat
+	topEpoch      [maxGuests]uint64   // highest epoch taken over
+	rate          int
+	gen           uint64
+	faults        int
+	queue         []delivery // empty between transitions
+	violation     string
 }
 
 type delivery struct {
@@ -139,22 +139,22 @@ type delivery struct {
 
 func (w *world) copy() *world {
 	n := *w
-	n.own = [hosts]bool{}
+	n.exclusive = [hosts]bool{}
 	n.held = append([]envelope(nil), w.held...)
 	for i := range n.host {
-		n.host[i].inbox = append([]late(nil), w.host[i].inbox...)
+		n.host[i].inbox = append([]queuedEvent(nil), w.host[i].inbox...)
 	}
 	n.queue = nil
 	return &n
 }
 
 func (w *world) violate(format string, args ...any) {
-	if w.bad == "" {
-		w.bad = fmt.Sprintf(format, args...)
+	if w.violation == "" {
+		w.violation = fmt.Sprintf(format, args...)
 	}
 }
 
-func (w *world) runs(i int) bool {
+func (w *world) agentRuns(i int) bool {
 	h := &w.host[i]
 	return h.power && h.agent && !h.paused && !h.suspended
 }
@@ -175,7 +175,7 @@ func (w *world) executes(i, g int) bool {
 
 // check checks that no guest runs on both nodes.
 func (w *world) check() {
-	for g := range w.count {
+	for g := range w.guestCount {
 		if w.executes(0, g) && w.executes(1, g) {
 			w.violate("%s executes on node-a at epoch %d and on node-b at epoch %d",
 				guests[g], w.host[0].machine[g].epoch, w.host[1].machine[g].epoch)
@@ -184,14 +184,14 @@ func (w *world) check() {
 }
 
 // agentKey encodes the state of a host's agent, or the host's stored state if no agent runs.
-func (w *world) think(i int) string {
+func (w *world) agentKey(i int) string {
 	h := &w.host[i]
 	switch {
 	case !h.agent:
 		return fmt.Sprintf("%v%v", h.store, h.cluster)
-	case i == third && w.witness != nil:
+	case i == witnessIndex && w.witness != nil:
 		return w.witness.Digest(h.now)
-	case i != third && w.core[i] != nil:
+	case i != witnessIndex && w.core[i] != nil:
 		return w.core[i].Digest(h.now)
 	}
 	return "" // the agent failed to start, which is already a violation
@@ -200,17 +200,17 @@ func (w *world) think(i int) string {
 // key appends a canonical encoding of the state to b: states with equal keys have equal futures.
 // Most transitions change only one agent, so the other agents' parts come from a cache.
 func (w *world) key(b []byte) []byte {
-	for i := range w.mind {
-		if w.mind[i] == "" {
-			w.mind[i] = w.think(i)
+	for i := range w.agentKeys {
+		if w.agentKeys[i] == "" {
+			w.agentKeys[i] = w.agentKey(i)
 		}
-		b = append(append(b, w.mind[i]...), '|')
+		b = append(append(b, w.agentKeys[i]...), '|')
 	}
 	for i := range w.host {
 		h := &w.host[i]
 		b = append(b, '|', bits(h.power, h.agent, h.paused, h.suspended, h.full))
 		b = binary.AppendUvarint(b, h.boot)
-		for g := range w.count {
+		for g := range w.guestCount {
 			m, r := h.machine[g], h.replica[g]
 			left := int64(-1)
 			if w.executes(i, g) || m.alive && h.suspended {
@@ -219,7 +219,7 @@ func (w *world) key(b []byte) []byte {
 					left -= int64(h.now)
 				}
 			}
-			b = append(b, bits(m.alive, r.complete, r.lacks, h.store[g].ok))
+			b = append(b, bits(m.alive, r.complete, r.outdated, h.store[g].ok))
 			b = binary.AppendVarint(b, left)
 			b = binary.AppendUvarint(b, m.epoch)
 			b = binary.AppendUvarint(b, r.epoch)
@@ -235,12 +235,12 @@ func (w *world) key(b []byte) []byte {
 	for _, e := range w.held {
 		b = append(append(b, byte(e.from), byte(e.to)), e.text...)
 	}
-	for g := range w.count {
+	for g := range w.guestCount {
 		e := w.engine[g]
-		b = append(b, byte(e.host), byte(e.epoch), bits(e.attached, e.asked, e.detached), byte(w.top[g]))
+		b = append(b, byte(e.host), byte(e.epoch), bits(e.attached, e.detachRequested, e.detached), byte(w.topEpoch[g]))
 	}
-	for _, s := range w.shots {
-		b = append(b, byte(s.id), byte(s.boot), bits(s.hit, s.stray))
+	for _, s := range w.fences {
+		b = append(b, byte(s.id), byte(s.boot), bits(s.executed, s.stray))
 	}
 	return append(b, byte(w.rate), byte(w.gen), byte(w.faults))
 }

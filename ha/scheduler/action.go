@@ -15,8 +15,8 @@ type Action interface{ action() }
 type Start struct {
 	ID    ha.GuestID
 	Epoch uint64
-	How   How // Resume or Restart
-	// IsRecovery is set if a failure within Timing.StableAfter must be reported as StartFailed
+	How   StartMethod // Resume or Restart
+	// Counts is set if a failure within Timing.StableAfter must be reported as StartFailed
 	// rather than handled by the guest's restart policy.
 	Counts bool
 	Reason string
@@ -24,25 +24,27 @@ type Start struct {
 
 // IsFailedStart reports whether a guest that failed after running for ran counts as having failed
 // to start.
-func (s Start) FailedBy(ran time.Duration, t Timing) bool { return s.Counts && ran < t.Stable }
+func (s Start) IsFailedStart(ran time.Duration, t Timing) bool {
+	return s.Counts && ran < t.StableAfter
+}
 
 // PersistGaveUp durably stores why the planner gave up on a guest, for the next planner to read. An
 // empty GaveUp clears the stored reason.
-type Remember struct {
+type PersistGaveUp struct {
 	ID     ha.GuestID
 	GaveUp string
 }
 
 // StartFailback tells the caller to live-migrate the running guest to its home node, and to answer
 // with FailbackDone.
-type GoHome struct {
+type StartFailback struct {
 	ID ha.GuestID
 	To string
 }
 
 // Alarm is emitted once when a condition begins (On is true) and once when it ends.
 type Alarm struct {
-	Kind Word
+	Kind Kind
 	ID   ha.GuestID
 	On   bool
 	Text string
@@ -52,33 +54,33 @@ type Alarm struct {
 // explanation changes.
 type Note struct {
 	ID   ha.GuestID
-	Word Word
+	Word Kind
 	Text string
 }
 
 // Kind is the machine-readable name of an alarm or a note.
-type Word string
+type Kind string
 
 // Values of Kind.
 const (
 	// Alarms.
-	GaveUpWord Word = "recovery-failed" // every start attempt failed
-	LeftWord   Word = "recovery-left"   // the policy leaves the start to the user
+	KindRecoveryFailed Kind = "recovery-failed" // every start attempt failed
+	KindRecoveryLeft   Kind = "recovery-left"   // the policy leaves the start to the user
 
 	// Notes.
-	Waits      Word = "recovery-waits"     // waiting for other guests
-	Starts     Word = "recovery-starts"    // a start begins
-	OutOfOrder Word = "recovery-unordered" // starting although a dependency is not running
-	FellBack   Word = "resume-failed"      // booting although there was a checkpoint
-	BacksOff   Word = "recovery-retry"     // a start failed and will be retried
-	HomeWaits  Word = "failback-waits"     // a failback is waiting
-	HomeGoes   Word = "failback-starts"    // a failback begins
-	HomeDone   Word = "failback-done"      // a failback succeeded
-	HomeFailed Word = "failback-failed"    // a failback failed
+	KindRecoveryWaits     Kind = "recovery-waits"     // waiting for other guests
+	KindRecoveryStarts    Kind = "recovery-starts"    // a start begins
+	KindRecoveryUnordered Kind = "recovery-unordered" // starting although a dependency is not running
+	KindResumeFailed      Kind = "resume-failed"      // booting although there was a checkpoint
+	KindRecoveryRetry     Kind = "recovery-retry"     // a start failed and will be retried
+	KindFailbackWaits     Kind = "failback-waits"     // a failback is waiting
+	KindFailbackStarts    Kind = "failback-starts"    // a failback begins
+	KindFailbackDone      Kind = "failback-done"      // a failback succeeded
+	KindFailbackFailed    Kind = "failback-failed"    // a failback failed
 )
 
-func (Start) action()    {}
-func (Remember) action() {}
-func (GoHome) action()   {}
-func (Alarm) action()    {}
-func (Note) action()     {}
+func (Start) action()         {}
+func (PersistGaveUp) action() {}
+func (StartFailback) action() {}
+func (Alarm) action()         {}
+func (Note) action()          {}

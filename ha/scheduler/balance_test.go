@@ -10,30 +10,32 @@ func TestDecide(t *testing.T) {
 	const giga = 1 << 30
 	now := time.Unix(1e9, 0)
 	for name, c := range map[string]struct {
-		change     func(p *Pair, web *BalanceGuest)
+		change     func(p *BalanceInput, web *BalanceGuest)
 		moves      bool
 		why, stays string
 	}{
-		"a busy host":      {func(*Pair, *BalanceGuest) {}, true, "a is above", ""},
-		"short of memory":  {func(p *Pair, web *BalanceGuest) { p.Hosts[0].Used, web.Takes = Load{3, 62 * giga}, Load{0, 8 * giga} }, true, "a is above", ""},
-		"at its threshold": {func(p *Pair, _ *BalanceGuest) { p.Hosts[0].Used.CPU = 8 }, false, "both hosts are below", ""},
-		"both are busy":    {func(p *Pair, _ *BalanceGuest) { p.Hosts[1].Used.CPU = 7 }, false, "none of its guests", "no better off"},
-		"no memory there":  {func(p *Pair, _ *BalanceGuest) { p.Hosts[1].Used.Memory = 56 * giga }, false, "none of its guests", "short of memory"},
-		"large disks":      {func(_ *Pair, web *BalanceGuest) { web.Bytes = 500 * giga }, false, "none of its guests", "cost more"},
-		"held":             {func(_ *Pair, web *BalanceGuest) { web.Held = "it is pinned" }, false, "none of its guests", "pinned"},
-		"apart":            {func(_ *Pair, web *BalanceGuest) { web.Apart = []string{"db"} }, false, "none of its guests", "apart from db"},
-		"the other's word": {func(p *Pair, _ *BalanceGuest) { p.Guests[1].Apart = []string{"web"} }, false, "none of its guests", "apart from db"},
-		"moved today":      {func(_ *Pair, web *BalanceGuest) { web.Moved = now.Add(-5 * time.Hour) }, false, "none of its guests", "last 6 hours"},
-		"moved yesterday":  {func(_ *Pair, web *BalanceGuest) { web.Moved = now.Add(-Rest) }, true, "a is above", ""},
-		"one at a time":    {func(p *Pair, _ *BalanceGuest) { p.Guests[1].Moved = now.Add(-9 * time.Minute) }, false, "db was moved a moment ago", ""},
+		"a busy host": {func(*BalanceInput, *BalanceGuest) {}, true, "a is above", ""},
+		"short of memory": {func(p *BalanceInput, web *BalanceGuest) {
+			p.Hosts[0].Used, web.Usage = Load{3, 62 * giga}, Load{0, 8 * giga}
+		}, true, "a is above", ""},
+		"at its threshold": {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[0].Used.CPU = 8 }, false, "both hosts are below", ""},
+		"both are busy":    {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.CPU = 7 }, false, "none of its guests", "no better off"},
+		"no memory there":  {func(p *BalanceInput, _ *BalanceGuest) { p.Hosts[1].Used.Memory = 56 * giga }, false, "none of its guests", "short of memory"},
+		"large disks":      {func(_ *BalanceInput, web *BalanceGuest) { web.CopyBytes = 500 * giga }, false, "none of its guests", "cost more"},
+		"held":             {func(_ *BalanceInput, web *BalanceGuest) { web.PinReason = "it is pinned" }, false, "none of its guests", "pinned"},
+		"apart":            {func(_ *BalanceInput, web *BalanceGuest) { web.AntiAffinity = []string{"db"} }, false, "none of its guests", "apart from db"},
+		"the other's word": {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].AntiAffinity = []string{"web"} }, false, "none of its guests", "apart from db"},
+		"moved today":      {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-5 * time.Hour) }, false, "none of its guests", "last 6 hours"},
+		"moved yesterday":  {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-GuestCooldown) }, true, "a is above", ""},
+		"one at a time":    {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].LastMigrated = now.Add(-9 * time.Minute) }, false, "db was moved a moment ago", ""},
 	} {
-		p := Pair{
+		p := BalanceInput{
 			Hosts:      [2]Host{{"a", Load{10, 64 * giga}, Load{9.5, 20 * giga}}, {"b", Load{10, 64 * giga}, Load{1, 20 * giga}}},
-			Guests:     []BalanceGuest{{Name: "web", Takes: Load{3, 4 * giga}, Bytes: 4 * giga}, {Name: "db", Host: 1}},
+			Guests:     []BalanceGuest{{Name: "web", Usage: Load{3, 4 * giga}, CopyBytes: 4 * giga}, {Name: "db", Host: 1}},
 			Thresholds: Thresholds{0.8, 0.9, 10 * time.Minute},
 		}
 		c.change(&p, &p.Guests[0])
-		if a := p.Decide(now); (a.Guest == 0) != c.moves || a.Guest > 0 || !strings.Contains(a.Reason, c.why) || !strings.Contains(a.Stay["web"], c.stays) {
+		if a := p.Decide(now); (a.Guest == 0) != c.moves || a.Guest > 0 || !strings.Contains(a.Reason, c.why) || !strings.Contains(a.StayReasons["web"], c.stays) {
 			t.Errorf("%s: %+v", name, a)
 		}
 	}

@@ -14,18 +14,18 @@ const second = time.Second
 
 // harness drives one node's planner as a well-behaved caller: a Start succeeds after startTime
 // unless the guest is set to fail. Its log records events and actions.
-type bench struct {
-	t       *testing.T
-	now     ha.Time
-	planner *Planner
-	facts   map[ha.GuestID]*Guest
-	peer    Peer
-	fails   map[ha.GuestID]string // why each start fails; "resume:..." fails only resumes
-	homeErr string
-	takes   time.Duration
-	pending []pending
-	starts  []Start
-	log     strings.Builder
+type harness struct {
+	t           *testing.T
+	now         ha.Time
+	planner     *Planner
+	guests      map[ha.GuestID]*Guest
+	peer        Peer
+	fails       map[ha.GuestID]string // why each start fails; "resume:..." fails only resumes
+	failbackErr string
+	startTime   time.Duration
+	pending     []pending
+	starts      []Start
+	log         strings.Builder
 }
 
 type pending struct {
@@ -33,13 +33,13 @@ type pending struct {
 	ev func()
 }
 
-func newBench(t *testing.T) *bench {
-	return &bench{t: t, now: ha.Time(100 * second), planner: New("b", DefaultTiming()), facts: map[ha.GuestID]*Guest{},
-		fails: map[ha.GuestID]string{}, takes: second, peer: Peer{Name: "a", Up: true}}
+func newHarness(t *testing.T) *harness {
+	return &harness{t: t, now: ha.Time(100 * second), planner: New("b", DefaultTiming()), guests: map[ha.GuestID]*Guest{},
+		fails: map[ha.GuestID]string{}, startTime: second, peer: Peer{Name: "a", Up: true}}
 }
 
 func policy(change func(*Policy)) Policy {
-	p := Policy{Action: Resume, Attempts: 3, Backoff: 5 * second, Failback: Never, Settle: 60 * second}
+	p := Policy{Action: Resume, Attempts: 3, Backoff: 5 * second, Failback: FailbackNever, Settle: 60 * second}
 	if change != nil {
 		change(&p)
 	}
@@ -49,75 +49,75 @@ func policy(change func(*Policy)) Policy {
 func after(names ...string) func(*Policy) { return func(p *Policy) { p.After = names } }
 func priority(n int) func(*Policy)        { return func(p *Policy) { p.Priority = n } }
 
-func (b *bench) say(format string, args ...any) {
+func (b *harness) logf(format string, args ...any) {
 	fmt.Fprintf(&b.log, "%7.2f "+format+"\n", append([]any{float64(b.now)/1e9 - 100}, args...)...)
 }
 
 // addPeerGuest adds a guest that the peer owns and runs.
-func (b *bench) peers(name string, change func(*Policy)) {
+func (b *harness) addPeerGuest(name string, change func(*Policy)) {
 	id := ha.GuestID(name)
-	b.facts[id] = &Guest{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
+	b.guests[id] = &Guest{ID: id, Name: name, Policy: policy(change), Home: "a", Run: true, Epoch: 1, Covered: true}
 	b.peer.Running = append(b.peer.Running, id)
-	b.tell(id)
+	b.report(id)
 	b.feed(b.peer)
 }
 
-func (b *bench) tell(id ha.GuestID) { b.feed(*b.facts[id]) }
+func (b *harness) report(id ha.GuestID) { b.feed(*b.guests[id]) }
 
-func (b *bench) change(name string, change func(*Guest)) {
-	change(b.facts[ha.GuestID(name)])
-	b.tell(ha.GuestID(name))
+func (b *harness) change(name string, change func(*Guest)) {
+	change(b.guests[ha.GuestID(name)])
+	b.report(ha.GuestID(name))
 }
 
-func (b *bench) peerIs(change func(*Peer)) {
+func (b *harness) changePeer(change func(*Peer)) {
 	change(&b.peer)
-	b.say("peer up=%v maintenance=%v alarm=%q running=%v", b.peer.Up, b.peer.Maintenance, b.peer.Alarm, b.peer.Running)
+	b.logf("peer up=%v maintenance=%v alarm=%q running=%v", b.peer.Up, b.peer.Maintenance, b.peer.Alarm, b.peer.Running)
 	b.feed(b.peer)
 }
 
-func (b *bench) peerDies() { b.peerIs(func(p *Peer) { p.Up, p.Running = false, nil }) }
+func (b *harness) peerDies() { b.changePeer(func(p *Peer) { p.Up, p.Running = false, nil }) }
 
 // takeOver makes this node the owner of the guests, in order, as the lease core would.
-func (b *bench) take(names ...string) {
+func (b *harness) takeOver(names ...string) {
 	for _, name := range names {
-		b.say("-- %s is taken over", name)
+		b.logf("-- %s is taken over", name)
 		b.change(name, func(g *Guest) { g.Mine, g.Epoch, g.Taking, g.Resumable = true, g.Epoch+1, true, true })
 	}
 }
 
 // feed delivers an event and executes the resulting actions.
-func (b *bench) feed(ev Event) {
+func (b *harness) feed(ev Event) {
 	for _, action := range b.planner.Step(b.now, ev) {
 		b.execute(action)
 	}
 }
 
-func (b *bench) execute(action Action) {
+func (b *harness) execute(action Action) {
 	switch a := action.(type) {
 	case Start:
-		b.say("%s: start by %s, counts %v: %s", a.ID, a.How, a.Counts, a.Reason)
+		b.logf("%s: start by %s, counts %v: %s", a.ID, a.How, a.Counts, a.Reason)
 		b.starts = append(b.starts, a)
-		b.later(b.takes, func() { b.started(a) })
-	case Remember:
-		b.say("%s: remember %q", a.ID, a.GaveUp)
-		b.facts[a.ID].GaveUp = a.GaveUp
+		b.later(b.startTime, func() { b.finishStart(a) })
+	case PersistGaveUp:
+		b.logf("%s: remember %q", a.ID, a.GaveUp)
+		b.guests[a.ID].GaveUp = a.GaveUp
 	case Alarm:
-		b.say("%s: alarm %s on=%v %s", a.ID, a.Kind, a.On, a.Text)
+		b.logf("%s: alarm %s on=%v %s", a.ID, a.Kind, a.On, a.Text)
 	case Note:
-		b.say("%s: %s: %s", a.ID, a.Word, a.Text)
-	case GoHome:
-		b.say("%s: go home to %s", a.ID, a.To)
-		b.later(second, func() { b.went(a) })
+		b.logf("%s: %s: %s", a.ID, a.Word, a.Text)
+	case StartFailback:
+		b.logf("%s: go home to %s", a.ID, a.To)
+		b.later(second, func() { b.finishFailback(a) })
 	}
 }
 
-func (b *bench) later(d time.Duration, f func()) {
+func (b *harness) later(d time.Duration, f func()) {
 	b.pending = append(b.pending, pending{b.now + ha.Time(d), f})
 }
 
 // finishStart reports the result of a Start to the planner.
-func (b *bench) started(s Start) {
-	g := b.facts[s.ID]
+func (b *harness) finishStart(s Start) {
+	g := b.guests[s.ID]
 	if g.Epoch != s.Epoch || !g.Mine {
 		return
 	}
@@ -126,24 +126,24 @@ func (b *bench) started(s Start) {
 		if onlyResume { // the replica's disks are promoted anyway
 			g.Taking = false
 		}
-		b.feed(Failed{ID: s.ID, How: s.How, Reason: reason})
-		b.tell(s.ID)
+		b.feed(StartFailed{ID: s.ID, How: s.How, Reason: reason})
+		b.report(s.ID)
 		return
 	}
-	b.say("-- %s runs", s.ID)
+	b.logf("-- %s runs", s.ID)
 	b.change(string(s.ID), func(g *Guest) { g.Running, g.Taking = true, false })
 }
 
-func (b *bench) went(a GoHome) {
-	if b.homeErr == "" {
+func (b *harness) finishFailback(a StartFailback) {
+	if b.failbackErr == "" {
 		b.change(string(a.ID), func(g *Guest) { g.Mine, g.Running, g.Synced, g.Epoch = false, false, false, g.Epoch+1 })
 		b.peer.Running = append(b.peer.Running, a.ID)
 		b.feed(b.peer)
 	}
-	b.feed(WentHome{ID: a.ID, Err: b.homeErr})
+	b.feed(FailbackDone{ID: a.ID, Err: b.failbackErr})
 }
 
-func (b *bench) run(d time.Duration) {
+func (b *harness) run(d time.Duration) {
 	for end := b.now + ha.Time(d); b.now < end; {
 		b.now += ha.Time(100 * time.Millisecond)
 		for i := 0; i < len(b.pending); {

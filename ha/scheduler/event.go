@@ -24,15 +24,15 @@ type Guest struct {
 
 	Mine  bool   // this node is the owner
 	Epoch uint64 // the current owner's epoch
-	// Protected is set if the guest's protection level lets it fail over.
+	// Covered is set if the guest's protection level lets it fail over.
 	Covered bool
-	// TakingOver is set if this node has just taken the guest over and has not used its replica
+	// Taking is set if this node has just taken the guest over and has not used its replica
 	// yet. If the peer is up at that moment, the planner treats it as a switchover.
 	Taking bool
 	// Resumable is set, while TakingOver, if there is a checkpoint to resume from.
 	Resumable bool
 	Running   bool // its QEMU runs on this node
-	// Probing is set while it is unknown whether an earlier agent left the guest running here, or
+	// Looking is set while it is unknown whether an earlier agent left the guest running here, or
 	// while no lease has arrived. The planner decides nothing about the guest until then.
 	Looking bool
 	// GaveUp is the reason stored by an earlier PersistGaveUp, or "".
@@ -42,7 +42,7 @@ type Guest struct {
 }
 
 // GuestRemoved reports that the guest was removed.
-type Gone struct{ ID ha.GuestID }
+type GuestRemoved struct{ ID ha.GuestID }
 
 // Peer reports the current state of the other node.
 type Peer struct {
@@ -57,56 +57,56 @@ type Peer struct {
 type Health struct{ Alarm string }
 
 // StartFailed reports that a Start failed.
-type Failed struct {
+type StartFailed struct {
 	ID     ha.GuestID
-	How    How // copied from the Start
+	How    StartMethod // copied from the Start
 	Reason string
 }
 
 // Exited reports that the guest's QEMU has exited, or that a start was aborted through no fault of
 // the guest. The guest may be started again as soon as it should run.
-type Ended struct{ ID ha.GuestID }
+type Exited struct{ ID ha.GuestID }
 
 // UserStart reports that the user asked to start the guest. The start waits for no other guest, and
 // the attempt count is reset. Send it before the Guest event that sets Run.
-type Ordered struct{ ID ha.GuestID }
+type UserStart struct{ ID ha.GuestID }
 
 // FailbackDone answers StartFailback. Err is empty if the guest now runs on its home node.
-type WentHome struct {
+type FailbackDone struct {
 	ID  ha.GuestID
 	Err string
 }
 
-func (Tick) event()     {}
-func (Guest) event()    {}
-func (Gone) event()     {}
-func (Peer) event()     {}
-func (Health) event()   {}
-func (Failed) event()   {}
-func (Ended) event()    {}
-func (Ordered) event()  {}
-func (WentHome) event() {}
+func (Tick) event()         {}
+func (Guest) event()        {}
+func (GuestRemoved) event() {}
+func (Peer) event()         {}
+func (Health) event()       {}
+func (StartFailed) event()  {}
+func (Exited) event()       {}
+func (UserStart) event()    {}
+func (FailbackDone) event() {}
 
 // Timing holds the planner's durations.
 type Timing struct {
 	// DependencyTimeout is the longest that a guest waits for the guests in its Policy.After.
-	Wait time.Duration
+	DependencyTimeout time.Duration
 	// FailoverTimeout is the longest that a guest waits, after its own failover, for
 	// higher-priority guests that the failed peer still owns.
-	Gather time.Duration
+	FailoverTimeout time.Duration
 	// PriorityTimeout is the longest that a guest waits for higher-priority guests to start.
-	Turn time.Duration
+	PriorityTimeout time.Duration
 	// StableAfter is how long a guest must run for its start to count as successful.
-	Stable time.Duration
+	StableAfter time.Duration
 	// FailbackRetry is the first delay after a failed failback. MaxFailbackDelay caps the growing
 	// delays, and is also how long a completed failback keeps lengthening the guest's next one.
-	HomeRetry, HomeMost time.Duration
+	FailbackRetry, MaxFailbackDelay time.Duration
 }
 
 // DefaultTiming returns the timing used in production.
 func DefaultTiming() Timing {
 	return Timing{
-		Wait: 2 * time.Minute, Gather: 2 * time.Second, Turn: 30 * time.Second, Stable: 10 * time.Second,
-		HomeRetry: time.Minute, HomeMost: time.Hour,
+		DependencyTimeout: 2 * time.Minute, FailoverTimeout: 2 * time.Second, PriorityTimeout: 30 * time.Second, StableAfter: 10 * time.Second,
+		FailbackRetry: time.Minute, MaxFailbackDelay: time.Hour,
 	}
 }

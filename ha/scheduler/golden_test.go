@@ -7,190 +7,190 @@ import (
 	"vmctl/ha/golden"
 )
 
-func homing(p *Policy) { p.Failback = WhenSynced }
+func withFailback(p *Policy) { p.Failback = FailbackWhenSynced }
 
 // TestDecisions runs short scenarios and compares every decision with the golden logs in testdata.
 func TestDecisions(t *testing.T) {
-	for name, play := range map[string]func(b *bench){
-		"priority": func(b *bench) {
-			b.peers("batch", priority(-5))
-			b.peers("db", priority(10))
-			b.peers("web", nil)
+	for name, play := range map[string]func(b *harness){
+		"priority": func(b *harness) {
+			b.addPeerGuest("batch", priority(-5))
+			b.addPeerGuest("db", priority(10))
+			b.addPeerGuest("web", nil)
 			b.peerDies()
-			b.take("batch", "web", "db")
+			b.takeOver("batch", "web", "db")
 			b.run(5 * second)
 		},
-		"after": func(b *bench) {
-			b.peers("web", after("db", "cache"))
-			b.peers("cache", nil)
-			b.peers("db", nil)
+		"after": func(b *harness) {
+			b.addPeerGuest("web", after("db", "cache"))
+			b.addPeerGuest("cache", nil)
+			b.addPeerGuest("db", nil)
 			b.peerDies()
-			b.take("web", "cache", "db")
+			b.takeOver("web", "cache", "db")
 			b.run(3 * second)
 		},
-		"after-on-peer": func(b *bench) {
-			b.peers("db", nil)
-			b.peers("web", after("db"))
-			b.take("web") // a switchover: the peer is up
+		"after-on-peer": func(b *harness) {
+			b.addPeerGuest("db", nil)
+			b.addPeerGuest("web", after("db"))
+			b.takeOver("web") // a switchover: the peer is up
 			b.run(2 * second)
 		},
-		"priority-of-the-waiting": func(b *bench) {
-			b.peers("db", priority(-1))
-			b.peers("web", func(p *Policy) { p.Priority, p.After = 100, []string{"db"} })
-			b.peers("mid", priority(50))
+		"priority-of-the-waiting": func(b *harness) {
+			b.addPeerGuest("db", priority(-1))
+			b.addPeerGuest("web", func(p *Policy) { p.Priority, p.After = 100, []string{"db"} })
+			b.addPeerGuest("mid", priority(50))
 			b.peerDies()
-			b.take("mid", "web", "db")
+			b.takeOver("mid", "web", "db")
 			b.run(5 * second)
 		},
-		"higher-never-comes": func(b *bench) {
-			b.peers("db", priority(10))
-			b.peers("web", nil)
+		"higher-never-comes": func(b *harness) {
+			b.addPeerGuest("db", priority(10))
+			b.addPeerGuest("web", nil)
 			b.peerDies()
-			b.take("web")
+			b.takeOver("web")
 			b.run(4 * second)
 		},
-		"wait-has-a-bound": func(b *bench) {
-			b.peers("db", nil)
-			b.peers("web", after("db"))
+		"wait-has-a-bound": func(b *harness) {
+			b.addPeerGuest("db", nil)
+			b.addPeerGuest("web", after("db"))
 			b.peerDies()
-			b.take("web")
+			b.takeOver("web")
 			b.run(125 * second)
 		},
-		"halves-of-a-cycle": func(b *bench) {
-			b.peers("egg", after("hen"))
-			b.peers("hen", after("egg"))
+		"halves-of-a-cycle": func(b *harness) {
+			b.addPeerGuest("egg", after("hen"))
+			b.addPeerGuest("hen", after("egg"))
 			b.peerDies()
-			b.take("egg", "hen")
+			b.takeOver("egg", "hen")
 			b.run(3 * second)
 		},
-		"fails-on-every-start": func(b *bench) {
-			b.peers("db", nil)
-			b.peers("web", after("db"))
+		"fails-on-every-start": func(b *harness) {
+			b.addPeerGuest("db", nil)
+			b.addPeerGuest("web", after("db"))
 			b.fails["db"] = "QEMU says no"
 			b.peerDies()
-			b.take("db", "web")
+			b.takeOver("db", "web")
 			b.run(60 * second)
-			b.say("-- the user starts db")
+			b.logf("-- the user starts db")
 			b.fails["db"] = ""
-			b.feed(Ordered{ID: "db"})
+			b.feed(UserStart{ID: "db"})
 			b.run(3 * second)
 		},
-		"cannot-be-resumed": func(b *bench) {
-			b.peers("db", nil)
+		"cannot-be-resumed": func(b *harness) {
+			b.addPeerGuest("db", nil)
 			b.fails["db"] = "resume: wrong machine"
 			b.peerDies()
-			b.take("db")
+			b.takeOver("db")
 			b.run(4 * second)
 		},
-		"dies-right-after-the-resume": func(b *bench) {
-			b.peers("db", nil)
+		"dies-right-after-the-resume": func(b *harness) {
+			b.addPeerGuest("db", nil)
 			b.peerDies()
-			b.take("db")
+			b.takeOver("db")
 			b.run(2 * second)
-			b.say("-- db panics: the start counts as failed")
-			b.facts["db"].Running = false
-			b.tell("db")
-			b.feed(Failed{ID: "db", How: Resume, Reason: "it panicked after 1 s"})
+			b.logf("-- db panics: the start counts as failed")
+			b.guests["db"].Running = false
+			b.report("db")
+			b.feed(StartFailed{ID: "db", How: Resume, Reason: "it panicked after 1 s"})
 			b.run(15 * second)
-			b.say("-- db crashes: its restart policy has the word")
+			b.logf("-- db crashes: its restart policy has the word")
 			b.change("db", func(g *Guest) { g.Running = false })
-			b.feed(Ended{ID: "db"})
+			b.feed(Exited{ID: "db"})
 			b.run(2 * second)
 		},
-		"restart-and-leave": func(b *bench) {
-			b.peers("db", func(p *Policy) { p.Action = Restart })
-			b.peers("app", func(p *Policy) { p.Action = Leave })
-			b.peers("web", after("app"))
+		"restart-and-leave": func(b *harness) {
+			b.addPeerGuest("db", func(p *Policy) { p.Action = Restart })
+			b.addPeerGuest("app", func(p *Policy) { p.Action = Leave })
+			b.addPeerGuest("web", after("app"))
 			b.peerDies()
-			b.take("db", "app", "web")
+			b.takeOver("db", "app", "web")
 			b.run(5 * second)
-			b.say("-- the user starts app")
-			b.feed(Ordered{ID: "app"})
+			b.logf("-- the user starts app")
+			b.feed(UserStart{ID: "app"})
 			b.run(3 * second)
 		},
-		"handed-over": func(b *bench) {
-			b.peers("db", func(p *Policy) { p.Action = Restart })
-			b.peers("app", func(p *Policy) { p.Action = Leave })
-			b.take("db", "app")
+		"handed-over": func(b *harness) {
+			b.addPeerGuest("db", func(p *Policy) { p.Action = Restart })
+			b.addPeerGuest("app", func(p *Policy) { p.Action = Leave })
+			b.takeOver("db", "app")
 			b.run(2 * second)
 		},
-		"user-does-not-wait": func(b *bench) {
-			b.peers("db", nil)
-			b.peers("web", after("db"))
+		"user-does-not-wait": func(b *harness) {
+			b.addPeerGuest("db", nil)
+			b.addPeerGuest("web", after("db"))
 			b.peerDies()
-			b.take("web")
+			b.takeOver("web")
 			b.run(3 * second)
-			b.say("-- the user starts web")
-			b.feed(Ordered{ID: "web"})
+			b.logf("-- the user starts web")
+			b.feed(UserStart{ID: "web"})
 			b.run(3 * second)
 		},
-		"own-guests-after-a-boot": func(b *bench) {
-			b.facts["db"] = &Guest{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
-			b.facts["run"] = &Guest{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
-			b.facts["web"] = &Guest{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
-			b.facts["bad"] = &Guest{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
+		"own-guests-after-a-boot": func(b *harness) {
+			b.guests["db"] = &Guest{ID: "db", Name: "db", Policy: policy(priority(1)), Run: true, Mine: true, Epoch: 3, Looking: true}
+			b.guests["run"] = &Guest{ID: "run", Name: "run", Policy: policy(nil), Run: true, Mine: true, Epoch: 3, Looking: true}
+			b.guests["web"] = &Guest{ID: "web", Name: "web", Policy: policy(after("db")), Run: true, Mine: true, Epoch: 1, Looking: true}
+			b.guests["bad"] = &Guest{ID: "bad", Name: "bad", Policy: policy(nil), Run: true, Mine: true, Epoch: 1, Looking: true, GaveUp: "bad failed 3 times"}
 			for _, id := range []string{"bad", "db", "run", "web"} {
 				b.change(id, func(*Guest) {})
 			}
-			b.say("-- web and bad: nothing runs here; run: adopted")
+			b.logf("-- web and bad: nothing runs here; run: adopted")
 			b.change("web", func(g *Guest) { g.Looking = false })
 			b.change("bad", func(g *Guest) { g.Looking = false })
 			b.change("run", func(g *Guest) { g.Looking, g.Running = false, true })
 			b.run(second)
 			b.change("db", func(g *Guest) { g.Looking = false })
 			b.run(4 * second)
-			b.say("-- the user stops bad, then starts it")
+			b.logf("-- the user stops bad, then starts it")
 			b.change("bad", func(g *Guest) { g.Run = false })
-			b.feed(Ordered{ID: "bad"})
+			b.feed(UserStart{ID: "bad"})
 			b.change("bad", func(g *Guest) { g.Run = true })
 			b.run(3 * second)
 		},
-		"failback": func(b *bench) {
-			b.peers("one", homing)
-			b.peers("two", homing)
-			b.peers("stays", nil)
+		"failback": func(b *harness) {
+			b.addPeerGuest("one", withFailback)
+			b.addPeerGuest("two", withFailback)
+			b.addPeerGuest("stays", nil)
 			b.peerDies()
-			b.take("one", "two", "stays")
+			b.takeOver("one", "two", "stays")
 			b.run(5 * second)
-			b.peerIs(func(p *Peer) { p.Up, p.Maintenance = true, true })
+			b.changePeer(func(p *Peer) { p.Up, p.Maintenance = true, true })
 			b.run(second)
-			b.peerIs(func(p *Peer) { p.Maintenance = false })
+			b.changePeer(func(p *Peer) { p.Maintenance = false })
 			for _, name := range []string{"one", "two", "stays"} {
 				b.change(name, func(g *Guest) { g.Synced = true })
 			}
 			b.run(30 * second)
-			b.say("-- an alarm comes and goes: the settling time begins anew")
+			b.logf("-- an alarm comes and goes: the settling time begins anew")
 			b.feed(Health{Alarm: "the witness is not heard"})
 			b.run(second)
 			b.feed(Health{})
 			b.run(70 * second)
 		},
-		"failback-fails": func(b *bench) {
-			b.peers("one", homing)
-			b.homeErr = "its last checkpoint was refused"
+		"failback-fails": func(b *harness) {
+			b.addPeerGuest("one", withFailback)
+			b.failbackErr = "its last checkpoint was refused"
 			b.peerDies()
-			b.take("one")
+			b.takeOver("one")
 			b.run(2 * second)
-			b.peerIs(func(p *Peer) { p.Up = true })
+			b.changePeer(func(p *Peer) { p.Up = true })
 			b.change("one", func(g *Guest) { g.Synced = true })
 			b.run(6 * time.Minute)
-			b.homeErr = ""
+			b.failbackErr = ""
 			b.run(10 * time.Minute)
 		},
-		"home-that-fails-again": func(b *bench) {
-			b.peers("one", homing)
+		"home-that-fails-again": func(b *harness) {
+			b.addPeerGuest("one", withFailback)
 			for range 3 {
 				b.peerDies()
-				b.take("one")
+				b.takeOver("one")
 				b.run(2 * second)
-				b.peerIs(func(p *Peer) { p.Up = true })
+				b.changePeer(func(p *Peer) { p.Up = true })
 				b.change("one", func(g *Guest) { g.Synced = true })
 				b.run(5 * time.Minute)
 			}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			b := newBench(t)
+			b := newHarness(t)
 			play(b)
 			golden.Compare(t, name+".golden", b.log.String())
 		})

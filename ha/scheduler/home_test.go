@@ -3,21 +3,21 @@ package scheduler
 import "testing"
 
 // Changing a guest's failback policy to never removes the pending failback from its state.
-func TestNeverMeansNever(t *testing.T) {
-	b := newBench(t)
-	b.peers("web", homing)
+func TestFailbackNeverClearsState(t *testing.T) {
+	b := newHarness(t)
+	b.addPeerGuest("web", withFailback)
 	b.peerDies()
-	b.take("web")
+	b.takeOver("web")
 	b.run(2 * second)
-	if said := b.planner.State("web"); said.Phase != PhaseRunning || said.Text == "" {
-		t.Fatalf("away from home: %+v", said)
+	if state := b.planner.State("web"); state.Phase != PhaseRunning || state.Text == "" {
+		t.Fatalf("away from home: %+v", state)
 	}
-	b.change("web", func(g *Guest) { g.Policy.Failback = Never })
-	if said := b.planner.State("web"); said != (State{Phase: PhaseRunning}) {
-		t.Errorf("its user lets it stay: %+v", said)
+	b.change("web", func(g *Guest) { g.Policy.Failback = FailbackNever })
+	if state := b.planner.State("web"); state != (State{Phase: PhaseRunning}) {
+		t.Errorf("its user lets it stay: %+v", state)
 	}
-	b.change("web", func(g *Guest) { g.Policy.Failback = WhenSynced })
-	if said := b.planner.State("web"); said.Text == "" {
-		t.Errorf("and has it move home again: %+v", said)
+	b.change("web", func(g *Guest) { g.Policy.Failback = FailbackWhenSynced })
+	if state := b.planner.State("web"); state.Text == "" {
+		t.Errorf("and has it move home again: %+v", state)
 	}
 }

@@ -17,7 +17,7 @@ func (p *Planner) ranks() map[ha.GuestID]int {
 		changed := false
 		for _, g := range p.guests {
 			for _, name := range g.Policy.After {
-				if d := p.named(name); d != nil && ranks[d.ID] < ranks[g.ID] {
+				if d := p.findByName(name); d != nil && ranks[d.ID] < ranks[g.ID] {
 					ranks[d.ID], changed = ranks[g.ID], true
 				}
 			}
@@ -56,10 +56,10 @@ func (p *Planner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.G
 
 // dependsOn reports whether from waits for to, directly or indirectly. Cycles are refused when a
 // spec is set, but each of the two nodes may set half of one.
-func (p *Planner) reaches(from, to *guest) bool {
+func (p *Planner) dependsOn(from, to *guest) bool {
 	seen := map[*guest]bool{}
-	var look func(*guest) bool
-	look = func(g *guest) bool {
+	var visit func(*guest) bool
+	visit = func(g *guest) bool {
 		if g == to {
 			return true
 		}
@@ -68,11 +68,11 @@ func (p *Planner) reaches(from, to *guest) bool {
 		}
 		seen[g] = true
 		for _, name := range g.Policy.After {
-			if d := p.named(name); d != nil && look(d) {
+			if d := p.findByName(name); d != nil && visit(d) {
 				return true
 			}
 		}
 		return false
 	}
-	return look(from)
+	return visit(from)
 }

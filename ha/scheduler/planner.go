@@ -18,9 +18,9 @@ type Planner struct {
 	peer   Peer
 	health Health
 
-	home    ha.GuestID // the guest that is failing back, or ""
-	homeNot ha.Time    // no failback starts before this
-	homeBad int        // consecutive failed failbacks
+	failingBack      ha.GuestID // the guest that is failing back, or ""
+	failbackRetryAt  ha.Time    // no failback starts before this
+	failbackFailures int        // consecutive failed failbacks
 
 	out []Action
 }
@@ -35,27 +35,27 @@ const (
 	running
 	backOff // between two attempts
 	gaveUp
-	left
+	leftStopped
 )
 
 type guest struct {
 	Guest
-	phase   phase
-	since   ha.Time // when waiting or running began
-	until   ha.Time // when the back-off ends
-	failed  int     // consecutive failed attempts
-	fell    string  // why the resume failed in this epoch
-	out     bool    // a Start of this epoch is unanswered
-	moved   bool    // the peer was up at the takeover, so it was a switchover
-	ordered bool    // start without waiting: a user's start or a retry
-	user    bool    // the user asked for this start and is told its result
-	counts  bool    // this start is a recovery, not a user's start
+	phase        phase
+	since        ha.Time // when waiting or running began
+	until        ha.Time // when the back-off ends
+	failed       int     // consecutive failed attempts
+	resumeErr    string  // why the resume failed in this epoch
+	startPending bool    // a Start of this epoch is unanswered
+	switchedOver bool    // the peer was up at the takeover, so it was a switchover
+	skipWait     bool    // start without waiting: a user's start or a retry
+	byUser       bool    // the user asked for this start and is told its result
+	isRecovery   bool    // this start is a recovery, not a user's start
 
-	wellSince ha.Time // 0 while a failback is blocked
-	returns   []ha.Time
-	noted     Note
-	alarm     Word
-	alarmText string
+	healthySince  ha.Time // 0 while a failback is blocked
+	failbackTimes []ha.Time
+	lastNote      Note
+	alarm         Kind
+	alarmText     string
 }
 
 // New returns a planner for the node self, with no guests yet.
@@ -67,41 +67,41 @@ func (p *Planner) Step(now ha.Time, ev Event) []Action {
 	p.now = max(p.now, now)
 	p.out = nil
 	p.handle(ev)
-	p.settle()
+	p.reconcile()
 	return p.out
 }
 
 func (p *Planner) handle(ev Event) {
 	switch e := ev.(type) {
 	case Guest:
-		p.told(e)
-	case Gone:
-		p.gone(e.ID)
+		p.updateGuest(e)
+	case GuestRemoved:
+		p.removeGuest(e.ID)
 	case Peer:
 		p.peer = e
 	case Health:
 		p.health = e
-	case Failed:
+	case StartFailed:
 		p.startFailed(e)
-	case Ended:
+	case Exited:
 		if g := p.find(e.ID); g != nil {
-			g.out = false
+			g.startPending = false
 			if g.phase == running || g.phase == starting { // restart in place
-				g.phase, g.since, g.ordered = waiting, p.now, true
+				g.phase, g.since, g.skipWait = waiting, p.now, true
 			}
 		}
-	case Ordered:
+	case UserStart:
 		if g := p.find(e.ID); g != nil {
-			p.order(g)
+			p.onUserStart(g)
 		}
-	case WentHome:
-		p.wentHome(e)
+	case FailbackDone:
+		p.onFailbackDone(e)
 	}
 }
 
 // updateGuest records a guest's state and applies the transitions that follow from that state
 // alone.
-func (p *Planner) told(e Guest) {
+func (p *Planner) updateGuest(e Guest) {
 	g := p.find(e.ID)
 	if g == nil {
 		g = &guest{}
@@ -111,45 +111,45 @@ func (p *Planner) told(e Guest) {
 	before := g.Guest
 	g.Guest = e
 	if before.Mine && (before.Epoch != e.Epoch || !e.Mine) {
-		g.ordered, g.user, g.out = false, false, false
-		p.rest(g)
+		g.skipWait, g.byUser, g.startPending = false, false, false
+		p.resetToIdle(g)
 	}
 	if e.Taking && (!before.Taking || before.Epoch != e.Epoch) {
-		g.moved = p.peer.Up
+		g.switchedOver = p.peer.Up
 	}
 	switch {
 	case !e.Mine || !e.Run || e.Looking:
-		p.rest(g)
+		p.resetToIdle(g)
 	case e.Running && g.phase != running:
-		p.calm(g)
-		g.out = false
+		p.clearAlarm(g)
+		g.startPending = false
 		g.phase, g.since = running, p.now
-		g.ordered, g.user, g.wellSince = false, false, 0
+		g.skipWait, g.byUser, g.healthySince = false, false, 0
 	case e.Running || g.phase != idle:
-	case g.out: // stopped and wanted again before the start finished
+	case g.startPending: // stopped and wanted again before the start finished
 		g.phase, g.since = starting, p.now
-	case e.GaveUp != "" && !g.ordered && !e.Taking:
+	case e.GaveUp != "" && !g.skipWait && !e.Taking:
 		g.phase = gaveUp
-		p.raise(g, GaveUpWord, e.GaveUp)
+		p.raiseAlarm(g, KindRecoveryFailed, e.GaveUp)
 	default:
-		g.phase, g.since, g.counts = waiting, p.now, !g.ordered
+		g.phase, g.since, g.isRecovery = waiting, p.now, !g.skipWait
 	}
 }
 
 // resetToIdle clears a guest's start state, because there is nothing to start.
-func (p *Planner) rest(g *guest) {
-	p.calm(g)
+func (p *Planner) resetToIdle(g *guest) {
+	p.clearAlarm(g)
 	if g.GaveUp != "" && g.Mine && !g.Looking {
-		p.do(Remember{ID: g.ID})
+		p.emit(PersistGaveUp{ID: g.ID})
 		g.GaveUp = ""
 	}
-	g.phase, g.failed, g.fell, g.counts, g.noted, g.wellSince = idle, 0, "", false, Note{}, 0
+	g.phase, g.failed, g.resumeErr, g.isRecovery, g.lastNote, g.healthySince = idle, 0, "", false, Note{}, 0
 }
 
-func (p *Planner) gone(id ha.GuestID) {
+func (p *Planner) removeGuest(id ha.GuestID) {
 	for i, g := range p.guests {
 		if g.ID == id {
-			p.calm(g)
+			p.clearAlarm(g)
 			p.guests = append(p.guests[:i], p.guests[i+1:]...)
 			break
 		}
@@ -157,37 +157,37 @@ func (p *Planner) gone(id ha.GuestID) {
 }
 
 // onUserStart handles a user's request to start a guest.
-func (p *Planner) order(g *guest) {
-	p.calm(g)
+func (p *Planner) onUserStart(g *guest) {
+	p.clearAlarm(g)
 	if g.GaveUp != "" {
-		p.do(Remember{ID: g.ID})
+		p.emit(PersistGaveUp{ID: g.ID})
 		g.GaveUp = ""
 	}
 	g.failed = 0
-	g.user = g.phase != running && g.phase != starting
+	g.byUser = g.phase != running && g.phase != starting
 	switch g.phase {
-	case waiting, backOff, gaveUp, left:
-		g.phase, g.since, g.ordered, g.counts = waiting, p.now, true, false
+	case waiting, backOff, gaveUp, leftStopped:
+		g.phase, g.since, g.skipWait, g.isRecovery = waiting, p.now, true, false
 	case idle:
-		g.ordered = true
+		g.skipWait = true
 	}
 }
 
 // reconcile applies timeouts after an event, then starts guests and failbacks that are due.
-func (p *Planner) settle() {
+func (p *Planner) reconcile() {
 	for _, g := range p.guests {
 		switch {
 		case g.phase == backOff && p.now >= g.until:
-			g.phase, g.since, g.ordered = waiting, p.now, true
-		case g.phase == left && g.Policy.Action != Leave:
-			p.calm(g)
+			g.phase, g.since, g.skipWait = waiting, p.now, true
+		case g.phase == leftStopped && g.Policy.Action != Leave:
+			p.clearAlarm(g)
 			g.phase, g.since = waiting, p.now
-		case g.phase == running && p.now-g.since >= ha.Time(p.timing.Stable):
-			g.failed, g.fell, g.counts = 0, "", false
+		case g.phase == running && p.now-g.since >= ha.Time(p.timing.StableAfter):
+			g.failed, g.resumeErr, g.isRecovery = 0, "", false
 		}
 	}
-	p.startThose()
-	p.homeward()
+	p.startReady()
+	p.planFailback()
 }
 
 // Next returns the latest time for the next Tick, or 0 if none is needed.
@@ -200,19 +200,19 @@ func (p *Planner) Next() (next ha.Time) {
 	for _, g := range p.guests {
 		switch g.phase {
 		case waiting:
-			for _, d := range []time.Duration{p.timing.Gather, p.timing.Turn, p.timing.Wait} {
+			for _, d := range []time.Duration{p.timing.FailoverTimeout, p.timing.PriorityTimeout, p.timing.DependencyTimeout} {
 				sooner(g.since + ha.Time(d))
 			}
 		case backOff:
 			sooner(g.until)
 		case running:
-			sooner(g.since + ha.Time(p.timing.Stable))
-			if g.wellSince != 0 {
-				sooner(g.wellSince + ha.Time(p.settleTime(g)))
+			sooner(g.since + ha.Time(p.timing.StableAfter))
+			if g.healthySince != 0 {
+				sooner(g.healthySince + ha.Time(p.failbackDelay(g)))
 			}
 		}
 	}
-	sooner(p.homeNot)
+	sooner(p.failbackRetryAt)
 	return next
 }
 
@@ -224,7 +224,7 @@ func (p *Planner) find(id ha.GuestID) *guest {
 	return nil
 }
 
-func (p *Planner) named(name string) *guest {
+func (p *Planner) findByName(name string) *guest {
 	for _, g := range p.guests {
 		if g.Name == name {
 			return g
@@ -233,30 +233,30 @@ func (p *Planner) named(name string) *guest {
 	return nil
 }
 
-func (p *Planner) do(a Action) { p.out = append(p.out, a) }
+func (p *Planner) emit(a Action) { p.out = append(p.out, a) }
 
 // note emits a Note unless it repeats the guest's previous one.
-func (p *Planner) note(g *guest, word Word, text string) {
-	n := Note{ID: g.ID, Word: word, Text: text}
-	if g.noted == n {
+func (p *Planner) note(g *guest, kind Kind, text string) {
+	n := Note{ID: g.ID, Word: kind, Text: text}
+	if g.lastNote == n {
 		return
 	}
-	g.noted = n
-	p.do(n)
+	g.lastNote = n
+	p.emit(n)
 }
 
-func (p *Planner) raise(g *guest, kind Word, text string) {
+func (p *Planner) raiseAlarm(g *guest, kind Kind, text string) {
 	if g.alarm == kind {
 		return
 	}
-	p.calm(g)
+	p.clearAlarm(g)
 	g.alarm, g.alarmText = kind, text
-	p.do(Alarm{Kind: kind, ID: g.ID, On: true, Text: text})
+	p.emit(Alarm{Kind: kind, ID: g.ID, On: true, Text: text})
 }
 
-func (p *Planner) calm(g *guest) {
+func (p *Planner) clearAlarm(g *guest) {
 	if g.alarm != "" {
-		p.do(Alarm{Kind: g.alarm, ID: g.ID})
+		p.emit(Alarm{Kind: g.alarm, ID: g.ID})
 		g.alarm, g.alarmText = "", ""
 	}
 }

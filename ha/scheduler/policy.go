@@ -7,13 +7,13 @@ import (
 )
 
 // StartMethod is how a guest is started after its owner has failed.
-type How string
+type StartMethod string
 
 // Values of Policy.Action. A Start uses only Resume or Restart.
 const (
-	Resume  How = "resume"  // resume from the last checkpoint, or cold-boot if there is none
-	Restart How = "restart" // cold-boot from the newest consistent disks
-	Leave   How = "leave"   // take ownership, raise an alarm and let the user decide
+	Resume  StartMethod = "resume"  // resume from the last checkpoint, or cold-boot if there is none
+	Restart StartMethod = "restart" // cold-boot from the newest consistent disks
+	Leave   StartMethod = "leave"   // take ownership, raise an alarm and let the user decide
 )
 
 // Failback selects when a guest returns to its home node after a failover.
@@ -21,13 +21,13 @@ type Failback string
 
 // Values of Policy.Failback.
 const (
-	Never      Failback = "never"
-	WhenSynced Failback = "when-synced"
+	FailbackNever      Failback = "never"
+	FailbackWhenSynced Failback = "when-synced"
 )
 
 // Policy is a guest's recovery policy, as the user set it. Guest names are cluster-wide.
 type Policy struct {
-	Action   How
+	Action   StartMethod
 	Priority int      // higher starts first
 	After    []string // guests that must run first, on either node
 	Attempts int      // consecutive failed starts before giving up

@@ -26,7 +26,7 @@ func TestOrderRefusesCyclesAndUnknownNames(t *testing.T) {
 	}
 }
 
-func TestBackOffGrowsToABound(t *testing.T) {
+func TestBackOffIsCapped(t *testing.T) {
 	p := New("b", DefaultTiming())
 	g := &guest{Guest: Guest{Policy: policy(nil)}}
 	for failed, want := range map[int]time.Duration{1: 5 * second, 2: 10 * second, 3: 20 * second, 8: maxBackoff, 1000: maxBackoff} {
@@ -41,14 +41,14 @@ func TestBackOffGrowsToABound(t *testing.T) {
 	}
 }
 
-func TestOnlyAnEarlyEndOfARecoveryIsAFailedStart(t *testing.T) {
+func TestIsFailedStart(t *testing.T) {
 	timing := DefaultTiming()
 	for _, test := range []struct {
 		counts bool
 		ran    time.Duration
 		want   bool
-	}{{true, 0, true}, {true, timing.Stable - 1, true}, {true, timing.Stable, false}, {false, 0, false}} {
-		if got := (Start{Counts: test.counts}).FailedBy(test.ran, timing); got != test.want {
+	}{{true, 0, true}, {true, timing.StableAfter - 1, true}, {true, timing.StableAfter, false}, {false, 0, false}} {
+		if got := (Start{Counts: test.counts}).IsFailedStart(test.ran, timing); got != test.want {
 			t.Errorf("counts %v, ran %v: %v", test.counts, test.ran, got)
 		}
 	}

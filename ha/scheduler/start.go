@@ -10,17 +10,17 @@ import (
 
 // startReady starts every waiting guest that no longer needs to wait. Each start changes what the
 // others wait for, so the highest priority goes first.
-func (p *Planner) startThose() {
+func (p *Planner) startReady() {
 	list, ranks := p.ranked(func(g *guest) bool { return g.phase == waiting })
 	for _, g := range list {
-		if g.Taking && !g.moved && g.Policy.Action == Leave && !g.ordered {
-			g.phase = left
-			p.raise(g, LeftWord, fmt.Sprintf("this node owns %s now and leaves it stopped, because its recovery policy is leave. Start it with `vmctl vm start %s`", g.Name, g.Name))
+		if g.Taking && !g.switchedOver && g.Policy.Action == Leave && !g.skipWait {
+			g.phase = leftStopped
+			p.raiseAlarm(g, KindRecoveryLeft, fmt.Sprintf("this node owns %s now and leaves it stopped, because its recovery policy is leave. Start it with `vmctl vm start %s`", g.Name, g.Name))
 			continue
 		}
-		if !g.ordered {
-			if why := p.waitsFor(g, ranks); why != "" {
-				p.note(g, Waits, why)
+		if !g.skipWait {
+			if why := p.waitReason(g, ranks); why != "" {
+				p.note(g, KindRecoveryWaits, why)
 				continue
 			}
 		}
@@ -29,37 +29,37 @@ func (p *Planner) startThose() {
 }
 
 func (p *Planner) start(g *guest) {
-	s := Start{ID: g.ID, Epoch: g.Epoch, How: p.how(g), Counts: g.counts, Reason: p.reason(g)}
-	g.phase, g.out = starting, true
-	if g.counts {
-		p.note(g, Starts, fmt.Sprintf("starting %s (%s): %s", g.Name, s.How, s.Reason))
+	s := Start{ID: g.ID, Epoch: g.Epoch, How: p.startMethod(g), Counts: g.isRecovery, Reason: p.startReason(g)}
+	g.phase, g.startPending = starting, true
+	if g.isRecovery {
+		p.note(g, KindRecoveryStarts, fmt.Sprintf("starting %s (%s): %s", g.Name, s.How, s.Reason))
 	}
-	p.do(s)
+	p.emit(s)
 }
 
 // startMethod returns how to start the guest now. The policy's action applies only to failures: a
 // guest that was switched over resumes, and so does a guest with the policy Leave that the user
 // starts.
-func (p *Planner) how(g *guest) How {
-	if g.Taking && g.Resumable && g.fell == "" && (g.moved || g.Policy.Action != Restart) {
+func (p *Planner) startMethod(g *guest) StartMethod {
+	if g.Taking && g.Resumable && g.resumeErr == "" && (g.switchedOver || g.Policy.Action != Restart) {
 		return Resume
 	}
 	return Restart
 }
 
-func (p *Planner) reason(g *guest) string {
+func (p *Planner) startReason(g *guest) string {
 	switch {
-	case g.user:
+	case g.byUser:
 		return "the user started it"
 	case g.failed > 0:
 		return fmt.Sprintf("attempt %d of %d", g.failed+1, g.Policy.Attempts)
-	case g.fell != "":
-		return "it could not be resumed: " + g.fell
-	case !g.counts:
+	case g.resumeErr != "":
+		return "it could not be resumed: " + g.resumeErr
+	case !g.isRecovery:
 		return "it ended, but should run"
 	case !g.Taking:
 		return "this node owns it, and it should run"
-	case g.moved:
+	case g.switchedOver:
 		return "it was handed over"
 	case g.Policy.Action == Restart:
 		return "its recovery policy is restart"
@@ -71,37 +71,37 @@ func (p *Planner) reason(g *guest) string {
 
 // startFailed counts a failed attempt. A failed resume is followed immediately by a cold boot,
 // which counts as the first attempt.
-func (p *Planner) startFailed(e Failed) {
+func (p *Planner) startFailed(e StartFailed) {
 	g := p.find(e.ID)
 	if g == nil {
 		return
 	}
-	g.out = false
+	g.startPending = false
 	if g.phase != starting && g.phase != running {
 		return
 	}
-	if e.How == Resume && g.fell == "" {
-		g.fell = e.Reason
-		g.phase, g.since, g.ordered = waiting, p.now, true
-		p.note(g, FellBack, fmt.Sprintf("%s could not be resumed, so it boots from its disks: %s", g.Name, e.Reason))
+	if e.How == Resume && g.resumeErr == "" {
+		g.resumeErr = e.Reason
+		g.phase, g.since, g.skipWait = waiting, p.now, true
+		p.note(g, KindResumeFailed, fmt.Sprintf("%s could not be resumed, so it boots from its disks: %s", g.Name, e.Reason))
 		return
 	}
 	g.failed++
 	if g.failed >= g.Policy.Attempts {
 		text := fmt.Sprintf("%s failed to start %d times and stays stopped: %s. See `vmctl vm logs %s`, then try again with `vmctl vm start %s`", g.Name, g.failed, e.Reason, g.Name, g.Name)
-		g.phase, g.ordered = gaveUp, false
+		g.phase, g.skipWait = gaveUp, false
 		g.GaveUp = text
-		p.do(Remember{ID: g.ID, GaveUp: text})
-		p.raise(g, GaveUpWord, text)
+		p.emit(PersistGaveUp{ID: g.ID, GaveUp: text})
+		p.raiseAlarm(g, KindRecoveryFailed, text)
 		return
 	}
 	wait := p.backOffFor(g)
 	g.phase, g.until = backOff, p.now+ha.Time(wait)
-	if g.user { // the user is told of this failure; later attempts are automatic
-		g.user = false
+	if g.byUser { // the user is told of this failure; later attempts are automatic
+		g.byUser = false
 		return
 	}
-	p.note(g, BacksOff, fmt.Sprintf("%s failed to start (attempt %d of %d); next attempt in %v: %s", g.Name, g.failed, g.Policy.Attempts, wait, e.Reason))
+	p.note(g, KindRecoveryRetry, fmt.Sprintf("%s failed to start (attempt %d of %d); next attempt in %v: %s", g.Name, g.failed, g.Policy.Attempts, wait, e.Reason))
 }
 
 // backOffFor returns the delay before the next attempt, which doubles with every failure.
@@ -114,28 +114,28 @@ func (p *Planner) backOffFor(g *guest) time.Duration {
 }
 
 // waitReason returns what the guest is waiting for, or "" if it may start.
-func (p *Planner) waitsFor(g *guest, ranks map[ha.GuestID]int) string {
+func (p *Planner) waitReason(g *guest, ranks map[ha.GuestID]int) string {
 	waited := time.Duration(p.now - g.since)
 	var missing []string
 	for _, name := range g.Policy.After {
-		if d := p.named(name); d != nil && !p.isUp(d) && !p.isHopeless(d) && !p.reaches(d, g) {
+		if d := p.findByName(name); d != nil && !p.isUp(d) && !p.willNotStart(d) && !p.dependsOn(d, g) {
 			missing = append(missing, name)
 		}
 	}
 	switch {
-	case len(missing) > 0 && waited < p.timing.Wait:
-		return fmt.Sprintf("%s waits for %s to run, at most %v", g.Name, strings.Join(missing, ", "), p.timing.Wait)
+	case len(missing) > 0 && waited < p.timing.DependencyTimeout:
+		return fmt.Sprintf("%s waits for %s to run, at most %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout)
 	case len(missing) > 0:
-		p.note(g, OutOfOrder, fmt.Sprintf("%s starts now, although %s did not run within %v", g.Name, strings.Join(missing, ", "), p.timing.Wait))
+		p.note(g, KindRecoveryUnordered, fmt.Sprintf("%s starts now, although %s did not run within %v", g.Name, strings.Join(missing, ", "), p.timing.DependencyTimeout))
 		return ""
 	}
 	for _, o := range p.guests {
 		switch {
 		case o == g || ranks[o.ID] <= ranks[g.ID]:
-		case (o.phase == starting || o.Looking) && waited < p.timing.Turn:
-			return fmt.Sprintf("%s waits until %s, which has a higher priority, has started, at most %v", g.Name, o.Name, p.timing.Turn)
-		case p.isComing(o) && waited < p.timing.Gather:
-			return fmt.Sprintf("%s waits until %s, which has a higher priority, is taken over, at most %v", g.Name, o.Name, p.timing.Gather)
+		case (o.phase == starting || o.Looking) && waited < p.timing.PriorityTimeout:
+			return fmt.Sprintf("%s waits until %s, which has a higher priority, has started, at most %v", g.Name, o.Name, p.timing.PriorityTimeout)
+		case p.isFailoverPending(o) && waited < p.timing.FailoverTimeout:
+			return fmt.Sprintf("%s waits until %s, which has a higher priority, is taken over, at most %v", g.Name, o.Name, p.timing.FailoverTimeout)
 		}
 	}
 	return ""
@@ -159,11 +159,11 @@ func (p *Planner) isUp(g *guest) bool {
 
 // willNotStart reports whether waiting for a guest is pointless: it should not run, the planner
 // gave up on it, or its policy leaves it stopped.
-func (p *Planner) isHopeless(g *guest) bool {
-	return !g.Run || g.phase == gaveUp || g.phase == left
+func (p *Planner) willNotStart(g *guest) bool {
+	return !g.Run || g.phase == gaveUp || g.phase == leftStopped
 }
 
 // isFailoverPending reports whether this node is about to take the guest over.
-func (p *Planner) isComing(g *guest) bool {
+func (p *Planner) isFailoverPending(g *guest) bool {
 	return !g.Mine && g.Run && g.Covered && !p.peer.Up && g.Policy.Action != Leave
 }

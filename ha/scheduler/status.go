@@ -26,16 +26,18 @@ func (p *Planner) State(id ha.GuestID) State {
 	if g == nil {
 		return State{Phase: PhaseIdle}
 	}
-	words := [...]string{PhaseIdle, PhaseWaiting, PhaseStarting, PhaseRunning, PhaseRetrying, PhaseFailed, PhaseLeft}
-	s := State{Phase: words[g.phase], Text: g.noted.Text}
+	phaseNames := [...]string{PhaseIdle, PhaseWaiting, PhaseStarting, PhaseRunning, PhaseRetrying, PhaseFailed, PhaseLeft}
+	s := State{Phase: phaseNames[g.phase], Text: g.lastNote.Text}
 	switch {
 	case g.alarm != "":
 		s.Text = g.alarmText
-	case g.phase == idle || g.phase == running && !g.noted.Word.ofHome():
+	case g.phase == idle || g.phase == running && !g.lastNote.Word.isPendingFailback():
 		s.Text = ""
 	}
 	return s
 }
 
 // isPendingFailback reports whether the kind describes a failback that has not completed yet.
-func (w Word) ofHome() bool { return w == HomeWaits || w == HomeGoes || w == HomeFailed }
+func (k Kind) isPendingFailback() bool {
+	return k == KindFailbackWaits || k == KindFailbackStarts || k == KindFailbackFailed
+}

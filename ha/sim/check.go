@@ -7,28 +7,28 @@ func (w *world) check() {
 	a, b := w.hosts[0], w.hosts[1]
 	for i := range w.guests {
 		if a.machine[i].alive && b.machine[i].alive && a.executes(i) && b.executes(i) {
-			w.guests[i].twice(a, b)
+			w.guests[i].reportSplitBrain(a, b)
 		}
 	}
 }
 
-func (v *volume) twice(h, other *host) {
+func (v *volume) reportSplitBrain(h, other *host) {
 	v.w.violate("%s runs on %s (epoch %d) and on %s (epoch %d)", v.id,
 		h.id, h.machine[v.index].epoch, other.id, other.machine[v.index].epoch)
 }
 
 // checkExecution checks the invariants that must hold whenever a guest starts running or its lease
 // is extended.
-func (v *volume) executing(h *host, epoch uint64) {
+func (v *volume) checkExecution(h *host, epoch uint64) {
 	if other := v.w.hosts[1-h.index]; other.executes(v.index) {
-		v.twice(h, other)
+		v.reportSplitBrain(h, other)
 	}
 	if owner, ok := v.owners[epoch]; ok && owner != h.id {
 		v.w.violate("epoch %d of %s was %s's and is now %s's", epoch, v.id, owner, h.id)
 	}
 	v.owners[epoch] = h.id
-	if epoch < v.top && !v.revived {
-		v.w.violate("%s runs %s at epoch %d after epoch %d was taken over", h.id, v.id, epoch, v.top)
+	if epoch < v.topEpoch && !v.revived {
+		v.w.violate("%s runs %s at epoch %d after epoch %d was taken over", h.id, v.id, epoch, v.topEpoch)
 	}
 }
 
@@ -62,17 +62,17 @@ func (v *volume) checkResume(h *host, epoch uint64, c checkpoint) {
 	case r.version != c.ram:
 		v.w.violate("%s resumes %s with the memory of write %d and the disks of write %d", h.id, v.id, c.ram, r.version)
 	case v.manual:
-	case v.engine.epoch+1 == epoch && v.engine.host != h && (c.epoch != v.engine.epoch || c.number < v.engine.known):
-		v.w.violate("%s resumes %s from checkpoint %+v, but number %d was acknowledged", h.id, v.id, c, v.engine.known)
-	case c.ram < v.heard:
-		v.w.violate("%s resumes %s as it was at write %d, and others have heard of %d", h.id, v.id, c.ram, v.heard)
-	case c.boot != v.current:
-		v.w.violate("%s resumes %s from a void checkpoint: the guest was booted since (%d, now %d)", h.id, v.id, c.boot, v.current)
+	case v.engine.epoch+1 == epoch && v.engine.host != h && (c.epoch != v.engine.epoch || c.number < v.engine.lastAcked):
+		v.w.violate("%s resumes %s from checkpoint %+v, but number %d was acknowledged", h.id, v.id, c, v.engine.lastAcked)
+	case c.ram < v.released:
+		v.w.violate("%s resumes %s as it was at write %d, and others have heard of %d", h.id, v.id, c.ram, v.released)
+	case c.boot != v.currentBoot:
+		v.w.violate("%s resumes %s from a void checkpoint: the guest was booted since (%d, now %d)", h.id, v.id, c.boot, v.currentBoot)
 	}
 }
 
 // checkDurable checks that a message reports only state that its sender has stored.
-func (h *host) honest(m ha.Message) {
+func (h *host) checkDurable(m ha.Message) {
 	lenient := h.w.opt.Prepare != nil
 	switch m := m.(type) {
 	case ha.Heartbeat:

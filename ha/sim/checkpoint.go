@@ -17,44 +17,44 @@ type checkpoint struct {
 // replica is a host's copy of a guest: its disk images and, on the standby, the last checkpoint and
 // the means to roll back to it.
 type replica struct {
-	version  uint64     // the newest write in the images
-	epoch    uint64     // the epoch of the owner that replicates to it
-	complete bool       // the images are consistent
-	last     checkpoint // the last committed checkpoint
-	memory   bool       // the checkpoint's memory exists; a host reboot loses it
-	followed int64      // when the owner's writes could last arrive
-	whole    bool       // all writes were durable when the host lost power
+	version      uint64     // the newest write in the images
+	epoch        uint64     // the epoch of the owner that replicates to it
+	complete     bool       // the images are consistent
+	last         checkpoint // the last committed checkpoint
+	hasMemory    bool       // the checkpoint's memory exists; a host reboot loses it
+	replicatedAt int64      // when the owner's writes could last arrive
+	flushed      bool       // all writes were durable when the host lost power
 }
 
 // flushDelay is how long a replica waits for an unreachable owner before it flushes its writes, and
 // records that fact for after a reboot.
-const resting = 6 * time.Second
+const flushDelay = 6 * time.Second
 
 // noteReplication records that the owner's writes can currently reach the standby.
-func (v *volume) follow() {
-	if h := v.live(); h != nil && v.engine.attached {
+func (v *volume) noteReplication() {
+	if h := v.activeHost(); h != nil && v.engine.attached {
 		if peer := v.w.hosts[1-h.index]; peer.running() && v.w.linked(h, peer) {
-			v.replica[peer.index].followed = v.w.now
+			v.replica[peer.index].replicatedAt = v.w.now
 		}
 	}
 }
 
 // powerOff discards the replica's memory, and possibly its newest writes.
 func (r *replica) powerOff(now int64) {
-	r.whole = r.complete && (r.whole && !r.memory || now-r.followed > int64(resting))
-	r.memory = false
+	r.flushed = r.complete && (r.flushed && !r.hasMemory || now-r.replicatedAt > int64(flushDelay))
+	r.hasMemory = false
 }
 
 // sendCheckpoint captures a checkpoint and sends it to the standby. It is called periodically, and
 // when the standby has lost the previous checkpoint's memory.
-func (v *volume) protect() {
+func (v *volume) sendCheckpoint() {
 	w, e := v.w, &v.engine
-	h := v.live()
+	h := v.activeHost()
 	if h == nil || !e.attached || e.inFlight || !h.executes(v.index) {
 		return
 	}
 	peer := w.hosts[1-h.index]
-	if !w.linked(h, peer) || !v.follows(peer, e.epoch) {
+	if !w.linked(h, peer) || !v.acceptsReplication(peer, e.epoch) {
 		return
 	}
 	c, ok := v.capture(h)
@@ -63,21 +63,21 @@ func (v *volume) protect() {
 	}
 	e.inFlight = true
 	if w.opt.Broken.EarlyOutput {
-		v.heard = max(v.heard, c.ram)
+		v.released = max(v.released, c.ram)
 	}
-	id, life, copyOf := v.id, h.life, &v.replica[peer.index]
+	id, life, target := v.id, h.agentGen, &v.replica[peer.index]
 	if w.opt.Broken.TornCheckpoint {
-		copyOf.last, copyOf.memory = c, true // before its memory has arrived
+		target.last, target.hasMemory = c, true // before its memory has arrived
 	}
 	w.after(w.between(2*time.Millisecond, 150*time.Millisecond), func() {
 		if v.id != id {
 			return
 		}
-		if v.live() == h && h.life == life && e.epoch == c.epoch {
+		if v.activeHost() == h && h.agentGen == life && e.epoch == c.epoch {
 			e.inFlight = false
 		}
-		if v.commit(peer, c) && v.live() == h && h.life == life && w.linked(h, peer) {
-			e.known, v.heard = c.number, max(v.heard, c.ram)
+		if v.commit(peer, c) && v.activeHost() == h && h.agentGen == life && w.linked(h, peer) {
+			e.lastAcked, v.released = c.number, max(v.released, c.ram)
 		}
 	})
 }
@@ -85,12 +85,12 @@ func (v *volume) protect() {
 // capture takes a checkpoint of the running guest. The checkpoint's number is stored before it is
 // used.
 func (v *volume) capture(h *host) (checkpoint, bool) {
-	if h.broken > 0 || h.full > 0 {
+	if h.storeFaults > 0 || h.full > 0 {
 		return checkpoint{}, false
 	}
 	m := &h.machine[v.index]
 	n := &v.sequence[h.index]
-	if v.w.opt.Broken.ReusedNumber && v.engine.known == 0 {
+	if v.w.opt.Broken.ReusedNumber && v.engine.lastAcked == 0 {
 		*n = 0
 	}
 	*n++
@@ -106,23 +106,23 @@ func (v *volume) capture(h *host) (checkpoint, bool) {
 // have arrived in full, the disks must have reached its marker, and the store must work.
 func (v *volume) commit(peer *host, c checkpoint) bool {
 	r := &v.replica[peer.index]
-	if !peer.running() || peer.broken > 0 || peer.full > 0 || !v.follows(peer, c.epoch) {
+	if !peer.running() || peer.storeFaults > 0 || peer.full > 0 || !v.acceptsReplication(peer, c.epoch) {
 		return false
 	}
 	if !r.complete || r.epoch != c.epoch || r.version < c.disk || (r.last.epoch == c.epoch && r.last.number > c.number) {
 		return false
 	}
 	c.complete = true
-	r.last, r.memory = c, true
+	r.last, r.hasMemory = c, true
 	v.w.stats.Checkpoints++
-	v.candidate(peer)
+	v.reportCandidate(peer)
 	return true
 }
 
 // reportCandidate tells the standby's core what it could resume from.
-func (v *volume) candidate(h *host) {
+func (v *volume) reportCandidate(h *host) {
 	r := v.replica[h.index]
-	h.soon(ha.CandidateState{Guest: v.id, Ready: r.complete && (r.memory || r.whole), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
+	h.deliverSoon(ha.CandidateState{Guest: v.id, Ready: r.complete && (r.hasMemory || r.flushed), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)
 }
 
 // restore promotes a host's replica at a takeover, and reports whether the guest resumes with its
@@ -131,7 +131,7 @@ func (v *volume) candidate(h *host) {
 func (v *volume) restore(h *host, epoch uint64, level ha.Level) (machine, bool) {
 	r := &v.replica[h.index]
 	c := r.last
-	if level != ha.LevelResume && level != ha.LevelFT || !r.memory {
+	if level != ha.LevelResume && level != ha.LevelFT || !r.hasMemory {
 		v.w.stats.Restarts++
 		v.checkRestart(h, epoch)
 		return machine{}, false

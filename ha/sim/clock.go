@@ -16,7 +16,7 @@ func (h *host) localAt(t int64) ha.Time {
 // readClock returns the time as the agent sees it. An event is timestamped on one thread and
 // handled on another, so a reading may be older than the previous one by less than a tick. The
 // window's term q allows for that.
-func (h *host) reading() ha.Time {
+func (h *host) readClock() ha.Time {
 	now := h.local()
 	if h.stale > 0 {
 		now -= ha.Time(h.w.between(0, h.w.timing.Tick*9/10))
@@ -34,11 +34,11 @@ func (h *host) setRate(ppm int64) {
 // drawRate returns a random drift within the protocol's bound. It favours the extremes, which are
 // the interesting cases.
 func (w *world) drawRate() int64 {
-	most := w.timing.DriftPPM
+	maxPPM := w.timing.DriftPPM
 	if w.chance(0.5) {
-		return most * (2*w.rng.Int64N(2) - 1)
+		return maxPPM * (2*w.rng.Int64N(2) - 1)
 	}
-	return w.rng.Int64N(2*most+1) - most
+	return w.rng.Int64N(2*maxPPM+1) - maxPPM
 }
 
 // drawTiming returns random protocol durations, varying above all the drift, so that every term of

@@ -9,53 +9,53 @@ import (
 
 // createAttempt is one request to create a guest. As in the product, each attempt uses a new guest
 // ID, because an attempt that was not confirmed may or may not have taken effect.
-type attempt struct {
+type createAttempt struct {
 	v    *volume
 	id   ha.GuestID
-	over bool // answered or abandoned
+	done bool // answered or abandoned
 }
 
 // createTimeout is how long a user waits for the answer to a create request.
-const answerWithin = 500 * time.Millisecond
+const createTimeout = 500 * time.Millisecond
 
 // create simulates a user who tries to create a guest on a random running node until an attempt is
 // confirmed.
 func (w *world) create(v *volume) {
 	h := w.hosts[w.rng.IntN(nodes)]
 	again := func() { w.create(v) }
-	if !h.running() || h.busy || h.broken > 0 {
-		w.after(int64(answerWithin), again)
+	if !h.running() || h.busy || h.storeFaults > 0 {
+		w.after(int64(createTimeout), again)
 		return
 	}
 	n := len(w.attempts)
-	w.attempts = append(w.attempts, attempt{v: v, id: v.id})
-	h.deliver(ha.Own{ID: uint64(idCreate + n), Record: ha.Record{Guest: v.id, Run: true, Level: v.kind}})
+	w.attempts = append(w.attempts, createAttempt{v: v, id: v.id})
+	h.deliver(ha.AddGuest{ID: uint64(idCreate + n), Record: ha.Record{Guest: v.id, Run: true, Level: v.protectedLevel}})
 	if v.exists {
 		return
 	}
-	w.after(int64(answerWithin), func() {
+	w.after(int64(createTimeout), func() {
 		if !v.exists {
-			w.giveUp(n)
-			v.rename()
+			w.abandonCreate(n)
+			v.assignNewID()
 			again()
 		}
 	})
 }
 
 // assignNewID gives a guest that is yet to be created an unused ID.
-func (v *volume) rename() {
-	v.names++
-	v.id = ha.GuestID(fmt.Sprintf("g%d.%d", v.index, v.names))
+func (v *volume) assignNewID() {
+	v.renames++
+	v.id = ha.GuestID(fmt.Sprintf("g%d.%d", v.index, v.renames))
 }
 
 // onCreateReply handles a core's reply to create attempt n.
-func (w *world) created(h *host, n int, r ha.Reply) {
+func (w *world) onCreateReply(h *host, n int, r ha.Reply) {
 	a := &w.attempts[n]
 	switch {
-	case a.over: // the user is no longer waiting
+	case a.done: // the user is no longer waiting
 	case r.Code == ha.OK:
-		a.over = true
-		a.v.want, a.v.exists, a.v.silent, a.v.level = true, true, w.now, a.v.kind
+		a.done = true
+		a.v.wantRunning, a.v.exists, a.v.lastUp, a.v.level = true, true, w.now, a.v.protectedLevel
 	case r.Code != ha.CodeStorage:
 		w.violate("%s does not create %s, which is new: %s", h.id, a.id, r.Text)
 	}
@@ -63,16 +63,16 @@ func (w *world) created(h *host, n int, r ha.Reply) {
 
 // abandonCreate abandons an attempt whose guest may exist now or appear later. The user removes
 // such an orphan wherever it shows up.
-func (w *world) giveUp(n int) {
+func (w *world) abandonCreate(n int) {
 	w.stats.Orphans++
-	w.attempts[n].over = true
+	w.attempts[n].done = true
 	id := w.attempts[n].id
 	w.orphans = append(w.orphans, id)
-	w.insist(func() bool {
+	w.retryUntil(func() bool {
 		for _, h := range w.hosts[:nodes] {
 			if r, ok := h.records[id]; ok && r.Owner == h.id && !r.Gone && h.running() && !h.busy {
 				w.logf("the user removes %s, of which nobody said that it is there, from %s", id, h.id)
-				h.deliver(ha.Forget{Guest: id})
+				h.deliver(ha.RemoveGuest{Guest: id})
 			}
 		}
 		return false
@@ -80,7 +80,7 @@ func (w *world) giveUp(n int) {
 }
 
 // findOrphan describes a remaining guest whose creation was never confirmed, or returns "".
-func (w *world) orphan() string {
+func (w *world) findOrphan() string {
 	for _, id := range w.orphans {
 		for _, h := range w.hosts[:nodes] {
 			if r, ok := h.records[id]; ok && !r.Gone {

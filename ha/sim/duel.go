@@ -5,38 +5,38 @@ import "time"
 // drawRace returns faults that provoke a race around a failover. The basic race isolates one node
 // for about as long as the other needs to claim its guests, reconnects the two while the claim is
 // in flight, and sometimes restarts a voter in between.
-func (w *world) duel(at time.Duration) []Fault {
+func (w *world) drawRace(at time.Duration) []Fault {
 	a := w.rng.IntN(nodes)
-	b, third := 1-a, nodes
+	b, witness := 1-a, nodes
 	window := w.timing.Window()
 	switch w.rng.IntN(6) {
 	case 0, 1:
-		return w.restartDuel(at, a, b, third)
+		return w.restartRace(at, a, b, witness)
 	case 2:
-		return w.ghostDuel(at, a, b, third)
+		return w.staleClaimRace(at, a, b, witness)
 	case 3:
-		return w.twinDuel(at, a, b, third)
+		return w.incarnationRace(at, a, b, witness)
 	}
-	meet := time.Duration(w.between(window-200*time.Millisecond, window+900*time.Millisecond))
+	reconnect := time.Duration(w.between(window-200*time.Millisecond, window+900*time.Millisecond))
 	list := []Fault{
-		{At: at, Kind: CutLink, Where: a, Other: third, For: time.Duration(w.between(window, 3*window))},
-		{At: at, Kind: CutLink, Where: a, Other: b, For: meet},
+		{At: at, Kind: CutLink, Where: a, Other: witness, For: time.Duration(w.between(window, 3*window))},
+		{At: at, Kind: CutLink, Where: a, Other: b, For: reconnect},
 	}
 	if w.chance(0.7) {
 		lag := time.Duration(w.between(100*time.Millisecond, 2*time.Second))
-		from, to := b, third
+		from, to := b, witness
 		if w.chance(0.5) {
 			from, to = to, from
 		}
-		list = append(list, Fault{At: at + meet - time.Duration(w.between(0, time.Second)), Kind: LaggyLink, Where: from, Other: to, For: lag})
+		list = append(list, Fault{At: at + reconnect - time.Duration(w.between(0, time.Second)), Kind: LaggyLink, Where: from, Other: to, For: lag})
 	}
 	if w.chance(0.5) {
-		list = append(list, Fault{At: at, Kind: StaleClock, Where: []int{b, third}[w.rng.IntN(2)], For: 2 * window})
+		list = append(list, Fault{At: at, Kind: StaleClock, Where: []int{b, witness}[w.rng.IntN(2)], For: 2 * window})
 	}
 	if w.chance(0.5) {
 		list = append(list, Fault{
-			At: at + meet + time.Duration(w.between(-300*time.Millisecond, 900*time.Millisecond)), Kind: CrashAgent,
-			Where: []int{a, b, third}[w.rng.IntN(3)], For: time.Duration(w.between(time.Millisecond, 500*time.Millisecond)),
+			At: at + reconnect + time.Duration(w.between(-300*time.Millisecond, 900*time.Millisecond)), Kind: CrashAgent,
+			Where: []int{a, b, witness}[w.rng.IntN(3)], For: time.Duration(w.between(time.Millisecond, 500*time.Millisecond)),
 		})
 	}
 	return list
@@ -44,42 +44,42 @@ func (w *world) duel(at time.Duration) []Fault {
 
 // restartRace lets the owner run on the witness's leases alone. The witness then restarts and loses
 // contact with the owner.
-func (w *world) restartDuel(at time.Duration, a, b, third int) []Fault {
+func (w *world) restartRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.Window()
 	return []Fault{
 		{At: at, Kind: CutLink, Where: a, Other: b, For: 3 * window},
-		{At: at + window, Kind: CutLink, Where: a, Other: third, For: 2 * window},
-		{At: at + window + time.Duration(w.between(0, 300*time.Millisecond)), Kind: CrashAgent, Where: third, For: 10 * time.Millisecond},
+		{At: at + window, Kind: CutLink, Where: a, Other: witness, For: 2 * window},
+		{At: at + window + time.Duration(w.between(0, 300*time.Millisecond)), Kind: CrashAgent, Where: witness, For: 10 * time.Millisecond},
 	}
 }
 
 // staleClaimRace lets the witness see the owner just as the claim arrives, so that it refuses the
 // claim. A duplicate of the claim stays in the network until the owner runs on the other node's
 // leases alone.
-func (w *world) ghostDuel(at time.Duration, a, b, third int) []Fault {
+func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.Window()
-	meet := window + time.Duration(w.between(100*time.Millisecond, 500*time.Millisecond))
-	again := meet + time.Duration(w.between(50*time.Millisecond, 500*time.Millisecond))
+	reconnect := window + time.Duration(w.between(100*time.Millisecond, 500*time.Millisecond))
+	again := reconnect + time.Duration(w.between(50*time.Millisecond, 500*time.Millisecond))
 	list := []Fault{
 		{At: at, Kind: CutLink, Where: a, Other: b, For: again},
-		{At: at, Kind: CutLink, Where: a, Other: third, For: meet - time.Duration(w.between(0, 200*time.Millisecond))},
-		{At: at + window, Kind: CopyLink, Where: b, Other: third, For: time.Duration(w.between(window, 3*window))},
-		{At: at + again, Kind: CutLink, Where: a, Other: third, For: 3 * window},
+		{At: at, Kind: CutLink, Where: a, Other: witness, For: reconnect - time.Duration(w.between(0, 200*time.Millisecond))},
+		{At: at + window, Kind: DuplicateLink, Where: b, Other: witness, For: time.Duration(w.between(window, 3*window))},
+		{At: at + again, Kind: CutLink, Where: a, Other: witness, For: 3 * window},
 	}
 	if w.chance(0.5) {
-		list = append(list, Fault{At: at + again, Kind: CrashAgent, Where: third, For: 10 * time.Millisecond})
+		list = append(list, Fault{At: at + again, Kind: CrashAgent, Where: witness, For: 10 * time.Millisecond})
 	}
 	return list
 }
 
 // incarnationRace restarts the owner's agent twice while acknowledgements are delayed, so that two
 // incarnations use the same heartbeat numbers. It then isolates the owner.
-func (w *world) twinDuel(at time.Duration, a, b, third int) []Fault {
+func (w *world) incarnationRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.Window()
 	second := at + time.Second + time.Duration(w.between(200*time.Millisecond, time.Second))
 	return []Fault{
-		{At: at, Kind: CutLink, Where: a, Other: third, For: 4 * window},
-		{At: at + 900*time.Millisecond, Kind: CopyLink, Where: b, Other: a, For: time.Duration(w.between(200*time.Millisecond, 2*time.Second))},
+		{At: at, Kind: CutLink, Where: a, Other: witness, For: 4 * window},
+		{At: at + 900*time.Millisecond, Kind: DuplicateLink, Where: b, Other: a, For: time.Duration(w.between(200*time.Millisecond, 2*time.Second))},
 		{At: at + time.Second, Kind: CrashAgent, Where: a, For: 5 * time.Millisecond},
 		{At: second, Kind: CrashAgent, Where: a, For: 5 * time.Millisecond},
 		{At: second + time.Duration(w.between(0, time.Second)), Kind: CutLink, Where: a, Other: b, For: 2 * window},

@@ -10,12 +10,12 @@ import (
 func (h *host) act(a ha.Action) {
 	w := h.w
 	if w.scripted != nil {
-		w.scripted.seen(h, a)
+		w.scripted.onAction(h, a)
 	}
 	switch a := a.(type) {
 	case ha.Send:
-		h.count(a.Message)
-		h.honest(a.Message)
+		h.countMessage(a.Message)
+		h.checkDurable(a.Message)
 		for _, to := range w.hosts {
 			if to.id == a.To {
 				w.send(h, to, a.Message)
@@ -25,7 +25,7 @@ func (h *host) act(a ha.Action) {
 		if v := w.volume(a.Guest); v != nil {
 			h.renew(v, a)
 		} else if a.Arm != 0 { // removed by the user, but revived by a failover
-			h.soon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
+			h.deliverSoon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
 		}
 	case ha.TakeOver:
 		if w.removed[a.Guest] {
@@ -37,27 +37,27 @@ func (h *host) act(a ha.Action) {
 	case ha.Yield:
 		if v := w.volume(a.Guest); v != nil {
 			w.stats.Yields++
-			h.end(v)
+			h.killGuest(v)
 		}
-	case ha.Detached:
+	case ha.ReplicaDetached:
 		if v := w.volume(a.Guest); v != nil {
 			w.stats.Detached++
-			v.detached(h, a.Epoch)
+			v.onDetached(h, a.Epoch)
 		}
-	case ha.Attached:
+	case ha.ReplicaAttached:
 		w.stats.Attached++
-	case ha.Forgotten:
+	case ha.GuestRemoved:
 		if v := w.volume(a.Guest); v != nil {
 			v.replica[h.index] = replica{}
 		}
 	case ha.Fence:
 		h.fence(a)
 	case ha.Reply:
-		w.answered(h, a)
+		w.onReply(h, a)
 	}
 }
 
-func (h *host) count(m ha.Message) {
+func (h *host) countMessage(m ha.Message) {
 	switch m := m.(type) {
 	case ha.Claim:
 		h.w.stats.Claims++
@@ -71,7 +71,7 @@ func (h *host) count(m ha.Message) {
 // renew passes a deadline to the guard, or starts a guest that should be running.
 func (h *host) renew(v *volume, a ha.Renew) {
 	w := h.w
-	if !w.calm && w.chance(0.01) {
+	if !w.healed && w.chance(0.01) {
 		return // the guard's socket failed
 	}
 	m := &h.machine[v.index]
@@ -87,13 +87,13 @@ func (h *host) renew(v *volume, a ha.Renew) {
 				w.stats.Freezes++
 			}
 			m.deadline = a.Deadline
-			v.executing(h, a.Epoch)
+			v.checkExecution(h, a.Epoch)
 		}
-	case rec.Run && !rec.Taking && v.want:
+	case rec.Run && !rec.Taking && v.wantRunning:
 		v.start(h, a.Epoch, a.Deadline)
 	}
 	if a.Arm != 0 {
-		h.soon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
+		h.deliverSoon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
 	}
 }
 
@@ -103,33 +103,33 @@ func (h *host) takeOver(v *volume, a ha.TakeOver) {
 	w := h.w
 	w.stats.TakeOvers++
 	if w.scripted != nil {
-		w.scripted.take(h, v, a)
+		w.scripted.takeOver(h, v, a)
 		return
 	}
-	h.soon(ha.TakenOver{Guest: a.Guest, Epoch: a.Epoch}, 300*time.Millisecond)
+	h.deliverSoon(ha.TakenOver{Guest: a.Guest, Epoch: a.Epoch}, 300*time.Millisecond)
 	if m := &h.machine[v.index]; m.alive && m.epoch == a.Epoch {
 		return // a restarted agent found the guest running
 	}
-	h.end(v)
-	m, resumed := v.takenOver(h, a)
-	if a.Deadline <= h.local() || !a.Run || !v.want {
+	h.killGuest(v)
+	m, resumed := v.promoteReplica(h, a)
+	if a.Deadline <= h.local() || !a.Run || !v.wantRunning {
 		return
 	}
 	if !resumed {
 		v.start(h, a.Epoch, a.Deadline)
 		return
 	}
-	v.begin(h, a.Epoch)
+	v.resetEngine(h, a.Epoch)
 	m.alive, m.epoch, m.deadline = true, a.Epoch, a.Deadline
 	h.machine[v.index] = m
-	v.executing(h, a.Epoch)
+	v.checkExecution(h, a.Epoch)
 }
 
 // deliverSoon delivers a local event after a random delay, unless the agent exits first.
-func (h *host) soon(ev ha.Event, within time.Duration) {
-	life := h.life
+func (h *host) deliverSoon(ev ha.Event, within time.Duration) {
+	life := h.agentGen
 	h.w.after(h.w.between(0, within), func() {
-		if h.life == life {
+		if h.agentGen == life {
 			h.deliver(ev)
 		}
 	})

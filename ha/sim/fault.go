@@ -10,40 +10,40 @@ type Kind string
 
 // Kinds of fault. Where, Other and For are the fields of Fault.
 const (
-	CutLink     Kind = "cut"      // cut the link between hosts Where and Other, both ways
-	CutOneWay   Kind = "cut1"     // cut the link from Where to Other
-	Isolate     Kind = "isolate"  // cut all links of host Where
-	CrashAgent  Kind = "crash"    // crash the agent of Where; it restarts after For
-	PowerOff    Kind = "power"    // power off host Where; it boots after For
-	PauseAgent  Kind = "pause"    // stop the agent of Where, then continue it
-	Suspend     Kind = "suspend"  // suspend host Where; its clock keeps running
-	LaggyLink   Kind = "lag"      // delay messages from Where to Other by up to For
-	CopyLink    Kind = "copy"     // duplicate messages from Where to Other, delayed by up to For
-	NoisyLink   Kind = "noise"    // from Where to Other: drop half, duplicate half
-	FailStore   Kind = "store"    // the store of Where fails intermittently
-	FullStore   Kind = "full"     // the store of Where is full, for the replica too
-	SlowStore   Kind = "slow"     // the store of Where is slow
-	StaleClock  Kind = "stale"    // the agent of Where reads the clock late and out of order
-	ClockRate   Kind = "rate"     // the clock of Where changes its rate, within the bound
-	StopGuard   Kind = "guard"    // stop the guard of guest Other on node Where, then continue it
-	KillQEMU    Kind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
-	DropWitness Kind = "none"     // node Where sets mode none
-	AddWitness  Kind = "witness"  // node Where sets mode witness, with host Other
-	SetFence    Kind = "fence"    // node Where sets mode fence
-	SetBias     Kind = "bias"     // node Where sets mode bias
-	SetLease    Kind = "length"   // node Where sets the lease length to For; 0 is the default
-	FailFence   Kind = "device"   // the fencing device of node Where fails
-	LoseWitness Kind = "lost"     // the witness stays off; another is added after For
-	StopGuest   Kind = "stop"     // the user stops guest Other and starts it after For
-	Unprotect   Kind = "level"    // the user sets guest Other's level to none, and back after For
-	HandOver    Kind = "handover" // switch guest Other over to the peer
-	Replace     Kind = "replace"  // remove guest Other; create a new guest after For
-	Tempt       Kind = "tempt"    // promote guest Other while its owner may be alive
-	PromoteOff  Kind = "promote"  // Where stays off; promote its guests on the peer after For
+	CutLink       Kind = "cut"      // cut the link between hosts Where and Other, both ways
+	CutOneWay     Kind = "cut1"     // cut the link from Where to Other
+	Isolate       Kind = "isolate"  // cut all links of host Where
+	CrashAgent    Kind = "crash"    // crash the agent of Where; it restarts after For
+	PowerOff      Kind = "power"    // power off host Where; it boots after For
+	PauseAgent    Kind = "pause"    // stop the agent of Where, then continue it
+	Suspend       Kind = "suspend"  // suspend host Where; its clock keeps running
+	LaggyLink     Kind = "lag"      // delay messages from Where to Other by up to For
+	DuplicateLink Kind = "copy"     // duplicate messages from Where to Other, delayed by up to For
+	NoisyLink     Kind = "noise"    // from Where to Other: drop half, duplicate half
+	FailStore     Kind = "store"    // the store of Where fails intermittently
+	FullStore     Kind = "full"     // the store of Where is full, for the replica too
+	SlowStore     Kind = "slow"     // the store of Where is slow
+	StaleClock    Kind = "stale"    // the agent of Where reads the clock late and out of order
+	ClockRate     Kind = "rate"     // the clock of Where changes its rate, within the bound
+	StopGuard     Kind = "guard"    // stop the guard of guest Other on node Where, then continue it
+	KillQEMU      Kind = "qemu"     // kill QEMU (or equivalently the guard) of guest Other on node Where
+	DropWitness   Kind = "none"     // node Where sets mode none
+	AddWitness    Kind = "witness"  // node Where sets mode witness, with host Other
+	SetFence      Kind = "fence"    // node Where sets mode fence
+	SetBias       Kind = "bias"     // node Where sets mode bias
+	SetLease      Kind = "length"   // node Where sets the lease length to For; 0 is the default
+	FailFence     Kind = "device"   // the fencing device of node Where fails
+	LoseWitness   Kind = "lost"     // the witness stays off; another is added after For
+	StopGuest     Kind = "stop"     // the user stops guest Other and starts it after For
+	Unprotect     Kind = "level"    // the user sets guest Other's level to none, and back after For
+	Switchover    Kind = "handover" // switch guest Other over to the peer
+	Replace       Kind = "replace"  // remove guest Other; create a new guest after For
+	UnsafePromote Kind = "tempt"    // promote guest Other while its owner may be alive
+	PromoteOff    Kind = "promote"  // Where stays off; promote its guests on the peer after For
 
 	// Faults that the protocol does not claim to survive, for use with Options.Broken.
-	LieStore  Kind = "lie"  // the store of Where loses its last writes on power loss
-	ClockJump Kind = "jump" // the clock of Where jumps forward by For
+	LossyStore Kind = "lie"  // the store of Where loses its last writes on power loss
+	ClockJump  Kind = "jump" // the clock of Where jumps forward by For
 )
 
 // Fault is one entry in a schedule. It begins at At and usually lasts For. Where is the index of a
@@ -61,9 +61,9 @@ func (f Fault) String() string {
 }
 
 // inject starts a fault and schedules its end. A fault that has no target is skipped.
-func (w *world) begin(f Fault) {
+func (w *world) inject(f Fault) {
 	w.logf("fault %v", f)
-	if !w.strike(f) {
+	if !w.applyFault(f) {
 		w.logf("nothing to do")
 		return
 	}
@@ -74,7 +74,7 @@ func (w *world) begin(f Fault) {
 	w.stats.Kinds[f.Kind]++
 }
 
-func (w *world) strike(f Fault) bool {
+func (w *world) applyFault(f Fault) bool {
 	h := w.hosts[f.Where]
 	end := func(undo func()) { w.after(int64(f.For), undo) }
 	switch f.Kind {
@@ -92,18 +92,18 @@ func (w *world) strike(f Fault) bool {
 		l := &w.net.links[f.Where][f.Other]
 		l.slow, l.lag = 0.5, f.For
 		end(func() { l.slow = 0 })
-	case CopyLink:
+	case DuplicateLink:
 		l := &w.net.links[f.Where][f.Other]
-		l.twice, l.slow, l.lag = 1, 0.7, f.For
-		end(func() { l.twice, l.slow = 0, 0 })
+		l.duplicate, l.slow, l.lag = 1, 0.7, f.For
+		end(func() { l.duplicate, l.slow = 0, 0 })
 	case NoisyLink:
 		l := &w.net.links[f.Where][f.Other]
-		l.loss, l.twice = 0.5, 0.5
-		end(func() { l.loss, l.twice = 0, 0 })
+		l.loss, l.duplicate = 0.5, 0.5
+		end(func() { l.loss, l.duplicate = 0, 0 })
 	case CrashAgent, PauseAgent, PowerOff, Suspend, StopGuard, KillQEMU:
-		return w.strikeProcess(f, h, end)
-	case FailStore, FullStore, SlowStore, LieStore, StaleClock, ClockRate, ClockJump, FailFence:
-		w.strikeHost(f, h, end)
+		return w.applyProcessFault(f, h, end)
+	case FailStore, FullStore, SlowStore, LossyStore, StaleClock, ClockRate, ClockJump, FailFence:
+		w.applyHostFault(f, h, end)
 	default:
 		return w.operate(f)
 	}
@@ -112,7 +112,7 @@ func (w *world) strike(f Fault) bool {
 
 // applyProcessFault applies a fault to a host's processes. It never stops a host's guard and agent
 // together, which only a watchdog could survive, unless Broken.BothStopped is set.
-func (w *world) strikeProcess(f Fault, h *host, end func(func())) bool {
+func (w *world) applyProcessFault(f Fault, h *host, end func(func())) bool {
 	switch f.Kind {
 	case PowerOff:
 		h.powerOff()
@@ -143,23 +143,23 @@ func (w *world) strikeProcess(f Fault, h *host, end func(func())) bool {
 }
 
 // applyHostFault applies a fault to a host's store, clock or fencing device.
-func (w *world) strikeHost(f Fault, h *host, end func(func())) {
+func (w *world) applyHostFault(f Fault, h *host, end func(func())) {
 	switch f.Kind {
 	case FailStore:
-		h.broken++
-		end(func() { h.broken-- })
+		h.storeFaults++
+		end(func() { h.storeFaults-- })
 	case FullStore:
 		h.full++
 		end(func() { h.full-- })
 	case FailFence:
-		h.noDevice++
-		end(func() { h.noDevice-- })
+		h.fenceFaults++
+		end(func() { h.fenceFaults-- })
 	case SlowStore:
 		h.slow = 0.3
 		end(func() { h.slow = 0 })
-	case LieStore:
-		h.lie()
-		end(func() { h.lying = nil })
+	case LossyStore:
+		h.beginLossyStore()
+		end(func() { h.rollback = nil })
 	case StaleClock:
 		h.stale++
 		end(func() { h.stale-- })

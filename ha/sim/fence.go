@@ -13,23 +13,23 @@ func (h *host) fence(a ha.Fence) {
 	w := h.w
 	w.stats.Shots++
 	if w.scripted != nil {
-		w.scripted.shoot(h, a)
+		w.scripted.fence(h, a)
 		return
 	}
 	for _, target := range w.hosts[:nodes] {
 		if target.id != a.Node {
 			continue
 		}
-		life := h.life
+		life := h.agentGen
 		answer := func(ok bool, text string) {
 			w.after(w.between(0, time.Second), func() {
-				if h.life == life {
+				if h.agentGen == life {
 					h.deliver(ha.Fenced{ID: a.ID, OK: ok, Err: text})
 				}
 			})
 		}
 		w.after(w.between(50*time.Millisecond, 2*time.Second), func() {
-			failed := target.noDevice > 0 || !h.power
+			failed := target.fenceFaults > 0 || !h.power
 			if !failed || w.chance(0.3) && h.power {
 				w.logf("%s is switched off by the device", target.id)
 				target.powerOff()

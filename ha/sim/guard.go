@@ -8,17 +8,17 @@ import (
 
 // machine is a guest's QEMU process and its guard on one host.
 type machine struct {
-	alive    bool
-	epoch    uint64
-	deadline ha.Time
-	ram      uint64  // the newest write that the guest's memory reflects
-	boot     uint64  // which boot of the guest this is
-	stopped  int     // number of active faults that stop the guard
-	since    ha.Time // local time at which the guard was stopped
+	alive     bool
+	epoch     uint64
+	deadline  ha.Time
+	ram       uint64  // the newest write that the guest's memory reflects
+	boot      uint64  // which boot of the guest this is
+	stopped   int     // number of active faults that stop the guard
+	stoppedAt ha.Time // local time at which the guard was stopped
 }
 
 // pendingBoot is a guest that may boot as soon as its replica is marked outdated.
-type starting struct {
+type pendingBoot struct {
 	on       bool
 	epoch    uint64
 	deadline ha.Time
@@ -40,14 +40,14 @@ func (h *host) executes(g int) bool {
 	case now <= end:
 		return true
 	case m.stopped > 0:
-		return m.since <= end
+		return m.stoppedAt <= end
 	}
 	return h.w.opt.Broken.LateGuard && now <= h.woken+ha.Time(h.w.timing.Stop)
 }
 
 // killUnguarded is the agent's fallback enforcement: it kills a guest whose lease has expired and
 // whose guard is stopped.
-func (h *host) secondHolder() {
+func (h *host) killUnguarded() {
 	if !h.running() {
 		return
 	}
@@ -81,7 +81,7 @@ func (w *world) stopGuard(f Fault) bool {
 	}
 	w.stats.GuardStops++
 	if m.stopped == 0 {
-		m.since = h.local()
+		m.stoppedAt = h.local()
 	}
 	m.stopped++
 	epoch, boot := m.epoch, m.boot
@@ -121,10 +121,10 @@ func (h *host) wake() {
 	h.w.logf("%s wakes up", h.id)
 	for _, v := range h.w.guests {
 		if h.executes(v.index) {
-			v.executing(h, h.machine[v.index].epoch)
+			v.checkExecution(h, h.machine[v.index].epoch)
 		}
 	}
-	h.secondHolder()
+	h.killUnguarded()
 	h.drain()
 }
 
@@ -133,32 +133,32 @@ func (h *host) wake() {
 func (v *volume) start(h *host, epoch uint64, deadline ha.Time) {
 	s := &v.starting[h.index]
 	again := s.on && s.epoch == epoch
-	*s = starting{on: true, epoch: epoch, deadline: deadline}
+	*s = pendingBoot{on: true, epoch: epoch, deadline: deadline}
 	switch {
 	case again:
 	case v.w.opt.Broken.SilentBoot && v.w.chance(0.5):
-		v.booted(h, false)
+		v.finishBoot(h, false)
 	default:
-		h.soon(ha.ReplicaState{Guest: v.id, Epoch: epoch}, time.Millisecond)
+		h.deliverSoon(ha.ReplicaState{Guest: v.id, Epoch: epoch}, time.Millisecond)
 	}
 }
 
 // finishBoot lets a guest begin to run from its disks.
-func (v *volume) booted(h *host, detached bool) {
+func (v *volume) finishBoot(h *host, detached bool) {
 	s := v.starting[h.index]
-	v.starting[h.index] = starting{}
-	if s.deadline <= h.local() || !v.want {
+	v.starting[h.index] = pendingBoot{}
+	if s.deadline <= h.local() || !v.wantRunning {
 		return
 	}
-	v.begin(h, s.epoch)
+	v.resetEngine(h, s.epoch)
 	v.engine.detached = detached
 	if v.revived {
 		v.acked = v.replica[h.index].version
-		v.revived = s.epoch < v.top
+		v.revived = s.epoch < v.topEpoch
 	}
 	v.boots++
-	v.current = v.boots
+	v.currentBoot = v.boots
 	v.w.stats.Starts++
 	h.machine[v.index] = machine{alive: true, epoch: s.epoch, deadline: s.deadline, ram: v.replica[h.index].version, boot: v.boots}
-	v.executing(h, s.epoch)
+	v.checkExecution(h, s.epoch)
 }

@@ -16,33 +16,33 @@ type stepper interface {
 
 // host is a machine with a clock, a store and an agent.
 type host struct {
-	w         *world
-	index     int
-	id        ha.NodeID
-	offset    int64 // offset of the local clock
-	ppm       int64 // drift of the local clock
-	stale     int   // active faults that make the agent's clock readings late
-	power     bool
-	held      bool // an operator keeps the host powered off
-	boots     int
-	suspended int
-	woken     ha.Time // local time of the last wake-up
-	agent     bool
-	paused    int
-	busy      bool   // the agent is blocked on a slow store
-	life      uint64 // changes whenever the agent process starts or exits
-	boot      uint64 // durable incarnation counter
-	records   map[ha.GuestID]ha.Record
-	cluster   ha.Cluster
-	broken    int     // active faults that make the store fail
-	full      int     // active faults that fill the store
-	noDevice  int     // active faults of the device that fences this host
-	slow      float64 // probability that a durable action is slow
-	lying     *durably
-	old       bool // the agent's release predates configurable lease lengths
-	step      stepper
-	inbox     []ha.Event
-	machine   []machine // indexed by guest
+	w           *world
+	index       int
+	id          ha.NodeID
+	offset      int64 // offset of the local clock
+	ppm         int64 // drift of the local clock
+	stale       int   // active faults that make the agent's clock readings late
+	power       bool
+	keptOff     bool // an operator keeps the host powered off
+	boots       int
+	suspended   int
+	woken       ha.Time // local time of the last wake-up
+	agent       bool
+	paused      int
+	busy        bool   // the agent is blocked on a slow store
+	agentGen    uint64 // changes whenever the agent process starts or exits
+	boot        uint64 // durable incarnation counter
+	records     map[ha.GuestID]ha.Record
+	cluster     ha.Cluster
+	storeFaults int     // active faults that make the store fail
+	full        int     // active faults that fill the store
+	fenceFaults int     // active faults of the device that fences this host
+	slow        float64 // probability that a durable action is slow
+	rollback    *diskState
+	oldRelease  bool // the agent's release predates configurable lease lengths
+	core        stepper
+	inbox       []ha.Event
+	machine     []machine // indexed by guest
 }
 
 func (h *host) running() bool { return h.power && h.agent && h.paused <= 0 && h.suspended <= 0 }
@@ -54,59 +54,59 @@ func (h *host) name() ha.NodeID {
 	return h.id
 }
 
-func (h *host) witness() bool { return h.index >= nodes }
+func (h *host) isWitness() bool { return h.index >= nodes }
 
 func (h *host) startAgent() {
 	if !h.power || h.agent {
 		return
 	}
 	h.agent, h.busy, h.inbox = true, false, nil
-	h.life++
+	h.agentGen++
 	h.boot++
 	w := h.w
-	if h.old {
+	if h.oldRelease {
 		w.stats.Upgrades++
 	}
-	h.old = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // the seed's lower bits select Upgrades
+	h.oldRelease = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // the seed's lower bits select Upgrades
 	w.logf("%s agent starts, incarnation %d", h.id, h.boot)
-	if err := h.newStep(); err != nil {
+	if err := h.newStepper(); err != nil {
 		w.violate("%v", err)
 		return
 	}
-	h.tick(h.life)
+	h.tick(h.agentGen)
 	for _, v := range w.guests {
 		v.agentStarted(h)
 	}
 }
 
 // newStepper creates the host's Core or Witness from its stored state.
-func (h *host) newStep() error {
+func (h *host) newStepper() error {
 	w := h.w
-	if h.witness() && w.opt.Broken.ForgetfulVoter {
+	if h.isWitness() && w.opt.Broken.ForgetfulVoter {
 		h.records = map[ha.GuestID]ha.Record{}
 	}
 	records := slices.SortedFunc(maps.Values(h.records), func(a, b ha.Record) int {
 		return cmp.Compare(a.Guest, b.Guest)
 	})
-	if h.witness() {
-		core, err := ha.NewWitness(ha.WitnessSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.reading(), Records: records})
+	if h.isWitness() {
+		core, err := ha.NewWitness(ha.WitnessSetup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Records: records})
 		if err != nil {
 			return err
 		}
 		if w.opt.PrepareWitness != nil {
 			w.opt.PrepareWitness(core)
 		}
-		h.step = core
+		h.core = core
 		return nil
 	}
-	core, err := ha.NewCore(ha.Setup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.reading(), Cluster: h.cluster, Records: records})
+	core, err := ha.NewCore(ha.Setup{Self: h.id, Boot: h.boot, Timing: w.timing, Start: h.readClock(), Cluster: h.cluster, Records: records})
 	if err != nil {
 		return err
 	}
 	if w.opt.Prepare != nil {
 		w.opt.Prepare(core)
 	}
-	h.step = core
+	h.core = core
 	return nil
 }
 
@@ -114,8 +114,8 @@ func (h *host) stopAgent() {
 	if h.agent {
 		h.w.logf("%s agent ends", h.id)
 	}
-	h.agent, h.step, h.inbox = false, nil, nil
-	h.life++
+	h.agent, h.core, h.inbox = false, nil, nil
+	h.agentGen++
 }
 
 func (h *host) powerOff() {
@@ -127,33 +127,33 @@ func (h *host) powerOff() {
 	h.boots++
 	h.suspended = 0
 	clear(h.machine)
-	if !h.witness() {
+	if !h.isWitness() {
 		for _, v := range h.w.guests {
 			v.replica[h.index].powerOff(h.w.now)
 		}
 	}
-	h.forget()
+	h.rollBackStore()
 }
 
 func (h *host) powerOn() {
-	if !h.power && !h.held {
+	if !h.power && !h.keptOff {
 		h.w.logf("%s power on", h.id)
 		h.power = true
 	}
 }
 
 // tick sends the agent its periodic Tick. The witness needs ticks only to clear an alarm.
-func (h *host) tick(life uint64) {
-	if h.life != life {
+func (h *host) tick(agentGen uint64) {
+	if h.agentGen != agentGen {
 		return
 	}
-	h.secondHolder()
+	h.killUnguarded()
 	h.deliver(ha.Tick{})
 	d := int64(h.w.timing.Tick) * 9 / 10
-	if h.witness() {
+	if h.isWitness() {
 		d *= 5
 	}
-	h.w.after(d+h.w.between(0, 5*time.Millisecond), func() { h.tick(life) })
+	h.w.after(d+h.w.between(0, 5*time.Millisecond), func() { h.tick(agentGen) })
 }
 
 // deliver passes an event to the agent, immediately or as soon as the agent runs again.
@@ -181,10 +181,10 @@ func (h *host) drain() {
 
 func (h *host) handle(ev ha.Event) {
 	h.w.stats.Steps++
-	if h.old {
-		ev = Event(ev)
+	if h.oldRelease {
+		ev = downgradeEvent(ev)
 	}
-	list := h.step.Step(h.reading(), ev)
+	list := h.core.Step(h.readClock(), ev)
 	if h.w.opt.Log != nil {
 		h.logStep(ev, list)
 	}
@@ -192,7 +192,7 @@ func (h *host) handle(ev ha.Event) {
 }
 
 // killGuest kills the guest's QEMU on this host and cancels any pending boot.
-func (h *host) end(v *volume) {
+func (h *host) killGuest(v *volume) {
 	h.machine[v.index] = machine{}
-	v.starting[h.index] = starting{}
+	v.starting[h.index] = pendingBoot{}
 }

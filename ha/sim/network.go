@@ -12,11 +12,11 @@ type network struct {
 }
 
 type link struct {
-	cut   int     // number of active faults that cut the link
-	loss  float64 // probability of dropping a message
-	twice float64 // probability of delivering a message twice
-	slow  float64 // probability of a delay of up to lag
-	lag   time.Duration
+	cut       int     // number of active faults that cut the link
+	loss      float64 // probability of dropping a message
+	duplicate float64 // probability of delivering a message twice
+	slow      float64 // probability of a delay of up to lag
+	lag       time.Duration
 }
 
 func (w *world) send(from, to *host, m ha.Message) {
@@ -24,11 +24,11 @@ func (w *world) send(from, to *host, m ha.Message) {
 	if l.cut > 0 || w.chance(l.loss) {
 		return
 	}
-	if from.old {
-		m = Message(m)
+	if from.oldRelease {
+		m = downgradeMessage(m)
 	}
 	copies := 1
-	if w.chance(l.twice) {
+	if w.chance(l.duplicate) {
 		copies = 2
 	}
 	for range copies {

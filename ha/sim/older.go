@@ -8,10 +8,10 @@ import (
 
 // downgradeEvent returns an event as seen by an agent whose release predates configurable lease
 // lengths.
-func Event(ev ha.Event) ha.Event {
+func downgradeEvent(ev ha.Event) ha.Event {
 	switch e := ev.(type) {
 	case ha.Received:
-		return ha.Received{Message: Message(e.Message)}
+		return ha.Received{Message: downgradeMessage(e.Message)}
 	case ha.SetCluster:
 		e.Cluster.Lease = 0
 		return e
@@ -21,15 +21,15 @@ func Event(ev ha.Event) ha.Event {
 
 // downgradeMessage removes from a message the fields that such an agent neither sends nor
 // understands.
-func Message(m ha.Message) ha.Message {
+func downgradeMessage(m ha.Message) ha.Message {
 	switch m := m.(type) {
 	case ha.Heartbeat:
 		m.Cluster.Lease = 0
-		m.Renewals, m.Handovers = records(m.Renewals), records(m.Handovers)
+		m.Renewals, m.Handovers = downgradeRecords(m.Renewals), downgradeRecords(m.Handovers)
 		return m
 	case ha.Ack:
 		m.Lengths = false
-		m.Records, m.Grants = records(m.Records), slices.Clone(m.Grants)
+		m.Records, m.Grants = downgradeRecords(m.Records), slices.Clone(m.Grants)
 		for i := range m.Grants {
 			m.Grants[i].Record.Lease = 0
 		}
@@ -44,7 +44,7 @@ func Message(m ha.Message) ha.Message {
 	return m
 }
 
-func records(list []ha.Record) []ha.Record {
+func downgradeRecords(list []ha.Record) []ha.Record {
 	list = slices.Clone(list)
 	for i := range list {
 		list[i].Lease = 0

@@ -9,10 +9,10 @@ import (
 // IDs of the requests whose replies are checked. Promote requests add the guest's index, and create
 // requests add the attempt's number.
 const (
-	idHandover  = 7
-	idUnsafe    = 100 // promote without confirming that the peer is off
-	idPromotion = 200 // promote with that confirmation
-	idCreate    = 1000
+	idSwitchover = 7
+	idUnsafe     = 100 // promote without confirming that the peer is off
+	idPromotion  = 200 // promote with that confirmation
+	idCreate     = 1000
 )
 
 // operate performs a user or operator action, such as changing the witness or stopping, switching
@@ -20,13 +20,13 @@ const (
 func (w *world) operate(f Fault) bool {
 	switch f.Kind {
 	case DropWitness:
-		w.rebind(w.hosts[f.Where], ha.ModeNone, "")
+		w.setMode(w.hosts[f.Where], ha.ModeNone, "")
 	case AddWitness:
-		w.rebind(w.hosts[f.Where], ha.ModeWitness, w.hosts[f.Other].id)
+		w.setMode(w.hosts[f.Where], ha.ModeWitness, w.hosts[f.Other].id)
 	case SetFence:
-		w.rebind(w.hosts[f.Where], ha.ModeFence, "")
+		w.setMode(w.hosts[f.Where], ha.ModeFence, "")
 	case SetBias:
-		w.rebind(w.hosts[f.Where], ha.ModeBias, "")
+		w.setMode(w.hosts[f.Where], ha.ModeBias, "")
 	case SetLease:
 		h := w.hosts[f.Where]
 		n := h.cluster
@@ -42,13 +42,13 @@ func (w *world) operate(f Fault) bool {
 	case Unprotect:
 		v := w.guests[f.Other]
 		w.setLevel(v, ha.LevelNone)
-		w.after(int64(f.For), func() { w.setLevel(v, v.kind) })
-	case HandOver:
-		return w.handOver(w.guests[f.Other])
+		w.after(int64(f.For), func() { w.setLevel(v, v.protectedLevel) })
+	case Switchover:
+		return w.switchOver(w.guests[f.Other])
 	case Replace:
 		return w.replace(w.guests[f.Other], int64(f.For))
 	case PromoteOff:
-		w.hosts[f.Where].held = true
+		w.hosts[f.Where].keptOff = true
 		w.hosts[f.Where].powerOff()
 		survivor := w.hosts[1-f.Where]
 		w.after(int64(f.For), func() {
@@ -56,8 +56,8 @@ func (w *world) operate(f Fault) bool {
 				w.promote(survivor, v)
 			}
 		})
-	case Tempt:
-		return w.tempt(w.guests[f.Other])
+	case UnsafePromote:
+		return w.promoteUnsafely(w.guests[f.Other])
 	}
 	return true
 }
@@ -72,22 +72,22 @@ func (w *world) nextGen() uint64 {
 }
 
 // newConfig returns the next version of a cluster configuration, as made by the node by.
-func (w *world) configuration(was ha.Cluster, by ha.NodeID, mode ha.Mode, witness ha.NodeID) ha.Cluster {
-	n := ha.Cluster{Gen: w.nextGen(), By: by, Nodes: was.Nodes, Mode: mode, Lease: was.Lease}
+func (w *world) newConfig(previous ha.Cluster, by ha.NodeID, mode ha.Mode, witness ha.NodeID) ha.Cluster {
+	n := ha.Cluster{Gen: w.nextGen(), By: by, Nodes: previous.Nodes, Mode: mode, Lease: previous.Lease}
 	switch mode {
 	case ha.ModeWitness:
 		n.Witness = witness
 	case ha.ModeBias:
-		n.Bias = was.Nodes[w.rng.IntN(nodes)]
+		n.Bias = previous.Nodes[w.rng.IntN(nodes)]
 	case ha.ModeFence:
 		n.FenceDelay = time.Duration(w.rng.IntN(3)) * 2 * time.Second
 	}
 	return n
 }
 
-func (w *world) rebind(h *host, mode ha.Mode, witness ha.NodeID) {
+func (w *world) setMode(h *host, mode ha.Mode, witness ha.NodeID) {
 	w.stats.Rebinds++
-	h.deliver(ha.SetCluster{Cluster: w.configuration(h.cluster, h.id, mode, witness)})
+	h.deliver(ha.SetCluster{Cluster: w.newConfig(h.cluster, h.id, mode, witness)})
 }
 
 // loseWitness powers off the current witness until the faults end. An operator later configures the
@@ -97,12 +97,12 @@ func (w *world) loseWitness(f Fault) bool {
 	for i := nodes; i < nodes+witnesses; i++ {
 		if lost := w.hosts[i]; lost.id == h.cluster.Witness && lost.power {
 			spare := w.hosts[nodes+(i-nodes+1)%witnesses]
-			if spare.held {
+			if spare.keptOff {
 				return false
 			}
-			lost.held = true
+			lost.keptOff = true
 			lost.powerOff()
-			w.after(int64(f.For), func() { w.rebind(h, ha.ModeWitness, spare.id) })
+			w.after(int64(f.For), func() { w.setMode(h, ha.ModeWitness, spare.id) })
 			return true
 		}
 	}
@@ -119,20 +119,20 @@ func (w *world) promote(h *host, v *volume) {
 // promoteUnsafely requests a promotion while the owner may be alive. Without confirmation that the
 // peer is off, the request must always be refused. A false confirmation is harmless as long as the
 // guest runs under leases and a reachable witness checks them.
-func (w *world) tempt(v *volume) bool {
+func (w *world) promoteUnsafely(v *volume) bool {
 	i := w.rng.IntN(nodes)
 	h := w.hosts[i]
 	if !h.running() || h.busy || !v.exists {
 		return false
 	}
-	if !w.careless || w.chance(0.3) {
+	if !w.falseConfirm || w.chance(0.3) {
 		h.deliver(ha.Promote{ID: uint64(idUnsafe + v.index), Guest: v.id})
 		return true
 	}
-	core := h.step.(*ha.Core)
+	core := h.core.(*ha.Core)
 	s := core.Status()
-	heard := s.WitnessHeard != 0 && h.local()-s.WitnessHeard < s.Patience-ha.Time(2*w.timing.Tick+w.timing.Heartbeat)
-	if !heard || h.records[v.id].Arbiter == "" {
+	witnessUp := s.WitnessLastSeen != 0 && h.local()-s.WitnessLastSeen < s.FailureTimeout-ha.Time(2*w.timing.Tick+w.timing.Heartbeat)
+	if !witnessUp || h.records[v.id].Arbiter == "" {
 		return false
 	}
 	w.promote(h, v)
@@ -140,10 +140,10 @@ func (w *world) tempt(v *volume) bool {
 }
 
 // onReply checks a core's reply to a promote or create request.
-func (w *world) answered(h *host, r ha.Reply) {
+func (w *world) onReply(h *host, r ha.Reply) {
 	switch i := int(r.ID); {
 	case i >= idCreate:
-		w.created(h, i-idCreate, r)
+		w.onCreateReply(h, i-idCreate, r)
 	case i >= idUnsafe && i < idUnsafe+len(w.guests):
 		if r.Code == ha.OK {
 			w.violate("%s promotes %s without the word that the peer is off", h.id, w.guests[i-idUnsafe].id)
@@ -153,7 +153,7 @@ func (w *world) answered(h *host, r ha.Reply) {
 		// A request that could not be stored may or may not have taken effect.
 		if r.Code != ha.OK && r.Code != ha.CodeStorage {
 			v.manual = false
-		} else if own := h.records[v.id]; own.Owner == h.id && own.Epoch < v.top {
+		} else if own := h.records[v.id]; own.Owner == h.id && own.Epoch < v.topEpoch {
 			v.revived = true
 		}
 	}
@@ -171,27 +171,27 @@ func (w *world) owner(v *volume) *host {
 
 // setRun simulates a user who repeats a start or stop command until the owner has stored it.
 func (w *world) setRun(v *volume, run bool) {
-	v.want = run
-	w.command(v, func(h *host, r ha.Record) (ha.Event, bool) {
-		if !run && v.want == run {
-			h.end(v)
+	v.wantRunning = run
+	w.repeatCommand(v, func(h *host, r ha.Record) (ha.Event, bool) {
+		if !run && v.wantRunning == run {
+			h.killGuest(v)
 		}
 		return ha.SetRun{Guest: v.id, Run: run}, r.Run == run
-	}, func() bool { return v.want == run })
+	}, func() bool { return v.wantRunning == run })
 }
 
 func (w *world) setLevel(v *volume, level ha.Level) {
 	v.level = level
-	w.command(v, func(_ *host, r ha.Record) (ha.Event, bool) {
+	w.repeatCommand(v, func(_ *host, r ha.Record) (ha.Event, bool) {
 		return ha.SetLevel{Guest: v.id, Level: level}, r.Level == level
 	}, func() bool { return v.level == level })
 }
 
 // repeatCommand repeats a request to the guest's owner for as long as it is wanted and has not
 // taken effect.
-func (w *world) command(v *volume, order func(*host, ha.Record) (ha.Event, bool), wanted func() bool) {
+func (w *world) repeatCommand(v *volume, request func(*host, ha.Record) (ha.Event, bool), wanted func() bool) {
 	id := v.id
-	w.insist(func() bool {
+	w.retryUntil(func() bool {
 		if v.id != id || !v.exists || !wanted() {
 			return true
 		}
@@ -205,9 +205,9 @@ func (w *world) command(v *volume, order func(*host, ha.Record) (ha.Event, bool)
 				missed = true
 				continue
 			}
-			ev, already := order(h, r)
+			ev, already := request(h, r)
 			if r.Epoch >= top {
-				top, done = r.Epoch, already && h.broken <= 0
+				top, done = r.Epoch, already && h.storeFaults <= 0
 			}
 			h.deliver(ev)
 		}
@@ -215,31 +215,31 @@ func (w *world) command(v *volume, order func(*host, ha.Record) (ha.Event, bool)
 	})
 }
 
-func (w *world) insist(try func() bool) {
+func (w *world) retryUntil(try func() bool) {
 	if !try() {
-		w.after(500e6, func() { w.insist(try) })
+		w.after(500e6, func() { w.retryUntil(try) })
 	}
 }
 
 // switchOver stops the guest and transfers it to the peer, if its replica is in sync.
-func (w *world) handOver(v *volume) bool {
+func (w *world) switchOver(v *volume) bool {
 	h := w.owner(v)
-	if h == nil || !h.executes(v.index) || !v.engine.attached || v.live() != h {
+	if h == nil || !h.executes(v.index) || !v.engine.attached || v.activeHost() != h {
 		return false
 	}
 	peer := w.hosts[1-h.index]
-	if !w.linked(h, peer) || !v.follows(peer, v.engine.epoch) || h.busy {
+	if !w.linked(h, peer) || !v.acceptsReplication(peer, v.engine.epoch) || h.busy {
 		return false
 	}
 	c, ok := v.capture(h)
 	if !ok || !v.commit(peer, c) {
 		return false
 	}
-	v.engine.known = c.number
+	v.engine.lastAcked = c.number
 	w.stats.Handovers++
 	w.logf("handover of %s from %s", v.id, h.id)
-	h.end(v)
-	h.deliver(ha.Handover{ID: idHandover, Guest: v.id})
+	h.killGuest(v)
+	h.deliver(ha.Switchover{ID: idSwitchover, Guest: v.id})
 	return true
 }
 
@@ -250,16 +250,16 @@ func (w *world) replace(v *volume, later int64) bool {
 	if h == nil || h.busy || !v.exists {
 		return false
 	}
-	h.end(v)
-	h.deliver(ha.Forget{Guest: v.id})
-	v.want, v.exists = false, false
+	h.killGuest(v)
+	h.deliver(ha.RemoveGuest{Guest: v.id})
+	v.wantRunning, v.exists = false, false
 	w.after(later, func() {
 		for _, k := range w.hosts[:nodes] {
-			k.end(v) // the agent's own clean-up
+			k.killGuest(v) // the agent's own clean-up
 		}
 		n := newVolume(w, v.index)
-		n.names, n.storeTrouble = v.names, v.storeTrouble
-		n.rename()
+		n.renames, n.storeFailed = v.renames, v.storeFailed
+		n.assignNewID()
 		*v = *n
 		w.create(v)
 	})

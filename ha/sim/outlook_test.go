@@ -14,13 +14,13 @@ import (
 // runToRest runs a scenario to its end and a little longer. It returns nil if a fault remains that
 // no core can know about: a guest that cannot start, a failing store or fencing device, or an agent
 // that is not running.
-func atRest(t *testing.T, s *Scenario) *stage {
+func runToRest(t *testing.T, s *Scenario) *stage {
 	st, err := newStage(s)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, e := range s.events {
-		if err := st.reach(e.moment); err != nil {
+		if err := st.runUntil(e.moment); err != nil {
 			t.Fatal(err)
 		}
 		if e.verb.check == nil {
@@ -30,11 +30,11 @@ func atRest(t *testing.T, s *Scenario) *stage {
 	}
 	st.until(time.Duration(st.w.now-st.begin) + 10*time.Second)
 	for _, h := range st.w.hosts {
-		if h.power && (!h.running() || h.full > 0 || h.slow > 0 || st.device[h.id] != "") {
+		if h.power && (!h.running() || h.full > 0 || h.slow > 0 || st.fenceErrs[h.id] != "") {
 			return nil
 		}
 	}
-	for _, why := range st.broken {
+	for _, why := range st.startErrs {
 		if why != "" {
 			return nil
 		}
@@ -44,9 +44,9 @@ func atRest(t *testing.T, s *Scenario) *stage {
 
 // TestPredictionsComeTrue checks ha.PredictLoss. At the end of every scenario it asks the cores
 // what would happen to each guest without one host, and then powers that host off.
-func TestOutlookComesTrue(t *testing.T) {
-	seen := map[ha.Fate]int{}
-	for i, dir := range folders(t) {
+func TestPredictionsComeTrue(t *testing.T) {
+	seen := map[ha.Outcome]int{}
+	for i, dir := range scenarioDirs(t) {
 		if (underRace || testing.Short()) && i%8 != 0 {
 			continue
 		}
@@ -55,29 +55,29 @@ func TestOutlookComesTrue(t *testing.T) {
 			t.Fatal(err)
 		}
 		for index := range nodes + 1 {
-			st := atRest(t, s)
+			st := runToRest(t, s)
 			if st == nil {
 				break
 			}
 			lost := st.w.hosts[index]
-			if !lost.power || lost.witness() && st.w.hosts[0].cluster.Witness != lost.id {
+			if !lost.power || lost.isWitness() && st.w.hosts[0].cluster.Witness != lost.id {
 				continue
 			}
-			said := map[*host][]ha.Outlook{}
+			predicted := map[*host][]ha.Prediction{}
 			for _, h := range st.w.hosts[:nodes] {
 				if h != lost && h.power {
-					said[h] = ha.Without(h.step.(*ha.Core), !lost.witness())
+					predicted[h] = ha.PredictLoss(h.core.(*ha.Core), !lost.isWitness())
 				}
 			}
 			st.powerOff(lost)
 			st.until(time.Duration(st.w.now-st.begin) + 20*time.Second)
-			for h, outlooks := range said {
-				for _, o := range outlooks {
+			for h, predictions := range predicted {
+				for _, o := range predictions {
 					g := slices.IndexFunc(st.w.guests, func(v *volume) bool { return v.id == o.Guest })
-					if runs := st.executes(h, st.w.guests[g]); runs != (o.Fate == ha.GoesOn || o.Fate == ha.IsTaken) {
+					if runs := st.executes(h, st.w.guests[g]); runs != (o.Outcome == ha.KeepsRunning || o.Outcome == ha.FailsOver) {
 						t.Errorf("%s, without %s: %s has said %+v; it runs there: %v", filepath.Base(dir), lost.id, h.id, o, runs)
 					}
-					seen[o.Fate]++
+					seen[o.Outcome]++
 				}
 			}
 		}

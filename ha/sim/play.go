@@ -40,26 +40,26 @@ func newWorld(opt Options) *world {
 		}
 		w.hosts = append(w.hosts, h)
 	}
-	c := w.configuration(ha.Cluster{Nodes: [2]ha.NodeID{"node-a", "node-b"}}, "node-a", w.opt.Mode, "witness-1")
+	c := w.newConfig(ha.Cluster{Nodes: [2]ha.NodeID{"node-a", "node-b"}}, "node-a", w.opt.Mode, "witness-1")
 	for _, h := range w.hosts {
 		h.cluster = c
 	}
 	for i := range n {
 		w.guests = append(w.guests, newVolume(w, i))
 	}
-	w.noise()
+	w.initNetwork()
 	return w
 }
 
 // initNetwork sets the network's background rates of loss, duplication and delay.
-func (w *world) noise() {
+func (w *world) initNetwork() {
 	loss, twice, slow := 0.0, 0.0, 0.0
 	if !w.opt.Quiet && w.chance(0.5) {
 		loss, twice, slow = w.rng.Float64()*0.1, w.rng.Float64()*0.2, w.rng.Float64()*0.1
 	}
 	for i := range w.net.links {
 		for j := range w.net.links[i] {
-			w.net.links[i][j] = link{loss: loss, twice: twice, slow: slow, lag: 3 * time.Second}
+			w.net.links[i][j] = link{loss: loss, duplicate: twice, slow: slow, lag: 3 * time.Second}
 		}
 	}
 }
@@ -75,22 +75,22 @@ func (w *world) play() {
 	faults := w.plan()
 	end := int64(w.opt.Length)
 	for _, f := range faults {
-		w.after(int64(f.At), func() { w.begin(f) })
+		w.after(int64(f.At), func() { w.inject(f) })
 		if w.opt.Length == 0 {
 			end = max(end, int64(f.At+time.Second))
 		}
 	}
 	w.until(end)
-	w.more()
+	w.topUpFaults()
 	w.heal()
-	w.recover()
+	w.awaitRecovery()
 }
 
 // topUpFaults injects more faults until the run has reached minFaults, because some scheduled
 // faults find no target.
-func (w *world) more() {
-	for w.fail == nil && w.opt.Script == nil && w.opt.Length == 0 && w.stats.Faults < fewest {
-		w.begin(w.draw(time.Duration(w.now), false))
+func (w *world) topUpFaults() {
+	for w.fail == nil && w.opt.Script == nil && w.opt.Length == 0 && w.stats.Faults < minFaults {
+		w.inject(w.draw(time.Duration(w.now), false))
 		w.until(w.now + w.between(0, time.Second))
 	}
 }
@@ -100,23 +100,23 @@ func (w *world) plan() []Fault {
 	if w.opt.Script != nil {
 		return w.opt.Script
 	}
-	rebind := w.chance(0.25) && !w.opt.Careless
-	w.careless = w.opt.Careless || !rebind && w.opt.Mode == ha.ModeWitness && w.chance(0.2)
-	faults := w.schedule(rebind)
-	if (w.opt.Mode == ha.ModeNone && w.chance(0.7)) || (!w.careless && !w.opt.Duels && w.chance(0.07)) {
-		faults = w.promotion(faults)
+	changeModes := w.chance(0.25) && !w.opt.FalseConfirm
+	w.falseConfirm = w.opt.FalseConfirm || !changeModes && w.opt.Mode == ha.ModeWitness && w.chance(0.2)
+	faults := w.schedule(changeModes)
+	if (w.opt.Mode == ha.ModeNone && w.chance(0.7)) || (!w.falseConfirm && !w.opt.Races && w.chance(0.07)) {
+		faults = w.addPromotion(faults)
 	}
-	if w.opt.Lengths {
-		faults = append(faults, w.lengths(faults[len(faults)-1].At)...)
+	if w.opt.VaryLease {
+		faults = append(faults, w.drawLeaseChanges(faults[len(faults)-1].At)...)
 	}
 	return faults
 }
 
 // drawLeaseChanges returns random changes of the lease length. It uses a separate random source, so
 // that a seed's other faults stay the same.
-func (w *world) lengths(until time.Duration) (list []Fault) {
+func (w *world) drawLeaseChanges(until time.Duration) (list []Fault) {
 	rng := rand.New(rand.NewPCG(w.opt.Seed, 1))
-	some := []time.Duration{0, ha.ShortestLease, time.Second, 3 * time.Second, 6 * time.Second}
+	some := []time.Duration{0, ha.MinLease, time.Second, 3 * time.Second, 6 * time.Second}
 	for at := time.Duration(0); at < until; {
 		at += time.Duration(rng.Int64N(int64(4 * time.Second)))
 		list = append(list, Fault{At: at, Kind: SetLease, Where: rng.IntN(nodes), For: some[rng.IntN(len(some))]})
@@ -132,15 +132,15 @@ func (w *world) heal() {
 		return
 	}
 	w.logf("all faults end")
-	w.calm = true
+	w.healed = true
 	for i := range w.net.links {
 		for j := range w.net.links[i] {
 			w.net.links[i][j] = link{cut: -1 << 20}
 		}
 	}
 	for _, h := range w.hosts {
-		h.broken, h.full, h.noDevice, h.stale = -1<<20, -1<<20, -1<<20, -1<<20
-		h.slow, h.paused, h.lying = 0, 0, nil
+		h.storeFaults, h.full, h.fenceFaults, h.stale = -1<<20, -1<<20, -1<<20, -1<<20
+		h.slow, h.paused, h.rollback = 0, 0, nil
 		for i := range h.machine {
 			h.machine[i].stopped = 0
 		}
@@ -148,38 +148,38 @@ func (w *world) heal() {
 			h.suspended = 1
 			h.wake()
 		}
-		if h.held && !h.witness() {
-			w.comeBack(h)
+		if h.keptOff && !h.isWitness() {
+			w.rejoin(h)
 			continue
 		}
-		h.held = false
+		h.keptOff = false
 		h.powerOn()
-		if h.old {
+		if h.oldRelease {
 			h.stopAgent()
 		}
 		h.startAgent()
 		h.drain()
 	}
 	for _, v := range w.guests {
-		w.setRun(v, v.want) // a promotion may have lost the latest setting
-		w.setLevel(v, v.kind)
+		w.setRun(v, v.wantRunning) // a promotion may have lost the latest setting
+		w.setLevel(v, v.protectedLevel)
 	}
 }
 
-func (w *world) comeBack(h *host) {
-	shun := func(n int) {
+func (w *world) rejoin(h *host) {
+	cutWitnesses := func(n int) {
 		for i := nodes; i < nodes+witnesses; i++ {
 			w.cut(h.index, i, n)
 			w.cut(i, h.index, n)
 		}
 	}
-	shun(1 << 21)
+	cutWitnesses(1 << 21)
 	w.after(int64(2*time.Second), func() {
-		h.held = false
+		h.keptOff = false
 		h.powerOn()
 		h.startAgent()
 	})
-	w.after(int64(4*time.Second), func() { shun(-1 << 21) })
+	w.after(int64(4*time.Second), func() { cutWitnesses(-1 << 21) })
 }
 
 // Limits of the recovery after the faults end. Delayed messages arrive within minRecovery, and the
@@ -187,24 +187,24 @@ func (w *world) comeBack(h *host) {
 // failed: the retry follows after Grace (10 s), the fence delay (6.5 s) and the device (3 s), and
 // the fenced host then stays off for 8 s.
 const (
-	earliestHealed = 5 * time.Second
-	latestHealed   = 30 * time.Second
+	minRecovery = 5 * time.Second
+	maxRecovery = 30 * time.Second
 )
 
 // awaitRecovery runs the simulation until the cluster is healthy, and reports a violation after
 // maxRecovery.
-func (w *world) recover() {
+func (w *world) awaitRecovery() {
 	begin := w.now
-	w.until(begin + int64(earliestHealed))
+	w.until(begin + int64(minRecovery))
 	for w.fail == nil {
-		trouble := w.unsettled()
+		problem := w.healthProblem()
 		healing := time.Duration(w.now - begin)
-		if trouble == "" {
+		if problem == "" {
 			w.stats.LongestHealing = healing
 			return
 		}
-		if healing >= latestHealed {
-			w.violate("%v after healing %s", healing, trouble)
+		if healing >= maxRecovery {
+			w.violate("%v after healing %s", healing, problem)
 			return
 		}
 		w.until(w.now + int64(500*time.Millisecond))
@@ -212,7 +212,7 @@ func (w *world) recover() {
 }
 
 // healthProblem describes what is still wrong after the faults have ended, or returns "".
-func (w *world) unsettled() string {
+func (w *world) healthProblem() string {
 	for _, v := range w.guests {
 		if !v.exists {
 			return fmt.Sprintf("%s was not made\n%s", v.id, w.dump())
@@ -223,14 +223,14 @@ func (w *world) unsettled() string {
 				n++
 			}
 		}
-		if v.want && n != 1 {
+		if v.wantRunning && n != 1 {
 			return fmt.Sprintf("%s runs on %d nodes\n%s", v.id, n, w.dump())
 		}
-		if v.want && (!v.engine.attached || v.live() == nil) {
+		if v.wantRunning && (!v.engine.attached || v.activeHost() == nil) {
 			return fmt.Sprintf("the replica of %s is not in sync\n%s", v.id, w.dump())
 		}
 	}
-	if left := w.orphan(); left != "" {
+	if left := w.findOrphan(); left != "" {
 		return left
 	}
 	a, b := w.hosts[0], w.hosts[1]
@@ -238,10 +238,10 @@ func (w *world) unsettled() string {
 		return fmt.Sprintf("the nodes differ about the cluster: %+v, %+v", a.cluster, b.cluster)
 	}
 	for _, h := range w.hosts[:nodes] {
-		if h.step == nil {
+		if h.core == nil {
 			return fmt.Sprintf("the agent of %s does not run", h.id)
 		}
-		for _, a := range h.step.(*ha.Core).Status().Alarms {
+		for _, a := range h.core.(*ha.Core).Status().Alarms {
 			// Ignore removed guests: one removed while its owner was isolated may have failed over.
 			if a.Guest == "" || w.volume(a.Guest) != nil {
 				return fmt.Sprintf("%s has the alarm %v\n%s", h.id, a, w.dump())

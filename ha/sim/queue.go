@@ -2,21 +2,21 @@ package sim
 
 // eventQueue is a min-heap of scheduled events. Events at the same instant stay in insertion order.
 // It does not use container/heap, which would allocate for every entry.
-type Queue []Entry
+type eventQueue []queueEntry
 
 // queueEntry is one scheduled event.
-type Entry struct {
+type queueEntry struct {
 	At     int64
 	Serial uint64
 	Run    func()
 }
 
-func (q Queue) less(i, j int) bool {
+func (q eventQueue) less(i, j int) bool {
 	return q[i].At < q[j].At || (q[i].At == q[j].At && q[i].Serial < q[j].Serial)
 }
 
 // Push adds an entry.
-func (q *Queue) Push(e Entry) {
+func (q *eventQueue) Push(e queueEntry) {
 	*q = append(*q, e)
 	list := *q
 	for i := len(list) - 1; i > 0; {
@@ -30,7 +30,7 @@ func (q *Queue) Push(e Entry) {
 }
 
 // Pop removes and returns the earliest entry. The queue must not be empty.
-func (q *Queue) Pop() Entry {
+func (q *eventQueue) Pop() queueEntry {
 	list := *q
 	first, last := list[0], len(list)-1
 	list[0] = list[last]

@@ -19,18 +19,18 @@ type Scenario struct {
 	Readme string // the situation in a sentence or two
 	Log    string // the golden decision log; empty for a new scenario
 
-	set    settings
+	config settings
 	events []event
 }
 
 // settings are the lines of a script before its first event.
 type settings struct {
-	mode   ha.Mode
-	bias   ha.NodeID     // for mode bias
-	delay  time.Duration // for mode fence: the delay of the node that fences second
-	guests []guestLine
-	ppm    map[ha.NodeID]int64
-	resync time.Duration // how long a resync takes
+	mode       ha.Mode
+	bias       ha.NodeID     // for mode bias
+	fenceDelay time.Duration // for mode fence: the delay of the node that fences second
+	guests     []guestLine
+	ppm        map[ha.NodeID]int64
+	resync     time.Duration // how long a resync takes
 }
 
 // guestLine is a guest's initial configuration in a script.
@@ -82,12 +82,12 @@ func (s *Scenario) Play() (string, error) {
 	}
 	var unmet []error
 	for _, e := range s.events {
-		if err := st.reach(e.moment); err != nil {
+		if err := st.runUntil(e.moment); err != nil {
 			unmet = append(unmet, fmt.Errorf("script:%d: %s: %w", e.line, e.text, err))
 			break
 		}
 		if e.verb.check == nil {
-			st.say("==", "%s", e.text)
+			st.logf("==", "%s", e.text)
 			e.verb.do(st, e.args)
 			st.observe()
 		} else if bad := e.verb.check(st, e.args); bad != "" {
@@ -103,9 +103,9 @@ func (s *Scenario) Play() (string, error) {
 
 // InvolvesBothNodes reports whether the guests and events of the scenario name both nodes, or an
 // event operates the network switch.
-func (s *Scenario) TwoNode() bool {
+func (s *Scenario) InvolvesBothNodes() bool {
 	hosts := map[ha.NodeID]bool{}
-	for _, g := range s.set.guests {
+	for _, g := range s.config.guests {
 		hosts[g.on] = true
 	}
 	for _, e := range s.events {

@@ -9,33 +9,33 @@ import (
 )
 
 // finalCheckpointTime is how long a guest is paused before its owner transfers it.
-const lastCheckpoint = 100 * time.Millisecond
+const finalCheckpointTime = 100 * time.Millisecond
 
 // switchOver transfers a guest to the peer. After the preparation time the guest is paused, the
 // peer receives the final checkpoint, and the core decides. After any failure before that, the
 // guest continues on this node.
-func (st *stage) handOver(text string, v *volume, streamed bool, preparation time.Duration, then func(ha.Reply)) {
+func (st *stage) switchOver(text string, v *volume, streamed bool, preparation time.Duration, then func(ha.Reply)) {
 	done := func(r ha.Reply) {
 		if text != "" {
-			st.answer(text, r)
+			st.logReply(text, r)
 		}
 		if then != nil {
 			then(r)
 		}
 	}
-	h, bad := st.ownerFor(v)
-	if bad != "" {
-		done(ha.Reply{Code: ha.CodeUnreachable, Text: bad})
+	h, problem := st.ownerFor(v)
+	if problem != "" {
+		done(ha.Reply{Code: ha.CodeUnreachable, Text: problem})
 		return
 	}
-	life := h.life
-	if bad = st.unfit(h, v, life); bad != "" {
-		done(ha.Reply{Code: ha.CodeConflict, Text: bad})
+	agentGen := h.agentGen
+	if problem = st.switchoverBlocker(h, v, agentGen); problem != "" {
+		done(ha.Reply{Code: ha.CodeConflict, Text: problem})
 		return
 	}
 	st.after(preparation, func() {
-		if bad := st.unfit(h, v, life); bad != "" {
-			done(ha.Reply{Code: ha.CodeConflict, Text: bad})
+		if problem := st.switchoverBlocker(h, v, agentGen); problem != "" {
+			done(ha.Reply{Code: ha.CodeConflict, Text: problem})
 			return
 		}
 		last, ok := v.capture(h)
@@ -45,18 +45,18 @@ func (st *stage) handOver(text string, v *volume, streamed bool, preparation tim
 		}
 		before := h.machine[v.index]
 		h.machine[v.index] = machine{}
-		st.giving[v] = true
-		st.after(lastCheckpoint, func() { st.give(h, v, gift{before, last, life, streamed}, done) })
+		st.switchingOver[v] = true
+		st.after(finalCheckpointTime, func() { st.finishSwitchover(h, v, pendingSwitchover{before, last, agentGen, streamed}, done) })
 	})
 }
 
 // switchoverBlocker returns why a guest cannot be switched over now, or "".
-func (st *stage) unfit(h *host, v *volume, life uint64) string {
+func (st *stage) switchoverBlocker(h *host, v *volume, agentGen uint64) string {
 	peer := st.other(h)
 	switch {
-	case h.life != life || !h.running():
+	case h.agentGen != agentGen || !h.running():
 		return fmt.Sprintf("the agent of %s ended", h.id)
-	case v.live() != h || !st.executes(h, v):
+	case v.activeHost() != h || !st.executes(h, v):
 		return "it does not run"
 	case h.records[v.id].Level == ha.LevelNone:
 		return "it is not protected: the peer has nothing of it"
@@ -69,71 +69,71 @@ func (st *stage) unfit(h *host, v *volume, life uint64) string {
 }
 
 // pendingSwitchover is a guest that is paused for a switchover.
-type gift struct {
+type pendingSwitchover struct {
 	before   machine
 	last     checkpoint
-	life     uint64 // identifies the owner's agent process
+	agentGen uint64 // identifies the owner's agent process
 	streamed bool
 }
 
 // finishSwitchover ends the pause, by transferring the guest or resuming it. If the agent died
 // during the pause, the guard resumes the guest.
-func (st *stage) give(h *host, v *volume, g gift, done func(ha.Reply)) {
-	delete(st.giving, v)
-	back := func() {
+func (st *stage) finishSwitchover(h *host, v *volume, g pendingSwitchover, done func(ha.Reply)) {
+	delete(st.switchingOver, v)
+	resume := func() {
 		if h.power {
 			h.machine[v.index] = g.before
 		}
 	}
-	bad := ""
+	problem := ""
 	switch {
-	case h.life != g.life:
-		bad = fmt.Sprintf("the agent of %s ended", h.id)
+	case h.agentGen != g.agentGen:
+		problem = fmt.Sprintf("the agent of %s ended", h.id)
 	case !st.w.linked(h, st.other(h)):
-		bad = fmt.Sprintf("%s does not answer", st.other(h).id)
+		problem = fmt.Sprintf("%s does not answer", st.other(h).id)
 	case !v.commit(st.other(h), g.last):
-		bad = fmt.Sprintf("%s has not committed the last checkpoint", st.other(h).id)
+		problem = fmt.Sprintf("%s has not committed the last checkpoint", st.other(h).id)
 	}
-	if bad != "" {
-		back()
-		done(ha.Reply{Code: ha.CodeUnreachable, Text: bad})
+	if problem != "" {
+		resume()
+		done(ha.Reply{Code: ha.CodeUnreachable, Text: problem})
 		return
 	}
-	st.lastAsk++
-	st.asked[st.lastAsk] = request{then: func(r ha.Reply) {
+	st.lastRequestID++
+	st.requests[st.lastRequestID] = request{then: func(r ha.Reply) {
 		if r.Code != ha.OK {
-			back()
+			resume()
 		}
 		done(r)
 	}}
-	h.deliver(ha.Handover{ID: st.lastAsk, Guest: v.id, Streamed: g.streamed})
+	h.deliver(ha.Switchover{ID: st.lastRequestID, Guest: v.id, Streamed: g.streamed})
 }
 
 // evacuate switches over a node's guests one at a time, then reports the result.
-func (st *stage) empty(h *host, rest []*volume, moved, stay []string) {
+func (st *stage) evacuate(h *host, rest []*volume, moved, stay []string) {
 	for len(rest) > 0 && h.records[rest[0].id].Owner != h.id {
 		rest = rest[1:]
 	}
 	if !h.running() {
-		st.answer(fmt.Sprintf("maintenance on %s", h.id), ha.Reply{Code: ha.CodeUnreachable, Text: "its agent does not answer any more"})
+		st.logReply(fmt.Sprintf("maintenance on %s", h.id), ha.Reply{Code: ha.CodeUnreachable, Text: "its agent does not answer any more"})
 		return
 	}
 	if len(rest) == 0 {
-		st.answer(fmt.Sprintf("maintenance on %s", h.id), ha.Reply{Text: report(moved, stay)})
+		st.logReply(fmt.Sprintf("maintenance on %s", h.id), ha.Reply{Text: evacuationReport(moved, stay)})
 		return
 	}
 	v := rest[0]
-	st.handOver("hand over "+string(v.id), v, false, 0, func(r ha.Reply) {
+	st.switchOver("hand over "+string(v.id), v, false, 0, func(r ha.Reply) {
 		if r.Code == ha.OK {
 			moved = append(moved, string(v.id))
 		} else {
 			stay = append(stay, string(v.id))
 		}
-		st.empty(h, rest[1:], moved, stay)
+		st.evacuate(h, rest[1:], moved, stay)
 	})
 }
 
-func report(moved, stay []string) string {
+func evacuationReport(moved, stay []string) string {
 	text := "moved " + strings.Join(moved, ", ")
 	if len(moved) == 0 {
 		text = "nothing moved"

@@ -10,10 +10,10 @@ import (
 const uptime = 10 * time.Second
 
 var hostVerbs = []verb{
-	{words: "HOST power off", about: "the host loses power with all that runs on it", do: func(st *stage, a args) {
+	{pattern: "HOST power off", help: "the host loses power with all that runs on it", do: func(st *stage, a args) {
 		st.powerOff(st.host(a.hosts[0]))
 	}},
-	{words: "HOST power on", about: "the host boots; its clock begins anew and its agent starts", do: func(st *stage, a args) {
+	{pattern: "HOST power on", help: "the host boots; its clock begins anew and its agent starts", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		if !h.power {
 			h.offset = int64(uptime) - st.w.now - st.w.now/1_000_000*h.ppm
@@ -21,74 +21,74 @@ var hostVerbs = []verb{
 		}
 		h.startAgent()
 	}},
-	{words: "HOST agent stop", about: "the agent ends; guests and guards stay", do: func(st *stage, a args) {
+	{pattern: "HOST agent stop", help: "the agent ends; guests and guards stay", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).stopAgent()
 	}},
-	{words: "HOST agent start", about: "the agent starts and adopts what runs", do: func(st *stage, a args) {
+	{pattern: "HOST agent start", help: "the agent starts and adopts what runs", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).startAgent()
 	}},
-	{words: "HOST agent restart TIME", about: "the agent is away for so long, as in an upgrade", do: func(st *stage, a args) {
+	{pattern: "HOST agent restart TIME", help: "the agent is away for so long, as in an upgrade", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.stopAgent()
 		st.after(a.times[0], func() {
-			st.say(string(h.id), "the agent is back")
+			st.logf(string(h.id), "the agent is back")
 			h.startAgent()
 		})
 	}},
-	{words: "HOST agent pause", about: "the agent gets no processor time (SIGSTOP)", do: func(st *stage, a args) {
+	{pattern: "HOST agent pause", help: "the agent gets no processor time (SIGSTOP)", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).paused++
 	}},
-	{words: "HOST agent continue", about: "the agent goes on with what has queued up", do: func(st *stage, a args) {
+	{pattern: "HOST agent continue", help: "the agent goes on with what has queued up", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.paused = 0
 		h.drain()
 	}},
-	{words: "NODE suspend", about: "the host sleeps: agent, guards and guests stand still, the clock goes on", do: func(st *stage, a args) {
+	{pattern: "NODE suspend", help: "the host sleeps: agent, guards and guests stand still, the clock goes on", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.suspended = 1
 	}},
-	{words: "NODE wake", about: "the host wakes up", do: func(st *stage, a args) {
+	{pattern: "NODE wake", help: "the host wakes up", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		if h.suspended > 0 {
 			h.wake()
 		}
 	}},
-	{words: "HOST store full", about: "nothing can be stored durably any more", do: func(st *stage, a args) {
+	{pattern: "HOST store full", help: "nothing can be stored durably any more", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).full = 1
 	}},
-	{words: "HOST store slow", about: "storing a record takes three seconds", do: func(st *stage, a args) {
+	{pattern: "HOST store slow", help: "storing a record takes three seconds", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).slow = 1
 	}},
-	{words: "HOST store ok", about: "the store works again", do: func(st *stage, a args) {
+	{pattern: "HOST store ok", help: "the store works again", do: func(st *stage, a args) {
 		h := st.host(a.hosts[0])
 		h.full, h.slow = 0, 0
 	}},
-	{words: "HOST clock back TIME", about: "the host's monotonic clock, which never should, goes back", do: func(st *stage, a args) {
+	{pattern: "HOST clock back TIME", help: "the host's monotonic clock, which never should, goes back", do: func(st *stage, a args) {
 		st.host(a.hosts[0]).offset -= int64(a.times[0])
 	}},
-	{words: "device of NODE fails", about: "the device that switches the node off does not answer", do: func(st *stage, a args) {
-		st.device[a.hosts[0]] = "the device does not answer"
+	{pattern: "device of NODE fails", help: "the device that switches the node off does not answer", do: func(st *stage, a args) {
+		st.fenceErrs[a.hosts[0]] = "the device does not answer"
 	}},
-	{words: "device of NODE works", about: "the device answers again", do: func(st *stage, a args) {
-		delete(st.device, a.hosts[0])
+	{pattern: "device of NODE works", help: "the device answers again", do: func(st *stage, a args) {
+		delete(st.fenceErrs, a.hosts[0])
 	}},
 }
 
 // fenceTime is how long a fencing device takes to power a host off and confirm it.
-const fencing = time.Second
+const fenceTime = time.Second
 
 // fence simulates the fencing device. It powers the host off regardless of what happens to the
 // requesting node.
 func (st *stage) fence(h *host, a ha.Fence) {
-	st.say(string(h.id), "has %s switched off", a.Node)
-	life := h.life
-	st.after(fencing, func() {
-		fault := st.device[a.Node]
+	st.logf(string(h.id), "has %s switched off", a.Node)
+	agentGen := h.agentGen
+	st.after(fenceTime, func() {
+		fault := st.fenceErrs[a.Node]
 		if target := st.host(a.Node); fault == "" && target.power {
-			st.say("device", "%s is switched off", a.Node)
+			st.logf("device", "%s is switched off", a.Node)
 			st.powerOff(target)
 		}
-		if h.life == life {
+		if h.agentGen == agentGen {
 			h.deliver(ha.Fenced{ID: a.ID, OK: fault == "", Err: fault})
 		}
 	})
@@ -100,36 +100,36 @@ func (st *stage) powerOff(h *host) {
 }
 
 var linkVerbs = []verb{
-	{words: "link HOST HOST cut", about: "nothing passes either way", do: func(st *stage, a args) { st.link(a, 1, 1) }},
-	{words: "link HOST HOST restore", about: "the link works again, both ways", do: func(st *stage, a args) { st.link(a, 0, 0) }},
-	{words: "link HOST to HOST cut", about: "nothing passes from the first to the second", do: func(st *stage, a args) { st.link(a, 1, -1) }},
-	{words: "link HOST to HOST restore", about: "the link works again from the first to the second", do: func(st *stage, a args) { st.link(a, 0, -1) }},
-	{words: "link HOST HOST slow TIME", about: "every message takes so long", do: func(st *stage, a args) { st.lag(a, a.times[0]) }},
-	{words: "link HOST HOST fast", about: "messages take 2 ms again", do: func(st *stage, a args) { st.lag(a, 0) }},
-	{words: "link HOST HOST flap TIME for TIME", about: "the link is cut and restored in turn, each for the first time", do: func(st *stage, a args) {
+	{pattern: "link HOST HOST cut", help: "nothing passes either way", do: func(st *stage, a args) { st.link(a, 1, 1) }},
+	{pattern: "link HOST HOST restore", help: "the link works again, both ways", do: func(st *stage, a args) { st.link(a, 0, 0) }},
+	{pattern: "link HOST to HOST cut", help: "nothing passes from the first to the second", do: func(st *stage, a args) { st.link(a, 1, -1) }},
+	{pattern: "link HOST to HOST restore", help: "the link works again from the first to the second", do: func(st *stage, a args) { st.link(a, 0, -1) }},
+	{pattern: "link HOST HOST slow TIME", help: "every message takes so long", do: func(st *stage, a args) { st.lag(a, a.times[0]) }},
+	{pattern: "link HOST HOST fast", help: "messages take 2 ms again", do: func(st *stage, a args) { st.lag(a, 0) }},
+	{pattern: "link HOST HOST flap TIME for TIME", help: "the link is cut and restored in turn, each for the first time", do: func(st *stage, a args) {
 		st.flap(a, true, st.w.now+int64(a.times[1]))
 	}},
-	{words: "switch off", about: "all hosts lose sight of each other", do: func(st *stage, _ args) { st.flip(true) }},
-	{words: "switch on", about: "the switch works again", do: func(st *stage, _ args) { st.flip(false) }},
+	{pattern: "switch off", help: "all hosts lose sight of each other", do: func(st *stage, _ args) { st.setSwitch(true) }},
+	{pattern: "switch on", help: "the switch works again", do: func(st *stage, _ args) { st.setSwitch(false) }},
 }
 
 // link sets each direction of a link: 1 cuts it, 0 restores it, and -1 leaves it unchanged.
-func (st *stage) link(a args, there, back int) {
+func (st *stage) link(a args, forward, reverse int) {
 	from, to := st.host(a.hosts[0]).index, st.host(a.hosts[1]).index
-	for _, d := range []struct{ from, to, cut int }{{from, to, there}, {to, from, back}} {
+	for _, d := range []struct{ from, to, cut int }{{from, to, forward}, {to, from, reverse}} {
 		if d.cut >= 0 && d.from != d.to {
 			st.severed[d.from][d.to] = d.cut == 1
 		}
 	}
-	st.wire()
+	st.applyLinks()
 }
 
 // applyLinks updates the network from the state of the individual links and of the switch.
-func (st *stage) wire() {
+func (st *stage) applyLinks() {
 	for i := range st.w.net.links {
 		for j := range st.w.net.links[i] {
 			cut := 0
-			if st.switched || st.severed[i][j] {
+			if st.switchOff || st.severed[i][j] {
 				cut = 1
 			}
 			st.w.net.links[i][j].cut = cut
@@ -137,9 +137,9 @@ func (st *stage) wire() {
 	}
 }
 
-func (st *stage) flip(off bool) {
-	st.switched = off
-	st.wire()
+func (st *stage) setSwitch(off bool) {
+	st.switchOff = off
+	st.applyLinks()
 }
 
 func (st *stage) lag(a args, d time.Duration) {
@@ -155,7 +155,7 @@ func (st *stage) lag(a args, d time.Duration) {
 func (st *stage) flap(a args, cut bool, end int64) {
 	if st.w.now >= end {
 		st.link(a, 0, 0)
-		st.say("==", "the flapping ends")
+		st.logf("==", "the flapping ends")
 		return
 	}
 	down := 0

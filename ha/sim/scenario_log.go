@@ -8,11 +8,11 @@ import (
 )
 
 // observation is the last observed state of a guest.
-type sighting struct {
-	on   [nodes]state
-	lost int64 // since when the guest has run nowhere; 0 while it runs
-	away time.Duration
-	gone uint64 // acknowledged writes lost to a promotion
+type observation struct {
+	on          [nodes]state
+	downSince   int64 // since when the guest has run nowhere; 0 while it runs
+	maxDowntime time.Duration
+	lostWrites  uint64 // acknowledged writes lost to a promotion
 }
 
 // state is a guest's run state on one host.
@@ -28,43 +28,43 @@ func (st *stage) clock() string {
 	return fmt.Sprintf("%9.3f", float64(st.w.now-st.begin)/1e9)
 }
 
-func (st *stage) say(who, format string, args ...any) {
+func (st *stage) logf(who, format string, args ...any) {
 	fmt.Fprintf(&st.log, "%s %-9s %s\n", st.clock(), who, fmt.Sprintf(format, args...))
 }
 
-func (st *stage) tell(h *host, v *volume, format string, args ...any) {
-	st.say(string(h.id), "%s: %s", v.id, fmt.Sprintf(format, args...))
+func (st *stage) logGuest(h *host, v *volume, format string, args ...any) {
+	st.logf(string(h.id), "%s: %s", v.id, fmt.Sprintf(format, args...))
 }
 
 // onAction logs an action, if it is of interest to a reader, and passes leases and alarms to the
 // host's planner.
-func (st *stage) heard(h *host, a ha.Action) {
+func (st *stage) onAction(h *host, a ha.Action) {
 	who := string(h.id)
 	switch a := a.(type) {
 	case ha.Note:
-		st.said[a.Verdict]++
-		st.say(who, "%s: %s: %s", a.Guest, a.Verdict, a.Reason)
+		st.verdictCounts[a.Verdict]++
+		st.logf(who, "%s: %s: %s", a.Guest, a.Verdict, a.Reason)
 	case ha.Alarm:
-		if s := st.starterOf(h); s != nil {
-			s.alarmed(a)
+		if s := st.driverOf(h); s != nil {
+			s.onAlarm(a)
 		}
-		st.say(who, "%s", alarmText(a))
+		st.logf(who, "%s", alarmText(a))
 	case ha.Renew:
-		if s := st.starterOf(h); s != nil {
+		if s := st.driverOf(h); s != nil {
 			s.leases[a.Guest] = lease{a.Epoch, a.Deadline}
 		}
 	case ha.TakeOver:
-		st.takes(h, a)
+		st.logTakeOver(h, a)
 	case ha.Yield:
-		st.say(who, "%s: yields to %s at epoch %d", a.Guest, a.Owner, a.Epoch)
-	case ha.Detached:
-		st.say(who, "%s: the replica is durably outdated, writes go on without it", a.Guest)
-	case ha.Attached:
-		st.say(who, "%s: the replica is complete", a.Guest)
-	case ha.Forgotten:
-		st.say(who, "%s: forgotten, its owner removed it", a.Guest)
+		st.logf(who, "%s: yields to %s at epoch %d", a.Guest, a.Owner, a.Epoch)
+	case ha.ReplicaDetached:
+		st.logf(who, "%s: the replica is durably outdated, writes go on without it", a.Guest)
+	case ha.ReplicaAttached:
+		st.logf(who, "%s: the replica is complete", a.Guest)
+	case ha.GuestRemoved:
+		st.logf(who, "%s: forgotten, its owner removed it", a.Guest)
 	case ha.PersistCluster:
-		st.say(who, "cluster: %s", clusterText(a.Cluster))
+		st.logf(who, "cluster: %s", clusterText(a.Cluster))
 	case ha.Reply:
 		st.reply(a)
 	}
@@ -82,35 +82,35 @@ func alarmText(a ha.Alarm) string {
 }
 
 // logTakeOver logs a takeover and counts the writes that it loses.
-func (st *stage) takes(h *host, a ha.TakeOver) {
+func (st *stage) logTakeOver(h *host, a ha.TakeOver) {
 	v := st.w.volume(a.Guest)
 	if v == nil {
 		return
 	}
 	how := map[bool]string{true: "to run", false: "to stay stopped"}[a.Run]
-	st.tell(h, v, "takes over at epoch %d, %s", a.Epoch, how)
-	if have := v.replica[h.index].version; a.Epoch > v.top && have < v.acked {
-		st.seen[v.index].gone += v.acked - have
-		st.tell(h, v, "acknowledged writes are given up")
+	st.logGuest(h, v, "takes over at epoch %d, %s", a.Epoch, how)
+	if have := v.replica[h.index].version; a.Epoch > v.topEpoch && have < v.acked {
+		st.observed[v.index].lostWrites += v.acked - have
+		st.logGuest(h, v, "acknowledged writes are given up")
 	}
 }
 
 // reply passes the core's reply to the user who sent the request.
 func (st *stage) reply(r ha.Reply) {
-	q, known := st.asked[r.ID]
+	q, known := st.requests[r.ID]
 	if !known {
 		return
 	}
-	delete(st.asked, r.ID)
+	delete(st.requests, r.ID)
 	if q.text != "" {
-		st.answer(q.text, r)
+		st.logReply(q.text, r)
 	}
 	if q.then != nil {
 		q.then(r)
 	}
 }
 
-func (st *stage) answer(text string, r ha.Reply) {
+func (st *stage) logReply(text string, r ha.Reply) {
 	result := "done"
 	if r.Code != ha.OK {
 		result = fmt.Sprintf("refused (%s)", r.Code)
@@ -118,24 +118,24 @@ func (st *stage) answer(text string, r ha.Reply) {
 	if r.Text != "" {
 		result += ": " + r.Text
 	}
-	st.say("user", "%s: %s", text, result)
+	st.logf("user", "%s: %s", text, result)
 }
 
 // observe logs state changes of guards and guests, which no action reports, and passes them to the
 // planners.
 func (st *stage) observe() {
-	st.watch()
+	st.logTransitions()
 	for _, h := range st.w.hosts[:nodes] {
-		if s := st.starterOf(h); s != nil && s.alive() {
-			s.look()
+		if s := st.driverOf(h); s != nil && s.alive() {
+			s.reportGuests()
 		}
 	}
 }
 
 // logTransitions logs state changes of guards and guests, and tracks downtime.
-func (st *stage) watch() {
+func (st *stage) logTransitions() {
 	for _, v := range st.w.guests {
-		s := &st.seen[v.index]
+		s := &st.observed[v.index]
 		executing := false
 		for i, h := range st.w.hosts[:nodes] {
 			m := &h.machine[v.index]
@@ -143,49 +143,49 @@ func (st *stage) watch() {
 			switch {
 			case st.executes(h, v):
 				now, executing = runs, true
-				st.wake(h, m.deadline)
+				st.wakeAt(h, m.deadline)
 			case m.alive:
 				now = frozen
 			}
 			if was := s.on[i]; was != now {
 				s.on[i] = now
-				v.want = v.want && !m.alive
-				st.changed(h, v, was, now)
+				v.wantRunning = v.wantRunning && !m.alive
+				st.logTransition(h, v, was, now)
 			}
 		}
 		switch {
-		case executing && s.lost != 0:
-			s.away = max(s.away, time.Duration(st.w.now-s.lost))
-			s.lost = 0
-		case !executing && s.lost == 0:
-			s.lost = st.w.now
+		case executing && s.downSince != 0:
+			s.maxDowntime = max(s.maxDowntime, time.Duration(st.w.now-s.downSince))
+			s.downSince = 0
+		case !executing && s.downSince == 0:
+			s.downSince = st.w.now
 		}
 	}
 }
 
-func (st *stage) changed(h *host, v *volume, was, now state) {
+func (st *stage) logTransition(h *host, v *volume, was, now state) {
 	m := h.machine[v.index]
 	switch {
 	case now == frozen && h.suspended > 0:
-		st.tell(h, v, "stands still with its host")
+		st.logGuest(h, v, "stands still with its host")
 	case now == frozen:
-		st.tell(h, v, "the guard freezes it, the lease of epoch %d ended", m.epoch)
+		st.logGuest(h, v, "the guard freezes it, the lease of epoch %d ended", m.epoch)
 	case was == frozen && now == runs:
-		st.tell(h, v, "the guard thaws it, epoch %d", m.epoch)
+		st.logGuest(h, v, "the guard thaws it, epoch %d", m.epoch)
 	case now == runs:
-		st.tell(h, v, "runs, epoch %d", m.epoch)
-	case st.giving[v]:
-		st.tell(h, v, "is stopped for its last checkpoint")
+		st.logGuest(h, v, "runs, epoch %d", m.epoch)
+	case st.switchingOver[v]:
+		st.logGuest(h, v, "is stopped for its last checkpoint")
 	case !h.power:
-		st.tell(h, v, "is gone with its host")
+		st.logGuest(h, v, "is gone with its host")
 	default:
-		st.tell(h, v, "ended here")
+		st.logGuest(h, v, "ended here")
 	}
 }
 
 // wakeAt schedules an empty event at a lease deadline, so that the expiry is observed at its exact
 // time.
-func (st *stage) wake(h *host, deadline ha.Time) {
+func (st *stage) wakeAt(h *host, deadline ha.Time) {
 	if deadline == ha.Forever || st.woken[deadline] {
 		return
 	}
@@ -196,11 +196,11 @@ func (st *stage) wake(h *host, deadline ha.Time) {
 
 // summary ends the log with each guest's final state.
 func (st *stage) summary() {
-	st.say("==", "end")
+	st.logf("==", "end")
 	for _, v := range st.w.guests {
 		r, known := st.newest(v.id)
 		if !known {
-			st.say("end", "%s: nobody has it", v.id)
+			st.logf("end", "%s: nobody has it", v.id)
 			continue
 		}
 		on := "nowhere"
@@ -211,18 +211,18 @@ func (st *stage) summary() {
 		if !v.engine.attached || r.Outdated {
 			replica = "outdated"
 		}
-		s := &st.seen[v.index]
-		st.say("end", "%s: runs %s, epoch %d of %s, replica %s, longest away %s, writes given up: %d",
-			v.id, on, r.Epoch, r.Owner, replica, st.away(v), s.gone)
+		s := &st.observed[v.index]
+		st.logf("end", "%s: runs %s, epoch %d of %s, replica %s, longest away %s, writes given up: %d",
+			v.id, on, r.Epoch, r.Owner, replica, st.downtime(v), s.lostWrites)
 	}
 }
 
 // downtime returns the longest period in which a guest ran nowhere.
-func (st *stage) away(v *volume) time.Duration {
-	s := &st.seen[v.index]
-	d := s.away
-	if s.lost != 0 {
-		d = max(d, time.Duration(st.w.now-s.lost))
+func (st *stage) downtime(v *volume) time.Duration {
+	s := &st.observed[v.index]
+	d := s.maxDowntime
+	if s.downSince != 0 {
+		d = max(d, time.Duration(st.w.now-s.downSince))
 	}
 	return d.Round(time.Millisecond)
 }

@@ -19,10 +19,10 @@ var (
 // verb is one statement that a script can contain. In its pattern, words in capitals are
 // placeholders for values, and words in brackets are optional. Exactly one of do and check is set.
 type verb struct {
-	words string
-	about string
-	do    func(st *stage, a args)
-	check func(st *stage, a args) string // returns what is wrong, or ""
+	pattern string
+	help    string
+	do      func(st *stage, a args)
+	check   func(st *stage, a args) string // returns what is wrong, or ""
 }
 
 // args holds a line's values, grouped by type and in order.
@@ -41,7 +41,7 @@ func verbs() []verb {
 }
 
 func (s *Scenario) parse(script string) error {
-	s.set = settings{mode: ha.ModeWitness, resync: time.Second, ppm: map[ha.NodeID]int64{}}
+	s.config = settings{mode: ha.ModeWitness, resync: time.Second, ppm: map[ha.NodeID]int64{}}
 	known := verbs()
 	last, begun := time.Duration(0), false
 	for i, text := range strings.Split(script, "\n") {
@@ -51,7 +51,7 @@ func (s *Scenario) parse(script string) error {
 			continue
 		}
 		fail := func(err error) error { return fmt.Errorf("script:%d: %q: %w", i+1, strings.TrimSpace(text), err) }
-		m, rest, timed, err := when(words)
+		m, rest, timed, err := parseMoment(words)
 		if err == nil && timed && m.from == fromBeginning && m.at < last {
 			err = fmt.Errorf("it is at %v, after a line that is at %v", m.at, last)
 		}
@@ -67,7 +67,7 @@ func (s *Scenario) parse(script string) error {
 			return fail(fmt.Errorf("it needs a time, as in \"10s\" or \"+2s\""))
 		}
 		e := event{line: i + 1, moment: m, text: strings.Join(rest, " ")}
-		if e.verb, e.args, err = match(known, rest, s.set.guests); err != nil {
+		if e.verb, e.args, err = match(known, rest, s.config.guests); err != nil {
 			return fail(err)
 		}
 		begun = true
@@ -77,7 +77,7 @@ func (s *Scenario) parse(script string) error {
 		s.events = append(s.events, e)
 	}
 	switch {
-	case len(s.set.guests) == 0:
+	case len(s.config.guests) == 0:
 		return fmt.Errorf("script: no guest: say \"guest g0 on node-a\" before the first event")
 	case len(s.events) == 0 || s.events[len(s.events)-1].verb.check == nil:
 		return fmt.Errorf("script: it must end with what is expected")
@@ -89,47 +89,47 @@ func match(known []verb, words []string, guests []guestLine) (*verb, args, error
 	var nearest string
 	best := 0
 	for i := range known {
-		a, good, err := known[i].match(words, guests)
+		a, matched, err := known[i].match(words, guests)
 		if err == nil {
 			return &known[i], a, nil
 		}
-		if good > best {
-			best, nearest = good, fmt.Sprintf(": %v (%s)", err, known[i].words)
+		if matched > best {
+			best, nearest = matched, fmt.Sprintf(": %v (%s)", err, known[i].pattern)
 		}
 	}
 	return nil, args{}, fmt.Errorf("there is no such verb%s", nearest)
 }
 
 // match parses a line as this verb. matched counts the words that fit.
-func (v *verb) match(words []string, guests []guestLine) (a args, good int, err error) {
+func (v *verb) match(words []string, guests []guestLine) (a args, matched int, err error) {
 	a.flags = map[string]bool{}
 	rest := words
-	for _, want := range strings.Fields(v.words) {
+	for _, want := range strings.Fields(v.pattern) {
 		if flag, optional := strings.CutPrefix(want, "["); optional {
 			flag = strings.TrimSuffix(flag, "]")
 			if len(rest) > 0 && rest[0] == flag {
 				a.flags[flag], rest = true, rest[1:]
-				good++
+				matched++
 			}
 			continue
 		}
 		if len(rest) == 0 {
-			return a, good, fmt.Errorf("%s is missing", want)
+			return a, matched, fmt.Errorf("%s is missing", want)
 		}
-		if err := a.take(want, rest[0], guests); err != nil {
-			return a, good, err
+		if err := a.parseArg(want, rest[0], guests); err != nil {
+			return a, matched, err
 		}
 		rest = rest[1:]
-		good++
+		matched++
 	}
 	if len(rest) > 0 {
-		return a, good, fmt.Errorf("%q is too much", rest[0])
+		return a, matched, fmt.Errorf("%q is too much", rest[0])
 	}
-	return a, good, nil
+	return a, matched, nil
 }
 
 // parseArg parses one word of a line against one word of a pattern.
-func (a *args) take(want, word string, guests []guestLine) (err error) {
+func (a *args) parseArg(want, word string, guests []guestLine) (err error) {
 	bad := fmt.Errorf("%q is no %s", word, strings.ToLower(want))
 	id := ha.NodeID(word)
 	switch want {
@@ -174,11 +174,11 @@ func (s *Scenario) setting(words []string) error {
 		return s.mode(words[1:])
 	case words[0] == "resync" && len(words) == 2:
 		d, err := time.ParseDuration(words[1])
-		s.set.resync = d
+		s.config.resync = d
 		return err
 	case words[0] == "clock" && len(words) == 3:
 		n, err := strconv.ParseInt(strings.TrimSuffix(words[2], "ppm"), 10, 64)
-		s.set.ppm[ha.NodeID(words[1])] = n
+		s.config.ppm[ha.NodeID(words[1])] = n
 		return err
 	case words[0] == "guest" && len(words) >= 4 && words[2] == "on":
 		return s.guest(words)
@@ -188,13 +188,13 @@ func (s *Scenario) setting(words []string) error {
 
 // mode parses "none", "witness", "bias NODE" or "fence DELAY".
 func (s *Scenario) mode(words []string) (err error) {
-	s.set.mode = ha.Mode(strings.Join(words[:min(1, len(words))], ""))
+	s.config.mode = ha.Mode(strings.Join(words[:min(1, len(words))], ""))
 	switch {
-	case len(words) == 1 && (s.set.mode == ha.ModeNone || s.set.mode == ha.ModeWitness):
-	case len(words) == 2 && s.set.mode == ha.ModeBias && slices.Contains(nodeNames, ha.NodeID(words[1])):
-		s.set.bias = ha.NodeID(words[1])
-	case len(words) == 2 && s.set.mode == ha.ModeFence:
-		s.set.delay, err = time.ParseDuration(words[1])
+	case len(words) == 1 && (s.config.mode == ha.ModeNone || s.config.mode == ha.ModeWitness):
+	case len(words) == 2 && s.config.mode == ha.ModeBias && slices.Contains(nodeNames, ha.NodeID(words[1])):
+		s.config.bias = ha.NodeID(words[1])
+	case len(words) == 2 && s.config.mode == ha.ModeFence:
+		s.config.fenceDelay, err = time.ParseDuration(words[1])
 	default:
 		err = fmt.Errorf("a mode is none, witness, \"bias NODE\" or \"fence TIME\", the delay of the node that does not go first")
 	}
@@ -203,7 +203,7 @@ func (s *Scenario) mode(words []string) (err error) {
 
 func (s *Scenario) guest(words []string) error {
 	g := guestLine{id: ha.GuestID(words[1]), on: ha.NodeID(words[3]), level: ha.LevelResume, policy: scheduler.Policy{
-		Action: scheduler.Resume, Attempts: 3, Backoff: 5 * time.Second, Failback: scheduler.Never,
+		Action: scheduler.Resume, Attempts: 3, Backoff: 5 * time.Second, Failback: scheduler.FailbackNever,
 	}}
 	if !slices.Contains(nodeNames, g.on) {
 		return fmt.Errorf("%q is no node", g.on)
@@ -219,19 +219,19 @@ func (s *Scenario) guest(words []string) error {
 		case len(rest) == 1:
 			return fmt.Errorf("a guest is not %q", rest[0])
 		}
-		if err := g.say(rest[0], rest[1]); err != nil {
+		if err := g.setOption(rest[0], rest[1]); err != nil {
 			return err
 		}
 		rest = rest[2:]
 	}
-	s.set.guests = append(s.set.guests, g)
+	s.config.guests = append(s.config.guests, g)
 	return nil
 }
 
 // setOption sets one option of a guest.
-func (g *guestLine) say(word, value string) (err error) {
+func (g *guestLine) setOption(option, value string) (err error) {
 	p := &g.policy
-	switch word {
+	switch option {
 	case "level":
 		g.level, err = ha.Level(value), oneOf(value, "none", "restart", "resume")
 	case "priority":
@@ -241,12 +241,12 @@ func (g *guestLine) say(word, value string) (err error) {
 	case "attempts":
 		p.Attempts, err = strconv.Atoi(value)
 	case "action":
-		p.Action, err = scheduler.How(value), oneOf(value, "resume", "restart", "leave")
+		p.Action, err = scheduler.StartMethod(value), oneOf(value, "resume", "restart", "leave")
 	case "failback":
-		p.Failback = scheduler.WhenSynced
+		p.Failback = scheduler.FailbackWhenSynced
 		p.Settle, err = time.ParseDuration(value)
 	default:
-		err = fmt.Errorf("a guest has no %q", word)
+		err = fmt.Errorf("a guest has no %q", option)
 	}
 	return err
 }

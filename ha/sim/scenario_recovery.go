@@ -12,19 +12,19 @@ import (
 
 // plannerDriver connects a scheduler.Planner to the simulated node, for the lifetime of one agent
 // process.
-type starter struct {
-	st      *stage
-	h       *host
-	life    uint64
-	planner *scheduler.Planner
-	told    map[ha.GuestID]glance
-	looking bool // the agent has just started
-	peer    scheduler.Peer
-	health  scheduler.Health
-	taking  map[ha.GuestID]ha.TakeOver // takeovers that are not carried out yet
-	starts  map[ha.GuestID]running     // each guest's last Start, and when the guest began to run
-	leases  map[ha.GuestID]lease       // each guest's latest lease
-	alarms  map[ha.GuestID][]ha.AlarmKind
+type plannerDriver struct {
+	st       *stage
+	h        *host
+	agentGen uint64
+	planner  *scheduler.Planner
+	reported map[ha.GuestID]guestView
+	probing  bool // the agent has just started
+	peer     scheduler.Peer
+	health   scheduler.Health
+	taking   map[ha.GuestID]ha.TakeOver  // takeovers that are not carried out yet
+	starts   map[ha.GuestID]startedGuest // each guest's last Start, and when the guest began to run
+	leases   map[ha.GuestID]lease        // each guest's latest lease
+	alarms   map[ha.GuestID][]ha.AlarmKind
 }
 
 type lease struct {
@@ -32,70 +32,70 @@ type lease struct {
 	deadline ha.Time
 }
 
-type running struct {
+type startedGuest struct {
 	scheduler.Start
 	since int64
 }
 
 const (
-	starterTick = 100 * time.Millisecond
-	startTakes  = 100 * time.Millisecond // duration of a resume or a QEMU launch
-	failTakes   = time.Second            // time until a start is known to have failed
-	restartWait = 2 * time.Second        // delay before a guest that exited is restarted
+	plannerTickInterval = 100 * time.Millisecond
+	startTime           = 100 * time.Millisecond // duration of a resume or a QEMU launch
+	failTime            = time.Second            // time until a start is known to have failed
+	restartDelay        = 2 * time.Second        // delay before a guest that exited is restarted
 )
 
 // driverOf returns the planner driver of the host's current agent, or nil if there is none.
-func (st *stage) starterOf(h *host) *starter {
-	if h.witness() || !h.power || !h.agent {
+func (st *stage) driverOf(h *host) *plannerDriver {
+	if h.isWitness() || !h.power || !h.agent {
 		return nil
 	}
-	s := st.starters[h.index]
-	if s == nil || s.life != h.life {
-		s = &starter{
-			st: st, h: h, life: h.life, planner: scheduler.New(string(h.id), scheduler.DefaultTiming()),
-			told: map[ha.GuestID]glance{}, taking: map[ha.GuestID]ha.TakeOver{}, starts: map[ha.GuestID]running{}, leases: map[ha.GuestID]lease{}, alarms: map[ha.GuestID][]ha.AlarmKind{},
+	s := st.drivers[h.index]
+	if s == nil || s.agentGen != h.agentGen {
+		s = &plannerDriver{
+			st: st, h: h, agentGen: h.agentGen, planner: scheduler.New(string(h.id), scheduler.DefaultTiming()),
+			reported: map[ha.GuestID]guestView{}, taking: map[ha.GuestID]ha.TakeOver{}, starts: map[ha.GuestID]startedGuest{}, leases: map[ha.GuestID]lease{}, alarms: map[ha.GuestID][]ha.AlarmKind{},
 		}
-		st.starters[h.index] = s
-		s.looking = true
-		s.look()
-		s.looking = false
+		st.drivers[h.index] = s
+		s.probing = true
+		s.reportGuests()
+		s.probing = false
 		s.tick()
 	}
 	return s
 }
 
-func (s *starter) alive() bool { return s.h.running() && s.h.life == s.life }
+func (s *plannerDriver) alive() bool { return s.h.running() && s.h.agentGen == s.agentGen }
 
 // tick reports the time, the peer and the alarms to the planner.
-func (s *starter) tick() {
-	if s.h.life != s.life {
+func (s *plannerDriver) tick() {
+	if s.h.agentGen != s.agentGen {
 		return
 	}
 	if s.alive() {
-		s.look()
-		s.around()
+		s.reportGuests()
+		s.reportNodes()
 		s.step(scheduler.Tick{})
 	}
-	s.st.after(starterTick, s.tick)
+	s.st.after(plannerTickInterval, s.tick)
 }
 
-func (s *starter) step(e scheduler.Event) {
+func (s *plannerDriver) step(e scheduler.Event) {
 	for _, a := range s.planner.Step(s.h.local(), e) {
 		s.execute(a)
 	}
 }
 
-func (s *starter) around() {
+func (s *plannerDriver) reportNodes() {
 	st, other := s.st, s.st.other(s.h)
-	core, ok := s.h.step.(*ha.Core)
+	core, ok := s.h.core.(*ha.Core)
 	if !ok {
 		return
 	}
 	status := core.Status()
-	heard := status.PeerHeard != 0 && status.Now-status.PeerHeard <= ha.Time(st.w.timing.Window())
-	peer := scheduler.Peer{Name: string(other.id), Up: heard, Maintenance: st.upkeep[other]}
-	if heard && st.w.linked(s.h, other) {
-		peer.Alarm = st.starterOf(other).alarm("")
+	peerUp := status.PeerLastSeen != 0 && status.Now-status.PeerLastSeen <= ha.Time(st.w.timing.Window())
+	peer := scheduler.Peer{Name: string(other.id), Up: peerUp, Maintenance: st.maintenance[other]}
+	if peerUp && st.w.linked(s.h, other) {
+		peer.Alarm = st.driverOf(other).alarm("")
 		for _, v := range st.w.guests {
 			if other.machine[v.index].alive {
 				peer.Running = append(peer.Running, v.id)
@@ -114,75 +114,75 @@ func (s *starter) around() {
 
 // reportGuests reports changed guests to the planner. It reports the peer's state first, because
 // that distinguishes a failover from a switchover.
-func (s *starter) look() {
-	var news []scheduler.Event
+func (s *plannerDriver) reportGuests() {
+	var events []scheduler.Event
 	for _, v := range s.st.w.guests {
 		r, known := s.h.records[v.id]
-		_, told := s.told[v.id]
+		_, reported := s.reported[v.id]
 		switch {
 		case known:
-			if g := s.glance(v, r); g != s.told[v.id] {
-				s.told[v.id] = g
-				news = append(news, s.facts(v, g))
+			if g := s.viewOf(v, r); g != s.reported[v.id] {
+				s.reported[v.id] = g
+				events = append(events, s.guestEvent(v, g))
 			}
-		case told:
-			delete(s.told, v.id)
-			news = append(news, scheduler.Gone{ID: v.id})
+		case reported:
+			delete(s.reported, v.id)
+			events = append(events, scheduler.GuestRemoved{ID: v.id})
 		}
 	}
-	if len(news) > 0 {
-		s.around()
+	if len(events) > 0 {
+		s.reportNodes()
 	}
-	for _, e := range news {
+	for _, e := range events {
 		s.step(e)
 	}
 }
 
 // guestView holds the changeable state of a guest.
-type glance struct {
+type guestView struct {
 	rec                            ha.Record
-	taking, alive, looking, synced bool
+	taking, alive, probing, synced bool
 	resumable                      bool
 	gaveUp, alarm                  string
 }
 
 // viewOf returns a guest's current state. A guest that was taken over counts as probing until the
 // core has emitted TakeOver, because until then it has neither a lease nor its memory.
-func (s *starter) glance(v *volume, r ha.Record) glance {
+func (s *plannerDriver) viewOf(v *volume, r ha.Record) guestView {
 	taking, ordered := s.taking[v.id]
-	g := glance{rec: r, taking: ordered && taking.Epoch == r.Epoch, alive: s.h.machine[v.index].alive, alarm: s.alarm(v.id)}
+	g := guestView{rec: r, taking: ordered && taking.Epoch == r.Epoch, alive: s.h.machine[v.index].alive, alarm: s.alarm(v.id)}
 	g.rec.Rev = 0
-	g.resumable = g.taking && taking.Level != ha.LevelRestart && v.replica[s.h.index].memory
-	g.looking = r.Owner == s.h.id && (s.looking || !g.taking && s.leases[v.id].epoch != r.Epoch)
-	g.synced = v.live() == s.h && v.engine.attached && r.Level == ha.LevelResume
+	g.resumable = g.taking && taking.Level != ha.LevelRestart && v.replica[s.h.index].hasMemory
+	g.probing = r.Owner == s.h.id && (s.probing || !g.taking && s.leases[v.id].epoch != r.Epoch)
+	g.synced = v.activeHost() == s.h && v.engine.attached && r.Level == ha.LevelResume
 	g.gaveUp = s.st.gaveUp[s.h][v.id]
 	return g
 }
 
 // guestEvent converts a guest's state into the planner's event.
-func (s *starter) facts(v *volume, g glance) scheduler.Guest {
-	line := s.st.set.guests[v.index]
+func (s *plannerDriver) guestEvent(v *volume, g guestView) scheduler.Guest {
+	line := s.st.config.guests[v.index]
 	return scheduler.Guest{
 		ID: v.id, Name: string(v.id), Policy: line.policy, Home: string(line.on), Run: g.rec.Run && !g.rec.Gone,
 		Mine: g.rec.Owner == s.h.id && !g.rec.Gone, Epoch: g.rec.Epoch, Covered: g.rec.Level != ha.LevelNone,
-		Taking: g.taking, Resumable: g.resumable, Running: g.alive, Looking: g.looking, GaveUp: g.gaveUp,
+		Taking: g.taking, Resumable: g.resumable, Running: g.alive, Looking: g.probing, GaveUp: g.gaveUp,
 		Synced: g.synced, Alarm: g.alarm,
 	}
 }
 
-func (s *starter) execute(a scheduler.Action) {
+func (s *plannerDriver) execute(a scheduler.Action) {
 	st := s.st
 	switch a := a.(type) {
 	case scheduler.Start:
-		st.after(startTakes, func() { s.start(a) })
-	case scheduler.Remember:
+		st.after(startTime, func() { s.start(a) })
+	case scheduler.PersistGaveUp:
 		if st.gaveUp[s.h] == nil {
 			st.gaveUp[s.h] = map[ha.GuestID]string{}
 		}
 		st.gaveUp[s.h][a.ID] = a.GaveUp
-	case scheduler.GoHome:
-		st.handOver("", st.w.volume(a.ID), false, 0, func(r ha.Reply) {
-			done := scheduler.WentHome{ID: a.ID}
+	case scheduler.StartFailback:
+		st.switchOver("", st.w.volume(a.ID), false, 0, func(r ha.Reply) {
+			done := scheduler.FailbackDone{ID: a.ID}
 			if r.Code != ha.OK {
 				done.Err = r.Text
 			}
@@ -192,26 +192,26 @@ func (s *starter) execute(a scheduler.Action) {
 		})
 	case scheduler.Alarm:
 		name := string(a.Kind) + " " + string(a.ID)
-		st.standing[s.h] = strings.ReplaceAll(st.standing[s.h], name+"\n", "")
+		st.plannerAlarms[s.h] = strings.ReplaceAll(st.plannerAlarms[s.h], name+"\n", "")
 		if a.On {
-			st.standing[s.h] += name + "\n"
+			st.plannerAlarms[s.h] += name + "\n"
 		}
-		st.say(string(s.h.id), "%s", alarmText(ha.Alarm{Kind: ha.AlarmKind(a.Kind), Guest: a.ID, On: a.On, Text: a.Text}))
+		st.logf(string(s.h.id), "%s", alarmText(ha.Alarm{Kind: ha.AlarmKind(a.Kind), Guest: a.ID, On: a.On, Text: a.Text}))
 	case scheduler.Note:
-		st.said[ha.Verdict(a.Word)]++
-		st.say(string(s.h.id), "%s: %s: %s", a.ID, a.Word, a.Text)
+		st.verdictCounts[ha.Verdict(a.Word)]++
+		st.logf(string(s.h.id), "%s: %s: %s", a.ID, a.Word, a.Text)
 	}
 }
 
 // alarm returns the first alarm of a guest on this node, or of the node itself if id is empty.
-func (s *starter) alarm(id ha.GuestID) string {
+func (s *plannerDriver) alarm(id ha.GuestID) string {
 	if s == nil || len(s.alarms[id]) == 0 {
 		return ""
 	}
 	return string(s.alarms[id][0])
 }
 
-func (s *starter) alarmed(a ha.Alarm) {
+func (s *plannerDriver) onAlarm(a ha.Alarm) {
 	list := slices.DeleteFunc(s.alarms[a.Guest], func(k ha.AlarmKind) bool { return k == a.Kind })
 	if a.On {
 		list = append(list, a.Kind)

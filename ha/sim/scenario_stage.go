@@ -11,29 +11,29 @@ import (
 // stage runs one scenario. It holds the simulated world, the agents' logic around their cores, and
 // the decision log. Log times count from the start of the scenario.
 type stage struct {
-	w       *world
-	set     settings
-	resync  time.Duration // how long a resync takes
-	begin   int64
-	log     strings.Builder
-	engines []replication // indexed by guest
-	seen    []sighting    // indexed by guest
-	woken   map[ha.Time]bool
-	asked   map[uint64]request
-	lastAsk uint64
-	giving  map[*volume]bool // guests paused for their final checkpoint
+	w             *world
+	config        settings
+	resync        time.Duration // how long a resync takes
+	begin         int64
+	log           strings.Builder
+	engines       []replication // indexed by guest
+	observed      []observation // indexed by guest
+	woken         map[ha.Time]bool
+	requests      map[uint64]request
+	lastRequestID uint64
+	switchingOver map[*volume]bool // guests paused for their final checkpoint
 
-	starters   [nodes]*starter
-	gaveUp     map[*host]map[ha.GuestID]string
-	standing   map[*host]string      // the planner's alarms, one per line
-	broken     map[ha.GuestID]string // why the guest's starts fail
-	brokenOn   map[ha.GuestID]ha.NodeID
-	resumeOnly map[ha.GuestID]bool
-	said       map[ha.Verdict]int                         // how often each verdict was logged
-	severed    [nodes + witnesses][nodes + witnesses]bool // links that were cut individually
-	switched   bool                                       // the network switch is off
-	device     map[ha.NodeID]string                       // why a host cannot be fenced; "" if it can
-	upkeep     map[*host]bool                             // nodes in maintenance
+	drivers       [nodes]*plannerDriver
+	gaveUp        map[*host]map[ha.GuestID]string
+	plannerAlarms map[*host]string      // the planner's alarms, one per line
+	startErrs     map[ha.GuestID]string // why the guest's starts fail
+	brokenOn      map[ha.GuestID]ha.NodeID
+	resumeOnly    map[ha.GuestID]bool
+	verdictCounts map[ha.Verdict]int                         // how often each verdict was logged
+	severed       [nodes + witnesses][nodes + witnesses]bool // links that were cut individually
+	switchOff     bool                                       // the network switch is off
+	fenceErrs     map[ha.NodeID]string                       // why a host cannot be fenced; "" if it can
+	maintenance   map[*host]bool                             // nodes in maintenance
 }
 
 // request is a user's command that is waiting for the core's reply. The reply is logged if text is
@@ -45,54 +45,54 @@ type request struct {
 
 // setupTime is the unlogged period before a scenario starts. It is long enough for the guests'
 // starts to count as stable.
-const settingUp = 15 * time.Second
+const setupTime = 15 * time.Second
 
 func newStage(s *Scenario) (*stage, error) {
-	w := newWorld(Options{Guests: len(s.set.guests), Quiet: true, Mode: s.set.mode, Timing: ha.DefaultTiming()})
+	w := newWorld(Options{Guests: len(s.config.guests), Quiet: true, Mode: s.config.mode, Timing: ha.DefaultTiming()})
 	st := &stage{
-		w: w, set: s.set, resync: time.Second, woken: map[ha.Time]bool{}, gaveUp: map[*host]map[ha.GuestID]string{}, standing: map[*host]string{},
-		broken: map[ha.GuestID]string{}, brokenOn: map[ha.GuestID]ha.NodeID{}, resumeOnly: map[ha.GuestID]bool{}, said: map[ha.Verdict]int{}, asked: map[uint64]request{},
-		upkeep: map[*host]bool{}, giving: map[*volume]bool{}, device: map[ha.NodeID]string{},
-		engines: make([]replication, len(w.guests)), seen: make([]sighting, len(w.guests)),
+		w: w, config: s.config, resync: time.Second, woken: map[ha.Time]bool{}, gaveUp: map[*host]map[ha.GuestID]string{}, plannerAlarms: map[*host]string{},
+		startErrs: map[ha.GuestID]string{}, brokenOn: map[ha.GuestID]ha.NodeID{}, resumeOnly: map[ha.GuestID]bool{}, verdictCounts: map[ha.Verdict]int{}, requests: map[uint64]request{},
+		maintenance: map[*host]bool{}, switchingOver: map[*volume]bool{}, fenceErrs: map[ha.NodeID]string{},
+		engines: make([]replication, len(w.guests)), observed: make([]observation, len(w.guests)),
 	}
-	w.scripted = &script{seen: st.heard, take: st.takeOver, shoot: st.fence}
-	w.noise()
+	w.scripted = &scenarioHooks{onAction: st.onAction, takeOver: st.takeOver, fence: st.fence}
+	w.initNetwork()
 	for i, h := range w.hosts {
-		h.cluster.Mode, h.cluster.Bias, h.cluster.FenceDelay = s.set.mode, s.set.bias, s.set.delay
-		h.offset, h.ppm = int64(1000*time.Hour)*int64(i+1), s.set.ppm[h.id]
+		h.cluster.Mode, h.cluster.Bias, h.cluster.FenceDelay = s.config.mode, s.config.bias, s.config.fenceDelay
+		h.offset, h.ppm = int64(1000*time.Hour)*int64(i+1), s.config.ppm[h.id]
 		w.after(int64(i)*int64(31*time.Millisecond), h.startAgent)
 	}
-	for i, g := range s.set.guests {
+	for i, g := range s.config.guests {
 		v := w.guests[i]
-		v.id, v.level, v.kind, v.busy = g.id, g.level, g.level, 1
-		v.want, v.exists = false, true // the planner decides when the guest starts
+		v.id, v.level, v.protectedLevel, v.writeRate = g.id, g.level, g.level, 1
+		v.wantRunning, v.exists = false, true // the planner decides when the guest starts
 		if g.idle {
-			v.busy = 0
+			v.writeRate = 0
 		}
 		if !g.later {
-			st.after(time.Second, func() { st.host(g.on).deliver(own(g, 0)) })
+			st.after(time.Second, func() { st.host(g.on).deliver(addGuestEvent(g, 0)) })
 		}
 		st.serve(v)
 	}
-	st.until(settingUp)
-	st.begin, st.resync = w.now, s.set.resync
+	st.until(setupTime)
+	st.begin, st.resync = w.now, s.config.resync
 	st.log.Reset()
-	for i := range st.seen {
-		st.seen[i].away = 0
+	for i := range st.observed {
+		st.observed[i].maxDowntime = 0
 	}
-	return st, st.setUp()
+	return st, st.checkSetup()
 }
 
-func own(g guestLine, id uint64) ha.Own {
-	return ha.Own{ID: id, Record: ha.Record{Guest: g.id, Run: true, Level: g.level}}
+func addGuestEvent(g guestLine, id uint64) ha.AddGuest {
+	return ha.AddGuest{ID: id, Record: ha.Record{Guest: g.id, Run: true, Level: g.level}}
 }
 
 // checkSetup fails unless the guests are running and in sync at the start of the scenario.
-func (st *stage) setUp() error {
+func (st *stage) checkSetup() error {
 	if st.w.fail != nil {
 		return st.w.fail
 	}
-	for i, g := range st.set.guests {
+	for i, g := range st.config.guests {
 		v := st.w.guests[i]
 		if g.later {
 			continue
@@ -157,81 +157,81 @@ func (st *stage) newest(id ha.GuestID) (ha.Record, bool) {
 // replication is the engine state that scenarios add to the volume model: the engine waits a second
 // for an unreachable peer, and a resync takes time.
 type replication struct {
-	silent   int64 // when the peer last accepted writes
-	syncing  int64 // when the resync finishes; 0 if none is running
-	peerLife uint64
-	due      int64 // when the next checkpoint is due
+	lastAccepted  int64 // when the peer last accepted writes
+	resyncDoneAt  int64 // when the resync finishes; 0 if none is running
+	peerAgentGen  uint64
+	checkpointDue int64 // when the next checkpoint is due
 }
 
 const (
-	checkpointEvery = time.Second
-	writeEvery      = 50 * time.Millisecond
-	patience        = time.Second // how long a write waits for an unreachable peer
+	checkpointInterval = time.Second
+	writeInterval      = 50 * time.Millisecond
+	writeTimeout       = time.Second // how long a write waits for an unreachable peer
 )
 
 // serve runs the guest's writes and the replication engine until the scenario ends.
 func (st *stage) serve(v *volume) {
-	v.follow()
+	v.noteReplication()
 	st.step(v)
-	st.after(writeEvery, func() { st.serve(v) })
+	st.after(writeInterval, func() { st.serve(v) })
 }
 
 func (st *stage) step(v *volume) {
 	e, r := &v.engine, &st.engines[v.index]
-	h := v.live()
+	h := v.activeHost()
 	if h == nil || !st.executes(h, v) {
-		st.interrupted(v)
+		st.abortResync(v)
 		return
 	}
 	peer := st.other(h)
-	linked := h.records[v.id].Level != ha.LevelNone && peer.full == 0 && st.w.linked(h, peer) && v.follows(peer, e.epoch)
-	if linked && r.peerLife == peer.life {
-		r.silent = st.w.now
+	linked := h.records[v.id].Level != ha.LevelNone && peer.full == 0 && st.w.linked(h, peer) && v.acceptsReplication(peer, e.epoch)
+	if linked && r.peerAgentGen == peer.agentGen {
+		r.lastAccepted = st.w.now
 	}
 	switch {
-	case e.attached && (!linked || r.peerLife != peer.life):
+	case e.attached && (!linked || r.peerAgentGen != peer.agentGen):
 		// The stream broke. The replica stays in sync for as long as nothing is written.
-		if v.busy > 0 && (linked || st.w.now-r.silent >= int64(patience)) {
+		if v.writeRate > 0 && (linked || st.w.now-r.lastAccepted >= int64(writeTimeout)) {
 			e.attached = false
 			v.outdate(h)
 		}
 	case e.attached, e.detached:
-		if v.busy > 0 {
+		if v.writeRate > 0 {
 			v.write()
 		}
-		if e.attached && st.w.now >= r.due {
-			r.due = st.w.now + int64(checkpointEvery)
-			v.protect()
+		if e.attached && st.w.now >= r.checkpointDue {
+			r.checkpointDue = st.w.now + int64(checkpointInterval)
+			v.sendCheckpoint()
 		}
-	case !e.asked:
+	case !e.detachRequested:
 		v.outdate(h)
 	}
 	if e.attached || !linked {
-		st.interrupted(v)
+		st.abortResync(v)
 		return
 	}
 	switch {
-	case r.syncing == 0:
-		r.syncing = st.w.now + int64(st.resync)
-		st.tell(h, v, "the replica on %s is being completed", peer.id)
-	case st.w.now >= r.syncing && (e.detached || !e.asked):
-		r.syncing, r.peerLife, r.silent = 0, peer.life, st.w.now
+	case r.resyncDoneAt == 0:
+		r.resyncDoneAt = st.w.now + int64(st.resync)
+		st.logGuest(h, v, "the replica on %s is being completed", peer.id)
+	case st.w.now >= r.resyncDoneAt && (e.detached || !e.detachRequested):
+		r.resyncDoneAt, r.peerAgentGen, r.lastAccepted = 0, peer.agentGen, st.w.now
 		v.resync()
 	}
 }
 
 // abortResync aborts a resync that cannot continue.
-func (st *stage) interrupted(v *volume) {
-	if r := &st.engines[v.index]; r.syncing != 0 {
-		r.syncing = 0
+func (st *stage) abortResync(v *volume) {
+	if r := &st.engines[v.index]; r.resyncDoneAt != 0 {
+		r.resyncDoneAt = 0
 		if h := v.engine.host; h != nil {
-			st.tell(h, v, "the completion of the replica was interrupted")
+			st.logGuest(h, v, "the completion of the replica was interrupted")
 		}
 	}
 }
 
 // outdate asks the core for permission to acknowledge writes that the standby lacks.
 func (v *volume) outdate(h *host) {
-	v.engine.asked = true
+	v.engine.detachRequested = true
 	h.deliver(ha.ReplicaState{Guest: v.id, Epoch: v.engine.epoch})
 }

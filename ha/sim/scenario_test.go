@@ -12,7 +12,7 @@ import (
 )
 
 // scenarioDirs returns the scenario directories, sorted by name.
-func folders(t *testing.T) []string {
+func scenarioDirs(t *testing.T) []string {
 	t.Helper()
 	found, err := filepath.Glob("testdata/*/script")
 	if err != nil {
@@ -33,7 +33,7 @@ func TestScenario(t *testing.T) {
 	if underRace {
 		step = 8
 	}
-	for i, dir := range folders(t) {
+	for i, dir := range scenarioDirs(t) {
 		if i%step != 0 {
 			continue
 		}
@@ -53,16 +53,16 @@ func TestScenario(t *testing.T) {
 				return
 			}
 			if log != s.Log {
-				t.Errorf("the decisions differ from %s/log at line %d; read them, then write them anew with -update", dir, differs(log, s.Log))
+				t.Errorf("the decisions differ from %s/log at line %d; read them, then write them anew with -update", dir, firstDifferingLine(log, s.Log))
 			}
 			if again, _ := s.Play(); again != log {
-				t.Errorf("two plays of one script differ at line %d", differs(log, again))
+				t.Errorf("two plays of one script differ at line %d", firstDifferingLine(log, again))
 			}
 		})
 	}
 }
 
-func differs(a, b string) int {
+func firstDifferingLine(a, b string) int {
 	left, right := strings.Split(a, "\n"), strings.Split(b, "\n")
 	for i := range left {
 		if i == len(right) || left[i] != right[i] {
@@ -97,7 +97,7 @@ func TestScenarioFolders(t *testing.T) {
 			t.Errorf("testdata/%s has no log: play it with -update and read what it says", e.Name())
 		}
 		all++
-		if s.TwoNode() {
+		if s.InvolvesBothNodes() {
 			two++
 		}
 	}
@@ -115,11 +115,11 @@ func TestScenarioVerbsAreDescribed(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, v := range verbs() {
-		if !strings.Contains(string(data), "`"+v.words+"`") {
-			t.Errorf("testdata/README.md does not describe `%s`: %s", v.words, v.about)
+		if !strings.Contains(string(data), "`"+v.pattern+"`") {
+			t.Errorf("testdata/README.md does not describe `%s`: %s", v.pattern, v.help)
 		}
 		if (v.do == nil) == (v.check == nil) {
-			t.Errorf("%q must either do or check something", v.words)
+			t.Errorf("%q must either do or check something", v.pattern)
 		}
 	}
 }
@@ -155,17 +155,17 @@ func TestScenarioErrors(t *testing.T) {
 // TestScenarioExpectationsFail checks that every expectation can fail. Each line is false either in
 // a healthy cluster or after a fault.
 func TestScenarioExpectationsFail(t *testing.T) {
-	const calm = "guest g0 on node-a\n5s "
-	const trouble = "mode none\nguest g0 on node-a\n1s link node-a node-b cut\n5s node-a power off\n" +
+	const healthy = "guest g0 on node-a\n5s "
+	const faulty = "mode none\nguest g0 on node-a\n1s link node-a node-b cut\n5s node-a power off\n" +
 		"9s user promote g0 on node-b confirm-peer-off accept-outdated\n12s "
 	tested := []string{}
 	for _, test := range []struct{ before, line string }{
-		{calm, "expect g0 runs on node-b"}, {calm, "expect g0 runs nowhere"}, {calm, "expect g0 frozen on node-a"},
-		{calm + "node-a power off\n6s ", "expect g0 runs somewhere"},
-		{calm, "expect owner of g0 is node-b"}, {calm, "expect epoch of g0 is 2"}, {calm, "expect g0 outdated"},
-		{calm, "expect g0 removed"}, {calm, "expect g0 lost writes"}, {calm, "expect alarm peer-lost on node-a"},
-		{trouble, "expect g0 in sync"}, {trouble, "expect g0 lost nothing"}, {trouble, "expect g0 never away"},
-		{trouble, "expect g0 away at most 1s"}, {trouble, "expect no alarm"}, {trouble, "expect no alarm on node-b"},
+		{healthy, "expect g0 runs on node-b"}, {healthy, "expect g0 runs nowhere"}, {healthy, "expect g0 frozen on node-a"},
+		{healthy + "node-a power off\n6s ", "expect g0 runs somewhere"},
+		{healthy, "expect owner of g0 is node-b"}, {healthy, "expect epoch of g0 is 2"}, {healthy, "expect g0 outdated"},
+		{healthy, "expect g0 removed"}, {healthy, "expect g0 lost writes"}, {healthy, "expect alarm peer-lost on node-a"},
+		{faulty, "expect g0 in sync"}, {faulty, "expect g0 lost nothing"}, {faulty, "expect g0 never away"},
+		{faulty, "expect g0 away at most 1s"}, {faulty, "expect no alarm"}, {faulty, "expect no alarm on node-b"},
 	} {
 		s := &Scenario{}
 		if err := s.parse(test.before + test.line); err != nil {
@@ -174,11 +174,11 @@ func TestScenarioExpectationsFail(t *testing.T) {
 		if _, err := s.Play(); err == nil || !strings.Contains(err.Error(), test.line+": but ") {
 			t.Errorf("%s: got %v", test.line, err)
 		}
-		tested = append(tested, s.events[len(s.events)-1].verb.words)
+		tested = append(tested, s.events[len(s.events)-1].verb.pattern)
 	}
 	for _, v := range expectations {
-		if !slices.Contains(tested, v.words) {
-			t.Errorf("nothing shows that %q can fail", v.words)
+		if !slices.Contains(tested, v.pattern) {
+			t.Errorf("nothing shows that %q can fail", v.pattern)
 		}
 	}
 }

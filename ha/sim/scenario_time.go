@@ -25,22 +25,22 @@ const (
 )
 
 // verdictTimeout limits the wait for a verdict.
-const latest = 10 * time.Minute
+const verdictTimeout = 10 * time.Minute
 
 // parseMoment splits the time off a line. "3s" counts from the start of the scenario and "+1s" from
 // the previous line. "claiming" and "claiming+1ms" count from the next Note with that verdict. An
 // expectation without a time applies at the time of the previous line.
-func when(words []string) (m moment, rest []string, timed bool, err error) {
+func parseMoment(words []string) (m moment, rest []string, timed bool, err error) {
 	word := words[0]
-	verdict, after, sum := strings.Cut(word, "+")
+	verdict, after, hasOffset := strings.Cut(word, "+")
 	switch d, perr := time.ParseDuration(strings.TrimPrefix(word, "+")); {
 	case perr == nil && strings.HasPrefix(word, "+"):
 		m = moment{at: d, from: fromLast}
 	case perr == nil && d >= 0:
 		m = moment{at: d, from: fromBeginning}
-	case waitable(ha.Verdict(verdict)):
+	case isWaitable(ha.Verdict(verdict)):
 		m = moment{from: fromVerdict, verdict: ha.Verdict(verdict)}
-		if sum {
+		if hasOffset {
 			m.at, err = time.ParseDuration(after)
 		}
 	default:
@@ -53,17 +53,17 @@ func when(words []string) (m moment, rest []string, timed bool, err error) {
 }
 
 // isWaitable reports whether a script can wait for the verdict.
-func waitable(v ha.Verdict) bool {
+func isWaitable(v ha.Verdict) bool {
 	switch v {
-	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.HandedOut, ha.Fencing, ha.Yielded, ha.Promoted,
-		ha.Verdict(scheduler.HomeGoes):
+	case ha.Asking, ha.Claiming, ha.Granted, ha.TookOver, ha.SwitchedOver, ha.Fencing, ha.Yielded, ha.Promoted,
+		ha.Verdict(scheduler.KindFailbackStarts):
 		return true
 	}
 	return false
 }
 
 // runUntil runs the simulation up to a line's moment.
-func (st *stage) reach(m moment) error {
+func (st *stage) runUntil(m moment) error {
 	now := time.Duration(st.w.now - st.begin)
 	switch m.from {
 	case fromLast:
@@ -74,8 +74,8 @@ func (st *stage) reach(m moment) error {
 		}
 		st.until(m.at)
 	case fromVerdict:
-		said := st.said[m.verdict]
-		for end := now + latest; st.said[m.verdict] == said; {
+		count := st.verdictCounts[m.verdict]
+		for end := now + verdictTimeout; st.verdictCounts[m.verdict] == count; {
 			if st.w.fail != nil || len(st.w.queue) == 0 || time.Duration(st.w.now-st.begin) > end {
 				return fmt.Errorf("nobody said %q", m.verdict)
 			}

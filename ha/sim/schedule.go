@@ -8,73 +8,73 @@ import (
 )
 
 // faultWeights is the relative frequency with which each kind of fault is drawn.
-var mix = []struct {
+var faultWeights = []struct {
 	kind Kind
 	n    int
 }{
 	{CutLink, 10}, {CutOneWay, 8}, {Isolate, 8}, {CrashAgent, 10}, {PowerOff, 8}, {PauseAgent, 10},
-	{Suspend, 4}, {LaggyLink, 5}, {NoisyLink, 4}, {CopyLink, 2}, {FailStore, 4}, {FullStore, 3}, {SlowStore, 3},
+	{Suspend, 4}, {LaggyLink, 5}, {NoisyLink, 4}, {DuplicateLink, 2}, {FailStore, 4}, {FullStore, 3}, {SlowStore, 3},
 	{StaleClock, 3}, {ClockRate, 3}, {StopGuard, 4}, {KillQEMU, 3}, {StopGuest, 2}, {Unprotect, 3},
-	{HandOver, 5}, {Replace, 2}, {Tempt, 3}, {FailFence, 4}, {LieStore, 5}, {ClockJump, 5},
+	{Switchover, 5}, {Replace, 2}, {UnsafePromote, 3}, {FailFence, 4}, {LossyStore, 5}, {ClockJump, 5},
 }
 
 // minFaults is the minimum number of faults in a run, unless Options sets a length or a script.
-const fewest = 20
+const minFaults = 20
 
 // isLongEnough reports whether a schedule is complete.
-func (w *world) enough(list []Fault, at time.Duration) bool {
+func (w *world) isLongEnough(list []Fault, at time.Duration) bool {
 	if w.opt.Length > 0 {
 		return at >= w.opt.Length
 	}
-	return len(list) >= fewest
+	return len(list) >= minFaults
 }
 
 // schedule returns random faults that overlap on the protocol's time scale.
-func (w *world) schedule(rebind bool) []Fault {
+func (w *world) schedule(changeModes bool) []Fault {
 	var list []Fault
 	at := 2 * time.Second
 	steps := []time.Duration{0, 0, 0, 50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, w.timing.Lease,
 		w.timing.Lease + w.timing.Stop, w.timing.Window(), w.timing.Window() + w.timing.Heartbeat}
-	for !w.enough(list, at) {
-		if w.opt.Duels || w.chance(0.06) {
-			list = append(list, w.duel(at)...)
+	for !w.isLongEnough(list, at) {
+		if w.opt.Races || w.chance(0.06) {
+			list = append(list, w.drawRace(at)...)
 			at += w.timing.Window()
 			continue
 		}
-		list = append(list, w.draw(at, rebind))
+		list = append(list, w.draw(at, changeModes))
 		at += steps[w.rng.IntN(len(steps))] + time.Duration(w.between(0, 300*time.Millisecond))
 	}
 	return list
 }
 
 // isEnabled reports whether a kind of fault may occur in this run.
-func (w *world) drawn(k Kind) bool {
+func (w *world) isEnabled(k Kind) bool {
 	switch {
 	case w.opt.Mix != nil:
 		return slices.Contains(w.opt.Mix, k)
-	case k == LieStore:
-		return w.opt.Broken.LyingStore
+	case k == LossyStore:
+		return w.opt.Broken.LossyStore
 	case k == ClockJump:
-		return w.opt.Broken.WildClock
+		return w.opt.Broken.JumpingClock
 	case k == FailFence:
 		return w.opt.Mode == ha.ModeFence
 	case k == Unprotect:
-		return !w.careless
+		return !w.falseConfirm
 	}
 	return true
 }
 
-func (w *world) draw(at time.Duration, rebind bool) Fault {
+func (w *world) draw(at time.Duration, changeModes bool) Fault {
 	total := 0
-	for _, m := range mix {
-		if w.drawn(m.kind) {
+	for _, m := range faultWeights {
+		if w.isEnabled(m.kind) {
 			total += m.n
 		}
 	}
 	f := Fault{At: at}
 	n := w.rng.IntN(total)
-	for _, m := range mix {
-		if !w.drawn(m.kind) {
+	for _, m := range faultWeights {
+		if !w.isEnabled(m.kind) {
 			continue
 		}
 		if n < m.n {
@@ -83,18 +83,18 @@ func (w *world) draw(at time.Duration, rebind bool) Fault {
 		}
 		n -= m.n
 	}
-	if rebind && w.chance(0.25) {
+	if changeModes && w.chance(0.25) {
 		f.Kind = []Kind{DropWitness, AddWitness, DropWitness, AddWitness, LoseWitness, SetFence, SetBias}[w.rng.IntN(7)]
 	}
 	voters := nodes + 1
-	if rebind {
+	if changeModes {
 		voters = nodes + witnesses
 	}
 	f.Where = w.rng.IntN(voters)
 	f.Other = (f.Where + 1 + w.rng.IntN(voters-1)) % voters
 	f.For = time.Duration(w.between(20*time.Millisecond, 5*time.Second))
 	switch f.Kind {
-	case LaggyLink, CopyLink:
+	case LaggyLink, DuplicateLink:
 		f.For = time.Duration(w.between(500*time.Millisecond, 6*time.Second))
 	case DropWitness, AddWitness, LoseWitness, SetFence, SetBias:
 		f.Where, f.Other = w.rng.IntN(nodes), nodes+w.rng.IntN(witnesses)
@@ -102,7 +102,7 @@ func (w *world) draw(at time.Duration, rebind bool) Fault {
 		f.Where = w.rng.IntN(nodes)
 	case StopGuard, KillQEMU:
 		f.Where, f.Other = w.rng.IntN(nodes), w.rng.IntN(len(w.guests))
-	case StopGuest, Unprotect, HandOver, Replace, Tempt:
+	case StopGuest, Unprotect, Switchover, Replace, UnsafePromote:
 		f.Other = w.rng.IntN(len(w.guests))
 	}
 	return f
@@ -110,7 +110,7 @@ func (w *world) draw(at time.Duration, rebind bool) Fault {
 
 // addPromotion adds a correct manual promotion to a schedule: one node is powered off and stays off
 // until the faults end, and an operator promotes its guests on the other node.
-func (w *world) promotion(faults []Fault) []Fault {
+func (w *world) addPromotion(faults []Fault) []Fault {
 	last := faults[len(faults)-1].At
 	return append(faults, Fault{
 		At: last/3 + time.Duration(w.between(0, 2*last/3)), Kind: PromoteOff, Where: w.rng.IntN(nodes),

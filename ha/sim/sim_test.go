@@ -31,20 +31,20 @@ func TestSchedules(t *testing.T) {
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(1600)) // worlds are small and short-lived
 	begin := time.Now()
-	total, bad := Sweep(*seed, uint64(count), runtime.GOMAXPROCS(0), BySeed)
-	for _, f := range bad {
+	total, failures := Sweep(*seed, uint64(count), runtime.GOMAXPROCS(0), OptionsForSeed)
+	for _, f := range failures {
 		t.Error(f.Err)
 	}
-	t.Logf("seeds %d..%d in %v: %s", *seed, *seed+uint64(total.Runs)-1, time.Since(begin).Round(time.Millisecond), total.Report(len(bad)))
-	if total.FewestFaults < fewest && len(bad) == 0 {
-		t.Errorf("a schedule had %d faults, want at least %d", total.FewestFaults, fewest)
+	t.Logf("seeds %d..%d in %v: %s", *seed, *seed+uint64(total.Runs)-1, time.Since(begin).Round(time.Millisecond), total.Report(len(failures)))
+	if total.FewestFaults < minFaults && len(failures) == 0 {
+		t.Errorf("a schedule had %d faults, want at least %d", total.FewestFaults, minFaults)
 	}
-	if count >= 2000 && len(bad) == 0 {
-		exercised(t, total)
+	if count >= 2000 && len(failures) == 0 {
+		checkCoverage(t, total)
 	}
-	if len(bad) > 0 {
-		t.Logf("replay with: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d", bad[0].Seed)
-		replay(t, bad[0].Seed)
+	if len(failures) > 0 {
+		t.Logf("replay with: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d", failures[0].Seed)
+		replay(t, failures[0].Seed)
 	} else if count == 1 {
 		replay(t, *seed)
 	}
@@ -64,12 +64,12 @@ func TestSeedsThatFailedOnce(t *testing.T) {
 }
 
 // checkCoverage requires that the schedules exercised every critical part of the protocol.
-func exercised(t *testing.T, s Stats) {
+func checkCoverage(t *testing.T, s Stats) {
 	if n := s.Kinds[SetLease]; n < 10 {
 		t.Errorf("the lease's length changed only %d times", n)
 	}
-	for _, m := range mix {
-		if n := s.Kinds[m.kind]; n < 10 && m.kind != LieStore && m.kind != ClockJump {
+	for _, m := range faultWeights {
+		if n := s.Kinds[m.kind]; n < 10 && m.kind != LossyStore && m.kind != ClockJump {
 			t.Errorf("only %d faults of the kind %s", n, m.kind)
 		}
 	}
@@ -102,8 +102,8 @@ func TestReplay(t *testing.T) {
 // TestFailoverTime checks the time from a power cut to the TakeOver action, with production timing.
 // The rest of the three-second failover budget is for the restore. make sim runs all seeds, and the
 // race detector only some.
-func TestTakeoverTime(t *testing.T) {
-	const bound = 2750 * time.Millisecond
+func TestFailoverTime(t *testing.T) {
+	const limit = 2750 * time.Millisecond
 	seeds := uint64(200)
 	if underRace {
 		seeds = 20
@@ -118,15 +118,15 @@ func TestTakeoverTime(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if stats.LongestOutage > bound {
-			t.Errorf("seed %d: the guest was away for %v, want at most %v", s, stats.LongestOutage, bound)
+		if stats.LongestOutage > limit {
+			t.Errorf("seed %d: the guest was away for %v, want at most %v", s, stats.LongestOutage, limit)
 		}
 	}
 }
 
 func replay(t *testing.T, seed uint64) {
 	var log bytes.Buffer
-	opt := BySeed(seed)
+	opt := OptionsForSeed(seed)
 	opt.Log = &log
 	_, err := Run(opt)
 	file, ferr := os.CreateTemp("", "ha-sim-*.log")

@@ -11,34 +11,34 @@ import (
 // execute executes a list of actions. A slow store interrupts the list, and a crash may then drop
 // the rest.
 func (h *host) execute(list []ha.Action) {
-	life := h.life
-	talked := false
+	agentGen := h.agentGen
+	sawNonDurable := false
 	for i, a := range list {
-		if h.life != life || h.w.fail != nil {
+		if h.agentGen != agentGen || h.w.fail != nil {
 			return
 		}
-		if !durable(a) {
-			talked = true
+		if !isDurable(a) {
+			sawNonDurable = true
 			h.act(a)
 			continue
 		}
-		if talked {
+		if sawNonDurable {
 			h.w.violate("%s: %s comes after an action that is not durable", h.id, describe(a))
 		}
-		if h.fails(a) {
+		if h.persistFails(a) {
 			h.handle(ha.PersistFailed{Err: "simulated"})
 			return
 		}
 		if h.w.scripted != nil {
-			h.w.scripted.seen(h, a)
+			h.w.scripted.onAction(h, a)
 		}
 		h.store(a)
 		if h.w.chance(h.slow) {
 			h.busy = true
 			rest := list[i+1:]
 			h.w.after(h.w.between(0, 3*time.Second), func() {
-				if h.life == life {
-					h.resume(rest, life)
+				if h.agentGen == agentGen {
+					h.resume(rest, agentGen)
 				}
 			})
 			return
@@ -48,14 +48,14 @@ func (h *host) execute(list []ha.Action) {
 
 // persistFails reports whether a durable action fails. A full store writes nothing, but a faulty
 // store may have applied the write anyway.
-func (h *host) fails(a ha.Action) bool {
+func (h *host) persistFails(a ha.Action) bool {
 	w := h.w
-	if h.full <= 0 && (h.broken <= 0 || !w.chance(0.7)) {
+	if h.full <= 0 && (h.storeFaults <= 0 || !w.chance(0.7)) {
 		return false
 	}
 	w.stats.PersistFailures++
 	for _, v := range w.guests {
-		v.storeTrouble = true
+		v.storeFailed = true
 	}
 	if h.full <= 0 && w.chance(0.5) {
 		h.store(a)
@@ -63,11 +63,11 @@ func (h *host) fails(a ha.Action) bool {
 	return true
 }
 
-func (h *host) resume(rest []ha.Action, life uint64) {
+func (h *host) resume(rest []ha.Action, agentGen uint64) {
 	if h.paused > 0 || h.suspended > 0 {
 		h.w.after(int64(10*time.Millisecond), func() {
-			if h.life == life {
-				h.resume(rest, life)
+			if h.agentGen == agentGen {
+				h.resume(rest, agentGen)
 			}
 		})
 		return
@@ -77,7 +77,7 @@ func (h *host) resume(rest []ha.Action, life uint64) {
 	h.drain()
 }
 
-func durable(a ha.Action) bool {
+func isDurable(a ha.Action) bool {
 	switch a.(type) {
 	case ha.Persist, ha.PersistCluster, ha.Erase:
 		return true
@@ -88,8 +88,8 @@ func durable(a ha.Action) bool {
 func (h *host) store(a ha.Action) {
 	switch a := a.(type) {
 	case ha.Persist:
-		if old, ok := h.records[a.Record.Guest]; ok && old.Epoch > a.Record.Epoch && h.broken == 0 && !old.Gone {
-			if v := h.w.volume(a.Record.Guest); v != nil && !v.storeTrouble {
+		if old, ok := h.records[a.Record.Guest]; ok && old.Epoch > a.Record.Epoch && h.storeFaults == 0 && !old.Gone {
+			if v := h.w.volume(a.Record.Guest); v != nil && !v.storeFailed {
 				h.w.violate("%s stores epoch %d of %s over epoch %d", h.id, a.Record.Epoch, a.Record.Guest, old.Epoch)
 			}
 		}
@@ -105,7 +105,7 @@ func (h *host) store(a ha.Action) {
 }
 
 // diskState is the state that a host finds on disk after a power loss.
-type durably struct {
+type diskState struct {
 	records  map[ha.GuestID]ha.Record
 	cluster  ha.Cluster
 	boot     uint64
@@ -115,23 +115,23 @@ type durably struct {
 // beginLossyStore starts a period in which a power loss discards writes that the store reported as
 // durable. That rolls a voter back to an older state and breaks the safety argument (see "Known
 // limits" in ha/DESIGN.md), so only runs with Options.Broken do it.
-func (h *host) lie() {
-	d := &durably{records: maps.Clone(h.records), cluster: h.cluster, boot: h.boot}
+func (h *host) beginLossyStore() {
+	d := &diskState{records: maps.Clone(h.records), cluster: h.cluster, boot: h.boot}
 	for _, v := range h.w.guests {
-		if !h.witness() {
+		if !h.isWitness() {
 			d.replicas = append(d.replicas, v.replica[h.index])
 		}
 	}
-	h.lying = d
+	h.rollback = d
 }
 
 // rollBackStore discards the writes that a lossy store drops on power loss.
-func (h *host) forget() {
-	d := h.lying
+func (h *host) rollBackStore() {
+	d := h.rollback
 	if d == nil {
 		return
 	}
-	h.records, h.cluster, h.boot, h.lying = d.records, d.cluster, d.boot, nil
+	h.records, h.cluster, h.boot, h.rollback = d.records, d.cluster, d.boot, nil
 	for i, r := range d.replicas {
 		h.w.guests[i].replica[h.index] = r
 	}

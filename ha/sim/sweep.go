@@ -12,17 +12,17 @@ type Failure struct {
 }
 
 // maxFailures ends a sweep early, since five failures are as informative as a thousand.
-const mostFailures = 5
+const maxFailures = 5
 
 // Sweep runs the schedules of count consecutive seeds, starting at first, on several workers. The
 // totals do not depend on the order in which the runs finish.
 func Sweep(first, count uint64, workers int, options func(seed uint64) Options) (Stats, []Failure) {
 	var (
-		next  atomic.Uint64
-		mu    sync.Mutex
-		total Stats
-		bad   []Failure
-		wait  sync.WaitGroup
+		next     atomic.Uint64
+		mu       sync.Mutex
+		total    Stats
+		failures []Failure
+		wait     sync.WaitGroup
 	)
 	for range workers {
 		wait.Go(func() {
@@ -35,9 +35,9 @@ func Sweep(first, count uint64, workers int, options func(seed uint64) Options) 
 				mu.Lock()
 				total.Add(stats)
 				if err != nil {
-					bad = append(bad, Failure{first + n, err})
+					failures = append(failures, Failure{first + n, err})
 				}
-				stop := len(bad) >= mostFailures
+				stop := len(failures) >= maxFailures
 				mu.Unlock()
 				if stop {
 					return
@@ -46,5 +46,5 @@ func Sweep(first, count uint64, workers int, options func(seed uint64) Options) 
 		})
 	}
 	wait.Wait()
-	return total, bad
+	return total, failures
 }

@@ -10,55 +10,55 @@ import (
 // volume models a guest's data and the engine that replicates it between the two nodes. Every write
 // gets a unique, increasing number.
 type volume struct {
-	w        *world
-	index    int
-	id       ha.GuestID
-	names    int  // how many new IDs this slot has been given
-	want     bool // the user wants the guest running
-	exists   bool
-	level    ha.Level // the level that the user currently wants
-	kind     ha.Level // the level when the guest is protected
-	writes   uint64   // the number of the last write
-	acked    uint64   // the newest write acknowledged to the guest
-	heard    uint64   // the newest write that clients have seen, with output buffering
-	replica  [nodes]replica
-	starting [nodes]starting
-	sequence [nodes]uint64 // each node's stored checkpoint counter
-	numbered checkpoint    // the last checkpoint that was numbered
-	boots    uint64        // number of guest boots
-	current  uint64        // the current boot
-	engine   engine
-	top      uint64 // highest epoch that was taken over
-	owners   map[uint64]ha.NodeID
-	manual   bool // an operator promoted the guest, so writes may be lost
+	w              *world
+	index          int
+	id             ha.GuestID
+	renames        int  // how many new IDs this slot has been given
+	wantRunning    bool // the user wants the guest running
+	exists         bool
+	level          ha.Level // the level that the user currently wants
+	protectedLevel ha.Level // the level when the guest is protected
+	writes         uint64   // the number of the last write
+	acked          uint64   // the newest write acknowledged to the guest
+	released       uint64   // the newest write that clients have seen, with output buffering
+	replica        [nodes]replica
+	starting       [nodes]pendingBoot
+	sequence       [nodes]uint64 // each node's stored checkpoint counter
+	numbered       checkpoint    // the last checkpoint that was numbered
+	boots          uint64        // number of guest boots
+	currentBoot    uint64        // the current boot
+	engine         engine
+	topEpoch       uint64 // highest epoch that was taken over
+	owners         map[uint64]ha.NodeID
+	manual         bool // an operator promoted the guest, so writes may be lost
 	// revived is set when an operator let a former owner continue that did not know it had been
 	// replaced, while the new owner was off. The new owner's writes are then discarded.
-	revived bool
-	silent  int64
-	busy    float64 // write probability; an idle guest stays claimable while isolated
+	revived   bool
+	lastUp    int64
+	writeRate float64 // write probability; an idle guest stays claimable while isolated
 	// storeFailed is set once a store has failed in this run. An older record may then overwrite a
 	// newer one that was never acted on.
-	storeTrouble bool
+	storeFailed bool
 }
 
 // engine is the owner's replication engine, whose state lives in the agent's memory.
 type engine struct {
-	host     *host
-	life     uint64
-	epoch    uint64
-	detached bool   // writes need not reach the standby
-	attached bool   // the standby has every write
-	asked    bool   // InSync=false was reported
-	inFlight bool   // a checkpoint is being sent
-	known    uint64 // the last checkpoint that the standby acknowledged
+	host            *host
+	agentGen        uint64
+	epoch           uint64
+	detached        bool   // writes need not reach the standby
+	attached        bool   // the standby has every write
+	detachRequested bool   // InSync=false was reported
+	inFlight        bool   // a checkpoint is being sent
+	lastAcked       uint64 // the last checkpoint that the standby acknowledged
 }
 
 func newVolume(w *world, index int) *volume {
-	v := &volume{w: w, index: index, id: ha.GuestID(fmt.Sprintf("g%d", index)), owners: map[uint64]ha.NodeID{}, kind: ha.LevelResume}
+	v := &volume{w: w, index: index, id: ha.GuestID(fmt.Sprintf("g%d", index)), owners: map[uint64]ha.NodeID{}, protectedLevel: ha.LevelResume}
 	if w.chance(0.25) {
-		v.kind = ha.LevelRestart
+		v.protectedLevel = ha.LevelRestart
 	}
-	v.busy = []float64{1, 0.1, 0.01, 0}[w.rng.IntN(4)]
+	v.writeRate = []float64{1, 0.1, 0.01, 0}[w.rng.IntN(4)]
 	return v
 }
 
@@ -73,8 +73,8 @@ func (w *world) volume(id ha.GuestID) *volume {
 
 // promoteReplica makes the standby's replica the guest, and reports whether the guest resumes with
 // its memory.
-func (v *volume) takenOver(h *host, a ha.TakeOver) (machine, bool) {
-	if a.Epoch <= v.top {
+func (v *volume) promoteReplica(h *host, a ha.TakeOver) (machine, bool) {
+	if a.Epoch <= v.topEpoch {
 		return machine{}, false // a repeated TakeOver; the checkpoint is already consumed
 	}
 	v.checkTakeOver(h, a.Epoch)
@@ -84,37 +84,37 @@ func (v *volume) takenOver(h *host, a ha.TakeOver) (machine, bool) {
 	}
 	m, resumed := v.restore(h, a.Epoch, level)
 	r := &v.replica[h.index]
-	v.acked, v.top, v.manual = r.version, a.Epoch, false
+	v.acked, v.topEpoch, v.manual = r.version, a.Epoch, false
 	if resumed {
-		v.current = m.boot
+		v.currentBoot = m.boot
 	}
 	return m, resumed
 }
 
 // resetEngine creates the engine for a new execution. It knows nothing about the standby yet.
-func (v *volume) begin(h *host, epoch uint64) {
-	v.engine = engine{host: h, life: h.life, epoch: epoch}
+func (v *volume) resetEngine(h *host, epoch uint64) {
+	v.engine = engine{host: h, agentGen: h.agentGen, epoch: epoch}
 }
 
 // agentStarted reports the local replica to a newly started agent, and gives a running guest a new
 // engine.
 func (v *volume) agentStarted(h *host) {
-	if h.witness() {
+	if h.isWitness() {
 		return
 	}
-	v.starting[h.index] = starting{}
-	if r := v.replica[h.index]; r.complete && (r.memory || r.whole) {
-		v.candidate(h)
+	v.starting[h.index] = pendingBoot{}
+	if r := v.replica[h.index]; r.complete && (r.hasMemory || r.flushed) {
+		v.reportCandidate(h)
 	}
 	if m := h.machine[v.index]; m.alive && m.epoch >= v.engine.epoch {
-		v.begin(h, m.epoch)
+		v.resetEngine(h, m.epoch)
 	}
 }
 
 // activeHost returns the engine's host, or nil if the engine no longer serves the guest.
-func (v *volume) live() *host {
+func (v *volume) activeHost() *host {
 	e := &v.engine
-	if e.host == nil || !e.host.running() || e.host.life != e.life {
+	if e.host == nil || !e.host.running() || e.host.agentGen != e.agentGen {
 		return nil
 	}
 	if m := &e.host.machine[v.index]; !m.alive || m.epoch != e.epoch {
@@ -126,19 +126,19 @@ func (v *volume) live() *host {
 // write performs one guest write, replicated or not.
 func (v *volume) write() {
 	w, e := v.w, &v.engine
-	h := v.live()
+	h := v.activeHost()
 	if h == nil || !h.executes(v.index) {
 		return
 	}
 	peer := w.hosts[1-h.index]
-	there := &v.replica[peer.index]
-	takes := peer.full <= 0 && w.linked(h, peer) && v.follows(peer, e.epoch)
+	peerReplica := &v.replica[peer.index]
+	accepts := peer.full <= 0 && w.linked(h, peer) && v.acceptsReplication(peer, e.epoch)
 	switch {
 	case e.detached:
-	case e.attached && takes:
-		there.version = v.writes + 1
-	case !e.asked:
-		e.asked, e.attached = true, false
+	case e.attached && accepts:
+		peerReplica.version = v.writes + 1
+	case !e.detachRequested:
+		e.detachRequested, e.attached = true, false
 		h.deliver(ha.ReplicaState{Guest: v.id, Epoch: e.epoch})
 		return
 	default:
@@ -149,26 +149,26 @@ func (v *volume) write() {
 	v.replica[h.index].version = v.writes
 	h.machine[v.index].ram = v.writes
 	if e.detached { // no failover can roll the guest back
-		v.heard = v.writes
+		v.released = v.writes
 	}
 }
 
 // acceptsReplication reports whether the peer accepts replication from the owner of an epoch.
-func (v *volume) follows(peer *host, epoch uint64) bool {
+func (v *volume) acceptsReplication(peer *host, epoch uint64) bool {
 	r, ok := peer.records[v.id]
 	return ok && r.Epoch == epoch && r.Owner != peer.id && r.Promised == 0 && !r.Gone
 }
 
 // onDetached handles ha.ReplicaDetached: the guest may now boot, or continue writing without its
 // replica.
-func (v *volume) detached(h *host, epoch uint64) {
+func (v *volume) onDetached(h *host, epoch uint64) {
 	e := &v.engine
 	if s := v.starting[h.index]; s.on && s.epoch == epoch {
-		v.booted(h, true)
+		v.finishBoot(h, true)
 		return
 	}
-	if e.host == h && e.life == h.life && e.epoch == epoch && e.asked {
-		e.asked, e.detached = false, true
+	if e.host == h && e.agentGen == h.agentGen && e.epoch == epoch && e.detachRequested {
+		e.detachRequested, e.detached = false, true
 	}
 }
 
@@ -176,12 +176,12 @@ func (v *volume) detached(h *host, epoch uint64) {
 // able to.
 func (v *volume) resync() {
 	w, e := v.w, &v.engine
-	h := v.live()
+	h := v.activeHost()
 	if h == nil || e.attached || !h.executes(v.index) {
 		return
 	}
 	peer := w.hosts[1-h.index]
-	if !w.linked(h, peer) || !v.follows(peer, e.epoch) || peer.full > 0 || peer.broken > 0 {
+	if !w.linked(h, peer) || !v.acceptsReplication(peer, e.epoch) || peer.full > 0 || peer.storeFaults > 0 {
 		return
 	}
 	c, ok := v.capture(h)
@@ -192,37 +192,37 @@ func (v *volume) resync() {
 	if !v.commit(peer, c) {
 		return
 	}
-	e.attached, e.detached, e.asked, e.known = true, false, false, c.number
+	e.attached, e.detached, e.detachRequested, e.lastAcked = true, false, false, c.number
 	h.deliver(ha.ReplicaState{Guest: v.id, Epoch: e.epoch, InSync: true})
 }
 
 // serve runs the guest's writes, checkpoints and resyncs until the run ends.
 func (v *volume) serve() {
-	v.follow()
-	if v.w.chance(v.busy) {
+	v.noteReplication()
+	if v.w.chance(v.writeRate) {
 		v.write()
 	}
 	if v.w.chance(0.1) {
 		v.resync()
 	}
 	if v.w.chance(0.1) || v.lostMemory() {
-		v.protect()
+		v.sendCheckpoint()
 	}
-	v.measure()
+	v.measureDowntime()
 	v.w.after(v.w.between(20*time.Millisecond, 60*time.Millisecond), v.serve)
 }
 
 // lostMemory reports whether the standby has rebooted since the last checkpoint.
 func (v *volume) lostMemory() bool {
 	e := &v.engine
-	return e.attached && e.host != nil && !v.replica[1-e.host.index].memory
+	return e.attached && e.host != nil && !v.replica[1-e.host.index].hasMemory
 }
 
 // measureDowntime tracks the longest period in which the guest ran nowhere.
-func (v *volume) measure() {
+func (v *volume) measureDowntime() {
 	w := v.w
-	if w.hosts[0].executes(v.index) || w.hosts[1].executes(v.index) || !v.want || !v.exists {
-		v.silent = w.now
+	if w.hosts[0].executes(v.index) || w.hosts[1].executes(v.index) || !v.wantRunning || !v.exists {
+		v.lastUp = w.now
 	}
-	w.stats.LongestOutage = max(w.stats.LongestOutage, time.Duration(w.now-v.silent))
+	w.stats.LongestOutage = max(w.stats.LongestOutage, time.Duration(w.now-v.lastUp))
 }

@@ -19,15 +19,15 @@ type Options struct {
 	Script []Fault       // nil means a random schedule
 	Mode   ha.Mode       // "" means a random mode
 	Quiet  bool          // no background loss or delay
-	Duels  bool          // inject only races around a failover
+	Races  bool          // inject only races around a failover
 	Mix    []Kind        // fault kinds to draw; nil means all
 	// VaryLease changes the lease length repeatedly during the run.
-	Lengths bool
+	VaryLease bool
 	// Upgrades starts some agents as a release that predates configurable lease lengths.
 	Upgrades bool
 	// FalseConfirm has operators falsely confirm that the peer is off, for guests that run under
 	// leases. If it is not set, the seed decides.
-	Careless bool
+	FalseConfirm bool
 
 	Broken Broken
 
@@ -38,8 +38,8 @@ type Options struct {
 
 // OptionsForSeed returns the options that a sweep uses. The lease length changes in every fourth
 // schedule, and in every eighth some agents are also upgraded.
-func BySeed(seed uint64) Options {
-	return Options{Seed: seed, Lengths: seed%4 == 3, Upgrades: seed%8 == 7}
+func OptionsForSeed(seed uint64) Options {
+	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7}
 }
 
 // Broken violates assumptions of the protocol or the engine, to prove that the checks can fail.
@@ -48,8 +48,8 @@ type Broken struct {
 	ForgetfulVoter  bool // a restarted witness has lost its records
 	BothStopped     bool // a host's guard and agent may be stopped together
 	LateGuard       bool // after a suspension, the guest runs before its guard does
-	LyingStore      bool // stores lose durable writes on power loss
-	WildClock       bool // clocks jump forward independently
+	LossyStore      bool // stores lose durable writes on power loss
+	JumpingClock    bool // clocks jump forward independently
 	TornCheckpoint  bool // a checkpoint counts before it has fully arrived
 	EarlyOutput     bool // output is released when a checkpoint is sent, not when it is acknowledged
 	MixedCheckpoint bool // memory is restored, but the disks are not rolled back to match
@@ -63,31 +63,31 @@ type world struct {
 	rng      *rand.Rand
 	timing   ha.Timing
 	now      int64
-	queue    Queue
+	queue    eventQueue
 	serial   uint64
 	hosts    []*host // 0 and 1 are the nodes; the rest are witnesses
 	net      network
 	guests   []*volume
-	attempts []attempt           // create attempts, by number
+	attempts []createAttempt     // create attempts, by number
 	orphans  []ha.GuestID        // guests of unconfirmed create attempts
 	removed  map[ha.GuestID]bool // guests whose removal every voter knows
 	stats    Stats
 	fail     error
 	gen      uint64 // the latest cluster configuration generation
-	calm     bool   // the faults have ended
+	healed   bool   // the faults have ended
 	// falseConfirm is set if operators falsely confirm that the peer is off, for guests that run
 	// under leases. Such a run never changes the mode or unprotects a guest.
-	careless bool
+	falseConfirm bool
 
-	scripted *script // set for a scenario, which has no randomness
+	scripted *scenarioHooks // set for a scenario, which has no randomness
 }
 
 // scenarioHooks are the callbacks with which a scenario observes the run and replaces random
 // behaviour.
-type script struct {
-	seen  func(*host, ha.Action) // called before an action is executed
-	take  func(*host, *volume, ha.TakeOver)
-	shoot func(*host, ha.Fence)
+type scenarioHooks struct {
+	onAction func(*host, ha.Action) // called before an action is executed
+	takeOver func(*host, *volume, ha.TakeOver)
+	fence    func(*host, ha.Fence)
 }
 
 const (
@@ -139,7 +139,7 @@ func (w *world) between(lo, hi time.Duration) int64 {
 
 func (w *world) after(d int64, run func()) {
 	w.serial++
-	w.queue.Push(Entry{At: w.now + d, Serial: w.serial, Run: run})
+	w.queue.Push(queueEntry{At: w.now + d, Serial: w.serial, Run: run})
 }
 
 // until runs the queued events up to a time or to the first violation.

@@ -14,83 +14,83 @@ import (
 
 // GuestMemory is the RAM of the running guest, which is filled page by page. Put skips pages that
 // are already present. End declares all remaining pages to be zero.
-type Taker interface {
-	// Next waits for the next page fault and returns its offset. It returns io.EOF once all pages
+type GuestMemory interface {
+	// NextRequest waits for the next page fault and returns its offset. It returns io.EOF once all pages
 	// are present.
-	Next() (offset int64, err error)
-	Has(offset int64) bool
-	Put(offset int64, data []byte) error
-	End() error
+	NextRequest() (offset int64, err error)
+	HasSent(offset int64) bool
+	SendPages(offset int64, data []byte) error
+	Finish() error
 	Close() error
 }
 
 // Config configures the transfer of one guest's memory.
 type Config struct {
-	Taker Taker
-	Size  int64 // RAM size in bytes
+	Memory GuestMemory
+	Size   int64 // RAM size in bytes
 	// Dial connects to the source. It returns ErrGone if the source no longer has the memory.
 	Dial func(ctx context.Context) (*wire.Conn, error)
 	// ReconnectTimeout is how long the guest may wait for a lost connection to be restored.
-	Patience time.Duration
-	Log      *slog.Logger
+	ReconnectTimeout time.Duration
+	Log              *slog.Logger
 }
 
 // Errors that end a Pull before all memory has arrived. The missing memory is lost.
 var (
-	ErrGone = errors.New("the other node does not have the guest's memory any more")
-	errLost = errors.New("the other node, which has the rest of the guest's memory, cannot be reached")
+	ErrGone        = errors.New("the other node does not have the guest's memory any more")
+	errUnreachable = errors.New("the other node, which has the rest of the guest's memory, cannot be reached")
 )
 
 const (
 	// pipelineDepth is the number of background chunk requests in flight. Faulted pages queue
 	// behind them on the link.
-	ahead = 3
+	pipelineDepth = 3
 	// faultWindow is the size of the aligned range that is fetched with a faulted page.
-	around = 16 * page
+	faultWindow = 16 * pageSize
 	// redialInterval is the delay before reconnecting.
-	again = 200 * time.Millisecond
+	redialInterval = 200 * time.Millisecond
 )
 
 // Pull fetches a guest's memory from the source. It runs until all memory has arrived, the memory
 // is lost, or Close is called.
 type Pull struct {
-	config Config
-	cancel context.CancelCauseFunc
-	all    sync.WaitGroup
-	wanted chan int64
-	begin  chan struct{}
-	once   sync.Once
-	done   chan struct{}
+	config  Config
+	cancel  context.CancelCauseFunc
+	workers sync.WaitGroup
+	faults  chan int64
+	begin   chan struct{}
+	once    sync.Once
+	done    chan struct{}
 
-	mu    sync.Mutex
-	zero  []uint64  // bitmap of known zero pages, installed only on a fault
-	heard time.Time // when data last arrived
-	came  int64     // bytes of background chunks received
-	total int64
-	over  bool // err is final
-	err   error
+	mu           sync.Mutex
+	zero         []uint64  // bitmap of known zero pages, installed only on a fault
+	lastReceived time.Time // when data last arrived
+	received     int64     // bytes of background chunks received
+	total        int64
+	finished     bool // err is final
+	err          error
 }
 
 // Start begins serving page faults. The background transfer waits for StartBackground.
 func Start(config Config) *Pull {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	p := &Pull{
-		config: config, cancel: cancel, wanted: make(chan int64, 1024), begin: make(chan struct{}), done: make(chan struct{}),
-		zero: make([]uint64, (config.Size/page+63)/64),
+		config: config, cancel: cancel, faults: make(chan int64, 1024), begin: make(chan struct{}), done: make(chan struct{}),
+		zero: make([]uint64, (config.Size/pageSize+63)/64),
 	}
-	context.AfterFunc(ctx, func() { config.Taker.Close() })
-	p.all.Go(func() { p.end(p.listen(ctx)) }) // returns when all pages are present
-	p.all.Go(func() { p.fail(p.keep(ctx, p.serveWanted)) })
-	p.all.Go(func() { p.fail(p.behind(ctx)) })
+	context.AfterFunc(ctx, func() { config.Memory.Close() })
+	p.workers.Go(func() { p.finish(p.readFaults(ctx)) }) // returns when all pages are present
+	p.workers.Go(func() { p.fail(p.withReconnect(ctx, p.serveFaults)) })
+	p.workers.Go(func() { p.fail(p.fetchBackground(ctx)) })
 	go func() {
-		p.all.Wait()
+		p.workers.Wait()
 		close(p.done)
 	}()
 	return p
 }
 
 // StartBackground starts fetching the pages that the guest has not touched.
-func (p *Pull) Begin() { p.once.Do(func() { close(p.begin) }) }
+func (p *Pull) StartBackground() { p.once.Do(func() { close(p.begin) }) }
 
 // Done returns a channel that is closed when the transfer has ended.
 func (p *Pull) Done() <-chan struct{} { return p.done }
@@ -110,17 +110,17 @@ func (p *Pull) Close() {
 }
 
 // Progress returns the received and the total bytes of the background transfer.
-func (p *Pull) Progress() (came, total int64) {
+func (p *Pull) Progress() (received, total int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.came, p.total
+	return p.received, p.total
 }
 
 // finish stops the transfer with the result err, unless it already has a result.
-func (p *Pull) end(err error) {
+func (p *Pull) finish(err error) {
 	p.mu.Lock()
-	if !p.over {
-		p.over, p.err = true, err
+	if !p.finished {
+		p.finished, p.err = true, err
 	}
 	p.mu.Unlock()
 	p.cancel(err)
@@ -129,28 +129,28 @@ func (p *Pull) end(err error) {
 // fail calls finish if err is not nil.
 func (p *Pull) fail(err error) {
 	if err != nil {
-		p.end(err)
+		p.finish(err)
 	}
 }
 
-func (p *Pull) touch() {
+func (p *Pull) markReceived() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.heard = time.Now()
+	p.lastReceived = time.Now()
 }
 
 // receivedSince reports whether any data has arrived after moment.
-func (p *Pull) cameSince(moment time.Time) bool {
+func (p *Pull) receivedSince(moment time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.heard.After(moment)
+	return p.lastReceived.After(moment)
 }
 
 // readFaults queues the guest's page faults for fetching. It resolves faults on known zero pages
 // locally.
-func (p *Pull) listen(ctx context.Context) error {
+func (p *Pull) readFaults(ctx context.Context) error {
 	for {
-		offset, err := p.config.Taker.Next()
+		offset, err := p.config.Memory.NextRequest()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -158,13 +158,13 @@ func (p *Pull) listen(ctx context.Context) error {
 			return err
 		}
 		if p.isZero(offset) {
-			if err := p.config.Taker.Put(offset, make([]byte, page)); err != nil {
+			if err := p.config.Memory.SendPages(offset, make([]byte, pageSize)); err != nil {
 				return err
 			}
 			continue
 		}
 		select {
-		case p.wanted <- offset:
+		case p.faults <- offset:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -172,8 +172,8 @@ func (p *Pull) listen(ctx context.Context) error {
 }
 
 // withReconnect runs do on a connection, and again on a new one whenever the connection is lost.
-func (p *Pull) keep(ctx context.Context, do func(context.Context, *wire.Conn) error) error {
-	var failed time.Time // start of the current outage
+func (p *Pull) withReconnect(ctx context.Context, do func(context.Context, *wire.Conn) error) error {
+	var failingSince time.Time // start of the current outage
 	for {
 		conn, err := p.config.Dial(ctx)
 		if err == nil {
@@ -182,21 +182,21 @@ func (p *Pull) keep(ctx context.Context, do func(context.Context, *wire.Conn) er
 			stop()
 			conn.Close()
 		}
-		if failed.IsZero() || p.cameSince(failed) {
-			failed = time.Now()
+		if failingSince.IsZero() || p.receivedSince(failingSince) {
+			failingSince = time.Now()
 		}
-		var own *takerError
+		var memoryErr *guestMemoryError
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return nil
-		case errors.As(err, &own), errors.Is(err, ErrGone):
+		case errors.As(err, &memoryErr), errors.Is(err, ErrGone):
 			return err
-		case time.Since(failed) > p.config.Patience:
-			return fmt.Errorf("%w: %w", errLost, err)
+		case time.Since(failingSince) > p.config.ReconnectTimeout:
+			return fmt.Errorf("%w: %w", errUnreachable, err)
 		}
 		p.config.Log.Info("the way to the guest's memory is lost for now", "error", err)
 		select {
-		case <-time.After(again):
+		case <-time.After(redialInterval):
 		case <-ctx.Done():
 			return nil
 		}
@@ -204,13 +204,13 @@ func (p *Pull) keep(ctx context.Context, do func(context.Context, *wire.Conn) er
 }
 
 // guestMemoryError marks an error from GuestMemory, which reconnecting cannot fix.
-type takerError struct{ error }
+type guestMemoryError struct{ error }
 
-func (e *takerError) Unwrap() error { return e.error }
+func (e *guestMemoryError) Unwrap() error { return e.error }
 
 func (p *Pull) put(offset int64, data []byte) error {
-	if err := p.config.Taker.Put(offset, data); err != nil {
-		return &takerError{err}
+	if err := p.config.Memory.SendPages(offset, data); err != nil {
+		return &guestMemoryError{err}
 	}
 	return nil
 }

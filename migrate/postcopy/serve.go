@@ -17,35 +17,37 @@ import (
 
 // Frame kinds. Each request gets one response, in order.
 const (
-	kindAsk  wire.Kind = 64
-	kindPart wire.Kind = 65
-	kindMap  wire.Kind = 66
+	kindRequest wire.Kind = 64
+	kindData    wire.Kind = 65
+	kindMap     wire.Kind = 66
 )
 
 const (
-	page = 4096
+	pageSize = 4096
 	// chunkSize is the size of a background request.
-	chunk = 256 << 10
+	chunkSize = 256 << 10
 )
 
 // readRequest asks for a range of memory. Size 0 asks for the chunkMap instead.
-type ask struct {
+type readRequest struct {
 	Offset int64 `msgpack:"offset"`
 	Size   int   `msgpack:"size"`
 }
 
 // readResponse carries a range of memory. Data is compressed with zstd if Packed is set.
-type part struct {
+type readResponse struct {
 	Data   []byte `msgpack:"data"`
 	Packed bool   `msgpack:"packed,omitempty"`
 }
 
 // chunkMap has one bit per chunk, which is set if the chunk may contain non-zero data.
-type filled struct {
+type chunkMap struct {
 	Chunks []byte `msgpack:"chunks"`
 }
 
-func (f filled) has(n int64) bool { return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0 }
+func (f chunkMap) has(n int64) bool {
+	return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0
+}
 
 // Serve answers requests for a memory file until the connection ends. The file must no longer be
 // written to. sent is called with the payload size of each response. rate returns the limit for
@@ -56,45 +58,45 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 	if err != nil {
 		return err
 	}
-	packer, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunk), zstd.WithLowerEncoderMem(true))
+	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize), zstd.WithLowerEncoderMem(true))
 	if err != nil {
 		return err
 	}
-	defer packer.Close()
-	raw, packed := make([]byte, chunk), make([]byte, 0, chunk)
+	defer encoder.Close()
+	raw, compressed := make([]byte, chunkSize), make([]byte, 0, chunkSize)
 	var due time.Time // when the next chunk may be sent
 	for {
 		kind, body, err := conn.Receive()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
-		var wanted ask
+		var request readRequest
 		if err == nil {
-			err = wire.Decode(body, &wanted)
+			err = wire.Decode(body, &request)
 		}
 		switch {
 		case err != nil:
 			return err
-		case kind != kindAsk || wanted.Offset < 0 || wanted.Size < 0 || wanted.Size > chunk || wanted.Offset+int64(wanted.Size) > info.Size():
-			return fmt.Errorf("a question for %d bytes at %d of the memory: %w", wanted.Size, wanted.Offset, wire.ErrMalformed)
-		case wanted.Size == 0:
-			var chunks filled
-			if chunks, err = lookFilled(memory, info.Size()); err == nil {
+		case kind != kindRequest || request.Offset < 0 || request.Size < 0 || request.Size > chunkSize || request.Offset+int64(request.Size) > info.Size():
+			return fmt.Errorf("a question for %d bytes at %d of the memory: %w", request.Size, request.Offset, wire.ErrMalformed)
+		case request.Size == 0:
+			var chunks chunkMap
+			if chunks, err = scanChunks(memory, info.Size()); err == nil {
 				err = conn.Send(kindMap, chunks)
 			}
 		default:
-			answer := part{Data: raw[:wanted.Size]}
-			if _, err = memory.ReadAt(answer.Data, wanted.Offset); err != nil {
+			response := readResponse{Data: raw[:request.Size]}
+			if _, err = memory.ReadAt(response.Data, request.Offset); err != nil {
 				return fmt.Errorf("read the guest's memory: %w", err)
 			}
-			if wanted.Size > around { // smaller requests are page faults
-				if packed = packer.EncodeAll(answer.Data, packed[:0]); len(packed) < wanted.Size*7/8 {
-					answer = part{Data: packed, Packed: true}
+			if request.Size > faultWindow { // smaller requests are page faults
+				if compressed = encoder.EncodeAll(response.Data, compressed[:0]); len(compressed) < request.Size*7/8 {
+					response = readResponse{Data: compressed, Packed: true}
 				}
-				due = hold(ctx, due, len(answer.Data), rate())
+				due = throttle(ctx, due, len(response.Data), rate())
 			}
-			if err = conn.Send(kindPart, answer); err == nil {
-				sent(len(answer.Data))
+			if err = conn.Send(kindData, response); err == nil {
+				sent(len(response.Data))
 			}
 		}
 		if err != nil {
@@ -104,14 +106,14 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 }
 
 // maxBurst is how much idle time the rate limiter may make up for.
-const burst = 50 * time.Millisecond
+const maxBurst = 50 * time.Millisecond
 
 // throttle waits until due, and returns when the next chunk is due.
-func hold(ctx context.Context, due time.Time, bytes int, rate int64) time.Time {
+func throttle(ctx context.Context, due time.Time, bytes int, rate int64) time.Time {
 	if rate <= 0 {
 		return time.Time{}
 	}
-	if earliest := time.Now().Add(-burst); due.Before(earliest) {
+	if earliest := time.Now().Add(-maxBurst); due.Before(earliest) {
 		due = earliest
 	}
 	select {
@@ -122,8 +124,8 @@ func hold(ctx context.Context, due time.Time, bytes int, rate int64) time.Time {
 }
 
 // scanChunks builds the chunkMap with SEEK_DATA, without reading the file.
-func lookFilled(memory *os.File, size int64) (f filled, err error) {
-	f.Chunks = make([]byte, (size/chunk+8)/8)
+func scanChunks(memory *os.File, size int64) (f chunkMap, err error) {
+	f.Chunks = make([]byte, (size/chunkSize+8)/8)
 	for at := int64(0); at < size; {
 		at, err = unix.Seek(int(memory.Fd()), at, unix.SEEK_DATA)
 		if errors.Is(err, syscall.ENXIO) {
@@ -132,9 +134,9 @@ func lookFilled(memory *os.File, size int64) (f filled, err error) {
 		if err != nil {
 			return f, fmt.Errorf("look which memory the guest has used: %w", err)
 		}
-		n := at / chunk
+		n := at / chunkSize
 		f.Chunks[n/8] |= 1 << (n % 8)
-		at = (n + 1) * chunk
+		at = (n + 1) * chunkSize
 	}
 	return f, nil
 }

@@ -16,38 +16,38 @@ import (
 // Store holds, on the source, the memory files of guests in a post-copy migration. Dir must be on
 // the file system of guest memory, because the files are hard links. They outlive both QEMU and the
 // agent.
-type Shelf struct{ Dir string }
+type Store struct{ Dir string }
 
 const (
 	// retention is how long memory is kept without requests. The destination has given up long
 	// before.
-	shelfLife = 5 * time.Minute
+	retention = 5 * time.Minute
 	// touchInterval is how often the mtime of a file is refreshed while the file is being served.
-	stirring = 10 * time.Second
+	touchInterval = 10 * time.Second
 	// inUseWindow is how long after the last refresh a guest may still be waiting for the file. A
 	// guest waits for one minute after the link is known to be lost.
-	wantedFor = time.Minute + 2*stirring
+	inUseWindow = time.Minute + 2*touchInterval
 )
 
-var tokenForm = regexp.MustCompile(`^[0-9a-f]{16,64}$`)
+var tokenPattern = regexp.MustCompile(`^[0-9a-f]{16,64}$`)
 
-func (s Shelf) path(guest, token, stage string) string {
+func (s Store) path(guest, token, stage string) string {
 	return filepath.Join(s.Dir, guest+"."+stage+"-"+token)
 }
 
 // Stages of a memory file. They are part of its name.
 const (
-	leaving = "leaving" // the guest is paused and may still resume here
-	given   = "given"   // the destination owns the guest; this memory never runs here again
+	stageStaged    = "leaving" // the guest is paused and may still resume here
+	stageCommitted = "given"   // the destination owns the guest; this memory never runs here again
 )
 
 // Stage adds the memory of a paused guest to the store. The destination may read it, but must not
 // run the guest before Commit. Memory from the guest's earlier migrations is removed.
-func (s Shelf) Lay(guest, token, memory string) error {
-	if err := s.remove(guest, 0, leaving, given); err != nil {
+func (s Store) Stage(guest, token, memory string) error {
+	if err := s.remove(guest, 0, stageStaged, stageCommitted); err != nil {
 		return fmt.Errorf("keep the memory of the guest for the other node: %w", err)
 	}
-	path := s.path(guest, token, leaving)
+	path := s.path(guest, token, stageStaged)
 	if err := os.Link(memory, path); err != nil {
 		return fmt.Errorf("keep the memory of the guest for the other node: %w", err)
 	}
@@ -55,17 +55,17 @@ func (s Shelf) Lay(guest, token, memory string) error {
 }
 
 // Commit records that the destination now owns the guest.
-func (s Shelf) Give(guest, token string) error {
-	if err := os.Rename(s.path(guest, token, leaving), s.path(guest, token, given)); err != nil {
+func (s Store) Commit(guest, token string) error {
+	if err := os.Rename(s.path(guest, token, stageStaged), s.path(guest, token, stageCommitted)); err != nil {
 		return fmt.Errorf("leave the memory of the guest to the other node: %w", err)
 	}
 	return nil
 }
 
 // Remove deletes a guest's memory from the store, at either stage.
-func (s Shelf) Remove(guest, token string) error {
+func (s Store) Remove(guest, token string) error {
 	var failed error
-	for _, stage := range []string{leaving, given} {
+	for _, stage := range []string{stageStaged, stageCommitted} {
 		if err := os.Remove(s.path(guest, token, stage)); !errors.Is(err, fs.ErrNotExist) {
 			failed = errors.Join(failed, err)
 		}
@@ -75,16 +75,16 @@ func (s Shelf) Remove(guest, token string) error {
 
 // Open opens a guest's memory. It returns ErrGone if there is none, or if committedOnly is set and
 // the memory is not committed.
-func (s Shelf) Open(guest, token string, only bool) (*os.File, error) {
-	return s.openWith(os.Open, guest, token, only)
+func (s Store) Open(guest, token string, committedOnly bool) (*os.File, error) {
+	return s.openWith(os.Open, guest, token, committedOnly)
 }
 
-func (s Shelf) openWith(open func(string) (*os.File, error), guest, token string, only bool) (*os.File, error) {
-	if !tokenForm.MatchString(token) || filepath.Base(guest) != guest {
+func (s Store) openWith(open func(string) (*os.File, error), guest, token string, committedOnly bool) (*os.File, error) {
+	if !tokenPattern.MatchString(token) || filepath.Base(guest) != guest {
 		return nil, fmt.Errorf("the memory of guest %q, %q: %w", guest, token, ErrGone)
 	}
-	stages := []string{leaving, given} // this order tolerates a concurrent Commit
-	if only {
+	stages := []string{stageStaged, stageCommitted} // this order tolerates a concurrent Commit
+	if committedOnly {
 		stages = stages[1:]
 	}
 	for _, stage := range stages {
@@ -97,7 +97,7 @@ func (s Shelf) openWith(open func(string) (*os.File, error), guest, token string
 }
 
 // Serve calls the package's Serve, and keeps the file from being pruned meanwhile.
-func (s Shelf) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
+func (s Store) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -105,7 +105,7 @@ func (s Shelf) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent
 		for ctx.Err() == nil {
 			_ = os.Chtimes(fmt.Sprintf("/proc/self/fd/%d", memory.Fd()), time.Time{}, time.Now())
 			select {
-			case <-time.After(stirring):
+			case <-time.After(touchInterval):
 			case <-ctx.Done():
 			}
 		}
@@ -115,19 +115,19 @@ func (s Shelf) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent
 }
 
 // HasCommitted reports whether the store has committed memory of a guest.
-func (s Shelf) Has(guest string) bool {
-	files, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+given+"-*")) // the pattern is valid
+func (s Store) HasCommitted(guest string) bool {
+	files, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stageCommitted+"-*")) // the pattern is valid
 	return len(files) > 0
 }
 
 // InUse reports whether a destination is fetching memory from the store, is about to, or may be
 // waiting for it.
-func (s Shelf) Wanted() bool { return s.wanted(leaving) || s.wanted(given) }
+func (s Store) InUse() bool { return s.stageInUse(stageStaged) || s.stageInUse(stageCommitted) }
 
-func (s Shelf) wanted(stage string) bool {
+func (s Store) stageInUse(stage string) bool {
 	files, _ := filepath.Glob(filepath.Join(s.Dir, "*."+stage+"-*")) // the pattern is valid
 	for _, path := range files {
-		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < wantedFor {
+		if info, err := os.Stat(path); err == nil && time.Since(info.ModTime()) < inUseWindow {
 			return true
 		}
 	}
@@ -135,12 +135,12 @@ func (s Shelf) wanted(stage string) bool {
 }
 
 // RemoveUncommitted removes memory that an earlier agent staged but never committed.
-func (s Shelf) Tidy() error { return s.remove("*", 0, leaving) }
+func (s Store) RemoveUncommitted() error { return s.remove("*", 0, stageStaged) }
 
 // Prune removes memory that has not been requested within the retention period.
-func (s Shelf) Prune() error { return s.remove("*", shelfLife, leaving, given) }
+func (s Store) Prune() error { return s.remove("*", retention, stageStaged, stageCommitted) }
 
-func (s Shelf) remove(guest string, age time.Duration, stages ...string) (failed error) {
+func (s Store) remove(guest string, age time.Duration, stages ...string) (failed error) {
 	var files []string
 	for _, stage := range stages {
 		found, _ := filepath.Glob(filepath.Join(s.Dir, guest+"."+stage+"-*")) // the pattern is valid

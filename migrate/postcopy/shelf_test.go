@@ -10,45 +10,45 @@ import (
 
 // TestStore checks the life cycle of a memory file, and that uncommitted memory cannot be opened as
 // committed.
-func TestShelf(t *testing.T) {
+func TestStore(t *testing.T) {
 	dir := t.TempDir()
 	memory := filepath.Join(dir, "a.ram")
 	if err := os.WriteFile(memory, []byte("memory"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	const guest, token = "a", "0123456789abcdef"
-	s := Shelf{dir}
+	s := Store{dir}
 	for _, token := range []string{"00112233445566778899", token} {
-		if err := s.Lay(guest, token, memory); err != nil {
+		if err := s.Stage(guest, token, memory); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if left, _ := filepath.Glob(filepath.Join(dir, "a.*-*")); len(left) != 1 {
 		t.Errorf("not only the last: %v", left)
 	}
-	want := func(what string, only, there bool) {
+	want := func(what string, committedOnly, exists bool) {
 		t.Helper()
-		file, err := s.Open(guest, token, only)
+		file, err := s.Open(guest, token, committedOnly)
 		if err == nil {
 			file.Close()
 		}
-		if there != (err == nil) || err != nil && !errors.Is(err, ErrGone) {
+		if exists != (err == nil) || err != nil && !errors.Is(err, ErrGone) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
 	want("laid down", false, true)
 	want("not given", true, false)
-	if err := errors.Join(s.Give(guest, token), s.Tidy(), s.Prune(), os.Remove(memory)); err != nil {
+	if err := errors.Join(s.Commit(guest, token), s.RemoveUncommitted(), s.Prune(), os.Remove(memory)); err != nil {
 		t.Fatal(err)
 	}
 	want("given", true, true)
-	if !s.Wanted() || !s.Has(guest) || s.Has("b") {
+	if !s.InUse() || !s.HasCommitted(guest) || s.HasCommitted("b") {
 		t.Error("nobody waits for memory that was just given")
 	}
-	if err := os.Chtimes(s.path(guest, token, given), time.Time{}, time.Now().Add(-shelfLife)); err != nil {
+	if err := os.Chtimes(s.path(guest, token, stageCommitted), time.Time{}, time.Now().Add(-retention)); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Prune(); err != nil || s.Wanted() {
+	if err := s.Prune(); err != nil || s.InUse() {
 		t.Fatal("still kept", err)
 	}
 	want("forgotten", false, false)
@@ -57,10 +57,10 @@ func TestShelf(t *testing.T) {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}
-	if err := os.WriteFile(s.path(guest, token, leaving), nil, 0o600); err != nil {
+	if err := os.WriteFile(s.path(guest, token, stageStaged), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Tidy(); err != nil {
+	if err := s.RemoveUncommitted(); err != nil {
 		t.Fatal(err)
 	}
 	want("left by an earlier agent", false, false)
@@ -70,15 +70,15 @@ func TestShelf(t *testing.T) {
 }
 
 // TestOpenDuringCommit checks that Open finds memory that is committed between its two lookups.
-func TestOpenWhileGiven(t *testing.T) {
+func TestOpenDuringCommit(t *testing.T) {
 	const guest, token = "a", "0123456789abcdef"
-	s := Shelf{t.TempDir()}
-	if err := os.WriteFile(s.path(guest, token, leaving), nil, 0o600); err != nil {
+	s := Store{t.TempDir()}
+	if err := os.WriteFile(s.path(guest, token, stageStaged), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	file, err := s.openWith(func(path string) (*os.File, error) {
 		file, err := os.Open(path)
-		_ = s.Give(guest, token) // only the first call succeeds
+		_ = s.Commit(guest, token) // only the first call succeeds
 		return file, err
 	}, guest, token, false)
 	if err != nil {

@@ -9,10 +9,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-var zeroes [page]byte
+var zeroes [pageSize]byte
 
 // serveFaults fetches faulted pages one at a time, each with its surrounding faultWindow.
-func (p *Pull) serveWanted(ctx context.Context, conn *wire.Conn) error {
+func (p *Pull) serveFaults(ctx context.Context, conn *wire.Conn) error {
 	reader, err := newReader(conn)
 	if err != nil {
 		return err
@@ -21,41 +21,41 @@ func (p *Pull) serveWanted(ctx context.Context, conn *wire.Conn) error {
 	for {
 		var offset int64
 		select {
-		case offset = <-p.wanted:
+		case offset = <-p.faults:
 		case <-ctx.Done():
 			return nil
 		}
-		if err := p.bring(reader, offset); err != nil {
-			p.wanted <- offset // cannot block: each guest thread has at most one pending fault
+		if err := p.fetchFault(reader, offset); err != nil {
+			p.faults <- offset // cannot block: each guest thread has at most one pending fault
 			return err
 		}
 	}
 }
 
-func (p *Pull) bring(reader *reader, offset int64) error {
-	if p.config.Taker.Has(offset) {
+func (p *Pull) fetchFault(reader *reader, offset int64) error {
+	if p.config.Memory.HasSent(offset) {
 		return nil
 	}
-	from := offset / around * around
-	size := int(min(around, p.config.Size-from))
-	data, err := reader.ask(from, size)
+	from := offset / faultWindow * faultWindow
+	size := int(min(faultWindow, p.config.Size-from))
+	data, err := reader.fetch(from, size)
 	if err != nil {
 		return err
 	}
-	p.touch()
-	if err := p.put(offset, data[offset-from:][:page]); err != nil {
+	p.markReceived()
+	if err := p.put(offset, data[offset-from:][:pageSize]); err != nil {
 		return err
 	}
-	return p.putFilled(from, data)
+	return p.putNonZero(from, data)
 }
 
 // putNonZero installs the non-zero pages of data and records the others as zero.
-func (p *Pull) putFilled(offset int64, data []byte) error {
+func (p *Pull) putNonZero(offset int64, data []byte) error {
 	for first := 0; first < len(data); {
-		zero := [page]byte(data[first:first+page]) == zeroes
-		last := first + page
-		for last < len(data) && ([page]byte(data[last:last+page]) == zeroes) == zero {
-			last += page
+		zero := [pageSize]byte(data[first:first+pageSize]) == zeroes
+		last := first + pageSize
+		for last < len(data) && ([pageSize]byte(data[last:last+pageSize]) == zeroes) == zero {
+			last += pageSize
 		}
 		if zero {
 			p.setZero(offset+int64(first), offset+int64(last))
@@ -70,7 +70,7 @@ func (p *Pull) putFilled(offset int64, data []byte) error {
 func (p *Pull) setZero(from, to int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for n := from / page; n < to/page; n++ {
+	for n := from / pageSize; n < to/pageSize; n++ {
 		p.zero[n/64] |= 1 << (n % 64)
 	}
 }
@@ -78,107 +78,109 @@ func (p *Pull) setZero(from, to int64) {
 func (p *Pull) isZero(offset int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n := offset / page
+	n := offset / pageSize
 	return p.zero[n/64]&(1<<(n%64)) != 0
 }
 
 // fetchBackground fetches all the memory that the guest has not faulted in.
-func (p *Pull) behind(ctx context.Context) error {
+func (p *Pull) fetchBackground(ctx context.Context) error {
 	select {
 	case <-p.begin:
 	case <-ctx.Done():
 		return nil
 	}
 	known, left := false, []int64(nil) // remaining chunks, in order
-	err := p.keep(ctx, func(ctx context.Context, conn *wire.Conn) error {
+	err := p.withReconnect(ctx, func(ctx context.Context, conn *wire.Conn) error {
 		reader, err := newReader(conn)
 		if err != nil {
 			return err
 		}
 		defer reader.close()
 		if !known {
-			if left, err = p.chunks(reader); err != nil {
+			if left, err = p.listChunks(reader); err != nil {
 				return err
 			}
 			known = true
 		}
-		return p.bringAll(reader, &left)
+		return p.fetchChunks(reader, &left)
 	})
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
-	return p.config.Taker.End()
+	return p.config.Memory.Finish()
 }
 
 // listChunks returns the chunks that may contain data and records the others as zero.
-func (p *Pull) chunks(reader *reader) (list []int64, err error) {
-	filled, err := reader.filled()
+func (p *Pull) listChunks(reader *reader) (list []int64, err error) {
+	allocated, err := reader.fetchChunkMap()
 	if err != nil {
 		return nil, err
 	}
-	p.touch()
-	for n := range (p.config.Size + chunk - 1) / chunk {
-		if filled.has(n) {
+	p.markReceived()
+	for n := range (p.config.Size + chunkSize - 1) / chunkSize {
+		if allocated.has(n) {
 			list = append(list, n)
 		} else {
-			p.setZero(n*chunk, min((n+1)*chunk, p.config.Size))
+			p.setZero(n*chunkSize, min((n+1)*chunkSize, p.config.Size))
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.total = int64(len(list)) * chunk
+	p.total = int64(len(list)) * chunkSize
 	return list, nil
 }
 
 // fetchChunks fetches the chunks in left, with up to pipelineDepth requests in flight. It removes
 // each chunk from left on arrival.
-func (p *Pull) bringAll(reader *reader, left *[]int64) error {
-	asked := 0
+func (p *Pull) fetchChunks(reader *reader, left *[]int64) error {
+	inFlight := 0
 	for len(*left) > 0 {
-		for asked < min(ahead, len(*left)) {
-			if err := reader.send(p.chunk((*left)[asked])); err != nil {
+		for inFlight < min(pipelineDepth, len(*left)) {
+			if err := reader.send(p.chunkRange((*left)[inFlight])); err != nil {
 				return err
 			}
-			asked++
+			inFlight++
 		}
-		from, size := p.chunk((*left)[0])
+		from, size := p.chunkRange((*left)[0])
 		data, err := reader.receive(size)
 		if err != nil {
 			return err
 		}
-		p.touch()
-		if err := p.putFilled(from, data); err != nil {
+		p.markReceived()
+		if err := p.putNonZero(from, data); err != nil {
 			return err
 		}
-		*left, asked = (*left)[1:], asked-1
+		*left, inFlight = (*left)[1:], inFlight-1
 		p.mu.Lock()
-		p.came += chunk
+		p.received += chunkSize
 		p.mu.Unlock()
 	}
 	return nil
 }
 
-func (p *Pull) chunk(n int64) (from int64, size int) {
-	return n * chunk, int(min(chunk, p.config.Size-n*chunk))
+func (p *Pull) chunkRange(n int64) (from int64, size int) {
+	return n * chunkSize, int(min(chunkSize, p.config.Size-n*chunkSize))
 }
 
 // reader requests memory over one connection.
 type reader struct {
-	conn     *wire.Conn
-	unpacker *zstd.Decoder
-	unpacked []byte
+	conn    *wire.Conn
+	decoder *zstd.Decoder
+	decoded []byte
 }
 
 func newReader(conn *wire.Conn) (*reader, error) {
-	unpacker, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(chunk), zstd.WithDecoderLowmem(true))
-	return &reader{conn: conn, unpacker: unpacker}, err
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(chunkSize), zstd.WithDecoderLowmem(true))
+	return &reader{conn: conn, decoder: decoder}, err
 }
 
-func (r *reader) close() { r.unpacker.Close() }
+func (r *reader) close() { r.decoder.Close() }
 
-func (r *reader) send(offset int64, size int) error { return r.conn.Send(kindAsk, ask{offset, size}) }
+func (r *reader) send(offset int64, size int) error {
+	return r.conn.Send(kindRequest, readRequest{offset, size})
+}
 
-func (r *reader) ask(offset int64, size int) ([]byte, error) {
+func (r *reader) fetch(offset int64, size int) ([]byte, error) {
 	if err := r.send(offset, size); err != nil {
 		return nil, err
 	}
@@ -187,17 +189,17 @@ func (r *reader) ask(offset int64, size int) ([]byte, error) {
 
 // receive returns the data of the next response, which is valid until the next call.
 func (r *reader) receive(size int) ([]byte, error) {
-	var answer part
-	if err := r.answer(kindPart, &answer); err != nil {
+	var response readResponse
+	if err := r.receiveFrame(kindData, &response); err != nil {
 		return nil, err
 	}
-	data := answer.Data
-	if answer.Packed {
+	data := response.Data
+	if response.Packed {
 		var err error
-		if r.unpacked, err = r.unpacker.DecodeAll(data, r.unpacked[:0]); err != nil {
+		if r.decoded, err = r.decoder.DecodeAll(data, r.decoded[:0]); err != nil {
 			return nil, fmt.Errorf("unpack the guest's memory: %w", err)
 		}
-		data = r.unpacked
+		data = r.decoded
 	}
 	if len(data) != size {
 		return nil, fmt.Errorf("%d bytes of memory instead of %d: %w", len(data), size, wire.ErrMalformed)
@@ -205,14 +207,14 @@ func (r *reader) receive(size int) ([]byte, error) {
 	return data, nil
 }
 
-func (r *reader) filled() (f filled, err error) {
+func (r *reader) fetchChunkMap() (f chunkMap, err error) {
 	if err = r.send(0, 0); err == nil {
-		err = r.answer(kindMap, &f)
+		err = r.receiveFrame(kindMap, &f)
 	}
 	return f, err
 }
 
-func (r *reader) answer(wanted wire.Kind, into any) error {
+func (r *reader) receiveFrame(wanted wire.Kind, into any) error {
 	kind, body, err := r.conn.Receive()
 	if err != nil {
 		return err
@@ -232,7 +234,7 @@ func Read(conn *wire.Conn, offset int64, size int) ([]byte, error) {
 	defer reader.close()
 	all := make([]byte, 0, size)
 	for len(all) < size {
-		part, err := reader.ask(offset+int64(len(all)), min(chunk, size-len(all)))
+		part, err := reader.fetch(offset+int64(len(all)), min(chunkSize, size-len(all)))
 		if err != nil {
 			return nil, err
 		}

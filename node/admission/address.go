@@ -12,9 +12,9 @@ import (
 // guest would be reliably reachable. Networks with different names may still be connected, so a
 // duplicate there gives a warning. before is the spec being replaced, or nil; NICs that it already
 // has are not reported again.
-func (p Pair) Addresses(word string, spec vm.Spec, before *vm.Spec, force bool) (a Admitted, err error) {
-	for i, card := range spec.NICs {
-		if card.Type == vm.NICUser || before != nil && has(*before, card) { // user-mode networks are private to the guest
+func (p Pair) CheckMACs(verb string, spec vm.Spec, before *vm.Spec, force bool) (a Result, err error) {
+	for i, nic := range spec.NICs {
+		if nic.Type == vm.NICUser || before != nil && hasNIC(*before, nic) { // user-mode networks are private to the guest
 			continue
 		}
 		for _, g := range p.Guests {
@@ -22,18 +22,18 @@ func (p Pair) Addresses(word string, spec vm.Spec, before *vm.Spec, force bool) 
 				continue
 			}
 			for _, other := range g.Spec.NICs {
-				if other.Type == vm.NICUser || !strings.EqualFold(other.MAC, card.MAC) {
+				if other.Type == vm.NICUser || !strings.EqualFold(other.MAC, nic.MAC) {
 					continue
 				}
-				text := fmt.Sprintf("nic %d has the MAC address %s, which guest %s on node %s has too", i, card.MAC, g.Spec.Name, g.Owner)
+				text := fmt.Sprintf("nic %d has the MAC address %s, which guest %s on node %s has too", i, nic.MAC, g.Spec.Name, g.Owner)
 				switch {
-				case card.Type != vm.NICBridge || card.Bridge != other.Bridge:
+				case nic.Type != vm.NICBridge || nic.Bridge != other.Bridge:
 					a.warn(text + ". If both are on one network, neither can be reached reliably")
 				case !force:
-					return a, api.Errorf(api.Unsafe, "%s %s: %s, on the same bridge %s", word, spec.Name, text, card.Bridge).
+					return a, api.Errorf(api.Unsafe, "%s %s: %s, on the same bridge %s", verb, spec.Name, text, nic.Bridge).
 						WithHint("Leave out the `mac` of the card, and it gets one of its own. With --force the command works, but while both guests run, neither can be reached reliably.")
 				default:
-					a.force(text + ", on the same bridge " + card.Bridge)
+					a.force(text + ", on the same bridge " + nic.Bridge)
 				}
 			}
 		}
@@ -42,9 +42,9 @@ func (p Pair) Addresses(word string, spec vm.Spec, before *vm.Spec, force bool) 
 }
 
 // hasNIC reports whether spec has a NIC with the same MAC address on the same network.
-func has(spec vm.Spec, card vm.NIC) bool {
+func hasNIC(spec vm.Spec, nic vm.NIC) bool {
 	for _, c := range spec.NICs {
-		if strings.EqualFold(c.MAC, card.MAC) && c.Type == card.Type && c.Bridge == card.Bridge && c.Tap == card.Tap {
+		if strings.EqualFold(c.MAC, nic.MAC) && c.Type == nic.Type && c.Bridge == nic.Bridge && c.Tap == nic.Tap {
 			return true
 		}
 	}

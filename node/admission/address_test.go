@@ -9,7 +9,7 @@ import (
 
 // TestCheckMACs checks that a duplicate MAC address is detected among the guests of both nodes, and
 // is not reported again for an existing NIC.
-func TestAddresses(t *testing.T) {
+func TestCheckMACs(t *testing.T) {
 	const mac = "52:54:00:aa:bb:cc"
 	bridge := func(name, mac string) vm.NIC { return vm.NIC{Type: vm.NICBridge, Bridge: name, MAC: mac} }
 	web := vm.Spec{Name: "web", UUID: "1", NICs: []vm.NIC{bridge("br0", mac)}}
@@ -33,14 +33,14 @@ func TestAddresses(t *testing.T) {
 		if c.uuid != "" {
 			spec.UUID = c.uuid
 		}
-		a, err := p.Addresses("create", spec, c.before, false)
+		a, err := p.CheckMACs("create", spec, c.before, false)
 		if (err != nil) != c.refused || (len(a.Warnings) > 0) != c.warn || len(a.Forced) > 0 {
 			t.Errorf("%s: %+v, %v", name, a, err)
 		}
 		if err != nil && !strings.Contains(err.Error(), "guest web on node b") {
 			t.Errorf("%s: %v", name, err)
 		}
-		if a, err := p.Addresses("create", spec, c.before, true); err != nil || (len(a.Forced) > 0) != c.refused {
+		if a, err := p.CheckMACs("create", spec, c.before, true); err != nil || (len(a.Forced) > 0) != c.refused {
 			t.Errorf("%s by force: %+v, %v", name, a, err)
 		}
 	}

@@ -10,14 +10,14 @@ import (
 )
 
 // Result holds the warnings of an admission check that passed.
-type Admitted struct {
+type Result struct {
 	Warnings []string
 	Forced   []string // the warnings that would be errors without force
 }
 
-func (a *Admitted) warn(text string) { a.Warnings = append(a.Warnings, text) }
+func (a *Result) warn(text string) { a.Warnings = append(a.Warnings, text) }
 
-func (a *Admitted) force(text string) {
+func (a *Result) force(text string) {
 	a.warn(text)
 	a.Forced = append(a.Forced, text)
 }
@@ -28,18 +28,18 @@ const MaxGuests = 1016
 
 // CheckDefine rejects a new guest that could never run on this host or that exceeds MaxGuests. The
 // memory of other guests is ignored, because a stopped guest uses none.
-func (p Pair) Define(word string, spec vm.Spec, ramDir string) error {
+func (p Pair) CheckDefine(verb string, spec vm.Spec, ramDir string) error {
 	if len(p.Guests) >= MaxGuests {
-		return api.Errorf(api.Conflict, "%s %s: %d guests are defined, which is the limit", word, spec.Name, len(p.Guests)).
+		return api.Errorf(api.Conflict, "%s %s: %d guests are defined, which is the limit", verb, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
 	}
-	need, has := spec.ResourceUse(), p.Host(p.Self).Has
+	need, has := spec.ResourceUse(), p.Host(p.Self).Capacity
 	if has.Memory > 0 && need.Memory > has.Memory {
-		return api.Errorf(api.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", word, spec.Name, whole(need.Memory), whole(has.Memory)).
+		return api.Errorf(api.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", verb, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
 			WithHint("Give the guest less memory.")
 	}
 	if has.Files > 0 && need.Files > has.Files {
-		return api.Errorf(api.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", word, spec.Name, whole(need.Files), ramDir, whole(has.Files)).
+		return api.Errorf(api.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", verb, spec.Name, roundToMiB(need.Files), ramDir, roundToMiB(has.Files)).
 			WithHint("Enlarge the tmpfs (`mount -o remount,size=...`, and /etc/fstab), start the agent with another --ram-dir, or give the guest less memory.")
 	}
 	return nil
@@ -47,14 +47,14 @@ func (p Pair) Define(word string, spec vm.Spec, ramDir string) error {
 
 // CheckLocalMemory rejects a guest that does not fit on this host alongside its running guests and
 // the replicas of the peer's guests. With force, the guest is admitted with a warning.
-func (p Pair) Here(word string, spec vm.Spec, force bool) (a Admitted, err error) {
-	short := lacks(p.NeededAlone(p.Self, spec), p.Host(p.Self).Has)
+func (p Pair) CheckLocalMemory(verb string, spec vm.Spec, force bool) (a Result, err error) {
+	short := shortage(p.NeededAlone(p.Self, spec), p.Host(p.Self).Capacity)
 	if short == "" {
 		return a, nil
 	}
 	text := fmt.Sprintf("node %s would have to run %s", p.Self, short)
 	if !force {
-		return a, api.Errorf(api.Conflict, "%s %s: %s", word, spec.Name, text).
+		return a, api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, text).
 			WithHint("Stop another guest, or give this one less memory. `vmctl vm start %s --force` skips the check, but a guest that finds no memory is killed.", spec.Name)
 	}
 	a.force(text)
@@ -64,26 +64,26 @@ func (p Pair) Here(word string, spec vm.Spec, force bool) (a Admitted, err error
 // CheckFailoverCapacity rejects a guest with which one node could no longer run all protected
 // guests alone. verb names the operation for error messages. With force, the guest is admitted with
 // a single warning that covers both hosts.
-func (p Pair) Alone(word string, spec vm.Spec, force bool) (a Admitted, err error) {
+func (p Pair) CheckFailoverCapacity(verb string, spec vm.Spec, force bool) (a Result, err error) {
 	without := spec
 	without.Name = ""
-	var tight []string
+	var shortages []string
 	for _, host := range p.Hosts {
 		need, before := p.NeededAlone(host.Name, spec), p.NeededAlone(host.Name, without)
 		if !host.Known || need == before {
 			continue
 		}
-		if lacks(need, host.Has) != "" && (need.Memory > before.Memory || need.Files > before.Files) {
-			text := TightText(host.Name, need, host.Has)
+		if shortage(need, host.Capacity) != "" && (need.Memory > before.Memory || need.Files > before.Files) {
+			text := ShortageText(host.Name, need, host.Capacity)
 			if !force {
-				return a, api.Errorf(api.Unsafe, "%s %s: %s", word, spec.Name, text).
+				return a, api.Errorf(api.Unsafe, "%s %s: %s", verb, spec.Name, text).
 					WithHint("Stop guests, or give them less memory or less protection. With --force the command works, but some guests may not start after a failure.")
 			}
-			tight = append(tight, text)
+			shortages = append(shortages, text)
 		}
 	}
-	if tight != nil {
-		a.force(strings.Join(tight, "; "))
+	if shortages != nil {
+		a.force(strings.Join(shortages, "; "))
 	}
 	return a, nil
 }
@@ -91,7 +91,7 @@ func (p Pair) Alone(word string, spec vm.Spec, force bool) (a Admitted, err erro
 // CPUWarnings warns if a new guest would overcommit the CPUs of a node that is left alone.
 // Overcommitted guests still work, so the warning is not repeated for a node that was already
 // overcommitted.
-func (p Pair) Slow(spec vm.Spec) (warnings []string) {
+func (p Pair) CPUWarnings(spec vm.Spec) (warnings []string) {
 	without := spec
 	without.Name = ""
 	var small, shared []string
@@ -100,10 +100,10 @@ func (p Pair) Slow(spec vm.Spec) (warnings []string) {
 		if !host.Known || need == before {
 			continue
 		}
-		if spec.CPUs > host.Has.CPUs {
-			small = append(small, fmt.Sprintf("node %s has only %d", host.Name, host.Has.CPUs))
-		} else if need > host.Has.CPUs && before <= host.Has.CPUs {
-			shared = append(shared, SharedText(host.Name, need, host.Has.CPUs))
+		if spec.CPUs > host.Capacity.CPUs {
+			small = append(small, fmt.Sprintf("node %s has only %d", host.Name, host.Capacity.CPUs))
+		} else if need > host.Capacity.CPUs && before <= host.Capacity.CPUs {
+			shared = append(shared, CPUOvercommitText(host.Name, need, host.Capacity.CPUs))
 		}
 	}
 	if small != nil {
@@ -115,29 +115,31 @@ func (p Pair) Slow(spec vm.Spec) (warnings []string) {
 	return warnings
 }
 
-// SharedText describes a node that has fewer CPUs than its guests.
-func SharedText(node string, need, has int) string {
+// CPUOvercommitText describes a node that has fewer CPUs than its guests.
+func CPUOvercommitText(node string, need, has int) string {
 	return fmt.Sprintf("guests with %d CPUs must share the %d CPUs of %s", need, has, node)
 }
 
-func overhead(s vm.Spec) vm.Size { return vm.Size(checkpoint.Overhead(int64(s.MemoryFile()))) }
+func checkpointOverhead(s vm.Spec) vm.Size {
+	return vm.Size(checkpoint.Overhead(int64(s.MemoryFileSize())))
+}
 
 // CheckpointMemoryWarning warns if this host's memory, less reserve, may be too small for its
 // guests, its replicas and the hashes and buffers of checkpoints once spec is added. It returns ""
 // if the memory suffices.
-func (p Pair) Copies(with vm.Spec, memory, reserve vm.Size) string {
-	if !with.Protection.Resumes() {
+func (p Pair) CheckpointMemoryWarning(spec vm.Spec, memory, reserve vm.Size) string {
+	if !spec.Protection.Resumes() {
 		return ""
 	}
-	need := p.NeededAlone(p.Self, with).Memory + overhead(with)
+	need := p.NeededAlone(p.Self, spec).Memory + checkpointOverhead(spec)
 	for _, g := range p.Guests {
-		if g.Owner == p.Self && g.Wanted && g.Spec.UUID != with.UUID && g.Spec.Protection.Resumes() {
-			need += overhead(g.Spec)
+		if g.Owner == p.Self && g.Wanted && g.Spec.UUID != spec.UUID && g.Spec.Protection.Resumes() {
+			need += checkpointOverhead(g.Spec)
 		}
 	}
 	if need <= memory-reserve {
 		return ""
 	}
 	return fmt.Sprintf("guests, replicas and checkpoint buffers on node %s may need %v of its %v of memory. When memory is short, guests have no checkpoints",
-		p.Self, whole(need), whole(memory))
+		p.Self, roundToMiB(need), roundToMiB(memory))
 }

@@ -9,27 +9,27 @@ import (
 
 // TestCheckNewDisks checks that the initial allocation must fit, while possible growth only gives a
 // warning.
-func TestDisks(t *testing.T) {
-	need := func(node string, free vm.Size, now, full vm.Size) Need {
-		return Need{Room{node, int64(free)}, vm.Room{Now: int64(now), Full: int64(full)}}
+func TestCheckNewDisks(t *testing.T) {
+	need := func(node string, free vm.Size, now, full vm.Size) DiskDemand {
+		return DiskDemand{FreeSpace{node, int64(free)}, vm.DiskSpace{Initial: int64(now), Full: int64(full)}}
 	}
 	for name, c := range map[string]struct {
-		needs   []Need
+		needs   []DiskDemand
 		refused string
 		warned  string
 	}{
-		"it fits":           {needs: []Need{need("a", vm.GiB, 0, vm.GiB)}},
-		"it may grow":       {needs: []Need{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
-		"the peer is small": {needs: []Need{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "take 1GiB at once, but b has only 512MiB free"},
+		"it fits":           {needs: []DiskDemand{need("a", vm.GiB, 0, vm.GiB)}},
+		"it may grow":       {needs: []DiskDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
+		"the peer is small": {needs: []DiskDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "take 1GiB at once, but b has only 512MiB free"},
 	} {
-		a, err := Disks("web", c.needs, false)
+		a, err := CheckNewDisks("web", c.needs, false)
 		if (err != nil) != (c.refused != "") || err != nil && !strings.Contains(err.Error(), c.refused) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if text := strings.Join(a.Warnings, "; "); !strings.Contains(text, c.warned) || (text != "") != (c.warned != "") {
 			t.Errorf("%s: %q", name, text)
 		}
-		if a, err := Disks("web", c.needs, true); err != nil || (len(a.Forced) > 0) != (c.refused != "") {
+		if a, err := CheckNewDisks("web", c.needs, true); err != nil || (len(a.Forced) > 0) != (c.refused != "") {
 			t.Errorf("%s by force: %+v, %v", name, a, err)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"vmctl/vm"
 )
 
-func TestMove(t *testing.T) {
+func TestCheckRelocation(t *testing.T) {
 	const gib = int64(vm.GiB)
 	for what, c := range map[string]struct {
 		takes, full, free int64
@@ -19,7 +19,7 @@ func TestMove(t *testing.T) {
 		"no room":                  {takes: 3 * gib, full: 10 * gib, free: 2 * gib, refused: true},
 		"no room, and it is tried": {takes: 3 * gib, full: 10 * gib, free: 2 * gib, force: true, warned: true},
 	} {
-		a, err := Move("web", "disk0", "/srv", c.takes, c.full, c.free, c.force)
+		a, err := CheckRelocation("web", "disk0", "/srv", c.takes, c.full, c.free, c.force)
 		if (err != nil) != c.refused || (len(a.Warnings) > 0) != c.warned || err != nil && api.AsError(err).Code != api.Unsafe {
 			t.Errorf("%s: %+v, %v", what, a, err)
 		}

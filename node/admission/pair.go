@@ -16,9 +16,9 @@ type Guest struct {
 
 // Host is a node's capacity for guests.
 type Host struct {
-	Name  string
-	Has   vm.Use // zero fields are unknown
-	Known bool   // the node has reported its capacity
+	Name     string
+	Capacity vm.ResourceUse // zero fields are unknown
+	Known    bool           // the node has reported its capacity
 }
 
 // Pair describes both hosts and all guests as seen from one node.
@@ -41,7 +41,7 @@ func (p Pair) Host(name string) Host {
 // NeededAlone returns the resources that a node needs without its peer: those of its own wanted
 // guests and of the peer's wanted, protected guests. If extra has a name, it replaces the guest
 // with the same UUID, or is added, as a guest of p.Self.
-func (p Pair) NeededAlone(node string, with vm.Spec) (need vm.Use) {
+func (p Pair) NeededAlone(node string, extra vm.Spec) (need vm.ResourceUse) {
 	add := func(spec vm.Spec, owner string) {
 		if owner == node || spec.Protection.Level != vm.ProtectNone {
 			use := spec.ResourceUse()
@@ -51,22 +51,22 @@ func (p Pair) NeededAlone(node string, with vm.Spec) (need vm.Use) {
 		}
 	}
 	for _, g := range p.Guests {
-		if g.Wanted && g.Spec.UUID != with.UUID {
+		if g.Wanted && g.Spec.UUID != extra.UUID {
 			add(g.Spec, g.Owner)
 		}
 	}
-	if with.Name != "" {
-		add(with, p.Self)
+	if extra.Name != "" {
+		add(extra, p.Self)
 	}
 	return need
 }
 
 // FitsAlone returns what a node needs without its peer and whether its capacity suffices. fits is
 // nil if the capacity is unknown.
-func (p Pair) Fit(node string) (need vm.Use, fits *bool) {
+func (p Pair) FitsAlone(node string) (need vm.ResourceUse, fits *bool) {
 	need = p.NeededAlone(node, vm.Spec{})
 	if host := p.Host(node); host.Known {
-		ok := lacks(need, host.Has) == ""
+		ok := shortage(need, host.Capacity) == ""
 		fits = &ok
 	}
 	return need, fits
@@ -75,41 +75,41 @@ func (p Pair) Fit(node string) (need vm.Use, fits *bool) {
 // CapacityProblem describes the nodes that could not run all protected guests alone, or returns "".
 // known is false if no problem was found but a node has not reported its capacity yet, as after an
 // agent restart.
-func (p Pair) TooTight() (text string, known bool) {
+func (p Pair) CapacityProblem() (text string, known bool) {
 	if len(p.Hosts) < 2 {
 		return "", true
 	}
-	var tight []string
+	var shortages []string
 	known = true
 	for _, host := range p.Hosts {
 		if !host.Known {
 			known = false
-		} else if need := p.NeededAlone(host.Name, vm.Spec{}); lacks(need, host.Has) != "" {
-			tight = append(tight, TightText(host.Name, need, host.Has))
+		} else if need := p.NeededAlone(host.Name, vm.Spec{}); shortage(need, host.Capacity) != "" {
+			shortages = append(shortages, ShortageText(host.Name, need, host.Capacity))
 		}
 	}
-	if len(tight) == 0 {
+	if len(shortages) == 0 {
 		return "", known
 	}
-	return strings.Join(tight, "; ") + ": some of these guests would not start", true
+	return strings.Join(shortages, "; ") + ": some of these guests would not start", true
 }
 
 // ShortageText describes what a node would have to run alone, compared with its capacity.
-func TightText(node string, need, has vm.Use) string {
-	return fmt.Sprintf("if the other node fails, %s must run %s", node, lacks(need, has))
+func ShortageText(node string, need, has vm.ResourceUse) string {
+	return fmt.Sprintf("if the other node fails, %s must run %s", node, shortage(need, has))
 }
 
 // shortage describes the resource of which a node has too little, or returns "". A zero capacity is
 // unknown and is not checked.
-func lacks(need, has vm.Use) string {
+func shortage(need, has vm.ResourceUse) string {
 	switch {
 	case has.Memory > 0 && need.Memory > has.Memory:
-		return fmt.Sprintf("guests with %v of memory, but has only %v", whole(need.Memory), whole(has.Memory))
+		return fmt.Sprintf("guests with %v of memory, but has only %v", roundToMiB(need.Memory), roundToMiB(has.Memory))
 	case has.Files > 0 && need.Files > has.Files:
-		return fmt.Sprintf("guests with %v of memory, but its tmpfs has only %v (enlarge the tmpfs, or use another --ram-dir)", whole(need.Files), whole(has.Files))
+		return fmt.Sprintf("guests with %v of memory, but its tmpfs has only %v (enlarge the tmpfs, or use another --ram-dir)", roundToMiB(need.Files), roundToMiB(has.Files))
 	}
 	return ""
 }
 
 // roundToMiB rounds a size down to whole MiB for display.
-func whole(size vm.Size) vm.Size { return size / vm.MiB * vm.MiB }
+func roundToMiB(size vm.Size) vm.Size { return size / vm.MiB * vm.MiB }

@@ -7,19 +7,19 @@ import (
 
 // TestReservedBytes checks that bytes already written are not counted twice, and that a reservation
 // expires when its holder stays unreachable.
-func TestPromised(t *testing.T) {
+func TestReservedBytes(t *testing.T) {
 	for name, c := range map[string]struct {
-		list []Promise
+		list []Reservation
 		want int64
 	}{
 		"none":                 {},
-		"two":                  {[]Promise{{Bytes: 5}, {Bytes: 7}}, 12},
-		"half of it is there":  {[]Promise{{Bytes: 8, Taken: 4}, {Bytes: 1}}, 5},
-		"more is there":        {[]Promise{{Bytes: 8, Taken: 9}, {Bytes: 1}}, 1},
-		"its owner is silent":  {[]Promise{{Bytes: 8, Silent: time.Minute}}, 8},
-		"its owner is no more": {[]Promise{{Bytes: 8, Silent: time.Hour}, {Bytes: 1}}, 1},
+		"two":                  {[]Reservation{{Bytes: 5}, {Bytes: 7}}, 12},
+		"half of it is there":  {[]Reservation{{Bytes: 8, Used: 4}, {Bytes: 1}}, 5},
+		"more is there":        {[]Reservation{{Bytes: 8, Used: 9}, {Bytes: 1}}, 1},
+		"its owner is silent":  {[]Reservation{{Bytes: 8, Unreachable: time.Minute}}, 8},
+		"its owner is no more": {[]Reservation{{Bytes: 8, Unreachable: time.Hour}, {Bytes: 1}}, 1},
 	} {
-		if got := Promised(c.list); got != c.want {
+		if got := ReservedBytes(c.list); got != c.want {
 			t.Errorf("%s: %d, want %d", name, got, c.want)
 		}
 	}

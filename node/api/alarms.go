@@ -17,9 +17,9 @@ type Alarmer interface {
 	Standing(ctx context.Context, here bool) []NodeAlarms
 }
 
-func (b *Backend) alarmRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/alarms", reply(b, func(r *http.Request) (any, error) {
-		return b.Alarmer.Standing(r.Context(), r.Header.Get(forwarded) != ""), nil
+func (b *Backend) alarmRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/alarms", jsonHandler(b, func(r *http.Request) (any, error) {
+		return b.Alarmer.Standing(r.Context(), r.Header.Get(forwardedHeader) != ""), nil
 	}))
 }
 

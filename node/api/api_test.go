@@ -19,8 +19,8 @@ import (
 )
 
 func TestEveryCallReachesItsBackend(t *testing.T) {
-	f := &fake{vm: VM{Name: "web", State: "running"}}
-	c := clientOf(t, serve(t, f))
+	f := &fakeBackend{vm: VM{Name: "web", State: "running"}}
+	c := newTestClient(t, serve(t, f))
 	ctx := t.Context()
 	value := func(_ any, err error) error { return err }
 	for _, test := range []struct {
@@ -39,11 +39,11 @@ func TestEveryCallReachesItsBackend(t *testing.T) {
 		{func() error { return c.Leave(ctx) }, "leave"},
 		{func() error { return value(c.AddWitness(ctx, "w:1", "T")) }, "witness w:1 T"},
 		{func() error { return c.RemoveWitness(ctx) }, "no witness"},
-		{func() error { return of(c.Maintenance(ctx, true)) }, "maintenance true"},
-		{func() error { return of(c.Emptying(ctx)) }, "emptying"},
+		{func() error { return errOnly(c.Maintenance(ctx, true)) }, "maintenance true"},
+		{func() error { return errOnly(c.Emptying(ctx)) }, "emptying"},
 		{func() error { return c.RemoveKept(ctx, "web", 7, true) }, "remove kept web 7 true"},
-		{func() error { return of(c.Shutdown(ctx)) }, "shutdown"},
-		{func() error { return of(c.NotifyTest(ctx)) }, "notify test"},
+		{func() error { return errOnly(c.Shutdown(ctx)) }, "shutdown"},
+		{func() error { return errOnly(c.NotifyTest(ctx)) }, "notify test"},
 		{func() error { return value(c.VMs(ctx)) }, "list"},
 		{func() error { return value(c.VM(ctx, "web")) }, "show web"},
 		{func() error { return value(c.VM(ctx, "a/../b?c#d")) }, "show a/../b?c#d"},
@@ -52,12 +52,12 @@ func TestEveryCallReachesItsBackend(t *testing.T) {
 		{func() error { return value(c.Change(ctx, "web", []byte("cpus: 2"))) }, "change web cpus: 2"},
 		{func() error { return value(c.Act(ctx, "web", Start, 0)) }, "start web 0s"},
 		{func() error { return value(c.Act(ctx, "web", Stop, 1500*time.Millisecond)) }, "stop web 1.5s"},
-		{func() error { return value(forcing(c).Create(ctx, []byte("{name: web, memory: 1G}"))) }, "create web 1G by force"},
-		{func() error { return value(forcing(c).Change(ctx, "web", []byte("cpus: 2"))) }, "change web cpus: 2 by force"},
-		{func() error { return value(forcing(c).Act(ctx, "web", Start, time.Second)) }, "start web 1s by force"},
+		{func() error { return value(withForce(c).Create(ctx, []byte("{name: web, memory: 1G}"))) }, "create web 1G by force"},
+		{func() error { return value(withForce(c).Change(ctx, "web", []byte("cpus: 2"))) }, "change web cpus: 2 by force"},
+		{func() error { return value(withForce(c).Act(ctx, "web", Start, time.Second)) }, "start web 1s by force"},
 		{func() error { return value(c.Act(ctx, "web", Kill, 0)) }, "kill web 0s"},
 		{func() error { return value(c.ResizeDisk(ctx, "web", "disk0", "+1G")) }, "resize web disk0 +1G"},
-		{func() error { return value(forcing(c).ResizeDisk(ctx, "web", "a/b", "1G")) }, "resize web a/b 1G by force"},
+		{func() error { return value(withForce(c).ResizeDisk(ctx, "web", "a/b", "1G")) }, "resize web a/b 1G by force"},
 		{func() error { return value(c.Act(ctx, "web", Reset, 0)) }, "reset web 0s"},
 		{func() error { return value(c.Act(ctx, "web", Pause, 0)) }, "pause web 0s"},
 		{func() error { return value(c.Act(ctx, "web", Unpause, 0)) }, "unpause web 0s"},
@@ -69,34 +69,34 @@ func TestEveryCallReachesItsBackend(t *testing.T) {
 		if err := test.call(); err != nil {
 			t.Errorf("%s: %v", test.want, err)
 		}
-		if got := f.noted(); len(got) != 1 || strings.ReplaceAll(got[0], "GiB", "G") != test.want {
+		if got := f.recorded(); len(got) != 1 || strings.ReplaceAll(got[0], "GiB", "G") != test.want {
 			t.Errorf("got %q, want %q", got, test.want)
 		}
 	}
 }
 
-func TestValuesTravel(t *testing.T) {
+func TestVMRoundTrip(t *testing.T) {
 	want := exampleVM()
-	f := &fake{vm: want}
-	got, err := clientOf(t, serve(t, f)).VM(t.Context(), "web")
+	f := &fakeBackend{vm: want}
+	got, err := newTestClient(t, serve(t, f)).VM(t.Context(), "web")
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Fatalf("%v\n got %+v\nwant %+v", err, got, want)
 	}
 }
 
 func TestCodesAndStatus(t *testing.T) {
-	f := &fake{}
+	f := &fakeBackend{}
 	socket := serve(t, f)
 	for code, status := range map[Code]int{
 		Failed: 500, Usage: 400, NotFound: 404, Conflict: 409, Unreachable: 502, Unsafe: 403, "newer": 500,
 	} {
 		f.err = fmt.Errorf("wrapped: %w", Errorf(code, "it is %s", "so").WithHint("do %s", "that"))
-		response, body := raw(t, socket, http.MethodGet, "/v1/vms/web", "")
+		response, body := rawRequest(t, socket, http.MethodGet, "/v1/vms/web", "")
 		want := fmt.Sprintf(`{"error":{"code":%q,"message":"it is so","hint":"do that"}}`+"\n", code)
 		if response.StatusCode != status || body != want || response.Header.Get("Content-Type") != "application/json" {
 			t.Errorf("%s: %d %s", code, response.StatusCode, body)
 		}
-		_, err := clientOf(t, socket).VM(t.Context(), "web")
+		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		var e *Error
 		if !errors.As(err, &e) || *e != (Error{code, "it is so", "do that"}) {
 			t.Errorf("%s came back as %+v", code, err)
@@ -107,7 +107,7 @@ func TestCodesAndStatus(t *testing.T) {
 		code Code
 	}{{io.ErrUnexpectedEOF, Failed}, {&vm.SpecError{Problems: []string{"x"}}, Usage}, {context.DeadlineExceeded, Failed}} {
 		f.err = plain.err
-		_, err := clientOf(t, socket).VM(t.Context(), "web")
+		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		if AsError(err).Code != plain.code {
 			t.Errorf("%v came back as %+v", plain.err, err)
 		}
@@ -115,7 +115,7 @@ func TestCodesAndStatus(t *testing.T) {
 }
 
 func TestBadRequests(t *testing.T) {
-	f := &fake{}
+	f := &fakeBackend{}
 	socket := serve(t, f)
 	big := strings.Repeat("x", maxBody+1)
 	for _, test := range []struct {
@@ -152,7 +152,7 @@ func TestBadRequests(t *testing.T) {
 		{"POST", "/v1/vms/web/explode", "", 404, "explode"},
 		{"DELETE", "/v1/status", "", 404, "unknown API call"},
 	} {
-		response, body := raw(t, socket, test.method, test.path, test.body)
+		response, body := rawRequest(t, socket, test.method, test.path, test.body)
 		var failure struct{ Error *Error }
 		if err := json.Unmarshal([]byte(body), &failure); err != nil || failure.Error == nil {
 			t.Errorf("%s %s: not an error in JSON: %q", test.method, test.path, body)
@@ -162,16 +162,16 @@ func TestBadRequests(t *testing.T) {
 			t.Errorf("%s %s: %d %q", test.method, test.path, response.StatusCode, failure.Error.Message)
 		}
 	}
-	if got := f.noted(); len(got) != 0 {
+	if got := f.recorded(); len(got) != 0 {
 		t.Errorf("the backend was asked: %q", got)
 	}
 }
 
 // TestDotSegmentNamesAreRejected checks that an empty name, "." or ".." cannot turn into a
 // different call. A redirected POST would become a GET that succeeds.
-func TestNamesThatAreSteps(t *testing.T) {
-	f := &fake{vm: VM{Name: "start"}}
-	c := clientOf(t, serve(t, f))
+func TestDotSegmentNamesAreRejected(t *testing.T) {
+	f := &fakeBackend{vm: VM{Name: "start"}}
+	c := newTestClient(t, serve(t, f))
 	for _, name := range []string{"", ".", ".."} {
 		_, act := c.Act(t.Context(), name, Start, 0)
 		_, show := c.VM(t.Context(), name)
@@ -180,7 +180,7 @@ func TestNamesThatAreSteps(t *testing.T) {
 		_, logs := c.Logs(t.Context(), name, false)
 		_, console := c.Console(t.Context(), name)
 		for i, err := range []error{act, show, why, change, logs, console, c.Remove(t.Context(), name, true)} {
-			if codeOf(err).Code != NotFound {
+			if asErrorOrZero(err).Code != NotFound {
 				t.Errorf("%q, call %d: %v", name, i, err)
 			}
 		}
@@ -188,13 +188,13 @@ func TestNamesThatAreSteps(t *testing.T) {
 	if err := c.call(t.Context(), http.MethodPost, "/v1/vms//start", nil, nil); err == nil {
 		t.Error("a redirect was taken for a success")
 	}
-	if got := f.noted(); len(got) != 0 {
+	if got := f.recorded(); len(got) != 0 {
 		t.Errorf("the backend was asked: %q", got)
 	}
 }
 
 // asErrorOrZero is like AsError, but returns a zero Error if err is nil.
-func codeOf(err error) *Error {
+func asErrorOrZero(err error) *Error {
 	if err == nil {
 		return &Error{}
 	}
@@ -202,9 +202,9 @@ func codeOf(err error) *Error {
 }
 
 func TestNoAgent(t *testing.T) {
-	c := clientOf(t, filepath.Join(t.TempDir(), "none"))
+	c := newTestClient(t, filepath.Join(t.TempDir(), "none"))
 	_, err := c.Status(t.Context())
-	if e := codeOf(err); e.Code != Unreachable || !strings.Contains(e.Hint, "vmctl node run") {
+	if e := asErrorOrZero(err); e.Code != Unreachable || !strings.Contains(e.Hint, "vmctl node run") {
 		t.Fatalf("%+v", e)
 	}
 }
@@ -212,21 +212,21 @@ func TestNoAgent(t *testing.T) {
 // TestAgentStopsDuringCall checks that a call interrupted by the agent's shutdown fails, even if
 // the call has no result.
 func TestAgentStopsDuringCall(t *testing.T) {
-	f := &fake{block: make(chan struct{})}
+	f := &fakeBackend{block: make(chan struct{})}
 	socket := filepath.Join(t.TempDir(), "s")
 	stop := serveAt(t, f, socket)
 	failed := make(chan error, 1)
-	go func() { _, err := clientOf(t, socket).Act(t.Context(), "web", Stop, 0); failed <- err }()
-	for len(f.noted()) == 0 {
+	go func() { _, err := newTestClient(t, socket).Act(t.Context(), "web", Stop, 0); failed <- err }()
+	for len(f.recorded()) == 0 {
 		time.Sleep(time.Millisecond)
 	}
 	stop()
-	if e := codeOf(<-failed); e.Code != Unreachable {
+	if e := asErrorOrZero(<-failed); e.Code != Unreachable {
 		t.Fatalf("%+v", e)
 	}
 
-	f = &fake{err: context.Canceled}
-	request, err := http.NewRequestWithContext(canceled(t), http.MethodDelete, "http://a/v1/cluster", nil)
+	f = &fakeBackend{err: context.Canceled}
+	request, err := http.NewRequestWithContext(canceledContext(t), http.MethodDelete, "http://a/v1/cluster", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -237,7 +237,7 @@ func TestAgentStopsDuringCall(t *testing.T) {
 	}
 }
 
-func canceled(t *testing.T) context.Context {
+func canceledContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	return ctx
@@ -253,15 +253,15 @@ func (r *recorder) Header() http.Header         { return r.header }
 func (r *recorder) WriteHeader(status int)      { r.status = status }
 func (r *recorder) Write(p []byte) (int, error) { return r.body.Write(p) }
 
-func TestDefectsStayInside(t *testing.T) {
-	f := &fake{vm: VM{Name: "web", Spec: math.NaN()}}
+func TestHandlerBugFailsOnlyOneCall(t *testing.T) {
+	f := &fakeBackend{vm: VM{Name: "web", Spec: math.NaN()}}
 	socket := serve(t, f)
-	c := clientOf(t, socket)
-	if _, err := c.VM(t.Context(), "web"); codeOf(err).Code != Failed {
+	c := newTestClient(t, socket)
+	if _, err := c.VM(t.Context(), "web"); asErrorOrZero(err).Code != Failed {
 		t.Errorf("a value that has no JSON: %v", err)
 	}
 	f.console = nil // calling the nil function panics
-	if _, err := c.Console(t.Context(), "web"); codeOf(err).Code != Failed || strings.Contains(err.Error(), "goroutine") {
+	if _, err := c.Console(t.Context(), "web"); asErrorOrZero(err).Code != Failed || strings.Contains(err.Error(), "goroutine") {
 		t.Errorf("a panic: %v", err)
 	}
 	f.vm = VM{Name: "web"}
@@ -271,13 +271,13 @@ func TestDefectsStayInside(t *testing.T) {
 }
 
 // rawRequest sends a request without using Client, and returns the response and its body.
-func raw(t *testing.T, socket, method, path, body string) (*http.Response, string) {
+func rawRequest(t *testing.T, socket, method, path, body string) (*http.Response, string) {
 	t.Helper()
 	request, err := http.NewRequestWithContext(t.Context(), method, "http://a"+path, strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
-	response, err := transport(socket).RoundTrip(request)
+	response, err := socketTransport(socket).RoundTrip(request)
 	if err != nil {
 		t.Fatalf("%s %s: %v", method, path, err)
 	}
@@ -290,10 +290,10 @@ func raw(t *testing.T, socket, method, path, body string) (*http.Response, strin
 }
 
 // withForce returns a copy of c with Force set.
-func forcing(c *Client) *Client {
+func withForce(c *Client) *Client {
 	f := *c
 	f.Force = true
 	return &f
 }
 
-func of(_ any, err error) error { return err }
+func errOnly(_ any, err error) error { return err }

@@ -259,52 +259,52 @@ type BackupKeeper interface {
 	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, tell func(BackupWork)) (BackupWork, error)
 }
 
-func (b *Backend) backupRoutes(mux *routes) {
+func (b *Backend) backupRoutes(mux *routeMux) {
 	b.replicaRoutes(mux)
-	mux.HandleFunc("GET /v1/backup/places", reply(b, func(r *http.Request) (any, error) { return b.Backups.Places(r.Context()) }))
-	mux.HandleFunc("POST /v1/backup/places", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("GET /v1/backup/places", jsonHandler(b, func(r *http.Request) (any, error) { return b.Backups.Places(r.Context()) }))
+	mux.HandleFunc("POST /v1/backup/places", jsonHandler(b, func(r *http.Request) (any, error) {
 		var options BackupPlaceOptions
 		if err := readJSON(r, &options); err != nil {
 			return nil, err
 		}
 		return b.Backups.AddPlace(r.Context(), options)
 	}))
-	mux.HandleFunc("DELETE /v1/backup/places/{place}", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("DELETE /v1/backup/places/{place}", jsonHandler(b, func(r *http.Request) (any, error) {
 		return nil, b.Backups.RemovePlace(r.Context(), r.PathValue("place"))
 	}))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/test", backupWork(b, "vm", b.Backups.TestBackup))
-	mux.HandleFunc("DELETE /v1/backup/backups/{vm}/{backup}", reply(b, func(r *http.Request) (any, error) {
-		options := BackupRemoveOptions{Place: r.URL.Query().Get("place"), Force: forced(r)}
+	mux.HandleFunc("POST /v1/backup/backups/{vm}/test", backupHandler(b, "vm", b.Backups.TestBackup))
+	mux.HandleFunc("DELETE /v1/backup/backups/{vm}/{backup}", jsonHandler(b, func(r *http.Request) (any, error) {
+		options := BackupRemoveOptions{Place: r.URL.Query().Get("place"), Force: isForced(r)}
 		return b.Backups.RemoveBackup(r.Context(), r.PathValue("vm"), r.PathValue("backup"), options)
 	}))
-	mux.HandleFunc("PUT /v1/backup/places/{place}/plan", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("PUT /v1/backup/places/{place}/plan", jsonHandler(b, func(r *http.Request) (any, error) {
 		var plan BackupPlan
 		if err := readJSON(r, &plan); err != nil {
 			return nil, err
 		}
 		return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
 	}))
-	mux.HandleFunc("POST /v1/backup/places/{place}/check", backupWork(b, "place", b.Backups.CheckPlace))
-	mux.HandleFunc("POST /v1/backup/places/{place}/prune", backupWork(b, "place", b.Backups.PrunePlace))
-	mux.HandleFunc("GET /v1/backup/backups", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("POST /v1/backup/places/{place}/check", backupHandler(b, "place", b.Backups.CheckPlace))
+	mux.HandleFunc("POST /v1/backup/places/{place}/prune", backupHandler(b, "place", b.Backups.PrunePlace))
+	mux.HandleFunc("GET /v1/backup/backups", jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Backups.Backups(r.Context(), r.URL.Query().Get("vm"))
 	}))
-	mux.HandleFunc("POST /v1/vms/{vm}/backup", b.atOwner(backupWork(b, "vm", b.Backups.Backup)))
-	mux.HandleFunc("POST /v1/vms/{vm}/restore-backup", b.atOwner(backupWork(b, "vm", b.Backups.RestoreBackup)))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/clone", backupWork(b, "vm", b.Backups.RestoreBackup)) // not forwarded: the owner may be gone
+	mux.HandleFunc("POST /v1/vms/{vm}/backup", b.forwardToOwner(backupHandler(b, "vm", b.Backups.Backup)))
+	mux.HandleFunc("POST /v1/vms/{vm}/restore-backup", b.forwardToOwner(backupHandler(b, "vm", b.Backups.RestoreBackup)))
+	mux.HandleFunc("POST /v1/backup/backups/{vm}/clone", backupHandler(b, "vm", b.Backups.RestoreBackup)) // not forwarded: the owner may be gone
 }
 
 // backupHandler returns a handler that decodes options, runs do and streams its progress. pathParam
 // names the path wildcard whose value is passed to do.
-func backupWork[T any](b *Backend, of string, do func(context.Context, string, T, func(BackupWork)) (BackupWork, error)) http.HandlerFunc {
+func backupHandler[T any](b *Backend, pathParam string, do func(context.Context, string, T, func(BackupWork)) (BackupWork, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var options T
 		if err := readJSON(r, &options); err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
-		progress(b, w, r, func(tell func(BackupWork)) (BackupWork, error) {
-			return do(r.Context(), r.PathValue(of), options, tell)
+		streamProgress(b, w, r, func(onProgress func(BackupWork)) (BackupWork, error) {
+			return do(r.Context(), r.PathValue(pathParam), options, onProgress)
 		})
 	}
 }

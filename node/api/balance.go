@@ -77,18 +77,18 @@ type Forecaster interface {
 	Without(ctx context.Context, lost string, here bool) ([]Outlook, error)
 }
 
-func (b *Backend) balanceRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/balance", reply(b, func(r *http.Request) (any, error) { return b.Balancer.Balance(r.Context()) }))
-	mux.HandleFunc("PUT /v1/balance/auto", take(b, func(r *http.Request, in Switch) (any, error) { return b.Balancer.SetAuto(r.Context(), in.On) }))
-	mux.HandleFunc("GET /v1/services", reply(b, func(r *http.Request) (any, error) {
-		return b.Balancer.Services(r.Context(), r.Header.Get(forwarded) != "")
+func (b *Backend) balanceRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/balance", jsonHandler(b, func(r *http.Request) (any, error) { return b.Balancer.Balance(r.Context()) }))
+	mux.HandleFunc("PUT /v1/balance/auto", jsonBodyHandler(b, func(r *http.Request, in Switch) (any, error) { return b.Balancer.SetAuto(r.Context(), in.On) }))
+	mux.HandleFunc("GET /v1/services", jsonHandler(b, func(r *http.Request) (any, error) {
+		return b.Balancer.Services(r.Context(), r.Header.Get(forwardedHeader) != "")
 	}))
-	mux.HandleFunc("POST /v1/services", take(b, func(r *http.Request, in Service) (any, error) { return b.Balancer.SetService(r.Context(), in) }))
-	mux.HandleFunc("DELETE /v1/services/{name}", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("POST /v1/services", jsonBodyHandler(b, func(r *http.Request, in Service) (any, error) { return b.Balancer.SetService(r.Context(), in) }))
+	mux.HandleFunc("DELETE /v1/services/{name}", jsonHandler(b, func(r *http.Request) (any, error) {
 		return nil, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
 	}))
-	mux.HandleFunc("GET /v1/what-if", reply(b, func(r *http.Request) (any, error) {
-		return b.Forecaster.Without(r.Context(), r.URL.Query().Get("lost"), r.Header.Get(forwarded) != "")
+	mux.HandleFunc("GET /v1/what-if", jsonHandler(b, func(r *http.Request) (any, error) {
+		return b.Forecaster.Without(r.Context(), r.URL.Query().Get("lost"), r.Header.Get(forwardedHeader) != "")
 	}))
 }
 

@@ -23,9 +23,9 @@ type Client struct {
 	// Caller is sent to the agent, unless the context of a call carries another caller.
 	Caller Caller
 
-	socket string
-	http   *http.Client
-	ping   time.Duration // interval between liveness pings during a call
+	socket       string
+	http         *http.Client
+	pingInterval time.Duration // interval between liveness pings during a call
 }
 
 // NewClient returns a client for the agent that listens on the given unix socket.
@@ -39,26 +39,26 @@ func NewClient(socket string) *Client {
 
 // NewRemoteClient returns a client that reaches the agent of node through transport.
 func NewRemoteClient(node string, transport http.RoundTripper) *Client {
-	return newClient("node "+node, &marking{transport})
+	return newClient("node "+node, &peerTransport{transport})
 }
 
 func newClient(name string, transport http.RoundTripper) *Client {
 	// The API never redirects on purpose, and following a redirect would make a different call.
-	stay := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
-	return &Client{socket: name, http: &http.Client{Transport: transport, CheckRedirect: stay}, ping: pingEvery}
+	noRedirect := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return &Client{socket: name, http: &http.Client{Transport: transport, CheckRedirect: noRedirect}, pingInterval: defaultPingInterval}
 }
 
 // peerTransport marks each request as forwarded, so that the receiver does not forward it again.
-type marking struct{ next http.RoundTripper }
+type peerTransport struct{ next http.RoundTripper }
 
-func (m *marking) RoundTrip(r *http.Request) (*http.Response, error) {
+func (m *peerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
-	r.Header.Set(forwarded, "peer")
+	r.Header.Set(forwardedHeader, "peer")
 	return m.next.RoundTrip(r)
 }
 
 // CloseIdleConnections passes http.Client.CloseIdleConnections on to the wrapped transport.
-func (m *marking) CloseIdleConnections() {
+func (m *peerTransport) CloseIdleConnections() {
 	if next, ok := m.next.(interface{ CloseIdleConnections() }); ok {
 		next.CloseIdleConnections()
 	}
@@ -77,7 +77,7 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) err
 		}
 		body = bytes.NewReader(data)
 	}
-	ctx, stop := c.watched(ctx)
+	ctx, stop := c.withLivenessCheck(ctx)
 	defer stop()
 	response, err := c.open(ctx, method, path, body, nil)
 	if err != nil {
@@ -114,9 +114,9 @@ func (c *Client) open(ctx context.Context, method, path string, body io.Reader, 
 	SetCaller(ctx, request.Header)
 	response, err := c.do(request)
 	if err != nil {
-		var silent *Error
-		if errors.As(context.Cause(ctx), &silent) {
-			return nil, silent
+		var pingErr *Error
+		if errors.As(context.Cause(ctx), &pingErr) {
+			return nil, pingErr
 		}
 		return nil, c.unreachable(err)
 	}
@@ -148,7 +148,7 @@ func (c *Client) unreachable(err error) error {
 
 // resourcePath returns the URL path of a named resource, usually a guest. It rejects names such as
 // "..", which the server would treat as path navigation.
-func path(collection, name, rest string) (string, error) {
+func resourcePath(collection, name, rest string) (string, error) {
 	if name == "" || name == "." || name == ".." {
 		return "", Errorf(NotFound, "no guest is named %q", name).WithHint("`vmctl vm ls` lists them.")
 	}
@@ -157,7 +157,7 @@ func path(collection, name, rest string) (string, error) {
 
 // callVM is like call for a named resource in a collection, usually a guest.
 func (c *Client) callVM(ctx context.Context, method, collection, name, rest string, in, out any) error {
-	path, err := path(collection, name, rest)
+	path, err := resourcePath(collection, name, rest)
 	if err != nil {
 		return err
 	}
@@ -247,21 +247,21 @@ func (c *Client) VM(ctx context.Context, name string) (out VM, err error) {
 
 // Create creates a guest from a YAML or JSON spec.
 func (c *Client) Create(ctx context.Context, spec []byte) (out VM, err error) {
-	return c.send(ctx, http.MethodPost, "/v1/vms"+c.query(nil), spec)
+	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), spec)
 }
 
 // Change updates a guest's spec. change is a partial spec, in YAML or JSON, with the fields to
 // update.
 func (c *Client) Change(ctx context.Context, name string, change []byte) (VM, error) {
-	path, err := path("vms", name, "")
+	path, err := resourcePath("vms", name, "")
 	if err != nil {
 		return VM{}, err
 	}
-	return c.send(ctx, http.MethodPatch, path+c.query(nil), change)
+	return c.sendSpec(ctx, http.MethodPatch, path+c.query(nil), change)
 }
 
-func (c *Client) send(ctx context.Context, method, path string, body []byte) (out VM, err error) {
-	ctx, stop := c.watched(ctx)
+func (c *Client) sendSpec(ctx context.Context, method, path string, body []byte) (out VM, err error) {
+	ctx, stop := c.withLivenessCheck(ctx)
 	defer stop()
 	response, err := c.open(ctx, method, path, bytes.NewReader(body), nil)
 	if err != nil {
@@ -273,26 +273,26 @@ func (c *Client) send(ctx context.Context, method, path string, body []byte) (ou
 
 // Act starts, stops, kills, resets, pauses or unpauses a guest. timeout limits how long a stop may
 // take before the guest is killed; 0 means the default.
-func (c *Client) Act(ctx context.Context, name string, verb Verb, bound time.Duration) (out VM, err error) {
-	words := url.Values{}
-	if bound > 0 {
-		words.Set("timeout", strconv.FormatFloat(bound.Seconds(), 'f', -1, 64))
+func (c *Client) Act(ctx context.Context, name string, verb Verb, timeout time.Duration) (out VM, err error) {
+	params := url.Values{}
+	if timeout > 0 {
+		params.Set("timeout", strconv.FormatFloat(timeout.Seconds(), 'f', -1, 64))
 	}
-	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+string(verb)+c.query(words), nil, &out)
+	return out, c.callVM(ctx, http.MethodPost, "vms", name, "/"+string(verb)+c.query(params), nil, &out)
 }
 
 // query encodes params as a query string, and adds force=true if c.Force is set.
-func (c *Client) query(words url.Values) string {
+func (c *Client) query(params url.Values) string {
 	if c.Force {
-		if words == nil {
-			words = url.Values{}
+		if params == nil {
+			params = url.Values{}
 		}
-		words.Set("force", "true")
+		params.Set("force", "true")
 	}
-	if len(words) == 0 {
+	if len(params) == 0 {
 		return ""
 	}
-	return "?" + words.Encode()
+	return "?" + params.Encode()
 }
 
 // Remove deletes a guest, its disks and its replica.

@@ -22,14 +22,14 @@ func (c BackupClient) Places(ctx context.Context) (out []BackupPlace, err error)
 
 // RemovePlace removes a backup target from both nodes, without deleting its data.
 func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
-	path, err := placePath(name, "")
+	path, err := targetPath(name, "")
 	if err != nil {
 		return err
 	}
 	return c.call(ctx, http.MethodDelete, path, nil, nil)
 }
 
-func placePath(name, rest string) (string, error) {
+func targetPath(name, rest string) (string, error) {
 	if name == "" || name == "." || name == ".." { // would change the URL path
 		return "", Errorf(NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
 	}
@@ -37,11 +37,11 @@ func placePath(name, rest string) (string, error) {
 }
 
 // Plan sets the backup schedule and retention policy for a target.
-func (c BackupClient) Plan(ctx context.Context, place string, plan BackupPlan) (out BackupPlan, err error) {
-	if place == "" {
+func (c BackupClient) Plan(ctx context.Context, target string, plan BackupPlan) (out BackupPlan, err error) {
+	if target == "" {
 		return out, Errorf(Usage, "the name of the place is missing").WithHint("Give it with --to. `vmctl backup place ls` lists places.")
 	}
-	path, err := placePath(place, "/plan")
+	path, err := targetPath(target, "/plan")
 	if err != nil {
 		return out, err
 	}
@@ -49,21 +49,21 @@ func (c BackupClient) Plan(ctx context.Context, place string, plan BackupPlan) (
 }
 
 // Check verifies that all backups on a target are readable. It reports progress like Run.
-func (c BackupClient) Check(ctx context.Context, place string, options BackupCheckOptions, each func(BackupWork) error) (BackupWork, error) {
-	return c.placeWork(ctx, place, "check", options, each)
+func (c BackupClient) Check(ctx context.Context, target string, options BackupCheckOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+	return c.streamTargetCall(ctx, target, "check", options, onProgress)
 }
 
 // Prune removes expired backups and unreferenced data from a target. It reports progress like Run.
-func (c BackupClient) Prune(ctx context.Context, place string, options BackupPruneOptions, each func(BackupWork) error) (BackupWork, error) {
-	return c.placeWork(ctx, place, "prune", options, each)
+func (c BackupClient) Prune(ctx context.Context, target string, options BackupPruneOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+	return c.streamTargetCall(ctx, target, "prune", options, onProgress)
 }
 
-func (c BackupClient) placeWork(ctx context.Context, place, verb string, options any, each func(BackupWork) error) (BackupWork, error) {
-	path, err := placePath(place, "/"+verb)
+func (c BackupClient) streamTargetCall(ctx context.Context, target, verb string, options any, onProgress func(BackupWork) error) (BackupWork, error) {
+	path, err := targetPath(target, "/"+verb)
 	if err != nil {
 		return BackupWork{}, err
 	}
-	return backupOver(carryOutAt(ctx, c.Client, path, verb+" place "+place, options, each))
+	return requireBackupDone(streamCall(ctx, c.Client, path, verb+" place "+target, options, onProgress))
 }
 
 // List returns the backups of a guest, or of all guests if vm is empty.
@@ -72,20 +72,20 @@ func (c BackupClient) List(ctx context.Context, vm string) (out BackupList, err 
 }
 
 // Run backs up a guest. It calls onProgress with each progress update, and finally with the result.
-func (c BackupClient) Run(ctx context.Context, vm string, options BackupOptions, each func(BackupWork) error) (BackupWork, error) {
-	return backupOver(carryOut(ctx, c.Client, vm, "backup", options, each))
+func (c BackupClient) Run(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+	return requireBackupDone(streamGuestCall(ctx, c.Client, vm, "backup", options, onProgress))
 }
 
 // Restore restores a guest from a backup. It reports progress like Run.
-func (c BackupClient) Restore(ctx context.Context, vm string, options BackupRestoreOptions, each func(BackupWork) error) (BackupWork, error) {
+func (c BackupClient) Restore(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupWork) error) (BackupWork, error) {
 	if options.As == "" {
-		return backupOver(carryOut(ctx, c.Client, vm, "restore-backup", options, each))
+		return requireBackupDone(streamGuestCall(ctx, c.Client, vm, "restore-backup", options, onProgress))
 	}
-	path, err := path("backup/backups", vm, "/clone")
+	path, err := resourcePath("backup/backups", vm, "/clone")
 	if err != nil {
 		return BackupWork{}, err
 	}
-	return backupOver(carryOutAt(ctx, c.Client, path, "restore "+vm, options, each))
+	return requireBackupDone(streamCall(ctx, c.Client, path, "restore "+vm, options, onProgress))
 }
 
 // Remove removes a backup and returns its description. id may be a prefix of the backup's ID.
@@ -99,15 +99,15 @@ func (c BackupClient) Remove(ctx context.Context, vm, id string, options BackupR
 
 // Test runs a restore test on the node that receives the call: the node starts a guest from the
 // backup and then removes that guest. Test reports progress like Run.
-func (c BackupClient) Test(ctx context.Context, vm string, options BackupTestOptions, each func(BackupWork) error) (BackupWork, error) {
-	path, err := path("backup/backups", vm, "/test")
+func (c BackupClient) Test(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupWork) error) (BackupWork, error) {
+	path, err := resourcePath("backup/backups", vm, "/test")
 	if err != nil {
 		return BackupWork{}, err
 	}
-	return backupOver(carryOutAt(ctx, c.Client, path, "test "+vm, options, each))
+	return requireBackupDone(streamCall(ctx, c.Client, path, "test "+vm, options, onProgress))
 }
 
-func backupOver(last BackupWork, err error) (BackupWork, error) {
+func requireBackupDone(last BackupWork, err error) (BackupWork, error) {
 	if err == nil && last.Phase != SnapshotDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("See `vmctl backup ls` and `vmctl events`.")
 	}

@@ -38,6 +38,6 @@ func (c *Client) Register(ctx context.Context, guest string, option Registration
 
 // RemoveKept deletes the diverged disks that a former owner retained. If localOnly is set, only the
 // node that receives the call deletes them.
-func (c *Client) RemoveKept(ctx context.Context, name string, epoch uint64, here bool) error {
-	return c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/kept/%d?here=%t", epoch, here), nil, nil)
+func (c *Client) RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error {
+	return c.callVM(ctx, http.MethodDelete, "vms", name, fmt.Sprintf("/kept/%d?here=%t", epoch, localOnly), nil, nil)
 }

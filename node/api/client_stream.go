@@ -15,7 +15,7 @@ import (
 // Logs opens a guest's serial log. If follow is set, the reader returns new output until ctx is
 // done.
 func (c *Client) Logs(ctx context.Context, name string, follow bool) (io.ReadCloser, error) {
-	path, err := path("vms", name, fmt.Sprintf("/logs?follow=%t", follow))
+	path, err := resourcePath("vms", name, fmt.Sprintf("/logs?follow=%t", follow))
 	if err != nil {
 		return nil, err
 	}
@@ -28,16 +28,16 @@ func (c *Client) Logs(ctx context.Context, name string, follow bool) (io.ReadClo
 
 // Console connects to a guest's serial console.
 func (c *Client) Console(ctx context.Context, name string) (io.ReadWriteCloser, error) {
-	return openLine(ctx, c, name, "/console")
+	return openConsole(ctx, c, name, "/console")
 }
 
 // OpenScreen connects to a guest's VNC server.
 func OpenScreen(ctx context.Context, c *Client, name string) (io.ReadWriteCloser, error) {
-	return openLine(ctx, c, name, "/screen")
+	return openConsole(ctx, c, name, "/screen")
 }
 
-func openLine(ctx context.Context, c *Client, name, which string) (io.ReadWriteCloser, error) {
-	path, err := path("vms", name, which)
+func openConsole(ctx context.Context, c *Client, name, endpoint string) (io.ReadWriteCloser, error) {
+	path, err := resourcePath("vms", name, endpoint)
 	if err != nil {
 		return nil, err
 	}
@@ -46,16 +46,16 @@ func openLine(ctx context.Context, c *Client, name, which string) (io.ReadWriteC
 	if err != nil {
 		return nil, err
 	}
-	line, ok := response.Body.(io.ReadWriteCloser)
+	conn, ok := response.Body.(io.ReadWriteCloser)
 	if !ok {
 		response.Body.Close()
 		return nil, Errorf(Failed, "the agent did not open a console")
 	}
-	return line, nil
+	return conn, nil
 }
 
-// events makes a single request for at most limit events; 0 means no limit.
-func (c *Client) events(ctx context.Context, filter EventFilter, limit int, each func(Event) error) error {
+// fetchEvents makes a single request for at most limit events; 0 means no limit.
+func (c *Client) fetchEvents(ctx context.Context, filter EventFilter, limit int, each func(Event) error) error {
 	query := url.Values{"vm": {filter.VM}, "follow": {strconv.FormatBool(filter.Follow)}}
 	if !filter.Since.IsZero() {
 		query.Set("since", filter.Since.Format(time.RFC3339Nano))

@@ -55,21 +55,21 @@ type DiskMover interface {
 func (b *Backend) moveDisk(w http.ResponseWriter, r *http.Request) {
 	var options DiskMoveOptions
 	if err := readJSON(r, &options); err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
-	progress(b, w, r, func(tell func(DiskMove)) (DiskMove, error) {
-		return b.DiskMover.MoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), options, tell)
+	streamProgress(b, w, r, func(onProgress func(DiskMove)) (DiskMove, error) {
+		return b.DiskMover.MoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), options, onProgress)
 	})
 }
 
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before that, the disk stays in its old location.
-func (c *Client) MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, each func(DiskMove) error) (last DiskMove, err error) {
+func (c *Client) MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove) error) (last DiskMove, err error) {
 	if disk == "" || disk == "." || disk == ".." { // would change the URL path
 		return last, Errorf(NotFound, "%s has no disk %q", name, disk)
 	}
-	last, err = carryOut(ctx, c, name, "disks/"+url.PathEscape(disk)+"/move", options, each)
+	last, err = streamGuestCall(ctx, c, name, "disks/"+url.PathEscape(disk)+"/move", options, onProgress)
 	if err == nil && last.State != DiskMoved {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the move").
 			WithHint("See `vmctl vm show %s`: it says where the disk is.", name)

@@ -7,12 +7,12 @@ import (
 
 // MoveDisk simulates relocating the disk "my disk" and rejects all other disks. With Force it fails
 // midway.
-func (f *fake) MoveDisk(_ context.Context, name, disk string, options DiskMoveOptions, tell func(DiskMove)) (DiskMove, error) {
+func (f *fakeBackend) MoveDisk(_ context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error) {
 	if disk != "my disk" {
 		return DiskMove{}, Errorf(NotFound, "no disk %s", disk)
 	}
 	m := DiskMove{VM: name, Disk: disk, To: options.Directory, Format: options.Format, State: DiskCopying}
-	tell(m)
+	onProgress(m)
 	if options.Force {
 		return m, Errorf(Failed, "in the middle")
 	}
@@ -22,19 +22,19 @@ func (f *fake) MoveDisk(_ context.Context, name, disk string, options DiskMoveOp
 
 // TestMoveDiskIsForwardedToOwner checks that a relocation reaches the owner through the other node,
 // with a disk name that needs URL escaping.
-func TestMoveDiskAtTheOwner(t *testing.T) {
-	_, _, c, _ := pair(t)
-	told := 0
-	each := func(DiskMove) error { told++; return nil }
-	last, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Directory: "/srv", Format: "raw"}, each)
-	if err != nil || last.State != DiskMoved || last.Disk != "my disk" || last.To != "/srv" || last.Format != "raw" || told != 2 {
-		t.Errorf("%+v after %d words: %v", last, told, err)
+func TestMoveDiskIsForwardedToOwner(t *testing.T) {
+	_, _, c, _ := startPair(t)
+	updates := 0
+	onProgress := func(DiskMove) error { updates++; return nil }
+	last, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Directory: "/srv", Format: "raw"}, onProgress)
+	if err != nil || last.State != DiskMoved || last.Disk != "my disk" || last.To != "/srv" || last.Format != "raw" || updates != 2 {
+		t.Errorf("%+v after %d words: %v", last, updates, err)
 	}
-	if _, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Force: true}, each); err == nil || AsError(err).Message != "in the middle" {
+	if _, err := c.MoveDisk(t.Context(), "web", "my disk", DiskMoveOptions{Force: true}, onProgress); err == nil || AsError(err).Message != "in the middle" {
 		t.Errorf("a move that fails: %v", err)
 	}
 	for _, disk := range []string{"other", "", "..", "a/../b"} {
-		if _, err := c.MoveDisk(t.Context(), "web", disk, DiskMoveOptions{}, each); err == nil || AsError(err).Code != NotFound {
+		if _, err := c.MoveDisk(t.Context(), "web", disk, DiskMoveOptions{}, onProgress); err == nil || AsError(err).Code != NotFound {
 			t.Errorf("disk %q: %v", disk, err)
 		}
 	}

@@ -63,7 +63,7 @@ func ParseCode(text string) Code {
 	return Failed
 }
 
-func (c Code) status() int {
+func (c Code) httpStatus() int {
 	switch c {
 	case Usage:
 		return http.StatusBadRequest

@@ -93,43 +93,43 @@ type Exporter interface {
 	ImportGuest(ctx context.Context, options ImportOptions, tell func(ExportWork)) (ExportWork, error)
 }
 
-func (b *Backend) exportRoutes(mux *routes) {
+func (b *Backend) exportRoutes(mux *routeMux) {
 	mux.HandleFunc("POST /v1/vms/{vm}/export", func(w http.ResponseWriter, r *http.Request) { // not forwarded: the file is written on this node
 		var options ExportOptions
 		if err := readJSON(r, &options); err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
-		progress(b, w, r, func(tell func(ExportWork)) (ExportWork, error) {
-			return b.Exporter.ExportGuest(r.Context(), r.PathValue("vm"), options, tell)
+		streamProgress(b, w, r, func(onProgress func(ExportWork)) (ExportWork, error) {
+			return b.Exporter.ExportGuest(r.Context(), r.PathValue("vm"), options, onProgress)
 		})
 	})
 	mux.HandleFunc("POST /v1/import", func(w http.ResponseWriter, r *http.Request) {
 		var options ImportOptions
 		if err := readJSON(r, &options); err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
-		progress(b, w, r, func(tell func(ExportWork)) (ExportWork, error) {
-			return b.Exporter.ImportGuest(r.Context(), options, tell)
+		streamProgress(b, w, r, func(onProgress func(ExportWork)) (ExportWork, error) {
+			return b.Exporter.ImportGuest(r.Context(), options, onProgress)
 		})
 	})
 }
 
 // ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,
 // and finally with the result.
-func (c *Client) ExportGuest(ctx context.Context, vm string, options ExportOptions, each func(ExportWork) error) (ExportWork, error) {
-	last, err := carryOut(ctx, c, vm, "export", options, each)
-	return last, unfinished(err, last)
+func (c *Client) ExportGuest(ctx context.Context, vm string, options ExportOptions, onProgress func(ExportWork) error) (ExportWork, error) {
+	last, err := streamGuestCall(ctx, c, vm, "export", options, onProgress)
+	return last, requireExportDone(err, last)
 }
 
 // ImportGuest creates a guest from a file. It reports progress like ExportGuest.
-func (c *Client) ImportGuest(ctx context.Context, options ImportOptions, each func(ExportWork) error) (ExportWork, error) {
-	last, err := carryOutAt(ctx, c, "/v1/import", "import "+options.Path, options, each)
-	return last, unfinished(err, last)
+func (c *Client) ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ExportWork) error) (ExportWork, error) {
+	last, err := streamCall(ctx, c, "/v1/import", "import "+options.Path, options, onProgress)
+	return last, requireExportDone(err, last)
 }
 
-func unfinished(err error, last ExportWork) error {
+func requireExportDone(err error, last ExportWork) error {
 	if err == nil && last.Phase != SnapshotDone && last.Phase != MigrationChecked {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("See `vmctl events`.")
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 // fakeBackend records the calls that it receives and returns preset results.
-type fake struct {
+type fakeBackend struct {
 	mu    sync.Mutex
 	calls []string
 
@@ -34,55 +34,55 @@ type fake struct {
 	migrator Migrator
 }
 
-func (f *fake) note(format string, args ...any) {
+func (f *fakeBackend) record(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls = append(f.calls, fmt.Sprintf(format, args...))
 }
 
-func (f *fake) noted() []string {
+func (f *fakeBackend) recorded() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return append([]string(nil), f.calls...)
 }
 
-func (f *fake) Create(_ context.Context, spec vm.Spec, force bool) (VM, error) {
-	f.note("create %s %v%s", spec.Name, spec.Memory, byForce(force))
+func (f *fakeBackend) Create(_ context.Context, spec vm.Spec, force bool) (VM, error) {
+	f.record("create %s %v%s", spec.Name, spec.Memory, forceSuffix(force))
 	return f.vm, f.err
 }
 
-func (f *fake) Change(_ context.Context, name string, change []byte, force bool) (VM, error) {
-	f.note("change %s %s%s", name, change, byForce(force))
+func (f *fakeBackend) Change(_ context.Context, name string, change []byte, force bool) (VM, error) {
+	f.record("change %s %s%s", name, change, forceSuffix(force))
 	return f.vm, f.err
 }
 
 // forceSuffix returns the suffix with which a forced call is recorded.
-func byForce(force bool) string {
+func forceSuffix(force bool) string {
 	if force {
 		return " by force"
 	}
 	return ""
 }
 
-func (f *fake) List(context.Context) ([]VM, error) { f.note("list"); return []VM{f.vm}, f.err }
+func (f *fakeBackend) List(context.Context) ([]VM, error) { f.record("list"); return []VM{f.vm}, f.err }
 
-func (f *fake) Show(_ context.Context, name string) (VM, error) {
-	f.note("show %s", name)
+func (f *fakeBackend) Show(_ context.Context, name string) (VM, error) {
+	f.record("show %s", name)
 	return f.vm, f.err
 }
 
-func (f *fake) Remove(_ context.Context, name string, force bool) error {
-	f.note("remove %s %t", name, force)
+func (f *fakeBackend) Remove(_ context.Context, name string, force bool) error {
+	f.record("remove %s %t", name, force)
 	return f.err
 }
 
-func (f *fake) RemoveKept(_ context.Context, name string, epoch uint64, here bool) error {
-	f.note("remove kept %s %d %t", name, epoch, here)
+func (f *fakeBackend) RemoveKept(_ context.Context, name string, epoch uint64, localOnly bool) error {
+	f.record("remove kept %s %d %t", name, epoch, localOnly)
 	return f.err
 }
 
-func (f *fake) Act(ctx context.Context, name string, verb Verb, option Option) (VM, error) {
-	f.note("%s %s %s%s", verb, name, option.Bound, byForce(option.Force))
+func (f *fakeBackend) Act(ctx context.Context, name string, verb Verb, option Option) (VM, error) {
+	f.record("%s %s %s%s", verb, name, option.Bound, forceSuffix(option.Force))
 	if f.block != nil {
 		select {
 		case <-f.block:
@@ -93,107 +93,110 @@ func (f *fake) Act(ctx context.Context, name string, verb Verb, option Option) (
 	return f.vm, f.err
 }
 
-func (f *fake) ResizeDisk(_ context.Context, name, disk, size string, force bool) (VM, error) {
-	f.note("resize %s %s %s%s", name, disk, size, byForce(force))
+func (f *fakeBackend) ResizeDisk(_ context.Context, name, disk, size string, force bool) (VM, error) {
+	f.record("resize %s %s %s%s", name, disk, size, forceSuffix(force))
 	return f.vm, f.err
 }
 
-func (f *fake) Console(_ context.Context, name string, _ bool) (io.ReadWriteCloser, error) {
-	f.note("console %s", name)
+func (f *fakeBackend) Console(_ context.Context, name string, _ bool) (io.ReadWriteCloser, error) {
+	f.record("console %s", name)
 	if f.err != nil {
 		return nil, f.err
 	}
 	return f.console()
 }
 
-func (f *fake) SerialLog(_ context.Context, name string) (string, error) {
-	f.note("log %s", name)
+func (f *fakeBackend) SerialLog(_ context.Context, name string) (string, error) {
+	f.record("log %s", name)
 	return f.log, f.err
 }
 
-func (f *fake) Promote(_ context.Context, name string, off bool) (VM, error) {
-	f.note("promote %s %t", name, off)
+func (f *fakeBackend) Promote(_ context.Context, name string, off bool) (VM, error) {
+	f.record("promote %s %t", name, off)
 	return f.vm, f.err
 }
 
-func (f *fake) Init(_ context.Context, name string) (Cluster, error) {
-	f.note("init %s", name)
+func (f *fakeBackend) Init(_ context.Context, name string) (Cluster, error) {
+	f.record("init %s", name)
 	return Cluster{Name: name}, f.err
 }
 
-func (f *fake) NewToken(context.Context) (Token, error) {
-	f.note("token")
+func (f *fakeBackend) NewToken(context.Context) (Token, error) {
+	f.record("token")
 	return Token{Token: "vmctl-x"}, f.err
 }
 
-func (f *fake) Join(_ context.Context, addr, token string) (Cluster, error) {
-	f.note("join %s %s", addr, token)
+func (f *fakeBackend) Join(_ context.Context, addr, token string) (Cluster, error) {
+	f.record("join %s %s", addr, token)
 	return Cluster{Name: "shop"}, f.err
 }
 
-func (f *fake) Leave(context.Context) error { f.note("leave"); return f.err }
+func (f *fakeBackend) Leave(context.Context) error { f.record("leave"); return f.err }
 
-func (f *fake) Cluster(context.Context) (Cluster, error) {
-	f.note("cluster")
+func (f *fakeBackend) Cluster(context.Context) (Cluster, error) {
+	f.record("cluster")
 	return Cluster{Name: "shop"}, f.err
 }
 
-func (f *fake) AddWitness(_ context.Context, addr, token string) (Witness, error) {
-	f.note("witness %s %s", addr, token)
+func (f *fakeBackend) AddWitness(_ context.Context, addr, token string) (Witness, error) {
+	f.record("witness %s %s", addr, token)
 	return Witness{Name: "w"}, f.err
 }
 
-func (f *fake) RemoveWitness(context.Context) error { f.note("no witness"); return f.err }
+func (f *fakeBackend) RemoveWitness(context.Context) error { f.record("no witness"); return f.err }
 
-func (f *fake) SetMode(_ context.Context, change ModeChange) (Cluster, error) {
-	f.note("mode %s %s %g", change.Mode, change.Bias, change.DelaySeconds)
+func (f *fakeBackend) SetMode(_ context.Context, change ModeChange) (Cluster, error) {
+	f.record("mode %s %s %g", change.Mode, change.Bias, change.DelaySeconds)
 	return Cluster{Mode: change.Mode}, f.err
 }
 
-func (f *fake) SetLease(_ context.Context, change LeaseChange) (Cluster, error) {
-	f.note("lease %g", change.Seconds)
+func (f *fakeBackend) SetLease(_ context.Context, change LeaseChange) (Cluster, error) {
+	f.record("lease %g", change.Seconds)
 	return Cluster{LeaseSeconds: change.Seconds}, f.err
 }
 
-func (f *fake) CheckFence(context.Context) (FenceCheck, error) {
-	f.note("fence check")
+func (f *fakeBackend) CheckFence(context.Context) (FenceCheck, error) {
+	f.record("fence check")
 	return FenceCheck{Power: "on"}, f.err
 }
 
-func (f *fake) Maintenance(_ context.Context, on bool) (Maintenance, error) {
-	f.note("maintenance %t", on)
+func (f *fakeBackend) Maintenance(_ context.Context, on bool) (Maintenance, error) {
+	f.record("maintenance %t", on)
 	return Maintenance{On: on}, f.err
 }
 
-func (f *fake) Emptying(context.Context) (Emptying, error) {
-	f.note("emptying")
+func (f *fakeBackend) Emptying(context.Context) (Emptying, error) {
+	f.record("emptying")
 	return Emptying{Guests: 1}, f.err
 }
 
-func (f *fake) Shutdown(context.Context) (Shutdown, error) {
-	f.note("shutdown")
+func (f *fakeBackend) Shutdown(context.Context) (Shutdown, error) {
+	f.record("shutdown")
 	return Shutdown{Node: "a"}, f.err
 }
 
-func (f *fake) NotifyTest(context.Context) ([]NotifyTest, error) {
-	f.note("notify test")
+func (f *fakeBackend) NotifyTest(context.Context) ([]NotifyTest, error) {
+	f.record("notify test")
 	return []NotifyTest{{Target: "syslog", OK: true}}, f.err
 }
 
-func (f *fake) Status(context.Context) (Status, error) {
-	f.note("status")
+func (f *fakeBackend) Status(context.Context) (Status, error) {
+	f.record("status")
 	return Status{Summary: "fine"}, f.err
 }
 
-func (f *fake) HA(context.Context) (HAStatus, error) { f.note("ha"); return HAStatus{Node: "a"}, f.err }
+func (f *fakeBackend) HA(context.Context) (HAStatus, error) {
+	f.record("ha")
+	return HAStatus{Node: "a"}, f.err
+}
 
-func (f *fake) Why(_ context.Context, name string) (Why, error) {
-	f.note("why %s", name)
+func (f *fakeBackend) Why(_ context.Context, name string) (Why, error) {
+	f.record("why %s", name)
 	return Why{VM: name}, f.err
 }
 
-func (f *fake) Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, error] {
-	f.note("events %q %t %t", filter.VM, filter.Follow, filter.Since.IsZero())
+func (f *fakeBackend) Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, error] {
+	f.record("events %q %t %t", filter.VM, filter.Follow, filter.Since.IsZero())
 	return func(yield func(Event, error) bool) {
 		for i, event := range f.events {
 			var err error
@@ -211,7 +214,7 @@ func (f *fake) Events(ctx context.Context, filter EventFilter) iter.Seq2[Event, 
 	}
 }
 
-func (f *fake) Route(name string) (http.RoundTripper, error) {
+func (f *fakeBackend) Route(name string) (http.RoundTripper, error) {
 	if f.route == nil {
 		return nil, nil
 	}
@@ -219,14 +222,14 @@ func (f *fake) Route(name string) (http.RoundTripper, error) {
 }
 
 // serve serves the API of f on a new unix socket and returns the socket's path.
-func serve(t *testing.T, f *fake) string {
+func serve(t *testing.T, f *fakeBackend) string {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
 	serveAt(t, f, socket)
 	return socket
 }
 
-func serveAt(t *testing.T, f *fake, socket string) (stop func()) {
+func serveAt(t *testing.T, f *fakeBackend, socket string) (stop func()) {
 	t.Helper()
 	listener, err := net.Listen("unix", socket)
 	if err != nil {
@@ -244,7 +247,7 @@ func serveAt(t *testing.T, f *fake, socket string) (stop func()) {
 	return stop
 }
 
-func clientOf(t *testing.T, socket string) *Client {
+func newTestClient(t *testing.T, socket string) *Client {
 	c := NewClient(socket)
 	t.Cleanup(c.Close)
 	return c
@@ -252,7 +255,7 @@ func clientOf(t *testing.T, socket string) *Client {
 
 // socketTransport returns a transport to the API at socket. It stands in for the connection between
 // two agents.
-func transport(socket string) *http.Transport {
+func socketTransport(socket string) *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer
 		return d.DialContext(ctx, "unix", socket)

@@ -54,21 +54,21 @@ type Holder interface {
 	TryHeld(ctx context.Context, name string, options HeldOptions, tell func(HeldTrial)) (HeldTrial, error)
 }
 
-func (b *Backend) tryHeld(w http.ResponseWriter, r *http.Request) {
+func (b *Backend) measureFT(w http.ResponseWriter, r *http.Request) {
 	var options HeldOptions
 	if err := readJSON(r, &options); err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
-	progress(b, w, r, func(tell func(HeldTrial)) (HeldTrial, error) {
-		return b.Holder.TryHeld(r.Context(), r.PathValue("vm"), options, tell)
+	streamProgress(b, w, r, func(onProgress func(HeldTrial)) (HeldTrial, error) {
+		return b.Holder.TryHeld(r.Context(), r.PathValue("vm"), options, onProgress)
 	})
 }
 
 // TryHeld buffers a guest's output for a limited time and measures the overhead. It calls
 // onProgress with each progress update, and finally with the result.
-func (c *Client) TryHeld(ctx context.Context, name string, options HeldOptions, each func(HeldTrial) error) (HeldTrial, error) {
-	last, err := carryOut(ctx, c, name, "try-ft", options, each)
+func (c *Client) TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial) error) (HeldTrial, error) {
+	last, err := streamGuestCall(ctx, c, name, "try-ft", options, onProgress)
 	if err == nil && last.State != HeldDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the trial")
 	}

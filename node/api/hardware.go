@@ -27,44 +27,44 @@ type Fitter interface {
 	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
 }
 
-func (b *Backend) hardwareRoutes(mux *routes) {
-	mux.HandleFunc("POST /v1/vms/{vm}/disks", b.atOwner(reply(b, func(r *http.Request) (any, error) {
-		spec, err := readPart(r, "disks")
+func (b *Backend) hardwareRoutes(mux *routeMux) {
+	mux.HandleFunc("POST /v1/vms/{vm}/disks", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
+		spec, err := readSpecItem(r, "disks")
 		if err != nil {
 			return nil, err
 		}
-		return b.Fitter.AddDisk(r.Context(), r.PathValue("vm"), spec.Disks[0], forced(r))
+		return b.Fitter.AddDisk(r.Context(), r.PathValue("vm"), spec.Disks[0], isForced(r))
 	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/disks/{disk}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("DELETE /v1/vms/{vm}/disks/{disk}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Fitter.RemoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), r.URL.Query().Get("delete") == "true")
 	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/nics", b.atOwner(reply(b, func(r *http.Request) (any, error) {
-		spec, err := readPart(r, "nics")
+	mux.HandleFunc("POST /v1/vms/{vm}/nics", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
+		spec, err := readSpecItem(r, "nics")
 		if err != nil {
 			return nil, err
 		}
-		return b.Fitter.AddNIC(r.Context(), r.PathValue("vm"), spec.NICs[0], forced(r))
+		return b.Fitter.AddNIC(r.Context(), r.PathValue("vm"), spec.NICs[0], isForced(r))
 	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/nics/{nic}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("DELETE /v1/vms/{vm}/nics/{nic}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Fitter.RemoveNIC(r.Context(), r.PathValue("vm"), r.PathValue("nic"))
 	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/tune", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("POST /v1/vms/{vm}/tune", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Fitter.Tune(r.Context(), r.PathValue("vm"), r.URL.Query().Get("dry_run") == "true")
 	})))
 }
 
 // readSpecItem parses the request body with the spec parser, as the only item of the named spec
 // list.
-func readPart(r *http.Request, list string) (vm.Spec, error) {
+func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
 	var item map[string]json.RawMessage
 	if err := readJSON(r, &item); err != nil {
 		return vm.Spec{}, err
 	}
-	whole, err := json.Marshal(map[string]any{list: []any{item}})
+	specJSON, err := json.Marshal(map[string]any{list: []any{item}})
 	if err != nil || item == nil {
 		return vm.Spec{}, Errorf(Usage, "read the request: it is no JSON object")
 	}
-	return vm.ParseSpec(whole)
+	return vm.ParseSpec(specJSON)
 }
 
 // Fitting is the client for adding and removing devices. Its list arguments are "disks" or "nics".
@@ -84,6 +84,6 @@ func (c Fitting) Remove(ctx context.Context, name, list, item string, erase bool
 }
 
 // Tune applies tuning steps inside a guest through the guest agent.
-func (c Fitting) Tune(ctx context.Context, name string, dry bool) (out Tuned, err error) {
-	return out, c.callVM(ctx, http.MethodPost, "vms", name, fmt.Sprintf("/tune?dry_run=%t", dry), nil, &out)
+func (c Fitting) Tune(ctx context.Context, name string, dryRun bool) (out Tuned, err error) {
+	return out, c.callVM(ctx, http.MethodPost, "vms", name, fmt.Sprintf("/tune?dry_run=%t", dryRun), nil, &out)
 }

@@ -38,27 +38,27 @@ type ImageKeeper interface {
 	RemoveImage(ctx context.Context, name string) error
 }
 
-func (b *Backend) imageRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/images", reply(b, func(r *http.Request) (any, error) { return b.Images.ListImages(r.Context()) }))
-	mux.HandleFunc("DELETE /v1/images", reply(b, func(r *http.Request) (any, error) {
+func (b *Backend) imageRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/images", jsonHandler(b, func(r *http.Request) (any, error) { return b.Images.ListImages(r.Context()) }))
+	mux.HandleFunc("DELETE /v1/images", jsonHandler(b, func(r *http.Request) (any, error) {
 		return nil, b.Images.RemoveImage(r.Context(), r.URL.Query().Get("name"))
 	}))
 	mux.HandleFunc("POST /v1/images", func(w http.ResponseWriter, r *http.Request) {
 		var options ImageOptions
 		if err := readJSON(r, &options); err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
-		progress(b, w, r, func(tell func(ImageWork)) (ImageWork, error) {
-			return b.Images.FetchImage(r.Context(), options, tell)
+		streamProgress(b, w, r, func(onProgress func(ImageWork)) (ImageWork, error) {
+			return b.Images.FetchImage(r.Context(), options, onProgress)
 		})
 	})
 }
 
 // FetchImage makes the node download an image, unless the image is already cached. It calls
 // onProgress with each progress update.
-func (c *Client) FetchImage(ctx context.Context, options ImageOptions, each func(ImageWork) error) (ImageWork, error) {
-	last, err := carryOutAt(ctx, c, "/v1/images", "fetch "+options.URL, options, each)
+func (c *Client) FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageWork) error) (ImageWork, error) {
+	last, err := streamCall(ctx, c, "/v1/images", "fetch "+options.URL, options, onProgress)
 	if err == nil && last.Image == nil {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("The same command goes on where it was.")
 	}

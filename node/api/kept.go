@@ -32,18 +32,18 @@ type KeptExporter interface {
 func (b *Backend) exportKept(w http.ResponseWriter, r *http.Request) {
 	var options KeptExportOptions
 	if err := readJSON(r, &options); err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
-	progress(b, w, r, func(tell func(KeptExport)) (KeptExport, error) {
-		return b.KeptExporter.ExportKept(r.Context(), r.PathValue("vm"), options, tell)
+	streamProgress(b, w, r, func(onProgress func(KeptExport)) (KeptExport, error) {
+		return b.KeptExporter.ExportKept(r.Context(), r.PathValue("vm"), options, onProgress)
 	})
 }
 
 // ExportKept writes diverged disks to image files. It calls onProgress with each progress update,
 // and finally with the result.
-func (c *Client) ExportKept(ctx context.Context, name string, options KeptExportOptions, each func(KeptExport) error) (KeptExport, error) {
-	last, err := carryOut(ctx, c, name, "export-kept", options, each)
+func (c *Client) ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport) error) (KeptExport, error) {
+	last, err := streamGuestCall(ctx, c, name, "export-kept", options, onProgress)
 	if err == nil && !last.Done {
 		err = Errorf(Unreachable, "the agent stopped reporting the export of the kept disks of %s", name)
 	}

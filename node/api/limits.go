@@ -32,7 +32,7 @@ const (
 const maxMessage = 8 << 10
 
 // streamRoutes matches the calls that use Lanes.Streams, including the web console's WebSockets.
-var streams = func() *http.ServeMux {
+var streamRoutes = func() *http.ServeMux {
 	mux := http.NewServeMux()
 	for _, pattern := range []string{
 		"GET /v1/events", "GET /v1/vms/{vm}/logs", "POST /v1/vms/{vm}/console", "POST /v1/vms/{vm}/screen", "GET /lines/{vm}/{line}",
@@ -44,7 +44,7 @@ var streams = func() *http.ServeMux {
 
 // For returns the lane of a request.
 func (l Lanes) For(r *http.Request) *throttle.Lane {
-	if _, pattern := streams.Handler(r); pattern != "" {
+	if _, pattern := streamRoutes.Handler(r); pattern != "" {
 		return l.Streams
 	}
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {
@@ -71,7 +71,7 @@ func socketLanes() Lanes {
 // listener to serve. Each process counts as one client. The agent's own calls are exempt, because
 // its web console has already admitted them.
 func LimitSocket(server *http.Server, listener net.Listener) net.Listener {
-	return limitSocket(server, listener, socketLanes(), throttle.Process(os.Getpid()))
+	return limitSocket(server, listener, socketLanes(), throttle.ProcessSource(os.Getpid()))
 }
 
 func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt string) net.Listener {
@@ -86,7 +86,7 @@ func limitSocket(server *http.Server, listener net.Listener, lanes Lanes, exempt
 			Refuse(w, err)
 		}
 	})
-	table := &throttle.Table{Limit: throttle.Limit{PerClient: 1024, Total: 2048}}
+	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 1024, Total: 2048}}
 	return table.Guard(server, listener)
 }
 
@@ -102,7 +102,7 @@ func Refuse(w http.ResponseWriter, err error) {
 }
 
 // overloadRetryTimeout limits how long a client retries a call that an overloaded agent rejects.
-const retryFor = 2 * time.Minute
+const overloadRetryTimeout = 2 * time.Minute
 
 // do sends a request and retries while the agent is overloaded. Retrying is safe even for calls
 // that change state, because the agent rejects a call before it executes any part of it.
@@ -114,7 +114,7 @@ func (c *Client) do(request *http.Request) (*http.Response, error) {
 		}
 		seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16)
 		wait := time.Duration(seconds)*time.Second + rand.N(time.Second)
-		if err != nil || time.Since(began)+wait > retryFor || request.Body != nil && request.GetBody == nil {
+		if err != nil || time.Since(began)+wait > overloadRetryTimeout || request.Body != nil && request.GetBody == nil {
 			return response, nil
 		}
 		response.Body.Close()

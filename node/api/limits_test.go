@@ -20,9 +20,9 @@ import (
 )
 
 // handlerTransport is an http.RoundTripper that calls a handler directly.
-type inMemory http.HandlerFunc
+type handlerTransport http.HandlerFunc
 
-func (serve inMemory) RoundTrip(r *http.Request) (*http.Response, error) {
+func (serve handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	w := httptest.NewRecorder()
 	serve(w, r)
 	return w.Result(), nil
@@ -31,7 +31,7 @@ func (serve inMemory) RoundTrip(r *http.Request) (*http.Response, error) {
 func TestClientRetriesWhenOverloaded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refusals := []error{throttle.ErrClientLimit, throttle.ErrOverloaded}
-		client := newClient("agent", inMemory(func(w http.ResponseWriter, r *http.Request) {
+		client := newClient("agent", handlerTransport(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/v1" {
 				return
 			}
@@ -57,25 +57,25 @@ func TestClientRetriesWhenOverloaded(t *testing.T) {
 }
 
 // numberedBackend serves the events 1 to last, and three guests.
-type numbered struct {
+type numberedBackend struct {
 	Observer
 	Machines
 	last uint64
 }
 
-func (n numbered) Events(_ context.Context, filter EventFilter) iter.Seq2[Event, error] {
+func (n numberedBackend) Events(_ context.Context, filter EventFilter) iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
 		for i := filter.After + 1; i <= n.last && yield(Event{Sequence: i}, nil); i++ {
 		}
 	}
 }
 
-func (numbered) List(context.Context) ([]VM, error) {
+func (numberedBackend) List(context.Context) ([]VM, error) {
 	return []VM{{Name: "a"}, {Name: "b"}, {Name: "c"}}, nil
 }
 
 func numberedAgent(last uint64) http.Handler {
-	n := numbered{last: last}
+	n := numberedBackend{last: last}
 	return (&Backend{Observer: n, Machines: n, Log: slog.New(slog.DiscardHandler)}).Handler()
 }
 
@@ -84,9 +84,9 @@ func TestClientPagesEvents(t *testing.T) {
 		events   uint64
 		older    bool // the agent ignores the after and limit parameters
 		requests int
-	}{{0, false, 1}, {eventPage, false, 2}, {2*eventPage + 1, false, 3}, {eventPage, true, 2}, {eventPage + 1, true, 1}} {
+	}{{0, false, 1}, {eventPageSize, false, 2}, {2*eventPageSize + 1, false, 3}, {eventPageSize, true, 2}, {eventPageSize + 1, true, 1}} {
 		agent, requests, last := numberedAgent(test.events), 0, uint64(0)
-		client := newClient("agent", inMemory(func(w http.ResponseWriter, r *http.Request) {
+		client := newClient("agent", handlerTransport(func(w http.ResponseWriter, r *http.Request) {
 			if requests++; test.older {
 				r.URL.RawQuery = ""
 			}

@@ -77,22 +77,22 @@ func (l *Load) Add(before, after NodeUsage) {
 		if i < 0 || before.Guests[i].CPUSeconds > now.CPUSeconds {
 			continue
 		}
-		then, is := before.Guests[i].sum(), now.sum()
+		prev, cur := before.Guests[i].totals(), now.totals()
 		l.Guests = append(l.Guests, GuestLoad{
-			VM: now.VM, Node: after.Node, CPU: (is.CPU - then.CPU) / seconds, Memory: is.Memory,
-			Read: (is.Read - then.Read) / seconds, Written: (is.Written - then.Written) / seconds,
-			Received: (is.Received - then.Received) / seconds, Sent: (is.Sent - then.Sent) / seconds,
-			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge, CPUs: now.CPUs, Latency: latency(before.Guests[i].Disks, now.Disks),
+			VM: now.VM, Node: after.Node, CPU: (cur.CPU - prev.CPU) / seconds, Memory: cur.Memory,
+			Read: (cur.Read - prev.Read) / seconds, Written: (cur.Written - prev.Written) / seconds,
+			Received: (cur.Received - prev.Received) / seconds, Sent: (cur.Sent - prev.Sent) / seconds,
+			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge, CPUs: now.CPUs, Latency: worstDiskLatency(before.Guests[i].Disks, now.Disks),
 		})
 	}
 }
 
 // worstDiskLatency returns the mean request latency of the slowest disk between two samples.
-func latency(before, after []DiskUsage) (worst time.Duration) {
+func worstDiskLatency(before, after []DiskUsage) (worst time.Duration) {
 	for _, d := range after {
-		for _, was := range before {
-			if requests := d.Reads + d.Writes + d.Flushes - was.Reads - was.Writes - was.Flushes; was.Name == d.Name && requests > 0 {
-				seconds := d.ReadSeconds + d.WriteSeconds + d.FlushSeconds - was.ReadSeconds - was.WriteSeconds - was.FlushSeconds
+		for _, prev := range before {
+			if requests := d.Reads + d.Writes + d.Flushes - prev.Reads - prev.Writes - prev.Flushes; prev.Name == d.Name && requests > 0 {
+				seconds := d.ReadSeconds + d.WriteSeconds + d.FlushSeconds - prev.ReadSeconds - prev.WriteSeconds - prev.FlushSeconds
 				worst = max(worst, time.Duration(seconds/float64(requests)*float64(time.Second)))
 			}
 		}
@@ -101,7 +101,7 @@ func latency(before, after []DiskUsage) (worst time.Duration) {
 }
 
 // totals returns a guest's counters, summed over all its disks and NICs.
-func (g GuestUsage) sum() (all GuestLoad) {
+func (g GuestUsage) totals() (all GuestLoad) {
 	all.CPU, all.Memory = g.CPUSeconds, g.ResidentBytes
 	for _, d := range g.Disks {
 		all.Read += float64(d.ReadBytes)
@@ -137,8 +137,8 @@ type Historian interface {
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 }
 
-func (b *Backend) historyRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/usage/history", reply(b, func(r *http.Request) (any, error) {
+func (b *Backend) historyRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/usage/history", jsonHandler(b, func(r *http.Request) (any, error) {
 		query := r.URL.Query()
 		since, points := time.Now().Add(-24*time.Hour), DefaultLoadPoints
 		var err error

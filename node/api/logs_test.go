@@ -11,9 +11,9 @@ import (
 )
 
 func TestLogs(t *testing.T) {
-	f := &fake{log: filepath.Join(t.TempDir(), "serial.log")}
-	c := clientOf(t, serve(t, f))
-	if _, err := c.Logs(t.Context(), "web", false); codeOf(err).Code != NotFound {
+	f := &fakeBackend{log: filepath.Join(t.TempDir(), "serial.log")}
+	c := newTestClient(t, serve(t, f))
+	if _, err := c.Logs(t.Context(), "web", false); asErrorOrZero(err).Code != NotFound {
 		t.Errorf("without a log: %v", err)
 	}
 	file, err := os.OpenFile(f.log, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600) // QEMU opens the log the same way
@@ -41,15 +41,15 @@ func TestLogs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer followed.Close()
-	expect(t, followed, "one\n")
+	expectRead(t, followed, "one\n")
 	add("two\n")
-	expect(t, followed, "two\n")
+	expectRead(t, followed, "two\n")
 	// A follower continues after the log is rotated.
-	if err := vm.KeepShort(f.log, 1); err != nil {
+	if err := vm.RotateLog(f.log, 1); err != nil {
 		t.Fatal(err)
 	}
 	add("three\n")
-	expect(t, followed, "three\n")
+	expectRead(t, followed, "three\n")
 	all, err := c.Logs(t.Context(), "web", false)
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestLogs(t *testing.T) {
 	}
 }
 
-func expect(t *testing.T, from io.Reader, text string) {
+func expectRead(t *testing.T, from io.Reader, text string) {
 	t.Helper()
 	got := make([]byte, len(text))
 	if _, err := io.ReadFull(from, got); err != nil || string(got) != text {

@@ -78,8 +78,8 @@ const (
 const (
 	DefaultDowntime    = 0.1 // seconds
 	DefaultMaxDowntime = 2
-	mostDowntime       = 15 // seconds; a guest that is paused for longer resumes on the source
-	leastBandwidth     = 1 << 20
+	maxAllowedDowntime = 15 // seconds; a guest that is paused for longer resumes on the source
+	minBandwidth       = 1 << 20
 )
 
 // Check fills in defaults and validates the options.
@@ -103,11 +103,11 @@ func (o *MigrationOptions) Check() error {
 		return Errorf(Usage, "a time below zero")
 	case o.MaxDowntimeSeconds < o.DowntimeSeconds:
 		return Errorf(Usage, "a longest downtime of %v s is shorter than the downtime aimed at, %v s", o.MaxDowntimeSeconds, o.DowntimeSeconds)
-	case o.MaxDowntimeSeconds > mostDowntime:
-		return Errorf(Usage, "a downtime of %v s is above %d s: for milliseconds write 100ms, for more use mode %s", o.MaxDowntimeSeconds, mostDowntime, MoveStopped)
+	case o.MaxDowntimeSeconds > maxAllowedDowntime:
+		return Errorf(Usage, "a downtime of %v s is above %d s: for milliseconds write 100ms, for more use mode %s", o.MaxDowntimeSeconds, maxAllowedDowntime, MoveStopped)
 	case !(o.MaxSlowdown >= 0 && o.MaxSlowdown <= 0.9):
 		return Errorf(Usage, "a guest can be slowed by 0 to 90 %%")
-	case o.MaxBandwidth != 0 && o.MaxBandwidth < leastBandwidth:
+	case o.MaxBandwidth != 0 && o.MaxBandwidth < minBandwidth:
 		return Errorf(Usage, "a bandwidth of %d bytes a second: use 1M or more, or the copy would never end", o.MaxBandwidth)
 	}
 	return nil
@@ -121,19 +121,19 @@ type Migrator interface {
 func (b *Backend) migrate(w http.ResponseWriter, r *http.Request) {
 	var options MigrationOptions
 	if err := readJSON(r, &options); err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
-	progress(b, w, r, func(tell func(Migration)) (Migration, error) {
-		return b.Migrator.Migrate(r.Context(), r.PathValue("vm"), options, tell)
+	streamProgress(b, w, r, func(onProgress func(Migration)) (Migration, error) {
+		return b.Migrator.Migrate(r.Context(), r.PathValue("vm"), options, onProgress)
 	})
 }
 
 // Migrate migrates a guest to the peer. It calls onProgress with each progress update, and finally
 // with the result. If ctx is done before the peer owns the guest, the guest stays on its current
 // node.
-func (c *Client) Migrate(ctx context.Context, name string, options MigrationOptions, each func(Migration) error) (Migration, error) {
-	last, err := carryOut(ctx, c, name, "migrate", options, each)
+func (c *Client) Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration) error) (Migration, error) {
+	last, err := streamGuestCall(ctx, c, name, "migrate", options, onProgress)
 	if err == nil && !last.Over() {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the migration").
 			WithHint("See `vmctl vm show %s`: it says where the guest is.", name)

@@ -7,12 +7,12 @@ import (
 )
 
 // fakeMigrator sends five progress updates and then succeeds.
-type mover struct{ asked MigrationOptions }
+type fakeMigrator struct{ options MigrationOptions }
 
-func (m *mover) Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error) {
-	m.asked = options
+func (m *fakeMigrator) Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	m.options = options
 	for range 5 {
-		tell(Migration{VM: name, Phase: "pre-copy"})
+		onProgress(Migration{VM: name, Phase: "pre-copy"})
 		select {
 		case <-ctx.Done():
 			return Migration{}, context.Cause(ctx)
@@ -24,17 +24,17 @@ func (m *mover) Migrate(ctx context.Context, name string, options MigrationOptio
 
 // TestMigrateIsForwardedToOwner checks that a forwarded request runs to completion after its
 // response has started streaming.
-func TestMigrateAtTheOwner(t *testing.T) {
-	_, second, c, _ := pair(t)
-	moves := &mover{}
-	second.migrator = moves
-	told := 0
-	last, err := c.Migrate(t.Context(), "web", MigrationOptions{Protect: true}, func(Migration) error { told++; return nil })
-	if err != nil || last.Phase != MigrationDone || told != 6 || !moves.asked.Protect {
-		t.Errorf("%+v after %d words, with %+v: %v", last, told, moves.asked, err)
+func TestMigrateIsForwardedToOwner(t *testing.T) {
+	_, second, c, _ := startPair(t)
+	migrator := &fakeMigrator{}
+	second.migrator = migrator
+	updates := 0
+	last, err := c.Migrate(t.Context(), "web", MigrationOptions{Protect: true}, func(Migration) error { updates++; return nil })
+	if err != nil || last.Phase != MigrationDone || updates != 6 || !migrator.options.Protect {
+		t.Errorf("%+v after %d words, with %+v: %v", last, updates, migrator.options, err)
 	}
 }
 
-func (f *fake) Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error) {
-	return f.migrator.Migrate(ctx, name, options, tell)
+func (f *fakeBackend) Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	return f.migrator.Migrate(ctx, name, options, onProgress)
 }

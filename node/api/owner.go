@@ -16,32 +16,32 @@ import (
 const (
 	// showTimeout limits how long the owner may take to describe a guest. After that, this node
 	// responds with its own view.
-	showBound = 2 * time.Second
+	showTimeout = 2 * time.Second
 	// ownerCheckInterval is how often this node checks that the owner is still reachable while the
 	// owner serves a forwarded request. A connection to a dead host does not close by itself.
-	watchEvery = 500 * time.Millisecond
+	ownerCheckInterval = 500 * time.Millisecond
 )
 
 // forwardToOwner returns a handler that forwards the request to the peer if the peer owns the
 // guest, and calls local otherwise. If the peer does not respond, a request to show the guest falls
 // back to this node's view.
-func (b *Backend) atOwner(here http.HandlerFunc) http.HandlerFunc {
+func (b *Backend) forwardToOwner(local http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(forwarded) != "" {
-			here(w, r)
+		if r.Header.Get(forwardedHeader) != "" {
+			local(w, r)
 			return
 		}
 		peer, err := b.Router.Route(r.PathValue("vm"))
 		show := r.Method == http.MethodGet && strings.Count(r.URL.Path, "/") == 3
 		switch {
 		case err != nil && !show:
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 		case err != nil || peer == nil:
-			here(w, r)
+			local(w, r)
 		case show:
-			b.showElsewhere(w, r, peer, here)
+			b.showFromOwner(w, r, peer, local)
 		default:
-			b.passOn(w, r, peer)
+			b.forward(w, r, peer)
 		}
 	}
 }
@@ -53,15 +53,15 @@ func (b *Backend) proxy(peer http.RoundTripper) *httputil.ReverseProxy {
 		ErrorLog:      slog.NewLogLogger(b.Log.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.SetURL(&url.URL{Scheme: "http", Host: "peer"})
-			p.Out.Header.Set(forwarded, b.Node)
+			p.Out.Header.Set(forwardedHeader, b.Node)
 		},
 	}
 }
 
 // showFromOwner forwards a request to show a guest. If the owner's response fails or is incomplete,
 // local serves the request instead.
-func (b *Backend) showElsewhere(w http.ResponseWriter, r *http.Request, peer http.RoundTripper, here http.HandlerFunc) {
-	ctx, cancel := context.WithTimeout(r.Context(), showBound)
+func (b *Backend) showFromOwner(w http.ResponseWriter, r *http.Request, peer http.RoundTripper, local http.HandlerFunc) {
+	ctx, cancel := context.WithTimeout(r.Context(), showTimeout)
 	defer cancel()
 	proxy := b.proxy(peer)
 	proxy.ModifyResponse = func(response *http.Response) error {
@@ -75,50 +75,50 @@ func (b *Backend) showElsewhere(w http.ResponseWriter, r *http.Request, peer htt
 	}
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
 		b.Log.Debug("the owner did not show its guest", "vm", r.PathValue("vm"), "error", err)
-		here(w, r)
+		local(w, r)
 	}
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
 // forward proxies a request to the owner, and aborts it if the owner becomes unreachable.
-func (b *Backend) passOn(w http.ResponseWriter, r *http.Request, peer http.RoundTripper) {
+func (b *Backend) forward(w http.ResponseWriter, r *http.Request, peer http.RoundTripper) {
 	// Buffer the body first. The server closes the body when the response starts, and a proxy that
 	// was still reading the body would then abort the request.
 	body, err := readBody(r)
 	if err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
 	r = r.Clone(r.Context())
 	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 	ctx, cancel := context.WithCancelCause(r.Context())
 	watched := make(chan struct{})
-	go func() { defer close(watched); b.watch(ctx, r.PathValue("vm"), cancel) }()
+	go func() { defer close(watched); b.watchOwner(ctx, r.PathValue("vm"), cancel) }()
 	defer func() { cancel(nil); <-watched }()
 	proxy := b.proxy(peer)
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause
 		}
-		b.fail(w, r, Errorf(Unreachable, "pass the request to the owner of the guest: %v", err).
+		b.writeError(w, r, Errorf(Unreachable, "pass the request to the owner of the guest: %v", err).
 			WithHint("The command may or may not have taken effect. See `vmctl cluster status`."))
 	}
 	proxy.ServeHTTP(w, r.WithContext(ctx))
 }
 
 // watchOwner calls cancel when two consecutive checks find the owner unreachable.
-func (b *Backend) watch(ctx context.Context, name string, cancel context.CancelCauseFunc) {
-	ticker := time.NewTicker(watchEvery)
+func (b *Backend) watchOwner(ctx context.Context, name string, cancel context.CancelCauseFunc) {
+	ticker := time.NewTicker(ownerCheckInterval)
 	defer ticker.Stop()
-	for gone := 0; ; {
+	for failures := 0; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
 		}
 		if _, err := b.Router.Route(name); err == nil {
-			gone = 0
-		} else if gone++; gone == 2 {
+			failures = 0
+		} else if failures++; failures == 2 {
 			cancel(err)
 			return
 		}

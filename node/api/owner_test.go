@@ -16,19 +16,19 @@ import (
 
 // startPair starts two fake agents, of which the second owns the guest. c is a client of the first
 // agent, and stop stops the second.
-func pair(t *testing.T) (first, second *fake, c *Client, stop func()) {
-	first, second = &fake{vm: VM{Name: "web", State: "unknown", Node: "a"}}, &fake{vm: VM{Name: "web", State: "running", Node: "b"}}
+func startPair(t *testing.T) (first, second *fakeBackend, c *Client, stop func()) {
+	first, second = &fakeBackend{vm: VM{Name: "web", State: "unknown", Node: "a"}}, &fakeBackend{vm: VM{Name: "web", State: "running", Node: "b"}}
 	socket := filepath.Join(t.TempDir(), "b")
 	stop = serveAt(t, second, socket)
-	first.route = func(string) (http.RoundTripper, error) { return transport(socket), nil }
+	first.route = func(string) (http.RoundTripper, error) { return socketTransport(socket), nil }
 	// The second agent routes everything back, to expose any request that is forwarded twice.
-	back := transport(serve(t, first))
+	back := socketTransport(serve(t, first))
 	second.route = func(string) (http.RoundTripper, error) { return back, nil }
-	return first, second, clientOf(t, serve(t, first)), stop
+	return first, second, newTestClient(t, serve(t, first)), stop
 }
 
-func TestPassedToTheOwnerOnce(t *testing.T) {
-	first, second, c, _ := pair(t)
+func TestForwardedToOwnerOnce(t *testing.T) {
+	first, second, c, _ := startPair(t)
 	v, err := c.VM(t.Context(), "web")
 	if err != nil || v.Node != "b" {
 		t.Fatal(v, err)
@@ -43,10 +43,10 @@ func TestPassedToTheOwnerOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := "show web;stop web 2s;change web cpus: 2;remove web true"
-	if got := strings.Join(second.noted(), ";"); got != want {
+	if got := strings.Join(second.recorded(), ";"); got != want {
 		t.Errorf("the owner was asked %q", got)
 	}
-	if got := first.noted(); len(got) != 0 {
+	if got := first.recorded(); len(got) != 0 {
 		t.Errorf("the other one was asked %q", got)
 	}
 	second.err = Errorf(Conflict, "it is running").WithHint("stop it")
@@ -58,56 +58,58 @@ func TestPassedToTheOwnerOnce(t *testing.T) {
 }
 
 func TestOwnerUnreachable(t *testing.T) {
-	first, second, c, stop := pair(t)
+	first, second, c, stop := startPair(t)
 	stop()
 	v, err := c.VM(t.Context(), "web")
 	if err != nil || v.Node != "a" || v.State != "unknown" {
 		t.Errorf("a show when the peer's connection fails: %+v, %v", v, err)
 	}
-	if _, err := c.Act(t.Context(), "web", Stop, 0); codeOf(err).Code != Unreachable {
+	if _, err := c.Act(t.Context(), "web", Stop, 0); asErrorOrZero(err).Code != Unreachable {
 		t.Errorf("a stop when the peer's connection fails: %v", err)
 	}
 	first.route = func(string) (http.RoundTripper, error) { return nil, Errorf(Unreachable, "b is gone") }
 	if v, err := c.VM(t.Context(), "web"); err != nil || v.Node != "a" {
 		t.Errorf("a show when the peer is known to be gone: %+v, %v", v, err)
 	}
-	if _, err := c.Logs(t.Context(), "web", false); codeOf(err).Message != "b is gone" {
+	if _, err := c.Logs(t.Context(), "web", false); asErrorOrZero(err).Message != "b is gone" {
 		t.Errorf("logs when the peer is known to be gone: %v", err)
 	}
-	if got := second.noted(); len(got) != 0 {
+	if got := second.recorded(); len(got) != 0 {
 		t.Errorf("%q", got)
 	}
 }
 
 // roundTripFunc adapts a function to http.RoundTripper, to script the peer's responses.
-type roundTrip func(*http.Request) (*http.Response, error)
+type roundTripFunc func(*http.Request) (*http.Response, error)
 
-func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // truncatedBody is a response body that fails midway.
-type breaking struct{ io.Reader }
+type truncatedBody struct{ io.Reader }
 
-func newBreaking(text string) io.ReadCloser {
-	return breaking{io.MultiReader(strings.NewReader(text), roundTripError{})}
+func newTruncatedBody(text string) io.ReadCloser {
+	return truncatedBody{io.MultiReader(strings.NewReader(text), failingReader{})}
 }
 
-func (breaking) Close() error { return nil }
+func (truncatedBody) Close() error { return nil }
 
-type roundTripError struct{}
+type failingReader struct{}
 
-func (roundTripError) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
+func (failingReader) Read([]byte) (int, error) { return 0, io.ErrUnexpectedEOF }
 
-func answer(status int, body io.ReadCloser) *http.Response {
+func newResponse(status int, body io.ReadCloser) *http.Response {
 	return &http.Response{StatusCode: status, Body: body, Header: http.Header{}, ProtoMajor: 1, ProtoMinor: 1, ContentLength: -1}
 }
 
 func TestOwnerFailsInMidFlight(t *testing.T) {
-	first, _, c, _ := pair(t)
+	first, _, c, _ := startPair(t)
 	silent := func(r *http.Request) (*http.Response, error) { <-r.Context().Done(); return nil, r.Context().Err() }
-	for name, peer := range map[string]roundTrip{
-		"cut": func(*http.Request) (*http.Response, error) { return answer(200, newBreaking(`{"name":"web","st`)), nil },
+	for name, peer := range map[string]roundTripFunc{
+		"cut": func(*http.Request) (*http.Response, error) {
+			return newResponse(200, newTruncatedBody(`{"name":"web","st`)), nil
+		},
 		"failing": func(*http.Request) (*http.Response, error) {
-			return answer(502, io.NopCloser(strings.NewReader("x"))), nil
+			return newResponse(502, io.NopCloser(strings.NewReader("x"))), nil
 		},
 		"silent": silent,
 	} {
@@ -118,9 +120,11 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 		}
 	}
 	first.route = func(string) (http.RoundTripper, error) {
-		return roundTrip(func(*http.Request) (*http.Response, error) { return answer(200, newBreaking(`{"name":`)), nil }), nil
+		return roundTripFunc(func(*http.Request) (*http.Response, error) {
+			return newResponse(200, newTruncatedBody(`{"name":`)), nil
+		}), nil
 	}
-	if _, err := c.Act(t.Context(), "web", Stop, 0); codeOf(err).Code != Unreachable {
+	if _, err := c.Act(t.Context(), "web", Stop, 0); asErrorOrZero(err).Code != Unreachable {
 		t.Errorf("a stop whose answer is cut: %v", err)
 	}
 
@@ -130,16 +134,16 @@ func TestOwnerFailsInMidFlight(t *testing.T) {
 		if asked++; asked > 1 {
 			return nil, Errorf(Unreachable, "b was not heard")
 		}
-		return roundTrip(silent), nil
+		return roundTripFunc(silent), nil
 	}
-	if _, err := c.Act(t.Context(), "web", Stop, 0); codeOf(err).Code != Unreachable || !strings.Contains(err.Error(), "b was not heard") {
+	if _, err := c.Act(t.Context(), "web", Stop, 0); asErrorOrZero(err).Code != Unreachable || !strings.Contains(err.Error(), "b was not heard") {
 		t.Errorf("a stop by a peer that falls silent: %v", err)
 	}
 }
 
 // echoConsole returns a fake serial console that echoes each line in angle brackets, and closes on
 // "off".
-func guestLine() (io.ReadWriteCloser, error) {
+func echoConsole() (io.ReadWriteCloser, error) {
 	here, guest := net.Pipe()
 	go func() {
 		defer guest.Close()
@@ -158,11 +162,11 @@ func guestLine() (io.ReadWriteCloser, error) {
 }
 
 func TestConsole(t *testing.T) {
-	first, second, elsewhere, _ := pair(t)
-	second.console = guestLine
-	first.console = guestLine
-	direct := &fake{console: guestLine}
-	for name, c := range map[string]*Client{"direct": clientOf(t, serve(t, direct)), "through a node": elsewhere} {
+	first, second, elsewhere, _ := startPair(t)
+	second.console = echoConsole
+	first.console = echoConsole
+	direct := &fakeBackend{console: echoConsole}
+	for name, c := range map[string]*Client{"direct": newTestClient(t, serve(t, direct)), "through a node": elsewhere} {
 		line, err := c.Console(t.Context(), "web")
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
@@ -185,11 +189,11 @@ func TestConsole(t *testing.T) {
 		}
 		line.Close()
 	}
-	if got := strings.Join(append(first.noted(), second.noted()...), ";"); got != "console web" {
+	if got := strings.Join(append(first.recorded(), second.recorded()...), ";"); got != "console web" {
 		t.Errorf("asked: %s", got)
 	}
 	second.err = Errorf(Conflict, "it is stopped")
-	if _, err := elsewhere.Console(t.Context(), "web"); codeOf(err).Code != Conflict {
+	if _, err := elsewhere.Console(t.Context(), "web"); asErrorOrZero(err).Code != Conflict {
 		t.Errorf("a console that is refused: %v", err)
 	}
 }
@@ -198,10 +202,10 @@ func TestConsole(t *testing.T) {
 // the agent stops.
 func TestConsoleEnds(t *testing.T) {
 	here, guest := net.Pipe()
-	f := &fake{console: func() (io.ReadWriteCloser, error) { return here, nil }}
+	f := &fakeBackend{console: func() (io.ReadWriteCloser, error) { return here, nil }}
 	socket := filepath.Join(t.TempDir(), "s")
 	stop := serveAt(t, f, socket)
-	line, err := clientOf(t, socket).Console(t.Context(), "web")
+	line, err := newTestClient(t, socket).Console(t.Context(), "web")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -210,7 +214,7 @@ func TestConsoleEnds(t *testing.T) {
 		t.Errorf("after the user left: %v", err)
 	}
 	here, guest = net.Pipe()
-	if line, err = clientOf(t, socket).Console(t.Context(), "web"); err != nil {
+	if line, err = newTestClient(t, socket).Console(t.Context(), "web"); err != nil {
 		t.Fatal(err)
 	}
 	defer line.Close()
@@ -224,8 +228,8 @@ func TestConsoleEnds(t *testing.T) {
 }
 
 func TestEventsFollow(t *testing.T) {
-	f := &fake{ended: make(chan struct{}), events: []Event{{Sequence: 1, Kind: "x", Time: exampleTime()}}}
-	c := clientOf(t, serve(t, f))
+	f := &fakeBackend{ended: make(chan struct{}), events: []Event{{Sequence: 1, Kind: "x", Time: exampleTime()}}}
+	c := newTestClient(t, serve(t, f))
 	ctx, cancel := context.WithCancel(t.Context())
 	var got []Event
 	err := c.Events(ctx, EventFilter{Follow: true, VM: "w&b", Since: time.Unix(5, 0)}, func(e Event) error {
@@ -237,19 +241,19 @@ func TestEventsFollow(t *testing.T) {
 		t.Fatal(got, err)
 	}
 	<-f.ended // the server ends the stream when the client disconnects
-	if want := `events "w&b" true false`; f.noted()[0] != want {
-		t.Errorf("%s, want %s", f.noted()[0], want)
+	if want := `events "w&b" true false`; f.recorded()[0] != want {
+		t.Errorf("%s, want %s", f.recorded()[0], want)
 	}
 }
 
-func TestEventsThatFail(t *testing.T) {
-	f := &fake{ended: make(chan struct{}), events: []Event{{Sequence: 1}, {}}, failAt: 2, err: Errorf(Failed, "the log is damaged")}
+func TestEventStreamErrors(t *testing.T) {
+	f := &fakeBackend{ended: make(chan struct{}), events: []Event{{Sequence: 1}, {}}, failAt: 2, err: Errorf(Failed, "the log is damaged")}
 	socket := filepath.Join(t.TempDir(), "s")
 	stop := serveAt(t, f, socket)
-	c := clientOf(t, socket)
+	c := newTestClient(t, socket)
 	seen := 0
 	err := c.Events(t.Context(), EventFilter{}, func(Event) error { seen++; return nil })
-	if codeOf(err).Message != "the log is damaged" || seen != 1 {
+	if asErrorOrZero(err).Message != "the log is damaged" || seen != 1 {
 		t.Errorf("an error behind %d events: %v", seen, err)
 	}
 	f.failAt = 0
@@ -259,7 +263,7 @@ func TestEventsThatFail(t *testing.T) {
 		}
 		return nil
 	})
-	if codeOf(err).Code != Unreachable {
+	if asErrorOrZero(err).Code != Unreachable {
 		t.Errorf("an agent that stops under a follower: %v", err)
 	}
 }

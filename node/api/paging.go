@@ -8,7 +8,7 @@ import (
 )
 
 // eventPageSize is the number of events that a client requests at a time.
-const eventPage = 5000
+const eventPageSize = 5000
 
 // count parses a query parameter as an unsigned integer. It returns 0 if the parameter is absent.
 func count(r *http.Request, name string) (uint64, error) {
@@ -25,10 +25,10 @@ func count(r *http.Request, name string) (uint64, error) {
 
 // paginate applies the offset and limit parameters to the result of a GET request, if the result is
 // a slice.
-func pageOf(r *http.Request, answer any) (any, error) {
-	list := reflect.ValueOf(answer)
+func paginate(r *http.Request, result any) (any, error) {
+	list := reflect.ValueOf(result)
 	if r.Method != http.MethodGet || list.Kind() != reflect.Slice {
-		return answer, nil
+		return result, nil
 	}
 	offset, err := count(r, "offset")
 	if err != nil {
@@ -50,19 +50,19 @@ func pageOf(r *http.Request, answer any) (any, error) {
 // time.
 func (c *Client) Events(ctx context.Context, filter EventFilter, each func(Event) error) error {
 	if filter.Follow {
-		return c.events(ctx, filter, 0, each)
+		return c.fetchEvents(ctx, filter, 0, each)
 	}
 	for {
 		// Buffer the whole page, so that a slow consumer holds no resources in the agent.
 		var page []Event
-		failed := c.events(ctx, filter, eventPage, func(event Event) error { page = append(page, event); return nil })
+		fetchErr := c.fetchEvents(ctx, filter, eventPageSize, func(event Event) error { page = append(page, event); return nil })
 		for _, event := range page {
 			if err := each(event); err != nil {
 				return err
 			}
 		}
-		if failed != nil || len(page) != eventPage { // older agents ignore the limit
-			return failed
+		if fetchErr != nil || len(page) != eventPageSize { // older agents ignore the limit
+			return fetchErr
 		}
 		filter.After = page[len(page)-1].Sequence
 	}

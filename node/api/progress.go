@@ -12,33 +12,33 @@ import (
 
 // maxProgressBacklog is the number of progress lines buffered for a client. When the buffer is
 // full, the oldest lines are dropped.
-const backlog = 256
+const maxProgressBacklog = 256
 
 // streamProgress runs work and responds with one JSON object per line: progress updates, then the
 // result or an error. The work never blocks on the client, which may be suspended.
-func progress[T any](b *Backend, w http.ResponseWriter, r *http.Request, work func(tell func(T)) (T, error)) {
-	lines := make(chan []byte, backlog) // a nil line ends the stream
+func streamProgress[T any](b *Backend, w http.ResponseWriter, r *http.Request, work func(onProgress func(T)) (T, error)) {
+	lines := make(chan []byte, maxProgressBacklog) // a nil line ends the stream
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	defer pushLine(lines, nil)
-	var begun atomic.Bool
-	say := func(word any) {
-		if !begun.Swap(true) {
+	var started atomic.Bool
+	emit := func(value any) {
+		if !started.Swap(true) {
 			w.Header().Set("Content-Type", "application/x-ndjson")
 			writer.Go(func() { writeLines(w, lines) })
 		}
-		if line, err := json.Marshal(word); err == nil {
+		if line, err := json.Marshal(value); err == nil {
 			pushLine(lines, append(line, '\n'))
 		}
 	}
-	last, err := work(func(now T) { say(now) })
+	last, err := work(func(update T) { emit(update) })
 	switch {
-	case err != nil && !begun.Load():
-		b.fail(w, r, err)
+	case err != nil && !started.Load():
+		b.writeError(w, r, err)
 	case err != nil:
-		say(map[string]*Error{"error": AsError(err)}) // the status code was already sent
+		emit(map[string]*Error{"error": AsError(err)}) // the status code was already sent
 	default:
-		say(last)
+		emit(last)
 	}
 }
 
@@ -68,16 +68,16 @@ func writeLines(w http.ResponseWriter, lines <-chan []byte) {
 
 // streamGuestCall posts an operation on a guest and passes each line of the response to onProgress.
 // The last line is the result.
-func carryOut[T any](ctx context.Context, c *Client, name, verb string, options any, each func(T) error) (last T, err error) {
-	path, err := path("vms", name, "/"+verb)
+func streamGuestCall[T any](ctx context.Context, c *Client, name, verb string, options any, onProgress func(T) error) (last T, err error) {
+	path, err := resourcePath("vms", name, "/"+verb)
 	if err != nil {
 		return last, err
 	}
-	return carryOutAt(ctx, c, path, verb+" "+name, options, each)
+	return streamCall(ctx, c, path, verb+" "+name, options, onProgress)
 }
 
 // streamCall is like streamGuestCall for an arbitrary path. operation describes the call in errors.
-func carryOutAt[T any](ctx context.Context, c *Client, path, what string, options any, each func(T) error) (last T, err error) {
+func streamCall[T any](ctx context.Context, c *Client, path, operation string, options any, onProgress func(T) error) (last T, err error) {
 	var body bytes.Buffer
 	if options != nil {
 		if err := json.NewEncoder(&body).Encode(options); err != nil {
@@ -96,16 +96,16 @@ func carryOutAt[T any](ctx context.Context, c *Client, path, what string, option
 		}
 		var next T
 		if err := json.Unmarshal(lines.Bytes(), &failure); err != nil {
-			return last, Errorf(Failed, "read the progress of %s: %v", what, err)
+			return last, Errorf(Failed, "read the progress of %s: %v", operation, err)
 		}
 		if failure.Error != nil {
 			return last, failure.Error
 		}
 		if err := json.Unmarshal(lines.Bytes(), &next); err != nil {
-			return last, Errorf(Failed, "read the progress of %s: %v", what, err)
+			return last, Errorf(Failed, "read the progress of %s: %v", operation, err)
 		}
 		last = next
-		if err := each(last); err != nil {
+		if err := onProgress(last); err != nil {
 			return last, err
 		}
 	}

@@ -8,12 +8,12 @@ import (
 )
 
 // suspendedClient is a ResponseWriter that blocks until continued is closed.
-type suspended struct {
+type suspendedClient struct {
 	*httptest.ResponseRecorder
 	continued chan struct{}
 }
 
-func (s suspended) Write(p []byte) (int, error) {
+func (s suspendedClient) Write(p []byte) (int, error) {
 	<-s.continued
 	return s.ResponseRecorder.Write(p)
 }
@@ -22,10 +22,10 @@ func (s suspended) Write(p []byte) (int, error) {
 // client then receives the newest lines and the result.
 func TestSuspendedClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		client := suspended{httptest.NewRecorder(), make(chan struct{})}
-		progress(nil, client, nil, func(tell func(int)) (int, error) {
+		client := suspendedClient{httptest.NewRecorder(), make(chan struct{})}
+		streamProgress(nil, client, nil, func(onProgress func(int)) (int, error) {
 			for n := range 1000 {
-				tell(n)
+				onProgress(n)
 			}
 			close(client.continued)
 			return -1, nil

@@ -34,9 +34,9 @@ type Remover interface {
 
 func (b *Backend) removeVM(r *http.Request) (any, error) {
 	if remover, ok := b.Machines.(Remover); ok {
-		return remover.RemoveVM(r.Context(), r.PathValue("vm"), forced(r))
+		return remover.RemoveVM(r.Context(), r.PathValue("vm"), isForced(r))
 	}
-	return nil, b.Machines.Remove(r.Context(), r.PathValue("vm"), forced(r))
+	return nil, b.Machines.Remove(r.Context(), r.PathValue("vm"), isForced(r))
 }
 
 // RemoveVM is like Remove, but also returns a report. Older agents return an empty report.

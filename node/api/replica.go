@@ -37,27 +37,27 @@ const (
 
 // KeepReplica asks the node that holds a guest's replica to snapshot the replica or to copy a
 // snapshot to a target. It reports progress like BackupClient.Run.
-func (c BackupClient) KeepReplica(ctx context.Context, vm string, options ReplicaOptions, each func(ReplicaWork) error) (last ReplicaWork, err error) {
-	path, err := path("backup/replicas", vm, "")
+func (c BackupClient) KeepReplica(ctx context.Context, vm string, options ReplicaOptions, onProgress func(ReplicaWork) error) (last ReplicaWork, err error) {
+	path, err := resourcePath("backup/replicas", vm, "")
 	if err != nil {
 		return last, err
 	}
-	last, err = carryOutAt(ctx, c.Client, path, "back up the replica of "+vm, options, each)
+	last, err = streamCall(ctx, c.Client, path, "back up the replica of "+vm, options, onProgress)
 	if err == nil && last.Lacks == "" {
-		_, err = backupOver(last.BackupWork, nil)
+		_, err = requireBackupDone(last.BackupWork, nil)
 	}
 	return last, err
 }
 
-func (b *Backend) replicaRoutes(mux *routes) {
+func (b *Backend) replicaRoutes(mux *routeMux) {
 	mux.HandleFunc("POST /v1/backup/replicas/{vm}", func(w http.ResponseWriter, r *http.Request) {
 		var options ReplicaOptions
 		if err := readJSON(r, &options); err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
-		progress(b, w, r, func(tell func(ReplicaWork)) (ReplicaWork, error) {
-			return b.Backups.KeepReplica(r.Context(), r.PathValue("vm"), options, tell)
+		streamProgress(b, w, r, func(onProgress func(ReplicaWork)) (ReplicaWork, error) {
+			return b.Backups.KeepReplica(r.Context(), r.PathValue("vm"), options, onProgress)
 		})
 	})
 }

@@ -18,7 +18,7 @@ func (b *Backend) resizeDisk(r *http.Request) (any, error) {
 	if err := readJSON(r, &in); err != nil {
 		return nil, err
 	}
-	return b.Resizer.ResizeDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), in.Size, forced(r))
+	return b.Resizer.ResizeDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), in.Size, isForced(r))
 }
 
 // ResizeDisk enlarges a guest's disk. See Resizer for the format of size.

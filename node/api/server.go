@@ -19,7 +19,7 @@ import (
 const maxBody = 1 << 20
 
 // forwardedHeader marks a request from the peer's agent. Such a request is never forwarded again.
-const forwarded = "Vmctl-Forwarded-By"
+const forwardedHeader = "Vmctl-Forwarded-By"
 
 // Backend holds the implementations that the API server calls.
 type Backend struct {
@@ -63,18 +63,18 @@ type Backend struct {
 func (b *Backend) Handler() http.Handler {
 	mux := b.routes()
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		b.fail(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
+		b.writeError(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
 	})
-	return b.contained(b.afterAdoption(mux))
+	return b.recoverPanics(b.waitForAdoption(mux))
 }
 
-func (b *Backend) afterAdoption(next http.Handler) http.Handler {
+func (b *Backend) waitForAdoption(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if b.Adopted != nil && r.Method != http.MethodGet {
 			select {
 			case <-b.Adopted:
 			case <-r.Context().Done():
-				b.fail(w, r, Errorf(Unreachable, "the request ended while the agent was adopting its guests"))
+				b.writeError(w, r, Errorf(Unreachable, "the request ended while the agent was adopting its guests"))
 				return
 			}
 		}
@@ -86,18 +86,18 @@ func (b *Backend) afterAdoption(next http.Handler) http.Handler {
 func (b *Backend) Patterns() []string { return b.routes().patterns }
 
 // routeMux is an http.ServeMux that records the patterns registered through HandleFunc.
-type routes struct {
+type routeMux struct {
 	http.ServeMux
 	patterns []string
 }
 
-func (r *routes) HandleFunc(pattern string, serve http.HandlerFunc) {
+func (r *routeMux) HandleFunc(pattern string, serve http.HandlerFunc) {
 	r.patterns = append(r.patterns, pattern)
 	r.Handle(pattern, serve)
 }
 
-func (b *Backend) routes() *routes {
-	mux := new(routes)
+func (b *Backend) routes() *routeMux {
+	mux := new(routeMux)
 	b.balanceRoutes(mux)
 	b.consoleRoutes(mux)
 	b.alarmRoutes(mux)
@@ -126,7 +126,7 @@ func (b *Backend) routes() *routes {
 }
 
 // recoverPanics confines a panic in a handler to a failure of that one call.
-func (b *Backend) contained(next http.Handler) http.Handler {
+func (b *Backend) recoverPanics(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			p := recover()
@@ -137,83 +137,83 @@ func (b *Backend) contained(next http.Handler) http.Handler {
 				panic(p)
 			}
 			b.Log.Error("an API call failed because of a bug in the agent", "method", r.Method, "path", r.URL.Path, "panic", p, "stack", string(debug.Stack()))
-			b.fail(w, r, Errorf(Failed, "%s %s: the call failed because of a bug in the agent; see its log", r.Method, r.URL.Path))
+			b.writeError(w, r, Errorf(Failed, "%s %s: the call failed because of a bug in the agent; see its log", r.Method, r.URL.Path))
 		}()
 		next.ServeHTTP(w, r)
 	})
 }
 
-func (b *Backend) nodeRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/status", reply(b, func(r *http.Request) (any, error) { return b.Observer.Status(r.Context()) }))
-	mux.HandleFunc("GET /v1/ha", reply(b, func(r *http.Request) (any, error) { return b.Observer.HA(r.Context()) }))
-	mux.HandleFunc("GET /v1/ha/{vm}", reply(b, func(r *http.Request) (any, error) {
+func (b *Backend) nodeRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/status", jsonHandler(b, func(r *http.Request) (any, error) { return b.Observer.Status(r.Context()) }))
+	mux.HandleFunc("GET /v1/ha", jsonHandler(b, func(r *http.Request) (any, error) { return b.Observer.HA(r.Context()) }))
+	mux.HandleFunc("GET /v1/ha/{vm}", jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Observer.Why(r.Context(), r.PathValue("vm"))
 	}))
-	mux.HandleFunc("POST /v1/ha/{vm}/promote", reply(b, b.promote))
+	mux.HandleFunc("POST /v1/ha/{vm}/promote", jsonHandler(b, b.promote))
 	mux.HandleFunc("GET /v1/events", b.events)
-	mux.HandleFunc("POST /v1/node/maintenance", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("POST /v1/node/maintenance", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in struct{ On bool }
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Hosts.Maintenance(r.Context(), in.On)
 	}))
-	mux.HandleFunc("GET /v1/node/emptying", reply(b, func(r *http.Request) (any, error) { return b.Hosts.Emptying(r.Context()) }))
-	mux.HandleFunc("POST /v1/node/shutdown", reply(b, func(r *http.Request) (any, error) { return b.Hosts.Shutdown(r.Context()) }))
-	mux.HandleFunc("POST /v1/node/notify-test", reply(b, func(r *http.Request) (any, error) { return b.Hosts.NotifyTest(r.Context()) }))
-	mux.HandleFunc("GET /v1/node/unregistered", reply(b, func(r *http.Request) (any, error) { return b.Registrar.Unregistered(r.Context()) }))
-	mux.HandleFunc("POST /v1/node/unregistered/{vm}", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("GET /v1/node/emptying", jsonHandler(b, func(r *http.Request) (any, error) { return b.Hosts.Emptying(r.Context()) }))
+	mux.HandleFunc("POST /v1/node/shutdown", jsonHandler(b, func(r *http.Request) (any, error) { return b.Hosts.Shutdown(r.Context()) }))
+	mux.HandleFunc("POST /v1/node/notify-test", jsonHandler(b, func(r *http.Request) (any, error) { return b.Hosts.NotifyTest(r.Context()) }))
+	mux.HandleFunc("GET /v1/node/unregistered", jsonHandler(b, func(r *http.Request) (any, error) { return b.Registrar.Unregistered(r.Context()) }))
+	mux.HandleFunc("POST /v1/node/unregistered/{vm}", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in Registration
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Registrar.Register(r.Context(), r.PathValue("vm"), in)
 	}))
-	mux.HandleFunc("GET /v1/cluster", reply(b, func(r *http.Request) (any, error) { return b.Clusters.Cluster(r.Context()) }))
-	mux.HandleFunc("POST /v1/cluster/init", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("GET /v1/cluster", jsonHandler(b, func(r *http.Request) (any, error) { return b.Clusters.Cluster(r.Context()) }))
+	mux.HandleFunc("POST /v1/cluster/init", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in struct{ Name string }
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Clusters.Init(r.Context(), in.Name)
 	}))
-	mux.HandleFunc("POST /v1/cluster/token", reply(b, func(r *http.Request) (any, error) { return b.Clusters.NewToken(r.Context()) }))
-	mux.HandleFunc("POST /v1/cluster/join", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("POST /v1/cluster/token", jsonHandler(b, func(r *http.Request) (any, error) { return b.Clusters.NewToken(r.Context()) }))
+	mux.HandleFunc("POST /v1/cluster/join", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in struct{ Addr, Token string }
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Clusters.Join(r.Context(), in.Addr, in.Token)
 	}))
-	mux.HandleFunc("DELETE /v1/cluster", reply(b, func(r *http.Request) (any, error) { return nil, b.Clusters.Leave(r.Context()) }))
-	mux.HandleFunc("PUT /v1/cluster/mode", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("DELETE /v1/cluster", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Clusters.Leave(r.Context()) }))
+	mux.HandleFunc("PUT /v1/cluster/mode", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in ModeChange
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Thirds.SetMode(r.Context(), in)
 	}))
-	mux.HandleFunc("PUT /v1/cluster/lease", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("PUT /v1/cluster/lease", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in LeaseChange
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Thirds.SetLease(r.Context(), in)
 	}))
-	mux.HandleFunc("POST /v1/cluster/fence/check", reply(b, func(r *http.Request) (any, error) { return b.Thirds.CheckFence(r.Context()) }))
-	mux.HandleFunc("POST /v1/witness", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("POST /v1/cluster/fence/check", jsonHandler(b, func(r *http.Request) (any, error) { return b.Thirds.CheckFence(r.Context()) }))
+	mux.HandleFunc("POST /v1/witness", jsonHandler(b, func(r *http.Request) (any, error) {
 		var in struct{ Addr, Token string }
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
 		}
 		return b.Witnesses.AddWitness(r.Context(), in.Addr, in.Token)
 	}))
-	mux.HandleFunc("DELETE /v1/witness", reply(b, func(r *http.Request) (any, error) { return nil, b.Witnesses.RemoveWitness(r.Context()) }))
+	mux.HandleFunc("DELETE /v1/witness", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Witnesses.RemoveWitness(r.Context()) }))
 }
 
-func (b *Backend) machineRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/vms", reply(b, func(r *http.Request) (any, error) { return b.Machines.List(r.Context()) }))
-	mux.HandleFunc("POST /v1/vms", reply(b, func(r *http.Request) (any, error) {
+func (b *Backend) machineRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/vms", jsonHandler(b, func(r *http.Request) (any, error) { return b.Machines.List(r.Context()) }))
+	mux.HandleFunc("POST /v1/vms", jsonHandler(b, func(r *http.Request) (any, error) {
 		body, err := readBody(r)
 		if err != nil {
 			return nil, err
@@ -222,20 +222,20 @@ func (b *Backend) machineRoutes(mux *routes) {
 		if err != nil {
 			return nil, err
 		}
-		return b.Machines.Create(r.Context(), spec, forced(r))
+		return b.Machines.Create(r.Context(), spec, isForced(r))
 	}))
-	mux.HandleFunc("GET /v1/vms/{vm}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("GET /v1/vms/{vm}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Machines.Show(r.Context(), r.PathValue("vm"))
 	})))
-	mux.HandleFunc("PATCH /v1/vms/{vm}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("PATCH /v1/vms/{vm}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		body, err := readBody(r)
 		if err != nil {
 			return nil, err
 		}
-		return b.Machines.Change(r.Context(), r.PathValue("vm"), body, forced(r))
+		return b.Machines.Change(r.Context(), r.PathValue("vm"), body, isForced(r))
 	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}", b.atOwner(reply(b, b.removeVM)))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/kept/{epoch}", reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("DELETE /v1/vms/{vm}", b.forwardToOwner(jsonHandler(b, b.removeVM)))
+	mux.HandleFunc("DELETE /v1/vms/{vm}/kept/{epoch}", jsonHandler(b, func(r *http.Request) (any, error) {
 		epoch, err := strconv.ParseUint(r.PathValue("epoch"), 10, 64)
 		if err != nil {
 			return nil, Errorf(Usage, "epoch %q is not a number", r.PathValue("epoch"))
@@ -243,23 +243,23 @@ func (b *Backend) machineRoutes(mux *routes) {
 		return nil, b.Machines.RemoveKept(r.Context(), r.PathValue("vm"), epoch, r.URL.Query().Get("here") == "true")
 	}))
 	for _, verb := range []Verb{Start, Stop, Kill, Reset, Pause, Unpause} {
-		mux.HandleFunc("POST /v1/vms/{vm}/"+string(verb), b.atOwner(reply(b, func(r *http.Request) (any, error) {
-			bound, err := seconds(r, "timeout")
+		mux.HandleFunc("POST /v1/vms/{vm}/"+string(verb), b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
+			timeout, err := seconds(r, "timeout")
 			if err != nil {
 				return nil, err
 			}
-			return b.Operator.Act(r.Context(), r.PathValue("vm"), verb, Option{Bound: bound, Force: forced(r)})
+			return b.Operator.Act(r.Context(), r.PathValue("vm"), verb, Option{Bound: timeout, Force: isForced(r)})
 		})))
 	}
-	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/resize", b.atOwner(reply(b, b.resizeDisk)))
-	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/move", b.atOwner(b.moveDisk))
+	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/resize", b.forwardToOwner(jsonHandler(b, b.resizeDisk)))
+	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/move", b.forwardToOwner(b.moveDisk))
 	mux.HandleFunc("POST /v1/vms/{vm}/export-kept", b.exportKept)
-	mux.HandleFunc("POST /v1/vms/{vm}/verify", b.atOwner(b.verify))
-	mux.HandleFunc("POST /v1/vms/{vm}/migrate", b.atOwner(b.migrate))
-	mux.HandleFunc("POST /v1/vms/{vm}/try-ft", b.atOwner(b.tryHeld))
-	mux.HandleFunc("POST /v1/vms/{vm}/console", b.atOwner(b.console))
-	mux.HandleFunc("POST /v1/vms/{vm}/screen", b.atOwner(b.console))
-	mux.HandleFunc("GET /v1/vms/{vm}/logs", b.atOwner(b.logs))
+	mux.HandleFunc("POST /v1/vms/{vm}/verify", b.forwardToOwner(b.verify))
+	mux.HandleFunc("POST /v1/vms/{vm}/migrate", b.forwardToOwner(b.migrate))
+	mux.HandleFunc("POST /v1/vms/{vm}/try-ft", b.forwardToOwner(b.measureFT))
+	mux.HandleFunc("POST /v1/vms/{vm}/console", b.forwardToOwner(b.console))
+	mux.HandleFunc("POST /v1/vms/{vm}/screen", b.forwardToOwner(b.console))
+	mux.HandleFunc("GET /v1/vms/{vm}/logs", b.forwardToOwner(b.logs))
 }
 
 func (b *Backend) promote(r *http.Request) (any, error) {
@@ -273,14 +273,14 @@ func (b *Backend) promote(r *http.Request) (any, error) {
 }
 
 // jsonHandler returns a handler that calls serve and encodes the result as JSON.
-func reply(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc {
+func jsonHandler(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		value, err := serve(r)
 		if err == nil {
-			value, err = pageOf(r, value)
+			value, err = paginate(r, value)
 		}
 		if err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
 		if value == nil {
@@ -288,7 +288,7 @@ func reply(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc 
 		}
 		body, err := json.Marshal(value)
 		if err != nil {
-			b.fail(w, r, Errorf(Failed, "encode the answer: %v", err))
+			b.writeError(w, r, Errorf(Failed, "encode the answer: %v", err))
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
@@ -299,8 +299,8 @@ func reply(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc 
 }
 
 // jsonBodyHandler is like jsonHandler, but first decodes the JSON request body into a T.
-func take[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.HandlerFunc {
-	return reply(b, func(r *http.Request) (any, error) {
+func jsonBodyHandler[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.HandlerFunc {
+	return jsonHandler(b, func(r *http.Request) (any, error) {
 		var in T
 		if err := readJSON(r, &in); err != nil {
 			return nil, err
@@ -309,7 +309,7 @@ func take[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.Han
 	})
 }
 
-func (b *Backend) fail(w http.ResponseWriter, r *http.Request, err error) {
+func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) {
 	e := AsError(err)
 	if r.Context().Err() != nil { // either the client is gone or the agent is stopping
 		e = Errorf(Unreachable, "%s %s: the agent is stopping", r.Method, r.URL.Path)
@@ -318,7 +318,7 @@ func (b *Backend) fail(w http.ResponseWriter, r *http.Request, err error) {
 		e = &Error{Code: Usage, Message: err.Error()}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(e.Code.status())
+	w.WriteHeader(e.Code.httpStatus())
 	_ = json.NewEncoder(w).Encode(map[string]*Error{"error": e})
 }
 
@@ -335,7 +335,7 @@ func readJSON(r *http.Request, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := parse.CheckSize(body); err != nil {
+	if err := parse.CheckDocumentSize(body); err != nil {
 		return Errorf(Usage, "read the request: %v", err)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(body))
@@ -349,7 +349,7 @@ func readJSON(r *http.Request, v any) error {
 	return nil
 }
 
-func forced(r *http.Request) bool { return r.URL.Query().Get("force") == "true" }
+func isForced(r *http.Request) bool { return r.URL.Query().Get("force") == "true" }
 
 func seconds(r *http.Request, name string) (time.Duration, error) {
 	text := r.URL.Query().Get(name)

@@ -120,41 +120,41 @@ type Snapshotter interface {
 	VerifySnapshots(ctx context.Context, vm, name string, tell func(SnapshotWork)) (SnapshotWork, error)
 }
 
-func (b *Backend) snapshotRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/snapshots", reply(b, func(r *http.Request) (any, error) { return b.Snapshotter.Snapshots(r.Context(), "") }))
-	mux.HandleFunc("GET /v1/vms/{vm}/snapshots", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+func (b *Backend) snapshotRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/snapshots", jsonHandler(b, func(r *http.Request) (any, error) { return b.Snapshotter.Snapshots(r.Context(), "") }))
+	mux.HandleFunc("GET /v1/vms/{vm}/snapshots", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Snapshotter.Snapshots(r.Context(), r.PathValue("vm"))
 	})))
-	mux.HandleFunc("GET /v1/vms/{vm}/snapshots/{snapshot}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("GET /v1/vms/{vm}/snapshots/{snapshot}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return b.Snapshotter.ShowSnapshot(r.Context(), r.PathValue("vm"), r.PathValue("snapshot"))
 	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/snapshots/{snapshot}", b.atOwner(reply(b, func(r *http.Request) (any, error) {
+	mux.HandleFunc("DELETE /v1/vms/{vm}/snapshots/{snapshot}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
 		return nil, b.Snapshotter.RemoveSnapshot(r.Context(), r.PathValue("vm"), r.PathValue("snapshot"))
 	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/snapshots", b.atOwner(snapshotWork(b, b.Snapshotter.TakeSnapshot)))
-	mux.HandleFunc("POST /v1/vms/{vm}/snapshots/{snapshot}/restore", b.atOwner(namedWork(b, b.Snapshotter.RestoreSnapshot)))
-	mux.HandleFunc("POST /v1/vms/{vm}/snapshots/{snapshot}/clone", b.atOwner(namedWork(b, b.Snapshotter.CloneSnapshot)))
-	mux.HandleFunc("POST /v1/vms/{vm}/verify-snapshots", b.atOwner(snapshotWork(b, b.Snapshotter.VerifySnapshots)))
+	mux.HandleFunc("POST /v1/vms/{vm}/snapshots", b.forwardToOwner(snapshotHandler(b, b.Snapshotter.TakeSnapshot)))
+	mux.HandleFunc("POST /v1/vms/{vm}/snapshots/{snapshot}/restore", b.forwardToOwner(namedSnapshotHandler(b, b.Snapshotter.RestoreSnapshot)))
+	mux.HandleFunc("POST /v1/vms/{vm}/snapshots/{snapshot}/clone", b.forwardToOwner(namedSnapshotHandler(b, b.Snapshotter.CloneSnapshot)))
+	mux.HandleFunc("POST /v1/vms/{vm}/verify-snapshots", b.forwardToOwner(snapshotHandler(b, b.Snapshotter.VerifySnapshots)))
 }
 
 // snapshotHandler returns a handler that decodes options, runs do and streams its progress.
-func snapshotWork[T any](b *Backend, do func(context.Context, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
+func snapshotHandler[T any](b *Backend, do func(context.Context, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var options T
 		if err := readJSON(r, &options); err != nil {
-			b.fail(w, r, err)
+			b.writeError(w, r, err)
 			return
 		}
-		progress(b, w, r, func(tell func(SnapshotWork)) (SnapshotWork, error) {
-			return do(r.Context(), r.PathValue("vm"), options, tell)
+		streamProgress(b, w, r, func(onProgress func(SnapshotWork)) (SnapshotWork, error) {
+			return do(r.Context(), r.PathValue("vm"), options, onProgress)
 		})
 	}
 }
 
-func namedWork[T any](b *Backend, do func(context.Context, string, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
+func namedSnapshotHandler[T any](b *Backend, do func(context.Context, string, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		snapshotWork(b, func(ctx context.Context, vm string, options T, tell func(SnapshotWork)) (SnapshotWork, error) {
-			return do(ctx, vm, r.PathValue("snapshot"), options, tell)
+		snapshotHandler(b, func(ctx context.Context, vm string, options T, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+			return do(ctx, vm, r.PathValue("snapshot"), options, onProgress)
 		})(w, r)
 	}
 }
@@ -195,36 +195,36 @@ func (c *Client) RemoveSnapshot(ctx context.Context, vm, name string) error {
 
 // TakeSnapshot takes a snapshot of a guest. It calls onProgress with each progress update, and
 // finally with the result.
-func (c *Client) TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, each func(SnapshotWork) error) (SnapshotWork, error) {
-	return c.snapshotWork(ctx, vm, "snapshots", options, each)
+func (c *Client) TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+	return c.streamSnapshotCall(ctx, vm, "snapshots", options, onProgress)
 }
 
 // RestoreSnapshot reverts a guest to a snapshot. It reports progress like TakeSnapshot.
-func (c *Client) RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, each func(SnapshotWork) error) (last SnapshotWork, err error) {
+func (c *Client) RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
 	path, err := snapshotPath(name, "/restore")
 	if err != nil {
 		return last, err
 	}
-	return c.snapshotWork(ctx, vm, path, options, each)
+	return c.streamSnapshotCall(ctx, vm, path, options, onProgress)
 }
 
 // CloneSnapshot creates a guest from a snapshot. It reports progress like TakeSnapshot.
-func (c *Client) CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, each func(SnapshotWork) error) (last SnapshotWork, err error) {
+func (c *Client) CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, onProgress func(SnapshotWork) error) (last SnapshotWork, err error) {
 	path, err := snapshotPath(name, "/clone")
 	if err != nil {
 		return last, err
 	}
-	return c.snapshotWork(ctx, vm, path, options, each)
+	return c.streamSnapshotCall(ctx, vm, path, options, onProgress)
 }
 
 // VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if name
 // is empty. It reports progress like TakeSnapshot.
-func (c *Client) VerifySnapshots(ctx context.Context, vm, name string, each func(SnapshotWork) error) (SnapshotWork, error) {
-	return c.snapshotWork(ctx, vm, "verify-snapshots", name, each)
+func (c *Client) VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+	return c.streamSnapshotCall(ctx, vm, "verify-snapshots", name, onProgress)
 }
 
-func (c *Client) snapshotWork(ctx context.Context, vm, verb string, options any, each func(SnapshotWork) error) (SnapshotWork, error) {
-	last, err := carryOut(ctx, c, vm, verb, options, each)
+func (c *Client) streamSnapshotCall(ctx context.Context, vm, verb string, options any, onProgress func(SnapshotWork) error) (SnapshotWork, error) {
+	last, err := streamGuestCall(ctx, c, vm, verb, options, onProgress)
 	if err == nil && last.Phase != SnapshotDone {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("See `vmctl snapshot ls %s`.", vm)
 	}

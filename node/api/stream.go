@@ -23,7 +23,7 @@ func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 	if text := query.Get("since"); text != "" {
 		since, err := time.Parse(time.RFC3339, text)
 		if err != nil {
-			b.fail(w, r, Errorf(Usage, "since: %q is not an RFC 3339 time", text))
+			b.writeError(w, r, Errorf(Usage, "since: %q is not an RFC 3339 time", text))
 			return
 		}
 		filter.Since = since
@@ -33,7 +33,7 @@ func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 		filter.After, err = count(r, "after")
 	}
 	if err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
 	var sent uint64
@@ -55,12 +55,12 @@ func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 // console connects the client to the guest's serial console or VNC server until either side closes.
 func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
 	if r.Header.Get("Upgrade") != consoleProtocol {
-		b.fail(w, r, Errorf(Usage, "a console needs an Upgrade to %s", consoleProtocol))
+		b.writeError(w, r, Errorf(Usage, "a console needs an Upgrade to %s", consoleProtocol))
 		return
 	}
 	line, err := b.Operator.Console(r.Context(), r.PathValue("vm"), strings.HasSuffix(r.URL.Path, "/screen"))
 	if err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
 	defer line.Close()
@@ -90,21 +90,21 @@ func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
 func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
 	path, err := b.Operator.SerialLog(r.Context(), r.PathValue("vm"))
 	if err != nil {
-		b.fail(w, r, err)
+		b.writeError(w, r, err)
 		return
 	}
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		b.fail(w, r, Errorf(NotFound, "no serial log yet: %s has never run on this node", r.PathValue("vm")))
+		b.writeError(w, r, Errorf(NotFound, "no serial log yet: %s has never run on this node", r.PathValue("vm")))
 		return
 	}
 	if err != nil {
-		b.fail(w, r, Errorf(Failed, "open the serial log: %v", err))
+		b.writeError(w, r, Errorf(Failed, "open the serial log: %v", err))
 		return
 	}
 	defer file.Close()
 	w.Header().Set("Content-Type", "application/octet-stream")
-	if older, err := os.Open(vm.Older(path)); err == nil {
+	if older, err := os.Open(vm.RotatedLogPath(path)); err == nil {
 		_, err = io.Copy(w, older)
 		if errors.Join(err, older.Close()) != nil {
 			return
@@ -113,13 +113,13 @@ func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(w, file); err != nil || r.URL.Query().Get("follow") != "true" {
 		return
 	}
-	follow(r.Context(), w, file)
+	followLog(r.Context(), w, file)
 }
 
 // followInterval is how often a followed log is polled.
 const followInterval = 200 * time.Millisecond
 
-func follow(ctx context.Context, w http.ResponseWriter, file *os.File) {
+func followLog(ctx context.Context, w http.ResponseWriter, file *os.File) {
 	flusher := http.NewResponseController(w)
 	ticker := time.NewTicker(followInterval)
 	defer ticker.Stop()
@@ -132,7 +132,7 @@ func follow(ctx context.Context, w http.ResponseWriter, file *os.File) {
 			return
 		case <-ticker.C:
 		}
-		if err := fromItsBeginning(file); err != nil {
+		if err := rewindIfTruncated(file); err != nil {
 			return
 		}
 		if _, err := io.Copy(w, file); err != nil {
@@ -142,13 +142,13 @@ func follow(ctx context.Context, w http.ResponseWriter, file *os.File) {
 }
 
 // rewindIfTruncated seeks to the start of a log that was truncated since the last read.
-func fromItsBeginning(file *os.File) error {
-	at, err := file.Seek(0, io.SeekCurrent)
+func rewindIfTruncated(file *os.File) error {
+	offset, err := file.Seek(0, io.SeekCurrent)
 	if err != nil {
 		return err
 	}
 	info, err := file.Stat()
-	if err != nil || info.Size() >= at {
+	if err != nil || info.Size() >= offset {
 		return err
 	}
 	_, err = file.Seek(0, io.SeekStart)

@@ -27,15 +27,15 @@ func exampleTime() Time {
 }
 
 func TestGoldenJSON(t *testing.T) {
-	heard := 0.125
+	seenAgo := 0.125
 	for file, value := range map[string]any{
 		"vm.json":     exampleVM(),
 		"no-vm.json":  VM{},
 		"event.json":  Event{Sequence: 9, Time: exampleTime(), Node: "a", Kind: "guest-started", VM: "web", Severity: "info", Message: "web started", Detail: map[string]string{"k": "v"}},
 		"status.json": Status{Node: Node{Name: "a", Started: exampleTime(), Alarms: []Alarm{{Kind: "k", Text: "t", Since: exampleTime()}}}, VMs: []VM{}},
 		"ha.json": HAStatus{
-			Node: "a", Mode: "witness", Peer: &Member{Name: "b", Addr: "b:1", Reachable: true, SeenAgo: &heard},
-			Witness: &Witness{Name: "w", Addr: "w:1"}, Guests: []HAGuest{{VM: "web", LastRenewal: &heard}},
+			Node: "a", Mode: "witness", Peer: &Member{Name: "b", Addr: "b:1", Reachable: true, SeenAgo: &seenAgo},
+			Witness: &Witness{Name: "w", Addr: "w:1"}, Guests: []HAGuest{{VM: "web", LastRenewal: &seenAgo}},
 		},
 		"cluster.json":     Cluster{Name: "shop", ID: "id", Mode: "none", Self: "a", Members: []Member{{Name: "a", Addr: "a:1"}}},
 		"maintenance.json": Maintenance{Node: "a", On: true, Moved: []string{"web"}, Stay: []Stay{{VM: "db", Reason: "r"}}, Stopped: []Stay{{VM: "x", Reason: "r"}}},

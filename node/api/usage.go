@@ -79,8 +79,8 @@ type Measurer interface {
 	PeerUsage(ctx context.Context) (NodeUsage, error)
 }
 
-func (b *Backend) usageRoutes(mux *routes) {
-	mux.HandleFunc("GET /v1/usage", reply(b, func(r *http.Request) (any, error) {
+func (b *Backend) usageRoutes(mux *routeMux) {
+	mux.HandleFunc("GET /v1/usage", jsonHandler(b, func(r *http.Request) (any, error) {
 		if r.URL.Query().Get("peer") == "true" {
 			return b.Measurer.PeerUsage(r.Context())
 		}

@@ -52,15 +52,15 @@ type Verifier interface {
 }
 
 func (b *Backend) verify(w http.ResponseWriter, r *http.Request) {
-	progress(b, w, r, func(tell func(Verification)) (Verification, error) {
-		return b.Verifier.Verify(r.Context(), r.PathValue("vm"), tell)
+	streamProgress(b, w, r, func(onProgress func(Verification)) (Verification, error) {
+		return b.Verifier.Verify(r.Context(), r.PathValue("vm"), onProgress)
 	})
 }
 
 // Verify compares a guest's replica with the owner's disks and repairs any differences. It calls
 // onProgress with each progress update, and finally with the result.
-func (c *Client) Verify(ctx context.Context, name string, each func(Verification) error) (Verification, error) {
-	last, err := carryOut(ctx, c, name, "verify", nil, each)
+func (c *Client) Verify(ctx context.Context, name string, onProgress func(Verification) error) (Verification, error) {
+	last, err := streamGuestCall(ctx, c, name, "verify", nil, onProgress)
 	if err == nil && !last.Over() {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the verification").
 			WithHint("See `vmctl vm show %s`.", name)

@@ -10,27 +10,27 @@ import (
 // long. Instead, a waiting client pings the agent every defaultPingInterval, and allows the same
 // time for the response. The call fails after maxMissedPings consecutive pings go unanswered.
 const (
-	pingEvery   = 10 * time.Second
-	pingsMissed = 2
+	defaultPingInterval = 10 * time.Second
+	maxMissedPings      = 2
 )
 
 // withLivenessCheck returns a context that is canceled if the agent accepts connections but does
 // not respond, as when it hangs or is suspended. stop cancels the context and waits for the ping
 // goroutine to exit.
-func (c *Client) watched(ctx context.Context) (_ context.Context, stop func()) {
+func (c *Client) withLivenessCheck(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		ticker := time.NewTicker(c.ping)
+		ticker := time.NewTicker(c.pingInterval)
 		defer ticker.Stop()
-		for missed := 0; missed < pingsMissed; {
+		for missed := 0; missed < maxMissedPings; {
 			select {
 			case <-ctx.Done():
 				return
 			case <-ticker.C:
 			}
-			if c.answers(ctx) {
+			if c.isResponsive(ctx) {
 				missed = 0
 			} else {
 				missed++
@@ -43,8 +43,8 @@ func (c *Client) watched(ctx context.Context) (_ context.Context, stop func()) {
 }
 
 // isResponsive reports whether the agent returns any HTTP response to a ping.
-func (c *Client) answers(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, c.ping)
+func (c *Client) isResponsive(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.pingInterval)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://vmctl/v1", nil)
 	if err != nil {

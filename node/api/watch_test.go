@@ -16,19 +16,19 @@ func TestStuckAgent(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	c := clientOf(t, socket)
-	c.ping = 20 * time.Millisecond
-	if _, err := c.VMs(t.Context()); codeOf(err).Code != Unreachable {
+	c := newTestClient(t, socket)
+	c.pingInterval = 20 * time.Millisecond
+	if _, err := c.VMs(t.Context()); asErrorOrZero(err).Code != Unreachable {
 		t.Errorf("a stopped agent: %v", err)
 	}
-	if _, err := c.Create(t.Context(), []byte("{}")); codeOf(err).Code != Unreachable {
+	if _, err := c.Create(t.Context(), []byte("{}")); asErrorOrZero(err).Code != Unreachable {
 		t.Errorf("a stopped agent: %v", err)
 	}
 
-	f := &fake{block: make(chan struct{})}
-	c = clientOf(t, serve(t, f))
-	c.ping = 200 * time.Millisecond
-	time.AfterFunc(5*c.ping, func() { close(f.block) })
+	f := &fakeBackend{block: make(chan struct{})}
+	c = newTestClient(t, serve(t, f))
+	c.pingInterval = 200 * time.Millisecond
+	time.AfterFunc(5*c.pingInterval, func() { close(f.block) })
 	if _, err := c.Act(t.Context(), "web", Stop, 0); err != nil {
 		t.Errorf("an agent that takes its time: %v", err)
 	}

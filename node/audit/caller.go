@@ -43,7 +43,7 @@ func (o origin) String() string {
 }
 
 // location returns a phrase, with a leading space, that says where the call came from.
-func (o origin) from() string {
+func (o origin) location() string {
 	switch {
 	case o.User == "":
 		return ""
@@ -59,7 +59,7 @@ func (o origin) from() string {
 
 // rateLimitKey returns the key by which the caller is rate-limited. The key excludes the port and
 // the sudo user, because a client can choose both freely.
-func (o origin) source() string {
+func (o origin) rateLimitKey() string {
 	host, _, _ := net.SplitHostPort(o.Address)
 	return strings.TrimSpace(o.User + " " + host + " " + o.peer)
 }
@@ -73,9 +73,9 @@ func (o origin) detail() (pairs []string) {
 	return pairs
 }
 
-func claimed(r *http.Request) api.Caller {
+func sanitizedCaller(r *http.Request) api.Caller {
 	c := api.ClaimedCaller(r.Header)
-	return api.Caller{User: clean(c.User, mostName), SudoUser: clean(c.SudoUser, mostName), Login: clean(c.Login, mostName), Address: clean(c.Address, mostName)}
+	return api.Caller{User: sanitize(c.User, maxNameLen), SudoUser: sanitize(c.SudoUser, maxNameLen), Login: sanitize(c.Login, maxNameLen), Address: sanitize(c.Address, maxNameLen)}
 }
 
 type credentialsKey struct{}
@@ -100,7 +100,7 @@ func ConnContext(ctx context.Context, conn net.Conn) context.Context {
 // localCaller identifies a client of the agent's socket. A caller named by the agent's own process
 // is trusted, because that client is the web console, which has authenticated the user.
 func localCaller(r *http.Request) api.Caller {
-	claim := claimed(r)
+	claim := sanitizedCaller(r)
 	cred, ok := r.Context().Value(credentialsKey{}).(*unix.Ucred)
 	if !ok {
 		return api.Caller{User: "unknown", SudoUser: claim.SudoUser}

@@ -21,19 +21,19 @@ import (
 // Limits on the client-supplied text in an event, in characters, and on the YAML that is parsed to
 // produce the event.
 const (
-	mostName    = 64
-	mostValue   = 200
-	mostReason  = 400
-	mostChanges = 1500
-	mostYAML    = 128 << 10
-	mostFields  = 256
+	maxNameLen    = 64
+	maxValueLen   = 200
+	maxReasonLen  = 400
+	maxChangesLen = 1500
+	maxYAMLBytes  = 128 << 10
+	maxFields     = 256
 )
 
 // sanitize converts client-supplied text to a single line without secrets or control characters,
 // truncated to limit characters.
-func clean(s string, limit int) string {
-	const mostSearched = 8 << 10
-	if len(s) > mostSearched { // truncating could split a secret, which redact would then miss
+func sanitize(s string, limit int) string {
+	const maxRedactBytes = 8 << 10
+	if len(s) > maxRedactBytes { // truncating could split a secret, which redact would then miss
 		return fmt.Sprintf("(%d bytes)", len(s))
 	}
 	s = strings.Map(func(r rune) rune {
@@ -45,8 +45,8 @@ func clean(s string, limit int) string {
 		}
 		return r
 	}, redact.Text(s))
-	if letters := []rune(s); len(letters) > limit {
-		return string(letters[:limit]) + "..."
+	if runes := []rune(s); len(runes) > limit {
+		return string(runes[:limit]) + "..."
 	}
 	return s
 }
@@ -59,17 +59,17 @@ type field struct {
 
 // arguments holds the flattened query parameters and body of a request.
 type arguments struct {
-	known  map[string]bool // field names that the call defines; a mistyped field may hold a secret
-	fields []field
-	forced bool
-	more   bool // fields omits part of the request
+	known      map[string]bool // field names that the call defines; a mistyped field may hold a secret
+	fields     []field
+	forced     bool
+	incomplete bool // fields omits part of the request
 }
 
 func parseArguments(known map[string]bool, query url.Values, body []byte) *arguments {
 	a := &arguments{known: known}
 	for _, name := range slices.Sorted(maps.Keys(query)) {
 		if known[name] {
-			a.fields = append(a.fields, field{name, query.Get(name), redact.IsSecret(name)})
+			a.fields = append(a.fields, field{name, query.Get(name), redact.IsSecretName(name)})
 		}
 	}
 	// Decode the overrides as the handlers do, so that no spelling or padding can hide them.
@@ -84,18 +84,18 @@ func parseArguments(known map[string]bool, query url.Values, body []byte) *argum
 }
 
 func (a *arguments) addBody(body []byte) {
-	body = parse.UTF8(body)
+	body = parse.NormalizeText(body)
 	var compact bytes.Buffer
 	if json.Compact(&compact, body) == nil {
 		body = compact.Bytes()
 	}
 	var value any // re-encoded because YAML lacks some of JSON's escapes
-	if len(body) <= mostYAML && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
+	if len(body) <= maxYAMLBytes && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
 		body, _ = json.Marshal(value)
 	}
 	var document yaml.Node
-	if len(body) > mostYAML || parse.Unmarshal(body, &document) != nil {
-		a.more = true
+	if len(body) > maxYAMLBytes || parse.Unmarshal(body, &document) != nil {
+		a.incomplete = true
 		return
 	}
 	for _, node := range document.Content {
@@ -105,21 +105,21 @@ func (a *arguments) addBody(body []byte) {
 
 // add flattens a YAML node into fields. It does not follow aliases, so it runs in linear time.
 func (a *arguments) add(path string, node *yaml.Node, secret bool) {
-	below := func(name string) string { return strings.TrimPrefix(path+"."+name, ".") }
+	childPath := func(name string) string { return strings.TrimPrefix(path+"."+name, ".") }
 	switch {
-	case len(a.fields) >= mostFields || len(path) > mostName || node.Kind == yaml.AliasNode:
-		a.more = true
+	case len(a.fields) >= maxFields || len(path) > maxNameLen || node.Kind == yaml.AliasNode:
+		a.incomplete = true
 	case node.Kind == yaml.MappingNode:
 		for i := 0; i+1 < len(node.Content); i += 2 {
 			if name := strings.ToLower(node.Content[i].Value); a.known[name] {
-				a.add(below(name), node.Content[i+1], secret || redact.IsSecret(name))
+				a.add(childPath(name), node.Content[i+1], secret || redact.IsSecretName(name))
 			} else {
-				a.more = true
+				a.incomplete = true
 			}
 		}
 	case node.Kind == yaml.SequenceNode && len(node.Content) > 0:
 		for i, item := range node.Content {
-			a.add(below(strconv.Itoa(i)), item, secret)
+			a.add(childPath(strconv.Itoa(i)), item, secret)
 		}
 	case path != "":
 		a.fields = append(a.fields, field{path, node.Value, secret})
@@ -162,11 +162,11 @@ func (a *arguments) describe(before *arguments) string {
 		}
 	}
 	if before != nil {
-		list = append(list, a.dropped(before)...)
+		list = append(list, a.removedItems(before)...)
 	}
 	described := []rune(strings.Join(list, " "))
-	if a.more || len(described) > mostChanges {
-		return strings.TrimSpace(string(described[:min(len(described), mostChanges)]) + " ...")
+	if a.incomplete || len(described) > maxChangesLen {
+		return strings.TrimSpace(string(described[:min(len(described), maxChangesLen)]) + " ...")
 	}
 	return string(described)
 }
@@ -175,7 +175,7 @@ func (a *arguments) describe(before *arguments) string {
 var listItem = regexp.MustCompile(`^(.*?)\.\d+(?:\.|$)`)
 
 // removedItems describes the list entries that a change removes. A change replaces a list entirely.
-func (a *arguments) dropped(before *arguments) (list []string) {
+func (a *arguments) removedItems(before *arguments) (list []string) {
 	for _, old := range before.fields {
 		m := listItem.FindStringSubmatch(old.path)
 		replaced := m != nil && slices.ContainsFunc(a.fields, func(f field) bool { return f.path == m[1] || strings.HasPrefix(f.path, m[1]+".") })
@@ -192,7 +192,7 @@ func quote(value string) string {
 	if strings.Contains(value, "://") {
 		value = redact.URL(value)
 	}
-	if value = clean(value, mostValue); value == "" || strings.ContainsAny(value, ` "`) {
+	if value = sanitize(value, maxValueLen); value == "" || strings.ContainsAny(value, ` "`) {
 		return strconv.Quote(value)
 	}
 	return value

@@ -11,59 +11,59 @@ import (
 )
 
 // maxLineBytes limits how much of a response line is retained.
-const mostLine = 64 << 10
+const maxLineBytes = 64 << 10
 
 // outcomeWriter wraps a ResponseWriter to capture the outcome of a call. The status code is not
 // enough: a call that streams progress sends status 200 first, and reports a failure in its last
 // line.
-type response struct {
+type outcomeWriter struct {
 	http.ResponseWriter
-	accepted func() // called once, when the status shows that the call was accepted
-	status   int
-	line     []byte // last line written
-	ended    bool   // line is complete
+	onAccepted   func() // called once, when the status shows that the call was accepted
+	status       int
+	line         []byte // last line written
+	lineComplete bool   // line is complete
 }
 
-func (w *response) begin(status int) {
+func (w *outcomeWriter) recordStatus(status int) {
 	if w.status != 0 {
 		return
 	}
 	if w.status = status; status < http.StatusMultipleChoices {
-		w.accepted()
+		w.onAccepted()
 	}
 }
 
-func (w *response) WriteHeader(status int) {
+func (w *outcomeWriter) WriteHeader(status int) {
 	if status >= http.StatusOK || status == http.StatusSwitchingProtocols {
-		w.begin(status)
+		w.recordStatus(status)
 	}
 	w.ResponseWriter.WriteHeader(status)
 }
 
-func (w *response) Write(p []byte) (int, error) {
-	w.begin(http.StatusOK)
+func (w *outcomeWriter) Write(p []byte) (int, error) {
+	w.recordStatus(http.StatusOK)
 	for part := range bytes.Lines(p) {
-		if w.ended {
+		if w.lineComplete {
 			w.line = w.line[:0]
 		}
-		w.line = append(w.line, part[:min(len(part), mostLine-len(w.line))]...)
-		w.ended = part[len(part)-1] == '\n'
+		w.line = append(w.line, part[:min(len(part), maxLineBytes-len(w.line))]...)
+		w.lineComplete = part[len(part)-1] == '\n'
 	}
 	return w.ResponseWriter.Write(p)
 }
 
 // Hijack implements http.Hijacker. A console that is forwarded to the peer starts with Hijack
 // rather than WriteHeader.
-func (w *response) Hijack() (net.Conn, *bufio.ReadWriter, error) {
-	w.begin(http.StatusSwitchingProtocols)
+func (w *outcomeWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	w.recordStatus(http.StatusSwitchingProtocols)
 	return http.NewResponseController(w.ResponseWriter).Hijack()
 }
 
 // Unwrap returns the wrapped writer, for http.ResponseController.
-func (w *response) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w *outcomeWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // outcome returns the guest that the response names, or the error if the call failed.
-func (w *response) outcome() (guest string, failure *api.Error) {
+func (w *outcomeWriter) outcome() (guest string, failure *api.Error) {
 	var last struct {
 		VM    string
 		Error *api.Error

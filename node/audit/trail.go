@@ -53,7 +53,7 @@ type Trail struct {
 // Run records the number of omitted events once a minute, and a final time when ctx is done.
 func (t *Trail) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		task.Pause(ctx, time.Minute)
+		task.Sleep(ctx, time.Minute)
 		t.mu.Lock()
 		summaries := t.throttle.summaries()
 		t.mu.Unlock()
@@ -70,7 +70,7 @@ func (t *Trail) Local(next http.Handler) http.Handler {
 
 // Forwarded returns a handler that audits calls forwarded by the peer.
 func (t *Trail) Forwarded(peer string, next http.Handler) http.Handler {
-	return t.handler(next, func(r *http.Request) origin { return origin{Caller: claimed(r), peer: peer} })
+	return t.handler(next, func(r *http.Request) origin { return origin{Caller: sanitizedCaller(r), peer: peer} })
 }
 
 func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) http.Handler {
@@ -119,13 +119,13 @@ func (c call) detail(more ...string) []string {
 
 // maxBodyBytes is one byte more than the API accepts, so that the handler still rejects an
 // oversized body.
-const mostBody = 1<<20 + 1
+const maxBodyBytes = 1<<20 + 1
 
 // serve records a call before executing it, so that the event precedes the call's effects and a
 // call that hangs is still on record. If the source's calls keep failing, serve records the call
 // only once it is accepted; otherwise refused calls could fill the log.
 func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call, who origin, next http.Handler) {
-	body, _ := io.ReadAll(io.LimitReader(r.Body, mostBody)) // the handler will get the same error
+	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // the handler will get the same error
 	r = r.Clone(api.WithCaller(r.Context(), who.Caller))
 	r.Body = struct {
 		io.Reader
@@ -135,32 +135,32 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call
 
 	args := parseArguments(route.Fields(), r.URL.Query(), body)
 	c := t.describe(r, who, args)
-	requested := sync.OnceFunc(func() { t.requested(c, c.guests) })
-	if !t.keepsFailing(who) {
+	requested := sync.OnceFunc(func() { t.recordRequest(c, c.guests) })
+	if !t.isFailingRepeatedly(who) {
 		requested()
 	}
-	answer := &response{ResponseWriter: w, accepted: requested}
+	writer := &outcomeWriter{ResponseWriter: w, onAccepted: requested}
 	returned := false
 	defer func() {
-		guest, failure := answer.outcome()
+		guest, failure := writer.outcome()
 		if !returned { // the proxy panics if the peer's response is cut off
 			failure = api.Errorf(api.Unreachable, "the answer broke off; the call may or may not have taken effect")
 		}
 		if failure != nil {
-			t.failed(c, failure.Code, clean(redact.Values(failure.Message, args.secrets()), mostReason))
+			t.recordFailure(c, failure.Code, sanitize(redact.Values(failure.Message, args.secrets()), maxReasonLen))
 			return
 		}
 		requested()
 		if spec, ok := t.Guest(guest); ok && !slices.Contains(c.guests, spec.Name) { // an import takes the guest's name from its file
-			t.requested(c, []string{spec.Name})
+			t.recordRequest(c, []string{spec.Name})
 		}
 	}()
-	next.ServeHTTP(answer, r)
+	next.ServeHTTP(writer, r)
 	returned = true
 }
 
 func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
-	c := call{origin: who, method: r.Method, path: clean(r.URL.EscapedPath(), mostValue), forced: args.forced}
+	c := call{origin: who, method: r.Method, path: sanitize(r.URL.EscapedPath(), maxValueLen), forced: args.forced}
 	names := []string{r.PathValue("vm"), args.get("vm"), args.get("as")}
 	if r.Pattern == "POST /v1/vms" || r.Pattern == "POST /v1/import" || strings.HasSuffix(r.Pattern, "/clone") || strings.Contains(r.Pattern, "/unregistered/") {
 		names = append(names, args.get("name"))
@@ -183,67 +183,67 @@ func (t *Trail) guestName(name string) string {
 	if spec, ok := t.Guest(name); ok {
 		return spec.Name
 	}
-	return clean(name, mostName)
+	return sanitize(name, maxNameLen)
 }
 
 // guestsOrNode returns guests or, if there are none, the empty name under which node events are
 // recorded.
-func orNode(guests []string) []string {
+func guestsOrNode(guests []string) []string {
 	if len(guests) == 0 {
 		return []string{""}
 	}
 	return guests
 }
 
-func (t *Trail) requested(c call, guests []string) {
-	for _, guest := range orNode(guests) {
-		t.Journal.Record(events.Info, Requested, guest, fmt.Sprintf("%s asks%s: %s", c.origin, c.from(), c), c.detail()...)
+func (t *Trail) recordRequest(c call, guests []string) {
+	for _, guest := range guestsOrNode(guests) {
+		t.Journal.Record(events.Info, Requested, guest, fmt.Sprintf("%s asks%s: %s", c.origin, c.location(), c), c.detail()...)
 	}
 }
 
-func (t *Trail) keepsFailing(who origin) bool {
+func (t *Trail) isFailingRepeatedly(who origin) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !t.failing[who.source()].has(perFailing, time.Now())
+	return !t.failing[who.rateLimitKey()].hasToken(failureRate, time.Now())
 }
 
-func (t *Trail) failed(c call, code api.Code, reason string) {
-	now, source := time.Now(), c.source()
+func (t *Trail) recordFailure(c call, code api.Code, reason string) {
+	now, source := time.Now(), c.rateLimitKey()
 	t.mu.Lock()
 	if t.failing == nil {
 		t.failing = map[string]bucket{}
 	}
-	if b := t.failing[source]; b.has(perFailing, now) {
-		forget(t.failing, now)
-		t.failing[source] = b.take(perFailing, now)
+	if b := t.failing[source]; b.hasToken(failureRate, now) {
+		pruneBuckets(t.failing, now)
+		t.failing[source] = b.take(failureRate, now)
 	}
 	t.mu.Unlock()
 	kind, verb := Refused, "was refused"
 	if code == api.Failed || code == api.Unreachable {
 		kind, verb = Failed, "failed"
 	}
-	for _, guest := range orNode(c.guests) {
-		t.limited(topic{kind: kind, source: cmp.Or(source, "the agent")}, events.Info, guest,
-			fmt.Sprintf("the call of %s%s %s: %s; %s", c.origin, c.from(), verb, c, reason), c.detail("code", string(code))...)
+	for _, guest := range guestsOrNode(c.guests) {
+		t.recordLimited(topic{kind: kind, source: cmp.Or(source, "the agent")}, events.Info, guest,
+			fmt.Sprintf("the call of %s%s %s: %s; %s", c.origin, c.location(), verb, c, reason), c.detail("code", string(code))...)
 	}
 }
 
 // recordLimited records an expendable event, unless the topic has exceeded its rate limit.
-func (t *Trail) limited(about topic, severity, guest, message string, detail ...string) {
+func (t *Trail) recordLimited(key topic, severity, guest, message string, detail ...string) {
 	if _, ok := t.Guest(guest); ok {
-		about.guest = guest
+		key.guest = guest
 	}
 	t.mu.Lock()
-	allowed := t.throttle.allow(about, time.Now())
+	allowed := t.throttle.allow(key, time.Now())
 	t.mu.Unlock()
 	if allowed {
-		t.Journal.RecordExpendable(severity, about.kind, guest, message, detail...)
+		t.Journal.RecordExpendable(severity, key.kind, guest, message, detail...)
 	}
 }
 
 // networkKey returns the key by which an unauthenticated client is rate-limited: its IPv4 address
 // or its IPv6 /64 prefix, since one client usually controls a whole /64.
-func network(address string) string {
+func networkKey(address string) string {
 	from, _ := netip.ParseAddrPort(address)
 	addr := from.Addr().Unmap()
 	if prefix, err := addr.Prefix(64); err == nil {
@@ -258,13 +258,13 @@ var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|node/unregistered|
 // Denied records a call that the web console refused. user is empty if the client is not
 // authenticated.
 func (t *Trail) Denied(r *http.Request, user, reason string) {
-	c := call{origin: origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}, method: clean(r.Method, mostName), path: clean(r.URL.EscapedPath(), mostValue)}
+	c := call{origin: origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}, method: sanitize(r.Method, maxNameLen), path: sanitize(r.URL.EscapedPath(), maxValueLen)}
 	c.forced = r.URL.Query().Get("force") == "true"
 	guest := ""
 	if m := guestInPath.FindStringSubmatch(r.URL.Path); m != nil {
 		guest = t.guestName(m[1])
 	}
-	t.limited(topic{kind: Refused, source: cmp.Or(user, network(r.RemoteAddr)), stranger: user == ""}, events.Warning, guest,
+	t.recordLimited(topic{kind: Refused, source: cmp.Or(user, networkKey(r.RemoteAddr)), anonymous: user == ""}, events.Warning, guest,
 		fmt.Sprintf("the call of %s from %s was refused: %s; %s", cmp.Or(user, "an unknown client"), r.RemoteAddr, c, reason), c.detail()...)
 }
 
@@ -272,7 +272,7 @@ func (t *Trail) Denied(r *http.Request, user, reason string) {
 // sometimes type their password into the name field.
 func (t *Trail) LoginFailed(r *http.Request, user, reason string) {
 	who := origin{Caller: api.Caller{User: user, Address: r.RemoteAddr}}
-	t.limited(topic{kind: LoginFailed, source: network(r.RemoteAddr), stranger: true}, events.Warning, "",
+	t.recordLimited(topic{kind: LoginFailed, source: networkKey(r.RemoteAddr), anonymous: true}, events.Warning, "",
 		fmt.Sprintf("the login of %s from %s failed: %s", cmp.Or(user, "an unknown user"), r.RemoteAddr, reason), who.detail()...)
 }
 
@@ -283,9 +283,9 @@ func (t *Trail) Console(kind, text string) {
 	switch kind {
 	case "login":
 		user, _, _ := strings.Cut(text, " ")
-		t.limited(topic{kind: kind, source: user}, events.Info, "", text)
+		t.recordLimited(topic{kind: kind, source: user}, events.Info, "", text)
 	case "login-locked":
-		t.limited(topic{kind: kind, source: "any address", stranger: true}, events.Info, "", text)
+		t.recordLimited(topic{kind: kind, source: "any address", anonymous: true}, events.Info, "", text)
 	default:
 		t.Journal.Record(events.Info, kind, "", text)
 	}

@@ -30,9 +30,9 @@ type event struct {
 	expendable           bool
 }
 
-type journal struct{ events []event }
+type fakeJournal struct{ events []event }
 
-func (j *journal) Record(_, kind, guest, message string, detail ...string) {
+func (j *fakeJournal) Record(_, kind, guest, message string, detail ...string) {
 	e := event{kind: kind, guest: guest, message: message, detail: map[string]string{}}
 	for pair := range slices.Chunk(detail, 2) {
 		e.detail[pair[0]] = pair[1]
@@ -40,19 +40,19 @@ func (j *journal) Record(_, kind, guest, message string, detail ...string) {
 	j.events = append(j.events, e)
 }
 
-func (j *journal) RecordExpendable(severity, kind, guest, message string, detail ...string) {
+func (j *fakeJournal) RecordExpendable(severity, kind, guest, message string, detail ...string) {
 	j.Record(severity, kind, guest, message, detail...)
 	j.events[len(j.events)-1].expendable = true
 }
 
-func newTrail() (*Trail, *journal) {
-	j := new(journal)
+func newTrail() (*Trail, *fakeJournal) {
+	j := new(fakeJournal)
 	return &Trail{Journal: j, Guest: func(name string) (vm.Spec, bool) {
 		return vm.Spec{Name: "web", CPUs: 1, Memory: 32 * vm.MiB, Boot: []string{"d0", "d1"}}, name == "web" || name == webID
 	}}, j
 }
 
-func answering(status int, body string) http.HandlerFunc {
+func respondWith(status int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, body)
@@ -60,7 +60,7 @@ func answering(status int, body string) http.HandlerFunc {
 }
 
 // forwardCall makes a call as if the peer had forwarded it.
-func ask(t *Trail, agent http.Handler, call, body string) {
+func forwardCall(t *Trail, agent http.Handler, call, body string) {
 	method, path, _ := strings.Cut(call, " ")
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	api.SetCaller(api.WithCaller(context.Background(), api.Caller{User: "root", SudoUser: "anna"}), r.Header)
@@ -89,14 +89,14 @@ func TestEveryRoute(t *testing.T) {
 		body, _ := json.Marshal(fields)
 		for status, kinds := range map[int][]string{200: {Requested}, 409: {Requested, Refused}} {
 			trail, j := newTrail()
-			ask(trail, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			forwardCall(trail, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				if got, _ := io.ReadAll(r.Body); string(got) != string(body) {
 					t.Errorf("%s: the handler reads %s", call, got)
 				}
 				if r.Method != http.MethodGet && len(j.events) == 0 {
 					t.Errorf("%s is carried out before it is recorded", call)
 				}
-				answering(status, map[int]string{409: `{"error": {"code": "conflict", "message": "https://anna:hunter2@host is busy"}}`}[status])(w, r)
+				respondWith(status, map[int]string{409: `{"error": {"code": "conflict", "message": "https://anna:hunter2@host is busy"}}`}[status])(w, r)
 			}), call, string(body))
 			if strings.HasPrefix(call, "GET ") {
 				kinds = nil
@@ -116,7 +116,7 @@ func TestEveryRoute(t *testing.T) {
 	}
 }
 
-func TestWhatChanged(t *testing.T) {
+func TestChangesAreDescribed(t *testing.T) {
 	for _, test := range []struct{ call, body, guests, want string }{
 		{"PATCH /v1/vms/web", "memory: 64M\ncpus: 1\nautostart: true\n", "web", ": memory=64M (was 32MiB) autostart=true (was false)"},
 		{"PATCH /v1/vms/web?force=true", `{"boot": ["d0"]}`, "web", `, forced: boot.1="" (was d1)`},
@@ -130,7 +130,7 @@ func TestWhatChanged(t *testing.T) {
 		{"POST /v1/vms/web/snapshots", `{"description": "a\n\u001b[2J\/b force=true"}`, "web", `: description="a �[2J/b force=true"`},
 	} {
 		trail, j := newTrail()
-		ask(trail, answering(200, "{}"), test.call, test.body)
+		forwardCall(trail, respondWith(200, "{}"), test.call, test.body)
 		var guests []string
 		for _, e := range j.events {
 			if guests = append(guests, e.guest); !strings.HasSuffix(e.message, test.want) {
@@ -147,8 +147,8 @@ func TestWhatChanged(t *testing.T) {
 // recorded.
 func TestLateOutcome(t *testing.T) {
 	trail, j := newTrail()
-	ask(trail, answering(200, `{"phase": "copy"}`+"\n"+`{"error": {"code": "failed", "message": "the disk is full"}}`+"\n"), "POST /v1/vms/web/backup", "{}")
-	ask(trail, answering(200, `{"phase": "copy"}`+"\n"+`{"vm": "web"}`+"\n"), "POST /v1/import", `{"path": "/a.ova"}`)
+	forwardCall(trail, respondWith(200, `{"phase": "copy"}`+"\n"+`{"error": {"code": "failed", "message": "the disk is full"}}`+"\n"), "POST /v1/vms/web/backup", "{}")
+	forwardCall(trail, respondWith(200, `{"phase": "copy"}`+"\n"+`{"vm": "web"}`+"\n"), "POST /v1/import", `{"path": "/a.ova"}`)
 	if e := j.events; len(e) != 4 || e[1].kind != Failed || !strings.HasSuffix(e[1].message, "the disk is full") || e[3].kind != Requested || e[3].guest != "web" {
 		t.Errorf("%+v", e)
 	}
@@ -171,7 +171,7 @@ func TestFlood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		trail, j := newTrail()
 		const calls = 1000
-		refusing := trail.Forwarded("b", answering(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))
+		refusing := trail.Forwarded("b", respondWith(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))
 		for i := range calls {
 			r := httptest.NewRequest(http.MethodPost, fmt.Sprintf("/v1/vms/none%d/start", i), nil)
 			r.RemoteAddr = fmt.Sprintf("10.0.%d.%d:1", i/256, i%256)
@@ -181,17 +181,17 @@ func TestFlood(t *testing.T) {
 		}
 		lasting := len(slices.DeleteFunc(slices.Clone(j.events), func(e event) bool { return e.expendable }))
 		recorded := len(j.events) - lasting
-		if lasting != perFailing.burst || recorded != perClass.burst+perTopic.burst {
+		if lasting != failureRate.burst || recorded != classRate.burst+topicRate.burst {
 			t.Errorf("%d lasting events, %d expendable ones", lasting, recorded)
 		}
 		j.events = nil
-		ask(trail, answering(200, "{}"), "POST /v1/vms/web/kill", "")
+		forwardCall(trail, respondWith(200, "{}"), "POST /v1/vms/web/kill", "")
 		trail.Denied(httptest.NewRequest(http.MethodDelete, "/v1/cluster", nil), "monitor", "it needs the role administer")
 		if len(j.events) != 2 || j.events[0].kind != Requested || j.events[0].expendable || j.events[1].detail["user"] != "monitor" {
 			t.Fatalf("after the flood: %+v", j.events)
 		}
 		j.events = nil
-		ctx, cancel := context.WithTimeout(t.Context(), 5*perTopic.every)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*topicRate.interval)
 		defer cancel()
 		trail.Run(ctx)
 		if len(j.events) != 1 || j.events[0].kind != Omitted {
@@ -215,7 +215,7 @@ func FuzzArguments(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body string) {
 		known := map[string]bool{"name": true, "disks": true, "size": true}
 		before := parseArguments(known, nil, []byte("disks: [{size: 1}, {size: 2}]"))
-		if got := parseArguments(known, nil, []byte(body)).describe(before); len([]rune(got)) > mostChanges+4 || strings.ContainsFunc(got, unicode.IsControl) {
+		if got := parseArguments(known, nil, []byte(body)).describe(before); len([]rune(got)) > maxChangesLen+4 || strings.ContainsFunc(got, unicode.IsControl) {
 			t.Errorf("%q", got)
 		}
 	})

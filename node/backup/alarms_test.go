@@ -14,56 +14,56 @@ import (
 // TestAlarms checks that alarms are raised and cleared with their causes, and only on the guest's
 // owner.
 func TestAlarms(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web-uuid"})
 	b.Commands.Guests.Add(g)
-	b.desk.Told = nil
+	b.desk.Notified = nil
 	began := time.Now() // after the guest's creation
-	b.must(b.Book.change(records.BackupPlanKey("nas", ""), func(r *records.Backup) error {
+	b.must(b.Catalog.update(records.BackupPlanKey("nas", ""), func(r *records.Backup) error {
 		r.Plan = &records.BackupPlan{Place: "nas", Schedule: "hourly", Since: began}
 		return nil
 	}))
-	note := func(change func(*records.BackupGuest)) { b.must(b.Book.note(g.ID, "nas", change)) }
-	watch := func(step string, after time.Duration, raised ...string) {
+	updateStatus := func(change func(*records.BackupStatus)) { b.must(b.Catalog.updateStatus(g.ID, "nas", change)) }
+	expectAlarms := func(step string, after time.Duration, raised ...string) {
 		t.Helper()
-		b.must(b.watch(began.Add(after)))
+		b.must(b.updateAlarms(began.Add(after)))
 		b.desk.Journal.Flush()
 		got := b.desk.Kinds()
 		if len(got) != len(raised) || len(got) > 0 && got[0] != raised[0] {
 			t.Errorf("%s: raised are %q, not %q", step, got, raised)
 		}
 	}
-	watch("another node's", 5*time.Hour)
-	g.Place("a", 1)
-	watch("new", time.Hour)
-	watch("missed", 5*time.Hour, "web/backup-late")
-	if node, guests := b.Alarms.Standing(); node != "" || len(guests) > 0 {
+	expectAlarms("another node's", 5*time.Hour)
+	g.SetOwner("a", 1)
+	expectAlarms("new", time.Hour)
+	expectAlarms("missed", 5*time.Hour, "web/backup-late")
+	if node, guests := b.Alarms.MigrationBlockers(); node != "" || len(guests) > 0 {
 		t.Errorf("a late backup hinders moves: %q, %v", node, guests)
 	}
-	note(func(r *records.BackupGuest) { r.Last = began.Add(5 * time.Hour) })
-	watch("made", 5*time.Hour)
-	note(func(r *records.BackupGuest) {
+	updateStatus(func(r *records.BackupStatus) { r.Last = began.Add(5 * time.Hour) })
+	expectAlarms("made", 5*time.Hour)
+	updateStatus(func(r *records.BackupStatus) {
 		r.Last, r.Waiting, r.Since, r.Failure = began.Add(12*time.Hour), "ID", began, "the place is away"
 	})
-	watch("away for an hour", time.Hour)
-	watch("away for long", 13*time.Hour, "backup-place-away")
-	note(func(r *records.BackupGuest) { r.Full = true })
-	watch("full", time.Hour, "backup-place-full")
-	note(func(r *records.BackupGuest) { r.Waiting = "" })
-	watch("copied", 13*time.Hour)
-	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "nas", Time: began, Failed: "it is silent"}))
-	watch("the guest itself is silent, too", 13*time.Hour)
+	expectAlarms("away for an hour", time.Hour)
+	expectAlarms("away for long", 13*time.Hour, "backup-place-away")
+	updateStatus(func(r *records.BackupStatus) { r.Full = true })
+	expectAlarms("full", time.Hour, "backup-place-full")
+	updateStatus(func(r *records.BackupStatus) { r.Waiting = "" })
+	expectAlarms("copied", 13*time.Hour)
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Time: began, Failed: "it is silent"}))
+	expectAlarms("the guest itself is silent, too", 13*time.Hour)
 	b.must(os.MkdirAll(filepath.Dir(g.Layout.SerialLog()), 0o700))
 	b.must(os.WriteFile(g.Layout.SerialLog(), []byte("web login: "), 0o600))
-	watch("the backup does not start", 13*time.Hour, "web/backup-does-not-start")
-	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "usb", Time: began.Add(time.Hour)}))
-	watch("a later one does", 13*time.Hour)
-	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "nas", Time: began, Failed: damagedThere + "nas"}))
-	watch("it is damaged in the first place", 13*time.Hour, "web/backup-does-not-start")
-	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "nas", Made: began, Time: began}))
-	watch("it is whole there", 13*time.Hour)
-	b.must(b.Book.tried(records.BackupTrial{VM: g.ID, Place: "usb", Made: began.Add(-time.Hour), Time: began.Add(time.Hour), Failed: "it is silent"}))
-	watch("an older one does not start", 13*time.Hour)
+	expectAlarms("the backup does not start", 13*time.Hour, "web/backup-does-not-start")
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "usb", Time: began.Add(time.Hour)}))
+	expectAlarms("a later one does", 13*time.Hour)
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Time: began, Failed: damagedPrefix + "nas"}))
+	expectAlarms("it is damaged in the first place", 13*time.Hour, "web/backup-does-not-start")
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "nas", Made: began, Time: began}))
+	expectAlarms("it is whole there", 13*time.Hour)
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: g.ID, Place: "usb", Made: began.Add(-time.Hour), Time: began.Add(time.Hour), Failed: "it is silent"}))
+	expectAlarms("an older one does not start", 13*time.Hour)
 }

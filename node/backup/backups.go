@@ -17,38 +17,38 @@ import (
 
 // Backups copies guests to backup targets and restores them. It implements api.BackupKeeper.
 type Backups struct {
-	Commands  service.Beside
+	Commands  service.InternalAPI
 	Snapshots *Snapshots
-	Book      *Book
+	Catalog   *Catalog
 	Alarms    *events.Alarms
 
-	open  Openers
-	turns turns
-	life  atomic.Pointer[context.Context] // the agent's lifetime, set by Run
+	repos    repositoryCache
+	locks    jobLocks
+	agentCtx atomic.Pointer[context.Context] // the agent's lifetime, set by Run
 
-	filling fillings
+	streams streamSet
 
-	trials sync.Mutex // held while a test guest exists
+	restoreTestMu sync.Mutex // held while a test guest exists
 
-	low    sync.Map // target name -> low-space warning, or ""
-	unused sync.Map // names of targets that may hold unreferenced data
-	freed  sync.Map // "target/repository ID" -> time of the last prune
+	lowSpace   sync.Map // target name -> low-space warning, or ""
+	needsPrune sync.Map // names of targets that may hold unreferenced data
+	lastPrune  sync.Map // "target/repository ID" -> time of the last prune
 }
 
 // storedBackup is a backup together with the target that holds it.
-type there struct {
+type storedBackup struct {
 	snapshot.Snapshot
-	place records.BackupPlace
-	shelf *snapshot.Shelf
+	target records.BackupTarget
+	store  *snapshot.Store
 
 	provenance provenance // as stored with the backup
 	origin     origin
 	foreign    bool // written by another cluster
 }
 
-func (t there) view() api.Backup {
+func (t storedBackup) view() api.Backup {
 	v := api.Backup{
-		VM: t.Spec.Name, UUID: t.VM, ID: t.ID, Place: t.place.Name, Node: t.Node, Time: api.Time{Time: t.Time}, Description: t.Description, State: t.RunState,
+		VM: t.Spec.Name, UUID: t.VM, ID: t.ID, Place: t.target.Name, Node: t.Node, Time: api.Time{Time: t.Time}, Description: t.Description, State: t.RunState,
 		Memory: t.Memory, Quiesced: t.Quiesced, Bytes: t.Bytes, StoredBytes: t.Stored, Disks: []api.SnapshotDisk{},
 		Origin: t.origin.Name, OriginID: t.origin.ID, Foreign: t.foreign,
 	}
@@ -60,16 +60,16 @@ func (t there) view() api.Backup {
 
 // listTarget returns the backups in a target, oldest first. It may return a partial list together
 // with an error.
-func (b *Backups) in(ctx context.Context, p records.BackupPlace) (list []there, err error) {
-	shelf, err := b.opens().shelf(ctx, p)
+func (b *Backups) listTarget(ctx context.Context, p records.BackupTarget) (list []storedBackup, err error) {
+	store, err := b.repositories().store(ctx, p)
 	if err != nil {
 		return nil, err
 	}
-	all, err := shelf.List(ctx)
-	for _, one := range all {
-		list = append(list, there{Snapshot: one, place: p, shelf: shelf})
+	all, err := store.List(ctx)
+	for _, snap := range all {
+		list = append(list, storedBackup{Snapshot: snap, target: p, store: store})
 	}
-	if err := b.attribute(ctx, list); err != nil {
+	if err := b.assignOrigins(ctx, list); err != nil {
 		return nil, err
 	}
 	return list, err
@@ -77,96 +77,98 @@ func (b *Backups) in(ctx context.Context, p records.BackupPlace) (list []there, 
 
 // listTargets returns the backups in the named target, or in all targets if the name is empty,
 // oldest first. unreachable holds the error of each target that could not be read completely.
-func (b *Backups) all(ctx context.Context, place string) (list []there, away map[string]error, err error) {
-	places, err := b.Book.places()
+func (b *Backups) listTargets(ctx context.Context, target string) (list []storedBackup, unreachable map[string]error, err error) {
+	targets, err := b.Catalog.targets()
 	if err != nil {
 		return nil, nil, err
 	}
-	if place != "" || len(places) == 0 {
-		one, err := b.Book.place(place)
+	if target != "" || len(targets) == 0 {
+		named, err := b.Catalog.target(target)
 		if err != nil {
 			return nil, nil, err
 		}
-		places = []records.BackupPlace{one}
+		targets = []records.BackupTarget{named}
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookBound)
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	found, failed := make([][]there, len(places)), make([]error, len(places))
+	found, failed := make([][]storedBackup, len(targets)), make([]error, len(targets))
 	var wg sync.WaitGroup
-	for i, p := range places {
-		wg.Go(func() { found[i], failed[i] = b.in(ctx, p) })
+	for i, p := range targets {
+		wg.Go(func() { found[i], failed[i] = b.listTarget(ctx, p) })
 	}
 	wg.Wait()
-	away = map[string]error{}
-	for i, p := range places {
+	unreachable = map[string]error{}
+	for i, p := range targets {
 		if failed[i] != nil {
-			away[p.Name] = failed[i]
+			unreachable[p.Name] = failed[i]
 		}
 	}
 	list = slices.Concat(found...)
-	slices.SortStableFunc(list, func(x, y there) int { return x.Time.Compare(y.Time) })
-	return list, away, nil
+	slices.SortStableFunc(list, func(x, y storedBackup) int { return x.Time.Compare(y.Time) })
+	return list, unreachable, nil
 }
 
 // filterByGuest returns the backups of one guest, which may have been deleted. name is the guest's
 // UUID, its current name, or its name at the time of the backup.
-func (b *Backups) of(list []there, name string) []there {
+func (b *Backups) filterByGuest(list []storedBackup, name string) []storedBackup {
 	uuid := name
-	if g, err := b.Commands.Guests.Named(name); err == nil {
+	if g, err := b.Commands.Guests.Lookup(name); err == nil {
 		uuid = g.ID
 	}
-	mine := slices.DeleteFunc(slices.Clone(list), func(t there) bool { return t.VM != uuid })
-	if len(mine) > 0 {
-		return mine
+	byUUID := slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.VM != uuid })
+	if len(byUUID) > 0 {
+		return byUUID
 	}
-	return slices.DeleteFunc(slices.Clone(list), func(t there) bool { return t.Spec.Name != name })
+	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.Spec.Name != name })
 }
 
 // Backups implements api.BackupKeeper.
 func (b *Backups) Backups(ctx context.Context, name string) (out api.BackupList, err error) {
-	list, away, err := b.all(ctx, "")
+	list, unreachable, err := b.listTargets(ctx, "")
 	if err != nil {
 		return out, err
 	}
-	places, err := b.Book.places()
+	targets, err := b.Catalog.targets()
 	if err != nil {
 		return out, err
 	}
 	var warnings []string
-	for _, p := range places {
-		if away[p.Name] == nil {
+	for _, p := range targets {
+		if unreachable[p.Name] == nil {
 			warnings = append(warnings, b.missingWarnings(ctx, p)...)
 		}
 	}
 	if name != "" {
-		g, err := b.Commands.Guests.Named(name)
-		list = slices.DeleteFunc(list, func(t there) bool { return t.VM != name && t.Spec.Name != name && (g == nil || t.VM != g.ID) })
-		if len(list) == 0 && len(away)+len(warnings) == 0 {
+		g, err := b.Commands.Guests.Lookup(name)
+		list = slices.DeleteFunc(list, func(t storedBackup) bool { return t.VM != name && t.Spec.Name != name && (g == nil || t.VM != g.ID) })
+		if len(list) == 0 && len(unreachable)+len(warnings) == 0 {
 			if err != nil {
 				return out, api.Errorf(api.NotFound, "no guest is named %q, and there are no backups of one", name).WithHint("`vmctl backup ls` lists all backups.")
 			}
 		}
 	}
-	slices.SortStableFunc(list, func(x, y there) int { return cmp.Or(cmp.Compare(x.Spec.Name, y.Spec.Name), cmp.Compare(x.VM, y.VM)) })
+	slices.SortStableFunc(list, func(x, y storedBackup) int {
+		return cmp.Or(cmp.Compare(x.Spec.Name, y.Spec.Name), cmp.Compare(x.VM, y.VM))
+	})
 	out = api.BackupList{Backups: []api.Backup{}, Away: map[string]string{}, Warnings: warnings}
 	for _, t := range list {
 		out.Backups = append(out.Backups, t.view())
 	}
-	for place, err := range away {
-		out.Away[place] = oneLine(err)
+	for target, err := range unreachable {
+		out.Away[target] = oneLine(err)
 	}
 	return out, nil
 }
 
 // jobLocks allows one transfer per target, and one backup per guest, at a time.
-type turns struct {
-	mu     sync.Mutex
-	places map[string]chan struct{}
-	guests map[string]bool
+type jobLocks struct {
+	mu      sync.Mutex
+	targets map[string]chan struct{}
+	guests  map[string]bool
 }
 
 // tryLockGuest takes the guest's lock without waiting. ok is false if the lock is held.
-func (t *turns) guest(vm string) (end func(), ok bool) {
+func (t *jobLocks) tryLockGuest(vm string) (unlock func(), ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.guests[vm] {
@@ -184,19 +186,19 @@ func (t *turns) guest(vm string) (end func(), ok bool) {
 }
 
 // lockTarget waits for the target's lock, or until ctx is cancelled.
-func (t *turns) place(ctx context.Context, name string) (end func(), err error) {
+func (t *jobLocks) lockTarget(ctx context.Context, name string) (unlock func(), err error) {
 	t.mu.Lock()
-	if t.places == nil {
-		t.places = map[string]chan struct{}{}
+	if t.targets == nil {
+		t.targets = map[string]chan struct{}{}
 	}
-	if t.places[name] == nil {
-		t.places[name] = make(chan struct{}, 1)
+	if t.targets[name] == nil {
+		t.targets[name] = make(chan struct{}, 1)
 	}
-	turn := t.places[name]
+	lock := t.targets[name]
 	t.mu.Unlock()
 	select {
-	case turn <- struct{}{}:
-		return func() { <-turn }, nil
+	case lock <- struct{}{}:
+		return func() { <-lock }, nil
 	case <-ctx.Done():
 		return nil, errors.Join(ctx.Err())
 	}

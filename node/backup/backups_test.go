@@ -36,36 +36,36 @@ import (
 func TestMain(m *testing.M) { os.Exit(shmtest.Main(m)) }
 
 // fixture is a node with a snapshot store and no guests.
-type bench struct {
+type fixture struct {
 	*Backups
 	t    *testing.T
-	desk *eventstest.Desk
+	desk *eventstest.Fixture
 	dir  string
 }
 
-func newBench(t *testing.T) *bench {
+func newFixture(t *testing.T) *fixture {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	desk, log := eventstest.NewDesk(t, db), slog.New(slog.DiscardHandler)
+	desk, log := eventstest.NewFixture(t, db), slog.New(slog.DiscardHandler)
 	layout := func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) }
-	host := &guest.Host{Planner: guest.PlannerNew("a"), State: state.Host{Name: "a", Layout: layout, DB: db, Log: log}, Standby: &replication.StandbyHost{}, Protect: &replication.Host{}}
-	beside := service.Beside{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewAll(host)}}
-	b := &bench{t: t, desk: desk, dir: dir, Backups: &Backups{
-		Commands: beside, Alarms: desk.Alarms, Book: &Book{DB: db, Soon: func() {}},
-		Snapshots: &Snapshots{Commands: beside, Local: snapshot.NewLocal(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }}},
+	host := &guest.Host{Planner: guest.NewStartPlanner("a"), State: state.Host{Name: "a", Layout: layout, DB: db, Log: log}, Secondary: &replication.SecondaryHost{}, Primary: &replication.PrimaryHost{}}
+	beside := service.InternalAPI{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: log, Journal: desk.Journal, Guests: guest.NewManager(host)}}
+	b := &fixture{t: t, desk: desk, dir: dir, Backups: &Backups{
+		Commands: beside, Alarms: desk.Alarms, Catalog: &Catalog{DB: db, SyncSoon: func() {}},
+		Snapshots: &Snapshots{Commands: beside, Local: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }}},
 	}}
 	return b
 }
 
-func (b *bench) must(err error) {
+func (b *fixture) must(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-func noise(seed uint64, length int) []byte {
+func randomBytes(seed uint64, length int) []byte {
 	data := make([]byte, length)
 	_, _ = rand.NewChaCha8([32]byte{byte(seed)}).Read(data)
 	return data
@@ -73,20 +73,20 @@ func noise(seed uint64, length int) []byte {
 
 // userSnapshotName looks like the name of a backup snapshot, but denotes a snapshot that the user
 // took.
-const notForBackup = prefix + "20261224-103015"
+const userSnapshotName = backupSnapshotPrefix + "20261224-103015"
 
 // snapshot stores a local snapshot of a guest with the given disk content.
-func (b *bench) snapshot(vmName, name string, disk []byte, changes ...func(*snapshot.Record)) snapshot.Snapshot {
+func (b *fixture) snapshot(vmName, name string, disk []byte, changes ...func(*snapshot.Record)) snapshot.Snapshot {
 	b.t.Helper()
-	shelf, err := b.Snapshots.Local.Shelf(b.t.Context())
+	store, err := b.Snapshots.Local.Open(b.t.Context())
 	b.must(err)
-	raw, err := repository.Open(b.t.Context(), b.Snapshots.Local.Place(), repository.Options{})
+	raw, err := repository.Open(b.t.Context(), b.Snapshots.Local.Backend(), repository.Options{})
 	b.must(err)
 	w, err := raw.Begin(b.t.Context(), nil)
 	b.must(err)
-	b.must(w.Stream(b.t.Context(), "disk.disk0", int64(len(disk)), repository.BytesSource(disk), nil))
+	b.must(w.AddStream(b.t.Context(), "disk.disk0", int64(len(disk)), repository.BytesSource(disk), nil))
 	about := snapshot.Record{
-		ID: strings.ToUpper(vmName + name), VM: vmName + "-uuid", Name: name, Node: "a", Time: time.Now(), Bytes: int64(len(disk)), Backup: strings.HasPrefix(name, prefix) && name != notForBackup,
+		ID: strings.ToUpper(vmName + name), VM: vmName + "-uuid", Name: name, Node: "a", Time: time.Now(), Bytes: int64(len(disk)), Backup: strings.HasPrefix(name, backupSnapshotPrefix) && name != userSnapshotName,
 		Spec: vm.Spec{Name: vmName}, Disks: []snapshot.Disk{{Name: "disk0", Size: int64(len(disk))}},
 	}
 	for _, change := range changes {
@@ -94,22 +94,22 @@ func (b *bench) snapshot(vmName, name string, disk []byte, changes ...func(*snap
 	}
 	record, err := json.Marshal(about)
 	b.must(err)
-	kept, err := w.Commit(b.t.Context(), repository.Description{Guest: vmName, Time: time.Now(), More: map[string]string{"record": string(record)}})
+	committed, err := w.Commit(b.t.Context(), repository.Description{Guest: vmName, Time: time.Now(), More: map[string]string{"record": string(record)}})
 	b.must(err)
-	one, err := shelf.Get(b.t.Context(), kept.ID)
+	snap, err := store.Get(b.t.Context(), committed.ID)
 	b.must(err)
-	return one
+	return snap
 }
 
-func (b *bench) place(name string) records.BackupPlace {
+func (b *fixture) target(name string) records.BackupTarget {
 	b.t.Helper()
-	p, err := b.Book.place(name)
+	p, err := b.Catalog.target(name)
 	b.must(err)
 	return p
 }
 
 // addDirectoryTarget adds a target in a temporary directory and returns the directory.
-func (b *bench) directory(name string) string {
+func (b *fixture) addDirectoryTarget(name string) string {
 	b.t.Helper()
 	dir := b.t.TempDir()
 	_, err := b.AddPlace(b.t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + dir, Key: "key"})
@@ -118,25 +118,25 @@ func (b *bench) directory(name string) string {
 }
 
 // backup copies a snapshot to a target.
-func (b *bench) backup(place string, one snapshot.Snapshot) there {
+func (b *fixture) backup(target string, snap snapshot.Snapshot) storedBackup {
 	b.t.Helper()
-	_, err := b.bring(b.t.Context(), b.place(place), one, quiet)
+	_, err := b.copyAndRecord(b.t.Context(), b.target(target), snap, ignoreProgress)
 	b.must(err)
-	found, err := b.choose(b.t.Context(), one.VM, api.BackupRestoreOptions{ID: one.ID, Place: place})
+	found, err := b.selectBackup(b.t.Context(), snap.VM, api.BackupRestoreOptions{ID: snap.ID, Place: target})
 	b.must(err)
 	return found
 }
 
 // addGuest adds a stopped guest that this node owns.
-func (b *bench) guest(name string) *guest.Guest {
+func (b *fixture) addGuest(name string) *guest.Guest {
 	g := b.Commands.Guests.New(vm.Spec{Name: name, UUID: name + "-uuid"})
-	g.Place("a", 1)
+	g.SetOwner("a", 1)
 	b.Commands.Guests.Add(g)
 	return g
 }
 
 // corrupt flips one bit in each file that matches the pattern.
-func (b *bench) flip(pattern ...string) {
+func (b *fixture) corrupt(pattern ...string) {
 	b.t.Helper()
 	paths, err := filepath.Glob(filepath.Join(pattern...))
 	b.must(err)
@@ -148,35 +148,35 @@ func (b *bench) flip(pattern ...string) {
 	}
 }
 
-func unheard(api.BackupWork) {}
+func ignoreWork(api.BackupWork) {}
 
 // memFile is an in-memory io.WriterAt that receives restored disks.
-type file []byte
+type memFile []byte
 
-func (f file) WriteAt(p []byte, off int64) (int, error) { return copy(f[off:], p), nil }
+func (f memFile) WriteAt(p []byte, off int64) (int, error) { return copy(f[off:], p), nil }
 
 // expectBackup checks that the target holds the snapshot with the given disk content.
-func (b *bench) has(place string, one snapshot.Snapshot, disk []byte) {
+func (b *fixture) expectBackup(target string, snap snapshot.Snapshot, disk []byte) {
 	b.t.Helper()
-	list, err := b.in(b.t.Context(), b.place(place))
+	list, err := b.listTarget(b.t.Context(), b.target(target))
 	b.must(err)
 	for _, t := range list {
-		if t.ID != one.ID {
+		if t.ID != snap.ID {
 			continue
 		}
-		read := make(file, len(disk))
-		b.must(t.shelf.Disk(b.t.Context(), t.Key, "disk0", read, func(int) {}))
+		read := make(memFile, len(disk))
+		b.must(t.store.RestoreDisk(b.t.Context(), t.Key, "disk0", read, func(int) {}))
 		if !bytes.Equal(read, disk) {
-			b.t.Errorf("%s has another disk in %s", one.ID, place)
+			b.t.Errorf("%s has another disk in %s", snap.ID, target)
 		}
 		return
 	}
-	b.t.Errorf("%s is not in %s: %+v", one.ID, place, list)
+	b.t.Errorf("%s is not in %s: %+v", snap.ID, target, list)
 }
 
-func quiet(int64) {}
+func ignoreProgress(int64) {}
 
-func code(err error) api.Code {
+func errorCode(err error) api.Code {
 	if err == nil {
 		return ""
 	}
@@ -185,10 +185,10 @@ func code(err error) api.Code {
 
 // TestDirectoryTarget checks that a directory can be added as a new target and from another node,
 // and that invalid targets are rejected.
-func TestDirectory(t *testing.T) {
-	b, other := newBench(t), newBench(t)
+func TestDirectoryTarget(t *testing.T) {
+	b, other := newFixture(t), newFixture(t)
 	dir := t.TempDir()
-	add := func(on *bench, name, url, key string) (api.BackupPlace, error) {
+	add := func(on *fixture, name, url, key string) (api.BackupPlace, error) {
 		return on.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: url, Key: key})
 	}
 	added, err := add(b, "nas", "dir:"+dir, "")
@@ -196,17 +196,17 @@ func TestDirectory(t *testing.T) {
 	if !added.New || added.Key == "" || !added.Sealed || added.Reason != "" {
 		t.Errorf("a new place: %+v", added)
 	}
-	disk := noise(1, 3<<20)
-	one := b.snapshot("web", "first", disk)
-	_, err = b.bring(t.Context(), b.place("nas"), one, quiet)
+	disk := randomBytes(1, 3<<20)
+	snap := b.snapshot("web", "first", disk)
+	_, err = b.copyAndRecord(t.Context(), b.target("nas"), snap, ignoreProgress)
 	b.must(err)
-	b.has("nas", one, disk)
+	b.expectBackup("nas", snap, disk)
 	full := t.TempDir()
 	b.must(os.WriteFile(filepath.Join(full, "mine"), nil, 0o600))
 	for _, bad := range []struct {
 		name, url, key string
 		code           api.Code
-		says           string
+		wantText       string
 	}{
 		{"nas", "dir:" + dir, "", api.Usage, "no key was given"},
 		{"nas", "dir:" + dir, "guess", api.Usage, "not the one"},
@@ -216,7 +216,7 @@ func TestDirectory(t *testing.T) {
 		{"ftp", "ftp://x", "", api.Usage, "no place for backups"},
 		{"../x", "dir:" + dir, "", api.Usage, "no name"},
 	} {
-		if _, err := add(other, bad.name, bad.url, bad.key); code(err) != bad.code || !strings.Contains(fmt.Sprint(err), bad.says) {
+		if _, err := add(other, bad.name, bad.url, bad.key); errorCode(err) != bad.code || !strings.Contains(fmt.Sprint(err), bad.wantText) {
 			t.Errorf("%s at %s: %v", bad.name, bad.url, err)
 		}
 	}
@@ -227,39 +227,39 @@ func TestDirectory(t *testing.T) {
 	}
 	list, err := other.Backups.Backups(t.Context(), "web")
 	b.must(err)
-	if len(list.Backups) != 1 || list.Backups[0].ID != one.ID {
+	if len(list.Backups) != 1 || list.Backups[0].ID != snap.ID {
 		t.Errorf("the other node finds %+v", list)
 	}
 	b.must(other.RemovePlace(t.Context(), "nas"))
 	if places, err := other.Places(t.Context()); err != nil || len(places) > 0 {
 		t.Errorf("removed, and there is %+v: %v", places, err)
 	}
-	b.has("nas", one, disk)
+	b.expectBackup("nas", snap, disk)
 }
 
 // startS3 starts an S3 server on loopback. The server returns 503 while unavailable is set.
-func bucket(t *testing.T) (url string, away *atomic.Bool) {
+func startS3(t *testing.T) (url string, unavailable *atomic.Bool) {
 	t.Helper()
-	away = &atomic.Bool{}
+	unavailable = &atomic.Bool{}
 	handler := gofakes3.New(s3mem.New()).Server()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if away.Load() {
+		if unavailable.Load() {
 			http.Error(w, "away", http.StatusServiceUnavailable)
 			return
 		}
 		handler.ServeHTTP(w, r)
 	}))
 	t.Cleanup(server.Close)
-	return server.URL, away
+	return server.URL, unavailable
 }
 
 // TestBucketMustExist checks that adding a target does not create its bucket, so a mistyped name
 // fails.
-func TestBucket(t *testing.T) {
-	b := newBench(t)
-	url, _ := bucket(t)
+func TestBucketMustExist(t *testing.T) {
+	b := newFixture(t)
+	url, _ := startS3(t)
 	options := api.BackupPlaceOptions{Name: "cloud", URL: "s3:" + url + "/site/x", AccessKey: "a", SecretKey: "b", Region: "us-east-1"}
-	if _, err := b.AddPlace(t.Context(), options); code(err) != api.Unreachable || !strings.Contains(err.Error(), "there is no bucket") {
+	if _, err := b.AddPlace(t.Context(), options); errorCode(err) != api.Unreachable || !strings.Contains(err.Error(), "there is no bucket") {
 		t.Fatalf("no bucket: %v", err)
 	}
 	made, err := repository.NewBucket(repository.BucketOptions{URL: options.URL, AccessKey: "a", SecretKey: "b", Region: "us-east-1"})
@@ -267,31 +267,31 @@ func TestBucket(t *testing.T) {
 	b.must(made.Prepare(t.Context(), nil))
 	added, err := b.AddPlace(t.Context(), options)
 	b.must(err)
-	told, err := json.Marshal(added)
+	encoded, err := json.Marshal(added)
 	b.must(err)
-	if strings.Contains(string(told), "secret") || !added.New {
-		t.Errorf("added: %s", told)
+	if strings.Contains(string(encoded), "secret") || !added.New {
+		t.Errorf("added: %s", encoded)
 	}
-	disk := noise(2, 2<<20)
-	one := b.snapshot("web", "first", disk)
-	_, err = b.bring(t.Context(), b.place("cloud"), one, quiet)
+	disk := randomBytes(2, 2<<20)
+	snap := b.snapshot("web", "first", disk)
+	_, err = b.copyAndRecord(t.Context(), b.target("cloud"), snap, ignoreProgress)
 	b.must(err)
-	b.has("cloud", one, disk)
+	b.expectBackup("cloud", snap, disk)
 }
 
 // TestDiskUnpluggedDuringCopy checks that the snapshot stays pending and is copied when the disk
 // returns.
-func TestPulledAway(t *testing.T) {
-	b := newBench(t)
+func TestDiskUnpluggedDuringCopy(t *testing.T) {
+	b := newFixture(t)
 	dir := filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(dir, 0o700))
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: "dir:" + dir})
 	b.must(err)
-	disk := noise(3, 20<<20)
-	one := b.snapshot("web", "backup-1", disk)
-	b.must(b.owe(t.Context(), one.VM, "usb", one))
+	disk := randomBytes(3, 20<<20)
+	snap := b.snapshot("web", "backup-1", disk)
+	b.must(b.queueCopy(t.Context(), snap.VM, "usb", snap))
 	pulled := false
-	_, err = b.bring(t.Context(), b.place("usb"), one, func(read int64) {
+	_, err = b.copyAndRecord(t.Context(), b.target("usb"), snap, func(read int64) {
 		if !pulled && read > 0 {
 			pulled = true
 			b.must(os.Rename(dir, dir+"-pulled"))
@@ -301,107 +301,107 @@ func TestPulledAway(t *testing.T) {
 	if !pulled {
 		t.Fatalf("the copy reported no progress before its commit: %v", err)
 	}
-	if !errors.Is(err, repository.ErrAway) {
+	if !errors.Is(err, repository.ErrUnreachable) {
 		t.Fatalf("the disk is gone, and: %v", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("written into the empty directory: %v, %v", left, err)
 	}
-	waiting := func() records.BackupGuest {
-		list, err := b.Book.guests(one.VM)
+	waiting := func() records.BackupStatus {
+		list, err := b.Catalog.guestStatuses(snap.VM)
 		b.must(err)
 		if len(list) != 1 {
 			t.Fatalf("on record are %+v", list)
 		}
 		return list[0]
 	}
-	if r := waiting(); r.Waiting != one.ID || !strings.Contains(r.Failure, "away") || !r.Last.IsZero() {
+	if r := waiting(); r.Waiting != snap.ID || !strings.Contains(r.Failure, "away") || !r.Last.IsZero() {
 		t.Errorf("while it is away: %+v", r)
 	}
 	b.must(os.Remove(dir))
 	b.must(os.Rename(dir+"-pulled", dir))
-	_, err = b.bring(t.Context(), b.place("usb"), one, quiet)
+	_, err = b.copyAndRecord(t.Context(), b.target("usb"), snap, ignoreProgress)
 	b.must(err)
-	b.has("usb", one, disk)
-	if r := waiting(); r.Waiting != "" || r.Failure != "" || r.LastID != one.ID {
+	b.expectBackup("usb", snap, disk)
+	if r := waiting(); r.Waiting != "" || r.Failure != "" || r.LastID != snap.ID {
 		t.Errorf("when it is back: %+v", r)
 	}
 }
 
 // TestRotatingDisks checks that two disks with the same key can alternate at one target path.
-func TestDisksTakeTurns(t *testing.T) {
-	b := newBench(t)
+func TestRotatingDisks(t *testing.T) {
+	b := newFixture(t)
 	dir := filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(dir, 0o700))
 	options := api.BackupPlaceOptions{Name: "usb", URL: "dir:" + dir, Key: "of both"}
 	_, err := b.AddPlace(t.Context(), options)
 	b.must(err)
-	disk := noise(10, 2<<20)
-	one := b.snapshot("web", "first", disk)
-	_, err = b.bring(t.Context(), b.place("usb"), one, quiet)
+	disk := randomBytes(10, 2<<20)
+	snap := b.snapshot("web", "first", disk)
+	_, err = b.copyAndRecord(t.Context(), b.target("usb"), snap, ignoreProgress)
 	b.must(err)
 	b.must(os.Rename(dir, dir+"-monday"))
 	b.must(os.Mkdir(dir, 0o700))
-	if _, err := b.in(t.Context(), b.place("usb")); !errors.Is(err, repository.ErrAway) {
+	if _, err := b.listTarget(t.Context(), b.target("usb")); !errors.Is(err, repository.ErrUnreachable) {
 		t.Errorf("no disk is there: %v", err)
 	}
 	if added, err := b.AddPlace(t.Context(), options); err != nil || !added.New {
 		t.Errorf("the second disk: %+v, %v", added, err)
 	}
-	_, err = b.bring(t.Context(), b.place("usb"), one, quiet)
+	_, err = b.copyAndRecord(t.Context(), b.target("usb"), snap, ignoreProgress)
 	b.must(err)
-	b.has("usb", one, disk)
+	b.expectBackup("usb", snap, disk)
 	b.must(os.Rename(dir, dir+"-friday"))
 	b.must(os.Rename(dir+"-monday", dir))
 	later := b.snapshot("web", "later", disk)
-	_, err = b.bring(t.Context(), b.place("usb"), later, quiet)
+	_, err = b.copyAndRecord(t.Context(), b.target("usb"), later, ignoreProgress)
 	b.must(err)
-	fresh := newBench(t)
+	fresh := newFixture(t)
 	_, err = fresh.AddPlace(t.Context(), options)
 	b.must(err)
-	fresh.has("usb", one, disk)
-	fresh.has("usb", later, disk)
+	fresh.expectBackup("usb", snap, disk)
+	fresh.expectBackup("usb", later, disk)
 }
 
 // TestShutdownDoesNotWaitForTarget checks that an unresponsive target cannot delay shutdown, which
 // would pause guests.
-func TestAgentEndsAtOnce(t *testing.T) {
+func TestShutdownDoesNotWaitForTarget(t *testing.T) {
 	var jobs sync.WaitGroup
 	answer := make(chan struct{})
 	jobs.Go(func() { <-answer })
 	began := time.Now()
-	leave(&jobs)
-	if took := time.Since(began); took < leaveBound || took > time.Second+leaveBound {
+	waitForShutdown(&jobs)
+	if took := time.Since(began); took < shutdownTimeout || took > time.Second+shutdownTimeout {
 		t.Errorf("waited for %v", took)
 	}
 	close(answer)
-	leave(&jobs)
+	waitForShutdown(&jobs)
 }
 
 // TestStaleBackupSnapshotsAreRemoved checks that only the newest backup snapshot, pending snapshots
 // and the user's snapshots remain.
-func TestSnapshotsForBackups(t *testing.T) {
-	b := newBench(t)
+func TestStaleBackupSnapshotsAreRemoved(t *testing.T) {
+	b := newFixture(t)
 	for _, name := range []string{"nas", "usb"} {
 		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + t.TempDir()})
 		b.must(err)
 	}
-	b.snapshot("web", notForBackup, noise(7, 1<<20))
-	waits := b.snapshot("web", "backup-1", noise(8, 1<<20))
-	b.must(b.owe(t.Context(), waits.VM, "usb", waits))
+	b.snapshot("web", userSnapshotName, randomBytes(7, 1<<20))
+	pending := b.snapshot("web", "backup-1", randomBytes(8, 1<<20))
+	b.must(b.queueCopy(t.Context(), pending.VM, "usb", pending))
 	for n := 2; n < 5; n++ {
-		_, err := b.bring(t.Context(), b.place("nas"), b.snapshot("web", fmt.Sprintf("backup-%d", n), noise(9, 1<<20)), quiet)
+		_, err := b.copyAndRecord(t.Context(), b.target("nas"), b.snapshot("web", fmt.Sprintf("backup-%d", n), randomBytes(9, 1<<20)), ignoreProgress)
 		b.must(err)
 	}
-	shelf, err := b.Snapshots.Local.Shelf(t.Context())
+	store, err := b.Snapshots.Local.Open(t.Context())
 	b.must(err)
-	list, err := shelf.List(t.Context())
+	list, err := store.List(t.Context())
 	b.must(err)
 	var left []string
-	for _, one := range list {
-		left = append(left, one.Name)
+	for _, snap := range list {
+		left = append(left, snap.Name)
 	}
-	if got := strings.Join(left, " "); got != notForBackup+" backup-1 backup-4" {
+	if got := strings.Join(left, " "); got != userSnapshotName+" backup-1 backup-4" {
 		t.Errorf("left are %s", got)
 	}
 }

@@ -14,14 +14,14 @@ import (
 // Catalog is the cluster's record of backup targets, plans, restore tests and per-guest backup
 // status. Its rows are replicated to the peer, and the latest change wins. It is distinct from the
 // repository catalog that is stored inside each target.
-type Book struct {
-	DB   *store.DB
-	Soon func() // schedules a sync of the rows with the peer
+type Catalog struct {
+	DB       *store.DB
+	SyncSoon func() // schedules a sync of the rows with the peer
 }
 
 // update applies change to a row and stores the result. If change fails, the row is not modified.
-func (b *Book) change(key string, change func(*records.Backup) error) error {
-	err := b.DB.Update(func(tx *store.Tx) error {
+func (c *Catalog) update(key string, change func(*records.Backup) error) error {
+	err := c.DB.Update(func(tx *store.Tx) error {
 		row, err := records.Backups.Get(tx, key)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
@@ -40,13 +40,13 @@ func (b *Book) change(key string, change func(*records.Backup) error) error {
 		return err
 	})
 	if err == nil {
-		b.Soon()
+		c.SyncSoon()
 	}
 	return err
 }
 
-func (b *Book) list(prefix string, each func(records.Backup)) error {
-	return b.DB.View(func(tx *store.Tx) error {
+func (c *Catalog) list(prefix string, each func(records.Backup)) error {
+	return c.DB.View(func(tx *store.Tx) error {
 		for row, err := range records.Backups.Prefix(tx, prefix) {
 			if err != nil {
 				return err
@@ -59,15 +59,15 @@ func (b *Book) list(prefix string, each func(records.Backup)) error {
 	})
 }
 
-// mark stores a row without content; see records.BackupMarks.
-func (b *Book) mark(key string) error {
-	return b.change(key, func(*records.Backup) error { return nil })
+// mark stores a row without content; see records.BackupMarkPrefix.
+func (c *Catalog) mark(key string) error {
+	return c.update(key, func(*records.Backup) error { return nil })
 }
 
 // marks returns the set of keys that start with prefix.
-func (b *Book) marks(prefix string) (map[string]bool, error) {
+func (c *Catalog) marks(prefix string) (map[string]bool, error) {
 	keys := map[string]bool{}
-	return keys, b.DB.View(func(tx *store.Tx) error {
+	return keys, c.DB.View(func(tx *store.Tx) error {
 		for row, err := range records.Backups.Prefix(tx, prefix) {
 			if err != nil {
 				return err
@@ -79,49 +79,49 @@ func (b *Book) marks(prefix string) (map[string]bool, error) {
 }
 
 // targets returns all backup targets, sorted by name.
-func (b *Book) places() (list []records.BackupPlace, err error) {
-	err = b.list(records.BackupPlaceKey(""), func(r records.Backup) { list = append(list, *r.Place) })
-	slices.SortFunc(list, func(x, y records.BackupPlace) int { return cmp.Compare(x.Name, y.Name) })
+func (c *Catalog) targets() (list []records.BackupTarget, err error) {
+	err = c.list(records.BackupTargetKey(""), func(r records.Backup) { list = append(list, *r.Place) })
+	slices.SortFunc(list, func(x, y records.BackupTarget) int { return cmp.Compare(x.Name, y.Name) })
 	return list, err
 }
 
 // target returns the named backup target. An empty name selects the only target, and fails if there
 // are several.
-func (b *Book) place(name string) (records.BackupPlace, error) {
-	all, err := b.places()
+func (c *Catalog) target(name string) (records.BackupTarget, error) {
+	all, err := c.targets()
 	if err != nil {
-		return records.BackupPlace{}, err
+		return records.BackupTarget{}, err
 	}
 	if name == "" && len(all) == 1 {
 		return all[0], nil
 	}
-	if i := slices.IndexFunc(all, func(p records.BackupPlace) bool { return p.Name == name }); i >= 0 {
+	if i := slices.IndexFunc(all, func(p records.BackupTarget) bool { return p.Name == name }); i >= 0 {
 		return all[i], nil
 	}
 	if len(all) == 0 {
-		return records.BackupPlace{}, api.Errorf(api.NotFound, "there is no place for backups yet").WithHint("Add one: `vmctl backup place add nas dir:/mnt/nas/vmctl`.")
+		return records.BackupTarget{}, api.Errorf(api.NotFound, "there is no place for backups yet").WithHint("Add one: `vmctl backup place add nas dir:/mnt/nas/vmctl`.")
 	}
 	if name == "" {
-		return records.BackupPlace{}, api.Errorf(api.Usage, "there are %d places for backups, and none was named", len(all)).WithHint("Use --to, or --from. `vmctl backup place ls` lists them.")
+		return records.BackupTarget{}, api.Errorf(api.Usage, "there are %d places for backups, and none was named", len(all)).WithHint("Use --to, or --from. `vmctl backup place ls` lists them.")
 	}
-	return records.BackupPlace{}, api.Errorf(api.NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
+	return records.BackupTarget{}, api.Errorf(api.NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
 }
 
 // guestStatuses returns a guest's backup status in each target, including its last restore test. An
 // empty vm selects all guests.
-func (b *Book) guests(vm string) (list []records.BackupGuest, err error) {
-	rows, trials := "guest/", "trial/"
+func (c *Catalog) guestStatuses(vm string) (list []records.BackupStatus, err error) {
+	statusPrefix, testPrefix := "guest/", "trial/"
 	if vm != "" {
-		rows, trials = records.BackupGuestKey(vm, ""), records.BackupTrialKey(vm, "")
+		statusPrefix, testPrefix = records.BackupStatusKey(vm, ""), records.RestoreTestKey(vm, "")
 	}
-	err = b.list(rows, func(r records.Backup) { list = append(list, *r.Guest) })
+	err = c.list(statusPrefix, func(r records.Backup) { list = append(list, *r.Guest) })
 	if err != nil {
 		return nil, err
 	}
-	err = b.list(trials, func(r records.Backup) {
-		i := slices.IndexFunc(list, func(g records.BackupGuest) bool { return g.VM == r.Trial.VM && g.Place == r.Trial.Place })
+	err = c.list(testPrefix, func(r records.Backup) {
+		i := slices.IndexFunc(list, func(g records.BackupStatus) bool { return g.VM == r.Trial.VM && g.Place == r.Trial.Place })
 		if i < 0 {
-			i, list = len(list), append(list, records.BackupGuest{VM: r.Trial.VM, Place: r.Trial.Place})
+			i, list = len(list), append(list, records.BackupStatus{VM: r.Trial.VM, Place: r.Trial.Place})
 		}
 		list[i].Tried = r.Trial
 	})
@@ -129,42 +129,42 @@ func (b *Book) guests(vm string) (list []records.BackupGuest, err error) {
 }
 
 // recordTest stores the result of the latest restore test for a guest and target.
-func (b *Book) tried(trial records.BackupTrial) error {
-	return b.change(records.BackupTrialKey(trial.VM, trial.Place), func(r *records.Backup) error { r.Trial = &trial; return nil })
+func (c *Catalog) recordTest(test records.RestoreTest) error {
+	return c.update(records.RestoreTestKey(test.VM, test.Place), func(r *records.Backup) error { r.Trial = &test; return nil })
 }
 
 // recordCheck stores which of the checked backups are damaged. Damage recorded for other backups is
 // retained, because they may be on another of the disks that rotate through the target.
-func (b *Book) checked(place string, checked []there, ids []string) error {
-	if err := b.list(records.BackupDamageKey(place), func(r records.Backup) {
+func (c *Catalog) recordCheck(target string, checked []storedBackup, ids []string) error {
+	if err := c.list(records.BackupDamageKey(target), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {
-			if r.Damage.Place == place && !slices.ContainsFunc(checked, func(t there) bool { return t.ID == id }) {
+			if r.Damage.Place == target && !slices.ContainsFunc(checked, func(t storedBackup) bool { return t.ID == id }) {
 				ids = append(ids, id)
 			}
 		}
 	}); err != nil {
 		return err
 	}
-	const most = 1000 // the oldest IDs belong to backups deleted long ago
-	return b.damaged(place, ids[:min(len(ids), most)])
+	const maxDamaged = 1000 // the oldest IDs belong to backups deleted long ago
+	return c.setDamaged(target, ids[:min(len(ids), maxDamaged)])
 }
 
 // setDamaged replaces the list of damaged backups in a target.
-func (b *Book) damaged(place string, ids []string) error {
+func (c *Catalog) setDamaged(target string, ids []string) error {
 	if len(ids) == 0 {
-		return b.forget(records.BackupDamageKey(place))
+		return c.remove(records.BackupDamageKey(target))
 	}
-	return b.change(records.BackupDamageKey(place), func(r *records.Backup) error {
-		r.Damage = &records.BackupDamage{Place: place, IDs: ids}
+	return c.update(records.BackupDamageKey(target), func(r *records.Backup) error {
+		r.Damage = &records.BackupDamage{Place: target, IDs: ids}
 		return nil
 	})
 }
 
 // guestStatus returns a guest's backup status in one target.
-func (b *Book) guest(vm, place string) (r records.BackupGuest, err error) {
-	r = records.BackupGuest{VM: vm, Place: place}
-	err = b.list(records.BackupGuestKey(vm, place), func(row records.Backup) {
-		if row.Guest.Place == place { // the prefix also matches longer names
+func (c *Catalog) guestStatus(vm, target string) (r records.BackupStatus, err error) {
+	r = records.BackupStatus{VM: vm, Place: target}
+	err = c.list(records.BackupStatusKey(vm, target), func(row records.Backup) {
+		if row.Guest.Place == target { // the prefix also matches longer names
 			r = *row.Guest
 		}
 	})
@@ -172,9 +172,9 @@ func (b *Book) guest(vm, place string) (r records.BackupGuest, err error) {
 }
 
 // updateStatus applies change to a guest's backup status in a target.
-func (b *Book) note(vm, place string, change func(*records.BackupGuest)) error {
-	return b.change(records.BackupGuestKey(vm, place), func(r *records.Backup) error {
-		next := records.BackupGuest{VM: vm, Place: place}
+func (c *Catalog) updateStatus(vm, target string, change func(*records.BackupStatus)) error {
+	return c.update(records.BackupStatusKey(vm, target), func(r *records.Backup) error {
+		next := records.BackupStatus{VM: vm, Place: target}
 		if r.Guest != nil {
 			next = *r.Guest
 		}
@@ -185,26 +185,26 @@ func (b *Book) note(vm, place string, change func(*records.BackupGuest)) error {
 }
 
 // remove replaces a row with a tombstone, so that the peer removes the row too.
-func (b *Book) forget(key string) error {
-	return b.change(key, func(r *records.Backup) error { *r = records.Backup{Removed: true}; return nil })
+func (c *Catalog) remove(key string) error {
+	return c.update(key, func(r *records.Backup) error { *r = records.Backup{Removed: true}; return nil })
 }
 
 // plans returns the backup plans of a target.
-func (b *Book) plans(place string) (list []records.BackupPlan, err error) {
-	err = b.list(records.BackupPlanKey(place, ""), func(r records.Backup) { list = append(list, *r.Plan) })
+func (c *Catalog) plans(target string) (list []records.BackupPlan, err error) {
+	err = c.list(records.BackupPlanKey(target, ""), func(r records.Backup) { list = append(list, *r.Plan) })
 	return list, err
 }
 
 // matchPlan returns the guest's own plan, or else the target's plan for all guests, or else nil.
-func planOf(plans []records.BackupPlan, vm string) *records.BackupPlan {
-	var all *records.BackupPlan
+func matchPlan(plans []records.BackupPlan, vm string) *records.BackupPlan {
+	var fallback *records.BackupPlan
 	for i := range plans {
 		switch plans[i].VM {
 		case vm:
 			return &plans[i]
 		case "":
-			all = &plans[i]
+			fallback = &plans[i]
 		}
 	}
-	return all
+	return fallback
 }

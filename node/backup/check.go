@@ -15,41 +15,41 @@ import (
 
 // CheckPlace implements api.BackupKeeper. It repairs damaged data from this node's snapshots where
 // they contain a good copy.
-func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheckOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
-	place, err := b.Book.place(name)
+func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheckOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	target, err := b.Catalog.target(name)
 	if err != nil {
 		return work, err
 	}
-	what := "check place " + place.Name
-	work.Place, work.Phase = place.Name, api.SnapshotVerifying
-	tell(work)
-	r, err := b.opens().get(ctx, place)
+	op := "check place " + target.Name
+	work.Place, work.Phase = target.Name, api.SnapshotVerifying
+	progress(work)
+	r, err := b.repositories().get(ctx, target)
 	if err != nil {
-		return work, explain(what, err)
+		return work, targetError(op, err)
 	}
 	var others []*repository.Repository
-	if here, err := repository.Open(ctx, b.Snapshots.Local.Place(), repository.Options{}); err == nil {
-		others = append(others, here)
+	if local, err := repository.Open(ctx, b.Snapshots.Local.Backend(), repository.Options{}); err == nil {
+		others = append(others, local)
 	}
 	found, err := r.Check(ctx, o.ReadData, others...)
 	if err != nil {
-		return work, explain(what, err)
+		return work, targetError(op, err)
 	}
 	work.Check = &api.BackupCheck{Backups: found.Snapshots, ReadBytes: found.Bytes, Damaged: found.Damaged, Healed: found.Healed, Broken: []string{}, ReadOnly: found.ReadOnly}
-	list, lost, err := readable(ctx, b, place)
+	list, lost, err := listReadable(ctx, b, target)
 	if err != nil {
-		return work, explain(what, err)
+		return work, targetError(op, err)
 	}
 	for _, key := range lost {
-		work.Check.Broken = append(work.Check.Broken, "the record of a backup cannot be read: "+removal(key)+" removes it")
+		work.Check.Broken = append(work.Check.Broken, "the record of a backup cannot be read: "+removeDamagedCommand(key)+" removes it")
 	}
 	if o.AcceptLoss {
-		if work.Check.Accepted, err = b.acceptLoss(ctx, place, list); err != nil {
-			return work, explain(what, err)
+		if work.Check.Accepted, err = b.acceptLoss(ctx, target, list); err != nil {
+			return work, targetError(op, err)
 		}
 	}
-	if err := b.checkComplete(ctx, place, list, work.Check); err != nil {
-		return work, explain(what, err)
+	if err := b.checkComplete(ctx, target, list, work.Check); err != nil {
+		return work, targetError(op, err)
 	}
 	var damaged []string
 	for _, broken := range found.Broken {
@@ -57,40 +57,40 @@ func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheck
 			continue
 		}
 		key, part, _ := strings.Cut(broken, " ")
-		if i := slices.IndexFunc(list, func(t there) bool { return t.Key == key }); i >= 0 {
+		if i := slices.IndexFunc(list, func(t storedBackup) bool { return t.Key == key }); i >= 0 {
 			damaged = append(damaged, list[i].ID)
 			broken = fmt.Sprintf("backup %s of %s: %s", list[i].ID, list[i].Spec.Name, part)
 		}
 		work.Check.Broken = append(work.Check.Broken, oneLine(fmt.Errorf("%s", broken)))
 	}
-	if err := b.Book.checked(place.Name, list, damaged); err != nil {
+	if err := b.Catalog.recordCheck(target.Name, list, damaged); err != nil {
 		return work, err
 	}
 	if len(work.Check.Broken) > 0 {
-		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("place %s has damaged backups: %s", place.Name, strings.Join(work.Check.Broken, "; ")))
+		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("place %s has damaged backups: %s", target.Name, strings.Join(work.Check.Broken, "; ")))
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
 }
 
 // checkComplete adds the target's missing records and packs to the check result.
-func (b *Backups) checkComplete(ctx context.Context, place records.BackupPlace, list []there, check *api.BackupCheck) error {
-	f, err := b.audit(ctx, place, len(check.Broken) > 0, !check.ReadOnly)
+func (b *Backups) checkComplete(ctx context.Context, target records.BackupTarget, list []storedBackup, check *api.BackupCheck) error {
+	f, err := b.audit(ctx, target, len(check.Broken) > 0, !check.ReadOnly)
 	if err != nil {
 		return err
 	}
 	// Most repositories pruned by an older vmctl contain residual unreferenced data. This cluster
 	// knows which of its own backups it deleted, but not what other clusters deleted, so in a
 	// shared target the residue is only a warning.
-	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(own(list)) < len(list) {
-		check.Warnings = append(check.Warnings, losses(f)[0]+". The place is not pruned meanwhile. "+acceptHint(place.Name))
+	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(ownBackups(list)) < len(list) {
+		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The place is not pruned meanwhile. "+acceptHint(target.Name))
 		return nil
 	}
-	if check.Incomplete = !f.Clean(); check.Incomplete {
-		check.Broken = append(check.Broken, losses(f)...)
+	if check.Incomplete = !f.IsClean(); check.Incomplete {
+		check.Broken = append(check.Broken, describeLosses(f)...)
 		return nil
 	}
-	absent, err := b.newestAbsent(ctx, place)
+	absent, err := b.newestAbsent(ctx, target)
 	for _, r := range absent {
 		check.Warnings = append(check.Warnings, absentText(b.Commands.Guests.NameOf(ha.GuestID(r.VM)), r))
 	}

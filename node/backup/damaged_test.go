@@ -11,20 +11,20 @@ import (
 // TestDamagedRecord checks that an unreadable record blocks neither checks, backups nor retention,
 // and can be removed.
 func TestDamagedRecord(t *testing.T) {
-	b := newBench(t)
-	dir := b.directory("nas")
-	bad := b.backup("nas", b.snapshot("db", "first", noise(1, 1<<16)))
-	b.flip(dir, "snapshots", bad.Key)
+	b := newFixture(t)
+	dir := b.addDirectoryTarget("nas")
+	bad := b.backup("nas", b.snapshot("db", "first", randomBytes(1, 1<<16)))
+	b.corrupt(dir, "snapshots", bad.Key)
 	command := "vmctl backup rm damaged " + bad.Key
-	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{}, unheard)
+	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{}, ignoreWork)
 	b.must(err)
 	if len(work.Check.Broken) != 1 || !strings.Contains(work.Check.Broken[0], command) {
 		t.Errorf("the check: %+v", work.Check)
 	}
-	b.backup("nas", b.snapshot("web", "first", noise(2, 1<<16)))
-	last := b.backup("nas", b.snapshot("web", "second", noise(3, 1<<16)))
-	_, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, unheard)
-	if list, _ := b.in(t.Context(), b.place("nas")); len(list) != 1 || err == nil || !strings.Contains(api.AsError(err).Hint, command) {
+	b.backup("nas", b.snapshot("web", "first", randomBytes(2, 1<<16)))
+	last := b.backup("nas", b.snapshot("web", "second", randomBytes(3, 1<<16)))
+	_, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, ignoreWork)
+	if list, _ := b.listTarget(t.Context(), b.target("nas")); len(list) != 1 || err == nil || !strings.Contains(api.AsError(err).Hint, command) {
 		t.Errorf("the prune leaves %d: %v", len(list), err)
 	}
 	if _, err := b.RemoveBackup(t.Context(), "damaged", last.Key, api.BackupRemoveOptions{}); err == nil {
@@ -32,11 +32,11 @@ func TestDamagedRecord(t *testing.T) {
 	}
 	_, err = b.RemoveBackup(t.Context(), "damaged", bad.Key, api.BackupRemoveOptions{})
 	b.must(err)
-	if r, err := b.Book.guest(bad.VM, "nas"); err != nil || r.LastID != "" {
+	if r, err := b.Catalog.guestStatus(bad.VM, "nas"); err != nil || r.LastID != "" {
 		t.Errorf("on record: %+v, %v", r, err)
 	}
-	if work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, unheard); err != nil || work.Pruned.FreedBytes < 2<<16 {
+	if work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, ignoreWork); err != nil || work.Pruned.FreedBytes < 2<<16 {
 		t.Errorf("without it: %+v, %v", work.Pruned, err)
 	}
-	b.has("nas", last.Snapshot, noise(3, 1<<16))
+	b.expectBackup("nas", last.Snapshot, randomBytes(3, 1<<16))
 }

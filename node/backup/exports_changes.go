@@ -10,29 +10,29 @@ import (
 )
 
 // noteChanges adds a note for each device whose address or model differs from the source guest's.
-func (c *coming) noteChanges() {
+func (c *importJob) noteChanges() {
 	spec := c.spec()
 	position := map[string]int{}
 	for i, d := range spec.Disks {
 		position[d.Bus]++
 		was := c.guest.Disks[i]
 		if was.Bus != "" && (was.Bus != d.Bus || c.hasMerged(spec, d.Bus)) {
-			place := cmp.Or(was.Slot, was.Bus)
-			if !strings.HasPrefix(place, was.Bus) {
-				place += " (" + was.Bus + ")"
+			slot := cmp.Or(was.Slot, was.Bus)
+			if !strings.HasPrefix(slot, was.Bus) {
+				slot += " (" + was.Bus + ")"
 			}
-			c.note("%s was on %.60s, and is %s disk %d here (%s in Linux)", d.Name, place, d.Bus, position[d.Bus], linuxName(d.Bus, position[d.Bus]))
+			c.note("%s was on %.60s, and is %s disk %d here (%s in Linux)", d.Name, slot, d.Bus, position[d.Bus], linuxName(d.Bus, position[d.Bus]))
 		}
 	}
 	if len(spec.Boot) > 0 {
 		c.note("it boots from %s", spec.Boot[0])
 	}
 	for i, n := range spec.NICs {
-		usual := vm.ModelVirtio
+		defaultModel := vm.ModelVirtio
 		if spec.OS == vm.OSWindows {
-			usual = vm.ModelE1000E
+			defaultModel = vm.ModelE1000E
 		}
-		if was, is := c.guest.NICs[i].Model, cmp.Or(n.Model, usual); was != "" && was != is {
+		if was, is := c.guest.NICs[i].Model, cmp.Or(n.Model, defaultModel); was != "" && was != is {
 			c.note("NIC %d was of model %.40s, and is %s here", i+1, was, is)
 		}
 	}
@@ -42,7 +42,7 @@ func (c *coming) noteChanges() {
 }
 
 // hasMerged reports whether bus has disks that were on a different bus in the source guest.
-func (c *coming) hasMerged(spec vm.Spec, bus string) bool {
+func (c *importJob) hasMerged(spec vm.Spec, bus string) bool {
 	for i, d := range spec.Disks {
 		if d.Bus == bus && c.guest.Disks[i].Bus != bus {
 			return true
@@ -63,7 +63,7 @@ func linuxName(bus string, position int) (letters string) {
 }
 
 // hasQcow2Magic reports whether a raw disk starts with the qcow2 magic number.
-func looksLikeImage(source disk.Source) bool {
+func hasQcow2Magic(source disk.Source) bool {
 	magic := make([]byte, 4)
 	err := source.Read(func(r *io.SectionReader) error {
 		_, err := r.ReadAt(magic, 0)

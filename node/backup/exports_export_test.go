@@ -13,18 +13,18 @@ import (
 )
 
 // TestExportToDirectory checks that a user who names a directory is not advised to remove it.
-func TestDirectoryIsNoFile(t *testing.T) {
+func TestExportToDirectory(t *testing.T) {
 	dir := t.TempDir()
-	_, err := repository.Create(dir, "")
-	if said := api.AsError(exportsExplain("export web", dir, err)); said.Code != api.Usage || !strings.Contains(said.Message, "is a directory") || strings.Contains(said.Hint, "emove") {
-		t.Errorf("%+v", said)
+	_, err := repository.CreateArchive(dir, "")
+	if got := api.AsError(fileError("export web", dir, err)); got.Code != api.Usage || !strings.Contains(got.Message, "is a directory") || strings.Contains(got.Hint, "emove") {
+		t.Errorf("%+v", got)
 	}
 }
 
 // TestExportFileTooLarge checks that a file size limit is not reported as a lack of free space.
-func TestWhyNoFileWasMade(t *testing.T) {
+func TestExportFileTooLarge(t *testing.T) {
 	for errno, want := range map[unix.Errno]string{unix.EFBIG: "no file that large", unix.ENOSPC: "has no room"} {
-		if err := exportsExplain("export web", "/mnt/usb/web", fmt.Errorf("%w for it: %w", repository.ErrFull, errno)); !strings.Contains(err.Error(), want) {
+		if err := fileError("export web", "/mnt/usb/web", fmt.Errorf("%w for it: %w", repository.ErrFull, errno)); !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v", errno, err)
 		}
 	}
@@ -32,11 +32,11 @@ func TestWhyNoFileWasMade(t *testing.T) {
 
 // TestPortabilityWarnings checks that an export warns about settings that another hypervisor will
 // not get.
-func TestLeftBehind(t *testing.T) {
+func TestPortabilityWarnings(t *testing.T) {
 	yes := true
 	for want, spec := range map[string]vm.Spec{"TPM": {TPM: &yes}, "UEFI": {Firmware: "uefi"}, "--kernel": {Kernel: "vmlinuz"}} {
-		if said := leftBehind(spec); len(said) != 1 || !strings.Contains(said[0], want) {
-			t.Errorf("%s: %q", want, said)
+		if got := portabilityWarnings(spec); len(got) != 1 || !strings.Contains(got[0], want) {
+			t.Errorf("%s: %q", want, got)
 		}
 	}
 }

@@ -25,54 +25,54 @@ import (
 )
 
 // importJob is the state of one import from another hypervisor or from a running machine.
-type coming struct {
+type importJob struct {
 	*Exports
-	options api.ImportOptions
-	tell    func(api.ExportWork)
+	options  api.ImportOptions
+	progress func(api.ExportWork)
 
-	set    *convert.Set
-	backup map[string]int64 // disk sizes of a Proxmox VE backup or P2V source; replaces set
-	guest  convert.Guest
-	spool  string // directory for unpacked disks; empty if none is needed
-	data   int64  // estimated space that the disks will use
-	sizes  []int64
-	noted  map[string]bool
-	work   api.ExportWork
+	set       *convert.Bundle
+	diskSizes map[string]int64 // disk sizes of a Proxmox VE backup or P2V source; replaces set
+	guest     convert.Guest
+	spool     string // directory for unpacked disks; empty if none is needed
+	dataBytes int64  // estimated space that the disks will use
+	sizes     []int64
+	noted     map[string]bool
+	work      api.ExportWork
 }
 
 // importForeign creates a guest from the files of another hypervisor.
-func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, tell func(api.ExportWork)) (api.ExportWork, error) {
-	c := &coming{Exports: e, options: o, tell: tell}
-	if err := c.look(ctx); err != nil {
-		return c.work, c.refused(ctx, err)
+func (e *Exports) importForeign(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (api.ExportWork, error) {
+	c := &importJob{Exports: e, options: o, progress: progress}
+	if err := c.inspect(ctx); err != nil {
+		return c.work, c.apiError(ctx, err)
 	}
 	if c.work.Phase = api.MigrationChecked; o.DryRun {
 		return c.work, nil
 	}
 	c.work.Phase = api.ExportReading
-	tell(c.work)
-	if c.backup == nil && c.set.Packed(c.names()) {
+	progress(c.work)
+	if c.diskSizes == nil && c.set.NeedsUnpack(c.diskFiles()) {
 		defer func() { _ = os.RemoveAll(c.spool) }() // the next agent removes any leftovers
 		if err := c.unpack(ctx); err != nil {
-			return c.work, c.refused(ctx, err)
+			return c.work, c.apiError(ctx, err)
 		}
 	}
-	if err := c.room(); err != nil {
+	if err := c.checkSpace(); err != nil {
 		return c.work, err
 	}
 	fill := c.fill
-	if c.backup != nil {
-		fill = c.restore
+	if c.diskSizes != nil {
+		fill = c.restoreVMA
 	}
-	return c.make(ctx, fill)
+	return c.createGuest(ctx, fill)
 }
 
 // createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
-func (c *coming) make(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ExportWork, error) {
+func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ExportWork, error) {
 	e, o := c.Exports, c.options
 	v, err := e.Commands.CreateNew(ctx, c.spec(), o.Force, fill)
 	if err != nil {
-		return c.work, c.refused(ctx, err)
+		return c.work, c.apiError(ctx, err)
 	}
 	c.work.Warnings = append(c.work.Warnings, v.Warnings...)
 	e.Commands.Journal.Record(events.Info, "guest-imported", v.Name, fmt.Sprintf("%s was made of %s", v.Name, o.Path))
@@ -86,58 +86,58 @@ func (c *coming) make(ctx context.Context, fill func(context.Context, vm.Layout)
 }
 
 // inspect reads the source's description and plans the import without copying any data.
-func (c *coming) look(ctx context.Context) (err error) {
+func (c *importJob) inspect(ctx context.Context) (err error) {
 	if strings.Contains(strings.ToLower(filepath.Base(c.options.Path)), ".vma") {
-		if err := c.openBackup(ctx); err != nil {
+		if err := c.inspectVMA(ctx); err != nil {
 			return err
 		}
-		return c.list(ctx)
+		return c.plan(ctx)
 	}
-	if c.set, err = convert.Open(ctx, c.options.Path, c.options.DiskDir); err != nil {
+	if c.set, err = convert.OpenBundle(ctx, c.options.Path, c.options.DiskDir); err != nil {
 		return err
 	}
-	about, text, err := c.set.Description()
+	descriptor, text, err := c.set.Description()
 	if err != nil {
 		return err
 	}
-	if about == "" {
-		c.guest = convert.Guest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.Disk()}}, NICs: []convert.NIC{{}}}
+	if descriptor == "" {
+		c.guest = convert.Guest{Kind: "a disk", Disks: []convert.Disk{{File: c.set.OnlyDisk()}}, NICs: []convert.NIC{{}}}
 	} else {
-		if _, err := c.set.Check(ctx, about); err != nil {
+		if _, err := c.set.VerifyManifest(ctx, descriptor); err != nil {
 			return err
 		}
-		if c.guest, err = convert.ParseGuest(about, text, c.options.Guest); err != nil {
+		if c.guest, err = convert.ParseNamedGuest(descriptor, text, c.options.Guest); err != nil {
 			return err
 		}
-		if err := c.set.Distinct(c.guest.Disks); err != nil {
+		if err := c.set.CheckDistinctDisks(c.guest.Disks); err != nil {
 			return err
 		}
 	}
-	return c.list(ctx)
+	return c.plan(ctx)
 }
 
 // plan works out the guest's name, NICs and disks on this node, and validates the result.
-func (c *coming) list(ctx context.Context) error {
+func (c *importJob) plan(ctx context.Context) error {
 	c.work.Path = c.options.Path
-	c.work.VM = cmp.Or(c.options.Name, convert.PlainName(c.guest.Name), convert.PlainName(plainBase(c.options.Path)), "imported")
-	if err := c.Snapshots.Nameable(c.work.VM); err != nil {
+	c.work.VM = cmp.Or(c.options.Name, convert.SanitizeName(c.guest.Name), convert.SanitizeName(baseWithoutExtensions(c.options.Path)), "imported")
+	if err := c.Snapshots.CheckNewName(c.work.VM); err != nil {
 		return err
 	}
 	c.work.Foreign = &api.ForeignGuest{
-		Kind: c.guest.Kind, Name: c.guest.Name, System: c.guest.System, CPUs: cmp.Or(c.options.CPUs, c.guest.CPUs), Memory: cmp.Or(c.options.Memory, c.guest.Memory), Firmware: cmp.Or(c.guest.Firmware, convert.BIOS),
-		Disks: []api.ForeignDisk{}, NICs: []api.ForeignNIC{}, Left: append([]string{}, c.guest.Left...), Notes: append([]string{}, c.guest.Notes...),
+		Kind: c.guest.Kind, Name: c.guest.Name, System: c.guest.OS, CPUs: cmp.Or(c.options.CPUs, c.guest.CPUs), Memory: cmp.Or(c.options.Memory, c.guest.Memory), Firmware: cmp.Or(c.guest.Firmware, convert.BIOS),
+		Disks: []api.ForeignDisk{}, NICs: []api.ForeignNIC{}, Left: append([]string{}, c.guest.Omitted...), Notes: append([]string{}, c.guest.Notes...),
 	}
-	c.cards()
-	if err := c.disks(ctx); err != nil {
+	c.planNICs()
+	if err := c.inspectDisks(ctx); err != nil {
 		return err
 	}
-	c.hardware()
+	c.noteHardware()
 	c.noteChanges()
-	return c.fits()
+	return c.validateSpec()
 }
 
 // validateSpec fails if the guest's spec is invalid on this host.
-func (c *coming) fits() error {
+func (c *importJob) validateSpec() error {
 	host := c.Commands.Host
 	err := c.spec().Defaults(host).Validate(host)
 	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
@@ -148,7 +148,7 @@ func (c *coming) fits() error {
 
 // baseWithoutExtensions returns the base name of path without extensions such as ".ova" or
 // ".vma.zst".
-func plainBase(path string) string {
+func baseWithoutExtensions(path string) string {
 	name := filepath.Base(path)
 	for filepath.Ext(name) != "" && len(filepath.Ext(name)) <= 6 {
 		name = strings.TrimSuffix(name, filepath.Ext(name))
@@ -156,7 +156,7 @@ func plainBase(path string) string {
 	return name
 }
 
-func (c *coming) note(format string, args ...any) {
+func (c *importJob) note(format string, args ...any) {
 	if c.noted == nil {
 		c.noted = map[string]bool{}
 	}
@@ -167,7 +167,7 @@ func (c *coming) note(format string, args ...any) {
 }
 
 // noteHardware adds notes about firmware and disk bus choices that affect the first boot.
-func (c *coming) hardware() {
+func (c *importJob) noteHardware() {
 	if c.guest.Firmware == convert.UEFI {
 		c.note("its UEFI variables stay behind, and Secure Boot is off: if its boot loader is in none of the usual places, add a boot entry on its screen")
 	}
@@ -177,7 +177,7 @@ func (c *coming) hardware() {
 }
 
 // planNICs chooses the MAC address, network and VLAN of each NIC.
-func (c *coming) cards() {
+func (c *importJob) planNICs() {
 	used := map[string]string{}
 	for _, g := range c.Commands.Guests.List() {
 		for _, n := range g.Spec().NICs {
@@ -185,28 +185,28 @@ func (c *coming) cards() {
 		}
 	}
 	for i, n := range c.guest.NICs {
-		card := api.ForeignNIC{Network: n.Network, MAC: n.MAC, Bridge: c.options.Bridge}
-		if hardware, err := net.ParseMAC(n.MAC); n.MAC != "" && (err != nil || hardware[0]&1 != 0) {
-			card.MAC = ""
+		nic := api.ForeignNIC{Network: n.Network, MAC: n.MAC, Bridge: c.options.Bridge}
+		if mac, err := net.ParseMAC(n.MAC); n.MAC != "" && (err != nil || mac[0]&1 != 0) {
+			nic.MAC = ""
 		}
-		if other := used[card.MAC]; other != "" {
-			c.note("network card %d gets another address, for %s has %s", i+1, other, card.MAC)
-			card.MAC = ""
+		if other := used[nic.MAC]; other != "" {
+			c.note("network card %d gets another address, for %s has %s", i+1, other, nic.MAC)
+			nic.MAC = ""
 		}
-		switch private := network.PrivateOf(n.Network); {
+		switch private := network.PrivateNetworkOf(n.Network); {
 		case private != "":
-			card.Bridge, card.Private = "", private
-		case n.Apart:
-			card.Bridge, card.Private = "", network.PrivateName(convert.PlainName(n.Network))
-		case card.Bridge == "" && isBridge(n.Network):
-			card.Bridge = n.Network
+			nic.Bridge, nic.Private = "", private
+		case n.Isolated:
+			nic.Bridge, nic.Private = "", network.SanitizePrivateName(convert.SanitizeName(n.Network))
+		case nic.Bridge == "" && isBridge(n.Network):
+			nic.Bridge = n.Network
 		}
-		if card.Bridge+card.Private != "" {
-			card.VLAN = n.VLAN
+		if nic.Bridge+nic.Private != "" {
+			nic.VLAN = n.VLAN
 		} else if n.VLAN != 0 {
 			c.note("network card %d was in VLAN %d, which needs --bridge", i+1, n.VLAN)
 		}
-		c.work.Foreign.NICs = append(c.work.Foreign.NICs, card)
+		c.work.Foreign.NICs = append(c.work.Foreign.NICs, nic)
 	}
 }
 
@@ -220,7 +220,7 @@ func isBridge(name string) bool {
 }
 
 // diskFiles returns the names of all files that make up the guest's disks.
-func (c *coming) names() (list []string) {
+func (c *importJob) diskFiles() (list []string) {
 	for _, d := range c.guest.Disks {
 		list = append(list, d.Files()...)
 	}
@@ -229,47 +229,47 @@ func (c *coming) names() (list []string) {
 
 // inspectDisks determines the format and size of each disk. For a disk that is not unpacked yet,
 // only the values from the description are available.
-func (c *coming) disks(ctx context.Context) error {
-	c.work.Foreign.Disks, c.sizes, c.data = []api.ForeignDisk{}, nil, 0
+func (c *importJob) inspectDisks(ctx context.Context) error {
+	c.work.Foreign.Disks, c.sizes, c.dataBytes = []api.ForeignDisk{}, nil, 0
 	c.work.TotalBytes = 0
 	for i, d := range c.guest.Disks {
 		view := api.ForeignDisk{Name: fmt.Sprintf("disk%d", i), File: d.File, Size: d.Size}
 		source, err := disk.Source{}, error(nil)
-		if c.backup != nil {
-			size, there := c.backup["drive-"+d.Slot]
-			if view.Format = "vma"; !there {
+		if c.diskSizes != nil {
+			size, found := c.diskSizes["drive-"+d.Slot]
+			if view.Format = "vma"; !found {
 				c.note("disk %s is not in the backup, and empty here", d.Slot)
 				d.File, view.File, view.Format = "", "", ""
 			} else {
 				view.Size = size
 			}
 			d.Size = view.Size
-			c.data += size
+			c.dataBytes += size
 		} else if d.File != "" {
 			source, err = c.set.Source(d)
 		}
 		switch {
-		case c.backup != nil && d.File != "":
-		case errors.Is(err, convert.ErrPacked):
-			c.data += d.Size
+		case c.diskSizes != nil && d.File != "":
+		case errors.Is(err, convert.ErrCompressed):
+			c.dataBytes += d.Size
 		case err != nil:
 			return err
 		case d.File != "":
-			image, err := (disk.MediaTool{Path: c.Commands.Host.QEMUImg}).Examine(ctx, source)
+			image, err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).Examine(ctx, source)
 			if err != nil {
-				return fmt.Errorf("%w: disk %s: %w", convert.FilesErrBad, d.File, err)
+				return fmt.Errorf("%w: disk %s: %w", convert.ErrBadBundle, d.File, err)
 			}
 			if d.Size > 0 && (d.Size-image.Size > int64(vm.MiB) || image.Size-d.Size > int64(vm.MiB)) {
 				c.note("disk %s has %v, and not %v as its description says", d.File, vm.Size(image.Size), vm.Size(d.Size))
 			}
 			c.noteFiles(view.Name, source)
 			view.Size, view.Format = image.Size, source.Format
-			if d.Format != "" && looksLikeImage(source) {
+			if d.Format != "" && hasQcow2Magic(source) {
 				c.note("%s begins like a qcow2 image, and is copied as the raw disk that its description says it is", view.Name)
 			}
-			c.data += image.Data
+			c.dataBytes += image.DataSize
 		case d.Size == 0:
-			return fmt.Errorf("%w: disk %d has neither a file nor a size", convert.FilesErrBad, i+1)
+			return fmt.Errorf("%w: disk %d has neither a file nor a size", convert.ErrBadBundle, i+1)
 		}
 		c.sizes = append(c.sizes, max(int64(vm.MiB), (view.Size+511)/512*512))
 		c.work.TotalBytes += view.Size
@@ -279,7 +279,7 @@ func (c *coming) disks(ctx context.Context) error {
 }
 
 // noteFiles adds a note for each additional host file that a disk is read from.
-func (c *coming) noteFiles(name string, source disk.Source) {
+func (c *importJob) noteFiles(name string, source disk.Source) {
 	for _, path := range source.Files()[1:] {
 		if path != c.options.Path && filepath.Dir(path) != c.spool {
 			c.note("%s is also read from %q", name, path)
@@ -288,20 +288,20 @@ func (c *coming) noteFiles(name string, source disk.Source) {
 }
 
 // checkSpace fails if the disks would use up this node's free space reserve, unless forced.
-func (c *coming) room() error {
+func (c *importJob) checkSpace() error {
 	free, total, err := disk.Space(c.Commands.StateDir)
-	if err != nil || c.options.Force || free-c.data >= snapshot.Spare(total) {
+	if err != nil || c.options.Force || free-c.dataBytes >= snapshot.ReservedSpace(total) {
 		return err
 	}
-	return api.Errorf(api.Unsafe, "import %s: its disks take about %v, and node %s has %v free", c.options.Path, vm.Size(c.data)/vm.MiB*vm.MiB, c.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB).
+	return api.Errorf(api.Unsafe, "import %s: its disks take about %v, and node %s has %v free", c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB).
 		WithHint("Free some space, or give --force to try it all the same.")
 }
 
 // spec returns the spec of the imported guest.
-func (c *coming) spec() vm.Spec {
+func (c *importJob) spec() vm.Spec {
 	f := c.work.Foreign
 	s := vm.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: vm.Size(f.Memory), Display: vm.DisplayVNC, Firmware: f.Firmware}
-	if c.guest.Windows() { // a new TPM could not unseal the old TPM's secrets
+	if c.guest.IsWindows() { // a new TPM could not unseal the old TPM's secrets
 		s.OS, s.SecureBoot, s.TPM = vm.OSWindows, new(false), new(false)
 	}
 	if id, err := uuid.Parse(c.guest.UUID); err == nil && id != uuid.Nil && c.Commands.Guests.Get(id.String()) == nil {
@@ -315,54 +315,54 @@ func (c *coming) spec() vm.Spec {
 		}
 		s.Disks = append(s.Disks, vm.Disk{Name: d.Name, Size: vm.Size(c.sizes[i]), Format: vm.FormatRaw, Bus: bus})
 	}
-	if c.guest.Boot != 0 {
-		s.Boot = []string{f.Disks[c.guest.Boot].Name}
+	if c.guest.BootDisk != 0 {
+		s.Boot = []string{f.Disks[c.guest.BootDisk].Name}
 	}
 	for i, n := range f.NICs {
-		card := vm.NIC{Type: vm.NICUser, MAC: n.MAC, Bridge: n.Bridge, Network: n.Private, VLAN: n.VLAN}
+		nic := vm.NIC{Type: vm.NICUser, MAC: n.MAC, Bridge: n.Bridge, Network: n.Private, VLAN: n.VLAN}
 		if model := c.guest.NICs[i].Model; model == vm.ModelVirtio || model == vm.ModelE1000E {
-			card.Model = model
+			nic.Model = model
 		}
 		if n.Bridge+n.Private != "" {
-			card.Type = vm.NICBridge
+			nic.Type = vm.NICBridge
 		}
-		s.NICs = append(s.NICs, card)
+		s.NICs = append(s.NICs, nic)
 	}
 	return s
 }
 
 // spoolPrefix starts the names of spool directories. It begins with clonePrefix, so the next agent
 // removes any that are left behind.
-const spoolName = "clone-import-"
+const spoolPrefix = "clone-import-"
 
 // unpack extracts archived or compressed disks to the spool directory and inspects them again.
-func (c *coming) unpack(ctx context.Context) (err error) {
-	if c.spool, err = os.MkdirTemp(c.Commands.StateDir, spoolName); err != nil {
+func (c *importJob) unpack(ctx context.Context) (err error) {
+	if c.spool, err = os.MkdirTemp(c.Commands.StateDir, spoolPrefix); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer guardRoom(ctx, c.Commands.StateDir, cancel)()
-	said := newPace(c.tell, c.work, api.ExportUnpacking)
-	if err := c.set.Unpack(ctx, c.spool, c.names(), said.bytes); err != nil {
-		return exportsBecause(ctx, err)
+	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	meter := newProgressMeter(c.progress, c.work, api.ExportUnpacking)
+	if err := c.set.Unpack(ctx, c.spool, c.diskFiles(), meter.report); err != nil {
+		return abortCauseOr(ctx, err)
 	}
 	// The client has printed the notes already, so it gets those of the unpacked disks as warnings.
 	printed := len(c.work.Foreign.Notes)
-	err = c.disks(ctx)
+	err = c.inspectDisks(ctx)
 	c.work.Warnings = append(c.work.Warnings, c.work.Foreign.Notes[printed:]...)
 	return err
 }
 
 // fill copies the source disks to the new guest's disks, and verifies their checksums in parallel.
-func (c *coming) fill(ctx context.Context, l vm.Layout) error {
+func (c *importJob) fill(ctx context.Context, l vm.Layout) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer guardRoom(ctx, c.Commands.StateDir, cancel)()
+	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
 	checked := make(chan struct{})
 	go func() {
 		defer close(checked)
-		if _, err := c.set.Check(ctx, c.names()...); err != nil {
+		if _, err := c.set.VerifyManifest(ctx, c.diskFiles()...); err != nil {
 			cancel(err)
 		}
 	}()
@@ -371,11 +371,11 @@ func (c *coming) fill(ctx context.Context, l vm.Layout) error {
 		cancel(err)
 	}
 	<-checked
-	return exportsBecause(ctx, err)
+	return abortCauseOr(ctx, err)
 }
 
-func (c *coming) copyDisks(ctx context.Context, l vm.Layout) error {
-	said, before := newPace(c.tell, c.work, api.ExportReading), int64(0)
+func (c *importJob) copyDisks(ctx context.Context, l vm.Layout) error {
+	meter, before := newProgressMeter(c.progress, c.work, api.ExportReading), int64(0)
 	for i, d := range c.guest.Disks {
 		if d.File == "" {
 			continue
@@ -386,7 +386,7 @@ func (c *coming) copyDisks(ctx context.Context, l vm.Layout) error {
 		}
 		size := c.work.Foreign.Disks[i].Size
 		to := l.Disk(vm.Disk{Name: c.work.Foreign.Disks[i].Name, Format: vm.FormatRaw}, false).Path
-		if err := (disk.MediaTool{Path: c.Commands.Host.QEMUImg}).Fill(ctx, source, to, func(part float64) { said.bytes(before + int64(part*float64(size))) }); err != nil {
+		if err := (disk.Converter{Path: c.Commands.Host.QEMUImg}).CopyToRaw(ctx, source, to, func(fraction float64) { meter.report(before + int64(fraction*float64(size))) }); err != nil {
 			return fmt.Errorf("copy disk %s: %w", d.File, err)
 		}
 		before += size
@@ -395,53 +395,53 @@ func (c *coming) copyDisks(ctx context.Context, l vm.Layout) error {
 }
 
 // apiError converts an import error into an API error with a hint.
-func (c *coming) refused(ctx context.Context, err error) error {
-	var said *api.Error
-	what := "import " + c.options.Path
+func (c *importJob) apiError(ctx context.Context, err error) error {
+	var apiErr *api.Error
+	op := "import " + c.options.Path
 	switch {
-	case ctx.Err() != nil, errors.As(err, &said), errors.Is(err, vm.ErrBadSpec):
+	case ctx.Err() != nil, errors.As(err, &apiErr), errors.Is(err, vm.ErrBadSpec):
 		return err
-	case errors.Is(err, convert.ErrWhich):
-		return api.Errorf(api.Usage, "%s: %v", what, err).WithHint("Import each by itself, with --guest NAME.")
-	case errors.Is(err, disk.ErrFetched):
-		return api.Errorf(api.Unsafe, "%s: %v", what, err)
+	case errors.Is(err, convert.ErrSelectGuest):
+		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Import each by itself, with --guest NAME.")
+	case errors.Is(err, disk.ErrDownloadedReference):
+		return api.Errorf(api.Unsafe, "%s: %v", op, err)
 	case errors.Is(err, fs.ErrNotExist):
-		return api.Errorf(api.NotFound, "%s: there is no such file or directory", what)
-	case errors.Is(err, convert.ErrOutside):
-		return api.Errorf(api.Unsafe, "%s: %v", what, err).WithHint("If you know that it belongs to the guest, name the directory that has it: --disk-dir DIR.")
-	case errors.Is(err, vm.ErrNoRoom), errors.Is(err, disk.ErrReserve):
-		return api.Errorf(api.Conflict, "%s: %v", what, err)
+		return api.Errorf(api.NotFound, "%s: there is no such file or directory", op)
+	case errors.Is(err, convert.ErrOutsideBundle):
+		return api.Errorf(api.Unsafe, "%s: %v", op, err).WithHint("If you know that it belongs to the guest, name the directory that has it: --disk-dir DIR.")
+	case errors.Is(err, vm.ErrNoSpace), errors.Is(err, disk.ErrReserve):
+		return api.Errorf(api.Conflict, "%s: %v", op, err)
 	}
-	return api.Errorf(api.Usage, "%s: %v", what, err)
+	return api.Errorf(api.Usage, "%s: %v", op, err)
 }
 
 // progressMeter sends rate-limited progress reports with an estimate of the remaining time.
-type pace struct {
-	tell  func(api.ExportWork)
-	work  api.ExportWork
-	began time.Time
-	told  time.Time
+type progressMeter struct {
+	send       func(api.ExportWork)
+	work       api.ExportWork
+	began      time.Time
+	lastReport time.Time
 }
 
-func newPace(tell func(api.ExportWork), work api.ExportWork, phase string) *pace {
+func newProgressMeter(progress func(api.ExportWork), work api.ExportWork, phase string) *progressMeter {
 	work.Phase = phase
-	return &pace{tell: tell, work: work, began: time.Now()}
+	return &progressMeter{send: progress, work: work, began: time.Now()}
 }
 
 // meterInterval is the minimum time between two reports of a progressMeter.
-const exportsTellEvery = 200 * time.Millisecond
+const meterInterval = 200 * time.Millisecond
 
-func (p *pace) bytes(done int64) {
+func (p *progressMeter) report(done int64) {
 	now := time.Now()
-	if now.Sub(p.told) < exportsTellEvery {
+	if now.Sub(p.lastReport) < meterInterval {
 		return
 	}
-	p.told, p.work.DoneBytes = now, done
+	p.lastReport, p.work.DoneBytes = now, done
 	if total := p.work.TotalBytes; total > 0 {
 		p.work.Progress = min(1, float64(done)/float64(total))
 	}
-	if spent := now.Sub(p.began).Seconds(); spent > 2 && p.work.Progress > 0.01 {
-		p.work.RemainingSeconds = spent / p.work.Progress * (1 - p.work.Progress)
+	if elapsed := now.Sub(p.began).Seconds(); elapsed > 2 && p.work.Progress > 0.01 {
+		p.work.RemainingSeconds = elapsed / p.work.Progress * (1 - p.work.Progress)
 	}
-	p.tell(p.work)
+	p.send(p.work)
 }

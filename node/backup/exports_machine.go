@@ -19,21 +19,21 @@ import (
 )
 
 // p2vSource is an SSH connection to a running machine that is being imported.
-type remote struct {
-	*convert.Client
-	end func() error
+type p2vSource struct {
+	*convert.P2VClient
+	close func() error
 }
 
 var (
-	hostForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.:_-]*$`)
-	userForm = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
-	pathForm = regexp.MustCompile(`^/[A-Za-z0-9/._-]+$`)
+	hostPattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.:_-]*$`)
+	userPattern = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]*$`)
+	pathPattern = regexp.MustCompile(`^/[A-Za-z0-9/._-]+$`)
 )
 
 // sshArgs returns the ssh arguments for an ssh:// URL, without the remote command.
-func sshTo(target string) ([]string, error) {
+func sshArgs(target string) ([]string, error) {
 	u, err := url.Parse(target)
-	if err != nil || u.Scheme != "ssh" || u.Path != "" || u.RawQuery != "" || !hostForm.MatchString(u.Hostname()) {
+	if err != nil || u.Scheme != "ssh" || u.Path != "" || u.RawQuery != "" || !hostPattern.MatchString(u.Hostname()) {
 		return nil, api.Errorf(api.Usage, "%q is not of the form ssh://root@HOST[:PORT]", target)
 	}
 	args := []string{"-T", "-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=10", "-o", "ServerAliveCountMax=6"}
@@ -41,7 +41,7 @@ func sshTo(target string) ([]string, error) {
 		args = append(args, "-p", u.Port())
 	}
 	if user := u.User.Username(); user != "" {
-		if _, secret := u.User.Password(); secret || !userForm.MatchString(user) {
+		if _, secret := u.User.Password(); secret || !userPattern.MatchString(user) {
 			return nil, api.Errorf(api.Usage, "%s: give a user without a password; root of this host needs a key there", u.Redacted())
 		}
 		args = append(args, "-l", user)
@@ -51,21 +51,21 @@ func sshTo(target string) ([]string, error) {
 
 // uploadScript saves its standard input, the vmctl binary, to a temporary file on the remote
 // machine and prints the file's path.
-const bring = `[ "$(uname -sm)" = "Linux x86_64" ] || { echo "it is no Linux on x86-64, but $(uname -sm)" >&2; exit 9; }
+const uploadScript = `[ "$(uname -sm)" = "Linux x86_64" ] || { echo "it is no Linux on x86-64, but $(uname -sm)" >&2; exit 9; }
 umask 077; f=$(mktemp) && cat >"$f" && chmod 700 "$f" && echo "$f"`
 
 // connectSource uploads this binary to the remote machine over SSH and starts `vmctl sender` there.
-func reach(ctx context.Context, target string) (r remote, err error) {
-	args, err := sshTo(target)
+func connectSource(ctx context.Context, target string) (r p2vSource, err error) {
+	args, err := sshArgs(target)
 	if err != nil {
 		return r, err
 	}
-	refused := func(err error, said string) error {
-		said = strings.TrimSpace(said)
-		if lines := strings.Split(said, "\n"); len(lines) > 3 {
-			said = strings.Join(lines[len(lines)-3:], "; ")
+	sshError := func(err error, stderr string) error {
+		stderr = strings.TrimSpace(stderr)
+		if lines := strings.Split(stderr, "\n"); len(lines) > 3 {
+			stderr = strings.Join(lines[len(lines)-3:], "; ")
 		}
-		return api.Errorf(api.Unreachable, "import %s: %s", target, firstOf(said, err.Error())).
+		return api.Errorf(api.Unreachable, "import %s: %s", target, firstNonEmpty(stderr, err.Error())).
 			WithHint("As root of this host, `ssh %s true` has to work without a question.", strings.TrimPrefix(target, "ssh://"))
 	}
 	program, err := os.Open("/proc/self/exe")
@@ -73,82 +73,82 @@ func reach(ctx context.Context, target string) (r remote, err error) {
 		return r, err
 	}
 	defer program.Close()
-	var said, place bytes.Buffer
-	upload := exec.CommandContext(ctx, "ssh", append(slices.Clone(args), bring)...)
-	upload.Stdin, upload.Stdout, upload.Stderr = program, &place, &said
+	var stderr, stdout bytes.Buffer
+	upload := exec.CommandContext(ctx, "ssh", append(slices.Clone(args), uploadScript)...)
+	upload.Stdin, upload.Stdout, upload.Stderr = program, &stdout, &stderr
 	if err := upload.Run(); err != nil {
-		return r, refused(err, said.String())
+		return r, sshError(err, stderr.String())
 	}
-	path := strings.TrimSpace(place.String())
-	if !pathForm.MatchString(path) {
-		if last := path[strings.LastIndex(path, "\n")+1:]; pathForm.MatchString(last) && strings.Contains(last, "/tmp.") {
+	path := strings.TrimSpace(stdout.String())
+	if !pathPattern.MatchString(path) {
+		if last := path[strings.LastIndex(path, "\n")+1:]; pathPattern.MatchString(last) && strings.Contains(last, "/tmp.") {
 			_ = exec.CommandContext(ctx, "ssh", append(slices.Clone(args), "rm -f "+last)...).Run() // best effort; the error below matters more
 		}
-		return r, refused(errors.New("it answers with something else than was asked for: does its shell greet?"), "")
+		return r, sshError(errors.New("it answers with something else than was asked for: does its shell greet?"), "")
 	}
-	said.Reset()
-	serving := exec.CommandContext(ctx, "ssh", append(args, path+" sender; rm -f "+path)...)
-	serving.Stderr = &said
-	in, err := serving.StdinPipe()
+	stderr.Reset()
+	sender := exec.CommandContext(ctx, "ssh", append(args, path+" sender; rm -f "+path)...)
+	sender.Stderr = &stderr
+	in, err := sender.StdinPipe()
 	if err != nil {
 		return r, err
 	}
-	out, err := serving.StdoutPipe()
+	out, err := sender.StdoutPipe()
 	if err != nil {
 		return r, err
 	}
-	if err := serving.Start(); err != nil {
+	if err := sender.Start(); err != nil {
 		return r, err
 	}
-	return remote{convert.NewClient(out, in), func() error {
+	return p2vSource{convert.NewP2VClient(out, in), func() error {
 		_ = in.Close() // EOF stops the sender
-		if err := serving.Wait(); err != nil && ctx.Err() == nil {
-			return refused(err, said.String())
+		if err := sender.Wait(); err != nil && ctx.Err() == nil {
+			return sshError(err, stderr.String())
 		}
 		return nil
 	}}, nil
 }
 
-func firstOf(one, other string) string {
-	if one != "" {
-		return one
+func firstNonEmpty(first, second string) string {
+	if first != "" {
+		return first
 	}
-	return other
+	return second
 }
 
 // importMachine imports a running machine (P2V). It copies the disks while the machine runs, then
 // copies the remaining changes with the machine's file systems frozen.
-func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, tell func(api.ExportWork)) (work api.ExportWork, err error) {
+func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	if o.Start {
 		return work, api.Errorf(api.Usage, "import %s: the machine runs: switch it off before the guest is started", o.Path)
 	}
-	r, err := reach(ctx, o.Path)
+	r, err := connectSource(ctx, o.Path)
 	if err != nil {
 		return work, err
 	}
-	defer func() { err = errors.Join(err, r.end()) }()
+	defer func() { err = errors.Join(err, r.close()) }()
 	m, err := r.Describe()
 	if err != nil {
 		return work, err
 	}
-	c := &coming{Exports: e, options: o, tell: tell, backup: map[string]int64{}}
-	c.guest = convert.Guest{Kind: "a running machine", Name: m.Name, System: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
+	c := &importJob{Exports: e, options: o, progress: progress, diskSizes: map[string]int64{}}
+	c.guest = convert.Guest{Kind: "a running machine", Name: m.Name, OS: m.System, CPUs: m.CPUs, Memory: m.Memory >> 20 << 20, Firmware: convert.BIOS}
 	if m.UEFI {
 		c.guest.Firmware = convert.UEFI
 	}
 	for _, n := range m.NICs {
 		c.guest.NICs = append(c.guest.NICs, convert.NIC{MAC: n.MAC, Network: n.Name})
 	}
-	disks, err := chosen(m, o)
+	disks, err := selectDisks(m, o)
 	if err != nil {
 		return work, err
 	}
 	for _, d := range disks {
 		c.guest.Disks = append(c.guest.Disks, convert.Disk{File: d.Path, Size: d.Size, Bus: "virtio", Slot: d.Path})
-		c.backup["drive-"+d.Path] = d.Size
+		c.diskSizes["drive-"+d.Path] = d.Size
 	}
-	if err := c.list(ctx); err != nil {
-		return c.work, c.refused(ctx, err)
+	if err := c.plan(ctx); err != nil {
+		return c.work, c.apiError(ctx, err)
 	}
 	for i := range c.work.Foreign.Disks {
 		c.work.Foreign.Disks[i].Format = "running"
@@ -159,14 +159,14 @@ func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, tell f
 	if c.work.Phase = api.MigrationChecked; o.DryRun {
 		return c.work, nil
 	}
-	c.data = 0 // the space in use is known only during the copy
+	c.dataBytes = 0 // the space in use is known only during the copy
 	c.work.Phase = api.ExportReading
-	tell(c.work)
-	return c.make(ctx, func(ctx context.Context, l vm.Layout) error { return c.passes(ctx, r, disks, l) })
+	progress(c.work)
+	return c.createGuest(ctx, func(ctx context.Context, l vm.Layout) error { return c.copyInPasses(ctx, r, disks, l) })
 }
 
 // selectDisks returns the disks that the options name, or by default the machine's main disks.
-func chosen(m convert.Machine, o api.ImportOptions) (disks []convert.PhysicalDisk, err error) {
+func selectDisks(m convert.PhysicalMachine, o api.ImportOptions) (disks []convert.PhysicalDisk, err error) {
 	var all []string
 	for _, d := range m.Disks {
 		if slices.Contains(o.Devices, d.Path) || len(o.Devices) == 0 && d.Main {
@@ -184,11 +184,11 @@ func chosen(m convert.Machine, o api.ImportOptions) (disks []convert.PhysicalDis
 	return disks, nil
 }
 
-func (c *coming) passes(ctx context.Context, r remote, disks []convert.PhysicalDisk, l vm.Layout) error {
+func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []convert.PhysicalDisk, l vm.Layout) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer guardRoom(ctx, c.Commands.StateDir, cancel)()
-	var copies []*convert.Copy
+	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	var copies []*convert.DiskCopy
 	var files []*os.File
 	defer func() {
 		for _, file := range files {
@@ -201,13 +201,13 @@ func (c *coming) passes(ctx context.Context, r remote, disks []convert.PhysicalD
 		if err != nil {
 			return err
 		}
-		files, copies = append(files, file), append(copies, convert.NewCopy(d, file))
+		files, copies = append(files, file), append(copies, convert.NewDiskCopy(d, file))
 	}
-	all := func(phase string) (took time.Duration, err error) {
-		began, said, before := time.Now(), newPace(c.tell, c.work, phase), int64(0)
-		for i, one := range copies {
-			if _, err := r.Pass(one, func(at, _ int64) { said.bytes(before + at) }); err != nil {
-				return 0, exportsBecause(ctx, fmt.Errorf("copy %s: %w", disks[i].Path, err))
+	runPass := func(phase string) (took time.Duration, err error) {
+		began, meter, before := time.Now(), newProgressMeter(c.progress, c.work, phase), int64(0)
+		for i, diskCopy := range copies {
+			if _, err := r.CopyPass(diskCopy, func(at, _ int64) { meter.report(before + at) }); err != nil {
+				return 0, abortCauseOr(ctx, fmt.Errorf("copy %s: %w", disks[i].Path, err))
 			}
 			if ctx.Err() != nil {
 				return 0, context.Cause(ctx)
@@ -217,21 +217,21 @@ func (c *coming) passes(ctx context.Context, r remote, disks []convert.PhysicalD
 		return time.Since(began), nil
 	}
 	for _, phase := range []string{api.ExportReading, api.ExportComparing} {
-		took, err := all(phase)
+		took, err := runPass(phase)
 		if err != nil {
 			return err
 		}
 		c.work.RemainingSeconds = took.Seconds()
 	}
 	c.work.Phase = api.ExportFrozen // RemainingSeconds estimates the freeze time
-	c.tell(c.work)
+	c.progress(c.work)
 	for _, d := range disks {
 		if err := r.Freeze(d.Path); err != nil {
 			return errors.Join(err, r.Thaw())
 		}
 	}
 	c.work.At = &api.Time{Time: time.Now()}
-	took, err := all(api.ExportFrozen)
+	took, err := runPass(api.ExportFrozen)
 	if err = errors.Join(err, r.Thaw()); err != nil {
 		return err
 	}

@@ -13,14 +13,14 @@ import (
 )
 
 // transferSpaceInterval is how often free space is checked during an import or export.
-const roomLook = 10 * time.Millisecond
+const transferSpaceInterval = 10 * time.Millisecond
 
 // watchTransferSpace calls cancel when the free space in dir falls below the reserve for guests.
-func guardRoom(ctx context.Context, dir string, end context.CancelCauseFunc) (stop func()) {
+func watchTransferSpace(ctx context.Context, dir string, cancel context.CancelCauseFunc) (stop func()) {
 	return task.Start(ctx, func(ctx context.Context) {
-		task.Every(ctx, roomLook, func() {
-			if free, total, err := disk.Space(dir); err == nil && free < snapshot.Spare(total) {
-				end(fmt.Errorf("%w: only %v are free in %s, and guests need them", vm.ErrNoRoom, vm.Size(free)/vm.MiB*vm.MiB, dir))
+		task.Every(ctx, transferSpaceInterval, func() {
+			if free, total, err := disk.Space(dir); err == nil && free < snapshot.ReservedSpace(total) {
+				cancel(fmt.Errorf("%w: only %v are free in %s, and guests need them", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
 			}
 		})
 	})
@@ -28,7 +28,7 @@ func guardRoom(ctx context.Context, dir string, end context.CancelCauseFunc) (st
 
 // abortCauseOr returns the cause with which ctx was cancelled. It returns err if ctx is still
 // active or the cause is a plain context.Canceled.
-func exportsBecause(ctx context.Context, err error) error {
+func abortCauseOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
 		return cause
 	}

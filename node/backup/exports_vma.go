@@ -13,35 +13,35 @@ import (
 
 // inspectVMA reads the disk sizes and guest configuration of a Proxmox VE backup, which may be
 // compressed.
-func (c *coming) openBackup(ctx context.Context) error {
-	plain, err := convert.Plain(ctx, c.options.Path)
+func (c *importJob) inspectVMA(ctx context.Context) error {
+	uncompressed, err := convert.OpenDecompressed(ctx, c.options.Path)
 	if err != nil {
 		return err
 	}
-	defer plain.Close()
-	backup, err := convert.VmaOpen(plain)
+	defer uncompressed.Close()
+	backup, err := convert.NewVMAReader(uncompressed)
 	if err != nil {
 		return err
 	}
-	c.backup = map[string]int64{}
+	c.diskSizes = map[string]int64{}
 	for _, d := range backup.Disks {
-		c.backup[d.Name] = d.Size
+		c.diskSizes[d.Name] = d.Size
 	}
-	c.guest, err = convert.Parse("qemu-server.conf", backup.Config)
+	c.guest, err = convert.ParseDescription("qemu-server.conf", backup.Config)
 	return err
 }
 
 // restoreVMA writes the disks of a Proxmox VE backup to the new guest's disks.
-func (c *coming) restore(ctx context.Context, l vm.Layout) (err error) {
+func (c *importJob) restoreVMA(ctx context.Context, l vm.Layout) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer guardRoom(ctx, c.Commands.StateDir, cancel)()
-	plain, err := convert.Plain(ctx, c.options.Path)
+	defer watchTransferSpace(ctx, c.Commands.StateDir, cancel)()
+	uncompressed, err := convert.OpenDecompressed(ctx, c.options.Path)
 	if err != nil {
 		return err
 	}
-	defer plain.Close()
-	backup, err := convert.VmaOpen(plain)
+	defer uncompressed.Close()
+	backup, err := convert.NewVMAReader(uncompressed)
 	if err != nil {
 		return err
 	}
@@ -58,15 +58,15 @@ func (c *coming) restore(ctx context.Context, l vm.Layout) (err error) {
 			return err
 		}
 	}
-	said := newPace(c.tell, c.work, c.work.Phase)
+	meter := newProgressMeter(c.progress, c.work, c.work.Phase)
 	err = backup.Restore(ctx, func(name string) io.WriterAt {
 		if file := targets[name]; file != nil {
 			return file
 		}
 		return nil
-	}, said.bytes)
+	}, meter.report)
 	if err != nil {
-		return exportsBecause(ctx, fmt.Errorf("read the backup: %w", err))
+		return abortCauseOr(ctx, fmt.Errorf("read the backup: %w", err))
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 // restoreInstant creates a guest from a backup and starts it before its disks are local. Reads are
 // served from the target while the remaining blocks stream in the background; see RunStreaming. A
 // deleted guest resumes from its saved memory, which is loaded before the guest runs.
-func (b *Backups) restoreAtOnce(ctx context.Context, found there, o api.BackupRestoreOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Backups) restoreInstant(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	view, name := found.view(), found.Spec.Name
 	if o.As != "" {
 		name = o.As
@@ -23,72 +23,72 @@ func (b *Backups) restoreAtOnce(ctx context.Context, found there, o api.BackupRe
 		return work, api.Errorf(api.Conflict, "restore %s at once: it is still there", g.Name()).
 			WithHint("Leave --instant out, or make another guest beside it: --as NAME.")
 	}
-	work = api.BackupWork{Place: found.place.Name, Backup: &view}
+	work = api.BackupWork{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotWork{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
-	tell(work)
-	v, err := b.Snapshots.Ahead(ctx, found.Snapshot, found.shelf, name, o.As == "", o.Force)
+	progress(work)
+	v, err := b.Snapshots.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
 	if err != nil {
-		return work, explain("restore "+name+" from "+found.place.Name, err)
+		return work, targetError("restore "+name+" from "+found.target.Name, err)
 	}
 	work.Warnings = v.Warnings
-	if err := b.lend(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
+	if err := b.beginStreaming(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
 		if failed := b.Commands.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
 			b.Commands.Log.Warn("cannot remove a guest that was half restored", "vm", name, "error", failed)
 		}
-		return work, explain("restore "+name+" from "+found.place.Name, err)
+		return work, targetError("restore "+name+" from "+found.target.Name, err)
 	}
-	b.Commands.Journal.Record(events.Info, "guest-filling", name, fmt.Sprintf("%s was made of its backup of %s in place %s, and gets its disks from there while it runs", name, found.Time.Local().Format(time.DateTime), found.place.Name))
+	b.Commands.Journal.Record(events.Info, "guest-filling", name, fmt.Sprintf("%s was made of its backup of %s in place %s, and gets its disks from there while it runs", name, found.Time.Local().Format(time.DateTime), found.target.Name))
 	if found.Memory && !o.NoMemory && v.UUID == found.VM {
-		work.Resumed, err = b.Snapshots.GoOn(ctx, found.Snapshot, found.place.Name)
+		work.Resumed, err = b.Snapshots.ResumeFromMemory(ctx, found.Snapshot, found.target.Name)
 	} else {
 		_, err = b.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: o.Force})
 	}
 	if err != nil {
-		return work, NotStarted(name, err)
+		return work, notStartedError(name, err)
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
 }
 
 // Store returns the snapshot store of the named backup target.
-func (b *Backups) Shelf(ctx context.Context, name string) (*snapshot.Shelf, error) {
-	place, err := b.Book.place(name)
+func (b *Backups) Store(ctx context.Context, name string) (*snapshot.Store, error) {
+	target, err := b.Catalog.target(name)
 	if err != nil {
 		return nil, err
 	}
-	return b.opens().shelf(ctx, place)
+	return b.repositories().store(ctx, target)
 }
 
 // beginStreaming records that a new guest reads its disks from a backup. The record protects the
 // backup from deletion.
-func (b *Backups) lend(ctx context.Context, uuid string, found there) error {
-	g, err := b.Commands.Own(uuid)
+func (b *Backups) beginStreaming(ctx context.Context, uuid string, found storedBackup) error {
+	g, err := b.Commands.OwnedGuest(uuid)
 	if err != nil {
 		return err
 	}
-	from := records.Filling{Place: found.place.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
+	from := records.InstantRestore{Place: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
 	if found.Spec.Restart.OnCrash == vm.CrashResume { // this policy requires checkpoints
 		from.OnCrash = vm.CrashResume
 	}
 	for _, d := range found.Disks {
 		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
 	}
-	if err := g.Write(func(r *records.Guest) { r.Filling = &from }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Filling = &from }); err != nil {
 		return err
 	}
-	if _, err := found.shelf.Get(ctx, found.Key); err != nil { // the backup may have been deleted before the record was written
+	if _, err := found.store.Get(ctx, found.Key); err != nil { // the backup may have been deleted before the record was written
 		return err
 	}
-	b.filling.wake()
+	b.streams.wake()
 	return nil
 }
 
 // backupsInUse returns the IDs of the backups that guests are still streaming from. These backups
 // must not be deleted.
-func (b *Backups) lent() map[string]bool {
+func (b *Backups) backupsInUse() map[string]bool {
 	ids := map[string]bool{}
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.Now().Record.Filling; from != nil && !from.Whole {
+		if from := g.State().Record.Filling; from != nil && !from.Whole {
 			ids[from.Backup] = true
 		}
 	}

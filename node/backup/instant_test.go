@@ -14,39 +14,39 @@ import (
 
 // TestBackupInUseIsRetained checks that a backup from which a guest is streaming is not pruned, and
 // that its target cannot be removed.
-func TestLentBackupsStay(t *testing.T) {
-	b := newBench(t)
+func TestBackupInUseIsRetained(t *testing.T) {
+	b := newFixture(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	var ids []string
 	for n, name := range []string{"first", "second", "third"} {
-		one := b.snapshot("web", name, noise(uint64(n), 1<<20))
-		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
+		snap := b.snapshot("web", name, randomBytes(uint64(n), 1<<20))
+		_, err := b.copyAndRecord(t.Context(), b.target("nas"), snap, ignoreProgress)
 		b.must(err)
-		ids = append(ids, one.ID)
+		ids = append(ids, snap.ID)
 		time.Sleep(time.Millisecond) // backups are ordered by time
 	}
 	g := b.Commands.Guests.New(vm.Spec{Name: "again", UUID: "again-uuid"})
 	b.Commands.Guests.Add(g)
-	g.Change(func(s *state.State) { s.Record.Filling = &records.Filling{Place: "nas", Backup: ids[0]} })
-	prune := func() (gone []string) {
+	g.Update(func(s *state.State) { s.Record.Filling = &records.InstantRestore{Place: "nas", Backup: ids[0]} })
+	prune := func() (removed []string) {
 		t.Helper()
 		work, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, func(api.BackupWork) {})
 		b.must(err)
-		for _, one := range work.Pruned.Removed {
-			gone = append(gone, one.ID)
+		for _, snap := range work.Pruned.Removed {
+			removed = append(removed, snap.ID)
 		}
-		return gone
+		return removed
 	}
-	if gone := prune(); len(gone) != 1 || gone[0] != ids[1] {
-		t.Errorf("removed are %q of %q", gone, ids)
+	if removed := prune(); len(removed) != 1 || removed[0] != ids[1] {
+		t.Errorf("removed are %q of %q", removed, ids)
 	}
 	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again still gets its disks from there") {
 		t.Errorf("its place is removed: %v", err)
 	}
-	g.Change(func(s *state.State) { s.Record.Filling = nil })
-	if gone := prune(); len(gone) != 1 || gone[0] != ids[0] {
-		t.Errorf("afterwards removed are %q of %q", gone, ids)
+	g.Update(func(s *state.State) { s.Record.Filling = nil })
+	if removed := prune(); len(removed) != 1 || removed[0] != ids[0] {
+		t.Errorf("afterwards removed are %q of %q", removed, ids)
 	}
 	b.must(b.RemovePlace(t.Context(), "nas"))
 }

@@ -16,23 +16,23 @@ import (
 
 const (
 	// schedulerInterval is how often the scheduler checks for due backups and pending copies.
-	keepEvery = 10 * time.Second
+	schedulerInterval = 10 * time.Second
 	// maxRetryDelay caps the exponential backoff between attempts.
-	retryMost = 5 * time.Minute
+	maxRetryDelay = 5 * time.Minute
 	// stallTimeout is how long a copy may make no progress before it is aborted and retried. It
 	// must exceed the time that a slow link needs for one file.
-	standsMost = 15 * time.Minute
+	stallTimeout = 15 * time.Minute
 )
 
 // errStalled means that a transfer made no progress although the target reported no error.
-var errStands = fmt.Errorf("%w: nothing has moved for %v", repository.ErrAway, standsMost)
+var errStalled = fmt.Errorf("%w: nothing has moved for %v", repository.ErrUnreachable, stallTimeout)
 
 // withStallTimeout returns a context that is cancelled with errStalled when a transfer makes no
 // progress for stallTimeout. Call advance with the bytes read so far, and with -1 to release the
 // context.
-func whileMoving(ctx context.Context) (_ context.Context, moves func(read int64)) {
+func withStallTimeout(ctx context.Context) (_ context.Context, advance func(read int64)) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	timer := time.AfterFunc(standsMost, func() { cancel(errStands) })
+	timer := time.AfterFunc(stallTimeout, func() { cancel(errStalled) })
 	var mu sync.Mutex
 	last := int64(-1)
 	return ctx, func(read int64) {
@@ -44,51 +44,51 @@ func whileMoving(ctx context.Context) (_ context.Context, moves func(read int64)
 			cancel(nil)
 		case read != last:
 			last = read
-			timer.Reset(standsMost)
+			timer.Reset(stallTimeout)
 		}
 	}
 }
 
 // isRunning reports whether Run has started and the agent is not shutting down.
-func (b *Backups) runs() bool {
-	life := b.life.Load()
-	return life != nil && (*life).Err() == nil
+func (b *Backups) isRunning() bool {
+	agentCtx := b.agentCtx.Load()
+	return agentCtx != nil && (*agentCtx).Err() == nil
 }
 
 // Run takes scheduled backups, retries pending copies and runs restore tests until ctx is
 // cancelled. Each target is handled by its own goroutine, so a slow target does not delay the
 // others.
-func (b *Backups) Keep(ctx context.Context) {
-	b.life.Store(&ctx)
+func (b *Backups) Run(ctx context.Context) {
+	b.agentCtx.Store(&ctx)
 	var jobs sync.WaitGroup
-	defer leave(&jobs)
-	jobs.Go(func() { b.keepTrying(ctx) })
-	sweep := sync.OnceFunc(func() { b.sweep(ctx) })
-	working := map[string]*attendant{}
-	task.Every(ctx, keepEvery, func() {
+	defer waitForShutdown(&jobs)
+	jobs.Go(func() { b.runRestoreTests(ctx) })
+	sweep := sync.OnceFunc(func() { b.removeStaleTestGuests(ctx) })
+	workers := map[string]*targetWorker{}
+	task.Every(ctx, schedulerInterval, func() {
 		sweep()
-		places, err := b.Book.places()
+		targets, err := b.Catalog.targets()
 		if err != nil {
 			b.Commands.Log.Warn("cannot read where backups are kept", "error", err)
 			return
 		}
-		for _, p := range places {
-			a := working[p.Name]
-			if a == nil {
-				a = &attendant{Backups: b, tries: map[string]try{}}
-				working[p.Name] = a
+		for _, p := range targets {
+			w := workers[p.Name]
+			if w == nil {
+				w = &targetWorker{Backups: b, retries: map[string]retryState{}}
+				workers[p.Name] = w
 			}
-			if !a.busy.CompareAndSwap(false, true) {
+			if !w.busy.CompareAndSwap(false, true) {
 				continue
 			}
 			jobs.Go(func() {
-				defer a.busy.Store(false)
-				if err := a.attend(ctx, p, time.Now()); err != nil && ctx.Err() == nil {
+				defer w.busy.Store(false)
+				if err := w.runOnce(ctx, p, time.Now()); err != nil && ctx.Err() == nil {
 					b.Commands.Log.Warn("cannot see to the backups in a place", "place", p.Name, "error", err)
 				}
 			})
 		}
-		if err := b.watch(time.Now()); err != nil {
+		if err := b.updateAlarms(time.Now()); err != nil {
 			b.Commands.Log.Warn("cannot see whether backups are late", "error", err)
 		}
 	})
@@ -96,101 +96,105 @@ func (b *Backups) Keep(ctx context.Context) {
 
 // shutdownTimeout is how long a stopping agent waits for backup jobs. It is short because guests
 // are paused when the agent is down for longer than their leases.
-const leaveBound = 300 * time.Millisecond
+const shutdownTimeout = 300 * time.Millisecond
 
 // waitForShutdown waits up to shutdownTimeout for cancelled jobs. A job that is blocked on an
 // unresponsive target is abandoned; process exit can interrupt it without harming the repository.
-func leave(jobs *sync.WaitGroup) {
+func waitForShutdown(jobs *sync.WaitGroup) {
 	done := make(chan struct{})
 	go func() { defer close(done); jobs.Wait() }()
 	select {
 	case <-done:
-	case <-time.After(leaveBound):
+	case <-time.After(shutdownTimeout):
 	}
 }
 
 // targetWorker runs the scheduled work of one backup target.
-type attendant struct {
+type targetWorker struct {
 	*Backups
-	busy  atomic.Bool
-	tries map[string]try // by guest UUID or copyRetryKey; "" is the target itself
-	room  attention
+	busy    atomic.Bool
+	retries map[string]retryState // by guest UUID or copyRetryKey; "" is the target itself
+	space   spaceCheck
 }
 
 // retryState is the backoff state of a failing operation.
-type try struct {
-	next time.Time
-	wait time.Duration
+type retryState struct {
+	next  time.Time
+	delay time.Duration
 }
 
-func (a *attendant) waits(what string, now time.Time) bool { return now.Before(a.tries[what].next) }
+func (w *targetWorker) isBackingOff(key string, now time.Time) bool {
+	return now.Before(w.retries[key].next)
+}
 
 // recordAttempt resets the backoff after a success and doubles it after a failure.
-func (a *attendant) tried(what string, err error) {
+func (w *targetWorker) recordAttempt(key string, err error) {
 	if err == nil {
-		delete(a.tries, what)
+		delete(w.retries, key)
 		return
 	}
-	t := a.tries[what]
-	t.wait = min(max(2*t.wait, keepEvery), retryMost)
-	t.next = time.Now().Add(t.wait)
-	a.tries[what] = t
+	t := w.retries[key]
+	t.delay = min(max(2*t.delay, schedulerInterval), maxRetryDelay)
+	t.next = time.Now().Add(t.delay)
+	w.retries[key] = t
 }
 
 // runOnce snapshots this node's guests whose backups are due, even if the target is unreachable. It
 // then copies the pending snapshots to the target.
-func (a *attendant) attend(ctx context.Context, place records.BackupPlace, now time.Time) error {
-	defer a.lookForRoom(ctx, place, now)
-	plans, err := a.Book.plans(place.Name)
+func (w *targetWorker) runOnce(ctx context.Context, target records.BackupTarget, now time.Time) error {
+	defer w.checkFreeSpace(ctx, target, now)
+	plans, err := w.Catalog.plans(target.Name)
 	if err != nil {
 		return err
 	}
-	for _, g := range a.Commands.Guests.List() {
-		r, err := a.Book.guest(g.ID, place.Name)
+	for _, g := range w.Commands.Guests.List() {
+		r, err := w.Catalog.guestStatus(g.ID, target.Name)
 		if err != nil {
 			return err
 		}
-		plan := planFor(plans, g)
-		since, is := due(plan, r, now)
-		if !is || a.waits(g.ID, now) || ctx.Err() != nil {
+		plan := effectivePlan(plans, g)
+		since, dueNow := isDue(plan, r, now)
+		if !dueNow || w.isBackingOff(g.ID, now) || ctx.Err() != nil {
 			continue
 		}
-		err = a.begin(ctx, place.Name, *plan, g, since)
-		if a.tried(g.ID, err); err != nil && ctx.Err() == nil {
-			a.Commands.Log.Warn("cannot take a guest for its backup; vmctl tries again", "vm", g.Name(), "place", place.Name, "error", err)
+		err = w.startScheduledBackup(ctx, target.Name, *plan, g, since)
+		if w.recordAttempt(g.ID, err); err != nil && ctx.Err() == nil {
+			w.Commands.Log.Warn("cannot take a guest for its backup; vmctl tries again", "vm", g.Name(), "place", target.Name, "error", err)
 		}
 	}
-	return a.deliverAll(ctx, place, now)
+	return w.copyAllPending(ctx, target, now)
 }
 
 // copyRetryKey returns the backoff key for copying a guest's pending snapshot.
-func copyOf(r records.BackupGuest) string { return "copy " + r.VM }
+func copyRetryKey(r records.BackupStatus) string { return "copy " + r.VM }
 
 // copyAllPending copies all pending snapshots to the target. Guests whose copies failed most
 // recently go last, so that they do not delay the others.
-func (a *attendant) deliverAll(ctx context.Context, place records.BackupPlace, now time.Time) error {
-	if a.waits("", now) {
+func (w *targetWorker) copyAllPending(ctx context.Context, target records.BackupTarget, now time.Time) error {
+	if w.isBackingOff("", now) {
 		return nil
 	}
-	rows, err := a.Book.guests("")
+	rows, err := w.Catalog.guestStatuses("")
 	if err != nil {
 		return err
 	}
-	slices.SortStableFunc(rows, func(x, y records.BackupGuest) int { return a.tries[copyOf(x)].next.Compare(a.tries[copyOf(y)].next) })
+	slices.SortStableFunc(rows, func(x, y records.BackupStatus) int {
+		return w.retries[copyRetryKey(x)].next.Compare(w.retries[copyRetryKey(y)].next)
+	})
 	for _, r := range rows {
-		g := a.Commands.Guests.Get(r.VM)
-		if r.Place != place.Name || r.Waiting == "" || g == nil || !g.IsMine() || a.waits(copyOf(r), now) || ctx.Err() != nil {
+		g := w.Commands.Guests.Get(r.VM)
+		if r.Place != target.Name || r.Waiting == "" || g == nil || !g.IsOwner() || w.isBackingOff(copyRetryKey(r), now) || ctx.Err() != nil {
 			continue
 		}
-		err := a.deliver(ctx, place, r)
-		if a.tried(copyOf(r), err); err != nil {
-			a.Commands.Log.Info("backups wait for a place", "vm", g.Name(), "place", place.Name, "reason", err)
+		err := w.copyPending(ctx, target, r)
+		if w.recordAttempt(copyRetryKey(r), err); err != nil {
+			w.Commands.Log.Info("backups wait for a place", "vm", g.Name(), "place", target.Name, "reason", err)
 		}
-		if errors.Is(err, repository.ErrAway) { // the other copies would fail too
-			a.tried("", err)
+		if errors.Is(err, repository.ErrUnreachable) { // the other copies would fail too
+			w.recordAttempt("", err)
 			return nil
 		}
-		a.tried("", nil)
+		w.recordAttempt("", nil)
 	}
 	return nil
 }

@@ -7,15 +7,15 @@ import (
 
 // TestFailingCopyDoesNotBlockOthers checks that one guest's permanent failure does not prevent the
 // next guest's copy.
-func TestOneGuestFails(t *testing.T) {
-	b := newBench(t)
-	b.directory("nas")
-	b.must(b.owe(t.Context(), b.guest("db").ID, "nas", b.snapshot("db", "first", noise(1, 1<<16))))
-	b.flip(b.dir, "snapshots/packs/*/*")
-	disk := noise(2, 1<<16)
-	one := b.snapshot("web", "first", disk)
-	b.must(b.owe(t.Context(), b.guest("web").ID, "nas", one))
-	a := &attendant{Backups: b.Backups, tries: map[string]try{}}
-	b.must(a.attend(t.Context(), b.place("nas"), time.Now()))
-	b.has("nas", one, disk)
+func TestFailingCopyDoesNotBlockOthers(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	b.must(b.queueCopy(t.Context(), b.addGuest("db").ID, "nas", b.snapshot("db", "first", randomBytes(1, 1<<16))))
+	b.corrupt(b.dir, "snapshots/packs/*/*")
+	disk := randomBytes(2, 1<<16)
+	snap := b.snapshot("web", "first", disk)
+	b.must(b.queueCopy(t.Context(), b.addGuest("web").ID, "nas", snap))
+	worker := &targetWorker{Backups: b.Backups, retries: map[string]retryState{}}
+	b.must(worker.runOnce(t.Context(), b.target("nas"), time.Now()))
+	b.expectBackup("nas", snap, disk)
 }

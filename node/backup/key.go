@@ -5,7 +5,7 @@ import "strings"
 // normalizeKey recovers a generated key, in the form that `backup place add` prints, from text that
 // a person saved. It tolerates retyping from paper, a leading "key" label, and whitespace or byte
 // order marks added by an editor. It returns "" if text is not such a key.
-func typedKey(text string) string {
+func normalizeKey(text string) string {
 	text = strings.Map(func(r rune) rune {
 		switch {
 		case r >= 'A' && r <= 'Z', r >= '2' && r <= '7':

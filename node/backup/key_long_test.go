@@ -10,15 +10,15 @@ import (
 
 // TestOpenWithRetypedKey checks that a retyped key, or one with trailing whitespace, opens a target
 // and is stored in its original form.
-func TestKeyOfAPerson(t *testing.T) {
+func TestOpenWithRetypedKey(t *testing.T) {
 	for _, keys := range [][2]string{{"ABCDE-FGHIJ-KLMNO-PQRST-UVWXY-Z", "abcde fghij klmno pqrst uvwxy z"}, {"our own", "our own \r\n"}} {
 		url := "dir:" + t.TempDir()
 		for _, key := range keys {
-			b := newBench(t)
+			b := newFixture(t)
 			if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: url, Key: key}); err != nil {
 				t.Errorf("%q: %v", key, err)
-			} else if kept := b.place("nas").Key; kept != keys[0] {
-				t.Errorf("%q is kept as %q", key, kept)
+			} else if stored := b.target("nas").Key; stored != keys[0] {
+				t.Errorf("%q is kept as %q", key, stored)
 			}
 		}
 	}

@@ -9,18 +9,18 @@ import (
 
 // TestNormalizeKey checks that a key is recovered from the forms in which people save it for
 // disaster recovery.
-func TestTypedKey(t *testing.T) {
+func TestNormalizeKey(t *testing.T) {
 	key := repository.NewKey()
-	for _, kept := range []string{
+	for _, saved := range []string{
 		key + " \n", "\ufeff" + key + "\r\n", "   key: " + key + "\n", strings.ToLower(strings.ReplaceAll(key, "-", " ")),
 		strings.Join(strings.Split(key, ""), "\x00"), strings.ReplaceAll(strings.ReplaceAll(key, "O", "0"), "B", "8"),
 	} {
-		if read := typedKey(kept); read != key {
-			t.Errorf("%q is read as %q", kept, read)
+		if read := normalizeKey(saved); read != key {
+			t.Errorf("%q is read as %q", saved, read)
 		}
 	}
 	for _, other := range []string{"", "the key", key[:len(key)-2], key + "A"} {
-		if read := typedKey(other); read != "" {
+		if read := normalizeKey(other); read != "" {
 			t.Errorf("%q is read as %q", other, read)
 		}
 	}

@@ -8,9 +8,9 @@ import (
 
 // GuestStatus returns a guest's backup status from the Catalog. It returns nil if the guest has no
 // backup, has no pending copy, and was not restored from another cluster's backup.
-func (b *Backups) Known(vm string) *api.GuestBackup {
-	rows, err := b.Book.guests(vm)
-	restored, scheduled := b.restoredHere(vm)
+func (b *Backups) GuestStatus(vm string) *api.GuestBackup {
+	rows, err := b.Catalog.guestStatuses(vm)
+	restored, scheduled := b.foreignRestoreStatus(vm)
 	if err != nil || len(rows) == 0 && !restored {
 		return nil
 	}

@@ -9,18 +9,18 @@ import (
 
 // TestFormerGuestWithSameName checks that the backup of a deleted guest whose name was reused is
 // found only by ID.
-func TestFormerGuestOfThatName(t *testing.T) {
-	b := newBench(t)
-	b.directory("nas")
-	b.guest("web")
-	present := b.backup("nas", b.snapshot("web", "present", noise(1, 4096)))
-	former := b.backup("nas", b.snapshot("web", "former", noise(2, 4096), func(r *snapshot.Record) { r.VM = "former-uuid" }))
+func TestFormerGuestWithSameName(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	b.addGuest("web")
+	present := b.backup("nas", b.snapshot("web", "present", randomBytes(1, 4096)))
+	former := b.backup("nas", b.snapshot("web", "former", randomBytes(2, 4096), func(r *snapshot.Record) { r.VM = "former-uuid" }))
 	for id, want := range map[string]string{"": present.ID, present.ID: present.ID, former.ID: former.ID} {
-		if found, err := b.choose(t.Context(), "web", api.BackupRestoreOptions{ID: id}); err != nil || found.ID != want {
+		if found, err := b.selectBackup(t.Context(), "web", api.BackupRestoreOptions{ID: id}); err != nil || found.ID != want {
 			t.Errorf("with ID %q: %s, %v", id, found.ID, err)
 		}
 	}
-	if _, err := b.RestoreBackup(t.Context(), "web", api.BackupRestoreOptions{ID: former.ID}, unheard); code(err) != api.Conflict {
+	if _, err := b.RestoreBackup(t.Context(), "web", api.BackupRestoreOptions{ID: former.ID}, ignoreWork); errorCode(err) != api.Conflict {
 		t.Errorf("restore over the present guest: %v", err)
 	}
 }

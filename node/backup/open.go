@@ -22,23 +22,23 @@ import (
 )
 
 // listTimeout limits how long a listing or status query waits for a target.
-const lookBound = 20 * time.Second
+const listTimeout = 20 * time.Second
 
 // URL schemes of backup targets.
 const (
-	directoryKind = "dir:"
-	bucketKind    = "s3:"
+	directoryScheme = "dir:"
+	bucketScheme    = "s3:"
 )
 
 // newBackend returns the storage backend for a target's record. It performs no I/O.
-func locate(p records.BackupPlace) (repository.Place, error) {
-	path, isDirectory := strings.CutPrefix(p.URL, directoryKind)
+func newBackend(p records.BackupTarget) (repository.Backend, error) {
+	path, isDirectory := strings.CutPrefix(p.URL, directoryScheme)
 	switch {
 	case isDirectory && !filepath.IsAbs(path):
 		return nil, api.Errorf(api.Usage, "%s: the path of a directory begins with a slash", p.URL).WithHint("Such as dir:/mnt/nas/vmctl.")
 	case isDirectory:
-		return &repository.Directory{Path: filepath.Clean(path), Leave: snapshot.Spare}, nil
-	case !strings.HasPrefix(p.URL, bucketKind):
+		return &repository.Directory{Path: filepath.Clean(path), Leave: snapshot.ReservedSpace}, nil
+	case !strings.HasPrefix(p.URL, bucketScheme):
 		return nil, api.Errorf(api.Usage, "%q is no place for backups", redact.URL(p.URL)).WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
 	}
 	bucket, err := repository.NewBucket(repository.BucketOptions{URL: p.URL, AccessKey: p.AccessKey, SecretKey: p.SecretKey, SessionToken: p.SessionToken, Region: p.Region, CA: p.CA})
@@ -50,23 +50,23 @@ func locate(p records.BackupPlace) (repository.Place, error) {
 
 // repositoryCache opens the repositories of backup targets and keeps them open, so that each index
 // is read only once.
-type Openers struct {
+type repositoryCache struct {
 	mu     sync.Mutex
-	open   map[string]opened // by target name
+	open   map[string]cachedRepository // by target name
 	writer func(context.Context) (string, error)
 }
 
 // repositories returns the repository cache. The cache identifies this node to each repository by
 // the writer ID of the local snapshot store, so that the agent can continue at once after a power
 // failure.
-func (b *Backups) opens() *Openers {
-	b.open.mu.Lock()
-	defer b.open.mu.Unlock()
-	b.open.writer = b.Snapshots.Local.Writer
-	return &b.open
+func (b *Backups) repositories() *repositoryCache {
+	b.repos.mu.Lock()
+	defer b.repos.mu.Unlock()
+	b.repos.writer = b.Snapshots.Local.WriterID
+	return &b.repos
 }
 
-func (o *Openers) options(ctx context.Context, key string) repository.Options {
+func (o *repositoryCache) options(ctx context.Context, key string) repository.Options {
 	o.mu.Lock()
 	writer := o.writer
 	o.mu.Unlock()
@@ -74,63 +74,63 @@ func (o *Openers) options(ctx context.Context, key string) repository.Options {
 	if err != nil { // callers that need the local store report this error
 		name = ""
 	}
-	return repository.Options{Key: []byte(key), Dense: true, Writer: name, Catalog: true, Label: label}
+	return repository.Options{Key: []byte(key), HighCompression: true, Writer: name, Catalog: true, Label: catalogLabel}
 }
 
-type opened struct {
-	by         records.BackupPlace
-	place      repository.Place
+type cachedRepository struct {
+	target     records.BackupTarget
+	backend    repository.Backend
 	header     []byte // detects that another disk was rotated in
 	repository *repository.Repository
 }
 
-func (o *Openers) get(ctx context.Context, p records.BackupPlace) (*repository.Repository, error) {
-	known, err := o.known(ctx, p)
-	return known.repository, err
+func (o *repositoryCache) get(ctx context.Context, p records.BackupTarget) (*repository.Repository, error) {
+	cached, err := o.load(ctx, p)
+	return cached.repository, err
 }
 
 // backend returns the storage backend through which the target's repository was opened.
-func (o *Openers) place(ctx context.Context, p records.BackupPlace) (repository.Place, error) {
-	known, err := o.known(ctx, p)
-	return known.place, err
+func (o *repositoryCache) backend(ctx context.Context, p records.BackupTarget) (repository.Backend, error) {
+	cached, err := o.load(ctx, p)
+	return cached.backend, err
 }
 
 // withQuota wraps backend to enforce the target's size limit, if it has one.
-func bound(p records.BackupPlace, place repository.Place) repository.Place {
+func withQuota(p records.BackupTarget, backend repository.Backend) repository.Backend {
 	if p.Limit <= 0 {
-		return place
+		return backend
 	}
-	return repository.New(place, p.Limit)
+	return repository.NewQuotaBackend(backend, p.Limit)
 }
 
-func (o *Openers) known(ctx context.Context, p records.BackupPlace) (opened, error) {
+func (o *repositoryCache) load(ctx context.Context, p records.BackupTarget) (cachedRepository, error) {
 	o.mu.Lock()
-	known := o.open[p.Name]
+	cached := o.open[p.Name]
 	o.mu.Unlock()
-	place, err := locate(p)
+	backend, err := newBackend(p)
 	if err != nil {
-		return opened{}, err
+		return cachedRepository{}, err
 	}
-	if known.by == p {
-		if now, err := repository.Header(ctx, place); err != nil {
-			return opened{}, err
-		} else if bytes.Equal(now, known.header) {
-			return known, nil
+	if cached.target == p {
+		if header, err := repository.HeaderJSON(ctx, backend); err != nil {
+			return cachedRepository{}, err
+		} else if bytes.Equal(header, cached.header) {
+			return cached, nil
 		}
 	}
-	place = bound(p, place)
-	r, err := o.openByAnyKey(ctx, p, place)
+	backend = withQuota(p, backend)
+	r, err := o.openByAnyKey(ctx, p, backend)
 	if err != nil {
-		return opened{}, err
+		return cachedRepository{}, err
 	}
-	return o.keep(ctx, p, place, r)
+	return o.add(ctx, p, backend, r)
 }
 
 // openByAnyKey tries each of the target's keys, because rotating disks may be encrypted with
 // different keys.
-func (o *Openers) openByAnyKey(ctx context.Context, p records.BackupPlace, place repository.Place) (r *repository.Repository, err error) {
-	for _, key := range keysOf(p) {
-		if r, err = repository.Open(ctx, place, o.options(ctx, key)); !errors.Is(err, repository.ErrKey) {
+func (o *repositoryCache) openByAnyKey(ctx context.Context, p records.BackupTarget, backend repository.Backend) (r *repository.Repository, err error) {
+	for _, key := range targetKeys(p) {
+		if r, err = repository.Open(ctx, backend, o.options(ctx, key)); !errors.Is(err, repository.ErrWrongKey) {
 			break
 		}
 	}
@@ -138,78 +138,78 @@ func (o *Openers) openByAnyKey(ctx context.Context, p records.BackupPlace, place
 }
 
 // targetKeys returns the target's encryption keys, most recently added first.
-func keysOf(p records.BackupPlace) []string {
+func targetKeys(p records.BackupTarget) []string {
 	return append([]string{p.Key}, strings.FieldsFunc(p.OtherKeys, func(c rune) bool { return c == 0 })...)
 }
 
-func (o *Openers) keep(ctx context.Context, p records.BackupPlace, place repository.Place, r *repository.Repository) (opened, error) {
-	now, err := repository.Header(ctx, place)
+func (o *repositoryCache) add(ctx context.Context, p records.BackupTarget, backend repository.Backend, r *repository.Repository) (cachedRepository, error) {
+	header, err := repository.HeaderJSON(ctx, backend)
 	if err != nil {
-		return opened{}, err
+		return cachedRepository{}, err
 	}
-	if !bytes.Contains(now, []byte(r.ID())) { // data encrypted under the overwritten header would be unreadable
-		return opened{}, api.Errorf(api.Conflict, "another host has made %s ready at the same moment", place).WithHint("Try again, with the key that it was given.")
+	if !bytes.Contains(header, []byte(r.ID())) { // data encrypted under the overwritten header would be unreadable
+		return cachedRepository{}, api.Errorf(api.Conflict, "another host has made %s ready at the same moment", backend).WithHint("Try again, with the key that it was given.")
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.open == nil {
-		o.open = map[string]opened{}
+		o.open = map[string]cachedRepository{}
 	}
-	o.open[p.Name] = opened{p, place, now, r}
+	o.open[p.Name] = cachedRepository{p, backend, header, r}
 	return o.open[p.Name], nil
 }
 
-func (o *Openers) shelf(ctx context.Context, p records.BackupPlace) (*snapshot.Shelf, error) {
+func (o *repositoryCache) store(ctx context.Context, p records.BackupTarget) (*snapshot.Store, error) {
 	r, err := o.get(ctx, p)
 	if err != nil {
 		return nil, err
 	}
-	return snapshot.NewShelf(r), nil
+	return snapshot.NewStore(r), nil
 }
 
 // openOrInit opens the target's repository, or initializes one if none exists. If a new repository
 // has no key, openOrInit generates a key and stores it in p. With anyKey, the target's other keys
 // are tried too.
-func (o *Openers) make(ctx context.Context, p *records.BackupPlace, anyKey bool) (made bool, err error) {
-	place, err := locate(*p)
+func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarget, anyKey bool) (created bool, err error) {
+	backend, err := newBackend(*p)
 	if err != nil {
 		return false, err
 	}
 	options := o.options(ctx, p.Key)
-	r, err := repository.Open(ctx, bound(*p, place), options)
-	if typed := cmp.Or(typedKey(p.Key), strings.TrimSpace(p.Key)); errors.Is(err, repository.ErrKey) && typed != "" {
-		options.Key = []byte(typed)
-		if opened, failed := repository.Open(ctx, bound(*p, place), options); failed == nil {
-			p.Key, r, err = typed, opened, nil
+	r, err := repository.Open(ctx, withQuota(*p, backend), options)
+	if normalized := cmp.Or(normalizeKey(p.Key), strings.TrimSpace(p.Key)); errors.Is(err, repository.ErrWrongKey) && normalized != "" {
+		options.Key = []byte(normalized)
+		if repo, failed := repository.Open(ctx, withQuota(*p, backend), options); failed == nil {
+			p.Key, r, err = normalized, repo, nil
 		}
 	}
-	if errors.Is(err, repository.ErrKey) && anyKey {
-		r, err = o.openByAnyKey(ctx, *p, bound(*p, place))
+	if errors.Is(err, repository.ErrWrongKey) && anyKey {
+		r, err = o.openByAnyKey(ctx, *p, withQuota(*p, backend))
 	}
-	if errors.Is(err, repository.ErrAway) {
-		if err := isEmpty(ctx, place); err != nil {
+	if errors.Is(err, repository.ErrUnreachable) {
+		if err := checkEmpty(ctx, backend); err != nil {
 			return false, err
 		}
 		if p.Key == "" {
 			p.Key = repository.NewKey()
 		}
 		options.Key = []byte(p.Key)
-		made, place = true, bound(*p, place)
-		r, err = repository.Init(ctx, place, options)
+		created, backend = true, withQuota(*p, backend)
+		r, err = repository.Init(ctx, backend, options)
 	}
 	if err != nil {
 		return false, err
 	}
-	_, err = o.keep(ctx, *p, place, r)
-	return made, err
+	_, err = o.add(ctx, *p, backend, r)
+	return created, err
 }
 
-// checkEmpty fails if a new repository cannot be created in backend. A directory must exist and be
+// rejectEmptyFlags fails if a new repository cannot be created in backend. A directory must exist and be
 // empty.
-func isEmpty(ctx context.Context, place repository.Place) error {
-	directory, ok := place.(*repository.Directory)
+func checkEmpty(ctx context.Context, backend repository.Backend) error {
+	directory, ok := backend.(*repository.Directory)
 	if !ok { // a bucket may also hold unrelated objects
-		return place.List(ctx, "snapshots/", func(string, int64) error { return nil })
+		return backend.List(ctx, "snapshots/", func(string, int64) error { return nil })
 	}
 	entries, err := os.ReadDir(directory.Path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -227,29 +227,29 @@ func isEmpty(ctx context.Context, place repository.Place) error {
 }
 
 // targetError converts an error from a backup target into an API error with a hint.
-func explain(what string, err error) error {
-	var said *api.Error
+func targetError(op string, err error) error {
+	var apiErr *api.Error
 	switch {
 	case err == nil, errors.Is(err, context.Canceled):
 		return err
-	case errors.As(err, &said):
-		return &api.Error{Code: said.Code, Message: what + ": " + said.Message, Hint: said.Hint}
-	case len(snapshot.Unreadable(err)) > 0:
-		return api.Errorf(api.Failed, "%s: %v", what, err).WithHint("If you have no good copy of that file, remove it: %s.", removal(snapshot.Unreadable(err)[0]))
-	case errors.Is(err, repository.ErrKey):
-		return api.Errorf(api.Usage, "%s: %v", what, err).WithHint("Give the file with the right key: --key-file FILE.")
-	case errors.Is(err, repository.ErrUntrusted):
-		return api.Errorf(api.Unreachable, "%s: %v", what, err).WithHint("If the server has a private CA, give its certificate: `vmctl backup place add NAME URL --ca-file FILE`.")
-	case errors.Is(err, repository.ErrToken):
-		return api.Errorf(api.Failed, "%s: %v", what, err).WithHint("Run `vmctl backup place add NAME URL` again with new credentials. Its backups and plans stay.")
-	case errors.Is(err, repository.ErrAway), errors.Is(err, context.DeadlineExceeded):
-		return api.Errorf(api.Unreachable, "%s: %v", what, err)
+	case errors.As(err, &apiErr):
+		return &api.Error{Code: apiErr.Code, Message: op + ": " + apiErr.Message, Hint: apiErr.Hint}
+	case len(snapshot.UnreadableKeys(err)) > 0:
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If you have no good copy of that file, remove it: %s.", removeDamagedCommand(snapshot.UnreadableKeys(err)[0]))
+	case errors.Is(err, repository.ErrWrongKey):
+		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Give the file with the right key: --key-file FILE.")
+	case errors.Is(err, repository.ErrUntrustedCert):
+		return api.Errorf(api.Unreachable, "%s: %v", op, err).WithHint("If the server has a private CA, give its certificate: `vmctl backup place add NAME URL --ca-file FILE`.")
+	case errors.Is(err, repository.ErrSessionToken):
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("Run `vmctl backup place add NAME URL` again with new credentials. Its backups and plans stay.")
+	case errors.Is(err, repository.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
+		return api.Errorf(api.Unreachable, "%s: %v", op, err)
 	case errors.Is(err, syscall.EROFS):
-		return api.Errorf(api.Conflict, "%s: the place is read-only", what).WithHint("Its backups can be restored as it is. For anything else, mount it for writing, and look at `dmesg`: a file system with errors becomes read-only.")
+		return api.Errorf(api.Conflict, "%s: the place is read-only", op).WithHint("Its backups can be restored as it is. For anything else, mount it for writing, and look at `dmesg`: a file system with errors becomes read-only.")
 	case errors.Is(err, repository.ErrFull):
-		return api.Errorf(api.Conflict, "%s: %v", what, err).WithHint("Remove old backups with `vmctl backup prune`, or give the place more room.")
+		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove old backups with `vmctl backup prune`, or give the place more room.")
 	}
-	return api.Errorf(api.Failed, "%s: %v", what, err)
+	return api.Errorf(api.Failed, "%s: %v", op, err)
 }
 
 // oneLine returns the text of err with all whitespace collapsed to single spaces.

@@ -36,8 +36,8 @@ func (o origin) String() string {
 
 // matches reports whether selector is the origin's name, or a prefix of its ID of at least 8
 // characters.
-func (o origin) matches(word string) bool {
-	return word == o.Name || len(word) >= 8 && strings.HasPrefix(strings.ToLower(o.ID), strings.ToLower(word))
+func (o origin) matches(selector string) bool {
+	return selector == o.Name || len(selector) >= 8 && strings.HasPrefix(strings.ToLower(o.ID), strings.ToLower(selector))
 }
 
 // provenance is stored with each backup. Fields may be added but never renamed.
@@ -56,8 +56,8 @@ type provenance struct {
 }
 
 // provenanceOf returns a backup's provenance, or the zero value if it has none.
-func provenanceOf(one snapshot.Snapshot) (p provenance) {
-	if json.Unmarshal([]byte(one.Provenance), &p) != nil {
+func provenanceOf(snap snapshot.Snapshot) (p provenance) {
+	if json.Unmarshal([]byte(snap.Provenance), &p) != nil {
 		return provenance{}
 	}
 	return p
@@ -73,7 +73,7 @@ type site struct {
 
 func (b *Backups) site(ctx context.Context) (s site, err error) {
 	s.nodes = []string{b.Commands.Node}
-	if s.marks, err = b.Book.marks(records.BackupMarks); err != nil {
+	if s.marks, err = b.Catalog.marks(records.BackupMarkPrefix); err != nil {
 		return s, err
 	}
 	if members := b.Commands.Members; members != nil {
@@ -86,7 +86,7 @@ func (b *Backups) site(ctx context.Context) (s site, err error) {
 		}
 	}
 	s.Name = b.Commands.Node
-	s.ID, err = b.Snapshots.Local.Writer(ctx)
+	s.ID, err = b.Snapshots.Local.WriterID(ctx)
 	return s, err
 }
 
@@ -103,34 +103,34 @@ func (s site) nodesFor(vm string) []string {
 // owns reports whether this cluster wrote a backup. known holds the guest's status rows from the
 // Catalog. created is when the guest was created in this cluster, or zero if it does not exist
 // here.
-func (s site) owns(t there, known []records.BackupGuest, created time.Time) bool {
+func (s site) owns(t storedBackup, known []records.BackupStatus, created time.Time) bool {
 	if id := t.provenance.Origin.ID; id != "" {
 		return id == s.ID || s.marks[records.BackupOriginKey(id)]
 	}
-	if slices.ContainsFunc(known, func(r records.BackupGuest) bool { return r.LastID == t.ID }) {
+	if slices.ContainsFunc(known, func(r records.BackupStatus) bool { return r.LastID == t.ID }) {
 		return true
 	}
 	if !slices.Contains(s.nodesFor(t.VM), t.Node) {
 		return false
 	}
 	if created.IsZero() {
-		return slices.ContainsFunc(known, func(r records.BackupGuest) bool { return r.LastID != "" })
+		return slices.ContainsFunc(known, func(r records.BackupStatus) bool { return r.LastID != "" })
 	}
 	return !t.Time.Before(created) || s.marks[records.BackupRestoredKey(t.VM, false)]
 }
 
 // assignOrigins sets the origin of each backup in list. Backups that a site wrote under an earlier
 // identity get the site's current identity.
-func (b *Backups) attribute(ctx context.Context, list []there) error {
+func (b *Backups) assignOrigins(ctx context.Context, list []storedBackup) error {
 	s, err := b.site(ctx)
 	if err != nil {
 		return err
 	}
-	rows, err := b.Book.guests("")
+	rows, err := b.Catalog.guestStatuses("")
 	if err != nil {
 		return err
 	}
-	known := map[string][]records.BackupGuest{}
+	known := map[string][]records.BackupStatus{}
 	for _, r := range rows {
 		known[r.VM] = append(known[r.VM], r)
 	}
@@ -140,7 +140,7 @@ func (b *Backups) attribute(ctx context.Context, list []there) error {
 		t.provenance = provenanceOf(t.Snapshot)
 		var created time.Time
 		if g := b.Commands.Guests.Get(t.VM); g != nil {
-			created = g.Now().Record.Created
+			created = g.State().Record.Created
 		}
 		if t.foreign = !s.owns(*t, known[t.VM], created); !t.foreign {
 			continue
@@ -163,14 +163,14 @@ func (b *Backups) attribute(ctx context.Context, list []there) error {
 }
 
 // newProvenance returns the provenance to store with a new backup of a guest in a target.
-func (b *Backups) newProvenance(ctx context.Context, vm, place string) (provenance, error) {
+func (b *Backups) newProvenance(ctx context.Context, vm, target string) (provenance, error) {
 	s, err := b.site(ctx)
 	if err != nil {
 		return provenance{}, err
 	}
 	p := provenance{Origin: s.origin, Nodes: s.nodesFor(vm)}
 	if key := records.BackupOriginKey(s.ID); !s.clustered && !s.marks[key] { // lets a cluster that this node joins later claim these backups
-		if err := b.Book.mark(key); err != nil {
+		if err := b.Catalog.mark(key); err != nil {
 			return p, err
 		}
 	}
@@ -179,9 +179,9 @@ func (b *Backups) newProvenance(ctx context.Context, vm, place string) (provenan
 			p.Formerly = append(p.Formerly, id)
 		}
 	}
-	plans, err := b.schedules(vm)
+	plans, err := b.scheduledPlans(vm)
 	for _, plan := range plans {
-		if plan.Place == place {
+		if plan.Place == target {
 			p.Plan = &api.BackupPlan{Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce}
 		} else {
 			p.OtherPlaces = append(p.OtherPlaces, plan.Place)
@@ -191,7 +191,7 @@ func (b *Backups) newProvenance(ctx context.Context, vm, place string) (provenan
 }
 
 // originsOf returns the distinct origins of the backups in list.
-func originsOf(list []there) (origins []origin) {
+func originsOf(list []storedBackup) (origins []origin) {
 	for _, t := range list {
 		if !slices.Contains(origins, t.origin) {
 			origins = append(origins, t.origin)
@@ -210,26 +210,26 @@ func originsText(origins []origin) string {
 
 // filterByOrigin returns the backups of the origin that selector names. It fails unless exactly one
 // origin matches.
-func fromOrigin(list []there, word string) ([]there, error) {
-	named := slices.DeleteFunc(slices.Clone(list), func(t there) bool { return !t.origin.matches(word) })
+func filterByOrigin(list []storedBackup, selector string) ([]storedBackup, error) {
+	named := slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return !t.origin.matches(selector) })
 	switch origins := originsOf(named); {
 	case len(origins) > 1:
-		return nil, api.Errorf(api.Conflict, "several origins are named %q: %s", word, originsText(origins)).WithHint("Give the ID in parentheses to --origin.")
+		return nil, api.Errorf(api.Conflict, "several origins are named %q: %s", selector, originsText(origins)).WithHint("Give the ID in parentheses to --origin.")
 	case len(origins) == 0:
-		return nil, api.Errorf(api.NotFound, "there are no such backups with origin %q", word).WithHint("`vmctl backup ls` shows the origin of each backup.")
+		return nil, api.Errorf(api.NotFound, "there are no such backups with origin %q", selector).WithHint("`vmctl backup ls` shows the origin of each backup.")
 	}
 	return named, nil
 }
 
 // ownBackups returns the backups in list that this cluster wrote.
-func own(list []there) []there {
-	return slices.DeleteFunc(slices.Clone(list), func(t there) bool { return t.foreign })
+func ownBackups(list []storedBackup) []storedBackup {
+	return slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return t.foreign })
 }
 
 // preferredBackups returns the candidates for a restore when the user names neither a backup nor an
 // origin: this cluster's backups, or else those of the only origin.
-func (b *Backups) preferred(list []there, name string) ([]there, error) {
-	if mine := own(list); len(mine) > 0 {
+func (b *Backups) preferredBackups(list []storedBackup, name string) ([]storedBackup, error) {
+	if mine := ownBackups(list); len(mine) > 0 {
 		return mine, nil
 	}
 	const hint = "Choose with --origin or --id. `vmctl backup ls` shows the origin of each backup."
@@ -237,10 +237,10 @@ func (b *Backups) preferred(list []there, name string) ([]there, error) {
 	if len(origins) > 1 {
 		return nil, api.Errorf(api.Conflict, "there are backups of %s from several origins, and none from this cluster: %s", name, originsText(origins)).WithHint(hint)
 	}
-	rows, err := b.Book.guests(list[0].VM)
-	rows = slices.DeleteFunc(rows, func(r records.BackupGuest) bool { return r.LastID == "" })
-	found := func(r records.BackupGuest) bool { // for example after the node left its cluster
-		return slices.ContainsFunc(list, func(t there) bool { return t.ID == r.LastID })
+	rows, err := b.Catalog.guestStatuses(list[0].VM)
+	rows = slices.DeleteFunc(rows, func(r records.BackupStatus) bool { return r.LastID == "" })
+	found := func(r records.BackupStatus) bool { // for example after the node left its cluster
+		return slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
 	}
 	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {
 		return nil, api.Errorf(api.Conflict, "this cluster's backups of %s in place %s were not found, only those from origin %s", name, rows[0].Place, origins[0]).WithHint(hint)

@@ -14,8 +14,8 @@ import (
 )
 
 // otherSite returns a standalone node that uses dir as its target "nas".
-func otherSite(t *testing.T, name, dir string) *bench {
-	b := newBench(t)
+func otherSite(t *testing.T, name, dir string) *fixture {
+	b := newFixture(t)
 	b.Commands.Node = name
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
@@ -23,8 +23,8 @@ func otherSite(t *testing.T, name, dir string) *bench {
 }
 
 // ids returns the IDs of the backups in all targets, oldest first.
-func (b *bench) ids() string {
-	list, _, err := b.all(b.t.Context(), "")
+func (b *fixture) ids() string {
+	list, _, err := b.listTargets(b.t.Context(), "")
 	b.must(err)
 	var ids []string
 	for _, t := range list {
@@ -34,46 +34,46 @@ func (b *bench) ids() string {
 }
 
 func TestSitesShareRepository(t *testing.T) {
-	prod := newBench(t)
-	dir := prod.directory("nas")
+	prod := newFixture(t)
+	dir := prod.addDirectoryTarget("nas")
 	drill, third := otherSite(t, "drill", dir), otherSite(t, "third", dir)
 	for i, step := range []struct {
-		site *bench
+		site *fixture
 		name string
 	}{{prod, "p1"}, {prod, "p2"}, {drill, "d1"}, {drill, "d2"}} {
-		step.site.backup("nas", step.site.snapshot("db", step.name, noise(uint64(i), 4096)))
+		step.site.backup("nas", step.site.snapshot("db", step.name, randomBytes(uint64(i), 4096)))
 	}
-	found, warnings, err := prod.chooseAndWarn(t.Context(), "db", api.BackupRestoreOptions{})
+	found, warnings, err := prod.selectWithWarnings(t.Context(), "db", api.BackupRestoreOptions{})
 	if err != nil || found.ID != "DBP2" || len(warnings) != 1 || !strings.Contains(warnings[0], "drill") {
 		t.Errorf("production chooses %s, %q: %v", found.ID, warnings, err)
 	}
-	if _, err := third.choose(t.Context(), "db", api.BackupRestoreOptions{}); code(err) != api.Conflict {
+	if _, err := third.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
 		t.Errorf("a third site is not told to choose: %v", err)
 	}
-	if found, err := third.choose(t.Context(), "db", api.BackupRestoreOptions{Origin: "a"}); err != nil || found.ID != "DBP2" || !found.view().Foreign {
+	if found, err := third.selectBackup(t.Context(), "db", api.BackupRestoreOptions{Origin: "a"}); err != nil || found.ID != "DBP2" || !found.view().Foreign {
 		t.Errorf("with an origin it chooses %+v: %v", found.view(), err)
 	}
 
-	drill.guest("db")
+	drill.addGuest("db")
 	_, err = drill.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "daily", Keep: schedule.Policy{Last: 1}})
 	drill.must(err)
-	if drill.must(drill.thin(t.Context(), drill.place("nas"), "db-uuid")); drill.ids() != "DBP1 DBP2 DBD2" {
+	if drill.must(drill.pruneAfterBackup(t.Context(), drill.target("nas"), "db-uuid")); drill.ids() != "DBP1 DBP2 DBD2" {
 		t.Errorf("the drill's schedule has left %s", drill.ids())
 	}
-	if _, err := prod.RemoveBackup(t.Context(), "db", "DBD2", api.BackupRemoveOptions{}); code(err) != api.Unsafe {
+	if _, err := prod.RemoveBackup(t.Context(), "db", "DBD2", api.BackupRemoveOptions{}); errorCode(err) != api.Unsafe {
 		t.Errorf("the last backup of another origin is removed without force: %v", err)
 	}
 	for _, step := range [][2]string{{"", "DBP1 DBP2 DBD2"}, {"drill", "DBP1 DBP2 DBD2"}, {"all", "DBP2 DBD2"}} {
-		_, err := third.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, Origin: step[0]}, unheard)
+		_, err := third.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, Origin: step[0]}, ignoreWork)
 		if third.must(err); third.ids() != step[1] {
 			t.Errorf("a prune of origin %q has left %s", step[0], third.ids())
 		}
 	}
 
-	found, err = prod.choose(t.Context(), "db", api.BackupRestoreOptions{})
+	found, err = prod.selectBackup(t.Context(), "db", api.BackupRestoreOptions{})
 	prod.must(err)
 	prod.must(os.Remove(filepath.Join(dir, "snapshots", found.Key)))
-	if found, err := prod.choose(t.Context(), "db", api.BackupRestoreOptions{}); code(err) != api.Conflict {
+	if found, err := prod.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
 		t.Errorf("without a backup of its own production chooses %s: %v", found.ID, err)
 	}
 }
@@ -81,26 +81,26 @@ func TestSitesShareRepository(t *testing.T) {
 // TestBackupsWithoutOrigin checks that such backups count as this cluster's only if its records
 // agree. A matching node name is not enough.
 func TestBackupsWithoutOrigin(t *testing.T) {
-	made := time.Unix(1000, 0)
-	wrote := []records.BackupGuest{{LastID: "OTHER"}}
+	takenAt := time.Unix(1000, 0)
+	wrote := []records.BackupStatus{{LastID: "OTHER"}}
 	for _, c := range []struct {
 		what, node, mark string
-		known            []records.BackupGuest
+		known            []records.BackupStatus
 		created          time.Time
 		want             bool
 	}{
-		{"of the peer", "b", "", wrote, made.Add(-time.Hour), true},
-		{"of another node", "c", "", wrote, made.Add(-time.Hour), false},
-		{"the newest on record, of a replaced node", "c", "", []records.BackupGuest{{LastID: "ID"}}, time.Time{}, true},
+		{"of the peer", "b", "", wrote, takenAt.Add(-time.Hour), true},
+		{"of another node", "c", "", wrote, takenAt.Add(-time.Hour), false},
+		{"the newest on record, of a replaced node", "c", "", []records.BackupStatus{{LastID: "ID"}}, time.Time{}, true},
 		{"of a removed guest", "a", "", wrote, time.Time{}, true},
 		{"of a guest that was never here", "a", "", nil, time.Time{}, false},
-		{"older than the guest here", "a", "", wrote, made.Add(time.Hour), false},
-		{"of a guest restored from its own backup", "a", records.BackupRestoredKey("vm", false), wrote, made.Add(time.Hour), true},
-		{"of a guest from a site with the same node names", "a", records.BackupRestoredKey("vm", true), wrote, made.Add(-time.Hour), false},
+		{"older than the guest here", "a", "", wrote, takenAt.Add(time.Hour), false},
+		{"of a guest restored from its own backup", "a", records.BackupRestoredKey("vm", false), wrote, takenAt.Add(time.Hour), true},
+		{"of a guest from a site with the same node names", "a", records.BackupRestoredKey("vm", true), wrote, takenAt.Add(-time.Hour), false},
 	} {
 		s := site{nodes: []string{"a", "b"}, marks: map[string]bool{c.mark: true}}
-		one := there{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: "ID", VM: "vm", Node: c.node, Time: made}}}
-		if got := s.owns(one, c.known, c.created); got != c.want {
+		stored := storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: "ID", VM: "vm", Node: c.node, Time: takenAt}}}
+		if got := s.owns(stored, c.known, c.created); got != c.want {
 			t.Errorf("a backup %s is the cluster's own: %v", c.what, got)
 		}
 	}
@@ -109,32 +109,32 @@ func TestBackupsWithoutOrigin(t *testing.T) {
 // TestMissingRecordStopsRetention checks that a missing record blocks retention and restoring the
 // newest backup until the loss is accepted.
 func TestMissingRecordStopsRetention(t *testing.T) {
-	b := newBench(t)
-	dir := b.directory("nas")
-	b.guest("db")
+	b := newFixture(t)
+	dir := b.addDirectoryTarget("nas")
+	b.addGuest("db")
 	_, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "daily", Keep: schedule.Policy{Last: 1}})
 	b.must(err)
-	var newest there
+	var newest storedBackup
 	for i, name := range []string{"1", "2", "3"} {
 		identify := func(r *snapshot.Record) { r.VM, r.Spec.Name, r.ID = "db-uuid", "db", "DB"+name }
-		newest = b.backup("nas", b.snapshot("db-uuid", name, noise(uint64(i), 4096), identify))
+		newest = b.backup("nas", b.snapshot("db-uuid", name, randomBytes(uint64(i), 4096), identify))
 	}
 	b.must(os.Remove(filepath.Join(dir, "snapshots", newest.Key)))
-	if b.must(b.thin(t.Context(), b.place("nas"), "db-uuid")); b.ids() != "DB1 DB2" {
+	if b.must(b.pruneAfterBackup(t.Context(), b.target("nas"), "db-uuid")); b.ids() != "DB1 DB2" {
 		t.Errorf("the schedule has left %s", b.ids())
 	}
 	other := otherSite(t, "new", dir)
-	if _, err := other.choose(t.Context(), "db", api.BackupRestoreOptions{}); code(err) != api.Conflict {
+	if _, err := other.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.Conflict {
 		t.Errorf("another host takes an older backup for the newest: %v", err)
 	}
 	if list, err := other.Backups.Backups(t.Context(), ""); err != nil || len(list.Warnings) != 1 {
 		t.Errorf("its list warns %q: %v", list.Warnings, err)
 	}
-	work, err := other.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{AcceptLoss: true}, unheard)
+	work, err := other.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{AcceptLoss: true}, ignoreWork)
 	if b.must(err); len(work.Check.Broken) > 0 || len(work.Check.Accepted) != 1 || !strings.Contains(work.Check.Accepted[0], "DB3") {
 		t.Errorf("the loss is accepted: %+v", work.Check)
 	}
-	if b.must(b.thin(t.Context(), b.place("nas"), "db-uuid")); b.ids() != "DB2" {
+	if b.must(b.pruneAfterBackup(t.Context(), b.target("nas"), "db-uuid")); b.ids() != "DB2" {
 		t.Errorf("then the schedule has left %s", b.ids())
 	}
 }
@@ -142,12 +142,12 @@ func TestMissingRecordStopsRetention(t *testing.T) {
 // TestDamageOfAnotherDisk checks that checking one rotating disk preserves the damage recorded for
 // another.
 func TestDamageOfAnotherDisk(t *testing.T) {
-	b := newBench(t)
-	b.directory("usb")
-	b.must(b.Book.damaged("usb", []string{"ELSEWHERE"}))
-	_, err := b.CheckPlace(t.Context(), "usb", api.BackupCheckOptions{}, unheard)
+	b := newFixture(t)
+	b.addDirectoryTarget("usb")
+	b.must(b.Catalog.setDamaged("usb", []string{"ELSEWHERE"}))
+	_, err := b.CheckPlace(t.Context(), "usb", api.BackupCheckOptions{}, ignoreWork)
 	b.must(err)
-	if known, err := judged(b.Backups, "usb"); err != nil || len(known) != 1 {
+	if known, err := testResults(b.Backups, "usb"); err != nil || len(known) != 1 {
 		t.Errorf("%d backups are known as damaged: %v", len(known), err)
 	}
 }
@@ -155,19 +155,19 @@ func TestDamageOfAnotherDisk(t *testing.T) {
 // TestOwnRemovalsExplainNoLoss checks that only events from releases without a repository catalog
 // can explain a missing record.
 func TestOwnRemovalsExplainNoLoss(t *testing.T) {
-	var one there
-	one.Spec.Name, one.place.Name, one.ID, one.Time = "db", "nas", "ID", time.Unix(1000, 0)
-	released := "the backup of db of " + one.Time.Local().Format(time.DateTime) + " is removed from place nas"
-	missing := listed{id: "ID", name: "db"}
-	missing.Time = one.Time
-	for message, want := range map[string]bool{released: true, released + " by its user": true, released + "2": false, removedText(one, ""): false, removedText(one, " by its user"): false} {
+	var stored storedBackup
+	stored.Spec.Name, stored.target.Name, stored.ID, stored.Time = "db", "nas", "ID", time.Unix(1000, 0)
+	released := "the backup of db of " + stored.Time.Local().Format(time.DateTime) + " is removed from place nas"
+	missing := catalogEntry{id: "ID", name: "db"}
+	missing.Time = stored.Time
+	for message, want := range map[string]bool{released: true, released + " by its user": true, released + "2": false, removedText(stored, ""): false, removedText(stored, " by its user"): false} {
 		found := removals{backups: map[string]bool{}}
-		if found.add(api.Event{Kind: "backup-removed", Message: message}, "nas"); found.include(missing) != want {
+		if found.add(api.Event{Kind: "backup-removed", Message: message}, "nas"); found.contains(missing) != want {
 			t.Errorf("%q explains a missing record: %v", message, !want)
 		}
 	}
 	found := removals{audited: time.Unix(3000, 0), backups: map[string]bool{}}
-	if found.add(api.Event{Kind: "backup-removed", Message: released, Time: api.Time{Time: time.Unix(2000, 0)}}, "nas"); found.include(missing) {
+	if found.add(api.Event{Kind: "backup-removed", Message: released, Time: api.Time{Time: time.Unix(2000, 0)}}, "nas"); found.contains(missing) {
 		t.Error("a removal from before the last audit explains the loss of another backup of the same second")
 	}
 }

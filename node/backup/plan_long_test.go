@@ -22,82 +22,82 @@ import (
 // TestCheckAndPrune checks that a damaged pack is repaired from local snapshots, and that prune
 // applies the retention policy.
 func TestCheckAndPrune(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	dir := t.TempDir()
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir})
 	b.must(err)
-	disks := [][]byte{noise(1, 5<<20), noise(2, 5<<20), noise(3, 5<<20)}
-	var made []snapshot.Snapshot
+	disks := [][]byte{randomBytes(1, 5<<20), randomBytes(2, 5<<20), randomBytes(3, 5<<20)}
+	var snapshots []snapshot.Snapshot
 	for i, disk := range disks {
-		one := b.snapshot("web", fmt.Sprintf("s%d", i), disk)
-		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
+		snap := b.snapshot("web", fmt.Sprintf("s%d", i), disk)
+		_, err := b.copyAndRecord(t.Context(), b.target("nas"), snap, ignoreProgress)
 		b.must(err)
-		made = append(made, one)
+		snapshots = append(snapshots, snap)
 	}
 	packs, err := filepath.Glob(filepath.Join(dir, "packs", "*", "*"))
 	b.must(err)
-	slices.SortFunc(packs, func(x, y string) int { return int(size(y) - size(x)) })
+	slices.SortFunc(packs, func(x, y string) int { return int(fileSize(y) - fileSize(x)) })
 	data, err := os.ReadFile(packs[0])
 	b.must(err)
 	data[len(data)/2] ^= 1
 	b.must(os.WriteFile(packs[0], data, 0o600))
-	tell := func(api.BackupWork) {}
-	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, tell)
+	progress := func(api.BackupWork) {}
+	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, progress)
 	b.must(err)
 	if c := work.Check; c.Backups != 3 || c.Damaged == 0 || c.Healed != c.Damaged || len(c.Broken) > 0 {
 		t.Errorf("a damaged pack, and this host has all: %+v", c)
 	}
-	for i, one := range made {
-		b.has("nas", one, disks[i])
+	for i, snap := range snapshots {
+		b.expectBackup("nas", snap, disks[i])
 	}
-	before := used(t, dir)
-	dry, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true}, tell)
+	before := usedBytes(t, dir)
+	dry, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true}, progress)
 	b.must(err)
-	if len(dry.Pruned.Removed) != 2 || used(t, dir) != before {
+	if len(dry.Pruned.Removed) != 2 || usedBytes(t, dir) != before {
 		t.Errorf("only asked: %+v", dry.Pruned)
 	}
-	if work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, tell); err != nil || len(work.Pruned.Removed) > 0 {
+	if work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{}, progress); err != nil || len(work.Pruned.Removed) > 0 {
 		t.Errorf("without a policy: %+v, %v", work.Pruned, err)
 	}
-	work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{VM: "web", Keep: schedule.Policy{Last: 1}}, tell)
+	work, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{VM: "web", Keep: schedule.Policy{Last: 1}}, progress)
 	b.must(err)
-	if after := used(t, dir); len(work.Pruned.Removed) != 2 || work.Pruned.Kept != 1 || after > before-9<<20 {
+	if after := usedBytes(t, dir); len(work.Pruned.Removed) != 2 || work.Pruned.Kept != 1 || after > before-9<<20 {
 		t.Errorf("%d bytes are used, %d were: %+v", after, before, work.Pruned)
 	}
-	b.has("nas", made[2], disks[2])
+	b.expectBackup("nas", snapshots[2], disks[2])
 }
 
 // TestDamagedIsNotGood checks that the older backup is retained if a check found the newest
 // damaged.
 func TestDamagedIsNotGood(t *testing.T) {
-	b, dir := newBench(t), t.TempDir()
+	b, dir := newFixture(t), t.TempDir()
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir})
 	b.must(err)
-	whole, damaged := b.snapshot("web", "s1", noise(1, 1<<20)), b.snapshot("web", "s2", noise(2, 3<<20))
-	for _, one := range []snapshot.Snapshot{whole, damaged} {
-		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
+	intact, damaged := b.snapshot("web", "s1", randomBytes(1, 1<<20)), b.snapshot("web", "s2", randomBytes(2, 3<<20))
+	for _, snap := range []snapshot.Snapshot{intact, damaged} {
+		_, err := b.copyAndRecord(t.Context(), b.target("nas"), snap, ignoreProgress)
 		b.must(err)
 	}
 	b.must(os.RemoveAll(filepath.Join(b.dir, "snapshots"))) // otherwise the check would repair the pack
 	packs, err := filepath.Glob(filepath.Join(dir, "packs", "*", "*"))
 	b.must(err)
-	slices.SortFunc(packs, func(x, y string) int { return int(size(y) - size(x)) })
+	slices.SortFunc(packs, func(x, y string) int { return int(fileSize(y) - fileSize(x)) })
 	data, err := os.ReadFile(packs[0])
 	b.must(err)
 	data[len(data)/2] ^= 1
 	b.must(os.WriteFile(packs[0], data, 0o600))
-	tell := func(api.BackupWork) {}
-	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, tell)
+	progress := func(api.BackupWork) {}
+	work, err := b.CheckPlace(t.Context(), "nas", api.BackupCheckOptions{ReadData: true}, progress)
 	b.must(err)
 	if len(work.Check.Broken) != 1 {
 		t.Errorf("the check: %+v", work.Check)
 	}
-	_, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, tell)
+	_, err = b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, progress)
 	b.must(err)
-	b.has("nas", whole, noise(1, 1<<20))
+	b.expectBackup("nas", intact, randomBytes(1, 1<<20))
 }
 
-func size(path string) int64 {
+func fileSize(path string) int64 {
 	info, err := os.Stat(path)
 	if err != nil {
 		return 0
@@ -106,8 +106,8 @@ func size(path string) int64 {
 }
 
 // TestFullTargetIsPruned checks that retention is applied early when a new backup does not fit.
-func TestFullPlaceMakesRoom(t *testing.T) {
-	b := newBench(t)
+func TestFullTargetIsPruned(t *testing.T) {
+	b := newFixture(t)
 	dir := t.TempDir()
 	if err := unix.Mount("backup-test", dir, "tmpfs", 0, "size=40m"); err != nil {
 		t.Fatal("cannot mount a tmpfs: ", err)
@@ -115,27 +115,27 @@ func TestFullPlaceMakesRoom(t *testing.T) {
 	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "small", URL: "dir:" + dir})
 	b.must(err)
-	first, second, third := b.snapshot("web", "s1", noise(1, 12<<20)), b.snapshot("web", "s2", noise(2, 12<<20)), b.snapshot("web", "backup-3", noise(3, 20<<20))
-	for _, one := range []snapshot.Snapshot{first, second} {
-		_, err := b.bring(t.Context(), b.place("small"), one, quiet)
+	first, second, third := b.snapshot("web", "s1", randomBytes(1, 12<<20)), b.snapshot("web", "s2", randomBytes(2, 12<<20)), b.snapshot("web", "backup-3", randomBytes(3, 20<<20))
+	for _, snap := range []snapshot.Snapshot{first, second} {
+		_, err := b.copyAndRecord(t.Context(), b.target("small"), snap, ignoreProgress)
 		b.must(err)
 	}
-	b.must(b.owe(t.Context(), third.VM, "small", third))
-	r, err := b.Book.guest(third.VM, "small")
+	b.must(b.queueCopy(t.Context(), third.VM, "small", third))
+	r, err := b.Catalog.guestStatus(third.VM, "small")
 	b.must(err)
-	if err := b.deliver(t.Context(), b.place("small"), r); err == nil {
+	if err := b.copyPending(t.Context(), b.target("small"), r); err == nil {
 		t.Error("20 MiB more have room in 40 with 24 used, and nothing may go")
 	}
-	now, err := b.Book.guest(third.VM, "small")
+	now, err := b.Catalog.guestStatus(third.VM, "small")
 	b.must(err)
 	if !now.Full || now.Waiting != third.ID {
 		t.Errorf("on record: %+v", now)
 	}
 	b.Commands.Guests.Add(b.Commands.Guests.New(vm.Spec{Name: "web", UUID: third.VM}))
-	b.must(b.Book.change(records.BackupPlanKey("small", ""), func(r *records.Backup) error {
+	b.must(b.Catalog.update(records.BackupPlanKey("small", ""), func(r *records.Backup) error {
 		r.Plan = &records.BackupPlan{Place: "small", Keep: schedule.Policy{Last: 1}}
 		return nil
 	}))
-	b.must(b.deliver(context.WithoutCancel(t.Context()), b.place("small"), r))
-	b.has("small", third, noise(3, 20<<20))
+	b.must(b.copyPending(context.WithoutCancel(t.Context()), b.target("small"), r))
+	b.expectBackup("small", third, randomBytes(3, 20<<20))
 }

@@ -18,12 +18,12 @@ import (
 )
 
 // testTime returns a time in December 2026, where day 1 is a Monday.
-func at(day, hour int) time.Time { return time.Date(2026, 12, 6+day, hour, 0, 0, 0, time.UTC) }
+func testTime(day, hour int) time.Time { return time.Date(2026, 12, 6+day, hour, 0, 0, 0, time.UTC) }
 
 // TestDueAndLate checks that missed runs result in one backup, on whichever node owns the guest,
 // and that two consecutive misses count as late.
 func TestDueAndLate(t *testing.T) {
-	daily := &records.BackupPlan{Schedule: "daily", Since: at(1, 12)}
+	daily := &records.BackupPlan{Schedule: "daily", Since: testTime(1, 12)}
 	for _, test := range []struct {
 		name        string
 		plan        *records.BackupPlan
@@ -31,36 +31,36 @@ func TestDueAndLate(t *testing.T) {
 		now         time.Time
 		due, late   bool
 	}{
-		{"no plan", nil, time.Time{}, time.Time{}, at(5, 0), false, false},
-		{"by hand", &records.BackupPlan{Since: at(1, 12)}, time.Time{}, time.Time{}, at(30, 0), false, false},
-		{"of a newer vmctl", &records.BackupPlan{Schedule: "at dawn", Since: at(1, 12)}, time.Time{}, time.Time{}, at(30, 0), false, false},
-		{"not yet", daily, time.Time{}, time.Time{}, at(1, 23), false, false},
-		{"first", daily, time.Time{}, time.Time{}, at(2, 0), true, false},
-		{"first missed", daily, time.Time{}, time.Time{}, at(2, 23), true, false},
-		{"both missed", daily, time.Time{}, time.Time{}, at(3, 3), true, true},
-		{"begun after a week", daily, at(8, 1), at(1, 13), at(8, 2), false, true},
-		{"made after a week", daily, at(8, 1), at(8, 1), at(8, 2), false, false},
-		{"the clock was ahead", daily, at(20, 0), at(20, 0), at(3, 1), true, false},
-		{"the clock was ahead when it was planned", &records.BackupPlan{Schedule: "daily", Since: at(20, 0)}, time.Time{}, time.Time{}, at(3, 1), true, false},
-		{"and it was done since", &records.BackupPlan{Schedule: "daily", Since: at(20, 0)}, at(3, 1), at(3, 1), at(3, 2), false, false},
-		{"the other node's clock is ahead", daily, at(3, 1), at(3, 1), at(3, 1).Add(-time.Minute), false, false},
-		{"the place is away", daily, at(5, 0), at(3, 0), at(5, 1), false, false},
-		{"the place is away for long", daily, at(5, 0), at(3, 0), at(5, 3), false, true},
+		{"no plan", nil, time.Time{}, time.Time{}, testTime(5, 0), false, false},
+		{"by hand", &records.BackupPlan{Since: testTime(1, 12)}, time.Time{}, time.Time{}, testTime(30, 0), false, false},
+		{"of a newer vmctl", &records.BackupPlan{Schedule: "at dawn", Since: testTime(1, 12)}, time.Time{}, time.Time{}, testTime(30, 0), false, false},
+		{"not yet", daily, time.Time{}, time.Time{}, testTime(1, 23), false, false},
+		{"first", daily, time.Time{}, time.Time{}, testTime(2, 0), true, false},
+		{"first missed", daily, time.Time{}, time.Time{}, testTime(2, 23), true, false},
+		{"both missed", daily, time.Time{}, time.Time{}, testTime(3, 3), true, true},
+		{"begun after a week", daily, testTime(8, 1), testTime(1, 13), testTime(8, 2), false, true},
+		{"made after a week", daily, testTime(8, 1), testTime(8, 1), testTime(8, 2), false, false},
+		{"the clock was ahead", daily, testTime(20, 0), testTime(20, 0), testTime(3, 1), true, false},
+		{"the clock was ahead when it was planned", &records.BackupPlan{Schedule: "daily", Since: testTime(20, 0)}, time.Time{}, time.Time{}, testTime(3, 1), true, false},
+		{"and it was done since", &records.BackupPlan{Schedule: "daily", Since: testTime(20, 0)}, testTime(3, 1), testTime(3, 1), testTime(3, 2), false, false},
+		{"the other node's clock is ahead", daily, testTime(3, 1), testTime(3, 1), testTime(3, 1).Add(-time.Minute), false, false},
+		{"the place is away", daily, testTime(5, 0), testTime(3, 0), testTime(5, 1), false, false},
+		{"the place is away for long", daily, testTime(5, 0), testTime(3, 0), testTime(5, 3), false, true},
 	} {
-		r := records.BackupGuest{Begun: test.begun, Last: test.last}
-		if _, is := due(test.plan, r, test.now); is != test.due {
-			t.Errorf("%s: due %t", test.name, is)
+		r := records.BackupStatus{Begun: test.begun, Last: test.last}
+		if _, got := isDue(test.plan, r, test.now); got != test.due {
+			t.Errorf("%s: due %t", test.name, got)
 		}
-		if is := late(test.plan, r, test.now); is != test.late {
-			t.Errorf("%s: late %t", test.name, is)
+		if got := isLate(test.plan, r, test.now); got != test.late {
+			t.Errorf("%s: late %t", test.name, got)
 		}
 	}
 }
 
 // TestQuiesceFallback checks that a guest is backed up even if freezing fails, and that other
 // failures are still returned.
-func TestNotQuiesced(t *testing.T) {
-	b := newBench(t)
+func TestQuiesceFallback(t *testing.T) {
+	b := newFixture(t)
 	for _, test := range []struct {
 		name           string
 		wanted, freeze bool // freeze: freezing succeeds
@@ -73,53 +73,53 @@ func TestNotQuiesced(t *testing.T) {
 		{"no room", true, false, false, "[true false]"},
 	} {
 		var tries []bool
-		one, err := b.calmly(test.name, test.wanted, func(quiesce bool) (one snapshot.Snapshot, err error) {
+		snap, err := b.takeWithQuiesceFallback(test.name, test.wanted, func(quiesce bool) (snap snapshot.Snapshot, err error) {
 			if tries = append(tries, quiesce); quiesce && !test.freeze || !test.works {
-				return one, fmt.Errorf("try %d", len(tries))
+				return snap, fmt.Errorf("try %d", len(tries))
 			}
-			one.Quiesced = quiesce
-			return one, nil
+			snap.Quiesced = quiesce
+			return snap, nil
 		})
-		if (err == nil) != test.works || one.Quiesced != (test.wanted && test.freeze) || fmt.Sprint(tries) != test.tries {
-			t.Errorf("%s: tried are %v: %+v, %v", test.name, tries, one, err)
+		if (err == nil) != test.works || snap.Quiesced != (test.wanted && test.freeze) || fmt.Sprint(tries) != test.tries {
+			t.Errorf("%s: tried are %v: %+v, %v", test.name, tries, snap, err)
 		}
 	}
 }
 
 // TestMatchPlan checks that a guest's own plan takes precedence over the plan for all guests.
-func TestPlanOf(t *testing.T) {
+func TestMatchPlan(t *testing.T) {
 	all, own := records.BackupPlan{Schedule: "daily"}, records.BackupPlan{VM: "web", Schedule: "hourly"}
 	for _, plans := range [][]records.BackupPlan{{all, own}, {own, all}} {
-		if a, b := planOf(plans, "web"), planOf(plans, "db"); a.Schedule != "hourly" || b.Schedule != "daily" {
+		if a, b := matchPlan(plans, "web"), matchPlan(plans, "db"); a.Schedule != "hourly" || b.Schedule != "daily" {
 			t.Errorf("web: %+v, db: %+v", a, b)
 		}
 	}
-	if p := planOf([]records.BackupPlan{own}, "db"); p != nil {
+	if p := matchPlan([]records.BackupPlan{own}, "db"); p != nil {
 		t.Errorf("of nobody: %+v", p)
 	}
 }
 
 // TestEffectivePlan checks that a new guest has missed no runs, and that test guests and the peer's
 // guests have no plan.
-func TestPlanFor(t *testing.T) {
-	b := newBench(t)
-	plans := []records.BackupPlan{{Schedule: "daily", Since: at(1, 0)}}
+func TestEffectivePlan(t *testing.T) {
+	b := newFixture(t)
+	plans := []records.BackupPlan{{Schedule: "daily", Since: testTime(1, 0)}}
 	add := func(name string, mine bool) *guest.Guest {
 		g := b.Commands.Guests.New(vm.Spec{Name: name, UUID: name})
 		if mine {
-			g.Place("a", 1)
+			g.SetOwner("a", 1)
 		}
 		return g
 	}
-	if plan := planFor(plans, add("web", true)); plan == nil || time.Since(plan.Since) > time.Hour {
+	if plan := effectivePlan(plans, add("web", true)); plan == nil || time.Since(plan.Since) > time.Hour {
 		t.Errorf("of a new guest: %+v", plan)
 	}
-	ofTest := b.Commands.Guests.New(vm.Spec{
-		Name: trialPrefix + "4kqx7zpa", UUID: "of-test", CPUs: 1, Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
+	testGuest := b.Commands.Guests.New(vm.Spec{
+		Name: testGuestPrefix + "4kqx7zpa", UUID: "of-test", CPUs: 1, Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
 	})
-	ofTest.Place("a", 1)
-	for _, g := range []*guest.Guest{add("db", false), ofTest} {
-		if plan := planFor(plans, g); plan != nil {
+	testGuest.SetOwner("a", 1)
+	for _, g := range []*guest.Guest{add("db", false), testGuest} {
+		if plan := effectivePlan(plans, g); plan != nil {
 			t.Errorf("%s: %+v", g.Name(), plan)
 		}
 	}
@@ -127,40 +127,40 @@ func TestPlanFor(t *testing.T) {
 
 // TestUserGuestWithTestPrefix checks that a user's guest named like a test guest is backed up and
 // not removed.
-func TestUsersGuestOfThatName(t *testing.T) {
-	b := newBench(t)
+func TestUserGuestWithTestPrefix(t *testing.T) {
+	b := newFixture(t)
 	g := b.Commands.Guests.New(vm.Spec{
-		Name: trialPrefix + "database", UUID: "users", CPUs: 1, NICs: []vm.NIC{{Type: vm.NICUser}},
+		Name: testGuestPrefix + "database", UUID: "users", CPUs: 1, NICs: []vm.NIC{{Type: vm.NICUser}},
 		Protection: vm.Protection{Level: vm.ProtectNone}, Restart: vm.Restart{Policy: vm.RestartNever},
 	})
-	g.Place("a", 1)
+	g.SetOwner("a", 1)
 	b.Commands.Guests.Add(g)
-	if planFor([]records.BackupPlan{{Schedule: "daily"}}, g) == nil {
+	if effectivePlan([]records.BackupPlan{{Schedule: "daily"}}, g) == nil {
 		t.Error("it is not backed up")
 	}
-	b.sweep(t.Context())
-	if b.Commands.Guests.Get(g.ID) == nil || g.Now().Gone {
+	b.removeStaleTestGuests(t.Context())
+	if b.Commands.Guests.Get(g.ID) == nil || g.State().Removed {
 		t.Error("it was removed")
 	}
 }
 
 // TestExpiredBackups checks that the newest good backup and the newest tested backup are retained
 // under any policy.
-func TestRejected(t *testing.T) {
-	var mine []there
+func TestExpiredBackups(t *testing.T) {
+	var backups []storedBackup
 	for day := 1; day <= 5; day++ {
 		id := fmt.Sprint("day", day)
-		mine = append(mine, there{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: id, Time: at(day, 0)}, Key: id}})
+		backups = append(backups, storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: id, Time: testTime(day, 0)}, Key: id}})
 	}
-	mine[0].Description = "before the upgrade"
-	tried := func(id, failed string) []records.BackupGuest {
-		return []records.BackupGuest{{Tried: &records.BackupTrial{ID: id, Failed: failed}}}
+	backups[0].Description = "before the upgrade"
+	tried := func(id, failed string) []records.BackupStatus {
+		return []records.BackupStatus{{Tried: &records.RestoreTest{ID: id, Failed: failed}}}
 	}
 	for _, test := range []struct {
-		name   string
-		policy schedule.Policy
-		known  []records.BackupGuest
-		gone   string
+		name    string
+		policy  schedule.Policy
+		known   []records.BackupStatus
+		expired string
 	}{
 		{"no policy", schedule.Policy{}, nil, ""},
 		{"last two", schedule.Policy{Last: 2}, nil, "day3 day2 day1"},
@@ -168,45 +168,45 @@ func TestRejected(t *testing.T) {
 		{"described", schedule.Policy{Last: 1}, nil, "day4 day3 day2"},
 		{"the newest does not start", schedule.Policy{Last: 1}, tried("day5", "silent"), "day3 day2 day1"},
 	} {
-		var gone []string
-		for _, t := range rejected(test.policy, test.name == "described", mine, test.known, at(6, 0)) {
-			gone = append(gone, t.ID)
+		var expired []string
+		for _, t := range expiredBackups(test.policy, test.name == "described", backups, test.known, testTime(6, 0)) {
+			expired = append(expired, t.ID)
 		}
-		if got := strings.Join(gone, " "); got != test.gone {
-			t.Errorf("%s: gone are %q, not %q", test.name, got, test.gone)
+		if got := strings.Join(expired, " "); got != test.expired {
+			t.Errorf("%s: gone are %q, not %q", test.name, got, test.expired)
 		}
 	}
 }
 
 // TestFutureDatedBackup checks that a backup dated years ahead neither displaces later backups nor
 // is selected instead of them.
-func TestClockWasAhead(t *testing.T) {
-	var mine []there
+func TestFutureDatedBackup(t *testing.T) {
+	var backups []storedBackup
 	var before []string
-	for _, one := range []struct {
+	for _, snap := range []struct {
 		id   string
 		time time.Time
-	}{{"first", at(1, 0)}, {"ahead", at(3650, 0)}, {"second", at(2, 0)}, {"third", at(3, 0)}} {
-		mine = append(mine, there{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: one.id, Time: one.time, Before: before}, Key: one.id}})
-		before = append([]string{one.id}, before...)
+	}{{"first", testTime(1, 0)}, {"ahead", testTime(3650, 0)}, {"second", testTime(2, 0)}, {"third", testTime(3, 0)}} {
+		backups = append(backups, storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: snap.id, Time: snap.time, Before: before}, Key: snap.id}})
+		before = append([]string{snap.id}, before...)
 	}
-	slices.SortFunc(mine, func(x, y there) int { return x.Time.Compare(y.Time) })
-	if newest := last(mine); newest.ID != "third" {
+	slices.SortFunc(backups, func(x, y storedBackup) int { return x.Time.Compare(y.Time) })
+	if newest := newestBackup(backups); newest.ID != "third" {
 		t.Errorf("the newest is %s", newest.ID)
 	}
-	var gone []string
-	for _, t := range rejected(schedule.Policy{Last: 1}, true, mine, nil, at(3, 1)) {
-		gone = append(gone, t.ID)
+	var expired []string
+	for _, t := range expiredBackups(schedule.Policy{Last: 1}, true, backups, nil, testTime(3, 1)) {
+		expired = append(expired, t.ID)
 	}
-	if got := strings.Join(gone, " "); got != "second first" {
+	if got := strings.Join(expired, " "); got != "second first" {
 		t.Errorf("gone are %q", got)
 	}
-	if gone := rejected(schedule.Policy{Last: 1}, true, mine, nil, at(-3650, 0)); len(gone) > 0 {
-		t.Errorf("while the clock is behind, gone are %+v", gone)
+	if expired := expiredBackups(schedule.Policy{Last: 1}, true, backups, nil, testTime(-3650, 0)); len(expired) > 0 {
+		t.Errorf("while the clock is behind, gone are %+v", expired)
 	}
 }
 
-func used(t *testing.T, dir string) (total int64) {
+func usedBytes(t *testing.T, dir string) (total int64) {
 	t.Helper()
 	err := filepath.Walk(dir, func(_ string, info os.FileInfo, err error) error {
 		if err == nil && info.Mode().IsRegular() {
@@ -221,14 +221,14 @@ func used(t *testing.T, dir string) (total int64) {
 }
 
 // TestDueForTest checks that a restore test is due weekly in each target that has a backup.
-func TestUntried(t *testing.T) {
-	rows := []records.BackupGuest{
-		{VM: "new", Place: "a", Last: at(1, 0)}, {VM: "new", Place: "b", Last: at(1, 0)}, {VM: "none", Place: "a"},
-		{VM: "tried", Place: "a", Last: at(9, 0)}, {VM: "tried", Place: "b", Last: at(1, 0), Tried: &records.BackupTrial{Time: at(2, 0)}},
+func TestDueForTest(t *testing.T) {
+	rows := []records.BackupStatus{
+		{VM: "new", Place: "a", Last: testTime(1, 0)}, {VM: "new", Place: "b", Last: testTime(1, 0)}, {VM: "none", Place: "a"},
+		{VM: "tried", Place: "a", Last: testTime(9, 0)}, {VM: "tried", Place: "b", Last: testTime(1, 0), Tried: &records.RestoreTest{Time: testTime(2, 0)}},
 	}
 	for day, want := range map[int]string{3: "new/a new/b tried/a", 8: "new/a new/b tried/a", 9: "new/a new/b tried/a tried/b"} {
 		var got []string
-		for _, r := range untried(rows, at(day, 0)) {
+		for _, r := range dueForTest(rows, testTime(day, 0)) {
 			got = append(got, r.VM+"/"+r.Place)
 		}
 		if strings.Join(got, " ") != want {
@@ -239,11 +239,11 @@ func TestUntried(t *testing.T) {
 
 // TestPastScheduleIsRejected checks that a schedule that can never be due is refused, since the
 // user would rely on backups that never run.
-func TestScheduleThatIsOver(t *testing.T) {
-	b := newBench(t)
+func TestPastScheduleIsRejected(t *testing.T) {
+	b := newFixture(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
-	if _, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "2026-01-02 22:00"}); code(err) != api.Usage || !strings.Contains(fmt.Sprint(err), "is over") {
+	if _, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "2026-01-02 22:00"}); errorCode(err) != api.Usage || !strings.Contains(fmt.Sprint(err), "is over") {
 		t.Errorf("%v", err)
 	}
 }

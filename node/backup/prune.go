@@ -16,123 +16,123 @@ import (
 )
 
 // PrunePlace implements api.BackupKeeper.
-func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPruneOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
-	place, err := b.Book.place(name)
+func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPruneOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	target, err := b.Catalog.target(name)
 	if err != nil {
 		return work, err
 	}
-	work.Place, work.Phase = place.Name, api.BackupPruning
-	tell(work)
-	done, err := b.prune(ctx, place, o)
+	work.Place, work.Phase = target.Name, api.BackupPruning
+	progress(work)
+	result, err := b.prune(ctx, target, o)
 	if err != nil {
-		return work, explain("prune place "+place.Name, err)
+		return work, targetError("prune place "+target.Name, err)
 	}
-	work.Pruned, work.Phase, work.Progress = &done, api.SnapshotDone, 1
+	work.Pruned, work.Phase, work.Progress = &result, api.SnapshotDone, 1
 	return work, nil
 }
 
 // prune applies retention to a target and frees the space of unreferenced data.
-func (b *Backups) prune(ctx context.Context, place records.BackupPlace, o api.BackupPruneOptions) (done api.BackupPruned, err error) {
-	if err := b.isComplete(ctx, place, true, !o.DryRun); err != nil {
-		return done, err
+func (b *Backups) prune(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
+	if err := b.requireComplete(ctx, target, true, !o.DryRun); err != nil {
+		return result, err
 	}
-	done, err = b.judge(ctx, place, o)
+	result, err = b.applyRetention(ctx, target, o)
 	if err != nil || o.DryRun {
-		return done, err
+		return result, err
 	}
-	r, err := b.opens().get(ctx, place)
+	r, err := b.repositories().get(ctx, target)
 	if err != nil {
-		return done, err
+		return result, err
 	}
 	freed, err := r.Prune(ctx)
-	done.FreedBytes, done.WaitingBytes = freed.Freed, freed.Waiting
-	return done, err
+	result.FreedBytes, result.WaitingBytes = freed.Freed, freed.Waiting
+	return result, err
 }
 
 // applyRetention deletes the backups that the retention policy rejects, among those of this cluster
 // or of the origin that o names. Without a policy in o, backups of guests that have no plan are
 // retained. The newest good backup of each guest and origin is always retained.
-func (b *Backups) judge(ctx context.Context, place records.BackupPlace, o api.BackupPruneOptions) (done api.BackupPruned, err error) {
-	list, _, err := readable(ctx, b, place)
+func (b *Backups) applyRetention(ctx context.Context, target records.BackupTarget, o api.BackupPruneOptions) (result api.BackupPruned, err error) {
+	list, _, err := listReadable(ctx, b, target)
 	if err != nil {
-		return done, err
+		return result, err
 	}
 	if o.VM != "" {
-		if list = b.of(list, o.VM); len(list) == 0 {
-			return done, api.Errorf(api.NotFound, "there are no backups of %s", o.VM)
+		if list = b.filterByGuest(list, o.VM); len(list) == 0 {
+			return result, api.Errorf(api.NotFound, "there are no backups of %s", o.VM)
 		}
 	}
 	total := len(list)
 	switch o.Origin {
 	case "":
-		list = own(list)
+		list = ownBackups(list)
 	case allOrigins:
 	default:
-		if list, err = fromOrigin(list, o.Origin); err != nil {
-			return done, err
+		if list, err = filterByOrigin(list, o.Origin); err != nil {
+			return result, err
 		}
 	}
-	done.OtherOrigins = total - len(list)
-	done.Kept = done.OtherOrigins
-	plans, err := b.Book.plans(place.Name)
+	result.OtherOrigins = total - len(list)
+	result.Kept = result.OtherOrigins
+	plans, err := b.Catalog.plans(target.Name)
 	if err != nil {
-		return done, err
+		return result, err
 	}
-	known, err := judged(b, place.Name)
+	results, err := testResults(b, target.Name)
 	if err != nil {
-		return done, err
+		return result, err
 	}
-	lent := b.lent()
-	series := map[[2]string][]there{}
+	inUse := b.backupsInUse()
+	series := map[[2]string][]storedBackup{}
 	for _, t := range list {
 		key := [2]string{t.VM, t.origin.ID}
 		series[key] = append(series[key], t)
 	}
-	done.Removed = []api.Backup{}
-	for _, mine := range series {
-		vm, policy, bySchedule := mine[0].VM, o.Keep, false
-		if plan := planOf(plans, vm); policy == (schedule.Policy{}) && plan != nil && isKnown(b, vm) {
+	result.Removed = []api.Backup{}
+	for _, backups := range series {
+		vm, policy, bySchedule := backups[0].VM, o.Keep, false
+		if plan := matchPlan(plans, vm); policy == (schedule.Policy{}) && plan != nil && guestExists(b, vm) {
 			policy, bySchedule = plan.Keep, true
 		}
-		gone := slices.DeleteFunc(rejected(policy, bySchedule, mine, known, time.Now()), func(t there) bool { return lent[t.ID] })
-		done.Kept += len(mine) - len(gone)
-		for _, t := range gone {
+		expired := slices.DeleteFunc(expiredBackups(policy, bySchedule, backups, results, time.Now()), func(t storedBackup) bool { return inUse[t.ID] })
+		result.Kept += len(backups) - len(expired)
+		for _, t := range expired {
 			if !o.DryRun {
-				if err := t.shelf.Remove(ctx, t.Key); err != nil && !errors.Is(err, repository.ErrNotFound) {
-					return done, err
+				if err := t.store.Remove(ctx, t.Key); err != nil && !errors.Is(err, repository.ErrNotFound) {
+					return result, err
 				}
 				b.Commands.Journal.Record(events.Info, "backup-removed", t.Spec.Name, removedText(t, ""))
 			}
-			done.Removed = append(done.Removed, t.view())
+			result.Removed = append(result.Removed, t.view())
 		}
 	}
-	slices.SortFunc(done.Removed, func(x, y api.Backup) int { return x.Time.Compare(y.Time.Time) })
-	return done, nil
+	slices.SortFunc(result.Removed, func(x, y api.Backup) int { return x.Time.Compare(y.Time.Time) })
+	return result, nil
 }
 
 // testResults returns the restore test results that apply to a target. A backup that a check found
 // damaged in this target is reported as a failed test; damage in other targets is omitted.
-func judged(b *Backups, place string) ([]records.BackupGuest, error) {
-	known, err := b.Book.guests("")
+func testResults(b *Backups, target string) ([]records.BackupStatus, error) {
+	results, err := b.Catalog.guestStatuses("")
 	if err != nil {
 		return nil, err
 	}
-	known = slices.DeleteFunc(known, func(r records.BackupGuest) bool {
-		return r.Place != place && r.Tried != nil && isDamaged(r.Tried)
+	results = slices.DeleteFunc(results, func(r records.BackupStatus) bool {
+		return r.Place != target && r.Tried != nil && isDamaged(r.Tried)
 	})
-	err = b.Book.list(records.BackupDamageKey(place), func(r records.Backup) {
+	err = b.Catalog.list(records.BackupDamageKey(target), func(r records.Backup) {
 		for _, id := range r.Damage.IDs {
-			if r.Damage.Place == place { // the prefix also matches longer names
-				known = append(known, records.BackupGuest{Tried: &records.BackupTrial{ID: id, Failed: "it is damaged"}})
+			if r.Damage.Place == target { // the prefix also matches longer names
+				results = append(results, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: "it is damaged"}})
 			}
 		}
 	})
-	return known, err
+	return results, err
 }
 
 // guestExists reports whether the guest exists in this cluster. Backups of other guests may belong
 // to another cluster, or be all that remains of a deleted guest.
-func isKnown(b *Backups, vm string) bool { return b.Commands.Guests.Get(vm) != nil }
+func guestExists(b *Backups, vm string) bool { return b.Commands.Guests.Get(vm) != nil }
 
 // expiredBackups returns the backups of one guest that policy does not retain.
 //   - The newest backup that passed a restore test is retained; one that failed does not count as
@@ -140,14 +140,14 @@ func isKnown(b *Backups, vm string) bool { return b.Commands.Guests.Get(vm) != n
 //   - A schedule never deletes a backup that has a description.
 //   - Backups dated in the future are neither deleted nor counted. Otherwise they would displace
 //     the newest backup, or all backups if this node's clock is the wrong one.
-func rejected(policy schedule.Policy, bySchedule bool, mine []there, known []records.BackupGuest, now time.Time) (gone []there) {
+func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBackup, results []records.BackupStatus, now time.Time) (expired []storedBackup) {
 	var list []schedule.Snapshot
-	for _, t := range mine {
-		if isAhead(t.Time, now) {
+	for _, t := range backups {
+		if isInFuture(t.Time, now) {
 			continue
 		}
 		s := schedule.Snapshot{ID: t.Key, Time: t.Time.Local(), Good: true, Held: bySchedule && t.Description != ""}
-		for _, r := range known {
+		for _, r := range results {
 			if r.Tried != nil && r.Tried.ID == t.ID {
 				s.Good, s.Held = s.Good && r.Tried.Failed == "", s.Held || r.Tried.Failed == ""
 			}
@@ -156,56 +156,56 @@ func rejected(policy schedule.Policy, bySchedule bool, mine []there, known []rec
 	}
 	// Apply the policy to the good backups alone, so that bad ones do not use up their slots. Bad
 	// backups are retained for their normal period, because they may still be repaired.
-	stays := map[string]bool{}
+	retained := map[string]bool{}
 	for _, d := range policy.Decide(slices.DeleteFunc(slices.Clone(list), func(s schedule.Snapshot) bool { return !s.Good })) {
-		stays[d.ID] = d.Keep()
+		retained[d.ID] = d.Keep()
 	}
 	for _, d := range policy.Decide(list) {
-		if !d.Keep() && !stays[d.ID] {
-			gone = append(gone, mine[slices.IndexFunc(mine, func(t there) bool { return t.Key == d.ID })])
+		if !d.Keep() && !retained[d.ID] {
+			expired = append(expired, backups[slices.IndexFunc(backups, func(t storedBackup) bool { return t.Key == d.ID })])
 		}
 	}
-	return gone
+	return expired
 }
 
 // pruneInterval is the minimum time between automatic searches for unreferenced data, which read
 // much of the repository's metadata.
-const freeEvery = 20 * time.Hour
+const pruneInterval = 20 * time.Hour
 
 // pruneAfterBackup applies a guest's retention policy after a new backup, and frees space at most
 // once per pruneInterval.
-func (b *Backups) thin(ctx context.Context, place records.BackupPlace, vm string) error {
-	if err := b.isComplete(ctx, place, false, true); err != nil {
-		if said := api.AsError(err); said.Code == api.Unsafe {
-			b.Commands.Journal.Seldom(events.Warning, "backup-damaged", "", fmt.Sprintf("no backup is removed and no space is freed in place %s: %s. %s", place.Name, said.Message, said.Hint))
+func (b *Backups) pruneAfterBackup(ctx context.Context, target records.BackupTarget, vm string) error {
+	if err := b.requireComplete(ctx, target, false, true); err != nil {
+		if apiErr := api.AsError(err); apiErr.Code == api.Unsafe {
+			b.Commands.Journal.RecordThrottled(events.Warning, "backup-damaged", "", fmt.Sprintf("no backup is removed and no space is freed in place %s: %s. %s", target.Name, apiErr.Message, apiErr.Hint))
 			return nil
 		}
 		return err
 	}
-	done, err := b.judge(ctx, place, api.BackupPruneOptions{VM: vm})
+	result, err := b.applyRetention(ctx, target, api.BackupPruneOptions{VM: vm})
 	if err != nil {
 		return err
 	}
-	if len(done.Removed) > 0 {
-		b.unused.Store(place.Name, true)
+	if len(result.Removed) > 0 {
+		b.needsPrune.Store(target.Name, true)
 	}
-	r, err := b.opens().get(ctx, place)
+	r, err := b.repositories().get(ctx, target)
 	if err != nil {
 		return err
 	}
-	disk := place.Name + "/" + r.ID() // rotating disks are tracked separately
-	freed, _ := b.freed.Load(disk)
+	repoKey := target.Name + "/" + r.ID() // rotating disks are tracked separately
+	freed, _ := b.lastPrune.Load(repoKey)
 	last, _ := freed.(time.Time)
-	if _, unused := b.unused.Load(place.Name); !unused || time.Since(last) < freeEvery {
+	if _, unused := b.needsPrune.Load(target.Name); !unused || time.Since(last) < pruneInterval {
 		return nil
 	}
 	if _, err = r.Prune(ctx); errors.Is(err, repository.ErrBusy) {
 		return nil
 	}
-	if keys := snapshot.Unreadable(err); len(keys) > 0 {
-		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in place %s while it has a damaged record: %s removes that", place.Name, removal(keys[0])))
+	if keys := snapshot.UnreadableKeys(err); len(keys) > 0 {
+		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in place %s while it has a damaged record: %s removes that", target.Name, removeDamagedCommand(keys[0])))
 	}
-	b.freed.Store(disk, time.Now())
-	b.unused.Delete(place.Name)
+	b.lastPrune.Store(repoKey, time.Now())
+	b.needsPrune.Delete(target.Name)
 	return err
 }

@@ -12,22 +12,22 @@ import (
 // TestDamagedDoNotCount checks that damaged backups use no retention slots, but are retained for
 // their normal period so that they can be repaired.
 func TestDamagedDoNotCount(t *testing.T) {
-	var mine []there
-	var known []records.BackupGuest
+	var backups []storedBackup
+	var known []records.BackupStatus
 	for day, failed := range []string{"damaged", "", "", "", "damaged", "damaged"} {
 		id := fmt.Sprint(day)
-		mine = append(mine, there{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: id, Time: at(day, 0)}, Key: id}})
+		backups = append(backups, storedBackup{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: id, Time: testTime(day, 0)}, Key: id}})
 		if failed != "" {
-			known = append(known, records.BackupGuest{Tried: &records.BackupTrial{ID: id, Failed: failed}})
+			known = append(known, records.BackupStatus{Tried: &records.RestoreTest{ID: id, Failed: failed}})
 		}
 	}
 	for _, policy := range []schedule.Policy{{Last: 2}, {Daily: 2}} {
-		gone := ""
-		for _, t := range rejected(policy, true, mine, known, at(7, 0)) {
-			gone += t.ID
+		expired := ""
+		for _, t := range expiredBackups(policy, true, backups, known, testTime(7, 0)) {
+			expired += t.ID
 		}
-		if gone != "10" {
-			t.Errorf("%+v: gone are days %q", policy, gone)
+		if expired != "10" {
+			t.Errorf("%+v: gone are days %q", policy, expired)
 		}
 	}
 }

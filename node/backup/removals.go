@@ -29,13 +29,13 @@ var unlistedRemoval = regexp.MustCompile(`^(?:the backup of (\S+ of \S+ \S+) is 
 
 // removedText returns the event text for a deletion that the repository catalog records. The text
 // must not match unlistedRemoval.
-func removedText(t there, by string) string {
-	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)", t.Spec.Name, t.Time.Local().Format(time.DateTime), t.place.Name, by, t.ID, t.origin)
+func removedText(t storedBackup, by string) string {
+	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)", t.Spec.Name, t.Time.Local().Format(time.DateTime), t.target.Name, by, t.ID, t.origin)
 }
 
 // unlistedRemovals collects the deletions from the event logs of both nodes. An unreadable log
 // explains no missing backup, which errs on the safe side.
-func (b *Backups) unlistedRemovals(ctx context.Context, place string, audited time.Time) removals {
+func (b *Backups) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
 	found := removals{audited: audited, backups: map[string]bool{}}
 	filters := []api.EventFilter{{}}
 	if b.Commands.Members != nil {
@@ -47,18 +47,18 @@ func (b *Backups) unlistedRemovals(ctx context.Context, place string, audited ti
 				b.Commands.Log.Info("cannot read which backups were removed", "peer", filter.Peer, "error", err)
 				break
 			}
-			found.add(event, place)
+			found.add(event, target)
 		}
 	}
 	return found
 }
 
-func (r *removals) add(event api.Event, place string) {
+func (r *removals) add(event api.Event, target string) {
 	if event.Kind != "backup-removed" || event.Time.Before(r.audited) {
 		return
 	}
 	m := unlistedRemoval.FindStringSubmatch(event.Message)
-	if m == nil || m[2]+m[4]+m[6] != place {
+	if m == nil || m[2]+m[4]+m[6] != target {
 		return
 	}
 	r.backups[m[1]+m[3]+m[5]] = true
@@ -67,6 +67,6 @@ func (r *removals) add(event api.Event, place string) {
 	}
 }
 
-func (r removals) include(l listed) bool {
+func (r removals) contains(l catalogEntry) bool {
 	return r.backups[l.name+" of "+l.Time.Local().Format(time.DateTime)] || r.backups[l.ID] || r.backups[l.id]
 }

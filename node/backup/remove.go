@@ -15,62 +15,64 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 	if id == "" {
 		return api.Backup{}, api.Errorf(api.Usage, "the backup is missing")
 	}
-	all, away, err := b.all(ctx, "")
+	all, unreachable, err := b.listTargets(ctx, "")
 	if err != nil {
 		return api.Backup{}, err
 	}
-	if place := damagedIn(away, id, o.Place); place != "" {
-		return api.Backup{ID: id, Place: place, Disks: []api.SnapshotDisk{}}, explain("remove record "+id, removeDamaged(ctx, b, place, id, all))
+	if target := targetOfDamaged(unreachable, id, o.Place); target != "" {
+		return api.Backup{ID: id, Place: target, Disks: []api.SnapshotDisk{}}, targetError("remove record "+id, removeDamagedBackup(ctx, b, target, id, all))
 	}
-	if gone, err := giveUp(ctx, b, id, o.Place, all, away); err != nil || gone.ID != "" {
-		return api.Backup{ID: id, Place: gone.place.Name, Disks: []api.SnapshotDisk{}}, err
+	if removed, err := abandonMissing(ctx, b, id, o.Place, all, unreachable); err != nil || removed.ID != "" {
+		return api.Backup{ID: id, Place: removed.target.Name, Disks: []api.SnapshotDisk{}}, err
 	}
-	found, err := b.choose(ctx, name, api.BackupRestoreOptions{ID: id, Place: o.Place})
+	found, err := b.selectBackup(ctx, name, api.BackupRestoreOptions{ID: id, Place: o.Place})
 	if err != nil {
 		return api.Backup{}, err
 	}
-	what := fmt.Sprintf("remove backup %s of %s", found.ID[:min(trialID, len(found.ID))], found.Spec.Name)
-	if b.lent()[found.ID] {
-		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest still gets its disks from there", what).WithHint("`vmctl vm ls` says which, and how far that is.")
+	op := fmt.Sprintf("remove backup %s of %s", found.ID[:min(shortIDLength, len(found.ID))], found.Spec.Name)
+	if b.backupsInUse()[found.ID] {
+		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest still gets its disks from there", op).WithHint("`vmctl vm ls` says which, and how far that is.")
 	}
-	others := slices.DeleteFunc(all, func(t there) bool { return t.VM != found.VM || t.Key == found.Key && t.place.Name == found.place.Name })
-	if i := slices.IndexFunc(others, func(t there) bool { return t.ID == found.ID }); i >= 0 && o.Place == "" {
-		return api.Backup{}, api.Errorf(api.Usage, "%s: it is in %s and in %s", what, found.place.Name, others[i].place.Name).WithHint("Say from which one: --from PLACE.")
+	others := slices.DeleteFunc(all, func(t storedBackup) bool {
+		return t.VM != found.VM || t.Key == found.Key && t.target.Name == found.target.Name
+	})
+	if i := slices.IndexFunc(others, func(t storedBackup) bool { return t.ID == found.ID }); i >= 0 && o.Place == "" {
+		return api.Backup{}, api.Errorf(api.Usage, "%s: it is in %s and in %s", op, found.target.Name, others[i].target.Name).WithHint("Say from which one: --from PLACE.")
 	}
-	left, err := good(b, slices.DeleteFunc(slices.Clone(others), func(t there) bool { return t.origin != found.origin }))
+	remaining, err := goodBackups(b, slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.origin != found.origin }))
 	if err != nil {
 		return api.Backup{}, err
 	}
-	if was, err := good(b, []there{found}); err != nil {
+	if was, err := goodBackups(b, []storedBackup{found}); err != nil {
 		return api.Backup{}, err
-	} else if len(was) > 0 && len(left) == 0 && !o.Force {
+	} else if len(was) > 0 && len(remaining) == 0 && !o.Force {
 		hint := "Back the guest up first: `vmctl backup run`. --force removes it all the same."
 		if found.foreign {
 			hint = fmt.Sprintf("Its origin is %s, not this cluster. --force removes it all the same.", found.origin)
 		}
-		if len(away) > 0 {
+		if len(unreachable) > 0 {
 			hint = "There may be others in places that cannot be read now: see `vmctl backup place ls`. " + hint
 		}
-		return api.Backup{}, api.Errorf(api.Unsafe, "%s: it is the last good one", what).WithHint("%s", hint)
+		return api.Backup{}, api.Errorf(api.Unsafe, "%s: it is the last good one", op).WithHint("%s", hint)
 	}
-	if err := found.shelf.Remove(ctx, found.Key); err != nil {
-		return api.Backup{}, explain(what, err)
+	if err := found.store.Remove(ctx, found.Key); err != nil {
+		return api.Backup{}, targetError(op, err)
 	}
-	b.unused.Store(found.place.Name, true)
+	b.needsPrune.Store(found.target.Name, true)
 	b.Commands.Journal.Record(events.Info, "backup-removed", found.Spec.Name, removedText(found, " by its user"))
-	return found.view(), unlist(b, found, others)
+	return found.view(), forgetBackup(b, found, others)
 }
 
 // goodBackups returns the backups in list that have failed neither a check nor a restore test.
-func good(b *Backups, list []there) (good []there, err error) {
-	known := map[string][]records.BackupGuest{}
+func goodBackups(b *Backups, list []storedBackup) (good []storedBackup, err error) {
+	results := map[string][]records.BackupStatus{}
 	for _, t := range list {
-		if known[t.place.Name] == nil {
-			if known[t.place.Name], err = judged(b, t.place.Name); err != nil {
+		if results[t.target.Name] == nil {
+			if results[t.target.Name], err = testResults(b, t.target.Name); err != nil {
 				return nil, err
 			}
 		}
-		if !slices.ContainsFunc(known[t.place.Name], func(r records.BackupGuest) bool { return r.Tried != nil && r.Tried.ID == t.ID && r.Tried.Failed != "" }) {
+		if !slices.ContainsFunc(results[t.target.Name], func(r records.BackupStatus) bool { return r.Tried != nil && r.Tried.ID == t.ID && r.Tried.Failed != "" }) {
 			good = append(good, t)
 		}
 	}
@@ -79,28 +81,28 @@ func good(b *Backups, list []there) (good []there, err error) {
 
 // forgetBackup removes the Catalog's references to a deleted backup. others are the guest's
 // remaining backups, oldest first.
-func unlist(b *Backups, gone there, others []there) error {
-	rows, err := b.Book.guests(gone.VM)
+func forgetBackup(b *Backups, removed storedBackup, others []storedBackup) error {
+	rows, err := b.Catalog.guestStatuses(removed.VM)
 	if err != nil {
 		return err
 	}
-	var row records.BackupGuest
+	var row records.BackupStatus
 	for _, r := range rows {
-		if r.Place == gone.place.Name {
+		if r.Place == removed.target.Name {
 			row = r
 		}
 	}
-	if row.Tried != nil && row.Tried.ID == gone.ID {
-		err = b.Book.forget(records.BackupTrialKey(gone.VM, gone.place.Name))
+	if row.Tried != nil && row.Tried.ID == removed.ID {
+		err = b.Catalog.remove(records.RestoreTestKey(removed.VM, removed.target.Name))
 	}
-	if err != nil || row.LastID != gone.ID {
+	if err != nil || row.LastID != removed.ID {
 		return err
 	}
-	var last there
+	var last storedBackup
 	for _, t := range others {
-		if t.place.Name == gone.place.Name && !t.foreign {
+		if t.target.Name == removed.target.Name && !t.foreign {
 			last = t
 		}
 	}
-	return b.Book.note(gone.VM, gone.place.Name, func(r *records.BackupGuest) { r.Last, r.LastID = last.Time, last.ID })
+	return b.Catalog.updateStatus(removed.VM, removed.target.Name, func(r *records.BackupStatus) { r.Last, r.LastID = last.Time, last.ID })
 }

@@ -14,44 +14,44 @@ import (
 // TestRemoveBackup checks that exactly the named backup is removed, and the last good one only with
 // force.
 func TestRemoveBackup(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	for _, name := range []string{"nas", "usb"} {
 		_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: name, URL: "dir:" + t.TempDir()})
 		b.must(err)
 	}
-	disks := [][]byte{noise(1, 1<<20), noise(2, 1<<20), noise(3, 1<<20)}
+	disks := [][]byte{randomBytes(1, 1<<20), randomBytes(2, 1<<20), randomBytes(3, 1<<20)}
 	for i, name := range []string{"first", "second", "third"} {
-		one := b.snapshot("web", name, disks[i])
-		_, err := b.bring(t.Context(), b.place("nas"), one, quiet)
+		snap := b.snapshot("web", name, disks[i])
+		_, err := b.copyAndRecord(t.Context(), b.target("nas"), snap, ignoreProgress)
 		b.must(err)
 		if name == "third" {
-			_, err := b.bring(t.Context(), b.place("usb"), one, quiet)
+			_, err := b.copyAndRecord(t.Context(), b.target("usb"), snap, ignoreProgress)
 			b.must(err)
 		}
 	}
 	for _, bad := range []struct {
-		vm, id, place string
-		code          api.Code
-		says          string
+		vm, id, target string
+		code           api.Code
+		wantText       string
 	}{
 		{"web", "", "", api.Usage, "missing"}, {"web", "WEBFOURTH", "", api.NotFound, "no such backup"}, {"db", "WEBFIRST", "", api.NotFound, "no such backup"},
 		{"web", "WEB", "", api.Conflict, "several backups"}, {"web", "WEBTHIRD", "", api.Usage, "in usb"},
 	} {
-		if _, err := b.RemoveBackup(t.Context(), bad.vm, bad.id, api.BackupRemoveOptions{Place: bad.place}); code(err) != bad.code || !strings.Contains(err.Error(), bad.says) {
+		if _, err := b.RemoveBackup(t.Context(), bad.vm, bad.id, api.BackupRemoveOptions{Place: bad.target}); errorCode(err) != bad.code || !strings.Contains(err.Error(), bad.wantText) {
 			t.Errorf("%+v: %v", bad, err)
 		}
 	}
-	remove := func(id, place string, force bool) error {
-		_, err := b.RemoveBackup(t.Context(), "web", id, api.BackupRemoveOptions{Place: place, Force: force})
+	remove := func(id, target string, force bool) error {
+		_, err := b.RemoveBackup(t.Context(), "web", id, api.BackupRemoveOptions{Place: target, Force: force})
 		return err
 	}
 	b.must(remove("WEBTHIRD", "nas", false))
-	if r, err := b.Book.guest("web-uuid", "nas"); err != nil || r.LastID != "WEBSECOND" {
+	if r, err := b.Catalog.guestStatus("web-uuid", "nas"); err != nil || r.LastID != "WEBSECOND" {
 		t.Errorf("on record: %+v, %v", r, err)
 	}
 	b.must(remove("webfir", "", false))
-	b.must(b.Book.tried(records.BackupTrial{VM: "web-uuid", Place: "nas", ID: "WEBSECOND", Failed: "silent"}))
-	if err := remove("WEBTHIRD", "", false); code(err) != api.Unsafe || !strings.Contains(err.Error(), "last good one") {
+	b.must(b.Catalog.recordTest(records.RestoreTest{VM: "web-uuid", Place: "nas", ID: "WEBSECOND", Failed: "silent"}))
+	if err := remove("WEBTHIRD", "", false); errorCode(err) != api.Unsafe || !strings.Contains(err.Error(), "last good one") {
 		t.Errorf("the last one that works: %v", err)
 	}
 	b.must(remove("WEBSECOND", "", false))
@@ -63,36 +63,36 @@ func TestRemoveBackup(t *testing.T) {
 
 // TestDamageSurvivesRestart checks that a restarted agent does not count a damaged backup as the
 // one to retain.
-func TestDamageIsRemembered(t *testing.T) {
-	b := newBench(t)
+func TestDamageSurvivesRestart(t *testing.T) {
+	b := newFixture(t)
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir()})
 	b.must(err)
 	for i, name := range []string{"first", "second", "third"} {
-		_, err := b.bring(t.Context(), b.place("nas"), b.snapshot("web", name, noise(uint64(i), 1<<20)), quiet)
+		_, err := b.copyAndRecord(t.Context(), b.target("nas"), b.snapshot("web", name, randomBytes(uint64(i), 1<<20)), ignoreProgress)
 		b.must(err)
 	}
-	b.must(b.Book.damaged("nas", []string{"WEBTHIRD"}))
-	next := &Backups{Commands: b.Commands, Snapshots: b.Snapshots, Book: &Book{DB: b.Book.DB, Soon: func() {}}, Alarms: b.Alarms}
-	done, err := next.judge(t.Context(), b.place("nas"), api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true})
+	b.must(b.Catalog.setDamaged("nas", []string{"WEBTHIRD"}))
+	next := &Backups{Commands: b.Commands, Snapshots: b.Snapshots, Catalog: &Catalog{DB: b.Catalog.DB, SyncSoon: func() {}}, Alarms: b.Alarms}
+	done, err := next.applyRetention(t.Context(), b.target("nas"), api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}, DryRun: true})
 	if err != nil || len(done.Removed) != 1 || done.Removed[0].ID != "WEBFIRST" {
 		t.Errorf("removed would be %+v, %v", done.Removed, err)
 	}
-	b.must(b.Book.damaged("nas", nil))
-	if known, err := judged(next, "nas"); err != nil || len(known) != 1 {
+	b.must(b.Catalog.setDamaged("nas", nil))
+	if known, err := testResults(next, "nas"); err != nil || len(known) != 1 {
 		t.Errorf("mended, and known is %+v, %v", known, err)
 	}
 }
 
 // TestDuplicateTargetIsRejected checks that one directory cannot have two target names, which would
 // count and retain each backup twice.
-func TestOnePlaceADirectory(t *testing.T) {
-	b, dir := newBench(t), t.TempDir()
+func TestDuplicateTargetIsRejected(t *testing.T) {
+	b, dir := newFixture(t), t.TempDir()
 	link := filepath.Join(t.TempDir(), "link")
 	b.must(os.Symlink(dir, link))
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 	for _, url := range []string{"dir:" + dir, "dir:" + dir + "/", "dir:" + link} {
-		if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: url, Key: "key"}); code(err) != api.Conflict || !strings.Contains(err.Error(), "is place nas already") {
+		if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: url, Key: "key"}); errorCode(err) != api.Conflict || !strings.Contains(err.Error(), "is place nas already") {
 			t.Errorf("%s: %v", url, err)
 		}
 	}

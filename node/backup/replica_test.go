@@ -13,13 +13,13 @@ import (
 
 // TestReplicaBackupEligibility checks that a guest that can resume on the peer is backed up from
 // its replica. This includes ft guests, whose output would be buffered during a local snapshot.
-func TestBackedUpByReplica(t *testing.T) {
-	b := newBench(t)
-	b.Commands.Core = lease.NewDecider(b.Commands.DB, slog.New(slog.DiscardHandler)) // has no peer contact
-	for level, apart := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
+func TestReplicaBackupEligibility(t *testing.T) {
+	b := newFixture(t)
+	b.Commands.Core = lease.NewDriver(b.Commands.DB, slog.New(slog.DiscardHandler)) // has no peer contact
+	for level, notApplicable := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
 		g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
-		g.Change(func(s *state.State) { s.Machine = &state.Machine{} })
-		if err := b.replicaFits(g, api.BackupOptions{}); errors.Is(err, errApart) != apart {
+		g.Update(func(s *state.State) { s.Machine = &state.Machine{} })
+		if err := b.checkReplicaUsable(g, api.BackupOptions{}); errors.Is(err, errReplicaNotApplicable) != notApplicable {
 			t.Errorf("%s: %v", level, err)
 		}
 	}

@@ -10,17 +10,17 @@ import (
 )
 
 // scheduledPlans returns the guest's plans that have a schedule, at most one per target.
-func (b *Backups) schedules(vm string) (list []records.BackupPlan, err error) {
-	places, err := b.Book.places()
+func (b *Backups) scheduledPlans(vm string) (list []records.BackupPlan, err error) {
+	targets, err := b.Catalog.targets()
 	if err != nil {
 		return nil, err
 	}
-	for _, p := range places {
-		plans, err := b.Book.plans(p.Name)
+	for _, p := range targets {
+		plans, err := b.Catalog.plans(p.Name)
 		if err != nil {
 			return nil, err
 		}
-		if plan := planOf(plans, vm); plan != nil && plan.Schedule != "" {
+		if plan := matchPlan(plans, vm); plan != nil && plan.Schedule != "" {
 			list = append(list, *plan)
 		}
 	}
@@ -29,51 +29,51 @@ func (b *Backups) schedules(vm string) (list []records.BackupPlan, err error) {
 
 // reschedule applies the plan stored in a backup to a guest that a restore has created, and returns
 // warnings about the guest's future backups. A clone gets no schedule.
-func (b *Backups) reschedule(ctx context.Context, from there, uuid, name string, clone bool) (warnings []string, err error) {
+func (b *Backups) reschedule(ctx context.Context, from storedBackup, uuid, name string, clone bool) (warnings []string, err error) {
 	if clone && !from.foreign {
 		return nil, nil
 	}
 	foreign := from.foreign || uuid != from.VM
-	if err := b.Book.mark(records.BackupRestoredKey(uuid, foreign)); err != nil || !foreign { // a guest from this cluster still has its plans
+	if err := b.Catalog.mark(records.BackupRestoredKey(uuid, foreign)); err != nil || !foreign { // a guest from this cluster still has its plans
 		return nil, err
 	}
-	if plans, err := b.schedules(uuid); err != nil || len(plans) > 0 {
+	if plans, err := b.scheduledPlans(uuid); err != nil || len(plans) > 0 {
 		return nil, err
 	}
-	place, why := from.place.Name, "its backup has no schedule"
+	target, reason := from.target.Name, "its backup has no schedule"
 	switch plan := from.provenance.Plan; {
 	case clone:
-		why = "it is a new guest"
+		reason = "it is a new guest"
 	case plan == nil:
-	case isReadOnly(from.place):
-		why = "place " + place + " is read-only"
+	case isReadOnly(from.target):
+		reason = "place " + target + " is read-only"
 	default:
 		restored := *plan
 		restored.VM, restored.Off = uuid, false
-		if _, err := b.PlanBackups(ctx, place, restored); err != nil {
-			why = oneLine(err)
+		if _, err := b.PlanBackups(ctx, target, restored); err != nil {
+			reason = oneLine(err)
 			break
 		}
-		text := fmt.Sprintf("%s has its backup schedule back: %s, to place %s", name, plan.Schedule, place)
+		text := fmt.Sprintf("%s has its backup schedule back: %s, to place %s", name, plan.Schedule, target)
 		b.Commands.Journal.Record(events.Info, "backup-rescheduled", name, text)
-		warnings = []string{fmt.Sprintf("%s. `vmctl backup run %s --to %s --schedule off` ends it", text, name, place)}
+		warnings = []string{fmt.Sprintf("%s. `vmctl backup run %s --to %s --schedule off` ends it", text, name, target)}
 		if others := from.provenance.OtherPlaces; len(others) > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s is not backed up to %s any more: add each place, and set its schedule", name, strings.Join(others, ", ")))
 		}
 		return warnings, nil
 	}
-	text := fmt.Sprintf("%s has no backups any more, because %s: set a schedule with `vmctl backup run %s --schedule daily`", name, why, name)
+	text := fmt.Sprintf("%s has no backups any more, because %s: set a schedule with `vmctl backup run %s --schedule daily`", name, reason, name)
 	b.Commands.Journal.Record(events.Warning, "backup-unscheduled", name, text)
 	return []string{text}, nil
 }
 
 // foreignRestoreStatus reports whether a guest was restored from another cluster's backup and, if
 // so, whether it has a backup schedule.
-func (b *Backups) restoredHere(vm string) (restored, scheduled bool) {
+func (b *Backups) foreignRestoreStatus(vm string) (restored, scheduled bool) {
 	key := records.BackupRestoredKey(vm, true)
-	if marks, err := b.Book.marks(key); err != nil || !marks[key] {
+	if marks, err := b.Catalog.marks(key); err != nil || !marks[key] {
 		return false, false
 	}
-	plans, err := b.schedules(vm)
+	plans, err := b.scheduledPlans(vm)
 	return true, err == nil && len(plans) > 0
 }

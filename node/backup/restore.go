@@ -13,18 +13,18 @@ import (
 
 // RestoreBackup implements api.BackupKeeper. Data that is already on this node, for example from an
 // interrupted attempt, is not transferred again.
-func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRestoreOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
-	found, warnings, err := b.chooseAndWarn(ctx, name, o)
+func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	found, warnings, err := b.selectWithWarnings(ctx, name, o)
 	if err != nil {
 		return work, err
 	}
-	if err := b.isFree(found, o.As); err != nil {
+	if err := b.checkRestoreName(found, o.As); err != nil {
 		return work, err
 	}
 	creates := o.As != "" || b.Commands.Guests.Get(found.VM) == nil
-	work, err = b.restore(ctx, found, o, tell)
+	work, err = b.restore(ctx, found, o, progress)
 	// A newly created guest needs its backup schedule even if it failed to start.
-	if g, absent := b.Commands.Guests.Named(cmp.Or(o.As, found.Spec.Name)); creates && absent == nil {
+	if g, lookupErr := b.Commands.Guests.Lookup(cmp.Or(o.As, found.Spec.Name)); creates && lookupErr == nil {
 		more, failed := b.reschedule(ctx, found, g.ID, g.Name(), o.As != "")
 		if warnings = append(warnings, more...); failed != nil {
 			warnings = append(warnings, fmt.Sprintf("%s may have no backup schedule: %s", g.Name(), oneLine(failed)))
@@ -34,59 +34,59 @@ func (b *Backups) RestoreBackup(ctx context.Context, name string, o api.BackupRe
 	return work, err
 }
 
-func (b *Backups) restore(ctx context.Context, found there, o api.BackupRestoreOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
+func (b *Backups) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
 	if o.As == "" || o.Start || o.Instant {
-		if err := b.Commands.Equipped("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
+		if err := b.Commands.CheckPrerequisites("restore "+found.Spec.Name, found.Spec, o.Force); err != nil {
 			return work, err
 		}
 	}
 	if o.Instant {
-		return b.restoreAtOnce(ctx, found, o, tell)
+		return b.restoreInstant(ctx, found, o, progress)
 	}
 	view := found.view()
-	work = api.BackupWork{Place: found.place.Name, Backup: &view}
+	work = api.BackupWork{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotWork{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
-	tell(work)
-	one, err := b.fetch(ctx, found, func(read int64) {
-		now := work
-		now.DoneBytes, now.Progress = read, float64(read)/float64(max(found.Bytes, 1))
-		tell(now)
+	progress(work)
+	snap, err := b.fetch(ctx, found, func(read int64) {
+		update := work
+		update.DoneBytes, update.Progress = read, float64(read)/float64(max(found.Bytes, 1))
+		progress(update)
 	})
 	if err != nil {
-		return work, explain("bring the backup of "+found.Spec.Name+" here from "+found.place.Name, err)
+		return work, targetError("bring the backup of "+found.Spec.Name+" here from "+found.target.Name, err)
 	}
-	said := func(s api.SnapshotWork) { work.SnapshotWork = s; tell(work) }
+	snapshotProgress := func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) }
 	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force}
 	g := b.Commands.Guests.Get(found.VM)
 	switch {
 	case o.As != "":
-		work.SnapshotWork, err = b.Snapshots.CloneSnapshot(ctx, found.VM, one.ID, api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force}, said)
+		work.SnapshotWork, err = b.Snapshots.CloneSnapshot(ctx, found.VM, snap.ID, api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force}, snapshotProgress)
 		return work, err
 	case g == nil:
-		work.SnapshotWork, err = b.Snapshots.Revive(ctx, one.ID, restore, said)
+		work.SnapshotWork, err = b.Snapshots.Recreate(ctx, snap.ID, restore, snapshotProgress)
 	default:
-		work.SnapshotWork, err = b.Snapshots.RestoreSnapshot(ctx, found.VM, one.ID, restore, said)
+		work.SnapshotWork, err = b.Snapshots.RestoreSnapshot(ctx, found.VM, snap.ID, restore, snapshotProgress)
 	}
 	if err != nil || !o.Start {
 		return work, err
 	}
-	g, err = b.Commands.Guests.Named(found.Spec.Name)
-	if err == nil && !g.IsWanted() {
+	g, err = b.Commands.Guests.Lookup(found.Spec.Name)
+	if err == nil && !g.ShouldRun() {
 		_, err = b.Commands.Act(ctx, g.ID, api.Start, api.Option{Force: o.Force})
 	}
 	if err != nil {
-		return work, NotStarted(found.Spec.Name, err)
+		return work, notStartedError(found.Spec.Name, err)
 	}
 	return work, nil
 }
 
 // checkRestoreName fails if the restored guest's name is invalid or in use. It runs before the
 // download, which may take hours.
-func (b *Backups) isFree(found there, as string) error {
+func (b *Backups) checkRestoreName(found storedBackup, as string) error {
 	if as != "" {
-		return b.Snapshots.Nameable(as)
+		return b.Snapshots.CheckNewName(as)
 	}
-	if other, err := b.Commands.Guests.Named(found.Spec.Name); err == nil && b.Commands.Guests.Get(found.VM) == nil {
+	if other, err := b.Commands.Guests.Lookup(found.Spec.Name); err == nil && b.Commands.Guests.Get(found.VM) == nil {
 		return api.Errorf(api.Conflict, "restore %s: there is another guest of that name, with UUID %s", found.Spec.Name, other.ID).WithHint("Give the guest of the backup a new name: --as NAME.")
 	}
 	return nil
@@ -94,34 +94,34 @@ func (b *Backups) isFree(found there, as string) error {
 
 // fetch copies a backup into the local snapshot store and verifies it. Local data from before the
 // copy may be damaged, and is then repaired from the target.
-func (b *Backups) fetch(ctx context.Context, found there, tell func(read int64)) (one snapshot.Snapshot, err error) {
-	local, err := b.Snapshots.Local.Shelf(ctx)
+func (b *Backups) fetch(ctx context.Context, found storedBackup, progress func(read int64)) (snap snapshot.Snapshot, err error) {
+	local, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
-		return one, err
+		return snap, err
 	}
-	if one, err = copyHere(ctx, b, found, local, tell); err != nil {
-		return one, err
+	if snap, err = download(ctx, b, found, local, progress); err != nil {
+		return snap, err
 	}
-	if _, err = local.ReadAll(ctx, one.Key, tell); !errors.Is(err, repository.ErrDamaged) {
-		return one, err
+	if _, err = local.VerifyWithProgress(ctx, snap.Key, progress); !errors.Is(err, repository.ErrDamaged) {
+		return snap, err
 	}
-	if err := local.Mend(ctx, found.shelf); err != nil {
-		return one, err
+	if err := local.Repair(ctx, found.store); err != nil {
+		return snap, err
 	}
-	return copyHere(ctx, b, found, local, tell) // copy again in case the record was the damaged part
+	return download(ctx, b, found, local, progress) // copy again in case the record was the damaged part
 }
 
 // download copies a backup into the local store, unless the store already has the snapshot.
-func copyHere(ctx context.Context, b *Backups, found there, to *snapshot.Shelf, tell func(read int64)) (snapshot.Snapshot, error) {
-	if one, err := b.here(ctx, found.ID); err == nil {
-		return one.Snapshot, nil
+func download(ctx context.Context, b *Backups, found storedBackup, to *snapshot.Store, progress func(read int64)) (snapshot.Snapshot, error) {
+	if snap, err := b.findLocalSnapshot(ctx, found.ID); err == nil {
+		return snap.Snapshot, nil
 	}
-	end, err := b.turns.place(ctx, found.place.Name)
+	unlock, err := b.locks.lockTarget(ctx, found.target.Name)
 	if err != nil {
 		return snapshot.Snapshot{}, err
 	}
-	defer end()
-	ctx, moves := whileMoving(ctx)
-	defer moves(-1)
-	return found.shelf.Copy(ctx, found.Snapshot, to, func(read int64) { moves(read); tell(read) })
+	defer unlock()
+	ctx, advance := withStallTimeout(ctx)
+	defer advance(-1)
+	return found.store.Copy(ctx, found.Snapshot, to, func(read int64) { advance(read); progress(read) })
 }

@@ -10,7 +10,7 @@ import (
 
 // TestSnapshotReuseAcrossTargets checks that a snapshot taken for another target is reused only if
 // it satisfies the plan.
-func TestSnapshotOfAnotherPlace(t *testing.T) {
+func TestSnapshotReuseAcrossTargets(t *testing.T) {
 	for _, test := range []struct {
 		state                  string
 		memory, noMemory, used bool
@@ -18,11 +18,11 @@ func TestSnapshotOfAnotherPlace(t *testing.T) {
 		{"running", true, false, true}, {"running", false, true, true}, {"stopped", false, false, true},
 		{"running", false, false, false}, {"running", true, true, false},
 	} {
-		b := newBench(t)
-		g := b.guest("web")
-		g.Protect.Moves.Begin() // prevents a new snapshot
-		b.snapshot("web", "backup-1", noise(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
-		if err := b.begin(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
+		b := newFixture(t)
+		g := b.addGuest("web")
+		g.Primary.Relocator.TryBegin() // prevents a new snapshot
+		b.snapshot("web", "backup-1", randomBytes(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
+		if err := b.startScheduledBackup(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
 			t.Errorf("%+v: %v", test, err)
 		}
 	}
@@ -30,9 +30,9 @@ func TestSnapshotOfAnotherPlace(t *testing.T) {
 
 // TestQuiescedSnapshotSatisfiesAnyPlan also checks that an unquiesced snapshot does not satisfy a
 // plan that requires quiescing.
-func TestFrozenIfAskedFor(t *testing.T) {
-	plain, frozen, asks := snapshot.Record{Memory: true}, snapshot.Record{Memory: true, Quiesced: true}, records.BackupPlan{Quiesce: true}
-	if serves(plain, asks) || !serves(frozen, asks) || !serves(frozen, records.BackupPlan{}) {
+func TestQuiescedSnapshotSatisfiesAnyPlan(t *testing.T) {
+	plain, frozen, quiescePlan := snapshot.Record{Memory: true}, snapshot.Record{Memory: true, Quiesced: true}, records.BackupPlan{Quiesce: true}
+	if satisfiesPlan(plain, quiescePlan) || !satisfiesPlan(frozen, quiescePlan) || !satisfiesPlan(frozen, records.BackupPlan{}) {
 		t.Error("a plan gets what it has not asked for, or a second snapshot for nothing")
 	}
 }

@@ -16,26 +16,26 @@ import (
 
 // TestTargetLowAlarm checks that the alarm is raised while the next backup still fits and cleared
 // when the limit is raised, and that writes beyond the limit fail.
-func TestPlaceLow(t *testing.T) {
-	b := newBench(t)
+func TestTargetLowAlarm(t *testing.T) {
+	b := newFixture(t)
 	options := api.BackupPlaceOptions{Name: "nas", URL: "dir:" + t.TempDir(), LimitBytes: 10 << 20}
 	_, err := b.AddPlace(t.Context(), options)
 	b.must(err)
 	g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web-uuid"})
 	b.Commands.Guests.Add(g)
-	g.Place("a", 1)
-	keeper, now := &attendant{Backups: b.Backups, tries: map[string]try{}}, time.Now()
+	g.SetOwner("a", 1)
+	worker, now := &targetWorker{Backups: b.Backups, retries: map[string]retryState{}}, time.Now()
 	raised := func() bool {
 		t.Helper()
-		now = now.Add(roomEvery)
-		keeper.lookForRoom(t.Context(), b.place("nas"), now)
-		b.must(b.watch(now))
+		now = now.Add(targetSpaceInterval)
+		worker.checkFreeSpace(t.Context(), b.target("nas"), now)
+		b.must(b.updateAlarms(now))
 		b.desk.Journal.Flush()
-		return slices.Contains(b.desk.Kinds(), alarmLow)
+		return slices.Contains(b.desk.Kinds(), alarmTargetLow)
 	}
 	warned := 0
 	for n := 0; err == nil; n++ {
-		if _, err = b.bring(t.Context(), b.place("nas"), b.snapshot("web", fmt.Sprint("backup-", n), noise(uint64(n), 1<<20)), quiet); err == nil && raised() {
+		if _, err = b.copyAndRecord(t.Context(), b.target("nas"), b.snapshot("web", fmt.Sprint("backup-", n), randomBytes(uint64(n), 1<<20)), ignoreProgress); err == nil && raised() {
 			warned++
 		}
 		if n > 20 {
@@ -45,9 +45,9 @@ func TestPlaceLow(t *testing.T) {
 	if !errors.Is(err, repository.ErrFull) || warned == 0 || warned > 3 {
 		t.Errorf("the alarm stood for %d backups, then: %v", warned, err)
 	}
-	places, err := b.Places(t.Context())
-	if err != nil || places[0].LeftBytes == nil || *places[0].LeftBytes > 1<<20 || places[0].LimitBytes != 10<<20 {
-		t.Errorf("the place: %+v, %v", places, err)
+	targets, err := b.Places(t.Context())
+	if err != nil || targets[0].LeftBytes == nil || *targets[0].LeftBytes > 1<<20 || targets[0].LimitBytes != 10<<20 {
+		t.Errorf("the place: %+v, %v", targets, err)
 	}
 	options.LimitBytes = 100 << 20
 	_, err = b.AddPlace(t.Context(), options)

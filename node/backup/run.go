@@ -18,42 +18,42 @@ import (
 )
 
 // backupSnapshotPrefix starts the names of snapshots that are taken for backups.
-const prefix = "backup-"
+const backupSnapshotPrefix = "backup-"
 
 // Backup implements api.BackupKeeper.
-func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
-	g, err := b.Commands.Own(name)
+func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	g, err := b.Commands.OwnedGuest(name)
 	if err != nil {
 		return work, err
 	}
-	place, err := b.Book.place(o.Place)
+	target, err := b.Catalog.target(o.Place)
 	if err != nil {
 		return work, err
 	}
-	end, ok := b.turns.guest(g.ID)
+	unlock, ok := b.locks.tryLockGuest(g.ID)
 	if !ok {
 		return work, api.Errorf(api.Conflict, "back up %s: a backup of it is under way", g.Name()).WithHint("Try again when that is done.")
 	}
-	defer end()
-	work.Place, work.VM = place.Name, g.Name()
-	one, warnings, err := b.take(ctx, g, o, func(s api.SnapshotWork) { work.SnapshotWork = s; tell(work) })
+	defer unlock()
+	work.Place, work.VM = target.Name, g.Name()
+	snap, warnings, err := b.take(ctx, g, o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
 	if err != nil {
 		return work, err
 	}
-	if err := b.owe(ctx, g.ID, place.Name, one); err != nil {
+	if err := b.queueCopy(ctx, g.ID, target.Name, snap); err != nil {
 		return work, err
 	}
-	work.SnapshotWork = api.SnapshotWork{VM: g.Name(), Snapshot: one.Name, Phase: api.BackupCopying, TotalBytes: one.Bytes, Warnings: warnings}
-	view, err := b.bring(ctx, place, one, func(read int64) {
-		now := work
-		now.DoneBytes, now.Progress = read, float64(read)/float64(max(one.Bytes, 1))
-		tell(now)
+	work.SnapshotWork = api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.BackupCopying, TotalBytes: snap.Bytes, Warnings: warnings}
+	view, err := b.copyAndRecord(ctx, target, snap, func(read int64) {
+		update := work
+		update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))
+		progress(update)
 	})
-	if err != nil && ctx.Err() != nil && b.runs() { // cancelled by the user: drop the pending copy
-		return work, errors.Join(err, b.Book.note(g.ID, place.Name, func(r *records.BackupGuest) { r.Waiting, r.Failure, r.Full = "", "", false }))
+	if err != nil && ctx.Err() != nil && b.isRunning() { // cancelled by the user: drop the pending copy
+		return work, errors.Join(err, b.Catalog.updateStatus(g.ID, target.Name, func(r *records.BackupStatus) { r.Waiting, r.Failure, r.Full = "", "", false }))
 	}
 	if err != nil {
-		return work, later(explain("back up "+g.Name()+" to "+place.Name, err), one.Name)
+		return work, withPendingHint(targetError("back up "+g.Name()+" to "+target.Name, err), snap.Name)
 	}
 	work.Backup, work.Phase, work.Progress, work.DoneBytes = &view, api.SnapshotDone, 1, work.TotalBytes
 	return work, nil
@@ -61,180 +61,180 @@ func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, 
 
 // withPendingHint adds to err the hint that the named snapshot is retained and will be copied
 // later.
-func later(err error, kept string) error {
-	said := *api.AsError(err)
-	said.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is kept as snapshot %s, which is copied when the place can be used again. See `vmctl backup place ls`.", said.Hint, kept))
-	return &said
+func withPendingHint(err error, snapshotName string) error {
+	apiErr := *api.AsError(err)
+	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is kept as snapshot %s, which is copied when the place can be used again. See `vmctl backup place ls`.", apiErr.Hint, snapshotName))
+	return &apiErr
 }
 
 // take snapshots the guest from its replica on the peer if possible, and otherwise on this node.
-func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, tell func(api.SnapshotWork)) (one snapshot.Snapshot, warnings []string, err error) {
-	one, apart := b.takeThere(ctx, g, o, tell)
-	if apart == nil || ctx.Err() != nil {
-		return one, nil, apart
+func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
+	snap, peerErr := b.takeOnPeer(ctx, g, o, progress)
+	if peerErr == nil || ctx.Err() != nil {
+		return snap, nil, peerErr
 	}
-	one, warnings, err = b.takeHere(ctx, g, o, tell)
-	if err == nil && !errors.Is(apart, errApart) {
-		why := fmt.Sprintf("%s itself was read for its backup, not its replica on the other node: %s", g.Name(), oneLine(errors.New(api.AsError(apart).Message)))
-		b.Commands.Journal.Record(events.Info, "backup-without-replica", g.Name(), why)
-		warnings = append(warnings, why)
+	snap, warnings, err = b.takeLocal(ctx, g, o, progress)
+	if err == nil && !errors.Is(peerErr, errReplicaNotApplicable) {
+		warning := fmt.Sprintf("%s itself was read for its backup, not its replica on the other node: %s", g.Name(), oneLine(errors.New(api.AsError(peerErr).Message)))
+		b.Commands.Journal.Record(events.Info, "backup-without-replica", g.Name(), warning)
+		warnings = append(warnings, warning)
 	}
-	return one, warnings, err
+	return snap, warnings, err
 }
 
 // takeLocal snapshots the guest on this node.
-func (b *Backups) takeHere(ctx context.Context, g *guest.Guest, o api.BackupOptions, tell func(api.SnapshotWork)) (one snapshot.Snapshot, warnings []string, err error) {
-	shelf, err := b.Snapshots.Local.Shelf(ctx)
+func (b *Backups) takeLocal(ctx context.Context, g *guest.Guest, o api.BackupOptions, progress func(api.SnapshotWork)) (snap snapshot.Snapshot, warnings []string, err error) {
+	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
-		return one, nil, err
+		return snap, nil, err
 	}
-	list, _ := shelf.List(ctx) // unreadable records have no name to collide with
-	name := snapshot.NewName(prefix, time.Now(), func(name string) bool {
+	list, _ := store.List(ctx) // unreadable records have no name to collide with
+	name := snapshot.NewName(backupSnapshotPrefix, time.Now(), func(name string) bool {
 		return slices.ContainsFunc(list, func(s snapshot.Snapshot) bool { return s.VM == g.ID && s.Name == name })
 	})
 	options := api.SnapshotOptions{Name: name, Description: o.Description, NoMemory: o.NoMemory, Quiesce: o.Quiesce, Backup: true}
-	taken, err := b.Snapshots.TakeSnapshot(ctx, g.ID, options, tell)
+	taken, err := b.Snapshots.TakeSnapshot(ctx, g.ID, options, progress)
 	if err != nil {
-		return one, nil, err
+		return snap, nil, err
 	}
-	made, err := b.find(ctx, taken.Result.ID)
-	return made.Snapshot, taken.Warnings, err
+	created, err := b.findSnapshot(ctx, taken.Result.ID)
+	return created.Snapshot, taken.Warnings, err
 }
 
 // findSnapshot returns the snapshot with the given ID from either node, preferring the local copy.
-func (b *Backups) find(ctx context.Context, id string) (one Placed, err error) {
-	if one, err = b.here(ctx, id); !errors.Is(err, errGone) {
-		return one, err
+func (b *Backups) findSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
+	if snap, err = b.findLocalSnapshot(ctx, id); !errors.Is(err, errSnapshotGone) {
+		return snap, err
 	}
-	all, err := b.Snapshots.Everywhere(ctx)
-	if i := slices.IndexFunc(all, func(s Placed) bool { return s.ID == id }); i >= 0 {
+	all, err := b.Snapshots.ListAll(ctx)
+	if i := slices.IndexFunc(all, func(s LocatedSnapshot) bool { return s.ID == id }); i >= 0 {
 		return all[i], nil
 	}
-	return one, errors.Join(err, errGone)
+	return snap, errors.Join(err, errSnapshotGone)
 }
 
 // findLocalSnapshot returns the snapshot with the given ID from this node.
-func (b *Backups) here(ctx context.Context, id string) (one Placed, err error) {
-	shelf, err := b.Snapshots.Local.Shelf(ctx)
+func (b *Backups) findLocalSnapshot(ctx context.Context, id string) (snap LocatedSnapshot, err error) {
+	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
-		return one, err
+		return snap, err
 	}
-	list, err := shelf.List(ctx)
+	list, err := store.List(ctx)
 	if i := slices.IndexFunc(list, func(s snapshot.Snapshot) bool { return s.ID == id }); i >= 0 {
-		return Placed{Snapshot: list[i], Shelf: shelf, Here: true}, nil
+		return LocatedSnapshot{Snapshot: list[i], Store: store, Local: true}, nil
 	}
-	return one, errors.Join(err, errGone)
+	return snap, errors.Join(err, errSnapshotGone)
 }
 
 // errSnapshotGone means that the snapshot to be copied was not found.
-var errGone = errors.New("the snapshot that was to be copied is not there any more")
+var errSnapshotGone = errors.New("the snapshot that was to be copied is not there any more")
 
 // queueCopy records a snapshot as pending for a target. It replaces and deletes an older pending
 // snapshot, so that a long outage of the target does not use more local space every day.
-func (b *Backups) owe(ctx context.Context, vm, place string, one snapshot.Snapshot) error {
-	err := b.Book.note(vm, place, func(r *records.BackupGuest) {
+func (b *Backups) queueCopy(ctx context.Context, vm, target string, snap snapshot.Snapshot) error {
+	err := b.Catalog.updateStatus(vm, target, func(r *records.BackupStatus) {
 		if r.Waiting == "" {
 			r.Since = time.Now()
 		}
-		r.Waiting = one.ID
+		r.Waiting = snap.ID
 	})
 	if err == nil {
-		b.tidy(ctx, vm)
+		b.removeStaleSnapshots(ctx, vm)
 	}
 	return err
 }
 
 // copyAndRecord copies a snapshot from either node to a target, unless the target already has it,
 // and records the outcome in the Catalog.
-func (b *Backups) bring(ctx context.Context, p records.BackupPlace, one snapshot.Snapshot, tell func(read int64)) (view api.Backup, err error) {
-	from, err := b.find(ctx, one.ID)
+func (b *Backups) copyAndRecord(ctx context.Context, p records.BackupTarget, snap snapshot.Snapshot, progress func(read int64)) (view api.Backup, err error) {
+	from, err := b.findSnapshot(ctx, snap.ID)
 	switch {
 	case err != nil:
-	case from.Here:
-		var made there
-		made, err = b.copy(ctx, p, from, tell)
-		view = made.view()
+	case from.Local:
+		var created storedBackup
+		created, err = b.copyToTarget(ctx, p, from, progress)
+		view = created.view()
 	default:
-		view, err = b.bringThere(ctx, p, from, tell)
+		view, err = b.copyFromPeer(ctx, p, from, progress)
 	}
 	if err != nil {
 		if ctx.Err() == nil {
-			err = errors.Join(err, b.Book.note(one.VM, p.Name, func(r *records.BackupGuest) { r.Failure, r.Full = oneLine(err), errors.Is(err, repository.ErrFull) }))
+			err = errors.Join(err, b.Catalog.updateStatus(snap.VM, p.Name, func(r *records.BackupStatus) { r.Failure, r.Full = oneLine(err), errors.Is(err, repository.ErrFull) }))
 		}
 		return view, err
 	}
-	err = b.Book.note(one.VM, p.Name, func(r *records.BackupGuest) {
-		if r.Waiting == one.ID {
+	err = b.Catalog.updateStatus(snap.VM, p.Name, func(r *records.BackupStatus) {
+		if r.Waiting == snap.ID {
 			r.Waiting, r.Failure, r.Full, r.Since = "", "", false, time.Time{}
 		}
-		if one.Time.After(r.Last) || isAhead(r.Last, time.Now()) {
-			r.Last, r.LastID = one.Time, one.ID
+		if snap.Time.After(r.Last) || isInFuture(r.Last, time.Now()) {
+			r.Last, r.LastID = snap.Time, snap.ID
 		}
 	})
-	name := one.Spec.Name
-	b.Commands.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s is kept in place %s as it was at %s", name, p.Name, one.Time.Local().Format(time.DateTime)))
-	b.tidy(ctx, one.VM)
+	name := snap.Spec.Name
+	b.Commands.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s is kept in place %s as it was at %s", name, p.Name, snap.Time.Local().Format(time.DateTime)))
+	b.removeStaleSnapshots(ctx, snap.VM)
 	return view, err
 }
 
-func (b *Backups) copy(ctx context.Context, p records.BackupPlace, one Placed, tell func(read int64)) (made there, err error) {
-	end, err := b.turns.place(ctx, p.Name)
+func (b *Backups) copyToTarget(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (created storedBackup, err error) {
+	unlock, err := b.locks.lockTarget(ctx, p.Name)
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	defer end()
-	list, _, err := readable(ctx, b, p)
-	if i := slices.IndexFunc(list, func(t there) bool { return t.ID == one.ID }); i >= 0 {
+	defer unlock()
+	list, _, err := listReadable(ctx, b, p)
+	if i := slices.IndexFunc(list, func(t storedBackup) bool { return t.ID == snap.ID }); i >= 0 {
 		return list[i], nil
 	}
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	to, err := b.opens().shelf(ctx, p)
+	to, err := b.repositories().store(ctx, p)
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	source, err := b.newProvenance(ctx, one.VM, p.Name)
+	source, err := b.newProvenance(ctx, snap.VM, p.Name)
 	if err != nil {
-		return made, err
+		return created, err
 	}
 	text, err := json.Marshal(source)
 	if err != nil {
-		return made, err
+		return created, err
 	}
-	ctx, moves := whileMoving(ctx)
-	defer moves(-1)
-	kept, err := one.Shelf.CopyAsBackup(ctx, one.Snapshot, to, string(text), func(read int64) { moves(read); tell(read) })
-	if err != nil && errors.Is(context.Cause(ctx), errStands) {
-		err = errors.Join(errStands, err)
+	ctx, advance := withStallTimeout(ctx)
+	defer advance(-1)
+	copied, err := snap.Store.CopyAsBackup(ctx, snap.Snapshot, to, string(text), func(read int64) { advance(read); progress(read) })
+	if err != nil && errors.Is(context.Cause(ctx), errStalled) {
+		err = errors.Join(errStalled, err)
 	}
-	return there{Snapshot: kept, place: p, shelf: to, provenance: source, origin: source.Origin}, err
+	return storedBackup{Snapshot: copied, target: p, store: to, provenance: source, origin: source.Origin}, err
 }
 
 // removeStaleSnapshots deletes the guest's backup snapshots, except those pending for a target and
 // the newest, which is the base of the next incremental backup. Snapshots that the user took are
 // never deleted, whatever their names.
-func (b *Backups) tidy(ctx context.Context, vm string) {
-	shelf, err := b.Snapshots.Local.Shelf(ctx)
+func (b *Backups) removeStaleSnapshots(ctx context.Context, vm string) {
+	store, err := b.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return
 	}
-	all, _ := shelf.List(ctx)
-	waiting, err := b.Book.guests(vm)
+	all, _ := store.List(ctx)
+	waiting, err := b.Catalog.guestStatuses(vm)
 	if err != nil {
 		return
 	}
-	mine := slices.DeleteFunc(all, func(s snapshot.Snapshot) bool { return s.VM != vm || !s.Backup })
-	newest := len(mine) - 1
-	for newest > 0 && isAhead(mine[newest].Time, time.Now()) { // a future-dated snapshot must not displace the latest one
+	candidates := slices.DeleteFunc(all, func(s snapshot.Snapshot) bool { return s.VM != vm || !s.Backup })
+	newest := len(candidates) - 1
+	for newest > 0 && isInFuture(candidates[newest].Time, time.Now()) { // a future-dated snapshot must not displace the latest one
 		newest--
 	}
-	for i, one := range mine {
-		if i == newest || slices.ContainsFunc(waiting, func(r records.BackupGuest) bool { return r.Waiting == one.ID }) {
+	for i, snap := range candidates {
+		if i == newest || slices.ContainsFunc(waiting, func(r records.BackupStatus) bool { return r.Waiting == snap.ID }) {
 			continue
 		}
-		if err := b.Snapshots.RemoveSnapshot(ctx, one.VM, one.ID); err != nil {
-			b.Commands.Log.Info("cannot remove a snapshot that was made for a backup", "vm", one.Spec.Name, "snapshot", one.Name, "error", err)
+		if err := b.Snapshots.RemoveSnapshot(ctx, snap.VM, snap.ID); err != nil {
+			b.Commands.Log.Info("cannot remove a snapshot that was made for a backup", "vm", snap.Spec.Name, "snapshot", snap.Name, "error", err)
 		}
 	}
 }

@@ -23,34 +23,36 @@ import (
 // Snapshots takes, restores and clones snapshots of this node's guests. It implements
 // api.Snapshotter.
 type Snapshots struct {
-	Commands service.Beside
-	Local    *snapshot.Local
+	Commands service.InternalAPI
+	Local    *snapshot.LocalStore
 	QEMU     string // QEMU version, for display
 	Peer     *Peer
 	Alarms   *events.Alarms
 
-	low     bool        // low-space alarm state; used only by Run
-	clock   even        // used only by Run
-	unused  atomic.Bool // the store may hold unreferenced data
-	sharing sync.Mutex  // held during syncToPeer
+	lowSpace   bool         // low-space alarm state; used only by Run
+	clock      clockMonitor // used only by Run
+	needsPrune atomic.Bool  // the store may hold unreferenced data
+	peerSyncMu sync.Mutex   // held during syncToPeer
 }
 
 // Snapshots implements api.Snapshotter.
 func (s *Snapshots) Snapshots(ctx context.Context, name string) ([]api.Snapshot, error) {
-	var list []kept
+	var list []storedSnapshot
 	var err error
 	if name == "" {
 		list, err = s.list(ctx)
 	} else {
-		list, err = s.of(ctx, name)
+		list, err = s.listForGuest(ctx, name)
 	}
 	if err != nil {
 		return nil, err
 	}
-	slices.SortStableFunc(list, func(a, b kept) int { return cmp.Or(cmp.Compare(a.Spec.Name, b.Spec.Name), cmp.Compare(a.VM, b.VM)) })
+	slices.SortStableFunc(list, func(a, b storedSnapshot) int {
+		return cmp.Or(cmp.Compare(a.Spec.Name, b.Spec.Name), cmp.Compare(a.VM, b.VM))
+	})
 	views := []api.Snapshot{}
-	for _, one := range list {
-		v := s.view(list, one)
+	for _, snap := range list {
+		v := s.view(list, snap)
 		v.Spec = nil
 		views = append(views, v)
 	}
@@ -59,80 +61,80 @@ func (s *Snapshots) Snapshots(ctx context.Context, name string) ([]api.Snapshot,
 
 // ShowSnapshot implements api.Snapshotter.
 func (s *Snapshots) ShowSnapshot(ctx context.Context, vmName, name string) (api.Snapshot, error) {
-	one, err := s.named(ctx, vmName, name)
+	snap, err := s.find(ctx, vmName, name)
 	if err != nil {
 		return api.Snapshot{}, err
 	}
 	list, err := s.list(ctx)
-	return s.view(list, one), err
+	return s.view(list, snap), err
 }
 
-func (s *Snapshots) view(list []kept, one kept) api.Snapshot {
+func (s *Snapshots) view(list []storedSnapshot, snap storedSnapshot) api.Snapshot {
 	v := api.Snapshot{
-		VM: one.Spec.Name, UUID: one.VM, Name: one.Name, ID: one.ID, Node: one.Node, Nodes: one.nodes, Time: api.Time{Time: one.Time}, Description: one.Description,
-		State: one.RunState, Memory: one.Memory, Quiesced: one.Quiesced, PauseMS: float64(one.Pause.Microseconds()) / 1000,
-		Bytes: one.Bytes, StoredBytes: one.Stored, Disks: []api.SnapshotDisk{}, Machine: one.Spec.Machine, QEMU: one.QEMU, Spec: &one.Spec,
+		VM: snap.Spec.Name, UUID: snap.VM, Name: snap.Name, ID: snap.ID, Node: snap.Node, Nodes: snap.nodes, Time: api.Time{Time: snap.Time}, Description: snap.Description,
+		State: snap.RunState, Memory: snap.Memory, Quiesced: snap.Quiesced, PauseMS: float64(snap.Pause.Microseconds()) / 1000,
+		Bytes: snap.Bytes, StoredBytes: snap.Stored, Disks: []api.SnapshotDisk{}, Machine: snap.Spec.Machine, QEMU: snap.QEMU, Spec: &snap.Spec,
 	}
-	if one.Memory {
-		v.MemoryBytes = int64(one.Spec.Memory)
+	if snap.Memory {
+		v.MemoryBytes = int64(snap.Spec.Memory)
 	}
-	if !one.Expires.IsZero() {
-		v.Expires = &api.Time{Time: one.Expires}
+	if !snap.Expires.IsZero() {
+		v.Expires = &api.Time{Time: snap.Expires}
 	}
-	for _, d := range one.Disks {
+	for _, d := range snap.Disks {
 		v.Disks = append(v.Disks, api.SnapshotDisk{Name: d.Name, Size: d.Size})
 	}
-	var plain []snapshot.Snapshot
+	var snapshots []snapshot.Snapshot
 	for _, k := range list {
-		plain = append(plain, k.Snapshot)
+		snapshots = append(snapshots, k.Snapshot)
 	}
-	if parent := snapshot.Parent(plain, one.Before); parent != "" {
-		v.Parent = plain[slices.IndexFunc(plain, func(s snapshot.Snapshot) bool { return s.ID == parent })].Name
+	if parent := snapshot.Parent(snapshots, snap.Before); parent != "" {
+		v.Parent = snapshots[slices.IndexFunc(snapshots, func(s snapshot.Snapshot) bool { return s.ID == parent })].Name
 	}
-	if g := s.Commands.Guests.Get(one.VM); g != nil {
-		now := g.Now()
-		v.VM, v.Current = now.Record.Spec.Name, snapshot.Parent(plain, now.Record.Snapshots) == one.ID
+	if g := s.Commands.Guests.Get(snap.VM); g != nil {
+		now := g.State()
+		v.VM, v.Current = now.Record.Spec.Name, snapshot.Parent(snapshots, now.Record.Snapshots) == snap.ID
 	}
 	return v
 }
 
 // RemoveSnapshot implements api.Snapshotter.
 func (s *Snapshots) RemoveSnapshot(ctx context.Context, vmName, name string) error {
-	one, err := s.named(ctx, vmName, name)
+	snap, err := s.find(ctx, vmName, name)
 	if err != nil {
-		return snapshotsRemoveDamaged(ctx, s, name, err)
+		return removeDamagedSnapshot(ctx, s, name, err)
 	}
-	if s.inUse(one) {
+	if s.isInUse(snap) {
 		return api.Errorf(api.Conflict, "remove snapshot %s of %s: the guest is being restored from it", name, vmName).WithHint("Try again when that is done.")
 	}
-	if err := s.remove(ctx, one); err != nil {
+	if err := s.remove(ctx, snap); err != nil {
 		return err
 	}
-	s.Commands.Journal.Record(events.Info, "snapshot-removed", one.Spec.Name, fmt.Sprintf("snapshot %s of %s removed", one.Name, one.Spec.Name))
+	s.Commands.Journal.Record(events.Info, "snapshot-removed", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed", snap.Name, snap.Spec.Name))
 	return nil
 }
 
 // snapshotError converts err into an API error that names the attempted operation.
-func snapshotError(what string, err error) error {
-	var said *api.Error
+func snapshotError(op string, err error) error {
+	var apiErr *api.Error
 	switch {
-	case err == nil, errors.As(err, &said):
+	case err == nil, errors.As(err, &apiErr):
 		return err
 	case errors.Is(err, checkpoint.ErrNotYet):
-		return api.Errorf(api.Failed, "%s: %v", what, err).WithHint("If the guest is just starting, try again in a few seconds. --no-memory keeps its disks now.")
-	case errors.Is(err, repository.ErrFull), errors.Is(err, vm.ErrNoRoom):
-		return api.Errorf(api.Conflict, "%s: %v", what, err).WithHint("Remove snapshots with `vmctl snapshot rm`, or free space on the disk that has the agent's state directory.")
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If the guest is just starting, try again in a few seconds. --no-memory keeps its disks now.")
+	case errors.Is(err, repository.ErrFull), errors.Is(err, vm.ErrNoSpace):
+		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove snapshots with `vmctl snapshot rm`, or free space on the disk that has the agent's state directory.")
 	}
-	return api.Errorf(api.Failed, "%s: %v", what, err)
+	return api.Errorf(api.Failed, "%s: %v", op, err)
 }
 
 // CheckNewName fails if name is invalid or in use by a guest. Call it before copying data for a new
 // guest.
-func (s *Snapshots) Nameable(name string) error {
+func (s *Snapshots) CheckNewName(name string) error {
 	if err := vm.CheckName(name); err != nil {
 		return api.Errorf(api.Usage, "%v", err)
 	}
-	if other, err := s.Commands.Guests.Named(name); err == nil {
+	if other, err := s.Commands.Guests.Lookup(name); err == nil {
 		return api.Errorf(api.Conflict, "there is a guest named %s already, with UUID %s", name, other.ID).WithHint("Give the new one another name.")
 	}
 	return nil
@@ -140,11 +142,11 @@ func (s *Snapshots) Nameable(name string) error {
 
 // notStartedError wraps the start error of a guest that was just created or restored. The message
 // says that the guest exists, so that the user does not create a second copy.
-func NotStarted(name string, err error) error {
-	said := *api.AsError(err)
-	said.Message = fmt.Sprintf("%s is here, with its disks, but does not run: %s", name, said.Message)
-	said.Hint = strings.TrimSpace(fmt.Sprintf("%s When that is mended, start it: `vmctl vm start %s`.", said.Hint, name))
-	return &said
+func notStartedError(name string, err error) error {
+	apiErr := *api.AsError(err)
+	apiErr.Message = fmt.Sprintf("%s is here, with its disks, but does not run: %s", name, apiErr.Message)
+	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s When that is mended, start it: `vmctl vm start %s`.", apiErr.Hint, name))
+	return &apiErr
 }
 
 // expiresAt returns the expiry time of a snapshot taken at the given time, or the zero time if it

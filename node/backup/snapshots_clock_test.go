@@ -6,16 +6,16 @@ import (
 )
 
 // TestClockStep checks that a clock that jumps ahead for a few minutes expires nothing early.
-func TestClockThatWasSet(t *testing.T) {
+func TestClockStep(t *testing.T) {
 	boot := time.Date(2026, 12, 24, 8, 0, 0, 0, time.UTC)
 	const years = 4 * 365 * 24 * time.Hour
 	taken, ends := boot.Add(time.Hour), boot.Add(24*time.Hour)
-	var e even
+	var monitor clockMonitor
 	for _, step := range []struct {
 		what        string
 		up, ahead   time.Duration
 		began, ends time.Time
-		over        bool
+		expired     bool
 	}{
 		{"not yet", 2 * time.Hour, 0, taken, ends, false},
 		{"the clock leaps", 3 * time.Hour, years, taken, ends, false},
@@ -26,15 +26,15 @@ func TestClockThatWasSet(t *testing.T) {
 		{"and nobody sets it", 28 * time.Hour, years, taken, boot.Add(years), true},
 	} {
 		now := boot.Add(step.up + step.ahead)
-		e.see(now, step.up)
-		if over := e.over(step.began, step.ends, now, step.up); over != step.over {
-			t.Errorf("%s: over %t", step.what, over)
+		monitor.observe(now, step.up)
+		if expired := monitor.hasExpired(step.began, step.ends, now, step.up); expired != step.expired {
+			t.Errorf("%s: over %t", step.what, expired)
 		}
 	}
-	var booted even // the clock is arbitrary until the network is up
+	var booted clockMonitor // the clock is arbitrary until the network is up
 	now := boot.Add(years)
-	booted.see(now, time.Minute)
-	if booted.over(taken, ends, now, time.Minute) {
+	booted.observe(now, time.Minute)
+	if booted.hasExpired(taken, ends, now, time.Minute) {
 		t.Error("over a minute after the boot")
 	}
 }

@@ -11,16 +11,16 @@ import (
 )
 
 // damagedRecords returns the local store and the keys of its unreadable records.
-func damagedRecords(ctx context.Context, s *Snapshots) (*snapshot.Shelf, []string, error) {
-	shelf, err := s.Local.Shelf(ctx)
+func damagedRecords(ctx context.Context, s *Snapshots) (*snapshot.Store, []string, error) {
+	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	_, err = shelf.List(ctx)
-	if keys := snapshot.Unreadable(err); len(keys) > 0 {
-		return shelf, keys, nil
+	_, err = store.List(ctx)
+	if keys := snapshot.UnreadableKeys(err); len(keys) > 0 {
+		return store, keys, nil
 	}
-	return shelf, nil, err
+	return store, nil, err
 }
 
 // damagedText explains the effect of an unreadable record and how to remove it. The record's guest
@@ -31,24 +31,24 @@ func damagedText(node, key string) string {
 
 // removeDamagedSnapshot removes the unreadable record with the given key. It returns fallback if
 // key does not name an unreadable record.
-func snapshotsRemoveDamaged(ctx context.Context, s *Snapshots, key string, otherwise error) error {
-	shelf, keys, err := damagedRecords(ctx, s)
+func removeDamagedSnapshot(ctx context.Context, s *Snapshots, key string, fallback error) error {
+	store, keys, err := damagedRecords(ctx, s)
 	if err != nil {
 		return err
 	}
 	if !slices.Contains(keys, key) {
-		return otherwise
+		return fallback
 	}
 	for _, g := range s.Commands.Guests.List() {
-		now := g.Now()
-		if restore := now.Restoring(); restore != nil && restore.Snapshot == key {
+		now := g.State()
+		if restore := now.PendingRestore(); restore != nil && restore.Snapshot == key {
 			return api.Errorf(api.Conflict, "remove record %s: %s is being restored from it", key, g.Name())
 		}
 	}
-	if err := shelf.Remove(ctx, key); err != nil {
+	if err := store.Remove(ctx, key); err != nil {
 		return err
 	}
-	s.unused.Store(true)
+	s.needsPrune.Store(true)
 	s.Commands.Journal.Record(events.Info, "snapshot-removed", "", fmt.Sprintf("the damaged record %s is removed by its user", key))
 	return nil
 }

@@ -32,12 +32,12 @@ func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	s = &Snapshots{
-		Commands: service.Beside{Commands: &service.Commands{Node: "a", DB: db, Guests: &guest.All{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewDesk(t, db).Journal}},
-		Local:    snapshot.NewLocal(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }},
+		Commands: service.InternalAPI{Commands: &service.Commands{Node: "a", DB: db, Guests: &guest.Manager{}, Log: slog.New(slog.DiscardHandler), Journal: eventstest.NewFixture(t, db).Journal}},
+		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Peer: &Peer{Name: func() string { return "" }},
 	}
-	_, err := s.Local.Shelf(t.Context())
+	_, err := s.Local.Open(t.Context())
 	must(err)
-	r, err := repository.Open(t.Context(), s.Local.Place(), repository.Options{})
+	r, err := repository.Open(t.Context(), s.Local.Backend(), repository.Options{})
 	must(err)
 	w, err := r.Begin(t.Context(), nil)
 	must(err)
@@ -53,7 +53,7 @@ func withDamage(t *testing.T) (s *Snapshots, goodKey string) {
 // good record's key, and that pruning then works again.
 func TestRemoveDamagedRecord(t *testing.T) {
 	s, good := withDamage(t)
-	if err := s.prune(t.Context()); len(snapshot.Unreadable(err)) != 1 {
+	if err := s.prune(t.Context()); len(snapshot.UnreadableKeys(err)) != 1 {
 		t.Errorf("prune with it: %v", err)
 	}
 	work, err := s.VerifySnapshots(t.Context(), "web", "", func(api.SnapshotWork) {})
@@ -66,25 +66,25 @@ func TestRemoveDamagedRecord(t *testing.T) {
 	if err := s.RemoveSnapshot(t.Context(), "damaged", damagedKey); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.prune(t.Context()); err != nil || !s.unused.Load() {
-		t.Errorf("prune without it: %v, due %t", err, s.unused.Load())
+	if err := s.prune(t.Context()); err != nil || !s.needsPrune.Load() {
+		t.Errorf("prune without it: %v, due %t", err, s.needsPrune.Load())
 	}
 }
 
 // TestPeerSyncWithDamagedRecord checks that an unreadable record on the peer does not block the
 // removal of other copies.
-func TestShareBesideDamagedRecord(t *testing.T) {
+func TestPeerSyncWithDamagedRecord(t *testing.T) {
 	s, _ := withDamage(t)
 	other, _ := withDamage(t)
-	shelf, err := other.Local.Shelf(t.Context())
+	store, err := other.Local.Open(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Peer = &Peer{Name: func() string { return "b" }, of: "b", shelf: shelf}
+	s.Peer = &Peer{Name: func() string { return "b" }, storeNode: "b", store: store}
 	if err := s.RemoveSnapshot(t.Context(), "web", "good"); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := shelf.List(t.Context()); len(left) != 0 {
+	if left, _ := store.List(t.Context()); len(left) != 0 {
 		t.Errorf("the other node still has %s", left[0].Name)
 	}
 }

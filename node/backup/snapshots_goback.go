@@ -15,30 +15,30 @@ import (
 // RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If before is not
 // zero, the snapshot must be older than before. The crashed state is saved as a snapshot first. If
 // the rollback fails, the guest boots instead.
-func (s *Snapshots) GoBack(ctx context.Context, uuid string, before time.Time) {
+func (s *Snapshots) RollBackAfterCrash(ctx context.Context, uuid string, before time.Time) {
 	g := s.Commands.Guests.Get(uuid)
 	if g == nil {
 		return
 	}
-	name, err := s.newest(ctx, uuid, g.Now().Record.Snapshots, before)
+	name, err := s.rollbackSnapshot(ctx, uuid, g.State().Record.Snapshots, before)
 	if err == nil {
 		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotWork) {})
 	}
 	if err != nil {
 		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot go on from a snapshot: %s", g.Name(), events.OneLine(err.Error())))
-		g.Change(func(s *state.State) { s.Hold = time.Time{} })
+		g.Update(func(s *state.State) { s.NoStartBefore = time.Time{} })
 	}
 }
 
 // rollbackSnapshot returns the ID of the guest's newest snapshot with memory, skipping those whose
 // state a restore has discarded. ancestors lists the snapshots from which the guest's current state
 // descends.
-func (s *Snapshots) newest(ctx context.Context, uuid string, from []string, before time.Time) (string, error) {
-	list, err := s.of(ctx, uuid)
+func (s *Snapshots) rollbackSnapshot(ctx context.Context, uuid string, ancestors []string, before time.Time) (string, error) {
+	list, err := s.listForGuest(ctx, uuid)
 	if err != nil {
 		return "", err
 	}
-	skip := undone(list, from)
+	skip := abandonedSnapshots(list, ancestors)
 	for i := len(list) - 1; i >= 0; i-- {
 		if list[i].Memory && !skip[list[i].ID] && (before.IsZero() || list[i].Time.Before(before)) {
 			return list[i].ID, nil
@@ -48,20 +48,20 @@ func (s *Snapshots) newest(ctx context.Context, uuid string, from []string, befo
 }
 
 // preRestoreNamePattern matches the names of the snapshots that a restore takes automatically.
-var byRestore = regexp.MustCompile(`^before-restore-\d{8}-\d{6}(-\d+)?$`)
+var preRestoreNamePattern = regexp.MustCompile(`^before-restore-\d{8}-\d{6}(-\d+)?$`)
 
 // abandonedSnapshots returns the IDs of the automatic pre-restore snapshots, and of their ancestors
 // that are not also ancestors of the guest. Absence from ancestors alone does not abandon a
 // snapshot, because that list may be stale after a failover.
-func undone(list []kept, from []string) map[string]bool {
+func abandonedSnapshots(list []storedSnapshot, ancestors []string) map[string]bool {
 	ids := map[string]bool{}
-	for _, one := range list {
-		if !byRestore.MatchString(one.Name) {
+	for _, snap := range list {
+		if !preRestoreNamePattern.MatchString(snap.Name) {
 			continue
 		}
-		ids[one.ID] = true
-		for _, id := range one.Before {
-			if len(from) > 0 && !slices.Contains(from, id) {
+		ids[snap.ID] = true
+		for _, id := range snap.Before {
+			if len(ancestors) > 0 && !slices.Contains(ancestors, id) {
 				ids[id] = true
 			}
 		}

@@ -13,7 +13,7 @@ import (
 
 // TestCrashAfterRestore checks that a rollback does not return to a state that a restore has
 // discarded.
-func TestCrashAfterARestore(t *testing.T) {
+func TestCrashAfterRestore(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -21,10 +21,10 @@ func TestCrashAfterARestore(t *testing.T) {
 		}
 	}
 	s := &Snapshots{
-		Commands: service.Beside{Commands: &service.Commands{Node: "a", Guests: guest.NewAll(&guest.Host{})}},
-		Local:    snapshot.NewLocal(t.TempDir()), Peer: &Peer{Name: func() string { return "" }},
+		Commands: service.InternalAPI{Commands: &service.Commands{Node: "a", Guests: guest.NewManager(&guest.Host{})}},
+		Local:    snapshot.NewLocalStore(t.TempDir()), Peer: &Peer{Name: func() string { return "" }},
 	}
-	r, err := repository.Init(t.Context(), s.Local.Place(), repository.Options{})
+	r, err := repository.Init(t.Context(), s.Local.Backend(), repository.Options{})
 	must(err)
 	var before []string
 	for i, name := range []string{"good", "before-restore-of-mine", "before-restore-20261224-103015", "before-restore-20261224-103015-2"} {
@@ -36,9 +36,9 @@ func TestCrashAfterARestore(t *testing.T) {
 		must(err)
 		before = append([]string{name}, before...)
 	}
-	for want, from := range map[string][]string{"good": {"good"}, "before-restore-of-mine": nil} {
-		if id, err := s.newest(t.Context(), "web", from, time.Time{}); err != nil || id != want {
-			t.Errorf("a guest that comes from %v goes back to %s: %v", from, id, err)
+	for want, ancestors := range map[string][]string{"good": {"good"}, "before-restore-of-mine": nil} {
+		if id, err := s.rollbackSnapshot(t.Context(), "web", ancestors, time.Time{}); err != nil || id != want {
+			t.Errorf("a guest that comes from %v goes back to %s: %v", ancestors, id, err)
 		}
 	}
 }

@@ -19,59 +19,59 @@ import (
 // directory and format. A disk outside the guest's directory also keeps its file name: a staged
 // file is renamed over it once the guest is stopped.
 type placement struct {
-	plan     records.Restore     // only Spec, Disks, Staged and Old are set
-	raw      []records.MovedDisk // raw files that the snapshot is written to
-	complete []vm.DiskFile       // the same files after format conversion
-	retain   []string            // user files whose old content must be preserved
-	warnings []string
+	plan      records.Restore         // only Spec, Disks, Staged and Old are set
+	raw       []records.RelocatedDisk // raw files that the snapshot is written to
+	converted []vm.DiskFile           // the same files after format conversion
+	retain    []string                // user files whose old content must be preserved
+	warnings  []string
 }
 
 // planPlacement decides where the disks of a snapshot are restored.
-func place(g *guest.Guest, one snapshot.Snapshot) (p placement, err error) {
-	now := g.Spec()
-	p.plan.Spec = restored(now, one.Spec)
+func planPlacement(g *guest.Guest, snap snapshot.Snapshot) (p placement, err error) {
+	current := g.Spec()
+	p.plan.Spec = restoredSpec(current, snap.Spec)
 	p.plan.Spec.Disks = slices.Clone(p.plan.Spec.Disks)
 	replaced := map[string]bool{}
-	for i, d := range one.Disks {
-		then := &p.plan.Spec.Disks[i]
-		at := slices.IndexFunc(now.Disks, func(o vm.Disk) bool { return o.Name == d.Name && (o.Path == then.Path || o.Path == "") })
+	for i, d := range snap.Disks {
+		diskSpec := &p.plan.Spec.Disks[i]
+		at := slices.IndexFunc(current.Disks, func(o vm.Disk) bool { return o.Name == d.Name && (o.Path == diskSpec.Path || o.Path == "") })
 		final := vm.DiskFile{Path: g.Layout.Disk(vm.Disk{Name: d.Name}, true).Path, Format: vm.FormatRaw}
 		if at >= 0 {
-			final = g.Disk(now.Disks[at])
+			final = g.Disk(current.Disks[at])
 		}
 		written := final
 		if filepath.Dir(final.Path) == g.Layout.Disks() {
 			final.Path = p.unusedPath(g.Layout.Disks(), d.Name, final.Format)
 			written = final
 		} else {
-			target := disk.Target(final.Path)
-			if err := disk.Replaceable(target); err != nil {
+			target := disk.LinkTarget(final.Path)
+			if err := disk.CheckReplaceable(target); err != nil {
 				return p, err
 			}
 			written.Path, replaced[final.Path] = disk.UnusedPath(target+".restoring"), true
 			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
 		}
 		switch {
-		case then.Path != "" && (at < 0 || now.Disks[at].Path == ""): // the user has since detached that file
-			p.warnings = append(p.warnings, fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, then.Path))
-			then.Path, then.Size, then.Format = "", vm.Size(d.Size), final.Format
-		case then.Path == final.Path:
-			then.Format = final.Format // the user may have converted the file since
-			if other := disk.Dependency(final.Path, final.Format); other != "" {
+		case diskSpec.Path != "" && (at < 0 || current.Disks[at].Path == ""): // the user has since detached that file
+			p.warnings = append(p.warnings, fmt.Sprintf("disk %s is restored to %s; %s is no longer a disk of the guest, and stays as it is", d.Name, final.Path, diskSpec.Path))
+			diskSpec.Path, diskSpec.Size, diskSpec.Format = "", vm.Size(d.Size), final.Format
+		case diskSpec.Path == final.Path:
+			diskSpec.Format = final.Format // the user may have converted the file since
+			if other := disk.ReferencedFile(final.Path, final.Format); other != "" {
 				p.warnings = append(p.warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", final.Path, other))
 			}
 			if disk.HasSnapshots(final.Path, final.Format) {
-				p.retain = append(p.retain, disk.Target(final.Path))
+				p.retain = append(p.retain, disk.LinkTarget(final.Path))
 			}
 		}
-		raw := records.MovedDisk{Name: d.Name, Path: written.Path, Format: vm.FormatRaw}
+		raw := records.RelocatedDisk{Name: d.Name, Path: written.Path, Format: vm.FormatRaw}
 		if written.Format != vm.FormatRaw {
 			raw.Path = disk.UnusedPath(written.Path + ".raw")
 		}
-		p.raw, p.complete = append(p.raw, raw), append(p.complete, written)
-		p.plan.Disks = append(p.plan.Disks, records.MovedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
+		p.raw, p.converted = append(p.raw, raw), append(p.converted, written)
+		p.plan.Disks = append(p.plan.Disks, records.RelocatedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
 	}
-	for _, d := range now.Disks {
+	for _, d := range current.Disks {
 		switch path := g.Disk(d).Path; {
 		case replaced[path]:
 		case path == d.Path:
@@ -87,7 +87,7 @@ func place(g *guest.Guest, one snapshot.Snapshot) (p placement, err error) {
 func (p placement) unusedPath(dir, name, format string) string {
 	for ; ; name += "-2" {
 		path := vm.NewDiskPath(dir, name, format)
-		if !slices.ContainsFunc(p.complete, func(f vm.DiskFile) bool { return f.Path == path }) {
+		if !slices.ContainsFunc(p.converted, func(f vm.DiskFile) bool { return f.Path == path }) {
 			return path
 		}
 	}
@@ -96,8 +96,8 @@ func (p placement) unusedPath(dir, name, format string) string {
 // paths returns the files that the restore creates.
 func (p placement) paths() (paths []string) {
 	for i, raw := range p.raw {
-		if paths = append(paths, raw.Path); raw.Path != p.complete[i].Path {
-			paths = append(paths, p.complete[i].Path)
+		if paths = append(paths, raw.Path); raw.Path != p.converted[i].Path {
+			paths = append(paths, p.converted[i].Path)
 		}
 	}
 	return paths
@@ -109,38 +109,38 @@ func (p placement) directories() []string {
 	for _, raw := range p.raw {
 		dirs = append(dirs, filepath.Dir(raw.Path))
 	}
-	return disk.PerFileSystem(dirs)
+	return disk.OnePerFileSystem(dirs)
 }
 
 // spaceNeeded returns an upper bound on the bytes that the restore writes to the file system of
 // dir.
-func (p placement) needs(dir string, one snapshot.Snapshot) int64 {
+func (p placement) spaceNeeded(dir string, snap snapshot.Snapshot) int64 {
 	var size int64
 	copies := int64(1)
 	for i, raw := range p.raw {
-		if disk.Same(dir, filepath.Dir(raw.Path)) {
-			size += one.Disks[i].Size
-			if p.complete[i].Format != vm.FormatRaw {
+		if disk.OnSameFileSystem(dir, filepath.Dir(raw.Path)) {
+			size += snap.Disks[i].Size
+			if p.converted[i].Format != vm.FormatRaw {
 				copies = 2
 			}
 		}
 	}
-	return copies * min(size, one.Bytes)
+	return copies * min(size, snap.Bytes)
 }
 
 // finish converts the raw files to their final formats, and prepares them to replace the current
 // files.
 func (p *placement) finish(ctx context.Context, tool disk.Tool) error {
 	for i, raw := range p.raw {
-		if to := p.complete[i]; to.Path != raw.Path {
-			request := disk.Request{Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: vm.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate}
-			if err := errors.Join(tool.Create(ctx, request), disk.Discard(raw.Path)); err != nil {
+		if to := p.converted[i]; to.Path != raw.Path {
+			request := disk.CreateOptions{Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: vm.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate}
+			if err := errors.Join(tool.Create(ctx, request), disk.Remove(raw.Path)); err != nil {
 				return err
 			}
 		}
 	}
 	for _, staged := range p.plan.Staged {
-		if err := disk.CopyAccess(staged.To, staged.From); err != nil {
+		if err := disk.CopyPermissions(staged.To, staged.From); err != nil {
 			return err
 		}
 	}
@@ -156,7 +156,7 @@ func (p *placement) finish(ctx context.Context, tool disk.Tool) error {
 
 // userFileWarnings warns that a guest recreated from a snapshot does not use its former path=
 // files.
-func notInUserFiles(spec vm.Spec) (warnings []string) {
+func userFileWarnings(spec vm.Spec) (warnings []string) {
 	for _, d := range spec.Disks {
 		if d.Path != "" {
 			warnings = append(warnings, fmt.Sprintf("disk %s is restored to the guest's own directory; %s is not touched, and the guest does not use it", d.Name, d.Path))

@@ -18,68 +18,68 @@ import (
 
 // SnapshotReplica takes a snapshot of the peer's guest from the local replica, without disturbing
 // the guest. The checkpoint used must not be older than after, by the owner's clock.
-func (s *Snapshots) KeepReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, after time.Time, tell func(read int64)) (snapshot.Snapshot, error) {
-	shelf, err := s.Local.Shelf(ctx)
+func (s *Snapshots) SnapshotReplica(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, after time.Time, progress func(read int64)) (snapshot.Snapshot, error) {
+	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return snapshot.Snapshot{}, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer watchSpace(ctx, s.Commands.StateDir, cancel)()
-	l := replication.Looking{After: after}
-	l.Memory, l.Usable = !options.NoMemory, func(id string) bool { return shelf.Remembers(ctx, g.ID, id) }
-	made, err := s.keepSeen(ctx, g, options, shelf, l, tell)
-	if errors.Is(err, memory.ErrPart) {
-		l.Usable = func(string) bool { return false }
-		made, err = s.keepSeen(ctx, g, options, shelf, l, tell)
+	request := replication.CheckpointOptions{After: after}
+	request.Memory, request.Usable = !options.NoMemory, func(id string) bool { return store.HasMemory(ctx, g.ID, id) }
+	snap, err := s.storeReplicaView(ctx, g, options, store, request, progress)
+	if errors.Is(err, memory.ErrNotCopied) {
+		request.Usable = func(string) bool { return false }
+		snap, err = s.storeReplicaView(ctx, g, options, store, request, progress)
 	}
 	if err != nil {
-		return made, because(ctx, fmt.Errorf("keep the replica of %s: %w", g.Name(), err))
+		return snap, causeOr(ctx, fmt.Errorf("keep the replica of %s: %w", g.Name(), err))
 	}
-	return made, nil
+	return snap, nil
 }
 
-func (s *Snapshots) keepSeen(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, shelf *snapshot.Shelf, l replication.Looking, tell func(read int64)) (made snapshot.Snapshot, err error) {
-	l.ID = rand.Text()
-	seen, spec, err := g.Standby.Look(ctx, l)
+func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, request replication.CheckpointOptions, progress func(read int64)) (snap snapshot.Snapshot, err error) {
+	request.ID = rand.Text()
+	replicaView, spec, err := g.Secondary.OpenCheckpoint(ctx, request)
 	if err != nil {
-		return made, err
+		return snap, err
 	}
-	defer func() { err = errors.Join(err, seen.Close()) }()
-	t := snapshot.Taking{
+	defer func() { err = errors.Join(err, replicaView.Close()) }()
+	t := snapshot.PutRequest{
 		Record: snapshot.Record{
-			ID: l.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.Now().Record.Snapshots,
-			Spec: spec, QEMU: s.QEMU, RunState: seen.RunState, Time: time.Unix(0, seen.Time), Memory: l.Memory, Replica: true, Backup: options.Backup,
+			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record.Snapshots,
+			Spec: spec, QEMU: s.QEMU, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 		},
-		Boot: bootFiles(g.Layout, spec), Same: func() error { return nil }, // the replica's view reports its own invalidation
-		Plain: func(disk int) snapshot.Plain { return seen.Disks[disk] },
+		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // the replica's view reports its own invalidation
+		StaticDisk: func(disk int) snapshot.SparseReader { return replicaView.Disks[disk] },
 		Changed: func(_ context.Context, disk int, id string) (repository.Extents, error) {
-			return changed(&seen, disk, id)
+			return changedExtents(&replicaView, disk, id)
 		},
 	}
 	for i, d := range spec.Disks {
-		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: seen.Disks[i].Size()})
+		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: replicaView.Disks[i].Size()})
 	}
-	t.Earlier = seen.Earlier()
-	if l.Memory {
-		t.Memory, t.Devices, t.Since = seen.Memory, seen.Blob, seen.Since
+	t.Bases = replicaView.BaseCandidates()
+	if request.Memory {
+		t.Memory, t.Devices, t.MemoryBase = replicaView.Memory, replicaView.DeviceState, replicaView.Since
 	}
-	if made, err = shelf.Put(ctx, t, tell); err != nil {
-		return made, err
+	if snap, err = store.Put(ctx, t, progress); err != nil {
+		return snap, err
 	}
-	if err := seen.Kept(ctx); err != nil {
+	if err := replicaView.MarkStored(ctx); err != nil {
 		s.Commands.Log.Info("the next backup reads the replica whole", "vm", g.Name(), "reason", err)
 	}
-	return made, nil
+	return snap, nil
 }
 
 // errChangesUnknown means that the changes since a snapshot were not tracked.
-var errUnknown = errors.New("it is not known what has changed")
+var errChangesUnknown = errors.New("it is not known what has changed")
 
-func changed(seen *checkpoint.Seen, disk int, id string) (repository.Extents, error) {
-	spans, known := seen.Changed(disk, id)
+func changedExtents(replicaView *checkpoint.ReplicaView, disk int, id string) (repository.Extents, error) {
+	spans, known := replicaView.Changed(disk, id)
 	if !known {
-		return nil, errUnknown
+		return nil, errChangesUnknown
 	}
 	extents := repository.Extents{}
 	for _, span := range spans {

@@ -17,77 +17,77 @@ import (
 )
 
 // RestoreSnapshot implements api.Snapshotter.
-func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, options api.RestoreOptions, tell func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
-	g, err := s.Commands.Own(vmName)
+func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, options api.RestoreOptions, progress func(api.SnapshotWork)) (work api.SnapshotWork, err error) {
+	g, err := s.Commands.OwnedGuest(vmName)
 	if err != nil {
 		return work, err
 	}
-	one, err := s.named(ctx, vmName, name)
+	snap, err := s.find(ctx, vmName, name)
 	if err != nil {
 		return work, err
 	}
-	if err := s.Commands.Refuses("restore", g.Name()); err != nil {
+	if err := s.Commands.CheckAcceptsGuests("restore", g.Name()); err != nil {
 		return work, err
 	}
-	if !g.Protect.Moves.Begin() {
-		return work, busyDisks("restore", g)
+	if !g.Primary.Relocator.TryBegin() {
+		return work, disksBusyError("restore", g)
 	}
-	defer g.Protect.Moves.End()
-	if err := s.Commands.Settled(ctx, g, "restore"); err != nil {
+	defer g.Primary.Relocator.End()
+	if err := s.Commands.CheckSettled(ctx, g, "restore"); err != nil {
 		return work, err
 	}
-	if err := s.Commands.Equipped("restore "+g.Name(), one.Spec, options.Force); err != nil {
+	if err := s.Commands.CheckPrerequisites("restore "+g.Name(), snap.Spec, options.Force); err != nil {
 		return work, err
 	}
-	resumes := one.Memory && !options.NoMemory
-	if resumes && one.Spec.UsesVhost() && g.Spec().Protection.Level == vm.ProtectFT {
-		return work, api.Errorf(api.Conflict, "restore %s: snapshot %s was taken with vhost-net, which protection ft rules out", g.Name(), one.Name).
+	resumes := snap.Memory && !options.NoMemory
+	if resumes && snap.Spec.UsesVhost() && g.Spec().Protection.Level == vm.ProtectFT {
+		return work, api.Errorf(api.Conflict, "restore %s: snapshot %s was taken with vhost-net, which protection ft rules out", g.Name(), snap.Name).
 			WithHint("Nothing was changed. Set --protection resume first, or restore only the disks with --no-memory.")
 	}
-	if resumes && !g.IsWanted() { // a refused start would leave the restore half done
-		if err := s.Commands.HasMemory("restore", restored(g.Spec(), one.Spec)); err != nil {
+	if resumes && !g.ShouldRun() { // a refused start would leave the restore half done
+		if err := s.Commands.CheckMemory("restore", restoredSpec(g.Spec(), snap.Spec)); err != nil {
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
 	}
-	work = api.SnapshotWork{VM: g.Name(), Snapshot: one.Name, Phase: api.SnapshotRestoring}
+	work = api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	if !options.DiscardCurrent {
-		kept, warnings, err := s.take(ctx, g, api.SnapshotOptions{Description: "before " + one.Name + " was restored"}, "before-restore-", tell)
+		saved, warnings, err := s.take(ctx, g, api.SnapshotOptions{Description: "before " + snap.Name + " was restored"}, "before-restore-", progress)
 		if err != nil {
 			return work, snapshotError(fmt.Sprintf("restore %s: keep it as it is", g.Name()), err)
 		}
-		work.Kept, work.Warnings = kept.Name, warnings
+		work.Kept, work.Warnings = saved.Name, warnings
 	}
-	now := g.Spec()
-	if err := errors.Join(one.Whole(), s.Commands.Fits(ctx, restored(now, one.Spec), now)); err != nil {
+	current := g.Spec()
+	if err := errors.Join(snap.CheckComplete(), s.Commands.CheckHardware(ctx, restoredSpec(current, snap.Spec), current)); err != nil {
 		return work, err
 	}
-	to, err := place(g, one.Snapshot)
+	to, err := planPlacement(g, snap.Snapshot)
 	if err != nil {
 		return work, snapshotError("restore "+g.Name(), err)
 	}
 	for _, dir := range to.directories() {
-		if err := s.room(g, dir, to.needs(dir, one.Snapshot), options.Force); err != nil {
+		if err := s.checkRestoreSpace(g, dir, to.spaceNeeded(dir, snap.Snapshot), options.Force); err != nil {
 			return work, err
 		}
 	}
-	if one, err = s.fetch(ctx, one); err != nil {
+	if snap, err = s.fetch(ctx, snap); err != nil {
 		return work, snapshotError("restore "+g.Name(), err)
 	}
-	wanted := g.IsWanted()
-	if err := s.restore(ctx, g, one, to, resumes, &work, tell); err != nil {
-		return work, snapshotError(fmt.Sprintf("restore %s from snapshot %s", g.Name(), one.Name), err)
+	wanted := g.ShouldRun()
+	if err := s.restore(ctx, g, snap, to, resumes, &work, progress); err != nil {
+		return work, snapshotError(fmt.Sprintf("restore %s from snapshot %s", g.Name(), snap.Name), err)
 	}
 	if resumes || wanted {
 		work.Phase = api.SnapshotStarting
-		tell(work)
-		if err := s.Commands.Run(ctx, g, wanted); err != nil {
+		progress(work)
+		if err := s.Commands.StartGuest(ctx, g, wanted); err != nil {
 			return work, err
 		}
-		m := g.Now().Machine
+		m := g.State().Machine
 		work.Resumed = m != nil && m.Restored
 	}
-	if g.Now().Machine == nil { // a running guest cleans up in the background
-		g.Protect.Moves.Sweep()
+	if g.State().Machine == nil { // a running guest cleans up in the background
+		g.Primary.Relocator.Sweep()
 	}
 	if resumes && !work.Resumed {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("the guest boots from the disks of the snapshot, because its memory could not be used: see `vmctl events --vm %s`", g.Name()))
@@ -98,9 +98,9 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 
 // checkRestoreSpace fails if writing need bytes to dir would use up the free space reserve, unless
 // force is set.
-func (s *Snapshots) room(g *guest.Guest, dir string, need int64, force bool) error {
+func (s *Snapshots) checkRestoreSpace(g *guest.Guest, dir string, need int64, force bool) error {
 	free, total, err := disk.Space(dir)
-	if err != nil || force || free-need >= snapshot.Spare(total) {
+	if err != nil || force || free-need >= snapshot.ReservedSpace(total) {
 		return err
 	}
 	return api.Errorf(api.Unsafe, "restore %s: the snapshot takes up to %v beside the guest as it is, and node %s has %v free in %s", g.Name(), vm.Size(need)/vm.MiB*vm.MiB, s.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
@@ -109,84 +109,84 @@ func (s *Snapshots) room(g *guest.Guest, dir string, need int64, force bool) err
 
 // restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while
 // the name, protection and other management settings keep their current values.
-func restored(now, then vm.Spec) vm.Spec {
-	then.Name, then.Protection, then.Restart, then.Isolation = now.Name, now.Protection, now.Restart, now.Isolation
-	then.Recovery, then.Autostart, then.Standby, then.Limits = now.Recovery, now.Autostart, now.Standby, now.Limits
-	if then.Protection.Level == vm.ProtectFT && then.UsesVhost() {
-		then.Vhost = nil
+func restoredSpec(current, spec vm.Spec) vm.Spec {
+	spec.Name, spec.Protection, spec.Restart, spec.Isolation = current.Name, current.Protection, current.Restart, current.Isolation
+	spec.Recovery, spec.Autostart, spec.Standby, spec.Limits = current.Recovery, current.Autostart, current.Standby, current.Limits
+	if spec.Protection.Level == vm.ProtectFT && spec.UsesVhost() {
+		spec.Vhost = nil
 	}
-	then.CDROMs = vm.Empty(then.CDROMs)
-	copy(then.CDROMs, now.CDROMs) // snapshots do not include CD images
-	return then
+	spec.CDROMs = vm.EmptyDrives(spec.CDROMs)
+	copy(spec.CDROMs, current.CDROMs) // snapshots do not include CD images
+	return spec
 }
 
 // restore writes the snapshot's disks next to the guest's current disks, then switches the guest
 // over to them.
-func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, one kept, to placement, resumes bool, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
+func (s *Snapshots) restore(ctx context.Context, g *guest.Guest, snap storedSnapshot, to placement, resumes bool, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	plan := to.plan
-	plan.Snapshot, plan.Name, plan.From, plan.Memory = one.Key, one.Name, one.From(), resumes
-	return g.Protect.Moves.Beside(ctx, to.paths(), func(ctx context.Context) error {
+	plan.Snapshot, plan.Name, plan.From, plan.Memory = snap.Key, snap.Name, snap.Lineage(), resumes
+	return g.Primary.Relocator.StageFiles(ctx, to.paths(), func(ctx context.Context) error {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
 		for _, dir := range to.directories() {
 			defer watchSpace(ctx, dir, cancel)()
 		}
-		if err := s.writeDisks(ctx, one, to.raw, work, tell); err != nil {
-			return because(ctx, err)
+		if err := s.writeDisks(ctx, snap, to.raw, work, progress); err != nil {
+			return causeOr(ctx, err)
 		}
 		if err := to.finish(ctx, disk.Tool{Path: s.Commands.Host.QEMUImg}); err != nil {
-			return because(ctx, err)
+			return causeOr(ctx, err)
 		}
 		work.Warnings = append(work.Warnings, to.warnings...)
-		g.Op.Lock()
-		defer g.Op.Unlock()
-		if err := s.Commands.Settled(ctx, g, "restore"); err != nil {
+		g.OpLock.Lock()
+		defer g.OpLock.Unlock()
+		if err := s.Commands.CheckSettled(ctx, g, "restore"); err != nil {
 			return err
 		}
-		return (guest.Restoring{Guest: g}).From(ctx, plan)
+		return (guest.Restorer{Guest: g}).From(ctx, plan)
 	})
 }
 
 // writeDisks creates the files and durably writes the snapshot's disks to them.
-func (s *Snapshots) writeDisks(ctx context.Context, one kept, files []records.MovedDisk, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
-	for i, d := range one.Disks {
-		request := disk.Request{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
-		for _, spec := range one.Spec.Disks {
+func (s *Snapshots) writeDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
+	for i, d := range snap.Disks {
+		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
+		for _, spec := range snap.Spec.Disks {
 			request.Preallocate = request.Preallocate || spec.Name == d.Name && spec.Preallocate
 		}
 		if err := (disk.Tool{Path: s.Commands.Host.QEMUImg}).Create(ctx, request); err != nil {
 			return err
 		}
 	}
-	return s.fillDisks(ctx, one, files, work, tell)
+	return s.fillDisks(ctx, snap, files, work, progress)
 }
 
 // fillDisks writes the snapshot's disks to existing raw files, which must have the right sizes and
 // contain only zeroes.
-func (s *Snapshots) fillDisks(ctx context.Context, one kept, files []records.MovedDisk, work *api.SnapshotWork, tell func(api.SnapshotWork)) error {
+func (s *Snapshots) fillDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotWork, progress func(api.SnapshotWork)) error {
 	work.TotalBytes = 0
-	for _, d := range one.Disks {
-		size, err := one.shelf.DataSize(ctx, one.Key, d.Name)
+	for _, d := range snap.Disks {
+		size, err := snap.store.DataSize(ctx, snap.Key, d.Name)
 		if err != nil {
 			return err
 		}
 		work.TotalBytes += size
 	}
 	var done atomic.Int64
-	tell(*work)
-	said := *work
+	progress(*work)
+	update := *work
 	defer task.Start(ctx, func(ctx context.Context) {
-		task.Every(ctx, tellEvery, func() {
-			said.DoneBytes, said.Progress = done.Load(), float64(done.Load())/float64(max(said.TotalBytes, 1))
-			tell(said)
+		task.Every(ctx, progressInterval, func() {
+			update.DoneBytes, update.Progress = done.Load(), float64(done.Load())/float64(max(update.TotalBytes, 1))
+			progress(update)
 		})
 	})()
-	for i, d := range one.Disks {
+	for i, d := range snap.Disks {
 		file, err := os.OpenFile(files[i].Path, os.O_WRONLY, 0)
 		if err != nil {
 			return err
 		}
-		err = one.shelf.Disk(ctx, one.Key, d.Name, snapshot.Bounded(file, d.Size), func(n int) { done.Add(int64(n)) })
+		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitTarget(file, d.Size), func(n int) { done.Add(int64(n)) })
 		if err == nil {
 			err = file.Sync()
 		}

@@ -16,7 +16,7 @@ func TestRestoredSpec(t *testing.T) {
 		Name: "new", UUID: "u", CPUs: 4, Memory: 2 * vm.GiB, Protection: vm.Protection{Level: vm.ProtectResume}, Restart: vm.Restart{Policy: vm.RestartAlways},
 		Isolation: vm.IsolationStop, Recovery: vm.Recovery{Home: "a"}, Autostart: true, Standby: new(bool),
 	}
-	got := restored(now, then)
+	got := restoredSpec(now, then)
 	if got.CPUs != 1 || got.Memory != vm.GiB || len(got.Disks) != 1 || got.UUID != "u" {
 		t.Errorf("the hardware is %+v", got)
 	}
@@ -26,13 +26,13 @@ func TestRestoredSpec(t *testing.T) {
 }
 
 // TestNotStartedError checks that the error says that the guest exists although it failed to start.
-func TestNotStarted(t *testing.T) {
-	lacks := api.Errorf(api.Unsafe, "start till: no such bridge: br0").WithHint("Make it.")
-	said := api.AsError(NotStarted("till", lacks))
-	if said.Code != api.Unsafe || !strings.Contains(said.Message, "till is here") || !strings.Contains(said.Message, "br0") || said.Hint != "Make it. When that is mended, start it: `vmctl vm start till`." {
-		t.Errorf("%+v", said)
+func TestNotStartedError(t *testing.T) {
+	startErr := api.Errorf(api.Unsafe, "start till: no such bridge: br0").WithHint("Make it.")
+	apiErr := api.AsError(notStartedError("till", startErr))
+	if apiErr.Code != api.Unsafe || !strings.Contains(apiErr.Message, "till is here") || !strings.Contains(apiErr.Message, "br0") || apiErr.Hint != "Make it. When that is mended, start it: `vmctl vm start till`." {
+		t.Errorf("%+v", apiErr)
 	}
-	if lacks.Hint != "Make it." {
+	if startErr.Hint != "Make it." {
 		t.Error("the error that it was made of has changed")
 	}
 }

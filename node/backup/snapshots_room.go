@@ -10,38 +10,38 @@ import (
 )
 
 // alarmSnapshotsLow is the alarm kind raised before this node runs out of space for snapshots.
-const snapshotsAlarmLow = "snapshots-low"
+const alarmSnapshotsLow = "snapshots-low"
 
 // snapshotSpace returns the space still available to snapshots in dir, and the size of the file
 // system. Tests replace it.
-var roomFor = func(dir string) (left, total int64, err error) {
+var snapshotSpace = func(dir string) (left, total int64, err error) {
 	free, total, err := disk.Space(dir)
-	return max(0, free-snapshot.Spare(total)), total, err
+	return max(0, free-snapshot.ReservedSpace(total)), total, err
 }
 
 // updateSpaceAlarm raises or clears the low-space alarm. The reserve for guests does not count as
 // available, because snapshots fail before they use it.
-func (s *Snapshots) watchRoom(ctx context.Context) error {
-	left, total, err := roomFor(s.Commands.StateDir)
+func (s *Snapshots) updateSpaceAlarm(ctx context.Context) error {
+	left, total, err := snapshotSpace(s.Commands.StateDir)
 	if err != nil {
 		return err
 	}
-	_, list, err := s.here(ctx)
+	_, list, err := s.listLocal(ctx)
 	if err != nil {
 		return err
 	}
 	var all []snapshot.Snapshot
-	for _, one := range list {
-		all = append(all, one.Snapshot)
+	for _, snap := range list {
+		all = append(all, snap.Snapshot)
 	}
-	next := snapshot.Next(all)
-	s.low = len(all) > 0 && snapshot.Short(left, total, next, s.low)
-	s.Alarms.Set(snapshotsAlarmLow, "", s.low, "snapshots and backups will soon have no room on this node: "+RoomText(left, next))
+	next := snapshot.EstimateGrowth(all)
+	s.lowSpace = len(all) > 0 && snapshot.IsSpaceLow(left, total, next, s.lowSpace)
+	s.Alarms.Set(alarmSnapshotsLow, "", s.lowSpace, "snapshots and backups will soon have no room on this node: "+freeSpaceText(left, next))
 	return nil
 }
 
 // freeSpaceText describes the space left and how much of it the next snapshots are expected to use.
-func RoomText(left, next int64) string {
+func freeSpaceText(left, next int64) string {
 	text := fmt.Sprintf("%v are left for them", vm.Size(left)/vm.MiB*vm.MiB)
 	if next >= int64(vm.MiB) {
 		text += fmt.Sprintf(", and the next ones will add about %v", vm.Size(next)/vm.MiB*vm.MiB)

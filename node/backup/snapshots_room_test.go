@@ -24,34 +24,34 @@ import (
 
 // TestSnapshotSpaceAlarm checks that the alarm is raised while the next snapshot still fits, and
 // cleared when space is freed.
-func TestRoomAlarm(t *testing.T) {
+func TestSnapshotSpaceAlarm(t *testing.T) {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	desk := eventstest.NewDesk(t, db)
+	desk := eventstest.NewFixture(t, db)
 	s := &Snapshots{
-		Commands: service.Beside{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal}},
-		Local:    snapshot.NewLocal(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
+		Commands: service.InternalAPI{Commands: &service.Commands{Node: "a", StateDir: dir, DB: db, Log: slog.New(slog.DiscardHandler), Journal: desk.Journal}},
+		Local:    snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Alarms: desk.Alarms,
 	}
 	const total = 40 << 20
 	left := int64(total)
-	real := roomFor
-	roomFor = func(string) (int64, int64, error) { return left, total, nil }
-	defer func() { roomFor = real }()
-	if _, err := s.Local.Shelf(t.Context()); err != nil {
+	real := snapshotSpace
+	snapshotSpace = func(string) (int64, int64, error) { return left, total, nil }
+	defer func() { snapshotSpace = real }()
+	if _, err := s.Local.Open(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	r, err := repository.Open(t.Context(), s.Local.Place(), repository.Options{})
+	r, err := repository.Open(t.Context(), s.Local.Backend(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	raised := func() bool {
 		t.Helper()
-		if err := s.watchRoom(t.Context()); err != nil {
+		if err := s.updateSpaceAlarm(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		desk.Journal.Flush()
-		return slices.Contains(desk.Kinds(), snapshotsAlarmLow)
+		return slices.Contains(desk.Kinds(), alarmSnapshotsLow)
 	}
 	for n := 0; left >= 5<<20; n++ {
 		data := make([]byte, 5<<20)
@@ -60,7 +60,7 @@ func TestRoomAlarm(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Blob("memory", data); err != nil {
+		if err := w.AddBlob("memory", data); err != nil {
 			t.Fatal(err)
 		}
 		record, err := json.Marshal(snapshot.Record{ID: fmt.Sprint(n), VM: "web", Name: fmt.Sprint("n", n), Time: time.Now(), Spec: vm.Spec{Name: "web"}})
@@ -72,8 +72,8 @@ func TestRoomAlarm(t *testing.T) {
 		}
 		left -= 5 << 20
 		// At least one more snapshot must fit when the alarm is raised.
-		if is, want := raised(), left <= 10<<20 && n > 0; is != want {
-			t.Errorf("after %d snapshots, with %d MiB left: raised %t", n+1, left>>20, is)
+		if got, want := raised(), left <= 10<<20 && n > 0; got != want {
+			t.Errorf("after %d snapshots, with %d MiB left: raised %t", n+1, left>>20, got)
 		}
 	}
 	if left = 30 << 20; raised() {
@@ -83,7 +83,7 @@ func TestRoomAlarm(t *testing.T) {
 
 // TestCloneRespectsSpaceReserve checks that a clone cannot use the free space reserved for other
 // guests.
-func TestCloneLeavesRoom(t *testing.T) {
+func TestCloneRespectsSpaceReserve(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("clone-test", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Fatal("cannot mount a tmpfs: ", err)
@@ -95,32 +95,32 @@ func TestCloneLeavesRoom(t *testing.T) {
 	}
 	w, err := r.Begin(t.Context(), nil)
 	if err == nil {
-		err = w.Stream(t.Context(), "disk.disk0", 4<<10, repository.BytesSource(make([]byte, 4<<10)), nil)
+		err = w.AddStream(t.Context(), "disk.disk0", 4<<10, repository.BytesSource(make([]byte, 4<<10)), nil)
 	}
-	var made repository.Snapshot
+	var committed repository.Snapshot
 	if err == nil {
-		made, err = w.Commit(t.Context(), repository.Description{Guest: "web", Time: time.Now()})
+		committed, err = w.Commit(t.Context(), repository.Description{Guest: "web", Time: time.Now()})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	one := kept{shelf: snapshot.NewShelf(r)}
-	one.Key, one.Disks = made.ID, []snapshot.Disk{{Name: "disk0", Size: 4 << 10}}
+	snap := storedSnapshot{store: snapshot.NewStore(r)}
+	snap.Key, snap.Disks = committed.ID, []snapshot.Disk{{Name: "disk0", Size: 4 << 10}}
 	spec := vm.Spec{Name: "new", Disks: []vm.Disk{{Name: "disk0"}}}
 	layout := vm.Layout{State: t.TempDir()}
 	path := layout.Disk(spec.Disks[0], false).Path
 	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	s := &Snapshots{Commands: service.Beside{Commands: &service.Commands{StateDir: dir}}}
-	fill := s.filler(one, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
+	s := &Snapshots{Commands: service.InternalAPI{Commands: &service.Commands{StateDir: dir}}}
+	fill := s.diskWriter(snap, spec, &api.SnapshotWork{}, func(api.SnapshotWork) {})
 	if err := fill(t.Context(), layout); err != nil {
 		t.Errorf("with room: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "guests"), make([]byte, 1<<20-4<<10), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := fill(t.Context(), layout); !errors.Is(err, vm.ErrNoRoom) {
+	if err := fill(t.Context(), layout); !errors.Is(err, vm.ErrNoSpace) {
 		t.Errorf("without: %v", err)
 	}
 }

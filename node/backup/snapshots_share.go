@@ -15,74 +15,74 @@ import (
 
 // syncToPeer copies this node's snapshots of protected guests to the peer, and deletes the peer's
 // copies of snapshots that the user has removed.
-func (s *Snapshots) share(ctx context.Context) error {
-	if !s.sharing.TryLock() { // a sync is running; the next round handles the rest
+func (s *Snapshots) syncToPeer(ctx context.Context) error {
+	if !s.peerSyncMu.TryLock() { // a sync is running; the next round handles the rest
 		return nil
 	}
-	defer s.sharing.Unlock()
-	copies, err := s.copies()
+	defer s.peerSyncMu.Unlock()
+	copies, err := s.copyRecords()
 	if err != nil {
 		return err
 	}
-	_, mine, err := s.here(ctx)
+	_, local, err := s.listLocal(ctx)
 	if err != nil {
 		return err
 	}
-	missing := slices.DeleteFunc(slices.Clone(mine), func(k kept) bool { return copies[k.ID].Made || !s.isForBoth(k) })
+	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool { return copies[k.ID].Made || !s.needsPeerCopy(k) })
 	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.SnapshotCopy) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
 		return nil
 	}
-	other, name, err := s.Peer.open(ctx)
+	peerStore, name, err := s.Peer.open(ctx)
 	if err != nil {
 		return err
 	}
-	theirs, err := other.List(ctx)
-	partial := len(snapshot.Unreadable(err)) > 0
+	peerSnapshots, err := peerStore.List(ctx)
+	partial := len(snapshot.UnreadableKeys(err)) > 0
 	if partial {
 		err = nil
 	}
 	if err != nil {
 		return fmt.Errorf("list the snapshots of node %s: %w", name, err)
 	}
-	for _, one := range theirs {
-		if copies[one.ID].Remove {
-			err = errors.Join(err, other.Remove(ctx, one.Key))
+	for _, snap := range peerSnapshots {
+		if copies[snap.ID].Remove {
+			err = errors.Join(err, peerStore.Remove(ctx, snap.Key))
 		}
 	}
 	if err != nil {
 		return err
 	}
 	for id, c := range copies {
-		gone := !slices.ContainsFunc(mine, func(k kept) bool { return k.ID == id }) && !slices.ContainsFunc(theirs, func(o snapshot.Snapshot) bool { return o.ID == id })
+		gone := !slices.ContainsFunc(local, func(k storedSnapshot) bool { return k.ID == id }) && !slices.ContainsFunc(peerSnapshots, func(o snapshot.Snapshot) bool { return o.ID == id })
 		if (c.Remove || gone) && !partial { // an unreadable record may be this copy
-			if err := s.note(id, nil); err != nil {
+			if err := s.setCopyRecord(id, nil); err != nil {
 				return err
 			}
 		}
 	}
-	for _, one := range missing {
-		if _, err := one.shelf.Copy(ctx, one.Snapshot, other, func(int64) {}); err != nil {
-			return fmt.Errorf("copy snapshot %s of %s to node %s: %w", one.Name, one.Spec.Name, name, err)
+	for _, snap := range missing {
+		if _, err := snap.store.Copy(ctx, snap.Snapshot, peerStore, func(int64) {}); err != nil {
+			return fmt.Errorf("copy snapshot %s of %s to node %s: %w", snap.Name, snap.Spec.Name, name, err)
 		}
-		if err := s.copied(one.ID); err != nil {
+		if err := s.markCopied(snap.ID); err != nil {
 			return err
 		}
-		s.Commands.Log.Info("the other node has a copy of the snapshot", "vm", one.Spec.Name, "snapshot", one.Name, "node", name)
+		s.Commands.Log.Info("the other node has a copy of the snapshot", "vm", snap.Spec.Name, "snapshot", snap.Name, "node", name)
 	}
 	return nil
 }
 
 // needsPeerCopy reports whether the peer should have a copy of a local snapshot.
-func (s *Snapshots) isForBoth(k kept) bool {
+func (s *Snapshots) needsPeerCopy(k storedSnapshot) bool {
 	g := s.Commands.Guests.Get(k.VM)
-	if k.Replica && g != nil && !g.IsMine() { // spare the owner, which has the guest itself
+	if k.Replica && g != nil && !g.IsOwner() { // spare the owner, which has the guest itself
 		return false
 	}
 	return k.Node == s.Commands.Node && !k.Passing && g != nil && g.Spec().Protection.Level != vm.ProtectNone
 }
 
-func (s *Snapshots) copies() (map[string]records.SnapshotCopy, error) {
+func (s *Snapshots) copyRecords() (map[string]records.SnapshotCopy, error) {
 	copies := map[string]records.SnapshotCopy{}
 	err := s.Commands.DB.View(func(tx *store.Tx) error {
 		for row, err := range records.SnapshotCopies.Prefix(tx, "") {
@@ -98,7 +98,7 @@ func (s *Snapshots) copies() (map[string]records.SnapshotCopy, error) {
 
 // markCopied records that the peer has a copy. It preserves the Remove flag, in case the snapshot
 // was deleted during the copy.
-func (s *Snapshots) copied(id string) error {
+func (s *Snapshots) markCopied(id string) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		row, err := records.SnapshotCopies.Get(tx, id)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -111,7 +111,7 @@ func (s *Snapshots) copied(id string) error {
 }
 
 // setCopyRecord stores the record of a peer copy, or deletes the record if c is nil.
-func (s *Snapshots) note(id string, c *records.SnapshotCopy) error {
+func (s *Snapshots) setCopyRecord(id string, c *records.SnapshotCopy) error {
 	return s.Commands.DB.Update(func(tx *store.Tx) error {
 		if c == nil {
 			return records.SnapshotCopies.Remove(tx, id)
@@ -123,37 +123,37 @@ func (s *Snapshots) note(id string, c *records.SnapshotCopy) error {
 
 // RemoveLocalCopy removes a snapshot from this node's repository, and leaves the peer's copy.
 func (s *Snapshots) RemoveLocalCopy(ctx context.Context, key string) error {
-	shelf, err := s.Local.Shelf(ctx)
+	localStore, err := s.Local.Open(ctx)
 	if err != nil {
 		return err
 	}
-	defer s.unused.Store(true)
-	return shelf.Remove(ctx, key)
+	defer s.needsPrune.Store(true)
+	return localStore.Remove(ctx, key)
 }
 
 // remove deletes a snapshot from both nodes. If the peer is unreachable, its copy is deleted later.
-func (s *Snapshots) remove(ctx context.Context, one kept) error {
-	copies, err := s.copies()
+func (s *Snapshots) remove(ctx context.Context, snap storedSnapshot) error {
+	copies, err := s.copyRecords()
 	if err != nil {
 		return err
 	}
-	elsewhere := copies[one.ID].Made || len(one.nodes) > 1 || one.Node != s.Commands.Node
-	if elsewhere { // record this first, or a sync would copy the snapshot again
-		if err := s.note(one.ID, &records.SnapshotCopy{Remove: true}); err != nil {
+	onPeer := copies[snap.ID].Made || len(snap.nodes) > 1 || snap.Node != s.Commands.Node
+	if onPeer { // record this first, or a sync would copy the snapshot again
+		if err := s.setCopyRecord(snap.ID, &records.SnapshotCopy{Remove: true}); err != nil {
 			return err
 		}
 	}
-	if one.isOn(s.Commands.Node) {
-		if err := one.shelf.Remove(ctx, one.Key); err != nil {
+	if snap.isOn(s.Commands.Node) {
+		if err := snap.store.Remove(ctx, snap.Key); err != nil {
 			return err
 		}
 	}
-	s.unused.Store(true)
-	if !elsewhere {
+	s.needsPrune.Store(true)
+	if !onPeer {
 		return nil
 	}
-	if err := s.share(ctx); err != nil {
-		s.Commands.Log.Info("a removed snapshot stays on the other node for now", "snapshot", one.Name, "reason", err)
+	if err := s.syncToPeer(ctx); err != nil {
+		s.Commands.Log.Info("a removed snapshot stays on the other node for now", "snapshot", snap.Name, "reason", err)
 	}
 	return nil
 }

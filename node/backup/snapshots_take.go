@@ -22,16 +22,16 @@ import (
 )
 
 // TakeSnapshot implements api.Snapshotter.
-func (s *Snapshots) TakeSnapshot(ctx context.Context, name string, options api.SnapshotOptions, tell func(api.SnapshotWork)) (api.SnapshotWork, error) {
-	g, err := s.Commands.Own(name)
+func (s *Snapshots) TakeSnapshot(ctx context.Context, name string, options api.SnapshotOptions, progress func(api.SnapshotWork)) (api.SnapshotWork, error) {
+	g, err := s.Commands.OwnedGuest(name)
 	if err != nil {
 		return api.SnapshotWork{}, err
 	}
-	if !g.Protect.Moves.Begin() {
-		return api.SnapshotWork{}, busyDisks("take a snapshot of", g)
+	if !g.Primary.Relocator.TryBegin() {
+		return api.SnapshotWork{}, disksBusyError("take a snapshot of", g)
 	}
-	defer g.Protect.Moves.End()
-	made, warnings, err := s.take(ctx, g, options, "", tell)
+	defer g.Primary.Relocator.End()
+	snap, warnings, err := s.take(ctx, g, options, "", progress)
 	if err != nil {
 		return api.SnapshotWork{}, snapshotError("take a snapshot of "+g.Name(), err)
 	}
@@ -39,74 +39,76 @@ func (s *Snapshots) TakeSnapshot(ctx context.Context, name string, options api.S
 	if err != nil {
 		return api.SnapshotWork{}, err
 	}
-	view := s.view(list, made)
-	return api.SnapshotWork{VM: g.Name(), Snapshot: made.Name, Phase: api.SnapshotDone, Progress: 1, DoneBytes: made.Bytes, TotalBytes: made.Bytes, Result: &view, Warnings: warnings}, nil
+	view := s.view(list, snap)
+	return api.SnapshotWork{VM: g.Name(), Snapshot: snap.Name, Phase: api.SnapshotDone, Progress: 1, DoneBytes: snap.Bytes, TotalBytes: snap.Bytes, Result: &view, Warnings: warnings}, nil
 }
 
-func busyDisks(word string, g *guest.Guest) error {
-	return api.Errorf(api.Conflict, "%s %s: its disks are in use by another snapshot, backup, export, restore or disk move", word, g.Name()).WithHint("Try again when that is done.")
+func disksBusyError(verb string, g *guest.Guest) error {
+	return api.Errorf(api.Conflict, "%s %s: its disks are in use by another snapshot, backup, export, restore or disk move", verb, g.Name()).WithHint("Try again when that is done.")
 }
 
 // take snapshots a guest. If options has no name, take generates one that starts with prefix.
-func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, tell func(api.SnapshotWork)) (made kept, warnings []string, err error) {
+func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, prefix string, progress func(api.SnapshotWork)) (snap storedSnapshot, warnings []string, err error) {
 	c := s.Commands
-	shelf, err := s.Local.Shelf(ctx)
+	store, err := s.Local.Open(ctx)
 	if err != nil {
-		return made, nil, err
+		return snap, nil, err
 	}
 	all, err := s.list(ctx)
 	if err != nil {
-		return made, nil, err
+		return snap, nil, err
 	}
-	mine := ofGuest(all, g.ID)
-	taken := func(name string) bool { return slices.ContainsFunc(mine, func(k kept) bool { return k.Name == name }) }
+	existing := snapshotsOfGuest(all, g.ID)
+	nameTaken := func(name string) bool {
+		return slices.ContainsFunc(existing, func(k storedSnapshot) bool { return k.Name == name })
+	}
 	if options.Name == "" {
-		options.Name = snapshot.NewName(prefix, time.Now(), taken)
+		options.Name = snapshot.NewName(prefix, time.Now(), nameTaken)
 	}
 	if err := snapshot.CheckName(options.Name); err != nil {
-		return made, nil, api.Errorf(api.Usage, "%v", err)
+		return snap, nil, api.Errorf(api.Usage, "%v", err)
 	}
-	if taken(options.Name) {
-		return made, nil, api.Errorf(api.Conflict, "%s has a snapshot %s already", g.Name(), options.Name).WithHint("Use another name, or remove that one with `vmctl snapshot rm %s %s`.", g.Name(), options.Name)
+	if nameTaken(options.Name) {
+		return snap, nil, api.Errorf(api.Conflict, "%s has a snapshot %s already", g.Name(), options.Name).WithHint("Use another name, or remove that one with `vmctl snapshot rm %s %s`.", g.Name(), options.Name)
 	}
 	work := api.SnapshotWork{VM: g.Name(), Snapshot: options.Name, Phase: api.SnapshotTaking}
-	tell(work)
+	progress(work)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer watchSpace(ctx, c.StateDir, cancel)()
-	put, err := s.keepNow(ctx, g, options, shelf, work, tell)
-	if errors.Is(err, memory.ErrPart) {
+	stored, err := s.captureAndStore(ctx, g, options, store, work, progress)
+	if errors.Is(err, memory.ErrNotCopied) {
 		c.Log.Info("the guest is taken again, with all of its memory", "vm", g.Name(), "reason", err)
-		put, err = s.keepNow(ctx, g, options, shelf, work, tell)
+		stored, err = s.captureAndStore(ctx, g, options, store, work, progress)
 	}
 	if err != nil {
-		return made, nil, because(ctx, err)
+		return snap, nil, causeOr(ctx, err)
 	}
-	made = kept{put, shelf, []string{c.Node}}
-	if err := g.Write(func(r *records.Guest) { r.Snapshots = made.From() }); err != nil {
+	snap = storedSnapshot{stored, store, []string{c.Node}}
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.Lineage() }); err != nil {
 		warnings = append(warnings, fmt.Sprintf("it is not on record that the guest goes on from the snapshot: %v", err))
 	}
-	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest stood still for %d ms", made.Name, g.Name(), made.Pause.Milliseconds()))
-	return made, warnings, nil
+	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest stood still for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
+	return snap, warnings, nil
 }
 
 // captureAndStore captures the guest at one point in time and writes the capture to the store. If
-// it fails with memory.ErrPart, the next call captures all of the memory instead of a delta.
-func (s *Snapshots) keepNow(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, shelf *snapshot.Shelf, work api.SnapshotWork, tell func(api.SnapshotWork)) (put snapshot.Snapshot, err error) {
+// it fails with memory.ErrNotCopied, the next call captures all of the memory instead of a delta.
+func (s *Snapshots) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store, work api.SnapshotWork, progress func(api.SnapshotWork)) (stored snapshot.Snapshot, err error) {
 	c := s.Commands
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	taking, instant, err := s.instant(ctx, g, shelf, options)
+	taking, captured, err := s.capture(ctx, g, store, options)
 	if err != nil {
-		return put, because(ctx, err)
+		return stored, causeOr(ctx, err)
 	}
 	defer func() {
-		if failed := instant.Close(ctx); failed != nil {
+		if failed := captured.Close(ctx); failed != nil {
 			c.Log.Warn("cannot end what a snapshot was read from", "vm", g.Name(), "error", failed)
 		}
 	}()
 	defer task.Start(ctx, func(ctx context.Context) {
-		if err := instant.Changes(ctx); err != nil {
+		if err := captured.WaitInvalid(ctx); err != nil {
 			cancel(err)
 		}
 	})()
@@ -116,25 +118,25 @@ func (s *Snapshots) keepNow(ctx context.Context, g *guest.Guest, options api.Sna
 	for _, d := range taking.Disks {
 		work.TotalBytes += d.Size
 	}
-	put, err = shelf.Put(ctx, taking, func(read int64) {
-		now := work
-		now.DoneBytes, now.Progress = read, float64(read)/float64(max(work.TotalBytes, 1))
-		tell(now)
+	stored, err = store.Put(ctx, taking, func(read int64) {
+		update := work
+		update.DoneBytes, update.Progress = read, float64(read)/float64(max(work.TotalBytes, 1))
+		progress(update)
 	})
-	if errors.Is(err, memory.ErrPart) {
-		instant.Forget()
+	if errors.Is(err, memory.ErrNotCopied) {
+		captured.DropBaseline()
 	}
 	if err != nil {
-		return put, because(ctx, err)
+		return stored, causeOr(ctx, err)
 	}
-	if err := instant.Kept(ctx); err != nil {
+	if err := captured.Commit(ctx); err != nil {
 		c.Log.Info("the next snapshot reads the disks whole", "vm", g.Name(), "reason", err)
 	}
-	return put, nil
+	return stored, nil
 }
 
 // causeOr returns the cause of ctx's cancellation, or err if ctx is still active.
-func because(ctx context.Context, err error) error {
+func causeOr(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
@@ -142,18 +144,18 @@ func because(ctx context.Context, err error) error {
 }
 
 // capture takes a point-in-time capture of the guest. The caller must close the capture.
-func (s *Snapshots) instant(ctx context.Context, g *guest.Guest, shelf *snapshot.Shelf, options api.SnapshotOptions) (t snapshot.Taking, taken *replication.Instant, err error) {
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	if err := s.Commands.Settled(ctx, g, "take a snapshot of"); err != nil {
+func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store, options api.SnapshotOptions) (t snapshot.PutRequest, captured *replication.Capture, err error) {
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	if err := s.Commands.CheckSettled(ctx, g, "take a snapshot of"); err != nil {
 		return t, nil, err
 	}
-	m, err := g.Risen(ctx)
+	m, err := g.WaitForStart(ctx)
 	if err != nil {
 		return t, nil, err
 	}
-	now, spec := g.Now(), g.Spec()
-	sizes, err := g.Protect.Sizes(ctx)
+	now, spec := g.State(), g.Spec()
+	sizes, err := g.Primary.DiskSizes(ctx)
 	if err != nil {
 		return t, nil, err
 	}
@@ -164,37 +166,37 @@ func (s *Snapshots) instant(ctx context.Context, g *guest.Guest, shelf *snapshot
 	for _, d := range sizes {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: d.Size})
 	}
-	t.Boot = bootFiles(g.Layout, spec)
+	t.BootFiles = bootFiles(g.Layout, spec)
 	if m == nil {
 		for _, d := range spec.Disks {
 			t.Files = append(t.Files, g.Stamp(d))
 		}
-		taken, err = g.Protect.Instants.TakeOff(ctx, replication.Taking{ID: t.ID, Passing: options.Passing})
+		captured, err = g.Primary.Capturer.CaptureOffline(ctx, replication.CaptureOptions{ID: t.ID, Transient: options.Passing})
 	} else {
-		taken, err = g.Protect.Instants.Take(ctx, m, replication.Taking{
-			ID: t.ID, Passing: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, Usable: func(id string) bool { return shelf.Remembers(ctx, g.ID, id) },
+		captured, err = g.Primary.Capturer.CaptureLive(ctx, m, replication.CaptureOptions{
+			ID: t.ID, Transient: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce, IsUsableBase: func(id string) bool { return store.HasMemory(ctx, g.ID, id) },
 		})
 	}
 	if err != nil {
 		return t, nil, err
 	}
 	t.Quiesced = m != nil && options.Quiesce
-	t.Time, t.Pause, t.RunState = taken.Time, taken.Pause, taken.RunState
-	t.Memory, t.Devices, t.Record.Memory = taken.Memory, taken.Devices, taken.Memory != nil
-	t.Since = taken.Since
-	if t.Earlier, err = taken.Earlier(ctx); err != nil {
+	t.Time, t.Pause, t.RunState = captured.Time, captured.Pause, captured.RunState
+	t.Memory, t.Devices, t.Record.Memory = captured.Memory, captured.Devices, captured.Memory != nil
+	t.MemoryBase = captured.Since
+	if t.Bases, err = captured.TrackedSnapshots(ctx); err != nil {
 		s.Commands.Log.Info("the disks are read whole", "vm", g.Name(), "reason", err)
 	}
-	if t.Changed = taken.Changed; m == nil {
-		t.Earlier, t.Changed = append(t.Earlier, now.Record.Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
-			if changed, err := taken.Changed(ctx, disk, earlier); err == nil {
+	if t.Changed = captured.ChangedExtents; m == nil {
+		t.Bases, t.Changed = append(t.Bases, now.Record.Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+			if changed, err := captured.ChangedExtents(ctx, disk, earlier); err == nil {
 				return changed, nil
 			}
-			return shelf.Untouched(ctx, t.Record, disk, earlier)
+			return store.OfflineChanges(ctx, t.Record, disk, earlier)
 		}
 	}
-	t.Open, t.Same, t.Expires = taken.Disk, taken.Same, expiresAt(taken.Time, options.ExpiresAfter())
-	return t, taken, nil
+	t.Open, t.CheckConsistent, t.Expires = captured.OpenDisk, captured.CheckValid, expiresAt(captured.Time, options.ExpiresAfter())
+	return t, captured, nil
 }
 
 func bootFiles(l vm.Layout, spec vm.Spec) map[string]string {
@@ -209,31 +211,31 @@ func bootFiles(l vm.Layout, spec vm.Spec) map[string]string {
 }
 
 // progressInterval is the time between two progress reports.
-const tellEvery = 200 * time.Millisecond
+const progressInterval = 200 * time.Millisecond
 
 // spaceCheckInterval is how often watchSpace checks the free space.
-const spaceLook = time.Second
+const spaceCheckInterval = time.Second
 
 // watchSpace calls abort when the free space in dir falls below the reserve for guests. The first
 // check runs before watchSpace returns.
-func watchSpace(ctx context.Context, dir string, end context.CancelCauseFunc) (stop func()) {
-	short := func() bool {
+func watchSpace(ctx context.Context, dir string, abort context.CancelCauseFunc) (stop func()) {
+	abortIfLow := func() bool {
 		free, total, err := disk.Space(dir)
-		if err != nil || free >= snapshot.Spare(total) {
+		if err != nil || free >= snapshot.ReservedSpace(total) {
 			return false
 		}
-		end(fmt.Errorf("%w: only %v are free in %s, and guests need them", vm.ErrNoRoom, vm.Size(free)/vm.MiB*vm.MiB, dir))
+		abort(fmt.Errorf("%w: only %v are free in %s, and guests need them", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
 		return true
 	}
-	if short() {
+	if abortIfLow() {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for ctx.Err() == nil && !short() {
-			timer := time.NewTimer(spaceLook)
+		for ctx.Err() == nil && !abortIfLow() {
+			timer := time.NewTimer(spaceCheckInterval)
 			select {
 			case <-timer.C:
 			case <-ctx.Done():

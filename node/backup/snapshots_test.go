@@ -10,8 +10,8 @@ import (
 
 // TestEarlySnapshotHint checks that a snapshot requested before the firmware has set up the display
 // fails with a hint to retry.
-func TestTooEarly(t *testing.T) {
-	if said := api.AsError(snapshotError("take a snapshot of web", checkpoint.ErrNotYet)); !strings.Contains(said.Hint, "try again") {
-		t.Errorf("%+v", said)
+func TestEarlySnapshotHint(t *testing.T) {
+	if apiErr := api.AsError(snapshotError("take a snapshot of web", checkpoint.ErrNotYet)); !strings.Contains(apiErr.Hint, "try again") {
+		t.Errorf("%+v", apiErr)
 	}
 }

@@ -23,53 +23,53 @@ import (
 
 const (
 	// testGuestPrefix starts the names of the guests that restore tests create.
-	trialPrefix = "backup-test-"
+	testGuestPrefix = "backup-test-"
 	// shortIDLength is the number of characters of the backup ID that follow the prefix.
-	trialID = 8
+	shortIDLength = 8
 	// restoreTestTimeout is the default time that a test guest has to show that it booted.
-	trialBound = 10 * time.Minute
+	restoreTestTimeout = 10 * time.Minute
 	// loginPrompt is the console output that shows that a guest has booted.
-	login = "login:"
+	loginPrompt = "login:"
 )
 
 // TestBackup implements api.BackupKeeper.
-func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestOptions, tell func(api.BackupWork)) (work api.BackupWork, err error) {
-	found, err := b.choose(ctx, name, api.BackupRestoreOptions{ID: o.ID, Place: o.Place, Origin: o.Origin})
+func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestOptions, progress func(api.BackupWork)) (work api.BackupWork, err error) {
+	found, err := b.selectBackup(ctx, name, api.BackupRestoreOptions{ID: o.ID, Place: o.Place, Origin: o.Origin})
 	if err != nil {
 		return work, err
 	}
-	view, what := found.view(), "test the backup of "+found.Spec.Name
-	work = api.BackupWork{Place: found.place.Name, Backup: &view}
+	view, op := found.view(), "test the backup of "+found.Spec.Name
+	work = api.BackupWork{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotWork{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
-	tell(work)
-	if err := b.hasRoom(found.Snapshot); err != nil && !o.Force {
-		return work, api.Errorf(api.Conflict, "%s: %v", what, err).WithHint("Test it on the other node, or when there is room. --force tries it all the same.")
+	progress(work)
+	if err := b.checkTestResources(found.Snapshot); err != nil && !o.Force {
+		return work, api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Test it on the other node, or when there is room. --force tries it all the same.")
 	}
-	reads := func(read int64) {
-		now := work
-		now.DoneBytes, now.Progress = read, float64(read)/float64(max(found.Bytes, 1))
-		tell(now)
+	readProgress := func(read int64) {
+		update := work
+		update.DoneBytes, update.Progress = read, float64(read)/float64(max(found.Bytes, 1))
+		progress(update)
 	}
 	var took time.Duration
-	failed, err := readThere(ctx, b, found, reads)
+	failed, err := verifyInTarget(ctx, b, found, readProgress)
 	if err == nil && failed == "" {
-		var one snapshot.Snapshot
-		if one, err = b.fetch(ctx, found, reads); err == nil {
-			took, failed, err = b.try(ctx, one, o, func(s api.SnapshotWork) { work.SnapshotWork = s; tell(work) })
+		var snap snapshot.Snapshot
+		if snap, err = b.fetch(ctx, found, readProgress); err == nil {
+			took, failed, err = b.bootTestGuest(ctx, snap, o, func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) })
 		}
 	}
-	if errors.Is(err, errSilent) && isMute(b, found.VM, o) {
-		return work, api.Errorf(api.Failed, "%s: %v. The guest itself shows neither, so nobody knows whether the backup works", what, err).
+	if errors.Is(err, errNoBootSignal) && lacksBootSignal(b, found.VM, o) {
+		return work, api.Errorf(api.Failed, "%s: %v. The guest itself shows neither, so nobody knows whether the backup works", op, err).
 			WithHint("Say what the guest writes on its serial console when it is up: --console TEXT.")
 	}
-	if errors.Is(err, errSilent) {
+	if errors.Is(err, errNoBootSignal) {
 		failed, err = err.Error(), nil
 	}
 	if err != nil {
-		return work, explain(what, err)
+		return work, targetError(op, err)
 	}
-	trial := records.BackupTrial{VM: found.VM, Place: found.place.Name, ID: found.ID, Made: found.Time, Time: time.Now(), Took: took, Failed: failed}
-	if err := b.Book.tried(trial); err != nil {
+	result := records.RestoreTest{VM: found.VM, Place: found.target.Name, ID: found.ID, Made: found.Time, Time: time.Now(), Took: took, Failed: failed}
+	if err := b.Catalog.recordTest(result); err != nil {
 		return work, err
 	}
 	severity, text := events.Info, fmt.Sprintf("the backup of %s of %s works: it answered %.1f s after its start", found.Spec.Name, found.Time.Local().Format(time.DateTime), took.Seconds())
@@ -78,56 +78,56 @@ func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestO
 	}
 	b.Commands.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
 	work.VM, work.Phase, work.Progress = found.Spec.Name, api.SnapshotDone, 1
-	work.Trial = &api.BackupTrial{ID: trial.ID, Place: found.place.Name, Made: api.Time{Time: trial.Made}, Time: api.Time{Time: trial.Time}, Seconds: took.Seconds(), Failed: failed}
+	work.Trial = &api.BackupTrial{ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Made}, Time: api.Time{Time: result.Time}, Seconds: took.Seconds(), Failed: failed}
 	return work, nil
 }
 
 // damagedPrefix starts the failure reason of a test that found damaged data. Such a failure says
 // nothing about copies of the backup in other targets. The text is stored and compared, so it must
 // not change.
-const damagedThere = "it is damaged in place "
+const damagedPrefix = "it is damaged in place "
 
-func isDamaged(t *records.BackupTrial) bool { return strings.HasPrefix(t.Failed, damagedThere) }
+func isDamaged(t *records.RestoreTest) bool { return strings.HasPrefix(t.Failed, damagedPrefix) }
 
 // verifyInTarget reads the entire backup from its target, because a local copy proves nothing about
 // the target. failed describes any damage; an error means that the result is unknown.
-func readThere(ctx context.Context, b *Backups, found there, tell func(read int64)) (failed string, err error) {
-	end, err := b.turns.place(ctx, found.place.Name)
+func verifyInTarget(ctx context.Context, b *Backups, found storedBackup, progress func(read int64)) (failed string, err error) {
+	unlock, err := b.locks.lockTarget(ctx, found.target.Name)
 	if err != nil {
 		return "", err
 	}
-	defer end()
-	ctx, moves := whileMoving(ctx)
-	defer moves(-1)
-	_, err = found.shelf.ReadAll(ctx, found.Key, func(read int64) { moves(read); tell(read) })
+	defer unlock()
+	ctx, advance := withStallTimeout(ctx)
+	defer advance(-1)
+	_, err = found.store.VerifyWithProgress(ctx, found.Key, func(read int64) { advance(read); progress(read) })
 	if ctx.Err() != nil {
 		return "", context.Cause(ctx)
 	}
-	if !errors.Is(err, repository.ErrDamaged) || errors.Is(err, repository.ErrAway) {
+	if !errors.Is(err, repository.ErrDamaged) || errors.Is(err, repository.ErrUnreachable) {
 		return "", err
 	}
-	if _, err := found.shelf.Get(ctx, found.Key); err != nil && !errors.Is(err, repository.ErrDamaged) { // pruned during the read
+	if _, err := found.store.Get(ctx, found.Key); err != nil && !errors.Is(err, repository.ErrDamaged) { // pruned during the read
 		return "", err
 	}
-	why, _, _ := strings.Cut(err.Error(), "\n")
-	return fmt.Sprintf("%s%s, which `vmctl backup check %[2]s --read-data` may mend: %s", damagedThere, found.place.Name, why), nil
+	reason, _, _ := strings.Cut(err.Error(), "\n")
+	return fmt.Sprintf("%s%s, which `vmctl backup check %[2]s --read-data` may mend: %s", damagedPrefix, found.target.Name, reason), nil
 }
 
 // checkTestResources fails if this host lacks the memory or disk space to run the backup next to
 // its guests.
-func (b *Backups) hasRoom(one snapshot.Snapshot) error {
-	free, err := host.System{}.Available()
+func (b *Backups) checkTestResources(snap snapshot.Snapshot) error {
+	free, err := host.System{}.AvailableMemory()
 	if err != nil {
 		return err
 	}
-	if needs := int64(one.Spec.ResourceUse().Memory) + b.Commands.Budget.Reserve(); free < needs {
+	if needs := int64(snap.Spec.ResourceUse().Memory) + b.Commands.Budget.Reserve(); free < needs {
 		return fmt.Errorf("it needs %v of memory, and %v are free", vm.Size(needs), vm.Size(free)/vm.MiB*vm.MiB)
 	}
 	left, total, err := disk.Space(b.Commands.StateDir)
 	if err != nil {
 		return err
 	}
-	if needs := 2*one.Bytes + snapshot.Spare(total); left < needs { // once as a snapshot, once as disks
+	if needs := 2*snap.Bytes + snapshot.ReservedSpace(total); left < needs { // once as a snapshot, once as disks
 		return fmt.Errorf("it needs %v of disk space, and %v are free", vm.Size(needs)/vm.MiB*vm.MiB, vm.Size(left)/vm.MiB*vm.MiB)
 	}
 	return nil
@@ -136,10 +136,10 @@ func (b *Backups) hasRoom(one snapshot.Snapshot) error {
 // bootTestGuest boots a local snapshot as a guest without a network, waits until it is up, and
 // removes it. failed describes why the backup does not work; an error means that the result is
 // unknown.
-func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTestOptions, tell func(api.SnapshotWork)) (took time.Duration, failed string, err error) {
-	b.trials.Lock()
-	defer b.trials.Unlock()
-	uuid, err := b.Snapshots.Trial(ctx, one.ID, trialPrefix+strings.ToLower(one.ID[:min(trialID, len(one.ID))]), o.Force, tell)
+func (b *Backups) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o api.BackupTestOptions, progress func(api.SnapshotWork)) (took time.Duration, failed string, err error) {
+	b.restoreTestMu.Lock()
+	defer b.restoreTestMu.Unlock()
+	uuid, err := b.Snapshots.CreateTestGuest(ctx, snap.ID, testGuestPrefix+strings.ToLower(snap.ID[:min(shortIDLength, len(snap.ID))]), o.Force, progress)
 	if err != nil {
 		return 0, "", err
 	}
@@ -150,7 +150,7 @@ func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTe
 			err = fmt.Errorf("remove the guest of the test: %w", failed)
 		}
 	}()
-	tell(api.SnapshotWork{VM: one.Spec.Name, Snapshot: one.Name, Phase: api.SnapshotStarting})
+	progress(api.SnapshotWork{VM: snap.Spec.Name, Snapshot: snap.Name, Phase: api.SnapshotStarting})
 	began := time.Now()
 	if _, err := b.Commands.Act(ctx, uuid, api.Start, api.Option{Force: o.Force}); err != nil {
 		if ctx.Err() != nil {
@@ -161,84 +161,84 @@ func (b *Backups) try(ctx context.Context, one snapshot.Snapshot, o api.BackupTe
 		}
 		return 0, oneLine(err), nil
 	}
-	g, err := b.Commands.Own(uuid)
+	g, err := b.Commands.OwnedGuest(uuid)
 	if err != nil {
 		return 0, "", err
 	}
-	bound := trialBound
+	timeout := restoreTestTimeout
 	if o.TimeoutSeconds > 0 {
-		bound = time.Duration(o.TimeoutSeconds * float64(time.Second))
+		timeout = time.Duration(o.TimeoutSeconds * float64(time.Second))
 	}
-	word := login
+	marker := loginPrompt
 	if o.Console != "" {
-		word = o.Console
+		marker = o.Console
 	}
-	for time.Since(began) < bound {
+	for time.Since(began) < timeout {
 		switch {
 		case ctx.Err() != nil:
 			return 0, "", ctx.Err()
-		case speaks(g, word):
+		case hasBooted(g, marker):
 			return time.Since(began), "", nil
 		case !g.IsRunning():
 			return 0, "it ended before its first word", nil
 		}
-		task.Pause(ctx, 200*time.Millisecond)
+		task.Sleep(ctx, 200*time.Millisecond)
 	}
-	return 0, "", silence{bound, word}
+	return 0, "", bootTimeoutError{timeout, marker}
 }
 
 // errNoBootSignal means that a test guest is running but has not shown that it booted.
-var errSilent = errors.New("silent")
+var errNoBootSignal = errors.New("silent")
 
-type silence struct {
-	bound time.Duration
-	word  string
+type bootTimeoutError struct {
+	timeout time.Duration
+	marker  string
 }
 
-func (s silence) Error() string {
-	return fmt.Sprintf("within %v no guest agent answered, and there was no %q on its console", s.bound, s.word)
+func (s bootTimeoutError) Error() string {
+	return fmt.Sprintf("within %v no guest agent answered, and there was no %q on its console", s.timeout, s.marker)
 }
 
-func (silence) Is(target error) bool { return target == errSilent }
+func (bootTimeoutError) Is(target error) bool { return target == errNoBootSignal }
 
 // lacksBootSignal reports whether the original guest shows no boot signal either, in which case a
 // silent backup may still work. Console text that the user specified is assumed to appear.
-func isMute(b *Backups, vm string, o api.BackupTestOptions) bool {
+func lacksBootSignal(b *Backups, vm string, o api.BackupTestOptions) bool {
 	g := b.Commands.Guests.Get(vm)
-	return o.Console == "" && g != nil && !speaks(g, login)
+	return o.Console == "" && g != nil && !hasBooted(g, loginPrompt)
 }
 
 // hasBooted reports whether the guest agent responds or the serial console log contains marker.
-func speaks(g *guest.Guest, word string) bool {
-	if answers(g) {
+func hasBooted(g *guest.Guest, marker string) bool {
+	if hasGuestAgent(g) {
 		return true
 	}
 	console, err := os.ReadFile(g.Layout.SerialLog())
-	return err == nil && bytes.Contains(console, []byte(word))
+	return err == nil && bytes.Contains(console, []byte(marker))
 }
 
 // hasGuestAgent reports whether the guest agent responds.
-func answers(g *guest.Guest) bool {
-	m := g.Now().Machine
-	return m != nil && m.Clock != nil && m.Clock.Status().Answers
+func hasGuestAgent(g *guest.Guest) bool {
+	m := g.State().Machine
+	return m != nil && m.Clock != nil && m.Clock.Status().Responding
 }
 
 // isTestGuest reports whether a spec is one that Snapshots.CreateTestGuest produces. The name alone
 // is not enough, because a user may give a guest such a name.
-func isTrial(s vm.Spec) bool {
-	id, named := strings.CutPrefix(s.Name, trialPrefix)
-	return named && len(id) == trialID && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&
+func isTestGuest(s vm.Spec) bool {
+	id, named := strings.CutPrefix(s.Name, testGuestPrefix)
+	return named && len(id) == shortIDLength && len(s.NICs) == 0 && s.CPUs == 1 && !s.Autostart &&
 		s.Protection.Level == vm.ProtectNone && s.Restart.Policy == vm.RestartNever
 }
 
 // removeStaleTestGuests removes the guests of restore tests that a previous agent did not finish.
-func (b *Backups) sweep(ctx context.Context) {
-	if !b.trials.TryLock() { // a test is running, and its guest is not stale
+func (b *Backups) removeStaleTestGuests(ctx context.Context) {
+	if !b.restoreTestMu.TryLock() { // a test is running, and its guest is not stale
 		return
 	}
-	defer b.trials.Unlock()
+	defer b.restoreTestMu.Unlock()
 	for _, g := range b.Commands.Guests.List() {
-		if !g.IsMine() || !isTrial(g.Spec()) {
+		if !g.IsOwner() || !isTestGuest(g.Spec()) {
 			continue
 		}
 		if err := b.Commands.Remove(ctx, g.ID, true); err != nil {
@@ -249,27 +249,27 @@ func (b *Backups) sweep(ctx context.Context) {
 
 const (
 	// restoreTestInterval is the time between automatic tests of a guest's backups in one target.
-	trialEvery = 7 * 24 * time.Hour
+	restoreTestInterval = 7 * 24 * time.Hour
 	// restoreTestPollInterval is how often the scheduler checks for a due test.
-	trialLook = 30 * time.Minute
+	restoreTestPollInterval = 30 * time.Minute
 )
 
 // runRestoreTests tests the newest backup of each of this node's guests in each target once a week,
 // resources permitting, until ctx is cancelled.
-func (b *Backups) keepTrying(ctx context.Context) {
-	task.Every(ctx, trialLook, func() { tryNext(ctx, b, time.Now()) })
+func (b *Backups) runRestoreTests(ctx context.Context) {
+	task.Every(ctx, restoreTestPollInterval, func() { testNextDue(ctx, b, time.Now()) })
 }
 
 // testNextDue runs at most one due restore test.
-func tryNext(ctx context.Context, b *Backups, now time.Time) {
-	rows, err := b.Book.guests("")
+func testNextDue(ctx context.Context, b *Backups, now time.Time) {
+	rows, err := b.Catalog.guestStatuses("")
 	if err != nil {
 		b.Commands.Log.Warn("cannot read which backups were tested", "error", err)
 		return
 	}
-	for _, r := range untried(rows, now) {
+	for _, r := range dueForTest(rows, now) {
 		g := b.Commands.Guests.Get(r.VM)
-		if g == nil || !g.IsMine() || !speaks(g, login) { // the backup would show no boot signal either
+		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // the backup would show no boot signal either
 			continue
 		}
 		_, err := b.TestBackup(ctx, r.VM, api.BackupTestOptions{Place: r.Place}, func(api.BackupWork) {})
@@ -282,9 +282,9 @@ func tryNext(ctx context.Context, b *Backups, now time.Time) {
 
 // dueForTest returns the status rows that have a backup but no restore test within
 // restoreTestInterval.
-func untried(rows []records.BackupGuest, now time.Time) (list []records.BackupGuest) {
+func dueForTest(rows []records.BackupStatus, now time.Time) (list []records.BackupStatus) {
 	for _, r := range rows {
-		if !r.Last.IsZero() && (r.Tried == nil || now.Sub(r.Tried.Time) >= trialEvery || isAhead(r.Tried.Time, now)) {
+		if !r.Last.IsZero() && (r.Tried == nil || now.Sub(r.Tried.Time) >= restoreTestInterval || isInFuture(r.Tried.Time, now)) {
 			list = append(list, r)
 		}
 	}

@@ -14,20 +14,20 @@ import (
 
 // TestRestoreTestReadsTarget checks that a restore test reads the target even if a local copy
 // exists, and that a copy in another target still counts as good.
-func TestTrialReadsThePlace(t *testing.T) {
-	b, disk := newBench(t), noise(1, 1<<16)
-	b.Commands.Budget = &host.Budget{}
-	dir := b.directory("nas")
-	b.directory("usb")
-	one := b.snapshot("web", "first", disk)
-	both := []there{b.backup("nas", one), b.backup("usb", one)}
-	b.has("nas", one, disk) // also loads its blocks into the cache
+func TestRestoreTestReadsTarget(t *testing.T) {
+	b, disk := newFixture(t), randomBytes(1, 1<<16)
+	b.Commands.Budget = &host.MemoryBudget{}
+	dir := b.addDirectoryTarget("nas")
+	b.addDirectoryTarget("usb")
+	snap := b.snapshot("web", "first", disk)
+	both := []storedBackup{b.backup("nas", snap), b.backup("usb", snap)}
+	b.expectBackup("nas", snap, disk) // also loads its blocks into the cache
 	b.must(os.RemoveAll(filepath.Join(dir, "packs")))
-	work, err := b.TestBackup(t.Context(), "web", api.BackupTestOptions{Place: "nas", Force: true}, unheard)
+	work, err := b.TestBackup(t.Context(), "web", api.BackupTestOptions{Place: "nas", Force: true}, ignoreWork)
 	if err != nil || !strings.Contains(work.Trial.Failed, "damaged in place nas") {
 		t.Fatalf("%+v, %v", work.Trial, err)
 	}
-	if left, err := good(b.Backups, both); err != nil || len(left) != 1 || left[0].place.Name != "usb" {
+	if left, err := goodBackups(b.Backups, both); err != nil || len(left) != 1 || left[0].target.Name != "usb" {
 		t.Errorf("good are %+v, %v", left, err)
 	}
 }
@@ -35,36 +35,36 @@ func TestTrialReadsThePlace(t *testing.T) {
 // TestWeeklyRestoreTest checks that one guest is tested per round, that silent or oversized guests
 // are skipped, and that tests repeat after a week. The backups are damaged so that no guest has to
 // boot.
-func TestWeeklyTrial(t *testing.T) {
-	b := newBench(t)
-	b.Commands.Budget = &host.Budget{}
-	dir, names := b.directory("nas"), []string{"large", "mute", "till", "web"}
+func TestWeeklyRestoreTest(t *testing.T) {
+	b := newFixture(t)
+	b.Commands.Budget = &host.MemoryBudget{}
+	dir, names := b.addDirectoryTarget("nas"), []string{"large", "mute", "till", "web"}
 	for _, name := range names {
-		b.backup("nas", b.snapshot(name, "first", noise(1, 1<<16), func(r *snapshot.Record) {
+		b.backup("nas", b.snapshot(name, "first", randomBytes(1, 1<<16), func(r *snapshot.Record) {
 			if name == "large" {
 				r.Bytes = 1 << 60
 			}
 		}))
-		if console := b.guest(name).Layout.SerialLog(); name != "mute" {
+		if console := b.addGuest(name).Layout.SerialLog(); name != "mute" {
 			b.must(os.MkdirAll(filepath.Dir(console), 0o700))
-			b.must(os.WriteFile(console, []byte(login), 0o600))
+			b.must(os.WriteFile(console, []byte(loginPrompt), 0o600))
 		}
 	}
-	b.flip(dir, "packs/*/*")
+	b.corrupt(dir, "packs/*/*")
 	last := map[string]time.Time{}
-	for _, look := range []struct {
-		after time.Duration
-		tried string
-	}{{0, "till"}, {trialLook, "web"}, {trialEvery - time.Hour, ""}, {trialEvery + time.Hour, "till"}} {
-		tryNext(t.Context(), b.Backups, time.Now().Add(look.after))
-		tried := ""
+	for _, round := range []struct {
+		after  time.Duration
+		tested string
+	}{{0, "till"}, {restoreTestPollInterval, "web"}, {restoreTestInterval - time.Hour, ""}, {restoreTestInterval + time.Hour, "till"}} {
+		testNextDue(t.Context(), b.Backups, time.Now().Add(round.after))
+		tested := ""
 		for _, name := range names {
-			if trial := b.Known(name + "-uuid").Tried; trial != nil && !trial.Time.Equal(last[name]) {
-				tried, last[name] = tried+name, trial.Time.Time
+			if result := b.GuestStatus(name + "-uuid").Tried; result != nil && !result.Time.Equal(last[name]) {
+				tested, last[name] = tested+name, result.Time.Time
 			}
 		}
-		if tried != look.tried {
-			t.Errorf("after %v: tried is %q, not %q", look.after, tried, look.tried)
+		if tested != round.tested {
+			t.Errorf("after %v: tried is %q, not %q", round.after, tested, round.tested)
 		}
 	}
 }

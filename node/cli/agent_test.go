@@ -23,16 +23,16 @@ import (
 )
 
 // fakeAgent returns the same response to every request and records the requests.
-type agent struct {
-	mu     sync.Mutex
-	calls  []string
-	body   string
-	answer any
-	status int
-	open   atomic.Int32 // number of connections opened
+type fakeAgent struct {
+	mu          sync.Mutex
+	calls       []string
+	body        string
+	answer      any
+	status      int
+	connections atomic.Int32 // number of connections opened
 }
 
-func (a *agent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	a.mu.Lock()
 	a.calls, a.body = append(a.calls, r.Method+" "+r.URL.Path), string(body)
@@ -43,7 +43,7 @@ func (a *agent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // serveAgent serves handler on a Unix socket and points VMCTL_SOCKET at that socket.
-func agentAt(t *testing.T, handler http.Handler, state func(net.Conn, http.ConnState)) {
+func serveAgent(t *testing.T, handler http.Handler, state func(net.Conn, http.ConnState)) {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", socket)
@@ -57,11 +57,11 @@ func agentAt(t *testing.T, handler http.Handler, state func(net.Conn, http.ConnS
 	t.Setenv("VMCTL_SOCKET", socket)
 }
 
-func startAgent(t *testing.T, answer any) *agent {
-	a := &agent{answer: answer, status: http.StatusOK}
-	agentAt(t, a, func(_ net.Conn, state http.ConnState) {
+func startFakeAgent(t *testing.T, answer any) *fakeAgent {
+	a := &fakeAgent{answer: answer, status: http.StatusOK}
+	serveAgent(t, a, func(_ net.Conn, state http.ConnState) {
 		if state == http.StateNew {
-			a.open.Add(1)
+			a.connections.Add(1)
 		}
 	})
 	return a
@@ -75,10 +75,10 @@ var exampleVM = api.VM{
 
 // TestCreateAndStartWarnsOnce checks that `vm create --start` prints a warning once, although both
 // API calls return it.
-func TestWarnedOnce(t *testing.T) {
+func TestCreateAndStartWarnsOnce(t *testing.T) {
 	v := exampleVM
 	v.Warnings = []string{"web has 4 CPUs"}
-	startAgent(t, v)
+	startFakeAgent(t, v)
 	if _, _, stderr := run("", "vm", "create", "web", "--start"); strings.Count(stderr, "web has 4 CPUs") != 1 {
 		t.Error(stderr)
 	}
@@ -86,8 +86,8 @@ func TestWarnedOnce(t *testing.T) {
 
 // TestMaxSlowdownAcceptsZero checks that --max-slowdown 0 reaches the agent, so that a limit can be
 // reset to its default.
-func TestNoSlowdownIsTheDefault(t *testing.T) {
-	a := startAgent(t, exampleVM)
+func TestMaxSlowdownAcceptsZero(t *testing.T) {
+	a := startFakeAgent(t, exampleVM)
 	if code, _, stderr := run("", "vm", "set", "web", "--max-slowdown", "0"); code != 0 || !strings.Contains(a.body, "max_slowdown: 0") {
 		t.Errorf("exit code %d, %s; sent was %s", code, stderr, a.body)
 	}
@@ -95,7 +95,7 @@ func TestNoSlowdownIsTheDefault(t *testing.T) {
 
 // TestShowOutputIsValidSpec checks that `vm create -f` accepts the table and JSON output of `vm
 // show`.
-func TestShownIsCreated(t *testing.T) {
+func TestShowOutputIsValidSpec(t *testing.T) {
 	off := false
 	spec := vm.Spec{
 		Name: "yes", UUID: exampleVM.UUID, CPUs: 2, Memory: 1536 * vm.MiB, Append: "a: b # c", RNG: &off, Disks: []vm.Disk{{Name: "1e3", Size: vm.GiB}},
@@ -103,7 +103,7 @@ func TestShownIsCreated(t *testing.T) {
 	}.Defaults(vm.Host{})
 	shown := exampleVM
 	shown.Spec = spec
-	a := startAgent(t, shown)
+	a := startFakeAgent(t, shown)
 	for _, format := range []string{"json", "table"} {
 		code, out, stderr := run("", "vm", "show", "yes", "--output", format)
 		if code != 0 {
@@ -119,12 +119,12 @@ func TestShownIsCreated(t *testing.T) {
 }
 
 func TestCreateSendsASpec(t *testing.T) {
-	a := startAgent(t, exampleVM)
+	a := startFakeAgent(t, exampleVM)
 	dir, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	back, err := os.Getwd()
+	origDir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -153,14 +153,14 @@ func TestCreateSendsASpec(t *testing.T) {
 		"vm set web --priority 0 --after ''", "vm set web --resync-rate 0", "vm start web --force", "vm disk resize web disk0 +10G",
 	} {
 		a.calls = nil
-		code, _, stderr := run("name: piped\n", words(line)...)
+		code, _, stderr := run("name: piped\n", splitArgs(line)...)
 		if code != 0 || stderr != "" {
 			t.Errorf("vmctl %s: exit code %d, %s", line, code, stderr)
 		}
 		shown := strings.ReplaceAll(line, dir, "DIR")
 		fmt.Fprintf(&sent, "# vmctl %s\n# %s\n%s\n", shown, strings.Join(a.calls, ", "), strings.ReplaceAll(a.body, dir, "DIR"))
 	}
-	t.Chdir(back)
+	t.Chdir(origDir)
 	golden.Compare(t, "create.golden", sent.String())
 }
 
@@ -178,26 +178,26 @@ func TestJSONOutput(t *testing.T) {
 		"node maintenance on": api.Maintenance{On: true}, "node shutdown": api.Shutdown{Moved: []string{"web"}}, "node notify-test": []api.NotifyTest{{OK: true}},
 	}
 	for line, answer := range lists {
-		startAgent(t, answer)
-		code, stdout, stderr := run("", append(words(line), "--output", "json")...)
+		startFakeAgent(t, answer)
+		code, stdout, stderr := run("", append(splitArgs(line), "--output", "json")...)
 		if code != 0 || stderr != "" || !json.Valid([]byte(stdout)) {
 			t.Errorf("vmctl %s: exit code %d, out %q, err %q", line, code, stdout, stderr)
 		}
-		code, stdout, stderr = run("", words(line)...)
+		code, stdout, stderr = run("", splitArgs(line)...)
 		if code != 0 || stdout == "" || stderr != "" || json.Valid([]byte(stdout)) {
 			t.Errorf("vmctl %s as a table: exit code %d, out %q, err %q", line, code, stdout, stderr)
 		}
 	}
 }
 
-func TestRefusalsOfTheAgent(t *testing.T) {
-	a := startAgent(t, nil)
+func TestAgentErrorsSetExitCode(t *testing.T) {
+	a := startFakeAgent(t, nil)
 	for code, want := range map[api.Code]int{api.Failed: 1, api.Usage: 2, api.NotFound: 3, api.Conflict: 4, api.Unreachable: 5, api.Unsafe: 6, "newer": 1} {
 		a.mu.Lock()
 		a.status, a.answer = 409, map[string]any{"error": api.Error{Code: code, Message: "it is so", Hint: "do that"}}
 		a.mu.Unlock()
 		for _, line := range []string{"vm ls", "vm start web", "vm rm web", "cluster leave", "vm console web", "vm logs web", "events -f", "vm wait web"} {
-			got, stdout, stderr := run("", words(line)...)
+			got, stdout, stderr := run("", splitArgs(line)...)
 			if got != want || stdout != "" || stderr != "vmctl: it is so\n  do that\n" {
 				t.Errorf("%s of %s: exit code %d, out %q, err %q", code, line, got, stdout, stderr)
 			}
@@ -214,12 +214,12 @@ func TestRefusalsOfTheAgent(t *testing.T) {
 }
 
 func TestWait(t *testing.T) {
-	a := startAgent(t, exampleVM)
+	a := startFakeAgent(t, exampleVM)
 	code, _, stderr := run("", "vm", "wait", "web", "--state", "stopped", "--timeout", "450ms")
 	if code != 1 || !strings.Contains(stderr, "after 450ms it is running") {
 		t.Errorf("exit code %d, %s", code, stderr)
 	}
-	if n := a.open.Load(); n != 1 {
+	if n := a.connections.Load(); n != 1 {
 		t.Errorf("%d connections were made to wait", n)
 	}
 	if code, _, stderr := run("", "vm", "wait", "web", "--timeout", "0s"); code != 1 {
@@ -229,21 +229,21 @@ func TestWait(t *testing.T) {
 
 // TestWaitForAReplica checks that a timeout of --state synced describes the replica.
 func TestWaitForAReplica(t *testing.T) {
-	for say, v := range map[string]api.VM{
+	for want, v := range map[string]api.VM{
 		"it is running, its replica resync 40 %": {State: "running", Protection: api.Protection{Level: "resume"}, Replica: &api.Replica{State: "resync", Progress: 0.4}},
 		"it is not protected and has no replica": {State: "running", Protection: api.Protection{Level: "none"}},
 		"it is stopped, without a replica":       {State: "stopped", Protection: api.Protection{Level: "restart"}},
 	} {
-		startAgent(t, v)
-		if code, _, stderr := run("", "vm", "wait", "web", "--state", "synced", "--timeout", "450ms"); code != 1 || !strings.Contains(stderr, say) {
-			t.Errorf("exit code %d, %s, want %q", code, stderr, say)
+		startFakeAgent(t, v)
+		if code, _, stderr := run("", "vm", "wait", "web", "--state", "synced", "--timeout", "450ms"); code != 1 || !strings.Contains(stderr, want) {
+			t.Errorf("exit code %d, %s, want %q", code, stderr, want)
 		}
 	}
 }
 
 // TestCreateThatDoesNotStart checks that a failed start reports that the guest was still created.
 func TestCreateThatDoesNotStart(t *testing.T) {
-	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/start") {
 			w.WriteHeader(http.StatusInternalServerError)
 			_ = json.NewEncoder(w).Encode(map[string]any{"error": api.Error{Code: api.Failed, Message: "start web: no such CPU"}})
@@ -259,7 +259,7 @@ func TestCreateThatDoesNotStart(t *testing.T) {
 
 // TestSingularAndPlural checks the grammar of messages that contain counts or a time that may be
 // "never".
-func TestNumbersInWords(t *testing.T) {
+func TestSingularAndPlural(t *testing.T) {
 	one := api.Stay{VM: "db", Reason: "r"}
 	for _, c := range []struct {
 		line   string
@@ -278,8 +278,8 @@ func TestNumbersInWords(t *testing.T) {
 		{"cluster status", api.Cluster{Self: "a", Members: []api.Member{{Name: "b"}}}, "never"},
 		{"witness status", api.Cluster{Witness: &api.Witness{}}, "NOT REACHABLE, never heard\n"},
 	} {
-		startAgent(t, c.answer)
-		if _, stdout, stderr := run("", words(c.line)...); !strings.Contains(stdout+stderr, c.say) || strings.Contains(stdout, "never ago") {
+		startFakeAgent(t, c.answer)
+		if _, stdout, stderr := run("", splitArgs(c.line)...); !strings.Contains(stdout+stderr, c.say) || strings.Contains(stdout, "never ago") {
 			t.Errorf("vmctl %s says\n%s%s\nand not %q", c.line, stdout, stderr, c.say)
 		}
 	}
@@ -288,7 +288,7 @@ func TestNumbersInWords(t *testing.T) {
 // TestInterrupted checks that an unresponsive agent cannot block a command beyond its timeout or a
 // signal.
 func TestInterrupted(t *testing.T) {
-	opened, left := make(chan struct{}), make(chan struct{}) // track the console connection
+	opened, closed := make(chan struct{}), make(chan struct{}) // track the console connection
 	silent := func(w http.ResponseWriter, r *http.Request) {
 		if !strings.HasSuffix(r.URL.Path, "/console") {
 			<-r.Context().Done()
@@ -304,23 +304,23 @@ func TestInterrupted(t *testing.T) {
 		close(opened)
 		_, _ = conn.Read(make([]byte, 1))
 		conn.Close()
-		close(left)
+		close(closed)
 	}
-	agentAt(t, http.HandlerFunc(silent), nil)
+	serveAgent(t, http.HandlerFunc(silent), nil)
 	if code, _, stderr := run("", "vm", "wait", "web", "--timeout", "100ms"); code != 1 || !strings.Contains(stderr, "did not answer") {
 		t.Errorf("wait: exit code %d, %s", code, stderr)
 	}
 	caught := make(chan os.Signal, 100) // keeps SIGINT from killing the test
 	signal.Notify(caught, os.Interrupt)
 	defer signal.Stop(caught)
-	pipe, keep, err := os.Pipe()
+	pipe, pipeWriter, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer keep.Close()
-	for line, want := range map[string]int{"vm ls": Interrupted, "vm create -f -": Interrupted, "vm stop web": Interrupted, "vm console web": Interrupted, "events -f": 0} {
+	defer pipeWriter.Close()
+	for line, want := range map[string]int{"vm ls": exitInterrupted, "vm create -f -": exitInterrupted, "vm stop web": exitInterrupted, "vm console web": exitInterrupted, "events -f": 0} {
 		done := make(chan int, 1)
-		go func() { done <- Main(append([]string{"vmctl"}, words(line)...), pipe, io.Discard, io.Discard) }()
+		go func() { done <- Main(append([]string{"vmctl"}, splitArgs(line)...), pipe, io.Discard, io.Discard) }()
 		if line == "vm console web" {
 			<-opened
 		}
@@ -338,12 +338,12 @@ func TestInterrupted(t *testing.T) {
 			}
 		}
 	}
-	<-left
+	<-closed
 }
 
 // TestNodeProblemsAreReported checks that problems appear in the output and, where the command
 // failed, in the exit code.
-func TestNodeService(t *testing.T) {
+func TestNodeProblemsAreReported(t *testing.T) {
 	for line, c := range map[string]struct {
 		answer any
 		code   int
@@ -361,8 +361,8 @@ func TestNodeService(t *testing.T) {
 		"status --":      {api.Status{Node: api.Node{Name: "a", Accel: "kvm", Maintenance: true}}, 0, "in maintenance, kvm"},
 		"cluster status": {api.Cluster{Self: "a", Members: []api.Member{{Name: "b", State: api.MemberDown}}}, 0, "NO, shut down"},
 	} {
-		startAgent(t, c.answer)
-		if code, stdout, stderr := run("", words(line)...); code != c.code || !strings.Contains(stdout, c.say) || (code != 0) != (stderr != "") {
+		startFakeAgent(t, c.answer)
+		if code, stdout, stderr := run("", splitArgs(line)...); code != c.code || !strings.Contains(stdout, c.say) || (code != 0) != (stderr != "") {
 			t.Errorf("vmctl %s: exit code %d, out\n%s, err %q", line, code, stdout, stderr)
 		}
 	}

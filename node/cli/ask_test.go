@@ -16,33 +16,33 @@ import (
 )
 
 // openPTY opens a pseudo-terminal and returns the user's end and the program's end.
-func cliTerminal(t *testing.T) (person, program *os.File) {
+func openPTY(t *testing.T) (userEnd, programEnd *os.File) {
 	t.Helper()
-	person, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
+	userEnd, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal("no terminals here:", err)
 	}
-	t.Cleanup(func() { person.Close() })
-	if err := unix.IoctlSetPointerInt(int(person.Fd()), unix.TIOCSPTLCK, 0); err != nil {
+	t.Cleanup(func() { userEnd.Close() })
+	if err := unix.IoctlSetPointerInt(int(userEnd.Fd()), unix.TIOCSPTLCK, 0); err != nil {
 		t.Fatal(err)
 	}
-	number, err := unix.IoctlGetInt(int(person.Fd()), unix.TIOCGPTN)
+	number, err := unix.IoctlGetInt(int(userEnd.Fd()), unix.TIOCGPTN)
 	if err != nil {
 		t.Fatal(err)
 	}
-	program, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	programEnd, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { program.Close() })
-	return person, program
+	t.Cleanup(func() { programEnd.Close() })
+	return userEnd, programEnd
 }
 
 // TestCtrlCAsksForConfirmation checks that a migration continues until the user confirms the
 // cancellation.
-func TestCtrlCAsks(t *testing.T) {
+func TestCtrlCAsksForConfirmation(t *testing.T) {
 	ended := make(chan struct{})
-	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintln(w, `{"vm":"web","phase":"pre-copy"}`)
 		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
@@ -51,11 +51,11 @@ func TestCtrlCAsks(t *testing.T) {
 	caught := make(chan os.Signal, 10) // keeps SIGINT from killing the test
 	signal.Notify(caught, os.Interrupt)
 	defer signal.Stop(caught)
-	person, program := cliTerminal(t)
+	userEnd, programEnd := openPTY(t)
 	done := make(chan int, 1)
-	go func() { done <- Main([]string{"vmctl", "migrate", "web"}, program, io.Discard, program) }()
-	from := bufio.NewReader(person)
-	until := func(word string) { t.Helper(); readUntil(t, from, word) }
+	go func() { done <- Main([]string{"vmctl", "migrate", "web"}, programEnd, io.Discard, programEnd) }()
+	from := bufio.NewReader(userEnd)
+	until := func(text string) { t.Helper(); readUntil(t, from, text) }
 	until("pre-copy")
 	for _, step := range [][2]string{{"n", "goes on"}, {"y", "\n"}} {
 		answer, then := step[0], step[1]
@@ -68,52 +68,52 @@ func TestCtrlCAsks(t *testing.T) {
 			t.Fatal("the move was cancelled before its user had answered")
 		case <-time.After(50 * time.Millisecond):
 		}
-		if _, err := person.WriteString(answer + "\n"); err != nil {
+		if _, err := userEnd.WriteString(answer + "\n"); err != nil {
 			t.Fatal(err)
 		}
 		until(then)
 	}
 	<-ended
-	if code := <-done; code != Interrupted {
+	if code := <-done; code != exitInterrupted {
 		t.Errorf("exit code %d", code)
 	}
 }
 
-func readUntil(t *testing.T, from *bufio.Reader, word string) (said string) {
+func readUntil(t *testing.T, from *bufio.Reader, text string) (output string) {
 	t.Helper()
-	for !strings.HasSuffix(said, word) {
-		letter, err := from.ReadByte()
+	for !strings.HasSuffix(output, text) {
+		b, err := from.ReadByte()
 		if err != nil {
-			t.Fatalf("%q, then %v", said, err)
+			t.Fatalf("%q, then %v", output, err)
 		}
-		said += string(letter)
+		output += string(b)
 	}
-	return said
+	return output
 }
 
 // TestProgressDoesNotErasePrompt checks that progress is suppressed while the prompt is open, and
 // that no warning is lost as a result.
-func TestQuestionStays(t *testing.T) {
+func TestProgressDoesNotErasePrompt(t *testing.T) {
 	asked := make(chan struct{})
-	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintln(w, `{"vm":"web","phase":"pre-copy"}`)
 		_ = http.NewResponseController(w).Flush()
 		<-asked
 		fmt.Fprintln(w, `{"vm":"web","phase":"commitment","warnings":["slowed"]}`)
 		fmt.Fprintln(w, `{"vm":"web","phase":"done","warnings":["slowed"]}`)
 	}), nil)
-	person, program := cliTerminal(t)
+	userEnd, programEnd := openPTY(t)
 	done := make(chan int, 1)
-	go func() { done <- Main([]string{"vmctl", "migrate", "web"}, program, program, program) }()
-	from := bufio.NewReader(person)
+	go func() { done <- Main([]string{"vmctl", "migrate", "web"}, programEnd, programEnd, programEnd) }()
+	from := bufio.NewReader(userEnd)
 	readUntil(t, from, "pre-copy")
 	if err := syscall.Kill(os.Getpid(), syscall.SIGINT); err != nil {
 		t.Error(err)
 	}
 	readUntil(t, from, "[y/N] ")
 	close(asked)
-	if said := readUntil(t, from, "runs on"); strings.Contains(said, "commitment") || !strings.Contains(said, "slowed") {
-		t.Errorf("after the question: %q", said)
+	if output := readUntil(t, from, "runs on"); strings.Contains(output, "commitment") || !strings.Contains(output, "slowed") {
+		t.Errorf("after the question: %q", output)
 	}
 	<-done
 }

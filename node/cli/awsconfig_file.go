@@ -3,17 +3,17 @@ package cli
 import "strings"
 
 // awsProfile holds the settings of one AWS profile, keyed by lower-case name.
-type profile map[string]string
+type awsProfile map[string]string
 
 // unnamedProfile is the profile that holds the lines before the first section header, as in a file
 // of shell variables.
-const unnamed = ""
+const unnamedProfile = ""
 
 // parseAWSProfiles parses an AWS credentials file, or a config file if isConfig is set. In a config
 // file, only the sections "[default]" and "[profile NAME]" are profiles.
-func awsconfigParse(text string, config bool) map[string]profile {
-	profiles := map[string]profile{}
-	name, wanted := unnamed, !config
+func parseAWSProfiles(text string, isConfig bool) map[string]awsProfile {
+	profiles := map[string]awsProfile{}
+	name, isProfile := unnamedProfile, !isConfig
 	nestedBelow := -1 // indentation of a line such as "s3 =", whose nested settings are skipped
 	for raw := range strings.Lines(text) {
 		line := strings.TrimSpace(raw)
@@ -23,8 +23,8 @@ func awsconfigParse(text string, config bool) map[string]profile {
 		}
 		nestedBelow = -1
 		if line[0] == '[' {
-			if name, wanted = section(line, config); wanted && profiles[name] == nil {
-				profiles[name] = profile{}
+			if name, isProfile = parseAWSSection(line, isConfig); isProfile && profiles[name] == nil {
+				profiles[name] = awsProfile{}
 			}
 			continue
 		}
@@ -37,9 +37,9 @@ func awsconfigParse(text string, config bool) map[string]profile {
 		if value == "" {
 			nestedBelow = indent
 		}
-		if wanted {
+		if isProfile {
 			if profiles[name] == nil {
-				profiles[name] = profile{}
+				profiles[name] = awsProfile{}
 			}
 			profiles[name][key] = strings.Trim(value, `"'`)
 		}
@@ -49,7 +49,7 @@ func awsconfigParse(text string, config bool) map[string]profile {
 
 // parseAWSSection returns the name in a section header and reports whether the section is a
 // profile.
-func section(line string, config bool) (string, bool) {
+func parseAWSSection(line string, isConfig bool) (string, bool) {
 	header, _, closed := strings.Cut(line[1:], "]")
 	words := strings.Fields(header)
 	switch {
@@ -57,10 +57,10 @@ func section(line string, config bool) (string, bool) {
 		return "", false
 	case len(words) > 1 && words[0] == "profile":
 		name := strings.Trim(strings.Join(words[1:], " "), `"'`)
-		return name, name != unnamed
+		return name, name != unnamedProfile
 	case len(words) > 1 && (words[0] == "sso-session" || words[0] == "services"):
 		return "", false
 	}
 	name := strings.Join(words, " ")
-	return name, !config || name == "default"
+	return name, !isConfig || name == "default"
 }

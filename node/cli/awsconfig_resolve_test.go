@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-var files = map[string]string{
+var awsTestFiles = map[string]string{
 	".aws/credentials": "[default]\naws_access_key_id = D\naws_secret_access_key = d\n\n; a comment\n[site] # shop\r\nAWS_ACCESS_KEY_ID=S\r\naws_secret_access_key: s=+/\r\n" +
 		"aws_session_token = t==\r\n[half]\naws_access_key_id = H\n[last]\naws_access_key_id = L\naws_secret_access_key = hunter2\n",
 	".aws/config": "[default]\nregion = r-default\n[profile site]\ns3 =\n  region = nested\nregion = r-site\nca_bundle = /site.pem\n[last]\nregion = not-a-profile\n" +
@@ -19,9 +19,9 @@ var files = map[string]string{
 	"two":   "[a]\naws_access_key_id = A\naws_secret_access_key = hunter2\n[b]\naws_access_key_id = B\naws_secret_access_key = b\n",
 }
 
-func TestResolve(t *testing.T) {
+func TestResolveAWSSettings(t *testing.T) {
 	home := t.TempDir()
-	for name, text := range files {
+	for name, text := range awsTestFiles {
 		path := filepath.Join(home, name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 			t.Fatal(err)
@@ -33,32 +33,32 @@ func TestResolve(t *testing.T) {
 	const key = "AWS_ACCESS_KEY_ID=E AWS_SECRET_ACCESS_KEY=e "
 	for _, test := range []struct {
 		env     string
-		options Options
+		options awsOptions
 		want    string // key, secret, token, region and CA, or a substring of the error
 	}{
-		{"", Options{}, "D|d||r-default|"},
-		{"", Options{File: "~/.aws/credentials"}, "D|d||r-default|"},
-		{"AWS_PROFILE=site", Options{}, "S|s=+/|t==|r-site|/site.pem"},
-		{"AWS_PROFILE=site", Options{File: "~/.aws/credentials"}, "S|s=+/|t==|r-site|/site.pem"},
-		{"AWS_PROFILE=site", Options{Profile: "last"}, "L|hunter2|||"},
-		{"", Options{Profile: "in config"}, "C|c|||"},
-		{key + "AWS_PROFILE=site", Options{}, "E|e||r-site|/site.pem"},
-		{key + "AWS_SESSION_TOKEN=v", Options{}, "E|e|v|r-default|"},
-		{key + "AWS_SESSION_TOKEN=v", Options{Profile: "default"}, "D|d||r-default|"},
-		{key + "AWS_SESSION_TOKEN=v", Options{File: "~/one"}, "O|o|||"},
-		{"AWS_REGION=r1 AWS_DEFAULT_REGION=r2 AWS_CA_BUNDLE=/env.pem", Options{Profile: "site"}, "S|s=+/|t==|r1|/env.pem"},
-		{"AWS_REGION= AWS_DEFAULT_REGION=r2", Options{}, "D|d||r2|"},
-		{"AWS_REGION=r1 AWS_CA_BUNDLE=/env.pem", Options{Region: "r0", CAFile: "/flag.pem"}, "D|d||r0|/flag.pem"},
-		{"AWS_PROFILE=site", Options{File: "~/shell"}, "F|f|u|r-shell|"},
-		{"AWS_SHARED_CREDENTIALS_FILE=~/two AWS_CONFIG_FILE=~/none AWS_PROFILE=b", Options{}, "B|b|||"},
-		{"", Options{File: "~/two"}, "--profile (found: a, b)"},
-		{"AWS_PROFILE=typo", Options{File: "~/one"}, `no profile "typo"`},
-		{"", Options{Profile: "typo"}, `no profile "typo"`},
-		{"", Options{Profile: "half"}, "lacks"},
-		{"AWS_ACCESS_KEY_ID=E", Options{}, "the environment lacks"},
-		{"", Options{Profile: "role"}, "by role_arn"},
-		{"", Options{Profile: "process"}, "by credential_process"},
-		{"HOME=" + t.TempDir(), Options{}, "is missing"},
+		{"", awsOptions{}, "D|d||r-default|"},
+		{"", awsOptions{File: "~/.aws/credentials"}, "D|d||r-default|"},
+		{"AWS_PROFILE=site", awsOptions{}, "S|s=+/|t==|r-site|/site.pem"},
+		{"AWS_PROFILE=site", awsOptions{File: "~/.aws/credentials"}, "S|s=+/|t==|r-site|/site.pem"},
+		{"AWS_PROFILE=site", awsOptions{Profile: "last"}, "L|hunter2|||"},
+		{"", awsOptions{Profile: "in config"}, "C|c|||"},
+		{key + "AWS_PROFILE=site", awsOptions{}, "E|e||r-site|/site.pem"},
+		{key + "AWS_SESSION_TOKEN=v", awsOptions{}, "E|e|v|r-default|"},
+		{key + "AWS_SESSION_TOKEN=v", awsOptions{Profile: "default"}, "D|d||r-default|"},
+		{key + "AWS_SESSION_TOKEN=v", awsOptions{File: "~/one"}, "O|o|||"},
+		{"AWS_REGION=r1 AWS_DEFAULT_REGION=r2 AWS_CA_BUNDLE=/env.pem", awsOptions{Profile: "site"}, "S|s=+/|t==|r1|/env.pem"},
+		{"AWS_REGION= AWS_DEFAULT_REGION=r2", awsOptions{}, "D|d||r2|"},
+		{"AWS_REGION=r1 AWS_CA_BUNDLE=/env.pem", awsOptions{Region: "r0", CAFile: "/flag.pem"}, "D|d||r0|/flag.pem"},
+		{"AWS_PROFILE=site", awsOptions{File: "~/shell"}, "F|f|u|r-shell|"},
+		{"AWS_SHARED_CREDENTIALS_FILE=~/two AWS_CONFIG_FILE=~/none AWS_PROFILE=b", awsOptions{}, "B|b|||"},
+		{"", awsOptions{File: "~/two"}, "--profile (found: a, b)"},
+		{"AWS_PROFILE=typo", awsOptions{File: "~/one"}, `no profile "typo"`},
+		{"", awsOptions{Profile: "typo"}, `no profile "typo"`},
+		{"", awsOptions{Profile: "half"}, "lacks"},
+		{"AWS_ACCESS_KEY_ID=E", awsOptions{}, "the environment lacks"},
+		{"", awsOptions{Profile: "role"}, "by role_arn"},
+		{"", awsOptions{Profile: "process"}, "by credential_process"},
+		{"HOME=" + t.TempDir(), awsOptions{}, "is missing"},
 	} {
 		env := map[string]string{"HOME": home}
 		for variable := range strings.FieldsSeq(test.env) {
@@ -66,9 +66,9 @@ func TestResolve(t *testing.T) {
 			env[name] = value
 		}
 		test.options.Getenv = func(name string) string { return env[name] }
-		s, err := Resolve(test.options)
+		s, err := resolveAWSSettings(test.options)
 		got := strings.Join([]string{s.AccessKey, s.SecretKey, s.SessionToken, s.Region, s.CAFile}, "|")
-		if said := fmt.Sprint(err); err == nil && got != test.want || err != nil && (!strings.Contains(said, test.want) || strings.Contains(said, "hunter2")) {
+		if message := fmt.Sprint(err); err == nil && got != test.want || err != nil && (!strings.Contains(message, test.want) || strings.Contains(message, "hunter2")) {
 			t.Errorf("%s %+v: %s, %v; want %s", test.env, test.options, got, err, test.want)
 		}
 	}
@@ -76,12 +76,12 @@ func TestResolve(t *testing.T) {
 
 // FuzzParse checks that no preceding text can change the key that a profile sets.
 func FuzzParse(f *testing.F) {
-	for _, text := range files {
+	for _, text := range awsTestFiles {
 		f.Add(text, false)
 		f.Add(text, true)
 	}
 	f.Fuzz(func(t *testing.T, text string, config bool) {
-		if got := awsconfigParse(text+"\n[profile mine]\naws_access_key_id = M\n", config)["mine"]["aws_access_key_id"]; got != "M" {
+		if got := parseAWSProfiles(text+"\n[profile mine]\naws_access_key_id = M\n", config)["mine"]["aws_access_key_id"]; got != "M" {
 			t.Errorf("the key is %q", got)
 		}
 	})

@@ -39,21 +39,21 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 // TestKeyFile checks that a key file is readable only by its owner and is never overwritten.
 func TestKeyFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
-	if err := WriteKey(path, "secret"); err != nil {
+	if err := writeKeyFile(path, "secret"); err != nil {
 		t.Fatal(err)
 	}
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v", info.Mode(), err)
 	}
-	if err := WriteKey(path, "other"); err == nil {
+	if err := writeKeyFile(path, "other"); err == nil {
 		t.Error("a key was written over")
 	}
 }
 
-func TestKeepText(t *testing.T) {
+func TestRetentionText(t *testing.T) {
 	for want, keep := range map[string]api.BackupKeep{"all": {}, "3 last, all weekly": {Last: 3, Weekly: -1}} {
-		if got := Keep(keep); got != want {
+		if got := retentionText(keep); got != want {
 			t.Errorf("%+v: %s, not %s", keep, got, want)
 		}
 	}
@@ -61,8 +61,8 @@ func TestKeepText(t *testing.T) {
 
 // TestMissingKeyFile checks that a missing key file, whose name may be mistyped, is reported as
 // missing and not only as a wrong key.
-func TestKeyFileThatIsNotThere(t *testing.T) {
-	a := startAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "wrong key: the repository is sealed, and no key was given"}})
+func TestMissingKeyFile(t *testing.T) {
+	a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "wrong key: the repository is sealed, and no key was given"}})
 	a.status = 400
 	file := filepath.Join(t.TempDir(), "key")
 	if code, _, stderr := run("", "backup", "place", "add", "nas", "dir:/mnt/nas", "--key-file", file); code != 2 || !strings.Contains(stderr, "There is no file "+file) {
@@ -71,8 +71,8 @@ func TestKeyFileThatIsNotThere(t *testing.T) {
 }
 
 // TestBackupInit checks that `backup init` adds a target and writes its key to --key-file.
-func TestInit(t *testing.T) {
-	a := startAgent(t, api.BackupPlace{Name: "nas", New: true, Key: "ABCD-EFGH"})
+func TestBackupInit(t *testing.T) {
+	a := startFakeAgent(t, api.BackupPlace{Name: "nas", New: true, Key: "ABCD-EFGH"})
 	file := filepath.Join(t.TempDir(), "key")
 	code, stdout, stderr := run("", "backup", "init", "nas", "dir:/mnt/nas", "--key-file", file)
 	if code != 0 || !strings.Contains(stdout, "ABCD-EFGH") || !strings.Contains(a.body, `"dir:/mnt/nas"`) {
@@ -84,8 +84,8 @@ func TestInit(t *testing.T) {
 }
 
 // TestReadOnlyTarget checks that a read-only target is not listed as ready.
-func TestReadOnlyPlace(t *testing.T) {
-	startAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
+func TestReadOnlyTarget(t *testing.T) {
+	startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
 	if _, out, stderr := run("", "backup", "place", "ls"); !strings.Contains(out, "READ-ONLY") || strings.Contains(out, "ready") {
 		t.Errorf("%s%s", out, stderr)
 	}

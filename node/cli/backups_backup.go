@@ -14,19 +14,19 @@ import (
 )
 
 // backupCommand returns the `vmctl backup` command group.
-func Command() *cli.Command {
-	return Group("backup", "keep guests in other places, and bring them back",
-		backupsAddCommand("init", "begin: the same as 'vmctl backup place add'"), backupPlaceCommand(), backupRunCommand(), backupListCommand(),
+func backupCommand() *cli.Command {
+	return commandGroup("backup", "keep guests in other places, and bring them back",
+		targetAddCommand("init", "begin: the same as 'vmctl backup place add'"), backupTargetCommand(), backupRunCommand(), backupListCommand(),
 		backupRestoreCommand(), backupRemoveCommand(), backupTestCommand(), backupCheckCommand(), backupPruneCommand())
 }
 
-func backups(c *cli.Context) api.BackupClient { return api.BackupClient{Client: Client(c)} }
+func backupClient(c *cli.Context) api.BackupClient { return api.BackupClient{Client: agentClient(c)} }
 
 // backupProgress returns a callback that shows the progress of a backup operation on a terminal,
 // and a function that clears the progress line.
-func backingUp(c *cli.Context) (each func(api.BackupWork) error, done func()) {
-	say, done := Working(c)
-	return func(w api.BackupWork) error { return say(w.SnapshotWork) }, done
+func backupProgress(c *cli.Context) (onProgress func(api.BackupWork) error, done func()) {
+	update, done := snapshotProgress(c)
+	return func(w api.BackupWork) error { return update(w.SnapshotWork) }, done
 }
 
 func backupRunCommand() *cli.Command {
@@ -42,24 +42,24 @@ func backupRunCommand() *cli.Command {
 			&cli.BoolFlag{Name: "no-memory", Usage: "back up the disks only: the guest boots when it is restored", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "quiesce", Usage: "have qemu-guest-agent in the guest freeze its file systems for the moment", DisableDefaultText: true},
 			&cli.StringFlag{Name: "description", Usage: "a `TEXT` for people"},
-		}, keepFlags()...),
+		}, retentionFlags()...),
 		Action: backupRun,
 	}
 }
 
 func backupRun(c *cli.Context) error {
-	if isPlan(c) {
-		return backupPlan(c)
+	if hasScheduleFlags(c) {
+		return backupSchedule(c)
 	}
 	var names []string
 	if c.Args().Present() {
-		args, err := Arguments(c, "VM")
+		args, err := exactArgs(c, "VM")
 		if err != nil {
 			return err
 		}
 		names = args
 	} else {
-		vms, err := Client(c).VMs(c.Context)
+		vms, err := agentClient(c).VMs(c.Context)
 		if err != nil {
 			return err
 		}
@@ -73,9 +73,9 @@ func backupRun(c *cli.Context) error {
 	list := []api.Backup{}
 	var failed error
 	options := api.BackupOptions{Place: c.String("to"), Description: c.String("description"), NoMemory: c.Bool("no-memory"), Quiesce: c.Bool("quiesce")}
-	each, done := backingUp(c)
+	onProgress, done := backupProgress(c)
 	for _, name := range names {
-		work, err := backups(c).Run(c.Context, name, options, each)
+		work, err := backupClient(c).Run(c.Context, name, options, onProgress)
 		done()
 		if c.Context.Err() != nil {
 			return c.Context.Err()
@@ -84,16 +84,16 @@ func backupRun(c *cli.Context) error {
 			return err
 		}
 		if err != nil { // continue with the remaining guests
-			Report(err, c.App.ErrWriter)
+			reportError(err, c.App.ErrWriter)
 			failed = api.Errorf(api.AsError(err).Code, "not all guests were backed up")
 			continue
 		}
-		SnapshotsWarn(c, work.SnapshotWork)
+		printSnapshotWarnings(c, work.SnapshotWork)
 		list = append(list, *work.Backup)
 	}
-	if err := Show(c, list, func(w *tabwriter.Writer) {
+	if err := printResult(c, list, func(w *tabwriter.Writer) {
 		for _, b := range list {
-			fmt.Fprintf(w, "%s is kept in %s: backup %s, %s, of which %s are new there\n", b.VM, b.Place, ShortID(b.ID), Bytes(b.Bytes), Bytes(b.StoredBytes))
+			fmt.Fprintf(w, "%s is kept in %s: backup %s, %s, of which %s are new there\n", b.VM, b.Place, shortID(b.ID), formatBytes(b.Bytes), formatBytes(b.StoredBytes))
 		}
 	}); err != nil {
 		return err
@@ -102,7 +102,7 @@ func backupRun(c *cli.Context) error {
 }
 
 // shortID abbreviates a backup or origin ID for display.
-func ShortID(id string) string { return id[:min(len(id), 8)] }
+func shortID(id string) string { return id[:min(len(id), 8)] }
 
 func backupListCommand() *cli.Command {
 	return &cli.Command{
@@ -116,32 +116,32 @@ func backupListCommand() *cli.Command {
 func backupList(c *cli.Context) error {
 	vm := ""
 	if c.Args().Present() {
-		args, err := Arguments(c, "VM")
+		args, err := exactArgs(c, "VM")
 		if err != nil {
 			return err
 		}
 		vm = args[0]
 	}
-	list, err := backups(c).List(c.Context, vm)
+	list, err := backupClient(c).List(c.Context, vm)
 	if err != nil {
 		return err
 	}
-	if away := slices.Sorted(maps.Keys(list.Away)); len(list.Backups) == 0 && len(away) > 0 {
-		return api.Errorf(api.Unreachable, "place %s cannot be read: %s", away[0], list.Away[away[0]]).WithHint("`vmctl backup place ls` shows all places.")
+	if unreachableTargets := slices.Sorted(maps.Keys(list.Away)); len(list.Backups) == 0 && len(unreachableTargets) > 0 {
+		return api.Errorf(api.Unreachable, "place %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup place ls` shows all places.")
 	}
 	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
-		fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: place %s cannot be read: %s\n", place, list.Away[place])
+		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: place %s cannot be read: %s\n", place, list.Away[place])
 	}
-	SnapshotsWarn(c, api.SnapshotWork{Warnings: list.Warnings})
-	return Show(c, append([]api.Backup{}, list.Backups...), func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, api.SnapshotWork{Warnings: list.Warnings})
+	return printResult(c, append([]api.Backup{}, list.Backups...), func(w *tabwriter.Writer) {
 		if len(list.Backups) == 0 {
 			fmt.Fprintln(w, "there are no backups")
 			return
 		}
 		fmt.Fprintln(w, "VM\tBACKUP\tTIME\tHAS\tSIZE\tNEW\tPLACE\tORIGIN\tDESCRIPTION")
 		for _, b := range list.Backups {
-			has := Content(api.Snapshot{Memory: b.Memory, Quiesced: b.Quiesced})
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, ShortID(b.ID), b.Time.Local().Format(time.DateTime), has, Bytes(b.Bytes), Bytes(b.StoredBytes), b.Place, Cell(originText(b)), Cell(b.Description))
+			has := snapshotContentsText(api.Snapshot{Memory: b.Memory, Quiesced: b.Quiesced})
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", b.VM, shortID(b.ID), b.Time.Local().Format(time.DateTime), has, formatBytes(b.Bytes), formatBytes(b.StoredBytes), b.Place, tableCell(originText(b)), tableCell(b.Description))
 		}
 	})
 }
@@ -155,7 +155,7 @@ func originText(b api.Backup) string {
 	case b.OriginID == b.Origin:
 		return fmt.Sprintf("%s (node %s)", b.Origin, b.Node)
 	}
-	return fmt.Sprintf("%s (foreign, %s)", b.Origin, ShortID(b.OriginID))
+	return fmt.Sprintf("%s (foreign, %s)", b.Origin, shortID(b.OriginID))
 }
 
 func originFlag() cli.Flag {
@@ -185,21 +185,21 @@ func backupRestoreCommand() *cli.Command {
 }
 
 func backupRestore(c *cli.Context) error {
-	args, err := Arguments(c, "VM")
+	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
-	each, done := backingUp(c)
-	work, err := backups(c).Restore(c.Context, args[0], api.BackupRestoreOptions{
+	onProgress, done := backupProgress(c)
+	work, err := backupClient(c).Restore(c.Context, args[0], api.BackupRestoreOptions{
 		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), As: c.String("as"), Start: c.Bool("start"), Instant: c.Bool("instant"),
 		NoMemory: c.Bool("no-memory"), DiscardCurrent: c.Bool("discard-current"), Force: c.Bool("force"),
-	}, each)
+	}, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work.SnapshotWork)
-	return Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work.SnapshotWork)
+	return printResult(c, work, func(w *tabwriter.Writer) {
 		how := "has the disks of"
 		switch {
 		case work.Resumed && c.Bool("instant"):
@@ -209,7 +209,7 @@ func backupRestore(c *cli.Context) error {
 		case c.Bool("instant"):
 			how = "runs, and its disks are filled from"
 		}
-		fmt.Fprintf(w, "%s %s backup %s of %s\n", work.VM, how, ShortID(work.Backup.ID), work.Backup.Time.Local().Format(time.DateTime))
+		fmt.Fprintf(w, "%s %s backup %s of %s\n", work.VM, how, shortID(work.Backup.ID), work.Backup.Time.Local().Format(time.DateTime))
 		if work.Kept != "" {
 			fmt.Fprintf(w, "as it was before, it is kept as snapshot %s\n", work.Kept)
 		}
@@ -217,33 +217,33 @@ func backupRestore(c *cli.Context) error {
 }
 
 // backupAgeText formats the age of a guest's newest backup and the result of the last restore test.
-func Age(b *api.GuestBackup) string {
+func backupAgeText(b *api.GuestBackup) string {
 	switch {
 	case b != nil && b.Time == nil && b.Unscheduled:
 		return "NO BACKUPS since its restore: none scheduled"
 	case b == nil || b.Time == nil:
 		return "none"
 	case b.Tried == nil:
-		return Ago(b.AgeSeconds)
+		return formatAgo(b.AgeSeconds)
 	case b.Tried.Failed != "":
-		return Ago(b.AgeSeconds) + ", DOES NOT START"
+		return formatAgo(b.AgeSeconds) + ", DOES NOT START"
 	case b.Tried.Made.Equal(b.Time.Time):
-		return Ago(b.AgeSeconds) + ", tried"
+		return formatAgo(b.AgeSeconds) + ", tried"
 	}
-	tried := time.Since(b.Tried.Made.Time).Seconds()
-	return Ago(b.AgeSeconds) + ", tried one of " + Ago(&tried)
+	testedAge := time.Since(b.Tried.Made.Time).Seconds()
+	return formatAgo(b.AgeSeconds) + ", tried one of " + formatAgo(&testedAge)
 }
 
 // backupSummaryText formats a guest's backup status for `vmctl vm show`.
-func Text(b api.GuestBackup) string {
-	text := Age(&b)
+func backupSummaryText(b api.GuestBackup) string {
+	text := backupAgeText(&b)
 	if b.Place != "" {
 		text += ", in " + b.Place
 	}
 	if t := b.Tried; t != nil && t.Failed != "" {
-		text += fmt.Sprintf("; backup %s was tried at %s: %s", ShortID(t.ID), t.Time.Local().Format(time.DateTime), t.Failed)
+		text += fmt.Sprintf("; backup %s was tried at %s: %s", shortID(t.ID), t.Time.Local().Format(time.DateTime), t.Failed)
 	} else if t != nil {
-		text += fmt.Sprintf("; backup %s answered %s after its start", ShortID(t.ID), Since(t.Seconds))
+		text += fmt.Sprintf("; backup %s answered %s after its start", shortID(t.ID), formatSeconds(t.Seconds))
 	}
 	if len(b.Waiting) > 0 {
 		text += "; one waits for " + strings.Join(b.Waiting, " and ")

@@ -17,24 +17,24 @@ import (
 
 // addBucketSettings adds everything needed to open a bucket to the request. The agents of both
 // nodes connect to the S3 server, and they cannot see this user's environment or files.
-func bucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
-	s, err := Resolve(Options{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
+func addBucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
+	s, err := resolveAWSSettings(awsOptions{File: c.String("credentials"), Profile: c.String("profile"), Region: c.String("region"), CAFile: c.String("ca-file"), Getenv: os.Getenv})
 	if err != nil {
-		return Wrong(c, "%v", err)
+		return usageErrorf(c, "%v", err)
 	}
 	options.AccessKey, options.SecretKey, options.SessionToken, options.Region = s.AccessKey, s.SecretKey, s.SessionToken, s.Region
 	if path, ok := strings.CutPrefix(options.URL, "s3://"); ok { // AWS CLI syntax, without an endpoint
-		options.URL = "s3:" + strings.TrimRight(cmp.Or(s.Endpoint, amazon(s.Region)), "/") + "/" + path
+		options.URL = "s3:" + strings.TrimRight(cmp.Or(s.Endpoint, awsEndpoint(s.Region)), "/") + "/" + path
 	}
 	if s.CAFile != "" && !strings.HasPrefix(options.URL, "s3:http://") {
 		if options.CA, err = readCA(s.CAFile); err != nil {
-			return Wrong(c, "read the CA of the bucket: %v", err)
+			return usageErrorf(c, "read the CA of the bucket: %v", err)
 		}
 	}
 	return nil
 }
 
-func amazon(region string) string {
+func awsEndpoint(region string) string {
 	switch {
 	case region == "":
 		return "https://s3.amazonaws.com"

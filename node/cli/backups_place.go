@@ -16,18 +16,18 @@ import (
 	"vmctl/vm/parse"
 )
 
-func backupPlaceCommand() *cli.Command {
-	return Group("place", "where backups are kept: directories and buckets", backupsAddCommand("add", "use a directory or a bucket for backups"), &cli.Command{
-		Name: "ls", Usage: "list places, and whether they can be used", Action: placeList,
+func backupTargetCommand() *cli.Command {
+	return commandGroup("place", "where backups are kept: directories and buckets", targetAddCommand("add", "use a directory or a bucket for backups"), &cli.Command{
+		Name: "ls", Usage: "list places, and whether they can be used", Action: targetList,
 	}, &cli.Command{
-		Name: "rm", Usage: "do not use a place any more; the backups there stay", ArgsUsage: "NAME", Action: placeRemove,
+		Name: "rm", Usage: "do not use a place any more; the backups there stay", ArgsUsage: "NAME", Action: targetRemove,
 		Description: "To use it again its key is needed.",
 	})
 }
 
 // targetAddCommand returns the command that adds a backup target. It is registered under two names,
 // because other backup tools call this step "init".
-func backupsAddCommand(name, usage string) *cli.Command {
+func targetAddCommand(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
 		Description: "A place that is new is made ready, and sealed by a key: without it nobody can read the backups there, you neither.\n" +
@@ -45,31 +45,31 @@ func backupsAddCommand(name, usage string) *cli.Command {
 			&cli.StringFlag{Name: "ca-file", Usage: "also trust the certificates in this PEM `FILE`; default: $AWS_CA_BUNDLE, or the profile's ca_bundle"},
 			&cli.StringFlag{Name: "limit", Usage: "backups take no more than this `SIZE` there, such as 500G; default: what is free"},
 		},
-		Action: placeAdd,
+		Action: targetAdd,
 	}
 }
 
-func placeAdd(c *cli.Context) error {
-	args, err := Arguments(c, "NAME", "PLACE")
+func targetAdd(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME", "PLACE")
 	if err != nil {
 		return err
 	}
 	options := api.BackupPlaceOptions{Name: args[0], URL: args[1]}
-	if word := c.String("limit"); word != "" {
-		limit, err := vm.ParseSize(word)
+	if limitText := c.String("limit"); limitText != "" {
+		limit, err := vm.ParseSize(limitText)
 		if err != nil || limit < 64*vm.MiB {
-			return Wrong(c, "--limit: %q is no size of 64M or more", word)
+			return usageErrorf(c, "--limit: %q is no size of 64M or more", limitText)
 		}
 		options.LimitBytes = int64(limit)
 	}
 	if path, ok := strings.CutPrefix(options.URL, "dir:"); ok && !filepath.IsAbs(path) { // the agent has a different working directory
 		if path, err = filepath.Abs(path); err != nil {
-			return Wrong(c, "%v", err)
+			return usageErrorf(c, "%v", err)
 		}
 		options.URL = "dir:" + path
 	}
 	if strings.HasPrefix(options.URL, "s3:") {
-		if err := bucketSettings(c, &options); err != nil {
+		if err := addBucketSettings(c, &options); err != nil {
 			return err
 		}
 	}
@@ -77,45 +77,45 @@ func placeAdd(c *cli.Context) error {
 	if file != "" {
 		key, err := parse.ReadFile(file)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return Wrong(c, "--key-file: %v", err)
+			return usageErrorf(c, "--key-file: %v", err)
 		}
 		if options.Key = strings.TrimRight(string(key), "\r\n"); err == nil && options.Key == "" {
-			return Wrong(c, "--key-file: %s is empty", file)
+			return usageErrorf(c, "--key-file: %s is empty", file)
 		}
 	}
-	place, err := backups(c).AddPlace(c.Context, options)
+	target, err := backupClient(c).AddPlace(c.Context, options)
 	if err != nil && file != "" && options.Key == "" && strings.Contains(err.Error(), "no key was given") {
 		return api.AsError(err).WithHint("There is no file %s. Give the one that has the key of these backups: --key-file FILE.", file)
 	}
 	if err != nil {
 		return err
 	}
-	for _, warning := range place.Warnings {
-		fmt.Fprintln(Harmless(c.App.ErrWriter), "vmctl: warning: "+warning)
+	for _, warning := range target.Warnings {
+		fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: "+warning)
 	}
 	stored := false
-	if file != "" && place.Key != "" {
-		if err := WriteKey(file, place.Key); err != nil { // not fatal: the key is still printed below, this one time
-			fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: the key could not be stored: %v\n", err)
+	if file != "" && target.Key != "" {
+		if err := writeKeyFile(file, target.Key); err != nil { // not fatal: the key is still printed below, this one time
+			fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: the key could not be stored: %v\n", err)
 		} else {
 			stored = true
 		}
 	}
-	return Show(c, place, func(w *tabwriter.Writer) {
-		if !place.New {
-			fmt.Fprintf(w, "place %s has %s\n", place.Name, Count(place.Backups, "backup"))
+	return printResult(c, target, func(w *tabwriter.Writer) {
+		if !target.New {
+			fmt.Fprintf(w, "place %s has %s\n", target.Name, pluralize(target.Backups, "backup"))
 			return
 		}
-		fmt.Fprintf(w, "place %s is ready\n", place.Name)
-		if place.Key != "" {
-			fmt.Fprintf(w, "\n   key: %s\n\nWithout this key nobody can read the backups. It is not shown again%s.\n", place.Key, YesNo(stored, "; it is in "+file, ": keep it outside of both hosts"))
+		fmt.Fprintf(w, "place %s is ready\n", target.Name)
+		if target.Key != "" {
+			fmt.Fprintf(w, "\n   key: %s\n\nWithout this key nobody can read the backups. It is not shown again%s.\n", target.Key, ifElse(stored, "; it is in "+file, ": keep it outside of both hosts"))
 		}
 	})
 }
 
 // writeKeyFile writes the key to a new file that only its owner can read. It fails if the file
 // exists.
-func WriteKey(path, key string) error {
+func writeKeyFile(path, key string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -124,15 +124,15 @@ func WriteKey(path, key string) error {
 	return errors.Join(err, file.Sync(), file.Close())
 }
 
-func placeList(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+func targetList(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	list, err := backups(c).Places(c.Context)
+	list, err := backupClient(c).Places(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, append([]api.BackupPlace{}, list...), func(w *tabwriter.Writer) {
+	return printResult(c, append([]api.BackupPlace{}, list...), func(w *tabwriter.Writer) {
 		if len(list) == 0 {
 			fmt.Fprintln(w, "there are no places yet; see `vmctl backup place add --help`")
 			return
@@ -143,29 +143,29 @@ func placeList(c *cli.Context) error {
 				fmt.Fprintf(w, "%s\t%s\t-\t-\tAWAY: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the place is away: "))
 				continue
 			}
-			state := "ready" + YesNo(p.Sealed, "", ", not sealed")
+			state := "ready" + ifElse(p.Sealed, "", ", not sealed")
 			if p.ReadOnly {
 				state = "READ-ONLY: backups can be restored, and none made"
 			}
 			left := "-"
 			if p.LeftBytes != nil {
-				left = Bytes(*p.LeftBytes)
+				left = formatBytes(*p.LeftBytes)
 			}
 			fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", p.Name, p.URL, p.Backups, left, state)
 		}
-		planTable(w, list)
+		printScheduleTable(w, list)
 	})
 }
 
-func placeRemove(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+func targetRemove(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
-	if err := backups(c).RemovePlace(c.Context, args[0]); err != nil {
+	if err := backupClient(c).RemovePlace(c.Context, args[0]); err != nil {
 		return err
 	}
-	return Show(c, struct{}{}, func(w *tabwriter.Writer) {
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "place %s is not used any more; its backups stay, and its key is needed to use them\n", args[0])
 	})
 }

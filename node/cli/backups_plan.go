@@ -12,7 +12,7 @@ import (
 )
 
 // retentionFlags returns the --keep-* flags, which set how many backups of a guest are retained.
-func keepFlags() (flags []cli.Flag) {
+func retentionFlags() (flags []cli.Flag) {
 	for _, f := range [][2]string{
 		{"last", "keep the last `N` backups of each guest"}, {"hourly", "keep the last one of each of the last `N` hours that have any"},
 		{"daily", "the same with `N` days"}, {"weekly", "the same with `N` weeks"}, {"monthly", "the same with `N` months"}, {"yearly", "the same with `N` years"},
@@ -22,41 +22,41 @@ func keepFlags() (flags []cli.Flag) {
 	return flags
 }
 
-func keepOf(c *cli.Context) (keep api.BackupKeep, err error) {
+func parseRetention(c *cli.Context) (keep api.BackupKeep, err error) {
 	for name, n := range map[string]*int{
 		"last": &keep.Last, "hourly": &keep.Hourly, "daily": &keep.Daily, "weekly": &keep.Weekly, "monthly": &keep.Monthly, "yearly": &keep.Yearly,
 	} {
 		if *n = c.Int("keep-" + name); *n < -1 {
-			return keep, Wrong(c, "--keep-%s %d: use 0 or more, or -1 for all", name, *n)
+			return keep, usageErrorf(c, "--keep-%s %d: use 0 or more, or -1 for all", name, *n)
 		}
 	}
 	return keep, nil
 }
 
 // retentionText formats a retention policy, such as "3 last, all weekly".
-func Keep(k api.BackupKeep) string {
-	var words []string
+func retentionText(k api.BackupKeep) string {
+	var rules []string
 	for _, rule := range []struct {
 		n    int
 		name string
 	}{{k.Last, "last"}, {k.Hourly, "hourly"}, {k.Daily, "daily"}, {k.Weekly, "weekly"}, {k.Monthly, "monthly"}, {k.Yearly, "yearly"}} {
 		switch {
 		case rule.n < 0:
-			words = append(words, "all "+rule.name)
+			rules = append(rules, "all "+rule.name)
 		case rule.n > 0:
-			words = append(words, fmt.Sprintf("%d %s", rule.n, rule.name))
+			rules = append(rules, fmt.Sprintf("%d %s", rule.n, rule.name))
 		}
 	}
-	if len(words) == 0 {
+	if len(rules) == 0 {
 		return "all"
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(rules, ", ")
 }
 
 // hasScheduleFlags reports whether the command sets a backup schedule instead of running a backup
 // now.
-func isPlan(c *cli.Context) bool {
-	for _, flag := range append(keepFlags(), &cli.StringFlag{Name: "schedule"}) {
+func hasScheduleFlags(c *cli.Context) bool {
+	for _, flag := range append(retentionFlags(), &cli.StringFlag{Name: "schedule"}) {
 		if c.IsSet(flag.Names()[0]) {
 			return true
 		}
@@ -64,39 +64,39 @@ func isPlan(c *cli.Context) bool {
 	return false
 }
 
-func backupPlan(c *cli.Context) error {
+func backupSchedule(c *cli.Context) error {
 	plan := api.BackupPlan{Schedule: c.String("schedule"), NoMemory: c.Bool("no-memory"), Quiesce: c.Bool("quiesce"), Off: c.String("schedule") == "off"}
 	if c.Args().Present() {
-		args, err := Arguments(c, "VM")
+		args, err := exactArgs(c, "VM")
 		if err != nil {
 			return err
 		}
 		plan.VM = args[0]
 	}
 	var err error
-	if plan.Keep, err = keepOf(c); err != nil {
+	if plan.Keep, err = parseRetention(c); err != nil {
 		return err
 	}
 	if plan.Schedule == "" {
-		return Wrong(c, "--schedule is missing: how many backups are kept is part of it")
+		return usageErrorf(c, "--schedule is missing: how many backups are kept is part of it")
 	}
-	place := c.String("to")
-	if place == "" {
-		places, err := backups(c).Places(c.Context)
+	target := c.String("to")
+	if target == "" {
+		targets, err := backupClient(c).Places(c.Context)
 		if err != nil {
 			return err
 		}
-		if len(places) != 1 {
-			return Wrong(c, "--to is missing: there are %s", Count(len(places), "place"))
+		if len(targets) != 1 {
+			return usageErrorf(c, "--to is missing: there are %s", pluralize(len(targets), "place"))
 		}
-		place = places[0].Name
+		target = targets[0].Name
 	}
 	name := plan.VM
-	plan, err = backups(c).Plan(c.Context, place, plan)
+	plan, err = backupClient(c).Plan(c.Context, target, plan)
 	if err != nil {
 		return err
 	}
-	return Show(c, plan, func(w *tabwriter.Writer) {
+	return printResult(c, plan, func(w *tabwriter.Writer) {
 		if name == "" {
 			name = "every guest without a schedule of its own"
 		}
@@ -104,19 +104,19 @@ func backupPlan(c *cli.Context) error {
 			fmt.Fprintf(w, "%s: not backed up by itself any more\n", name)
 			return
 		}
-		fmt.Fprintf(w, "%s: backed up by itself, %s; kept are %s\n", name, plan.Schedule, Keep(plan.Keep))
+		fmt.Fprintf(w, "%s: backed up by itself, %s; kept are %s\n", name, plan.Schedule, retentionText(plan.Keep))
 	})
 }
 
-func planTable(w *tabwriter.Writer, places []api.BackupPlace) {
-	begun := false
-	for _, p := range places {
+func printScheduleTable(w *tabwriter.Writer, targets []api.BackupPlace) {
+	headerPrinted := false
+	for _, p := range targets {
 		for _, plan := range p.Plans {
-			if !begun {
+			if !headerPrinted {
 				fmt.Fprintln(w, "\nPLACE\tVM\tSCHEDULE\tKEEPS")
-				begun = true
+				headerPrinted = true
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", p.Name, YesNo(plan.VM == "", "all others", plan.VM), plan.Schedule, Keep(plan.Keep))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", p.Name, ifElse(plan.VM == "", "all others", plan.VM), plan.Schedule, retentionText(plan.Keep))
 		}
 	}
 }
@@ -135,32 +135,32 @@ func backupCheckCommand() *cli.Command {
 }
 
 func backupCheck(c *cli.Context) error {
-	args, err := Arguments(c, "PLACE")
+	args, err := exactArgs(c, "PLACE")
 	if err != nil {
 		return err
 	}
-	each, done := backingUp(c)
-	work, err := backups(c).Check(c.Context, args[0], api.BackupCheckOptions{ReadData: c.Bool("read-data"), AcceptLoss: c.Bool("accept-loss")}, each)
+	onProgress, done := backupProgress(c)
+	work, err := backupClient(c).Check(c.Context, args[0], api.BackupCheckOptions{ReadData: c.Bool("read-data"), AcceptLoss: c.Bool("accept-loss")}, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
 	found := work.Check
-	SnapshotsWarn(c, api.SnapshotWork{Warnings: found.Warnings})
-	if err := Show(c, found, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s in %s looked at", Count(found.Backups, "backup"), work.Place)
+	printSnapshotWarnings(c, api.SnapshotWork{Warnings: found.Warnings})
+	if err := printResult(c, found, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "%s in %s looked at", pluralize(found.Backups, "backup"), work.Place)
 		if found.ReadBytes > 0 {
-			fmt.Fprintf(w, ", %s read", Bytes(found.ReadBytes))
+			fmt.Fprintf(w, ", %s read", formatBytes(found.ReadBytes))
 		}
 		if found.Damaged > 0 {
-			fmt.Fprintf(w, "; %s damaged, %d mended", Count(found.Damaged, "block"), found.Healed)
+			fmt.Fprintf(w, "; %s damaged, %d mended", pluralize(found.Damaged, "block"), found.Healed)
 		}
 		if found.ReadOnly {
 			fmt.Fprint(w, "; the place is read-only, and nothing there was changed")
 		}
 		fmt.Fprintln(w)
 		for _, loss := range found.Accepted {
-			fmt.Fprintf(w, "accepted: %s\n", Cell(loss))
+			fmt.Fprintf(w, "accepted: %s\n", tableCell(loss))
 		}
 	}); err != nil {
 		return err
@@ -182,7 +182,7 @@ func backupPruneCommand() *cli.Command {
 		Description: "Without --keep flags the schedules say what is kept; backups of guests that have none stay. The newest good backup of a\n" +
 			"guest always stays. Backups of other clusters stay, unless --origin names them.\n\n" +
 			"Examples:\n   vmctl backup prune nas\n   vmctl backup prune nas --keep-daily 7 --keep-monthly 12 --dry-run",
-		Flags: append(keepFlags(),
+		Flags: append(retentionFlags(),
 			&cli.StringFlag{Name: "vm", Usage: "remove only backups of this `VM`"},
 			&cli.StringFlag{Name: "origin", Usage: "remove backups of this `ORIGIN`, by name or ID, or of all; default: this cluster"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would be removed", DisableDefaultText: true}),
@@ -191,33 +191,33 @@ func backupPruneCommand() *cli.Command {
 }
 
 func backupPrune(c *cli.Context) error {
-	args, err := Arguments(c, "PLACE")
+	args, err := exactArgs(c, "PLACE")
 	if err != nil {
 		return err
 	}
-	keep, err := keepOf(c)
+	keep, err := parseRetention(c)
 	if err != nil {
 		return err
 	}
-	each, done := backingUp(c)
-	work, err := backups(c).Prune(c.Context, args[0], api.BackupPruneOptions{VM: c.String("vm"), Origin: c.String("origin"), Keep: keep, DryRun: c.Bool("dry-run")}, each)
+	onProgress, done := backupProgress(c)
+	work, err := backupClient(c).Prune(c.Context, args[0], api.BackupPruneOptions{VM: c.String("vm"), Origin: c.String("origin"), Keep: keep, DryRun: c.Bool("dry-run")}, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	return Show(c, work.Pruned, func(w *tabwriter.Writer) {
+	return printResult(c, work.Pruned, func(w *tabwriter.Writer) {
 		for _, b := range work.Pruned.Removed {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", YesNo(c.Bool("dry-run"), "would remove", "removed"), b.VM, ShortID(b.ID), b.Time.Local().Format(time.DateTime))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", ifElse(c.Bool("dry-run"), "would remove", "removed"), b.VM, shortID(b.ID), b.Time.Local().Format(time.DateTime))
 		}
-		fmt.Fprintf(w, "%s kept", Count(work.Pruned.Kept, "backup"))
+		fmt.Fprintf(w, "%s kept", pluralize(work.Pruned.Kept, "backup"))
 		if n := work.Pruned.OtherOrigins; n > 0 {
 			fmt.Fprintf(w, " (%d of other origins, see --origin)", n)
 		}
 		if !c.Bool("dry-run") {
-			fmt.Fprintf(w, ", %s freed", Bytes(max(0, work.Pruned.FreedBytes)))
+			fmt.Fprintf(w, ", %s freed", formatBytes(max(0, work.Pruned.FreedBytes)))
 		}
 		if work.Pruned.WaitingBytes > 0 {
-			fmt.Fprintf(w, "; %s follow with the next prune, because somebody writes there now", Bytes(work.Pruned.WaitingBytes))
+			fmt.Fprintf(w, "; %s follow with the next prune, because somebody writes there now", formatBytes(work.Pruned.WaitingBytes))
 		}
 		fmt.Fprintln(w)
 	})

@@ -23,19 +23,19 @@ func backupRemoveCommand() *cli.Command {
 }
 
 func backupRemove(c *cli.Context) error {
-	args, err := Arguments(c, "VM", "BACKUP")
+	args, err := exactArgs(c, "VM", "BACKUP")
 	if err != nil {
 		return err
 	}
-	gone, err := backups(c).Remove(c.Context, args[0], args[1], api.BackupRemoveOptions{Place: c.String("from"), Force: c.Bool("force")})
+	removed, err := backupClient(c).Remove(c.Context, args[0], args[1], api.BackupRemoveOptions{Place: c.String("from"), Force: c.Bool("force")})
 	if err != nil {
 		return err
 	}
-	return Show(c, gone, func(w *tabwriter.Writer) {
-		if gone.VM == "" {
-			fmt.Fprintf(w, "damaged record %s removed from %s\n", gone.ID, gone.Place)
+	return printResult(c, removed, func(w *tabwriter.Writer) {
+		if removed.VM == "" {
+			fmt.Fprintf(w, "damaged record %s removed from %s\n", removed.ID, removed.Place)
 			return
 		}
-		fmt.Fprintf(w, "backup %s of %s, of %s, removed from %s\n", ShortID(gone.ID), gone.VM, gone.Time.Local().Format(time.DateTime), gone.Place)
+		fmt.Fprintf(w, "backup %s of %s, of %s, removed from %s\n", shortID(removed.ID), removed.VM, removed.Time.Local().Format(time.DateTime), removed.Place)
 	})
 }

@@ -30,32 +30,32 @@ func backupTestCommand() *cli.Command {
 }
 
 func backupTest(c *cli.Context) error {
-	args, err := Arguments(c, "VM")
+	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
-	bound, err := Span(c, "timeout")
+	timeout, err := nonNegativeDuration(c, "timeout")
 	if err != nil {
 		return err
 	}
-	each, done := backingUp(c)
-	work, err := backups(c).Test(c.Context, args[0], api.BackupTestOptions{
-		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), Console: c.String("console"), TimeoutSeconds: bound.Seconds(), Force: c.Bool("force"),
-	}, each)
+	onProgress, done := backupProgress(c)
+	work, err := backupClient(c).Test(c.Context, args[0], api.BackupTestOptions{
+		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), Console: c.String("console"), TimeoutSeconds: timeout.Seconds(), Force: c.Bool("force"),
+	}, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	of := fmt.Sprintf("backup %s of %s, of %s", ShortID(work.Trial.ID), work.VM, work.Trial.Made.Local().Format(time.DateTime))
-	if err := Show(c, work.Trial, func(w *tabwriter.Writer) {
+	subject := fmt.Sprintf("backup %s of %s, of %s", shortID(work.Trial.ID), work.VM, work.Trial.Made.Local().Format(time.DateTime))
+	if err := printResult(c, work.Trial, func(w *tabwriter.Writer) {
 		if work.Trial.Failed == "" {
-			fmt.Fprintf(w, "%s works: it answered %s after its start\n", of, Since(work.Trial.Seconds))
+			fmt.Fprintf(w, "%s works: it answered %s after its start\n", subject, formatSeconds(work.Trial.Seconds))
 		}
 	}); err != nil {
 		return err
 	}
 	if work.Trial.Failed != "" {
-		return api.Errorf(api.Failed, "%s does not work: %s", of, work.Trial.Failed)
+		return api.Errorf(api.Failed, "%s does not work: %s", subject, work.Trial.Failed)
 	}
 	return nil
 }

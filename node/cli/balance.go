@@ -13,54 +13,54 @@ import (
 )
 
 // balanceCommand returns `vmctl balance`.
-func BalanceCommand() *cli.Command {
-	command := Group("balance", "say which guest should move because of load; spread a service over guests", serviceCommand())
+func balanceCommand() *cli.Command {
+	command := commandGroup("balance", "say which guest should move because of load; spread a service over guests", serviceCommand())
 	command.Flags = []cli.Flag{&cli.StringFlag{Name: "auto", Usage: "have such moves made by themselves: `on` or off", DefaultText: "unchanged"}}
-	command.Action = advise
+	command.Action = balanceAdvise
 	command.Before = func(c *cli.Context) error {
 		if c.IsSet("auto") && c.NArg() > 0 {
-			return Wrong(c, "--auto is about moves of guests: give nothing behind on or off")
+			return usageErrorf(c, "--auto is about moves of guests: give nothing behind on or off")
 		}
 		return nil
 	}
 	return command
 }
 
-func advise(c *cli.Context) error {
+func balanceAdvise(c *cli.Context) error {
 	if c.NArg() > 0 {
-		return Unknown(c)
+		return unknownCommand(c)
 	}
 	var auto *bool
 	if c.IsSet("auto") {
-		on, err := parse.Switch(c.String("auto"))
+		on, err := parse.Bool(c.String("auto"))
 		if auto = &on; err != nil {
-			return Wrong(c, "--auto %s: use on or off", c.String("auto"))
+			return usageErrorf(c, "--auto %s: use on or off", c.String("auto"))
 		}
 	}
-	b, err := api.Loads{Client: Client(c)}.Balance(c.Context, auto)
+	b, err := api.Loads{Client: agentClient(c)}.Balance(c.Context, auto)
 	if err != nil {
 		return err
 	}
-	return Show(c, b, func(w *tabwriter.Writer) {
+	return printResult(c, b, func(w *tabwriter.Writer) {
 		if b.VM == "" {
 			fmt.Fprintf(w, "Nothing to move: %s.\n", b.Reason)
 		} else {
-			fmt.Fprintf(w, "Move %s to %s: %s.\n`vmctl migrate %[1]s` does it, and copies about %[4]s.\n", b.VM, b.To, b.Reason, Bytes(b.Bytes))
+			fmt.Fprintf(w, "Move %s to %s: %s.\n`vmctl migrate %[1]s` does it, and copies about %[4]s.\n", b.VM, b.To, b.Reason, formatBytes(b.Bytes))
 		}
 		change := func(before, after float64) string {
-			return fmt.Sprintf("%.0f %%", 100*before) + YesNo(b.VM == "", "", fmt.Sprintf(" -> %.0f %%", 100*after))
+			return fmt.Sprintf("%.0f %%", 100*before) + ifElse(b.VM == "", "", fmt.Sprintf(" -> %.0f %%", 100*after))
 		}
 		for i, h := range b.Hosts {
 			if i == 0 {
-				fmt.Fprintf(w, "\nHOST\tCPU, %s\tMEMORY\tIF THE OTHER FAILS\n", Since(b.Seconds))
+				fmt.Fprintf(w, "\nHOST\tCPU, %s\tMEMORY\tIF THE OTHER FAILS\n", formatSeconds(b.Seconds))
 			}
 			fmt.Fprintf(w, "%s\t%s\t%s\tneeds %s of %s: %s\n", h.Name, change(h.CPU, h.CPUAfter), change(h.Memory, h.MemoryAfter),
-				Bytes(h.NeededBytes), Bytes(h.MemoryBytes), YesNo(h.Fits, "fits", "DOES NOT FIT"))
+				formatBytes(h.NeededBytes), formatBytes(h.MemoryBytes), ifElse(h.Fits, "fits", "DOES NOT FIT"))
 		}
 		fmt.Fprintln(w)
 		for _, name := range slices.Sorted(maps.Keys(b.Stay)) {
 			fmt.Fprintf(w, "%s stays: %s.\n", name, b.Stay[name])
 		}
-		fmt.Fprintf(w, "Automatic moves are %s.\n", YesNo(b.Auto, "on", "off"))
+		fmt.Fprintf(w, "Automatic moves are %s.\n", ifElse(b.Auto, "on", "off"))
 	})
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func serviceCommand() *cli.Command {
-	return Group("service", "spread the connections to one address over several guests",
+	return commandGroup("service", "spread the connections to one address over several guests",
 		&cli.Command{
 			Name: "set", Usage: "add a service, or replace it", ArgsUsage: "NAME ADDRESS/LENGTH", Action: setService,
 			Description: "Example:\n   vmctl balance service set shop 192.168.1.80/24 --bridge br0 --port 80 --to 192.168.1.81 --to 192.168.1.82",
@@ -30,30 +30,30 @@ func serviceCommand() *cli.Command {
 }
 
 func setService(c *cli.Context) error {
-	args, err := Arguments(c, "NAME", "ADDRESS/LENGTH")
+	args, err := exactArgs(c, "NAME", "ADDRESS/LENGTH")
 	if err != nil {
 		return err
 	}
-	s, err := api.Loads{Client: Client(c)}.SetService(c.Context, api.Service{
+	s, err := api.Loads{Client: agentClient(c)}.SetService(c.Context, api.Service{
 		Name: args[0], Address: args[1], Bridge: c.String("bridge"), Ports: c.IntSlice("port"), To: c.StringSlice("to"), Gateway: c.String("gateway"), Check: c.String("check"),
 	})
 	if err != nil {
 		return err
 	}
-	return Show(c, s, func(w *tabwriter.Writer) {
+	return printResult(c, s, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s is set; in a few seconds `vmctl balance service ls` says how it is\n", s.Name)
 	})
 }
 
 func listServices(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	all, err := api.Loads{Client: Client(c)}.Services(c.Context)
+	all, err := api.Loads{Client: agentClient(c)}.Services(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, all, func(w *tabwriter.Writer) {
+	return printResult(c, all, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "NAME\tADDRESS\tNODE\tHEALTHY\tPROBLEM")
 		for _, s := range all {
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", s.Name, s.Address, cmp.Or(s.Node, "-"), cmp.Or(strings.Join(s.Healthy, " "), "-"), cmp.Or(s.Problem, "-"))
@@ -62,12 +62,12 @@ func listServices(c *cli.Context) error {
 }
 
 func removeService(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err == nil {
-		err = api.Loads{Client: Client(c)}.RemoveService(c.Context, args[0])
+		err = api.Loads{Client: agentClient(c)}.RemoveService(c.Context, args[0])
 	}
 	if err != nil {
 		return err
 	}
-	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, args[0], "removed") })
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, args[0], "removed") })
 }

@@ -17,11 +17,11 @@ func TestBalance(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	asked, answers := make(chan string, 1), make(chan string, 1)
+	requests, responses := make(chan string, 1), make(chan string, 1)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		asked <- strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.URL.Path, body))
-		fmt.Fprint(w, <-answers)
+		requests <- strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.URL.Path, body))
+		fmt.Fprint(w, <-responses)
 	})}
 	go server.Serve(listener)
 	defer server.Close()
@@ -36,26 +36,26 @@ func TestBalance(t *testing.T) {
 		{"balance service ls", "GET /v1/services", `[{"name":"shop","node":"b","healthy":["10.0.0.81:80"],"problem":"one is down"}]`, "10.0.0.81:80|one is down"},
 		{"balance service rm shop", "DELETE /v1/services/shop", `{}`, "shop removed"},
 	} {
-		answers <- c.answer
-		code, out, problems := run("", append(words(c.line), "--socket", socket)...)
+		responses <- c.answer
+		code, out, stderr := run("", append(splitArgs(c.line), "--socket", socket)...)
 		if code != 0 {
-			t.Fatalf("%s: exit code %d: %s", c.line, code, problems)
+			t.Fatalf("%s: exit code %d: %s", c.line, code, stderr)
 		}
-		if got := <-asked; got != c.asks {
+		if got := <-requests; got != c.asks {
 			t.Errorf("%s asks %s", c.line, got)
 		}
-		for word := range strings.SplitSeq(c.says, "|") {
-			if !strings.Contains(out, word) {
-				t.Errorf("%s: no %q in\n%s", c.line, word, out)
+		for text := range strings.SplitSeq(c.says, "|") {
+			if !strings.Contains(out, text) {
+				t.Errorf("%s: no %q in\n%s", c.line, text, out)
 			}
 		}
 	}
-	for line, say := range map[string]string{
+	for line, want := range map[string]string{
 		"balance --auto": "needs a value", "balance --auto maybe": "use on or off", "balance web": "unknown command", "balance service set shop": "ADDRESS/LENGTH is missing",
 		"balance --auto on service ls": "--auto",
 	} {
-		if code, _, problems := run("", append([]string{"--socket", socket + "-none"}, words(line)...)...); code != 2 || !strings.Contains(problems, say) {
-			t.Errorf("%s: exit code %d: %s", line, code, problems)
+		if code, _, stderr := run("", append([]string{"--socket", socket + "-none"}, splitArgs(line)...)...); code != 2 || !strings.Contains(stderr, want) {
+			t.Errorf("%s: exit code %d: %s", line, code, stderr)
 		}
 	}
 }

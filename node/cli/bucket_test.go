@@ -41,7 +41,7 @@ func TestBucketSettingsReachTheAgent(t *testing.T) {
 	} {
 		t.Setenv(name, value)
 	}
-	a := startAgent(t, api.BackupPlace{Name: "cloud"})
+	a := startFakeAgent(t, api.BackupPlace{Name: "cloud"})
 	if code, _, stderr := run("", "backup", "place", "add", "cloud", "s3://bucket/site"); code != 0 {
 		t.Fatal(stderr)
 	}

@@ -25,13 +25,13 @@ func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal kills the process immediately
-	stdout, stderr = Protect(stdout, false), Protect(stderr, true)
+	stdout, stderr = filterTerminal(stdout, false), filterTerminal(stderr, true)
 	app := newApp(stdin, stdout, stderr)
-	words, err := Arrange(app, args)
+	ordered, err := reorderArgs(app, args)
 	if err == nil {
-		err = app.RunContext(ctx, words)
+		err = app.RunContext(ctx, ordered)
 	}
-	return Report(WithoutSecrets(err, args), stderr)
+	return reportError(redactArgSecrets(err, args), stderr)
 }
 
 func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
@@ -50,10 +50,10 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 			&cli.StringFlag{Name: "socket", Value: defaultRuntimeDir + "/" + socketName, EnvVars: []string{"VMCTL_SOCKET"}, Usage: "`PATH` of the agent's socket"},
 			&cli.StringFlag{Name: "output", Value: "table", EnvVars: []string{"VMCTL_OUTPUT"}, Usage: "print results in this `FORMAT`: table or json"},
 		},
-		Before: checkOutput,
-		Commands: Alike([]*cli.Command{
-			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), SnapshotsCommand(), Command(), Export(), Import(), ImagesCommand(), migrateCommand(), haCommand(), ftCommand(),
-			eventsCommand(), statusCommand(), TopCommand(), BalanceCommand(), ConsoleCommand(), doctorCommand(), guardCommand(), porterCommand(), Sender(), watchdogCommand(),
+		Before: checkGlobalFlags,
+		Commands: setUsageHandlers([]*cli.Command{
+			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), migrateCommand(), haCommand(), ftCommand(),
+			eventsCommand(), statusCommand(), topCommand(), balanceCommand(), webConsoleCommand(), doctorCommand(), guardCommand(), handshakeHelperCommand(), senderCommand(), watchdogCommand(),
 		}),
 		Reader:                 stdin,
 		Writer:                 stdout,
@@ -64,15 +64,15 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		// Flag values may contain commas.
 		DisableSliceFlagSeparator: true,
 		ExitErrHandler:            func(*cli.Context, error) {}, // reportError handles errors
-		OnUsageError:              UsageError,
+		OnUsageError:              onUsageError,
 		CommandNotFound:           nil,
-		Action:                    Unknown,
+		Action:                    unknownCommand,
 	}
 }
 
 // checkGlobalFlags validates --output. It also resets --output and --socket to their defaults if
 // they are empty, which happens when their environment variables are set but empty.
-func checkOutput(c *cli.Context) error {
+func checkGlobalFlags(c *cli.Context) error {
 	for flag, value := range map[string]string{"output": "table", "socket": defaultRuntimeDir + "/" + socketName} {
 		if c.String(flag) == "" {
 			if err := c.Set(flag, value); err != nil {
@@ -81,7 +81,7 @@ func checkOutput(c *cli.Context) error {
 		}
 	}
 	if output := c.String("output"); output != "table" && output != "json" {
-		return Wrong(c, "--output %q: use table or json", output)
+		return usageErrorf(c, "--output %q: use table or json", output)
 	}
 	return nil
 }

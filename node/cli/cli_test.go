@@ -20,12 +20,12 @@ import (
 
 // run calls Main as a shell would, and returns the exit code and the output.
 func run(stdin string, args ...string) (code int, stdout, stderr string) {
-	var out, problems bytes.Buffer
-	code = Main(append([]string{"vmctl"}, args...), strings.NewReader(stdin), &out, &problems)
-	return code, out.String(), problems.String()
+	var out, errOut bytes.Buffer
+	code = Main(append([]string{"vmctl"}, args...), strings.NewReader(stdin), &out, &errOut)
+	return code, out.String(), errOut.String()
 }
 
-func TestArrange(t *testing.T) {
+func TestReorderArgs(t *testing.T) {
 	for line, want := range map[string]string{
 		"":                                     "",
 		"vm ls":                                "vm ls",
@@ -83,7 +83,7 @@ func TestArrange(t *testing.T) {
 	} {
 		args := append([]string{"vmctl"}, strings.Fields(line)...)
 		given := slices.Clone(args)
-		got, err := Arrange(newApp(nil, nil, nil), args)
+		got, err := reorderArgs(newApp(nil, nil, nil), args)
 		if err != nil {
 			t.Errorf("%q: %v", line, err)
 		}
@@ -94,7 +94,7 @@ func TestArrange(t *testing.T) {
 			t.Errorf("%q: the words given were changed to %q", line, args)
 		}
 	}
-	if got, err := Arrange(newApp(nil, nil, nil), nil); got != nil || err != nil {
+	if got, err := reorderArgs(newApp(nil, nil, nil), nil); got != nil || err != nil {
 		t.Errorf("no words become %q, %v", got, err)
 	}
 }
@@ -105,7 +105,7 @@ func FuzzArrange(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, line string) {
 		args := append([]string{"vmctl"}, strings.Split(line, " ")...)
-		got, err := Arrange(newApp(nil, nil, nil), slices.Clone(args))
+		got, err := reorderArgs(newApp(nil, nil, nil), slices.Clone(args))
 		if err != nil && api.AsError(err).Code != api.Usage {
 			t.Errorf("%q: %v", args, err)
 		}
@@ -115,7 +115,7 @@ func FuzzArrange(f *testing.F) {
 	})
 }
 
-func TestParseItem(t *testing.T) {
+func TestParseDeviceOptions(t *testing.T) {
 	cwd, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
@@ -146,7 +146,7 @@ func TestParseItem(t *testing.T) {
 		{"disk", "1G,preallocate=maybe", "true or false"},
 		{"nic", "user,forward=", "no value"},
 	} {
-		item, err := Parse(test.flag, test.text)
+		item, err := parseDeviceOptions(test.flag, test.text)
 		if err != nil {
 			if api.AsError(err).Code != api.Usage || !strings.Contains(err.Error(), test.want) {
 				t.Errorf("--%s %s: %v", test.flag, test.text, err)
@@ -170,7 +170,7 @@ func TestExitCodes(t *testing.T) {
 		6: api.Errorf(api.Unsafe, "x"),
 	} {
 		var stderr bytes.Buffer
-		if code := Report(err, &stderr); code != want {
+		if code := reportError(err, &stderr); code != want {
 			t.Errorf("%v: exit code %d, want %d", err, code, want)
 		}
 		if (err == nil) != (stderr.Len() == 0) {
@@ -179,7 +179,7 @@ func TestExitCodes(t *testing.T) {
 	}
 	var stderr bytes.Buffer
 	for _, err := range []error{api.Errorf("refused", "x"), api.Errorf("", ""), &api.Error{}} {
-		if code := Report(err, &stderr); code != 1 {
+		if code := reportError(err, &stderr); code != 1 {
 			t.Errorf("a class that is not known: exit code %d", code)
 		}
 	}
@@ -218,9 +218,9 @@ func TestHelp(t *testing.T) {
 			if command.Usage == "" {
 				t.Errorf("%v %s has no usage", path, command.Name)
 			}
-			here := append(slices.Clone(path), command.Name)
-			visit(here, command.Flags)
-			walk(here, command.Subcommands)
+			commandPath := append(slices.Clone(path), command.Name)
+			visit(commandPath, command.Flags)
+			walk(commandPath, command.Subcommands)
 		}
 	}
 	app := newApp(nil, nil, nil)
@@ -229,24 +229,24 @@ func TestHelp(t *testing.T) {
 }
 
 // TestGuestAgentText checks that "does not answer" is not repeated for an unresponsive guest agent.
-func TestAgentText(t *testing.T) {
+func TestGuestAgentText(t *testing.T) {
 	for reason, want := range map[string]string{
 		"reach the guest agent: the guest agent does not answer": "does not answer",
 		"":                                    "not asked yet",
 		"reach the guest agent: no such file": "does not answer: reach the guest agent: no such file",
 	} {
-		if got := agentText(&api.GuestAgent{Reason: reason}); got != want {
+		if got := guestAgentText(&api.GuestAgent{Reason: reason}); got != want {
 			t.Errorf("%q: %q, want %q", reason, got, want)
 		}
 	}
 }
 
 // TestPeerStateText checks that only a guest that runs on the peer is reported as continuing there.
-func TestMovedText(t *testing.T) {
+func TestPeerStateText(t *testing.T) {
 	for state, want := range map[string]string{
 		"": "goes on on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
 	} {
-		if got := movedText(state); got != want {
+		if got := peerStateText(state); got != want {
 			t.Errorf("%q: %s", state, got)
 		}
 	}
@@ -272,7 +272,7 @@ func TestAlarmNamesItsGuest(t *testing.T) {
 
 // TestSpecInUTF16 checks that `vm show` output is still a valid spec after a Windows shell has
 // saved it as UTF-16 with CRLF.
-func TestSpecOfAnyEditor(t *testing.T) {
+func TestSpecInUTF16(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "web.yaml")
 	saved := []byte{0xff, 0xfe}
 	for _, b := range []byte("name    web\r\nstate   running\r\n\r\nname: web\r\ncpus: 2\r\n") {
@@ -282,8 +282,8 @@ func TestSpecOfAnyEditor(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, from := range []string{file, "-"} {
-		data, err := readBounded(bytes.NewReader(saved), from)
-		if spec := string(shownSpec(data)); err != nil || spec != "name: web\ncpus: 2\n" {
+		data, err := readFileOrStdin(bytes.NewReader(saved), from)
+		if spec := string(extractSpec(data)); err != nil || spec != "name: web\ncpus: 2\n" {
 			t.Errorf("%s: %q, %v", from, spec, err)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 func clusterCommand() *cli.Command {
-	return Group("cluster", "pair this node with another node",
+	return commandGroup("cluster", "pair this node with another node",
 		&cli.Command{Name: "init", Usage: "create a cluster with only this node in it", ArgsUsage: "NAME", Action: clusterInit},
 		&cli.Command{Name: "token", Usage: "create a token with which one node can join within an hour", Action: clusterToken},
 		&cli.Command{
@@ -34,59 +34,59 @@ func clusterCommand() *cli.Command {
 }
 
 func clusterInit(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
-	cluster, err := Client(c).Init(c.Context, args[0])
+	cluster, err := agentClient(c).Init(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	return Show(c, cluster, func(w *tabwriter.Writer) {
+	return printResult(c, cluster, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "cluster %s created; this node is %s\n", cluster.Name, cluster.Self)
 		fmt.Fprintln(w, "next: `vmctl cluster token` here, then `vmctl cluster join ADDR:PORT --token TOKEN` on the other node")
 	})
 }
 
 func clusterToken(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	token, err := Client(c).NewToken(c.Context)
+	token, err := agentClient(c).NewToken(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
+	return printResult(c, token, func(w *tabwriter.Writer) { fmt.Fprintln(w, token.Token) })
 }
 
 func clusterJoin(c *cli.Context) error {
-	args, err := Arguments(c, "ADDR:PORT")
+	args, err := exactArgs(c, "ADDR:PORT")
 	if err != nil {
 		return err
 	}
-	token, err := Required(c, "token")
+	token, err := requiredFlag(c, "token")
 	if err != nil {
 		return err
 	}
-	cluster, err := Client(c).Join(c.Context, args[0], token)
+	cluster, err := agentClient(c).Join(c.Context, args[0], token)
 	if err != nil {
 		return err
 	}
-	return Show(c, cluster, func(w *tabwriter.Writer) { clusterTable(w, cluster) })
+	return printResult(c, cluster, func(w *tabwriter.Writer) { printClusterTable(w, cluster) })
 }
 
 func clusterStatus(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	cluster, err := Client(c).Cluster(c.Context)
+	cluster, err := agentClient(c).Cluster(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, cluster, func(w *tabwriter.Writer) { clusterTable(w, cluster) })
+	return printResult(c, cluster, func(w *tabwriter.Writer) { printClusterTable(w, cluster) })
 }
 
-func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
+func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 	fmt.Fprintf(w, "cluster %s, mode %s\n", cluster.Name, cluster.Mode)
 	fmt.Fprintln(w, "ROLE\tNAME\tADDRESS\tREACHABLE\tLAST HEARD\tCPUS\tMEMORY\tNEEDED IF ALONE")
 	for _, m := range cluster.Members {
@@ -94,11 +94,11 @@ func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 			fmt.Fprintf(w, "node\t%s\t%s\tthis node\t-\t%s\n", m.Name, m.Addr, capacityText(m))
 			continue
 		}
-		fmt.Fprintf(w, "node\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Addr, reachText(m), Ago(m.SeenAgo), capacityText(m))
+		fmt.Fprintf(w, "node\t%s\t%s\t%s\t%s\t%s\n", m.Name, m.Addr, reachabilityText(m), formatAgo(m.SeenAgo), capacityText(m))
 	}
 	switch x := cluster.Witness; {
 	case x != nil:
-		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, YesNo(x.Reachable, "yes", "NO"), Ago(x.SeenAgo))
+		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, ifElse(x.Reachable, "yes", "NO"), formatAgo(x.SeenAgo))
 	case cluster.Mode == "none":
 		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic takeover (see `vmctl witness add --help`)")
 	default: // fencing or bias is the tiebreaker
@@ -110,29 +110,29 @@ func clusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 // fails.
 func capacityText(m api.Member) string {
 	if m.Fits == nil {
-		return "-\t-\t" + Bytes(m.NeededBytes)
+		return "-\t-\t" + formatBytes(m.NeededBytes)
 	}
-	memory := Bytes(m.MemoryBytes)
+	memory := formatBytes(m.MemoryBytes)
 	if m.FileBytes > 0 && m.FileBytes < m.MemoryBytes {
-		memory += ", tmpfs " + Bytes(m.FileBytes)
+		memory += ", tmpfs " + formatBytes(m.FileBytes)
 	}
-	return fmt.Sprintf("%d\t%s\t%s%s", m.CPUs, memory, Bytes(m.NeededBytes), YesNo(*m.Fits, "", ", DOES NOT FIT"))
+	return fmt.Sprintf("%d\t%s\t%s%s", m.CPUs, memory, formatBytes(m.NeededBytes), ifElse(*m.Fits, "", ", DOES NOT FIT"))
 }
 
 // cpuOvercommitWarnings returns a warning for each node of a pair that would have more virtual CPUs
 // than physical CPUs after a failover.
-func slow(cluster *api.Cluster) (texts []string) {
+func cpuOvercommitWarnings(cluster *api.Cluster) (warnings []string) {
 	for i := 0; cluster != nil && len(cluster.Members) > 1 && i < len(cluster.Members); i++ {
 		if m := cluster.Members[i]; m.CPUs > 0 && m.NeededCPUs > m.CPUs {
-			texts = append(texts, "if the other node fails, "+admission.SharedText(m.Name, m.NeededCPUs, m.CPUs))
+			warnings = append(warnings, "if the other node fails, "+admission.CPUOvercommitText(m.Name, m.NeededCPUs, m.CPUs))
 		}
 	}
-	return texts
+	return warnings
 }
 
 // reachabilityText formats whether a member is reachable, and the state that the member announced.
-func reachText(m api.Member) string {
-	text := YesNo(m.Reachable, "yes", "NO")
+func reachabilityText(m api.Member) string {
+	text := ifElse(m.Reachable, "yes", "NO")
 	switch m.State {
 	case api.MemberMaintenance:
 		text += ", in maintenance"
@@ -143,11 +143,11 @@ func reachText(m api.Member) string {
 }
 
 func clusterLeave(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	if err := Client(c).Leave(c.Context); err != nil {
+	if err := agentClient(c).Leave(c.Context); err != nil {
 		return err
 	}
-	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
 }

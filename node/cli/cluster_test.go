@@ -12,7 +12,7 @@ import (
 
 // TestClusterTableShowsTiebreaker checks that the fence and bias modes are not reported as having
 // no tiebreaker.
-func TestClusterTableTellsTheThirdVote(t *testing.T) {
+func TestClusterTableShowsTiebreaker(t *testing.T) {
 	for _, test := range []struct {
 		cluster api.Cluster
 		say     string
@@ -25,7 +25,7 @@ func TestClusterTableTellsTheThirdVote(t *testing.T) {
 	} {
 		var text strings.Builder
 		w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
-		clusterTable(w, test.cluster)
+		printClusterTable(w, test.cluster)
 		if err := w.Flush(); err != nil {
 			t.Fatal(err)
 		}
@@ -38,15 +38,15 @@ func TestClusterTableTellsTheThirdVote(t *testing.T) {
 // TestTimingText checks that the text explains why failover is still slow just after the lease was
 // shortened.
 func TestTimingText(t *testing.T) {
-	for takeover, want := range map[float64]string{
+	for failoverSeconds, want := range map[float64]string{
 		0.905: "a lease lasts 0.5 s; guests of a node that is silent for 0.9 s are taken over",
 		30.5:  "a lease lasts 0.5 s; guests of a node that is silent for 30.5 s are taken over, and sooner when the longer leases have ended, in 31 s at most",
 	} {
-		if got := timingText(api.Cluster{LeaseSeconds: 0.5, TakeoverSeconds: takeover}); got != want {
+		if got := timingText(api.Cluster{LeaseSeconds: 0.5, TakeoverSeconds: failoverSeconds}); got != want {
 			t.Error(got)
 		}
 	}
-	for _, length := range []time.Duration{ha.ShortestLease, ha.DefaultTiming().Lease, ha.LongestLease} {
+	for _, length := range []time.Duration{ha.MinLease, ha.DefaultTiming().Lease, ha.MaxLease} {
 		timing := ha.DefaultTiming()
 		timing.Lease = length
 		if got := timingText(api.Cluster{LeaseSeconds: length.Seconds(), TakeoverSeconds: timing.Window().Seconds()}); strings.Contains(got, "sooner") {

@@ -14,7 +14,7 @@ import (
 )
 
 // consoleEscape is the key that disconnects from a serial console: Ctrl-].
-const escape = 0x1d
+const consoleEscape = 0x1d
 
 func vmConsoleCommand() *cli.Command {
 	return &cli.Command{
@@ -24,29 +24,29 @@ func vmConsoleCommand() *cli.Command {
 			"the guest wrote.",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "screen", Usage: "connect standard input and output to its screen, for a VNC viewer", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "NAME")
+			args, err := exactArgs(c, "NAME")
 			if err != nil {
 				return err
 			}
 			if c.Bool("screen") {
-				return screen(c, args[0])
+				return relayVNC(c, args[0])
 			}
-			line, err := Client(c).Console(c.Context, args[0])
+			conn, err := agentClient(c).Console(c.Context, args[0])
 			if err != nil {
 				return err
 			}
-			defer line.Close()
+			defer conn.Close()
 			out := c.App.Writer
 			if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-				out = Raw(out) // an interactive console needs the guest's escape sequences
+				out = unfilteredStream(out) // an interactive console needs the guest's escape sequences
 				fmt.Fprintf(c.App.ErrWriter, "connected to the console of %s; press Ctrl-] to disconnect\r\n", args[0])
 				state, err := term.MakeRaw(int(file.Fd()))
 				if err == nil {
 					defer term.Restore(int(file.Fd()), state)
 				}
 			}
-			defer context.AfterFunc(c.Context, func() { line.Close() })()
-			err = join(c.App.Reader, out, line)
+			defer context.AfterFunc(c.Context, func() { conn.Close() })()
+			err = relayConsole(c.App.Reader, out, conn)
 			if c.Context.Err() != nil {
 				return c.Context.Err()
 			}
@@ -57,22 +57,22 @@ func vmConsoleCommand() *cli.Command {
 
 // relayVNC connects standard input and output to the guest's VNC server until either side closes.
 // VNC is a binary protocol, so there is no escape key.
-func screen(c *cli.Context, guest string) error {
+func relayVNC(c *cli.Context, guest string) error {
 	if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		return Wrong(c, "--screen speaks VNC; give a viewer a port with: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
+		return usageErrorf(c, "--screen speaks VNC; give a viewer a port with: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
 	}
-	line, err := api.OpenScreen(c.Context, Client(c), guest)
+	conn, err := api.OpenScreen(c.Context, agentClient(c), guest)
 	if err != nil {
 		return err
 	}
-	viewing, left := context.WithCancel(c.Context)
-	defer left()
-	context.AfterFunc(viewing, func() { line.Close() })
+	ctx, cancel := context.WithCancel(c.Context)
+	defer cancel()
+	context.AfterFunc(ctx, func() { conn.Close() })
 	go func() { // ends with the process, as in relayConsole
-		_, _ = io.Copy(line, c.App.Reader)
-		left()
+		_, _ = io.Copy(conn, c.App.Reader)
+		cancel()
 	}()
-	if _, err := io.Copy(c.App.Writer, line); viewing.Err() == nil {
+	if _, err := io.Copy(c.App.Writer, conn); ctx.Err() == nil {
 		return err
 	}
 	return c.Context.Err()
@@ -81,26 +81,26 @@ func screen(c *cli.Context, guest string) error {
 // relayConsole copies data in both directions until the guest's side closes or the user types
 // consoleEscape. EOF on a file or pipe leaves the console open, because the guest's reply may still
 // be coming.
-func join(in io.Reader, out io.Writer, line io.ReadWriteCloser) error {
-	left := make(chan struct{})
+func relayConsole(in io.Reader, out io.Writer, conn io.ReadWriteCloser) error {
+	escaped := make(chan struct{})
 	go func() { // ends with the process: a terminal read cannot be cancelled
 		buffer := make([]byte, 4096)
 		for {
 			n, err := in.Read(buffer)
-			if i := bytes.IndexByte(buffer[:n], escape); i >= 0 {
-				_, _ = line.Write(buffer[:i])
-				close(left)
-				line.Close()
+			if i := bytes.IndexByte(buffer[:n], consoleEscape); i >= 0 {
+				_, _ = conn.Write(buffer[:i])
+				close(escaped)
+				conn.Close()
 				return
 			}
-			if _, werr := line.Write(buffer[:n]); werr != nil || err != nil {
+			if _, werr := conn.Write(buffer[:n]); werr != nil || err != nil {
 				return
 			}
 		}
 	}()
-	_, err := io.Copy(out, line)
+	_, err := io.Copy(out, conn)
 	select {
-	case <-left:
+	case <-escaped:
 		return nil
 	default:
 		return err

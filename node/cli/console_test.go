@@ -10,15 +10,15 @@ import (
 	"testing"
 )
 
-func TestJoinConsole(t *testing.T) {
+func TestRelayConsole(t *testing.T) {
 	for _, test := range []struct{ typed, sent string }{
-		{"ls\n" + string(rune(escape)) + "rest", "ls\n"},
-		{string(rune(escape)), ""},
+		{"ls\n" + string(rune(consoleEscape)) + "rest", "ls\n"},
+		{string(rune(consoleEscape)), ""},
 	} {
-		here, guest := net.Pipe()
+		local, guest := net.Pipe()
 		got := make(chan string)
 		go func() { text, _ := io.ReadAll(guest); got <- string(text) }()
-		if err := join(strings.NewReader(test.typed), io.Discard, here); err != nil {
+		if err := relayConsole(strings.NewReader(test.typed), io.Discard, local); err != nil {
 			t.Errorf("%q: %v", test.typed, err)
 		}
 		if sent := <-got; sent != test.sent {
@@ -27,7 +27,7 @@ func TestJoinConsole(t *testing.T) {
 	}
 
 	// EOF on the input does not cut off the guest's reply.
-	here, guest := net.Pipe()
+	local, guest := net.Pipe()
 	go func() {
 		buffer := make([]byte, 10)
 		n, _ := guest.Read(buffer)
@@ -35,12 +35,12 @@ func TestJoinConsole(t *testing.T) {
 		guest.Close()
 	}()
 	var out bytes.Buffer
-	if err := join(strings.NewReader("ls"), &out, here); err != nil || out.String() != "LS" {
+	if err := relayConsole(strings.NewReader("ls"), &out, local); err != nil || out.String() != "LS" {
 		t.Errorf("%q, %v", &out, err)
 	}
 
 	// A failed connection ends the relay; a failed input alone does not.
-	here, guest = net.Pipe()
+	local, guest = net.Pipe()
 	guest.Close()
 	reader, writer, err := os.Pipe()
 	if err != nil {
@@ -48,7 +48,7 @@ func TestJoinConsole(t *testing.T) {
 	}
 	defer reader.Close()
 	defer writer.Close()
-	if err := join(reader, io.Discard, here); err != nil && !errors.Is(err, io.ErrClosedPipe) {
+	if err := relayConsole(reader, io.Discard, local); err != nil && !errors.Is(err, io.ErrClosedPipe) {
 		t.Error(err)
 	}
 }

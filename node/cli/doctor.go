@@ -28,11 +28,11 @@ const (
 
 // checkConfigFile validates a config file in the same way as the agent, and checks its fence agent
 // and listen address.
-func configuration(file string) doctor.Finding {
+func checkConfigFile(file string) doctor.Finding {
 	listen, missing := "", ""
 	err := node.CheckFile(file, func(config *node.Config) {
 		listen = config.Listen
-		if config.Fence != nil && errors.Is(config.Fence.Installed(), cluster.ErrMissing) {
+		if config.Fence != nil && errors.Is(config.Fence.CheckInstalled(), cluster.ErrFenceAgentMissing) {
 			missing = config.Fence.Agent
 		}
 		config.StateDir, config.RuntimeDir = cmp.Or(config.StateDir, defaultStateDir), cmp.Or(config.RuntimeDir, defaultRuntimeDir)
@@ -46,9 +46,9 @@ func configuration(file string) doctor.Finding {
 			Advice: "without it this node cannot switch the other one off; install the package fence-agents"}
 	}
 	if addrs, err := net.InterfaceAddrs(); err == nil {
-		at, wrong := resolve(listen)
-		if wrong = cmp.Or(wrong, unreachable(at, addrs)); wrong != "" {
-			return doctor.Finding{Grade: doctor.Weak, Subject: configurationSubject, Found: wrong,
+		resolved, problem := resolveListenAddr(listen)
+		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" {
+			return doctor.Finding{Grade: doctor.Weak, Subject: configurationSubject, Found: problem,
 				Advice: "set `listen` to the address at which the other host reaches this one, and run `systemctl restart vmctl`; an address that comes later needs nothing"}
 		}
 	}
@@ -56,17 +56,17 @@ func configuration(file string) doctor.Finding {
 }
 
 // resolveTimeout limits the lookup of a host name.
-const resolveBound = 3 * time.Second
+const resolveTimeout = 3 * time.Second
 
 // resolveListenAddr replaces a host name in listen with its address, as the agent does when it
 // listens. Many hosts resolve their own name to an address that no other host can reach. problem
 // describes a failed lookup.
-func resolve(listen string) (at, wrong string) {
+func resolveListenAddr(listen string) (resolved, problem string) {
 	host, port, _ := net.SplitHostPort(listen)
 	if _, err := netip.ParseAddr(host); err == nil || host == "" {
 		return listen, ""
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), resolveBound)
+	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 	found, err := net.DefaultResolver.LookupHost(ctx, host)
 	if err != nil {
@@ -78,59 +78,59 @@ func resolve(listen string) (at, wrong string) {
 // listenAddrProblem explains why the peer cannot reach a valid listen address: the address is
 // loopback, or is not one of this host's addrs. It returns "" if the address is reachable or cannot
 // be judged.
-func unreachable(listen string, addrs []net.Addr) string {
+func listenAddrProblem(listen string, addrs []net.Addr) string {
 	host, _, _ := net.SplitHostPort(listen)
 	ip, err := netip.ParseAddr(host)
 	if err != nil || ip.IsUnspecified() {
 		return ""
 	}
-	var has []string
+	var hostAddrs []string
 	for _, addr := range addrs {
 		prefix, err := netip.ParsePrefix(addr.String())
 		if err != nil || prefix.Addr().IsLoopback() || prefix.Addr().IsLinkLocalUnicast() {
 			continue
 		}
-		has = append(has, prefix.Addr().String())
+		hostAddrs = append(hostAddrs, prefix.Addr().String())
 	}
 	switch {
 	case ip.IsLoopback():
-		return fmt.Sprintf("listen: only this host itself reaches %s; its addresses are: %s", ip, strings.Join(has, ", "))
-	case ip.IsLinkLocalUnicast() || slices.Contains(has, ip.Unmap().String()):
+		return fmt.Sprintf("listen: only this host itself reaches %s; its addresses are: %s", ip, strings.Join(hostAddrs, ", "))
+	case ip.IsLinkLocalUnicast() || slices.Contains(hostAddrs, ip.Unmap().String()):
 		return ""
 	}
-	return fmt.Sprintf("listen: this host does not have the address %s; its addresses are: %s", ip, strings.Join(has, ", "))
+	return fmt.Sprintf("listen: this host does not have the address %s; its addresses are: %s", ip, strings.Join(hostAddrs, ", "))
 }
 
 // agentQueryTimeout limits each query that doctor sends to the agent.
-const agentBound = 2 * time.Second
+const agentQueryTimeout = 2 * time.Second
 
 // checkCPUOvercommit compares each node's CPUs with the virtual CPUs that it would run after a
 // failover. It returns no findings if the agent does not respond.
-func cpus(c *cli.Context) (findings []doctor.Finding) {
-	ctx, cancel := context.WithTimeout(c.Context, agentBound)
+func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
+	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
 	defer cancel()
-	cluster, err := Client(c).Cluster(ctx)
+	cluster, err := agentClient(c).Cluster(ctx)
 	if err != nil {
 		return nil
 	}
-	for _, text := range slow(&cluster) {
+	for _, text := range cpuOvercommitWarnings(&cluster) {
 		findings = append(findings, doctor.Finding{Grade: doctor.Weak, Subject: "CPUs", Found: text, Advice: "the guests work, but slower; give them fewer CPUs if that is too slow"})
 	}
 	return findings
 }
 
 // checkWatchdogLease checks that the cluster's lease is long enough for this node's watchdog.
-func watchdogLease(c *cli.Context) []doctor.Finding {
-	ctx, cancel := context.WithTimeout(c.Context, agentBound)
+func checkWatchdogLease(c *cli.Context) []doctor.Finding {
+	ctx, cancel := context.WithTimeout(c.Context, agentQueryTimeout)
 	defer cancel()
-	status, err := Client(c).Status(ctx)
+	status, err := agentClient(c).Status(ctx)
 	if err != nil || status.Cluster == nil || status.Node.WatchdogLeaseSeconds == 0 {
 		return nil
 	}
-	needs, has := status.Node.WatchdogLeaseSeconds, status.Cluster.LeaseSeconds
-	finding := doctor.Finding{Grade: doctor.Good, Subject: "lease", Found: fmt.Sprintf("lasts %g s; the watchdog %s needs at least %g s", has, status.Node.Watchdog, needs)}
-	if has < needs {
-		finding.Grade, finding.Advice = doctor.Weak, fmt.Sprintf("the watchdog resets this host too late for a safe failover; run `vmctl ha timing %gs`", needs)
+	required, actual := status.Node.WatchdogLeaseSeconds, status.Cluster.LeaseSeconds
+	finding := doctor.Finding{Grade: doctor.Good, Subject: "lease", Found: fmt.Sprintf("lasts %g s; the watchdog %s needs at least %g s", actual, status.Node.Watchdog, required)}
+	if actual < required {
+		finding.Grade, finding.Advice = doctor.Weak, fmt.Sprintf("the watchdog resets this host too late for a safe failover; run `vmctl ha timing %gs`", required)
 	}
 	return []doctor.Finding{finding}
 }
@@ -144,20 +144,20 @@ func doctorCommand() *cli.Command {
 			&cli.StringFlag{Name: "config", Usage: "check only this config `FILE`, not the host; default: check the host and " + defaultConfig},
 		},
 		Action: func(c *cli.Context) error {
-			if _, err := Arguments(c); err != nil {
+			if _, err := exactArgs(c); err != nil {
 				return err
 			}
 			var findings []doctor.Finding
 			if c.IsSet("config") {
-				findings = append(findings, configuration(c.String("config")))
+				findings = append(findings, checkConfigFile(c.String("config")))
 			} else {
 				findings = doctor.Examine(c.Context)
 				if _, err := os.Stat(defaultConfig); err == nil {
-					findings = append(findings, configuration(defaultConfig))
+					findings = append(findings, checkConfigFile(defaultConfig))
 				}
-				findings = slices.Concat(findings, cpus(c), watchdogLease(c))
+				findings = slices.Concat(findings, checkCPUOvercommit(c), checkWatchdogLease(c))
 			}
-			err := Show(c, findings, func(w *tabwriter.Writer) {
+			err := printResult(c, findings, func(w *tabwriter.Writer) {
 				for _, f := range findings {
 					fmt.Fprintf(w, "%s\t%s\t%s\n", f.Grade, f.Subject, f.Found)
 					if f.Advice != "" {

@@ -28,7 +28,7 @@ func TestDoctor(t *testing.T) {
 
 // TestListenAddrProblem checks that doctor detects an unreachable listen address, such as a stale
 // one after a DHCP change.
-func TestUnreachable(t *testing.T) {
+func TestListenAddrProblem(t *testing.T) {
 	addrs := []net.Addr{
 		&net.IPNet{IP: net.IPv4(127, 0, 0, 1), Mask: net.CIDRMask(8, 32)},
 		&net.IPNet{IP: net.IPv4(192, 168, 1, 12), Mask: net.CIDRMask(24, 32)},
@@ -39,7 +39,7 @@ func TestUnreachable(t *testing.T) {
 		"192.168.1.11:7440": "listen: this host does not have the address 192.168.1.11; its addresses are: 192.168.1.12, fd00::1",
 		"127.0.0.1:7440":    "listen: only this host itself reaches 127.0.0.1; its addresses are: 192.168.1.12, fd00::1",
 	} {
-		if got := unreachable(listen, addrs); got != want {
+		if got := listenAddrProblem(listen, addrs); got != want {
 			t.Errorf("%s: %s", listen, got)
 		}
 	}
@@ -48,13 +48,13 @@ func TestUnreachable(t *testing.T) {
 // TestListenByName checks that a host name is resolved first, because a host's own name often
 // resolves to an address that the peer cannot reach.
 func TestListenByName(t *testing.T) {
-	at, wrong := resolve("localhost:7440")
-	if said := unreachable(at, nil); wrong != "" || !strings.Contains(said, "only this host itself reaches") {
-		t.Errorf("%q, %q: %q", at, wrong, said)
+	resolved, lookupProblem := resolveListenAddr("localhost:7440")
+	if problem := listenAddrProblem(resolved, nil); lookupProblem != "" || !strings.Contains(problem, "only this host itself reaches") {
+		t.Errorf("%q, %q: %q", resolved, lookupProblem, problem)
 	}
 	for _, listen := range []string{"", ":7440", "192.168.1.11:7440", "[fd00::1]:7440"} {
-		if at, wrong := resolve(listen); at != listen || wrong != "" {
-			t.Errorf("%s became %q, %q", listen, at, wrong)
+		if resolved, lookupProblem := resolveListenAddr(listen); resolved != listen || lookupProblem != "" {
+			t.Errorf("%s became %q, %q", listen, resolved, lookupProblem)
 		}
 	}
 }
@@ -66,7 +66,7 @@ func TestFenceAgentMissing(t *testing.T) {
 	if err := os.WriteFile(file, []byte("name: a\nram-dir: /dev/shm/a\nfence: {agent: fence_nosuch}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if f := configuration(file); f.Grade != doctor.Weak || !strings.Contains(f.Found, "fence_nosuch is not installed") {
+	if f := checkConfigFile(file); f.Grade != doctor.Weak || !strings.Contains(f.Found, "fence_nosuch is not installed") {
 		t.Errorf("%+v", f)
 	}
 }

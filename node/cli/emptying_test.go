@@ -12,30 +12,30 @@ import (
 )
 
 // startDrainingAgent serves a fake agent whose drain finishes after two progress polls.
-func emptiedAgent(t *testing.T) {
+func startDrainingAgent(t *testing.T) {
 	t.Helper()
-	asked := make(chan struct{}, 2)
-	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	polled := make(chan struct{}, 2)
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/emptying") {
 			fmt.Fprintln(w, `{"guests":3,"done":1,"moving":[{"vm":"db","phase":"pre-copy","progress":0.4},{"vm":"web","phase":"stop-and-copy"}]}`)
 			select {
-			case asked <- struct{}{}:
+			case polled <- struct{}{}:
 			default:
 			}
 			return
 		}
-		<-asked
-		<-asked
+		<-polled
+		<-polled
 		fmt.Fprintln(w, `{"node":"a","on":true,"moved":["db"]}`)
 	}), nil)
 }
 
 // TestDrainProgress checks that drain progress goes to standard error, one line per phase, and that
 // the result goes to standard output.
-func TestEmptyingIsShown(t *testing.T) {
-	emptiedAgent(t)
+func TestDrainProgress(t *testing.T) {
+	startDrainingAgent(t)
 	for _, command := range []string{"node maintenance on", "node shutdown"} {
-		code, stdout, stderr := run("", words(command)...)
+		code, stdout, stderr := run("", splitArgs(command)...)
 		want := "db: pre-copy (1 of 3 guests done)\nweb: stop-and-copy (1 of 3 guests done)\n"
 		if code != 0 || stderr != want || !strings.Contains(stdout, "db  goes on on the peer") {
 			t.Errorf("%s: %d, %q, %q", command, code, stdout, stderr)
@@ -44,31 +44,31 @@ func TestEmptyingIsShown(t *testing.T) {
 }
 
 // TestDrainProgressOnTerminal checks that drain progress is a single line that fits the terminal.
-func TestEmptyingOnATerminal(t *testing.T) {
-	emptiedAgent(t)
-	person, program := cliTerminal(t)
-	if err := unix.IoctlSetWinsize(int(program.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 25, Col: 60}); err != nil {
+func TestDrainProgressOnTerminal(t *testing.T) {
+	startDrainingAgent(t)
+	userEnd, programEnd := openPTY(t)
+	if err := unix.IoctlSetWinsize(int(programEnd.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 25, Col: 60}); err != nil {
 		t.Fatal(err)
 	}
-	said := make(chan string, 1)
+	output := make(chan string, 1)
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		seen, buffer := "", make([]byte, 1000)
 		for !strings.HasSuffix(seen, "\r\x1b[K\r") {
-			n, err := person.Read(buffer)
+			n, err := userEnd.Read(buffer)
 			if err != nil {
 				break
 			}
 			seen += string(buffer[:n])
 		}
-		said <- seen
+		output <- seen
 	})
-	if code := Main(words("vmctl node maintenance on"), strings.NewReader(""), io.Discard, program); code != 0 {
+	if code := Main(splitArgs("vmctl node maintenance on"), strings.NewReader(""), io.Discard, programEnd); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
 	reading.Wait()
 	const line = "1 of 3 guests done; db: pre-copy, 40 % of its disks; web: s"
-	if seen := <-said; !strings.HasPrefix(seen, "\r\x1b[K"+line+"\r") || strings.Contains(seen, "\n") {
+	if seen := <-output; !strings.HasPrefix(seen, "\r\x1b[K"+line+"\r") || strings.Contains(seen, "\n") {
 		t.Errorf("%q", seen)
 	}
 }

@@ -24,34 +24,34 @@ func eventsCommand() *cli.Command {
 		},
 		Description: "With --output json, every line is one JSON object, and decisions are always there.\n\nExamples:\n   vmctl events --since 1h --vm web\n   vmctl events --follow --output json",
 		Action: func(c *cli.Context) error {
-			if _, err := Arguments(c); err != nil {
+			if _, err := exactArgs(c); err != nil {
 				return err
 			}
 			filter := api.EventFilter{VM: c.String("vm"), Follow: c.Bool("follow")}
-			back, err := Span(c, "since")
+			window, err := nonNegativeDuration(c, "since")
 			if err != nil {
 				return err
 			}
-			if back > 0 {
-				filter.Since = time.Now().Add(-back)
+			if window > 0 {
+				filter.Since = time.Now().Add(-window)
 			}
-			read := Client(c).Events
+			read := agentClient(c).Events
 			switch nodes := c.String("nodes"); {
-			case nodes == "both", nodes == "" && !AsJSON(c):
-				read = Both{Read: read, Alone: func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: only events of this node: %v\n", err) }}.Events
+			case nodes == "both", nodes == "" && !isJSONOutput(c):
+				read = eventMerger{Read: read, OnPeerError: func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: only events of this node: %v\n", err) }}.Events
 			case nodes != "here" && nodes != "":
-				return Wrong(c, "--nodes %s: use both or here", nodes)
+				return usageErrorf(c, "--nodes %s: use both or here", nodes)
 			}
 			lines := json.NewEncoder(c.App.Writer)
 			w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
 			err = read(c.Context, filter, func(e api.Event) error {
-				if AsJSON(c) {
+				if isJSONOutput(c) {
 					return lines.Encode(e)
 				}
 				if e.Kind == "decision" && !c.Bool("decisions") {
 					return nil
 				}
-				eventLine(w, e)
+				printEvent(w, e)
 				return w.Flush()
 			})
 			if c.Context.Err() != nil && filter.Follow {
@@ -62,6 +62,6 @@ func eventsCommand() *cli.Command {
 	}
 }
 
-func eventLine(w *tabwriter.Writer, e api.Event) {
-	fmt.Fprintf(Harmless(w), "%s  %-8s %-8s %-18s %-12s %s\n", e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Node, e.Severity, e.Kind, e.VM, e.Message)
+func printEvent(w *tabwriter.Writer, e api.Event) {
+	fmt.Fprintf(sanitizeOutput(w), "%s  %-8s %-8s %-18s %-12s %s\n", e.Time.Local().Format("2006-01-02 15:04:05.000"), e.Node, e.Severity, e.Kind, e.VM, e.Message)
 }

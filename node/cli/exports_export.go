@@ -15,7 +15,7 @@ import (
 )
 
 // exportCommand returns `vmctl export`.
-func Export() *cli.Command {
+func exportCommand() *cli.Command {
 	return &cli.Command{
 		Name: "export", Usage: "write a guest to one file, for another site or hypervisor, or to a disk", ArgsUsage: "VM [FILE]",
 		Description: "The file has all that the guest is made of: hardware, disks, boot files, and its memory if it runs. It runs on.\n" +
@@ -34,24 +34,24 @@ func Export() *cli.Command {
 	}
 }
 
-func exporting(c *cli.Context) (each func(api.ExportWork) error, done func()) {
-	var line *Live
-	if !AsJSON(c) {
-		line = LiveOn(c.App.ErrWriter)
+func transferProgress(c *cli.Context) (onProgress func(api.ExportWork) error, done func()) {
+	var line *progressLine
+	if !isJSONOutput(c) {
+		line = newProgressLine(c.App.ErrWriter)
 	}
 	return func(w api.ExportWork) error {
-		text := SnapshotsText(w.SnapshotWork)
+		text := snapshotProgressText(w.SnapshotWork)
 		if w.RemainingSeconds > 0 {
-			text += fmt.Sprintf(", %s left", Since(w.RemainingSeconds))
+			text += fmt.Sprintf(", %s left", formatSeconds(w.RemainingSeconds))
 		}
-		line.Say(text)
+		line.Set(text)
 		return nil
-	}, func() { line.Say("") }
+	}, func() { line.Set("") }
 }
 
 // absTransferPath makes an export or import path absolute, because the agent has a different
 // working directory. An empty path stays empty.
-func here(file string) string {
+func absTransferPath(file string) string {
 	absolute, err := filepath.Abs(file)
 	if err != nil || file == "" {
 		return file
@@ -61,16 +61,16 @@ func here(file string) string {
 
 // exportNameProblem explains why file is not a usable export destination, for example because its
 // extension suggests a format that vmctl does not write. It returns "" if the name is fine.
-func misnamed(file, format string) string {
+func exportNameProblem(file, format string) string {
 	if strings.HasSuffix(file, "/") {
 		return fmt.Sprintf("%s is a directory by its name; give a file in it, such as %[1]sguest.vmctl", file)
 	}
 	if file == "-" {
 		return "vmctl writes to no pipe; give a file"
 	}
-	others := []string{".gz", ".xz", ".zst", ".zip", ".tar", ".vdi", ".vhd", ".ovf", ".raw", ".img", ".qcow", ".vma"}
-	if end := strings.ToLower(filepath.Ext(file)); format == "" && slices.Contains(others, end) {
-		return fmt.Sprintf("vmctl writes no %s files; end the name in one of %s, or give --format", end, strings.Join(api.ExportFormats, ", "))
+	unsupported := []string{".gz", ".xz", ".zst", ".zip", ".tar", ".vdi", ".vhd", ".ovf", ".raw", ".img", ".qcow", ".vma"}
+	if ext := strings.ToLower(filepath.Ext(file)); format == "" && slices.Contains(unsupported, ext) {
+		return fmt.Sprintf("vmctl writes no %s files; end the name in one of %s, or give --format", ext, strings.Join(api.ExportFormats, ", "))
 	}
 	return ""
 }
@@ -80,48 +80,48 @@ func exportGuest(c *cli.Context) error {
 	if c.IsSet("to-disk") {
 		names = names[:1]
 	}
-	args, err := Arguments(c, names...)
+	args, err := exactArgs(c, names...)
 	if err != nil {
 		return err
 	}
 	for _, flag := range []string{"snapshot", "format", "disk", "to-disk"} {
 		if c.IsSet(flag) && c.String(flag) == "" {
-			return Wrong(c, "--%s is empty; leave the flag out for the default", flag)
+			return usageErrorf(c, "--%s is empty; leave the flag out for the default", flag)
 		}
 	}
-	options := api.ExportOptions{Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"), Disk: c.String("disk"), Device: here(c.String("to-disk"))}
+	options := api.ExportOptions{Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"), Disk: c.String("disk"), Device: absTransferPath(c.String("to-disk"))}
 	if options.Device != "" {
 		if options.Format != "" {
-			return Wrong(c, "--format is for a file, and --to-disk writes none")
+			return usageErrorf(c, "--format is for a file, and --to-disk writes none")
 		}
 		return exportDevice(c, args[0], options)
 	}
 	if c.Bool("force") {
-		return Wrong(c, "--force is only for --to-disk: a file is never replaced")
+		return usageErrorf(c, "--force is only for --to-disk: a file is never replaced")
 	}
-	if why := misnamed(args[1], options.Format); why != "" {
-		return Wrong(c, "%s", why)
+	if why := exportNameProblem(args[1], options.Format); why != "" {
+		return usageErrorf(c, "%s", why)
 	}
 	if options.Path, err = filepath.Abs(args[1]); err != nil {
 		return err
 	}
-	if end := strings.TrimPrefix(strings.ToLower(filepath.Ext(options.Path)), "."); options.Format == "" && slices.Contains(api.ExportFormats, end) && end != api.ExportVmctl {
-		options.Format = end
+	if ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(options.Path)), "."); options.Format == "" && slices.Contains(api.ExportFormats, ext) && ext != api.ExportVmctl {
+		options.Format = ext
 	}
 	if options.Format != "" && !slices.Contains(api.ExportFormats, options.Format) {
-		return Wrong(c, "--format %q: use one of %s", options.Format, strings.Join(api.ExportFormats, ", "))
+		return usageErrorf(c, "--format %q: use one of %s", options.Format, strings.Join(api.ExportFormats, ", "))
 	}
-	if whole := options.Format == "" || options.Format == api.ExportVmctl || options.Format == api.ExportOVA; whole && options.Disk != "" {
-		return Wrong(c, "--disk is for the formats that take one disk: qcow2, vmdk and vhdx")
+	if allDisks := options.Format == "" || options.Format == api.ExportVmctl || options.Format == api.ExportOVA; allDisks && options.Disk != "" {
+		return usageErrorf(c, "--disk is for the formats that take one disk: qcow2, vmdk and vhdx")
 	}
-	each, done := exporting(c)
-	work, err := Client(c).ExportGuest(c.Context, args[0], options, each)
+	onProgress, done := transferProgress(c)
+	work, err := agentClient(c).ExportGuest(c.Context, args[0], options, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work.SnapshotWork)
-	return Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work.SnapshotWork)
+	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s is in %s, as it was at %s\n", work.Guest.VM, options.Path, work.Guest.Time.Local().Format(time.DateTime))
 	})
 }
@@ -129,8 +129,8 @@ func exportGuest(c *cli.Context) error {
 // exportDevice writes a guest's disk to a block device. Without --force it first shows the device's
 // contents and asks for confirmation.
 func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
-	each, done := exporting(c)
-	work, err := Client(c).ExportGuest(c.Context, vm, options, each)
+	onProgress, done := transferProgress(c)
+	work, err := agentClient(c).ExportGuest(c.Context, vm, options, onProgress)
 	done()
 	if err != nil {
 		return err
@@ -140,14 +140,14 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 		return api.Errorf(api.Failed, "the agent does not say what is on %s", options.Device)
 	}
 	if !c.Bool("force") {
-		fmt.Fprintf(c.App.ErrWriter, "%s: %s, %s\n", d.Path, YesNo(d.Name != "", d.Name, "a disk without a name"), Bytes(d.Size))
+		fmt.Fprintf(c.App.ErrWriter, "%s: %s, %s\n", d.Path, ifElse(d.Name != "", d.Name, "a disk without a name"), formatBytes(d.Size))
 		for _, line := range d.Contents {
 			fmt.Fprintf(c.App.ErrWriter, "   %s\n", line)
 		}
 		if len(d.Contents) == 0 {
 			fmt.Fprintln(c.App.ErrWriter, "   nothing that is known")
 		}
-		if !IsTerminal(c.App.Reader) || !IsTerminal(c.App.ErrWriter) {
+		if !isTerminal(c.App.Reader) || !isTerminal(c.App.ErrWriter) {
 			return api.Errorf(api.Unsafe, "all that is on %s would be replaced, and nobody is there to be asked", d.Path).WithHint("If that is meant, give --force.")
 		}
 		fmt.Fprintf(c.App.ErrWriter, "All of it is replaced by %s. Go on? [y/N] ", vm)
@@ -157,14 +157,14 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 		}
 	}
 	options.Replace = d.Mark
-	each, done = exporting(c)
-	work, err = Client(c).ExportGuest(c.Context, vm, options, each)
+	onProgress, done = transferProgress(c)
+	work, err = agentClient(c).ExportGuest(c.Context, vm, options, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work.SnapshotWork)
-	return Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work.SnapshotWork)
+	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s is on %s, as it was at %s\n", vm, d.Path, work.Guest.Time.Local().Format(time.DateTime))
 	})
 }

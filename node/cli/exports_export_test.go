@@ -4,13 +4,13 @@ import "testing"
 
 // TestExportNameProblem checks that export rejects a file name that misrepresents the file's
 // format.
-func TestMisnamed(t *testing.T) {
+func TestExportNameProblem(t *testing.T) {
 	for file, want := range map[string]bool{"till.vdi": true, "till.VHD": true, "/mnt/usb/": true, "till.vhdx": false, "till": false, "till.2026": false} {
-		if why := misnamed(file, ""); (why != "") != want {
+		if why := exportNameProblem(file, ""); (why != "") != want {
 			t.Errorf("%s: %q", file, why)
 		}
 	}
-	if why := misnamed("till.img", "qcow2"); why != "" {
+	if why := exportNameProblem("till.img", "qcow2"); why != "" {
 		t.Errorf("with --format: %s", why)
 	}
 }

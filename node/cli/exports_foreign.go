@@ -9,7 +9,7 @@ import (
 )
 
 // printImportPlan prints how a guest from another hypervisor will be converted.
-func foreignLines(w io.Writer, work api.ExportWork) {
+func printImportPlan(w io.Writer, work api.ExportWork) {
 	f := work.Foreign
 	from := f.Kind
 	if f.Name != "" && f.Name != work.VM {
@@ -18,22 +18,22 @@ func foreignLines(w io.Writer, work api.ExportWork) {
 	fmt.Fprintf(w, "guest\t%s, from %s\n", work.VM, from)
 	hardware := []string{"1 CPU"}
 	if f.CPUs > 1 {
-		hardware[0] = Count(f.CPUs, "CPU")
+		hardware[0] = pluralize(f.CPUs, "CPU")
 	}
 	if f.Memory > 0 {
-		hardware = append(hardware, Bytes(f.Memory))
+		hardware = append(hardware, formatBytes(f.Memory))
 	}
 	fmt.Fprintf(w, "hardware\t%s, %s\n", strings.Join(hardware, ", "), strings.ToUpper(f.Firmware))
 	for _, d := range f.Disks {
 		text := "empty"
 		if d.File != "" {
-			text = fmt.Sprintf("%s, %s", d.File, YesNo(d.Format == "", "packed", d.Format))
+			text = fmt.Sprintf("%s, %s", d.File, ifElse(d.Format == "", "packed", d.Format))
 		}
-		fmt.Fprintf(w, "%s\t%s, %s\n", d.Name, YesNo(d.Size > 0, Bytes(d.Size), "size not known yet"), text)
+		fmt.Fprintf(w, "%s\t%s, %s\n", d.Name, ifElse(d.Size > 0, formatBytes(d.Size), "size not known yet"), text)
 	}
 	for i, n := range f.NICs {
-		leads := YesNo(n.Bridge != "", "on bridge "+n.Bridge, YesNo(n.Private != "", "on network "+n.Private+", with guests alone", "behind the host's address"))
-		fmt.Fprintf(w, "card %d\t%s%s, %s\n", i+1, leads, YesNo(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), YesNo(n.MAC != "", n.MAC, "with a new address"))
+		attachment := ifElse(n.Bridge != "", "on bridge "+n.Bridge, ifElse(n.Private != "", "on network "+n.Private+", with guests alone", "behind the host's address"))
+		fmt.Fprintf(w, "card %d\t%s%s, %s\n", i+1, attachment, ifElse(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), ifElse(n.MAC != "", n.MAC, "with a new address"))
 	}
 	if len(f.Left) > 0 {
 		fmt.Fprintf(w, "left out\t%s\n", strings.Join(f.Left, ", "))

@@ -16,7 +16,7 @@ import (
 )
 
 // importCommand returns `vmctl import`.
-func Import() *cli.Command {
+func importCommand() *cli.Command {
 	return &cli.Command{
 		Name: "import", Usage: "make a guest of a file, also of one from another hypervisor", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",
 		Description: "A guest that `vmctl export` wrote has its name, UUID and addresses, and goes on where it was: it must not\n" +
@@ -45,83 +45,83 @@ func Import() *cli.Command {
 }
 
 func importGuest(c *cli.Context) error {
-	args, err := Arguments(c, "FILE")
+	args, err := exactArgs(c, "FILE")
 	if err != nil {
 		return err
 	}
 	for _, flag := range []string{"name", "guest", "bridge", "disk-dir", "memory"} {
 		if c.IsSet(flag) && c.String(flag) == "" {
-			return Wrong(c, "--%s is empty; leave the flag out for the default", flag)
+			return usageErrorf(c, "--%s is empty; leave the flag out for the default", flag)
 		}
 	}
-	path, running := args[0], strings.HasPrefix(args[0], "ssh://")
+	path, isP2V := args[0], strings.HasPrefix(args[0], "ssh://")
 	switch {
-	case c.IsSet("checksum") && !IsURL(path):
-		return Wrong(c, "--checksum is for a file that is fetched")
-	case strings.Contains(path, "://") && !running && !IsURL(path):
-		return Wrong(c, "%s: download it first, and name the file", path)
-	case running && c.Bool("start"):
-		return Wrong(c, "--start is not for a running machine: switch that off first, and then use `vmctl vm start`")
-	case !running && c.IsSet("disk"):
-		return Wrong(c, "--disk is only for a running machine: ssh://root@HOST")
-	case IsURL(path):
-		if path, err = Fetch(c, api.ImageOptions{URL: path, Checksum: c.String("checksum")}); err != nil {
+	case c.IsSet("checksum") && !isHTTPURL(path):
+		return usageErrorf(c, "--checksum is for a file that is fetched")
+	case strings.Contains(path, "://") && !isP2V && !isHTTPURL(path):
+		return usageErrorf(c, "%s: download it first, and name the file", path)
+	case isP2V && c.Bool("start"):
+		return usageErrorf(c, "--start is not for a running machine: switch that off first, and then use `vmctl vm start`")
+	case !isP2V && c.IsSet("disk"):
+		return usageErrorf(c, "--disk is only for a running machine: ssh://root@HOST")
+	case isHTTPURL(path):
+		if path, err = downloadImage(c, api.ImageOptions{URL: path, Checksum: c.String("checksum")}); err != nil {
 			return err
 		}
-	case !running:
+	case !isP2V:
 		if path, err = filepath.Abs(path); err != nil {
 			return err
 		}
 	}
 	options := api.ImportOptions{
 		Path: path, Name: c.String("name"), Start: c.Bool("start"), NoMemory: c.Bool("no-memory"), Force: c.Bool("force"), DryRun: c.Bool("dry-run"),
-		Guest: c.String("guest"), Bridge: c.String("bridge"), DiskDir: here(c.String("disk-dir")), Devices: c.StringSlice("disk"), CPUs: c.Int("cpus"),
+		Guest: c.String("guest"), Bridge: c.String("bridge"), DiskDir: absTransferPath(c.String("disk-dir")), Devices: c.StringSlice("disk"), CPUs: c.Int("cpus"),
 	}
 	if c.IsSet("cpus") && options.CPUs < 1 {
-		return Wrong(c, "--cpus %d: use more than 0", options.CPUs)
+		return usageErrorf(c, "--cpus %d: use more than 0", options.CPUs)
 	}
 	if c.IsSet("memory") {
 		size, err := vm.ParseSize(c.String("memory"))
 		if err != nil || size <= 0 {
-			return Wrong(c, "--memory: %v", cmp.Or(err, errors.New("use more than 0")))
+			return usageErrorf(c, "--memory: %v", cmp.Or(err, errors.New("use more than 0")))
 		}
 		options.Memory = int64(size)
 	}
-	say, done := exporting(c)
-	told := false
-	each := func(w api.ExportWork) error {
-		if w.Foreign != nil && !told && !AsJSON(c) {
-			told = true
-			lines := tabwriter.NewWriter(Harmless(c.App.ErrWriter), 0, 4, 2, ' ', 0)
-			foreignLines(lines, w)
+	showProgress, done := transferProgress(c)
+	planPrinted := false
+	onProgress := func(w api.ExportWork) error {
+		if w.Foreign != nil && !planPrinted && !isJSONOutput(c) {
+			planPrinted = true
+			lines := tabwriter.NewWriter(sanitizeOutput(c.App.ErrWriter), 0, 4, 2, ' ', 0)
+			printImportPlan(lines, w)
 			if err := lines.Flush(); err != nil {
 				return err
 			}
 		}
-		return say(w)
+		return showProgress(w)
 	}
 	if options.DryRun {
-		each = say
+		onProgress = showProgress
 	}
-	work, err := Client(c).ImportGuest(c.Context, options, each)
+	work, err := agentClient(c).ImportGuest(c.Context, options, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work.SnapshotWork)
-	return Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work.SnapshotWork)
+	return printResult(c, work, func(w *tabwriter.Writer) {
 		g := work.Guest
 		switch {
 		case g == nil && options.DryRun:
-			foreignLines(w, work)
+			printImportPlan(w, work)
 		case g == nil && work.At != nil:
 			fmt.Fprintf(w, "%s is made of %s, as it was at %s; switch that off before you start it\n", work.VM, path, work.At.Local().Format(time.DateTime))
 		case g == nil:
 			fmt.Fprintf(w, "%s is made of %s\n", work.VM, path)
 		case options.DryRun:
-			fmt.Fprintf(w, "%s, as it was at %s: %s, %s; machine %s, QEMU %s\n", g.VM, g.Time.Local().Format(time.DateTime), Content(api.Snapshot{Memory: g.Memory}), Bytes(g.Bytes), g.Machine, g.QEMU)
+			fmt.Fprintf(w, "%s, as it was at %s: %s, %s; machine %s, QEMU %s\n", g.VM, g.Time.Local().Format(time.DateTime), snapshotContentsText(api.Snapshot{Memory: g.Memory}), formatBytes(g.Bytes), g.Machine, g.QEMU)
 		default:
-			fmt.Fprintf(w, "%s %s here, as it was at %s\n", work.VM, YesNo(work.Resumed, "goes on", "is made"), g.Time.Local().Format(time.DateTime))
+			fmt.Fprintf(w, "%s %s here, as it was at %s\n", work.VM, ifElse(work.Resumed, "goes on", "is made"), g.Time.Local().Format(time.DateTime))
 		}
 	})
 }

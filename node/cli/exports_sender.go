@@ -8,14 +8,14 @@ import (
 
 // senderCommand returns the hidden command that serves `vmctl import ssh://...` on the source
 // machine.
-func Sender() *cli.Command {
+func senderCommand() *cli.Command {
 	return &cli.Command{
 		Name: "sender", Hidden: true,
 		Action: func(c *cli.Context) error {
-			if _, err := Arguments(c); err != nil {
+			if _, err := exactArgs(c); err != nil {
 				return err
 			}
-			return new(convert.Sender).Serve(c.App.Reader, c.App.Writer)
+			return new(convert.P2VServer).Serve(c.App.Reader, c.App.Writer)
 		},
 	}
 }

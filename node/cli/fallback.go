@@ -19,13 +19,13 @@ func fallbackText(f api.Fallback) string {
 		what = f.To
 	}
 	if f.Time != nil && f.AgeSeconds != nil {
-		what += fmt.Sprintf(", of %s, %s ago", f.Time.Local().Format(time.DateTime), Since(*f.AgeSeconds))
+		what += fmt.Sprintf(", of %s, %s ago", f.Time.Local().Format(time.DateTime), formatSeconds(*f.AgeSeconds))
 	}
 	if f.Unflushed {
 		what += ", without up to a second of the last writes"
 	}
 	if f.Bytes > 0 {
-		what += fmt.Sprintf(" (uses %s of disk space)", Bytes(f.Bytes))
+		what += fmt.Sprintf(" (uses %s of disk space)", formatBytes(f.Bytes))
 	}
 	return what
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func ftCommand() *cli.Command {
-	return Group("ft", "try what it costs that no answer of a guest is ever taken back", &cli.Command{
+	return commandGroup("ft", "try what it costs that no answer of a guest is ever taken back", &cli.Command{
 		Name: "try", Usage: "hold the output of a guest for a while, and measure", ArgsUsage: "VM",
 		Description: "The guest runs on, and needs protection resume. Its answers take longer meanwhile. Then it is as before.\n" +
 			"Run it while clients use the guest. It uses the guest's --latency and --max-slowdown: see 'vmctl vm set'.\n" +
@@ -23,18 +23,18 @@ func ftCommand() *cli.Command {
 }
 
 func ftTry(c *cli.Context) error {
-	args, err := Arguments(c, "VM")
+	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
-	span, err := parse.Duration(c.String("for"))
+	duration, err := parse.Duration(c.String("for"))
 	if err != nil {
-		return Wrong(c, "--for: %v", err)
+		return usageErrorf(c, "--for: %v", err)
 	}
-	lines, live := json.NewEncoder(c.App.Writer), IsTerminal(c.App.ErrWriter)
-	trial, err := Client(c).TryHeld(c.Context, args[0], api.HeldOptions{Seconds: span.Seconds()}, func(t api.HeldTrial) error {
+	lines, live := json.NewEncoder(c.App.Writer), isTerminal(c.App.ErrWriter)
+	trial, err := agentClient(c).TryHeld(c.Context, args[0], api.HeldOptions{Seconds: duration.Seconds()}, func(t api.HeldTrial) error {
 		switch {
-		case AsJSON(c):
+		case isJSONOutput(c):
 			return lines.Encode(t)
 		case live && t.State != api.HeldDone:
 			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", fmt.Sprintf("%s %s: %.0f %%", t.State, t.VM, 100*t.Progress))
@@ -43,7 +43,7 @@ func ftTry(c *cli.Context) error {
 		}
 		return nil
 	})
-	if err != nil || AsJSON(c) {
+	if err != nil || isJSONOutput(c) {
 		return err
 	}
 	w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)

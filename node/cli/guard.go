@@ -12,7 +12,7 @@ func guardCommand() *cli.Command {
 	return &cli.Command{
 		Name: "guard", Hidden: true, ArgsUsage: "CONFIG",
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "CONFIG")
+			args, err := exactArgs(c, "CONFIG")
 			if err != nil {
 				return err
 			}

@@ -13,7 +13,7 @@ import (
 )
 
 func haCommand() *cli.Command {
-	return Group("ha", "see and control which node may run a guest",
+	return commandGroup("ha", "see and control which node may run a guest",
 		haWhatIfCommand(),
 		&cli.Command{Name: "status", Usage: "show the owner, epoch and lease of every guest", Action: haStatus},
 		&cli.Command{Name: "why", Usage: "explain why a guest runs, or does not run, on this node", ArgsUsage: "VM", Action: haWhy},
@@ -68,71 +68,71 @@ const maxFenceDelay = time.Hour
 
 func haMode(c *cli.Context) error {
 	if c.NArg() == 0 {
-		cluster, err := Client(c).Cluster(c.Context)
+		cluster, err := agentClient(c).Cluster(c.Context)
 		if err != nil {
 			return err
 		}
-		return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
+		return printResult(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
 	}
-	args, err := Arguments(c, "none|fence|bias")
+	args, err := exactArgs(c, "none|fence|bias")
 	if err != nil {
 		return err
 	}
 	if args[0] != "bias" && c.IsSet("bias") || args[0] != "fence" && c.IsSet("delay") {
-		return Wrong(c, "mode %s: use --bias only with mode bias, and --delay only with mode fence", args[0])
+		return usageErrorf(c, "mode %s: use --bias only with mode bias, and --delay only with mode fence", args[0])
 	}
 	change := api.ModeChange{Mode: args[0], Bias: c.String("bias")}
 	switch args[0] {
 	case "bias":
-		if _, err := Required(c, "bias"); err != nil {
+		if _, err := requiredFlag(c, "bias"); err != nil {
 			return err
 		}
 	case "fence":
-		delay, err := Span(c, "delay")
+		delay, err := nonNegativeDuration(c, "delay")
 		if err != nil {
 			return err
 		}
 		if delay > maxFenceDelay {
-			return Wrong(c, "--delay %s is too long: use at most %s", delay, maxFenceDelay)
+			return usageErrorf(c, "--delay %s is too long: use at most %s", delay, maxFenceDelay)
 		}
 		change.DelaySeconds = delay.Seconds()
 	}
-	cluster, err := Client(c).SetMode(c.Context, change)
+	cluster, err := agentClient(c).SetMode(c.Context, change)
 	if err != nil {
 		return err
 	}
-	return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
+	return printResult(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, modeText(cluster)) })
 }
 
 func haTiming(c *cli.Context) error {
 	if c.NArg() == 0 {
-		cluster, err := Client(c).Cluster(c.Context)
+		cluster, err := agentClient(c).Cluster(c.Context)
 		if err != nil {
 			return err
 		}
-		return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
+		return printResult(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
 	}
-	args, err := Arguments(c, "TIME")
+	args, err := exactArgs(c, "TIME")
 	if err != nil {
 		return err
 	}
 	length, err := parse.Duration(args[0])
 	if err != nil {
-		return Wrong(c, "%v", err)
+		return usageErrorf(c, "%v", err)
 	}
-	cluster, err := Client(c).SetLease(c.Context, length.Seconds())
+	cluster, err := agentClient(c).SetLease(c.Context, length.Seconds())
 	if err != nil {
 		return err
 	}
-	return Show(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
+	return printResult(c, cluster, func(w *tabwriter.Writer) { fmt.Fprintln(w, timingText(cluster)) })
 }
 
 func timingText(cluster api.Cluster) string {
-	said := fmt.Sprintf("a lease lasts %g s; guests of a node that is silent for %.1f s are taken over", cluster.LeaseSeconds, cluster.TakeoverSeconds)
+	text := fmt.Sprintf("a lease lasts %g s; guests of a node that is silent for %.1f s are taken over", cluster.LeaseSeconds, cluster.TakeoverSeconds)
 	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // longer than the current lease requires
-		said += fmt.Sprintf(", and sooner when the longer leases have ended, in %.0f s at most", math.Ceil(cluster.TakeoverSeconds))
+		text += fmt.Sprintf(", and sooner when the longer leases have ended, in %.0f s at most", math.Ceil(cluster.TakeoverSeconds))
 	}
-	return said
+	return text
 }
 
 func modeText(cluster api.Cluster) string {
@@ -151,27 +151,27 @@ func modeText(cluster api.Cluster) string {
 }
 
 func haFenceCheck(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	check, err := Client(c).CheckFence(c.Context)
+	check, err := agentClient(c).CheckFence(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, check, func(w *tabwriter.Writer) {
+	return printResult(c, check, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: %s says that %s is %s\n", check.Node, check.Agent, check.Peer, check.Power)
 	})
 }
 
 func haStatus(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	status, err := Client(c).HA(c.Context)
+	status, err := agentClient(c).HA(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, status, func(w *tabwriter.Writer) {
+	return printResult(c, status, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "node %s, mode %s\n", status.Node, status.Mode)
 		if len(status.Guests) == 0 {
 			fmt.Fprintln(w, "no guests yet")
@@ -181,7 +181,7 @@ func haStatus(c *cli.Context) error {
 		for _, g := range status.Guests {
 			replica := "-"
 			if g.Protection != "none" {
-				replica = YesNo(g.Outdated, "outdated", "current")
+				replica = ifElse(g.Outdated, "outdated", "current")
 			}
 			fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\t%s\t%s\n", g.VM, g.Owner, g.Epoch, g.Protection, replica, leaseText(g.Lease), g.Reason)
 		}
@@ -201,15 +201,15 @@ func leaseText(l *api.Lease) string {
 }
 
 func haWhy(c *cli.Context) error {
-	args, err := Arguments(c, "VM")
+	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
-	why, err := Client(c).Why(c.Context, args[0])
+	why, err := agentClient(c).Why(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	return Show(c, why, func(w *tabwriter.Writer) {
+	return printResult(c, why, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: %s\n%s\n", why.VM, why.Verdict, why.Reason)
 		if why.Isolation != "" {
 			fmt.Fprintf(w, "isolation %s\n", why.Isolation)
@@ -219,7 +219,7 @@ func haWhy(c *cli.Context) error {
 		}
 		if why.Promote != nil {
 			fmt.Fprintln(w)
-			promotionScreen(w, *why.Promote)
+			printPromotionAdvice(w, *why.Promote)
 		} else if why.Fallback != nil {
 			fmt.Fprintf(w, "after `vmctl ha promote` it would begin from %s\n", fallbackText(*why.Fallback))
 		}
@@ -227,21 +227,21 @@ func haWhy(c *cli.Context) error {
 			fmt.Fprintln(w)
 		}
 		for _, e := range why.History {
-			eventLine(w, e)
+			printEvent(w, e)
 		}
 	})
 }
 
 func haPromote(c *cli.Context) error {
-	args, err := Arguments(c, "VM")
+	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
-	v, err := Client(c).Promote(c.Context, args[0], c.Bool("confirm-peer-off"))
+	v, err := agentClient(c).Promote(c.Context, args[0], c.Bool("confirm-peer-off"))
 	if err != nil {
 		return err
 	}
-	return Show(c, v, func(w *tabwriter.Writer) {
+	return printResult(c, v, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s: owner %s, epoch %d, %s\n", v.Name, v.Owner, v.Epoch, v.State)
 	})
 }

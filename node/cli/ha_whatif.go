@@ -13,15 +13,15 @@ func haWhatIfCommand() *cli.Command {
 	return &cli.Command{
 		Name: "what-if", Usage: "say what becomes of each guest if a node or the witness loses its power", ArgsUsage: "NODE|witness",
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "NODE")
+			args, err := exactArgs(c, "NODE")
 			if err != nil {
 				return err
 			}
-			all, err := api.WhatIf(c.Context, Client(c), args[0])
+			all, err := api.WhatIf(c.Context, agentClient(c), args[0])
 			if err != nil {
 				return err
 			}
-			return Show(c, all, func(w *tabwriter.Writer) {
+			return printResult(c, all, func(w *tabwriter.Writer) {
 				fmt.Fprintln(w, "GUEST\tFATE\tSAYS\tWHY")
 				for _, o := range all {
 					fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", o.VM, o.Fate, o.Node, o.Reason)

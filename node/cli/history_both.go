@@ -10,31 +10,31 @@ import (
 )
 
 // eventReader reads the events of one node. api.Client.Events is an eventReader.
-type Reader func(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error
+type eventReader func(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error
 
 // eventMerger merges the event logs of this node and its peer. It orders events by the timestamps
 // of each node's own clock.
-type Both struct {
-	Read Reader
+type eventMerger struct {
+	Read eventReader
 	// OnPeerError is called with the reason if the peer's events cannot be read.
-	Alone func(error)
+	OnPeerError func(error)
 }
 
 // peerRetryInterval is the delay before reconnecting to the peer's event stream.
-const againAfter = 2 * time.Second
+const peerRetryInterval = 2 * time.Second
 
 // Events calls each for every event that matches the filter. Past events are sorted by time. With
 // filter.Follow, new events are then delivered as they arrive, one call at a time.
-func (b Both) Events(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error {
-	here, there := side{read: b.Read, filter: filter}, side{read: b.Read, filter: filter}
-	there.filter.Peer = true
+func (m eventMerger) Events(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error {
+	local, peer := eventCursor{read: m.Read, filter: filter}, eventCursor{read: m.Read, filter: filter}
+	peer.filter.Peer = true
 	var past []api.Event
-	keep := func(event api.Event) error { past = append(past, event); return nil }
-	if err := here.readOn(ctx, false, keep); err != nil {
+	collect := func(event api.Event) error { past = append(past, event); return nil }
+	if err := local.readNew(ctx, false, collect); err != nil {
 		return err
 	}
-	if err := there.readOn(ctx, false, keep); err != nil {
-		b.Alone(err)
+	if err := peer.readNew(ctx, false, collect); err != nil {
+		m.OnPeerError(err)
 	}
 	slices.SortStableFunc(past, func(x, y api.Event) int { return x.Time.Compare(y.Time.Time) })
 	for _, event := range past {
@@ -46,45 +46,45 @@ func (b Both) Events(ctx context.Context, filter api.EventFilter, each func(api.
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	var other sync.WaitGroup
-	defer other.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer cancel()
-	var one sync.Mutex
-	inTurn := func(event api.Event) error {
-		one.Lock()
-		defer one.Unlock()
+	var mu sync.Mutex
+	deliver := func(event api.Event) error {
+		mu.Lock()
+		defer mu.Unlock()
 		return each(event)
 	}
-	other.Go(func() { there.keepOn(ctx, inTurn) })
-	return here.readOn(ctx, true, inTurn)
+	wg.Go(func() { peer.followWithRetry(ctx, deliver) })
+	return local.readNew(ctx, true, deliver)
 }
 
 // eventCursor tracks how far one node's event log has been read.
-type side struct {
-	read   Reader
+type eventCursor struct {
+	read   eventReader
 	filter api.EventFilter
 	last   uint64 // sequence number of the last delivered event
 }
 
 // readNew delivers the events after the cursor and advances the cursor.
-func (h *side) readOn(ctx context.Context, follow bool, each func(api.Event) error) error {
-	h.filter.Follow = follow
-	return h.read(ctx, h.filter, func(event api.Event) error {
-		if h.last != 0 && event.Sequence <= h.last {
+func (cur *eventCursor) readNew(ctx context.Context, follow bool, each func(api.Event) error) error {
+	cur.filter.Follow = follow
+	return cur.read(ctx, cur.filter, func(event api.Event) error {
+		if cur.last != 0 && event.Sequence <= cur.last {
 			return nil
 		}
-		h.last, h.filter.Since = event.Sequence, event.Time.Time
+		cur.last, cur.filter.Since = event.Sequence, event.Time.Time
 		return each(event)
 	})
 }
 
 // followWithRetry follows a node's events until ctx is done, and reconnects whenever the stream
 // ends.
-func (h *side) keepOn(ctx context.Context, each func(api.Event) error) {
+func (cur *eventCursor) followWithRetry(ctx context.Context, each func(api.Event) error) {
 	for ctx.Err() == nil {
-		_ = h.readOn(ctx, true, each) // the node is unreachable; the retry fetches the missed events
+		_ = cur.readNew(ctx, true, each) // the node is unreachable; the retry fetches the missed events
 		select {
-		case <-time.After(againAfter):
+		case <-time.After(peerRetryInterval):
 		case <-ctx.Done():
 		}
 	}

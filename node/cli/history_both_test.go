@@ -21,20 +21,20 @@ func TestEventsOfBothNodes(t *testing.T) {
 		event := func(node string, sequence uint64, second int) api.Event {
 			return api.Event{Node: node, Sequence: sequence, Time: api.Time{Time: began.Add(time.Duration(second) * time.Second)}}
 		}
-		here := []api.Event{event("a", 1, 0), event("a", 2, 4)}
-		there := []api.Event{event("b", 1, 1), event("b", 2, 5)}
+		localEvents := []api.Event{event("a", 1, 0), event("a", 2, 4)}
+		peerEvents := []api.Event{event("b", 1, 1), event("b", 2, 5)}
 		var mu sync.Mutex // guards the variables that change during --follow
-		away := errors.New("it does not answer")
+		peerErr := errors.New("it does not answer")
 		read := func(ctx context.Context, filter api.EventFilter, each func(api.Event) error) error {
-			list := here
+			list := localEvents
 			if filter.Peer {
 				mu.Lock()
-				silent := away
+				readErr := peerErr
 				mu.Unlock()
-				if silent != nil {
-					return silent
+				if readErr != nil {
+					return readErr
 				}
-				list = there
+				list = peerEvents
 			}
 			for _, e := range list {
 				if !e.Time.Before(filter.Since) {
@@ -50,14 +50,14 @@ func TestEventsOfBothNodes(t *testing.T) {
 			return nil
 		}
 		var got []string
-		var alone error
-		note := func(e api.Event) error {
+		var reportedErr error
+		record := func(e api.Event) error {
 			mu.Lock()
 			defer mu.Unlock()
 			got = append(got, fmt.Sprint(e.Node, e.Sequence))
 			return nil
 		}
-		both := Both{read, func(err error) { alone = err }}
+		merger := eventMerger{read, func(err error) { reportedErr = err }}
 		want := func(list ...string) {
 			t.Helper()
 			mu.Lock()
@@ -68,28 +68,28 @@ func TestEventsOfBothNodes(t *testing.T) {
 			got = nil
 		}
 
-		if err := both.Events(t.Context(), api.EventFilter{}, note); err != nil || alone != away {
-			t.Errorf("%v; it is said that %v", err, alone)
+		if err := merger.Events(t.Context(), api.EventFilter{}, record); err != nil || reportedErr != peerErr {
+			t.Errorf("%v; it is said that %v", err, reportedErr)
 		}
 		want("a1", "a2")
 
 		ctx, cancel := context.WithCancel(t.Context())
-		over := make(chan error)
-		go func() { over <- both.Events(ctx, api.EventFilter{Follow: true}, note) }()
+		done := make(chan error)
+		go func() { done <- merger.Events(ctx, api.EventFilter{Follow: true}, record) }()
 		synctest.Wait()
 		want("a1", "a2")
 		mu.Lock()
-		away = nil
+		peerErr = nil
 		mu.Unlock()
-		time.Sleep(2 * againAfter)
+		time.Sleep(2 * peerRetryInterval)
 		synctest.Wait()
 		want("b1", "b2")
 		cancel()
-		if err := <-over; !errors.Is(err, context.Canceled) {
+		if err := <-done; !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
 
-		if err := both.Events(t.Context(), api.EventFilter{}, note); err != nil {
+		if err := merger.Events(t.Context(), api.EventFilter{}, record); err != nil {
 			t.Error(err)
 		}
 		want("a1", "b1", "a2", "b2")

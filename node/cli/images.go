@@ -15,70 +15,70 @@ import (
 )
 
 // imageCommand returns the `vmctl image` command group.
-func ImagesCommand() *cli.Command {
-	return Group("image", "list and remove images that were fetched for guests",
-		&cli.Command{Name: "ls", Usage: "list the images that this node keeps", Action: imagesList},
+func imageCommand() *cli.Command {
+	return commandGroup("image", "list and remove images that were fetched for guests",
+		&cli.Command{Name: "ls", Usage: "list the images that this node keeps", Action: imageList},
 		&cli.Command{
 			Name: "rm", Usage: "remove an image; guests that were made from it need it no more", ArgsUsage: "NAME",
 			Action: func(c *cli.Context) error {
-				args, err := Arguments(c, "NAME")
+				args, err := exactArgs(c, "NAME")
 				if err != nil {
 					return err
 				}
-				if err := Client(c).RemoveImage(c.Context, args[0]); err != nil {
+				if err := agentClient(c).RemoveImage(c.Context, args[0]); err != nil {
 					return err
 				}
-				return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s removed\n", args[0]) })
+				return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s removed\n", args[0]) })
 			},
 		},
 	)
 }
 
-func imagesList(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+func imageList(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	images, err := Client(c).Images(c.Context)
+	images, err := agentClient(c).Images(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, images, func(w *tabwriter.Writer) {
+	return printResult(c, images, func(w *tabwriter.Writer) {
 		if len(images) == 0 {
 			fmt.Fprintln(w, "no images yet; `vmctl vm create NAME --image https://...` fetches one")
 			return
 		}
 		fmt.Fprintln(w, "NAME\tSIZE\tFETCHED\tCHECKED\tFROM")
 		for _, i := range images {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", i.Name, Bytes(i.Bytes), i.Fetched.Local().Format(time.DateTime), YesNo(i.Checksum != "", "yes", "no checksum"), redact.URL(i.URL))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", i.Name, formatBytes(i.Bytes), i.Fetched.Local().Format(time.DateTime), ifElse(i.Checksum != "", "yes", "no checksum"), redact.URL(i.URL))
 		}
 	})
 }
 
 // isHTTPURL reports whether image is an HTTP or HTTPS URL, which must be downloaded.
-func IsURL(image string) bool {
+func isHTTPURL(image string) bool {
 	return strings.HasPrefix(image, "https://") || strings.HasPrefix(image, "http://")
 }
 
 // downloadSpecImages asks the agent to download each image that the spec gives as a URL, and
 // returns the spec with local paths instead. The checksum applies to the first download.
-func ImagesResolve(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
+func downloadSpecImages(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
 	var document yaml.Node
 	if parse.Unmarshal(spec, &document) != nil { // the agent reports the syntax error
 		return spec, nil
 	}
 	fetched := false
-	for _, image := range named(&document) {
-		if !IsURL(image.Value) {
+	for _, image := range diskImageNodes(&document) {
+		if !isHTTPURL(image.Value) {
 			continue
 		}
-		path, err := Fetch(c, api.ImageOptions{URL: image.Value, Checksum: checksum})
+		path, err := downloadImage(c, api.ImageOptions{URL: image.Value, Checksum: checksum})
 		if err != nil {
 			return nil, err
 		}
 		image.Value, checksum, fetched = path, "", true
 	}
 	if checksum != "" {
-		return nil, Wrong(c, "--checksum is for an image that is fetched, and there is none")
+		return nil, usageErrorf(c, "--checksum is for an image that is fetched, and there is none")
 	}
 	if !fetched {
 		return spec, nil
@@ -87,8 +87,8 @@ func ImagesResolve(c *cli.Context, spec []byte, checksum string) ([]byte, error)
 }
 
 // diskImageNodes returns the YAML nodes that hold the image of each disk in a spec.
-func named(document *yaml.Node) (images []*yaml.Node) {
-	under := func(mapping *yaml.Node, key string) *yaml.Node {
+func diskImageNodes(document *yaml.Node) (images []*yaml.Node) {
+	child := func(mapping *yaml.Node, key string) *yaml.Node {
 		for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
 			if mapping.Content[i].Value == key {
 				return mapping.Content[i+1]
@@ -96,9 +96,9 @@ func named(document *yaml.Node) (images []*yaml.Node) {
 		}
 		return &yaml.Node{}
 	}
-	for _, top := range document.Content {
-		for _, disk := range under(top, "disks").Content {
-			if image := under(disk, "image"); image.Kind == yaml.ScalarNode {
+	for _, root := range document.Content {
+		for _, disk := range child(root, "disks").Content {
+			if image := child(disk, "image"); image.Kind == yaml.ScalarNode {
 				images = append(images, image)
 			}
 		}
@@ -108,29 +108,29 @@ func named(document *yaml.Node) (images []*yaml.Node) {
 
 // downloadImage asks the agent to download a file, shows the progress, and returns the file's path
 // on the node.
-func Fetch(c *cli.Context, options api.ImageOptions) (path string, err error) {
-	live := LiveOn(c.App.ErrWriter)
+func downloadImage(c *cli.Context, options api.ImageOptions) (path string, err error) {
+	live := newProgressLine(c.App.ErrWriter)
 	began, first := time.Now(), int64(-1)
-	work, err := Client(c).FetchImage(c.Context, options, func(w api.ImageWork) error {
+	work, err := agentClient(c).FetchImage(c.Context, options, func(w api.ImageWork) error {
 		if first < 0 {
 			first = w.DoneBytes
 		}
-		text := "fetching the image: " + Bytes(w.DoneBytes)
+		text := "fetching the image: " + formatBytes(w.DoneBytes)
 		if w.TotalBytes > 0 {
-			text += fmt.Sprintf(" of %s, %.0f %%", Bytes(w.TotalBytes), 100*float64(w.DoneBytes)/float64(w.TotalBytes))
+			text += fmt.Sprintf(" of %s, %.0f %%", formatBytes(w.TotalBytes), 100*float64(w.DoneBytes)/float64(w.TotalBytes))
 		}
 		if rate := float64(w.DoneBytes-first) / time.Since(began).Seconds(); rate > 0 && w.TotalBytes > w.DoneBytes {
-			text += ", " + Since(float64(w.TotalBytes-w.DoneBytes)/rate) + " left"
+			text += ", " + formatSeconds(float64(w.TotalBytes-w.DoneBytes)/rate) + " left"
 		}
-		live.Say(text)
+		live.Set(text)
 		return nil
 	})
-	live.Say("")
+	live.Set("")
 	if err != nil {
 		return "", err
 	}
 	if work.Image.Checksum == "" {
-		fmt.Fprintf(Harmless(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum beside it; give one with --checksum\n", work.Image.Name)
+		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum beside it; give one with --checksum\n", work.Image.Name)
 	}
 	return work.Image.Path, nil
 }

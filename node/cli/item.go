@@ -14,7 +14,7 @@ import (
 
 // absPath makes a path absolute, because the agent has a different working directory. An empty path
 // stays empty.
-func Here(file string) string {
+func absPath(file string) string {
 	absolute, err := filepath.Abs(file)
 	if err != nil || file == "" {
 		return file
@@ -24,30 +24,30 @@ func Here(file string) string {
 
 // parseDeviceOptions parses the "key=value,key=value" argument of --disk or --nic. A first element
 // without "=" is the disk's size or the NIC's type.
-func Parse(flag, text string) (map[string]any, error) {
-	item := map[string]any{}
+func parseDeviceOptions(flag, text string) (map[string]any, error) {
+	options := map[string]any{}
 	for i, part := range strings.Split(text, ",") {
 		key, value, ok := strings.Cut(part, "=")
-		if first := map[string]string{"disk": "size", "nic": "type"}[flag]; !ok {
-			if word := Word(flag, part); i > 0 || word != first && word != "" {
+		if defaultKey := map[string]string{"disk": "size", "nic": "type"}[flag]; !ok {
+			if guessedKey := guessOptionKey(flag, part); i > 0 || guessedKey != defaultKey && guessedKey != "" {
 				if strings.HasPrefix(part, " ") {
 					return nil, api.Errorf(api.Usage, "--%s %s: a comma ends a word, and none begins with a blank", flag, text).WithHint("A file with a comma in its name can be given in a spec file: see `vmctl vm create --help`.")
 				}
-				return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, LacksWord(flag, part)).WithHint(hint)
+				return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, missingKeyError(flag, part)).WithHint(deviceOptionsHint)
 			}
-			key, value = first, part
+			key, value = defaultKey, part
 		}
-		if err := addWord(item, key, value); err != nil {
-			return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, err).WithHint(hint)
+		if err := addDeviceOption(options, key, value); err != nil {
+			return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, err).WithHint(deviceOptionsHint)
 		}
 	}
-	return item, nil
+	return options, nil
 }
 
-const hint = "See `vmctl vm create --help`."
+const deviceOptionsHint = "See `vmctl vm create --help`."
 
 // addDeviceOption validates one key=value pair of a disk or NIC and adds it to options.
-func addWord(item map[string]any, key, value string) error {
+func addDeviceOption(options map[string]any, key, value string) error {
 	if key == "" {
 		return fmt.Errorf("%q has no word before the =", "="+value)
 	}
@@ -55,39 +55,39 @@ func addWord(item map[string]any, key, value string) error {
 		return fmt.Errorf("%s has no value", key)
 	}
 	if key == "forward" || key == "ip" {
-		list, _ := item[key].([]string)
-		item[key] = append(list, value)
+		list, _ := options[key].([]string)
+		options[key] = append(list, value)
 		return nil
 	}
-	if item[key] != nil {
+	if options[key] != nil {
 		return fmt.Errorf("%s is given twice", key)
 	}
 	switch key {
 	case "image", "path":
 		if key == "image" && (strings.HasPrefix(value, "https://") || strings.HasPrefix(value, "http://")) {
-			item[key] = value
+			options[key] = value
 			break
 		}
 		if strings.Contains(value, "://") {
 			return fmt.Errorf("%s takes a file of this host: download %s first", key, value)
 		}
-		item[key] = Here(value)
+		options[key] = absPath(value)
 	case "vlan", "slot":
 		n, err := strconv.Atoi(value)
 		if err != nil || n < 1 {
 			return fmt.Errorf("%s: use a number from 1", key)
 		}
-		item[key] = n
+		options[key] = n
 	case "preallocate", "removable":
-		on, err := parse.Switch(value)
+		on, err := parse.Bool(value)
 		if err != nil {
 			return fmt.Errorf("%s: %w", key, err)
 		}
-		item[key] = on
+		options[key] = on
 	case "size":
 		size, err := vm.ParseSize(value)
-		if err != nil && IsFile(value) {
-			return LacksWord("disk", value)
+		if err != nil && looksLikeFile(value) {
+			return missingKeyError("disk", value)
 		}
 		if err != nil {
 			return err
@@ -95,9 +95,9 @@ func addWord(item map[string]any, key, value string) error {
 		if size == 0 {
 			return errors.New("size: use more than 0")
 		}
-		item[key] = value
+		options[key] = value
 	default:
-		item[key] = value
+		options[key] = value
 	}
 	return nil
 }

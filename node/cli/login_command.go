@@ -12,7 +12,7 @@ import (
 )
 
 // vmSSHCommand returns `vmctl vm ssh`.
-func LoginCommand() *cli.Command {
+func vmSSHCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ssh", Usage: "log in to a guest, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",
 		Description: "Without USER it is the one that `vmctl vm create --user` has made. This host must reach the guest's\n" +
@@ -20,30 +20,30 @@ func LoginCommand() *cli.Command {
 		Flags: []cli.Flag{&cli.StringFlag{Name: "identity", Aliases: []string{"i"}, Usage: "use the private key in `FILE`"}},
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 0 {
-				return Wrong(c, "NAME is missing")
+				return usageErrorf(c, "NAME is missing")
 			}
 			user, name, ok := strings.Cut(c.Args().First(), "@")
 			if !ok {
 				user, name = "", user
 			}
-			agent := Client(c)
+			agent := agentClient(c)
 			v, err := agent.VM(c.Context, name)
 			if err != nil {
 				return err
 			}
-			here, err := agent.HA(c.Context)
+			status, err := agent.HA(c.Context)
 			if err != nil {
 				return err
 			}
-			line, err := Line(v, here.Node, user, c.String("identity"), c.Args().Tail())
+			argv, err := sshCommandLine(v, status.Node, user, c.String("identity"), c.Args().Tail())
 			if err != nil {
 				return err
 			}
-			program, err := exec.LookPath(line[0])
+			program, err := exec.LookPath(argv[0])
 			if err != nil {
 				return api.Errorf(api.Failed, "log in to %s: %v", name, err).WithHint("Install it: Debian's package is openssh-client.")
 			}
-			return syscall.Exec(program, line, os.Environ())
+			return syscall.Exec(program, argv, os.Environ())
 		},
 	}
 }

@@ -22,7 +22,7 @@ import (
 
 // cloudInitFlags returns the flags that configure cloud-init in a guest. change is set for `vm
 // set`.
-func Flags(change bool) []cli.Flag {
+func cloudInitFlags(change bool) []cli.Flag {
 	var unchanged string
 	if change {
 		unchanged = "unchanged"
@@ -39,7 +39,7 @@ func Flags(change bool) []cli.Flag {
 }
 
 // cloudInitFields returns the spec's cloud_init fields for the flags that were given.
-func Fields(c *cli.Context) (map[string]any, error) {
+func cloudInitFields(c *cli.Context) (map[string]any, error) {
 	fields := map[string]any{}
 	for flag, field := range map[string]string{"user": "user", "gateway": "gateway"} {
 		if c.IsSet(flag) {
@@ -54,7 +54,7 @@ func Fields(c *cli.Context) (map[string]any, error) {
 	if c.IsSet("ssh-key") {
 		var keys []string
 		for _, from := range c.StringSlice("ssh-key") {
-			found, err := keysOf(from)
+			found, err := readPublicKeys(from)
 			if err != nil {
 				return nil, api.Errorf(api.Usage, "--ssh-key: %v", err)
 			}
@@ -66,7 +66,7 @@ func Fields(c *cli.Context) (map[string]any, error) {
 		password := c.String("password")
 		if password == "-" {
 			var err error
-			if password, err = ask(c.App.Reader, c.App.ErrWriter); err != nil {
+			if password, err = readGuestPassword(c.App.Reader, c.App.ErrWriter); err != nil {
 				return nil, api.Errorf(api.Usage, "--password: %v", err)
 			}
 		}
@@ -87,7 +87,7 @@ func Fields(c *cli.Context) (map[string]any, error) {
 
 // readPublicKeys returns the SSH public keys in the file named by from. If from is itself a public
 // key, readPublicKeys returns that key.
-func keysOf(from string) (keys []string, err error) {
+func readPublicKeys(from string) (keys []string, err error) {
 	if cloudinit.CheckKey(from) == nil {
 		return []string{from}, nil
 	}
@@ -101,7 +101,7 @@ func keysOf(from string) (keys []string, err error) {
 	if strings.HasPrefix(string(data), "PuTTY-User-Key-File") {
 		return nil, fmt.Errorf("%s is a private key, which stays with you: give the file that PuTTYgen's \"Save public key\" writes", from)
 	}
-	data = savedByPuTTY.ReplaceAllFunc(data, func(block []byte) []byte { return oneLine(savedByPuTTY.FindSubmatch(block)[1]) })
+	data = rfc4716Key.ReplaceAllFunc(data, func(block []byte) []byte { return toOpenSSHKey(rfc4716Key.FindSubmatch(block)[1]) })
 	for line := range strings.Lines(string(data)) {
 		if line = strings.TrimSpace(line); line == "" || strings.HasPrefix(line, "#") {
 			continue
@@ -119,11 +119,11 @@ func keysOf(from string) (keys []string, err error) {
 
 // rfc4716Key matches a public key in RFC 4716 format, as PuTTY saves it, and captures the base64
 // data after the headers.
-var savedByPuTTY = regexp.MustCompile(`(?s)---- BEGIN SSH2 PUBLIC KEY ----.*?\n(AAAA[A-Za-z0-9+/=\s]+)---- END SSH2 PUBLIC KEY ----`)
+var rfc4716Key = regexp.MustCompile(`(?s)---- BEGIN SSH2 PUBLIC KEY ----.*?\n(AAAA[A-Za-z0-9+/=\s]+)---- END SSH2 PUBLIC KEY ----`)
 
 // toOpenSSHKey converts the base64 data of an RFC 4716 key to an authorized_keys line. It returns
 // invalid data unchanged.
-func oneLine(encoded []byte) []byte {
+func toOpenSSHKey(encoded []byte) []byte {
 	data, _ := base64.StdEncoding.DecodeString(string(bytes.Join(bytes.Fields(encoded), nil)))
 	key, err := ssh.ParsePublicKey(data)
 	if err != nil {
@@ -134,7 +134,7 @@ func oneLine(encoded []byte) []byte {
 
 // readGuestPassword reads a password. On a terminal it prompts twice without echo; otherwise it
 // reads one line.
-func ask(in io.Reader, out io.Writer) (string, error) {
+func readGuestPassword(in io.Reader, out io.Writer) (string, error) {
 	file, ok := in.(*os.File)
 	if !ok || !term.IsTerminal(int(file.Fd())) {
 		line, err := bufio.NewReader(in).ReadString('\n')
@@ -146,12 +146,12 @@ func ask(in io.Reader, out io.Writer) (string, error) {
 	var typed [2]string
 	for i, prompt := range []string{"Password: ", "Again: "} {
 		fmt.Fprint(out, prompt)
-		word, err := term.ReadPassword(int(file.Fd()))
+		input, err := term.ReadPassword(int(file.Fd()))
 		fmt.Fprintln(out)
 		if err != nil {
 			return "", err
 		}
-		typed[i] = string(word)
+		typed[i] = string(input)
 	}
 	if typed[0] != typed[1] || typed[0] == "" {
 		return "", errors.New("you have typed nothing, or two different ones")

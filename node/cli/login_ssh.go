@@ -10,7 +10,7 @@ import (
 
 // sshCommandLine returns the ssh command line that logs in to a guest or runs a command there. An
 // empty user selects the user created by cloud-init. localNode is the name of this node.
-func Line(v api.VM, here, user, identity string, command []string) ([]string, error) {
+func sshCommandLine(v api.VM, localNode, user, identity string, command []string) ([]string, error) {
 	if v.State != string(vm.StateRunning) {
 		return nil, api.Errorf(api.Conflict, "log in to %s: it is %s", v.Name, v.State).WithHint("`vmctl vm show %s` says why.", v.Name)
 	}
@@ -26,14 +26,14 @@ func Line(v api.VM, here, user, identity string, command []string) ([]string, er
 	}
 	// The alias ties the host key to the guest's UUID, so the key stays valid on any node and at
 	// any address.
-	line := []string{"ssh", "-o", "HostKeyAlias=vmctl-" + v.UUID, "-o", "StrictHostKeyChecking=accept-new", "-o", "CheckHostIP=no"}
+	argv := []string{"ssh", "-o", "HostKeyAlias=vmctl-" + v.UUID, "-o", "StrictHostKeyChecking=accept-new", "-o", "CheckHostIP=no"}
 	if identity != "" {
-		line = append(line, "-i", identity)
+		argv = append(argv, "-i", identity)
 	}
 	host, port := "", ""
 	for _, n := range spec.NICs {
 		for _, forward := range n.Forward { // such as tcp:127.0.0.1:2222:22
-			if parts := strings.Split(forward, ":"); len(parts) == 4 && parts[0] == "tcp" && parts[3] == "22" && v.Owner == here {
+			if parts := strings.Split(forward, ":"); len(parts) == 4 && parts[0] == "tcp" && parts[3] == "22" && v.Owner == localNode {
 				host, port = strings.Replace(parts[1], "0.0.0.0", "127.0.0.1", 1), parts[2]
 			}
 		}
@@ -45,6 +45,6 @@ func Line(v api.VM, here, user, identity string, command []string) ([]string, er
 		return nil, api.Errorf(api.Conflict, "log in to %s: its address is not known yet", v.Name).
 			WithHint("It may still be booting: `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. `vmctl vm console %s` needs none.", v.Name, v.Name)
 	}
-	line = append(line, "-p", port, "-l", user, "--", host)
-	return append(line, command...), nil
+	argv = append(argv, "-p", port, "-l", user, "--", host)
+	return append(argv, command...), nil
 }

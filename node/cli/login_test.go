@@ -9,9 +9,9 @@ import (
 	"vmctl/node/api"
 )
 
-const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ7xLRPOTmRjgYDEtAQ0+7hGB1cb1hNGe+6IJcEKVUA6"
+const testPublicKey = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ7xLRPOTmRjgYDEtAQ0+7hGB1cb1hNGe+6IJcEKVUA6"
 
-func TestKeysOf(t *testing.T) {
+func TestReadPublicKeys(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -21,9 +21,9 @@ func TestKeysOf(t *testing.T) {
 		return path
 	}
 	for from, want := range map[string]int{
-		key: 1, file("one.pub", key+" anna@desk\n"): 1, file("authorized_keys", "# mine\n\n"+key+"\n"+key+" b"): 2,
+		testPublicKey: 1, file("one.pub", testPublicKey+" anna@desk\n"): 1, file("authorized_keys", "# mine\n\n"+testPublicKey+"\n"+testPublicKey+" b"): 2,
 	} {
-		if keys, err := keysOf(from); err != nil || len(keys) != want || !strings.HasPrefix(keys[0], key) {
+		if keys, err := readPublicKeys(from); err != nil || len(keys) != want || !strings.HasPrefix(keys[0], testPublicKey) {
 			t.Errorf("%s: %q, %v", from, keys, err)
 		}
 	}
@@ -31,31 +31,31 @@ func TestKeysOf(t *testing.T) {
 		file("id", "-----BEGIN OPENSSH PRIVATE KEY-----\n"): "give the public one, " + dir + "/id.pub",
 		file("empty", "# none\n"):                           "has no key", file("other", "hello\n"): "is not a public key",
 	} {
-		if _, err := keysOf(from); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := readPublicKeys(from); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", from, err, want)
 		}
 	}
 }
 
-func TestAsk(t *testing.T) {
-	if word, err := ask(strings.NewReader(" a b \r\nc"), nil); err != nil || word != " a b " {
-		t.Errorf("%q, %v", word, err)
+func TestReadGuestPassword(t *testing.T) {
+	if got, err := readGuestPassword(strings.NewReader(" a b \r\nc"), nil); err != nil || got != " a b " {
+		t.Errorf("%q, %v", got, err)
 	}
-	if word, err := ask(strings.NewReader("\n"), nil); err == nil {
-		t.Errorf("nothing is %q", word)
+	if got, err := readGuestPassword(strings.NewReader("\n"), nil); err == nil {
+		t.Errorf("nothing is %q", got)
 	}
 }
 
-func TestLine(t *testing.T) {
+func TestSSHCommandLine(t *testing.T) {
 	spec := map[string]any{"cloud_init": map[string]any{"user": "anna"}, "unheard": 1}
 	forwarded := map[string]any{"nics": []any{map[string]any{"type": "user", "forward": []string{"tcp:0.0.0.0:8080:80", "tcp:0.0.0.0:2222:22"}}}}
 	web := api.VM{Name: "web", UUID: "u", State: "running", Owner: "a", Spec: spec, Addresses: []string{"10.0.0.5", "fd00::5"}}
-	behind := web
-	behind.Spec, behind.Addresses = forwarded, nil
+	behindNAT := web
+	behindNAT.Spec, behindNAT.Addresses = forwarded, nil
 	off := web
 	off.State = "stopped"
-	new := web
-	new.Addresses = nil
+	noAddress := web
+	noAddress.Addresses = nil
 	for _, test := range []struct {
 		v                    api.VM
 		here, user, identity string
@@ -63,13 +63,13 @@ func TestLine(t *testing.T) {
 	}{
 		{web, "b", "", "", "-p 22 -l anna -- 10.0.0.5 ls -l"},
 		{web, "b", "bob", "k", "-i k -p 22 -l bob -- 10.0.0.5 ls -l"},
-		{behind, "a", "bob", "", "-p 2222 -l bob -- 127.0.0.1 ls -l"},
-		{behind, "b", "bob", "", "address is not known"},
-		{behind, "a", "", "", "as whom"},
+		{behindNAT, "a", "bob", "", "-p 2222 -l bob -- 127.0.0.1 ls -l"},
+		{behindNAT, "b", "bob", "", "address is not known"},
+		{behindNAT, "a", "", "", "as whom"},
 		{off, "a", "", "", "it is stopped"},
-		{new, "a", "", "", "address is not known"},
+		{noAddress, "a", "", "", "address is not known"},
 	} {
-		line, err := Line(test.v, test.here, test.user, test.identity, []string{"ls", "-l"})
+		line, err := sshCommandLine(test.v, test.here, test.user, test.identity, []string{"ls", "-l"})
 		got := strings.Join(line, " ")
 		if err != nil {
 			got = err.Error()

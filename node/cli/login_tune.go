@@ -18,7 +18,7 @@ import (
 )
 
 // vmTuneCommand returns `vmctl vm tune`.
-func Tune() *cli.Command {
+func vmTuneCommand() *cli.Command {
 	return &cli.Command{
 		Name: "tune", Usage: "make an imported Linux guest at home: drivers, fstab, network names, clock, agent", ArgsUsage: "[USER@]NAME",
 		Description: "This runs a script in the guest, through its agent, or else by ssh as root or as a USER who may use sudo.\n" +
@@ -34,53 +34,53 @@ func Tune() *cli.Command {
 }
 
 func tuneGuest(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
 	dry := c.Bool("dry-run")
 	if c.Bool("print") {
-		_, err := fmt.Fprint(c.App.Writer, convert.Script(dry))
+		_, err := fmt.Fprint(c.App.Writer, convert.TuneScript(dry))
 		return err
 	}
-	user, name, named := strings.Cut(args[0], "@")
-	if !named {
+	user, name, hasUser := strings.Cut(args[0], "@")
+	if !hasUser {
 		user, name = "", user
 	}
-	agent := Client(c)
+	agent := agentClient(c)
 	defer agent.Close()
 	v, err := agent.VM(c.Context, name)
 	if err != nil {
 		return err
 	}
-	spec, err := SpecOf(v)
+	spec, err := decodeSpec(v)
 	if err != nil {
 		return err
 	}
 	if spec.OS == vm.OSWindows {
 		return api.Errorf(api.Usage, "tune %s: this is for Linux", name).WithHint("In Windows run virtio-win-guest-tools.exe from the CD virtio-win.")
 	}
-	var done api.Tuned
-	if !named {
-		if done, err = (api.Fitting{Client: agent}).Tune(c.Context, name, dry); spec.CloudInit == nil || spec.CloudInit.User == "" {
+	var result api.Tuned
+	if !hasUser {
+		if result, err = (api.Fitting{Client: agent}).Tune(c.Context, name, dry); spec.CloudInit == nil || spec.CloudInit.User == "" {
 			user = "root"
 		}
 	}
-	if named || err != nil && api.AsError(err).Code == api.Unreachable {
-		done, err = tuneBySSH(c, agent, v, user)
+	if hasUser || err != nil && api.AsError(err).Code == api.Unreachable {
+		result, err = tuneBySSH(c, agent, v, user)
 	}
 	if err != nil {
 		return err
 	}
-	err = Show(c, done, func(w *tabwriter.Writer) {
-		for _, s := range done.Steps {
+	err = printResult(c, result, func(w *tabwriter.Writer) {
+		for _, s := range result.Steps {
 			fmt.Fprintf(w, "%s\t%s\t%s\n", s.Name, s.State, s.Text)
 		}
 	})
-	if err == nil && c.Bool("restart") && !dry && convert.Ready(done.Steps) {
+	if err == nil && c.Bool("restart") && !dry && convert.IsVirtioReady(result.Steps) {
 		err = restartWithVirtio(c, agent, spec)
 	}
-	if err == nil && (len(done.Steps) == 0 || slices.ContainsFunc(done.Steps, func(s convert.Step) bool { return s.State == "failed" })) {
+	if err == nil && (len(result.Steps) == 0 || slices.ContainsFunc(result.Steps, func(s convert.Step) bool { return s.State == "failed" })) {
 		err = api.Errorf(api.Failed, "tune %s: not every step was done", name).WithHint("Mend what has failed, and run the command again.")
 	}
 	return err
@@ -92,23 +92,23 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Tu
 	if err != nil {
 		return api.Tuned{}, err
 	}
-	line, err := Line(v, status.Node.Name, user, c.String("identity"), []string{asRoot})
-	var said []byte
+	argv, err := sshCommandLine(v, status.Node.Name, user, c.String("identity"), []string{asRoot})
+	var output []byte
 	if err == nil {
-		ssh := exec.CommandContext(c.Context, line[0], line[1:]...)
-		ssh.Stdin, ssh.Stderr = strings.NewReader(convert.Script(c.Bool("dry-run"))), c.App.ErrWriter
-		said, err = ssh.Output()
+		ssh := exec.CommandContext(c.Context, argv[0], argv[1:]...)
+		ssh.Stdin, ssh.Stderr = strings.NewReader(convert.TuneScript(c.Bool("dry-run"))), c.App.ErrWriter
+		output, err = ssh.Output()
 	}
 	if err != nil {
 		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: neither an agent in it nor ssh runs the script: %s", v.Name, api.AsError(err).Message).
 			WithHint("Give it an address on its console (`dhclient`), and name a user: USER@%s. Or run what --print prints as root there.", v.Name)
 	}
-	return api.Tuned{Steps: convert.Read(string(said))}, nil
+	return api.Tuned{Steps: convert.ParseTuneOutput(string(output))}, nil
 }
 
 func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {
 	for i, d := range spec.Disks {
-		if !d.OnBoard() {
+		if !d.IsInternal() {
 			spec.Disks[i].Bus = vm.BusVirtio
 		}
 	}
@@ -123,8 +123,8 @@ func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {
 		return err
 	}
 	_, err = agent.Change(c.Context, spec.Name, change)
-	if _, failed := agent.Act(c.Context, spec.Name, api.Start, 0); err != nil || failed != nil {
-		return cmp.Or(err, failed)
+	if _, startErr := agent.Act(c.Context, spec.Name, api.Start, 0); err != nil || startErr != nil {
+		return cmp.Or(err, startErr)
 	}
 	fmt.Fprintf(c.App.ErrWriter, "%s boots with virtio disks and cards\n", spec.Name)
 	return nil

@@ -16,7 +16,7 @@ import (
 )
 
 // flagEquivalents maps the guest flags of other tools to their vmctl equivalents.
-var ofOthers = map[string]string{
+var flagEquivalents = map[string]string{
 	"vcpus": "--cpus", "smp": "--cpus", "cores": "--cpus", "ram": "--memory", "mem": "--memory", "import": "--image FILE",
 	"size": "--disk SIZE", "network": "--nic bridge=BRIDGE", "net": "--nic bridge=BRIDGE", "bridge": "--nic bridge=BRIDGE", "mac": "--nic bridge=BRIDGE,mac=MAC",
 	"graphics": "--display vnc", "vnc": "--display vnc", "cmdline": "--append",
@@ -24,13 +24,13 @@ var ofOthers = map[string]string{
 
 // suggestFlag returns a suggestion for an unknown flag, to be appended to an error message. It
 // returns "" if no flag is similar.
-func Flag(c *cli.Context, name string) string {
+func suggestFlag(c *cli.Context, name string) string {
 	name, _, _ = strings.Cut(name, "=")
-	if known := ofOthers[name]; known != "" && FindFlag(c.Command.Flags, "nic") != nil {
+	if known := flagEquivalents[name]; known != "" && findFlag(c.Command.Flags, "nic") != nil {
 		return "; use " + known
 	}
 	for _, flag := range c.Command.Flags {
-		if known := flag.Names()[0]; parse.Near(name, known) || len(name) == 1 && known[:1] == name {
+		if known := flag.Names()[0]; parse.IsTypo(name, known) || len(name) == 1 && known[:1] == name {
 			return "; did you mean --" + known + "?"
 		}
 	}
@@ -39,12 +39,12 @@ func Flag(c *cli.Context, name string) string {
 
 // suggestBoolSyntax suggests --flag=value if value is a stray boolean such as "on" and a boolean
 // flag was given. The result is appended to an error message, and is "" if there is no suggestion.
-func Switch(c *cli.Context, value string) string {
+func suggestBoolSyntax(c *cli.Context, value string) string {
 	if !slices.Contains([]string{"on", "off", "yes", "no", "true", "false"}, strings.ToLower(value)) {
 		return ""
 	}
 	for _, flag := range c.Command.Flags {
-		if _, is := flag.(*cli.BoolFlag); is && c.IsSet(flag.Names()[0]) {
+		if _, isBool := flag.(*cli.BoolFlag); isBool && c.IsSet(flag.Names()[0]) {
 			return "; write --" + flag.Names()[0] + "=" + value
 		}
 	}
@@ -52,13 +52,13 @@ func Switch(c *cli.Context, value string) string {
 }
 
 // commandEquivalents maps the command names of other tools to their vmctl equivalents.
-var asOthers = map[string]string{
+var commandEquivalents = map[string]string{
 	"list": "ls", "delete": "rm", "remove": "rm", "undefine": "rm", "info": "show", "inspect": "show", "describe": "show", "dominfo": "show", "config": "show",
 	"status": "show", "shutdown": "stop", "destroy": "kill", "poweroff": "kill", "suspend": "pause", "resume": "unpause", "edit": "set", "update": "set", "move": "migrate",
 }
 
 // twoStepHints holds the suggestions for commands of other tools that take two commands in vmctl.
-var inSteps = map[string]string{
+var twoStepHints = map[string]string{
 	"restart": "; use `vmctl vm stop NAME`, then `vmctl vm start NAME`",
 	"reboot":  "; use `vmctl vm stop NAME`, then `vmctl vm start NAME`",
 }
@@ -66,24 +66,24 @@ var inSteps = map[string]string{
 // suggestCommand returns a suggestion for an unknown command, to be appended to an error message.
 // It prefers a similar command in the current group to a command of that name elsewhere, and
 // returns "" if there is neither.
-func MeantCommand(c *cli.Context, word string) string {
-	word = strings.ToLower(word)
-	if steps := inSteps[word]; steps != "" && (c.Command.Name == "vm" || c.Command.Name == c.App.Name) {
+func suggestCommand(c *cli.Context, typed string) string {
+	typed = strings.ToLower(typed)
+	if steps := twoStepHints[typed]; steps != "" && (c.Command.Name == "vm" || c.Command.Name == c.App.Name) {
 		return steps
 	}
-	meant := cmp.Or(asOthers[word], word)
+	candidate := cmp.Or(commandEquivalents[typed], typed)
 	for _, command := range c.Command.Subcommands {
-		if !command.Hidden && (command.Name == meant || parse.Near(word, command.Name)) {
+		if !command.Hidden && (command.Name == candidate || parse.IsTypo(typed, command.Name)) {
 			return "; did you mean `" + strings.TrimSpace(c.Command.HelpName+" "+command.Name) + "`?"
 		}
 	}
 	var found string
 	for _, group := range c.App.Commands {
-		if group.Name == meant {
+		if group.Name == candidate {
 			return "; did you mean `vmctl " + group.Name + "`?"
 		}
 		for _, command := range group.Subcommands {
-			if command.Name == meant && !command.Hidden && (found == "" || group.Name == "vm") {
+			if command.Name == candidate && !command.Hidden && (found == "" || group.Name == "vm") {
 				found = "; did you mean `vmctl " + group.Name + " " + command.Name + "`?"
 			}
 		}
@@ -93,33 +93,33 @@ func MeantCommand(c *cli.Context, word string) string {
 
 // guessOptionKey returns the disk or NIC option that a bare value probably belongs to, or "" if it
 // cannot tell.
-func Word(flag, value string) string {
+func guessOptionKey(flag, value string) string {
 	if flag == "disk" {
 		switch _, err := vm.ParseSize(value); {
 		case err == nil:
 			return "size"
 		case value == vm.FormatRaw || value == vm.FormatQcow2:
 			return "format"
-		case IsFile(value):
+		case looksLikeFile(value):
 			return "image"
 		}
 		return ""
 	}
-	_, notMAC := net.ParseMAC(value)
-	is := func(kind string) bool {
+	_, macErr := net.ParseMAC(value)
+	hasSysfsEntry := func(kind string) bool {
 		_, err := os.Stat(filepath.Join("/sys/class/net", filepath.Base(value), kind))
 		return err == nil
 	}
 	switch {
 	case value == vm.NICUser || value == vm.NICBridge || value == vm.NICTap:
 		return "type"
-	case notMAC == nil:
+	case macErr == nil:
 		return "mac"
 	case strings.HasPrefix(value, "tcp:") || strings.HasPrefix(value, "udp:"):
 		return "forward"
-	case strings.HasPrefix(value, "br") || strings.HasPrefix(value, "vmbr") || strings.HasPrefix(value, "virbr") || is("bridge"):
+	case strings.HasPrefix(value, "br") || strings.HasPrefix(value, "vmbr") || strings.HasPrefix(value, "virbr") || hasSysfsEntry("bridge"):
 		return "bridge"
-	case strings.HasPrefix(value, "tap") || is("tun_flags"):
+	case strings.HasPrefix(value, "tap") || hasSysfsEntry("tun_flags"):
 		return "tap"
 	}
 	return ""
@@ -127,21 +127,21 @@ func Word(flag, value string) string {
 
 // looksLikeFile reports whether value is probably a file name: the file exists, or the name has a
 // directory or an extension.
-func IsFile(value string) bool {
-	end := strings.TrimPrefix(filepath.Ext(value), ".")
+func looksLikeFile(value string) bool {
+	ext := strings.TrimPrefix(filepath.Ext(value), ".")
 	_, err := os.Stat(value)
-	return err == nil || strings.Contains(value, "/") || end != "" && strings.Trim(end[:1], "0123456789") != ""
+	return err == nil || strings.Contains(value, "/") || ext != "" && strings.Trim(ext[:1], "0123456789") != ""
 }
 
 // missingKeyError returns the error for a disk or NIC value that has no key or the wrong key. The
 // error suggests the correct form if possible.
-func LacksWord(flag, value string) error {
-	switch word := Word(flag, value); word {
+func missingKeyError(flag, value string) error {
+	switch optionKey := guessOptionKey(flag, value); optionKey {
 	case "":
 		return fmt.Errorf("%q is not key=value", value)
 	case "image":
 		return fmt.Errorf("%q is a file: write image=%s for a copy of it, or path=%s to use it where it is", value, value, value)
 	default:
-		return fmt.Errorf("%q is not key=value: write %s=%s", value, word, value)
+		return fmt.Errorf("%q is not key=value: write %s=%s", value, optionKey, value)
 	}
 }

@@ -34,12 +34,12 @@ func migrateCommand() *cli.Command {
 			&cli.StringFlag{Name: "timeout", Usage: "give up if the guest is not copied within `TIME`; default: no limit"},
 			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity check", DisableDefaultText: true},
 		},
-		Action: migrate,
+		Action: migrateGuest,
 	}
 }
 
-func migrate(c *cli.Context) error {
-	args, err := Arguments(c, "VM")
+func migrateGuest(c *cli.Context) error {
+	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
@@ -48,33 +48,33 @@ func migrate(c *cli.Context) error {
 		return err
 	}
 	lines := json.NewEncoder(c.App.Writer)
-	line := LiveOn(c.App.ErrWriter)
-	ctx, show, done := AskBefore(c, fmt.Sprintf("Cancel the move? %s stays where it was, unless it has moved already.", args[0]))
+	line := newProgressLine(c.App.ErrWriter)
+	ctx, show, done := confirmInterrupt(c, fmt.Sprintf("Cancel the move? %s stays where it was, unless it has moved already.", args[0]))
 	defer done()
 	warned := 0 // number printed; each update repeats all earlier warnings
-	say := func(warnings []string, progress string) {
-		for ; warned < len(warnings) && !AsJSON(c); warned++ {
-			line.Say("")
+	showUpdate := func(warnings []string, progress string) {
+		for ; warned < len(warnings) && !isJSONOutput(c); warned++ {
+			line.Set("")
 			fmt.Fprintln(c.App.ErrWriter, "warning: "+warnings[warned])
 		}
-		line.Say(progress)
+		line.Set(progress)
 	}
-	m, err := Client(c).Migrate(ctx, args[0], options, func(m api.Migration) error {
-		if AsJSON(c) {
+	m, err := agentClient(c).Migrate(ctx, args[0], options, func(m api.Migration) error {
+		if isJSONOutput(c) {
 			return lines.Encode(m)
 		}
-		show(func() { say(m.Warnings, migrationProgress(m)) })
+		show(func() { showUpdate(m.Warnings, migrationProgress(m)) })
 		return nil
 	})
-	say(m.Warnings, "")
+	showUpdate(m.Warnings, "")
 	if ctx.Err() != nil {
-		fmt.Fprintln(c.App.ErrWriter, interruptedMove(args[0], options.Mode, m))
+		fmt.Fprintln(c.App.ErrWriter, interruptedMigrationText(args[0], options.Mode, m))
 		return ctx.Err()
 	}
 	if err != nil {
 		return err
 	}
-	if AsJSON(c) {
+	if isJSONOutput(c) {
 		return nil
 	}
 	if m.Phase == api.MigrationChecked {
@@ -101,13 +101,13 @@ func migrate(c *cli.Context) error {
 
 // interruptedMigrationText describes what happens to a guest after Ctrl-C. last is the last status
 // received from the agent.
-func interruptedMove(name, mode string, last api.Migration) string {
+func interruptedMigrationText(name, mode string, last api.Migration) string {
 	if last.Phase == string(phase.Activation) || last.Phase == string(phase.PostCopy) {
-		needs := ""
+		caveat := ""
 		if mode == api.MovePostcopy && !last.Stopped {
-			needs = fmt.Sprintf(" Keep node %s up until its memory has followed.", last.From)
+			caveat = fmt.Sprintf(" Keep node %s up until its memory has followed.", last.From)
 		}
-		return fmt.Sprintf("It is too late to cancel the move: %s belongs to node %s.%s See `vmctl vm show %s`.", name, last.To, needs, name)
+		return fmt.Sprintf("It is too late to cancel the move: %s belongs to node %s.%s See `vmctl vm show %s`.", name, last.To, caveat, name)
 	}
 	return fmt.Sprintf("The move was cancelled. %s stays where it was, unless it was just over: see `vmctl vm show %s`.", name, name)
 }
@@ -120,11 +120,11 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 		if c.String(name) == "" {
 			continue
 		}
-		bound, err := parse.Duration(c.String(name))
+		duration, err := parse.Duration(c.String(name))
 		if err != nil {
-			return options, Wrong(c, "--%s: %v", name, err)
+			return options, usageErrorf(c, "--%s: %v", name, err)
 		}
-		*into = bound.Seconds()
+		*into = duration.Seconds()
 	}
 	switch { // an explicit flag overrides the other flag's default
 	case !c.IsSet("max-downtime"):
@@ -136,20 +136,20 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 	slowdown, err := strconv.ParseFloat(strings.TrimSpace(part), 64)
 	switch {
 	case err != nil:
-		return options, Wrong(c, "--max-slowdown: %q is no percentage, such as 50%%", c.String("max-slowdown"))
+		return options, usageErrorf(c, "--max-slowdown: %q is no percentage, such as 50%%", c.String("max-slowdown"))
 	case !percent && slowdown > 0 && slowdown < 1:
-		return options, Wrong(c, "--max-slowdown: %s may mean %v %% or %v %%: write the one that you mean, with %%", part, 100*slowdown, slowdown)
+		return options, usageErrorf(c, "--max-slowdown: %s may mean %v %% or %v %%: write the one that you mean, with %%", part, 100*slowdown, slowdown)
 	}
 	options.MaxSlowdown = slowdown / 100
 	if c.IsSet("max-bandwidth") {
 		size, err := vm.ParseSize(strings.TrimSuffix(c.String("max-bandwidth"), "/s"))
 		if err != nil {
-			return options, Wrong(c, "--max-bandwidth: %v", err)
+			return options, usageErrorf(c, "--max-bandwidth: %v", err)
 		}
 		options.MaxBandwidth = int64(size)
 	}
 	if err := options.Check(); err != nil {
-		return options, Wrong(c, "%v", err)
+		return options, usageErrorf(c, "%v", err)
 	}
 	return options, nil
 }
@@ -163,7 +163,7 @@ func migrationProgress(m api.Migration) string {
 	case m.Phase != string(phase.PreCopy):
 		return m.VM + ": " + m.Phase
 	case m.Progress < 1:
-		return fmt.Sprintf("%s: %s, %.0f %% of its disks%s", m.VM, m.Phase, 100*m.Progress, left(m.RemainingSeconds))
+		return fmt.Sprintf("%s: %s, %.0f %% of its disks%s", m.VM, m.Phase, 100*m.Progress, remainingText(m.RemainingSeconds))
 	case m.MemoryProgress < 1:
 		return fmt.Sprintf("%s: %s, %.0f %% of its memory, %.0f MB sent", m.VM, m.Phase, 100*m.MemoryProgress, float64(m.SentBytes)/1e6)
 	}
@@ -171,7 +171,7 @@ func migrationProgress(m api.Migration) string {
 		m.VM, m.Phase, m.Rounds, m.ExpectedDowntimeSeconds, float64(m.WrittenPerSecond)/1e6, float64(m.LinkPerSecond)/1e6)
 }
 
-func left(seconds float64) string {
+func remainingText(seconds float64) string {
 	if seconds <= 0 {
 		return ""
 	}

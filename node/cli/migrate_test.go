@@ -12,10 +12,10 @@ import (
 
 // TestMigrateOptions checks that the flags reach the agent, and that an explicit downtime flag
 // overrides the other one's default.
-func TestMigrateAsks(t *testing.T) {
-	var asked api.MigrationOptions
-	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if err := json.NewDecoder(r.Body).Decode(&asked); err != nil {
+func TestMigrateOptions(t *testing.T) {
+	var received api.MigrationOptions
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := json.NewDecoder(r.Body).Decode(&received); err != nil {
 			t.Error(err)
 		}
 		fmt.Fprintln(w, `{"vm":"web","to":"node-b","phase":"done"}`)
@@ -28,18 +28,18 @@ func TestMigrateAsks(t *testing.T) {
 		"--max-slowdown 0.5%":                     {DowntimeSeconds: 0.1, MaxDowntimeSeconds: 2, MaxSlowdown: 0.005},
 	} {
 		want.Mode = api.MovePrecopy
-		code, stdout, stderr := run("", words("migrate web "+line)...)
-		if code != 0 || asked != want || !strings.HasPrefix(stdout, "web runs on node node-b") {
-			t.Errorf("migrate web %s: %d, %q, %q; it asked for %+v", line, code, stdout, stderr, asked)
+		code, stdout, stderr := run("", splitArgs("migrate web "+line)...)
+		if code != 0 || received != want || !strings.HasPrefix(stdout, "web runs on node node-b") {
+			t.Errorf("migrate web %s: %d, %q, %q; it asked for %+v", line, code, stdout, stderr, received)
 		}
 	}
 }
 
 // TestMigrateWarnsOnce checks that a throttling warning is printed exactly once, whether the
 // migration succeeds or fails.
-func TestMigrateWarnsAtOnce(t *testing.T) {
+func TestMigrateWarnsOnce(t *testing.T) {
 	for _, end := range []string{`{"phase":"done","warnings":["slowed"]}`, `{"error":{"code":"failed","message":"it stays"}}`} {
-		agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintln(w, `{"phase":"pre-copy","warnings":["slowed"]}`)
 			fmt.Fprintln(w, end)
 		}), nil)
@@ -50,7 +50,7 @@ func TestMigrateWarnsAtOnce(t *testing.T) {
 }
 
 // TestPrecopyProgressFitsLine checks that the progress of a pre-copy round fits in 80 columns.
-func TestRoundFitsALine(t *testing.T) {
+func TestPrecopyProgressFitsLine(t *testing.T) {
 	line := migrationProgress(api.Migration{
 		VM: "web", Phase: "pre-copy", Progress: 1, MemoryProgress: 1, Rounds: 12,
 		WrittenPerSecond: 150e6, LinkPerSecond: 110e6, ExpectedDowntimeSeconds: 1.25,
@@ -62,15 +62,15 @@ func TestRoundFitsALine(t *testing.T) {
 
 // TestInterruptedMigrationText checks that a guest is not reported as staying after the switchover,
 // and that post-copy warns to keep the source node up.
-func TestInterruptedMove(t *testing.T) {
+func TestInterruptedMigrationText(t *testing.T) {
 	for _, c := range [][3]string{
 		{api.MovePostcopy, "pre-copy", "web stays where it was"},
 		{api.MovePrecopy, "activation", "web belongs to node b. See"},
 		{api.MovePostcopy, "activation", "Keep node a up"},
 		{api.MovePostcopy, "post-copy", "Keep node a up"},
 	} {
-		if said := interruptedMove("web", c[0], api.Migration{From: "a", To: "b", Phase: c[1]}); !strings.Contains(said, c[2]) {
-			t.Errorf("%s, in %s: %s", c[0], c[1], said)
+		if text := interruptedMigrationText("web", c[0], api.Migration{From: "a", To: "b", Phase: c[1]}); !strings.Contains(text, c[2]) {
+			t.Errorf("%s, in %s: %s", c[0], c[1], text)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 func nodeCommand() *cli.Command {
-	return Group("node", "run and control the agent of this host",
+	return commandGroup("node", "run and control the agent of this host",
 		&cli.Command{
 			Name: "run", Usage: "run the agent in the foreground; guests keep running when it stops",
 			Description: "The settings in the config file have the names of the flags without the dashes, such as\n" +
@@ -81,19 +81,19 @@ func nodeCommand() *cli.Command {
 
 // extraProcs is added to GOMAXPROCS, so that messages from QEMU and the peer are still handled
 // promptly while one thread per CPU scans guest memory.
-const answering = 2
+const extraProcs = 2
 
 func nodeRun(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
 	defer func() { _, _ = daemon.SdNotify(false, daemon.SdNotifyStopping) }()
-	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + answering)
-	complete := func(config *node.Config) { overrule(c, config) }
+	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + extraProcs)
+	complete := func(config *node.Config) { applyNodeFlags(c, config) }
 	ready := func(n *node.Node) {
 		_, _ = daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=serving as "+n.Name())
 		logger(c).Info("agent is ready", "name", n.Name(), "socket", n.Socket())
-		feedWatchdog(c, n)
+		feedSystemdWatchdog(c, n)
 	}
 	if file := c.String("config"); file != "" {
 		return node.RunFile(c.Context, file, complete, ready)
@@ -104,7 +104,7 @@ func nodeRun(c *cli.Context) error {
 }
 
 // feedSystemdWatchdog sends keep-alives to systemd as long as the agent's lease core responds.
-func feedWatchdog(c *cli.Context, n *node.Node) {
+func feedSystemdWatchdog(c *cli.Context, n *node.Node) {
 	interval, err := daemon.SdWatchdogEnabled(false)
 	if err != nil || interval == 0 {
 		return
@@ -118,7 +118,7 @@ func feedWatchdog(c *cli.Context, n *node.Node) {
 				return
 			case <-ticker.C:
 			}
-			if n.Healthy(c.Context, interval/3) {
+			if n.IsHealthy(c.Context, interval/3) {
 				_, _ = daemon.SdNotify(false, daemon.SdNotifyWatchdog)
 			}
 		}
@@ -127,7 +127,7 @@ func feedWatchdog(c *cli.Context, n *node.Node) {
 
 // applyNodeFlags overrides the config file's settings with the flags that were given, and fills
 // unset settings with the flags' defaults.
-func overrule(c *cli.Context, config *node.Config) {
+func applyNodeFlags(c *cli.Context, config *node.Config) {
 	for name, field := range map[string]*string{
 		"name": &config.Name, "state-dir": &config.StateDir, "runtime-dir": &config.RuntimeDir, "ram-dir": &config.RAMDir,
 		"listen": &config.Listen, "advertise": &config.Advertise, "accel": &config.Accel, "watchdog": &config.Watchdog, "guest-memory": &config.GuestMemory,
@@ -144,23 +144,23 @@ func overrule(c *cli.Context, config *node.Config) {
 	if c.IsSet("verbose") {
 		config.Verbose = c.Bool("verbose")
 	}
-	config.Version, config.Log = version, loggerOf(c, config.Verbose)
+	config.Version, config.Log = version, newLogger(c, config.Verbose)
 }
 
 // logger returns a logger that writes text to standard error. Lines carry a timestamp: the journal
 // adds its own, but a terminal or a file does not.
-func logger(c *cli.Context) *slog.Logger { return loggerOf(c, c.Bool("verbose")) }
+func logger(c *cli.Context) *slog.Logger { return newLogger(c, c.Bool("verbose")) }
 
-func loggerOf(c *cli.Context, verbose bool) *slog.Logger {
+func newLogger(c *cli.Context, verbose bool) *slog.Logger {
 	level := slog.LevelInfo
 	if verbose {
 		level = slog.LevelDebug
 	}
-	return slog.New(slog.NewTextHandler(c.App.ErrWriter, &slog.HandlerOptions{Level: level, ReplaceAttr: redacted}))
+	return slog.New(slog.NewTextHandler(c.App.ErrWriter, &slog.HandlerOptions{Level: level, ReplaceAttr: redactLogAttr}))
 }
 
 // redactLogAttr removes secrets from a log attribute.
-func redacted(_ []string, a slog.Attr) slog.Attr {
+func redactLogAttr(_ []string, a slog.Attr) slog.Attr {
 	switch value := a.Value.Any().(type) {
 	case string:
 		return slog.String(a.Key, redact.Text(value))
@@ -171,20 +171,20 @@ func redacted(_ []string, a slog.Attr) slog.Attr {
 }
 
 func nodeStatus(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	status, err := Client(c).Status(c.Context)
+	status, err := agentClient(c).Status(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, status.Node, func(w *tabwriter.Writer) { nodeScreen(w, status.Node) })
+	return printResult(c, status.Node, func(w *tabwriter.Writer) { printNode(w, status.Node) })
 }
 
-func nodeScreen(w *tabwriter.Writer, n api.Node) {
+func printNode(w *tabwriter.Writer, n api.Node) {
 	fmt.Fprintf(w, "name\t%s\nversion\t%s\nprocess\t%d, since %s\n", n.Name, n.Version, n.PID, n.Started.Local().Format(time.DateTime))
-	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", YesNo(n.Listen != "", n.Listen, "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
-	fmt.Fprintf(w, "host\t%s, %s\nguests\t%d\nmaintenance\t%s\n", Count(n.CPUs, "CPU"), Bytes(n.MemoryBytes), n.Guests, YesNo(n.Maintenance, "on", "off"))
+	fmt.Fprintf(w, "listens\t%s\naccelerator\t%s\nQEMU\t%s\n", ifElse(n.Listen != "", n.Listen, "no: this node cannot have a peer (see --listen)"), n.Accel, n.QEMU)
+	fmt.Fprintf(w, "host\t%s, %s\nguests\t%d\nmaintenance\t%s\n", pluralize(n.CPUs, "CPU"), formatBytes(n.MemoryBytes), n.Guests, ifElse(n.Maintenance, "on", "off"))
 	for _, alarm := range n.Alarms {
 		fmt.Fprintf(w, "alarm\t%s: %s\n", strings.TrimSpace(alarm.Kind+" "+alarm.VM), alarm.Text)
 	}

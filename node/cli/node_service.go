@@ -10,23 +10,23 @@ import (
 )
 
 func nodeMaintenance(c *cli.Context) error {
-	args, err := Arguments(c, "on|off")
+	args, err := exactArgs(c, "on|off")
 	if err != nil {
 		return err
 	}
 	if args[0] != "on" && args[0] != "off" {
-		return Wrong(c, "%q: use on or off", args[0])
+		return usageErrorf(c, "%q: use on or off", args[0])
 	}
-	done := showEmptying(c)
-	report, err := Client(c).Maintenance(c.Context, args[0] == "on")
+	done := showDrainProgress(c)
+	report, err := agentClient(c).Maintenance(c.Context, args[0] == "on")
 	done()
 	if err != nil {
 		return err
 	}
-	err = Show(c, report, func(w *tabwriter.Writer) {
+	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "maintenance on node %s is %s\n", report.Node, args[0])
 		for _, name := range report.Moved {
-			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name]))
+			fmt.Fprintf(w, "%s\t%s\n", name, peerStateText(report.MovedStates[name]))
 		}
 		for _, stay := range report.Stay {
 			fmt.Fprintf(w, "%s\tSTAYS: %s\n", stay.VM, stay.Reason)
@@ -36,14 +36,14 @@ func nodeMaintenance(c *cli.Context) error {
 		}
 	})
 	if err == nil && len(report.Stay) > 0 {
-		return api.Errorf(api.Conflict, "node maintenance on: %s %s on %s", Count(len(report.Stay), "guest"), YesNo(len(report.Stay) == 1, "stays", "stay"), report.Node).
+		return api.Errorf(api.Conflict, "node maintenance on: %s %s on %s", pluralize(len(report.Stay), "guest"), ifElse(len(report.Stay) == 1, "stays", "stay"), report.Node).
 			WithHint("Before you switch %s off, stop these guests. Or fix the reasons in the list and run `vmctl node maintenance on` again.", report.Node)
 	}
 	return err
 }
 
 // peerStateText describes the state of a drained guest on the peer.
-func movedText(state string) string {
+func peerStateText(state string) string {
 	switch state {
 	case "":
 		return "goes on on the peer"
@@ -54,19 +54,19 @@ func movedText(state string) string {
 }
 
 func nodeShutdown(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	done := showEmptying(c)
-	report, err := Client(c).Shutdown(c.Context)
+	done := showDrainProgress(c)
+	report, err := agentClient(c).Shutdown(c.Context)
 	done()
 	if err != nil {
 		return err
 	}
-	err = Show(c, report, func(w *tabwriter.Writer) {
+	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "node %s is shut down; its agent stops\n", report.Node)
 		for _, name := range report.Moved {
-			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name]))
+			fmt.Fprintf(w, "%s\t%s\n", name, peerStateText(report.MovedStates[name]))
 		}
 		for _, stop := range report.Stopped {
 			fmt.Fprintf(w, "%s\twas stopped: %s\n", stop.VM, stop.Reason)
@@ -76,24 +76,24 @@ func nodeShutdown(c *cli.Context) error {
 		}
 	})
 	if err == nil && len(report.Stay) > 0 {
-		return api.Errorf(api.Failed, "node shutdown: %s could not be stopped on %s", Count(len(report.Stay), "guest"), report.Node).
+		return api.Errorf(api.Failed, "node shutdown: %s could not be stopped on %s", pluralize(len(report.Stay), "guest"), report.Node).
 			WithHint("See `vmctl events`. These guests are killed when the host is switched off.")
 	}
 	return err
 }
 
 func nodeNotifyTest(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	tests, err := Client(c).NotifyTest(c.Context)
+	tests, err := agentClient(c).NotifyTest(c.Context)
 	if err != nil {
 		return err
 	}
-	err = Show(c, tests, func(w *tabwriter.Writer) {
+	err = printResult(c, tests, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "TARGET\tRESULT\tTOOK")
 		for _, t := range tests {
-			fmt.Fprintf(w, "%s\t%s\t%.0f ms\n", t.Target, YesNo(t.OK, "delivered", "FAILED: "+t.Error), t.Millis)
+			fmt.Fprintf(w, "%s\t%s\t%.0f ms\n", t.Target, ifElse(t.OK, "delivered", "FAILED: "+t.Error), t.Millis)
 		}
 	})
 	if err != nil {
@@ -106,7 +106,7 @@ func nodeNotifyTest(c *cli.Context) error {
 		}
 	}
 	if failed > 0 {
-		return api.Errorf(api.Failed, "node notify-test: %d of %s failed", failed, Count(len(tests), "target")).
+		return api.Errorf(api.Failed, "node notify-test: %d of %s failed", failed, pluralize(len(tests), "target")).
 			WithHint("The list shows each reason. Change the targets under `notify` in the config file.")
 	}
 	return nil

@@ -10,18 +10,18 @@ import (
 // printPromotionAdvice explains how to start guests manually and what each promotion costs. The
 // reader may just have been paged, so the text is limited to one question, the commands and one
 // warning.
-func promotionScreen(w io.Writer, orders ...api.Promotion) {
-	if len(orders) == 0 {
+func printPromotionAdvice(w io.Writer, promotions ...api.Promotion) {
+	if len(promotions) == 0 {
 		return
 	}
-	off := orders[0].PeerOff
-	if why := orders[0].CutOff; why != "" {
+	peer := promotions[0].PeerOff
+	if why := promotions[0].CutOff; why != "" {
 		fmt.Fprintf(w, "%s. Look at its cable and switch first: when they are mended, no command is needed.\n\n", why)
 	}
-	fmt.Fprintf(w, "Is host %s switched off? Look at it. If it is off, run on this host:\n\n", off)
-	for _, o := range orders {
+	fmt.Fprintf(w, "Is host %s switched off? Look at it. If it is off, run on this host:\n\n", peer)
+	for _, o := range promotions {
 		fmt.Fprintf(w, "    %s\n      %s.\n", o.Command, o.Cost)
 	}
-	fmt.Fprintf(w, "\nIf %s still runs, do not: two copies of a guest would write, and both would be damaged.\n", off)
-	fmt.Fprintf(w, "Or switch %s on again: then no command is needed. After the command, switch it on only when it can reach this host.\n\n", off)
+	fmt.Fprintf(w, "\nIf %s still runs, do not: two copies of a guest would write, and both would be damaged.\n", peer)
+	fmt.Fprintf(w, "Or switch %s on again: then no command is needed. After the command, switch it on only when it can reach this host.\n\n", peer)
 }

@@ -10,15 +10,15 @@ import (
 
 // TestStatusShowsPromotionAdvice checks that status shows the promote command, when to use it, and
 // what it costs.
-func TestStatusNamesTheWayOut(t *testing.T) {
-	order := &api.Promotion{Command: "vmctl ha promote till --confirm-peer-off", PeerOff: "node-a", Cost: "till boots"}
+func TestStatusShowsPromotionAdvice(t *testing.T) {
+	promotion := &api.Promotion{Command: "vmctl ha promote till --confirm-peer-off", PeerOff: "node-a", Cost: "till boots"}
 	var out strings.Builder
 	w := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
-	statusScreen(w, api.Status{VMs: []api.VM{{Name: "till", Promote: order}, {Name: "web"}}})
+	printStatus(w, api.Status{VMs: []api.VM{{Name: "till", Promote: promotion}, {Name: "web"}}})
 	if err := w.Flush(); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"Is host node-a switched off?", "\n    " + order.Command + "\n", "till boots."} {
+	for _, want := range []string{"Is host node-a switched off?", "\n    " + promotion.Command + "\n", "till boots."} {
 		if strings.Count(out.String(), want) != 1 {
 			t.Errorf("it does not say %q once:\n%s", want, out.String())
 		}
@@ -27,14 +27,14 @@ func TestStatusNamesTheWayOut(t *testing.T) {
 		t.Errorf("it blames this host's network:\n%s", out.String())
 	}
 	out.Reset()
-	order.CutOff = "node-b hears nobody"
-	statusScreen(w, api.Status{VMs: []api.VM{{Name: "till", Promote: order}}})
+	promotion.CutOff = "node-b hears nobody"
+	printStatus(w, api.Status{VMs: []api.VM{{Name: "till", Promote: promotion}}})
 	if err := w.Flush(); err != nil || !strings.Contains(out.String(), "node-b hears nobody. Look at its cable") ||
 		strings.Index(out.String(), "cable") > strings.Index(out.String(), "Is host node-a switched off?") {
 		t.Errorf("whose own network has failed is not told to look there first: %v\n%s", err, out.String())
 	}
 	out.Reset()
-	statusScreen(w, api.Status{VMs: []api.VM{{Name: "web"}}})
+	printStatus(w, api.Status{VMs: []api.VM{{Name: "web"}}})
 	if err := w.Flush(); err != nil || strings.Contains(out.String(), "switched off") {
 		t.Errorf("nobody has to decide anything: %v\n%s", err, out.String())
 	}

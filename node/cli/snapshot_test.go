@@ -17,7 +17,7 @@ func TestSnapshotTree(t *testing.T) {
 	}
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 4, 1, ' ', 0)
-	Branch(w, list, "", "")
+	printSnapshotTree(w, list, "", "")
 	if err := w.Flush(); err != nil {
 		t.Fatal(err)
 	}
@@ -33,19 +33,19 @@ func TestSnapshotTree(t *testing.T) {
 
 // TestDescriptionIsSanitized checks that control characters in descriptions and errors are
 // replaced, because a backup or export may come from another site.
-func TestDescriptionStaysText(t *testing.T) {
+func TestDescriptionIsSanitized(t *testing.T) {
 	const text, want = "Käse\x1b[2J\u009b0m\r\nweb\tforged", "Käse\ufffd[2J\ufffd0m web forged"
 	for line, answer := range map[string]any{
 		"snapshot ls":           []api.Snapshot{{VM: "web", Name: "one", Description: text}},
 		"snapshot show web one": api.Snapshot{VM: "web", Name: "one", Description: text},
 		"backup ls":             api.BackupList{Backups: []api.Backup{{VM: "web", ID: "4KQX7ZPA", Description: text}}},
 	} {
-		startAgent(t, answer)
+		startFakeAgent(t, answer)
 		if code, stdout, stderr := run("", strings.Fields(line)...); code != 0 || !strings.Contains(stdout, want) {
 			t.Errorf("%s: exit code %d, %q %s", line, code, stdout, stderr)
 		}
 	}
-	a := startAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "no \x1b[2J", "hint": "\a"}})
+	a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "no \x1b[2J", "hint": "\a"}})
 	a.status = 400
 	if _, _, stderr := run("", "snapshot", "ls"); stderr != "vmctl: no \ufffd[2J\n  \ufffd\n" {
 		t.Errorf("an error is %q", stderr)

@@ -25,18 +25,18 @@ func snapshotCloneCommand() *cli.Command {
 }
 
 func snapshotClone(c *cli.Context) error {
-	args, err := Arguments(c, "VM", "NAME", "NEWVM")
+	args, err := exactArgs(c, "VM", "NAME", "NEWVM")
 	if err != nil {
 		return err
 	}
-	each, done := Working(c)
-	work, err := Client(c).CloneSnapshot(c.Context, args[0], args[1], api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}, each)
+	onProgress, done := snapshotProgress(c)
+	work, err := agentClient(c).CloneSnapshot(c.Context, args[0], args[1], api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work)
-	return Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work)
+	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s made of snapshot %s of %s\n", args[2], args[1], args[0])
 	})
 }

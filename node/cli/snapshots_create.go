@@ -31,7 +31,7 @@ func snapshotCreate(c *cli.Context) error {
 	if c.Args().Len() == 1 {
 		names = names[:1]
 	}
-	args, err := Arguments(c, names...)
+	args, err := exactArgs(c, names...)
 	if err != nil {
 		return err
 	}
@@ -42,23 +42,23 @@ func snapshotCreate(c *cli.Context) error {
 	if c.IsSet("expire") {
 		after, err := parse.Duration(c.String("expire"))
 		if err != nil {
-			return Wrong(c, "--expire: %v", err)
+			return usageErrorf(c, "--expire: %v", err)
 		}
 		if after <= 0 {
-			return Wrong(c, "--expire %s: use more than 0", c.String("expire"))
+			return usageErrorf(c, "--expire %s: use more than 0", c.String("expire"))
 		}
 		options.ExpiresSeconds = after.Seconds()
 	}
-	each, done := Working(c)
-	work, err := Client(c).TakeSnapshot(c.Context, args[0], options, each)
+	onProgress, done := snapshotProgress(c)
+	work, err := agentClient(c).TakeSnapshot(c.Context, args[0], options, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work)
+	printSnapshotWarnings(c, work)
 	s := *work.Result
-	return Show(c, s, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "snapshot %s of %s: %s, %s, of which %s are new\n", s.Name, s.VM, Content(s), Bytes(s.Bytes), Bytes(s.StoredBytes))
+	return printResult(c, s, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "snapshot %s of %s: %s, %s, of which %s are new\n", s.Name, s.VM, snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes))
 		if s.PauseMS > 0 {
 			fmt.Fprintf(w, "the guest stood still for %.0f ms\n", s.PauseMS)
 		}

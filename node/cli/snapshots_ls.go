@@ -22,17 +22,17 @@ func snapshotListCommand() *cli.Command {
 func snapshotList(c *cli.Context) error {
 	var vm string
 	if c.Args().Present() {
-		args, err := Arguments(c, "VM")
+		args, err := exactArgs(c, "VM")
 		if err != nil {
 			return err
 		}
 		vm = args[0]
 	}
-	list, err := Client(c).Snapshots(c.Context, vm)
+	list, err := agentClient(c).Snapshots(c.Context, vm)
 	if err != nil {
 		return err
 	}
-	return Show(c, append([]api.Snapshot{}, list...), func(w *tabwriter.Writer) {
+	return printResult(c, append([]api.Snapshot{}, list...), func(w *tabwriter.Writer) {
 		if len(list) == 0 {
 			fmt.Fprintln(w, "there are no snapshots")
 			return
@@ -42,7 +42,7 @@ func snapshotList(c *cli.Context) error {
 			end := i + 1
 			for ; end < len(list) && list[end].UUID == list[i].UUID; end++ {
 			}
-			Branch(w, list[i:end], "", "")
+			printSnapshotTree(w, list[i:end], "", "")
 			i = end
 		}
 	})
@@ -50,7 +50,7 @@ func snapshotList(c *cli.Context) error {
 
 // printSnapshotTree prints the children of parent, each followed by its descendants. Only side
 // branches are indented; an only child or last child stays in its parent's column.
-func Branch(w *tabwriter.Writer, all []api.Snapshot, parent, indent string) {
+func printSnapshotTree(w *tabwriter.Writer, all []api.Snapshot, parent, indent string) {
 	var children []api.Snapshot
 	for _, s := range all {
 		if s.Parent == parent {
@@ -58,17 +58,17 @@ func Branch(w *tabwriter.Writer, all []api.Snapshot, parent, indent string) {
 		}
 	}
 	for i, s := range children {
-		deeper := indent
+		childIndent := indent
 		if len(children) > 1 && parent != "" && i < len(children)-1 {
-			deeper += "  "
+			childIndent += "  "
 		}
-		name := deeper + s.Name
+		name := childIndent + s.Name
 		if s.Current {
 			name += " *"
 		}
 		fmt.Fprint(w, s.VM+"\t")
-		snapshotLine(w, name, s)
-		Branch(w, all, s.Name, deeper)
+		printSnapshotRow(w, name, s)
+		printSnapshotTree(w, all, s.Name, childIndent)
 	}
 }
 
@@ -77,24 +77,24 @@ func snapshotShowCommand() *cli.Command {
 }
 
 func snapshotShow(c *cli.Context) error {
-	args, err := Arguments(c, "VM", "NAME")
+	args, err := exactArgs(c, "VM", "NAME")
 	if err != nil {
 		return err
 	}
-	s, err := Client(c).Snapshot(c.Context, args[0], args[1])
+	s, err := agentClient(c).Snapshot(c.Context, args[0], args[1])
 	if err != nil {
 		return err
 	}
-	return Show(c, s, func(w *tabwriter.Writer) {
+	return printResult(c, s, func(w *tabwriter.Writer) {
 		var disks []string
 		for _, d := range s.Disks {
-			disks = append(disks, d.Name+" "+Bytes(d.Size))
+			disks = append(disks, d.Name+" "+formatBytes(d.Size))
 		}
 		for _, line := range [][2]string{
-			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", Cell(s.Description)},
-			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"kept on", strings.Join(s.Nodes, " and ")}, {"guest then", s.State}, {"has", Content(s)},
-			{"came from", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", Bytes(s.MemoryBytes)},
-			{"size", Bytes(s.Bytes) + ", of which " + Bytes(s.StoredBytes) + " were new"}, {"machine", s.Machine + ", QEMU " + s.QEMU},
+			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", tableCell(s.Description)},
+			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"kept on", strings.Join(s.Nodes, " and ")}, {"guest then", s.State}, {"has", snapshotContentsText(s)},
+			{"came from", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", formatBytes(s.MemoryBytes)},
+			{"size", formatBytes(s.Bytes) + ", of which " + formatBytes(s.StoredBytes) + " were new"}, {"machine", s.Machine + ", QEMU " + s.QEMU},
 		} {
 			if line[1] != "" {
 				fmt.Fprintf(w, "%s:\t%s\n", line[0], line[1])

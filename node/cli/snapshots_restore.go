@@ -25,19 +25,19 @@ func snapshotRestoreCommand() *cli.Command {
 }
 
 func snapshotRestore(c *cli.Context) error {
-	args, err := Arguments(c, "VM", "NAME")
+	args, err := exactArgs(c, "VM", "NAME")
 	if err != nil {
 		return err
 	}
-	each, done := Working(c)
+	onProgress, done := snapshotProgress(c)
 	options := api.RestoreOptions{DiscardCurrent: c.Bool("discard-current"), NoMemory: c.Bool("no-memory"), Force: c.Bool("force")}
-	work, err := Client(c).RestoreSnapshot(c.Context, args[0], args[1], options, each)
+	work, err := agentClient(c).RestoreSnapshot(c.Context, args[0], args[1], options, onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work)
-	return Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work)
+	return printResult(c, work, func(w *tabwriter.Writer) {
 		how := "has the disks of"
 		if work.Resumed {
 			how = "goes on from"

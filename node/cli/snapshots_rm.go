@@ -11,14 +11,14 @@ func snapshotRemoveCommand() *cli.Command {
 	return &cli.Command{
 		Name: "rm", Usage: "remove a snapshot; all others stay whole", ArgsUsage: "VM NAME",
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "VM", "NAME")
+			args, err := exactArgs(c, "VM", "NAME")
 			if err != nil {
 				return err
 			}
-			if err := Client(c).RemoveSnapshot(c.Context, args[0], args[1]); err != nil {
+			if err := agentClient(c).RemoveSnapshot(c.Context, args[0], args[1]); err != nil {
 				return err
 			}
-			return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "snapshot %s of %s removed\n", args[1], args[0]) })
+			return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "snapshot %s of %s removed\n", args[1], args[0]) })
 		},
 	}
 }

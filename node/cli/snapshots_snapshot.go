@@ -12,50 +12,50 @@ import (
 )
 
 // snapshotCommand returns the `vmctl snapshot` command group.
-func SnapshotsCommand() *cli.Command {
-	return Group("snapshot", "keep a guest as it is, and go back to it",
+func snapshotCommand() *cli.Command {
+	return commandGroup("snapshot", "keep a guest as it is, and go back to it",
 		snapshotCreateCommand(), snapshotListCommand(), snapshotShowCommand(), snapshotRestoreCommand(),
 		snapshotCloneCommand(), snapshotRemoveCommand(), snapshotVerifyCommand())
 }
 
 // snapshotProgress returns a callback that shows the progress of a snapshot operation on a
 // terminal, and a function that clears the progress line.
-func Working(c *cli.Context) (each func(api.SnapshotWork) error, done func()) {
-	live := IsTerminal(c.App.ErrWriter) && !AsJSON(c)
+func snapshotProgress(c *cli.Context) (onProgress func(api.SnapshotWork) error, done func()) {
+	live := isTerminal(c.App.ErrWriter) && !isJSONOutput(c)
 	line := func(text string) {
 		if live {
 			fmt.Fprintf(c.App.ErrWriter, "\r%-78s\r", text)
 		}
 	}
-	return func(w api.SnapshotWork) error { line(SnapshotsText(w)); return nil }, func() { line("") }
+	return func(w api.SnapshotWork) error { line(snapshotProgressText(w)); return nil }, func() { line("") }
 }
 
 // snapshotProgressText formats the phase and progress of a snapshot operation.
-func SnapshotsText(w api.SnapshotWork) string {
+func snapshotProgressText(w api.SnapshotWork) string {
 	text := fmt.Sprintf("%s: %s", w.VM, w.Phase)
 	if w.TotalBytes > 0 {
-		text += fmt.Sprintf(" %.0f %%, %s of %s", 100*w.Progress, Bytes(w.DoneBytes), Bytes(w.TotalBytes))
+		text += fmt.Sprintf(" %.0f %%, %s of %s", 100*w.Progress, formatBytes(w.DoneBytes), formatBytes(w.TotalBytes))
 	}
 	return text
 }
 
 // printSnapshotWarnings prints the warnings that the agent returned for an operation.
-func SnapshotsWarn(c *cli.Context, w api.SnapshotWork) {
+func printSnapshotWarnings(c *cli.Context, w api.SnapshotWork) {
 	for _, text := range w.Warnings {
-		fmt.Fprintln(Harmless(c.App.ErrWriter), "vmctl: warning: "+text)
+		fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: "+text)
 	}
 }
 
 // snapshotContentsText lists what a snapshot contains, such as "disks, memory".
-func Content(s api.Snapshot) string {
-	words := []string{"disks"}
+func snapshotContentsText(s api.Snapshot) string {
+	parts := []string{"disks"}
 	if s.Memory {
-		words = append(words, "memory")
+		parts = append(parts, "memory")
 	}
 	if s.Quiesced {
-		words = append(words, "quiesced")
+		parts = append(parts, "quiesced")
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(parts, ", ")
 }
 
 func expiryText(s api.Snapshot) string {
@@ -65,6 +65,6 @@ func expiryText(s api.Snapshot) string {
 	return s.Expires.Local().Format(time.DateTime)
 }
 
-func snapshotLine(w *tabwriter.Writer, name string, s api.Snapshot) {
-	fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, s.Time.Local().Format(time.DateTime), Content(s), Bytes(s.Bytes), Bytes(s.StoredBytes), strings.Join(s.Nodes, ", "), expiryText(s), Cell(s.Description))
+func printSnapshotRow(w *tabwriter.Writer, name string, s api.Snapshot) {
+	fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, s.Time.Local().Format(time.DateTime), snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes), strings.Join(s.Nodes, ", "), expiryText(s), tableCell(s.Description))
 }

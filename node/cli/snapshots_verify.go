@@ -24,18 +24,18 @@ func snapshotVerify(c *cli.Context) error {
 	if c.Args().Len() == 1 {
 		names = names[:1]
 	}
-	args, err := Arguments(c, names...)
+	args, err := exactArgs(c, names...)
 	if err != nil {
 		return err
 	}
-	each, done := Working(c)
-	work, err := Client(c).VerifySnapshots(c.Context, args[0], append(args, "")[1], each)
+	onProgress, done := snapshotProgress(c)
+	work, err := agentClient(c).VerifySnapshots(c.Context, args[0], append(args, "")[1], onProgress)
 	done()
 	if err != nil {
 		return err
 	}
-	SnapshotsWarn(c, work)
-	err = Show(c, work, func(w *tabwriter.Writer) {
+	printSnapshotWarnings(c, work)
+	err = printResult(c, work, func(w *tabwriter.Writer) {
 		for _, name := range work.Checked {
 			if work.Damaged[name] == "" {
 				fmt.Fprintf(w, "%s: whole\n", name)
@@ -44,7 +44,7 @@ func snapshotVerify(c *cli.Context) error {
 	})
 	if damaged := slices.Sorted(maps.Keys(work.Damaged)); err == nil && len(damaged) > 0 {
 		return api.Errorf(api.Failed, "snapshot %s of %s is damaged: %s", damaged[0], work.VM, work.Damaged[damaged[0]]).
-			WithHint("%s cannot be restored whole. Check the disk that has the agent's state directory.", Count(len(damaged), "snapshot"))
+			WithHint("%s cannot be restored whole. Check the disk that has the agent's state directory.", pluralize(len(damaged), "snapshot"))
 	}
 	return err
 }

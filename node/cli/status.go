@@ -18,39 +18,39 @@ func statusCommand() *cli.Command {
 		Description: "The first line says whether all guests are protected. The exit code does not: it is 0 if the agent answered.\n" +
 			"Scripts can read the field `protected` of --output json.",
 		Action: func(c *cli.Context) error {
-			if _, err := Arguments(c); err != nil {
+			if _, err := exactArgs(c); err != nil {
 				return err
 			}
-			status, err := Client(c).Status(c.Context)
+			status, err := agentClient(c).Status(c.Context)
 			if err != nil {
 				return err
 			}
-			return Show(c, status, func(w *tabwriter.Writer) { statusScreen(w, status) })
+			return printResult(c, status, func(w *tabwriter.Writer) { printStatus(w, status) })
 		},
 	}
 }
 
-func statusScreen(w *tabwriter.Writer, s api.Status) {
-	fmt.Fprintf(w, "%s %s\n\n", YesNo(s.Protected, "PROTECTED:", "NOT PROTECTED:"), s.Summary)
-	var orders []api.Promotion
+func printStatus(w *tabwriter.Writer, s api.Status) {
+	fmt.Fprintf(w, "%s %s\n\n", ifElse(s.Protected, "PROTECTED:", "NOT PROTECTED:"), s.Summary)
+	var promotions []api.Promotion
 	for _, v := range s.VMs {
 		if v.Promote != nil {
-			orders = append(orders, *v.Promote)
+			promotions = append(promotions, *v.Promote)
 		}
 	}
-	promotionScreen(w, orders...)
-	fmt.Fprintf(w, "node\t%s\t%s%s, QEMU %s, %s\n", s.Node.Name, YesNo(s.Node.Maintenance, "in maintenance, ", ""), s.Node.Accel, s.Node.QEMU, Count(s.Node.Guests, "guest"))
+	printPromotionAdvice(w, promotions...)
+	fmt.Fprintf(w, "node\t%s\t%s%s, QEMU %s, %s\n", s.Node.Name, ifElse(s.Node.Maintenance, "in maintenance, ", ""), s.Node.Accel, s.Node.QEMU, pluralize(s.Node.Guests, "guest"))
 	if s.Cluster != nil {
 		for _, m := range s.Cluster.Members {
 			if m.Name != s.Cluster.Self {
-				fmt.Fprintf(w, "peer\t%s\t%s, %s\n", m.Name, peerText(m), Heard(m.SeenAgo))
+				fmt.Fprintf(w, "peer\t%s\t%s, %s\n", m.Name, peerText(m), lastSeenText(m.SeenAgo))
 			}
 		}
 		if x := s.Cluster.Witness; x != nil {
-			fmt.Fprintf(w, "witness\t%s\t%s, %s\n", x.Addr, YesNo(x.Reachable, "reachable", "NOT REACHABLE"), Heard(x.SeenAgo))
+			fmt.Fprintf(w, "witness\t%s\t%s, %s\n", x.Addr, ifElse(x.Reachable, "reachable", "NOT REACHABLE"), lastSeenText(x.SeenAgo))
 		}
 	}
-	for _, text := range slow(s.Cluster) {
+	for _, text := range cpuOvercommitWarnings(s.Cluster) {
 		fmt.Fprintf(w, "CPUs\t\t%s\n", text)
 	}
 	for _, t := range s.Node.Notify {
@@ -62,7 +62,7 @@ func statusScreen(w *tabwriter.Writer, s api.Status) {
 		fmt.Fprintf(w, "alarm\t%s\t%s\n", alarm.Kind, alarmText(alarm))
 	}
 	for _, v := range s.VMs {
-		if v.Run && v.Reason != "" && !told(s, v.Reason) {
+		if v.Run && v.Reason != "" && !isReasonShown(s, v.Reason) {
 			fmt.Fprintf(w, "guest\t%s\t%s\n", v.Name, v.Reason)
 		}
 		if v.Protection.Strain != "" {
@@ -71,17 +71,17 @@ func statusScreen(w *tabwriter.Writer, s api.Status) {
 	}
 	for _, v := range s.VMs {
 		for _, k := range v.Kept {
-			fmt.Fprintf(w, "kept\t%s\t%s\n", v.Name, keptText(k))
+			fmt.Fprintf(w, "kept\t%s\t%s\n", v.Name, divergedDisksText(k))
 		}
 	}
 	if len(s.VMs) > 0 {
 		fmt.Fprintln(w)
-		vmTable(w, s.VMs)
+		printVMTable(w, s.VMs)
 	}
 }
 
 // isReasonShown reports whether the summary line or an alarm already contains reason.
-func told(s api.Status, reason string) bool {
+func isReasonShown(s api.Status, reason string) bool {
 	return strings.Contains(s.Summary, reason) || slices.ContainsFunc(s.Node.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, reason) })
 }
 
@@ -98,9 +98,9 @@ func alarmText(a api.Alarm) string {
 func peerText(m api.Member) string {
 	switch m.State {
 	case api.MemberMaintenance:
-		return "in maintenance, " + YesNo(m.Reachable, "reachable", "not reachable")
+		return "in maintenance, " + ifElse(m.Reachable, "reachable", "not reachable")
 	case api.MemberDown:
 		return "shut down on purpose"
 	}
-	return YesNo(m.Reachable, "reachable", "NOT REACHABLE")
+	return ifElse(m.Reachable, "reachable", "NOT REACHABLE")
 }

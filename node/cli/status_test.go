@@ -10,7 +10,7 @@ import (
 
 // TestStatusReportsProblemsOnce checks that status shows each guest problem and each CPU overcommit
 // exactly once.
-func TestStatusTellsOnce(t *testing.T) {
+func TestStatusReportsProblemsOnce(t *testing.T) {
 	members := []api.Member{{Name: "a", CPUs: 2, NeededCPUs: 6}, {Name: "b", CPUs: 8, NeededCPUs: 6}}
 	s := api.Status{
 		Summary: "web does not run: no disk", Cluster: &api.Cluster{Self: "a", Members: members},
@@ -21,17 +21,17 @@ func TestStatusTellsOnce(t *testing.T) {
 	show := func() string {
 		var out strings.Builder
 		w := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
-		statusScreen(w, s)
+		printStatus(w, s)
 		if err := w.Flush(); err != nil {
 			t.Fatal(err)
 		}
 		return out.String()
 	}
 	text := show()
-	for word, times := range map[string]int{"no disk": 1, "no bridge": 1, "its guard does not answer": 1, "it was ended": 0,
+	for phrase, times := range map[string]int{"no disk": 1, "no bridge": 1, "its guard does not answer": 1, "it was ended": 0,
 		"if the other node fails, guests with 6 CPUs must share the 2 CPUs of a\n": 1, "CPUs of b": 0} {
-		if strings.Count(text, word) != times {
-			t.Errorf("it says %q not %d times:\n%s", word, times, text)
+		if strings.Count(text, phrase) != times {
+			t.Errorf("it says %q not %d times:\n%s", phrase, times, text)
 		}
 	}
 	if s.Cluster.Members = members[:1]; strings.Contains(show(), "must share") {

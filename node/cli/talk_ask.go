@@ -18,26 +18,26 @@ import (
 // terminal cancels immediately.
 //
 // show calls write unless the prompt is open, because a progress line would erase the prompt.
-func AskBefore(c *cli.Context, question string) (ctx context.Context, show func(write func()), done func()) {
-	if !IsTerminal(c.App.ErrWriter) || !IsTerminal(c.App.Reader) {
+func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, show func(write func()), done func()) {
+	if !isTerminal(c.App.ErrWriter) || !isTerminal(c.App.Reader) {
 		return c.Context, func(write func()) { write() }, func() {}
 	}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(c.Context))
-	caught := make(chan os.Signal, 2)
-	signal.Notify(caught, os.Interrupt, syscall.SIGTERM)
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	answers := make(chan string)
-	var screen sync.Mutex
-	asked := false // written with outputMu held
-	say := func(text string, asks bool) {
-		screen.Lock()
-		defer screen.Unlock()
-		asked = asks
+	var outputMu sync.Mutex
+	prompting := false // written with outputMu held
+	printText := func(text string, isPrompt bool) {
+		outputMu.Lock()
+		defer outputMu.Unlock()
+		prompting = isPrompt
 		fmt.Fprint(c.App.ErrWriter, text)
 	}
 	show = func(write func()) {
-		screen.Lock()
-		defer screen.Unlock()
-		if !asked {
+		outputMu.Lock()
+		defer outputMu.Unlock()
+		if !prompting {
 			write()
 		}
 	}
@@ -46,12 +46,12 @@ func AskBefore(c *cli.Context, question string) (ctx context.Context, show func(
 			select {
 			case <-ctx.Done():
 				return
-			case s := <-caught:
-				if s != os.Interrupt || asked {
+			case s := <-signals:
+				if s != os.Interrupt || prompting {
 					cancel()
 					return
 				}
-				say("\n"+question+" [y/N] ", true)
+				printText("\n"+question+" [y/N] ", true)
 				go func() { // may stay blocked until the process exits
 					line, _ := bufio.NewReader(c.App.Reader).ReadString('\n')
 					select {
@@ -64,9 +64,9 @@ func AskBefore(c *cli.Context, question string) (ctx context.Context, show func(
 					cancel()
 					return
 				}
-				say("It goes on.\n", false)
+				printText("It goes on.\n", false)
 			}
 		}
 	}()
-	return ctx, show, func() { signal.Stop(caught); cancel() }
+	return ctx, show, func() { signal.Stop(signals); cancel() }
 }

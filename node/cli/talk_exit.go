@@ -14,7 +14,7 @@ import (
 
 // exitInterrupted is the exit code of a command that was ended by a signal. It matches the shell's
 // code for SIGINT.
-const Interrupted = 130
+const exitInterrupted = 130
 
 // exitCodes is the only mapping from error classes to exit codes.
 var exitCodes = map[api.Code]int{
@@ -28,12 +28,12 @@ var exitCodes = map[api.Code]int{
 
 // reportError prints err and returns the exit code. An unknown error class, such as one from a
 // newer agent, counts as a general failure.
-func Report(err error, stderr io.Writer) int {
+func reportError(err error, stderr io.Writer) int {
 	if err == nil {
 		return 0
 	}
 	if errors.Is(err, context.Canceled) {
-		return Interrupted
+		return exitInterrupted
 	}
 	e := api.AsError(err)
 	if errors.Is(err, vm.ErrBadSpec) {
@@ -46,7 +46,7 @@ func Report(err error, stderr io.Writer) int {
 	if !strings.HasPrefix(message, "vmctl ") && !strings.HasPrefix(message, "vmctl:") { // usage errors already start with the command
 		message = "vmctl: " + message
 	}
-	stderr = Harmless(stderr)
+	stderr = sanitizeOutput(stderr)
 	fmt.Fprintln(stderr, redact.Text(message))
 	if e.Hint != "" {
 		fmt.Fprintf(stderr, "  %s\n", redact.Text(e.Hint))

@@ -7,38 +7,38 @@ import (
 )
 
 // commandGroup returns a command that only contains subcommands.
-func Group(name, usage string, commands ...*cli.Command) *cli.Command {
-	return &cli.Command{Name: name, Usage: usage, Subcommands: commands, Action: Unknown}
+func commandGroup(name, usage string, commands ...*cli.Command) *cli.Command {
+	return &cli.Command{Name: name, Usage: usage, Subcommands: commands, Action: unknownCommand}
 }
 
 // setUsageHandlers gives the commands and all their subcommands the same handling of usage errors
 // and of "help".
-func Alike(commands []*cli.Command) []*cli.Command {
+func setUsageHandlers(commands []*cli.Command) []*cli.Command {
 	for _, command := range commands {
-		command.OnUsageError = UsageError
+		command.OnUsageError = onUsageError
 		// A guest may be named "help", so "help" is a command only where no argument can follow, as
 		// in `vmctl status help`.
 		command.HideHelpCommand = command.ArgsUsage != "" || len(command.Subcommands) > 0 || command.Hidden
-		Alike(command.Subcommands)
+		setUsageHandlers(command.Subcommands)
 	}
 	return commands
 }
 
 // onUsageError rewrites an error from the flag parser in vmctl's style.
-func UsageError(c *cli.Context, err error, _ bool) error {
+func onUsageError(c *cli.Context, err error, _ bool) error {
 	text := strings.Replace(err.Error(), " for -", " for flag -", 1) // boolean flags use different wording
 	if name, ok := strings.CutPrefix(text, "flag provided but not defined: -"); ok {
-		return Wrong(c, "unknown flag %s%s", strings.Repeat("-", min(2, len(name)))+name, Flag(c, name))
+		return usageErrorf(c, "unknown flag %s%s", strings.Repeat("-", min(2, len(name)))+name, suggestFlag(c, name))
 	}
 	if name, ok := strings.CutPrefix(text, "flag needs an argument: -"); ok {
-		return Wrong(c, "--%s needs a value", name)
+		return usageErrorf(c, "--%s needs a value", name)
 	}
-	return Wrong(c, "%s%s", strings.TrimSuffix(strings.Replace(text, " for flag -", " for flag --", 1), ": parse error"), wanted(c, text))
+	return usageErrorf(c, "%s%s", strings.TrimSuffix(strings.Replace(text, " for flag -", " for flag --", 1), ": parse error"), expectedValueHint(c, text))
 }
 
 // expectedValueHint describes the value that a flag expects, given the parser's error text. The
 // result is appended to the error message.
-func wanted(c *cli.Context, text string) string {
+func expectedValueHint(c *cli.Context, text string) string {
 	_, name, _ := strings.Cut(text, " for flag -")
 	name, _, _ = strings.Cut(name, ":")
 	if name == "-cpus" || name == "cpus" {
@@ -50,7 +50,7 @@ func wanted(c *cli.Context, text string) string {
 	if strings.TrimPrefix(name, "-") == "cpu-limit" {
 		return ": give a number of processors, such as 0.5"
 	}
-	switch FindFlag(c.Command.Flags, name).(type) {
+	switch findFlag(c.Command.Flags, name).(type) {
 	case *cli.DurationFlag:
 		return ": give a time such as 30s, 5m or 7d"
 	case *cli.Float64Flag:
@@ -65,9 +65,9 @@ func wanted(c *cli.Context, text string) string {
 
 // unknownCommand is the action of a command group that is called without a valid subcommand. It
 // returns a usage error, or prints the help for a bare `vmctl`.
-func Unknown(c *cli.Context) error {
+func unknownCommand(c *cli.Context) error {
 	if c.Args().Present() {
-		return Wrong(c, "unknown command %q%s", c.Args().First(), MeantCommand(c, c.Args().First()))
+		return usageErrorf(c, "unknown command %q%s", c.Args().First(), suggestCommand(c, c.Args().First()))
 	}
 	if len(c.Lineage()) <= 1 || c.Command.Name == c.App.Name {
 		return cli.ShowAppHelp(c)
@@ -78,5 +78,5 @@ func Unknown(c *cli.Context) error {
 			names = append(names, command.Name)
 		}
 	}
-	return Wrong(c, "a command is missing; use one of: %s", strings.Join(names, ", "))
+	return usageErrorf(c, "a command is missing; use one of: %s", strings.Join(names, ", "))
 }

@@ -10,11 +10,11 @@ import (
 // sanitizeOutput returns a writer that replaces control characters, except newline and tab, with
 // U+FFFD. Names and descriptions are untrusted: they come from files, backup targets and guests
 // that others may have written.
-func Harmless(w io.Writer) io.Writer { return harmless{w} }
+func sanitizeOutput(w io.Writer) io.Writer { return sanitizingWriter{w} }
 
-type harmless struct{ to io.Writer }
+type sanitizingWriter struct{ to io.Writer }
 
-func (h harmless) Write(p []byte) (int, error) {
+func (h sanitizingWriter) Write(p []byte) (int, error) {
 	_, err := h.to.Write(bytes.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\n' && r != '\t' {
 			return unicode.ReplacementChar
@@ -28,4 +28,4 @@ func (h harmless) Write(p []byte) (int, error) {
 }
 
 // tableCell collapses the white space in text, so that the text stays in its table row and column.
-func Cell(text string) string { return strings.Join(strings.Fields(text), " ") }
+func tableCell(text string) string { return strings.Join(strings.Fields(text), " ") }

@@ -12,7 +12,7 @@ import (
 
 // redactArgSecrets removes the secrets given on the command line from err. An error message may
 // quote any argument, especially a misplaced one.
-func WithoutSecrets(err error, args []string) error {
+func redactArgSecrets(err error, args []string) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
@@ -32,7 +32,7 @@ func secretsIn(args []string) (secrets []string) {
 			if !joined && i+1 < len(args) {
 				value = args[i+1]
 			}
-			if len(value) >= shortestMasked {
+			if len(value) >= minSecretLength {
 				secrets = append(secrets, value)
 			}
 		}
@@ -50,4 +50,4 @@ func secretsIn(args []string) (secrets []string) {
 
 // minSecretLength is the length of the shortest password or token that is masked. Masking a
 // password such as "web" would also mask a guest of that name, and so reveal the password.
-const shortestMasked = 6
+const minSecretLength = 6

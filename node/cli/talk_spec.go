@@ -8,7 +8,7 @@ import (
 )
 
 // decodeSpec converts the untyped spec in an API response to a vm.Spec.
-func SpecOf(v api.VM) (spec vm.Spec, err error) {
+func decodeSpec(v api.VM) (spec vm.Spec, err error) {
 	data, err := json.Marshal(v.Spec)
 	if err == nil {
 		err = json.Unmarshal(data, &spec)

@@ -12,32 +12,32 @@ import (
 // a terminal. Other streams are returned unchanged. The output of every command passes through this
 // filter, because guests control the contents of logs, names and messages. If progress is set,
 // carriage returns pass, so that progress lines can overwrite themselves.
-func Protect(stream io.Writer, progress bool) io.Writer {
-	if file, ok := stream.(*os.File); ok && IsTerminal(file) {
-		return &terminal{file: file, filter: filter{returns: progress}}
+func filterTerminal(stream io.Writer, progress bool) io.Writer {
+	if file, ok := stream.(*os.File); ok && isTerminal(file) {
+		return &filteredTerminal{file: file, filter: escapeFilter{allowCR: progress}}
 	}
 	return stream
 }
 
 // unfilteredStream returns the stream that filterTerminal wrapped, for commands that control the
 // terminal themselves.
-func Raw(stream io.Writer) io.Writer {
-	if t, ok := stream.(*terminal); ok {
+func unfilteredStream(stream io.Writer) io.Writer {
+	if t, ok := stream.(*filteredTerminal); ok {
 		return t.file
 	}
 	return stream
 }
 
-type terminal struct {
+type filteredTerminal struct {
 	file   *os.File
 	mu     sync.Mutex
-	filter filter
+	filter escapeFilter
 }
 
-func (t *terminal) Write(p []byte) (int, error) {
+func (t *filteredTerminal) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, err := t.file.Write(t.filter.text(p)); err != nil {
+	if _, err := t.file.Write(t.filter.strip(p)); err != nil {
 		return 0, err
 	}
 	return len(p), nil
@@ -45,7 +45,7 @@ func (t *terminal) Write(p []byte) (int, error) {
 
 // stripEscapes returns text without escape sequences and control characters, except newlines and
 // tabs.
-func Plain(text string) string { return string(new(filter).text([]byte(text))) }
+func stripEscapes(text string) string { return string(new(escapeFilter).strip([]byte(text))) }
 
 // The states of an escapeFilter, which follow the escape sequences of ECMA-48.
 const (
@@ -57,17 +57,17 @@ const (
 
 // escapeFilter removes complete escape sequences, so that a coloured boot log stays readable. A
 // sequence or a UTF-8 character may be split across writes. A newline ends any sequence.
-type filter struct {
-	returns bool
+type escapeFilter struct {
+	allowCR bool
 	state   int
 	partial []byte // leading bytes of an incomplete UTF-8 character
 }
 
-func (f *filter) text(p []byte) (out []byte) {
+func (f *escapeFilter) strip(p []byte) (out []byte) {
 	p = append(f.partial, p...)
 	for len(p) > 0 && utf8.FullRune(p) {
 		r, size := utf8.DecodeRune(p)
-		if p = p[size:]; f.passes(r) {
+		if p = p[size:]; f.accept(r) {
 			out = utf8.AppendRune(out, r)
 		}
 	}
@@ -75,7 +75,7 @@ func (f *filter) text(p []byte) (out []byte) {
 	return out
 }
 
-func (f *filter) passes(r rune) bool {
+func (f *escapeFilter) accept(r rune) bool {
 	const esc, bel, csi, st = 0x1b, 0x07, 0x9b, 0x9c
 	switch {
 	case r == '\n':
@@ -90,7 +90,7 @@ func (f *filter) passes(r rune) bool {
 	case f.state == inEscape && r >= '0', f.state == inControl && r >= '@', f.state == inString && (r == bel || r == st):
 		f.state = inText
 	case f.state == inText:
-		return !unicode.IsControl(r) || r == '\t' || r == '\r' && f.returns
+		return !unicode.IsControl(r) || r == '\t' || r == '\r' && f.allowCR
 	}
 	return false
 }

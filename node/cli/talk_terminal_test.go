@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 )
 
-var sequences = map[string]string{
+var escapeSequenceCases = map[string]string{
 	"[\x1b[0;32m OK \x1b[0m] größe\r\n":         "[ OK ] größe\n",
 	"a\x1b]0;title\x07b\x1b]52;c;aGk=\x1b\\c":   "abc",
 	"\x1bc\x1b(0\x1bP$q\"p\x1b\\\x1b[6nplain\t": "plain\t",
@@ -15,9 +15,9 @@ var sequences = map[string]string{
 	"\x1b]never ends\nnext line":                "\nnext line",
 }
 
-func TestPlain(t *testing.T) {
-	for text, want := range sequences {
-		if got := Plain(text); got != want {
+func TestStripEscapes(t *testing.T) {
+	for text, want := range escapeSequenceCases {
+		if got := stripEscapes(text); got != want {
 			t.Errorf("%q becomes %q, want %q", text, got, want)
 		}
 	}
@@ -26,18 +26,18 @@ func TestPlain(t *testing.T) {
 // FuzzFilter checks that no control character passes the filter, and that the result does not
 // depend on how the input is split into writes.
 func FuzzFilter(f *testing.F) {
-	for text := range sequences {
+	for text := range escapeSequenceCases {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		var byBytes []byte
-		var split filter
+		var split escapeFilter
 		for i := range len(text) {
-			byBytes = append(byBytes, split.text([]byte{text[i]})...)
+			byBytes = append(byBytes, split.strip([]byte{text[i]})...)
 		}
-		whole := Plain(text)
-		if whole != string(byBytes) || !utf8.ValidString(whole) || strings.ContainsFunc(whole, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
-			t.Errorf("%q becomes %q, and byte by byte %q", text, whole, byBytes)
+		atOnce := stripEscapes(text)
+		if atOnce != string(byBytes) || !utf8.ValidString(atOnce) || strings.ContainsFunc(atOnce, func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\t' }) {
+			t.Errorf("%q becomes %q, and byte by byte %q", text, atOnce, byBytes)
 		}
 	})
 }

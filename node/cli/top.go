@@ -18,7 +18,7 @@ import (
 )
 
 // topCommand returns `vmctl top`.
-func TopCommand() *cli.Command {
+func topCommand() *cli.Command {
 	return &cli.Command{
 		Name: "top", Usage: "show what hosts and guests take, now or since a time",
 		Description: "On a terminal the screen is live: c, m, d and n sort by processors, memory, disks and network, v by name; q ends it.\n" +
@@ -30,86 +30,86 @@ func TopCommand() *cli.Command {
 			&cli.DurationFlag{Name: "since", Usage: "show the last `TIME`, such as 12h or 7d", DefaultText: "now"},
 			&cli.StringFlag{Name: "sort", Value: "cpu", Usage: "by this `COLUMN`: cpu, memory, disk, network or vm"},
 		},
-		Action: top,
+		Action: runTop,
 	}
 }
 
 // loadHistoryRetention is how long the agent retains load history.
-const week = 7 * 24 * time.Hour
+const loadHistoryRetention = 7 * 24 * time.Hour
 
-func top(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+func runTop(c *cli.Context) error {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	interval, by := c.Duration("interval"), c.String("sort")
+	interval, sortKey := c.Duration("interval"), c.String("sort")
 	if interval < 100*time.Millisecond || interval > time.Minute {
-		return Wrong(c, "--interval %v: use 0.1 s to 1 min", interval)
+		return usageErrorf(c, "--interval %v: use 0.1 s to 1 min", interval)
 	}
-	if orders[by] == nil {
-		return Wrong(c, "--sort %q: use cpu, memory, disk, network or vm", by)
+	if guestSortOrders[sortKey] == nil {
+		return usageErrorf(c, "--sort %q: use cpu, memory, disk, network or vm", sortKey)
 	}
-	back, err := Span(c, "since")
+	window, err := nonNegativeDuration(c, "since")
 	switch {
 	case err != nil:
 		return err
-	case back > week:
-		return Wrong(c, "--since %v: the agent keeps a week", back)
+	case window > loadHistoryRetention:
+		return usageErrorf(c, "--since %v: the agent keeps a week", window)
 	case c.IsSet("since"):
-		return past(c, max(back, time.Minute), by)
+		return showLoadHistory(c, max(window, time.Minute), sortKey)
 	}
-	looks := &looks{agent: Client(c)}
-	if err := looks.look(c.Context); err != nil {
+	sampler := &usageSampler{agent: agentClient(c)}
+	if err := sampler.sample(c.Context); err != nil {
 		return err
 	}
-	if AsJSON(c) || !IsTerminal(c.App.Writer) || !IsTerminal(c.App.Reader) {
-		screen, err := looks.after(c.Context, interval)
+	if isJSONOutput(c) || !isTerminal(c.App.Writer) || !isTerminal(c.App.Reader) {
+		screen, err := sampler.nextAfter(c.Context, interval)
 		if err != nil {
 			return err
 		}
-		screen.sort(by)
-		return Show(c, screen, screen.print)
+		screen.sort(sortKey)
+		return printResult(c, screen, screen.print)
 	}
-	return live(c, looks, interval, by)
+	return runLiveTop(c, sampler, interval, sortKey)
 }
 
 // usageSampler holds the most recent usage sample of each node.
-type looks struct {
-	agent  *api.Client
-	last   []api.NodeUsage
-	silent bool // there is a peer, but it did not respond
+type usageSampler struct {
+	agent           *api.Client
+	last            []api.NodeUsage
+	peerUnreachable bool // there is a peer, but it did not respond
 }
 
 // sample queries both nodes. It omits a peer that does not respond.
-func (l *looks) look(ctx context.Context) error {
-	own, err := l.agent.Usage(ctx)
+func (l *usageSampler) sample(ctx context.Context) error {
+	local, err := l.agent.Usage(ctx)
 	if err != nil {
 		return err
 	}
-	l.last = []api.NodeUsage{own}
-	other, err := l.agent.PeerUsage(ctx)
-	if l.silent = err != nil && api.AsError(err).Code != api.NotFound; err == nil {
-		l.last = append(l.last, other)
+	l.last = []api.NodeUsage{local}
+	peer, err := l.agent.PeerUsage(ctx)
+	if l.peerUnreachable = err != nil && api.AsError(err).Code != api.NotFound; err == nil {
+		l.last = append(l.last, peer)
 	}
 	return nil
 }
 
 // nextAfter waits for interval and returns the load since the previous sample.
-func (l *looks) after(ctx context.Context, interval time.Duration) (Screen, error) {
+func (l *usageSampler) nextAfter(ctx context.Context, interval time.Duration) (loadView, error) {
 	select {
 	case <-time.After(interval):
 	case <-ctx.Done():
-		return Screen{}, ctx.Err()
+		return loadView{}, ctx.Err()
 	}
 	return l.next(ctx)
 }
 
-func (l *looks) next(ctx context.Context) (Screen, error) {
+func (l *usageSampler) next(ctx context.Context) (loadView, error) {
 	before := l.last
-	screen := Screen{Load: api.Load{Hosts: []api.HostLoad{}, Guests: []api.GuestLoad{}}}
-	if err := l.look(ctx); err != nil {
+	screen := loadView{Load: api.Load{Hosts: []api.HostLoad{}, Guests: []api.GuestLoad{}}}
+	if err := l.sample(ctx); err != nil {
 		return screen, err
 	}
-	screen.silent = l.silent
+	screen.peerUnreachable = l.peerUnreachable
 	for _, now := range l.last {
 		if i := slices.IndexFunc(before, func(then api.NodeUsage) bool { return then.Node == now.Node }); i >= 0 {
 			screen.Add(before[i], now)
@@ -118,18 +118,18 @@ func (l *looks) next(ctx context.Context) (Screen, error) {
 	return screen, nil
 }
 
-func (s *Screen) print(w *tabwriter.Writer) {
+func (s *loadView) print(w *tabwriter.Writer) {
 	fmt.Fprintln(w, "HOST\tCPU\tMEMORY\tDISK")
 	for _, h := range s.Hosts {
 		fmt.Fprintf(w, "%s\t%.0f %%\t%.0f %%\t%.0f %%\n", h.Name, 100*h.CPU, 100*h.Memory, 100*h.Disk)
 	}
-	if s.silent {
+	if s.peerUnreachable {
 		fmt.Fprintln(w, "the other host does not answer: its guests are not shown")
 	}
 	fmt.Fprintln(w, "\nGUEST\tHOST\tCPUS\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S")
 	for _, g := range s.Guests {
-		fmt.Fprintf(w, "%s\t%s\t%.2f\t%s\t%s\t%s\t%s\t%s\n", g.VM, g.Node, g.CPU, Bytes(g.Memory),
-			Bytes(int64(g.Read)), Bytes(int64(g.Written)), Bytes(int64(g.Received)), Bytes(int64(g.Sent)))
+		fmt.Fprintf(w, "%s\t%s\t%.2f\t%s\t%s\t%s\t%s\t%s\n", g.VM, g.Node, g.CPU, formatBytes(g.Memory),
+			formatBytes(int64(g.Read)), formatBytes(int64(g.Written)), formatBytes(int64(g.Received)), formatBytes(int64(g.Sent)))
 	}
 	if len(s.Guests) == 0 {
 		fmt.Fprintln(w, "no guest runs")
@@ -137,8 +137,8 @@ func (s *Screen) print(w *tabwriter.Writer) {
 }
 
 // runLiveTop redraws the screen at every interval until the user quits.
-func live(c *cli.Context, looks *looks, interval time.Duration, by string) error {
-	to, from := Raw(c.App.Writer).(*os.File), c.App.Reader.(*os.File)
+func runLiveTop(c *cli.Context, sampler *usageSampler, interval time.Duration, sortKey string) error {
+	to, from := unfilteredStream(c.App.Writer).(*os.File), c.App.Reader.(*os.File)
 	before, err := term.MakeRaw(int(from.Fd()))
 	if err != nil {
 		return fmt.Errorf("read keys from the terminal: %w", err)
@@ -150,14 +150,14 @@ func live(c *cli.Context, looks *looks, interval time.Duration, by string) error
 	}()
 	keys := make(chan byte)
 	go func() { // ends with the process; nothing else reads the terminal
-		letter := make([]byte, 1)
+		buf := make([]byte, 1)
 		for {
-			if _, err := from.Read(letter); err != nil {
+			if _, err := from.Read(buf); err != nil {
 				close(keys)
 				return
 			}
 			select {
-			case keys <- letter[0]:
+			case keys <- buf[0]:
 			case <-c.Context.Done():
 				return
 			}
@@ -165,8 +165,8 @@ func live(c *cli.Context, looks *looks, interval time.Duration, by string) error
 	}()
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	draw(to, "The first figures come in a moment.")
-	var screen Screen
+	drawScreen(to, "The first figures come in a moment.")
+	var screen loadView
 	for {
 		select {
 		case <-c.Context.Done():
@@ -176,44 +176,44 @@ func live(c *cli.Context, looks *looks, interval time.Duration, by string) error
 			if !open || key == 'q' || key == interrupt {
 				return nil
 			}
-			for word := range orders {
-				if word[0] == key {
-					by = word
+			for column := range guestSortOrders {
+				if column[0] == key {
+					sortKey = column
 				}
 			}
 		case <-ticker.C:
-			if screen, err = looks.next(c.Context); err != nil {
-				draw(to, "The agent does not answer: "+err.Error())
+			if screen, err = sampler.next(c.Context); err != nil {
+				drawScreen(to, "The agent does not answer: "+err.Error())
 				continue
 			}
 		}
 		if screen.Hosts != nil {
-			screen.sort(by)
-			draw(to, screen.text(by))
+			screen.sort(sortKey)
+			drawScreen(to, screen.text(sortKey))
 		}
 	}
 }
 
-func (s *Screen) text(by string) string {
+func (s *loadView) text(sortKey string) string {
 	var table bytes.Buffer
 	w := tabwriter.NewWriter(&table, 0, 4, 2, ' ', 0)
 	s.print(w)
 	_ = w.Flush()
-	return fmt.Sprintf("%s, sorted by %s\n\n%s", time.Now().Format(time.TimeOnly), by, table.String())
+	return fmt.Sprintf("%s, sorted by %s\n\n%s", time.Now().Format(time.TimeOnly), sortKey, table.String())
 }
 
 // drawScreen replaces the terminal's contents with text, clipped to the terminal's size.
-func draw(to *os.File, text string) {
+func drawScreen(to *os.File, text string) {
 	width, height, err := term.GetSize(int(to.Fd()))
 	if err != nil || width < 1 || height < 1 {
 		width, height = 80, 24
 	}
-	lines := strings.Split(strings.TrimRight(Plain(text), "\n"), "\n")
+	lines := strings.Split(strings.TrimRight(stripEscapes(text), "\n"), "\n")
 	var out strings.Builder
 	out.WriteString("\x1b[H")
 	for _, line := range lines[:min(len(lines), height)] {
-		letters := []rune(line)
-		out.WriteString(string(letters[:min(len(letters), width)]) + "\x1b[K\r\n")
+		runes := []rune(line)
+		out.WriteString(string(runes[:min(len(runes), width)]) + "\x1b[K\r\n")
 	}
 	out.WriteString("\x1b[J")
 	_, _ = io.WriteString(to, strings.TrimSuffix(out.String(), "\r\n\x1b[J")+"\x1b[J")

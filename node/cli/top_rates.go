@@ -8,14 +8,14 @@ import (
 )
 
 // loadView is the host and guest load that `vmctl top` displays.
-type Screen struct {
+type loadView struct {
 	api.Load
-	silent bool // the peer did not respond
+	peerUnreachable bool // the peer did not respond
 }
 
 // guestSortOrders maps each --sort column to its comparison. The first letter of the column is its
 // key in the live display.
-var orders = map[string]func(a, b api.GuestLoad) int{
+var guestSortOrders = map[string]func(a, b api.GuestLoad) int{
 	"cpu":     func(a, b api.GuestLoad) int { return cmp.Compare(b.CPU, a.CPU) },
 	"memory":  func(a, b api.GuestLoad) int { return cmp.Compare(b.Memory, a.Memory) },
 	"disk":    func(a, b api.GuestLoad) int { return cmp.Compare(b.Read+b.Written, a.Read+a.Written) },
@@ -23,6 +23,6 @@ var orders = map[string]func(a, b api.GuestLoad) int{
 	"vm":      func(api.GuestLoad, api.GuestLoad) int { return 0 },
 }
 
-func (s *Screen) sort(by string) {
-	slices.SortFunc(s.Guests, func(a, b api.GuestLoad) int { return cmp.Or(orders[by](a, b), cmp.Compare(a.VM, b.VM)) })
+func (s *loadView) sort(sortKey string) {
+	slices.SortFunc(s.Guests, func(a, b api.GuestLoad) int { return cmp.Or(guestSortOrders[sortKey](a, b), cmp.Compare(a.VM, b.VM)) })
 }

@@ -10,21 +10,21 @@ import (
 	"vmctl/node/api"
 )
 
-func at(seconds int64, node string, guests ...api.GuestUsage) api.NodeUsage {
+func nodeUsageAt(seconds int64, node string, guests ...api.GuestUsage) api.NodeUsage {
 	return api.NodeUsage{
 		Node: node, Time: api.Time{Time: time.Unix(seconds, 0)}, Guests: guests,
 		Host: api.HostUsage{CPUs: 2, BusySeconds: float64(2 * seconds), MemoryBytes: 100, AvailableBytes: 25, SpaceBytes: 8, SpaceFreeBytes: 6},
 	}
 }
 
-func guest(name string, cpu float64, written int64) api.GuestUsage {
+func guestUsage(name string, cpu float64, written int64) api.GuestUsage {
 	return api.GuestUsage{VM: name, UUID: name, CPUSeconds: cpu, ResidentBytes: 1 << 20, Disks: []api.DiskUsage{{WrittenBytes: written}, {WrittenBytes: written}}}
 }
 
-func TestScreen(t *testing.T) {
-	var s Screen
-	s.Add(at(10, "a", guest("quiet", 5, 0), guest("busy", 5, 1<<20), guest("reset", 9, 0)), at(14, "a", guest("quiet", 5, 0), guest("busy", 11, 3<<20), guest("reset", 1, 0), guest("fresh", 1, 0)))
-	s.Add(at(10, "b"), at(10, "b", guest("never", 1, 1))) // no time has passed
+func TestLoadView(t *testing.T) {
+	var s loadView
+	s.Add(nodeUsageAt(10, "a", guestUsage("quiet", 5, 0), guestUsage("busy", 5, 1<<20), guestUsage("reset", 9, 0)), nodeUsageAt(14, "a", guestUsage("quiet", 5, 0), guestUsage("busy", 11, 3<<20), guestUsage("reset", 1, 0), guestUsage("fresh", 1, 0)))
+	s.Add(nodeUsageAt(10, "b"), nodeUsageAt(10, "b", guestUsage("never", 1, 1))) // no time has passed
 	if len(s.Hosts) != 1 || s.Hosts[0] != (api.HostLoad{Name: "a", CPU: 1, Memory: 0.75, Disk: 0.25}) {
 		t.Errorf("hosts: %+v", s.Hosts)
 	}
@@ -48,11 +48,11 @@ func TestScreen(t *testing.T) {
 }
 
 // TestLoadHistory checks the graph of a night's load, including the gaps without samples.
-func TestPast(t *testing.T) {
+func TestLoadHistory(t *testing.T) {
 	now := time.Date(2026, 1, 2, 9, 0, 0, 0, time.Local)
-	since := now.Add(-columns * 15 * time.Minute)
+	since := now.Add(-graphColumns * 15 * time.Minute)
 	var points []api.LoadPoint
-	for i := range columns {
+	for i := range graphColumns {
 		load := api.Load{Hosts: []api.HostLoad{{Name: "a", CPU: 0.05}}, Guests: []api.GuestLoad{{VM: "web", Node: "a", CPU: 0.1}}}
 		switch {
 		case i == 20:
@@ -64,8 +64,8 @@ func TestPast(t *testing.T) {
 	}
 	var out bytes.Buffer
 	w := tabwriter.NewWriter(&out, 0, 4, 2, ' ', 0)
-	mean := Screen{Load: api.Load{Hosts: []api.HostLoad{{Name: "a", CPU: 0.07, Disk: 0.5}}, Guests: []api.GuestLoad{{VM: "web", Node: "a", CPU: 0.14}}}}
-	printPast(w, mean, points, since, now)
+	mean := loadView{Load: api.Load{Hosts: []api.HostLoad{{Name: "a", CPU: 0.07, Disk: 0.5}}, Guests: []api.GuestLoad{{VM: "web", Node: "a", CPU: 0.14}}}}
+	printLoadHistory(w, mean, points, since, now)
 	_ = w.Flush()
 	graph := strings.Repeat("▁", 20) + "█   " + strings.Repeat("▁", 24)
 	for _, want := range []string{"Thu 21:00 - Fri 09:00", "a     7 %  100 %  0 %     50 %  " + graph, "web    a     0.14  2.00  0 B     0 B     0 B        0 B   0 B    " + graph} {

@@ -176,7 +176,7 @@ func TestWrongUsage(t *testing.T) {
 		{"vm ls --output xml", `--output "xml"`},
 		{"vm ls --output", "--output needs a value"},
 	} {
-		code, stdout, stderr := run("", words(test.line)...)
+		code, stdout, stderr := run("", splitArgs(test.line)...)
 		if code != 2 || stdout != "" || !strings.Contains(stderr, test.say) || strings.Contains(stderr, "goroutine") {
 			t.Errorf("vmctl %s: exit code %d, out %q, err %q", test.line, code, stdout, stderr)
 		}
@@ -186,14 +186,14 @@ func TestWrongUsage(t *testing.T) {
 // TestCommaInAPath checks that a comma in a file name gives a specific error instead of being read
 // as another option.
 func TestCommaInAPath(t *testing.T) {
-	if _, err := Parse("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma ends a word") {
+	if _, err := parseDeviceOptions("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma ends a word") {
 		t.Error(err)
 	}
 }
 
 // splitArgs splits a command line at white space. It turns a pair of single quotes into an empty
 // argument, as a shell does.
-func words(line string) []string {
+func splitArgs(line string) []string {
 	list := strings.Fields(line)
 	for i := range list {
 		if list[i] == "''" {
@@ -209,12 +209,12 @@ func TestUnknownFlag(t *testing.T) {
 	var visit func(commands []*cli.Command, path ...string)
 	visit = func(commands []*cli.Command, path ...string) {
 		for _, command := range commands {
-			words := append(slices.Clip(path), command.Name)
-			code, stdout, stderr := run("", append(slices.Clip(words), "--nosuch")...)
+			commandPath := append(slices.Clip(path), command.Name)
+			code, stdout, stderr := run("", append(slices.Clip(commandPath), "--nosuch")...)
 			if code != 2 || stdout != "" || !strings.Contains(stderr, "unknown flag --nosuch") {
-				t.Errorf("vmctl %v --nosuch: exit code %d, out %q, err %q", words, code, stdout, stderr)
+				t.Errorf("vmctl %v --nosuch: exit code %d, out %q, err %q", commandPath, code, stdout, stderr)
 			}
-			visit(command.Subcommands, words...)
+			visit(command.Subcommands, commandPath...)
 		}
 	}
 	visit(newApp(nil, nil, nil).Commands)

@@ -16,102 +16,102 @@ import (
 )
 
 func vmCommand() *cli.Command {
-	return Group("vm", "create, run and inspect guests",
+	return commandGroup("vm", "create, run and inspect guests",
 		vmCreateCommand(), vmSetCommand(),
 		&cli.Command{Name: "ls", Usage: "list guests", Action: vmList},
 		&cli.Command{Name: "show", Usage: "show the state and the spec of a guest", ArgsUsage: "NAME", Action: vmShow},
-		vmVerb(api.Start, "start a guest and wait until it runs", forceFlag("skip the failover capacity check")),
-		vmVerb(api.Stop, "shut a guest down; kill it if it does not stop in time",
+		vmVerbCommand(api.Start, "start a guest and wait until it runs", forceFlag("skip the failover capacity check")),
+		vmVerbCommand(api.Stop, "shut a guest down; kill it if it does not stop in time",
 			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "give the guest this `TIME` to shut down, such as 30s"}),
-		vmVerb(api.Kill, "stop a guest at once, like a power cut"),
-		vmVerb(api.Reset, "reset a guest, like its reset button"),
-		vmVerb(api.Pause, "pause a guest; it stays in memory"),
-		vmVerb(api.Unpause, "continue a paused guest"),
+		vmVerbCommand(api.Kill, "stop a guest at once, like a power cut"),
+		vmVerbCommand(api.Reset, "reset a guest, like its reset button"),
+		vmVerbCommand(api.Pause, "pause a guest; it stays in memory"),
+		vmVerbCommand(api.Unpause, "continue a paused guest"),
 		&cli.Command{
 			Name: "rm", Usage: "remove a stopped guest with its disks and its replica", ArgsUsage: "NAME",
 			Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "stop the guest first if it runs; remove it even if the peer does not answer", DisableDefaultText: true}},
 			Action: vmRemove,
 		},
-		LoginCommand(), Tune(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmKeptCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
+		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
 	)
 }
 
-func vmVerb(verb api.Verb, usage string, flags ...cli.Flag) *cli.Command {
+func vmVerbCommand(verb api.Verb, usage string, flags ...cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: string(verb), Usage: usage, ArgsUsage: "NAME", Flags: flags,
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "NAME")
+			args, err := exactArgs(c, "NAME")
 			if err != nil {
 				return err
 			}
-			bound, err := Span(c, "timeout")
+			timeout, err := nonNegativeDuration(c, "timeout")
 			if err != nil {
 				return err
 			}
-			agent := Client(c)
+			agent := agentClient(c)
 			agent.Force = c.Bool("force")
-			v, err := agent.Act(c.Context, args[0], verb, bound)
+			v, err := agent.Act(c.Context, args[0], verb, timeout)
 			if err != nil {
 				return err
 			}
-			Warn(c, v)
-			return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner) })
+			printVMWarnings(c, v)
+			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner) })
 		},
 	}
 }
 
 func vmList(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	vms, err := Client(c).VMs(c.Context)
+	vms, err := agentClient(c).VMs(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, vms, func(w *tabwriter.Writer) {
+	return printResult(c, vms, func(w *tabwriter.Writer) {
 		if len(vms) == 0 {
 			fmt.Fprintln(w, "no guests yet; see `vmctl vm create --help`")
 			return
 		}
-		vmTable(w, vms)
+		printVMTable(w, vms)
 	})
 }
 
-func vmTable(w *tabwriter.Writer, vms []api.VM) {
-	addressed := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
-	backedUp := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
-	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", YesNo(addressed, "\tADDRESS", ""), YesNo(backedUp, "\tBACKUP", ""))
+func printVMTable(w *tabwriter.Writer, vms []api.VM) {
+	hasAddresses := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
+	hasBackups := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
+	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n", ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", ""))
 	for _, v := range vms {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, v.State, v.Owner, v.Epoch, v.CPUs, v.Memory, Protection(v))
-		if addressed {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, v.State, v.Owner, v.Epoch, v.CPUs, v.Memory, protectionText(v))
+		if hasAddresses {
 			fmt.Fprint(w, "\t", strings.Join(v.Addresses[:min(1, len(v.Addresses))], ""))
 		}
-		fmt.Fprintln(w, YesNo(backedUp, "\t"+Age(v.Backup), ""))
+		fmt.Fprintln(w, ifElse(hasBackups, "\t"+backupAgeText(v.Backup), ""))
 	}
 }
 
 func vmShow(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
-	v, err := Client(c).VM(c.Context, args[0])
+	v, err := agentClient(c).VM(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	return Show(c, v, func(w *tabwriter.Writer) { vmScreen(w, v) })
+	return printResult(c, v, func(w *tabwriter.Writer) { printVM(w, v) })
 }
 
-func vmScreen(w *tabwriter.Writer, v api.VM) {
+func printVM(w *tabwriter.Writer, v api.VM) {
 	fmt.Fprintf(w, "name\t%s\nuuid\t%s\nstate\t%s\n", v.Name, v.UUID, v.State)
 	if v.Reason != "" {
 		fmt.Fprintf(w, "reason\t%s\n", v.Reason)
 	}
-	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, Protection(v))
+	fmt.Fprintf(w, "owner\t%s, epoch %d\nprotection\t%s\n", v.Owner, v.Epoch, protectionText(v))
 	fmt.Fprintf(w, "lease\t%s\n", leaseText(v.Lease))
 	if k := v.Checkpoint; k != nil {
 		fmt.Fprintf(w, "checkpoint\t%d of epoch %d at %s, guest paused %.1f ms, %s\n", k.Sequence, k.Epoch,
-			k.Time.Local().Format(time.TimeOnly), k.PauseMS, Bytes(k.Bytes))
+			k.Time.Local().Format(time.TimeOnly), k.PauseMS, formatBytes(k.Bytes))
 	}
 	if p := v.Protection; p.DirtyTrackingReason != "" {
 		fmt.Fprintf(w, "dirty pages\t%s: every checkpoint reads all memory in use while the guest is paused; %s\n", p.DirtyTracking, p.DirtyTrackingReason)
@@ -125,43 +125,43 @@ func vmScreen(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "strain\t%s\n", v.Protection.Strain)
 	}
 	if r := v.Replica; r != nil {
-		fmt.Fprintf(w, "replica\ton %s, %s%s%s\n", r.Node, r.State, Resync(r), because(r.Reason))
+		fmt.Fprintf(w, "replica\ton %s, %s%s%s\n", r.Node, r.State, resyncProgressText(r), reasonSuffix(r.Reason))
 		if r.State == "resync" && r.Resync != nil && r.Resync.Reason != "" {
 			fmt.Fprintf(w, "full resync\t%s\n", r.Resync.Reason)
 		}
 		if log := r.ActivityLog; log != nil && log.Reason != "" {
 			fmt.Fprintf(w, "activity log\tnone: %s\n", log.Reason)
 		} else if log != nil {
-			fmt.Fprintf(w, "activity log\t%s hot, limit %s\n", Bytes(log.HotBytes), Bytes(log.LimitBytes))
+			fmt.Fprintf(w, "activity log\t%s hot, limit %s\n", formatBytes(log.HotBytes), formatBytes(log.LimitBytes))
 		}
 		if r.Trial != nil && r.Trial.State != api.TrialLoads {
 			fmt.Fprintf(w, "resume\t%s\n", r.Trial.Why())
 		}
 		if r.Standby != "" {
-			fmt.Fprintf(w, "standby\ton %s, %s%s\n", r.Node, r.Standby, because(r.StandbyReason))
+			fmt.Fprintf(w, "standby\ton %s, %s%s\n", r.Node, r.Standby, reasonSuffix(r.StandbyReason))
 		}
 		if r.Fallback != nil {
 			fmt.Fprintf(w, "fallback\t%s\n", fallbackText(*r.Fallback))
 		}
-		fmt.Fprintf(w, "verified\t%s\n", verifiedLine(v.Verified))
+		fmt.Fprintf(w, "verified\t%s\n", lastVerifiedText(v.Verified))
 	}
 	if v.Backup != nil {
-		fmt.Fprintf(w, "backup\t%s\n", Text(*v.Backup))
+		fmt.Fprintf(w, "backup\t%s\n", backupSummaryText(*v.Backup))
 	}
 	for _, d := range v.Disks {
 		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d))
 	}
 	if f := v.Filling; f != nil {
-		fmt.Fprintf(w, "filling\t%.0f %% of its disks are here, the rest comes from backup %s in %s\n", 100*f.Progress, ShortID(f.Backup), f.Place)
+		fmt.Fprintf(w, "filling\t%.0f %% of its disks are here, the rest comes from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)
 	}
 	for _, k := range v.Kept {
-		fmt.Fprintf(w, "kept\t%s\n", keptText(k))
+		fmt.Fprintf(w, "kept\t%s\n", divergedDisksText(k))
 	}
 	if len(v.Addresses) > 0 {
 		fmt.Fprintf(w, "addresses\t%s\n", strings.Join(v.Addresses, ", "))
 	}
 	if a := v.GuestAgent; a != nil {
-		fmt.Fprintf(w, "guest agent\t%s\n", agentText(a))
+		fmt.Fprintf(w, "guest agent\t%s\n", guestAgentText(a))
 	}
 	if v.PID != 0 {
 		fmt.Fprintf(w, "process\t%d\nqmp socket\t%s\n", v.PID, v.QMPSocket)
@@ -178,7 +178,7 @@ func vmScreen(w *tabwriter.Writer, v api.VM) {
 	}
 }
 
-func agentText(a *api.GuestAgent) string {
+func guestAgentText(a *api.GuestAgent) string {
 	switch {
 	case !a.Answers && a.Reason == "":
 		return "not asked yet"
@@ -212,15 +212,15 @@ func specText(spec any) string {
 }
 
 func vmRemove(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
-	removal, err := Client(c).RemoveVM(c.Context, args[0], c.Bool("force"))
+	removal, err := agentClient(c).RemoveVM(c.Context, args[0], c.Bool("force"))
 	if err != nil {
 		return err
 	}
-	return Show(c, removal, func(w *tabwriter.Writer) {
+	return printResult(c, removal, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s removed\n", args[0])
 		for _, f := range removal.Deleted {
 			fmt.Fprintf(w, "deleted\t%s\n", f)
@@ -236,11 +236,11 @@ func vmLogsCommand() *cli.Command {
 		Name: "logs", Usage: "print the serial log of a guest", ArgsUsage: "NAME",
 		Flags: []cli.Flag{&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "also print new output, until Ctrl-C", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "NAME")
+			args, err := exactArgs(c, "NAME")
 			if err != nil {
 				return err
 			}
-			log, err := Client(c).Logs(c.Context, args[0], c.Bool("follow"))
+			log, err := agentClient(c).Logs(c.Context, args[0], c.Bool("follow"))
 			if err != nil {
 				return err
 			}
@@ -260,7 +260,7 @@ func vmLogsCommand() *cli.Command {
 }
 
 // reasonSuffix returns ": " followed by reason, or "" if reason is empty.
-func because(reason string) string {
+func reasonSuffix(reason string) string {
 	if reason == "" {
 		return ""
 	}

@@ -10,7 +10,7 @@ import (
 
 // antiAffinityWarnings returns a warning for each --apart-from name that matches no guest. Unknown
 // names are not an error, because that guest may be created next.
-func unknownApart(ctx context.Context, agent *api.Client, v api.VM) (warnings []string) {
+func antiAffinityWarnings(ctx context.Context, agent *api.Client, v api.VM) (warnings []string) {
 	spec, _ := v.Spec.(map[string]any)
 	recovery, _ := spec["recovery"].(map[string]any)
 	names, _ := recovery["apart_from"].([]any)

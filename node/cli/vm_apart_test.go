@@ -12,10 +12,10 @@ import (
 
 // TestApartFromUnknownGuest checks that a mistyped --apart-from name gives a warning, because the
 // rule would have no effect.
-func TestApartFromNobody(t *testing.T) {
+func TestApartFromUnknownGuest(t *testing.T) {
 	web := exampleVM
 	web.Spec = vm.Spec{Name: "web", Recovery: vm.Recovery{ApartFrom: []string{"db", "dsn"}}}
-	agentAt(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var answer any = web
 		if r.Method == http.MethodGet {
 			answer = []api.VM{web, {Name: "db"}, {Name: "dns"}}

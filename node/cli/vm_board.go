@@ -10,7 +10,7 @@ import (
 
 // platformFlags returns the spec flags for a guest's OS profile, firmware, boot order and built-in
 // devices.
-func boardFlags(change bool) []cli.Flag {
+func platformFlags(change bool) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{Name: "os", Usage: "`SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, a screen, 4G)", DefaultText: "linux", Hidden: change},
 		&cli.StringFlag{Name: "firmware", Usage: "`KIND` of firmware: bios or uefi", DefaultText: "bios", Hidden: change},
@@ -18,11 +18,11 @@ func boardFlags(change bool) []cli.Flag {
 		&cli.BoolFlag{Name: "tpm", Usage: "give the guest a TPM 2.0", DisableDefaultText: true, Hidden: change},
 		&cli.BoolFlag{Name: "tablet", Usage: "give the guest a USB tablet, so that its pointer follows the mouse", DisableDefaultText: true},
 		&cli.StringSliceFlag{Name: "cdrom", Usage: "a CD drive with a copy of the image `FILE`, or empty, or none; twice at most"},
-		&cli.StringFlag{Name: "boot", Usage: "boot from `NAMES` first, such as cdrom or disk1,disk0", DefaultText: YesNo(change, "unchanged", "disks, then CDs")},
+		&cli.StringFlag{Name: "boot", Usage: "boot from `NAMES` first, such as cdrom or disk1,disk0", DefaultText: ifElse(change, "unchanged", "disks, then CDs")},
 	}
 }
 
-func boardFields(c *cli.Context, fields map[string]any) {
+func addPlatformFields(c *cli.Context, fields map[string]any) {
 	for _, name := range []string{"os", "firmware", "secure-boot", "tpm", "tablet"} {
 		if c.IsSet(name) {
 			fields[strings.ReplaceAll(name, "-", "_")] = c.Value(name)
@@ -41,33 +41,33 @@ func boardFields(c *cli.Context, fields map[string]any) {
 		case "empty":
 			drives = append(drives, vm.Drive{})
 		default:
-			drives = append(drives, vm.Drive{Image: Here(file)})
+			drives = append(drives, vm.Drive{Image: absPath(file)})
 		}
 	}
 	fields["cdroms"] = drives
 }
 
 // addDiskBusFields adds the guest's disk list to fields, with the bus changes that --bus requests.
-func busFields(c *cli.Context, guest string, fields map[string]any) error {
+func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error {
 	if !c.IsSet("bus") {
 		return nil
 	}
-	spec, err := specOf(c, guest)
+	spec, err := fetchSpec(c, guest)
 	if err != nil {
 		return err
 	}
-	name, bus, one := strings.Cut(c.String("bus"), "=")
-	if !one {
+	name, bus, singleDisk := strings.Cut(c.String("bus"), "=")
+	if !singleDisk {
 		bus = name
 	}
 	found := false
 	for i, d := range spec.Disks {
-		if !d.OnBoard() && (!one || d.Name == name) {
+		if !d.IsInternal() && (!singleDisk || d.Name == name) {
 			spec.Disks[i].Bus, spec.Disks[i].Removable, found = bus, d.Removable && bus == vm.BusVirtio, true
 		}
 	}
 	if !found || bus == "" {
-		return Wrong(c, "--bus %s: give virtio or sata, alone or behind the name of a disk of %s and =", c.String("bus"), guest)
+		return usageErrorf(c, "--bus %s: give virtio or sata, alone or behind the name of a disk of %s and =", c.String("bus"), guest)
 	}
 	fields["disks"] = spec.Disks
 	return nil
@@ -75,12 +75,12 @@ func busFields(c *cli.Context, guest string, fields map[string]any) error {
 
 // fetchSpec gets a guest's current spec from the agent, for commands that change part of a list in
 // the spec.
-func specOf(c *cli.Context, guest string) (spec vm.Spec, err error) {
-	agent := Client(c)
+func fetchSpec(c *cli.Context, guest string) (spec vm.Spec, err error) {
+	agent := agentClient(c)
 	defer agent.Close()
 	v, err := agent.VM(c.Context, guest)
 	if err != nil {
 		return spec, err
 	}
-	return SpecOf(v)
+	return decodeSpec(v)
 }

@@ -25,11 +25,11 @@ Examples:
 }
 
 func vmCDROM(c *cli.Context) error {
-	args, err := Arguments(c, "NAME", "FILE|eject")
+	args, err := exactArgs(c, "NAME", "FILE|eject")
 	if err != nil {
 		return err
 	}
-	spec, err := specOf(c, args[0])
+	spec, err := fetchSpec(c, args[0])
 	if err != nil {
 		return err
 	}
@@ -38,19 +38,19 @@ func vmCDROM(c *cli.Context) error {
 		return api.Errorf(api.Conflict, "%s has no CD drive %d", spec.Name, n).
 			WithHint("While it is stopped, `vmctl vm set %s --cdrom FILE` gives it one, and the flag twice gives it two.", spec.Name)
 	}
-	has := "is empty"
+	result := "is empty"
 	if drives[n-1] = (vm.Drive{}); args[1] != "eject" {
-		drives[n-1].Image, has = Here(args[1]), "has "+args[1]
+		drives[n-1].Image, result = absPath(args[1]), "has "+args[1]
 	}
 	change, err := yaml.Marshal(map[string]any{"cdroms": drives})
 	if err != nil {
 		return err
 	}
-	agent := Client(c)
+	agent := agentClient(c)
 	defer agent.Close()
 	v, err := agent.Change(c.Context, spec.Name, change)
 	if err != nil {
 		return err
 	}
-	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "CD drive %d of %s %s\n", n, v.Name, has) })
+	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "CD drive %d of %s %s\n", n, v.Name, result) })
 }

@@ -19,7 +19,7 @@ import (
 func vmCreateCommand() *cli.Command {
 	return &cli.Command{
 		Name: "create", Usage: "create a guest", ArgsUsage: "NAME | -f FILE",
-		Description: specWords + `
+		Description: deviceOptionsHelp + `
 
 A spec file (YAML or JSON) has the same words, with disks and nics as lists. 'vmctl vm show' prints the spec of a guest.
 
@@ -40,44 +40,44 @@ Examples:
 }
 
 func vmCreate(c *cli.Context) error {
-	spec, err := wantedSpec(c)
+	spec, err := requestedSpec(c)
 	if err == nil {
-		spec, err = ImagesResolve(c, spec, c.String("checksum"))
+		spec, err = downloadSpecImages(c, spec, c.String("checksum"))
 	}
 	if err != nil {
 		return err
 	}
-	agent := Client(c)
+	agent := agentClient(c)
 	defer agent.Close()
 	agent.Force = c.Bool("force")
 	v, err := agent.Create(c.Context, spec)
 	if err != nil {
 		return err
 	}
-	v.Warnings = append(v.Warnings, unknownApart(c.Context, agent, v)...)
-	Warn(c, v)
+	v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
+	printVMWarnings(c, v)
 	if c.Bool("start") {
-		made := v
-		if v, err = agent.Act(c.Context, made.Name, api.Start, 0); err != nil {
-			return madeOnly(made.Name, err)
+		created := v
+		if v, err = agent.Act(c.Context, created.Name, api.Start, 0); err != nil {
+			return withCreatedHint(created.Name, err)
 		}
-		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(made.Warnings, text) })
-		Warn(c, v)
-		v.Warnings = append(made.Warnings, v.Warnings...) // JSON output includes the warnings of both calls
+		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(created.Warnings, text) })
+		printVMWarnings(c, v)
+		v.Warnings = append(created.Warnings, v.Warnings...) // JSON output includes the warnings of both calls
 	}
-	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
+	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
 }
 
 // withCreatedHint adds a hint to a start error that the guest was nevertheless created.
-func madeOnly(name string, err error) error {
+func withCreatedHint(name string, err error) error {
 	e := *api.AsError(err)
 	e.Hint = strings.TrimSpace(e.Hint + fmt.Sprintf(" The guest %s was created: `vmctl vm start %s` tries to start it again, `vmctl vm rm %s` removes it.", name, name, name))
 	return &e
 }
 
-func wantedSpec(c *cli.Context) ([]byte, error) {
+func requestedSpec(c *cli.Context) ([]byte, error) {
 	if !c.IsSet("file") {
-		args, err := Arguments(c, "NAME")
+		args, err := exactArgs(c, "NAME")
 		if err != nil {
 			return nil, err
 		}
@@ -89,25 +89,25 @@ func wantedSpec(c *cli.Context) ([]byte, error) {
 		return yaml.Marshal(fields)
 	}
 	if c.NArg() != 0 {
-		return nil, Wrong(c, "give NAME or -f FILE, not both: the file contains the name")
+		return nil, usageErrorf(c, "give NAME or -f FILE, not both: the file contains the name")
 	}
 	for _, flag := range specFlags(false) {
 		if name := flag.Names()[0]; c.IsSet(name) {
-			return nil, Wrong(c, "give --%s or -f FILE, not both: set it in the file", name)
+			return nil, usageErrorf(c, "give --%s or -f FILE, not both: set it in the file", name)
 		}
 	}
-	data, err := readFile(c, c.String("file"))
-	return shownSpec(data), err
+	data, err := readSpecFile(c, c.String("file"))
+	return extractSpec(data), err
 }
 
 // showTablePrefix matches the start of the table that `vm show` prints. A spec has a colon after
 // "name" and does not match.
-var shownTable = regexp.MustCompile(`^name {2,}\S`)
+var showTablePrefix = regexp.MustCompile(`^name {2,}\S`)
 
 // extractSpec returns the spec embedded in the table or JSON output of `vm show`. Any other data is
 // returned unchanged; a plain spec matches neither form.
-func shownSpec(data []byte) []byte {
-	if shownTable.Match(data) {
+func extractSpec(data []byte) []byte {
+	if showTablePrefix.Match(data) {
 		_, spec, _ := bytes.Cut(data, []byte("\n\n"))
 		return spec
 	}
@@ -127,14 +127,14 @@ func shownSpec(data []byte) []byte {
 
 // readSpecFile reads a spec file, or standard input if file is "-". On cancellation it abandons a
 // blocked read, which then ends with the process.
-func readFile(c *cli.Context, file string) ([]byte, error) {
+func readSpecFile(c *cli.Context, file string) ([]byte, error) {
 	type result struct {
 		data []byte
 		err  error
 	}
 	read := make(chan result, 1)
 	go func() {
-		data, err := readBounded(c.App.Reader, file)
+		data, err := readFileOrStdin(c.App.Reader, file)
 		read <- result{data, err}
 	}()
 	select {
@@ -148,7 +148,7 @@ func readFile(c *cli.Context, file string) ([]byte, error) {
 	}
 }
 
-func readBounded(stdin io.Reader, file string) ([]byte, error) {
+func readFileOrStdin(stdin io.Reader, file string) ([]byte, error) {
 	if file == "-" {
 		return parse.ReadAll(stdin, "it")
 	}
@@ -168,7 +168,7 @@ up to --max-cpus and --max-memory. For other hardware the command says whether t
 'vmctl vm disk' and 'vmctl vm nic'. To clear the setting, use --after '' or --append ''.
 
 --nic can be repeated. The cards that you give replace all cards of the guest. Separate words by commas:
-` + nicWords + `
+` + nicOptionsHelp + `
 
 Examples:
    vmctl vm set web --protection resume --interval 0.5
@@ -177,35 +177,35 @@ Examples:
 			&cli.StringFlag{Name: "bus", Usage: "put all disks on `BUS`, virtio or sata, or one: disk1=virtio", DefaultText: "unchanged"},
 			forceFlag("skip the checks of failover capacity and MAC addresses")),
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "NAME")
+			args, err := exactArgs(c, "NAME")
 			if err != nil {
 				return err
 			}
 			fields, err := specFields(c)
 			if err == nil {
-				err = busFields(c, args[0], fields)
+				err = addDiskBusFields(c, args[0], fields)
 			}
 			if err != nil {
 				return err
 			}
 			if len(fields) == 0 {
-				return Wrong(c, "nothing to change; give at least one flag")
+				return usageErrorf(c, "nothing to change; give at least one flag")
 			}
 			change, err := yaml.Marshal(fields)
 			if err != nil {
 				return api.Errorf(api.Failed, "encode the change: %v", err)
 			}
-			agent := Client(c)
+			agent := agentClient(c)
 			agent.Force = c.Bool("force")
 			v, err := agent.Change(c.Context, args[0], change)
 			if err != nil {
 				return err
 			}
 			if c.IsSet("apart-from") {
-				v.Warnings = append(v.Warnings, unknownApart(c.Context, agent, v)...)
+				v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
 			}
-			Warn(c, v)
-			return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
+			printVMWarnings(c, v)
+			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
 		},
 	}
 }

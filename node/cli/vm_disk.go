@@ -8,9 +8,9 @@ import (
 )
 
 func vmDiskCommand() *cli.Command {
-	remove := removeCommand("disk", "DISK", "Unmount it in the guest first. Its file is kept, and the command says where.",
+	remove := deviceRemoveCommand("disk", "DISK", "Unmount it in the guest first. Its file is kept, and the command says where.",
 		&cli.BoolFlag{Name: "delete", Usage: "delete its file, unless that was given by path=", DisableDefaultText: true})
-	return Group("disk", "add, remove, enlarge and move disks; the guest may be running", addCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), &cli.Command{
+	return commandGroup("disk", "add, remove, enlarge and move disks; the guest may be running", deviceAddCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), &cli.Command{
 		Name: "resize", Usage: "make a disk larger; the guest may be running", ArgsUsage: "NAME DISK SIZE",
 		Description: "SIZE is the new size, such as 40G, or the increase with a plus, such as +10G. A disk cannot become smaller.\n" +
 			"A running guest sees the new size at once. Then enlarge the file system in the guest (growpart, resize2fs).\n\n" +
@@ -27,18 +27,18 @@ func vmDiskCommand() *cli.Command {
 }
 
 func vmDiskResize(c *cli.Context) error {
-	args, err := Arguments(c, "NAME", "DISK", "SIZE")
+	args, err := exactArgs(c, "NAME", "DISK", "SIZE")
 	if err != nil {
 		return err
 	}
-	agent := Client(c)
+	agent := agentClient(c)
 	agent.Force = c.Bool("force")
 	v, err := agent.ResizeDisk(c.Context, args[0], args[1], args[2])
 	if err != nil {
 		return err
 	}
-	Warn(c, v)
-	return Show(c, v, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "disk %s of %s resized; protection: %s\n", args[1], v.Name, Protection(v))
+	printVMWarnings(c, v)
+	return printResult(c, v, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "disk %s of %s resized; protection: %s\n", args[1], v.Name, protectionText(v))
 	})
 }

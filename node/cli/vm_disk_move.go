@@ -28,21 +28,21 @@ func vmDiskMoveCommand() *cli.Command {
 }
 
 func vmDiskMove(c *cli.Context) error {
-	args, err := Arguments(c, "NAME", "DISK", "DIR")
+	args, err := exactArgs(c, "NAME", "DISK", "DIR")
 	if err != nil {
 		return err
 	}
 	options := api.DiskMoveOptions{Directory: args[2], Format: c.String("format"), Force: c.Bool("force")}
 	if options.Directory != api.DefaultDirectory && options.Directory != api.OriginalFile {
 		if options.Directory, err = filepath.Abs(args[2]); err != nil {
-			return Wrong(c, "%s: %v", args[2], err)
+			return usageErrorf(c, "%s: %v", args[2], err)
 		}
 	}
 	lines := json.NewEncoder(c.App.Writer)
-	live := IsTerminal(c.App.ErrWriter)
-	m, err := Client(c).MoveDisk(c.Context, args[0], args[1], options, func(m api.DiskMove) error {
+	live := isTerminal(c.App.ErrWriter)
+	m, err := agentClient(c).MoveDisk(c.Context, args[0], args[1], options, func(m api.DiskMove) error {
 		switch {
-		case AsJSON(c):
+		case isJSONOutput(c):
 			return lines.Encode(m)
 		case live:
 			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", diskMoveProgress(m))
@@ -50,16 +50,16 @@ func vmDiskMove(c *cli.Context) error {
 		return nil
 	})
 	if err != nil {
-		if live && !AsJSON(c) {
+		if live && !isJSONOutput(c) {
 			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", "")
 		}
 		return err
 	}
-	if AsJSON(c) {
+	if isJSONOutput(c) {
 		return nil
 	}
 	for _, warning := range m.Warnings {
-		fmt.Fprintln(Harmless(c.App.ErrWriter), "vmctl: warning: "+warning)
+		fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: "+warning)
 	}
 	fmt.Fprintf(c.App.Writer, "disk %s of %s is in %s on %s\n", m.Disk, m.VM, m.To, m.Node)
 	if m.PauseMS > 0 {
@@ -87,9 +87,9 @@ func diskMoveProgress(m api.DiskMove) string {
 	case m.TotalBytes == 0:
 		return fmt.Sprintf("%s of %s: the copy begins", m.Disk, m.VM)
 	}
-	text := fmt.Sprintf("%s of %s: %.0f %%, %s of %s", m.Disk, m.VM, 100*m.Progress, Bytes(m.CopiedBytes), Bytes(m.TotalBytes))
+	text := fmt.Sprintf("%s of %s: %.0f %%, %s of %s", m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes))
 	if m.RemainingSeconds > 0 {
-		text += fmt.Sprintf(", %s left", Since(m.RemainingSeconds))
+		text += fmt.Sprintf(", %s left", formatSeconds(m.RemainingSeconds))
 	}
 	return text
 }

@@ -13,75 +13,75 @@ import (
 )
 
 func vmNICCommand() *cli.Command {
-	return Group("nic", "add and remove network cards; the guest may be running",
-		addCommand("nic", "CARD", "bridge=br0,vlan=20"), removeCommand("nic", "MAC|NUMBER", "Cards are numbered as in the spec, from 0."))
+	return commandGroup("nic", "add and remove network cards; the guest may be running",
+		deviceAddCommand("nic", "CARD", "bridge=br0,vlan=20"), deviceRemoveCommand("nic", "MAC|NUMBER", "Cards are numbered as in the spec, from 0."))
 }
 
-const whileItRuns = "A protected guest has no complete replica until all of its data was compared again."
+const hotplugResyncNote = "A protected guest has no complete replica until all of its data was compared again."
 
-func addCommand(kind, argument, example string) *cli.Command {
+func deviceAddCommand(kind, argument, example string) *cli.Command {
 	flags := []cli.Flag{forceFlag("skip the checks of disk space and MAC addresses")}
 	if kind == "disk" {
 		flags = append(flags, &cli.StringFlag{Name: "checksum", Usage: "`SUM` of an image that is fetched, as sha256:... or sha512:...", DefaultText: "the one published beside it"})
 	}
 	return &cli.Command{
 		Name: "add", Usage: "add a " + strings.ToLower(argument), ArgsUsage: "NAME " + argument,
-		Description: fmt.Sprintf("%s has the words of 'vmctl vm create --%s'.\n%s\n\nExample:\n   vmctl vm %[2]s add web %[4]s", argument, kind, whileItRuns, example),
+		Description: fmt.Sprintf("%s has the words of 'vmctl vm create --%s'.\n%s\n\nExample:\n   vmctl vm %[2]s add web %[4]s", argument, kind, hotplugResyncNote, example),
 		Flags:       flags,
-		Action: refit(argument, func(c *cli.Context, agent api.Fitting, name, text string) (api.VM, error) {
-			words, err := Parse(kind, text)
+		Action: deviceAction(argument, func(c *cli.Context, agent api.Fitting, name, text string) (api.VM, error) {
+			options, err := parseDeviceOptions(kind, text)
 			if err != nil {
 				return api.VM{}, err
 			}
-			if url, _ := words["image"].(string); kind == "disk" && IsURL(url) {
-				if words["image"], err = Fetch(c, api.ImageOptions{URL: url, Checksum: c.String("checksum")}); err != nil {
+			if url, _ := options["image"].(string); kind == "disk" && isHTTPURL(url) {
+				if options["image"], err = downloadImage(c, api.ImageOptions{URL: url, Checksum: c.String("checksum")}); err != nil {
 					return api.VM{}, err
 				}
 			} else if c.IsSet("checksum") {
-				return api.VM{}, Wrong(c, "--checksum is for an image that is fetched, and there is none")
+				return api.VM{}, usageErrorf(c, "--checksum is for an image that is fetched, and there is none")
 			}
-			return agent.Add(c.Context, name, kind+"s", words)
+			return agent.Add(c.Context, name, kind+"s", options)
 		}),
 	}
 }
 
-func removeCommand(kind, argument, more string, flags ...cli.Flag) *cli.Command {
+func deviceRemoveCommand(kind, argument, description string, flags ...cli.Flag) *cli.Command {
 	return &cli.Command{
 		Name: "rm", Usage: "remove one", ArgsUsage: "NAME " + argument, Flags: flags,
-		Description: more + "\nA running guest is asked to let go of it, if it was added later or is removable=true.\n" + whileItRuns,
-		Action: refit(argument, func(c *cli.Context, agent api.Fitting, name, which string) (api.VM, error) {
-			return agent.Remove(c.Context, name, kind+"s", which, c.Bool("delete"))
+		Description: description + "\nA running guest is asked to let go of it, if it was added later or is removable=true.\n" + hotplugResyncNote,
+		Action: deviceAction(argument, func(c *cli.Context, agent api.Fitting, name, device string) (api.VM, error) {
+			return agent.Remove(c.Context, name, kind+"s", device, c.Bool("delete"))
 		}),
 	}
 }
 
-func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, what string) (api.VM, error)) cli.ActionFunc {
+func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, name, what string) (api.VM, error)) cli.ActionFunc {
 	return func(c *cli.Context) error {
-		args, err := Arguments(c, "NAME", argument)
+		args, err := exactArgs(c, "NAME", argument)
 		if err != nil {
 			return err
 		}
-		agent := Client(c)
+		agent := agentClient(c)
 		defer agent.Close()
 		agent.Force = c.Bool("force")
 		v, err := do(c, api.Fitting{Client: agent}, args[0], args[1])
 		if err != nil {
 			return err
 		}
-		spec, err := SpecOf(v)
+		spec, err := decodeSpec(v)
 		if err != nil {
 			return err
 		}
-		var has []string
+		var devices []string
 		for _, d := range spec.Disks {
-			has = append(has, "disk "+d.Name)
+			devices = append(devices, "disk "+d.Name)
 		}
 		for _, n := range spec.NICs {
-			has = append(has, "card "+n.MAC)
+			devices = append(devices, "card "+n.MAC)
 		}
-		Warn(c, v)
-		return Show(c, v, func(w *tabwriter.Writer) {
-			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(has, ", "), "no disk and no card"))
+		printVMWarnings(c, v)
+		return printResult(c, v, func(w *tabwriter.Writer) {
+			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(devices, ", "), "no disk and no card"))
 		})
 	}
 }
@@ -89,13 +89,13 @@ func refit(argument string, do func(c *cli.Context, agent api.Fitting, name, wha
 // limitFlags returns the flags for a guest's hotplug maximums and resource limits. A value of 0
 // means none.
 func limitFlags(change bool) []cli.Flag {
-	none := YesNo(change, "unchanged", "none")
+	none := ifElse(change, "unchanged", "none")
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "hotplug", Usage: "let disks and cards be added while it runs", DefaultText: YesNo(change, "unchanged", "true")},
+		&cli.BoolFlag{Name: "hotplug", Usage: "let disks and cards be added while it runs", DefaultText: ifElse(change, "unchanged", "true")},
 		&cli.IntFlag{Name: "max-cpus", Usage: "let --cpus change while it runs, up to this `NUMBER`", DefaultText: none},
 		&cli.StringFlag{Name: "max-memory", Usage: "let --memory change while it runs, up to this `SIZE`", DefaultText: none},
 		&cli.Float64Flag{Name: "cpu-limit", Usage: "limit it to this `NUMBER` of the host's CPUs, such as 1.5; 0: no limit", DefaultText: none},
-		&cli.IntFlag{Name: "cpu-weight", Usage: "its `SHARE` of busy CPUs, 1 to 10000", DefaultText: YesNo(change, "unchanged", "100")},
+		&cli.IntFlag{Name: "cpu-weight", Usage: "its `SHARE` of busy CPUs, 1 to 10000", DefaultText: ifElse(change, "unchanged", "100")},
 		&cli.StringFlag{Name: "memory-max", Usage: "limit what it takes of the host's memory, with QEMU and caches, to `SIZE`", DefaultText: none},
 		&cli.StringFlag{Name: "io-read", Usage: "limit reading its disks to `SIZE` per second", DefaultText: none},
 		&cli.StringFlag{Name: "io-write", Usage: "limit writing its disks to `SIZE` per second", DefaultText: none},
@@ -103,7 +103,7 @@ func limitFlags(change bool) []cli.Flag {
 	}
 }
 
-func limitFields(c *cli.Context, fields map[string]any) error {
+func addLimitFields(c *cli.Context, fields map[string]any) error {
 	limits := map[string]any{}
 	for _, flag := range limitFlags(false) {
 		name := flag.Names()[0]
@@ -112,14 +112,14 @@ func limitFields(c *cli.Context, fields map[string]any) error {
 		}
 		if size, ok := c.Value(name).(string); ok {
 			if _, err := vm.ParseSize(size); err != nil {
-				return Wrong(c, "--%s: %v", name, err)
+				return usageErrorf(c, "--%s: %v", name, err)
 			}
 		}
-		word := strings.NewReplacer("-limit", "", "-max", "", "-", "_").Replace(name)
+		field := strings.NewReplacer("-limit", "", "-max", "", "-", "_").Replace(name)
 		if name == "hotplug" || strings.HasPrefix(name, "max-") {
-			fields[word] = c.Value(name)
+			fields[field] = c.Value(name)
 		} else {
-			limits[word], fields["limits"] = c.Value(name), limits
+			limits[field], fields["limits"] = c.Value(name), limits
 		}
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 	"vmctl/node/api"
 )
 
-func vmKeptCommand() *cli.Command {
+func vmDivergedCommand() *cli.Command {
 	return &cli.Command{
 		Name: "kept", Usage: "list, export or remove old disks that a former owner kept", ArgsUsage: "NAME",
 		Description: "When the host of a guest died and comes back after the takeover, it keeps the disks as it wrote them last. They may\n" +
@@ -26,56 +26,56 @@ func vmKeptCommand() *cli.Command {
 			&cli.StringFlag{Name: "to", Usage: "the `DIRECTORY` for those images", Value: "."},
 			&cli.Uint64Flag{Name: "rm", Usage: "remove the disks of this `EPOCH`, on either node", DefaultText: "none"},
 		},
-		Action: vmKept,
+		Action: vmDiverged,
 	}
 }
 
-func vmKept(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+func vmDiverged(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
 	if c.IsSet("export") && c.IsSet("rm") || c.IsSet("to") && !c.IsSet("export") {
-		return Wrong(c, "use either --export, with or without --to, or --rm")
+		return usageErrorf(c, "use either --export, with or without --to, or --rm")
 	}
 	if c.IsSet("export") {
-		return vmKeptExport(c, args[0])
+		return vmDivergedExport(c, args[0])
 	}
 	if c.IsSet("rm") {
-		if err := Client(c).RemoveKept(c.Context, args[0], c.Uint64("rm"), false); err != nil {
+		if err := agentClient(c).RemoveKept(c.Context, args[0], c.Uint64("rm"), false); err != nil {
 			return err
 		}
-		return Show(c, struct{}{}, func(w *tabwriter.Writer) {
+		return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
 			fmt.Fprintf(w, "removed the kept disks of %s, epoch %d\n", args[0], c.Uint64("rm"))
 		})
 	}
-	v, err := Client(c).VM(c.Context, args[0])
+	v, err := agentClient(c).VM(c.Context, args[0])
 	if err != nil {
 		return err
 	}
-	kept := append([]api.Kept{}, v.Kept...)
-	return Show(c, kept, func(w *tabwriter.Writer) {
-		if len(kept) == 0 {
+	diverged := append([]api.Kept{}, v.Kept...)
+	return printResult(c, diverged, func(w *tabwriter.Writer) {
+		if len(diverged) == 0 {
 			fmt.Fprintf(w, "%s has no kept disks\n", args[0])
 			return
 		}
 		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tKEPT AS")
-		for _, k := range kept {
-			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, YesNo(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), Bytes(k.Bytes), k.Path,
-				YesNo(k.Blocks, YesNo(k.Inexact, "blocks, inexact", "blocks"), "images"))
+		for _, k := range diverged {
+			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.ReplicaComplete, "complete", "-"), k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path,
+				ifElse(k.Blocks, ifElse(k.Inexact, "blocks, inexact", "blocks"), "images"))
 		}
 	})
 }
 
-func vmKeptExport(c *cli.Context, name string) error {
+func vmDivergedExport(c *cli.Context, name string) error {
 	dir, err := filepath.Abs(c.String("to"))
 	if err != nil {
 		return err
 	}
-	live := IsTerminal(c.App.ErrWriter)
-	result, err := Client(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
+	live := isTerminal(c.App.ErrWriter)
+	result, err := agentClient(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
 		if live {
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", YesNo(e.Done, "", fmt.Sprintf("%s of %s copied", Bytes(e.DoneBytes), Bytes(e.TotalBytes))))
+			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", ifElse(e.Done, "", fmt.Sprintf("%s of %s copied", formatBytes(e.DoneBytes), formatBytes(e.TotalBytes))))
 		}
 		return nil
 	})
@@ -85,13 +85,13 @@ func vmKeptExport(c *cli.Context, name string) error {
 	if !result.Exact {
 		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: the images are not exact: they have the kept blocks, and the current content of all others; check their file systems")
 	}
-	return Show(c, result, func(w *tabwriter.Writer) {
+	return printResult(c, result, func(w *tabwriter.Writer) {
 		for _, path := range result.Files {
 			fmt.Fprintln(w, path)
 		}
 	})
 }
 
-func keptText(k api.Kept) string {
-	return fmt.Sprintf("disks of epoch %d on %s since %s, %s, in %s", k.Epoch, k.Node, k.Since.Local().Format(time.DateTime), Bytes(k.Bytes), k.Path)
+func divergedDisksText(k api.Kept) string {
+	return fmt.Sprintf("disks of epoch %d on %s since %s, %s, in %s", k.Epoch, k.Node, k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path)
 }

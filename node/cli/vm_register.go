@@ -32,35 +32,35 @@ Examples:
 func vmRegister(c *cli.Context) error {
 	if c.NArg() == 0 {
 		if c.IsSet("name") || c.IsSet("confirm-peer-off") {
-			return Wrong(c, "NAME is missing")
+			return usageErrorf(c, "NAME is missing")
 		}
 		return vmUnregistered(c)
 	}
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
-	v, err := Client(c).Register(c.Context, args[0], api.Registration{Name: c.String("name"), ConfirmPeerOff: c.Bool("confirm-peer-off")})
+	v, err := agentClient(c).Register(c.Context, args[0], api.Registration{Name: c.String("name"), ConfirmPeerOff: c.Bool("confirm-peer-off")})
 	if err != nil {
 		return err
 	}
-	Warn(c, v)
-	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s registered, %s\n", v.Name, v.State) })
+	printVMWarnings(c, v)
+	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s registered, %s\n", v.Name, v.State) })
 }
 
 func vmUnregistered(c *cli.Context) error {
-	list, err := Client(c).Unregistered(c.Context)
+	list, err := agentClient(c).Unregistered(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, list, func(w *tabwriter.Writer) {
+	return printResult(c, list, func(w *tabwriter.Writer) {
 		if len(list) == 0 {
 			fmt.Fprintln(w, "this node knows all guests whose files it has")
 			return
 		}
 		fmt.Fprintln(w, "NAME\tPATH\tCAN BE REGISTERED")
 		for _, u := range list {
-			fmt.Fprintf(w, "%s\t%s\t%s\n", YesNo(u.Name != "", u.Name, "-"), u.Path, YesNo(u.Problem == "", "yes", "no: "+u.Problem))
+			fmt.Fprintf(w, "%s\t%s\t%s\n", ifElse(u.Name != "", u.Name, "-"), u.Path, ifElse(u.Problem == "", "yes", "no: "+u.Problem))
 		}
 	})
 }

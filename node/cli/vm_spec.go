@@ -14,7 +14,7 @@ import (
 // specFlags returns the flags that describe a guest, named after the keys of the spec file. change
 // is set for `vm set`, where an omitted flag leaves its setting unchanged.
 func specFlags(change bool) []cli.Flag {
-	otherwise := func(text string) string {
+	defaultText := func(text string) string {
 		if change {
 			return "unchanged"
 		}
@@ -23,54 +23,54 @@ func specFlags(change bool) []cli.Flag {
 	// `vm set` also accepts the flags for a guest's files, as hidden flags, so that the agent can
 	// explain what to do instead.
 	return slices.Concat([]cli.Flag{
-		&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of virtual CPUs", DefaultText: otherwise("1")},
-		&cli.StringFlag{Name: "memory", Usage: "memory `SIZE`, such as 512M or 2GiB", DefaultText: otherwise("512M")},
+		&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of virtual CPUs", DefaultText: defaultText("1")},
+		&cli.StringFlag{Name: "memory", Usage: "memory `SIZE`, such as 512M or 2GiB", DefaultText: defaultText("512M")},
 		&cli.StringFlag{Name: "image", Usage: "the first disk is a copy of this image `FILE`, or https address; add ,size=20G to enlarge it", Hidden: change},
 		&cli.StringSliceFlag{Name: "disk", Usage: "a `DISK`, see above", Hidden: change},
 		&cli.StringSliceFlag{Name: "nic", Usage: "a network `CARD`, see above"},
 		&cli.StringFlag{Name: "kernel", Usage: "boot this kernel `FILE` directly", Hidden: change},
 		&cli.StringFlag{Name: "initrd", Usage: "initial RAM disk `FILE` for that kernel", Hidden: change},
 		&cli.StringFlag{Name: "append", Usage: "command `LINE` for that kernel"},
-		&cli.StringFlag{Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket; 'vmctl vm show' prints its path)", DefaultText: otherwise(vm.DisplayNone)},
-		&cli.StringFlag{Name: "machine", Usage: "QEMU machine `TYPE`: a q35 with its version", DefaultText: otherwise(vm.DefaultMachine + ", or the newest that both hosts have")},
-		&cli.StringFlag{Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a model of QEMU", DefaultText: otherwise("the best level of both hosts")},
-		&cli.StringFlag{Name: "accel", Usage: "accelerator `NAME`: auto, kvm or tcg", DefaultText: otherwise("auto")},
-		&cli.IntFlag{Name: "queues", Usage: "`NUMBER` of queues of each virtio disk, and of each NIC with vhost-net", DefaultText: otherwise("with KVM as --cpus, up to 4")},
-		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges; not with ft", DefaultText: otherwise("true with KVM")},
-		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boots on the peer), resume (goes on there) or ft (loses no answer)", DefaultText: otherwise("none")},
-		&cli.Float64Flag{Name: "interval", Usage: "take a checkpoint every so many `SECONDS`", DefaultText: otherwise("0.5")},
-		&cli.StringFlag{Name: "latency", Usage: "with ft: hold what the guest sends for `TIME` at the median, such as 25ms", DefaultText: otherwise("25ms")},
-		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: have it stand still for `PERCENT` of its time at most", DefaultText: otherwise("33, more if it mostly waits")},
-		&cli.StringFlag{Name: "degraded", Usage: "with ft and no peer: `ACTION` is run (packets leave at once) or hold", DefaultText: otherwise("run")},
-		&cli.StringFlag{Name: "hot-set", Usage: "limit the activity log to `SIZE`, which a resync compares after a crash", DefaultText: otherwise("4G")},
-		&cli.StringFlag{Name: "resync-rate", Usage: "limit a resync of its disks to `SIZE` per second; 0: no limit", DefaultText: otherwise("0")},
-		&cli.StringFlag{Name: "restart", Usage: "start the guest again on this node after it ended; `WHEN` is never, on-failure or always", DefaultText: otherwise("on-failure")},
-		&cli.StringFlag{Name: "on-crash", Usage: "where it starts after a crash; `FROM` is restart (boot), resume (last checkpoint), snapshot", DefaultText: otherwise("restart")},
-		&cli.Float64Flag{Name: "silence", Usage: "with --on-crash: a guest that shows no sign of life for `SECONDS` has crashed", DefaultText: otherwise("120")},
-		&cli.StringFlag{Name: "isolation", Usage: "this node's `ACTION` when the lease of the guest ends: freeze or stop", DefaultText: otherwise("freeze")},
-		&cli.StringFlag{Name: "recovery", Usage: "the peer's `ACTION` after a takeover: resume, restart (boot it) or leave (do not start it)", DefaultText: otherwise("resume")},
-		&cli.IntFlag{Name: "priority", Usage: "order of starts: the guest with the highest `NUMBER` starts first", DefaultText: otherwise("0")},
+		&cli.StringFlag{Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket; 'vmctl vm show' prints its path)", DefaultText: defaultText(vm.DisplayNone)},
+		&cli.StringFlag{Name: "machine", Usage: "QEMU machine `TYPE`: a q35 with its version", DefaultText: defaultText(vm.DefaultMachine + ", or the newest that both hosts have")},
+		&cli.StringFlag{Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a model of QEMU", DefaultText: defaultText("the best level of both hosts")},
+		&cli.StringFlag{Name: "accel", Usage: "accelerator `NAME`: auto, kvm or tcg", DefaultText: defaultText("auto")},
+		&cli.IntFlag{Name: "queues", Usage: "`NUMBER` of queues of each virtio disk, and of each NIC with vhost-net", DefaultText: defaultText("with KVM as --cpus, up to 4")},
+		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges; not with ft", DefaultText: defaultText("true with KVM")},
+		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boots on the peer), resume (goes on there) or ft (loses no answer)", DefaultText: defaultText("none")},
+		&cli.Float64Flag{Name: "interval", Usage: "take a checkpoint every so many `SECONDS`", DefaultText: defaultText("0.5")},
+		&cli.StringFlag{Name: "latency", Usage: "with ft: hold what the guest sends for `TIME` at the median, such as 25ms", DefaultText: defaultText("25ms")},
+		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: have it stand still for `PERCENT` of its time at most", DefaultText: defaultText("33, more if it mostly waits")},
+		&cli.StringFlag{Name: "degraded", Usage: "with ft and no peer: `ACTION` is run (packets leave at once) or hold", DefaultText: defaultText("run")},
+		&cli.StringFlag{Name: "hot-set", Usage: "limit the activity log to `SIZE`, which a resync compares after a crash", DefaultText: defaultText("4G")},
+		&cli.StringFlag{Name: "resync-rate", Usage: "limit a resync of its disks to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
+		&cli.StringFlag{Name: "restart", Usage: "start the guest again on this node after it ended; `WHEN` is never, on-failure or always", DefaultText: defaultText("on-failure")},
+		&cli.StringFlag{Name: "on-crash", Usage: "where it starts after a crash; `FROM` is restart (boot), resume (last checkpoint), snapshot", DefaultText: defaultText("restart")},
+		&cli.Float64Flag{Name: "silence", Usage: "with --on-crash: a guest that shows no sign of life for `SECONDS` has crashed", DefaultText: defaultText("120")},
+		&cli.StringFlag{Name: "isolation", Usage: "this node's `ACTION` when the lease of the guest ends: freeze or stop", DefaultText: defaultText("freeze")},
+		&cli.StringFlag{Name: "recovery", Usage: "the peer's `ACTION` after a takeover: resume, restart (boot it) or leave (do not start it)", DefaultText: defaultText("resume")},
+		&cli.IntFlag{Name: "priority", Usage: "order of starts: the guest with the highest `NUMBER` starts first", DefaultText: defaultText("0")},
 		&cli.StringSliceFlag{Name: "after", Usage: "start after guest `NAME` runs; can be repeated"},
-		&cli.IntFlag{Name: "attempts", Usage: "give up after this `NUMBER` of failed starts in a row", DefaultText: otherwise("3")},
-		&cli.Float64Flag{Name: "backoff", Usage: "wait `SECONDS` after a failed start; doubles each time", DefaultText: otherwise("5")},
-		&cli.StringFlag{Name: "failback", Usage: "move the guest back home after a takeover; `WHEN` is never or when-synced", DefaultText: otherwise("never")},
-		&cli.Float64Flag{Name: "settle", Usage: "move the guest back home only after `SECONDS` without a problem", DefaultText: otherwise("60")},
-		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: otherwise("the node that creates it")},
+		&cli.IntFlag{Name: "attempts", Usage: "give up after this `NUMBER` of failed starts in a row", DefaultText: defaultText("3")},
+		&cli.Float64Flag{Name: "backoff", Usage: "wait `SECONDS` after a failed start; doubles each time", DefaultText: defaultText("5")},
+		&cli.StringFlag{Name: "failback", Usage: "move the guest back home after a takeover; `WHEN` is never or when-synced", DefaultText: defaultText("never")},
+		&cli.Float64Flag{Name: "settle", Usage: "move the guest back home only after `SECONDS` without a problem", DefaultText: defaultText("60")},
+		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "'vmctl balance' never moves it", DisableDefaultText: true},
 		&cli.StringFlag{Name: "apart-from", Usage: "'vmctl balance' never brings it together with these `GUESTS`, such as db1,db2"},
-		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for a faster takeover; needs 53 MB there", DefaultText: otherwise("true"), Value: true},
+		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for a faster takeover; needs 53 MB there", DefaultText: defaultText("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
-	}, boardFlags(change), limitFlags(change), Flags(change))
+	}, platformFlags(change), limitFlags(change), cloudInitFlags(change))
 }
 
-const specWords = `--disk and --nic can be repeated. Separate their words by commas:
+const deviceOptionsHelp = `--disk and --nic can be repeated. Separate their words by commas:
    --disk 10G                            an empty disk; short for size=10G
    --disk image=FILE[,size=20G]          a copy of an image, enlarged to the size
    --disk path=FILE,format=raw           an existing disk, used where it is
       more words: name=N, format=raw|qcow2, preallocate=true, bus=virtio|sata, removable=true
-` + nicWords
+` + nicOptionsHelp
 
-const nicWords = `   --nic user,forward=tcp:127.0.0.1:8080:80
+const nicOptionsHelp = `   --nic user,forward=tcp:127.0.0.1:8080:80
                                          behind the host's address; host port 8080 leads to guest port 80
    --nic bridge=br0                      on a bridge of the host
    --nic network=back                    on a network between guests alone, of both hosts
@@ -81,7 +81,7 @@ const nicWords = `   --nic user,forward=tcp:127.0.0.1:8080:80
 // specFields converts the given flags into spec file fields, so that the same strict parser
 // validates flags and files.
 func specFields(c *cli.Context) (map[string]any, error) {
-	if err := checkEmpty(c); err != nil {
+	if err := rejectEmptyFlags(c); err != nil {
 		return nil, err
 	}
 	fields := map[string]any{}
@@ -92,17 +92,17 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	}
 	for _, name := range []string{"kernel", "initrd"} {
 		if c.IsSet(name) {
-			fields[name] = Here(c.String(name))
+			fields[name] = absPath(c.String(name))
 		}
 	}
-	boardFields(c, fields)
-	if err := limitFields(c, fields); err != nil {
+	addPlatformFields(c, fields)
+	if err := addLimitFields(c, fields); err != nil {
 		return nil, err
 	}
-	if told, err := Fields(c); err != nil {
+	if cloudInit, err := cloudInitFields(c); err != nil {
 		return nil, err
-	} else if len(told) > 0 {
-		fields["cloud_init"] = told
+	} else if len(cloudInit) > 0 {
+		fields["cloud_init"] = cloudInit
 	}
 	protection := map[string]any{}
 	if c.IsSet("protection") {
@@ -114,7 +114,7 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	if c.IsSet("latency") {
 		latency, err := parse.Duration(c.String("latency"))
 		if err != nil || latency < 10*time.Millisecond || latency > time.Second {
-			return nil, Wrong(c, "--latency %s: use a time from 10ms to 1s, such as 25ms", c.String("latency"))
+			return nil, usageErrorf(c, "--latency %s: use a time from 10ms to 1s, such as 25ms", c.String("latency"))
 		}
 		protection["latency_seconds"] = latency.Seconds()
 	}
@@ -152,18 +152,18 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	for _, list := range []struct{ flag, field string }{{"disk", "disks"}, {"nic", "nics"}} {
 		var items []map[string]any
 		if list.flag == "disk" && c.IsSet("image") {
-			words, err := Parse("disk", "image="+c.String("image"))
+			options, err := parseDeviceOptions("disk", "image="+c.String("image"))
 			if err != nil {
 				return nil, err
 			}
-			items = append(items, words)
+			items = append(items, options)
 		}
 		for _, text := range c.StringSlice(list.flag) {
-			words, err := Parse(list.flag, text)
+			options, err := parseDeviceOptions(list.flag, text)
 			if err != nil {
 				return nil, err
 			}
-			items = append(items, words)
+			items = append(items, options)
 		}
 		if items != nil {
 			fields[list.field] = items
@@ -201,7 +201,7 @@ func recoveryFields(c *cli.Context) map[string]any {
 // rejectEmptyFlags rejects empty and zero flag values. An unset variable in a script, or a 0 that
 // the spec reads as unset, must not silently select the default. Sizes are parsed here so that an
 // error names the flag rather than the spec field.
-func checkEmpty(c *cli.Context) error {
+func rejectEmptyFlags(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]
 		_, isBool := flag.(*cli.BoolFlag)
@@ -211,20 +211,20 @@ func checkEmpty(c *cli.Context) error {
 		}
 		value := c.Value(name)
 		if number := c.String(name); name == "cpu" && number != "" && strings.Trim(number, "0123456789") == "" {
-			return Wrong(c, "--cpu %s: this is the model; for the number of CPUs use --cpus %s", number, number)
+			return usageErrorf(c, "--cpu %s: this is the model; for the number of CPUs use --cpus %s", number, number)
 		}
 		if value == "" {
-			return Wrong(c, "--%s is empty; leave the flag out %s", name, YesNo(c.Command.Name == "set", "to change nothing", "for the default"))
+			return usageErrorf(c, "--%s is empty; leave the flag out %s", name, ifElse(c.Command.Name == "set", "to change nothing", "for the default"))
 		}
 		if name == "memory" || name == "resync-rate" || name == "hot-set" {
 			size, err := vm.ParseSize(c.String(name))
 			if err != nil {
-				return Wrong(c, "--%s: %v", name, err)
+				return usageErrorf(c, "--%s: %v", name, err)
 			}
 			value = int(size)
 		}
 		if (value == 0 || value == 0.0) && !slices.Contains([]string{"priority", "resync-rate", "max-cpus", "cpu-limit", "cpu-weight", "max-slowdown"}, name) { // 0 is valid for these flags
-			return Wrong(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
+			return usageErrorf(c, "--%s 0: use more than 0; %s is the default", name, flag.(cli.DocGenerationFlag).GetDefaultText())
 		}
 	}
 	return nil

@@ -22,15 +22,15 @@ func vmVerifyCommand() *cli.Command {
 }
 
 func vmVerify(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
 	lines := json.NewEncoder(c.App.Writer)
-	live := IsTerminal(c.App.ErrWriter)
-	v, err := Client(c).Verify(c.Context, args[0], func(v api.Verification) error {
+	live := isTerminal(c.App.ErrWriter)
+	v, err := agentClient(c).Verify(c.Context, args[0], func(v api.Verification) error {
 		switch {
-		case AsJSON(c):
+		case isJSONOutput(c):
 			return lines.Encode(v)
 		case live && !v.Over():
 			fmt.Fprintf(c.App.ErrWriter, "\r%-79s\r", verifyProgress(v))
@@ -42,7 +42,7 @@ func vmVerify(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	if !AsJSON(c) {
+	if !isJSONOutput(c) {
 		w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
 		fmt.Fprintf(w, "%s: %s\n", v.VM, verifiedText(v))
 		if err := w.Flush(); err != nil {
@@ -58,32 +58,32 @@ func vmVerify(c *cli.Context) error {
 
 func verifyProgress(v api.Verification) string {
 	if v.State == api.VerifyRepairing {
-		return fmt.Sprintf("the replica of %s differs and is being repaired: %s sent", v.VM, Bytes(v.RepairedBytes))
+		return fmt.Sprintf("the replica of %s differs and is being repaired: %s sent", v.VM, formatBytes(v.RepairedBytes))
 	}
 	if v.MemoryComparedBytes > 0 {
-		return fmt.Sprintf("%s: %s of memory compared", v.VM, Bytes(v.MemoryComparedBytes))
+		return fmt.Sprintf("%s: %s of memory compared", v.VM, formatBytes(v.MemoryComparedBytes))
 	}
-	return fmt.Sprintf("%s: %s of %s compared, %s", v.VM, Bytes(v.ComparedBytes-v.HoleBytes), Bytes(v.TotalBytes-v.HoleBytes),
-		Progress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds))
+	return fmt.Sprintf("%s: %s of %s compared, %s", v.VM, formatBytes(v.ComparedBytes-v.HoleBytes), formatBytes(v.TotalBytes-v.HoleBytes),
+		formatProgress(v.Progress(), v.BytesPerSecond, v.RemainingSeconds))
 }
 
 // verifiedText formats the result of a verification.
 func verifiedText(v api.Verification) string {
-	text := fmt.Sprintf("%s, %s compared", v.State, Bytes(v.ComparedBytes))
+	text := fmt.Sprintf("%s, %s compared", v.State, formatBytes(v.ComparedBytes))
 	if v.State == api.VerifyRepaired {
-		text = fmt.Sprintf("the replica differed, %s repaired", Bytes(v.RepairedBytes+v.MemoryDifferedBytes))
+		text = fmt.Sprintf("the replica differed, %s repaired", formatBytes(v.RepairedBytes+v.MemoryDifferedBytes))
 	}
 	if v.MemoryComparedBytes > 0 {
-		text += fmt.Sprintf(", %s of memory compared", Bytes(v.MemoryComparedBytes))
+		text += fmt.Sprintf(", %s of memory compared", formatBytes(v.MemoryComparedBytes))
 	}
 	if v.UnsettledBytes > 0 {
-		text += fmt.Sprintf(", %s not checked because the guest kept writing there", Bytes(v.UnsettledBytes))
+		text += fmt.Sprintf(", %s not checked because the guest kept writing there", formatBytes(v.UnsettledBytes))
 	}
 	return text
 }
 
 // lastVerifiedText formats the time and result of the last verification for `vm show`.
-func verifiedLine(v *api.Verification) string {
+func lastVerifiedText(v *api.Verification) string {
 	if v == nil {
 		return "never"
 	}

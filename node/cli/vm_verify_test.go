@@ -21,7 +21,7 @@ func TestVerifiedText(t *testing.T) {
 	if got := verifyProgress(api.Verification{VM: "web", State: api.VerifyComparing, ComparedBytes: 1, TotalBytes: 2048}); got != "web: 1 B of 2.0 KiB compared, 0 %" {
 		t.Error(got)
 	}
-	if got := verifiedLine(nil); got != "never" {
+	if got := lastVerifiedText(nil); got != "never" {
 		t.Error(got)
 	}
 }
@@ -33,7 +33,7 @@ func TestResyncText(t *testing.T) {
 		" 25 %, 9.0 s left": {State: "resync", Progress: 0.25, RemainingSeconds: 9},
 		" 50 %, 1m0s left":  {State: "resync", Progress: 0.5, RemainingSeconds: 60},
 	} {
-		if got := Resync(&r); got != want {
+		if got := resyncProgressText(&r); got != want {
 			t.Errorf("%+v: %q, want %q", r, got, want)
 		}
 	}

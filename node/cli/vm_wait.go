@@ -19,12 +19,12 @@ const replicaSynced = "synced"
 
 // guestStates lists the possible states of a guest: QEMU's run states, plus "stopped" (no QEMU
 // process), "frozen" (no lease) and "unknown" (no response).
-var states = []string{
+var guestStates = []string{
 	"running", "paused", "stopped", "frozen", "unknown", "prelaunch", "inmigrate", "postmigrate", "finish-migrate", "save-vm",
 	"restore-vm", "shutdown", "suspended", "io-error", "guest-panicked", "internal-error", "watchdog", "debug", "colo",
 }
 
-const waitEvery = 100 * time.Millisecond
+const waitPollInterval = 100 * time.Millisecond
 
 func vmWaitCommand() *cli.Command {
 	return &cli.Command{
@@ -40,37 +40,37 @@ func vmWaitCommand() *cli.Command {
 }
 
 func vmWait(c *cli.Context) error {
-	args, err := Arguments(c, "NAME")
+	args, err := exactArgs(c, "NAME")
 	if err != nil {
 		return err
 	}
 	want := c.String("state")
-	if want != replicaSynced && !slices.Contains(states, want) {
-		return Wrong(c, "--state %q is not a state: use running, paused, stopped, synced or another state that `vmctl vm show` prints", want)
+	if want != replicaSynced && !slices.Contains(guestStates, want) {
+		return usageErrorf(c, "--state %q is not a state: use running, paused, stopped, synced or another state that `vmctl vm show` prints", want)
 	}
-	bound, err := Span(c, "timeout")
+	timeout, err := nonNegativeDuration(c, "timeout")
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(c.Context, bound)
+	ctx, cancel := context.WithTimeout(c.Context, timeout)
 	defer cancel()
-	agent := Client(c)
+	agent := agentClient(c)
 	defer agent.Close()
 	v, err := awaitState(ctx, agent, args[0], want)
 	if errors.Is(err, context.DeadlineExceeded) && c.Context.Err() == nil {
-		return api.Errorf(api.Failed, "wait for %s to be %s: after %s it is %s", args[0], want, bound, stateText(v, want)).
+		return api.Errorf(api.Failed, "wait for %s to be %s: after %s it is %s", args[0], want, timeout, stateText(v, want)).
 			WithHint("See `vmctl ha why %s` and `vmctl events --vm %s`.", args[0], args[0])
 	}
 	if err != nil {
 		return err
 	}
-	return Show(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s\n", v.Name, want) })
+	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s\n", v.Name, want) })
 }
 
 // awaitState polls until the guest reaches the wanted state. On failure it returns the guest as
 // last seen, with the error.
 func awaitState(ctx context.Context, agent *api.Client, name, want string) (last api.VM, err error) {
-	ticker := time.NewTicker(waitEvery)
+	ticker := time.NewTicker(waitPollInterval)
 	defer ticker.Stop()
 	for {
 		v, err := agent.VM(ctx, name)
@@ -96,7 +96,7 @@ func stateText(v api.VM, want string) string {
 	case want == replicaSynced && v.Protection.Level == "none":
 		return "not protected and has no replica"
 	case want == replicaSynced && v.Replica != nil:
-		return strings.TrimSpace(v.State + ", its replica " + v.Replica.State + Resync(v.Replica) + " " + v.Replica.Reason)
+		return strings.TrimSpace(v.State + ", its replica " + v.Replica.State + resyncProgressText(v.Replica) + " " + v.Replica.Reason)
 	case want == replicaSynced:
 		return v.State + ", without a replica"
 	}

@@ -13,12 +13,12 @@ func watchdogCommand() *cli.Command {
 	return &cli.Command{
 		Name: "watchdog", Hidden: true, ArgsUsage: "DEVICE SOCKET",
 		Action: func(c *cli.Context) error {
-			args, err := Arguments(c, "DEVICE", "SOCKET")
+			args, err := exactArgs(c, "DEVICE", "SOCKET")
 			if err != nil {
 				return err
 			}
 			return watchdog.Main(c.Context, watchdog.Config{
-				Device: args[0], Socket: args[1], Stop: ha.DefaultTiming().Stop, Open: watchdog.Open, Log: logger(c),
+				Device: args[0], Socket: args[1], StopTimeout: ha.DefaultTiming().Stop, Open: watchdog.Open, Log: logger(c),
 			})
 		},
 	}

@@ -17,95 +17,95 @@ import (
 )
 
 // webConsoleCommand returns the `vmctl console` command group.
-func ConsoleCommand() *cli.Command {
-	rights := func() []cli.Flag {
+func webConsoleCommand() *cli.Command {
+	accountFlags := func() []cli.Flag {
 		return []cli.Flag{
 			&cli.StringFlag{Name: "role", Usage: "`ROLE`: look, operate (power, screens, moves, snapshots) or administer (all that root may)", DefaultText: "look"},
 			&cli.StringFlag{Name: "expire", Usage: "let it end after `TIME`, such as 90d", DefaultText: "never"},
 		}
 	}
-	return Group("console", "serve the web console and the API over HTTPS; users and tokens",
-		&cli.Command{Name: "enable", Usage: "serve it on this node, and print a link that logs in once", Action: action(enable), Flags: []cli.Flag{
+	return commandGroup("console", "serve the web console and the API over HTTPS; users and tokens",
+		&cli.Command{Name: "enable", Usage: "serve it on this node, and print a link that logs in once", Action: webConsoleAction(webConsoleEnable), Flags: []cli.Flag{
 			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` and port", DefaultText: "as it is, or :7443"},
 			&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "one that the node signs itself"},
 			&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with its key"},
 		}},
-		&cli.Command{Name: "disable", Usage: "stop serving it on this node", Action: action(disable)},
-		&cli.Command{Name: "token", Usage: "make a token for a program, and print it once", ArgsUsage: "NAME", Flags: rights(), Action: action(account, "NAME")},
-		&cli.Command{Name: "user", Usage: "make or change a user; the password is asked for, or read from standard input", ArgsUsage: "NAME", Flags: rights(), Action: action(account, "NAME")},
-		&cli.Command{Name: "ls", Usage: "list users and tokens", Action: action(list)},
-		&cli.Command{Name: "rm", Usage: "remove a user or a token", ArgsUsage: "NAME", Action: action(remove, "NAME")},
-		&cli.Command{Name: "openapi", Usage: "print the description of the API", Action: action(describe)},
+		&cli.Command{Name: "disable", Usage: "stop serving it on this node", Action: webConsoleAction(webConsoleDisable)},
+		&cli.Command{Name: "token", Usage: "make a token for a program, and print it once", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
+		&cli.Command{Name: "user", Usage: "make or change a user; the password is asked for, or read from standard input", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
+		&cli.Command{Name: "ls", Usage: "list users and tokens", Action: webConsoleAction(accountList)},
+		&cli.Command{Name: "rm", Usage: "remove a user or a token", ArgsUsage: "NAME", Action: webConsoleAction(accountRemove, "NAME")},
+		&cli.Command{Name: "openapi", Usage: "print the description of the API", Action: webConsoleAction(printOpenAPI)},
 	)
 }
 
-func action(do func(*cli.Context, api.Gate) error, arguments ...string) cli.ActionFunc {
+func webConsoleAction(do func(*cli.Context, api.Gate) error, arguments ...string) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if c.Command.Name == "user" && c.NArg() > 1 { // the extra argument is probably the password: do not quote it
-			return Wrong(c, "too many arguments: give only the name; the password is asked for, or read from standard input")
+			return usageErrorf(c, "too many arguments: give only the name; the password is asked for, or read from standard input")
 		}
-		if _, err := Arguments(c, arguments...); err != nil {
+		if _, err := exactArgs(c, arguments...); err != nil {
 			return err
 		}
-		return do(c, api.Gate{Client: Client(c)})
+		return do(c, api.Gate{Client: agentClient(c)})
 	}
 }
 
-func enable(c *cli.Context, gate api.Gate) error {
-	link, err := gate.Enable(c.Context, api.ConsoleOptions{Listen: c.String("listen"), Certificate: Here(c.String("certificate")), Key: Here(c.String("key"))})
+func webConsoleEnable(c *cli.Context, gate api.Gate) error {
+	link, err := gate.Enable(c.Context, api.ConsoleOptions{Listen: c.String("listen"), Certificate: absPath(c.String("certificate")), Key: absPath(c.String("key"))})
 	if err != nil {
 		return err
 	}
-	return Show(c, link, func(w *tabwriter.Writer) {
+	return printResult(c, link, func(w *tabwriter.Writer) {
 		fmt.Fprintf(c.App.ErrWriter, "If the browser warns, compare the certificate's SHA-256 with\n%s\nThis link logs in once, until %s:\n", link.Fingerprint, link.Expires.Local().Format("15:04"))
 		fmt.Fprintln(w, link.URL)
 	})
 }
 
-func disable(c *cli.Context, gate api.Gate) error {
+func webConsoleDisable(c *cli.Context, gate api.Gate) error {
 	if err := gate.Disable(c.Context); err != nil {
 		return err
 	}
-	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "the console of this node is off") })
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "the console of this node is off") })
 }
 
-func account(c *cli.Context, gate api.Gate) (err error) {
+func accountSet(c *cli.Context, gate api.Gate) (err error) {
 	a := api.Account{Name: c.Args().First(), Role: api.Role(c.String("role")), User: c.Command.Name == "user"}
 	if c.IsSet("expire") {
-		life, err := parse.Duration(c.String("expire"))
-		if err != nil || life <= 0 {
-			return Wrong(c, "--expire %s: use a time such as 12h or 90d", c.String("expire"))
+		lifetime, err := parse.Duration(c.String("expire"))
+		if err != nil || lifetime <= 0 {
+			return usageErrorf(c, "--expire %s: use a time such as 12h or 90d", c.String("expire"))
 		}
-		a.Expires = &api.Time{Time: time.Now().Add(life)}
+		a.Expires = &api.Time{Time: time.Now().Add(lifetime)}
 	}
 	if a.User {
-		if a.Secret, err = password(c); err != nil {
+		if a.Secret, err = readAccountPassword(c); err != nil {
 			return err
 		}
 	}
 	if a, err = gate.SetAccount(c.Context, a); err != nil {
 		return err
 	}
-	return Show(c, a, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, YesNo(a.User, a.Name+" may "+string(a.Role), a.Secret))
+	return printResult(c, a, func(w *tabwriter.Writer) {
+		fmt.Fprintln(w, ifElse(a.User, a.Name+" may "+string(a.Role), a.Secret))
 	})
 }
 
-func password(c *cli.Context) (string, error) {
+func readAccountPassword(c *cli.Context) (string, error) {
 	terminal, ok := c.App.Reader.(*os.File)
-	if !ok || !IsTerminal(terminal) {
+	if !ok || !isTerminal(terminal) {
 		data, err := parse.ReadAll(c.App.Reader, "the password")
-		return strings.TrimRight(string(parse.UTF8(data)), "\r\n"), err
+		return strings.TrimRight(string(parse.NormalizeText(data)), "\r\n"), err
 	}
-	was, err := term.MakeRaw(int(terminal.Fd())) // raw mode lets Ctrl-C end the prompt with the terminal restored
+	oldState, err := term.MakeRaw(int(terminal.Fd())) // raw mode lets Ctrl-C end the prompt with the terminal restored
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = term.Restore(int(terminal.Fd()), was) }()
-	asking := term.NewTerminal(terminal, "")
+	defer func() { _ = term.Restore(int(terminal.Fd()), oldState) }()
+	prompter := term.NewTerminal(terminal, "")
 	var typed [2]string
 	for i, question := range []string{"Password: ", "Once more: "} {
-		if typed[i], err = asking.ReadPassword(question); err != nil {
+		if typed[i], err = prompter.ReadPassword(question); err != nil {
 			return "", context.Canceled
 		}
 	}
@@ -115,31 +115,31 @@ func password(c *cli.Context) (string, error) {
 	return typed[0], nil
 }
 
-func list(c *cli.Context, gate api.Gate) error {
+func accountList(c *cli.Context, gate api.Gate) error {
 	all, err := gate.Accounts(c.Context)
 	if err != nil {
 		return err
 	}
-	return Show(c, all, func(w *tabwriter.Writer) {
+	return printResult(c, all, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "NAME\tKIND\tROLE\tENDS")
 		for _, a := range all {
-			ends := "never"
+			expires := "never"
 			if a.Expires != nil {
-				ends = a.Expires.Local().Format(time.DateTime)
+				expires = a.Expires.Local().Format(time.DateTime)
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, YesNo(a.User, "user", "token"), a.Role, ends)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), a.Role, expires)
 		}
 	})
 }
 
-func remove(c *cli.Context, gate api.Gate) error {
+func accountRemove(c *cli.Context, gate api.Gate) error {
 	if err := gate.RemoveAccount(c.Context, c.Args().First()); err != nil {
 		return err
 	}
-	return Show(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, c.Args().First(), "removed") })
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, c.Args().First(), "removed") })
 }
 
-func describe(c *cli.Context, _ api.Gate) error {
+func printOpenAPI(c *cli.Context, _ api.Gate) error {
 	document, err := openapi.Document()
 	if err == nil {
 		_, err = fmt.Fprintf(c.App.Writer, "%s\n", document)

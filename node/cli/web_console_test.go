@@ -18,24 +18,24 @@ import (
 )
 
 // fakeGatekeeper records the web console requests that reach the agent.
-type keeper struct {
+type fakeGatekeeper struct {
 	options  chan api.ConsoleOptions
 	accounts chan api.Account
 }
 
-func (k keeper) Enable(_ context.Context, o api.ConsoleOptions) (api.ConsoleLink, error) {
+func (k fakeGatekeeper) Enable(_ context.Context, o api.ConsoleOptions) (api.ConsoleLink, error) {
 	k.options <- o
 	return api.ConsoleLink{URL: "https://a:7443/#link=ONCE", Fingerprint: "AB:CD"}, nil
 }
 
-func (keeper) Disable(context.Context) error { return nil }
+func (fakeGatekeeper) Disable(context.Context) error { return nil }
 
-func (keeper) Accounts() ([]api.Account, error) {
+func (fakeGatekeeper) Accounts() ([]api.Account, error) {
 	end := &api.Time{Time: time.Date(2030, 1, 2, 3, 4, 5, 0, time.Local)}
 	return []api.Account{{Name: "anna", User: true, Role: api.Operate}, {Name: "robot", Role: api.Look, Expires: end}}, nil
 }
 
-func (k keeper) SetAccount(a api.Account) (api.Account, error) {
+func (k fakeGatekeeper) SetAccount(a api.Account) (api.Account, error) {
 	k.accounts <- a
 	if a.Secret = ""; !a.User {
 		a.Secret = "vmctl_SECRET"
@@ -43,22 +43,22 @@ func (k keeper) SetAccount(a api.Account) (api.Account, error) {
 	return a, nil
 }
 
-func (keeper) RemoveAccount(name string) error {
+func (fakeGatekeeper) RemoveAccount(name string) error {
 	if name != "anna" {
 		return api.Errorf(api.NotFound, "no user or token is named %q", name)
 	}
 	return nil
 }
 
-type outcome struct {
-	out, beside string
+type consoleResult struct {
+	out, stderr string
 	err         error
 }
 
 // startConsoleAgent starts a fake agent and returns a function that runs `vmctl console` with the
 // given arguments and standard input.
-func consoleAgent(t *testing.T) (keeper, func(words, input string) outcome) {
-	k, socket := keeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}, filepath.Join(t.TempDir(), "s")
+func startConsoleAgent(t *testing.T) (fakeGatekeeper, func(args, input string) consoleResult) {
+	k, socket := fakeGatekeeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}, filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
@@ -66,31 +66,31 @@ func consoleAgent(t *testing.T) (keeper, func(words, input string) outcome) {
 	server := &http.Server{Handler: (&api.Backend{Gatekeeper: k, Log: slog.New(slog.DiscardHandler)}).Handler()}
 	go func() { _ = server.Serve(listener) }()
 	t.Cleanup(func() { server.Close() })
-	return k, func(words, input string) outcome {
-		var out, beside strings.Builder
+	return k, func(args, input string) consoleResult {
+		var out, errOut strings.Builder
 		app := &cli.App{
-			Commands: []*cli.Command{ConsoleCommand()}, Flags: []cli.Flag{&cli.StringFlag{Name: "socket", Value: socket}},
-			Reader: strings.NewReader(input), Writer: &out, ErrWriter: &beside, ExitErrHandler: func(*cli.Context, error) {},
+			Commands: []*cli.Command{webConsoleCommand()}, Flags: []cli.Flag{&cli.StringFlag{Name: "socket", Value: socket}},
+			Reader: strings.NewReader(input), Writer: &out, ErrWriter: &errOut, ExitErrHandler: func(*cli.Context, error) {},
 		}
-		err := app.RunContext(t.Context(), strings.Fields("vmctl console "+words))
-		return outcome{out.String(), beside.String(), err}
+		err := app.RunContext(t.Context(), strings.Fields("vmctl console "+args))
+		return consoleResult{out.String(), errOut.String(), err}
 	}
 }
 
-func TestEnable(t *testing.T) {
-	k, run := consoleAgent(t)
+func TestWebConsoleEnable(t *testing.T) {
+	k, run := startConsoleAgent(t)
 	got := run("enable --listen :8443 --certificate site.pem", "")
-	if got.err != nil || got.out != "https://a:7443/#link=ONCE\n" || !strings.Contains(got.beside, "AB:CD") {
+	if got.err != nil || got.out != "https://a:7443/#link=ONCE\n" || !strings.Contains(got.stderr, "AB:CD") {
 		t.Fatalf("%+v", got)
 	}
-	here, _ := os.Getwd()
-	if asked := <-k.options; asked != (api.ConsoleOptions{Listen: ":8443", Certificate: filepath.Join(here, "site.pem")}) {
-		t.Errorf("asked for %+v", asked)
+	cwd, _ := os.Getwd()
+	if received := <-k.options; received != (api.ConsoleOptions{Listen: ":8443", Certificate: filepath.Join(cwd, "site.pem")}) {
+		t.Errorf("asked for %+v", received)
 	}
 }
 
-func TestAccounts(t *testing.T) {
-	k, run := consoleAgent(t)
+func TestWebConsoleAccounts(t *testing.T) {
+	k, run := startConsoleAgent(t)
 	if got := run("token --role operate --expire 2d robot", ""); got.err != nil || got.out != "vmctl_SECRET\n" {
 		t.Fatalf("%+v", got)
 	}
@@ -105,21 +105,21 @@ func TestAccounts(t *testing.T) {
 	}
 }
 
-func TestAnswers(t *testing.T) {
-	k, run := consoleAgent(t)
-	for words, want := range map[string]string{
+func TestWebConsoleOutput(t *testing.T) {
+	k, run := startConsoleAgent(t)
+	for args, want := range map[string]string{
 		"ls":      "NAME KIND ROLE ENDS anna user operate never robot token look 2030-01-02 03:04:05",
 		"rm anna": "anna removed", "disable": "the console of this node is off",
 	} {
-		if got := run(words, ""); got.err != nil || strings.Join(strings.Fields(got.out), " ") != want {
-			t.Errorf("%s: %+v", words, got)
+		if got := run(args, ""); got.err != nil || strings.Join(strings.Fields(got.out), " ") != want {
+			t.Errorf("%s: %+v", args, got)
 		}
 	}
-	for words, code := range map[string]api.Code{
+	for args, code := range map[string]api.Code{
 		"rm bert": api.NotFound, "token": api.Usage, "token --expire soon robot": api.Usage, "token --expire 0s robot": api.Usage, "enable more": api.Usage,
 	} {
-		if got := run(words, ""); got.err == nil || api.AsError(got.err).Code != code || got.out != "" {
-			t.Errorf("%s: %+v", words, got)
+		if got := run(args, ""); got.err == nil || api.AsError(got.err).Code != code || got.out != "" {
+			t.Errorf("%s: %+v", args, got)
 		}
 	}
 	if len(k.accounts)+len(k.options) > 0 {

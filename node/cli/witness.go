@@ -20,7 +20,7 @@ const (
 
 func witnessCommand() *cli.Command {
 	stateDir := &cli.StringFlag{Name: "state-dir", Value: defaultWitnessDir, Usage: "`DIR` for votes and identity"}
-	return Group("witness", "run and manage the witness: a third machine with the third vote",
+	return commandGroup("witness", "run and manage the witness: a third machine with the third vote",
 		&cli.Command{
 			Name: "run", Usage: "run a witness in the foreground; one witness can serve many clusters",
 			Description: "A witness has votes, but no guests, and needs very little CPU and memory. Run it on a third machine that\n" +
@@ -48,7 +48,7 @@ func witnessCommand() *cli.Command {
 }
 
 func witnessRun(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
 	name := c.String("name")
@@ -59,9 +59,9 @@ func witnessRun(c *cli.Context) error {
 		}
 		name = host
 	}
-	witness.Lean()
+	witness.MinimizeMemory()
 	config := witness.Config{
-		Name: name, StateDir: c.String("state-dir"), Listen: c.String("listen"), Lean: true, Porter: porterLine(c), Log: logger(c),
+		Name: name, StateDir: c.String("state-dir"), Listen: c.String("listen"), LowMemory: true, Porter: handshakeHelperExec(c), Log: logger(c),
 	}
 	return witness.Run(c.Context, config, func(addr string) {
 		config.Log.Info("witness is ready", "name", name, "listen", addr)
@@ -71,7 +71,7 @@ func witnessRun(c *cli.Context) error {
 
 // handshakeHelperExec returns the command line of the TLS handshake helper. It uses /proc/self/exe,
 // so that the helper is the running binary even if the file has since been replaced.
-func porterLine(c *cli.Context) porter.Command {
+func handshakeHelperExec(c *cli.Context) porter.Command {
 	args := []string{"vmctl"}
 	if c.Bool("verbose") {
 		args = append(args, "--verbose")
@@ -81,11 +81,11 @@ func porterLine(c *cli.Context) porter.Command {
 
 // handshakeHelperCommand returns the hidden command that performs TLS handshakes for a witness.
 // Only the witness starts it.
-func porterCommand() *cli.Command {
+func handshakeHelperCommand() *cli.Command {
 	return &cli.Command{
 		Name: "porter", Hidden: true,
 		Action: func(c *cli.Context) error {
-			if _, err := Arguments(c); err != nil {
+			if _, err := exactArgs(c); err != nil {
 				return err
 			}
 			return porter.Main(c.Context, logger(c))
@@ -94,51 +94,51 @@ func porterCommand() *cli.Command {
 }
 
 func witnessToken(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
 	token, err := witness.ReadToken(c.String("state-dir"))
 	if err != nil {
 		return api.Errorf(api.NotFound, "%v", err).WithHint("Run this command on the machine of the witness, after its first start. Name its directory with --state-dir.")
 	}
-	return Show(c, map[string]string{"token": token}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
+	return printResult(c, map[string]string{"token": token}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
 }
 
 func witnessAdd(c *cli.Context) error {
-	args, err := Arguments(c, "ADDR:PORT")
+	args, err := exactArgs(c, "ADDR:PORT")
 	if err != nil {
 		return err
 	}
-	token, err := Required(c, "token")
+	token, err := requiredFlag(c, "token")
 	if err != nil {
 		return err
 	}
-	added, err := Client(c).AddWitness(c.Context, args[0], token)
+	added, err := agentClient(c).AddWitness(c.Context, args[0], token)
 	if err != nil {
 		return err
 	}
-	return Show(c, added, func(w *tabwriter.Writer) {
+	return printResult(c, added, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "witness %s at %s has the third vote\n", added.Name, added.Addr)
 	})
 }
 
 func witnessRemove(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	if err := Client(c).RemoveWitness(c.Context); err != nil {
+	if err := agentClient(c).RemoveWitness(c.Context); err != nil {
 		return err
 	}
-	return Show(c, struct{}{}, func(w *tabwriter.Writer) {
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "witness removed; when a node dies, take its guests over with `vmctl ha promote`")
 	})
 }
 
 func witnessStatus(c *cli.Context) error {
-	if _, err := Arguments(c); err != nil {
+	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	cluster, err := Client(c).Cluster(c.Context)
+	cluster, err := agentClient(c).Cluster(c.Context)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func witnessStatus(c *cli.Context) error {
 		return api.Errorf(api.NotFound, "cluster %s has no witness", cluster.Name).WithHint("Add one: `vmctl witness add ADDR:PORT --token TOKEN`.")
 	}
 	x := *cluster.Witness
-	return Show(c, x, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "witness %s at %s: %s, %s\n", x.Name, x.Addr, YesNo(x.Reachable, "reachable", "NOT REACHABLE"), Heard(x.SeenAgo))
+	return printResult(c, x, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "witness %s at %s: %s, %s\n", x.Name, x.Addr, ifElse(x.Reachable, "reachable", "NOT REACHABLE"), lastSeenText(x.SeenAgo))
 	})
 }

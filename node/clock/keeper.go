@@ -11,24 +11,24 @@ import (
 const (
 	// MaxLag is the amount of lost time that triggers an immediate correction. A smaller amount is
 	// corrected after maxCorrectionDelay.
-	Allowed  = 100 * time.Millisecond
-	atLatest = time.Minute
+	MaxLag             = 100 * time.Millisecond
+	maxCorrectionDelay = time.Minute
 	// minStep is the largest lag that is not corrected. The query alone takes this long on a busy
 	// host.
-	tolerated = 50 * time.Millisecond
+	minStep = 50 * time.Millisecond
 	// tolerance is how close the clock must be after it was set. Two clocks that differ by less are
 	// considered equal.
-	near = time.Second
+	tolerance = time.Second
 
-	askEvery   = 10 * time.Second       // while the guest agent answers
-	retryFirst = 250 * time.Millisecond // first retry delay; doubles up to maxRetryDelay
-	retryLast  = 30 * time.Second
-	look       = 250 * time.Millisecond // how soon lost time is noticed
-	bound      = 2 * time.Second        // for one exchange with the guest agent
+	pollInterval  = 10 * time.Second       // while the guest agent answers
+	minRetryDelay = 250 * time.Millisecond // first retry delay; doubles up to maxRetryDelay
+	maxRetryDelay = 30 * time.Second
+	tickInterval  = 250 * time.Millisecond // how soon lost time is noticed
+	syncTimeout   = 2 * time.Second        // for one exchange with the guest agent
 	// reportDelay is how long corrections must fail before the failure is reported.
-	patience = 30 * time.Second
+	reportDelay = 30 * time.Second
 	// minReportedLag is the least lost time that is reported for a guest without a guest agent.
-	noted = time.Second
+	minReportedLag = time.Second
 )
 
 // Agent is a connection to the guest agent. qga.Client implements it.
@@ -43,16 +43,16 @@ type Config struct {
 	// Dial connects to the guest agent.
 	Dial func(context.Context) (Agent, error)
 	// IsRunning reports whether the guest is executing.
-	Running func(context.Context) bool
+	IsRunning func(context.Context) bool
 	// OnSet is called when the clock was set after a resume. OnLate is called when the clock is
 	// known or presumed to be behind and cannot be set, once until the next successful sync.
-	Set  func(late time.Duration)
-	Late func(lost time.Duration, why error)
+	OnSet  func(late time.Duration)
+	OnLate func(lost time.Duration, why error)
 	// OnOffset is called when the clock is behind this host's by more than the guest lost.
-	Disagrees func(behind time.Duration)
+	OnOffset func(behind time.Duration)
 	// OnPoll, if not nil, is called after each successful exchange, so that the caller can send its
 	// own queries.
-	Asked func(context.Context, Agent)
+	OnPoll func(context.Context, Agent)
 	// Resumed is set if the guest was resumed from a checkpoint. The clock is then checked as soon
 	// as possible. The caller must report the downtime with AddLostTime.
 	Resumed bool
@@ -63,15 +63,15 @@ type Config struct {
 // Status is the last known state of the guest agent. Behind is the lag of the guest's clock at
 // LastSeen, and is negative if the clock was ahead.
 type Status struct {
-	Answers bool
-	Seen    time.Time // zero if the guest agent has never answered
-	Failed  time.Time // last unanswered request; zero if it has answered since
-	Behind  time.Duration
-	Reason  string // why the guest agent does not answer
+	Responding  bool
+	LastSeen    time.Time // zero if the guest agent has never answered
+	LastFailure time.Time // last unanswered request; zero if it has answered since
+	Behind      time.Duration
+	Reason      string // why the guest agent does not answer
 }
 
 // Syncer corrects the clock of one guest. Its Run goroutine owns the connection to the guest agent.
-type Keeper struct {
+type Syncer struct {
 	config Config
 	agent  Agent // nil when disconnected; Run goroutine only
 	// behind is the largest lag that a correction was attempted for since the last successful sync.
@@ -80,80 +80,80 @@ type Keeper struct {
 	behind time.Duration
 	// offset is how far the clock is behind this host's for reasons other than lost time. Either
 	// clock may be wrong, so the offset is never corrected. Only the Run goroutine uses it.
-	offset    time.Duration
-	disagreed bool // OnOffset was called; Run goroutine only
+	offset         time.Duration
+	offsetReported bool // OnOffset was called; Run goroutine only
 
-	loans chan loan
+	requests chan accessRequest
 
-	mu     sync.Mutex
-	lost   time.Duration // since the last successful sync
-	since  time.Time     // when lost became nonzero
-	owed   bool          // resumed and not yet checked
-	told   bool          // OnLate was called
-	status Status
+	mu            sync.Mutex
+	lost          time.Duration // since the last successful sync
+	since         time.Time     // when lost became nonzero
+	resumePending bool          // resumed and not yet checked
+	lateReported  bool          // OnLate was called
+	status        Status
 }
 
 // New returns a Syncer, which does nothing until Run is called.
-func New(c Config) *Keeper {
-	return &Keeper{config: c, owed: c.Resumed, since: c.Now(), loans: make(chan loan)}
+func New(c Config) *Syncer {
+	return &Syncer{config: c, resumePending: c.Resumed, since: c.Now(), requests: make(chan accessRequest)}
 }
 
 // AddLostTime records that the guest was paused for d.
-func (k *Keeper) Lost(d time.Duration) {
+func (k *Syncer) AddLostTime(d time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.lost == 0 && !k.owed {
+	if k.lost == 0 && !k.resumePending {
 		k.since = k.config.Now()
 	}
 	k.lost += max(d, 0)
 }
 
 // Pending returns the lost time that the clock has not regained yet.
-func (k *Keeper) Pending() time.Duration {
+func (k *Syncer) Pending() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lost
 }
 
 // Status returns the last known state of the guest agent.
-func (k *Keeper) Status() Status {
+func (k *Syncer) Status() Status {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.status
 }
 
 // isDue reports whether lost time calls for a sync now.
-func (k *Keeper) due() bool {
+func (k *Syncer) isDue() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.owed || k.lost >= Allowed || k.lost > 0 && k.config.Now().Sub(k.since) >= atLatest
+	return k.resumePending || k.lost >= MaxLag || k.lost > 0 && k.config.Now().Sub(k.since) >= maxCorrectionDelay
 }
 
 // Run syncs the clock until ctx is done.
-func (k *Keeper) Run(ctx context.Context) {
-	defer k.hangUp()
-	ticker := time.NewTicker(look)
+func (k *Syncer) Run(ctx context.Context) {
+	defer k.disconnect()
+	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
-	retry, next := retryFirst, time.Now()
+	retry, next := minRetryDelay, time.Now()
 	failing := false
 	for {
-		if now := time.Now(); !now.Before(next) || !failing && k.due() {
-			if !k.config.Running(ctx) {
-				next = now.Add(look)
-			} else if err := k.contact(ctx); err != nil && ctx.Err() == nil {
+		if now := time.Now(); !now.Before(next) || !failing && k.isDue() {
+			if !k.config.IsRunning(ctx) {
+				next = now.Add(tickInterval)
+			} else if err := k.syncOnce(ctx); err != nil && ctx.Err() == nil {
 				failing = true
-				k.failed(err)
-				next, retry = time.Now().Add(retry), min(2*retry, retryLast)
+				k.recordFailure(err)
+				next, retry = time.Now().Add(retry), min(2*retry, maxRetryDelay)
 			} else {
-				failing, retry, next = false, retryFirst, time.Now().Add(askEvery)
+				failing, retry, next = false, minRetryDelay, time.Now().Add(pollInterval)
 			}
 		}
 		select {
 		case <-ticker.C:
-		case l := <-k.loans:
-			k.hangUp()
+		case l := <-k.requests:
+			k.disconnect()
 			l.done <- l.do(l.ctx)
-			failing, retry, next = false, retryFirst, time.Now() // sync now: the caller may have left the guest frozen
+			failing, retry, next = false, minRetryDelay, time.Now() // sync now: the caller may have left the guest frozen
 		case <-ctx.Done():
 			return
 		}
@@ -161,7 +161,7 @@ func (k *Keeper) Run(ctx context.Context) {
 }
 
 // accessRequest is another goroutine's request for exclusive use of the guest agent.
-type loan struct {
+type accessRequest struct {
 	ctx  context.Context
 	do   func(context.Context) error
 	done chan error // capacity 1
@@ -169,10 +169,10 @@ type loan struct {
 
 // WithAgent disconnects from the guest agent, which serves one client at a time, and calls do while
 // syncing is suspended.
-func (k *Keeper) Lend(ctx context.Context, do func(context.Context) error) error {
-	l := loan{ctx, do, make(chan error, 1)}
+func (k *Syncer) WithAgent(ctx context.Context, do func(context.Context) error) error {
+	l := accessRequest{ctx, do, make(chan error, 1)}
 	select {
-	case k.loans <- l:
+	case k.requests <- l:
 		return <-l.done
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -180,8 +180,8 @@ func (k *Keeper) Lend(ctx context.Context, do func(context.Context) error) error
 }
 
 // syncOnce reads the guest's clock and sets it if it is behind because of lost time.
-func (k *Keeper) contact(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, bound)
+func (k *Syncer) syncOnce(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	if k.agent == nil {
 		if k.agent, err = k.config.Dial(ctx); err != nil {
@@ -194,45 +194,45 @@ func (k *Keeper) contact(ctx context.Context) (err error) {
 		return err
 	}
 	k.mu.Lock()
-	lost, owed := k.lost, k.owed
+	lost, resumePending := k.lost, k.resumePending
 	k.mu.Unlock()
-	k.updateOffset(late, lost, owed)
-	if (owed || lost > 0) && late-k.offset > tolerated {
+	k.updateOffset(late, lost, resumePending)
+	if (resumePending || lost > 0) && late-k.offset > minStep {
 		k.behind = max(k.behind, late-k.offset)
 		if late, err = k.set(ctx); err != nil {
 			return err
 		}
 	}
-	if owed && k.behind > 0 {
-		k.config.Set(k.behind)
+	if resumePending && k.behind > 0 {
+		k.config.OnSet(k.behind)
 	}
 	k.behind = 0
-	k.good(lost, late)
-	if k.config.Asked != nil {
-		k.config.Asked(ctx, k.agent)
+	k.recordSuccess(lost, late)
+	if k.config.OnPoll != nil {
+		k.config.OnPoll(ctx, k.agent)
 	}
 	return nil
 }
 
 // updateOffset attributes any lag that lost time does not explain to the offset. It ignores small
 // differences, because the latency of each correction would otherwise add up to a drift.
-func (k *Keeper) updateOffset(late, lost time.Duration, owed bool) {
+func (k *Syncer) updateOffset(late, lost time.Duration, resumePending bool) {
 	switch unexplained := late - lost; {
-	case unexplained > k.offset+near:
+	case unexplained > k.offset+tolerance:
 		k.offset = unexplained
-	case late < k.offset-near || late <= 0:
+	case late < k.offset-tolerance || late <= 0:
 		k.offset = max(late, 0)
 	}
 	if k.offset == 0 {
-		k.disagreed = false
-	} else if (owed || lost > 0) && !k.disagreed {
-		k.disagreed = true
-		k.config.Disagrees(k.offset)
+		k.offsetReported = false
+	} else if (resumePending || lost > 0) && !k.offsetReported {
+		k.offsetReported = true
+		k.config.OnOffset(k.offset)
 	}
 }
 
 // measure returns how far the guest's clock is behind this host's.
-func (k *Keeper) measure(ctx context.Context) (time.Duration, error) {
+func (k *Syncer) measure(ctx context.Context) (time.Duration, error) {
 	asked := k.config.Now()
 	guest, err := k.agent.Time(ctx)
 	if err != nil {
@@ -244,45 +244,45 @@ func (k *Keeper) measure(ctx context.Context) (time.Duration, error) {
 
 // set sets the clock and returns the remaining lag. Success is judged by reading the clock back,
 // because the guest agent also returns an error if it only failed to write the RTC.
-func (k *Keeper) set(ctx context.Context) (time.Duration, error) {
-	refused := k.agent.SetTime(ctx, k.config.Now().Add(-k.offset))
+func (k *Syncer) set(ctx context.Context) (time.Duration, error) {
+	setErr := k.agent.SetTime(ctx, k.config.Now().Add(-k.offset))
 	late, err := k.measure(ctx)
 	if err != nil {
-		return 0, errors.Join(refused, err)
+		return 0, errors.Join(setErr, err)
 	}
-	if late-k.offset > near {
-		return 0, errors.Join(fmt.Errorf("the clock was set but is still %v behind", (late-k.offset).Round(time.Millisecond)), refused)
+	if late-k.offset > tolerance {
+		return 0, errors.Join(fmt.Errorf("the clock was set but is still %v behind", (late-k.offset).Round(time.Millisecond)), setErr)
 	}
 	return late, nil
 }
 
 // recordSuccess records a successful sync that accounted for the given lost time.
-func (k *Keeper) good(lost, late time.Duration) {
+func (k *Syncer) recordSuccess(lost, late time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	now := k.config.Now()
 	k.lost -= lost
-	k.since, k.owed, k.told = now, false, false
-	k.status = Status{Answers: true, Seen: now, Behind: late}
+	k.since, k.resumePending, k.lateReported = now, false, false
+	k.status = Status{Responding: true, LastSeen: now, Behind: late}
 }
 
 // recordFailure records that the guest agent could not be used, and calls OnLate once if the
 // guest's clock is affected.
-func (k *Keeper) failed(err error) {
-	k.hangUp()
+func (k *Syncer) recordFailure(err error) {
+	k.disconnect()
 	k.mu.Lock()
-	k.status.Answers, k.status.Reason, k.status.Failed = false, err.Error(), k.config.Now()
+	k.status.Responding, k.status.Reason, k.status.LastFailure = false, err.Error(), k.config.Now()
 	lost := k.lost
-	tell := !k.told && k.config.Now().Sub(k.since) >= patience && (k.owed || k.lost >= noted)
-	k.told = k.told || tell
+	report := !k.lateReported && k.config.Now().Sub(k.since) >= reportDelay && (k.resumePending || k.lost >= minReportedLag)
+	k.lateReported = k.lateReported || report
 	k.mu.Unlock()
-	if tell {
-		k.config.Late(lost, err)
+	if report {
+		k.config.OnLate(lost, err)
 	}
 }
 
 // disconnect closes the connection, so that the next exchange starts with a resynchronized stream.
-func (k *Keeper) hangUp() {
+func (k *Syncer) disconnect() {
 	if k.agent != nil {
 		_ = k.agent.Close()
 		k.agent = nil

@@ -11,25 +11,25 @@ import (
 )
 
 // fakeGuest is a guest agent whose clock is behind this host's.
-type guest struct {
-	mu      sync.Mutex
-	behind  time.Duration
-	away    time.Duration // downtime before a resume; defaults to behind
-	silent  bool          // no guest agent answers
-	deaf    bool          // fails to set the clock
-	grudges bool          // sets the clock but returns an error
-	stopped bool
-	breaks  bool // stops answering after setting the clock
-	dials   int
-	offsets []time.Duration // OnOffset calls
-	sets    []time.Duration // size of each clock step
-	told    []time.Duration // OnSet calls
-	late    []time.Duration // OnLate calls
+type fakeGuest struct {
+	mu           sync.Mutex
+	behind       time.Duration
+	downtime     time.Duration // downtime before a resume; defaults to behind
+	silent       bool          // no guest agent answers
+	ignoresSet   bool          // fails to set the clock
+	errsOnSet    bool          // sets the clock but returns an error
+	stopped      bool
+	diesAfterSet bool // stops answering after setting the clock
+	dials        int
+	offsets      []time.Duration // OnOffset calls
+	sets         []time.Duration // size of each clock step
+	reportedSets []time.Duration // OnSet calls
+	late         []time.Duration // OnLate calls
 }
 
 var errSilent = errors.New("silent")
 
-func (g *guest) Time(ctx context.Context) (time.Time, error) {
+func (g *fakeGuest) Time(ctx context.Context) (time.Time, error) {
 	g.mu.Lock()
 	silent := g.silent || g.stopped
 	behind := g.behind
@@ -41,50 +41,50 @@ func (g *guest) Time(ctx context.Context) (time.Time, error) {
 	return time.Now().Add(-behind), nil
 }
 
-func (g *guest) SetTime(_ context.Context, t time.Time) error {
+func (g *fakeGuest) SetTime(_ context.Context, t time.Time) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.deaf {
+	if !g.ignoresSet {
 		g.sets = append(g.sets, g.behind-time.Since(t))
 		g.behind = time.Since(t)
 	}
-	g.silent = g.silent || g.breaks
-	if g.deaf || g.grudges {
+	g.silent = g.silent || g.diesAfterSet
+	if g.ignoresSet || g.errsOnSet {
 		return errors.New("hwclock failed")
 	}
 	return nil
 }
 
-func (g *guest) Close() error { return nil }
+func (g *fakeGuest) Close() error { return nil }
 
 // lose simulates a pause of length d.
-func (g *guest) lose(k *Keeper, d time.Duration) {
+func (g *fakeGuest) lose(k *Syncer, d time.Duration) {
 	g.change(func() { g.behind += d })
-	k.Lost(d)
+	k.AddLostTime(d)
 }
 
-func (g *guest) change(f func()) {
+func (g *fakeGuest) change(f func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	f()
 }
 
 // startSyncer runs a Syncer for the guest until the test ends.
-func (g *guest) keep(t *testing.T, resumed bool) *Keeper {
+func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *Syncer {
 	k := New(Config{
 		Dial: func(ctx context.Context) (Agent, error) {
 			g.change(func() { g.dials++ })
 			_, err := g.Time(ctx)
 			return g, err
 		},
-		Running:   func(context.Context) bool { g.mu.Lock(); defer g.mu.Unlock(); return !g.stopped },
-		Set:       func(late time.Duration) { g.change(func() { g.told = append(g.told, late) }) },
-		Late:      func(lost time.Duration, _ error) { g.change(func() { g.late = append(g.late, lost) }) },
-		Disagrees: func(behind time.Duration) { g.change(func() { g.offsets = append(g.offsets, behind) }) },
+		IsRunning: func(context.Context) bool { g.mu.Lock(); defer g.mu.Unlock(); return !g.stopped },
+		OnSet:     func(late time.Duration) { g.change(func() { g.reportedSets = append(g.reportedSets, late) }) },
+		OnLate:    func(lost time.Duration, _ error) { g.change(func() { g.late = append(g.late, lost) }) },
+		OnOffset:  func(behind time.Duration) { g.change(func() { g.offsets = append(g.offsets, behind) }) },
 		Resumed:   resumed, Now: time.Now,
 	})
 	if resumed {
-		k.Lost(cmp.Or(g.away, g.behind))
+		k.AddLostTime(cmp.Or(g.downtime, g.behind))
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var run sync.WaitGroup
@@ -95,13 +95,13 @@ func (g *guest) keep(t *testing.T, resumed bool) *Keeper {
 
 func TestResumed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{behind: 3 * time.Second}
-		k := g.keep(t, true)
-		pass(time.Second)
-		if len(g.sets) != 1 || g.behind != 0 || len(g.told) != 1 || g.told[0] != 3*time.Second {
-			t.Errorf("set %v, told %v, %v behind", g.sets, g.told, g.behind)
+		g := &fakeGuest{behind: 3 * time.Second}
+		k := g.startSyncer(t, true)
+		advance(time.Second)
+		if len(g.sets) != 1 || g.behind != 0 || len(g.reportedSets) != 1 || g.reportedSets[0] != 3*time.Second {
+			t.Errorf("set %v, told %v, %v behind", g.sets, g.reportedSets, g.behind)
 		}
-		if s := k.Status(); !s.Answers || s.Behind > tolerated || s.Reason != "" {
+		if s := k.Status(); !s.Responding || s.Behind > minStep || s.Reason != "" {
 			t.Errorf("status %+v", s)
 		}
 	})
@@ -109,18 +109,18 @@ func TestResumed(t *testing.T) {
 
 // TestAgentFailsAfterSet checks that a correction is reported once the guest agent answers again,
 // if the agent stopped answering right after it set the clock.
-func TestResumedAndBroken(t *testing.T) {
+func TestAgentFailsAfterSet(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{behind: 3 * time.Second, breaks: true}
-		g.keep(t, true)
-		pass(4 * time.Second)
-		if len(g.sets) != 1 || len(g.told) != 0 {
-			t.Errorf("silent: set %v, told %v", g.sets, g.told)
+		g := &fakeGuest{behind: 3 * time.Second, diesAfterSet: true}
+		g.startSyncer(t, true)
+		advance(4 * time.Second)
+		if len(g.sets) != 1 || len(g.reportedSets) != 0 {
+			t.Errorf("silent: set %v, told %v", g.sets, g.reportedSets)
 		}
-		g.change(func() { g.silent, g.breaks = false, false })
-		pass(time.Minute)
-		if len(g.sets) != 1 || len(g.told) != 1 || g.told[0] != 3*time.Second {
-			t.Errorf("set %v, told %v", g.sets, g.told)
+		g.change(func() { g.silent, g.diesAfterSet = false, false })
+		advance(time.Minute)
+		if len(g.sets) != 1 || len(g.reportedSets) != 1 || g.reportedSets[0] != 3*time.Second {
+			t.Errorf("set %v, told %v", g.sets, g.reportedSets)
 		}
 	})
 }
@@ -132,20 +132,20 @@ func TestOnlyForward(t *testing.T) {
 		resumed      bool
 	}{
 		"ahead, resumed": {-time.Hour, 0, true}, "ahead, paused": {-time.Hour, time.Second, false},
-		"another time, nothing lost": {time.Hour, 0, false}, "hardly behind": {tolerated, time.Second, true},
+		"another time, nothing lost": {time.Hour, 0, false}, "hardly behind": {minStep, time.Second, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := &guest{behind: test.behind}
-				k := g.keep(t, test.resumed)
+				g := &fakeGuest{behind: test.behind}
+				k := g.startSyncer(t, test.resumed)
 				if test.lost > 0 {
-					k.Lost(test.lost)
+					k.AddLostTime(test.lost)
 				}
-				pass(5 * time.Minute)
+				advance(5 * time.Minute)
 				if len(g.sets) > 0 || g.behind != test.behind {
 					t.Errorf("set %v", g.sets)
 				}
-				if s := k.Status(); !s.Answers || s.Behind != test.behind {
+				if s := k.Status(); !s.Responding || s.Behind != test.behind {
 					t.Errorf("status %+v", s)
 				}
 			})
@@ -156,50 +156,50 @@ func TestOnlyForward(t *testing.T) {
 // TestPauses checks that frequent pauses keep the lag near MaxLag, with few corrections.
 func TestPauses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{}
-		k := g.keep(t, false)
+		g := &fakeGuest{}
+		k := g.startSyncer(t, false)
 		var worst time.Duration
 		for range 600 { // 5 minutes with a 20 ms pause every half second
-			pass(500 * time.Millisecond)
+			advance(500 * time.Millisecond)
 			g.lose(k, 20*time.Millisecond)
 			g.change(func() { worst = max(worst, g.behind) })
 		}
-		if worst > Allowed+20*time.Millisecond || len(g.sets) < 100 || len(g.sets) > 130 {
+		if worst > MaxLag+20*time.Millisecond || len(g.sets) < 100 || len(g.sets) > 130 {
 			t.Errorf("%v behind at worst, set %d times", worst, len(g.sets))
 		}
 		g.sets = nil
 		g.lose(k, 70*time.Millisecond)
-		pass(atLatest / 2)
+		advance(maxCorrectionDelay / 2)
 		if len(g.sets) > 0 && g.behind > 0 {
 			t.Errorf("a little was made up for at once")
 		}
-		pass(atLatest)
-		if g.behind > tolerated {
+		advance(maxCorrectionDelay)
+		if g.behind > minStep {
 			t.Errorf("a little was never made up for: %v", g.behind)
 		}
-		if len(g.told)+len(g.late) > 0 {
-			t.Errorf("told %v, late %v", g.told, g.late)
+		if len(g.reportedSets)+len(g.late) > 0 {
+			t.Errorf("told %v, late %v", g.reportedSets, g.late)
 		}
 	})
 }
 
 // TestAgentUnreachable checks that a late clock is reported once, and is set when the guest agent
 // appears.
-func TestNobodyAnswers(t *testing.T) {
+func TestAgentUnreachable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{silent: true, behind: 2 * time.Second}
-		k := g.keep(t, true)
-		pass(10 * time.Minute)
-		if len(g.late) != 1 || k.Status().Answers || k.Status().Reason == "" {
+		g := &fakeGuest{silent: true, behind: 2 * time.Second}
+		k := g.startSyncer(t, true)
+		advance(10 * time.Minute)
+		if len(g.late) != 1 || k.Status().Responding || k.Status().Reason == "" {
 			t.Errorf("late %v, status %+v", g.late, k.Status())
 		}
 		if g.dials > 40 {
 			t.Errorf("dialled %d times in ten minutes", g.dials)
 		}
 		g.change(func() { g.silent = false })
-		pass(2 * retryLast)
-		if g.behind > tolerated || len(g.told) != 1 || !k.Status().Answers {
-			t.Errorf("%v behind, told %v, status %+v", g.behind, g.told, k.Status())
+		advance(2 * maxRetryDelay)
+		if g.behind > minStep || len(g.reportedSets) != 1 || !k.Status().Responding {
+			t.Errorf("%v behind, told %v, status %+v", g.behind, g.reportedSets, k.Status())
 		}
 	})
 }
@@ -208,16 +208,16 @@ func TestNobodyAnswers(t *testing.T) {
 // lost minReportedLag.
 func TestNoAgentNothingLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{silent: true}
-		k := g.keep(t, false)
-		k.Lost(noted - time.Millisecond)
-		pass(time.Hour)
+		g := &fakeGuest{silent: true}
+		k := g.startSyncer(t, false)
+		k.AddLostTime(minReportedLag - time.Millisecond)
+		advance(time.Hour)
 		if len(g.late) != 0 {
 			t.Errorf("late %v", g.late)
 		}
-		k.Lost(time.Millisecond)
-		pass(time.Hour)
-		if len(g.late) != 1 || g.late[0] != noted {
+		k.AddLostTime(time.Millisecond)
+		advance(time.Hour)
+		if len(g.late) != 1 || g.late[0] != minReportedLag {
 			t.Errorf("late %v", g.late)
 		}
 	})
@@ -225,57 +225,57 @@ func TestNoAgentNothingLost(t *testing.T) {
 
 // TestSetIsJudgedByReadback checks that the clock's value, not the guest agent's reply, decides
 // whether a correction succeeded.
-func TestAgentsOddities(t *testing.T) {
+func TestSetIsJudgedByReadback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		grudging := &guest{behind: 5 * time.Second, grudges: true}
-		grudging.keep(t, true)
-		deaf := &guest{behind: 5 * time.Second, deaf: true}
-		k := deaf.keep(t, true)
-		pass(5 * time.Minute)
-		if grudging.behind != 0 || len(grudging.late) != 0 {
-			t.Errorf("an agent that complains: %v behind, late %v", grudging.behind, grudging.late)
+		erroring := &fakeGuest{behind: 5 * time.Second, errsOnSet: true}
+		erroring.startSyncer(t, true)
+		ignoring := &fakeGuest{behind: 5 * time.Second, ignoresSet: true}
+		k := ignoring.startSyncer(t, true)
+		advance(5 * time.Minute)
+		if erroring.behind != 0 || len(erroring.late) != 0 {
+			t.Errorf("an agent that complains: %v behind, late %v", erroring.behind, erroring.late)
 		}
-		if len(deaf.late) != 1 || k.Status().Answers {
-			t.Errorf("an agent that does not set: late %v", deaf.late)
+		if len(ignoring.late) != 1 || k.Status().Responding {
+			t.Errorf("an agent that does not set: late %v", ignoring.late)
 		}
 	})
 }
 
 // TestPausedGuest checks that a paused guest is not queried, and that its clock is set when it
 // continues.
-func TestStandsStill(t *testing.T) {
+func TestPausedGuest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{stopped: true}
-		k := g.keep(t, true)
-		pass(time.Hour)
+		g := &fakeGuest{stopped: true}
+		k := g.startSyncer(t, true)
+		advance(time.Hour)
 		if g.dials != 0 || len(g.late) != 0 {
 			t.Errorf("dialled %d times, late %v", g.dials, g.late)
 		}
 		g.lose(k, time.Hour)
 		g.change(func() { g.stopped = false })
-		pass(2 * time.Second)
-		if g.behind > tolerated || k.Status().Behind > tolerated {
+		advance(2 * time.Second)
+		if g.behind > minStep || k.Status().Behind > minStep {
 			t.Errorf("%v behind", g.behind)
 		}
 	})
 }
 
 // advance advances the fake time by d and waits until all goroutines are idle.
-func pass(d time.Duration) {
+func advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
 // TestWithAgent checks that the Syncer stays disconnected during the callback and reconnects right
 // afterwards. A call to a Syncer that is not running ends with its context.
-func TestLend(t *testing.T) {
+func TestWithAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{}
-		k := g.keep(t, false)
-		pass(5 * time.Second)
+		g := &fakeGuest{}
+		k := g.startSyncer(t, false)
+		advance(5 * time.Second)
 		dials := g.dials
-		err := k.Lend(t.Context(), func(context.Context) error {
-			pass(time.Minute)
+		err := k.WithAgent(t.Context(), func(context.Context) error {
+			advance(time.Minute)
 			if g.dials != dials {
 				t.Error("the keeper has not let go of the agent")
 			}
@@ -284,13 +284,13 @@ func TestLend(t *testing.T) {
 		if !errors.Is(err, errSilent) {
 			t.Errorf("the word of the borrower was %v", err)
 		}
-		pass(look)
+		advance(tickInterval)
 		if g.dials != dials+1 {
 			t.Errorf("the keeper has called %d times since", g.dials-dials)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := New(Config{Now: time.Now}).Lend(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
+		if err := New(Config{Now: time.Now}).WithAgent(ctx, nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("without a keeper: %v", err)
 		}
 	})

@@ -11,13 +11,13 @@ import (
 // the lost time to the guest's clock.
 func TestHostAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := &guest{behind: time.Hour}
-		k := g.keep(t, false)
+		g := &fakeGuest{behind: time.Hour}
+		k := g.startSyncer(t, false)
 		for _, ahead := range []time.Duration{time.Hour, 25 * time.Hour} {
 			g.change(func() { g.behind = ahead })
 			for range 100 {
 				g.lose(k, 200*time.Millisecond)
-				pass(time.Second)
+				advance(time.Second)
 			}
 			if g.behind != ahead || slices.Max(g.sets) != 200*time.Millisecond {
 				t.Errorf("the guest is %v behind a host that is %v ahead; the largest step was %v", g.behind, ahead, slices.Max(g.sets))
@@ -27,9 +27,9 @@ func TestHostAhead(t *testing.T) {
 			t.Errorf("reported offsets: %v", g.offsets)
 		}
 		g.change(func() { g.behind = 0 }) // the host's clock is corrected
-		pass(askEvery)
+		advance(pollInterval)
 		g.lose(k, time.Second)
-		pass(time.Second)
+		advance(time.Second)
 		if g.behind != 0 {
 			t.Errorf("%v behind a correct host", g.behind)
 		}
@@ -38,12 +38,12 @@ func TestHostAhead(t *testing.T) {
 
 func TestFailoverToHostAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const away = 3 * time.Second
-		g := &guest{behind: time.Hour + away, away: away}
-		g.keep(t, true)
-		pass(time.Minute)
-		if want := []time.Duration{away}; !slices.Equal(g.sets, want) || !slices.Equal(g.told, want) || len(g.offsets) != 1 {
-			t.Errorf("steps %v, reported %v, offsets %v", g.sets, g.told, g.offsets)
+		const downtime = 3 * time.Second
+		g := &fakeGuest{behind: time.Hour + downtime, downtime: downtime}
+		g.startSyncer(t, true)
+		advance(time.Minute)
+		if want := []time.Duration{downtime}; !slices.Equal(g.sets, want) || !slices.Equal(g.reportedSets, want) || len(g.offsets) != 1 {
+			t.Errorf("steps %v, reported %v, offsets %v", g.sets, g.reportedSets, g.offsets)
 		}
 	})
 }

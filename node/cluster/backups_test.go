@@ -13,7 +13,7 @@ import (
 
 // TestNewerBackupRecordWins checks that the newer backup record wins a merge, even if it is a
 // removal.
-func TestLaterWordAboutBackupsStands(t *testing.T) {
+func TestNewerBackupRecordWins(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
@@ -21,15 +21,15 @@ func TestLaterWordAboutBackupsStands(t *testing.T) {
 	defer db.Close()
 	x := NewExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
 	x.members.identity = &transport.Identity{}
-	x.Self, x.Tell = func() Info { return Info{} }, func() (State, map[string][]records.Kept) { return State{}, nil }
+	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeState, map[string][]records.DivergedDisks) { return NodeState{}, nil }
 	at := func(seconds int, url string) records.Backup {
-		return records.Backup{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Place: &records.BackupPlace{Name: "nas", URL: url}}
+		return records.Backup{Changed: time.Unix(int64(seconds), 0), Removed: url == "", Place: &records.BackupTarget{Name: "nas", URL: url}}
 	}
 	for _, step := range []struct {
 		said records.Backup
 		want string
 	}{{at(2, "dir:/b"), "dir:/b"}, {at(1, "dir:/a"), "dir:/b"}, {at(3, ""), ""}, {at(2, "dir:/b"), ""}, {at(4, "dir:/c"), "dir:/c"}} {
-		if err := x.Learn(Knowledge{Backups: map[string]records.Backup{"place/nas": step.said}}); err != nil {
+		if err := x.Merge(SyncMessage{Backups: map[string]records.Backup{"place/nas": step.said}}); err != nil {
 			t.Fatal(err)
 		}
 		ours, err := x.collect()

@@ -8,42 +8,42 @@ import (
 // Contact tracks when the peer last went silent. A broken connection would reveal that only much
 // later.
 type Contact struct {
-	mu         sync.Mutex
-	last, fell time.Time
+	mu                sync.Mutex
+	last, lastSilence time.Time
 }
 
 // silenceThreshold is longer than the interval between two heartbeats.
-const silence = time.Second
+const silenceThreshold = time.Second
 
 // MarkSeen records that a message from the peer arrived at now.
-func (c *Contact) Heard(now time.Time) {
+func (c *Contact) MarkSeen(now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.silentFor(now) {
-		c.fell = c.last
+	if c.isSilent(now) {
+		c.lastSilence = c.last
 	}
 	c.last = now
 }
 
 // LastSeen returns when the peer's last message arrived, or the zero Time if none has.
-func (c *Contact) Last() time.Time {
+func (c *Contact) LastSeen() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.last
 }
 
 // isSilent reports whether the peer is currently silent. The caller must hold c.mu.
-func (c *Contact) silentFor(now time.Time) bool {
-	return !c.last.IsZero() && now.Sub(c.last) > silence
+func (c *Contact) isSilent(now time.Time) bool {
+	return !c.last.IsZero() && now.Sub(c.last) > silenceThreshold
 }
 
 // SilentSince returns the start of the peer's most recent silence, which may still last. It returns
 // the zero Time if the peer has never gone silent.
-func (c *Contact) Silent(now time.Time) time.Time {
+func (c *Contact) SilentSince(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.silentFor(now) {
+	if c.isSilent(now) {
 		return c.last
 	}
-	return c.fell
+	return c.lastSilence
 }

@@ -8,20 +8,20 @@ import (
 func TestContact(t *testing.T) {
 	var c Contact
 	at := func(seconds float64) time.Time { return time.Unix(1000, int64(seconds*1e9)) }
-	want := func(now float64, fell time.Time) {
+	want := func(now float64, since time.Time) {
 		t.Helper()
-		if got := c.Silent(at(now)); !got.Equal(fell) {
-			t.Errorf("at %v s: silent since %v, want %v", now, got, fell)
+		if got := c.SilentSince(at(now)); !got.Equal(since) {
+			t.Errorf("at %v s: silent since %v, want %v", now, got, since)
 		}
 	}
 	want(5, time.Time{}) // never seen
 	for second := 10.0; second < 12; second += 0.25 {
-		c.Heard(at(second))
+		c.MarkSeen(at(second))
 	}
 	want(12, time.Time{})
 	want(13, at(11.75)) // currently silent
-	c.Heard(at(20))
+	c.MarkSeen(at(20))
 	want(20.5, at(11.75)) // the previous silence
-	c.Heard(at(20.5))
+	c.MarkSeen(at(20.5))
 	want(40, at(20.5))
 }

@@ -9,10 +9,10 @@ import (
 
 // maxBatchBytes limits the size of the guest records in one message. It is well below the maximum
 // frame size.
-const batchBytes = 1 << 20
+const maxBatchBytes = 1 << 20
 
 // versions returns the version of every guest record that the sender of k has.
-func (k Knowledge) versions() map[string]records.Version {
+func (k SyncMessage) versions() map[string]records.Version {
 	if k.Versions != nil {
 		return k.Versions
 	}
@@ -24,27 +24,27 @@ func (k Knowledge) versions() map[string]records.Version {
 }
 
 // needsRecord reports whether a node that holds peerVersions would store a record of version v.
-func needs(held map[string]records.Version, id string, v records.Version) bool {
-	theirs, known := held[id]
+func needsRecord(peerVersions map[string]records.Version, id string, v records.Version) bool {
+	theirs, known := peerVersions[id]
 	return known && v.NewerThan(theirs) || !known && !v.Removed
 }
 
 // delta reduces the complete state k to the message for a node that holds peerVersions.
-func (k Knowledge) delta(held map[string]records.Version) (Knowledge, error) {
+func (k SyncMessage) delta(peerVersions map[string]records.Version) (SyncMessage, error) {
 	all, size := k.Guests, 0
 	k.Versions, k.Guests = k.versions(), map[string]records.Guest{}
 	for id, version := range k.Versions {
-		if !needs(held, id, version) {
+		if !needsRecord(peerVersions, id, version) {
 			continue
 		}
 		// An earlier release drops unknown fields, so it keeps needing a record that it has already
 		// stored. Such records do not count toward the limit, or they would crowd out the others in
 		// every round.
-		if theirs, known := held[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
+		if theirs, known := peerVersions[id]; known && theirs.Epoch == version.Epoch && theirs.Number == version.Number {
 			k.Guests[id] = all[id]
 			continue
 		}
-		if size >= batchBytes {
+		if size >= maxBatchBytes {
 			k.More = true
 			continue
 		}
@@ -59,9 +59,9 @@ func (k Knowledge) delta(held map[string]records.Version) (Knowledge, error) {
 
 // hasUnsent reports whether a node that holds peerVersions needs a record that message k did not
 // include.
-func (k Knowledge) owes(held map[string]records.Version) bool {
+func (k SyncMessage) hasUnsent(peerVersions map[string]records.Version) bool {
 	for id, version := range k.Versions {
-		if _, included := k.Guests[id]; !included && needs(held, id, version) {
+		if _, included := k.Guests[id]; !included && needsRecord(peerVersions, id, version) {
 			return true
 		}
 	}

@@ -13,21 +13,21 @@ import (
 
 // TestDeltaSendsMissingRecords checks that 8 MB of records, which do not fit into one frame, arrive
 // in several messages, and that later messages carry only changed records.
-func TestDeltaSendsWhatThePeerLacks(t *testing.T) {
-	all, other := Knowledge{Guests: map[string]records.Guest{}}, Knowledge{Guests: map[string]records.Guest{}}
+func TestDeltaSendsMissingRecords(t *testing.T) {
+	all, other := SyncMessage{Guests: map[string]records.Guest{}}, SyncMessage{Guests: map[string]records.Guest{}}
 	for i := range 1000 {
 		all.Guests[strconv.Itoa(i)] = records.Guest{Epoch: 1, Version: 1, Spec: vm.Spec{Name: strings.Repeat("x", 8<<10)}}
 	}
-	send := func() Knowledge {
+	send := func() SyncMessage {
 		message, err := all.delta(other.versions())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if encoded, err := wire.Encode(message); err != nil || len(encoded) > 2*batchBytes {
+		if encoded, err := wire.Encode(message); err != nil || len(encoded) > 2*maxBatchBytes {
 			t.Fatalf("a message of %d bytes: %v", len(encoded), err)
 		}
 		maps.Copy(other.Guests, message.Guests)
-		if message.owes(other.versions()) != message.More {
+		if message.hasUnsent(other.versions()) != message.More {
 			t.Fatalf("More is %v with %d records at the peer", message.More, len(other.Guests))
 		}
 		return message
@@ -43,7 +43,7 @@ func TestDeltaSendsWhatThePeerLacks(t *testing.T) {
 	if len(last.Guests) != 1 || !last.Guests["7"].Removed {
 		t.Errorf("%d records were sent after one change", len(last.Guests))
 	}
-	if !last.owes(Knowledge{}.versions()) {
+	if !last.hasUnsent(SyncMessage{}.versions()) {
 		t.Error("a peer that has lost its database is owed nothing")
 	}
 }

@@ -21,22 +21,22 @@ import (
 const PurposeRecords = "records"
 
 // syncInterval is how often the nodes synchronize when nothing has changed.
-const exchangeEvery = 15 * time.Second
+const syncInterval = 15 * time.Second
 
 // minSyncGap is the pause after a sync, which batches the changes that follow. Starting or stopping
 // a guest causes several changes, and each sync costs both hosts milliseconds.
-const exchangeRest = 50 * time.Millisecond
+const minSyncGap = 50 * time.Millisecond
 
 // SyncMessage is what one node sends the other in a sync. Applying it is idempotent and independent
 // of order.
-type Knowledge struct {
-	Guests    map[string]records.Guest   `msgpack:"guests"`
-	Witnesses []Witness                  `msgpack:"witnesses"`
-	Node      Info                       `msgpack:"node"`  // empty if sent by an earlier release
-	State     State                      `msgpack:"state"` // the sender's; empty if sent by an earlier release
-	Kept      map[string][]records.Kept  `msgpack:"kept"`  // the sender's diverged disks, by guest
-	Backups   map[string]records.Backup  `msgpack:"backups,omitempty"`
-	Settings  map[string]records.Setting `msgpack:"settings,omitempty"`
+type SyncMessage struct {
+	Guests    map[string]records.Guest           `msgpack:"guests"`
+	Witnesses []Witness                          `msgpack:"witnesses"`
+	Node      NodeInfo                           `msgpack:"node"`  // empty if sent by an earlier release
+	State     NodeState                          `msgpack:"state"` // the sender's; empty if sent by an earlier release
+	Kept      map[string][]records.DivergedDisks `msgpack:"kept"`  // the sender's diverged disks, by guest
+	Backups   map[string]records.Backup          `msgpack:"backups,omitempty"`
+	Settings  map[string]records.Setting         `msgpack:"settings,omitempty"`
 	// Versions has an entry for every guest record of the sender, and Guests then holds only
 	// those that the receiver lacks. An earlier release sends no Versions, and all records.
 	Versions map[string]records.Version `msgpack:"versions,omitempty"`
@@ -46,25 +46,25 @@ type Knowledge struct {
 
 // NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
 // Memory is 0.
-type Info struct {
-	CPUs        int       `msgpack:"cpus"`
-	Memory      int64     `msgpack:"memory"`          // bytes available to guests
-	Files       int64     `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
-	Maintenance bool      `msgpack:"maintenance"`
-	Addr        string    `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
-	Room        int64     `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
-	Short       int64     `msgpack:"short,omitempty"`     // bytes by which reservations for incoming guests exceed free space
-	Grows       bool      `msgpack:"grows,omitempty"`     // can grow a replica's disks
-	Ledgers     bool      `msgpack:"ledgers,omitempty"`   // keeps a ledger for each replica
-	Moves       bool      `msgpack:"moves,omitempty"`     // restores a guest's configured protection after a migration
-	Snapshots   bool      `msgpack:"snapshots,omitempty"` // stores copies of the peer's snapshots
-	Holds       bool      `msgpack:"holds,omitempty"`     // supports output buffering
-	Buckets     bool      `msgpack:"buckets,omitempty"`   // supports a bucket's session token and CA
-	Lists       bool      `msgpack:"lists,omitempty"`     // lists its guests for the peer without calling back
-	Words       []string  `msgpack:"words,omitempty"`     // spec fields it supports beyond those of the last release
-	QEMU        host.QEMU `msgpack:"qemu,omitempty"`      // what its QEMU offers to guests
-	Alarm       string    `msgpack:"alarm"`               // an alarm that blocks moving guests to the node
-	Running     []string  `msgpack:"running"`             // UUIDs of the guests running on the node
+type NodeInfo struct {
+	CPUs        int                   `msgpack:"cpus"`
+	Memory      int64                 `msgpack:"memory"`          // bytes available to guests
+	Files       int64                 `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
+	Maintenance bool                  `msgpack:"maintenance"`
+	Addr        string                `msgpack:"addr,omitempty"`      // address at which the peer can reach the node
+	Room        int64                 `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
+	Short       int64                 `msgpack:"short,omitempty"`     // bytes by which reservations for incoming guests exceed free space
+	Grows       bool                  `msgpack:"grows,omitempty"`     // can grow a replica's disks
+	Ledgers     bool                  `msgpack:"ledgers,omitempty"`   // keeps a ledger for each replica
+	Moves       bool                  `msgpack:"moves,omitempty"`     // restores a guest's configured protection after a migration
+	Snapshots   bool                  `msgpack:"snapshots,omitempty"` // stores copies of the peer's snapshots
+	Holds       bool                  `msgpack:"holds,omitempty"`     // supports output buffering
+	Buckets     bool                  `msgpack:"buckets,omitempty"`   // supports a bucket's session token and CA
+	Lists       bool                  `msgpack:"lists,omitempty"`     // lists its guests for the peer without calling back
+	Words       []string              `msgpack:"words,omitempty"`     // spec fields it supports beyond those of the last release
+	QEMU        host.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what its QEMU offers to guests
+	Alarm       string                `msgpack:"alarm"`               // an alarm that blocks moving guests to the node
+	Running     []string              `msgpack:"running"`             // UUIDs of the guests running on the node
 	// Standbys describes the standby of each guest that the node holds a replica of, by UUID.
 	Standbys map[string]records.Standby `msgpack:"standbys,omitempty"`
 	// Lacks holds the missing prerequisites for running those guests, by UUID.
@@ -79,10 +79,10 @@ type Info struct {
 // Exchange synchronizes the guest records, settings and backup records of the two nodes.
 type Exchange struct {
 	// These fields must be set before the first sync.
-	Changed func(id string, record records.Guest)     // receives a newer guest record from the peer
-	Self    func() Info                               // returns this node's info
-	Tell    func() (State, map[string][]records.Kept) // returns this node's state and diverged disks
-	Heard   func(State, map[string][]records.Kept)    // receives the peer's state and diverged disks
+	OnGuestRecord func(id string, record records.Guest)                  // receives a newer guest record from the peer
+	LocalInfo     func() NodeInfo                                        // returns this node's info
+	LocalState    func() (NodeState, map[string][]records.DivergedDisks) // returns this node's state and diverged disks
+	OnPeerState   func(NodeState, map[string][]records.DivergedDisks)    // receives the peer's state and diverged disks
 
 	db      *store.DB
 	members *Members
@@ -91,36 +91,36 @@ type Exchange struct {
 
 	// mergeMu is held during a merge and while this node leaves its cluster, so that a sync in
 	// progress cannot add records after the node has left.
-	learning sync.Mutex
+	mergeMu sync.Mutex
 
-	mu      sync.Mutex
-	settled map[string]time.Time       // when both nodes were first seen to know of a removal
-	theirs  Info                       // the peer's latest advertised info
-	held    map[string]records.Version // the peer's record versions at the last sync; replaced, never modified
-	number  uint64                     // sequence number of peerInfo
+	mu             sync.Mutex
+	tombstoneSince map[string]time.Time       // when both nodes were first seen to know of a removal
+	peerInfo       NodeInfo                   // the peer's latest advertised info
+	peerVersions   map[string]records.Version // the peer's record versions at the last sync; replaced, never modified
+	peerInfoSeq    uint64                     // sequence number of peerInfo
 }
 
 // NewExchange returns an Exchange. Periodic syncing starts with Run.
 func NewExchange(db *store.DB, members *Members, log *slog.Logger) *Exchange {
-	return &Exchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), settled: map[string]time.Time{}}
+	return &Exchange{db: db, members: members, log: log, kick: make(chan struct{}, 1), tombstoneSince: map[string]time.Time{}}
 }
 
 // PeerInfo returns the peer's latest advertised info and its sequence number, which is 0 if none
 // has arrived yet.
-func (x *Exchange) Said() (Info, uint64) {
+func (x *Exchange) PeerInfo() (NodeInfo, uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.theirs, x.number
+	return x.peerInfo, x.peerInfoSeq
 }
 
 // BlockMerges keeps this node from merging the peer's records until release is called.
-func (x *Exchange) Hold() (release func()) {
-	x.learning.Lock()
-	return x.learning.Unlock
+func (x *Exchange) BlockMerges() (release func()) {
+	x.mergeMu.Lock()
+	return x.mergeMu.Unlock
 }
 
 // Trigger requests a sync in the background. It never blocks.
-func (x *Exchange) Soon() {
+func (x *Exchange) Trigger() {
 	select {
 	case x.kick <- struct{}{}:
 	default:
@@ -129,7 +129,7 @@ func (x *Exchange) Soon() {
 
 // Run syncs periodically and after each Trigger, until ctx is done.
 func (x *Exchange) Run(ctx context.Context) {
-	ticker := time.NewTicker(exchangeEvery)
+	ticker := time.NewTicker(syncInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -141,16 +141,16 @@ func (x *Exchange) Run(ctx context.Context) {
 		if _, ok := x.members.Peer(); !ok {
 			continue
 		}
-		if err := x.Now(ctx); err != nil {
+		if err := x.Sync(ctx); err != nil {
 			x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
 		}
-		task.Pause(ctx, exchangeRest)
+		task.Sleep(ctx, minSyncGap)
 	}
 }
 
 // Sync synchronizes once and returns when each node has the other's records.
-func (x *Exchange) Now(ctx context.Context) error {
-	x.Hold()() // a joining node must not send before it has dropped its settings
+func (x *Exchange) Sync(ctx context.Context) error {
+	x.BlockMerges()() // a joining node must not send before it has dropped its settings
 	for range maxRounds {
 		if done, err := x.round(ctx); done || err != nil {
 			return err
@@ -170,9 +170,9 @@ func (x *Exchange) round(ctx context.Context) (done bool, err error) {
 		return false, err
 	}
 	x.mu.Lock()
-	held := x.held
+	peerVersions := x.peerVersions
 	x.mu.Unlock()
-	ours, err := all.delta(held)
+	ours, err := all.delta(peerVersions)
 	if err != nil {
 		return false, err
 	}
@@ -181,26 +181,26 @@ func (x *Exchange) round(ctx context.Context) (done bool, err error) {
 		return false, err
 	}
 	defer conn.Close()
-	var theirs Knowledge
-	if err := transport.Ask(conn, ours, &theirs); err != nil {
+	var theirs SyncMessage
+	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
-	if err := x.Learn(theirs); err != nil {
+	if err := x.Merge(theirs); err != nil {
 		return false, err
 	}
-	x.moved(theirs, conn)
-	return !theirs.More && !ours.owes(theirs.versions()), x.bury(ours, theirs)
+	x.updatePeerAddr(theirs, conn)
+	return !theirs.More && !ours.hasUnsent(theirs.versions()), x.pruneTombstones(ours, theirs)
 }
 
 // Serve answers a sync request from the peer.
 func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
-	var theirs, ours Knowledge
-	err := transport.Answer(conn, &theirs, func() (any, error) {
+	var theirs, ours SyncMessage
+	err := transport.ServeCall(conn, &theirs, func() (any, error) {
 		// Merge before answering, so that both nodes see changes that were made concurrently.
-		if err := x.Learn(theirs); err != nil {
+		if err := x.Merge(theirs); err != nil {
 			return nil, err
 		}
-		x.moved(theirs, conn)
+		x.updatePeerAddr(theirs, conn)
 		all, err := x.collect()
 		if err == nil {
 			ours, err = all.delta(theirs.versions())
@@ -208,7 +208,7 @@ func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 		return ours, err
 	})
 	if err == nil {
-		err = x.bury(ours, theirs)
+		err = x.pruneTombstones(ours, theirs)
 	}
 	if err != nil {
 		x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
@@ -216,16 +216,16 @@ func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 }
 
 // updatePeerAddr stores the peer's address, which may change with its configuration.
-func (x *Exchange) moved(theirs Knowledge, conn *wire.Conn) {
-	if err := x.members.Moved(theirs.State.Node, theirs.Node.Addr, conn.Remote()); err != nil {
+func (x *Exchange) updatePeerAddr(theirs SyncMessage, conn *wire.Conn) {
+	if err := x.members.UpdateAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr()); err != nil {
 		x.log.Warn("the peer's address is not stored", "error", err)
 	}
 }
 
-func (x *Exchange) collect() (Knowledge, error) {
+func (x *Exchange) collect() (SyncMessage, error) {
 	record, _ := x.members.Current()
-	k := Knowledge{Guests: map[string]records.Guest{}, Backups: map[string]records.Backup{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.Self()}
-	k.State, k.Kept = x.Tell()
+	k := SyncMessage{Guests: map[string]records.Guest{}, Backups: map[string]records.Backup{}, Settings: map[string]records.Setting{}, Witnesses: record.Witnesses, Node: x.LocalInfo()}
+	k.State, k.Kept = x.LocalState()
 	err := x.db.View(func(tx *store.Tx) error {
 		for row, err := range records.Guests.Prefix(tx, "") {
 			if err != nil {
@@ -233,7 +233,7 @@ func (x *Exchange) collect() (Knowledge, error) {
 			}
 			k.Guests[row.Key] = row.Value
 		}
-		for row, err := range records.PairSettings.Prefix(tx, "") {
+		for row, err := range records.SharedSettings.Prefix(tx, "") {
 			if err != nil {
 				return err
 			}
@@ -251,9 +251,9 @@ func (x *Exchange) collect() (Knowledge, error) {
 }
 
 // Merge stores the records in a message from the peer that are newer than this node's.
-func (x *Exchange) Learn(theirs Knowledge) error {
-	x.learning.Lock()
-	defer x.learning.Unlock()
+func (x *Exchange) Merge(theirs SyncMessage) error {
+	x.mergeMu.Lock()
+	defer x.mergeMu.Unlock()
 	if x.members.Identity() == nil {
 		return errors.New("this node has left the cluster")
 	}
@@ -261,10 +261,10 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 		return err
 	}
 	if other, ok := x.members.Peer(); ok && other.Name == theirs.State.Node {
-		x.Heard(theirs.State, theirs.Kept)
+		x.OnPeerState(theirs.State, theirs.Kept)
 	}
-	news := map[string]records.Guest{}
-	err := x.db.Amend(func(tx *store.Tx) error {
+	updated := map[string]records.Guest{}
+	err := x.db.UpdateIfChanged(func(tx *store.Tx) error {
 		for id, record := range theirs.Guests {
 			row, err := records.Guests.Get(tx, id)
 			known := err == nil
@@ -274,13 +274,13 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 			if _, err := records.Guests.Put(tx, id, record); err != nil {
 				return err
 			}
-			news[id] = record
+			updated[id] = record
 		}
 		for key, setting := range theirs.Settings {
-			if row, err := records.PairSettings.Get(tx, key); err == nil && !setting.Changed.After(row.Value.Changed) {
+			if row, err := records.SharedSettings.Get(tx, key); err == nil && !setting.Changed.After(row.Value.Changed) {
 				continue
 			}
-			if _, err := records.PairSettings.Put(tx, key, setting); err != nil {
+			if _, err := records.SharedSettings.Put(tx, key, setting); err != nil {
 				return err
 			}
 		}
@@ -298,11 +298,11 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 	if err != nil {
 		return err
 	}
-	for id, record := range news {
-		x.Changed(id, record)
+	for id, record := range updated {
+		x.OnGuestRecord(id, record)
 	}
 	x.mu.Lock()
-	x.theirs, x.held, x.number = theirs.Node, theirs.versions(), x.number+1
+	x.peerInfo, x.peerVersions, x.peerInfoSeq = theirs.Node, theirs.versions(), x.peerInfoSeq+1
 	x.mu.Unlock()
 	return nil
 }
@@ -310,35 +310,35 @@ func (x *Exchange) Learn(theirs Knowledge) error {
 // tombstoneTTL is how long the record of a removed guest is retained after both nodes know of the
 // removal. A sync that began before the removal may still be in progress and would bring the guest
 // back.
-const buryAfter = 10 * time.Minute
+const tombstoneTTL = 10 * time.Minute
 
 // pruneTombstones deletes the records of removed guests tombstoneTTL after the peer was seen to
 // have deleted them or marked them removed.
-func (x *Exchange) bury(ours, theirs Knowledge) error {
+func (x *Exchange) pruneTombstones(ours, theirs SyncMessage) error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	var gone []string
-	held := theirs.versions()
+	var expired []string
+	peerVersions := theirs.versions()
 	for id, record := range ours.versions() {
-		other, known := held[id]
+		other, known := peerVersions[id]
 		if !record.Removed || known && !other.Removed {
-			delete(x.settled, id) // the guest may have been recreated
+			delete(x.tombstoneSince, id) // the guest may have been recreated
 			continue
 		}
-		since, seen := x.settled[id]
+		since, seen := x.tombstoneSince[id]
 		switch {
 		case !seen:
-			x.settled[id] = time.Now()
-		case time.Since(since) > buryAfter:
-			gone = append(gone, id)
-			delete(x.settled, id)
+			x.tombstoneSince[id] = time.Now()
+		case time.Since(since) > tombstoneTTL:
+			expired = append(expired, id)
+			delete(x.tombstoneSince, id)
 		}
 	}
-	if len(gone) == 0 {
+	if len(expired) == 0 {
 		return nil
 	}
 	return x.db.Update(func(tx *store.Tx) error {
-		for _, id := range gone {
+		for _, id := range expired {
 			if err := records.Guests.Remove(tx, id); err != nil {
 				return err
 			}

@@ -12,7 +12,7 @@ import (
 
 // TestNoMergeAfterLeaving checks that a sync in progress cannot bring the peer's guests back after
 // this node has left the cluster.
-func TestWhoHasLeftLearnsNothing(t *testing.T) {
+func TestNoMergeAfterLeaving(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
@@ -20,20 +20,20 @@ func TestWhoHasLeftLearnsNothing(t *testing.T) {
 	defer db.Close()
 	var added []string
 	x := NewExchange(db, NewMembers(db, "a", ""), slog.New(slog.DiscardHandler))
-	x.Changed = func(id string, _ records.Guest) { added = append(added, id) }
-	x.Self, x.Tell = func() Info { return Info{} }, func() (State, map[string][]records.Kept) { return State{}, nil }
-	said := Knowledge{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
+	x.OnGuestRecord = func(id string, _ records.Guest) { added = append(added, id) }
+	x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeState, map[string][]records.DivergedDisks) { return NodeState{}, nil }
+	message := SyncMessage{Guests: map[string]records.Guest{"g": {Epoch: 1, Version: 1}}}
 	for _, member := range []bool{false, true} {
 		if member {
 			x.members.identity = &transport.Identity{}
 		}
-		err := x.Learn(said)
-		kept, failed := x.collect()
+		err := x.Merge(message)
+		stored, failed := x.collect()
 		if failed != nil {
 			t.Fatal(failed)
 		}
-		if (err == nil) != member || len(added) > 0 != member || len(kept.Guests) > 0 != member {
-			t.Errorf("member %t: %v, added %q, kept %v", member, err, added, kept.Guests)
+		if (err == nil) != member || len(added) > 0 != member || len(stored.Guests) > 0 != member {
+			t.Errorf("member %t: %v, added %q, kept %v", member, err, added, stored.Guests)
 		}
 	}
 }

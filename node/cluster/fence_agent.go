@@ -17,72 +17,72 @@ import (
 )
 
 // fenceAgent is a validated fence agent, ready to be invoked for a device.
-type agent struct {
-	device Device
-	path   string
-	log    *slog.Logger
-	limit  time.Duration // for one invocation
+type fenceAgent struct {
+	device  FenceDevice
+	path    string
+	log     *slog.Logger
+	timeout time.Duration // for one invocation
 }
 
 // fenceAgentDirs lists the directories that are searched for fence agents.
-var directories = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
+var fenceAgentDirs = []string{"/usr/local/sbin", "/usr/sbin", "/sbin", "/usr/local/bin", "/usr/bin", "/bin"}
 
 // prepare locates the fence agent and verifies that it supports the required actions and options.
-func (d Device) prepare(ctx context.Context, log *slog.Logger) (*agent, error) {
-	if err := d.Check(); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrAgent, err)
+func (d FenceDevice) prepare(ctx context.Context, log *slog.Logger) (*fenceAgent, error) {
+	if err := d.Validate(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrFenceAgent, err)
 	}
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	path, err := findAgent(d.Agent)
+	path, err := findFenceAgent(d.Agent)
 	if err != nil {
 		return nil, err
 	}
 	if _, err := d.readSecrets(); err != nil { // fail early, before the fence operation
-		return nil, fmt.Errorf("%w: %w", ErrAgent, err)
+		return nil, fmt.Errorf("%w: %w", ErrFenceAgent, err)
 	}
-	a := &agent{device: d, path: path, log: log.With("agent", d.Agent), limit: d.timeout() / 2}
-	ctx, cancel := context.WithTimeout(ctx, a.limit)
+	a := &fenceAgent{device: d, path: path, log: log.With("agent", d.Agent), timeout: d.timeout() / 2}
+	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
-	r, err := run(ctx, path, []byte("action=metadata\n"))
+	r, err := runFenceAgent(ctx, path, []byte("action=metadata\n"))
 	if err != nil {
-		return nil, fmt.Errorf("%w: ask %s for its metadata: %w", ErrAgent, d.Agent, err)
+		return nil, fmt.Errorf("%w: ask %s for its metadata: %w", ErrFenceAgent, d.Agent, err)
 	}
-	m, err := parseMetadata(r.stdout.kept.Bytes())
+	m, err := parseMetadata(r.stdout.buf.Bytes())
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s gave no metadata (exit code %d): %w; is it a fence agent?", ErrAgent, d.Agent, r.code, err)
+		return nil, fmt.Errorf("%w: %s gave no metadata (exit code %d): %w; is it a fence agent?", ErrFenceAgent, d.Agent, r.code, err)
 	}
-	if err := m.allows(d); err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrAgent, d.Agent, err)
+	if err := m.checkSupports(d); err != nil {
+		return nil, fmt.Errorf("%w: %s: %w", ErrFenceAgent, d.Agent, err)
 	}
 	return a, nil
 }
 
 // CheckInstalled returns an error wrapping ErrFenceAgentMissing if the fence agent is not installed
 // on this host.
-func (d Device) Installed() error {
-	_, err := findAgent(d.Agent)
+func (d FenceDevice) CheckInstalled() error {
+	_, err := findFenceAgent(d.Agent)
 	return err
 }
 
-func findAgent(name string) (string, error) {
+func findFenceAgent(name string) (string, error) {
 	if filepath.IsAbs(name) {
 		if _, err := exec.LookPath(name); err != nil {
-			return "", fmt.Errorf("%w: %w", ErrMissing, err)
+			return "", fmt.Errorf("%w: %w", ErrFenceAgentMissing, err)
 		}
 		return name, nil
 	}
-	for _, directory := range directories {
+	for _, directory := range fenceAgentDirs {
 		if path, err := exec.LookPath(filepath.Join(directory, name)); err == nil {
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("%w: there is no %s; install the package fence-agents", ErrMissing, name)
+	return "", fmt.Errorf("%w: there is no %s; install the package fence-agents", ErrFenceAgentMissing, name)
 }
 
 // fenceMetadata is a fence agent's self-description in resource-agent XML.
-type metadata struct {
+type fenceMetadata struct {
 	Parameters []struct {
 		Name string `xml:"name,attr"`
 	} `xml:"parameters>parameter"`
@@ -91,29 +91,29 @@ type metadata struct {
 	} `xml:"actions>action"`
 }
 
-func parseMetadata(data []byte) (metadata, error) {
-	var m metadata
+func parseMetadata(data []byte) (fenceMetadata, error) {
+	var m fenceMetadata
 	// The libraries of some agents print warnings before the XML.
 	if i := bytes.Index(data, []byte("<?xml")); i > 0 {
 		data = data[i:]
 	}
 	if err := xml.NewDecoder(bytes.NewReader(data)).Decode(&m); err != nil {
-		return metadata{}, fmt.Errorf("read the metadata: %w", err)
+		return fenceMetadata{}, fmt.Errorf("read the metadata: %w", err)
 	}
 	if len(m.Actions) == 0 {
-		return metadata{}, errors.New("read the metadata: it names no actions")
+		return fenceMetadata{}, errors.New("read the metadata: it names no actions")
 	}
 	return m, nil
 }
 
 // checkSupports returns an error if an agent with this metadata cannot fence with d.
-func (m metadata) allows(d Device) error {
+func (m fenceMetadata) checkSupports(d FenceDevice) error {
 	actions, parameters := map[string]bool{}, map[string]bool{"nodename": true}
 	for _, a := range m.Actions {
 		actions[a.Name] = true
 	}
 	for _, p := range m.Parameters {
-		parameters[plainName(p.Name)] = true
+		parameters[normalizeOption(p.Name)] = true
 	}
 	switch {
 	case !actions["off"]:
@@ -125,7 +125,7 @@ func (m metadata) allows(d Device) error {
 	}
 	for _, options := range []map[string]string{d.Options, d.SecretFiles} {
 		for _, name := range sortedKeys(options) {
-			if !parameters[plainName(name)] {
+			if !parameters[normalizeOption(name)] {
 				return fmt.Errorf("it has no option %q and would ignore it; see: man %s", name, filepath.Base(d.Agent))
 			}
 		}
@@ -135,8 +135,8 @@ func (m metadata) allows(d Device) error {
 
 // invoke runs one action, limited by the agent's timeout. It also returns the last line of the
 // agent's output, with secrets redacted.
-func (a *agent) ask(ctx context.Context, action string) (*result, string, error) {
-	ctx, cancel := context.WithTimeout(ctx, a.limit)
+func (a *fenceAgent) invoke(ctx context.Context, action string) (*fenceResult, string, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.timeout)
 	defer cancel()
 	input := "action=" + action + "\n"
 	for _, name := range sortedKeys(a.device.Options) {
@@ -150,10 +150,10 @@ func (a *agent) ask(ctx context.Context, action string) (*result, string, error)
 		input += name + "=" + secret + "\n"
 	}
 	began := time.Now()
-	r, err := run(ctx, a.path, []byte(input))
+	r, err := runFenceAgent(ctx, a.path, []byte(input))
 	redact := newRedactor(slices.Collect(maps.Values(secrets)))
-	stdout, stderr := redact.clean(r.stdout.kept.String(), r.stdout.cut), redact.clean(r.stderr.kept.String(), r.stderr.cut)
-	attributes := []any{"action", action, "took", time.Since(began).Round(time.Millisecond), "stdout", brief(stdout, 1000), "stderr", brief(stderr, 2000)}
+	stdout, stderr := redact.clean(r.stdout.buf.String(), r.stdout.truncated), redact.clean(r.stderr.buf.String(), r.stderr.truncated)
+	attributes := []any{"action", action, "took", time.Since(began).Round(time.Millisecond), "stdout", abbreviate(stdout, 1000), "stderr", abbreviate(stderr, 2000)}
 	if err != nil {
 		a.log.Warn("fence agent failed", append(attributes, "error", err)...)
 		return r, "", err
@@ -165,7 +165,7 @@ func (a *agent) ask(ctx context.Context, action string) (*result, string, error)
 func lastLine(texts ...string) string {
 	for _, text := range texts {
 		lines := strings.Split(strings.TrimSpace(text), "\n")
-		if last := brief(lines[len(lines)-1], 200); last != "" {
+		if last := abbreviate(lines[len(lines)-1], 200); last != "" {
 			return last
 		}
 	}
@@ -173,21 +173,21 @@ func lastLine(texts ...string) string {
 }
 
 var (
-	saysOn  = regexp.MustCompile(`(?im)^\s*status:\s*on\s*$`)
-	saysOff = regexp.MustCompile(`(?im)^\s*status:\s*off\s*$`)
+	statusOnPattern  = regexp.MustCompile(`(?im)^\s*status:\s*on\s*$`)
+	statusOffPattern = regexp.MustCompile(`(?im)^\s*status:\s*off\s*$`)
 )
 
 // power interprets the result of a status action. PowerOff requires both the exit code and the
 // output to say so. Any ambiguous result is PowerUnknown.
-func (r *result) power() Power {
-	on, off := saysOn.Match(r.stdout.kept.Bytes()), saysOff.Match(r.stdout.kept.Bytes())
+func (r *fenceResult) power() PowerState {
+	on, off := statusOnPattern.Match(r.stdout.buf.Bytes()), statusOffPattern.Match(r.stdout.buf.Bytes())
 	switch {
-	case r.stdout.cut || on && off:
-		return Unknown
+	case r.stdout.truncated || on && off:
+		return PowerUnknown
 	case r.code == 2 && off:
-		return Off
+		return PowerOff
 	case r.code == 0 && !off:
-		return On
+		return PowerOn
 	}
-	return Unknown
+	return PowerUnknown
 }

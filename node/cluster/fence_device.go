@@ -14,16 +14,16 @@ import (
 var (
 	// ErrFenceAgent means that the fence agent or its device could not be reached, or reported a
 	// failure. The node's power state is unknown.
-	ErrAgent = errors.New("fence agent failed")
+	ErrFenceAgent = errors.New("fence agent failed")
 	// ErrFenceAgentMissing means that the fence agent is not installed on this host.
-	ErrMissing = fmt.Errorf("%w: it is not installed", ErrAgent)
+	ErrFenceAgentMissing = fmt.Errorf("%w: it is not installed", ErrFenceAgent)
 	// ErrFenceNotConfirmed means that the fence agent accepted the power-off request, but the
 	// device never reported the node as off.
-	ErrNotConfirmed = errors.New("not confirmed to be off")
+	ErrFenceNotConfirmed = errors.New("not confirmed to be off")
 )
 
 // FenceDevice describes how to power off the peer. A zero Timeout means defaultFenceTimeout.
-type Device struct {
+type FenceDevice struct {
 	Agent       string            `yaml:"agent"`        // name (fence_...) or absolute path
 	Options     map[string]string `yaml:"options"`      // as documented in the agent's manual page
 	SecretFiles map[string]string `yaml:"secret_files"` // maps an option to the file that holds its value
@@ -33,10 +33,10 @@ type Device struct {
 
 // Default and limits for the durations of a FenceDevice.
 const (
-	defaultTimeout = time.Minute
-	minTimeout     = time.Second
-	maxTimeout     = 10 * time.Minute
-	maxDelay       = 5 * time.Minute
+	defaultFenceTimeout = time.Minute
+	minFenceTimeout     = time.Second
+	maxFenceTimeout     = 10 * time.Minute
+	maxFenceDelay       = 5 * time.Minute
 )
 
 var (
@@ -49,45 +49,45 @@ var (
 )
 
 // reservedFenceOptions maps the options that users may not set to the reason.
-var reserved = map[string]string{
+var reservedFenceOptions = map[string]string{
 	"action": "vmctl sets the action itself", "option": "vmctl sets the action itself", "delay": "use `delay` in the section fence instead",
 }
 
 // Validate checks the configuration in d. It opens no files and runs no fence agent.
-func (d Device) Check() error {
-	if !agentName.MatchString(d.Agent) && !(filepath.IsAbs(d.Agent) && printable(d.Agent)) {
+func (d FenceDevice) Validate() error {
+	if !agentName.MatchString(d.Agent) && !(filepath.IsAbs(d.Agent) && isPrintable(d.Agent)) {
 		return fmt.Errorf("fence agent %q: give a name such as fence_ipmilan, or an absolute path", d.Agent)
 	}
-	if d.Timeout != 0 && (d.Timeout < minTimeout || d.Timeout > maxTimeout) {
-		return fmt.Errorf("fence timeout %v: use %v to %v", d.Timeout, minTimeout, maxTimeout)
+	if d.Timeout != 0 && (d.Timeout < minFenceTimeout || d.Timeout > maxFenceTimeout) {
+		return fmt.Errorf("fence timeout %v: use %v to %v", d.Timeout, minFenceTimeout, maxFenceTimeout)
 	}
-	if d.Delay < 0 || d.Delay > maxDelay {
-		return fmt.Errorf("fence delay %v: use 0 to %v", d.Delay, maxDelay)
+	if d.Delay < 0 || d.Delay > maxFenceDelay {
+		return fmt.Errorf("fence delay %v: use 0 to %v", d.Delay, maxFenceDelay)
 	}
 	seen := map[string]bool{}
 	for _, name := range slices.Concat(sortedKeys(d.Options), sortedKeys(d.SecretFiles)) {
-		plain := plainName(name)
+		normalized := normalizeOption(name)
 		if !optionName.MatchString(name) {
 			return fmt.Errorf("fence option %q: a name has letters, digits, '-' and '_'", name)
 		}
-		if why := reserved[plain]; why != "" {
-			return fmt.Errorf("fence option %q: %s", name, why)
+		if reason := reservedFenceOptions[normalized]; reason != "" {
+			return fmt.Errorf("fence option %q: %s", name, reason)
 		}
-		if seen[plain] {
+		if seen[normalized] {
 			return fmt.Errorf("fence option %q is given twice", name)
 		}
-		seen[plain] = true
+		seen[normalized] = true
 	}
 	for _, name := range sortedKeys(d.Options) {
-		if secretName.MatchString(name) && !notSecret.MatchString(plainName(name)) {
+		if secretName.MatchString(name) && !notSecret.MatchString(normalizeOption(name)) {
 			return fmt.Errorf("fence option %q is a secret: put it into a file and name that in secret_files", name)
 		}
-		if err := checkValue(d.Options[name]); err != nil {
+		if err := checkOptionValue(d.Options[name]); err != nil {
 			return fmt.Errorf("fence option %q: %w", name, err)
 		}
 	}
 	for _, name := range sortedKeys(d.SecretFiles) {
-		if file := d.SecretFiles[name]; !filepath.IsAbs(file) || !printable(file) {
+		if file := d.SecretFiles[name]; !filepath.IsAbs(file) || !isPrintable(file) {
 			return fmt.Errorf("secret_files: the file of %q must be an absolute path", name)
 		}
 	}
@@ -97,11 +97,11 @@ func (d Device) Check() error {
 // checkOptionValue rejects values that would not reach a fence agent unchanged. Agents read line by
 // line, and strip spaces and quotation marks around a value. The error never contains the value,
 // which may be a secret.
-func checkValue(value string) error {
+func checkOptionValue(value string) error {
 	switch {
 	case value == "":
 		return errors.New("it has no value")
-	case !printable(value):
+	case !isPrintable(value):
 		return errors.New("a value is one line of text")
 	case strings.TrimSpace(value) != value:
 		return errors.New("agents strip the spaces around a value")
@@ -111,14 +111,14 @@ func checkValue(value string) error {
 	return nil
 }
 
-func printable(s string) bool {
+func isPrintable(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool {
 		return unicode.IsControl(r) || r == unicode.ReplacementChar || r == '\u2028' || r == '\u2029'
 	})
 }
 
 // normalizeOption returns an option name in the form that fence agents compare.
-func plainName(name string) string { return strings.ReplaceAll(strings.ToLower(name), "-", "_") }
+func normalizeOption(name string) string { return strings.ReplaceAll(strings.ToLower(name), "-", "_") }
 
 func sortedKeys(m map[string]string) []string {
 	keys := make([]string, 0, len(m))

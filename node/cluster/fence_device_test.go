@@ -16,71 +16,71 @@ import (
 )
 
 // TestRealFenceAgent checks fencing with fence_dummy from the fence-agents package.
-func TestRealAgent(t *testing.T) {
+func TestRealFenceAgent(t *testing.T) {
 	t.Parallel()
 	state := filepath.Join(t.TempDir(), "power")
-	write(t, state, "on", 0o600)
-	d := Device{Agent: "fence_dummy", Options: map[string]string{"status_file": state}, Timeout: 20 * time.Second}
-	if power, err := d.Verify(t.Context(), nil); power != On || err != nil {
+	writeFile(t, state, "on", 0o600)
+	d := FenceDevice{Agent: "fence_dummy", Options: map[string]string{"status_file": state}, Timeout: 20 * time.Second}
+	if power, err := d.Verify(t.Context(), nil); power != PowerOn || err != nil {
 		t.Fatalf("before: %v, %v", power, err)
 	}
-	if err := d.Off(t.Context(), nil); err != nil {
+	if err := d.PowerOff(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
 	if data, err := os.ReadFile(state); string(data) != "off" {
 		t.Errorf("state %q, %v", data, err)
 	}
-	if power, err := d.Verify(t.Context(), nil); power != Off || err != nil {
+	if power, err := d.Verify(t.Context(), nil); power != PowerOff || err != nil {
 		t.Errorf("after: %v, %v", power, err)
 	}
 	// Fencing a node that is already off succeeds.
-	if err := d.Off(t.Context(), nil); err != nil {
+	if err := d.PowerOff(t.Context(), nil); err != nil {
 		t.Error(err)
 	}
 }
 
 // TestUnsafeFenceAgentsAreRejected checks that no power-off is sent through an agent that could not
 // confirm it or might switch off something else.
-func TestRefused(t *testing.T) {
+func TestUnsafeFenceAgentsAreRejected(t *testing.T) {
 	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
-	write(t, secret, "x", 0o600)
+	writeFile(t, secret, "x", 0o600)
 	for _, test := range []struct {
-		d    Device
+		d    FenceDevice
 		says string
 	}{
-		{Device{Agent: "fence_scsi"}, "leaves it running"},
-		{Device{Agent: "fence_mpath"}, "leaves it running"},
-		{Device{Agent: "fence_kdump"}, "cannot say whether a node is off"},
-		{Device{Agent: "fence_ovh"}, "cannot say whether a node is off"},
-		{Device{Agent: "fence_ipmilan", Options: map[string]string{"adress": "192.0.2.1"}}, `no option "adress"`},
-		{Device{Agent: "fence_dummy", SecretFiles: map[string]string{"password": secret}}, `no option "password"`},
-		{Device{Agent: "fence_nosuch"}, "install the package fence-agents"},
-		{Device{Agent: "/nonexistent/agent"}, "no such file"},
-		{Device{Agent: "/etc/passwd"}, "permission denied"},
-		{Device{Agent: "/bin/true"}, "is it a fence agent?"},
-		{Device{Agent: "../bin/sh"}, "give a name"},
+		{FenceDevice{Agent: "fence_scsi"}, "leaves it running"},
+		{FenceDevice{Agent: "fence_mpath"}, "leaves it running"},
+		{FenceDevice{Agent: "fence_kdump"}, "cannot say whether a node is off"},
+		{FenceDevice{Agent: "fence_ovh"}, "cannot say whether a node is off"},
+		{FenceDevice{Agent: "fence_ipmilan", Options: map[string]string{"adress": "192.0.2.1"}}, `no option "adress"`},
+		{FenceDevice{Agent: "fence_dummy", SecretFiles: map[string]string{"password": secret}}, `no option "password"`},
+		{FenceDevice{Agent: "fence_nosuch"}, "install the package fence-agents"},
+		{FenceDevice{Agent: "/nonexistent/agent"}, "no such file"},
+		{FenceDevice{Agent: "/etc/passwd"}, "permission denied"},
+		{FenceDevice{Agent: "/bin/true"}, "is it a fence agent?"},
+		{FenceDevice{Agent: "../bin/sh"}, "give a name"},
 	} {
-		if _, err := test.d.Verify(t.Context(), nil); !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says) {
+		if _, err := test.d.Verify(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: verify: %v", test.d.Agent, err)
 		}
-		if err := test.d.Off(t.Context(), nil); !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says) {
+		if err := test.d.PowerOff(t.Context(), nil); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: off: %v", test.d.Agent, err)
 		}
 	}
 }
 
 // TestCommonFenceAgents checks that commonly used agents and options pass validation.
-func TestKnownAgents(t *testing.T) {
+func TestCommonFenceAgents(t *testing.T) {
 	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
-	write(t, secret, "x", 0o600)
+	writeFile(t, secret, "x", 0o600)
 	for agent, options := range map[string]map[string]string{
 		"fence_ipmilan": {"ip": "192.0.2.1", "username": "admin", "lanplus": "1", "method": "onoff"},
 		"fence_redfish": {"ipaddr": "192.0.2.1", "login": "admin", "ssl-insecure": "1"},
 		"fence_apc":     {"ip": "192.0.2.1", "username": "apc", "plug": "1,2"},
 	} {
-		d := Device{Agent: agent, Options: options, SecretFiles: map[string]string{"password": secret}}
+		d := FenceDevice{Agent: agent, Options: options, SecretFiles: map[string]string{"password": secret}}
 		if _, err := d.prepare(t.Context(), nil); err != nil {
 			t.Errorf("%s: %v", agent, err)
 		}
@@ -99,7 +99,7 @@ func TestReadSecret(t *testing.T) {
 		"quoted": {`"pw"`, 0o600, "quotation"}, "binary": {"pw\xff", 0o600, "text"},
 	} {
 		path := filepath.Join(dir, name)
-		write(t, path, test.text, test.mode)
+		writeFile(t, path, test.text, test.mode)
 		got, err := readSecret(path)
 		if test.says == "" && (err != nil || got != "pw") || test.says != "" && (err == nil || !strings.Contains(err.Error(), test.says)) {
 			t.Errorf("%s: %q, %v", name, got, err)
@@ -112,24 +112,24 @@ func TestReadSecret(t *testing.T) {
 	if _, err := readSecret(fifo); err == nil || !strings.Contains(err.Error(), "regular") {
 		t.Errorf("a FIFO: %v", err)
 	}
-	d := Device{Agent: "fence_ipmilan", SecretFiles: map[string]string{"password": filepath.Join(dir, "nosuch")}}
-	if err := d.Off(t.Context(), nil); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, ErrAgent) {
+	d := FenceDevice{Agent: "fence_ipmilan", SecretFiles: map[string]string{"password": filepath.Join(dir, "nosuch")}}
+	if err := d.PowerOff(t.Context(), nil); !errors.Is(err, os.ErrNotExist) || !errors.Is(err, ErrFenceAgent) {
 		t.Errorf("no secret file: %v", err)
 	}
 }
 
 // parseDevice reads a device from one strict YAML document and checks it.
-func parseDevice(data []byte) (Device, error) {
-	var d Device
+func parseDevice(data []byte) (FenceDevice, error) {
+	var d FenceDevice
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&d); err != nil {
-		return Device{}, fmt.Errorf("read the fence device: %w", err)
+		return FenceDevice{}, fmt.Errorf("read the fence device: %w", err)
 	}
 	if err := decoder.Decode(new(yaml.Node)); !errors.Is(err, io.EOF) {
-		return Device{}, errors.New("read the fence device: more than one document")
+		return FenceDevice{}, errors.New("read the fence device: more than one document")
 	}
-	return d, d.Check()
+	return d, d.Validate()
 }
 
 func TestParseDevice(t *testing.T) {
@@ -178,11 +178,11 @@ func FuzzParseDevice(f *testing.F) {
 			return
 		}
 		for name, value := range d.Options {
-			if len(strings.Fields(name)) != 1 || strings.ContainsAny(name, "=#") || strings.ContainsAny(value, "\r\n\x00") || plainName(name) == "action" {
+			if len(strings.Fields(name)) != 1 || strings.ContainsAny(name, "=#") || strings.ContainsAny(value, "\r\n\x00") || normalizeOption(name) == "action" {
 				t.Errorf("option %q=%q", name, value)
 			}
 		}
-		if d.timeout() < minTimeout || d.timeout() > maxTimeout || d.Delay < 0 {
+		if d.timeout() < minFenceTimeout || d.timeout() > maxFenceTimeout || d.Delay < 0 {
 			t.Errorf("%+v", d)
 		}
 	})
@@ -193,7 +193,7 @@ func FuzzMetadata(f *testing.F) {
 	f.Add([]byte("<a><b"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := parseMetadata(data)
-		if err == nil && m.allows(Device{}) == nil && !(strings.Contains(string(data), "off") || strings.Contains(string(data), "&#")) {
+		if err == nil && m.checkSupports(FenceDevice{}) == nil && !(strings.Contains(string(data), "off") || strings.Contains(string(data), "&#")) {
 			t.Errorf("allowed: %q", data)
 		}
 	})

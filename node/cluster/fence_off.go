@@ -9,24 +9,24 @@ import (
 )
 
 // PowerState is a node's power state as reported by a fence device.
-type Power int
+type PowerState int
 
 // Power states. PowerUnknown means that the device gave no clear answer.
 const (
-	Unknown Power = iota
-	On
-	Off
+	PowerUnknown PowerState = iota
+	PowerOn
+	PowerOff
 )
 
 // String returns "unknown", "on" or "off".
-func (p Power) String() string { return [...]string{"unknown", "on", "off"}[p] }
+func (p PowerState) String() string { return [...]string{"unknown", "on", "off"}[p] }
 
 // fenceRetryInterval is the time between two invocations of a fence agent.
-const pause = time.Second
+const fenceRetryInterval = time.Second
 
-func (d Device) timeout() time.Duration {
+func (d FenceDevice) timeout() time.Duration {
 	if d.Timeout == 0 {
-		return defaultTimeout
+		return defaultFenceTimeout
 	}
 	return d.Timeout
 }
@@ -35,7 +35,7 @@ func (d Device) timeout() time.Duration {
 // waits for Delay first, and returns after at most Delay + Timeout, plus one second to kill the
 // fence agent. If ctx is done it stops immediately, but a request that was already sent may still
 // take effect. Errors wrap ErrFenceAgent or ErrFenceNotConfirmed.
-func (d Device) Off(ctx context.Context, log *slog.Logger) error {
+func (d FenceDevice) PowerOff(ctx context.Context, log *slog.Logger) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeoutCause(ctx, d.Delay+d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()
@@ -46,7 +46,7 @@ func (d Device) Off(ctx context.Context, log *slog.Logger) error {
 	if d.Delay > 0 {
 		a.log.Info("waiting before fencing", "delay", d.Delay)
 		if err := sleep(ctx, d.Delay-time.Since(began)); err != nil {
-			return fmt.Errorf("%w: nothing was sent to the device: %w", ErrAgent, err)
+			return fmt.Errorf("%w: nothing was sent to the device: %w", ErrFenceAgent, err)
 		}
 	}
 	if err := a.off(ctx); err != nil {
@@ -56,49 +56,49 @@ func (d Device) Off(ctx context.Context, log *slog.Logger) error {
 }
 
 // off repeats the off action until the fence agent accepts it.
-func (a *agent) off(ctx context.Context) error {
+func (a *fenceAgent) off(ctx context.Context) error {
 	for {
-		r, said, err := a.ask(ctx, "off")
+		r, lastOutput, err := a.invoke(ctx, "off")
 		if err == nil {
 			if r.code == 0 {
 				return nil
 			}
-			err = fmt.Errorf("exit code %d: %s", r.code, said)
+			err = fmt.Errorf("exit code %d: %s", r.code, lastOutput)
 		}
-		err = fmt.Errorf("%w: power off with %s: %w", ErrAgent, a.device.Agent, err)
-		if stopped := sleep(ctx, pause); stopped != nil {
+		err = fmt.Errorf("%w: power off with %s: %w", ErrFenceAgent, a.device.Agent, err)
+		if stopped := sleep(ctx, fenceRetryInterval); stopped != nil {
 			return fmt.Errorf("%w (%w)", err, stopped)
 		}
 	}
 }
 
 // confirm polls the status until the node is off.
-func (a *agent) confirm(ctx context.Context) error {
+func (a *fenceAgent) confirm(ctx context.Context) error {
 	for {
 		power, err := a.status(ctx)
-		if power == Off {
+		if power == PowerOff {
 			a.log.Info("fenced: the device says that the node is off")
 			return nil
 		}
 		if err == nil {
 			err = errors.New("the device says that the node is on")
 		}
-		err = fmt.Errorf("%w: %s accepted the request to power off, then: %w", ErrNotConfirmed, a.device.Agent, err)
-		if stopped := sleep(ctx, pause); stopped != nil {
+		err = fmt.Errorf("%w: %s accepted the request to power off, then: %w", ErrFenceNotConfirmed, a.device.Agent, err)
+		if stopped := sleep(ctx, fenceRetryInterval); stopped != nil {
 			return fmt.Errorf("%w (%w)", err, stopped)
 		}
 	}
 }
 
 // status queries the power state once. It returns PowerUnknown if and only if it returns an error.
-func (a *agent) status(ctx context.Context) (Power, error) {
-	r, said, err := a.ask(ctx, "status")
+func (a *fenceAgent) status(ctx context.Context) (PowerState, error) {
+	r, lastOutput, err := a.invoke(ctx, "status")
 	if err != nil {
-		return Unknown, fmt.Errorf("ask for the status: %w", err)
+		return PowerUnknown, fmt.Errorf("ask for the status: %w", err)
 	}
 	power := r.power()
-	if power == Unknown {
-		return Unknown, fmt.Errorf("ask for the status: no clear answer (exit code %d: %s)", r.code, said)
+	if power == PowerUnknown {
+		return PowerUnknown, fmt.Errorf("ask for the status: no clear answer (exit code %d: %s)", r.code, lastOutput)
 	}
 	return power, nil
 }
@@ -107,16 +107,16 @@ func (a *agent) status(ctx context.Context) (Power, error) {
 // needed. If a node that is known to be up is reported as off, the device belongs to another
 // machine. If the error is nil, the state is not PowerUnknown. Errors wrap ErrFenceAgent. Verify
 // takes at most Timeout.
-func (d Device) Verify(ctx context.Context, log *slog.Logger) (Power, error) {
+func (d FenceDevice) Verify(ctx context.Context, log *slog.Logger) (PowerState, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, d.timeout(), errors.New("the fencing timeout has expired"))
 	defer cancel()
 	a, err := d.prepare(ctx, log)
 	if err != nil {
-		return Unknown, err
+		return PowerUnknown, err
 	}
 	power, err := a.status(ctx)
 	if err != nil {
-		return Unknown, fmt.Errorf("%w: %s: %w", ErrAgent, d.Agent, err)
+		return PowerUnknown, fmt.Errorf("%w: %s: %w", ErrFenceAgent, d.Agent, err)
 	}
 	return power, nil
 }

@@ -14,43 +14,43 @@ import (
 )
 
 const (
-	mostOutput = 256 << 10 // bytes retained per stream; the largest metadata is 20 KiB
-	grace      = 500 * time.Millisecond
+	maxFenceOutput  = 256 << 10 // bytes retained per stream; the largest metadata is 20 KiB
+	killGracePeriod = 500 * time.Millisecond
 )
 
 // fenceEnv is the entire environment of a fence agent. Nothing is inherited: with PCMK_service set,
 // for example, agents would wait indefinitely.
-var environment = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
+var fenceEnv = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
 
 // fenceResult is the outcome of one run of a fence agent.
-type result struct {
+type fenceResult struct {
 	code           int
-	stdout, stderr output
+	stdout, stderr limitedBuffer
 }
 
 // limitedBuffer retains the first maxFenceOutput bytes written to it.
 //
 // The buffer is not embedded, because its ReadFrom method would bypass the limit.
-type output struct {
-	kept bytes.Buffer
-	cut  bool
+type limitedBuffer struct {
+	buf       bytes.Buffer
+	truncated bool
 }
 
-func (o *output) Write(b []byte) (int, error) {
-	keep := min(len(b), mostOutput-o.kept.Len())
-	o.cut = o.cut || keep < len(b)
-	o.kept.Write(b[:keep])
+func (o *limitedBuffer) Write(b []byte) (int, error) {
+	keep := min(len(b), maxFenceOutput-o.buf.Len())
+	o.truncated = o.truncated || keep < len(b)
+	o.buf.Write(b[:keep])
 	return len(b), nil
 }
 
 // runFenceAgent runs a fence agent with input on its standard input, until it exits or ctx is done.
 // An error means that the agent produced no exit code.
-func run(ctx context.Context, path string, input []byte) (*result, error) {
+func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult, error) {
 	cmd := exec.Command(path)
-	var r result
-	cmd.Dir, cmd.Env = "/", environment
+	var r fenceResult
+	cmd.Dir, cmd.Env = "/", fenceEnv
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), &r.stdout, &r.stderr
-	cmd.WaitDelay = grace // a child that left the process group may hold the pipes open
+	cmd.WaitDelay = killGracePeriod // a child that left the process group may hold the pipes open
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := context.Cause(ctx); err != nil {
 		return &r, err
@@ -62,23 +62,23 @@ func run(ctx context.Context, path string, input []byte) (*result, error) {
 		return &r, fmt.Errorf("start it: %w", err)
 	}
 	group := -cmd.Process.Pid
-	ended, watched := make(chan struct{}), make(chan struct{})
+	exited, watched := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(watched)
 		select {
-		case <-ended:
+		case <-exited:
 			return
 		case <-ctx.Done():
 		}
 		_ = syscall.Kill(group, syscall.SIGTERM) // lets the agent log out of its device
 		select {
-		case <-ended:
-		case <-time.After(grace):
+		case <-exited:
+		case <-time.After(killGracePeriod):
 			_ = syscall.Kill(group, syscall.SIGKILL)
 		}
 	}()
 	waitError := waitExit(cmd.Process.Pid)
-	close(ended)
+	close(exited)
 	<-watched
 	// The agent has not been reaped yet, so its process group ID cannot have been reused.
 	_ = syscall.Kill(group, syscall.SIGKILL)

@@ -15,7 +15,7 @@ import (
 	"vmctl/vm/parse"
 )
 
-const mostSecret = 4096 // in bytes
+const maxSecretSize = 4096 // in bytes
 
 // readSecret reads a secret from path, which must be a regular file with a single line that only
 // its owner can access.
@@ -36,22 +36,22 @@ func readSecret(path string) (string, error) {
 	if info.Mode().Perm()&0o077 != 0 {
 		return "", fmt.Errorf("read a secret: other users may read %s; run: chmod 600 %s", path, path)
 	}
-	data, err := io.ReadAll(io.LimitReader(file, mostSecret+1))
+	data, err := io.ReadAll(io.LimitReader(file, maxSecretSize+1))
 	if err != nil {
 		return "", fmt.Errorf("read a secret: %w", err)
 	}
-	secret := strings.TrimSuffix(string(parse.UTF8(data)), "\n")
-	if err := checkValue(secret); err != nil {
+	secret := strings.TrimSuffix(string(parse.NormalizeText(data)), "\n")
+	if err := checkOptionValue(secret); err != nil {
 		return "", fmt.Errorf("read a secret: %s: %w", path, err)
 	}
-	if len(data) > mostSecret || !utf8.ValidString(secret) {
+	if len(data) > maxSecretSize || !utf8.ValidString(secret) {
 		return "", fmt.Errorf("read a secret: %s: %w", path, errors.New("not a text of 4096 bytes at most"))
 	}
 	return secret, nil
 }
 
 // readSecrets returns all secrets, keyed by option name.
-func (d Device) readSecrets() (map[string]string, error) {
+func (d FenceDevice) readSecrets() (map[string]string, error) {
 	secrets := map[string]string{}
 	for _, name := range sortedKeys(d.SecretFiles) {
 		secret, err := readSecret(d.SecretFiles[name])
@@ -86,21 +86,21 @@ func newRedactor(secrets []string) redactor {
 
 // clean removes the secrets from text. If the text was truncated, clean also drops its tail, which
 // may be the beginning of a secret.
-func (r redactor) clean(text string, cut bool) string {
+func (r redactor) clean(text string, truncated bool) string {
 	for _, form := range r.forms {
 		text = strings.ReplaceAll(text, form, "***")
 	}
-	if cut && r.longest > 0 {
+	if truncated && r.longest > 0 {
 		text = text[:max(0, len(text)-r.longest+1)]
 	}
 	return strings.TrimSpace(strings.ToValidUTF8(text, "?"))
 }
 
 // abbreviate collapses text to one line and truncates it to maxLen bytes, for a log or an error.
-func brief(text string, most int) string {
+func abbreviate(text string, maxLen int) string {
 	text = strings.Join(strings.Fields(text), " ")
-	if len(text) > most {
-		text = strings.ToValidUTF8(text[:most], "") + "..."
+	if len(text) > maxLen {
+		text = strings.ToValidUTF8(text[:maxLen], "") + "..."
 	}
 	return text
 }

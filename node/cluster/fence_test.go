@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 }
 
 // fakeAgentPrelude is the common start of the fake fence agents. It records every call.
-const head = `#!/bin/sh
+const fakeAgentPrelude = `#!/bin/sh
 action= password=
 input=$(cat)
 for line in $(printf "%s\n" "$input" | grep '^[a-z_]*='); do
@@ -50,14 +50,14 @@ status() { echo "Status: $1"; case $1 in OFF) exit 2;; ON) exit 0;; esac; exit 1
 `
 
 // newFakeDevice writes a fake fence agent that runs body for the off and status actions.
-func script(t *testing.T, body string) Device {
+func newFakeDevice(t *testing.T, body string) FenceDevice {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "agent")
-	write(t, path, head+body, 0o755)
-	return Device{Agent: path, Timeout: 10 * time.Second}
+	writeFile(t, path, fakeAgentPrelude+body, 0o755)
+	return FenceDevice{Agent: path, Timeout: 10 * time.Second}
 }
 
-func write(t *testing.T, path, text string, mode os.FileMode) {
+func writeFile(t *testing.T, path, text string, mode os.FileMode) {
 	t.Helper()
 	// A concurrently forked child would hold the file open for writing, and exec would fail.
 	syscall.ForkLock.RLock()
@@ -68,7 +68,7 @@ func write(t *testing.T, path, text string, mode os.FileMode) {
 }
 
 // readAgentFile returns the content of a file that a fake fence agent wrote next to itself.
-func left(t *testing.T, d Device, name string) string {
+func readAgentFile(t *testing.T, d FenceDevice, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(filepath.Dir(d.Agent), name))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -77,27 +77,27 @@ func left(t *testing.T, d Device, name string) string {
 	return string(data)
 }
 
-func calls(t *testing.T, d Device) string {
-	return strings.Join(strings.Fields(left(t, d, "calls")), " ")
+func calls(t *testing.T, d FenceDevice) string {
+	return strings.Join(strings.Fields(readAgentFile(t, d, "calls")), " ")
 }
 
 // triggerLogger returns a logger that calls trigger once key=value has been logged the given number
 // of times. This keeps the tests independent of the machine's speed.
-func watched(to io.Writer, key, value string, times int, enough func()) *slog.Logger {
+func triggerLogger(to io.Writer, key, value string, times int, trigger func()) *slog.Logger {
 	var mu sync.Mutex
 	return slog.New(slog.NewJSONHandler(to, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		mu.Lock()
 		defer mu.Unlock()
 		if a.Key == key && a.Value.String() == value {
 			if times--; times == 0 {
-				enough()
+				trigger()
 			}
 		}
 		return a
 	}}))
 }
 
-func TestOff(t *testing.T) {
+func TestPowerOff(t *testing.T) {
 	for _, test := range []struct {
 		name, body, calls string
 		timeout           time.Duration
@@ -106,31 +106,31 @@ func TestOff(t *testing.T) {
 		says              string
 	}{
 		{name: "off", body: `case $action in off) exit 0;; status) status OFF;; esac`, calls: "metadata off status"},
-		{name: "a liar", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, stop: "status", want: ErrNotConfirmed, says: "is on"},
-		{name: "a liar, until the time is up", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, timeout: 4 * time.Second, want: ErrNotConfirmed, says: "the fencing timeout has expired"},
+		{name: "a liar", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, stop: "status", want: ErrFenceNotConfirmed, says: "is on"},
+		{name: "a liar, until the time is up", body: `case $action in off) echo "Success: Powered OFF";; status) status ON;; esac`, timeout: 4 * time.Second, want: ErrFenceNotConfirmed, says: "the fencing timeout has expired"},
 		{name: "status unknown, then on, then off", body: `n=$(grep -c status "$here/calls"); case $action in off) exit 0;; status) [ $n = 1 ] && exit 1; [ $n = 2 ] && status ON; status OFF;; esac`,
 			calls: "metadata off status status status"},
 		{name: "off fails once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ];; status) status OFF;; esac`, calls: "metadata off off status"},
-		{name: "off always fails, status says off", body: `case $action in off) echo "no route to the board" >&2; exit 1;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "no route to the board"},
-		{name: "off ends with 2", body: `case $action in off) exit 2;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "exit code 2"},
-		{name: "status crashes with the code of off", body: `case $action in off) exit 0;; status) echo "syntax error" >&2; exit 2;; esac`, stop: "status", want: ErrNotConfirmed, says: "no clear answer (exit code 2: syntax error)"},
-		{name: "status says both", body: `case $action in off) exit 0;; status) echo Status: ON; status OFF;; esac`, stop: "status", want: ErrNotConfirmed, says: "no clear answer"},
-		{name: "status says off with the code of on", body: `case $action in off) exit 0;; status) echo Status: OFF; exit 0;; esac`, stop: "status", want: ErrNotConfirmed},
-		{name: "status says off on standard error", body: `case $action in off) exit 0;; status) echo Status: OFF >&2; exit 2;; esac`, stop: "status", want: ErrNotConfirmed},
-		{name: "status says off in endless words", body: `case $action in off) exit 0;; status) echo Status: OFF; head -c 300000 /dev/zero; exit 2;; esac`, stop: "status", want: ErrNotConfirmed},
-		{name: "killed by a signal", body: `case $action in off) kill -SEGV $$;; status) status OFF;; esac`, stop: "off", want: ErrAgent, says: "segmentation fault"},
+		{name: "off always fails, status says off", body: `case $action in off) echo "no route to the board" >&2; exit 1;; status) status OFF;; esac`, stop: "off", want: ErrFenceAgent, says: "no route to the board"},
+		{name: "off ends with 2", body: `case $action in off) exit 2;; status) status OFF;; esac`, stop: "off", want: ErrFenceAgent, says: "exit code 2"},
+		{name: "status crashes with the code of off", body: `case $action in off) exit 0;; status) echo "syntax error" >&2; exit 2;; esac`, stop: "status", want: ErrFenceNotConfirmed, says: "no clear answer (exit code 2: syntax error)"},
+		{name: "status says both", body: `case $action in off) exit 0;; status) echo Status: ON; status OFF;; esac`, stop: "status", want: ErrFenceNotConfirmed, says: "no clear answer"},
+		{name: "status says off with the code of on", body: `case $action in off) exit 0;; status) echo Status: OFF; exit 0;; esac`, stop: "status", want: ErrFenceNotConfirmed},
+		{name: "status says off on standard error", body: `case $action in off) exit 0;; status) echo Status: OFF >&2; exit 2;; esac`, stop: "status", want: ErrFenceNotConfirmed},
+		{name: "status says off in endless words", body: `case $action in off) exit 0;; status) echo Status: OFF; head -c 300000 /dev/zero; exit 2;; esac`, stop: "status", want: ErrFenceNotConfirmed},
+		{name: "killed by a signal", body: `case $action in off) kill -SEGV $$;; status) status OFF;; esac`, stop: "off", want: ErrFenceAgent, says: "segmentation fault"},
 		{name: "off hangs once", body: `case $action in off) [ $(grep -c off "$here/calls") = 2 ] || sleep 100;; status) status OFF;; esac`, timeout: 8 * time.Second, calls: "metadata off off status"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			d := script(t, test.body)
+			d := newFakeDevice(t, test.body)
 			if test.timeout > 0 {
 				d.Timeout = test.timeout
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			began := time.Now()
-			err := d.Off(ctx, watched(io.Discard, "action", test.stop, 2, cancel))
+			err := d.PowerOff(ctx, triggerLogger(io.Discard, "action", test.stop, 2, cancel))
 			if !errors.Is(err, test.want) || (err == nil) != (test.want == nil) {
 				t.Fatalf("got %v, want %v", err, test.want)
 			}
@@ -149,47 +149,47 @@ func TestOff(t *testing.T) {
 
 // TestHungFenceAgentIsKilled checks that a timeout kills the agent's whole process group, even if
 // the agent ignores SIGTERM and its children hold its output open.
-func TestHang(t *testing.T) {
+func TestHungFenceAgentIsKilled(t *testing.T) {
 	t.Parallel()
-	d := script(t, `trap "" TERM; sleep 1000 & echo $! >"$here/child"; echo $$ >"$here/self"; wait; sleep 1000`)
+	d := newFakeDevice(t, `trap "" TERM; sleep 1000 & echo $! >"$here/child"; echo $$ >"$here/self"; wait; sleep 1000`)
 	for d.Timeout = 2 * time.Second; ; d.Timeout *= 2 {
-		err := d.Off(t.Context(), nil)
-		if !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), "in time") {
+		err := d.PowerOff(t.Context(), nil)
+		if !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), "in time") {
 			t.Errorf("got %v", err)
 		}
-		if left(t, d, "self") != "" || d.Timeout > time.Minute {
+		if readAgentFile(t, d, "self") != "" || d.Timeout > time.Minute {
 			break
 		} // otherwise the agent had no time to start, which proves nothing
 	}
 	for _, file := range []string{"child", "self"} {
-		pid, err := strconv.Atoi(strings.TrimSpace(left(t, d, file)))
+		pid, err := strconv.Atoi(strings.TrimSpace(readAgentFile(t, d, file)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		gone(t, pid)
+		waitForProcessExit(t, pid)
 	}
 }
 
 // TestFenceAgentChildrenAreKilled checks that a child that outlives its agent is killed and does
 // not delay the result.
-func TestLeftovers(t *testing.T) {
+func TestFenceAgentChildrenAreKilled(t *testing.T) {
 	t.Parallel()
-	d := script(t, `sleep 1000 & echo $! >"$here/child"; case $action in off) exit 0;; status) status OFF;; esac`)
+	d := newFakeDevice(t, `sleep 1000 & echo $! >"$here/child"; case $action in off) exit 0;; status) status OFF;; esac`)
 	d.Timeout = 2 * time.Minute // one call may take half of this
 	began := time.Now()
-	if err := d.Off(t.Context(), nil); err != nil || time.Since(began) > d.Timeout/4 {
+	if err := d.PowerOff(t.Context(), nil); err != nil || time.Since(began) > d.Timeout/4 {
 		t.Errorf("got %v after %v", err, time.Since(began))
 	}
-	pid, err := strconv.Atoi(strings.TrimSpace(left(t, d, "child")))
+	pid, err := strconv.Atoi(strings.TrimSpace(readAgentFile(t, d, "child")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone(t, pid)
+	waitForProcessExit(t, pid)
 }
 
 // waitForProcessExit waits until a process is gone, or is a zombie that its new parent has not
 // reaped yet.
-func gone(t *testing.T, pid int) {
+func waitForProcessExit(t *testing.T, pid int) {
 	t.Helper()
 	deadline := time.Now().Add(5 * time.Second)
 	for {
@@ -204,13 +204,13 @@ func gone(t *testing.T, pid int) {
 	}
 }
 
-func TestCancel(t *testing.T) {
+func TestPowerOffCancel(t *testing.T) {
 	t.Run("in the delay nothing is sent", func(t *testing.T) {
-		d := script(t, `case $action in off) exit 0;; status) status OFF;; esac`)
+		d := newFakeDevice(t, `case $action in off) exit 0;; status) status OFF;; esac`)
 		d.Delay = time.Minute
 		ctx, cancel := context.WithCancelCause(t.Context())
-		log := watched(io.Discard, slog.MessageKey, "waiting before fencing", 1, func() { cancel(errors.New("the peer is back")) })
-		if err := d.Off(ctx, log); !errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), "the peer is back") {
+		log := triggerLogger(io.Discard, slog.MessageKey, "waiting before fencing", 1, func() { cancel(errors.New("the peer is back")) })
+		if err := d.PowerOff(ctx, log); !errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), "the peer is back") {
 			t.Errorf("got %v", err)
 		}
 		if got := calls(t, d); got != "metadata" {
@@ -218,62 +218,62 @@ func TestCancel(t *testing.T) {
 		}
 	})
 	t.Run("in a call", func(t *testing.T) {
-		d := script(t, `exec sleep 1000`)
+		d := newFakeDevice(t, `exec sleep 1000`)
 		d.Timeout = 2 * time.Minute
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
-			for !strings.Contains(left(t, d, "calls"), "off") && ctx.Err() == nil {
+			for !strings.Contains(readAgentFile(t, d, "calls"), "off") && ctx.Err() == nil {
 				time.Sleep(5 * time.Millisecond)
 			}
 			cancel()
 		}()
 		began := time.Now()
-		if err := d.Off(ctx, nil); !errors.Is(err, context.Canceled) || time.Since(began) > d.Timeout/4 {
+		if err := d.PowerOff(ctx, nil); !errors.Is(err, context.Canceled) || time.Since(began) > d.Timeout/4 {
 			t.Errorf("got %v after %v", err, time.Since(began))
 		}
 		cancel()
 	})
 }
 
-func TestDelay(t *testing.T) {
+func TestFenceDelay(t *testing.T) {
 	t.Parallel()
-	d := script(t, `date +%s%N >"$here/$action"; case $action in off) exit 0;; status) status OFF;; esac`)
+	d := newFakeDevice(t, `date +%s%N >"$here/$action"; case $action in off) exit 0;; status) status OFF;; esac`)
 	d.Delay = time.Second
 	began := time.Now()
-	if err := d.Off(t.Context(), nil); err != nil {
+	if err := d.PowerOff(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
-	shot, err := strconv.ParseInt(strings.TrimSpace(left(t, d, "off")), 10, 64)
-	if err != nil || time.Unix(0, shot).Sub(began) < d.Delay {
-		t.Errorf("shot %v after the beginning (%v)", time.Unix(0, shot).Sub(began), err)
+	fencedAt, err := strconv.ParseInt(strings.TrimSpace(readAgentFile(t, d, "off")), 10, 64)
+	if err != nil || time.Unix(0, fencedAt).Sub(began) < d.Delay {
+		t.Errorf("shot %v after the beginning (%v)", time.Unix(0, fencedAt).Sub(began), err)
 	}
 }
 
 // TestFenceSecrets checks that a secret reaches the agent only on its standard input, and appears
 // in no log or error although the agent prints it in several forms.
-func TestSecrets(t *testing.T) {
+func TestFenceSecrets(t *testing.T) {
 	t.Parallel()
 	const secret = `p@ss'w\rd=100%`
-	d := script(t, `printf "Ignoring unknown option '%s'\n" "$(printf "%s\n" "$input" | grep password)" >&2; printf %s "$password" | base64 >&2
+	d := newFakeDevice(t, `printf "Ignoring unknown option '%s'\n" "$(printf "%s\n" "$input" | grep password)" >&2; printf %s "$password" | base64 >&2
 case $action in off) printf "%s\n" "login as root:$password failed"; exit 1;; status) status ON;; esac`)
 	file := filepath.Join(t.TempDir(), "secret")
-	write(t, file, secret+"\n", 0o600)
+	writeFile(t, file, secret+"\n", 0o600)
 	d.SecretFiles, d.Options = map[string]string{"password": file}, map[string]string{"plug": "3"}
 	var log bytes.Buffer
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	err := d.Off(ctx, watched(&log, "action", "off", 2, cancel))
-	if !errors.Is(err, ErrAgent) {
+	err := d.PowerOff(ctx, triggerLogger(&log, "action", "off", 2, cancel))
+	if !errors.Is(err, ErrFenceAgent) {
 		t.Errorf("got %v", err)
 	}
 	if _, err := d.Verify(t.Context(), slog.New(slog.NewTextHandler(&log, nil))); err != nil {
 		t.Error(err)
 	}
-	if !strings.Contains(left(t, d, "input"), "password="+secret+"\n") || !strings.Contains(left(t, d, "input"), "plug=3\n") {
-		t.Errorf("the agent did not get its options: %q", left(t, d, "input"))
+	if !strings.Contains(readAgentFile(t, d, "input"), "password="+secret+"\n") || !strings.Contains(readAgentFile(t, d, "input"), "plug=3\n") {
+		t.Errorf("the agent did not get its options: %q", readAgentFile(t, d, "input"))
 	}
 	for where, text := range map[string]string{
-		"log": log.String(), "error": err.Error(), "arguments": left(t, d, "arguments"), "environment": left(t, d, "environment"),
+		"log": log.String(), "error": err.Error(), "arguments": readAgentFile(t, d, "arguments"), "environment": readAgentFile(t, d, "environment"),
 	} {
 		for _, part := range []string{`p@ss`, "cEBzcyd3XHJk", "100%"} {
 			if strings.Contains(text, part) {
@@ -284,12 +284,12 @@ case $action in off) printf "%s\n" "login as root:$password failed"; exit 1;; st
 	if !strings.Contains(log.String(), "Ignoring unknown option 'password=***'") {
 		t.Errorf("the log lacks what the agent said: %s", log.String())
 	}
-	if strings.Contains(left(t, d, "environment"), "PCMK") || strings.Contains(left(t, d, "environment"), "GOROOT") {
-		t.Errorf("the agent got this process's environment: %s", left(t, d, "environment"))
+	if strings.Contains(readAgentFile(t, d, "environment"), "PCMK") || strings.Contains(readAgentFile(t, d, "environment"), "GOROOT") {
+		t.Errorf("the agent got this process's environment: %s", readAgentFile(t, d, "environment"))
 	}
 }
 
-func TestRedactAtACut(t *testing.T) {
+func TestRedactTruncatedOutput(t *testing.T) {
 	r := newRedactor([]string{"topsecret"})
 	for n := range len("a topsecret b topsecret") + 1 {
 		if got := r.clean("a topsecret b topsecret"[:n], true); strings.Contains(got, "t") {
@@ -301,19 +301,19 @@ func TestRedactAtACut(t *testing.T) {
 	}
 }
 
-func TestVerify(t *testing.T) {
+func TestFenceVerify(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		body string
-		want Power
+		want PowerState
 		says string
 	}{
-		{body: `status ON`, want: On}, {body: `exit 0`, want: On}, {body: `status OFF`, want: Off},
+		{body: `status ON`, want: PowerOn}, {body: `exit 0`, want: PowerOn}, {body: `status OFF`, want: PowerOff},
 		{body: `echo "Unable to connect/login to fencing device" >&2; exit 1`, says: "Unable to connect"}, {body: `exit 2`, says: "no clear answer"},
 	} {
-		d := script(t, test.body)
+		d := newFakeDevice(t, test.body)
 		got, err := d.Verify(t.Context(), nil)
-		if got != test.want || (err != nil) != (test.want == Unknown) || err != nil && (!errors.Is(err, ErrAgent) || !strings.Contains(err.Error(), test.says)) {
+		if got != test.want || (err != nil) != (test.want == PowerUnknown) || err != nil && (!errors.Is(err, ErrFenceAgent) || !strings.Contains(err.Error(), test.says)) {
 			t.Errorf("%s: %v, %v", test.body, got, err)
 		}
 		if got := calls(t, d); got != "metadata status" {

@@ -18,18 +18,18 @@ import (
 )
 
 // tokenTTL is how long a join token is valid.
-const tokenLife = time.Hour
+const tokenTTL = time.Hour
 
 func (m *Members) NewToken() (api.Token, error) {
 	_, id := m.Current()
 	if id == nil {
-		return api.Token{}, NoCluster("make a token")
+		return api.Token{}, NotInClusterError("make a token")
 	}
 	token, err := transport.NewToken(transport.JoinToken, id.CACert)
 	if err != nil {
 		return api.Token{}, err
 	}
-	expires := time.Now().Add(tokenLife)
+	expires := time.Now().Add(tokenTTL)
 	err = m.db.Update(func(tx *store.Tx) error {
 		_, err := tokenTable.Create(tx, token.Hash(), joinToken{Expires: expires})
 		return err
@@ -61,7 +61,7 @@ func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mo
 	if m.identity == nil {
 		return refuse(api.Conflict, "node %s is not in a cluster", m.self)
 	}
-	if !ValidName(request.Node) {
+	if !IsValidName(request.Node) {
 		return refuse(api.Usage, "node name %q is not usable", request.Node)
 	}
 	if request.Node == m.self {
@@ -74,7 +74,7 @@ func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mo
 		return transport.JoinReply{}, err
 	}
 	record := m.record
-	record.Members = []Member{{Name: m.self, Addr: m.addr, Told: m.addr}, {Name: request.Node, Addr: seenAddr(request.Addr, from), Told: request.Addr}}
+	record.Members = []Member{{Name: m.self, Addr: m.addr, Told: m.addr}, {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Told: request.Addr}}
 	record.Joins++
 	extra, err := msgpack.Marshal(joinExtra{record.Members, record.Witnesses, record.Joins, mode})
 	if err != nil {
@@ -109,9 +109,9 @@ func (m *Members) useToken(hash, node string) error {
 
 // resolveAdvertised replaces a wildcard host in an advertised address with the source address of
 // the connection.
-func seenAddr(advertised string, from net.Addr) string {
+func resolveAdvertised(advertised string, from net.Addr) string {
 	_, port, err := net.SplitHostPort(advertised)
-	if err != nil || !anyHost(advertised) {
+	if err != nil || !hasWildcardHost(advertised) {
 		return advertised
 	}
 	seen, _, err := net.SplitHostPort(from.String())
@@ -122,7 +122,7 @@ func seenAddr(advertised string, from net.Addr) string {
 }
 
 // hasWildcardHost reports whether the host of addr is empty or unspecified, such as 0.0.0.0.
-func anyHost(addr string) bool {
+func hasWildcardHost(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	ip := net.ParseIP(host)
 	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
@@ -130,7 +130,7 @@ func anyHost(addr string) bool {
 
 // isOwnAddr reports whether addr refers to this node, which listens on own. That is the case if
 // addr has the same port and one of this host's IP addresses.
-func isOwn(addr, own string) bool {
+func isOwnAddr(addr, own string) bool {
 	host, port, err := net.SplitHostPort(addr)
 	_, ownPort, ownErr := net.SplitHostPort(own)
 	if err != nil || ownErr != nil || port != ownPort {
@@ -139,8 +139,8 @@ func isOwn(addr, own string) bool {
 	if addr == own {
 		return true
 	}
-	here, _ := net.InterfaceAddrs()
-	return slices.ContainsFunc(here, func(a net.Addr) bool {
+	localAddrs, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(localAddrs, func(a net.Addr) bool {
 		n, ok := a.(*net.IPNet)
 		return ok && !n.IP.IsLoopback() && n.IP.Equal(net.ParseIP(host))
 	})
@@ -148,7 +148,7 @@ func isOwn(addr, own string) bool {
 
 // Join joins the cluster of the node at addr and returns the cluster's tiebreaker mode, or "" if
 // that is not known yet.
-func (m *Members) Join(ctx context.Context, addr, text string) (ha.Mode, error) {
+func (m *Members) Join(ctx context.Context, addr, tokenText string) (ha.Mode, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
@@ -159,11 +159,11 @@ func (m *Members) Join(ctx context.Context, addr, text string) (ha.Mode, error) 
 		return "", api.Errorf(api.Conflict, "join through %s: this agent does not listen for a peer", addr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
-	if isOwn(addr, m.addr) {
+	if isOwnAddr(addr, m.addr) {
 		return "", api.Errorf(api.Unreachable, "join through %s: that is the address of this node itself", addr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
-	token, err := transport.ParseToken(text, transport.JoinToken)
+	token, err := transport.ParseToken(tokenText, transport.JoinToken)
 	if err != nil {
 		return "", api.Errorf(api.Usage, "%v", err)
 	}
@@ -177,14 +177,14 @@ func (m *Members) Join(ctx context.Context, addr, text string) (ha.Mode, error) 
 	}
 	for i := range extra.Members {
 		if extra.Members[i].Name != m.self {
-			extra.Members[i].Addr = keepReachable(extra.Members[i].Addr, addr)
+			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, addr)
 		}
 	}
-	return extra.Mode, m.save(Cluster{Identity: id.Sealed, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
+	return extra.Mode, m.save(Cluster{Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins})
 }
 
 // SetPeerAddr stores a new address for the peer, after verifying that the peer answers there.
-func (m *Members) Meet(ctx context.Context, addr string) error {
+func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
 	record, id := m.Current()
 	peerNode, ok := record.PeerOf(m.self)
 	if id == nil || !ok {
@@ -209,27 +209,27 @@ func (m *Members) Meet(ctx context.Context, addr string) error {
 
 // preferDialedAddr returns the advertised address, or the address just dialed if the advertised one
 // is invalid or has a wildcard host.
-func keepReachable(told, used string) string {
-	if _, _, err := net.SplitHostPort(told); err != nil || anyHost(told) {
-		return used
+func preferDialedAddr(advertised, dialed string) string {
+	if _, _, err := net.SplitHostPort(advertised); err != nil || hasWildcardHost(advertised) {
+		return dialed
 	}
-	return told
+	return advertised
 }
 
 // ConnectError converts a connection error to an API error. unreachableHint is shown if nothing
 // answers, and wrongPeerHint if the answer comes from a host that did not issue the token.
-func ConnectError(err error, silent, stranger string) error {
+func ConnectError(err error, unreachableHint, wrongPeerHint string) error {
 	var refused *wire.Refused
 	switch {
 	case errors.As(err, &refused):
 		return &api.Error{Code: api.ParseCode(refused.Code), Message: err.Error()}
-	case errors.Is(err, transport.ErrStranger), errors.Is(err, transport.ErrToken):
-		return &api.Error{Code: api.Unsafe, Message: err.Error(), Hint: stranger}
-	case errors.Is(err, transport.ErrMute):
+	case errors.Is(err, transport.ErrUntrusted), errors.Is(err, transport.ErrToken):
+		return &api.Error{Code: api.Unsafe, Message: err.Error(), Hint: wrongPeerHint}
+	case errors.Is(err, transport.ErrHandshakeTimeout):
 		return &api.Error{Code: api.Unreachable, Message: err.Error(),
 			Hint: "If the agent there runs, give the network cards of both hosts the MTU of the switch between them, mostly 1500: `ip link set dev eno1 mtu 1500`, and the same in the network's configuration."}
 	case errors.Is(err, transport.ErrUnreachable):
-		return &api.Error{Code: api.Unreachable, Message: err.Error(), Hint: silent}
+		return &api.Error{Code: api.Unreachable, Message: err.Error(), Hint: unreachableHint}
 	}
 	return err
 }

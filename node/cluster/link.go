@@ -11,7 +11,7 @@ import (
 type Link struct {
 	Members  *Members
 	Exchange *Exchange
-	Core     *lease.Decider
+	Core     *lease.Driver
 }
 
 // Dial opens a connection to the peer for the given purpose.
@@ -20,13 +20,13 @@ func (l Link) Dial(ctx context.Context, purpose, guest string, opts wire.Options
 }
 
 // SyncRecords synchronizes the guest records with the peer.
-func (l Link) Compare(ctx context.Context) error { return l.Exchange.Now(ctx) }
+func (l Link) SyncRecords(ctx context.Context) error { return l.Exchange.Sync(ctx) }
 
 // IsReachable reports whether the lease core has recently received a message from the peer.
-func (l Link) Heard() bool { return l.Core.PeerHeard() }
+func (l Link) IsReachable() bool { return l.Core.IsPeerReachable() }
 
 // Info returns the peer's latest advertised info.
-func (l Link) Said() Info {
-	said, _ := l.Exchange.Said()
-	return said
+func (l Link) Info() NodeInfo {
+	info, _ := l.Exchange.PeerInfo()
+	return info
 }

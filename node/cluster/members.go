@@ -21,10 +21,10 @@ import (
 	"vmctl/store"
 )
 
-var nameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`)
+var namePattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?$`)
 
 // IsValidName reports whether name is a valid node or cluster name.
-func ValidName(name string) bool { return nameForm.MatchString(name) }
+func IsValidName(name string) bool { return namePattern.MatchString(name) }
 
 // Members holds this node's cluster membership. The record is replaced as a whole under the lock,
 // and is durable before it is used.
@@ -33,10 +33,10 @@ type Members struct {
 	self string
 	addr string // advertised
 
-	mu       sync.Mutex
-	record   Cluster
-	identity *transport.Identity // nil if the node is not in a cluster
-	lost     bool                // the last dial of the peer got no answer
+	mu         sync.Mutex
+	record     Cluster
+	identity   *transport.Identity // nil if the node is not in a cluster
+	dialFailed bool                // the last dial of the peer got no answer
 }
 
 // NewMembers returns the membership of node self, which advertises addr. Call Load to read the
@@ -46,8 +46,8 @@ func NewMembers(db *store.DB, self, addr string) *Members {
 }
 
 // NotInClusterError returns the API error for an operation that requires a cluster.
-func NoCluster(what string) error {
-	return api.Errorf(api.Conflict, "%s: this node is not in a cluster", what).
+func NotInClusterError(operation string) error {
+	return api.Errorf(api.Conflict, "%s: this node is not in a cluster", operation).
 		WithHint("Run `vmctl cluster init NAME` or `vmctl cluster join ADDR:PORT --token TOKEN` on this node.")
 }
 
@@ -55,7 +55,7 @@ func NoCluster(what string) error {
 func (m *Members) Load() error {
 	var row store.Row[Cluster]
 	err := m.db.View(func(tx *store.Tx) (err error) {
-		row, err = Clusters.Get(tx, store.Only)
+		row, err = Clusters.Get(tx, store.SingletonKey)
 		return err
 	})
 	if errors.Is(err, store.ErrNotFound) {
@@ -65,20 +65,20 @@ func (m *Members) Load() error {
 		return fmt.Errorf("load the cluster: %w", err)
 	}
 	m.record = row.Value
-	if m.identity, err = transport.Open(row.Value.Identity); err != nil {
+	if m.identity, err = transport.ParseIdentity(row.Value.Identity); err != nil {
 		return err
 	}
-	return m.Moved(m.self, m.addr, nil)
+	return m.UpdateAddr(m.self, m.addr, nil)
 }
 
 // save stores record durably and then makes it current. The caller must hold m.mu.
 func (m *Members) save(record Cluster) error {
-	identity, err := transport.Open(record.Identity)
+	identity, err := transport.ParseIdentity(record.Identity)
 	if err != nil {
 		return err
 	}
 	err = m.db.Update(func(tx *store.Tx) error {
-		_, err := Clusters.Put(tx, store.Only, record)
+		_, err := Clusters.Put(tx, store.SingletonKey, record)
 		return err
 	})
 	if err != nil {
@@ -121,36 +121,36 @@ func (r Cluster) PeerOf(self string) (Member, bool) {
 // UpdateAddr stores a member's address if its advertised address has changed. from is the remote
 // address of the current connection. A member that advertises a wildcard host does not announce a
 // change of its IP address, so from is adopted once the member stops answering at the old address.
-func (m *Members) Moved(name, told string, from net.Addr) error {
+func (m *Members) UpdateAddr(name, advertised string, from net.Addr) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	i := slices.IndexFunc(m.record.Members, func(member Member) bool { return member.Name == name })
-	if i < 0 || told == "" {
+	if i < 0 || advertised == "" {
 		return nil
 	}
-	if was := m.record.Members[i]; was.Told == told && !(m.lost && from != nil && anyHost(told) && was.Addr != seenAddr(told, from)) {
+	if old := m.record.Members[i]; old.Told == advertised && !(m.dialFailed && from != nil && hasWildcardHost(advertised) && old.Addr != resolveAdvertised(advertised, from)) {
 		return nil
 	}
 	record := m.record
 	record.Members = slices.Clone(record.Members)
 	member := &record.Members[i]
 	known := member.Told != ""
-	member.Told = told
+	member.Told = advertised
 	// A member that advertises a wildcard host for the first time keeps the address at which it was
 	// found.
-	if addr := told; from == nil || !anyHost(told) {
+	if addr := advertised; from == nil || !hasWildcardHost(advertised) {
 		member.Addr = addr
 	} else if known {
-		member.Addr = seenAddr(told, from)
+		member.Addr = resolveAdvertised(advertised, from)
 	}
 	return m.save(record)
 }
 
 // CheckMember returns an error if node is not currently a member of the cluster.
-func (m *Members) Member(node string) error {
+func (m *Members) CheckMember(node string) error {
 	record, _ := m.Current()
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == node }) {
-		return fmt.Errorf("node %q has left this cluster: %w", node, transport.ErrStranger)
+		return fmt.Errorf("node %q has left this cluster: %w", node, transport.ErrUntrusted)
 	}
 	return nil
 }
@@ -164,30 +164,30 @@ func (m *Members) Dial(ctx context.Context, purpose, guest string, opts wire.Opt
 	conn, err := m.Identity().Dial(ctx, transport.Remote{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)
 	var refused *wire.Refused
 	m.mu.Lock()
-	m.lost = err != nil && !errors.As(err, &refused)
+	m.dialFailed = err != nil && !errors.As(err, &refused)
 	m.mu.Unlock()
 	return conn, err
 }
 
-func (m *Members) Found(name string) error {
+func (m *Members) CreateCluster(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
 		return api.Errorf(api.Conflict, "create cluster %s: this node is already in cluster %s", name, m.record.Identity.ClusterName).
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
-	if !ValidName(name) {
+	if !IsValidName(name) {
 		return api.Errorf(api.Usage, "cluster name %q: use lower-case letters, digits, '-' and '.', 63 at most", name)
 	}
 	if m.addr == "" {
 		return api.Errorf(api.Conflict, "create cluster %s: this agent does not listen for a peer", name).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
-	id, err := transport.Found(uuid.NewString(), name, m.self)
+	id, err := transport.NewClusterIdentity(uuid.NewString(), name, m.self)
 	if err != nil {
 		return err
 	}
-	return m.save(Cluster{Identity: id.Sealed, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
+	return m.save(Cluster{Identity: id.Credentials, Members: []Member{{Name: m.self, Addr: m.addr, Told: m.addr}}})
 }
 
 // Witness returns the witness with the given ID and reports whether it exists.
@@ -202,7 +202,7 @@ func (r Cluster) Witness(id ha.NodeID) (Witness, bool) {
 
 // ReplaceWitnessIDs replaces the witness IDs in a message of the lease core with the witnesses'
 // names. The IDs are derived from keys and mean nothing to users.
-func (m *Members) Named(text string) string {
+func (m *Members) ReplaceWitnessIDs(text string) string {
 	record, _ := m.Current()
 	for _, w := range record.Witnesses {
 		if w.Name != "" {
@@ -213,13 +213,13 @@ func (m *Members) Named(text string) string {
 }
 
 // AddWitnesses stores witnesses learned from the peer or from an enrollment.
-func (m *Members) AddWitnesses(told []Witness) error {
+func (m *Members) AddWitnesses(witnesses []Witness) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	record := m.record
 	record.Witnesses = slices.Clone(record.Witnesses)
 	changed := false
-	for _, w := range told {
+	for _, w := range witnesses {
 		i := slices.IndexFunc(record.Witnesses, func(known Witness) bool { return known.ID == w.ID })
 		if i >= 0 && record.Witnesses[i].Addr == w.Addr {
 			continue
@@ -252,14 +252,14 @@ func (m *Members) DialVoter(ctx context.Context, to ha.NodeID) (*wire.Conn, erro
 
 // Leave durably deletes the cluster record and the records of the peer's guests, in one
 // transaction.
-func (m *Members) Leave(alone ha.Cluster, theirs []string) error {
+func (m *Members) Leave(standalone ha.Cluster, peerGuests []string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	err := m.db.Update(func(tx *store.Tx) error {
-		_, err := records.Shared.Put(tx, store.Only, alone)
-		err = errors.Join(err, Clusters.Remove(tx, store.Only))
-		for _, id := range theirs {
-			err = errors.Join(err, records.Guests.Remove(tx, id), records.Leases.Remove(tx, id), records.Ends.Remove(tx, id), records.Verifications.Remove(tx, id))
+		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, standalone)
+		err = errors.Join(err, Clusters.Remove(tx, store.SingletonKey))
+		for _, id := range peerGuests {
+			err = errors.Join(err, records.Guests.Remove(tx, id), records.Leases.Remove(tx, id), records.EpochEnds.Remove(tx, id), records.Verifications.Remove(tx, id))
 		}
 		return err
 	})

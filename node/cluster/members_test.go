@@ -13,14 +13,14 @@ import (
 
 // TestWildcardPeerChangesAddress checks that a peer that listens on a wildcard address is followed
 // to its new IP address, but only after it has stopped answering at the old one.
-func TestFoundWhereItComesFrom(t *testing.T) {
+func TestWildcardPeerChangesAddress(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer db.Close()
 	m := NewMembers(db, "a", "127.0.0.1:7440")
-	if err := m.Found("shop"); err != nil {
+	if err := m.CreateCluster("shop"); err != nil {
 		t.Fatal(err)
 	}
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
@@ -35,9 +35,9 @@ func TestFoundWhereItComesFrom(t *testing.T) {
 		t.Fatal(err)
 	}
 	from := &net.TCPAddr{IP: net.IPv4(192, 168, 1, 22), Port: 40000}
-	at := func(when, told, want string) {
+	at := func(when, advertised, want string) {
 		t.Helper()
-		if err := m.Moved("b", told, from); err != nil {
+		if err := m.UpdateAddr("b", advertised, from); err != nil {
 			t.Fatal(err)
 		}
 		if b, _ := m.Peer(); b.Addr != want {

@@ -16,12 +16,12 @@ import (
 
 // PurposeNetwork identifies the connections that carry private networks. Each connection carries
 // one network in one direction.
-const Purpose = "network"
+const PurposeNetwork = "network"
 
 const (
-	kindFrame       wire.Kind = 16
-	look                      = time.Second / 2
-	networksSilence           = 3 * time.Second // after which a connection is closed
+	kindFrame           wire.Kind = 16
+	networkPollInterval           = time.Second / 2
+	networkTimeout                = 3 * time.Second // after which a connection is closed
 )
 
 // Networks connects the private guest networks of the two nodes.
@@ -36,12 +36,12 @@ type Networks struct {
 // Run keeps every network that a guest uses connected to the peer, until ctx is done.
 func (n *Networks) Run(ctx context.Context) {
 	joined := map[string]func(){}
-	task.Every(ctx, look, func() {
+	task.Every(ctx, networkPollInterval, func() {
 		var wanted []string
 		for _, spec := range n.Specs() {
-			for _, card := range spec.NICs {
-				if wanted = append(wanted, card.Network); card.Network != "" && joined[card.Network] == nil {
-					joined[card.Network] = task.Start(ctx, func(ctx context.Context) { n.join(ctx, card.Network) })
+			for _, nic := range spec.NICs {
+				if wanted = append(wanted, nic.Network); nic.Network != "" && joined[nic.Network] == nil {
+					joined[nic.Network] = task.Start(ctx, func(ctx context.Context) { n.join(ctx, nic.Network) })
 				}
 			}
 		}
@@ -61,14 +61,14 @@ func (n *Networks) Run(ctx context.Context) {
 }
 
 func (n *Networks) join(ctx context.Context, name string) {
-	for ; ctx.Err() == nil; task.Pause(ctx, look) {
-		conn, err := n.Dial(ctx, Purpose, name, wire.Options{ReadTimeout: networksSilence, WriteTimeout: networksSilence})
+	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
+		conn, err := n.Dial(ctx, PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 		if err != nil {
 			continue // an unreachable peer has its own alarm
 		}
 		if err := n.send(ctx, name, conn); err != nil {
 			n.Log.Warn("a network does not lead to the other node", "network", name, "error", err)
-			task.Pause(ctx, networksSilence)
+			task.Sleep(ctx, networkTimeout)
 		}
 	}
 }
@@ -77,7 +77,7 @@ func (n *Networks) join(ctx context.Context, name string) {
 // stale frames are queued.
 func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error {
 	defer conn.Close()
-	trunk, err := network.Trunk(name)
+	trunk, err := network.OpenTrunk(name)
 	if err != nil {
 		return err
 	}
@@ -100,11 +100,11 @@ func (n *Networks) send(ctx context.Context, name string, conn *wire.Conn) error
 
 // Serve receives the peer's frames and sends keepalives in return.
 func (n *Networks) Serve(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	conn.SetTimeouts(0, networksSilence)
+	conn.SetTimeouts(0, networkTimeout)
 	defer task.Start(ctx, func(ctx context.Context) {
 		defer conn.Close()
 		for ctx.Err() == nil && conn.Send(kindFrame, []byte{}) == nil {
-			task.Pause(ctx, look)
+			task.Sleep(ctx, networkPollInterval)
 		}
 	})()
 	var frame []byte

@@ -14,7 +14,7 @@ import (
 )
 
 // NodeState is the administrative state that a node sends its peer with every sync.
-type State struct {
+type NodeState struct {
 	Node        string `msgpack:"node"`
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
 	Maintenance bool   `msgpack:"maintenance"`
@@ -23,7 +23,7 @@ type State struct {
 
 // describe returns why the node accepts no guests and may go offline at any moment, or "" if it is
 // in service.
-func (s State) announced() string {
+func (s NodeState) describe() string {
 	switch {
 	case s.Down && s.Maintenance:
 		return s.Node + " is in maintenance and was shut down"
@@ -36,7 +36,7 @@ func (s State) announced() string {
 }
 
 // remedy returns the instructions for putting the node back in service.
-func (s State) remedy() string {
+func (s NodeState) remedy() string {
 	switch off := "`vmctl node maintenance off` on " + s.Node; {
 	case s.Down && s.Maintenance:
 		return "start its agent, then use " + off
@@ -55,14 +55,14 @@ type Peer struct {
 	journal *events.Journal
 	log     *slog.Logger
 
-	storing sync.Mutex // serializes updates of the stored state
+	storeMu sync.Mutex // serializes updates of the stored state
 
-	mu    sync.Mutex
-	state State
-	lost  bool   // the lease core receives nothing from the peer
-	text  string // the lease core's description of the loss
-	away  bool   // lost, and the peer had announced it
-	kept  map[string][]records.Kept
+	mu             sync.Mutex
+	state          NodeState
+	lost           bool   // the lease core receives nothing from the peer
+	lostText       string // the lease core's description of the loss
+	plannedAbsence bool   // lost, and the peer had announced it
+	diverged       map[string][]records.DivergedDisks
 }
 
 // NewPeer returns a Peer without any state. Call Load to read the stored state.
@@ -71,17 +71,17 @@ func NewPeer(db *store.DB, journal *events.Journal, alarms *events.Alarms, log *
 }
 
 // SetDivergedDisks stores the diverged disks that the peer reports, by guest.
-func (p *Peer) HeardKept(kept map[string][]records.Kept) {
+func (p *Peer) SetDivergedDisks(diverged map[string][]records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.kept = kept
+	p.diverged = diverged
 }
 
 // DivergedDisks returns the peer's name and the diverged disks that it last reported for a guest.
-func (p *Peer) KeptOf(guest string) (node string, list []records.Kept) {
+func (p *Peer) DivergedDisks(guest string) (node string, list []records.DivergedDisks) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.state.Node, p.kept[guest]
+	return p.state.Node, p.diverged[guest]
 }
 
 // Load reads the peer's last advertised state, which a previous agent may have stored.
@@ -99,29 +99,29 @@ func (p *Peer) Load(name string) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reduced() // whether the peer is reachable is not known yet
+	p.updatePlannedAlarms() // whether the peer is reachable is not known yet
 	return nil
 }
 
 // Forget drops the peer's state. It is called when the peer is replaced or reinstalled.
 func (p *Peer) Forget(name string) error {
-	p.storing.Lock()
-	defer p.storing.Unlock()
+	p.storeMu.Lock()
+	defer p.storeMu.Unlock()
 	p.mu.Lock()
-	p.state, p.kept = State{}, nil
-	p.judge()
+	p.state, p.diverged = NodeState{}, nil
+	p.updateAlarms()
 	p.mu.Unlock()
 	return p.db.Update(func(tx *store.Tx) error { return peerTable.Remove(tx, name) })
 }
 
-// SetState stores the peer's advertised state, unless a newer version is already known.
-func (p *Peer) Heard(state State) {
-	p.storing.Lock()
-	defer p.storing.Unlock()
+// SetDeviceState stores the peer's advertised state, unless a newer version is already known.
+func (p *Peer) SetState(state NodeState) {
+	p.storeMu.Lock()
+	defer p.storeMu.Unlock()
 	if state.Version <= p.state.Version && state.Node == p.state.Node {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.judge() // a previous agent may have left the peer-lost alarm raised
+		p.updateAlarms() // a previous agent may have left the peer-lost alarm raised
 		return
 	}
 	err := p.db.Update(func(tx *store.Tx) error {
@@ -134,65 +134,65 @@ func (p *Peer) Heard(state State) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.state = state
-	p.judge()
+	p.updateAlarms()
 }
 
 // SetLost records whether the lease core has lost contact with the peer.
-func (p *Peer) Silent(lost bool, text string) {
+func (p *Peer) SetLost(lost bool, text string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lost, p.text = lost, text
-	p.judge()
+	p.lost, p.lostText = lost, text
+	p.updateAlarms()
 }
 
 // updateAlarms raises and clears all alarms about the peer. The caller must hold p.mu.
-func (p *Peer) judge() {
-	state := p.state.announced()
+func (p *Peer) updateAlarms() {
+	state := p.state.describe()
 	// A returning node may advertise that it is back before its heartbeats arrive. Its absence
 	// counts as planned until they do.
-	away := p.lost && (state != "" || p.away)
-	if away != p.away {
-		p.away = away
-		if away {
-			p.journal.Record(events.Info, "peer-away", "", fmt.Sprintf("%s, as planned: %s", p.text, state))
+	planned := p.lost && (state != "" || p.plannedAbsence)
+	if planned != p.plannedAbsence {
+		p.plannedAbsence = planned
+		if planned {
+			p.journal.Record(events.Info, "peer-away", "", fmt.Sprintf("%s, as planned: %s", p.lostText, state))
 		} else {
 			p.journal.Record(events.Info, "peer-back", "", "the peer answers again")
 		}
 	}
-	p.alarms.Set(string(ha.AlarmPeer), "", p.lost && !away, p.text)
-	p.reduced()
+	p.alarms.Set(string(ha.AlarmPeerLost), "", p.lost && !planned, p.lostText)
+	p.updatePlannedAlarms()
 }
 
 // updatePlannedAlarms raises and clears the alarms about the peer's maintenance or deliberate
 // shutdown. The caller must hold p.mu.
-func (p *Peer) reduced() {
-	state := p.state.announced()
+func (p *Peer) updatePlannedAlarms() {
+	state := p.state.describe()
 	p.alarms.Set("peer-off", "", p.state.Down && !p.state.Maintenance, "protection is reduced: "+state+" on purpose")
 	p.alarms.Set("peer-maintenance", "", p.state.Maintenance, "protection is reduced: "+state)
 }
 
 // DescribeState describes the peer's maintenance or shutdown for display. It returns "" if the peer
 // is in service.
-func (p *Peer) Announced() string {
+func (p *Peer) DescribeState() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.state.announced()
+	return p.state.describe()
 }
 
 // CheckAcceptsGuests returns an error if guests may not be moved to the peer. A running peer still
 // takes over if this node fails, because no other node could.
-func (p *Peer) Refusal() error {
+func (p *Peer) CheckAcceptsGuests() error {
 	p.mu.Lock()
 	state := p.state
 	p.mu.Unlock()
-	if state.announced() == "" {
+	if state.describe() == "" {
 		return nil
 	}
-	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.announced(), state.remedy())
+	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.describe(), state.remedy())
 }
 
 // MemberState returns the peer's state as shown in the API.
-func (p *Peer) Word() api.MemberState {
+func (p *Peer) MemberState() api.MemberState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {

@@ -8,11 +8,11 @@ import (
 )
 
 // Cluster is the stored record of the cluster's members and their addresses. The active tiebreaker
-// mode and witness are stored by the lease core in records.Shared.
+// mode and witness are stored by the lease core in records.ClusterConfig.
 type Cluster struct {
-	Identity  transport.Sealed `msgpack:"identity"`
-	Members   []Member         `msgpack:"members"`
-	Witnesses []Witness        `msgpack:"witnesses"` // all that may still be contacted, newest last
+	Identity  transport.Credentials `msgpack:"identity"`
+	Members   []Member              `msgpack:"members"`
+	Witnesses []Witness             `msgpack:"witnesses"` // all that may still be contacted, newest last
 	// Joins counts the nodes admitted by either member. It distinguishes a replacement node from
 	// the lost node of the same name.
 	Joins uint64 `msgpack:"joins,omitempty"`
@@ -39,7 +39,7 @@ type joinToken struct {
 }
 
 // NodeRecord is this node's stored record about itself.
-type Own struct {
+type NodeRecord struct {
 	Name        string `msgpack:"name"`
 	Boot        uint64 `msgpack:"boot"` // counts agent starts
 	Maintenance bool   `msgpack:"maintenance"`
@@ -52,6 +52,6 @@ type Own struct {
 var (
 	Clusters   = store.NewTable[Cluster]("cluster")
 	tokenTable = store.NewTable[joinToken]("tokens")
-	peerTable  = store.NewTable[State]("peers")
-	nodeTable  = store.NewTable[Own]("node")
+	peerTable  = store.NewTable[NodeState]("peers")
+	nodeTable  = store.NewTable[NodeRecord]("node")
 )

@@ -17,12 +17,12 @@ type Self struct {
 	db *store.DB
 
 	mu     sync.Mutex
-	record Own
+	record NodeRecord
 }
 
 // ReadNodeName returns the node name stored in the database at path, or "" if it cannot be read.
 // The database must not be open.
-func NameIn(path string) (name string) {
+func ReadNodeName(path string) (name string) {
 	if _, err := os.Stat(path); err != nil {
 		return ""
 	}
@@ -32,7 +32,7 @@ func NameIn(path string) (name string) {
 	}
 	defer db.Close()
 	_ = db.View(func(tx *store.Tx) error {
-		row, err := nodeTable.Get(tx, store.Only)
+		row, err := nodeTable.Get(tx, store.SingletonKey)
 		name = row.Value.Name
 		return err
 	})
@@ -41,17 +41,17 @@ func NameIn(path string) (name string) {
 
 // RecordAgentStart durably increments the boot counter, by which the lease protocol tells agent
 // incarnations apart. It also clears the Down flag.
-func CountStart(db *store.DB, name string) (*Self, error) {
+func RecordAgentStart(db *store.DB, name string) (*Self, error) {
 	s := &Self{db: db}
 	err := db.Update(func(tx *store.Tx) error {
-		row, err := nodeTable.Get(tx, store.Only)
+		row, err := nodeTable.Get(tx, store.SingletonKey)
 		switch {
 		case errors.Is(err, store.ErrNotFound):
 			row.Value.Name = name
 		case err != nil:
 			return err
 		case row.Value.Name != name:
-			if err := rename(tx, row.Value.Name, name); err != nil {
+			if err := renameNode(tx, row.Value.Name, name); err != nil {
 				return err
 			}
 			row.Value.Name = name
@@ -62,13 +62,13 @@ func CountStart(db *store.DB, name string) (*Self, error) {
 			s.record.Down = false
 			s.record.Version++
 		}
-		_, err = nodeTable.Put(tx, store.Only, s.record)
+		_, err = nodeTable.Put(tx, store.SingletonKey, s.record)
 		return err
 	})
 	return s, err
 }
 
-func (s *Self) Current() Own {
+func (s *Self) Current() NodeRecord {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.record
@@ -76,12 +76,12 @@ func (s *Self) Current() Own {
 
 // renameNode allows a name change as long as the node has no guests and no cluster. Hosts installed
 // from the same image start with the same name and could otherwise not form a cluster.
-func rename(tx *store.Tx, old, name string) error {
+func renameNode(tx *store.Tx, old, name string) error {
 	leases, err := records.Leases.List(tx, "")
 	if err != nil {
 		return err
 	}
-	_, err = Clusters.Get(tx, store.Only)
+	_, err = Clusters.Get(tx, store.SingletonKey)
 	if err == nil || len(leases) > 0 {
 		return api.Errorf(api.Conflict, "start the agent as %s: this state directory belongs to node %s, which keeps its name while it has guests or a cluster: take `name` out of the configuration", name, old).
 			WithHint("Use --name %s, or another --state-dir.", old)
@@ -89,7 +89,7 @@ func rename(tx *store.Tx, old, name string) error {
 	if !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
-	shared, err := records.Shared.Get(tx, store.Only)
+	shared, err := records.ClusterConfig.Get(tx, store.SingletonKey)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil
 	}
@@ -97,12 +97,12 @@ func rename(tx *store.Tx, old, name string) error {
 		return err
 	}
 	shared.Value.Nodes = [2]ha.NodeID{ha.NodeID(name)} // the record exists because the node has left a cluster
-	_, err = records.Shared.Put(tx, store.Only, shared.Value)
+	_, err = records.ClusterConfig.Put(tx, store.SingletonKey, shared.Value)
 	return err
 }
 
 // Update durably changes the state that this node advertises, and increments its version.
-func (s *Self) Change(change func(*Own)) error {
+func (s *Self) Update(change func(*NodeRecord)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	record := s.record
@@ -112,9 +112,9 @@ func (s *Self) Change(change func(*Own)) error {
 }
 
 // put stores the record. The caller must hold s.mu.
-func (s *Self) put(record Own) error {
+func (s *Self) put(record NodeRecord) error {
 	err := s.db.Update(func(tx *store.Tx) error {
-		_, err := nodeTable.Put(tx, store.Only, record)
+		_, err := nodeTable.Put(tx, store.SingletonKey, record)
 		return err
 	})
 	if err == nil {
@@ -126,22 +126,22 @@ func (s *Self) put(record Own) error {
 // HostRebooted reports whether the host has rebooted since guests were last autostarted. It returns
 // false if no boot is recorded, so that a newly installed agent does not start guests that the user
 // has stopped.
-func (s *Self) HostStarted(boot string) bool {
+func (s *Self) HostRebooted(bootID string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.record.HostBoot != "" && s.record.HostBoot != boot
+	return s.record.HostBoot != "" && s.record.HostBoot != bootID
 }
 
 // RecordHostBoot stores that guests have been autostarted for this host boot.
-func (s *Self) NoteHostStart(boot string) error {
+func (s *Self) RecordHostBoot(bootID string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.record.HostBoot == boot {
+	if s.record.HostBoot == bootID {
 		return nil
 	}
 	record := s.record
-	record.HostBoot = boot
+	record.HostBoot = bootID
 	return s.put(record)
 }
 
-func (s *Self) Maintenance() bool { return s.Current().Maintenance }
+func (s *Self) InMaintenance() bool { return s.Current().Maintenance }

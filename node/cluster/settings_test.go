@@ -14,7 +14,7 @@ import (
 
 // TestSettingsSync checks that the latest change, including a removal, wins on both nodes, even
 // over a timestamp from a clock that was ahead.
-func TestSettingsTravel(t *testing.T) {
+func TestSettingsSync(t *testing.T) {
 	node := func() (*Exchange, records.Settings[int]) {
 		log := slog.New(slog.DiscardHandler)
 		db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: log})
@@ -23,7 +23,7 @@ func TestSettingsTravel(t *testing.T) {
 		}
 		t.Cleanup(func() { db.Close() })
 		x := NewExchange(db, NewMembers(db, "a", ""), log)
-		x.Self, x.Tell = func() Info { return Info{} }, func() (State, map[string][]records.Kept) { return State{}, nil }
+		x.LocalInfo, x.LocalState = func() NodeInfo { return NodeInfo{} }, func() (NodeState, map[string][]records.DivergedDisks) { return NodeState{}, nil }
 		x.members.identity = &transport.Identity{}
 		return x, records.Settings[int]{DB: db, Kind: "k", Share: func() {}}
 	}
@@ -37,11 +37,11 @@ func TestSettingsTravel(t *testing.T) {
 	b, onB := node()
 	both := func(want string) {
 		t.Helper()
-		for _, way := range [][2]*Exchange{{a, b}, {b, a}} {
-			said, err := way[0].collect()
+		for _, direction := range [][2]*Exchange{{a, b}, {b, a}} {
+			message, err := direction[0].collect()
 			must(err)
-			must(way[1].Learn(said))
-			must(way[1].Learn(Knowledge{})) // the previous release sends no settings
+			must(direction[1].Merge(message))
+			must(direction[1].Merge(SyncMessage{})) // the previous release sends no settings
 		}
 		for _, s := range []records.Settings[int]{onA, onB} {
 			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {
@@ -53,7 +53,7 @@ func TestSettingsTravel(t *testing.T) {
 	must(onB.Set("y", new(2)))
 	must(records.Settings[int]{DB: onA.DB, Kind: "k"}.Set("own", new(3)))
 	both("map[x:1 y:2]")
-	must(a.Learn(Knowledge{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
+	must(a.Merge(SyncMessage{Settings: map[string]records.Setting{"k/y": {Changed: time.Now().Add(time.Hour), Value: []byte{4}}}}))
 	both("map[x:1 y:4]")
 	must(onB.Set("x", nil))
 	must(onB.Set("y", new(5)))

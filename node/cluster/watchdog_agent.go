@@ -17,30 +17,30 @@ import (
 
 const (
 	// feederRetryInterval is the delay before the next attempt to reach or start the feeder.
-	keeperAgain = 500 * time.Millisecond
+	feederRetryInterval = 500 * time.Millisecond
 	// feederPollInterval is how often the feeder's state is polled.
-	keeperLook = time.Second
+	feederPollInterval = time.Second
 	// MinWatchdogLease is the lease that a device with a 1 s timeout needs. With shorter leases no
 	// device is armed.
-	ShortestLease = 1500 * time.Millisecond
+	MinWatchdogLease = 1500 * time.Millisecond
 	// feederStartTimeout is how long a new feeder may take to answer.
-	keeperStarts = 5 * time.Second
+	feederStartTimeout = 5 * time.Second
 )
 
 // Watchdog is the agent's side of the host watchdog. A separate feeder process feeds the device.
 // Watchdog starts the feeder, registers guards with it and polls its state.
-type Agent struct {
-	config  Config
-	session guard.Session
+type Watchdog struct {
+	config  WatchdogConfig
+	session guard.SessionLauncher
 
-	mu     sync.Mutex
-	guards map[string]string // launch ID to guard configuration file
-	needs  time.Duration     // minimum lease reported by the feeder; 0 if none yet
-	kick   chan struct{}     // capacity 1
+	mu       sync.Mutex
+	guards   map[string]string // launch ID to guard configuration file
+	minLease time.Duration     // minimum lease reported by the feeder; 0 if none yet
+	kick     chan struct{}     // capacity 1
 }
 
 // WatchdogConfig selects the watchdog device and configures its feeder.
-type Config struct {
+type WatchdogConfig struct {
 	Device  string // empty disables the watchdog
 	Socket  string // the feeder's control socket
 	LogPath string
@@ -51,13 +51,13 @@ type Config struct {
 }
 
 // NewWatchdog returns a Watchdog with no guards registered.
-func New(config Config) *Agent {
-	return &Agent{config: config, guards: map[string]string{}, kick: make(chan struct{}, 1)}
+func NewWatchdog(config WatchdogConfig) *Watchdog {
+	return &Watchdog{config: config, guards: map[string]string{}, kick: make(chan struct{}, 1)}
 }
 
 // WatchGuard registers a guard until the returned function is called. A feeder that already
 // monitors the guard continues to do so until the guest has exited.
-func (a *Agent) Cover(l guard.Launch) (uncover func()) {
+func (a *Watchdog) WatchGuard(l guard.Launch) (unwatch func()) {
 	a.mu.Lock()
 	a.guards[l.ID] = l.ConfigPath
 	a.mu.Unlock()
@@ -75,7 +75,7 @@ func (a *Agent) Cover(l guard.Launch) (uncover func()) {
 // Device returns the watchdog device that may reset this host, or "" if there is none. This is the
 // configured device, or else the device of a feeder inherited from an agent with a different
 // configuration.
-func (a *Agent) Device(ctx context.Context) string {
+func (a *Watchdog) Device(ctx context.Context) string {
 	if a.config.Device != "" {
 		return a.config.Device
 	}
@@ -84,7 +84,7 @@ func (a *Agent) Device(ctx context.Context) string {
 
 // inherited returns the state of a feeder that a previous agent left running for its guests, or the
 // zero State.
-func (a *Agent) inherited(ctx context.Context) watchdog.State {
+func (a *Watchdog) inherited(ctx context.Context) watchdog.State {
 	client, err := watchdog.Dial(ctx, a.config.Socket)
 	if err != nil {
 		return watchdog.State{}
@@ -98,47 +98,47 @@ func (a *Agent) inherited(ctx context.Context) watchdog.State {
 
 // ShortestLease returns the lease that the device needs to reset the host in time,
 // or 0 without a device. It may rise when the device is armed for the first time.
-func (a *Agent) ShortestLease() time.Duration {
+func (a *Watchdog) ShortestLease() time.Duration {
 	if a.config.Device == "" { // an inherited feeder would not learn of a shorter lease, and would reset a healthy host
 		return seconds(a.inherited(context.Background()).ShortestLeaseSeconds)
 	}
-	declared := watchdog.ShortestLease(watchdog.Look(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
+	declared := watchdog.ShortestLease(watchdog.Inspect(a.config.Device).MinTimeout, ha.DefaultTiming().Stop)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return max(a.needs, declared)
+	return max(a.minLease, declared)
 }
 
 func seconds(s float64) time.Duration {
 	return time.Duration(s * float64(time.Second)).Round(time.Millisecond)
 }
 
-func (a *Agent) covered() map[string]string {
+func (a *Watchdog) watchedGuards() map[string]string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return maps.Clone(a.guards)
 }
 
 // Run keeps a feeder running until ctx is done. The feeder outlives this agent.
-func (a *Agent) Run(ctx context.Context) {
+func (a *Watchdog) Run(ctx context.Context) {
 	if a.config.Device == "" {
 		return
 	}
 	for ctx.Err() == nil {
-		if lease := a.config.Lease(); lease < ShortestLease {
+		if lease := a.config.Lease(); lease < MinWatchdogLease {
 			a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: it needs leases of at least %v, and they last %v (see `vmctl ha timing`). Guests run without it",
-				a.config.Device, ShortestLease, lease))
-			task.Pause(ctx, keeperAgain)
+				a.config.Device, MinWatchdogLease, lease))
+			task.Sleep(ctx, feederRetryInterval)
 			continue
 		}
-		client, err := a.reach(ctx)
+		client, err := a.connect(ctx)
 		if err != nil {
 			if ctx.Err() == nil {
 				a.config.Alarm(true, fmt.Sprintf("the watchdog %s is not active: %v. Guests run without it", a.config.Device, err))
-				task.Pause(ctx, keeperAgain)
+				task.Sleep(ctx, feederRetryInterval)
 			}
 			continue
 		}
-		if err := a.tend(ctx, client); err != nil && ctx.Err() == nil {
+		if err := a.superviseFeeder(ctx, client); err != nil && ctx.Err() == nil {
 			a.config.Log.Warn("the process that feeds the watchdog is lost; starting another one", "error", err)
 		}
 		_ = client.Close()
@@ -146,15 +146,15 @@ func (a *Agent) Run(ctx context.Context) {
 }
 
 // connect connects to the feeder, and starts one if none is running.
-func (a *Agent) reach(ctx context.Context) (*watchdog.Client, error) {
+func (a *Watchdog) connect(ctx context.Context) (*watchdog.Client, error) {
 	if client, err := watchdog.Dial(ctx, a.config.Socket); err == nil {
 		return client, nil
 	}
-	gone, err := a.session.Run(a.config.LogPath, a.config.Program, "watchdog", a.config.Device, a.config.Socket)
+	exited, err := a.session.Run(a.config.LogPath, a.config.Program, "watchdog", a.config.Device, a.config.Socket)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, keeperStarts)
+	ctx, cancel := context.WithTimeout(ctx, feederStartTimeout)
 	defer cancel()
 	for {
 		client, err := watchdog.Dial(ctx, a.config.Socket)
@@ -162,7 +162,7 @@ func (a *Agent) reach(ctx context.Context) (*watchdog.Client, error) {
 			return client, nil
 		}
 		select {
-		case <-gone:
+		case <-exited:
 			return nil, fmt.Errorf("the process that feeds it has stopped; see %s", a.config.LogPath)
 		case <-ctx.Done():
 			return nil, err
@@ -172,21 +172,21 @@ func (a *Agent) reach(ctx context.Context) (*watchdog.Client, error) {
 }
 
 // superviseFeeder registers each guard with the feeder once, and polls the feeder's state.
-func (a *Agent) tend(ctx context.Context, client *watchdog.Client) error {
-	ticker := time.NewTicker(keeperLook)
+func (a *Watchdog) superviseFeeder(ctx context.Context, client *watchdog.Client) error {
+	ticker := time.NewTicker(feederPollInterval)
 	defer ticker.Stop()
-	known := map[string]bool{}
-	for a.config.Lease() >= ShortestLease {
+	registered := map[string]bool{}
+	for a.config.Lease() >= MinWatchdogLease {
 		refused := ""
-		for id, config := range a.covered() {
-			if known[id] {
+		for id, config := range a.watchedGuards() {
+			if registered[id] {
 				continue
 			}
 			state, err := client.Watch(ctx, config)
 			if err != nil {
 				return err
 			}
-			if known[id] = state.Refused == ""; !known[id] {
+			if registered[id] = state.Refused == ""; !registered[id] {
 				refused = state.Refused
 			}
 		}
@@ -195,9 +195,9 @@ func (a *Agent) tend(ctx context.Context, client *watchdog.Client) error {
 			return err
 		}
 		a.mu.Lock()
-		a.needs = max(a.needs, seconds(state.ShortestLeaseSeconds))
+		a.minLease = max(a.minLease, seconds(state.ShortestLeaseSeconds))
 		a.mu.Unlock()
-		text := a.wrong(state, refused)
+		text := a.alarmText(state, refused)
 		a.config.Alarm(text != "", text)
 		select {
 		case <-a.kick:
@@ -213,14 +213,14 @@ func (a *Agent) tend(ctx context.Context, client *watchdog.Client) error {
 
 // LeaseAdvice tells the user how to get leases of that length.
 func LeaseAdvice(lease time.Duration) string {
-	if lease > ha.LongestLease {
+	if lease > ha.MaxLease {
 		return "No lease lasts that long: use another device"
 	}
 	return fmt.Sprintf("Run `vmctl ha timing %v`", lease)
 }
 
 // alarmText describes what is wrong with the watchdog, or returns "" if it works.
-func (a *Agent) wrong(s watchdog.State, refused string) string {
+func (a *Watchdog) alarmText(s watchdog.State, refused string) string {
 	_, missing := os.Stat(a.config.Device) // opening the device would arm it
 	switch {
 	case missing != nil && !s.Armed:

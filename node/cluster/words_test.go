@@ -10,15 +10,15 @@ import (
 
 // TestOlderPeerSpecFields checks that a node of the previous release gets no replica of a guest
 // with unknown spec fields, and that its truncated copy of the spec does not win after an upgrade.
-func TestAnOlderPeersWords(t *testing.T) {
+func TestOlderPeerSpecFields(t *testing.T) {
 	spec := vm.Spec{Name: "web", CloudInit: new(cloudinit.CloudInit)}
-	if err := (Info{}).Understands(spec); err == nil {
+	if err := (NodeInfo{}).CheckSupports(spec); err == nil {
 		t.Error("the last release knows cloud_init")
 	}
-	if err := (Info{Words: vm.Additions}).Understands(spec); err != nil {
+	if err := (NodeInfo{Words: vm.NewSpecFields}).CheckSupports(spec); err != nil {
 		t.Error(err)
 	}
-	if err := (Info{}).Understands(vm.Spec{Name: "web"}); err != nil {
+	if err := (NodeInfo{}).CheckSupports(vm.Spec{Name: "web"}); err != nil {
 		t.Error(err)
 	}
 	ours := records.Guest{Spec: spec, Epoch: 3, Version: 7}

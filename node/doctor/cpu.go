@@ -9,13 +9,13 @@ import (
 
 // checkCPULevel reports the x86-64 level that this host can give a new guest, and whether vhost-net
 // is available.
-func cpuLevel() Finding {
+func checkCPULevel() Finding {
 	host, _ := vm.FindHost(vm.AccelTCG) // another check reports the error
-	qemu, _ := host.Offers.Now()
-	return cpuLevelOf(qemu)
+	qemu, _ := host.Capabilities.Current()
+	return cpuLevelFinding(qemu)
 }
 
-func cpuLevelOf(qemu host.QEMU) Finding {
+func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
 	const subject = "guest CPU"
 	switch {
 	case !qemu.KVM.Known() && !qemu.TCG.Known():

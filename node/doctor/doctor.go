@@ -42,10 +42,10 @@ type Finding struct {
 
 // Examine runs all checks and returns their findings.
 func Examine(ctx context.Context) []Finding {
-	return []Finding{qemu(), machine(ctx), snapshots(ctx), kvm(ctx), cpuLevel(), memory(), shm(), swap(), tun(), macFilter(network.ProbeFilter()), bridges("/proc/sys/net/bridge", network.Walled), spanningTree("/sys/class/net"), dirtyPages(uffd.Supported()), watchdogOf("/dev/watchdog"), clock()}
+	return []Finding{checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(), checkMemory(), checkShm(), checkSwap(), checkTun(), checkMACFilter(network.ProbeFilter()), checkBridgeFirewall("/proc/sys/net/bridge", network.BlockedBridges), checkSpanningTree("/sys/class/net"), checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock()}
 }
 
-func qemu() Finding {
+func checkQEMU() Finding {
 	host, err := vm.FindHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Bad, "QEMU", oneLine(err), "apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
@@ -55,14 +55,14 @@ func qemu() Finding {
 
 // checkGuestHardware starts QEMU with the default hardware of a new guest, without executing guest
 // code.
-func machine(ctx context.Context) Finding {
+func checkGuestHardware(ctx context.Context) Finding {
 	const subject = "guest hardware"
 	host, err := vm.FindHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
 	advice := "install the QEMU of your distribution anew; docs/distributions.md names those that are known to work"
-	if _, err := host.Offers.Now(); err != nil {
+	if _, err := host.Capabilities.Current(); err != nil {
 		return Finding{Bad, subject, oneLine(err), advice}
 	}
 	dir, err := os.MkdirTemp("", "vmctl")
@@ -71,29 +71,29 @@ func machine(ctx context.Context) Finding {
 	}
 	defer os.RemoveAll(dir)
 	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.Defaults(host)
-	place := vm.Place{Host: host, Runtime: dir, RAMDir: dir}
-	if err := vm.NewStarts(place, vm.NewInstalled(host.QEMU)).Try(ctx, spec); err != nil {
+	place := vm.CompatEnv{Host: host, Runtime: dir, RAMDir: dir}
+	if err := vm.NewStartChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
 		return Finding{Bad, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
-	if without := spec.Without(); len(without) > 0 {
+	if without := spec.DisabledDevices(); len(without) > 0 {
 		return Finding{Weak, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests do without these devices; the other host must have the same machine type"}
 	}
 	return Finding{Good, subject, "QEMU starts " + spec.Machine + " with every device", ""}
 }
 
 // checkSnapshots reports whether QEMU can take snapshots of running guests.
-func snapshots(ctx context.Context) Finding {
+func checkSnapshots(ctx context.Context) Finding {
 	const subject = "snapshots"
 	hostInfo, err := vm.FindHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	lacks, err := host.Lacks(ctx, hostInfo.QEMU)
+	missing, err := host.MissingSnapshotDrivers(ctx, hostInfo.QEMU)
 	if err != nil {
 		return Finding{Weak, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	}
-	if len(lacks) > 0 {
-		return Finding{Weak, subject, "QEMU cannot keep a disk as it was while a guest writes to it: it lacks " + strings.Join(lacks, ", "),
+	if len(missing) > 0 {
+		return Finding{Weak, subject, "QEMU cannot keep a disk as it was while a guest writes to it: it lacks " + strings.Join(missing, ", "),
 			"shut guests down to take snapshots of them or to export them; docs/distributions.md says what else works"}
 	}
 	return Finding{Good, subject, "running guests can be kept as they are", ""}
@@ -102,14 +102,14 @@ func snapshots(ctx context.Context) Finding {
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
 // kvmProbeTimeout is how long the KVM probe may take on a busy host.
-const patience = 20 * time.Second
+const kvmProbeTimeout = 20 * time.Second
 
-func kvm(ctx context.Context) Finding {
+func checkKVM(ctx context.Context) Finding {
 	hostInfo, err := vm.FindHost(vm.AccelTCG)
 	if err != nil {
 		return Finding{Weak, "KVM", "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	found, err := host.Prove(ctx, hostInfo.QEMU, hostInfo.Firmware, patience)
+	found, err := host.ProbeKVM(ctx, hostInfo.QEMU, hostInfo.Firmware, kvmProbeTimeout)
 	switch {
 	case err != nil:
 		return Finding{Weak, "KVM", "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
@@ -121,7 +121,7 @@ func kvm(ctx context.Context) Finding {
 	return Finding{Good, "KVM", found.Reason, ""}
 }
 
-func memory() Finding {
+func checkMemory() Finding {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
 		return Finding{Weak, "memory", err.Error(), "the kernel does not report its memory; use a newer kernel"}
@@ -129,7 +129,7 @@ func memory() Finding {
 	return Finding{Good, "memory", fmt.Sprintf("%d MiB, %d CPUs", uint64(info.Totalram)*uint64(info.Unit)>>20, runtime.NumCPU()), ""}
 }
 
-func shm() Finding {
+func checkShm() Finding {
 	var stat unix.Statfs_t
 	if err := unix.Statfs("/dev/shm", &stat); err != nil || stat.Type != unix.TMPFS_MAGIC {
 		return Finding{Bad, "/dev/shm", "is not a tmpfs", "vmctl keeps the memory of guests there; mount a tmpfs there, or give the agent another one with --ram-dir"}
@@ -140,7 +140,7 @@ func shm() Finding {
 	return Finding{Good, "/dev/shm", "is a tmpfs; the agent mounts its own below it for guest RAM", ""}
 }
 
-func swap() Finding {
+func checkSwap() Finding {
 	data, err := os.ReadFile("/proc/swaps")
 	if err == nil && strings.Count(string(data), "\n") > 1 {
 		return Finding{Weak, "swap", "is on", "if guest memory is swapped out, pauses are longer; run `swapoff -a`, or give the host more memory"}
@@ -148,7 +148,7 @@ func swap() Finding {
 	return Finding{Good, "swap", "is off", ""}
 }
 
-func tun() Finding {
+func checkTun() Finding {
 	file, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0)
 	if err != nil {
 		return Finding{Weak, "tap devices", err.Error(), "run `modprobe tun`; without it, guests can only use `--nic user`"}
@@ -158,7 +158,7 @@ func tun() Finding {
 }
 
 // checkMACFilter converts the result of loading the MAC filter to a finding.
-func macFilter(err error) Finding {
+func checkMACFilter(err error) Finding {
 	if err != nil {
 		return Finding{Weak, "MAC filter", "cannot be loaded: " + oneLine(err), "new NICs get `filter: off`, so a guest can send with any MAC address; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
 	}
@@ -167,9 +167,9 @@ func macFilter(err error) Finding {
 
 // checkBridgeFirewall reports the bridges that the host's firewall definitely blocks or, from the
 // sysctls in dir, whether the firewall sees bridged traffic at all.
-func bridges(dir string, walled func() ([]string, error)) Finding {
-	if closed, err := walled(); err == nil && len(closed) > 0 {
-		return Finding{Bad, "bridges", "this host's firewall drops what crosses " + strings.Join(closed, ", "), "nobody reaches guests on it; " + network.FirewallAdvice(closed[0])}
+func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Finding {
+	if blocked, err := blockedBridges(); err == nil && len(blocked) > 0 {
+		return Finding{Bad, "bridges", "this host's firewall drops what crosses " + strings.Join(blocked, ", "), "nobody reaches guests on it; " + network.FirewallAdvice(blocked[0])}
 	}
 	for _, setting := range []string{"bridge-nf-call-iptables", "bridge-nf-call-ip6tables"} {
 		if data, err := os.ReadFile(filepath.Join(dir, setting)); err == nil && strings.TrimSpace(string(data)) != "0" {
@@ -181,21 +181,21 @@ func bridges(dir string, walled func() ([]string, error)) Finding {
 }
 
 // maxHarmlessSTPDelay is how long a booting guest can be without a network before it matters.
-const patientGuest = 5 * time.Second
+const maxHarmlessSTPDelay = 5 * time.Second
 
 // checkSpanningTree reports a bridge among the interfaces in dir that delays new ports for too
 // long. With STP, a port spends one forward delay listening and another learning.
-func spanningTree(dir string) Finding {
+func checkSpanningTree(dir string) Finding {
 	const subject = "spanning tree"
 	settings, _ := filepath.Glob(filepath.Join(dir, "*", "bridge", "stp_state"))
 	for _, path := range settings {
 		state, err := os.ReadFile(path)
-		delay, failed := os.ReadFile(filepath.Join(filepath.Dir(path), "forward_delay"))
-		if err != nil || failed != nil || strings.TrimSpace(string(state)) == "0" {
+		delay, delayErr := os.ReadFile(filepath.Join(filepath.Dir(path), "forward_delay"))
+		if err != nil || delayErr != nil || strings.TrimSpace(string(state)) == "0" {
 			continue
 		}
 		hundredths, _ := strconv.Atoi(strings.TrimSpace(string(delay)))
-		if wait := 2 * time.Duration(hundredths) * 10 * time.Millisecond; wait > patientGuest {
+		if wait := 2 * time.Duration(hundredths) * 10 * time.Millisecond; wait > maxHarmlessSTPDelay {
 			name := filepath.Base(filepath.Dir(filepath.Dir(path)))
 			return Finding{Weak, subject, fmt.Sprintf("guests that boot on %s have no network for %v", name, wait),
 				fmt.Sprintf("if no cables of this bridge make a ring, switch its spanning tree off: `ip link set %s type bridge stp_state 0`, and in netplan `parameters: {stp: false}`, or `nmcli connection modify %s bridge.stp no`", name, name)}
@@ -205,7 +205,7 @@ func spanningTree(dir string) Finding {
 }
 
 // checkDirtyTracking converts the result of the dirty-page tracker's self-test to a finding.
-func dirtyPages(mode uffd.Mode, err error) Finding {
+func checkDirtyTracking(mode uffd.Mode, err error) Finding {
 	const subject = "dirty pages"
 	if scope, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope"); err == nil && strings.TrimSpace(string(scope)) == "3" {
 		err = errors.New("kernel.yama.ptrace_scope is 3, which keeps the guard from creating a userfaultfd in QEMU")
@@ -225,33 +225,33 @@ func dirtyPages(mode uffd.Mode, err error) Finding {
 
 // checkWatchdog reports whether vmctl can use a watchdog device. It does not open the device,
 // because that would arm it.
-func watchdogOf(device string) Finding {
+func checkWatchdog(device string) Finding {
 	if _, err := os.Stat(device); err != nil {
 		return Finding{Weak, "watchdog", "there is none", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
 			"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 	}
-	return watchdogSeen(device, watchdog.Look(device))
+	return watchdogFinding(device, watchdog.Inspect(device))
 }
 
-func watchdogSeen(device string, sight watchdog.Sight) Finding {
-	found := device + ", " + cmp.Or(sight.Identity, "unknown driver")
-	if sight.Identity == "Software Watchdog" {
+func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
+	found := device + ", " + cmp.Or(info.Identity, "unknown driver")
+	if info.Identity == "Software Watchdog" {
 		found += " (softdog: cannot reset a kernel that hangs with interrupts off)"
 	}
-	lease := watchdog.ShortestLease(sight.MinTimeout, ha.DefaultTiming().Stop)
-	found += fmt.Sprintf(", takes no timeout under %v, needs leases of at least %v", sight.MinTimeout, lease)
+	lease := watchdog.ShortestLease(info.MinTimeout, ha.DefaultTiming().Stop)
+	found += fmt.Sprintf(", takes no timeout under %v, needs leases of at least %v", info.MinTimeout, lease)
 	switch {
-	case sight.NoWayOut:
+	case info.NoWayOut:
 		return Finding{Weak, "watchdog", found + ", cannot be disarmed", "after a protected guest ran here, the device must be fed until the host shuts down, else it resets the host; load the driver with nowayout=0"}
-	case lease > ha.DefaultTiming().Lease && !sight.Active:
+	case lease > ha.DefaultTiming().Lease && !info.Active:
 		return Finding{Weak, "watchdog", found, fmt.Sprintf("to use it, set `watchdog: %s` in /etc/vmctl/vmctl.yaml and run `vmctl ha timing %v`; with a shorter lease it resets this host too late", device, lease)}
-	case sight.Active:
+	case info.Active:
 		return Finding{Good, "watchdog", found + ", armed", "if another program feeds it, such as systemd (RuntimeWatchdogSec=), vmctl cannot use it"}
 	}
 	return Finding{Good, "watchdog", found, "vmctl can use it to reset this host when nothing else can stop a guest: set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 }
 
-func clock() Finding {
+func checkClock() Finding {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
 		return Finding{Bad, "clock", "CLOCK_BOOTTIME: " + err.Error(), "leases need it; use a newer kernel"}

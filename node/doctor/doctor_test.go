@@ -13,7 +13,7 @@ import (
 
 // validateFindings returns the findings by subject. It fails the test for a finding that is
 // incomplete, duplicated, longer than one line, or a problem without advice.
-func checked(t *testing.T, findings []Finding) map[string]Finding {
+func validateFindings(t *testing.T, findings []Finding) map[string]Finding {
 	t.Helper()
 	by := map[string]Finding{}
 	for _, f := range findings {
@@ -38,7 +38,7 @@ func TestExamine(t *testing.T) {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Fatal("needs QEMU:", err)
 	}
-	by := checked(t, Examine(t.Context()))
+	by := validateFindings(t, Examine(t.Context()))
 	if f := by["QEMU"]; f.Grade != Good || !strings.Contains(f.Found, "qemu-system-x86_64") {
 		t.Errorf("%+v", f)
 	}
@@ -73,11 +73,11 @@ func TestBridges(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if f := checked(t, []Finding{bridges(dir, func() ([]string, error) { return nil, nil })})["bridges"]; f.Grade != test.want {
+		if f := validateFindings(t, []Finding{checkBridgeFirewall(dir, func() ([]string, error) { return nil, nil })})["bridges"]; f.Grade != test.want {
 			t.Errorf("%+v: %+v", test, f)
 		}
 	}
-	f := checked(t, []Finding{bridges("", func() ([]string, error) { return []string{"br0"}, nil })})["bridges"]
+	f := validateFindings(t, []Finding{checkBridgeFirewall("", func() ([]string, error) { return []string{"br0"}, nil })})["bridges"]
 	if f.Grade != Bad || !strings.Contains(f.Found, "br0") || !strings.Contains(f.Advice, "-i br0 -o br0 -j ACCEPT") {
 		t.Errorf("a bridge that is closed: %+v", f)
 	}
@@ -99,7 +99,7 @@ func TestSpanningTree(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		f := checked(t, []Finding{spanningTree(dir)})["spanning tree"]
+		f := validateFindings(t, []Finding{checkSpanningTree(dir)})["spanning tree"]
 		if f.Grade != test.want || f.Grade == Weak && !strings.Contains(f.Found, "br0 have no network for 30s") {
 			t.Errorf("%+v: %+v", test, f)
 		}
@@ -108,7 +108,7 @@ func TestSpanningTree(t *testing.T) {
 
 func TestMissingQEMU(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
-	f := checked(t, Examine(t.Context()))["QEMU"]
+	f := validateFindings(t, Examine(t.Context()))["QEMU"]
 	if f.Grade != Bad || !strings.Contains(f.Found, "qemu-img") || !strings.Contains(f.Advice, "apt install") {
 		t.Errorf("%+v", f)
 	}
@@ -131,21 +131,21 @@ esac
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	f := machine(t.Context())
-	checked(t, []Finding{f})
+	f := checkGuestHardware(t.Context())
+	validateFindings(t, []Finding{f})
 	if f.Grade != Bad || !strings.Contains(f.Found, "no pc-q35-rhel9.4.0 today") {
 		t.Errorf("%+v", f)
 	}
-	f = snapshots(t.Context())
-	checked(t, []Finding{f})
+	f = checkSnapshots(t.Context())
+	validateFindings(t, []Finding{f})
 	if f.Grade != Weak || !strings.Contains(f.Found, "lacks copy-before-write, snapshot-access") {
 		t.Errorf("%+v", f)
 	}
 }
 
 func TestWatchdog(t *testing.T) {
-	none, null := watchdogOf(t.TempDir()+"/none"), watchdogOf("/dev/null")
-	checked(t, []Finding{none})
+	none, null := checkWatchdog(t.TempDir()+"/none"), checkWatchdog("/dev/null")
+	validateFindings(t, []Finding{none})
 	if none.Grade != Weak || !strings.Contains(none.Advice, "vmctl.yaml") {
 		t.Errorf("%+v", none)
 	}

@@ -15,19 +15,19 @@ import (
 // leaseTime is how long a guest may run without an acknowledged renewal. freezeTolerance allows for
 // the latency of the guard and of the test's polling.
 const (
-	leaseTime   = 2 * time.Second
-	freezeBound = 300 * time.Millisecond
+	leaseTime       = 2 * time.Second
+	freezeTolerance = 300 * time.Millisecond
 )
 
 // TestIsolatedOwnerFreezesAndThaws isolates the owner while the peer is stopped and cannot fail
 // over. The guest must freeze when its lease expires, and continue where it was once the owner
 // learns that it is still the owner. No process on the owner restarts.
-func TestAloneThenThawed(t *testing.T) {
-	b := sharedBench(t, resumed)
-	before := b.processes(b.A)
+func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	before := b.processList(b.A)
 	b.must(b.B.Signal(syscall.SIGSTOP))
-	b.frozenInTime(b.A)
-	b.refusedAtOnce(b.A, "start", "unpause", "pause", "reset")
+	b.isolateAndExpectFreeze(b.A)
+	b.expectRefusedWhileFrozen(b.A, "start", "unpause", "pause", "reset")
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		status, err := b.A.CLI(t.Context(), "status")
 		if err == nil && !strings.Contains(status, "vmctl ha promote "+lab.GuestName+" --confirm-peer-off\n      "+lab.GuestName+" goes on where it stands still") {
@@ -46,38 +46,38 @@ func TestAloneThenThawed(t *testing.T) {
 	if stints := b.recorder.Stints(); len(stints) != 1 {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
-	if now := b.processes(b.A); now != before {
+	if now := b.processList(b.A); now != before {
 		t.Errorf("a's processes were %s, are %s", before, now)
 	}
 	b.must(b.B.Signal(syscall.SIGCONT))
-	if v := b.synced(b.A); v.Epoch != b.vm.Epoch {
+	if v := b.waitSynced(b.A); v.Epoch != b.vm.Epoch {
 		t.Errorf("epoch %d, it was %d", v.Epoch, b.vm.Epoch)
 	}
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }
 
 // TestIsolatedOwnerYieldsAfterFailover isolates the owner. The guest must freeze when its lease
 // expires, before it fails over to the peer. When the old owner learns of the failover, it kills
 // its QEMU and becomes the secondary, without restarting its agent.
-func TestAloneThenYields(t *testing.T) {
-	b := sharedBench(t, resumed)
+func TestIsolatedOwnerYieldsAfterFailover(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
 	agent := b.A.Agent().Pid
 	cut := time.Now()
-	b.frozenInTime(b.A)
-	b.resumed(b.B, cut)
-	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid == 0 {
+	b.isolateAndExpectFreeze(b.A)
+	b.expectResumed(b.B, cut)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid == 0 {
 		t.Error("a ended the guest although it cannot know of the takeover")
 	}
 	b.must(b.A.Plug(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
 		}
 		return nil
 	}))
-	b.synced(b.B)
-	b.event(b.A, "guest-yielded")
+	b.waitSynced(b.B)
+	b.expectEvent(b.A, "guest-yielded")
 	if now := b.A.Agent().Pid; now != agent {
 		t.Errorf("a's agent was process %d, is %d", agent, now)
 	}
@@ -91,16 +91,16 @@ func TestAloneThenYields(t *testing.T) {
 
 // isolateAndExpectFreeze unplugs the owner, and checks that every QEMU thread is stopped by the
 // lease deadline and that the agent reports the freeze and its reason.
-func (b *bench) frozenInTime(h *lab.Host) {
+func (b *testbed) isolateAndExpectFreeze(h *lab.Host) {
 	b.t.Helper()
-	pid := b.A.QEMU(b.t.Context(), b.vm.UUID)
+	pid := b.A.ActiveQEMUPID(b.t.Context(), b.vm.UUID)
 	b.must(h.Unplug(b.t.Context()))
 	cut := time.Now()
-	for looked := cut; !lab.Stopped(pid); time.Sleep(5 * time.Millisecond) {
-		if looked.Sub(cut) > leaseTime+freezeBound {
-			b.t.Fatalf("the guest still runs %v after the last renewal that can have been acknowledged", looked.Sub(cut))
+	for checked := cut; !lab.IsStopped(pid); time.Sleep(5 * time.Millisecond) {
+		if checked.Sub(cut) > leaseTime+freezeTolerance {
+			b.t.Fatalf("the guest still runs %v after the last renewal that can have been acknowledged", checked.Sub(cut))
 		}
-		looked = time.Now() // before the check, as the test process may stall in between
+		checked = time.Now() // before the check, as the test process may stall in between
 	}
 	b.t.Logf("frozen %v after the links were cut", time.Since(cut).Round(time.Millisecond))
 	_, err := h.WaitState(b.t.Context(), 5*time.Second, lab.InState("frozen"))
@@ -117,7 +117,7 @@ func (b *bench) frozenInTime(h *lab.Host) {
 
 // expectRefusedWhileFrozen checks that each vm subcommand fails promptly for a frozen guest and
 // explains why.
-func (b *bench) refusedAtOnce(h *lab.Host, verbs ...string) {
+func (b *testbed) expectRefusedWhileFrozen(h *lab.Host, verbs ...string) {
 	b.t.Helper()
 	for _, verb := range verbs {
 		began := time.Now()
@@ -135,13 +135,13 @@ func (b *bench) refusedAtOnce(h *lab.Host, verbs ...string) {
 }
 
 // processList returns the PID and program of every process on a host.
-func (b *bench) processes(h *lab.Host) string {
+func (b *testbed) processList(h *lab.Host) string {
 	b.t.Helper()
 	list, err := h.Processes(b.t.Context())
 	b.must(err)
-	var words []string
+	var entries []string
 	for _, p := range list {
-		words = append(words, fmt.Sprintf("%d %s", p.PID, p.Args[0]))
+		entries = append(entries, fmt.Sprintf("%d %s", p.PID, p.Args[0]))
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(entries, ", ")
 }

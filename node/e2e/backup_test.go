@@ -16,9 +16,9 @@ import (
 // and wipes the peer's state. With only the backup target and its key, the peer must resume the
 // guest from the backup with matching memory and disks.
 func TestBackupOutlivesBothHosts(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
-	place, key := t.TempDir(), filepath.Join(t.TempDir(), "key")
-	add := []string{"backup", "place", "add", "nas", "dir:" + place, "--key-file", key}
+	b := newTestbed(t, "--protection", "resume")
+	target, key := t.TempDir(), filepath.Join(t.TempDir(), "key")
+	add := []string{"backup", "place", "add", "nas", "dir:" + target, "--key-file", key}
 	out, err := b.A.CLI(t.Context(), add...)
 	b.must(err)
 	secret, err := os.ReadFile(key)
@@ -32,9 +32,9 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 		}
 		return nil
 	}))
-	b.backedUp(b.A)
-	b.worksOn(20)
-	second, at := b.backedUp(b.A)
+	b.runBackup(b.A)
+	b.waitForSteps(20)
+	second, at := b.runBackup(b.A)
 	if second.StoredBytes > second.Bytes/2 {
 		t.Errorf("the second backup has added %d of %d bytes", second.StoredBytes, second.Bytes)
 	}
@@ -43,8 +43,8 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	b.must(b.A.PowerCut(t.Context()))
 	b.must(os.RemoveAll(b.B.StateDir()))
 	b.must(b.B.PowerOn(t.Context()))
-	b.recorder.MayRewind()
-	if _, err := b.B.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+place); err == nil || !strings.Contains(err.Error(), "no key was given") {
+	b.recorder.AllowRewind()
+	if _, err := b.B.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target); err == nil || !strings.Contains(err.Error(), "no key was given") {
 		t.Errorf("without the key the place is opened, or: %v", err)
 	}
 	_, err = b.B.CLI(t.Context(), add...)
@@ -53,19 +53,19 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	out, err = b.B.CLI(t.Context(), "backup", "restore", lab.GuestName)
 	b.must(err)
 	t.Logf("restored within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	stint, err := b.recorder.WaitOn(t.Context(), b.B.Name, began, 20*time.Second)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
-	if stint.Token != b.first.Token || stint.From < at || stint.From > at+5 {
+	if stint.Token != b.initial.Token || stint.From < at || stint.From > at+5 {
 		t.Errorf("the guest went on with %+v; the backup has counter %d", stint, at)
 	}
-	found, err := b.B.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }
 
 // runBackup backs up the guest, and returns the backup and a lower bound for the guest's counter in
 // it.
-func (b *bench) backedUp(on *lab.Host, args ...string) (one api.Backup, counter uint64) {
+func (b *testbed) runBackup(on *lab.Host, args ...string) (backup api.Backup, counter uint64) {
 	b.t.Helper()
 	began := time.Now()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "backup", "run", lab.GuestName}, args...)...)

@@ -15,13 +15,13 @@ import (
 
 // TestOnlyRestoreTestGuestsAreRemoved kills the agent during a restore test. The next agent must
 // remove the temporary guest, but not a user's guest with a similar name.
-func TestOnlyTrialsAreRemoved(t *testing.T) {
-	b := newBench(t, "--protection", "none")
+func TestOnlyRestoreTestGuestsAreRemoved(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
 	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "usb", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
 	b.must(err)
-	b.backedUp(b.A)
-	const mine = "backup-test-database"
-	_, err = b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--as", mine)
+	b.runBackup(b.A)
+	const userGuest = "backup-test-database"
+	_, err = b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--as", userGuest)
 	b.must(err)
 	names := func(ctx context.Context) string {
 		list, err := b.A.API().VMs(ctx)
@@ -32,12 +32,12 @@ func TestOnlyTrialsAreRemoved(t *testing.T) {
 		}
 		return strings.Join(all, " ")
 	}
-	waits := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
 		_, err := b.A.CLI(t.Context(), "backup", "test", lab.GuestName, "--console", "what it never says")
-		waits <- err
+		done <- err
 	}()
-	count := func(want int) {
+	waitForCount := func(want int) {
 		t.Helper()
 		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
 			if all := names(t.Context()); strings.Count(all, "backup-test-") != want {
@@ -46,12 +46,12 @@ func TestOnlyTrialsAreRemoved(t *testing.T) {
 			return nil
 		}))
 	}
-	count(2)
+	waitForCount(2)
 	b.must(b.A.KillAgent())
-	<-waits
+	<-done
 	b.must(b.A.StartAgent(t.Context()))
-	count(1)
-	if all := names(t.Context()); !strings.Contains(all, mine) {
+	waitForCount(1)
+	if all := names(t.Context()); !strings.Contains(all, userGuest) {
 		t.Errorf("there are %s", all)
 	}
 }

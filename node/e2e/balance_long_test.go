@@ -12,23 +12,23 @@ import (
 
 // TestBalanceWithOldPeer checks that no guest is rebalanced while the peer runs the first release,
 // and that the peer has the balancing settings and pins after its upgrade.
-func TestBalanceBesideTheRelease(t *testing.T) {
+func TestBalanceWithOldPeer(t *testing.T) {
 	root, _ := filepath.Abs("../..")
 	old, err := lab.FirstRelease.Binary(t.Context(), root)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := lastBench(t, &kind{flags: []string{"--protection", "resume", "--pinned"}, prepare: func(l *lab.Lab) error { l.B.Upgrade(old); return nil }})
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--pinned"}, prepare: func(l *lab.Lab) error { l.B.Upgrade(old); return nil }})
 	b.cli(b.A, "balance --auto on")
-	b.advises(b.A, "", "an earlier version")
+	b.waitForAdvice(b.A, "", "an earlier version")
 	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --to "+lab.GuestAddr)
-	b.spreadOver(lab.GuestAddr)
-	b.synced(b.A)
+	b.waitForEvenSpread(lab.GuestAddr)
+	b.waitSynced(b.A)
 	b.upgrade(b.B)
-	b.holds(b.B)
-	b.synced(b.A)
-	b.resumed(b.B, b.powerCut(b.A))
-	if advice := b.advises(b.B, "", "does not answer"); !advice.Auto {
+	b.waitForVIPHolder(b.B)
+	b.waitSynced(b.A)
+	b.expectResumed(b.B, b.powerCut(b.A))
+	if advice := b.waitForAdvice(b.B, "", "does not answer"); !advice.Auto {
 		t.Error("automatic moves are off on the upgraded node")
 	}
 	if shown := b.cli(b.B, "vm show "+lab.GuestName); !strings.Contains(shown, "pinned: true") {

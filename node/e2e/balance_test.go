@@ -13,7 +13,7 @@ import (
 )
 
 // cli runs a vmctl command line that must succeed, and returns its output.
-func (b *bench) cli(on *lab.Host, line string) string {
+func (b *testbed) cli(on *lab.Host, line string) string {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), strings.Fields(line)...)
 	b.must(err)
@@ -22,7 +22,7 @@ func (b *bench) cli(on *lab.Host, line string) string {
 
 // waitForAdvice waits until a node advises migrating the given guest ("" for none) and the advice
 // contains all the fragments.
-func (b *bench) advises(on *lab.Host, guest string, words ...string) (advice api.Balance) {
+func (b *testbed) waitForAdvice(on *lab.Host, guest string, fragments ...string) (advice api.Balance) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		out, err := on.CLI(b.t.Context(), "--output", "json", "balance")
@@ -30,9 +30,9 @@ func (b *bench) advises(on *lab.Host, guest string, words ...string) (advice api
 		if err = errors.Join(err, json.Unmarshal([]byte(out), &advice)); err != nil {
 			return err
 		}
-		for _, word := range words {
-			if !strings.Contains(out, word) {
-				return fmt.Errorf("no %q in %s", word, out)
+		for _, fragment := range fragments {
+			if !strings.Contains(out, fragment) {
+				return fmt.Errorf("no %q in %s", fragment, out)
 			}
 		}
 		if advice.VM != guest {
@@ -47,41 +47,41 @@ func (b *bench) advises(on *lab.Host, guest string, words ...string) (advice api
 // migrates it only after automatic balancing is enabled. The guest must not migrate back, and
 // pinned and anti-affine guests must stay.
 func TestBalance(t *testing.T) {
-	b := lastBench(t, &kind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
 		const config = "thresholds: {balance-memory: 20, balance-after: 2s}\n"
-		return errors.Join(l.A.ConfigureMore(config), l.B.ConfigureMore(config))
+		return errors.Join(l.A.AppendConfig(config), l.B.AppendConfig(config))
 	}})
 	ctx := t.Context()
-	feign := func(onA, onB float64) {
-		b.must(errors.Join(lab.FeignLoad(ctx, b.A, onA), lab.FeignLoad(ctx, b.B, onB)))
+	fakeLoad := func(onA, onB float64) {
+		b.must(errors.Join(lab.FakeLoad(ctx, b.A, onA), lab.FakeLoad(ctx, b.B, onB)))
 	}
 	b.cli(b.B, "vm create dns2 --memory 16M")
 	b.cli(b.A, "vm create dns1 --memory 16M --apart-from dns2 --start")
 	b.cli(b.A, "vm create fixed --memory 16M --pinned --start")
-	feign(0.15, 0.05)
-	b.advises(b.A, "", "both hosts are below")
+	fakeLoad(0.15, 0.05)
+	b.waitForAdvice(b.A, "", "both hosts are below")
 
-	feign(0.4, 0.05)
-	advice := b.advises(b.B, lab.GuestName, "it is pinned", "kept apart from dns2")
+	fakeLoad(0.4, 0.05)
+	advice := b.waitForAdvice(b.B, lab.GuestName, "it is pinned", "kept apart from dns2")
 	if h := advice.Hosts; advice.Auto || advice.To != b.B.Name || advice.Bytes < 16<<20 || !h[0].Fits || !h[1].Fits || h[0].MemoryAfter <= h[0].Memory {
 		t.Errorf("%+v", advice)
 	}
-	b.advises(b.A, lab.GuestName)
+	b.waitForAdvice(b.A, lab.GuestName)
 	t.Log("\n" + b.cli(b.A, "balance"))
-	if v := b.synced(b.A); v.Owner != b.A.Name {
+	if v := b.waitSynced(b.A); v.Owner != b.A.Name {
 		t.Fatal("it has moved by itself")
 	}
 
 	allowed := time.Now()
 	b.cli(b.B, "balance --auto on") // the setting must reach a, which does the migration
-	_, err := b.recorder.WaitOn(ctx, b.B.Name, allowed, 2*time.Minute)
+	_, err := b.recorder.WaitForStint(ctx, b.B.Name, allowed, 2*time.Minute)
 	b.must(err)
-	b.resumed(b.B, allowed)
-	b.event(b.A, "balance-moves")
-	b.synced(b.B)
-	b.advises(b.A, "", "none of its guests", "it is pinned", "kept apart from dns2")
-	feign(0.05, 0.4)
-	b.advises(b.A, "", "it was moved within the last 6 hours")
+	b.expectResumed(b.B, allowed)
+	b.expectEvent(b.A, "balance-moves")
+	b.waitSynced(b.B)
+	b.waitForAdvice(b.A, "", "none of its guests", "it is pinned", "kept apart from dns2")
+	fakeLoad(0.05, 0.4)
+	b.waitForAdvice(b.A, "", "it was moved within the last 6 hours")
 	for name, owner := range map[string]*lab.Host{"dns1": b.A, "fixed": b.A, lab.GuestName: b.B} {
 		if v, err := b.A.API().VM(ctx, name); err != nil || v.Owner != owner.Name || v.State != "running" {
 			t.Errorf("%s is %s on %s: %v", name, v.State, v.Owner, err)

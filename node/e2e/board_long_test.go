@@ -20,27 +20,27 @@ import (
 // TestInstaller checks that a guest boots from CD while its disk is empty or when the CD is first
 // in the boot order, and from disk otherwise.
 func TestInstaller(t *testing.T) {
-	s := shell{strangers: newStrangers(t)}
+	s := cliLab{bareLab: newSingleHostLab(t)}
 	const installer = "the installer starts"
-	s.must(lab.BootDisk(filepath.Join(s.dir, "installer"), installer, 2<<20))
+	s.must(lab.WriteBootDisk(filepath.Join(s.dir, "installer"), installer, 2<<20))
 	s.sh(`xorriso -as mkisofs -b installer -no-emul-boot -boot-load-size 4 -o 'my, cd.iso' installer`)
 	cd := filepath.Join(s.dir, "my, cd.iso")
-	boots := func(guest, want string) {
+	expectBoot := func(guest, want string) {
 		t.Helper()
 		v, err := s.host.API().VM(t.Context(), guest)
 		s.must(err)
 		s.uuid = v.UUID
-		s.says(want, func() { s.vmctl("vm", "start", guest) })
+		s.expectSerial(want, func() { s.vmctl("vm", "start", guest) })
 		s.vmctl("vm", "kill", guest)
 	}
 	s.vmctl("vm", "create", "new", "--os", "windows", "--firmware", "bios", "--memory", "32M", "--disk", "16M", "--nic", "user", "--cdrom", cd, "--cdrom", "empty")
-	boots("new", installer)
+	expectBoot("new", installer)
 	s.vmctl("vm", "create", "old", "--memory", "32M", "--image", filepath.Join(s.dir, "disk.raw")+",bus=sata", "--cdrom", cd)
-	boots("old", startsWith)
+	expectBoot("old", bootMessage)
 	s.vmctl("vm", "set", "old", "--boot", "cdrom", "--bus", "virtio")
-	boots("old", installer)
+	expectBoot("old", installer)
 	s.vmctl("vm", "cdrom", "old", "eject")
-	boots("old", startsWith)
+	expectBoot("old", bootMessage)
 	if _, err := s.host.CLI(t.Context(), "vm", "cdrom", "old", filepath.Join(s.dir, "disk.raw")); err == nil || !strings.Contains(err.Error(), "no image of a CD") {
 		t.Errorf("a disk as a CD: %v", err)
 	}
@@ -49,7 +49,7 @@ func TestInstaller(t *testing.T) {
 // TestScreenFromThePeer checks that a VNC handshake succeeds through the node that does not run the
 // guest.
 func TestScreenFromThePeer(t *testing.T) {
-	s := shell{strangers: newPairOfStrangers(t)}
+	s := cliLab{bareLab: newClusterLab(t)}
 	s.vmctl("vm", "create", "kiosk", "--memory", "32M", "--display", "vnc", "--start")
 	s.must(lab.Eventually(t.Context(), time.Minute, func() error {
 		v, err := s.lab.B.API().VM(t.Context(), "kiosk")
@@ -67,77 +67,77 @@ func TestScreenFromThePeer(t *testing.T) {
 	const version, noPassword = "RFB 003.008\n", "\x01\x01"
 	_, err = io.WriteString(in, version)
 	s.must(err)
-	said := make([]byte, len(version+noPassword))
-	if _, err := io.ReadFull(out, said); err != nil || string(said) != version+noPassword {
-		t.Errorf("the screen says %q: %v", said, err)
+	output := make([]byte, len(version+noPassword))
+	if _, err := io.ReadFull(out, output); err != nil || string(output) != version+noPassword {
+		t.Errorf("the screen says %q: %v", output, err)
 	}
 	s.must(in.Close())
 	s.must(viewer.Wait())
 }
 
 // expectSerial calls do and waits until the guest has written want to its serial log since then.
-func (s shell) says(want string, do func()) {
+func (s cliLab) expectSerial(want string, do func()) {
 	s.t.Helper()
 	log := filepath.Join(s.host.StateDir(), "guests", s.uuid, "serial.log")
 	before, _ := os.ReadFile(log) // no log exists before the first start
 	do()
 	s.must(lab.Eventually(s.t.Context(), 3*time.Minute, func() error {
-		if said := lab.Since(log, int64(len(before))); !bytes.Contains(said, []byte(want)) {
-			return fmt.Errorf("on %s the guest does not say %q, but %q\n%s", s.host.Name, want, said, lab.Tail(s.host.LogFile(), 20))
+		if output := lab.ReadFileFrom(log, int64(len(before))); !bytes.Contains(output, []byte(want)) {
+			return fmt.Errorf("on %s the guest does not say %q, but %q\n%s", s.host.Name, want, output, lab.Tail(s.host.LogFile(), 20))
 		}
 		return nil
 	}))
 }
 
-func (s shell) answers(command, want string) {
+func (s cliLab) expectReply(command, want string) {
 	s.t.Helper()
-	line, err := s.host.API().Console(s.t.Context(), lab.GuestName)
+	console, err := s.host.API().Console(s.t.Context(), lab.GuestName)
 	s.must(err)
-	defer line.Close()
-	go func() { _, _ = io.Copy(io.Discard, line) }() // drains until the console is closed
-	s.says(want, func() { _, err := io.WriteString(line, command+"\r"); s.must(err) })
+	defer console.Close()
+	go func() { _, _ = io.Copy(io.Discard, console) }() // drains until the console is closed
+	s.expectSerial(want, func() { _, err := io.WriteString(console, command+"\r"); s.must(err) })
 }
 
-func (s shell) until(test func(api.VM) error) {
+func (s cliLab) waitState(condition func(api.VM) error) {
 	s.t.Helper()
-	_, err := s.host.WaitState(s.t.Context(), time.Minute, test)
+	_, err := s.host.WaitState(s.t.Context(), time.Minute, condition)
 	s.must(err)
 }
 
 const (
-	prompt   = "Shell> "
-	variable = "setvar Till -guid 11111111-2222-3333-4444-555555555555"
+	uefiPrompt    = "Shell> "
+	setvarCommand = "setvar Till -guid 11111111-2222-3333-4444-555555555555"
 )
 
 // TestUEFI checks that UEFI variables stay consistent with guest memory across failover, snapshot
 // restore and migration, and that the next boot sees them. The inserted CD and the TPM state must
 // follow the guest.
 func TestUEFI(t *testing.T) {
-	s := shell{strangers: newPairOfStrangers(t)}
+	s := cliLab{bareLab: newClusterLab(t)}
 	a, b := s.lab.A, s.lab.B
 	s.sh(`for cd in FIRST SECOND; do mkfs.vfat -C -n $cd $cd 1440; xorriso -as mkisofs -e $cd -no-emul-boot -o $cd.iso $cd; done`)
 	s.vmctl("vm", "create", lab.GuestName, "--memory", "128M", "--firmware", "uefi", "--tpm", "--tablet", "--display", "none",
 		"--cdrom", filepath.Join(s.dir, "FIRST.iso"))
-	v, err := a.Show(t.Context())
+	v, err := a.ShowGuest(t.Context())
 	s.must(err)
 	s.uuid = v.UUID
-	s.says(prompt, func() { s.vmctl("vm", "start", lab.GuestName) })
+	s.expectSerial(uefiPrompt, func() { s.vmctl("vm", "start", lab.GuestName) })
 	s.vmctl("vm", "set", lab.GuestName, "--protection", "resume")
-	s.answers("vol fs0:", "FIRST")
-	s.until(lab.Covered)
+	s.expectReply("vol fs0:", "FIRST")
+	s.waitState(lab.StandbyReady)
 	s.vmctl("vm", "cdrom", lab.GuestName, filepath.Join(s.dir, "SECOND.iso"))
 	s.sh("rm *.iso")
-	s.until(lab.SyncedSince(time.Now().Add(2 * time.Second)))
-	s.until(lab.Covered) // the standby has now loaded the current flash content
-	s.answers(variable+" -nv -bs =AA01", prompt)
+	s.waitState(lab.SyncedSince(time.Now().Add(2 * time.Second)))
+	s.waitState(lab.StandbyReady) // the standby has now loaded the current flash content
+	s.expectReply(setvarCommand+" -nv -bs =AA01", uefiPrompt)
 	s.vmctl("snapshot", "create", lab.GuestName, "one")
-	s.answers(variable+" -nv -bs =BB02", prompt)
-	s.until(lab.SyncedSince(time.Now()))
-	seeds := s.tpm()
+	s.expectReply(setvarCommand+" -nv -bs =BB02", uefiPrompt)
+	s.waitState(lab.SyncedSince(time.Now()))
+	seeds := s.tpmState()
 
 	s.must(a.PowerCut(t.Context()))
 	s.host = b
-	s.until(func(v api.VM) error {
+	s.waitState(func(v api.VM) error {
 		if v.Owner != b.Name {
 			return fmt.Errorf("%s has it", v.Owner)
 		}
@@ -149,21 +149,21 @@ func TestUEFI(t *testing.T) {
 	// A cold boot reads the flash rather than the firmware's copy in RAM.
 	s.vmctl("vm", "kill", lab.GuestName)
 	s.must(os.RemoveAll(filepath.Join(b.StateDir(), "guests", s.uuid, "tpm")))
-	s.says(prompt, func() { s.vmctl("vm", "start", lab.GuestName) })
-	s.answers(variable, "BB 02")
-	s.answers("vol fs0:", "SECOND")
-	if now := s.tpm(); differing(seeds, now) > 64 {
+	s.expectSerial(uefiPrompt, func() { s.vmctl("vm", "start", lab.GuestName) })
+	s.expectReply(setvarCommand, "BB 02")
+	s.expectReply("vol fs0:", "SECOND")
+	if now := s.tpmState(); countDifferingBytes(seeds, now) > 64 {
 		t.Errorf("its TPM is another one: it had\n%x\nand has\n%x", seeds, now)
 	}
 
 	s.must(a.PowerOn(t.Context()))
-	s.until(lab.SyncedSince(time.Now()))
+	s.waitState(lab.SyncedSince(time.Now()))
 	s.vmctl("snapshot", "restore", lab.GuestName, "one", "--discard-current")
 	s.vmctl("vm", "cdrom", lab.GuestName, "eject")
 	s.vmctl("migrate", lab.GuestName, "--mode", "postcopy")
 	s.host = a
-	s.answers("reset", prompt)
-	s.answers(variable, "AA 01")
+	s.expectReply("reset", uefiPrompt)
+	s.expectReply(setvarCommand, "AA 01")
 	for _, h := range []*lab.Host{a, b} {
 		if left, _ := filepath.Glob(filepath.Join(h.StateDir(), "guests", s.uuid, "boot", "*")); len(left) > 0 {
 			t.Errorf("of CDs that were taken out there are %v", left)
@@ -173,14 +173,14 @@ func TestUEFI(t *testing.T) {
 
 // tpmState returns the persistent state of the guest's TPM: hundreds of random bytes and a few
 // counters.
-func (s shell) tpm() []byte {
+func (s cliLab) tpmState() []byte {
 	s.t.Helper()
 	state, err := os.ReadFile(filepath.Join(s.host.StateDir(), "guests", s.uuid, "tpm", "tpm2-00.permall"))
 	s.must(err)
 	return state
 }
 
-func differing(a, b []byte) (n int) {
+func countDifferingBytes(a, b []byte) (n int) {
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
 			n++

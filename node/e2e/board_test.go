@@ -2,12 +2,12 @@ package e2e
 
 // cliLab is a bareLab with helpers that run vmctl on the current host and use a guest's serial
 // console. uuid selects the guest for the serial helpers.
-type shell struct {
-	*strangers
+type cliLab struct {
+	*bareLab
 	uuid string
 }
 
-func (s shell) vmctl(args ...string) string {
+func (s cliLab) vmctl(args ...string) string {
 	s.t.Helper()
 	out, err := s.host.CLI(s.t.Context(), args...)
 	s.must(err)

@@ -21,7 +21,7 @@ import (
 
 // writeSparseImage creates a sparse raw image of size bytes, with used bytes of random data spread
 // evenly over it.
-func sparse(t *testing.T, size, used int64) string {
+func writeSparseImage(t *testing.T, size, used int64) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "sparse.raw")
 	file, err := os.Create(path)
@@ -41,11 +41,11 @@ func sparse(t *testing.T, size, used int64) string {
 }
 
 // addS3Target starts an S3 server on the switch and adds it as the backup target "cloud".
-func (b *bench) bucket() {
+func (b *testbed) addS3Target() {
 	b.t.Helper()
 	dir, clients := b.t.TempDir(), b.SwitchNS()
 	server, err := s3test.Start(b.t.Context(), dir, s3test.Network{
-		Address: lab.SwitchAddr, Enter: []string{"ip", "netns", "exec", clients},
+		Address: lab.SwitchAddr, CommandPrefix: []string{"ip", "netns", "exec", clients},
 		Dial: func(ctx context.Context, network, address string) (conn net.Conn, err error) {
 			err = lab.InNamespace(clients, func() error { conn, err = new(net.Dialer).DialContext(ctx, network, address); return err })
 			return conn, err
@@ -67,20 +67,20 @@ func (b *bench) bucket() {
 // boot about as fast as from a local disk, or resume with its memory, and must be protected again
 // once all data has been streamed.
 func TestInstantRestoreFromABucket(t *testing.T) {
-	b := newBench(t, "--protection", "resume", "--disk", "image="+sparse(t, 20<<30, 128<<20)+",format=qcow2")
-	b.bucket()
-	b.worksOn(20)
-	one, at := b.backedUp(b.A)
-	up := func(args ...string) (lab.Stint, time.Duration) {
+	b := newTestbed(t, "--protection", "resume", "--disk", "image="+writeSparseImage(t, 20<<30, 128<<20)+",format=qcow2")
+	b.addS3Target()
+	b.waitForSteps(20)
+	backup, at := b.runBackup(b.A)
+	timeStart := func(args ...string) (lab.Stint, time.Duration) {
 		b.t.Helper()
-		b.recorder.MayRewind()
+		b.recorder.AllowRewind()
 		began := time.Now()
 		out, err := b.A.CLI(t.Context(), args...)
 		b.must(err)
-		said := time.Since(began)
-		stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, began, time.Minute)
+		commandTime := time.Since(began)
+		stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
 		b.must(err)
-		t.Logf("%v to the end of the command, %v to the first word: %s", said.Round(time.Millisecond), stint.First.Sub(began).Round(time.Millisecond), out)
+		t.Logf("%v to the end of the command, %v to the first word: %s", commandTime.Round(time.Millisecond), stint.First.Sub(began).Round(time.Millisecond), out)
 		return stint, stint.First.Sub(began)
 	}
 	remove := func() {
@@ -90,16 +90,16 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	}
 	_, err := b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
-	_, here := up("vm", "start", lab.GuestName)
+	_, localBoot := timeStart("vm", "start", lab.GuestName)
 	remove()
-	_, there := up("backup", "restore", lab.GuestName, "--instant", "--no-memory")
-	if there > 2*here+5*time.Second {
-		t.Errorf("the first word took %v, and %v from a disk that is here", there, here)
+	_, instantBoot := timeStart("backup", "restore", lab.GuestName, "--instant", "--no-memory")
+	if instantBoot > 2*localBoot+5*time.Second {
+		t.Errorf("the first word took %v, and %v from a disk that is here", instantBoot, localBoot)
 	}
 	remove()
 	began := time.Now()
-	stint, _ := up("backup", "restore", lab.GuestName, "--instant")
-	if stint.Token != b.first.Token || stint.From < at || stint.From > at+5 {
+	stint, _ := timeStart("backup", "restore", lab.GuestName, "--instant")
+	if stint.Token != b.initial.Token || stint.From < at || stint.From > at+5 {
 		t.Errorf("it went on with %+v; the backup has counter %d", stint, at)
 	}
 	v, err := b.A.WaitState(t.Context(), 5*time.Minute, func(v api.VM) error {
@@ -119,11 +119,11 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 		b.must(err)
 		used += info.Sys().(*syscall.Stat_t).Blocks * 512
 	}
-	t.Logf("the disks take %d MiB, the backup has %d MiB", used>>20, one.Bytes>>20)
-	if used > one.Bytes*5/4 {
-		t.Errorf("what was empty takes room: %d bytes of %d", used, one.Bytes)
+	t.Logf("the disks take %d MiB, the backup has %d MiB", used>>20, backup.Bytes>>20)
+	if used > backup.Bytes*5/4 {
+		t.Errorf("what was empty takes room: %d bytes of %d", used, backup.Bytes)
 	}
-	found, err := b.A.VerifyRunning(t.Context(), v.UUID)
+	found, err := b.A.VerifyRunningDisks(t.Context(), v.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }

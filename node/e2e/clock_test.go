@@ -13,7 +13,7 @@ import (
 )
 
 // guestAgentResponds is a WaitState condition: the QEMU guest agent responds.
-func agentAnswers(v api.VM) error {
+func guestAgentResponds(v api.VM) error {
 	if v.GuestAgent == nil || !v.GuestAgent.Answers {
 		return fmt.Errorf("the guest agent does not answer: %+v", v.GuestAgent)
 	}
@@ -22,28 +22,28 @@ func agentAnswers(v api.VM) error {
 
 // clockLag measures how far the guest's clock is behind the host's. It queries the guest up to five
 // times and uses the fastest reply, whose error is at most half its round-trip time.
-func (b *bench) clockBehind() (behind time.Duration, err error) {
-	least := time.Hour
-	for try := 0; try < 5 && least > 50*time.Millisecond; try++ {
+func (b *testbed) clockLag() (behind time.Duration, err error) {
+	fastest := time.Hour
+	for try := 0; try < 5 && fastest > 50*time.Millisecond; try++ {
 		asked := time.Now()
-		clock, err := b.AskClock(b.t.Context())
+		clock, err := b.GuestClock(b.t.Context())
 		took := time.Since(asked)
 		if err != nil {
 			return 0, err
 		}
-		if took < least {
-			least, behind = took, asked.Add(took/2).Sub(clock)
+		if took < fastest {
+			fastest, behind = took, asked.Add(took/2).Sub(clock)
 		}
 	}
 	return behind, nil
 }
 
 // waitForClockSync waits until the guest's clock is within a second of the host's.
-func (b *bench) clockRight(bound time.Duration) {
+func (b *testbed) waitForClockSync(timeout time.Duration) {
 	b.t.Helper()
 	var behind time.Duration
-	b.must(lab.Eventually(b.t.Context(), bound, func() (err error) {
-		if behind, err = b.clockBehind(); err == nil && behind.Abs() > time.Second {
+	b.must(lab.Eventually(b.t.Context(), timeout, func() (err error) {
+		if behind, err = b.clockLag(); err == nil && behind.Abs() > time.Second {
 			err = fmt.Errorf("the guest's clock is %v behind", behind)
 		}
 		return err
@@ -53,7 +53,7 @@ func (b *bench) clockRight(bound time.Duration) {
 
 // waitForGuestEvent waits until a host has logged an event of this kind for the guest since the
 // test began.
-func (b *bench) happened(h *lab.Host, kind string) {
+func (b *testbed) waitForGuestEvent(h *lab.Host, kind string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		missing := fmt.Errorf("there is no event %s", kind)
@@ -71,10 +71,10 @@ func (b *bench) happened(h *lab.Host, kind string) {
 // TestClock checks that a guest with a guest agent has the correct time after checkpoints, a pause
 // and a failover, and that a paused guest stays paused after a failover.
 func TestClock(t *testing.T) {
-	b := newBench(t, "--protection", "resume", "--interval", "0.25", "--append", lab.KernelLine()+" guest.agent=1", "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
+	b := newTestbed(t, "--protection", "resume", "--interval", "0.25", "--append", lab.KernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
-	from := b.synced(b.A).Checkpoint.Sequence
+	from := b.waitSynced(b.A).Checkpoint.Sequence
 	_, err = b.A.WaitState(t.Context(), time.Minute, func(v api.VM) error {
 		if v.Checkpoint == nil || v.Checkpoint.Sequence < from+40 {
 			return errors.New("there are no 40 checkpoints yet")
@@ -82,7 +82,7 @@ func TestClock(t *testing.T) {
 		return nil
 	})
 	b.must(err)
-	behind, err := b.clockBehind()
+	behind, err := b.clockLag()
 	b.must(err)
 	if t.Logf("after 40 checkpoints its clock is %v behind", behind); behind.Abs() > 300*time.Millisecond {
 		t.Error("the pauses were not made up for")
@@ -108,40 +108,40 @@ func TestClock(t *testing.T) {
 	_, err = b.B.WaitState(t.Context(), 30*time.Second, onB)
 	b.must(err)
 	time.Sleep(3 * time.Second) // clock synchronization must not unpause the guest
-	v, err := b.B.Show(t.Context())
+	v, err := b.B.ShowGuest(t.Context())
 	b.must(errors.Join(err, onB(v)))
-	going := time.Now()
+	unpaused := time.Now()
 	_, err = b.B.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	b.resumed(b.B, going)
-	b.clockRight(10 * time.Second)
-	b.happened(b.B, "clock-set")
-	v, err = b.B.WaitState(t.Context(), 20*time.Second, agentAnswers)
+	b.expectResumed(b.B, unpaused)
+	b.waitForClockSync(10 * time.Second)
+	b.waitForGuestEvent(b.B, "clock-set")
+	v, err = b.B.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	t.Logf("guest agent: %+v, clock %v s behind", v.GuestAgent, *v.GuestAgent.ClockBehindSeconds)
 
 	// Fail back to a while the guest runs. The clock must be correct soon afterwards.
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 	cut := time.Now()
 	b.must(b.B.PowerCut(t.Context()))
-	b.resumed(b.A, cut)
-	b.clockRight(5 * time.Second)
+	b.expectResumed(b.A, cut)
+	b.waitForClockSync(5 * time.Second)
 }
 
 // TestClockWithoutAgent checks that a guest without a guest agent is resumed like any other, and
 // that an event reports its lagging clock.
 func TestClockWithoutAgent(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
-	behind, err := b.clockBehind()
+	b.expectResumed(b.B, cut)
+	behind, err := b.clockLag()
 	b.must(err)
 	if t.Logf("its clock is %v behind", behind); behind < time.Second {
 		t.Error("a guest that was away cannot have the right time by itself: the other test proves nothing")
 	}
-	b.happened(b.B, "clock-behind")
-	v, err := b.B.Show(t.Context())
+	b.waitForGuestEvent(b.B, "clock-behind")
+	v, err := b.B.ShowGuest(t.Context())
 	b.must(err)
 	if v.GuestAgent == nil || v.GuestAgent.Answers || v.GuestAgent.Reason == "" {
 		t.Errorf("guest agent: %+v", v.GuestAgent)

@@ -20,13 +20,13 @@ var quietMachine = flag.Bool("limits.quiet", false, "nothing else runs: a hog ha
 
 // TestResourceLimits checks that disk, network and CPU limits set on a running guest are enforced
 // and do not affect another guest.
-func TestHog(t *testing.T) {
-	s := shell{strangers: strangersWithoutPower(t)}
-	s.host.Groups = true
+func TestResourceLimits(t *testing.T) {
+	s := cliLab{bareLab: newPoweredOffLab(t)}
+	s.host.Cgroups = true
 	s.must(s.host.PowerOn(t.Context()))
-	hog := s.guest(s.host, "hog", "10.77.0.61", "--disk", "64M", "--nic", "bridge=br0")
-	victim := s.guest(s.host, "victim", "10.77.0.62", "--disk", "64M")
-	holds := func(what string, got, limit float64) {
+	hog := s.newShellGuest(s.host, "hog", "10.77.0.61", "--disk", "64M", "--nic", "bridge=br0")
+	victim := s.newShellGuest(s.host, "victim", "10.77.0.62", "--disk", "64M")
+	expectNearLimit := func(what string, got, limit float64) {
 		t.Helper()
 		if t.Logf("%s: %.2f of %.2f", what, got, limit); got > 1.1*limit || got <= 0 || *quietMachine && got < 0.9*limit {
 			t.Errorf("%s is not within a tenth of its limit", what)
@@ -35,15 +35,15 @@ func TestHog(t *testing.T) {
 	rate := func(g *lab.Shell, megabytes float64, command string) float64 {
 		t.Helper()
 		began := time.Now()
-		s.must(g.Says(t.Context(), command+" 2>/dev/null; echo $?", "0"))
+		s.must(g.Expect(t.Context(), command+" 2>/dev/null; echo $?", "0"))
 		return megabytes / time.Since(began).Seconds()
 	}
 	const write = "dd if=/dev/zero of=/dev/vda bs=64k count=128 oflag=direct"
 	s.vmctl("vm", "set", "hog", "--io-write", "2M", "--io-read", "4M", "--net-rate", "1M")
-	holds("writing, MiB/s", rate(hog, 8, write), 2)
-	holds("reading, MiB/s", rate(hog, 16, "dd of=/dev/null if=/dev/vda bs=64k count=256 iflag=direct"), 4)
-	for i, way := range []string{"sending", "receiving"} {
-		s.must(hog.Says(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
+	expectNearLimit("writing, MiB/s", rate(hog, 8, write), 2)
+	expectNearLimit("reading, MiB/s", rate(hog, 16, "dd of=/dev/null if=/dev/vda bs=64k count=256 iflag=direct"), 4)
+	for i, direction := range []string{"sending", "receiving"} {
+		s.must(hog.Expect(t.Context(), fmt.Sprintf("(nc -l -p 900%d -e sh -c '%s' &)", i, []string{"dd if=/dev/zero bs=64k count=64 2>&-", "cat >/dev/null"}[i]), ""))
 		var conn net.Conn
 		s.must(lab.Eventually(t.Context(), time.Minute, func() error {
 			return lab.InNamespace(s.lab.SwitchNS(), func() (err error) { conn, err = net.Dial("tcp", fmt.Sprint("10.77.0.61:900", i)); return err })
@@ -53,37 +53,37 @@ func TestHog(t *testing.T) {
 		s.must(errors.Join(err, conn.(*net.TCPConn).CloseWrite()))
 		got, err := io.Copy(io.Discard, conn)
 		s.must(errors.Join(err, conn.Close()))
-		holds(way+", MiB/s", float64(sent+int(got))/(1<<20)/time.Since(began).Seconds(), 1)
+		expectNearLimit(direction+", MiB/s", float64(sent+int(got))/(1<<20)/time.Since(began).Seconds(), 1)
 	}
-	s.must(hog.Says(t.Context(), "(while :; do :; done &)", ""))
+	s.must(hog.Expect(t.Context(), "(while :; do :; done &)", ""))
 	s.vmctl("vm", "set", "hog", "--cpu-limit", "0.25", "--memory-max", "520M", "--net-rate", "0")
-	holds("processors", lab.Busy(s.host.Process(t.Context(), hog.UUID), 3*time.Second), 0.25)
-	if free := rate(victim, 8, write); *quietMachine && free < 8 {
-		t.Errorf("its neighbour writes %.1f MiB/s", free)
+	expectNearLimit("processors", lab.CPUUsage(s.host.QEMUPID(t.Context(), hog.UUID), 3*time.Second), 0.25)
+	if unlimited := rate(victim, 8, write); *quietMachine && unlimited < 8 {
+		t.Errorf("its neighbour writes %.1f MiB/s", unlimited)
 	}
-	s.refuses("would be killed", "vm", "set", "hog", "--memory-max", "128M")
+	s.expectRefusal("would be killed", "vm", "set", "hog", "--memory-max", "128M")
 	s.vmctl("vm", "kill", "hog")
 }
 
 // TestMemoryLimit checks that a guest that fills its RAM and the host's page cache stays within its
 // memory limit and is not killed. The same workload without a limit must use more.
-func TestMemoryHog(t *testing.T) {
+func TestMemoryLimit(t *testing.T) {
 	const limit, written = 700, 880 // MiB
-	s := shell{strangers: strangersWithoutPower(t)}
-	s.host.Groups = true
+	s := cliLab{bareLab: newPoweredOffLab(t)}
+	s.host.Cgroups = true
 	s.must(s.host.PowerOn(t.Context()))
-	takes := func(name, address string, flags ...string) float64 {
-		g := s.guest(s.host, name, address, append(flags, "--disk", "1G")...)
-		s.must(g.Says(t.Context(), fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8), "0"))
-		taken, err := lab.MemoryTaken(s.host.Process(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
+	measureMemory := func(name, address string, flags ...string) float64 {
+		g := s.newShellGuest(s.host, name, address, append(flags, "--disk", "1G")...)
+		s.must(g.Expect(t.Context(), fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8), "0"))
+		used, err := lab.MemoryUsage(s.host.QEMUPID(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
 		s.must(err)
-		t.Logf("%s takes %d MiB", name, taken>>20)
-		return float64(taken >> 20)
+		t.Logf("%s takes %d MiB", name, used>>20)
+		return float64(used >> 20)
 	}
-	if hog := takes("hog", "10.77.0.61", "--memory-max", fmt.Sprint(limit, "M")); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
+	if hog := measureMemory("hog", "10.77.0.61", "--memory-max", fmt.Sprint(limit, "M")); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
 		t.Errorf("that is not within a tenth of %d", limit)
 	}
-	if free := takes("free", "10.77.0.62"); *quietMachine && free < 1.2*limit {
+	if unlimited := measureMemory("free", "10.77.0.62"); *quietMachine && unlimited < 1.2*limit {
 		t.Error("the same work takes no more without a limit")
 	}
 	s.vmctl("vm", "kill", "hog")
@@ -92,8 +92,8 @@ func TestMemoryHog(t *testing.T) {
 // TestBackingFileAccess checks that a user-supplied disk can use its backing file, even when
 // hot-plugged. A qcow2 header that a compromised QEMU could have written must not lead the agent,
 // which runs as root, to another guest's disk.
-func TestDisksThatNameFiles(t *testing.T) {
-	s := shell{strangers: strangersWithoutPower(t)}
+func TestBackingFileAccess(t *testing.T) {
+	s := cliLab{bareLab: newPoweredOffLab(t)}
 	s.must(s.host.PowerOn(t.Context()))
 	s.sh("qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 over; chmod 600 base over")
 	s.vmctl("vm", "create", "one", "--memory", "32M", "--disk", "1M", "--start")
@@ -102,17 +102,17 @@ func TestDisksThatNameFiles(t *testing.T) {
 	disks := s.host.StateDir() + "/guests/*/disks/disk0"
 	s.sh("qemu-img rebase -u -F raw -b " + disks + ".raw " + disks + ".qcow2")
 	const refusal = "names a file that the guest may not have"
-	s.refuses(refusal, "export", "two", s.dir+"/two.vmctl")
-	s.refuses(refusal, "vm", "disk", "move", "two", "disk0", s.dir, "--format", "raw")
-	s.refuses(refusal, "vm", "disk", "resize", "two", "disk0", "2M")
+	s.expectRefusal(refusal, "export", "two", s.dir+"/two.vmctl")
+	s.expectRefusal(refusal, "vm", "disk", "move", "two", "disk0", s.dir, "--format", "raw")
+	s.expectRefusal(refusal, "vm", "disk", "resize", "two", "disk0", "2M")
 }
 
 // TestDiskRelocationPreservesLimits checks that I/O limits still apply after virtio and SATA disks
 // have been relocated twice.
-func TestDiskMovesWithItsLimits(t *testing.T) {
-	s := shell{strangers: strangersWithoutPower(t)}
+func TestDiskRelocationPreservesLimits(t *testing.T) {
+	s := cliLab{bareLab: newPoweredOffLab(t)}
 	s.must(s.host.PowerOn(t.Context()))
-	g := s.guest(s.host, "hog", "10.77.0.61", "--disk", "8M", "--disk", "1M,bus=sata", "--io-write", "1M")
+	g := s.newShellGuest(s.host, "hog", "10.77.0.61", "--disk", "8M", "--disk", "1M,bus=sata", "--io-write", "1M")
 	s.sh("mkdir here there")
 	for _, dir := range []string{"/here", "/there"} {
 		s.vmctl("vm", "disk", "move", "hog", "disk0", s.dir+dir)
@@ -120,7 +120,7 @@ func TestDiskMovesWithItsLimits(t *testing.T) {
 	}
 	s.sh("rmdir here")
 	began := time.Now()
-	s.must(g.Says(t.Context(), "dd if=/dev/zero of=/dev/vda bs=64k count=48 oflag=direct 2>&-; echo $?", "0"))
+	s.must(g.Expect(t.Context(), "dd if=/dev/zero of=/dev/vda bs=64k count=48 oflag=direct 2>&-; echo $?", "0"))
 	if took := time.Since(began); took < 2500*time.Millisecond {
 		t.Errorf("it writes 3 MiB in %v", took)
 	}
@@ -128,8 +128,8 @@ func TestDiskMovesWithItsLimits(t *testing.T) {
 
 // TestCompromisedQEMU runs a probe in place of QEMU, and checks that the sandbox lets it reach only
 // its own disk and backing file.
-func TestQEMUTakenOver(t *testing.T) {
-	s := shell{strangers: strangersWithoutPower(t)}
+func TestCompromisedQEMU(t *testing.T) {
+	s := cliLab{bareLab: newPoweredOffLab(t)}
 	h := s.host
 	s.sh("chmod 666 disk.raw; chmod 755 . ..; qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 own; chmod 600 base own")
 	s.must(h.Install("qemu-system-x86_64", fmt.Sprintf(`case "$*" in *guest=taken,*)
@@ -147,10 +147,10 @@ func TestQEMUTakenOver(t *testing.T) {
 		try links 'ln -s qmp.sock link'
 		try processes '[ -e /proc/self ]'
 		try the-network ': >/dev/udp/%[5]s/9'
-		echo .; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.Socket(), h.Addr, h.OwnQEMU())))
+		echo .; exit 1; esac; exec %[6]s "$@"`, h.Dir(), s.dir, h.StateDir(), h.Socket(), h.Addr, h.DefaultQEMU())))
 	s.must(h.PowerOn(t.Context()))
 	s.vmctl("vm", "create", "other", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/disk.raw", "--disk", "1M", "--start")
-	s.refuses("reaches its-disk its-base.", "vm", "create", "taken", "--memory", "32M", "--disk", "format=qcow2,path="+s.dir+"/own", "--start")
+	s.expectRefusal("reaches its-disk its-base.", "vm", "create", "taken", "--memory", "32M", "--disk", "format=qcow2,path="+s.dir+"/own", "--start")
 	if events := s.vmctl("events"); strings.Contains(events, "not-jailed") {
 		t.Error(events)
 	}

@@ -9,38 +9,38 @@ import (
 
 // TestNICFilters checks IP and MAC anti-spoofing filters, VLANs and overlay networks between guests
 // on two hosts, also after a migration.
-func TestCardsSpeakInTheirOwnName(t *testing.T) {
-	s := shell{strangers: newPairOfStrangers(t)}
-	cards := []string{"--nic", "bridge=br0,ip=10.77.0.60/30", "--nic", "bridge=br0,vlan=20", "--nic", "network=back"}
-	one, two := s.guest(s.lab.A, "one", "10.77.0.61", cards...), s.guest(s.lab.B, "two", "10.77.0.62", cards...)
+func TestNICFilters(t *testing.T) {
+	s := cliLab{bareLab: newClusterLab(t)}
+	nics := []string{"--nic", "bridge=br0,ip=10.77.0.60/30", "--nic", "bridge=br0,vlan=20", "--nic", "network=back"}
+	one, two := s.newShellGuest(s.lab.A, "one", "10.77.0.61", nics...), s.newShellGuest(s.lab.B, "two", "10.77.0.62", nics...)
 	for i, g := range []*lab.Shell{one, two} {
-		s.must(g.Says(t.Context(), fmt.Sprintf("for n in 1 2; do ip link set eth$n up; ip addr add 10.$n.0.%d/24 dev eth$n; done", i+1), ""))
+		s.must(g.Expect(t.Context(), fmt.Sprintf("for n in 1 2; do ip link set eth$n up; ip addr add 10.$n.0.%d/24 dev eth$n; done", i+1), ""))
 	}
-	hears := func(want bool, card, from, to string) {
+	expectReachable := func(want bool, nic, from, to string) {
 		t.Helper()
-		ask := fmt.Sprintf("arping -q -c1 -w1 -I %s -s %s %s; echo $?", card, from, to)
+		arping := fmt.Sprintf("arping -q -c1 -w1 -I %s -s %s %s; echo $?", nic, from, to)
 		if want {
-			s.must(one.Says(t.Context(), ask+"; ping -c1 -W2 -s 4000 -I "+from+" "+to+" >/dev/null; echo $?", "0 0"))
-		} else if said, err := one.Run(t.Context(), ask); said != "1" {
-			t.Errorf("%s: %q, %v", ask, said, err)
+			s.must(one.Expect(t.Context(), arping+"; ping -c1 -W2 -s 4000 -I "+from+" "+to+" >/dev/null; echo $?", "0 0"))
+		} else if output, err := one.Run(t.Context(), arping); output != "1" {
+			t.Errorf("%s: %q, %v", arping, output, err)
 		}
 	}
-	hears(true, "eth0", "10.77.0.61", lab.SwitchAddr)
-	hears(true, "eth1", "10.1.0.1", "10.1.0.2")
-	hears(true, "eth2", "10.2.0.1", "10.2.0.2")
-	hears(false, "eth1", "10.77.0.61", lab.SwitchAddr)
-	hears(false, "eth2", "10.77.0.61", s.lab.A.Addr)
-	s.must(one.Says(t.Context(), "ip addr add 10.77.0.70/24 dev eth0", ""))
-	hears(false, "eth0", "10.77.0.70", lab.SwitchAddr)
+	expectReachable(true, "eth0", "10.77.0.61", lab.SwitchAddr)
+	expectReachable(true, "eth1", "10.1.0.1", "10.1.0.2")
+	expectReachable(true, "eth2", "10.2.0.1", "10.2.0.2")
+	expectReachable(false, "eth1", "10.77.0.61", lab.SwitchAddr)
+	expectReachable(false, "eth2", "10.77.0.61", s.lab.A.Addr)
+	s.must(one.Expect(t.Context(), "ip addr add 10.77.0.70/24 dev eth0", ""))
+	expectReachable(false, "eth0", "10.77.0.70", lab.SwitchAddr)
 	s.vmctl("vm", "set", "one", "--nic", "bridge=br0", "--nic", "bridge=br0,vlan=21", "--nic", "network=back")
-	hears(true, "eth0", "10.77.0.70", lab.SwitchAddr)
-	hears(false, "eth1", "10.1.0.1", "10.1.0.2")
-	s.must(one.Says(t.Context(), "ip link set eth0 address 52:54:00:00:00:99", ""))
-	hears(false, "eth0", "10.77.0.61", lab.SwitchAddr)
+	expectReachable(true, "eth0", "10.77.0.70", lab.SwitchAddr)
+	expectReachable(false, "eth1", "10.1.0.1", "10.1.0.2")
+	s.must(one.Expect(t.Context(), "ip link set eth0 address 52:54:00:00:00:99", ""))
+	expectReachable(false, "eth0", "10.77.0.61", lab.SwitchAddr)
 	s.vmctl("vm", "set", "one", "--nic", "bridge=br0,filter=off", "--nic", "bridge=br0,vlan=20", "--nic", "network=back")
-	hears(true, "eth0", "10.77.0.61", lab.SwitchAddr)
+	expectReachable(true, "eth0", "10.77.0.61", lab.SwitchAddr)
 	s.vmctl("migrate", "one")
 	one.Host = s.lab.B
-	hears(true, "eth1", "10.1.0.1", "10.1.0.2")
-	hears(true, "eth2", "10.2.0.1", "10.2.0.2")
+	expectReachable(true, "eth1", "10.1.0.1", "10.1.0.2")
+	expectReachable(true, "eth2", "10.2.0.1", "10.2.0.2")
 }

@@ -15,31 +15,31 @@ import (
 // resumed guest has forgotten. Their connections must then be reset rather than hang. Idle
 // connections must survive.
 func TestConnectionsAfterAPowerCut(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	var idle, busy []*client
 	for range 4 {
-		idle, busy = append(idle, b.client()), append(busy, b.client())
+		idle, busy = append(idle, b.dialGuest()), append(busy, b.dialGuest())
 	}
 	time.Sleep(2 * time.Second)
-	b.synced(b.A) // the checkpoint now includes the connections
+	b.waitSynced(b.A) // the checkpoint now includes the connections
 	var clients sync.WaitGroup
-	answered, ended := make([]time.Time, len(busy)), make([]time.Time, len(busy))
+	answered, resetAt := make([]time.Time, len(busy)), make([]time.Time, len(busy))
 	for i, c := range busy {
 		clients.Go(func() {
 			var err error
-			for ; err == nil; err = c.ask() {
+			for ; err == nil; err = c.roundTrip() {
 				answered[i] = time.Now()
 			}
 			if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
-				ended[i] = time.Now()
+				resetAt[i] = time.Now()
 			}
 		})
 	}
 	time.Sleep(time.Second)
 	cut := b.powerCut(b.A)
-	stint := b.resumed(b.B, cut)
-	const bound = 2 * time.Second
-	time.Sleep(time.Until(stint.First.Add(bound)))
+	stint := b.expectResumed(b.B, cut)
+	const timeout = 2 * time.Second
+	time.Sleep(time.Until(stint.First.Add(timeout)))
 	last := time.Now()
 	for _, c := range busy {
 		_ = c.conn.SetDeadline(last)
@@ -48,19 +48,19 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 	resets := 0
 	for i := range busy {
 		switch {
-		case !ended[i].IsZero():
+		case !resetAt[i].IsZero():
 			resets++
-			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", ended[i].Sub(cut).Seconds(), stint.First.Sub(cut).Seconds())
-		case last.Sub(answered[i]) > bound/2:
+			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", resetAt[i].Sub(cut).Seconds(), stint.First.Sub(cut).Seconds())
+		case last.Sub(answered[i]) > timeout/2:
 			t.Errorf("a client waits in vain since %v", last.Sub(answered[i]))
 		}
 	}
 	if resets > 0 {
-		b.recorded(b.B, "connections-ended")
+		b.waitForEvent(b.B, "connections-ended")
 	}
 	for _, c := range idle {
 		_ = c.conn.SetDeadline(time.Now().Add(5 * time.Second))
-		if err := c.ask(); err != nil {
+		if err := c.roundTrip(); err != nil {
 			t.Errorf("a connection on which nobody spoke is lost: %v", err)
 		}
 	}
@@ -68,15 +68,15 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 
 // TestConnectionsAfterSwitchover checks that a busy TCP connection survives a switchover, which
 // loses no guest state.
-func TestConnectionsAfterAHandover(t *testing.T) {
-	b := sharedBench(t, resumed)
-	busy := b.client()
-	b.synced(b.A)
-	ended := make(chan error, 1)
+func TestConnectionsAfterSwitchover(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	busy := b.dialGuest()
+	b.waitSynced(b.A)
+	clientErr := make(chan error, 1)
 	go func() {
 		for {
-			if err := busy.ask(); err != nil {
-				ended <- err
+			if err := busy.roundTrip(); err != nil {
+				clientErr <- err
 				return
 			}
 		}
@@ -84,14 +84,14 @@ func TestConnectionsAfterAHandover(t *testing.T) {
 	moved := time.Now()
 	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	b.resumed(b.B, moved)
+	b.expectResumed(b.B, moved)
 	select {
-	case err := <-ended:
+	case err := <-clientErr:
 		t.Errorf("the connection ended with the handover: %v", err)
 	case <-time.After(3 * time.Second):
 	}
 	b.must(busy.conn.SetDeadline(time.Now()))
-	<-ended
+	<-clientErr
 	_, err = b.A.CLI(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 }

@@ -14,11 +14,11 @@ import (
 
 // client sends HTTP requests to the guest over one persistent connection.
 type client struct {
-	conn net.Conn
-	from *bufio.Reader
+	conn   net.Conn
+	reader *bufio.Reader
 }
 
-func (b *bench) client() *client {
+func (b *testbed) dialGuest() *client {
 	b.t.Helper()
 	c := &client{}
 	b.must(lab.InNamespace(b.SwitchNS(), func() (err error) {
@@ -26,20 +26,20 @@ func (b *bench) client() *client {
 		return err
 	}))
 	b.t.Cleanup(func() { c.conn.Close() })
-	c.from = bufio.NewReader(c.conn)
-	b.must(c.ask())
+	c.reader = bufio.NewReader(c.conn)
+	b.must(c.roundTrip())
 	return c
 }
 
-func (c *client) ask() error {
+func (c *client) roundTrip() error {
 	if _, err := io.WriteString(c.conn, "GET / HTTP/1.1\r\nHost: guest\r\n\r\n"); err != nil {
 		return err
 	}
-	answer, err := http.ReadResponse(c.from, nil)
+	response, err := http.ReadResponse(c.reader, nil)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	_, err = io.Copy(io.Discard, answer.Body)
+	defer response.Body.Close()
+	_, err = io.Copy(io.Discard, response.Body)
 	return err
 }

@@ -17,14 +17,14 @@ import (
 // checkpoint. After a second crash the guest must reboot instead, because the checkpoint may be the
 // cause.
 func TestCrashResumes(t *testing.T) {
-	b := newBench(t, "--protection", "resume", "--on-crash", "resume")
+	b := newTestbed(t, "--protection", "resume", "--on-crash", "resume")
 	killed := time.Now()
-	b.must(syscall.Kill(b.A.QEMU(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	b.resumed(b.B, killed)
+	b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	b.expectResumed(b.B, killed)
 	b.recovered = time.Now()
 	stints := b.recorder.Stints()
-	silent := stints[len(stints)-1].First.Sub(stints[len(stints)-2].Last)
-	t.Logf("silent for %v", silent.Round(time.Millisecond))
+	downtime := stints[len(stints)-1].First.Sub(stints[len(stints)-2].Last)
+	t.Logf("silent for %v", downtime.Round(time.Millisecond))
 	// The downtime depends on the load of the machine. vmctl only promises that the owner gives up
 	// the guest, so that the peer does not wait for the lease to expire.
 	switchover := false
@@ -35,64 +35,64 @@ func TestCrashResumes(t *testing.T) {
 	if !switchover {
 		t.Error("the peer resumed the guest without a switchover: it waited for the lease to expire")
 	}
-	b.synced(b.B)
-	b.longRecovered()
-	b.bootsAgain(b.B)
+	b.waitSynced(b.B)
+	b.waitUntilStable()
+	b.panicAndExpectReboot(b.B)
 }
 
 // panicAndExpectReboot panics the guest's kernel, and checks that the guest reboots although its
 // crash policy is to resume an earlier state.
-func (b *bench) bootsAgain(on *lab.Host) {
+func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	b.t.Helper()
 	last, _, _ := b.recorder.Last()
 	crashed := time.Now()
-	b.must(b.Panic(b.t.Context()))
-	stint, err := b.recorder.WaitOn(b.t.Context(), on.Name, crashed, time.Minute)
+	b.must(b.PanicGuest(b.t.Context()))
+	stint, err := b.recorder.WaitForStint(b.t.Context(), on.Name, crashed, time.Minute)
 	b.must(err)
 	if stint.Token == last.Token {
 		b.t.Errorf("it went on with %+v, and was to boot", stint)
 	}
-	b.why(on, "guest-panicked", "it did so", "has crashed again")
+	b.expectWhyContains(on, "guest-panicked", "it did so", "has crashed again")
 }
 
 // TestCrashRestoresSnapshot hangs the kernel of an unprotected guest. The guest must resume from
 // the last snapshot taken before the hang, and its final state must be saved as a snapshot. After a
 // second crash the guest must reboot.
-func TestCrashGoesBack(t *testing.T) {
-	hangs := lab.KernelLine() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
-	b := newBench(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", hangs, "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
+func TestCrashRestoresSnapshot(t *testing.T) {
+	cmdline := lab.KernelCmdline() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
+	b := newTestbed(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", cmdline, "--initrd", files.AgentInitrd)
+	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
-	taken, counter := b.snapshotOf(b.A, "good")
-	b.worksOn(60) // liveness is polled every 2 s and dated to the previous poll
-	b.recorder.MayRewind()
+	taken, counter := b.takeSnapshot(b.A, "good")
+	b.waitForSteps(60) // liveness is polled every 2 s and dated to the previous poll
+	b.recorder.AllowRewind()
 	hung := time.Now()
-	b.must(b.Panic(t.Context()))
+	b.must(b.PanicGuest(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
-		if _, _, heard := b.recorder.Last(); time.Since(heard) < 2*time.Second {
+		if _, _, lastSeen := b.recorder.Last(); time.Since(lastSeen) < 2*time.Second {
 			return errors.New("it works")
 		}
 		return nil
 	}))
 	_, err = b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName, "hung")
 	b.must(err)
-	stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
 	b.must(err)
 	t.Logf("back after %v", stint.First.Sub(hung).Round(time.Millisecond))
-	if stint.Token != b.first.Token || stint.From < counter || stint.From > counter+5 {
+	if stint.Token != b.initial.Token || stint.From < counter || stint.From > counter+5 {
 		t.Errorf("it went on with %+v, snapshot %s has counter %d", stint, taken.Name, counter)
 	}
-	b.why(b.A, "has hung", "goes on from its last snapshot")
+	b.expectWhyContains(b.A, "has hung", "goes on from its last snapshot")
 	list, err := b.A.API().Snapshots(t.Context(), lab.GuestName)
 	b.must(err)
 	if len(list) != 3 {
 		t.Errorf("what it was at its end is not kept: %+v", list)
 	}
 	again := time.Now()
-	b.must(syscall.Kill(b.A.QEMU(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	stint, err = b.recorder.WaitOn(t.Context(), b.A.Name, again, time.Minute)
+	b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	stint, err = b.recorder.WaitForStint(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
-	if stint.Token == b.first.Token {
+	if stint.Token == b.initial.Token {
 		t.Errorf("it crashed again, and went on with %+v", stint)
 	}
 }

@@ -9,13 +9,13 @@ import (
 )
 
 // expectWhyContains checks that the output of `vmctl ha why` contains all the fragments.
-func (b *bench) why(on *lab.Host, words ...string) {
+func (b *testbed) expectWhyContains(on *lab.Host, fragments ...string) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
-	for _, word := range words {
-		if !strings.Contains(out, word) {
-			b.t.Errorf("it does not say %q: %s", word, out)
+	for _, fragment := range fragments {
+		if !strings.Contains(out, fragment) {
+			b.t.Errorf("it does not say %q: %s", fragment, out)
 		}
 	}
 }

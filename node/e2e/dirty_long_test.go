@@ -20,30 +20,30 @@ import (
 
 // trackingTestbed returns a testbed that uses the given dirty-tracking method. Its guest is
 // sandboxed and has two vCPUs, a display and huge pages.
-func trackedBy(t *testing.T, method string) *bench {
-	return lastBench(t, &kind{flags: []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.KernelLine() + " guest.screen=1"}, prepare: func(l *lab.Lab) error {
+func trackingTestbed(t *testing.T, method string) *testbed {
+	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--cpus", "2", "--display", "vnc", "--append", lab.KernelCmdline() + " guest.screen=1"}, prepare: func(l *lab.Lab) error {
 		setting := "dirty-tracking: " + method + "\n"
-		return errors.Join(l.A.HugeRAM(1<<30), l.B.HugeRAM(1<<30), l.A.ConfigureMore(setting), l.B.ConfigureMore(setting))
+		return errors.Join(l.A.MountHugePageRAM(1<<30), l.B.MountHugePageRAM(1<<30), l.A.AppendConfig(setting), l.B.AppendConfig(setting))
 	}})
 }
 
-func TestBestTracker(t *testing.T)    { everyChange(t, "auto", "uffd") }
-func TestSyncTracker(t *testing.T)    { everyChange(t, "uffd-sync", "uffd-sync") }
-func TestHashingTracker(t *testing.T) { everyChange(t, "hashing", "hashing") }
+func TestBestTracker(t *testing.T)    { testTrackerLifecycle(t, "auto", "uffd") }
+func TestSyncTracker(t *testing.T)    { testTrackerLifecycle(t, "uffd-sync", "uffd-sync") }
+func TestHashingTracker(t *testing.T) { testTrackerLifecycle(t, "hashing", "hashing") }
 
 // testTrackerLifecycle checks dirty-page tracking after every operation that replaces the guest's
 // agent or QEMU.
-func everyChange(t *testing.T, setting, method string) {
-	b := trackedBy(t, setting)
-	b.tracked(b.A, method)
+func testTrackerLifecycle(t *testing.T, setting, method string) {
+	b := trackingTestbed(t, setting)
+	b.expectTracking(b.A, method)
 	b.restartAgent(b.A)
-	b.tracked(b.A, method)
+	b.expectTracking(b.A, method)
 
 	// The guard freezes the guest while no agent handles its write faults.
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
 	b.must(errors.Join(b.B.Signal(syscall.SIGSTOP), b.A.Signal(syscall.SIGSTOP)))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if !lab.Stopped(pid) {
+		if !lab.IsStopped(pid) {
 			return errors.New("QEMU is not frozen")
 		}
 		return nil
@@ -51,42 +51,42 @@ func everyChange(t *testing.T, setting, method string) {
 	thawed := time.Now()
 	b.must(b.A.Signal(syscall.SIGCONT))
 	before, _, _ := b.recorder.Last()
-	b.goesOn(before)
+	b.waitForProgress(before)
 	b.must(b.B.Signal(syscall.SIGCONT))
 	_, err := b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(thawed))
 	b.must(err)
-	b.tracked(b.A, method)
+	b.expectTracking(b.A, method)
 
-	b.snapshotOf(b.A, "first")
-	second, counter := b.snapshotOf(b.A, "second")
-	b.restored(b.A, second, counter)
-	b.tracked(b.A, method)
+	b.takeSnapshot(b.A, "first")
+	second, counter := b.takeSnapshot(b.A, "second")
+	b.restoreAndCheck(b.A, second, counter)
+	b.expectTracking(b.A, method)
 	b.cli(b.A, "migrate "+lab.GuestName)
-	b.tracked(b.B, method)
-	b.resumed(b.A, b.powerCut(b.B))
+	b.expectTracking(b.B, method)
+	b.expectResumed(b.A, b.powerCut(b.B))
 	b.must(b.B.PowerOn(t.Context()))
-	b.tracked(b.A, method)
+	b.expectTracking(b.A, method)
 }
 
 var exactRounds = flag.Int("dirty.rounds", 100, "how many checkpoints TestCheckpointsAreExact compares, for each method")
 
-func TestCheckpointsAreExact(t *testing.T)     { exactCheckpoints(t, "auto") }
-func TestSyncCheckpointsAreExact(t *testing.T) { exactCheckpoints(t, "uffd-sync") }
+func TestCheckpointsAreExact(t *testing.T)     { testExactCheckpoints(t, "auto") }
+func TestSyncCheckpointsAreExact(t *testing.T) { testExactCheckpoints(t, "uffd-sync") }
 
 // testExactCheckpoints compares the replica with all of the guest's memory, byte by byte, while the
 // guest computes, writes to its disk and screen, and serves requests.
-func exactCheckpoints(t *testing.T, setting string) {
-	b := trackedBy(t, setting)
+func testExactCheckpoints(t *testing.T, setting string) {
+	b := trackingTestbed(t, setting)
 	b.cli(b.A, "vm set "+lab.GuestName+" --interval 0.1s")
-	b.tracked(b.A, "uffd")
+	b.expectTracking(b.A, "uffd")
 	image, err := filepath.Glob(filepath.Join(b.B.RAMDir(), b.vm.UUID+"-*.ram"))
 	if b.must(err); len(image) != 1 {
 		t.Fatalf("the replica's images are %q", image)
 	}
-	var shown []byte
-	still := 0
+	var previousScreen []byte
+	unchanged := 0
 	for round := range *exactRounds {
-		_, err := b.WaitAnswer(t.Context(), 10*time.Second)
+		_, err := b.WaitForGuest(t.Context(), 10*time.Second)
 		b.must(err)
 		b.cli(b.A, "vm pause "+lab.GuestName)
 		paused := time.Now().Add(time.Millisecond)
@@ -97,40 +97,40 @@ func exactCheckpoints(t *testing.T, setting string) {
 			return nil
 		})
 		b.must(err)
-		ours, err := os.ReadFile(filepath.Join(b.A.RAMDir(), b.vm.UUID+".ram"))
+		primary, err := os.ReadFile(filepath.Join(b.A.RAMDir(), b.vm.UUID+".ram"))
 		b.must(err)
-		theirs, err := os.ReadFile(image[0])
-		if b.must(err); !bytes.Equal(ours, theirs) {
+		replica, err := os.ReadFile(image[0])
+		if b.must(err); !bytes.Equal(primary, replica) {
 			t.Fatalf("round %d: the replica's memory differs", round)
 		}
-		screen := theirs[len(theirs)-screenSize:]
-		if bytes.Equal(screen, shown) {
-			still++
+		screen := replica[len(replica)-screenSize:]
+		if bytes.Equal(screen, previousScreen) {
+			unchanged++
 		}
-		if shown = screen; !b.hasMapping(screen) {
+		if previousScreen = screen; !b.hasMapping(screen) {
 			t.Fatalf("round %d: the replica's screen differs from QEMU's", round)
 		}
 		b.cli(b.A, "vm unpause "+lab.GuestName)
 	}
-	if b.tracked(b.A, "uffd"); still > *exactRounds*9/10 {
-		t.Errorf("the guest did not write to its screen in %d of %d rounds", still, *exactRounds)
+	if b.expectTracking(b.A, "uffd"); unchanged > *exactRounds*9/10 {
+		t.Errorf("the guest did not write to its screen in %d of %d rounds", unchanged, *exactRounds)
 	}
 }
 
 const screenSize = 16 << 20
 
 // hasMapping reports whether the guest's QEMU has a mapping with exactly this content.
-func (b *bench) hasMapping(content []byte) bool {
-	proc := fmt.Sprint("/proc/", b.A.QEMU(b.t.Context(), b.vm.UUID))
+func (b *testbed) hasMapping(content []byte) bool {
+	proc := fmt.Sprint("/proc/", b.A.ActiveQEMUPID(b.t.Context(), b.vm.UUID))
 	maps, err := os.ReadFile(proc + "/maps")
 	b.must(err)
 	memory, err := os.Open(proc + "/mem")
 	b.must(err)
 	defer memory.Close()
 	read := make([]byte, len(content))
-	for line := range strings.Lines(string(maps)) {
+	for text := range strings.Lines(string(maps)) {
 		var from, to int64
-		if _, err := fmt.Sscanf(line, "%x-%x rw", &from, &to); err == nil && to-from == int64(len(content)) {
+		if _, err := fmt.Sscanf(text, "%x-%x rw", &from, &to); err == nil && to-from == int64(len(content)) {
 			if _, err := memory.ReadAt(read, from); err == nil && bytes.Equal(read, content) {
 				return true
 			}
@@ -143,9 +143,9 @@ func (b *bench) hasMapping(content []byte) bool {
 // the link can carry it. The guest must keep running and getting checkpoints, and status must
 // explain why they are late.
 func TestGuestOutrunsLink(t *testing.T) {
-	line := lab.KernelLine() + " GOGC=25 guest.memory=96M guest.dirty=24M"
-	b := lastBench(t, &kind{prepare: plain, flags: []string{"--protection", "resume", "--memory", "256M", "--append", line}})
-	b.must(b.A.Slow(t.Context(), 60_000_000))
+	text := lab.KernelCmdline() + " GOGC=25 guest.memory=96M guest.dirty=24M"
+	b := disposableTestbed(t, &labKind{prepare: prepareNothing, flags: []string{"--protection", "resume", "--memory", "256M", "--append", text}})
+	b.must(b.A.LimitBandwidth(t.Context(), 60_000_000))
 	v, err := b.A.WaitState(t.Context(), 5*time.Minute, func(v api.VM) error {
 		if !strings.Contains(v.Protection.Strain, "the link") {
 			return fmt.Errorf("the strain is %q", v.Protection.Strain)
@@ -155,9 +155,9 @@ func TestGuestOutrunsLink(t *testing.T) {
 	b.must(err)
 	t.Log(v.Protection.Strain)
 	before, _, _ := b.recorder.Last()
-	b.goesOn(before)
-	if said, _ := b.A.CLI(t.Context(), "status"); !strings.Contains(said, "the link") {
-		t.Errorf("status does not name the link:\n%s", said)
+	b.waitForProgress(before)
+	if output, _ := b.A.CLI(t.Context(), "status"); !strings.Contains(output, "the link") {
+		t.Errorf("status does not name the link:\n%s", output)
 	}
 	// The checkpoint in progress may have started before the link was throttled.
 	for range 2 {
@@ -165,28 +165,28 @@ func TestGuestOutrunsLink(t *testing.T) {
 		b.must(err)
 		t.Logf("paused for %v ms; %s", v.Checkpoint.PauseMS, v.Protection.Strain)
 	}
-	b.must(b.A.Fast(t.Context()))
-	b.tracked(b.A, "uffd")
-	b.resumed(b.B, b.powerCut(b.A))
+	b.must(b.A.RemoveBandwidthLimit(t.Context()))
+	b.expectTracking(b.A, "uffd")
+	b.expectResumed(b.B, b.powerCut(b.A))
 }
 
 // TestMissedPage writes directly to the guest's RAM file, which no tracker sees. The agent must
 // raise an alarm and fall back to hashing until the guest migrates.
 func TestMissedPage(t *testing.T) {
-	b := trackedBy(t, "auto")
-	b.tracked(b.A, "uffd")
+	b := trackingTestbed(t, "auto")
+	b.expectTracking(b.A, "uffd")
 	ram, err := os.OpenFile(filepath.Join(b.A.RAMDir(), b.vm.UUID+".ram"), os.O_WRONLY, 0)
 	b.must(err)
 	_, err = ram.WriteAt([]byte("unseen"), 0xa8000) // the VGA window hides this RAM from the guest
 	b.must(errors.Join(err, ram.Close()))
-	b.alarm(b.A, "dirty-tracking-failed", true)
-	b.tracked(b.A, "hashing")
+	b.waitForAlarm(b.A, "dirty-tracking-failed", true)
+	b.expectTracking(b.A, "hashing")
 	b.restartAgent(b.A)
-	b.tracked(b.A, "hashing")
-	if said := b.cli(b.A, "vm show "+lab.GuestName); !strings.Contains(said, "had missed") {
-		t.Errorf("vm show does not say why all memory is hashed:\n%s", said)
+	b.expectTracking(b.A, "hashing")
+	if output := b.cli(b.A, "vm show "+lab.GuestName); !strings.Contains(output, "had missed") {
+		t.Errorf("vm show does not say why all memory is hashed:\n%s", output)
 	}
 	b.cli(b.A, "migrate "+lab.GuestName)
-	b.alarm(b.A, "dirty-tracking-failed", false)
-	b.tracked(b.B, "uffd")
+	b.waitForAlarm(b.A, "dirty-tracking-failed", false)
+	b.expectTracking(b.B, "uffd")
 }

@@ -13,23 +13,23 @@ import (
 
 // expectTracking checks that dirty pages are tracked by the given method, and that neither the
 // audit of all guest memory nor a comparison with the replica finds a wrong page.
-func (b *bench) tracked(on *lab.Host, method string) {
+func (b *testbed) expectTracking(on *lab.Host, method string) {
 	b.t.Helper()
-	b.synced(on)
+	b.waitSynced(on)
 	lines := strings.Split(strings.TrimSpace(b.cli(on, "--output json vm verify "+lab.GuestName)), "\n")
 	var found api.Verification
 	b.must(json.Unmarshal([]byte(lines[len(lines)-1]), &found))
 	if found.State != api.VerifyEqual || found.MemoryComparedBytes < 16<<20 {
 		b.t.Errorf("verified: %+v", found)
 	}
-	if p := b.synced(on).Protection; !strings.HasPrefix(p.DirtyTracking, method) {
+	if p := b.waitSynced(on).Protection; !strings.HasPrefix(p.DirtyTracking, method) {
 		b.t.Errorf("the dirty pages are found by %q: %s", p.DirtyTracking, p.DirtyTrackingReason)
 	}
 }
 
 // restartAgent kills and restarts a host's agent, and waits until the new agent has adopted the
 // guest and taken a checkpoint.
-func (b *bench) restartAgent(h *lab.Host) {
+func (b *testbed) restartAgent(h *lab.Host) {
 	b.t.Helper()
 	killed := b.killAgent(h)
 	b.must(h.StartAgent(b.t.Context()))
@@ -40,15 +40,15 @@ func (b *bench) restartAgent(h *lab.Host) {
 // TestDirtyTracking checks that tracking survives an agent restart, so that the new agent sends
 // only changed pages.
 func TestDirtyTracking(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.tracked(b.A, "uffd")
+	b := sharedTestbed(t, resumeLab)
+	b.expectTracking(b.A, "uffd")
 	image := func() string {
 		paths, _ := filepath.Glob(b.B.RAMDir() + "/*.ram")
 		return strings.Join(paths, " ")
 	}
 	before := image()
 	b.restartAgent(b.A)
-	if b.tracked(b.A, "uffd"); image() != before {
+	if b.expectTracking(b.A, "uffd"); image() != before {
 		t.Errorf("the replica has got a full image: %s, and before %s", image(), before)
 	}
 }

@@ -20,13 +20,13 @@ import (
 // TestDiskRelocationFailures refuses, cancels and interrupts disk relocations at various stages.
 // The guest must keep running with an intact disk in exactly one location, and no other files may
 // remain.
-func TestDiskMoveFails(t *testing.T) {
-	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error { return lab.SmallDir(l.A, 8<<10) }, flags: []string{"--protection", "resume"}})
-	pid, dir, small := b.A.QEMU(t.Context(), b.vm.UUID), b.elsewhere(b.A), filepath.Join(b.A.Dir(), "small")
+func TestDiskRelocationFailures(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return lab.MountSmallDir(l.A, 8<<10) }, flags: []string{"--protection", "resume"}})
+	pid, dir, small := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), b.externalDir(b.A), filepath.Join(b.A.Dir(), "small")
 	for _, c := range []struct {
-		say  string
-		exit int
-		args []string
+		message string
+		exit    int
+		args    []string
 	}{
 		{"has no disk", 3, []string{"disk7", dir}},
 		{"no such file", 2, []string{"disk0", filepath.Join(dir, "none")}},
@@ -38,46 +38,46 @@ func TestDiskMoveFails(t *testing.T) {
 	} {
 		_, err := b.A.CLI(t.Context(), append([]string{"vm", "disk", "move", lab.GuestName}, c.args...)...)
 		var exit *exec.ExitError
-		if !errors.As(err, &exit) || exit.ExitCode() != c.exit || !strings.Contains(err.Error(), c.say) {
-			t.Errorf("%v: %v; want %q", c.args, err, c.say)
+		if !errors.As(err, &exit) || exit.ExitCode() != c.exit || !strings.Contains(err.Error(), c.message) {
+			t.Errorf("%v: %v; want %q", c.args, err, c.message)
 		}
-		b.inPlace(b.A, dir, small)
+		b.waitForDiskFiles(b.A, dir, small)
 	}
-	there := func() string { return strings.Join(b.images(b.A, dir), " ") }
+	listFiles := func() string { return strings.Join(b.diskFiles(b.A, dir), " ") }
 	at := "default"
-	for _, when := range []string{"at once", "the file is there", "it has data", "one is gone", "a moment later"} {
-		for _, who := range []string{"user", "agent"} {
+	for _, stage := range []string{"at once", "the file is there", "it has data", "one is gone", "a moment later"} {
+		for _, interrupted := range []string{"user", "agent"} {
 			to := map[string]string{"default": dir, dir: "default"}[at]
 			before, _, _ := b.recorder.Last()
-			was := there()
+			filesBefore := listFiles()
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error, 1)
 			go func() {
 				_, err := b.A.CLI(ctx, "vm", "disk", "move", lab.GuestName, "disk0", to)
 				done <- err
 			}()
-			for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline) && !reached(when, was, there()); {
+			for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline) && !relocationReached(stage, filesBefore, listFiles()); {
 				time.Sleep(100 * time.Microsecond)
 			}
-			if who == "agent" {
+			if interrupted == "agent" {
 				b.must(b.A.KillAgent())
 				b.must(b.A.StartAgent(t.Context()))
 			}
 			cancel()
 			err := <-done
-			disks := b.inPlace(b.A, dir)
+			disks := b.waitForDiskFiles(b.A, dir)
 			if at = "default"; filepath.Dir(disks[0].Path) == dir {
 				at = dir
 			}
-			t.Logf("the %s ended when %q: the disk is in %s, the command said %v", who, when, at, err)
-			b.goesOn(before)
+			t.Logf("the %s ended when %q: the disk is in %s, the command said %v", interrupted, stage, at, err)
+			b.waitForProgress(before)
 		}
 	}
-	b.verified(b.A)
-	found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+	b.verifyReplica(b.A)
+	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
-	if now := b.A.QEMU(t.Context(), b.vm.UUID); now != pid {
+	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
 		t.Errorf("QEMU is process %d, it was %d", now, pid)
 	}
 	// Cut the power during a relocation, then relocate the disk of a stopped guest.
@@ -87,37 +87,37 @@ func TestDiskMoveFails(t *testing.T) {
 	time.Sleep(100 * time.Millisecond)
 	b.must(b.A.PowerCut(t.Context()))
 	b.must(b.A.PowerOn(t.Context()))
-	_, err = b.WaitAnswer(t.Context(), time.Minute)
+	_, err = b.WaitForGuest(t.Context(), time.Minute)
 	b.must(err)
-	b.inPlace(b.A, dir)
+	b.waitForDiskFiles(b.A, dir)
 	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
-	b.moveDisk(b.A, "disk0", dir, "--format", "qcow2")
-	b.inPlace(b.A, dir)
+	b.relocateDisk(b.A, "disk0", dir, "--format", "qcow2")
+	b.waitForDiskFiles(b.A, dir)
 	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
-	_, err = b.WaitAnswer(t.Context(), time.Minute)
+	_, err = b.WaitForGuest(t.Context(), time.Minute)
 	b.must(err)
-	found, err = b.A.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err = b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks after a power cut and a move while it was off: %s", found)
 }
 
 // relocationReached reports whether a relocation has reached a stage, judging by the disk's files
 // before and now.
-func reached(when, was, now string) bool {
-	switch when {
+func relocationReached(stage, filesBefore, now string) bool {
+	switch stage {
 	case "the file is there":
-		return now != was
+		return now != filesBefore
 	case "it has data":
 		for _, path := range strings.Fields(now) {
-			if out, err := exec.Command("du", "-k", path).Output(); err == nil && !strings.Contains(was, path) && !strings.HasPrefix(string(out), "0") {
+			if out, err := exec.Command("du", "-k", path).Output(); err == nil && !strings.Contains(filesBefore, path) && !strings.HasPrefix(string(out), "0") {
 				return true
 			}
 		}
 		return false
 	case "one is gone":
-		return !strings.Contains(now, was)
+		return !strings.Contains(now, filesBefore)
 	case "a moment later":
 		time.Sleep(150 * time.Millisecond)
 	}
@@ -126,34 +126,34 @@ func reached(when, was, now string) bool {
 
 // TestRelocatedDiskIsFound checks that a relocated disk is found after QEMU is killed during the
 // relocation, by a resize, and by a host that has lost its database.
-func TestMovedDiskIsFound(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	dir := b.elsewhere(b.A)
+func TestRelocatedDiskIsFound(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
+	dir := b.externalDir(b.A)
 	for _, after := range []time.Duration{60 * time.Millisecond, 100 * time.Millisecond} {
-		said := make(chan error, 1)
+		result := make(chan error, 1)
 		go func() {
 			_, err := b.A.CLI(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
-			said <- err
+			result <- err
 		}()
 		time.Sleep(after)
-		b.must(syscall.Kill(b.A.QEMU(t.Context(), b.vm.UUID), syscall.SIGKILL))
-		err := <-said
-		_, failed := b.A.WaitState(t.Context(), 20*time.Second, lab.InState("running"))
-		b.must(failed)
-		t.Logf("killed after %v: the disk is in %s, the command said %v", after, b.inPlace(b.A, dir)[0].Path, err)
+		b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+		err := <-result
+		_, waitErr := b.A.WaitState(t.Context(), 20*time.Second, lab.InState("running"))
+		b.must(waitErr)
+		t.Logf("killed after %v: the disk is in %s, the command said %v", after, b.waitForDiskFiles(b.A, dir)[0].Path, err)
 	}
 	_, err := b.A.CLI(t.Context(), "vm", "disk", "move", lab.GuestName, "disk0", dir)
 	b.must(err)
 	_, err = b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
-	b.sees(96 << 20)
-	disk := b.inPlace(b.A, dir)[0].Path
+	b.waitForDiskSizes(96 << 20)
+	disk := b.waitForDiskFiles(b.A, dir)[0].Path
 	if info, err := os.Stat(disk); err != nil || info.Size() != 96<<20 || filepath.Dir(disk) != dir {
 		t.Errorf("the disk that was made larger is %s: %+v, %v", disk, info, err)
 	}
 	label := filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "guest.json")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if said, err := os.ReadFile(label); err != nil || !strings.Contains(string(said), disk) {
+		if result, err := os.ReadFile(label); err != nil || !strings.Contains(string(result), disk) {
 			return fmt.Errorf("%s does not say where the disk is: %w", label, err)
 		}
 		return nil
@@ -167,7 +167,7 @@ func TestMovedDiskIsFound(t *testing.T) {
 	b.must(err)
 	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName, "--force")
 	b.must(err)
-	if now := b.inPlace(b.A, dir)[0].Path; now != disk {
+	if now := b.waitForDiskFiles(b.A, dir)[0].Path; now != disk {
 		t.Errorf("the disk is in %s, it was in %s", now, disk)
 	}
 }

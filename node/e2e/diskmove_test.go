@@ -16,7 +16,7 @@ import (
 )
 
 // externalDir creates a directory on a host outside the agent's state directory.
-func (b *bench) elsewhere(h *lab.Host) string {
+func (b *testbed) externalDir(h *lab.Host) string {
 	b.t.Helper()
 	dir := filepath.Join(h.Dir(), "fast")
 	b.must(os.MkdirAll(dir, 0o755))
@@ -24,7 +24,7 @@ func (b *bench) elsewhere(h *lab.Host) string {
 }
 
 // relocateDisk relocates one of the guest's disks and returns the result.
-func (b *bench) moveDisk(on *lab.Host, args ...string) (m api.DiskMove) {
+func (b *testbed) relocateDisk(on *lab.Host, args ...string) (m api.DiskMove) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "vm", "disk", "move", lab.GuestName}, args...)...)
 	b.must(err)
@@ -38,7 +38,7 @@ func (b *bench) moveDisk(on *lab.Host, args ...string) (m api.DiskMove) {
 
 // diskFiles lists the files in dirs and in the guest's default disk directory on a host. Undo logs
 // are not included.
-func (b *bench) images(h *lab.Host, dirs ...string) (list []string) {
+func (b *testbed) diskFiles(h *lab.Host, dirs ...string) (list []string) {
 	b.t.Helper()
 	for _, dir := range append(dirs, filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks")) {
 		entries, err := os.ReadDir(dir)
@@ -57,20 +57,20 @@ func (b *bench) images(h *lab.Host, dirs ...string) (list []string) {
 
 // waitForDiskFiles waits until the disk files on the owner are exactly those that `vm show` lists,
 // and returns the disks.
-func (b *bench) inPlace(on *lab.Host, dirs ...string) (disks []api.DiskFile) {
+func (b *testbed) waitForDiskFiles(on *lab.Host, dirs ...string) (disks []api.DiskFile) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		v, err := on.Show(b.t.Context())
+		v, err := on.ShowGuest(b.t.Context())
 		if err != nil {
 			return err
 		}
-		var said []string
+		var listed []string
 		for _, d := range v.Disks {
-			said = append(said, d.Path)
+			listed = append(listed, d.Path)
 		}
-		slices.Sort(said)
-		if is := b.images(on, dirs...); !slices.Equal(said, is) {
-			return fmt.Errorf("the disks are said to be in %v, there are %v", said, is)
+		slices.Sort(listed)
+		if actual := b.diskFiles(on, dirs...); !slices.Equal(listed, actual) {
+			return fmt.Errorf("the disks are said to be in %v, there are %v", listed, actual)
 		}
 		disks = v.Disks
 		return nil
@@ -79,68 +79,68 @@ func (b *bench) inPlace(on *lab.Host, dirs ...string) (disks []api.DiskFile) {
 }
 
 // verifyReplica checks that `vm verify` finds the replica equal, and waits for a new checkpoint.
-func (b *bench) verified(on *lab.Host) {
+func (b *testbed) verifyReplica(on *lab.Host) {
 	b.t.Helper()
-	b.synced(on)
+	b.waitSynced(on)
 	out, err := on.CLI(b.t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
 		b.t.Errorf("verified: %s", out)
 	}
-	b.saved, err = on.WaitState(b.t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = on.WaitState(b.t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 }
 
 // TestDiskRelocation relocates and converts the disks of a running, protected guest, then fails
 // over. When the old owner returns, its replica must use the relocated files, and so must the guest
 // after it fails back.
-func TestDiskMoves(t *testing.T) {
-	b := newBench(t, "--protection", "resume", "--disk", "32M,format=qcow2")
-	pid, dir := b.A.QEMU(t.Context(), b.vm.UUID), b.elsewhere(b.A)
+func TestDiskRelocation(t *testing.T) {
+	b := newTestbed(t, "--protection", "resume", "--disk", "32M,format=qcow2")
+	pid, dir := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), b.externalDir(b.A)
 	before, _, _ := b.recorder.Last()
 	began := time.Now()
-	b.ear.Forget()
-	m := b.moveDisk(b.A, "disk0", dir)
+	b.webhook.Reset()
+	m := b.relocateDisk(b.A, "disk0", dir)
 	t.Logf("moved within %v: %+v", time.Since(began).Round(time.Millisecond), m)
-	b.moveDisk(b.B, "disk1", dir, "--format", "raw") // the peer forwards the request
-	if disks := b.inPlace(b.A, dir); filepath.Dir(disks[0].Path) != dir || filepath.Dir(disks[1].Path) != dir || disks[1].Format != "raw" {
+	b.relocateDisk(b.B, "disk1", dir, "--format", "raw") // the peer forwards the request
+	if disks := b.waitForDiskFiles(b.A, dir); filepath.Dir(disks[0].Path) != dir || filepath.Dir(disks[1].Path) != dir || disks[1].Format != "raw" {
 		t.Errorf("the disks are %+v", disks)
 	}
-	b.moveDisk(b.A, "disk0", "default", "--format", "qcow2")
-	b.moveDisk(b.A, "disk0", dir, "--format", "raw")
-	b.inPlace(b.A, dir)
-	b.goesOn(before)
-	if told := strings.Join(b.ear.All(), " "); strings.Contains(told, "unprotected") {
-		t.Errorf("the guest was not protected all the time: %s", told)
+	b.relocateDisk(b.A, "disk0", "default", "--format", "qcow2")
+	b.relocateDisk(b.A, "disk0", dir, "--format", "raw")
+	b.waitForDiskFiles(b.A, dir)
+	b.waitForProgress(before)
+	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "unprotected") {
+		t.Errorf("the guest was not protected all the time: %s", notifications)
 	}
-	b.verified(b.A)
+	b.verifyReplica(b.A)
 	b.killAgent(b.A) // the next agent finds block nodes other than those it would create
 	b.must(b.A.StartAgent(t.Context()))
-	b.verified(b.A)
-	if now := b.A.QEMU(t.Context(), b.vm.UUID); now != pid {
+	b.verifyReplica(b.A)
+	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
 		t.Errorf("QEMU is process %d, it was %d", now, pid)
 	}
-	found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on a: %s", found)
-	b.saved, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
-	if has := b.images(b.A, dir); len(has) != 2 || filepath.Dir(has[0]) != dir || filepath.Dir(has[1]) != dir {
-		t.Errorf("the two moved disks have not become the replica in place: %v", has)
+	b.waitSynced(b.B)
+	if paths := b.diskFiles(b.A, dir); len(paths) != 2 || filepath.Dir(paths[0]) != dir || filepath.Dir(paths[1]) != dir {
+		t.Errorf("the two moved disks have not become the replica in place: %v", paths)
 	}
-	b.verified(b.B)
+	b.verifyReplica(b.B)
 	cut = time.Now()
 	b.must(b.B.PowerCut(t.Context()))
-	b.resumed(b.A, cut)
+	b.expectResumed(b.A, cut)
 	b.must(b.B.PowerOn(t.Context()))
-	b.moveDisk(b.A, "disk0", "default") // this disk was part of a replica before
-	b.verified(b.A)
+	b.relocateDisk(b.A, "disk0", "default") // this disk was part of a replica before
+	b.verifyReplica(b.A)
 	_, err = b.A.CLI(t.Context(), "vm", "rm", "--force", lab.GuestName)
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {

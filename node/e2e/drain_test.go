@@ -22,14 +22,14 @@ import (
 var cuts = flag.Int("cuts", 8, "how often TestMoveStoppedCutAsGiven has something fail, a multiple of 4")
 
 // stoppedGuest is a stopped guest and the path of a reference image of its disk.
-type still struct {
+type stoppedGuest struct {
 	api.VM
 	image string
 }
 
 // createStopped creates a stopped guest whose 1 GiB disk starts with the given number of random
 // bytes.
-func (b *bench) still(on *lab.Host, name string, bytes int) still {
+func (b *testbed) createStopped(on *lab.Host, name string, bytes int) stoppedGuest {
 	b.t.Helper()
 	data := make([]byte, bytes)
 	_, _ = rand.NewChaCha8([32]byte{byte(bytes)}).Read(data)
@@ -40,16 +40,16 @@ func (b *bench) still(on *lab.Host, name string, bytes int) still {
 	b.must(err)
 	v, err := on.API().VM(b.t.Context(), name)
 	b.must(err)
-	return still{v, image}
+	return stoppedGuest{v, image}
 }
 
 // waitForSoleOwner waits until one host owns the guest and the other has none of its files. It
 // compares the owner's disk with the reference image and returns the owner.
-func (b *bench) whole(s still) (owner *lab.Host) {
+func (b *testbed) waitForSoleOwner(s stoppedGuest) (owner *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 40*time.Second, func() error {
 		var err error
-		owner, err = b.ownerOf(s)
+		owner, err = b.soleOwner(s)
 		return err
 	}))
 	disks, err := filepath.Glob(filepath.Join(owner.StateDir(), "guests", s.UUID, "disks", "*[w2]")) // raw or qcow2
@@ -66,7 +66,7 @@ func (b *bench) whole(s still) (owner *lab.Host) {
 
 // soleOwner returns the owner of a stopped guest. It fails unless exactly one host claims the guest
 // and no processes or files of a migration remain.
-func (b *bench) ownerOf(s still) (owner *lab.Host, err error) {
+func (b *testbed) soleOwner(s stoppedGuest) (owner *lab.Host, err error) {
 	for _, h := range []*lab.Host{b.A, b.B} {
 		v, err := h.API().VM(b.t.Context(), s.Name)
 		if err != nil {
@@ -95,8 +95,8 @@ func (b *bench) ownerOf(s still) (owner *lab.Host, err error) {
 	}
 	for _, h := range []*lab.Host{b.A, b.B} {
 		for _, pattern := range []string{"guests/" + s.UUID + "/disks/*", "guests/" + s.UUID + "/replica/*", "guests/" + s.UUID + "/kept-*"} {
-			if left, _ := filepath.Glob(filepath.Join(h.StateDir(), pattern)); h != owner && len(left) > 0 {
-				return nil, fmt.Errorf("%s has %v, and %s owns the guest", h.Name, left, owner.Name)
+			if leftovers, _ := filepath.Glob(filepath.Join(h.StateDir(), pattern)); h != owner && len(leftovers) > 0 {
+				return nil, fmt.Errorf("%s has %v, and %s owns the guest", h.Name, leftovers, owner.Name)
 			}
 		}
 	}
@@ -105,38 +105,38 @@ func (b *bench) ownerOf(s still) (owner *lab.Host, err error) {
 
 // migrateUntil starts a migration and returns once it has reached the given phase and progress. The
 // channel delivers the migration's result.
-func (b *bench) reaches(from *lab.Host, name, phase string, progress float64) (moved <-chan error) {
+func (b *testbed) migrateUntil(from *lab.Host, name, phase string, progress float64) (moved <-chan error) {
 	b.t.Helper()
-	ended, there := make(chan error, 1), make(chan struct{})
+	result, atPhase := make(chan error, 1), make(chan struct{})
 	go func() {
-		arrive := sync.OnceFunc(func() { close(there) })
+		arrive := sync.OnceFunc(func() { close(atPhase) })
 		_, err := from.API().Migrate(b.t.Context(), name, api.MigrationOptions{}, func(m api.Migration) error {
 			if m.Phase == phase && m.Progress >= progress {
 				arrive()
 			}
 			return nil
 		})
-		ended <- err
+		result <- err
 	}()
 	select {
-	case <-there:
-	case err := <-ended:
+	case <-atPhase:
+	case err := <-result:
 		select {
-		case <-there: // the phase was reached as the migration ended
-			ended <- err
+		case <-atPhase: // the phase was reached as the migration ended
+			result <- err
 		default:
 			b.t.Fatalf("the move ends before %s: %v", phase, err)
 		}
 	}
-	return ended
+	return result
 }
 
 // TestOfflineMigrationFailures kills each agent and each host during an offline migration.
 // Afterwards one host must own the guest and its disk, and the other must have nothing. The
 // migration must survive a restart of the destination's agent.
-func TestMoveStoppedThatFails(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	s, from, to := b.still(b.A, "db", 64<<20), b.A, b.B
+func TestOfflineMigrationFailures(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
+	s, from, to := b.createStopped(b.A, "db", 64<<20), b.A, b.B
 	for _, c := range []struct {
 		fails string
 		other bool // the fault hits the destination
@@ -148,8 +148,8 @@ func TestMoveStoppedThatFails(t *testing.T) {
 		{"the other host", true, true, false},
 		{"its host", false, true, false},
 	} {
-		b.must(b.B.Slow(t.Context(), 200_000_000))         // 64 MiB take 3 s
-		moved := b.reaches(from, s.Name, "pre-copy", 0.02) // 20 MiB of the 64
+		b.must(b.B.LimitBandwidth(t.Context(), 200_000_000))    // 64 MiB take 3 s
+		moved := b.migrateUntil(from, s.Name, "pre-copy", 0.02) // 20 MiB of the 64
 		h := from
 		if c.other {
 			h = to
@@ -164,9 +164,9 @@ func TestMoveStoppedThatFails(t *testing.T) {
 			b.must(h.StartAgent(t.Context()))
 			err = <-moved
 		}
-		b.must(b.B.Fast(t.Context()))
+		b.must(b.B.RemoveBandwidthLimit(t.Context()))
 		t.Logf("%s fails: %v", c.fails, err)
-		owner := b.whole(s)
+		owner := b.waitForSoleOwner(s)
 		if c.moved != (err == nil) || c.moved != (owner == to) {
 			t.Errorf("%s fails: %s owns it, and the move says %v", c.fails, owner.Name, err)
 		}
@@ -176,26 +176,26 @@ func TestMoveStoppedThatFails(t *testing.T) {
 	}
 	_, err := from.CLI(t.Context(), "migrate", s.Name)
 	b.must(err)
-	if owner := b.whole(s); owner != to {
+	if owner := b.waitForSoleOwner(s); owner != to {
 		t.Errorf("%s owns it", owner.Name)
 	}
 }
 
 // ownershipTransferTime is an upper bound for transferring the ownership of a stopped guest.
-const givenWithin = 60 * time.Millisecond
+const ownershipTransferTime = 60 * time.Millisecond
 
 // TestMoveStoppedCutAsGiven is like TestOfflineMigrationFailures, with the faults spread over the
 // transfer of ownership.
 func TestMoveStoppedCutAsGiven(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	s, rounds := b.still(b.A, "db", 4<<20), *cuts
+	b := newTestbed(t, "--protection", "none")
+	s, rounds := b.createStopped(b.A, "db", 4<<20), *cuts
 	owner := b.A
 	for i := range rounds {
-		at, h, fails := time.Duration(i/4)*givenWithin/time.Duration(rounds/4), b.A, "agent"
+		at, h, fails := time.Duration(i/4)*ownershipTransferTime/time.Duration(rounds/4), b.A, "agent"
 		if (i%2 == 0) == (owner == b.A) {
 			h = b.B
 		}
-		moved := b.reaches(owner, s.Name, "commitment", 0)
+		moved := b.migrateUntil(owner, s.Name, "commitment", 0)
 		time.Sleep(at)
 		if i/2%2 == 0 {
 			b.must(h.KillAgent())
@@ -206,16 +206,16 @@ func TestMoveStoppedCutAsGiven(t *testing.T) {
 			b.must(h.PowerOn(t.Context()))
 		}
 		err, before := <-moved, owner
-		owner = b.whole(s)
+		owner = b.waitForSoleOwner(s)
 		t.Logf("after %v the %s %s fails: from %s to %s, %v", at, fails, h.Name, before.Name, owner.Name, err)
 	}
 }
 
 // TestMaintenanceDrainsAllGuests checks that maintenance mode also drains unprotected and stopped
 // guests. Running guests must keep their memory, and their home node must not change.
-func TestMaintenanceTakesAllGuests(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	s := b.still(b.A, "db", 1<<20)
+func TestMaintenanceDrainsAllGuests(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
+	s := b.createStopped(b.A, "db", 1<<20)
 	from, to := b.A, b.B
 	for range 2 { // there and back
 		began := time.Now()
@@ -224,23 +224,23 @@ func TestMaintenanceTakesAllGuests(t *testing.T) {
 		if !strings.Contains(out, lab.GuestName+"  goes on on the peer") || !strings.Contains(out, "db    is stopped and belongs to the peer") {
 			t.Error(out)
 		}
-		if _, err := b.recorder.WaitOn(t.Context(), to.Name, began, 10*time.Second); err != nil {
+		if _, err := b.recorder.WaitForStint(t.Context(), to.Name, began, 10*time.Second); err != nil {
 			t.Error(err)
 		}
-		if proof, err := b.WaitAnswer(t.Context(), 10*time.Second); err != nil || proof.Token != b.first.Token || proof.Broken {
-			t.Errorf("first %+v, then %+v, %v", b.first, proof, err)
+		if status, err := b.WaitForGuest(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
+			t.Errorf("first %+v, then %+v, %v", b.initial, status, err)
 		}
-		if owner := b.whole(s); owner != to {
+		if owner := b.waitForSoleOwner(s); owner != to {
 			t.Errorf("%s has what is off", owner.Name)
 		}
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-			v, err := to.Show(t.Context())
+			v, err := to.ShowGuest(t.Context())
 			if err == nil && (v.Owner != to.Name || v.Home != b.A.Name || v.Protection.Level != "none") {
 				err = fmt.Errorf("owner %s, home %s, protection %s", v.Owner, v.Home, v.Protection.Level)
 			}
-			left, _ := filepath.Glob(filepath.Join(from.StateDir(), "guests", "*", "disks", "*"))
-			if err == nil && len(left) > 0 {
-				err = fmt.Errorf("%s has %v", from.Name, left)
+			leftovers, _ := filepath.Glob(filepath.Join(from.StateDir(), "guests", "*", "disks", "*"))
+			if err == nil && len(leftovers) > 0 {
+				err = fmt.Errorf("%s has %v", from.Name, leftovers)
 			}
 			return err
 		}))
@@ -253,19 +253,19 @@ func TestMaintenanceTakesAllGuests(t *testing.T) {
 // TestShutdownMigratesUnprotectedGuests checks that a node shutdown live-migrates unprotected
 // guests to the peer. If there is not enough time, the guests are shut down and start again with
 // the node.
-func TestShutdownCopies(t *testing.T) {
-	b := newBench(t, "--protection", "none")
+func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
 	began := time.Now()
 	out, err := b.A.CLI(t.Context(), "node", "shutdown")
 	b.must(err)
 	if !strings.Contains(out, "goes on on the peer") {
 		t.Error(out)
 	}
-	b.ended(b.A)
-	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, began, 10*time.Second)
+	b.waitForAgentExit(b.A)
+	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, began, 10*time.Second)
 	b.must(err)
-	if proof, err := b.WaitAnswer(t.Context(), 10*time.Second); err != nil || proof.Token != b.first.Token || proof.Broken {
-		t.Errorf("first %+v, then %+v, %v", b.first, proof, err)
+	if status, err := b.WaitForGuest(t.Context(), 10*time.Second); err != nil || status.Token != b.initial.Token || status.Broken {
+		t.Errorf("first %+v, then %+v, %v", b.initial, status, err)
 	}
 	b.must(b.A.StartAgent(t.Context()))
 	_, err = b.B.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
@@ -277,30 +277,30 @@ func TestShutdownCopies(t *testing.T) {
 	b.must(err)
 
 	b.must(b.B.KillAgent())
-	b.must(b.B.ConfigureMore("shutdown-timeout: 16s"))
+	b.must(b.B.AppendConfig("shutdown-timeout: 16s"))
 	b.must(b.B.StartAgent(t.Context()))
-	b.must(b.B.Slow(t.Context(), 5_000_000)) // copying its memory would take a minute
+	b.must(b.B.LimitBandwidth(t.Context(), 5_000_000)) // copying its memory would take a minute
 	began = time.Now()
 	out, err = b.B.CLI(t.Context(), "node", "shutdown")
 	b.must(err)
 	if took := time.Since(began); !strings.Contains(out, "was stopped: guest; ") || !strings.Contains(out, "no time to copy it") || took > 16*time.Second {
 		t.Errorf("after %v: %s", took, out)
 	}
-	b.ended(b.B)
-	b.must(b.B.Fast(t.Context()))
+	b.waitForAgentExit(b.B)
+	b.must(b.B.RemoveBandwidthLimit(t.Context()))
 	began = time.Now()
 	b.must(b.B.StartAgent(t.Context()))
-	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, began, time.Minute)
+	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
 }
 
 // TestCrossingMigrations checks that two hosts can live-migrate guests to each other at the same
 // time.
-func TestMovesCross(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	other, err := b.B.CreateQuiet(t.Context(), "other", files)
+func TestCrossingMigrations(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
+	other, err := b.B.CreateIdleGuest(t.Context(), "other", files)
 	b.must(err)
-	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return b.B.Booted(other.UUID) }))
+	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return b.B.CheckBooted(other.UUID) }))
 	began, moved := time.Now(), make(chan error, 2)
 	go func() { _, err := b.A.CLI(t.Context(), "migrate", lab.GuestName); moved <- err }()
 	go func() { _, err := b.B.CLI(t.Context(), "migrate", "other"); moved <- err }()
@@ -309,9 +309,9 @@ func TestMovesCross(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, began, 10*time.Second)
+	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, began, 10*time.Second)
 	b.must(err)
-	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.settled(b.A, b.B, "none") }))
+	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(b.A, b.B, "none") }))
 	if v, err := b.A.API().VM(t.Context(), "other"); err != nil || v.Owner != b.A.Name || v.State != "running" {
 		t.Errorf("owner %s, %s, %v", v.Owner, v.State, err)
 	}
@@ -319,21 +319,21 @@ func TestMovesCross(t *testing.T) {
 
 // TestMaintenanceWithoutFreeSpace checks that guests stay untouched if the peer has no disk space
 // for them, and that the command explains why.
-func TestMaintenanceWithoutRoom(t *testing.T) {
-	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "none"}})
-	s := b.still(b.A, "db", 1<<20)
+func TestMaintenanceWithoutFreeSpace(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
+	s := b.createStopped(b.A, "db", 1<<20)
 	b.must(b.B.FillDisk())
 	out, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	if err == nil || !strings.Contains(err.Error(), "exit status 4") || !strings.Contains(out, lab.GuestName+"  STAYS: it could not run on node b: its disks take") || !strings.Contains(out, "db    is stopped and stays here: it could not run on node b: its disks take") {
 		t.Errorf("%s: %v", out, err)
 	}
-	b.must(b.B.Free())
-	if owner := b.whole(s); owner != b.A || len(b.recorder.Stints()) != 1 {
+	b.must(b.B.RemoveBallast())
+	if owner := b.waitForSoleOwner(s); owner != b.A || len(b.recorder.Stints()) != 1 {
 		t.Errorf("%s has what is off; %+v", owner.Name, b.recorder.Stints())
 	}
 	_, err = b.A.CLI(t.Context(), "node", "maintenance", "on") // retry
 	b.must(err)
-	if owner := b.whole(s); owner != b.B {
+	if owner := b.waitForSoleOwner(s); owner != b.B {
 		t.Errorf("%s has what is off", owner.Name)
 	}
 }

@@ -12,17 +12,17 @@ import (
 
 // TestDryRunChecksCompatibility checks that a migration dry run reports a peer QEMU that cannot
 // load the guest's state, even for an unprotected guest.
-func TestDryRunTriesTheState(t *testing.T) {
-	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "none"}})
-	b.must(b.B.SetAnother(true))
-	for _, other := range []bool{true, false} {
-		if !other { // a changed QEMU binary is checked again
-			b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.OwnQEMU())))
+func TestDryRunChecksCompatibility(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
+	b.must(b.B.SetIncompatibleQEMU(true))
+	for _, incompatible := range []bool{true, false} {
+		if !incompatible { // a changed QEMU binary is checked again
+			b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMU())))
 		}
 		for _, mode := range []string{"precopy", "postcopy"} {
 			out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--dry-run", "--mode", mode)
-			if refused := err != nil && strings.Contains(err.Error(), "the peer cannot load its state"); refused != other || !other && !strings.Contains(out, "can be moved to node b") {
-				t.Errorf("%s, another QEMU: %t: %s, %v", mode, other, out, err)
+			if refused := err != nil && strings.Contains(err.Error(), "the peer cannot load its state"); refused != incompatible || !incompatible && !strings.Contains(out, "can be moved to node b") {
+				t.Errorf("%s, another QEMU: %t: %s, %v", mode, incompatible, out, err)
 			}
 		}
 	}

@@ -17,11 +17,11 @@ import (
 // TestExport exports a running guest to a file, with two interruptions, and imports the file on a
 // host that has never seen the guest. The guest must resume with matching memory and disks.
 func TestExport(t *testing.T) {
-	b := newBench(t, "--protection", "none", "--disk", "16M,format=qcow2")
+	b := newTestbed(t, "--protection", "none", "--disk", "16M,format=qcow2")
 	file := filepath.Join(t.TempDir(), "shop.vmctl")
 	for range 2 { // an interrupted export is resumed by the next one
-		ended := make(chan error, 1)
-		go func() { _, err := b.A.CLI(t.Context(), "export", lab.GuestName, file); ended <- err }()
+		result := make(chan error, 1)
+		go func() { _, err := b.A.CLI(t.Context(), "export", lab.GuestName, file); result <- err }()
 		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error {
 			if info, err := os.Stat(file + ".part"); err != nil || info.Size() < 4<<20 {
 				return api.Errorf(api.Failed, "nothing is written: %v", err)
@@ -29,7 +29,7 @@ func TestExport(t *testing.T) {
 			return nil
 		}))
 		b.killAgent(b.A)
-		if err := <-ended; err == nil {
+		if err := <-result; err == nil {
 			t.Fatal("exported by an agent that was killed")
 		}
 		b.must(b.A.StartAgent(t.Context()))
@@ -48,8 +48,8 @@ func TestExport(t *testing.T) {
 			t.Log(err)
 		}
 	}
-	if left, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(left) > 2 { // those of the interrupted exports remain for a day
-		t.Errorf("snapshots are left: %+v, %v", left, err)
+	if remaining, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(remaining) > 2 { // those of the interrupted exports remain for a day
+		t.Errorf("snapshots are left: %+v, %v", remaining, err)
 	}
 
 	b.must(b.A.PowerCut(t.Context()))
@@ -61,17 +61,17 @@ func TestExport(t *testing.T) {
 	if !strings.Contains(out, lab.GuestName) || !strings.Contains(out, "memory") {
 		t.Errorf("the file is said to have %s", out)
 	}
-	b.recorder.MayRewind()
+	b.recorder.AllowRewind()
 	began := time.Now()
 	out, err = b.B.CLI(t.Context(), "import", file)
 	b.must(err)
 	t.Logf("imported within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	stint, err := b.recorder.WaitOn(t.Context(), b.B.Name, began, 20*time.Second)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
-	if stint.Token != b.first.Token || stint.From < at || stint.From > at+5 {
+	if stint.Token != b.initial.Token || stint.From < at || stint.From > at+5 {
 		t.Errorf("the guest went on with %+v; the file has counter %d", stint, at)
 	}
-	found, err := b.B.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 	_, err = b.B.CLI(t.Context(), "import", file, "--name", "other")

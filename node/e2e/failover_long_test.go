@@ -20,83 +20,83 @@ var failoverRandom = seedtest.New()
 // resumes the same guest every time. Once the guest is stopped, another power cut must not start
 // it.
 func TestPowerCutAtRandomMoments(t *testing.T) {
-	b := newBench(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
+	b := newTestbed(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
 	owner, other := b.A, b.B
 	for round := range 10 {
-		v := b.synced(owner)
+		v := b.waitSynced(owner)
 		wait := time.Duration(failoverRandom.Int64N(int64(2 * time.Second)))
 		time.Sleep(wait)
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
 		before, _, _ := b.recorder.Last()
-		stint := b.resumed(other, cut)
-		lost := float64(int64(before.Counter)-int64(stint.From)+1) / lab.Rate
+		stint := b.expectResumed(other, cut)
+		lost := float64(int64(before.Counter)-int64(stint.From)+1) / lab.StepsPerSecond
 		t.Logf("round %d: cut %v after sync, resumed after %.2f s, %.2f s of work lost, checkpoint %d", round, wait.Round(time.Millisecond),
 			stint.First.Sub(cut).Seconds(), lost, v.Checkpoint.Sequence)
-		b.atRest(owner)
+		b.verifyDisksAtRest(owner)
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner
 	}
-	b.synced(owner)
+	b.waitSynced(owner)
 	_, err := owner.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
 	b.must(err)
-	b.atRest(owner)
-	b.atRest(other)
-	b.staysStopped()
+	b.verifyDisksAtRest(owner)
+	b.verifyDisksAtRest(other)
+	b.expectStaysStopped()
 }
 
 // TestNetworkRestarted recreates the bridges of both hosts. The guest must stay reachable on its
 // owner, and be reachable after a failover.
 func TestNetworkRestarted(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	b.must(lab.RestartNetwork(t.Context(), b.A))
-	_, err := b.WaitAnswer(t.Context(), 10*time.Second)
+	_, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
 	b.must(lab.RestartNetwork(t.Context(), b.B))
-	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error { return lab.Bridged(t.Context(), b.B) }))
-	b.synced(b.A)
+	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error { return lab.CheckBridged(t.Context(), b.B) }))
+	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }
 
 // TestOwnerAgentDies kills the owner's agent for longer than a lease, so the guard freezes the
 // guest and it fails over to b. The next agent on a must kill the old QEMU and leave only the
 // guard's lock file.
 func TestOwnerAgentDies(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.withoutStandby()
+	b := sharedTestbed(t, resumeLab)
+	b.disableStandby()
 	killed := b.killAgent(b.A)
-	b.resumed(b.B, killed)
+	b.expectResumed(b.B, killed)
 	b.must(b.A.StartAgent(t.Context()))
-	b.synced(b.B)
-	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+	b.waitSynced(b.B)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("process %d still runs on a", pid)
 	}
-	left, err := filepath.Glob(filepath.Join(filepath.Dir(b.A.Socket()), "g", b.vm.UUID[:8], "*"))
+	leftovers, err := filepath.Glob(filepath.Join(filepath.Dir(b.A.Socket()), "g", b.vm.UUID[:8], "*"))
 	b.must(err)
-	if len(left) != 1 || filepath.Base(left[0]) != "guard.sock.lock" {
-		t.Errorf("a keeps %v", left)
+	if len(leftovers) != 1 || filepath.Base(leftovers[0]) != "guard.sock.lock" {
+		t.Errorf("a keeps %v", leftovers)
 	}
 }
 
 // TestGuardStopped stops the guard and isolates the owner. The guard cannot freeze the guest, so
 // the agent, which also holds QEMU's pidfd, must kill QEMU.
 func TestGuardStopped(t *testing.T) {
-	b := sharedBench(t, resumed)
-	guard, err := lab.Parent(b.A.QEMU(t.Context(), b.vm.UUID))
+	b := sharedTestbed(t, resumeLab)
+	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
 	b.must(syscall.Kill(guard, syscall.SIGSTOP))
 	cut := time.Now()
 	b.must(b.A.Unplug(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
 		}
 		return nil
 	}))
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 	b.must(b.A.Plug(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 	if err := syscall.Kill(guard, 0); !errors.Is(err, syscall.ESRCH) {
 		t.Errorf("the stopped guard, process %d, is still there: %v", guard, err)
 	}
@@ -106,51 +106,51 @@ func TestGuardStopped(t *testing.T) {
 // QEMU must be killed when the lease expires, and the guest must boot when the peer is reachable
 // again.
 func TestIsolationStop(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--isolation", "stop")
 	b.must(err)
-	b.afterwards("vm", "set", lab.GuestName, "--isolation", "freeze")
+	b.onReset("vm", "set", lab.GuestName, "--isolation", "freeze")
 	b.must(b.W.PowerCut(t.Context()))
 	b.must(b.A.Unplug(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
 		}
 		return nil
 	}))
 	back := time.Now()
 	b.must(b.A.Plug(t.Context()))
-	stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, back, time.Minute)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
-	if stint.Token == b.first.Token {
+	if stint.Token == b.initial.Token {
 		t.Error("the guest was not booted anew")
 	}
-	v := b.synced(b.A)
+	v := b.waitSynced(b.A)
 	if v.Owner != b.A.Name || v.Epoch != b.vm.Epoch || v.Restarts != b.vm.Restarts {
 		t.Errorf("owner %s, epoch %d (it was %d), %d restarts", v.Owner, v.Epoch, b.vm.Epoch, v.Restarts)
 	}
-	b.event(b.A, "guest-isolated")
+	b.expectEvent(b.A, "guest-isolated")
 	b.must(b.W.PowerOn(t.Context()))
 }
 
 // TestGuardStoppedAgentKilled stops the guard, kills the agent, which held the other pidfd of QEMU,
 // and isolates the owner. The next agent must kill QEMU before b may run the guest.
 func TestGuardStoppedAgentKilled(t *testing.T) {
-	b := sharedBench(t, resumed)
-	guard, err := lab.Parent(b.A.QEMU(t.Context(), b.vm.UUID))
+	b := sharedTestbed(t, resumeLab)
+	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
 	b.must(syscall.Kill(guard, syscall.SIGSTOP))
 	cut := b.killAgent(b.A)
 	b.must(b.A.Unplug(t.Context()))
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
 		}
 		return nil
 	}))
-	b.event(b.A, "guard-stuck")
-	b.resumed(b.B, cut)
+	b.expectEvent(b.A, "guard-stuck")
+	b.expectResumed(b.B, cut)
 	b.must(b.A.Plug(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 }

@@ -14,12 +14,12 @@ import (
 // TestAgentKilled checks that killing the owner's agent does not disturb the guest, and that the
 // next agent resumes replication.
 func TestAgentKilled(t *testing.T) {
-	b := sharedBench(t, resumed)
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
-	before := b.synced(b.A)
+	b := sharedTestbed(t, resumeLab)
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
+	before := b.waitSynced(b.A)
 	b.killAgent(b.A)
 	b.must(b.A.StartAgent(t.Context()))
-	v := b.synced(b.A)
+	v := b.waitSynced(b.A)
 	if v.PID != pid || v.Owner != b.A.Name || v.Epoch != before.Epoch {
 		t.Errorf("the guest was not left alone: process %d, now %d, owner %s, epoch %d", pid, v.PID, v.Owner, v.Epoch)
 	}
@@ -30,31 +30,31 @@ func TestAgentKilled(t *testing.T) {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }
 
 // TestQEMUKilled checks that the restart policy boots the guest on the same host after QEMU is
 // killed.
 func TestQEMUKilled(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.longRecovered()
+	b := sharedTestbed(t, resumeLab)
+	b.waitUntilStable()
 	killed := time.Now()
-	b.must(syscall.Kill(b.A.QEMU(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, killed, time.Minute)
+	b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
-	if stint.Token == b.first.Token {
+	if stint.Token == b.initial.Token {
 		t.Error("the guest was not booted anew")
 	}
-	v := b.synced(b.A)
+	v := b.waitSynced(b.A)
 	if v.Owner != b.A.Name || v.Restarts != b.vm.Restarts+1 {
 		t.Errorf("owner %s, %d restarts after %d", v.Owner, v.Restarts, b.vm.Restarts)
 	}
-	b.event(b.A, "guest-restart")
+	b.expectEvent(b.A, "guest-restart")
 }
 
 // waitUntilStable sleeps until the guest's last recovery is old enough that a QEMU exit no longer
 // counts as a failure of that recovery.
-func (b *bench) longRecovered() {
+func (b *testbed) waitUntilStable() {
 	const stable = 10 * time.Second
 	time.Sleep(time.Until(b.recovered.Add(stable + time.Second)))
 }
@@ -62,13 +62,13 @@ func (b *bench) longRecovered() {
 // TestWitnessLost checks that the guest keeps running without the witness, and that an alarm is
 // raised until the witness returns.
 func TestWitnessLost(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	b.must(b.W.PowerCut(t.Context()))
-	b.alarm(b.A, "witness-lost", true)
+	b.waitForAlarm(b.A, "witness-lost", true)
 	time.Sleep(3 * time.Second) // longer than a lease
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	b.must(b.W.PowerOn(t.Context()))
-	b.alarm(b.A, "witness-lost", false)
+	b.waitForAlarm(b.A, "witness-lost", false)
 	if stints := b.recorder.Stints(); len(stints) != 1 || stints[0].Node != b.A.Name {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
@@ -77,24 +77,24 @@ func TestWitnessLost(t *testing.T) {
 // TestCableCut partitions the two nodes while both can reach the witness. The owner must keep
 // running the guest, and the peer must never start it.
 func TestCableCut(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.alarm(b.A, "peer-lost", true)
+	b := sharedTestbed(t, resumeLab)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForAlarm(b.A, "peer-lost", true)
 	time.Sleep(4 * time.Second) // longer than the lease and the failover window
-	v, err := b.A.Show(t.Context())
+	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.State != "running" || v.Epoch != b.vm.Epoch {
 		t.Errorf("on a: %s, epoch %d", v.State, v.Epoch)
 	}
-	if pid := b.B.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+	if pid := b.B.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("b has a QEMU of the guest, process %d", pid)
 	}
-	b.told(b.A, "peer-lost", "on")
-	b.told(b.A, "unprotected", "on")
+	b.waitForNotification(b.A, "peer-lost", "on")
+	b.waitForNotification(b.A, "unprotected", "on")
 	b.must(b.Heal(t.Context()))
-	b.synced(b.A)
-	b.told(b.A, "peer-lost", "off")
-	b.told(b.A, "unprotected", "off")
+	b.waitSynced(b.A)
+	b.waitForNotification(b.A, "peer-lost", "off")
+	b.waitForNotification(b.A, "unprotected", "off")
 	if stints := b.recorder.Stints(); len(stints) != 1 {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
@@ -103,27 +103,27 @@ func TestCableCut(t *testing.T) {
 // TestOwnerSuspended stops the owner's agent and partitions the nodes. The guard freezes the guest,
 // b takes over, and a must kill its QEMU when the agent continues.
 func TestOwnerSuspended(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	stopped := time.Now()
 	b.must(b.A.Signal(syscall.SIGSTOP))
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.resumed(b.B, stopped)
-	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid == 0 {
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.expectResumed(b.B, stopped)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid == 0 {
 		t.Error("a's QEMU is gone although nobody could have ended it")
 	}
 	b.must(b.A.Signal(syscall.SIGCONT))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 			return fmt.Errorf("process %d still runs on a", pid)
 		}
 		return nil
 	}))
 	b.must(b.Heal(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 }
 
 // verifyDisksAtRest checks the guest's disks on a host where the guest is not running.
-func (b *bench) atRest(h *lab.Host) {
+func (b *testbed) verifyDisksAtRest(h *lab.Host) {
 	b.t.Helper()
 	found, err := h.VerifyDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)
@@ -132,7 +132,7 @@ func (b *bench) atRest(h *lab.Host) {
 
 // expectEvent fails the test unless a host has logged an event of this kind since the test began.
 // It does not wait.
-func (b *bench) event(h *lab.Host, kind string) {
+func (b *testbed) expectEvent(h *lab.Host, kind string) {
 	b.t.Helper()
 	found := false
 	err := h.API().Events(b.t.Context(), api.EventFilter{Since: b.began}, func(e api.Event) error {
@@ -147,7 +147,7 @@ func (b *bench) event(h *lab.Host, kind string) {
 
 // waitForAlarm waits until an alarm is raised or cleared. The timeout is long because some
 // conditions are checked only every 20 s.
-func (b *bench) alarm(h *lab.Host, kind string, on bool) {
+func (b *testbed) waitForAlarm(h *lab.Host, kind string, wantRaised bool) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 45*time.Second, func() error {
 		status, err := h.API().Status(b.t.Context())
@@ -158,7 +158,7 @@ func (b *bench) alarm(h *lab.Host, kind string, on bool) {
 		for _, a := range status.Node.Alarms {
 			raised = raised || a.Kind == kind
 		}
-		if raised != on {
+		if raised != wantRaised {
 			return errors.New("alarm " + kind + " is not as it should be")
 		}
 		return nil

@@ -17,7 +17,7 @@ import (
 
 // forceFullResync gives the stopped guest's image a new ctime, so that the next resync compares all
 // data.
-func (b *bench) breakSeal(h *lab.Host) {
+func (b *testbed) forceFullResync(h *lab.Host) {
 	b.t.Helper()
 	b.must(os.Chmod(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"), 0o600))
 }
@@ -25,17 +25,17 @@ func (b *bench) breakSeal(h *lab.Host) {
 // TestPromotedDuringResync cuts the owner's power during a resync. There must be no automatic
 // failover, and a manual promotion must use the disks as they were before the resync, not the
 // partly synchronized ones.
-func TestPromotedInAResync(t *testing.T) {
-	b := sharedBench(t, laden)
+func TestPromotedDuringResync(t *testing.T) {
+	b := sharedTestbed(t, filledDiskLab)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
 	b.must(err)
-	b.afterwards("vm", "set", lab.GuestName, "--resync-rate", "1G")
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	lost := time.Now()
-	b.writesAlone(0)
+	b.onReset("vm", "set", lab.GuestName, "--resync-rate", "1G")
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	partitioned := time.Now()
+	b.waitForUnreplicatedWrites(0)
 	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
-	b.breakSeal(b.A)
+	b.forceFullResync(b.A)
 	_, err = b.A.CLI(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
 	b.must(b.Heal(t.Context()))
@@ -51,8 +51,8 @@ func TestPromotedInAResync(t *testing.T) {
 			return nil
 		})
 		b.must(err)
-		if f := v.Replica.Fallback; f.Time.After(lost.Add(5*time.Second)) || *f.AgeSeconds < 0 || *f.AgeSeconds > time.Since(f.Time.Time).Seconds()+1 {
-			t.Errorf("%s says of the fallback: %+v, the way was lost at %v", h.Name, f, lost)
+		if f := v.Replica.Fallback; f.Time.After(partitioned.Add(5*time.Second)) || *f.AgeSeconds < 0 || *f.AgeSeconds > time.Since(f.Time.Time).Seconds()+1 {
+			t.Errorf("%s says of the fallback: %+v, the way was lost at %v", h.Name, f, partitioned)
 		}
 	}
 	out, err := b.A.CLI(t.Context(), "ha", "why", lab.GuestName)
@@ -61,12 +61,12 @@ func TestPromotedInAResync(t *testing.T) {
 		t.Errorf("ha why: %s", out)
 	}
 	b.powerCut(b.A)
-	b.notTaken()
+	b.expectNoFailover()
 	_, err = b.B.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.WaitAnswer(t.Context(), time.Minute)
+	_, err = b.WaitForGuest(t.Context(), time.Minute)
 	b.must(err)
-	found, err := b.B.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on b: %s", found)
 	events, err := b.B.CLI(t.Context(), "events")
@@ -79,22 +79,22 @@ func TestPromotedInAResync(t *testing.T) {
 // TestPromotedAfterSwitchover cuts the new owner's power before its writes since a switchover have
 // been replicated back. A manual promotion of the former owner must use the disks as they were at
 // the switchover.
-func TestPromotedAfterAHandover(t *testing.T) {
-	b := sharedBench(t, laden)
-	b.synced(b.A)
+func TestPromotedAfterSwitchover(t *testing.T) {
+	b := sharedTestbed(t, filledDiskLab)
+	b.waitSynced(b.A)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M")
 	b.must(err)
-	b.afterwards("vm", "set", lab.GuestName, "--resync-rate", "1G")
+	b.onReset("vm", "set", lab.GuestName, "--resync-rate", "1G")
 	began := time.Now()
 	_, err = b.A.CLI(t.Context(), "vm", "stop", lab.GuestName)
 	b.must(err)
 	_, err = b.A.CLI(t.Context(), "migrate", lab.GuestName)
 	b.must(err)
-	given := time.Now()
-	b.breakSeal(b.B)
+	switchedOver := time.Now()
+	b.forceFullResync(b.B)
 	_, err = b.B.CLI(t.Context(), "vm", "start", lab.GuestName)
 	b.must(err)
-	_, err = b.recorder.WaitOn(t.Context(), b.B.Name, given, time.Minute)
+	_, err = b.recorder.WaitForStint(t.Context(), b.B.Name, switchedOver, time.Minute)
 	b.must(err)
 	v, err := b.B.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
 		r := v.Replica
@@ -104,25 +104,25 @@ func TestPromotedAfterAHandover(t *testing.T) {
 		return nil
 	})
 	b.must(err)
-	if at := v.Replica.Fallback.Time.Time; at.Before(began) || at.After(given) {
-		t.Errorf("it could go back to %v, the guest was given away from %v to %v", at, began, given)
+	if at := v.Replica.Fallback.Time.Time; at.Before(began) || at.After(switchedOver) {
+		t.Errorf("it could go back to %v, the guest was given away from %v to %v", at, began, switchedOver)
 	}
 	b.powerCut(b.B)
 	cut := time.Now()
 	b.swap()
-	b.notTaken()
+	b.expectNoFailover()
 	b.swap()
 	_, err = b.A.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	_, err = b.recorder.WaitOn(t.Context(), b.A.Name, cut, time.Minute)
+	_, err = b.recorder.WaitForStint(t.Context(), b.A.Name, cut, time.Minute)
 	b.must(err)
-	proof, err := b.WaitAnswer(t.Context(), 10*time.Second)
+	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
-	if proof.Boots != b.first.Boots+1 || proof.Broken { // these disks do not contain the boot on b
-		t.Errorf("first %+v, promoted %+v", b.first, proof)
+	if status.Boots != b.initial.Boots+1 || status.Broken { // these disks do not contain the boot on b
+		t.Errorf("first %+v, promoted %+v", b.initial, status)
 	}
-	found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on a: %s", found)
-	b.event(b.A, "disks-set-back")
+	b.expectEvent(b.A, "disks-set-back")
 }

@@ -11,12 +11,12 @@ import (
 )
 
 // TestImportFromURL checks that an appliance can be imported from an HTTP URL.
-func TestImportFetches(t *testing.T) {
-	s := shell{strangers: newStrangers(t)}
+func TestImportFromURL(t *testing.T) {
+	s := cliLab{bareLab: newSingleHostLab(t)}
 	s.sh("qemu-img convert -O vmdk -o subformat=streamOptimized disk.raw stream.vmdk; tar cf web.ova stream.vmdk.ovf stream.vmdk")
 	var server *httptest.Server
 	s.must(lab.InNamespace(s.host.Namespace(), func() error { server = httptest.NewServer(http.FileServer(http.Dir(s.dir))); return nil }))
 	defer server.Close()
 	s.vmctl("import", server.URL+"/web.ova", "--name", "web", "--start")
-	s.starts("web")
+	s.expectBoots("web")
 }

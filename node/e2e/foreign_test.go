@@ -17,7 +17,7 @@ import (
 
 // ovfTemplate is a typical OVF descriptor of a guest with one disk. The two %s are the disk's file
 // name and extra attributes of its File element.
-const ovfOf = `<?xml version="1.0"?>
+const ovfTemplate = `<?xml version="1.0"?>
 <Envelope xmlns="http://schemas.dmtf.org/ovf/envelope/1" xmlns:ovf="http://schemas.dmtf.org/ovf/envelope/1" xmlns:rasd="http://schemas.dmtf.org/wbem/wscim/1/cim-schema/2/CIM_ResourceAllocationSettingData">
   <References><File ovf:id="file1" ovf:href="%s"%s/></References>
   <DiskSection><Disk ovf:diskId="vmdisk1" ovf:capacity="16" ovf:capacityAllocationUnits="byte * 2^20" ovf:fileRef="file1"/></DiskSection>
@@ -35,7 +35,7 @@ const ovfOf = `<?xml version="1.0"?>
 
 // bareLab is a lab without the test guest, plus a directory with a bootable disk image. Commands
 // run on host.
-type strangers struct {
+type bareLab struct {
 	t    *testing.T
 	lab  *lab.Lab
 	host *lab.Host
@@ -43,24 +43,24 @@ type strangers struct {
 	disk []byte
 }
 
-const startsWith = "the disk from elsewhere starts"
+const bootMessage = "the disk from elsewhere starts"
 
-func newStrangers(t *testing.T) *strangers {
+func newSingleHostLab(t *testing.T) *bareLab {
 	t.Helper()
-	s := strangersWithoutPower(t)
+	s := newPoweredOffLab(t)
 	s.must(s.host.PowerOn(t.Context()))
 	return s
 }
 
 // newClusterLab returns a bareLab whose two hosts and witness form a cluster.
-func newPairOfStrangers(t *testing.T) *strangers {
+func newClusterLab(t *testing.T) *bareLab {
 	t.Helper()
-	s := strangersWithoutPower(t)
-	s.must(s.lab.Form(t.Context()))
+	s := newPoweredOffLab(t)
+	s.must(s.lab.FormCluster(t.Context()))
 	return s
 }
 
-func strangersWithoutPower(t *testing.T) *strangers {
+func newPoweredOffLab(t *testing.T) *bareLab {
 	t.Helper()
 	l, err := lab.New(t.Context(), binary, t.Logf)
 	if err != nil {
@@ -71,17 +71,17 @@ func strangersWithoutPower(t *testing.T) *strangers {
 			t.Error(err)
 		}
 	})
-	s := &strangers{t: t, lab: l, host: l.A, dir: t.TempDir()}
-	s.must(lab.BootDisk(filepath.Join(s.dir, "disk.raw"), startsWith, 16<<20))
+	s := &bareLab{t: t, lab: l, host: l.A, dir: t.TempDir()}
+	s.must(lab.WriteBootDisk(filepath.Join(s.dir, "disk.raw"), bootMessage, 16<<20))
 	s.disk, err = os.ReadFile(filepath.Join(s.dir, "disk.raw"))
 	s.must(err)
-	for name, words := range map[string]string{"stream.vmdk": "", "disk.raw.gz": ` ovf:compression="gzip"`} {
-		s.must(os.WriteFile(filepath.Join(s.dir, name+".ovf"), fmt.Appendf(nil, ovfOf, name, words), 0o600))
+	for name, attributes := range map[string]string{"stream.vmdk": "", "disk.raw.gz": ` ovf:compression="gzip"`} {
+		s.must(os.WriteFile(filepath.Join(s.dir, name+".ovf"), fmt.Appendf(nil, ovfTemplate, name, attributes), 0o600))
 	}
 	return s
 }
 
-func (s *strangers) must(err error) {
+func (s *bareLab) must(err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Fatal(err)
@@ -89,7 +89,7 @@ func (s *strangers) must(err error) {
 }
 
 // sh runs a bash script in the directory of the disk image.
-func (s *strangers) sh(commands string) {
+func (s *bareLab) sh(commands string) {
 	s.t.Helper()
 	command := exec.CommandContext(s.t.Context(), "bash", "-ec", commands)
 	command.Dir = s.dir
@@ -100,7 +100,7 @@ func (s *strangers) sh(commands string) {
 
 // expectBoots checks that a guest's disk equals the bootable image, and waits until the guest has
 // booted from it.
-func (s *strangers) starts(name string) api.VM {
+func (s *bareLab) expectBoots(name string) api.VM {
 	s.t.Helper()
 	v, err := s.host.API().VM(s.t.Context(), name)
 	s.must(err)
@@ -110,9 +110,9 @@ func (s *strangers) starts(name string) api.VM {
 		s.t.Errorf("%s: its disk is another one: %d bytes, %v", name, len(got), err)
 	}
 	s.must(lab.Eventually(s.t.Context(), time.Minute, func() error {
-		said, err := os.ReadFile(filepath.Join(guest, "serial.log"))
-		if err == nil && !bytes.Contains(said, []byte(startsWith)) {
-			err = fmt.Errorf("%s does not start: %q", name, said)
+		serial, err := os.ReadFile(filepath.Join(guest, "serial.log"))
+		if err == nil && !bytes.Contains(serial, []byte(bootMessage)) {
+			err = fmt.Errorf("%s does not start: %q", name, serial)
 		}
 		return err
 	}))
@@ -120,8 +120,8 @@ func (s *strangers) starts(name string) api.VM {
 }
 
 // TestImportV2V checks that appliances and disk images of other hypervisors import and boot.
-func TestImportForeign(t *testing.T) {
-	s := newStrangers(t)
+func TestImportV2V(t *testing.T) {
+	s := newSingleHostLab(t)
 	s.sh(`
 		qemu-img convert -O vmdk -o subformat=streamOptimized disk.raw stream.vmdk
 		qemu-img convert -O vhdx disk.raw disk.vhdx
@@ -139,7 +139,7 @@ func TestImportForeign(t *testing.T) {
 		s.must(err)
 		var work api.ExportWork
 		s.must(json.Unmarshal([]byte(out), &work))
-		v := s.starts(work.VM)
+		v := s.expectBoots(work.VM)
 		if file == "web.ova" && (v.Memory != "32MiB" || !strings.Contains(fmt.Sprint(v.Spec), "mac:00:50:56:9a:12:34")) {
 			t.Errorf("%s has become %+v", file, v)
 		}
@@ -150,20 +150,20 @@ func TestImportForeign(t *testing.T) {
 	if out, err := s.host.CLI(t.Context(), "import", filepath.Join(s.dir, "web.ova")); err == nil || !strings.Contains(err.Error(), "exit status 2") {
 		t.Errorf("a damaged one: %s, %v", out, err)
 	}
-	left, err := filepath.Glob(filepath.Join(s.host.StateDir(), "guests", "*"))
-	if spool, _ := filepath.Glob(filepath.Join(s.host.StateDir(), "clone-*")); err != nil || len(left)+len(spool) > 0 {
-		t.Errorf("there is still %v, %v, %v", left, spool, err)
+	leftovers, err := filepath.Glob(filepath.Join(s.host.StateDir(), "guests", "*"))
+	if spool, _ := filepath.Glob(filepath.Join(s.host.StateDir(), "clone-*")); err != nil || len(leftovers)+len(spool) > 0 {
+		t.Errorf("there is still %v, %v, %v", leftovers, spool, err)
 	}
 }
 
 // TestExportV2V exports a guest in each format and boots the re-imported result. It also exports to
 // a block device, which requires confirmation and must not be in use.
-func TestExportForeign(t *testing.T) {
-	s := newStrangers(t)
+func TestExportV2V(t *testing.T) {
+	s := newSingleHostLab(t)
 	ctx := t.Context()
 	_, err := s.host.CLI(ctx, "import", filepath.Join(s.dir, "disk.raw"), "--name", "web", "--start")
 	s.must(err)
-	s.starts("web")
+	s.expectBoots("web")
 	for _, format := range []string{"ova", "vmdk", "vhdx", "qcow2"} {
 		file := filepath.Join(s.dir, "web-"+format+"."+format)
 		_, err := s.host.CLI(ctx, "export", "web", file)
@@ -173,11 +173,11 @@ func TestExportForeign(t *testing.T) {
 		}
 		_, err = s.host.CLI(ctx, "import", file, "--name", format, "--start")
 		s.must(err)
-		s.starts(format)
+		s.expectBoots(format)
 		s.must(s.host.API().Remove(ctx, format, true))
 	}
-	if left, err := filepath.Glob(filepath.Join(s.dir, "*.part")); err != nil || len(left) > 0 {
-		t.Errorf("there is still %v, %v", left, err)
+	if leftovers, err := filepath.Glob(filepath.Join(s.dir, "*.part")); err != nil || len(leftovers) > 0 {
+		t.Errorf("there is still %v, %v", leftovers, err)
 	}
 
 	s.sh("truncate -s 40M target; yes old | head -c 40M | dd of=target conv=notrunc status=none; losetup --find --show target >loop")
@@ -206,8 +206,8 @@ func TestExportForeign(t *testing.T) {
 
 // TestImportP2V imports the disk of a running machine over SSH, using a private sshd in the host's
 // namespace.
-func TestImportMachine(t *testing.T) {
-	s := newStrangers(t)
+func TestImportP2V(t *testing.T) {
+	s := newSingleHostLab(t)
 	s.sh(`
 		losetup --find --show disk.raw >loop
 		ssh-keygen -q -t ed25519 -N '' -f host; ssh-keygen -q -t ed25519 -N '' -f key; cp key.pub authorized
@@ -238,8 +238,8 @@ func TestImportMachine(t *testing.T) {
 	s.must(err)
 	_, err = s.host.CLI(t.Context(), "vm", "start", "old")
 	s.must(err)
-	s.starts("old")
-	if left, err := os.ReadDir(filepath.Join(s.dir, "tmp")); err != nil || len(left) > 0 {
-		t.Errorf("the machine still has %v, %v", left, err)
+	s.expectBoots("old")
+	if leftovers, err := os.ReadDir(filepath.Join(s.dir, "tmp")); err != nil || len(leftovers) > 0 {
+		t.Errorf("the machine still has %v, %v", leftovers, err)
 	}
 }

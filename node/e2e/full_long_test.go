@@ -18,15 +18,15 @@ import (
 // TestOwnerDiskFull fills the owner's disk. The guest must pause rather than lose a write, an alarm
 // must be raised, and the guest must resume once space is free.
 func TestOwnerDiskFull(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	b.must(b.A.FillDisk())
-	b.alarm(b.A, "disk-error", true)
-	v, err := b.A.Show(t.Context())
+	b.waitForAlarm(b.A, "disk-error", true)
+	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.State != "io-error" {
 		t.Errorf("the guest is %s", v.State)
 	}
-	before := left(t, b.Lab)
+	before := listLabFiles(t, b.Lab)
 	create := []string{"vm", "create", "other", "--disk", "size=10M,preallocate=true"}
 	_, err = b.A.CLI(t.Context(), create...)
 	var exit *exec.ExitError
@@ -37,23 +37,23 @@ func TestOwnerDiskFull(t *testing.T) {
 	if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(err.Error(), "no space") {
 		t.Errorf("a guest made on a full disk: %v", err)
 	}
-	if after := left(t, b.Lab); !slices.Equal(before, after) {
+	if after := listLabFiles(t, b.Lab); !slices.Equal(before, after) {
 		t.Errorf("it left something: files before %v, after %v", before, after)
 	}
 	stopped, _, _ := b.recorder.Last()
-	b.must(b.A.Free())
-	b.goesOn(stopped)
-	b.alarm(b.A, "disk-error", false)
-	b.takenOver()
+	b.must(b.A.RemoveBallast())
+	b.waitForProgress(stopped)
+	b.waitForAlarm(b.A, "disk-error", false)
+	b.expectFailover()
 }
 
 // TestStandbyDiskFull fills the peer's disk. The guest must keep running unprotected, and be
 // protected again once space is free.
 func TestStandbyDiskFull(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	b.must(b.B.FillDisk())
-	b.alarm(b.A, "unprotected", true)
-	b.alarm(b.B, "disk-low", true)
+	b.waitForAlarm(b.A, "unprotected", true)
+	b.waitForAlarm(b.B, "disk-low", true)
 	// The failed write marks the replica outdated, but another goroutine reports why the link
 	// closed, so wait for the reason.
 	v, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
@@ -67,24 +67,24 @@ func TestStandbyDiskFull(t *testing.T) {
 		t.Errorf("the reason has several lines: %q", v.Replica.Reason)
 	}
 	before, _, _ := b.recorder.Last()
-	b.goesOn(before)
+	b.waitForProgress(before)
 	if _, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--timeout", "2m"); err == nil || !strings.Contains(err.Error(), "no space") {
 		t.Errorf("moved to a full disk: %v", err)
 	}
-	b.goesOn(before)
-	b.must(b.B.Free())
-	b.synced(b.A)
-	b.alarm(b.A, "unprotected", false)
-	b.alarm(b.B, "disk-low", false)
-	b.takenOver()
+	b.waitForProgress(before)
+	b.must(b.B.RemoveBallast())
+	b.waitSynced(b.A)
+	b.waitForAlarm(b.A, "unprotected", false)
+	b.waitForAlarm(b.B, "disk-low", false)
+	b.expectFailover()
 }
 
 // TestLinkPulledInResync unplugs a returning node during its resync. The replica must not count as
 // protection meanwhile, and the resync must complete once the link is back.
 func TestLinkPulledInResync(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	b.powerCut(b.B)
-	b.must(b.B.Slow(t.Context(), 4_000_000)) // copying its memory takes a minute
+	b.must(b.B.LimitBandwidth(t.Context(), 4_000_000)) // copying its memory takes a minute
 	b.must(b.B.PowerOn(t.Context()))
 	resync := func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State != "resync" {
@@ -96,20 +96,20 @@ func TestLinkPulledInResync(t *testing.T) {
 	b.must(err)
 	before, _, _ := b.recorder.Last()
 	b.must(b.B.Unplug(t.Context()))
-	b.alarm(b.A, "unprotected", true)
-	b.goesOn(before)
+	b.waitForAlarm(b.A, "unprotected", true)
+	b.waitForProgress(before)
 	b.must(b.Heal(t.Context()))
-	b.synced(b.A)
-	b.takenOver()
+	b.waitSynced(b.A)
+	b.expectFailover()
 }
 
 // expectFailover waits until the guest is protected, cuts a's power and checks that the guest
 // resumes on b. It first waits for rpo-exceeded to clear, because a's next agent would take half a
 // minute to clear the alarm.
-func (b *bench) takenOver() {
+func (b *testbed) expectFailover() {
 	b.t.Helper()
-	b.alarm(b.A, "rpo-exceeded", false)
-	b.synced(b.A)
+	b.waitForAlarm(b.A, "rpo-exceeded", false)
+	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }

@@ -9,10 +9,10 @@ import (
 
 // waitForProgress waits until the guest has done one second of work since the given status, without
 // a reboot.
-func (b *bench) goesOn(from lab.Proof) {
+func (b *testbed) waitForProgress(from lab.GuestStatus) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter < from.Counter+lab.Rate || now.Token != from.Token {
+		if now, _, _ := b.recorder.Last(); now.Counter < from.Counter+lab.StepsPerSecond || now.Token != from.Token {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", from.Counter, now.Counter)
 		}
 		return nil

@@ -13,26 +13,26 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var halfwayRandom = seedtest.New()
+var interruptedFailoverRandom = seedtest.New()
 
 // TestAgentKilledDuringFailover kills the new owner's agent within milliseconds of the standby
 // being claimed for the new epoch: before the disks are rolled back, before the guest is resumed,
 // or just after. In each case the next agent must complete the failover with the guest's memory.
-func TestAgentKilledWhileTakingOver(t *testing.T) {
-	b := sharedBench(t, resumed)
+func TestAgentKilledDuringFailover(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
 	owner, other := b.A, b.B
 	for round := range 4 {
-		b.synced(owner)
-		b.standby(owner, other)
-		b.heardOut(owner)
-		bound, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		b.waitSynced(owner)
+		b.waitForStandby(owner, other)
+		b.flushNotifications(owner)
+		claimCtx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		claimed := make(chan error, 1)
-		go func() { claimed <- other.Claimed(bound, b.vm.UUID) }()
+		go func() { claimed <- other.WaitForStandbyClaim(claimCtx, b.vm.UUID) }()
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
 		b.must(<-claimed)
 		cancel()
-		wait := time.Duration(round) * time.Duration(halfwayRandom.Int64N(int64(8*time.Millisecond)))
+		wait := time.Duration(round) * time.Duration(interruptedFailoverRandom.Int64N(int64(8*time.Millisecond)))
 		time.Sleep(wait)
 		b.must(other.KillAgent())
 		logged := len(b.logOf(other))
@@ -45,12 +45,12 @@ func TestAgentKilledWhileTakingOver(t *testing.T) {
 			}
 			return nil
 		}))
-		b.heardSince(time.Now())
-		stint := b.resumed(other, cut)
+		b.waitForRecordAfter(time.Now())
+		stint := b.expectResumed(other, cut)
 		t.Logf("round %d: killed %v after the claim, back %.2f s after the cut; %s%s%s", round, wait, stint.First.Sub(cut).Seconds(),
-			b.message(other, "guest-resumed"), b.message(other, "guest-adopted"), b.message(other, "process-ended"))
+			b.lastEventMessage(other, "guest-resumed"), b.lastEventMessage(other, "guest-adopted"), b.lastEventMessage(other, "process-ended"))
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner
 	}
-	b.synced(owner)
+	b.waitSynced(owner)
 }

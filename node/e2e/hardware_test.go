@@ -4,7 +4,7 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-func (s shell) guest(h *lab.Host, name, address string, flags ...string) *lab.Shell {
+func (s cliLab) newShellGuest(h *lab.Host, name, address string, flags ...string) *lab.Shell {
 	s.t.Helper()
 	g, err := lab.NewShell(s.t.Context(), h, name, address, files, flags...)
 	s.must(err)

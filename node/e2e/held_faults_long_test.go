@@ -18,9 +18,9 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var heldFaultsRandom = seedtest.New()
+var bufferingFaultsRandom = seedtest.New()
 
-var heldFaults = flag.Int("held.faults", 3, "take a guest whose output is held over so many times while clients talk with it")
+var bufferingFaultCount = flag.Int("held.faults", 3, "take a guest whose output is held over so many times while clients talk with it")
 
 // TestHeldAmidFaults checks output buffering under faults. Clients use persistent connections while
 // the owner loses power, link or agent at random times, and the agent is stopped in the middle of
@@ -28,12 +28,12 @@ var heldFaults = flag.Int("held.faults", 3, "take a guest whose output is held o
 // test first shows that the same clients soon see such a failure with checkpoints alone. TCP hides
 // duplicated and reordered frames, so the guest's numbered records are checked for those.
 func TestHeldAmidFaults(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.afterwards("vm", "set", lab.GuestName, "--protection", "resume")
-	clients := b.talk()
+	b := sharedTestbed(t, resumeLab)
+	b.onReset("vm", "set", lab.GuestName, "--protection", "resume")
+	clients := b.startTraffic()
 	for n := 1; ; n++ {
-		b.strike(heldFaultKinds[0])
-		if err := clients.failed(10 * time.Second); err != nil {
+		b.failOverWith(hostFaults[0])
+		if err := clients.waitForError(10 * time.Second); err != nil {
 			t.Logf("with checkpoints alone, after %d power cuts: %v", n, err)
 			break
 		}
@@ -41,75 +41,75 @@ func TestHeldAmidFaults(t *testing.T) {
 			t.Fatal("with checkpoints alone the clients have seen nothing: the test shows little")
 		}
 	}
-	clients.end()
+	clients.stop()
 
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", "ft")
 	b.must(err)
-	b.held()
-	heard := b.recorder.Records()
-	clients = b.talk()
-	for n := range *heldFaults {
-		fault := heldFaultKinds[n%len(heldFaultKinds)]
-		for range heldFaultsRandom.IntN(6) { // often in mid-frame, since one client downloads continuously
-			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(300 * time.Millisecond))))
+	b.waitForBuffering()
+	recordsBefore := b.recorder.RecordCount()
+	clients = b.startTraffic()
+	for n := range *bufferingFaultCount {
+		fault := hostFaults[n%len(hostFaults)]
+		for range bufferingFaultsRandom.IntN(6) { // often in mid-frame, since one client downloads continuously
+			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(300 * time.Millisecond))))
 			b.must(b.A.Signal(syscall.SIGSTOP))
-			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(80 * time.Millisecond))))
+			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(80 * time.Millisecond))))
 			b.must(b.A.Signal(syscall.SIGCONT))
 		}
-		last, stint := b.strike(fault)
+		last, stint := b.failOverWith(fault)
 		t.Logf("%d, %s: heard until counter %d, goes on at %d", n+1, fault.name, last, stint.From)
 		if stint.From <= last {
 			t.Errorf("what it has sent is taken back")
 		}
-		if err := clients.failed(0); err != nil {
+		if err := clients.waitForError(0); err != nil {
 			t.Fatalf("after %s: %v", fault.name, err)
 		}
 	}
-	if wrong := b.recorder.Disorder(heard); len(wrong) > 0 {
-		t.Errorf("records came twice or out of order: %q", wrong)
+	if outOfOrder := b.recorder.OutOfOrder(recordsBefore); len(outOfOrder) > 0 {
+		t.Errorf("records came twice or out of order: %q", outOfOrder)
 	}
-	t.Logf("%d answers over one connection, %d MB over another", clients.answers.Load(), clients.fetched.Load()>>20)
-	clients.end()
+	t.Logf("%d answers over one connection, %d MB over another", clients.responses.Load(), clients.fetched.Load()>>20)
+	clients.stop()
 }
 
-type heldFault struct {
-	name        string
-	throw, mend func(b *bench) error
+type hostFault struct {
+	name           string
+	inject, repair func(b *testbed) error
 }
 
-var heldFaultKinds = []heldFault{
-	{"power cut", func(b *bench) error { return b.A.PowerCut(b.t.Context()) }, func(b *bench) error { return b.A.PowerOn(b.t.Context()) }},
-	{"cable pulled", func(b *bench) error { return b.A.Unplug(b.t.Context()) }, func(b *bench) error { return b.A.Plug(b.t.Context()) }},
-	{"agent stopped", func(b *bench) error { return b.A.Signal(syscall.SIGSTOP) }, func(b *bench) error { return b.A.Signal(syscall.SIGCONT) }},
+var hostFaults = []hostFault{
+	{"power cut", func(b *testbed) error { return b.A.PowerCut(b.t.Context()) }, func(b *testbed) error { return b.A.PowerOn(b.t.Context()) }},
+	{"cable pulled", func(b *testbed) error { return b.A.Unplug(b.t.Context()) }, func(b *testbed) error { return b.A.Plug(b.t.Context()) }},
+	{"agent stopped", func(b *testbed) error { return b.A.Signal(syscall.SIGSTOP) }, func(b *testbed) error { return b.A.Signal(syscall.SIGCONT) }},
 }
 
 // failOverWith injects a fault, waits for the failover and repairs the fault. last is the last
 // counter received from the old owner.
-func (b *bench) strike(fault heldFault) (last uint64, stint lab.Stint) {
+func (b *testbed) failOverWith(fault hostFault) (last uint64, stint lab.Stint) {
 	b.t.Helper()
-	time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(time.Second))))
-	thrown := time.Now()
-	b.must(fault.throw(b))
-	stint = b.resumed(b.B, thrown)
+	time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(time.Second))))
+	injected := time.Now()
+	b.must(fault.inject(b))
+	stint = b.expectResumed(b.B, injected)
 	stints := b.recorder.Stints()
 	last = stints[len(stints)-2].To
-	b.must(fault.mend(b))
+	b.must(fault.repair(b))
 	b.swap()
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	return last, stint
 }
 
 // trafficClients send requests to the guest continuously until they see an error.
-type talkers struct {
-	conns            []*client
-	answers, fetched atomic.Int64
-	ended            chan error // one error per client
-	over             int
+type trafficClients struct {
+	conns              []*client
+	responses, fetched atomic.Int64
+	errs               chan error // one error per client
+	finished           int
 }
 
-func (b *bench) talk() *talkers {
+func (b *testbed) startTraffic() *trafficClients {
 	b.t.Helper()
-	t := &talkers{conns: []*client{b.client(), b.client()}, ended: make(chan error, 2)}
+	t := &trafficClients{conns: []*client{b.dialGuest(), b.dialGuest()}, errs: make(chan error, 2)}
 	go func() {
 		for newest := uint64(0); ; {
 			counter, err := t.conns[0].counter()
@@ -117,10 +117,10 @@ func (b *bench) talk() *talkers {
 				err = fmt.Errorf("the guest has answered %d, and then %d", newest, counter)
 			}
 			if err != nil {
-				t.ended <- err
+				t.errs <- err
 				return
 			}
-			t.answers.Add(1)
+			t.responses.Add(1)
 			newest = counter
 		}
 	}()
@@ -128,44 +128,44 @@ func (b *bench) talk() *talkers {
 		for {
 			n, err := t.conns[1].fetch(200_000)
 			if err != nil {
-				t.ended <- fmt.Errorf("fetch %d bytes: %w", 200_000, err)
+				t.errs <- fmt.Errorf("fetch %d bytes: %w", 200_000, err)
 				return
 			}
 			t.fetched.Add(n)
-			time.Sleep(time.Duration(heldFaultsRandom.Int64N(int64(200 * time.Millisecond)))) // leaves bandwidth for other traffic
+			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(200 * time.Millisecond)))) // leaves bandwidth for other traffic
 		}
 	}()
 	return t
 }
 
 // waitForError returns the next error that a client sees, or nil after the timeout.
-func (t *talkers) failed(patience time.Duration) error {
+func (t *trafficClients) waitForError(timeout time.Duration) error {
 	select {
-	case err := <-t.ended:
-		t.over++
+	case err := <-t.errs:
+		t.finished++
 		return err
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		return nil
 	}
 }
 
-func (t *talkers) end() {
+func (t *trafficClients) stop() {
 	for _, c := range t.conns {
 		_ = c.conn.Close()
 	}
-	for ; t.over < len(t.conns); t.over++ {
-		<-t.ended
+	for ; t.finished < len(t.conns); t.finished++ {
+		<-t.errs
 	}
 }
 
 // fetch downloads size bytes from the guest.
 func (c *client) fetch(size int64) (int64, error) {
-	answer, err := c.request(fmt.Sprintf("/bytes?n=%d", size))
+	response, err := c.request(fmt.Sprintf("/bytes?n=%d", size))
 	if err != nil {
 		return 0, err
 	}
-	defer answer.Body.Close()
-	n, err := io.Copy(io.Discard, answer.Body)
+	defer response.Body.Close()
+	n, err := io.Copy(io.Discard, response.Body)
 	if err == nil && n != size {
 		err = fmt.Errorf("%d bytes of %d came", n, size)
 	}
@@ -174,16 +174,16 @@ func (c *client) fetch(size int64) (int64, error) {
 
 // counter returns the guest's current step counter.
 func (c *client) counter() (uint64, error) {
-	answer, err := c.request("/")
+	response, err := c.request("/")
 	if err != nil {
 		return 0, err
 	}
-	defer answer.Body.Close()
+	defer response.Body.Close()
 	var status work.Status
-	if err := json.NewDecoder(answer.Body).Decode(&status); err != nil {
+	if err := json.NewDecoder(response.Body).Decode(&status); err != nil {
 		return 0, err
 	}
-	_, err = io.Copy(io.Discard, answer.Body)
+	_, err = io.Copy(io.Discard, response.Body)
 	return status.Counter, err
 }
 
@@ -191,5 +191,5 @@ func (c *client) request(path string) (*http.Response, error) {
 	if _, err := io.WriteString(c.conn, "GET "+path+" HTTP/1.1\r\nHost: guest\r\n\r\n"); err != nil {
 		return nil, err
 	}
-	return http.ReadResponse(c.from, nil)
+	return http.ReadResponse(c.reader, nil)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // waitForBuffering waits until output buffering is active and the replica is in sync.
-func (b *bench) held() {
+func (b *testbed) waitForBuffering() {
 	b.t.Helper()
 	_, err := b.A.WaitState(b.t.Context(), time.Minute, func(v api.VM) error {
 		if v.Protection.Output == nil {
@@ -17,5 +17,5 @@ func (b *bench) held() {
 		return nil
 	})
 	b.must(err)
-	b.synced(b.A)
+	b.waitSynced(b.A)
 }

@@ -27,32 +27,32 @@ func secondBridge(l *lab.Lab) error {
 			}
 		}
 	}
-	return plain(l)
+	return prepareNothing(l)
 }
 
 // TestBufferedFrames has a guest with output buffering send frames of every kind from its second
 // NIC. Each frame must leave intact, in order and exactly once. DHCP must work on that NIC, and
 // after a failover the NIC's new location must be announced to the switches.
-func TestHeldFrames(t *testing.T) {
-	b := lastBench(t, &kind{prepare: secondBridge, flags: []string{"--protection", "ft", "--nic", "bridge=br0", "--nic", "bridge=br1"}})
-	b.synced(b.A)
-	heard, err := lab.HearFrames(t.Context(), b.A, "br1")
+func TestBufferedFrames(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: secondBridge, flags: []string{"--protection", "ft", "--nic", "bridge=br0", "--nic", "bridge=br1"}})
+	b.waitSynced(b.A)
+	capture, err := lab.CaptureFrames(t.Context(), b.A, "br1")
 	b.must(err)
-	defer heard.Close()
+	defer capture.Close()
 	for name := range work.FrameKinds {
 		t.Run(name, func(t *testing.T) {
-			if answer := b.get("/frames?card=eth1&kind=" + name); answer != "" {
-				t.Fatal(answer)
+			if response := b.get("/frames?card=eth1&kind=" + name); response != "" {
+				t.Fatal(response)
 			}
-			for want := range work.Frames {
-				frame, ok := heard.Next(work.FrameProtocol, 10*time.Second)
-				n, whole := work.FrameNumber(name, frame.Content)
-				if !ok || !whole || n != want || (frame.VLAN == work.FrameVLAN) != (name == "vlan") {
-					t.Fatalf("after %d frames: %t, frame %d, whole: %t, VLAN %d", want, ok, n, whole, frame.VLAN)
+			for want := range work.FrameCount {
+				frame, ok := capture.Next(work.FrameProtocol, 10*time.Second)
+				n, intact := work.FrameNumber(name, frame.Payload)
+				if !ok || !intact || n != want || (frame.VLAN == work.FrameVLAN) != (name == "vlan") {
+					t.Fatalf("after %d frames: %t, frame %d, whole: %t, VLAN %d", want, ok, n, intact, frame.VLAN)
 				}
 			}
-			if frame, ok := heard.Next(work.FrameProtocol, 300*time.Millisecond); ok {
-				n, _ := work.FrameNumber(name, frame.Content)
+			if frame, ok := capture.Next(work.FrameProtocol, 300*time.Millisecond); ok {
+				n, _ := work.FrameNumber(name, frame.Payload)
 				t.Errorf("frame %d comes again", n)
 			}
 		})
@@ -63,31 +63,31 @@ func TestHeldFrames(t *testing.T) {
 		server := exec.CommandContext(t.Context(), "ip", "netns", "exec", b.A.Namespace(), "busybox", "udhcpd", "-f", config)
 		b.must(server.Start())
 		defer func() { _ = server.Process.Kill(); _ = server.Wait() }()
-		if answer := b.get("/lease?card=eth1"); !strings.Contains(answer, "10.88.0.20 obtained") {
-			t.Errorf("the guest gets no address: %s", answer)
+		if response := b.get("/lease?card=eth1"); !strings.Contains(response, "10.88.0.20 obtained") {
+			t.Errorf("the guest gets no address: %s", response)
 		}
 	})
 
-	there := make(chan int, 1)
+	announceCount := make(chan int, 1)
 	go func() { // the standby's NIC already exists on b
 		announced := 0
-		defer func() { there <- announced }()
-		heard, err := lab.HearFrames(t.Context(), b.B, "br1")
+		defer func() { announceCount <- announced }()
+		capture, err := lab.CaptureFrames(t.Context(), b.B, "br1")
 		if err != nil {
 			t.Error(err)
 			return
 		}
-		defer heard.Close()
+		defer capture.Close()
 		for wait := 30 * time.Second; ; wait = 2 * time.Second {
-			if _, ok := heard.Next(unix.ETH_P_RARP, wait); !ok {
+			if _, ok := capture.Next(unix.ETH_P_RARP, wait); !ok {
 				return
 			}
 			announced++
 		}
 	}()
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
-	if n := <-there; n < announcements {
+	b.expectResumed(b.B, cut)
+	if n := <-announceCount; n < announcements {
 		t.Errorf("the guest's new place was announced %d times", n)
 	}
 }
@@ -96,12 +96,12 @@ func TestHeldFrames(t *testing.T) {
 const announcements = 5
 
 // get sends a GET request to the guest and returns the response body.
-func (b *bench) get(path string) string {
+func (b *testbed) get(path string) string {
 	b.t.Helper()
-	answer, err := b.client().request(path)
+	response, err := b.dialGuest().request(path)
 	b.must(err)
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	b.must(err)
 	return string(body)
 }

@@ -17,11 +17,11 @@ import (
 // TestOutputBufferFull fills the output buffer of a guest with --degraded=hold while its peer is
 // unreachable, then requests more data over TCP. All of that data must arrive once the peer is
 // back.
-func TestHeldFull(t *testing.T) {
-	b := newBench(t, "--protection", "ft", "--degraded", "hold")
-	b.held()
-	filler, c := b.client(), b.client()
-	b.must(b.Cut(t.Context(), b.A, b.B))
+func TestOutputBufferFull(t *testing.T) {
+	b := newTestbed(t, "--protection", "ft", "--degraded", "hold")
+	b.waitForBuffering()
+	filler, c := b.dialGuest(), b.dialGuest()
+	b.must(b.Partition(t.Context(), b.A, b.B))
 	// Request 39 MB of raw frames, because TCP output alone would stop at its window.
 	_, err := io.WriteString(filler.conn, strings.Repeat("GET /frames?card=eth0&kind=jumbo HTTP/1.1\r\nHost: guest\r\n\r\n", 22))
 	b.must(err)
@@ -31,18 +31,18 @@ func TestHeldFull(t *testing.T) {
 		}
 		return nil
 	}))
-	b.alarm(b.A, "unprotected", true)
+	b.waitForAlarm(b.A, "unprotected", true)
 	_, err = io.WriteString(c.conn, "GET /bytes?n=1000000 HTTP/1.1\r\nHost: guest\r\n\r\n")
 	b.must(err)
 	b.must(b.Heal(t.Context()))
 	b.must(c.conn.SetDeadline(time.Now().Add(2 * time.Minute)))
-	answer, err := http.ReadResponse(c.from, nil)
+	response, err := http.ReadResponse(c.reader, nil)
 	b.must(err)
-	defer answer.Body.Close()
-	if n, err := io.Copy(io.Discard, answer.Body); err != nil || n != 1_000_000 {
+	defer response.Body.Close()
+	if n, err := io.Copy(io.Discard, response.Body); err != nil || n != 1_000_000 {
 		t.Errorf("%d bytes came, %v", n, err)
 	}
-	if wrong := b.recorder.Disorder(0); len(wrong) > 0 {
-		t.Errorf("records came twice or out of order: %q", wrong)
+	if outOfOrder := b.recorder.OutOfOrder(0); len(outOfOrder) > 0 {
+		t.Errorf("records came twice or out of order: %q", outOfOrder)
 	}
 }

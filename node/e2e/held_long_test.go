@@ -15,46 +15,46 @@ import (
 // TestBufferingWithoutPeer partitions a guest with output buffering from its peer. Output must
 // resume once the replica is outdated or, with --degraded=hold, only when the peer is back. Killing
 // the agent blocks output until the next agent runs.
-func TestHeldWithoutPeer(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.afterwards("vm", "set", lab.GuestName, "--protection", "resume", "--degraded", "run")
+func TestBufferingWithoutPeer(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	b.onReset("vm", "set", lab.GuestName, "--protection", "resume", "--degraded", "run")
 	set := func(args ...string) {
 		_, err := b.A.CLI(t.Context(), append([]string{"vm", "set", lab.GuestName}, args...)...)
 		b.must(err)
-		b.synced(b.A)
+		b.waitSynced(b.A)
 	}
 	set("--protection", "ft")
 	last, _, _ := b.recorder.Last()
 	b.killAgent(b.A)
 	b.must(b.A.StartAgent(t.Context()))
-	b.goesOn(last)
-	b.synced(b.A)
+	b.waitForProgress(last)
+	b.waitSynced(b.A)
 
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.alarm(b.A, "unprotected", true)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForAlarm(b.A, "unprotected", true)
 	last, _, _ = b.recorder.Last()
-	b.goesOn(last)
+	b.waitForProgress(last)
 	b.must(b.Heal(t.Context()))
-	b.synced(b.A)
+	b.waitSynced(b.A)
 
 	set("--degraded", "hold")
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.alarm(b.A, "unprotected", true)
-	before := b.recorder.Records()
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForAlarm(b.A, "unprotected", true)
+	before := b.recorder.RecordCount()
 	time.Sleep(3 * time.Second) // only waiting can show that nothing arrives
-	if heard := b.recorder.Records() - before; heard > 0 {
-		t.Errorf("%d records left the host although the peer could not have them", heard)
+	if received := b.recorder.RecordCount() - before; received > 0 {
+		t.Errorf("%d records left the host although the peer could not have them", received)
 	}
 	b.must(b.Heal(t.Context()))
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	last, _, _ = b.recorder.Last()
-	b.goesOn(last)
+	b.waitForProgress(last)
 }
 
 // TestBufferingOverheadReport checks that `vmctl ft try` reports the overhead of output buffering
 // and leaves the guest's protection unchanged.
-func TestHeldForTrial(t *testing.T) {
-	b := sharedBench(t, resumed)
+func TestBufferingOverheadReport(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
 	out, err := b.A.CLI(t.Context(), "ft", "try", lab.GuestName, "--for", "12s")
 	b.must(err)
 	t.Log(out)
@@ -71,5 +71,5 @@ func TestHeldForTrial(t *testing.T) {
 	})
 	b.must(err)
 	last, _, _ := b.recorder.Last()
-	b.goesOn(last)
+	b.waitForProgress(last)
 }

@@ -12,15 +12,15 @@ import (
 // TestOutputBuffering cuts the power of a guest with output buffering, and checks that the resumed
 // guest has not forgotten any output that a client received. As a control, the guest must forget
 // output with checkpoints alone.
-func TestHeldOutput(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.afterwards("vm", "set", lab.GuestName, "--protection", "resume", "--interval", "0.5")
+func TestOutputBuffering(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	b.onReset("vm", "set", lab.GuestName, "--protection", "resume", "--interval", "0.5")
 	for _, level := range []string{"ft", "ft", "resume"} {
 		_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", level, "--interval", "4")
 		b.must(err)
-		b.synced(b.A)
+		b.waitSynced(b.A)
 		v, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
-			if held := v.Protection.Output; (held != nil && held.MedianMS > 0) != (level == "ft") {
+			if buffered := v.Protection.Output; (buffered != nil && buffered.MedianMS > 0) != (level == "ft") {
 				return errors.New("its output is held, or not, against its level")
 			}
 			return nil
@@ -28,22 +28,22 @@ func TestHeldOutput(t *testing.T) {
 		b.must(err)
 		_, err = b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
 			last, _, _ := b.recorder.Last()
-			if level == "resume" && last.Counter < b.recorder.CounterAt(v.Checkpoint.Time.Time)+lab.Rate {
+			if level == "resume" && last.Counter < b.recorder.CounterAt(v.Checkpoint.Time.Time)+lab.StepsPerSecond {
 				return errors.New("it has done little since its last checkpoint")
 			}
 			return nil
 		})
 		b.must(err)
 		cut := b.powerCut(b.A)
-		stint := b.resumed(b.B, cut)
+		stint := b.expectResumed(b.B, cut)
 		stints := b.recorder.Stints()
 		last := stints[len(stints)-2].To
 		t.Logf("%s: %+v; heard until counter %d, goes on at %d", level, v.Protection.Output, last, stint.From)
-		if held := stint.From > last; held != (level == "ft") {
+		if buffered := stint.From > last; buffered != (level == "ft") {
 			t.Errorf("%s: the guest goes on at %d, and %d was heard", level, stint.From, last)
 		}
 		b.must(b.A.PowerOn(t.Context()))
 		b.swap()
-		b.synced(b.A)
+		b.waitSynced(b.A)
 	}
 }

@@ -18,9 +18,9 @@ import (
 // TestBadInput sends invalid requests to live agents. Each must fail with a clear message and the
 // right exit code, and leave no files behind.
 func TestBadInput(t *testing.T) {
-	own := &kind{}
-	shared.take(t, own, true)
-	t.Cleanup(func() { shared.gone(own) })
+	own := &labKind{}
+	sharedLabs.acquire(t, own, true)
+	t.Cleanup(func() { sharedLabs.freeSlot(own) })
 	ctx := t.Context()
 	l, err := lab.New(ctx, binary, t.Logf)
 	check(t, err)
@@ -37,42 +37,42 @@ func TestBadInput(t *testing.T) {
 	disk := write("disk", strings.Repeat("x", 1<<20))
 	_, err = l.A.CLI(ctx, "vm", "create", "first", "--disk", "path="+disk+",format=raw")
 	check(t, err)
-	foreign := token(t, l.B, "bank")
+	otherClusterToken := initClusterToken(t, l.B, "bank")
 	_, err = l.B.CLI(ctx, "cluster", "leave")
 	check(t, err)
-	good := token(t, l.A, "shop")
+	validToken := initClusterToken(t, l.A, "shop")
 	elsewhere := filepath.Join(dir, "r")
 	shm, err := os.MkdirTemp("/dev/shm", "input-")
 	check(t, err)
 	defer os.RemoveAll(shm)
 	ram, other := filepath.Join(shm, "m"), filepath.Join(shm, "other")
-	inA := func(args ...string) func() error { return func() error { return l.A.Vmctl(ctx, args...) } }
-	ask := func(h *lab.Host, args ...string) func() error {
+	inA := func(args ...string) func() error { return func() error { return l.A.VmctlInNamespace(ctx, args...) } }
+	runCLI := func(h *lab.Host, args ...string) func() error {
 		return func() error { _, err := h.CLI(ctx, args...); return err }
 	}
 	for _, test := range []struct {
-		what string
-		do   func() error
-		exit int
-		say  string
+		what    string
+		do      func() error
+		exit    int
+		message string
 	}{
-		{"an unknown field", ask(l.A, "vm", "create", "-f", write("spec", "{name: x, cpuz: 2}")), 2, `"cpuz"`},
-		{"no spec at all", ask(l.A, "vm", "create", "-f", write("empty", "")), 2, "empty"},
-		{"a name with a slash", ask(l.A, "vm", "create", "a/b"), 2, `"a/b"`},
-		{"a name of dots", ask(l.A, "vm", "create", ".."), 2, `".."`},
-		{"a name with dots", ask(l.A, "vm", "create", "../../etc"), 2, `"../../etc"`},
-		{"more memory than the host has", ask(l.A, "vm", "create", "x", "--memory", moreThanAll(t)), 2, "this host has"},
-		{"a missing image", ask(l.A, "vm", "create", "x", "--disk", "image=/none.qcow2"), 2, "/none.qcow2"},
-		{"a missing image after a good disk", ask(l.A, "vm", "create", "x", "--disk", "10M", "--disk", "image=/none"), 2, "/none"},
-		{"a disk in use", ask(l.A, "vm", "create", "x", "--disk", "path="+disk+",format=raw"), 4, "in use"},
-		{"a disk in use, started at once", ask(l.A, "vm", "create", "x", "--start", "--disk", "path="+disk+",format=raw"), 4, "in use"},
-		{"a name in use", ask(l.A, "vm", "create", "first"), 4, "first"},
-		{"no such guest", ask(l.A, "vm", "start", "none"), 3, `"none"`},
-		{"no token", ask(l.B, "cluster", "join", l.A.Addr+":7440", "--token", "hello"), 2, "token"},
-		{"half a token", ask(l.B, "cluster", "join", l.A.Addr+":7440", "--token", good[:len(good)-5]), 2, "token"},
-		{"a peer with another cluster's certificate", ask(l.B, "cluster", "join", l.A.Addr+":7440", "--token", foreign), 6, "certificate"},
-		{"a witness that is none", ask(l.A, "witness", "add", l.B.Addr+":7440", "--token", good), 2, "witness token"},
-		{"nobody there", ask(l.B, "cluster", "join", l.A.Addr+":7999", "--token", good), 5, "cannot be reached"},
+		{"an unknown field", runCLI(l.A, "vm", "create", "-f", write("spec", "{name: x, cpuz: 2}")), 2, `"cpuz"`},
+		{"no spec at all", runCLI(l.A, "vm", "create", "-f", write("empty", "")), 2, "empty"},
+		{"a name with a slash", runCLI(l.A, "vm", "create", "a/b"), 2, `"a/b"`},
+		{"a name of dots", runCLI(l.A, "vm", "create", ".."), 2, `".."`},
+		{"a name with dots", runCLI(l.A, "vm", "create", "../../etc"), 2, `"../../etc"`},
+		{"more memory than the host has", runCLI(l.A, "vm", "create", "x", "--memory", excessiveMemory(t)), 2, "this host has"},
+		{"a missing image", runCLI(l.A, "vm", "create", "x", "--disk", "image=/none.qcow2"), 2, "/none.qcow2"},
+		{"a missing image after a good disk", runCLI(l.A, "vm", "create", "x", "--disk", "10M", "--disk", "image=/none"), 2, "/none"},
+		{"a disk in use", runCLI(l.A, "vm", "create", "x", "--disk", "path="+disk+",format=raw"), 4, "in use"},
+		{"a disk in use, started at once", runCLI(l.A, "vm", "create", "x", "--start", "--disk", "path="+disk+",format=raw"), 4, "in use"},
+		{"a name in use", runCLI(l.A, "vm", "create", "first"), 4, "first"},
+		{"no such guest", runCLI(l.A, "vm", "start", "none"), 3, `"none"`},
+		{"no token", runCLI(l.B, "cluster", "join", l.A.Addr+":7440", "--token", "hello"), 2, "token"},
+		{"half a token", runCLI(l.B, "cluster", "join", l.A.Addr+":7440", "--token", validToken[:len(validToken)-5]), 2, "token"},
+		{"a peer with another cluster's certificate", runCLI(l.B, "cluster", "join", l.A.Addr+":7440", "--token", otherClusterToken), 6, "certificate"},
+		{"a witness that is none", runCLI(l.A, "witness", "add", l.B.Addr+":7440", "--token", validToken), 2, "witness token"},
+		{"nobody there", runCLI(l.B, "cluster", "join", l.A.Addr+":7999", "--token", validToken), 5, "cannot be reached"},
 		{"a second agent on the state directory", inA("node", "run", "--name", "a", "--state-dir", l.A.StateDir(), "--runtime-dir", elsewhere, "--ram-dir", ram, "--listen", l.A.Addr+":7999"), 4, "in use by another process"},
 		{"a second agent on the runtime directory", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", filepath.Dir(l.A.Socket()), "--ram-dir", other, "--listen", l.A.Addr+":7999"), 4, "--runtime-dir"},
 		{"a second agent on the address", inA("node", "run", "--name", "a", "--state-dir", elsewhere, "--runtime-dir", elsewhere, "--ram-dir", other, "--listen", l.A.Addr+":7440"), 4, "--listen"},
@@ -80,16 +80,16 @@ func TestBadInput(t *testing.T) {
 		{"a second witness on the state directory", inA("witness", "run", "--state-dir", l.W.StateDir(), "--listen", l.A.Addr+":7998"), 4, "in use by another process"},
 		{"the agent is not there", inA("--socket", elsewhere, "vm", "ls"), 5, elsewhere},
 	} {
-		before := left(t, l)
+		before := listLabFiles(t, l)
 		err := test.do()
 		var exit *exec.ExitError
 		switch {
 		case !errors.As(err, &exit):
 			t.Errorf("%s: %v", test.what, err)
-		case exit.ExitCode() != test.exit, !strings.Contains(err.Error(), test.say), strings.Contains(err.Error(), "goroutine "):
-			t.Errorf("%s: exit code %d, want %d and %q: %v", test.what, exit.ExitCode(), test.exit, test.say, err)
+		case exit.ExitCode() != test.exit, !strings.Contains(err.Error(), test.message), strings.Contains(err.Error(), "goroutine "):
+			t.Errorf("%s: exit code %d, want %d and %q: %v", test.what, exit.ExitCode(), test.exit, test.message, err)
 		}
-		if after := left(t, l); !slices.Equal(before, after) {
+		if after := listLabFiles(t, l); !slices.Equal(before, after) {
 			t.Errorf("%s: files before %v, after %v", test.what, before, after)
 		}
 	}
@@ -101,16 +101,16 @@ func TestBadInput(t *testing.T) {
 	if strings.Count(out, "\n") != 2 || !strings.Contains(out, "first") {
 		t.Errorf("after all that: %s", out)
 	}
-	usedToken(t, l, good)
+	testTokenIsSingleUse(t, l, validToken)
 }
 
 // testTokenIsSingleUse checks that a join token is still valid after the refused requests, and can
 // be used only once.
-func usedToken(t *testing.T, l *lab.Lab, good string) {
+func testTokenIsSingleUse(t *testing.T, l *lab.Lab, validToken string) {
 	t.Helper()
 	_, err := l.A.CLI(t.Context(), "vm", "rm", "first")
 	check(t, err)
-	join := []string{"cluster", "join", l.A.Addr + ":7440", "--token", good}
+	join := []string{"cluster", "join", l.A.Addr + ":7440", "--token", validToken}
 	_, err = l.B.CLI(t.Context(), join...)
 	check(t, err)
 	_, err = l.B.CLI(t.Context(), "cluster", "leave")
@@ -123,7 +123,7 @@ func usedToken(t *testing.T, l *lab.Lab, good string) {
 }
 
 // initClusterToken initializes a cluster on a host and returns a join token.
-func token(t *testing.T, h *lab.Host, cluster string) string {
+func initClusterToken(t *testing.T, h *lab.Host, cluster string) string {
 	t.Helper()
 	_, err := h.CLI(t.Context(), "cluster", "init", cluster)
 	check(t, err)
@@ -133,13 +133,13 @@ func token(t *testing.T, h *lab.Host, cluster string) string {
 }
 
 // excessiveMemory returns a size 1 MiB larger than this machine's memory.
-func moreThanAll(t *testing.T) string {
+func excessiveMemory(t *testing.T) string {
 	t.Helper()
-	return fmt.Sprintf("%dM", memoryHere(t)+1)
+	return fmt.Sprintf("%dM", totalMemoryMiB(t)+1)
 }
 
 // totalMemoryMiB returns this machine's memory in MiB, rounded down.
-func memoryHere(t *testing.T) int {
+func totalMemoryMiB(t *testing.T) int {
 	t.Helper()
 	data, err := os.ReadFile("/proc/meminfo")
 	check(t, err)

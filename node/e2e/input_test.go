@@ -11,15 +11,15 @@ import (
 )
 
 // listLabFiles lists the files and directories of the lab's hosts, except the QEMU traces.
-func left(t *testing.T, l *lab.Lab) (list []string) {
+func listLabFiles(t *testing.T, l *lab.Lab) (list []string) {
 	t.Helper()
-	runs := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.OwnQEMU())) }
+	traceDir := func(h *lab.Host) string { return filepath.Dir(filepath.Dir(h.DefaultQEMU())) }
 	for _, root := range []string{l.Dir, l.A.RAMDir(), l.B.RAMDir()} {
 		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			if !slices.Contains([]string{runs(l.A), runs(l.B)}, filepath.Dir(path)) {
+			if !slices.Contains([]string{traceDir(l.A), traceDir(l.B)}, filepath.Dir(path)) {
 				list = append(list, path)
 			}
 			return err

@@ -49,30 +49,30 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	if _, err := file.WriteAt(end, 4<<30-int64(len(end))); err != nil || file.Close() != nil {
 		t.Fatal(err)
 	}
-	b := newBench(t, "--protection", "resume", "--disk", "image="+image+",format=qcow2")
-	place := filepath.Join(t.TempDir(), "nas")
-	b.must(os.Mkdir(place, 0o700))
-	_, err = b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+place)
+	b := newTestbed(t, "--protection", "resume", "--disk", "image="+image+",format=qcow2")
+	target := filepath.Join(t.TempDir(), "nas")
+	b.must(os.Mkdir(target, 0o700))
+	_, err = b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
 	b.must(err)
-	b.worksOn(20)
-	b.backedUp(b.A, "--no-memory")
+	b.waitForSteps(20)
+	b.runBackup(b.A, "--no-memory")
 	if _, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant"); err == nil || !strings.Contains(err.Error(), "still there") {
 		t.Errorf("a guest that is there: %v", err)
 	}
 	_, err = b.A.CLI(t.Context(), "vm", "rm", lab.GuestName, "--force")
 	b.must(err)
 
-	b.recorder.MayRewind()
+	b.recorder.AllowRewind()
 	began := time.Now()
 	out, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	b.must(err)
 	t.Logf("%v after the command: %s", time.Since(began).Round(time.Millisecond), out)
-	stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, began, time.Minute)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
 	t.Logf("first word %v after the command", stint.First.Sub(began).Round(time.Millisecond))
 
-	b.must(os.Rename(place, place+"-away"))
-	v, err := b.A.Show(t.Context())
+	b.must(os.Rename(target, target+"-away"))
+	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.UUID != b.vm.UUID {
 		t.Errorf("it was %s, and is %s", b.vm.UUID, v.UUID)
@@ -89,15 +89,15 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 			t.Errorf("%q: %v", c, err)
 		}
 	}
-	b.alarm(b.A, "backup-needed", true)
+	b.waitForAlarm(b.A, "backup-needed", true)
 	if boots {
-		b.recorder.MayRewind()
+		b.recorder.AllowRewind()
 	}
-	off := time.Now()
+	interrupted := time.Now()
 	b.must(cut(b.A))
-	b.must(os.Rename(place+"-away", place))
+	b.must(os.Rename(target+"-away", target))
 	if boots {
-		stint, err = b.recorder.WaitOn(t.Context(), b.A.Name, off, time.Minute)
+		stint, err = b.recorder.WaitForStint(t.Context(), b.A.Name, interrupted, time.Minute)
 		b.must(err)
 	}
 	v, err = b.A.WaitState(t.Context(), 3*time.Minute, func(v api.VM) error {
@@ -107,7 +107,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 		return lab.Synced(v)
 	})
 	b.must(err)
-	b.alarm(b.A, "backup-needed", false)
+	b.waitForAlarm(b.A, "backup-needed", false)
 	for _, d := range v.Disks {
 		if info, err := (disk.Tool{}).Info(t.Context(), d.Path); err != nil || info.Backing != "" {
 			t.Errorf("disk %s is based on %q: %v", d.Name, info.Backing, err)
@@ -116,7 +116,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	if last, _, _ := b.recorder.Last(); last.Token != stint.Token || last.Broken {
 		t.Errorf("it began as %+v and is %+v", stint, last)
 	}
-	found, err := b.A.VerifyRunning(t.Context(), v.UUID)
+	found, err := b.A.VerifyRunningDisks(t.Context(), v.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // addBridge creates a bridge on a host.
-func (b *bench) bridge(h *lab.Host, name string) {
+func (b *testbed) addBridge(h *lab.Host, name string) {
 	b.t.Helper()
 	for _, args := range [][]string{{"add", name, "type", "bridge"}, {"set", name, "up"}} {
 		out, err := exec.CommandContext(b.t.Context(), "ip", append([]string{"-n", h.Namespace(), "link"}, args...)...).CombinedOutput()
@@ -29,23 +29,23 @@ func (b *bench) bridge(h *lab.Host, name string) {
 // bridge. If the owner fails anyway, the guest must wait on the peer until the bridge exists, and
 // then resume with its memory.
 func TestBridgeMissingOnThePeer(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
+	b := newTestbed(t, "--protection", "resume")
 	ctx := t.Context()
-	b.synced(b.A)
-	b.bridge(b.A, "till0")
-	_, err := b.A.CreateQuiet(ctx, "till", files, "--protection", "resume", "--nic", "bridge=till0")
+	b.waitSynced(b.A)
+	b.addBridge(b.A, "till0")
+	_, err := b.A.CreateIdleGuest(ctx, "till", files, "--protection", "resume", "--nic", "bridge=till0")
 	b.must(err)
-	till := func(h *lab.Host, test func(api.VM) error) {
+	waitForTill := func(h *lab.Host, condition func(api.VM) error) {
 		t.Helper()
 		b.must(lab.Eventually(ctx, time.Minute, func() error {
 			v, err := h.API().VM(ctx, "till")
 			if err != nil {
 				return err
 			}
-			return test(v)
+			return condition(v)
 		}))
 	}
-	till(b.A, func(v api.VM) error {
+	waitForTill(b.A, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.State != "synced" || !strings.Contains(v.Replica.Lacks, "till0") || v.Covered() != "none" {
 			return fmt.Errorf("its replica is %+v", v.Replica)
 		}
@@ -57,15 +57,15 @@ func TestBridgeMissingOnThePeer(t *testing.T) {
 		t.Errorf("the first line says %t: %s", status.Protected, status.Summary)
 	}
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
-	till(b.B, func(v api.VM) error {
+	b.expectResumed(b.B, cut)
+	waitForTill(b.B, func(v api.VM) error {
 		if v.Owner != b.B.Name || v.State != "stopped" || !strings.Contains(v.Reason, "till0") {
 			return fmt.Errorf("it is %s at %s: %s", v.State, v.Owner, v.Reason)
 		}
 		return nil
 	})
-	b.bridge(b.B, "till0")
-	till(b.B, func(v api.VM) error {
+	b.addBridge(b.B, "till0")
+	waitForTill(b.B, func(v api.VM) error {
 		if v.State != "running" {
 			return fmt.Errorf("it is %s: %s", v.State, v.Reason)
 		}

@@ -26,11 +26,11 @@ type prometheus struct {
 	addr string
 }
 
-func metricsPort(h *lab.Host) string { return h.Addr + ":9743" }
+func metricsAddr(h *lab.Host) string { return h.Addr + ":9743" }
 
 // startPrometheus starts a real Prometheus server on the switch with the packaged alert rules.
 // Their "for" durations are shortened to one second.
-func startPrometheus(b *bench) *prometheus {
+func startPrometheus(b *testbed) *prometheus {
 	b.t.Helper()
 	program, err := exec.LookPath("prometheus")
 	if err != nil {
@@ -45,7 +45,7 @@ rule_files: [alerts.yml]
 scrape_configs:
   - job_name: vmctl
     static_configs: [{targets: ["%s", "%s"]}]
-`, metricsPort(b.A), metricsPort(b.B))
+`, metricsAddr(b.A), metricsAddr(b.B))
 	b.must(errors.Join(
 		os.WriteFile(filepath.Join(dir, "alerts.yml"), regexp.MustCompile(`for: \w+`).ReplaceAll(rules, []byte("for: 1s")), 0o600),
 		os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600),
@@ -62,16 +62,16 @@ scrape_configs:
 		_ = server.Process.Kill()
 		_ = server.Wait()
 		if b.t.Failed() {
-			said, _ := os.ReadFile(log.Name())
-			b.t.Logf("--- Prometheus\n%s", lab.LastLines(said, 20))
+			output, _ := os.ReadFile(log.Name())
+			b.t.Logf("--- Prometheus\n%s", lab.LastLines(output, 20))
 		}
 	})
 	p.Client = &http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-		failed := lab.InNamespace(b.SwitchNS(), func() error {
+		nsErr := lab.InNamespace(b.SwitchNS(), func() error {
 			conn, err = (&net.Dialer{}).DialContext(ctx, network, addr)
 			return err
 		})
-		return conn, failed
+		return conn, nsErr
 	}}}
 	return p
 }
@@ -100,7 +100,7 @@ func (p *prometheus) value(query string) (string, error) {
 }
 
 // waitForMetric waits until a query returns want.
-func (b *bench) tells(p *prometheus, query, want string) {
+func (b *testbed) waitForMetric(p *prometheus, query, want string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		got, err := p.value(query)
@@ -114,27 +114,27 @@ func (b *bench) tells(p *prometheus, query, want string) {
 // TestPrometheus checks that Prometheus sees a guest fail over, and that the alert for the
 // unreachable host fires and resolves.
 func TestPrometheus(t *testing.T) {
-	b := lastBench(t, &kind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
-		return errors.Join(l.A.Configure("metrics: "+metricsPort(l.A)+"\n"), l.B.Configure("metrics: "+metricsPort(l.B)+"\n"))
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume"}, prepare: func(l *lab.Lab) error {
+		return errors.Join(l.A.Configure("metrics: "+metricsAddr(l.A)+"\n"), l.B.Configure("metrics: "+metricsAddr(l.B)+"\n"))
 	}})
 	p := startPrometheus(b)
-	guest, onA, onB := `{vm="`+lab.GuestName+`"}`, `{instance="`+metricsPort(b.A)+`"}`, `{instance="`+metricsPort(b.B)+`"}`
-	b.tells(p, "sum(vmctl_guest_protected"+guest+" * on (instance) up"+onA+")", "1")
-	b.tells(p, "sum(rate(vmctl_guest_disk_written_bytes_total"+guest+"[10s])) > bool 0", "1")
-	b.tells(p, "sum(rate(vmctl_guest_cpu_seconds_total"+guest+"[10s])) > bool 0", "1")
+	guest, onA, onB := `{vm="`+lab.GuestName+`"}`, `{instance="`+metricsAddr(b.A)+`"}`, `{instance="`+metricsAddr(b.B)+`"}`
+	b.waitForMetric(p, "sum(vmctl_guest_protected"+guest+" * on (instance) up"+onA+")", "1")
+	b.waitForMetric(p, "sum(rate(vmctl_guest_disk_written_bytes_total"+guest+"[10s])) > bool 0", "1")
+	b.waitForMetric(p, "sum(rate(vmctl_guest_cpu_seconds_total"+guest+"[10s])) > bool 0", "1")
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
-	away := `count(ALERTS{alertname="VmctlNodeAway",alertstate="firing",instance="` + metricsPort(b.A) + `"}) or vector(0)`
-	b.tells(p, away, "1")
-	b.tells(p, "sum(vmctl_guest_up"+guest+" * on (instance) up"+onB+")", "1")
+	b.expectResumed(b.B, cut)
+	nodeDownAlerts := `count(ALERTS{alertname="VmctlNodeAway",alertstate="firing",instance="` + metricsAddr(b.A) + `"}) or vector(0)`
+	b.waitForMetric(p, nodeDownAlerts, "1")
+	b.waitForMetric(p, "sum(vmctl_guest_up"+guest+" * on (instance) up"+onB+")", "1")
 	b.must(b.A.PowerOn(t.Context()))
-	b.tells(p, away, "0")
-	b.tells(p, "sum(vmctl_guest_protected"+guest+")", "1")
-	b.lint(p, "http://"+metricsPort(b.B)+"/metrics")
+	b.waitForMetric(p, nodeDownAlerts, "0")
+	b.waitForMetric(p, "sum(vmctl_guest_protected"+guest+")", "1")
+	b.lintMetrics(p, "http://"+metricsAddr(b.B)+"/metrics")
 }
 
 // lintMetrics checks a node's metrics with promtool.
-func (b *bench) lint(p *prometheus, from string) {
+func (b *testbed) lintMetrics(p *prometheus, from string) {
 	b.t.Helper()
 	tool, err := exec.LookPath("promtool")
 	if err != nil {

@@ -18,61 +18,61 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-var moves = flag.Int("migrate.moves", 4, "move a guest to and fro so many times while a client talks with it")
+var migrationCount = flag.Int("migrate.moves", 4, "move a guest to and fro so many times while a client talks with it")
 
 // TestMigrateUnnoticed repeatedly live-migrates a guest that dirties 10 MB of memory a second and
 // writes to its disk, while a client sends requests over one connection. Every request must be
 // answered, and nothing may remain on the source.
 func TestMigrateUnnoticed(t *testing.T) {
-	b := newBench(t, "--protection", "none", "--memory", "192M", "--append", lab.KernelLine()+" guest.memory=16M guest.dirty=10M")
-	busy := b.client()
-	ended := make(chan error, 1)
+	b := newTestbed(t, "--protection", "none", "--memory", "192M", "--append", lab.KernelCmdline()+" guest.memory=16M guest.dirty=10M")
+	busy := b.dialGuest()
+	clientErr := make(chan error, 1)
 	var slowest atomic.Int64
 	go func() {
 		for {
 			asked := time.Now()
-			if err := busy.ask(); err != nil {
-				ended <- err
+			if err := busy.roundTrip(); err != nil {
+				clientErr <- err
 				return
 			}
 			slowest.Store(max(slowest.Load(), int64(time.Since(asked))))
 		}
 	}()
 	from, to := b.A, b.B
-	var downtimes, answers []time.Duration
-	for range *moves {
+	var downtimes, latencies []time.Duration
+	for range *migrationCount {
 		slowest.Store(0)
 		m, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{MaxSlowdown: 0.5}, func(api.Migration) error { return nil })
 		b.must(err)
-		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.settled(from, to, "none") }))
-		b.must(lab.Eventually(t.Context(), 5*time.Second, func() error { return b.nothingLeft(from) }))
+		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(from, to, "none") }))
+		b.must(lab.Eventually(t.Context(), 5*time.Second, func() error { return b.checkNoLeftovers(from) }))
 		downtimes = append(downtimes, time.Duration(m.DowntimeSeconds*float64(time.Second)))
-		answers = append(answers, time.Duration(slowest.Load()))
+		latencies = append(latencies, time.Duration(slowest.Load()))
 		from, to = to, from
 	}
 	select {
-	case err := <-ended:
+	case err := <-clientErr:
 		t.Fatalf("the connection ended: %v", err)
 	default:
 	}
 	b.must(busy.conn.SetDeadline(time.Now()))
-	<-ended
+	<-clientErr
 	slices.Sort(downtimes)
-	slices.Sort(answers)
+	slices.Sort(latencies)
 	t.Logf("stood still for %v, at most %v; the slowest answer took %v, at most %v (medians of %d moves)",
-		downtimes[len(downtimes)/2], downtimes[len(downtimes)-1], answers[len(answers)/2], answers[len(answers)-1], len(downtimes))
-	proof, err := b.WaitAnswer(t.Context(), 10*time.Second)
+		downtimes[len(downtimes)/2], downtimes[len(downtimes)-1], latencies[len(latencies)/2], latencies[len(latencies)-1], len(downtimes))
+	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
-	if proof.Token != b.first.Token || proof.Broken {
-		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.first, proof)
+	if status.Token != b.initial.Token || status.Broken {
+		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
-	found, err := from.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := from.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("its disks: %s", found)
 }
 
 // checkNoLeftovers fails if a host that the guest has left still has its QEMU, taps or RAM files.
-func (b *bench) nothingLeft(h *lab.Host) error {
+func (b *testbed) checkNoLeftovers(h *lab.Host) error {
 	taps, err := h.Taps(b.t.Context())
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func (b *bench) nothingLeft(h *lab.Host) error {
 	if err != nil {
 		return err
 	}
-	if pid := h.Process(b.t.Context(), b.vm.UUID); pid != 0 || len(taps) > 0 || len(memory) > 0 {
+	if pid := h.QEMUPID(b.t.Context(), b.vm.UUID); pid != 0 || len(taps) > 0 || len(memory) > 0 {
 		return api.Errorf(api.Failed, "%s has process %d, taps %v, memory %v", h.Name, pid, taps, memory)
 	}
 	return nil
@@ -89,12 +89,12 @@ func (b *bench) nothingLeft(h *lab.Host) error {
 
 // TestMigrationFailures checks that a guest keeps running unchanged on the source after a migration
 // times out, loses its destination or loses its agent.
-func TestMigrateThatFails(t *testing.T) {
-	b := newBench(t, "--protection", "none")
+func TestMigrationFailures(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
 	if out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--timeout", "0.3s"); err == nil {
 		t.Errorf("moved within 0.3 s: %s", out)
 	}
-	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.settled(b.B, b.A, "none") }))
+	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	moved := make(chan error, 1)
 	go func() {
 		_, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--max-bandwidth", "2M")
@@ -106,7 +106,7 @@ func TestMigrateThatFails(t *testing.T) {
 		t.Error("moved to a host without power")
 	}
 	b.must(b.B.PowerOn(t.Context()))
-	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.settled(b.B, b.A, "none") }))
+	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	go func() {
 		_, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--max-bandwidth", "2M")
 		moved <- err
@@ -115,7 +115,7 @@ func TestMigrateThatFails(t *testing.T) {
 	b.killAgent(b.A)
 	<-moved
 	b.must(b.A.StartAgent(t.Context()))
-	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.settled(b.B, b.A, "none") }))
+	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
 	if stints := b.recorder.Stints(); len(stints) != 1 || stints[0].Node != b.A.Name {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
@@ -127,7 +127,7 @@ func TestMigrateThatFails(t *testing.T) {
 // TestMigratePaused checks migrations that pause the guest for the whole copy. A guest that the
 // user pauses meanwhile must stay paused, and any other guest must resume.
 func TestMigratePaused(t *testing.T) {
-	b := newBench(t, "--protection", "none")
+	b := newTestbed(t, "--protection", "none")
 	from, to := b.A, b.B
 	for _, want := range []string{"running", "paused"} {
 		pause := sync.OnceFunc(func() {
@@ -142,7 +142,7 @@ func TestMigratePaused(t *testing.T) {
 		})
 		b.must(err)
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-			v, err := to.Show(t.Context())
+			v, err := to.ShowGuest(t.Context())
 			if err == nil && (v.Owner != to.Name || v.State != want || v.Protection.Level != "none") {
 				err = api.Errorf(api.Failed, "owner %s, %s, protection %s", v.Owner, v.State, v.Protection.Level)
 			}
@@ -159,13 +159,13 @@ func TestMigratePaused(t *testing.T) {
 	stopped, _, _ := b.recorder.Last()
 	_, err = from.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	b.goesOn(stopped)
+	b.waitForProgress(stopped)
 }
 
 // TestMigrateRemoved checks that a guest removed during its migration disappears from both hosts.
 func TestMigrateRemoved(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	moved := b.reaches(b.A, lab.GuestName, "pre-copy", 0)
+	b := newTestbed(t, "--protection", "none")
+	moved := b.migrateUntil(b.A, lab.GuestName, "pre-copy", 0)
 	_, err := b.A.CLI(t.Context(), "vm", "rm", lab.GuestName, "--force")
 	b.must(err)
 	if err := <-moved; err == nil || !strings.Contains(err.Error(), "it was removed") {
@@ -176,10 +176,10 @@ func TestMigrateRemoved(t *testing.T) {
 			if _, err := h.API().VM(t.Context(), lab.GuestName); err == nil {
 				return api.Errorf(api.Failed, "%s still knows the guest", h.Name)
 			}
-			if left, _ := filepath.Glob(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "*")); len(left) > 0 {
-				return api.Errorf(api.Failed, "%s has %v", h.Name, left)
+			if leftovers, _ := filepath.Glob(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "*")); len(leftovers) > 0 {
+				return api.Errorf(api.Failed, "%s has %v", h.Name, leftovers)
 			}
-			return b.nothingLeft(h)
+			return b.checkNoLeftovers(h)
 		}))
 	}
 }
@@ -189,18 +189,18 @@ func TestMigrateRemoved(t *testing.T) {
 // failure.
 func TestMigrateToBrokenQEMU(t *testing.T) {
 	const broken = "case \"$*\" in *guest=shop,*-incoming*) echo no state today >&2; exit 1;; esac\nexec %s \"$@\"\n"
-	b := lastBench(t, &kind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {
-		return l.B.Install("qemu-system-x86_64", fmt.Sprintf(broken, l.B.OwnQEMU()))
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {
+		return l.B.Install("qemu-system-x86_64", fmt.Sprintf(broken, l.B.DefaultQEMU()))
 	}})
-	fails := func(want string) {
+	expectFailure := func(want string) {
 		t.Helper()
-		if said, err := b.A.CLI(t.Context(), "migrate", lab.GuestName); err == nil || !strings.Contains(err.Error(), want) {
-			t.Fatalf("wanted a failure with %q: %s, %v", want, said, err)
+		if output, err := b.A.CLI(t.Context(), "migrate", lab.GuestName); err == nil || !strings.Contains(err.Error(), want) {
+			t.Fatalf("wanted a failure with %q: %s, %v", want, output, err)
 		}
 	}
-	fails("it stays on node a: its QEMU on node b could not start")
+	expectFailure("it stays on node a: its QEMU on node b could not start")
 	before, _, _ := b.recorder.Last()
-	b.goesOn(before)
+	b.waitForProgress(before)
 	b.cli(b.A, "vm set "+lab.GuestName+" --standby=false")
-	fails("has booted it from its disks")
+	expectFailure("has booted it from its disks")
 }

@@ -28,23 +28,23 @@ func TestMigrateMany(t *testing.T) {
 	}
 	must(err)
 	defer func() { must(l.Close()) }()
-	must(l.Form(t.Context()))
+	must(l.FormCluster(t.Context()))
 	disk := filepath.Join(l.Dir, "large.raw")
-	must(partlyUsed(disk, 10<<30, *manyUsed<<20))
+	must(writePartlyUsedDisk(disk, 10<<30, *manyUsedMiB<<20))
 	defer os.Remove(disk)
 
 	names := []string{"large"}
-	_, err = l.A.CreateQuiet(t.Context(), "large", files, "--memory", *large)
+	_, err = l.A.CreateIdleGuest(t.Context(), "large", files, "--memory", *largeGuestMemory)
 	must(err)
-	_, err = l.B.CreateQuiet(t.Context(), "other", files)
+	_, err = l.B.CreateIdleGuest(t.Context(), "other", files)
 	must(err)
-	for i := range *many {
+	for i := range *manyGuests {
 		name := fmt.Sprintf("guest%d", i)
-		_, err := l.A.CreateQuiet(t.Context(), name, files, "--disk", "image="+disk)
+		_, err := l.A.CreateIdleGuest(t.Context(), name, files, "--disk", "image="+disk)
 		must(err)
 		names = append(names, name)
 	}
-	on := func(host *lab.Host, name string) error {
+	checkRunningOn := func(host *lab.Host, name string) error {
 		v, err := host.API().VM(t.Context(), name)
 		if err == nil && (v.Owner != host.Name || v.State != "running") {
 			err = fmt.Errorf("%s belongs to %s and is %s: %s", name, v.Owner, v.State, v.Reason)
@@ -54,7 +54,7 @@ func TestMigrateMany(t *testing.T) {
 	booted := func(host *lab.Host, name string) func() error {
 		return func() error {
 			v, err := host.API().VM(t.Context(), name)
-			return errors.Join(err, on(host, name), host.Booted(v.UUID))
+			return errors.Join(err, checkRunningOn(host, name), host.CheckBooted(v.UUID))
 		}
 	}
 	for _, name := range names {
@@ -72,20 +72,20 @@ func TestMigrateMany(t *testing.T) {
 	go move(t.Context(), l.A, "large")
 	go move(t.Context(), l.B, "other")
 	must(errors.Join(<-moved, <-moved))
-	must(errors.Join(on(l.B, "large"), on(l.A, "other")))
+	must(errors.Join(checkRunningOn(l.B, "large"), checkRunningOn(l.A, "other")))
 
 	began := time.Now()
 	_, err = l.A.CLI(t.Context(), "node", "maintenance", "on")
 	must(err)
-	t.Logf("%d guests moved in %.1f s", *many+1, time.Since(began).Seconds())
+	t.Logf("%d guests moved in %.1f s", *manyGuests+1, time.Since(began).Seconds())
 	for _, name := range append(names, "other") {
-		must(on(l.B, name))
+		must(checkRunningOn(l.B, name))
 	}
 }
 
 // writePartlyUsedDisk creates a sparse disk with data after its first GiB. The start stays empty
 // because the guest writes a log there.
-func partlyUsed(path string, size, used int64) (err error) {
+func writePartlyUsedDisk(path string, size, used int64) (err error) {
 	file, err := os.Create(path)
 	if err != nil {
 		return err

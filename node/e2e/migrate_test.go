@@ -13,47 +13,47 @@ import (
 // must lose no work and keep its protection level. An unprotected guest must leave no files on the
 // source.
 func TestMigrate(t *testing.T) {
-	b := newBench(t, "--protection", "none", "--disk", "size=16M,format=qcow2")
+	b := newTestbed(t, "--protection", "none", "--disk", "size=16M,format=qcow2")
 	owner, other := b.A, b.B
 	for _, level := range []string{"none", "restart", "resume"} {
 		_, err := owner.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
 		b.must(err)
 		if level != "none" {
-			b.synced(owner)
+			b.waitSynced(owner)
 		}
 		began := time.Now()
 		m, err := other.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil }) // either node accepts the request
 		b.must(err)
-		stint, err := b.recorder.WaitOn(t.Context(), other.Name, began, 10*time.Second)
+		stint, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
 		stints := b.recorder.Stints()
 		before := stints[len(stints)-2]
-		if stint.Token != b.first.Token || stint.From != before.To+1 {
+		if stint.Token != b.initial.Token || stint.From != before.To+1 {
 			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, stint)
 		}
 		t.Logf("%s: moved in %v, silent for %v: %+v", level, time.Since(began).Round(time.Millisecond), stint.First.Sub(before.Last).Round(time.Millisecond), m)
-		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.settled(owner, other, level) }))
+		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
 		owner, other = other, owner
 	}
 }
 
 // checkMigrated fails until the destination owns and runs the guest at the given protection level
 // and, for an unprotected guest, the source has removed its files.
-func (b *bench) settled(from, to *lab.Host, level string) error {
-	v, err := to.Show(b.t.Context())
+func (b *testbed) checkMigrated(from, to *lab.Host, level string) error {
+	v, err := to.ShowGuest(b.t.Context())
 	if err != nil {
 		return err
 	}
-	var left []string
+	var leftovers []string
 	for _, dir := range []string{"disks", "boot"} {
 		files, _ := filepath.Glob(filepath.Join(from.StateDir(), "guests", b.vm.UUID, dir, "*")) // the pattern is valid
-		left = append(left, files...)
+		leftovers = append(leftovers, files...)
 	}
 	switch {
 	case v.Owner != to.Name || v.State != "running" || v.Protection.Level != level || v.Home != to.Name:
 		return api.Errorf(api.Failed, "%s: owner %s, %s, protection %s, home %s", level, v.Owner, v.State, v.Protection.Level, v.Home)
-	case level == "none" && len(left) > 0:
-		return api.Errorf(api.Failed, "%v are left on %s", left, from.Name)
+	case level == "none" && len(leftovers) > 0:
+		return api.Errorf(api.Failed, "%v are left on %s", leftovers, from.Name)
 	}
 	return nil
 }

@@ -15,16 +15,16 @@ import (
 )
 
 // setQuorumMode runs `vmctl ha mode` and waits until the new mode applies to the guest.
-func (b *bench) mode(leased bool, args ...string) {
+func (b *testbed) setQuorumMode(leased bool, args ...string) {
 	b.t.Helper()
 	_, err := b.A.CLI(b.t.Context(), append([]string{"ha", "mode"}, args...)...)
 	b.must(err)
-	b.lives(leased, args[0])
+	b.waitForQuorumMode(leased, args[0])
 }
 
 // waitForQuorumMode waits until both nodes report the mode, and the guest requires a lease exactly
 // if leased is true.
-func (b *bench) lives(leased bool, mode string) {
+func (b *testbed) waitForQuorumMode(leased bool, mode string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		for _, h := range []*lab.Host{b.A, b.B} {
@@ -41,59 +41,59 @@ func (b *bench) lives(leased bool, mode string) {
 }
 
 // restartBothAgents restarts both agents to apply a new config. The guest keeps running.
-func (b *bench) reconfigured() {
+func (b *testbed) restartBothAgents() {
 	b.t.Helper()
 	for _, h := range []*lab.Host{b.A, b.B} {
 		b.killAgent(h)
 		b.must(h.StartAgent(b.t.Context()))
 	}
-	b.synced(b.A)
+	b.waitSynced(b.A)
 }
 
 // restoreWitness makes the witness the tiebreaker again.
-func (b *bench) witnessed() {
+func (b *testbed) restoreWitness() {
 	b.t.Helper()
-	if b.W.Off() {
+	if b.W.IsOff() {
 		b.must(b.W.PowerOn(b.t.Context()))
 	}
 	b.must(b.AddWitness(b.t.Context()))
-	b.lives(true, "witness")
+	b.waitForQuorumMode(true, "witness")
 }
 
 // enableFencing gives both nodes fencing devices, makes fencing the tiebreaker and powers off the
 // witness.
-func (b *bench) fenced() {
+func (b *testbed) enableFencing() {
 	b.t.Helper()
-	b.must(b.Fences())
-	b.reconfigured()
-	b.mode(false, "fence", "--delay", "4s")
+	b.must(b.ConfigureFencing())
+	b.restartBothAgents()
+	b.setQuorumMode(false, "fence", "--delay", "4s")
 	b.must(b.W.PowerCut(b.t.Context()))
 }
 
 // fenceLog returns the requests that the fencing device has received.
-func (b *bench) shots() string {
-	data, err := os.ReadFile(b.ShotLog())
+func (b *testbed) fenceLog() string {
+	data, err := os.ReadFile(b.FenceLog())
 	b.must(err)
 	return string(data)
 }
 
 // TestFence checks a partition and a failover with a fencing device instead of a witness.
 func TestFence(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.fenced()
-	b.fenceCableCut()
-	b.alarm(b.A, "rpo-exceeded", false) // a's next agent would take half a minute to clear it
-	b.must(os.Remove(b.ShotLog()))
-	b.fenceTakeover()
+	b := sharedTestbed(t, resumeLab)
+	b.enableFencing()
+	b.testFencedPartition()
+	b.waitForAlarm(b.A, "rpo-exceeded", false) // a's next agent would take half a minute to clear it
+	b.must(os.Remove(b.FenceLog()))
+	b.testFencedFailover()
 	b.swap() // b is now the owner
-	b.must(b.Configure())
-	b.reconfigured()
-	b.witnessed()
+	b.must(b.ConfigureWebhook())
+	b.restartBothAgents()
+	b.restoreWitness()
 }
 
 // testFencedFailover checks that b fences a before it takes over the guest, and that a returns as
 // the secondary.
-func (b *bench) fenceTakeover() {
+func (b *testbed) testFencedFailover() {
 	t := b.t
 	for _, h := range []*lab.Host{b.A, b.B} {
 		out, err := h.CLI(t.Context(), "ha", "fence-check")
@@ -104,84 +104,84 @@ func (b *bench) fenceTakeover() {
 	}
 	cut := time.Now()
 	b.must(b.A.Signal(syscall.SIGSTOP)) // the guest keeps running, but the agent is unresponsive
-	stint := b.resumed(b.B, cut)
-	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+	stint := b.expectResumed(b.B, cut)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
-	if shots := b.shots(); !strings.Contains(shots, "off "+b.A.Name) || strings.Contains(shots, "off "+b.B.Name) {
-		t.Errorf("the device was asked:\n%s", shots)
+	if requests := b.fenceLog(); !strings.Contains(requests, "off "+b.A.Name) || strings.Contains(requests, "off "+b.B.Name) {
+		t.Errorf("the device was asked:\n%s", requests)
 	}
 	t.Logf("the guest was back after %v", stint.First.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerCut(t.Context())) // cleans up the lab's own state of the host
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 }
 
 // testFencedPartition partitions the nodes. The owner must win the fence race without interrupting
 // its guest. When the peer boots behind the partition, it must neither fence the owner nor start
 // the guest.
-func (b *bench) fenceCableCut() {
+func (b *testbed) testFencedPartition() {
 	t := b.t
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
-	b.must(b.Cut(t.Context(), b.A, b.B))
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
+	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if shots := b.shots(); !strings.Contains(shots, "off "+b.B.Name) {
-			return fmt.Errorf("nobody shot:\n%s", shots)
+		if requests := b.fenceLog(); !strings.Contains(requests, "off "+b.B.Name) {
+			return fmt.Errorf("nobody shot:\n%s", requests)
 		}
 		return nil
 	}))
-	<-b.B.Gone()
+	<-b.B.AgentExited()
 	before, _, _ := b.recorder.Last()
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.Rate {
+		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
 	}))
 	b.must(b.B.PowerCut(t.Context()))
 	b.must(b.B.PowerOn(t.Context()))
-	b.alarm(b.B, "peer-lost", true)
+	b.waitForAlarm(b.B, "peer-lost", true)
 	time.Sleep(6 * time.Second) // longer than the fencing delay
-	if shots := b.shots(); strings.Contains(shots, "off "+b.A.Name) {
-		t.Errorf("b shot a without having heard it:\n%s", shots)
+	if requests := b.fenceLog(); strings.Contains(requests, "off "+b.A.Name) {
+		t.Errorf("b shot a without having heard it:\n%s", requests)
 	}
 	why, err := b.B.CLI(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
-	if now := b.A.QEMU(t.Context(), b.vm.UUID); now != pid || b.B.QEMU(t.Context(), b.vm.UUID) != 0 {
+	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid || b.B.ActiveQEMUPID(t.Context(), b.vm.UUID) != 0 {
 		t.Errorf("process %d of a's guest became %d; b says: %s", pid, now, why)
 	}
 	b.must(b.Heal(t.Context()))
-	b.synced(b.A)
+	b.waitSynced(b.A)
 }
 
 // TestBias uses b as a fixed tiebreaker instead of a witness. A guest on a must fail over to b, but
 // if b fails, a guest on a must freeze.
 func TestBias(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.mode(true, "bias", "--bias", b.B.Name)
+	b := sharedTestbed(t, resumeLab)
+	b.setQuorumMode(true, "bias", "--bias", b.B.Name)
 	b.must(b.W.PowerCut(t.Context()))
 	cut := b.powerCut(b.A)
-	stint := b.resumed(b.B, cut)
+	stint := b.expectResumed(b.B, cut)
 	t.Logf("the guest was back after %v", stint.First.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 	began := time.Now()
 	_, err := b.B.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	b.resumed(b.A, began)
+	b.expectResumed(b.A, began)
 	_, err = b.B.CLI(t.Context(), "node", "maintenance", "off")
 	b.must(err)
-	b.synced(b.A)
-	b.mode(true, "bias", "--bias", b.B.Name)
+	b.waitSynced(b.A)
+	b.setQuorumMode(true, "bias", "--bias", b.B.Name)
 	b.powerCut(b.B)
 	_, err = b.A.WaitState(t.Context(), 20*time.Second, lab.InState("frozen"))
 	b.must(err)
-	b.alarm(b.A, "peer-lost", true)
+	b.waitForAlarm(b.A, "peer-lost", true)
 	_, err = b.A.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
 	_, err = b.A.WaitState(t.Context(), 20*time.Second, lab.InState("running"))
 	b.must(err)
 	b.must(b.B.PowerOn(t.Context()))
-	b.synced(b.A)
-	b.witnessed()
+	b.waitSynced(b.A)
+	b.restoreWitness()
 }

@@ -17,25 +17,25 @@ import (
 // and, if VMCTL_RELEASED names an earlier vmctl, the hosts one by one from that version. The guest
 // must be protected and fail over in both directions.
 func TestRollingUpgrade(t *testing.T) {
-	newer, released, today := os.Getenv("VMCTL_NEWER_QEMU"), os.Getenv("VMCTL_RELEASED"), ""
+	newer, released, currentBinary := os.Getenv("VMCTL_NEWER_QEMU"), os.Getenv("VMCTL_RELEASED"), ""
 	if newer == "" {
 		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
 	}
-	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error {
-		if today = l.Binary; released != "" {
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error {
+		if currentBinary = l.Binary; released != "" {
 			l.Binary = released
 		}
 		return nil
 	}, flags: []string{"--protection", "resume", "--display", "vnc", "--cpus", "2"}})
-	b.synced(b.A)
+	b.waitSynced(b.A)
 
-	b.Binary = today
-	own, err := os.ReadFile(b.B.OwnQEMU())
+	b.Binary = currentBinary
+	wrapper, err := os.ReadFile(b.B.DefaultQEMU())
 	b.must(err)
 	b.B.NoJail = true
-	b.must(b.B.Install("qemu-system-x86_64", regexp.MustCompile(`exec \S+`).ReplaceAllLiteralString(string(own), "exec "+newer)))
+	b.must(b.B.Install("qemu-system-x86_64", regexp.MustCompile(`exec \S+`).ReplaceAllLiteralString(string(wrapper), "exec "+newer)))
 	b.must(b.B.Signal(syscall.SIGTERM))
-	b.ended(b.B)
+	b.waitForAgentExit(b.B)
 	b.must(b.B.StartAgent(t.Context()))
 	for _, h := range []*lab.Host{b.A, b.B} {
 		status, err := h.API().Status(t.Context())
@@ -47,14 +47,14 @@ func TestRollingUpgrade(t *testing.T) {
 
 	for _, hosts := range [][2]*lab.Host{{b.A, b.B}, {b.B, b.A}} {
 		owner, other := hosts[0], hosts[1]
-		_, err := owner.WaitState(t.Context(), time.Minute, covered("resume"))
+		_, err := owner.WaitState(t.Context(), time.Minute, effectiveProtection("resume"))
 		b.must(err)
-		b.saved, err = owner.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+		b.lastSynced, err = owner.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 		b.must(err)
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
-		b.resumed(other, cut)
-		t.Log(b.message(other, "guest-resumed"))
+		b.expectResumed(other, cut)
+		t.Log(b.lastEventMessage(other, "guest-resumed"))
 		b.must(owner.PowerOn(t.Context()))
 	}
 }

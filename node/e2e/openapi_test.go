@@ -21,7 +21,7 @@ import (
 // every GET route and for the calls of a guest's life cycle. It also checks that events are
 // streamed as they occur.
 func TestOpenAPI(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
+	b := newTestbed(t, "--protection", "resume")
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	document := openapitest.Load(t, []byte(b.cli(b.A, "console openapi")))
@@ -35,22 +35,22 @@ func TestOpenAPI(t *testing.T) {
 		target = strings.NewReplacer("{vm}", vm, "{snapshot}", "first", "{disk}", "disk0", "{name}", "web", "{place}", "nas").Replace(target)
 		request, err := http.NewRequestWithContext(ctx, method, "http://vmctl"+target, strings.NewReader(body))
 		b.must(err)
-		way := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", on.Socket()) }}
-		answer, err := way.RoundTrip(request)
+		transport := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", on.Socket()) }}
+		response, err := transport.RoundTrip(request)
 		b.must(err)
-		t.Cleanup(func() { answer.Body.Close() })
+		t.Cleanup(func() { response.Body.Close() })
 		responses := document.Paths.Value(path).GetOperation(method).Responses
 		described := responses.Status(status)
 		if described == nil {
 			described = responses.Default()
 		}
-		media := described.Value.Content.Get(answer.Header.Get("Content-Type"))
-		if answer.StatusCode != status || media == nil {
-			said, _ := io.ReadAll(answer.Body)
-			t.Fatalf("%s: %s, %s: %s", call, answer.Status, answer.Header.Get("Content-Type"), said)
+		media := described.Value.Content.Get(response.Header.Get("Content-Type"))
+		if response.StatusCode != status || media == nil {
+			content, _ := io.ReadAll(response.Body)
+			t.Fatalf("%s: %s, %s: %s", call, response.Status, response.Header.Get("Content-Type"), content)
 		}
 		answered[method+" "+path] = true
-		values := json.NewDecoder(answer.Body)
+		values := json.NewDecoder(response.Body)
 		return func() (value any) {
 			t.Helper()
 			if media.Schema.Value.Type.Is("string") { // raw bytes, not JSON
@@ -69,7 +69,7 @@ func TestOpenAPI(t *testing.T) {
 			return value
 		}
 	}
-	ask := func(on *lab.Host, call, vm, body string, status int) {
+	callAndDrain := func(on *lab.Host, call, vm, body string, status int) {
 		t.Helper()
 		for next := open(on, call, vm, body, status); next() != nil; {
 		}
@@ -78,7 +78,7 @@ func TestOpenAPI(t *testing.T) {
 		t.Helper()
 		for _, line := range calls {
 			call, body, _ := strings.Cut(line, " = ")
-			ask(b.A, call, vm, body, http.StatusOK)
+			callAndDrain(b.A, call, vm, body, http.StatusOK)
 		}
 	}
 	events := open(b.A, "GET /v1/events?follow=true&vm=small", "", "", http.StatusOK)
@@ -97,12 +97,12 @@ func TestOpenAPI(t *testing.T) {
 		}
 		for _, on := range []*lab.Host{b.A, b.B} {
 			if item.Get != nil {
-				ask(on, "GET "+path, "small", "", http.StatusOK)
+				callAndDrain(on, "GET "+path, "small", "", http.StatusOK)
 			}
 		}
 	}
-	ask(b.A, "GET /v1/vms/{vm}", "nobody", "", http.StatusNotFound)
-	ask(b.A, "POST /v1/vms", "", `{"name": "x", "cpus": "many"}`, http.StatusBadRequest)
+	callAndDrain(b.A, "GET /v1/vms/{vm}", "nobody", "", http.StatusNotFound)
+	callAndDrain(b.A, "POST /v1/vms", "", `{"name": "x", "cpus": "many"}`, http.StatusBadRequest)
 	do("small", "POST /v1/vms/{vm}/kill", "POST /v1/vms/{vm}/snapshots/{snapshot}/restore = {}", "DELETE /v1/vms/{vm}/snapshots/{snapshot}",
 		"DELETE /v1/services/{name}", "DELETE /v1/accounts/{name}", "DELETE /v1/vms/{vm}?force=true")
 	t.Logf("%d calls were answered as described", len(answered))

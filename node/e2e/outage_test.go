@@ -16,19 +16,19 @@ import (
 // witness return, the guest must fail over automatically although the owner stays down, because the
 // replica was in sync and durable.
 func TestOutageOneByOne(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
+	b := newTestbed(t, "--protection", "resume")
 	b.must(b.W.PowerCut(t.Context()))
 	b.must(b.A.PowerCut(t.Context()))
-	b.notTaken()
-	b.wayOut(b.B, "continues as it was at")
+	b.expectNoFailover()
+	b.waitForPromoteHint(b.B, "continues as it was at")
 	time.Sleep(5 * time.Second) // the peer disconnects from a silent owner within this time
 	b.must(b.B.PowerCut(t.Context()))
 	b.must(b.B.PowerOn(t.Context()))
-	b.notTaken()
-	b.wayOut(b.B, "and what it wrote after that.")
+	b.expectNoFailover()
+	b.waitForPromoteHint(b.B, "and what it wrote after that.")
 	back := time.Now()
 	b.must(b.W.PowerOn(t.Context()))
-	b.bootedOn(b.B, back)
+	b.expectBootedOn(b.B, back)
 	b.must(b.B.API().Events(t.Context(), api.EventFilter{}, func(e api.Event) error {
 		if e.Kind == "disks-unflushed" || e.Kind == "resume-failed" {
 			return fmt.Errorf("%s: %s", e.Kind, e.Message)
@@ -40,36 +40,36 @@ func TestOutageOneByOne(t *testing.T) {
 // TestOutageAtOnce cuts the power of all three hosts at once, and the owner stays down. The peer
 // may lack the latest writes, so an operator has to promote it with the command that status prints.
 func TestOutageAtOnce(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
+	b := newTestbed(t, "--protection", "resume")
 	for _, h := range []*lab.Host{b.B, b.A, b.W} { // b first, so that it cannot notice the loss of a
 		b.must(h.PowerCut(t.Context()))
 	}
 	b.must(b.B.PowerOn(t.Context()))
-	b.notTaken()
-	b.wayOut(b.B, "up to a second before")
+	b.expectNoFailover()
+	b.waitForPromoteHint(b.B, "up to a second before")
 	b.must(b.W.PowerOn(t.Context()))
-	b.alarm(b.B, "witness-lost", false)
-	b.notTaken()
-	command := b.wayOut(b.B, "up to a second before")
+	b.waitForAlarm(b.B, "witness-lost", false)
+	b.expectNoFailover()
+	command := b.waitForPromoteHint(b.B, "up to a second before")
 	typed := time.Now()
 	_, err := b.B.CLI(t.Context(), command...)
 	b.must(err)
-	b.bootedOn(b.B, typed)
+	b.expectBootedOn(b.B, typed)
 }
 
 // expectBootedOn checks that the guest has failed over to a host by booting there, with intact
 // disks.
-func (b *bench) bootedOn(h *lab.Host, after time.Time) {
+func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	b.t.Helper()
-	const boot = 90 * time.Second // an emulated guest boots slowly on a busy machine
-	stint, err := b.recorder.WaitOn(b.t.Context(), h.Name, after, boot)
+	const bootTimeout = 90 * time.Second // an emulated guest boots slowly on a busy machine
+	stint, err := b.recorder.WaitForStint(b.t.Context(), h.Name, after, bootTimeout)
 	b.must(err)
-	proof, err := b.WaitAnswer(b.t.Context(), 10*time.Second)
+	status, err := b.WaitForGuest(b.t.Context(), 10*time.Second)
 	b.must(err)
-	v, err := h.Show(b.t.Context())
+	v, err := h.ShowGuest(b.t.Context())
 	b.must(err)
-	if v.Owner != h.Name || v.Epoch != b.vm.Epoch+1 || proof.Broken || proof.Boots != b.first.Boots+1 || v.Promote != nil {
-		b.t.Errorf("owner %s, epoch %d, still to be promoted: %+v, the guest says %+v; before %+v", v.Owner, v.Epoch, v.Promote, proof, b.first)
+	if v.Owner != h.Name || v.Epoch != b.vm.Epoch+1 || status.Broken || status.Boots != b.initial.Boots+1 || v.Promote != nil {
+		b.t.Errorf("owner %s, epoch %d, still to be promoted: %+v, the guest says %+v; before %+v", v.Owner, v.Epoch, v.Promote, status, b.initial)
 	}
 	b.t.Logf("it runs %v after that", stint.First.Sub(after).Round(time.Millisecond))
 }
@@ -77,7 +77,7 @@ func (b *bench) bootedOn(h *lab.Host, after time.Time) {
 // waitForPromoteHint waits until `status` and `ha why` on a host show the command that promotes the
 // guest and mention its cost. It checks that the alarm names the same command, and returns the
 // command's arguments.
-func (b *bench) wayOut(h *lab.Host, cost string) (command []string) {
+func (b *testbed) waitForPromoteHint(h *lab.Host, cost string) (command []string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 10*time.Second, func() error {
 		status, err := h.CLI(b.t.Context(), "status")
@@ -85,8 +85,8 @@ func (b *bench) wayOut(h *lab.Host, cost string) (command []string) {
 		why, err := h.CLI(b.t.Context(), "ha", "why", lab.GuestName)
 		b.must(err)
 		for line := range strings.Lines(status) {
-			if words := strings.Fields(line); len(words) > 0 && words[0] == "vmctl" {
-				command = words[1:]
+			if fields := strings.Fields(line); len(fields) > 0 && fields[0] == "vmctl" {
+				command = fields[1:]
 			}
 		}
 		if typed := "vmctl " + strings.Join(command, " ") + "\n"; len(command) == 0 || !strings.Contains(status, cost) || !strings.Contains(why, typed) || !strings.Contains(why, cost) {
@@ -94,8 +94,8 @@ func (b *bench) wayOut(h *lab.Host, cost string) (command []string) {
 		}
 		return nil
 	}))
-	if told := b.message(h, "not-taken-over"); !strings.HasSuffix(told, "vmctl "+strings.Join(command, " ")) {
-		b.t.Errorf("the alarm does not name it: %s", told)
+	if alarmText := b.lastEventMessage(h, "not-taken-over"); !strings.HasSuffix(alarmText, "vmctl "+strings.Join(command, " ")) {
+		b.t.Errorf("the alarm does not name it: %s", alarmText)
 	}
 	return command
 }

@@ -20,7 +20,7 @@ var postcopyCuts = flag.Int("postcopy.cuts", 6, "how many moves TestPostcopyCut 
 // guest must run on exactly one host, either with its memory or, where that is impossible,
 // rebooted.
 func TestPostcopyCut(t *testing.T) {
-	b := newBench(t, "--protection", "restart")
+	b := newTestbed(t, "--protection", "restart")
 	owner, other := b.A, b.B
 	ctx := t.Context()
 	kill := func(pid int) {
@@ -29,53 +29,53 @@ func TestPostcopyCut(t *testing.T) {
 		}
 	}
 	faults := []struct {
-		name string
-		do   func()
-		mend func() error
+		name   string
+		do     func()
+		repair func() error
 	}{
 		{"source's agent", func() { b.must(owner.KillAgent()) }, func() error { return owner.StartAgent(ctx) }},
 		{"destination's agent", func() { b.must(other.KillAgent()) }, func() error { return other.StartAgent(ctx) }},
-		{"source's QEMU", func() { kill(owner.Process(ctx, b.vm.UUID)) }, func() error { return nil }},
-		{"destination's QEMU", func() { kill(other.Process(ctx, b.vm.UUID)) }, func() error { return nil }},
-		{"link", func() { b.must(b.Cut(ctx, owner, other)) }, func() error { return b.Heal(ctx) }},
+		{"source's QEMU", func() { kill(owner.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
+		{"destination's QEMU", func() { kill(other.QEMUPID(ctx, b.vm.UUID)) }, func() error { return nil }},
+		{"link", func() { b.must(b.Partition(ctx, owner, other)) }, func() error { return b.Heal(ctx) }},
 	}
 	random := seedtest.New()
-	kept := 0
+	preserved := 0
 	for n := range *postcopyCuts {
 		fault, at := faults[n%len(faults)], time.Duration(random.IntN(2000))*time.Millisecond
 		before, _, _ := b.recorder.Last()
 		moved := make(chan error, 1)
 		go func() {
-			bound, cancel := context.WithTimeout(ctx, 100*time.Second)
+			migrateCtx, cancel := context.WithTimeout(ctx, 100*time.Second)
 			defer cancel()
-			_, err := owner.CLI(bound, "migrate", lab.GuestName, "--mode", "postcopy")
+			_, err := owner.CLI(migrateCtx, "migrate", lab.GuestName, "--mode", "postcopy")
 			moved <- err
 		}()
 		time.Sleep(at)
 		fault.do()
 		time.Sleep(500 * time.Millisecond)
 		broken := time.Now()
-		b.must(fault.mend())
-		failed := <-moved
+		b.must(fault.repair())
+		migrateErr := <-moved
 		b.must(lab.Eventually(ctx, 150*time.Second, func() error {
-			_, node, heard := b.recorder.Last()
-			v, err := b.A.Show(ctx)
+			_, node, lastSeen := b.recorder.Last()
+			v, err := b.A.ShowGuest(ctx)
 			if err == nil && v.Owner == b.B.Name {
-				v, err = b.B.Show(ctx)
+				v, err = b.B.ShowGuest(ctx)
 			}
-			if err == nil && (v.State != "running" || v.Owner != node || !heard.After(broken) || v.Arriving != nil || v.Replica == nil || v.Replica.State != "synced") {
-				err = fmt.Errorf("owner %s, %s, heard from %s %v ago, %+v", v.Owner, v.State, node, time.Since(heard), v.Replica)
+			if err == nil && (v.State != "running" || v.Owner != node || !lastSeen.After(broken) || v.Arriving != nil || v.Replica == nil || v.Replica.State != "synced") {
+				err = fmt.Errorf("owner %s, %s, heard from %s %v ago, %+v", v.Owner, v.State, node, time.Since(lastSeen), v.Replica)
 			}
 			return err
 		}))
 		after, node, _ := b.recorder.Last()
 		if after.Token == before.Token {
-			kept++
+			preserved++
 		}
-		t.Logf("%s broken after %v: on %s, the same guest: %v (%v)", fault.name, at, node, after.Token == before.Token, failed)
+		t.Logf("%s broken after %v: on %s, the same guest: %v (%v)", fault.name, at, node, after.Token == before.Token, migrateErr)
 		if node == other.Name {
 			owner, other = other, owner
 		}
 	}
-	t.Logf("%d of %d kept their memory", kept, *postcopyCuts)
+	t.Logf("%d of %d kept their memory", preserved, *postcopyCuts)
 }

@@ -16,88 +16,88 @@ import (
 // TestPostcopyPaused checks that a guest paused by the user stays paused after a post-copy
 // migration, with the same screen content.
 func TestPostcopyPaused(t *testing.T) {
-	b := newBench(t, "--protection", "restart", "--display", "vnc")
+	b := newTestbed(t, "--protection", "restart", "--display", "vnc")
 	_, err := b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
 	before := b.screen(b.A)
-	if before.Colours() < 2 {
+	if before.ColourCount() < 2 {
 		t.Error("the screen is empty")
 	}
 	_, err = b.A.CLI(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy")
 	b.must(err)
-	if v, err := b.B.Show(t.Context()); err != nil || v.State != "paused" || v.Owner != b.B.Name {
+	if v, err := b.B.ShowGuest(t.Context()); err != nil || v.State != "paused" || v.Owner != b.B.Name {
 		t.Errorf("%+v, %v", v, err)
 	}
-	b.sameScreen(b.B, before)
-	going := time.Now()
+	b.expectSameScreen(b.B, before)
+	unpaused := time.Now()
 	_, err = b.B.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	stint, err := b.recorder.WaitOn(t.Context(), b.B.Name, going, 20*time.Second)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, unpaused, 20*time.Second)
 	b.must(err)
-	if stint.Token != b.first.Token {
+	if stint.Token != b.initial.Token {
 		t.Errorf("not the same guest: %+v", stint)
 	}
 }
 
 // startSlowPostcopy starts a post-copy migration over a throttled link. It returns when the guest
 // runs on B with most of its memory still on A.
-func (b *bench) halfway() (moved chan error) {
+func (b *testbed) startSlowPostcopy() (moved chan error) {
 	b.t.Helper()
 	ctx := b.t.Context()
-	b.synced(b.A)
-	b.must(b.A.Slow(ctx, 16e6))
+	b.waitSynced(b.A)
+	b.must(b.A.LimitBandwidth(ctx, 16e6))
 	began := time.Now()
 	moved = make(chan error, 1)
 	go func() { _, err := b.A.CLI(ctx, "migrate", lab.GuestName, "--mode", "postcopy"); moved <- err }()
 	b.must(lab.Eventually(ctx, 40*time.Second, func() error {
-		v, err := b.B.Show(ctx)
+		v, err := b.B.ShowGuest(ctx)
 		if err == nil && (v.Arriving == nil || v.Owner != b.B.Name) {
 			err = fmt.Errorf("the guest is not on its way: %s, owner %s", v.State, v.Owner)
 		}
 		return err
 	}))
-	if len(shelved(b.A)) != 1 {
-		b.t.Errorf("no memory on a: %v", shelved(b.A))
+	if len(postcopySourceFiles(b.A)) != 1 {
+		b.t.Errorf("no memory on a: %v", postcopySourceFiles(b.A))
 	}
-	_, err := b.recorder.WaitOn(ctx, b.B.Name, began, 30*time.Second)
+	_, err := b.recorder.WaitForStint(ctx, b.B.Name, began, 30*time.Second)
 	b.must(err)
 	return moved
 }
 
 // finishPostcopy removes the throttle, waits until B has all of the guest's memory, and checks that
 // the guest has not rebooted.
-func (b *bench) arrives() {
+func (b *testbed) finishPostcopy() {
 	b.t.Helper()
-	b.must(b.A.Fast(b.t.Context()))
+	b.must(b.A.RemoveBandwidthLimit(b.t.Context()))
 	b.must(lab.Eventually(b.t.Context(), 60*time.Second, func() error {
-		v, err := b.B.Show(b.t.Context())
+		v, err := b.B.ShowGuest(b.t.Context())
 		if err == nil && (v.Arriving != nil || v.State != "running") {
 			err = fmt.Errorf("%s, its memory: %+v", v.State, v.Arriving)
 		}
 		return err
 	}))
-	from, err := b.WaitAnswer(b.t.Context(), 20*time.Second)
+	from, err := b.WaitForGuest(b.t.Context(), 20*time.Second)
 	b.must(err)
-	b.goesOn(from)
-	if from.Token != b.first.Token || from.Broken {
-		b.t.Errorf("not the guest that was moved, or broken: first %+v, then %+v", b.first, from)
+	b.waitForProgress(from)
+	if from.Token != b.initial.Token || from.Broken {
+		b.t.Errorf("not the guest that was moved, or broken: first %+v, then %+v", b.initial, from)
 	}
-	b.event(b.B, "memory-arrived")
+	b.expectEvent(b.B, "memory-arrived")
 }
 
 // interruptPostcopy injects a fault that does not destroy guest memory, checks that the guest
 // continues intact, and returns the migration's result.
-func interrupted(t *testing.T, fault func(*bench)) (moved error) {
-	b := newBench(t, "--protection", "restart")
-	outcome := b.halfway()
+func interruptPostcopy(t *testing.T, fault func(*testbed)) (moved error) {
+	b := newTestbed(t, "--protection", "restart")
+	outcome := b.startSlowPostcopy()
 	fault(b)
-	b.arrives()
+	b.finishPostcopy()
 	return <-outcome
 }
 
 func TestPostcopyOverACutLink(t *testing.T) {
-	err := interrupted(t, func(b *bench) {
-		b.must(b.Cut(t.Context(), b.A, b.B))
+	err := interruptPostcopy(t, func(b *testbed) {
+		b.must(b.Partition(t.Context(), b.A, b.B))
 		time.Sleep(6 * time.Second)
 		b.must(b.Heal(t.Context()))
 	})
@@ -106,15 +106,15 @@ func TestPostcopyOverACutLink(t *testing.T) {
 	}
 }
 
-func TestPostcopyWithoutItsSourcesAgent(t *testing.T) {
-	err := interrupted(t, func(b *bench) { b.killAgent(b.A); b.must(b.A.StartAgent(t.Context())) })
+func TestPostcopySourceAgentKilled(t *testing.T) {
+	err := interruptPostcopy(t, func(b *testbed) { b.killAgent(b.A); b.must(b.A.StartAgent(t.Context())) })
 	if err == nil {
 		t.Error("an agent that was killed said that the guest has moved")
 	}
 }
 
-func TestPostcopyWithoutItsDestinationsAgent(t *testing.T) {
-	err := interrupted(t, func(b *bench) { b.killAgent(b.B); b.must(b.B.StartAgent(t.Context())) })
+func TestPostcopyDestinationAgentKilled(t *testing.T) {
+	err := interruptPostcopy(t, func(b *testbed) { b.killAgent(b.B); b.must(b.B.StartAgent(t.Context())) })
 	if err != nil {
 		t.Error(err)
 	}
@@ -122,18 +122,18 @@ func TestPostcopyWithoutItsDestinationsAgent(t *testing.T) {
 
 // losePostcopyMemory injects a fault that destroys guest memory, and checks that the guest reboots
 // on the destination.
-func lost(t *testing.T, fault func(*bench)) *bench {
-	b := newBench(t, "--protection", "restart")
-	moved := b.halfway()
+func losePostcopyMemory(t *testing.T, fault func(*testbed)) *testbed {
+	b := newTestbed(t, "--protection", "restart")
+	moved := b.startSlowPostcopy()
 	since := time.Now()
 	fault(b)
 	if err := <-moved; err == nil {
 		t.Error("moved, although its memory was lost")
 	}
 	b.must(lab.Eventually(t.Context(), 100*time.Second, func() error {
-		v, err := b.B.Show(t.Context())
-		if proof, _, heard := b.recorder.Last(); err == nil && (proof.Token == b.first.Token || !heard.After(since) || v.Arriving != nil) {
-			err = fmt.Errorf("it has not booted: %+v, %s", proof, v.State)
+		v, err := b.B.ShowGuest(t.Context())
+		if status, _, lastSeen := b.recorder.Last(); err == nil && (status.Token == b.initial.Token || !lastSeen.After(since) || v.Arriving != nil) {
+			err = fmt.Errorf("it has not booted: %+v, %s", status, v.State)
 		}
 		return err
 	}))
@@ -141,29 +141,29 @@ func lost(t *testing.T, fault func(*bench)) *bench {
 }
 
 func TestPostcopyLosesItsSource(t *testing.T) {
-	b := lost(t, func(b *bench) { b.must(b.A.PowerCut(t.Context())) })
-	b.event(b.B, "memory-lost")
+	b := losePostcopyMemory(t, func(b *testbed) { b.must(b.A.PowerCut(t.Context())) })
+	b.expectEvent(b.B, "memory-lost")
 	b.must(b.A.PowerOn(t.Context()))
 }
 
 func TestPostcopyLosesItsQEMU(t *testing.T) {
-	lost(t, func(b *bench) { b.must(syscall.Kill(b.B.QEMU(t.Context(), b.vm.UUID), syscall.SIGKILL)) })
+	losePostcopyMemory(t, func(b *testbed) { b.must(syscall.Kill(b.B.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL)) })
 }
 
 // TestPostcopyFailsToStart checks that a guest keeps running on the source if the destination has
 // no memory for it.
-func TestPostcopyThatFails(t *testing.T) {
-	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "restart"}})
+func TestPostcopyFailsToStart(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "restart"}})
 	b.must(b.B.FillRAM())
 	if out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--mode", "postcopy", "--force"); err == nil {
 		t.Errorf("moved to a host without memory: %s", out)
 	}
-	b.must(b.B.Free())
+	b.must(b.B.RemoveBallast())
 	if stints := b.recorder.Stints(); len(stints) != 1 || stints[0].Node != b.A.Name {
 		t.Errorf("the guest was seen to change: %+v", stints)
 	}
-	if left := append(shelved(b.A), shelved(b.B)...); len(left) > 0 {
-		t.Errorf("%v are left", left)
+	if leftovers := append(postcopySourceFiles(b.A), postcopySourceFiles(b.B)...); len(leftovers) > 0 {
+		t.Errorf("%v are left", leftovers)
 	}
 	_, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks"))
 	b.must(err)

@@ -16,7 +16,7 @@ import (
 func TestPostcopy(t *testing.T) {
 	// On a tmpfs with huge pages, placing one page must not make its neighbours appear as zero
 	// pages.
-	b := lastBench(t, &kind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error { return l.HugeRAM(1 << 30) }})
+	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error { return l.MountHugePageRAM(1 << 30) }})
 	owner, other := b.A, b.B
 	for _, level := range []string{"none", "restart", "resume"} {
 		_, err := owner.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", level)
@@ -27,26 +27,26 @@ func TestPostcopy(t *testing.T) {
 		if m.SentBytes < 4<<20 || m.SentBytes > 200<<20 {
 			t.Errorf("%s: %d bytes of its memory are said to have been sent", level, m.SentBytes)
 		}
-		stint, err := b.recorder.WaitOn(t.Context(), other.Name, began, 10*time.Second)
+		stint, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
 		stints := b.recorder.Stints()
 		before := stints[len(stints)-2]
-		if stint.Token != b.first.Token || stint.From != before.To+1 {
+		if stint.Token != b.initial.Token || stint.From != before.To+1 {
 			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, stint)
 		}
 		t.Logf("%s: moved in %v, silent for %v", level, time.Since(began).Round(time.Millisecond), stint.First.Sub(before.Last).Round(time.Millisecond))
-		b.event(other, "memory-arrived")
-		if left := shelved(owner); len(left) > 0 {
-			t.Errorf("%s: %v are left on %s", level, left, owner.Name)
+		b.expectEvent(other, "memory-arrived")
+		if leftovers := postcopySourceFiles(owner); len(leftovers) > 0 {
+			t.Errorf("%s: %v are left on %s", level, leftovers, owner.Name)
 		}
-		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.settled(owner, other, level) }))
+		b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
 		owner, other = other, owner
 	}
 }
 
 // postcopySourceFiles returns the RAM files that a host retains for guests it has migrated by
 // post-copy.
-func shelved(h *lab.Host) []string {
-	left, _ := filepath.Glob(filepath.Join(h.RAMDir(), "*-*.*-*")) // the pattern is valid
-	return left
+func postcopySourceFiles(h *lab.Host) []string {
+	leftovers, _ := filepath.Glob(filepath.Join(h.RAMDir(), "*-*.*-*")) // the pattern is valid
+	return leftovers
 }

@@ -15,16 +15,16 @@ import (
 // TestMigrationsReserveSpace migrates two guests at once to a host with disk space for one. One
 // guest must migrate and the other must stay untouched. The reserved space must not go to a new
 // guest while the migration runs.
-func TestMovesShareRoom(t *testing.T) {
-	b := lastBench(t, &kind{prepare: changeable, flags: []string{"--protection", "none"}})
-	const data, room = 48 << 20, 72 << 20
-	guests := map[string]still{"one": b.still(b.A, "one", data), "two": b.still(b.A, "two", data)}
+func TestMigrationsReserveSpace(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
+	const data, freeSpace = 48 << 20, 72 << 20
+	guests := map[string]stoppedGuest{"one": b.createStopped(b.A, "one", data), "two": b.createStopped(b.A, "two", data)}
 	b.must(b.B.FillDisk())
 	ballast := filepath.Join(b.B.StateDir(), "ballast")
 	info, err := os.Stat(ballast)
 	b.must(err)
-	b.must(os.Truncate(ballast, info.Size()-room))
-	b.must(b.B.Slow(t.Context(), 60e6)) // the copy takes a few seconds
+	b.must(os.Truncate(ballast, info.Size()-freeSpace))
+	b.must(b.B.LimitBandwidth(t.Context(), 60e6)) // the copy takes a few seconds
 	type outcome struct {
 		name string
 		err  error
@@ -36,19 +36,19 @@ func TestMovesShareRoom(t *testing.T) {
 			moved <- outcome{name, err}
 		}()
 	}
-	stays := <-moved
-	if stays.err == nil || !strings.Contains(stays.err.Error(), "promised its room") && !strings.Contains(stays.err.Error(), "free") {
-		t.Errorf("%s: %v", stays.name, stays.err)
+	refused := <-moved
+	if refused.err == nil || !strings.Contains(refused.err.Error(), "promised its room") && !strings.Contains(refused.err.Error(), "free") {
+		t.Errorf("%s: %v", refused.name, refused.err)
 	}
 	if _, err := b.B.CLI(t.Context(), "vm", "create", "third", "--memory", "64M", "--disk", "image="+guests["one"].image); err == nil || !strings.Contains(err.Error(), "exit status 6") {
 		t.Errorf("another guest has got the room: %v", err)
 	}
-	goes := <-moved
-	b.must(errors.Join(goes.err, b.B.Fast(t.Context())))
-	if there, here := b.whole(guests[goes.name]), b.whole(guests[stays.name]); there != b.B || here != b.A {
-		t.Errorf("%s is on %s, %s on %s", goes.name, there.Name, stays.name, here.Name)
+	migrated := <-moved
+	b.must(errors.Join(migrated.err, b.B.RemoveBandwidthLimit(t.Context())))
+	if there, here := b.waitForSoleOwner(guests[migrated.name]), b.waitForSoleOwner(guests[refused.name]); there != b.B || here != b.A {
+		t.Errorf("%s is on %s, %s on %s", migrated.name, there.Name, refused.name, here.Name)
 	}
-	b.must(b.B.Free())
-	_, err = b.A.CLI(t.Context(), "migrate", stays.name) // the reservation has been released
+	b.must(b.B.RemoveBallast())
+	_, err = b.A.CLI(t.Context(), "migrate", refused.name) // the reservation has been released
 	b.must(err)
 }

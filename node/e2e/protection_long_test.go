@@ -19,7 +19,7 @@ import (
 // replica must be outdated and the guest's writes must continue. The replica must be resynced when
 // the peer is back.
 func TestPeerSilent(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	b.must(b.B.Signal(syscall.SIGSTOP))
 	before, _, _ := b.recorder.Last()
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, func(v api.VM) error {
@@ -31,25 +31,25 @@ func TestPeerSilent(t *testing.T) {
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.Rate {
+		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+3*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
 	}))
 	b.must(b.B.Signal(syscall.SIGCONT))
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }
 
 // TestOutdatedIsNotPromoted cuts replication and later the owner's power. The peer's replica lacks
 // acknowledged writes and must not be promoted.
 func TestOutdatedIsNotPromoted(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.alarm(b.A, "unprotected", true)
+	b := sharedTestbed(t, resumeLab)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForAlarm(b.A, "unprotected", true)
 	b.powerCut(b.A)
-	b.notTaken()
+	b.expectNoFailover()
 	why, err := b.B.CLI(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(why, "lacks acknowledged writes") {
@@ -58,45 +58,45 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	b.must(b.Heal(t.Context()))
 	back := time.Now()
 	b.must(b.A.PowerOn(t.Context()))
-	stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, back, time.Minute)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
-	if stint.Token == b.first.Token {
+	if stint.Token == b.initial.Token {
 		t.Error("the guest cannot have kept its memory")
 	}
-	b.synced(b.A)
+	b.waitSynced(b.A)
 }
 
 // expectStaysStopped cuts the power of a stopped guest's owner, and checks that the peer does not
 // start the guest.
-func (b *bench) staysStopped() {
+func (b *testbed) expectStaysStopped() {
 	b.t.Helper()
 	b.powerCut(b.A)
-	b.notTaken()
+	b.expectNoFailover()
 }
 
 // TestPausedStaysPaused checks that the user's last pause or unpause command survives a failover,
 // even if the last checkpoint predates the command.
 func TestPausedStaysPaused(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	pause := func(on *lab.Host, verb string) time.Time {
 		_, err := on.CLI(t.Context(), "vm", verb, lab.GuestName)
 		b.must(err)
 		return time.Now()
 	}
-	b.pausedSince(b.A, pause(b.A, "pause"))
+	b.waitForPausedCheckpoint(b.A, pause(b.A, "pause"))
 	b.killAgent(b.A) // the guard must not unpause the guest either
 	b.must(b.A.StartAgent(t.Context()))
-	b.pausedSince(b.A, time.Now())
-	b.heardOut(b.A)
+	b.waitForPausedCheckpoint(b.A, time.Now())
+	b.flushNotifications(b.A)
 	pause(b.A, "unpause") // the last checkpoint is of a paused guest
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 
-	b.atRest(b.A)
+	b.verifyDisksAtRest(b.A)
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
-	b.heardOut(b.B)
+	b.waitSynced(b.B)
+	b.flushNotifications(b.B)
 	pause(b.B, "pause") // the last checkpoint is of a running guest
 	b.must(b.B.PowerCut(t.Context()))
 	_, err := b.A.WaitState(t.Context(), 30*time.Second, func(v api.VM) error {
@@ -106,13 +106,13 @@ func TestPausedStaysPaused(t *testing.T) {
 		return nil
 	})
 	b.must(err)
-	b.resumed(b.A, pause(b.A, "unpause"))
+	b.expectResumed(b.A, pause(b.A, "unpause"))
 }
 
 // TestManualPromotion checks that without a witness there is no automatic failover, and that a
 // manual promotion requires --confirm-peer-off.
-func TestPromoteByHand(t *testing.T) {
-	b := sharedBench(t, resumed)
+func TestManualPromotion(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
 	_, err := b.A.CLI(t.Context(), "witness", "remove")
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
@@ -122,9 +122,9 @@ func TestPromoteByHand(t *testing.T) {
 		}
 		return err
 	}))
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	b.notTaken()
+	b.expectNoFailover()
 	_, err = b.B.CLI(t.Context(), "ha", "promote", lab.GuestName)
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) || exit.ExitCode() != 6 {
@@ -132,19 +132,19 @@ func TestPromoteByHand(t *testing.T) {
 	}
 	_, err = b.B.CLI(t.Context(), "ha", "promote", lab.GuestName, "--confirm-peer-off")
 	b.must(err)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
-	b.witnessed()
+	b.waitSynced(b.B)
+	b.restoreWitness()
 }
 
 // TestSwitchoverWithStoppedGuard stops the guard before a switchover. The guest must stay on its
 // owner. It must be protected as before once the guard continues and handles the abandoned pause
 // request.
-func TestHandedToAStoppedGuard(t *testing.T) {
-	b := sharedBench(t, resumed)
-	v := b.synced(b.A)
-	guard, err := lab.Parent(v.PID)
+func TestSwitchoverWithStoppedGuard(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	v := b.waitSynced(b.A)
+	guard, err := lab.ParentPID(v.PID)
 	b.must(err)
 	b.must(syscall.Kill(guard, syscall.SIGSTOP))
 	out, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
@@ -154,7 +154,7 @@ func TestHandedToAStoppedGuard(t *testing.T) {
 	}
 	_, err = b.A.CLI(t.Context(), "node", "maintenance", "off")
 	b.must(err)
-	if now := b.synced(b.A); now.PID != v.PID || now.Epoch != v.Epoch {
+	if now := b.waitSynced(b.A); now.PID != v.PID || now.Epoch != v.Epoch {
 		t.Errorf("process %d, epoch %d; before %d, %d", now.PID, now.Epoch, v.PID, v.Epoch)
 	}
 }
@@ -163,8 +163,8 @@ func TestHandedToAStoppedGuard(t *testing.T) {
 // guard is late to report that QEMU has exited. Otherwise a switchover by shutdown would leave the
 // guest on its old owner.
 func TestReplicaOutlivesQEMU(t *testing.T) {
-	b := lastBench(t, restarted)
-	guard, err := lab.Parent(b.A.QEMU(t.Context(), b.vm.UUID))
+	b := disposableTestbed(t, restartLab)
+	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
 	b.must(syscall.Kill(guard, syscall.SIGSTOP))
 	_, err = b.A.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
@@ -180,21 +180,21 @@ func TestReplicaOutlivesQEMU(t *testing.T) {
 
 // TestMaintenanceAtRestartLevel checks that draining preserves the memory and all disk records of a
 // guest whose protection covers only its disks.
-func TestMaintenanceOfRestart(t *testing.T) {
-	b := sharedBench(t, restarted)
-	b.synced(b.A)
+func TestMaintenanceAtRestartLevel(t *testing.T) {
+	b := sharedTestbed(t, restartLab)
+	b.waitSynced(b.A)
 	began := time.Now()
 	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	stint, err := b.recorder.WaitOn(t.Context(), b.B.Name, began, time.Minute)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
-	proof, err := b.WaitAnswer(t.Context(), 10*time.Second)
+	guestStatus, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
-	if stint.Token != b.first.Token || proof.Boots != b.first.Boots || proof.Broken {
-		t.Errorf("first %+v, on b %+v", b.first, proof)
+	if stint.Token != b.initial.Token || guestStatus.Boots != b.initial.Boots || guestStatus.Broken {
+		t.Errorf("first %+v, on b %+v", b.initial, guestStatus)
 	}
-	b.synced(b.B)
-	b.wentOn(b.A, b.B, began)
+	b.waitSynced(b.B)
+	b.expectPartialResync(b.A, b.B, began)
 	_, err = b.A.CLI(t.Context(), "node", "maintenance", "off")
 	b.must(err)
 }

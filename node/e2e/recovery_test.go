@@ -15,16 +15,16 @@ import (
 // TestRecoveryOrderAndFailback cuts the power of a host with three guests, which the peer must
 // resume in the configured order. When the host returns, the guest with failback enabled must
 // return to it without losing any work.
-func TestRecoveryInOrderAndHome(t *testing.T) {
-	b := sharedBench(t, resumed)
+func TestRecoveryOrderAndFailback(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
 	ctx := t.Context()
-	_, err := b.A.CreateQuiet(ctx, "batch", files, "--protection", "resume", "--priority", "-5")
+	_, err := b.A.CreateIdleGuest(ctx, "batch", files, "--protection", "resume", "--priority", "-5")
 	b.must(err)
-	_, err = b.A.CreateQuiet(ctx, "db", files, "--protection", "resume")
+	_, err = b.A.CreateIdleGuest(ctx, "db", files, "--protection", "resume")
 	b.must(err)
 	_, err = b.A.CLI(ctx, "vm", "set", lab.GuestName, "--after", "db", "--home", b.A.Name, "--failback", "when-synced", "--settle", "2")
 	b.must(err)
-	b.afterwards("vm", "set", lab.GuestName, "--after", "", "--failback", "never", "--settle", "30")
+	b.onReset("vm", "set", lab.GuestName, "--after", "", "--failback", "never", "--settle", "30")
 	for _, name := range []string{"batch", "db", lab.GuestName} {
 		b.must(lab.Eventually(ctx, time.Minute, func() error {
 			v, err := b.A.API().VM(ctx, name)
@@ -36,7 +36,7 @@ func TestRecoveryInOrderAndHome(t *testing.T) {
 	}
 
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 	var order []string
 	b.must(lab.Eventually(ctx, 30*time.Second, func() error {
 		if order = b.eventOrder(b.B, "guest-resumed"); len(order) != 3 {
@@ -53,12 +53,12 @@ func TestRecoveryInOrderAndHome(t *testing.T) {
 
 	back := time.Now()
 	b.must(b.A.PowerOn(ctx))
-	home, err := b.recorder.WaitOn(ctx, b.A.Name, back, 2*time.Minute)
+	home, err := b.recorder.WaitForStint(ctx, b.A.Name, back, 2*time.Minute)
 	b.must(err)
-	proof, err := b.WaitAnswer(ctx, 10*time.Second)
+	status, err := b.WaitForGuest(ctx, 10*time.Second)
 	b.must(err)
-	if proof.Token != b.first.Token || proof.Broken {
-		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.first, proof)
+	if status.Token != b.initial.Token || status.Broken {
+		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
 	stints := b.recorder.Stints()
 	away := stints[len(stints)-2]
@@ -86,7 +86,7 @@ func TestRecoveryInOrderAndHome(t *testing.T) {
 }
 
 // eventOrder returns the guest names in a host's events of one kind, oldest first.
-func (b *bench) eventOrder(h *lab.Host, kind string) (names []string) {
+func (b *testbed) eventOrder(h *lab.Host, kind string) (names []string) {
 	b.t.Helper()
 	err := h.API().Events(b.t.Context(), api.EventFilter{Since: b.began}, func(e api.Event) error {
 		if e.Kind == kind {

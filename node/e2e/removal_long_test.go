@@ -10,13 +10,13 @@ import (
 // TestPackageRemoved checks that removing the package from the owner first switches the guest over
 // to the peer.
 func TestPackageRemoved(t *testing.T) {
-	b := sharedBench(t, resumed)
-	b.synced(b.A)
+	b := sharedTestbed(t, resumeLab)
+	b.waitSynced(b.A)
 	began := time.Now()
-	t.Log(b.remove(b.A))
-	b.ended(b.A)
-	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+	t.Log(b.runPrerm(b.A))
+	b.waitForAgentExit(b.A)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
-	b.resumed(b.B, began)
+	b.expectResumed(b.B, began)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // runPrerm runs the Debian package's prerm script for a host and returns its output.
-func (b *bench) remove(h *lab.Host) string {
+func (b *testbed) runPrerm(h *lab.Host) string {
 	b.t.Helper()
 	bin := b.t.TempDir()
 	for name, script := range map[string]string{

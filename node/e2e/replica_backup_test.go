@@ -22,10 +22,10 @@ import (
 var replicaBackupRandom = seedtest.New()
 
 // waitForTargets waits until a host knows the given number of backup targets.
-func (b *bench) knows(on *lab.Host, places int) {
+func (b *testbed) waitForTargets(on *lab.Host, targets int) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
-		if list, err := (api.BackupClient{Client: on.API()}).Places(b.t.Context()); err != nil || len(list) != places {
+		if list, err := (api.BackupClient{Client: on.API()}).Places(b.t.Context()); err != nil || len(list) != targets {
 			return api.Errorf(api.Failed, "%s knows of %+v: %v", on.Name, list, err)
 		}
 		return nil
@@ -36,22 +36,22 @@ func (b *bench) knows(on *lab.Host, places int) {
 // a snapshot on the owner, and that the backup restores. If the peer cannot reach the target, the
 // data goes through the owner. If the peer is down, the owner backs up the guest itself.
 func TestBackupOfTheReplica(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
-	place := filepath.Join(t.TempDir(), "nas")
-	b.must(os.Mkdir(place, 0o700))
-	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+place)
+	b := newTestbed(t, "--protection", "resume")
+	target := filepath.Join(t.TempDir(), "nas")
+	b.must(os.Mkdir(target, 0o700))
+	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
 	b.must(err)
-	b.knows(b.B, 1)
-	b.ear.Forget()
-	first, _ := b.backedUp(b.A)
-	b.worksOn(20)
-	second, at := b.backedUp(b.A)
+	b.waitForTargets(b.B, 1)
+	b.webhook.Reset()
+	first, _ := b.runBackup(b.A)
+	b.waitForSteps(20)
+	second, at := b.runBackup(b.A)
 	if first.Node != b.B.Name || second.Node != b.B.Name || !second.Memory || second.StoredBytes > first.StoredBytes/2 {
 		t.Errorf("backed up: %+v, %+v", first, second)
 	}
-	b.worksOn(20)
-	if told := strings.Join(b.ear.All(), " "); strings.Contains(told, "snapshot-taken") || strings.Contains(told, "replication-lost") || strings.Contains(told, "checkpoint-late") {
-		t.Errorf("the guest's host was told of %s", told)
+	b.waitForSteps(20)
+	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "snapshot-taken") || strings.Contains(notifications, "replication-lost") || strings.Contains(notifications, "checkpoint-late") {
+		t.Errorf("the guest's host was told of %s", notifications)
 	}
 	list, err := b.A.API().Snapshots(t.Context(), lab.GuestName)
 	b.must(err)
@@ -61,37 +61,37 @@ func TestBackupOfTheReplica(t *testing.T) {
 		}
 	}
 
-	b.recorder.MayRewind()
+	b.recorder.AllowRewind()
 	_, err = b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--id", second.ID, "--discard-current")
 	b.must(err)
-	if proof := b.heardSince(time.Now()); proof.Token != b.first.Token || proof.Counter < at || proof.Counter > at+200 || proof.Broken {
-		t.Errorf("the guest is at %+v; the backup has counter %d", proof, at)
+	if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Counter < at || status.Counter > at+200 || status.Broken {
+		t.Errorf("the guest is at %+v; the backup has counter %d", status, at)
 	}
-	found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 	_, err = b.A.WaitState(t.Context(), time.Minute, lab.Synced)
 	b.must(err)
 
-	b.onlyFromA()
-	apart, _ := b.backedUp(b.A, "--to", "cloud")
-	if apart.Node != b.B.Name {
-		t.Errorf("where only the owner reaches the place: %+v", apart)
+	b.addOwnerOnlyTarget()
+	relayed, _ := b.runBackup(b.A, "--to", "cloud")
+	if relayed.Node != b.B.Name {
+		t.Errorf("where only the owner reaches the place: %+v", relayed)
 	}
-	b.happened(b.A, "backup-through-owner")
+	b.waitForGuestEvent(b.A, "backup-through-owner")
 
 	b.must(b.B.PowerCut(t.Context()))
-	alone, _ := b.backedUp(b.A, "--to", "nas")
-	if alone.Node != b.A.Name {
-		t.Errorf("without the other host: %+v", alone)
+	withoutPeer, _ := b.runBackup(b.A, "--to", "nas")
+	if withoutPeer.Node != b.A.Name {
+		t.Errorf("without the other host: %+v", withoutPeer)
 	}
-	b.happened(b.A, "backup-without-replica")
+	b.waitForGuestEvent(b.A, "backup-without-replica")
 	b.must(b.B.PowerOn(t.Context()))
 }
 
 // addOwnerOnlyTarget adds the S3 target "cloud" on A's loopback interface, which no other host can
 // reach.
-func (b *bench) onlyFromA() {
+func (b *testbed) addOwnerOnlyTarget() {
 	b.t.Helper()
 	var listener net.Listener
 	b.must(lab.InNamespace(b.A.Namespace(), func() (err error) {
@@ -107,20 +107,20 @@ func (b *bench) onlyFromA() {
 	b.must(os.WriteFile(credentials, []byte("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n"), 0o600))
 	_, err := b.A.CLI(b.t.Context(), "backup", "place", "add", "cloud", "s3:http://"+listener.Addr().String()+"/site/x", "--credentials", credentials)
 	b.must(err)
-	b.knows(b.B, 2)
+	b.waitForTargets(b.B, 2)
 }
 
 // TestOwnerDiesInABackup cuts the owner's power while the peer is backing up the replica. The guest
 // must fail over as usual, and a new backup must succeed.
 func TestOwnerDiesInABackup(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
+	b := newTestbed(t, "--protection", "resume")
 	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
 	b.must(err)
-	b.knows(b.B, 1)
-	said := make(chan error, 1)
+	b.waitForTargets(b.B, 1)
+	result := make(chan error, 1)
 	go func() {
 		_, err := b.A.CLI(t.Context(), "backup", "run", lab.GuestName)
-		said <- err
+		result <- err
 	}()
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
 		if packs, err := filepath.Glob(filepath.Join(b.B.StateDir(), "snapshots", "work", "*")); err != nil || len(packs) < 2 { // one file only reserves space
@@ -130,11 +130,11 @@ func TestOwnerDiesInABackup(t *testing.T) {
 	}))
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	stint := b.resumed(b.B, cut)
-	t.Logf("the command said %v; the guest went on with %+v", <-said, stint)
-	one, _ := b.backedUp(b.B)
-	if one.Node != b.B.Name {
-		t.Errorf("backed up again: %+v", one)
+	stint := b.expectResumed(b.B, cut)
+	t.Logf("the command said %v; the guest went on with %+v", <-result, stint)
+	backup, _ := b.runBackup(b.B)
+	if backup.Node != b.B.Name {
+		t.Errorf("backed up again: %+v", backup)
 	}
 	b.must(b.A.PowerOn(t.Context()))
 }
@@ -142,37 +142,37 @@ func TestOwnerDiesInABackup(t *testing.T) {
 // TestReplicaBackupsAtRandom takes incremental backups from the replica and restores random ones.
 // Memory and disks must match the time of each backup.
 func TestReplicaBackupsAtRandom(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
+	b := newTestbed(t, "--protection", "resume")
 	_, err := b.A.CLI(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
 	b.must(err)
-	b.knows(b.B, 1)
-	type made struct {
+	b.waitForTargets(b.B, 1)
+	type backupRecord struct {
 		api.Backup
 		counter uint64
 	}
-	var all []made
+	var all []backupRecord
 	for step := range 10 {
 		if len(all) < 3 || replicaBackupRandom.IntN(2) == 0 {
-			b.worksOn(uint64(1 + replicaBackupRandom.IntN(30)))
-			one, counter := b.backedUp(b.A)
-			if one.Node != b.B.Name {
-				t.Errorf("step %d: backed up by %s", step, one.Node)
+			b.waitForSteps(uint64(1 + replicaBackupRandom.IntN(30)))
+			backup, counter := b.runBackup(b.A)
+			if backup.Node != b.B.Name {
+				t.Errorf("step %d: backed up by %s", step, backup.Node)
 			}
-			all = append(all, made{one, counter})
+			all = append(all, backupRecord{backup, counter})
 			continue
 		}
-		one := all[replicaBackupRandom.IntN(len(all))]
-		b.recorder.MayRewind()
+		backup := all[replicaBackupRandom.IntN(len(all))]
+		b.recorder.AllowRewind()
 		began := time.Now()
-		_, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--id", one.ID, "--discard-current")
+		_, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--id", backup.ID, "--discard-current")
 		b.must(err)
-		proof := b.heardSince(time.Now())
-		if most := one.counter + uint64(time.Since(began).Seconds()*lab.Rate) + 5; proof.Token != b.first.Token || proof.Counter < one.counter || proof.Counter > most || proof.Broken {
-			t.Errorf("step %d: the guest is at %+v, the backup has counter %d", step, proof, one.counter)
+		status := b.waitForRecordAfter(time.Now())
+		if maxCounter := backup.counter + uint64(time.Since(began).Seconds()*lab.StepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < backup.counter || status.Counter > maxCounter || status.Broken {
+			t.Errorf("step %d: the guest is at %+v, the backup has counter %d", step, status, backup.counter)
 		}
-		found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+		found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 		b.must(err)
-		t.Logf("step %d: back at %s: %s", step, one.Time.Format(time.TimeOnly), found)
+		t.Logf("step %d: back at %s: %s", step, backup.Time.Format(time.TimeOnly), found)
 		_, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(began))
 		b.must(err)
 	}

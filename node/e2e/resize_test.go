@@ -17,8 +17,8 @@ import (
 // new sizes, keep writing and be able to grow its file system. The replica must be outdated until
 // it has been resized and resynced. The guest must then fail over with the larger disks.
 func TestDisksGrow(t *testing.T) {
-	b := newBench(t, "--protection", "resume", "--disk", "32M,format=qcow2")
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
+	b := newTestbed(t, "--protection", "resume", "--disk", "32M,format=qcow2")
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
 	before, _, _ := b.recorder.Last()
 	rate := func(bytes string) {
 		_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", bytes)
@@ -29,7 +29,7 @@ func TestDisksGrow(t *testing.T) {
 	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "96M")
 	b.must(err)
 	t.Logf("resized within %v", time.Since(began).Round(time.Millisecond))
-	v, err := b.A.Show(t.Context())
+	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.Replica == nil || v.Replica.State == "synced" || !strings.Contains(v.Replica.Reason, "disk0 is made larger") {
 		t.Errorf("right after it: %+v", v.Replica)
@@ -38,67 +38,67 @@ func TestDisksGrow(t *testing.T) {
 	_, err = b.B.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk1", "+16M")
 	b.must(err)
 	rate("1G")
-	b.sees(96<<20, 48<<20)
+	b.waitForDiskSizes(96<<20, 48<<20)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.Rate {
+		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
 	}))
 	var data int64
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() (err error) {
-		data, err = b.GrowData(t.Context())
+		data, err = b.GrowGuestFilesystem(t.Context())
 		return err
 	}))
 	if data < 80<<20 {
 		t.Errorf("the guest's file system has %d bytes", data)
 	}
-	b.refused("a smaller disk", "a disk only grows", "disk0", "64M")
-	b.refused("no such disk", "has no disk", "disk7", "1G")
-	b.refused("no room", "free", "disk0", "900T")
-	b.saved, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.expectResizeRefused("a smaller disk", "a disk only grows", "disk0", "64M")
+	b.expectResizeRefused("no such disk", "has no disk", "disk7", "1G")
+	b.expectResizeRefused("no room", "free", "disk0", "900T")
+	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 	out, err := b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
-	if !strings.Contains(out, "equal") || b.A.QEMU(t.Context(), b.vm.UUID) != pid {
-		t.Errorf("verified: %s; QEMU is %d, it was %d", out, b.A.QEMU(t.Context(), b.vm.UUID), pid)
+	if !strings.Contains(out, "equal") || b.A.ActiveQEMUPID(t.Context(), b.vm.UUID) != pid {
+		t.Errorf("verified: %s; QEMU is %d, it was %d", out, b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), pid)
 	}
-	b.saved, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	b.resumed(b.B, cut)
-	b.sees(96<<20, 48<<20)
+	b.expectResumed(b.B, cut)
+	b.waitForDiskSizes(96<<20, 48<<20)
 }
 
 // TestOwnerDiesWhileDisksGrow cuts the owner's power right after a resize. The replica is outdated,
 // so there must be no failover. When power returns, the guest must boot on its owner with the
 // larger disk and become protected again.
 func TestOwnerDiesWhileDisksGrow(t *testing.T) {
-	b := sharedBench(t, restarted)
+	b := sharedTestbed(t, restartLab)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1M") // the resync takes a minute and a half
 	b.must(err)
 	_, err = b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+32M")
 	b.must(err)
 	b.must(b.A.PowerCut(t.Context()))
-	b.notTaken()
+	b.expectNoFailover()
 	b.must(b.A.PowerOn(t.Context()))
 	_, err = b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--resync-rate", "1G")
 	b.must(err)
-	_, err = b.WaitAnswer(t.Context(), time.Minute)
+	_, err = b.WaitForGuest(t.Context(), time.Minute)
 	b.must(err)
-	b.sees(96 << 20)
-	b.synced(b.A)
-	found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+	b.waitForDiskSizes(96 << 20)
+	b.waitSynced(b.A)
+	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks on a: %s", found)
 }
 
 // waitForDiskSizes waits until the guest's kernel sees disks of these sizes.
-func (b *bench) sees(sizes ...int64) {
+func (b *testbed) waitForDiskSizes(sizes ...int64) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
-		seen, err := b.AskSizes(b.t.Context())
+		seen, err := b.GuestDiskSizes(b.t.Context())
 		if err != nil {
 			return err
 		}
@@ -112,10 +112,10 @@ func (b *bench) sees(sizes ...int64) {
 }
 
 // expectResizeRefused checks that a resize fails with the given message.
-func (b *bench) refused(what, say, disk, size string) {
+func (b *testbed) expectResizeRefused(what, message, disk, size string) {
 	b.t.Helper()
 	_, err := b.A.CLI(b.t.Context(), "vm", "disk", "resize", lab.GuestName, disk, size)
-	if err == nil || !strings.Contains(err.Error(), say) {
+	if err == nil || !strings.Contains(err.Error(), message) {
 		b.t.Errorf("%s: %v", what, err)
 	}
 }
@@ -123,19 +123,19 @@ func (b *bench) refused(what, say, disk, size string) {
 // TestDisksGrowAmidFaults grows a disk during a partition, and kills the agent during further
 // resizes. The guest must keep running. In the end guest, spec and replica must agree on the size,
 // and the replica must be equal.
-func TestDisksGrowInBadTimes(t *testing.T) {
-	b := sharedBench(t, resumed)
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.writesAlone(0)
+func TestDisksGrowAmidFaults(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForUnreplicatedWrites(0)
 	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M")
 	b.must(err)
-	b.sees(80 << 20)
+	b.waitForDiskSizes(80 << 20)
 	b.must(b.Heal(t.Context()))
-	b.oneSize("without the peer", 80<<20)
+	b.expectConsistentSize("without the peer", 80<<20)
 	image := filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw")
 	size := int64(80 << 20)
-	for what, killed := range map[string]func() bool{
+	for what, shouldKill := range map[string]func() bool{
 		"at once": func() bool { return true },
 		// Before the spec is updated and before the guest is protected again.
 		"when it has grown": func() bool {
@@ -143,26 +143,26 @@ func TestDisksGrowInBadTimes(t *testing.T) {
 			return err == nil && info.Size() > size
 		},
 	} {
-		b.heardOut(b.A)
-		asked := make(chan error, 1)
+		b.flushNotifications(b.A)
+		result := make(chan error, 1)
 		go func() {
 			_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+4M")
-			asked <- err
+			result <- err
 		}()
-		for deadline := time.Now().Add(20 * time.Second); !killed() && time.Now().Before(deadline); {
+		for deadline := time.Now().Add(20 * time.Second); !shouldKill() && time.Now().Before(deadline); {
 			time.Sleep(100 * time.Microsecond)
 		}
 		b.must(b.A.KillAgent())
-		err := <-asked
+		err := <-result
 		b.must(b.A.StartAgent(t.Context()))
-		grown := b.oneSize("killed "+what, 0)
+		grown := b.expectConsistentSize("killed "+what, 0)
 		t.Logf("killed %s: %d MiB, the command said %v", what, grown>>20, err)
 		if what != "at once" && grown != size+4<<20 {
 			t.Errorf("killed %s: it has %d bytes", what, grown)
 		}
 		size = grown
 	}
-	if now := b.A.QEMU(t.Context(), b.vm.UUID); now != pid {
+	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {
 		t.Errorf("QEMU is process %d, it was %d", now, pid)
 	}
 }
@@ -170,15 +170,15 @@ func TestDisksGrowInBadTimes(t *testing.T) {
 // expectConsistentSize waits for the replica to be in sync, and checks that guest, spec and both
 // hosts agree on the disk's size. A size of 0 accepts the size that the guest sees. It returns the
 // size.
-func (b *bench) oneSize(what string, size int64) int64 {
+func (b *testbed) expectConsistentSize(what string, size int64) int64 {
 	b.t.Helper()
-	v := b.synced(b.A)
+	v := b.waitSynced(b.A)
 	if size == 0 {
-		seen, err := b.AskSizes(b.t.Context())
+		seen, err := b.GuestDiskSizes(b.t.Context())
 		b.must(err)
 		size = seen["vda"]
 	}
-	b.sees(size)
+	b.waitForDiskSizes(size)
 	for _, h := range []*lab.Host{b.A, b.B} {
 		info, err := os.Stat(filepath.Join(h.StateDir(), "guests", b.vm.UUID, "disks", "disk0.raw"))
 		b.must(err)
@@ -187,7 +187,7 @@ func (b *bench) oneSize(what string, size int64) int64 {
 		}
 	}
 	// The spec omits the initial size, which comes from the image.
-	if said := fmt.Sprintf("%dMiB", size>>20); size != 64<<20 && !strings.Contains(fmt.Sprint(v.Spec), said) {
+	if sizeText := fmt.Sprintf("%dMiB", size>>20); size != 64<<20 && !strings.Contains(fmt.Sprint(v.Spec), sizeText) {
 		b.t.Errorf("%s: the guest sees %d bytes, the spec is %v", what, size, v.Spec)
 	}
 	out, err := b.A.CLI(b.t.Context(), "vm", "verify", lab.GuestName)

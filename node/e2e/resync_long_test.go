@@ -14,16 +14,16 @@ import (
 // TestAgentDownBeyondReconnectDelay keeps the owner's agent down until QEMU stops waiting for it.
 // The guest's writes then bypass the mirrors, but QEMU's dirty bitmap records them, so the resync
 // must still be partial.
-func TestAgentAwayTooLong(t *testing.T) {
-	b := sharedBench(t, resumed)
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.writesAlone(0)
+func TestAgentDownBeyondReconnectDelay(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForUnreplicatedWrites(0)
 	b.killAgent(b.A)
-	time.Sleep((vm.ReconnectDelay+vm.IntentDelay)*time.Second + 3*time.Second) // the length of the outage is what is tested
+	time.Sleep((vm.MirrorReconnectSeconds+vm.ActivityLogReconnectSeconds)*time.Second + 3*time.Second) // the length of the outage is what is tested
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(b.Heal(t.Context()))
-	if v := b.resynced("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {
+	if v := b.expectResync("after QEMU's reconnect delay", api.ResyncPartial); v.PID != pid {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}
 	if log := string(b.logOf(b.A)); !strings.Contains(log, "mirror job is") {

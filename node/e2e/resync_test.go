@@ -19,40 +19,40 @@ import (
 // written blocks, even if the owner's agent was killed meanwhile. After a power cut of the owner,
 // the extents in the activity log are compared too.
 func TestPartialResync(t *testing.T) {
-	b := sharedBench(t, resumed)
-	pid := b.A.QEMU(t.Context(), b.vm.UUID)
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.writesAlone(0)
+	b := sharedTestbed(t, resumeLab)
+	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForUnreplicatedWrites(0)
 	b.must(b.Heal(t.Context()))
-	b.resynced("after a cut", api.ResyncPartial)
+	b.expectResync("after a cut", api.ResyncPartial)
 
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	dirty := b.writesAlone(0)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	dirty := b.waitForUnreplicatedWrites(0)
 	b.killAgent(b.A)
 	b.must(b.A.StartAgent(t.Context()))
-	b.writesAlone(dirty)
+	b.waitForUnreplicatedWrites(dirty)
 	b.must(b.Heal(t.Context()))
-	if v := b.resynced("after a kill", api.ResyncPartial); v.PID != pid {
+	if v := b.expectResync("after a kill", api.ResyncPartial); v.PID != pid {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}
 
 	b.killAgent(b.A) // in sync, so nothing needs comparing
 	b.must(b.A.StartAgent(t.Context()))
-	b.resynced("after a kill in sync", api.ResyncPartial)
+	b.expectResync("after a kill in sync", api.ResyncPartial)
 
-	b.must(b.Cut(t.Context(), b.A, b.B))
-	b.writesAlone(0)
+	b.must(b.Partition(t.Context(), b.A, b.B))
+	b.waitForUnreplicatedWrites(0)
 	b.powerCut(b.A)
 	b.must(b.Heal(t.Context()))
 	b.must(b.A.PowerOn(t.Context()))
-	b.resynced("after a power cut", api.ResyncPartial)
-	b.bounded(b.B)
+	b.expectResync("after a power cut", api.ResyncPartial)
+	b.expectBoundedReplica(b.B)
 }
 
 // expectBoundedReplica checks the space that a replica uses: one RAM image, at most one incoming
 // delta and one memory undo file, and at most four disk undo segments totalling no more than three
 // times the disk size.
-func (b *bench) bounded(h *lab.Host) {
+func (b *testbed) expectBoundedReplica(h *lab.Host) {
 	b.t.Helper()
 	ram, err := filepath.Glob(filepath.Join(h.RAMDir(), b.vm.UUID+"-*"))
 	b.must(err)
@@ -65,24 +65,24 @@ func (b *bench) bounded(h *lab.Host) {
 		}
 	}
 	b.t.Logf("on %s: %d files of memory, %d undo segments of %d bytes", h.Name, len(ram), len(segments), used)
-	of := map[string]int{}
+	countByExt := map[string]int{}
 	for _, path := range ram {
-		of[filepath.Ext(path)]++
+		countByExt[filepath.Ext(path)]++
 	}
-	if of[".ram"] != 1 || of[".delta"] > 1 || of[".undo"] > 1 || len(ram) > 3 || len(segments) == 0 || len(segments) > 4 || used > 3*64<<20 {
+	if countByExt[".ram"] != 1 || countByExt[".delta"] > 1 || countByExt[".undo"] > 1 || len(ram) > 3 || len(segments) == 0 || len(segments) > 4 || used > 3*64<<20 {
 		b.t.Errorf("on %s there is %v, and %d undo segments of %d bytes", h.Name, ram, len(segments), used)
 	}
 }
 
 // waitForUnreplicatedWrites waits until the replica is outdated by more than minDirty bytes and the
 // guest has worked for two more seconds. It returns the number of dirty bytes.
-func (b *bench) writesAlone(more int64) (dirty int64) {
+func (b *testbed) waitForUnreplicatedWrites(minDirty int64) (dirty int64) {
 	b.t.Helper()
 	v, err := b.A.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {
 		switch {
 		case v.Replica == nil || v.Replica.State == "synced" || v.Replica.Resync == nil:
 			return errors.New("the replica still counts")
-		case v.Replica.Resync.DirtyBytes <= more:
+		case v.Replica.Resync.DirtyBytes <= minDirty:
 			return fmt.Errorf("%d bytes are dirty", v.Replica.Resync.DirtyBytes)
 		}
 		return nil
@@ -91,7 +91,7 @@ func (b *bench) writesAlone(more int64) (dirty int64) {
 	before, _, _ := b.recorder.Last()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		// Each step of the guest's work waits for a disk write.
-		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.Rate {
+		if now, _, _ := b.recorder.Last(); now.Counter < before.Counter+2*lab.StepsPerSecond {
 			return fmt.Errorf("the guest stands still: counter %d, then %d", before.Counter, now.Counter)
 		}
 		return nil
@@ -101,9 +101,9 @@ func (b *bench) writesAlone(more int64) (dirty int64) {
 
 // expectResync waits for the replica to be in sync, checks the kind and size of the resync, and
 // verifies the replica.
-func (b *bench) resynced(what, kind string) api.VM {
+func (b *testbed) expectResync(what, kind string) api.VM {
 	b.t.Helper()
-	v := b.synced(b.A)
+	v := b.waitSynced(b.A)
 	r := v.Replica.Resync
 	b.t.Logf("%s: %+v", what, r)
 	limit := int64(16 << 20)

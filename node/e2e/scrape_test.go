@@ -22,7 +22,7 @@ import (
 // BenchmarkScrape measures the CPU cost of scraping metrics from a host with 50 guests, each with a
 // disk and a NIC. With a scrape every 5 s, the cost must stay below 1 % of a core.
 func BenchmarkScrape(b *testing.B) {
-	const guests, every, rest = 50, 5 * time.Second, time.Second / 2
+	const guests, interval, rest = 50, 5 * time.Second, time.Second / 2
 	ctx, must := b.Context(), func(err error) {
 		b.Helper()
 		if err != nil {
@@ -33,17 +33,17 @@ func BenchmarkScrape(b *testing.B) {
 	must(err)
 	defer l.Close()
 	socket, disk := filepath.Join(l.Dir, "metrics"), filepath.Join(l.Dir, "disk")
-	must(errors.Join(lab.BootDisk(disk, "up", 2<<20), l.A.Configure("metrics: "+socket+"\n"), l.A.PowerOn(ctx)))
+	must(errors.Join(lab.WriteBootDisk(disk, "up", 2<<20), l.A.Configure("metrics: "+socket+"\n"), l.A.PowerOn(ctx)))
 	for i := range guests {
 		_, err := l.A.CLI(ctx, "vm", "create", fmt.Sprint("g", i), "--memory", "16M", "--disk", "image="+disk, "--nic", "bridge=br0", "--start")
 		must(err)
 	}
 	client := http.Client{Transport: &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", socket) }}}
 	scrape := func() {
-		answer, err := client.Get("http://a/metrics")
+		response, err := client.Get("http://a/metrics")
 		must(err)
-		defer answer.Body.Close()
-		all, err := io.ReadAll(answer.Body)
+		defer response.Body.Close()
+		all, err := io.ReadAll(response.Body)
 		if n := strings.Count(string(all), "\nvmctl_guest_disk_reads_total"); err != nil || n != guests {
 			b.Fatalf("%d guests are told: %v", n, err)
 		}
@@ -71,9 +71,9 @@ func BenchmarkScrape(b *testing.B) {
 		count(2)
 		time.Sleep(time.Since(began))
 		count(-1)
-		time.Sleep(every - time.Since(began)) // lets the cached QEMU statistics expire
+		time.Sleep(interval - time.Since(began)) // lets the cached QEMU statistics expire
 	}
-	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(b.N) / float64(every) }
+	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(b.N) / float64(interval) }
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(percent(agent), "%core-agent")
 	b.ReportMetric(percent(all), "%core-with-QEMUs")

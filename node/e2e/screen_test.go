@@ -14,24 +14,24 @@ import (
 )
 
 // screen captures the guest's screen on a host over VNC.
-func (b *bench) screen(on *lab.Host) lab.Screen {
+func (b *testbed) screen(on *lab.Host) lab.Screen {
 	b.t.Helper()
-	v, err := on.Show(b.t.Context())
+	v, err := on.ShowGuest(b.t.Context())
 	b.must(err)
-	s, err := lab.LookAt(b.t.Context(), v.VNCSocket)
+	s, err := lab.CaptureScreen(b.t.Context(), v.VNCSocket)
 	b.must(err)
 	return s
 }
 
 // pauseAndCapture pauses the guest, waits until its last two checkpoints are of the paused state,
 // and returns its screen, which must not be blank.
-func (b *bench) pauseOn(on *lab.Host) lab.Screen {
+func (b *testbed) pauseAndCapture(on *lab.Host) lab.Screen {
 	b.t.Helper()
 	_, err := on.CLI(b.t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
-	b.pausedSince(on, time.Now().Add(2*time.Second))
+	b.waitForPausedCheckpoint(on, time.Now().Add(2*time.Second))
 	s := b.screen(on)
-	if s.Colours() < 2 {
+	if s.ColourCount() < 2 {
 		b.t.Error("the screen is empty")
 	}
 	return s
@@ -39,7 +39,7 @@ func (b *bench) pauseOn(on *lab.Host) lab.Screen {
 
 // expectPausedAndUnpause checks that the guest is paused on a host, that its guest-resumed event
 // contains how, and that its screen equals before. It then unpauses the guest.
-func (b *bench) wakeOn(on *lab.Host, how string, before lab.Screen) {
+func (b *testbed) expectPausedAndUnpause(on *lab.Host, how string, before lab.Screen) {
 	b.t.Helper()
 	_, err := on.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {
 		if v.Owner != on.Name || v.State != "paused" {
@@ -48,18 +48,18 @@ func (b *bench) wakeOn(on *lab.Host, how string, before lab.Screen) {
 		return nil
 	})
 	b.must(err)
-	if said := b.message(on, "guest-resumed"); !strings.Contains(said, how) {
-		b.t.Errorf("%s says: %s", on.Name, said)
+	if text := b.lastEventMessage(on, "guest-resumed"); !strings.Contains(text, how) {
+		b.t.Errorf("%s says: %s", on.Name, text)
 	}
-	b.sameScreen(on, before)
-	going := time.Now()
+	b.expectSameScreen(on, before)
+	unpaused := time.Now()
 	_, err = on.CLI(b.t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	b.resumed(on, going)
+	b.expectResumed(on, unpaused)
 }
 
 // expectSameScreen compares the screen, freshly rendered for a new viewer, with an earlier one.
-func (b *bench) sameScreen(on *lab.Host, before lab.Screen) {
+func (b *testbed) expectSameScreen(on *lab.Host, before lab.Screen) {
 	b.t.Helper()
 	now := b.screen(on)
 	if now.Width != before.Width || now.Height != before.Height {
@@ -77,60 +77,60 @@ func (b *bench) sameScreen(on *lab.Host, before lab.Screen) {
 	if len(cells) > 1 {
 		b.t.Errorf("on %s the screen is another one in %d characters", on.Name, len(cells))
 	}
-	b.t.Logf("the screen on %s: %dx%d, %d colours, the cursor's pixels that differ: %v", on.Name, now.Width, now.Height, now.Colours(), cells)
+	b.t.Logf("the screen on %s: %dx%d, %d colours, the cursor's pixels that differ: %v", on.Name, now.Width, now.Height, now.ColourCount(), cells)
 }
 
 // TestScreenSurvives adds memory and a display to a stopped, protected guest, which the replica
 // must accept while it stays open. The paused guest then fails over three times with its screen
 // unchanged: into its standby, into a newly started QEMU, and from the second-to-last checkpoint.
 func TestScreenSurvives(t *testing.T) {
-	b := lastBench(t, resumed)
-	b.hardwareGrows()
-	b.standby(b.A, b.B)
-	before := b.pauseOn(b.A)
+	b := disposableTestbed(t, resumeLab)
+	b.restartWithDisplay()
+	b.waitForStandby(b.A, b.B)
+	before := b.pauseAndCapture(b.A)
 	b.must(b.A.PowerCut(t.Context()))
-	b.wakeOn(b.B, "by its standby", before)
+	b.expectPausedAndUnpause(b.B, "by its standby", before)
 
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
+	b.waitSynced(b.B)
 	_, err := b.B.CLI(t.Context(), "vm", "set", lab.GuestName, "--standby=false")
 	b.must(err)
-	before = b.pauseOn(b.B)
+	before = b.pauseAndCapture(b.B)
 	b.must(b.B.PowerCut(t.Context()))
-	b.wakeOn(b.A, "started for it", before)
+	b.expectPausedAndUnpause(b.A, "started for it", before)
 
 	b.must(b.B.PowerOn(t.Context()))
-	b.synced(b.A)
-	before = b.pauseOn(b.A)
+	b.waitSynced(b.A)
+	before = b.pauseAndCapture(b.A)
 	b.must(b.A.PowerCut(t.Context()))
 	b.must(b.B.KillAgent())
-	_, err = b.B.SpoilCheckpoint(b.vm.UUID)
+	_, err = b.B.CorruptCheckpoint(b.vm.UUID)
 	b.must(err)
 	b.must(b.B.StartAgent(t.Context()))
-	b.wakeOn(b.B, "the one before the last", before)
+	b.expectPausedAndUnpause(b.B, "the one before the last", before)
 }
 
 // restartWithDisplay restarts the guest with more memory and a display.
-func (b *bench) hardwareGrows() {
+func (b *testbed) restartWithDisplay() {
 	b.t.Helper()
 	ctx := b.t.Context()
 	stopped := time.Now()
-	line := lab.KernelLine() + " console=tty0 console=ttyS0 loglevel=7 vt.global_cursor_default=0"
-	for _, words := range [][]string{{"stop", "--timeout", "20s"}, {"set", "--memory", "160M", "--display", "vnc", "--append", line}, {"start"}} {
-		_, err := b.A.CLI(ctx, append([]string{"vm", words[0], lab.GuestName}, words[1:]...)...)
+	cmdline := lab.KernelCmdline() + " console=tty0 console=ttyS0 loglevel=7 vt.global_cursor_default=0"
+	for _, args := range [][]string{{"stop", "--timeout", "20s"}, {"set", "--memory", "160M", "--display", "vnc", "--append", cmdline}, {"start"}} {
+		_, err := b.A.CLI(ctx, append([]string{"vm", args[0], lab.GuestName}, args[1:]...)...)
 		b.must(err)
 	}
-	_, err := b.recorder.WaitOn(ctx, b.A.Name, stopped.Add(time.Second), time.Minute)
+	_, err := b.recorder.WaitForStint(ctx, b.A.Name, stopped.Add(time.Second), time.Minute)
 	b.must(err)
-	b.first, err = b.WaitAnswer(ctx, 10*time.Second)
+	b.initial, err = b.WaitForGuest(ctx, 10*time.Second)
 	b.must(err)
-	b.saved, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 }
 
 // waitForPausedCheckpoint waits until the guest is paused and its replica is in sync with a
 // checkpoint newer than since.
-func (b *bench) pausedSince(on *lab.Host, since time.Time) {
+func (b *testbed) waitForPausedCheckpoint(on *lab.Host, since time.Time) {
 	b.t.Helper()
 	_, err := on.WaitState(b.t.Context(), 20*time.Second, func(v api.VM) error {
 		if v.State != "paused" || v.Replica == nil || v.Replica.State != "synced" || v.Checkpoint == nil || !v.Checkpoint.Time.After(since) {

@@ -20,7 +20,7 @@ import (
 // waitForEvent waits until a host has logged an event of this kind since the test began. It reads
 // the event log rather than the webhook, because an ordinary event is not notified twice within
 // half a minute and the previous test may have caused it.
-func (b *bench) recorded(h *lab.Host, kind string) {
+func (b *testbed) waitForEvent(h *lab.Host, kind string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		missing := errors.New(h.Name + " has no event " + kind)
@@ -37,12 +37,12 @@ func (b *bench) recorded(h *lab.Host, kind string) {
 // TestAgentTerminated stops the owner's agent with SIGTERM, as an upgrade does. The guest must keep
 // running on the same host.
 func TestAgentTerminated(t *testing.T) {
-	b := sharedBench(t, resumed)
-	before := b.synced(b.A)
+	b := sharedTestbed(t, resumeLab)
+	before := b.waitSynced(b.A)
 	b.must(b.A.Signal(syscall.SIGTERM))
-	b.ended(b.A)
+	b.waitForAgentExit(b.A)
 	b.must(b.A.StartAgent(t.Context()))
-	v := b.synced(b.A)
+	v := b.waitSynced(b.A)
 	if v.PID != before.PID || v.Epoch != before.Epoch || len(b.recorder.Stints()) != 1 {
 		t.Errorf("the guest was not left alone: process %d, now %d, epoch %d, %+v", before.PID, v.PID, v.Epoch, b.recorder.Stints())
 	}
@@ -51,8 +51,8 @@ func TestAgentTerminated(t *testing.T) {
 // TestNodeShutdown checks a planned shutdown. The guest must switch over to the peer first, no work
 // may be lost, and no failure may be reported.
 func TestNodeShutdown(t *testing.T) {
-	b := sharedBench(t, resumed)
-	v := b.synced(b.A)
+	b := sharedTestbed(t, resumeLab)
+	v := b.waitSynced(b.A)
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		if len(b.recorder.Stints()) == 0 {
 			return errors.New("the guest has not said a word yet")
@@ -65,27 +65,27 @@ func TestNodeShutdown(t *testing.T) {
 	if !strings.Contains(out, "goes on on the peer") {
 		t.Error(out)
 	}
-	b.ended(b.A)
-	if pid := b.A.QEMU(t.Context(), b.vm.UUID); pid != 0 {
+	b.waitForAgentExit(b.A)
+	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
-	stint := b.resumed(b.B, began)
+	stint := b.expectResumed(b.B, began)
 	stints := b.recorder.Stints()
 	if before := stints[len(stints)-2]; stint.From <= before.To {
 		t.Errorf("work was lost or done twice: counter %d on a, %d on b", before.To, stint.From)
 	}
 	b.must(b.A.PowerCut(t.Context()))
-	b.told(b.B, "peer-off", "on")
-	b.recorded(b.B, "peer-away")
+	b.waitForNotification(b.B, "peer-off", "on")
+	b.waitForEvent(b.B, "peer-away")
 	b.must(b.A.PowerOn(t.Context()))
-	if now := b.synced(b.B); now.Epoch != v.Epoch+1 {
+	if now := b.waitSynced(b.B); now.Epoch != v.Epoch+1 {
 		t.Errorf("epoch %d after %d", now.Epoch, v.Epoch)
 	}
-	b.told(b.B, "peer-off", "off")
-	if n := b.ear.Heard(b.B, "resync-failing", "on"); n != 0 {
+	b.waitForNotification(b.B, "peer-off", "off")
+	if n := b.webhook.Count(b.B, "resync-failing", "on"); n != 0 {
 		t.Error("a peer that is away is no replica that fails")
 	}
-	if n := b.ear.Heard(b.B, "peer-lost", "on"); n != 0 {
+	if n := b.webhook.Count(b.B, "peer-lost", "on"); n != 0 {
 		t.Errorf("a planned shutdown was told as a failure, %d times", n)
 	}
 }
@@ -93,12 +93,12 @@ func TestNodeShutdown(t *testing.T) {
 // TestNodeShutdownUnprotected checks that a guest that cannot go to the peer is shut down cleanly
 // and starts again with the node.
 func TestNodeShutdownUnprotected(t *testing.T) {
-	b := sharedBench(t, restarted)
+	b := sharedTestbed(t, restartLab)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--protection", "none")
 	b.must(err)
-	b.afterwards("vm", "set", lab.GuestName, "--protection", "restart")
+	b.onReset("vm", "set", lab.GuestName, "--protection", "restart")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if v, err := b.A.Show(t.Context()); err != nil || v.Protection.Level != "none" || v.Replica != nil {
+		if v, err := b.A.ShowGuest(t.Context()); err != nil || v.Protection.Level != "none" || v.Replica != nil {
 			return fmt.Errorf("it is still protected: %+v, replica %+v, %w", v.Protection, v.Replica, err)
 		}
 		return nil
@@ -112,43 +112,43 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 	}
 	_, err = b.B.CLI(t.Context(), "node", "maintenance", "off")
 	b.must(err)
-	b.ended(b.A)
+	b.waitForAgentExit(b.A)
 	report, err := b.A.VerifyDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Log("disk:", report)
 	began := time.Now()
 	b.must(b.A.StartAgent(t.Context()))
-	_, err = b.recorder.WaitOn(t.Context(), b.A.Name, began, time.Minute)
+	_, err = b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
-	proof, err := b.WaitAnswer(t.Context(), 10*time.Second)
+	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
-	if proof.Boots != b.first.Boots+1 || proof.Broken {
-		t.Errorf("first %+v, after the shutdown %+v", b.first, proof)
+	if status.Boots != b.initial.Boots+1 || status.Broken {
+		t.Errorf("first %+v, after the shutdown %+v", b.initial, status)
 	}
 }
 
 // TestMaintenanceSurvivesReboot checks that a host in maintenance can go down and return without a
 // failure alarm, and is still in maintenance. It must still take over when its peer dies, because
 // no other host can. The peer-away event is rate-limited, so b's agent is restarted first.
-func TestMaintenanceOutlastsTheHost(t *testing.T) {
-	b := sharedBench(t, resumed)
+func TestMaintenanceSurvivesReboot(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
 	b.killAgent(b.B)
 	b.must(b.B.StartAgent(t.Context()))
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	began := time.Now()
 	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	b.afterwards("node", "maintenance", "off") // a is the owner again by then
-	b.resumed(b.B, began)
-	b.synced(b.B)
+	b.onReset("node", "maintenance", "off") // a is the owner again by then
+	b.expectResumed(b.B, began)
+	b.waitSynced(b.B)
 	b.powerCut(b.A)
-	b.recorded(b.B, "peer-away")
-	if kinds := strings.Join(b.raised(b.B), " "); !strings.Contains(kinds, "peer-maintenance") || strings.Contains(kinds, "peer-lost") {
+	b.waitForEvent(b.B, "peer-away")
+	if kinds := strings.Join(b.activeAlarms(b.B), " "); !strings.Contains(kinds, "peer-maintenance") || strings.Contains(kinds, "peer-lost") {
 		t.Errorf("b shows %s", kinds)
 	}
 	b.must(b.A.PowerOn(t.Context()))
-	b.synced(b.B)
-	if n := b.ear.Heard(b.B, "peer-lost", "on"); n != 0 {
+	b.waitSynced(b.B)
+	if n := b.webhook.Count(b.B, "peer-lost", "on"); n != 0 {
 		t.Errorf("maintenance was told as a failure, %d times", n)
 	}
 	_, err = b.B.CLI(t.Context(), "node", "maintenance", "on") // no host is left to drain to
@@ -162,19 +162,19 @@ func TestMaintenanceOutlastsTheHost(t *testing.T) {
 	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still take") {
 		t.Errorf("a does not say what it would do: %s", why)
 	}
-	b.alarm(b.B, "rpo-exceeded", false) // b's next agent would take half a minute to clear it
-	b.synced(b.B)
+	b.waitForAlarm(b.B, "rpo-exceeded", false) // b's next agent would take half a minute to clear it
+	b.waitSynced(b.B)
 	cut := b.powerCut(b.B)
-	b.resumed(b.A, cut)
+	b.expectResumed(b.A, cut)
 }
 
 // waitUntilAheadOfCheckpoint waits until the guest on A has written for about a second since its
 // last checkpoint, so that with a long interval the next checkpoint is not imminent.
-func (b *bench) aheadOfCheckpoint() {
+func (b *testbed) waitUntilAheadOfCheckpoint() {
 	b.t.Helper()
-	var sequence, then uint64
+	var sequence, counterAtCheckpoint uint64
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
-		v, err := b.A.Show(b.t.Context())
+		v, err := b.A.ShowGuest(b.t.Context())
 		if err != nil {
 			return err
 		}
@@ -183,12 +183,12 @@ func (b *bench) aheadOfCheckpoint() {
 			return errors.New("not in sync")
 		}
 		if v.Checkpoint.Sequence != sequence {
-			sequence, then = v.Checkpoint.Sequence, now.Counter
+			sequence, counterAtCheckpoint = v.Checkpoint.Sequence, now.Counter
 		}
-		if now.Counter < then+10 {
-			return fmt.Errorf("%d records since checkpoint %d", now.Counter-then, sequence)
+		if now.Counter < counterAtCheckpoint+10 {
+			return fmt.Errorf("%d records since checkpoint %d", now.Counter-counterAtCheckpoint, sequence)
 		}
-		b.saved = v
+		b.lastSynced = v
 		return nil
 	}))
 }
@@ -196,39 +196,39 @@ func (b *bench) aheadOfCheckpoint() {
 // TestRejoin follows a former owner that returns after a failover. Its epoch must be rejected, its
 // diverged disks must be retained for export and removal, and it must become the secondary.
 func TestRejoin(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	_, err := b.A.CLI(t.Context(), "vm", "set", lab.GuestName, "--interval", "5")
 	b.must(err)
-	b.afterwards("vm", "set", lab.GuestName, "--interval", fmt.Sprint(b.vm.Protection.IntervalSeconds))
-	b.heardOut(b.A)
-	b.aheadOfCheckpoint()
+	b.onReset("vm", "set", lab.GuestName, "--interval", fmt.Sprint(b.vm.Protection.IntervalSeconds))
+	b.flushNotifications(b.A)
+	b.waitUntilAheadOfCheckpoint()
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
 	before, _, _ := b.recorder.Last()
-	stint := b.resumed(b.B, cut)
+	stint := b.expectResumed(b.B, cut)
 	if stint.From > before.Counter {
 		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, stint.From)
 	}
 	b.must(b.A.PowerOn(t.Context()))
-	v := b.synced(b.B)
+	v := b.waitSynced(b.B)
 	if v.Owner != b.B.Name || v.Epoch != b.vm.Epoch+1 {
 		t.Errorf("owner %s, epoch %d", v.Owner, v.Epoch)
 	}
-	b.event(b.A, "disks-kept")
+	b.expectEvent(b.A, "disks-kept")
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() (err error) {
-		if v, err = b.B.Show(t.Context()); err == nil && len(v.Kept) != 1 {
+		if v, err = b.B.ShowGuest(t.Context()); err == nil && len(v.Kept) != 1 {
 			err = errors.New("b does not show what a keeps")
 		}
 		return err
 	}))
-	kept := v.Kept[0]
-	if kept.Node != b.A.Name || kept.Epoch != b.vm.Epoch || kept.Bytes == 0 || !kept.ReplicaComplete {
-		t.Errorf("kept: %+v", kept)
+	diverged := v.Kept[0]
+	if diverged.Node != b.A.Name || diverged.Epoch != b.vm.Epoch || diverged.Bytes == 0 || !diverged.ReplicaComplete {
+		t.Errorf("kept: %+v", diverged)
 	}
 	exported := t.TempDir()
-	_, err = b.A.CLI(t.Context(), "vm", "kept", lab.GuestName, "--export", fmt.Sprint(kept.Epoch), "--to", exported)
+	_, err = b.A.CLI(t.Context(), "vm", "kept", lab.GuestName, "--export", fmt.Sprint(diverged.Epoch), "--to", exported)
 	b.must(err)
-	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, kept.Epoch)))
+	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, diverged.Epoch)))
 	b.must(err)
 	t.Logf("a wrote up to counter %d, b went on from %d; kept: %s", before.Counter, stint.From, report)
 	var counter uint64
@@ -240,13 +240,13 @@ func TestRejoin(t *testing.T) {
 	if counter < stint.From {
 		t.Errorf("kept are records up to counter %d only: what a wrote alone, from %d on, is lost", counter, stint.From)
 	}
-	out, err := b.B.CLI(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(kept.Epoch))
+	out, err := b.B.CLI(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
 	b.must(err)
-	if _, err := os.Stat(kept.Path); !os.IsNotExist(err) {
+	if _, err := os.Stat(diverged.Path); !os.IsNotExist(err) {
 		t.Errorf("%s: %v", out, err)
 	}
-	b.event(b.A, "kept-removed")
-	if v, err = b.B.Show(t.Context()); err != nil || len(v.Kept) != 0 {
+	b.expectEvent(b.A, "kept-removed")
+	if v, err = b.B.ShowGuest(t.Context()); err != nil || len(v.Kept) != 0 {
 		t.Errorf("%+v, %v", v.Kept, err)
 	}
 }

@@ -9,10 +9,10 @@ import (
 
 // waitForNotification waits until the webhook has received a host's alarm in the given state, "on"
 // or "off".
-func (b *bench) told(h *lab.Host, kind, state string) {
+func (b *testbed) waitForNotification(h *lab.Host, kind, state string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 15*time.Second, func() error {
-		if b.ear.Heard(h, kind, state) == 0 {
+		if b.webhook.Count(h, kind, state) == 0 {
 			return fmt.Errorf("the webhook did not hear that %s of %s is %s", kind, h.Name, state)
 		}
 		return nil
@@ -23,7 +23,7 @@ func (b *bench) told(h *lab.Host, kind, state string) {
 // with its agent. The end of an alarm is stored, but a receiver that only got its start would wait
 // forever, and the lab would not look clean. After a partition, the agent retries only every few
 // seconds.
-func (b *bench) heardOut(h *lab.Host) {
+func (b *testbed) flushNotifications(h *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
 		status, err := h.API().Status(b.t.Context())
@@ -40,25 +40,25 @@ func (b *bench) heardOut(h *lab.Host) {
 }
 
 // powerCut flushes a host's notifications, cuts its power and returns the time of the cut.
-func (b *bench) powerCut(h *lab.Host) time.Time {
+func (b *testbed) powerCut(h *lab.Host) time.Time {
 	b.t.Helper()
-	b.heardOut(h)
+	b.flushNotifications(h)
 	cut := time.Now()
 	b.must(h.PowerCut(b.t.Context()))
 	return cut
 }
 
 // killAgent flushes a host's notifications, kills its agent and returns the time of the kill.
-func (b *bench) killAgent(h *lab.Host) time.Time {
+func (b *testbed) killAgent(h *lab.Host) time.Time {
 	b.t.Helper()
-	b.heardOut(h)
+	b.flushNotifications(h)
 	killed := time.Now()
 	b.must(h.KillAgent())
 	return killed
 }
 
 // activeAlarms returns the kinds of the alarms that a host shows.
-func (b *bench) raised(h *lab.Host) (kinds []string) {
+func (b *testbed) activeAlarms(h *lab.Host) (kinds []string) {
 	b.t.Helper()
 	status, err := h.API().Status(b.t.Context())
 	b.must(err)
@@ -69,10 +69,10 @@ func (b *bench) raised(h *lab.Host) (kinds []string) {
 }
 
 // waitForAgentExit waits until a host's agent has exited by itself.
-func (b *bench) ended(h *lab.Host) {
+func (b *testbed) waitForAgentExit(h *lab.Host) {
 	b.t.Helper()
 	select {
-	case <-h.Gone():
+	case <-h.AgentExited():
 	case <-time.After(20 * time.Second):
 		b.t.Fatalf("the agent of %s does not end", h.Name)
 	}

@@ -16,18 +16,18 @@ import (
 
 // TestRestoreWithDifferentNICs checks that a restored guest has exactly the taps of the snapshot's
 // NICs.
-func TestRestoreWithOtherCards(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	one, atOne := b.snapshotOf(b.A, "one")
+func TestRestoreWithDifferentNICs(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
+	one, atOne := b.takeSnapshot(b.A, "one")
 	b.cli(b.A, "vm nic add "+lab.GuestName+" bridge=br0")
-	b.worksOn(10)
-	two, atTwo := b.snapshotOf(b.A, "two")
+	b.waitForSteps(10)
+	two, atTwo := b.takeSnapshot(b.A, "two")
 	for _, step := range []struct {
 		to   api.Snapshot
 		at   uint64
 		taps int
 	}{{two, atTwo, 2}, {one, atOne, 1}, {two, atTwo, 2}} {
-		b.restored(b.A, step.to, step.at, "--discard-current")
+		b.restoreAndCheck(b.A, step.to, step.at, "--discard-current")
 		taps, err := b.A.Taps(t.Context())
 		if b.must(err); len(taps) != step.taps {
 			t.Errorf("with snapshot %s the taps are %q", step.to.Name, taps)
@@ -38,21 +38,21 @@ func TestRestoreWithOtherCards(t *testing.T) {
 // TestSnapshotsOfPausedAndStopped takes snapshots of a paused and of a stopped guest, and a
 // disk-only snapshot of a running one. Restores and clones must reproduce the captured state.
 func TestSnapshotsOfPausedAndStopped(t *testing.T) {
-	b := newBench(t, "--protection", "none", "--disk", "16M,format=qcow2")
+	b := newTestbed(t, "--protection", "none", "--disk", "16M,format=qcow2")
 	_, err := b.A.CLI(t.Context(), "vm", "pause", lab.GuestName)
 	b.must(err)
-	paused, at := b.snapshotOf(b.A, "paused")
+	paused, at := b.takeSnapshot(b.A, "paused")
 	if paused.State != "paused" || !paused.Memory {
 		t.Errorf("a paused guest was kept as %+v", paused)
 	}
 	_, err = b.A.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	b.worksOn(20)
-	disks, _ := b.snapshotOf(b.A, "disks", "--no-memory", "--expire", "1d")
+	b.waitForSteps(20)
+	disks, _ := b.takeSnapshot(b.A, "disks", "--no-memory", "--expire", "1d")
 	if disks.Memory || disks.Expires == nil {
 		t.Errorf("without memory: %+v", disks)
 	}
-	b.recorder.MayRewind()
+	b.recorder.AllowRewind()
 	_, err = b.A.CLI(t.Context(), "snapshot", "restore", lab.GuestName, "paused", "--discard-current")
 	b.must(err)
 	v, err := b.A.WaitState(t.Context(), 10*time.Second, lab.InState("paused"))
@@ -61,21 +61,21 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	began := time.Now()
 	_, err = b.A.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	stint, err := b.recorder.WaitOn(t.Context(), b.A.Name, began, 10*time.Second)
+	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, 10*time.Second)
 	b.must(err)
-	if stint.From < at || stint.From > at+5 || stint.Token != b.first.Token {
+	if stint.From < at || stint.From > at+5 || stint.Token != b.initial.Token {
 		t.Errorf("it went on with %+v, the snapshot has %d", stint, at)
 	}
 
 	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
-	off, _ := b.snapshotOf(b.A, "off")
+	off, _ := b.takeSnapshot(b.A, "off")
 	if off.State != "stopped" || off.Memory || off.PauseMS != 0 {
 		t.Errorf("a guest that is off was kept as %+v", off)
 	}
 	_, err = b.A.CLI(t.Context(), "snapshot", "restore", lab.GuestName, "disks", "--discard-current")
 	b.must(err)
-	v, err = b.A.Show(t.Context())
+	v, err = b.A.ShowGuest(t.Context())
 	b.must(err)
 	found, err := b.A.VerifyDisks(t.Context(), b.vm.UUID)
 	b.must(err)
@@ -85,8 +85,8 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	}
 	_, err = b.A.CLI(t.Context(), "snapshot", "rm", lab.GuestName, "disks")
 	b.must(err)
-	b.snapshotOf(b.A, "brief", "--expire", "1s")
-	b.keptOn(b.A, map[string]string{"paused": "a", "off": "a"})
+	b.takeSnapshot(b.A, "brief", "--expire", "1s")
+	b.waitForSnapshots(b.A, map[string]string{"paused": "a", "off": "a"})
 	out, err := b.A.CLI(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "paused: whole") || !strings.Contains(out, "off: whole") || strings.Contains(out, "disks") {
@@ -109,7 +109,7 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	began = time.Now()
 	_, err = b.A.CLI(t.Context(), "vm", "start", "twin")
 	b.must(err)
-	_, err = b.recorder.WaitOn(t.Context(), b.A.Name, began, 30*time.Second)
+	_, err = b.recorder.WaitForStint(t.Context(), b.A.Name, began, 30*time.Second)
 	b.must(err)
 	out, err = b.A.CLI(t.Context(), "snapshot", "ls")
 	b.must(err)
@@ -122,50 +122,50 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 // replica follows a restore, so that a failover resumes the restored state. The snapshots must have
 // been replicated to the peer and be restorable there.
 func TestSnapshotOfProtected(t *testing.T) {
-	b := newBench(t, "--protection", "resume")
-	b.ear.Forget()
-	first, at := b.snapshotOf(b.A, "first")
-	b.worksOn(20)
-	if told := strings.Join(b.ear.All(), " "); strings.Contains(told, "replication-lost") || strings.Contains(told, "unprotected") {
-		t.Errorf("the guest was not protected all the time: %s", told)
+	b := newTestbed(t, "--protection", "resume")
+	b.webhook.Reset()
+	first, at := b.takeSnapshot(b.A, "first")
+	b.waitForSteps(20)
+	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "replication-lost") || strings.Contains(notifications, "unprotected") {
+		t.Errorf("the guest was not protected all the time: %s", notifications)
 	}
 	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // the snapshot's disk is smaller
 	b.must(err)
-	b.verified(b.A)
-	work := b.restored(b.A, first, at)
+	b.verifyReplica(b.A)
+	work := b.restoreAndCheck(b.A, first, at)
 	now, _, _ := b.recorder.Last()
-	b.saved, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
-	b.keptOn(b.A, map[string]string{"first": "a b", work.Kept: "a b"})
+	b.waitForSnapshots(b.A, map[string]string{"first": "a b", work.Kept: "a b"})
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	stint := b.resumed(b.B, cut)
+	stint := b.expectResumed(b.B, cut)
 	if stint.From < now.Counter {
 		t.Errorf("after the takeover it goes on at %d, it was at %d before", stint.From, now.Counter)
 	}
-	b.keptOn(b.B, map[string]string{"first": "b", work.Kept: "b"})
-	b.restored(b.B, first, at, "--discard-current")
+	b.waitForSnapshots(b.B, map[string]string{"first": "b", work.Kept: "b"})
+	b.restoreAndCheck(b.B, first, at, "--discard-current")
 	_, err = b.B.CLI(t.Context(), "snapshot", "rm", lab.GuestName, work.Kept)
 	b.must(err)
 	b.must(b.A.PowerOn(t.Context()))
-	b.keptOn(b.B, map[string]string{"first": "b a"})
+	b.waitForSnapshots(b.B, map[string]string{"first": "b a"})
 }
 
 // waitForSnapshots waits until the guest has exactly the snapshots in want, which maps each name to
 // the nodes that store the snapshot.
-func (b *bench) keptOn(asked *lab.Host, want map[string]string) {
+func (b *testbed) waitForSnapshots(asked *lab.Host, want map[string]string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		list, err := asked.API().Snapshots(b.t.Context(), lab.GuestName)
 		if err != nil {
 			return err
 		}
-		has := map[string]string{}
+		got := map[string]string{}
 		for _, s := range list {
-			has[s.Name] = strings.Join(s.Nodes, " ")
+			got[s.Name] = strings.Join(s.Nodes, " ")
 		}
-		if !maps.Equal(has, want) {
-			return api.Errorf(api.Failed, "the snapshots are on %v, not %v", has, want)
+		if !maps.Equal(got, want) {
+			return api.Errorf(api.Failed, "the snapshots are on %v, not %v", got, want)
 		}
 		return nil
 	}))
@@ -175,11 +175,11 @@ func (b *bench) keptOn(asked *lab.Host, want map[string]string) {
 // must never stay frozen, even if vmctl's agent dies during the snapshot or the snapshot is
 // restored.
 func TestQuiesced(t *testing.T) {
-	b := newBench(t, "--protection", "none", "--append", lab.KernelLine()+" guest.agent=1", "--initrd", files.AgentInitrd)
-	_, err := b.A.WaitState(t.Context(), 20*time.Second, agentAnswers)
+	b := newTestbed(t, "--protection", "none", "--append", lab.KernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
+	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
-	crashed, _ := b.snapshotOf(b.A, "crashed")
-	quiet, at := b.snapshotOf(b.A, "quiet", "--quiesce")
+	crashed, _ := b.takeSnapshot(b.A, "crashed")
+	quiet, at := b.takeSnapshot(b.A, "quiet", "--quiesce")
 	if !quiet.Quiesced || crashed.Quiesced {
 		t.Errorf("%+v, %+v", quiet, crashed)
 	}
@@ -197,22 +197,22 @@ func TestQuiesced(t *testing.T) {
 			t.Errorf("%s: its journal is to be replayed: %v", c.name, dirty)
 		}
 	}
-	b.worksOn(10)
-	b.restored(b.A, quiet, at, "--discard-current")
-	b.worksOn(10)
+	b.waitForSteps(10)
+	b.restoreAndCheck(b.A, quiet, at, "--discard-current")
+	b.waitForSteps(10)
 	for _, after := range []time.Duration{100 * time.Millisecond, 300 * time.Millisecond, 500 * time.Millisecond, 700 * time.Millisecond} {
-		ended := make(chan error, 1)
+		result := make(chan error, 1)
 		go func() {
 			_, err := b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName, "--quiesce")
-			ended <- err
+			result <- err
 		}()
 		time.Sleep(after)
 		b.must(b.A.KillAgent())
 		b.must(b.A.StartAgent(t.Context()))
-		t.Logf("killed after %v: %v", after, <-ended)
-		b.worksOn(10)
+		t.Logf("killed after %v: %v", after, <-result)
+		b.waitForSteps(10)
 	}
-	b.happened(b.A, "guest-thawed")
+	b.waitForGuestEvent(b.A, "guest-thawed")
 }
 
 // macOf returns the MAC address of a guest's first NIC.
@@ -228,15 +228,15 @@ func macOf(v api.VM) string {
 // TestRestoreInterrupted cuts the power or kills the agent during restores. The guest must have
 // either its previous state or the snapshot's, with consistent disks, and no extra files may
 // remain.
-func TestRestoreCutAnywhere(t *testing.T) {
-	b := newBench(t, "--protection", "none")
-	first, _ := b.snapshotOf(b.A, "first")
+func TestRestoreInterrupted(t *testing.T) {
+	b := newTestbed(t, "--protection", "none")
+	first, _ := b.takeSnapshot(b.A, "first")
 	for n, after := range []time.Duration{200 * time.Millisecond, 400 * time.Millisecond, 600 * time.Millisecond, 800 * time.Millisecond, 1200 * time.Millisecond, 1500 * time.Millisecond} {
-		b.recorder.MayRewind()
-		said := make(chan error, 1)
+		b.recorder.AllowRewind()
+		result := make(chan error, 1)
 		go func() {
 			_, err := b.A.CLI(t.Context(), "snapshot", "restore", lab.GuestName, first.Name, "--discard-current")
-			said <- err
+			result <- err
 		}()
 		time.Sleep(after)
 		if n%2 == 1 {
@@ -246,19 +246,19 @@ func TestRestoreCutAnywhere(t *testing.T) {
 			b.must(b.A.PowerCut(t.Context()))
 			b.must(b.A.PowerOn(t.Context()))
 		}
-		err := <-said
-		proof, failed := b.WaitAnswer(t.Context(), time.Minute)
-		b.must(failed)
-		found, failed := b.A.VerifyRunning(t.Context(), b.vm.UUID)
-		b.must(failed)
-		t.Logf("cut after %v: the command said %v; the guest is at boot %d, counter %d; %s", after, err, proof.Boots, proof.Counter, found)
-		if proof.Broken {
-			t.Errorf("the guest is broken: %s", proof.Reason)
+		err := <-result
+		status, checkErr := b.WaitForGuest(t.Context(), time.Minute)
+		b.must(checkErr)
+		found, checkErr := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
+		b.must(checkErr)
+		t.Logf("cut after %v: the command said %v; the guest is at boot %d, counter %d; %s", after, err, status.Boots, status.Counter, found)
+		if status.Broken {
+			t.Errorf("the guest is broken: %s", status.Reason)
 		}
 	}
 	b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
-		if left := b.images(b.A); len(left) != 1 {
-			return api.Errorf(api.Failed, "the guest has one disk, and there are %v", left)
+		if paths := b.diskFiles(b.A); len(paths) != 1 {
+			return api.Errorf(api.Failed, "the guest has one disk, and there are %v", paths)
 		}
 		return nil
 	}))

@@ -32,10 +32,10 @@ type hashes struct{ memory, disks string }
 // snapshotModel records the expected content of each snapshot and backup. The guest is paused
 // between operations, and runs briefly before each capture.
 type snapshotModel struct {
-	*bench
+	*testbed
 	random             *rand.Rand
 	snapshots, backups map[string]hashes
-	made               int
+	sequence           int
 }
 
 // TestSnapshotsAgainstAModel runs snapshot and backup operations in random order, with agent kills,
@@ -44,30 +44,30 @@ type snapshotModel struct {
 func TestSnapshotsAgainstAModel(t *testing.T) {
 	seed := cmp.Or(*snapshotSeed, seedtest.Seed())
 	t.Logf("-snapshot.seed %d", seed)
-	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error { return l.A.SmallDisk(2 << 30) }, flags: []string{"--protection", "none", "--disk", "16M"}})
-	m := &snapshotModel{bench: b, random: rand.New(rand.NewPCG(seed, 0)), snapshots: map[string]hashes{}, backups: map[string]hashes{}}
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return l.A.MountSmallDisk(2 << 30) }, flags: []string{"--protection", "none", "--disk", "16M"}})
+	m := &snapshotModel{testbed: b, random: rand.New(rand.NewPCG(seed, 0)), snapshots: map[string]hashes{}, backups: map[string]hashes{}}
 	m.vmctl("backup", "place", "add", "nas", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
 	m.vmctl("vm", "pause", lab.GuestName)
-	m.create()
+	m.createSnapshot()
 	m.backUp()
 	operations := []struct {
 		name string
 		do   func()
 	}{
-		{"create", m.create}, {"create", m.create}, {"restore", m.restore}, {"restore", m.restore}, {"rm", m.remove}, {"rm", m.remove}, {"rm", m.remove},
+		{"create", m.createSnapshot}, {"create", m.createSnapshot}, {"restore", m.restore}, {"restore", m.restore}, {"rm", m.remove}, {"rm", m.remove}, {"rm", m.remove},
 		{"clone", m.clone}, {"backup", m.backUp}, {"prune", m.prune}, {"restore a backup", m.restoreBackup},
-		{"crash", func() { m.disturbed(b.A.KillAgent, func() error { return b.A.StartAgent(t.Context()) }) }},
+		{"crash", func() { m.createWithFault(b.A.KillAgent, func() error { return b.A.StartAgent(t.Context()) }) }},
 		{"power cut", func() {
-			m.disturbed(func() error { return b.A.PowerCut(t.Context()) }, func() error { return b.A.PowerOn(t.Context()) })
+			m.createWithFault(func() error { return b.A.PowerCut(t.Context()) }, func() error { return b.A.PowerOn(t.Context()) })
 		}},
-		{"full disk", func() { m.disturbed(b.A.FillDisk, b.A.Free) }},
+		{"full disk", func() { m.createWithFault(b.A.FillDisk, b.A.RemoveBallast) }},
 	}
 	done := map[string]int{}
 	for step := range *modelSteps {
-		one := operations[m.random.IntN(len(operations))]
-		t.Logf("%d: %s", step, one.name)
-		one.do()
-		done[one.name]++
+		operation := operations[m.random.IntN(len(operations))]
+		t.Logf("%d: %s", step, operation.name)
+		operation.do()
+		done[operation.name]++
 	}
 	if out := m.vmctl("snapshot", "verify", lab.GuestName); strings.Count(out, ": whole\n") < len(m.snapshots) {
 		t.Errorf("there are %d snapshots, and whole are:\n%s", len(m.snapshots), out)
@@ -100,51 +100,51 @@ func (m *snapshotModel) hash(paths ...string) string {
 	return fmt.Sprintf("%.8x", sum.Sum(nil))
 }
 
-func (m *snapshotModel) disksOf(guest string) string {
+func (m *snapshotModel) hashDisks(guest string) string {
 	m.t.Helper()
 	v, err := m.A.API().VM(m.t.Context(), guest)
 	m.must(err)
 	return m.hash(v.Disks[0].Path, v.Disks[1].Path)
 }
 
-func (m *snapshotModel) now() hashes {
+func (m *snapshotModel) hashGuest() hashes {
 	m.t.Helper()
-	return hashes{m.hash(filepath.Join(m.A.RAMDir(), m.vm.UUID+".ram")), m.disksOf(lab.GuestName)}
+	return hashes{m.hash(filepath.Join(m.A.RAMDir(), m.vm.UUID+".ram")), m.hashDisks(lab.GuestName)}
 }
 
 // advanceGuest lets the guest run briefly, and returns a new snapshot name and the guest's hashes.
-func (m *snapshotModel) worked() (name string, is hashes) {
+func (m *snapshotModel) advanceGuest() (name string, state hashes) {
 	m.t.Helper()
 	m.vmctl("vm", "unpause", lab.GuestName)
-	m.heardSince(time.Now())
+	m.waitForRecordAfter(time.Now())
 	m.vmctl("vm", "pause", lab.GuestName)
-	m.made++
-	return fmt.Sprintf("s%d", m.made), m.now()
+	m.sequence++
+	return fmt.Sprintf("s%d", m.sequence), m.hashGuest()
 }
 
-func (m *snapshotModel) create() {
-	name, is := m.worked()
+func (m *snapshotModel) createSnapshot() {
+	name, state := m.advanceGuest()
 	m.vmctl("snapshot", "create", lab.GuestName, name)
-	m.snapshots[name] = is
+	m.snapshots[name] = state
 }
 
 func (m *snapshotModel) restore() {
 	name := m.pick(m.snapshots)
-	m.goBack(m.snapshots[name], "snapshot", "restore", lab.GuestName, name)
+	m.restoreAndCompare(m.snapshots[name], "snapshot", "restore", lab.GuestName, name)
 }
 
-func (m *snapshotModel) goBack(want hashes, command ...string) {
+func (m *snapshotModel) restoreAndCompare(want hashes, command ...string) {
 	m.t.Helper()
-	m.recorder.MayRewind()
+	m.recorder.AllowRewind()
 	out := m.vmctl(append(command, "--discard-current")...)
-	if got := m.now(); got != want {
+	if got := m.hashGuest(); got != want {
 		m.t.Fatalf("%v: the guest has %+v, and had %+v: %s", command, got, want, out)
 	}
 }
 
 func (m *snapshotModel) remove() {
 	if len(m.snapshots) == 1 {
-		m.create()
+		m.createSnapshot()
 	}
 	name := m.pick(m.snapshots)
 	m.vmctl("snapshot", "rm", lab.GuestName, name)
@@ -152,56 +152,56 @@ func (m *snapshotModel) remove() {
 }
 
 func (m *snapshotModel) clone() {
-	m.made++
-	name, clone := m.pick(m.snapshots), fmt.Sprintf("clone%d", m.made)
+	m.sequence++
+	name, clone := m.pick(m.snapshots), fmt.Sprintf("clone%d", m.sequence)
 	m.vmctl("snapshot", "clone", lab.GuestName, name, clone)
-	if got, want := m.disksOf(clone), m.snapshots[name].disks; got != want {
+	if got, want := m.hashDisks(clone), m.snapshots[name].disks; got != want {
 		m.t.Fatalf("a clone of %s has the disks %s, not %s", name, got, want)
 	}
 	m.vmctl("vm", "rm", clone, "--force")
 }
 
 func (m *snapshotModel) backUp() {
-	_, is := m.worked()
-	one, _ := m.backedUp(m.A)
-	m.backups[one.ID] = is
+	_, state := m.advanceGuest()
+	backup, _ := m.runBackup(m.A)
+	m.backups[backup.ID] = state
 }
 
 func (m *snapshotModel) restoreBackup() {
 	id := m.pick(m.backups)
-	m.goBack(m.backups[id], "backup", "restore", lab.GuestName, "--id", id)
+	m.restoreAndCompare(m.backups[id], "backup", "restore", lab.GuestName, "--id", id)
 }
 
 func (m *snapshotModel) prune() {
 	want := min(len(m.backups), 2)
 	m.vmctl("backup", "prune", "nas", "--keep-last", "2")
-	var left []api.Backup
-	m.must(json.Unmarshal([]byte(m.vmctl("--output", "json", "backup", "ls")), &left))
+	var remaining []api.Backup
+	m.must(json.Unmarshal([]byte(m.vmctl("--output", "json", "backup", "ls")), &remaining))
 	maps.DeleteFunc(m.backups, func(id string, _ hashes) bool {
-		return !slices.ContainsFunc(left, func(one api.Backup) bool { return one.ID == id })
+		return !slices.ContainsFunc(remaining, func(backup api.Backup) bool { return backup.ID == id })
 	})
 	if len(m.backups) != want {
-		m.t.Fatalf("%d backups are left, not %d: %+v", len(m.backups), want, left)
+		m.t.Fatalf("%d backups are left, not %d: %+v", len(m.backups), want, remaining)
 	}
 }
 
 // createWithFault injects a fault while a snapshot is being created. It then restores that snapshot
 // if it exists, and a random one otherwise.
-func (m *snapshotModel) disturbed(throw, mend func() error) {
-	name, is := m.worked()
-	thrown := make(chan error, 1)
-	time.AfterFunc(time.Duration(m.random.IntN(300))*time.Millisecond, func() { thrown <- throw() })
-	_, failed := m.A.CLI(m.t.Context(), "snapshot", "create", lab.GuestName, name)
-	m.must(<-thrown)
-	m.recorder.MayRewind()
-	m.must(mend())
+func (m *snapshotModel) createWithFault(inject, repair func() error) {
+	name, state := m.advanceGuest()
+	injected := make(chan error, 1)
+	time.AfterFunc(time.Duration(m.random.IntN(300))*time.Millisecond, func() { injected <- inject() })
+	_, createErr := m.A.CLI(m.t.Context(), "snapshot", "create", lab.GuestName, name)
+	m.must(<-injected)
+	m.recorder.AllowRewind()
+	m.must(repair())
 	if _, err := m.A.API().Snapshot(m.t.Context(), lab.GuestName, name); err != nil {
-		if failed == nil {
+		if createErr == nil {
 			m.t.Fatalf("%s was said to be made: %v", name, err)
 		}
 		m.restore()
 		return
 	}
-	m.snapshots[name] = is
-	m.goBack(is, "snapshot", "restore", lab.GuestName, name)
+	m.snapshots[name] = state
+	m.restoreAndCompare(state, "snapshot", "restore", lab.GuestName, name)
 }

@@ -21,7 +21,7 @@ var (
 )
 
 // knownSnapshot is a snapshot with the boot token and the minimum counter of the guest in it.
-type was struct {
+type knownSnapshot struct {
 	api.Snapshot
 	token   string
 	counter uint64
@@ -37,8 +37,8 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	t.Logf("-snapshot.seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
 	protection := []string{"none", "resume"}[random.IntN(2)]
-	b := newBench(t, "--protection", protection, "--disk", "16M")
-	kept := map[string]was{}
+	b := newTestbed(t, "--protection", protection, "--disk", "16M")
+	snapshots := map[string]knownSnapshot{}
 	cli := func(args ...string) {
 		t.Helper()
 		_, err := b.A.CLI(t.Context(), args...)
@@ -46,18 +46,18 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	}
 	take := func(args ...string) {
 		t.Helper()
-		proof := b.heardSince(time.Now()) // the last record may be from the previous boot
-		s, counter := b.snapshotOf(b.A, args...)
-		kept[s.Name] = was{s, proof.Token, counter}
+		status := b.waitForRecordAfter(time.Now()) // the last record may be from the previous boot
+		s, counter := b.takeSnapshot(b.A, args...)
+		snapshots[s.Name] = knownSnapshot{s, status.Token, counter}
 	}
 	take("first")
 	for step := range *snapshotSteps {
 		var names []string
-		for name := range kept {
+		for name := range snapshots {
 			names = append(names, name)
 		}
 		slices.Sort(names) // makes the steps reproducible from the seed
-		one := kept[names[random.IntN(len(names))]]
+		chosen := snapshots[names[random.IntN(len(names))]]
 		began, what := time.Now(), ""
 		switch pick := random.IntN(10); {
 		case pick < 2:
@@ -66,10 +66,10 @@ func TestSnapshotsAtRandom(t *testing.T) {
 		case pick < 3:
 			what = "take the disks"
 			take("--no-memory")
-		case pick < 4 && len(kept) > 1:
-			what = "remove " + one.Name
-			cli("snapshot", "rm", lab.GuestName, one.Name)
-			delete(kept, one.Name)
+		case pick < 4 && len(snapshots) > 1:
+			what = "remove " + chosen.Name
+			cli("snapshot", "rm", lab.GuestName, chosen.Name)
+			delete(snapshots, chosen.Name)
 		case pick < 5:
 			what = "kill the agent"
 			b.must(b.A.KillAgent())
@@ -79,27 +79,27 @@ func TestSnapshotsAtRandom(t *testing.T) {
 			b.must(b.A.PowerCut(t.Context()))
 			b.must(b.A.PowerOn(t.Context()))
 		default:
-			what = "restore " + one.Name
-			b.recorder.MayRewind()
-			cli("snapshot", "restore", lab.GuestName, one.Name, "--discard-current")
-			proof := b.heardSince(time.Now())
-			least, most := one.counter, one.counter+uint64(time.Since(began).Seconds()*lab.Rate)+5
-			if one.Memory && (proof.Token != one.token || proof.Counter < least || proof.Counter > most) {
-				t.Errorf("%s: the guest is at %+v, the snapshot has %s at %d", what, proof, one.token, one.counter)
+			what = "restore " + chosen.Name
+			b.recorder.AllowRewind()
+			cli("snapshot", "restore", lab.GuestName, chosen.Name, "--discard-current")
+			status := b.waitForRecordAfter(time.Now())
+			minCounter, maxCounter := chosen.counter, chosen.counter+uint64(time.Since(began).Seconds()*lab.StepsPerSecond)+5
+			if chosen.Memory && (status.Token != chosen.token || status.Counter < minCounter || status.Counter > maxCounter) {
+				t.Errorf("%s: the guest is at %+v, the snapshot has %s at %d", what, status, chosen.token, chosen.counter)
 			}
-			if !one.Memory && proof.Token == one.token {
-				t.Errorf("%s: the guest has not booted: %+v", what, proof)
+			if !chosen.Memory && status.Token == chosen.token {
+				t.Errorf("%s: the guest has not booted: %+v", what, status)
 			}
 		}
-		_, err := b.WaitAnswer(t.Context(), time.Minute)
+		_, err := b.WaitForGuest(t.Context(), time.Minute)
 		b.must(err)
-		found, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+		found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 		b.must(err)
 		t.Logf("%d: %s, %v: %s", step, what, time.Since(began).Round(10*time.Millisecond), found)
 	}
 	out, err := b.A.CLI(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
-	if whole := strings.Count(out, ": whole\n"); whole != len(kept) {
-		t.Errorf("%d of %d snapshots are whole: %s", whole, len(kept), out)
+	if intact := strings.Count(out, ": whole\n"); intact != len(snapshots) {
+		t.Errorf("%d of %d snapshots are whole: %s", intact, len(snapshots), out)
 	}
 }

@@ -9,14 +9,14 @@ import (
 
 // waitForRecordAfter waits for a record from the guest that arrives after the given time, and
 // returns it.
-func (b *bench) heardSince(at time.Time) (proof lab.Proof) {
+func (b *testbed) waitForRecordAfter(at time.Time) (status lab.GuestStatus) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
-		var heard time.Time
-		if proof, _, heard = b.recorder.Last(); !heard.After(at) {
+		var lastSeen time.Time
+		if status, _, lastSeen = b.recorder.Last(); !lastSeen.After(at) {
 			return api.Errorf(api.Failed, "the guest says nothing since %v", at)
 		}
 		return nil
 	}))
-	return proof
+	return status
 }

@@ -20,42 +20,42 @@ import (
 // TestSnapshotsLeaveSpaceForGuests takes snapshots until they are refused for lack of space. An
 // alarm must be raised first, and the guest, whose disks share the file system, must never run out
 // of space.
-func TestSnapshotsLeaveRoomForGuests(t *testing.T) {
-	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error { return l.A.SmallDisk(256 << 20) }, flags: []string{"--protection", "none"}})
-	b.ear.Forget()
-	b.snapshotOf(b.A)
-	left := func() int64 {
+func TestSnapshotsLeaveSpaceForGuests(t *testing.T) {
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error { return l.A.MountSmallDisk(256 << 20) }, flags: []string{"--protection", "none"}})
+	b.webhook.Reset()
+	b.takeSnapshot(b.A)
+	available := func() int64 {
 		t.Helper()
 		free, total, err := disk.Space(b.A.StateDir())
 		b.must(err)
-		return free - snapshot.Spare(total)
+		return free - snapshot.ReservedSpace(total)
 	}
 	// Simulate other files that use most of the space.
 	ballast := filepath.Join(b.A.StateDir(), "others")
 	file, err := os.Create(ballast)
 	b.must(err)
-	b.must(errors.Join(unix.Fallocate(int(file.Fd()), 0, 0, left()-(20<<20)), file.Close()))
+	b.must(errors.Join(unix.Fallocate(int(file.Fd()), 0, 0, available()-(20<<20)), file.Close()))
 	warned := false
 	for range 40 {
 		var out string
 		if out, err = b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName); err != nil {
 			break
 		}
-		t.Logf("%d MiB are left: %s", left()>>20, strings.ReplaceAll(out, "\n", "; "))
-		if !warned && left() < 12<<20 {
-			b.alarm(b.A, "snapshots-low", true)
+		t.Logf("%d MiB are left: %s", available()>>20, strings.ReplaceAll(out, "\n", "; "))
+		if !warned && available() < 12<<20 {
+			b.waitForAlarm(b.A, "snapshots-low", true)
 			warned = true
 		}
 	}
 	if err == nil || !warned || !strings.Contains(err.Error(), "snapshot rm") {
 		t.Errorf("warned: %v; at the end: %v", warned, err)
 	}
-	b.worksOn(20)
+	b.waitForSteps(20)
 	v, err := b.A.WaitState(t.Context(), 0, func(api.VM) error { return nil })
 	b.must(err)
-	if told := strings.Join(b.ear.All(), " "); v.State != "running" || strings.Contains(told, "disk-error") {
-		t.Errorf("the guest is %s, told was %s", v.State, told)
+	if notifications := strings.Join(b.webhook.Notifications(), " "); v.State != "running" || strings.Contains(notifications, "disk-error") {
+		t.Errorf("the guest is %s, told was %s", v.State, notifications)
 	}
 	b.must(os.Remove(ballast))
-	b.alarm(b.A, "snapshots-low", false)
+	b.waitForAlarm(b.A, "snapshots-low", false)
 }

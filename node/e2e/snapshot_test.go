@@ -12,7 +12,7 @@ import (
 
 // takeSnapshot takes a snapshot of the guest, and returns it with a lower bound for the guest's
 // counter in it.
-func (b *bench) snapshotOf(on *lab.Host, args ...string) (s api.Snapshot, counter uint64) {
+func (b *testbed) takeSnapshot(on *lab.Host, args ...string) (s api.Snapshot, counter uint64) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "snapshot", "create", lab.GuestName}, args...)...)
 	b.must(err)
@@ -22,7 +22,7 @@ func (b *bench) snapshotOf(on *lab.Host, args ...string) (s api.Snapshot, counte
 }
 
 // waitForSteps waits until the guest has done the given number of further steps.
-func (b *bench) worksOn(steps uint64) {
+func (b *testbed) waitForSteps(steps uint64) {
 	b.t.Helper()
 	from, _, _ := b.recorder.Last()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {
@@ -35,20 +35,20 @@ func (b *bench) worksOn(steps uint64) {
 
 // restoreAndCheck restores a snapshot, and checks that the guest resumes from it with matching
 // memory and disks.
-func (b *bench) restored(on *lab.Host, to api.Snapshot, counter uint64, args ...string) (work api.SnapshotWork) {
+func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64, args ...string) (work api.SnapshotWork) {
 	b.t.Helper()
-	b.recorder.MayRewind()
+	b.recorder.AllowRewind()
 	began := time.Now()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "snapshot", "restore", lab.GuestName, to.Name}, args...)...)
 	b.must(err)
 	b.must(json.Unmarshal([]byte(out), &work))
-	proof := b.heardSince(time.Now())
+	status := b.waitForRecordAfter(time.Now())
 	took := time.Since(began)
 	b.t.Logf("restored %s within %v", to.Name, took.Round(time.Millisecond))
-	if most := counter + uint64(took.Seconds()*lab.Rate) + 5; proof.Token != b.first.Token || proof.Counter < counter || proof.Counter > most || !work.Resumed {
-		b.t.Errorf("the guest is at %+v; snapshot %s has counter %d: %+v", proof, to.Name, counter, work)
+	if maxCounter := counter + uint64(took.Seconds()*lab.StepsPerSecond) + 5; status.Token != b.initial.Token || status.Counter < counter || status.Counter > maxCounter || !work.Resumed {
+		b.t.Errorf("the guest is at %+v; snapshot %s has counter %d: %+v", status, to.Name, counter, work)
 	}
-	found, err := on.VerifyRunning(b.t.Context(), b.vm.UUID)
+	found, err := on.VerifyRunningDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)
 	b.t.Logf("the guest's disks: %s", found)
 	return work
@@ -57,20 +57,20 @@ func (b *bench) restored(on *lab.Host, to api.Snapshot, counter uint64, args ...
 // TestSnapshots restores a running guest to an earlier snapshot and then to the state that the
 // restore saved. It also resumes a clone with the snapshot's memory.
 func TestSnapshots(t *testing.T) {
-	b := newBench(t, "--protection", "none", "--disk", "16M,format=qcow2", "--display", "vnc", "--cpus", "2")
-	first, at := b.snapshotOf(b.A, "first", "--description", "as it was")
-	b.worksOn(20)
-	work := b.restored(b.A, first, at)
+	b := newTestbed(t, "--protection", "none", "--disk", "16M,format=qcow2", "--display", "vnc", "--cpus", "2")
+	first, at := b.takeSnapshot(b.A, "first", "--description", "as it was")
+	b.waitForSteps(20)
+	work := b.restoreAndCheck(b.A, first, at)
 	if work.Kept == "" {
 		t.Fatalf("the guest was not kept as it was: %+v", work)
 	}
-	b.worksOn(10)
+	b.waitForSteps(10)
 	later, err := b.A.API().Snapshot(t.Context(), lab.GuestName, work.Kept)
 	b.must(err)
 	if later.Parent != "first" || later.StoredBytes > first.StoredBytes/2 {
 		t.Errorf("what was kept: %+v", later)
 	}
-	b.restored(b.A, later, b.recorder.CounterAt(later.Time.Time), "--discard-current")
+	b.restoreAndCheck(b.A, later, b.recorder.CounterAt(later.Time.Time), "--discard-current")
 	out, err := b.A.CLI(t.Context(), "snapshot", "ls", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, later.Name+" *") || !strings.Contains(out, "as it was") {
@@ -78,10 +78,10 @@ func TestSnapshots(t *testing.T) {
 	}
 	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
 	b.must(err)
-	b.recorder.MayRewind()
+	b.recorder.AllowRewind()
 	_, err = b.A.CLI(t.Context(), "snapshot", "clone", lab.GuestName, "first", "again", "--memory")
 	b.must(err)
-	if proof := b.heardSince(time.Now()); proof.Token != b.first.Token || proof.Counter < at || proof.Counter > at+100 {
-		t.Errorf("a clone with the memory of a snapshot at %d says %+v", at, proof)
+	if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Counter < at || status.Counter > at+100 {
+		t.Errorf("a clone with the memory of a snapshot at %d says %+v", at, status)
 	}
 }

@@ -23,50 +23,50 @@ const serviceAddr = "10.77.0.80"
 
 // startBackend starts an HTTP server on the switch that responds with its address. Its health check
 // fails while the returned flag is set.
-func (b *bench) instance(addr string) (sick *atomic.Bool) {
+func (b *testbed) startBackend(addr string) (unhealthy *atomic.Bool) {
 	b.t.Helper()
 	b.must(exec.Command("ip", "-n", b.SwitchNS(), "addr", "add", addr+"/24", "dev", "sw0").Run())
 	var listener net.Listener
 	b.must(lab.InNamespace(b.SwitchNS(), func() (err error) { listener, err = net.Listen("tcp", addr+":80"); return err }))
-	sick = new(atomic.Bool)
+	unhealthy = new(atomic.Bool)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/health" && sick.Load() {
+		if r.URL.Path == "/health" && unhealthy.Load() {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 		fmt.Fprint(w, addr)
 	})}
 	go server.Serve(listener)
 	b.t.Cleanup(func() { server.Close() })
-	return sick
+	return unhealthy
 }
 
 // waitForEvenSpread waits until 12 connections to the service are spread evenly over the given
 // backends.
-func (b *bench) spreadOver(want ...string) {
+func (b *testbed) waitForEvenSpread(want ...string) {
 	b.t.Helper()
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-		failed := lab.InNamespace(b.SwitchNS(), func() error {
+		nsErr := lab.InNamespace(b.SwitchNS(), func() error {
 			conn, err = (&net.Dialer{Timeout: 300 * time.Millisecond}).DialContext(ctx, network, addr)
 			return err
 		})
-		return conn, failed
+		return conn, nsErr
 	}}}
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		got := map[string]int{}
 		for range 12 {
-			answer, err := client.Get("http://" + serviceAddr)
+			response, err := client.Get("http://" + serviceAddr)
 			if err != nil {
 				return err
 			}
-			who, _ := io.ReadAll(answer.Body)
-			answer.Body.Close()
-			if strings.Contains(string(who), b.first.Token) {
-				who = []byte(lab.GuestAddr)
+			responder, _ := io.ReadAll(response.Body)
+			response.Body.Close()
+			if strings.Contains(string(responder), b.initial.Token) {
+				responder = []byte(lab.GuestAddr)
 			}
-			got[string(who)]++
+			got[string(responder)]++
 		}
-		for _, one := range want {
-			if got[one] != 12/len(want) {
+		for _, backend := range want {
+			if got[backend] != 12/len(want) {
 				return fmt.Errorf("connections went to %v, not to %v", got, want)
 			}
 		}
@@ -75,7 +75,7 @@ func (b *bench) spreadOver(want ...string) {
 }
 
 // waitForVIPHolder waits until a node reports which node holds the service's virtual IP.
-func (b *bench) holds(asked *lab.Host) (holder, other *lab.Host) {
+func (b *testbed) waitForVIPHolder(asked *lab.Host) (holder, other *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		all, err := api.Loads{Client: asked.API()}.Services(b.t.Context())
@@ -95,53 +95,53 @@ func (b *bench) holds(asked *lab.Host) (holder, other *lab.Host) {
 // only one host may answer for it at a time.
 func TestSpread(t *testing.T) {
 	const second, third = "10.77.0.81", "10.77.0.82"
-	b := newBench(t, "--protection", "resume")
-	b.instance(second)
-	sick := b.instance(third)
-	answers, err := lab.HearHolders(b.Lab, serviceAddr)
+	b := newTestbed(t, "--protection", "resume")
+	b.startBackend(second)
+	unhealthy := b.startBackend(third)
+	probe, err := lab.StartARPProbe(b.Lab, serviceAddr)
 	b.must(err)
-	defer answers.Close()
-	turns := func(want int) {
+	defer probe.Close()
+	expectResponders := func(want int) {
 		t.Helper()
-		if got := answers.Turns(); len(got) != want {
+		if got := probe.Responders(); len(got) != want {
 			t.Fatalf("the address was answered by %q in turn; want %d turns", got, want)
 		}
 	}
 	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --check /health --to "+lab.GuestAddr+" --to "+second+" --to "+third)
-	b.spreadOver(lab.GuestAddr, second, third)
-	holder, other := b.holds(b.B)
+	b.waitForEvenSpread(lab.GuestAddr, second, third)
+	holder, other := b.waitForVIPHolder(b.B)
 
-	sick.Store(true)
-	b.spreadOver(lab.GuestAddr, second)
-	b.alarm(holder, "service-degraded", true)
+	unhealthy.Store(true)
+	b.waitForEvenSpread(lab.GuestAddr, second)
+	b.waitForAlarm(holder, "service-degraded", true)
 	if list := b.cli(other, "balance service ls"); !strings.Contains(list, "no good answer from "+third+":80") {
 		t.Error(list)
 	}
-	sick.Store(false)
-	b.spreadOver(lab.GuestAddr, second, third)
-	b.alarm(holder, "service-degraded", false)
-	turns(1)
+	unhealthy.Store(false)
+	b.waitForEvenSpread(lab.GuestAddr, second, third)
+	b.waitForAlarm(holder, "service-degraded", false)
+	expectResponders(1)
 
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	cut := b.powerCut(holder)
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
-		if len(answers.Turns()) < 2 {
+		if len(probe.Responders()) < 2 {
 			return errors.New("nobody takes the address")
 		}
 		return nil
 	}))
 	t.Logf("the address moved from %s to %s in %v", holder.Name, other.Name, time.Since(cut).Round(time.Second/10))
-	b.spreadOver(lab.GuestAddr, second, third)
+	b.waitForEvenSpread(lab.GuestAddr, second, third)
 	b.must(holder.PowerOn(t.Context()))
 	time.Sleep(4 * time.Second) // long enough for the host to reclaim the address if it would
-	if now, _ := b.holds(holder); now != other {
+	if now, _ := b.waitForVIPHolder(holder); now != other {
 		t.Error("the host that is back has taken the address")
 	}
-	turns(2)
+	expectResponders(2)
 
 	b.cli(holder, "balance service rm web")
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
-		if answers.Silent() < 3*time.Second {
+		if probe.SinceLastReply() < 3*time.Second {
 			return errors.New("the address of a removed service is answered")
 		}
 		return nil

@@ -9,14 +9,14 @@ import (
 )
 
 // waitForStandby waits until both the owner and the peer's guard report a ready standby.
-func (b *bench) standby(owner, waits *lab.Host) {
+func (b *testbed) waitForStandby(owner, peer *lab.Host) {
 	b.t.Helper()
 	_, err := owner.WaitState(b.t.Context(), 20*time.Second, func(v api.VM) error {
-		if err := lab.Covered(v); err != nil {
+		if err := lab.StandbyReady(v); err != nil {
 			return err
 		}
-		if !waits.Waits(b.t.Context(), b.vm.UUID) {
-			return fmt.Errorf("%s has no standby", waits.Name)
+		if !peer.HasStandby(b.t.Context(), b.vm.UUID) {
+			return fmt.Errorf("%s has no standby", peer.Name)
 		}
 		return nil
 	})

@@ -14,7 +14,7 @@ import (
 
 // effectiveProtection returns a WaitState condition that requires the guest's current protection to
 // be level.
-func covered(level string) func(api.VM) error {
+func effectiveProtection(level string) func(api.VM) error {
 	return func(v api.VM) error {
 		if v.Protection.Now != level {
 			return fmt.Errorf("it is covered as %q, replica %+v, trial %+v", v.Protection.Now, v.Replica, v.Replica.Trial)
@@ -28,11 +28,11 @@ func covered(level string) func(api.VM) error {
 // failover must resume the guest.
 func TestStateWouldNotLoad(t *testing.T) {
 	const lesser = "args=(); for a in \"$@\"; do [ \"$last\" != -cpu ] || a=qemu64; args+=(\"$a\"); last=$a; done\nexec %s \"${args[@]}\"\n"
-	b := lastBench(t, &kind{prepare: func(l *lab.Lab) error {
-		return l.B.Install("qemu-system-x86_64", fmt.Sprintf(lesser, l.B.OwnQEMU()))
+	b := disposableTestbed(t, &labKind{prepare: func(l *lab.Lab) error {
+		return l.B.Install("qemu-system-x86_64", fmt.Sprintf(lesser, l.B.DefaultQEMU()))
 	}, flags: []string{"--protection", "resume"}})
-	b.alarm(b.A, "state-would-not-load", true)
-	v, err := b.A.WaitState(t.Context(), 20*time.Second, covered("restart"))
+	b.waitForAlarm(b.A, "state-would-not-load", true)
+	v, err := b.A.WaitState(t.Context(), 20*time.Second, effectiveProtection("restart"))
 	b.must(err)
 	if v.Replica.Trial.State != api.TrialRefused || !strings.Contains(v.Replica.Trial.Reason, "the CPU lacks features") {
 		t.Errorf("trial: %+v", v.Replica.Trial)
@@ -43,13 +43,13 @@ func TestStateWouldNotLoad(t *testing.T) {
 		t.Errorf("protected: %t, %s", status.Protected, status.Summary)
 	}
 
-	b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.OwnQEMU())))
-	_, err = b.A.WaitState(t.Context(), time.Minute, covered("resume"))
+	b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMU())))
+	_, err = b.A.WaitState(t.Context(), time.Minute, effectiveProtection("resume"))
 	b.must(err)
-	b.alarm(b.A, "state-would-not-load", false)
-	b.saved, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.waitForAlarm(b.A, "state-would-not-load", false)
+	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }

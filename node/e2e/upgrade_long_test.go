@@ -13,13 +13,13 @@ import (
 )
 
 func TestUpgradeFromTheFirstRelease(t *testing.T) {
-	upgradeHostByHost(releasedBench(t, lab.FirstRelease))
+	upgradeHostByHost(releasedTestbed(t, lab.FirstRelease))
 }
 
 // TestLoadHistoryOfTheRelease waits for the release's first load sample, which takes up to two
 // minutes, and checks that the sample is unchanged after the upgrade.
 func TestLoadHistoryOfTheRelease(t *testing.T) {
-	b := releasedBench(t, lab.LatestRelease)
+	b := releasedTestbed(t, lab.LatestRelease)
 	history := func() ([]api.LoadPoint, error) {
 		all, err := api.Loads{Client: b.A.API()}.History(t.Context(), b.began.Add(-time.Minute), api.MostLoadPoints)
 		if err == nil && len(all.Points) == 0 {

@@ -8,7 +8,7 @@ import (
 )
 
 // upgrade restarts a host's agent with the current version. Its guests keep running.
-func (b *bench) upgrade(h *lab.Host) {
+func (b *testbed) upgrade(h *lab.Host) {
 	b.t.Helper()
 	b.killAgent(h)
 	h.Upgrade(binary)
@@ -16,85 +16,87 @@ func (b *bench) upgrade(h *lab.Host) {
 }
 
 // releasedTestbed returns a lab whose hosts and witness run a release, with a protected guest.
-func releasedBench(t *testing.T, release lab.Release) *bench {
+func releasedTestbed(t *testing.T, release lab.Release) *testbed {
 	t.Helper()
 	old, err := release.Binary(t.Context(), "../..")
 	if err != nil {
 		t.Fatal(err)
 	}
-	return lastBench(t, &kind{flags: []string{"--protection", "resume", "--disk", "size=16M,format=qcow2"}, prepare: func(l *lab.Lab) error {
+	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--disk", "size=16M,format=qcow2"}, prepare: func(l *lab.Lab) error {
 		for _, h := range []*lab.Host{l.A, l.B, l.W} {
 			h.Upgrade(old)
 		}
-		return plain(l)
+		return prepareNothing(l)
 	}})
 }
 
 // TestUpgradeFromTheRelease upgrades a pair that runs the latest release, one host at a time.
-func TestUpgradeFromTheRelease(t *testing.T) { upgradeHostByHost(releasedBench(t, lab.LatestRelease)) }
+func TestUpgradeFromTheRelease(t *testing.T) {
+	upgradeHostByHost(releasedTestbed(t, lab.LatestRelease))
+}
 
 // TestRepositoriesOfTheRelease restores a snapshot, a backup and an export file that the
 // latest release wrote. Each must resume the guest with its memory and matching disks.
 func TestRepositoriesOfTheRelease(t *testing.T) {
-	b := releasedBench(t, lab.LatestRelease)
+	b := releasedTestbed(t, lab.LatestRelease)
 	dir := t.TempDir()
 	b.cli(b.A, "backup place add nas dir:"+t.TempDir()+" --key-file "+dir+"/key")
-	snapshot, counter := b.snapshotOf(b.A, "before")
-	b.backedUp(b.A)
+	snapshot, counter := b.takeSnapshot(b.A, "before")
+	b.runBackup(b.A)
 	b.cli(b.A, "export "+lab.GuestName+" "+dir+"/guest.vmctl")
 	b.upgrade(b.B)
-	b.synced(b.A)
+	b.waitSynced(b.A)
 	b.upgrade(b.A)
-	b.synced(b.A)
+	b.waitSynced(b.A)
 
-	resumes := func(command string) {
+	expectResumes := func(command string) {
 		t.Helper()
-		b.recorder.MayRewind()
+		b.recorder.AllowRewind()
 		b.cli(b.A, command)
-		if proof := b.heardSince(time.Now()); proof.Token != b.first.Token || proof.Broken {
-			t.Fatalf("after %q the guest is %+v; it started as %+v", command, proof, b.first)
+		if status := b.waitForRecordAfter(time.Now()); status.Token != b.initial.Token || status.Broken {
+			t.Fatalf("after %q the guest is %+v; it started as %+v", command, status, b.initial)
 		}
-		_, err := b.A.VerifyRunning(t.Context(), b.vm.UUID)
+		_, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)
 		b.must(err)
 	}
-	b.restored(b.A, snapshot, counter, "--discard-current")
+	b.restoreAndCheck(b.A, snapshot, counter, "--discard-current")
 	b.cli(b.A, "backup check nas")
-	resumes("backup restore " + lab.GuestName)
+	expectResumes("backup restore " + lab.GuestName)
 	b.cli(b.A, "vm rm --force "+lab.GuestName)
-	resumes("import " + dir + "/guest.vmctl")
+	expectResumes("import " + dir + "/guest.vmctl")
 }
 
 // upgradeHostByHost checks that the release's stored data opens intact, that both versions protect
 // each other's guests, and that the release's guest fails over in both directions.
-func upgradeHostByHost(b *bench) {
+func upgradeHostByHost(b *testbed) {
 	t := b.t
 	ctx := t.Context()
-	pid := b.synced(b.A).PID
+	pid := b.waitSynced(b.A).PID
 	b.upgrade(b.B)
-	b.synced(b.A)
-	b.standby(b.A, b.B)
+	b.waitSynced(b.A)
+	b.waitForStandby(b.A, b.B)
 
 	cut := b.powerCut(b.A) // fails over from the release to the current version
-	b.resumed(b.B, cut)
-	b.atRest(b.A)
+	b.expectResumed(b.B, cut)
+	b.verifyDisksAtRest(b.A)
 	b.must(b.A.PowerOn(ctx)) // a still runs the release, for the opposite direction
-	b.synced(b.B)
+	b.waitSynced(b.B)
 	cut = b.powerCut(b.B)
-	b.resumed(b.A, cut)
+	b.expectResumed(b.A, cut)
 	b.must(b.B.PowerOn(ctx))
 
-	b.synced(b.A)
-	before := b.A.QEMU(ctx, b.vm.UUID)
+	b.waitSynced(b.A)
+	before := b.A.ActiveQEMUPID(ctx, b.vm.UUID)
 	b.upgrade(b.A) // while a runs the guest
-	if now := b.synced(b.A).PID; now != before || now == pid {
+	if now := b.waitSynced(b.A).PID; now != before || now == pid {
 		t.Errorf("process %d had the guest, %d has it after the upgrade", before, now)
 	}
 	b.must(b.W.KillAgent())
 	b.W.Upgrade(binary)
 	b.must(b.W.StartAgent(ctx))
-	b.synced(b.A)
-	b.standby(b.A, b.B)
+	b.waitSynced(b.A)
+	b.waitForStandby(b.A, b.B)
 
 	cut = b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }

@@ -17,7 +17,7 @@ import (
 // TestVerify silently corrupts one byte of the replica. `vm verify` must detect it, outdate and
 // repair the replica while the guest runs, and the guest must then fail over.
 func TestVerify(t *testing.T) {
-	b := sharedBench(t, resumed)
+	b := sharedTestbed(t, resumeLab)
 	out, err := b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
 	if !strings.Contains(out, "equal") {
@@ -28,7 +28,7 @@ func TestVerify(t *testing.T) {
 	if len(disks) == 0 {
 		t.Fatal("the replica has no disks")
 	}
-	spoilt, at := spoil(t, disks[0])
+	corrupted, at := corruptByte(t, disks[0])
 	began := time.Now()
 	// The peer forwards the request to the owner.
 	out, err = b.B.CLI(t.Context(), "--output", "json", "vm", "verify", lab.GuestName)
@@ -43,7 +43,7 @@ func TestVerify(t *testing.T) {
 		t.Errorf("the outcome: %+v", v)
 	}
 	t.Logf("repaired %v after it was asked: %s", time.Since(began).Round(time.Millisecond), lines[len(lines)-1])
-	if now := readByte(t, disks[0], at); now == spoilt {
+	if now := readByte(t, disks[0], at); now == corrupted {
 		t.Error("the byte is as it was spoilt")
 	}
 	events, err := b.A.CLI(t.Context(), "events", "--since", time.Since(b.began).String())
@@ -53,20 +53,20 @@ func TestVerify(t *testing.T) {
 			t.Errorf("no event %s in\n%s", kind, events)
 		}
 	}
-	shown := b.synced(b.A)
+	shown := b.waitSynced(b.A)
 	if shown.Verified == nil || shown.Verified.State != api.VerifyRepaired {
 		t.Errorf("vm show has %+v", shown.Verified)
 	}
 	_, err = b.A.CLI(t.Context(), "vm", "verify", lab.GuestName)
 	b.must(err)
-	b.saved, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
+	b.lastSynced, err = b.A.WaitState(t.Context(), time.Minute, lab.SyncedSince(time.Now()))
 	b.must(err)
 	cut := b.powerCut(b.A)
-	b.resumed(b.B, cut)
+	b.expectResumed(b.B, cut)
 }
 
 // corruptByte changes a byte near the end of a disk, where the guest does not write.
-func spoil(t *testing.T, path string) (spoilt byte, at int64) {
+func corruptByte(t *testing.T, path string) (corrupted byte, at int64) {
 	t.Helper()
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
@@ -78,11 +78,11 @@ func spoil(t *testing.T, path string) (spoilt byte, at int64) {
 		t.Fatal(err)
 	}
 	at = info.Size() - 5000
-	spoilt = readByte(t, path, at) ^ 0x55
-	if _, err := file.WriteAt([]byte{spoilt}, at); err != nil {
+	corrupted = readByte(t, path, at) ^ 0x55
+	if _, err := file.WriteAt([]byte{corrupted}, at); err != nil {
 		t.Fatal(err)
 	}
-	return spoilt, at
+	return corrupted, at
 }
 
 func readByte(t *testing.T, path string, at int64) byte {

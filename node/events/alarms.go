@@ -20,9 +20,9 @@ import (
 type Alarms struct {
 	journal *Journal
 
-	mu      sync.Mutex
-	raised  map[[2]string]api.Alarm // keyed by kind and guest
-	carried map[[2]string]bool      // raised by a previous agent and not yet confirmed by this one
+	mu        sync.Mutex
+	raised    map[[2]string]api.Alarm // keyed by kind and guest
+	inherited map[[2]string]bool      // raised by a previous agent and not yet confirmed by this one
 }
 
 var alarmTable = store.NewTable[alarmRecord]("alarms")
@@ -38,7 +38,7 @@ type alarmRecord struct {
 func (r alarmRecord) key() string { return r.Kind + "/" + r.Guest }
 
 func NewAlarms(j *Journal) *Alarms {
-	return &Alarms{journal: j, raised: map[[2]string]api.Alarm{}, carried: map[[2]string]bool{}}
+	return &Alarms{journal: j, raised: map[[2]string]api.Alarm{}, inherited: map[[2]string]bool{}}
 }
 
 // Load restores the alarms that a previous agent left active.
@@ -53,7 +53,7 @@ func (a *Alarms) Load() error {
 			r := row.Value
 			key := [2]string{r.Kind, r.Guest}
 			a.raised[key] = api.Alarm{Kind: r.Kind, VM: r.Guest, Text: r.Text, Since: api.Time{Time: r.Since}}
-			a.carried[key] = true
+			a.inherited[key] = true
 		}
 		return nil
 	})
@@ -61,21 +61,21 @@ func (a *Alarms) Load() error {
 
 // inheritedAlarmTimeout is how long an alarm of a previous agent stays active unless this agent
 // raises it again. It exceeds the time needed to detect an unreachable peer or witness.
-const carryFor = 30 * time.Second
+const inheritedAlarmTimeout = 30 * time.Second
 
 // inheritedPollInterval is how often the lease state is polled to see whether an inherited alarm is
 // resolved.
-const lookEvery = 250 * time.Millisecond
+const inheritedPollInterval = 250 * time.Millisecond
 
 // ExpireInherited clears the alarms of a previous agent that this agent does not raise again, since
 // their cause has disappeared. An alarm is cleared as soon as the lease state contradicts it, and
 // otherwise after inheritedAlarmTimeout. name returns the name of a guest.
-func (a *Alarms) Expire(ctx context.Context, core func(context.Context) (ha.Status, error), name func(ha.GuestID) string) {
-	ticker := time.NewTicker(lookEvery)
+func (a *Alarms) ExpireInherited(ctx context.Context, leaseStatus func(context.Context) (ha.Status, error), name func(ha.GuestID) string) {
+	ticker := time.NewTicker(inheritedPollInterval)
 	defer ticker.Stop()
-	for end := time.Now().Add(carryFor); time.Now().Before(end) && a.carries(); {
-		if status, err := core(ctx); err == nil {
-			a.refute(status, name)
+	for end := time.Now().Add(inheritedAlarmTimeout); time.Now().Before(end) && a.hasInherited(); {
+		if status, err := leaseStatus(ctx); err == nil {
+			a.clearResolved(status, name)
 		}
 		select {
 		case <-ticker.C:
@@ -85,40 +85,40 @@ func (a *Alarms) Expire(ctx context.Context, core func(context.Context) (ha.Stat
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for key := range a.carried {
-		a.end(key)
+	for key := range a.inherited {
+		a.clearLocked(key)
 	}
 }
 
-func (a *Alarms) carries() bool {
+func (a *Alarms) hasInherited() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return len(a.carried) > 0
+	return len(a.inherited) > 0
 }
 
 // clearResolved clears the inherited alarms that the lease state shows to be resolved. The lease
 // state machine itself clears only the alarms that it has raised.
-func (a *Alarms) refute(core ha.Status, name func(ha.GuestID) string) {
-	var over [][2]string
-	add := func(kind ha.AlarmKind, guest string, is bool) {
-		if is {
-			over = append(over, [2]string{string(kind), guest})
+func (a *Alarms) clearResolved(status ha.Status, name func(ha.GuestID) string) {
+	var resolved [][2]string
+	add := func(kind ha.AlarmKind, guest string, isResolved bool) {
+		if isResolved {
+			resolved = append(resolved, [2]string{string(kind), guest})
 		}
 	}
-	add(ha.AlarmWitness, "", core.WitnessHeard != 0)
-	for _, g := range core.Guests {
-		mine, guest := g.Owner == core.Self, name(g.Guest)
-		add(ha.AlarmNotTaken, guest, mine || core.PeerHeard != 0)
+	add(ha.AlarmWitnessLost, "", status.WitnessLastSeen != 0)
+	for _, g := range status.Guests {
+		mine, guest := g.Owner == status.Self, name(g.Guest)
+		add(ha.AlarmNotTakenOver, guest, mine || status.PeerLastSeen != 0)
 		add(ha.AlarmUnprotected, guest, !mine || !g.Outdated)
-		for _, lease := range []ha.AlarmKind{ha.AlarmLeaseLow, ha.AlarmLeaseOut} {
-			add(lease, guest, !mine || g.Deadline > core.Now)
+		for _, lease := range []ha.AlarmKind{ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired} {
+			add(lease, guest, !mine || g.Deadline > status.Now)
 		}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, key := range over {
-		if a.carried[key] {
-			a.end(key)
+	for _, key := range resolved {
+		if a.inherited[key] {
+			a.clearLocked(key)
 		}
 	}
 }
@@ -130,66 +130,66 @@ func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if on { // skipped when clearing, which pollers do for every guest each second
-		text = redact.Text(named(guest, text))
+		text = redact.Text(replaceUUIDs(guest, text))
 	}
 	key := [2]string{kind, guest}
-	standing, raised := a.raised[key]
+	active, raised := a.raised[key]
 	switch {
 	case raised && !on:
-		a.end(key)
+		a.clearLocked(key)
 	case raised:
-		standing.Text = text
-		a.raised[key] = standing
-		delete(a.carried, key) // no new event: the targets were or will be notified of the original
+		active.Text = text
+		a.raised[key] = active
+		delete(a.inherited, key) // no new event: the targets were or will be notified of the original
 	case on:
-		begun := api.Alarm{Kind: kind, VM: guest, Text: text, Since: api.Time{Time: time.Now()}}
-		a.raised[key] = begun
+		alarm := api.Alarm{Kind: kind, VM: guest, Text: text, Since: api.Time{Time: time.Now()}}
+		a.raised[key] = alarm
 		a.journal.add(entry{
-			Event: eventRecord{Time: begun.Since.Time, Kind: kind, Guest: guest, Severity: Alarm, Message: strings.Join(append([]string{text}, advice...), ". "), State: On},
-			alarm: alarmRecord{Kind: kind, Guest: guest, Text: text, Since: begun.Since.Time},
+			Event: eventRecord{Time: alarm.Since.Time, Kind: kind, Guest: guest, Severity: Alarm, Message: strings.Join(append([]string{text}, advice...), ". "), State: AlarmOn},
+			alarm: alarmRecord{Kind: kind, Guest: guest, Text: text, Since: alarm.Since.Time},
 		})
 	}
 }
 
 // clearedSuffix is appended to an alarm's kind to form the kind of the event that clears it.
-const overSuffix = "-over"
+const clearedSuffix = "-over"
 
 // clearLocked clears an active alarm. The caller must hold a.mu.
-func (a *Alarms) end(key [2]string) {
-	was := a.raised[key]
+func (a *Alarms) clearLocked(key [2]string) {
+	alarm := a.raised[key]
 	delete(a.raised, key)
-	delete(a.carried, key)
-	text := fmt.Sprintf("alarm over: %s (since %s)", was.Text, was.Since.Format(time.TimeOnly))
+	delete(a.inherited, key)
+	text := fmt.Sprintf("alarm over: %s (since %s)", alarm.Text, alarm.Since.Format(time.TimeOnly))
 	a.journal.add(entry{
-		Event: eventRecord{Time: time.Now(), Kind: was.Kind + overSuffix, Guest: was.VM, Severity: Info, Message: text, State: Off},
-		alarm: alarmRecord{Kind: was.Kind, Guest: was.VM},
+		Event: eventRecord{Time: time.Now(), Kind: alarm.Kind + clearedSuffix, Guest: alarm.VM, Severity: Info, Message: text, State: AlarmOff},
+		alarm: alarmRecord{Kind: alarm.Kind, Guest: alarm.VM},
 	})
 }
 
 // ClearGuest clears all alarms of a guest that was removed.
-func (a *Alarms) Forget(guest string) {
+func (a *Alarms) ClearGuest(guest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for key := range a.raised {
 		if key[1] == guest {
-			a.end(key)
+			a.clearLocked(key)
 		}
 	}
 }
 
 // leaseAlarmKinds lists the alarms that the lease state machine raises and clears, except for the
 // peer alarm, which cluster.Peer handles.
-var ofCore = []ha.AlarmKind{ha.AlarmWitness, ha.AlarmMode, ha.AlarmUnprotected, ha.AlarmLeaseLow, ha.AlarmLeaseOut,
-	ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromise, ha.AlarmFence, ha.AlarmNotTaken}
+var leaseAlarmKinds = []ha.AlarmKind{ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmUnprotected, ha.AlarmLeaseExpiring, ha.AlarmLeaseExpired,
+	ha.AlarmStorage, ha.AlarmClock, ha.AlarmPromiseStuck, ha.AlarmFenceFailed, ha.AlarmNotTakenOver}
 
 // ClearLeaseAlarms clears the alarms of a lease state machine that was discarded. Its successor
 // raises the alarms that still apply, but cannot clear alarms that it never raised.
-func (a *Alarms) Lapse() {
+func (a *Alarms) ClearLeaseAlarms() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for key := range a.raised {
-		if slices.Contains(ofCore, ha.AlarmKind(key[0])) {
-			a.end(key)
+		if slices.Contains(leaseAlarmKinds, ha.AlarmKind(key[0])) {
+			a.clearLocked(key)
 		}
 	}
 }
@@ -207,25 +207,25 @@ func (a *Alarms) List() []api.Alarm {
 
 // migrationBlockingKinds lists the node alarms that prevent automatic migration to or from the
 // node.
-var hinders = []ha.AlarmKind{ha.AlarmPeer, ha.AlarmWitness, ha.AlarmMode, ha.AlarmStorage, ha.AlarmClock}
+var migrationBlockingKinds = []ha.AlarmKind{ha.AlarmPeerLost, ha.AlarmWitnessLost, ha.AlarmModePending, ha.AlarmStorage, ha.AlarmClock}
 
 // Guest alarms that do not affect migration: all kinds with the backup prefix, and the memory
 // alarm.
 const (
-	ofBackups = "backup-"
-	ofMemory  = "guest-memory"
+	backupAlarmPrefix = "backup-"
+	guestMemoryAlarm  = "guest-memory"
 )
 
 // MigrationBlockers returns the text of one node alarm that prevents automatic migration, and of
 // one such alarm per guest.
-func (a *Alarms) Standing() (node string, guests map[string]string) {
+func (a *Alarms) MigrationBlockers() (node string, guests map[string]string) {
 	guests = map[string]string{}
 	for _, alarm := range a.List() {
 		switch {
-		case strings.HasPrefix(alarm.Kind, ofBackups), alarm.Kind == ofMemory:
+		case strings.HasPrefix(alarm.Kind, backupAlarmPrefix), alarm.Kind == guestMemoryAlarm:
 		case alarm.VM != "":
 			guests[alarm.VM] = alarm.Text
-		case slices.Contains(hinders, ha.AlarmKind(alarm.Kind)):
+		case slices.Contains(migrationBlockingKinds, ha.AlarmKind(alarm.Kind)):
 			node = alarm.Text
 		}
 	}
@@ -233,8 +233,8 @@ func (a *Alarms) Standing() (node string, guests map[string]string) {
 }
 
 // store persists the raising or clearing of an alarm, in the same transaction as its event.
-func (r alarmRecord) store(tx *store.Tx, state State) error {
-	if state == On {
+func (r alarmRecord) store(tx *store.Tx, state AlarmState) error {
+	if state == AlarmOn {
 		_, err := alarmTable.Put(tx, r.key(), r)
 		return err
 	}

@@ -19,7 +19,7 @@ import (
 func TestAlarms(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
 	db := eventstest.OpenDB(t, path)
-	d := eventstest.NewDesk(t, db)
+	d := eventstest.NewFixture(t, db)
 	d.Alarms.Set("late", "web", false, "")
 	d.Alarms.Set("late", "web", true, "old")
 	d.Alarms.Set("late", "web", true, "older")
@@ -32,8 +32,8 @@ func TestAlarms(t *testing.T) {
 	d.Alarms.Set("clock", "", false, "")
 	d.Want(t, "end", []string{"db/late", "web/late"}, []string{"clockoff"})
 	d.Alarms.Set("odd", "db", true, "x")
-	d.Alarms.Forget("db")
-	slices.Sort(d.Told)
+	d.Alarms.ClearGuest("db")
+	slices.Sort(d.Notified)
 	d.Want(t, "a removed guest", []string{"web/late"}, []string{"db/lateoff", "db/oddoff", "db/oddon"})
 	d.Alarms.Set("ended", "", true, "x")
 	since := d.Alarms.List()[1].Since.UTC()
@@ -44,7 +44,7 @@ func TestAlarms(t *testing.T) {
 
 	db = eventstest.OpenDB(t, path)
 	defer db.Close()
-	next := eventstest.NewDesk(t, db)
+	next := eventstest.NewFixture(t, db)
 	next.Want(t, "the next agent", []string{"ended", "web/late"}, nil)
 	if got := next.Alarms.List()[1].Since.UTC(); !got.Equal(since) {
 		t.Errorf("since %v, it was %v", got, since)
@@ -52,8 +52,8 @@ func TestAlarms(t *testing.T) {
 	next.Alarms.Set("late", "web", true, "still")
 	next.Want(t, "it lasts", []string{"ended", "web/late"}, nil)
 	synctest.Test(t, func(t *testing.T) {
-		knows := func(context.Context) (ha.Status, error) { return ha.Status{}, nil }
-		go next.Alarms.Expire(t.Context(), knows, func(id ha.GuestID) string { return string(id) })
+		emptyStatus := func(context.Context) (ha.Status, error) { return ha.Status{}, nil }
+		go next.Alarms.ExpireInherited(t.Context(), emptyStatus, func(id ha.GuestID) string { return string(id) })
 		time.Sleep(29 * time.Second)
 		synctest.Wait()
 		next.Want(t, "too soon", []string{"ended", "web/late"}, nil)
@@ -62,33 +62,33 @@ func TestAlarms(t *testing.T) {
 		next.Want(t, "whose end nobody saw", []string{"web/late"}, []string{"endedoff"})
 	})
 	next.Journal.Flush()
-	if last := eventstest.NewDesk(t, db); !slices.Equal(last.Kinds(), []string{"web/late"}) {
+	if last := eventstest.NewFixture(t, db); !slices.Equal(last.Kinds(), []string{"web/late"}) {
 		t.Errorf("stored are %q", last.Kinds())
 	}
 }
 
 // TestResolvedAlarmsClearImmediately checks that an inherited alarm is cleared as soon as the lease
 // state contradicts it, without waiting for the timeout.
-func TestRefutedAlarmsEndAtOnce(t *testing.T) {
+func TestResolvedAlarmsClearImmediately(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
-	before := eventstest.NewDesk(t, db)
+	before := eventstest.NewFixture(t, db)
 	before.Alarms.Set("witness-lost", "", true, "silent")
 	for _, kind := range []string{"not-taken-over", "unprotected", "lease-expired"} {
 		before.Alarms.Set(kind, "web", true, "x")
 		before.Alarms.Set(kind, "db", true, "x")
 	}
 	before.Journal.Flush()
-	next := eventstest.NewDesk(t, db)
+	next := eventstest.NewFixture(t, db)
 	synctest.Test(t, func(t *testing.T) {
 		var core atomic.Pointer[ha.Status]
 		core.Store(&ha.Status{Self: "a", Now: 5})
-		go next.Alarms.Expire(t.Context(), func(context.Context) (ha.Status, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
+		go next.Alarms.ExpireInherited(t.Context(), func(context.Context) (ha.Status, error) { return *core.Load(), nil }, func(id ha.GuestID) string { return string(id) })
 		synctest.Wait()
 		if n := len(next.Alarms.List()); n != 7 {
 			t.Errorf("nothing is known yet, and %d of 7 alarms stand", n)
 		}
-		core.Store(&ha.Status{Self: "a", Now: 5, WitnessHeard: 4, Guests: []ha.GuestStatus{
+		core.Store(&ha.Status{Self: "a", Now: 5, WitnessLastSeen: 4, Guests: []ha.GuestStatus{
 			{Record: ha.Record{Guest: "web", Owner: "a"}, Deadline: 9},
 			{Record: ha.Record{Guest: "db", Owner: "a", Outdated: true}, Deadline: 3},
 		}})

@@ -9,7 +9,7 @@ import (
 
 // maxExpendableEvents is how many expendable events the log retains, in addition to maxEvents
 // others.
-const keepExpendable = 2000
+const maxExpendableEvents = 2000
 
 // expendableLog holds the sequence numbers of the expendable events in eventLog.
 var expendableLog = store.NewLog[uint64]("expendable-events")
@@ -21,7 +21,7 @@ func (j *Journal) RecordExpendable(severity, kind, guest, message string, detail
 }
 
 func newRecord(severity, kind, guest, message string, detail []string) eventRecord {
-	event := eventRecord{Time: time.Now(), Kind: kind, Guest: guest, Severity: severity, Message: named(guest, OneLine(message))}
+	event := eventRecord{Time: time.Now(), Kind: kind, Guest: guest, Severity: severity, Message: replaceUUIDs(guest, OneLine(message))}
 	for i := 0; i+1 < len(detail); i += 2 {
 		if event.Detail == nil {
 			event.Detail = map[string]string{}
@@ -35,7 +35,7 @@ func newRecord(severity, kind, guest, message string, detail []string) eventReco
 // there are too many.
 func markExpendable(tx *store.Tx, seq uint64) error {
 	count, err := expendableLog.Append(tx, seq)
-	if err != nil || count <= keepExpendable {
+	if err != nil || count <= maxExpendableEvents {
 		return err
 	}
 	oldest, _ := expendableLog.Since(tx, 0, 1) // a damaged entry must not stop the journal
@@ -43,7 +43,7 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 		err = errors.Join(eventLog.Remove(tx, e.Value), expendableLog.Remove(tx, e.Seq))
 	}
 	if len(oldest) == 0 {
-		_, err = expendableLog.Trim(tx, keepExpendable)
+		_, err = expendableLog.Trim(tx, maxExpendableEvents)
 	}
 	return err
 }
@@ -51,6 +51,6 @@ func markExpendable(tx *store.Tx, seq uint64) error {
 // trimLog removes the oldest events. Expendable events do not count toward maxEvents.
 func trimLog(tx *store.Tx) error {
 	newest, _ := expendableLog.Last(tx) // Seq is 0 if there is none
-	_, err := eventLog.Trim(tx, keepEvents+int(min(newest.Seq, keepExpendable)))
+	_, err := eventLog.Trim(tx, maxEvents+int(min(newest.Seq, maxExpendableEvents)))
 	return err
 }

@@ -19,9 +19,9 @@ func TestFloodDisplacesNoEvent(t *testing.T) {
 	}
 	defer db.Close()
 	j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
-	const flood = 2*keepExpendable + 1000
-	for i := range keepEvents + flood {
-		if i < keepEvents {
+	const flood = 2*maxExpendableEvents + 1000
+	for i := range maxEvents + flood {
+		if i < maxEvents {
 			j.Record(Info, "real", "", "")
 		} else {
 			j.RecordExpendable(Info, "refused", "", strconv.Itoa(i))
@@ -39,7 +39,7 @@ func TestFloodDisplacesNoEvent(t *testing.T) {
 		count[e.Kind]++
 		last = e.Message
 	}
-	if count["real"] != keepEvents || count["refused"] != keepExpendable || last != strconv.Itoa(keepEvents+flood-1) {
+	if count["real"] != maxEvents || count["refused"] != maxExpendableEvents || last != strconv.Itoa(maxEvents+flood-1) {
 		t.Errorf("the log has %v, and ends with %s", count, last)
 	}
 }

@@ -13,20 +13,20 @@ import (
 
 // cursorFlushInterval is how often the notification cursors are stored if no other write stores
 // them. If the agent is killed, its successor repeats the deliveries made since the last write.
-const keepHeard = 30 * time.Second
+const cursorFlushInterval = 30 * time.Second
 
-var heardTable = store.NewTable[heardRecord]("heard")
+var cursorTable = store.NewTable[cursorRecord]("heard")
 
 // cursorRecord is the stored form of the notification targets' cursors.
-type heardRecord struct {
-	Targets []Heard `msgpack:"targets"`
+type cursorRecord struct {
+	Targets []Cursor `msgpack:"targets"`
 }
 
 // notification converts a stored event to the Event that the notifier delivers.
-func (r eventRecord) notice(node string) Event {
+func (r eventRecord) notification(node string) Event {
 	kind := r.Kind
-	if r.State == Off { // a cleared alarm is delivered under the alarm's own kind
-		kind = strings.TrimSuffix(kind, overSuffix)
+	if r.State == AlarmOff { // a cleared alarm is delivered under the alarm's own kind
+		kind = strings.TrimSuffix(kind, clearedSuffix)
 	}
 	return Event{
 		Kind: kind, Severity: r.Severity, VM: r.Guest, Node: node, Message: r.Message, Time: r.Time,
@@ -36,10 +36,10 @@ func (r eventRecord) notice(node string) Event {
 
 // Resume makes notifier deliver the events that a previous agent left undelivered. From then on,
 // the journal persists the notifier's cursors.
-func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
-	var stored heardRecord
+func (j *Journal) Resume(notifier *Notifier, alarms *Alarms) error {
+	var stored cursorRecord
 	err := j.db.View(func(tx *store.Tx) error {
-		row, err := heardTable.Get(tx, store.Only)
+		row, err := cursorTable.Get(tx, store.SingletonKey)
 		stored = row.Value
 		if errors.Is(err, store.ErrNotFound) {
 			return nil
@@ -49,20 +49,20 @@ func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
 	if err != nil {
 		return fmt.Errorf("load the state of the notifications: %w", err)
 	}
-	last, err := j.newest()
+	last, err := j.lastPosition()
 	if err != nil {
 		return fmt.Errorf("load the state of the notifications: %w", err)
 	}
 	for _, h := range stored.Targets {
 		last = max(last, h.Position)
 	}
-	j.position, j.kept = last, stored.Targets
-	for i := range j.kept {
-		j.kept[i].Ended = -1 // matches no count of this run, so the cursors get stored
+	j.position, j.storedCursors = last, stored.Targets
+	for i := range j.storedCursors {
+		j.storedCursors[i].Ended = -1 // matches no count of this run, so the cursors get stored
 	}
-	gone := notifier.Resume(stored.Targets, last, standing.notices(), j.since)
-	j.heard = notifier.Heard
-	for _, g := range gone {
+	removed := notifier.Resume(stored.Targets, last, alarms.notifications(), j.eventsSince)
+	j.cursors = notifier.Cursors
+	for _, g := range removed {
 		j.Record(Warning, "notifications-dropped", "", fmt.Sprintf(
 			"%s was removed from the notification targets; %d events were perhaps never sent to it", g.Name, g.Count))
 	}
@@ -70,7 +70,7 @@ func (j *Journal) Resume(notifier *Notifier, standing *Alarms) error {
 }
 
 // lastPosition returns the position of the newest stored event that has a position.
-func (j *Journal) newest() (position uint64, err error) {
+func (j *Journal) lastPosition() (position uint64, err error) {
 	err = j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
 			if err == nil && e.Value.Position > 0 { // skip damaged entries
@@ -84,14 +84,14 @@ func (j *Journal) newest() (position uint64, err error) {
 }
 
 // eventsSince returns the events after position, oldest first. It logs and skips unreadable events.
-func (j *Journal) since(position uint64) (list []Event) {
+func (j *Journal) eventsSince(position uint64) (list []Event) {
 	err := j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
 			switch {
 			case err != nil:
 				j.log.Error("cannot read an event, so no notification was sent for it", "sequence", e.Seq, "error", err)
 			case e.Value.Position > position:
-				list = append(list, e.Value.notice(j.node))
+				list = append(list, e.Value.notification(j.node))
 			case e.Value.Position > 0:
 				return nil
 			}
@@ -107,33 +107,33 @@ func (j *Journal) since(position uint64) (list []Event) {
 
 // changedCursors returns the current cursors if they need to be stored, and nil otherwise. The
 // stored cursor of a target that received nothing may lag by up to maxCursorLag events.
-func (j *Journal) news() []Heard {
-	if j.heard == nil {
+func (j *Journal) changedCursors() []Cursor {
+	if j.cursors == nil {
 		return nil
 	}
-	heard := j.heard()
-	if len(heard) == 0 && len(j.kept) == 0 {
+	cursors := j.cursors()
+	if len(cursors) == 0 && len(j.storedCursors) == 0 {
 		return nil
 	}
-	same := slices.EqualFunc(heard, j.kept, func(a, b Heard) bool {
-		return a.Key == b.Key && a.New == b.New && a.Ended == b.Ended && a.Position < b.Position+lagHeard
+	same := slices.EqualFunc(cursors, j.storedCursors, func(a, b Cursor) bool {
+		return a.Key == b.Key && a.New == b.New && a.Ended == b.Ended && a.Position < b.Position+maxCursorLag
 	})
 	if same {
 		return nil
 	}
-	return heard
+	return cursors
 }
 
 // maxCursorLag is how many events may be filtered out for a target before its cursor is stored
 // again.
-const lagHeard = 1000
+const maxCursorLag = 1000
 
 // notifications returns the active alarms as notifier events, oldest first.
-func (a *Alarms) notices() (list []Event) {
-	for _, standing := range a.List() {
+func (a *Alarms) notifications() (list []Event) {
+	for _, alarm := range a.List() {
 		list = append(list, Event{
-			Kind: standing.Kind, Severity: Alarm, VM: standing.VM, Node: a.journal.node, Message: standing.Text,
-			Time: standing.Since.Time, State: On,
+			Kind: alarm.Kind, Severity: Alarm, VM: alarm.VM, Node: a.journal.node, Message: alarm.Text,
+			Time: alarm.Since.Time, State: AlarmOn,
 		})
 	}
 	slices.SortStableFunc(list, func(x, y Event) int { return cmp.Compare(x.Time.UnixNano(), y.Time.UnixNano()) })

@@ -21,7 +21,7 @@ import (
 )
 
 // agentRun holds the event components of one run of an agent.
-type run struct {
+type agentRun struct {
 	db       *store.DB
 	notifier *Notifier
 	journal  *Journal
@@ -38,9 +38,9 @@ func openDB(t *testing.T, path string) *store.DB {
 }
 
 // newSilentRun returns a run on db that has no notifier.
-func begun(t *testing.T, db *store.DB) *run {
+func newSilentRun(t *testing.T, db *store.DB) *agentRun {
 	t.Helper()
-	r := &run{db: db, journal: NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})}
+	r := &agentRun{db: db, journal: NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})}
 	r.alarms = NewAlarms(r.journal)
 	if err := r.alarms.Load(); err != nil {
 		t.Fatal(err)
@@ -55,12 +55,12 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	var mu sync.Mutex
 	var got []Delivery
 	seen, again := map[string]bool{}, []string{} // again lists the kinds of duplicate deliveries
-	away, came := true, make(chan struct{}, 100)
+	down, arrived := true, make(chan struct{}, 100)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		mu.Lock()
 		defer mu.Unlock()
 		var d Delivery
-		if err := json.NewDecoder(r.Body).Decode(&d); err != nil || away {
+		if err := json.NewDecoder(r.Body).Decode(&d); err != nil || down {
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
 		}
@@ -69,15 +69,15 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 			return
 		}
 		seen[d.ID], got = true, append(got, d)
-		came <- struct{}{}
+		arrived <- struct{}{}
 	}))
 	defer server.Close()
 	path := filepath.Join(t.TempDir(), "db")
 	log := slog.New(slog.DiscardHandler)
-	begin := func() (n *run, kill func()) {
-		n = &run{db: openDB(t, path)}
+	startAgent := func() (n *agentRun, kill func()) {
+		n = &agentRun{db: openDB(t, path)}
 		var err error
-		if n.notifier, err = New(Config{{Webhook: server.URL}}, log); err != nil {
+		if n.notifier, err = NewNotifier(NotifyConfig{{Webhook: server.URL}}, log); err != nil {
 			t.Fatal(err)
 		}
 		n.journal = NewJournal(n.db, "a", log, n.notifier.Notify)
@@ -96,7 +96,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 			}
 		}
 	}
-	n, kill := begin()
+	n, kill := startAgent()
 	if err := n.db.Update(func(tx *store.Tx) error { // an event written by an older release
 		_, err := eventLog.Append(tx, eventRecord{Kind: "old", Severity: Info})
 		return err
@@ -109,21 +109,21 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	n.alarms.Set("clock", "", true, "went back")
 	n.journal.Flush()
 	kill()
-	n, kill = begin()
+	n, kill = startAgent()
 	n.journal.Record(Info, "again", "", "x")
 	n.journal.Flush()
 	kill()
 	mu.Lock()
-	away = false
+	down = false
 	mu.Unlock()
-	n, kill = begin()
+	n, kill = startAgent()
 	n.alarms.Set("clock", "", true, "still")
 	n.alarms.Set("clock", "", false, "")
 	n.journal.Record(Info, "new", "", "x")
 	var kinds []string
 	for range 7 {
 		select {
-		case <-came:
+		case <-arrived:
 		case <-time.After(30 * time.Second):
 			t.Fatalf("nothing comes after %v", kinds)
 		}
@@ -137,13 +137,13 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		t.Errorf("told %v, want %s", kinds, want)
 	}
 	mu.Lock()
-	heard := slices.Clone(got)
+	received := slices.Clone(got)
 	mu.Unlock()
 	position := 0
 	err := n.db.View(func(tx *store.Tx) error {
 		entries, err := eventLog.Since(tx, 1, 0)
 		for _, e := range entries {
-			if d := heard[position]; d.ID != e.Value.ID || d.Message != e.Value.Message || e.Value.Position != uint64(position+1) {
+			if d := received[position]; d.ID != e.Value.ID || d.Message != e.Value.Message || e.Value.Position != uint64(position+1) {
 				t.Errorf("told %+v of %+v", d, e.Value)
 			}
 			position++
@@ -153,18 +153,18 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	if err != nil || position != len(kinds) {
 		t.Errorf("%d events, %v", position, err)
 	}
-	for end := time.Now().Add(30 * time.Second); n.notifier.Heard()[0].Position < uint64(position); runtime.Gosched() {
+	for end := time.Now().Add(30 * time.Second); n.notifier.Cursors()[0].Position < uint64(position); runtime.Gosched() {
 		if time.Now().After(end) {
 			t.Fatal("the answer to the last delivery does not arrive")
 		}
 	}
-	n.journal.FlushHeard()
+	n.journal.FlushCursors()
 	kill()
-	_, kill = begin() // this run has nothing left to deliver
+	_, kill = startAgent() // this run has nothing left to deliver
 	kill()
 	mu.Lock()
 	defer mu.Unlock()
-	if len(came) != 0 {
+	if len(arrived) != 0 {
 		t.Errorf("told more: %+v", got[7:])
 	}
 	// A delivery that was in flight when a run was killed may arrive twice.
@@ -177,11 +177,11 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 
 // TestRemovedTargetIsReported checks that one event reports the deliveries that a removed target
 // missed.
-func TestGoneTargetIsTold(t *testing.T) {
+func TestRemovedTargetIsReported(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
-	d := begun(t, db)
-	d.journal.heard = func() []Heard { return []Heard{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}} }
+	d := newSilentRun(t, db)
+	d.journal.cursors = func() []Cursor { return []Cursor{{Key: "webhook-1", Kind: "webhook", Name: "webhook x"}} }
 	d.journal.Record(Info, "one", "", "x")
 	d.journal.Record(Info, "two", "", "x")
 	d.journal.Flush()
@@ -194,9 +194,9 @@ func TestGoneTargetIsTold(t *testing.T) {
 		}); err != nil || want != "" && newest != want {
 			t.Fatalf("the newest event is %q, want %q: %v", newest, want, err)
 		}
-		n := &run{db: db, journal: begun(t, db).journal, alarms: d.alarms}
+		n := &agentRun{db: db, journal: newSilentRun(t, db).journal, alarms: d.alarms}
 		var err error
-		if n.notifier, err = New(nil, d.journal.log); err != nil {
+		if n.notifier, err = NewNotifier(nil, d.journal.log); err != nil {
 			t.Fatal(err)
 		}
 		if err := n.journal.Resume(n.notifier, n.alarms); err != nil {
@@ -222,26 +222,26 @@ func TestGoneTargetIsTold(t *testing.T) {
 
 // TestCursorWritesAreRateLimited checks that deliveries cause at most one transaction every 30
 // seconds, and that an idle notifier causes none.
-func TestHeardIsStoredSeldom(t *testing.T) {
+func TestCursorWritesAreRateLimited(t *testing.T) {
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	revision := func() uint64 {
-		var row store.Row[heardRecord]
-		_ = db.View(func(tx *store.Tx) (err error) { row, err = heardTable.Get(tx, store.Only); return err })
+		var row store.Row[cursorRecord]
+		_ = db.View(func(tx *store.Tx) (err error) { row, err = cursorTable.Get(tx, store.SingletonKey); return err })
 		return row.Revision
 	}
 	synctest.Test(t, func(t *testing.T) {
 		j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
 		var mu sync.Mutex
 		ended := 0
-		j.heard = func() []Heard {
+		j.cursors = func() []Cursor {
 			mu.Lock()
 			defer mu.Unlock()
-			return []Heard{{Key: "k", Ended: ended, Position: uint64(ended)}}
+			return []Cursor{{Key: "k", Ended: ended, Position: uint64(ended)}}
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go j.Keep(ctx)
+		go j.Run(ctx)
 		for range 600 { // ten minutes
 			time.Sleep(time.Second)
 			mu.Lock()
@@ -274,7 +274,7 @@ func TestOlderAgentReadsTheEvents(t *testing.T) {
 	}
 	db := openDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
-	d := begun(t, db)
+	d := newSilentRun(t, db)
 	d.alarms.Set("late", "web", true, "no checkpoint")
 	d.journal.Flush()
 	if err := db.View(func(tx *store.Tx) error {

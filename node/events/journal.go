@@ -26,7 +26,7 @@ const (
 )
 
 // maxEvents is how many events the log retains before it drops the oldest.
-const keepEvents = 20000
+const maxEvents = 20000
 
 var eventLog = store.NewLog[eventRecord]("events")
 
@@ -41,9 +41,9 @@ type eventRecord struct {
 
 	// These fields let a later agent deliver the event; see Event. Position is 0 in records of
 	// releases that predate the field.
-	Position uint64 `msgpack:"position,omitempty"`
-	ID       string `msgpack:"id,omitempty"`
-	State    State  `msgpack:"state,omitempty"`
+	Position uint64     `msgpack:"position,omitempty"`
+	ID       string     `msgpack:"id,omitempty"`
+	State    AlarmState `msgpack:"state,omitempty"`
 }
 
 // entry is an event that is waiting to be stored. If the event raises or clears an alarm, alarm is
@@ -59,31 +59,31 @@ type entry struct {
 // the background, in order. Each event is also passed to the notify callback immediately and in the
 // same order, so that callback must not block.
 type Journal struct {
-	db    *store.DB
-	node  string
-	log   *slog.Logger
-	tell  func(Event)
-	run   string         // makes event IDs unique across agent runs
-	heard func() []Heard // returns the targets' cursors; nil if there are no targets
+	db      *store.DB
+	node    string
+	log     *slog.Logger
+	notify  func(Event)
+	runID   string          // makes event IDs unique across agent runs
+	cursors func() []Cursor // returns the targets' cursors; nil if there are no targets
 
-	flushing sync.Mutex // held while a batch is stored, to keep batches in order
-	kept     []Heard    // cursors as last stored
+	flushing      sync.Mutex // held while a batch is stored, to keep batches in order
+	storedCursors []Cursor   // cursors as last stored
 
 	scanning chan struct{} // capacity 1: see scan
 
-	Mu       sync.Mutex
-	Pending  []entry
-	position uint64           // position of the newest event
-	recorded map[string]often // keyed by kind and guest
-	wake     chan struct{}    // capacity 1
-	stored   chan struct{}    // closed and replaced after each write
+	Mu        sync.Mutex
+	Pending   []entry
+	position  uint64                   // position of the newest event
+	throttled map[string]throttleState // keyed by kind and guest
+	wake      chan struct{}            // capacity 1
+	stored    chan struct{}            // closed and replaced after each write
 }
 
-func NewJournal(db *store.DB, node string, log *slog.Logger, tell func(Event)) *Journal {
+func NewJournal(db *store.DB, node string, log *slog.Logger, notify func(Event)) *Journal {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
-	return &Journal{db: db, node: node, log: log, tell: tell, run: hex.EncodeToString(id[:]),
-		recorded: map[string]often{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
+	return &Journal{db: db, node: node, log: log, notify: notify, runID: hex.EncodeToString(id[:]),
+		throttled: map[string]throttleState{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
 }
 
 // Record adds an event to the log. detail holds alternating keys and values.
@@ -98,9 +98,9 @@ func (j *Journal) add(e entry) {
 	j.log.Log(context.Background(), level, event.Message, "event", event.Kind, "vm", event.Guest)
 	j.Mu.Lock()
 	j.position++
-	e.Event.Position, e.Event.ID = j.position, fmt.Sprintf("%s-%d", j.run, j.position)
+	e.Event.Position, e.Event.ID = j.position, fmt.Sprintf("%s-%d", j.runID, j.position)
 	j.Pending = append(j.Pending, e)
-	j.tell(e.Event.notice(j.node))
+	j.notify(e.Event.notification(j.node))
 	j.Mu.Unlock()
 	select {
 	case j.wake <- struct{}{}:
@@ -109,15 +109,15 @@ func (j *Journal) add(e entry) {
 }
 
 // guestUUIDPattern matches a UUID that is not part of a file path. Paths must stay intact.
-var uuid = regexp.MustCompile(`(^|[^/\w-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}($|[^/\w.-])`)
+var guestUUIDPattern = regexp.MustCompile(`(^|[^/\w-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}($|[^/\w.-])`)
 
 // replaceUUIDs replaces the UUIDs in text with the guest's name. Errors from lower layers know a
 // guest only by its UUID.
-func named(guest, text string) string {
+func replaceUUIDs(guest, text string) string {
 	if guest == "" {
 		return text
 	}
-	return uuid.ReplaceAllString(text, "${1}"+strings.ReplaceAll(guest, "$", "$$")+"${2}")
+	return guestUUIDPattern.ReplaceAllString(text, "${1}"+strings.ReplaceAll(guest, "$", "$$")+"${2}")
 }
 
 // OneLine joins the lines of a multi-line error message with semicolons.
@@ -125,11 +125,11 @@ func OneLine(text string) string { return strings.ReplaceAll(text, "\n", "; ") }
 
 // throttleInterval is the minimum time between two throttled events of the same kind and guest. It
 // keeps events that outsiders can trigger from evicting the real history.
-const strangersEvery = 10 * time.Second
+const throttleInterval = 10 * time.Second
 
 // throttleState holds the time at which a throttled event was last recorded, and the number of
 // occurrences skipped since.
-type often struct {
+type throttleState struct {
 	at      time.Time
 	skipped int
 }
@@ -137,37 +137,37 @@ type often struct {
 // RecordThrottled records an event that an outsider or the guest itself can trigger at will.
 // Occurrences within throttleInterval of the last recorded one only go to the agent's log, and are
 // counted in the next recorded event. guest is empty for a node event.
-func (j *Journal) Seldom(severity, kind, guest, message string) {
+func (j *Journal) RecordThrottled(severity, kind, guest, message string) {
 	key, now := kind+"/"+guest, time.Now()
 	j.Mu.Lock()
-	was := j.recorded[key]
-	soon := now.Sub(was.at) < strangersEvery
-	if soon {
-		was.skipped++
-		j.recorded[key] = was
+	state := j.throttled[key]
+	tooSoon := now.Sub(state.at) < throttleInterval
+	if tooSoon {
+		state.skipped++
+		j.throttled[key] = state
 	} else {
-		j.recorded[key] = often{at: now}
+		j.throttled[key] = throttleState{at: now}
 	}
 	j.Mu.Unlock()
-	if soon {
+	if tooSoon {
 		j.log.Info(message, "event", kind, "vm", guest)
 		return
 	}
-	if was.skipped > 0 {
-		message = fmt.Sprintf("%s (%d more times since %s)", message, was.skipped, was.at.Format(time.TimeOnly))
+	if state.skipped > 0 {
+		message = fmt.Sprintf("%s (%d more times since %s)", message, state.skipped, state.at.Format(time.TimeOnly))
 	}
 	j.RecordExpendable(severity, kind, guest, message)
 }
 
 // Run stores recorded events until ctx is done, and then flushes the remaining ones.
-func (j *Journal) Keep(ctx context.Context) {
-	often := time.NewTicker(keepHeard)
-	defer often.Stop()
+func (j *Journal) Run(ctx context.Context) {
+	ticker := time.NewTicker(cursorFlushInterval)
+	defer ticker.Stop()
 	for done := false; !done; {
 		select {
 		case <-j.wake:
-		case <-often.C:
-			j.FlushHeard()
+		case <-ticker.C:
+			j.FlushCursors()
 		case <-ctx.Done():
 			done = true
 		}
@@ -180,22 +180,22 @@ func (j *Journal) Keep(ctx context.Context) {
 func (j *Journal) Flush() { j.storePending(false) }
 
 // FlushCursors is like Flush, but stores changed cursors even if no event is pending.
-func (j *Journal) FlushHeard() { j.storePending(true) }
+func (j *Journal) FlushCursors() { j.storePending(true) }
 
-func (j *Journal) storePending(heardAlone bool) {
+func (j *Journal) storePending(cursorsAlone bool) {
 	j.flushing.Lock()
 	defer j.flushing.Unlock()
-	heard := j.news() // read before taking the batch, so that no cursor is ahead of the stored events
+	cursors := j.changedCursors() // read before taking the batch, so that no cursor is ahead of the stored events
 	j.Mu.Lock()
 	batch := j.Pending
 	j.Pending = nil
 	j.Mu.Unlock()
-	if len(batch) == 0 && (heard == nil || !heardAlone) {
+	if len(batch) == 0 && (cursors == nil || !cursorsAlone) {
 		return
 	}
 	err := j.db.Update(func(tx *store.Tx) error {
-		if heard != nil {
-			if _, err := heardTable.Put(tx, store.Only, heardRecord{Targets: heard}); err != nil {
+		if cursors != nil {
+			if _, err := cursorTable.Put(tx, store.SingletonKey, cursorRecord{Targets: cursors}); err != nil {
 				return err
 			}
 		}
@@ -224,8 +224,8 @@ func (j *Journal) storePending(heardAlone bool) {
 	})
 	if err != nil {
 		j.log.Error("events not stored", "count", len(batch), "error", err)
-	} else if heard != nil {
-		j.kept = heard
+	} else if cursors != nil {
+		j.storedCursors = cursors
 	}
 	j.Mu.Lock()
 	close(j.stored)
@@ -274,7 +274,7 @@ func (j *Journal) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[
 // pageSize is the maximum number of events read in one transaction.
 const pageSize = 500
 
-func (j *Journal) After(last uint64) ([]api.Event, error) {
+func (j *Journal) EventsAfter(last uint64) ([]api.Event, error) {
 	var page []api.Event
 	err := j.db.View(func(tx *store.Tx) error {
 		entries, err := eventLog.Since(tx, last, pageSize)

@@ -10,17 +10,17 @@ import (
 
 // TestRecordThrottled checks that a frequent event is recorded once per interval and guest, and
 // that the skipped occurrences are counted.
-func TestSeldom(t *testing.T) {
+func TestRecordThrottled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		told := 0
-		j := NewJournal(nil, "a", slog.New(slog.DiscardHandler), func(Event) { told++ })
+		notified := 0
+		j := NewJournal(nil, "a", slog.New(slog.DiscardHandler), func(Event) { notified++ })
 		for range 1000 {
-			j.Seldom(Info, "guest-reset", "web", "web reboots")
+			j.RecordThrottled(Info, "guest-reset", "web", "web reboots")
 			time.Sleep(time.Second / 10)
 		}
-		j.Seldom(Info, "guest-reset", "db", "db reboots")
-		if len(j.Pending) != 11 || told != 11 {
-			t.Fatalf("%d events, %d told", len(j.Pending), told)
+		j.RecordThrottled(Info, "guest-reset", "db", "db reboots")
+		if len(j.Pending) != 11 || notified != 11 {
+			t.Fatalf("%d events, %d told", len(j.Pending), notified)
 		}
 		if first := j.Pending[0].Event.Message; first != "web reboots" {
 			t.Error(first)
@@ -44,10 +44,10 @@ func TestGuestsAreNamed(t *testing.T) {
 		"open /var/lib/vmctl/guests/" + id + "/disks/d0.raw": "open /var/lib/vmctl/guests/" + id + "/disks/d0.raw",
 		"rm /dev/shm/" + id + ".ram, " + id:                  "rm /dev/shm/" + id + ".ram, web",
 	} {
-		if got := named("web", text); got != want {
+		if got := replaceUUIDs("web", text); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
-		if got := named("", text); got != text {
+		if got := replaceUUIDs("", text); got != text {
 			t.Errorf("about no guest: %q", got)
 		}
 	}

@@ -10,11 +10,11 @@ import (
 
 // NotifyConfig lists the notification targets; it is the "notify:" section of the agent's config
 // file. It deliberately has no custom decoder, so that the file's strict decoding applies to it.
-type Config []Target
+type NotifyConfig []NotifyTarget
 
 // NotifyTarget configures one notification target. Exactly one of Webhook, Mail, Exec and Syslog
 // must be set.
-type Target struct {
+type NotifyTarget struct {
 	Webhook    string `yaml:"webhook"`     // http or https URL
 	SecretFile string `yaml:"secret_file"` // holds the webhook's signing key; empty means unsigned
 	CAFile     string `yaml:"ca_file"`     // PEM certificates trusted instead of the system's CAs
@@ -39,13 +39,13 @@ type Target struct {
 const (
 	defaultTimeout = 10 * time.Second
 	maxTimeout     = 5 * time.Minute
-	mostTargets    = 32
+	maxTargets     = 32
 )
 
 // Check validates c without opening any file.
-func (c Config) Check() error {
-	if len(c) > mostTargets {
-		return fmt.Errorf("notify: %d targets are too many; the maximum is %d", len(c), mostTargets)
+func (c NotifyConfig) Check() error {
+	if len(c) > maxTargets {
+		return fmt.Errorf("notify: %d targets are too many; the maximum is %d", len(c), maxTargets)
 	}
 	for i, t := range c {
 		if err := t.check(); err != nil {
@@ -55,7 +55,7 @@ func (c Config) Check() error {
 	return nil
 }
 
-func (t Target) check() error {
+func (t NotifyTarget) check() error {
 	kinds := 0
 	for _, given := range []bool{t.Webhook != "", t.Mail != "", t.Exec != "", t.Syslog} {
 		if given {
@@ -103,7 +103,7 @@ func (t Target) check() error {
 	return nil
 }
 
-func (t Target) timeout() time.Duration {
+func (t NotifyTarget) timeout() time.Duration {
 	if t.Timeout == 0 {
 		return defaultTimeout
 	}

@@ -16,8 +16,8 @@ import (
 )
 
 // parseConfig strictly decodes targets from a single YAML document and validates them.
-func parseConfig(data []byte) (Config, error) {
-	var c Config
+func parseConfig(data []byte) (NotifyConfig, error) {
+	var c NotifyConfig
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&c); err != nil && !errors.Is(err, io.EOF) {
@@ -37,7 +37,7 @@ func TestParseConfig(t *testing.T) {
 	if c, err := parseConfig(nil); err != nil || len(c) != 0 {
 		t.Errorf("nothing: %+v, %v", c, err)
 	}
-	for text, says := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"- {webhok: x}":                 "webhok",
 		"- {}":                          "give exactly one of",
 		"- {syslog: false}":             "give exactly one of",
@@ -58,30 +58,30 @@ func TestParseConfig(t *testing.T) {
 		"- syslog: true\n---\n- syslog: true":         "more than one",
 		strings.Repeat("- syslog: true\n", 33):        "the maximum is",
 	} {
-		if _, err := parseConfig([]byte(text)); err == nil || !strings.Contains(err.Error(), says) || strings.Contains(err.Error(), "hidden") {
-			t.Errorf("%q: %v, want %q", text, err, says)
+		if _, err := parseConfig([]byte(text)); err == nil || !strings.Contains(err.Error(), wantErr) || strings.Contains(err.Error(), "hidden") {
+			t.Errorf("%q: %v, want %q", text, err, wantErr)
 		}
 	}
 }
 
 // TestNewNotifierReportsBadFiles checks that missing or invalid files are detected at startup, but
 // do not make NewNotifier fail.
-func TestNew(t *testing.T) {
-	good := write(t, "hook", "#!/bin/sh\n", 0o755)
-	plain := write(t, "plain", "x", 0o600)
-	shared := write(t, "shared", "x", 0o644)
-	empty := write(t, "empty", "\n", 0o600)
-	missing := func(c Config) error {
-		n, err := New(c, silent)
+func TestNewNotifierReportsBadFiles(t *testing.T) {
+	good := writeTempFile(t, "hook", "#!/bin/sh\n", 0o755)
+	plain := writeTempFile(t, "plain", "x", 0o600)
+	shared := writeTempFile(t, "shared", "x", 0o644)
+	empty := writeTempFile(t, "empty", "\n", 0o600)
+	missing := func(c NotifyConfig) error {
+		n, err := NewNotifier(c, discardLog)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return n.Missing()
+		return n.SetupError()
 	}
-	if err := missing(Config{{Exec: good}, {Syslog: true}, {Webhook: "https://x", SecretFile: plain}}); err != nil {
+	if err := missing(NotifyConfig{{Exec: good}, {Syslog: true}, {Webhook: "https://x", SecretFile: plain}}); err != nil {
 		t.Error(err)
 	}
-	for says, target := range map[string]Target{
+	for wantErr, target := range map[string]NotifyTarget{
 		"no such file":       {Exec: good + "x"},
 		"chmod +x":           {Exec: plain},
 		"is not executable":  {Exec: filepath.Dir(good)},
@@ -92,21 +92,21 @@ func TestNew(t *testing.T) {
 		"has no certificate": {Webhook: "https://x", CAFile: plain},
 		"read ca_file":       {Webhook: "https://x", CAFile: good + "x"},
 	} {
-		if err := missing(Config{{Syslog: true}, target}); err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), "target 2") {
+		if err := missing(NotifyConfig{{Syslog: true}, target}); err == nil || !strings.Contains(err.Error(), wantErr) || !strings.Contains(err.Error(), "target 2") {
 			t.Errorf("%+v: %v", target, err)
 		}
 	}
-	if _, err := New(Config{{Syslog: true}, {}}, silent); err == nil || !strings.Contains(err.Error(), "target 2: give exactly one of") {
+	if _, err := NewNotifier(NotifyConfig{{Syslog: true}, {}}, discardLog); err == nil || !strings.Contains(err.Error(), "target 2: give exactly one of") {
 		t.Errorf("a target without a kind: %v", err)
 	}
 }
 
 // TestLazyTarget checks that a program installed after startup receives notifications.
-func TestLateTarget(t *testing.T) {
+func TestLazyTarget(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "hook")
-	n, err := New(Config{{Exec: path}}, silent)
-	if err != nil || n.Missing() == nil {
-		t.Fatalf("%v, missing %v", err, n.Missing())
+	n, err := NewNotifier(NotifyConfig{{Exec: path}}, discardLog)
+	if err != nil || n.SetupError() == nil {
+		t.Fatalf("%v, missing %v", err, n.SetupError())
 	}
 	if r := n.Test(t.Context(), Event{Kind: "x"})[0]; r.Target != "exec "+path || r.Err == nil || !strings.Contains(r.Err.Error(), "find the program") {
 		t.Errorf("without it: %+v", r)
@@ -134,7 +134,7 @@ func FuzzParseConfig(f *testing.F) {
 				t.Errorf("accepted %+v", target)
 			}
 			if target.Webhook != "" {
-				if _, err := newWebhook(Target{Webhook: target.Webhook}); err != nil {
+				if _, err := newWebhook(NotifyTarget{Webhook: target.Webhook}); err != nil {
 					t.Error(err)
 				}
 			}

@@ -9,17 +9,17 @@ import (
 
 // The retry backoff doubles from minBackoff up to maxBackoff.
 const (
-	firstPause = time.Second
-	lastPause  = time.Minute
+	minBackoff = time.Second
+	maxBackoff = time.Minute
 )
 
 // retryAfterError is a delivery error with the retry delay that the target requested.
-type after struct {
+type retryAfterError struct {
 	error
-	pause time.Duration
+	delay time.Duration
 }
 
-func (a after) Unwrap() error { return a.error }
+func (a retryAfterError) Unwrap() error { return a.error }
 
 // deliver sends the queued events of t in order until ctx is done.
 func (n *Notifier) deliver(ctx context.Context, t *target) {
@@ -35,16 +35,16 @@ func (n *Notifier) deliver(ctx context.Context, t *target) {
 				return
 			}
 		}
-		err := n.insist(ctx, t, d)
+		err := n.sendWithRetry(ctx, t, d)
 		if ctx.Err() != nil && err != nil {
 			return
 		}
 		n.mu.Lock()
 		t.queue.done(d, errors.Is(err, errRefused))
-		t.ended++
-		t.failing, t.reason = time.Time{}, err
-		if err == nil || errors.Is(err, errPartly) {
-			t.told++
+		t.completed++
+		t.failingSince, t.lastErr = time.Time{}, err
+		if err == nil || errors.Is(err, errPartialDelivery) {
+			t.delivered++
 		}
 		n.mu.Unlock()
 	}
@@ -52,34 +52,34 @@ func (n *Notifier) deliver(ctx context.Context, t *target) {
 
 // sendWithRetry retries a delivery until the target accepts or rejects it, or ctx is done. It logs
 // one warning when the target starts failing, and one message when the target recovers.
-func (n *Notifier) insist(ctx context.Context, t *target, d Delivery) error {
-	var failing time.Time
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+func (n *Notifier) sendWithRetry(ctx context.Context, t *target, d Delivery) error {
+	var failingSince time.Time
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		err := t.send(ctx, d)
 		switch {
 		case err == nil:
-			if !failing.IsZero() {
-				n.log.Info("notifications are delivered again", "target", t.name(), "after", time.Since(failing).Round(time.Second))
+			if !failingSince.IsZero() {
+				n.log.Info("notifications are delivered again", "target", t.name(), "after", time.Since(failingSince).Round(time.Second))
 			}
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, errRefused), errors.Is(err, errPartly):
+		case errors.Is(err, errRefused), errors.Is(err, errPartialDelivery):
 			n.log.Warn("a notification was refused", "target", t.name(), "event", d.Kind, "error", err)
 			return err
 		}
-		if failing.IsZero() {
-			failing = time.Now()
-			n.fails(t, failing, err)
+		if failingSince.IsZero() {
+			failingSince = time.Now()
+			n.markFailing(t, failingSince, err)
 			n.log.Warn("cannot deliver notifications; vmctl keeps them and tries again", "target", t.name(), "error", err)
 		} else {
-			n.fails(t, failing, err)
+			n.markFailing(t, failingSince, err)
 			n.log.Debug("cannot deliver notifications", "target", t.name(), "error", err)
 		}
 		// Add jitter, so that the nodes do not all retry at once when a target recovers.
-		wait := pause/2 + rand.N(pause/2)
-		if a, ok := errors.AsType[after](err); ok {
-			wait = max(wait, a.pause)
+		wait := backoff/2 + rand.N(backoff/2)
+		if a, ok := errors.AsType[retryAfterError](err); ok {
+			wait = max(wait, a.delay)
 		}
 		timer := time.NewTimer(wait)
 		select {

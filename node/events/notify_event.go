@@ -7,13 +7,13 @@ import (
 )
 
 // AlarmState says whether an event raises or clears an alarm.
-type State string
+type AlarmState string
 
 // Values of AlarmState. Plain marks an event that neither raises nor clears an alarm.
 const (
-	Plain State = ""
-	On    State = "on"
-	Off   State = "off"
+	Plain    AlarmState = ""
+	AlarmOn  AlarmState = "on"
+	AlarmOff AlarmState = "off"
 )
 
 // Notification severities. The values equal those of the event log.
@@ -25,7 +25,7 @@ const (
 
 // severityRank orders severities. An unknown severity ranks highest, so that every target receives
 // the event.
-func rank(severity string) int {
+func severityRank(severity string) int {
 	switch severity {
 	case NotifyInfo, "":
 		return 0
@@ -43,7 +43,7 @@ type Event struct {
 	Node     string
 	Message  string
 	Time     time.Time
-	State    State
+	State    AlarmState
 
 	// ID and Position identify the event in the journal. Positions increase monotonically across
 	// agent runs. An event with Position 0 is not in the journal and is not replayed after a
@@ -55,26 +55,26 @@ type Event struct {
 // Delivery is the payload that a target receives: an event, with counts of the events that were
 // suppressed or dropped before it.
 type Delivery struct {
-	Version  int    `json:"version"` // always 1; fields may be added, never renamed
-	ID       string `json:"id"`
-	Kind     string `json:"kind"`
-	Severity string `json:"severity"`
-	VM       string `json:"vm"`
-	Node     string `json:"node"`
-	Message  string `json:"message"`
-	Time     string `json:"time"` // RFC 3339 with milliseconds, UTC
-	State    State  `json:"state,omitempty"`
-	Repeated int    `json:"repeated,omitempty"` // identical events suppressed since the last delivery
-	Dropped  int    `json:"dropped,omitempty"`  // deliveries lost before this one
+	Version  int        `json:"version"` // always 1; fields may be added, never renamed
+	ID       string     `json:"id"`
+	Kind     string     `json:"kind"`
+	Severity string     `json:"severity"`
+	VM       string     `json:"vm"`
+	Node     string     `json:"node"`
+	Message  string     `json:"message"`
+	Time     string     `json:"time"` // RFC 3339 with milliseconds, UTC
+	State    AlarmState `json:"state,omitempty"`
+	Repeated int        `json:"repeated,omitempty"` // identical events suppressed since the last delivery
+	Dropped  int        `json:"dropped,omitempty"`  // deliveries lost before this one
 
-	position uint64 // the event's position in the journal
-	standing bool   // an alarm that was already active at the target's cursor
+	position    uint64 // the event's position in the journal
+	preexisting bool   // an alarm that was already active at the target's cursor
 }
 
 const (
-	timeLayout  = "2006-01-02T15:04:05.000Z07:00"
-	mostWord    = 256  // bytes in a kind, severity or name
-	mostMessage = 4096 // bytes; small enough for one syslog datagram
+	timeLayout         = "2006-01-02T15:04:05.000Z07:00"
+	maxFieldBytes      = 256  // bytes in a kind, severity or name
+	maxDeliveryMessage = 4096 // bytes; small enough for one syslog datagram
 )
 
 func newDelivery(id string, e Event, repeated int) Delivery {
@@ -86,17 +86,17 @@ func newDelivery(id string, e Event, repeated int) Delivery {
 
 // sanitized returns a copy of e that is safe for every target. Its fields have limited length and
 // no control characters, except for newlines in the message.
-func (e Event) tidy() Event {
-	for _, word := range []*string{&e.Kind, &e.Severity, &e.VM, &e.Node} {
-		*word = short(strings.ReplaceAll(*word, "\n", " "), mostWord)
+func (e Event) sanitized() Event {
+	for _, field := range []*string{&e.Kind, &e.Severity, &e.VM, &e.Node} {
+		*field = sanitizeText(strings.ReplaceAll(*field, "\n", " "), maxFieldBytes)
 	}
-	e.Message = short(e.Message, mostMessage)
+	e.Message = sanitizeText(e.Message, maxDeliveryMessage)
 	return e
 }
 
-func short(s string, most int) string {
-	if s = strings.ToValidUTF8(s, "?"); len(s) > most {
-		s = strings.ToValidUTF8(s[:most], "") + "..."
+func sanitizeText(s string, limit int) string {
+	if s = strings.ToValidUTF8(s, "?"); len(s) > limit {
+		s = strings.ToValidUTF8(s[:limit], "") + "..."
 	}
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\n' {

@@ -14,7 +14,7 @@ import (
 
 // newTLSConfig returns a TLS configuration that trusts the certificates in the file at path, or the
 // system's CAs if path is empty.
-func trusting(path string) (*tls.Config, error) {
+func newTLSConfig(path string) (*tls.Config, error) {
 	settings := &tls.Config{MinVersion: tls.VersionTLS12}
 	if path != "" {
 		pem, err := parse.ReadFile(path)

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	mostOutput = 4096 // how much of a program's output is logged
-	grace      = time.Second
+	maxHookOutput = 4096 // how much of a program's output is logged
+	hookWaitDelay = time.Second
 )
 
 // hook is a sender that runs a program for each delivery.
@@ -27,7 +27,7 @@ type hook struct {
 	log     *slog.Logger
 }
 
-func newHook(t Target, log *slog.Logger) (*hook, error) {
+func newHook(t NotifyTarget, log *slog.Logger) (*hook, error) {
 	info, err := os.Stat(t.Exec)
 	if err != nil {
 		return nil, fmt.Errorf("find the program: %w", err)
@@ -59,15 +59,15 @@ func (h *hook) test(ctx context.Context, d Delivery) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
-	bounded, cancel := context.WithTimeout(ctx, h.timeout)
+	runCtx, cancel := context.WithTimeout(ctx, h.timeout)
 	defer cancel()
-	cmd := exec.CommandContext(bounded, h.path)
-	output := &output{}
-	cmd.Dir, cmd.Env = "/", environment(d)
+	cmd := exec.CommandContext(runCtx, h.path)
+	output := &cappedOutput{}
+	cmd.Dir, cmd.Env = "/", hookEnv(d)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(append(body, '\n')), output, output
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = grace // a child that left the process group may keep the pipe open
+	cmd.WaitDelay = hookWaitDelay // a child that left the process group may keep the pipe open
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start the program: %w", err)
 	}
@@ -77,7 +77,7 @@ func (h *hook) test(ctx context.Context, d Delivery) error {
 	switch {
 	case ctx.Err() != nil && err != nil:
 		return ctx.Err()
-	case bounded.Err() != nil && err != nil:
+	case runCtx.Err() != nil && err != nil:
 		log.Warn("a notification program did not end in time and was killed", "timeout", h.timeout)
 		return fmt.Errorf("%w: it did not end within %v and was killed", errProgram, h.timeout)
 	case err != nil && !errors.Is(err, exec.ErrWaitDelay):
@@ -90,7 +90,7 @@ func (h *hook) test(ctx context.Context, d Delivery) error {
 }
 
 // hookEnv returns the program's complete environment. Nothing is inherited from the agent.
-func environment(d Delivery) []string {
+func hookEnv(d Delivery) []string {
 	return []string{
 		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8", "HOME=/",
 		"VMCTL_ID=" + d.ID, "VMCTL_KIND=" + d.Kind, "VMCTL_SEVERITY=" + d.Severity, "VMCTL_VM=" + d.VM, "VMCTL_NODE=" + d.Node,
@@ -101,13 +101,13 @@ func environment(d Delivery) []string {
 
 // cappedOutput retains the first maxHookOutput bytes that a program writes. The buffer is not
 // embedded, because its ReadFrom method would bypass the limit.
-type output struct{ kept bytes.Buffer }
+type cappedOutput struct{ buf bytes.Buffer }
 
-func (o *output) Write(b []byte) (int, error) {
-	o.kept.Write(b[:min(len(b), mostOutput-o.kept.Len())])
+func (o *cappedOutput) Write(b []byte) (int, error) {
+	o.buf.Write(b[:min(len(b), maxHookOutput-o.buf.Len())])
 	return len(b), nil
 }
 
-func (o *output) String() string {
-	return strings.TrimSpace(strings.ToValidUTF8(o.kept.String(), "?"))
+func (o *cappedOutput) String() string {
+	return strings.TrimSpace(strings.ToValidUTF8(o.buf.String(), "?"))
 }

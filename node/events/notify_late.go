@@ -8,7 +8,7 @@ import (
 
 // newSender returns the sender for a target. It fails if a file that the target names is missing or
 // invalid.
-func (t Target) open(log *slog.Logger) (sender, error) {
+func (t NotifyTarget) newSender(log *slog.Logger) (sender, error) {
 	switch {
 	case t.Webhook != "":
 		return newWebhook(t)
@@ -22,12 +22,12 @@ func (t Target) open(log *slog.Logger) (sender, error) {
 
 // lazySender stands in for a target whose files were missing or invalid when the agent started. It
 // tries to create the real sender on every delivery.
-type late struct {
-	target Target
+type lazySender struct {
+	target NotifyTarget
 	log    *slog.Logger
 }
 
-func (l late) name() string {
+func (l lazySender) name() string {
 	if l.target.Exec != "" {
 		return "exec " + l.target.Exec
 	}
@@ -41,16 +41,16 @@ func (l late) name() string {
 	return "webhook " + host
 }
 
-func (l late) send(ctx context.Context, d Delivery) error {
-	s, err := l.target.open(l.log)
+func (l lazySender) send(ctx context.Context, d Delivery) error {
+	s, err := l.target.newSender(l.log)
 	if err != nil {
 		return err
 	}
 	return s.send(ctx, d)
 }
 
-func (l late) test(ctx context.Context, d Delivery) error {
-	s, err := l.target.open(l.log)
+func (l lazySender) test(ctx context.Context, d Delivery) error {
+	s, err := l.target.newSender(l.log)
 	if err != nil {
 		return err
 	}

@@ -23,15 +23,15 @@ import (
 
 // mailer is a sender that submits deliveries to an SMTP server.
 type mailer struct {
-	Target
+	NotifyTarget
 	to     []*mail.Address
 	from   *mail.Address
 	server *url.URL
 	tls    *tls.Config
 }
 
-func parseMail(t Target) (m *mailer, err error) {
-	m = &mailer{Target: t}
+func parseMail(t NotifyTarget) (m *mailer, err error) {
+	m = &mailer{NotifyTarget: t}
 	if m.to, err = mail.ParseAddressList(t.Mail); err != nil || len(m.to) == 0 {
 		return nil, fmt.Errorf("mail %q: give addresses such as root@localhost, with commas between them", t.Mail)
 	}
@@ -51,10 +51,10 @@ func parseMail(t Target) (m *mailer, err error) {
 	return m, nil
 }
 
-func newMailer(t Target) (*mailer, error) {
+func newMailer(t NotifyTarget) (*mailer, error) {
 	m, err := parseMail(t)
 	if err == nil {
-		m.tls, err = trusting(t.CAFile)
+		m.tls, err = newTLSConfig(t.CAFile)
 	}
 	if err != nil {
 		return nil, err
@@ -76,9 +76,9 @@ func (m *mailer) send(ctx context.Context, d Delivery) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	c, err := m.greet(conn)
+	c, err := m.handshake(conn)
 	if err == nil {
-		err = m.hand(c, d)
+		err = m.submit(c, d)
 	}
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("%s does not answer within %v", m.server.Host, m.timeout())
@@ -86,7 +86,7 @@ func (m *mailer) send(ctx context.Context, d Delivery) error {
 	return err
 }
 
-func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
+func (m *mailer) handshake(conn net.Conn) (*smtp.Client, error) {
 	local := conn.RemoteAddr().(*net.TCPAddr).IP.IsLoopback() && m.CAFile == "" // a local server's certificate is for another name
 	if m.server.Scheme == "smtps" {
 		conn = tls.Client(conn, m.tls)
@@ -95,7 +95,7 @@ func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := c.Hello(greeting(conn.LocalAddr().(*net.TCPAddr).IP)); err != nil {
+	if err := c.Hello(heloName(conn.LocalAddr().(*net.TCPAddr).IP)); err != nil {
 		return nil, err
 	}
 	if offered, _ := c.Extension("STARTTLS"); m.server.Scheme == "smtp" && !local && (offered || m.User+m.CAFile != "") {
@@ -107,45 +107,45 @@ func (m *mailer) greet(conn net.Conn) (*smtp.Client, error) {
 	if err != nil || m.User == "" {
 		return c, err
 	}
-	return c, c.Auth(&login{m.User, string(password)})
+	return c, c.Auth(&passwordAuth{m.User, string(password)})
 }
 
 // heloName returns the name for the EHLO command: the host name if it is fully qualified, and
 // otherwise an address literal. Strict servers accept nothing else.
-func greeting(own net.IP) string {
+func heloName(localIP net.IP) string {
 	switch name, _ := os.Hostname(); {
 	case strings.Contains(name, "."):
 		return name
-	case own.To4() == nil:
-		return "[IPv6:" + own.String() + "]"
+	case localIP.To4() == nil:
+		return "[IPv6:" + localIP.String() + "]"
 	}
-	return "[" + own.String() + "]"
+	return "[" + localIP.String() + "]"
 }
 
 // passwordAuth is an smtp.Auth that holds a user name and a password. It uses PLAIN, or LOGIN for
 // servers without PLAIN, such as Microsoft's.
-type login []string
+type passwordAuth []string
 
-func (l *login) Start(server *smtp.ServerInfo) (string, []byte, error) {
+func (l *passwordAuth) Start(server *smtp.ServerInfo) (string, []byte, error) {
 	if slices.Contains(server.Auth, "PLAIN") {
 		return "PLAIN", []byte("\x00" + strings.Join(*l, "\x00")), nil
 	}
 	return "LOGIN", nil, nil
 }
 
-func (l *login) Next(_ []byte, more bool) (word []byte, err error) {
+func (l *passwordAuth) Next(_ []byte, more bool) (response []byte, err error) {
 	if more && len(*l) == 0 {
 		return nil, errors.New("the server asks for more than name and password")
 	}
 	if more {
-		word, *l = []byte((*l)[0]), (*l)[1:]
+		response, *l = []byte((*l)[0]), (*l)[1:]
 	}
-	return word, nil
+	return response, nil
 }
 
 // submit sends the message to all recipients that the server accepts. The message is not retried
 // for rejected recipients, because one full mailbox would then block all alarms.
-func (m *mailer) hand(c *smtp.Client, d Delivery) error {
+func (m *mailer) submit(c *smtp.Client, d Delivery) error {
 	if err := c.Mail(m.from.Address); err != nil {
 		return err
 	}
@@ -162,8 +162,8 @@ func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 	if err != nil {
 		return err
 	}
-	_, err = body.Write(m.letter(d))
-	if err = cmp.Or(err, body.Close()); err != nil && !forGood(err) {
+	_, err = body.Write(m.compose(d))
+	if err = cmp.Or(err, body.Close()); err != nil && !isPermanentSMTPError(err) {
 		return err
 	}
 	_ = c.Quit() // the server has already answered the message
@@ -171,36 +171,36 @@ func (m *mailer) hand(c *smtp.Client, d Delivery) error {
 	case err != nil:
 		return fmt.Errorf("%w: %w", errRefused, errors.Join(append(refused, err)...))
 	case len(refused) > 0:
-		return fmt.Errorf("%w: %w", errPartly, errors.Join(refused...))
+		return fmt.Errorf("%w: %w", errPartialDelivery, errors.Join(refused...))
 	}
 	return nil
 }
 
-func forGood(err error) bool {
-	said, ok := errors.AsType[*textproto.Error](err)
-	return ok && said.Code >= 500
+func isPermanentSMTPError(err error) bool {
+	reply, ok := errors.AsType[*textproto.Error](err)
+	return ok && reply.Code >= 500
 }
 
-func (m *mailer) letter(d Delivery) []byte {
-	word := cmp.Or(map[State]string{On: "ALARM", Off: "over"}[d.State], d.Severity)
-	subject := strings.Join(strings.Fields(fmt.Sprintf("[%s] %s: %s %s", d.Node, word, d.Kind, d.VM)), " ")
+func (m *mailer) compose(d Delivery) []byte {
+	label := cmp.Or(map[AlarmState]string{AlarmOn: "ALARM", AlarmOff: "over"}[d.State], d.Severity)
+	subject := strings.Join(strings.Fields(fmt.Sprintf("[%s] %s: %s %s", d.Node, label, d.Kind, d.VM)), " ")
 	var to []string
-	for _, one := range m.to {
-		to = append(to, one.String())
+	for _, address := range m.to {
+		to = append(to, address.String())
 	}
-	var letter bytes.Buffer
+	var message bytes.Buffer
 	id := sha256.Sum256([]byte(d.Node + d.ID))
-	fmt.Fprintf(&letter, "From: %s\nTo: %s\nSubject: %s\nDate: %s\nMessage-ID: <%x%s>\nAuto-Submitted: auto-generated\n", m.from, strings.Join(to, ",\n "),
+	fmt.Fprintf(&message, "From: %s\nTo: %s\nSubject: %s\nDate: %s\nMessage-ID: <%x%s>\nAuto-Submitted: auto-generated\n", m.from, strings.Join(to, ",\n "),
 		mime.QEncoding.Encode("utf-8", subject), time.Now().Format(time.RFC1123Z), id[:16], m.from.Address[strings.LastIndex(m.from.Address, "@"):])
-	letter.WriteString("MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: quoted-printable\n\n")
-	text := quotedprintable.NewWriter(&letter)
+	message.WriteString("MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: quoted-printable\n\n")
+	text := quotedprintable.NewWriter(&message)
 	fmt.Fprintf(text, "%s\n\nNode %s, %s.\n", d.Message, d.Node, d.Time)
 	if d.Repeated+d.Dropped > 0 {
 		fmt.Fprintf(text, "Not told before this one: %d equal events, and %d that were lost.\n", d.Repeated, d.Dropped)
 	}
-	if d.State == On {
+	if d.State == AlarmOn {
 		fmt.Fprintf(text, "What to do: /usr/share/doc/vmctl/docs/alarms.md, under %s.\n", d.Kind)
 	}
 	_ = text.Close() // writes to a bytes.Buffer cannot fail
-	return letter.Bytes()
+	return message.Bytes()
 }

@@ -16,7 +16,7 @@ var errRefused = errors.New("refused")
 
 // errPartialDelivery means that only some of the target's recipients received the delivery. The
 // delivery counts as successful, because a retry would send those recipients a duplicate.
-var errPartly = errors.New("not taken for all")
+var errPartialDelivery = errors.New("not taken for all")
 
 // sender makes single delivery attempts to one target.
 type sender interface {
@@ -26,66 +26,66 @@ type sender interface {
 
 // Notifier delivers events to the notification targets. Its methods are safe for concurrent use.
 type Notifier struct {
-	log     *slog.Logger
-	run     string // makes generated IDs unique across agent runs
-	missing error
+	log      *slog.Logger
+	runID    string // makes generated IDs unique across agent runs
+	setupErr error
 
-	mu      sync.Mutex
-	number  int
-	last    uint64 // newest journal position seen
-	repeats repeats
-	targets []*target
-	wake    chan struct{} // capacity 1; signals a new suppression window
+	mu           sync.Mutex
+	idCounter    int
+	lastPosition uint64 // newest journal position seen
+	repeats      repeatFilter
+	targets      []*target
+	wake         chan struct{} // capacity 1; signals a new suppression window
 }
 
 type target struct {
 	sender
-	least int           // rank of the minimum severity
-	wake  chan struct{} // capacity 1
-	kind  string        // webhook, mail, exec or syslog
-	key   string        // identifies the target across restarts
+	minRank int           // rank of the minimum severity
+	wake    chan struct{} // capacity 1
+	kind    string        // webhook, mail, exec or syslog
+	key     string        // identifies the target across restarts
 
 	// The following fields are guarded by Notifier.mu.
-	queue   queue
-	from    uint64    // events up to this position are not sent
-	ended   int       // deliveries that were accepted or rejected
-	told    int       // deliveries that were accepted
-	failing time.Time // zero while the target works
-	reason  error
+	queue         queue
+	startPosition uint64    // events up to this position are not sent
+	completed     int       // deliveries that were accepted or rejected
+	delivered     int       // deliveries that were accepted
+	failingSince  time.Time // zero while the target works
+	lastErr       error
 }
 
 // NewNotifier returns a notifier for the configured targets. A missing or invalid program, secret
 // file or CA file is not an error here, so that it cannot prevent the agent from starting; see
 // SetupError. Nothing is sent before Run is called.
-func New(c Config, log *slog.Logger) (*Notifier, error) {
+func NewNotifier(c NotifyConfig, log *slog.Logger) (*Notifier, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
 	senders := make([]sender, len(c))
-	var missing []error
+	var setupErrs []error
 	for i, t := range c {
 		var err error
-		if senders[i], err = t.open(log); err != nil {
-			missing = append(missing, fmt.Errorf("notify: target %d: %w", i+1, err))
-			senders[i] = late{t, log}
+		if senders[i], err = t.newSender(log); err != nil {
+			setupErrs = append(setupErrs, fmt.Errorf("notify: target %d: %w", i+1, err))
+			senders[i] = lazySender{t, log}
 		}
 	}
-	n := newNotifier(senders, log)
-	n.missing = errors.Join(missing...)
+	n := newNotifierWithSenders(senders, log)
+	n.setupErr = errors.Join(setupErrs...)
 	for i, t := range n.targets {
-		t.least = rank(c[i].Least)
+		t.minRank = severityRank(c[i].Least)
 		t.kind, t.key = c.identity(i)
 	}
 	return n, nil
 }
 
 // SetupError returns the errors of the targets that were unusable when n was created, or nil.
-func (n *Notifier) Missing() error { return n.missing }
+func (n *Notifier) SetupError() error { return n.setupErr }
 
-func newNotifier(senders []sender, log *slog.Logger) *Notifier {
+func newNotifierWithSenders(senders []sender, log *slog.Logger) *Notifier {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
-	n := &Notifier{log: log, run: hex.EncodeToString(id[:]), repeats: repeats{seen: map[eventKey]*told{}}, wake: make(chan struct{}, 1)}
+	n := &Notifier{log: log, runID: hex.EncodeToString(id[:]), repeats: repeatFilter{seen: map[eventKey]*suppression{}}, wake: make(chan struct{}, 1)}
 	for _, s := range senders {
 		n.targets = append(n.targets, &target{sender: s, wake: make(chan struct{}, 1)})
 	}
@@ -99,38 +99,38 @@ func (n *Notifier) Notify(e Event) {
 	if e.Time.IsZero() {
 		e.Time = now
 	}
-	e = e.tidy()
+	e = e.sanitized()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.last = max(n.last, e.Position)
-	if repeated, ok := n.repeats.fresh(e, now); ok {
+	n.lastPosition = max(n.lastPosition, e.Position)
+	if repeated, ok := n.repeats.admit(e, now); ok {
 		n.enqueue(e, repeated)
 	}
-	poke(n.wake)
+	signalWake(n.wake)
 }
 
 // enqueue adds e to the queue of every target that should receive it. The caller must hold n.mu.
 func (n *Notifier) enqueue(e Event, repeated int) {
 	d := n.delivery(e, repeated)
 	for _, t := range n.targets {
-		if d.State == Plain && rank(d.Severity) < t.least || d.position != 0 && d.position <= t.from {
+		if d.State == Plain && severityRank(d.Severity) < t.minRank || d.position != 0 && d.position <= t.startPosition {
 			continue
 		}
 		t.queue.add(d)
-		poke(t.wake)
+		signalWake(t.wake)
 	}
 }
 
 // delivery builds the Delivery for e, and generates an ID if e has none. The caller must hold n.mu.
 func (n *Notifier) delivery(e Event, repeated int) Delivery {
 	if e.ID == "" {
-		n.number++
-		e.ID = fmt.Sprintf("%s-%d", n.run, n.number)
+		n.idCounter++
+		e.ID = fmt.Sprintf("%s-%d", n.runID, n.idCounter)
 	}
 	return newDelivery(e.ID, e, repeated)
 }
 
-func poke(wake chan struct{}) {
+func signalWake(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:
 	default:
@@ -146,7 +146,7 @@ func (n *Notifier) Run(ctx context.Context) {
 	}
 	for n.wait(ctx) {
 		n.mu.Lock()
-		for _, t := range n.repeats.due(time.Now()) {
+		for _, t := range n.repeats.expire(time.Now()) {
 			n.summarize(t)
 		}
 		n.mu.Unlock()
@@ -163,7 +163,7 @@ func (n *Notifier) Run(ctx context.Context) {
 
 // summarize queues the last suppressed event of a window, with the repeat count. The caller must
 // hold n.mu.
-func (n *Notifier) summarize(t told) {
+func (n *Notifier) summarize(t suppression) {
 	// The count excludes the event that is sent.
 	n.enqueue(t.last, t.repeated-1)
 }
@@ -171,7 +171,7 @@ func (n *Notifier) summarize(t told) {
 // wait blocks until a suppression window may have expired. It returns false if ctx is done.
 func (n *Notifier) wait(ctx context.Context) bool {
 	n.mu.Lock()
-	next := n.repeats.next()
+	next := n.repeats.nextExpiry()
 	n.mu.Unlock()
 	var over <-chan time.Time
 	if !next.IsZero() {

@@ -13,10 +13,10 @@ import (
 	"time"
 )
 
-var silent = slog.New(slog.DiscardHandler)
+var discardLog = slog.New(slog.DiscardHandler)
 
 // fakeSender is a sender with scripted results that records the deliveries it accepts.
-type fake struct {
+type fakeSender struct {
 	answer func(attempt int, d Delivery) error // nil accepts every delivery
 	hang   bool
 
@@ -26,9 +26,9 @@ type fake struct {
 	got      []Delivery
 }
 
-func (f *fake) name() string { return "fake" }
+func (f *fakeSender) name() string { return "fake" }
 
-func (f *fake) send(ctx context.Context, d Delivery) error {
+func (f *fakeSender) send(ctx context.Context, d Delivery) error {
 	if f.hang {
 		<-ctx.Done()
 		return ctx.Err()
@@ -47,7 +47,7 @@ func (f *fake) send(ctx context.Context, d Delivery) error {
 }
 
 // summary returns the accepted deliveries in the form vm/kindstate*repeated-dropped.
-func (f *fake) told() string {
+func (f *fakeSender) summary() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var words []string
@@ -67,7 +67,7 @@ func (f *fake) told() string {
 	return strings.Join(words, " ")
 }
 
-func (f *fake) forget() {
+func (f *fakeSender) reset() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.got = nil
@@ -80,9 +80,9 @@ func (n *Notifier) windows() int {
 }
 
 // startNotifier runs a notifier until the test ends. It must be called in a synctest bubble.
-func start(t *testing.T, senders ...sender) *Notifier {
+func startNotifier(t *testing.T, senders ...sender) *Notifier {
 	ctx, cancel := context.WithCancel(t.Context())
-	n := newNotifier(senders, silent)
+	n := newNotifierWithSenders(senders, discardLog)
 	var running sync.WaitGroup
 	running.Go(func() { n.Run(ctx) })
 	t.Cleanup(func() { cancel(); running.Wait() })
@@ -91,51 +91,51 @@ func start(t *testing.T, senders ...sender) *Notifier {
 
 func TestRepeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{}
-		n := start(t, f)
-		say := func(kind, vm, message string, state State) {
+		f := &fakeSender{}
+		n := startNotifier(t, f)
+		notify := func(kind, vm, message string, state AlarmState) {
 			n.Notify(Event{Kind: kind, VM: vm, Message: message, State: state})
 			synctest.Wait()
 		}
-		say("crash", "a", "1", Plain)
-		say("crash", "b", "1", Plain)
-		say("crash", "a", "2", Plain)
-		say("crash", "a", "3", Plain)
-		if got := f.told(); got != "a/crash b/crash" {
+		notify("crash", "a", "1", Plain)
+		notify("crash", "b", "1", Plain)
+		notify("crash", "a", "2", Plain)
+		notify("crash", "a", "3", Plain)
+		if got := f.summary(); got != "a/crash b/crash" {
 			t.Fatalf("within the window: %s", got)
 		}
-		time.Sleep(window + time.Second)
+		time.Sleep(repeatWindow + time.Second)
 		synctest.Wait()
-		if got := f.told(); got != "a/crash b/crash a/crash*1" || f.got[2].Message != "3" {
+		if got := f.summary(); got != "a/crash b/crash a/crash*1" || f.got[2].Message != "3" {
 			t.Fatalf("after the window: %s, %+v", got, f.got[2])
 		}
-		say("crash", "a", "4", Plain)
-		if got := f.told(); got != "a/crash b/crash a/crash*1" {
+		notify("crash", "a", "4", Plain)
+		if got := f.summary(); got != "a/crash b/crash a/crash*1" {
 			t.Fatalf("the summary begins a window: %s", got)
 		}
-		time.Sleep(3 * window)
-		f.forget()
-		say("crash", "a", "5", Plain)
-		if got := f.told(); got != "a/crash" {
+		time.Sleep(3 * repeatWindow)
+		f.reset()
+		notify("crash", "a", "5", Plain)
+		if got := f.summary(); got != "a/crash" {
 			t.Fatalf("long after: %s", got)
 		}
 		// Every change of an alarm's state is sent, but a repeated state is suppressed.
-		f.forget()
-		for _, state := range []State{On, On, Off, On, Off, Off, Off} {
-			say("lost", "", "peer", state)
+		f.reset()
+		for _, state := range []AlarmState{AlarmOn, AlarmOn, AlarmOff, AlarmOn, AlarmOff, AlarmOff, AlarmOff} {
+			notify("lost", "", "peer", state)
 		}
-		if got := f.told(); got != "loston lostoff*1 loston lostoff" {
+		if got := f.summary(); got != "loston lostoff*1 loston lostoff" {
 			t.Fatalf("an alarm: %s", got)
 		}
-		time.Sleep(window + time.Second)
+		time.Sleep(repeatWindow + time.Second)
 		synctest.Wait()
-		if got := f.told(); got != "loston lostoff*1 loston lostoff lostoff*1" {
+		if got := f.summary(); got != "loston lostoff*1 loston lostoff lostoff*1" {
 			t.Errorf("after the alarm's window: %s", got)
 		}
 		if n.windows() != 1 { // the window that the summary opened
 			t.Errorf("%d windows", n.windows())
 		}
-		time.Sleep(2 * window)
+		time.Sleep(2 * repeatWindow)
 		synctest.Wait()
 		if n.windows() != 0 {
 			t.Errorf("%d windows are kept", n.windows())
@@ -145,31 +145,31 @@ func TestRepeats(t *testing.T) {
 
 func TestBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{answer: func(attempt int, _ Delivery) error {
+		f := &fakeSender{answer: func(attempt int, _ Delivery) error {
 			switch {
 			case attempt == 10:
-				return after{errors.New("busy"), 200 * time.Second}
+				return retryAfterError{errors.New("busy"), 200 * time.Second}
 			case attempt <= 11:
 				return errors.New("away")
 			}
 			return nil
 		}}
-		other := &fake{}
-		n := start(t, f, other)
-		n.Notify(Event{Kind: "lost", State: On})
-		n.Notify(Event{Kind: "lost", State: Off})
+		other := &fakeSender{}
+		n := startNotifier(t, f, other)
+		n.Notify(Event{Kind: "lost", State: AlarmOn})
+		n.Notify(Event{Kind: "lost", State: AlarmOff})
 		synctest.Wait()
-		if other.told() != "loston lostoff" {
-			t.Errorf("a target waits for another: %s", other.told())
+		if other.summary() != "loston lostoff" {
+			t.Errorf("a target waits for another: %s", other.summary())
 		}
 		time.Sleep(time.Hour)
-		if got := f.told(); got != "loston lostoff" || f.attempts != 13 {
+		if got := f.summary(); got != "loston lostoff" || f.attempts != 13 {
 			t.Fatalf("%s after %d attempts", got, f.attempts)
 		}
 		if f.got[0].ID == f.got[1].ID || f.got[0].ID != other.got[0].ID {
 			t.Errorf("ids %s %s %s", f.got[0].ID, f.got[1].ID, other.got[0].ID)
 		}
-		pause := firstPause
+		pause := minBackoff
 		for i := 1; i < 12; i++ {
 			least, most := pause/2, pause
 			if i == 10 {
@@ -178,25 +178,25 @@ func TestBackOff(t *testing.T) {
 			if waited := f.times[i].Sub(f.times[i-1]); waited < least || waited > most {
 				t.Errorf("pause %d: %v, want %v to %v", i, waited, least, most)
 			}
-			pause = min(2*pause, lastPause)
+			pause = min(2*pause, maxBackoff)
 		}
 	})
 }
 
 func TestRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := &fake{answer: func(_ int, d Delivery) error {
+		f := &fakeSender{answer: func(_ int, d Delivery) error {
 			if d.Kind == "bad" {
 				return fmt.Errorf("%w: 400", errRefused)
 			}
 			return nil
 		}}
-		n := start(t, f)
+		n := startNotifier(t, f)
 		for _, kind := range []string{"a", "bad", "b", "c"} {
 			n.Notify(Event{Kind: kind})
 		}
 		synctest.Wait()
-		if got := f.told(); got != "a b-1 c" {
+		if got := f.summary(); got != "a b-1 c" {
 			t.Error(got)
 		}
 	})
@@ -206,35 +206,35 @@ func TestRefused(t *testing.T) {
 // lost, and receives both transitions of an alarm.
 func TestOverflow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		away := true
-		f := &fake{answer: func(int, Delivery) error {
-			if away {
+		down := true
+		f := &fakeSender{answer: func(int, Delivery) error {
+			if down {
 				return errors.New("away")
 			}
 			return nil
 		}}
-		n := start(t, f)
+		n := startNotifier(t, f)
 		n.Notify(Event{Kind: "first"})
 		synctest.Wait() // "first" is now in flight and must not be dropped
-		n.Notify(Event{Kind: "lost", State: On})
-		for i := range 2 * mostQueued {
+		n.Notify(Event{Kind: "lost", State: AlarmOn})
+		for i := range 2 * maxQueued {
 			n.Notify(Event{Kind: fmt.Sprint(i)})
 		}
-		n.Notify(Event{Kind: "lost", State: Off})
+		n.Notify(Event{Kind: "lost", State: AlarmOff})
 		f.mu.Lock()
-		away = false
+		down = false
 		f.mu.Unlock()
 		time.Sleep(time.Hour)
-		words := strings.Fields(f.told())
-		lost := 2*mostQueued + 3 - mostQueued
-		if len(words) != mostQueued || words[0] != "first" || words[1] != fmt.Sprintf("loston-%d", lost) || words[len(words)-1] != "lostoff" {
+		words := strings.Fields(f.summary())
+		lost := 2*maxQueued + 3 - maxQueued
+		if len(words) != maxQueued || words[0] != "first" || words[1] != fmt.Sprintf("loston-%d", lost) || words[len(words)-1] != "lostoff" {
 			t.Errorf("%d: %v ... %v", len(words), words[:3], words[len(words)-2:])
 		}
 		total := len(f.got)
 		for _, d := range f.got {
 			total += d.Dropped
 		}
-		if total != 2*mostQueued+3 {
+		if total != 2*maxQueued+3 {
 			t.Errorf("%d delivered or told to be lost", total)
 		}
 	})
@@ -246,24 +246,24 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 	for seed := range uint64(4) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		var q queue
-		heard, truth := map[string]State{}, map[string]State{}
+		received, truth := map[string]AlarmState{}, map[string]AlarmState{}
 		sent, got, dropped := 0, 0, 0
 		take := func() {
 			d, ok := q.take()
 			if !ok {
 				return
 			}
-			if d.State == heard[d.Kind] || d.State == Off && heard[d.Kind] == Plain {
-				t.Fatalf("seed %d: %s is told %q after %q", seed, d.Kind, d.State, heard[d.Kind])
+			if d.State == received[d.Kind] || d.State == AlarmOff && received[d.Kind] == Plain {
+				t.Fatalf("seed %d: %s is told %q after %q", seed, d.Kind, d.State, received[d.Kind])
 			}
-			heard[d.Kind] = d.State
+			received[d.Kind] = d.State
 			q.done(d, false)
 			got++
 			dropped += d.Dropped
 		}
-		for range 6 * mostQueued {
+		for range 6 * maxQueued {
 			kind := fmt.Sprint(random.IntN(700))
-			if truth[kind] = map[State]State{Plain: On, On: Off, Off: On}[truth[kind]]; random.IntN(10) == 0 {
+			if truth[kind] = map[AlarmState]AlarmState{Plain: AlarmOn, AlarmOn: AlarmOff, AlarmOff: AlarmOn}[truth[kind]]; random.IntN(10) == 0 {
 				take()
 			}
 			q.add(Delivery{Kind: kind, State: truth[kind]})
@@ -276,8 +276,8 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 			take()
 		}
 		for kind, state := range truth {
-			if heard[kind] != state && !(heard[kind] == Plain && state == Off) {
-				t.Errorf("seed %d: %s is %q, told %q", seed, kind, state, heard[kind])
+			if received[kind] != state && !(received[kind] == Plain && state == AlarmOff) {
+				t.Errorf("seed %d: %s is %q, told %q", seed, kind, state, received[kind])
 			}
 		}
 		if dropped+q.dropped+got != sent || q.dropped+dropped == 0 {
@@ -291,7 +291,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 func TestNeverBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		n := newNotifier([]sender{&fake{hang: true}, &fake{answer: func(int, Delivery) error { return errors.New("away") }}}, silent)
+		n := newNotifierWithSenders([]sender{&fakeSender{hang: true}, &fakeSender{answer: func(int, Delivery) error { return errors.New("away") }}}, discardLog)
 		began := time.Now()
 		for i := range 10000 {
 			n.Notify(Event{Kind: fmt.Sprint(i)})
@@ -309,9 +309,9 @@ func TestNeverBlocks(t *testing.T) {
 	})
 }
 
-func TestTidy(t *testing.T) {
-	e := Event{Kind: "a\nb", VM: strings.Repeat("ü", 300), Message: "one\ntwo\x00\x1b[31m\xff" + strings.Repeat("x", 5000)}.tidy()
-	if e.Kind != "a b" || len(e.VM) > mostWord+3 || !strings.HasPrefix(e.Message, "one\ntwo  [31m?x") || len(e.Message) > mostMessage+3 {
+func TestEventSanitized(t *testing.T) {
+	e := Event{Kind: "a\nb", VM: strings.Repeat("ü", 300), Message: "one\ntwo\x00\x1b[31m\xff" + strings.Repeat("x", 5000)}.sanitized()
+	if e.Kind != "a b" || len(e.VM) > maxFieldBytes+3 || !strings.HasPrefix(e.Message, "one\ntwo  [31m?x") || len(e.Message) > maxDeliveryMessage+3 {
 		t.Errorf("%+v", e)
 	}
 }

@@ -2,7 +2,7 @@ package events
 
 // maxQueued is the capacity of a target's queue. Alarm transitions that the target needs for a
 // consistent view are retained beyond that capacity, at most two per alarm.
-const mostQueued = 512
+const maxQueued = 512
 
 // queue holds the pending deliveries of one target, oldest first. It is not safe for concurrent
 // use.
@@ -12,13 +12,13 @@ type queue struct {
 	dropped int  // losses not yet reported to the target
 	lost    int  // total losses
 
-	oldest uint64 // lowest position among the unreported losses; 0 if none
-	late   uint64 // lowest position lost since the last take; 0 if none
+	firstLost          uint64 // lowest position among the unreported losses; 0 if none
+	firstLostSinceTake uint64 // lowest position lost since the last take; 0 if none
 }
 
 func (q *queue) add(d Delivery) {
 	q.items = append(q.items, d)
-	for len(q.items) > mostQueued && q.dropOne() {
+	for len(q.items) > maxQueued && q.dropOne() {
 	}
 }
 
@@ -49,7 +49,7 @@ func (q *queue) dropOne() bool {
 			q.drop(later)
 			return true
 		}
-		if q.items[i].State == On {
+		if q.items[i].State == AlarmOn {
 			q.drop(later)
 			q.drop(i)
 			return true
@@ -59,19 +59,19 @@ func (q *queue) dropOne() bool {
 }
 
 func (q *queue) drop(i int) {
-	q.miss(1, q.items[i].position)
+	q.recordLoss(1, q.items[i].position)
 	q.items = append(q.items[:i], q.items[i+1:]...)
 }
 
 // recordLoss adds count lost deliveries, the first of which is at position.
-func (q *queue) miss(count int, position uint64) {
+func (q *queue) recordLoss(count int, position uint64) {
 	q.dropped += count
 	q.lost += count
-	q.oldest, q.late = earlier(q.oldest, position), earlier(q.late, position)
+	q.firstLost, q.firstLostSinceTake = minPosition(q.firstLost, position), minPosition(q.firstLostSinceTake, position)
 }
 
 // minPosition returns the lower of two positions, treating 0 as unset.
-func earlier(a, b uint64) uint64 {
+func minPosition(a, b uint64) uint64 {
 	if a == 0 || b == 0 {
 		return a + b
 	}
@@ -80,9 +80,9 @@ func earlier(a, b uint64) uint64 {
 
 // completedPosition returns the position up to which no delivery is pending and no loss is
 // unreported. last is the newest position in the journal.
-func (q *queue) settled(last uint64) uint64 {
-	if q.oldest > 0 {
-		last = min(last, q.oldest-1)
+func (q *queue) completedPosition(last uint64) uint64 {
+	if q.firstLost > 0 {
+		last = min(last, q.firstLost-1)
 	}
 	for _, d := range q.items {
 		if d.position > 0 {
@@ -97,7 +97,7 @@ func (q *queue) take() (Delivery, bool) {
 	if len(q.items) == 0 {
 		return Delivery{}, false
 	}
-	q.busy, q.late = true, 0
+	q.busy, q.firstLostSinceTake = true, 0
 	d := q.items[0]
 	d.Dropped = q.dropped
 	return d, true
@@ -107,9 +107,9 @@ func (q *queue) take() (Delivery, bool) {
 func (q *queue) done(d Delivery, refused bool) {
 	q.items, q.busy = q.items[1:], false
 	if refused {
-		q.miss(1, d.position)
+		q.recordLoss(1, d.position)
 		return
 	}
 	q.dropped -= d.Dropped
-	q.oldest = q.late
+	q.firstLost = q.firstLostSinceTake
 }

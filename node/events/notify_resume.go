@@ -8,7 +8,7 @@ import (
 )
 
 // Cursor is a notification target's delivery position in the journal.
-type Heard struct {
+type Cursor struct {
 	// Key, Kind and Name identify the target. None of them contains a secret.
 	Key  string `msgpack:"key"`
 	Kind string `msgpack:"kind"`
@@ -23,15 +23,15 @@ type Heard struct {
 }
 
 // RemovedTarget describes a target that is no longer configured.
-type Gone struct {
+type RemovedTarget struct {
 	Name  string
 	Count int // events after its cursor, including those below its severity
 }
 
 // identity returns the kind of target i and the key that identifies the target across restarts.
 // Duplicate targets get distinct keys.
-func (c Config) identity(i int) (kind, key string) {
-	word := func(t Target) (kind, where string) {
+func (c NotifyConfig) identity(i int) (kind, key string) {
+	describe := func(t NotifyTarget) (kind, where string) {
 		switch {
 		case t.Webhook != "":
 			return "webhook", t.Webhook
@@ -42,31 +42,31 @@ func (c Config) identity(i int) (kind, key string) {
 		}
 		return "syslog", ""
 	}
-	kind, where := word(c[i])
-	before := 0
+	kind, where := describe(c[i])
+	duplicates := 0
 	for _, t := range c[:i] {
-		if k, w := word(t); k == kind && w == where {
-			before++
+		if k, w := describe(t); k == kind && w == where {
+			duplicates++
 		}
 	}
 	sum := sha256.Sum256([]byte(kind + "\x00" + where))
-	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), before)
+	return kind, fmt.Sprintf("%s-%s-%d", kind, hex.EncodeToString(sum[:12]), duplicates)
 }
 
 // Cursors returns the cursor of each target, in configuration order. Every event up to a cursor's
 // Position was passed to Notify before this call.
-func (n *Notifier) Heard() []Heard {
+func (n *Notifier) Cursors() []Cursor {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	waits := n.repeats.oldest()
-	list := make([]Heard, 0, len(n.targets))
+	oldestSuppressed := n.repeats.oldestSuppressed()
+	list := make([]Cursor, 0, len(n.targets))
 	for _, t := range n.targets {
-		h := Heard{Key: t.key, Kind: t.kind, Name: t.name(), Position: t.queue.settled(n.last), Ended: t.ended}
-		if waits > t.from {
-			h.Position = min(h.Position, waits-1)
+		h := Cursor{Key: t.key, Kind: t.kind, Name: t.name(), Position: t.queue.completedPosition(n.lastPosition), Ended: t.completed}
+		if oldestSuppressed > t.startPosition {
+			h.Position = min(h.Position, oldestSuppressed-1)
 		}
-		h.Position = max(h.Position, t.from)
-		h.New = len(t.queue.items) > 0 && t.queue.items[0].standing
+		h.Position = max(h.Position, t.startPosition)
+		h.New = len(t.queue.items) > 0 && t.queue.items[0].preexisting
 		list = append(list, h)
 	}
 	return list
@@ -76,16 +76,16 @@ func (n *Notifier) Heard() []Heard {
 // events. cursors holds that run's stored cursors, last is the newest position in the journal, and
 // activeAlarms lists the active alarms. since returns the events after a position, oldest first.
 // Resume must be called once, before the first Notify.
-func (n *Notifier) Resume(heard []Heard, last uint64, standing []Event, since func(position uint64) []Event) []Gone {
+func (n *Notifier) Resume(cursors []Cursor, last uint64, activeAlarms []Event, since func(position uint64) []Event) []RemovedTarget {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.last = last
-	fresh, rest := n.match(heard)
+	n.lastPosition = last
+	needsAlarms, unclaimed := n.assignCursors(cursors)
 	lowest := last
 	for _, t := range n.targets {
-		lowest = min(lowest, t.from)
+		lowest = min(lowest, t.startPosition)
 	}
-	for _, h := range rest {
+	for _, h := range unclaimed {
 		lowest = min(lowest, h.Position)
 	}
 	var events []Event
@@ -93,7 +93,7 @@ func (n *Notifier) Resume(heard []Heard, last uint64, standing []Event, since fu
 		events = since(lowest)
 	}
 	for _, t := range n.targets {
-		n.begin(t, fresh[t], standing, beyond(events, t.from))
+		n.initTarget(t, needsAlarms[t], activeAlarms, afterPosition(events, t.startPosition))
 	}
 	now := time.Now()
 	for _, e := range events {
@@ -101,86 +101,86 @@ func (n *Notifier) Resume(heard []Heard, last uint64, standing []Event, since fu
 		if at.After(now) {
 			at = now
 		}
-		e = e.tidy()
-		if repeated, ok := n.repeats.fresh(e, at); ok {
+		e = e.sanitized()
+		if repeated, ok := n.repeats.admit(e, at); ok {
 			n.enqueue(e, repeated)
 		}
 	}
-	var gone []Gone
-	for _, h := range rest {
-		if count := len(beyond(events, h.Position)); count > 0 {
-			gone = append(gone, Gone{Name: h.Name, Count: count})
+	var removed []RemovedTarget
+	for _, h := range unclaimed {
+		if count := len(afterPosition(events, h.Position)); count > 0 {
+			removed = append(removed, RemovedTarget{Name: h.Name, Count: count})
 		}
 	}
-	return gone
+	return removed
 }
 
 // assignCursors gives each target its own stored cursor, or that of the removed target it replaces.
 // It returns the targets that still need the active alarms, and the cursors that no target claimed.
 // The caller must hold n.mu.
-func (n *Notifier) match(heard []Heard) (fresh map[*target]bool, rest []Heard) {
-	places, fresh := map[string]Heard{}, map[*target]bool{}
-	for _, h := range heard {
-		places[h.Key] = h
+func (n *Notifier) assignCursors(cursors []Cursor) (needsAlarms map[*target]bool, unclaimed []Cursor) {
+	byKey, needsAlarms := map[string]Cursor{}, map[*target]bool{}
+	for _, h := range cursors {
+		byKey[h.Key] = h
 	}
-	take := func(t *target, h Heard) {
-		delete(places, h.Key)
-		t.from, fresh[t] = min(h.Position, n.last), h.New
+	take := func(t *target, h Cursor) {
+		delete(byKey, h.Key)
+		t.startPosition, needsAlarms[t] = min(h.Position, n.lastPosition), h.New
 	}
-	var without []*target
+	var unmatched []*target
 	for _, t := range n.targets {
-		if h, ok := places[t.key]; ok {
+		if h, ok := byKey[t.key]; ok {
 			take(t, h)
 		} else {
-			without = append(without, t)
+			unmatched = append(unmatched, t)
 		}
 	}
-	for _, t := range without {
-		t.from, fresh[t] = n.last, true
-		for _, h := range heard {
-			if _, free := places[h.Key]; free && h.Kind == t.kind {
+	for _, t := range unmatched {
+		t.startPosition, needsAlarms[t] = n.lastPosition, true
+		for _, h := range cursors {
+			if _, free := byKey[h.Key]; free && h.Kind == t.kind {
 				take(t, h)
 				break
 			}
 		}
 	}
-	for _, h := range heard {
-		if _, free := places[h.Key]; free {
-			rest = append(rest, h)
+	for _, h := range cursors {
+		if _, free := byKey[h.Key]; free {
+			unclaimed = append(unclaimed, h)
 		}
 	}
-	return fresh, rest
+	return needsAlarms, unclaimed
 }
 
 // initTarget counts the events that t missed because they have left the journal. If t is new or
 // missed events, initTarget also queues the active alarms that replay does not raise. replay holds
 // the events that will be replayed to t. The caller must hold n.mu.
-func (n *Notifier) begin(t *target, fresh bool, standing, own []Event) {
-	if had := n.last - t.from; had > uint64(len(own)) {
-		t.queue.miss(int(had)-len(own), t.from+1)
-		fresh = true
+func (n *Notifier) initTarget(t *target, needsAlarms bool, activeAlarms, replay []Event) {
+	if expected := n.lastPosition - t.startPosition; expected > uint64(len(replay)) {
+		t.queue.recordLoss(int(expected)-len(replay), t.startPosition+1)
+		needsAlarms = true
 	}
-	if !fresh {
+	if !needsAlarms {
 		return
 	}
-	begin := map[eventKey]bool{}
-	for _, e := range own {
-		if e.State == On {
-			begin[eventKey{e.Node, e.Kind, e.VM}] = true
+	raised := map[eventKey]bool{}
+	for _, e := range replay {
+		if e.State == AlarmOn {
+			raised[eventKey{e.Node, e.Kind, e.VM}] = true
 		}
 	}
-	for _, e := range standing {
-		if begin[eventKey{e.Node, e.Kind, e.VM}] {
+	for _, e := range activeAlarms {
+		if raised[eventKey{e.Node, e.Kind, e.VM}] {
 			continue
 		}
-		d := n.delivery(e.tidy(), 0)
-		d.position, d.standing = t.from+1, true // holds the cursor back until the alarm is delivered
+		d := n.delivery(e.sanitized(), 0)
+		d.position, d.preexisting = t.startPosition+1, true // holds the cursor back until the alarm is delivered
 		t.queue.add(d)
 	}
 }
 
 // afterPosition returns the events that follow position.
-func beyond(events []Event, position uint64) []Event {
+func afterPosition(events []Event, position uint64) []Event {
 	for i, e := range events {
 		if e.Position > position {
 			return events[i:]

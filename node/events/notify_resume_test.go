@@ -14,17 +14,17 @@ import (
 )
 
 // fakeJournal is an in-memory event log that outlives several runs of a notifier.
-type book struct {
-	events  []Event
-	heard   []Heard
-	first   uint64 // events up to this position have been trimmed
-	alarms  []Event
-	current *Notifier
-	end     func()
+type fakeJournal struct {
+	events    []Event
+	cursors   []Cursor
+	trimmedTo uint64 // events up to this position have been trimmed
+	alarms    []Event
+	current   *Notifier
+	stop      func()
 }
 
 // open starts a notifier run with the given targets, indexed by their keys.
-func (b *book) open(t *testing.T, targets map[string]sender) (gone []Gone) {
+func (b *fakeJournal) open(t *testing.T, targets map[string]sender) (gone []RemovedTarget) {
 	t.Helper()
 	var senders []sender
 	var keys []string
@@ -35,7 +35,7 @@ func (b *book) open(t *testing.T, targets map[string]sender) (gone []Gone) {
 	for _, key := range keys {
 		senders = append(senders, targets[key])
 	}
-	n := newNotifier(senders, silent)
+	n := newNotifierWithSenders(senders, discardLog)
 	for i, key := range keys {
 		n.targets[i].key = key
 		n.targets[i].kind, _, _ = strings.Cut(key, "-")
@@ -44,19 +44,19 @@ func (b *book) open(t *testing.T, targets map[string]sender) (gone []Gone) {
 	if len(b.events) > 0 {
 		last = b.events[len(b.events)-1].Position
 	}
-	gone = n.Resume(b.heard, last, b.alarms, func(position uint64) []Event {
-		return beyond(b.events, max(position, b.first))
+	gone = n.Resume(b.cursors, last, b.alarms, func(position uint64) []Event {
+		return afterPosition(b.events, max(position, b.trimmedTo))
 	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { n.Run(ctx) })
-	b.current, b.end = n, sync.OnceFunc(func() { cancel(); running.Wait() })
-	t.Cleanup(b.end)
+	b.current, b.stop = n, sync.OnceFunc(func() { cancel(); running.Wait() })
+	t.Cleanup(b.stop)
 	synctest.Wait()
 	return gone
 }
 
-func (b *book) write(kind string, state State) {
+func (b *fakeJournal) write(kind string, state AlarmState) {
 	position := uint64(len(b.events) + 1)
 	e := Event{Kind: kind, State: state, Severity: NotifyWarning, Time: time.Now(), ID: fmt.Sprintf("id-%d", position), Position: position}
 	b.events = append(b.events, e)
@@ -65,7 +65,7 @@ func (b *book) write(kind string, state State) {
 }
 
 // ids returns the IDs of the accepted deliveries.
-func (f *fake) ids() (list []string) {
+func (f *fakeSender) ids() (list []string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, d := range f.got {
@@ -75,18 +75,18 @@ func (f *fake) ids() (list []string) {
 }
 
 // switchableSender returns a sender, and a function that makes the sender reachable or unreachable.
-func door() (f *fake, open func(bool)) {
-	var shut bool
-	f = &fake{answer: func(int, Delivery) error {
-		if shut {
+func switchableSender() (f *fakeSender, setReachable func(bool)) {
+	var down bool
+	f = &fakeSender{answer: func(int, Delivery) error {
+		if down {
 			return errors.New("away")
 		}
 		return nil
 	}}
-	return f, func(wide bool) {
+	return f, func(reachable bool) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		shut = !wide
+		down = !reachable
 	}
 }
 
@@ -95,33 +95,33 @@ func door() (f *fake, open func(bool)) {
 // covers.
 func TestResume(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b book
-		late, open := door()
-		prompt := &fake{}
+		var b fakeJournal
+		late, open := switchableSender()
+		prompt := &fakeSender{}
 		targets := map[string]sender{"webhook-a": late, "webhook-b": prompt}
 		b.open(t, targets)
 		b.write("first", Plain)
 		open(false)
-		b.write("lost", On)
+		b.write("lost", AlarmOn)
 		b.write("plain", Plain)
-		b.heard = b.current.Heard()
-		b.write("lost", Off) // after the cursors were last stored
-		b.end()
+		b.cursors = b.current.Cursors()
+		b.write("lost", AlarmOff) // after the cursors were last stored
+		b.stop()
 		open(true)
-		prompt.forget()
+		prompt.reset()
 		b.open(t, targets)
 		b.write("new", Plain)
-		if got := late.told(); got != "first loston plain lostoff new" || fmt.Sprint(late.ids()) != "[1 2 3 4 5]" {
+		if got := late.summary(); got != "first loston plain lostoff new" || fmt.Sprint(late.ids()) != "[1 2 3 4 5]" {
 			t.Errorf("%s, ids %v", got, late.ids())
 		}
-		if got := prompt.told(); got != "lostoff new" { // delivered after the stored cursor, so sent again
+		if got := prompt.summary(); got != "lostoff new" { // delivered after the stored cursor, so sent again
 			t.Errorf("the one that had got all: %s", got)
 		}
-		b.heard = b.current.Heard()
-		b.end()
-		late.forget()
+		b.cursors = b.current.Cursors()
+		b.stop()
+		late.reset()
 		b.open(t, targets)
-		if got := late.told(); got != "" {
+		if got := late.summary(); got != "" {
 			t.Errorf("nothing was left: %s", got)
 		}
 	})
@@ -134,7 +134,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			random, answers := rand.New(rand.NewPCG(seed, 7)), rand.New(rand.NewPCG(seed, 8)) // answers is used only by the sender
 			refused, newest := map[string]bool{}, map[string]uint64{}
-			f := &fake{}
+			f := &fakeSender{}
 			f.answer = func(_ int, d Delivery) error {
 				switch {
 				case answers.IntN(3) == 0:
@@ -146,48 +146,48 @@ func TestResumeAtAnyMoment(t *testing.T) {
 				}
 				return nil
 			}
-			var b book
+			var b fakeJournal
 			for range 8 {
 				b.open(t, map[string]sender{"exec-a": f})
 				for range random.IntN(12) {
 					kind, state := fmt.Sprint(random.IntN(4)), Plain // some repeat within their window
 					if random.IntN(2) == 0 {
 						kind = "alarm"
-						if state = On; len(b.alarms) > 0 {
-							state = Off
+						if state = AlarmOn; len(b.alarms) > 0 {
+							state = AlarmOff
 						}
 					}
 					if b.write(kind, state); state != Plain {
 						b.alarms = nil
-						if state == On {
+						if state == AlarmOn {
 							b.alarms = b.events[len(b.events)-1:]
 						}
 					}
 					if time.Sleep(time.Duration(random.IntN(12)) * time.Second); random.IntN(3) == 0 {
-						b.heard = b.current.Heard()
+						b.cursors = b.current.Cursors()
 					}
 				}
-				b.end()
+				b.stop()
 			}
 			f.answer = nil
 			b.open(t, map[string]sender{"exec-a": f})
 			time.Sleep(time.Hour)
 			synctest.Wait()
-			told, stood := map[string]bool{}, Off
+			delivered, lastState := map[string]bool{}, AlarmOff
 			for _, d := range f.got {
-				if d.State != Plain && !told[d.ID] {
-					if d.State == stood {
-						t.Errorf("seed %d: the alarm is %s after %s", seed, d.State, stood)
+				if d.State != Plain && !delivered[d.ID] {
+					if d.State == lastState {
+						t.Errorf("seed %d: the alarm is %s after %s", seed, d.State, lastState)
 					}
-					stood = d.State
+					lastState = d.State
 				}
-				told[d.ID] = true
+				delivered[d.ID] = true
 				newest[d.Kind] = max(newest[d.Kind], d.position)
 			}
 			for _, e := range b.events {
 				// A suppressed repeat is covered by a later delivery of the same kind.
-				if !told[e.ID] && !refused[e.ID] && (e.State != Plain || newest[e.Kind] <= e.Position) {
-					t.Errorf("seed %d: %s, number %d, is not told: %s", seed, e.Kind, e.Position, f.told())
+				if !delivered[e.ID] && !refused[e.ID] && (e.State != Plain || newest[e.Kind] <= e.Position) {
+					t.Errorf("seed %d: %s, number %d, is not told: %s", seed, e.Kind, e.Position, f.summary())
 				}
 			}
 			if len(f.got) > 3*len(b.events) {
@@ -202,64 +202,64 @@ func TestResumeAtAnyMoment(t *testing.T) {
 // alarms.
 func TestResumeOtherTargets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b book
-		shut, open := door()
+		var b fakeJournal
+		unreachable, open := switchableSender()
 		open(false)
-		b.open(t, map[string]sender{"webhook-typo": shut, "exec-old": shut})
-		b.write("late", On)
-		b.write("late", Off)
-		b.write("long", On)
+		b.open(t, map[string]sender{"webhook-typo": unreachable, "exec-old": unreachable})
+		b.write("late", AlarmOn)
+		b.write("late", AlarmOff)
+		b.write("long", AlarmOn)
 		b.alarms = []Event{b.events[2]}
-		b.heard = b.current.Heard()
-		if b.heard[0].Position != 0 {
-			t.Fatalf("%+v", b.heard)
+		b.cursors = b.current.Cursors()
+		if b.cursors[0].Position != 0 {
+			t.Fatalf("%+v", b.cursors)
 		}
-		b.end()
-		mended, fresh := &fake{}, &fake{}
-		gone := b.open(t, map[string]sender{"webhook-right": mended, "syslog-new": fresh})
-		if got := mended.told(); got != "lateon lateoff longon" {
+		b.stop()
+		corrected, fresh := &fakeSender{}, &fakeSender{}
+		gone := b.open(t, map[string]sender{"webhook-right": corrected, "syslog-new": fresh})
+		if got := corrected.summary(); got != "lateon lateoff longon" {
 			t.Errorf("the one with another address: %s", got)
 		}
-		if got := fresh.told(); got != "longon" {
+		if got := fresh.summary(); got != "longon" {
 			t.Errorf("the new one: %s", got)
 		}
 		if fmt.Sprint(gone) != "[{fake 3}]" {
 			t.Errorf("gone: %v", gone)
 		}
-		b.write("long", Off)
+		b.write("long", AlarmOff)
 		b.alarms = nil
-		if got := fresh.told(); got != "longon longoff" {
+		if got := fresh.summary(); got != "longon longoff" {
 			t.Errorf("the new one: %s", got)
 		}
-		b.heard = b.current.Heard()
-		b.end()
+		b.cursors = b.current.Cursors()
+		b.stop()
 
 		// A new target that is unreachable for two runs still receives the active alarms first.
-		b.open(t, map[string]sender{"webhook-right": mended, "syslog-new": fresh})
-		b.write("other", On)
+		b.open(t, map[string]sender{"webhook-right": corrected, "syslog-new": fresh})
+		b.write("other", AlarmOn)
 		b.alarms = []Event{b.events[4]}
-		b.heard = b.current.Heard()
-		b.end()
-		targets := map[string]sender{"webhook-right": mended, "syslog-new": fresh, "exec-away": shut}
+		b.cursors = b.current.Cursors()
+		b.stop()
+		targets := map[string]sender{"webhook-right": corrected, "syslog-new": fresh, "exec-away": unreachable}
 		for i := range 2 {
 			b.open(t, targets)
 			if i == 0 {
-				b.write("later", On)
+				b.write("later", AlarmOn)
 				b.alarms = append(b.alarms, b.events[5])
 			}
-			b.heard = b.current.Heard()
-			b.end()
+			b.cursors = b.current.Cursors()
+			b.stop()
 		}
 		b.open(t, targets)
-		b.write("other", Off)
+		b.write("other", AlarmOff)
 		b.alarms = nil
 		b.write("last", Plain)
 		open(true)
 		time.Sleep(time.Hour)
-		if got := shut.told(); got != "otheron lateron otheroff last" {
+		if got := unreachable.summary(); got != "otheron lateron otheroff last" {
 			t.Errorf("the one that was away from the beginning: %s", got)
 		}
-		if h := b.current.Heard()[0]; h.New || h.Position != 8 || h.Key != "exec-away" {
+		if h := b.current.Cursors()[0]; h.New || h.Position != 8 || h.Key != "exec-away" {
 			t.Errorf("then: %+v", h)
 		}
 	})
@@ -268,21 +268,21 @@ func TestResumeOtherTargets(t *testing.T) {
 // TestResumeOfAShorterLog checks that events trimmed from the log between runs count as lost.
 func TestResumeOfAShorterLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b book
-		shut, open := door()
-		b.open(t, map[string]sender{"exec-a": shut})
+		var b fakeJournal
+		flaky, open := switchableSender()
+		b.open(t, map[string]sender{"exec-a": flaky})
 		b.write("early", Plain)
 		open(false)
-		b.write("stands", On)
+		b.write("stands", AlarmOn)
 		for i := range 5 {
 			b.write(fmt.Sprint(i), Plain)
 		}
-		b.heard, b.alarms, b.first = b.current.Heard(), b.events[1:2], 4
-		b.end()
-		shut.forget()
+		b.cursors, b.alarms, b.trimmedTo = b.current.Cursors(), b.events[1:2], 4
+		b.stop()
+		flaky.reset()
 		open(true)
-		b.open(t, map[string]sender{"exec-a": shut})
-		if got := shut.told(); got != "stands"+string(On)+"-3 2 3 4" {
+		b.open(t, map[string]sender{"exec-a": flaky})
+		if got := flaky.summary(); got != "stands"+string(AlarmOn)+"-3 2 3 4" {
 			t.Errorf("told %s", got)
 		}
 		if s := b.current.Status()[0]; s.Lost != 3 {
@@ -293,11 +293,11 @@ func TestResumeOfAShorterLog(t *testing.T) {
 
 // TestLossesAreReportedAfterRestart checks that the next run reports a loss that no delivery had
 // reported yet.
-func TestLossesAreToldAfterARestart(t *testing.T) {
+func TestLossesAreReportedAfterRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var b book
+		var b fakeJournal
 		bad := true
-		f := &fake{answer: func(_ int, d Delivery) error {
+		f := &fakeSender{answer: func(_ int, d Delivery) error {
 			if bad && d.Kind == "bad" {
 				return errRefused
 			}
@@ -306,14 +306,14 @@ func TestLossesAreToldAfterARestart(t *testing.T) {
 		b.open(t, map[string]sender{"exec-a": f})
 		b.write("a", Plain)
 		b.write("bad", Plain)
-		b.heard = b.current.Heard()
-		b.end()
+		b.cursors = b.current.Cursors()
+		b.stop()
 		b.open(t, map[string]sender{"exec-a": f})
 		b.write("b", Plain)
-		if got := f.told(); got != "a b-1" {
+		if got := f.summary(); got != "a b-1" {
 			t.Error(got)
 		}
-		if h := b.current.Heard()[0]; h.Position != 3 {
+		if h := b.current.Cursors()[0]; h.Position != 3 {
 			t.Errorf("%+v", h)
 		}
 	})
@@ -323,20 +323,20 @@ func TestLossesAreToldAfterARestart(t *testing.T) {
 // new events.
 func TestResumeWithAWrongClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := book{heard: []Heard{{Key: "exec-a", Kind: "exec"}}}
+		b := fakeJournal{cursors: []Cursor{{Key: "exec-a", Kind: "exec"}}}
 		b.events = []Event{{Kind: "again", Time: time.Now().Add(24 * time.Hour), ID: "id-1", Position: 1}}
-		f := &fake{}
+		f := &fakeSender{}
 		b.open(t, map[string]sender{"exec-a": f})
-		time.Sleep(window + time.Second)
+		time.Sleep(repeatWindow + time.Second)
 		b.write("again", Plain)
-		if got := f.told(); got != "again again" {
+		if got := f.summary(); got != "again again" {
 			t.Error(got)
 		}
 	})
 }
 
 func TestIdentity(t *testing.T) {
-	c := Config{{Webhook: "https://x/?token=hidden"}, {Webhook: "https://x/?token=other"}, {Exec: "/a"}, {Syslog: true}, {Syslog: true}, {Webhook: "https://x/?token=hidden", Least: NotifyAlarm}}
+	c := NotifyConfig{{Webhook: "https://x/?token=hidden"}, {Webhook: "https://x/?token=other"}, {Exec: "/a"}, {Syslog: true}, {Syslog: true}, {Webhook: "https://x/?token=hidden", Least: NotifyAlarm}}
 	seen := map[string]bool{}
 	for i := range c {
 		kind, key := c.identity(i)

@@ -7,7 +7,7 @@ import (
 )
 
 // TargetStatus holds the delivery statistics of a notification target.
-type Status struct {
+type TargetStatus struct {
 	Target    string // target name, without secrets
 	Delivered int
 	Waiting   int
@@ -17,27 +17,27 @@ type Status struct {
 }
 
 // Status returns the status of each target, in configuration order.
-func (n *Notifier) Status() []Status {
+func (n *Notifier) Status() []TargetStatus {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	list := make([]Status, 0, len(n.targets))
+	list := make([]TargetStatus, 0, len(n.targets))
 	for _, t := range n.targets {
-		list = append(list, Status{
-			Target: t.name(), Delivered: t.told, Waiting: len(t.queue.items), Lost: t.queue.lost, Failing: t.failing, Reason: t.reason,
+		list = append(list, TargetStatus{
+			Target: t.name(), Delivered: t.delivered, Waiting: len(t.queue.items), Lost: t.queue.lost, Failing: t.failingSince, Reason: t.lastErr,
 		})
 	}
 	return list
 }
 
 // markFailing records that deliveries to t have been failing since the given time.
-func (n *Notifier) fails(t *target, since time.Time, reason error) {
+func (n *Notifier) markFailing(t *target, since time.Time, reason error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	t.failing, t.reason = since, reason
+	t.failingSince, t.lastErr = since, reason
 }
 
 // TestResult is the outcome of a test notification to one target.
-type Result struct {
+type TestResult struct {
 	Target string
 	Took   time.Duration
 	Err    error
@@ -45,14 +45,14 @@ type Result struct {
 
 // Test sends e to all targets concurrently, bypassing the queues and without retries. It waits for
 // each target up to that target's timeout.
-func (n *Notifier) Test(ctx context.Context, e Event) []Result {
+func (n *Notifier) Test(ctx context.Context, e Event) []TestResult {
 	if e.Time.IsZero() {
 		e.Time = time.Now()
 	}
 	n.mu.Lock()
-	d := n.delivery(e.tidy(), 0)
+	d := n.delivery(e.sanitized(), 0)
 	n.mu.Unlock()
-	results := make([]Result, len(n.targets))
+	results := make([]TestResult, len(n.targets))
 	var tests sync.WaitGroup
 	for i, t := range n.targets {
 		tests.Go(func() {
@@ -62,7 +62,7 @@ func (n *Notifier) Test(ctx context.Context, e Event) []Result {
 				deliver = tester.test
 			}
 			err := deliver(ctx, d)
-			results[i] = Result{Target: t.name(), Took: time.Since(began), Err: err}
+			results[i] = TestResult{Target: t.name(), Took: time.Since(began), Err: err}
 		})
 	}
 	tests.Wait()
@@ -77,15 +77,15 @@ type tester interface {
 
 // Drain flushes the suppressed repeats and waits until every queue is empty or ctx is done. It does
 // not wait for targets that are failing.
-func (n *Notifier) Settle(ctx context.Context) {
+func (n *Notifier) Drain(ctx context.Context) {
 	n.mu.Lock()
-	for _, t := range n.repeats.end() {
+	for _, t := range n.repeats.flush() {
 		n.summarize(t)
 	}
 	n.mu.Unlock()
-	ticker := time.NewTicker(settleEvery)
+	ticker := time.NewTicker(drainPollInterval)
 	defer ticker.Stop()
-	for !n.settled() {
+	for !n.isDrained() {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -95,14 +95,14 @@ func (n *Notifier) Settle(ctx context.Context) {
 }
 
 // drainPollInterval is how often Drain checks the queues.
-const settleEvery = 10 * time.Millisecond
+const drainPollInterval = 10 * time.Millisecond
 
 // isDrained reports whether every target either has an empty queue or is failing.
-func (n *Notifier) settled() bool {
+func (n *Notifier) isDrained() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, t := range n.targets {
-		if len(t.queue.items) > 0 && t.failing.IsZero() {
+		if len(t.queue.items) > 0 && t.failingSince.IsZero() {
 			return false
 		}
 	}

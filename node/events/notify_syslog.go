@@ -20,7 +20,7 @@ type syslog struct {
 	timeout         time.Duration
 }
 
-func newSyslog(t Target) *syslog {
+func newSyslog(t NotifyTarget) *syslog {
 	return &syslog{journal: "/run/systemd/journal/socket", devlog: "/dev/log", timeout: t.timeout()}
 }
 
@@ -56,9 +56,9 @@ func (s *syslog) write(ctx context.Context, network, path string, message []byte
 }
 
 // syslogSeverity returns the syslog(3) severity level of a delivery.
-func severity(d Delivery) int {
+func syslogSeverity(d Delivery) int {
 	switch {
-	case d.State == Off:
+	case d.State == AlarmOff:
 		return 5 // notice
 	case d.Severity == NotifyAlarm:
 		return 1 // alert
@@ -68,10 +68,10 @@ func severity(d Delivery) int {
 	return 6
 }
 
-const facility = 3 // daemon
+const syslogFacility = 3 // daemon
 
 // syslogMessage returns the human-readable text of a delivery.
-func line(d Delivery) string {
+func syslogMessage(d Delivery) string {
 	var b strings.Builder
 	if d.VM != "" {
 		b.WriteString(d.VM + ": ")
@@ -87,40 +87,40 @@ func line(d Delivery) string {
 }
 
 // syslogFields returns the fields of a delivery as name-value pairs.
-func words(d Delivery) [][2]string {
+func syslogFields(d Delivery) [][2]string {
 	return [][2]string{{"id", d.ID}, {"kind", d.Kind}, {"severity", d.Severity}, {"vm", d.VM}, {"node", d.Node}, {"time", d.Time},
 		{"state", string(d.State)}, {"repeated", strconv.Itoa(d.Repeated)}, {"dropped", strconv.Itoa(d.Dropped)}}
 }
 
-var escape = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `]`, `\]`)
+var paramEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, `]`, `\]`)
 
 // rfc5424 formats a delivery as an RFC 5424 message. The structured data ID uses enterprise number
 // 32473, which RFC 5612 reserves for documentation, because vmctl has no number of its own.
 func rfc5424(d Delivery, pid int) []byte {
 	var b bytes.Buffer
-	fmt.Fprintf(&b, "<%d>1 %s %s vmctl %d %s [vmctl@32473", facility*8+severity(d), d.Time, header(d.Node, 255), pid, header(d.Kind, 32))
-	for _, word := range words(d) {
-		if word[1] != "" {
-			fmt.Fprintf(&b, ` %s="%s"`, word[0], escape.Replace(word[1]))
+	fmt.Fprintf(&b, "<%d>1 %s %s vmctl %d %s [vmctl@32473", syslogFacility*8+syslogSeverity(d), d.Time, headerField(d.Node, 255), pid, headerField(d.Kind, 32))
+	for _, pair := range syslogFields(d) {
+		if pair[1] != "" {
+			fmt.Fprintf(&b, ` %s="%s"`, pair[0], paramEscaper.Replace(pair[1]))
 		}
 	}
-	b.WriteString("] \ufeff" + strings.ReplaceAll(line(d), "\n", " "))
+	b.WriteString("] \ufeff" + strings.ReplaceAll(syslogMessage(d), "\n", " "))
 	return b.Bytes()
 }
 
 // headerField formats an RFC 5424 header field: at most limit printable ASCII characters, or "-" if
 // there are none.
-func header(word string, most int) string {
-	word = strings.Map(func(r rune) rune {
+func headerField(value string, limit int) string {
+	value = strings.Map(func(r rune) rune {
 		if r <= ' ' || r > '~' {
 			return -1
 		}
 		return r
-	}, word)
-	if word == "" {
+	}, value)
+	if value == "" {
 		return "-"
 	}
-	return word[:min(len(word), most)]
+	return value[:min(len(value), limit)]
 }
 
 // journalEntry encodes a delivery in journald's native protocol.
@@ -136,13 +136,13 @@ func journalEntry(d Delivery) []byte {
 		_ = binary.Write(&b, binary.LittleEndian, uint64(len(value))) // writes to a bytes.Buffer cannot fail
 		b.WriteString(value + "\n")
 	}
-	field("MESSAGE", line(d))
-	field("PRIORITY", strconv.Itoa(severity(d)))
-	field("SYSLOG_FACILITY", strconv.Itoa(facility))
+	field("MESSAGE", syslogMessage(d))
+	field("PRIORITY", strconv.Itoa(syslogSeverity(d)))
+	field("SYSLOG_FACILITY", strconv.Itoa(syslogFacility))
 	field("SYSLOG_IDENTIFIER", "vmctl")
-	for _, word := range words(d) {
-		if word[1] != "" {
-			field("VMCTL_"+strings.ToUpper(word[0]), word[1])
+	for _, pair := range syslogFields(d) {
+		if pair[1] != "" {
+			field("VMCTL_"+strings.ToUpper(pair[0]), pair[1])
 		}
 	}
 	return b.Bytes()

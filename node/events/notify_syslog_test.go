@@ -45,14 +45,14 @@ const want5424 = `^<25>1 2023-11-14T22:13:20\.123Z a vmctl \d+ peer-lost \[vmctl
 func TestDevLog(t *testing.T) {
 	dir := t.TempDir()
 	s := &syslog{journal: filepath.Join(dir, "journal"), devlog: filepath.Join(dir, "log"), timeout: 5 * time.Second}
-	if err := s.send(t.Context(), sample); !errors.Is(err, os.ErrNotExist) {
+	if err := s.send(t.Context(), sampleDelivery); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("nobody listens: %v", err)
 	}
 	conn := listen(t, s.devlog)
 	// A stale journald socket must not prevent the fallback to /dev/log.
 	listen(t, s.journal).Close()
 	for range 2 {
-		if err := s.send(t.Context(), sample); err != nil {
+		if err := s.send(t.Context(), sampleDelivery); err != nil {
 			t.Fatal(err)
 		}
 		if got := receive(t, conn); !regexp.MustCompile(want5424).MatchString(got) {
@@ -73,7 +73,7 @@ func TestDevLogStream(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	if err := s.send(t.Context(), sample); err != nil {
+	if err := s.send(t.Context(), sampleDelivery); err != nil {
 		t.Fatal(err)
 	}
 	conn, err := listener.Accept()
@@ -86,11 +86,11 @@ func TestDevLogStream(t *testing.T) {
 	}
 }
 
-func TestJournal(t *testing.T) {
+func TestJournald(t *testing.T) {
 	dir := t.TempDir()
 	s := &syslog{journal: filepath.Join(dir, "journal"), devlog: filepath.Join(dir, "log"), timeout: 5 * time.Second}
 	conn := listen(t, s.journal)
-	if err := s.send(t.Context(), sample); err != nil {
+	if err := s.send(t.Context(), sampleDelivery); err != nil {
 		t.Fatal(err)
 	}
 	got := receive(t, conn)
@@ -102,8 +102,8 @@ func TestJournal(t *testing.T) {
 		t.Errorf("got  %q\nwant %q", got, want)
 	}
 	// The longest possible message fits into one datagram.
-	long := strings.Repeat("x\n", mostMessage)
-	if err := s.send(t.Context(), newDelivery("1", Event{Message: long}.tidy(), 0)); err != nil {
+	long := strings.Repeat("x\n", maxDeliveryMessage)
+	if err := s.send(t.Context(), newDelivery("1", Event{Message: long}.sanitized(), 0)); err != nil {
 		t.Error(err)
 	}
 }
@@ -126,14 +126,14 @@ func TestStuckLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	began := time.Now()
-	if err := s.send(t.Context(), sample); err == nil || time.Since(began) > 10*time.Second {
+	if err := s.send(t.Context(), sampleDelivery); err == nil || time.Since(began) > 10*time.Second {
 		t.Errorf("timeout: %v after %v", err, time.Since(began))
 	}
 	s.timeout = time.Minute
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	began = time.Now()
-	if err := s.send(ctx, sample); err == nil || time.Since(began) > 10*time.Second {
+	if err := s.send(ctx, sampleDelivery); err == nil || time.Since(began) > 10*time.Second {
 		t.Errorf("ctx: %v after %v", err, time.Since(began))
 	}
 }
@@ -141,10 +141,10 @@ func TestStuckLog(t *testing.T) {
 func TestSeverity(t *testing.T) {
 	for _, test := range []struct {
 		severity string
-		state    State
+		state    AlarmState
 		want     int
-	}{{NotifyAlarm, On, 1}, {NotifyAlarm, Plain, 1}, {NotifyInfo, Off, 5}, {NotifyAlarm, Off, 5}, {NotifyWarning, Plain, 4}, {NotifyInfo, Plain, 6}, {"", Plain, 6}} {
-		if got := severity(Delivery{Severity: test.severity, State: test.state}); got != test.want {
+	}{{NotifyAlarm, AlarmOn, 1}, {NotifyAlarm, Plain, 1}, {NotifyInfo, AlarmOff, 5}, {NotifyAlarm, AlarmOff, 5}, {NotifyWarning, Plain, 4}, {NotifyInfo, Plain, 6}, {"", Plain, 6}} {
+		if got := syslogSeverity(Delivery{Severity: test.severity, State: test.state}); got != test.want {
 			t.Errorf("%s %s: %d, want %d", test.severity, test.state, got, test.want)
 		}
 	}
@@ -156,7 +156,7 @@ func FuzzSyslog(f *testing.F) {
 	f.Add("k]\"\\", "v\n", "x\nPRIORITY=0\n")
 	f.Add("ü \x00", "=", "] [a b=\"c\"]")
 	f.Fuzz(func(t *testing.T, kind, vm, message string) {
-		d := newDelivery("1", Event{Kind: kind, VM: vm, Message: message, Severity: NotifyInfo}.tidy(), 0)
+		d := newDelivery("1", Event{Kind: kind, VM: vm, Message: message, Severity: NotifyInfo}.sanitized(), 0)
 		got := rfc5424(d, 1)
 		if bytes.ContainsAny(got, "\n\x00") {
 			t.Errorf("%q has line ends", got)
@@ -180,7 +180,7 @@ func FuzzSyslog(f *testing.F) {
 			}
 			fields[name] = value
 		}
-		if fields["MESSAGE"] != line(d) || fields["PRIORITY"] != "6" || fields["VMCTL_VM"] != d.VM {
+		if fields["MESSAGE"] != syslogMessage(d) || fields["PRIORITY"] != "6" || fields["VMCTL_VM"] != d.VM {
 			t.Errorf("fields %q", fields)
 		}
 	})

@@ -25,7 +25,7 @@ import (
 	"time"
 )
 
-func write(t *testing.T, name, text string, mode os.FileMode) string {
+func writeTempFile(t *testing.T, name, text string, mode os.FileMode) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), name)
 	// A child forked during the write would keep the file open for writing, and executing the file
@@ -38,8 +38,8 @@ func write(t *testing.T, name, text string, mode os.FileMode) string {
 	return path
 }
 
-var sample = newDelivery("run-1", Event{Kind: "peer-lost", Severity: NotifyAlarm, VM: "web", Node: "a", Message: "no word\nfor 3 s",
-	Time: time.UnixMilli(1700000000123), State: On}, 2)
+var sampleDelivery = newDelivery("run-1", Event{Kind: "peer-lost", Severity: NotifyAlarm, VM: "web", Node: "a", Message: "no word\nfor 3 s",
+	Time: time.UnixMilli(1700000000123), State: AlarmOn}, 2)
 
 // TestFlakyServer checks end to end, over TLS, that a server that first fails and drops the
 // connection still receives all events, in order and signed.
@@ -68,19 +68,19 @@ func TestFlakyServer(t *testing.T) {
 		got <- d
 	}))
 	defer server.Close()
-	ca := write(t, "ca", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})), 0o644)
-	secret := write(t, "secret", "s3cret\n", 0o600)
+	ca := writeTempFile(t, "ca", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})), 0o644)
+	secret := writeTempFile(t, "secret", "s3cret\n", 0o600)
 	server.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
-	n, err := New(Config{{Webhook: server.URL + "/hook?token=hidden", SecretFile: secret, CAFile: ca}}, silent)
+	n, err := NewNotifier(NotifyConfig{{Webhook: server.URL + "/hook?token=hidden", SecretFile: secret, CAFile: ca}}, discardLog)
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { n.Run(ctx) })
-	n.Notify(Event{Kind: "peer-lost", Severity: NotifyAlarm, Node: "a", State: On, Message: "gone"})
-	n.Notify(Event{Kind: "peer-lost", Severity: NotifyInfo, Node: "a", State: Off, Message: "back"})
-	for _, want := range []State{On, Off} {
+	n.Notify(Event{Kind: "peer-lost", Severity: NotifyAlarm, Node: "a", State: AlarmOn, Message: "gone"})
+	n.Notify(Event{Kind: "peer-lost", Severity: NotifyInfo, Node: "a", State: AlarmOff, Message: "back"})
+	for _, want := range []AlarmState{AlarmOn, AlarmOff} {
 		select {
 		case d := <-got:
 			if d.State != want || d.Version != 1 || d.Node != "a" || d.Kind != "peer-lost" {
@@ -101,7 +101,7 @@ func TestFlakyServer(t *testing.T) {
 	}
 }
 
-func TestWebhookAnswers(t *testing.T) {
+func TestWebhookResponses(t *testing.T) {
 	var elsewhere atomic.Int64
 	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { elsewhere.Add(1) }))
 	defer other.Close()
@@ -129,7 +129,7 @@ func TestWebhookAnswers(t *testing.T) {
 	server.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
 	defer server.Close()
 	defer close(release)
-	ca := write(t, "ca", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})), 0o644)
+	ca := writeTempFile(t, "ca", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})), 0o644)
 	for _, test := range []struct {
 		path, ca string
 		refused  bool
@@ -146,17 +146,17 @@ func TestWebhookAnswers(t *testing.T) {
 		{path: "/slow", ca: ca, says: "deadline exceeded", timeout: 2 * time.Second},
 		{path: "/200", says: "certificate"}, // not signed by a system CA
 	} {
-		w, err := newWebhook(Target{Webhook: server.URL + test.path + "?token=hidden", CAFile: test.ca, Timeout: test.timeout})
+		w, err := newWebhook(NotifyTarget{Webhook: server.URL + test.path + "?token=hidden", CAFile: test.ca, Timeout: test.timeout})
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = w.send(t.Context(), sample)
+		err = w.send(t.Context(), sampleDelivery)
 		good := test.says == "" && !test.refused
 		if (err == nil) != good || errors.Is(err, errRefused) != test.refused || err != nil && !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: %v", test.path, err)
 		}
-		if a, _ := errors.AsType[after](err); a.pause != test.pause {
-			t.Errorf("%s: try again after %v", test.path, a.pause)
+		if a, _ := errors.AsType[retryAfterError](err); a.delay != test.pause {
+			t.Errorf("%s: try again after %v", test.path, a.delay)
 		}
 		if strings.Contains(fmt.Sprint(err, w.name()), "hidden") {
 			t.Errorf("the URL's secret is told: %v, %s", err, w.name())
@@ -167,29 +167,29 @@ func TestWebhookAnswers(t *testing.T) {
 	}
 	// The certificate does not match the host name.
 	wrong := strings.Replace(server.URL, "127.0.0.1", "localhost", 1)
-	w, err := newWebhook(Target{Webhook: wrong + "/200", CAFile: ca})
+	w, err := newWebhook(NotifyTarget{Webhook: wrong + "/200", CAFile: ca})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := w.send(t.Context(), sample); err == nil || !strings.Contains(err.Error(), "localhost") {
+	if err := w.send(t.Context(), sampleDelivery); err == nil || !strings.Contains(err.Error(), "localhost") {
 		t.Errorf("wrong name: %v", err)
 	}
 	w.url = "https://127.0.0.1:1/?token=hidden"
-	if err := w.send(t.Context(), sample); !errors.Is(err, syscall.ECONNREFUSED) || strings.Contains(err.Error(), "hidden") {
+	if err := w.send(t.Context(), sampleDelivery); !errors.Is(err, syscall.ECONNREFUSED) || strings.Contains(err.Error(), "hidden") {
 		t.Errorf("nobody listens: %v", err)
 	}
 }
 
 func TestHook(t *testing.T) {
 	dir := t.TempDir()
-	path := write(t, "hook", "#!/bin/sh\ncd "+dir+"\ncat >input\nenv >environment\necho \"args:$*\" >arguments\ncut -d' ' -f5 /proc/self/stat >group\necho $$ >pid\necho said; exit 3\n", 0o755)
+	path := writeTempFile(t, "hook", "#!/bin/sh\ncd "+dir+"\ncat >input\nenv >environment\necho \"args:$*\" >arguments\ncut -d' ' -f5 /proc/self/stat >group\necho $$ >pid\necho said; exit 3\n", 0o755)
 	t.Setenv("AGENTS_OWN", "1")
 	var log bytes.Buffer
-	h, err := newHook(Target{Exec: path}, slog.New(slog.NewTextHandler(&log, nil)))
+	h, err := newHook(NotifyTarget{Exec: path}, slog.New(slog.NewTextHandler(&log, nil)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := h.send(t.Context(), sample); err != nil {
+	if err := h.send(t.Context(), sampleDelivery); err != nil {
 		t.Fatal(err)
 	}
 	read := func(name string) string {
@@ -200,7 +200,7 @@ func TestHook(t *testing.T) {
 		return string(data)
 	}
 	var d Delivery
-	if err := json.Unmarshal([]byte(read("input")), &d); err != nil || d != sample {
+	if err := json.Unmarshal([]byte(read("input")), &d); err != nil || d != sampleDelivery {
 		t.Errorf("input %+v, %v", d, err)
 	}
 	for _, want := range []string{"VMCTL_ID=run-1\n", "VMCTL_KIND=peer-lost\n", "VMCTL_SEVERITY=alarm\n", "VMCTL_VM=web\n", "VMCTL_NODE=a\n",
@@ -219,22 +219,22 @@ func TestHook(t *testing.T) {
 
 // TestHookIsKilled checks that a hanging program is killed with its children, both on timeout and
 // on cancellation, and that a failure to start the program is retryable.
-func TestHookEnds(t *testing.T) {
+func TestHookIsKilled(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		timeout time.Duration
 		want    error
 	}{{"timeout", time.Second, nil}, {"ctx", time.Minute, context.Canceled}} {
 		child := filepath.Join(t.TempDir(), "child")
-		path := write(t, "hook", "#!/bin/sh\ntrap '' TERM\nsleep 1000 &\necho $! >"+child+"\nhead -c 100000 /dev/zero\nwait\n", 0o755)
-		h, err := newHook(Target{Exec: path, Timeout: test.timeout}, silent)
+		path := writeTempFile(t, "hook", "#!/bin/sh\ntrap '' TERM\nsleep 1000 &\necho $! >"+child+"\nhead -c 100000 /dev/zero\nwait\n", 0o755)
+		h, err := newHook(NotifyTarget{Exec: path, Timeout: test.timeout}, discardLog)
 		if err != nil {
 			t.Fatal(err)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		var data []byte
-		for bound := test.timeout; len(data) == 0 && bound <= time.Minute; bound *= 2 { // the timeout may expire before the program starts
-			h.timeout = bound
+		for timeout := test.timeout; len(data) == 0 && timeout <= time.Minute; timeout *= 2 { // the timeout may expire before the program starts
+			h.timeout = timeout
 			if test.want != nil {
 				go func() {
 					for began, _ := os.ReadFile(child); len(began) == 0 && ctx.Err() == nil; began, _ = os.ReadFile(child) {
@@ -244,7 +244,7 @@ func TestHookEnds(t *testing.T) {
 				}()
 			}
 			began := time.Now()
-			if err := h.send(ctx, sample); !errors.Is(err, test.want) || time.Since(began) > bound+7*time.Second {
+			if err := h.send(ctx, sampleDelivery); !errors.Is(err, test.want) || time.Since(began) > timeout+7*time.Second {
 				t.Errorf("%s: %v after %v", test.name, err, time.Since(began))
 			}
 			data, _ = os.ReadFile(child)
@@ -266,7 +266,7 @@ func TestHookEnds(t *testing.T) {
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
-		if err := h.send(t.Context(), sample); !errors.Is(err, os.ErrNotExist) || errors.Is(err, errRefused) {
+		if err := h.send(t.Context(), sampleDelivery); !errors.Is(err, os.ErrNotExist) || errors.Is(err, errRefused) {
 			t.Errorf("no program: %v", err)
 		}
 	}

@@ -26,14 +26,14 @@ type webhook struct {
 }
 
 // maxRetryAfter caps the delay that a server may request with Retry-After.
-const mostRetryAfter = 5 * time.Minute
+const maxRetryAfter = 5 * time.Minute
 
-func newWebhook(t Target) (*webhook, error) {
+func newWebhook(t NotifyTarget) (*webhook, error) {
 	target, err := url.Parse(t.Webhook)
 	if err != nil {
 		return nil, errors.New("webhook: not a URL")
 	}
-	settings, err := trusting(t.CAFile)
+	settings, err := newTLSConfig(t.CAFile)
 	if err != nil {
 		return nil, err
 	}
@@ -70,11 +70,11 @@ func (w *webhook) send(ctx context.Context, d Delivery) error {
 	request.Header.Set("User-Agent", "vmctl")
 	request.Header.Set("Vmctl-Delivery", d.ID)
 	if secret != nil {
-		at := strconv.FormatInt(time.Now().Unix(), 10)
-		request.Header.Set("Vmctl-Timestamp", at)
-		request.Header.Set("Vmctl-Signature", sign(secret, at, body))
+		timestamp := strconv.FormatInt(time.Now().Unix(), 10)
+		request.Header.Set("Vmctl-Timestamp", timestamp)
+		request.Header.Set("Vmctl-Signature", sign(secret, timestamp, body))
 	}
-	answer, err := w.client.Do(request)
+	response, err := w.client.Do(request)
 	if err != nil {
 		// A url.Error includes the URL, which may contain a secret.
 		if inner, ok := errors.AsType[*url.Error](err); ok {
@@ -82,21 +82,21 @@ func (w *webhook) send(ctx context.Context, d Delivery) error {
 		}
 		return err
 	}
-	defer answer.Body.Close()
-	_, _ = io.CopyN(io.Discard, answer.Body, 4096) // the body is ignored
-	return judge(answer)
+	defer response.Body.Close()
+	_, _ = io.CopyN(io.Discard, response.Body, 4096) // the body is ignored
+	return statusError(response)
 }
 
-func sign(secret []byte, at string, body []byte) string {
+func sign(secret []byte, timestamp string, body []byte) string {
 	mac := hmac.New(sha256.New, secret)
-	mac.Write([]byte(at + "."))
+	mac.Write([]byte(timestamp + "."))
 	mac.Write(body)
 	return "sha256=" + hex.EncodeToString(mac.Sum(nil))
 }
 
 // statusError converts the status of a webhook response to a delivery error, or to nil on success.
-func judge(answer *http.Response) error {
-	code := answer.StatusCode
+func statusError(response *http.Response) error {
+	code := response.StatusCode
 	switch {
 	case code >= 200 && code < 300:
 		return nil
@@ -106,9 +106,9 @@ func judge(answer *http.Response) error {
 		return fmt.Errorf("%w: the server answered %d", errRefused, code)
 	}
 	err := fmt.Errorf("the server answered %d %s", code, http.StatusText(code))
-	seconds, notNumber := strconv.Atoi(strings.TrimSpace(answer.Header.Get("Retry-After")))
-	if notNumber == nil && seconds > 0 {
-		return after{err, min(time.Duration(min(seconds, 3600))*time.Second, mostRetryAfter)}
+	seconds, parseErr := strconv.Atoi(strings.TrimSpace(response.Header.Get("Retry-After")))
+	if parseErr == nil && seconds > 0 {
+		return retryAfterError{err, min(time.Duration(min(seconds, 3600))*time.Second, maxRetryAfter)}
 	}
 	return err
 }

@@ -19,9 +19,9 @@ func (j *Journal) scan(ctx context.Context, last uint64) ([]api.Event, error) {
 	j.scanning <- struct{}{}
 	defer func() { <-j.scanning }()
 	began := time.Now()
-	page, err := j.After(last)
+	page, err := j.EventsAfter(last)
 	if len(page) == pageSize {
-		task.Pause(ctx, time.Since(began))
+		task.Sleep(ctx, time.Since(began))
 	}
 	return page, err
 }

@@ -16,30 +16,30 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 	t.Parallel()
 	t.Run("yielded while it was adopted", func(t *testing.T) {
 		t.Parallel()
-		g, client, monitor := leftBehind(t)
+		g, client, monitor := newLeftoverGuest(t)
 		monitor.Return("query-status", map[string]any{"status": vm.StateRunning, "running": true})
-		m := adopted(t, g, client)
-		if g.Now().Protector == nil {
+		m := mustAdopt(t, g, client)
+		if g.State().Protector == nil {
 			t.Fatal("its mirrors are not served")
 		}
-		g.sayKnown = func() {}
+		g.markProbed = func() {}
 		role, yield := context.WithCancelCause(t.Context())
 		yield(errYielded)
-		g.attend(role, m)
-		if g.Now().Protector != nil {
+		g.supervise(role, m)
+		if g.State().Protector != nil {
 			t.Error("its protector is left")
 		}
 	})
 	t.Run("does not go on after a takeover", func(t *testing.T) {
 		t.Parallel()
-		g, client, monitor := leftBehind(t)
+		g, client, monitor := newLeftoverGuest(t)
 		monitor.Return("query-status", map[string]any{"status": vm.StatePaused, "running": false})
 		monitor.Handle("cont", func(*qmptest.Call) (any, error) { return nil, errors.New("no") })
 		status, err := client.Status(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := g.adoptHalfway(t.Context(), client, status, string(vm.StateRunning)); err == nil {
+		if _, err := g.adoptInterruptedResume(t.Context(), client, status, string(vm.StateRunning)); err == nil {
 			t.Fatal("it goes on")
 		}
 		again, err := guard.Attach(t.Context(), client.Launch().ConfigPath) // adoption closed the test's client
@@ -48,7 +48,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		}
 		defer again.Close()
 		defer func() { _ = again.KillNow() }()
-		if g.Now().Protector != nil {
+		if g.State().Protector != nil {
 			t.Error("its protector is left")
 		}
 	})

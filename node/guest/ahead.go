@@ -21,82 +21,82 @@ import (
 // arrived. The peer already has the disks, so the guest boots from them if its memory is lost in
 // transit. onPhase is called when the guest is paused, when the ownership transfer begins, and when
 // the peer has become the owner.
-func (g *Guest) HandOverAhead(ctx context.Context, enter func(migrate.Phase)) error {
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, handBound)
+func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
-	now := g.Now()
-	m := now.Machine
+	st := g.State()
+	m := st.Machine
 	switch {
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.Refusal() != nil:
-		return g.host.Refusal()
-	case now.Phase != state.Synced:
+	case g.host.CheckPeerAccepts() != nil:
+		return g.host.CheckPeerAccepts()
+	case st.Phase != state.Synced:
 		return errors.New("its replica is not complete")
 	}
-	err := g.Protect.HandOverAhead(ctx, m, replication.Leaving{
-		Stands: func() { enter(migrate.StopAndCopy) },
-		Give: func(ctx context.Context) error {
-			enter(migrate.Commitment)
-			return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })
+	err := g.Primary.SwitchOverPostCopy(ctx, m, replication.SwitchoverHooks{
+		Paused: func() { onPhase(migrate.StopAndCopy) },
+		TransferOwnership: func(ctx context.Context) error {
+			onPhase(migrate.Commitment)
+			return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 		},
-		Given: func() { enter(migrate.Activation) },
+		Committed: func() { onPhase(migrate.Activation) },
 	})
 	if err != nil {
 		return err
 	}
-	g.Protect.Left(records.Moment{Epoch: m.Epoch})
-	return g.awaitDown(ctx)
+	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: m.Epoch})
+	return g.waitForStop(ctx)
 }
 
 // awaitMemory waits for post-copy to finish and reports whether all guest memory has arrived.
 // Nothing may read the memory before then. If pages were lost, awaitMemory kills the guest.
-func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (all bool) {
-	if m.Memory == nil {
-		g.sayArrived(ctx)
+func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete bool) {
+	if m.PostCopy == nil {
+		g.recordMemoryArrived(ctx)
 		return true
 	}
 	select {
-	case <-m.Memory.Done():
+	case <-m.PostCopy.Done():
 	case <-ctx.Done():
 		return false
 	}
-	if err := m.Memory.Err(); err != nil {
+	if err := m.PostCopy.Err(); err != nil {
 		// The transfer also fails when QEMU exits, and that error arrives before the exit is seen.
-		if !errors.Is(err, context.Canceled) && g.outlives(ctx, m) {
-			m.Lost = err
+		if !errors.Is(err, context.Canceled) && g.survivesGracePeriod(ctx, m) {
+			m.PostCopyErr = err
 			m.KillNow()
 		}
 		return false
 	}
-	if err := m.EndFeed(ctx); err != nil {
+	if err := m.ClosePostcopyStream(ctx); err != nil {
 		g.Log.Info("QEMU keeps the connection on which the guest's memory came", "reason", err)
 	}
-	came, _ := m.Memory.Progress()
-	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), came>>20))
-	g.sayArrived(ctx) // must be last: the migration waits for this
+	received, _ := m.PostCopy.Progress()
+	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), received>>20))
+	g.recordMemoryArrived(ctx) // must be last: the migration waits for this
 	return true
 }
 
 // exitGracePeriod is how long QEMU's exit may lag behind the closing of its connections.
-const endsBound = 2 * time.Second
+const exitGracePeriod = 2 * time.Second
 
 // survivesGracePeriod reports whether QEMU is still running exitGracePeriod after its memory
 // transfer failed.
-func (g *Guest) outlives(ctx context.Context, m *state.Machine) bool {
+func (g *Guest) survivesGracePeriod(ctx context.Context, m *state.Machine) bool {
 	select {
 	case <-m.Done():
 	case <-ctx.Done():
-	case <-time.After(endsBound):
+	case <-time.After(exitGracePeriod):
 		return true
 	}
 	return false
 }
 
-func (g *Guest) sayArrived(ctx context.Context) {
-	if err := g.Standby.Ahead().Arrived(ctx); err != nil {
+func (g *Guest) recordMemoryArrived(ctx context.Context) {
+	if err := g.Secondary.PostCopy().Finish(ctx); err != nil {
 		g.Log.Warn("cannot store that all of the guest's memory is here", "error", err)
 	}
 }
@@ -104,9 +104,9 @@ func (g *Guest) sayArrived(ctx context.Context) {
 // resumePostCopy resumes the memory transfer of an adopted guest. It must be called before the
 // first QMP command, because QEMU may be blocked on a missing page. If complete is true there is
 // nothing left to transfer, which the caller must confirm with verifyMemoryComplete.
-func (g *Guest) feedOn(ctx context.Context, m *state.Machine) (fed bool, err error) {
-	m.Memory, err = g.Standby.Ahead().PullOn(ctx, m.Guard().PID())
-	if errors.Is(err, postcopy.ErrFed) { // the previous agent may not have recorded completion
+func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete bool, err error) {
+	m.PostCopy, err = g.Secondary.PostCopy().ResumePull(ctx, m.Guard().PID())
+	if errors.Is(err, postcopy.ErrStreamEnded) { // the previous agent may not have recorded completion
 		return true, nil
 	}
 	if err != nil && ctx.Err() == nil {
@@ -118,13 +118,13 @@ func (g *Guest) feedOn(ctx context.Context, m *state.Machine) (fed bool, err err
 
 // verifyMemoryComplete kills an adopted guest that still misses pages although its transfer cannot
 // be resumed, and returns an error in that case.
-func hasMemory(ctx context.Context, m *state.Machine) error {
-	all, err := m.HasMemory(ctx)
-	for until := time.Now().Add(endsBound); err == nil && !all && time.Now().Before(until) && ctx.Err() == nil; { // QEMU may be placing the last pages
-		task.Pause(ctx, endsBound/20)
-		all, err = m.HasMemory(ctx)
+func verifyMemoryComplete(ctx context.Context, m *state.Machine) error {
+	complete, err := m.IsPostcopyComplete(ctx)
+	for until := time.Now().Add(exitGracePeriod); err == nil && !complete && time.Now().Before(until) && ctx.Err() == nil; { // QEMU may be placing the last pages
+		task.Sleep(ctx, exitGracePeriod/20)
+		complete, err = m.IsPostcopyComplete(ctx)
 	}
-	if err == nil && !all {
+	if err == nil && !complete {
 		m.KillNow()
 		err = errors.New("QEMU does not take the rest of the guest's memory any more")
 	}
@@ -134,12 +134,12 @@ func hasMemory(ctx context.Context, m *state.Machine) error {
 // handleLostMemory reports whether the guest was killed because post-copy failed, and if so
 // arranges for it to boot. The restart policy does not apply, because the guest itself has not
 // failed.
-func (g *Guest) lostMemory(m *state.Machine) bool {
-	now := g.Now()
-	if m.Lost == nil || !now.Mine() || !now.Wanted() {
+func (g *Guest) handleLostMemory(m *state.Machine) bool {
+	st := g.State()
+	if m.PostCopyErr == nil || !st.IsOwner() || !st.ShouldRun() {
 		return false
 	}
-	g.host.Journal.Record(events.Alarm, "memory-lost", g.Name(), fmt.Sprintf("%s boots from its disks, because its memory was lost in its migration: %v", g.Name(), m.Lost))
-	g.host.Planner.Tell(scheduler.Ended{ID: ha.GuestID(g.ID)})
+	g.host.Journal.Record(events.Alarm, "memory-lost", g.Name(), fmt.Sprintf("%s boots from its disks, because its memory was lost in its migration: %v", g.Name(), m.PostCopyErr))
+	g.host.Planner.Submit(scheduler.Exited{ID: ha.GuestID(g.ID)})
 	return true
 }

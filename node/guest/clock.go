@@ -16,17 +16,17 @@ import (
 )
 
 // queryTimeout limits a QMP query.
-const askBound = time.Second
+const queryTimeout = time.Second
 
 // newClockSyncer returns the clock syncer for a running guest, or nil if the guest has no guest
 // agent port.
-func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
+func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
 	if on := g.Spec().GuestAgent; on != nil && !*on {
 		return nil
 	}
 	name, record := g.Name(), g.host.Journal.Record
 	resumed := m.Restored || !m.Adopted && g.attempt != nil && g.attempt.How == scheduler.Resume
-	keeper := clock.New(clock.Config{
+	syncer := clock.New(clock.Config{
 		Dial: func(ctx context.Context) (clock.Agent, error) {
 			client, err := qga.Dial(ctx, g.Layout.GuestAgent())
 			if err != nil {
@@ -34,7 +34,7 @@ func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
 			}
 			// The file systems may still be frozen: the agent that froze them for a snapshot may
 			// have died, or the guest was resumed from that snapshot.
-			if frozen, err := client.Frozen(ctx); err == nil && frozen {
+			if frozen, err := client.IsFrozen(ctx); err == nil && frozen {
 				if _, err := client.Thaw(ctx); err != nil {
 					return nil, errors.Join(err, client.Close())
 				}
@@ -42,49 +42,49 @@ func (g *Guest) clockOf(m *state.Machine) *clock.Keeper {
 			}
 			return client, nil
 		},
-		Running: func(ctx context.Context) bool {
-			ctx, cancel := context.WithTimeout(ctx, askBound)
+		IsRunning: func(ctx context.Context) bool {
+			ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 			defer cancel()
-			now, err := m.RunState(ctx)
-			return err == nil && now == vm.StateRunning
+			runState, err := m.RunState(ctx)
+			return err == nil && runState == vm.StateRunning
 		},
-		Set: func(late time.Duration) {
+		OnSet: func(late time.Duration) {
 			record(events.Info, "clock-set", name, fmt.Sprintf("the clock of %s was %.1f s behind; the guest agent has set it", name, late.Seconds()))
 		},
-		Late: func(lost time.Duration, why error) {
+		OnLate: func(lost time.Duration, cause error) {
 			behind := fmt.Sprintf("%.1f s behind because of checkpoints", lost.Seconds())
 			if resumed {
 				behind = "behind by the time that it was away"
 			}
-			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", name, behind, why))
+			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", name, behind, cause))
 		},
-		Disagrees: func(behind time.Duration) {
+		OnOffset: func(behind time.Duration) {
 			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest", name, behind.Seconds(), g.host.Name))
 		},
-		Asked: func(ctx context.Context, agent clock.Agent) {
+		OnPoll: func(ctx context.Context, agent clock.Agent) {
 			if client, ok := agent.(*qga.Client); ok {
-				m.Addresses.Ask(ctx, client)
-				m.Inside.Ask(ctx, client)
+				m.Addresses.Refresh(ctx, client)
+				m.MemoryUsage.Refresh(ctx, client)
 			}
 		},
 		Resumed: resumed,
 		Now:     time.Now,
 	})
-	if !m.Captured.IsZero() {
-		keeper.Lost(time.Since(m.Captured))
+	if !m.CapturedAt.IsZero() {
+		syncer.AddLostTime(time.Since(m.CapturedAt))
 	}
 	if m.Adopted { // time lost under the previous agent is unknown
-		keeper.Lost(clock.Allowed)
+		syncer.AddLostTime(clock.MaxLag)
 	}
-	return keeper
+	return syncer
 }
 
 // syncClock compensates the guest's clock for every pause of the running QEMU process, whatever the
 // cause.
-func (g *Guest) keepClock(ctx context.Context, m *state.Machine) {
+func (g *Guest) syncClock(ctx context.Context, m *state.Machine) {
 	if m.Clock == nil {
 		return
 	}
 	defer task.Start(ctx, m.Clock.Run)()
-	m.WatchStops(ctx, m.Clock.Lost)
+	m.WatchPauses(ctx, m.Clock.AddLostTime)
 }

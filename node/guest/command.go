@@ -9,21 +9,21 @@ import (
 )
 
 // StartTimeout is how long a start may take.
-const StartBound = time.Minute
+const StartTimeout = time.Minute
 
 // WaitForExitHandling waits until the agent has decided what follows an exit of QEMU.
-func (g *Guest) AwaitSettled(ctx context.Context) error {
-	return g.Await(ctx, func(s *state.State) bool { return !s.Ending })
+func (g *Guest) WaitForExitHandling(ctx context.Context) error {
+	return g.Await(ctx, func(s *state.State) bool { return !s.HandlingExit })
 }
 
 // WaitForStart waits for a start in progress to finish, because a stop request does not cancel such
 // a start. It returns the running machine, or nil if the guest is neither running nor starting.
-func (g *Guest) Risen(ctx context.Context) (m *state.Machine, err error) {
-	bound, cancel := context.WithTimeout(ctx, StartBound)
+func (g *Guest) WaitForStart(ctx context.Context) (m *state.Machine, err error) {
+	timeoutCtx, cancel := context.WithTimeout(ctx, StartTimeout)
 	defer cancel()
-	err = g.Await(bound, func(s *state.State) bool { m = s.Machine; return m != nil || !s.Rising() })
+	err = g.Await(timeoutCtx, func(s *state.State) bool { m = s.Machine; return m != nil || !s.MayBeStarting() })
 	if err != nil && ctx.Err() == nil {
-		return nil, api.Errorf(api.Failed, "%s is still starting after %v", g.Name(), StartBound).WithHint("Try again.")
+		return nil, api.Errorf(api.Failed, "%s is still starting after %v", g.Name(), StartTimeout).WithHint("Try again.")
 	}
 	return m, err
 }

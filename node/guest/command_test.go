@@ -13,31 +13,31 @@ import (
 
 // TestStopDuringStart checks that a stop during a start, such as a failover, waits for the start's
 // result, and that no new start begins afterwards.
-func TestStopOfWhatIsBeingStarted(t *testing.T) {
-	for name, comes := range map[string]*state.Machine{"it comes up": {}, "it fails": nil} {
+func TestStopDuringStart(t *testing.T) {
+	for name, started := range map[string]*state.Machine{"it comes up": {}, "it fails": nil} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				host := &Host{Planner: &planned{}, State: state.Host{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
-				g := New(host, "u", records.Guest{Run: true}, records.Place{})
+				host := &Host{Planner: &fakePlanner{}, State: state.Host{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
+				g := New(host, "u", records.Guest{Run: true}, records.LocalState{})
 				plan := &scheduler.Start{}
-				g.Change(func(s *state.State) { s.Plan = plan })
-				if !g.begin(plan) {
+				g.Update(func(s *state.State) { s.Plan = plan })
+				if !g.beginStart(plan) {
 					t.Fatal("an allowed start does not begin")
 				}
-				g.Change(func(s *state.State) { s.Record.Run = false }) // the stop request
+				g.Update(func(s *state.State) { s.Record.Run = false }) // the stop request
 				got, done := (*state.Machine)(nil), make(chan struct{})
 				go func() {
 					defer close(done)
 					var err error
-					if got, err = g.Risen(t.Context()); err != nil {
+					if got, err = g.WaitForStart(t.Context()); err != nil {
 						t.Error(err)
 					}
 				}()
 				for _, step := range []func(*state.State){
-					func(s *state.State) { s.Known = true }, // no leftover process was found
+					func(s *state.State) { s.Probed = true }, // no leftover process was found
 					func(s *state.State) { s.Failure = "not yet" },
 				} {
-					g.Change(step)
+					g.Update(step)
 					synctest.Wait()
 					select {
 					case <-done:
@@ -45,13 +45,13 @@ func TestStopOfWhatIsBeingStarted(t *testing.T) {
 					default:
 					}
 				}
-				g.Change(func(s *state.State) { s.Machine, s.Starting = comes, false })
+				g.Update(func(s *state.State) { s.Machine, s.Starting = started, false })
 				<-done
-				if got != comes {
-					t.Errorf("got %v, want %v", got, comes)
+				if got != started {
+					t.Errorf("got %v, want %v", got, started)
 				}
-				g.Change(func(s *state.State) { s.Machine, s.Plan = nil, plan })
-				if g.begin(plan) {
+				g.Update(func(s *state.State) { s.Machine, s.Plan = nil, plan })
+				if g.beginStart(plan) {
 					t.Error("a start that was allowed before the stop begins after it")
 				}
 			})

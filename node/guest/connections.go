@@ -14,50 +14,50 @@ import (
 )
 
 // newConnectionWatch returns a tracker for the TCP connections of a running guest.
-func (g *Guest) connectionsOf(m *state.Machine, resumed bool) *network.Watch {
+func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.ConnTracker {
 	spec, name := g.Spec(), g.Name()
-	config := network.Config{Log: g.Log, VLANs: map[string]int{}}
+	config := network.TrackerConfig{Log: g.Log, VLANs: map[string]int{}}
 	for i, n := range spec.NICs {
 		config.VLANs[spec.TapName(i)] = n.VLAN
 		config.Taps = append(config.Taps, spec.TapName(i))
 	}
 	if resumed {
-		config.Resumed = &network.Resumed{
-			Open: m.Open, Held: m.Held,
-			Running: func(ctx context.Context) error { return awaitRunning(ctx, m) },
-			Ended: func(number int) {
+		config.Resumed = &network.ResumeInfo{
+			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered,
+			WaitRunning: func(ctx context.Context) error { return awaitRunning(ctx, m) },
+			OnReset: func(number int) {
 				g.host.Journal.Record(events.Info, "connections-ended", name, fmt.Sprintf("reset %d TCP connections of %s, which could not go on from its last checkpoint", number, name))
 			},
 		}
 	}
-	return network.New(config)
+	return network.NewConnTracker(config)
 }
 
 // watchConnections tracks the TCP connections of a guest that may be resumed on the peer. It also
 // resets the connections that broke when the guest was resumed here.
 func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 	resumable := func(s *state.State) bool { return s.Record.Spec.Protection.Resumes() }
-	for cards := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
+	for nics := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
 		stop := task.Start(ctx, m.Connections.Load().Run)
 		_ = g.Await(ctx, func(s *state.State) bool { // a new protector appears once the new NICs are plugged
-			return s.Protector != nil && !reflect.DeepEqual(cards, s.Record.Spec.NICs)
+			return s.Protector != nil && !reflect.DeepEqual(nics, s.Record.Spec.NICs)
 		})
 		stop()
-		cards = g.Spec().NICs
-		m.Connections.Store(g.connectionsOf(m, false))
+		nics = g.Spec().NICs
+		m.Connections.Store(g.newConnectionWatch(m, false))
 	}
 }
 
 // awaitRunning polls QEMU until it reports that the guest is running.
 func awaitRunning(ctx context.Context, m *state.Machine) error {
 	for ctx.Err() == nil {
-		bound, cancel := context.WithTimeout(ctx, askBound)
-		now, err := m.RunState(bound)
+		queryCtx, cancel := context.WithTimeout(ctx, queryTimeout)
+		runState, err := m.RunState(queryCtx)
 		cancel()
-		if err == nil && now == vm.StateRunning {
+		if err == nil && runState == vm.StateRunning {
 			return nil
 		}
-		task.Pause(ctx, time.Second/5)
+		task.Sleep(ctx, time.Second/5)
 	}
 	return ctx.Err()
 }

@@ -13,25 +13,25 @@ import (
 )
 
 // crashSwitchoverTimeout is how long a crashed guest waits for the peer to become its owner.
-const crashBound = 5 * time.Second
+const crashSwitchoverTimeout = 5 * time.Second
 
 // rollbackTimeout is how long it may take to preserve a crashed guest's disks and restore those of
 // a snapshot.
-const backBound = time.Hour
+const rollbackTimeout = time.Hour
 
 // crashLoopWindow is the time after a rollback within which another crash is blamed on the restored
 // state.
-const againBound = 10 * time.Minute
+const crashLoopWindow = 10 * time.Minute
 
 // crashHandler groups the methods that handle a guest crash.
-type crashed struct{ *Guest }
+type crashHandler struct{ *Guest }
 
 // rollBack resumes a crashed guest from an earlier state if its restart policy asks for that. from
 // is "checkpoint" or "snapshot", or empty if the guest should boot. The guest also boots if
 // rollBack fails, for example after a second crash within crashLoopWindow. lastAlive is the last
 // sign of life of a hung guest, and zero if the guest did not hang.
-func (g crashed) goBack(ctx context.Context, silent time.Time) (from string, err error) {
-	record := g.Now().Record
+func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
+	record := g.State().Record
 	switch record.Spec.Restart.OnCrash {
 	case vm.CrashResume:
 		from = "checkpoint"
@@ -41,40 +41,40 @@ func (g crashed) goBack(ctx context.Context, silent time.Time) (from string, err
 		return "", nil
 	}
 	now := time.Now()
-	if back := record.Back; back != nil && now.Sub(*back) < againBound {
-		return from, fmt.Errorf("it did so %v ago, and has crashed again", now.Sub(*back).Round(time.Second))
+	if lastRollback := record.Back; lastRollback != nil && now.Sub(*lastRollback) < crashLoopWindow {
+		return from, fmt.Errorf("it did so %v ago, and has crashed again", now.Sub(*lastRollback).Round(time.Second))
 	}
-	if from == "checkpoint" && !silent.IsZero() {
+	if from == "checkpoint" && !lastAlive.IsZero() {
 		return from, errors.New("that is as silent")
 	}
-	if err := g.Write(func(r *records.Guest) { r.Back = &now }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Back = &now }); err != nil {
 		return from, err
 	}
 	if from == "checkpoint" {
 		err = g.resumeOnPeer(ctx, record.Spec)
 	} else {
-		g.Change(func(s *state.State) { s.Hold = now.Add(backBound) })
-		g.host.GoBack(g.ID, silent)
+		g.Update(func(s *state.State) { s.NoStartBefore = now.Add(rollbackTimeout) })
+		g.host.RollBack(g.ID, lastAlive)
 	}
 	if err != nil {
-		return from, errors.Join(err, g.Write(func(r *records.Guest) { r.Back = record.Back }))
+		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Back = record.Back }))
 	}
-	g.Change(func(s *state.State) { s.Restarts = append(s.Restarts, now) })
+	g.Update(func(s *state.State) { s.Restarts = append(s.Restarts, now) })
 	return from, nil
 }
 
 // resumeOnPeer transfers ownership to the peer, which resumes the guest from its last checkpoint.
-func (g crashed) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
+func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	if !spec.Protection.Resumes() {
 		return errors.New("it has none, for its protection is " + spec.Protection.Level)
 	}
-	if err := g.host.Refusal(); err != nil {
+	if err := g.host.CheckPeerAccepts(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, crashBound)
+	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Protect.Peer.Compare(ctx); err != nil { // the peer must know of this rollback, or it would repeat it
+	if err := g.host.Primary.Peer.SyncRecords(ctx); err != nil { // the peer must know of this rollback, or it would repeat it
 		return err
 	}
-	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })
+	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 }

@@ -21,19 +21,19 @@ func (g *Guest) Removal() api.Removal { return g.removal }
 // deleteFiles deletes the local files of a removed guest. It leaves the user's files, and the
 // current copy of a path= disk if that copy is in another file.
 func (g *Guest) deleteFiles() error {
-	left, err := g.spareUserDisks()
+	left, err := g.preserveUserDisks()
 	g.removal = api.Removal{Left: left}
 	if err != nil {
-		g.removal.Left = append(left, g.file(g.Layout.State, "all files of the guest: "+events.OneLine(err.Error())))
+		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.OneLine(err.Error())))
 		return err
 	}
-	doomed := g.ownFiles()
-	err = errors.Join(g.Standby.Remove(), g.Standby.RemoveOutside(), vm.Clean(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.Remove(g.Layout))
-	for _, f := range doomed {
-		if disk.Missing(f.Path) {
+	toDelete := g.managedFiles()
+	err = errors.Join(g.Secondary.RemoveReplica(), g.Secondary.RemoveExternalFiles(), vm.Clean(g.host.Runner.Platform, g.Spec(), g.Layout, false), vm.Remove(g.Layout))
+	for _, f := range toDelete {
+		if disk.IsMissing(f.Path) {
 			g.removal.Deleted = append(g.removal.Deleted, f)
 		} else {
-			g.removal.Left = append(g.removal.Left, g.file(f.Path, f.What+", which could not be deleted"))
+			g.removal.Left = append(g.removal.Left, g.removalFile(f.Path, f.What+", which could not be deleted"))
 		}
 	}
 	if len(left) > 0 {
@@ -46,14 +46,14 @@ func (g *Guest) deleteFiles() error {
 	return err
 }
 
-func (g *Guest) file(path, what string) api.RemovalFile {
+func (g *Guest) removalFile(path, what string) api.RemovalFile {
 	return api.RemovalFile{Node: g.host.Name, Path: path, What: what}
 }
 
 // preserveUserDisks protects the data of path= disks from deletion and returns the preserved files.
-func (g *Guest) spareUserDisks() (left []api.RemovalFile, err error) {
-	now := g.Now()
-	if !slices.ContainsFunc(now.Record.Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
+func (g *Guest) preserveUserDisks() (left []api.RemovalFile, err error) {
+	st := g.State()
+	if !slices.ContainsFunc(st.Record.Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil, nil
 	}
 	// Sweep and clear Unused first. It may list a file that must be preserved, or the half-written
@@ -61,20 +61,20 @@ func (g *Guest) spareUserDisks() (left []api.RemovalFile, err error) {
 	if err := g.SweepUnused(); err != nil {
 		return nil, err
 	}
-	if err := g.WritePlace(func(p *records.Place) { p.Unused = nil }); err != nil {
+	if err := g.UpdateLocal(func(p *records.LocalState) { p.Unused = nil }); err != nil {
 		return nil, err
 	}
 	if err := g.ReinstateUserFiles(); err != nil {
 		return nil, err
 	}
-	place := now.Place
-	current := now.Mine() || place.Left == nil && (place.Epoch != 0 || !place.Replica && len(place.Moved) > 0)
-	for _, d := range now.Record.Spec.Disks {
+	local := st.Local
+	current := st.IsOwner() || local.Left == nil && (local.Epoch != 0 || !local.Replica && len(local.Moved) > 0)
+	for _, d := range st.Record.Spec.Disks {
 		if d.Path == "" {
 			continue
 		}
 		file := g.Disk(d)
-		if _, here := place.UserFile(d.Name); here || current && file.Path == d.Path {
+		if _, here := local.UserFile(d.Name); here || current && file.Path == d.Path {
 			what := "your file of disk " + d.Name
 			if !current || file.Path != d.Path {
 				what += ", which may be outdated"
@@ -82,17 +82,17 @@ func (g *Guest) spareUserDisks() (left []api.RemovalFile, err error) {
 			if err := checkpoint.DiscardUndo(d.Path); err != nil {
 				return left, err
 			}
-			left = append(left, g.file(d.Path, what))
+			left = append(left, g.removalFile(d.Path, what))
 		}
-		if !current || file.Path == d.Path || disk.Missing(file.Path) {
+		if !current || file.Path == d.Path || disk.IsMissing(file.Path) {
 			continue
 		}
 		path, err := g.SetAside(d.Name, file)
 		if err != nil {
 			return left, err
 		}
-		left = append(left, g.file(path, fmt.Sprintf("the current data of disk %s, in format %s; the guest did not use %s any more", d.Name, file.Format, d.Path)))
-		if err := g.WritePlace(func(p *records.Place) { p.SetMoved(d.Name, vm.DiskFile{}) }); err != nil {
+		left = append(left, g.removalFile(path, fmt.Sprintf("the current data of disk %s, in format %s; the guest did not use %s any more", d.Name, file.Format, d.Path)))
+		if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 			return left, err
 		}
 	}
@@ -100,15 +100,15 @@ func (g *Guest) spareUserDisks() (left []api.RemovalFile, err error) {
 }
 
 // managedFiles returns the disks and diverged disks that a removal deletes.
-func (g *Guest) ownFiles() (files []api.RemovalFile) {
+func (g *Guest) managedFiles() (files []api.RemovalFile) {
 	for _, d := range g.Spec().Disks {
-		if path := g.Disk(d).Path; path != d.Path && !disk.Missing(path) {
-			files = append(files, g.file(path, "disk "+d.Name))
+		if path := g.Disk(d).Path; path != d.Path && !disk.IsMissing(path) {
+			files = append(files, g.removalFile(path, "disk "+d.Name))
 		}
 	}
-	kept, _ := g.Standby.Kept() // the deletion itself reports any error
-	for _, k := range kept {
-		files = append(files, g.file(k.Path, fmt.Sprintf("kept disks of epoch %d", k.Epoch)))
+	diverged, _ := g.Secondary.ListDiverged() // the deletion itself reports any error
+	for _, k := range diverged {
+		files = append(files, g.removalFile(k.Path, fmt.Sprintf("kept disks of epoch %d", k.Epoch)))
 	}
 	return files
 }

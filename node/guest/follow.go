@@ -12,29 +12,29 @@ import (
 
 // watchEvents handles the QEMU events of a running guest. It stops a guest whose kernel has
 // panicked, so that the restart policy applies.
-func (g *Guest) followEvents(ctx context.Context, m *state.Machine) {
-	happens, cancel := m.Events()
+func (g *Guest) watchEvents(ctx context.Context, m *state.Machine) {
+	qemuEvents, cancel := m.Events()
 	defer cancel()
 	name, record := g.Name(), g.host.Journal.Record
-	full := fullDisk{Guest: g, machine: m}
+	full := diskFullHandler{Guest: g, machine: m}
 	defer func() {
-		if !g.host.Protect.Ends() { // otherwise the next agent inherits the alarm
-			full.hears(ctx, vm.StateStopped)
+		if !g.host.Primary.IsShuttingDown() { // otherwise the next agent inherits the alarm
+			full.onRunState(ctx, vm.StateStopped)
 		}
 	}()
-	if now, err := m.RunState(ctx); err == nil { // an adopted guest may already be paused or panicked
-		full.hears(ctx, now)
-		if now == vm.StatePanicked {
-			(crashed{g}).panicked(ctx, m)
+	if runState, err := m.RunState(ctx); err == nil { // an adopted guest may already be paused or panicked
+		full.onRunState(ctx, runState)
+		if runState == vm.StatePanicked {
+			(crashHandler{g}).handlePanic(ctx, m)
 		}
 	}
 	for {
 		var event vm.Event
 		var open bool
 		select {
-		case event, open = <-happens:
-		case <-full.look:
-			full.writeAgain(ctx)
+		case event, open = <-qemuEvents:
+		case <-full.check:
+			full.retryWrite(ctx)
 			continue
 		case <-ctx.Done():
 			return
@@ -42,16 +42,16 @@ func (g *Guest) followEvents(ctx context.Context, m *state.Machine) {
 		if !open {
 			return
 		}
-		m.Lately.Changed(time.Now())
+		m.StatusCache.MarkChanged(time.Now())
 		switch event.Kind {
 		case vm.EventPanicked:
-			(crashed{g}).panicked(ctx, m)
+			(crashHandler{g}).handlePanic(ctx, m)
 		case vm.EventRunState:
-			full.hears(ctx, event.State)
+			full.onRunState(ctx, event.State)
 		case vm.EventReset:
-			g.host.Journal.Seldom(events.Info, "guest-reset", name, name+" reboots")
+			g.host.Journal.RecordThrottled(events.Info, "guest-reset", name, name+" reboots")
 		case vm.EventShutdown:
-			g.Protect.Void(ctx, "the guest shut itself down")
+			g.Primary.InvalidateCheckpoints(ctx, "the guest shut itself down")
 		case vm.EventMonitorLost:
 			record(events.Alarm, "monitor-lost", name, fmt.Sprintf("%s runs, but its QEMU has stopped answering", name))
 		}
@@ -59,13 +59,13 @@ func (g *Guest) followEvents(ctx context.Context, m *state.Machine) {
 }
 
 // handlePanic stops a guest after a kernel panic, unless its restart policy is never.
-func (g crashed) panicked(ctx context.Context, m *state.Machine) {
+func (g crashHandler) handlePanic(ctx context.Context, m *state.Machine) {
 	name := g.Name()
 	g.host.Journal.Record(events.Alarm, "guest-panicked", name, fmt.Sprintf("the kernel of %s crashed (panic); see `vmctl vm logs %s`", name, name))
 	if g.Spec().Restart.Policy == vm.RestartNever {
 		return // leave the guest for inspection
 	}
-	if err := m.GiveUp(ctx, vm.ExitPanicked); err != nil {
+	if err := m.KillAsFailed(ctx, vm.ExitPanicked); err != nil {
 		g.Log.Warn("cannot stop a guest after a kernel panic", "error", err)
 	}
 }

@@ -16,21 +16,21 @@ import (
 // instead of being cleared and then raised again by the next agent.
 func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 	t.Parallel()
-	for name, ends := range map[string]bool{"the agent ends": true, "the guest ends": false} {
+	for name, agentStops := range map[string]bool{"the agent ends": true, "the guest ends": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g, client, monitor := leftBehind(t)
+			g, client, monitor := newLeftoverGuest(t)
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
 				return map[string]any{"status": "io-error", "running": false}, nil
 			})
-			g.host.Protect.Ends = func() bool { return ends }
-			m := adopted(t, g, client)
-			stop := task.Start(t.Context(), func(ctx context.Context) { g.followEvents(ctx, m) })
+			g.host.Primary.IsShuttingDown = func() bool { return agentStops }
+			m := mustAdopt(t, g, client)
+			stop := task.Start(t.Context(), func(ctx context.Context) { g.watchEvents(ctx, m) })
 			for len(g.desk.Kinds()) == 0 && t.Context().Err() == nil {
-				task.Pause(t.Context(), time.Millisecond)
+				task.Sleep(t.Context(), time.Millisecond)
 			}
 			stop()
-			if stands := len(g.desk.Kinds()) == 1; stands != ends {
+			if raised := len(g.desk.Kinds()) == 1; raised != agentStops {
 				t.Errorf("raised are %q", g.desk.Kinds())
 			}
 		})
@@ -39,7 +39,7 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 
 // TestResumesWhenSpaceIsFreed checks that a guest paused by a full disk resumes automatically,
 // unless it should stay paused or its disk has failed.
-func TestGoesOnWhenThereIsRoom(t *testing.T) {
+func TestResumesWhenSpaceIsFreed(t *testing.T) {
 	t.Parallel()
 	yes := true
 	for name, c := range map[string]struct {
@@ -50,29 +50,29 @@ func TestGoesOnWhenThereIsRoom(t *testing.T) {
 		"there was no room":          {"io-error", "nospace", func(*records.Guest) {}, true},
 		"its disk is broken":         {"io-error", "failed", func(*records.Guest) {}, false},
 		"its user has paused it":     {"io-error", "nospace", func(r *records.Guest) { r.Paused = &yes }, false},
-		"it is on its way elsewhere": {"io-error", "nospace", func(r *records.Guest) { r.Move = &records.Move{} }, false},
+		"it is on its way elsewhere": {"io-error", "nospace", func(r *records.Guest) { r.Move = &records.Migration{} }, false},
 		"it stands still otherwise":  {"paused", "nospace", func(*records.Guest) {}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g, client, monitor := leftBehind(t)
+			g, client, monitor := newLeftoverGuest(t)
 			monitor.Return("query-status", map[string]any{"status": c.run, "running": false})
 			monitor.Return("query-block", []any{map[string]any{"io-status": "ok"}, map[string]any{"io-status": c.disk}})
-			m := adopted(t, g, client)
-			if where, full := NoRoom(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
+			m := mustAdopt(t, g, client)
+			if where, full := FullDiskDirs(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
 				t.Errorf("there is no room in %q", where)
 			}
 			if err := os.MkdirAll(diskDirs(g.Guest)[0], 0o700); err != nil {
 				t.Fatal(err)
 			}
-			g.Change(func(s *state.State) { c.change(&s.Record) })
+			g.Update(func(s *state.State) { c.change(&s.Record) })
 			before := len(monitor.Calls("cont"))
-			full := fullDisk{Guest: g.Guest, machine: m}
-			full.writeAgain(t.Context())
+			full := diskFullHandler{Guest: g.Guest, machine: m}
+			full.retryWrite(t.Context())
 			if goes := len(monitor.Calls("cont")) > before; goes != c.goes {
 				t.Errorf("it goes on: %t", goes)
 			}
-			full.writeAgain(t.Context()) // an immediate retry must be suppressed
+			full.retryWrite(t.Context()) // an immediate retry must be suppressed
 			if n := len(monitor.Calls("cont")) - before; n > 1 {
 				t.Errorf("it was tried %d times in a moment", n)
 			}

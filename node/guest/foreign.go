@@ -14,22 +14,22 @@ import (
 // killLeftover kills a process of the guest that a previous agent left and that must not run here.
 // reason is shown in the event log. killLeftover retries until ctx is done, because QEMU may be
 // running behind an unresponsive guard.
-func (g *Guest) endLeft(ctx context.Context, why string) {
-	for told := false; ; told = true {
-		err := g.tryEndLeft(ctx, why)
+func (g *Guest) killLeftover(ctx context.Context, reason string) {
+	for reported := false; ; reported = true {
+		err := g.tryKillLeftover(ctx, reason)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		if !told {
-			g.host.Journal.Record(events.Alarm, "process-stays", g.Name(), fmt.Sprintf("a process of %s may still run on this node, although %s; it could not be killed: %v", g.Name(), why, err))
+		if !reported {
+			g.host.Journal.Record(events.Alarm, "process-stays", g.Name(), fmt.Sprintf("a process of %s may still run on this node, although %s; it could not be killed: %v", g.Name(), reason, err))
 		}
-		task.Pause(ctx, time.Second)
+		task.Sleep(ctx, time.Second)
 	}
 }
 
 // tryKillLeftover makes one attempt. It returns nil if no process of the guest remains on this
 // node.
-func (g *Guest) tryEndLeft(ctx context.Context, why string) error {
+func (g *Guest) tryKillLeftover(ctx context.Context, reason string) error {
 	client, err := g.attachGuard(ctx)
 	switch {
 	case errors.Is(err, guard.ErrNoGuard):
@@ -41,9 +41,9 @@ func (g *Guest) tryEndLeft(ctx context.Context, why string) error {
 		return err
 	}
 	defer client.Close()
-	bound, cancel := context.WithTimeout(ctx, answerBound)
+	statusCtx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	status, statusErr := client.Status(bound)
+	status, statusErr := client.Status(statusCtx)
 	if err := client.KillNow(); err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (g *Guest) tryEndLeft(ctx context.Context, why string) error {
 		return ctx.Err()
 	}
 	if statusErr != nil || !status.Standby { // a leftover standby process never ran the guest
-		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), why))
+		g.host.Journal.Record(events.Warning, "process-ended", g.Name(), fmt.Sprintf("killed a process of %s that still ran on this node: %s", g.Name(), reason))
 	}
 	g.host.Runner.Sweep(g.Guest)
 	return nil

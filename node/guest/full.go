@@ -14,67 +14,67 @@ import (
 )
 
 const (
-	roomEvery = time.Second // between checks for free space
-	tryMost   = time.Minute // between retries, if free space does not help
+	spaceCheckInterval = time.Second // between checks for free space
+	maxRetryDelay      = time.Minute // between retries, if free space does not help
 	// minFreeSpace is how much must be free on a previously full file system before the guest is
 	// continued. One percent of the file system also suffices.
-	roomEnough = 256 << 20
+	minFreeSpace = 256 << 20
 )
 
 // diskFullHandler continues a guest that QEMU paused because the host ran out of disk space.
-type fullDisk struct {
+type diskFullHandler struct {
 	*Guest
 	machine *state.Machine
 
-	look  <-chan time.Time // next space check; nil unless paused for lack of space
-	tried time.Time
-	wait  time.Duration // delay after lastRetry; doubles, since quotas are invisible
+	check     <-chan time.Time // next space check; nil unless paused for lack of space
+	lastRetry time.Time
+	backoff   time.Duration // delay after maxRetryDelay; doubles, since quotas are invisible
 }
 
 // onRunState raises the disk-error alarm while the guest is paused by an I/O error, and clears it
 // otherwise.
-func (f *fullDisk) hears(ctx context.Context, now vm.RunState) {
-	f.look = nil
-	name, way := f.Name(), ""
-	if now == vm.StateIOError {
-		lacks, err := vm.LacksRoom(ctx, f.machine.Machine)
+func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) {
+	f.check = nil
+	name, advice := f.Name(), ""
+	if runState == vm.StateIOError {
+		noSpace, err := vm.IsPausedByENOSPC(ctx, f.machine.Machine)
 		if err != nil {
 			f.Log.Warn("cannot find out why a guest stands still", "error", err)
 		}
 		dirs := strings.Join(diskDirs(f.Guest), " and ")
-		way = fmt.Sprintf("Check %s for a full file system or a disk fault, then run `vmctl vm unpause %s`", dirs, name)
-		if lacks {
-			way = fmt.Sprintf("There is no room left in %s: make some, and %s goes on by itself", dirs, name)
-			f.look = time.After(roomEvery)
+		advice = fmt.Sprintf("Check %s for a full file system or a disk fault, then run `vmctl vm unpause %s`", dirs, name)
+		if noSpace {
+			advice = fmt.Sprintf("There is no room left in %s: make some, and %s goes on by itself", dirs, name)
+			f.check = time.After(spaceCheckInterval)
 		}
 	}
-	if time.Since(f.tried) > 2*tryMost {
-		f.wait = 0
+	if time.Since(f.lastRetry) > 2*maxRetryDelay {
+		f.backoff = 0
 	}
-	f.host.Alarms.Set("disk-error", name, now == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not write to its disk. %s", name, way))
+	f.host.Alarms.Set("disk-error", name, runState == vm.StateIOError, fmt.Sprintf("%s is paused, because this host could not write to its disk. %s", name, advice))
 }
 
 // retryWrite continues the guest once there is free space, unless the user has paused it or it is
 // being migrated.
-func (f *fullDisk) writeAgain(ctx context.Context) {
-	f.look = time.After(roomEvery)
-	record := f.Now().Record
-	if record.Paused != nil && *record.Paused || record.Move != nil || time.Since(f.tried) < f.wait || !roomIn(diskDirs(f.Guest)) {
+func (f *diskFullHandler) retryWrite(ctx context.Context) {
+	f.check = time.After(spaceCheckInterval)
+	record := f.State().Record
+	if record.Paused != nil && *record.Paused || record.Move != nil || time.Since(f.lastRetry) < f.backoff || !haveFreeSpace(diskDirs(f.Guest)) {
 		return
 	}
-	f.tried, f.wait = time.Now(), min(max(roomEvery, 2*f.wait), tryMost)
+	f.lastRetry, f.backoff = time.Now(), min(max(spaceCheckInterval, 2*f.backoff), maxRetryDelay)
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if err := vm.WriteAgain(ctx, f.machine.Machine); err != nil {
+	if err := vm.ResumeAfterENOSPC(ctx, f.machine.Machine); err != nil {
 		f.Log.Warn("cannot have a guest go on whose disk has room again", "error", err)
 	}
 }
 
 // FullDiskDirs returns the directories of the guest's disks, joined for display, if the guest is
 // blocked by a lack of free space. Otherwise it returns "".
-func NoRoom(ctx context.Context, g *Guest, m *state.Machine) string {
+func FullDiskDirs(ctx context.Context, g *Guest, m *state.Machine) string {
 	dirs := diskDirs(g)
-	if lacks, err := vm.LacksRoom(ctx, m.Machine); err != nil || !lacks || roomIn(dirs) {
+	if noSpace, err := vm.IsPausedByENOSPC(ctx, m.Machine); err != nil || !noSpace || haveFreeSpace(dirs) {
 		return ""
 	}
 	return strings.Join(dirs, " and ")
@@ -90,9 +90,9 @@ func diskDirs(g *Guest) (dirs []string) {
 	return dirs
 }
 
-func roomIn(dirs []string) bool {
+func haveFreeSpace(dirs []string) bool {
 	return !slices.ContainsFunc(dirs, func(dir string) bool {
 		free, total, err := disk.Space(dir)
-		return err != nil || free < min(total/100, roomEnough)
+		return err != nil || free < min(total/100, minFreeSpace)
 	})
 }

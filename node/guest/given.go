@@ -11,14 +11,14 @@ import (
 // KillTransferred kills any local process of a guest whose ownership this node has transferred. It
 // must run before this agent tells the peer about the transfer. The previous agent may have
 // continued the guest without knowing whether the transfer had been stored.
-func (a *All) EndGiven(record ha.Record) {
+func (a *Manager) KillTransferred(record ha.Record) {
 	g := a.Get(string(record.Guest))
 	if g == nil || !record.Handed {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), answerBound)
+	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
-	err := guard.EndStuck(ctx, g.Layout.GuardConfig())
+	err := guard.KillUnresponsive(ctx, g.Layout.GuardConfig())
 	if err != nil && !errors.Is(err, guard.ErrNoGuard) && !errors.Is(err, guard.ErrGone) {
 		g.Log.Warn("cannot end the guest that this node has given away", "error", err)
 	}

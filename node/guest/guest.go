@@ -23,61 +23,61 @@ import (
 
 // Host holds the dependencies that all guests of a node share.
 type Host struct {
-	Name    string
-	RAMDir  string
-	DB      *store.DB
-	Core    *lease.Decider
-	Planner Planner
-	Journal *events.Journal
-	Alarms  *events.Alarms
-	Runner  *run.Runner
-	Standby *replication.StandbyHost
-	Protect *replication.Host
-	State   state.Host
+	Name      string
+	RAMDir    string
+	DB        *store.DB
+	Core      *lease.Driver
+	Planner   Planner
+	Journal   *events.Journal
+	Alarms    *events.Alarms
+	Runner    *run.Runner
+	Secondary *replication.SecondaryHost
+	Primary   *replication.PrimaryHost
+	State     state.Host
 	// Snapshots is this node's local snapshot store.
-	Snapshots *snapshot.Local
+	Snapshots *snapshot.LocalStore
 	// OpenBackupStore opens the snapshot store of a backup target.
-	Elsewhere func(ctx context.Context, place string) (*snapshot.Shelf, error)
+	OpenBackupStore func(ctx context.Context, place string) (*snapshot.Store, error)
 	// RollBack restores a stopped guest from its latest snapshot in the background. Unless before
 	// is zero, the snapshot must be older than before.
-	GoBack func(id string, before time.Time)
+	RollBack func(id string, before time.Time)
 	// IsShuttingDown reports whether this node is being shut down, in which case no guest is
 	// started.
-	Down func() bool
+	IsShuttingDown func() bool
 	// CheckPeerAccepts returns an error if the peer, by its last known state, does not accept
 	// guests.
-	Refusal func() error
+	CheckPeerAccepts func() error
 }
 
 // Planner receives guest events and decides when guests are started.
-type Planner interface{ Tell(scheduler.Event) }
+type Planner interface{ Submit(scheduler.Event) }
 
 // Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
 // and files. Other goroutines make requests by updating the state.
 type Guest struct {
 	*state.Guest
-	Standby *replication.StandbySide // replication role while the peer owns the guest
-	Protect *replication.Side        // replication role while this node owns the guest
-	Op      sync.Mutex               // serializes operator commands
+	Secondary *replication.Secondary // replication role while the peer owns the guest
+	Primary   *replication.Primary   // replication role while this node owns the guest
+	OpLock    sync.Mutex             // serializes operator commands
 
-	host     *Host
-	removal  api.Removal      // set by clean
-	cleaned  chan struct{}    // closed when the cleanup of a removed guest has finished
-	known    chan struct{}    // closed once leftover processes have been checked for
-	sayKnown func()           // closes probed; reconcile goroutine only
-	attempt  *scheduler.Start // the current or last start; reconcile goroutine only
-	labelled labelled         // inputs of the last label written; guarded by WithStoreLock
-	left     time.Time        // when sweep retained the memory file, or zero; reconcile goroutine only
-	taps     vm.Spec          // spec of the taps retained with it; reconcile goroutine only
+	host         *Host
+	removal      api.Removal      // set by clean
+	cleaned      chan struct{}    // closed when the cleanup of a removed guest has finished
+	probed       chan struct{}    // closed once leftover processes have been checked for
+	markProbed   func()           // closes probed; reconcile goroutine only
+	attempt      *scheduler.Start // the current or last start; reconcile goroutine only
+	lastLabel    labelInputs      // inputs of the last label written; guarded by WithStoreLock
+	retainedAt   time.Time        // when sweep retained the memory file, or zero; reconcile goroutine only
+	retainedTaps vm.Spec          // spec of the taps retained with it; reconcile goroutine only
 }
 
 // New returns a Guest for the given stored state. Its goroutine starts when it is added to a
 // running Manager.
-func New(host *Host, id string, record records.Guest, place records.Place) *Guest {
-	s := state.New(host.State, id, record, place, facts(host.Planner, id))
+func New(host *Host, id string, record records.Guest, local records.LocalState) *Guest {
+	s := state.New(host.State, id, record, local, plannerObserver(host.Planner, id))
 	return &Guest{
-		Guest: s, Standby: replication.StandbyNew(host.Standby, s), Protect: replication.New(host.Protect, s), host: host,
-		cleaned: make(chan struct{}), known: make(chan struct{}),
+		Guest: s, Secondary: replication.NewSecondary(host.Secondary, s), Primary: replication.NewPrimary(host.Primary, s), host: host,
+		cleaned: make(chan struct{}), probed: make(chan struct{}),
 	}
 }
 
@@ -85,68 +85,68 @@ var errYielded = errors.New("another node is now the owner of the guest")
 
 // reconcile is the guest's goroutine. It plays the role that the lease core assigns to this node,
 // until ctx is done or the guest is removed.
-func (g *Guest) live(ctx context.Context, gone func(*Guest)) {
-	defer g.Standby.Close()
-	defer g.Standby.EndWaiting("the agent stops")
-	g.sayKnown = sync.OnceFunc(func() {
-		close(g.known)
-		g.Change(func(s *state.State) { s.Known = true })
+func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
+	defer g.Secondary.Close()
+	defer g.Secondary.StopStandby("the agent stops")
+	g.markProbed = sync.OnceFunc(func() {
+		close(g.probed)
+		g.Update(func(s *state.State) { s.Probed = true })
 	})
-	defer g.sayKnown()
+	defer g.markProbed()
 	for ctx.Err() == nil {
-		now := g.Now()
+		st := g.State()
 		switch {
-		case now.Gone:
-			g.clean(ctx, gone)
+		case st.Removed:
+			g.clean(ctx, onRemoved)
 			return
-		case now.Mine():
-			g.own(ctx)
+		case st.IsOwner():
+			g.runAsOwner(ctx)
 		default:
-			g.standBy(ctx)
+			g.runAsPeer(ctx)
 		}
 	}
 }
 
 // roleContext returns a context that is canceled with errYielded when the guest is removed or when
 // this node's ownership no longer matches owner. The caller must call the returned function.
-func (g *Guest) role(ctx context.Context, owner bool) (context.Context, func()) {
-	role, cancel := context.WithCancelCause(ctx)
+func (g *Guest) roleContext(ctx context.Context, owner bool) (context.Context, func()) {
+	roleCtx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		err := g.Await(role, func(s *state.State) bool { return s.Gone || s.Mine() != owner })
+		err := g.Await(roleCtx, func(s *state.State) bool { return s.Removed || s.IsOwner() != owner })
 		if err == nil {
 			cancel(errYielded)
 		}
 	}()
-	return role, func() { cancel(nil); <-done }
+	return roleCtx, func() { cancel(nil); <-done }
 }
 
 // runAsPeer is the role of the node that does not own the guest.
-func (g *Guest) standBy(ctx context.Context) {
-	role, end := g.role(ctx, false)
-	defer end()
-	why := fmt.Sprintf("node %s owns the guest now", g.OwnerName())
-	if g.Now().Owner == "" {
-		why = "this node is not known to own the guest"
+func (g *Guest) runAsPeer(ctx context.Context) {
+	roleCtx, endRole := g.roleContext(ctx, false)
+	defer endRole()
+	reason := fmt.Sprintf("node %s owns the guest now", g.OwnerName())
+	if g.State().Owner == "" {
+		reason = "this node is not known to own the guest"
 	}
-	if g.endLeft(role, why); role.Err() == nil {
-		g.Protect.EndedUnseen()
+	if g.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
+		g.Primary.RecordUnobservedExit()
 	}
-	g.sayKnown()
-	g.Standby.StandBy(role)
+	g.markProbed()
+	g.Secondary.Run(roleCtx)
 }
 
 // Cleaned returns a channel that is closed when the cleanup of a removed guest has finished.
 func (g *Guest) Cleaned() <-chan struct{} { return g.cleaned }
 
 // MarkRemoved starts the local cleanup of a guest that its owner has removed.
-func (g *Guest) Forget() { g.Change(func(s *state.State) { s.Gone = true }) }
+func (g *Guest) MarkRemoved() { g.Update(func(s *state.State) { s.Removed = true }) }
 
 // Leave drops a guest of a cluster that this node has left. The guest's files are not deleted.
-func (g *Guest) Leave() { g.Change(func(s *state.State) { s.Gone, s.Left = true, true }) }
+func (g *Guest) Leave() { g.Update(func(s *state.State) { s.Removed, s.LeftCluster = true, true }) }
 
 // Request sends a request about this guest to the lease core and waits for the reply.
-func (g *Guest) Request(ctx context.Context, make func(id uint64, guest ha.GuestID) ha.Event) error {
-	return g.host.Core.Request(ctx, func(id uint64) ha.Event { return make(id, ha.GuestID(g.ID)) })
+func (g *Guest) Request(ctx context.Context, newEvent func(id uint64, guest ha.GuestID) ha.Event) error {
+	return g.host.Core.Request(ctx, func(id uint64) ha.Event { return newEvent(id, ha.GuestID(g.ID)) })
 }

@@ -29,63 +29,63 @@ import (
 func TestMain(m *testing.M) { runtest.Main(m) }
 
 // fakePlanner records the events submitted to it.
-type planned struct {
+type fakePlanner struct {
 	mu     sync.Mutex
 	events []scheduler.Event
 }
 
-func (p *planned) Tell(event scheduler.Event) {
+func (p *fakePlanner) Submit(event scheduler.Event) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.events = append(p.events, event)
 }
 
 // testGuest is a guest as seen from node a, with recorders for its alarms and planner events.
-type one struct {
+type testGuest struct {
 	*Guest
-	desk    *eventstest.Desk
-	planned *planned
+	desk    *eventstest.Fixture
+	planned *fakePlanner
 }
 
-func newOne(t *testing.T, owner ha.NodeID) *one {
+func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	t.Helper()
-	on := statetest.New(t, owner)
-	desk, told, log := on.Desk, &planned{}, slog.New(slog.DiscardHandler)
+	fixture := statetest.New(t, owner)
+	desk, planner, log := fixture.Desk, &fakePlanner{}, slog.New(slog.DiscardHandler)
 	// The lease core must stop before the store is closed.
-	core := leasetest.New(t, on.Host.DB, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
+	core := leasetest.New(t, fixture.Host.DB, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	runner := &run.Runner{
 		Core: core, Journal: desk.Journal, Log: log, Platform: vm.NewPlatform("", nil, log),
-		Cover: func(guard.Launch) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
+		WatchGuard: func(guard.Launch) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
 	}
 	host := &Host{
-		Name: "a", RAMDir: t.TempDir(), DB: on.Host.DB, Core: core, Planner: told, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
-		State: on.Host, Down: func() bool { return false }, Refusal: func() error { return nil },
-		Standby: &replication.StandbyHost{Runner: runner, Journal: desk.Journal, Soon: func() {}},
-		Protect: &replication.Host{
-			Runner: runner, DB: on.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewShare(), Turns: checkpoint.NewTurns(),
-			Room: func(*state.Guest) int64 { return 1 << 40 }, Ends: func() bool { return false },
+		Name: "a", RAMDir: t.TempDir(), DB: fixture.Host.DB, Core: core, Planner: planner, Journal: desk.Journal, Alarms: desk.Alarms, Runner: runner,
+		State: fixture.Host, IsShuttingDown: func() bool { return false }, CheckPeerAccepts: func() error { return nil },
+		Secondary: &replication.SecondaryHost{Runner: runner, Journal: desk.Journal, NotifyPeer: func() {}},
+		Primary: &replication.PrimaryHost{
+			Runner: runner, DB: fixture.Host.DB, Journal: desk.Journal, Alarms: desk.Alarms, Share: replica.NewLinkShare(), Turns: checkpoint.NewPauseScheduler(),
+			SpareMemory: func(*state.Guest) int64 { return 1 << 40 }, IsShuttingDown: func() bool { return false },
 		},
 	}
-	now := on.Now()
-	g := New(host, statetest.ID, now.Record, now.Place)
-	g.Guest.Place(owner, 1)
-	return &one{g, desk, told}
+	st := fixture.State()
+	g := New(host, statetest.ID, st.Record, st.Local)
+	g.Guest.SetOwner(owner, 1)
+	return &testGuest{g, desk, planner}
 }
 
 // newLeftoverGuest returns a guest as a previous agent would leave it, with a real guard and a
 // scripted QMP monitor.
-func leftBehind(t *testing.T) (*one, *guard.Client, *qmptest.Server) {
+func newLeftoverGuest(t *testing.T) (*testGuest, *guard.Client, *qmptest.Server) {
 	t.Helper()
 	path := runtest.Dir(t)
 	client := runtest.Guard(t, guard.Launch{
 		QMPSocket: path("gqmp"), ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.Forever,
 	})
-	g := newOne(t, "a")
+	g := newTestGuest(t, "a")
 	g.Layout = vm.Layout{State: path(""), Runtime: path(""), RAMFile: path("ram")}
-	g.Guest.Place("a", 3)
-	g.Change(func(s *state.State) {
+	g.Guest.SetOwner("a", 3)
+	g.Update(func(s *state.State) {
 		s.Record.Spec.Disks, s.Record.Spec.Protection.Level = []vm.Disk{{Name: "d"}}, vm.ProtectRestart
-		s.Place.Sizes = []records.DiskSize{{Name: "d", Size: 1 << 20}}
+		s.Local.Sizes = []records.DiskSize{{Name: "d", Size: 1 << 20}}
 	})
 	monitor := qmptest.Start(t)
 	monitor.Return("query-fdsets", []any{})
@@ -97,7 +97,7 @@ func leftBehind(t *testing.T) (*one, *guard.Client, *qmptest.Server) {
 }
 
 // mustAdopt adopts the leftover guest and kills it when the test ends.
-func adopted(t *testing.T, g *one, client *guard.Client) *state.Machine {
+func mustAdopt(t *testing.T, g *testGuest, client *guard.Client) *state.Machine {
 	t.Helper()
 	status, err := client.Status(t.Context())
 	if err != nil {
@@ -107,19 +107,19 @@ func adopted(t *testing.T, g *one, client *guard.Client) *state.Machine {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = client.KillNow(); m.Close(); g.Protect.End() })
+	t.Cleanup(func() { _ = client.KillNow(); m.Close(); g.Primary.CloseProtector() })
 	return m
 }
 
 // TestServesMirrorsBeforeQMP checks that an adopting agent serves the mirror socket before it uses
 // QMP, because a QEMU that is draining its disks does not answer until then. The agent continues
 // the guest only if it was paused for a checkpoint.
-func TestListensBeforeItSpeaksQMP(t *testing.T) {
+func TestServesMirrorsBeforeQMP(t *testing.T) {
 	t.Parallel()
-	for name, ours := range map[string]bool{"stopped by an agent": true, "stopped by its user": false} {
+	for name, pausedByAgent := range map[string]bool{"stopped by an agent": true, "stopped by its user": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			g, client, monitor := leftBehind(t)
+			g, client, monitor := newLeftoverGuest(t)
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
 				conn, err := net.DialTimeout("unix", run.MirrorSocket(g.Layout), time.Second)
 				if err != nil {
@@ -128,19 +128,19 @@ func TestListensBeforeItSpeaksQMP(t *testing.T) {
 				}
 				return map[string]any{"status": "paused", "running": false}, conn.Close()
 			})
-			if ours {
+			if pausedByAgent {
 				if err := client.BeginPause(t.Context(), 1, time.Minute); err != nil {
 					t.Fatal(err)
 				}
 			}
-			m := adopted(t, g, client)
+			m := mustAdopt(t, g, client)
 			if len(monitor.Calls("cont")) != 0 {
 				t.Error("continued before it is known whether the mirrors are good")
 			}
-			if err := m.EndLeftPause(t.Context()); err != nil {
+			if err := m.EndStalePause(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			if continued := len(monitor.Calls("cont")) == 1; continued != ours {
+			if continued := len(monitor.Calls("cont")) == 1; continued != pausedByAgent {
 				t.Errorf("continued: %v", continued)
 			}
 		})

@@ -15,38 +15,40 @@ import (
 )
 
 // switchoverTimeout limits a switchover.
-const handBound = time.Minute
+const switchoverTimeout = time.Minute
 
 // SwitchOver transfers a running guest to the peer. A guest with checkpoints is migrated live. Any
 // other guest is shut down cleanly and booted on the peer.
-func (g *Guest) HandOver(ctx context.Context) error { return g.HandOverIn(ctx, func(migrate.Phase) {}) }
+func (g *Guest) SwitchOver(ctx context.Context) error {
+	return g.SwitchOverWithProgress(ctx, func(migrate.Phase) {})
+}
 
 // SwitchOverWithProgress is like SwitchOver. For a live switchover it calls onPhase when the
 // ownership transfer begins and when the peer has become the owner. At those points the protector's
 // last checkpoint is the one at which the guest was paused.
-func (g *Guest) HandOverIn(ctx context.Context, enter func(migrate.Phase)) error {
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, handBound)
+func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
-	now := g.Now()
-	m, protection := now.Machine, now.Record.Spec.Protection
+	st := g.State()
+	m, protection := st.Machine, st.Record.Spec.Protection
 	switch {
 	case protection.Level == vm.ProtectNone:
 		return errors.New("it is not protected, so the peer has no copy of it")
 	case m == nil:
 		return errors.New("it does not run")
-	case g.host.Refusal() != nil: // last known state; a drain queries the peer itself
-		return g.host.Refusal()
-	case now.Phase != state.Synced:
+	case g.host.CheckPeerAccepts() != nil: // last known state; a drain queries the peer itself
+		return g.host.CheckPeerAccepts()
+	case st.Phase != state.Synced:
 		return errors.New("its replica is not complete")
 	}
 	began := time.Now()
 	var err error
 	if protection.Resumes() {
-		err = g.handOverLive(ctx, m, enter)
+		err = g.switchOverLive(ctx, m, onPhase)
 	} else {
-		err = g.handOverStopped(ctx, m)
+		err = g.switchOverCold(ctx, m)
 	}
 	if err != nil {
 		return err
@@ -58,82 +60,82 @@ func (g *Guest) HandOverIn(ctx context.Context, enter func(migrate.Phase)) error
 // TransferOwnership makes the peer the owner of a guest that has been paused or stopped since the
 // given checkpoint. The peer must already have all of the guest's data. onTransferred is called as
 // soon as the peer is the owner, before the potentially slow bookkeeping for the local disks.
-func (g *Guest) Give(ctx context.Context, since records.Moment, given func()) error {
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })
+func (g *Guest) TransferOwnership(ctx context.Context, since records.SwitchoverPoint, onTransferred func()) error {
+	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 	if err == nil {
-		given()
-		g.Protect.Left(since)
+		onTransferred()
+		g.Primary.RecordSwitchover(since)
 	}
 	return err
 }
 
 // TransferStopped makes the peer the owner of a stopped guest. It fails if the guest has been
 // started in the meantime.
-func (g *Guest) GiveOff(ctx context.Context) error {
+func (g *Guest) TransferStopped(ctx context.Context) error {
 	// Flush before taking OpLock, so that user commands wait only for what remains to be flushed
 	// below. Errors are detected there.
-	_ = g.Protect.Flush()
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	now := g.Now()
-	if now.Running() || now.Rising() || now.Wanted() {
+	_ = g.Primary.SyncDisks()
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	st := g.State()
+	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
 	}
 	// Nothing writes to the disks. Record that they are released before the transfer, because this
 	// host may fail as soon as the peer owns them.
-	g.Protect.Left(records.Moment{Epoch: now.Place.Epoch})
-	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Handover{ID: id, Guest: guest} })
-	if err != nil && g.IsMine() {
-		return errors.Join(err, g.Protect.Stays())
+	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.Local.Epoch})
+	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+	if err != nil && g.IsOwner() {
+		return errors.Join(err, g.Primary.ClearSwitchover())
 	}
 	return err
 }
 
-func (g *Guest) handOverLive(ctx context.Context, m *state.Machine, enter func(migrate.Phase)) error {
-	protector := g.Now().Protector
+func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase func(migrate.Phase)) error {
+	protector := g.State().Protector
 	if protector == nil {
 		return errors.New("its protection is being changed")
 	}
-	give := func(ctx context.Context, sequence uint64) error {
-		enter(migrate.Commitment)
-		return g.Give(ctx, records.Moment{Epoch: m.Epoch, Sequence: sequence}, func() { enter(migrate.Activation) })
+	transfer := func(ctx context.Context, sequence uint64) error {
+		onPhase(migrate.Commitment)
+		return g.TransferOwnership(ctx, records.SwitchoverPoint{Epoch: m.Epoch, Sequence: sequence}, func() { onPhase(migrate.Activation) })
 	}
-	if err := g.setGiving(m.Epoch); err != nil {
+	if err := g.setSwitchoverEpoch(m.Epoch); err != nil {
 		return err
 	}
-	if err := protector.HandOver(ctx, give); err != nil {
-		return errors.Join(err, g.setGiving(0))
+	if err := protector.SwitchOver(ctx, transfer); err != nil {
+		return errors.Join(err, g.setSwitchoverEpoch(0))
 	}
-	return g.awaitDown(ctx)
+	return g.waitForStop(ctx)
 }
 
-func (g *Guest) setGiving(epoch uint64) error {
-	return g.WritePlace(func(p *records.Place) { p.Giving = epoch })
+func (g *Guest) setSwitchoverEpoch(epoch uint64) error {
+	return g.UpdateLocal(func(p *records.LocalState) { p.Giving = epoch })
 }
 
-func (g *Guest) awaitDown(ctx context.Context) error {
-	return g.Await(ctx, func(s *state.State) bool { return !s.Running() })
+func (g *Guest) waitForStop(ctx context.Context) error {
+	return g.Await(ctx, func(s *state.State) bool { return !s.IsRunning() })
 }
 
 // switchOverCold shuts the guest down and then transfers it. The desired state remains "running",
 // so the peer boots the guest. A start delay prevents a restart on this node in the meantime.
-func (g *Guest) handOverStopped(ctx context.Context, m *state.Machine) error {
-	g.Change(func(s *state.State) { s.Handing, s.Hold = true, time.Now().Add(handBound) })
-	ended, err := m.Shutdown(ctx, handBound/2)
-	if err == nil && ended.ByForce() {
+func (g *Guest) switchOverCold(ctx context.Context, m *state.Machine) error {
+	g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = true, time.Now().Add(switchoverTimeout) })
+	ended, err := m.Shutdown(ctx, switchoverTimeout/2)
+	if err == nil && ended.WasForced() {
 		g.host.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), g.Name()+" did not shut down to be handed over and was ended by force")
 	}
 	if err == nil {
-		err = g.awaitDown(ctx)
+		err = g.waitForStop(ctx)
 	}
 	if err == nil {
 		g.Log.Info("the guest is stopped for the handover", "ended", ended)
-		err = g.Give(ctx, records.Moment{Epoch: m.Epoch}, func() {})
+		err = g.TransferOwnership(ctx, records.SwitchoverPoint{Epoch: m.Epoch}, func() {})
 	}
-	g.Change(func(s *state.State) {
-		s.Handing = false
+	g.Update(func(s *state.State) {
+		s.PlannedStop = false
 		if err != nil { // let the guest restart here
-			s.Hold = time.Time{}
+			s.NoStartBefore = time.Time{}
 		}
 	})
 	return err

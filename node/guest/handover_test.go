@@ -14,20 +14,20 @@ import (
 // TestTransferStoppedFlushesFirst checks that the disks are flushed before OpLock is taken, so that
 // other commands do not wait for the flush. The disk is a FIFO, so opening it blocks until the test
 // opens the other end.
-func TestGiveOffFlushesFirst(t *testing.T) {
+func TestTransferStoppedFlushesFirst(t *testing.T) {
 	t.Parallel()
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := syscall.Mkfifo(disk, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	g := newOne(t, "a")
-	g.Change(func(s *state.State) {
-		s.Known, s.Record.Run = true, true
+	g := newTestGuest(t, "a")
+	g.Update(func(s *state.State) {
+		s.Probed, s.Record.Run = true, true
 		s.Record.Spec.Disks = []vm.Disk{{Name: "d0", Path: disk, Format: vm.FormatRaw}}
 	})
-	g.Op.Lock() // simulate a running command
-	given := make(chan error, 1)
-	go func() { given <- g.GiveOff(t.Context()) }()
+	g.OpLock.Lock() // simulate a running command
+	result := make(chan error, 1)
+	go func() { result <- g.TransferStopped(t.Context()) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // succeeds once a reader is opening the FIFO
 		if err == nil {
@@ -39,15 +39,15 @@ func TestGiveOffFlushesFirst(t *testing.T) {
 			break
 		}
 	}
-	g.Op.Unlock()
-	if err := <-given; err == nil {
+	g.OpLock.Unlock()
+	if err := <-result; err == nil {
 		t.Error("a guest that is to run was given away as one that is off")
 	}
 }
 
 // TestTransferStopped checks that a guest that was started while its transfer was queued is not
 // transferred as a stopped guest.
-func TestGiveOff(t *testing.T) {
+func TestTransferStopped(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		started func(*state.State)
@@ -58,10 +58,10 @@ func TestGiveOff(t *testing.T) {
 		"starts":  {func(s *state.State) { s.Starting = true }, true},
 		"running": {func(s *state.State) { s.Machine = &state.Machine{} }, true},
 	} {
-		g := newOne(t, "a")
-		g.Change(func(s *state.State) { s.Known = true })
-		g.Change(c.started)
-		err := g.GiveOff(t.Context())
+		g := newTestGuest(t, "a")
+		g.Update(func(s *state.State) { s.Probed = true })
+		g.Update(c.started)
+		err := g.TransferStopped(t.Context())
 		if refused := err != nil && err.Error() == "it is being started"; refused != c.refused {
 			t.Errorf("%s: %v", name, err)
 		}

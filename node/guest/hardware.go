@@ -21,33 +21,33 @@ const alarmLimits = "not-limited"
 
 // reconcileHardware keeps a running guest in line with its spec. It applies the resource limits,
 // and plugs a device back in if the guest ejects it or releases it after an unplug has timed out.
-func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
-	happens, cancel := m.Events()
+func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
+	qemuEvents, cancel := m.Events()
 	defer cancel()
 	name := g.Name()
-	if _, ended := m.Ended(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.Of(m.Guard().PID()) == 0 {
-		g.host.Journal.Seldom(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULog()))
+	if _, ended := m.Exited(); g.host.Runner.Platform.Jail && !m.Adopted && !ended && guard.JailUIDOfProcess(m.Guard().PID()) == 0 {
+		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", name, fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", name, g.Layout.QEMULog()))
 	}
 	defer g.host.Alarms.Set(alarmLimits, name, false, "")
 	for ctx.Err() == nil {
 		spec := g.Spec()
-		none := vm.Spec{NICs: spec.NICs}
+		unlimited := vm.Spec{NICs: spec.NICs}
 		plugged := replug(ctx, g, m)
-		err := vm.Limit(ctx, m.Machine, none, spec)
-		if ctx.Err() != nil || m.Dying(ctx, err) {
+		err := vm.ApplyLimits(ctx, m.Machine, unlimited, spec)
+		if ctx.Err() != nil || m.IsExitError(ctx, err) {
 			return
 		}
 		if g.Spec().Limits != spec.Limits || g.Spec().Memory != spec.Memory { // the spec changed in the meantime
-			err = vm.Limit(ctx, m.Machine, spec, g.Spec())
+			err = vm.ApplyLimits(ctx, m.Machine, spec, g.Spec())
 		}
 		g.host.Alarms.Set(alarmLimits, name, err != nil, fmt.Sprintf("%s runs without its limits: %s", name, events.OneLine(fmt.Sprint(err))))
 		if err != nil || !plugged {
-			task.Pause(ctx, 5*time.Second)
+			task.Sleep(ctx, 5*time.Second)
 			continue
 		}
 		for event, open := (vm.Event{}), true; event.Kind != vm.EventUnplugged; {
 			select {
-			case event, open = <-happens:
+			case event, open = <-qemuEvents:
 			case <-ctx.Done():
 				return
 			}
@@ -61,37 +61,37 @@ func keepHardware(ctx context.Context, g *Guest, m *state.Machine) {
 // replug hot-plugs missing devices and reports whether the guest now has all of them.
 func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	for {
-		if lacks, err := g.Pluggable(m).Lacks(ctx); len(lacks) == 0 || ctx.Err() != nil {
+		if missing, err := g.Pluggable(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if g.Op.TryLock() { // must not block: the holder may be waiting for the guest's exit, and thus for this goroutine
+		if g.OpLock.TryLock() { // must not block: the holder may be waiting for the guest's exit, and thus for this goroutine
 			break
 		}
-		task.Pause(ctx, time.Second/5)
+		task.Sleep(ctx, time.Second/5)
 	}
-	defer g.Op.Unlock()
-	lacks, err := g.Pluggable(m).Lacks(ctx)
-	if len(lacks) > 0 {
-		g.host.Journal.Seldom(events.Warning, "device-returned", g.Name(), fmt.Sprintf("%s lacks %s of its spec, and gets that again", g.Name(), strings.Join(lacks, " and ")))
-		err = g.Protect.Plug(ctx, m, g.Spec())
+	defer g.OpLock.Unlock()
+	missing, err := g.Pluggable(m).MissingDevices(ctx)
+	if len(missing) > 0 {
+		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), fmt.Sprintf("%s lacks %s of its spec, and gets that again", g.Name(), strings.Join(missing, " and ")))
+		err = g.Primary.Hotplug(ctx, m, g.Spec())
 	}
 	return err == nil
 }
 
 // ApplySpec adapts the guest's running machine, or its replica, to a spec that is about to be
 // stored.
-func Refit(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
-	switch m := g.Now().Machine; {
-	case m != nil && records.OtherHardware(old, spec):
-		err = g.Protect.Plug(ctx, m, spec)
+func ApplySpec(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
+	switch m := g.State().Machine; {
+	case m != nil && records.HardwareDiffers(old, spec):
+		err = g.Primary.Hotplug(ctx, m, spec)
 	case m != nil && old.Limits != spec.Limits:
-		if err = vm.Limit(ctx, m.Machine, old, spec); err != nil {
-			_ = vm.Limit(ctx, m.Machine, spec, old) // best effort: a failure would have the same cause
+		if err = vm.ApplyLimits(ctx, m.Machine, old, spec); err != nil {
+			_ = vm.ApplyLimits(ctx, m.Machine, spec, old) // best effort: a failure would have the same cause
 		}
 	case len(old.Disks) != len(spec.Disks):
 		err = g.Detach(ctx, g.host.Core)
 	}
-	if errors.Is(err, vm.ErrKept) {
+	if errors.Is(err, vm.ErrUnplugTimeout) {
 		return api.Errorf(api.Conflict, "change %s: %v", old.Name, err).WithHint("It stays as it was. Free that in the guest, or stop the guest.")
 	}
 	if err != nil {

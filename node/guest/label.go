@@ -11,21 +11,21 @@ import (
 )
 
 // Membership names this node's cluster and peer, for the labels in guest directories.
-type Whose struct{ Cluster, Peer string }
+type Membership struct{ Cluster, Peer string }
 
 // labelInputs holds the values on which a label depends, to detect when it must be rewritten.
-type labelled struct {
-	whose          Whose
+type labelInputs struct {
+	membership     Membership
 	epoch, version uint64 // of the guest record
-	ran            uint64 // last epoch in which the guest ran here
+	localEpoch     uint64 // last epoch in which the guest ran here
 	replica        bool
 	moved          string
 }
 
 // WriteLabels updates the labels of all guests on this node.
-func (a *All) Label(whose Whose) {
+func (a *Manager) WriteLabels(membership Membership) {
 	for _, g := range a.List() {
-		if err := g.Label(whose); err != nil {
+		if err := g.WriteLabel(membership); err != nil {
 			g.Log.Warn("the directory of the guest does not say what it is", "error", err)
 		}
 	}
@@ -33,29 +33,29 @@ func (a *All) Label(whose Whose) {
 
 // WriteLabel writes the label that identifies the files in the guest's directory, if its content
 // has changed. A guest without a directory has no label.
-func (g *Guest) Label(whose Whose) error {
-	return g.Hold(func(s state.State) error {
-		now := labelled{whose, s.Record.Epoch, s.Record.Version, s.Place.Epoch, s.Place.Replica, fmt.Sprint(s.Place.Moved, s.Place.UserFiles)}
-		if s.Gone || now == g.labelled {
+func (g *Guest) WriteLabel(membership Membership) error {
+	return g.WithStoreLock(func(s state.State) error {
+		inputs := labelInputs{membership, s.Record.Epoch, s.Record.Version, s.Local.Epoch, s.Local.Replica, fmt.Sprint(s.Local.Moved, s.Local.UserFiles)}
+		if s.Removed || inputs == g.lastLabel {
 			return nil
 		}
 		if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
-		err := g.labelOf(s, whose).Write(g.Layout.State)
+		err := g.labelOf(s, membership).Write(g.Layout.State)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		if err == nil {
-			g.labelled = now
+			g.lastLabel = inputs
 		}
 		return err
 	})
 }
 
-func (g *Guest) labelOf(s state.State, whose Whose) records.Label {
+func (g *Guest) labelOf(s state.State, membership Membership) records.Label {
 	return records.Label{
-		UUID: g.ID, Node: g.host.Name, Cluster: whose.Cluster, Peer: whose.Peer, Replica: s.Place.Replica, Epoch: s.Place.Epoch, Spec: s.Record.Spec,
-		Moved: s.Place.Moved, UserFiles: s.Place.UserFiles, Filling: s.Record.Filling,
+		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.Local.Replica, Epoch: s.Local.Epoch, Spec: s.Record.Spec,
+		Moved: s.Local.Moved, UserFiles: s.Local.UserFiles, Filling: s.Record.Filling,
 	}
 }

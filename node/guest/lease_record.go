@@ -17,13 +17,13 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
 		if !g.leaseRecordDiffers(ctx) {
 			return
 		}
-		if g.Op.TryLock() { // must not block: the lock's holder may be waiting for the guest's exit, and thus for this goroutine
+		if g.OpLock.TryLock() { // must not block: the lock's holder may be waiting for the guest's exit, and thus for this goroutine
 			break
 		}
-		task.Pause(ctx, time.Second/5)
+		task.Sleep(ctx, time.Second/5)
 	}
-	defer g.Op.Unlock()
-	record := g.Now().Record
+	defer g.OpLock.Unlock()
+	record := g.State().Record
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.SetLevel{ID: id, Guest: guest, Level: ha.Level(record.Spec.Protection.Level)}
 	})
@@ -40,6 +40,6 @@ func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {
 	if ctx.Err() != nil || g.host.Core.Inspect(ctx, func(c *ha.Core) { leases = c.StatusOf(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
 		return false
 	}
-	lease, record := leases[0], g.Now().Record
+	lease, record := leases[0], g.State().Record
 	return lease.Level != ha.Level(record.Spec.Protection.Level) || record.Run && !lease.Run
 }

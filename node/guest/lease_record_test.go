@@ -13,11 +13,11 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 		"a change of protection": {Level: ha.LevelNone, Run: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			g := newOne(t, "a")
-			g.Change(func(s *state.State) { s.Record.Run = true })
+			g := newTestGuest(t, "a")
+			g.Update(func(s *state.State) { s.Record.Run = true })
 			err := g.Request(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
 				interrupted.Guest = guest
-				return ha.Own{ID: id, Record: interrupted}
+				return ha.AddGuest{ID: id, Record: interrupted}
 			})
 			if err != nil {
 				t.Fatal(err)

@@ -19,21 +19,21 @@ import (
 // TestFullDiskRetriesResume checks that a resume that fails on a full disk or a missing host
 // resource is retried as a resume a second later. Any other failure leads to an immediate boot,
 // which loses the guest's memory.
-func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
+func TestFullDiskRetriesResume(t *testing.T) {
 	full := fmt.Errorf("take web over: %w", &fs.PathError{Op: "write", Path: "checkpoint.new", Err: syscall.ENOSPC})
 	for _, c := range []struct {
 		name   string
 		err    error
-		next   scheduler.How
+		next   scheduler.StartMethod
 		waits  bool
 		alarms []string
 		told   []string
 	}{
 		{"full disk", full, scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}}, // the alarm lasts while the disk is full
-		{"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrLacks), scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}},
+		{"no bridge yet", fmt.Errorf("resume web: %w", vm.ErrMissingPrerequisite), scheduler.Resume, true, []string{"web/guest-failed"}, []string{"web/guest-failedon"}},
 		{"bad state", errors.New("load the device state: QEMU says no"), scheduler.Restart, false, nil, nil},
 	} {
-		g := newOne(t, "a")
+		g := newTestGuest(t, "a")
 		planner := scheduler.New("a", scheduler.DefaultTiming())
 		now := ha.Time(time.Minute)
 		facts := scheduler.Guest{ID: ha.GuestID(g.ID), Name: "web", Run: true, Mine: true, Epoch: 4, Covered: true, Taking: true, Resumable: true,
@@ -44,11 +44,11 @@ func TestFullDiskDoesNotCostTheMemory(t *testing.T) {
 		}
 		g.attempt = first
 		began := time.Now()
-		g.failed(c.err)
+		g.handleStartError(c.err)
 		failed := time.Now()
-		held := g.Now()
-		if waits := held.Hold.After(began); waits != c.waits || held.Hold.After(failed.Add(2*time.Second)) {
-			t.Errorf("%s: it is held back until %v after", c.name, held.Hold.Sub(began))
+		held := g.State()
+		if waits := held.NoStartBefore.After(began); waits != c.waits || held.NoStartBefore.After(failed.Add(2*time.Second)) {
+			t.Errorf("%s: it is held back until %v after", c.name, held.NoStartBefore.Sub(began))
 		}
 		if c.waits && held.Failure != c.err.Error() {
 			t.Errorf("%s: people are told %q", c.name, held.Failure)
@@ -83,24 +83,24 @@ func nextStart(t *testing.T, p *scheduler.Planner, now ha.Time, event scheduler.
 
 // TestOwnerWaitsForFailoverState checks that a new owner does not discard what a failover needs. A
 // node learns that it owns a guest before it learns of the failover.
-func TestOwnerAwaitsWord(t *testing.T) {
+func TestOwnerWaitsForFailoverState(t *testing.T) {
 	t.Parallel()
-	over, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel() // any wait now fails
-	words := map[string]func(*one){
-		"a takeover": func(g *one) { g.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1}) },
-		"a lease":    func(g *one) { g.Renew(ha.Renew{Epoch: 2, Deadline: 1}) },
-		"no replica": func(g *one) { g.Change(func(s *state.State) { s.Replica = nil }) },
+	outcomes := map[string]func(*testGuest){
+		"a takeover": func(g *testGuest) { g.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1}) },
+		"a lease":    func(g *testGuest) { g.Renew(ha.Renew{Epoch: 2, Deadline: 1}) },
+		"no replica": func(g *testGuest) { g.Update(func(s *state.State) { s.Replica = nil }) },
 	}
-	for name, word := range words {
-		g := newOne(t, "b")
-		g.Change(func(s *state.State) { s.Replica = &checkpoint.Replica{} })
-		g.Guest.Place("a", 2)
-		if awaitWord(over, g.Guest.Guest) == nil {
+	for name, apply := range outcomes {
+		g := newTestGuest(t, "b")
+		g.Update(func(s *state.State) { s.Replica = &checkpoint.Replica{} })
+		g.Guest.SetOwner("a", 2)
+		if waitForFailoverState(canceled, g.Guest.Guest) == nil {
 			t.Errorf("%s: not waited for", name)
 		}
-		word(g)
-		if err := awaitWord(over, g.Guest.Guest); err != nil {
+		apply(g)
+		if err := waitForFailoverState(canceled, g.Guest.Guest); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

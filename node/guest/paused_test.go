@@ -12,17 +12,17 @@ import (
 // stored but never sent to QEMU.
 func TestPauseThatWasNotCarriedOut(t *testing.T) {
 	t.Parallel()
-	for doing, stays := range map[string]bool{"running": false, "paused": true} {
-		t.Run(doing, func(t *testing.T) {
+	for runState, stays := range map[string]bool{"running": false, "paused": true} {
+		t.Run(runState, func(t *testing.T) {
 			t.Parallel()
-			g, client, monitor := leftBehind(t)
+			g, client, monitor := newLeftoverGuest(t)
 			yes := true
-			g.Change(func(s *state.State) { s.Record.Paused = &yes })
+			g.Update(func(s *state.State) { s.Record.Paused = &yes })
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
-				return map[string]any{"status": doing, "running": doing == string(vm.StateRunning)}, nil
+				return map[string]any{"status": runState, "running": runState == string(vm.StateRunning)}, nil
 			})
-			adopted(t, g, client)
-			if got := g.Now().Record.Paused; (got != nil) != stays {
+			mustAdopt(t, g, client)
+			if got := g.State().Record.Paused; (got != nil) != stays {
 				t.Errorf("the word stays: %v, want %v", got != nil, stays)
 			}
 		})

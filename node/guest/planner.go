@@ -19,16 +19,16 @@ import (
 // StartPlanner drives the scheduler that orders guest starts. One goroutine steps the scheduler and
 // executes its actions. Any goroutine may submit events. They are processed in order, and
 // submitting never blocks.
-type PlannerPlanner struct {
+type StartPlanner struct {
 	// These fields must be set before Run.
-	Guests   *All
-	Core     *lease.Decider
+	Guests   *Manager
+	Core     *lease.Driver
 	Members  *cluster.Members
 	Exchange *cluster.Exchange
 	Journal  *events.Journal
 	Alarms   *events.Alarms
 
-	decides *scheduler.Planner
+	scheduler *scheduler.Planner
 
 	mu     sync.Mutex
 	queue  []scheduler.Event
@@ -36,29 +36,29 @@ type PlannerPlanner struct {
 	wake   chan struct{} // capacity 1
 
 	// These fields belong to the Run goroutine.
-	peer    scheduler.Peer
-	learned uint64 // peer info up to this sequence number predates the peer's loss
-	health  scheduler.Health
-	running map[string]bool
-	homing  sync.WaitGroup
+	peer         scheduler.Peer
+	staleInfoSeq uint64 // peer info up to this sequence number predates the peer's loss
+	health       scheduler.Health
+	running      map[string]bool
+	failbacks    sync.WaitGroup
 }
 
 // peerDownTimeout is how long the peer may be silent before the planner considers it down. A
 // failover takes longer than this, and a switchover takes less.
-const peerSilent = time.Second
+const peerDownTimeout = time.Second
 
 // plannerTickInterval is how often the planner samples the time, the peer and the alarms.
-const recoverTick = 100 * time.Millisecond
+const plannerTickInterval = 100 * time.Millisecond
 
 // NewStartPlanner returns the start planner of the named node.
-func PlannerNew(node string) *PlannerPlanner {
-	return &PlannerPlanner{
-		decides: scheduler.New(node, scheduler.DefaultTiming()),
-		states:  map[ha.GuestID]scheduler.State{}, wake: make(chan struct{}, 1), running: map[string]bool{},
+func NewStartPlanner(node string) *StartPlanner {
+	return &StartPlanner{
+		scheduler: scheduler.New(node, scheduler.DefaultTiming()),
+		states:    map[ha.GuestID]scheduler.State{}, wake: make(chan struct{}, 1), running: map[string]bool{},
 	}
 }
 
-func (p *PlannerPlanner) Tell(event scheduler.Event) {
+func (p *StartPlanner) Submit(event scheduler.Event) {
 	p.mu.Lock()
 	p.queue = append(p.queue, event)
 	p.mu.Unlock()
@@ -69,7 +69,7 @@ func (p *PlannerPlanner) Tell(event scheduler.Event) {
 }
 
 // State returns the planner's state for a guest.
-func (p *PlannerPlanner) State(id string) scheduler.State {
+func (p *StartPlanner) State(id string) scheduler.State {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s, ok := p.states[ha.GuestID(id)]; ok {
@@ -79,9 +79,9 @@ func (p *PlannerPlanner) State(id string) scheduler.State {
 }
 
 // Run steps the planner until ctx is done.
-func (p *PlannerPlanner) Run(ctx context.Context) {
-	defer p.homing.Wait()
-	ticker := time.NewTicker(recoverTick)
+func (p *StartPlanner) Run(ctx context.Context) {
+	defer p.failbacks.Wait()
+	ticker := time.NewTicker(plannerTickInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -102,45 +102,45 @@ func (p *PlannerPlanner) Run(ctx context.Context) {
 	}
 }
 
-func (p *PlannerPlanner) step(ctx context.Context, event scheduler.Event) {
+func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 	if g, ok := event.(scheduler.Guest); ok && p.running[string(g.ID)] != g.Running {
 		p.running[string(g.ID)] = g.Running
-		p.Exchange.Soon() // guests on the peer may depend on this guest
+		p.Exchange.Trigger() // guests on the peer may depend on this guest
 	}
-	for _, action := range p.decides.Step(ha.Time(guard.Now()), event) {
+	for _, action := range p.scheduler.Step(ha.Time(guard.Now()), event) {
 		p.execute(ctx, action)
 	}
 }
 
 // publish makes the guests' planner states available to State.
-func (p *PlannerPlanner) publish() {
+func (p *StartPlanner) publish() {
 	states := map[ha.GuestID]scheduler.State{}
 	for _, g := range p.Guests.List() {
-		states[ha.GuestID(g.ID)] = p.decides.State(ha.GuestID(g.ID))
+		states[ha.GuestID(g.ID)] = p.scheduler.State(ha.GuestID(g.ID))
 	}
 	p.mu.Lock()
 	p.states = states
 	p.mu.Unlock()
 }
 
-func (p *PlannerPlanner) execute(ctx context.Context, action scheduler.Action) {
+func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	switch a := action.(type) {
 	case scheduler.Start:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
-			g.Change(func(s *state.State) {
-				if s.Epoch == a.Epoch && s.Mine() {
+			g.Update(func(s *state.State) {
+				if s.Epoch == a.Epoch && s.IsOwner() {
 					s.Plan = &a
 				}
 			})
 		}
-	case scheduler.Remember:
+	case scheduler.PersistGaveUp:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
-			if err := g.WritePlace(func(p *records.Place) { p.GaveUp = a.GaveUp }); err != nil {
+			if err := g.UpdateLocal(func(p *records.LocalState) { p.GaveUp = a.GaveUp }); err != nil {
 				g.Log.Error("cannot store whether vmctl gave up on starting the guest", "error", err)
 			}
 		}
-	case scheduler.GoHome:
-		p.homing.Go(func() { p.goHome(ctx, a) })
+	case scheduler.StartFailback:
+		p.failbacks.Go(func() { p.failBack(ctx, a) })
 	case scheduler.Alarm:
 		p.Alarms.Set(string(a.Kind), p.Guests.NameOf(a.ID), a.On, a.Text)
 	case scheduler.Note:
@@ -148,75 +148,75 @@ func (p *PlannerPlanner) execute(ctx context.Context, action scheduler.Action) {
 	}
 }
 
-func severityOf(word scheduler.Word) string {
-	switch word {
-	case scheduler.FellBack:
+func severityOf(kind scheduler.Kind) string {
+	switch kind {
+	case scheduler.KindResumeFailed:
 		return events.Alarm
-	case scheduler.OutOfOrder, scheduler.BacksOff, scheduler.HomeFailed:
+	case scheduler.KindRecoveryUnordered, scheduler.KindRecoveryRetry, scheduler.KindFailbackFailed:
 		return events.Warning
 	}
 	return events.Info
 }
 
-func (p *PlannerPlanner) goHome(ctx context.Context, a scheduler.GoHome) {
-	done := scheduler.WentHome{ID: a.ID}
+func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) {
+	done := scheduler.FailbackDone{ID: a.ID}
 	if g := p.Guests.Get(string(a.ID)); g == nil {
 		done.Err = "it was removed"
-	} else if err := g.HandOver(ctx); err != nil {
+	} else if err := g.SwitchOver(ctx); err != nil {
 		done.Err = err.Error()
 	}
-	p.Tell(done)
+	p.Submit(done)
 }
 
 // observe queues events for changes of the peer and of the alarms.
-func (p *PlannerPlanner) observe(ctx context.Context) {
+func (p *StartPlanner) observe(ctx context.Context) {
 	var core ha.Status
 	if p.Core.Inspect(ctx, func(c *ha.Core) { core = c.StatusOf("") }) != nil {
 		return
 	}
-	said, number := p.Exchange.Said()
-	up := core.PeerHeard != 0 && time.Duration(core.Now-core.PeerHeard) < peerSilent
+	info, seq := p.Exchange.PeerInfo()
+	up := core.PeerLastSeen != 0 && time.Duration(core.Now-core.PeerLastSeen) < peerDownTimeout
 	if !up {
-		p.learned = number
+		p.staleInfoSeq = seq
 	}
 	other, _ := p.Members.Peer()
-	peer := scheduler.Peer{Name: other.Name, Up: up, Maintenance: said.Maintenance, Alarm: said.Alarm}
-	if number > p.learned {
-		peer.Running = p.runningThere(said)
+	peer := scheduler.Peer{Name: other.Name, Up: up, Maintenance: info.Maintenance, Alarm: info.Alarm}
+	if seq > p.staleInfoSeq {
+		peer.Running = p.runningOnPeer(info)
 	}
-	var news []scheduler.Event
+	var changes []scheduler.Event
 	if !reflect.DeepEqual(peer, p.peer) {
 		p.peer = peer
-		news = append(news, peer)
+		changes = append(changes, peer)
 	}
-	own, ofGuests := p.Alarms.Standing()
-	if health := (scheduler.Health{Alarm: own}); health != p.health {
+	nodeAlarm, guestAlarms := p.Alarms.MigrationBlockers()
+	if health := (scheduler.Health{Alarm: nodeAlarm}); health != p.health {
 		p.health = health
-		news = append(news, health)
-		p.Exchange.Soon()
+		changes = append(changes, health)
+		p.Exchange.Trigger()
 	}
 	for _, g := range p.Guests.List() {
-		if text := ofGuests[g.Name()]; g.Now().Alarm != text {
-			g.Change(func(s *state.State) { s.Alarm = text })
+		if text := guestAlarms[g.Name()]; g.State().Alarm != text {
+			g.Update(func(s *state.State) { s.Alarm = text })
 		}
 	}
 	// The peer's state goes first, because a queued failover is a consequence of it.
 	p.mu.Lock()
-	p.queue = append(news, p.queue...)
+	p.queue = append(changes, p.queue...)
 	p.mu.Unlock()
 }
 
 // runningOnPeer returns the guests that run on the peer. An older agent does not report them, so
 // the guests that should run there are assumed to be running.
-func (p *PlannerPlanner) runningThere(said cluster.Info) (list []ha.GuestID) {
-	for _, id := range said.Running {
+func (p *StartPlanner) runningOnPeer(info cluster.NodeInfo) (list []ha.GuestID) {
+	for _, id := range info.Running {
 		list = append(list, ha.GuestID(id))
 	}
-	if said.Memory != 0 {
+	if info.Memory != 0 {
 		return list
 	}
 	for _, g := range p.Guests.List() {
-		if !g.IsMine() && g.IsWanted() {
+		if !g.IsOwner() && g.ShouldRun() {
 			list = append(list, ha.GuestID(g.ID))
 		}
 	}

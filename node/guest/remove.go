@@ -17,9 +17,9 @@ import (
 
 // FinishRemoval completes an interrupted removal of a guest that this node owns. A previous agent
 // removed the guest from the lease core but exited before it updated the guest record.
-func (a *All) FinishRemoval(record ha.Record) error {
+func (a *Manager) FinishRemoval(record ha.Record) error {
 	g := a.Get(string(record.Guest))
-	if g == nil || !record.Gone || !g.IsMine() {
+	if g == nil || !record.Gone || !g.IsOwner() {
 		return nil
 	}
 	return g.Remove()
@@ -27,38 +27,38 @@ func (a *All) FinishRemoval(record ha.Record) error {
 
 // Remove deletes the guest permanently, on both nodes. The guest must not be running.
 func (g *Guest) Remove() error {
-	if err := g.Write(func(r *records.Guest) { r.Removed, r.Run = true, false }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Removed, r.Run = true, false }); err != nil {
 		return fmt.Errorf("remove %s: %w", g.Name(), err)
 	}
-	g.Forget()
+	g.MarkRemoved()
 	return nil
 }
 
 // clean deletes the local processes, files and records of a removed guest.
-func (g *Guest) clean(ctx context.Context, gone func(*Guest)) {
+func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	defer close(g.cleaned)
-	g.Standby.EndWaiting("the guest was removed")
-	g.Standby.Close()
-	g.endLeft(ctx, "the guest was removed")
+	g.Secondary.StopStandby("the guest was removed")
+	g.Secondary.Close()
+	g.killLeftover(ctx, "the guest was removed")
 	if ctx.Err() != nil {
 		return // the next agent finishes the cleanup
 	}
-	gone(g)
-	g.host.Planner.Tell(scheduler.Gone{ID: ha.GuestID(g.ID)})
-	g.host.Alarms.Forget(g.Name())
-	if g.Now().Left {
-		g.tellLeft()
+	onRemoved(g)
+	g.host.Planner.Submit(scheduler.GuestRemoved{ID: ha.GuestID(g.ID)})
+	g.host.Alarms.ClearGuest(g.Name())
+	if g.State().LeftCluster {
+		g.reportOrphanedFiles()
 		return
 	}
 	// Remove the label first, under the lock that label writers hold, so that leftover files do not
 	// look like a guest.
-	err := g.Hold(func(state.State) error { return records.RemoveLabel(g.Layout.State) })
+	err := g.WithStoreLock(func(state.State) error { return records.RemoveLabel(g.Layout.State) })
 	err = errors.Join(err, g.deleteFiles())
 	if err != nil {
 		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
 	}
 	err = g.host.DB.Update(func(tx *store.Tx) error {
-		return errors.Join(records.Places.Remove(tx, g.ID), records.Verifications.Remove(tx, g.ID))
+		return errors.Join(records.LocalStates.Remove(tx, g.ID), records.Verifications.Remove(tx, g.ID))
 	})
 	if err != nil {
 		g.Log.Warn("cannot delete the record of a removed guest", "error", err)
@@ -67,9 +67,9 @@ func (g *Guest) clean(ctx context.Context, gone func(*Guest)) {
 
 // reportOrphanedFiles labels and logs the files of a guest that this node dropped when it left the
 // cluster.
-func (g *Guest) tellLeft() {
-	err := g.Hold(func(s state.State) error {
-		label := g.labelOf(s, g.labelled.whose)
+func (g *Guest) reportOrphanedFiles() {
+	err := g.WithStoreLock(func(s state.State) error {
+		label := g.labelOf(s, g.lastLabel.membership)
 		label.Left = g.OwnerName()
 		return label.Write(g.Layout.State)
 	})
@@ -80,7 +80,7 @@ func (g *Guest) tellLeft() {
 		g.Log.Warn("the directory of the guest does not say whose it is", "error", err)
 	}
 	files := []string{g.Layout.State}
-	for _, d := range g.Now().Place.Files() {
+	for _, d := range g.State().Local.DiskFiles() {
 		files = append(files, d.Path)
 	}
 	g.host.Journal.Record(events.Warning, "guest-left", g.Name(), fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them", g.Name(), g.OwnerName(), strings.Join(files, ", ")))

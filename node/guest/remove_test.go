@@ -11,26 +11,26 @@ import (
 
 // TestNoPlannerEventsAfterRemoval checks that a guest's removal is the last event that the planner
 // receives about it.
-func TestRemovedStaysAway(t *testing.T) {
+func TestNoPlannerEventsAfterRemoval(t *testing.T) {
 	t.Parallel()
-	g := newOne(t, "a")
-	g.Forget()
-	g.live(t.Context(), func(*Guest) {})
-	g.Change(func(s *state.State) { s.Alarm = "one that was about it" })
-	if last := g.planned.events[len(g.planned.events)-1]; last != (scheduler.Gone{ID: "11111111-2222-4333-8444-555555555555"}) {
+	g := newTestGuest(t, "a")
+	g.MarkRemoved()
+	g.reconcile(t.Context(), func(*Guest) {})
+	g.Update(func(s *state.State) { s.Alarm = "one that was about it" })
+	if last := g.planned.events[len(g.planned.events)-1]; last != (scheduler.GuestRemoved{ID: "11111111-2222-4333-8444-555555555555"}) {
 		t.Errorf("the last word is %+v", last)
 	}
 }
 
 // TestRemovalEndsOwnerRole checks that a guest does not keep running here after the peer reports
 // its removal.
-func TestRemovedEnds(t *testing.T) {
+func TestRemovalEndsOwnerRole(t *testing.T) {
 	t.Parallel()
-	g := newOne(t, "a")
-	g.Change(func(s *state.State) { s.Machine = &state.Machine{} })
-	role, end := g.role(t.Context(), true)
+	g := newTestGuest(t, "a")
+	g.Update(func(s *state.State) { s.Machine = &state.Machine{} })
+	role, end := g.roleContext(t.Context(), true)
 	defer end()
-	g.Forget()
+	g.MarkRemoved()
 	select {
 	case <-role.Done():
 		if context.Cause(role) != errYielded {

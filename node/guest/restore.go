@@ -20,20 +20,20 @@ import (
 )
 
 // Restorer groups the methods that restore a guest from a snapshot.
-type Restoring struct{ *Guest }
+type Restorer struct{ *Guest }
 
 // startPending carries out the pending restore, if there is one. It returns a nil machine if the
 // guest must be booted, which includes snapshots whose memory is absent or unusable.
-func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
-	now := g.Now()
-	restore := now.Restoring()
+func (g Restorer) startPending(ctx context.Context) (*state.Machine, error) {
+	st := g.State()
+	restore := st.PendingRestore()
 	if restore == nil {
-		if now.Place.Restore != nil { // obsolete: another node has run the guest since
-			return nil, g.WritePlace(func(p *records.Place) { p.Restore = nil })
+		if st.Local.Restore != nil { // obsolete: another node has run the guest since
+			return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore = nil })
 		}
 		return nil, nil
 	}
-	if err := g.take(*restore); err != nil {
+	if err := g.applyDisks(*restore); err != nil {
 		return nil, err
 	}
 	if !restore.Memory {
@@ -41,13 +41,13 @@ func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
 	}
 	began := time.Now()
 	m, err := g.resume(ctx, *restore)
-	if ctx.Err() != nil || errors.Is(err, run.ErrUnleased) || errors.Is(err, vm.ErrLacks) || errors.Is(err, vm.ErrNoRoom) {
+	if ctx.Err() != nil || errors.Is(err, run.ErrNoLease) || errors.Is(err, vm.ErrMissingPrerequisite) || errors.Is(err, vm.ErrNoSpace) {
 		return nil, err // not the snapshot's fault, so keep the restore pending
 	}
 	name := g.Name()
 	if err != nil {
 		g.host.Journal.Record(events.Warning, "snapshot-booted", name, fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s", name, restore.Name, events.OneLine(err.Error())))
-		return nil, g.WritePlace(func(p *records.Place) { p.Restore, p.Resuming = nil, "" })
+		return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
 	}
 	g.host.Journal.Record(events.Info, "guest-restored", name, fmt.Sprintf("%s goes on from snapshot %s, within %d ms", name, restore.Name, time.Since(began).Milliseconds()))
 	return m, nil
@@ -55,8 +55,8 @@ func (g Restoring) goOn(ctx context.Context) (*state.Machine, error) {
 
 // applyDisks installs the snapshot's spec and disks in the stopped guest. It is idempotent. For a
 // snapshot without memory, this completes the restore.
-func (g Restoring) take(restore records.Restore) error {
-	epoch := g.Now().Epoch
+func (g Restorer) applyDisks(restore records.Restore) error {
+	epoch := g.State().Epoch
 	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
 	}
@@ -65,10 +65,10 @@ func (g Restoring) take(restore records.Restore) error {
 			return fmt.Errorf("restore %s: %w", g.Name(), err)
 		}
 	}
-	err := g.Write(func(r *records.Guest) { r.Spec, r.Paused, r.Snapshots = restore.Spec, nil, restore.From })
+	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Paused, r.Snapshots = restore.Spec, nil, restore.From })
 	if err == nil {
-		err = g.WritePlace(func(p *records.Place) {
-			restore.Take(p)
+		err = g.UpdateLocal(func(p *records.LocalState) {
+			restore.Apply(p)
 			p.Epoch, p.From, p.Left, p.Arriving = epoch, nil, nil, nil
 		})
 	}
@@ -80,10 +80,10 @@ func (g Restoring) take(restore records.Restore) error {
 
 // finishInterrupted completes the restore of a guest that stays stopped. Until then, its disks
 // may be the old ones, or a mixture of old and new ones, under the snapshot's spec.
-func (g Restoring) finishInterrupted() error {
-	now := g.Now()
-	if restore := now.Restoring(); restore != nil && !now.Handing && !now.Wanted() {
-		return g.take(*restore)
+func (g Restorer) finishInterrupted() error {
+	st := g.State()
+	if restore := st.PendingRestore(); restore != nil && !st.PlannedStop && !st.ShouldRun() {
+		return g.applyDisks(*restore)
 	}
 	return nil
 }
@@ -91,27 +91,27 @@ func (g Restoring) finishInterrupted() error {
 // readMemory writes the snapshot's memory to file and returns whether the guest was running, the
 // capture time and the device state. live maps file if the file still holds the guest's previous
 // memory, and is nil otherwise.
-func (g Restoring) readMemory(ctx context.Context, from records.Restore, file *memory.File, live *memory.Image) (ran bool, captured time.Time, devices []byte, err error) {
-	open := g.host.Snapshots.Shelf
+func (g Restorer) readMemory(ctx context.Context, from records.Restore, file *memory.File, live *memory.Image) (wasRunning bool, captured time.Time, devices []byte, err error) {
+	open := g.host.Snapshots.Open
 	if from.Place != "" {
-		open = func(ctx context.Context) (*snapshot.Shelf, error) { return g.host.Elsewhere(ctx, from.Place) }
+		open = func(ctx context.Context) (*snapshot.Store, error) { return g.host.OpenBackupStore(ctx, from.Place) }
 	}
-	shelf, err := open(ctx)
+	snapshots, err := open(ctx)
 	if err != nil {
 		return false, captured, nil, err
 	}
-	kept, err := shelf.Get(ctx, from.Snapshot)
+	snap, err := snapshots.Get(ctx, from.Snapshot)
 	if err != nil {
 		return false, captured, nil, err
 	}
-	devices, err = shelf.Memory(ctx, from.Snapshot, file, int64(g.Spec().MemoryFile()), g.known(ctx, live))
-	return kept.RunState == string(vm.StateRunning), kept.Time, devices, err
+	devices, err = snapshots.RestoreMemory(ctx, from.Snapshot, file, int64(g.Spec().MemoryFileSize()), g.memoryBaseline(ctx, live))
+	return snap.RunState == string(vm.StateRunning), snap.Time, devices, err
 }
 
 // memoryBaseline describes the guest's previous memory as a snapshot plus the pages changed since.
 // It returns nil if that is unknown.
-func (g Restoring) known(ctx context.Context, live *memory.Image) *snapshot.Known {
-	last := g.Protect.Instants.Last()
+func (g Restorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.KnownMemory {
+	last := g.Primary.Capturer.LastBaseline()
 	if live == nil || last == nil {
 		return nil
 	}
@@ -119,24 +119,24 @@ func (g Restoring) known(ctx context.Context, live *memory.Image) *snapshot.Know
 	if err != nil {
 		return nil
 	}
-	return &snapshot.Known{ID: last.ID, Changed: snapshot.Pages(changed.Runs())}
+	return &snapshot.KnownMemory{ID: last.ID, Changed: snapshot.PageExtents(changed.Runs())}
 }
 
 // openMemoryFile opens the file that will back the guest's memory. It reuses the file that sweep
 // retained, because most pages are usually unchanged, and otherwise creates a new file.
-func (g Restoring) memory() (file *memory.File, was bool, err error) {
-	path, size := g.Layout.RAM(), int64(g.Spec().MemoryFile())
-	has := int64(0)
-	if !g.left.IsZero() {
-		g.left = time.Time{}
+func (g Restorer) openMemoryFile() (file *memory.File, reused bool, err error) {
+	path, size := g.Layout.RAM(), int64(g.Spec().MemoryFileSize())
+	allocated := int64(0)
+	if !g.retainedAt.IsZero() {
+		g.retainedAt = time.Time{}
 		if file, err := memory.OpenFile(path, size); err == nil {
-			if has, err = memory.Allocated(path); err == nil && g.hasRoom(size-has) == nil {
+			if allocated, err = memory.Allocated(path); err == nil && g.checkMemorySpace(size-allocated) == nil {
 				return file, true, nil
 			}
 			_ = file.Close()
 		}
 	}
-	if err := errors.Join(remove(path), g.hasRoom(size)); err != nil {
+	if err := errors.Join(removeIfExists(path), g.checkMemorySpace(size)); err != nil {
 		return nil, false, err
 	}
 	file, err = memory.Create(path, size)
@@ -144,27 +144,27 @@ func (g Restoring) memory() (file *memory.File, was bool, err error) {
 }
 
 // checkMemorySpace returns an error unless the RAM directory has size bytes free.
-func (g Restoring) hasRoom(size int64) error {
-	free, err := disk.Free(g.host.RAMDir)
+func (g Restorer) checkMemorySpace(size int64) error {
+	free, err := disk.FreeSpace(g.host.RAMDir)
 	if err == nil && free < size {
-		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoRoom, g.Name(), vm.Size(size), vm.Size(free), g.host.RAMDir)
+		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoSpace, g.Name(), vm.Size(size), vm.Size(free), g.host.RAMDir)
 	}
 	return err
 }
 
 // retainTimeout is how long the memory file and taps of a guest that was killed for a restore are
 // retained for its restart.
-const leftBound = 10 * time.Second
+const retainTimeout = 10 * time.Second
 
 // sweep cleans up after QEMU has exited. If an unprotected guest is about to be restored from a
 // snapshot with memory, its memory file and taps are retained briefly for reuse.
 func sweep(g *Guest) {
-	now := g.Now()
-	to, protected := now.Restoring(), now.Record.Spec.Protection.Level != vm.ProtectNone
-	if to != nil && to.Memory && !protected && sameTaps(to.Spec, now.Record.Spec) {
-		g.left, g.taps = time.Now(), to.Spec
-		g.host.Runner.Forget(g.Guest)
-		if err := remove(g.Layout.GuardConfig()); err != nil { // otherwise adopt would look for a guard
+	st := g.State()
+	restore, protected := st.PendingRestore(), st.Record.Spec.Protection.Level != vm.ProtectNone
+	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record.Spec) {
+		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
+		g.host.Runner.RemoveReplicationFiles(g.Guest)
+		if err := removeIfExists(g.Layout.GuardConfig()); err != nil { // otherwise adopt would look for a guard
 			g.Log.Warn("cannot remove what the guard of the ended guest was told", "error", err)
 		}
 		return
@@ -173,14 +173,14 @@ func sweep(g *Guest) {
 }
 
 // sweepRetained removes the memory file and taps that sweep retained, if no restore has used them.
-func sweepLeft(g *Guest) {
-	if !g.left.IsZero() {
-		g.left = time.Time{}
+func sweepRetained(g *Guest) {
+	if !g.retainedAt.IsZero() {
+		g.retainedAt = time.Time{}
 		g.host.Runner.Sweep(g.Guest)
 	}
 }
 
-func remove(path string) error {
+func removeIfExists(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -190,87 +190,87 @@ func remove(path string) error {
 // From restores the guest, which this node must own, from a snapshot whose disks are already on
 // this node. A running guest is killed first. A stopped guest stays stopped if the snapshot has no
 // memory.
-func (g Restoring) From(ctx context.Context, restore records.Restore) error {
-	g.Change(func(s *state.State) { s.Handing, s.Hold = true, time.Now().Add(StartBound) })
-	defer g.Change(func(s *state.State) { s.Handing, s.Hold = false, time.Time{} })
-	m, err := g.Risen(ctx)
+func (g Restorer) From(ctx context.Context, restore records.Restore) error {
+	g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = true, time.Now().Add(StartTimeout) })
+	defer g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = false, time.Time{} })
+	m, err := g.WaitForStart(ctx)
 	if err != nil {
 		return err
 	}
 	// The replica is normally marked outdated at boot, but a guest that stays stopped does not
 	// boot. Without this step, a migration or failover would use the disks from before the restore.
-	if !g.IsWanted() {
+	if !g.ShouldRun() {
 		if err := g.Detach(ctx, g.host.Core); err != nil {
 			return err
 		}
 	}
-	mine := func(now state.State) error {
-		if !now.Mine() || now.Gone {
-			return fmt.Errorf("node %s owns the guest now", now.OwnerName())
+	checkOwner := func(st state.State) error {
+		if !st.IsOwner() || st.Removed {
+			return fmt.Errorf("node %s owns the guest now", st.OwnerName())
 		}
-		restore.Epoch = now.Epoch
+		restore.Epoch = st.Epoch
 		return nil
 	}
-	if err := g.WritePlaceIf(mine, func(p *records.Place) { p.Restore = &restore }); err != nil {
+	if err := g.UpdateLocalIf(checkOwner, func(p *records.LocalState) { p.Restore = &restore }); err != nil {
 		return err
 	}
 	if m == nil {
-		m = g.Now().Machine
+		m = g.State().Machine
 	}
 	if m != nil {
 		if err := m.Kill(context.WithoutCancel(ctx)); err != nil {
 			return err
 		}
-		if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.Ending }); err != nil {
+		if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.HandlingExit }); err != nil {
 			return err
 		}
 	}
-	if restore.Memory || g.IsWanted() {
+	if restore.Memory || g.ShouldRun() {
 		return nil // the guest's goroutine finishes the restore
 	}
-	return g.take(restore)
+	return g.applyDisks(restore)
 }
 
 // resume loads the snapshot's memory into a new QEMU process. The snapshot's disks must already be
 // installed. Until just before the guest continues, the next agent can repeat the restore.
-func (g Restoring) resume(ctx context.Context, from records.Restore) (*state.Machine, error) {
-	now, ram := g.Now(), g.Layout.RAM()
-	if err := g.host.Runner.Platform.Lacks(g.Spec()); err != nil {
+func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Machine, error) {
+	st, ram := g.State(), g.Layout.RAM()
+	if err := g.host.Runner.Platform.CheckPrerequisites(g.Spec()); err != nil {
 		return nil, err
 	}
-	file, had, err := g.memory()
+	file, reused, err := g.openMemoryFile()
 	if err != nil {
 		return nil, err
 	}
 	var live *memory.Image
-	if had {
-		if live, err = memory.Open(ram, int64(g.Spec().MemoryFile())); err == nil {
+	if reused {
+		if live, err = memory.Open(ram, int64(g.Spec().MemoryFileSize())); err == nil {
 			defer live.Close() // after the guest has resumed: unmapping takes 50 ms per GiB
 		}
 	}
 	var captured time.Time
-	ran, was := false, string(vm.StatePaused)
-	m, err := g.host.Runner.StartFrom(ctx, g.Guest.Guest, now.Epoch, run.Saved{
-		RAM: ram, Runs: func() bool { return ran }, Captured: func() time.Time { return captured },
+	wasRunning, savedState := false, string(vm.StatePaused)
+	m, err := g.host.Runner.StartFrom(ctx, g.Guest.Guest, st.Epoch, run.SavedState{
+		RAM: ram, ShouldRun: func() bool { return wasRunning }, CapturedAt: func() time.Time { return captured },
 		Fill: func(ctx context.Context) (devices []byte, err error) {
-			if ran, captured, devices, err = g.readMemory(ctx, from, file, live); ran {
-				was = string(vm.StateRunning)
+			if wasRunning, captured, devices, err = g.readMemory(ctx, from, file, live); wasRunning {
+				savedState = string(vm.StateRunning)
 			}
 			return devices, err
 		},
-		Final: func(context.Context) error {
-			paused := !ran
+		Commit: func(context.Context) error {
+			paused := !wasRunning
 			return errors.Join(
-				g.Write(func(r *records.Guest) { r.Paused = &paused }),
-				g.WritePlace(func(p *records.Place) { p.Restore, p.Resuming = nil, was }),
+				g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }),
+				g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, savedState }),
 			)
 		},
-	}, vm.Options{Replica: now.Place.Replica, SameTaps: had && sameTaps(g.taps, g.Spec())})
+	}, vm.Options{Replica: st.Local.Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
 	if err = errors.Join(err, file.Close()); err != nil {
-		return nil, errors.Join(err, remove(ram))
+		return nil, errors.Join(err, removeIfExists(ram))
 	}
 	m.Restored = true
-	if err := g.WritePlace(func(p *records.Place) { p.Resuming = "" }); err != nil {
+	if err := g.UpdateLocal(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
 		g.Log.Warn("cannot store that the guest was restored; the next agent will find out", "error", err)
 	}
 	return m, nil

@@ -11,55 +11,55 @@ import (
 
 // ReplicaImages returns the sizes of the memory images that this host holds for the peer's guests.
 // An image is evicted only with its owner's knowledge, by refusing the next checkpoint.
-func (a *All) Copies() (list []host.Copy) {
+func (a *Manager) ReplicaImages() (list []host.RAMCopy) {
 	for _, g := range a.List() {
-		list = append(list, host.Copy{Guest: g.ID, Bytes: copyHere(g.Now())})
+		list = append(list, host.RAMCopy{Guest: g.ID, Bytes: replicaImageSize(g.State())})
 	}
 	return list
 }
 
 // replicaImageSize returns the bytes that the guest's replica memory image occupies on this host.
-func copyHere(now state.State) int64 {
-	if !now.Mine() && now.Replica != nil {
-		return now.Image
+func replicaImageSize(st state.State) int64 {
+	if !st.IsOwner() && st.Replica != nil {
+		return st.ImageSize
 	}
 	return 0
 }
 
 // SpareMemory returns how many bytes this host can spare for a copy of the guest's memory.
-func Room(budget *host.Budget, g *state.Guest) int64 {
-	return budget.Room(g.ID, copyHere(g.Now()) > 0, time.Now())
+func SpareMemory(budget *host.MemoryBudget, g *state.Guest) int64 {
+	return budget.Allowance(g.ID, replicaImageSize(g.State()) > 0, time.Now())
 }
 
 // SpareMemoryForImage is like SpareMemory, for an image that is stored in the RAM directory. Space
 // that other guests have not touched yet stays reserved for them, because a guest dies if one of
 // its pages cannot be allocated.
-func (a *All) RoomForImage(budget *host.Budget, g *state.Guest) int64 {
-	room := Room(budget, g)
-	if free, err := disk.Free(a.host.RAMDir); err == nil {
-		room = min(room, max(0, free-a.promised(g.ID)))
+func (a *Manager) SpareMemoryForImage(budget *host.MemoryBudget, g *state.Guest) int64 {
+	spare := SpareMemory(budget, g)
+	if free, err := disk.FreeSpace(a.host.RAMDir); err == nil {
+		spare = min(spare, max(0, free-a.reservedMemory(g.ID)))
 	}
-	return room
+	return spare
 }
 
 // reservedMemory returns how much the memory files of all guests except exceptID may still grow.
-func (a *All) promised(but string) (more int64) {
+func (a *Manager) reservedMemory(exceptID string) (reserved int64) {
 	for _, g := range a.List() {
-		if g.ID == but {
+		if g.ID == exceptID {
 			continue
 		}
-		now := g.Now()
-		size, taken := int64(now.Record.Spec.MemoryFile()), now.Image
-		replica := now.Replica != nil && !now.Mine() && !now.Dormant() && now.Record.Spec.Protection.Resumes()
-		if now.Running() {
+		st := g.State()
+		size, allocated := int64(st.Record.Spec.MemoryFileSize()), st.ImageSize
+		replica := st.Replica != nil && !st.IsOwner() && !st.IsDormant() && st.Record.Spec.Protection.Resumes()
+		if st.IsRunning() {
 			var err error
-			if taken, err = memory.Allocated(g.Layout.RAM()); err != nil {
+			if allocated, err = memory.Allocated(g.Layout.RAM()); err != nil {
 				continue // the guest has just exited
 			}
 		}
-		if now.Running() || replica {
-			more += max(0, size-taken)
+		if st.IsRunning() || replica {
+			reserved += max(0, size-allocated)
 		}
 	}
-	return more
+	return reserved
 }

@@ -18,21 +18,21 @@ import (
 
 // TestIsInSync checks that the owner decides by the replication phase and the peer by the lease
 // core. On the peer, the replica must be ready and not outdated, and the owner must be reachable.
-func TestWhole(t *testing.T) {
-	own := newOne(t, "a")
+func TestIsInSync(t *testing.T) {
+	own := newTestGuest(t, "a")
 	for _, phase := range []state.Phase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
-		own.Change(func(s *state.State) { s.Phase = phase })
-		if whole := own.Whole(t.Context()); whole != (phase == state.Synced) {
-			t.Errorf("%s: %t", phase, whole)
+		own.Update(func(s *state.State) { s.Phase = phase })
+		if inSync := own.IsInSync(t.Context()); inSync != (phase == state.Synced) {
+			t.Errorf("%s: %t", phase, inSync)
 		}
 	}
-	g := newOne(t, "b")
+	g := newTestGuest(t, "b")
 	cluster := ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"}
 	record := ha.Record{Guest: ha.GuestID(g.ID), Epoch: 4, Rev: 1, Owner: "b", Standby: "a", Run: true, Level: ha.LevelResume, Outdated: true}
 	seq := uint64(0)
-	tell := func(ready bool, events ...ha.Event) { // also waits until the core has processed them
+	submit := func(ready bool, events ...ha.Event) { // also waits until the core has processed them
 		for _, e := range events {
-			g.host.Core.Tell(e)
+			g.host.Core.Submit(e)
 		}
 		for known := false; !known; {
 			if err := g.host.Core.Inspect(t.Context(), func(c *ha.Core) {
@@ -46,36 +46,36 @@ func TestWhole(t *testing.T) {
 		seq++
 		return ha.Received{Message: ha.Heartbeat{From: "b", Boot: 1, Seq: seq, Cluster: cluster, Renewals: []ha.Record{record}}}
 	}
-	want := func(step string, whole bool) {
+	want := func(step string, inSync bool) {
 		t.Helper()
-		if got := g.Whole(t.Context()); got != whole {
+		if got := g.IsInSync(t.Context()); got != inSync {
 			t.Errorf("%s: whole %t", step, got)
 		}
 	}
 	want("the owner was not heard", false)
-	tell(false, beat())
+	submit(false, beat())
 	candidate := ha.CandidateState{Guest: ha.GuestID(g.ID), Ready: true, Epoch: 4, Sequence: 9}
-	tell(true, candidate)
+	submit(true, candidate)
 	want("the replica is outdated", false)
 	record.Outdated, record.Rev = false, 2
-	tell(false, beat(), ha.CandidateState{Guest: candidate.Guest})
+	submit(false, beat(), ha.CandidateState{Guest: candidate.Guest})
 	want("it is not ready", false)
-	tell(true, candidate)
+	submit(true, candidate)
 	want("it is complete", true)
 }
 
 // TestImageLeavesSpaceForGuests checks that the space offered for a replica image excludes what
 // running guests and other replicas may still allocate.
-func TestImageLeavesRoomForGuests(t *testing.T) {
+func TestImageLeavesSpaceForGuests(t *testing.T) {
 	dir := t.TempDir()
-	hostInfo := &Host{RAMDir: dir, Planner: &planned{}, State: state.Host{
+	hostInfo := &Host{RAMDir: dir, Planner: &fakePlanner{}, State: state.Host{
 		Name: "a", Layout: func(id string) vm.Layout { return vm.NewLayout("/s", "/r", dir, id) }, Log: slog.New(slog.DiscardHandler),
 	}}
-	all, budget := NewAll(hostInfo), host.NewBudget(0)
+	all, budget := NewManager(hostInfo), host.NewMemoryBudget(0)
 	add := func(id string, size vm.Size, level string, change func(*state.State)) *Guest {
-		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.Place{})
-		g.Guest.Place("b", 1)
-		g.Change(change)
+		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
+		g.Guest.SetOwner("b", 1)
+		g.Update(change)
 		all.Add(g)
 		return g
 	}
@@ -88,14 +88,14 @@ func TestImageLeavesRoomForGuests(t *testing.T) {
 	if err := os.WriteFile(runs.Layout.RAM(), make([]byte, 10*vm.MiB), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	add("other", 30*vm.MiB, vm.ProtectResume, func(s *state.State) { s.Replica, s.Image = &checkpoint.Replica{}, int64(25*vm.MiB) })
+	add("other", 30*vm.MiB, vm.ProtectResume, func(s *state.State) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*vm.MiB) })
 	add("disks", 1000*vm.MiB, vm.ProtectRestart, replica)
 	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *state.State) { s.Owner = "a" })
-	if got, want := all.promised(asked.ID), int64((40+5)*vm.MiB); got != want {
+	if got, want := all.reservedMemory(asked.ID), int64((40+5)*vm.MiB); got != want {
 		t.Errorf("%d bytes are promised, want %d", got, want)
 	}
-	budget.Look(time.Now(), 7, nil)
-	if got := all.RoomForImage(budget, asked.Guest); got != 7 {
+	budget.Update(time.Now(), 7, nil)
+	if got := all.SpareMemoryForImage(budget, asked.Guest); got != 7 {
 		t.Errorf("room %d of the host's 7", got)
 	}
 }

@@ -13,74 +13,74 @@ import (
 )
 
 // hangCheckInterval is the time between checks for signs of life.
-const silenceLook = 2 * time.Second
+const hangCheckInterval = 2 * time.Second
 
 // hangDetector measures how long a guest has shown no sign of life. The zero value is ready to use.
-type silence struct {
-	since  time.Time // start of the silence; zero while the guest is alive
-	life   time.Time // last time the guest was certainly alive
-	looked time.Time
-	disks  uint64
+type hangDetector struct {
+	since     time.Time // start of the silence; zero while the guest is alive
+	lastAlive time.Time // last time the guest was certainly alive
+	lastCheck time.Time
+	disks     uint64
 }
 
 // observe records a sample and returns how long the guest has been silent. A guest is not silent if
 // its guest agent port is closed, which means the guest agent exited cleanly, or if it uses its
 // disks, whatever blocks the guest agent. Silence is counted only up to the last unanswered
 // request, which may be a while ago.
-func (s *silence) of(now time.Time, agent clock.Status, signs vm.Signs) time.Duration {
-	if agent.Seen.After(s.life) {
-		s.life = agent.Seen
+func (s *hangDetector) observe(now time.Time, agent clock.Status, signs vm.Liveness) time.Duration {
+	if agent.LastSeen.After(s.lastAlive) {
+		s.lastAlive = agent.LastSeen
 	}
-	used := signs.Disks != s.disks
-	if used && s.looked.After(s.life) {
-		s.life = s.looked
+	used := signs.DiskOps != s.disks
+	if used && s.lastCheck.After(s.lastAlive) {
+		s.lastAlive = s.lastCheck
 	}
-	s.looked, s.disks = now, signs.Disks
+	s.lastCheck, s.disks = now, signs.DiskOps
 	switch {
-	case agent.Answers || !signs.Port || used:
+	case agent.Responding || !signs.PortOpen || used:
 		s.since = time.Time{}
 		return 0
 	case s.since.IsZero():
 		s.since = now
 	}
-	return max(0, agent.Failed.Sub(s.since))
+	return max(0, agent.LastFailure.Sub(s.since))
 }
 
 // watchForHang stops a hung guest if hang detection is configured, so that the restart policy
 // applies.
-func watchSilence(ctx context.Context, g *Guest, m *state.Machine) {
+func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 	if m.Clock == nil {
 		return
 	}
-	var silent silence
-	task.Every(ctx, silenceLook, func() {
-		now := g.Now()
-		bound := now.Record.Spec.Restart.Silence()
+	var detector hangDetector
+	task.Every(ctx, hangCheckInterval, func() {
+		st := g.State()
+		timeout := st.Record.Spec.Restart.SilenceTimeout()
 		// A guest that waits for streamed disk blocks or post-copy pages would look hung.
-		if bound == 0 || now.Record.Filling != nil || now.Place.Arriving != nil {
-			silent = silence{}
+		if timeout == 0 || st.Record.Filling != nil || st.Local.Arriving != nil {
+			detector = hangDetector{}
 			return
 		}
-		bounded, cancel := context.WithTimeout(ctx, askBound)
+		queryCtx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
-		doing, err := m.RunState(bounded)
-		if err != nil || doing != vm.StateRunning {
-			silent = silence{}
+		runState, err := m.RunState(queryCtx)
+		if err != nil || runState != vm.StateRunning {
+			detector = hangDetector{}
 			return
 		}
-		signs, err := m.Signs(bounded)
+		signs, err := m.Liveness(queryCtx)
 		if err != nil {
-			silent = silence{}
+			detector = hangDetector{}
 			return
 		}
-		long := silent.of(time.Now(), m.Clock.Status(), signs)
-		if long < bound {
+		silentFor := detector.observe(time.Now(), m.Clock.Status(), signs)
+		if silentFor < timeout {
 			return
 		}
 		name := g.Name()
-		g.host.Journal.Record(events.Alarm, "guest-silent", name, fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, long.Seconds()))
-		m.Silent = silent.life
-		if err := m.GiveUp(ctx, vm.ExitSilent); err != nil {
+		g.host.Journal.Record(events.Alarm, "guest-silent", name, fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds()))
+		m.LastAlive = detector.lastAlive
+		if err := m.KillAsFailed(ctx, vm.ExitSilent); err != nil {
 			g.Log.Warn("cannot stop a guest that has hung", "error", err)
 		}
 	})

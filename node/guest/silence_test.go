@@ -10,18 +10,18 @@ import (
 
 // TestIdleGuestIsNotHungUntilPolled checks that a freshly booted, idle guest does not count as hung
 // because of a request that failed before its guest agent started.
-func TestIdleGuestIsAsked(t *testing.T) {
-	var s silence
-	idle, asked := vm.Signs{Port: true, Disks: 7}, time.Unix(0, 0)
+func TestIdleGuestIsNotHungUntilPolled(t *testing.T) {
+	var s hangDetector
+	idle, asked := vm.Liveness{PortOpen: true, DiskOps: 7}, time.Unix(0, 0)
 	for i := range 60 {
-		if silent := s.of(asked.Add(time.Duration(i+1)*time.Second), clock.Status{Failed: asked}, idle); silent > 0 {
+		if silent := s.observe(asked.Add(time.Duration(i+1)*time.Second), clock.Status{LastFailure: asked}, idle); silent > 0 {
 			t.Fatalf("it was asked before it had an agent, and is silent for %v", silent)
 		}
 	}
 }
 
-func TestSilence(t *testing.T) {
-	var s silence
+func TestHangDetector(t *testing.T) {
+	var s hangDetector
 	at := func(second int) time.Time { return time.Unix(int64(second), 0) }
 	for i, step := range []struct {
 		what    string
@@ -43,18 +43,18 @@ func TestSilence(t *testing.T) {
 		{"it answers", true, true, 8, 0, 9},
 		{"hung again", false, true, 8, 0, 9},
 	} {
-		status := clock.Status{Answers: step.answers, Seen: at(0), Failed: at(i)}
+		status := clock.Status{Responding: step.answers, LastSeen: at(0), LastFailure: at(i)}
 		if step.answers {
-			status.Seen, status.Failed = at(i), time.Time{}
+			status.LastSeen, status.LastFailure = at(i), time.Time{}
 		}
-		if silent := s.of(at(i), status, vm.Signs{Port: step.agent, Disks: step.disks}); silent != step.silent {
+		if silent := s.observe(at(i), status, vm.Liveness{PortOpen: step.agent, DiskOps: step.disks}); silent != step.silent {
 			t.Errorf("%s: silent for %v, want %v", step.what, silent, step.silent)
 		}
 		if i == 1 {
-			s.life = at(0) // baseline for the following steps
+			s.lastAlive = at(0) // baseline for the following steps
 		}
-		if !s.life.Equal(at(step.life)) {
-			t.Errorf("%s: it was alive at %v, want %d", step.what, s.life.Unix(), step.life)
+		if !s.lastAlive.Equal(at(step.life)) {
+			t.Errorf("%s: it was alive at %v, want %d", step.what, s.lastAlive.Unix(), step.life)
 		}
 	}
 }

@@ -15,26 +15,26 @@ import (
 
 // tpmSaveInterval is how often the TPM state is saved, and thus how much of it a power failure can
 // lose.
-const tpmEvery = 100 * time.Millisecond
+const tpmSaveInterval = 100 * time.Millisecond
 
 // persistTPM periodically saves the guest's TPM state to its TPM disk, until ctx is done.
-func keepTPM(ctx context.Context, g *Guest, m *state.Machine) {
+func persistTPM(ctx context.Context, g *Guest, m *state.Machine) {
 	disks := m.Spec().Disks
 	i := slices.IndexFunc(disks, func(d vm.Disk) bool { return d.Bus == vm.BusTPM })
 	if i < 0 {
 		return
 	}
 	read := func() ([]byte, error) {
-		if err := g.host.Runner.Vet(g.Guest, disks[i]); err != nil {
+		if err := g.host.Runner.CheckDisk(g.Guest, disks[i]); err != nil {
 			return nil, err
 		}
 		file := g.Disk(disks[i])
-		return disk.Tool{Path: g.host.Runner.Host.QEMUImg}.Content(ctx, file.Path, file.Format, g.Layout.Runtime)
+		return disk.Tool{Path: g.host.Runner.Host.QEMUImg}.ReadAll(ctx, file.Path, file.Format, g.Layout.Runtime)
 	}
 	failed := false
-	task.Every(ctx, tpmEvery, func() {
+	task.Every(ctx, tpmSaveInterval, func() {
 		err := vm.Board{Machine: m.Machine}.StoreTPM(ctx, read)
-		if err != nil && !failed && !m.Dying(ctx, err) && ctx.Err() == nil {
+		if err != nil && !failed && !m.IsExitError(ctx, err) && ctx.Err() == nil {
 			g.host.Journal.Record(events.Warning, "tpm-not-stored", g.Name(),
 				fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again: %s", g.Name(), events.OneLine(err.Error())))
 		}

@@ -11,19 +11,19 @@ import (
 
 // IsInSync reports whether the guest is running with a replica that is in sync. It works on both
 // the owner and the peer.
-func (g *Guest) Whole(ctx context.Context) bool {
-	now := g.Now()
-	if own := now.Mine(); own || now.Record.Spec.Protection.Level == vm.ProtectNone {
-		return own && now.Phase == state.Synced
+func (g *Guest) IsInSync(ctx context.Context) bool {
+	st := g.State()
+	if owned := st.IsOwner(); owned || st.Record.Spec.Protection.Level == vm.ProtectNone {
+		return owned && st.Phase == state.Synced
 	}
-	whole := false
+	inSync := false
 	err := g.host.Core.Inspect(ctx, func(c *ha.Core) {
 		status := c.Status()
 		for _, k := range status.Guests {
 			if string(k.Guest) == g.ID {
-				whole = k.Ready && !k.Outdated && lease.Recently(status, status.PeerHeard)
+				inSync = k.Ready && !k.Outdated && lease.IsRecent(status, status.PeerLastSeen)
 			}
 		}
 	})
-	return err == nil && whole
+	return err == nil && inSync
 }

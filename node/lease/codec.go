@@ -60,9 +60,9 @@ func (e *Encoder) repeats(kind wire.Kind, m any) (bool, error) {
 // Decoder decodes the messages for one direction of one connection. It is not safe for concurrent
 // use.
 type Decoder struct {
-	from ha.NodeID
-	kept string     // the last heartbeat, packed
-	last ha.Message // the last acknowledgement or unpackable heartbeat; its slices are read-only
+	from   ha.NodeID
+	packed string     // the last heartbeat, packed
+	last   ha.Message // the last acknowledgement or unpackable heartbeat; its slices are read-only
 }
 
 // NewDecoder returns a Decoder for a connection whose remote end is authenticated as from.
@@ -76,11 +76,11 @@ func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
 		return nil, err
 	}
 	if message.Sender() != d.from {
-		return nil, fmt.Errorf("lease connection of %s carries a message of %s: %w", d.from, message.Sender(), transport.ErrStranger)
+		return nil, fmt.Errorf("lease connection of %s carries a message of %s: %w", d.from, message.Sender(), transport.ErrUntrusted)
 	}
 	switch kind {
 	case kindHeartbeat:
-		message = d.keep(message.(ha.Heartbeat))
+		message = d.remember(message.(ha.Heartbeat))
 	case kindAck:
 		d.last = message
 	}
@@ -89,10 +89,10 @@ func (d *Decoder) Message(kind wire.Kind, body []byte) (ha.Message, error) {
 
 // remember stores a heartbeat in compact form. The returned message shares its strings with the
 // stored copy, so that retaining its records does not duplicate them.
-func (d *Decoder) keep(m ha.Heartbeat) ha.Message {
-	if d.kept = pack(&m); d.kept != "" {
+func (d *Decoder) remember(m ha.Heartbeat) ha.Message {
+	if d.packed = pack(&m); d.packed != "" {
 		d.last = nil
-		return unpack(d.from, d.kept)
+		return unpack(d.from, d.packed)
 	}
 	compact(&m)
 	d.last = m
@@ -118,15 +118,15 @@ func (d *Decoder) read(kind wire.Kind, body []byte) (ha.Message, error) {
 		if err := wire.Decode(body, &seq); err != nil {
 			return nil, err
 		}
-		return d.again(kind, seq)
+		return d.repeatLast(kind, seq)
 	}
 	return nil, fmt.Errorf("lease connection: frame of kind %d: %w", kind, wire.ErrMalformed)
 }
 
 // repeatLast returns the previous message with a new sequence number.
-func (d *Decoder) again(kind wire.Kind, seq uint64) (ha.Message, error) {
-	if kind == kindSameHeartbeat && d.kept != "" {
-		m := unpack(d.from, d.kept)
+func (d *Decoder) repeatLast(kind wire.Kind, seq uint64) (ha.Message, error) {
+	if kind == kindSameHeartbeat && d.packed != "" {
+		m := unpack(d.from, d.packed)
 		m.Seq = seq
 		return m, nil
 	}

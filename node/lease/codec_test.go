@@ -10,7 +10,7 @@ import (
 )
 
 // roundTrip encodes a message as for a connection and decodes it again.
-func travel(t *testing.T, out *Encoder, in *Decoder, m ha.Message) (wire.Kind, ha.Message) {
+func roundTrip(t *testing.T, out *Encoder, in *Decoder, m ha.Message) (wire.Kind, ha.Message) {
 	t.Helper()
 	kind, body, err := out.Frame(m)
 	if err != nil {
@@ -65,7 +65,7 @@ func TestRepeatedMessagesAreShort(t *testing.T) {
 	} {
 		out, in := Encoder{}, NewDecoder("a")
 		for i, m := range test.say {
-			kind, got := travel(t, &out, &in, m)
+			kind, got := roundTrip(t, &out, &in, m)
 			if kind != test.kinds[i] {
 				t.Errorf("%s: message %d has kind %d, want %d", test.name, i, kind, test.kinds[i])
 			}

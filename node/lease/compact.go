@@ -12,7 +12,7 @@ import (
 // slices.
 func compact(m *ha.Heartbeat) {
 	var names []ha.NodeID
-	one := func(id *ha.NodeID) {
+	intern := func(id *ha.NodeID) {
 		if at := slices.Index(names, *id); at >= 0 {
 			*id = names[at]
 		} else if len(names) < 8 {
@@ -21,7 +21,7 @@ func compact(m *ha.Heartbeat) {
 	}
 	c := &m.Cluster
 	for _, id := range []*ha.NodeID{&m.From, &c.By, &c.Nodes[0], &c.Nodes[1], &c.Witness, &c.Bias} {
-		one(id)
+		intern(id)
 	}
 	levels := []ha.Level{ha.LevelNone, ha.LevelRestart, ha.LevelResume, ha.LevelFT}
 	for _, list := range []*[]ha.Record{&m.Renewals, &m.Handovers} {
@@ -31,7 +31,7 @@ func compact(m *ha.Heartbeat) {
 		for i := range *list {
 			r := &(*list)[i]
 			for _, id := range []*ha.NodeID{&r.Owner, &r.Standby, &r.Arbiter} {
-				one(id)
+				intern(id)
 			}
 			if at := slices.Index(levels, r.Level); at >= 0 {
 				r.Level = levels[at]

@@ -18,23 +18,23 @@ import (
 // Driver owns the lease core. One goroutine steps the core and executes its actions in order. No
 // callback may wait for the network or a guest. The Driver waits only for the database, because a
 // vote must be durable before it is cast.
-type Decider struct {
+type Driver struct {
 	// These fields must be set before Run.
-	Guests Guests
-	Send   func(to ha.NodeID, m ha.Message)
-	Fence  func(ha.Fence)
-	Shared func(ha.Cluster)
-	Notice func(ha.Action) // receives all other actions, such as alarms and notes
+	Guests          Guests
+	Send            func(to ha.NodeID, m ha.Message)
+	Fence           func(ha.Fence)
+	OnClusterChange func(ha.Cluster)
+	OnNotice        func(ha.Action) // receives all other actions, such as alarms and notes
 
-	core    *ha.Core
-	db      *store.DB
-	tick    time.Duration
-	length  atomic.Int64 // current lease duration
-	log     *slog.Logger
-	events  chan ha.Event
-	queries chan func(*ha.Core)
-	done    chan struct{}
-	fatal   chan error // capacity 1
+	core      *ha.Core
+	db        *store.DB
+	tick      time.Duration
+	leaseTime atomic.Int64 // current lease duration
+	log       *slog.Logger
+	events    chan ha.Event
+	queries   chan func(*ha.Core)
+	done      chan struct{}
+	fatal     chan error // capacity 1
 
 	nextID  uint64
 	waiting map[uint64]chan ha.Reply
@@ -42,17 +42,17 @@ type Decider struct {
 
 // Guests receives the lease core's actions for the guests on this node. Its methods must not block.
 type Guests interface {
-	Owned(ha.Record)
+	SetOwner(ha.Record)
 	Renew(ha.Renew)
 	TakeOver(ha.TakeOver)
 	Yield(ha.Yield)
-	ReplicaState(id ha.GuestID, epoch uint64, attached bool)
+	ConfirmReplicaState(id ha.GuestID, epoch uint64, attached bool)
 	Settled(ha.Settled)
 }
 
 // NewDriver returns a Driver without a core. Call Load to create the core.
-func NewDecider(db *store.DB, log *slog.Logger) *Decider {
-	return &Decider{
+func NewDriver(db *store.DB, log *slog.Logger) *Driver {
+	return &Driver{
 		db: db, log: log,
 		events:  make(chan ha.Event, 1024),
 		queries: make(chan func(*ha.Core)),
@@ -64,10 +64,10 @@ func NewDecider(db *store.DB, log *slog.Logger) *Decider {
 
 // Load creates the lease core from the stored state and returns the stored lease records. Once Run
 // has started, Load may only be called from within Inspect.
-func (d *Decider) Load(self string, boot uint64) ([]ha.Record, error) {
+func (d *Driver) Load(self string, boot uint64) ([]ha.Record, error) {
 	setup := ha.Setup{Self: ha.NodeID(self), Boot: boot, Timing: ha.DefaultTiming(), Start: ha.Time(guard.Now())}
 	err := d.db.View(func(tx *store.Tx) error {
-		shared, err := records.Shared.Get(tx, store.Only)
+		shared, err := records.ClusterConfig.Get(tx, store.SingletonKey)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
@@ -83,27 +83,27 @@ func (d *Decider) Load(self string, boot uint64) ([]ha.Record, error) {
 	}
 	d.tick = setup.Timing.Tick
 	if d.core, err = ha.NewCore(setup); err == nil {
-		d.measure(d.core.Status().Cluster)
+		d.updateLeaseTime(d.core.Status().Cluster)
 	}
 	return setup.Records, err
 }
 
 // LeaseTime returns the current lease duration.
-func (d *Decider) LeaseTime() time.Duration { return time.Duration(d.length.Load()) }
+func (d *Driver) LeaseTime() time.Duration { return time.Duration(d.leaseTime.Load()) }
 
-func (d *Decider) measure(c ha.Cluster) {
+func (d *Driver) updateLeaseTime(c ha.Cluster) {
 	if c.Lease == 0 {
 		c.Lease = ha.DefaultTiming().Lease
 	}
-	d.length.Store(int64(c.Lease))
+	d.leaseTime.Store(int64(c.Lease))
 }
 
 // Fatal returns a channel that receives an error if it is uncertain whether a decision reached the
 // disk. The agent must then exit, because only a restart can find out.
-func (d *Decider) Fatal() <-chan error { return d.fatal }
+func (d *Driver) Fatal() <-chan error { return d.fatal }
 
 // Run steps the core until ctx is done.
-func (d *Decider) Run(ctx context.Context) {
+func (d *Driver) Run(ctx context.Context) {
 	defer close(d.done)
 	ticker := time.NewTicker(d.tick)
 	defer ticker.Stop()
@@ -123,7 +123,7 @@ func (d *Decider) Run(ctx context.Context) {
 
 // Deliver queues a received message for the core. If the queue is full the message is dropped,
 // which the protocol tolerates like any packet loss.
-func (d *Decider) Deliver(m ha.Message) {
+func (d *Driver) Deliver(m ha.Message) {
 	select {
 	case d.events <- ha.Received{Message: m}:
 	default:
@@ -132,7 +132,7 @@ func (d *Decider) Deliver(m ha.Message) {
 
 // Submit queues a local event for the core. Local events must not be lost, so Submit blocks while
 // the queue is full.
-func (d *Decider) Tell(event ha.Event) {
+func (d *Driver) Submit(event ha.Event) {
 	select {
 	case d.events <- event:
 	case <-d.done:
@@ -140,7 +140,7 @@ func (d *Decider) Tell(event ha.Event) {
 }
 
 // Inspect runs query in the core's goroutine.
-func (d *Decider) Inspect(ctx context.Context, query func(*ha.Core)) error {
+func (d *Driver) Inspect(ctx context.Context, query func(*ha.Core)) error {
 	ran := make(chan struct{})
 	select {
 	case d.queries <- func(c *ha.Core) { query(c); close(ran) }:
@@ -154,12 +154,12 @@ func (d *Decider) Inspect(ctx context.Context, query func(*ha.Core)) error {
 }
 
 // Request sends a request to the core and waits for the reply.
-func (d *Decider) Request(ctx context.Context, make func(id uint64) ha.Event) error {
-	reply := d.reply()
+func (d *Driver) Request(ctx context.Context, newEvent func(id uint64) ha.Event) error {
+	reply := d.newReplyChan()
 	err := d.Inspect(ctx, func(*ha.Core) {
 		d.nextID++
 		d.waiting[d.nextID] = reply
-		d.step(make(d.nextID))
+		d.step(newEvent(d.nextID))
 	})
 	if err != nil {
 		return err
@@ -179,7 +179,7 @@ func (d *Decider) Request(ctx context.Context, make func(id uint64) ha.Event) er
 	}
 }
 
-func (d *Decider) reply() chan ha.Reply { return make(chan ha.Reply, 1) }
+func (d *Driver) newReplyChan() chan ha.Reply { return make(chan ha.Reply, 1) }
 
 // replyError converts a refusal by the core to an API error. It returns nil for success.
 func replyError(r ha.Reply) error {
@@ -199,7 +199,7 @@ func replyError(r ha.Reply) error {
 
 // step feeds one event to the core and executes the resulting actions. If a durable action fails,
 // the remaining actions are dropped and the failure is fed back to the core.
-func (d *Decider) step(event ha.Event) {
+func (d *Driver) step(event ha.Event) {
 	for event != nil {
 		actions := d.core.Step(ha.Time(guard.Now()), event)
 		event = nil
@@ -224,9 +224,9 @@ func (d *Decider) step(event ha.Event) {
 
 // persist stores the durable actions, which always come first, in one transaction. It returns the
 // remaining actions.
-func (d *Decider) persist(actions []ha.Action) ([]ha.Action, error) {
+func (d *Driver) persist(actions []ha.Action) ([]ha.Action, error) {
 	n := 0
-	for n < len(actions) && durable(actions[n]) {
+	for n < len(actions) && isDurable(actions[n]) {
 		n++
 	}
 	if n == 0 {
@@ -246,16 +246,16 @@ func (d *Decider) persist(actions []ha.Action) ([]ha.Action, error) {
 	for _, action := range actions[:n] {
 		switch a := action.(type) {
 		case ha.PersistCluster:
-			d.measure(a.Cluster)
-			d.Shared(a.Cluster)
+			d.updateLeaseTime(a.Cluster)
+			d.OnClusterChange(a.Cluster)
 		case ha.Persist:
-			d.Guests.Owned(a.Record)
+			d.Guests.SetOwner(a.Record)
 		}
 	}
 	return actions[n:], nil
 }
 
-func durable(action ha.Action) bool {
+func isDurable(action ha.Action) bool {
 	switch action.(type) {
 	case ha.Persist, ha.PersistCluster, ha.Erase:
 		return true
@@ -266,23 +266,23 @@ func durable(action ha.Action) bool {
 func storeDecision(tx *store.Tx, action ha.Action) error {
 	switch a := action.(type) {
 	case ha.Persist:
-		if err := storeEnd(tx, a.Record); err != nil {
+		if err := storeEpochEnd(tx, a.Record); err != nil {
 			return err
 		}
 		_, err := records.Leases.PutEpoch(tx, string(a.Record.Guest), a.Record, a.Record.Epoch)
 		return err
 	case ha.PersistCluster:
-		_, err := records.Shared.Put(tx, store.Only, a.Cluster)
+		_, err := records.ClusterConfig.Put(tx, store.SingletonKey, a.Cluster)
 		return err
 	case ha.Erase:
-		return errors.Join(records.Leases.Remove(tx, string(a.Guest)), records.Ends.Remove(tx, string(a.Guest)))
+		return errors.Join(records.Leases.Remove(tx, string(a.Guest)), records.EpochEnds.Remove(tx, string(a.Guest)))
 	}
 	return fmt.Errorf("no way to store %T", action)
 }
 
 // storeEpochEnd records, when the owner changes, the previous owner's last epoch and whether its
 // replica was in sync.
-func storeEnd(tx *store.Tx, next ha.Record) error {
+func storeEpochEnd(tx *store.Tx, next ha.Record) error {
 	before, err := records.Leases.Get(tx, string(next.Guest))
 	if errors.Is(err, store.ErrNotFound) || err == nil && before.Value.Owner == next.Owner {
 		return nil
@@ -290,11 +290,11 @@ func storeEnd(tx *store.Tx, next ha.Record) error {
 	if err != nil {
 		return err
 	}
-	_, err = records.Ends.Put(tx, string(next.Guest), records.End{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
+	_, err = records.EpochEnds.Put(tx, string(next.Guest), records.EpochEnd{Epoch: before.Value.Epoch, Whole: !before.Value.Outdated})
 	return err
 }
 
-func (d *Decider) execute(action ha.Action) {
+func (d *Driver) execute(action ha.Action) {
 	switch a := action.(type) {
 	case ha.Send:
 		d.Send(a.To, a.Message)
@@ -304,10 +304,10 @@ func (d *Decider) execute(action ha.Action) {
 		d.Guests.TakeOver(a)
 	case ha.Yield:
 		d.Guests.Yield(a)
-	case ha.Detached:
-		d.Guests.ReplicaState(a.Guest, a.Epoch, false)
-	case ha.Attached:
-		d.Guests.ReplicaState(a.Guest, a.Epoch, true)
+	case ha.ReplicaDetached:
+		d.Guests.ConfirmReplicaState(a.Guest, a.Epoch, false)
+	case ha.ReplicaAttached:
+		d.Guests.ConfirmReplicaState(a.Guest, a.Epoch, true)
 	case ha.Settled:
 		d.Guests.Settled(a)
 	case ha.Fence:
@@ -318,6 +318,6 @@ func (d *Decider) execute(action ha.Action) {
 			delete(d.waiting, a.ID)
 		}
 	default:
-		d.Notice(action)
+		d.OnNotice(action)
 	}
 }

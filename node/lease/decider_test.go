@@ -12,20 +12,20 @@ import (
 
 // TestCanceledRequest checks that a canceled request either takes effect and reports success, or
 // does neither.
-func TestRequestOfOneWhoLeaves(t *testing.T) {
+func TestCanceledRequest(t *testing.T) {
 	t.Parallel()
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	t.Cleanup(func() { _ = db.Close() })
 	core := leasetest.New(t, db, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a"}, Mode: ha.ModeNone, By: "a"})
-	err := core.Request(t.Context(), func(id uint64) ha.Event { return ha.Own{ID: id, Record: ha.Record{Guest: "web"}} })
+	err := core.Request(t.Context(), func(id uint64) ha.Event { return ha.AddGuest{ID: id, Record: ha.Record{Guest: "web"}} })
 	if err != nil {
 		t.Fatal(err)
 	}
 	for range 100 {
-		ctx, leave := context.WithCancel(t.Context())
+		ctx, cancel := context.WithCancel(t.Context())
 		done := false
 		err := core.Request(ctx, func(id uint64) ha.Event {
-			leave()
+			cancel()
 			done = true
 			return ha.SetRun{ID: id, Guest: "web", Run: true}
 		})

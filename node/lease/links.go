@@ -19,26 +19,26 @@ const Purpose = "lease"
 const (
 	// peerTimeout closes a silent lease connection. It spans five heartbeats, and leaves time to
 	// reconnect before the lease expires.
-	silence = time.Second
+	peerTimeout = time.Second
 	// witnessTimeout is the equivalent for the link to a witness, which an idle node contacts every
 	// third of a lease. A heartbeat that is two ticks late must not close the link, and a new link
 	// must still be up before the lease expires.
-	witnessSilence = 1300 * time.Millisecond
+	witnessTimeout = 1300 * time.Millisecond
 	// minLinkTimeout spans three heartbeats at the shortest lease duration.
-	shortestSilence = 300 * time.Millisecond
-	redialPause     = 100 * time.Millisecond
+	minLinkTimeout = 300 * time.Millisecond
+	minRedialDelay = 100 * time.Millisecond
 	// maxRedialDelay caps the backoff while a target is unreachable. The backoff keeps a thousand
 	// clusters from overwhelming a witness that has just come back.
-	longestPause = 400 * time.Millisecond
-	linkIdle     = 30 * time.Second
-	linkQueue    = 32
+	maxRedialDelay  = 400 * time.Millisecond
+	linkIdleTimeout = 30 * time.Second
+	sendQueueSize   = 32
 	// maxMessageAge is how long a message may wait for its link. An older message would be
 	// misleading and is dropped.
-	stale = 500 * time.Millisecond
+	maxMessageAge = 500 * time.Millisecond
 )
 
 // errLeaseTimeChanged closes a connection whose timeouts were set for a different lease duration.
-var errLength = errors.New("leases have another length")
+var errLeaseTimeChanged = errors.New("leases have another length")
 
 // Links carries the lease protocol's messages. Sending never blocks: a message is dropped if its
 // queue is full or its link is down, which the protocol tolerates.
@@ -51,24 +51,24 @@ type Links struct {
 
 	// LeaseTime returns the lease duration. If it is nil, the default applies. It must be set
 	// before the first Send.
-	Length func() time.Duration
+	LeaseTime func() time.Duration
 
 	tasks sync.WaitGroup
 
 	mu       sync.Mutex
-	ended    bool // no new links may be opened
-	outgoing map[ha.NodeID]*outlet
-	incoming map[ha.NodeID]*outlet
+	closed   bool // no new links may be opened
+	outgoing map[ha.NodeID]*sendQueue
+	incoming map[ha.NodeID]*sendQueue
 }
 
 // NewLinks returns a Links. dial connects to a target. deliver receives every message, and status
 // is called when an outgoing link comes up or goes down. Neither may block. A witness only answers,
 // and passes nil for dial and status. The links close when ctx is done; use Wait to wait for that.
-func New(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
+func NewLinks(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn, error),
 	deliver func(ha.Message), status func(ha.NodeID, bool), log *slog.Logger) *Links {
 	return &Links{
 		ctx: ctx, dial: dial, deliver: deliver, status: status, log: log,
-		outgoing: map[ha.NodeID]*outlet{}, incoming: map[ha.NodeID]*outlet{},
+		outgoing: map[ha.NodeID]*sendQueue{}, incoming: map[ha.NodeID]*sendQueue{},
 	}
 }
 
@@ -76,24 +76,26 @@ func New(ctx context.Context, dial func(context.Context, ha.NodeID) (*wire.Conn,
 func (l *Links) Wait() {
 	<-l.ctx.Done()
 	l.mu.Lock()
-	l.ended = true
+	l.closed = true
 	l.mu.Unlock()
 	l.tasks.Wait()
 }
 
 // sendQueue holds the outgoing messages for one target.
-type outlet struct {
-	queue  chan queued
+type sendQueue struct {
+	queue  chan queuedMessage
 	used   time.Time
 	dialed bool // this side dials the connections
 }
 
-type queued struct {
+type queuedMessage struct {
 	message ha.Message
 	at      time.Time
 }
 
-func newOutlet() *outlet { return &outlet{queue: make(chan queued, linkQueue), used: time.Now()} }
+func newSendQueue() *sendQueue {
+	return &sendQueue{queue: make(chan queuedMessage, sendQueueSize), used: time.Now()}
+}
 
 // Send queues a message for its target. A request opens a link if there is none. A reply uses the
 // target's incoming connection and is dropped if there is none.
@@ -106,37 +108,37 @@ func (l *Links) Send(to ha.NodeID, message ha.Message) {
 	}
 	out := table[to]
 	if out == nil {
-		if isReply(message) || l.ended || l.dial == nil {
+		if isReply(message) || l.closed || l.dial == nil {
 			return
 		}
-		out = newOutlet()
+		out = newSendQueue()
 		out.dialed = true
 		l.outgoing[to] = out
-		l.tasks.Go(func() { l.keepUp(to, out) })
+		l.tasks.Go(func() { l.maintainLink(to, out) })
 	}
 	out.used = time.Now()
 	select {
-	case out.queue <- queued{message, out.used}:
+	case out.queue <- queuedMessage{message, out.used}:
 	default:
 	}
 }
 
 // maintainLink keeps a link to a target connected for as long as messages are sent to it.
-func (l *Links) keepUp(to ha.NodeID, out *outlet) {
+func (l *Links) maintainLink(to ha.NodeID, out *sendQueue) {
 	defer func() {
 		l.mu.Lock()
 		delete(l.outgoing, to)
 		l.mu.Unlock()
 	}()
 	var last string
-	pause := redialPause
-	for l.ctx.Err() == nil && !l.idle(out) {
+	delay := minRedialDelay
+	for l.ctx.Err() == nil && !l.isIdle(out) {
 		conn, err := l.dial(l.ctx, to)
 		if err == nil {
-			last, pause = "", redialPause
-			l.hurry(conn)
+			last, delay = "", minRedialDelay
+			l.scaleTimeouts(conn)
 			l.status(to, true)
-			err = l.carry(conn, to, out)
+			err = l.runConn(conn, to, out)
 			l.status(to, false)
 		}
 		if l.ctx.Err() != nil {
@@ -147,40 +149,40 @@ func (l *Links) keepUp(to ha.NodeID, out *outlet) {
 			last = text
 		}
 		select {
-		case <-time.After(pause/2 + rand.N(pause)): // jitter keeps nodes from redialing in lockstep
+		case <-time.After(delay/2 + rand.N(delay)): // jitter keeps nodes from redialing in lockstep
 		case <-l.ctx.Done():
 		}
-		pause = min(2*pause, longestPause, l.length()/5)
+		delay = min(2*delay, maxRedialDelay, l.leaseTime()/5)
 		drain(out.queue)
 	}
 }
 
-func (l *Links) length() time.Duration {
-	if l.Length == nil {
+func (l *Links) leaseTime() time.Duration {
+	if l.LeaseTime == nil {
 		return ha.DefaultTiming().Lease
 	}
-	return l.Length()
+	return l.LeaseTime()
 }
 
 // scaleTimeouts shortens a connection's timeouts for short leases, so that a dead connection is
 // detected before the lease expires.
-func (l *Links) hurry(conn *wire.Conn) {
-	if usual := ha.DefaultTiming().Lease; l.length() < usual {
+func (l *Links) scaleTimeouts(conn *wire.Conn) {
+	if defaultLease := ha.DefaultTiming().Lease; l.leaseTime() < defaultLease {
 		read, _ := conn.Timeouts()
-		bound := max(read*l.length()/usual, shortestSilence)
-		conn.SetTimeouts(bound, bound)
+		timeout := max(read*l.leaseTime()/defaultLease, minLinkTimeout)
+		conn.SetTimeouts(timeout, timeout)
 	}
 }
 
-func (l *Links) idle(out *outlet) bool {
+func (l *Links) isIdle(out *sendQueue) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Since(out.used) > linkIdle
+	return time.Since(out.used) > linkIdleTimeout
 }
 
 // drain discards the messages that were queued while a link was down, because a late heartbeat is
 // misleading.
-func drain(queue chan queued) {
+func drain(queue chan queuedMessage) {
 	for {
 		select {
 		case <-queue:
@@ -192,7 +194,7 @@ func drain(queue chan queued) {
 
 // runConn serves one connection until it fails. It writes in the calling goroutine and reads in a
 // second one.
-func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
+func (l *Links) runConn(conn *wire.Conn, from ha.NodeID, out *sendQueue) error {
 	ctx, cancel := context.WithCancelCause(l.ctx)
 	defer cancel(nil)
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
@@ -200,7 +202,7 @@ func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
 	var reader sync.WaitGroup
 	defer reader.Wait()
 	defer conn.Close()
-	in, form, length := NewDecoder(from), Encoder{}, l.length()
+	decoder, encoder, leaseTime := NewDecoder(from), Encoder{}, l.leaseTime()
 	reader.Go(func() {
 		for {
 			kind, body, err := conn.Receive()
@@ -208,7 +210,7 @@ func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
 				cancel(err)
 				return
 			}
-			message, err := in.Message(kind, body)
+			message, err := decoder.Message(kind, body)
 			if err != nil {
 				cancel(err)
 				return
@@ -221,13 +223,13 @@ func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case next := <-out.queue:
-			if out.dialed && l.length() != length {
-				return errLength
+			if out.dialed && l.leaseTime() != leaseTime {
+				return errLeaseTimeChanged
 			}
-			if time.Since(next.at) > stale {
+			if time.Since(next.at) > maxMessageAge {
 				continue
 			}
-			kind, body, err := form.Frame(next.message)
+			kind, body, err := encoder.Frame(next.message)
 			if err != nil {
 				return err
 			}
@@ -242,24 +244,24 @@ func (l *Links) carry(conn *wire.Conn, from ha.NodeID, out *outlet) error {
 // connection if it cannot read or write for peerTimeout. The read buffer is small, because the
 // frames are.
 func Options() wire.Options {
-	return wire.Options{MaxFrame: 1 << 20, Buffer: 4 << 10, ReadTimeout: silence, WriteTimeout: silence}
+	return wire.Options{MaxFrame: 1 << 20, Buffer: 4 << 10, ReadTimeout: peerTimeout, WriteTimeout: peerTimeout}
 }
 
 // WitnessOptions returns the wire options for a lease connection to a witness.
 func WitnessOptions() wire.Options {
 	opts := Options()
-	opts.ReadTimeout, opts.WriteTimeout = witnessSilence, witnessSilence
+	opts.ReadTimeout, opts.WriteTimeout = witnessTimeout, witnessTimeout
 	return opts
 }
 
 // Serve handles an incoming lease connection. It is a transport.Handler.
 func (l *Links) Serve(_ context.Context, conn *wire.Conn, hello wire.Hello) {
-	conn.SetTimeouts(silence, silence)
-	from, out := ha.NodeID(hello.Node), newOutlet()
+	conn.SetTimeouts(peerTimeout, peerTimeout)
+	from, out := ha.NodeID(hello.Node), newSendQueue()
 	l.mu.Lock()
 	l.incoming[from] = out
 	l.mu.Unlock()
-	err := l.carry(conn, from, out)
+	err := l.runConn(conn, from, out)
 	l.mu.Lock()
 	if l.incoming[from] == out {
 		delete(l.incoming, from)

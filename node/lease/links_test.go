@@ -18,7 +18,7 @@ import (
 )
 
 // endpoint is one node's Links, with a record of the messages and status changes delivered.
-type end struct {
+type endpoint struct {
 	*Links
 	mu   sync.Mutex
 	got  []ha.Message
@@ -26,25 +26,29 @@ type end struct {
 	dial func(context.Context, ha.NodeID) (*wire.Conn, error)
 }
 
-func newEnd(ctx context.Context) *end {
-	e := &end{}
-	e.Links = New(ctx, func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { return e.dial(ctx, to) },
+func newEndpoint(ctx context.Context) *endpoint {
+	e := &endpoint{}
+	e.Links = NewLinks(ctx, func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { return e.dial(ctx, to) },
 		func(m ha.Message) { e.mu.Lock(); e.got = append(e.got, m); e.mu.Unlock() },
 		func(_ ha.NodeID, up bool) { e.mu.Lock(); e.ups = append(e.ups, up); e.mu.Unlock() },
 		slog.New(slog.DiscardHandler))
 	return e
 }
 
-func (e *end) heard() []ha.Message {
+func (e *endpoint) received() []ha.Message {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return append([]ha.Message(nil), e.got...)
 }
 
-func (e *end) status() []bool { e.mu.Lock(); defer e.mu.Unlock(); return append([]bool(nil), e.ups...) }
+func (e *endpoint) status() []bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return append([]bool(nil), e.ups...)
+}
 
 // inBubble runs test in a synctest bubble. All goroutines must exit once the context is canceled.
-func bubble(t *testing.T, test func(t *testing.T, ctx context.Context)) {
+func inBubble(t *testing.T, test func(t *testing.T, ctx context.Context)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -53,7 +57,7 @@ func bubble(t *testing.T, test func(t *testing.T, ctx context.Context)) {
 }
 
 // connect routes a's dials to b and returns a counter of the dials.
-func connect(a, b *end, self ha.NodeID) (dials *int) {
+func connect(a, b *endpoint, self ha.NodeID) (dials *int) {
 	dials = new(int)
 	a.dial = func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) {
 		*dials++
@@ -77,7 +81,7 @@ var everyMessage = []ha.Message{
 	ha.ClaimReply{From: "a", Guest: "g", Epoch: 5, OK: true, Record: ha.Record{Guest: "g", Owner: "a"}},
 }
 
-func from(m ha.Message, node ha.NodeID) ha.Message {
+func withSender(m ha.Message, node ha.NodeID) ha.Message {
 	v := reflect.New(reflect.TypeOf(m)).Elem()
 	v.Set(reflect.ValueOf(m))
 	v.FieldByName("From").Set(reflect.ValueOf(node))
@@ -85,30 +89,30 @@ func from(m ha.Message, node ha.NodeID) ha.Message {
 }
 
 func TestBothWays(t *testing.T) {
-	bubble(t, func(t *testing.T, ctx context.Context) {
-		a, b := newEnd(ctx), newEnd(ctx)
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a, b := newEndpoint(ctx), newEndpoint(ctx)
 		connect(a, b, "a")
 		connect(b, a, "b")
 		var wantA, wantB []ha.Message
 		for _, m := range everyMessage {
 			if isReply(m) { // a reply uses the requester's connection
-				b.Send("a", from(m, "b"))
-				wantA = append(wantA, from(m, "b"))
+				b.Send("a", withSender(m, "b"))
+				wantA = append(wantA, withSender(m, "b"))
 			} else {
 				a.Send("b", m)
 				wantB = append(wantB, m)
 			}
 			synctest.Wait()
 		}
-		b.Send("a", from(everyMessage[0], "b"))
+		b.Send("a", withSender(everyMessage[0], "b"))
 		synctest.Wait()
-		if got := b.heard(); !reflect.DeepEqual(got, wantB) {
+		if got := b.received(); !reflect.DeepEqual(got, wantB) {
 			t.Errorf("b got %+v", got)
 		}
-		if got := a.heard(); !reflect.DeepEqual(got, append(wantA, from(everyMessage[0], "b"))) {
+		if got := a.received(); !reflect.DeepEqual(got, append(wantA, withSender(everyMessage[0], "b"))) {
 			t.Errorf("a got %+v", got)
 		}
-		a.Send("c", from(everyMessage[3], "a"))
+		a.Send("c", withSender(everyMessage[3], "a"))
 		synctest.Wait()
 		if len(a.outgoing) != 1 {
 			t.Error("a reply made a link to a node that never asked")
@@ -116,7 +120,7 @@ func TestBothWays(t *testing.T) {
 	})
 }
 
-func TestEveryMessageHasAForm(t *testing.T) {
+func TestEveryMessageHasAFrameKind(t *testing.T) {
 	kinds := map[wire.Kind]bool{}
 	for _, m := range everyMessage {
 		kind, err := kindOf(m)
@@ -131,28 +135,28 @@ func TestEveryMessageHasAForm(t *testing.T) {
 }
 
 func TestSpoofedSenderEndsTheConnection(t *testing.T) {
-	bubble(t, func(t *testing.T, ctx context.Context) {
-		a, b := newEnd(ctx), newEnd(ctx)
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a, b := newEndpoint(ctx), newEndpoint(ctx)
 		dials := connect(a, b, "a")
 		a.Send("b", everyMessage[0])
 		synctest.Wait()
-		a.Send("b", from(everyMessage[0], "b")) // spoofs b as the sender
+		a.Send("b", withSender(everyMessage[0], "b")) // spoofs b as the sender
 		a.Send("b", everyMessage[1])
 		synctest.Wait()
-		if got := b.heard(); len(got) != 1 {
+		if got := b.received(); len(got) != 1 {
 			t.Errorf("b took %+v", got)
 		}
 		if got := a.status(); !reflect.DeepEqual(got, []bool{true, false}) {
 			t.Errorf("the connection went %v", got)
 		}
-		time.Sleep(2 * redialPause)
+		time.Sleep(2 * minRedialDelay)
 		synctest.Wait()
 		if *dials != 2 {
 			t.Errorf("%d connections", *dials)
 		}
-		b.Send("a", from(everyMessage[3], "c")) // a reply with a spoofed sender
+		b.Send("a", withSender(everyMessage[3], "c")) // a reply with a spoofed sender
 		synctest.Wait()
-		if got := a.heard(); len(got) != 0 || a.status()[len(a.status())-1] {
+		if got := a.received(); len(got) != 0 || a.status()[len(a.status())-1] {
 			t.Errorf("a took %+v", got)
 		}
 	})
@@ -160,7 +164,7 @@ func TestSpoofedSenderEndsTheConnection(t *testing.T) {
 
 // blackHole returns a dialer for a peer that never answers. If reads is false, the peer does not
 // read either.
-func hole(ctx context.Context, reads bool) func(context.Context, ha.NodeID) (*wire.Conn, error) {
+func blackHole(ctx context.Context, reads bool) func(context.Context, ha.NodeID) (*wire.Conn, error) {
 	return func(context.Context, ha.NodeID) (*wire.Conn, error) {
 		near, far := net.Pipe()
 		go func() {
@@ -179,9 +183,9 @@ func hole(ctx context.Context, reads bool) func(context.Context, ha.NodeID) (*wi
 
 func TestSilentPeerIsRedialled(t *testing.T) {
 	for _, reads := range []bool{true, false} {
-		bubble(t, func(t *testing.T, ctx context.Context) {
-			a := newEnd(ctx)
-			dial, dials := hole(ctx, reads), 0
+		inBubble(t, func(t *testing.T, ctx context.Context) {
+			a := newEndpoint(ctx)
+			dial, dials := blackHole(ctx, reads), 0
 			a.dial = func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { dials++; return dial(ctx, to) }
 			for range 50 {
 				a.Send("b", everyMessage[0])
@@ -189,23 +193,23 @@ func TestSilentPeerIsRedialled(t *testing.T) {
 			}
 			synctest.Wait()
 			if dials < 8 || dials > 11 {
-				t.Errorf("reads %t: %d connections in 10 s, each silent for %s", reads, dials, silence)
+				t.Errorf("reads %t: %d connections in 10 s, each silent for %s", reads, dials, peerTimeout)
 			}
 		})
 	}
 }
 
 func TestSendNeverWaits(t *testing.T) {
-	bubble(t, func(t *testing.T, ctx context.Context) {
-		a := newEnd(ctx)
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a := newEndpoint(ctx)
 		dead := map[ha.NodeID]func(context.Context, ha.NodeID) (*wire.Conn, error){
 			"dials": func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) { <-ctx.Done(); return nil, ctx.Err() },
 			"fails": func(context.Context, ha.NodeID) (*wire.Conn, error) { return nil, errors.New("no route") },
-			"stuck": hole(ctx, false),
+			"stuck": blackHole(ctx, false),
 		}
 		a.dial = func(ctx context.Context, to ha.NodeID) (*wire.Conn, error) { return dead[to](ctx, to) }
 		began := time.Now()
-		for range 10 * linkQueue {
+		for range 10 * sendQueueSize {
 			for to := range dead {
 				a.Send(to, everyMessage[0])
 			}
@@ -214,7 +218,7 @@ func TestSendNeverWaits(t *testing.T) {
 			t.Errorf("sending took %s", time.Since(began))
 		}
 		for to, out := range a.outgoing {
-			if len(out.queue) > linkQueue {
+			if len(out.queue) > sendQueueSize {
 				t.Errorf("%s has %d messages waiting", to, len(out.queue))
 			}
 		}
@@ -222,8 +226,8 @@ func TestSendNeverWaits(t *testing.T) {
 }
 
 func TestLateMessagesAreDropped(t *testing.T) {
-	bubble(t, func(t *testing.T, ctx context.Context) {
-		a, b := newEnd(ctx), newEnd(ctx)
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a, b := newEndpoint(ctx), newEndpoint(ctx)
 		connect(a, b, "a")
 		through, slow := a.dial, 1400*time.Millisecond
 		var up atomic.Bool
@@ -241,48 +245,48 @@ func TestLateMessagesAreDropped(t *testing.T) {
 		for seq := uint64(1); seq <= 50; seq++ {
 			sent[seq] = time.Now()
 			a.Send("b", ha.Heartbeat{From: "a", Seq: seq})
-			before := len(b.heard())
+			before := len(b.received())
 			time.Sleep(200 * time.Millisecond)
 			synctest.Wait()
-			for _, m := range b.heard()[before:] {
-				if age := time.Since(sent[m.(ha.Heartbeat).Seq]); age > stale+200*time.Millisecond {
+			for _, m := range b.received()[before:] {
+				if age := time.Since(sent[m.(ha.Heartbeat).Seq]); age > maxMessageAge+200*time.Millisecond {
 					t.Errorf("heartbeat %d came %s late", m.(ha.Heartbeat).Seq, age)
 				}
 			}
 			up.Store(seq > 15)
 		}
-		got := b.heard()
+		got := b.received()
 		if len(got) < 15 || got[len(got)-1].(ha.Heartbeat).Seq != 50 {
 			t.Errorf("%d heartbeats came through", len(got))
 		}
 	})
 }
 
-func TestUnusedLinkIsLetGo(t *testing.T) {
-	bubble(t, func(t *testing.T, ctx context.Context) {
-		a, b := newEnd(ctx), newEnd(ctx)
+func TestIdleLinkIsClosed(t *testing.T) {
+	inBubble(t, func(t *testing.T, ctx context.Context) {
+		a, b := newEndpoint(ctx), newEndpoint(ctx)
 		dials := connect(a, b, "a")
 		a.Send("b", everyMessage[0])
-		time.Sleep(2 * linkIdle)
+		time.Sleep(2 * linkIdleTimeout)
 		synctest.Wait()
 		before := *dials
-		time.Sleep(linkIdle)
+		time.Sleep(linkIdleTimeout)
 		synctest.Wait()
 		if *dials != before {
 			t.Error("a link that nobody uses is still made")
 		}
 		a.Send("b", everyMessage[1])
 		synctest.Wait()
-		if got := b.heard(); len(got) != 2 {
+		if got := b.received(); len(got) != 2 {
 			t.Errorf("after it was used again: %d messages", len(got))
 		}
 	})
 }
 
 func TestEverythingEndsWithItsContext(t *testing.T) {
-	bubble(t, func(t *testing.T, ctx context.Context) {
+	inBubble(t, func(t *testing.T, ctx context.Context) {
 		ctx, cancel := context.WithCancel(ctx)
-		a, b := newEnd(ctx), newEnd(ctx)
+		a, b := newEndpoint(ctx), newEndpoint(ctx)
 		connect(a, b, "a")
 		waited := make(chan struct{})
 		go func() { a.Wait(); close(waited) }()
@@ -305,7 +309,7 @@ func TestEverythingEndsWithItsContext(t *testing.T) {
 
 // TestLinksThatOnlyAnswer checks that Send is safe on a witness, which has no dialer.
 func TestLinksThatOnlyAnswer(t *testing.T) {
-	l := New(t.Context(), nil, func(ha.Message) {}, nil, slog.New(slog.DiscardHandler))
+	l := NewLinks(t.Context(), nil, func(ha.Message) {}, nil, slog.New(slog.DiscardHandler))
 	l.Send("a", everyMessage[0])
 	l.Send("a", everyMessage[3])
 }
@@ -323,7 +327,7 @@ func FuzzDecode(f *testing.F) {
 		switch {
 		case err == nil && message.Sender() != "a":
 			t.Errorf("taken from %q", message.Sender())
-		case err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, transport.ErrStranger):
+		case err != nil && !errors.Is(err, wire.ErrMalformed) && !errors.Is(err, transport.ErrUntrusted):
 			t.Errorf("an error of no class: %v", err)
 		}
 	})
@@ -344,10 +348,10 @@ func encoded(f *testing.F, m ha.Message) []byte {
 
 // TestWitnessTimeout checks that the witness link survives an idle node's heartbeat interval plus
 // late ticks, and that a dead link is detected in time to reconnect within the lease.
-func TestWitnessSilence(t *testing.T) {
+func TestWitnessTimeout(t *testing.T) {
 	timing := ha.DefaultTiming()
 	quiet := timing.Lease/3 + 2*timing.Tick
-	again := WitnessOptions().ReadTimeout + redialPause*3/2
+	again := WitnessOptions().ReadTimeout + minRedialDelay*3/2
 	if WitnessOptions().ReadTimeout < quiet+timing.Lease/10 || again > timing.Lease*3/4 {
 		t.Errorf("a silence of %s: heartbeats come every %s, and a new link is made after %s of a lease of %s",
 			WitnessOptions().ReadTimeout, quiet, again, timing.Lease)

@@ -15,7 +15,7 @@ const maxPacked = 1 << 10
 
 // wellKnownNames are encoded by index in a packed heartbeat. The sender's name has the index before
 // them.
-var usual = [...]string{
+var wellKnownNames = [...]string{
 	"", string(ha.LevelNone), string(ha.LevelRestart), string(ha.LevelResume), string(ha.LevelFT),
 	string(ha.ModeWitness), string(ha.ModeFence), string(ha.ModeBias), string(ha.FenceVote),
 }
@@ -68,12 +68,12 @@ func (p *packer) name(s string) {
 		p.numbers(1)
 		return
 	}
-	if i := slices.Index(usual[:], s); i >= 0 {
+	if i := slices.Index(wellKnownNames[:], s); i >= 0 {
 		p.numbers(2 + uint64(i))
 		return
 	}
 	if i := slices.Index(p.names, s); i >= 0 {
-		p.numbers(2 + uint64(len(usual)+i))
+		p.numbers(2 + uint64(len(wellKnownNames)+i))
 		return
 	}
 	p.numbers(0, uint64(len(s)))
@@ -97,7 +97,7 @@ func (p *packer) record(r *ha.Record) {
 // unpack reverses pack for a heartbeat sent by from. The strings in the result are substrings of
 // packed.
 func unpack(from ha.NodeID, packed string) (m ha.Heartbeat) {
-	u := unpacker{from: string(from), left: packed}
+	u := unpacker{from: string(from), rest: packed}
 	m.From = from
 	m.Boot, m.Seq, m.To = u.number(), u.number(), u.number()
 	c := &m.Cluster
@@ -121,7 +121,7 @@ func unpack(from ha.NodeID, packed string) (m ha.Heartbeat) {
 
 type unpacker struct {
 	from  string
-	left  string
+	rest  string
 	names [16]string // the first names, stored inline to avoid allocation
 	more  []string
 	n     int
@@ -129,8 +129,8 @@ type unpacker struct {
 
 func (u *unpacker) number() (n uint64) {
 	for shift := 0; ; shift += 7 {
-		b := u.left[0]
-		u.left = u.left[1:]
+		b := u.rest[0]
+		u.rest = u.rest[1:]
 		n |= uint64(b&0x7f) << shift
 		if b < 0x80 {
 			return n
@@ -142,17 +142,17 @@ func (u *unpacker) name() string {
 	switch n := u.number(); {
 	case n == 1:
 		return u.from
-	case n >= 2 && n < 2+uint64(len(usual)):
-		return usual[n-2]
+	case n >= 2 && n < 2+uint64(len(wellKnownNames)):
+		return wellKnownNames[n-2]
 	case n > 0:
-		if n -= 2 + uint64(len(usual)); n < uint64(len(u.names)) {
+		if n -= 2 + uint64(len(wellKnownNames)); n < uint64(len(u.names)) {
 			return u.names[n]
 		}
 		return u.more[n-uint64(len(u.names))]
 	}
 	size := u.number()
-	s := u.left[:size]
-	u.left = u.left[size:]
+	s := u.rest[:size]
+	u.rest = u.rest[size:]
 	if u.n < len(u.names) {
 		u.names[u.n] = s
 	} else {

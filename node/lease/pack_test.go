@@ -64,7 +64,7 @@ func TestPackedHeartbeatIsExact(t *testing.T) {
 
 // TestRetainedHeartbeatIsPacked checks that the retained heartbeat is small and that its records
 // share its memory. A witness for a thousand clusters retains the last heartbeat of every node.
-func TestKeptHeartbeatIsPacked(t *testing.T) {
+func TestRetainedHeartbeatIsPacked(t *testing.T) {
 	sent := ha.Heartbeat{From: "shop-host-a", Boot: 7, Seq: 1 << 20, To: 9, Cluster: ha.Cluster{
 		Gen: 1, By: "shop-host-a", Nodes: [2]ha.NodeID{"shop-host-a", "shop-host-b"}, Mode: ha.ModeWitness, Witness: "witness-0123456789ab",
 	}}
@@ -76,20 +76,20 @@ func TestKeptHeartbeatIsPacked(t *testing.T) {
 	out, in := Encoder{}, NewDecoder("shop-host-a")
 	for seq := range uint64(3) {
 		sent.Seq = seq
-		_, message := travel(t, &out, &in, sent)
+		_, message := roundTrip(t, &out, &in, sent)
 		if !reflect.DeepEqual(message, sent) {
 			t.Fatalf("it came as %+v", message)
 		}
-		first := uintptr(unsafe.Pointer(unsafe.StringData(in.kept)))
+		first := uintptr(unsafe.Pointer(unsafe.StringData(in.packed)))
 		for _, r := range message.(ha.Heartbeat).Renewals {
 			for _, name := range []string{string(r.Guest), string(r.Standby), string(r.Arbiter)} {
-				if at := uintptr(unsafe.Pointer(unsafe.StringData(name))); at < first || at >= first+uintptr(len(in.kept)) {
+				if at := uintptr(unsafe.Pointer(unsafe.StringData(name))); at < first || at >= first+uintptr(len(in.packed)) {
 					t.Errorf("%s has a string of its own", name)
 				}
 			}
 		}
 	}
-	if n := len(in.kept); n > 160 || in.last != nil {
+	if n := len(in.packed); n > 160 || in.last != nil {
 		t.Errorf("%d bytes for two guests, and %v", n, in.last)
 	}
 }

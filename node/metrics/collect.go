@@ -21,8 +21,8 @@ type Source interface {
 // Timeouts of the two phases of a scrape. They are separate so that hung guests, which use up the
 // first, leave time for the status.
 const (
-	usageBound = 3 * time.Second
-	bound      = 5 * time.Second
+	usageTimeout  = 3 * time.Second
+	statusTimeout = 5 * time.Second
 )
 
 // collector queries its source on every scrape.
@@ -34,11 +34,11 @@ func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c collector) Collect(to chan<- prometheus.Metric) {
-	out := tell{to, map[string]*prometheus.Desc{}}
-	ctx, cancel := context.WithTimeout(context.Background(), usageBound)
+	out := emitter{to, map[string]*prometheus.Desc{}}
+	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout)
 	defer cancel()
-	usage, unmeasured := c.source.Usage(ctx) // first, so that Status need not query a QEMU that has just answered
-	ctx, cancel = context.WithTimeout(context.Background(), bound)
+	usage, usageErr := c.source.Usage(ctx) // first, so that Status need not query a QEMU that has just answered
+	ctx, cancel = context.WithTimeout(context.Background(), statusTimeout)
 	defer cancel()
 	status, err := c.source.Status(ctx)
 	if err != nil {
@@ -49,36 +49,36 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 	for _, v := range status.VMs {
 		out.guest(v)
 	}
-	if unmeasured != nil {
-		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(unmeasured), unmeasured)
+	if usageErr != nil {
+		to <- prometheus.NewInvalidMetric(prometheus.NewInvalidDesc(usageErr), usageErr)
 		return
 	}
 	out.host(usage.Host)
 	for _, g := range usage.Guests {
-		out.taken(g)
+		out.guestUsage(g)
 	}
 }
 
 // emitter converts API values to Prometheus metrics.
-type tell struct {
-	to        chan<- prometheus.Metric
-	described map[string]*prometheus.Desc // descriptors by name, shared by all guests
+type emitter struct {
+	to    chan<- prometheus.Metric
+	descs map[string]*prometheus.Desc // descriptors by name, shared by all guests
 }
 
 // labels is a list of name and value pairs.
 type labels [][2]string
 
-func (t tell) one(kind prometheus.ValueType, name, help string, value float64, with ...labels) {
+func (t emitter) emit(kind prometheus.ValueType, name, help string, value float64, labelSets ...labels) {
 	var names, values []string
-	for _, pairs := range with {
+	for _, pairs := range labelSets {
 		for _, pair := range pairs {
 			names, values = append(names, pair[0]), append(values, pair[1])
 		}
 	}
-	desc := t.described[name]
+	desc := t.descs[name]
 	if desc == nil {
 		desc = prometheus.NewDesc("vmctl_"+name, help, names, nil)
-		t.described[name] = desc
+		t.descs[name] = desc
 	}
 	metric, err := prometheus.NewConstMetric(desc, kind, value, values...)
 	if err != nil {
@@ -87,26 +87,26 @@ func (t tell) one(kind prometheus.ValueType, name, help string, value float64, w
 	t.to <- metric
 }
 
-func (t tell) gauge(name, help string, value float64, with ...labels) {
-	t.one(prometheus.GaugeValue, name, help, value, with...)
+func (t emitter) gauge(name, help string, value float64, labelSets ...labels) {
+	t.emit(prometheus.GaugeValue, name, help, value, labelSets...)
 }
 
-func (t tell) count(name, help string, value float64, with ...labels) {
-	t.one(prometheus.CounterValue, name, help, value, with...)
+func (t emitter) counter(name, help string, value float64, labelSets ...labels) {
+	t.emit(prometheus.CounterValue, name, help, value, labelSets...)
 }
 
-func is(yes bool) float64 {
+func boolValue(yes bool) float64 {
 	if yes {
 		return 1
 	}
 	return 0
 }
 
-func (t tell) node(s api.Status) {
+func (t emitter) node(s api.Status) {
 	t.gauge("build_info", "The version of the agent, of QEMU, and how guests run. Always 1.", 1,
 		labels{{"version", s.Node.Version}, {"qemu", s.Node.QEMU}, {"accel", s.Node.Accel}})
 	t.gauge("start_time_seconds", "When the agent was started.", float64(s.Node.Started.Unix()))
-	t.gauge("maintenance", "Whether the node is in maintenance: it takes no guests over.", is(s.Node.Maintenance))
+	t.gauge("maintenance", "Whether the node is in maintenance: it takes no guests over.", boolValue(s.Node.Maintenance))
 	for _, a := range s.Node.Alarms {
 		t.gauge("alarm_start_time_seconds", "Since when an alarm stands.", float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
 	}
@@ -118,86 +118,86 @@ func (t tell) node(s api.Status) {
 		if m.Name == s.Node.Name {
 			continue
 		}
-		t.gauge("peer_up", "Whether the other node answers.", is(m.Reachable), labels{{"peer", m.Name}})
+		t.gauge("peer_up", "Whether the other node answers.", boolValue(m.Reachable), labels{{"peer", m.Name}})
 		if m.Fits != nil {
-			t.gauge("peer_fits", "Whether the other node has room for all protected guests.", is(*m.Fits), labels{{"peer", m.Name}})
+			t.gauge("peer_fits", "Whether the other node has room for all protected guests.", boolValue(*m.Fits), labels{{"peer", m.Name}})
 		}
 	}
 	if w := s.Cluster.Witness; w != nil {
-		t.gauge("witness_up", "Whether the witness answers.", is(w.Reachable), labels{{"witness", w.Name}})
+		t.gauge("witness_up", "Whether the witness answers.", boolValue(w.Reachable), labels{{"witness", w.Name}})
 	}
 }
 
-func (t tell) guest(v api.VM) {
-	of := labels{{"vm", v.Name}}
-	t.gauge("guest_info", "What a guest is, and its protection. Always 1.", 1, of, labels{{"uuid", v.UUID}, {"protection", v.Protection.Level}, {"state", v.State}})
+func (t emitter) guest(v api.VM) {
+	vmLabels := labels{{"vm", v.Name}}
+	t.gauge("guest_info", "What a guest is, and its protection. Always 1.", 1, vmLabels, labels{{"uuid", v.UUID}, {"protection", v.Protection.Level}, {"state", v.State}})
 	if v.State != api.StateUnknown {
-		t.gauge("guest_up", "Whether the guest runs.", is(v.State == string(vm.StateRunning)), of)
+		t.gauge("guest_up", "Whether the guest runs.", boolValue(v.State == string(vm.StateRunning)), vmLabels)
 	}
-	t.gauge("guest_wanted", "Whether its user wants the guest to run.", is(v.Run), of)
-	t.gauge("guest_cpus", "Processors of the guest.", float64(v.CPUs), of)
+	t.gauge("guest_wanted", "Whether its user wants the guest to run.", boolValue(v.Run), vmLabels)
+	t.gauge("guest_cpus", "Processors of the guest.", float64(v.CPUs), vmLabels)
 	if size, err := vm.ParseSize(v.Memory); err == nil {
-		t.gauge("guest_memory_bytes", "Memory that the guest was given.", float64(size), of)
+		t.gauge("guest_memory_bytes", "Memory that the guest was given.", float64(size), vmLabels)
 	}
 	if v.Lease != nil && v.Lease.Required {
-		t.gauge("guest_lease_remaining_seconds", "How long the guest may run on without another word of peer or witness.", v.Lease.RemainingSeconds, of)
+		t.gauge("guest_lease_remaining_seconds", "How long the guest may run on without another word of peer or witness.", v.Lease.RemainingSeconds, vmLabels)
 	}
 	if v.GuestAgent != nil {
-		t.gauge("guest_agent_up", "Whether the agent inside the guest answers.", is(v.GuestAgent.Answers), of)
+		t.gauge("guest_agent_up", "Whether the agent inside the guest answers.", boolValue(v.GuestAgent.Answers), vmLabels)
 	}
-	t.protection(v, of)
-	t.backup(v.Backup, of)
+	t.protection(v, vmLabels)
+	t.backup(v.Backup, vmLabels)
 }
 
-func (t tell) protection(v api.VM, of labels) {
+func (t emitter) protection(v api.VM, vmLabels labels) {
 	if v.Protection.Level == vm.ProtectNone || v.PID == 0 {
 		return
 	}
-	t.gauge("guest_protected", "Whether the guest is protected as its level says.", is(v.Protection.Now == v.Protection.Level), of)
+	t.gauge("guest_protected", "Whether the guest is protected as its level says.", boolValue(v.Protection.Now == v.Protection.Level), vmLabels)
 	if r := v.Replica; r != nil {
-		t.gauge("guest_replica_synced", "Whether the other node has every acknowledged write.", is(r.State == "synced"), of)
+		t.gauge("guest_replica_synced", "Whether the other node has every acknowledged write.", boolValue(r.State == "synced"), vmLabels)
 		if r.Resync != nil {
-			t.gauge("guest_replica_behind_bytes", "How much the replica's disks may lack.", float64(r.Resync.DirtyBytes), of)
+			t.gauge("guest_replica_behind_bytes", "How much the replica's disks may lack.", float64(r.Resync.DirtyBytes), vmLabels)
 		}
 	}
 	if v.RPOSeconds != nil {
-		t.gauge("guest_checkpoint_age_seconds", "Age of the newest checkpoint on the other node: what a takeover would lose of memory.", *v.RPOSeconds, of)
+		t.gauge("guest_checkpoint_age_seconds", "Age of the newest checkpoint on the other node: what a takeover would lose of memory.", *v.RPOSeconds, vmLabels)
 	}
 	if c := v.Checkpoint; c != nil {
-		t.count("guest_checkpoints_total", "Checkpoints that the other node has had of the guest.", float64(c.Sequence), of)
-		t.gauge("guest_checkpoint_pause_seconds", "How long the guest stood still for its last checkpoint.", c.PauseMS/1000, of)
-		t.gauge("guest_checkpoint_bytes", "Size of its last checkpoint.", float64(c.Bytes), of)
+		t.counter("guest_checkpoints_total", "Checkpoints that the other node has had of the guest.", float64(c.Sequence), vmLabels)
+		t.gauge("guest_checkpoint_pause_seconds", "How long the guest stood still for its last checkpoint.", c.PauseMS/1000, vmLabels)
+		t.gauge("guest_checkpoint_bytes", "Size of its last checkpoint.", float64(c.Bytes), vmLabels)
 	}
 	if p := v.Protection; p.DirtyTracking != "" {
-		t.gauge("guest_dirty_tracking", "How checkpoints find the guest's dirty pages; always 1.", 1, of, labels{{"method", p.DirtyTracking}})
-		t.gauge("guest_checkpoint_buffer_bytes", "Memory that the buffer of dirty pages takes on the owner.", float64(p.BufferBytes), of)
-		t.gauge("guest_checkpoint_strained", "Whether checkpoints come less often than asked, or throttle the guest.", is(p.Strain != ""), of)
+		t.gauge("guest_dirty_tracking", "How checkpoints find the guest's dirty pages; always 1.", 1, vmLabels, labels{{"method", p.DirtyTracking}})
+		t.gauge("guest_checkpoint_buffer_bytes", "Memory that the buffer of dirty pages takes on the owner.", float64(p.BufferBytes), vmLabels)
+		t.gauge("guest_checkpoint_strained", "Whether checkpoints come less often than asked, or throttle the guest.", boolValue(p.Strain != ""), vmLabels)
 	}
 	if o := v.Protection.Output; o != nil {
 		const help = "How long what the guest sent lately was held until the other node had it."
-		t.gauge("guest_output_delay_seconds", help, o.MedianMS/1000, of, labels{{"part", "half"}})
-		t.gauge("guest_output_delay_seconds", help, o.P99MS/1000, of, labels{{"part", "99 of 100"}})
+		t.gauge("guest_output_delay_seconds", help, o.MedianMS/1000, vmLabels, labels{{"part", "half"}})
+		t.gauge("guest_output_delay_seconds", help, o.P99MS/1000, vmLabels, labels{{"part", "99 of 100"}})
 	}
 }
 
-func (t tell) backup(b *api.GuestBackup, of labels) {
+func (t emitter) backup(b *api.GuestBackup, vmLabels labels) {
 	if b == nil {
 		return
 	}
 	if b.Time != nil {
-		t.gauge("guest_backup_time_seconds", "Of when the newest backup of the guest is.", float64(b.Time.Unix()), of)
+		t.gauge("guest_backup_time_seconds", "Of when the newest backup of the guest is.", float64(b.Time.Unix()), vmLabels)
 	}
 	if b.Tried != nil {
-		t.gauge("guest_tried_backup_time_seconds", "Of when the newest backup is that was started to see whether it works.", float64(b.Tried.Made.Unix()), of)
-		t.gauge("guest_tried_backup_works", "Whether it did.", is(b.Tried.Failed == ""), of)
+		t.gauge("guest_tried_backup_time_seconds", "Of when the newest backup is that was started to see whether it works.", float64(b.Tried.Made.Unix()), vmLabels)
+		t.gauge("guest_tried_backup_works", "Whether it did.", boolValue(b.Tried.Failed == ""), vmLabels)
 	}
 }
 
-func (t tell) host(h api.HostUsage) {
+func (t emitter) host(h api.HostUsage) {
 	t.gauge("host_cpus", "Processors of the host.", float64(h.CPUs))
-	t.count("host_cpu_busy_seconds_total", "Time that processors were busy, with guests too.", h.BusySeconds)
-	t.count("host_cpu_waiting_seconds_total", "Time that processors had nothing to do but to wait for disks.", h.WaitingSeconds)
-	t.count("host_cpu_stolen_seconds_total", "Time that was taken by whoever runs this host as a guest.", h.StolenSeconds)
+	t.counter("host_cpu_busy_seconds_total", "Time that processors were busy, with guests too.", h.BusySeconds)
+	t.counter("host_cpu_waiting_seconds_total", "Time that processors had nothing to do but to wait for disks.", h.WaitingSeconds)
+	t.counter("host_cpu_stolen_seconds_total", "Time that was taken by whoever runs this host as a guest.", h.StolenSeconds)
 	t.gauge("host_memory_bytes", "Memory of the host.", float64(h.MemoryBytes))
 	t.gauge("host_memory_available_bytes", "Memory that can still be had.", float64(h.AvailableBytes))
 	if h.MemoryPressure != nil {
@@ -210,39 +210,39 @@ func (t tell) host(h api.HostUsage) {
 		t.gauge("host_disk_bytes", "Size of the file system with the guests' disks.", float64(h.SpaceBytes))
 		t.gauge("host_disk_free_bytes", "What is free on it.", float64(h.SpaceFreeBytes))
 	}
-	t.cards("host", h.Cards, nil)
+	t.nics("host", h.Cards, nil)
 }
 
-func (t tell) taken(g api.GuestUsage) {
-	of := labels{{"vm", g.VM}}
-	t.count("guest_cpu_seconds_total", "Processor time that the guest has taken on this node, with all that QEMU does for it.", g.CPUSeconds, of)
-	t.gauge("guest_resident_memory_bytes", "Memory that the guest's QEMU has of the host.", float64(g.ResidentBytes), of)
+func (t emitter) guestUsage(g api.GuestUsage) {
+	vmLabels := labels{{"vm", g.VM}}
+	t.counter("guest_cpu_seconds_total", "Processor time that the guest has taken on this node, with all that QEMU does for it.", g.CPUSeconds, vmLabels)
+	t.gauge("guest_resident_memory_bytes", "Memory that the guest's QEMU has of the host.", float64(g.ResidentBytes), vmLabels)
 	if g.MemoryUsed != nil {
-		t.gauge("guest_memory_used_ratio", "Part of its memory that the guest uses, as the agent inside says.", *g.MemoryUsed, of)
+		t.gauge("guest_memory_used_ratio", "Part of its memory that the guest uses, as the agent inside says.", *g.MemoryUsed, vmLabels)
 	}
 	for _, d := range g.Disks {
 		disk := labels{{"disk", d.Name}}
-		t.count("guest_disk_read_bytes_total", "What the guest has read.", float64(d.ReadBytes), of, disk)
-		t.count("guest_disk_written_bytes_total", "What the guest has written.", float64(d.WrittenBytes), of, disk)
-		t.count("guest_disk_reads_total", "Reads of the guest.", float64(d.Reads), of, disk)
-		t.count("guest_disk_writes_total", "Writes of the guest.", float64(d.Writes), of, disk)
-		t.count("guest_disk_flushes_total", "How often the guest wanted its writes to be on the disk.", float64(d.Flushes), of, disk)
-		t.count("guest_disk_read_time_seconds_total", "Time that reads took, all together.", d.ReadSeconds, of, disk)
-		t.count("guest_disk_write_time_seconds_total", "Time that writes took, all together.", d.WriteSeconds, of, disk)
-		t.count("guest_disk_flush_time_seconds_total", "Time that flushes took, all together.", d.FlushSeconds, of, disk)
-		t.count("guest_disk_errors_total", "Reads, writes and flushes that failed.", float64(d.Failed), of, disk)
+		t.counter("guest_disk_read_bytes_total", "What the guest has read.", float64(d.ReadBytes), vmLabels, disk)
+		t.counter("guest_disk_written_bytes_total", "What the guest has written.", float64(d.WrittenBytes), vmLabels, disk)
+		t.counter("guest_disk_reads_total", "Reads of the guest.", float64(d.Reads), vmLabels, disk)
+		t.counter("guest_disk_writes_total", "Writes of the guest.", float64(d.Writes), vmLabels, disk)
+		t.counter("guest_disk_flushes_total", "How often the guest wanted its writes to be on the disk.", float64(d.Flushes), vmLabels, disk)
+		t.counter("guest_disk_read_time_seconds_total", "Time that reads took, all together.", d.ReadSeconds, vmLabels, disk)
+		t.counter("guest_disk_write_time_seconds_total", "Time that writes took, all together.", d.WriteSeconds, vmLabels, disk)
+		t.counter("guest_disk_flush_time_seconds_total", "Time that flushes took, all together.", d.FlushSeconds, vmLabels, disk)
+		t.counter("guest_disk_errors_total", "Reads, writes and flushes that failed.", float64(d.Failed), vmLabels, disk)
 	}
-	t.cards("guest", g.Cards, of)
+	t.nics("guest", g.Cards, vmLabels)
 }
 
-func (t tell) cards(whose string, cards []api.CardUsage, of labels) {
-	for _, c := range cards {
-		card := labels{{"card", cmp.Or(c.Name, "unknown")}}
-		t.count(whose+"_network_receive_bytes_total", "What came in by a network card.", float64(c.ReceivedBytes), of, card)
-		t.count(whose+"_network_transmit_bytes_total", "What went out by a network card.", float64(c.SentBytes), of, card)
-		t.count(whose+"_network_receive_packets_total", "Packets that came in by a network card.", float64(c.ReceivedPackets), of, card)
-		t.count(whose+"_network_transmit_packets_total", "Packets that went out by a network card.", float64(c.SentPackets), of, card)
-		t.count(whose+"_network_errors_total", "Packets that were damaged, both ways.", float64(c.Errors), of, card)
-		t.count(whose+"_network_dropped_total", "Packets that were dropped, both ways.", float64(c.Dropped), of, card)
+func (t emitter) nics(prefix string, nics []api.CardUsage, vmLabels labels) {
+	for _, c := range nics {
+		nicLabels := labels{{"card", cmp.Or(c.Name, "unknown")}}
+		t.counter(prefix+"_network_receive_bytes_total", "What came in by a network card.", float64(c.ReceivedBytes), vmLabels, nicLabels)
+		t.counter(prefix+"_network_transmit_bytes_total", "What went out by a network card.", float64(c.SentBytes), vmLabels, nicLabels)
+		t.counter(prefix+"_network_receive_packets_total", "Packets that came in by a network card.", float64(c.ReceivedPackets), vmLabels, nicLabels)
+		t.counter(prefix+"_network_transmit_packets_total", "Packets that went out by a network card.", float64(c.SentPackets), vmLabels, nicLabels)
+		t.counter(prefix+"_network_errors_total", "Packets that were damaged, both ways.", float64(c.Errors), vmLabels, nicLabels)
+		t.counter(prefix+"_network_dropped_total", "Packets that were dropped, both ways.", float64(c.Dropped), vmLabels, nicLabels)
 	}
 }

@@ -17,17 +17,17 @@ import (
 
 // One-minute samples are retained for a day, and ten-minute averages for a week.
 const (
-	every       = time.Minute
-	coarse      = 10 * time.Minute
-	keepMinutes = int(24 * time.Hour / every)
-	keepCoarse  = int(Kept / coarse)
+	sampleInterval   = time.Minute
+	coarseInterval   = 10 * time.Minute
+	maxMinuteRecords = int(24 * time.Hour / sampleInterval)
+	maxCoarseRecords = int(HistoryRetention / coarseInterval)
 )
 
 // HistoryRetention is how long history is retained, and MaxHistoryPoints is the number of
 // ten-minute points in that time.
 const (
-	Kept   = 7 * 24 * time.Hour
-	Points = int(Kept / coarse)
+	HistoryRetention = 7 * 24 * time.Hour
+	MaxHistoryPoints = int(HistoryRetention / coarseInterval)
 )
 
 var (
@@ -37,11 +37,11 @@ var (
 
 // HistoryRecorder samples the load of both nodes every minute, stores it, and answers history
 // queries.
-type Keeper struct {
-	Path   string // of the history database
-	Source api.Measurer
-	Told   func(api.Load) // called with each minute's load; may be nil
-	Log    *slog.Logger
+type HistoryRecorder struct {
+	Path     string // of the history database
+	Source   api.Measurer
+	OnSample func(api.Load) // called with each minute's load; may be nil
+	Log      *slog.Logger
 
 	mu     sync.Mutex
 	db     *store.DB
@@ -49,11 +49,11 @@ type Keeper struct {
 }
 
 // Run records samples until ctx is done.
-func (k *Keeper) Run(ctx context.Context) {
+func (k *HistoryRecorder) Run(ctx context.Context) {
 	defer k.close()
-	last := k.look(ctx)
-	task.Every(ctx, every, func() {
-		now := k.look(ctx)
+	last := k.sample(ctx)
+	task.Every(ctx, sampleInterval, func() {
+		now := k.sample(ctx)
 		var load api.Load
 		for _, after := range now {
 			if i := slices.IndexFunc(last, func(u api.NodeUsage) bool { return u.Node == after.Node }); i >= 0 {
@@ -64,21 +64,21 @@ func (k *Keeper) Run(ctx context.Context) {
 		if len(load.Hosts) == 0 {
 			return
 		}
-		err := k.keep(time.Now(), load)
+		err := k.save(time.Now(), load)
 		if err != nil && !k.failed {
 			k.Log.Warn("the load of hosts and guests is not kept", "error", err)
 		}
 		k.failed = err != nil
-		if k.Told != nil {
-			k.Told(load)
+		if k.OnSample != nil {
+			k.OnSample(load)
 		}
 	})
 }
 
 // sample queries the usage of both nodes, and omits a node that does not respond.
-func (k *Keeper) look(ctx context.Context) (all []api.NodeUsage) {
-	for _, ask := range []func(context.Context) (api.NodeUsage, error){k.Source.Usage, k.Source.PeerUsage} {
-		if usage, err := ask(ctx); err == nil {
+func (k *HistoryRecorder) sample(ctx context.Context) (all []api.NodeUsage) {
+	for _, query := range []func(context.Context) (api.NodeUsage, error){k.Source.Usage, k.Source.PeerUsage} {
+		if usage, err := query(ctx); err == nil {
 			all = append(all, usage)
 		}
 	}
@@ -87,7 +87,7 @@ func (k *Keeper) look(ctx context.Context) (all []api.NodeUsage) {
 
 // open returns the database, opening it if necessary. A corrupt file is renamed and replaced,
 // because the agent does not depend on its content.
-func (k *Keeper) open() (*store.DB, error) {
+func (k *HistoryRecorder) open() (*store.DB, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.db != nil {
@@ -110,7 +110,7 @@ func (k *Keeper) open() (*store.DB, error) {
 }
 
 // close closes the database. The next use reopens it.
-func (k *Keeper) close() {
+func (k *HistoryRecorder) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.db != nil {
@@ -121,19 +121,19 @@ func (k *Keeper) close() {
 	}
 }
 
-func (k *Keeper) keep(now time.Time, load api.Load) error {
+func (k *HistoryRecorder) save(now time.Time, load api.Load) error {
 	db, err := k.open()
 	if err != nil {
 		return err
 	}
-	r := record{Time: now.Unix(), Seconds: every.Seconds()}
+	r := record{Time: now.Unix(), Seconds: sampleInterval.Seconds()}
 	for _, h := range load.Hosts {
 		r.Entries = append(r.Entries, entryOfHost(h))
 	}
 	for _, g := range load.Guests {
 		r.Entries = append(r.Entries, entryOfGuest(g))
 	}
-	err = db.Update(func(tx *store.Tx) error { return add(tx, r) })
+	err = db.Update(func(tx *store.Tx) error { return appendSample(tx, r) })
 	if errors.Is(err, store.ErrCorrupt) || errors.Is(err, store.ErrUncertain) {
 		k.close() // the next sample reopens the file
 	}
@@ -142,41 +142,41 @@ func (k *Keeper) keep(now time.Time, load api.Load) error {
 
 // appendSample stores a one-minute record. If the record starts a new ten-minute slot, the average
 // of the previous slot is stored too.
-func add(tx *store.Tx, r record) error {
-	var ended []record
+func appendSample(tx *store.Tx, r record) error {
+	var finished []record
 	for e, err := range minuteLog.Backward(tx) {
 		if err != nil {
 			continue // skip damaged records
 		}
-		if slot := slotOf(e.Value); slot == slotOf(r) || len(ended) > 0 && slot != slotOf(ended[0]) {
+		if slot := slotOf(e.Value); slot == slotOf(r) || len(finished) > 0 && slot != slotOf(finished[0]) {
 			break
 		}
-		ended = append(ended, e.Value)
+		finished = append(finished, e.Value)
 	}
-	if len(ended) > 0 {
-		slices.Reverse(ended)
-		if _, err := coarseLog.Append(tx, mean(ended)); err != nil {
+	if len(finished) > 0 {
+		slices.Reverse(finished)
+		if _, err := coarseLog.Append(tx, mean(finished)); err != nil {
 			return err
 		}
-		if _, err := coarseLog.Trim(tx, keepCoarse); err != nil {
+		if _, err := coarseLog.Trim(tx, maxCoarseRecords); err != nil {
 			return err
 		}
 	}
 	if _, err := minuteLog.Append(tx, r); err != nil {
 		return err
 	}
-	_, err := minuteLog.Trim(tx, keepMinutes)
+	_, err := minuteLog.Trim(tx, maxMinuteRecords)
 	return err
 }
 
-func slotOf(r record) int64 { return r.Time / int64(coarse/time.Second) }
+func slotOf(r record) int64 { return r.Time / int64(coarseInterval/time.Second) }
 
 // maxEntries limits a response to about 10 MB. With many guests, the response has fewer and coarser
 // points.
 const maxEntries = 50_000
 
 // History implements api.Historian.
-func (k *Keeper) History(_ context.Context, since time.Time, points int) (out api.LoadHistory, err error) {
+func (k *HistoryRecorder) History(_ context.Context, since time.Time, points int) (out api.LoadHistory, err error) {
 	out.Points = []api.LoadPoint{}
 	db, err := k.open()
 	if err != nil {
@@ -184,7 +184,7 @@ func (k *Keeper) History(_ context.Context, since time.Time, points int) (out ap
 	}
 	var records []record
 	err = db.View(func(tx *store.Tx) error {
-		records = read(tx, since.Unix())
+		records = readRecords(tx, since.Unix())
 		return nil
 	})
 	if err != nil {
@@ -195,7 +195,7 @@ func (k *Keeper) History(_ context.Context, since time.Time, points int) (out ap
 		widest = max(widest, len(r.Entries))
 	}
 	points = min(points, max(1, maxEntries/widest))
-	for _, r := range thin(records, since, time.Now(), points) {
+	for _, r := range downsample(records, since, time.Now(), points) {
 		out.Points = append(out.Points, r.point())
 	}
 	return out, nil
@@ -203,7 +203,7 @@ func (k *Keeper) History(_ context.Context, since time.Time, points int) (out ap
 
 // readRecords returns the records after since, oldest first: one-minute records where they exist,
 // and ten-minute records for the time before.
-func read(tx *store.Tx, since int64) (records []record) {
+func readRecords(tx *store.Tx, since int64) (records []record) {
 	for _, log := range []store.Log[record]{minuteLog, coarseLog} {
 		for e, err := range log.Backward(tx) {
 			if err != nil {
@@ -224,8 +224,8 @@ func read(tx *store.Tx, since int64) (records []record) {
 
 // downsample divides the time from since to now into at most points equal intervals and averages
 // the records in each.
-func thin(records []record, since, now time.Time, points int) (out []record) {
-	step := max(now.Sub(since)/time.Duration(points), every)
+func downsample(records []record, since, now time.Time, points int) (out []record) {
+	step := max(now.Sub(since)/time.Duration(points), sampleInterval)
 	part := func(r record) int { return min(int(time.Unix(r.Time-1, 0).Sub(since)/step), points-1) }
 	for len(records) > 0 {
 		n := 1

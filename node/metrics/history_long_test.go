@@ -15,8 +15,8 @@ import (
 
 // The history file stays at a few megabytes however long the agent runs, and the whole week can be
 // queried.
-func TestWeek(t *testing.T) {
-	k := keeper(t)
+func TestHistoryRetainsOneWeek(t *testing.T) {
+	k := newTestRecorder(t)
 	db, err := k.open()
 	if err != nil {
 		t.Fatal(err)
@@ -34,12 +34,12 @@ func TestWeek(t *testing.T) {
 	for _, g := range load.Guests {
 		r.Entries = append(r.Entries, entryOfGuest(g))
 	}
-	const days, together = 8, 720
-	for minute := -days * 24 * 60; minute < 0; minute += together {
+	const days, batch = 8, 720
+	for minute := -days * 24 * 60; minute < 0; minute += batch {
 		if err := db.Update(func(tx *store.Tx) error {
-			for i := range together {
+			for i := range batch {
 				r.Time = now.Add(time.Duration(minute+i+1) * time.Minute).Unix()
-				if err := add(tx, r); err != nil {
+				if err := appendSample(tx, r); err != nil {
 					return err
 				}
 			}

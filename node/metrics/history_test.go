@@ -15,34 +15,34 @@ import (
 )
 
 // fakeMeasurer simulates two hosts and one guest that uses half a CPU.
-type source struct {
-	began time.Time
-	on    func(time.Duration) string // returns the guest's owner
-	away  func(time.Duration) bool   // reports whether the peer is unreachable
+type fakeMeasurer struct {
+	began    time.Time
+	owner    func(time.Duration) string // returns the guest's owner
+	peerDown func(time.Duration) bool   // reports whether the peer is unreachable
 }
 
-func (s source) usage(node string) api.NodeUsage {
+func (s fakeMeasurer) usage(node string) api.NodeUsage {
 	passed := time.Since(s.began)
 	u := api.NodeUsage{Node: node, Time: api.Time{Time: time.Now()}, Host: api.HostUsage{CPUs: 2, BusySeconds: passed.Seconds(), MemoryBytes: 100, AvailableBytes: 25}}
-	if s.on(passed) == node {
+	if s.owner(passed) == node {
 		age := 0.5
 		u.Guests = []api.GuestUsage{{VM: "web", UUID: "1", CPUSeconds: passed.Seconds() / 2, ResidentBytes: 512 << 20, CheckpointAge: &age}}
 	}
 	return u
 }
 
-func (s source) Usage(context.Context) (api.NodeUsage, error) { return s.usage("a"), nil }
+func (s fakeMeasurer) Usage(context.Context) (api.NodeUsage, error) { return s.usage("a"), nil }
 
-func (s source) PeerUsage(context.Context) (api.NodeUsage, error) {
-	if s.away(time.Since(s.began)) {
+func (s fakeMeasurer) PeerUsage(context.Context) (api.NodeUsage, error) {
+	if s.peerDown(time.Since(s.began)) {
 		return api.NodeUsage{}, errors.New("silent")
 	}
 	return s.usage("b"), nil
 }
 
-func keeper(t *testing.T) *Keeper {
+func newTestRecorder(t *testing.T) *HistoryRecorder {
 	t.Helper()
-	k := &Keeper{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
+	k := &HistoryRecorder{Path: filepath.Join(t.TempDir(), "history.db"), Log: slog.New(slog.DiscardHandler)}
 	t.Cleanup(k.close)
 	return k
 }
@@ -50,28 +50,28 @@ func keeper(t *testing.T) *Keeper {
 // Both nodes are sampled every minute, the history survives an agent restart, and queries are
 // downsampled as requested.
 func TestHistory(t *testing.T) {
-	k := keeper(t)
+	k := newTestRecorder(t)
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		k.Source = source{
+		k.Source = fakeMeasurer{
 			began: began,
-			on: func(passed time.Duration) string {
+			owner: func(passed time.Duration) string {
 				if passed > 60*time.Minute {
 					return "b"
 				}
 				return "a"
 			},
-			away: func(passed time.Duration) bool { return passed < 30*time.Minute },
+			peerDown: func(passed time.Duration) bool { return passed < 30*time.Minute },
 		}
-		told := 0
-		k.Told = func(api.Load) { told++ }
+		samples := 0
+		k.OnSample = func(api.Load) { samples++ }
 		for range 2 { // the second run is the restarted agent
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour+time.Second)
 			k.Run(ctx)
 			cancel()
 		}
-		if told != 120 {
-			t.Errorf("told %d times", told)
+		if samples != 120 {
+			t.Errorf("told %d times", samples)
 		}
 		got, err := k.History(t.Context(), began, 4)
 		if err != nil || len(got.Points) != 4 {
@@ -100,12 +100,12 @@ func TestHistory(t *testing.T) {
 }
 
 // A corrupt file loses only the history; recording continues.
-func TestDamaged(t *testing.T) {
-	k := keeper(t)
+func TestCorruptHistoryIsReplaced(t *testing.T) {
+	k := newTestRecorder(t)
 	if err := os.WriteFile(k.Path, make([]byte, 64<<10), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.keep(time.Now(), api.Load{Hosts: []api.HostLoad{{Name: "a"}}}); err != nil {
+	if err := k.save(time.Now(), api.Load{Hosts: []api.HostLoad{{Name: "a"}}}); err != nil {
 		t.Error(err)
 	}
 	if got, err := k.History(t.Context(), time.Now().Add(-time.Hour), 1); err != nil || len(got.Points) != 1 {

@@ -20,6 +20,6 @@ func limit(server *http.Server, listener net.Listener) net.Listener {
 			http.Error(w, err.Error(), throttle.Status(w, err))
 		}
 	})
-	table := &throttle.Table{Limit: throttle.Limit{PerClient: 64, Total: 256}, Inbound: 64 << 10}
+	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 64, Total: 256}, Inbound: 64 << 10}
 	return table.Guard(server, listener)
 }

@@ -16,20 +16,20 @@ import (
 	"vmctl/node/api"
 )
 
-type known struct {
-	status api.Status
-	usage  api.NodeUsage
-	failed error
+type fakeSource struct {
+	status   api.Status
+	usage    api.NodeUsage
+	usageErr error
 }
 
-func (k known) Status(context.Context) (api.Status, error)   { return k.status, nil }
-func (k known) Usage(context.Context) (api.NodeUsage, error) { return k.usage, k.failed }
+func (k fakeSource) Status(context.Context) (api.Status, error)   { return k.status, nil }
+func (k fakeSource) Usage(context.Context) (api.NodeUsage, error) { return k.usage, k.usageErr }
 
 // sampleSource returns a source with a fully populated protected guest and two unprotected ones.
-func pair() known {
+func sampleSource() fakeSource {
 	at, fits, age, pressure := api.Time{Time: time.Unix(1000, 0)}, true, 0.25, 0.5
 	card := api.CardUsage{Name: "52:54:00:00:00:01", ReceivedBytes: 7}
-	return known{
+	return fakeSource{
 		status: api.Status{
 			Node:    api.Node{Name: "a", Version: `1"\`, Alarms: []api.Alarm{{Kind: "peer-lost", Since: at}}},
 			Cluster: &api.Cluster{Members: []api.Member{{Name: "a"}, {Name: "b", Fits: &fits}}, Witness: &api.Witness{Name: "w", Reachable: true}},
@@ -62,7 +62,7 @@ func scrape(t *testing.T, source Source) string {
 }
 
 func TestMetrics(t *testing.T) {
-	all := scrape(t, pair())
+	all := scrape(t, sampleSource())
 	for _, line := range []string{
 		`vmctl_build_info{accel="",qemu="",version="1\"\\"} 1`, `vmctl_alarm_start_time_seconds{kind="peer-lost",vm=""} 1000`, `vmctl_peer_up{peer="b"} 0`, `vmctl_witness_up{witness="w"} 1`,
 		`vmctl_guest_up{vm="till"} 1`, `vmctl_guest_up{vm="spare"} 0`, `vmctl_guest_memory_bytes{vm="spare"} 1.073741824e+09`, `vmctl_guest_protected{vm="till"} 1`,
@@ -85,9 +85,9 @@ func TestMetrics(t *testing.T) {
 }
 
 // Metric names, units and help texts pass the Prometheus linter.
-func TestNames(t *testing.T) {
+func TestMetricsPassLint(t *testing.T) {
 	all := prometheus.NewPedanticRegistry()
-	all.MustRegister(collector{pair()})
+	all.MustRegister(collector{sampleSource()})
 	problems, err := testutil.GatherAndLint(all)
 	if err != nil {
 		t.Fatal(err)
@@ -98,39 +98,39 @@ func TestNames(t *testing.T) {
 }
 
 // Status metrics are exported even if usage cannot be measured.
-func TestPart(t *testing.T) {
-	source := pair()
-	source.failed = errors.New("no /proc")
+func TestStatusIsExportedWithoutUsage(t *testing.T) {
+	source := sampleSource()
+	source.usageErr = errors.New("no /proc")
 	if all := scrape(t, source); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) || strings.Contains(all, "vmctl_host_cpus") {
 		t.Error(all)
 	}
 }
 
 // hangingSource has guests that use up the whole usage timeout.
-type hanging struct{ known }
+type hangingSource struct{ fakeSource }
 
-func (h hanging) Usage(ctx context.Context) (api.NodeUsage, error) {
+func (h hangingSource) Usage(ctx context.Context) (api.NodeUsage, error) {
 	<-ctx.Done()
 	return h.usage, nil
 }
 
-func (h hanging) Status(ctx context.Context) (api.Status, error) { return h.status, ctx.Err() }
+func (h hangingSource) Status(ctx context.Context) (api.Status, error) { return h.status, ctx.Err() }
 
 // Hung guests leave enough time to export the status of all guests.
-func TestGuestsThatHang(t *testing.T) {
+func TestHungGuestsDoNotBlockScrape(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if all := scrape(t, hanging{pair()}); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) {
+		if all := scrape(t, hangingSource{sampleSource()}); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) {
 			t.Error(all)
 		}
 	})
 }
 
-func TestCheck(t *testing.T) {
+func TestCheckAddr(t *testing.T) {
 	for addr, good := range map[string]bool{
 		"127.0.0.1:9743": true, ":9743": true, "[::1]:9743": true, "/run/vmctl/metrics.sock": true,
 		"": false, "9743": false, "host": false, "host:": false, "host:0": false, "metrics.sock": false,
 	} {
-		if err := Check(addr); (err == nil) != good {
+		if err := CheckAddr(addr); (err == nil) != good {
 			t.Errorf("%q: %v", addr, err)
 		}
 	}

@@ -27,7 +27,7 @@ type Server struct {
 }
 
 // CheckAddr validates a value for Server.Addr.
-func Check(addr string) error {
+func CheckAddr(addr string) error {
 	if filepath.IsAbs(addr) {
 		return nil
 	}
@@ -40,11 +40,11 @@ func Check(addr string) error {
 
 // Handler returns a handler that serves the source's current metrics at /metrics.
 func Handler(source Source, log *slog.Logger) http.Handler {
-	all := prometheus.NewRegistry()
-	all.MustRegister(collector{source})
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collector{source})
 	mux := http.NewServeMux()
 	// Partial metrics are better than none, so errors are only logged.
-	mux.Handle("GET /metrics", promhttp.HandlerFor(all, promhttp.HandlerOpts{
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{
 		ErrorHandling: promhttp.ContinueOnError, ErrorLog: errorLog{log}, MaxRequestsInFlight: 4,
 	}))
 	return mux
@@ -53,12 +53,12 @@ func Handler(source Source, log *slog.Logger) http.Handler {
 type errorLog struct{ log *slog.Logger }
 
 // Println implements promhttp.Logger.
-func (l errorLog) Println(words ...any) {
-	l.log.Warn("metrics are not complete", "error", strings.TrimSpace(fmt.Sprintln(words...)))
+func (l errorLog) Println(args ...any) {
+	l.log.Warn("metrics are not complete", "error", strings.TrimSpace(fmt.Sprintln(args...)))
 }
 
 // listenRetryInterval is how often binding the address is retried.
-const retry = 2 * time.Second
+const listenRetryInterval = 2 * time.Second
 
 // Run serves metrics until ctx is done. It keeps retrying an address that cannot be bound yet.
 func (s *Server) Run(ctx context.Context) {
@@ -67,7 +67,7 @@ func (s *Server) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			s.Alarm(true, "nobody can ask for metrics: "+err.Error())
 		}
-		task.Pause(ctx, retry)
+		task.Sleep(ctx, listenRetryInterval)
 	}
 }
 
@@ -104,6 +104,6 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	const group = 0o660 // lets root grant access to a scraper's group
-	return listener, errors.Join(os.Chmod(s.Addr, group))
+	const socketMode = 0o660 // lets root grant access to a scraper's group
+	return listener, errors.Join(os.Chmod(s.Addr, socketMode))
 }

@@ -11,23 +11,23 @@ import (
 // Thresholds is the "thresholds:" section of the agent's config file. Nil fields take their
 // defaults.
 type Thresholds struct {
-	HostCPU        *float64       `yaml:"host-cpu"`        // percent of all CPUs
-	GuestMemory    *float64       `yaml:"guest-memory"`    // percent of the guest's memory
-	DiskFull       *time.Duration `yaml:"disk-full"`       // forecast time until the guests' storage is full; 0 disables
-	CheckpointAge  *time.Duration `yaml:"checkpoint-age"`  // 0 disables
-	GuestCPU       *float64       `yaml:"guest-cpu"`       // percent of the guest's vCPUs
-	MemoryPressure *float64       `yaml:"memory-pressure"` // percent of time stalled on memory
-	DiskLatency    *time.Duration `yaml:"disk-latency"`    // per guest request; 0 disables
-	NetworkErrors  *float64       `yaml:"network-errors"`  // per minute; 0 disables
-	Temperature    *float64       `yaml:"temperature"`     // degrees Celsius; 0 disables
-	BalanceCPU     *float64       `yaml:"balance-cpu"`     // percent of host CPU above which guests should migrate
-	BalanceMemory  *float64       `yaml:"balance-memory"`
-	BalanceAfter   *time.Duration `yaml:"balance-after"` // window over which that load is averaged
-	Guests         []Guest        `yaml:"guests"`
+	HostCPU        *float64          `yaml:"host-cpu"`        // percent of all CPUs
+	GuestMemory    *float64          `yaml:"guest-memory"`    // percent of the guest's memory
+	DiskFull       *time.Duration    `yaml:"disk-full"`       // forecast time until the guests' storage is full; 0 disables
+	CheckpointAge  *time.Duration    `yaml:"checkpoint-age"`  // 0 disables
+	GuestCPU       *float64          `yaml:"guest-cpu"`       // percent of the guest's vCPUs
+	MemoryPressure *float64          `yaml:"memory-pressure"` // percent of time stalled on memory
+	DiskLatency    *time.Duration    `yaml:"disk-latency"`    // per guest request; 0 disables
+	NetworkErrors  *float64          `yaml:"network-errors"`  // per minute; 0 disables
+	Temperature    *float64          `yaml:"temperature"`     // degrees Celsius; 0 disables
+	BalanceCPU     *float64          `yaml:"balance-cpu"`     // percent of host CPU above which guests should migrate
+	BalanceMemory  *float64          `yaml:"balance-memory"`
+	BalanceAfter   *time.Duration    `yaml:"balance-after"` // window over which that load is averaged
+	Guests         []GuestThresholds `yaml:"guests"`
 }
 
 // GuestThresholds overrides thresholds for one guest.
-type Guest struct {
+type GuestThresholds struct {
 	VM            string         `yaml:"vm"`
 	CPU           *float64       `yaml:"cpu"`
 	DiskLatency   *time.Duration `yaml:"disk-latency"`
@@ -37,29 +37,29 @@ type Guest struct {
 
 // Default thresholds.
 const (
-	hostCPU        = 90
-	guestMemory    = 95
-	diskFull       = 3 * 24 * time.Hour
-	guestCPU       = 100 // disabled: a busy guest is normal
-	memoryPressure = 10
-	diskLatency    = time.Second / 2
-	networkErrors  = 10
-	temperature    = 90
-	balanceCPU     = 80
-	balanceMemory  = 90
-	balanceAfter   = 10 * time.Minute
-	intervals      = 5 // checkpoint age, in checkpoint intervals
+	defaultHostCPU        = 90
+	defaultGuestMemory    = 95
+	defaultDiskFull       = 3 * 24 * time.Hour
+	defaultGuestCPU       = 100 // disabled: a busy guest is normal
+	defaultMemoryPressure = 10
+	defaultDiskLatency    = time.Second / 2
+	defaultNetworkErrors  = 10
+	defaultTemperature    = 90
+	defaultBalanceCPU     = 80
+	defaultBalanceMemory  = 90
+	defaultBalanceAfter   = 10 * time.Minute
+	defaultAgeIntervals   = 5 // checkpoint age, in checkpoint intervals
 )
 
 // minAgeThreshold is the smallest allowed time threshold, so that a single skipped checkpoint
 // raises no alarm.
-const leastAge = time.Second
+const minAgeThreshold = time.Second
 
 // Check validates the thresholds, independently of the rest of the configuration.
 func (t Thresholds) Check() error {
 	percents := map[string]*float64{"host-cpu": t.HostCPU, "guest-memory": t.GuestMemory, "guest-cpu": t.GuestCPU, "memory-pressure": t.MemoryPressure, "balance-cpu": t.BalanceCPU, "balance-memory": t.BalanceMemory}
 	times := map[string]*time.Duration{"disk-full": t.DiskFull, "checkpoint-age": t.CheckpointAge}
-	least := min(first(0, t.NetworkErrors), first(0, t.Temperature), float64(first(0, t.DiskLatency)))
+	lowest := min(firstSetOr(0, t.NetworkErrors), firstSetOr(0, t.Temperature), float64(firstSetOr(0, t.DiskLatency)))
 	seen := map[string]bool{}
 	for _, g := range t.Guests {
 		if g.VM == "" {
@@ -68,21 +68,21 @@ func (t Thresholds) Check() error {
 		if seen[g.VM] {
 			return fmt.Errorf("thresholds: guest %s is there twice", g.VM)
 		}
-		seen[g.VM], percents["cpu of "+g.VM], least = true, g.CPU, min(least, float64(first(0, g.DiskLatency)))
+		seen[g.VM], percents["cpu of "+g.VM], lowest = true, g.CPU, min(lowest, float64(firstSetOr(0, g.DiskLatency)))
 		percents["memory of "+g.VM], times["checkpoint-age of "+g.VM] = g.Memory, g.CheckpointAge
 	}
-	if !(least >= 0) {
+	if !(lowest >= 0) {
 		return fmt.Errorf("thresholds: disk-latency, network-errors and temperature: use more than 0, or 0 for no alarm")
 	}
-	if after := first(balanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
+	if after := firstSetOr(defaultBalanceAfter, t.BalanceAfter); after < time.Second || after > time.Hour {
 		return fmt.Errorf("thresholds: balance-after %v: use 1s to 1h", after)
 	}
 	// A bare number is parsed as seconds, so reject values that were probably meant in another
 	// unit.
-	if full := first(0, t.DiskFull); full > 0 && full < 10*time.Minute {
+	if full := firstSetOr(0, t.DiskFull); full > 0 && full < 10*time.Minute {
 		return fmt.Errorf("thresholds: disk-full %v: it is the time until the disk is full; use 10m or more, such as 3d", full)
 	}
-	if latency := first(0, t.DiskLatency); latency >= time.Minute {
+	if latency := firstSetOr(0, t.DiskLatency); latency >= time.Minute {
 		return fmt.Errorf("thresholds: disk-latency %v: use less than a minute, with its unit, such as 500ms", latency)
 	}
 	for name, percent := range percents {
@@ -91,36 +91,36 @@ func (t Thresholds) Check() error {
 		}
 	}
 	for name, span := range times {
-		if span != nil && (*span < 0 || *span > 0 && *span < leastAge) {
-			return fmt.Errorf("thresholds: %s %v: use %v or more, or 0 for no alarm", name, *span, leastAge)
+		if span != nil && (*span < 0 || *span > 0 && *span < minAgeThreshold) {
+			return fmt.Errorf("thresholds: %s %v: use %v or more, or 0 for no alarm", name, *span, minAgeThreshold)
 		}
 	}
 	return nil
 }
 
-func (t Thresholds) of(guest string) Guest {
+func (t Thresholds) forGuest(guest string) GuestThresholds {
 	for _, g := range t.Guests {
 		if g.VM == guest {
 			return g
 		}
 	}
-	return Guest{}
+	return GuestThresholds{}
 }
 
-func first[T any](otherwise T, given ...*T) T {
+func firstSetOr[T any](fallback T, given ...*T) T {
 	for _, g := range given {
 		if g != nil {
 			return *g
 		}
 	}
-	return otherwise
+	return fallback
 }
 
 // MaxCheckpointAge returns the checkpoint age that raises an alarm for a guest with the given
 // checkpoint interval. It is at least two intervals, and effectively infinite if the alarm is
 // disabled.
-func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
-	age := first(intervals*interval, t.of(guest).CheckpointAge, t.CheckpointAge)
+func (t Thresholds) MaxCheckpointAge(guest string, interval time.Duration) time.Duration {
+	age := firstSetOr(defaultAgeIntervals*interval, t.forGuest(guest).CheckpointAge, t.CheckpointAge)
 	if age == 0 {
 		return math.MaxInt64
 	}
@@ -129,5 +129,5 @@ func (t Thresholds) Late(guest string, interval time.Duration) time.Duration {
 
 // Balance returns the host load above which guests should migrate away.
 func (t Thresholds) Balance() scheduler.Thresholds {
-	return scheduler.Thresholds{CPU: first(balanceCPU, t.BalanceCPU) / 100, Memory: first(balanceMemory, t.BalanceMemory) / 100, Window: first(balanceAfter, t.BalanceAfter)}
+	return scheduler.Thresholds{CPU: firstSetOr(defaultBalanceCPU, t.BalanceCPU) / 100, Memory: firstSetOr(defaultBalanceMemory, t.BalanceMemory) / 100, Window: firstSetOr(defaultBalanceAfter, t.BalanceAfter)}
 }

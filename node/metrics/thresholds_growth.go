@@ -6,40 +6,40 @@ import (
 )
 
 // diskHistory is a file system's usage over the last week, sampled every ten minutes.
-type growth []fullness
+type diskHistory []diskSample
 
-type fullness struct {
+type diskSample struct {
 	at   time.Time
 	used float64
 }
 
 const (
-	between = 10 * time.Minute
-	week    = 7 * 24 * time.Hour
+	diskSampleInterval = 10 * time.Minute
+	week               = 7 * 24 * time.Hour
 )
 
 // add records the used fraction unless the last sample is too recent, and reports whether it did.
-func (g *growth) add(now time.Time, used float64) (added bool) {
+func (g *diskHistory) add(now time.Time, used float64) (added bool) {
 	if n := len(*g); n > 0 {
 		last := (*g)[n-1].at
 		if now.Before(last) { // the clock was set back
 			*g = nil
-		} else if now.Sub(last) < between-time.Minute/2 {
+		} else if now.Sub(last) < diskSampleInterval-time.Minute/2 {
 			return false
 		}
 	}
-	*g = append(*g, fullness{now, used})
-	for now.Sub((*g)[0].at) > week+2*between {
+	*g = append(*g, diskSample{now, used})
+	for now.Sub((*g)[0].at) > week+2*diskSampleInterval {
 		*g = (*g)[1:]
 	}
 	return true
 }
 
 // at returns the used fraction at a given time, if there is a sample near that time.
-func (g growth) at(then time.Time) (float64, bool) {
-	const near = between * 2 / 3
-	i, _ := slices.BinarySearchFunc(g, then.Add(-near), func(f fullness, t time.Time) int { return f.at.Compare(t) })
-	if i == len(g) || g[i].at.Sub(then) > near {
+func (g diskHistory) at(then time.Time) (float64, bool) {
+	const tolerance = diskSampleInterval * 2 / 3
+	i, _ := slices.BinarySearchFunc(g, then.Add(-tolerance), func(f diskSample, t time.Time) int { return f.at.Compare(t) })
+	if i == len(g) || g[i].at.Sub(then) > tolerance {
 		return 0, false
 	}
 	return g[i].used, true
@@ -47,36 +47,36 @@ func (g growth) at(then time.Time) (float64, bool) {
 
 // growthWindows are the periods over which the growth rate is measured. Each is extrapolated to at
 // most forecastHorizon times its length.
-var spans = []time.Duration{time.Hour, 6 * time.Hour, 24 * time.Hour, week}
+var growthWindows = []time.Duration{time.Hour, 6 * time.Hour, 24 * time.Hour, week}
 
-const ahead = 2
+const forecastHorizon = 2
 
 // forecast is the time left until the file system is full, if it keeps growing as it did during
 // window.
 type forecast struct {
-	left, seen time.Duration
-	steady     bool // steady growth was found; otherwise the other fields are zero
+	left, window time.Duration
+	steady       bool // steady growth was found; otherwise the other fields are zero
 }
 
 // forecast returns the earliest time to full among the windows. A window counts only if usage grew
 // in each of its quarters, so that a new guest or a one-off copy is not taken for a trend.
-func (g growth) forecast(now time.Time) (f forecast) {
-	for _, span := range spans {
+func (g diskHistory) forecast(now time.Time) (f forecast) {
+	for _, span := range growthWindows {
 		var used [5]float64
-		all := true
+		steady := true
 		for i := range used {
 			var known bool
 			used[i], known = g.at(now.Add(-span + time.Duration(i)*span/4))
-			all = all && known
+			steady = steady && known
 		}
 		grown := used[4] - used[0]
 		for i := range 4 {
-			all = all && used[i+1]-used[i] >= grown/8
+			steady = steady && used[i+1]-used[i] >= grown/8
 		}
-		if !all || grown <= 0 {
+		if !steady || grown <= 0 {
 			continue
 		}
-		if until := time.Duration(min((1-used[4])/grown, 2*ahead) * float64(span)); until <= ahead*span && (!f.steady || until < f.left) {
+		if until := time.Duration(min((1-used[4])/grown, 2*forecastHorizon) * float64(span)); until <= forecastHorizon*span && (!f.steady || until < f.left) {
 			f = forecast{until, span, true}
 		}
 	}

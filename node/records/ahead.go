@@ -2,25 +2,25 @@ package records
 
 // Purposes of the connections of a post-copy migration.
 const (
-	PurposeArrive = "arrive" // source to destination: start a QEMU, then load the device state
-	PurposePages  = "pages"  // destination to source: fetch memory
+	PurposePostCopy = "arrive" // source to destination: start a QEMU, then load the device state
+	PurposePages    = "pages"  // destination to source: fetch memory
 )
 
 // PostCopyRequest asks the destination to start a QEMU that waits for the guest.
-type ArriveRequest struct {
+type PostCopyRequest struct {
 	Epoch uint64 `msgpack:"epoch"`
 	Token string `msgpack:"token"` // identifies the guest's memory on the source
 }
 
 // PostCopyState carries the device state of the paused guest. The destination replies once QEMU has
 // loaded it.
-type ArriveState struct {
+type PostCopyState struct {
 	Devices []byte `msgpack:"devices"`
 	Ran     bool   `msgpack:"ran"` // the guest was running and is to be resumed
 }
 
 // PostCopyAbort tells the destination that the guest stays on the source.
-type ArriveNot struct{}
+type PostCopyAbort struct{}
 
 // PagesRequest asks the source for a guest's memory. A refusal means that the source does not have
 // it.
@@ -34,7 +34,7 @@ type PagesRequest struct {
 
 // IncomingMemory identifies the memory that a guest still has to fetch in a post-copy migration to
 // this node.
-type Arriving struct {
+type IncomingMemory struct {
 	Epoch uint64 `msgpack:"epoch"` // the source's epoch
 	Token string `msgpack:"token"`
 	From  string `msgpack:"from"` // the source node

@@ -11,10 +11,10 @@ type Backup struct {
 	Changed time.Time `msgpack:"changed"`
 	Removed bool      `msgpack:"removed,omitempty"` // tombstone, because the peer may be unreachable
 	// At most one of these fields is set.
-	Place *BackupPlace `msgpack:"place,omitempty"`
-	Guest *BackupGuest `msgpack:"guest,omitempty"`
-	Plan  *BackupPlan  `msgpack:"plan,omitempty"`
-	Trial *BackupTrial `msgpack:"trial,omitempty"`
+	Place *BackupTarget `msgpack:"place,omitempty"`
+	Guest *BackupStatus `msgpack:"guest,omitempty"`
+	Plan  *BackupPlan   `msgpack:"plan,omitempty"`
+	Trial *RestoreTest  `msgpack:"trial,omitempty"`
 
 	Damage *BackupDamage `msgpack:"damage,omitempty"`
 }
@@ -30,7 +30,7 @@ func (b Backup) NewerThan(o Backup) bool {
 }
 
 // BackupTarget is a repository that stores backups.
-type BackupPlace struct {
+type BackupTarget struct {
 	Name string `msgpack:"name"`
 	URL  string `msgpack:"url"`
 	Key  string `msgpack:"key,omitempty"` // encrypts the repository
@@ -49,7 +49,7 @@ type BackupPlace struct {
 }
 
 // BackupStatus is the state of one guest's backups on one target, which Place names.
-type BackupGuest struct {
+type BackupStatus struct {
 	VM    string `msgpack:"vm"`
 	Place string `msgpack:"place"`
 	// Last is the time of the newest backup on the target, or zero if there is none.
@@ -64,7 +64,7 @@ type BackupGuest struct {
 	Begun time.Time `msgpack:"begun,omitempty"`
 	// Tried is the last restore test. It is stored in a separate record, because only the guest's
 	// owner writes this one and either node may run a test.
-	Tried *BackupTrial `msgpack:"-"`
+	Tried *RestoreTest `msgpack:"-"`
 }
 
 // BackupDamage lists the damaged backups found by the last check of a target.
@@ -74,23 +74,23 @@ type BackupDamage struct {
 }
 
 // BackupDamageKey returns the key of a target's BackupDamage.
-func BackupDamageKey(place string) string { return "damage/" + place }
+func BackupDamageKey(target string) string { return "damage/" + target }
 
 // BackupMarkPrefix starts the keys of records that have no content. An older peer drops fields that
 // it does not know, but passes such records on intact.
-const BackupMarks = "mark/"
+const BackupMarkPrefix = "mark/"
 
 // BackupOriginKey returns the key that marks an ID under which a node of this cluster wrote backups
 // while it was standalone.
-func BackupOriginKey(id string) string { return BackupMarks + "origin/" + id }
+func BackupOriginKey(id string) string { return BackupMarkPrefix + "origin/" + id }
 
 // BackupRestoredKey returns the key that marks a guest as created by a restore. foreign means that
 // the backup came from another cluster.
 func BackupRestoredKey(vm string, foreign bool) string {
 	if foreign {
-		return BackupMarks + "foreign/" + vm
+		return BackupMarkPrefix + "foreign/" + vm
 	}
-	return BackupMarks + "restored/" + vm
+	return BackupMarkPrefix + "restored/" + vm
 }
 
 // Backups is the backup catalog. Its keys combine the kind of entry and its name; see the Key
@@ -98,7 +98,7 @@ func BackupRestoredKey(vm string, foreign bool) string {
 var Backups = store.NewTable[Backup]("backups")
 
 // BackupTargetKey returns the key of a BackupTarget.
-func BackupPlaceKey(name string) string { return "place/" + name }
+func BackupTargetKey(name string) string { return "place/" + name }
 
 // BackupStatusKey returns the key of a guest's BackupStatus on a target.
-func BackupGuestKey(vm, place string) string { return "guest/" + vm + "/" + place }
+func BackupStatusKey(vm, target string) string { return "guest/" + vm + "/" + target }

@@ -9,18 +9,18 @@ import (
 // older agent stored without the new fields.
 func TestUpgradedPeerLearnsTheToken(t *testing.T) {
 	now := time.Unix(1, 0)
-	whole := Backup{Changed: now, Place: &BackupPlace{Name: "cloud", SessionToken: "t"}}
-	stripped := Backup{Changed: now, Place: &BackupPlace{Name: "cloud"}}
+	complete := Backup{Changed: now, Place: &BackupTarget{Name: "cloud", SessionToken: "t"}}
+	stripped := Backup{Changed: now, Place: &BackupTarget{Name: "cloud"}}
 	later := Backup{Changed: now.Add(1), Place: stripped.Place}
-	if !whole.NewerThan(stripped) || stripped.NewerThan(whole) || whole.NewerThan(whole) || whole.NewerThan(later) || !later.NewerThan(whole) {
+	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) || complete.NewerThan(complete) || complete.NewerThan(later) || !later.NewerThan(complete) {
 		t.Error("the wrong version stands")
 	}
 }
 
 func TestUpgradedPeerLearnsTheKeysOfOtherDisks(t *testing.T) {
-	whole := Backup{Place: &BackupPlace{Name: "usb", Key: "monday", OtherKeys: "tuesday"}}
-	stripped := Backup{Place: &BackupPlace{Name: "usb", Key: "monday"}}
-	if !whole.NewerThan(stripped) || stripped.NewerThan(whole) {
+	complete := Backup{Place: &BackupTarget{Name: "usb", Key: "monday", OtherKeys: "tuesday"}}
+	stripped := Backup{Place: &BackupTarget{Name: "usb", Key: "monday"}}
+	if !complete.NewerThan(stripped) || stripped.NewerThan(complete) {
 		t.Error("the copy without the keys stands")
 	}
 }

@@ -18,7 +18,7 @@ type BackupPlan struct {
 }
 
 // RestoreTest is the result of the last attempt to start a guest from a backup.
-type BackupTrial struct {
+type RestoreTest struct {
 	VM     string        `msgpack:"vm"`
 	Place  string        `msgpack:"place"`
 	ID     string        `msgpack:"id"`   // of the backup
@@ -30,7 +30,7 @@ type BackupTrial struct {
 
 // BackupPlanKey returns the key of a guest's plan on a target, or of the target's default plan if
 // vm is empty.
-func BackupPlanKey(place, vm string) string { return "plan/" + place + "/" + vm }
+func BackupPlanKey(target, vm string) string { return "plan/" + target + "/" + vm }
 
 // RestoreTestKey returns the key of a guest's last RestoreTest on a target.
-func BackupTrialKey(vm, place string) string { return "trial/" + vm + "/" + place }
+func RestoreTestKey(vm, target string) string { return "trial/" + vm + "/" + target }

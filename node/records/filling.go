@@ -8,7 +8,7 @@ import (
 
 // InstantRestore identifies the backup from which a guest streams its missing disk blocks. It
 // exists until the disks are complete. Both nodes store it, so that neither deletes that backup.
-type Filling struct {
+type InstantRestore struct {
 	Place  string     `msgpack:"place" json:"place"`
 	Backup string     `msgpack:"backup" json:"backup"` // the backup's ID
 	Key    string     `msgpack:"key" json:"key"`       // the backup's key on the target that Place names

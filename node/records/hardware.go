@@ -13,9 +13,9 @@ import (
 // HardwareHash returns a hash of the parts of a spec that define the virtual hardware, which
 // determines whether saved device state is compatible. Both nodes compare it, so its computation
 // must not change.
-func Hardware(spec vm.Spec) []byte {
+func HardwareHash(spec vm.Spec) []byte {
 	spec.Protection, spec.Restart, spec.Recovery, spec.Autostart = vm.Protection{}, vm.Restart{}, vm.Recovery{}, false
-	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.Empty(spec.CDROMs)
+	spec.Isolation, spec.Standby, spec.CDROMs = "", nil, vm.EmptyDrives(spec.CDROMs)
 	spec.Limits = vm.Limits{}
 	if spec.CloudInit != nil { // the seed disk's content is not device state
 		spec.CloudInit = new(cloudinit.CloudInit)
@@ -29,4 +29,4 @@ func Hardware(spec vm.Spec) []byte {
 }
 
 // HardwareDiffers reports whether two specs define different virtual hardware.
-func OtherHardware(a, b vm.Spec) bool { return !bytes.Equal(Hardware(a), Hardware(b)) }
+func HardwareDiffers(a, b vm.Spec) bool { return !bytes.Equal(HardwareHash(a), HardwareHash(b)) }

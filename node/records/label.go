@@ -24,10 +24,10 @@ type Label struct {
 	Left    string  `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
 	Spec    vm.Spec `json:"spec"`
 
-	Moved     []MovedDisk `json:"moved,omitempty"`      // as in LocalState
-	UserFiles []UserFile  `json:"user_files,omitempty"` // as in LocalState
+	Moved     []RelocatedDisk `json:"moved,omitempty"`      // as in LocalState
+	UserFiles []UserFile      `json:"user_files,omitempty"` // as in LocalState
 
-	Filling *Filling `json:"filling,omitempty"` // as in Guest
+	Filling *InstantRestore `json:"filling,omitempty"` // as in Guest
 }
 
 // LabelName is the name of the label file in a guest's directory.
@@ -35,11 +35,11 @@ const LabelName = "guest.json"
 
 // IsPeerReplica reports whether the files are a replica of another node's guest and have never been
 // run here.
-func (l Label) IsCopy() bool { return l.Replica && l.Epoch == 0 }
+func (l Label) IsPeerReplica() bool { return l.Replica && l.Epoch == 0 }
 
 // LocalState returns the local state that the label records.
-func (l Label) Place() Place {
-	return Place{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
+func (l Label) LocalState() LocalState {
+	return LocalState{Replica: l.Replica, Epoch: l.Epoch, Moved: l.Moved, UserFiles: l.UserFiles}
 }
 
 // Write durably stores the label in dir. It returns fs.ErrNotExist if dir does not exist.
@@ -52,7 +52,7 @@ func (l Label) Write(dir string) error {
 	if old, err := os.ReadFile(filepath.Join(dir, LabelName)); err == nil && string(old) == string(data)+"\n" {
 		return nil
 	}
-	file, err := durable.Files{}.Place(filepath.Join(dir, LabelName), func(f *durable.File) error {
+	file, err := durable.Files{}.WriteAtomic(filepath.Join(dir, LabelName), func(f *durable.File) error {
 		_, err := f.Write(append(data, '\n'))
 		return errors.Join(err, f.Sync())
 	})

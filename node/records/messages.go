@@ -7,10 +7,10 @@ import (
 
 // Purposes of the connections from a guest's primary to its secondary.
 const (
-	PurposeDisks      = "disks"
-	PurposeCheckpoint = "checkpoint"
-	PurposeBoot       = "boot"  // copies the kernel and initrd, which QEMU needs as files
-	PurposeTrial      = "trial" // checks that the secondary's QEMU can load the guest's state
+	PurposeDisks       = "disks"
+	PurposeCheckpoint  = "checkpoint"
+	PurposeBoot        = "boot"  // copies the kernel and initrd, which QEMU needs as files
+	PurposeCompatCheck = "trial" // checks that the secondary's QEMU can load the guest's state
 )
 
 // OpenRequest is the primary's first message on a replication stream.
@@ -21,7 +21,7 @@ type OpenRequest struct {
 	Grow bool `msgpack:"grow,omitempty"`
 	// From is the point at which the secondary switched the guest over to this primary, if all of
 	// the primary's disks descend from it. If nil, they may lack writes that the secondary has.
-	From *Moment `msgpack:"from,omitempty"`
+	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Spec identifies the primary's record of the guest. Older versions do not send it.
 	Spec *Revision `msgpack:"spec,omitempty"`
 }
@@ -36,12 +36,12 @@ type Revision struct {
 func (g Guest) Revision() *Revision { return &Revision{g.Epoch, g.Version} }
 
 // IsAtLeast reports whether the record is at revision r or later.
-func (g Guest) Has(r Revision) bool {
+func (g Guest) IsAtLeast(r Revision) bool {
 	return g.Epoch > r.Epoch || g.Epoch == r.Epoch && g.Version >= r.Version
 }
 
 // OpenResponse is the secondary's reply to an OpenRequest.
-type OpenAnswer struct {
+type OpenResponse struct {
 	Replica []byte `msgpack:"replica"`         // the replica's identity
 	Holds   bool   `msgpack:"holds,omitempty"` // the secondary retains its old data during a resync
 	Holes   bool   `msgpack:"holes,omitempty"` // the secondary reports the holes in its images
@@ -53,7 +53,7 @@ type OpenAnswer struct {
 // all files are in place.
 const (
 	KindBootPart wire.Kind = 64
-	BootPart               = 256 << 10
+	MaxBootPart            = 256 << 10
 )
 
 // BootFile is one file of a guest's boot directory.
@@ -70,18 +70,18 @@ type BootWanted struct {
 
 // CompatRequest starts a compatibility check by asking for the identity of the secondary's QEMU.
 // The guest's state follows, unless the primary already knows the result for that combination.
-type TrialQuestion struct {
+type CompatRequest struct {
 	// Spec identifies the record whose hardware is checked. Older versions do not send it.
 	Spec *Revision `msgpack:"spec,omitempty"`
 }
 
 // CompatIdentity identifies the QEMU that would load the guest's state.
-type TrialSelf struct {
+type CompatIdentity struct {
 	QEMU string `msgpack:"qemu"`
 }
 
 // CompatResult reports whether that QEMU can load the guest's state.
-type TrialVerdict struct {
+type CompatResult struct {
 	QEMU   string `msgpack:"qemu"`
 	Loads  bool   `msgpack:"loads"`
 	Reason string `msgpack:"reason"`

@@ -8,23 +8,23 @@ import (
 
 // TestOpenResponseCompatibility checks both directions against the previous version, whose
 // secondary sends no replica identity and whose primary ignores it.
-func TestOpenOneVersionBack(t *testing.T) {
-	silent, err := wire.Encode(struct{}{})
+func TestOpenResponseCompatibility(t *testing.T) {
+	empty, err := wire.Encode(struct{}{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer := OpenAnswer{}
-	if err := wire.Decode(silent, &answer); err != nil || answer.Replica != nil {
-		t.Errorf("%+v, %v", answer, err)
+	response := OpenResponse{}
+	if err := wire.Decode(empty, &response); err != nil || response.Replica != nil {
+		t.Errorf("%+v, %v", response, err)
 	}
-	said, err := wire.Encode(OpenAnswer{Replica: []byte("which")})
+	encoded, err := wire.Encode(OpenResponse{Replica: []byte("which")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := wire.Decode(said, &struct{}{}); err != nil {
+	if err := wire.Decode(encoded, &struct{}{}); err != nil {
 		t.Errorf("an owner of the version before: %v", err)
 	}
-	if err := wire.Decode(said, &answer); err != nil || string(answer.Replica) != "which" {
-		t.Errorf("%+v, %v", answer, err)
+	if err := wire.Decode(encoded, &response); err != nil || string(response.Replica) != "which" {
+		t.Errorf("%+v, %v", response, err)
 	}
 }

@@ -22,7 +22,7 @@ type Guest struct {
 	// or an older agent wrote the record, the checkpoint's run state applies.
 	Paused *bool `msgpack:"paused,omitempty"`
 	// Move is the migration that is in progress or not yet finalized, if any.
-	Move *Move `msgpack:"move,omitempty"`
+	Move *Migration `msgpack:"move,omitempty"`
 	// Single is set for an unprotected guest after a migration, successful or not. It tells the
 	// peer to delete its copy of the guest.
 	Single bool `msgpack:"single,omitempty"`
@@ -32,12 +32,12 @@ type Guest struct {
 	// never.
 	Back *time.Time `msgpack:"back,omitempty"`
 	// Filling is the instant restore that is streaming the guest's disks, if any.
-	Filling *Filling `msgpack:"filling,omitempty"`
+	Filling *InstantRestore `msgpack:"filling,omitempty"`
 }
 
 // Migration records a migration and the settings to restore afterwards. The guest has a temporary
 // protection level meanwhile.
-type Move struct {
+type Migration struct {
 	From       string        `msgpack:"from"` // the source node
 	Protection vm.Protection `msgpack:"protection"`
 	// Away is set if the source is being drained. The source then stays the guest's home.
@@ -55,13 +55,13 @@ func (r Guest) NewerThan(o Guest) bool {
 	if r.Epoch != o.Epoch || r.Version != o.Version {
 		return r.Epoch > o.Epoch || r.Epoch == o.Epoch && r.Version > o.Version
 	}
-	return r.words() > o.words()
+	return r.newerSettings() > o.newerSettings()
 }
 
 // newerSettings counts the settings that an older vmctl drops. The balancing settings are counted
 // separately from the spec's additions, because they do not change the machine.
-func (r Guest) words() int {
-	n := len(r.Spec.Additions()) + len(r.Spec.Recovery.ApartFrom)
+func (r Guest) newerSettings() int {
+	n := len(r.Spec.UsedNewFields()) + len(r.Spec.Recovery.ApartFrom)
 	if r.Spec.Recovery.Pinned {
 		n++
 	}
@@ -72,7 +72,7 @@ func (r Guest) words() int {
 }
 
 // LocalState describes a guest's files on this node. It is not sent to the peer.
-type Place struct {
+type LocalState struct {
 	// Replica is set if the disks are a replica, or were one before this node took over. Such disks
 	// are raw images in the guest's directory, whatever the spec says.
 	Replica bool `msgpack:"replica"`
@@ -83,10 +83,10 @@ type Place struct {
 	Sizes []DiskSize `msgpack:"sizes"`
 	// From is the point at which these disks were identical to the previous owner's. If nil, they
 	// may lack some of that owner's writes.
-	From *Moment `msgpack:"from,omitempty"`
+	From *SwitchoverPoint `msgpack:"from,omitempty"`
 	// Left is the point at which this node switched the guest over to the peer. It is nil if there
 	// was no switchover, or if the disks here have been written to since.
-	Left *Moment `msgpack:"left,omitempty"`
+	Left *SwitchoverPoint `msgpack:"left,omitempty"`
 	// LeftAt is the time of Left, if Left is set.
 	LeftAt time.Time `msgpack:"left_at,omitempty"`
 	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
@@ -95,7 +95,7 @@ type Place struct {
 	// Epoch. A QEMU that is found while it is set may be only partly resumed.
 	Resuming string `msgpack:"resuming,omitempty"`
 	// Arriving is set while a post-copy migration to this node is still fetching memory.
-	Arriving *Arriving `msgpack:"arriving,omitempty"`
+	Arriving *IncomingMemory `msgpack:"arriving,omitempty"`
 	// Giving is the epoch in which a switchover of the running guest began, or 0. The guest may
 	// have been left paused by it.
 	Giving uint64 `msgpack:"giving,omitempty"`
@@ -107,15 +107,15 @@ type Place struct {
 	Was    []DiskSize `msgpack:"was,omitempty"`
 	BootID string     `msgpack:"boot_id"` // this host's boot ID when replication last connected
 	// Moved lists the disks of the guest or replica that are not at their default path.
-	Moved []MovedDisk `msgpack:"moved,omitempty"`
+	Moved []RelocatedDisk `msgpack:"moved,omitempty"`
 	// UserFiles are the files on this node that the user supplied with path=.
 	UserFiles []UserFile `msgpack:"user_files,omitempty"`
-	// Inodes maps the path of each user's file that the replica has opened to its disk.Inode. It is
+	// Inodes maps the path of each user's file that the replica has opened to its disk.FileID. It is
 	// valid only while Prepared is set.
 	Inodes map[string]string `msgpack:"inodes,omitempty"`
 	// Former lists where the relocated disks were before this node deleted its copy of the guest.
 	// They go to the same directories if the guest returns.
-	Former []MovedDisk `msgpack:"former,omitempty"`
+	Former []RelocatedDisk `msgpack:"former,omitempty"`
 	// Unused lists the source and destination files of relocations. Once no relocation is in
 	// progress, those that are not a disk of the guest are deleted.
 	Unused []string `msgpack:"unused,omitempty"`
@@ -145,29 +145,29 @@ type DiskSize struct {
 }
 
 // SwitchoverPoint identifies the state at which an owner released a guest.
-type Moment struct {
+type SwitchoverPoint struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"` // of the last checkpoint; 0 if the guest was shut down
 }
 
 var (
 	Guests        = store.NewTable[Guest]("guests")
-	Places        = store.NewTable[Place]("places")
+	LocalStates   = store.NewTable[LocalState]("places")
 	Leases        = store.NewTable[ha.Record]("leases")
-	Shared        = store.NewTable[ha.Cluster]("shared")
-	Ends          = store.NewTable[End]("ends")
-	Verifications = store.NewTable[Verified]("verified")
+	ClusterConfig = store.NewTable[ha.Cluster]("shared")
+	EpochEnds     = store.NewTable[EpochEnd]("ends")
+	Verifications = store.NewTable[Verification]("verified")
 )
 
 // EpochEnd records how the last epoch of a guest's former owner ended, as seen by this node.
-type End struct {
+type EpochEnd struct {
 	Epoch uint64 `msgpack:"epoch"`
 	// Whole is set if the replica that took over had every acknowledged write.
 	Whole bool `msgpack:"whole"`
 }
 
 // Verification is the result of this node's last complete verification of a guest's replica.
-type Verified struct {
+type Verification struct {
 	Time      time.Time `msgpack:"time"`
 	State     string    `msgpack:"state"`
 	Compared  int64     `msgpack:"compared"`

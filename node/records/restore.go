@@ -10,15 +10,15 @@ import (
 // lack of the snapshot, and cleared just before the guest resumes. An agent that finds it completes
 // the restore first, and kills any QEMU of the guest that is still running.
 type Restore struct {
-	Snapshot string      `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
-	Place    string      `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
-	From     []string    `msgpack:"from"`            // the new value of Guest.Snapshots
-	Name     string      `msgpack:"name"`            // the snapshot's display name
-	Epoch    uint64      `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
-	Spec     vm.Spec     `msgpack:"spec"`            // the guest's spec after the restore
-	Disks    []MovedDisk `msgpack:"disks"`           // complete images in separate files
-	Old      []string    `msgpack:"old"`             // previous disk files, deleted afterwards
-	Memory   bool        `msgpack:"memory"`
+	Snapshot string          `msgpack:"snapshot"`        // the snapshot's key, on this node or on the target
+	Place    string          `msgpack:"place,omitempty"` // the backup target, if the snapshot is there
+	From     []string        `msgpack:"from"`            // the new value of Guest.Snapshots
+	Name     string          `msgpack:"name"`            // the snapshot's display name
+	Epoch    uint64          `msgpack:"epoch"`           // this node's epoch as owner; a later epoch invalidates the restore
+	Spec     vm.Spec         `msgpack:"spec"`            // the guest's spec after the restore
+	Disks    []RelocatedDisk `msgpack:"disks"`           // complete images in separate files
+	Old      []string        `msgpack:"old"`             // previous disk files, deleted afterwards
+	Memory   bool            `msgpack:"memory"`
 	// Staged lists files that are renamed to their paths in Disks once the guest has stopped.
 	Staged []StagedDisk `msgpack:"staged,omitempty"`
 }
@@ -31,11 +31,11 @@ type StagedDisk struct {
 
 // Apply makes the snapshot's disks the guest's disks in p. It is idempotent. A restore without
 // memory is then complete and is cleared.
-func (r Restore) Take(p *Place) {
+func (r Restore) Apply(p *LocalState) {
 	p.Moved, p.Sizes = r.Disks, nil
-	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return !f.Outdated || !f.In(r.Spec) })
+	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return !f.Outdated || !f.IsIn(r.Spec) })
 	for _, d := range r.Spec.Disks {
-		if slices.Contains(r.Disks, MovedDisk{d.Name, d.Path, d.Format}) {
+		if slices.Contains(r.Disks, RelocatedDisk{d.Name, d.Path, d.Format}) {
 			p.UseUserFile(d)
 		}
 	}

@@ -5,12 +5,12 @@ import "testing"
 // TestAppliedRestoreHasNoStagedFiles covers a restore that stays on record because its guest does
 // not start. Applying it again must not rename the half-written file of a later restore over the
 // disk.
-func TestTakenRestoreHasNoStagedFiles(t *testing.T) {
+func TestAppliedRestoreHasNoStagedFiles(t *testing.T) {
 	restore := Restore{Name: "first", Memory: true, Staged: []StagedDisk{{From: "/srv/a.raw.restoring", To: "/srv/a.raw"}}}
-	place := Place{Restore: &restore}
-	restore.Take(&place)
-	if place.Restore == nil || place.Restore.Name != "first" || len(place.Restore.Staged) > 0 {
-		t.Errorf("on record is %+v", place.Restore)
+	local := LocalState{Restore: &restore}
+	restore.Apply(&local)
+	if local.Restore == nil || local.Restore.Name != "first" || len(local.Restore.Staged) > 0 {
+		t.Errorf("on record is %+v", local.Restore)
 	}
 	if len(restore.Staged) != 1 {
 		t.Error("the record that other goroutines may read was changed in place")

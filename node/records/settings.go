@@ -19,8 +19,8 @@ type Setting struct {
 
 // SharedSettings holds the settings that are replicated between the nodes.
 var (
-	PairSettings = store.NewTable[Setting]("pair-settings")
-	ownSettings  = store.NewTable[Setting]("own-settings")
+	SharedSettings = store.NewTable[Setting]("pair-settings")
+	localSettings  = store.NewTable[Setting]("own-settings")
 )
 
 // Settings accesses the settings of one kind by name.
@@ -33,9 +33,9 @@ type Settings[T any] struct {
 
 // All returns the settings by name.
 func (s Settings[T]) All() (map[string]T, error) {
-	all, table := map[string]T{}, PairSettings
+	all, table := map[string]T{}, SharedSettings
 	if s.Share == nil {
-		table = ownSettings
+		table = localSettings
 	}
 	return all, s.DB.View(func(tx *store.Tx) error {
 		for row, err := range table.Prefix(tx, s.Kind+"/") {
@@ -60,9 +60,9 @@ func (s Settings[T]) Set(name string, value *T) (err error) {
 			return err
 		}
 	}
-	table := ownSettings
+	table := localSettings
 	if s.Share != nil {
-		table = PairSettings
+		table = SharedSettings
 		defer s.Share()
 	}
 	return s.DB.Update(func(tx *store.Tx) error {

@@ -11,11 +11,11 @@ import (
 
 // sumCache maps a path to its cachedSum. Boot files are compared on every connection to the
 // replica, so hashing them each time would be wasteful.
-var sums sync.Map
+var sumCache sync.Map
 
-type knownSum struct {
-	of  fileVersion
-	sum []byte
+type cachedSum struct {
+	version fileVersion
+	sum     []byte
 }
 
 // fileVersion changes whenever a file is written or replaced.
@@ -27,7 +27,7 @@ type fileVersion struct {
 
 // minCacheAge is how old a file's ctime must be before its sum is cached, so that the next write is
 // certain to change the ctime.
-const settled = time.Second
+const minCacheAge = time.Second
 
 // SumFile returns the size and SHA-256 of a file.
 func SumFile(path string) (size int64, sum []byte, err error) { return sumFile(path, time.Now()) }
@@ -35,7 +35,7 @@ func SumFile(path string) (size int64, sum []byte, err error) { return sumFile(p
 func sumFile(path string, now time.Time) (size int64, sum []byte, err error) {
 	file, err := os.Open(path)
 	if err != nil {
-		sums.Delete(path)
+		sumCache.Delete(path)
 		return 0, nil, err
 	}
 	defer file.Close()
@@ -44,13 +44,13 @@ func sumFile(path string, now time.Time) (size int64, sum []byte, err error) {
 		return 0, nil, &os.PathError{Op: "stat", Path: path, Err: err}
 	}
 	version := fileVersion{stat.Ino, stat.Size, stat.Ctim}
-	if known, ok := sums.Load(path); ok && known.(knownSum).of == version {
-		return stat.Size, known.(knownSum).sum, nil
+	if known, ok := sumCache.Load(path); ok && known.(cachedSum).version == version {
+		return stat.Size, known.(cachedSum).sum, nil
 	}
 	hash := sha256.New()
 	size, err = io.Copy(hash, file)
-	if sum = hash.Sum(nil); err == nil && now.Sub(time.Unix(stat.Ctim.Unix())) > settled {
-		sums.Store(path, knownSum{version, sum})
+	if sum = hash.Sum(nil); err == nil && now.Sub(time.Unix(stat.Ctim.Unix())) > minCacheAge {
+		sumCache.Store(path, cachedSum{version, sum})
 	}
 	return size, sum, err
 }

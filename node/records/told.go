@@ -31,7 +31,7 @@ type Fallback struct {
 
 // DivergedDisks are a guest's disks as this node last wrote them before a failover. They may hold
 // writes that no other node has.
-type Kept struct {
+type DivergedDisks struct {
 	Epoch uint64    `msgpack:"epoch"`
 	Path  string    `msgpack:"path"`
 	Bytes int64     `msgpack:"bytes"` // space used

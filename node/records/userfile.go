@@ -24,21 +24,21 @@ type UserFile struct {
 }
 
 // IsIn reports whether spec still assigns this file to the guest.
-func (f UserFile) In(spec vm.Spec) bool {
+func (f UserFile) IsIn(spec vm.Spec) bool {
 	return slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == f.Name && d.Path == f.Path })
 }
 
 // Overwritable reports whether the disk may be written to an outdated file: it is unchanged, or
 // it was deleted from a directory that still exists.
 func (f UserFile) Overwritable() bool {
-	if f.Path != "" && disk.Missing(f.Path) {
-		return !disk.Missing(filepath.Dir(disk.Target(f.Path)))
+	if f.Path != "" && disk.IsMissing(f.Path) {
+		return !disk.IsMissing(filepath.Dir(disk.LinkTarget(f.Path)))
 	}
 	return f.Fingerprint != "" && f.Fingerprint == disk.Fingerprint(f.Path)
 }
 
 // UserFile returns the user's file of a disk on this node.
-func (p Place) UserFile(name string) (UserFile, bool) {
+func (p LocalState) UserFile(name string) (UserFile, bool) {
 	i := slices.IndexFunc(p.UserFiles, func(f UserFile) bool { return f.Name == name })
 	if i < 0 {
 		return UserFile{}, false
@@ -47,12 +47,12 @@ func (p Place) UserFile(name string) (UserFile, bool) {
 }
 
 // UseUserFile records that a disk is in the file that its spec names.
-func (p *Place) UseUserFile(d vm.Disk) {
-	p.SetMoved(d.Name, vm.DiskFile{})
+func (p *LocalState) UseUserFile(d vm.Disk) {
+	p.SetDiskFile(d.Name, vm.DiskFile{})
 	p.UserFiles = append(p.UserFiles, UserFile{Name: d.Name, Path: d.Path, Format: d.Format})
 }
 
 // ForgetUserFile stops tracking the user's file of a disk, so vmctl no longer touches it.
-func (p *Place) ForgetUserFile(name string) {
+func (p *LocalState) ForgetUserFile(name string) {
 	p.UserFiles = slices.DeleteFunc(slices.Clone(p.UserFiles), func(f UserFile) bool { return f.Name == name })
 }

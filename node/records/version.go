@@ -12,7 +12,7 @@ type Version struct {
 }
 
 // VersionOf returns the version of a record.
-func VersionOf(r Guest) Version { return Version{r.Epoch, r.Version, r.words(), r.Removed} }
+func VersionOf(r Guest) Version { return Version{r.Epoch, r.Version, r.newerSettings(), r.Removed} }
 
 // NewerThan orders versions as Guest.NewerThan orders their records.
 func (v Version) NewerThan(o Version) bool {

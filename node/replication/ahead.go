@@ -18,67 +18,67 @@ import (
 
 // postCopyStepTimeout limits each step that the peer performs in a post-copy switchover: starting a
 // QEMU, and loading the device state while the guest is paused.
-const arriveBound = 15 * time.Second
+const postCopyStepTimeout = 15 * time.Second
 
 // SwitchoverHooks are the callbacks of a post-copy switchover. They are called in field order.
-type Leaving struct {
-	Stands func()                          // the guest has been paused
-	Give   func(ctx context.Context) error // makes the peer the owner
-	Given  func()                          // the peer may resume the guest
+type SwitchoverHooks struct {
+	Paused            func()                          // the guest has been paused
+	TransferOwnership func(ctx context.Context) error // makes the peer the owner
+	Committed         func()                          // the peer may resume the guest
 }
 
 // SwitchOverPostCopy transfers the running guest to the peer, which resumes it immediately. The
 // guest's memory stays on this node until the peer has pulled it.
-func (s *Side) HandOverAhead(ctx context.Context, m *state.Machine, l Leaving) (err error) {
-	protector := s.guest.Now().Protector
+func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hooks SwitchoverHooks) (err error) {
+	protector := s.guest.State().Protector
 	if protector == nil {
 		return errors.New("its protection is being changed")
 	}
 	var random [16]byte
 	_, _ = rand.Read(random[:]) // never fails
 	token := hex.EncodeToString(random[:])
-	conn, err := s.host.Peer.Dial(ctx, records.PurposeArrive, s.guest.ID, wire.Options{ReadTimeout: arriveBound, WriteTimeout: arriveBound})
+	conn, err := s.host.Peer.Dial(ctx, records.PurposePostCopy, s.guest.ID, wire.Options{ReadTimeout: postCopyStepTimeout, WriteTimeout: postCopyStepTimeout})
 	if err != nil {
 		return err
 	}
 	defer conn.Close() // the peer keeps waiting for the guest for a while
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	if err := transport.Ask(conn, records.ArriveRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
+	if err := transport.Call(conn, records.PostCopyRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
 		return fmt.Errorf("have the other node wait for the guest: %w", err)
 	}
-	shelf, layout := postcopy.Shelf{Dir: filepath.Dir(s.guest.Layout.RAM())}, s.guest.Layout
+	ramStore, layout := postcopy.Store{Dir: filepath.Dir(s.guest.Layout.RAM())}, s.guest.Layout
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, shelf.Remove(s.guest.ID, token), s.guest.WritePlace(func(p *records.Place) { p.Giving = 0 }))
-			_ = transport.Ask(conn, records.ArriveNot{}, &struct{}{}) // best effort: the peer also notices by itself
+			err = errors.Join(err, ramStore.Remove(s.guest.ID, token), s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = 0 }))
+			_ = transport.Call(conn, records.PostCopyAbort{}, &struct{}{}) // best effort: the peer also notices by itself
 		}
 	}()
 	// Record the attempt, so that the next agent resumes the guest if this agent dies just before
 	// the commit.
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Giving = m.Epoch }); err != nil {
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Giving = m.Epoch }); err != nil {
 		return err
 	}
-	load := func(ctx context.Context, devices []byte, ran bool) error {
-		l.Stands()
-		if refresh := s.screenOf(m); refresh != nil {
+	load := func(ctx context.Context, devices []byte, wasRunning bool) error {
+		hooks.Paused()
+		if refresh := s.screenRefresher(m); refresh != nil {
 			if err := refresh(ctx); err != nil {
 				return err
 			}
 		}
-		if err := shelf.Lay(s.guest.ID, token, layout.RAM()); err != nil {
+		if err := ramStore.Stage(s.guest.ID, token, layout.RAM()); err != nil {
 			return err
 		}
-		if err := transport.Ask(conn, records.ArriveState{Devices: devices, Ran: ran}, &struct{}{}); err != nil {
+		if err := transport.Call(conn, records.PostCopyState{Devices: devices, Ran: wasRunning}, &struct{}{}); err != nil {
 			return fmt.Errorf("load the guest's devices on the other node: %w", err)
 		}
 		return nil
 	}
-	return protector.HandOverAhead(ctx, load, func(ctx context.Context) error {
-		if err := l.Give(ctx); err != nil {
+	return protector.SwitchOverPostCopy(ctx, load, func(ctx context.Context) error {
+		if err := hooks.TransferOwnership(ctx); err != nil {
 			return err
 		}
-		defer l.Given()
-		if err := shelf.Give(s.guest.ID, token); err != nil { // the peer owns the guest anyway and boots it
+		defer hooks.Committed()
+		if err := ramStore.Commit(s.guest.ID, token); err != nil { // the peer owns the guest anyway and boots it
 			s.guest.Log.Error("the guest loses its memory", "error", err)
 		}
 		return nil

@@ -13,81 +13,81 @@ import (
 
 // reconfiguration is a change to a running guest that neither disk mirrors nor checkpoints
 // tolerate. Replicate applies it after closing one protector and before creating the next.
-type rebuild struct {
-	why  string // shown as the reason for the outdated replica
-	do   func(context.Context) error
-	done chan error
+type reconfiguration struct {
+	reason string // shown as the reason for the outdated replica
+	do     func(context.Context) error
+	done   chan error
 }
 
 // mirrorStopTimeout limits how long a reconfiguration waits for the mirrors to stop.
-const unmirrorBound = 30 * time.Second
+const mirrorStopTimeout = 30 * time.Second
 
 // reconfigSlot holds the reconfiguration that has been requested but not yet started.
-type wish struct {
-	guest *state.Guest
-	asked atomic.Pointer[rebuild] // nil if there is none
+type reconfigSlot struct {
+	guest   *state.Guest
+	pending atomic.Pointer[reconfiguration] // nil if there is none
 }
 
 // compareAndSwap replaces the pending request with next if it is old, and reports whether it did.
-func (w *wish) exchange(was, another *rebuild) bool {
-	if !w.asked.CompareAndSwap(was, another) {
+func (w *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
+	if !w.pending.CompareAndSwap(old, next) {
 		return false
 	}
-	w.guest.Change(func(*state.State) {}) // wakes goroutines that wait for a request
+	w.guest.Update(func(*state.State) {}) // wakes goroutines that wait for a request
 	return true
 }
 
 // reconfigure has Replicate call do while replication is suspended, and waits for the result. It
 // fails if another reconfiguration is pending.
-func (s *Side) between(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
-	wish := &rebuild{why: reason, do: do, done: make(chan error, 1)}
-	wait, cancel := context.WithTimeout(ctx, unmirrorBound)
+func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason string, do func(context.Context) error) error {
+	request := &reconfiguration{reason: reason, do: do, done: make(chan error, 1)}
+	wait, cancel := context.WithTimeout(ctx, mirrorStopTimeout)
 	defer cancel()
-	if !s.wish.exchange(nil, wish) {
+	if !s.reconfig.compareAndSwap(nil, request) {
 		return errors.New("its hardware is being changed")
 	}
-	why := errors.New("the guest has stopped")
+	failure := errors.New("the guest has stopped")
 	select {
-	case err := <-wish.done:
+	case err := <-request.done:
 		return err
 	case <-m.Done():
 	case <-wait.Done():
-		why = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
+		failure = fmt.Errorf("cannot stop its disk mirrors to the peer: %w", wait.Err())
 	}
-	if s.wish.exchange(wish, nil) { // withdrawn before it started
-		return why
+	if s.reconfig.compareAndSwap(request, nil) { // withdrawn before it started
+		return failure
 	}
 	select { // already started, and it has its own timeout
-	case err := <-wish.done:
+	case err := <-request.done:
 		return err
 	case <-m.Done():
-		return why
+		return failure
 	}
 }
 
 // reportPendingReconfig shows the replica as outdated, with the pending reconfiguration as the
 // reason.
-func (s *Side) sayAsked() {
-	wish, spec := s.wish.asked.Load(), s.guest.Spec()
-	if wish == nil || spec.Protection.Level == vm.ProtectNone {
+func (s *Primary) reportPendingReconfig() {
+	request, spec := s.reconfig.pending.Load(), s.guest.Spec()
+	if request == nil || spec.Protection.Level == vm.ProtectNone {
 		return
 	}
-	s.guest.Change(func(s *state.State) {
+	s.guest.Update(func(s *state.State) {
 		s.Phase = state.Outdated
-		s.Reason = wish.why
+		s.Reason = request.reason
 	})
 }
 
 // applyPendingReconfig applies the pending reconfiguration, if any. If stopErr is not nil, the
 // mirrors could not be stopped and the request fails with that error.
-func (s *Side) doAsked(ctx context.Context, unmirrored error) {
-	wish := s.wish.asked.Load()
-	if wish == nil || !s.wish.exchange(wish, nil) {
+func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
+	request := s.reconfig.pending.Load()
+	if request == nil || !s.reconfig.compareAndSwap(request, nil) {
 		return
 	}
-	err := unmirrored
+	err := stopErr
 	if err == nil {
-		err = wish.do(ctx)
+		err = request.do(ctx)
 	}
-	wish.done <- err
+	request.done <- err
 }

@@ -18,9 +18,9 @@ import (
 
 // openStream sends the open request of a replication stream and returns the answer. Canceling ctx
 // closes conn only until the answer has arrived. On error conn is closed.
-func ask(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (answer records.OpenAnswer, err error) {
+func openStream(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (answer records.OpenResponse, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	err = transport.Ask(conn, request, &answer)
+	err = transport.Call(conn, request, &answer)
 	if !stop() || err != nil {
 		conn.Close()
 		return answer, errors.Join(err, ctx.Err())
@@ -30,19 +30,21 @@ func ask(ctx context.Context, conn *wire.Conn, request records.OpenRequest) (ans
 
 // syncRecords synchronizes the guest records with the peer. It fails if the peer does not support
 // every field of the guest's spec, because such a peer must not get a replica.
-func compare(ctx context.Context, s *Side) error {
-	if err := s.host.Peer.Compare(ctx); err != nil {
+func syncRecords(ctx context.Context, s *Primary) error {
+	if err := s.host.Peer.SyncRecords(ctx); err != nil {
 		return err
 	}
-	return s.host.Peer.Said().Understands(s.guest.Spec())
+	return s.host.Peer.Info().CheckSupports(s.guest.Spec())
 }
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
-func (s *Side) sendBoot(ctx context.Context) error { return s.SendBoot(ctx, s.guest.Spec()) }
+func (s *Primary) sendCurrentBootFiles(ctx context.Context) error {
+	return s.SendBootFiles(ctx, s.guest.Spec())
+}
 
 // SendBootFiles sends the kernel, initrd and CD images of spec that the peer is missing. The spec
 // may be one that the guest is about to get.
-func (s *Side) SendBoot(ctx context.Context, spec vm.Spec) error {
+func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
 	if err != nil || len(files)+len(spec.CDROMs) == 0 { // the peer deletes CD images that are not offered
 		return err
@@ -54,7 +56,7 @@ func (s *Side) SendBoot(ctx context.Context, spec vm.Spec) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var wanted records.BootWanted
-	if err := transport.Ask(conn, files, &wanted); err != nil {
+	if err := transport.Call(conn, files, &wanted); err != nil {
 		return err
 	}
 	for _, name := range wanted.Names {
@@ -70,7 +72,7 @@ func (s *Side) SendBoot(ctx context.Context, spec vm.Spec) error {
 }
 
 func bootFiles(spec vm.Spec, layout vm.Layout) (files []records.BootFile, err error) {
-	for _, path := range slices.Compact(vm.CDs(spec, layout)) { // too large to hash; identified by name
+	for _, path := range slices.Compact(vm.CDPaths(spec, layout)) { // too large to hash; identified by name
 		if info, err := os.Stat(path); err == nil {
 			files = append(files, records.BootFile{Name: info.Name(), Size: info.Size()})
 		}
@@ -94,7 +96,7 @@ func sendFile(conn *wire.Conn, path string) error {
 		return err
 	}
 	defer file.Close()
-	part := make([]byte, records.BootPart)
+	part := make([]byte, records.MaxBootPart)
 	for {
 		n, err := io.ReadFull(file, part)
 		if n > 0 {

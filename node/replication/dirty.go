@@ -18,25 +18,25 @@ const alarmTracking = "dirty-tracking-failed"
 
 // dirtyLogCache holds the dirty log of the guest's current QEMU, shared by checkpoints and
 // snapshots.
-type dirtyLogs struct {
+type dirtyLogCache struct {
 	mu      sync.Mutex
 	machine *vm.Machine
 	log     *memory.DirtyLog
 }
 
-func (s *Side) dirtyLog(m *state.Machine) *memory.DirtyLog {
+func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
 	d := &s.dirty
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.machine != m.Machine {
 		open := func() (memory.Tracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAM()) }
-		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFile())/memory.PageSize, open, func(reason error) { s.trackingFailed(m, reason) })
+		d.machine, d.log = m.Machine, memory.NewDirtyLog(uint64(m.Spec().MemoryFileSize())/memory.PageSize, open, func(reason error) { s.onTrackingFailed(m, reason) })
 	}
 	return d.log
 }
 
-func (s *Side) trackingFailed(m *state.Machine, reason error) {
-	if errors.Is(reason, memory.ErrMissed) {
+func (s *Primary) onTrackingFailed(m *state.Machine, reason error) {
+	if errors.Is(reason, memory.ErrMissedWrite) {
 		reason = errors.Join(reason, m.DistrustTracking())
 	}
 	name, why := s.guest.Name(), events.OneLine(reason.Error())
@@ -47,7 +47,7 @@ func (s *Side) trackingFailed(m *state.Machine, reason error) {
 
 // screenRefresher returns a function that copies the guest's video memory into its RAM file, or nil
 // if the guest has no video memory.
-func (s *Side) screenOf(m *state.Machine) func(context.Context) error {
+func (s *Primary) screenRefresher(m *state.Machine) func(context.Context) error {
 	if m.Spec().VideoMemory() == 0 {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (s *Side) screenOf(m *state.Machine) func(context.Context) error {
 	}
 }
 
-func (s *Side) diskFiles() (paths []string) {
+func (s *Primary) diskFiles() (paths []string) {
 	for _, d := range s.guest.Spec().Disks {
 		paths = append(paths, s.guest.Disk(d).Path)
 	}

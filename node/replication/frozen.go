@@ -12,42 +12,42 @@ import (
 	"vmctl/vm/qga"
 )
 
-// thawTimeout limits the attempts to thaw a guest here. Afterwards the guest's clock.Keeper keeps
+// thawTimeout limits the attempts to thaw a guest here. Afterwards the guest's clock.Syncer keeps
 // trying, as it does when an agent dies while the guest is frozen.
-const thawBound = 10 * time.Second
+const thawTimeout = 10 * time.Second
 
 // errNoGuestAgent is returned when there is no guest agent to freeze the file systems.
-var errNoAgent = errors.New("there is no agent in the guest that could freeze its file systems; install qemu-guest-agent there, or leave --quiesce out")
+var errNoGuestAgent = errors.New("there is no agent in the guest that could freeze its file systems; install qemu-guest-agent there, or leave --quiesce out")
 
 // withFrozenFS returns a wrapper that runs a function while the guest agent keeps the guest's file
 // systems frozen.
-func (s *Instants) frozen(m *state.Machine) func(context.Context, func(context.Context) error) error {
+func (s *Capturer) withFrozenFS(m *state.Machine) func(context.Context, func(context.Context) error) error {
 	return func(ctx context.Context, do func(context.Context) error) error {
 		if m.Clock == nil {
-			return errNoAgent
+			return errNoGuestAgent
 		}
-		return m.Clock.Lend(ctx, func(ctx context.Context) error {
+		return m.Clock.WithAgent(ctx, func(ctx context.Context) error {
 			agent, err := qga.Dial(ctx, s.guest.Layout.GuestAgent())
 			if err != nil {
-				return fmt.Errorf("%w (%w)", errNoAgent, err)
+				return fmt.Errorf("%w (%w)", errNoGuestAgent, err)
 			}
 			frozen, err := agent.Freeze(ctx)
 			if err == nil {
 				err = do(ctx)
 			}
-			thawed, failed := s.thaw(ctx, agent)
-			if err == nil && failed == nil && frozen > 0 && thawed == 0 {
-				failed = errors.New("the guest's file systems did not stay frozen: somebody else has thawed them")
+			thawed, thawErr := s.thaw(ctx, agent)
+			if err == nil && thawErr == nil && frozen > 0 && thawed == 0 {
+				thawErr = errors.New("the guest's file systems did not stay frozen: somebody else has thawed them")
 			}
-			return errors.Join(err, failed)
+			return errors.Join(err, thawErr)
 		})
 	}
 }
 
 // thaw thaws the guest's file systems, even if ctx is canceled, and returns how many were thawed.
 // It closes agent and reconnects for each retry.
-func (s *Instants) thaw(ctx context.Context, agent *qga.Client) (thawed int, err error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), thawBound)
+func (s *Capturer) thaw(ctx context.Context, agent *qga.Client) (thawed int, err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), thawTimeout)
 	defer cancel()
 	for {
 		thawed, err = agent.Thaw(ctx)
@@ -60,7 +60,7 @@ func (s *Instants) thaw(ctx context.Context, agent *qga.Client) (thawed int, err
 				s.host.Journal.Record(events.Warning, "guest-stays-frozen", s.guest.Name(), fmt.Sprintf("the agent in %s does not thaw its file systems, which were frozen for a snapshot; vmctl tries again: %v", s.guest.Name(), err))
 				return 0, fmt.Errorf("thaw the guest's file systems: %w", err)
 			}
-			task.Pause(ctx, time.Second/4)
+			task.Sleep(ctx, time.Second/4)
 			agent, _ = qga.Dial(ctx, s.guest.Layout.GuestAgent())
 		}
 	}

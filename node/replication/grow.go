@@ -14,69 +14,69 @@ import (
 )
 
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
-const growAnswer = 10 * time.Second
+const resizeTimeout = 10 * time.Second
 
 // GrowDisk enlarges disk i of the running guest. It waits for the resize but not for the replica.
 // The disk may have grown even if GrowDisk fails; reconcileDiskSizes then corrects the spec.
-func (s *Side) Grow(ctx context.Context, m *state.Machine, i int, size int64) error {
+func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, i int, size int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[i].Name)
-	return s.between(ctx, m, why, func(ctx context.Context) error { return s.growNow(ctx, m, i, size) })
+	return s.reconfigure(ctx, m, why, func(ctx context.Context) error { return s.growUnmirrored(ctx, m, i, size) })
 }
 
 // growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated, resizes the
 // disk durably, and then updates the spec. After a crash at any point the replica is outdated, and
 // reconcileDiskSizes completes the change.
-func (s *Side) growNow(ctx context.Context, m *state.Machine, i int, size int64) error {
-	ctx, cancel := context.WithTimeout(ctx, growAnswer)
+func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, size int64) error {
+	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
-	if err := s.detach(ctx); err != nil {
+	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
 	if err := m.GrowDisk(ctx, i, s.guest.Disk(s.guest.Spec().Disks[i]), size); err != nil {
 		return err
 	}
-	return s.KeepSize(i, size)
+	return s.RecordDiskSize(i, size)
 }
 
 // RecordDiskSize stores the size of disk i in the spec. It does nothing for a path= disk.
-func (s *Side) KeepSize(i int, size int64) error {
+func (s *Primary) RecordDiskSize(i int, size int64) error {
 	if spec := s.guest.Spec(); spec.Disks[i].Path != "" || int64(spec.Disks[i].Size) == size {
 		return nil
 	}
-	return s.guest.Write(func(r *records.Guest) { r.Spec = r.Spec.Resized(i, size) })
+	return s.guest.UpdateRecord(func(r *records.Guest) { r.Spec = r.Spec.WithDiskSize(i, size) })
 }
 
 // reconcileDiskSizes makes the spec and the disks of a running guest agree on their sizes. They can
 // differ after a crash, or after a failover to a replica that had not grown yet. The larger size
 // wins; a disk is never shrunk.
-func (s *Side) agreeOnSizes(ctx context.Context, m *state.Machine) {
-	bound, cancel := context.WithTimeout(ctx, growAnswer)
+func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
+	timeoutCtx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
 	spec := s.guest.Spec()
-	sizes, err := sizesOf(bound, m)
+	sizes, err := queryDiskSizes(timeoutCtx, m)
 	if err != nil {
 		if ctx.Err() == nil {
 			s.guest.Log.Warn("cannot compare the sizes of the disks with the spec", "error", err)
 		}
 		return
 	}
-	if s.guest.Now().Protector != nil && !slices.Equal(s.disks, sizes) {
+	if s.guest.State().Protector != nil && !slices.Equal(s.disks, sizes) {
 		// A previous agent died after stopping the mirrors, so the adopted protector still has the
 		// old disk sizes.
-		s.End()
+		s.CloseProtector()
 	}
-	mirrored := s.guest.Now().Protector != nil
+	mirrored := s.guest.State().Protector != nil
 	for i, d := range spec.Disks {
-		said, is := int64(d.Size), sizes[i].Size
+		specSize, actualSize := int64(d.Size), sizes[i].Size
 		switch {
-		case said == 0 || said == is || said > is && mirrored:
+		case specSize == 0 || specSize == actualSize || specSize > actualSize && mirrored:
 			continue
-		case said > is:
-			err = s.growNow(bound, m, i, said)
+		case specSize > actualSize:
+			err = s.growUnmirrored(timeoutCtx, m, i, specSize)
 		default:
-			err = s.KeepSize(i, is)
+			err = s.RecordDiskSize(i, actualSize)
 		}
-		text := fmt.Sprintf("disk %s of %s has %d bytes, but its spec says %d", d.Name, spec.Name, is, said)
+		text := fmt.Sprintf("disk %s of %s has %d bytes, but its spec says %d", d.Name, spec.Name, actualSize, specSize)
 		if err != nil {
 			s.host.Journal.Record(events.Warning, "disk-sizes-differ", spec.Name, fmt.Sprintf("%s; this could not be corrected: %v", text, err))
 			continue
@@ -86,7 +86,7 @@ func (s *Side) agreeOnSizes(ctx context.Context, m *state.Machine) {
 }
 
 // queryDiskSizes returns the virtual sizes of a running machine's disks.
-func sizesOf(ctx context.Context, m *state.Machine) ([]records.DiskSize, error) {
+func queryDiskSizes(ctx context.Context, m *state.Machine) ([]records.DiskSize, error) {
 	bytes, err := m.DiskSizes(ctx)
 	if err != nil {
 		return nil, err
@@ -99,11 +99,11 @@ func sizesOf(ctx context.Context, m *state.Machine) ([]records.DiskSize, error) 
 }
 
 // DiskSizes returns the virtual sizes of the guest's disks, whether or not the guest is running.
-func (s *Side) Sizes(ctx context.Context) ([]records.DiskSize, error) {
-	ctx, cancel := context.WithTimeout(ctx, growAnswer)
+func (s *Primary) DiskSizes(ctx context.Context) ([]records.DiskSize, error) {
+	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
-	if m := s.guest.Now().Machine; m != nil {
-		return sizesOf(ctx, m)
+	if m := s.guest.State().Machine; m != nil {
+		return queryDiskSizes(ctx, m)
 	}
 	var sizes []records.DiskSize
 	for _, d := range s.guest.Spec().Disks {
@@ -117,8 +117,8 @@ func (s *Side) Sizes(ctx context.Context) ([]records.DiskSize, error) {
 }
 
 // GrowReplica asks the peer to enlarge the replica's disks to sizes.
-func (s *Side) GrowPeers(ctx context.Context, sizes []records.DiskSize) error {
-	if !s.host.Peer.Said().Grows {
+func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) error {
+	if !s.host.Peer.Info().Grows {
 		return errors.New("the peer runs an older version that cannot do this")
 	}
 	conn, err := s.host.Peer.Dial(ctx, records.PurposeDisks, s.guest.ID, wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
@@ -126,6 +126,6 @@ func (s *Side) GrowPeers(ctx context.Context, sizes []records.DiskSize) error {
 		return err
 	}
 	defer conn.Close()
-	_, err = ask(ctx, conn, records.OpenRequest{Epoch: s.guest.Now().Epoch, Disks: sizes, Grow: true})
+	_, err = openStream(ctx, conn, records.OpenRequest{Epoch: s.guest.State().Epoch, Disks: sizes, Grow: true})
 	return err
 }

@@ -22,14 +22,14 @@ import (
 
 // resizableGuest is a locally owned guest with an outdated replica. Its fake QEMU reports and
 // resizes disks.
-type sized struct {
-	*side
+type resizableGuest struct {
+	*testPrimary
 	m *state.Machine
 
-	qemu   sync.Mutex // guards the following fields
-	is     []int64
-	resize []int64 // sizes requested from QEMU
-	fail   error
+	qemu    sync.Mutex // guards the following fields
+	sizes   []int64
+	resizes []int64 // sizes requested from QEMU
+	fail    error
 }
 
 // noGuard is a stub guard for a machine that consists only of a monitor.
@@ -40,11 +40,11 @@ func (noGuard) Done() <-chan struct{}                            { return nil }
 func (noGuard) Dead() <-chan struct{}                            { return nil }
 func (noGuard) Status(context.Context) (s guard.Status, _ error) { return s, nil }
 
-func newSized(t *testing.T, disks ...vm.Disk) *sized {
+func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 	t.Helper()
-	s := &sized{side: newSide(t)}
-	s.test.Want(disks...)
-	s.guest.Change(func(s *state.State) {
+	s := &resizableGuest{testPrimary: newTestPrimary(t)}
+	s.test.SetDisks(disks...)
+	s.guest.Update(func(s *state.State) {
 		s.Detached, s.Deadline, s.Record.Spec.Protection.Level = true, 1<<62, vm.ProtectNone
 	})
 	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil {
@@ -54,14 +54,14 @@ func newSized(t *testing.T, disks ...vm.Disk) *sized {
 		if err := os.WriteFile(s.guest.Layout.Disk(disk, false).Path, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		s.is = append(s.is, int64(vm.MiB))
+		s.sizes = append(s.sizes, int64(vm.MiB))
 	}
 	server := qmptest.StartMachine(t, "running")
 	server.Handle("query-named-block-nodes", func(*qmptest.Call) (any, error) {
 		s.qemu.Lock()
 		defer s.qemu.Unlock()
 		var nodes []any
-		for i, size := range s.is {
+		for i, size := range s.sizes {
 			nodes = append(nodes, map[string]any{"node-name": fmt.Sprintf("top%d", i), "image": map[string]any{"virtual-size": size}})
 		}
 		return nodes, nil
@@ -78,30 +78,30 @@ func newSized(t *testing.T, disks ...vm.Disk) *sized {
 		}
 		var i int
 		_, err := fmt.Sscanf(args.Node, "top%d", &i)
-		s.is[i], s.resize = args.Size, append(s.resize, args.Size)
+		s.sizes[i], s.resizes = args.Size, append(s.resizes, args.Size)
 		return nil, err
 	})
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
 	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
-	s.m = &state.Machine{Machine: vm.Found(platform, s.guest.Spec(), s.guest.Layout, noGuard{}), Epoch: 1}
+	s.m = &state.Machine{Machine: vm.NewMachine(platform, s.guest.Spec(), s.guest.Layout, noGuard{}), Epoch: 1}
 	if err := s.m.Adopt(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.m.Machine.Close() })
-	s.guest.Change(func(now *state.State) { now.Machine = s.m })
+	s.guest.Update(func(now *state.State) { now.Machine = s.m })
 	return s
 }
 
 // set sets the size of the first disk and the error that QEMU returns for a resize.
-func (s *sized) set(size vm.Size, fail error) {
+func (s *resizableGuest) set(size vm.Size, fail error) {
 	s.qemu.Lock()
 	defer s.qemu.Unlock()
-	s.is[0], s.fail = int64(size), fail
+	s.sizes[0], s.fail = int64(size), fail
 }
 
 // TestReconcileDiskSizes checks that the larger of the spec's size and the disk's size wins, and
 // that nothing shrinks.
-func TestSizesAgree(t *testing.T) {
+func TestReconcileDiskSizes(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside")
 	for name, test := range map[string]struct {
 		disk      vm.Disk
@@ -117,11 +117,11 @@ func TestSizesAgree(t *testing.T) {
 		"a file that exists":        {vm.Disk{Path: outside}, 2 * vm.MiB, nil, 0, 2 * vm.MiB},
 	} {
 		test.disk.Name, test.disk.Format = "d0", vm.FormatRaw
-		s := newSized(t, test.disk)
+		s := newResizableGuest(t, test.disk)
 		s.set(test.is, test.fail)
-		s.agreeOnSizes(t.Context(), s.m)
-		if got := s.guest.Spec().Disks[0].Size; got != test.spec || s.is[0] != int64(test.got) {
-			t.Errorf("%s: the spec says %v, want %v; the disk has %v, want %v", name, got, test.spec, vm.Size(s.is[0]), test.got)
+		s.reconcileDiskSizes(t.Context(), s.m)
+		if got := s.guest.Spec().Disks[0].Size; got != test.spec || s.sizes[0] != int64(test.got) {
+			t.Errorf("%s: the spec says %v, want %v; the disk has %v, want %v", name, got, test.spec, vm.Size(s.sizes[0]), test.got)
 		}
 	}
 }
@@ -129,52 +129,52 @@ func TestSizesAgree(t *testing.T) {
 // TestGrowsBetweenProtectors checks that Replicate applies a resize request, and that a failed
 // request changes nothing.
 func TestGrowsBetweenProtectors(t *testing.T) {
-	s := newSized(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
+	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
 	old := s.guest.Spec().Disks
-	stop := task.Start(t.Context(), func(ctx context.Context) { s.Keep(ctx, s.m) })
-	if err := s.Grow(t.Context(), s.m, 0, int64(4*vm.MiB)); err != nil {
+	stop := task.Start(t.Context(), func(ctx context.Context) { s.Replicate(ctx, s.m) })
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(4*vm.MiB)); err != nil {
 		t.Fatal(err)
 	}
-	if s.guest.Spec().Disks[0].Size != 4*vm.MiB || s.is[0] != int64(4*vm.MiB) || old[0].Size != vm.MiB {
-		t.Errorf("the spec says %v, it was %v, the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, vm.Size(s.is[0]))
+	if s.guest.Spec().Disks[0].Size != 4*vm.MiB || s.sizes[0] != int64(4*vm.MiB) || old[0].Size != vm.MiB {
+		t.Errorf("the spec says %v, it was %v, the disk has %v", s.guest.Spec().Disks[0].Size, old[0].Size, vm.Size(s.sizes[0]))
 	}
-	if err := s.Grow(t.Context(), s.m, 0, int64(2*vm.MiB)); err == nil || len(s.resize) != 1 {
-		t.Errorf("a smaller disk: %v, QEMU was asked for %v", err, s.resize)
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(2*vm.MiB)); err == nil || len(s.resizes) != 1 {
+		t.Errorf("a smaller disk: %v, QEMU was asked for %v", err, s.resizes)
 	}
 	s.set(4*vm.MiB, errors.New("the file system says no"))
-	if err := s.Grow(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") || s.guest.Spec().Disks[0].Size != 4*vm.MiB {
+	if err := s.GrowDisk(t.Context(), s.m, 0, int64(8*vm.MiB)); err == nil || !strings.Contains(err.Error(), "says no") || s.guest.Spec().Disks[0].Size != 4*vm.MiB {
 		t.Errorf("QEMU refuses: %v, the spec says %v", err, s.guest.Spec().Disks[0].Size)
 	}
 	stop()
 	// Without a running Replicate the request times out and is withdrawn.
-	bound, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	timeoutCtx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if err := s.Grow(bound, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.wish.asked.Load() != nil {
-		t.Errorf("nobody takes it: %v, left is %v", err, s.wish.asked.Load())
+	if err := s.GrowDisk(timeoutCtx, s.m, 0, int64(8*vm.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.reconfig.pending.Load() != nil {
+		t.Errorf("nobody takes it: %v, left is %v", err, s.reconfig.pending.Load())
 	}
 }
 
 // TestGrowMarksReplicaOutdatedFirst checks that QEMU is not asked to resize a disk until the
 // replica is marked outdated.
-func TestOutdatedBeforeItGrows(t *testing.T) {
-	s := newSized(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
-	s.guest.Change(func(s *state.State) { s.Detached = false }) // and no lease core answers
-	bound, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
+	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
+	s.guest.Update(func(s *state.State) { s.Detached = false }) // and no lease core answers
+	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if err := s.growNow(bound, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resize) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
-		t.Errorf("%v, QEMU was asked for %v", err, s.resize)
+	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {
+		t.Errorf("%v, QEMU was asked for %v", err, s.resizes)
 	}
 }
 
 // TestGrowReplicaRefusesOlderPeer checks that a peer which does not advertise resize support is not
 // asked. It would treat the request as an ordinary open and reject the larger disks permanently.
-func TestGrowthAskedOfAnEarlierVersion(t *testing.T) {
-	s := newSide(t)
-	if err := s.GrowPeers(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {
+func TestGrowReplicaRefusesOlderPeer(t *testing.T) {
+	s := newTestPrimary(t)
+	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {
 		t.Errorf("asked to grow: %v", err)
 	}
-	s.peer.said.Grows = true
-	if err := s.GrowPeers(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "nobody answers") {
+	s.peer.info.Grows = true
+	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "nobody answers") {
 		t.Errorf("a peer that knows how is not asked: %v", err)
 	}
 }

@@ -12,10 +12,10 @@ import (
 // guest over at the given moment. The new owner continues from the same content, so the local disks
 // can become its replica in place. Nothing is recorded if the new owner has already turned them
 // into a replica.
-func (s *Side) Left(at records.Moment) {
-	err := s.Flush()
+func (s *Primary) RecordSwitchover(at records.SwitchoverPoint) {
+	err := s.SyncDisks()
 	if err == nil {
-		err = s.guest.WritePlace(func(p *records.Place) {
+		err = s.guest.UpdateLocal(func(p *records.LocalState) {
 			if p.Epoch == at.Epoch {
 				p.Left, p.LeftAt = &at, time.Now()
 			}
@@ -27,15 +27,15 @@ func (s *Side) Left(at records.Moment) {
 }
 
 // ClearSwitchover undoes RecordSwitchover when ownership was not transferred after all.
-func (s *Side) Stays() error {
-	if s.guest.Now().Place.Left == nil {
+func (s *Primary) ClearSwitchover() error {
+	if s.guest.State().Local.Left == nil {
 		return nil
 	}
-	return s.guest.WritePlace(func(p *records.Place) { p.Left = nil })
+	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })
 }
 
-// SyncDisks fsyncs the guest's disk files. The disks of a records.Moment must be durable.
-func (s *Side) Flush() (err error) {
+// SyncDisks fsyncs the guest's disk files. The disks of a records.SwitchoverPoint must be durable.
+func (s *Primary) SyncDisks() (err error) {
 	for _, d := range s.guest.Spec().Disks {
 		file, openErr := os.Open(s.guest.Disk(d).Path)
 		if openErr != nil {

@@ -4,7 +4,7 @@ import "testing"
 
 // TestWithoutNumbers checks that failures which differ only in numbers compare equal, and so
 // produce one event.
-func TestSameFailure(t *testing.T) {
+func TestWithoutNumbers(t *testing.T) {
 	for _, c := range []struct {
 		a, b string
 		same bool

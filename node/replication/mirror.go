@@ -11,17 +11,17 @@ import (
 
 // Timeouts for starting new mirrors and for checking whether existing mirrors can be adopted.
 const (
-	mirrorBound = 20 * time.Second
-	keepBound   = 5 * time.Second
+	mirrorStartTimeout = 20 * time.Second
+	mirrorAdoptTimeout = 5 * time.Second
 )
 
 // stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.
-func (s *Side) stopMirror(ctx context.Context) error {
-	protector := s.guest.Now().Protector
+func (s *Primary) stopMirror(ctx context.Context) error {
+	protector := s.guest.State().Protector
 	if protector == nil {
 		return nil
 	}
-	err := s.detach(ctx)
+	err := s.markOutdated(ctx)
 	if err == nil {
 		err = protector.StopMirror(ctx)
 	}
@@ -33,35 +33,35 @@ func (s *Side) stopMirror(ctx context.Context) error {
 
 // startMirror connects QEMU's disks to the replicator, which is already listening. The guest's
 // writes are briefly not mirrored, so the replica is marked outdated first.
-func (s *Side) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
+func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
 	if m.Adopted {
-		if err := m.EndLeftPause(ctx); err != nil {
+		if err := m.EndStalePause(ctx); err != nil {
 			return err
 		}
 	}
-	if err := s.detach(ctx); err != nil {
+	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
-	bound, cancel := context.WithTimeout(ctx, mirrorBound)
+	timeoutCtx, cancel := context.WithTimeout(ctx, mirrorStartTimeout)
 	defer cancel()
-	return p.StartMirror(bound)
+	return p.StartMirror(timeoutCtx)
 }
 
 // adoptMirror reuses the mirrors of a previous agent if all writes since then are known, and
 // reports whether it succeeded. It marks the replica outdated, so that writes before the next
 // connection are recorded as dirty instead of blocking.
-func (s *Side) keepMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
+func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {
 	if !m.Adopted {
 		return false
 	}
-	err := m.EndLeftPause(ctx)
+	err := m.EndStalePause(ctx)
 	if err == nil {
-		err = s.detach(ctx)
+		err = s.markOutdated(ctx)
 	}
 	if err == nil {
-		bound, cancel := context.WithTimeout(ctx, keepBound)
+		timeoutCtx, cancel := context.WithTimeout(ctx, mirrorAdoptTimeout)
 		defer cancel()
-		err = p.KeepMirror(bound)
+		err = p.AdoptMirror(timeoutCtx)
 	}
 	if err != nil {
 		s.guest.Log.Info("the disk mirrors start again", "reason", err)

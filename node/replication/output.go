@@ -20,76 +20,76 @@ import (
 const alarmOutput = "output-not-held"
 
 // bypassTimeout limits how long QEMU may take to bypass the gate when the agent shuts down.
-const freeBound = 2 * time.Second
+const bypassTimeout = 2 * time.Second
 
 // flushTimeout limits how long QEMU may take to send the packets buffered in a gate that is being
 // removed.
-const flushBound = time.Second
+const flushTimeout = time.Second
 
 // minGateLifetime is the time within which a gate closed by QEMU indicates a persistent fault.
-const shortGate = time.Second
+const minGateLifetime = time.Second
 
 // gateTimeout limits how long Hold waits for a gate on the guest's NICs. The replica cannot be in
 // sync without one.
-const gateBound = 10 * time.Second
+const gateTimeout = 10 * time.Second
 
-// OutputBuffer buffers a guest's outgoing packets in a vm.Gate. With protection level ft, packets
+// OutputBuffer buffers a guest's outgoing packets in a vm.OutputBuffer. With protection level ft, packets
 // are held whenever a failover could roll the guest back:
 //   - from before the first checkpoint that the peer could resume, until the lease core confirms
 //     that the replica is outdated and no failover can happen;
 //   - with `degraded: hold`, always.
-type Output struct {
-	side *Side
+type OutputBuffer struct {
+	primary *Primary
 
-	mu     sync.Mutex
-	gate   *vm.Gate // if nil, QEMU drops the packets of a guest that ever had a gate
-	linked bool     // checkpoints are being taken
-	open   bool
-	marked uint64 // last checkpoint taken with the gate closed; 0 if none
-	safe   bool   // the peer has such a checkpoint, which covers all released output
+	mu        sync.Mutex
+	gate      *vm.OutputBuffer // if nil, QEMU drops the packets of a guest that ever had a gate
+	connected bool             // checkpoints are being taken
+	open      bool
+	marked    uint64 // last checkpoint taken with the gate closed; 0 if none
+	safe      bool   // the peer has such a checkpoint, which covers all released output
 }
 
-var _ checkpoint.StrictOutput = (*Output)(nil)
+var _ checkpoint.StrictOutput = (*OutputBuffer)(nil)
 
-// Hold implements checkpoint.Output.
-func (o *Output) Hold(ctx context.Context) (again bool, err error) {
+// StartBuffering implements checkpoint.Output.
+func (o *OutputBuffer) StartBuffering(ctx context.Context) (again bool, err error) {
 	o.mu.Lock()
-	o.linked, o.open = true, false
+	o.connected, o.open = true, false
 	if o.gate != nil {
 		o.gate.Hold()
 	}
 	o.mu.Unlock()
-	for since := time.Now(); o.holds(); task.Pause(ctx, gateRetry) {
+	for since := time.Now(); o.isWanted(); task.Sleep(ctx, gatePollInterval) {
 		switch {
-		case o.at() != nil:
+		case o.currentGate() != nil:
 			return true, nil
 		case ctx.Err() != nil:
 			return false, context.Cause(ctx)
-		case time.Since(since) > gateBound:
+		case time.Since(since) > gateTimeout:
 			return false, errors.New("what the guest sends cannot be held")
 		}
 	}
 	return false, nil
 }
 
-const gateRetry = 20 * time.Millisecond
+const gatePollInterval = 20 * time.Millisecond
 
-func (o *Output) holds() bool {
-	now := o.side.guest.Now()
-	return now.Holds()
+func (o *OutputBuffer) isWanted() bool {
+	now := o.primary.guest.State()
+	return now.BuffersOutput()
 }
 
 // budget returns the latency and slowdown that output buffering may cause.
-func (o *Output) budget() checkpoint.Budget {
-	if !o.holds() {
-		return checkpoint.Budget{}
+func (o *OutputBuffer) budget() checkpoint.OutputBudget {
+	if !o.isWanted() {
+		return checkpoint.OutputBudget{}
 	}
-	p := o.side.guest.Spec().Protection
-	return checkpoint.Budget{Latency: p.Latency(), Slowdown: p.MaxSlowdown / 100}
+	p := o.primary.guest.Spec().Protection
+	return checkpoint.OutputBudget{Latency: p.Latency(), Slowdown: p.MaxSlowdown / 100}
 }
 
 // Mark implements checkpoint.Output.
-func (o *Output) Mark(n uint64) (held bool) {
+func (o *OutputBuffer) Mark(n uint64) (held bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.gate == nil {
@@ -103,11 +103,11 @@ func (o *Output) Mark(n uint64) (held bool) {
 }
 
 // Release implements checkpoint.Output.
-func (o *Output) Release(n uint64) {
+func (o *OutputBuffer) Release(n uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	// The peer cannot fail over to an outdated replica, so a later checkpoint releases the output.
-	if o.gate == nil || o.Strict() && !o.side.guest.Now().Attached {
+	if o.gate == nil || o.Strict() && !o.primary.guest.State().Attached {
 		return
 	}
 	o.gate.Release(n)
@@ -115,54 +115,54 @@ func (o *Output) Release(n uint64) {
 }
 
 // Strict reports whether all output is blocked while the guest is unprotected (`degraded: hold`).
-func (o *Output) Strict() bool {
-	p := o.side.guest.Spec().Protection
+func (o *OutputBuffer) Strict() bool {
+	p := o.primary.guest.Spec().Protection
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// Waits implements checkpoint.Output.
-func (o *Output) Waits() <-chan time.Time {
-	if gate := o.at(); gate != nil {
-		return gate.Waits()
+// Pending implements checkpoint.Output.
+func (o *OutputBuffer) Pending() <-chan time.Time {
+	if gate := o.currentGate(); gate != nil {
+		return gate.Pending()
 	}
 	return nil
 }
 
-func (o *Output) at() *vm.Gate {
+func (o *OutputBuffer) currentGate() *vm.OutputBuffer {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.gate
 }
 
 // onDisconnected records that the connection to the peer is gone and checkpoints have stopped.
-func (o *Output) unlink() {
+func (o *OutputBuffer) onDisconnected() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.linked = false
+	o.connected = false
 }
 
 // onReplicaOutdated stops buffering output while failover is impossible. With `degraded: hold` it
 // blocks all output instead.
-func (o *Output) outdated(epoch uint64) {
+func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	out := !o.Strict()
+	wantOpen := !o.Strict()
 	// isOutdatedIn must be checked under the lock: a new connection calls Hold, which takes the
 	// lock, before it marks the replica in sync.
-	if o.linked || o.open == out || out && !o.side.detachedIn(epoch) {
+	if o.connected || o.open == wantOpen || wantOpen && !o.primary.isOutdatedIn(epoch) {
 		return
 	}
-	o.open, o.marked, o.safe = out, 0, false
+	o.open, o.marked, o.safe = wantOpen, 0, false
 	switch {
 	case o.gate == nil:
-	case out:
-		o.gate.Open()
+	case wantOpen:
+		o.gate.PassThrough()
 	default: // the user has just switched to `degraded: hold`
 		o.gate.Hold()
 	}
 }
 
-func (o *Output) opened() bool {
+func (o *OutputBuffer) isOpen() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.open
@@ -170,28 +170,28 @@ func (o *Output) opened() bool {
 
 // attachGate installs a gate on the guest's NICs. It reuses the gate that was installed when the
 // guest resumed, if there is one.
-func (o *Output) join(ctx context.Context, m *state.Machine) (gate *vm.Gate, err error) {
+func (o *OutputBuffer) attachGate(ctx context.Context, m *state.Machine) (gate *vm.OutputBuffer, err error) {
 	if gate, m.Gate = m.Gate, nil; gate == nil {
-		if gate, err = vm.Hold(ctx, m.Machine); err != nil {
+		if gate, err = vm.StartOutputBuffering(ctx, m.Machine); err != nil {
 			return nil, err
 		}
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.gate = gate; o.open {
-		gate.Open()
+		gate.PassThrough()
 	}
 	return gate, nil
 }
 
 // detachGate closes the gate. If buffering is no longer wanted, it first releases the buffered
 // packets.
-func (o *Output) leave(ctx context.Context, gate *vm.Gate) error {
+func (o *OutputBuffer) detachGate(ctx context.Context, gate *vm.OutputBuffer) error {
 	o.mu.Lock()
 	o.gate, o.marked, o.safe = nil, 0, false
 	o.mu.Unlock()
-	if !o.holds() {
-		ctx, cancel := context.WithTimeout(ctx, flushBound)
+	if !o.isWanted() {
+		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 		defer cancel()
 		gate.Flush(ctx)
 	}
@@ -200,85 +200,85 @@ func (o *Output) leave(ctx context.Context, gate *vm.Gate) error {
 
 // run keeps a gate on the guest's NICs whenever output buffering is wanted, until QEMU exits or ctx
 // is canceled.
-func (o *Output) follow(ctx context.Context, m *state.Machine) {
-	defer o.end(ctx, m)
-	put := m.Adopted || m.Gate != nil // a previous agent may have installed one
+func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
+	defer o.onStop(ctx, m)
+	installed := m.Adopted || m.Gate != nil // a previous agent may have installed one
 	for ctx.Err() == nil {
-		if _, ended := m.Ended(); ended {
+		if _, ended := m.Exited(); ended {
 			return
 		}
-		if o.holds() {
-			put = true
-			o.hold(ctx, m)
+		if o.isWanted() {
+			installed = true
+			o.runGate(ctx, m)
 			continue
 		}
-		if put {
+		if installed {
 			if m.Gate != nil { // the user has just changed the protection level
 				_ = m.Gate.Close()
 				m.Gate = nil
 			}
-			if err := vm.Free(ctx, m.Machine); err != nil {
-				o.side.guest.Log.Warn("cannot let the guest send by itself; trying again", "error", err)
-				task.Pause(ctx, time.Second)
+			if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
+				o.primary.guest.Log.Warn("cannot let the guest send by itself; trying again", "error", err)
+				task.Sleep(ctx, time.Second)
 				continue
 			}
-			put = false
-			o.side.host.Alarms.Set(alarmOutput, o.side.guest.Name(), false, "")
+			installed = false
+			o.primary.host.Alarms.Set(alarmOutput, o.primary.guest.Name(), false, "")
 		}
-		_ = o.side.guest.Await(ctx, func(now *state.State) bool { return now.Holds() })
+		_ = o.primary.guest.Await(ctx, func(now *state.State) bool { return now.BuffersOutput() })
 	}
 }
 
 // runGate installs a gate and operates it until QEMU closes it or buffering is no longer wanted.
-func (o *Output) hold(ctx context.Context, m *state.Machine) {
-	guest, alarms := o.side.guest, o.side.host.Alarms
-	o.outdated(m.Epoch)
+func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
+	guest, alarms := o.primary.guest, o.primary.host.Alarms
+	o.onReplicaOutdated(m.Epoch)
 	nics := m.Spec().NICs
-	gate, err := o.join(ctx, m)
+	gate, err := o.attachGate(ctx, m)
 	if err != nil {
-		if !m.Dying(ctx, err) && ctx.Err() == nil {
+		if !m.IsExitError(ctx, err) && ctx.Err() == nil {
 			alarms.Set(alarmOutput, guest.Name(), true, fmt.Sprintf("what %s sends cannot be held, and either leaves unprotected or is lost: %s", guest.Name(), events.OneLine(err.Error())))
 		}
-		task.Pause(ctx, firstRetry)
+		task.Sleep(ctx, minRetryDelay)
 		return
 	}
 	alarms.Set(alarmOutput, guest.Name(), false, "")
 	if !reflect.DeepEqual(nics, m.Spec().NICs) { // the NICs changed while renewGate had no gate to close
 		_ = gate.Close()
 	}
-	joined := time.Now()
-	wanted, cancel := context.WithCancel(ctx)
-	defer task.Start(wanted, func(ctx context.Context) {
-		o.steer(ctx, m.Epoch)
+	attachedAt := time.Now()
+	gateCtx, cancel := context.WithCancel(ctx)
+	defer task.Start(gateCtx, func(ctx context.Context) {
+		o.controlGate(ctx, m.Epoch)
 		cancel()
 	})()
 	defer cancel()
 	select {
-	case <-wanted.Done():
+	case <-gateCtx.Done():
 	case <-m.Done():
 	case <-gate.Broken():
 	}
-	if err := o.leave(ctx, gate); err != nil {
+	if err := o.detachGate(ctx, gate); err != nil {
 		guest.Log.Warn("cannot close the way of the guest's output", "error", err)
 	}
-	if wanted.Err() == nil && time.Since(joined) < shortGate { // a new gate would probably break at once, too
-		task.Pause(ctx, firstRetry)
+	if gateCtx.Err() == nil && time.Since(attachedAt) < minGateLifetime { // a new gate would probably break at once, too
+		task.Sleep(ctx, minRetryDelay)
 	}
 }
 
 // controlGate opens and closes the gate according to the replica's state and the user's settings.
 // It returns when buffering is no longer wanted.
-func (o *Output) steer(ctx context.Context, epoch uint64) {
-	var told int64
+func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64) {
+	var logged int64
 	for ctx.Err() == nil {
-		now, changed := o.side.guest.Watch()
-		if !now.Holds() {
+		now, changed := o.primary.guest.Watch()
+		if !now.BuffersOutput() {
 			return
 		}
-		o.outdated(epoch)
-		if dropped := o.Dropped(); dropped > 2*told { // log only when the count has doubled
-			told = dropped
-			o.side.guest.Log.Warn("the guest sends more than can be held; packets are dropped", "bytes", dropped)
+		o.onReplicaOutdated(epoch)
+		if dropped := o.DroppedBytes(); dropped > 2*logged { // log only when the count has doubled
+			logged = dropped
+			o.primary.guest.Log.Warn("the guest sends more than can be held; packets are dropped", "bytes", dropped)
 		}
 		select {
 		case <-changed:
@@ -289,24 +289,24 @@ func (o *Output) steer(ctx context.Context, epoch uint64) {
 }
 
 // DroppedBytes returns how many bytes the current gate has dropped because it was full.
-func (o *Output) Dropped() (dropped int64) {
-	if gate := o.at(); gate != nil {
-		_, dropped = gate.Held()
+func (o *OutputBuffer) DroppedBytes() (dropped int64) {
+	if gate := o.currentGate(); gate != nil {
+		_, dropped = gate.Stats()
 	}
 	return dropped
 }
 
 // onStop bypasses an open gate, so that the guest can send while no agent is running. That is safe
 // because the gate is only open while failover is impossible.
-func (o *Output) end(ctx context.Context, m *state.Machine) {
-	guest := o.side.guest
-	o.side.host.Alarms.Set(alarmOutput, guest.Name(), false, "")
-	if _, ended := m.Ended(); ended || !o.opened() || !o.holds() {
+func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
+	guest := o.primary.guest
+	o.primary.host.Alarms.Set(alarmOutput, guest.Name(), false, "")
+	if _, ended := m.Exited(); ended || !o.isOpen() || !o.isWanted() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), freeBound)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bypassTimeout)
 	defer cancel()
-	if err := vm.Free(ctx, m.Machine); err != nil {
+	if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
 		guest.Log.Info("what the guest sends is dropped until an agent runs again", "reason", err)
 	}
 }
@@ -314,7 +314,7 @@ func (o *Output) end(ctx context.Context, m *state.Machine) {
 // Delay returns the recent buffering delay of the guest's packets. held reports whether output is
 // being buffered and the peer has a checkpoint that covers all released output. If held is false,
 // the delays are zero.
-func (o *Output) Delay() (median, p99 time.Duration, held bool) {
+func (o *OutputBuffer) Delay() (median, p99 time.Duration, held bool) {
 	o.mu.Lock()
 	gate, safe := o.gate, o.safe
 	o.mu.Unlock()

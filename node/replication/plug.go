@@ -12,38 +12,38 @@ import (
 )
 
 // hotplugTimeout limits a hardware change, including the time the guest takes to release a device.
-const plugBound = 5 * time.Minute
+const hotplugTimeout = 5 * time.Minute
 
 // Hotplug changes the running guest's hardware to match the spec to, and stores that spec. Devices
 // are removed before the spec is stored and added afterwards, so recovery from a crash only has to
 // add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's Op
 // lock.
-func (s *Side) Plug(ctx context.Context, m *state.Machine, to vm.Spec) error {
-	return s.between(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, plugBound)
+func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) error {
+	return s.reconfigure(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)
 		defer cancel()
-		s.Instants.once.Lock()
-		defer s.Instants.once.Unlock()
-		if err := s.detach(ctx); err != nil {
+		s.Capturer.pauseMu.Lock()
+		defer s.Capturer.pauseMu.Unlock()
+		if err := s.markOutdated(ctx); err != nil {
 			return err
 		}
 		from, machine := s.guest.Spec(), s.guest.Pluggable(m)
-		become := func(was, spec vm.Spec) error {
+		apply := func(was, spec vm.Spec) error {
 			err := machine.Remove(ctx, spec)
 			if err == nil {
-				err = s.guest.Write(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })
+				err = s.guest.UpdateRecord(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })
 			}
 			if err == nil {
 				err = machine.Add(ctx, spec)
 			}
 			if err == nil {
-				err = vm.Limit(ctx, m.Machine, was, spec)
+				err = vm.ApplyLimits(ctx, m.Machine, was, spec)
 			}
 			return err
 		}
-		defer s.Output.renew(ctx)
-		if err := become(from, to); err != nil {
-			return errors.Join(err, become(to, from))
+		defer s.Output.renewGate(ctx)
+		if err := apply(from, to); err != nil {
+			return errors.Join(err, apply(to, from))
 		}
 		return nil
 	})
@@ -51,12 +51,12 @@ func (s *Side) Plug(ctx context.Context, m *state.Machine, to vm.Spec) error {
 
 // completeHotplug adds the devices that a previous agent did not get to add to an adopted guest. A
 // guest in that state has no mirrors.
-func (s *Side) complete(ctx context.Context, m *state.Machine) {
-	if m == nil || !m.Adopted || s.guest.Now().Protector != nil {
+func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
+	if m == nil || !m.Adopted || s.guest.State().Protector != nil {
 		return
 	}
 	machine := s.guest.Pluggable(m)
-	if lacks, _ := machine.Lacks(ctx); len(lacks) > 0 {
+	if missing, _ := machine.MissingDevices(ctx); len(missing) > 0 {
 		if err := machine.Add(ctx, m.Spec()); err != nil {
 			s.guest.Log.Warn("cannot complete a change of the guest's hardware", "error", err)
 		}
@@ -65,12 +65,12 @@ func (s *Side) complete(ctx context.Context, m *state.Machine) {
 
 // renewGate closes the current gate and waits until it is detached, so that run creates a new gate
 // for the guest's current NICs.
-func (o *Output) renew(ctx context.Context) {
-	gate := o.at()
+func (o *OutputBuffer) renewGate(ctx context.Context) {
+	gate := o.currentGate()
 	if gate == nil {
 		return
 	}
-	for _ = gate.Close(); o.at() == gate && ctx.Err() == nil; {
-		task.Pause(ctx, gateRetry)
+	for _ = gate.Close(); o.currentGate() == gate && ctx.Err() == nil; {
+		task.Sleep(ctx, gatePollInterval)
 	}
 }

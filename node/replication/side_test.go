@@ -22,35 +22,35 @@ import (
 
 // silentPeer is a fake peer on which every call fails.
 type silentPeer struct {
-	heard bool
-	said  cluster.Info
+	reachable bool
+	info      cluster.NodeInfo
 }
 
 func (p *silentPeer) Dial(context.Context, string, string, wire.Options) (*wire.Conn, error) {
 	return nil, errors.New("nobody answers")
 }
-func (p *silentPeer) Compare(context.Context) error { return errors.New("nobody answers") }
-func (p *silentPeer) Heard() bool                   { return p.heard }
-func (p *silentPeer) Said() cluster.Info            { return p.said }
+func (p *silentPeer) SyncRecords(context.Context) error { return errors.New("nobody answers") }
+func (p *silentPeer) IsReachable() bool                 { return p.reachable }
+func (p *silentPeer) Info() cluster.NodeInfo            { return p.info }
 
 // testPrimary is a Primary together with its test guest and fake peer.
-type side struct {
-	*Side
+type testPrimary struct {
+	*Primary
 	test *statetest.Guest
 	peer *silentPeer
 }
 
-func newSide(t *testing.T) *side {
+func newTestPrimary(t *testing.T) *testPrimary {
 	t.Helper()
 	g, peer := statetest.New(t, "a"), &silentPeer{}
-	host := &Host{
+	host := &PrimaryHost{
 		Runner: &run.Runner{Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler)},
-		DB:     g.Host.DB, Journal: g.Desk.Journal, Alarms: g.Desk.Alarms, Peer: peer, Ends: func() bool { return false },
+		DB:     g.Host.DB, Journal: g.Desk.Journal, Alarms: g.Desk.Alarms, Peer: peer, IsShuttingDown: func() bool { return false },
 	}
-	return &side{New(host, g.Guest), g, peer}
+	return &testPrimary{NewPrimary(host, g.Guest), g, peer}
 }
 
-func TestLateness(t *testing.T) {
+func TestCheckpointLateness(t *testing.T) {
 	now := time.Unix(1000, 0)
 	for _, c := range []struct {
 		synced   bool
@@ -61,11 +61,11 @@ func TestLateness(t *testing.T) {
 		{true, 29 * time.Second, time.Second, false}, {true, 31 * time.Second, time.Second, true}, {false, time.Hour, time.Second, false},
 		{true, time.Minute, 5 * time.Second, false}, {true, 101 * time.Second, 5 * time.Second, true},
 	} {
-		if _, late := lateness(c.synced, now.Add(-c.age), c.interval, now); late != c.late {
+		if _, late := checkpointLateness(c.synced, now.Add(-c.age), c.interval, now); late != c.late {
 			t.Errorf("%+v: %v", c, late)
 		}
 	}
-	if _, late := lateness(true, time.Time{}, time.Second, now); late {
+	if _, late := checkpointLateness(true, time.Time{}, time.Second, now); late {
 		t.Error("no checkpoint yet is late")
 	}
 }
@@ -73,36 +73,36 @@ func TestLateness(t *testing.T) {
 var errDisk = errors.New("the peer's disk is full")
 
 // TestResyncAlarm checks that only failures against a reachable peer count toward the alarm.
-func TestResyncFails(t *testing.T) {
-	s := newSide(t)
+func TestResyncAlarm(t *testing.T) {
+	s := newTestPrimary(t)
 	d := s.test.Desk
-	now, f, silent := time.Unix(1000, 0), failures{}, false
+	now, f, unreachable := time.Unix(1000, 0), failureStreak{}, false
 	fail := func(after time.Duration) {
 		now = now.Add(after)
-		f = s.countFailure(f, errDisk, silent, now)
-		s.noteLost(errDisk)
+		f = s.countFailure(f, errDisk, unreachable, now)
+		s.onReplicationLost(errDisk)
 	}
 	for range 5 {
-		fail(failingFor)
+		fail(resyncAlarmDelay)
 	}
 	if len(d.Kinds()) != 0 || f.count != 0 {
 		t.Errorf("%+v without a peer: %q", f, d.Kinds())
 	}
-	s.peer.heard = true
-	for range 2 * mostFailures { // enough failures, but within too short a time
+	s.peer.reachable = true
+	for range 2 * maxResyncFailures { // enough failures, but within too short a time
 		fail(time.Second)
 	}
-	s.setLost("") // the replica was in sync for a while, then the lease core marked it outdated
-	fail(failingFor)
-	fail(failingFor)
+	s.setStopReason("") // the replica was in sync for a while, then the lease core marked it outdated
+	fail(resyncAlarmDelay)
+	fail(resyncAlarmDelay)
 	if len(d.Kinds()) != 0 {
 		t.Errorf("too early: %q, %+v", d.Kinds(), f)
 	}
-	silent = true // the link was cut, and the peer is back by the time the attempt fails
+	unreachable = true // the link was cut, and the peer is back by the time the attempt fails
 	fail(time.Second)
-	silent = false
+	unreachable = false
 	fail(time.Second)
-	fail(failingFor)
+	fail(resyncAlarmDelay)
 	if len(d.Kinds()) != 0 {
 		t.Errorf("after a cut: %q, %+v", d.Kinds(), f)
 	}
@@ -110,10 +110,10 @@ func TestResyncFails(t *testing.T) {
 	if got := fmt.Sprint(d.Kinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
 		t.Errorf("after %+v: %s", f, got)
 	}
-	if got := s.guest.Now().Failing; got != errDisk.Error() { // this aborts a migration
+	if got := s.guest.State().ResyncFailure; got != errDisk.Error() { // this aborts a migration
 		t.Errorf("it fails because %q", got)
 	}
-	s.endAlarms(alarmResync)
+	s.clearAlarms(alarmResync)
 	if len(d.Kinds()) != 0 {
 		t.Errorf("after its end: %q", d.Kinds())
 	}
@@ -121,96 +121,96 @@ func TestResyncFails(t *testing.T) {
 
 // TestBeginAttemptClearsStaleReason checks that a connection error is shown while the peer is
 // unreachable but not during a resync, whereas a disk resize remains the reason.
-func TestReasonIsThePresentOne(t *testing.T) {
-	s := newSide(t)
+func TestBeginAttemptClearsStaleReason(t *testing.T) {
+	s := newTestPrimary(t)
 	want := func(step, reason string) {
 		t.Helper()
-		if now := s.guest.Now(); now.Reason != reason {
+		if now := s.guest.State(); now.Reason != reason {
 			t.Errorf("%s: %s: %q", step, now.Phase, now.Reason)
 		}
 	}
-	s.noteLost(errDisk)
-	s.begins(state.Connecting)
+	s.onReplicationLost(errDisk)
+	s.beginAttempt(state.Connecting)
 	want("the peer is silent", errDisk.Error())
-	s.peer.heard = true
-	s.begins(state.Connecting)
+	s.peer.reachable = true
+	s.beginAttempt(state.Connecting)
 	want("it is back", "")
-	s.noteLost(errDisk)
-	s.begins(state.Resync)
+	s.onReplicationLost(errDisk)
+	s.beginAttempt(state.Resync)
 	want("the resync has begun", "")
-	s.guest.Change(func(s *state.State) { s.Reason = "disk0 is made larger" })
-	s.begins(state.Resync)
+	s.guest.Update(func(s *state.State) { s.Reason = "disk0 is made larger" })
+	s.beginAttempt(state.Resync)
 	want("a disk has grown", "disk0 is made larger")
 }
 
 // TestUnreachablePeerIsNotSynced checks that the replica of an unreachable peer is not shown as
 // synced.
-func TestSilentPeerHasNothingInSync(t *testing.T) {
+func TestUnreachablePeerIsNotSynced(t *testing.T) {
 	now := state.State{Phase: state.Synced}
-	if v := View(now, true); v.State != "synced" {
+	if v := ReplicaStatus(now, true); v.State != "synced" {
 		t.Errorf("heard: %+v", v)
 	}
-	if v := View(now, false); v.State != "connecting" || v.Reason == "" {
+	if v := ReplicaStatus(now, false); v.State != "connecting" || v.Reason == "" {
 		t.Errorf("silent: %+v", v)
 	}
 }
 
 // TestReturningPeerSkipsBackoff checks that a peer which becomes reachable again is retried
 // immediately.
-func TestPeerThatIsBackIsTriedAtOnce(t *testing.T) {
-	s := newSide(t)
-	s.peer.heard = true
-	if !s.rest(t.Context(), time.Hour, true) {
+func TestReturningPeerSkipsBackoff(t *testing.T) {
+	s := newTestPrimary(t)
+	s.peer.reachable = true
+	if !s.waitBeforeRetry(t.Context(), time.Hour, true) {
 		t.Error("it was not noticed")
 	}
-	if s.rest(t.Context(), time.Millisecond, false) {
+	if s.waitBeforeRetry(t.Context(), time.Millisecond, false) {
 		t.Error("a peer that was heard all the time is back")
 	}
 }
 
 // TestRecordSwitchover checks that a switchover is recorded only for disks that are durable and
 // have not yet become the new owner's replica.
-func TestLeftIsOfTheSameDisks(t *testing.T) {
-	s := newSide(t)
+func TestRecordSwitchover(t *testing.T) {
+	s := newTestPrimary(t)
 	disk := vm.Disk{Name: "d0", Format: vm.FormatRaw}
-	s.test.Want(disk)
+	s.test.SetDisks(disk)
 	path := s.guest.Layout.Disk(disk, false).Path
 	if err := errors.Join(os.MkdirAll(s.guest.Layout.Disks(), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	left := func(place records.Place, sequence uint64) *records.Moment {
-		s.test.Put(place)
-		s.Left(records.Moment{Epoch: 3, Sequence: sequence})
-		return s.guest.Now().Place.Left
+	left := func(place records.LocalState, sequence uint64) *records.SwitchoverPoint {
+		s.test.SetLocal(place)
+		s.RecordSwitchover(records.SwitchoverPoint{Epoch: 3, Sequence: sequence})
+		return s.guest.State().Local.Left
 	}
-	if at := left(records.Place{Epoch: 3}, 78); at == nil || *at != (records.Moment{Epoch: 3, Sequence: 78}) {
+	if at := left(records.LocalState{Epoch: 3}, 78); at == nil || *at != (records.SwitchoverPoint{Epoch: 3, Sequence: 78}) {
 		t.Errorf("left at %+v", at)
 	}
-	if at := left(records.Place{Replica: true, Prepared: 4}, 79); at != nil {
+	if at := left(records.LocalState{Replica: true, Prepared: 4}, 79); at != nil {
 		t.Errorf("the new owner's replica was left at %+v", at)
 	}
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
-	if at := left(records.Place{Epoch: 3}, 80); at != nil {
+	if at := left(records.LocalState{Epoch: 3}, 80); at != nil {
 		t.Errorf("what could not be made durable was left at %+v", at)
 	}
 }
 
 // TestWaitAfterResume checks that only a guest that has just resumed here gets the grace period.
-func TestLetBegin(t *testing.T) {
+func TestWaitAfterResume(t *testing.T) {
 	for _, test := range []struct {
 		machine *state.Machine
 		want    time.Duration
 	}{
 		{nil, 0},
 		{&state.Machine{}, 0},
-		{&state.Machine{Open: []byte{}}, firstSteps},
-		{&state.Machine{Open: []byte{}, Adopted: true}, 0},
+		{&state.Machine{ResumedConnections: []byte{}}, resumeGracePeriod},
+		{&state.Machine{ResumedConnections: []byte{}, Adopted: true}, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			if letBegin(t.Context(), test.machine); time.Since(began) != test.want {
+			if waitAfterResume(t.Context(), test.machine); time.Since(began) != test.want {
 				t.Errorf("%+v: %v", test.machine, time.Since(began))
 			}
 		})

@@ -31,43 +31,43 @@ import (
 const (
 	// postCopyStallTimeout is how long a guest waits for unreachable memory. After that the memory
 	// counts as lost and the guest is booted.
-	patience = time.Minute
+	postCopyStallTimeout = time.Minute
 	// pageRequestTimeout limits one page request.
-	pagesBound = 5 * time.Second
+	pageRequestTimeout = 5 * time.Second
 	// confirmTimeout is how long the source may take to confirm the switchover.
-	confirmBound = 10 * time.Second
+	confirmTimeout = 10 * time.Second
 	// incomingTimeout limits starting the incoming QEMU, and loading its device state.
-	standbyArriveBound = 15 * time.Second
+	incomingTimeout = 15 * time.Second
 )
 
 // incomingMigration is the destination's state of one post-copy migration.
-type arrival struct {
-	memory records.Arriving
-	ready  chan error    // receives the result of starting the incoming QEMU; capacity 1
-	gone   chan struct{} // closed when the source's request has ended
+type incomingMigration struct {
+	memory      records.IncomingMemory
+	ready       chan error    // receives the result of starting the incoming QEMU; capacity 1
+	requestDone chan struct{} // closed when the source's request has ended
 
-	mu      sync.Mutex
-	machine *state.Machine
-	pull    *postcopy.Pull
-	loaded  bool
-	ran     bool // the guest was running and is to resume
-	ended   bool
+	mu         sync.Mutex
+	machine    *state.Machine
+	pull       *postcopy.Pull
+	loaded     bool
+	wasRunning bool // the guest was running and is to resume
+	aborted    bool
 }
 
 // incomingSlot passes an expected migration from the connection handler to maintainStandby.
-type arrivals struct {
+type incomingSlot struct {
 	mu   sync.Mutex
-	next *arrival
+	next *incomingMigration
 }
 
-func (a *arrivals) expect(next *arrival) {
+func (a *incomingSlot) put(next *incomingMigration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.next = next
 }
 
 // take removes and returns the expected migration, or nil if there is none.
-func (a *arrivals) take() *arrival {
+func (a *incomingSlot) take() *incomingMigration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	next := a.next
@@ -76,56 +76,56 @@ func (a *arrivals) take() *arrival {
 }
 
 // PostCopy groups a Secondary's operations for post-copy migration, as destination and as source.
-type Ahead struct{ *StandbySide }
+type PostCopy struct{ *Secondary }
 
 // PostCopy returns the guest's post-copy operations.
-func (s *StandbySide) Ahead() Ahead { return Ahead{s} }
+func (s *Secondary) PostCopy() PostCopy { return PostCopy{s} }
 
 // servePostCopy handles the owner's request to migrate a guest to this node with post-copy.
-func (h *StandbyHost) serveArrival(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	conn.SetTimeouts(2*standbyArriveBound, 10*time.Second)
+func (h *SecondaryHost) servePostCopy(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(2*incomingTimeout, 10*time.Second)
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var request records.ArriveRequest
-	var s Ahead
-	var a *arrival
-	err := transport.Answer(conn, &request, func() (_ any, err error) {
-		side, err := h.find(hello)
+	var request records.PostCopyRequest
+	var s PostCopy
+	var a *incomingMigration
+	err := transport.ServeCall(conn, &request, func() (_ any, err error) {
+		secondary, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
 		}
-		s = side.Ahead()
-		a, err = s.expect(ctx, hello.Node, request)
+		s = secondary.PostCopy()
+		a, err = s.prepareIncoming(ctx, hello.Node, request)
 		return struct{}{}, err
 	})
 	if a != nil {
-		defer close(a.gone)
+		defer close(a.requestDone)
 	}
-	var coming records.ArriveState
+	var deviceState records.PostCopyState
 	if err == nil {
-		err = transport.Answer(conn, &coming, func() (any, error) { return struct{}{}, s.load(ctx, a, coming) })
+		err = transport.ServeCall(conn, &deviceState, func() (any, error) { return struct{}{}, s.loadDevices(ctx, a, deviceState) })
 	}
 	if err != nil {
 		h.Runner.Log.Info("the guest does not come ahead of its memory", "guest", hello.Guest, "reason", err)
 		return
 	}
-	if transport.Answer(conn, &records.ArriveNot{}, func() (any, error) { return struct{}{}, nil }) == nil {
+	if transport.ServeCall(conn, &records.PostCopyAbort{}, func() (any, error) { return struct{}{}, nil }) == nil {
 		return
 	}
 	// Wait until the lease core learns the new owner, possibly through the witness.
-	bound, cancel := context.WithTimeout(ctx, patience)
+	timeoutCtx, cancel := context.WithTimeout(ctx, postCopyStallTimeout)
 	defer cancel()
-	_ = s.guest.Await(bound, func(now *state.State) bool { return now.Epoch != request.Epoch })
+	_ = s.guest.Await(timeoutCtx, func(now *state.State) bool { return now.Epoch != request.Epoch })
 }
 
 // prepareIncoming has maintainStandby start an incoming QEMU, and waits until that QEMU is ready.
-func (s Ahead) expect(ctx context.Context, from string, request records.ArriveRequest) (*arrival, error) {
-	now := s.guest.Now()
-	if now.Owner != ha.NodeID(from) || now.Epoch != request.Epoch || now.Place.Prepared != request.Epoch {
+func (s PostCopy) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
+	now := s.guest.State()
+	if now.Owner != ha.NodeID(from) || now.Epoch != request.Epoch || now.Local.Prepared != request.Epoch {
 		return nil, refuse(api.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
 	}
-	a := &arrival{memory: records.Arriving{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), gone: make(chan struct{})}
-	s.arrivals.expect(a)
-	ctx, cancel := context.WithTimeout(ctx, standbyArriveBound)
+	a := &incomingMigration{memory: records.IncomingMemory{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
+	s.incoming.put(a)
+	ctx, cancel := context.WithTimeout(ctx, incomingTimeout)
 	defer cancel()
 	select {
 	case err := <-a.ready:
@@ -134,27 +134,27 @@ func (s Ahead) expect(ctx context.Context, from string, request records.ArriveRe
 		}
 		return a, err
 	case <-ctx.Done():
-		return a, refuse(api.Failed, "no QEMU waits for the guest within %v", standbyArriveBound)
+		return a, refuse(api.Failed, "no QEMU waits for the guest within %v", incomingTimeout)
 	}
 }
 
 // runIncoming starts the incoming QEMU and supervises it until this node owns the guest or the
 // migration is aborted. It runs on the goroutine of maintainStandby.
-func (s Ahead) keepArrival(ctx context.Context, a *arrival) {
-	s.EndWaiting("the guest itself is about to come")
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Arriving = &a.memory }); err != nil {
+func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
+	s.StopStandby("the guest itself is about to come")
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = &a.memory }); err != nil {
 		a.ready <- err
 		return
 	}
 	defer func() {
-		if s.waiting != nil {
+		if s.standby != nil {
 			return
 		}
-		if err := s.guest.WritePlace(func(p *records.Place) { p.Arriving = nil }); err != nil {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = nil }); err != nil {
 			s.guest.Log.Warn("cannot store that the guest did not come", "error", err)
 		}
 	}()
-	m, err := s.startArrival(ctx)
+	m, err := s.startIncomingQEMU(ctx)
 	if err != nil {
 		a.ready <- err
 		return
@@ -162,30 +162,30 @@ func (s Ahead) keepArrival(ctx context.Context, a *arrival) {
 	a.mu.Lock()
 	a.machine = m
 	a.mu.Unlock()
-	s.waiting = &waiting{Machine: m, born: time.Now(), arrival: a}
+	s.standby = &standbyQEMU{Machine: m, startedAt: time.Now(), incoming: a}
 	a.ready <- nil
 	select {
 	case <-ctx.Done(): // the caller takes over the QEMU
-	case <-a.gone:
-		if s.guest.IsMine() {
+	case <-a.requestDone:
+		if s.guest.IsOwner() {
 			<-ctx.Done() // the role change is imminent
 			return
 		}
-		s.EndWaiting("the guest did not come")
+		s.StopStandby("the guest did not come")
 	case <-m.Done():
-		s.EndWaiting("its QEMU has ended")
+		s.StopStandby("its QEMU has ended")
 	}
 }
 
-func (s Ahead) startArrival(ctx context.Context) (*state.Machine, error) {
-	prepared := s.guest.Now().Place.Prepared
-	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Ahead: true, Replica: true, Offline: true})
+func (s PostCopy) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
+	prepared := s.guest.State().Local.Prepared
+	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Postcopy: true, Replica: true, Disconnected: true})
 	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
 	if err != nil {
 		return nil, err
 	}
 	m := &state.Machine{Machine: machine, Epoch: prepared}
-	if err := m.ExpectMemory(ctx); err != nil {
+	if err := m.PreparePostcopy(ctx); err != nil {
 		m.KillNow()
 		<-m.Done()
 		m.Close()
@@ -197,26 +197,26 @@ func (s Ahead) startArrival(ctx context.Context) (*state.Machine, error) {
 
 // loadDevices loads the device state into the incoming QEMU and serves the page faults that this
 // causes.
-func (s Ahead) load(ctx context.Context, a *arrival, coming records.ArriveState) error {
-	ctx, cancel := context.WithTimeout(ctx, standbyArriveBound)
+func (s PostCopy) loadDevices(ctx context.Context, a *incomingMigration, deviceState records.PostCopyState) error {
+	ctx, cancel := context.WithTimeout(ctx, incomingTimeout)
 	defer cancel()
 	a.mu.Lock()
 	m := a.machine
 	a.mu.Unlock()
-	screen, err := s.screenOf(ctx, a)
+	screen, err := s.fetchVideoMemory(ctx, a)
 	if err != nil {
 		return err
 	}
-	feed, err := m.LoadAhead(ctx, s.host.Runner.Host, coming.Devices, screen)
+	feed, err := m.LoadPostcopy(ctx, s.host.Runner.Host, deviceState.Devices, screen)
 	if err != nil {
 		return err
 	}
-	p := s.pull(feed, a.memory)
-	if !a.begin(p, coming.Ran) {
+	p := s.newPull(feed, a.memory)
+	if !a.setPull(p, deviceState.Ran) {
 		p.Close()
 		return errors.New("its QEMU has ended")
 	}
-	p.Begin() // prefetch: pages that arrive now will not stall the guest
+	p.StartBackground() // prefetch: pages that arrive now will not stall the guest
 	if err := m.AwaitLoaded(ctx); err != nil {
 		return err
 	}
@@ -226,21 +226,21 @@ func (s Ahead) load(ctx context.Context, a *arrival, coming records.ArriveState)
 	return nil
 }
 
-func (a *arrival) begin(p *postcopy.Pull, ran bool) bool {
+func (a *incomingMigration) setPull(p *postcopy.Pull, wasRunning bool) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.ended {
+	if a.aborted {
 		return false
 	}
-	a.pull, a.ran = p, ran
+	a.pull, a.wasRunning = p, wasRunning
 	return true
 }
 
 // abort stops pulling memory for a QEMU that will not run the guest.
-func (a *arrival) end() {
+func (a *incomingMigration) abort() {
 	a.mu.Lock()
 	p := a.pull
-	a.ended = true
+	a.aborted = true
 	a.mu.Unlock()
 	if p != nil {
 		p.Close()
@@ -249,7 +249,7 @@ func (a *arrival) end() {
 
 // fetchVideoMemory reads the guest's video memory from the source. It returns nil if the guest has
 // none.
-func (s Ahead) screenOf(ctx context.Context, a *arrival) ([]byte, error) {
+func (s PostCopy) fetchVideoMemory(ctx context.Context, a *incomingMigration) ([]byte, error) {
 	spec := s.guest.Spec()
 	if spec.VideoMemory() == 0 {
 		return nil, nil
@@ -263,9 +263,9 @@ func (s Ahead) screenOf(ctx context.Context, a *arrival) ([]byte, error) {
 }
 
 // newPull creates the postcopy.Pull that fetches the guest's memory from the source.
-func (s Ahead) pull(feed postcopy.Taker, memory records.Arriving) *postcopy.Pull {
+func (s PostCopy) newPull(feed postcopy.GuestMemory, memory records.IncomingMemory) *postcopy.Pull {
 	return postcopy.Start(postcopy.Config{
-		Taker: feed, Size: int64(s.guest.Spec().RAM()), Patience: patience, Log: s.guest.Log,
+		Memory: feed, Size: int64(s.guest.Spec().RAM()), ReconnectTimeout: postCopyStallTimeout, Log: s.guest.Log,
 		Dial: func(ctx context.Context) (*wire.Conn, error) {
 			return s.dialPages(ctx, records.PagesRequest{Token: memory.Token})
 		},
@@ -274,13 +274,13 @@ func (s Ahead) pull(feed postcopy.Taker, memory records.Arriving) *postcopy.Pull
 
 // dialPages connects to the node that holds the guest's memory. The error wraps postcopy.ErrGone if
 // that node no longer has the memory.
-func (s Ahead) dialPages(ctx context.Context, request records.PagesRequest) (*wire.Conn, error) {
-	conn, err := s.host.Dial(ctx, records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pagesBound, WriteTimeout: pagesBound})
+func (s PostCopy) dialPages(ctx context.Context, request records.PagesRequest) (*wire.Conn, error) {
+	conn, err := s.host.Dial(ctx, records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	err = transport.Ask(conn, request, &struct{}{})
+	err = transport.Call(conn, request, &struct{}{})
 	if !stop() && err == nil {
 		err = context.Cause(ctx)
 	}
@@ -297,59 +297,59 @@ func (s Ahead) dialPages(ctx context.Context, request records.PagesRequest) (*wi
 // resumeIncoming resumes a guest that was migrated here with post-copy. It returns nil, nil if
 // there is no such guest. After an error the guest's memory is lost, but its disks are as the guest
 // left them.
-func (s Ahead) arrived(ctx context.Context, taking ha.TakeOver) (*state.Machine, error) {
-	if s.waiting == nil || s.waiting.arrival == nil {
-		s.sayLost(ctx, taking)
+func (s PostCopy) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*state.Machine, error) {
+	if s.standby == nil || s.standby.incoming == nil {
+		s.reportMissedSwitchover(ctx, failover)
 		return nil, nil
 	}
-	a, m := s.waiting.arrival, s.waiting.Machine
-	err := s.receive(ctx, taking, a, m)
+	a, m := s.standby.incoming, s.standby.Machine
+	err := s.activateIncoming(ctx, failover, a, m)
 	if err != nil {
-		s.EndWaiting(err.Error())
+		s.StopStandby(err.Error())
 		return nil, fmt.Errorf("take the guest over ahead of its memory: %w", err)
 	}
-	s.waiting = nil
-	s.tell("", "")
+	s.standby = nil
+	s.setStandbyStatus("", "")
 	return m, nil
 }
 
 // reportMissedSwitchover logs an event if a post-copy switchover was committed while no agent was
 // running here to resume the guest.
-func (s Ahead) sayLost(ctx context.Context, taking ha.TakeOver) {
-	memory := s.guest.Now().Place.Arriving
-	if memory == nil || memory.Epoch+1 != taking.Epoch {
+func (s PostCopy) reportMissedSwitchover(ctx context.Context, failover ha.TakeOver) {
+	memory := s.guest.State().Local.Arriving
+	if memory == nil || memory.Epoch+1 != failover.Epoch {
 		return
 	}
-	if given, err := s.dialPages(ctx, records.PagesRequest{Token: memory.Token, Given: true}); err == nil {
-		given.Close()
-		s.notedLost(errors.New("the agent of this node ended in that moment"))
+	if conn, err := s.dialPages(ctx, records.PagesRequest{Token: memory.Token, Given: true}); err == nil {
+		conn.Close()
+		s.reportMemoryLost(errors.New("the agent of this node ended in that moment"))
 	}
 }
 
-func (s Ahead) notedLost(why error) {
+func (s PostCopy) reportMemoryLost(why error) {
 	name := s.guest.Name()
-	s.noted("memory-lost", fmt.Sprintf("%s cannot go on with the memory that it had before its migration: %s", name, events.OneLine(why.Error())))
+	s.warn("memory-lost", fmt.Sprintf("%s cannot go on with the memory that it had before its migration: %s", name, events.OneLine(why.Error())))
 }
 
-func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *state.Machine) error {
+func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a *incomingMigration, m *state.Machine) error {
 	a.mu.Lock()
-	loaded, ran, p := a.loaded, a.ran, a.pull
+	loaded, wasRunning, p := a.loaded, a.wasRunning, a.pull
 	a.mu.Unlock()
-	if !loaded || taking.Epoch != a.memory.Epoch+1 {
+	if !loaded || failover.Epoch != a.memory.Epoch+1 {
 		return errors.New("it was taken over before it had come")
 	}
-	if err := s.confirm(ctx, a); err != nil {
+	if err := s.confirmSwitchover(ctx, a); err != nil {
 		return err
 	}
-	if err := m.Connect(); err != nil { // early, because a bridge takes a moment to start forwarding
+	if err := m.ConnectNICs(); err != nil { // early, because a bridge takes a moment to start forwarding
 		return err
 	}
-	if err := run.Silence(ctx, s.guest, m); err != nil {
+	if err := run.BlockOutput(ctx, s.guest, m); err != nil {
 		return err
 	}
-	was := s.stateAfter(replica.Checkpoint{RunState: string(runState(ran))})
-	err := s.takeDisks(ctx, taking.Epoch, func(p *records.Place) {
-		p.Resuming, p.Arriving = was, &a.memory
+	targetState := s.runStateAfterResume(replica.Checkpoint{RunState: string(runStateFor(wasRunning))})
+	err := s.promoteDisks(ctx, failover.Epoch, func(p *records.LocalState) {
+		p.Resuming, p.Arriving = targetState, &a.memory
 	})
 	if err == nil {
 		err = s.guest.Ledger().BeginRun()
@@ -357,16 +357,16 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 	if err != nil {
 		return err
 	}
-	now := s.guest.Now()
-	if !now.Leased() {
+	now := s.guest.State()
+	if !now.HasLease() {
 		return errors.New("the lease ended while the guest came")
 	}
-	m.Epoch, m.Memory = taking.Epoch, p
-	if err := m.Guard().Claim(ctx, taking.Epoch, now.Deadline); err != nil {
+	m.Epoch, m.PostCopy = failover.Epoch, p
+	if err := m.Guard().Claim(ctx, failover.Epoch, now.Deadline); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
-	m.Release = s.host.Runner.KeepLease(s.guest, m.Guard(), taking.Epoch)
-	if was == string(vm.StateRunning) {
+	m.StopLease = s.host.Runner.ForwardLease(s.guest, m.Guard(), failover.Epoch)
+	if targetState == string(vm.StateRunning) {
 		if err := m.Continue(ctx); err != nil {
 			return fmt.Errorf("continue the guest: %w", err)
 		}
@@ -374,7 +374,7 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 	if err := m.Announce(ctx); err != nil {
 		s.guest.Log.Info("cannot tell the network where the guest runs now", "error", err)
 	}
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Resuming = "" }); err != nil {
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
 		s.guest.Log.Warn("cannot store that the guest goes on; the next agent will find out", "error", err)
 	}
 	return nil
@@ -382,11 +382,11 @@ func (s Ahead) receive(ctx context.Context, taking ha.TakeOver, a *arrival, m *s
 
 // confirmSwitchover asks the source whether it committed the switchover with this memory. It
 // retries, because the source's agent may be restarting.
-func (s Ahead) confirm(ctx context.Context, a *arrival) error {
-	for until := time.Now().Add(confirmBound); ; task.Pause(ctx, candidateEvery) {
-		given, err := s.dialPages(ctx, records.PagesRequest{Token: a.memory.Token, Given: true})
+func (s PostCopy) confirmSwitchover(ctx context.Context, a *incomingMigration) error {
+	for until := time.Now().Add(confirmTimeout); ; task.Sleep(ctx, replicaPollInterval) {
+		conn, err := s.dialPages(ctx, records.PagesRequest{Token: a.memory.Token, Given: true})
 		if err == nil {
-			return given.Close()
+			return conn.Close()
 		}
 		if errors.Is(err, postcopy.ErrGone) || ctx.Err() != nil || time.Now().After(until) {
 			return err
@@ -394,8 +394,8 @@ func (s Ahead) confirm(ctx context.Context, a *arrival) error {
 	}
 }
 
-func runState(runs bool) vm.RunState {
-	if runs {
+func runStateFor(running bool) vm.RunState {
+	if running {
 		return vm.StateRunning
 	}
 	return vm.StatePaused
@@ -404,36 +404,36 @@ func runState(runs bool) vm.RunState {
 // ResumePull continues pulling the memory of a guest whose post-copy migration began under a
 // previous agent. It returns nil if all memory is already here. It does not need a responsive QEMU
 // monitor.
-func (s Ahead) PullOn(ctx context.Context, pid int) (*postcopy.Pull, error) {
-	now := s.guest.Now()
-	if now.Place.Arriving == nil {
+func (s PostCopy) ResumePull(ctx context.Context, pid int) (*postcopy.Pull, error) {
+	now := s.guest.State()
+	if now.Local.Arriving == nil {
 		return nil, nil
 	}
-	feed, err := vm.FindFeed(ctx, pid, s.guest.Layout, now.Record.Spec.RAM())
+	feed, err := vm.FindPostcopyFeed(ctx, pid, s.guest.Layout, now.Record.Spec.RAM())
 	if err != nil {
 		return nil, err
 	}
-	p := s.pull(feed, *now.Place.Arriving)
-	p.Begin()
+	p := s.newPull(feed, *now.Local.Arriving)
+	p.StartBackground()
 	return p, nil
 }
 
 // IsServing reports whether this node still holds memory of the guest for the other node to pull.
-func (s Ahead) Gives() bool { return s.host.shelf().Has(s.guest.ID) }
+func (s PostCopy) IsServing() bool { return s.host.postCopyStore().HasCommitted(s.guest.ID) }
 
 // ServedBytes returns how many bytes of the guest's memory this node has served, summed over all
 // post-copy migrations.
-func (s Ahead) Given() int64 { return s.given.Load() }
+func (s PostCopy) ServedBytes() int64 { return s.servedBytes.Load() }
 
 // Finish tells the source to free the guest's memory, all of which has arrived, and records that
 // the migration is complete. Retrying for a while costs nothing: an unreachable source could not
 // hold the guest's replica either.
-func (s Ahead) Arrived(ctx context.Context) error {
-	memory := s.guest.Now().Place.Arriving
+func (s PostCopy) Finish(ctx context.Context) error {
+	memory := s.guest.State().Local.Arriving
 	if memory == nil {
 		return nil
 	}
-	for until := time.Now().Add(patience / 2); ctx.Err() == nil; task.Pause(ctx, candidateEvery) {
+	for until := time.Now().Add(postCopyStallTimeout / 2); ctx.Err() == nil; task.Sleep(ctx, replicaPollInterval) {
 		conn, err := s.dialPages(ctx, records.PagesRequest{Token: memory.Token, Arrived: true})
 		if err == nil {
 			conn.Close()
@@ -447,5 +447,5 @@ func (s Ahead) Arrived(ctx context.Context) error {
 	if ctx.Err() != nil { // the next agent repeats the call
 		return nil
 	}
-	return s.guest.WritePlace(func(p *records.Place) { p.Arriving = nil })
+	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = nil })
 }

@@ -13,9 +13,9 @@ import (
 
 // TestIncomingMigrationIsRecordedFirst checks that no incoming QEMU is started if the migration
 // cannot be recorded. Such a QEMU could be orphaned forever.
-func TestArrivalIsOnRecordFirst(t *testing.T) {
+func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 	for _, stored := range []bool{true, false} {
-		s, started := keeper(t, "b"), false
+		s, started := newTestSecondary(t, "b"), false
 		if err := os.MkdirAll(s.guest.Layout.Runtime, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -29,12 +29,12 @@ func TestArrivalIsOnRecordFirst(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		a := &arrival{memory: records.Arriving{Epoch: 1}, ready: make(chan error, 1), gone: make(chan struct{})}
-		s.Ahead().keepArrival(t.Context(), a)
+		a := &incomingMigration{memory: records.IncomingMemory{Epoch: 1}, ready: make(chan error, 1), requestDone: make(chan struct{})}
+		s.PostCopy().runIncoming(t.Context(), a)
 		if err := <-a.ready; err == nil || started != stored {
 			t.Errorf("can be stored: %v; a QEMU was started: %v, %v", stored, started, err)
 		}
-		if s.guest.Now().Place.Arriving != nil {
+		if s.guest.State().Local.Arriving != nil {
 			t.Error("a guest that does not come is on record")
 		}
 	}

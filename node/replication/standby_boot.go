@@ -18,40 +18,40 @@ import (
 
 // Limits on the size of a kernel or initrd, and on the number of boot files.
 const (
-	maxBootFile   = 1 << 30
-	bootFileLimit = 2 + vm.MostDrives
+	maxBootFileSize = 1 << 30
+	maxBootFiles    = 2 + vm.MaxCDROMs
 )
 
 // serveBoot receives boot files from the guest's owner.
-func (h *StandbyHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile
 	var dir string
-	err := transport.Answer(conn, &offered, func() (any, error) {
-		s, err := h.find(hello)
+	err := transport.ServeCall(conn, &offered, func() (any, error) {
+		s, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
 		}
-		s.replica.Lock() // do not report files that are being discarded as present
-		defer s.replica.Unlock()
-		if now := s.guest.Now(); now.Mine() || now.Record.Single || len(offered) > bootFileLimit {
+		s.replicaMu.Lock() // do not report files that are being discarded as present
+		defer s.replicaMu.Unlock()
+		if now := s.guest.State(); now.IsOwner() || now.Record.Single || len(offered) > maxBootFiles {
 			return nil, refuse(api.Conflict, "this node does not need these boot files")
 		}
 		dir = s.guest.Layout.Boot()
 		var wanted records.BootWanted
 		var drives []vm.Drive
 		for _, f := range offered {
-			if drives = append(drives, vm.Drive{Copy: f.Name}); has(dir, f) {
+			if drives = append(drives, vm.Drive{Copy: f.Name}); hasBootFile(dir, f) {
 				continue
 			}
-			if vm.IsCopy(f.Name) {
-				if err := vm.Fits(dir, f.Size); err != nil {
+			if vm.IsISOCopyName(f.Name) {
+				if err := vm.CheckISOSpace(dir, f.Size); err != nil {
 					return nil, refuse(api.Unsafe, "%v", err)
 				}
 			}
 			missing, wanted.Names = append(missing, f), append(wanted.Names, f.Name)
 		}
-		return wanted, vm.CdromSweep(dir, drives)
+		return wanted, vm.RemoveUnusedISOs(dir, drives)
 	})
 	for i := 0; err == nil && i < len(missing); i++ {
 		err = receiveFile(conn, dir, missing[i])
@@ -64,9 +64,9 @@ func (h *StandbyHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire.H
 	}
 }
 
-func has(dir string, f records.BootFile) bool {
-	if vm.IsCopy(f.Name) {
-		return vm.Drive{Copy: f.Name}.In(dir) != ""
+func hasBootFile(dir string, f records.BootFile) bool {
+	if vm.IsISOCopyName(f.Name) {
+		return vm.Drive{Copy: f.Name}.PathIn(dir) != ""
 	}
 	_, sum, err := records.SumFile(filepath.Join(dir, filepath.Base(f.Name)))
 	return err == nil && bytes.Equal(sum, f.Sum)
@@ -75,8 +75,8 @@ func has(dir string, f records.BootFile) bool {
 // receiveFile receives one file and installs it atomically, after checking its length and, except
 // for a CD image, its checksum.
 func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
-	cd := vm.IsCopy(f.Name)
-	if f.Size < 0 || f.Size > vm.MostSize || f.Size > maxBootFile && !cd {
+	cd := vm.IsISOCopyName(f.Name)
+	if f.Size < 0 || f.Size > vm.MaxISOSize || f.Size > maxBootFileSize && !cd {
 		return fmt.Errorf("boot file %s of %d bytes is refused", f.Name, f.Size)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {

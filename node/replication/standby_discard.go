@@ -13,27 +13,27 @@ import (
 // discardUnneededCopy deletes the local files of an unprotected guest that has migrated away, once
 // its owner has declared that it needs none of them. Disks with writes that may not have reached
 // the current owner are left alone.
-func (s *StandbySide) discard() {
-	if !s.unneeded() {
+func (s *Secondary) discardUnneededCopy() {
+	if !s.isCopyUnneeded() {
 		return
 	}
-	s.replica.Lock()
-	defer s.replica.Unlock()
-	if !s.unneeded() {
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	if !s.isCopyUnneeded() {
 		return
 	}
-	now := s.guest.Now()
+	now := s.guest.State()
 	if now.Standby.State == api.StandbyReady || now.Standby.State == api.StandbyStarting {
 		return // maintainStandby has to stop the standby first
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.Boot())
-	if hasDisks(now.Place) {
-		if err = errors.Join(err, s.spareUnwanted(nil), s.guest.Ledger().Invalidate("")); err == nil {
-			err = errors.Join(s.Remove(), s.removeMoved(now.Place), os.RemoveAll(s.guest.Layout.Disks()))
+	if hasDisks(now.Local) {
+		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
+			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.Local), os.RemoveAll(s.guest.Layout.Disks()))
 		}
 		if err == nil {
-			err = s.vacate()
+			err = s.forgetReplica()
 		}
 	}
 	if err != nil {
@@ -46,17 +46,17 @@ func (s *StandbySide) discard() {
 // isCopyUnneeded reports whether the guest runs elsewhere without protection and its local files
 // are safe to delete. That holds for a replica, for disks whose acknowledged writes all reached the
 // owner, and for the boot files of a migration that ended before any disk was copied.
-func (s *StandbySide) unneeded() bool {
-	now := s.guest.Now()
-	if !now.Record.Single || now.Mine() || now.Owner == "" || now.Running() || now.Record.Epoch != now.Epoch {
+func (s *Secondary) isCopyUnneeded() bool {
+	now := s.guest.State()
+	if !now.Record.Single || now.IsOwner() || now.Owner == "" || now.IsRunning() || now.Record.Epoch != now.Epoch {
 		return false
 	}
-	place := now.Place
+	place := now.Local
 	if hasDisks(place) {
-		return place.Prepared != 0 || place.Left != nil || s.guest.EndedWhole(place.Epoch)
+		return place.Prepared != 0 || place.Left != nil || s.guest.EndedInSync(place.Epoch)
 	}
 	_, err := os.Stat(s.guest.Layout.Boot())
 	return err == nil
 }
 
-func hasDisks(p records.Place) bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }
+func hasDisks(p records.LocalState) bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }

@@ -11,9 +11,9 @@ import (
 
 // TestDiscardBootFilesOfAbortedMigration checks that the boot files are deleted once the owner no
 // longer needs them, but not while a standby is starting.
-func TestBootFilesOfAMoveThatEndedEarly(t *testing.T) {
-	s := replicaOn(t)
-	if err := s.guest.WritePlace(func(p *records.Place) { *p = records.Place{} }); err != nil {
+func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
+	s := newWithReplica(t)
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = records.LocalState{} }); err != nil {
 		t.Fatal(err)
 	}
 	boot := s.guest.Layout.Boot()
@@ -30,10 +30,10 @@ func TestBootFilesOfAMoveThatEndedEarly(t *testing.T) {
 		{"a standby starts", true, api.StandbyStarting, true},
 		{"the move has ended", true, api.StandbyOff, false},
 	} {
-		s.guest.Change(func(s *state.State) {
+		s.guest.Update(func(s *state.State) {
 			s.Record.Single, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby
 		})
-		s.discard()
+		s.discardUnneededCopy()
 		if _, err := os.Stat(boot); (err == nil) != step.stay {
 			t.Errorf("%s: %v", step.name, err)
 		}

@@ -27,18 +27,18 @@ import (
 
 const divergedSuffix = ".diverged"
 
-func (s *StandbySide) keptDir(epoch uint64) string {
-	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", keptPrefix, epoch))
+func (s *Secondary) divergedDir(epoch uint64) string {
+	return filepath.Join(s.guest.Layout.State, fmt.Sprintf("%s%d", divergedDirPrefix, epoch))
 }
 
 // reusableDisks returns the former owner's disks that can become the replica in place.
-func (s *StandbySide) reusable(place records.Place, request records.OpenRequest) (disks []records.DiskSize) {
+func (s *Secondary) reusableDisks(place records.LocalState, request records.OpenRequest) (disks []records.DiskSize) {
 	for _, d := range request.Disks {
 		info, err := os.Lstat(s.replicaImage(d.Name))
 		if err != nil || info.Size() == 0 || info.Size() > d.Size {
 			continue
 		}
-		if d.Size = info.Size(); s.isReplicas(d, place.Replica) {
+		if d.Size = info.Size(); s.isUsableAsReplica(d, place.Replica) {
 			disks = append(disks, d)
 		}
 	}
@@ -48,9 +48,9 @@ func (s *StandbySide) reusable(place records.Place, request records.OpenRequest)
 // distrustUserFiles forces a full resync if a reused disk is a path= file. The user may have
 // changed the file from another system while this host was down, and no ledger seal would show
 // that.
-func (s *StandbySide) distrustUserFiles(place records.Place, reused []records.DiskSize) error {
+func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records.DiskSize) error {
 	for _, d := range reused {
-		if _, ofUser := place.UserFile(d.Name); ofUser {
+		if _, isUserFile := place.UserFile(d.Name); isUserFile {
 			return s.guest.Ledger().Invalidate(fmt.Sprintf("disk %s is a path= file that was not sealed when the guest left", d.Name))
 		}
 	}
@@ -59,8 +59,8 @@ func (s *StandbySide) distrustUserFiles(place records.Place, reused []records.Di
 
 // preserveInPlace moves all files except the reused disks into dir, the directory of diverged
 // disks, and creates an empty log there for each reused disk. It is idempotent.
-func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error {
-	if err := (durable.Files{}).MakeDir(kept); err != nil {
+func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error {
+	if err := (durable.Files{}).MakeDir(dir); err != nil {
 		return err
 	}
 	entries, err := os.ReadDir(s.guest.Layout.Disks())
@@ -72,13 +72,13 @@ func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error 
 		if slices.ContainsFunc(reused, func(d records.DiskSize) bool { return s.replicaDisk(d.Name) == path }) {
 			continue
 		}
-		if err := moveToDiverged(path, filepath.Join(kept, entry.Name())); err != nil {
+		if err := moveToDiverged(path, filepath.Join(dir, entry.Name())); err != nil {
 			return err
 		}
 	}
 	// Logs from an interrupted attempt are empty. If their disk is no longer reused, they would
 	// wrongly record the content of its new replica.
-	logs, _ := filepath.Glob(filepath.Join(kept, "*"+divergedSuffix))
+	logs, _ := filepath.Glob(filepath.Join(dir, "*"+divergedSuffix))
 	for _, log := range logs {
 		if err := os.Remove(log); err != nil {
 			return err
@@ -87,12 +87,12 @@ func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error 
 	for _, d := range reused {
 		// An interrupted attempt may have linked the disk as diverged. Removing the diverged
 		// disks would then delete the replica.
-		if link := filepath.Join(kept, d.Name+movedMark+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
+		if link := filepath.Join(dir, d.Name+relocatedInfix+vm.FormatRaw); linkTarget(link) == s.replicaDisk(d.Name) {
 			if err := os.Remove(link); err != nil {
 				return err
 			}
 		}
-		if err := undo.CreateRetained(durable.Files{}, filepath.Join(kept, d.Name+divergedSuffix), d.Size); err != nil {
+		if err := undo.CreateRetained(durable.Files{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size); err != nil {
 			return err
 		}
 	}
@@ -104,7 +104,7 @@ func (s *StandbySide) keepInPlace(kept string, reused []records.DiskSize) error 
 func moveToDiverged(from, to string) error {
 	err := disk.Rename(from, to)
 	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
-	if errors.Is(err, os.ErrExist) && (sameLink || filepath.Base(from) == wholeMark) {
+	if errors.Is(err, os.ErrExist) && (sameLink || filepath.Base(from) == inSyncMarker) {
 		return os.Remove(from)
 	}
 	return err
@@ -117,12 +117,12 @@ func linkTarget(path string) string {
 }
 
 // divergedLog returns the path of the log that retains the old content of a replica's disk, or "".
-func (s *StandbySide) divergedLog(place records.Place, name string) string {
+func (s *Secondary) divergedLog(place records.LocalState, name string) string {
 	if place.Retained == nil {
 		return ""
 	}
-	path := filepath.Join(s.keptDir(place.Retained.Epoch), name+divergedSuffix)
-	if disk.Missing(path) {
+	path := filepath.Join(s.divergedDir(place.Retained.Epoch), name+divergedSuffix)
+	if disk.IsMissing(path) {
 		return ""
 	}
 	return path
@@ -130,17 +130,17 @@ func (s *StandbySide) divergedLog(place records.Place, name string) string {
 
 // hasUnreplicatedWrites reports whether the diverged disks of an epoch may contain acknowledged
 // writes that the new owner never received.
-func (s *StandbySide) isPrecious(epoch uint64) bool {
-	return disk.Missing(filepath.Join(s.keptDir(epoch), wholeMark))
+func (s *Secondary) hasUnreplicatedWrites(epoch uint64) bool {
+	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
 }
 
 // retentionLimit returns the log size at which retention ends. It returns 0, meaning no limit,
 // until the resync has completed.
-func (s *StandbySide) retentionLimit(r records.Retained, diskSize int64) int64 {
+func (s *Secondary) retentionLimit(r records.Retained, diskSize int64) int64 {
 	switch {
 	case !r.Resynced:
 		return 0
-	case s.isPrecious(r.Epoch):
+	case s.hasUnreplicatedWrites(r.Epoch):
 		return r.Diverged + max(diskSize/4, int64(vm.GiB))
 	}
 	return r.Diverged + int64(vm.GiB)
@@ -148,14 +148,14 @@ func (s *StandbySide) retentionLimit(r records.Retained, diskSize int64) int64 {
 
 // retention returns the settings with which the replica retains the old content of its disks, or
 // nil if it retains nothing.
-func (s *StandbySide) retention(place records.Place) *checkpoint.Retention {
+func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 	if place.Retained == nil {
 		return nil
 	}
 	r := *place.Retained
 	return &checkpoint.Retention{
 		Log: func(name string) string {
-			if rescued := filepath.Join(s.keptDir(r.Epoch), name+"."+vm.FormatRaw); !disk.Missing(rescued) {
+			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 				return "" // the log belongs to the rescued image, not to the replica that took its place
 			}
 			return s.divergedLog(place, name)
@@ -163,14 +163,14 @@ func (s *StandbySide) retention(place records.Place) *checkpoint.Retention {
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		Resynced: func(bytes int64) error {
 			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.BootID()
-			return s.guest.WritePlace(func(p *records.Place) {
+			return s.guest.UpdateLocal(func(p *records.LocalState) {
 				if p.Retained != nil {
 					p.Retained = new(r)
 				}
 			})
 		},
 		Abandon: func(why error) error {
-			if now := s.guest.Now().Place.Retained; now != nil && !now.Resynced && s.isPrecious(now.Epoch) {
+			if now := s.guest.State().Local.Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
 				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or give them up with `vmctl vm kept %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
 			return s.endRetention(events.OneLine(why.Error()))
@@ -179,61 +179,61 @@ func (s *StandbySide) retention(place records.Place) *checkpoint.Retention {
 }
 
 // checkRetention ends the retention if a reboot may have lost the tail of its logs.
-func (s *StandbySide) checkRetention(place records.Place, held *checkpoint.Replica) error {
+func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Replica) error {
 	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
 		return nil
 	}
-	if !held.Content().Whole {
-		held.StopRetaining()
+	if !rep.Content().Consistent {
+		rep.StopRetaining()
 		return s.endRetention("this host lost power while the replica was written to")
 	}
 	r := *place.Retained
 	r.BootID = vm.BootID()
-	return s.guest.WritePlace(func(p *records.Place) { p.Retained = &r })
+	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = &r })
 }
 
 func isFromEarlierBoot(r records.Retained) bool { return r.Resynced && r.BootID != vm.BootID() }
 
 // endRetention records that the logs of diverged blocks no longer track writes to the replica.
-func (s *StandbySide) endRetention(why string) error {
-	was := s.guest.Now().Place.Retained
+func (s *Secondary) endRetention(why string) error {
+	was := s.guest.State().Local.Retained
 	if was == nil {
 		return nil
 	}
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Retained = nil }); err != nil {
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = nil }); err != nil {
 		return err
 	}
-	s.retentionEnded(was, why)
+	s.reportRetentionEnded(was, why)
 	return nil
 }
 
-func (s *StandbySide) retentionEnded(was *records.Retained, why string) {
+func (s *Secondary) reportRetentionEnded(was *records.Retained, why string) {
 	if was == nil {
 		return
 	}
 	severity, name := events.Info, s.guest.Name()
-	if s.isPrecious(was.Epoch) {
+	if s.hasUnreplicatedWrites(was.Epoch) {
 		severity = events.Warning
 	}
 	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
 		"the kept blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks stay; an export takes all others from the current disks", name, was.Epoch, why))
-	s.host.Soon()
+	s.host.NotifyPeer()
 }
 
 // rescueDiverged is called before a replica's image is deleted or shrunk. If the old disk has
 // unreplicated writes, it moves the image to the diverged disks and applies the log, which restores
 // the old disk. Otherwise it ends the retention.
-func (s *StandbySide) spareDiverged(name string) error {
-	place := s.guest.Now().Place
+func (s *Secondary) rescueDiverged(name string) error {
+	place := s.guest.State().Local
 	log := s.divergedLog(place, name)
 	if log == "" {
 		return nil
 	}
 	image := strings.TrimSuffix(log, divergedSuffix) + "." + vm.FormatRaw
-	_, ofUser := place.UserFile(name)
-	if disk.Missing(image) {
+	_, isUserFile := place.UserFile(name)
+	if disk.IsMissing(image) {
 		removed := "the replica of disk " + name + " was removed"
-		if !s.isPrecious(place.Retained.Epoch) || ofUser {
+		if !s.hasUnreplicatedWrites(place.Retained.Epoch) || isUserFile {
 			return s.endRetention(removed)
 		}
 		switch err := disk.Rename(s.replicaImage(name), image); {
@@ -262,12 +262,12 @@ func (s *StandbySide) spareDiverged(name string) error {
 
 // rescueBeforeRemoval calls rescueDiverged for each disk that is missing from wanted or smaller
 // there.
-func (s *StandbySide) spareUnwanted(wanted []records.DiskSize) error {
-	for _, d := range s.guest.Now().Place.Disks {
+func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
+	for _, d := range s.guest.State().Local.Disks {
 		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
 			continue
 		}
-		if err := s.spareDiverged(d.Name); err != nil {
+		if err := s.rescueDiverged(d.Name); err != nil {
 			return fmt.Errorf("keep the old content of disk %s: %w", d.Name, err)
 		}
 	}
@@ -276,7 +276,7 @@ func (s *StandbySide) spareUnwanted(wanted []records.DiskSize) error {
 
 // ExportDiverged writes a raw image into dir for each diverged disk that is stored as a block log.
 // It returns the new files and whether they match the old disks exactly.
-func (s *StandbySide) ExportKept(ctx context.Context, k records.Kept, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
+func (s *Secondary) ExportDiverged(ctx context.Context, k records.DivergedDisks, dir string, progress func(done, total int64)) (files []string, exact bool, err error) {
 	entries, err := os.ReadDir(k.Path)
 	if err != nil {
 		return nil, false, err
@@ -288,41 +288,41 @@ func (s *StandbySide) ExportKept(ctx context.Context, k records.Kept, dir string
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, k.Epoch, vm.FormatRaw))
-		base := s.baseOf(k, name)
+		base := s.exportBase(k, name)
 		exact = exact && base != ""
 		if err := s.exportDisk(ctx, filepath.Join(k.Path, entry.Name()), base, path, progress); err != nil {
 			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
 		}
 		files = append(files, path)
 	}
-	retained := s.guest.Now().Place.Retained
+	retained := s.guest.State().Local.Retained
 	return files, exact && retained != nil && retained.Epoch == k.Epoch && !isFromEarlierBoot(*retained), nil
 }
 
 // exportBase returns the path of the raw image that supplies the blocks which did not diverge, or
 // "".
-func (s *StandbySide) baseOf(k records.Kept, name string) string {
-	if spared := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.Missing(spared) {
-		return spared
+func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
+	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
+		return rescued
 	}
-	if image := s.replicaImage(name); hasDisk(s.guest.Now().Place.Disks, name) && !disk.Missing(image) {
+	if image := s.replicaImage(name); hasDisk(s.guest.State().Local.Disks, name) && !disk.IsMissing(image) {
 		return image
 	}
 	for _, d := range s.guest.Spec().Disks {
-		if file := s.guest.Disk(d); d.Name == name && file.Format == vm.FormatRaw && !disk.Missing(file.Path) {
+		if file := s.guest.Disk(d); d.Name == name && file.Format == vm.FormatRaw && !disk.IsMissing(file.Path) {
 			return file.Path
 		}
 	}
 	return ""
 }
 
-func (s *StandbySide) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
+func (s *Secondary) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
 	blocks, err := undo.OpenDiverged(log)
 	if err != nil {
 		return err
 	}
 	defer blocks.Close()
-	if !disk.Missing(path) {
+	if !disk.IsMissing(path) {
 		return os.ErrExist
 	}
 	image, err := os.OpenFile(path+".part", os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)

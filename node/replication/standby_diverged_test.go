@@ -20,15 +20,15 @@ var oldSecondDisk = bytes.Repeat([]byte{7}, 16*kib)
 // newDivergedOwner returns a former owner whose disks have become the replica in place, and whose
 // second disk a resync has begun to overwrite. If unreplicated is set, the old disks have
 // acknowledged writes that the new owner never received.
-func diverged(t *testing.T, precious bool) *standbySide {
+func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	t.Helper()
-	s := formerOwner(t)
-	must(t, os.RemoveAll(s.keptDir(3)))
-	_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)})
+	s := newFormerOwner(t)
+	must(t, os.RemoveAll(s.divergedDir(3)))
+	_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
 	must(t, err)
 	s.Close()
-	if !precious {
-		must(t, os.WriteFile(filepath.Join(s.keptDir(3), wholeMark), nil, 0o600))
+	if !unreplicated {
+		must(t, os.WriteFile(filepath.Join(s.divergedDir(3), inSyncMarker), nil, 0o600))
 	}
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
@@ -45,9 +45,9 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func (s *standbySide) keptOf(t *testing.T, epoch uint64) records.Kept {
+func (s *testSecondary) divergedOf(t *testing.T, epoch uint64) records.DivergedDisks {
 	t.Helper()
-	list, err := s.Kept()
+	list, err := s.ListDiverged()
 	must(t, err)
 	for _, k := range list {
 		if k.Epoch == epoch {
@@ -55,52 +55,52 @@ func (s *standbySide) keptOf(t *testing.T, epoch uint64) records.Kept {
 		}
 	}
 	t.Fatalf("epoch %d is not among %+v", epoch, list)
-	return records.Kept{}
+	return records.DivergedDisks{}
 }
 
 func TestAcknowledgedWritesOutliveTheirReplica(t *testing.T) {
-	for name, sizes := range map[string][]records.DiskSize{"removed": standbySizesOf(8 * kib), "smaller": standbySizesOf(8*kib, 8*kib)} {
+	for name, sizes := range map[string][]records.DiskSize{"removed": diskSizes(8 * kib), "smaller": diskSizes(8*kib, 8*kib)} {
 		t.Run(name, func(t *testing.T) {
-			s := diverged(t, true)
+			s := newDivergedOwner(t, true)
 			_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: sizes})
 			must(t, err)
-			wantContent(t, filepath.Join(s.keptDir(3), "d1.raw"), oldSecondDisk)
+			wantContent(t, filepath.Join(s.divergedDir(3), "d1.raw"), oldSecondDisk)
 		})
 	}
 }
 
-func TestRemovedReplicaMakesOtherKeptBlocksInexact(t *testing.T) {
-	s := diverged(t, false)
-	_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8 * kib)})
+func TestRemovedReplicaMakesOtherDivergedBlocksInexact(t *testing.T) {
+	s := newDivergedOwner(t, false)
+	_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
 	must(t, err)
-	if k := s.keptOf(t, 3); !k.Blocks || !k.Inexact || !disk.Missing(filepath.Join(k.Path, "d1.raw")) {
-		t.Errorf("%+v has %v", k, names(t, k.Path))
+	if k := s.divergedOf(t, 3); !k.Blocks || !k.Inexact || !disk.IsMissing(filepath.Join(k.Path, "d1.raw")) {
+		t.Errorf("%+v has %v", k, dirNames(t, k.Path))
 	}
 }
 
 func TestFullFileSystemStopsOnlyAResyncOverAcknowledgedWrites(t *testing.T) {
 	for _, c := range []struct{ precious, resynced, stops bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
-		s := diverged(t, c.precious)
+		s := newDivergedOwner(t, c.precious)
 		retention := s.retention(s.place())
 		if c.resynced {
 			must(t, retention.Resynced(4*kib))
 		}
 		err := retention.Abandon(errors.New("no space left"))
-		if stops := err != nil; stops != c.stops || s.keptOf(t, 3).Inexact == c.stops {
-			t.Errorf("%+v: %v; kept: %+v", c, err, s.keptOf(t, 3))
+		if stops := err != nil; stops != c.stops || s.divergedOf(t, 3).Inexact == c.stops {
+			t.Errorf("%+v: %v; kept: %+v", c, err, s.divergedOf(t, 3))
 		}
 	}
 }
 
-func TestExportOfKeptBlocksOverwritesNothing(t *testing.T) {
-	s := diverged(t, true)
+func TestExportDivergedOverwritesNothing(t *testing.T) {
+	s := newDivergedOwner(t, true)
 	if !bytes.Equal(s.exported(t, "d1"), oldSecondDisk) {
 		t.Error("the export differs from the old disk")
 	}
 	dir := t.TempDir()
 	taken := filepath.Join(dir, s.guest.Name()+"-d0-epoch-3.raw")
 	must(t, os.WriteFile(taken, []byte("mine"), 0o600))
-	if _, _, err := s.ExportKept(t.Context(), s.keptOf(t, 3), dir, func(_, _ int64) {}); !errors.Is(err, os.ErrExist) {
+	if _, _, err := s.ExportDiverged(t.Context(), s.divergedOf(t, 3), dir, func(_, _ int64) {}); !errors.Is(err, os.ErrExist) {
 		t.Errorf("the export over a file returned %v", err)
 	}
 	wantContent(t, taken, []byte("mine"))
@@ -109,7 +109,7 @@ func TestExportOfKeptBlocksOverwritesNothing(t *testing.T) {
 // If the agent dies after it has set the old disks aside, and before it has stored that, the next
 // agent repeats the step. The owner may have changed its disks in between.
 func TestSettingDisksAsideIsRepeated(t *testing.T) {
-	both, first := standbySizesOf(8*kib, 16*kib), standbySizesOf(8*kib)
+	both, first := diskSizes(8*kib, 16*kib), diskSizes(8*kib)
 	for name, c := range map[string]struct {
 		format      string
 		inSync      bool
@@ -120,21 +120,21 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 		"a relocated disk became reusable": {vm.FormatRaw, false, first},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, _ := mover(t, c.format)
+			s, _ := newWithRelocatedDisk(t, c.format)
 			must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
-				_, err := records.Ends.Put(tx, statetest.ID, records.End{Epoch: 3, Whole: c.inSync})
+				_, err := records.EpochEnds.Put(tx, statetest.ID, records.EpochEnd{Epoch: 3, Whole: c.inSync})
 				return err
 			}))
 			request := records.OpenRequest{Epoch: 4, Disks: c.interrupted}
-			must(t, s.makeRoom(s.place(), request, false, s.reusable(s.place(), request)))
+			must(t, s.clearForReplica(s.place(), request, false, s.reusableDisks(s.place(), request)))
 			request.Disks = both
 			_, err := s.prepare(t.Context(), "b", request)
 			must(t, err)
-			old := s.keptOf(t, 3)
+			old := s.divergedOf(t, 3)
 			if old.Whole != c.inSync {
 				t.Errorf("the diverged disks are %+v", old)
 			}
-			if must(t, s.RemoveKept(old, "test")); disk.Missing(s.replicaDisk("d1")) {
+			if must(t, s.RemoveDiverged(old, "test")); disk.IsMissing(s.replicaDisk("d1")) {
 				t.Error("the replica was deleted with the diverged disks")
 			}
 		})
@@ -142,22 +142,22 @@ func TestSettingDisksAsideIsRepeated(t *testing.T) {
 }
 
 func TestDiskThatIsNoLongerReusedLosesItsLog(t *testing.T) {
-	s := formerOwner(t)
-	must(t, os.RemoveAll(s.keptDir(3)))
-	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}
-	must(t, s.makeRoom(s.place(), request, false, s.reusable(s.place(), request)))
-	request.Disks = standbySizesOf(8*kib, 8*kib)
+	s := newFormerOwner(t)
+	must(t, os.RemoveAll(s.divergedDir(3)))
+	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
+	must(t, s.clearForReplica(s.place(), request, false, s.reusableDisks(s.place(), request)))
+	request.Disks = diskSizes(8*kib, 8*kib)
 	_, err := s.prepare(t.Context(), "b", request)
 	must(t, err)
 	if log := s.divergedLog(s.place(), "d1"); log != "" {
 		t.Errorf("the new replica of d1 logs to %s", log)
 	}
-	wantContent(t, filepath.Join(s.keptDir(3), "d1.raw"), oldSecondDisk)
+	wantContent(t, filepath.Join(s.divergedDir(3), "d1.raw"), oldSecondDisk)
 }
 
 func TestInterruptedRescueKeepsTheLogFromTheNewReplica(t *testing.T) {
-	s := diverged(t, true)
-	must(t, os.Rename(s.replicaDisk("d1"), filepath.Join(s.keptDir(3), "d1.raw")))
+	s := newDivergedOwner(t, true)
+	must(t, os.Rename(s.replicaDisk("d1"), filepath.Join(s.divergedDir(3), "d1.raw")))
 	if log := s.retention(s.place()).Log("d1"); log != "" {
 		t.Errorf("the new replica of d1 logs to %s", log)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // computeFallback returns the last consistent state that the local replica can be rolled back to.
-func fallbackOf(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.Fallback {
+func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) records.Fallback {
 	content := replica.Content()
 	if spec.Protection.Resumes() {
 		if status, err := replica.Status(ctx); err == nil && status.Complete {
@@ -20,9 +20,9 @@ func fallbackOf(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) 
 		}
 	}
 	switch {
-	case len(spec.Disks) == 0, content.Whole && content.Followed:
+	case len(spec.Disks) == 0, content.Consistent && content.Replicating:
 		return records.Fallback{}
-	case content.Whole, content.Held, content.Unflushed:
+	case content.Consistent, content.Held, content.Unflushed:
 		return records.Fallback{To: api.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
 	}
 	return records.Fallback{To: api.FallbackNothing}
@@ -30,24 +30,24 @@ func fallbackOf(ctx context.Context, spec vm.Spec, replica *checkpoint.Replica) 
 
 // refreshFallback updates the replica's fallback in the guest's state. It notifies the owner of
 // significant changes, because the owner displays the fallback too.
-func (s *StandbySide) lookBack(ctx context.Context) {
-	var now records.Fallback
-	seen := s.guest.Now()
-	if seen.Replica != nil {
-		now = fallbackOf(ctx, seen.Record.Spec, seen.Replica)
+func (s *Secondary) refreshFallback(ctx context.Context) {
+	var fallback records.Fallback
+	current := s.guest.State()
+	if current.Replica != nil {
+		fallback = computeFallback(ctx, current.Record.Spec, current.Replica)
 	}
-	was := seen.Fallback
-	if now == was {
+	previous := current.Fallback
+	if fallback == previous {
 		return
 	}
-	s.guest.Change(func(s *state.State) { s.Fallback = now })
-	if now.To != was.To || now.To == api.FallbackDisks && !now.Time.Equal(was.Time) {
-		s.host.Soon()
+	s.guest.Update(func(s *state.State) { s.Fallback = fallback })
+	if fallback.To != previous.To || fallback.To == api.FallbackDisks && !fallback.Time.Equal(previous.Time) {
+		s.host.NotifyPeer()
 	}
 }
 
 // Fallback returns the last consistent state that the local replica can be rolled back to. The bool
 // is false if this node owns the guest or there is no fallback to report.
 func Fallback(s *state.State) (records.Fallback, bool) {
-	return s.Fallback, !s.Mine() && s.Fallback.To != ""
+	return s.Fallback, !s.IsOwner() && s.Fallback.To != ""
 }

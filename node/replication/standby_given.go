@@ -12,18 +12,18 @@ import (
 
 // After a switchover the former owner's disks are identical to those that the new owner started
 // from. They become the replica in place: nothing is stored twice, and only later writes cross the
-// link. This requires both nodes to name the same records.Moment. The former owner records it at
+// link. This requires both nodes to name the same records.SwitchoverPoint. The former owner records it at
 // the switchover and writes nothing afterwards. The new owner derives it from the state that it
 // resumed or booted, so it names a different moment if it had to use an older checkpoint.
 
 // switchoverMoment returns the moment at which this node gave up the guest, if the local disks can
 // become the replica unchanged. Otherwise it returns nil.
-func (s *StandbySide) leftAs(place records.Place, request records.OpenRequest) *records.Moment {
+func (s *Secondary) switchoverMoment(place records.LocalState, request records.OpenRequest) *records.SwitchoverPoint {
 	if place.Left == nil || request.From == nil || *place.Left != *request.From || place.Left.Epoch != place.Epoch {
 		return nil
 	}
 	for _, d := range request.Disks {
-		if !s.isReplicas(d, place.Replica) {
+		if !s.isUsableAsReplica(d, place.Replica) {
 			return nil
 		}
 	}
@@ -32,14 +32,14 @@ func (s *StandbySide) leftAs(place records.Place, request records.OpenRequest) *
 
 // isUsableAsReplica reports whether the guest's disk d is a regular raw file with the path and size
 // that its replica would have.
-func (s *StandbySide) isReplicas(d records.DiskSize, replica bool) bool {
+func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
 	info, err := os.Lstat(s.replicaImage(d.Name))
 	if err != nil || !info.Mode().IsRegular() || info.Size() != d.Size {
 		return false
 	}
-	for _, of := range s.guest.Spec().Disks {
-		if of.Name == d.Name {
-			return s.guest.Placed().Disk(of, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: vm.FormatRaw})
+	for _, specDisk := range s.guest.Spec().Disks {
+		if specDisk.Name == d.Name {
+			return s.guest.DiskLayout().Disk(specDisk, replica) == (vm.DiskFile{Path: s.replicaDisk(d.Name), Format: vm.FormatRaw})
 		}
 	}
 	return false
@@ -48,16 +48,16 @@ func (s *StandbySide) isReplicas(d records.DiskSize, replica bool) bool {
 // markSwitchoverDisksConsistent records in the replica that its disks are consistent as of the
 // switchover, so that they remain a fallback during the resync. It takes effect only once, before
 // the first write to the disks.
-func (s *StandbySide) sayLeft(place records.Place, replica *checkpoint.Replica) error {
+func (s *Secondary) markSwitchoverDisksConsistent(place records.LocalState, replica *checkpoint.Replica) error {
 	if place.Left == nil {
 		return nil
 	}
-	of := place.LeftAt
-	if of.IsZero() { // older agents did not record the time
-		of = time.Now()
+	leftAt := place.LeftAt
+	if leftAt.IsZero() { // older agents did not record the time
+		leftAt = time.Now()
 	}
-	if err := replica.SayWhole(of); err != nil {
+	if err := replica.MarkConsistent(leftAt); err != nil {
 		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
 	}
-	return s.guest.WritePlace(func(p *records.Place) { p.Left = nil })
+	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })
 }

@@ -17,19 +17,19 @@ import (
 )
 
 // switchoverTime is when the former owner transferred the guest.
-var gaveAway = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
+var switchoverTime = time.Date(2026, 11, 26, 14, 53, 35, 0, time.UTC)
 
 // newFormerOwner returns node a after it transferred the guest to node b at switchoverTime. Its
 // disks are those of newWithReplica.
-func formerOwner(t *testing.T) *standbySide {
-	s := replicaOn(t)
-	s.test.Put(records.Place{Epoch: 3, Left: &records.Moment{Epoch: 3, Sequence: 77}, LeftAt: gaveAway})
-	s.test.Want(vm.Disk{Name: "d0", Format: vm.FormatRaw}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
+func newFormerOwner(t *testing.T) *testSecondary {
+	s := newWithReplica(t)
+	s.test.SetLocal(records.LocalState{Epoch: 3, Left: &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, LeftAt: switchoverTime})
+	s.test.SetDisks(vm.Disk{Name: "d0", Format: vm.FormatRaw}, vm.Disk{Name: "d1", Format: vm.FormatRaw})
 	return s
 }
 
 // hasOldData reports whether d1.raw in dir still contains the byte pattern of newFormerOwner.
-func had(t *testing.T, dir string) bool {
+func hasOldData(t *testing.T, dir string) bool {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(dir, "d1.raw"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -40,42 +40,42 @@ func had(t *testing.T, dir string) bool {
 
 // TestSwitchoverDisksBecomeReplica checks that the disks become the replica unchanged after a clean
 // switchover. In every other case their content is preserved, because it may exist nowhere else.
-func TestGivenDisksBecomeTheReplica(t *testing.T) {
-	from, sizes := &records.Moment{Epoch: 3, Sequence: 77}, standbySizesOf(8*kib, 16*kib)
+func TestSwitchoverDisksBecomeReplica(t *testing.T) {
+	from, sizes := &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, diskSizes(8*kib, 16*kib)
 	for what, c := range map[string]struct {
 		change func(*state.State)
-		from   *records.Moment
+		from   *records.SwitchoverPoint
 		sizes  []records.DiskSize
 		link   bool // replace the second disk with a symbolic link
 		keeps  bool
 	}{
 		"handed over":                            {from: from},
-		"again a replica's disks":                {from: from, change: func(s *state.State) { s.Place.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
+		"again a replica's disks":                {from: from, change: func(s *state.State) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
 		"an owner of the version before":         {keeps: true},
-		"resumed from the checkpoint before":     {from: &records.Moment{Epoch: 3, Sequence: 76}, keeps: true},
-		"booted, not resumed":                    {from: &records.Moment{Epoch: 3, Sequence: 0}, keeps: true},
-		"taken over in another epoch":            {from: &records.Moment{Epoch: 2, Sequence: 77}, keeps: true},
-		"lost to a failover":                     {from: from, change: func(s *state.State) { s.Place.Left = nil }, keeps: true},
-		"run here since":                         {from: from, change: func(s *state.State) { s.Place.Epoch = 5 }, keeps: true},
+		"resumed from the checkpoint before":     {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
+		"booted, not resumed":                    {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 0}, keeps: true},
+		"taken over in another epoch":            {from: &records.SwitchoverPoint{Epoch: 2, Sequence: 77}, keeps: true},
+		"lost to a failover":                     {from: from, change: func(s *state.State) { s.Local.Left = nil }, keeps: true},
+		"run here since":                         {from: from, change: func(s *state.State) { s.Local.Epoch = 5 }, keeps: true},
 		"another format":                         {from: from, change: func(s *state.State) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
 		"a disk outside":                         {from: from, change: func(s *state.State) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
-		"a disk that grew":                       {from: from, sizes: standbySizesOf(8*kib, 32*kib), keeps: true},
+		"a disk that grew":                       {from: from, sizes: diskSizes(8*kib, 32*kib), keeps: true},
 		"a disk of another name":                 {from: from, sizes: []records.DiskSize{{Name: "d0", Size: 8 * kib}, {Name: "x", Size: 16 * kib}}, keeps: true},
 		"a disk whose place is another's":        {from: from, link: true, keeps: true},
-		"disks that nobody took out of the spec": {from: from, sizes: standbySizesOf(8 * kib)},
+		"disks that nobody took out of the spec": {from: from, sizes: diskSizes(8 * kib)},
 	} {
 		t.Run(what, func(t *testing.T) {
-			s := formerOwner(t)
+			s := newFormerOwner(t)
 			if c.change != nil {
-				s.guest.Change(c.change)
+				s.guest.Update(c.change)
 			}
 			if c.link {
-				s.link(t)
+				s.replaceWithLink(t)
 			}
 			if c.sizes == nil {
 				c.sizes = sizes
 			}
-			kept := filepath.Join(s.guest.Layout.State, keptPrefix+map[bool]string{true: "5", false: "3"}[s.place().Epoch == 5])
+			kept := filepath.Join(s.guest.Layout.State, divergedDirPrefix+map[bool]string{true: "5", false: "3"}[s.place().Epoch == 5])
 			if err := os.RemoveAll(kept); err != nil {
 				t.Fatal(err)
 			}
@@ -84,11 +84,11 @@ func TestGivenDisksBecomeTheReplica(t *testing.T) {
 				t.Fatal(err)
 			}
 			inPlace := s.divergedLog(s.place(), "d1") != ""
-			isKept := had(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
-			if isKept != c.keeps || had(t, s.guest.Layout.Disks()) != (inPlace || !c.keeps) {
-				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, had(t, s.guest.Layout.Disks()))
+			isKept := hasOldData(t, kept) || inPlace && bytes.Contains(s.exported(t, "d1"), []byte{7})
+			if isKept != c.keeps || hasOldData(t, s.guest.Layout.Disks()) != (inPlace || !c.keeps) {
+				t.Errorf("kept: %t, in place: %t, in the replica: %t", isKept, inPlace, hasOldData(t, s.guest.Layout.Disks()))
 			}
-			if content := replica.Content(); content.Whole == c.keeps || content.Held || content.Whole && !content.Time.Equal(gaveAway) {
+			if content := replica.Content(); content.Consistent == c.keeps || content.Held || content.Consistent && !content.Time.Equal(switchoverTime) {
 				t.Errorf("its content is %+v", content)
 			}
 			if s.place().Left != nil || s.place().Epoch != 0 || s.place().Prepared != 4 || s.place().From != nil {
@@ -99,10 +99,10 @@ func TestGivenDisksBecomeTheReplica(t *testing.T) {
 }
 
 // exported returns the old content of a diverged disk that is stored as a block log.
-func (s *standbySide) exported(t *testing.T, name string) []byte {
+func (s *testSecondary) exported(t *testing.T, name string) []byte {
 	t.Helper()
 	epoch, dir := s.place().Retained.Epoch, t.TempDir()
-	_, exact, err := s.ExportKept(t.Context(), records.Kept{Epoch: epoch, Path: s.keptDir(epoch)}, dir, func(_, _ int64) {})
+	_, exact, err := s.ExportDiverged(t.Context(), records.DivergedDisks{Epoch: epoch, Path: s.divergedDir(epoch)}, dir, func(_, _ int64) {})
 	if err != nil || !exact {
 		t.Fatalf("the export is exact: %v: %v", exact, err)
 	}
@@ -114,7 +114,7 @@ func (s *standbySide) exported(t *testing.T, name string) []byte {
 }
 
 // replaceWithLink replaces the second disk with a symbolic link to it.
-func (s *standbySide) link(t *testing.T) {
+func (s *testSecondary) replaceWithLink(t *testing.T) {
 	path := s.replicaDisk("d1")
 	elsewhere := filepath.Join(t.TempDir(), "disk")
 	if err := errors.Join(os.Rename(path, elsewhere), os.Symlink(elsewhere, path)); err != nil {
@@ -125,16 +125,16 @@ func (s *standbySide) link(t *testing.T) {
 // TestSwitchoverDisksMarkedConsistentOnce checks that an agent killed before marking the disks
 // consistent does so at its next start, and never again, because an owner may have written to them
 // since.
-func TestGivenDisksAreWholeOnce(t *testing.T) {
-	s := formerOwner(t)
-	s.test.Put(records.Place{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: gaveAway, BootID: vm.BootID(), Disks: standbySizesOf(8*kib, 16*kib)})
-	for _, whole := range []bool{true, false} {
+func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
+	s := newFormerOwner(t)
+	s.test.SetLocal(records.LocalState{Replica: true, Prepared: 4, Left: s.place().Left, LeftAt: switchoverTime, BootID: vm.BootID(), Disks: diskSizes(8*kib, 16*kib)})
+	for _, consistent := range []bool{true, false} {
 		replica, err := s.open(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if replica.Content().Whole != whole || s.place().Left != nil {
-			t.Errorf("whole: %t, want %t; the place is %+v", replica.Content().Whole, whole, s.place())
+		if replica.Content().Consistent != consistent || s.place().Left != nil {
+			t.Errorf("whole: %t, want %t; the place is %+v", replica.Content().Consistent, consistent, s.place())
 		}
 		s.Close()
 		if err := os.RemoveAll(s.replicaDir()); err != nil { // simulates a torn replica that has lost its metadata
@@ -145,44 +145,44 @@ func TestGivenDisksAreWholeOnce(t *testing.T) {
 
 // TestPromoteDisksWithoutCheckpoint checks the promotion of a guest that was shut down on the peer
 // and therefore has no checkpoint.
-func TestBootedDisksGoOnFromTheReplicas(t *testing.T) {
-	s := replicaOn(t)
+func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
+	s := newWithReplica(t)
 	d := s.test.Desk
 	if _, err := s.open(t.Context()); err != nil { // not known to be consistent
 		t.Fatal(err)
 	}
-	s.put(func(p *records.Place) { p.Left = &records.Moment{Epoch: 2, Sequence: 9} })
-	if err := s.takeDisks(t.Context(), 5); err != nil {
+	s.put(func(p *records.LocalState) { p.Left = &records.SwitchoverPoint{Epoch: 2, Sequence: 9} })
+	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Fatal(err)
 	}
 	d.Journal.Flush()
-	if d.Told == nil || !slices.Contains(d.Told, "web/disks-unflushed") {
-		t.Errorf("told was %q", d.Told)
+	if d.Notified == nil || !slices.Contains(d.Notified, "web/disks-unflushed") {
+		t.Errorf("told was %q", d.Notified)
 	}
-	if s.place().From == nil || *s.place().From != (records.Moment{Epoch: 4, Sequence: 0}) || s.place().Left != nil || s.place().Epoch != 5 {
+	if s.place().From == nil || *s.place().From != (records.SwitchoverPoint{Epoch: 4, Sequence: 0}) || s.place().Left != nil || s.place().Epoch != 5 {
 		t.Errorf("the place is %+v", s.place())
 	}
 	// The agent that promoted the disks may have been killed before the lease core stored the
 	// failover.
-	if err := s.takeDisks(t.Context(), 5); err != nil {
+	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Errorf("the same takeover, once more: %v", err)
 	}
-	if err := s.takeDisks(t.Context(), 6); !errors.Is(err, errNoReplica) {
+	if err := s.promoteDisks(t.Context(), 6); !errors.Is(err, errNoReplica) {
 		t.Errorf("another takeover, without a replica: %v", err)
 	}
 }
 
 // TestNoUnflushedWarningWithoutReboot checks that there is no warning about lost writes unless the
 // host has rebooted. Unflushed writes survive in the page cache.
-func TestDisksOfThisBoot(t *testing.T) {
-	s := replicaOn(t)
+func TestNoUnflushedWarningWithoutReboot(t *testing.T) {
+	s := newWithReplica(t)
 	d := s.test.Desk
-	s.put(func(p *records.Place) { p.BootID = vm.BootID() })
-	if err := s.takeDisks(t.Context(), 5); err != nil {
+	s.put(func(p *records.LocalState) { p.BootID = vm.BootID() })
+	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Fatal(err)
 	}
 	d.Journal.Flush()
-	if len(d.Told) != 0 {
-		t.Errorf("told was %q", d.Told)
+	if len(d.Notified) != 0 {
+		t.Errorf("told was %q", d.Notified)
 	}
 }

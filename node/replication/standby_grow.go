@@ -13,7 +13,7 @@ import (
 )
 
 // isGrowth reports whether request names the existing replica and only enlarges its disks.
-func grows(place records.Place, request records.OpenRequest) bool {
+func isGrowth(place records.LocalState, request records.OpenRequest) bool {
 	if place.Prepared == 0 || place.Prepared != request.Epoch || place.Epoch != 0 || slices.Equal(place.Disks, request.Disks) {
 		return false
 	}
@@ -25,7 +25,7 @@ func grows(place records.Place, request records.OpenRequest) bool {
 // grow enlarges the replica's disks and preserves their content and fallback. Only the owner marks
 // the replica in sync again, after a resync. The new sizes are recorded before any image is
 // resized, so opening the replica after a crash completes the resize.
-func (s *StandbySide) grow(ctx context.Context, place records.Place, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) grow(ctx context.Context, place records.LocalState, request records.OpenRequest) (*checkpoint.Replica, error) {
 	if place.Was != nil { // finish an interrupted resize first
 		if _, err := s.openLocked(ctx); err != nil {
 			return nil, err
@@ -34,7 +34,7 @@ func (s *StandbySide) grow(ctx context.Context, place records.Place, request rec
 	if err := s.unseal(); err != nil {
 		return nil, err
 	}
-	err := s.guest.WritePlace(func(p *records.Place) {
+	err := s.guest.UpdateLocal(func(p *records.LocalState) {
 		p.Was, p.Disks = p.Disks, request.Disks
 		if !request.Grow {
 			p.BootID = vm.BootID()
@@ -57,22 +57,22 @@ func (s *StandbySide) grow(ctx context.Context, place records.Place, request rec
 }
 
 // finishGrowth records that all images have reached their new sizes.
-func (s *StandbySide) grown() {
-	if s.guest.Now().Place.Was == nil {
+func (s *Secondary) finishGrowth() {
+	if s.guest.State().Local.Was == nil {
 		return
 	}
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Was = nil }); err != nil {
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Was = nil }); err != nil {
 		s.guest.Log.Warn("cannot store that the disks of the replica are larger now; the next start checks them again", "error", err)
 	}
 }
 
 // growthText describes the disks whose size has changed.
-func growthText(was, now []records.DiskSize) string {
-	var words []string
-	for i, d := range now {
-		if was[i].Size != d.Size {
-			words = append(words, fmt.Sprintf("%s from %d to %d bytes", d.Name, was[i].Size, d.Size))
+func growthText(before, after []records.DiskSize) string {
+	var parts []string
+	for i, d := range after {
+		if before[i].Size != d.Size {
+			parts = append(parts, fmt.Sprintf("%s from %d to %d bytes", d.Name, before[i].Size, d.Size))
 		}
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(parts, ", ")
 }

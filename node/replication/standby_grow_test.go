@@ -17,12 +17,12 @@ const kib = 1 << 10
 
 // newWithReplica returns node a with a replica of node b's guest at epoch 4. The disks d0 and d1
 // have 8 and 16 KiB and are filled with the byte 7.
-func replicaOn(t *testing.T) *standbySide {
+func newWithReplica(t *testing.T) *testSecondary {
 	t.Helper()
-	s := keeper(t, "b")
-	s.guest.Place("b", 4)
-	place := records.Place{Replica: true, Prepared: 4, BootID: "before", Disks: standbySizesOf(8*kib, 16*kib)}
-	s.test.Put(place)
+	s := newTestSecondary(t, "b")
+	s.guest.SetOwner("b", 4)
+	place := records.LocalState{Replica: true, Prepared: 4, BootID: "before", Disks: diskSizes(8*kib, 16*kib)}
+	s.test.SetLocal(place)
 	for _, disk := range place.Disks {
 		if err := os.WriteFile(s.replicaDisk(disk.Name), bytes.Repeat([]byte{7}, int(disk.Size)), 0o600); err != nil {
 			t.Fatal(err)
@@ -32,7 +32,7 @@ func replicaOn(t *testing.T) *standbySide {
 	return s
 }
 
-func standbySizesOf(sizes ...int64) (list []records.DiskSize) {
+func diskSizes(sizes ...int64) (list []records.DiskSize) {
 	for i, size := range sizes {
 		list = append(list, records.DiskSize{Name: fmt.Sprintf("d%d", i), Size: size})
 	}
@@ -41,19 +41,19 @@ func standbySizesOf(sizes ...int64) (list []records.DiskSize) {
 
 // wantGrownDisks checks that the replica's disks have the given sizes, both on disk and in the
 // record, and contain their old data followed by zeros.
-func (s *standbySide) content(t *testing.T, what string, sizes ...int64) {
+func (s *testSecondary) wantGrownDisks(t *testing.T, what string, sizes ...int64) {
 	t.Helper()
 	for i, size := range sizes {
 		raw, err := os.ReadFile(s.replicaDisk(fmt.Sprintf("d%d", i)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		had := []int{8 * kib, 16 * kib}[i]
-		if int64(len(raw)) != size || bytes.Count(raw, []byte{7}) != had || bytes.Count(raw[:had], []byte{7}) != had || bytes.Count(raw, []byte{0}) != len(raw)-had {
+		oldSize := []int{8 * kib, 16 * kib}[i]
+		if int64(len(raw)) != size || bytes.Count(raw, []byte{7}) != oldSize || bytes.Count(raw[:oldSize], []byte{7}) != oldSize || bytes.Count(raw, []byte{0}) != len(raw)-oldSize {
 			t.Errorf("%s: d%d has %d bytes, want %d; %d of what it had", what, i, len(raw), size, bytes.Count(raw, []byte{7}))
 		}
 	}
-	if s.place().Was != nil || !sameSizes(s.place().Disks, standbySizesOf(sizes...)) {
+	if s.place().Was != nil || !sameSizes(s.place().Disks, diskSizes(sizes...)) {
 		t.Errorf("%s: on record are %v, before %v", what, s.place().Disks, s.place().Was)
 	}
 }
@@ -63,57 +63,57 @@ func sameSizes(a, b []records.DiskSize) bool { return fmt.Sprint(a) == fmt.Sprin
 // TestReplicaGrows checks that a request with larger disks enlarges the existing replica, and that
 // a Grow request does nothing else.
 func TestReplicaGrows(t *testing.T) {
-	s := replicaOn(t)
+	s := newWithReplica(t)
 	ctx := t.Context()
-	grow := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(12*kib, 16*kib), Grow: true}
+	grow := records.OpenRequest{Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true}
 	if _, err := s.prepare(ctx, "b", grow); err != nil {
 		t.Fatal(err)
 	}
-	s.content(t, "grown only", 12*kib, 16*kib)
+	s.wantGrownDisks(t, "grown only", 12*kib, 16*kib)
 	if s.place().BootID != "before" { // otherwise writes lost in a reboot would go unnoticed
 		t.Errorf("it is joined, at boot %q", s.place().BootID)
 	}
 	if _, err := s.prepare(ctx, "b", grow); err != nil || s.place().BootID != "before" {
 		t.Errorf("again: %v, boot %q", err, s.place().BootID)
 	}
-	replica, err := s.prepare(ctx, "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(12*kib, 32*kib)})
+	replica, err := s.prepare(ctx, "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(12*kib, 32*kib)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.content(t, "grown and joined", 12*kib, 32*kib)
-	if s.place().BootID != vm.BootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.Now().Replica {
+	s.wantGrownDisks(t, "grown and joined", 12*kib, 32*kib)
+	if s.place().BootID != vm.BootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.State().Replica {
 		t.Errorf("the place is %+v", s.place())
 	}
 	for what, request := range map[string]records.OpenRequest{
-		"a smaller disk": {Epoch: 4, Disks: standbySizesOf(12*kib, 16*kib), Grow: true},
+		"a smaller disk": {Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true},
 		"another disk":   {Epoch: 4, Disks: []records.DiskSize{{Name: "d0", Size: 64 * kib}, {Name: "x", Size: 64 * kib}}, Grow: true},
-		"one disk":       {Epoch: 4, Disks: standbySizesOf(64 * kib), Grow: true},
-		"no replica":     {Epoch: 4, Disks: standbySizesOf(64*kib, 64*kib), Grow: true},
+		"one disk":       {Epoch: 4, Disks: diskSizes(64 * kib), Grow: true},
+		"no replica":     {Epoch: 4, Disks: diskSizes(64*kib, 64*kib), Grow: true},
 	} {
 		if what == "no replica" {
-			s.put(func(p *records.Place) { p.Prepared = 3 })
+			s.put(func(p *records.LocalState) { p.Prepared = 3 })
 		}
 		var refused *wire.Refused
 		if _, err := s.prepare(ctx, "b", request); !errors.As(err, &refused) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	s.put(func(p *records.Place) { p.Prepared = 4 })
-	s.content(t, "after refusals", 12*kib, 32*kib)
+	s.put(func(p *records.LocalState) { p.Prepared = 4 })
+	s.wantGrownDisks(t, "after refusals", 12*kib, 32*kib)
 }
 
 // TestReplicaGrowsAfterACrash checks that opening the replica completes a resize that a power loss
 // interrupted, and that any other size counts as damage.
 func TestReplicaGrowsAfterACrash(t *testing.T) {
-	s := replicaOn(t)
-	s.put(func(p *records.Place) { p.Was, p.Disks = p.Disks, standbySizesOf(12*kib, 32*kib) })
+	s := newWithReplica(t)
+	s.put(func(p *records.LocalState) { p.Was, p.Disks = p.Disks, diskSizes(12*kib, 32*kib) })
 	if err := os.Truncate(s.replicaDisk("d1"), 32*kib); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.open(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	s.content(t, "opened", 12*kib, 32*kib)
+	s.wantGrownDisks(t, "opened", 12*kib, 32*kib)
 	s.Close()
 	if err := os.Truncate(s.replicaDisk("d0"), 8*kib); err != nil { // not done by vmctl
 		t.Fatal(err)

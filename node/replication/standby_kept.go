@@ -25,40 +25,40 @@ import (
 //   - inSyncMarker is a file that is present if the new owner had every acknowledged write.
 //   - relocatedInfix is part of the name of a link to a relocated disk.
 const (
-	keptPrefix = "kept-epoch-"
-	goneSuffix = ".removed"
-	wholeMark  = ".whole"
-	movedMark  = ".moved."
+	divergedDirPrefix = "kept-epoch-"
+	removedSuffix     = ".removed"
+	inSyncMarker      = ".whole"
+	relocatedInfix    = ".moved."
 )
 
 // ListDiverged returns the guest's diverged disks on this node, newest epoch first.
-func (s *StandbySide) Kept() ([]records.Kept, error) {
+func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
 	entries, err := os.ReadDir(s.guest.Layout.State)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("find kept disks: %w", err)
 	}
-	var list []records.Kept
+	var list []records.DivergedDisks
 	for _, entry := range entries {
-		number, ok := strings.CutPrefix(entry.Name(), keptPrefix)
+		number, ok := strings.CutPrefix(entry.Name(), divergedDirPrefix)
 		epoch, err := strconv.ParseUint(number, 10, 64)
 		if !ok || err != nil || !entry.IsDir() {
 			continue
 		}
-		k := records.Kept{Epoch: epoch, Path: filepath.Join(s.guest.Layout.State, entry.Name())}
-		if err := measure(&k); err != nil {
+		k := records.DivergedDisks{Epoch: epoch, Path: filepath.Join(s.guest.Layout.State, entry.Name())}
+		if err := statDiverged(&k); err != nil {
 			return nil, fmt.Errorf("read the kept disks: %w", err)
 		}
-		retained := s.guest.Now().Place.Retained
+		retained := s.guest.State().Local.Retained
 		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
 		list = append(list, k)
 	}
-	slices.SortFunc(list, func(a, b records.Kept) int { return cmp.Compare(b.Epoch, a.Epoch) })
+	slices.SortFunc(list, func(a, b records.DivergedDisks) int { return cmp.Compare(b.Epoch, a.Epoch) })
 	return list, nil
 }
 
 // statDiverged fills in k from its directory. Since is the directory's ctime, which the rename set.
-func measure(k *records.Kept) error {
-	_, err := os.Lstat(filepath.Join(k.Path, wholeMark))
+func statDiverged(k *records.DivergedDisks) error {
+	_, err := os.Lstat(filepath.Join(k.Path, inSyncMarker))
 	k.Whole = err == nil
 	return filepath.WalkDir(k.Path, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
@@ -68,7 +68,7 @@ func measure(k *records.Kept) error {
 		if err := syscall.Lstat(path, &stat); err != nil {
 			return err
 		}
-		if isMoved(path) && syscall.Stat(path, &stat) != nil {
+		if isRelocatedLink(path) && syscall.Stat(path, &stat) != nil {
 			return nil // the target's file system is not mounted
 		}
 		k.Bytes, k.Blocks = k.Bytes+stat.Blocks*512, k.Blocks || strings.HasSuffix(path, divergedSuffix)
@@ -82,9 +82,9 @@ func measure(k *records.Kept) error {
 // clearForReplica removes the old replica state and preserves a former owner's disks as diverged,
 // because they may hold writes that exist nowhere else. The disks stay in place and become the
 // replica if switchedOver is set, as do the disks in reused.
-func (s *StandbySide) makeRoom(place records.Place, request records.OpenRequest, given bool, reused []records.DiskSize) error {
+func (s *Secondary) clearForReplica(place records.LocalState, request records.OpenRequest, switchedOver bool, reused []records.DiskSize) error {
 	s.closeLocked()
-	if err := s.Remove(); err != nil {
+	if err := s.RemoveReplica(); err != nil {
 		return err
 	}
 	for _, d := range request.Disks {
@@ -92,85 +92,85 @@ func (s *StandbySide) makeRoom(place records.Place, request records.OpenRequest,
 			return err
 		}
 	}
-	if place.Epoch == 0 || given {
+	if place.Epoch == 0 || switchedOver {
 		return nil
 	}
-	disks, name, kept := s.guest.Layout.Disks(), s.guest.Name(), s.keptDir(place.Epoch)
+	disks, name, dir := s.guest.Layout.Disks(), s.guest.Name(), s.divergedDir(place.Epoch)
 	if _, err := os.Stat(disks); errors.Is(err, os.ErrNotExist) && len(reused) == 0 {
-		if disk.Missing(kept) {
+		if disk.IsMissing(dir) {
 			return nil
 		}
 		return disk.SyncDirectory(s.guest.Layout.State) // an interrupted attempt may have renamed the directory without syncing
 	}
-	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkMoved(notReused(place.Moved, reused))); err != nil {
+	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(place.Moved, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	if s.guest.EndedWhole(place.Epoch) {
-		if err := os.WriteFile(filepath.Join(disks, wholeMark), nil, 0o600); err != nil {
+	if s.guest.EndedInSync(place.Epoch) {
+		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), nil, 0o600); err != nil {
 			return fmt.Errorf("keep the former owner's disks: %w", err)
 		}
 	}
 	var err error
-	if len(reused) == 0 && disk.Missing(kept) {
-		err = disk.Rename(disks, kept)
+	if len(reused) == 0 && disk.IsMissing(dir) {
+		err = disk.Rename(disks, dir)
 	} else {
-		err = s.keepInPlace(kept, reused)
+		err = s.preserveInPlace(dir, reused)
 	}
 	if err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	text := fmt.Sprintf("kept the old disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, kept)
+	text := fmt.Sprintf("kept the old disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, dir)
 	if len(reused) > 0 {
 		text += fmt.Sprintf(". Only the blocks that differ from the replica are kept: `vmctl vm kept %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
 	}
 	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
-	s.host.Soon() // the peer lists diverged disks too
+	s.host.NotifyPeer() // the peer lists diverged disks too
 	return nil
 }
 
-func notReused(moved []records.MovedDisk, reused []records.DiskSize) []records.MovedDisk {
-	return slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return hasDisk(reused, d.Name) })
+func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []records.RelocatedDisk {
+	return slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return hasDisk(reused, d.Name) })
 }
 
 // RemoveDiverged deletes diverged disks, after logging an event that includes reason. If the agent
 // stops halfway, SweepDiverged completes the removal.
-func (s *StandbySide) RemoveKept(k records.Kept, why string) error {
+func (s *Secondary) RemoveDiverged(k records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the old disks of %s, epoch %d, which were kept in %s since %s (%d MiB): %s",
-		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, why))
+		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, reason))
 	s.host.Journal.Flush()
-	if now := s.guest.Now(); now.Place.Retained != nil && now.Place.Retained.Epoch == k.Epoch {
+	if now := s.guest.State(); now.Local.Retained != nil && now.Local.Retained.Epoch == k.Epoch {
 		if err := s.stopRetaining(); err != nil {
 			return fmt.Errorf("remove kept disks: %w", err)
 		}
 	}
-	gone := k.Path + goneSuffix
-	if err := os.Rename(k.Path, gone); err != nil {
+	tombstone := k.Path + removedSuffix
+	if err := os.Rename(k.Path, tombstone); err != nil {
 		return fmt.Errorf("remove kept disks: %w", err)
 	}
-	if err := removeKept(gone); err != nil {
+	if err := removeDivergedDir(tombstone); err != nil {
 		return fmt.Errorf("remove kept disks: %w", err)
 	}
 	return nil
 }
 
-func (s *StandbySide) stopRetaining() error {
-	s.replica.Lock()
-	defer s.replica.Unlock()
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Retained = nil }); err != nil {
+func (s *Secondary) stopRetaining() error {
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = nil }); err != nil {
 		return err
 	}
-	if replica := s.guest.Now().Replica; replica != nil {
+	if replica := s.guest.State().Replica; replica != nil {
 		replica.StopRetaining()
 	}
 	return nil
 }
 
 // SweepDiverged completes interrupted removals of diverged disks.
-func (s *StandbySide) SweepKept() {
-	left, err := filepath.Glob(filepath.Join(s.guest.Layout.State, keptPrefix+"*"+goneSuffix))
-	for _, path := range left {
-		err = errors.Join(err, removeKept(path))
+func (s *Secondary) SweepDiverged() {
+	leftovers, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"+removedSuffix))
+	for _, path := range leftovers {
+		err = errors.Join(err, removeDivergedDir(path))
 	}
 	if err != nil {
 		s.guest.Log.Warn("cannot delete the files of removed disks", "error", err)

@@ -9,7 +9,7 @@ import (
 
 // TestFindIsolatedNIC checks that a NIC is reported if it has connectivity on the owner but would
 // have none here.
-func TestDeadEnd(t *testing.T) {
+func TestFindIsolatedNIC(t *testing.T) {
 	spec := vm.Spec{NICs: []vm.NIC{{Type: vm.NICUser}, {Type: vm.NICBridge, Bridge: "br0"}}}
 	for name, test := range map[string]struct {
 		there, here, walled []string
@@ -21,7 +21,7 @@ func TestDeadEnd(t *testing.T) {
 		"an owner that says not a word": {nil, []string{"br1"}, nil, ""},
 		"a firewall here":               {[]string{"br0"}, []string{"br0"}, []string{"br0"}, "nic 1: nobody would reach it there, because the firewall of that host drops"},
 	} {
-		if got := deadEnd(spec, test.there, test.here, test.walled); got != test.want && (test.want == "" || !strings.HasPrefix(got, test.want)) {
+		if got := findIsolatedNIC(spec, test.there, test.here, test.walled); got != test.want && (test.want == "" || !strings.HasPrefix(got, test.want)) {
 			t.Errorf("%s: %q", name, got)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 // recordOpenedImages remembers which files the replica has opened. The inodes of path= files are
 // also stored durably, so that a file replaced while no agent runs is not overwritten. The caller
 // must hold s.replicaMu.
-func (s *StandbySide) noteImages(place records.Place) error {
+func (s *Secondary) recordOpenedImages(place records.LocalState) error {
 	s.opened = map[string]os.FileInfo{}
 	for _, d := range place.Disks {
 		path := s.replicaDisk(d.Name)
@@ -28,20 +28,20 @@ func (s *StandbySide) noteImages(place records.Place) error {
 	}
 	inodes := map[string]string{}
 	for _, f := range place.UserFiles {
-		if inode := disk.Inode(f.Path); inode != "" && !f.Outdated {
+		if inode := disk.FileID(f.Path); inode != "" && !f.Outdated {
 			inodes[f.Path] = inode
 		}
 	}
 	if maps.Equal(inodes, place.Inodes) {
 		return nil
 	}
-	return s.guest.WritePlace(func(p *records.Place) { p.Inodes = inodes })
+	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Inodes = inodes })
 }
 
 // lostImages returns the paths of the images that were deleted or replaced after the replica opened
 // them. The caller must hold s.replicaMu.
-func (s *StandbySide) lostImages() (lost []string) {
-	place := s.guest.Now().Place
+func (s *Secondary) lostImages() (lost []string) {
+	place := s.guest.State().Local
 	if place.Prepared == 0 {
 		return nil
 	}
@@ -51,7 +51,7 @@ func (s *StandbySide) lostImages() (lost []string) {
 		}
 	}
 	for path, was := range place.Inodes {
-		if now := disk.Inode(path); now != was && (now != "" || disk.Missing(path)) {
+		if now := disk.FileID(path); now != was && (now != "" || disk.IsMissing(path)) {
 			lost = append(lost, path)
 		}
 	}
@@ -61,30 +61,30 @@ func (s *StandbySide) lostImages() (lost []string) {
 
 // closeIfImageLost ends the streams of a replica that has lost a file, so that the owner marks
 // it outdated and has it rebuilt. Until then nothing is deleted: the user may put the file back.
-func (s *StandbySide) closeIfImageLost() {
-	if s.guest.Now().Replica == nil || !s.replica.TryLock() {
+func (s *Secondary) closeIfImageLost() {
+	if s.guest.State().Replica == nil || !s.replicaMu.TryLock() {
 		return
 	}
-	defer s.replica.Unlock()
+	defer s.replicaMu.Unlock()
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
-		s.noted("replica-rebuilt", fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks", s.guest.Name(), lost[0]))
+		s.warn("replica-rebuilt", fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks", s.guest.Name(), lost[0]))
 	}
 }
 
 // releaseLost prepares the rebuild of a replica that has lost a file. A deleted file is created
 // again. A file that has replaced a path= file gets no fingerprint, so nothing overwrites it.
-func (s *StandbySide) releaseLost() error {
+func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
-		err := errors.Join(s.Remove(), s.endRetention(lost[0]+" was deleted or replaced"))
+		err := errors.Join(s.RemoveReplica(), s.endRetention(lost[0]+" was deleted or replaced"))
 		for _, path := range lost {
 			err = errors.Join(err, checkpoint.DiscardUndo(path))
 		}
 		if err != nil {
 			return err
 		}
-		if err := s.guest.WritePlace(func(p *records.Place) {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) {
 			p.Prepared, p.Disks, p.Was, p.Left, p.UserFiles = 0, nil, nil, nil, slices.Clone(p.UserFiles)
 			for i, f := range p.UserFiles {
 				if slices.Contains(lost, f.Path) {

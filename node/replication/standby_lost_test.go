@@ -9,8 +9,8 @@ import (
 
 // The user mistakes a replica image that vmctl created for a leftover and deletes it.
 func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
-	s, _, _ := lender(t)
-	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+	s, _, _ := newWithUserFile(t)
+	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 	first, err := s.prepare(t.Context(), "b", request)
 	if err != nil {
 		t.Fatal(err)
@@ -24,21 +24,21 @@ func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", handover); err == nil {
 		t.Error("a stopped guest could be handed over to a replica without its disk")
 	}
-	if s.closeIfImageLost(); s.guest.Now().Replica != nil {
+	if s.closeIfImageLost(); s.guest.State().Replica != nil {
 		t.Error("a replica without its disk stays open")
 	}
 	second, err := s.prepare(t.Context(), "b", request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := os.Stat(path); err != nil || second == first || second.Content().Whole {
+	if _, err := os.Stat(path); err != nil || second == first || second.Content().Consistent {
 		t.Errorf("the replica was not rebuilt: %v", err)
 	}
 }
 
 func TestUserFileReplacedWithoutAgentIsLeftAlone(t *testing.T) {
-	s, path, _ := lender(t)
-	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+	s, path, _ := newWithUserFile(t)
+	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}

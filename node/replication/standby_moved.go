@@ -21,18 +21,18 @@ import (
 // replica is created in the same directory.
 
 // isExternal reports whether a disk is outside the guest's own disk directory.
-func (s *StandbySide) outside(d records.MovedDisk) bool {
+func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
 	return filepath.Dir(d.Path) != s.guest.Layout.Disks()
 }
 
 // unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
-func (s *StandbySide) lateDisk() string {
-	place := s.guest.Now().Place
+func (s *Secondary) unmountedDisk() string {
+	place := s.guest.State().Local
 	disks := slices.Concat(place.Moved, place.Former)
 	for _, f := range place.UserFiles {
 		if !f.Outdated || !hasDisks(place) {
-			disks = append(disks, records.MovedDisk{Name: f.Name, Path: disk.Target(f.Path)})
+			disks = append(disks, records.RelocatedDisk{Name: f.Name, Path: disk.LinkTarget(f.Path)})
 		}
 	}
 	for _, d := range disks {
@@ -47,10 +47,10 @@ func (s *StandbySide) lateDisk() string {
 }
 
 // openWhenMounted retries opening the replica until the file systems of its disks are mounted.
-func (s *StandbySide) openLater(ctx context.Context) {
-	var err error = vm.ErrLacks
-	for errors.Is(err, vm.ErrLacks) {
-		if task.Pause(ctx, lookEvery); ctx.Err() != nil {
+func (s *Secondary) openWhenMounted(ctx context.Context) {
+	var err error = vm.ErrMissingPrerequisite
+	for errors.Is(err, vm.ErrMissingPrerequisite) {
+		if task.Sleep(ctx, hostCheckInterval); ctx.Err() != nil {
 			return
 		}
 		_, err = s.open(ctx)
@@ -62,26 +62,26 @@ func (s *StandbySide) openLater(ctx context.Context) {
 
 // newImagesNextTo returns paths for new replica images in the directories of the relocated disks.
 // It skips directories that no longer exist.
-func (s *StandbySide) besideMoved(moved []records.MovedDisk) (beside []records.MovedDisk) {
+func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []records.RelocatedDisk) {
 	for _, d := range moved {
 		dir := filepath.Dir(d.Path)
-		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.outside(d) {
+		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) {
 			continue
 		}
 		path := vm.NewDiskPath(dir, s.guest.Name()+"-"+d.Name, vm.FormatRaw)
-		beside = append(beside, records.MovedDisk{Name: d.Name, Path: path, Format: vm.FormatRaw})
+		images = append(images, records.RelocatedDisk{Name: d.Name, Path: path, Format: vm.FormatRaw})
 	}
-	return beside
+	return images
 }
 
 // linkRelocated creates symbolic links to the relocated disks in the guest's disk directory, which
 // is about to be preserved as diverged.
-func (s *StandbySide) linkMoved(moved []records.MovedDisk) error {
+func (s *Secondary) linkRelocated(moved []records.RelocatedDisk) error {
 	for _, d := range moved {
-		if !s.outside(d) {
+		if !s.isExternal(d) {
 			continue
 		}
-		err := os.Symlink(d.Path, filepath.Join(s.guest.Layout.Disks(), d.Name+movedMark+d.Format))
+		err := os.Symlink(d.Path, filepath.Join(s.guest.Layout.Disks(), d.Name+relocatedInfix+d.Format))
 		if err != nil && !errors.Is(err, os.ErrExist) { // an earlier attempt created the link
 			return err
 		}
@@ -90,28 +90,28 @@ func (s *StandbySide) linkMoved(moved []records.MovedDisk) error {
 }
 
 // isRelocatedLink reports whether path, a file among diverged disks, is a link to a relocated disk.
-func isMoved(path string) bool {
+func isRelocatedLink(path string) bool {
 	info, err := os.Lstat(path)
-	return err == nil && info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), movedMark)
+	return err == nil && info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), relocatedInfix)
 }
 
 // removeDivergedDir deletes a directory of diverged disks. It deletes the targets of its links
 // first.
-func removeKept(dir string) error {
+func removeDivergedDir(dir string) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	for _, entry := range entries {
 		link := filepath.Join(dir, entry.Name())
-		if !isMoved(link) {
+		if !isRelocatedLink(link) {
 			continue
 		}
-		path, failed := os.Readlink(link)
-		if failed == nil {
-			failed = errors.Join(checkpoint.DiscardUndo(path), disk.Discard(path))
+		path, linkErr := os.Readlink(link)
+		if linkErr == nil {
+			linkErr = errors.Join(checkpoint.DiscardUndo(path), disk.Remove(path))
 		}
-		err = errors.Join(err, failed)
+		err = errors.Join(err, linkErr)
 	}
 	if err != nil {
 		return err
@@ -120,22 +120,22 @@ func removeKept(dir string) error {
 }
 
 // removeRelocated deletes the relocated disks and the files left over from relocations.
-func (s *StandbySide) removeMoved(place records.Place) (err error) {
+func (s *Secondary) removeRelocated(place records.LocalState) (err error) {
 	for _, d := range place.Moved {
-		err = errors.Join(err, checkpoint.DiscardUndo(d.Path), disk.Discard(d.Path))
+		err = errors.Join(err, checkpoint.DiscardUndo(d.Path), disk.Remove(d.Path))
 	}
 	for _, path := range place.Unused {
-		err = errors.Join(err, disk.Discard(path))
+		err = errors.Join(err, disk.Remove(path))
 	}
 	return err
 }
 
 // RemoveExternalFiles deletes the guest's relocated disks and its diverged disks, which may be
 // outside the guest's directory.
-func (s *StandbySide) RemoveOutside() error {
-	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, keptPrefix+"*"))
+func (s *Secondary) RemoveExternalFiles() error {
+	list, err := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*"))
 	for _, dir := range list {
-		err = errors.Join(err, removeKept(dir))
+		err = errors.Join(err, removeDivergedDir(dir))
 	}
-	return errors.Join(err, s.removeMoved(s.guest.Now().Place))
+	return errors.Join(err, s.removeRelocated(s.guest.State().Local))
 }

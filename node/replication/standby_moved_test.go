@@ -16,18 +16,18 @@ import (
 )
 
 // newWithRelocatedDisk is like newFormerOwner, but the second disk has been relocated to dir.
-func mover(t *testing.T, format string) (s *standbySide, dir string) {
-	s, dir = formerOwner(t), t.TempDir()
-	moved := records.MovedDisk{Name: "d1", Path: filepath.Join(dir, "web-d1."+format), Format: format}
-	err := errors.Join(os.Rename(s.replicaDisk("d1"), moved.Path), os.RemoveAll(filepath.Join(s.guest.Layout.State, keptPrefix+"3")))
+func newWithRelocatedDisk(t *testing.T, format string) (s *testSecondary, dir string) {
+	s, dir = newFormerOwner(t), t.TempDir()
+	moved := records.RelocatedDisk{Name: "d1", Path: filepath.Join(dir, "web-d1."+format), Format: format}
+	err := errors.Join(os.Rename(s.replicaDisk("d1"), moved.Path), os.RemoveAll(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"3")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.put(func(p *records.Place) { p.Moved = []records.MovedDisk{moved} })
+	s.put(func(p *records.LocalState) { p.Moved = []records.RelocatedDisk{moved} })
 	return s, dir
 }
 
-func names(t *testing.T, dir string) (list []string) {
+func dirNames(t *testing.T, dir string) (list []string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -41,75 +41,75 @@ func names(t *testing.T, dir string) (list []string) {
 
 // TestRelocatedDiskBecomesReplica checks that a relocated disk becomes the replica in place after a
 // switchover.
-func TestMovedDiskBecomesTheReplica(t *testing.T) {
-	s, dir := mover(t, vm.FormatRaw)
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
+func TestRelocatedDiskBecomesReplica(t *testing.T) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
 		t.Fatal(err)
 	}
 	raw, err := os.ReadFile(filepath.Join(dir, "web-d1.raw"))
 	if err != nil || !bytes.Contains(raw, []byte{7}) || s.replicaDisk("d1") != filepath.Join(dir, "web-d1.raw") {
 		t.Errorf("the replica has %s, %v", s.replicaDisk("d1"), err)
 	}
-	if has := names(t, filepath.Join(s.guest.Layout.State, "disks")); slices.Contains(has, "d1.raw") {
-		t.Errorf("in the guest's directory are %v", has)
+	if files := dirNames(t, filepath.Join(s.guest.Layout.State, "disks")); slices.Contains(files, "d1.raw") {
+		t.Errorf("in the guest's directory are %v", files)
 	}
 }
 
 // TestRelocatedDiskIsPreserved checks that after a failover a relocated disk is listed, counted and
 // removed with the other diverged disks, and that the new replica is in the same directory.
-func TestMovedDiskIsKept(t *testing.T) {
-	s, dir := mover(t, vm.FormatQcow2)
+func TestRelocatedDiskIsPreserved(t *testing.T) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatQcow2)
 	old := filepath.Join(dir, "web-d1.qcow2")
 	if err := os.WriteFile(old, bytes.Repeat([]byte{7}, 3<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	if now := s.replicaDisk("d1"); now != filepath.Join(dir, "web-d1.raw") {
 		t.Errorf("the replica's disk is %s", now)
 	}
-	list, err := s.Kept()
-	i := slices.IndexFunc(list, func(k records.Kept) bool { return k.Epoch == 3 })
+	list, err := s.ListDiverged()
+	i := slices.IndexFunc(list, func(k records.DivergedDisks) bool { return k.Epoch == 3 })
 	if err != nil || i < 0 || list[i].Bytes < 3<<20 {
 		t.Fatalf("kept are %+v, %v", list, err)
 	}
 	if raw, err := os.ReadFile(filepath.Join(list[i].Path, "d1.moved.qcow2")); err != nil || len(raw) != 3<<20 {
 		t.Errorf("among kept disks it has %d bytes, %v", len(raw), err)
 	}
-	if err := s.RemoveKept(list[i], "of the test"); err != nil {
+	if err := s.RemoveDiverged(list[i], "of the test"); err != nil {
 		t.Fatal(err)
 	}
-	if has := names(t, dir); slices.Contains(has, "web-d1.qcow2") || !slices.Contains(has, "web-d1.raw") {
-		t.Errorf("left are %v", has)
+	if files := dirNames(t, dir); slices.Contains(files, "web-d1.qcow2") || !slices.Contains(files, "web-d1.raw") {
+		t.Errorf("left are %v", files)
 	}
 }
 
 // TestRelocationLeftoverIsDeleted checks that a leftover file is deleted before another disk can
 // take its name.
-func TestRestOfAMoveIsNoKeptDisk(t *testing.T) {
-	s, dir := mover(t, vm.FormatRaw)
-	rest := filepath.Join(dir, "web-d0.raw")
-	if err := os.WriteFile(rest, nil, 0o600); err != nil {
+func TestRelocationLeftoverIsDeleted(t *testing.T) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	leftover := filepath.Join(dir, "web-d0.raw")
+	if err := os.WriteFile(leftover, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s.put(func(p *records.Place) { p.Unused = []string{rest, filepath.Join(dir, "web-d1.raw")} })
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+	s.put(func(p *records.LocalState) { p.Unused = []string{leftover, filepath.Join(dir, "web-d1.raw")} })
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
-	if has := names(t, dir); slices.Contains(has, "web-d0.raw") || !slices.Contains(has, "web-d1.raw") || len(s.place().Unused) != 0 {
-		t.Errorf("there are %v, on record %+v", has, s.place())
+	if files := dirNames(t, dir); slices.Contains(files, "web-d0.raw") || !slices.Contains(files, "web-d1.raw") || len(s.place().Unused) != 0 {
+		t.Errorf("there are %v, on record %+v", files, s.place())
 	}
 }
 
 // TestRelocatedDiskDirectoryIsGone checks that the replica then falls back to the guest's own
 // directory.
-func TestDirectoryOfAMovedDiskIsGone(t *testing.T) {
-	s, dir := mover(t, vm.FormatRaw)
+func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	if want := filepath.Join(s.guest.Layout.Disks(), "d1.raw"); s.replicaDisk("d1") != want || len(s.place().Moved) != 0 {
@@ -119,9 +119,9 @@ func TestDirectoryOfAMovedDiskIsGone(t *testing.T) {
 
 // TestRelocatedDisksRemovedWithGuest checks that current, diverged and leftover files are deleted,
 // and that an unrelated file in the same directory stays.
-func TestMovedDisksGoWithTheGuest(t *testing.T) {
-	s, dir := mover(t, vm.FormatRaw)
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}); err != nil {
+func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
 	s.Close()
@@ -130,34 +130,34 @@ func TestMovedDisksGoWithTheGuest(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.put(func(p *records.Place) { p.Unused = []string{filepath.Join(dir, "unused.raw")} })
-	if has := names(t, dir); len(has) < 5 {
-		t.Errorf("there are only %v", has)
+	s.put(func(p *records.LocalState) { p.Unused = []string{filepath.Join(dir, "unused.raw")} })
+	if files := dirNames(t, dir); len(files) < 5 {
+		t.Errorf("there are only %v", files)
 	}
-	if err := s.RemoveOutside(); err != nil {
+	if err := s.RemoveExternalFiles(); err != nil {
 		t.Fatal(err)
 	}
-	if has := names(t, dir); fmt.Sprint(has) != "[users.raw]" {
-		t.Errorf("left are %v", has)
+	if files := dirNames(t, dir); fmt.Sprint(files) != "[users.raw]" {
+		t.Errorf("left are %v", files)
 	}
 }
 
 // TestRelocatedDiskDiscardedAfterMigration checks that no file of an unprotected guest stays
 // behind.
-func TestMovedDiskOfAGuestThatWasMovedAway(t *testing.T) {
-	s, dir := mover(t, vm.FormatRaw)
-	s.guest.Change(func(s *state.State) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
-	s.discard()
-	if has := names(t, dir); len(has) != 0 || len(s.place().Moved) != 0 {
-		t.Errorf("left are %v, on record %+v", has, s.place())
+func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	s.guest.Update(func(s *state.State) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
+	s.discardUnneededCopy()
+	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Moved) != 0 {
+		t.Errorf("left are %v, on record %+v", files, s.place())
 	}
 }
 
 // TestReplicaWaitsForItsFileSystem checks that a disk on a file system which is not mounted yet is
 // not recreated in the empty mount point, either at agent start or at the owner's request.
 func TestReplicaWaitsForItsFileSystem(t *testing.T) {
-	s, dir := mover(t, vm.FormatRaw)
-	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
+	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 	if _, err := s.prepare(t.Context(), "b", request); err != nil {
 		t.Fatal(err)
 	}
@@ -173,14 +173,14 @@ func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	if err := os.Rename(s.replicaDisk("d1"), away); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.open(t.Context()); !errors.Is(err, vm.ErrLacks) || !strings.Contains(err.Error(), dir+" is in /etc/fstab and not mounted") {
+	if _, err := s.open(t.Context()); !errors.Is(err, vm.ErrMissingPrerequisite) || !strings.Contains(err.Error(), dir+" is in /etc/fstab and not mounted") {
 		t.Errorf("opened without its disk: %v", err)
 	}
 	if _, err := s.prepare(t.Context(), "b", request); err == nil || !strings.Contains(err.Error(), "not mounted") {
 		t.Errorf("prepared without its disk: %v", err)
 	}
-	if has := names(t, dir); slices.Contains(has, "web-d1.raw") {
-		t.Errorf("in the directory are %v", has)
+	if files := dirNames(t, dir); slices.Contains(files, "web-d1.raw") {
+		t.Errorf("in the directory are %v", files)
 	}
 	if err := os.Rename(away, s.replicaDisk("d1")); err != nil {
 		t.Fatal(err)

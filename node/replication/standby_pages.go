@@ -16,18 +16,18 @@ import (
 
 // commitWaitTimeout is how long the source of a post-copy migration may lag behind the destination
 // in learning that ownership was transferred.
-const givenBound = 3 * time.Second
+const commitWaitTimeout = 3 * time.Second
 
-func (h *StandbyHost) shelf() postcopy.Shelf { return postcopy.Shelf{Dir: h.RAMDir} }
+func (h *SecondaryHost) postCopyStore() postcopy.Store { return postcopy.Store{Dir: h.RAMDir} }
 
 // servePages serves a migrated guest's memory to the node that now runs the guest.
-func (h *StandbyHost) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, 10*time.Second)
 	var request records.PagesRequest
 	var memory *os.File
-	err := transport.Answer(conn, &request, func() (_ any, err error) {
+	err := transport.ServeCall(conn, &request, func() (_ any, err error) {
 		if request.Arrived {
-			return struct{}{}, h.shelf().Remove(hello.Guest, request.Token)
+			return struct{}{}, h.postCopyStore().Remove(hello.Guest, request.Token)
 		}
 		memory, err = h.openPages(ctx, hello.Guest, request)
 		if errors.Is(err, postcopy.ErrGone) {
@@ -40,9 +40,9 @@ func (h *StandbyHost) servePages(ctx context.Context, conn *wire.Conn, hello wir
 		if err == nil {
 			sent, rate := func(int) {}, func() int64 { return 0 }
 			if s := h.Find(hello.Guest); s != nil {
-				sent, rate = func(bytes int) { s.given.Add(int64(bytes)) }, s.Ahead().rate
+				sent, rate = func(bytes int) { s.servedBytes.Add(int64(bytes)) }, s.PostCopy().rateLimit
 			}
-			err = h.shelf().Serve(ctx, conn, memory, sent, rate)
+			err = h.postCopyStore().Serve(ctx, conn, memory, sent, rate)
 		}
 	}
 	if err != nil && ctx.Err() == nil {
@@ -53,47 +53,47 @@ func (h *StandbyHost) servePages(ctx context.Context, conn *wire.Conn, hello wir
 // rateLimit returns the bandwidth limit for serving the guest's memory, or 0 for no limit. There is
 // no limit while this node still owns the guest, which is paused until its video memory has been
 // sent.
-func (s Ahead) rate() int64 {
-	if now := s.guest.Now(); now.Pace != nil && !now.Mine() {
+func (s PostCopy) rateLimit() int64 {
+	if now := s.guest.State(); now.Pace != nil && !now.IsOwner() {
 		return now.Pace.Rate
 	}
 	return 0
 }
 
-func (h *StandbyHost) openPages(ctx context.Context, guest string, request records.PagesRequest) (*os.File, error) {
-	for until := time.Now().Add(givenBound); ; {
-		memory, err := h.shelf().Open(guest, request.Token, request.Given)
+func (h *SecondaryHost) openPages(ctx context.Context, guest string, request records.PagesRequest) (*os.File, error) {
+	for until := time.Now().Add(commitWaitTimeout); ; {
+		memory, err := h.postCopyStore().Open(guest, request.Token, request.Given)
 		if !errors.Is(err, postcopy.ErrGone) || !request.Given || time.Now().After(until) || ctx.Err() != nil {
 			return memory, err
 		}
-		if laid, err := h.shelf().Open(guest, request.Token, false); err != nil {
+		if staged, err := h.postCopyStore().Open(guest, request.Token, false); err != nil {
 			return nil, err // no commit is pending either
 		} else {
-			laid.Close()
+			staged.Close()
 		}
-		task.Pause(ctx, time.Millisecond)
+		task.Sleep(ctx, time.Millisecond)
 	}
 }
 
 // WaitForPostCopy blocks until the other node has pulled all guest memory that it needs from this
 // node, or ctx is canceled.
-func (h *StandbyHost) AwaitShelf(ctx context.Context) {
-	for h.shelf().Wanted() && ctx.Err() == nil {
-		task.Pause(ctx, candidateEvery)
+func (h *SecondaryHost) WaitForPostCopy(ctx context.Context) {
+	for h.postCopyStore().InUse() && ctx.Err() == nil {
+		task.Sleep(ctx, replicaPollInterval)
 	}
 }
 
 // PrunePostCopyMemory periodically deletes the memory of migrated guests that is no longer
 // requested. It runs until ctx is canceled.
-func (h *StandbyHost) KeepShelf(ctx context.Context) {
-	err := h.shelf().Tidy()
+func (h *SecondaryHost) PrunePostCopyMemory(ctx context.Context) {
+	err := h.postCopyStore().RemoveUncommitted()
 	for {
 		if err != nil {
 			h.Runner.Log.Warn("cannot remove the memory of guests that were moved", "error", err)
 		}
-		if task.Pause(ctx, time.Minute); ctx.Err() != nil {
+		if task.Sleep(ctx, time.Minute); ctx.Err() != nil {
 			return
 		}
-		err = h.shelf().Prune()
+		err = h.postCopyStore().Prune()
 	}
 }

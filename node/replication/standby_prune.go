@@ -11,53 +11,53 @@ import (
 
 // DivergedPolicy decides which diverged disks may be pruned. Each removal is logged as an event
 // first.
-type KeptPolicy struct {
+type DivergedPolicy struct {
 	// KeepNewest is how many epochs of a guest are always retained, counted across both nodes. A
 	// negative value retains all.
-	Newest int
+	KeepNewest int
 	// MinAge is how long older epochs are retained if they have acknowledged writes that the new
 	// owner never received. If MinAgeForAll is set, it applies to every epoch.
-	Least time.Duration
-	Any   bool
+	MinAge       time.Duration
+	MinAgeForAll bool
 }
 
-// removable returns the entries of list that may be pruned. onPeer lists the other node's diverged
+// removable returns the entries of list that may be pruned. peerRemovalFiles lists the other node's diverged
 // disks.
-func (p KeptPolicy) removable(list, elsewhere []records.Kept, now time.Time) (gone []records.Kept) {
+func (p DivergedPolicy) removable(list, onPeer []records.DivergedDisks, now time.Time) (expired []records.DivergedDisks) {
 	for _, k := range list {
 		newer := 0
-		for _, other := range slices.Concat(list, elsewhere) {
+		for _, other := range slices.Concat(list, onPeer) {
 			if other.Epoch > k.Epoch {
 				newer++
 			}
 		}
-		if p.Newest >= 0 && newer >= p.Newest && (now.Sub(k.Since) > p.Least || k.Whole && !p.Any) {
-			gone = append(gone, k)
+		if p.KeepNewest >= 0 && newer >= p.KeepNewest && (now.Sub(k.Since) > p.MinAge || k.Whole && !p.MinAgeForAll) {
+			expired = append(expired, k)
 		}
 	}
-	return gone
+	return expired
 }
 
 // PruneDiverged removes the diverged disks that the policy allows, but only if isInSync reports
 // that the guest's replica is in sync. Until then the diverged disks may be the only other copy.
-func (s *StandbySide) Prune(policy KeptPolicy, elsewhere []records.Kept, whole func() bool) {
-	list, err := s.Kept()
+func (s *Secondary) PruneDiverged(policy DivergedPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
+	list, err := s.ListDiverged()
 	if err != nil {
 		s.guest.Log.Warn("cannot read the kept disks", "error", err)
 		return
 	}
-	gone := policy.removable(list, elsewhere, time.Now())
-	if len(gone) == 0 || !whole() {
+	expired := policy.removable(list, onPeer, time.Now())
+	if len(expired) == 0 || !isInSync() {
 		return
 	}
-	for _, k := range gone {
-		why := fmt.Sprintf("the replica is complete, the newest %d copies are kept, and these disks are older than %v", policy.Newest, policy.Least)
-		if k.Whole && !policy.Any {
-			why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the node that took over from these disks had every acknowledged write", policy.Newest)
+	for _, k := range expired {
+		why := fmt.Sprintf("the replica is complete, the newest %d copies are kept, and these disks are older than %v", policy.KeepNewest, policy.MinAge)
+		if k.Whole && !policy.MinAgeForAll {
+			why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the node that took over from these disks had every acknowledged write", policy.KeepNewest)
 		}
-		if err := s.RemoveKept(k, why); err != nil {
+		if err := s.RemoveDiverged(k, why); err != nil {
 			s.host.Journal.Record(events.Warning, "kept-stays", s.guest.Name(), err.Error())
 		}
 	}
-	s.host.Soon()
+	s.host.NotifyPeer()
 }

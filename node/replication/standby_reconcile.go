@@ -23,15 +23,15 @@ import (
 // same or have only grown. Every other replica is rebuilt, and so is one whose files contradict its
 // record. That is safe because an owner marks the replica outdated before it opens a stream. A Grow
 // request comes without that mark, so it never rebuilds.
-func (s *StandbySide) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
-	switch place := s.guest.Now().Place; {
+func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
+	switch place := s.guest.State().Local; {
 	case request.Grow && len(s.lostImages()) > 0:
 		return nil, refuse(api.Conflict, "a file of the replica was deleted or replaced")
-	case len(s.detached(request))+len(s.lostImages()) > 0 && !request.Grow:
+	case len(s.detachedUserFiles(request))+len(s.lostImages()) > 0 && !request.Grow:
 		return s.rebuild(ctx, request)
 	case place.Prepared == request.Epoch && slices.Equal(place.Disks, request.Disks):
 		replica, err = s.rejoin(ctx, place, request)
-	case grows(place, request):
+	case isGrowth(place, request):
 		replica, err = s.grow(ctx, place, request)
 	case request.Grow:
 		return nil, refuse(api.Conflict, "this node has no replica of that epoch")
@@ -41,7 +41,7 @@ func (s *StandbySide) reconcile(ctx context.Context, request records.OpenRequest
 	if request.Grow || !checkpoint.IsDamaged(err) {
 		return replica, err
 	}
-	s.noted("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.OneLine(err.Error())))
+	s.warn("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.OneLine(err.Error())))
 	if err := s.guest.Ledger().Invalidate("the replica was damaged"); err != nil {
 		return nil, err
 	}
@@ -49,16 +49,16 @@ func (s *StandbySide) reconcile(ctx context.Context, request records.OpenRequest
 }
 
 // unseal closes the replica, and tells the ledger that vmctl is about to change its images.
-func (s *StandbySide) unseal() error {
+func (s *Secondary) unseal() error {
 	s.closeLocked()
-	_, err := s.guest.Ledger().Receive()
+	_, err := s.guest.Ledger().BeginReceive()
 	return err
 }
 
 // rejoin opens a replica that already has the requested disks.
-func (s *StandbySide) rejoin(ctx context.Context, place records.Place, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) rejoin(ctx context.Context, place records.LocalState, request records.OpenRequest) (*checkpoint.Replica, error) {
 	if place.BootID != vm.BootID() && !request.Grow {
-		if err := s.guest.WritePlace(func(p *records.Place) { p.BootID = vm.BootID() }); err != nil {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.BootID = vm.BootID() }); err != nil {
 			return nil, err
 		}
 	}
@@ -68,7 +68,7 @@ func (s *StandbySide) rejoin(ctx context.Context, place records.Place, request r
 // rebuild creates a replica with a new identity and no checkpoint. Existing images keep their
 // content and their ledger, which tells the owner what to compare. Each step inspects the files
 // rather than the record, so an interrupted rebuild can be repeated.
-func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) rebuild(ctx context.Context, request records.OpenRequest) (*checkpoint.Replica, error) {
 	if err := s.unseal(); err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) 
 	if err := s.guest.SweepUnused(); err != nil {
 		return nil, err
 	}
-	if err := s.spareUnwanted(request.Disks); err != nil {
+	if err := s.rescueBeforeRemoval(request.Disks); err != nil {
 		return nil, err
 	}
 	if err := s.releaseDetached(request); err != nil {
@@ -85,11 +85,11 @@ func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) 
 	if err := s.releaseLost(); err != nil {
 		return nil, err
 	}
-	place := s.guest.Now().Place
-	left := s.leftAs(place, request)
+	place := s.guest.State().Local
+	left := s.switchoverMoment(place, request)
 	retained, reused := place.Retained, []records.DiskSize(nil)
 	if place.Epoch != 0 && left == nil {
-		if retained, reused = nil, s.reusable(place, request); len(reused) > 0 {
+		if retained, reused = nil, s.reusableDisks(place, request); len(reused) > 0 {
 			retained = &records.Retained{Epoch: place.Epoch}
 		}
 	}
@@ -100,19 +100,19 @@ func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) 
 	if err != nil {
 		return nil, err
 	}
-	if err := s.makeRoom(place, request, left != nil, reused); err != nil {
+	if err := s.clearForReplica(place, request, left != nil, reused); err != nil {
 		return nil, err
 	}
 	moved := place.Moved
 	if place.Epoch != 0 && left == nil {
-		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.MovedDisk) bool { return !hasDisk(reused, d.Name) })
-		moved = append(inPlace, s.besideMoved(notReused(place.Moved, reused))...)
+		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return !hasDisk(reused, d.Name) })
+		moved = append(inPlace, s.newImagesNextTo(notReused(place.Moved, reused))...)
 	} else if err := s.dropUnwanted(place, request.Disks, left != nil); err != nil {
 		return nil, err
 	}
-	moved = s.imagesOf(s.withUserFiles(moved, place, files), request.Disks)
-	err = s.guest.WritePlace(func(p *records.Place) {
-		*p = records.Place{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.BootID(), Moved: moved, UserFiles: files, Retained: retained}
+	moved = s.nonDefaultImages(s.withUserFiles(moved, place, files), request.Disks)
+	err = s.guest.UpdateLocal(func(p *records.LocalState) {
+		*p = records.LocalState{Replica: true, Prepared: request.Epoch, Disks: request.Disks, Left: left, LeftAt: place.LeftAt, BootID: vm.BootID(), Moved: moved, UserFiles: files, Retained: retained}
 	})
 	if err == nil {
 		err = s.createUserFiles(place.Epoch)
@@ -121,7 +121,7 @@ func (s *StandbySide) rebuild(ctx context.Context, request records.OpenRequest) 
 		return nil, err
 	}
 	for _, d := range request.Disks {
-		if err := fit(s.replicaImage(d.Name), d.Size); err != nil {
+		if err := resizeImage(s.replicaImage(d.Name), d.Size); err != nil {
 			return nil, err
 		}
 	}
@@ -135,15 +135,15 @@ func hasDisk(disks []records.DiskSize, name string) bool {
 // dropUnwanted deletes this node's copies of disks that the guest no longer has. The owner had all
 // their data when it removed them. switchedOver is set if the files are this node's own disks from
 // before a switchover, which may have any format.
-func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSize, given bool) error {
-	if place.Prepared == 0 && !given {
+func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.DiskSize, switchedOver bool) error {
+	if place.Prepared == 0 && !switchedOver {
 		return nil
 	}
 	needed := map[string]bool{}
 	for _, d := range wanted {
 		needed[s.replicaDisk(d.Name)] = true
 	}
-	if given { // these are not mere copies, so the spec must confirm the removal
+	if switchedOver { // these are not mere copies, so the spec must confirm the removal
 		for _, d := range s.guest.Spec().Disks {
 			needed[s.guest.Disk(d).Path] = true
 		}
@@ -157,7 +157,7 @@ func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSiz
 		return fmt.Errorf("look for the replica's copies of removed disks: %w", err)
 	}
 	for _, entry := range entries {
-		if ext := filepath.Ext(entry.Name()); entry.Type().IsRegular() && (ext == "."+vm.FormatRaw || given && ext == "."+vm.FormatQcow2) {
+		if ext := filepath.Ext(entry.Name()); entry.Type().IsRegular() && (ext == "."+vm.FormatRaw || switchedOver && ext == "."+vm.FormatQcow2) {
 			paths = append(paths, filepath.Join(s.guest.Layout.Disks(), entry.Name()))
 		}
 	}
@@ -165,7 +165,7 @@ func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSiz
 		if needed[path] {
 			continue
 		}
-		if err := errors.Join(checkpoint.DiscardUndo(path), disk.Discard(path)); err != nil {
+		if err := errors.Join(checkpoint.DiscardUndo(path), disk.Remove(path)); err != nil {
 			return err
 		}
 	}
@@ -174,22 +174,22 @@ func (s *StandbySide) dropUnwanted(place records.Place, wanted []records.DiskSiz
 
 // nonDefaultImages returns the images of the wanted disks that are not at their default paths. Each
 // disk gets a raw file of its own.
-func (s *StandbySide) imagesOf(moved []records.MovedDisk, wanted []records.DiskSize) (images []records.MovedDisk) {
+func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []records.DiskSize) (images []records.RelocatedDisk) {
 	for _, d := range moved {
 		switch {
 		case !hasDisk(wanted, d.Name):
 		case d.Format == vm.FormatRaw:
 			images = append(images, d)
 		default:
-			images = append(images, s.besideMoved([]records.MovedDisk{d})...)
+			images = append(images, s.newImagesNextTo([]records.RelocatedDisk{d})...)
 		}
 	}
 	for _, d := range wanted {
 		// A restore may have put the disk "data" into data-2.raw, the default path of "data-2".
 		path := s.guest.Layout.Disk(vm.Disk{Name: d.Name}, true).Path
-		placed := slices.ContainsFunc(images, func(m records.MovedDisk) bool { return m.Name == d.Name })
-		if !placed && slices.ContainsFunc(images, func(m records.MovedDisk) bool { return m.Path == path }) {
-			images = append(images, records.MovedDisk{Name: d.Name, Path: vm.NewDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw), Format: vm.FormatRaw})
+		placed := slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Name == d.Name })
+		if !placed && slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Path == path }) {
+			images = append(images, records.RelocatedDisk{Name: d.Name, Path: vm.NewDiskPath(filepath.Dir(path), d.Name+".replica", vm.FormatRaw), Format: vm.FormatRaw})
 		}
 	}
 	return images
@@ -197,7 +197,7 @@ func (s *StandbySide) imagesOf(moved []records.MovedDisk, wanted []records.DiskS
 
 // resizeImage sets an existing image of the replica to the size of the owner's disk. That disk may
 // have grown, or may have been restored from a snapshot taken when it was smaller.
-func fit(path string, size int64) error {
+func resizeImage(path string, size int64) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, os.ErrNotExist) || err == nil && (!info.Mode().IsRegular() || info.Size() == size) {
 		return nil

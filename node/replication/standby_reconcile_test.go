@@ -21,40 +21,40 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	states := map[string]func(*testing.T, *standbySide){
-		"intact":            func(*testing.T, *standbySide) {},
-		"of an older epoch": func(_ *testing.T, s *standbySide) { s.put(func(p *records.Place) { p.Prepared = 3 }) },
-		"smaller than on record": func(_ *testing.T, s *standbySide) { // older versions left this after a resize and an add
-			s.put(func(p *records.Place) { p.Disks = standbySizesOf(12*kib, 16*kib, 4*kib) })
+	states := map[string]func(*testing.T, *testSecondary){
+		"intact":            func(*testing.T, *testSecondary) {},
+		"of an older epoch": func(_ *testing.T, s *testSecondary) { s.put(func(p *records.LocalState) { p.Prepared = 3 }) },
+		"smaller than on record": func(_ *testing.T, s *testSecondary) { // older versions left this after a resize and an add
+			s.put(func(p *records.LocalState) { p.Disks = diskSizes(12*kib, 16*kib, 4*kib) })
 		},
-		"smaller than before a growth": func(_ *testing.T, s *standbySide) { // the same after a further resize
-			s.put(func(p *records.Place) {
-				p.Was, p.Disks = standbySizesOf(10*kib, 16*kib), standbySizesOf(12*kib, 16*kib)
+		"smaller than before a growth": func(_ *testing.T, s *testSecondary) { // the same after a further resize
+			s.put(func(p *records.LocalState) {
+				p.Was, p.Disks = diskSizes(10*kib, 16*kib), diskSizes(12*kib, 16*kib)
 			})
 		},
-		"larger than on record": func(t *testing.T, s *standbySide) { must(t, os.Truncate(s.replicaDisk("d0"), 64*kib)) },
-		"with a damaged record": func(t *testing.T, s *standbySide) {
+		"larger than on record": func(t *testing.T, s *testSecondary) { must(t, os.Truncate(s.replicaDisk("d0"), 64*kib)) },
+		"with a damaged record": func(t *testing.T, s *testSecondary) {
 			must(t, os.MkdirAll(s.replicaDir(), 0o700))
 			must(t, os.WriteFile(filepath.Join(s.replicaDir(), "checkpoint"), []byte("damaged"), 0o600))
 		},
-		"in the default file of another disk": func(t *testing.T, s *standbySide) {
+		"in the default file of another disk": func(t *testing.T, s *testSecondary) {
 			file := vm.DiskFile{Path: s.replicaDisk("d2"), Format: vm.FormatRaw}
 			must(t, os.Rename(s.replicaDisk("d0"), file.Path))
-			s.put(func(p *records.Place) { p.SetMoved("d0", file) })
+			s.put(func(p *records.LocalState) { p.SetDiskFile("d0", file) })
 		},
 	}
 	layouts := map[string][]records.DiskSize{
-		"same":              standbySizesOf(8*kib, 16*kib),
-		"grown":             standbySizesOf(12*kib, 16*kib),
-		"grown and added":   standbySizesOf(12*kib, 16*kib, 4*kib),
-		"grown and removed": standbySizesOf(12 * kib),
-		"grown and shrunk":  standbySizesOf(12*kib, 8*kib),
+		"same":              diskSizes(8*kib, 16*kib),
+		"grown":             diskSizes(12*kib, 16*kib),
+		"grown and added":   diskSizes(12*kib, 16*kib, 4*kib),
+		"grown and removed": diskSizes(12 * kib),
+		"grown and shrunk":  diskSizes(12*kib, 8*kib),
 		"reordered":         {{Name: "d1", Size: 32 * kib}, {Name: "d0", Size: 8 * kib}},
 	}
 	for state, leave := range states {
 		for layout, disks := range layouts {
 			t.Run(state+"/"+layout, func(t *testing.T) {
-				s := replicaOn(t)
+				s := newWithReplica(t)
 				leave(t, s)
 				_, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: disks})
 				must(t, err)
@@ -82,11 +82,11 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 // TestGrowRequestNeverRebuilds: the replica of a stopped guest may still be in sync, so a
 // truncated image must stay an error until the owner has marked the replica outdated.
 func TestGrowRequestNeverRebuilds(t *testing.T) {
-	s := replicaOn(t)
+	s := newWithReplica(t)
 	if err := os.Truncate(s.replicaDisk("d0"), 4*kib); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(12*kib, 16*kib), Grow: true}); err == nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(12*kib, 16*kib), Grow: true}); err == nil {
 		t.Error("the truncated image was accepted")
 	}
 	if _, err := s.open(t.Context()); err == nil {

@@ -9,7 +9,7 @@ import (
 
 // releaseDelay is how long a stopped guest's last checkpoint is retained. Checkpoints keep arriving
 // while a guest shuts down, and invalidating each would make the owner resend all memory.
-const releaseAfter = 5 * time.Second
+const releaseDelay = 5 * time.Second
 
 // lastCheckpoint is a stopped guest's newest checkpoint, and when it was first seen.
 type lastCheckpoint struct {
@@ -21,9 +21,9 @@ type lastCheckpoint struct {
 // stops its standby. That is necessary because admission control does not count stopped guests, and
 // the owner invalidates checkpoints only when a guest shuts itself down. The disks are not
 // affected. pending is true while there is an image to release.
-func (s *StandbySide) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
-	now := s.guest.Now()
-	if now.Replica == nil || !now.Dormant() {
+func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
+	now := s.guest.State()
+	if now.Replica == nil || !now.IsDormant() {
 		*last = lastCheckpoint{}
 		return false
 	}
@@ -34,7 +34,7 @@ func (s *StandbySide) releaseImage(ctx context.Context, last *lastCheckpoint) (p
 	if status.Epoch != last.epoch || status.Sequence != last.sequence {
 		*last = lastCheckpoint{status.Epoch, status.Sequence, time.Now()}
 	}
-	if time.Since(last.since) < releaseAfter {
+	if time.Since(last.since) < releaseDelay {
 		return true
 	}
 	// The guest's record may be stale. The lease core decides whether a failover resumes it.
@@ -44,7 +44,7 @@ func (s *StandbySide) releaseImage(ctx context.Context, last *lastCheckpoint) (p
 		stopped = len(known) == 1 && !known[0].Run
 	})
 	if err == nil && stopped {
-		err = now.Replica.Void(ctx, status.Epoch, status.Sequence, "the guest was stopped")
+		err = now.Replica.Invalidate(ctx, status.Epoch, status.Sequence, "the guest was stopped")
 	}
 	if err != nil && ctx.Err() == nil {
 		s.guest.Log.Warn("cannot free the memory image of a stopped guest", "error", err)

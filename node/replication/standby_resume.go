@@ -16,61 +16,63 @@ import (
 )
 
 // standbyResumeTimeout limits resuming a guest in its standby, which normally takes milliseconds.
-const standbyBound = 3 * time.Second
+const standbyResumeTimeout = 3 * time.Second
 
 // errNoStandby means that no standby was running. It is not reported as a standby failure.
 var errNoStandby = errors.New("there was no standby")
 
 // resumeInStandby resumes the guest in its standby QEMU. After an error the standby is gone, but
 // the checkpoint is still usable unless the replica was already activated.
-func (s *StandbySide) byStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, held *checkpoint.Replica) (*state.Machine, error) {
-	w := s.waiting
+func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
+	w := s.standby
 	if w == nil {
-		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.Now().Standby)
+		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().Standby)
 	}
-	ctx, cancel := context.WithTimeout(ctx, standbyBound)
+	ctx, cancel := context.WithTimeout(ctx, standbyResumeTimeout)
 	defer cancel()
 	var err error
-	if end, ended := w.Ended(); ended {
+	if end, ended := w.Exited(); ended {
 		err = fmt.Errorf("it stopped: %s", end)
-	} else if why := w.unfit(s.guest, from.RAMPath); why != "" {
+	} else if why := w.unfitReason(s.guest, from.RAMPath); why != "" {
 		err = errors.New(why)
 	} else if err = vm.WriteSeed(s.guest.Spec(), s.guest.Layout); err == nil { // the cloud-init seed may have changed since the standby started
-		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, s.saved(from, held))
+		err = s.host.Runner.Resume(ctx, s.guest, w.Machine, epoch, s.savedState(from, rep))
 	}
 	if err != nil {
-		s.EndWaiting(err.Error())
+		s.StopStandby(err.Error())
 		return nil, fmt.Errorf("resume it in its standby: %w", err)
 	}
-	s.waiting = nil
-	s.tell("", "")
+	s.standby = nil
+	s.setStandbyStatus("", "")
 	return w.Machine, nil
 }
 
 // resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
 // paused.
-func (s *StandbySide) byNewMachine(ctx context.Context, epoch uint64, from replica.Checkpoint, held *checkpoint.Replica) (*state.Machine, error) {
-	return s.host.Runner.StartFrom(ctx, s.guest, epoch, s.saved(from, held), vm.Options{Replica: true})
+func (s *Secondary) resumeInNewQEMU(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
+	return s.host.Runner.StartFrom(ctx, s.guest, epoch, s.savedState(from, rep), vm.Options{Replica: true})
 }
 
 // savedState describes a checkpoint for the runner to resume from. Its Final hook activates the
 // replica, which consumes the checkpoint.
-func (s *StandbySide) saved(from replica.Checkpoint, held *checkpoint.Replica) run.Saved {
-	return run.Saved{
-		Devices: from.Blob, RAM: from.RAMPath, Connections: from.Connections,
-		Captured: func() time.Time { return time.Now().Add(-from.Lost - s.stamps.age(from.Time, guard.Now(), time.Now())) },
-		Runs:     func() bool { return s.stateAfter(from) == string(vm.StateRunning) },
-		Final:    func(ctx context.Context) error { _, err := held.Activate(ctx); return err },
+func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica) run.SavedState {
+	return run.SavedState{
+		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections,
+		CapturedAt: func() time.Time {
+			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, guard.Now(), time.Now()))
+		},
+		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) },
+		Commit:    func(ctx context.Context) error { _, err := rep.Activate(ctx); return err },
 	}
 }
 
 // runStateAfterResume returns the QEMU run state for a guest resumed from a checkpoint. The user's
 // last pause or resume command overrides the state in the checkpoint.
-func (s *StandbySide) stateAfter(from replica.Checkpoint) string {
-	return stateAfter(s.guest.Now().Record, from)
+func (s *Secondary) runStateAfterResume(from replica.Checkpoint) string {
+	return runStateAfterResume(s.guest.State().Record, from)
 }
 
-func stateAfter(record records.Guest, from replica.Checkpoint) string {
+func runStateAfterResume(record records.Guest, from replica.Checkpoint) string {
 	switch {
 	case record.Paused == nil:
 		return from.RunState

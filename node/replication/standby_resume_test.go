@@ -10,11 +10,11 @@ import (
 )
 
 // TestResumeWithExpiredLease checks that a failover with an expired lease starts no QEMU and
-// returns ErrUnleased, which does not count as a failure of the guest.
-func TestNoLeaseIsNoFailure(t *testing.T) {
-	s := keeper(t, "b")
+// returns ErrNoLease, which does not count as a failure of the guest.
+func TestResumeWithExpiredLease(t *testing.T) {
+	s := newTestSecondary(t, "b")
 	s.guest.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1})
-	if _, err := s.byNewMachine(t.Context(), 2, replica.Checkpoint{}, nil); !errors.Is(err, run.ErrUnleased) {
+	if _, err := s.resumeInNewQEMU(t.Context(), 2, replica.Checkpoint{}, nil); !errors.Is(err, run.ErrNoLease) {
 		t.Error(err)
 	}
 }

@@ -15,24 +15,24 @@ import (
 )
 
 // Handlers returns the handlers for connections from the other node, keyed by purpose.
-func (h *StandbyHost) Handlers() map[string]transport.Handler {
+func (h *SecondaryHost) Handlers() map[string]transport.Handler {
 	return map[string]transport.Handler{
-		records.PurposeDisks:      h.replicate((*checkpoint.Replica).ServeDisks),
-		records.PurposeCheckpoint: h.replicate((*checkpoint.Replica).ServeCheckpoints),
-		records.PurposeBoot:       h.serveBoot,
-		records.PurposeTrial:      h.serveTrial,
-		records.PurposeArrive:     h.serveArrival,
-		records.PurposePages:      h.servePages,
+		records.PurposeDisks:       h.streamHandler((*checkpoint.Replica).ServeDisks),
+		records.PurposeCheckpoint:  h.streamHandler((*checkpoint.Replica).ServeCheckpoints),
+		records.PurposeBoot:        h.serveBoot,
+		records.PurposeCompatCheck: h.serveCompatCheck,
+		records.PurposePostCopy:    h.servePostCopy,
+		records.PurposePages:       h.servePages,
 	}
 }
 
 // lookup returns the secondary of the guest that hello names. For an unknown guest it schedules a
 // sync with the peer and refuses the connection.
-func (h *StandbyHost) find(hello wire.Hello) (*StandbySide, error) {
+func (h *SecondaryHost) lookup(hello wire.Hello) (*Secondary, error) {
 	if s := h.Find(hello.Guest); s != nil {
 		return s, nil
 	}
-	h.Soon()
+	h.NotifyPeer()
 	return nil, refuse(api.NotFound, "this node does not know the guest yet")
 }
 
@@ -42,14 +42,14 @@ func refuse(code api.Code, format string, args ...any) error {
 
 // streamHandler returns a handler that prepares the replica and then calls serve to apply the
 // owner's disk writes or checkpoints.
-func (h *StandbyHost) replicate(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.Handler {
+func (h *SecondaryHost) streamHandler(serve func(*checkpoint.Replica, context.Context, checkpoint.Stream) error) transport.Handler {
 	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 		conn.SetTimeouts(0, 10*time.Second)
 		var request records.OpenRequest
 		var replica *checkpoint.Replica
 		name := hello.Guest
-		err := transport.Answer(conn, &request, func() (any, error) {
-			s, err := h.find(hello)
+		err := transport.ServeCall(conn, &request, func() (any, error) {
+			s, err := h.lookup(hello)
 			if err != nil {
 				return nil, err
 			}
@@ -58,13 +58,13 @@ func (h *StandbyHost) replicate(serve func(*checkpoint.Replica, context.Context,
 				return nil, err
 			}
 			if hello.Purpose == records.PurposeCheckpoint {
-				s.expect(ctx, replica)
+				s.expectFirstCheckpoint(ctx, replica)
 			}
 			if hello.Purpose != records.PurposeDisks || request.Grow {
-				return records.OpenAnswer{}, nil
+				return records.OpenResponse{}, nil
 			}
-			says, err := replica.Says()
-			return records.OpenAnswer{Replica: says.Replica, Holds: says.Holds, Holes: says.Holes, Ledger: says.Ledger}, err
+			info, err := replica.Describe()
+			return records.OpenResponse{Replica: info.Replica, Holds: info.SupportsHold, Holes: info.SupportsHoles, Ledger: info.Ledger}, err
 		})
 		if err == nil && !request.Grow {
 			err = serve(replica, ctx, conn)
@@ -75,10 +75,10 @@ func (h *StandbyHost) replicate(serve func(*checkpoint.Replica, context.Context,
 
 // awaitRevision waits for the owner's record of the guest, which travels on another connection
 // than the request that depends on it.
-func (s *StandbySide) awaitRevision(ctx context.Context, want records.Revision) error {
+func (s *Secondary) awaitRevision(ctx context.Context, want records.Revision) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record.Has(want) }) != nil {
+	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record.IsAtLeast(want) }) != nil {
 		return refuse(api.Conflict, "this node has not received the guest's current spec yet")
 	}
 	return nil
@@ -86,7 +86,7 @@ func (s *StandbySide) awaitRevision(ctx context.Context, want records.Revision) 
 
 // prepare opens the replica for the owner's epoch. It refuses the request unless from owns the
 // guest in that epoch.
-func (s *StandbySide) prepare(ctx context.Context, from ha.NodeID, request records.OpenRequest) (*checkpoint.Replica, error) {
+func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records.OpenRequest) (*checkpoint.Replica, error) {
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	// The heartbeat that announces the new epoch may arrive slightly after the request.
@@ -96,16 +96,16 @@ func (s *StandbySide) prepare(ctx context.Context, from ha.NodeID, request recor
 	if err := s.awaitSpec(wait, request); err != nil {
 		return nil, err
 	}
-	s.replica.Lock()
-	defer s.replica.Unlock()
-	now := s.guest.Now()
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	now := s.guest.State()
 	switch {
 	case now.Epoch != request.Epoch:
 		return nil, refuse(api.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch)
-	case now.Running():
+	case now.IsRunning():
 		return nil, refuse(api.Conflict, "the process of the former owner still runs")
-	case s.lateDisk() != "":
-		return nil, refuse(api.Conflict, "%s", s.lateDisk())
+	case s.unmountedDisk() != "":
+		return nil, refuse(api.Conflict, "%s", s.unmountedDisk())
 	}
 	return s.reconcile(ctx, request)
 }

@@ -11,29 +11,29 @@ import (
 
 // TestCandidateAfterHostReboot checks that a replica is ready after a reboot only if its disks were
 // consistent and durable when the host went down. Its memory is lost, so the guest would be booted.
-func TestCandidateAfterABoot(t *testing.T) {
+func TestCandidateAfterHostReboot(t *testing.T) {
 	for _, level := range []string{vm.ProtectRestart, vm.ProtectResume} {
 		for name, c := range map[string]struct{ rested, ready bool }{
 			"rested":     {true, true},
 			"written to": {false, false},
 		} {
-			s := keeper(t, "b")
-			s.guest.Change(func(g *state.State) { g.Record.Spec.Protection.Level = level })
-			s.put(func(p *records.Place) {
-				*p = records.Place{Replica: true, Prepared: 1, BootID: "an earlier one", Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
+			s := newTestSecondary(t, "b")
+			s.guest.Update(func(g *state.State) { g.Record.Spec.Protection.Level = level })
+			s.put(func(p *records.LocalState) {
+				*p = records.LocalState{Replica: true, Prepared: 1, BootID: "an earlier one", Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
 			})
-			held, err := s.open(t.Context())
+			rep, err := s.open(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
 			if c.rested {
-				if err := held.SayWhole(time.Now()); err != nil {
+				if err := rep.MarkConsistent(time.Now()); err != nil {
 					t.Fatal(err)
 				}
 			}
 			got := s.candidate(t.Context())
-			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.Now().Bare {
-				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.Now().Bare)
+			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.State().MemoryLost {
+				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.State().MemoryLost)
 			}
 			s.Close()
 		}

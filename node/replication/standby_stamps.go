@@ -8,7 +8,7 @@ import (
 
 // ageEstimator measures the age of checkpoints without comparing the clocks of two hosts, either of
 // which may be wrong. A checkpoint's stamp is the owner's wall clock in nanoseconds.
-type stamps struct {
+type ageEstimator struct {
 	mu       sync.Mutex
 	watching bool
 	last     int64
@@ -20,7 +20,7 @@ type stamps struct {
 const lagWindow = 16
 
 // observe notes the stamp of the replica's newest checkpoint, or 0 if it has none.
-func (s *stamps) observe(stamp, boottime int64) {
+func (s *ageEstimator) observe(stamp, boottime int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.watching && stamp != s.last && stamp != 0 { // the first one seen may have arrived long ago
@@ -31,7 +31,7 @@ func (s *stamps) observe(stamp, boottime int64) {
 
 // age returns how long ago a checkpoint was captured. If this agent saw no checkpoint arrive,
 // it has to rely on the wall clocks.
-func (s *stamps) age(stamp, boottime int64, wall time.Time) time.Duration {
+func (s *ageEstimator) age(stamp, boottime int64, wall time.Time) time.Duration {
 	s.observe(stamp, boottime)
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,7 +9,7 @@ func TestCheckpointAgeIgnoresClockSkew(t *testing.T) {
 	const second = int64(time.Second)
 	owner := time.Unix(1_800_000_000, 0)
 	stamp := owner.UnixNano()
-	var s stamps
+	var s ageEstimator
 	s.observe(stamp, 100*second)
 	if age := s.age(stamp, 105*second, owner.Add(time.Minute)); age != time.Minute {
 		t.Errorf("a checkpoint from before the agent's start is %v old by the wall clock, want 1m", age)

@@ -19,63 +19,63 @@ import (
 )
 
 // StartMode says how a guest is started after a failover or switchover.
-type Way int
+type StartMode int
 
 // Values of StartMode.
 const (
-	Stay   Way = iota // do not start the guest
-	Boot              // boot from the disks
-	Resume            // resume from the last checkpoint
+	StayStopped          StartMode = iota // do not start the guest
+	BootFromDisks                         // boot from the disks
+	ResumeFromCheckpoint                  // resume from the last checkpoint
 )
 
 // switchoverWindow distinguishes a switchover from a failover. If the owner was seen within this
 // time, the change was planned, because no lease expires that soon after a heartbeat.
-const handedWithin = 800 * time.Millisecond
+const switchoverWindow = 800 * time.Millisecond
 
 // Promote turns the local replica into the guest after the lease core has made this node the owner.
 // It returns a nil machine if the guest was not resumed; the guest then stays stopped or the caller
 // boots it.
-func (s *StandbySide) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (m *state.Machine, err error) {
+func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode StartMode) (m *state.Machine, err error) {
 	began, name := time.Now(), s.guest.Name()
 	var how string
 	var failure error
 	s.guest.Ledger().Promote()
 	defer func(was *records.Retained) {
-		if s.guest.Now().Place.Retained == nil {
-			s.retentionEnded(was, "this node owns the guest again")
+		if s.guest.State().Local.Retained == nil {
+			s.reportRetentionEnded(was, "this node owns the guest again")
 		}
-	}(s.guest.Now().Place.Retained)
-	if way != Stay {
-		if m, err = s.Ahead().arrived(ctx, taking); m != nil {
-			how = "ahead of its memory, which follows from node " + s.guest.Now().Place.Arriving.From
+	}(s.guest.State().Local.Retained)
+	if mode != StayStopped {
+		if m, err = s.PostCopy().resumeIncoming(ctx, failover); m != nil {
+			how = "ahead of its memory, which follows from node " + s.guest.State().Local.Arriving.From
 		} else if err != nil && ctx.Err() == nil {
-			s.Ahead().notedLost(err)
+			s.PostCopy().reportMemoryLost(err)
 		}
 	}
-	if m == nil && way == Resume {
-		m, how, failure = s.fromReplica(ctx, taking)
+	if m == nil && mode == ResumeFromCheckpoint {
+		m, how, failure = s.resumeFromReplica(ctx, failover)
 	}
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	if errors.Is(failure, syscall.ENOSPC) || errors.Is(failure, vm.ErrLacks) {
+	if errors.Is(failure, syscall.ENOSPC) || errors.Is(failure, vm.ErrMissingPrerequisite) {
 		return nil, failure // the checkpoint is not at fault and is retained
 	}
 	if m == nil {
-		s.EndWaiting("cannot resume the guest")
-		if err := s.takeDisks(ctx, taking.Epoch); err != nil {
+		s.StopStandby("cannot resume the guest")
+		if err := s.promoteDisks(ctx, failover.Epoch); err != nil {
 			return nil, err
 		}
 	}
-	if way == Stay { // store it before the migration returns and the user can edit the disks
-		if err := s.guest.Ledger().Promoted(); err != nil {
+	if mode == StayStopped { // store it before the migration returns and the user can edit the disks
+		if err := s.guest.Ledger().SealPromoted(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
 	}
-	s.guest.Change(func(s *state.State) { s.Taking = nil })
-	s.host.Runner.Core.Tell(ha.TakenOver{Guest: ha.GuestID(s.guest.ID), Epoch: taking.Epoch})
+	s.guest.Update(func(s *state.State) { s.Failover = nil })
+	s.host.Runner.Core.Submit(ha.TakenOver{Guest: ha.GuestID(s.guest.ID), Epoch: failover.Epoch})
 	severity := events.Warning
-	if began.Sub(s.host.Heard()) < handedWithin {
+	if began.Sub(s.host.PeerLastSeen()) < switchoverWindow {
 		severity = events.Info
 	}
 	switch {
@@ -83,149 +83,149 @@ func (s *StandbySide) TakeUp(ctx context.Context, taking ha.TakeOver, way Way) (
 		s.host.Journal.Record(severity, "guest-resumed", name, fmt.Sprintf("%s resumed here in %d ms %s", name, time.Since(began).Milliseconds(), how))
 	case failure != nil:
 		return nil, failure
-	case way == Stay:
+	case mode == StayStopped:
 		s.discardUndo()
-		s.host.Journal.Record(severity, "guest-taken", name, fmt.Sprintf("this node owns %s now, epoch %d; the guest stays stopped", name, taking.Epoch))
+		s.host.Journal.Record(severity, "guest-taken", name, fmt.Sprintf("this node owns %s now, epoch %d; the guest stays stopped", name, failover.Epoch))
 	}
 	return m, nil
 }
 
 // resumeFromReplica resumes the guest from its last checkpoint, or from the previous one if QEMU
 // rejects the last. The returned string describes the method for the event log.
-func (s *StandbySide) fromReplica(ctx context.Context, taking ha.TakeOver) (*state.Machine, string, error) {
-	if s.waiting == nil { // a running standby already has all prerequisites
-		if err := s.host.Runner.Platform.Lacks(s.guest.Spec()); err != nil {
+func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver) (*state.Machine, string, error) {
+	if s.standby == nil { // a running standby already has all prerequisites
+		if err := s.host.Runner.Platform.CheckPrerequisites(s.guest.Spec()); err != nil {
 			return nil, "", fmt.Errorf("resume %s: %w", s.guest.Name(), err)
 		}
 	}
-	held, err := s.open(ctx)
+	rep, err := s.open(ctx)
 	if err != nil {
 		return nil, "", err
 	}
-	last, err := held.TakeOver(ctx, taking.Epoch)
+	last, err := rep.Promote(ctx, failover.Epoch)
 	if err != nil {
 		return nil, "", err
 	}
-	err = s.guest.WritePlace(func(p *records.Place) {
-		p.Replica, p.Epoch, p.Resuming = true, taking.Epoch, s.stateAfter(last)
+	err = s.guest.UpdateLocal(func(p *records.LocalState) {
+		p.Replica, p.Epoch, p.Resuming = true, failover.Epoch, s.runStateAfterResume(last)
 		p.From, p.Left, p.Arriving, p.Retained = momentOf(last), nil, nil, nil
 	})
 	if err != nil {
 		return nil, "", err
 	}
-	m, how, err := s.fromCheckpoint(ctx, taking.Epoch, last, held)
-	if errors.Is(err, vm.ErrState) && ctx.Err() == nil {
-		if full := s.memoryFull(last); full != nil {
+	m, how, err := s.resumeFromCheckpoint(ctx, failover.Epoch, last, rep)
+	if errors.Is(err, vm.ErrDeviceState) && ctx.Err() == nil {
+		if full := s.checkMemorySpace(last); full != nil {
 			return nil, "", fmt.Errorf("%w: %w", full, err)
 		}
-		m, how, err = s.fromBefore(ctx, taking.Epoch, last, held, err)
+		m, how, err = s.resumeFromPrevious(ctx, failover.Epoch, last, rep, err)
 	} else if err == nil {
 		// The level becomes ft before the gate is installed, and changes before the gate is
 		// removed.
-		m.Held = last.Held && s.guest.Spec().Protection.Level == vm.ProtectFT
+		m.OutputWasBuffered = last.OutputBuffered && s.guest.Spec().Protection.Level == vm.ProtectFT
 	}
 	if err != nil {
 		return nil, "", err
 	}
-	s.Resumed()
+	s.FinishResume()
 	return m, how, nil
 }
 
-func momentOf(c replica.Checkpoint) *records.Moment {
-	return &records.Moment{Epoch: c.From, Sequence: c.Sequence}
+func momentOf(c replica.Checkpoint) *records.SwitchoverPoint {
+	return &records.SwitchoverPoint{Epoch: c.SourceEpoch, Sequence: c.Sequence}
 }
 
 // checkMemorySpace returns an ENOSPC error if the RAM directory cannot hold the pages that the
 // guest has not touched yet. QEMU dies if it writes to such a page while loading its state, and the
 // previous checkpoint would fail the same way.
-func (s *StandbySide) memoryFull(from replica.Checkpoint) error {
-	taken, err := memory.Allocated(from.RAMPath)
+func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
+	allocated, err := memory.Allocated(from.RAMPath)
 	if err != nil {
 		return nil
 	}
-	free, err := disk.Free(s.host.RAMDir)
-	if more := from.RAMSize - taken; err == nil && free < more {
-		return fmt.Errorf("resume %s: its memory may need %d MiB more, but only %d MiB are free at %s: %w", s.guest.Name(), more>>20, free>>20, s.host.RAMDir, syscall.ENOSPC)
+	free, err := disk.FreeSpace(s.host.RAMDir)
+	if needed := from.RAMSize - allocated; err == nil && free < needed {
+		return fmt.Errorf("resume %s: its memory may need %d MiB more, but only %d MiB are free at %s: %w", s.guest.Name(), needed>>20, free>>20, s.host.RAMDir, syscall.ENOSPC)
 	}
 	return nil
 }
 
 // FinishResume closes a replica that has become the guest, and records that. If the agent dies
 // before the record is stored, the next agent has to check IsFailoverIncomplete.
-func (s *StandbySide) Resumed() {
+func (s *Secondary) FinishResume() {
 	s.Close()
-	if err := s.guest.WritePlace(func(p *records.Place) { p.Prepared, p.Resuming = 0, "" }); err != nil {
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
 		s.guest.Log.Warn("cannot store that the guest was resumed; the next agent will find out", "error", err)
 	}
 }
 
 // resumeFromCheckpoint resumes the guest in its standby or, if that fails, in a new QEMU.
-func (s *StandbySide) fromCheckpoint(ctx context.Context, epoch uint64, last replica.Checkpoint, held *checkpoint.Replica) (m *state.Machine, how string, err error) {
+func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica) (m *state.Machine, how string, err error) {
 	from := fmt.Sprintf("from checkpoint %d, epoch %d, ", last.Sequence, epoch)
-	m, unspared := s.byStandby(ctx, epoch, last, held)
-	if unspared == nil {
+	m, standbyErr := s.resumeInStandby(ctx, epoch, last, rep)
+	if standbyErr == nil {
 		return m, from + "by its standby", nil
 	}
 	if ctx.Err() != nil {
 		return nil, "", context.Cause(ctx)
 	}
-	if !errors.Is(unspared, errNoStandby) {
-		s.noted("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.OneLine(unspared.Error())))
+	if !errors.Is(standbyErr, errNoStandby) {
+		s.warn("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.OneLine(standbyErr.Error())))
 	}
 	// The checkpoint is still intact unless the guest may already have run.
-	if last, err = held.TakeOver(ctx, epoch); err != nil {
-		return nil, "", errors.Join(unspared, err)
+	if last, err = rep.Promote(ctx, epoch); err != nil {
+		return nil, "", errors.Join(standbyErr, err)
 	}
-	if m, err = s.byNewMachine(ctx, epoch, last, held); err != nil {
+	if m, err = s.resumeInNewQEMU(ctx, epoch, last, rep); err != nil {
 		return nil, "", err
 	}
-	return m, from + "by a QEMU started for it: " + events.OneLine(unspared.Error()), nil
+	return m, from + "by a QEMU started for it: " + events.OneLine(standbyErr.Error()), nil
 }
 
 // resumeFromPrevious resumes the guest from the checkpoint before the one that failed to load. The
 // disks are rolled back only after a successful load, so a fallback to booting uses the newest
 // disks.
-func (s *StandbySide) fromBefore(ctx context.Context, epoch uint64, last replica.Checkpoint, held *checkpoint.Replica, failed error) (m *state.Machine, how string, err error) {
-	if err := held.StepBack(ctx); err != nil {
-		return nil, "", errors.Join(failed, err)
+func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last replica.Checkpoint, rep *checkpoint.Replica, loadErr error) (m *state.Machine, how string, err error) {
+	if err := rep.RevertToPrevious(ctx); err != nil {
+		return nil, "", errors.Join(loadErr, err)
 	}
-	before, err := held.TakeOver(ctx, epoch)
+	previous, err := rep.Promote(ctx, epoch)
 	if err != nil {
-		return nil, "", errors.Join(failed, err)
+		return nil, "", errors.Join(loadErr, err)
 	}
-	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.OneLine(failed.Error()))
-	if err := s.guest.WritePlace(func(p *records.Place) { p.From = momentOf(before) }); err != nil {
-		return nil, "", errors.Join(failed, err)
+	why := fmt.Sprintf("checkpoint %d was not usable: %s", last.Sequence, events.OneLine(loadErr.Error()))
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.From = momentOf(previous) }); err != nil {
+		return nil, "", errors.Join(loadErr, err)
 	}
-	s.noted("checkpoint-failed", fmt.Sprintf("resuming %s from checkpoint %d, the one before the last: %s", s.guest.Name(), before.Sequence, why))
-	if m, err = s.byNewMachine(ctx, epoch, before, held); err != nil {
-		return nil, "", fmt.Errorf("checkpoint %d: %w; before it checkpoint %d: %w", last.Sequence, failed, before.Sequence, err)
+	s.warn("checkpoint-failed", fmt.Sprintf("resuming %s from checkpoint %d, the one before the last: %s", s.guest.Name(), previous.Sequence, why))
+	if m, err = s.resumeInNewQEMU(ctx, epoch, previous, rep); err != nil {
+		return nil, "", fmt.Errorf("checkpoint %d: %w; before it checkpoint %d: %w", last.Sequence, loadErr, previous.Sequence, err)
 	}
-	return m, fmt.Sprintf("from checkpoint %d, the one before the last, epoch %d, by a QEMU started for it: %s", before.Sequence, epoch, why), nil
+	return m, fmt.Sprintf("from checkpoint %d, the one before the last, epoch %d, by a QEMU started for it: %s", previous.Sequence, epoch, why), nil
 }
 
 // promoteDisks makes the replica's disks the guest's own, including the last replicated write. The
 // extra functions modify the stored state in the same update.
-func (s *StandbySide) takeDisks(ctx context.Context, epoch uint64, also ...func(*records.Place)) error {
-	if place := s.guest.Now().Place; place.Prepared == 0 && place.Epoch == epoch {
+func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...func(*records.LocalState)) error {
+	if place := s.guest.State().Local; place.Prepared == 0 && place.Epoch == epoch {
 		return nil // a previous agent did this and died before the lease core stored it
 	}
-	held, err := s.open(ctx)
+	rep, err := s.open(ctx)
 	if err != nil {
 		return err
 	}
-	whole := held.Content().Whole
-	if err := held.TakeOverDisks(ctx, epoch); err != nil && !errors.Is(err, replica.ErrTaken) {
+	consistent := rep.Content().Consistent
+	if err := rep.PromoteDisks(ctx, epoch); err != nil && !errors.Is(err, replica.ErrPromoted) {
 		return err
 	}
 	s.Close()
-	if !whole {
-		s.tellUnflushed()
+	if !consistent {
+		s.warnIfUnflushed()
 	}
-	return s.guest.WritePlace(func(p *records.Place) {
-		p.From, p.Left, p.Retained = &records.Moment{Epoch: p.Prepared}, nil, nil
+	return s.guest.UpdateLocal(func(p *records.LocalState) {
+		p.From, p.Left, p.Retained = &records.SwitchoverPoint{Epoch: p.Prepared}, nil, nil
 		p.Replica, p.Epoch, p.Prepared, p.Resuming, p.Arriving = true, epoch, 0, "", nil
-		for _, change := range also {
+		for _, change := range extra {
 			change(p)
 		}
 	})
@@ -233,10 +233,10 @@ func (s *StandbySide) takeDisks(ctx context.Context, epoch uint64, also ...func(
 
 // warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The
 // replica is flushed once a second, so a power loss may have dropped the last writes.
-func (s *StandbySide) tellUnflushed() {
-	if place := s.guest.Now().Place; place.BootID == "" || place.BootID == vm.BootID() {
+func (s *Secondary) warnIfUnflushed() {
+	if place := s.guest.State().Local; place.BootID == "" || place.BootID == vm.BootID() {
 		return
 	}
-	s.noted("disks-unflushed", fmt.Sprintf(
+	s.warn("disks-unflushed", fmt.Sprintf(
 		"%s continues from the disks of its replica, and this host restarted after they were written. If the host lost power then, up to one second of the last writes is missing", s.guest.Name()))
 }

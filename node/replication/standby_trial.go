@@ -15,25 +15,25 @@ import (
 
 // CompatLoader performs the secondary's half of compatibility checks by loading the owner's test
 // state into a local QEMU. It loads one state at a time, because each load costs half a CPU second.
-type StandbyTrials struct {
-	place     vm.Place
-	installed *vm.Installed
+type CompatLoader struct {
+	place     vm.CompatEnv
+	installed *vm.InstalledQEMU
 	loading   chan struct{} // semaphore of capacity 1
 }
 
 // NewCompatLoader returns a CompatLoader that runs the installed QEMU in the directories of place.
-func StandbyNewTrials(place vm.Place, installed *vm.Installed) *StandbyTrials {
-	return &StandbyTrials{place: place, installed: installed, loading: make(chan struct{}, 1)}
+func NewCompatLoader(place vm.CompatEnv, installed *vm.InstalledQEMU) *CompatLoader {
+	return &CompatLoader{place: place, installed: installed, loading: make(chan struct{}, 1)}
 }
 
 // serveCompatCheck loads the owner's test state the way this node would load the guest's state, and
 // returns the verdict to the owner.
-func (h *StandbyHost) serveTrial(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-	conn.SetTimeouts(2*vm.TrialBound, 10*time.Second)
+func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	conn.SetTimeouts(2*vm.CompatCheckTimeout, 10*time.Second)
 	var id string
-	var question records.TrialQuestion
-	err := transport.Answer(conn, &question, func() (any, error) {
-		s, err := h.find(hello)
+	var question records.CompatRequest
+	err := transport.ServeCall(conn, &question, func() (any, error) {
+		s, err := h.lookup(hello)
 		if err != nil {
 			return nil, err
 		}
@@ -43,24 +43,24 @@ func (h *StandbyHost) serveTrial(ctx context.Context, conn *wire.Conn, hello wir
 				return nil, err
 			}
 		}
-		id, err = h.Trials.installed.Identity()
-		return records.TrialSelf{QEMU: id}, err
+		id, err = h.Compat.installed.Identity()
+		return records.CompatIdentity{QEMU: id}, err
 	})
 	if err != nil {
 		h.Runner.Log.Info("cannot test whether the peer can resume the guest", "error", err)
 		return
 	}
-	var state vm.State
-	err = transport.Answer(conn, &state, func() (any, error) {
+	var state vm.CompatState
+	err = transport.ServeCall(conn, &state, func() (any, error) {
 		s := h.Find(hello.Guest)
 		if s == nil {
 			return nil, refuse(api.NotFound, "this node does not know the guest any more")
 		}
-		err := h.Trials.load(ctx, vm.Shape(s.guest.Spec()), state)
-		if err != nil && !errors.Is(err, vm.ErrRefused) {
+		err := h.Compat.load(ctx, vm.HardwareShape(s.guest.Spec()), state)
+		if err != nil && !errors.Is(err, vm.ErrIncompatible) {
 			return nil, err
 		}
-		verdict := records.TrialVerdict{QEMU: id, Loads: err == nil}
+		verdict := records.CompatResult{QEMU: id, Loads: err == nil}
 		if err != nil {
 			verdict.Reason = events.OneLine(err.Error())
 		}
@@ -71,12 +71,12 @@ func (h *StandbyHost) serveTrial(ctx context.Context, conn *wire.Conn, hello wir
 	}
 }
 
-func (t *StandbyTrials) load(ctx context.Context, shape vm.Spec, state vm.State) error {
+func (t *CompatLoader) load(ctx context.Context, shape vm.Spec, state vm.CompatState) error {
 	select {
 	case t.loading <- struct{}{}:
 		defer func() { <-t.loading }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	return vm.TrialLoad(ctx, t.place, shape, state)
+	return vm.LoadCompatState(ctx, t.place, shape, state)
 }

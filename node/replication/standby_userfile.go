@@ -23,8 +23,8 @@ import (
 
 // awaitSpec waits for the spec that a request is based on. The owner may have detached a user file
 // and added another disk of the same name, whose replica must not overwrite that file.
-func (s *StandbySide) awaitSpec(ctx context.Context, request records.OpenRequest) error {
-	place := s.guest.Now().Place
+func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenRequest) error {
+	place := s.guest.State().Local
 	switch {
 	case len(place.UserFiles) == 0:
 	case request.Spec != nil:
@@ -36,25 +36,25 @@ func (s *StandbySide) awaitSpec(ctx context.Context, request records.OpenRequest
 }
 
 // detachedUserFiles returns the user files that are no longer disks of the guest.
-func (s *StandbySide) detached(request records.OpenRequest) []records.UserFile {
-	now := s.guest.Now()
-	return slices.DeleteFunc(slices.Clone(now.Place.UserFiles), func(f records.UserFile) bool {
-		return f.In(now.Record.Spec) && hasDisk(request.Disks, f.Name)
+func (s *Secondary) detachedUserFiles(request records.OpenRequest) []records.UserFile {
+	now := s.guest.State()
+	return slices.DeleteFunc(slices.Clone(now.Local.UserFiles), func(f records.UserFile) bool {
+		return f.IsIn(now.Record.Spec) && hasDisk(request.Disks, f.Name)
 	})
 }
 
 // releaseDetached stops using the user files that are no longer disks of the guest.
-func (s *StandbySide) releaseDetached(request records.OpenRequest) error {
+func (s *Secondary) releaseDetached(request records.OpenRequest) error {
 	if err := s.guest.ReinstateUserFiles(); err != nil {
 		return err
 	}
-	for _, f := range s.detached(request) {
+	for _, f := range s.detachedUserFiles(request) {
 		s.closeLocked()
-		if err := errors.Join(s.Remove(), checkpoint.DiscardUndo(f.Path), s.restoreDivergedName(f)); err != nil {
+		if err := errors.Join(s.RemoveReplica(), checkpoint.DiscardUndo(f.Path), s.restoreDivergedName(f)); err != nil {
 			return err
 		}
 		// Clearing Disks ensures that a rebuild interrupted here is repeated.
-		if err := s.guest.WritePlace(func(p *records.Place) { p.ForgetUserFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.ForgetUserFile(f.Name); p.Disks, p.Was = nil, nil }); err != nil {
 			return err
 		}
 		name := s.guest.Name()
@@ -65,14 +65,14 @@ func (s *StandbySide) releaseDetached(request records.OpenRequest) error {
 
 // restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
 // aside. Otherwise the file would be deleted with the diverged disks.
-func (s *StandbySide) restoreDivergedName(f records.UserFile) error {
-	epoch := s.guest.Now().Place.Epoch
-	target, preserved := disk.Target(f.Path), s.keptName(f, epoch)
-	if epoch == 0 || !disk.Missing(target) || disk.Missing(preserved) {
+func (s *Secondary) restoreDivergedName(f records.UserFile) error {
+	epoch := s.guest.State().Local.Epoch
+	target, preserved := disk.LinkTarget(f.Path), s.divergedPath(f, epoch)
+	if epoch == 0 || !disk.IsMissing(target) || disk.IsMissing(preserved) {
 		return nil
 	}
-	for _, parent := range []string{s.guest.Layout.Disks(), s.keptDir(epoch)} {
-		if link := filepath.Join(parent, f.Name+movedMark+f.Format); linkTarget(link) == preserved {
+	for _, parent := range []string{s.guest.Layout.Disks(), s.divergedDir(epoch)} {
+		if link := filepath.Join(parent, f.Name+relocatedInfix+f.Format); linkTarget(link) == preserved {
 			if err := os.Remove(link); err != nil {
 				return err
 			}
@@ -83,24 +83,24 @@ func (s *StandbySide) restoreDivergedName(f records.UserFile) error {
 
 // replicaImage is like replicaDisk, but resolves symbolic links for a user file. Any other link was
 // not created by vmctl and is not followed.
-func (s *StandbySide) replicaImage(name string) string {
+func (s *Secondary) replicaImage(name string) string {
 	path := s.replicaDisk(name)
-	if f, _ := s.guest.Now().Place.UserFile(name); f.Path == path {
-		return disk.Target(path)
+	if f, _ := s.guest.State().Local.UserFile(name); f.Path == path {
+		return disk.LinkTarget(path)
 	}
 	return path
 }
 
 // divergedPath returns the path under which the diverged content of a user file is preserved.
-func (s *StandbySide) keptName(f records.UserFile, epoch uint64) string {
-	return fmt.Sprintf("%s.%s%d-%.8s", disk.Target(f.Path), keptPrefix, epoch, s.guest.ID)
+func (s *Secondary) divergedPath(f records.UserFile, epoch uint64) string {
+	return fmt.Sprintf("%s.%s%d-%.8s", disk.LinkTarget(f.Path), divergedDirPrefix, epoch, s.guest.ID)
 }
 
 // replicaUserFiles returns the user file records for a new replica, and preserves diverged content
 // on the way. It is idempotent until its result is stored.
-func (s *StandbySide) replicaUserFiles(place records.Place, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
+func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
 	s.closeLocked()
-	handedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
+	switchedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
 	files := slices.Clone(place.UserFiles)
 	for i := range files {
 		f := &files[i]
@@ -108,7 +108,7 @@ func (s *StandbySide) replicaUserFiles(place records.Place, request records.Open
 			f.Outdated = f.Format != vm.FormatRaw || hasDisks(place) || !f.Overwritable()
 			continue
 		}
-		if place.Epoch != 0 && !handedOver && !hasDisk(reused, f.Name) {
+		if place.Epoch != 0 && !switchedOver && !hasDisk(reused, f.Name) {
 			retained, err := s.retainDiverged(*f, place.Epoch)
 			if err != nil {
 				return nil, err
@@ -126,41 +126,41 @@ func (s *StandbySide) replicaUserFiles(place records.Place, request records.Open
 
 // retainDiverged adds the content of a user file to the diverged disks of an epoch, without copying
 // it. It reports whether the file may be overwritten.
-func (s *StandbySide) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
-	target, kept := disk.Target(f.Path), s.keptName(f, epoch)
-	if disk.Missing(kept) {
-		if disk.Missing(target) {
+func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
+	target, preserved := disk.LinkTarget(f.Path), s.divergedPath(f, epoch)
+	if disk.IsMissing(preserved) {
+		if disk.IsMissing(target) {
 			return true, nil
 		}
 		// Nothing writes to a qcow2 file any more, so it can keep its name as well.
-		if f.Format == vm.FormatRaw || os.Link(target, kept) != nil {
-			if err := disk.Rename(target, kept); err != nil {
-				s.noted("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is not in %s, which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err))
+		if f.Format == vm.FormatRaw || os.Link(target, preserved) != nil {
+			if err := disk.Rename(target, preserved); err != nil {
+				s.warn("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is not in %s, which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err))
 				return false, nil
 			}
 		}
 	}
-	dir := s.keptDir(epoch)
-	if disk.Missing(dir) {
+	dir := s.divergedDir(epoch)
+	if disk.IsMissing(dir) {
 		dir = s.guest.Layout.Disks() // which is about to be renamed to the diverged directory
 	}
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
-		err = os.Symlink(kept, filepath.Join(dir, f.Name+movedMark+f.Format))
+		err = os.Symlink(preserved, filepath.Join(dir, f.Name+relocatedInfix+f.Format))
 	}
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return false, fmt.Errorf("keep the former owner's disk %s: %w", f.Path, err)
 	}
-	return true, errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(kept)))
+	return true, errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(preserved)))
 }
 
 // withUserFiles completes the list of a new replica's images. A disk in a user file needs no other
 // image. Any other disk without an image is placed in the directory that the user chose for it.
-func (s *StandbySide) withUserFiles(moved []records.MovedDisk, place records.Place, files []records.UserFile) []records.MovedDisk {
+func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserFile) []records.RelocatedDisk {
 	moved = slices.Clone(moved)
-	add := func(former records.MovedDisk) {
-		if !slices.ContainsFunc(moved, func(d records.MovedDisk) bool { return d.Name == former.Name }) {
-			moved = append(moved, s.besideMoved([]records.MovedDisk{former})...)
+	add := func(former records.RelocatedDisk) {
+		if !slices.ContainsFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == former.Name }) {
+			moved = append(moved, s.newImagesNextTo([]records.RelocatedDisk{former})...)
 		}
 	}
 	for _, d := range place.Former {
@@ -168,9 +168,9 @@ func (s *StandbySide) withUserFiles(moved []records.MovedDisk, place records.Pla
 	}
 	for _, f := range files {
 		if before, _ := place.UserFile(f.Name); !f.Outdated {
-			moved = slices.DeleteFunc(moved, func(d records.MovedDisk) bool { return d.Name == f.Name })
+			moved = slices.DeleteFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == f.Name })
 		} else if !before.Outdated || !hasDisks(place) {
-			add(records.MovedDisk{Name: f.Name, Path: disk.Target(f.Path)})
+			add(records.RelocatedDisk{Name: f.Name, Path: disk.LinkTarget(f.Path)})
 		}
 	}
 	return moved
@@ -178,19 +178,19 @@ func (s *StandbySide) withUserFiles(moved []records.MovedDisk, place records.Pla
 
 // createUserFiles creates the user files that a new replica is missing, with the owner and
 // permissions that they had in the given former epoch.
-func (s *StandbySide) createUserFiles(epoch uint64) error {
-	for _, f := range s.guest.Now().Place.UserFiles {
-		if f.Outdated || !disk.Missing(f.Path) {
+func (s *Secondary) createUserFiles(epoch uint64) error {
+	for _, f := range s.guest.State().Local.UserFiles {
+		if f.Outdated || !disk.IsMissing(f.Path) {
 			continue
 		}
 		err := os.WriteFile(f.Path, nil, 0o600)
 		if err == nil { // the replica syncs only the directory of a symbolic link
-			err = disk.SyncDirectory(filepath.Dir(disk.Target(f.Path)))
+			err = disk.SyncDirectory(filepath.Dir(disk.LinkTarget(f.Path)))
 		}
 		if err != nil {
 			return fmt.Errorf("create the replica of disk %s: %w", f.Name, err)
 		}
-		if err := disk.CopyAccess(s.keptName(f, epoch), f.Path); err != nil {
+		if err := disk.CopyPermissions(s.divergedPath(f, epoch), f.Path); err != nil {
 			s.guest.Log.Warn("cannot preserve the permissions of a disk", "error", err)
 		}
 	}
@@ -199,19 +199,19 @@ func (s *StandbySide) createUserFiles(epoch uint64) error {
 
 // forgetReplica clears the record of a deleted replica. It retains the disk locations that the user
 // chose, in case the guest returns.
-func (s *StandbySide) vacate() error {
-	place := s.guest.Now().Place
-	left := records.Place{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
-	for i, f := range left.UserFiles {
+func (s *Secondary) forgetReplica() error {
+	place := s.guest.State().Local
+	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
+	for i, f := range remaining.UserFiles {
 		if f.Outdated {
 			continue
 		}
 		if err := checkpoint.DiscardUndo(f.Path); err != nil {
 			return err
 		}
-		left.UserFiles[i].Outdated, left.UserFiles[i].Fingerprint = true, disk.Fingerprint(f.Path)
+		remaining.UserFiles[i].Outdated, remaining.UserFiles[i].Fingerprint = true, disk.Fingerprint(f.Path)
 	}
-	if err := s.guest.WritePlace(func(p *records.Place) { *p = left }); err != nil {
+	if err := s.guest.UpdateLocal(func(p *records.LocalState) { *p = remaining }); err != nil {
 		return err
 	}
 	return s.guest.ReinstateUserFiles()

@@ -15,13 +15,13 @@ import (
 
 // newWithUserFile is like newFormerOwner, but the second disk is a raw path= file. It also returns
 // that file's path and content.
-func lender(t *testing.T) (s *standbySide, path string, content []byte) {
-	s, dir := mover(t, vm.FormatRaw)
+func newWithUserFile(t *testing.T) (s *testSecondary, path string, content []byte) {
+	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
 	d := vm.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: vm.FormatRaw}
-	s.guest.Change(func(s *state.State) {
+	s.guest.Update(func(s *state.State) {
 		s.Record.Epoch, s.Record.Spec.Disks = 4, []vm.Disk{s.Record.Spec.Disks[0], d}
 	})
-	s.put(func(p *records.Place) { p.UseUserFile(d) })
+	s.put(func(p *records.LocalState) { p.UseUserFile(d) })
 	content, err := os.ReadFile(d.Path)
 	if err != nil {
 		t.Fatal(err)
@@ -40,15 +40,15 @@ func wantContent(t *testing.T, path string, want []byte) {
 func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 	for steps := range 3 {
 		t.Run(fmt.Sprint(steps, " steps"), func(t *testing.T) {
-			s, path, content := lender(t)
-			request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib)}
+			s, path, content := newWithUserFile(t)
+			request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}
 			if steps > 0 {
 				if _, err := s.replicaUserFiles(s.place(), request, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if steps > 1 {
-				if err := s.makeRoom(s.place(), request, false, nil); err != nil {
+				if err := s.clearForReplica(s.place(), request, false, nil); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -59,15 +59,15 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 				t.Errorf("the replica is in %s", s.replicaDisk("d1"))
 			}
 			if steps > 0 { // those steps set the file aside, as for one that cannot be reused
-				wantContent(t, filepath.Join(s.guest.Layout.State, keptPrefix+"3", "d1.moved.raw"), content)
+				wantContent(t, filepath.Join(s.guest.Layout.State, divergedDirPrefix+"3", "d1.moved.raw"), content)
 			} else if !bytes.Equal(s.exported(t, "d1"), content) {
 				t.Error("the export lacks the content of the user's file")
 			}
 			s.Close()
-			if err := s.RemoveOutside(); err != nil {
+			if err := s.RemoveExternalFiles(); err != nil {
 				t.Fatal(err)
 			}
-			if !slices.Contains(names(t, filepath.Dir(path)), filepath.Base(path)) {
+			if !slices.Contains(dirNames(t, filepath.Dir(path)), filepath.Base(path)) {
 				t.Error("the user's file was deleted with the guest")
 			}
 		})
@@ -76,11 +76,11 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 
 // The new owner has replaced the disk by another one of the same name and size.
 func TestDetachedUserFileIsLeftAlone(t *testing.T) {
-	s, path, content := lender(t)
-	s.guest.Change(func(s *state.State) {
+	s, path, content := newWithUserFile(t)
+	s.guest.Update(func(s *state.State) {
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
 		t.Fatal(err)
 	}
 	if s.replicaDisk("d1") == path {
@@ -91,13 +91,13 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 
 // The stream of a disk that replaced the user file may arrive before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
-	s, path, content := lender(t)
-	request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.Now().Record.Revision()}
+	s, path, content := newWithUserFile(t)
+	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record.Revision()}
 	request.Spec.Version++
 	if _, err := s.prepare(t.Context(), "b", request); err == nil {
 		t.Fatal("the replica was opened before the spec arrived")
 	}
-	s.guest.Change(func(s *state.State) {
+	s.guest.Update(func(s *state.State) {
 		s.Record.Version++
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
@@ -107,12 +107,12 @@ func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	wantContent(t, path, content)
 }
 
-func TestUserFileIsReplicaInPlaceAfterHandover(t *testing.T) {
-	s, path, content := lender(t)
-	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}); err != nil {
+func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
+	s, path, content := newWithUserFile(t)
+	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
 		t.Fatal(err)
 	}
-	if kept, err := s.Kept(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.Kept) bool { return k.Epoch == 3 }) || err != nil {
+	if kept, err := s.ListDiverged(); s.replicaDisk("d1") != path || slices.ContainsFunc(kept, func(k records.DivergedDisks) bool { return k.Epoch == 3 }) || err != nil {
 		t.Errorf("the replica is in %s; kept are %v, %v", s.replicaDisk("d1"), kept, err)
 	}
 	wantContent(t, path, content)
@@ -122,13 +122,13 @@ func TestUserFileIsReplicaInPlaceAfterHandover(t *testing.T) {
 func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
 		t.Run(name, func(t *testing.T) {
-			s, path, _ := lender(t)
-			request := records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 16*kib), From: s.place().Left}
+			s, path, _ := newWithUserFile(t)
+			request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
 			first, err := s.prepare(t.Context(), "b", request)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfImageLost(); s.guest.Now().Replica != first {
+			if s.closeIfImageLost(); s.guest.State().Replica != first {
 				t.Fatal("an intact replica was closed")
 			}
 			if err = os.Remove(path); err == nil && other != nil {
@@ -137,7 +137,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfImageLost(); s.candidate(t.Context()).Ready || s.guest.Now().Replica != nil {
+			if s.closeIfImageLost(); s.candidate(t.Context()).Ready || s.guest.State().Replica != nil {
 				t.Error("a replica without its disk stays open")
 			}
 			if _, err := s.open(t.Context()); err == nil {
@@ -147,7 +147,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if second.Content().Whole {
+			if second.Content().Consistent {
 				t.Error("the new replica counts as complete")
 			}
 			if inPlace := s.replicaDisk("d1") == path; inPlace != (other == nil) || filepath.Dir(s.replicaDisk("d1")) != filepath.Dir(path) {
@@ -161,11 +161,11 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 }
 
 func TestDetachedUserFileGetsItsNameBack(t *testing.T) {
-	s, path, content := lender(t)
-	_, err := s.replicaUserFiles(s.place(), records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8*kib, 8*kib)}, nil)
+	s, path, content := newWithUserFile(t)
+	_, err := s.replicaUserFiles(s.place(), records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 8*kib)}, nil)
 	must(t, err)
-	_, err = s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: standbySizesOf(8 * kib)})
+	_, err = s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8 * kib)})
 	must(t, err)
-	must(t, s.RemoveKept(s.keptOf(t, 3), "test"))
+	must(t, s.RemoveDiverged(s.divergedOf(t, 3), "test"))
 	wantContent(t, path, content)
 }

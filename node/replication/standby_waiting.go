@@ -20,78 +20,78 @@ import (
 // standbyQEMU is a pre-started QEMU that waits for the guest's device state. It has the replica's
 // memory image and disks open while checkpoints are applied to them. It executes no guest code
 // until a failover has claimed it under the new epoch.
-type waiting struct {
+type standbyQEMU struct {
 	*state.Machine
-	born     time.Time
-	hardware string                 // hash of the spec it was started with
-	files    map[string]os.FileInfo // memory image, disks and QEMU binary at the time of the start
-	cds      []string               // CD images in its drives
-	arrival  *arrival               // the post-copy migration it waits for; nil if it waits for a failover
+	startedAt time.Time
+	hardware  string                 // hash of the spec it was started with
+	files     map[string]os.FileInfo // memory image, disks and QEMU binary at the time of the start
+	cds       []string               // CD images in its drives
+	incoming  *incomingMigration     // the post-copy migration it waits for; nil if it waits for a failover
 }
 
 // Range of the backoff between restarts of a failing standby.
 const (
-	firstStart = time.Second
-	lastStart  = 30 * time.Second
+	minStandbyBackoff = time.Second
+	maxStandbyBackoff = 30 * time.Second
 )
 
 const (
 	// standbyKillTimeout is how long a killed standby may take to exit.
-	killedBound = 15 * time.Second
+	standbyKillTimeout = 15 * time.Second
 	// guardExitTimeout is how long its guard may then take to exit, and also limits killing a stuck
 	// guard.
-	guardBound = time.Second
+	guardExitTimeout = time.Second
 )
 
 // maintainStandby keeps a standby running for the replica until ctx is canceled. A standby that is
 // ready at that point is left running for the caller.
-func (s *StandbySide) keepWaiting(ctx context.Context) {
-	ticker := time.NewTicker(candidateEvery)
+func (s *Secondary) maintainStandby(ctx context.Context) {
+	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
-	wait, hold := firstStart, time.Time{}
+	backoff, notBefore := minStandbyBackoff, time.Time{}
 	for {
-		seen, changed := s.guest.Watch()
-		if a := s.arrivals.take(); a != nil && ctx.Err() == nil {
-			s.Ahead().keepArrival(ctx, a)
+		current, changed := s.guest.Watch()
+		if a := s.incoming.take(); a != nil && ctx.Err() == nil {
+			s.PostCopy().runIncoming(ctx, a)
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		ram, reason := s.waitBase(ctx)
+		ram, reason := s.standbyRAM(ctx)
 		if ctx.Err() == nil {
-			s.fitWaiting(ram, reason)
+			s.stopStandbyIfUnfit(ram, reason)
 		}
 		var dead <-chan struct{}
-		if s.waiting != nil {
-			dead = s.waiting.Done()
+		if s.standby != nil {
+			dead = s.standby.Done()
 		}
 		switch {
 		case ctx.Err() != nil:
 			return
 		case reason != "":
-			s.tell(api.StandbyOff, reason)
-		case s.waiting == nil && time.Now().After(hold):
-			if err := s.startWaiting(ctx, ram); err == nil {
+			s.setStandbyStatus(api.StandbyOff, reason)
+		case s.standby == nil && time.Now().After(notBefore):
+			if err := s.startStandby(ctx, ram); err == nil {
 				continue
 			} else if ctx.Err() == nil {
-				s.tellFailed(fmt.Errorf("%s: %w", records.StandbyFailed, err))
-				hold, wait = time.Now().Add(wait), min(2*wait, lastStart)
+				s.reportStandbyFailure(fmt.Errorf("%s: %w", records.StandbyFailed, err))
+				notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 			}
 		}
-		if reason != "" && s.waiting == nil && (seen.Replica == nil || seen.Dormant()) && awaitChange(ctx, changed, s.expecting) {
+		if reason != "" && s.standby == nil && (current.Replica == nil || current.IsDormant()) && awaitChange(ctx, changed, s.firstCheckpoint) {
 			continue
 		}
 		select {
 		case <-ticker.C:
-		case <-s.expecting:
+		case <-s.firstCheckpoint:
 		case <-dead:
-			end, _ := s.waiting.Ended()
-			if time.Since(s.waiting.born) > lastStart {
-				wait = firstStart
+			end, _ := s.standby.Exited()
+			if time.Since(s.standby.startedAt) > maxStandbyBackoff {
+				backoff = minStandbyBackoff
 			}
-			s.EndWaiting("")
-			s.tellFailed(fmt.Errorf("it stopped: %s", end))
-			hold, wait = time.Now().Add(wait), min(2*wait, lastStart)
+			s.StopStandby("")
+			s.reportStandbyFailure(fmt.Errorf("it stopped: %s", end))
+			notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 		case <-ctx.Done():
 			return
 		}
@@ -100,95 +100,95 @@ func (s *StandbySide) keepWaiting(ctx context.Context) {
 
 // stopStandbyIfUnfit stops the standby if reason is not empty or the standby could not resume the
 // guest.
-func (s *StandbySide) fitWaiting(ram, reason string) {
-	if s.waiting == nil {
+func (s *Secondary) stopStandbyIfUnfit(ram, reason string) {
+	if s.standby == nil {
 		return
 	}
 	if reason == "" {
-		reason = s.waiting.unfit(s.guest, ram)
+		reason = s.standby.unfitReason(s.guest, ram)
 	}
-	if _, ended := s.waiting.Ended(); reason != "" && !ended {
-		s.EndWaiting(reason)
+	if _, ended := s.standby.Exited(); reason != "" && !ended {
+		s.StopStandby(reason)
 	}
 }
 
 // expectFirstCheckpoint triggers the start of a standby while the first checkpoint is still being
 // transferred. The memory image is filled while the standby has it open.
-func (s *StandbySide) expect(ctx context.Context, replica *checkpoint.Replica) {
-	if s.guest.Spec().NoStandby() != "" {
+func (s *Secondary) expectFirstCheckpoint(ctx context.Context, replica *checkpoint.Replica) {
+	if s.guest.Spec().NoStandbyReason() != "" {
 		return
 	}
-	if err := replica.Expect(ctx); err != nil {
+	if err := replica.PrepareRAMFile(ctx); err != nil {
 		s.guest.Log.Info("the guest's standby starts when its first checkpoint is here", "reason", err)
 		return
 	}
 	select {
-	case s.expecting <- struct{}{}:
+	case s.firstCheckpoint <- struct{}{}:
 	default:
 	}
 }
 
 // standbyRAM returns the path of the memory image for a standby, or the reason why there should be
 // no standby.
-func (s *StandbySide) waitBase(ctx context.Context) (ram, reason string) {
-	now := s.guest.Now()
-	if why := now.Record.Spec.NoStandby(); why != "" {
+func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
+	now := s.guest.State()
+	if why := now.Record.Spec.NoStandbyReason(); why != "" {
 		return "", why
 	}
-	if now.Replica == nil || now.Place.Prepared == 0 {
+	if now.Replica == nil || now.Local.Prepared == 0 {
 		return "", "this node has no replica"
 	}
 	status, err := now.Replica.Status(ctx)
 	switch {
 	case err != nil:
 		return "", "the replica does not answer: " + err.Error()
-	case !status.Complete && status.Coming == "":
+	case !status.Complete && status.IncomingRAMPath == "":
 		return "", "the replica has no checkpoint yet"
-	case len(now.Place.Disks) != len(now.Record.Spec.Disks):
+	case len(now.Local.Disks) != len(now.Record.Spec.Disks):
 		return "", "the guest has other disks than its replica"
-	case now.Lacks != "":
-		return "", now.Lacks
-	case status.Coming != "": // the incoming image supersedes the existing one
-		return status.Coming, ""
+	case now.MissingPrerequisites != "":
+		return "", now.MissingPrerequisites
+	case status.IncomingRAMPath != "": // the incoming image supersedes the existing one
+		return status.IncomingRAMPath, ""
 	}
 	return status.RAMPath, ""
 }
 
 // startStandby starts the standby. It needs no lease, because it executes no guest code and its
 // guard only allows a claim under a future epoch.
-func (s *StandbySide) startWaiting(ctx context.Context, ram string) error {
-	s.tell(api.StandbyStarting, "")
+func (s *Secondary) startStandby(ctx context.Context, ram string) error {
+	s.setStandbyStatus(api.StandbyStarting, "")
 	// Check again: until the status was set, the files of a guest that had lost its protection
 	// could have been deleted.
-	if why := s.guest.Spec().NoStandby(); why != "" {
-		s.tell(api.StandbyOff, why)
+	if why := s.guest.Spec().NoStandbyReason(); why != "" {
+		s.setStandbyStatus(api.StandbyOff, why)
 		return nil
 	}
-	prepared := s.guest.Now().Place.Prepared
-	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Replica: true, Offline: true})
+	prepared := s.guest.State().Local.Prepared
+	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Replica: true, Disconnected: true})
 	request.Layout.RAMFile = ram
 	// Track the QEMU binary too, because the compatibility check only covers the version installed
 	// now.
-	w, err := newWaiting(request.Spec, append(vm.Files(request.Spec, request.Layout, true), ram, s.host.Runner.Host.QEMU))
+	w, err := newStandbyQEMU(request.Spec, append(vm.DiskPaths(request.Spec, request.Layout, true), ram, s.host.Runner.Host.QEMU))
 	if err != nil {
 		return err
 	}
-	w.cds = vm.CDs(request.Spec, request.Layout)
+	w.cds = vm.CDPaths(request.Spec, request.Layout)
 	m := &state.Machine{Epoch: prepared}
 	if m.Machine, err = vm.Start(ctx, s.host.Runner.Platform, request); err != nil {
 		return err
 	}
 	w.Machine = m
-	s.waiting = w
-	s.tell(api.StandbyReady, "")
+	s.standby = w
+	s.setStandbyStatus(api.StandbyReady, "")
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().PID(), time.Since(w.born).Milliseconds()))
+	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().PID(), time.Since(w.startedAt).Milliseconds()))
 	return nil
 }
 
 // newStandbyQEMU records the identity of the files before QEMU opens them.
-func newWaiting(spec vm.Spec, files []string) (*waiting, error) {
-	w := &waiting{born: time.Now(), hardware: string(records.Hardware(spec)), files: map[string]os.FileInfo{}}
+func newStandbyQEMU(spec vm.Spec, files []string) (*standbyQEMU, error) {
+	w := &standbyQEMU{startedAt: time.Now(), hardware: string(records.HardwareHash(spec)), files: map[string]os.FileInfo{}}
 	for _, path := range files {
 		info, err := os.Stat(path)
 		if err != nil {
@@ -201,17 +201,17 @@ func newWaiting(spec vm.Spec, files []string) (*waiting, error) {
 
 // unfitReason returns why the standby could not resume the guest with the memory image ram, or ""
 // if it could. Unlike mismatch, it also checks the CD drives.
-func (w *waiting) unfit(g *state.Guest, ram string) string {
-	if !slices.Equal(w.cds, vm.CDs(g.Spec(), g.Layout)) {
+func (w *standbyQEMU) unfitReason(g *state.Guest, ram string) string {
+	if !slices.Equal(w.cds, vm.CDPaths(g.Spec(), g.Layout)) {
 		return "the guest has another CD"
 	}
-	return w.misfit(g.Spec(), ram)
+	return w.mismatch(g.Spec(), ram)
 }
 
 // mismatch returns how spec, ram or the open files differ from those that the standby was started
 // with, or "" if they match.
-func (w *waiting) misfit(spec vm.Spec, ram string) string {
-	if w.hardware != string(records.Hardware(spec)) {
+func (w *standbyQEMU) mismatch(spec vm.Spec, ram string) string {
+	if w.hardware != string(records.HardwareHash(spec)) {
 		return "the hardware of the guest has changed"
 	}
 	if _, ok := w.files[ram]; !ok {
@@ -227,50 +227,50 @@ func (w *waiting) misfit(spec vm.Spec, ram string) string {
 }
 
 // HasStandby reports whether a standby exists.
-func (s *StandbySide) IsWaiting() bool { return s.waiting != nil }
+func (s *Secondary) HasStandby() bool { return s.standby != nil }
 
 // StopStandby kills the standby, if any, and waits for it to exit. reason is logged and shown in
 // the standby's status.
-func (s *StandbySide) EndWaiting(why string) {
-	w := s.waiting
+func (s *Secondary) StopStandby(reason string) {
+	w := s.standby
 	if w == nil {
 		return
 	}
-	s.waiting = nil
+	s.standby = nil
 	w.KillNow()
-	if w.arrival != nil {
-		w.arrival.end()
+	if w.incoming != nil {
+		w.incoming.abort()
 	}
 	select {
 	case <-w.Guard().Dead():
-	case <-time.After(killedBound): // stuck in the kernel; the next start reports it
+	case <-time.After(standbyKillTimeout): // stuck in the kernel; the next start reports it
 	}
 	select {
 	case <-w.Done():
-	case <-time.After(guardBound): // an unresponsive guard would block the next start
-		ctx, cancel := context.WithTimeout(context.Background(), guardBound)
+	case <-time.After(guardExitTimeout): // an unresponsive guard would block the next start
+		ctx, cancel := context.WithTimeout(context.Background(), guardExitTimeout)
 		defer cancel()
-		if err := guard.EndStuck(ctx, s.guest.Layout.GuardConfig()); err != nil && !errors.Is(err, guard.ErrGone) {
+		if err := guard.KillUnresponsive(ctx, s.guest.Layout.GuardConfig()); err != nil && !errors.Is(err, guard.ErrGone) {
 			s.guest.Log.Warn("the guard of the guest's standby does not stop", "error", err)
 		}
 	}
 	w.Close()
 	s.host.Runner.Sweep(s.guest)
-	s.tell(api.StandbyOff, why)
-	s.guest.Log.Info("the guest's standby was stopped", "reason", why)
+	s.setStandbyStatus(api.StandbyOff, reason)
+	s.guest.Log.Info("the guest's standby was stopped", "reason", reason)
 }
 
-func (s *StandbySide) tellFailed(err error) {
+func (s *Secondary) reportStandbyFailure(err error) {
 	reason, name := events.OneLine(err.Error()), s.guest.Name()
-	s.tell(api.StandbyOff, reason)
+	s.setStandbyStatus(api.StandbyOff, reason)
 	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a takeover must start a new QEMU and takes longer: %s", name, reason))
 }
 
-func (s *StandbySide) tell(word, reason string) {
-	told := records.Standby{State: word, Reason: reason}
-	if s.guest.Now().Standby == told {
+func (s *Secondary) setStandbyStatus(standbyState, reason string) {
+	status := records.Standby{State: standbyState, Reason: reason}
+	if s.guest.State().Standby == status {
 		return
 	}
-	s.guest.Change(func(s *state.State) { s.Standby = told })
-	s.host.Soon() // the owner displays the status
+	s.guest.Update(func(s *state.State) { s.Standby = status })
+	s.host.NotifyPeer() // the owner displays the status
 }

@@ -13,19 +13,19 @@ import (
 
 // TestStandbyMismatch checks that a standby is valid only for the hardware and the exact files that
 // it was started with.
-func TestMisfit(t *testing.T) {
+func TestStandbyMismatch(t *testing.T) {
 	spec := vm.Spec{Name: "web", CPUs: 1, Memory: 128 * vm.MiB}
 	other := spec
 	other.CPUs = 2
-	unlike := spec // differs only in settings that are not virtual hardware
-	unlike.Standby, unlike.Isolation = new(bool), vm.IsolationStop
+	sameHardware := spec // differs only in settings that are not virtual hardware
+	sameHardware.Standby, sameHardware.Isolation = new(bool), vm.IsolationStop
 	tests := map[string]struct {
 		spec   vm.Spec
 		ram    string
 		change func(disk string) error
 		says   string
 	}{
-		"fits":          {unlike, "ram", nil, ""},
+		"fits":          {sameHardware, "ram", nil, ""},
 		"hardware":      {other, "ram", nil, "hardware"},
 		"full image":    {spec, "ram2", nil, "memory image"},
 		"disk grown":    {spec, "ram", func(disk string) error { return os.Truncate(disk, 8192) }, "was replaced"},
@@ -42,7 +42,7 @@ func TestMisfit(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			s, err := newWaiting(spec, []string{path("ram"), path("disk"), path("qemu")})
+			s, err := newStandbyQEMU(spec, []string{path("ram"), path("disk"), path("qemu")})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -51,7 +51,7 @@ func TestMisfit(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if got := s.misfit(test.spec, path(test.ram)); (got == "") != (test.says == "") || !strings.Contains(got, test.says) {
+			if got := s.mismatch(test.spec, path(test.ram)); (got == "") != (test.says == "") || !strings.Contains(got, test.says) {
 				t.Errorf("%q", got)
 			}
 		})
@@ -60,7 +60,7 @@ func TestMisfit(t *testing.T) {
 
 // TestRunStateAfterResume checks that the user's last pause or resume command overrides the
 // checkpoint's run state.
-func TestStateAfterACheckpoint(t *testing.T) {
+func TestRunStateAfterResume(t *testing.T) {
 	t.Parallel()
 	yes, no := true, false
 	for _, c := range []struct {
@@ -77,7 +77,7 @@ func TestStateAfterACheckpoint(t *testing.T) {
 		{"goes on before", &no, "running", "running"},
 	} {
 
-		if got := stateAfter(records.Guest{Paused: c.said}, replica.Checkpoint{RunState: c.was}); got != c.want {
+		if got := runStateAfterResume(records.Guest{Paused: c.said}, replica.Checkpoint{RunState: c.was}); got != c.want {
 			t.Errorf("%s: %s, want %s", c.name, got, c.want)
 		}
 	}

@@ -19,88 +19,88 @@ import (
 
 // The compatibility check is repeated, because QEMU may be upgraded on either node at any time.
 const (
-	trialEvery      = 20 * time.Second
-	trialRetryFirst = time.Second
-	trialRetryLast  = 30 * time.Second
+	compatCheckInterval = 20 * time.Second
+	minCompatRetryDelay = time.Second
+	maxCompatRetryDelay = 30 * time.Second
 	// refusalTTL is how long a negative verdict is cached. The load may have failed for a temporary
 	// reason, such as a lack of memory on the peer.
-	refusalLife = 5 * time.Minute
+	refusalTTL = 5 * time.Minute
 )
 
 // alarmIncompatible is raised while the peer's QEMU cannot load the guest's state.
-const alarmTrial = "state-would-not-load"
+const alarmIncompatible = "state-would-not-load"
 
 // CompatChecker caches the verdicts of compatibility checks, which test whether the peer's QEMU can
 // load a guest's state. It allows one check at a time, because each costs half a CPU second.
-type Trials struct {
-	making    chan struct{} // semaphore of capacity 1
-	installed *vm.Installed
+type CompatChecker struct {
+	checking  chan struct{} // semaphore of capacity 1
+	installed *vm.InstalledQEMU
 
-	mu    sync.Mutex
-	known map[trialPair]knownVerdict
+	mu       sync.Mutex
+	verdicts map[compatKey]cachedVerdict
 }
 
-type knownVerdict struct {
-	records.TrialVerdict
+type cachedVerdict struct {
+	records.CompatResult
 	at time.Time
 }
 
 // NewCompatChecker returns a CompatChecker with an empty cache.
-func NewTrials(installed *vm.Installed) *Trials {
-	return &Trials{making: make(chan struct{}, 1), installed: installed, known: map[trialPair]knownVerdict{}}
+func NewCompatChecker(installed *vm.InstalledQEMU) *CompatChecker {
+	return &CompatChecker{checking: make(chan struct{}, 1), installed: installed, verdicts: map[compatKey]cachedVerdict{}}
 }
 
 // compatKey identifies a verdict by the virtual hardware and the QEMU builds that save and load the
 // state.
-type trialPair struct{ shape, saves, loads string }
+type compatKey struct{ shape, sourceQEMU, targetQEMU string }
 
-func (t *Trials) recall(pair trialPair) (records.TrialVerdict, bool) {
+func (t *CompatChecker) lookup(key compatKey) (records.CompatResult, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	verdict, ok := t.known[pair]
-	return verdict.TrialVerdict, ok && (verdict.Loads || time.Since(verdict.at) < refusalLife)
+	verdict, ok := t.verdicts[key]
+	return verdict.CompatResult, ok && (verdict.Loads || time.Since(verdict.at) < refusalTTL)
 }
 
 // store caches a verdict and reports whether it is new or differs from the previous verdict.
-func (t *Trials) learn(pair trialPair, verdict records.TrialVerdict) (news bool) {
+func (t *CompatChecker) store(key compatKey, verdict records.CompatResult) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	before, ok := t.known[pair]
-	t.known[pair] = knownVerdict{verdict, time.Now()}
-	return !ok || before.TrialVerdict != verdict
+	before, ok := t.verdicts[key]
+	t.verdicts[key] = cachedVerdict{verdict, time.Now()}
+	return !ok || before.CompatResult != verdict
 }
 
 // WatchCompat periodically checks whether the peer could resume the running guest, until ctx is
 // canceled.
-func (s *Side) KeepTried(ctx context.Context) {
+func (s *Primary) WatchCompat(ctx context.Context) {
 	name := s.guest.Name()
-	defer s.endAlarms(alarmTrial)
-	s.guest.Change(func(s *state.State) { s.Trial = api.Trial{State: api.TrialUnknown} })
-	retry := trialRetryFirst
-	letBegin(ctx, s.guest.Now().Machine)
+	defer s.clearAlarms(alarmIncompatible)
+	s.guest.Update(func(s *state.State) { s.CompatCheck = api.Trial{State: api.TrialUnknown} })
+	retry := minCompatRetryDelay
+	waitAfterResume(ctx, s.guest.State().Machine)
 	for ctx.Err() == nil {
-		found, wait := api.Trial{State: api.TrialUnknown}, trialEvery
-		shape := vm.Shape(s.guest.Spec())
-		level, linked := s.level(), s.guest.Now().Phase == state.Synced
+		result, wait := api.Trial{State: api.TrialUnknown}, compatCheckInterval
+		shape := vm.HardwareShape(s.guest.Spec())
+		level, wasSynced := s.level(), s.guest.State().Phase == state.Synced
 		if (vm.Protection{Level: level}).Resumes() {
-			verdict, err := s.try(ctx)
+			verdict, err := s.runCompatCheck(ctx)
 			switch {
 			case err != nil:
-				found.Reason, wait, retry = events.OneLine(err.Error()), retry, min(2*retry, trialRetryLast)
+				result.Reason, wait, retry = events.OneLine(err.Error()), retry, min(2*retry, maxCompatRetryDelay)
 			case verdict.Loads:
-				found.State, retry = api.TrialLoads, trialRetryFirst
+				result.State, retry = api.TrialLoads, minCompatRetryDelay
 			default:
-				found.State, found.Reason, retry = api.TrialRefused, events.OneLine(verdict.Reason), trialRetryFirst
+				result.State, result.Reason, retry = api.TrialRefused, events.OneLine(verdict.Reason), minCompatRetryDelay
 			}
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		s.tellTrial(name, found)
-		soon, cancel := context.WithTimeout(ctx, wait)
-		_ = s.guest.Await(soon, func(now *state.State) bool {
-			back := found.Reason != "" && !linked && now.Phase == state.Synced // the unreachable peer is back
-			return now.Level() != level || back || !reflect.DeepEqual(shape, vm.Shape(now.Record.Spec))
+		s.reportCompat(name, result)
+		waitCtx, cancel := context.WithTimeout(ctx, wait)
+		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
+			peerIsBack := result.Reason != "" && !wasSynced && now.Phase == state.Synced // the unreachable peer is back
+			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareShape(now.Record.Spec))
 		})
 		cancel()
 	}
@@ -108,8 +108,8 @@ func (s *Side) KeepTried(ctx context.Context) {
 
 // CheckCompat checks whether the peer could resume the running guest, whatever its protection
 // level. An error means that no verdict could be obtained.
-func (s *Side) TryNow(ctx context.Context) (api.Trial, error) {
-	verdict, err := s.try(ctx)
+func (s *Primary) CheckCompat(ctx context.Context) (api.Trial, error) {
+	verdict, err := s.runCompatCheck(ctx)
 	switch {
 	case err != nil:
 		return api.Trial{State: api.TrialUnknown}, err
@@ -122,72 +122,72 @@ func (s *Side) TryNow(ctx context.Context) (api.Trial, error) {
 // reportCompat publishes the result of a check and updates the alarm. An earlier verdict, even one
 // from a previous agent, stands while the peer is unreachable, because it depends on the QEMU
 // builds and not on the link.
-func (s *Side) tellTrial(name string, found api.Trial) {
-	now := s.guest.Now()
-	unasked := found.State == api.TrialUnknown && now.Record.Spec.Protection.Resumes()
-	if unasked && now.Trial.State != api.TrialUnknown {
+func (s *Primary) reportCompat(name string, result api.Trial) {
+	now := s.guest.State()
+	noAnswer := result.State == api.TrialUnknown && now.Record.Spec.Protection.Resumes()
+	if noAnswer && now.CompatCheck.State != api.TrialUnknown {
 		return
 	}
-	s.guest.Change(func(s *state.State) { s.Trial = found })
-	if unasked {
+	s.guest.Update(func(s *state.State) { s.CompatCheck = result })
+	if noAnswer {
 		return
 	}
-	s.host.Alarms.Set(alarmTrial, name, found.State == api.TrialRefused,
-		fmt.Sprintf("after a takeover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, found.Reason))
+	s.host.Alarms.Set(alarmIncompatible, name, result.State == api.TrialRefused,
+		fmt.Sprintf("after a takeover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
 }
 
 // runCompatCheck asks the peer for its QEMU build and, unless a verdict is cached, has it load a
 // test state.
-func (s *Side) try(ctx context.Context) (verdict records.TrialVerdict, err error) {
+func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatResult, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("test whether the peer can resume the guest: %w", err)
 		}
 	}()
-	if err := s.host.Peer.Said().Understands(s.guest.Spec()); err != nil {
+	if err := s.host.Peer.Info().CheckSupports(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
-	record := s.guest.Now().Record
-	t, shape := s.host.Trials, vm.Shape(record.Spec)
+	record := s.guest.State().Record
+	t, shape := s.host.Compat, vm.HardwareShape(record.Spec)
 	select {
-	case t.making <- struct{}{}:
-		defer func() { <-t.making }()
+	case t.checking <- struct{}{}:
+		defer func() { <-t.checking }()
 	case <-ctx.Done():
 		return verdict, context.Cause(ctx)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*vm.TrialBound)
+	ctx, cancel := context.WithTimeout(ctx, 3*vm.CompatCheckTimeout)
 	defer cancel()
-	conn, err := s.host.Peer.Dial(ctx, records.PurposeTrial, s.guest.ID, wire.Options{ReadTimeout: 2 * vm.TrialBound, WriteTimeout: 10 * time.Second})
+	conn, err := s.host.Peer.Dial(ctx, records.PurposeCompatCheck, s.guest.ID, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return verdict, err
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var self records.TrialSelf
-	if err := transport.Ask(conn, records.TrialQuestion{Spec: record.Revision()}, &self); err != nil {
+	var peerInfo records.CompatIdentity
+	if err := transport.Call(conn, records.CompatRequest{Spec: record.Revision()}, &peerInfo); err != nil {
 		return verdict, err
 	}
-	pair := trialPair{shape: vm.Key(shape), loads: self.QEMU}
-	if pair.saves, err = t.installed.Identity(); err != nil {
+	key := compatKey{shape: vm.ShapeKey(shape), targetQEMU: peerInfo.QEMU}
+	if key.sourceQEMU, err = t.installed.Identity(); err != nil {
 		return verdict, err
 	}
-	if verdict, ok := t.recall(pair); ok {
+	if verdict, ok := t.lookup(key); ok {
 		return verdict, nil
 	}
-	saved, err := vm.Save(ctx, s.host.Place, shape)
+	saved, err := vm.SaveCompatState(ctx, s.host.Place, shape)
 	if err != nil {
 		return verdict, err
 	}
-	if err := transport.Ask(conn, saved, &verdict); err != nil {
+	if err := transport.Call(conn, saved, &verdict); err != nil {
 		return verdict, err
 	}
-	if verdict.QEMU != pair.loads {
+	if verdict.QEMU != key.targetQEMU {
 		return verdict, errors.New("the QEMU of the peer has changed")
 	}
-	if !verdict.Loads && pair.shape != vm.Key(vm.Shape(s.guest.Spec())) { // the peer may have had the new spec
+	if !verdict.Loads && key.shape != vm.ShapeKey(vm.HardwareShape(s.guest.Spec())) { // the peer may have had the new spec
 		return verdict, errors.New("the guest's hardware changed during the test")
 	}
-	if !t.learn(pair, verdict) {
+	if !t.store(key, verdict) {
 		return verdict, nil
 	}
 	name := s.guest.Name()

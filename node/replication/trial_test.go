@@ -13,15 +13,15 @@ import (
 
 // TestVerdictAppliesOnlyToItsKey checks that a cached verdict is not used for other hardware or
 // other QEMU builds.
-func TestVerdictIsOfAPair(t *testing.T) {
-	trials := NewTrials(nil)
-	known := trialPair{"shape", "a", "b"}
-	trials.learn(known, records.TrialVerdict{Loads: true})
-	if v, ok := trials.recall(known); !ok || !v.Loads {
+func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
+	checker := NewCompatChecker(nil)
+	known := compatKey{"shape", "a", "b"}
+	checker.store(known, records.CompatResult{Loads: true})
+	if v, ok := checker.lookup(known); !ok || !v.Loads {
 		t.Error("what was learned is forgotten")
 	}
-	for _, other := range []trialPair{{"shape", "a2", "b"}, {"shape", "a", "b2"}, {"shape2", "a", "b"}, {"shape", "b", "a"}} {
-		if _, ok := trials.recall(other); ok {
+	for _, other := range []compatKey{{"shape", "a2", "b"}, {"shape", "a", "b2"}, {"shape2", "a", "b"}, {"shape", "b", "a"}} {
+		if _, ok := checker.lookup(other); ok {
 			t.Errorf("%v is taken for known", other)
 		}
 	}
@@ -29,22 +29,22 @@ func TestVerdictIsOfAPair(t *testing.T) {
 
 // TestOnlyRefusalsExpire checks that a negative verdict, which may have a temporary cause, expires
 // and that a positive verdict does not.
-func TestRefusalIsAskedAgain(t *testing.T) {
+func TestOnlyRefusalsExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		trials, refused, loads := NewTrials(nil), trialPair{"shape", "a", "b"}, trialPair{"shape", "a", "a"}
+		checker, refused, loads := NewCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
 		for range 2 {
-			news := trials.learn(refused, records.TrialVerdict{Reason: "no memory"})
-			if first := trials.learn(loads, records.TrialVerdict{Loads: true}); news != first {
-				t.Errorf("news: %v, %v", news, first)
+			changed := checker.store(refused, records.CompatResult{Reason: "no memory"})
+			if first := checker.store(loads, records.CompatResult{Loads: true}); changed != first {
+				t.Errorf("news: %v, %v", changed, first)
 			}
-			if _, ok := trials.recall(refused); !ok {
+			if _, ok := checker.lookup(refused); !ok {
 				t.Error("a refusal is forgotten at once")
 			}
-			time.Sleep(refusalLife)
-			if _, ok := trials.recall(refused); ok {
+			time.Sleep(refusalTTL)
+			if _, ok := checker.lookup(refused); ok {
 				t.Error("a refusal is believed for ever")
 			}
-			if _, ok := trials.recall(loads); !ok {
+			if _, ok := checker.lookup(loads); !ok {
 				t.Error("what loads is forgotten")
 			}
 		}
@@ -53,27 +53,27 @@ func TestRefusalIsAskedAgain(t *testing.T) {
 
 // TestCompatAlarmDoesNotFlap checks that the alarm stays raised while the peer is unreachable and
 // across an agent restart.
-func TestTrialAlarmDoesNotFlap(t *testing.T) {
+func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	t.Parallel()
-	s := newSide(t)
-	d, ends := s.test.Desk, false
-	s.host.Ends = func() bool { return ends }
+	s := newTestPrimary(t)
+	d, shuttingDown := s.test.Desk, false
+	s.host.IsShuttingDown = func() bool { return shuttingDown }
 	unknown, refused := api.Trial{State: api.TrialUnknown, Reason: "nobody answers"}, api.Trial{State: api.TrialRefused, Reason: "another QEMU"}
-	stands := []string{"web/state-would-not-load"}
-	s.tellTrial("web", refused)
-	d.Want(t, "refused", stands, []string{"web/state-would-not-loadon"})
-	s.tellTrial("web", unknown)
-	d.Want(t, "the peer is away", stands, nil)
-	s.test.Change(func(s *state.State) { s.Trial = api.Trial{State: api.TrialUnknown} })
-	s.tellTrial("web", unknown)
-	d.Want(t, "another agent, and the peer is away", stands, nil)
+	raised := []string{"web/state-would-not-load"}
+	s.reportCompat("web", refused)
+	d.Want(t, "refused", raised, []string{"web/state-would-not-loadon"})
+	s.reportCompat("web", unknown)
+	d.Want(t, "the peer is away", raised, nil)
+	s.test.Update(func(s *state.State) { s.CompatCheck = api.Trial{State: api.TrialUnknown} })
+	s.reportCompat("web", unknown)
+	d.Want(t, "another agent, and the peer is away", raised, nil)
 
-	over, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	ends = true
-	s.KeepTried(over)
-	d.Want(t, "the agent ends", stands, nil)
-	ends = false
-	s.KeepTried(over)
+	shuttingDown = true
+	s.WatchCompat(canceled)
+	d.Want(t, "the agent ends", raised, nil)
+	shuttingDown = false
+	s.WatchCompat(canceled)
 	d.Want(t, "the guest ends", nil, []string{"web/state-would-not-loadoff"})
 }

@@ -14,25 +14,25 @@ import (
 // first, and is deleted only after the disk is complete under the original name.
 
 // backgroundJob is a preemptible relocation or verification that no user waits for.
-type background struct {
+type backgroundJob struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 }
 
 // TryBeginBackground is like TryBegin, for a relocation that yields to user commands. Preempt calls
 // cancel.
-func (s *Moves) BeginBackground(cancel context.CancelFunc) bool {
+func (s *Relocator) TryBeginBackground(cancel context.CancelFunc) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.under {
+	if s.busy {
 		return false
 	}
-	s.under, s.background = true, &background{cancel, make(chan struct{})}
+	s.busy, s.background = true, &backgroundJob{cancel, make(chan struct{})}
 	return true
 }
 
 // Preempt cancels the background relocation, if there is one, and waits for it to end.
-func (s *Moves) Preempt() {
+func (s *Relocator) Preempt() {
 	s.mu.Lock()
 	move := s.background
 	s.mu.Unlock()
@@ -44,12 +44,12 @@ func (s *Moves) Preempt() {
 
 // renameOutdated renames the user's outdated file and returns the path at which to create its
 // successor.
-func vacate(path string) (string, error) {
-	target := disk.Target(path)
-	if disk.Missing(target) {
+func renameOutdated(path string) (string, error) {
+	target := disk.LinkTarget(path)
+	if disk.IsMissing(target) {
 		return target, nil
 	}
-	if outdated := target + state.OutdatedSuffix; !disk.Missing(outdated) { // this relocation must not delete that file
+	if outdated := target + state.OutdatedSuffix; !disk.IsMissing(outdated) { // this relocation must not delete that file
 		if err := disk.Rename(outdated, disk.UnusedPath(target+".old")); err != nil {
 			return "", err
 		}
@@ -58,8 +58,8 @@ func vacate(path string) (string, error) {
 }
 
 // useUserFile records that a disk is in the user's file, which no sweep may delete from then on.
-func useUserFile(p *records.Place, d vm.Disk) {
+func useUserFile(p *records.LocalState, d vm.Disk) {
 	p.UseUserFile(d)
-	target := disk.Target(d.Path)
+	target := disk.LinkTarget(d.Path)
 	p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == target })
 }

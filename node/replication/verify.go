@@ -20,7 +20,7 @@ import (
 )
 
 // verifyProgressInterval is how often a verification reports its progress.
-const tellEvery = 250 * time.Millisecond
+const verifyProgressInterval = 250 * time.Millisecond
 
 // alarmDiffers is raised when a replica that was in sync is found to differ, and cleared when it is
 // in sync again.
@@ -29,100 +29,100 @@ const alarmDiffers = "replica-differed"
 // Verify compares the guest's disks and memory with the replica, and waits until any differences
 // are repaired. If inBackground is set, it idles half of the time to spare the disks and the link,
 // and a foreground verification preempts it.
-func (s *Side) Verify(ctx context.Context, tell func(api.Verification), gently bool) (api.Verification, error) {
-	now, name := s.guest.Now(), s.guest.Name()
+func (s *Primary) Verify(ctx context.Context, report func(api.Verification), inBackground bool) (api.Verification, error) {
+	now, name := s.guest.State(), s.guest.Name()
 	switch {
 	case now.Record.Spec.Protection.Level == vm.ProtectNone:
 		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
 			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
-	case !now.Running():
+	case !now.IsRunning():
 		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
 	case now.Protector == nil || now.Phase != state.Synced:
 		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase).
 			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
 	}
-	if gently {
+	if inBackground {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
-		this := &background{cancel, make(chan struct{})}
-		s.background.Store(this)
-		defer func() { cancel(); s.background.Store(nil); close(this.done) }()
-	} else if other := s.background.Load(); other != nil { // a user's verification takes priority
+		job := &backgroundJob{cancel, make(chan struct{})}
+		s.backgroundVerify.Store(job)
+		defer func() { cancel(); s.backgroundVerify.Store(nil); close(job.done) }()
+	} else if other := s.backgroundVerify.Load(); other != nil { // a user's verification takes priority
 		other.cancel()
 		<-other.done
 	}
-	shown := false
+	published := false
 	defer func() {
-		if shown {
-			s.guest.Note(func(s *state.State) { s.Verifying = nil })
+		if published {
+			s.guest.UpdateQuietly(func(s *state.State) { s.Verifying = nil })
 		}
 	}()
 	return s.verify(ctx, now.Protector, func(v api.Verification) {
-		shown = true
-		s.guest.Note(func(s *state.State) { s.Verifying = &v })
-		tell(v)
-	}, gently)
+		published = true
+		s.guest.UpdateQuietly(func(s *state.State) { s.Verifying = &v })
+		report(v)
+	}, inBackground)
 }
 
-func (s *Side) verify(ctx context.Context, p *checkpoint.Protector, tell func(api.Verification), gently bool) (api.Verification, error) {
+func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report func(api.Verification), inBackground bool) (api.Verification, error) {
 	name, began := s.guest.Name(), time.Now()
 	v := api.Verification{VM: name, State: api.VerifyComparing, Time: api.Time{Time: began}}
-	var told time.Time
+	var lastReport time.Time
 	step := began
-	found, err := p.Verify(ctx, func(now mirror.Verified) {
+	found, err := p.Verify(ctx, func(now mirror.VerifyResult) {
 		if len(now.Differs) > 0 {
-			s.differed(now.Differs)
-		} else if gently {
-			task.Pause(ctx, min(time.Since(step), time.Second)) // as long as the previous step took
+			s.onReplicaDiffers(now.Differs)
+		} else if inBackground {
+			task.Sleep(ctx, min(time.Since(step), time.Second)) // as long as the previous step took
 			step = time.Now()
 		}
-		if time.Since(told) < tellEvery {
+		if time.Since(lastReport) < verifyProgressInterval {
 			return
 		}
-		told = time.Now()
+		lastReport = time.Now()
 		v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.HoleBytes = now.Compared, now.Total, now.Unsettled, now.Skipped
 		progress := v
-		if rate := float64(now.Compared-now.Skipped) / told.Sub(began).Seconds(); rate > 0 && told.Sub(began) > time.Second {
+		if rate := float64(now.Compared-now.Skipped) / lastReport.Sub(began).Seconds(); rate > 0 && lastReport.Sub(began) > time.Second {
 			progress.BytesPerSecond, progress.RemainingSeconds = int64(rate), float64(now.Total-now.Compared)/rate
 		}
-		tell(progress)
+		report(progress)
 	})
-	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.Unsettled, found.Differed()
+	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.Unsettled, found.DifferingBytes()
 	if v.HoleBytes = found.Skipped; len(found.Differs) > 0 {
 		v.State = api.VerifyRepairing
 	}
 	switch {
-	case errors.Is(err, mirror.ErrNotInSync), errors.Is(err, mirror.ErrBusy):
+	case errors.Is(err, mirror.ErrNotInSync), errors.Is(err, mirror.ErrVerifyRunning):
 		return v, api.Errorf(api.Conflict, "verify the replica of %s: %v", name, err).WithHint("Try again.")
 	case err != nil:
 		return v, err
 	case len(found.Differs) == 0:
 		v.State = api.VerifyEqual
 	default:
-		tell(v)
-		if err := s.awaitRepair(ctx, p, &v, tell); err != nil {
+		report(v)
+		if err := s.awaitRepair(ctx, p, &v, report); err != nil {
 			return v, err
 		}
 	}
-	s.noteVerified()
-	if err := s.verifyMemory(ctx, p, &v, tell, gently); err != nil {
+	s.markLedgerVerified()
+	if err := s.verifyMemory(ctx, p, &v, report, inBackground); err != nil {
 		return v, err
 	}
-	return v, s.keepVerified(v)
+	return v, s.storeVerification(v)
 }
 
 // verifyMemory compares the guest's memory with the replica's and adds the result to v.
-func (s *Side) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api.Verification, tell func(api.Verification), gently bool) error {
-	told, step := time.Now(), time.Now()
-	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerified) {
-		if gently {
-			task.Pause(ctx, min(time.Since(step), time.Second))
+func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api.Verification, report func(api.Verification), inBackground bool) error {
+	lastReport, step := time.Now(), time.Now()
+	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerification) {
+		if inBackground {
+			task.Sleep(ctx, min(time.Since(step), time.Second))
 			step = time.Now()
 		}
-		if time.Since(told) >= tellEvery {
+		if time.Since(lastReport) >= verifyProgressInterval {
 			progress := *v
-			told, progress.State, progress.MemoryComparedBytes = time.Now(), api.VerifyComparing, now.Compared
-			tell(progress)
+			lastReport, progress.State, progress.MemoryComparedBytes = time.Now(), api.VerifyComparing, now.Compared
+			report(progress)
 		}
 	})
 	v.MemoryComparedBytes, v.MemoryDifferedBytes = found.Compared, found.Differed
@@ -132,7 +132,7 @@ func (s *Side) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api
 	if found.Differed > 0 || found.Missed {
 		v.State = api.VerifyRepaired
 	}
-	if errors.Is(err, replica.ErrNotNow) || errors.Is(err, replica.ErrLink) {
+	if errors.Is(err, replica.ErrCompareUnavailable) || errors.Is(err, replica.ErrLink) {
 		return api.Errorf(api.Conflict, "verify the replica of %s: %v", v.VM, err).WithHint("Try again.")
 	}
 	return err
@@ -140,21 +140,21 @@ func (s *Side) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api
 
 // awaitRepair waits until the replica is in sync again. The protector performs the resync and the
 // checkpoint, and continues even if the caller stops waiting.
-func (s *Side) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.Verification, tell func(api.Verification)) error {
-	ticker := time.NewTicker(tellEvery)
+func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.Verification, report func(api.Verification)) error {
+	ticker := time.NewTicker(verifyProgressInterval)
 	defer ticker.Stop()
 	for {
-		now := s.guest.Now()
+		now := s.guest.State()
 		v.RepairedBytes, _ = p.Repaired()
 		switch {
 		case now.Protector != p:
 			return api.Errorf(api.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
 				WithHint("The replica is outdated until the repair is complete. See `vmctl vm show %s`.", v.VM)
-		case !now.Differs:
+		case !now.ReplicaDiffers:
 			v.State = api.VerifyRepaired
 			return nil
 		}
-		tell(*v)
+		report(*v)
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
@@ -164,18 +164,18 @@ func (s *Side) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.
 }
 
 // onReplicaDiffers raises the alarm for a replica that differs and is being repaired.
-func (s *Side) differed(ranges []mirror.Range) {
+func (s *Primary) onReplicaDiffers(ranges []mirror.Range) {
 	name := s.guest.Name()
-	s.guest.Note(func(s *state.State) { s.Differs = true })
+	s.guest.UpdateQuietly(func(s *state.State) { s.ReplicaDiffers = true })
 	s.host.Alarms.Set(alarmDiffers, name, true, fmt.Sprintf(
 		"the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again", name, rangesText(ranges)))
 }
 
 // onReplicaRepaired clears alarmDiffers when the replica is in sync again. It is called with a nil
 // protector when replication ends.
-func (s *Side) repaired(p *checkpoint.Protector) {
+func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
 	var differs bool
-	s.guest.Note(func(s *state.State) { differs, s.Differs = s.Differs, false })
+	s.guest.UpdateQuietly(func(s *state.State) { differs, s.ReplicaDiffers = s.ReplicaDiffers, false })
 	if !differs {
 		return
 	}
@@ -189,20 +189,20 @@ func (s *Side) repaired(p *checkpoint.Protector) {
 
 // rangesText formats the first few ranges for a message.
 func rangesText(ranges []mirror.Range) string {
-	const most = 16
-	var words []string
+	const maxListed = 16
+	var parts []string
 	for i, r := range ranges {
-		if i == most {
-			words = append(words, fmt.Sprintf("and %d more", len(ranges)-most))
+		if i == maxListed {
+			parts = append(parts, fmt.Sprintf("and %d more", len(ranges)-maxListed))
 			break
 		}
-		words = append(words, fmt.Sprintf("%s %d+%d", r.Disk, r.Offset, r.Length))
+		parts = append(parts, fmt.Sprintf("%s %d+%d", r.Disk, r.Offset, r.Length))
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(parts, ", ")
 }
 
-func (s *Side) keepVerified(v api.Verification) error {
-	record := records.Verified{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
+func (s *Primary) storeVerification(v api.Verification) error {
+	record := records.Verification{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
 	err := s.host.DB.Update(func(tx *store.Tx) error {
 		_, err := records.Verifications.Put(tx, s.guest.ID, record)
 		return err
@@ -214,8 +214,8 @@ func (s *Side) keepVerified(v api.Verification) error {
 }
 
 // LastVerified returns the last verification completed on this node, or nil if there is none.
-func (s *Side) LastVerified() *api.Verification {
-	var row store.Row[records.Verified]
+func (s *Primary) LastVerified() *api.Verification {
+	var row store.Row[records.Verification]
 	err := s.host.DB.View(func(tx *store.Tx) (err error) {
 		row, err = records.Verifications.Get(tx, s.guest.ID)
 		return err

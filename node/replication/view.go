@@ -12,9 +12,9 @@ import (
 // ReplicaStatus returns the API view of the peer's replica. During a resync it includes the
 // progress from 0 to 1 and, if known, the remaining time. A synced replica is shown as connecting
 // while the peer is unreachable, because its real state is unknown.
-func View(now state.State, heard bool) api.Replica {
+func ReplicaStatus(now state.State, peerReachable bool) api.Replica {
 	view := api.Replica{State: string(now.Phase), Reason: now.Reason}
-	if now.Phase == state.Synced && !heard {
+	if now.Phase == state.Synced && !peerReachable {
 		view.State, view.Reason = string(state.Connecting), "the peer is not heard"
 	}
 	if now.Protector == nil {

@@ -10,13 +10,13 @@ import (
 
 // CheckDisk verifies that a disk image refers to no file that the guest's sandbox hides. A tool
 // that opens the image as root would otherwise follow such a reference.
-func (r *Runner) Vet(g *state.Guest, d vm.Disk) (err error) {
+func (r *Runner) CheckDisk(g *state.Guest, d vm.Disk) (err error) {
 	switch file := g.Disk(d); {
 	case !r.Platform.Jail:
 	case file.Path != d.Path:
-		err = disk.Alone(file.Path, file.Format, g.Layout.Backing(), d.Name)
+		err = disk.CheckStandalone(file.Path, file.Format, g.Layout.Backing(), d.Name)
 	default:
-		_, err = disk.NeedsOf(file.Path, file.Format, r.UsedDisks(""))
+		_, err = disk.ResolveDependencies(file.Path, file.Format, r.UsedDisks(""))
 	}
 	return err
 }
@@ -24,9 +24,9 @@ func (r *Runner) Vet(g *state.Guest, d vm.Disk) (err error) {
 // Inspect returns the image information of a disk, after CheckDisk has found the image safe to
 // open.
 func (r *Runner) Inspect(ctx context.Context, g *state.Guest, d vm.Disk) (disk.Info, error) {
-	if err := r.Vet(g, d); err != nil {
+	if err := r.CheckDisk(g, d); err != nil {
 		return disk.Info{}, err
 	}
 	file := g.Disk(d)
-	return disk.Tool{Path: r.Host.QEMUImg}.InfoOf(ctx, file.Path, file.Format)
+	return disk.Tool{Path: r.Host.QEMUImg}.InfoWithFormat(ctx, file.Path, file.Format)
 }

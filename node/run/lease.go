@@ -15,31 +15,31 @@ import (
 )
 
 // renewTimeout limits one request to the guard, which normally answers within microseconds.
-const renewBound = 500 * time.Millisecond
+const renewTimeout = 500 * time.Millisecond
 
 // guardKillTimeout limits the killing of an unresponsive guard.
-const endBound = time.Second
+const guardKillTimeout = time.Second
 
 // guardGrace is how long after a lease deadline the agent checks that the guard has frozen the
 // guest. Together with guardStatusTimeout it stays within the time that a failover allows for
 // stopping the guest.
 const (
-	guardGrace  = 50 * time.Millisecond
-	guardAnswer = 100 * time.Millisecond
+	guardGrace         = 50 * time.Millisecond
+	guardStatusTimeout = 100 * time.Millisecond
 )
 
 // frozenGuardTimeout is how long a guard that has frozen its guest may be unresponsive. On an
 // overloaded host the guard is scheduled late, and killing the guest would lose its memory.
-const guardPatience = 10 * time.Second
+const frozenGuardTimeout = 10 * time.Second
 
 // ForwardLease sends every new lease deadline to the machine's guard. It must be called as soon as
 // the guard exists, because QEMU may take longer to start than a lease lasts. The returned function
 // stops the forwarding and waits for it to end.
-func (r *Runner) KeepLease(g *state.Guest, client vm.Guard, epoch uint64) (stop func()) {
+func (r *Runner) ForwardLease(g *state.Guest, client vm.Guard, epoch uint64) (stop func()) {
 	return task.Start(context.Background(), func(ctx context.Context) {
-		defer r.Cover(client.Launch())()
-		var told int64
-		minded := client.Launch().DeadlineNS // the guest must be frozen after this; 0 once verified
+		defer r.WatchGuard(client.Launch())()
+		var sent int64
+		enforced := client.Launch().DeadlineNS // the guest must be frozen after this; 0 once verified
 		isolation := client.Launch().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
@@ -47,22 +47,22 @@ func (r *Runner) KeepLease(g *state.Guest, client vm.Guard, epoch uint64) (stop 
 			s, changed := g.Watch()
 			if wanted := guard.Isolation(s.Record.Spec.Isolation); wanted != isolation {
 				isolation = wanted
-				tellIsolation(ctx, g, client, wanted)
+				updateIsolation(ctx, g, client, wanted)
 			}
-			if s.Epoch == epoch && s.Deadline != told && s.Deadline > guard.Now() {
-				if err := r.renew(ctx, g, client, s, minded); err == nil {
-					told, minded = s.Deadline, s.Deadline
+			if s.Epoch == epoch && s.Deadline != sent && s.Deadline > guard.Now() {
+				if err := r.renew(ctx, g, client, s, enforced); err == nil {
+					sent, enforced = s.Deadline, s.Deadline
 				}
 			}
-			if minded != 0 && minded != guard.Forever {
-				expiry.Reset(time.Duration(max(minded-guard.Now(), 0)) + guardGrace)
+			if enforced != 0 && enforced != guard.Forever {
+				expiry.Reset(time.Duration(max(enforced-guard.Now(), 0)) + guardGrace)
 			}
 			select {
 			case <-changed:
 			case <-expiry.C:
-				if minded != 0 {
-					r.mindGuard(ctx, g, client)
-					told, minded = 0, 0
+				if enforced != 0 {
+					r.verifyFrozen(ctx, g, client)
+					sent, enforced = 0, 0
 				}
 			case <-ctx.Done():
 				return
@@ -76,39 +76,39 @@ func (r *Runner) KeepLease(g *state.Guest, client vm.Guard, epoch uint64) (stop 
 // verifyFrozen backs up the guard after the lease has expired. If a stopped or stuck guard has not
 // frozen the guest, verifyFrozen kills the guest. It then kills the guard, which would otherwise
 // prevent the guest from starting again.
-func (r *Runner) mindGuard(ctx context.Context, g *state.Guest, client vm.Guard) {
+func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Guard) {
 	var err error
 	for begin := guard.Now(); ; {
 		var status guard.Status
-		if status, err = statusWithin(ctx, client, guardAnswer); ctx.Err() != nil || errors.Is(err, guard.ErrGone) {
+		if status, err = statusWithin(ctx, client, guardStatusTimeout); ctx.Err() != nil || errors.Is(err, guard.ErrGone) {
 			return
 		}
 		if err == nil && (status.Frozen || status.Deadline > guard.Now()) {
 			return
 		}
-		if !errors.Is(err, context.DeadlineExceeded) || guard.Now()-begin > int64(guardPatience) || !guard.Stopped(client.PID()) {
+		if !errors.Is(err, context.DeadlineExceeded) || guard.Now()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.PID()) {
 			break
 		}
 	}
-	killed := client.KillNow()
-	end, cancelEnd := context.WithTimeout(context.WithoutCancel(ctx), endBound)
-	defer cancelEnd()
-	if failed := guard.EndStuck(end, client.Launch().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
+	killErr := client.KillNow()
+	killCtx, cancelKill := context.WithTimeout(context.WithoutCancel(ctx), guardKillTimeout)
+	defer cancelKill()
+	if failed := guard.KillUnresponsive(killCtx, client.Launch().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
 		g.Log.Warn("cannot kill a guard that does not answer", "error", failed)
 	}
-	r.Journal.Record(events.Alarm, "guard-failed", g.Name(), fmt.Sprintf("the lease of %s has ended, but its guard did not freeze the guest, so the guest was killed (%v, %v)", g.Name(), err, killed))
+	r.Journal.Record(events.Alarm, "guard-failed", g.Name(), fmt.Sprintf("the lease of %s has ended, but its guard did not freeze the guest, so the guest was killed (%v, %v)", g.Name(), err, killErr))
 }
 
-func statusWithin(ctx context.Context, client vm.Guard, bound time.Duration) (guard.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, bound)
+func statusWithin(ctx context.Context, client vm.Guard, timeout time.Duration) (guard.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return client.Status(ctx)
 }
 
 // updateIsolation sends a changed isolation setting to a running guard. A guard started by an older
 // vmctl keeps its current setting.
-func tellIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.Isolation) {
-	ctx, cancel := context.WithTimeout(ctx, renewBound)
+func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted guard.Isolation) {
+	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
 	if err := client.SetIsolation(ctx, wanted); err != nil && ctx.Err() == nil {
 		g.Log.Warn("the guard did not accept the new isolation setting; it takes effect at the next start", "isolation", wanted, "error", err)
@@ -117,12 +117,12 @@ func tellIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wanted 
 
 // renew sends the current deadline to the guard. It waits for an unresponsive guard only until the
 // check after the enforced deadline is due.
-func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, minded int64) error {
-	bound := renewBound
-	if left := minded - guard.Now(); left > 0 {
-		bound = min(bound, time.Duration(min(left, int64(renewBound)))+guardGrace)
+func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, enforced int64) error {
+	timeout := renewTimeout
+	if left := enforced - guard.Now(); left > 0 {
+		timeout = min(timeout, time.Duration(min(left, int64(renewTimeout)))+guardGrace)
 	}
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
 	if s.Arm != 0 { // the new lease may be shorter than a former witness's, and a guard only shortens Forever
@@ -138,8 +138,8 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 		return err
 	}
 	if s.Arm != 0 {
-		g.Armed(s.Arm)
-		r.Core.Tell(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.Arm})
+		g.ClearArm(s.Arm)
+		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.Arm})
 	}
 	return nil
 }

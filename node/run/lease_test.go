@@ -20,7 +20,7 @@ func TestMain(m *testing.M) { runtest.Main(m) }
 // TestAgentBacksUpStoppedGuard checks that the agent kills a guest whose guard is stopped and
 // cannot freeze it, within the time that a failover allows. The agent also kills the guard, whose
 // socket the next guard needs.
-func TestStoppedGuardIsCovered(t *testing.T) {
+func TestAgentBacksUpStoppedGuard(t *testing.T) {
 	t.Parallel()
 	t.Run("renewed", func(t *testing.T) { t.Parallel(); stoppedGuard(t, true) })
 	t.Run("never renewed", func(t *testing.T) { t.Parallel(); stoppedGuard(t, false) })
@@ -40,11 +40,11 @@ func stoppedGuard(t *testing.T, renewed bool) {
 		t.Fatal(err)
 	}
 	g := statetest.New(t, "a")
-	g.Place("a", 3)
+	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), Cover: func(guard.Launch) func() { return func() {} },
+		Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.Launch) func() { return func() {} },
 	}
-	stop := runner.KeepLease(g.Guest, client, 3)
+	stop := runner.ForwardLease(g.Guest, client, 3)
 	defer stop()
 	deadline := status.Deadline
 	if renewed {
@@ -70,9 +70,9 @@ func stoppedGuard(t *testing.T, renewed bool) {
 		t.Error("killed before the deadline")
 	}
 	stop() // waits until the guard has been killed too
-	bound, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	attachCtx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	if _, err := guard.Attach(bound, path("json")); !errors.Is(err, guard.ErrGone) {
+	if _, err := guard.Attach(attachCtx, path("json")); !errors.Is(err, guard.ErrGone) {
 		t.Errorf("the stopped guard is still there: %v", err)
 	}
 	g.Desk.Want(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
@@ -91,17 +91,17 @@ func TestLateGuardKeepsFrozenGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	g := statetest.New(t, "a")
-	g.Place("a", 3)
+	g.SetOwner("a", 3)
 	runner := &Runner{
-		Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), Cover: func(guard.Launch) func() { return func() {} },
+		Core: &statetest.Core{}, Journal: g.Desk.Journal, Log: slog.New(slog.DiscardHandler), WatchGuard: func(guard.Launch) func() { return func() {} },
 	}
-	defer runner.KeepLease(g.Guest, client, 3)()
+	defer runner.ForwardLease(g.Guest, client, 3)()
 	for _, pid := range []int{status.GuardPID, client.PID()} {
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
 	}
-	late := time.Duration(status.Deadline-guard.Now()) + guardGrace + 5*guardAnswer
+	late := time.Duration(status.Deadline-guard.Now()) + guardGrace + 5*guardStatusTimeout
 	select {
 	case <-client.Dead():
 		t.Error("a frozen guest was killed, because its guard answered late")

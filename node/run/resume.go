@@ -12,27 +12,27 @@ import (
 )
 
 // SavedState is a point-in-time capture of a guest from which a QEMU process can resume.
-type Saved struct {
+type SavedState struct {
 	Devices     []byte
 	RAM         string // path of the memory file
 	Connections []byte // TCP connections that were open; see state.Machine
 	// CapturedAt returns when the guest's clock was last correct, by this host's clock. It is
 	// called after Fill.
-	Captured func() time.Time
+	CapturedAt func() time.Time
 	// Fill, if not nil, writes the guest's memory to the existing RAM file and returns the device
 	// state. It runs concurrently with QEMU's startup.
-	Fill func(context.Context) (devices []byte, err error)
-	Runs func() bool // reports whether to continue the guest after loading
+	Fill      func(context.Context) (devices []byte, err error)
+	ShouldRun func() bool // reports whether to continue the guest after loading
 	// Commit is the last callback before the guest continues, after which the saved state cannot be
 	// used again.
-	Final func(context.Context) error
+	Commit func(context.Context) error
 }
 
 // StartFrom resumes the guest from saved in a new QEMU process. options describes the guest's
 // disks.
-func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, saved Saved, options vm.Options) (*state.Machine, error) {
-	if now := g.Now(); !now.Leased() {
-		return nil, ErrUnleased
+func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, saved SavedState, options vm.Options) (*state.Machine, error) {
+	if st := g.State(); !st.HasLease() {
+		return nil, ErrNoLease
 	}
 	options.Incoming = true
 	// An unlimited deadline is safe: until it is claimed, QEMU only waits for its state and
@@ -40,13 +40,13 @@ func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, sa
 	request := r.Request(g, epoch-1, guard.Forever, options)
 	request.Layout.RAMFile = saved.RAM
 	m := &state.Machine{Epoch: epoch}
-	filled := saved.fill(ctx)
+	waitFill := saved.startFill(ctx)
 	var err error
 	if m.Machine, err = vm.Start(ctx, r.Platform, request); err != nil {
-		_ = filled(true)
+		_ = waitFill(true)
 		return nil, err
 	}
-	if err = filled(false); err == nil {
+	if err = waitFill(false); err == nil {
 		err = r.Resume(ctx, g, m, epoch, saved)
 	}
 	if err != nil {
@@ -60,7 +60,7 @@ func (r *Runner) StartFrom(ctx context.Context, g *state.Guest, epoch uint64, sa
 
 // startFill runs Fill in the background. The returned function waits for Fill, and cancels it first
 // if abort is true.
-func (s *Saved) fill(ctx context.Context) (end func(giveUp bool) error) {
+func (s *SavedState) startFill(ctx context.Context) (wait func(abort bool) error) {
 	if s.Fill == nil {
 		return func(bool) error { return nil }
 	}
@@ -71,9 +71,9 @@ func (s *Saved) fill(ctx context.Context) (end func(giveUp bool) error) {
 		s.Devices, err = s.Fill(ctx)
 		done <- err
 	}()
-	return func(giveUp bool) error {
+	return func(abort bool) error {
 		defer cancel()
-		if giveUp {
+		if abort {
 			cancel()
 		}
 		return <-done
@@ -82,37 +82,37 @@ func (s *Saved) fill(ctx context.Context) (end func(giveUp bool) error) {
 
 // Resume loads saved into a QEMU process that is waiting for incoming state, puts the process under
 // the lease, and continues the guest if it should run.
-func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, epoch uint64, saved Saved) error {
+func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, epoch uint64, saved SavedState) error {
 	// Connect first, because a bridge takes a moment to start forwarding on a new port and the
 	// guest's first packets must not be lost. The port stays silent until the guest continues.
-	if err := m.Connect(); err != nil {
+	if err := m.ConnectNICs(); err != nil {
 		return err
 	}
 	if err := m.LoadDevices(ctx, saved.Devices, saved.RAM); err != nil {
 		return err
 	}
-	if err := Silence(ctx, g, m); err != nil {
+	if err := BlockOutput(ctx, g, m); err != nil {
 		return err
 	}
-	now := g.Now()
-	if !now.Leased() {
+	st := g.State()
+	if !st.HasLease() {
 		return errors.New("the lease ended while the guest was being resumed")
 	}
-	if saved.Captured != nil {
-		m.Captured = saved.Captured()
+	if saved.CapturedAt != nil {
+		m.CapturedAt = saved.CapturedAt()
 	}
-	m.Epoch, m.Open = epoch, append([]byte{}, saved.Connections...)
-	if err := m.Guard().Claim(ctx, epoch, now.Deadline); err != nil {
+	m.Epoch, m.ResumedConnections = epoch, append([]byte{}, saved.Connections...)
+	if err := m.Guard().Claim(ctx, epoch, st.Deadline); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
-	m.Release = r.KeepLease(g, m.Guard(), epoch)
-	if err := saved.Final(ctx); err != nil {
+	m.StopLease = r.ForwardLease(g, m.Guard(), epoch)
+	if err := saved.Commit(ctx); err != nil {
 		return err
 	}
 	if err := g.Ledger().BeginRun(); err != nil {
 		return err
 	}
-	if saved.Runs() {
+	if saved.ShouldRun() {
 		if err := m.Continue(ctx); err != nil {
 			return fmt.Errorf("continue the guest: %w", err)
 		}
@@ -124,20 +124,20 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 }
 
 // mustBlockOutput reports whether the guest may send no network output until it is protected.
-func silent(g *state.Guest) bool {
+func mustBlockOutput(g *state.Guest) bool {
 	p := g.Spec().Protection
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
 // BlockOutput blocks the guest's NICs if it may send no output until it is protected. Such a guest
-// must not run if BlockOutput fails. The error wraps vm.ErrLacks, so the failure is blamed on the
+// must not run if BlockOutput fails. The error wraps vm.ErrMissingPrerequisite, so the failure is blamed on the
 // host and the guest's saved state is retained.
-func Silence(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
-	if !silent(g) {
+func BlockOutput(ctx context.Context, g *state.Guest, m *state.Machine) (err error) {
+	if !mustBlockOutput(g) {
 		return nil
 	}
-	if m.Gate, err = vm.Hold(ctx, m.Machine); err != nil {
-		return fmt.Errorf("%w: %w", vm.ErrLacks, err)
+	if m.Gate, err = vm.StartOutputBuffering(ctx, m.Machine); err != nil {
+		return fmt.Errorf("%w: %w", vm.ErrMissingPrerequisite, err)
 	}
 	return nil
 }

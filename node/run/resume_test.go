@@ -19,25 +19,25 @@ import (
 )
 
 // fakeGuard is a guard that accepts every request.
-type willing struct{ vm.Guard }
+type fakeGuard struct{ vm.Guard }
 
-func (willing) PID() int                 { return 1 }
-func (willing) Launch() (l guard.Launch) { return l }
-func (willing) Status(context.Context) (guard.Status, error) {
+func (fakeGuard) PID() int                 { return 1 }
+func (fakeGuard) Launch() (l guard.Launch) { return l }
+func (fakeGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
-func (willing) Done() <-chan struct{}                      { return nil }
-func (willing) Claim(context.Context, uint64, int64) error { return nil }
-func (willing) Renew(context.Context, uint64, int64) error { return nil }
-func (willing) Close() error                               { return nil }
+func (fakeGuard) Done() <-chan struct{}                      { return nil }
+func (fakeGuard) Claim(context.Context, uint64, int64) error { return nil }
+func (fakeGuard) Renew(context.Context, uint64, int64) error { return nil }
+func (fakeGuard) Close() error                               { return nil }
 
 // TestOutputBlockedBeforeResume checks that with degraded=hold the guest's output is blocked before
 // the guest continues. If blocking fails, the guest stays paused and its saved state is not
 // consumed.
-func TestSilentFromTheStart(t *testing.T) {
+func TestOutputBlockedBeforeResume(t *testing.T) {
 	for name, degraded := range map[string]string{"hold": vm.DegradedHold, "run": vm.DegradedRun, "refused": vm.DegradedHold} {
 		t.Run(name, func(t *testing.T) {
-			want, refused, usedUp := degraded == vm.DegradedHold, name == "refused", false
+			want, refused, committed := degraded == vm.DegradedHold, name == "refused", false
 			server := qmptest.StartMachine(t, qmp.StateInMigrate)
 			server.Return("qom-list", []any{})
 			server.Handle("chardev-add", func(call *qmptest.Call) (any, error) {
@@ -68,7 +68,7 @@ func TestSilentFromTheStart(t *testing.T) {
 				return nil, nil
 			})
 			g := statetest.New(t, "a")
-			g.Change(func(s *state.State) {
+			g.Update(func(s *state.State) {
 				s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}}
 				s.Record.Spec.Protection = vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
 			})
@@ -77,18 +77,18 @@ func TestSilentFromTheStart(t *testing.T) {
 			platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
 			layout := g.Layout
 			layout.Runtime = runtest.Dir(t)("")
-			m := &state.Machine{Machine: vm.Found(platform, g.Spec(), layout, willing{})}
+			m := &state.Machine{Machine: vm.NewMachine(platform, g.Spec(), layout, fakeGuard{})}
 			if err := m.Adopt(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			defer m.Close()
-			runner := &Runner{Cover: func(guard.Launch) func() { return func() {} }}
-			err := runner.Resume(t.Context(), g.Guest, m, 1, Saved{
-				Devices: qmptest.State(1000), RAM: os.DevNull, Runs: func() bool { return true }, Final: func(context.Context) error { usedUp = true; return nil },
+			runner := &Runner{WatchGuard: func(guard.Launch) func() { return func() {} }}
+			err := runner.Resume(t.Context(), g.Guest, m, 1, SavedState{
+				Devices: qmptest.FakeDeviceState(1000), RAM: os.DevNull, ShouldRun: func() bool { return true }, Commit: func(context.Context) error { committed = true; return nil },
 			})
 			if refused {
-				if !errors.Is(err, vm.ErrLacks) || usedUp || server.RunState() == qmp.StateRunning {
-					t.Errorf("it is %s, its state is used up: %t, %v", server.RunState(), usedUp, err)
+				if !errors.Is(err, vm.ErrMissingPrerequisite) || committed || server.RunState() == qmp.StateRunning {
+					t.Errorf("it is %s, its state is used up: %t, %v", server.RunState(), committed, err)
 				}
 				return
 			}

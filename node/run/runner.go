@@ -17,11 +17,11 @@ import (
 type Runner struct {
 	Host     vm.Host
 	Platform vm.Platform
-	Core     state.Teller
+	Core     state.EventSink
 	Journal  *events.Journal
 	Log      *slog.Logger
 	// WatchGuard registers a guard with the host's watchdog until the returned function is called.
-	Cover func(guard.Launch) (uncover func())
+	WatchGuard func(guard.Launch) (uncover func())
 	// UsedDisks returns the disk files of all guests on this node except the one with the given
 	// UUID.
 	UsedDisks func(but string) []string
@@ -29,40 +29,40 @@ type Runner struct {
 
 // ErrNoLease is returned when a guest is started without a valid lease. It does not count as a
 // failure of the guest.
-var ErrUnleased = errors.New("there is no lease: neither the peer nor the witness has confirmed that this node may run the guest")
+var ErrNoLease = errors.New("there is no lease: neither the peer nor the witness has confirmed that this node may run the guest")
 
 // guestOOMScoreAdj is the oom_score_adj of a guest. It makes the OOM killer choose processes
 // unrelated to vmctl first. The agent's unit sets -800, so the agent is killed before a guest of
 // the same size: the agent restarts within a lease, and no guest notices.
-const guestScore = -850
+const guestOOMScoreAdj = -850
 
 // Start boots the guest from its disks under its current lease.
 func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, options vm.Options) (*state.Machine, error) {
-	s := g.Now()
-	if !s.Leased() {
-		return nil, ErrUnleased
+	s := g.State()
+	if !s.HasLease() {
+		return nil, ErrNoLease
 	}
 	m := &state.Machine{Epoch: epoch}
-	gated := silent(g) && !options.Paused
+	gated := mustBlockOutput(g) && !options.Paused
 	options.Paused = options.Paused || gated
 	request := r.Request(g, epoch, s.Deadline, options)
-	request.Guarded = func(guard vm.Guard) { m.Release = r.KeepLease(g, guard, epoch) }
-	request.Renewed = func() int64 {
-		if now := g.Now(); now.Epoch == epoch && now.Leased() {
-			return now.Deadline
+	request.OnGuardStarted = func(guard vm.Guard) { m.StopLease = r.ForwardLease(g, guard, epoch) }
+	request.CurrentDeadline = func() int64 {
+		if st := g.State(); st.Epoch == epoch && st.HasLease() {
+			return st.Deadline
 		}
 		return 0
 	}
-	g.Ledger().Verify()
+	g.Ledger().CheckSeals()
 	var err error
 	if m.Machine, err = vm.Start(ctx, r.Platform, request); err != nil {
-		if m.Release != nil {
-			m.Release()
+		if m.StopLease != nil {
+			m.StopLease()
 		}
 		return nil, err
 	}
 	if gated {
-		if err = Silence(ctx, g, m); err == nil {
+		if err = BlockOutput(ctx, g, m); err == nil {
 			err = m.Continue(ctx)
 		}
 	}
@@ -76,11 +76,11 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 }
 
 // Request builds the start request for a guest. deadline is the lease deadline in CLOCK_BOOTTIME.
-func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options vm.Options) vm.Request {
-	return vm.Request{
-		Spec: g.Spec(), Layout: g.Placed(), Host: r.Host, Options: options,
+func (r *Runner) Request(g *state.Guest, epoch uint64, deadline int64, options vm.Options) vm.StartRequest {
+	return vm.StartRequest{
+		Spec: g.Spec(), Layout: g.DiskLayout(), Host: r.Host, Options: options,
 		UsedDisks: r.UsedDisks(g.ID), Epoch: epoch, DeadlineNS: deadline,
-		Limits: guard.Limits{OOMScoreAdj: new(guestScore)}, Tracked: g.Ledger().BeginRun,
+		Limits: guard.Limits{OOMScoreAdj: new(guestOOMScoreAdj)}, OnWritesTracked: g.Ledger().BeginRun,
 	}
 }
 
@@ -97,13 +97,13 @@ func IntentSocket(l vm.Layout) string { return filepath.Join(l.Runtime, "intent.
 
 // DirtyMapFile returns the path of the file that lists the disk chunks that may differ from the
 // replica. The file is valid only for the current QEMU process and host boot.
-func MapFile(l vm.Layout) string { return filepath.Join(l.Runtime, "dirty.map") }
+func DirtyMapFile(l vm.Layout) string { return filepath.Join(l.Runtime, "dirty.map") }
 
 // Sweep removes what an exited guest left outside its own directory: QEMU's resources, and those
 // that a killed agent created for it.
 func (r *Runner) Sweep(g *state.Guest) {
-	r.Forget(g)
-	vm.Sweep()
+	r.RemoveReplicationFiles(g)
+	vm.RemoveStaleCgroups()
 	if err := vm.Clean(r.Platform, g.Spec(), g.Layout, false); err != nil {
 		g.Log.Warn("cannot remove all files of the stopped guest", "error", err)
 	}
@@ -111,9 +111,9 @@ func (r *Runner) Sweep(g *state.Guest) {
 
 // RemoveReplicationFiles removes the sockets and the dirty map, which the guest's next QEMU process
 // must not find. The next start cleans up everything else.
-func (r *Runner) Forget(g *state.Guest) {
+func (r *Runner) RemoveReplicationFiles(g *state.Guest) {
 	var err error
-	for _, path := range []string{ExportSocket(g.Layout), MirrorSocket(g.Layout), IntentSocket(g.Layout), MapFile(g.Layout)} {
+	for _, path := range []string{ExportSocket(g.Layout), MirrorSocket(g.Layout), IntentSocket(g.Layout), DirtyMapFile(g.Layout)} {
 		if failed := os.Remove(path); !errors.Is(failed, os.ErrNotExist) {
 			err = errors.Join(err, failed)
 		}

@@ -13,15 +13,15 @@ import (
 // guestAddresses returns the IP addresses at which a guest can be reached, IPv4 first. It prefers
 // those reported by the guest agent, and falls back to the cloud-init configuration and this host's
 // neighbour table.
-func addressesOf(spec vm.Spec, said []qga.Card) (texts []string) {
+func guestAddresses(spec vm.Spec, reported []qga.NIC) (addresses []string) {
 	var found []netip.Addr
 	for _, nic := range spec.NICs {
 		if nic.Type == vm.NICUser {
 			continue // not reachable from outside
 		}
-		for _, card := range said {
-			if strings.EqualFold(card.MAC, nic.MAC) {
-				found = append(found, card.Addresses...)
+		for _, agentNIC := range reported {
+			if strings.EqualFold(agentNIC.MAC, nic.MAC) {
+				found = append(found, agentNIC.Addresses...)
 			}
 		}
 	}
@@ -32,14 +32,14 @@ func addressesOf(spec vm.Spec, said []qga.Card) (texts []string) {
 			}
 		}
 		for _, nic := range spec.NICs {
-			found = append(found, network.Neighbours(nic.MAC)...)
+			found = append(found, network.NeighbourIPs(nic.MAC)...)
 		}
 	}
 	slices.SortStableFunc(found, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
 	for _, address := range found {
-		if text := address.String(); address.IsGlobalUnicast() && !slices.Contains(texts, text) {
-			texts = append(texts, text)
+		if text := address.String(); address.IsGlobalUnicast() && !slices.Contains(addresses, text) {
+			addresses = append(addresses, text)
 		}
 	}
-	return texts
+	return addresses
 }

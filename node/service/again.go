@@ -14,20 +14,20 @@ import (
 // removed guest recognize the new one by its higher epoch.
 
 // uuidReleaseTimeout is how long to wait for all voters to learn of a removal.
-const freeBound = 5 * time.Second
+const uuidReleaseTimeout = 5 * time.Second
 
 // AwaitUUIDFree reports whether a new guest may use uuid: either no guest has had it, or all voters
 // know that its guest was removed. It waits briefly for a removal to propagate.
-func (b Beside) Free(ctx context.Context, uuid string) (free bool, err error) {
-	if free, err = b.isFree(ctx, uuid); free || err != nil || b.Guests.Get(uuid) != nil {
+func (b InternalAPI) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
+	if free, err = b.isUUIDFree(ctx, uuid); free || err != nil || b.Guests.Get(uuid) != nil {
 		return free, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, freeBound)
+	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
 	defer cancel()
 	for !free && err == nil {
 		select {
-		case <-time.After(freeBound / 50):
-			free, err = b.isFree(ctx, uuid)
+		case <-time.After(uuidReleaseTimeout / 50):
+			free, err = b.isUUIDFree(ctx, uuid)
 		case <-ctx.Done():
 			return false, nil
 		}
@@ -42,20 +42,20 @@ func (b Beside) Free(ctx context.Context, uuid string) (free bool, err error) {
 }
 
 // isUUIDRetiring reports whether uuid belongs to a removed guest and cannot be reused yet.
-func isTaken(ctx context.Context, c *Commands, uuid string) (taken bool, err error) {
+func isUUIDRetiring(ctx context.Context, c *Commands, uuid string) (taken bool, err error) {
 	if uuid == "" {
 		return false, nil
 	}
-	epoch, alive, err := last(c, uuid)
+	epoch, alive, err := lastRecordedEpoch(c, uuid)
 	if err != nil || alive || epoch == 0 {
 		return false, err
 	}
-	free, err := Beside{c}.Free(ctx, uuid)
+	free, err := InternalAPI{c}.AwaitUUIDFree(ctx, uuid)
 	return !free, err
 }
 
-func (b Beside) isFree(ctx context.Context, uuid string) (free bool, err error) {
-	if _, alive, err := last(b.Commands, uuid); alive || err != nil {
+func (b InternalAPI) isUUIDFree(ctx context.Context, uuid string) (free bool, err error) {
+	if _, alive, err := lastRecordedEpoch(b.Commands, uuid); alive || err != nil {
 		return false, err
 	}
 	free = true
@@ -68,7 +68,7 @@ func (b Beside) isFree(ctx context.Context, uuid string) (free bool, err error) 
 }
 
 // lastRecordedEpoch returns the epoch of the guest that has or had uuid, or 0 if there was none.
-func last(c *Commands, uuid string) (epoch uint64, alive bool, err error) {
+func lastRecordedEpoch(c *Commands, uuid string) (epoch uint64, alive bool, err error) {
 	err = c.DB.View(func(tx *store.Tx) error {
 		row, err := records.Guests.Get(tx, uuid)
 		epoch, alive = row.Value.Epoch, err == nil && !row.Value.Removed

@@ -15,12 +15,12 @@ import (
 // Autostart marks this node's autostart guests as wanted, once per host boot. In maintenance mode
 // it waits until maintenance ends. bootID identifies the host boot, so restarting only the agent
 // starts nothing.
-func (c *Commands) Autostart(ctx context.Context, boot string) {
-	if c.Self.HostStarted(boot) {
-		for c.Self.Maintenance() && ctx.Err() == nil {
-			task.Pause(ctx, time.Second)
+func (c *Commands) Autostart(ctx context.Context, bootID string) {
+	if c.Self.HostRebooted(bootID) {
+		for c.Self.InMaintenance() && ctx.Err() == nil {
+			task.Sleep(ctx, time.Second)
 		}
-		for _, g := range inOrder(c.Guests.List()) {
+		for _, g := range inStartOrder(c.Guests.List()) {
 			if ctx.Err() != nil { // the next agent starts the rest
 				return
 			}
@@ -29,21 +29,21 @@ func (c *Commands) Autostart(ctx context.Context, boot string) {
 			}
 		}
 	}
-	if err := c.Self.NoteHostStart(boot); err != nil {
+	if err := c.Self.RecordHostBoot(bootID); err != nil {
 		c.Log.Warn("cannot store that the guests were started with this host; the next agent does it again", "error", err)
 	}
 }
 
 func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	now := g.Now()
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	now := g.State()
 	spec := now.Record.Spec
-	if !spec.Autostart || spec.Recovery.Home != c.Node || !now.Mine() || now.Gone || now.Wanted() {
+	if !spec.Autostart || spec.Recovery.Home != c.Node || !now.IsOwner() || now.Removed || now.ShouldRun() {
 		return nil
 	}
-	c.starts.Lock()
-	defer c.starts.Unlock()
+	c.startMu.Lock()
+	defer c.startMu.Unlock()
 	if _, err := c.admitHere("start", spec, false); err != nil {
 		return err
 	}
@@ -57,7 +57,7 @@ func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
 // inStartOrder sorts guests so that each follows its dependencies, and otherwise by descending
 // priority. The order matters because the planner does not wait for a dependency that is not wanted
 // yet.
-func inOrder(guests []*guest.Guest) (ordered []*guest.Guest) {
+func inStartOrder(guests []*guest.Guest) (ordered []*guest.Guest) {
 	slices.SortStableFunc(guests, func(a, b *guest.Guest) int {
 		return cmp.Compare(b.Spec().Recovery.Priority, a.Spec().Recovery.Priority)
 	})

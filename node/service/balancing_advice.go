@@ -17,49 +17,49 @@ import (
 
 // Balancer balances guests between the two hosts and runs load-balanced services. It implements
 // api.Balancer.
-type Balancing struct {
+type Balancer struct {
 	Commands   *Commands
 	Agent      *api.Client // client for this node's agent
 	Alarms     *events.Alarms
 	Thresholds scheduler.Thresholds
 
-	states sync.Map // network.State by service name
+	states sync.Map // network.ServiceState by service name
 }
 
-func settings[T any](b *Balancing, kind string) records.Settings[T] {
-	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.Soon}
+func sharedSettings[T any](b *Balancer, kind string) records.Settings[T] {
+	return records.Settings[T]{DB: b.Commands.DB, Kind: kind, Share: b.Commands.Exchange.Trigger}
 }
 
-func (b *Balancing) auto() bool {
-	all, _ := settings[bool](b, "balance").All()
+func (b *Balancer) isAuto() bool {
+	all, _ := sharedSettings[bool](b, "balance").All()
 	return all["auto"]
 }
 
 // SetAuto implements api.Balancer.
-func (b *Balancing) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
-	if err := settings[bool](b, "balance").Set("auto", &on); err != nil {
+func (b *Balancer) SetAuto(ctx context.Context, on bool) (api.Balance, error) {
+	if err := sharedSettings[bool](b, "balance").Set("auto", &on); err != nil {
 		return api.Balance{}, err
 	}
 	return b.Balance(ctx)
 }
 
 // Balance implements api.Balancer.
-func (b *Balancing) Balance(ctx context.Context) (api.Balance, error) {
+func (b *Balancer) Balance(ctx context.Context) (api.Balance, error) {
 	return b.advise(ctx, time.Second)
 }
 
 // advise returns the balancing recommendation. If the load history has no usable data, it samples
 // the load for sampleTime.
-func (b *Balancing) advise(ctx context.Context, watch time.Duration) (api.Balance, error) {
-	out := api.Balance{Auto: b.auto(), Hosts: []api.BalanceHost{}}
+func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Balance, error) {
+	out := api.Balance{Auto: b.isAuto(), Hosts: []api.BalanceHost{}}
 	status, err := b.Commands.Status(ctx)
 	if err != nil {
 		return out, err
 	}
-	if out.Reason = b.hindrance(status); out.Reason != "" {
+	if out.Reason = b.blockedReason(status); out.Reason != "" {
 		return out, nil
 	}
-	pair, seconds, err := b.measure(ctx, status, watch)
+	pair, seconds, err := b.measure(ctx, status, sampleTime)
 	if err != nil && api.AsError(err).Code == api.NotFound {
 		out.Reason = "the other node has an earlier version of vmctl, which does not tell its load"
 		return out, nil
@@ -67,59 +67,59 @@ func (b *Balancing) advise(ctx context.Context, watch time.Duration) (api.Balanc
 	if err != nil {
 		return out, fmt.Errorf("measure the load of both hosts: %w", err)
 	}
-	advice, room := pair.Decide(time.Now()), b.Commands.Both()
-	out.Seconds, out.Reason, out.Stay = seconds, advice.Reason, advice.Stay
+	advice, capacity := pair.Decide(time.Now()), b.Commands.AdmissionState()
+	out.Seconds, out.Reason, out.Stay = seconds, advice.Reason, advice.StayReasons
 	if advice.Guest >= 0 {
 		g := pair.Guests[advice.Guest]
-		out.VM, out.To, out.Bytes = g.Name, pair.Hosts[1-g.Host].Name, int64(g.Bytes)
-		room = moved(room, out.VM, out.To)
+		out.VM, out.To, out.Bytes = g.Name, pair.Hosts[1-g.Host].Name, int64(g.CopyBytes)
+		capacity = withOwner(capacity, out.VM, out.To)
 	}
 	for i, h := range pair.Hosts {
-		need, fits := room.Fit(h.Name)
+		need, fits := capacity.FitsAlone(h.Name)
 		after := advice.After[i].Used
 		out.Hosts = append(out.Hosts, api.BalanceHost{
-			Name: h.Name, CPU: h.Used.CPU / h.Has.CPU, Memory: h.Used.Memory / h.Has.Memory, CPUAfter: after.CPU / h.Has.CPU, MemoryAfter: after.Memory / h.Has.Memory,
-			NeededBytes: int64(need.Memory), MemoryBytes: int64(room.Host(h.Name).Has.Memory), Fits: fits != nil && *fits,
+			Name: h.Name, CPU: h.Used.CPU / h.Capacity.CPU, Memory: h.Used.Memory / h.Capacity.Memory, CPUAfter: after.CPU / h.Capacity.CPU, MemoryAfter: after.Memory / h.Capacity.Memory,
+			NeededBytes: int64(need.Memory), MemoryBytes: int64(capacity.Host(h.Name).Capacity.Memory), Fits: fits != nil && *fits,
 		})
 	}
 	return out, nil
 }
 
 // blockedReason returns why no guest can be migrated regardless of load, or "".
-func (b *Balancing) hindrance(status api.Status) string {
+func (b *Balancer) blockedReason(status api.Status) string {
 	c := b.Commands
 	switch {
 	case status.Cluster == nil || len(status.Cluster.Members) < 2:
 		return "this node has no peer"
-	case !c.Core.PeerHeard():
+	case !c.Core.IsPeerReachable():
 		return "the other node does not answer"
 	case status.Node.Maintenance:
 		return "this node is in maintenance"
 	}
-	if err := c.Peer.Refusal(); err != nil {
+	if err := c.Peer.CheckAcceptsGuests(); err != nil {
 		return err.Error()
 	}
 	for _, g := range c.Guests.List() {
-		if g.Now().Record.Move != nil {
+		if g.State().Record.Move != nil {
 			return g.Name() + " is being moved"
 		}
 	}
 	return ""
 }
 
-func moved(room admission.Pair, guest, to string) admission.Pair {
-	room.Guests = slices.Clone(room.Guests)
-	for i, g := range room.Guests {
+func withOwner(capacity admission.Pair, guest, to string) admission.Pair {
+	capacity.Guests = slices.Clone(capacity.Guests)
+	for i, g := range capacity.Guests {
 		if g.Spec.Name == guest {
-			room.Guests[i].Owner = to
+			capacity.Guests[i].Owner = to
 		}
 	}
-	return room
+	return capacity
 }
 
 // immovableReason returns why the balancer must not migrate a guest to the given host, or "".
-func balancingHeld(v api.VM, spec vm.Spec, used api.GuestUsage, room admission.Pair, to string) string {
-	switch _, fits := moved(room, v.Name, to).Fit(to); {
+func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admission.Pair, to string) string {
+	switch _, fits := withOwner(capacity, v.Name, to).FitsAlone(to); {
 	case spec.Recovery.Pinned:
 		return "it is pinned"
 	case v.State != string(vm.StateRunning):

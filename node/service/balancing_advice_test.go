@@ -10,7 +10,7 @@ import (
 	"vmctl/vm"
 )
 
-func TestHeld(t *testing.T) {
+func TestImmovableReason(t *testing.T) {
 	type facts struct {
 		v    api.VM
 		spec vm.Spec
@@ -28,7 +28,7 @@ func TestHeld(t *testing.T) {
 	} {
 		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
 		change(&f)
-		if got := balancingHeld(f.v, f.spec, f.used, admission.Pair{}, "b"); !strings.Contains(got, why) {
+		if got := immovableReason(f.v, f.spec, f.used, admission.Pair{}, "b"); !strings.Contains(got, why) {
 			t.Errorf("%q, want %q", got, why)
 		}
 	}
@@ -36,13 +36,13 @@ func TestHeld(t *testing.T) {
 
 // TestLastSeenOnPeer checks that a manual migration or a failover counts like a migration by the
 // balancer.
-func TestLastMove(t *testing.T) {
+func TestLastSeenOnPeer(t *testing.T) {
 	var past []api.LoadPoint
 	for i, node := range []string{"b", "b", "a", "a"} {
 		past = append(past, api.LoadPoint{Time: api.Time{Time: time.Unix(int64(i+1), 0)}, Load: api.Load{Guests: []api.GuestLoad{{VM: "web", Node: node}, {VM: "db", Node: "b"}}}})
 	}
 	for tried, want := range map[int64]int64{0: 2, 3: 3} {
-		if got := lastMove(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
+		if got := lastSeenOnPeer(api.VM{Name: "web", Owner: "a"}, time.Unix(tried, 0), past); got.Unix() != want {
 			t.Errorf("tried at %d: %d, want %d", tried, got.Unix(), want)
 		}
 	}

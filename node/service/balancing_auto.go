@@ -11,25 +11,25 @@ import (
 )
 
 // Run migrates guests to even out the load while automatic balancing is on, until ctx is done.
-func (b *Balancing) Run(ctx context.Context) {
+func (b *Balancer) Run(ctx context.Context) {
 	c, window := b.Commands, b.Thresholds.Window
-	watch := time.Second
-	if window < leastHistory {
-		watch = window
+	sampleTime := time.Second
+	if window < minHistoryWindow {
+		sampleTime = window
 	}
 	task.Every(ctx, min(window, time.Minute), func() {
-		if other, paired := c.Members.Peer(); !paired || other.Name < c.Node || !b.auto() {
+		if other, paired := c.Members.Peer(); !paired || other.Name < c.Node || !b.isAuto() {
 			return
 		}
-		advice, err := b.advise(ctx, watch)
+		advice, err := b.advise(ctx, sampleTime)
 		if err != nil && ctx.Err() == nil {
 			c.Log.Warn("guests are not balanced this time", "error", err)
 		}
 		// The history may be missing the current minute and one minute at the start of the window.
-		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.auto() {
+		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.isAuto() {
 			return
 		}
-		if err := b.move(ctx, advice); err != nil && ctx.Err() == nil {
+		if err := b.migrateAdvised(ctx, advice); err != nil && ctx.Err() == nil {
 			c.Journal.Record(events.Warning, "balance-failed", advice.VM, events.OneLine(err.Error()))
 		}
 	})
@@ -37,8 +37,8 @@ func (b *Balancing) Run(ctx context.Context) {
 
 // migrateAdvised migrates the recommended guest. It records the attempt first, so that a migration
 // that fails or crashes the agent is not repeated every minute.
-func (b *Balancing) move(ctx context.Context, advice api.Balance) error {
-	if err := settings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err != nil {
+func (b *Balancer) migrateAdvised(ctx context.Context, advice api.Balance) error {
+	if err := sharedSettings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err != nil {
 		return fmt.Errorf("note that %s is to move: %w", advice.VM, err)
 	}
 	b.Commands.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("%s goes to %s: %s", advice.VM, advice.To, advice.Reason))

@@ -13,9 +13,9 @@ import (
 )
 
 // minHistoryWindow is the shortest window that the per-minute load history can average over.
-const leastHistory = 2 * time.Minute
+const minHistoryWindow = 2 * time.Minute
 
-func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
+func (b *Balancer) usage(ctx context.Context) ([2]api.NodeUsage, error) {
 	own, err := b.Agent.Usage(ctx)
 	other, failed := b.Agent.PeerUsage(ctx)
 	return [2]api.NodeUsage{own, other}, errors.Join(err, failed)
@@ -23,23 +23,23 @@ func (b *Balancing) usage(ctx context.Context) ([2]api.NodeUsage, error) {
 
 // measure collects the scheduler's input. It also returns the number of seconds over which the CPU
 // load was averaged.
-func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.Duration) (p scheduler.Pair, seconds float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, watch+20*time.Second)
+func (b *Balancer) measure(ctx context.Context, status api.Status, sampleTime time.Duration) (p scheduler.BalanceInput, seconds float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, sampleTime+20*time.Second)
 	defer cancel()
 	used, err := b.usage(ctx)
-	past, lost := api.Loads{Client: b.Agent}.History(ctx, time.Now().Add(-scheduler.Rest), api.MostLoadPoints)
-	tried, failed := settings[time.Time](b, "tried").All()
-	if err := errors.Join(err, lost, failed); err != nil {
+	past, historyErr := api.Loads{Client: b.Agent}.History(ctx, time.Now().Add(-scheduler.GuestCooldown), api.MostLoadPoints)
+	tried, failed := sharedSettings[time.Time](b, "tried").All()
+	if err := errors.Join(err, historyErr, failed); err != nil {
 		return p, 0, err
 	}
 	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool { return len(p.Hosts) < 2 || time.Since(p.Time.Time) > b.Thresholds.Window })
-	if len(recent) == 0 || b.Thresholds.Window < leastHistory {
-		task.Pause(ctx, watch)
+	if len(recent) == 0 || b.Thresholds.Window < minHistoryWindow {
+		task.Sleep(ctx, sampleTime)
 		later, err := b.usage(ctx)
 		if err != nil {
 			return p, 0, err
 		}
-		recent = []api.LoadPoint{{Seconds: watch.Seconds()}}
+		recent = []api.LoadPoint{{Seconds: sampleTime.Seconds()}}
 		recent[0].Add(used[0], later[0])
 		recent[0].Add(used[1], later[1])
 		used = later
@@ -55,10 +55,10 @@ func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.D
 		}
 	}
 	p.Thresholds = b.Thresholds
-	room := b.Commands.Both()
+	capacity := b.Commands.AdmissionState()
 	for i, u := range used {
 		has := scheduler.Load{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
-		p.Hosts[i] = scheduler.Host{Name: u.Node, Has: has, Used: scheduler.Load{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
+		p.Hosts[i] = scheduler.Host{Name: u.Node, Capacity: has, Used: scheduler.Load{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}}
 		for _, v := range status.VMs {
 			g := b.Commands.Guests.Get(v.UUID)
 			if g == nil || v.Owner != u.Node {
@@ -69,8 +69,8 @@ func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.D
 				own = u.Guests[at]
 			}
 			p.Guests = append(p.Guests, scheduler.BalanceGuest{
-				Name: v.Name, Host: i, Takes: scheduler.Load{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
-				Bytes: float64(copies(v, own)), Moved: lastMove(v, tried[v.Name], past.Points), Apart: g.Spec().Recovery.ApartFrom, Held: balancingHeld(v, g.Spec(), own, room, used[1-i].Node),
+				Name: v.Name, Host: i, Usage: scheduler.Load{CPU: busy[[2]string{u.Node, v.Name}] / seconds, Memory: float64(own.ResidentBytes)},
+				CopyBytes: float64(migrationBytes(v, own)), LastMigrated: lastSeenOnPeer(v, tried[v.Name], past.Points), AntiAffinity: g.Spec().Recovery.ApartFrom, PinReason: immovableReason(v, g.Spec(), own, capacity, used[1-i].Node),
 			})
 		}
 	}
@@ -79,7 +79,7 @@ func (b *Balancing) measure(ctx context.Context, status api.Status, watch time.D
 
 // migrationBytes estimates how many bytes migrating the guest sends. A guest with checkpoints also
 // sends its memory back afterwards.
-func copies(v api.VM, used api.GuestUsage) int64 {
+func migrationBytes(v api.VM, used api.GuestUsage) int64 {
 	if v.Protection.Level == vm.ProtectNone {
 		return used.ResidentBytes + used.DiskBytes
 	}
@@ -88,7 +88,7 @@ func copies(v api.VM, used api.GuestUsage) int64 {
 
 // lastSeenOnPeer returns when the guest last ran on the host that does not own it now, whatever
 // caused it to move. It returns last if that is later.
-func lastMove(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
+func lastSeenOnPeer(v api.VM, last time.Time, past []api.LoadPoint) time.Time {
 	for _, point := range past {
 		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {
 			last = point.Time.Time

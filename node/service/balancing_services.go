@@ -20,60 +20,60 @@ import (
 // alarmService is raised while a backend is down or this node cannot take a service's address.
 const alarmService = "service-degraded"
 
-const mostServices = 32
+const maxServices = 32
 
-func parse(s api.Service) (network.Service, error) {
-	return network.Parse(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
+func parseService(s api.Service) (network.Service, error) {
+	return network.ParseService(s.Bridge, s.Address, s.Gateway, s.Check, s.Ports, s.To)
 }
 
 // SetService implements api.Balancer.
-func (b *Balancing) SetService(_ context.Context, s api.Service) (api.Service, error) {
+func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, error) {
 	s.Node, s.Healthy, s.Problem = "", nil, ""
-	parsed, err := parse(s)
+	parsed, err := parseService(s)
 	if vm.CheckName(s.Name) != nil {
 		err = errors.New("use a name of a-z, 0-9, '-' and '.'")
 	}
 	if err = cmp.Or(err, network.CheckBridge(s.Bridge)); err != nil {
 		return s, api.Errorf(api.Usage, "service %q: %v", s.Name, err)
 	}
-	all, err := settings[api.Service](b, "service").All()
-	if delete(all, s.Name); err != nil || len(all) >= mostServices {
-		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "there are %d services, which is the most", mostServices)))
+	all, err := sharedSettings[api.Service](b, "service").All()
+	if delete(all, s.Name); err != nil || len(all) >= maxServices {
+		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "there are %d services, which is the most", maxServices)))
 	}
 	for _, other := range all {
-		if o, _ := parse(other); o.Address.Addr() == parsed.Address.Addr() {
+		if o, _ := parseService(other); o.Address.Addr() == parsed.Address.Addr() {
 			return s, api.Errorf(api.Conflict, "service %s: %s has that address", s.Name, other.Name).WithHint("One service may have several ports.")
 		}
 	}
-	return s, settings[api.Service](b, "service").Set(s.Name, &s)
+	return s, sharedSettings[api.Service](b, "service").Set(s.Name, &s)
 }
 
 // RemoveService implements api.Balancer.
-func (b *Balancing) RemoveService(_ context.Context, name string) error {
-	if all, err := settings[api.Service](b, "service").All(); err == nil && all[name].Name == "" {
+func (b *Balancer) RemoveService(_ context.Context, name string) error {
+	if all, err := sharedSettings[api.Service](b, "service").All(); err == nil && all[name].Name == "" {
 		return api.Errorf(api.NotFound, "no service is named %q", name).WithHint("`vmctl balance service ls` lists them.")
 	}
-	return settings[api.Service](b, "service").Set(name, nil)
+	return sharedSettings[api.Service](b, "service").Set(name, nil)
 }
 
 // Services implements api.Balancer.
-func (b *Balancing) Services(ctx context.Context, here bool) ([]api.Service, error) {
-	all, err := settings[api.Service](b, "service").All()
-	var theirs []api.Service
-	if !here && len(all) > 0 && b.Commands.Core.PeerHeard() {
-		bound, cancel := context.WithTimeout(ctx, 2*time.Second)
+func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service, error) {
+	all, err := sharedSettings[api.Service](b, "service").All()
+	var peerServices []api.Service
+	if !localOnly && len(all) > 0 && b.Commands.Core.IsPeerReachable() {
+		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		theirs, _ = api.Loads{Client: b.Commands.PeerClient()}.Services(bound) // on failure no node is shown
+		peerServices, _ = api.Loads{Client: b.Commands.PeerClient()}.Services(peerCtx) // on failure no node is shown
 	}
 	list := []api.Service{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		s := all[name]
-		told, _ := b.states.Load(name)
-		state, _ := told.(network.State)
+		stored, _ := b.states.Load(name)
+		state, _ := stored.(network.ServiceState)
 		if s.Healthy, s.Problem = state.Healthy, state.Problem; state.Here {
 			s.Node = b.Commands.Node
-		} else if i := slices.IndexFunc(theirs, func(o api.Service) bool { return o.Name == name && o.Node != "" }); i >= 0 {
-			s = theirs[i]
+		} else if i := slices.IndexFunc(peerServices, func(o api.Service) bool { return o.Name == name && o.Node != "" }); i >= 0 {
+			s = peerServices[i]
 		}
 		list = append(list, s)
 	}
@@ -81,12 +81,12 @@ func (b *Balancing) Services(ctx context.Context, here bool) ([]api.Service, err
 }
 
 // RunServices runs this node's side of every load-balanced service until ctx is done.
-func (b *Balancing) KeepServices(ctx context.Context) {
-	type kept struct {
+func (b *Balancer) RunServices(ctx context.Context) {
+	type runner struct {
 		service *atomic.Pointer[network.Service]
 		stop    func()
 	}
-	running := map[string]kept{}
+	running := map[string]runner{}
 	task.Every(ctx, time.Second, func() {
 		all, err := b.Services(ctx, true)
 		if err != nil {
@@ -101,7 +101,7 @@ func (b *Balancing) KeepServices(ctx context.Context) {
 		}
 		var problems []string
 		for _, s := range all {
-			parsed, err := parse(s)
+			parsed, err := parseService(s)
 			if k, ok := running[s.Name]; err != nil {
 				s.Problem = err.Error()
 			} else if ok {
@@ -109,8 +109,8 @@ func (b *Balancing) KeepServices(ctx context.Context) {
 			} else {
 				service := new(atomic.Pointer[network.Service])
 				service.Store(&parsed)
-				running[s.Name] = kept{service, task.Start(ctx, func(ctx context.Context) {
-					network.Keep(ctx, b.Commands.Node, service.Load, func(state network.State) { b.states.Store(s.Name, state) })
+				running[s.Name] = runner{service, task.Start(ctx, func(ctx context.Context) {
+					network.RunService(ctx, b.Commands.Node, service.Load, func(state network.ServiceState) { b.states.Store(s.Name, state) })
 				})}
 			}
 			if s.Problem != "" {

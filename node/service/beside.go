@@ -13,51 +13,53 @@ import (
 
 // InternalAPI exposes the building blocks of Commands to other features, such as snapshots, backups
 // and imports.
-type Beside struct{ *Commands }
+type InternalAPI struct{ *Commands }
 
 // OwnedGuest returns the named guest, or an error if this node does not own it.
-func (b Beside) Own(name string) (*guest.Guest, error) { return b.ownGuest(name) }
+func (b InternalAPI) OwnedGuest(name string) (*guest.Guest, error) { return b.ownGuest(name) }
 
 // CheckAcceptsGuests returns an error if users may not create or start guests on this node, because
 // it is in maintenance or shutting down.
-func (b Beside) Refuses(verb, name string) error { return b.refusesGuests(verb, name) }
+func (b InternalAPI) CheckAcceptsGuests(verb, name string) error {
+	return b.refuseIfUnavailable(verb, name)
+}
 
 // CreateNew creates a guest, choosing the best hardware where the spec leaves it open. If fill is
 // not nil, it is called to write the disks before the guest is registered.
-func (b Beside) CreateNew(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
-	return create(ctx, b.Commands, b.Equip(spec), creation{fresh: true, force: force}, fill)
+func (b InternalAPI) CreateNew(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
+	return create(ctx, b.Commands, b.WithNewGuestDefaults(spec), createOptions{fresh: true, force: force}, fill)
 }
 
 // Create is like CreateNew for a cloned or restored guest, which keeps its hardware.
-func (b Beside) Create(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
-	return create(ctx, b.Commands, spec, creation{force: force}, fill)
+func (b InternalAPI) Create(ctx context.Context, spec vm.Spec, force bool, fill func(context.Context, vm.Layout) error) (api.VM, error) {
+	return create(ctx, b.Commands, spec, createOptions{force: force}, fill)
 }
 
 // CheckHardware returns an error if a guest cannot go back from its current spec to an earlier one
 // on this host.
-func (b Beside) Fits(ctx context.Context, then, now vm.Spec) error {
-	host, _ := b.hostFor(ctx, then)
-	return specError(then.ValidateChange(now, host))
+func (b InternalAPI) CheckHardware(ctx context.Context, earlier, current vm.Spec) error {
+	host, _ := b.hostFor(ctx, earlier)
+	return specError(earlier.ValidateChange(current, host))
 }
 
 // CheckMemory returns an error if this host lacks the memory to start a stopped guest with spec.
-func (b Beside) HasMemory(word string, spec vm.Spec) error {
-	_, err := b.admitHere(word, spec, false)
+func (b InternalAPI) CheckMemory(verb string, spec vm.Spec) error {
+	_, err := b.admitHere(verb, spec, false)
 	return err
 }
 
 // CheckPrerequisites returns an error if this host lacks something the guest needs, such as a
 // bridge. Call it before copying large amounts of data. Forwarded ports are not checked, because
 // this guest or another may still hold them.
-func (b Beside) Equipped(what string, spec vm.Spec, force bool) error {
-	if force || b.Lacks == nil {
+func (b InternalAPI) CheckPrerequisites(what string, spec vm.Spec, force bool) error {
+	if force || b.CheckHost == nil {
 		return nil
 	}
 	needs := vm.Spec{UUID: spec.UUID, NICs: slices.Clone(spec.NICs)}
 	for i := range needs.NICs {
 		needs.NICs[i].Forward = nil
 	}
-	if err := b.Lacks(needs); err != nil {
+	if err := b.CheckHost(needs); err != nil {
 		return api.Errorf(api.Unsafe, "%s: %v", what, err).WithHint("Nothing was copied. Mend that, and run the command again. With --force the guest is made all the same, and is off.")
 	}
 	return nil
@@ -65,34 +67,34 @@ func (b Beside) Equipped(what string, spec vm.Spec, force bool) error {
 
 // CheckSettled returns an error if the guest cannot be captured or changed in its current state. If
 // the guest has just stopped, it first waits for the cleanup to finish.
-func (b Beside) Settled(ctx context.Context, g *guest.Guest, word string) error {
-	if err := refuseFrozen(ctx, g, word); err != nil {
+func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb string) error {
+	if err := refuseIfFrozen(ctx, g, verb); err != nil {
 		return err
 	}
-	if err := g.AwaitSettled(ctx); err != nil {
+	if err := g.WaitForExitHandling(ctx); err != nil {
 		return err
 	}
-	now := g.Now()
+	now := g.State()
 	switch {
 	case now.Record.Move != nil:
-		return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", word, g.Name()).WithHint("Try again when it is there.")
-	case now.Place.Arriving != nil:
-		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", word, g.Name()).WithHint("Try again in a moment.")
-	case now.Copying:
-		return refuseCopying(word, g)
+		return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", verb, g.Name()).WithHint("Try again when it is there.")
+	case now.Local.Arriving != nil:
+		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", verb, g.Name()).WithHint("Try again in a moment.")
+	case now.MigratingOffline:
+		return refuseIfMigratingOffline(verb, g)
 	}
-	return refuseFilling(word, g)
+	return refuseIfStreaming(verb, g)
 }
 
 // StartGuest starts a guest and waits until it runs. wanted tells whether the guest was already
 // meant to run.
-func (b Beside) Run(ctx context.Context, g *guest.Guest, wanted bool) error {
-	return b.RunWithin(ctx, g, wanted, guest.StartBound)
+func (b InternalAPI) StartGuest(ctx context.Context, g *guest.Guest, wanted bool) error {
+	return b.StartGuestWithin(ctx, g, wanted, guest.StartTimeout)
 }
 
 // StartGuestWithin is like StartGuest with a custom timeout.
-func (b Beside) RunWithin(ctx context.Context, g *guest.Guest, wanted bool, bound time.Duration) error {
-	if err := b.leaseable(ctx, g); err != nil {
+func (b InternalAPI) StartGuestWithin(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
+	if err := b.awaitLease(ctx, g); err != nil {
 		return err
 	}
 	err := b.orderStart(ctx, g, func() (err error) {
@@ -104,21 +106,21 @@ func (b Beside) RunWithin(ctx context.Context, g *guest.Guest, wanted bool, boun
 	if err != nil {
 		return err
 	}
-	return b.awaitUp(ctx, g, wanted, bound)
+	return b.awaitStarted(ctx, g, wanted, timeout)
 }
 
 // OwnedVMs describes the guests that this node owns, without specs or IP addresses. It does not
 // contact the peer.
-func (b Beside) Here(ctx context.Context) []api.VM {
+func (b InternalAPI) OwnedVMs(ctx context.Context) []api.VM {
 	var owned []*guest.Guest
 	for _, g := range b.Guests.List() {
-		if g.IsMine() {
+		if g.IsOwner() {
 			owned = append(owned, g)
 		}
 	}
 	list := make([]api.VM, len(owned))
-	Each(len(owned), func(i int) {
-		list[i] = viewBriefly(ctx, b.Commands, owned[i], Glance)
+	forEachParallel(len(owned), func(i int) {
+		list[i] = viewBrief(ctx, b.Commands, owned[i], queryStateCached)
 		list[i].Spec = nil
 	})
 	return list
@@ -126,14 +128,14 @@ func (b Beside) Here(ctx context.Context) []api.VM {
 
 // forEachParallel calls do for every i in [0, n), several at a time, so that one hung guest does
 // not delay the others.
-func Each(n int, do func(i int)) {
-	const atOnce = 8
+func forEachParallel(n int, do func(i int)) {
+	const maxParallel = 8
 	var all sync.WaitGroup
-	turns := make(chan struct{}, atOnce)
+	slots := make(chan struct{}, maxParallel)
 	for i := range n {
-		turns <- struct{}{}
+		slots <- struct{}{}
 		all.Go(func() {
-			defer func() { <-turns }()
+			defer func() { <-slots }()
 			do(i)
 		})
 	}

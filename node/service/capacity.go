@@ -15,17 +15,17 @@ import (
 
 // hostCapacity returns a cluster node's capacity for guests. The peer's capacity is known only once
 // the peer has advertised it.
-func (c *Commands) hostOf(node string) admission.Host {
+func (c *Commands) hostCapacity(node string) admission.Host {
 	if node == c.Node {
-		return admission.Host{Name: node, Has: vm.Use{Memory: c.Host.Memory, Files: c.Files(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
+		return admission.Host{Name: node, Capacity: vm.ResourceUse{Memory: c.Host.Memory, Files: c.RAMDirSize(), CPUs: c.Host.CPUs}, Known: c.Host.Memory > 0}
 	}
-	said, _ := c.Exchange.Said()
-	return admission.Host{Name: node, Has: vm.Use{Memory: vm.Size(said.Memory), Files: vm.Size(said.Files), CPUs: said.CPUs}, Known: said.Memory > 0}
+	peerInfo, _ := c.Exchange.PeerInfo()
+	return admission.Host{Name: node, Capacity: vm.ResourceUse{Memory: vm.Size(peerInfo.Memory), Files: vm.Size(peerInfo.Files), CPUs: peerInfo.CPUs}, Known: peerInfo.Memory > 0}
 }
 
 // RAMDirSize returns the size of the tmpfs that holds guest memory, or 0 if it is unknown.
-func (c *Commands) Files() vm.Size {
-	size, err := disk.Total(c.RAMDir)
+func (c *Commands) RAMDirSize() vm.Size {
+	size, err := disk.TmpfsSize(c.RAMDir)
 	if err != nil {
 		return 0
 	}
@@ -34,91 +34,91 @@ func (c *Commands) Files() vm.Size {
 
 // AdmissionState returns the cluster's hosts and all guests, including those being provisioned, as
 // input for admission checks.
-func (c *Commands) Both() admission.Pair {
+func (c *Commands) AdmissionState() admission.Pair {
 	record, _ := c.Members.Current()
 	guests := c.Guests.List()
 	p := admission.Pair{Self: c.Node, Guests: make([]admission.Guest, 0, len(guests))}
 	for _, m := range record.Members {
-		p.Hosts = append(p.Hosts, c.hostOf(m.Name))
+		p.Hosts = append(p.Hosts, c.hostCapacity(m.Name))
 	}
 	if len(p.Hosts) == 0 { // not in a cluster
-		p.Hosts = append(p.Hosts, c.hostOf(c.Node))
+		p.Hosts = append(p.Hosts, c.hostCapacity(c.Node))
 	}
 	for _, g := range guests {
-		now := g.Now()
-		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record.Spec, Owner: string(now.Owner), Wanted: (now.Wanted() || now.Running()) && !now.Gone})
+		now := g.State()
+		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record.Spec, Owner: string(now.Owner), Wanted: (now.ShouldRun() || now.IsRunning()) && !now.Removed})
 	}
-	for _, spec := range c.Making.Specs() {
+	for _, spec := range c.Provisioning.Specs() {
 		p.Guests = append(p.Guests, admission.Guest{Spec: spec, Owner: c.Node})
 	}
 	return p
 }
 
 // admitHere returns an error if this host lacks the memory to run the guest.
-func (c *Commands) admitHere(word string, spec vm.Spec, force bool) (warnings []string, err error) {
-	admitted, err := c.Both().Here(word, spec, force)
-	c.tellForced(spec.Name, admitted)
+func (c *Commands) admitHere(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
+	admitted, err := c.AdmissionState().CheckLocalMemory(verb, spec, force)
+	c.recordForced(spec.Name, admitted)
 	return admitted.Warnings, err
 }
 
 // admitForFailover returns an error if, with this guest, one node could no longer run all protected
 // guests alone. A node without a peer checks only its own memory.
-func (c *Commands) admitAlone(word string, spec vm.Spec, force bool) (warnings []string, err error) {
+func (c *Commands) admitForFailover(verb string, spec vm.Spec, force bool) (warnings []string, err error) {
 	if _, paired := c.Members.Peer(); !paired {
-		return c.admitHere(word, spec, force)
+		return c.admitHere(verb, spec, force)
 	}
-	both := c.Both()
-	if text := both.Copies(spec, c.Memory, vm.Size(c.Budget.Reserve())); text != "" {
+	pair := c.AdmissionState()
+	if text := pair.CheckpointMemoryWarning(spec, c.Memory, vm.Size(c.Budget.Reserve())); text != "" {
 		warnings = append(warnings, text)
 	}
-	admitted, err := both.Alone(word, spec, force)
-	c.tellForced(spec.Name, admitted)
+	admitted, err := pair.CheckFailoverCapacity(verb, spec, force)
+	c.recordForced(spec.Name, admitted)
 	return append(warnings, admitted.Warnings...), err
 }
 
 // admitDisks returns an error if a new guest's disks do not fit on this host, or on the peer if
 // they are replicated.
-func (c *Commands) admitDisks(spec vm.Spec, images vm.Images, force bool) (warnings []string, err error) {
-	if err := images.Possible(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
+func (c *Commands) admitDisks(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
+	if err := images.CheckFileSizes(spec, filepath.Join(c.StateDir, "vmctl.db")); err != nil {
 		return nil, specError(err)
 	}
 	free, err := c.Space.Free(c.StateDir)
 	if err != nil {
 		return nil, err
 	}
-	here, replica := images.Room(spec)
-	needs := []admission.Need{{Room: admission.Room{Node: c.Node, Free: free}, Takes: here}}
+	local, replica := images.RequiredSpace(spec)
+	needs := []admission.DiskDemand{{FreeSpace: admission.FreeSpace{Node: c.Node, Free: free}, Required: local}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
-		if said, heard := c.Exchange.Said(); heard != 0 && said.Grows { // older agents may not advertise free space
-			needs = append(needs, admission.Need{Room: admission.Room{Node: other.Name, Free: said.Room}, Takes: replica})
+		if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && peerInfo.Grows { // older agents may not advertise free space
+			needs = append(needs, admission.DiskDemand{FreeSpace: admission.FreeSpace{Node: other.Name, Free: peerInfo.Room}, Required: replica})
 		}
 	}
-	admitted, err := admission.Disks(spec.Name, needs, force)
-	c.tellForced(spec.Name, admitted)
+	admitted, err := admission.CheckNewDisks(spec.Name, needs, force)
+	c.recordForced(spec.Name, admitted)
 	return admitted.Warnings, err
 }
 
 // recordForced logs an event for each admission check that passed only because of --force.
-func (c *Commands) tellForced(guest string, admitted admission.Admitted) {
+func (c *Commands) recordForced(guest string, admitted admission.Result) {
 	for _, text := range admitted.Forced {
 		c.Journal.Record(events.Warning, "overcommitted", guest, text+"; the user gave --force")
 	}
 }
 
-func isMember(clusterInfo cluster.Cluster, node string) bool {
-	return slices.ContainsFunc(clusterInfo.Members, func(m cluster.Member) bool { return m.Name == node })
+func isMember(record cluster.Cluster, node string) bool {
+	return slices.ContainsFunc(record.Members, func(m cluster.Member) bool { return m.Name == node })
 }
 
 // checkClusterConstraints validates the parts of a spec that depend on the cluster: peer support,
 // start order and home node. before is the spec being replaced, or nil.
-func (c *Commands) checkPlace(word string, spec vm.Spec, before *vm.Spec) error {
-	if said, heard := c.Exchange.Said(); heard != 0 && !said.Holds && spec.Protection.Level == vm.ProtectFT {
-		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", word, spec.Name).
+func (c *Commands) checkClusterConstraints(verb string, spec vm.Spec, before *vm.Spec) error {
+	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && !peerInfo.Holds && spec.Protection.Level == vm.ProtectFT {
+		return api.Errorf(api.Conflict, "%s %s: the other node's version of vmctl does not know protection ft", verb, spec.Name).
 			WithHint("Upgrade it first, or use protection resume.")
 	}
-	if said, heard := c.Exchange.Said(); heard != 0 && spec.Protection.Level != vm.ProtectNone {
-		if err := said.Understands(spec); err != nil {
-			return api.Errorf(api.Conflict, "%s %s: %v", word, spec.Name, err).WithHint("Until then the guest can do without protection.")
+	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
+		if err := peerInfo.CheckSupports(spec); err != nil {
+			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can do without protection.")
 		}
 	}
 	after := spec.Recovery.After
@@ -129,7 +129,7 @@ func (c *Commands) checkPlace(word string, spec vm.Spec, before *vm.Spec) error 
 			known[s.Name] = s.Recovery.After
 		}
 		if problem := scheduler.CheckOrder(spec.Name, after, known); problem != "" {
-			return api.Errorf(api.Usage, "%s %s: %s", word, spec.Name, problem)
+			return api.Errorf(api.Usage, "%s %s: %s", verb, spec.Name, problem)
 		}
 	}
 	home := spec.Recovery.Home
@@ -137,7 +137,7 @@ func (c *Commands) checkPlace(word string, spec vm.Spec, before *vm.Spec) error 
 		return nil
 	}
 	if record, _ := c.Members.Current(); !isMember(record, home) {
-		return api.Errorf(api.Usage, "%s %s: the recovery home %q is not a node of this cluster", word, spec.Name, home)
+		return api.Errorf(api.Usage, "%s %s: the recovery home %q is not a node of this cluster", verb, spec.Name, home)
 	}
 	return nil
 }

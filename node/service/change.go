@@ -15,59 +15,59 @@ import (
 
 // Change implements api.Machines.
 func (c *Commands) Change(ctx context.Context, name string, change []byte, force bool) (api.VM, error) {
-	return Beside{c}.Refit(ctx, name, force, func(g *guest.Guest) (Refit, error) {
+	return InternalAPI{c}.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := vm.ChangeSpec(g.Spec(), change)
 		spec.Disks = storedDisks(spec.Disks, shownSpec(g).Disks, g.Spec().Disks)
-		return Refit{Spec: vm.Inherit(g.Spec(), spec)}, err
+		return SpecChange{Spec: vm.InheritNICSettings(g.Spec(), spec)}, err
 	})
 }
 
 // Reconfigure applies the change that plan returns. plan is called with the guest's operation lock
 // held.
-func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*guest.Guest) (Refit, error)) (api.VM, error) {
+func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, plan func(*guest.Guest) (SpecChange, error)) (api.VM, error) {
 	c := b.Commands
 	g, err := c.ownGuest(name)
 	if err != nil {
 		return api.VM{}, err
 	}
-	awaitMoved(ctx, g, c.Node)
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	if err := refuseMoved("change", g, c.Node); err != nil {
+	awaitFinalized(ctx, g, c.Node)
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	if err := refuseIfMigrating("change", g, c.Node); err != nil {
 		return api.VM{}, err
 	}
 	old := g.Spec()
-	wanted, err := wish(g)
+	requested, err := plan(g)
 	if err != nil {
 		return api.VM{}, err
 	}
-	spec, notes, err := c.changed(ctx, g, old, wanted)
+	spec, notes, err := c.validateChange(ctx, g, old, requested)
 	if err != nil {
 		return api.VM{}, err
 	}
 	if spec.Protection.Level != vm.ProtectNone {
-		if err := refuseFilling("protect", g); err != nil {
+		if err := refuseIfStreaming("protect", g); err != nil {
 			return api.VM{}, err
 		}
 	}
-	addresses, err := c.Both().Addresses("change", spec, &old, force)
+	addresses, err := c.AdmissionState().CheckMACs("change", spec, &old, force)
 	if err != nil {
 		return api.VM{}, err
 	}
-	c.tellForced(spec.Name, addresses)
+	c.recordForced(spec.Name, addresses)
 	warnings := append(notes, addresses.Warnings...)
-	if g.IsWanted() && (records.OtherHardware(old, spec) || spec.Protection.Level != old.Protection.Level) {
-		more, err := c.admitAlone("change", spec, force)
+	if g.ShouldRun() && (records.HardwareDiffers(old, spec) || spec.Protection.Level != old.Protection.Level) {
+		more, err := c.admitForFailover("change", spec, force)
 		if err != nil {
 			return api.VM{}, err
 		}
 		warnings = append(warnings, more...)
 	}
-	if change := func() error { return b.store(ctx, g, old, spec) }; wanted.Around == nil {
+	if change := func() error { return b.applySpec(ctx, g, old, spec) }; requested.Wrap == nil {
 		err = change()
 	} else {
 		var more []string
-		more, err = wanted.Around(spec, change)
+		more, err = requested.Wrap(spec, change)
 		warnings = append(warnings, more...)
 	}
 	if err != nil {
@@ -79,23 +79,23 @@ func (b Beside) Refit(ctx context.Context, name string, force bool, wish func(*g
 		}
 	}
 	if spec.Protection.Level != vm.ProtectNone { // the peer must know before we reply
-		if err := c.compareNow(ctx); err != nil {
+		if err := c.syncWithPeer(ctx); err != nil {
 			g.Log.Info("the peer will learn of the change later", "reason", err)
 		}
 	}
 	c.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
-	warnings = append(warnings, c.warnUnfiltered(spec.Name, wanted.Spec.NICs, old.NICs)...)
+	warnings = append(warnings, c.warnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
 	v := c.view(ctx, g)
-	v.Warnings = append(warnings, heldInVain(spec)...)
+	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
 }
 
 // applySpec applies a new spec to the guest and stores it.
-func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
+func (b InternalAPI) applySpec(ctx context.Context, g *guest.Guest, old, spec vm.Spec) error {
 	if err := g.LoadCDs(ctx, spec); err != nil {
 		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, b.Node, err)
 	}
-	if err := guest.Refit(ctx, g, old, spec); err != nil {
+	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
 		return err
 	}
 	if spec.Protection.Level != old.Protection.Level {
@@ -106,7 +106,7 @@ func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) er
 			return err
 		}
 	}
-	return g.Write(func(r *records.Guest) {
+	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec = spec
 		r.Single = r.Single && spec.Protection.Level == vm.ProtectNone // otherwise the peer deletes its new replica
 	})
@@ -114,24 +114,24 @@ func (b Beside) store(ctx context.Context, g *guest.Guest, old, spec vm.Spec) er
 
 // validateChange returns the changed spec with defaults applied, or an error if the change is not
 // allowed now.
-func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wanted Refit) (_ vm.Spec, warnings []string, _ error) {
-	spec := wanted.Spec
+func (c *Commands) validateChange(ctx context.Context, g *guest.Guest, old vm.Spec, requested SpecChange) (_ vm.Spec, warnings []string, _ error) {
+	spec := requested.Spec
 	if spec.Name != old.Name || spec.UUID != old.UUID {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the name and the uuid of a guest cannot change", old.Name)
 	}
-	host, tell := c.hostFor(ctx, spec)
+	host, warnNoKVM := c.hostFor(ctx, spec)
 	host = c.withPeer(host)
 	if spec = spec.Defaults(host); spec.CPU != old.CPU {
-		spec = spec.Tailored(host)
+		spec = spec.WithTunedCPU(host)
 	}
 	if spec.Protection.Level == vm.ProtectFT && old.Protection.Level != vm.ProtectFT && old.UsesVhost() {
 		spec.Vhost = nil // vhost was a default, and ft excludes it
 	}
-	spec.CloudInit = spec.CloudInit.After(old.CloudInit)
+	spec.CloudInit = spec.CloudInit.WithRevisionAfter(old.CloudInit)
 	if err := spec.ValidateChange(old, host); err != nil {
 		return spec, nil, err
 	}
-	asked := wanted.Spec
+	asked := requested.Spec
 	asked.Accel = spec.Accel
 	if err := asked.CheckAutoCPU(host); err != nil {
 		return spec, nil, err
@@ -147,21 +147,21 @@ func (c *Commands) changed(ctx context.Context, g *guest.Guest, old vm.Spec, wan
 		return spec, nil, api.Errorf(api.Usage, "change %s: firmware, Secure Boot and TPM are chosen when a guest is created", old.Name).
 			WithHint("Create a new guest with `--disk image=FILE`; `vmctl vm show %s` names the files of its disks.", old.Name)
 	}
-	if wanted.Around == nil && !vm.SameFiles(old, spec) {
+	if requested.Wrap == nil && !vm.SameFiles(old, spec) {
 		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
 			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 	}
-	if records.OtherHardware(old, spec) {
-		if err := (Beside{c}).mayRefit(ctx, g, old, spec); err != nil {
+	if records.HardwareDiffers(old, spec) {
+		if err := (InternalAPI{c}).checkHardwareChange(ctx, g, old, spec); err != nil {
 			return spec, nil, err
 		}
 	}
 	if spec.Recovery.Home == "" {
 		spec.Recovery.Home = c.Node // the spec predates home nodes
 	}
-	if err := c.checkPlace("change", spec, &old); err != nil {
+	if err := c.checkClusterConstraints("change", spec, &old); err != nil {
 		return spec, nil, err
 	}
-	tell()
+	warnNoKVM()
 	return spec, warnings, nil
 }

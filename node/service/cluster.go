@@ -18,7 +18,7 @@ import (
 
 // Init implements api.Clusters.
 func (c *Cluster) Init(ctx context.Context, name string) (api.Cluster, error) {
-	if err := c.Members.Found(name); err != nil {
+	if err := c.Members.CreateCluster(name); err != nil {
 		return api.Cluster{}, err
 	}
 	c.Journal.Record(events.Info, "cluster-made", "", "cluster "+name+" created")
@@ -33,46 +33,46 @@ func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err := transport.CheckAddr(addr, transport.NodePort); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
 	}
-	if _, paired := c.Members.Peer(); paired && !c.Core.PeerHeard() {
-		return c.meet(ctx, addr)
+	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() {
+		return c.reconnect(ctx, addr)
 	}
 	mode, err := c.enter(ctx, addr, token)
 	if err != nil {
 		return api.Cluster{}, err
 	}
 	ctx = context.WithoutCancel(ctx) // already a member: finish even if the client left
-	if err := c.joinAnew(ctx); err != nil {
+	if err := c.newIncarnation(ctx); err != nil {
 		return api.Cluster{}, err
 	}
-	if err := c.pair(ctx); err != nil {
+	if err := c.configureMembers(ctx); err != nil {
 		return api.Cluster{}, err
 	}
 	c.Journal.Record(events.Info, "cluster-joined", "", "joined the cluster through "+addr)
-	c.Exchange.Soon()
+	c.Exchange.Trigger()
 	c.awaitPeer(ctx, mode)
 	return c.Cluster(ctx)
 }
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
 func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, err error) {
-	defer c.Exchange.Hold()()
+	defer c.Exchange.BlockMerges()()
 	if mode, err = c.Members.Join(ctx, addr, token); err != nil {
 		return mode, err
 	}
-	had, err := c.Exchange.ForgetSettings()
-	if len(had) > 0 {
-		c.Journal.Record(events.Warning, "cluster-joined", "", "this node takes the users, tokens and services of the cluster, and forgets its own: "+strings.Join(had, ", "))
+	dropped, err := c.Exchange.DropSettings()
+	if len(dropped) > 0 {
+		c.Journal.Record(events.Warning, "cluster-joined", "", "this node takes the users, tokens and services of the cluster, and forgets its own: "+strings.Join(dropped, ", "))
 	}
 	return mode, err
 }
 
 // reconnect finds the peer at a new address. It is needed when both hosts have changed address, so
 // that neither can notify the other.
-func (c *Cluster) meet(ctx context.Context, addr string) (api.Cluster, error) {
-	if err := c.Members.Meet(ctx, addr); err != nil {
+func (c *Cluster) reconnect(ctx context.Context, addr string) (api.Cluster, error) {
+	if err := c.Members.SetPeerAddr(ctx, addr); err != nil {
 		return api.Cluster{}, err
 	}
-	c.Exchange.Soon()
+	c.Exchange.Trigger()
 	c.awaitPeer(context.WithoutCancel(ctx), "")
 	return c.Cluster(ctx)
 }
@@ -84,13 +84,13 @@ const joinBits = 32
 // newIncarnation restarts the lease core with an incarnation higher than any that a node of this
 // name has had in the cluster. The peer and the witness discard messages from lower incarnations,
 // and a replacement host would otherwise count its starts from one.
-func (c *Cluster) joinAnew(ctx context.Context) error {
+func (c *Cluster) newIncarnation(ctx context.Context) error {
 	record, _ := c.Members.Current()
 	var failed error
 	err := c.Core.Inspect(ctx, func(*ha.Core) {
-		failed = c.Self.Change(func(r *cluster.Own) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
+		failed = c.Self.Update(func(r *cluster.NodeRecord) { r.Boot = max(r.Boot, record.Joins<<joinBits) + 1 })
 		if failed == nil {
-			failed = c.coreAnew()
+			failed = c.reloadCore()
 		}
 	})
 	return errors.Join(err, failed)
@@ -98,28 +98,28 @@ func (c *Cluster) joinAnew(ctx context.Context) error {
 
 // reloadCore replaces the lease core with one loaded from the store. It must be called inside
 // Core.Inspect.
-func (c *Cluster) coreAnew() error {
+func (c *Cluster) reloadCore() error {
 	if err := c.LoadCore(); err != nil {
 		return err
 	}
-	c.Alarms.Lapse()
-	c.Peer.Silent(false, "")
+	c.Alarms.ClearLeaseAlarms()
+	c.Peer.SetLost(false, "")
 	return nil
 }
 
 // joinTimeout is how long a join waits for the peer to advertise its capacity and the tiebreaker
 // mode.
-const joinBound = 3 * time.Second
+const joinTimeout = 3 * time.Second
 
 // awaitPeer waits until the peer and the tiebreaker mode are known, so that the reply to a join
 // shows them. A reachable peer is not enough: an acknowledgement does not carry the mode.
 func (c *Cluster) awaitPeer(ctx context.Context, mode ha.Mode) {
-	ctx, cancel := context.WithTimeout(ctx, joinBound)
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		if _, told := c.Exchange.Said(); told > 0 && c.Core.PeerHeard() && (mode == "" || c.mode(ctx) == mode) {
+		if _, received := c.Exchange.PeerInfo(); received > 0 && c.Core.IsPeerReachable() && (mode == "" || c.mode(ctx) == mode) {
 			return
 		}
 		select {
@@ -141,31 +141,31 @@ func (c *Cluster) mode(ctx context.Context) (mode ha.Mode) {
 // ServeJoin handles another node's request to join the cluster.
 func (c *Cluster) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) {
 	var request transport.JoinRequest
-	err := transport.Answer(conn, &request, func() (any, error) {
-		reply, err := c.Members.Admit(request, conn.Remote(), c.mode(ctx))
+	err := transport.ServeCall(conn, &request, func() (any, error) {
+		reply, err := c.Members.Admit(request, conn.RemoteAddr(), c.mode(ctx))
 		if err != nil {
 			return nil, err
 		}
-		return reply, c.pair(ctx)
+		return reply, c.configureMembers(ctx)
 	})
 	if err != nil {
-		c.Journal.Seldom(events.Warning, "join-refused", "", fmt.Sprintf("node %q cannot join: %v", request.Node, err))
+		c.Journal.RecordThrottled(events.Warning, "join-refused", "", fmt.Sprintf("node %q cannot join: %v", request.Node, err))
 		return
 	}
 	c.Journal.Record(events.Info, "node-joined", "", request.Node+" joined the cluster")
-	c.Exchange.Soon()
+	c.Exchange.Trigger()
 }
 
 // configureMembers passes both node names to the lease core. If the cluster has a newer
 // configuration, such as one with a witness, it arrives with the first heartbeat.
-func (c *Cluster) pair(ctx context.Context) error {
+func (c *Cluster) configureMembers(ctx context.Context) error {
 	record, _ := c.Members.Current()
 	if other, ok := c.Members.Peer(); ok { // discard state from an earlier node of that name
 		if err := c.Peer.Forget(other.Name); err != nil {
 			return err
 		}
 	}
-	c.doubtReplicas()
+	c.invalidateStoppedReplicas()
 	var nodes [2]ha.NodeID
 	for i, member := range record.Members {
 		nodes[i] = ha.NodeID(member.Name)
@@ -175,10 +175,10 @@ func (c *Cluster) pair(ctx context.Context) error {
 
 // invalidateStoppedReplicas stops trusting the replicas of stopped guests, because the peer may now
 // be a different host. Replicas of running guests are checked by their identity instead.
-func (c *Cluster) doubtReplicas() {
+func (c *Cluster) invalidateStoppedReplicas() {
 	for _, g := range c.Guests.List() {
-		if now := g.Now(); now.Mine() && !now.Running() {
-			g.Doubt(c.Core)
+		if now := g.State(); now.IsOwner() && !now.IsRunning() {
+			g.DetachAsync(c.Core)
 		}
 	}
 }
@@ -202,33 +202,33 @@ func (c *Cluster) configure(ctx context.Context, change func(*ha.Cluster)) error
 func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 	record, id := c.Members.Current()
 	if id == nil {
-		return api.Cluster{}, cluster.NoCluster("look at the cluster")
+		return api.Cluster{}, cluster.NotInClusterError("look at the cluster")
 	}
-	core, err := c.inspect(ctx)
+	core, err := c.coreStatus(ctx)
 	if err != nil {
 		return api.Cluster{}, err
 	}
 	out := api.Cluster{Name: id.ClusterName, ID: id.Cluster, Mode: string(core.Cluster.Mode), Self: c.Node}
-	both := c.Both()
+	capacity := c.AdmissionState()
 	for _, m := range record.Members {
 		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true}
 		if m.Name != c.Node {
-			member.Reachable, member.SeenAgo = contactOf(core, core.PeerHeard)
-			member.State = c.Peer.Word()
+			member.Reachable, member.SeenAgo = lastContact(core, core.PeerLastSeen)
+			member.State = c.Peer.MemberState()
 		}
-		has := both.Host(m.Name).Has
-		need, fits := both.Fit(m.Name)
+		has := capacity.Host(m.Name).Capacity
+		need, fits := capacity.FitsAlone(m.Name)
 		member.CPUs, member.MemoryBytes = has.CPUs, int64(has.Memory)
 		member.FileBytes, member.NeededFileBytes = int64(has.Files), int64(need.Files)
 		member.NeededCPUs, member.NeededBytes, member.Fits = need.CPUs, int64(need.Memory), fits
 		out.Members = append(out.Members, member)
 	}
 	out.Bias, out.FenceDelaySeconds = string(core.Cluster.Bias), core.Cluster.FenceDelay.Seconds()
-	out.LeaseSeconds, out.TakeoverSeconds = time.Duration(core.Lease).Seconds(), time.Duration(core.Patience).Seconds()
+	out.LeaseSeconds, out.TakeoverSeconds = time.Duration(core.Lease).Seconds(), time.Duration(core.FailureTimeout).Seconds()
 	if core.Cluster.Mode == ha.ModeWitness {
 		w, _ := record.Witness(core.Cluster.Witness)
 		out.Witness = &api.Witness{Name: w.Name, Addr: w.Addr}
-		out.Witness.Reachable, out.Witness.SeenAgo = contactOf(core, core.WitnessHeard)
+		out.Witness.Reachable, out.Witness.SeenAgo = lastContact(core, core.WitnessLastSeen)
 	}
 	return out, nil
 }
@@ -237,7 +237,7 @@ func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witness, error) {
 	id := c.Members.Identity()
 	if id == nil {
-		return api.Witness{}, cluster.NoCluster("add a witness")
+		return api.Witness{}, cluster.NotInClusterError("add a witness")
 	}
 	token, err := transport.ParseToken(text, transport.WitnessToken)
 	if err != nil {
@@ -246,28 +246,28 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witnes
 	if err := transport.CheckAddr(addr, transport.WitnessPort); err != nil {
 		return api.Witness{}, api.Errorf(api.Usage, "add a witness: %v", err)
 	}
-	if err := c.mayChange(ctx, "add a witness"); err != nil {
+	if err := c.checkTiebreakerChange(ctx, "add a witness"); err != nil {
 		return api.Witness{}, err
 	}
 	reply, err := id.Enrol(ctx, addr, token)
 	if err != nil {
 		return api.Witness{}, cluster.ConnectError(err, "Check that `vmctl witness run` runs there and that the port is open.", "`vmctl witness token` on the machine with that address prints its token.")
 	}
-	told := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
-	if err := c.Members.AddWitnesses([]cluster.Witness{told}); err != nil {
+	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
+	if err := c.Members.AddWitnesses([]cluster.Witness{witness}); err != nil {
 		return api.Witness{}, err
 	}
-	if c.Core.PeerHeard() { // the peer needs the address before using the witness
-		if err := c.Exchange.Now(ctx); err != nil {
+	if c.Core.IsPeerReachable() { // the peer needs the address before using the witness
+		if err := c.Exchange.Sync(ctx); err != nil {
 			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
 		}
 	}
-	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeWitness, ha.NodeID(told.ID) })
+	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeWitness, ha.NodeID(witness.ID) })
 	if err != nil {
 		return api.Witness{}, err
 	}
-	c.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s has the third vote now", told.Name, addr))
-	return api.Witness{Name: told.Name, Addr: addr, Reachable: true}, nil
+	c.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s has the third vote now", witness.Name, addr))
+	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
 }
 
 // RemoveWitness implements api.Witnesses.
@@ -279,7 +279,7 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	if cluster.Witness == nil {
 		return api.Errorf(api.NotFound, "remove the witness: there is none")
 	}
-	if err := c.mayChange(ctx, "remove the witness"); err != nil {
+	if err := c.checkTiebreakerChange(ctx, "remove the witness"); err != nil {
 		return err
 	}
 	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeNone, "" })
@@ -291,10 +291,10 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 
 // lastContact reports whether a voter is reachable and how many seconds ago it was last seen, or
 // nil if never.
-func contactOf(core ha.Status, heard ha.Time) (bool, *float64) {
-	if heard == 0 {
+func lastContact(core ha.Status, lastSeen ha.Time) (bool, *float64) {
+	if lastSeen == 0 {
 		return false, nil
 	}
-	seconds := float64(core.Now-heard) / 1e9
-	return lease.Recently(core, heard), &seconds
+	seconds := float64(core.Now-lastSeen) / 1e9
+	return lease.IsRecent(core, lastSeen), &seconds
 }

@@ -15,18 +15,18 @@ import (
 // guests of an unreachable node fail over.
 func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Cluster, error) {
 	if c.Members.Identity() == nil {
-		return api.Cluster{}, cluster.NoCluster("set how long a lease lasts")
+		return api.Cluster{}, cluster.NotInClusterError("set how long a lease lasts")
 	}
 	length := time.Duration(change.Seconds * float64(time.Second)).Round(time.Millisecond)
-	if length < ha.ShortestLease || length > ha.LongestLease {
-		return api.Cluster{}, api.Errorf(api.Usage, "a lease of %v: use a time from %v to %v", length, ha.ShortestLease, ha.LongestLease)
+	if length < ha.MinLease || length > ha.MaxLease {
+		return api.Cluster{}, api.Errorf(api.Usage, "a lease of %v: use a time from %v to %v", length, ha.MinLease, ha.MaxLease)
 	}
-	if length < cluster.ShortestLease {
-		if err := c.noWatchdog(ctx, length); err != nil {
+	if length < cluster.MinWatchdogLease {
+		if err := c.requireNoWatchdog(ctx, length); err != nil {
 			return api.Cluster{}, err
 		}
 	}
-	if err := c.watchdogsInTime(ctx, length); err != nil {
+	if err := c.checkWatchdogMinimum(ctx, length); err != nil {
 		return api.Cluster{}, err
 	}
 	if length == ha.DefaultTiming().Lease {
@@ -45,12 +45,12 @@ func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Clu
 
 // checkWatchdogMinimum returns an error if the lease would be shortened below what a node's
 // watchdog needs. An unreachable peer is skipped; it raises its own alarm later.
-func (c *Cluster) watchdogsInTime(ctx context.Context, length time.Duration) error {
+func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration) error {
 	if length >= c.Core.LeaseTime() {
 		return nil
 	}
-	nodes := []api.Node{c.Describe()}
-	if c.Core.PeerHeard() {
+	nodes := []api.Node{c.NodeStatus()}
+	if c.Core.IsPeerReachable() {
 		if status, err := c.PeerClient().Status(ctx); err == nil {
 			nodes = append(nodes, status.Node)
 		}
@@ -66,19 +66,19 @@ func (c *Cluster) watchdogsInTime(ctx context.Context, length time.Duration) err
 
 // requireNoWatchdog returns an error if either node uses a watchdog. It guards leases so short that
 // a watchdog would reset a healthy host.
-func (c *Cluster) noWatchdog(ctx context.Context, length time.Duration) error {
+func (c *Cluster) requireNoWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{c.Node: c.Watchdog(ctx)}
 	if other, paired := c.Members.Peer(); paired {
 		status, err := c.PeerClient().Status(ctx)
 		if err != nil {
 			return api.Errorf(api.Unreachable, "a lease of %v: node %s must answer first, because a host with a watchdog needs at least %v: %v",
-				length, other.Name, cluster.ShortestLease, err)
+				length, other.Name, cluster.MinWatchdogLease, err)
 		}
 		devices[other.Name] = status.Node.Watchdog
 	}
 	for node, device := range devices {
 		if device != "" {
-			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %v", length, device, node, cluster.ShortestLease).
+			return api.Errorf(api.Conflict, "a lease of %v: the watchdog %s of node %s needs at least %v", length, device, node, cluster.MinWatchdogLease).
 				WithHint("Use a longer lease. Or take `watchdog` out of the config file of that node and restart its agent; guests that run there keep the watchdog until they are stopped.")
 		}
 	}

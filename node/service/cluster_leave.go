@@ -16,12 +16,12 @@ import (
 // is permanently gone. This node forgets the peer's guests, so that they do not appear in the next
 // cluster it joins.
 func (c *Cluster) Leave(ctx context.Context) error {
-	defer c.Hold()()
+	defer c.LockAdmission()()
 	record, id := c.Members.Current()
 	if id == nil {
 		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
 	}
-	theirs, err := c.letGo(ctx)
+	peerGuests, err := c.forgetCluster(ctx)
 	if err != nil {
 		return err
 	}
@@ -31,7 +31,7 @@ func (c *Cluster) Leave(ctx context.Context) error {
 		}
 	}
 	c.Journal.Record(events.Warning, "cluster-left", "", "left cluster "+record.Identity.ClusterName)
-	for _, g := range theirs {
+	for _, g := range peerGuests {
 		g.Leave()
 		select {
 		case <-g.Cleaned():
@@ -44,40 +44,40 @@ func (c *Cluster) Leave(ctx context.Context) error {
 
 // forgetCluster forgets the cluster and the peer's guests, and returns those guests. Record
 // exchange is suspended meanwhile, so nothing more is learned about them.
-func (c *Cluster) letGo(ctx context.Context) (theirs []*guest.Guest, err error) {
-	defer c.Exchange.Hold()()
+func (c *Cluster) forgetCluster(ctx context.Context) (peerGuests []*guest.Guest, err error) {
+	defer c.Exchange.BlockMerges()()
 	for _, g := range c.Guests.List() {
-		if err := c.mayLeave(g); err != nil {
+		if err := c.checkCanLeave(g); err != nil {
 			return nil, err
 		}
-		if !g.IsMine() {
-			theirs = append(theirs, g)
+		if !g.IsOwner() {
+			peerGuests = append(peerGuests, g)
 		}
 	}
-	return theirs, c.goAlone(ctx, theirs)
+	return peerGuests, c.becomeStandalone(ctx, peerGuests)
 }
 
 // becomeStandalone reconfigures the lease core for a single node. A core cannot drop guests that
 // the peer owns, so it is reloaded without them, as after an agent restart. That is safe: the new
 // core waits one window before granting anything, and the remaining guests need no lease.
-func (c *Cluster) goAlone(ctx context.Context, theirs []*guest.Guest) error {
+func (c *Cluster) becomeStandalone(ctx context.Context, peerGuests []*guest.Guest) error {
 	var failed error
 	err := c.Core.Inspect(ctx, func(core *ha.Core) {
 		alone := ha.Cluster{
 			Gen: core.Status().Cluster.Gen + 1, By: ha.NodeID(c.Node),
 			Nodes: [2]ha.NodeID{ha.NodeID(c.Node)}, Mode: ha.ModeNone,
 		}
-		if failed = c.Self.Change(func(r *cluster.Own) { r.Boot++ }); failed != nil {
+		if failed = c.Self.Update(func(r *cluster.NodeRecord) { r.Boot++ }); failed != nil {
 			return
 		}
-		if failed = c.Members.Leave(alone, ids(theirs)); failed == nil {
-			failed = c.coreAnew()
+		if failed = c.Members.Leave(alone, guestIDs(peerGuests)); failed == nil {
+			failed = c.reloadCore()
 		}
 	})
 	return errors.Join(err, failed)
 }
 
-func ids(guests []*guest.Guest) (list []string) {
+func guestIDs(guests []*guest.Guest) (list []string) {
 	for _, g := range guests {
 		list = append(list, g.ID)
 	}
@@ -85,12 +85,12 @@ func ids(guests []*guest.Guest) (list []string) {
 }
 
 // checkCanLeave returns an error if g is protected, because its protection depends on both nodes.
-func (c *Cluster) mayLeave(g *guest.Guest) error {
+func (c *Cluster) checkCanLeave(g *guest.Guest) error {
 	name, owner := g.Name(), g.OwnerName()
 	switch {
 	case g.Spec().Protection.Level == vm.ProtectNone:
 		return nil
-	case g.IsMine():
+	case g.IsOwner():
 		return api.Errorf(api.Conflict, "leave the cluster: %s is protected by the peer", name).
 			WithHint("First run `vmctl vm set %s --protection none`. The guest keeps running.", name)
 	}

@@ -24,26 +24,26 @@ type Cluster struct {
 	Exchange *cluster.Exchange
 	Peer     *cluster.Peer
 	Self     *cluster.Self
-	Core     *lease.Decider
-	Guests   *guest.All
-	Fence    *cluster.Device // powers off the peer; nil if not configured
+	Core     *lease.Driver
+	Guests   *guest.Manager
+	Fence    *cluster.FenceDevice // powers off the peer; nil if not configured
 
 	Watchdog func(context.Context) string // returns this host's watchdog device, or ""
 
 	// LockAdmission blocks the creation of guests until release is called.
-	Hold func() (release func())
+	LockAdmission func() (release func())
 	// AdmissionState returns the hosts and the guests that they must be able to run.
-	Both func() admission.Pair
+	AdmissionState func() admission.Pair
 	// LoadCore rebuilds the lease core from the store. It is called on the core's goroutine.
 	LoadCore func() error
 	// NodeStatus returns the status of this node.
-	Describe func() api.Node
+	NodeStatus func() api.Node
 	// PeerClient returns a client for the peer's agent.
 	PeerClient func() *api.Client
 }
 
 // coreStatus returns the status of the lease core.
-func (c *Cluster) inspect(ctx context.Context) (core ha.Status, err error) {
+func (c *Cluster) coreStatus(ctx context.Context) (core ha.Status, err error) {
 	err = c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() })
 	return core, err
 }

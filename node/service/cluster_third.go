@@ -15,14 +15,14 @@ import (
 
 // fenceCheckInterval is how often the fencing device is tested, so that a broken device is noticed
 // before it is needed.
-const fenceCheckEvery = 10 * time.Minute
+const fenceCheckInterval = 10 * time.Minute
 
 // FencePeer powers off the peer and reports the result to the lease core.
-func (c *Cluster) SwitchOff(ctx context.Context, order ha.Fence) {
+func (c *Cluster) FencePeer(ctx context.Context, order ha.Fence) {
 	result := ha.Fenced{ID: order.ID, Err: "this node has no fencing device in its config file"}
 	if device := c.Fence; device != nil {
 		c.Journal.Record(events.Alarm, "fencing", "", fmt.Sprintf("%s is silent: switching it off with %s", order.Node, device.Agent))
-		err := device.Off(ctx, c.Log)
+		err := device.PowerOff(ctx, c.Log)
 		if ctx.Err() != nil {
 			return // the next agent orders its own fence operation
 		}
@@ -34,7 +34,7 @@ func (c *Cluster) SwitchOff(ctx context.Context, order ha.Fence) {
 	if result.OK {
 		c.Journal.Record(events.Warning, "fenced", "", fmt.Sprintf("%s is off, as %s confirmed", order.Node, c.Fence.Agent))
 	}
-	c.Core.Tell(result)
+	c.Core.Submit(result)
 }
 
 // CheckFence implements api.Thirds. It queries the peer's power state through this node's fencing
@@ -52,7 +52,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	}
 	check.Agent, check.Peer = device.Agent, other.Name
 	power, err := device.Verify(ctx, c.Log)
-	if errors.Is(err, cluster.ErrMissing) {
+	if errors.Is(err, cluster.ErrFenceAgentMissing) {
 		return check, api.Errorf(api.Failed, "the fence agent %s is not installed on node %s", device.Agent, c.Node).
 			WithHint("Install the package fence-agents there, or correct `agent` in the section `fence:` of its config file.")
 	}
@@ -60,7 +60,7 @@ func (c *Cluster) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 		return check, api.Errorf(api.Failed, "the fencing device of node %s does not report whether %s is on: %v", c.Node, other.Name, err)
 	}
 	check.Power = power.String()
-	if power == cluster.Off && c.Core.PeerHeard() {
+	if power == cluster.PowerOff && c.Core.IsPeerReachable() {
 		return check, api.Errorf(api.Failed, "the fencing device of node %s says that %s is off, but that node is on: the device belongs to another machine", c.Node, other.Name)
 	}
 	return check, nil
@@ -88,7 +88,7 @@ func (c *Cluster) WatchFence(ctx context.Context) {
 			checked = time.Time{}
 			continue
 		}
-		if time.Since(checked) < fenceCheckEvery {
+		if time.Since(checked) < fenceCheckInterval {
 			continue
 		}
 		_, err := c.CheckFence(ctx)
@@ -110,7 +110,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	mode := ha.Mode(change.Mode)
 	switch {
 	case c.Members.Identity() == nil:
-		return api.Cluster{}, cluster.NoCluster("set the mode " + change.Mode)
+		return api.Cluster{}, cluster.NotInClusterError("set the mode " + change.Mode)
 	case mode == ha.ModeWitness:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
 			WithHint("Use `vmctl witness add ADDR:PORT --token TOKEN`.")
@@ -121,11 +121,11 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 	case mode != ha.ModeNone && !paired:
 		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: this node has no peer yet", mode).WithHint("See `vmctl cluster join`.")
 	}
-	if err := c.mayChange(ctx, "set the mode "+change.Mode); err != nil {
+	if err := c.checkTiebreakerChange(ctx, "set the mode "+change.Mode); err != nil {
 		return api.Cluster{}, err
 	}
 	if mode == ha.ModeFence {
-		if err := c.fencesWork(ctx, other.Name); err != nil {
+		if err := c.checkBothFences(ctx, other.Name); err != nil {
 			return api.Cluster{}, err
 		}
 	}
@@ -151,13 +151,13 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 
 // checkTiebreakerChange returns an error if there is a tiebreaker and the peer is unreachable.
 // After a change, neither node could take over the other's guests.
-func (c *Cluster) mayChange(ctx context.Context, what string) error {
-	core, err := c.inspect(ctx)
+func (c *Cluster) checkTiebreakerChange(ctx context.Context, what string) error {
+	core, err := c.coreStatus(ctx)
 	if err != nil {
 		return err
 	}
 	other, paired := c.Members.Peer()
-	if core.Cluster.Mode == ha.ModeNone || !paired || lease.Recently(core, core.PeerHeard) {
+	if core.Cluster.Mode == ha.ModeNone || !paired || lease.IsRecent(core, core.PeerLastSeen) {
 		return nil
 	}
 	return api.Errorf(api.Unsafe, "%s: node %s is silent, and the current mode must still decide about its guests", what, other.Name).
@@ -165,11 +165,11 @@ func (c *Cluster) mayChange(ctx context.Context, what string) error {
 }
 
 // checkBothFences returns an error unless the fencing devices of both nodes work.
-func (c *Cluster) fencesWork(ctx context.Context, other string) error {
+func (c *Cluster) checkBothFences(ctx context.Context, other string) error {
 	if _, err := c.CheckFence(ctx); err != nil {
 		return err
 	}
-	if !c.Core.PeerHeard() {
+	if !c.Core.IsPeerReachable() {
 		return api.Errorf(api.Unreachable, "set the mode fence: node %s does not answer, so its fencing device cannot be checked", other)
 	}
 	_, err := c.PeerClient().CheckFence(ctx)

@@ -23,17 +23,17 @@ type Commands struct {
 	RAMDir   string
 	Host     vm.Host // without the accelerator; see Accel
 	// Accel returns this host's accelerator. It waits briefly if the KVM probe has not finished.
-	Accel  func(context.Context) host.Result
-	Memory vm.Size // total host memory
-	Budget *host.Budget
-	Space  *Space
-	Making Guests
+	Accel        func(context.Context) host.AccelResult
+	Memory       vm.Size // total host memory
+	Budget       *host.MemoryBudget
+	Space        *DiskSpace
+	Provisioning PendingGuests
 	// CheckHost returns an error if this host lacks something that a guest needs; see vm.Platform.
-	Lacks func(vm.Spec) error
+	CheckHost func(vm.Spec) error
 	// StartProbe checks whether QEMU can start a guest's machine configuration.
-	Starts *vm.Starts
+	StartProbe *vm.StartChecker
 	// DivergedPolicy determines when a former owner's diverged disks may be deleted.
-	KeptPolicy replication.KeptPolicy
+	DivergedPolicy replication.DivergedPolicy
 
 	DB       *store.DB
 	Log      *slog.Logger
@@ -42,9 +42,9 @@ type Commands struct {
 	Exchange *cluster.Exchange
 	Peer     *cluster.Peer
 	Self     *cluster.Self
-	Core     *lease.Decider
-	Planner  *guest.PlannerPlanner
-	Guests   *guest.All
+	Core     *lease.Driver
+	Planner  *guest.StartPlanner
+	Guests   *guest.Manager
 
 	// Cluster reports the cluster's members.
 	Cluster interface {
@@ -53,33 +53,33 @@ type Commands struct {
 	// Backup returns the backup status of a guest, or nil if it has no backups.
 	Backup func(uuid string) *api.GuestBackup
 	// NodeStatus returns the status of this node.
-	Describe func() api.Node
+	NodeStatus func() api.Node
 	// PeerClient returns a client for the peer's agent.
 	PeerClient func() *api.Client
 
-	admits sync.Mutex // serializes the admission of new guests
-	starts sync.Mutex // held from a guest's memory check until it is marked as wanted
+	admitMu sync.Mutex // serializes the admission of new guests
+	startMu sync.Mutex // held from a guest's memory check until it is marked as wanted
 }
 
 // LockAdmission blocks the admission and registration of guests until release is called. Guests
 // that were already admitted continue to create their disks.
-func (c *Commands) Hold() (release func()) {
-	c.admits.Lock()
-	return c.admits.Unlock
+func (c *Commands) LockAdmission() (release func()) {
+	c.admitMu.Lock()
+	return c.admitMu.Unlock
 }
 
 // hostFor returns the host description for which a guest is configured. Call warnNoKVM once the
 // guest exists: it logs an event if the guest got emulation only because KVM is currently
 // unavailable.
-func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, tell func()) {
-	host, slow := c.Host, ""
-	tell = func() {
-		if slow != "" {
-			c.Journal.Record(events.Warning, "no-kvm", spec.Name, slow)
+func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, warnNoKVM func()) {
+	host, warning := c.Host, ""
+	warnNoKVM = func() {
+		if warning != "" {
+			c.Journal.Record(events.Warning, "no-kvm", spec.Name, warning)
 		}
 	}
 	if spec.Accel == vm.AccelTCG {
-		return host, tell
+		return host, warnNoKVM
 	}
 	found := c.Accel(ctx)
 	host.Accel = found.Accel
@@ -87,20 +87,20 @@ func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, tel
 	case found.Pending && spec.Accel == vm.AccelKVM:
 		host.Accel = vm.AccelKVM // trust the user while the probe is pending
 	case found.Passing && spec.Accel != vm.AccelKVM:
-		slow = spec.Name + " is made to run by emulation, slowly, because KVM runs no guests here at present (" + found.Reason + "); " +
+		warning = spec.Name + " is made to run by emulation, slowly, because KVM runs no guests here at present (" + found.Reason + "); " +
 			"once it does, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
 	case found.Pending:
-		slow = "KVM has not answered yet whether it works, so " + spec.Name + " is made to run by emulation, slowly; " +
+		warning = "KVM has not answered yet whether it works, so " + spec.Name + " is made to run by emulation, slowly; " +
 			"once it has, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
 	}
-	return host, tell
+	return host, warnNoKVM
 }
 
 // withPeer adds the peer's QEMU capabilities, because a guest's hardware must suit both hosts.
 func (c *Commands) withPeer(host vm.Host) vm.Host {
 	if _, host.Paired = c.Members.Peer(); host.Paired {
-		said, _ := c.Exchange.Said()
-		host.Peer = said.QEMU
+		peerInfo, _ := c.Exchange.PeerInfo()
+		host.Peer = peerInfo.QEMU
 	}
 	return host
 }

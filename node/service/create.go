@@ -21,32 +21,32 @@ import (
 
 // Create implements api.Machines.
 func (c *Commands) Create(ctx context.Context, spec vm.Spec, force bool) (api.VM, error) {
-	return Beside{c}.CreateNew(ctx, spec, force, nil)
+	return InternalAPI{c}.CreateNew(ctx, spec, force, nil)
 }
 
 // createOptions controls how a guest is created.
-type creation struct {
+type createOptions struct {
 	fresh bool // not a clone or restore, so hardware may be chosen
 	force bool
 }
 
 // complete applies defaults to a spec and validates it. It also returns warnings about those
 // defaults.
-func (how creation) complete(asked vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
-	if spec = asked.Defaults(host); how.fresh {
-		spec = spec.Tailored(host).Accelerated(asked, host)
+func (opts createOptions) complete(requested vm.Spec, host vm.Host) (spec vm.Spec, warnings []string, err error) {
+	if spec = requested.Defaults(host); opts.fresh {
+		spec = spec.WithTunedCPU(host).WithFastIO(requested, host)
 	}
 	if err := spec.Validate(host); err != nil {
 		return spec, nil, err
 	}
 	switch err := spec.CheckCPULevel(host); {
-	case err != nil && how.fresh:
+	case err != nil && opts.fresh:
 		return spec, nil, err
 	case err != nil: // a backup must be restorable on any remaining host
 		warnings = append(warnings, events.OneLine(err.Error())+". The guest boots without these features")
 	}
-	asked.Accel = spec.Accel
-	if text := asked.CPUWarning(host); text != "" {
+	requested.Accel = spec.Accel
+	if text := requested.CPUWarning(host); text != "" {
 		warnings = append(warnings, text)
 	}
 	return spec, warnings, nil
@@ -54,42 +54,42 @@ func (how creation) complete(asked vm.Spec, host vm.Host) (spec vm.Spec, warning
 
 // create implements Create. If fill is not nil, it is called to write the disks before the guest is
 // registered.
-func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill func(context.Context, vm.Layout) error) (api.VM, error) {
-	force := how.force
-	if err := c.refusesGuests("create", spec.Name); err != nil {
+func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, fill func(context.Context, vm.Layout) error) (api.VM, error) {
+	force := opts.force
+	if err := c.refuseIfUnavailable("create", spec.Name); err != nil {
 		return api.VM{}, err
 	}
-	taken, err := isTaken(ctx, c, spec.UUID)
+	uuidRetiring, err := isUUIDRetiring(ctx, c, spec.UUID)
 	if err != nil {
 		return api.VM{}, err
 	}
-	if taken {
+	if uuidRetiring {
 		spec.UUID = ""
 	}
-	if how.fresh {
+	if opts.fresh {
 		c.awaitPeerCPU(ctx)
 	}
-	host, tell := c.hostFor(ctx, spec)
+	host, warnNoKVM := c.hostFor(ctx, spec)
 	host = c.withPeer(host)
-	asked := spec.NICs
+	requested := spec.NICs
 	if spec.Recovery.Home == "" {
 		spec.Recovery.Home = c.Node
 	}
-	spec, notes, err := how.complete(spec, host)
+	spec, notes, err := opts.complete(spec, host)
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := c.Starts.Try(ctx, spec); err != nil {
+	if err := c.StartProbe.Check(ctx, spec); err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "create %s: %v", spec.Name, err).WithHint("To see what this host lacks, use `vmctl doctor`.")
 	}
-	release := c.Hold()
+	release := c.LockAdmission()
 	defer func() { release() }()
-	if err := c.refusesGuests("create", spec.Name); err != nil { // the node's state may have changed meanwhile
+	if err := c.refuseIfUnavailable("create", spec.Name); err != nil { // the node's state may have changed meanwhile
 		return api.VM{}, err
 	}
-	if c.Core.PeerHeard() {
+	if c.Core.IsPeerReachable() {
 		// The peer may have a guest of this name that this node has not learned of yet.
-		if err := c.Exchange.Now(ctx); err != nil {
+		if err := c.Exchange.Sync(ctx); err != nil {
 			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
 		}
 	}
@@ -102,55 +102,55 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 			return api.VM{}, refused
 		}
 	}
-	for _, other := range c.Making.Specs() {
+	for _, other := range c.Provisioning.Specs() {
 		if other.Name == spec.Name || other.UUID == spec.UUID {
 			return api.VM{}, api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being made: %s", spec.Name, other.Name)
 		}
 	}
-	if err := c.checkPlace("create", spec, nil); err != nil {
+	if err := c.checkClusterConstraints("create", spec, nil); err != nil {
 		return api.VM{}, err
 	}
-	if err := c.Both().Define("create", spec, c.RAMDir); err != nil {
+	if err := c.AdmissionState().CheckDefine("create", spec, c.RAMDir); err != nil {
 		return api.VM{}, err
 	}
 	images, err := vm.FindImages(ctx, spec, c.Host)
 	if err != nil {
 		return api.VM{}, specError(err)
 	}
-	if err := (Beside{c}).CheckUserDisks("create "+spec.Name, spec.Disks...); err != nil {
+	if err := (InternalAPI{c}).CheckUserDisks("create "+spec.Name, spec.Disks...); err != nil {
 		return api.VM{}, err
 	}
 	warnings, err := c.admit(spec, images, force)
 	if err != nil {
 		return api.VM{}, err
 	}
-	former, _, err := last(c, spec.UUID)
+	former, _, err := lastRecordedEpoch(c, spec.UUID)
 	if err != nil {
 		return api.VM{}, err
 	}
 	g := c.Guests.New(spec)
 	if former > 0 {
-		g = c.Guests.Again(spec, former+2) // the peer may have used former+1
+		g = c.Guests.NewAtEpoch(spec, former+2) // the peer may have used former+1
 	}
-	here, _ := images.Room(spec)
-	defer c.Space.Hold(c.StateDir, here.Now, func() int64 { return TakenIn(g.Layout.Part()) })()
-	if short := c.Space.Short(); short > 0 && here.Now > 0 && !force { // space was reserved for another guest meanwhile
+	local, _ := images.RequiredSpace(spec)
+	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.PartialDir()) })()
+	if short := c.Space.Shortfall(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
 		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks take %v at once, and node %s has promised its room to guests that are being moved there: it lacks %v",
-			spec.Name, vm.Size(here.Now), c.Node, vm.Size(short)).WithHint("Try again when they are there.")
+			spec.Name, vm.Size(local.Initial), c.Node, vm.Size(short)).WithHint("Try again when they are there.")
 	}
-	files := append(c.Guests.UsedDisks(""), c.Making.Files()...)
-	made := c.Making.Begin(spec, vm.Files(spec, g.Layout, false))
+	files := append(c.Guests.UsedDisks(""), c.Provisioning.Files()...)
+	endProvisioning := c.Provisioning.Begin(spec, vm.DiskPaths(spec, g.Layout, false))
 	release() // creating the disks may take hours
 	err = vm.Create(ctx, spec, g.Layout, c.Host, images, files, fill)
-	release = c.Hold()
-	made()
+	release = c.LockAdmission()
+	endProvisioning()
 	if err != nil {
 		return api.VM{}, specError(err)
 	}
-	if c.Self.Maintenance() {
+	if c.Self.InMaintenance() {
 		warnings = append(warnings, fmt.Sprintf("node %s has gone into maintenance meanwhile: %s stays there, and is off", c.Node, spec.Name))
 	}
-	if err := g.Label((&Register{Commands: c}).whose()); err != nil {
+	if err := g.WriteLabel((&Registrar{Commands: c}).membership()); err != nil {
 		return api.VM{}, errors.Join(err, vm.Remove(g.Layout))
 	}
 	// Finish even if the client disconnects, so that no half-created guest remains.
@@ -158,19 +158,19 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-created", spec.Name, fmt.Sprintf("%s created: CPUs %d, memory %v, protection %s", spec.Name, spec.CPUs, spec.Memory, spec.Protection.Level))
-	tell()
-	if err := c.contest(ctx, g); err != nil {
+	warnNoKVM()
+	if err := c.resolveNameConflict(ctx, g); err != nil {
 		return api.VM{}, err
 	}
-	if taken {
+	if uuidRetiring {
 		warnings = append(warnings, "the UUID in the spec is that of a removed guest, of which not everybody has heard, so "+spec.Name+" has another one: "+spec.UUID)
 	}
-	if lacks := peerLacks(c, g); lacks != "" {
-		warnings = append(warnings, lacks)
+	if missing := peerPrerequisiteWarning(c, g); missing != "" {
+		warnings = append(warnings, missing)
 	}
-	warnings = slices.Concat(warnings, notes, c.warnUnfiltered(spec.Name, asked, nil))
+	warnings = slices.Concat(warnings, notes, c.warnUnfiltered(spec.Name, requested, nil))
 	v := c.view(ctx, g)
-	v.Warnings = append(warnings, heldInVain(spec)...)
+	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
 }
 
@@ -179,15 +179,15 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, how creation, fill f
 func (c *Commands) awaitPeerCPU(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	for asked := false; c.Core.PeerHeard() && ctx.Err() == nil; asked = true {
-		said, heard := c.Exchange.Said()
-		if reports := said.Understands(vm.Spec{Queues: 2}) == nil; said.QEMU.TCG.Known() || heard != 0 && !reports {
+	for requested := false; c.Core.IsPeerReachable() && ctx.Err() == nil; requested = true {
+		peerInfo, received := c.Exchange.PeerInfo()
+		if reports := peerInfo.CheckSupports(vm.Spec{Queues: 2}) == nil; peerInfo.QEMU.TCG.Known() || received != 0 && !reports {
 			return
 		}
-		if asked {
-			task.Pause(ctx, 100*time.Millisecond)
+		if requested {
+			task.Sleep(ctx, 100*time.Millisecond)
 		}
-		if c.Exchange.Now(ctx) != nil {
+		if c.Exchange.Sync(ctx) != nil {
 			return
 		}
 	}
@@ -195,42 +195,42 @@ func (c *Commands) awaitPeerCPU(ctx context.Context) {
 
 // peerPrerequisiteWarning returns why the peer could not run a protected guest that it has just
 // learned of, or "" if it could.
-func peerLacks(c *Commands, g *guest.Guest) string {
+func peerPrerequisiteWarning(c *Commands, g *guest.Guest) string {
 	other, _ := c.Members.Peer()
-	said, _ := c.Exchange.Said()
-	if lacks := said.Lacks[g.ID]; lacks != "" && g.Spec().Protection.Level != vm.ProtectNone {
-		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), other.Name, lacks)
+	peerInfo, _ := c.Exchange.PeerInfo()
+	if missing := peerInfo.Lacks[g.ID]; missing != "" && g.Spec().Protection.Level != vm.ProtectNone {
+		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), other.Name, missing)
 	}
 	return ""
 }
 
 // admit runs the capacity and MAC address checks for a new guest.
-func (c *Commands) admit(spec vm.Spec, images vm.Images, force bool) (warnings []string, err error) {
+func (c *Commands) admit(spec vm.Spec, images vm.SourceImages, force bool) (warnings []string, err error) {
 	if spec.Protection.Level != vm.ProtectNone { // unprotected guests are checked when they start
-		if warnings, err = c.admitAlone("create", spec, force); err != nil {
+		if warnings, err = c.admitForFailover("create", spec, force); err != nil {
 			return nil, err
 		}
 		if _, paired := c.Members.Peer(); paired {
-			warnings = append(warnings, c.Both().Slow(spec)...)
+			warnings = append(warnings, c.AdmissionState().CPUWarnings(spec)...)
 		}
 	}
-	addresses, err := c.Both().Addresses("create", spec, nil, force)
+	addresses, err := c.AdmissionState().CheckMACs("create", spec, nil, force)
 	if err != nil {
 		return nil, err
 	}
-	c.tellForced(spec.Name, addresses)
+	c.recordForced(spec.Name, addresses)
 	disks, err := c.admitDisks(spec, images, force)
 	return slices.Concat(images.Warnings(spec), warnings, addresses.Warnings, disks), err
 }
 
 // resolveNameConflict checks whether the peer created a guest with the same name at the same time.
 // Both nodes keep the guest with the lower UUID, and do so before either guest is started.
-func (c *Commands) contest(ctx context.Context, g *guest.Guest) error {
-	if !c.Core.PeerHeard() {
-		c.Exchange.Soon()
+func (c *Commands) resolveNameConflict(ctx context.Context, g *guest.Guest) error {
+	if !c.Core.IsPeerReachable() {
+		c.Exchange.Trigger()
 		return nil
 	}
-	if err := c.Exchange.Now(ctx); err != nil {
+	if err := c.Exchange.Sync(ctx); err != nil {
 		c.Log.Info("cannot exchange the list of guests with the peer after a guest was created", "error", err)
 		return nil
 	}
@@ -249,7 +249,7 @@ func (c *Commands) contest(ctx context.Context, g *guest.Guest) error {
 // register stores a new guest and makes this node its owner. On failure it removes the guest
 // completely.
 func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
-	record := g.Now().Record
+	record := g.State().Record
 	var former *records.Guest // a removed guest with the same UUID
 	err := c.DB.Update(func(tx *store.Tx) error {
 		for row, err := range records.Guests.Prefix(tx, "") {
@@ -271,15 +271,15 @@ func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
 	if err != nil {
 		return errors.Join(err, vm.Remove(g.Layout))
 	}
-	g.Place(ha.NodeID(c.Node), record.Epoch)
+	g.SetOwner(ha.NodeID(c.Node), record.Epoch)
 	c.Guests.Add(g)
 	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.Own{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: record.Epoch}}
+		return ha.AddGuest{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: record.Epoch}}
 	})
 	if err == nil {
 		return nil
 	}
-	g.Forget()
+	g.MarkRemoved()
 	<-g.Cleaned()
 	return errors.Join(err, c.DB.Update(func(tx *store.Tx) error {
 		if former != nil { // the peer may not know of the removal yet
@@ -299,9 +299,9 @@ func specError(err error) error {
 		is   error
 		code api.Code
 	}{
-		{disk.ErrFetched, api.Unsafe}, {disk.ErrReserve, api.Conflict},
+		{disk.ErrDownloadedReference, api.Unsafe}, {disk.ErrReserve, api.Conflict},
 		{vm.ErrBadSpec, api.Usage}, {vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
-		{vm.ErrStopped, api.Conflict}, {vm.ErrNotFound, api.NotFound}, {os.ErrNotExist, api.Usage}, {vm.ErrNoRoom, api.Conflict},
+		{vm.ErrStopped, api.Conflict}, {vm.ErrNotFound, api.NotFound}, {os.ErrNotExist, api.Usage}, {vm.ErrNoSpace, api.Conflict},
 	}
 	for _, c := range codes {
 		if errors.Is(err, c.is) {
@@ -313,15 +313,15 @@ func specError(err error) error {
 
 // ownGuest returns the named guest, or an error if this node does not own it.
 func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
-	g, err := c.Guests.Named(name)
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return nil, err
 	}
-	if g.Now().Owner == "" {
+	if g.State().Owner == "" {
 		return nil, api.Errorf(api.Conflict, "it is not known which node owns %s", name).
 			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` there takes the guest back, and `vmctl vm rm %s --force` removes it.", name, name)
 	}
-	if !g.IsMine() {
+	if !g.IsOwner() {
 		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", g.Name(), g.OwnerName()).WithHint("Try again.")
 	}
 	return g, nil
@@ -329,7 +329,7 @@ func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 
 // refuseIfUnavailable returns an error if this node is shutting down or in maintenance, when users
 // may not create or start guests on it.
-func (c *Commands) refusesGuests(verb, name string) error {
+func (c *Commands) refuseIfUnavailable(verb, name string) error {
 	switch record := c.Self.Current(); {
 	case record.Down:
 		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, c.Node)

@@ -19,46 +19,46 @@ import (
 )
 
 // relocationProgressInterval is the minimum time between two progress reports of a disk relocation.
-const tellEvery = 200 * time.Millisecond
+const relocationProgressInterval = 200 * time.Millisecond
 
 // DiskMover relocates guest disks to other directories on this host.
 type DiskMover struct{ Commands *Commands }
 
 // MoveDisk implements api.DiskMover. The guest is not locked during the copy, so the user may stop
 // or start it meanwhile.
-func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options api.DiskMoveOptions, tell func(api.DiskMove)) (api.DiskMove, error) {
+func (d *DiskMover) MoveDisk(ctx context.Context, name, diskName string, options api.DiskMoveOptions, progress func(api.DiskMove)) (api.DiskMove, error) {
 	c := d.Commands
 	g, err := c.ownGuest(name)
 	if err != nil {
 		return api.DiskMove{}, err
 	}
-	if !g.Protect.Moves.Begin() {
+	if !g.Primary.Relocator.TryBegin() {
 		return api.DiskMove{}, api.Errorf(api.Conflict, "move disk %s of %s: a disk of the guest is being moved already", diskName, g.Name()).WithHint("Try again when that is done.")
 	}
-	defer g.Protect.Moves.End()
-	said, move, err := d.plan(ctx, g, diskName, options)
-	if err != nil || said.State == api.DiskMoved {
-		return said, moveError(g.Name(), diskName, err)
+	defer g.Primary.Relocator.End()
+	status, relocation, err := d.plan(ctx, g, diskName, options)
+	if err != nil || status.State == api.DiskMoved {
+		return status, relocationError(g.Name(), diskName, err)
 	}
-	said, err = d.carryOut(ctx, g, said, move, tell)
-	return said, moveError(g.Name(), diskName, err)
+	status, err = d.execute(ctx, g, status, relocation, progress)
+	return status, relocationError(g.Name(), diskName, err)
 }
 
 // execute performs a planned relocation.
-func (d *DiskMover) carryOut(ctx context.Context, g *guest.Guest, said api.DiskMove, move replication.Relocation, tell func(api.DiskMove)) (_ api.DiskMove, err error) {
+func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.DiskMove, relocation replication.Relocation, progress func(api.DiskMove)) (_ api.DiskMove, err error) {
 	c := d.Commands
-	defer c.Space.Hold(filepath.Dir(move.To.Path), move.Need, func() int64 {
-		taken, _ := disk.Taken(move.To.Path)
-		return taken + disk.Made(move.To.Path)
+	defer c.Space.Reserve(filepath.Dir(relocation.To.Path), relocation.RequiredBytes, func() int64 {
+		taken, _ := disk.AllocatedBytes(relocation.To.Path)
+		return taken + disk.PartialBytes(relocation.To.Path)
 	})()
-	tell(said)
-	began, told, last := time.Now(), time.Now(), int64(0)
-	move.Tell = func(done, total int64) {
-		if last = total; time.Since(told) < tellEvery {
+	progress(status)
+	began, lastReport, last := time.Now(), time.Now(), int64(0)
+	relocation.OnProgress = func(done, total int64) {
+		if last = total; time.Since(lastReport) < relocationProgressInterval {
 			return
 		}
-		told = time.Now()
-		now := said
+		lastReport = time.Now()
+		now := status
 		now.CopiedBytes, now.TotalBytes = done, total
 		if now.Progress = 1; total > 0 {
 			now.Progress = float64(done) / float64(total)
@@ -66,121 +66,121 @@ func (d *DiskMover) carryOut(ctx context.Context, g *guest.Guest, said api.DiskM
 		if spent := time.Since(began).Seconds(); spent > 1 && now.Progress > 0.01 {
 			now.RemainingSeconds = spent * (1 - now.Progress) / now.Progress
 		}
-		tell(now)
+		progress(now)
 	}
-	move.Stood = func(pause time.Duration) { said.PauseMS = float64(pause.Microseconds()) / 1000 }
-	if m := g.Now().Machine; m != nil {
-		err = g.Protect.Moves.Move(ctx, m, move)
+	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = float64(pause.Microseconds()) / 1000 }
+	if m := g.State().Machine; m != nil {
+		err = g.Primary.Relocator.RelocateLive(ctx, m, relocation)
 	} else {
-		err = g.Protect.Moves.MoveStopped(ctx, move)
+		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)
 	}
 	if err != nil {
-		return said, errors.Join(err, g.ReinstateUserFiles())
+		return status, errors.Join(err, g.ReinstateUserFiles())
 	}
-	if move.Retain {
-		said.Warnings = append(said.Warnings, retainOutdated(move.To.Path))
+	if relocation.KeepOutdated {
+		status.Warnings = append(status.Warnings, retainOutdated(relocation.To.Path))
 	}
-	text := fmt.Sprintf("disk %s of %s is in %s now; before it was in %s", said.Disk, g.Name(), said.To, said.From)
-	if move.Return { // there may be no client to show the warnings
-		text = strings.Join(append([]string{text}, said.Warnings...), "; ")
+	text := fmt.Sprintf("disk %s of %s is in %s now; before it was in %s", status.Disk, g.Name(), status.To, status.From)
+	if relocation.ToUserFile { // there may be no client to show the warnings
+		text = strings.Join(append([]string{text}, status.Warnings...), "; ")
 	}
 	c.Journal.Record(events.Info, "disk-moved", g.Name(), text)
-	said.State, said.Progress, said.CopiedBytes, said.TotalBytes = api.DiskMoved, 1, last, last
-	return said, nil
+	status.State, status.Progress, status.CopiedBytes, status.TotalBytes = api.DiskMoved, 1, last, last
+	return status, nil
 }
 
 // relocationError adds the attempted operation to err, with a hint that the disk was not moved.
-func moveError(name, diskName string, err error) error {
-	var said *api.Error
-	if err == nil || errors.As(err, &said) {
+func relocationError(name, diskName string, err error) error {
+	var apiErr *api.Error
+	if err == nil || errors.As(err, &apiErr) {
 		return err
 	}
 	return api.Errorf(api.Failed, "move disk %s of %s: %v", diskName, name, err).WithHint("The disk is where it was. See `vmctl vm show %s`.", name)
 }
 
 // plan validates a relocation and determines the destination file.
-func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (said api.DiskMove, move replication.Relocation, err error) {
+func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.Relocation, err error) {
 	c := d.Commands
-	awaitMoved(ctx, g, c.Node)
-	g.Op.Lock()
-	defer g.Op.Unlock()
+	awaitFinalized(ctx, g, c.Node)
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
 	spec := g.Spec()
-	if move.Disk, err = diskNamed("move", spec, diskName); err != nil {
-		return said, move, err
+	if relocation.Disk, err = findDisk("move", spec, diskName); err != nil {
+		return status, relocation, err
 	}
-	if err := refuseFrozen(ctx, g, "move a disk of"); err != nil {
-		return said, move, err
+	if err := refuseIfFrozen(ctx, g, "move a disk of"); err != nil {
+		return status, relocation, err
 	}
-	if err := changeable(g, "move"); err != nil {
-		return said, move, err
+	if err := checkDisksChangeable(g, "move"); err != nil {
+		return status, relocation, err
 	}
-	if err := refuseMoved("move a disk of", g, c.Node); err != nil {
-		return said, move, err
+	if err := refuseIfMigrating("move a disk of", g, c.Node); err != nil {
+		return status, relocation, err
 	}
 	if options.Directory == api.OriginalFile {
-		return d.planReturn(ctx, g, move.Disk, options)
+		return d.planReturn(ctx, g, relocation.Disk, options)
 	}
-	what := spec.Disks[move.Disk]
-	from := g.Disk(what)
+	diskSpec := spec.Disks[relocation.Disk]
+	from := g.Disk(diskSpec)
 	format := options.Format
 	if format == "" {
 		format = from.Format
 	}
 	if format != vm.FormatRaw && format != vm.FormatQcow2 {
-		return said, move, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
+		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
 	}
 	dir, err := d.directory(g, options.Directory)
 	if err != nil {
-		return said, move, api.Errorf(api.Usage, "move disk %s of %s: %v", diskName, spec.Name, err)
+		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: %v", diskName, spec.Name, err)
 	}
-	said = api.DiskMove{VM: spec.Name, Disk: diskName, Node: c.Node, From: from.Path, To: from.Path, Format: format, State: api.DiskCopying}
+	status = api.DiskMove{VM: spec.Name, Disk: diskName, Node: c.Node, From: from.Path, To: from.Path, Format: format, State: api.DiskCopying}
 	if format == from.Format && sameDirectory(dir, filepath.Dir(from.Path)) {
-		said.State, said.Progress = api.DiskMoved, 1
-		said.Warnings = []string{"the disk is there already"}
-		return said, move, nil
+		status.State, status.Progress = api.DiskMoved, 1
+		status.Warnings = []string{"the disk is there already"}
+		return status, relocation, nil
 	}
-	file := spec.Name + "-" + what.Name
+	file := spec.Name + "-" + diskSpec.Name
 	if dir == g.Layout.Disks() {
-		file = what.Name
+		file = diskSpec.Name
 	}
-	move.To = vm.DiskFile{Path: vm.NewDiskPath(dir, file, format), Format: format}
-	if move.To.Path == what.Path { // the user deleted this file; do not reuse its name
-		move.To.Path = vm.NewDiskPath(dir, file+"-moved", format)
+	relocation.To = vm.DiskFile{Path: vm.NewDiskPath(dir, file, format), Format: format}
+	if relocation.To.Path == diskSpec.Path { // the user deleted this file; do not reuse its name
+		relocation.To.Path = vm.NewDiskPath(dir, file+"-moved", format)
 	}
-	said.To = move.To.Path
-	err = d.admit(ctx, g, &said, &move, options.Force)
-	if from.Path == what.Path {
-		said.Warnings = append(said.Warnings, fmt.Sprintf("%s stays, because it was there before the guest; delete it when you do not need it", from.Path))
+	status.To = relocation.To.Path
+	err = d.admit(ctx, g, &status, &relocation, options.Force)
+	if from.Path == diskSpec.Path {
+		status.Warnings = append(status.Warnings, fmt.Sprintf("%s stays, because it was there before the guest; delete it when you do not need it", from.Path))
 	}
-	return said, move, err
+	return status, relocation, err
 }
 
 // admit fills in the sizes of a relocation. It returns an error if the destination file system is
 // too small or is a tmpfs.
-func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, said *api.DiskMove, move *replication.Relocation, force bool) error {
-	c, spec, dir := d.Commands, g.Spec(), filepath.Dir(disk.Target(move.To.Path))
-	sizes, err := g.Protect.Sizes(ctx)
+func (d *DiskMover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove, relocation *replication.Relocation, force bool) error {
+	c, spec, dir := d.Commands, g.Spec(), filepath.Dir(disk.LinkTarget(relocation.To.Path))
+	sizes, err := g.Primary.DiskSizes(ctx)
 	if err != nil {
 		return err
 	}
-	move.Size = sizes[move.Disk].Size
-	need, err := disk.Taken(said.From)
+	relocation.Size = sizes[relocation.Disk].Size
+	need, err := disk.AllocatedBytes(status.From)
 	if err != nil {
 		return err
 	}
-	if spec.Disks[move.Disk].Preallocate {
-		need = max(need, move.Size)
+	if spec.Disks[relocation.Disk].Preallocate {
+		need = max(need, relocation.Size)
 	}
-	move.Need = need
+	relocation.RequiredBytes = need
 	free, err := c.Space.Free(dir)
 	if err != nil {
 		return err
 	}
-	admitted, err := admission.Move(spec.Name, said.Disk, dir, need, move.Size, free, force)
-	c.tellForced(spec.Name, admitted)
-	said.Warnings = admitted.Warnings
-	if _, noMemory := disk.Total(dir); err == nil && noMemory == nil && !force && !move.Return {
-		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts", said.Disk, spec.Name, dir)
+	admitted, err := admission.CheckRelocation(spec.Name, status.Disk, dir, need, relocation.Size, free, force)
+	c.recordForced(spec.Name, admitted)
+	status.Warnings = admitted.Warnings
+	if _, tmpfsErr := disk.TmpfsSize(dir); err == nil && tmpfsErr == nil && !force && !relocation.ToUserFile {
+		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts", status.Disk, spec.Name, dir)
 	}
 	return err
 }
@@ -219,8 +219,8 @@ func sameDirectory(a, b string) bool {
 
 // refuseIfDisksBusy cancels a background relocation, and returns an error if another operation is
 // still using the guest's disks.
-func refuseMoving(verb string, g *guest.Guest) error {
-	if g.Protect.Moves.Preempt(); !g.Protect.Moves.UnderWay() {
+func refuseIfDisksBusy(verb string, g *guest.Guest) error {
+	if g.Primary.Relocator.Preempt(); !g.Primary.Relocator.IsBusy() {
 		return nil
 	}
 	return api.Errorf(api.Conflict, "%s %s: its disks are in use by a snapshot, backup, export, restore or disk move", verb, g.Name()).WithHint("Try again when that is done.")

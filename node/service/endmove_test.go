@@ -19,21 +19,21 @@ import (
 // TestFinalizeFlushesWithoutLock checks that finalize flushes the disks while another command holds
 // the guest's lock. The disk is a FIFO, so opening it blocks until the test opens the other end,
 // which makes the flush observable.
-func TestNobodyWaitsForDisksOfAMovedGuest(t *testing.T) {
+func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	disk := filepath.Join(t.TempDir(), "disk")
 	if err := syscall.Mkfifo(disk, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	on := statetest.New(t, "a")
-	on.Want(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
-	on.Change(func(s *state.State) {
-		s.Record.Move = &records.Move{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
+	fixture := statetest.New(t, "a")
+	fixture.SetDisks(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
+	fixture.Update(func(s *state.State) {
+		s.Record.Move = &records.Migration{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
 	})
-	g := &guest.Guest{Guest: on.Guest}
-	m := &Migration{Commands: &Commands{Node: "a"}}
-	g.Op.Lock() // held by another command
-	ended := make(chan error, 1)
-	go func() { ended <- m.giveBack(g) }()
+	g := &guest.Guest{Guest: fixture.Guest}
+	m := &Migrator{Commands: &Commands{Node: "a"}}
+	g.OpLock.Lock() // held by another command
+	done := make(chan error, 1)
+	go func() { done <- m.finalize(g) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // succeeds once a reader is opening it
 		if err == nil {
@@ -45,14 +45,14 @@ func TestNobodyWaitsForDisksOfAMovedGuest(t *testing.T) {
 			break
 		}
 	}
-	on.Change(func(s *state.State) { s.Gone = true })
-	g.Op.Unlock()
-	<-ended
+	fixture.Update(func(s *state.State) { s.Removed = true })
+	g.OpLock.Unlock()
+	<-done
 }
 
 // TestNeedsFinalizing checks that a migration is finalized when the guest runs, is meant to be
 // stopped or fails to start, but never before the switchover is complete.
-func TestHasArrived(t *testing.T) {
+func TestNeedsFinalizing(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*state.State)
 		want   bool
@@ -63,18 +63,18 @@ func TestHasArrived(t *testing.T) {
 		"it is off":                 {func(s *state.State) { s.Record.Run = false }, true},
 		"it is off, without lease":  {func(s *state.State) { s.Record.Run, s.Deadline = false, 0 }, false},
 		"it does not start":         {func(s *state.State) { s.Failure = "no room" }, true},
-		"it is not tried any more":  {func(s *state.State) { s.Place.GaveUp = "no room" }, true},
+		"it is not tried any more":  {func(s *state.State) { s.Local.GaveUp = "no room" }, true},
 		"it is tried again":         {func(s *state.State) { s.Failure, s.Starting = "no room", true }, false},
-		"it waits for its takeover": {func(s *state.State) { s.Failure, s.Taking = "no room", &ha.TakeOver{} }, false},
+		"it waits for its takeover": {func(s *state.State) { s.Failure, s.Failover = "no room", &ha.TakeOver{} }, false},
 		"it is the other node's":    {func(s *state.State) { s.Owner, s.Failure = "b", "no room" }, false},
 		"it was not moved":          {func(s *state.State) { s.Record.Move, s.Failure = nil, "no room" }, false},
 	} {
 		g := statetest.New(t, "a")
-		g.Change(func(s *state.State) {
-			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Move{From: "b"}, guard.Forever
+		g.Update(func(s *state.State) {
+			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Migration{From: "b"}, guard.Forever
 			c.change(s)
 		})
-		if got := hasArrived(g.Now()); got != c.want {
+		if got := needsFinalizing(g.State()); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
 	}

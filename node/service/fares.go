@@ -12,31 +12,31 @@ import (
 // describeAftermath returns a suffix for the error of a failed migration, and a hint, if the guest
 // is not simply running as before. During a migration even an unprotected guest needs a lease, and
 // it gets none while its host is cut off from both the peer and the witness.
-func (o *move) fares() (text, hint string) {
+func (o *migrationJob) describeAftermath() (text, hint string) {
 	g := o.guest
-	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	_ = g.AwaitSettled(ctx)
-	now, name := g.Now(), g.Name()
+	_ = g.WaitForExitHandling(ctx)
+	now, name := g.State(), g.Name()
 	hint = fmt.Sprintf("%s continues by itself as soon as the peer or the witness answers. See `vmctl ha why %s`.", name, name)
 	switch left := float64(now.Deadline-guard.Now()) / 1e9; {
-	case !now.Running() && now.Wanted() && now.Failure != "":
+	case !now.IsRunning() && now.ShouldRun() && now.Failure != "":
 		return "; " + now.Failure, ""
-	case !now.Running():
+	case !now.IsRunning():
 		return "", ""
 	case isFrozen(ctx, g):
-		return "; it is frozen there, because " + Unleased, hint
-	case now.Deadline != guard.Forever && o.alone(ctx):
+		return "; it is frozen there, because " + reasonNoLease, hint
+	case now.Deadline != guard.Forever && o.isIsolated(ctx):
 		return fmt.Sprintf("; neither the peer nor the witness answers, so that it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
 	}
 	return "", ""
 }
 
 // isIsolated reports whether this node can reach neither the peer nor the witness.
-func (o *move) alone(ctx context.Context) (alone bool) {
+func (o *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
 	err := o.Commands.Core.Inspect(ctx, func(c *ha.Core) {
 		now := c.Status()
-		alone = !lease.Recently(now, now.PeerHeard) && !lease.Recently(now, now.WitnessHeard)
+		isolated = !lease.IsRecent(now, now.PeerLastSeen) && !lease.IsRecent(now, now.WitnessLastSeen)
 	})
-	return err == nil && alone
+	return err == nil && isolated
 }

@@ -13,27 +13,27 @@ import (
 
 // AddNIC implements api.Fitter.
 func (h *Hardware) AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (api.VM, error) {
-	return h.Commands.Refit(ctx, name, force, func(g *guest.Guest) (Refit, error) {
+	return h.Commands.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
-		if spec.Plugs() {
+		if spec.HasHotplug() {
 			n.Removable = n.Removable || n.Bridge+n.Network != ""
 		}
-		return Refit{Spec: vm.NICs(spec, -1, h.Commands.Equip(vm.Spec{NICs: []vm.NIC{n}}).NICs...)}, nil
+		return SpecChange{Spec: vm.EditNICs(spec, -1, h.Commands.WithNewGuestDefaults(vm.Spec{NICs: []vm.NIC{n}}).NICs...)}, nil
 	})
 }
 
 // RemoveNIC implements api.Fitter.
 func (h *Hardware) RemoveNIC(ctx context.Context, name, which string) (api.VM, error) {
-	return h.Commands.Refit(ctx, name, false, func(g *guest.Guest) (Refit, error) {
+	return h.Commands.Reconfigure(ctx, name, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		i, err := strconv.Atoi(which)
 		if err != nil {
 			i = slices.IndexFunc(spec.NICs, func(n vm.NIC) bool { return strings.EqualFold(n.MAC, which) })
 		}
 		if i < 0 || i >= len(spec.NICs) {
-			return Refit{}, api.Errorf(api.NotFound, "remove card %s of %s: it has no such card", which, name).
+			return SpecChange{}, api.Errorf(api.NotFound, "remove card %s of %s: it has no such card", which, name).
 				WithHint("Give its MAC address, or its place in the spec, from 0: see `vmctl vm show %s`.", name)
 		}
-		return Refit{Spec: vm.NICs(spec, i)}, nil
+		return SpecChange{Spec: vm.EditNICs(spec, i)}, nil
 	})
 }

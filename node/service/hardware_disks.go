@@ -18,32 +18,32 @@ import (
 
 // Hardware adds and removes disks and NICs, and tunes guests through the guest agent. It implements
 // api.Fitter.
-type Hardware struct{ Commands Beside }
+type Hardware struct{ Commands InternalAPI }
 
 // AddDisk implements api.Fitter.
 func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (api.VM, error) {
-	return h.Commands.Refit(ctx, name, force, func(g *guest.Guest) (Refit, error) {
+	return h.Commands.Reconfigure(ctx, name, force, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		for n := 0; d.Name == ""; n++ {
-			if free := fmt.Sprint("disk", n); hardwareDiskNamed(spec, free) < 0 {
+			if free := fmt.Sprint("disk", n); diskIndex(spec, free) < 0 {
 				d.Name = free
 			}
 		}
-		if spec.Plugs() && (d.Bus == vm.BusVirtio || d.Bus == "" && (spec.OS != vm.OSWindows || g.IsRunning())) {
+		if spec.HasHotplug() && (d.Bus == vm.BusVirtio || d.Bus == "" && (spec.OS != vm.OSWindows || g.IsRunning())) {
 			d.Bus, d.Removable = vm.BusVirtio, true
 		}
-		return Refit{Spec: vm.Disks(spec, -1, d), Around: func(spec vm.Spec, change func() error) ([]string, error) {
+		return SpecChange{Spec: vm.EditDisks(spec, -1, d), Wrap: func(spec vm.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
-			warnings, err := h.make(ctx, g, d, force)
+			warnings, err := h.createDiskFile(ctx, g, d, force)
 			if err != nil {
 				return nil, err
 			}
 			switch err = change(); {
-			case err == nil || hardwareDiskNamed(g.Spec(), d.Name) >= 0:
+			case err == nil || diskIndex(g.Spec(), d.Name) >= 0:
 			case d.Path == "":
-				err = errors.Join(err, disk.Discard(g.Disk(d).Path))
+				err = errors.Join(err, disk.Remove(g.Disk(d).Path))
 			default:
-				err = errors.Join(err, g.WritePlace(func(p *records.Place) { p.ForgetUserFile(d.Name) }))
+				err = errors.Join(err, g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserFile(d.Name) }))
 			}
 			return warnings, err
 		}}, nil
@@ -52,95 +52,95 @@ func (h *Hardware) AddDisk(ctx context.Context, name string, d vm.Disk, force bo
 
 // createDiskFile creates the image of a new disk, or validates and records the user's file of a
 // path= disk.
-func (h *Hardware) make(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
+func (h *Hardware) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk, force bool) (warnings []string, err error) {
 	c := h.Commands
 	d.Slot, d.Removable = 0, false
-	alone := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.Defaults(c.Host)
-	if err := alone.Validate(c.Host); err != nil {
+	diskOnly := vm.Spec{Name: g.Name(), Memory: 16 * vm.MiB, Disks: []vm.Disk{d}}.Defaults(c.Host)
+	if err := diskOnly.Validate(c.Host); err != nil {
 		return nil, err
 	}
-	images, err := vm.FindImages(ctx, alone, c.Host)
-	if errors.Is(err, disk.ErrFetched) {
+	images, err := vm.FindImages(ctx, diskOnly, c.Host)
+	if errors.Is(err, disk.ErrDownloadedReference) {
 		return nil, api.Errorf(api.Unsafe, "%v", errors.Unwrap(err))
 	}
 	if err != nil {
 		return nil, errors.Unwrap(err)
 	}
-	alone.Protection = g.Spec().Protection
-	if warnings, err = c.AdmitDisks(alone, images, force); err != nil {
+	diskOnly.Protection = g.Spec().Protection
+	if warnings, err = c.AdmitDisks(diskOnly, images, force); err != nil {
 		return nil, err
 	}
-	warnings = append(images.Warnings(alone), warnings...)
-	if err := g.WritePlace(func(p *records.Place) { p.SetMoved(d.Name, vm.DiskFile{}) }); err != nil {
+	warnings = append(images.Warnings(diskOnly), warnings...)
+	if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 		return nil, err
 	}
 	file, used := g.Disk(d), c.Guests.UsedDisks("")
 	if d.Path != "" {
-		if other, err := disk.Conflict(d.Path, used); err != nil || other != "" {
+		if other, err := disk.FindSameFile(d.Path, used); err != nil || other != "" {
 			return nil, cmp.Or(err, error(api.Errorf(api.Conflict, "add a disk to %s: %s is a disk of a guest already", g.Name(), d.Path)))
 		}
-		if err := c.CheckUserDisks("add a disk to "+g.Name(), alone.Disks[0]); err != nil {
+		if err := c.CheckUserDisks("add a disk to "+g.Name(), diskOnly.Disks[0]); err != nil {
 			return nil, err
 		}
-		if _, err = disk.NeedsOf(d.Path, alone.Disks[0].Format, used); err != nil {
+		if _, err = disk.ResolveDependencies(d.Path, diskOnly.Disks[0].Format, used); err != nil {
 			return nil, err
 		}
-		return warnings, g.WritePlace(func(p *records.Place) { p.UseUserFile(alone.Disks[0]) })
+		return warnings, g.UpdateLocal(func(p *records.LocalState) { p.UseUserFile(diskOnly.Disks[0]) })
 	}
 	// After a restore or relocation, the default path may belong to another disk or be awaiting
 	// deletion.
-	if taken := slices.Concat(used, g.Now().Place.Unused); slices.Contains(taken, file.Path) {
+	if taken := slices.Concat(used, g.State().Local.Unused); slices.Contains(taken, file.Path) {
 		for n := 2; slices.Contains(taken, file.Path); n++ {
 			file.Path = vm.NewDiskPath(g.Layout.Disks(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
 		}
-		if err := g.WritePlace(func(p *records.Place) { p.SetMoved(d.Name, file) }); err != nil {
+		if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, file) }); err != nil {
 			return nil, err
 		}
 	}
 	if _, err := os.Lstat(file.Path); err == nil { // left by an interrupted attempt
-		kept, err := h.putAside(g, d, file)
-		if warnings = append(warnings, kept); err != nil {
+		message, err := h.preserveFile(g, d, file)
+		if warnings = append(warnings, message); err != nil {
 			return nil, err
 		}
 	}
-	request := disk.Request{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
+	request := disk.CreateOptions{Path: file.Path, Format: file.Format, Size: int64(d.Size), Preallocate: d.Preallocate}
 	return warnings, images[d.Name].CopyTo(ctx, disk.Tool{Path: c.Host.QEMUImg}, request)
 }
 
 // RemoveDisk implements api.Fitter.
 func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase bool) (api.VM, error) {
-	return h.Commands.Refit(ctx, name, false, func(g *guest.Guest) (Refit, error) {
+	return h.Commands.Reconfigure(ctx, name, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
-		i := hardwareDiskNamed(spec, which)
-		if i < 0 || spec.Disks[i].OnBoard() {
-			return Refit{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no such disk that could go", which, name).WithHint("See `vmctl vm show %s`.", name)
+		i := diskIndex(spec, which)
+		if i < 0 || spec.Disks[i].IsInternal() {
+			return SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no such disk that could go", which, name).WithHint("See `vmctl vm show %s`.", name)
 		}
 		d := spec.Disks[i]
 		file := g.Disk(d)
-		return Refit{Spec: vm.Disks(spec, i), Around: func(_ vm.Spec, change func() error) ([]string, error) {
+		return SpecChange{Spec: vm.EditDisks(spec, i), Wrap: func(_ vm.Spec, change func() error) ([]string, error) {
 			if err := change(); err != nil {
 				return nil, err
 			}
-			if err := g.WritePlace(func(p *records.Place) { p.SetMoved(d.Name, vm.DiskFile{}) }); err != nil {
+			if err := g.UpdateLocal(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 				return nil, err
 			}
 			if erase && d.Path == "" {
 				text := fmt.Sprintf("disk %s of %s is deleted: %s on node %s", d.Name, g.Name(), file.Path, h.Commands.Node)
 				h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), text)
-				return []string{text}, disk.Discard(file.Path)
+				return []string{text}, disk.Remove(file.Path)
 			}
-			kept, err := h.putAside(g, d, file)
+			message, err := h.preserveFile(g, d, file)
 			if d.Path != "" && file.Path != d.Path {
-				return []string{kept, fmt.Sprintf("%s stays too, and may be outdated: the guest did not use it any more", d.Path)}, err
+				return []string{message, fmt.Sprintf("%s stays too, and may be outdated: the guest did not use it any more", d.Path)}, err
 			}
-			return []string{kept}, err
+			return []string{message}, err
 		}}, nil
 	})
 }
 
 // preserveFile moves a disk's file to where no operation on the guest touches it. It logs and
 // returns a message with the new path.
-func (h *Hardware) putAside(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
+func (h *Hardware) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text string, err error) {
 	path, err := g.SetAside(d.Name, file)
 	if err != nil {
 		return "", err
@@ -150,6 +150,6 @@ func (h *Hardware) putAside(g *guest.Guest, d vm.Disk, file vm.DiskFile) (text s
 	return text, nil
 }
 
-func hardwareDiskNamed(spec vm.Spec, name string) int {
+func diskIndex(spec vm.Spec, name string) int {
 	return slices.IndexFunc(spec.Disks, func(d vm.Disk) bool { return d.Name == name })
 }

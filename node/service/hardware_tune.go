@@ -13,22 +13,22 @@ import (
 )
 
 // tuneTimeout is long enough for an emulated guest to rebuild its initramfs.
-const tuneBound = 30 * time.Minute
+const tuneTimeout = 30 * time.Minute
 
 // Tune implements api.Fitter.
-func (h *Hardware) Tune(ctx context.Context, name string, dry bool) (api.Tuned, error) {
-	g, err := h.Commands.Own(name)
+func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tuned, error) {
+	g, err := h.Commands.OwnedGuest(name)
 	if err != nil {
 		return api.Tuned{}, err
 	}
-	m := g.Now().Machine
+	m := g.State().Machine
 	if m == nil {
 		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: it does not run", name).WithHint("Start it with `vmctl vm start %s`.", name)
 	}
-	ctx, cancel := context.WithTimeout(ctx, tuneBound)
+	ctx, cancel := context.WithTimeout(ctx, tuneTimeout)
 	defer cancel()
-	ask := func(do func(*qga.Client) error) error { // connect per call: others need the agent too
-		return m.Clock.Lend(ctx, func(ctx context.Context) error {
+	withAgent := func(do func(*qga.Client) error) error { // connect per call: others need the agent too
+		return m.Clock.WithAgent(ctx, func(ctx context.Context) error {
 			agent, err := qga.Dial(ctx, g.Layout.GuestAgent())
 			if err != nil {
 				return err
@@ -38,23 +38,26 @@ func (h *Hardware) Tune(ctx context.Context, name string, dry bool) (api.Tuned, 
 		})
 	}
 	var pid int64
-	if m.Clock == nil || ask(func(agent *qga.Client) (err error) { pid, err = agent.Shell(ctx, convert.Script(dry)); return err }) != nil {
+	if m.Clock == nil || withAgent(func(agent *qga.Client) (err error) {
+		pid, err = agent.StartShell(ctx, convert.TuneScript(dryRun))
+		return err
+	}) != nil {
 		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: no agent in the guest runs commands", name)
 	}
 	for {
-		var said []byte
-		var ended bool
-		err := ask(func(agent *qga.Client) (err error) { said, ended, err = agent.Ended(ctx, pid); return err })
+		var output []byte
+		var exited bool
+		err := withAgent(func(agent *qga.Client) (err error) { output, exited, err = agent.ShellStatus(ctx, pid); return err })
 		var refused *qga.Error
-		if errors.As(err, &refused) || ctx.Err() != nil || g.Now().Machine != m {
+		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine != m {
 			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest has not said how it went: %v", name, err).WithHint("It does no harm to run the command again.")
 		}
-		if ended {
-			if !dry {
+		if exited {
+			if !dryRun {
 				h.Commands.Journal.Record(events.Info, "guest-tuned", g.Name(), g.Name()+" was tuned")
 			}
-			return api.Tuned{Steps: convert.Read(string(said))}, nil
+			return api.Tuned{Steps: convert.ParseTuneOutput(string(output))}, nil
 		}
-		task.Pause(ctx, time.Second)
+		task.Sleep(ctx, time.Second)
 	}
 }

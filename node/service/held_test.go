@@ -8,14 +8,14 @@ import (
 	"vmctl/node/api"
 )
 
-func TestAdviceOfHeldTrial(t *testing.T) {
+func TestRecommendLevel(t *testing.T) {
 	quick := api.Output{MedianMS: 20, P99MS: 40}
 	for want, trial := range map[string]api.HeldTrial{
 		"ft: its answers take 20 ms": {Latency: quick},
 		"resume: it sent nothing":    {},
 		"resume: it sends more":      {Latency: quick, DroppedBytes: 1},
 	} {
-		if level, reason := advise(trial, 25*time.Millisecond); !strings.HasPrefix(level+": "+reason, want) {
+		if level, reason := recommendLevel(trial, 25*time.Millisecond); !strings.HasPrefix(level+": "+reason, want) {
 			t.Errorf("%s: %s, want %s", level, reason, want)
 		}
 	}

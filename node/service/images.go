@@ -11,24 +11,24 @@ import (
 // Images manages the disk images that this node has downloaded. It implements api.ImageKeeper.
 type Images struct{ Library *disk.Library }
 
-func view(e disk.Entry) api.Image {
+func viewImage(e disk.LibraryEntry) api.Image {
 	return api.Image{Name: e.Name, URL: e.URL, Path: e.Path, Checksum: e.Checksum, Fetched: api.Time{Time: e.Fetched}, Bytes: e.Bytes}
 }
 
 // FetchImage implements api.ImageKeeper.
-func (i *Images) FetchImage(ctx context.Context, options api.ImageOptions, tell func(api.ImageWork)) (api.ImageWork, error) {
+func (i *Images) FetchImage(ctx context.Context, options api.ImageOptions, progress func(api.ImageWork)) (api.ImageWork, error) {
 	work := api.ImageWork{URL: options.URL}
-	entry, err := i.Library.Fetch(ctx, options.URL, options.Checksum, func(p disk.Progress) {
+	entry, err := i.Library.Fetch(ctx, options.URL, options.Checksum, func(p disk.FetchProgress) {
 		work.DoneBytes, work.TotalBytes = p.Done, p.Total
-		tell(work)
+		progress(work)
 	})
-	if errors.Is(err, disk.ErrAsked) {
+	if errors.Is(err, disk.ErrInvalidRequest) {
 		return work, api.Errorf(api.Usage, "%v", err)
 	}
 	if err != nil {
 		return work, api.Errorf(api.Failed, "%v", err)
 	}
-	image := view(entry)
+	image := viewImage(entry)
 	work.Image = &image
 	return work, nil
 }
@@ -38,7 +38,7 @@ func (i *Images) ListImages(context.Context) ([]api.Image, error) {
 	list := []api.Image{}
 	entries, err := i.Library.List()
 	for _, e := range entries {
-		list = append(list, view(e))
+		list = append(list, viewImage(e))
 	}
 	return list, err
 }
@@ -46,7 +46,7 @@ func (i *Images) ListImages(context.Context) ([]api.Image, error) {
 // RemoveImage implements api.ImageKeeper.
 func (i *Images) RemoveImage(ctx context.Context, name string) error {
 	err := i.Library.Remove(ctx, name)
-	if errors.Is(err, disk.ErrNone) {
+	if errors.Is(err, disk.ErrImageNotFound) {
 		return api.Errorf(api.NotFound, "remove image %s: there is none of that name", name).WithHint("`vmctl image ls` lists them.")
 	}
 	return err

@@ -17,10 +17,10 @@ import (
 
 // LocalDivergedDisks returns this node's diverged disks by guest UUID, to be advertised to the
 // peer.
-func (c *Commands) KeptHere() map[string][]records.Kept {
-	all := map[string][]records.Kept{}
+func (c *Commands) LocalDivergedDisks() map[string][]records.DivergedDisks {
+	all := map[string][]records.DivergedDisks{}
 	for _, g := range c.Guests.List() {
-		list, err := g.Standby.Kept()
+		list, err := g.Secondary.ListDiverged()
 		if err != nil {
 			g.Log.Warn("cannot show the kept disks", "error", err)
 		}
@@ -32,71 +32,71 @@ func (c *Commands) KeptHere() map[string][]records.Kept {
 }
 
 // viewDivergedDisks returns a guest's diverged disks on both nodes, as far as this node knows them.
-func (c *Commands) keptView(g *guest.Guest) []api.Kept {
-	list, err := g.Standby.Kept()
+func (c *Commands) viewDivergedDisks(g *guest.Guest) []api.Kept {
+	list, err := g.Secondary.ListDiverged()
 	if err != nil {
 		g.Log.Warn("cannot show the kept disks", "error", err)
 	}
 	var view []api.Kept
-	add := func(node string, list []records.Kept) {
+	add := func(node string, list []records.DivergedDisks) {
 		for _, k := range list {
 			view = append(view, api.Kept{Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since}, ReplicaComplete: k.Whole, Blocks: k.Blocks, Inexact: k.Inexact})
 		}
 	}
 	add(c.Node, list)
-	add(c.Peer.KeptOf(g.ID))
+	add(c.Peer.DivergedDisks(g.ID))
 	return view
 }
 
 // RemoveKept implements api.Machines. It deletes the diverged disks of an epoch, on the peer if
 // they are there and localOnly is false.
-func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, here bool) error {
-	g, err := c.Guests.Named(name)
+func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, localOnly bool) error {
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return err
 	}
-	list, err := g.Standby.Kept()
+	list, err := g.Secondary.ListDiverged()
 	if err != nil {
 		return err
 	}
 	for _, k := range list {
 		if k.Epoch == epoch {
-			defer c.Exchange.Soon()
-			return g.Standby.RemoveKept(k, "by the user")
+			defer c.Exchange.Trigger()
+			return g.Secondary.RemoveDiverged(k, "by the user")
 		}
 	}
-	_, theirs := c.Peer.KeptOf(g.ID)
-	there := slices.ContainsFunc(theirs, func(k records.Kept) bool { return k.Epoch == epoch })
+	_, peerDisks := c.Peer.DivergedDisks(g.ID)
+	isOnPeer := slices.ContainsFunc(peerDisks, func(k records.DivergedDisks) bool { return k.Epoch == epoch })
 	switch {
-	case !there || here:
+	case !isOnPeer || localOnly:
 		return api.Errorf(api.NotFound, "remove kept disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm kept %s` lists them.", name)
-	case !c.Core.PeerHeard():
+	case !c.Core.IsPeerReachable():
 		return api.Errorf(api.Unreachable, "remove kept disks of %s: they are on the peer, and the peer does not answer", name)
 	}
 	if err := c.PeerClient().RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := c.Exchange.Now(ctx); err != nil { // so the removed disks are no longer listed
+	if err := c.Exchange.Sync(ctx); err != nil { // so the removed disks are no longer listed
 		c.Log.Info("cannot exchange the list of guests with the peer after kept disks were removed", "error", err)
 	}
 	return nil
 }
 
 // ExportKept implements api.KeptExporter.
-func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExportOptions, tell func(api.KeptExport)) (result api.KeptExport, err error) {
-	g, err := c.Guests.Named(name)
+func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExportOptions, progress func(api.KeptExport)) (result api.KeptExport, err error) {
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return result, err
 	}
-	list, err := g.Standby.Kept()
+	list, err := g.Secondary.ListDiverged()
 	if err != nil {
 		return result, err
 	}
-	what, isWanted := "export kept disks of "+g.Name(), func(k records.Kept) bool { return k.Epoch == o.Epoch }
+	what, isWanted := "export kept disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
 	i := slices.IndexFunc(list, isWanted)
-	peer, theirs := c.Peer.KeptOf(g.ID)
+	peer, peerDisks := c.Peer.DivergedDisks(g.ID)
 	switch info, err := os.Stat(o.Directory); {
-	case i < 0 && slices.ContainsFunc(theirs, isWanted):
+	case i < 0 && slices.ContainsFunc(peerDisks, isWanted):
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
 	case i < 0:
 		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm kept %s` lists them.", name)
@@ -106,11 +106,11 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 		return result, api.Errorf(api.Usage, "%s: %q is not a directory on node %s", what, o.Directory, c.Node)
 	}
 	result.VM = g.Name()
-	var told time.Time
-	result.Files, result.Exact, err = g.Standby.ExportKept(ctx, list[i], o.Directory, func(done, total int64) {
-		if result.DoneBytes, result.TotalBytes = done, total; time.Since(told) > time.Second/4 {
-			told = time.Now()
-			tell(result)
+	var lastReport time.Time
+	result.Files, result.Exact, err = g.Secondary.ExportDiverged(ctx, list[i], o.Directory, func(done, total int64) {
+		if result.DoneBytes, result.TotalBytes = done, total; time.Since(lastReport) > time.Second/4 {
+			lastReport = time.Now()
+			progress(result)
 		}
 	})
 	if err != nil {
@@ -122,18 +122,18 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 }
 
 // pruneInterval is how often diverged disks are checked for pruning.
-const pruneEvery = 10 * time.Second
+const pruneInterval = 10 * time.Second
 
 // RunDivergedPruning periodically deletes diverged disks according to DivergedPolicy, until ctx is
 // done.
-func (c *Commands) KeepPruning(ctx context.Context) {
+func (c *Commands) RunDivergedPruning(ctx context.Context) {
 	for _, g := range c.Guests.List() {
-		g.Standby.SweepKept()
+		g.Secondary.SweepDiverged()
 	}
-	task.Every(ctx, pruneEvery, func() {
+	task.Every(ctx, pruneInterval, func() {
 		for _, g := range c.Guests.List() {
-			_, elsewhere := c.Peer.KeptOf(g.ID)
-			g.Standby.Prune(c.KeptPolicy, elsewhere, func() bool { return g.Whole(ctx) })
+			_, elsewhere := c.Peer.DivergedDisks(g.ID)
+			g.Secondary.PruneDiverged(c.DivergedPolicy, elsewhere, func() bool { return g.IsInSync(ctx) })
 		}
 	})
 }

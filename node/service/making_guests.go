@@ -9,31 +9,31 @@ import (
 
 // PendingGuests tracks guests whose disks are being created and that are not registered yet. The
 // zero value is empty.
-type Guests struct {
+type PendingGuests struct {
 	mu   sync.Mutex
-	list []*one
+	list []*pendingGuest
 }
 
-type one struct {
+type pendingGuest struct {
 	spec  vm.Spec
 	files []string
 }
 
 // Begin tracks a guest and its disk files until end is called.
-func (g *Guests) Begin(spec vm.Spec, files []string) (end func()) {
-	added := &one{spec, files}
+func (g *PendingGuests) Begin(spec vm.Spec, files []string) (end func()) {
+	added := &pendingGuest{spec, files}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.list = append(g.list, added)
 	return func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		g.list = slices.DeleteFunc(g.list, func(o *one) bool { return o == added })
+		g.list = slices.DeleteFunc(g.list, func(o *pendingGuest) bool { return o == added })
 	}
 }
 
 // Specs returns the specs of the pending guests.
-func (g *Guests) Specs() (list []vm.Spec) {
+func (g *PendingGuests) Specs() (list []vm.Spec) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, o := range g.list {
@@ -43,7 +43,7 @@ func (g *Guests) Specs() (list []vm.Spec) {
 }
 
 // Files returns the disk files of the pending guests.
-func (g *Guests) Files() (list []string) {
+func (g *PendingGuests) Files() (list []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, o := range g.list {

@@ -18,22 +18,22 @@ import (
 )
 
 // usageQueryTimeout limits the query of one guest's resource usage.
-const bound = time.Second
+const usageQueryTimeout = time.Second
 
 // Monitor reports the status and resource usage of this node. It implements api.Measurer and feeds
 // the Prometheus exporter.
-type Measures struct {
-	Commands Beside
-	sparing  bool // recent QEMU statistics may be reused
+type Monitor struct {
+	Commands InternalAPI
+	useCache bool // recent QEMU statistics may be reused
 }
 
 // Cached returns a Monitor for frequent polling. Its disk counters may be a few seconds old.
-func (m *Measures) Spare() *Measures { return &Measures{Commands: m.Commands, sparing: true} }
+func (m *Monitor) Cached() *Monitor { return &Monitor{Commands: m.Commands, useCache: true} }
 
 // Status returns the status of this node and of the guests that it owns.
-func (m *Measures) Status(ctx context.Context) (api.Status, error) {
+func (m *Monitor) Status(ctx context.Context) (api.Status, error) {
 	c := m.Commands
-	status := api.Status{Node: c.Describe(), VMs: c.Here(ctx)}
+	status := api.Status{Node: c.NodeStatus(), VMs: c.OwnedVMs(ctx)}
 	cluster, err := c.Cluster.Cluster(ctx)
 	if err == nil {
 		status.Cluster = &cluster
@@ -42,18 +42,18 @@ func (m *Measures) Status(ctx context.Context) (api.Status, error) {
 }
 
 // Usage implements api.Measurer. Guests that do not respond are omitted.
-func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
+func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	out := api.NodeUsage{Node: m.Commands.Node, Time: api.Time{Time: time.Now()}, Guests: []api.GuestUsage{}}
-	host, err := vm.System{}.Host()
+	host, err := vm.SystemStats{}.Host()
 	if err != nil {
 		return out, fmt.Errorf("ask for the use of this host: %w", err)
 	}
 	out.Host = api.HostUsage{
-		CPUs: host.CPUs, BusySeconds: host.Busy.Seconds(), WaitingSeconds: host.Waiting.Seconds(), StolenSeconds: host.Stolen.Seconds(),
-		MemoryBytes: host.Memory, AvailableBytes: host.Available, MemoryPressure: host.Squeezed, Celsius: host.Celsius, Cards: []api.CardUsage{},
+		CPUs: host.CPUs, BusySeconds: host.Busy.Seconds(), WaitingSeconds: host.IOWait.Seconds(), StolenSeconds: host.Stolen.Seconds(),
+		MemoryBytes: host.Memory, AvailableBytes: host.Available, MemoryPressure: host.MemoryPressure, Celsius: host.Celsius, Cards: []api.CardUsage{},
 	}
-	for _, name := range slices.Sorted(maps.Keys(host.Cards)) {
-		out.Host.Cards = append(out.Host.Cards, card(name, host.Cards[name]))
+	for _, name := range slices.Sorted(maps.Keys(host.NICs)) {
+		out.Host.Cards = append(out.Host.Cards, viewNICUsage(name, host.NICs[name]))
 	}
 	var space unix.Statfs_t
 	if err := unix.Statfs(m.Commands.StateDir, &space); err == nil {
@@ -65,18 +65,18 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	}
 	var guests []running
 	for _, g := range m.Commands.Guests.List() {
-		if now := g.Now(); now.Leased() && now.Running() { // a frozen guest does not respond
+		if now := g.State(); now.HasLease() && now.IsRunning() { // a frozen guest does not respond
 			guests = append(guests, running{g, now.Machine})
 		}
 	}
-	found, cards := make([]*api.GuestUsage, len(guests)), vm.System{}.Cards()
-	Each(len(guests), func(i int) {
-		ctx, cancel := context.WithTimeout(ctx, bound)
+	found, nics := make([]*api.GuestUsage, len(guests)), vm.SystemStats{}.NICs()
+	forEachParallel(len(guests), func(i int) {
+		ctx, cancel := context.WithTimeout(ctx, usageQueryTimeout)
 		defer cancel()
-		if used, err := m.usageOf(ctx, guests[i].machine, cards); err == nil {
-			found[i] = taken(guests[i].Guest, used)
-			found[i].MemoryUsed = guests[i].machine.Inside.MemoryUsed()
-			if age := replication.RPO(guests[i].Now().Protector); age > 0 {
+		if used, err := m.usageOf(ctx, guests[i].machine, nics); err == nil {
+			found[i] = viewGuestUsage(guests[i].Guest, used)
+			found[i].MemoryUsed = guests[i].machine.MemoryUsage.UsedFraction()
+			if age := replication.RPO(guests[i].State().Protector); age > 0 {
 				seconds := age.Seconds()
 				found[i].CheckpointAge = &seconds
 			}
@@ -91,21 +91,21 @@ func (m *Measures) Usage(ctx context.Context) (api.NodeUsage, error) {
 	return out, nil
 }
 
-func (m *Measures) usageOf(ctx context.Context, machine *state.Machine, cards map[string]vm.Card) (vm.Guest, error) {
-	if !m.sparing {
-		return vm.UsageOf(ctx, machine.Machine, cards, nil)
+func (m *Monitor) usageOf(ctx context.Context, machine *state.Machine, nics map[string]vm.NICStats) (vm.GuestUsage, error) {
+	if !m.useCache {
+		return vm.ReadGuestUsage(ctx, machine.Machine, nics, nil)
 	}
-	used, err := vm.UsageOf(ctx, machine.Machine, cards, machine.Lately.Disks(time.Now()))
-	machine.Lately.Answered(used.Said)
+	used, err := vm.ReadGuestUsage(ctx, machine.Machine, nics, machine.StatusCache.Disks(time.Now()))
+	machine.StatusCache.SetDisks(used.DiskSample)
 	return used, err
 }
 
 // PeerUsage implements api.Measurer.
-func (m *Measures) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
+func (m *Monitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	if _, paired := m.Commands.Members.Peer(); !paired {
 		return api.NodeUsage{}, api.Errorf(api.NotFound, "ask the other node for its use: there is none")
 	}
-	if !m.Commands.Core.PeerHeard() {
+	if !m.Commands.Core.IsPeerReachable() {
 		return api.NodeUsage{}, api.Errorf(api.Unreachable, "ask the other node for its use: it does not answer")
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
@@ -115,10 +115,10 @@ func (m *Measures) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 
 // viewGuestUsage converts a guest's usage for the API, labelling disks by name and NICs by MAC
 // address.
-func taken(g *guest.Guest, used vm.Guest) *api.GuestUsage {
+func viewGuestUsage(g *guest.Guest, used vm.GuestUsage) *api.GuestUsage {
 	spec := g.Spec()
 	out := &api.GuestUsage{
-		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: busy(g),
+		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: isBusy(g),
 		Disks: []api.DiskUsage{}, Cards: []api.CardUsage{},
 	}
 	for _, d := range spec.Disks {
@@ -135,9 +135,9 @@ func taken(g *guest.Guest, used vm.Guest) *api.GuestUsage {
 			})
 		}
 	}
-	for i, c := range used.Cards {
+	for i, c := range used.NICs {
 		if c != nil && i < len(spec.NICs) {
-			out.Cards = append(out.Cards, card(spec.NICs[i].MAC, *c))
+			out.Cards = append(out.Cards, viewNICUsage(spec.NICs[i].MAC, *c))
 		}
 	}
 	return out
@@ -145,15 +145,15 @@ func taken(g *guest.Guest, used vm.Guest) *api.GuestUsage {
 
 // isBusy reports whether an operation, such as a snapshot, backup or disk relocation, is in
 // progress on the guest.
-func busy(g *guest.Guest) bool {
-	if !g.Op.TryLock() {
+func isBusy(g *guest.Guest) bool {
+	if !g.OpLock.TryLock() {
 		return true
 	}
-	g.Op.Unlock()
-	return g.Protect.Moves.UnderWay()
+	g.OpLock.Unlock()
+	return g.Primary.Relocator.IsBusy()
 }
 
-func card(name string, c vm.Card) api.CardUsage {
+func viewNICUsage(name string, c vm.NICStats) api.CardUsage {
 	return api.CardUsage{
 		Name: name, ReceivedBytes: c.ReceivedBytes, SentBytes: c.SentBytes, ReceivedPackets: c.ReceivedPackets, SentPackets: c.SentPackets,
 		Errors: c.Errors, Dropped: c.Dropped,

@@ -18,108 +18,108 @@ import (
 // runPostCopy performs a post-copy migration. The destination receives the disks, resumes the guest
 // at once and fetches its memory from this node. The guest depends on this node until all memory
 // has arrived.
-func (o *move) runAhead(ctx context.Context, options api.MigrationOptions) error {
-	o.enter(migrate.Reservation)
-	if err := o.reserveDisks(ctx, options.Protect); err != nil {
+func (j *migrationJob) runPostCopy(ctx context.Context, options api.MigrationOptions) error {
+	j.enterPhase(migrate.Reservation)
+	if err := j.reserveDisks(ctx, options.Protect); err != nil {
 		return err
 	}
-	if err := o.secure(ctx, options.Force); err != nil {
-		return o.stays(err)
+	if err := j.confirmCapacity(ctx, options.Force); err != nil {
+		return j.abort(err)
 	}
-	if err := o.copyDisks(ctx, time.Duration(options.TimeoutSeconds*float64(time.Second))); err != nil {
-		return o.stays(err)
+	if err := j.copyDisks(ctx, time.Duration(options.TimeoutSeconds*float64(time.Second))); err != nil {
+		return j.abort(err)
 	}
-	moved, followed := context.WithoutCancel(ctx), o.guest.Standby.Ahead().Given()
+	detachedCtx, bytesBefore := context.WithoutCancel(ctx), j.guest.Secondary.PostCopy().ServedBytes()
 	runs := make(chan error, 1)
-	var stood, ran time.Time // resumedAt is written before the send on runs
-	err := o.guest.HandOverAhead(ctx, func(phase migrate.Phase) {
-		o.enter(phase)
+	var pausedAt, resumedAt time.Time // resumedAt is written before the send on runs
+	err := j.guest.SwitchOverPostCopy(ctx, func(phase migrate.Phase) {
+		j.enterPhase(phase)
 		switch phase {
 		case migrate.StopAndCopy:
-			stood = time.Now()
+			pausedAt = time.Now()
 		case migrate.Activation: // do not wait for the local QEMU to exit
 			go func() {
-				err := o.awaitRunning(moved)
-				ran = time.Now()
+				err := j.awaitRunning(detachedCtx)
+				resumedAt = time.Now()
 				runs <- err
 			}()
 		}
 	})
 	switch {
-	case o.course.Phase() == migrate.Activation:
-	case o.guest.IsMine(), o.guest.Now().Gone:
-		return o.stays(err)
+	case j.timeline.Phase() == migrate.Activation:
+	case j.guest.IsOwner(), j.guest.State().Removed:
+		return j.abort(err)
 	default: // ownership moved, but was not confirmed in time
-		runs <- o.awaitRunning(moved)
+		runs <- j.awaitRunning(detachedCtx)
 	}
 	if err != nil {
-		o.guest.Log.Warn("the guest was moved, with a fault", "error", err)
+		j.guest.Log.Warn("the guest was moved, with a fault", "error", err)
 	}
 	if err := <-runs; err != nil {
 		return err
 	}
-	if !ran.IsZero() && !o.said.Paused {
-		o.said.DowntimeSeconds = ran.Sub(stood).Seconds()
+	if !resumedAt.IsZero() && !j.status.Paused {
+		j.status.DowntimeSeconds = resumedAt.Sub(pausedAt).Seconds()
 	}
-	o.enter(migrate.PostCopy)
-	return o.awaitMemory(moved, followed)
+	j.enterPhase(migrate.PostCopy)
+	return j.awaitMemory(detachedCtx, bytesBefore)
 }
 
 // reserveDisks records the migration and enables disk replication, which makes the destination
 // reserve space. A guest that has checkpoints keeps them until the switchover.
-func (o *move) reserveDisks(ctx context.Context, keep bool) error {
-	g := o.guest
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	now, full := g.Now(), o.protected()
-	if now.Gone {
-		return o.errRemoved()
+func (j *migrationJob) reserveDisks(ctx context.Context, keepProtection bool) error {
+	g := j.guest
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	now, full := g.State(), j.migrationSpec()
+	if now.Removed {
+		return j.errRemoved()
 	}
 	if now.Record.Move != nil {
 		return api.Errorf(api.Conflict, "migrate %s: an earlier move is being ended", g.Name()).WithHint("Try again in a moment.")
 	}
-	if err := refuseMoving("migrate", g); err != nil {
+	if err := refuseIfDisksBusy("migrate", g); err != nil {
 		return err
 	}
 	spec := now.Record.Spec
-	back := spec.Protection
-	if keep {
-		back = full.Protection
+	finalProtection := spec.Protection
+	if keepProtection {
+		finalProtection = full.Protection
 	}
 	if spec.Protection.Level == vm.ProtectNone {
 		spec.Protection.Level = vm.ProtectRestart
-		spec = spec.Defaults(o.Commands.Host)
+		spec = spec.Defaults(j.Commands.Host)
 	}
-	return o.protectAs(ctx, g, func(r *records.Guest) {
-		r.Spec, r.Single, r.Move = spec, false, o.record(back)
+	return j.setProtection(ctx, g, func(r *records.Guest) {
+		r.Spec, r.Single, r.Move = spec, false, j.record(finalProtection)
 	}, spec.Protection.Level)
 }
 
 // copyDisks waits until the destination's copy of the disks is in sync.
-func (o *move) copyDisks(ctx context.Context, bound time.Duration) error {
-	if bound > 0 {
+func (j *migrationJob) copyDisks(ctx context.Context, timeout time.Duration) error {
+	if timeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, bound, fmt.Errorf("its disks were not copied within %v", bound))
+		ctx, cancel = context.WithTimeoutCause(ctx, timeout, fmt.Errorf("its disks were not copied within %v", timeout))
 		defer cancel()
 	}
-	o.enter(migrate.PreCopy)
-	heard := time.Now()
+	j.enterPhase(migrate.PreCopy)
+	peerSeen := time.Now()
 	for {
-		now := o.guest.Now()
-		if o.Commands.Core.PeerHeard() {
-			heard = time.Now()
+		now := j.guest.State()
+		if j.Commands.Core.IsPeerReachable() {
+			peerSeen = time.Now()
 		}
-		if err := o.fails(now, heard); err != nil {
+		if err := j.checkCanContinue(now, peerSeen); err != nil {
 			return err
 		}
 		if now.Phase == state.Synced && now.Protector != nil {
-			o.said.Progress, o.said.RemainingSeconds = 1, 0
+			j.status.Progress, j.status.RemainingSeconds = 1, 0
 			return nil
 		}
-		view := replication.View(now, true)
-		o.said.Progress, o.said.RemainingSeconds = view.Progress, view.RemainingSeconds
-		o.tell(o.said)
-		if task.Pause(ctx, moveLook); ctx.Err() != nil {
+		view := replication.ReplicaStatus(now, true)
+		j.status.Progress, j.status.RemainingSeconds = view.Progress, view.RemainingSeconds
+		j.progress(j.status)
+		if task.Sleep(ctx, migrationProgressInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}
@@ -127,39 +127,39 @@ func (o *move) copyDisks(ctx context.Context, bound time.Duration) error {
 
 // awaitMemory waits until the destination has all of the guest's memory. bytesBefore is the amount
 // served in earlier post-copy migrations.
-func (o *move) awaitMemory(ctx context.Context, before int64) error {
-	peer := o.Commands.PeerClient()
+func (j *migrationJob) awaitMemory(ctx context.Context, bytesBefore int64) error {
+	peer := j.Commands.PeerClient()
 	defer peer.Close()
-	count := func() { o.said.SentBytes = o.guest.Standby.Ahead().Given() - before }
+	count := func() { j.status.SentBytes = j.guest.Secondary.PostCopy().ServedBytes() - bytesBefore }
 	defer count()
-	var failed, arrived time.Time // when the guest was first seen not running, and complete
-	for ; ; task.Pause(ctx, moveLook) {
-		v, err := peer.VM(ctx, o.guest.Name())
+	var failingSince, arrivedAt time.Time // when the guest was first seen not running, and complete
+	for ; ; task.Sleep(ctx, migrationProgressInterval) {
+		v, err := peer.VM(ctx, j.guest.Name())
 		runs := err == nil && v.Owner == v.Node && v.PID != 0
 		switch {
-		case o.guest.Now().Gone:
-			return o.errRemoved()
-		case !runs && failed.IsZero(): // a restarted agent may not know the guest yet
-			failed = time.Now()
-		case err != nil && time.Since(failed) > guest.StartBound:
-			return api.Errorf(api.Unreachable, "migrate %s: it runs on node %s, which does not say whether its memory has arrived: %v", o.said.VM, o.said.To, err).
-				WithHint("Keep this node up, and see `vmctl vm show %s`.", o.said.VM)
-		case err == nil && !runs && time.Since(failed) > moveSilence:
-			return api.Errorf(api.Failed, "migrate %s: it has stopped on node %s before all of its memory was there", o.said.VM, o.said.To).
-				WithHint("See `vmctl events --vm %s`.", o.said.VM)
+		case j.guest.State().Removed:
+			return j.errRemoved()
+		case !runs && failingSince.IsZero(): // a restarted agent may not know the guest yet
+			failingSince = time.Now()
+		case err != nil && time.Since(failingSince) > guest.StartTimeout:
+			return api.Errorf(api.Unreachable, "migrate %s: it runs on node %s, which does not say whether its memory has arrived: %v", j.status.VM, j.status.To, err).
+				WithHint("Keep this node up, and see `vmctl vm show %s`.", j.status.VM)
+		case err == nil && !runs && time.Since(failingSince) > peerSilenceTimeout:
+			return api.Errorf(api.Failed, "migrate %s: it has stopped on node %s before all of its memory was there", j.status.VM, j.status.To).
+				WithHint("See `vmctl events --vm %s`.", j.status.VM)
 		case !runs:
-		case v.Arriving == nil && !o.guest.Standby.Ahead().Gives():
+		case v.Arriving == nil && !j.guest.Secondary.PostCopy().IsServing():
 			return nil
-		case v.Arriving == nil && arrived.IsZero():
-			arrived = time.Now()
-		case v.Arriving == nil && time.Since(arrived) > moveAsk:
-			return api.Errorf(api.Failed, "migrate %s: it runs on node %s, but has not taken all of its memory from here", o.said.VM, o.said.To).
-				WithHint("See `vmctl events --vm %s`.", o.said.VM)
+		case v.Arriving == nil && arrivedAt.IsZero():
+			arrivedAt = time.Now()
+		case v.Arriving == nil && time.Since(arrivedAt) > requestTimeout:
+			return api.Errorf(api.Failed, "migrate %s: it runs on node %s, but has not taken all of its memory from here", j.status.VM, j.status.To).
+				WithHint("See `vmctl events --vm %s`.", j.status.VM)
 		case v.Arriving != nil:
-			failed, arrived = time.Time{}, time.Time{}
-			o.said.MemoryProgress = v.Arriving.Progress
+			failingSince, arrivedAt = time.Time{}, time.Time{}
+			j.status.MemoryProgress = v.Arriving.Progress
 			count()
-			o.tell(o.said)
+			j.progress(j.status)
 		}
 	}
 }

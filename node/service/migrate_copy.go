@@ -18,73 +18,73 @@ import (
 
 const (
 	// roundInterval is the time between pre-copy rounds, unless a round takes longer.
-	roundEvery = 100 * time.Millisecond
+	roundInterval = 100 * time.Millisecond
 	// roundPollInterval is how often the guest's state is checked between rounds.
-	roundLook = 20 * time.Millisecond
+	roundPollInterval = 20 * time.Millisecond
 	// compatCheckTimeout is how long a fully copied guest waits for a compatibility check on the
 	// destination that keeps failing for reasons other than the guest's state.
-	trialPatience = time.Minute
+	compatCheckTimeout = time.Minute
 )
 
 // checkCanContinue returns an error if the copy cannot complete. peerSeen is when the destination
 // was last reachable.
-func (o *move) fails(now state.State, heard time.Time) error {
+func (j *migrationJob) checkCanContinue(now state.State, peerSeen time.Time) error {
 	switch {
-	case time.Since(heard) > moveSilence:
-		return fmt.Errorf("node %s has been silent for %v", o.said.To, moveSilence)
-	case !now.Running():
+	case time.Since(peerSeen) > peerSilenceTimeout:
+		return fmt.Errorf("node %s has been silent for %v", j.status.To, peerSilenceTimeout)
+	case !now.IsRunning():
 		return errors.New("it has stopped")
-	case !now.Mine():
+	case !now.IsOwner():
 		return errors.New("it was taken over")
-	case now.Failing != "":
-		return fmt.Errorf("it cannot be copied: %s", now.Failing)
+	case now.ResyncFailure != "":
+		return fmt.Errorf("it cannot be copied: %s", now.ResyncFailure)
 	}
 	return nil
 }
 
 // preCopy copies the running guest to the destination in rounds, until the remainder is small
 // enough for stop-and-copy.
-func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
+func (j *migrationJob) preCopy(ctx context.Context, options api.MigrationOptions) error {
 	if options.TimeoutSeconds > 0 {
-		bound := time.Duration(options.TimeoutSeconds * float64(time.Second))
+		timeout := time.Duration(options.TimeoutSeconds * float64(time.Second))
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, bound, fmt.Errorf("it was not copied within %v", bound))
+		ctx, cancel = context.WithTimeoutCause(ctx, timeout, fmt.Errorf("it was not copied within %v", timeout))
 		defer cancel()
 	}
-	if protector := o.guest.Now().Protector; protector != nil {
-		o.before = protector.Progress().Bytes
+	if protector := j.guest.State().Protector; protector != nil {
+		j.bytesBefore = protector.Progress().Bytes
 	}
-	o.enter(migrate.PreCopy)
+	j.enterPhase(migrate.PreCopy)
 	if options.Mode == api.MoveStopped {
-		if err := o.standStill(ctx); err != nil {
+		if err := j.pauseForMigration(ctx); err != nil {
 			return err
 		}
 	}
 	rule := migrate.NewConvergence(migrate.Goal{
-		Downtime: seconds(options.DowntimeSeconds), Limit: seconds(options.MaxDowntimeSeconds), Slowdown: options.MaxSlowdown,
+		Downtime: secondsToDuration(options.DowntimeSeconds), MaxDowntime: secondsToDuration(options.MaxDowntimeSeconds), Slowdown: options.MaxSlowdown,
 	})
-	o.guest.Protect.Pacer.Change(func(p *checkpoint.Pace) { p.MaxSlowdown = options.MaxSlowdown })
+	j.guest.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { p.MaxSlowdown = options.MaxSlowdown })
 	began := time.Now()
-	heard, told, round := time.Now(), time.Now(), uint64(0)
+	peerSeen, lastReport, round := time.Now(), time.Now(), uint64(0)
 	var synced time.Time
 	for {
-		now := o.guest.Now()
-		if o.Commands.Core.PeerHeard() {
-			heard = time.Now()
+		now := j.guest.State()
+		if j.Commands.Core.IsPeerReachable() {
+			peerSeen = time.Now()
 		}
-		if err := o.fails(now, heard); err != nil {
+		if err := j.checkCanContinue(now, peerSeen); err != nil {
 			return err
 		}
-		if trial := now.Trial; trial.State == api.TrialRefused || trial.Reason != "" && !synced.IsZero() && time.Since(synced) > trialPatience {
-			return errors.New(trial.Why())
+		if compat := now.CompatCheck; compat.State == api.TrialRefused || compat.Reason != "" && !synced.IsZero() && time.Since(synced) > compatCheckTimeout {
+			return errors.New(compat.Why())
 		}
-		if why := o.standbyFailure(); why != "" && !synced.IsZero() && time.Since(synced) > standbyRetried {
-			return fmt.Errorf("its QEMU on node %s %s", o.said.To, strings.TrimPrefix(why, "it "))
+		if why := j.standbyFailure(); why != "" && !synced.IsZero() && time.Since(synced) > standbyRetryTimeout {
+			return fmt.Errorf("its QEMU on node %s %s", j.status.To, strings.TrimPrefix(why, "it "))
 		}
 		var next <-chan struct{} // closed when the next round completes
 		if now.Protector != nil {
-			o.handed = now.Protector
-			if now.Protector.TooBusySince(began) { // no round completes, so convergence cannot decide
+			j.protector = now.Protector
+			if now.Protector.FailedToConvergeSince(began) { // no round completes, so convergence cannot decide
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", now.Protector.Strain())
 			}
 			var last checkpoint.Report
@@ -92,24 +92,24 @@ func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
 			if now.Phase == state.Synced && synced.IsZero() {
 				synced = time.Now()
 			}
-			if now.Phase == state.Synced && now.Trial.State == api.TrialLoads && last.Sequence != round && last.Sequence != 0 && o.awaited(synced) {
+			if now.Phase == state.Synced && now.CompatCheck.State == api.TrialLoads && last.Sequence != round && last.Sequence != 0 && j.isStandbyWaitOver(synced) {
 				round = last.Sequence
-				o.said.Rounds++
-				if o.notePaused() { // a paused guest dirties no more pages
+				j.status.Rounds++
+				if j.updatePaused() { // a paused guest dirties no more pages
 					return nil
 				}
-				if done, err := o.follow(rule, last); done || err != nil {
+				if done, err := j.applyRound(rule, last); done || err != nil {
 					return err
 				}
 			}
 		}
-		if time.Since(told) >= moveLook {
-			told = time.Now()
-			o.tellCopy(now)
+		if time.Since(lastReport) >= migrationProgressInterval {
+			lastReport = time.Now()
+			j.reportCopyProgress(now)
 		}
 		select {
 		case <-next:
-		case <-time.After(roundLook):
+		case <-time.After(roundPollInterval):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -118,123 +118,123 @@ func (o *move) copy(ctx context.Context, options api.MigrationOptions) error {
 
 // updatePaused reports whether the guest is paused now, and records whether it stays paused
 // afterwards. The user may change both until the switchover.
-func (o *move) notePaused() bool {
-	paused, made := Paused(o.guest) && o.guest.IsRunning(), o.guest.Now().Record.Move
-	o.goesOn = made != nil && made.Still
-	o.said.Paused = paused && !o.goesOn
+func (j *migrationJob) updatePaused() bool {
+	paused, migration := IsPaused(j.guest) && j.guest.IsRunning(), j.guest.State().Record.Move
+	j.resumeAfter = migration != nil && migration.Still
+	j.status.Paused = paused && !j.resumeAfter
 	if !paused {
-		o.stood = time.Time{}
+		j.pausedAt = time.Time{}
 	}
 	return paused
 }
 
 // standbyTimeout is how long a fully copied guest waits for the standby QEMU. Without a standby,
 // the downtime includes starting QEMU.
-const standbyPatience = 5 * time.Second
+const standbyTimeout = 5 * time.Second
 
 // isStandbyWaitOver reports whether to stop waiting for the standby: it is ready, the guest cannot
 // have one, or it has not failed and standbyTimeout has passed since synced.
-func (o *move) awaited(synced time.Time) bool {
-	said, _ := o.Commands.Exchange.Said()
-	return said.Standbys[o.guest.ID].State == api.StandbyReady || o.guest.Spec().NoStandby() != "" || time.Since(synced) > standbyPatience && o.standbyFailure() == ""
+func (j *migrationJob) isStandbyWaitOver(synced time.Time) bool {
+	peerInfo, _ := j.Commands.Exchange.PeerInfo()
+	return peerInfo.Standbys[j.guest.ID].State == api.StandbyReady || j.guest.Spec().NoStandbyReason() != "" || time.Since(synced) > standbyTimeout && j.standbyFailure() == ""
 }
 
 // standbyRetryTimeout is long enough for the destination to retry starting a failed standby.
-const standbyRetried = 35 * time.Second
+const standbyRetryTimeout = 35 * time.Second
 
 // standbyFailure returns why the guest's standby does not start, or "". The QEMU that takes over
 // the guest would fail in the same way, when it is too late to keep the guest here.
-func (o *move) standbyFailure() string {
-	said, _ := o.Commands.Exchange.Said()
-	switch standby := said.Standbys[o.guest.ID]; {
-	case standby.State == api.StandbyReady, o.guest.Spec().NoStandby() != "":
-		o.noStandby = ""
+func (j *migrationJob) standbyFailure() string {
+	peerInfo, _ := j.Commands.Exchange.PeerInfo()
+	switch standby := peerInfo.Standbys[j.guest.ID]; {
+	case standby.State == api.StandbyReady, j.guest.Spec().NoStandbyReason() != "":
+		j.standbyError = ""
 	case strings.HasPrefix(standby.Reason, records.StandbyFailed): // remembered during the next attempt
-		o.noStandby = standby.Reason
+		j.standbyError = standby.Reason
 	}
-	return o.noStandby
+	return j.standbyError
 }
 
 // applyRound passes a completed round to the convergence rule and acts on the verdict. It reports
 // whether the switchover can begin.
-func (o *move) follow(rule *migrate.Convergence, last checkpoint.Report) (done bool, err error) {
-	slowdown, allowed := rule.Slowdown(), rule.Allowed()
-	verdict := rule.Next(migrate.Round{Bytes: last.Memory, Span: last.Span, Sent: last.Sent, Waited: last.Waited, Pause: last.Pause - last.Held, Rate: last.Rate})
-	o.said.WrittenPerSecond, o.said.LinkPerSecond = rule.Writes(), rule.Link()
-	o.said.ExpectedDowntimeSeconds, o.said.Slowdown = rule.Expected().Seconds(), rule.Slowdown()
+func (j *migrationJob) applyRound(rule *migrate.Convergence, last checkpoint.Report) (done bool, err error) {
+	slowdown, allowed := rule.Slowdown(), rule.AllowedDowntime()
+	verdict := rule.Next(migrate.Round{Bytes: last.PageBytes, Span: last.SincePrevious, Sent: last.SendTime, Waited: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate})
+	j.status.WrittenPerSecond, j.status.LinkPerSecond = rule.DirtyRate(), rule.LinkRate()
+	j.status.ExpectedDowntimeSeconds, j.status.Slowdown = rule.ExpectedDowntime().Seconds(), rule.Slowdown()
 	switch {
 	case verdict == migrate.GiveUp:
-		return false, rule.Why()
+		return false, rule.Failure()
 	case rule.Slowdown() != slowdown:
-		o.warn(fmt.Sprintf("%s changes its memory faster than it can be copied: it is slowed by %.0f %%", o.said.VM, 100*rule.Slowdown()))
-		o.guest.Protect.Pacer.Change(func(p *checkpoint.Pace) { p.Slowdown = rule.Slowdown() })
-	case rule.Allowed() != allowed && !rule.Busy():
-		o.warn(fmt.Sprintf("the hosts and the link between them take %v for the least change of its memory: %s may stand still for %v",
-			rule.Fixed().Round(10*time.Millisecond), o.said.VM, rule.Allowed().Round(10*time.Millisecond)))
-	case rule.Allowed() != allowed:
-		o.warn(fmt.Sprintf("%s changes its memory faster than it can be copied: it may stand still for %v", o.said.VM, rule.Allowed()))
+		j.warn(fmt.Sprintf("%s changes its memory faster than it can be copied: it is slowed by %.0f %%", j.status.VM, 100*rule.Slowdown()))
+		j.guest.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { p.Slowdown = rule.Slowdown() })
+	case rule.AllowedDowntime() != allowed && !rule.IsDirtyRateBound():
+		j.warn(fmt.Sprintf("the hosts and the link between them take %v for the least change of its memory: %s may stand still for %v",
+			rule.Overhead().Round(10*time.Millisecond), j.status.VM, rule.AllowedDowntime().Round(10*time.Millisecond)))
+	case rule.AllowedDowntime() != allowed:
+		j.warn(fmt.Sprintf("%s changes its memory faster than it can be copied: it may stand still for %v", j.status.VM, rule.AllowedDowntime()))
 	}
-	return verdict == migrate.HandOver, nil
+	return verdict == migrate.SwitchOver, nil
 }
 
-func (o *move) warn(text string) {
-	o.said.Warnings = append(o.said.Warnings, text)
-	o.guest.Log.Info(text)
-	o.tell(o.said)
+func (j *migrationJob) warn(text string) {
+	j.status.Warnings = append(j.status.Warnings, text)
+	j.guest.Log.Info(text)
+	j.progress(j.status)
 }
 
 // reportCopyProgress reports the progress of the disk copy and of the memory copy that follows it.
-func (o *move) tellCopy(now state.State) {
-	view := replication.View(now, true)
-	o.said.Progress, o.said.RemainingSeconds = view.Progress, view.RemainingSeconds
+func (j *migrationJob) reportCopyProgress(now state.State) {
+	view := replication.ReplicaStatus(now, true)
+	j.status.Progress, j.status.RemainingSeconds = view.Progress, view.RemainingSeconds
 	if now.Phase == state.Synced {
-		o.said.Progress, o.said.RemainingSeconds = 1, 0
+		j.status.Progress, j.status.RemainingSeconds = 1, 0
 	}
 	if now.Protector != nil {
 		memory := now.Protector.Progress()
-		o.countSent()
-		o.said.MemoryProgress = 0
-		if memory.Of > 0 {
-			o.said.MemoryProgress = float64(memory.Pages) / float64(memory.Of)
+		j.countSent()
+		j.status.MemoryProgress = 0
+		if memory.TotalPages > 0 {
+			j.status.MemoryProgress = float64(memory.Pages) / float64(memory.TotalPages)
 		}
 		if now.Phase == state.Synced {
-			o.said.MemoryProgress = 1
+			j.status.MemoryProgress = 1
 		}
 	}
-	o.tell(o.said)
+	j.progress(j.status)
 }
 
 // countSent records how many bytes of memory this migration has sent.
-func (o *move) countSent() {
-	if o.handed != nil {
-		sent := o.handed.Progress().Bytes
-		o.said.SentBytes = int64(sent - min(o.before, sent))
+func (j *migrationJob) countSent() {
+	if j.protector != nil {
+		sent := j.protector.Progress().Bytes
+		j.status.SentBytes = int64(sent - min(j.bytesBefore, sent))
 	}
 }
 
-func (o *move) setPace(pace *checkpoint.Pace) {
-	o.guest.Change(func(s *state.State) { s.Pace = pace })
+func (j *migrationJob) setPace(pace *checkpoint.MigrationPace) {
+	j.guest.Update(func(s *state.State) { s.Pace = pace })
 }
 
-func seconds(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
+func secondsToDuration(s float64) time.Duration { return time.Duration(s * float64(time.Second)) }
 
 // pauseForMigration pauses a running guest for the whole migration. The node that finalizes the
 // migration unpauses it.
-func (o *move) standStill(ctx context.Context) error {
-	g := o.guest
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	m := g.Now().Machine
+func (j *migrationJob) pauseForMigration(ctx context.Context) error {
+	g := j.guest
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	m := g.State().Machine
 	if m == nil {
 		return errors.New("it has stopped")
 	}
-	if does, err := Of(ctx, m); err != nil || does != vm.StateRunning {
+	if runState, err := effectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
 		return err
 	}
-	if err := g.Write(func(r *records.Guest) { move := *r.Move; move.Still = true; r.Move = &move }); err != nil {
+	if err := g.UpdateRecord(func(r *records.Guest) { move := *r.Move; move.Still = true; r.Move = &move }); err != nil {
 		return err
 	}
-	o.stood, o.goesOn = time.Now(), true
-	_, err := o.Commands.setPaused(ctx, g, true)
+	j.pausedAt, j.resumeAfter = time.Now(), true
+	_, err := j.Commands.setPaused(ctx, g, true)
 	return err
 }

@@ -17,22 +17,22 @@ import (
 // Run finalizes the migrations of guests that this node owns, whichever node started them, until
 // ctx is done. Guests are finalized concurrently, so none waits for another's disks to be flushed.
 // Run also returns displaced disks to their users' files.
-func (m *Migration) Keep(ctx context.Context) {
-	var ending sync.Map // UUIDs being finalized
-	var parts sync.WaitGroup
-	defer parts.Wait()
-	parts.Go(func() { (&DiskMover{Commands: m.Commands}).KeepReturning(ctx) })
-	task.Every(ctx, settleMove, func() {
+func (m *Migrator) Run(ctx context.Context) {
+	var finalizing sync.Map // UUIDs being finalized
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	workers.Go(func() { (&DiskMover{Commands: m.Commands}).RunDiskReturns(ctx) })
+	task.Every(ctx, finalizeInterval, func() {
 		for _, g := range m.Commands.Guests.List() {
-			if !hasArrived(g.Now()) || m.isMoving(g.ID) {
+			if !needsFinalizing(g.State()) || m.isMigrating(g.ID) {
 				continue
 			}
-			if _, under := ending.LoadOrStore(g.ID, true); under {
+			if _, inProgress := finalizing.LoadOrStore(g.ID, true); inProgress {
 				continue
 			}
-			parts.Go(func() {
-				defer ending.Delete(g.ID)
-				if err := m.giveBack(g); err != nil {
+			workers.Go(func() {
+				defer finalizing.Delete(g.ID)
+				if err := m.finalize(g); err != nil {
 					g.Log.Warn("cannot end the move of the guest; vmctl tries again", "error", err)
 				}
 			})
@@ -44,59 +44,59 @@ func (m *Migration) Keep(ctx context.Context) {
 // guest's own settings can be restored. That includes a guest that fails to start: the user could
 // not otherwise change what keeps it from starting. It excludes a frozen guest, whose QEMU does not
 // respond.
-func hasArrived(now state.State) bool {
-	if now.Record.Move == nil || !now.Mine() || now.Taking != nil || !now.Leased() {
+func needsFinalizing(now state.State) bool {
+	if now.Record.Move == nil || !now.IsOwner() || now.Failover != nil || !now.HasLease() {
 		return false
 	}
-	fails := !now.Starting && (now.Failure != "" || now.Place.GaveUp != "")
-	return now.Running() || !now.Wanted() || fails
+	fails := !now.Starting && (now.Failure != "" || now.Local.GaveUp != "")
+	return now.IsRunning() || !now.ShouldRun() || fails
 }
 
 // finalize ends a migration: it restores the guest's protection level and run state and clears the
 // migration record.
-func (m *Migration) giveBack(g *guest.Guest) error {
+func (m *Migrator) finalize(g *guest.Guest) error {
 	// The source then deletes an unprotected guest's disks, so the copy here must be durable first.
 	// Flush before taking the lock, so that other commands do not wait.
-	before := g.Now()
-	if made := before.Record.Move; made != nil && made.From != m.Commands.Node && made.Protection.Level == vm.ProtectNone {
+	before := g.State()
+	if migration := before.Record.Move; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
 			return err
 		}
 	}
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	now := g.Now()
-	made := now.Record.Move
-	if made == nil || !now.Mine() || now.Gone || now.Epoch != before.Epoch {
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	now := g.State()
+	migration := now.Record.Move
+	if migration == nil || !now.IsOwner() || now.Removed || now.Epoch != before.Epoch {
 		return nil
 	}
-	if err := m.letGoOn(g, made); err != nil {
+	if err := m.resumeAfterMigration(g, migration); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	single := made.Protection.Level == vm.ProtectNone
-	if single {
-		if err := m.unneeded(ctx, g, made.From); err != nil {
+	unprotected := migration.Protection.Level == vm.ProtectNone
+	if unprotected {
+		if err := m.detachReplica(ctx, g, migration.From); err != nil {
 			return err
 		}
 	}
-	return m.protectAs(ctx, g, func(r *records.Guest) {
-		r.Spec.Protection, r.Move, r.Single = made.Protection, nil, single
-		if made.From != m.Commands.Node && r.Spec.Recovery.Home == made.From && !made.Away {
+	return m.setProtection(ctx, g, func(r *records.Guest) {
+		r.Spec.Protection, r.Move, r.Single = migration.Protection, nil, unprotected
+		if migration.From != m.Commands.Node && r.Spec.Recovery.Home == migration.From && !migration.Away {
 			r.Spec.Recovery.Home = m.Commands.Node // the user chose this node
 		}
-	}, made.Protection.Level)
+	}, migration.Protection.Level)
 }
 
 // resumeAfterMigration unpauses a guest that was paused for its migration, unless the user already
 // has.
-func (m *Migration) letGoOn(g *guest.Guest, made *records.Move) error {
-	now := g.Now()
-	if paused := now.Record.Paused; !made.Still || paused == nil || !*paused || !now.Running() {
+func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migration) error {
+	now := g.State()
+	if paused := now.Record.Paused; !migration.Still || paused == nil || !*paused || !now.IsRunning() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_, err := m.Commands.setPaused(ctx, g, false)
 	return err
@@ -116,20 +116,20 @@ func flushDisks(g *guest.Guest) (err error) {
 
 // awaitFinalized waits briefly until the migration of a guest that has just arrived here is
 // finalized.
-func awaitMoved(ctx context.Context, g *guest.Guest, node string) {
-	ctx, cancel := context.WithTimeout(ctx, moveAsk)
+func awaitFinalized(ctx context.Context, g *guest.Guest, node string) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_ = g.Await(ctx, func(s *state.State) bool { return s.Record.Move == nil || s.Record.Move.From == node })
 }
 
 // refuseIfMigrating returns an error if the guest has a migration that is not finalized.
-func refuseMoved(verb string, g *guest.Guest, node string) error {
-	now := g.Now()
-	made := now.Record.Move
+func refuseIfMigrating(verb string, g *guest.Guest, node string) error {
+	now := g.State()
+	migration := now.Record.Move
 	switch {
-	case made == nil:
+	case migration == nil:
 		return nil
-	case made.From == node:
+	case migration.From == node:
 		return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", verb, g.Name()).WithHint("Try again when it is there.")
 	case now.Failure != "": // resuming failed and will be retried
 		return api.Errorf(api.Conflict, "%s %s: it was moved here, and does not continue yet: %s", verb, g.Name(), now.Failure).

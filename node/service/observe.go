@@ -14,14 +14,14 @@ import (
 // List implements api.Machines. The peer's guests are described by the peer if it is reachable.
 func (c *Commands) List(ctx context.Context) ([]api.VM, error) {
 	guests := c.Guests.List()
-	var theirs map[string]api.VM
-	if ctx.Value(fromPeer{}) == nil && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsMine() }) {
-		theirs = c.peersView(ctx)
+	var peerViews map[string]api.VM
+	if ctx.Value(fromPeer{}) == nil && slices.ContainsFunc(guests, func(g *guest.Guest) bool { return !g.IsOwner() }) {
+		peerViews = c.peerVMs(ctx)
 	}
 	list := make([]api.VM, len(guests))
-	Each(len(guests), func(i int) {
-		v, ok := theirs[guests[i].ID]
-		if !ok || guests[i].IsMine() {
+	forEachParallel(len(guests), func(i int) {
+		v, ok := peerViews[guests[i].ID]
+		if !ok || guests[i].IsOwner() {
 			v = c.view(ctx, guests[i])
 		}
 		v.Spec = nil
@@ -38,16 +38,16 @@ func FromPeer(ctx context.Context) context.Context { return context.WithValue(ct
 
 // peerVMs returns the peer's description of its own guests by UUID. The map is empty if the peer is
 // unreachable.
-func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
+func (c *Commands) peerVMs(ctx context.Context) map[string]api.VM {
 	views := map[string]api.VM{}
-	if !c.Core.PeerHeard() {
+	if !c.Core.IsPeerReachable() {
 		return views
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	peer := c.PeerClient()
 	defer peer.Close()
-	if said, _ := c.Exchange.Said(); said.Lists {
+	if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.Lists {
 		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
 		for _, v := range list {
 			if v.Owner == v.Node {
@@ -57,7 +57,7 @@ func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
 		return views
 	}
 	for _, g := range c.Guests.List() {
-		if g.IsMine() {
+		if g.IsOwner() {
 			continue
 		}
 		v, err := peer.VM(ctx, g.ID)
@@ -76,7 +76,7 @@ func (c *Commands) peersView(ctx context.Context) map[string]api.VM {
 
 // Show implements api.Machines.
 func (c *Commands) Show(ctx context.Context, name string) (api.VM, error) {
-	g, err := c.Guests.Named(name)
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -89,43 +89,43 @@ func (c *Commands) Status(ctx context.Context) (api.Status, error) {
 	if err != nil {
 		return api.Status{}, err
 	}
-	status := api.Status{Node: c.Describe(), VMs: vms}
+	status := api.Status{Node: c.NodeStatus(), VMs: vms}
 	if cluster, err := c.Cluster.Cluster(ctx); err == nil {
 		status.Cluster = &cluster
 	}
-	status.Protected, status.Summary = summary(status)
+	status.Protected, status.Summary = protectionSummary(status)
 	return status, nil
 }
 
 // Events implements api.Observer.
 func (c *Commands) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	if filter.Peer {
-		return peersEvents(ctx, c, filter)
+		return peerEvents(ctx, c, filter)
 	}
 	c.Journal.Flush()
 	return c.Journal.Events(ctx, filter)
 }
 
 // errStopIteration ends an event stream whose consumer has stopped reading.
-var errEnough = errors.New("no more events are wanted")
+var errStopIteration = errors.New("no more events are wanted")
 
-func peersEvents(ctx context.Context, c *Commands, filter api.EventFilter) iter.Seq2[api.Event, error] {
+func peerEvents(ctx context.Context, c *Commands, filter api.EventFilter) iter.Seq2[api.Event, error] {
 	filter.Peer = false
 	return func(yield func(api.Event, error) bool) {
 		if _, paired := c.Members.Peer(); !paired {
 			return
 		}
-		if !c.Core.PeerHeard() {
+		if !c.Core.IsPeerReachable() {
 			yield(api.Event{}, api.Errorf(api.Unreachable, "read the events of the other node: it does not answer"))
 			return
 		}
 		err := c.PeerClient().Events(ctx, filter, func(event api.Event) error {
 			if !yield(event, nil) {
-				return errEnough
+				return errStopIteration
 			}
 			return nil
 		})
-		if err != nil && !errors.Is(err, errEnough) {
+		if err != nil && !errors.Is(err, errStopIteration) {
 			yield(api.Event{}, err)
 		}
 	}

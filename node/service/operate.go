@@ -16,7 +16,7 @@ import (
 )
 
 // DefaultStopTimeout is how long a guest has to shut down if the user gives no timeout.
-const StopBound = time.Minute
+const DefaultStopTimeout = time.Minute
 
 // Act implements api.Operator.
 func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option api.Option) (api.VM, error) {
@@ -24,11 +24,11 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 	if err != nil {
 		return api.VM{}, err
 	}
-	hastened := verb == api.Kill && guest.Hasten(ctx, g)
-	g.Op.Lock()
-	defer g.Op.Unlock()
+	killedEarly := verb == api.Kill && guest.KillIfStopping(ctx, g)
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
 	if verb != api.Stop && verb != api.Kill {
-		if err := refuseFrozen(ctx, g, string(verb)); err != nil {
+		if err := refuseIfFrozen(ctx, g, string(verb)); err != nil {
 			return api.VM{}, err
 		}
 	}
@@ -38,13 +38,13 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 			warnings, err = c.start(ctx, g, option.Force)
 			return err
 		},
-		api.Stop: func(ctx context.Context, g *guest.Guest, bound time.Duration) (err error) {
-			warnings, err = c.stop(ctx, g, bound)
+		api.Stop: func(ctx context.Context, g *guest.Guest, timeout time.Duration) (err error) {
+			warnings, err = c.stop(ctx, g, timeout)
 			return err
 		},
 		api.Kill: c.kill, api.Reset: c.reset,
 		api.Pause: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
-			if err = keepsStill(g); err == nil {
+			if err = keepPausedAfterMigration(g); err == nil {
 				warnings, err = c.setPaused(ctx, g, true)
 			}
 			return err
@@ -54,7 +54,7 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 			return err
 		},
 	}
-	if err := acts[verb](ctx, g, option.Bound); err != nil && !(hastened && g.IsMine() && !g.IsRunning()) {
+	if err := acts[verb](ctx, g, option.Bound); err != nil && !(killedEarly && g.IsOwner() && !g.IsRunning()) {
 		return api.VM{}, specError(err)
 	}
 	v := c.view(ctx, g)
@@ -64,74 +64,74 @@ func (c *Commands) Act(ctx context.Context, name string, verb api.Verb, option a
 
 // refuseIfFrozen returns an error if the guest is frozen because its lease has expired. Its QEMU
 // would not respond, so the operation fails early.
-func refuseFrozen(ctx context.Context, g *guest.Guest, what string) error {
+func refuseIfFrozen(ctx context.Context, g *guest.Guest, what string) error {
 	if !isFrozen(ctx, g) {
 		return nil
 	}
-	return api.Errorf(api.Conflict, "%s %s: it is frozen, because %s", what, g.Name(), Unleased).
+	return api.Errorf(api.Conflict, "%s %s: it is frozen, because %s", what, g.Name(), reasonNoLease).
 		WithHint("It continues by itself when it has a lease again. `vmctl ha why %s` says what you can do.", g.Name())
 }
 
 func isFrozen(ctx context.Context, g *guest.Guest) bool {
-	m := g.Now().Machine
-	return m != nil && IsFrozen(ctx, m.Guard())
+	m := g.State().Machine
+	return m != nil && isFrozenByGuard(ctx, m.Guard())
 }
 
 // start marks the guest as wanted and waits until it runs.
 func (c *Commands) start(ctx context.Context, g *guest.Guest, force bool) (warnings []string, err error) {
-	if g.IsRunning() && g.IsWanted() { // otherwise this undoes an interrupted stop
+	if g.IsRunning() && g.ShouldRun() { // otherwise this undoes an interrupted stop
 		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
 	}
-	if err := refuseCopying("start", g); err != nil {
+	if err := refuseIfMigratingOffline("start", g); err != nil {
 		return nil, err
 	}
-	if err := c.refusesGuests("start", g.Name()); err != nil {
+	if err := c.refuseIfUnavailable("start", g.Name()); err != nil {
 		return nil, err
 	}
-	if err := c.leaseable(ctx, g); err != nil {
+	if err := c.awaitLease(ctx, g); err != nil {
 		return nil, err
 	}
 	// The previous exit must be handled according to the desired state at that time, not this
 	// request.
-	if err := g.AwaitSettled(ctx); err != nil {
+	if err := g.WaitForExitHandling(ctx); err != nil {
 		return nil, err
 	}
-	wanted := g.IsWanted()
+	wanted := g.ShouldRun()
 	err = c.orderStart(ctx, g, func() (err error) {
-		warnings, err = c.admitAlone("start", g.Spec(), force)
+		warnings, err = c.admitForFailover("start", g.Spec(), force)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	return warnings, c.awaitUp(ctx, g, wanted, guest.StartBound)
+	return warnings, c.awaitStarted(ctx, g, wanted, guest.StartTimeout)
 }
 
 // orderStart marks a guest as wanted if admit allows it. Concurrent starts are admitted one at a
 // time, so that two guests are not promised the same memory.
 func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
-	c.starts.Lock()
-	defer c.starts.Unlock()
+	c.startMu.Lock()
+	defer c.startMu.Unlock()
 	if err := admit(); err != nil {
 		return err
 	}
-	g.Change(func(s *state.State) { s.Hold, s.Restarts, s.Failure = time.Time{}, nil, "" })
-	c.Planner.Tell(scheduler.Ordered{ID: ha.GuestID(g.ID)})
+	g.Update(func(s *state.State) { s.NoStartBefore, s.Restarts, s.Failure = time.Time{}, nil, "" })
+	c.Planner.Submit(scheduler.UserStart{ID: ha.GuestID(g.ID)})
 	return g.SetRun(ctx, true)
 }
 
 // awaitStarted waits until a guest that the user started is running. If the start fails, the guest
 // is marked as stopped again, unless it was already wanted; then the agent keeps retrying.
-func (c *Commands) awaitUp(ctx context.Context, g *guest.Guest, wanted bool, bound time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, bound)
+func (c *Commands) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var failure string
-	err := g.Await(ctx, func(s *state.State) bool { failure = s.Failure; return s.Running() || failure != "" })
+	err := g.Await(ctx, func(s *state.State) bool { failure = s.Failure; return s.IsRunning() || failure != "" })
 	if err == nil && failure == "" {
 		return nil
 	}
 	if failure == "" {
-		failure = "it did not run after " + bound.String()
+		failure = "it did not run after " + timeout.String()
 	}
 	if !wanted {
 		if err := c.kill(context.WithoutCancel(ctx), g, 0); err != nil {
@@ -143,14 +143,14 @@ func (c *Commands) awaitUp(ctx context.Context, g *guest.Guest, wanted bool, bou
 
 // awaitLease waits briefly for the guest's lease, and returns an error with the reason if none is
 // granted.
-func (c *Commands) leaseable(ctx context.Context, g *guest.Guest) error {
+func (c *Commands) awaitLease(ctx context.Context, g *guest.Guest) error {
 	wait, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
 	for {
-		now := g.Now()
-		if now.Leased() {
+		now := g.State()
+		if now.HasLease() {
 			return nil
 		}
 		select {
@@ -165,15 +165,15 @@ func (c *Commands) leaseable(ctx context.Context, g *guest.Guest) error {
 // stop shuts the guest down. The desired state is stored first, so that the peer does not restart
 // the guest if this host dies meanwhile. A guest that does not shut down in time is killed, with a
 // warning, because its unwritten data is lost.
-func (c *Commands) stop(ctx context.Context, g *guest.Guest, bound time.Duration) (warnings []string, err error) {
-	if bound == 0 {
-		bound = StopBound
+func (c *Commands) stop(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
+	if timeout == 0 {
+		timeout = DefaultStopTimeout
 	}
 	err = c.bringDown(ctx, g, "stop", func(ctx context.Context, m *state.Machine) error {
 		began := time.Now()
-		ended, err := m.Shutdown(ctx, bound)
-		if err == nil && ended.ByForce() {
-			text := fmt.Sprintf("%s did not shut down within %s and was ended by force", g.Name(), min(bound, time.Since(began).Round(time.Millisecond)))
+		exit, err := m.Shutdown(ctx, timeout)
+		if err == nil && exit.WasForced() {
+			text := fmt.Sprintf("%s did not shut down within %s and was ended by force", g.Name(), min(timeout, time.Since(began).Round(time.Millisecond)))
 			warnings = append(warnings, text)
 			c.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), text)
 		}
@@ -187,55 +187,55 @@ func (c *Commands) kill(ctx context.Context, g *guest.Guest, _ time.Duration) er
 }
 
 // stateKnownTimeout is how long a stop waits to learn whether the guest has a QEMU process.
-const knownBound = time.Second
+const stateKnownTimeout = time.Second
 
 // bringDown marks the guest as stopped and calls terminate on its QEMU. A guest that is starting is
 // terminated once it is up, even if the client has disconnected by then.
-func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, word string, end func(context.Context, *state.Machine) error) error {
-	known, cancel := context.WithTimeout(ctx, knownBound)
+func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
+	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
 	defer cancel()
-	_ = g.Await(known, func(s *state.State) bool { return s.Known }) // unknown just after creation or an agent restart
-	if now := g.Now(); !now.Running() && !now.Rising() && !now.Wanted() {
-		return api.Errorf(api.Conflict, "%s %s: it is already stopped", word, g.Name())
+	_ = g.Await(known, func(s *state.State) bool { return s.Probed }) // unknown just after creation or an agent restart
+	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
+		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
 	if err := g.SetRun(ctx, false); err != nil {
 		return err
 	}
-	if g.Now().Starting {
+	if g.State().Starting {
 		ctx = context.WithoutCancel(ctx)
 	}
-	m, err := g.Risen(ctx)
+	m, err := g.WaitForStart(ctx)
 	if err != nil || m == nil {
 		return err
 	}
-	if err := end(ctx, m); err != nil {
+	if err := terminate(ctx, m); err != nil {
 		return err
 	}
-	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.Ending }); err != nil || g.IsMine() {
+	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.HandlingExit }); err != nil || g.IsOwner() {
 		return err
 	}
-	return api.Errorf(api.Conflict, "%s %s: node %s has taken the guest over", word, g.Name(), g.OwnerName()).WithHint("Try again.")
+	return api.Errorf(api.Conflict, "%s %s: node %s has taken the guest over", verb, g.Name(), g.OwnerName()).WithHint("Try again.")
 }
 
 func (c *Commands) reset(ctx context.Context, g *guest.Guest, _ time.Duration) error {
 	return c.onRunning(g, "reset", func(m *state.Machine) error { return m.Reset(ctx) })
 }
 
-func (c *Commands) onRunning(g *guest.Guest, word string, act func(*state.Machine) error) error {
-	m := g.Now().Machine
+func (c *Commands) onRunning(g *guest.Guest, verb string, act func(*state.Machine) error) error {
+	m := g.State().Machine
 	if m == nil {
-		return api.Errorf(api.Conflict, "%s %s: the guest is stopped", word, g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
+		return api.Errorf(api.Conflict, "%s %s: the guest is stopped", verb, g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
 	}
 	if err := act(m); err != nil {
 		return err
 	}
-	c.Journal.Record(events.Info, "guest-"+word, g.Name(), fmt.Sprintf("%s: %s by the user", g.Name(), word))
+	c.Journal.Record(events.Info, "guest-"+verb, g.Name(), fmt.Sprintf("%s: %s by the user", g.Name(), verb))
 	return nil
 }
 
 // Promote implements api.Operator.
 func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool) (api.VM, error) {
-	g, err := c.Guests.Named(name)
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -243,16 +243,18 @@ func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool
 		return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
 	})
 	if err != nil {
-		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.Named(api.AsError(err).Message), err)
+		return api.VM{}, promoteError(g.Name(), confirmPeerOff, c.Members.ReplaceWitnessIDs(api.AsError(err).Message), err)
 	}
 	name = g.Name()
-	c.Planner.Tell(scheduler.Ordered{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
+	c.Planner.Submit(scheduler.UserStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
 	c.Journal.Record(events.Warning, "promoted-by-hand", name, fmt.Sprintf("a user took %s over by hand and confirmed that the peer is off", name))
-	ctx, cancel := context.WithTimeout(ctx, guest.StartBound)
+	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
 	defer cancel()
-	err = g.Await(ctx, func(s *state.State) bool { return s.Taking == nil && (s.Running() || !s.Wanted() || s.Failure != "") })
+	err = g.Await(ctx, func(s *state.State) bool {
+		return s.Failover == nil && (s.IsRunning() || !s.ShouldRun() || s.Failure != "")
+	})
 	if err != nil {
-		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", name, guest.StartBound)
+		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", name, guest.StartTimeout)
 	}
 	return c.view(ctx, g), nil
 }
@@ -272,11 +274,11 @@ func promoteError(name string, confirmed bool, reason string, err error) error {
 
 // Console implements api.Operator.
 func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error) {
-	g, err := c.Guests.Named(name)
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return nil, err
 	}
-	m := g.Now().Machine
+	m := g.State().Machine
 	if m == nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
 	}
@@ -295,7 +297,7 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 
 // SerialLog implements api.Operator.
 func (c *Commands) SerialLog(_ context.Context, name string) (string, error) {
-	g, err := c.Guests.Named(name)
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return "", err
 	}

@@ -13,10 +13,10 @@ import (
 
 // Forecaster predicts what happens to each guest if a node or the witness is lost. It implements
 // api.Forecaster.
-type Outlook struct{ Commands *Commands }
+type Forecaster struct{ Commands *Commands }
 
 // Without implements api.Forecaster.
-func (o Outlook) Without(ctx context.Context, lost string, here bool) ([]api.Outlook, error) {
+func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([]api.Outlook, error) {
 	c := o.Commands
 	status, err := c.Status(ctx)
 	if err != nil {
@@ -28,25 +28,25 @@ func (o Outlook) Without(ctx context.Context, lost string, here bool) ([]api.Out
 		return nil, api.Errorf(api.NotFound, "%q is neither a node nor the witness of this cluster", lost).WithHint("See `vmctl cluster status`.")
 	}
 	list := []api.Outlook{}
-	if !peer && !here && paired && c.Core.PeerHeard() {
-		bound, cancel := context.WithTimeout(ctx, 5*time.Second)
+	if !peer && !localOnly && paired && c.Core.IsPeerReachable() {
+		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		if list, err = api.WhatIf(bound, c.PeerClient(), lost); err != nil {
+		if list, err = api.WhatIf(peerCtx, c.PeerClient(), lost); err != nil {
 			return nil, api.Errorf(api.Unreachable, "ask node %s, which would decide: %v", other.Name, err)
 		}
 	}
-	var decided []ha.Outlook
-	if err := c.Core.Inspect(ctx, func(core *ha.Core) { decided = ha.Without(core, peer) }); err != nil {
+	var decided []ha.Prediction
+	if err := c.Core.Inspect(ctx, func(core *ha.Core) { decided = ha.PredictLoss(core, peer) }); err != nil {
 		return nil, err
 	}
 	for _, v := range status.VMs {
-		i := slices.IndexFunc(decided, func(d ha.Outlook) bool { return string(d.Guest) == v.UUID })
+		i := slices.IndexFunc(decided, func(d ha.Prediction) bool { return string(d.Guest) == v.UUID })
 		switch {
 		case i < 0 || slices.ContainsFunc(list, func(o api.Outlook) bool { return o.VM == v.Name }):
 		case self:
 			list = append(list, api.Outlook{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node answers that could take it over"})
 		default:
-			list = append(list, o.of(v, decided[i], status))
+			list = append(list, o.predict(v, decided[i], status))
 		}
 	}
 	slices.SortFunc(list, func(a, b api.Outlook) int { return strings.Compare(a.VM, b.VM) })
@@ -55,24 +55,24 @@ func (o Outlook) Without(ctx context.Context, lost string, here bool) ([]api.Out
 
 // predict extends the lease core's prediction of who may run a guest with how the guest would be
 // started.
-func (o Outlook) of(v api.VM, decided ha.Outlook, status api.Status) api.Outlook {
+func (o Forecaster) predict(v api.VM, decided ha.Prediction, status api.Status) api.Outlook {
 	c := o.Commands
-	out := api.Outlook{VM: v.Name, Fate: string(decided.Fate), Node: c.Node, Reason: c.Members.Named(decided.Reason)}
+	out := api.Outlook{VM: v.Name, Fate: string(decided.Outcome), Node: c.Node, Reason: c.Members.ReplaceWitnessIDs(decided.Reason)}
 	g := c.Guests.Get(v.UUID)
-	if decided.Fate != ha.IsTaken || g == nil || status.Cluster == nil {
+	if decided.Outcome != ha.FailsOver || g == nil || status.Cluster == nil {
 		return out
 	}
 	switch action := g.Spec().Recovery.Action; {
 	case action == vm.RecoverLeave:
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery is leave"
-	case g.Now().Lacks != "":
-		out.Fate, out.Reason = string(ha.StaysDown), g.Now().Lacks
+	case g.State().MissingPrerequisites != "":
+		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingPrerequisites
 	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused:
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:
 		out.Fate, out.Seconds = "resumes", status.Cluster.TakeoverSeconds
 	}
-	if _, fits := c.Both().Fit(c.Node); fits != nil && !*fits {
+	if _, fits := c.AdmissionState().FitsAlone(c.Node); fits != nil && !*fits {
 		out.Reason += "; but not all guests fit into " + c.Node
 	}
 	return out

@@ -15,24 +15,24 @@ import (
 // setPaused pauses or unpauses a running guest. The peer is told first, because a failover shortly
 // afterwards would resume from a checkpoint taken before the change.
 func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (warnings []string, err error) {
-	word, act := "unpause", (*state.Machine).Unpause
+	verb, act := "unpause", (*state.Machine).Unpause
 	if paused {
-		word, act = "pause", (*state.Machine).Pause
+		verb, act = "pause", (*state.Machine).Pause
 	}
-	record := g.Now().Record
+	record := g.State().Record
 	before, protected := record.Paused, record.Spec.Protection.Level != vm.ProtectNone
-	err = c.onRunning(g, word, func(m *state.Machine) error {
-		if err := g.Write(func(r *records.Guest) { r.Paused = &paused }); err != nil {
+	err = c.onRunning(g, verb, func(m *state.Machine) error {
+		if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }); err != nil {
 			return err
 		}
-		if protected && c.compareNow(ctx) != nil {
-			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", word, g.Name()))
+		if protected && c.syncWithPeer(ctx) != nil {
+			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
 		}
-		if full := guest.NoRoom(ctx, g, m); full != "" && !paused {
+		if full := guest.FullDiskDirs(ctx, g, m); full != "" && !paused {
 			warnings = append(warnings, fmt.Sprintf("there is still no room in %s: make some, and %s goes on by itself", full, g.Name()))
 		}
 		if err := act(m, ctx); err != nil {
-			return errors.Join(err, g.Write(func(r *records.Guest) { r.Paused = before }))
+			return errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Paused = before }))
 		}
 		return nil
 	})
@@ -41,22 +41,22 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 
 // keepPausedAfterMigration records that a guest that was paused for a migration must stay paused
 // afterwards, because the user has paused it too.
-func keepsStill(g *guest.Guest) error {
-	if made := g.Now().Record.Move; made == nil || !made.Still {
+func keepPausedAfterMigration(g *guest.Guest) error {
+	if migration := g.State().Record.Move; migration == nil || !migration.Still {
 		return nil
 	}
-	return g.Write(func(r *records.Guest) { move := *r.Move; move.Still = false; r.Move = &move })
+	return g.UpdateRecord(func(r *records.Guest) { move := *r.Move; move.Still = false; r.Move = &move })
 }
 
 // syncTimeout is how long a command waits for the peer to learn of a change.
-const compareBound = 2 * time.Second
+const syncTimeout = 2 * time.Second
 
 // syncWithPeer exchanges records with the peer now. It fails if the peer is unreachable.
-func (c *Commands) compareNow(ctx context.Context) error {
-	if !c.Core.PeerHeard() {
+func (c *Commands) syncWithPeer(ctx context.Context) error {
+	if !c.Core.IsPeerReachable() {
 		return errors.New("the peer is silent")
 	}
-	ctx, cancel := context.WithTimeout(ctx, compareBound)
+	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	return c.Exchange.Now(ctx)
+	return c.Exchange.Sync(ctx)
 }

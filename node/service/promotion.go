@@ -16,9 +16,9 @@ import (
 
 // promotionAdvice returns how an operator can run a guest here that appears to be down and will not
 // start automatically. It returns nil if no promotion is needed or possible.
-func promotion(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion {
-	now := g.Now()
-	if !now.Wanted() || now.Record.Spec.Protection.Level == vm.ProtectNone {
+func promotionAdvice(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion {
+	now := g.State()
+	if !now.ShouldRun() || now.Record.Spec.Protection.Level == vm.ProtectNone {
 		return nil
 	}
 	var core ha.Status
@@ -26,32 +26,32 @@ func promotion(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion 
 		return nil
 	}
 	peer, known := c.Members.Peer()
-	if !known || !ByHand(core, ha.GuestID(g.ID)) {
+	if !known || !needsManualPromotion(core, ha.GuestID(g.ID)) {
 		return nil
 	}
-	order := &api.Promotion{Command: PromoteCommand(g.Name()), PeerOff: peer.Name, CutOff: cutOff(core, c.Node, peer.Name)}
-	if now.Mine() {
-		order.Cost = ownCost(g.Name(), peer.Name, now.Running(), now.Detached)
-		return order
+	advice := &api.Promotion{Command: PromoteCommand(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
+	if now.IsOwner() {
+		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.Detached)
+		return advice
 	}
-	if now.Place.Prepared == 0 {
+	if now.Local.Prepared == 0 {
 		return nil // there is no replica
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
-	told, _ := replication.Fallback(&now)
-	var silent time.Time
-	if core.PeerHeard != 0 && !core.Guests[i].Outdated {
-		silent = time.Now().Add(-time.Duration(core.Now - core.PeerHeard))
+	fallback, _ := replication.Fallback(&now)
+	var lastSeen time.Time
+	if core.PeerLastSeen != 0 && !core.Guests[i].Outdated {
+		lastSeen = time.Now().Add(-time.Duration(core.Now - core.PeerLastSeen))
 	}
-	order.Cost = costOf(g.Name(), peer.Name, told, core.Guests[i].Outdated, silent, time.Now())
-	return order
+	advice.Cost = replicaPromotionCost(g.Name(), peer.Name, fallback, core.Guests[i].Outdated, lastSeen, time.Now())
+	return advice
 }
 
 // isolationWarning returns a warning if this node reaches neither the peer nor the witness, or "".
 // In that case its own network has most likely failed, and the guests are still running on the
 // peer.
-func cutOff(core ha.Status, node, peer string) string {
-	if core.Cluster.Witness == "" || !raisedOfNode(core, ha.AlarmPeer) || !raisedOfNode(core, ha.AlarmWitness) {
+func isolationWarning(core ha.Status, node, peer string) string {
+	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
 		return ""
 	}
 	return fmt.Sprintf("%s hears neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
@@ -61,12 +61,12 @@ func cutOff(core ha.Status, node, peer string) string {
 // peerOutdated means that a second voter knows the peer's replica is outdated, so the peer cannot
 // have taken over. Otherwise this node cannot know; if the peer did take over, its epoch is higher
 // and its copy wins.
-func ownCost(name, peer string, frozen, alone bool) string {
+func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
 	cost := name + " boots from its own disks, and loses nothing that it had written"
 	if frozen {
 		cost = name + " goes on where it stands still, and loses nothing"
 	}
-	if alone {
+	if peerOutdated {
 		return cost
 	}
 	return fmt.Sprintf("%s, unless it has run on %s since. Then %s has the newer data: switch %s on instead, for it ends this copy when it is back", cost, peer, peer, peer)
@@ -78,31 +78,31 @@ func PromoteCommand(name string) string { return "vmctl ha promote " + name + " 
 // needsManualPromotion reports whether only an operator can get a guest running. Either its lease
 // has expired and no voter is left to renew it, or its owner is unreachable and a persistent
 // condition blocks the failover.
-func ByHand(core ha.Status, id ha.GuestID) bool {
+func needsManualPromotion(core ha.Status, id ha.GuestID) bool {
 	raised := func(kind ha.AlarmKind) bool {
 		return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind, Guest: id})
 	}
-	if raised(ha.AlarmLeaseOut) {
-		return raisedOfNode(core, ha.AlarmPeer) && (core.Cluster.Witness == "" || raisedOfNode(core, ha.AlarmWitness))
+	if raised(ha.AlarmLeaseExpired) {
+		return hasNodeAlarm(core, ha.AlarmPeerLost) && (core.Cluster.Witness == "" || hasNodeAlarm(core, ha.AlarmWitnessLost))
 	}
-	if !raised(ha.AlarmNotTaken) {
+	if !raised(ha.AlarmNotTakenOver) {
 		return false
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
-	return i >= 0 && Lasts(core.Guests[i].Verdict)
+	return i >= 0 && IsPersistentVerdict(core.Guests[i].Verdict)
 }
 
 // IsPersistentVerdict reports whether a secondary's verdict will stay the same for as long as the
 // owner is unreachable.
-func Lasts(verdict ha.Verdict) bool {
+func IsPersistentVerdict(verdict ha.Verdict) bool {
 	switch verdict {
-	case ha.NoThirdVote, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerUnheard, ha.FenceFailed:
+	case ha.NoTiebreaker, ha.OwnerUnleased, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:
 		return true
 	}
 	return false
 }
 
-func raisedOfNode(core ha.Status, kind ha.AlarmKind) bool {
+func hasNodeAlarm(core ha.Status, kind ha.AlarmKind) bool {
 	return slices.Contains(core.Alarms, ha.AlarmStatus{Kind: kind})
 }
 
@@ -110,21 +110,21 @@ func raisedOfNode(core ha.Status, kind ha.AlarmKind) bool {
 // means that the owner continued without the replica. lastSeen is when the owner was last
 // reachable, or zero if that is unknown or the replica was already behind. This node cannot know
 // what the owner did later.
-func costOf(name, owner string, from records.Fallback, outdated bool, silent, now time.Time) string {
-	of := from.Time
-	if of.IsZero() {
-		of = silent
+func replicaPromotionCost(name, owner string, from records.Fallback, outdated bool, lastSeen, now time.Time) string {
+	stateTime := from.Time
+	if stateTime.IsZero() {
+		stateTime = lastSeen
 	}
-	at := of.Local().Format(time.DateTime) + ", " + now.Sub(of).Round(time.Second).String() + " ago"
-	if from.To == api.FallbackCheckpoint && !silent.IsZero() && !outdated {
-		at = fmt.Sprintf("%s, %.1f s before %s fell silent", of.Local().Format(time.DateTime), max(0, silent.Sub(of).Seconds()), owner)
+	at := stateTime.Local().Format(time.DateTime) + ", " + now.Sub(stateTime).Round(time.Second).String() + " ago"
+	if from.To == api.FallbackCheckpoint && !lastSeen.IsZero() && !outdated {
+		at = fmt.Sprintf("%s, %.1f s before %s fell silent", stateTime.Local().Format(time.DateTime), max(0, lastSeen.Sub(stateTime).Seconds()), owner)
 	}
 	switch {
 	case from.To == api.FallbackCheckpoint:
 		return fmt.Sprintf("%s continues as it was at %s. What it did after that is lost", name, at)
 	case from.To == api.FallbackNothing:
 		return fmt.Sprintf("%s boots from disks that mix old and new data, because a copy was under way. Expect damaged files, and do it only if %s is lost for good", name, owner)
-	case of.IsZero():
+	case stateTime.IsZero():
 		return fmt.Sprintf("%s boots from its disks as they were when %s was heard last. What was in its memory is lost, and what it wrote after that", name, owner)
 	case from.Unflushed:
 		return fmt.Sprintf("%s boots from its disks as they were at %s, when this host went down. What was in its memory is lost, and what it wrote after that "+

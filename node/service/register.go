@@ -23,30 +23,30 @@ import (
 
 // Registrar registers guests whose files are on this node but that are missing from its database,
 // because the database was lost or the files were copied here. It never deletes files.
-type Register struct {
+type Registrar struct {
 	Commands *Commands
 	Alarms   *events.Alarms
 }
 
 // orphanDir is the directory of a guest that is unknown or has no owner.
-type found struct {
+type orphanDir struct {
 	api.Unregistered
 	label records.Label
 	known *guest.Guest // set if the peer has sent its record
 }
 
 const (
-	alarmUnregistered = "guest-unregistered"
-	registerEvery     = 5 * time.Second
+	alarmUnregistered  = "guest-unregistered"
+	orphanScanInterval = 5 * time.Second
 )
 
 // Run keeps the labels in the guest directories up to date, and raises an alarm while a directory
 // belongs to no known guest. It returns when ctx is done.
-func (r *Register) Keep(ctx context.Context) {
+func (r *Registrar) Run(ctx context.Context) {
 	before := map[string]bool{} // require two scans in a row, to skip transient states
-	task.Every(ctx, registerEvery, func() {
-		r.Commands.Guests.Label(r.whose())
-		list, err := r.find()
+	task.Every(ctx, orphanScanInterval, func() {
+		r.Commands.Guests.WriteLabels(r.membership())
+		list, err := r.findOrphans()
 		if err != nil {
 			r.Commands.Log.Warn("cannot look for guests that this node does not know", "error", err)
 			return
@@ -63,29 +63,29 @@ func (r *Register) Keep(ctx context.Context) {
 }
 
 // membership returns this node's cluster and peer, for guest labels.
-func (r *Register) whose() (w guest.Whose) {
+func (r *Registrar) membership() (w guest.Membership) {
 	record, id := r.Commands.Members.Current()
 	if id == nil {
 		return w
 	}
 	other, _ := record.PeerOf(r.Commands.Node)
-	return guest.Whose{Cluster: id.Cluster, Peer: other.Name}
+	return guest.Membership{Cluster: id.Cluster, Peer: other.Name}
 }
 
-func (r *Register) find() (list []found, err error) {
+func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 	dir := filepath.Dir(vm.NewLayout(r.Commands.StateDir, "", "", "x").State)
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("look for the files of guests: %w", err)
 	}
 	for _, entry := range entries {
-		f := found{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
+		f := orphanDir{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
 		f.known = r.Commands.Guests.Get(f.UUID)
-		if !entry.IsDir() || vm.IsPart(f.Path) || f.known != nil && f.known.Now().Owner != "" || f.known == nil && r.isRecorded(f.UUID) {
+		if !entry.IsDir() || vm.IsPartialDir(f.Path) || f.known != nil && f.known.State().Owner != "" || f.known == nil && r.isRecorded(f.UUID) {
 			continue
 		}
 		f.label, err = records.ReadLabel(f.Path)
-		if _, none := os.Stat(filepath.Join(f.Path, "disks")); err != nil && none != nil {
+		if _, statErr := os.Stat(filepath.Join(f.Path, "disks")); err != nil && statErr != nil {
 			continue // not a guest directory
 		}
 		f.Name, f.Left = f.label.Spec.Name, f.label.Left != ""
@@ -96,7 +96,7 @@ func (r *Register) find() (list []found, err error) {
 			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
 		case f.Left:
 			f.Problem = "this node left the guest to node " + f.label.Left
-		case f.label.IsCopy():
+		case f.label.IsPeerReplica():
 			f.Problem = "it is a replica of another node's guest, and may lack writes; create a new guest with copies of its disks (--disk image=FILE)"
 		}
 		list = append(list, f)
@@ -105,7 +105,7 @@ func (r *Register) find() (list []found, err error) {
 }
 
 // isRecorded reports whether the database has a record of the guest, as it does during a removal.
-func (r *Register) isRecorded(id string) bool {
+func (r *Registrar) isRecorded(id string) bool {
 	err := r.Commands.DB.View(func(tx *store.Tx) error {
 		_, err := records.Guests.Get(tx, id)
 		return err
@@ -114,8 +114,8 @@ func (r *Register) isRecorded(id string) bool {
 }
 
 // Unregistered implements api.Registrar.
-func (r *Register) Unregistered(context.Context) ([]api.Unregistered, error) {
-	list, err := r.find()
+func (r *Registrar) Unregistered(context.Context) ([]api.Unregistered, error) {
+	list, err := r.findOrphans()
 	out := []api.Unregistered{}
 	for _, f := range list {
 		out = append(out, f.Unregistered)
@@ -124,23 +124,23 @@ func (r *Register) Unregistered(context.Context) ([]api.Unregistered, error) {
 }
 
 // Register implements api.Registrar.
-func (r *Register) Register(ctx context.Context, name string, option api.Registration) (api.VM, error) {
+func (r *Registrar) Register(ctx context.Context, name string, option api.Registration) (api.VM, error) {
 	c := r.Commands
-	if err := c.refusesGuests("register", name); err != nil {
+	if err := c.refuseIfUnavailable("register", name); err != nil {
 		return api.VM{}, err
 	}
-	defer c.Hold()()
-	if err := r.askPeer(ctx, name, option.ConfirmPeerOff); err != nil {
+	defer c.LockAdmission()()
+	if err := r.fetchPeerRecords(ctx, name, option.ConfirmPeerOff); err != nil {
 		return api.VM{}, err
 	}
-	f, err := r.named(name) // the peer's records are known by now
+	f, err := r.findOrphan(name) // the peer's records are known by now
 	if err != nil {
 		return api.VM{}, err
 	}
 	if f.Problem != "" {
 		return api.VM{}, api.Errorf(api.Conflict, "register %s: no guest can be made of %s: %s", name, f.Path, f.Problem)
 	}
-	g, warnings, err := r.guest(ctx, f, option.Name)
+	g, warnings, err := r.buildGuest(ctx, f, option.Name)
 	if err != nil {
 		return api.VM{}, err
 	}
@@ -148,11 +148,11 @@ func (r *Register) Register(ctx context.Context, name string, option api.Registr
 	if err != nil {
 		return api.VM{}, err
 	}
-	if err := r.own(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the peer may have used epoch+1
+	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the peer may have used epoch+1
 		return api.VM{}, err
 	}
 	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s is known again, with its files in %s", g.Name(), f.Path))
-	c.Exchange.Soon()
+	c.Exchange.Trigger()
 	v := c.view(ctx, g)
 	v.Warnings = warnings
 	return v, nil
@@ -160,28 +160,28 @@ func (r *Register) Register(ctx context.Context, name string, option api.Registr
 
 // canSkipPeer reports whether there is no peer to consult: the node has none, or the peer is
 // unreachable and the user has confirmed that it is off. Being unreachable alone proves nothing.
-func (r *Register) alone(confirmed bool) bool {
+func (r *Registrar) canSkipPeer(confirmed bool) bool {
 	_, paired := r.Commands.Members.Peer()
-	return !paired || confirmed && !r.Commands.Core.PeerHeard()
+	return !paired || confirmed && !r.Commands.Core.IsPeerReachable()
 }
 
 // fetchPeerRecords exchanges records with the peer, unless the peer can be skipped.
-func (r *Register) askPeer(ctx context.Context, name string, confirmed bool) error {
-	if r.alone(confirmed) {
+func (r *Registrar) fetchPeerRecords(ctx context.Context, name string, confirmed bool) error {
+	if r.canSkipPeer(confirmed) {
 		return nil
 	}
 	other, _ := r.Commands.Members.Peer()
-	if err := r.Commands.Exchange.Now(ctx); err != nil {
+	if err := r.Commands.Exchange.Sync(ctx); err != nil {
 		return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, other.Name, err).
 			WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
 	}
 	return nil
 }
 
-func (r *Register) named(name string) (one found, err error) {
-	list, err := r.find()
+func (r *Registrar) findOrphan(name string) (match orphanDir, err error) {
+	list, err := r.findOrphans()
 	if err != nil {
-		return one, err
+		return match, err
 	}
 	for _, f := range list {
 		if f.UUID == name {
@@ -190,24 +190,24 @@ func (r *Register) named(name string) (one found, err error) {
 		if f.Name != name {
 			continue
 		}
-		if one.UUID != "" {
-			return one, api.Errorf(api.Conflict, "register %s: there are several guests of that name", name).WithHint("Give the UUID. `vmctl vm register` lists them.")
+		if match.UUID != "" {
+			return match, api.Errorf(api.Conflict, "register %s: there are several guests of that name", name).WithHint("Give the UUID. `vmctl vm register` lists them.")
 		}
-		one = f
+		match = f
 	}
-	if one.UUID != "" {
-		return one, nil
+	if match.UUID != "" {
+		return match, nil
 	}
-	if g, err := r.Commands.Guests.Named(name); err == nil {
-		return one, api.Errorf(api.Conflict, "register %s: it is known, and belongs to node %s", name, g.OwnerName())
+	if g, err := r.Commands.Guests.Lookup(name); err == nil {
+		return match, api.Errorf(api.Conflict, "register %s: it is known, and belongs to node %s", name, g.OwnerName())
 	}
-	return one, api.Errorf(api.NotFound, "register %s: there are no files of such a guest", name).WithHint("`vmctl vm register` lists those that are here.")
+	return match, api.Errorf(api.NotFound, "register %s: there are no files of such a guest", name).WithHint("`vmctl vm register` lists those that are here.")
 }
 
 // lastEpoch verifies that no other host runs the guest, and returns the highest known epoch.
-func (r *Register) lastEpoch(ctx context.Context, f found, confirmed bool) (uint64, error) {
-	c, here := r.Commands, r.whose()
-	if f.known != nil && !r.alone(confirmed) {
+func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
+	c, here := r.Commands, r.membership()
+	if f.known != nil && !r.canSkipPeer(confirmed) {
 		v, err := c.PeerClient().VM(ctx, f.UUID)
 		if err != nil {
 			return 0, err
@@ -218,7 +218,7 @@ func (r *Register) lastEpoch(ctx context.Context, f found, confirmed bool) (uint
 		return max(v.Epoch, f.label.Epoch), nil
 	}
 	if f.known != nil {
-		return max(f.known.Now().Record.Epoch, f.label.Epoch), nil
+		return max(f.known.State().Record.Epoch, f.label.Epoch), nil
 	}
 	if at := f.label; !confirmed && (at.Node != c.Node || at.Cluster != "" && at.Cluster != here.Cluster) {
 		where, other := "on node "+at.Node, at.Node
@@ -233,23 +233,23 @@ func (r *Register) lastEpoch(ctx context.Context, f found, confirmed bool) (uint
 
 // reclaim makes this node the owner of a guest that it owned before losing its database, whatever
 // the state of the guest's files. It does not change the owner of any other guest.
-func (r *Register) regain(ctx context.Context, name string) error {
-	g, err := r.Commands.Guests.Named(name)
-	if err != nil || g.Now().Owner != "" || !r.Commands.Core.PeerHeard() {
+func (r *Registrar) reclaim(ctx context.Context, name string) error {
+	g, err := r.Commands.Guests.Lookup(name)
+	if err != nil || g.State().Owner != "" || !r.Commands.Core.IsPeerReachable() {
 		return err
 	}
-	defer r.Commands.Hold()()
-	f := found{Unregistered: api.Unregistered{UUID: g.ID, Name: g.Name()}, known: g}
+	defer r.Commands.LockAdmission()()
+	f := orphanDir{Unregistered: api.Unregistered{UUID: g.ID, Name: g.Name()}, known: g}
 	epoch, err := r.lastEpoch(ctx, f, false)
 	if err != nil {
 		return err
 	}
-	return r.own(ctx, f, g, epoch+2, false)
+	return r.takeOwnership(ctx, f, g, epoch+2, false)
 }
 
 // buildGuest builds and validates the guest that a directory describes. The guest is not registered
 // yet, unless the peer has sent its record.
-func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Guest, warnings []string, err error) {
+func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g *guest.Guest, warnings []string, err error) {
 	c := r.Commands
 	refuse := func(err error) error {
 		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("What the guest is stands in %s.", filepath.Join(f.Path, records.LabelName))
@@ -260,7 +260,7 @@ func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Gu
 		if name != "" {
 			spec.Name = name
 		}
-		host, tell := c.hostFor(ctx, spec)
+		host, warnNoKVM := c.hostFor(ctx, spec)
 		if spec = spec.Defaults(host); spec.UUID != f.UUID {
 			return nil, nil, refuse(errors.New("its spec has another uuid"))
 		}
@@ -270,9 +270,9 @@ func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Gu
 		if err := spec.ValidateChange(vm.Spec{}, host); err != nil { // its source images may be gone
 			return nil, nil, refuse(err)
 		}
-		tell()
-		g = c.Guests.Found(spec, f.label.Place())
-		g.Note(func(s *state.State) { s.Record.Filling = f.label.Filling })
+		warnNoKVM()
+		g = c.Guests.NewFromFiles(spec, f.label.LocalState())
+		g.UpdateQuietly(func(s *state.State) { s.Record.Filling = f.label.Filling })
 	}
 	spec := g.Spec()
 	for _, other := range c.Guests.List() {
@@ -280,28 +280,28 @@ func (r *Register) guest(ctx context.Context, f found, name string) (g *guest.Gu
 			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).WithHint("Give this one another name with --name.")
 		}
 	}
-	if err := vm.Reusable(spec, g.Placed(), g.Now().Place.Replica, c.Guests.UsedDisks(g.ID)); err != nil {
+	if err := vm.CheckReusable(spec, g.DiskLayout(), g.State().Local.Replica, c.Guests.UsedDisks(g.ID)); err != nil {
 		return nil, nil, refuse(err)
 	}
 	if c.Guests.Get(g.ID) == nil {
-		if err := c.Both().Define("register", spec, c.RAMDir); err != nil {
+		if err := c.AdmissionState().CheckDefine("register", spec, c.RAMDir); err != nil {
 			return nil, nil, err
 		}
 	}
-	addresses, err := c.Both().Addresses("register", spec, nil, true) // the guest already had these addresses
+	addresses, err := c.AdmissionState().CheckMACs("register", spec, nil, true) // the guest already had these addresses
 	return g, addresses.Warnings, err
 }
 
 // takeOwnership makes this node the owner of a stopped guest.
-func (r *Register) own(ctx context.Context, f found, g *guest.Guest, epoch uint64, confirmed bool) error {
-	g.Op.Lock() // no start before the peer knows the new owner
-	defer g.Op.Unlock()
-	c, record := r.Commands, g.Now().Record
+func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
+	g.OpLock.Lock() // no start before the peer knows the new owner
+	defer g.OpLock.Unlock()
+	c, record := r.Commands, g.State().Record
 	ctx = context.WithoutCancel(ctx) // must run to completion from here
 	if f.known == nil {
 		record.Epoch = epoch
 		err := c.DB.Update(func(tx *store.Tx) error {
-			_, err := records.Places.Put(tx, g.ID, g.Now().Place)
+			_, err := records.LocalStates.Put(tx, g.ID, g.State().Local)
 			if err == nil {
 				_, err = records.Guests.Create(tx, g.ID, record)
 			}
@@ -310,11 +310,11 @@ func (r *Register) own(ctx context.Context, f found, g *guest.Guest, epoch uint6
 		if err != nil {
 			return err
 		}
-	} else if err := g.Write(func(r *records.Guest) { r.Run = false }); err != nil {
+	} else if err := g.UpdateRecord(func(r *records.Guest) { r.Run = false }); err != nil {
 		return err
 	}
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
-		return ha.Own{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: epoch}}
+		return ha.AddGuest{ID: id, Record: ha.Record{Guest: guest, Level: ha.Level(record.Spec.Protection.Level), Epoch: epoch}}
 	})
 	if err != nil && f.known == nil {
 		return errors.Join(err, c.DB.Update(func(tx *store.Tx) error { return records.Guests.Remove(tx, g.ID) }))
@@ -322,33 +322,33 @@ func (r *Register) own(ctx context.Context, f found, g *guest.Guest, epoch uint6
 	if err != nil {
 		return err
 	}
-	g.Place(ha.NodeID(c.Node), epoch)
+	g.SetOwner(ha.NodeID(c.Node), epoch)
 	if f.known == nil {
-		g.Learn(record)
+		g.MergeRecord(record)
 		c.Guests.Add(g)
 		return nil
 	}
-	if r.alone(confirmed) {
+	if r.canSkipPeer(confirmed) {
 		return nil
 	}
-	return r.heard(ctx, g, epoch)
+	return r.awaitPeerAck(ctx, g, epoch)
 }
 
 // peerAckTimeout is how long the peer has to learn of a new epoch. It is longer than any lease that
 // the peer may have held.
-const heardBound = 40 * time.Second
+const peerAckTimeout = 40 * time.Second
 
 // awaitPeerAck waits until the peer knows that this node owns the guest, which cancels any failover
 // that the peer was about to start.
-func (r *Register) heard(ctx context.Context, g *guest.Guest, epoch uint64) error {
+func (r *Registrar) awaitPeerAck(ctx context.Context, g *guest.Guest, epoch uint64) error {
 	c := r.Commands
-	ctx, cancel := context.WithTimeout(ctx, heardBound)
+	ctx, cancel := context.WithTimeout(ctx, peerAckTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
 		if v, err := c.PeerClient().VM(ctx, g.ID); err == nil && v.Owner == c.Node && v.Epoch >= epoch {
 			return nil
 		}
-		task.Pause(ctx, 100*time.Millisecond)
+		task.Sleep(ctx, 100*time.Millisecond)
 	}
 	return api.Errorf(api.Unreachable, "register %s: the other node has not heard of it yet", g.Name()).WithHint("See `vmctl vm show %s`.", g.Name())
 }

@@ -17,32 +17,32 @@ import (
 	"vmctl/store"
 )
 
-type answer string
+type cannedResponse string
 
-func (a answer) RoundTrip(r *http.Request) (*http.Response, error) {
+func (a cannedResponse) RoundTrip(r *http.Request) (*http.Response, error) {
 	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{}, Body: io.NopCloser(strings.NewReader(string(a))), Request: r}, nil
 }
 
 // TestRegisterAsksPeerForOwner checks that the peer is queried even if the lease core has not seen
 // it yet, as just after a join. The guest may be running on the peer.
-func TestOwnerIsAsked(t *testing.T) {
+func TestRegisterAsksPeerForOwner(t *testing.T) {
 	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
 	defer db.Close()
 	members := cluster.NewMembers(db, "a", "a:1")
-	if err := members.Found("two"); err != nil {
+	if err := members.CreateCluster("two"); err != nil {
 		t.Fatal(err)
 	}
 	record, _ := members.Current()
 	record.Members = append(slices.Clone(record.Members), cluster.Member{Name: "b"})
-	err := db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.Only, record); return err })
+	err := db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err })
 	if err != nil || members.Load() != nil {
 		t.Fatal(err)
 	}
-	r := Register{Commands: &Commands{
-		Node: "a", Members: members, Core: &lease.Decider{},
-		PeerClient: func() *api.Client { return api.NewRemoteClient("b", answer(`{"owner": "b", "epoch": 6}`)) },
+	r := Registrar{Commands: &Commands{
+		Node: "a", Members: members, Core: &lease.Driver{},
+		PeerClient: func() *api.Client { return api.NewRemoteClient("b", cannedResponse(`{"owner": "b", "epoch": 6}`)) },
 	}}
-	f := found{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.New(t, "").Guest}}
+	f := orphanDir{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.New(t, "").Guest}}
 	if _, err := r.lastEpoch(t.Context(), f, false); err == nil || !strings.Contains(err.Error(), "belongs to node b") {
 		t.Errorf("%v", err)
 	}

@@ -22,7 +22,7 @@ func (c *Commands) Remove(ctx context.Context, name string, force bool) error {
 // RemoveVM implements api.Remover.
 func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (report api.Removal, err error) {
 	if force {
-		if err := (&Register{Commands: c}).regain(ctx, name); err != nil {
+		if err := (&Registrar{Commands: c}).reclaim(ctx, name); err != nil {
 			return report, err
 		}
 	}
@@ -30,21 +30,21 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 	if err != nil {
 		return report, err
 	}
-	if _, paired := c.Members.Peer(); paired && !c.Core.PeerHeard() && !force {
+	if _, paired := c.Members.Peer(); paired && !c.Core.IsPeerReachable() && !force {
 		return report, api.Errorf(api.Unreachable, "remove %s: the peer does not answer, so the replica there cannot be removed", name).
 			WithHint("Wait for the peer, or give --force. Then the replica is removed when the peer is back.")
 	}
-	g.Op.Lock()
-	defer g.Op.Unlock()
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
 	if err := c.refuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
-	g.Protect.Moves.Preempt()
-	if err := c.endForRemoval(ctx, g, force); err != nil {
+	g.Primary.Relocator.Preempt()
+	if err := c.stopForRemoval(ctx, g, force); err != nil {
 		return report, err
 	}
-	deleted, left := c.onPeer(g)
-	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Forget{ID: id, Guest: guest} })
+	deleted, left := c.peerRemovalFiles(g)
+	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // already forgotten by an earlier attempt
 		return report, err
 	}
@@ -63,26 +63,26 @@ func (c *Commands) RemoveVM(ctx context.Context, name string, force bool) (repor
 
 // peerRemovalFiles lists the files that the peer deletes, and those it leaves, when it learns of
 // the guest's removal.
-func (c *Commands) onPeer(g *guest.Guest) (deleted, left []api.RemovalFile) {
+func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.RemovalFile) {
 	peer, paired := c.Members.Peer()
 	if !paired {
 		return nil, nil
 	}
-	now, when := g.Now(), ""
-	if !c.Core.PeerHeard() {
+	now, when := g.State(), ""
+	if !c.Core.IsPeerReachable() {
 		when = ", as soon as that node is back"
 	}
 	if now.Record.Spec.Protection.Level != vm.ProtectNone {
 		deleted = append(deleted, api.RemovalFile{Node: peer.Name, What: "the replica" + when})
 	}
-	_, kept := c.Peer.KeptOf(g.ID)
-	for _, k := range kept {
+	_, diverged := c.Peer.DivergedDisks(g.ID)
+	for _, k := range diverged {
 		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("kept disks of epoch %d%s", k.Epoch, when)})
 	}
 	for _, d := range now.Record.Spec.Disks {
-		if _, here := now.Place.UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
+		if _, here := now.Local.UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
 			node := peer.Name
-			if !disk.Missing(d.Path) { // this node cannot tell which node has the user's file
+			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
 				node = c.Node + " or " + peer.Name
 			}
 			left = append(left, api.RemovalFile{Node: node, Path: d.Path, What: "your file of disk " + d.Name + ", which may be outdated"})
@@ -94,12 +94,12 @@ func (c *Commands) onPeer(g *guest.Guest) (deleted, left []api.RemovalFile) {
 // stopForRemoval ensures that a guest is not running and will not be started. A running guest is
 // killed with force, and is an error without it. A QEMU that this agent has not adopted yet, such
 // as a frozen one, exits when its files are removed.
-func (c *Commands) endForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
+func (c *Commands) stopForRemoval(ctx context.Context, g *guest.Guest, force bool) error {
 	if !force {
-		if err := refuseCopying("remove", g); err != nil {
+		if err := refuseIfMigratingOffline("remove", g); err != nil {
 			return err
 		}
-		m, err := g.Risen(ctx)
+		m, err := g.WaitForStart(ctx)
 		if err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ func (c *Commands) endForRemoval(ctx context.Context, g *guest.Guest, force bool
 			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).WithHint("First stop it with `vmctl vm stop %s`, or give --force.", g.Name())
 		}
 	}
-	if now := g.Now(); !now.Known || !now.Running() && !now.Rising() && !now.Wanted() {
+	if now := g.State(); !now.Probed || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return nil
 	}
 	return specError(c.kill(ctx, g, 0))

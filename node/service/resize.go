@@ -17,7 +17,7 @@ import (
 
 // ResizeDisk implements api.Resizer.
 func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, force bool) (api.VM, error) {
-	growth, err := vm.ParseGrowth(size)
+	growth, err := vm.ParseDiskResize(size)
 	if err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, name, err)
 	}
@@ -25,13 +25,13 @@ func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, 
 	if err != nil {
 		return api.VM{}, err
 	}
-	awaitMoved(ctx, g, c.Node)
-	g.Op.Lock()
-	defer g.Op.Unlock()
-	if err := refuseFrozen(ctx, g, "resize a disk of"); err != nil {
+	awaitFinalized(ctx, g, c.Node)
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	if err := refuseIfFrozen(ctx, g, "resize a disk of"); err != nil {
 		return api.VM{}, err
 	}
-	if err := g.AwaitSettled(ctx); err != nil {
+	if err := g.WaitForExitHandling(ctx); err != nil {
 		return api.VM{}, err
 	}
 	warnings, err := c.resize(ctx, g, diskName, growth, force)
@@ -45,94 +45,94 @@ func (c *Commands) ResizeDisk(ctx context.Context, name, diskName, size string, 
 
 // resizeError adds the attempted operation to err, unless err maps to an API error.
 func resizeError(name, diskName string, err error) error {
-	var said *api.Error
-	if errors.As(specError(err), &said) {
-		return said
+	var apiErr *api.Error
+	if errors.As(specError(err), &apiErr) {
+		return apiErr
 	}
 	return api.Errorf(api.Failed, "resize disk %s of %s: %v", diskName, name, err).WithHint("See `vmctl vm show %s`. A disk cannot become smaller.", name)
 }
 
-func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, growth vm.Growth, force bool) (warnings []string, err error) {
-	i, err := diskNamed("resize", g.Spec(), diskName)
+func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, growth vm.DiskResize, force bool) (warnings []string, err error) {
+	i, err := findDisk("resize", g.Spec(), diskName)
 	if err != nil {
 		return nil, err
 	}
-	if d := g.Spec().Disks[i]; d.OnBoard() {
+	if d := g.Spec().Disks[i]; d.IsInternal() {
 		return nil, api.Errorf(api.Usage, "resize disk %s of %s: it is the memory of the guest's %s, and has one size", diskName, g.Name(), d.Bus)
 	}
-	m, err := g.Risen(ctx)
+	m, err := g.WaitForStart(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := changeable(g, "resize"); err != nil {
+	if err := checkDisksChangeable(g, "resize"); err != nil {
 		return nil, err
 	}
-	if err := refuseMoving("resize a disk of", g); err != nil {
+	if err := refuseIfDisksBusy("resize a disk of", g); err != nil {
 		return nil, err
 	}
-	sizes, err := g.Protect.Sizes(ctx)
+	sizes, err := g.Primary.DiskSizes(ctx)
 	if err != nil {
 		return nil, err
 	}
 	// After a failover the spec may be ahead of the file, which grows when the guest starts.
-	was := max(sizes[i].Size, int64(g.Spec().Disks[i].Size))
-	want, err := growth.Of(was)
+	oldSize := max(sizes[i].Size, int64(g.Spec().Disks[i].Size))
+	newSize, err := growth.TargetSize(oldSize)
 	switch {
 	case err != nil:
 		return nil, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, g.Name(), err)
-	case want < was:
-		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the disk has %v, and %v is smaller: a disk only grows", diskName, g.Name(), vm.Size(was), vm.Size(want)).
+	case newSize < oldSize:
+		return nil, api.Errorf(api.Conflict, "resize disk %s of %s: the disk has %v, and %v is smaller: a disk only grows", diskName, g.Name(), vm.Size(oldSize), vm.Size(newSize)).
 			WithHint("Nothing was changed.")
-	case want == was:
-		return nil, g.Protect.KeepSize(i, want)
+	case newSize == oldSize:
+		return nil, g.Primary.RecordDiskSize(i, newSize)
 	}
-	if warnings, err = c.admitGrowth(ctx, g, i, want-was, force); err != nil {
+	if warnings, err = c.admitGrowth(ctx, g, i, newSize-oldSize, force); err != nil {
 		return nil, err
 	}
-	if err := vm.MayGrow(g.Disk(g.Spec().Disks[i]), want); err != nil {
+	if err := vm.CheckDiskSize(g.Disk(g.Spec().Disks[i]), newSize); err != nil {
 		return nil, fmt.Errorf("resize disk %s of %s: %w", diskName, g.Name(), err)
 	}
 	if m != nil {
-		err = g.Protect.Grow(ctx, m, i, want)
+		err = g.Primary.GrowDisk(ctx, m, i, newSize)
 	} else {
-		err = c.growStopped(ctx, g, i, sizes, want)
+		err = c.growStopped(ctx, g, i, sizes, newSize)
 	}
 	if err != nil {
 		return nil, err
 	}
-	c.Journal.Record(events.Info, "disk-resized", g.Name(), fmt.Sprintf("disk %s of %s has %v now; before it had %v", diskName, g.Name(), vm.Size(want), vm.Size(was)))
+	c.Journal.Record(events.Info, "disk-resized", g.Name(), fmt.Sprintf("disk %s of %s has %v now; before it had %v", diskName, g.Name(), vm.Size(newSize), vm.Size(oldSize)))
 	return warnings, nil
 }
 
 // checkDisksChangeable returns an error if the guest's disks cannot be changed in its current
 // state.
-func changeable(g *guest.Guest, verb string) error {
+func checkDisksChangeable(g *guest.Guest, verb string) error {
 	awaitAdopted(g)
-	now := g.Now()
+	now := g.State()
 	switch {
-	case now.Copying:
-		return refuseCopying(verb+" a disk of", g)
-	case now.Running() && !now.Leased():
+	case now.MigratingOffline:
+		return refuseIfMigratingOffline(verb+" a disk of", g)
+	case now.IsRunning() && !now.HasLease():
 		return api.Errorf(api.Unsafe, "%s a disk of %s: neither the peer nor the witness confirms that this node may run the guest", verb, g.Name()).
 			WithHint("See `vmctl ha why %s`.", g.Name())
-	case !now.Running() && now.Taking != nil: // its files are still a replica's
+	case !now.IsRunning() && now.Failover != nil: // its files are still a replica's
 		return api.Errorf(api.Conflict, "%s a disk of %s: this node is still taking the guest over", verb, g.Name()).WithHint("Try again in a moment.")
-	case !now.Running() && now.Wanted():
+	case !now.IsRunning() && now.ShouldRun():
 		return api.Errorf(api.Conflict, "%s a disk of %s: the guest is still starting", verb, g.Name()).
 			WithHint("Try again when the guest runs, or stop it first with `vmctl vm stop %s`.", g.Name())
-	case now.Restoring() != nil: // the next start would undo the change
-		return api.Errorf(api.Conflict, "%s a disk of %s: the restore of snapshot %s is not finished", verb, g.Name(), now.Restoring().Name).
+	case now.PendingRestore() != nil: // the next start would undo the change
+		return api.Errorf(api.Conflict, "%s a disk of %s: the restore of snapshot %s is not finished", verb, g.Name(), now.PendingRestore().Name).
 			WithHint("Start the guest to finish it, or restore the snapshot again with --no-memory.")
 	}
-	return refuseFilling(verb+" a disk of", g)
+	return refuseIfStreaming(verb+" a disk of", g)
 }
 
 // awaitAdopted gives an agent that has just started time to adopt the guest's QEMU and get its
 // first lease. Otherwise a script's next command would be refused.
 func awaitAdopted(g *guest.Guest) {
-	ctx, cancel := context.WithTimeout(context.Background(), moveAsk)
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	_ = g.Await(ctx, func(s *state.State) bool { return s.Known && (!s.Running() || s.Deadline != 0) })
+	_ = g.Await(ctx, func(s *state.State) bool { return s.Probed && (!s.IsRunning() || s.Deadline != 0) })
 }
 
 // growStopped enlarges a stopped guest's disk locally, in the spec and on the peer. An unreachable
@@ -140,20 +140,20 @@ func awaitAdopted(g *guest.Guest) {
 // unchanged and the new range is empty.
 func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
-	g.Ledger().Verify()
-	if err := vm.GrowStopped(ctx, c.Host, spec.Disks[i], g.Disk(spec.Disks[i]), size); err != nil {
+	g.Ledger().CheckSeals()
+	if err := vm.GrowStoppedDisk(ctx, c.Host, spec.Disks[i], g.Disk(spec.Disks[i]), size); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Ledger().Reseal(spec.Disks[i].Name), g.Protect.KeepSize(i, size)); err != nil {
+	if err := errors.Join(g.Ledger().Reseal(spec.Disks[i].Name), g.Primary.RecordDiskSize(i, size)); err != nil {
 		return err
 	}
-	if spec.Protection.Level == vm.ProtectNone || !c.Core.PeerHeard() {
+	if spec.Protection.Level == vm.ProtectNone || !c.Core.IsPeerReachable() {
 		return nil
 	}
 	sizes[i].Size = size
-	err := c.Exchange.Now(ctx)
+	err := c.Exchange.Sync(ctx)
 	if err == nil {
-		err = g.Protect.GrowPeers(ctx, sizes)
+		err = g.Primary.GrowReplica(ctx, sizes)
 	}
 	if err != nil {
 		c.Log.Info("the disk on the peer will grow later", "vm", spec.Name, "reason", err)
@@ -169,29 +169,29 @@ func (c *Commands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more 
 	if err != nil {
 		return nil, err
 	}
-	rooms := []admission.Room{{Node: c.Node, Free: free}}
+	spaces := []admission.FreeSpace{{Node: c.Node, Free: free}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
-		if c.Core.PeerHeard() {
-			if err := c.Exchange.Now(ctx); err != nil {
+		if c.Core.IsPeerReachable() {
+			if err := c.Exchange.Sync(ctx); err != nil {
 				c.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)
 			}
 		}
-		said, heard := c.Exchange.Said()
-		if heard != 0 && !said.Grows {
+		peerInfo, received := c.Exchange.PeerInfo()
+		if received != 0 && !peerInfo.Grows {
 			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica", spec.Disks[i].Name, spec.Name, other.Name).
 				WithHint("First upgrade vmctl on that node.")
 		}
-		if heard != 0 {
-			rooms = append(rooms, admission.Room{Node: other.Name, Free: said.Room})
+		if received != 0 {
+			spaces = append(spaces, admission.FreeSpace{Node: other.Name, Free: peerInfo.Room})
 		}
 	}
-	admitted, err := admission.Growth(spec.Name, spec.Disks[i].Name, more, rooms, force)
-	c.tellForced(spec.Name, admitted)
+	admitted, err := admission.CheckGrowth(spec.Name, spec.Disks[i].Name, more, spaces, force)
+	c.recordForced(spec.Name, admitted)
 	return admitted.Warnings, err
 }
 
 // findDisk returns the index of the named disk in spec.
-func diskNamed(verb string, spec vm.Spec, name string) (int, error) {
+func findDisk(verb string, spec vm.Spec, name string) (int, error) {
 	var names []string
 	for i, d := range spec.Disks {
 		if d.Name == name {

@@ -8,20 +8,20 @@ import (
 )
 
 // peerAlarmsTimeout limits the query of the peer's alarms.
-const peerBound = 2 * time.Second
+const peerAlarmsTimeout = 2 * time.Second
 
 // Alarms collects the active alarms of both nodes. It implements api.Alarmer.
 type Alarms struct{ Commands *Commands }
 
 // Standing implements api.Alarmer.
-func (a Alarms) Standing(ctx context.Context, here bool) []api.NodeAlarms {
+func (a Alarms) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
 	c := a.Commands
-	all := []api.NodeAlarms{{Node: c.Node, Alarms: c.Describe().Alarms}}
-	if here || !c.Core.PeerHeard() {
+	all := []api.NodeAlarms{{Node: c.Node, Alarms: c.NodeStatus().Alarms}}
+	if localOnly || !c.Core.IsPeerReachable() {
 		return all
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerBound)
+	ctx, cancel := context.WithTimeout(ctx, peerAlarmsTimeout)
 	defer cancel()
-	theirs, _ := api.StandingAlarms(ctx, c.PeerClient()) // a peer that does not answer is omitted
-	return append(all, theirs...)
+	peerAlarms, _ := api.StandingAlarms(ctx, c.PeerClient()) // a peer that does not answer is omitted
+	return append(all, peerAlarms...)
 }

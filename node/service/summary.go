@@ -12,28 +12,28 @@ import (
 
 // protectionSummary reports whether all protected guests would survive the loss of their host, with
 // a one-line explanation.
-func summary(s api.Status) (bool, string) {
+func protectionSummary(s api.Status) (bool, string) {
 	wanted, covered, frozen := 0, 0, 0
-	tight := tightNode(s.Cluster)
+	undersized := undersizedNode(s.Cluster)
 	var missing, reason string
-	var still, lost api.VM // the first frozen guest, and the first that needs promotion
+	var firstFrozen, needsPromotion api.VM // the first frozen guest, and the first that needs promotion
 	for _, v := range s.VMs {
-		filling := v.Filling != nil && v.Filling.Protection != ""
-		if v.Protection.Level == vm.ProtectNone && !filling || !v.Run {
+		streaming := v.Filling != nil && v.Filling.Protection != ""
+		if v.Protection.Level == vm.ProtectNone && !streaming || !v.Run {
 			continue
 		}
 		wanted++
-		if filling {
+		if streaming {
 			missing, reason = v.Name, fmt.Sprintf("is protected when its disks are here, of which %.0f %% have come", 100*v.Filling.Progress)
 			continue
 		}
 		if v.State == api.StateFrozen {
 			if frozen++; frozen == 1 {
-				still = v
+				firstFrozen = v
 			}
 		}
-		if v.Promote != nil && lost.Promote == nil {
-			lost = v
+		if v.Promote != nil && needsPromotion.Promote == nil {
+			needsPromotion = v
 		}
 		now := v.Covered()
 		if now == v.Protection.Level {
@@ -41,41 +41,41 @@ func summary(s api.Status) (bool, string) {
 			continue
 		}
 		if missing == "" {
-			missing, reason = v.Name, lacks(v, away(s.Cluster))
+			missing, reason = v.Name, unprotectedReason(v, peerDownReason(s.Cluster))
 		}
 		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
-			missing, reason = v.Name, fmt.Sprintf("%s. It answers nobody meanwhile; `vmctl vm set %s --degraded run` lets it", lacks(v, away(s.Cluster)), v.Name)
+			missing, reason = v.Name, fmt.Sprintf("%s. It answers nobody meanwhile; `vmctl vm set %s --degraded run` lets it", unprotectedReason(v, peerDownReason(s.Cluster)), v.Name)
 		}
 	}
 	switch {
-	case lost.Promote != nil && lost.Owner != lost.Node && lost.Promote.CutOff != "":
-		return false, fmt.Sprintf("%s. It cannot tell whether %s runs on %s", lost.Promote.CutOff, lost.Name, lost.Owner)
-	case lost.Promote != nil && lost.Owner != lost.Node:
-		return false, fmt.Sprintf("%s is down if its host %s is, which is silent. It is not taken over automatically; you can start it on %s", lost.Name, lost.Owner, lost.Node)
+	case needsPromotion.Promote != nil && needsPromotion.Owner != needsPromotion.Node && needsPromotion.Promote.CutOff != "":
+		return false, fmt.Sprintf("%s. It cannot tell whether %s runs on %s", needsPromotion.Promote.CutOff, needsPromotion.Name, needsPromotion.Owner)
+	case needsPromotion.Promote != nil && needsPromotion.Owner != needsPromotion.Node:
+		return false, fmt.Sprintf("%s is down if its host %s is, which is silent. It is not taken over automatically; you can start it on %s", needsPromotion.Name, needsPromotion.Owner, needsPromotion.Node)
 	case frozen == 1:
-		return false, fmt.Sprintf("%s is frozen, because %s", still.Name, still.Reason)
+		return false, fmt.Sprintf("%s is frozen, because %s", firstFrozen.Name, firstFrozen.Reason)
 	case frozen > 1:
-		return false, fmt.Sprintf("%d guests are frozen, such as %s, because %s", frozen, still.Name, still.Reason)
+		return false, fmt.Sprintf("%d guests are frozen, such as %s, because %s", frozen, firstFrozen.Name, firstFrozen.Reason)
 	case s.Cluster == nil || len(s.Cluster.Members) < 2:
 		return false, "this node has no peer, so there is no takeover when it dies"
 	case wanted == 0:
 		return false, "no running guest has protection"
 	case covered < wanted:
 		return false, fmt.Sprintf("%d of %d protected guests have their full protection; %s %s", covered, wanted, missing, reason)
-	case leaving(s) != "":
-		return false, replicated(covered) + ", but " + leaving(s) + " was shut down on purpose, and takes nothing over"
-	case tight != nil:
-		return false, admission.TightText(tight.Name, vm.Use{Memory: vm.Size(tight.NeededBytes), Files: vm.Size(tight.NeededFileBytes)}, vm.Use{Memory: vm.Size(tight.MemoryBytes), Files: vm.Size(tight.FileBytes)}) + ": some of these guests would not start"
+	case shutDownPeer(s) != "":
+		return false, replicatedText(covered) + ", but " + shutDownPeer(s) + " was shut down on purpose, and takes nothing over"
+	case undersized != nil:
+		return false, admission.ShortageText(undersized.Name, vm.ResourceUse{Memory: vm.Size(undersized.NeededBytes), Files: vm.Size(undersized.NeededFileBytes)}, vm.ResourceUse{Memory: vm.Size(undersized.MemoryBytes), Files: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
-		return false, replicated(covered) + ", but without a witness, fencing or bias there is no automatic takeover"
+		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic takeover"
 	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable:
-		return false, replicated(covered) + ", but there is no automatic takeover while the witness cannot be reached"
+		return false, replicatedText(covered) + ", but there is no automatic takeover while the witness cannot be reached"
 	}
 	return true, fmt.Sprintf("%d of %d protected guests will be taken over if their host dies", covered, wanted)
 }
 
 // peerDownReason returns why the peer is unreachable, or "" if it is reachable.
-func away(c *api.Cluster) string {
+func peerDownReason(c *api.Cluster) string {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		switch m := c.Members[i]; {
 		case m.Name == c.Self || m.Reachable:
@@ -90,7 +90,7 @@ func away(c *api.Cluster) string {
 
 // unprotectedReason returns why a guest lacks its configured protection. peerDown is the result of
 // peerDownReason.
-func lacks(v api.VM, away string) string {
+func unprotectedReason(v api.VM, peerDown string) string {
 	switch {
 	case v.State == api.StateUnknown && v.Owner != v.Node:
 		if v.Owner == "" {
@@ -105,8 +105,8 @@ func lacks(v api.VM, away string) string {
 		return "would be booted, not resumed: " + v.Replica.Trial.Why()
 	case v.Replica != nil && v.Replica.Lacks != "":
 		return "would not work on " + v.Replica.Node + ": " + v.Replica.Lacks
-	case away != "":
-		return "is not protected, because " + away
+	case peerDown != "":
+		return "is not protected, because " + peerDown
 	case v.Replica != nil && v.Replica.Reason != "" && v.Replica.Node != "": // for example, its disk is full
 		return "is not protected, because its replica on " + v.Replica.Node + " is not complete: " + v.Replica.Reason
 	case v.Replica != nil && v.Replica.Reason != "":
@@ -117,7 +117,7 @@ func lacks(v api.VM, away string) string {
 
 // shutDownPeer returns a node that was told to shut down while it is the failover target of a
 // guest, or "".
-func leaving(s api.Status) string {
+func shutDownPeer(s api.Status) string {
 	for _, m := range s.Cluster.Members {
 		if m.State == api.MemberDown && slices.ContainsFunc(s.VMs, func(v api.VM) bool {
 			return v.Run && v.Protection.Level != vm.ProtectNone && v.Owner != m.Name
@@ -128,7 +128,7 @@ func leaving(s api.Status) string {
 	return ""
 }
 
-func replicated(guests int) string {
+func replicatedText(guests int) string {
 	if guests == 1 {
 		return "1 guest is replicated"
 	}
@@ -137,7 +137,7 @@ func replicated(guests int) string {
 
 // undersizedNode returns a node that is known to be too small to run all protected guests alone, or
 // nil.
-func tightNode(c *api.Cluster) *api.Member {
+func undersizedNode(c *api.Cluster) *api.Member {
 	for i := 0; c != nil && i < len(c.Members); i++ {
 		if fits := c.Members[i].Fits; fits != nil && !*fits {
 			return &c.Members[i]

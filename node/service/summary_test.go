@@ -10,12 +10,12 @@ import (
 )
 
 // TestSummaryIncludesReason checks that the summary explains why a guest is not protected.
-func TestSummaryTellsWhy(t *testing.T) {
+func TestSummaryIncludesReason(t *testing.T) {
 	why := &api.Replica{State: "outdated", Reason: "too little memory for checkpoints"}
 	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "resume"}, Replica: why}}, Cluster: &api.Cluster{Members: make([]api.Member, 2)}}
 	const head = "0 of 1 protected guests have their full protection; web is not protected, because its replica is not complete"
 	for _, want := range []string{head + ": too little memory for checkpoints", head} {
-		if protected, text := summary(s); protected || text != want {
+		if protected, text := protectionSummary(s); protected || text != want {
 			t.Errorf("%t, %s; want %s", protected, text, want)
 		}
 		why.Reason = ""
@@ -23,77 +23,77 @@ func TestSummaryTellsWhy(t *testing.T) {
 }
 
 // TestSummaryMissingPrerequisite checks that the summary names what the peer lacks to run a guest.
-func TestSummaryOfAWant(t *testing.T) {
+func TestSummaryMissingPrerequisite(t *testing.T) {
 	s := api.Status{
 		VMs:     []api.VM{{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{Node: "b", State: "synced", Lacks: "nic 0: no such bridge: br0"}}},
 		Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)},
 	}
-	if protected, text := summary(s); protected || !strings.Contains(text, "web would not work on b: nic 0: no such bridge: br0") {
+	if protected, text := protectionSummary(s); protected || !strings.Contains(text, "web would not work on b: nic 0: no such bridge: br0") {
 		t.Errorf("%t, %s", protected, text)
 	}
 }
 
 // TestSummaryHungGuest checks that the summary says what to do about an unresponsive QEMU.
-func TestSummaryOfAHungGuest(t *testing.T) {
-	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.Silent("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
+func TestSummaryHungGuest(t *testing.T) {
+	hung := api.VM{Name: "web", Run: true, Node: "a", Owner: "a", State: api.StateUnknown, Reason: vm.UnresponsiveMessage("web"), Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "connecting"}}
 	s := api.Status{VMs: []api.VM{hung}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
-	if protected, text := summary(s); protected || !strings.Contains(text, "web cannot be judged: its QEMU does not answer") || !strings.Contains(text, "`vmctl vm kill web`") {
+	if protected, text := protectionSummary(s); protected || !strings.Contains(text, "web cannot be judged: its QEMU does not answer") || !strings.Contains(text, "`vmctl vm kill web`") {
 		t.Errorf("%t, %s", protected, text)
 	}
 }
 
 // TestSummaryInstantRestore checks that a guest whose disks are still streaming from a backup
 // counts as not yet protected, rather than as unprotected by choice.
-func TestSummaryOfARestoredGuest(t *testing.T) {
+func TestSummaryInstantRestore(t *testing.T) {
 	level := api.Protection{Level: "restart"}
 	s := api.Status{VMs: []api.VM{
 		{Name: "web", Run: true, Protection: level, Replica: &api.Replica{State: "synced"}},
 		{Name: "db", Run: true, Protection: api.Protection{Level: "none"}, Filling: &api.Filling{Progress: 0.42, Protection: "resume"}},
 	}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
-	if protected, text := summary(s); protected || text != "1 of 2 protected guests have their full protection; db is protected when its disks are here, of which 42 % have come" {
+	if protected, text := protectionSummary(s); protected || text != "1 of 2 protected guests have their full protection; db is protected when its disks are here, of which 42 % have come" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs[1].Filling.Protection = ""
-	if protected, text := summary(s); !protected {
+	if protected, text := protectionSummary(s); !protected {
 		t.Errorf("its user wants none: %s", text)
 	}
 }
 
 // TestCurrentReason checks that the reason for not failing over has current times, not those from
 // when the owner was last reachable.
-func TestReasonNow(t *testing.T) {
+func TestCurrentReason(t *testing.T) {
 	note := ha.Note{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
-	core := ha.Status{Now: 20e9, PeerHeard: 8e9, Patience: 30.5e9}
-	if got := reasonNow(note, "a", core); got != "not taking over: a may run it until it has been silent for 30.5 s, and was heard 12.0 s ago" {
+	core := ha.Status{Now: 20e9, PeerLastSeen: 8e9, FailureTimeout: 30.5e9}
+	if got := currentReason(note, "a", core); got != "not taking over: a may run it until it has been silent for 30.5 s, and was heard 12.0 s ago" {
 		t.Error(got)
 	}
 	note.Verdict = ha.NoWitness
-	if got := reasonNow(note, "a", core); got != note.Reason {
+	if got := currentReason(note, "a", core); got != note.Reason {
 		t.Error(got)
 	}
 }
 
 // TestSummaryPlural checks the singular and plural forms of the summary.
-func TestSummaryOfOne(t *testing.T) {
+func TestSummaryPlural(t *testing.T) {
 	one := api.VM{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{one}, Cluster: &api.Cluster{Mode: string(ha.ModeNone), Members: make([]api.Member, 2)}}
-	if protected, text := summary(s); protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic takeover" {
+	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic takeover" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs, s.Cluster.Mode, s.Cluster.Witness = append(s.VMs, one), "witness", &api.Witness{}
-	if protected, text := summary(s); protected || text != "2 guests are replicated, but there is no automatic takeover while the witness cannot be reached" {
+	if protected, text := protectionSummary(s); protected || text != "2 guests are replicated, but there is no automatic takeover while the witness cannot be reached" {
 		t.Errorf("%t, %s", protected, text)
 	}
 }
 
 // TestSummaryCompatibilityCheck checks that a guest at level resume counts as protected only if the
 // peer can load its state.
-func TestSummaryCountsTrials(t *testing.T) {
+func TestSummaryCompatibilityCheck(t *testing.T) {
 	for name, test := range map[string]struct {
 		level     string
 		trial     *api.Trial
 		protected bool
-		says      string
+		wantText  string
 	}{
 		"loads":            {vm.ProtectResume, &api.Trial{State: api.TrialLoads}, true, "1 of 1"},
 		"refused":          {vm.ProtectResume, &api.Trial{State: api.TrialRefused, Reason: "vring.num"}, false, "the peer cannot load its state: vring.num"},
@@ -108,7 +108,7 @@ func TestSummaryCountsTrials(t *testing.T) {
 				Replica: &api.Replica{State: "synced", Trial: test.trial},
 			}},
 		}
-		if protected, text := summary(s); protected != test.protected || !strings.Contains(text, test.says) {
+		if protected, text := protectionSummary(s); protected != test.protected || !strings.Contains(text, test.wantText) {
 			t.Errorf("%s: %t, %q", name, protected, text)
 		}
 	}
@@ -116,7 +116,7 @@ func TestSummaryCountsTrials(t *testing.T) {
 
 // TestSummaryGuestNotRunning checks that a frozen, stopped or unreachable guest is reported first,
 // with the reason.
-func TestSummaryOfStandstill(t *testing.T) {
+func TestSummaryGuestNotRunning(t *testing.T) {
 	web := api.VM{
 		Name: "web", Run: true, State: api.StateFrozen, Reason: "its lease has ended", Owner: "a", Node: "a",
 		Protection: api.Protection{Level: vm.ProtectRestart}, Replica: &api.Replica{State: "synced"},
@@ -126,7 +126,7 @@ func TestSummaryOfStandstill(t *testing.T) {
 	want := func(text string, vms ...api.VM) {
 		t.Helper()
 		s := api.Status{VMs: vms, Cluster: &api.Cluster{Mode: "witness", Witness: &api.Witness{}, Members: make([]api.Member, 2)}}
-		if protected, got := summary(s); protected || got != text {
+		if protected, got := protectionSummary(s); protected || got != text {
 			t.Errorf("%t, %s; want %s", protected, got, text)
 		}
 	}
@@ -140,14 +140,14 @@ func TestSummaryOfStandstill(t *testing.T) {
 
 // TestSummaryPeerShuttingDown checks that a peer that is shutting down is no failover target,
 // although its replicas stay in sync until the end.
-func TestSummaryOfALeavingPeer(t *testing.T) {
+func TestSummaryPeerShuttingDown(t *testing.T) {
 	web := api.VM{Name: "web", Run: true, Owner: "a", Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{web}, Cluster: &api.Cluster{Mode: "witness", Members: []api.Member{{Name: "a"}, {Name: "b", State: api.MemberDown}}}}
-	if protected, text := summary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and takes nothing over" {
+	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and takes nothing over" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs[0].Owner = "b" // about to move to a
-	if protected, text := summary(s); !protected {
+	if protected, text := protectionSummary(s); !protected {
 		t.Error(text)
 	}
 }
@@ -165,7 +165,7 @@ func TestSummaryNamesTheHost(t *testing.T) {
 			VMs:     []api.VM{{Name: "web", Run: true, Node: "a", Owner: "a", State: "running", Protection: api.Protection{Level: "resume"}, Replica: full}},
 			Cluster: &api.Cluster{Mode: "witness", Self: "a", Members: []api.Member{{Name: "a"}, peer}},
 		}
-		if protected, text := summary(s); protected || !strings.Contains(text, want) {
+		if protected, text := protectionSummary(s); protected || !strings.Contains(text, want) {
 			t.Errorf("%t, %s; want %s", protected, text, want)
 		}
 	}
@@ -173,10 +173,10 @@ func TestSummaryNamesTheHost(t *testing.T) {
 
 // TestSummaryIsolatedHost checks that a host that may itself be cut off does not suggest starting
 // guests.
-func TestSummaryOfACutOffHost(t *testing.T) {
-	order := &api.Promotion{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
-	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: order}}}
-	if _, text := summary(s); !strings.HasPrefix(text, "b hears nobody") || strings.Contains(text, "start") {
+func TestSummaryIsolatedHost(t *testing.T) {
+	advice := &api.Promotion{Command: "vmctl ha promote web", CutOff: "b hears nobody"}
+	s := api.Status{VMs: []api.VM{{Name: "web", Run: true, Node: "b", Owner: "a", State: api.StateUnknown, Protection: api.Protection{Level: "resume"}, Promote: advice}}}
+	if _, text := protectionSummary(s); !strings.HasPrefix(text, "b hears nobody") || strings.Contains(text, "start") {
 		t.Error(text)
 	}
 }

@@ -13,8 +13,8 @@ import (
 // warnUnfiltered returns a warning, and logs an event, for each NIC that would get the MAC filter
 // by default but cannot. requested are the NICs before defaults are applied, when "off" is still
 // distinct from no choice. NICs that the guest already had are not reported again.
-func (c *Commands) warnUnfiltered(guest string, asked, before []vm.NIC) (warnings []string) {
-	for i, nic := range asked {
+func (c *Commands) warnUnfiltered(guest string, requested, before []vm.NIC) (warnings []string) {
+	for i, nic := range requested {
 		had := slices.ContainsFunc(before, func(old vm.NIC) bool { return reflect.DeepEqual(old, nic) })
 		if had || nic.Bridge+nic.Network == "" || nic.Filter != "" || len(nic.IP) > 0 {
 			continue
@@ -34,7 +34,7 @@ func (c *Commands) whyNoFilter() string {
 		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", c.Node, events.OneLine(err.Error()))
 	}
 	if other, paired := c.Members.Peer(); paired {
-		if said, _ := c.Exchange.Said(); said.Understands(vm.Equip(vm.Spec{})) != nil {
+		if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.CheckSupports(vm.WithCreationDefaults(vm.Spec{})) != nil {
 			return fmt.Sprintf("node %s is not known to support the filter; it runs an earlier vmctl, or has not answered since this agent started", other.Name)
 		}
 	}

@@ -24,25 +24,25 @@ import (
 )
 
 const (
-	returnPoll  = 250 * time.Millisecond // between scans for disks that are due to return
-	returnRetry = time.Minute            // after a failed attempt
-	returnWait  = 10 * time.Second       // how long a migration waits for its disks to return
+	returnPollInterval  = 250 * time.Millisecond // between scans for disks that are due to return
+	returnRetryInterval = time.Minute            // after a failed attempt
+	returnTimeout       = 10 * time.Second       // how long a migration waits for its disks to return
 )
 
 // shownSpec is the spec as users see it. A path= disk that is not in the user's file appears as
 // an ordinary disk, so the spec never names a file that the guest does not use. The stored spec
 // keeps the path, because the disk returns there.
 func shownSpec(g *guest.Guest) vm.Spec {
-	now := g.Now()
+	now := g.State()
 	spec := now.Record.Spec
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks {
 		if d.Path == "" {
 			continue
 		}
-		if file := g.Disk(d); now.Mine() && file.Path != d.Path {
+		if file := g.Disk(d); now.IsOwner() && file.Path != d.Path {
 			d.Path, d.Format, d.Size = "", file.Format, vm.Size(disk.VirtualSize(file.Path, file.Format))
-		} else if _, here := now.Place.UserFile(d.Name); here && !now.Mine() && now.Owner != "" {
+		} else if _, here := now.Local.UserFile(d.Name); here && !now.IsOwner() && now.Owner != "" {
 			d.Path, d.Format, d.Size = "", vm.FormatRaw, vm.Size(disk.VirtualSize(d.Path, d.Format))
 		}
 		spec.Disks[i] = d
@@ -63,10 +63,10 @@ func storedDisks(changed, shown, stored []vm.Disk) []vm.Disk {
 
 // diskFiles lists the files that a guest of this node uses.
 func diskFiles(g *guest.Guest) (files []api.DiskFile) {
-	now := g.Now()
+	now := g.State()
 	for _, d := range now.Record.Spec.Disks {
 		file := g.Disk(d)
-		user, _ := now.Place.UserFile(d.Name)
+		user, _ := now.Local.UserFile(d.Name)
 		files = append(files, api.DiskFile{
 			Name: d.Name, Path: file.Path, Format: file.Format, Displaced: d.Path != "" && file.Path != d.Path, Returning: user.Outdated,
 		})
@@ -76,25 +76,25 @@ func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	busy := now.Record.Move != nil || now.Taking != nil || now.Place.Arriving != nil || now.Restoring() != nil || now.Copying || now.Handing || now.Starting
-	if len(now.Place.UserFiles) == 0 || !now.Mine() || now.Gone || !now.Known || !now.Leased() || busy || now.Wanted() != now.Running() {
+	busy := now.Record.Move != nil || now.Failover != nil || now.Local.Arriving != nil || now.PendingRestore() != nil || now.MigratingOffline || now.PlannedStop || now.Starting
+	if len(now.Local.UserFiles) == 0 || !now.IsOwner() || now.Removed || !now.Probed || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
 		return -1
 	}
 	return slices.IndexFunc(now.Record.Spec.Disks, func(d vm.Disk) bool {
-		f, _ := now.Place.UserFile(d.Name)
+		f, _ := now.Local.UserFile(d.Name)
 		return f.Outdated && f.Path == d.Path
 	})
 }
 
 // RunDiskReturns copies path= disks back to the user's files after their guests have returned to
 // this node, until ctx is done.
-func (d *DiskMover) KeepReturning(ctx context.Context) {
+func (d *DiskMover) RunDiskReturns(ctx context.Context) {
 	var active sync.Map // of UUIDs
 	var jobs sync.WaitGroup
 	defer jobs.Wait()
-	task.Every(ctx, returnPoll, func() {
+	task.Every(ctx, returnPollInterval, func() {
 		for _, g := range d.Commands.Guests.List() {
-			if dueToReturn(g.Now()) < 0 {
+			if dueToReturn(g.State()) < 0 {
 				continue
 			}
 			if _, busy := active.LoadOrStore(g.ID, true); busy {
@@ -103,8 +103,8 @@ func (d *DiskMover) KeepReturning(ctx context.Context) {
 			jobs.Go(func() {
 				defer active.Delete(g.ID)
 				if err := d.returnDisk(ctx, g); err != nil {
-					d.Commands.Journal.Seldom(events.Warning, "disk-displaced", g.Name(), events.OneLine(err.Error())+"; vmctl tries again")
-					task.Pause(ctx, returnRetry)
+					d.Commands.Journal.RecordThrottled(events.Warning, "disk-displaced", g.Name(), events.OneLine(err.Error())+"; vmctl tries again")
+					task.Sleep(ctx, returnRetryInterval)
 				}
 			})
 		}
@@ -116,84 +116,84 @@ func (d *DiskMover) KeepReturning(ctx context.Context) {
 func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if !g.Op.TryLock() {
+	if !g.OpLock.TryLock() {
 		return nil
 	}
-	now := g.Now()
+	now := g.State()
 	i := dueToReturn(now)
-	begun := i >= 0 && g.Protect.Moves.BeginBackground(cancel)
-	g.Op.Unlock() // a command may hold the lock while it waits for this relocation
+	begun := i >= 0 && g.Primary.Relocator.TryBeginBackground(cancel)
+	g.OpLock.Unlock() // a command may hold the lock while it waits for this relocation
 	if !begun {
 		return nil
 	}
-	defer g.Protect.Moves.End()
-	what := now.Record.Spec.Disks[i]
-	if !now.Running() {
-		g.Protect.Moves.Sweep()
+	defer g.Primary.Relocator.End()
+	diskSpec := now.Record.Spec.Disks[i]
+	if !now.IsRunning() {
+		g.Primary.Relocator.Sweep()
 	}
-	if len(g.Now().Place.Unused) > 0 { // an earlier relocation is still being cleaned up
+	if len(g.State().Local.Unused) > 0 { // an earlier relocation is still being cleaned up
 		return nil
 	}
 	if err := g.ReinstateUserFiles(); err != nil {
 		return err
 	}
-	if f, _ := now.Place.UserFile(what.Name); !f.Overwritable() && !disk.Missing(f.Path) {
+	if f, _ := now.Local.UserFile(diskSpec.Name); !f.Overwritable() && !disk.IsMissing(f.Path) {
 		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
 			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
-			what.Name, g.Name(), g.Disk(what).Path, f.Path, g.Name(), what.Name, api.OriginalFile))
-		return g.WritePlace(func(p *records.Place) { p.ForgetUserFile(what.Name) })
+			diskSpec.Name, g.Name(), g.Disk(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
+		return g.UpdateLocal(func(p *records.LocalState) { p.ForgetUserFile(diskSpec.Name) })
 	}
-	said, move, err := d.planReturn(ctx, g, i, api.DiskMoveOptions{})
+	status, relocation, err := d.planReturn(ctx, g, i, api.DiskMoveOptions{})
 	if err == nil {
-		_, err = d.carryOut(ctx, g, said, move, func(api.DiskMove) {})
+		_, err = d.execute(ctx, g, status, relocation, func(api.DiskMove) {})
 	}
-	if after := g.Now(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrStarted) || after.Machine != now.Machine || dueToReturn(after) < 0 {
+	if after := g.State(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrStarted) || after.Machine != now.Machine || dueToReturn(after) < 0 {
 		return nil
 	}
-	return fmt.Errorf("cannot return disk %s of %s to %s: %w", what.Name, g.Name(), what.Path, err)
+	return fmt.Errorf("cannot return disk %s of %s to %s: %w", diskSpec.Name, g.Name(), diskSpec.Path, err)
 }
 
 // planReturn plans the relocation of a disk to the file that its spec names.
-func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (said api.DiskMove, move replication.Relocation, err error) {
-	what := g.Spec().Disks[i]
+func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, options api.DiskMoveOptions) (status api.DiskMove, relocation replication.Relocation, err error) {
+	diskSpec := g.Spec().Disks[i]
 	refuse := func(code api.Code, why any) error {
-		return api.Errorf(code, "move disk %s of %s: %v", what.Name, g.Name(), why)
+		return api.Errorf(code, "move disk %s of %s: %v", diskSpec.Name, g.Name(), why)
 	}
 	switch {
-	case what.Path == "":
-		return said, move, refuse(api.Usage, "it was not given with path=, so it has no original file")
-	case options.Format != "" && options.Format != what.Format:
-		return said, move, refuse(api.Usage, "its original file has the format "+what.Format)
+	case diskSpec.Path == "":
+		return status, relocation, refuse(api.Usage, "it was not given with path=, so it has no original file")
+	case options.Format != "" && options.Format != diskSpec.Format:
+		return status, relocation, refuse(api.Usage, "its original file has the format "+diskSpec.Format)
 	}
-	said = api.DiskMove{VM: g.Name(), Disk: what.Name, Node: d.Commands.Node, From: g.Disk(what).Path, To: what.Path, Format: what.Format, State: api.DiskCopying}
-	if said.From == said.To {
-		said.State, said.Progress, said.Warnings = api.DiskMoved, 1, []string{"the disk is there already"}
-		return said, move, nil
+	status = api.DiskMove{VM: g.Name(), Disk: diskSpec.Name, Node: d.Commands.Node, From: g.Disk(diskSpec).Path, To: diskSpec.Path, Format: diskSpec.Format, State: api.DiskCopying}
+	if status.From == status.To {
+		status.State, status.Progress, status.Warnings = api.DiskMoved, 1, []string{"the disk is there already"}
+		return status, relocation, nil
 	}
-	if err := d.replaceable(g, what.Path); err != nil {
-		return said, move, refuse(api.Conflict, err)
+	if err := d.checkReplaceable(g, diskSpec.Path); err != nil {
+		return status, relocation, refuse(api.Conflict, err)
 	}
 	if err := g.ReinstateUserFiles(); err != nil {
-		return said, move, err
+		return status, relocation, err
 	}
-	f, known := g.Now().Place.UserFile(what.Name)
-	move = replication.Relocation{Disk: i, To: vm.DiskFile{Path: what.Path, Format: what.Format}, Return: true}
-	move.Retain = !disk.Missing(what.Path) && (!known || !f.Overwritable() || disk.HasSnapshots(what.Path, what.Format))
-	if disk.Missing(what.Path) { // an interrupted attempt may still hold the user's file under its temporary name
-		move.Retain = !disk.Missing(disk.Target(what.Path) + state.OutdatedSuffix)
+	f, known := g.State().Local.UserFile(diskSpec.Name)
+	relocation = replication.Relocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
+	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.Overwritable() || disk.HasSnapshots(diskSpec.Path, diskSpec.Format))
+	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may still hold the user's file under its temporary name
+		relocation.KeepOutdated = !disk.IsMissing(disk.LinkTarget(diskSpec.Path) + state.OutdatedSuffix)
 	}
-	if err := d.admit(ctx, g, &said, &move, options.Force); err != nil {
-		return said, move, err
+	if err := d.admit(ctx, g, &status, &relocation, options.Force); err != nil {
+		return status, relocation, err
 	}
-	if other := disk.Dependency(what.Path, what.Format); other != "" {
-		said.Warnings = append(said.Warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", what.Path, other))
+	if other := disk.ReferencedFile(diskSpec.Path, diskSpec.Format); other != "" {
+		status.Warnings = append(status.Warnings, fmt.Sprintf("%s holds the whole disk, and does not depend on %q any more", diskSpec.Path, other))
 	}
-	return said, move, nil
+	return status, relocation, nil
 }
 
 // checkReplaceable returns an error if the file at path cannot be replaced by a disk.
-func (d *DiskMover) replaceable(g *guest.Guest, path string) error {
-	if _, err := os.Stat(filepath.Dir(disk.Target(path))); err != nil {
+func (d *DiskMover) checkReplaceable(g *guest.Guest, path string) error {
+	if _, err := os.Stat(filepath.Dir(disk.LinkTarget(path))); err != nil {
 		return fmt.Errorf("look for the directory on node %s: %w", d.Commands.Node, err)
 	}
 	info, err := os.Stat(path)
@@ -205,7 +205,7 @@ func (d *DiskMover) replaceable(g *guest.Guest, path string) error {
 	case !info.Mode().IsRegular():
 		return fmt.Errorf("%s is not a regular file", path)
 	}
-	if other, err := disk.Conflict(path, d.Commands.Guests.UsedDisks(g.ID)); err != nil || other != "" {
+	if other, err := disk.FindSameFile(path, d.Commands.Guests.UsedDisks(g.ID)); err != nil || other != "" {
 		return errors.Join(err, fmt.Errorf("%s is a disk of another guest", path))
 	}
 	file, err := os.Open(path)
@@ -216,14 +216,14 @@ func (d *DiskMover) replaceable(g *guest.Guest, path string) error {
 	if errors.Is(unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB), unix.EWOULDBLOCK) { // such as the other node's replica, on a shared file system
 		return fmt.Errorf("%s is in use by another process", path)
 	}
-	return disk.Replaceable(path)
+	return disk.CheckReplaceable(path)
 }
 
 // retainOutdated gives a permanent name to the file that a returned disk has replaced, and returns
 // a message with that name.
 func retainOutdated(path string) string {
-	name := disk.Target(path) + state.OutdatedSuffix
-	if old := disk.UnusedPath(disk.Target(path) + ".old"); disk.Rename(name, old) == nil {
+	name := disk.LinkTarget(path) + state.OutdatedSuffix
+	if old := disk.UnusedPath(disk.LinkTarget(path) + ".old"); disk.Rename(name, old) == nil {
 		name = old
 	}
 	return fmt.Sprintf("the file that was at %s is now %s; delete it when you do not need it", path, name)
@@ -231,33 +231,33 @@ func retainOutdated(path string) string {
 
 // awaitReturned waits briefly for the destination to copy disks back to the user's files there. It
 // returns a warning for each path= disk that is still in another file.
-func (o *move) awaitReturned(ctx context.Context) (warnings []string) {
-	if o.away || !slices.ContainsFunc(o.guest.Spec().Disks, func(d vm.Disk) bool { return d.Path != "" }) {
+func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
+	if j.draining || !slices.ContainsFunc(j.guest.Spec().Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, returnWait)
+	ctx, cancel := context.WithTimeout(ctx, returnTimeout)
 	defer cancel()
-	peer := o.Commands.PeerClient()
+	peer := j.Commands.PeerClient()
 	defer peer.Close()
 	var files []api.DiskFile
 	for ctx.Err() == nil {
-		v, err := peer.VM(ctx, o.guest.ID)
+		v, err := peer.VM(ctx, j.guest.ID)
 		if err != nil {
 			break
 		}
 		if files = v.Disks; !slices.ContainsFunc(files, func(f api.DiskFile) bool { return f.Returning }) {
 			break
 		}
-		task.Pause(ctx, returnPoll)
+		task.Sleep(ctx, returnPollInterval)
 	}
 	for _, f := range files {
-		switch user, here := o.guest.Now().Place.UserFile(f.Name); {
+		switch user, here := j.guest.State().Local.UserFile(f.Name); {
 		case f.Returning:
-			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; `vmctl vm show %s` says when that is done", f.Name, f.Path, o.said.VM))
+			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; `vmctl vm show %s` says when that is done", f.Name, f.Path, j.status.VM))
 		case here:
-			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s; do not use %s until the guest is back on node %s", f.Name, f.Path, o.said.To, user.Path, o.said.From))
+			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s; do not use %s until the guest is back on node %s", f.Name, f.Path, j.status.To, user.Path, j.status.From))
 		case f.Displaced:
-			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s, and not in the file given with path=", f.Name, f.Path, o.said.To))
+			warnings = append(warnings, fmt.Sprintf("disk %s is in %s on node %s, and not in the file given with path=", f.Name, f.Path, j.status.To))
 		}
 	}
 	return warnings

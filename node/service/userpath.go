@@ -13,7 +13,7 @@ import (
 
 // isWithin reports whether path is in dir, either as written or after resolving symbolic links. The
 // file need not exist yet.
-func within(path, dir string) bool {
+func isWithin(path, dir string) bool {
 	dir, err := filepath.EvalSymlinks(dir)
 	if err != nil {
 		return false
@@ -26,8 +26,8 @@ func within(path, dir string) bool {
 
 // CheckUserPath returns an error if a user-supplied path is inside a guest's directory. vmctl
 // deletes such a directory entirely, with the guest or after a migration.
-func (b Beside) CheckUserPath(what, path string) error {
-	if within(path, filepath.Dir(vm.NewLayout(b.StateDir, "", "", "any").State)) {
+func (b InternalAPI) CheckUserPath(what, path string) error {
+	if isWithin(path, filepath.Dir(vm.NewLayout(b.StateDir, "", "", "any").State)) {
 		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", what, path).WithHint("Use another directory.")
 	}
 	return nil
@@ -35,7 +35,7 @@ func (b Beside) CheckUserPath(what, path string) error {
 
 // CheckUserDisks rejects new path= disks that vmctl would delete, and those that another disk uses
 // as its backing file or data file.
-func (b Beside) CheckUserDisks(what string, added ...vm.Disk) error {
+func (b InternalAPI) CheckUserDisks(what string, added ...vm.Disk) error {
 	added = slices.DeleteFunc(slices.Clone(added), func(d vm.Disk) bool { return d.Path == "" })
 	if len(added) == 0 {
 		return nil
@@ -44,15 +44,15 @@ func (b Beside) CheckUserDisks(what string, added ...vm.Disk) error {
 	for _, g := range b.Guests.List() {
 		all = append(all, g.Spec().Disks...)
 	}
-	for _, spec := range b.Making.Specs() {
+	for _, spec := range b.Provisioning.Specs() {
 		all = append(all, spec.Disks...)
 	}
 	for _, d := range added {
-		if other, err := disk.Conflict(d.Path, used); err != nil || other != "" {
+		if other, err := disk.FindSameFile(d.Path, used); err != nil || other != "" {
 			continue // the caller's conflict check reports this
 		}
 		const hint = "Use image= for a copy of it, or move the file to a directory of your own."
-		if b.CheckUserPath(what, d.Path) != nil || disk.Holds(d.Path) {
+		if b.CheckUserPath(what, d.Path) != nil || disk.IsDownloaded(d.Path) {
 			return api.Errorf(api.Conflict, "%s: %s is in a directory whose files vmctl deletes", what, d.Path).WithHint(hint)
 		}
 		for _, overlay := range all {
@@ -71,8 +71,8 @@ func readsFrom(d vm.Disk, path string) bool {
 	if d.Path == "" {
 		return false
 	}
-	needs, _ := disk.NeedsOf(d.Path, d.Format, nil)
-	same, _ := disk.Conflict(path, slices.Concat(needs.Bases, needs.Data))
+	needs, _ := disk.ResolveDependencies(d.Path, d.Format, nil)
+	same, _ := disk.FindSameFile(path, slices.Concat(needs.ReadOnly, needs.Writable))
 	return same != ""
 }
 
@@ -81,7 +81,7 @@ func readsFrom(d vm.Disk, path string) bool {
 func (c *Commands) refuseHoldingUserDisks(g *guest.Guest) error {
 	for _, user := range c.Guests.List() {
 		for _, d := range user.Spec().Disks {
-			if d.Path != "" && user.Disk(d).Path == d.Path && !disk.Missing(d.Path) && within(d.Path, g.Layout.State) {
+			if d.Path != "" && user.Disk(d).Path == d.Path && !disk.IsMissing(d.Path) && isWithin(d.Path, g.Layout.State) {
 				return api.Errorf(api.Conflict, "remove %s: its directory has %s, your file of disk %s of %s", g.Name(), d.Path, d.Name, user.Name()).
 					WithHint("First move that disk elsewhere: `vmctl vm disk move %s %s DIR`.", user.Name(), d.Name)
 			}

@@ -12,26 +12,26 @@ import (
 )
 
 // Verify implements api.Verifier.
-func (c *Commands) Verify(ctx context.Context, name string, tell func(api.Verification)) (api.Verification, error) {
+func (c *Commands) Verify(ctx context.Context, name string, progress func(api.Verification)) (api.Verification, error) {
 	g, err := c.ownGuest(name)
 	if err != nil {
 		return api.Verification{}, err
 	}
-	return g.Protect.Verify(ctx, tell, false)
+	return g.Primary.Verify(ctx, progress, false)
 }
 
 // Each replica is verified automatically once per verifyInterval. Due replicas are looked for every
 // verifyPollInterval, and a failed attempt is repeated after verifyRetryInterval.
 const (
-	verifyEvery = 7 * 24 * time.Hour
-	verifyLook  = time.Minute
-	verifyRetry = time.Hour
+	verifyInterval      = 7 * 24 * time.Hour
+	verifyPollInterval  = time.Minute
+	verifyRetryInterval = time.Hour
 )
 
 // RunVerification periodically verifies the replicas of this node's guests, one at a time, until
 // ctx is done.
-func (c *Commands) KeepVerified(ctx context.Context) {
-	ticker := time.NewTicker(verifyLook)
+func (c *Commands) RunVerification(ctx context.Context) {
+	ticker := time.NewTicker(verifyPollInterval)
 	defer ticker.Stop()
 	tried, unclean := map[string]time.Time{}, map[string]time.Time{}
 	for {
@@ -41,14 +41,14 @@ func (c *Commands) KeepVerified(ctx context.Context) {
 		case now := <-ticker.C:
 			if g := c.dueForVerify(now, tried, unclean); g != nil {
 				tried[g.ID] = now
-				c.verifyByItself(ctx, g)
+				c.verifyInBackground(ctx, g)
 			}
 		}
 	}
 }
 
-func (c *Commands) verifyByItself(ctx context.Context, g *guest.Guest) {
-	v, err := g.Protect.Verify(ctx, func(api.Verification) {}, true)
+func (c *Commands) verifyInBackground(ctx context.Context, g *guest.Guest) {
+	v, err := g.Primary.Verify(ctx, func(api.Verification) {}, true)
 	switch {
 	case err != nil && ctx.Err() == nil:
 		c.Log.Info("cannot verify a replica; vmctl tries again later", "vm", g.Name(), "error", err)
@@ -61,23 +61,23 @@ func (c *Commands) verifyByItself(ctx context.Context, g *guest.Guest) {
 // nil.
 func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
 	for _, g := range c.Guests.List() {
-		s := g.Now()
-		counts, last := s.Mine() && s.Running() && s.Phase == state.Synced, s.Record.Created
-		if v := g.Protect.LastVerified(); v != nil {
+		s := g.State()
+		eligible, last := s.IsOwner() && s.IsRunning() && s.Phase == state.Synced, s.Record.Created
+		if v := g.Primary.LastVerified(); v != nil {
 			last = v.Time.Time
 		} else {
-			last = last.Add(-spread(g.ID))
+			last = last.Add(-verifyOffset(g.ID))
 		}
-		if counts && now.Sub(tried[g.ID]) >= verifyRetry && verifyIsDue(last, now) {
+		if eligible && now.Sub(tried[g.ID]) >= verifyRetryInterval && isVerifyDue(last, now) {
 			return g
 		}
 		// After an unclean shutdown, give the guest one poll interval to recover before verifying.
-		if !counts || !g.Ledger().NeedsVerification() {
+		if !eligible || !g.Ledger().NeedsVerification() {
 			delete(unclean, g.ID)
 		} else if due, seen := unclean[g.ID]; !seen {
 			unclean[g.ID] = now
 		} else if now.After(due) {
-			unclean[g.ID] = now.Add(verifyRetry)
+			unclean[g.ID] = now.Add(verifyRetryInterval)
 			return g
 		}
 	}
@@ -86,16 +86,16 @@ func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Ti
 
 // isVerifyDue reports whether a replica last verified at last is due. It is also due if last is
 // more than a day in the future, which means that the clock was set back.
-func verifyIsDue(last, now time.Time) bool {
-	return now.Sub(last) >= verifyEvery || last.Sub(now) > 24*time.Hour
+func isVerifyDue(last, now time.Time) bool {
+	return now.Sub(last) >= verifyInterval || last.Sub(now) > 24*time.Hour
 }
 
 // verifyOffset returns a guest-specific fraction of verifyInterval, so that guests created together
 // are not verified together.
-func spread(id string) time.Duration {
+func verifyOffset(id string) time.Duration {
 	var sum uint32 = 2166136261
 	for _, c := range []byte(id) {
 		sum = (sum ^ uint32(c)) * 16777619
 	}
-	return time.Duration(float64(sum) / (1 << 32) * float64(verifyEvery))
+	return time.Duration(float64(sum) / (1 << 32) * float64(verifyInterval))
 }

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-func TestVerifyIsDue(t *testing.T) {
+func TestIsVerifyDue(t *testing.T) {
 	now := time.Date(2026, 3, 9, 12, 0, 0, 0, time.UTC)
 	for _, test := range []struct {
 		last time.Duration // before now
 		want bool
 	}{
-		{0, false}, {verifyEvery - time.Second, false}, {verifyEvery, true}, {50 * verifyEvery, true},
+		{0, false}, {verifyInterval - time.Second, false}, {verifyInterval, true}, {50 * verifyInterval, true},
 		{-time.Hour, false},     // the clock was adjusted slightly
 		{-25 * time.Hour, true}, // the clock jumped back, such as to 1970
 	} {
-		if got := verifyIsDue(now.Add(-test.last), now); got != test.want {
+		if got := isVerifyDue(now.Add(-test.last), now); got != test.want {
 			t.Errorf("last verified %v ago: due %t, want %t", test.last, got, test.want)
 		}
 	}
@@ -25,8 +25,8 @@ func TestVerifyIsDue(t *testing.T) {
 func TestVerificationsAreSpread(t *testing.T) {
 	var days [7]int
 	for i := range 700 {
-		at := spread(time.Unix(int64(i), 0).UTC().String())
-		if at < 0 || at >= verifyEvery {
+		at := verifyOffset(time.Unix(int64(i), 0).UTC().String())
+		if at < 0 || at >= verifyInterval {
 			t.Fatalf("%v is no part of a week", at)
 		}
 		days[at/(24*time.Hour)]++

@@ -18,9 +18,9 @@ import (
 
 // view describes a guest as this node sees it.
 func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
-	v := viewBriefly(ctx, c, g, Ask)
-	if now := g.Now(); v.PID != 0 && now.Running() {
-		v.Addresses = addressesOf(g.Spec(), now.Machine.Addresses.Known())
+	v := viewBrief(ctx, c, g, queryState)
+	if now := g.State(); v.PID != 0 && now.IsRunning() {
+		v.Addresses = guestAddresses(g.Spec(), now.Machine.Addresses.NICs())
 	}
 	return v
 }
@@ -31,24 +31,24 @@ const reasonTakingOver = "this node is taking it over"
 
 // viewBrief is like view without the IP addresses, which require reading the kernel's whole
 // neighbour table.
-func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest, look Look) api.VM {
-	now := g.Now()
+func viewBrief(ctx context.Context, c *Commands, g *guest.Guest, query stateQuery) api.VM {
+	now := g.State()
 	spec := now.Record.Spec
 	v := api.VM{
 		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.Failure, Owner: string(now.Owner), Epoch: now.Epoch,
-		Node: c.Node, Run: now.Wanted(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.Describe(spec.CPU), Memory: spec.Memory.String(), Spec: vm.Spelled(shownSpec(g)),
+		Node: c.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPU(spec.CPU), Memory: spec.Memory.String(), Spec: vm.WithExplicitFilters(shownSpec(g)),
 		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
-		SerialLog: g.Layout.SerialLog(), Restarts: len(now.Restarts), Kept: c.keptView(g), Promote: promotion(ctx, c, g), Filling: viewFilling(now),
+		SerialLog: g.Layout.SerialLog(), Restarts: len(now.Restarts), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
 	if c.Backup != nil {
 		v.Backup = c.Backup(g.ID)
 	}
-	if !now.Mine() {
+	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
 		v.Replica = &api.Replica{
 			Node: c.Node, State: "standby", SyncedSequence: now.Sequence,
-			Standby: now.Standby.State, StandbyReason: now.Standby.Reason, Fallback: c.fallbackView(g),
+			Standby: now.Standby.State, StandbyReason: now.Standby.Reason, Fallback: c.viewFallback(g),
 		}
 		return v
 	}
@@ -59,30 +59,30 @@ func viewBriefly(ctx context.Context, c *Commands, g *guest.Guest, look Look) ap
 			v.Lease.RemainingSeconds = float64(now.Deadline-guard.Now()) / 1e9
 		}
 	}
-	if now.Running() {
-		c.viewMachine(ctx, g, now.Machine, look, &v)
-		v.Booted = !now.Machine.Adopted && now.Machine.Open == nil && now.Machine.Memory == nil
+	if now.IsRunning() {
+		c.viewMachine(ctx, g, now.Machine, query, &v)
+		v.Booted = !now.Machine.Adopted && now.Machine.ResumedConnections == nil && now.Machine.PostCopy == nil
 	}
 	start := c.Planner.State(g.ID)
 	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
-	if !now.Running() && v.Run && v.Reason == "" {
+	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
-	if !now.Running() && !v.Run && (now.Taking != nil || now.Place.Prepared != 0) { // Taking is set only with the first lease
+	if !now.IsRunning() && !v.Run && (now.Failover != nil || now.Local.Prepared != 0) { // Taking is set only with the first lease
 		v.Reason = cmp.Or(v.Reason, reasonTakingOver)
 	}
 	return v
 }
 
-func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, look Look, v *api.VM) {
-	ctx, cancel := context.WithTimeout(ctx, Bound)
+func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machine, query stateQuery, v *api.VM) {
+	ctx, cancel := context.WithTimeout(ctx, stateQueryTimeout)
 	defer cancel()
 	v.PID, v.QMPSocket, v.Reason = m.Guard().PID(), g.Layout.AgentQMP(), ""
-	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.Clock), viewArriving(g, m)
+	v.State, v.GuestAgent, v.Arriving = api.StateUnknown, viewAgent(m.Clock), viewPostCopy(g, m)
 	if g.Spec().Display == vm.DisplayVNC {
 		v.VNCSocket = g.Layout.VNC()
 	}
-	look(ctx, m, v)
+	query(ctx, m, v)
 	if v.Protection.Level != vm.ProtectNone {
 		c.viewProtection(g, m, v)
 	}
@@ -90,20 +90,20 @@ func (c *Commands) viewMachine(ctx context.Context, g *guest.Guest, m *state.Mac
 
 func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	other, _ := c.Members.Peer()
-	said, _ := c.Exchange.Said()
-	waits, now := said.Standbys[g.ID], g.Now()
-	replica := replication.View(now, c.Core.PeerHeard())
-	replica.Lacks = said.Lacks[g.ID]
-	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, waits.State, waits.Reason, c.fallbackView(g)
+	peerInfo, _ := c.Exchange.PeerInfo()
+	standby, now := peerInfo.Standbys[g.ID], g.State()
+	replica := replication.ReplicaStatus(now, c.Core.IsPeerReachable())
+	replica.Lacks = peerInfo.Lacks[g.ID]
+	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.Resumes() {
-		replica.Trial = &now.Trial
+		replica.Trial = &now.CompatCheck
 	}
 	v.Replica = &replica
-	if median, p99, held := g.Protect.Output.Delay(); held {
-		v.Protection.Output = &api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99), DroppedBytes: g.Protect.Output.Dropped()}
+	if median, p99, buffered := g.Primary.Output.Delay(); buffered {
+		v.Protection.Output = &api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99), DroppedBytes: g.Primary.Output.DroppedBytes()}
 	}
 	v.Protection.Now = v.Covered()
-	v.Verified = g.Protect.LastVerified()
+	v.Verified = g.Primary.LastVerified()
 	if now.Protector == nil {
 		return
 	}
@@ -126,46 +126,46 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 
 // viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
 // arrived.
-func viewArriving(g *guest.Guest, m *state.Machine) *api.Arriving {
-	memory := g.Now().Place.Arriving
-	if m.Memory == nil || memory == nil {
+func viewPostCopy(g *guest.Guest, m *state.Machine) *api.Arriving {
+	memory := g.State().Local.Arriving
+	if m.PostCopy == nil || memory == nil {
 		return nil
 	}
-	came, total := m.Memory.Progress()
-	return &api.Arriving{From: memory.From, Progress: float64(came) / float64(max(total, 1))}
+	received, total := m.PostCopy.Progress()
+	return &api.Arriving{From: memory.From, Progress: float64(received) / float64(max(total, 1))}
 }
 
 // viewAgent returns the status of the guest agent.
-func viewAgent(k *clock.Keeper) *api.GuestAgent {
+func viewAgent(k *clock.Syncer) *api.GuestAgent {
 	if k == nil {
 		return nil
 	}
 	status := k.Status()
-	view := &api.GuestAgent{Answers: status.Answers, Reason: events.OneLine(status.Reason)}
-	if !status.Seen.IsZero() {
+	view := &api.GuestAgent{Answers: status.Responding, Reason: events.OneLine(status.Reason)}
+	if !status.LastSeen.IsZero() {
 		behind := status.Behind.Seconds()
-		view.Seen, view.ClockBehindSeconds = &api.Time{Time: status.Seen}, &behind
+		view.Seen, view.ClockBehindSeconds = &api.Time{Time: status.LastSeen}, &behind
 	}
 	return view
 }
 
 // viewFallback returns the state to which a replica that lacks writes could be rolled back, or nil
 // if there is nothing to report. It works on both nodes.
-func (c *Commands) fallbackView(g *guest.Guest) *api.Fallback {
-	now := g.Now()
-	told, ok := replication.Fallback(&now)
-	if now.Mine() {
-		said, _ := c.Exchange.Said()
-		told, ok = said.Fallbacks[g.ID]
+func (c *Commands) viewFallback(g *guest.Guest) *api.Fallback {
+	now := g.State()
+	fallback, ok := replication.Fallback(&now)
+	if now.IsOwner() {
+		peerInfo, _ := c.Exchange.PeerInfo()
+		fallback, ok = peerInfo.Fallbacks[g.ID]
 		ok = ok && now.Phase != state.Synced && now.Record.Spec.Protection.Level != vm.ProtectNone
 	}
 	if !ok {
 		return nil
 	}
-	view := &api.Fallback{To: told.To, Bytes: told.Bytes, Unflushed: told.Unflushed}
-	if !told.Time.IsZero() {
-		age := time.Since(told.Time).Seconds()
-		view.Time, view.AgeSeconds = &api.Time{Time: told.Time}, &age
+	view := &api.Fallback{To: fallback.To, Bytes: fallback.Bytes, Unflushed: fallback.Unflushed}
+	if !fallback.Time.IsZero() {
+		age := time.Since(fallback.Time).Seconds()
+		view.Time, view.AgeSeconds = &api.Time{Time: fallback.Time}, &age
 	}
 	return view
 }

@@ -34,8 +34,8 @@ func (c *Commands) HA(ctx context.Context) (api.HAStatus, error) {
 func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
 	v := c.view(context.Background(), g)
 	out := api.HAGuest{VM: v.Name, Owner: v.Owner, Epoch: v.Epoch, Run: v.Run, Protection: v.Protection.Level, Lease: v.Lease}
-	verdict := g.Now().Verdict
-	out.Verdict, out.Reason = string(verdict.Verdict), reasonNow(verdict, v.Owner, core)
+	verdict := g.State().Verdict
+	out.Verdict, out.Reason = string(verdict.Verdict), currentReason(verdict, v.Owner, core)
 	for _, k := range core.Guests {
 		if string(k.Guest) == g.ID {
 			out.Outdated = k.Outdated
@@ -50,22 +50,22 @@ func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
 
 // Why implements api.Observer.
 func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
-	g, err := c.Guests.Named(name)
+	g, err := c.Guests.Lookup(name)
 	if err != nil {
 		return api.Why{}, err
 	}
-	now := g.Now()
+	now := g.State()
 	spec := now.Record.Spec
 	var core ha.Status
 	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() }); err != nil {
 		return api.Why{}, err
 	}
-	why := api.Why{VM: spec.Name, Verdict: string(now.Verdict.Verdict), Reason: reasonNow(now.Verdict, g.OwnerName(), core), Isolation: isolationOf(spec), Fallback: c.fallbackView(g), Promote: promotion(ctx, c, g), History: []api.Event{}}
-	if start := c.Planner.State(g.ID); now.Mine() {
+	why := api.Why{VM: spec.Name, Verdict: string(now.Verdict.Verdict), Reason: currentReason(now.Verdict, g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
+	if start := c.Planner.State(g.ID); now.IsOwner() {
 		why.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	}
-	if standing := c.standing(g); standing != "" {
-		why.Reason = strings.TrimPrefix(why.Reason+"; "+standing, "; ")
+	if note := c.maintenanceNote(g); note != "" {
+		why.Reason = strings.TrimPrefix(why.Reason+"; "+note, "; ")
 	}
 	c.Journal.Flush()
 	for event, err := range c.Journal.Events(ctx, api.EventFilter{VM: why.VM}) {
@@ -73,7 +73,7 @@ func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 			return why, err
 		}
 		why.History = append(why.History, event)
-		if len(why.History) > whyLines {
+		if len(why.History) > maxWhyEvents {
 			why.History = why.History[1:]
 		}
 	}
@@ -82,19 +82,19 @@ func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 
 // currentReason returns a verdict's reason with up-to-date times. The stored reason dates from when
 // the verdict was reached, so it would claim that an unreachable owner was seen 0.0 s ago.
-func reasonNow(verdict ha.Note, owner string, core ha.Status) string {
-	if verdict.Verdict != ha.LeaseAlive || core.PeerHeard == 0 {
+func currentReason(verdict ha.Note, owner string, core ha.Status) string {
+	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason
 	}
 	return fmt.Sprintf("not taking over: %s may run it until it has been silent for %.1f s, and was heard %.1f s ago",
-		owner, time.Duration(core.Patience).Seconds(), time.Duration(core.Now-core.PeerHeard).Seconds())
+		owner, time.Duration(core.FailureTimeout).Seconds(), time.Duration(core.Now-core.PeerLastSeen).Seconds())
 }
 
 // maxWhyEvents is how many of a guest's latest events Why returns.
-const whyLines = 50
+const maxWhyEvents = 50
 
 // describeIsolation describes what happens to a guest of this node when its lease expires.
-func isolationOf(spec vm.Spec) string {
+func describeIsolation(spec vm.Spec) string {
 	switch {
 	case spec.Protection.Level == vm.ProtectNone:
 		return "not protected: the guest needs no lease and keeps running when peer and witness are silent"
@@ -106,12 +106,12 @@ func isolationOf(spec vm.Spec) string {
 
 // maintenanceNote describes how maintenance or shutdown of either node affects a guest, or returns
 // "".
-func (c *Commands) standing(g *guest.Guest) string {
-	peer, here := c.Peer.Announced(), c.Self.Maintenance()
-	switch own := g.IsMine(); {
+func (c *Commands) maintenanceNote(g *guest.Guest) string {
+	peer, inMaintenance := c.Peer.DescribeState(), c.Self.InMaintenance()
+	switch own := g.IsOwner(); {
 	case own && peer != "":
 		return fmt.Sprintf("%s: guests cannot be handed over to it, but it would still take %s over if this node died", peer, g.Name())
-	case !own && here:
+	case !own && inMaintenance:
 		return fmt.Sprintf("this node is in maintenance: %s cannot be handed over to it, but it would still take %s over if %s died", g.Name(), g.Name(), g.OwnerName())
 	}
 	return ""

@@ -9,35 +9,35 @@ import (
 )
 
 // addressRefreshInterval is how often known addresses are refreshed from the guest agent.
-const addressesEvery = time.Minute
+const addressRefreshInterval = time.Minute
 
 // Addresses caches the guest's NICs and their addresses, as reported by the guest agent.
 type Addresses struct {
-	mu    sync.Mutex
-	cards []qga.Card
-	asked time.Time
+	mu      sync.Mutex
+	nics    []qga.NIC
+	updated time.Time
 }
 
 // Refresh queries the guest agent, unless a recent result is cached.
-func (a *Addresses) Ask(ctx context.Context, client *qga.Client) {
+func (a *Addresses) Refresh(ctx context.Context, client *qga.Client) {
 	a.mu.Lock()
-	known := len(a.cards) > 0 && time.Since(a.asked) < addressesEvery
+	fresh := len(a.nics) > 0 && time.Since(a.updated) < addressRefreshInterval
 	a.mu.Unlock()
-	if known {
+	if fresh {
 		return
 	}
-	cards, err := client.Cards(ctx)
+	nics, err := client.NICs(ctx)
 	if err != nil {
 		return // the guest agent may not support the command
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.cards, a.asked = cards, time.Now()
+	a.nics, a.updated = nics, time.Now()
 }
 
 // NICs returns the last result reported by the guest agent.
-func (a *Addresses) Known() []qga.Card {
+func (a *Addresses) NICs() []qga.NIC {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.cards
+	return a.nics
 }

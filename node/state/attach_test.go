@@ -11,26 +11,26 @@ import (
 )
 
 // fakeCore is a lease core that passes replica state requests to a function.
-type teller func(ha.ReplicaState)
+type fakeCore func(ha.ReplicaState)
 
-func (c teller) Tell(e ha.Event) {
-	if word, ok := e.(ha.ReplicaState); ok {
-		c(word)
+func (c fakeCore) Submit(e ha.Event) {
+	if request, ok := e.(ha.ReplicaState); ok {
+		c(request)
 	}
 }
 
 // TestAttachWaitsForPeer checks that Attach succeeds only once the peer knows that its replica is
 // in sync. A peer that does not know would not take over, so the guest would be unprotected.
-func TestAttachedIsHeard(t *testing.T) {
+func TestAttachWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, began := statetest.New(t, "a"), time.Now()
-		core := teller(func(word ha.ReplicaState) {
-			time.AfterFunc(2*time.Second, func() { g.ReplicaDecided(word.Epoch, word.InSync) })
+		core := fakeCore(func(request ha.ReplicaState) {
+			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.InSync) })
 		})
 		if err := g.Attach(t.Context(), core); err != nil || time.Since(began) != 2*time.Second {
 			t.Errorf("said to count after %v, want the 2s that the peer took: %v", time.Since(began), err)
 		}
-		if err := g.Attach(t.Context(), teller(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
+		if err := g.Attach(t.Context(), fakeCore(func(ha.ReplicaState) {})); err == nil || time.Since(began) > time.Minute {
 			t.Errorf("after %v without a word of the peer: %v", time.Since(began), err)
 		}
 	})
@@ -38,10 +38,10 @@ func TestAttachedIsHeard(t *testing.T) {
 
 // TestOutdatedDuringAttach checks that Attach fails if the replica becomes outdated before the peer
 // has confirmed.
-func TestOutdatedMeanwhile(t *testing.T) {
+func TestOutdatedDuringAttach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := statetest.New(t, "a")
-		if err := g.Attach(t.Context(), teller(func(ha.ReplicaState) { go g.Doubt(teller(func(ha.ReplicaState) {})) })); err == nil {
+		if err := g.Attach(t.Context(), fakeCore(func(ha.ReplicaState) { go g.DetachAsync(fakeCore(func(ha.ReplicaState) {})) })); err == nil {
 			t.Error("it is said to count")
 		}
 	})
@@ -52,24 +52,24 @@ func TestOutdatedMeanwhile(t *testing.T) {
 // failover.
 func TestLateAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, told := statetest.New(t, "a"), []bool(nil)
-		core := teller(func(word ha.ReplicaState) {
-			told = append(told, word.InSync)
-			g.ReplicaDecided(word.Epoch, !word.InSync)
-			g.ReplicaDecided(word.Epoch, word.InSync)
+		g, requests := statetest.New(t, "a"), []bool(nil)
+		core := fakeCore(func(request ha.ReplicaState) {
+			requests = append(requests, request.InSync)
+			g.ConfirmReplicaState(request.Epoch, !request.InSync)
+			g.ConfirmReplicaState(request.Epoch, request.InSync)
 		})
-		silent := teller(func(ha.ReplicaState) {})
-		g.Doubt(silent)
+		silent := fakeCore(func(ha.ReplicaState) {})
+		g.DetachAsync(silent)
 		go func() { _ = g.Attach(t.Context(), silent) }()
 		synctest.Wait()
-		g.ReplicaDecided(1, false) // the late answer to DetachAsync
-		g.Note(func(s *state.State) {
+		g.ConfirmReplicaState(1, false) // the late answer to DetachAsync
+		g.UpdateQuietly(func(s *state.State) {
 			if s.Detached {
 				t.Error("the replica is taken for outdated, and counts")
 			}
 		})
-		if err := g.Detach(t.Context(), core); err != nil || len(told) != 1 || told[0] {
-			t.Errorf("the lease core was told %v: %v", told, err)
+		if err := g.Detach(t.Context(), core); err != nil || len(requests) != 1 || requests[0] {
+			t.Errorf("the lease core was told %v: %v", requests, err)
 		}
 	})
 }

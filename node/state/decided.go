@@ -14,12 +14,12 @@ import (
 
 // SetOwner sets the guest's owner and epoch, unless a later epoch is already known. It resets the
 // lease, the planned start and the replica status of the previous epoch.
-func (g *Guest) Place(owner ha.NodeID, epoch uint64) {
+func (g *Guest) SetOwner(owner ha.NodeID, epoch uint64) {
 	known := func(s *State) bool { return s.Owner == owner && s.Epoch == epoch || epoch < s.Epoch }
-	if now := g.Now(); known(&now) {
+	if st := g.State(); known(&st) {
 		return
 	}
-	g.Change(func(s *State) {
+	g.Update(func(s *State) {
 		if known(s) { // check again under the lock
 			return
 		}
@@ -33,15 +33,15 @@ func (g *Guest) Place(owner ha.NodeID, epoch uint64) {
 func (g *Guest) Renew(a ha.Renew) {
 	// Nothing waits for the renewal of a stopped guest's lease, so do not wake any waiters.
 	extended := false
-	g.Note(func(s *State) {
-		if extended = s.Dormant() && s.Leased() && s.Epoch == a.Epoch && a.Arm == 0; extended {
+	g.UpdateQuietly(func(s *State) {
+		if extended = s.IsDormant() && s.HasLease() && s.Epoch == a.Epoch && a.Arm == 0; extended {
 			s.Deadline = int64(a.Deadline)
 		}
 	})
 	if extended {
 		return
 	}
-	g.Change(func(s *State) {
+	g.Update(func(s *State) {
 		if s.Epoch != a.Epoch {
 			s.Detached, s.Attached, s.Plan = false, false, nil
 		}
@@ -55,20 +55,20 @@ func (g *Guest) Renew(a ha.Renew) {
 // TakeOver makes this node the owner of a guest whose replica it holds, and marks the failover as
 // pending.
 func (g *Guest) TakeOver(a ha.TakeOver) {
-	g.Change(func(s *State) {
+	g.Update(func(s *State) {
 		s.Owner, s.Epoch, s.Deadline = s.self, a.Epoch, int64(a.Deadline)
 		s.Detached, s.Attached = true, false
-		s.Taking, s.Plan, s.Hold = &a, nil, time.Time{}
+		s.Failover, s.Plan, s.NoStartBefore = &a, nil, time.Time{}
 	})
 }
 
 // Yield kills the guest immediately and records that another node owns it.
 func (g *Guest) Yield(a ha.Yield) {
-	if m := g.Now().Machine; m != nil {
+	if m := g.State().Machine; m != nil {
 		_ = m.Guard().KillNow()
 	}
-	g.Change(func(s *State) {
-		s.Owner, s.Epoch, s.Deadline, s.Taking, s.Plan = a.Owner, a.Epoch, 0, nil, nil
+	g.Update(func(s *State) {
+		s.Owner, s.Epoch, s.Deadline, s.Failover, s.Plan = a.Owner, a.Epoch, 0, nil, nil
 		s.Detached, s.Attached = false, false
 	})
 }
@@ -76,9 +76,9 @@ func (g *Guest) Yield(a ha.Yield) {
 // ConfirmReplicaState records the lease core's confirmation that the replica is durably attached or
 // outdated. A confirmation that does not match the latest request is ignored. Accepting it could
 // let the guest make unreplicated writes while the replica is still eligible for failover.
-func (g *Guest) ReplicaDecided(epoch uint64, attached bool) {
-	g.Change(func(s *State) {
-		if s.Epoch != epoch || s.counts != attached {
+func (g *Guest) ConfirmReplicaState(epoch uint64, attached bool) {
+	g.Update(func(s *State) {
+		if s.Epoch != epoch || s.requestedInSync != attached {
 			return
 		}
 		s.Attached, s.Detached = attached, !attached
@@ -89,28 +89,28 @@ func (g *Guest) ReplicaDecided(epoch uint64, attached bool) {
 }
 
 // EventSink accepts events for the lease core.
-type Teller interface{ Tell(ha.Event) }
+type EventSink interface{ Submit(ha.Event) }
 
 // requestReplicaState tells the lease core whether the replica is in sync. The answer arrives later
 // through ConfirmReplicaState.
-func (g *Guest) tell(core Teller, counts bool) (epoch uint64) {
-	g.Note(func(s *State) {
-		epoch, s.counts = s.Epoch, counts
+func (g *Guest) requestReplicaState(core EventSink, inSync bool) (epoch uint64) {
+	g.UpdateQuietly(func(s *State) {
+		epoch, s.requestedInSync = s.Epoch, inSync
 		s.Attached, s.Detached = false, false
 	})
-	core.Tell(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: counts})
+	core.Submit(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: inSync})
 	return epoch
 }
 
 // DetachAsync marks the peer's replica outdated without waiting for confirmation.
-func (g *Guest) Doubt(core Teller) { g.tell(core, false) }
+func (g *Guest) DetachAsync(core EventSink) { g.requestReplicaState(core, false) }
 
 // Detach marks the peer's replica outdated and waits until that is durable.
-func (g *Guest) Detach(ctx context.Context, core Teller) error {
-	if g.Now().Detached {
+func (g *Guest) Detach(ctx context.Context, core EventSink) error {
+	if g.State().Detached {
 		return nil
 	}
-	epoch := g.tell(core, false)
+	epoch := g.requestReplicaState(core, false)
 	if err := g.Await(ctx, func(s *State) bool { return s.Detached && s.Epoch == epoch }); err != nil {
 		return fmt.Errorf("mark the peer's replica outdated: %w", err)
 	}
@@ -118,27 +118,27 @@ func (g *Guest) Detach(ctx context.Context, core Teller) error {
 }
 
 // attachTimeout is how long the peer may take to store that its replica is in sync.
-const heardWithin = 10 * time.Second
+const attachTimeout = 10 * time.Second
 
 // Attach marks the peer's replica in sync and waits until the peer knows. If this node fails any
 // time after Attach succeeds, the peer takes the guest over.
-func (g *Guest) Attach(ctx context.Context, core Teller) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, heardWithin, errors.New("its heartbeats do not say so"))
+func (g *Guest) Attach(ctx context.Context, core EventSink) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not say so"))
 	defer cancel()
-	epoch := g.tell(core, true)
-	err := g.Await(ctx, func(s *State) bool { return s.Epoch != epoch || !s.counts || s.Attached })
+	epoch := g.requestReplicaState(core, true)
+	err := g.Await(ctx, func(s *State) bool { return s.Epoch != epoch || !s.requestedInSync || s.Attached })
 	if err != nil {
 		return fmt.Errorf("wait until the peer knows that its replica counts: %w", err)
 	}
-	if now := g.Now(); !now.Attached || now.Epoch != epoch {
+	if st := g.State(); !st.Attached || st.Epoch != epoch {
 		return errors.New("the replica has lacked writes again since it was complete")
 	}
 	return nil
 }
 
 // ClearArm records that the arm request with the given number has been fulfilled.
-func (g *Guest) Armed(arm uint64) {
-	g.Note(func(s *State) {
+func (g *Guest) ClearArm(arm uint64) {
+	g.UpdateQuietly(func(s *State) {
 		if s.Arm == arm {
 			s.Arm = 0
 		}

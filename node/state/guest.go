@@ -19,9 +19,9 @@ type Guest struct {
 	Layout vm.Layout
 	Log    *slog.Logger
 
-	host    Host
-	told    func(*State)
-	storing sync.Mutex // serializes writes of the guest's stored records
+	host     Host
+	onChange func(*State)
+	storeMu  sync.Mutex // serializes writes of the guest's stored records
 
 	// Ledger returns the metadata of this node's copy of the disks. The first call loads it.
 	Ledger func() *ledger.Ledger
@@ -38,40 +38,40 @@ type Host struct {
 	DB     *store.DB
 	Log    *slog.Logger
 	// OnRecordWritten is called after a change of a guest record that the peer needs to learn.
-	Written func()
+	OnRecordWritten func()
 }
 
 // New returns a Guest with the given stored state. onChange is called for every Update, in order
 // and under the lock, so it must not block or call methods of the Guest.
-func New(host Host, id string, record records.Guest, place records.Place, told func(*State)) *Guest {
+func New(host Host, id string, record records.Guest, local records.LocalState, onChange func(*State)) *Guest {
 	g := &Guest{
-		ID: id, Layout: host.Layout(id), Log: host.Log.With("vm", record.Spec.Name), host: host, told: told, changed: make(chan struct{}),
-		state: State{Record: record, Place: place, Phase: Unreplicated, self: ha.NodeID(host.Name)},
+		ID: id, Layout: host.Layout(id), Log: host.Log.With("vm", record.Spec.Name), host: host, onChange: onChange, changed: make(chan struct{}),
+		state: State{Record: record, Local: local, Phase: Unreplicated, self: ha.NodeID(host.Name)},
 	}
-	g.Ledger = sync.OnceValue(func() *ledger.Ledger { return g.openLedger(place) })
+	g.Ledger = sync.OnceValue(func() *ledger.Ledger { return g.openLedger(local) })
 	return g
 }
 
 // State returns a copy of the current state.
-func (g *Guest) Now() State {
+func (g *Guest) State() State {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.state
 }
 
 // Update applies change under the lock and wakes all waiters.
-func (g *Guest) Change(change func(*State)) {
+func (g *Guest) Update(change func(*State)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(&g.state)
-	g.told(&g.state)
+	g.onChange(&g.state)
 	close(g.changed)
 	g.changed = make(chan struct{})
 }
 
 // UpdateQuietly applies change under the lock without waking waiters or calling onChange. Use it
 // only for changes that nothing waits for.
-func (g *Guest) Note(change func(*State)) {
+func (g *Guest) UpdateQuietly(change func(*State)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(&g.state)
@@ -116,34 +116,34 @@ func (g *Guest) Spec() vm.Spec {
 }
 
 // DiskLayout returns the guest's layout, including the paths of relocated disks.
-func (g *Guest) Placed() vm.Layout {
+func (g *Guest) DiskLayout() vm.Layout {
 	layout := g.Layout
-	layout.Moved = g.Now().Place.Files()
+	layout.Relocated = g.State().Local.DiskFiles()
 	return layout
 }
 
 // Disk returns the file that backs disk d on this host.
-func (g *Guest) Disk(d vm.Disk) vm.DiskFile { return g.Placed().Disk(d, g.Now().Place.Replica) }
+func (g *Guest) Disk(d vm.Disk) vm.DiskFile { return g.DiskLayout().Disk(d, g.State().Local.Replica) }
 
 // MergeRecord applies an already stored record if it is newer than the current one. Records may
 // arrive out of order.
-func (g *Guest) Learn(record records.Guest) {
-	g.Change(func(s *State) {
+func (g *Guest) MergeRecord(record records.Guest) {
+	g.Update(func(s *State) {
 		if !record.NewerThan(s.Record) {
 			return
 		}
 		s.Record = record
-		s.Gone = s.Gone || record.Removed
+		s.Removed = s.Removed || record.Removed
 	})
 }
 
 // UpdateRecord durably changes the guest record and notifies the peer. It starts from the stored
 // record if that is newer, because a record from the peer is stored before it is merged and must
 // not be lost in between.
-func (g *Guest) Write(change func(*records.Guest)) error {
-	g.storing.Lock()
-	defer g.storing.Unlock()
-	s := g.Now()
+func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
+	s := g.State()
 	record := s.Record
 	err := g.host.DB.Update(func(tx *store.Tx) error {
 		stored, err := records.Guests.Get(tx, g.ID)
@@ -164,77 +164,77 @@ func (g *Guest) Write(change func(*records.Guest)) error {
 	if err != nil {
 		return err
 	}
-	g.Learn(record)
-	g.host.Written()
+	g.MergeRecord(record)
+	g.host.OnRecordWritten()
 	return nil
 }
 
 // UpdateLocal durably changes the guest's node-local state.
-func (g *Guest) WritePlace(change func(*records.Place)) error {
-	return g.WritePlaceIf(func(State) error { return nil }, change)
+func (g *Guest) UpdateLocal(change func(*records.LocalState)) error {
+	return g.UpdateLocalIf(func(State) error { return nil }, change)
 }
 
 // UpdateLocalIf is like UpdateLocal, but first calls allowed and returns its error, if any. No
 // other write of the record or the local state can happen between the check and the update.
-func (g *Guest) WritePlaceIf(allowed func(State) error, change func(*records.Place)) error {
-	g.storing.Lock()
-	defer g.storing.Unlock()
-	now := g.Now()
-	if err := allowed(now); err != nil {
+func (g *Guest) UpdateLocalIf(allowed func(State) error, change func(*records.LocalState)) error {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
+	st := g.State()
+	if err := allowed(st); err != nil {
 		return err
 	}
-	place := now.Place
-	change(&place)
+	local := st.Local
+	change(&local)
 	err := g.host.DB.Update(func(tx *store.Tx) error {
-		_, err := records.Places.Put(tx, g.ID, place)
+		_, err := records.LocalStates.Put(tx, g.ID, local)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	g.Change(func(s *State) { s.Place = place })
+	g.Update(func(s *State) { s.Local = local })
 	return nil
 }
 
 // EndedInSync reports whether the node that took the guest over after epoch had every acknowledged
 // write. It returns false if that is unknown.
-func (g *Guest) EndedWhole(epoch uint64) bool {
-	whole := false
+func (g *Guest) EndedInSync(epoch uint64) bool {
+	inSync := false
 	_ = g.host.DB.View(func(tx *store.Tx) error {
-		row, err := records.Ends.Get(tx, g.ID)
-		whole = err == nil && row.Value.Whole && row.Value.Epoch == epoch
+		row, err := records.EpochEnds.Get(tx, g.ID)
+		inSync = err == nil && row.Value.Whole && row.Value.Epoch == epoch
 		return err
 	})
-	return whole
+	return inSync
 }
 
 // WithStoreLock calls do while writes of the guest's record and local state are blocked.
-func (g *Guest) Hold(do func(State) error) error {
-	g.storing.Lock()
-	defer g.storing.Unlock()
-	return do(g.Now())
+func (g *Guest) WithStoreLock(do func(State) error) error {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
+	return do(g.State())
 }
 
 // OwnerName returns the name of the guest's owner for display.
 func (g *Guest) OwnerName() string {
-	now := g.Now()
-	return now.OwnerName()
+	st := g.State()
+	return st.OwnerName()
 }
 
 // IsOwner reports whether this node owns the guest.
-func (g *Guest) IsMine() bool {
-	now := g.Now()
-	return now.Mine()
+func (g *Guest) IsOwner() bool {
+	st := g.State()
+	return st.IsOwner()
 }
 
 // ShouldRun reports whether the guest's desired state is running.
-func (g *Guest) IsWanted() bool {
-	now := g.Now()
-	return now.Wanted()
+func (g *Guest) ShouldRun() bool {
+	st := g.State()
+	return st.ShouldRun()
 }
 
 // IsRunning reports whether the guest has a QEMU process on this node.
 func (g *Guest) IsRunning() bool {
-	now := g.Now()
-	return now.Running()
+	st := g.State()
+	return st.IsRunning()
 }

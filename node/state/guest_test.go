@@ -15,16 +15,16 @@ import (
 
 // TestUpdateRecordKeepsPeerChanges checks that a concurrent write by the peer is not lost, whether
 // it has only been stored or also merged, and that the newest record is the visible one.
-func TestWriteKeepsWhatThePeerWrote(t *testing.T) {
+func TestUpdateRecordKeepsPeerChanges(t *testing.T) {
 	t.Parallel()
 	for name, learn := range map[string]func(*statetest.Guest, records.Guest){
 		"stored":             func(*statetest.Guest, records.Guest) {},
-		"stored and learned": func(g *statetest.Guest, theirs records.Guest) { g.Learn(theirs) },
+		"stored and learned": func(g *statetest.Guest, theirs records.Guest) { g.MergeRecord(theirs) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			g := statetest.New(t, "a")
-			theirs := g.Now().Record
+			theirs := g.State().Record
 			theirs.Epoch, theirs.Version, theirs.Spec.CPUs = 1, 5, 7
 			err := g.Host.DB.Update(func(tx *store.Tx) error {
 				_, err := records.Guests.Put(tx, g.ID, theirs)
@@ -33,7 +33,7 @@ func TestWriteKeepsWhatThePeerWrote(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := g.Write(func(r *records.Guest) { learn(g, theirs); r.Run = true }); err != nil {
+			if err := g.UpdateRecord(func(r *records.Guest) { learn(g, theirs); r.Run = true }); err != nil {
 				t.Fatal(err)
 			}
 			var stored store.Row[records.Guest]
@@ -44,7 +44,7 @@ func TestWriteKeepsWhatThePeerWrote(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for where, r := range map[string]records.Guest{"stored": stored.Value, "seen": g.Now().Record} {
+			for where, r := range map[string]records.Guest{"stored": stored.Value, "seen": g.State().Record} {
 				if !r.Run || r.Spec.CPUs != 7 || !r.NewerThan(theirs) {
 					t.Errorf("%s: wanted %t, %d CPUs, version %d", where, r.Run, r.Spec.CPUs, r.Version)
 				}
@@ -54,20 +54,20 @@ func TestWriteKeepsWhatThePeerWrote(t *testing.T) {
 }
 
 // TestLatestOwnerWins checks that late news of an earlier owner does not replace the current owner.
-func TestLatestOwnerStands(t *testing.T) {
+func TestLatestOwnerWins(t *testing.T) {
 	t.Parallel()
 	g := statetest.New(t, "b")
 	for epoch := uint64(2); epoch < 2000; epoch += 2 {
 		var late sync.WaitGroup
-		g.Note(func(*state.State) { // hold the lock so that all goroutines queue up
+		g.UpdateQuietly(func(*state.State) { // hold the lock so that all goroutines queue up
 			for range 4 {
-				late.Go(func() { g.Place("b", epoch) })
+				late.Go(func() { g.SetOwner("b", epoch) })
 			}
 			late.Go(func() { g.TakeOver(ha.TakeOver{Epoch: epoch + 1}) })
 			time.Sleep(10 * time.Microsecond)
 		})
 		late.Wait()
-		if now := g.Now(); now.Epoch != epoch+1 || !now.Mine() {
+		if now := g.State(); now.Epoch != epoch+1 || !now.IsOwner() {
 			t.Fatalf("owner %s, epoch %d; this node took it over at %d", now.Owner, now.Epoch, epoch+1)
 		}
 	}
@@ -75,7 +75,7 @@ func TestLatestOwnerStands(t *testing.T) {
 
 // TestProtectionLevel checks that an unprotected guest stays unprotected while its migration to
 // this node is finalized, unless a previous agent may have been protecting it.
-func TestLevel(t *testing.T) {
+func TestProtectionLevel(t *testing.T) {
 	g := statetest.New(t, "a")
 	for _, test := range []struct {
 		from, keeps string
@@ -88,14 +88,14 @@ func TestLevel(t *testing.T) {
 		{"b", vm.ProtectResume, false, vm.ProtectResume},
 		{"a", vm.ProtectNone, false, vm.ProtectResume},
 	} {
-		g.Change(func(s *state.State) {
+		g.Update(func(s *state.State) {
 			s.Machine, s.Record.Move = &state.Machine{Adopted: test.adopted}, nil
 			if test.from != "" {
-				s.Record.Move = &records.Move{From: test.from, Protection: vm.Protection{Level: test.keeps}}
+				s.Record.Move = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}
 			}
 		})
-		if now := g.Now(); now.Level() != test.want {
-			t.Errorf("%+v: %s", test, now.Level())
+		if now := g.State(); now.ProtectionLevel() != test.want {
+			t.Errorf("%+v: %s", test, now.ProtectionLevel())
 		}
 	}
 }

@@ -10,28 +10,28 @@ import (
 
 // Memory usage is polled every memoryPollInterval, and a result stays valid for maxMemoryAge.
 const (
-	memoryEvery = 30 * time.Second
-	memoryCount = 2 * time.Minute
+	memoryPollInterval = 30 * time.Second
+	maxMemoryAge       = 2 * time.Minute
 )
 
 // MemoryUsage caches the guest's memory usage, as reported by the guest agent.
-type Inside struct {
-	mu    sync.Mutex
-	used  float64
-	said  time.Time // time of the last result; zero if none
-	asked time.Time
+type MemoryUsage struct {
+	mu      sync.Mutex
+	used    float64
+	updated time.Time // time of the last result; zero if none
+	polled  time.Time
 }
 
 // Refresh queries the guest agent, unless it was queried recently.
-func (i *Inside) Ask(ctx context.Context, client *qga.Client) {
+func (i *MemoryUsage) Refresh(ctx context.Context, client *qga.Client) {
 	now := time.Now()
 	i.mu.Lock()
-	just := now.Sub(i.asked) < memoryEvery
-	if !just {
-		i.asked = now
+	recent := now.Sub(i.polled) < memoryPollInterval
+	if !recent {
+		i.polled = now
 	}
 	i.mu.Unlock()
-	if just {
+	if recent {
 		return
 	}
 	used, err := client.MemoryUsed(ctx)
@@ -40,15 +40,15 @@ func (i *Inside) Ask(ctx context.Context, client *qga.Client) {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.used, i.said = used, time.Now()
+	i.used, i.updated = used, time.Now()
 }
 
 // UsedFraction returns the fraction of its memory that the guest uses, or nil if there is no recent
 // result.
-func (i *Inside) MemoryUsed() *float64 {
+func (i *MemoryUsage) UsedFraction() *float64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.said.IsZero() || time.Since(i.said) > memoryCount {
+	if i.updated.IsZero() || time.Since(i.updated) > maxMemoryAge {
 		return nil
 	}
 	used := i.used

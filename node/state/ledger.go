@@ -15,10 +15,10 @@ import (
 
 // openLedger loads the ledger that the previous agent left. local must be the local state from the
 // same time.
-func (g *Guest) openLedger(place records.Place) *ledger.Ledger {
+func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, LogName: filepath.Base(g.Layout.ActivityLog()), Guest: g.ID, Log: g.Log,
-		Boot: vm.BootID(), Booted: time.Now().Add(-time.Duration(guard.Now())), HasRun: place.Epoch != 0, Path: g.diskPath, Others: g.otherFiles,
+		Boot: vm.BootID(), Booted: time.Now().Add(-time.Duration(guard.Now())), HasRun: local.Epoch != 0, Path: g.diskPath, ReferencedFiles: g.referencedFiles,
 	})
 }
 
@@ -34,11 +34,11 @@ func (g *Guest) diskPath(name string) string {
 
 // referencedFiles returns the data files and backing files that a disk's image refers to. Only a
 // path= disk may have any.
-func (g *Guest) otherFiles(name string) (data, backing []string) {
+func (g *Guest) referencedFiles(name string) (data, backing []string) {
 	for _, d := range g.Spec().Disks {
 		if file := g.Disk(d); d.Name == name && file.Path == d.Path {
-			needs, _ := disk.NeedsOf(file.Path, file.Format, nil) // on error the guest would not start anyway
-			return needs.Data, needs.Bases
+			needs, _ := disk.ResolveDependencies(file.Path, file.Format, nil) // on error the guest would not start anyway
+			return needs.Writable, needs.ReadOnly
 		}
 	}
 	return nil, nil
@@ -47,10 +47,10 @@ func (g *Guest) otherFiles(name string) (data, backing []string) {
 // Stamp returns a string that changes whenever one of the disk's files changes, or "" if a file has
 // no stamp.
 func (g *Guest) Stamp(d vm.Disk) string {
-	data, backing := g.otherFiles(d.Name)
+	data, backing := g.referencedFiles(d.Name)
 	var stamps []string
 	for _, path := range slices.Concat([]string{g.Disk(d).Path}, data, backing) {
-		stamps = append(stamps, disk.Stamp(path))
+		stamps = append(stamps, disk.ChangeStamp(path))
 	}
 	if slices.Contains(stamps, "") {
 		return ""

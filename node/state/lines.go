@@ -13,36 +13,36 @@ import (
 )
 
 // ErrSerialInUse is returned when another client is connected to the guest's serial console.
-var ErrTaken = errors.New("somebody else has its serial line")
+var ErrSerialInUse = errors.New("somebody else has its serial line")
 
 // serialWaitTimeout is how long to wait for the previous client to disconnect, as during a browser
 // reload.
-const lineWait = 2 * time.Second
+const serialWaitTimeout = 2 * time.Second
 
 // Serial connects to the machine's serial console. Only one client is allowed at a time: QEMU would
 // accept a second connection, send it no output, and deliver its input to the guest after the first
 // client disconnects.
 func (m *Machine) Serial(ctx context.Context, socket string) (io.ReadWriteCloser, error) {
-	for end := time.Now().Add(lineWait); !m.serial.CompareAndSwap(false, true); task.Pause(ctx, lineWait/100) {
+	for end := time.Now().Add(serialWaitTimeout); !m.serialInUse.CompareAndSwap(false, true); task.Sleep(ctx, serialWaitTimeout/100) {
 		if time.Now().After(end) || ctx.Err() != nil {
-			return nil, ErrTaken
+			return nil, ErrSerialInUse
 		}
 	}
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if err != nil {
-		m.serial.Store(false)
+		m.serialInUse.Store(false)
 		return nil, err
 	}
-	return line{conn.(*net.UnixConn), sync.OnceFunc(func() { m.serial.Store(false) })}, nil
+	return serialConn{conn.(*net.UnixConn), sync.OnceFunc(func() { m.serialInUse.Store(false) })}, nil
 }
 
-type line struct {
+type serialConn struct {
 	*net.UnixConn
-	free func()
+	release func()
 }
 
-func (l line) Close() error {
-	defer l.free()
+func (l serialConn) Close() error {
+	defer l.release()
 	return l.UnixConn.Close()
 }
 
@@ -52,5 +52,5 @@ func (m *Machine) Screen(ctx context.Context, socket string) (io.ReadWriteCloser
 	if err != nil {
 		return nil, err
 	}
-	return vm.Between(ctx, m, conn), nil
+	return vm.NewVNCConn(ctx, m, conn), nil
 }

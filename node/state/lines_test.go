@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestSerialLineIsForOne(t *testing.T) {
+func TestSerialConsoleIsExclusive(t *testing.T) {
 	socket, m := filepath.Join(t.TempDir(), "s"), &Machine{}
 	if _, err := m.Serial(t.Context(), socket); err == nil {
 		t.Fatal("there is no socket yet")
@@ -18,14 +18,14 @@ func TestSerialLineIsForOne(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer qemu.Close()
-	impatient, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 2 {
 		first, err := m.Serial(t.Context(), socket)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := m.Serial(impatient, socket); !errors.Is(err, ErrTaken) {
+		if _, err := m.Serial(canceled, socket); !errors.Is(err, ErrSerialInUse) {
 			t.Errorf("a second one: %v", err)
 		}
 		first.Close()

@@ -13,29 +13,29 @@ import (
 // Machine is the QEMU process that runs the guest on this node, with the epoch in which it runs.
 type Machine struct {
 	*vm.Machine
-	Epoch    uint64
-	Adopted  bool           // started by a previous agent
-	Clock    *clock.Keeper  // nil if the guest has no guest agent port
-	Release  func()         // stops lease forwarding to the guard; may be nil
-	Memory   *postcopy.Pull // post-copy transfer; nil if all memory was present at the start
-	Restored bool           // resumed from a snapshot
-	Captured time.Time      // when the clock of the resumed state was last correct; zero if not resumed
-	Silent   time.Time      // last sign of life; set only when the guest is stopped as hung
-	Lost     error          // why post-copy failed; set only when the guest is killed for that
+	Epoch       uint64
+	Adopted     bool           // started by a previous agent
+	Clock       *clock.Syncer  // nil if the guest has no guest agent port
+	StopLease   func()         // stops lease forwarding to the guard; may be nil
+	PostCopy    *postcopy.Pull // post-copy transfer; nil if all memory was present at the start
+	Restored    bool           // resumed from a snapshot
+	CapturedAt  time.Time      // when the clock of the resumed state was last correct; zero if not resumed
+	LastAlive   time.Time      // last sign of life; set only when the guest is stopped as hung
+	PostCopyErr error          // why post-copy failed; set only when the guest is killed for that
 
-	Addresses Addresses // reported by the guest agent
-	Inside    Inside    // reported by the guest agent
-	Lately    Lately
+	Addresses   Addresses   // reported by the guest agent
+	MemoryUsage MemoryUsage // reported by the guest agent
+	StatusCache StatusCache
 	// ResumedConnections holds the TCP connections known to be open at the checkpoint from which
 	// the guest was resumed. It is nil if the guest was not resumed.
-	Open        []byte
-	Held        bool                          // no output after that checkpoint was released
-	Connections atomic.Pointer[network.Watch] // nil until the guest is supervised
+	ResumedConnections []byte
+	OutputWasBuffered  bool                                // no output after that checkpoint was released
+	Connections        atomic.Pointer[network.ConnTracker] // nil until the guest is supervised
 	// Gate has blocked the guest's network output since before the guest started running. It is nil
 	// if there was no gate, or if output buffering has taken it over.
-	Gate *vm.Gate
+	Gate *vm.OutputBuffer
 
-	serial atomic.Bool // a client is connected to the serial console
+	serialInUse atomic.Bool // a client is connected to the serial console
 }
 
 // KillNow kills QEMU through its pidfd without waiting.
@@ -43,11 +43,11 @@ func (m *Machine) KillNow() { _ = m.Guard().KillNow() }
 
 // Close releases the agent's connections to the machine. The guest keeps running.
 func (m *Machine) Close() {
-	if m.Memory != nil {
-		m.Memory.Close()
+	if m.PostCopy != nil {
+		m.PostCopy.Close()
 	}
-	if m.Release != nil {
-		m.Release()
+	if m.StopLease != nil {
+		m.StopLease()
 	}
 	if m.Gate != nil {
 		_ = m.Gate.Close()
@@ -57,8 +57,8 @@ func (m *Machine) Close() {
 }
 
 // Pluggable returns the machine prepared for hot-plugging devices.
-func (g *Guest) Pluggable(m *Machine) vm.PlugMachine {
-	return vm.PlugMachine{Machine: m.Machine, Placed: g.Placed(), Replica: g.Now().Place.Replica}
+func (g *Guest) Pluggable(m *Machine) vm.Hotplugger {
+	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().Local.Replica}
 }
 
 // LostTime returns the time that the guest's clock has lost and not regained, including a pause in

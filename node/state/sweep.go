@@ -12,7 +12,7 @@ import (
 // SweepUnused deletes the source files of finished disk relocations and the target files of failed
 // ones. No relocation may be in progress.
 func (g *Guest) SweepUnused() (err error) {
-	unused := g.Now().Place.Unused
+	unused := g.State().Local.Unused
 	if len(unused) == 0 { // a relocation records its files before anything else
 		return nil
 	}
@@ -20,17 +20,17 @@ func (g *Guest) SweepUnused() (err error) {
 	for _, d := range g.Spec().Disks {
 		used = append(used, g.Disk(d).Path)
 	}
-	now, coming := g.Now(), []string{} // files of a pending restore
-	if restore := now.Restoring(); restore != nil {
+	st, restoreFiles := g.State(), []string{} // files of a pending restore
+	if restore := st.PendingRestore(); restore != nil {
 		for _, d := range restore.Disks {
-			coming = append(coming, d.Path)
+			restoreFiles = append(restoreFiles, d.Path)
 		}
 		for _, staged := range restore.Staged {
-			coming = append(coming, staged.From)
+			restoreFiles = append(restoreFiles, staged.From)
 		}
 	}
 	for _, path := range unused {
-		if slices.Contains(coming, path) {
+		if slices.Contains(restoreFiles, path) {
 			continue
 		}
 		if slices.Contains(used, path) {
@@ -38,22 +38,22 @@ func (g *Guest) SweepUnused() (err error) {
 			continue
 		}
 		// The file may have belonged to a replica, and so have an undo log.
-		if failed := errors.Join(checkpoint.DiscardUndo(path), disk.Discard(path)); failed != nil {
+		if failed := errors.Join(checkpoint.DiscardUndo(path), disk.Remove(path)); failed != nil {
 			err = errors.Join(err, failed)
 			continue
 		}
 		done = append(done, path)
 	}
-	if g.Now().Gone { // the local state is deleted with the guest
+	if g.State().Removed { // the local state is deleted with the guest
 		return err
 	}
-	return errors.Join(err, g.WritePlace(func(p *records.Place) {
-		left := slices.Clone(p.Unused) // entries, even duplicates, may have been added since
+	return errors.Join(err, g.UpdateLocal(func(p *records.LocalState) {
+		remaining := slices.Clone(p.Unused) // entries, even duplicates, may have been added since
 		for _, path := range done {
-			if i := slices.Index(left, path); i >= 0 {
-				left = slices.Delete(left, i, i+1)
+			if i := slices.Index(remaining, path); i >= 0 {
+				remaining = slices.Delete(remaining, i, i+1)
 			}
 		}
-		p.Unused, p.Standing = left, false
+		p.Unused, p.Standing = remaining, false
 	}))
 }

@@ -19,16 +19,16 @@ const OutdatedSuffix = ".outdated"
 // RecordUserFiles records the path= disks of a guest that was created on this node. The owner
 // calls it before the guest can leave.
 func (g *Guest) RecordUserFiles() error {
-	missing := func(p records.Place, d vm.Disk) bool {
-		_, placed := p.Files()[d.Name]
+	missing := func(p records.LocalState, d vm.Disk) bool {
+		_, placed := p.DiskFiles()[d.Name]
 		return d.Path != "" && !p.Replica && !placed
 	}
-	now := g.Now()
-	if !slices.ContainsFunc(now.Record.Spec.Disks, func(d vm.Disk) bool { return missing(now.Place, d) }) {
+	st := g.State()
+	if !slices.ContainsFunc(st.Record.Spec.Disks, func(d vm.Disk) bool { return missing(st.Local, d) }) {
 		return nil
 	}
-	return g.WritePlace(func(p *records.Place) {
-		for _, d := range now.Record.Spec.Disks {
+	return g.UpdateLocal(func(p *records.LocalState) {
+		for _, d := range st.Record.Spec.Disks {
 			if missing(*p, d) {
 				p.UseUserFile(d)
 			}
@@ -39,22 +39,22 @@ func (g *Guest) RecordUserFiles() error {
 // ReinstateUserFiles restores the original names of outdated files after an interrupted attempt to
 // move a disk back to its path= file. No disk relocation of the guest may be in progress.
 func (g *Guest) ReinstateUserFiles() (err error) {
-	now := g.Now()
-	local := now.Place
+	st := g.State()
+	local := st.Local
 	var paths []string
 	for _, f := range local.UserFiles {
 		if f.Outdated {
 			paths = append(paths, f.Path)
 		}
 	}
-	for _, d := range now.Record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
-		if d.Path != "" && now.Mine() && g.Disk(d).Path != d.Path {
+	for _, d := range st.Record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
+		if d.Path != "" && st.IsOwner() && g.Disk(d).Path != d.Path {
 			paths = append(paths, d.Path)
 		}
 	}
 	for _, path := range paths {
-		target := disk.Target(path)
-		if !slices.Contains(local.Unused, target) && disk.Missing(target) && !disk.Missing(target+OutdatedSuffix) {
+		target := disk.LinkTarget(path)
+		if !slices.Contains(local.Unused, target) && disk.IsMissing(target) && !disk.IsMissing(target+OutdatedSuffix) {
 			err = errors.Join(err, disk.Rename(target+OutdatedSuffix, target))
 		}
 	}

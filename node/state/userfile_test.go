@@ -16,8 +16,8 @@ import (
 func TestUnrecordedUserFileGetsItsNameBack(t *testing.T) {
 	for owner, restored := range map[ha.NodeID]bool{"a": true, "b": false} {
 		g, path := statetest.New(t, owner), filepath.Join(t.TempDir(), "own.raw")
-		g.Want(vm.Disk{Name: "d", Path: path, Format: vm.FormatRaw})
-		g.Put(records.Place{Replica: true})
+		g.SetDisks(vm.Disk{Name: "d", Path: path, Format: vm.FormatRaw})
+		g.SetLocal(records.LocalState{Replica: true})
 		if err := errors.Join(os.WriteFile(path+state.OutdatedSuffix, nil, 0o600), g.ReinstateUserFiles()); err != nil {
 			t.Fatal(err)
 		}

@@ -29,8 +29,8 @@ func Every(ctx context.Context, period time.Duration, do func()) {
 }
 
 // Sleep waits for the given duration, or until ctx is done.
-func Pause(ctx context.Context, span time.Duration) {
-	timer := time.NewTimer(span)
+func Sleep(ctx context.Context, duration time.Duration) {
+	timer := time.NewTimer(duration)
 	defer timer.Stop()
 	select {
 	case <-timer.C:

@@ -33,11 +33,11 @@ type Limits struct {
 }
 
 const (
-	smallBody   = 4 << 10  // read before the request takes a slot
-	largeBody   = 64 << 10 // only a few larger requests may run at once
-	bodyTimeout = 30 * time.Second
-	chunk       = 32 << 10 // response bytes paced at a time
-	flushCost   = 1 << 10  // a flush costs about as much as copying this many bytes
+	smallBody     = 4 << 10  // read before the request takes a slot
+	largeBody     = 64 << 10 // only a few larger requests may run at once
+	bodyTimeout   = 30 * time.Second
+	paceChunkSize = 32 << 10 // response bytes paced at a time
+	flushCost     = 1 << 10  // a flush costs about as much as copying this many bytes
 )
 
 // ErrBody is wrapped by errors for a request body that is too large or incomplete.
@@ -54,18 +54,18 @@ type Lane struct {
 // NewLane returns an idle lane with the given limits.
 func NewLane(limits Limits) *Lane {
 	l := &Lane{
-		limits: limits, cpuTime: processTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
+		limits: limits, cpuTime: processCPUTime, bandwidth: rate.NewLimiter(rate.Inf, 0),
 		slots:   Gate{Active: limits.Active, Queued: limits.Queued, Timeout: limits.Timeout},
 		large:   Gate{Active: Limit{2, 4}, Queued: limits.Active, Timeout: limits.Timeout},
 		workers: Gate{Active: Limit{limits.Workers, limits.Workers}, Queued: limits.Active, Timeout: limits.Timeout},
 	}
 	if limits.Bandwidth > 0 {
-		l.bandwidth = rate.NewLimiter(rate.Limit(limits.Bandwidth), max(limits.Bandwidth, chunk))
+		l.bandwidth = rate.NewLimiter(rate.Limit(limits.Bandwidth), max(limits.Bandwidth, paceChunkSize))
 	}
 	return l
 }
 
-func processTime() time.Duration {
+func processCPUTime() time.Duration {
 	var used unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &used) // Linux always has this clock
 	return time.Duration(used.Nano())
@@ -107,12 +107,12 @@ func (l *Lane) Serve(w http.ResponseWriter, r *http.Request, client string, next
 			release()
 		}
 	}
-	worked, err := l.work(r.Context(), client)
+	releaseWorker, err := l.acquireWorker(r.Context(), client)
 	if err != nil {
 		return err
 	}
-	defer worked()
-	paced := &pacedWriter{ResponseWriter: w, ctx: r.Context(), lane: l, worked: worked}
+	defer releaseWorker()
+	paced := &pacedWriter{ResponseWriter: w, ctx: r.Context(), lane: l, releaseWorker: releaseWorker}
 	next.ServeHTTP(paced, r)
 	if paced.dropped.Load() {
 		abort(w) // the client must not mistake a truncated response for a complete one
@@ -142,7 +142,7 @@ func (l *Lane) readBody(w http.ResponseWriter, r *http.Request) (size int, err e
 }
 
 // acquireWorker waits for a worker. done frees the worker after its idle period, and is idempotent.
-func (l *Lane) work(ctx context.Context, client string) (done func(), err error) {
+func (l *Lane) acquireWorker(ctx context.Context, client string) (done func(), err error) {
 	leave, err := l.workers.Enter(ctx, client)
 	if err != nil {
 		return nil, err
@@ -172,19 +172,19 @@ func Status(w http.ResponseWriter, err error) int {
 // pacedWriter writes a response within its lane's bandwidth limit.
 type pacedWriter struct {
 	http.ResponseWriter
-	ctx     context.Context
-	lane    *Lane
-	worked  func()
-	dropped atomic.Bool
+	ctx           context.Context
+	lane          *Lane
+	releaseWorker func()
+	dropped       atomic.Bool
 }
 
 // Unwrap returns the underlying writer, for http.ResponseController.
 func (p *pacedWriter) Unwrap() http.ResponseWriter { return p.ResponseWriter }
 
 func (p *pacedWriter) Write(data []byte) (written int, err error) {
-	p.worked()
+	p.releaseWorker()
 	for len(data) > 0 && err == nil {
-		part := data[:min(len(data), chunk)]
+		part := data[:min(len(data), paceChunkSize)]
 		data = data[len(part):]
 		err = p.pace(len(part), func() error {
 			n, err := p.ResponseWriter.Write(part)

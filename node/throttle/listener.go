@@ -13,7 +13,7 @@ import (
 // Guard applies the table's limits to an HTTP server, whose Handler must already be set, and
 // returns the listener to serve. The server's own ConnContext still receives the connections of the
 // original listener.
-func (t *Table) Guard(server *http.Server, listener net.Listener) net.Listener {
+func (t *ConnTable) Guard(server *http.Server, listener net.Listener) net.Listener {
 	next, annotate := server.Handler, server.ConnContext
 	server.ConnContext = func(ctx context.Context, accepted net.Conn) context.Context {
 		if secure, ok := accepted.(*tls.Conn); ok {
@@ -27,8 +27,8 @@ func (t *Table) Guard(server *http.Server, listener net.Listener) net.Listener {
 	}
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		e := entryOf(r.Context())
-		defer e.count(-1)
-		if !e.count(1) {
+		defer e.addRequests(-1)
+		if !e.addRequests(1) {
 			abort(w) // even writing a refusal could block on a client that does not read
 			return
 		}
@@ -40,7 +40,7 @@ func (t *Table) Guard(server *http.Server, listener net.Listener) net.Listener {
 			return nil, hello.Conn.(*conn).beginHandshake(signing)
 		}
 	}
-	return &guarded{Listener: listener, table: t}
+	return &guardedListener{Listener: listener, table: t}
 }
 
 type entryKey struct{}
@@ -68,12 +68,12 @@ func Pin(ctx context.Context) (unpin func()) {
 	return func() { e.pin(-1) }
 }
 
-type guarded struct {
+type guardedListener struct {
 	net.Listener
-	table *Table
+	table *ConnTable
 }
 
-func (g *guarded) Accept() (net.Conn, error) {
+func (g *guardedListener) Accept() (net.Conn, error) {
 	for {
 		raw, err := g.Listener.Accept()
 		if err != nil {
@@ -87,28 +87,28 @@ func (g *guarded) Accept() (net.Conn, error) {
 
 type conn struct {
 	net.Conn
-	entry  *Entry
-	signed atomic.Pointer[func()] // releases the handshake slot taken by beginHandshake
+	entry        *Entry
+	endHandshake atomic.Pointer[func()] // releases the handshake slot taken by beginHandshake
 }
 
 // beginHandshake waits for the handshake slot, which the connection holds until the server writes
 // its reply. Handshakes are serialized because Go runs goroutines in the order they became ready,
 // so hundreds of parallel handshakes would all run before a lease renewal.
 func (c *conn) beginHandshake(signing *Gate) error {
-	if err := c.entry.Handshake(); err != nil {
+	if err := c.entry.WaitHandshake(); err != nil {
 		return err
 	}
 	leave, err := signing.Enter(c.entry.ctx, c.entry.name)
 	if err != nil {
 		return err
 	}
-	c.signed.Store(&leave)
+	c.endHandshake.Store(&leave)
 	context.AfterFunc(c.entry.ctx, leave)
 	return nil
 }
 
 func (c *conn) Write(p []byte) (int, error) {
-	if leave := c.signed.Swap(nil); leave != nil {
+	if leave := c.endHandshake.Swap(nil); leave != nil {
 		(*leave)()
 	}
 	return c.Conn.Write(p)

@@ -13,7 +13,7 @@ import (
 // ConnTable limits connections per source. When a limit is reached, a new connection evicts the
 // least recently used one of its own source, or else of the source with the most connections.
 // Refusing new connections instead would let idle ones lock everybody out.
-type Table struct {
+type ConnTable struct {
 	Limit Limit
 	// Handshakes is the number of TLS handshakes per second allowed for one source. The total for
 	// all sources is twice that.
@@ -35,7 +35,7 @@ type source struct {
 
 // Entry is a connection in a ConnTable.
 type Entry struct {
-	table  *Table
+	table  *ConnTable
 	name   string
 	source *source
 	conn   net.Conn
@@ -53,7 +53,7 @@ func (e *Entry) weight() int { return max(1, e.requests) }
 // Source identifies the origin of a connection: an IPv4 address, an IPv6 /64, or a local process.
 func Source(conn net.Conn) string {
 	if local, ok := conn.(*net.UnixConn); ok {
-		return Process(peerPID(local))
+		return ProcessSource(peerPID(local))
 	}
 	addr, ok := conn.RemoteAddr().(*net.TCPAddr)
 	switch {
@@ -66,7 +66,7 @@ func Source(conn net.Conn) string {
 }
 
 // ProcessSource returns the Source of a local process's connections to a unix socket.
-func Process(pid int) string { return fmt.Sprint("process ", pid) }
+func ProcessSource(pid int) string { return fmt.Sprint("process ", pid) }
 
 // peerPID returns the client's PID, or 0 if it is unknown, as for a process in another PID
 // namespace.
@@ -90,7 +90,7 @@ func perSecond(n, burst int) *rate.Limiter {
 
 // Add registers a connection. If only evicting pinned connections could make room, Add closes the
 // new one and returns nil.
-func (t *Table) Add(conn net.Conn) *Entry {
+func (t *ConnTable) Add(conn net.Conn) *Entry {
 	e := &Entry{table: t, name: Source(conn), conn: conn}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	t.mu.Lock()
@@ -112,7 +112,7 @@ func (t *Table) Add(conn net.Conn) *Entry {
 
 // grow adds weight to an entry, evicts other entries as needed, and reports whether the limits are
 // met.
-func (t *Table) grow(e *Entry, weight int) bool {
+func (t *ConnTable) grow(e *Entry, weight int) bool {
 	t.uses++
 	e.used = t.uses
 	e.source.weight += weight
@@ -128,7 +128,7 @@ func (t *Table) grow(e *Entry, weight int) bool {
 }
 
 // victim returns the entry to evict in favour of e, or nil.
-func (t *Table) victim(e *Entry) (victim *Entry) {
+func (t *ConnTable) victim(e *Entry) (victim *Entry) {
 	for _, s := range t.sources {
 		if s != e.source && (e.source.weight > t.Limit.PerClient || s.weight < e.source.weight) {
 			continue
@@ -145,12 +145,12 @@ func (t *Table) victim(e *Entry) (victim *Entry) {
 	return victim
 }
 
-func (t *Table) evict(e *Entry) {
+func (t *ConnTable) evict(e *Entry) {
 	t.remove(e)
 	_ = e.conn.Close() // the connection's user gets an I/O error
 }
 
-func (t *Table) remove(e *Entry) {
+func (t *ConnTable) remove(e *Entry) {
 	if e.ctx.Err() != nil {
 		return
 	}
@@ -170,7 +170,7 @@ func (e *Entry) Remove() {
 }
 
 // WaitHandshake waits until the rate limits allow the connection to begin a TLS handshake.
-func (e *Entry) Handshake() error {
+func (e *Entry) WaitHandshake() error {
 	if err := e.source.handshakes.Wait(e.ctx); err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (e *Entry) Handshake() error {
 
 // addRequests adjusts the number of requests on the connection, and reports whether they fit within
 // the limits.
-func (e *Entry) count(requests int) bool {
+func (e *Entry) addRequests(requests int) bool {
 	e.table.mu.Lock()
 	defer e.table.mu.Unlock()
 	before := e.weight()

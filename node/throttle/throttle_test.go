@@ -106,7 +106,7 @@ func testLane(bandwidth int) *Lane {
 	return lane
 }
 
-func TestLaneBoundsProcessorTime(t *testing.T) {
+func TestLaneLimitsCPUTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var served atomic.Int64
 		flood(t, testLane(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
@@ -160,7 +160,7 @@ func TestLaneBoundsBodies(t *testing.T) {
 }
 
 // A paced response that is cut short by an agent shutdown does not look complete to the client.
-func TestCutAnswerIsAnError(t *testing.T) {
+func TestTruncatedResponseIsAnError(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		lane := testLane(1)
 		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -168,7 +168,7 @@ func TestCutAnswerIsAnError(t *testing.T) {
 			defer stop()
 			_ = lane.Serve(w, r.WithContext(stopped), "a", http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				stop()
-				_, _ = w.Write(make([]byte, 2*chunk))
+				_, _ = w.Write(make([]byte, 2*paceChunkSize))
 			}))
 		}))
 		server.EnableHTTP2 = http2
@@ -187,11 +187,11 @@ func TestCutAnswerIsAnError(t *testing.T) {
 
 func TestOneHandshakeAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table, signing := &Table{Limit: Limit{9, 9}}, &Gate{Active: Limit{1, 1}, Queued: Limit{9, 9}, Timeout: time.Hour}
+		table, signing := &ConnTable{Limit: Limit{9, 9}}, &Gate{Active: Limit{1, 1}, Queued: Limit{9, 9}, Timeout: time.Hour}
 		var conns []*conn
 		var begun atomic.Int64
 		for range 3 {
-			raw := &remote{ip: "192.0.2.1"}
+			raw := &fakeConn{ip: "192.0.2.1"}
 			c := &conn{Conn: raw, entry: table.Add(raw)}
 			conns = append(conns, c)
 			go func() {
@@ -211,23 +211,23 @@ func TestOneHandshakeAtATime(t *testing.T) {
 }
 
 // fakeConn is a connection that records whether it was closed.
-type remote struct {
+type fakeConn struct {
 	net.Conn
 	ip     string
 	closed bool
 }
 
-func (r *remote) RemoteAddr() net.Addr        { return &net.TCPAddr{IP: net.ParseIP(r.ip)} }
-func (r *remote) Write(p []byte) (int, error) { return len(p), nil }
-func (r *remote) Close() error                { r.closed = true; return nil }
+func (r *fakeConn) RemoteAddr() net.Addr        { return &net.TCPAddr{IP: net.ParseIP(r.ip)} }
+func (r *fakeConn) Write(p []byte) (int, error) { return len(p), nil }
+func (r *fakeConn) Close() error                { r.closed = true; return nil }
 
 func TestTableEvicts(t *testing.T) {
-	table := &Table{Limit: Limit{3, 5}}
-	var conns []*remote
+	table := &ConnTable{Limit: Limit{3, 5}}
+	var conns []*fakeConn
 	var entries []*Entry
 	add := func(ips ...string) {
 		for _, ip := range ips {
-			conns = append(conns, &remote{ip: ip})
+			conns = append(conns, &fakeConn{ip: ip})
 			entries = append(entries, table.Add(conns[len(conns)-1]))
 		}
 	}
@@ -250,7 +250,7 @@ func TestTableEvicts(t *testing.T) {
 	want("a large source does not evict small ones", 0, 1, 4, 5, 6)
 	entries[1].pin(-1)
 	for range 2 {
-		if !entries[0].count(1) {
+		if !entries[0].addRequests(1) {
 			t.Fatal("no room for a second request")
 		}
 	}
@@ -258,7 +258,7 @@ func TestTableEvicts(t *testing.T) {
 	for _, e := range entries[:7] {
 		e.Remove()
 	}
-	entries[0].count(-1)
+	entries[0].addRequests(-1)
 	if table.total != 0 || len(table.sources) != 0 {
 		t.Errorf("left %d of %v", table.total, table.sources)
 	}
@@ -266,32 +266,32 @@ func TestTableEvicts(t *testing.T) {
 
 func TestHandshakesArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		table := &Table{Limit: Limit{99, 99}, Handshakes: 100}
+		table := &ConnTable{Limit: Limit{99, 99}, Handshakes: 100}
 		var begun atomic.Int64
 		for range 50 {
-			e := table.Add(&remote{ip: "192.0.2.1"})
+			e := table.Add(&fakeConn{ip: "192.0.2.1"})
 			defer e.Remove()
 			go func() {
-				if e.Handshake() == nil {
+				if e.WaitHandshake() == nil {
 					begun.Add(1)
 				}
 			}()
 		}
 		synctest.Wait()
-		if err := table.Add(&remote{ip: "192.0.2.2"}).Handshake(); err != nil || begun.Load() != 20 {
+		if err := table.Add(&fakeConn{ip: "192.0.2.2"}).WaitHandshake(); err != nil || begun.Load() != 20 {
 			t.Errorf("another source waited for %d handshakes: %v", begun.Load(), err)
 		}
 	})
 }
 
-func TestGuardKnowsLocalProcesses(t *testing.T) {
+func TestGuardIdentifiesLocalProcesses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, SourceOf(r.Context())) })}
-	listener = (&Table{Limit: Limit{1, 1}}).Guard(server, listener)
+	listener = (&ConnTable{Limit: Limit{1, 1}}).Guard(server, listener)
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	defer server.Close()
@@ -302,7 +302,7 @@ func TestGuardKnowsLocalProcesses(t *testing.T) {
 	}
 	defer conn.Close()
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
-	if answer, _ := io.ReadAll(conn); !strings.HasSuffix(string(answer), Process(os.Getpid())) {
+	if answer, _ := io.ReadAll(conn); !strings.HasSuffix(string(answer), ProcessSource(os.Getpid())) {
 		t.Errorf("%q", answer)
 	}
 }

@@ -18,28 +18,28 @@ const (
 
 // CheckAddr validates a user-supplied host:port address. If the port is missing, the error suggests
 // defaultPort.
-func CheckAddr(addr, usual string) error {
+func CheckAddr(addr, defaultPort string) error {
 	name, port, err := net.SplitHostPort(addr)
-	number, notNumber := strconv.ParseUint(port, 10, 16)
-	if err == nil && notNumber == nil && number != 0 {
+	number, portErr := strconv.ParseUint(port, 10, 16)
+	if err == nil && portErr == nil && number != 0 {
 		return checkHost(name)
 	}
 	host := strings.Trim(strings.TrimSuffix(addr, ":"), "[]")
-	if ip, last, ok := bare(addr); ok {
+	if ip, last, ok := splitBareIPv6(addr); ok {
 		return fmt.Errorf("%q: an IPv6 address stands in brackets before its port: write %s", addr, net.JoinHostPort(ip, last))
 	}
-	_, notIP := netip.ParseAddr(host)
-	var why *net.AddrError
-	missing := port == "" && errors.As(err, &why) && why.Err == "missing port in address" || err == nil && port == "" && host != ""
-	if notIP == nil || missing && strings.Trim(host, "0123456789") != "" {
-		return fmt.Errorf("%q has no port: write %s", addr, net.JoinHostPort(host, usual))
+	_, ipErr := netip.ParseAddr(host)
+	var addrErr *net.AddrError
+	missing := port == "" && errors.As(err, &addrErr) && addrErr.Err == "missing port in address" || err == nil && port == "" && host != ""
+	if ipErr == nil || missing && strings.Trim(host, "0123456789") != "" {
+		return fmt.Errorf("%q has no port: write %s", addr, net.JoinHostPort(host, defaultPort))
 	}
 	return fmt.Errorf("%q is not ADDR:PORT with a port of 1 to 65535", addr)
 }
 
 // splitBareIPv6 splits an IPv6 address from a port that was appended without brackets. It
 // recognizes only the default ports; any other final group is treated as part of the address.
-func bare(addr string) (ip, port string, ok bool) {
+func splitBareIPv6(addr string) (ip, port string, ok bool) {
 	i := strings.LastIndexByte(addr, ':')
 	if i < 0 || addr[i+1:] != NodePort && addr[i+1:] != WitnessPort {
 		return "", "", false
@@ -50,14 +50,14 @@ func bare(addr string) (ip, port string, ok bool) {
 
 // hostNamePattern matches valid host names. The last label of a dotted name must not start with a
 // digit, since such a name is a mistyped IP address.
-var hostName = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[A-Za-z][A-Za-z0-9_-]*\.?$|^[A-Za-z0-9_-]*[A-Za-z][A-Za-z0-9_-]*$`)
+var hostNamePattern = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[A-Za-z][A-Za-z0-9_-]*\.?$|^[A-Za-z0-9_-]*[A-Za-z][A-Za-z0-9_-]*$`)
 
 func checkHost(host string) error {
 	ip, err := netip.ParseAddr(host)
 	if err == nil && ip.Is6() && ip.IsLinkLocalUnicast() && ip.Zone() == "" {
 		return fmt.Errorf("%s is an address that every network card may have: name the card, as in %s%%eth0, or use another address", host, host)
 	}
-	if err == nil || host == "" || hostName.MatchString(host) {
+	if err == nil || host == "" || hostNamePattern.MatchString(host) {
 		return nil
 	}
 	return fmt.Errorf("%q is neither an address, such as 192.168.1.10, nor a host's name", host)

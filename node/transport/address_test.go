@@ -6,7 +6,7 @@ import (
 )
 
 func TestCheckAddr(t *testing.T) {
-	for addr, say := range map[string]string{
+	for addr, wantText := range map[string]string{
 		"192.168.1.10:7440": "", ":7440": "", "node-a:1": "", "[2001:db8::1]:7440": "",
 		"[fe80::1%eth0]:7440": "", "shop.example:7440": "", "3com:7440": "", "a.b2.lan.:7440": "",
 		"192,168,1,10:7440": "neither an address", "192.168.1.10/24:7440": "neither an address", "192.168.1.1O:7440": "neither an address",
@@ -22,8 +22,8 @@ func TestCheckAddr(t *testing.T) {
 		"node-a:0": "not ADDR:PORT", "node-a:x": "not ADDR:PORT", "node-a:70000": "not ADDR:PORT", "a:b:c": "not ADDR:PORT",
 	} {
 		err := CheckAddr(addr, NodePort)
-		if (err == nil) != (say == "") || err != nil && !strings.Contains(err.Error(), say) {
-			t.Errorf("%q: %v, want %q", addr, err, say)
+		if (err == nil) != (wantText == "") || err != nil && !strings.Contains(err.Error(), wantText) {
+			t.Errorf("%q: %v, want %q", addr, err, wantText)
 		}
 	}
 }

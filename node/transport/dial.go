@@ -18,7 +18,7 @@ var ErrUnreachable = errors.New("cannot be reached")
 
 // ErrHandshakeTimeout means that the TCP connection was established but the first large packet, the
 // TLS handshake, got no response. It is always wrapped together with ErrUnreachable.
-var ErrMute = errors.New("it takes the connection and does not answer: its agent hangs, or large packets are lost on the way, as where the network cards have a larger MTU than the switch")
+var ErrHandshakeTimeout = errors.New("it takes the connection and does not answer: its agent hangs, or large packets are lost on the way, as where the network cards have a larger MTU than the switch")
 
 // dialTimeout limits the TCP connect and the TLS handshake together. It is short compared with a
 // lease, so that a recovered link is used before the lease expires.
@@ -37,9 +37,9 @@ type Remote struct {
 func (id *Identity) Dial(ctx context.Context, to Remote, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	check := func(chain []*x509.Certificate) error { return verifyMember(id.authority, chain, to.Name) }
 	if len(to.Fingerprint) > 0 {
-		check = pinned(to.Fingerprint)
+		check = verifyPinned(to.Fingerprint)
 	}
-	raw, err := dialTLS(ctx, to.Addr, &id.pair, check, dialTimeout)
+	raw, err := dialTLS(ctx, to.Addr, &id.keyPair, check, dialTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -47,8 +47,8 @@ func (id *Identity) Dial(ctx context.Context, to Remote, purpose, guest string, 
 	return greet(raw, hello, opts, dialTimeout)
 }
 
-func greet(raw net.Conn, hello wire.Hello, opts wire.Options, bound time.Duration) (*wire.Conn, error) {
-	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, Buffer: opts.Buffer, ReadTimeout: bound, WriteTimeout: bound})
+func greet(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, error) {
+	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, Buffer: opts.Buffer, ReadTimeout: timeout, WriteTimeout: timeout})
 	if _, err := wire.Greet(conn, hello); err != nil {
 		conn.Close()
 		return nil, err
@@ -59,31 +59,31 @@ func greet(raw net.Conn, hello wire.Hello, opts wire.Options, bound time.Duratio
 
 // dialTLS establishes a mutual-TLS connection and verifies the server's certificate chain with
 // check. TLS 1.3 proves that the server holds the private key.
-func dialTLS(ctx context.Context, addr string, pair *tls.Certificate, check func([]*x509.Certificate) error, bound time.Duration) (net.Conn, error) {
+func dialTLS(ctx context.Context, addr string, cert *tls.Certificate, check func([]*x509.Certificate) error, timeout time.Duration) (net.Conn, error) {
 	config := &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true, // VerifyConnection checks instead, without host names or clocks
 		VerifyConnection:   func(s tls.ConnectionState) error { return check(s.PeerCertificates) },
 	}
-	if pair != nil {
-		config.Certificates = []tls.Certificate{*pair}
+	if cert != nil {
+		config.Certificates = []tls.Certificate{*cert}
 	}
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	dialer := &net.Dialer{KeepAlive: 5 * time.Second}
 	raw, err := dialer.DialContext(ctx, "tcp", addr)
 	var conn *tls.Conn
 	if err == nil {
-		conn = tls.Client(wire.Gather(raw), config)
+		conn = tls.Client(wire.NewCoalescingConn(raw), config)
 		if err = conn.HandshakeContext(ctx); err != nil {
 			raw.Close()
 		}
 		if errors.Is(err, context.DeadlineExceeded) {
-			err = ErrMute
+			err = ErrHandshakeTimeout
 		}
 	}
 	if err != nil {
-		if errors.Is(err, ErrStranger) {
+		if errors.Is(err, ErrUntrusted) {
 			return nil, fmt.Errorf("connect to %s: %w", addr, err)
 		}
 		return nil, fmt.Errorf("connect to %s: %w (%w)", addr, ErrUnreachable, err)
@@ -93,7 +93,7 @@ func dialTLS(ctx context.Context, addr string, pair *tls.Certificate, check func
 
 // verifyPinned returns a verifier that accepts only the certificate with the given fingerprint, or
 // a certificate signed by it. A join token pins the cluster's CA.
-func pinned(fingerprint []byte) func([]*x509.Certificate) error {
+func verifyPinned(fingerprint []byte) func([]*x509.Certificate) error {
 	return func(chain []*x509.Certificate) error {
 		for i, cert := range chain {
 			if !bytes.Equal(Fingerprint(cert.Raw), fingerprint) {
@@ -104,6 +104,6 @@ func pinned(fingerprint []byte) func([]*x509.Certificate) error {
 			}
 			return verifyMember(cert, chain, "")
 		}
-		return fmt.Errorf("its certificate is not the one in the token or in the cluster: %w", ErrStranger)
+		return fmt.Errorf("its certificate is not the one in the token or in the cluster: %w", ErrUntrusted)
 	}
 }

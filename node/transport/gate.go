@@ -19,8 +19,8 @@ var ErrNoCluster = errors.New("this node is not in a cluster; run `vmctl cluster
 // NodeGate is the Gate of a node. It admits members of the node's cluster, and admits
 // unauthenticated clients only to join.
 type NodeGate struct {
-	Identity func() *Identity        // returns nil outside a cluster
-	Member   func(node string) error // returns nil for a current member
+	Identity    func() *Identity        // returns nil outside a cluster
+	CheckMember func(node string) error // returns nil for a current member
 }
 
 // Certificate returns the node's certificate, or ErrNoCluster.
@@ -29,7 +29,7 @@ func (g NodeGate) Certificate() (*tls.Certificate, error) {
 	if id == nil {
 		return nil, ErrNoCluster
 	}
-	return &id.pair, nil
+	return &id.keyPair, nil
 }
 
 // Admit implements Gate.
@@ -42,30 +42,30 @@ func (g NodeGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 		return ErrNoCluster
 	}
 	if hello.Cluster != id.Cluster {
-		return fmt.Errorf("node %q belongs to another cluster than %s: %w", hello.Node, id.ClusterName, ErrStranger)
+		return fmt.Errorf("node %q belongs to another cluster than %s: %w", hello.Node, id.ClusterName, ErrUntrusted)
 	}
 	if err := verifyMember(id.authority, chain, hello.Node); err != nil {
 		return err
 	}
-	return g.Member(hello.Node)
+	return g.CheckMember(hello.Node)
 }
 
 // WitnessGate is the Gate of a witness. It admits nodes of enrolled clusters, and admits
 // unauthenticated clients only to enrol.
 type WitnessGate struct {
-	Pair      tls.Certificate
-	Authority func(cluster string) (caDER []byte, err error)
+	KeyPair  tls.Certificate
+	LookupCA func(cluster string) (caDER []byte, err error)
 }
 
 // Certificate returns the witness's certificate, which clusters pin.
-func (g WitnessGate) Certificate() (*tls.Certificate, error) { return &g.Pair, nil }
+func (g WitnessGate) Certificate() (*tls.Certificate, error) { return &g.KeyPair, nil }
 
 // Admit implements Gate.
 func (g WitnessGate) Admit(hello wire.Hello, chain []*x509.Certificate) error {
 	if hello.Purpose == PurposeEnrol {
 		return nil
 	}
-	der, err := g.Authority(hello.Cluster)
+	der, err := g.LookupCA(hello.Cluster)
 	if err != nil {
 		return err
 	}
@@ -83,12 +83,12 @@ func WitnessID(fingerprint []byte) string {
 }
 
 // NewWitnessKeyPair generates a self-signed certificate and a private key for a witness.
-func NewWitnessPair(name string) (certDER, keyDER []byte, err error) {
+func NewWitnessKeyPair(name string) (certDER, keyDER []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, fmt.Errorf("make the witness's key: %w", err)
 	}
-	template := certificate(name, "vmctl witness")
+	template := certificateTemplate(name, "vmctl witness")
 	if certDER, err = x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key); err != nil {
 		return nil, nil, fmt.Errorf("make the witness's certificate: %w", err)
 	}
@@ -97,7 +97,7 @@ func NewWitnessPair(name string) (certDER, keyDER []byte, err error) {
 }
 
 // ParseWitnessKeyPair converts the output of NewWitnessKeyPair into a TLS certificate.
-func OpenWitnessPair(certDER, keyDER []byte) (tls.Certificate, error) {
+func ParseWitnessKeyPair(certDER, keyDER []byte) (tls.Certificate, error) {
 	key, err := x509.ParseECPrivateKey(keyDER)
 	if err != nil {
 		return tls.Certificate{}, fmt.Errorf("read the witness's key: %w", err)

@@ -23,7 +23,7 @@ var (
 // Credentials is the serialized, unencrypted form of an Identity, as stored and as sent to a
 // joining node. Certificates and keys are DER-encoded. Both nodes hold the CA key, so that either
 // can admit a new peer when the other is permanently lost.
-type Sealed struct {
+type Credentials struct {
 	Cluster     string `msgpack:"cluster"` // random cluster ID
 	ClusterName string `msgpack:"cluster_name"`
 	Node        string `msgpack:"node"`
@@ -36,20 +36,20 @@ type Sealed struct {
 // Identity holds a node's certificate and key, and the cluster CA that the node trusts. It is
 // immutable.
 type Identity struct {
-	Sealed
+	Credentials
 	authority    *x509.Certificate
 	authorityKey *ecdsa.PrivateKey
-	pair         tls.Certificate
+	keyPair      tls.Certificate
 }
 
 // NewClusterIdentity creates the CA of a new cluster and returns the identity of the cluster's
 // first node.
-func Found(cluster, clusterName, node string) (*Identity, error) {
+func NewClusterIdentity(cluster, clusterName, node string) (*Identity, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, fmt.Errorf("make the cluster's key: %w", err)
 	}
-	template := certificate("vmctl cluster "+clusterName, cluster)
+	template := certificateTemplate("vmctl cluster "+clusterName, cluster)
 	template.IsCA, template.BasicConstraintsValid = true, true
 	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
@@ -60,16 +60,16 @@ func Found(cluster, clusterName, node string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make the cluster's key: %w", err)
 	}
-	sealed := Sealed{Cluster: cluster, ClusterName: clusterName, CACert: der, CAKey: keyDER}
+	creds := Credentials{Cluster: cluster, ClusterName: clusterName, CACert: der, CAKey: keyDER}
 	nodeKey, err := NewKey()
 	if err != nil {
 		return nil, err
 	}
-	return sealed.complete(node, nodeKey)
+	return creds.issueIdentity(node, nodeKey)
 }
 
 // issueIdentity issues a certificate for node and returns the resulting Identity.
-func (s Sealed) complete(node string, key []byte) (*Identity, error) {
+func (s Credentials) issueIdentity(node string, key []byte) (*Identity, error) {
 	private, err := x509.ParseECPrivateKey(key)
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
@@ -78,12 +78,12 @@ func (s Sealed) complete(node string, key []byte) (*Identity, error) {
 	if s.Cert, err = s.issue(node, &private.PublicKey); err != nil {
 		return nil, err
 	}
-	return Open(s)
+	return ParseIdentity(s)
 }
 
 // ParseIdentity parses stored credentials into an Identity.
-func Open(s Sealed) (*Identity, error) {
-	id := &Identity{Sealed: s}
+func ParseIdentity(s Credentials) (*Identity, error) {
+	id := &Identity{Credentials: s}
 	var err error
 	if id.authority, err = x509.ParseCertificate(s.CACert); err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
@@ -95,7 +95,7 @@ func Open(s Sealed) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
 	}
-	id.pair = tls.Certificate{Certificate: [][]byte{s.Cert, s.CACert}, PrivateKey: key}
+	id.keyPair = tls.Certificate{Certificate: [][]byte{s.Cert, s.CACert}, PrivateKey: key}
 	return id, nil
 }
 
@@ -109,7 +109,7 @@ func NewKey() ([]byte, error) {
 }
 
 // issue signs a certificate for a node of this cluster.
-func (s Sealed) issue(node string, public *ecdsa.PublicKey) ([]byte, error) {
+func (s Credentials) issue(node string, public *ecdsa.PublicKey) ([]byte, error) {
 	authority, err := x509.ParseCertificate(s.CACert)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
@@ -118,7 +118,7 @@ func (s Sealed) issue(node string, public *ecdsa.PublicKey) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's key: %w", err)
 	}
-	template := certificate(node, s.Cluster)
+	template := certificateTemplate(node, s.Cluster)
 	template.DNSNames = []string{node}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
@@ -129,7 +129,7 @@ func (s Sealed) issue(node string, public *ecdsa.PublicKey) ([]byte, error) {
 	return der, nil
 }
 
-func certificate(name, cluster string) *x509.Certificate {
+func certificateTemplate(name, cluster string) *x509.Certificate {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
 	if err != nil {
 		serial = big.NewInt(time.Now().UnixNano())
@@ -142,14 +142,14 @@ func certificate(name, cluster string) *x509.Certificate {
 	}
 }
 
-// ErrUntrusted means that the remote end did not present a certificate that this cluster trusts.
-var ErrStranger = errors.New("not a node of this cluster")
+// ErrUntrustedCert means that the remote end did not present a certificate that this cluster trusts.
+var ErrUntrusted = errors.New("not a node of this cluster")
 
 // verifyMember checks that authority signed the leaf of chain and, unless node is empty, that the
 // leaf was issued to node. The wall clock is ignored.
 func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node string) error {
 	if len(chain) == 0 {
-		return fmt.Errorf("node %q showed no certificate: %w", node, ErrStranger)
+		return fmt.Errorf("node %q showed no certificate: %w", node, ErrUntrusted)
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(authority)
@@ -159,10 +159,10 @@ func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node s
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
-		return fmt.Errorf("certificate of %q (%s) was not signed by this cluster: %w", node, chain[0].Subject.CommonName, ErrStranger)
+		return fmt.Errorf("certificate of %q (%s) was not signed by this cluster: %w", node, chain[0].Subject.CommonName, ErrUntrusted)
 	}
 	if node != "" && chain[0].Subject.CommonName != node {
-		return fmt.Errorf("certificate is for node %q, not %q: %w", chain[0].Subject.CommonName, node, ErrStranger)
+		return fmt.Errorf("certificate is for node %q, not %q: %w", chain[0].Subject.CommonName, node, ErrUntrusted)
 	}
 	return nil
 }

@@ -32,8 +32,8 @@ type JoinRequest struct {
 // and private key. Extra is msgpack data that only the caller interprets, such as the members and
 // the quorum mode.
 type JoinReply struct {
-	Sealed Sealed `msgpack:"sealed"`
-	Extra  []byte `msgpack:"extra"`
+	Sealed Credentials `msgpack:"sealed"`
+	Extra  []byte      `msgpack:"extra"`
 }
 
 // Join asks the node at addr to admit this node to its cluster. It returns the new identity and
@@ -53,11 +53,11 @@ func Join(ctx context.Context, addr string, token Token, node, ownAddr string) (
 	}
 	request := JoinRequest{Secret: token.Secret, Node: node, Addr: ownAddr, PublicKey: public}
 	var reply JoinReply
-	if err := ask(ctx, addr, nil, token.Fingerprint, wire.Hello{Node: node, Purpose: PurposeJoin}, request, &reply); err != nil {
+	if err := callPinned(ctx, addr, nil, token.Fingerprint, wire.Hello{Node: node, Purpose: PurposeJoin}, request, &reply); err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", addr, err)
 	}
 	reply.Sealed.Node, reply.Sealed.Key = node, key
-	id, err := Open(reply.Sealed)
+	id, err := ParseIdentity(reply.Sealed)
 	if err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", addr, err)
 	}
@@ -75,11 +75,11 @@ func (id *Identity) Admit(request JoinRequest, extra []byte) (JoinReply, error) 
 	if !ok {
 		return JoinReply{}, errors.New("read the joining node's key: not an ECDSA key")
 	}
-	sealed := Sealed{Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, CAKey: id.CAKey}
-	if sealed.Cert, err = id.issue(request.Node, public); err != nil {
+	creds := Credentials{Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, CAKey: id.CAKey}
+	if creds.Cert, err = id.issue(request.Node, public); err != nil {
 		return JoinReply{}, err
 	}
-	return JoinReply{Sealed: sealed, Extra: extra}, nil
+	return JoinReply{Sealed: creds, Extra: extra}, nil
 }
 
 // EnrolRequest asks a witness to serve a cluster.
@@ -100,7 +100,7 @@ func (id *Identity) Enrol(ctx context.Context, addr string, token Token) (EnrolR
 	request := EnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert}
 	var reply EnrolReply
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: PurposeEnrol}
-	if err := ask(ctx, addr, &id.pair, token.Fingerprint, hello, request, &reply); err != nil {
+	if err := callPinned(ctx, addr, &id.keyPair, token.Fingerprint, hello, request, &reply); err != nil {
 		return reply, fmt.Errorf("enrol with the witness at %s: %w", addr, err)
 	}
 	return reply, nil
@@ -109,8 +109,8 @@ func (id *Identity) Enrol(ctx context.Context, addr string, token Token) (EnrolR
 // callPinned makes one request on a new connection to a server that is known only by the
 // fingerprint in a token. No lease depends on the request, so it uses the server's full
 // handshakeTimeout, which allows for slow links such as those of ships.
-func ask(ctx context.Context, addr string, pair *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
-	raw, err := dialTLS(ctx, addr, pair, pinned(fingerprint), handshakeTimeout)
+func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
+	raw, err := dialTLS(ctx, addr, cert, verifyPinned(fingerprint), handshakeTimeout)
 	if err != nil {
 		return err
 	}
@@ -120,11 +120,11 @@ func ask(ctx context.Context, addr string, pair *tls.Certificate, fingerprint []
 		return err
 	}
 	defer conn.Close()
-	return Ask(conn, request, reply)
+	return Call(conn, request, reply)
 }
 
 // Call sends one request and waits for the reply. A rejection is returned as *wire.Refused.
-func Ask(conn *wire.Conn, request, reply any) error {
+func Call(conn *wire.Conn, request, reply any) error {
 	if err := conn.Send(kindRequest, request); err != nil {
 		return err
 	}
@@ -147,7 +147,7 @@ func Ask(conn *wire.Conn, request, reply any) error {
 
 // ServeCall serves one request sent with Call. It decodes the request into request, calls handle,
 // and sends the reply or the rejection.
-func Answer(conn *wire.Conn, request any, decide func() (any, error)) error {
+func ServeCall(conn *wire.Conn, request any, handle func() (any, error)) error {
 	kind, body, err := conn.Receive()
 	if err != nil {
 		return err
@@ -158,7 +158,7 @@ func Answer(conn *wire.Conn, request any, decide func() (any, error)) error {
 	if err := wire.Decode(body, request); err != nil {
 		return err
 	}
-	reply, err := decide()
+	reply, err := handle()
 	if err == nil {
 		return conn.Send(kindReply, reply)
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // testNode is a node under test that listens on loopback.
-type host struct {
+type testNode struct {
 	id   *Identity
 	addr string
 }
@@ -23,7 +23,7 @@ const purposeEcho = "echo"
 
 func echo(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	var text string
-	_ = Answer(conn, &text, func() (any, error) { return hello.Node + ":" + text, nil })
+	_ = ServeCall(conn, &text, func() (any, error) { return hello.Node + ":" + text, nil })
 }
 
 func serve(t *testing.T, server *Server) string {
@@ -45,10 +45,10 @@ func serve(t *testing.T, server *Server) string {
 	return listener.Addr().String()
 }
 
-func startNode(t *testing.T, id *Identity, members ...string) *host {
+func startNode(t *testing.T, id *Identity, members ...string) *testNode {
 	gate := NodeGate{
 		Identity: func() *Identity { return id },
-		Member: func(node string) error {
+		CheckMember: func(node string) error {
 			for _, m := range members {
 				if m == node {
 					return nil
@@ -61,7 +61,7 @@ func startNode(t *testing.T, id *Identity, members ...string) *host {
 		purposeEcho: echo,
 		PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request JoinRequest
-			_ = Answer(conn, &request, func() (any, error) {
+			_ = ServeCall(conn, &request, func() (any, error) {
 				if string(request.Secret) != "0123456789abcdef" {
 					return nil, &wire.Refused{Code: "conflict", Message: "token already used"}
 				}
@@ -69,12 +69,12 @@ func startNode(t *testing.T, id *Identity, members ...string) *host {
 			})
 		},
 	}
-	return &host{id: id, addr: serve(t, &Server{Self: "server", Gate: gate, Handlers: handlers})}
+	return &testNode{id: id, addr: serve(t, &Server{Self: "server", Gate: gate, Handlers: handlers})}
 }
 
-func found(t *testing.T, node string) *Identity {
+func newTestIdentity(t *testing.T, node string) *Identity {
 	t.Helper()
-	id, err := Found("cluster-of-"+node, "shop", node)
+	id, err := NewClusterIdentity("cluster-of-"+node, "shop", node)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,13 +85,13 @@ func joinToken(id *Identity) Token {
 	return Token{Kind: JoinToken, Secret: []byte("0123456789abcdef"), Fingerprint: Fingerprint(id.CACert)}
 }
 
-func TestJoinThenTalk(t *testing.T) {
-	a := startNode(t, found(t, "a"), "b")
+func TestJoinThenDial(t *testing.T) {
+	a := startNode(t, newTestIdentity(t, "a"), "b")
 	id, extra, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "10.0.0.2:7440")
 	if err != nil || string(extra) != "extra" || id.Node != "b" || id.Cluster != a.id.Cluster {
 		t.Fatal(id, extra, err)
 	}
-	reopened, err := Open(id.Sealed)
+	reopened, err := ParseIdentity(id.Credentials)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,13 +101,13 @@ func TestJoinThenTalk(t *testing.T) {
 	}
 	defer conn.Close()
 	var reply string
-	if err := Ask(conn, "hi", &reply); err != nil || reply != "b:hi" {
+	if err := Call(conn, "hi", &reply); err != nil || reply != "b:hi" {
 		t.Fatal(reply, err)
 	}
 }
 
 func TestJoinRefused(t *testing.T) {
-	a := startNode(t, found(t, "a"))
+	a := startNode(t, newTestIdentity(t, "a"))
 	used := joinToken(a.id)
 	used.Secret = []byte("ffffffffffffffff")
 	_, _, err := Join(t.Context(), a.addr, used, "b", "")
@@ -115,14 +115,14 @@ func TestJoinRefused(t *testing.T) {
 	if !errors.As(err, &refused) || refused.Code != "conflict" {
 		t.Fatalf("a used token: %v", err)
 	}
-	other := joinToken(found(t, "x"))
-	if _, _, err := Join(t.Context(), a.addr, other, "b", ""); !errors.Is(err, ErrStranger) {
+	other := joinToken(newTestIdentity(t, "x"))
+	if _, _, err := Join(t.Context(), a.addr, other, "b", ""); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("a token of another cluster must not be shown to this one: %v", err)
 	}
 }
 
-func TestStrangersAreRefused(t *testing.T) {
-	a := startNode(t, found(t, "a"), "b")
+func TestUntrustedNodesAreRefused(t *testing.T) {
+	a := startNode(t, newTestIdentity(t, "a"), "b")
 	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
 	if err != nil {
 		t.Fatal(err)
@@ -131,7 +131,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	x := found(t, "b") // same node name, different cluster
+	x := newTestIdentity(t, "b") // same node name, different cluster
 	forged := *x
 	forged.Cluster = a.id.Cluster
 	borrowed := *b
@@ -164,8 +164,8 @@ func TestStrangersAreRefused(t *testing.T) {
 }
 
 func TestNoCertificateNoService(t *testing.T) {
-	a := startNode(t, found(t, "a"), "b")
-	raw, err := dialTLS(t.Context(), a.addr, nil, pinned(Fingerprint(a.id.Cert)), dialTimeout)
+	a := startNode(t, newTestIdentity(t, "a"), "b")
+	raw, err := dialTLS(t.Context(), a.addr, nil, verifyPinned(Fingerprint(a.id.Cert)), dialTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,16 +175,16 @@ func TestNoCertificateNoService(t *testing.T) {
 }
 
 func TestWitness(t *testing.T) {
-	certDER, keyDER, err := NewWitnessPair("w")
+	certDER, keyDER, err := NewWitnessKeyPair("w")
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, err := OpenWitnessPair(certDER, keyDER)
+	pair, err := ParseWitnessKeyPair(certDER, keyDER)
 	if err != nil {
 		t.Fatal(err)
 	}
 	enrolled := map[string][]byte{}
-	gate := WitnessGate{Pair: pair, Authority: func(cluster string) ([]byte, error) {
+	gate := WitnessGate{KeyPair: pair, LookupCA: func(cluster string) ([]byte, error) {
 		if der := enrolled[cluster]; der != nil {
 			return der, nil
 		}
@@ -194,13 +194,13 @@ func TestWitness(t *testing.T) {
 		purposeEcho: echo,
 		PurposeEnrol: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request EnrolRequest
-			_ = Answer(conn, &request, func() (any, error) {
+			_ = ServeCall(conn, &request, func() (any, error) {
 				enrolled[request.Cluster] = request.CACert
 				return EnrolReply{Witness: "w"}, nil
 			})
 		},
 	}})
-	id, token := found(t, "a"), Token{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: Fingerprint(certDER)}
+	id, token := newTestIdentity(t, "a"), Token{Kind: WitnessToken, Secret: []byte("0123456789abcdef"), Fingerprint: Fingerprint(certDER)}
 	to := Remote{Addr: addr, Fingerprint: token.Fingerprint}
 	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, wire.ErrRefused) {
 		t.Fatalf("before it is enrolled: %v", err)
@@ -214,7 +214,7 @@ func TestWitness(t *testing.T) {
 	}
 	conn.Close()
 	to.Fingerprint = Fingerprint(id.Cert)
-	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrStranger) {
+	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("another witness at the address: %v", err)
 	}
 }
@@ -226,22 +226,22 @@ func TestUnreachable(t *testing.T) {
 	}
 	addr := listener.Addr().String()
 	listener.Close()
-	if _, err := found(t, "a").Dial(t.Context(), Remote{Name: "b", Addr: addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUnreachable) {
+	if _, err := newTestIdentity(t, "a").Dial(t.Context(), Remote{Name: "b", Addr: addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Fatal(err)
 	}
 }
 
 // TestHandshakeTimeout checks the error for a host that accepts connections but never completes the
 // handshake, as on a network that drops large packets.
-func TestMute(t *testing.T) {
+func TestHandshakeTimeout(t *testing.T) {
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	_, err = found(t, "a").Dial(t.Context(), Remote{Name: "b", Addr: listener.Addr().String()}, purposeEcho, "", wire.Options{})
-	if !errors.Is(err, ErrUnreachable) || !errors.Is(err, ErrMute) || !strings.Contains(err.Error(), "MTU") {
+	_, err = newTestIdentity(t, "a").Dial(t.Context(), Remote{Name: "b", Addr: listener.Addr().String()}, purposeEcho, "", wire.Options{})
+	if !errors.Is(err, ErrUnreachable) || !errors.Is(err, ErrHandshakeTimeout) || !strings.Contains(err.Error(), "MTU") {
 		t.Errorf("the error is %v", err)
 	}
 }
@@ -257,8 +257,8 @@ func TestServerWithoutCluster(t *testing.T) {
 }
 
 func TestServeEndsWithOpenConnections(t *testing.T) {
-	id := found(t, "a")
-	gate := NodeGate{Identity: func() *Identity { return id }, Member: func(string) error { return nil }}
+	id := newTestIdentity(t, "a")
+	gate := NodeGate{Identity: func() *Identity { return id }, CheckMember: func(string) error { return nil }}
 	blocked := make(chan struct{})
 	server := &Server{Self: "a", Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]Handler{
 		"wait": func(_ context.Context, conn *wire.Conn, _ wire.Hello) { close(blocked); _, _, _ = conn.Receive() },
@@ -319,8 +319,8 @@ func FuzzParseToken(f *testing.F) {
 
 // TestIdleConnectionsFromOneAddress checks that idle unauthenticated connections from one address
 // do not lock out another address.
-func TestIdleStrangers(t *testing.T) {
-	a := startNode(t, found(t, "a"), "b")
+func TestIdleConnectionsFromOneAddress(t *testing.T) {
+	a := startNode(t, newTestIdentity(t, "a"), "b")
 	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
 	if err != nil {
 		t.Fatal(err)

@@ -23,11 +23,11 @@ import (
 // connection beyond these limits evicts the oldest, so that an attacker can neither exhaust the
 // agent nor lock out the peer.
 const (
-	handshakeTimeout = 5 * time.Second
-	maxHandshakes    = 256
-	maxPerHost       = 64
-	handshakeRate    = 300      // per second and address
-	maxStrangerFrame = 16 << 10 // bytes
+	handshakeTimeout        = 5 * time.Second
+	maxHandshakes           = 256
+	maxPerHost              = 64
+	handshakeRate           = 300      // per second and address
+	maxUnauthenticatedFrame = 16 << 10 // bytes
 )
 
 // Handler serves one connection. The server closes the connection when the handler returns or ctx
@@ -46,12 +46,12 @@ type Gate interface {
 
 // Server accepts connections and dispatches each to the handler for its purpose.
 type Server struct {
-	Self     string // name announced to clients
-	Gate     Gate
-	Handlers map[string]Handler
-	Options  wire.Options // applied after the handshake
-	Lean     bool         // saves memory but is slow for bulk data; see package record
-	Log      *slog.Logger
+	Self      string // name announced to clients
+	Gate      Gate
+	Handlers  map[string]Handler
+	Options   wire.Options // applied after the handshake
+	LowMemory bool         // saves memory but is slow for bulk data; see package record
+	Log       *slog.Logger
 }
 
 // Serve accepts connections until ctx is done. It then closes all connections and waits for the
@@ -62,8 +62,8 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	context.AfterFunc(ctx, func() { listener.Close() })
-	strangers := &throttle.Table{Limit: throttle.Limit{PerClient: maxPerHost, Total: maxHandshakes}, Handshakes: handshakeRate}
-	logged := rate.NewLimiter(1, 64) // unauthenticated clients must not flood the log
+	unauthenticated := &throttle.ConnTable{Limit: throttle.Limit{PerClient: maxPerHost, Total: maxHandshakes}, Handshakes: handshakeRate}
+	logLimiter := rate.NewLimiter(1, 64) // unauthenticated clients must not flood the log
 	for {
 		raw, err := listener.Accept()
 		if err != nil {
@@ -82,20 +82,20 @@ func (s *Server) Serve(ctx context.Context, listener net.Listener) error {
 			}
 			return fmt.Errorf("accept connections on %s: %w", listener.Addr(), err)
 		}
-		if entry := strangers.Add(raw); entry != nil {
-			handlers.Go(func() { s.serve(ctx, raw, entry, logged) })
+		if entry := unauthenticated.Add(raw); entry != nil {
+			handlers.Go(func() { s.serve(ctx, raw, entry, logLimiter) })
 		}
 	}
 }
 
-func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry, logged *rate.Limiter) {
+func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry, logLimiter *rate.Limiter) {
 	defer entry.Remove()
 	defer raw.Close()
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	defer stop()
-	conn, hello, err := s.shakeHands(ctx, raw, entry)
+	conn, hello, err := s.handshake(ctx, raw, entry)
 	if err != nil {
-		if logged.Allow() {
+		if logLimiter.Allow() {
 			s.Log.Info("connection refused", "from", raw.RemoteAddr().String(), "node", hello.Node, "purpose", hello.Purpose, "error", err)
 		}
 		return
@@ -107,27 +107,27 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Entry,
 	s.Handlers[hello.Purpose](ctx, conn, hello)
 }
 
-func (s *Server) shakeHands(ctx context.Context, raw net.Conn, entry *throttle.Entry) (*wire.Conn, wire.Hello, error) {
-	pair, err := s.Gate.Certificate()
+func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Entry) (*wire.Conn, wire.Hello, error) {
+	cert, err := s.Gate.Certificate()
 	if err != nil {
 		return nil, wire.Hello{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	secure, state, err := s.secure(ctx, raw, &tls.Config{
+	tlsConn, state, err := s.handshakeTLS(ctx, raw, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
-		Certificates:           []tls.Certificate{*pair},
+		Certificates:           []tls.Certificate{*cert},
 		ClientAuth:             tls.RequestClientCert, // Admit verifies it, without a clock
 		SessionTicketsDisabled: true,
-		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.Handshake() },
+		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitHandshake() },
 	})
 	if err != nil {
 		return nil, wire.Hello{}, err
 	}
-	conn := wire.NewConn(secure, wire.Options{
+	conn := wire.NewConn(tlsConn, wire.Options{
 		MaxFrame: s.Options.MaxFrame, Buffer: s.Options.Buffer, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
 	})
-	conn.LimitReceive(maxStrangerFrame)
+	conn.LimitReceive(maxUnauthenticatedFrame)
 	chain := state.PeerCertificates
 	hello, err := wire.Accept(conn, s.Self, func(h wire.Hello) error {
 		if s.Handlers[h.Purpose] == nil {
@@ -143,18 +143,18 @@ func (s *Server) shakeHands(ctx context.Context, raw net.Conn, entry *throttle.E
 }
 
 // handshakeTLS performs the server side of the TLS handshake.
-func (s *Server) secure(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
-	if s.Lean {
-		return lean(ctx, raw, config)
+func (s *Server) handshakeTLS(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
+	if s.LowMemory {
+		return handshakeLowMemory(ctx, raw, config)
 	}
-	secure := tls.Server(wire.Gather(raw), config)
-	if err := secure.HandshakeContext(ctx); err != nil {
+	tlsConn := tls.Server(wire.NewCoalescingConn(raw), config)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		return nil, tls.ConnectionState{}, fmt.Errorf("TLS: %w", err)
 	}
-	return secure, secure.ConnectionState(), nil
+	return tlsConn, tlsConn.ConnectionState(), nil
 }
 
-func lean(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
+func handshakeLowMemory(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
 	conn, state, err := record.Server(ctx, raw, config)
 	if err != nil {
 		return nil, state, err

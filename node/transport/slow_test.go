@@ -11,7 +11,7 @@ import (
 
 // startSlowProxy starts a proxy to addr that delays all data by delay, and returns the proxy's
 // address.
-func slowly(t *testing.T, addr string, delay time.Duration) string {
+func startSlowProxy(t *testing.T, addr string, delay time.Duration) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -51,10 +51,10 @@ func slowly(t *testing.T, addr string, delay time.Duration) string {
 
 // TestJoinOverSlowLink checks that a join tolerates a link that is too slow for Dial, whose timeout
 // must fit within a lease.
-func TestJoinByASlowLink(t *testing.T) {
+func TestJoinOverSlowLink(t *testing.T) {
 	t.Parallel()
-	a := startNode(t, found(t, "a"), "b")
-	addr := slowly(t, a.addr, dialTimeout/2+dialTimeout/10)
+	a := startNode(t, newTestIdentity(t, "a"), "b")
+	addr := startSlowProxy(t, a.addr, dialTimeout/2+dialTimeout/10)
 	id, _, err := Join(t.Context(), addr, joinToken(a.id), "b", "10.0.0.2:7440")
 	if err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 // TestIdleConnectionsDoNotKeepThePeerOut checks that the peer can connect despite idle connections
 // from many addresses or from its own.
 func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
-	a := startNode(t, found(t, "a"), "b")
+	a := startNode(t, newTestIdentity(t, "a"), "b")
 	b, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", "")
 	if err != nil {
 		t.Fatal(err)
@@ -37,7 +37,7 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 // TestLargeJoinRequestIsNotRead checks that an oversized join request is dropped unread. The
 // handler would otherwise quote its contents in the rejection and in an event.
 func TestLargeJoinRequestIsNotRead(t *testing.T) {
-	a := startNode(t, found(t, "a"), "b")
+	a := startNode(t, newTestIdentity(t, "a"), "b")
 	_, _, err := Join(t.Context(), a.addr, joinToken(a.id), "b", strings.Repeat("x", 1<<20))
 	if err == nil || errors.Is(err, wire.ErrRefused) {
 		t.Errorf("got %.100v, want a closed connection", err)

@@ -74,13 +74,13 @@ func ParseToken(text string, kind TokenKind) (Token, error) {
 		return Token{}, fmt.Errorf("read token: it is damaged; paste the whole token: %w", ErrToken)
 	}
 	if t.Kind != kind {
-		return Token{}, fmt.Errorf("this is %s; what is needed is %s: %w", t.Kind.source(), kind.source(), ErrToken)
+		return Token{}, fmt.Errorf("this is %s; what is needed is %s: %w", t.Kind.describe(), kind.describe(), ErrToken)
 	}
 	return t, nil
 }
 
 // describe returns a phrase that names the token kind and the command that prints such a token.
-func (k TokenKind) source() string {
+func (k TokenKind) describe() string {
 	if k == WitnessToken {
 		return "a witness token, which `vmctl witness token` prints on the witness's machine"
 	}

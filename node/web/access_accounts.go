@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	tokenPrefix                 = "vmctl_"
-	leastPassword, mostPassword = 12, 256
-	mostAccounts                = 256
+	tokenPrefix                          = "vmctl_"
+	minPasswordLength, maxPasswordLength = 12, 256
+	maxAccounts                          = 256
 )
 
-var nameForm = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
+var accountNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
 type account struct {
 	Role    api.Role
@@ -33,12 +33,12 @@ type account struct {
 	Expires time.Time // zero if the account never expires
 }
 
-func (a account) holds() bool {
+func (a account) isValid() bool {
 	return a.Hash != "" && (a.Expires.IsZero() || time.Now().Before(a.Expires))
 }
 
 // Authenticator manages the users, tokens, sessions and login links that give access to this node.
-type Keys struct {
+type Authenticator struct {
 	// Rounds is the PBKDF2 iteration count. Only tests may lower it, because stored hashes depend
 	// on it.
 	Rounds int
@@ -49,74 +49,74 @@ type Keys struct {
 
 	mu       sync.Mutex
 	sessions map[string]session // by hash of the secret
-	attempts attempts
+	attempts loginAttempts
 }
 
 // NewAuthenticator returns an Authenticator that stores its accounts in db. share notifies the peer
 // of a change, and record logs an event.
-func New(db *store.DB, share func(), record func(kind, text string)) *Keys {
-	return &Keys{
+func NewAuthenticator(db *store.DB, share func(), record func(kind, text string)) *Authenticator {
+	return &Authenticator{
 		accounts: records.Settings[account]{DB: db, Kind: "account", Share: share},
-		record:   record, Rounds: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: attempts{},
+		record:   record, Rounds: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }
 
-func hash(secret string) string {
+func hashSecret(secret string) string {
 	sum := sha256.Sum256([]byte(secret))
 	return hex.EncodeToString(sum[:])
 }
 
-func (k *Keys) stretch(password, salt string) (string, error) {
+func (k *Authenticator) hashPassword(password, salt string) (string, error) {
 	key, err := pbkdf2.Key(sha256.New, password, []byte(salt), k.Rounds, 32)
 	return hex.EncodeToString(key), err
 }
 
 // Accounts implements api.Gatekeeper.
-func (k *Keys) Accounts() ([]api.Account, error) {
+func (k *Authenticator) Accounts() ([]api.Account, error) {
 	all, err := k.accounts.All()
 	list := []api.Account{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		one := api.Account{Name: name, Role: all[name].Role, User: all[name].Salt != ""}
-		if end := all[name].Expires; !end.IsZero() {
-			one.Expires = &api.Time{Time: end}
+		item := api.Account{Name: name, Role: all[name].Role, User: all[name].Salt != ""}
+		if expires := all[name].Expires; !expires.IsZero() {
+			item.Expires = &api.Time{Time: expires}
 		}
-		list = append(list, one)
+		list = append(list, item)
 	}
 	return list, err
 }
 
 // SetAccount implements api.Gatekeeper.
-func (k *Keys) SetAccount(a api.Account) (api.Account, error) {
+func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	all, err := k.accounts.All()
-	was, known := all[a.Name]
-	a.Role = cmp.Or(a.Role, was.Role, api.Look)
+	previous, exists := all[a.Name]
+	a.Role = cmp.Or(a.Role, previous.Role, api.Look)
 	switch length := utf8.RuneCountInString(a.Secret); {
 	case err != nil:
-	case len(a.Name) > 64 || !nameForm.MatchString(a.Name):
+	case len(a.Name) > 64 || !accountNamePattern.MatchString(a.Name):
 		err = api.Errorf(api.Usage, "name %.70q: use 1 to 64 of a-z, 0-9 and ._@-", a.Name)
 	case !a.Role.May(api.Look):
 		err = api.Errorf(api.Usage, "role %.70q: use look, operate or administer", a.Role)
-	case a.User && (length < leastPassword || length > mostPassword):
-		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, leastPassword, mostPassword)
-	case known && (!a.User || was.Salt == ""):
+	case a.User && (length < minPasswordLength || length > maxPasswordLength):
+		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, minPasswordLength, maxPasswordLength)
+	case exists && (!a.User || previous.Salt == ""):
 		err = api.Errorf(api.Conflict, "there is a user or token %s already", a.Name).WithHint("Take another name, or first `vmctl console rm %s`.", a.Name)
-	case !known && len(all) >= mostAccounts:
-		err = api.Errorf(api.Conflict, "there are %d users and tokens, which is the most", mostAccounts)
+	case !exists && len(all) >= maxAccounts:
+		err = api.Errorf(api.Conflict, "there are %d users and tokens, which is the most", maxAccounts)
 	}
 	if err != nil {
 		return api.Account{}, err
 	}
-	stored := account{Role: a.Role, Expires: was.Expires}
+	stored := account{Role: a.Role, Expires: previous.Expires}
 	if a.Expires != nil {
 		stored.Expires = a.Expires.Time
 	}
 	if a.User {
 		stored.Salt = rand.Text()
-		stored.Hash, err = k.stretch(a.Secret, stored.Salt)
+		stored.Hash, err = k.hashPassword(a.Secret, stored.Salt)
 		a.Secret = ""
 	} else {
 		a.Secret = tokenPrefix + rand.Text()
-		stored.Hash = hash(a.Secret)
+		stored.Hash = hashSecret(a.Secret)
 	}
 	if err == nil {
 		err = k.accounts.Set(a.Name, &stored)
@@ -129,9 +129,9 @@ func (k *Keys) SetAccount(a api.Account) (api.Account, error) {
 }
 
 // RemoveAccount implements api.Gatekeeper.
-func (k *Keys) RemoveAccount(name string) error {
+func (k *Authenticator) RemoveAccount(name string) error {
 	all, err := k.accounts.All()
-	if _, known := all[name]; err == nil && !known {
+	if _, exists := all[name]; err == nil && !exists {
 		return api.Errorf(api.NotFound, "no user or token is named %q", name).WithHint("`vmctl console ls` lists them.")
 	}
 	if err = k.accounts.Set(name, nil); err == nil {

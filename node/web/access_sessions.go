@@ -15,23 +15,23 @@ import (
 
 // Lifetimes and limits of logins.
 const (
-	LinkLife    = 10 * time.Minute
-	SessionLife = 12 * time.Hour
-	Lockout     = 5 * time.Minute
+	LinkLifetime    = 10 * time.Minute
+	SessionLifetime = 12 * time.Hour
+	LockoutPeriod   = 5 * time.Minute
 
-	mostAttempts = 10 // per address within a LockoutPeriod
-	mostSessions = 64 // per user
-	mostKept     = 10_000
+	maxLoginAttempts   = 10 // per address within a LockoutPeriod
+	maxSessionsPerUser = 64 // per user
+	maxTrackedSources  = 10_000
 )
 
 // Login errors.
 var (
-	ErrWrong   = errors.New("the name or the password is wrong, or the link was used or is too old")
-	ErrTooMany = errors.New("too many attempts: try again in five minutes")
+	ErrBadCredentials  = errors.New("the name or the password is wrong, or the link was used or is too old")
+	ErrTooManyAttempts = errors.New("too many attempts: try again in five minutes")
 )
 
 // Principal is the authenticated user or token that makes a request.
-type Person struct {
+type Principal struct {
 	Name string   `json:"name"`
 	Role api.Role `json:"role"`
 }
@@ -39,48 +39,48 @@ type Person struct {
 // session is a login session or an unused login link. Sessions are not persisted, so logins work
 // even when the disk is full.
 type session struct {
-	Person
-	proof string // password hash at login, so a change ends the session; empty for root's link
-	ends  time.Time
-	link  bool // valid for one login and nothing else
+	Principal
+	passwordHash string // password hash at login, so a change ends the session; empty for root's link
+	expires      time.Time
+	link         bool // valid for one login and nothing else
 }
 
-func (k *Keys) begin(s session, life time.Duration) string {
+func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	maps.DeleteFunc(k.sessions, func(_ string, s session) bool { return time.Now().After(s.ends) })
+	maps.DeleteFunc(k.sessions, func(_ string, s session) bool { return time.Now().After(s.expires) })
 	// At the limit, evict this user's oldest session, never another user's.
-	own, oldest := 0, ""
+	count, oldest := 0, ""
 	for sum, other := range k.sessions {
-		if other.Name == s.Name && other.proof == s.proof {
-			if own++; own == 1 || other.ends.Before(k.sessions[oldest].ends) {
+		if other.Name == s.Name && other.passwordHash == s.passwordHash {
+			if count++; count == 1 || other.expires.Before(k.sessions[oldest].expires) {
 				oldest = sum
 			}
 		}
 	}
-	if own >= mostSessions {
+	if count >= maxSessionsPerUser {
 		delete(k.sessions, oldest)
 	}
 	secret := rand.Text()
-	s.ends = time.Now().Add(life)
-	k.sessions[hash(secret)] = s
+	s.expires = time.Now().Add(lifetime)
+	k.sessions[hashSecret(secret)] = s
 	return secret
 }
 
 // NewLoginLink returns the secret of a one-time login link for an administrator.
-func (k *Keys) Link() string {
-	return k.begin(session{Person: Person{"root", api.Administer}, link: true}, LinkLife)
+func (k *Authenticator) NewLoginLink() string {
+	return k.startSession(session{Principal: Principal{"root", api.Administer}, link: true}, LinkLifetime)
 }
 
 // EndSession invalidates the session with the given secret.
-func (k *Keys) End(secret string) {
+func (k *Authenticator) EndSession(secret string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	delete(k.sessions, hash(secret))
+	delete(k.sessions, hashSecret(secret))
 }
 
 // EndAllSessions invalidates all sessions and login links.
-func (k *Keys) EndAll() {
+func (k *Authenticator) EndAllSessions() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	clear(k.sessions)
@@ -88,43 +88,43 @@ func (k *Keys) EndAll() {
 
 // Authenticate returns the principal of a token or session secret, and reports whether the secret
 // is valid.
-func (k *Keys) Who(secret string) (Person, bool) {
-	sum := hash(secret)
+func (k *Authenticator) Authenticate(secret string) (Principal, bool) {
+	sum := hashSecret(secret)
 	k.mu.Lock()
 	s := k.sessions[sum]
 	k.mu.Unlock()
 	all, _ := k.accounts.All() // on error, only sessions from login links are valid
 	for name, a := range all {
-		if a.Salt == "" && a.Hash == sum && a.holds() {
-			return Person{name, a.Role}, true
+		if a.Salt == "" && a.Hash == sum && a.isValid() {
+			return Principal{name, a.Role}, true
 		}
 	}
 	a := all[s.Name]
-	return s.Person, !s.link && time.Now().Before(s.ends) && (s.proof == "" || a.Hash == s.proof && a.holds())
+	return s.Principal, !s.link && time.Now().Before(s.expires) && (s.passwordHash == "" || a.Hash == s.passwordHash && a.isValid())
 }
 
 // LogIn starts a session and returns its secret. secret is either the named user's password or a
 // login link, which needs no name.
-func (k *Keys) LogIn(ctx context.Context, from netip.Addr, name, secret string) (string, error) {
+func (k *Authenticator) LogIn(ctx context.Context, from netip.Addr, name, secret string) (string, error) {
 	k.mu.Lock()
-	s := k.sessions[hash(secret)]
-	linked := s.link && time.Now().Before(s.ends)
+	s := k.sessions[hashSecret(secret)]
+	linked := s.link && time.Now().Before(s.expires)
 	tried := 0
 	if linked { // links cannot be guessed, so they bypass the lockout and root always gets in
-		delete(k.sessions, hash(secret))
+		delete(k.sessions, hashSecret(secret))
 	} else {
 		tried = k.attempts.count(from, 1)
 	}
 	k.mu.Unlock()
-	if tried == mostAttempts+1 {
+	if tried == maxLoginAttempts+1 {
 		k.record("login-locked", "logins from "+from.String()+" have failed too often, and are refused for five minutes")
 	}
-	if tried > mostAttempts {
-		return "", ErrTooMany
+	if tried > maxLoginAttempts {
+		return "", ErrTooManyAttempts
 	}
 	if !linked {
 		var err error
-		if s, err = k.byPassword(ctx, strings.ToLower(strings.TrimSpace(name)), secret); err != nil {
+		if s, err = k.checkPassword(ctx, strings.ToLower(strings.TrimSpace(name)), secret); err != nil {
 			return "", err
 		}
 		k.mu.Lock()
@@ -133,11 +133,11 @@ func (k *Keys) LogIn(ctx context.Context, from netip.Addr, name, secret string) 
 	}
 	s.link = false
 	k.record("login", s.Name+" has logged in from "+from.String())
-	return k.begin(s, SessionLife), nil
+	return k.startSession(s, SessionLifetime), nil
 }
 
 // checkPassword verifies a user's password. It takes the same time for an unknown name.
-func (k *Keys) byPassword(ctx context.Context, name, password string) (session, error) {
+func (k *Authenticator) checkPassword(ctx context.Context, name, password string) (session, error) {
 	all, err := k.accounts.All()
 	if err != nil {
 		return session{}, err
@@ -146,32 +146,32 @@ func (k *Keys) byPassword(ctx context.Context, name, password string) (session, 
 	case k.hashing <- struct{}{}:
 		defer func() { <-k.hashing }()
 	case <-ctx.Done():
-		return session{}, ErrTooMany
+		return session{}, ErrTooManyAttempts
 	}
 	a := all[name]
-	if sum, err := k.stretch(password, a.Salt); err != nil || subtle.ConstantTimeCompare([]byte(sum), []byte(a.Hash)) != 1 || !a.holds() {
-		return session{}, ErrWrong
+	if sum, err := k.hashPassword(password, a.Salt); err != nil || subtle.ConstantTimeCompare([]byte(sum), []byte(a.Hash)) != 1 || !a.isValid() {
+		return session{}, ErrBadCredentials
 	}
-	return session{Person: Person{name, a.Role}, proof: a.Hash}, nil
+	return session{Principal: Principal{name, a.Role}, passwordHash: a.Hash}, nil
 }
 
 // loginAttempts counts failed and pending logins by source address.
-type attempts map[netip.Prefix]attempt
+type loginAttempts map[netip.Prefix]attemptCount
 
-type attempt struct {
+type attemptCount struct {
 	number int
 	since  time.Time
 }
 
-func (all attempts) count(from netip.Addr, more int) int {
-	maps.DeleteFunc(all, func(_ netip.Prefix, a attempt) bool { return time.Since(a.since) > Lockout })
+func (all loginAttempts) count(from netip.Addr, delta int) int {
+	maps.DeleteFunc(all, func(_ netip.Prefix, a attemptCount) bool { return time.Since(a.since) > LockoutPeriod })
 	from = from.Unmap()
 	network, _ := from.Prefix(min(64, from.BitLen())) // an IPv6 client controls a whole /64
 	a, known := all[network]
-	if !known && len(all) >= mostKept {
-		return mostKept
+	if !known && len(all) >= maxTrackedSources {
+		return maxTrackedSources
 	}
-	if a.number += more; a.number <= mostAttempts && more > 0 {
+	if a.number += delta; a.number <= maxLoginAttempts && delta > 0 {
 		a.since = time.Now()
 	}
 	all[network] = a

@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-func TestSessionsOfOneUserEndOnlyEachOther(t *testing.T) {
+func TestSessionLimitIsPerUser(t *testing.T) {
 	synctest.Test(t, func(*testing.T) {
-		k := New(nil, nil, nil)
+		k := NewAuthenticator(nil, nil, nil)
 		begin := func(name string) string {
 			<-time.After(time.Second)
-			return hash(k.begin(session{Person: Person{Name: name}}, SessionLife))
+			return hashSecret(k.startSession(session{Principal: Principal{Name: name}}, SessionLifetime))
 		}
 		admin, first, second := begin("admin"), begin("viewer"), begin("viewer")
-		for range mostSessions - 1 {
+		for range maxSessionsPerUser - 1 {
 			begin("viewer")
 		}
 		for sum, want := range map[string]string{admin: "admin", first: "", second: "viewer"} {

@@ -12,14 +12,14 @@ import (
 	"vmctl/store"
 )
 
-func TestWhoComesIn(t *testing.T) {
+func TestAuthentication(t *testing.T) {
 	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer db.Close()
 	synctest.Test(t, func(t *testing.T) {
-		k, from := New(db, func() {}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
+		k, from := NewAuthenticator(db, func() {}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
 		k.Rounds = 1
 		const password = "twelve letters"
 		set := func(a api.Account) string {
@@ -37,34 +37,34 @@ func TestWhoComesIn(t *testing.T) {
 			}
 			return session
 		}
-		is := func(secret string, want api.Role) {
+		wantRole := func(secret string, want api.Role) {
 			t.Helper()
-			if p, ok := k.Who(secret); ok != (want != "") || ok && p.Role != want {
+			if p, ok := k.Authenticate(secret); ok != (want != "") || ok && p.Role != want {
 				t.Errorf("%+v, %v; wanted %q", p, ok, want)
 			}
 		}
 		set(api.Account{Name: "anna", User: true, Role: api.Operate, Secret: password})
-		token, link, late := set(api.Account{Name: "robot", Expires: &api.Time{Time: time.Now().Add(time.Hour)}}), k.Link(), k.Link()
-		is("", "")
-		is(link, "")
-		is(password, "")
-		is(token, api.Look)
-		for range mostAttempts {
-			logIn("anna", "a guess", ErrWrong)
+		token, link, late := set(api.Account{Name: "robot", Expires: &api.Time{Time: time.Now().Add(time.Hour)}}), k.NewLoginLink(), k.NewLoginLink()
+		wantRole("", "")
+		wantRole(link, "")
+		wantRole(password, "")
+		wantRole(token, api.Look)
+		for range maxLoginAttempts {
+			logIn("anna", "a guess", ErrBadCredentials)
 		}
-		logIn("anna", password, ErrTooMany)
+		logIn("anna", password, ErrTooManyAttempts)
 		root := logIn("", link, nil)
-		time.Sleep(Lockout + time.Second)
-		logIn("", link, ErrWrong)
+		time.Sleep(LockoutPeriod + time.Second)
+		logIn("", link, ErrBadCredentials)
 		anna := logIn("Anna ", password, nil)
-		is(anna, api.Operate)
+		wantRole(anna, api.Operate)
 		set(api.Account{Name: "anna", User: true, Secret: password + "!"})
-		is(anna, "")
+		wantRole(anna, "")
 		time.Sleep(time.Hour)
-		logIn("", late, ErrWrong)
-		is(token, "")
-		is(root, api.Administer)
-		time.Sleep(SessionLife)
-		is(root, "")
+		logIn("", late, ErrBadCredentials)
+		wantRole(token, "")
+		wantRole(root, api.Administer)
+		time.Sleep(SessionLifetime)
+		wantRole(root, "")
 	})
 }

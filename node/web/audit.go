@@ -40,13 +40,13 @@ func (s *Server) sameOrigin(next http.Handler) http.Handler {
 	protection.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		const reason = "the call comes from a page of another site"
 		s.denied(r, "", reason)
-		refuse(w, http.StatusForbidden, api.Errorf(forbidden, reason))
+		writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, reason))
 	}))
 	return protection.Handler(next)
 }
 
 // withCaller returns the request with a context that attributes calls to the agent to the
 // principal.
-func as(who Person, r *http.Request) *http.Request {
+func withCaller(who Principal, r *http.Request) *http.Request {
 	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr}))
 }

@@ -17,78 +17,78 @@ import (
 )
 
 // contentSecurityPolicy allows inline styles, which the terminal needs, but no inline scripts.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; " +
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
 // Error codes that only the HTTPS API returns, not the agent's socket.
 const (
-	unknown   api.Code = "unauthorized"
-	forbidden api.Code = "forbidden"
+	codeUnauthorized api.Code = "unauthorized"
+	codeForbidden    api.Code = "forbidden"
 )
 
 // anonymousTimeout limits the total duration of an unauthenticated request.
-const strangerBound = time.Minute
+const anonymousTimeout = time.Minute
 
 func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("/", page)
+	mux.HandleFunc("/", serveStatic)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		document, _ := openapi.Document() // a test proves that it cannot fail
-		answer(w, http.StatusOK, json.RawMessage(document))
+		writeJSON(w, http.StatusOK, json.RawMessage(document))
 	})
 	mux.HandleFunc("POST /session", s.logIn)
 	mux.HandleFunc("GET /session", func(w http.ResponseWriter, r *http.Request) {
-		if who, ok := s.Who(secretOf(r)); ok {
-			answer(w, http.StatusOK, who)
+		if who, ok := s.Authenticate(secretOf(r)); ok {
+			writeJSON(w, http.StatusOK, who)
 		} else {
-			answer(w, http.StatusOK, nil)
+			writeJSON(w, http.StatusOK, nil)
 		}
 	})
 	mux.HandleFunc("DELETE /session", func(w http.ResponseWriter, r *http.Request) {
-		s.End(secretOf(r))
-		http.SetCookie(w, cookie(r, "", -1))
-		answer(w, http.StatusOK, nil)
+		s.EndSession(secretOf(r))
+		http.SetCookie(w, sessionCookie(r, "", -1))
+		writeJSON(w, http.StatusOK, nil)
 	})
-	mux.Handle("GET /lines/{vm}/serial", s.only(api.Operate, s.line))
-	mux.Handle("GET /lines/{vm}/screen", s.only(api.Operate, s.line))
+	mux.Handle("GET /lines/{vm}/serial", s.requireRole(api.Operate, s.serveGuestConsole))
+	mux.Handle("GET /lines/{vm}/screen", s.requireRole(api.Operate, s.serveGuestConsole))
 	for _, call := range openapi.Calls() {
-		mux.Handle(call.Pattern, s.only(call.Role, s.passOn))
+		mux.Handle(call.Pattern, s.requireRole(call.Role, s.proxyToAgent))
 	}
 	mux.HandleFunc("/v1/", func(w http.ResponseWriter, r *http.Request) {
-		refuse(w, http.StatusNotFound, api.Errorf(api.NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
+		writeError(w, http.StatusNotFound, api.Errorf(api.NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
 	})
-	own := s.sameOrigin(mux)
+	protected := s.sameOrigin(mux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		for name, value := range map[string]string{
-			"Content-Security-Policy": policy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "same-origin", "Cache-Control": "no-store",
+			"Content-Security-Policy": contentSecurityPolicy, "X-Content-Type-Options": "nosniff", "Referrer-Policy": "same-origin", "Cache-Control": "no-store",
 			"Cross-Origin-Resource-Policy": "same-origin", "Cross-Origin-Opener-Policy": "same-origin",
 			"X-Accel-Buffering": "no", // or nginx would buffer streams
 		} {
 			w.Header().Set(name, value)
 		}
-		until(w, time.Now().Add(strangerBound))
-		own.ServeHTTP(w, r)
+		setDeadline(w, time.Now().Add(anonymousTimeout))
+		protected.ServeHTTP(w, r)
 	})
 }
 
-func until(w http.ResponseWriter, end time.Time) {
+func setDeadline(w http.ResponseWriter, end time.Time) {
 	c := http.NewResponseController(w)
 	_, _ = c.SetReadDeadline(end), c.SetWriteDeadline(end) // fails only on a closed connection
 }
 
-func answer(w http.ResponseWriter, status int, value any) {
+func writeJSON(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(value) // a write error cannot be reported to the client
 }
 
-func refuse(w http.ResponseWriter, status int, err *api.Error) {
-	answer(w, status, map[string]*api.Error{"error": err})
+func writeError(w http.ResponseWriter, status int, err *api.Error) {
+	writeJSON(w, status, map[string]*api.Error{"error": err})
 }
 
 // sessionCookie returns the session cookie. Its name includes the port, because browsers share
 // cookies across ports and tunnels can reach many hosts under one name.
-func cookie(r *http.Request, secret string, seconds int) *http.Cookie {
+func sessionCookie(r *http.Request, secret string, seconds int) *http.Cookie {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return &http.Cookie{Name: "__Host-vmctl" + port, Value: secret, Path: "/", MaxAge: seconds, Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode}
 }
@@ -97,7 +97,7 @@ func secretOf(r *http.Request) string {
 	if kind, token, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(kind, "Bearer") {
 		return strings.TrimSpace(token)
 	}
-	if c, err := r.Cookie(cookie(r, "", 0).Name); err == nil {
+	if c, err := r.Cookie(sessionCookie(r, "", 0).Name); err == nil {
 		return c.Value
 	}
 	return ""
@@ -106,51 +106,51 @@ func secretOf(r *http.Request) string {
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	var in struct{ Name, Secret string }
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 4096)).Decode(&in); err != nil {
-		refuse(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
+		writeError(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), strangerBound/2)
+	ctx, cancel := context.WithTimeout(r.Context(), anonymousTimeout/2)
 	defer cancel()
 	from, _ := netip.ParseAddrPort(r.RemoteAddr)
 	switch secret, err := s.LogIn(ctx, from.Addr(), in.Name, in.Secret); {
-	case errors.Is(err, ErrTooMany):
+	case errors.Is(err, ErrTooManyAttempts):
 		s.loginFailed(r, in.Name, err)
-		w.Header().Set("Retry-After", fmt.Sprint(Lockout.Seconds()))
-		refuse(w, http.StatusTooManyRequests, api.Errorf(unknown, "%v", err))
+		w.Header().Set("Retry-After", fmt.Sprint(LockoutPeriod.Seconds()))
+		writeError(w, http.StatusTooManyRequests, api.Errorf(codeUnauthorized, "%v", err))
 	case err != nil:
 		s.loginFailed(r, in.Name, err)
-		refuse(w, http.StatusUnauthorized, api.Errorf(unknown, "%v", err))
+		writeError(w, http.StatusUnauthorized, api.Errorf(codeUnauthorized, "%v", err))
 	default:
-		http.SetCookie(w, cookie(r, secret, int(SessionLife.Seconds())))
-		who, _ := s.Who(secret)
-		answer(w, http.StatusOK, who)
+		http.SetCookie(w, sessionCookie(r, secret, int(SessionLifetime.Seconds())))
+		who, _ := s.Authenticate(secret)
+		writeJSON(w, http.StatusOK, who)
 	}
 }
 
 // requireRole returns a handler that calls serve only for principals with the role. It cancels the
 // request when the session or token becomes invalid.
-func (s *Server) only(role api.Role, serve func(http.ResponseWriter, *http.Request, Person)) http.HandlerFunc {
+func (s *Server) requireRole(role api.Role, serve func(http.ResponseWriter, *http.Request, Principal)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		secret := secretOf(r)
-		who, ok := s.Who(secret)
+		who, ok := s.Authenticate(secret)
 		if !ok {
 			s.denied(r, "", "it has no valid session or token")
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			refuse(w, http.StatusUnauthorized, api.Errorf(unknown, "log in, or give a token that is valid").WithHint("`vmctl console token NAME` makes one."))
+			writeError(w, http.StatusUnauthorized, api.Errorf(codeUnauthorized, "log in, or give a token that is valid").WithHint("`vmctl console token NAME` makes one."))
 			return
 		}
 		if !who.Role.May(role) {
 			s.denied(r, who.Name, "it needs the role "+string(role))
-			refuse(w, http.StatusForbidden, api.Errorf(forbidden, "%s may %s, and this needs the role %s", who.Name, who.Role, role))
+			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s may %s, and this needs the role %s", who.Name, who.Role, role))
 			return
 		}
-		r = as(who, r)
-		until(w, time.Time{})
+		r = withCaller(who, r)
+		setDeadline(w, time.Time{})
 		ctx, cancel := context.WithCancel(r.Context())
 		defer cancel()
 		defer task.Start(ctx, func(ctx context.Context) {
 			task.Every(ctx, 2*time.Second, func() {
-				if _, ok := s.Who(secret); !ok {
+				if _, ok := s.Authenticate(secret); !ok {
 					cancel()
 				}
 			})

@@ -42,16 +42,16 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 }
 
 func TestLinkLogsInOnce(t *testing.T) {
-	s := newSite(t, saying("{}"))
+	s := newSite(t, respondWith("{}"))
 	session := s.session()
-	s.want(http.StatusUnauthorized, "POST /session", s.byLink(), nil)
+	s.want(http.StatusUnauthorized, "POST /session", s.linkLoginBody(), nil)
 	s.want(http.StatusOK, "GET /v1/accounts", "", session)
 	s.want(http.StatusOK, "DELETE /session", "", session)
 	s.want(http.StatusUnauthorized, "GET /v1/accounts", "", session)
 }
 
 func TestAttemptsAreLimited(t *testing.T) {
-	s := newSite(t, saying("{}"))
+	s := newSite(t, respondWith("{}"))
 	s.want(http.StatusBadRequest, "POST /session", `{"name":"`+strings.Repeat("a", 5000)+`"}`, nil)
 	for range 10 {
 		s.want(http.StatusUnauthorized, "POST /session", `{"name":"anna","secret":"a guess"}`, nil)
@@ -64,7 +64,7 @@ func TestAttemptsAreLimited(t *testing.T) {
 }
 
 func TestOtherOriginsAreRefused(t *testing.T) {
-	s := newSite(t, saying("{}"))
+	s := newSite(t, respondWith("{}"))
 	session := s.session()
 	for _, test := range []struct {
 		name, value string
@@ -76,14 +76,14 @@ func TestOtherOriginsAreRefused(t *testing.T) {
 	} {
 		header := session.Clone()
 		header.Set(test.name, test.value)
-		if _, said := s.want(test.status, "POST /v1/vms/x/kill", "", header); said.Get("Access-Control-Allow-Origin") != "" {
+		if _, responseHeader := s.want(test.status, "POST /v1/vms/x/kill", "", header); responseHeader.Get("Access-Control-Allow-Origin") != "" {
 			t.Error("another origin may read the answer")
 		}
 	}
 }
 
-func TestEveryAnswerHasThePolicy(t *testing.T) {
-	s := newSite(t, saying("{}"))
+func TestEveryResponseHasSecurityHeaders(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
 	token := s.token(api.Operate)
 	for _, call := range []string{"GET /", "GET /main.js", "GET /nothing", "GET /v1/vms/x/logs", "GET /v1/accounts", "GET /openapi.json"} {
 		header := s.open(call, "", token).Header

@@ -52,7 +52,7 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 		lane, client, user := anonymous, throttle.SourceOf(r.Context()), ""
 		if r.Method == http.MethodPost && r.URL.Path == "/session" {
 			lane = logins
-		} else if who, ok := s.Who(secretOf(r)); ok && who.Role.May(api.Look) {
+		} else if who, ok := s.Authenticate(secretOf(r)); ok && who.Role.May(api.Look) {
 			lane, client, user = roles[who.Role].For(r), who.Name, who.Name
 		}
 		if err := lane.Serve(w, r, client, next); err != nil {
@@ -60,7 +60,7 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 				s.denied(r, user, err.Error())
 			}
 			<-time.After(refusalDelay) // even after a cancel, so that the request still counts
-			until(w, time.Now().Add(queueTimeout))
+			setDeadline(w, time.Now().Add(queueTimeout))
 			api.Refuse(w, err)
 		}
 	})
@@ -70,6 +70,6 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	// The per-address limit exceeds the admitted, unevictable requests of the two lower roles, so
 	// an administrator behind the same proxy can still connect. An HTTP client opens up to two
 	// connections per waiting request, and evicting those makes it open more.
-	table := &throttle.Table{Limit: throttle.Limit{PerClient: 1024, Total: 2048}, Handshakes: 100, Inbound: 512 << 10}
+	table := &throttle.ConnTable{Limit: throttle.Limit{PerClient: 1024, Total: 2048}, Handshakes: 100, Inbound: 512 << 10}
 	return table.Guard(server, listener)
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // endlessEvents is a fake agent whose event stream never ends.
-func following(w http.ResponseWriter, r *http.Request) {
-	saying("{}\n")(w, r)
+func endlessEvents(w http.ResponseWriter, r *http.Request) {
+	respondWith("{}\n")(w, r)
 	if r.URL.Path == "/v1/events" {
 		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
@@ -31,7 +31,7 @@ func (s *site) wantStatus(status int, call, body string, header http.Header) {
 
 // Idle connections do not lock out an administrator, even one with the same address.
 func TestIdleConnectionsDoNotLockOut(t *testing.T) {
-	s := newSite(t, following)
+	s := newSite(t, endlessEvents)
 	admin, address := s.token(api.Administer), strings.TrimPrefix(s.url, "https://")
 	for range 1100 {
 		conn, err := net.Dial("tcp", address)
@@ -53,7 +53,7 @@ func TestIdleConnectionsDoNotLockOut(t *testing.T) {
 func TestStreamsOfOneTokenAreBounded(t *testing.T) {
 	for _, http2 := range []bool{false, true} {
 		var begun atomic.Int64
-		s := newSite(t, func(w http.ResponseWriter, r *http.Request) { begun.Add(1); following(w, r) })
+		s := newSite(t, func(w http.ResponseWriter, r *http.Request) { begun.Add(1); endlessEvents(w, r) })
 		s.client.Transport.(*http.Transport).ForceAttemptHTTP2 = http2
 		viewer := s.token(api.Look)
 		for range 32 {

@@ -15,32 +15,32 @@ var pages embed.FS
 
 // contentTypes is used instead of the host's MIME table, because browsers refuse to run a module
 // with the wrong type.
-var kinds = map[string]string{
+var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".svg": "image/svg+xml",
 	".js": "text/javascript; charset=utf-8", ".mjs": "text/javascript; charset=utf-8",
 }
 
 // serveStatic serves an embedded file. Vendored libraries are embedded gzip-compressed.
-func page(w http.ResponseWriter, r *http.Request) {
+func serveStatic(w http.ResponseWriter, r *http.Request) {
 	name := path.Join("pages", r.URL.Path)
 	if r.URL.Path == "/" {
 		name = "pages/index.html"
 	}
 	content, err := pages.ReadFile(name)
-	packed := err != nil
-	if packed {
+	compressed := err != nil
+	if compressed {
 		content, err = pages.ReadFile(name + ".gz")
 	}
-	kind, known := kinds[path.Ext(name)]
+	contentType, known := contentTypes[path.Ext(name)]
 	if err != nil || !known || r.Method != http.MethodGet && r.Method != http.MethodHead {
 		http.NotFound(w, r)
 		return
 	}
-	w.Header().Set("Content-Type", kind)
+	w.Header().Set("Content-Type", contentType)
 	var body io.Reader = bytes.NewReader(content)
-	if packed && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+	if compressed && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 		w.Header().Set("Content-Encoding", "gzip")
-	} else if packed {
+	} else if compressed {
 		if body, err = gzip.NewReader(body); err != nil {
 			http.Error(w, "unpack "+name+": "+err.Error(), http.StatusInternalServerError)
 			return

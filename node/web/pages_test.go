@@ -23,8 +23,8 @@ func sources(t *testing.T) map[string]string {
 	return all
 }
 
-func TestWhatPagesLoadIsServed(t *testing.T) {
-	s := newSite(t, saying("{}"))
+func TestReferencedAssetsAreServed(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
 	loads, found := regexp.MustCompile(`(?:from '|import\('|<link [^>]*href="|src=")([\w./]+\.\w+)['"]`), 0
 	for name, source := range sources(t) {
 		for _, load := range loads.FindAllStringSubmatch(source, -1) {
@@ -46,13 +46,13 @@ func TestWhatPagesLoadIsServed(t *testing.T) {
 	if !strings.Contains(plain, "export default") || !strings.HasPrefix(header.Get("Content-Type"), "text/javascript") {
 		t.Errorf("a library, unpacked: %v %.40q", header, plain)
 	}
-	packed, header := s.want(http.StatusOK, "GET /vendor/htm/htm.mjs", "", http.Header{"Accept-Encoding": {"br, gzip"}})
-	if len(packed) >= len(plain) || header.Get("Content-Encoding") != "gzip" {
+	compressed, header := s.want(http.StatusOK, "GET /vendor/htm/htm.mjs", "", http.Header{"Accept-Encoding": {"br, gzip"}})
+	if len(compressed) >= len(plain) || header.Get("Content-Encoding") != "gzip" {
 		t.Errorf("a library, packed: %v", header)
 	}
 }
 
-func TestNoPageMakesMarkupOfText(t *testing.T) {
+func TestPagesNeverRenderTextAsHTML(t *testing.T) {
 	markup := regexp.MustCompile(`(?i)innerHTML|outerHTML|insertAdjacentHTML|document\.write|DOMParser|\beval\(`)
 	for name, source := range sources(t) {
 		if found := markup.FindString(source); found != "" {
@@ -61,7 +61,7 @@ func TestNoPageMakesMarkupOfText(t *testing.T) {
 	}
 }
 
-func TestWordsAreInOneFile(t *testing.T) {
+func TestUIStringsMatchWordsJS(t *testing.T) {
 	all, used := sources(t), map[string]bool{}
 	_, words, _ := strings.Cut(all["/words.js"], "export const t = {")
 	// Strip string literals and nested objects, leaving only the keys.

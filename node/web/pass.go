@@ -21,11 +21,11 @@ import (
 
 // proxyToAgent forwards a call to the agent's socket, and redacts the response unless the caller is
 // an administrator.
-func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who Person) {
+func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Principal) {
 	// Buffer the body, because the server closes it as soon as the response begins.
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1<<20))
 	if err != nil {
-		refuse(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
+		writeError(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
 		return
 	}
 	r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
@@ -39,30 +39,30 @@ func (s *Server) passOn(w http.ResponseWriter, r *http.Request, who Person) {
 			p.Out.Header = http.Header{"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"]}
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},
-		ModifyResponse: func(said *http.Response) error {
+		ModifyResponse: func(response *http.Response) error {
 			// Events contain no specs and are too numerous to decode again.
-			if !who.Role.May(api.Administer) && r.Pattern != "GET /v1/events" && strings.HasSuffix(said.Header.Get("Content-Type"), "json") {
-				values := json.NewDecoder(said.Body)
-				said.Body, said.ContentLength = &discreet{Closer: said.Body, values: values}, -1
-				said.Header.Del("Content-Length")
+			if !who.Role.May(api.Administer) && r.Pattern != "GET /v1/events" && strings.HasSuffix(response.Header.Get("Content-Type"), "json") {
+				values := json.NewDecoder(response.Body)
+				response.Body, response.ContentLength = &redactingReader{Closer: response.Body, values: values}, -1
+				response.Header.Del("Content-Length")
 			}
 			return nil
 		},
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-			refuse(w, http.StatusBadGateway, api.Errorf(api.Unreachable, "the agent does not answer: %v", err))
+			writeError(w, http.StatusBadGateway, api.Errorf(api.Unreachable, "the agent does not answer: %v", err))
 		},
 	}
 	proxy.ServeHTTP(w, r)
 }
 
 // redactingReader streams JSON values and removes the spec fields that may contain secrets.
-type discreet struct {
+type redactingReader struct {
 	io.Closer
 	values *json.Decoder
 	next   bytes.Buffer
 }
 
-func (d *discreet) Read(p []byte) (int, error) {
+func (d *redactingReader) Read(p []byte) (int, error) {
 	if d.next.Len() == 0 {
 		var raw json.RawMessage
 		if err := d.values.Decode(&raw); err != nil {
@@ -78,7 +78,7 @@ func (d *discreet) Read(p []byte) (int, error) {
 		if err := tree.Decode(&value); err != nil {
 			return 0, err
 		}
-		hide(value)
+		redactSpecs(value)
 		if err := json.NewEncoder(&d.next).Encode(value); err != nil {
 			return 0, err
 		}
@@ -86,25 +86,25 @@ func (d *discreet) Read(p []byte) (int, error) {
 	return d.next.Read(p)
 }
 
-func hide(value any) {
+func redactSpecs(value any) {
 	switch v := value.(type) {
 	case []any:
-		for _, one := range v {
-			hide(one)
+		for _, child := range v {
+			redactSpecs(child)
 		}
 	case map[string]any:
 		if spec, ok := v["spec"].(map[string]any); ok {
 			delete(spec, "cloud_init")
 			delete(spec, "append")
 		}
-		for _, one := range v {
-			hide(one)
+		for _, child := range v {
+			redactSpecs(child)
 		}
 	}
 }
 
 // serveGuestConsole connects a WebSocket to a guest's screen or serial console.
-func (s *Server) line(w http.ResponseWriter, r *http.Request, _ Person) {
+func (s *Server) serveGuestConsole(w http.ResponseWriter, r *http.Request, _ Principal) {
 	socket, err := websocket.Accept(w, r, nil) // same origin only
 	if err != nil {
 		return // Accept has sent the error response
@@ -122,8 +122,8 @@ func (s *Server) line(w http.ResponseWriter, r *http.Request, _ Person) {
 	}
 	guest, err := open(ctx, r.PathValue("vm"))
 	if err != nil {
-		why := api.AsError(err).Message
-		_ = socket.Close(websocket.StatusNormalClosure, strings.ToValidUTF8(why[:min(len(why), 120)], ""))
+		reason := api.AsError(err).Message
+		_ = socket.Close(websocket.StatusNormalClosure, strings.ToValidUTF8(reason[:min(len(reason), 120)], ""))
 		return
 	}
 	defer guest.Close()
@@ -132,9 +132,9 @@ func (s *Server) line(w http.ResponseWriter, r *http.Request, _ Person) {
 	defer task.Start(ctx, func(context.Context) { _, _ = io.Copy(guest, browser); cancel() })()
 	defer task.Start(ctx, func(ctx context.Context) { // without pings, a sleeping phone would hold the console forever
 		task.Every(ctx, 20*time.Second, func() {
-			bound, done := context.WithTimeout(ctx, time.Minute)
+			pingCtx, done := context.WithTimeout(ctx, time.Minute)
 			defer done()
-			if socket.Ping(bound) != nil {
+			if socket.Ping(pingCtx) != nil {
 				cancel()
 			}
 		})

@@ -17,18 +17,18 @@ import (
 	"vmctl/node/api"
 )
 
-func TestSecretsOfASpecAreForAdministrators(t *testing.T) {
+func TestSpecSecretsAreRedactedForNonAdmins(t *testing.T) {
 	const guest = `{"epoch":18446744073709551615,"spec":{"name":"till","append":"key=secret","cloud_init":{"password":"secret"}}}`
-	s := newSite(t, saying(guest+"\n["+guest+"]\n"+`{"result":`+guest+"}\n"))
+	s := newSite(t, respondWith(guest+"\n["+guest+"]\n"+`{"result":`+guest+"}\n"))
 	for role, secrets := range map[api.Role]int{api.Look: 0, api.Operate: 0, api.Administer: 6} {
-		said, _ := s.want(http.StatusOK, "GET /v1/vms/till", "", s.token(role))
-		if strings.Count(said, "secret") != secrets || strings.Count(said, `"name":"till"`) != 3 || strings.Count(said, "18446744073709551615") != 3 {
-			t.Errorf("%s is told %s", role, said)
+		got, _ := s.want(http.StatusOK, "GET /v1/vms/till", "", s.token(role))
+		if strings.Count(got, "secret") != secrets || strings.Count(got, `"name":"till"`) != 3 || strings.Count(got, "18446744073709551615") != 3 {
+			t.Errorf("%s is told %s", role, got)
 		}
 	}
 }
 
-func TestAgentGetsTheCallAlone(t *testing.T) {
+func TestProxyKeepsPathAndStripsHeaders(t *testing.T) {
 	s := newSite(t, func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		fmt.Fprint(w, r.URL.RequestURI(), string(body), r.Header.Get("Authorization"), r.Header.Get("Cookie"), r.Header.Get("Vmctl-Forwarded-By"))
@@ -38,8 +38,8 @@ func TestAgentGetsTheCallAlone(t *testing.T) {
 	header.Set("Vmctl-Forwarded-By", "b")
 	// If the proxy unescaped the slash, this would become a different call.
 	const path = "/v1/vms/x%2Fdisks/stop?timeout=3"
-	if said, _ := s.want(http.StatusOK, "POST "+path, "{}", header); said != path+"{}" {
-		t.Errorf("the agent has got %s", said)
+	if got, _ := s.want(http.StatusOK, "POST "+path, "{}", header); got != path+"{}" {
+		t.Errorf("the agent has got %s", got)
 	}
 	s.want(http.StatusBadRequest, "POST "+path, strings.Repeat(" ", 1<<20+1), header)
 	must(t, os.Remove(s.Socket))
@@ -50,7 +50,7 @@ func TestRemovedTokenEndsAStream(t *testing.T) {
 	t.Parallel()
 	left := make(chan struct{})
 	s := newSite(t, func(w http.ResponseWriter, r *http.Request) {
-		saying("{}\n")(w, r)
+		respondWith("{}\n")(w, r)
 		_ = http.NewResponseController(w).Flush()
 		<-r.Context().Done()
 		close(left)
@@ -72,9 +72,9 @@ func TestRemovedTokenEndsAStream(t *testing.T) {
 
 // echoConsole is a fake agent whose consoles send their URL path and then echo their input. The
 // guest "off" has no console.
-func echoing(w http.ResponseWriter, r *http.Request) {
+func echoConsole(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.URL.Path, "/off/") {
-		refuse(w, http.StatusConflict, api.Errorf(api.Conflict, "it is stopped"))
+		writeError(w, http.StatusConflict, api.Errorf(api.Conflict, "it is stopped"))
 		return
 	}
 	conn, buffered, err := http.NewResponseController(w).Hijack()
@@ -86,9 +86,9 @@ func echoing(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(conn, buffered)
 }
 
-func TestLines(t *testing.T) {
+func TestGuestConsoleWebSockets(t *testing.T) {
 	t.Parallel()
-	s := newSite(t, echoing)
+	s := newSite(t, echoConsole)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	options := &websocket.DialOptions{HTTPClient: s.client, HTTPHeader: s.token(api.Operate)}
@@ -103,9 +103,9 @@ func TestLines(t *testing.T) {
 		open = dial(line)
 		must(t, open.Write(ctx, websocket.MessageBinary, []byte("\xffkeys")))
 		want := path + "\xffkeys"
-		said := make([]byte, len(want))
-		if _, err := io.ReadFull(websocket.NetConn(ctx, open, websocket.MessageBinary), said); err != nil || string(said) != want {
-			t.Errorf("%s: %q, %v", line, said, err)
+		got := make([]byte, len(want))
+		if _, err := io.ReadFull(websocket.NetConn(ctx, open, websocket.MessageBinary), got); err != nil || string(got) != want {
+			t.Errorf("%s: %q, %v", line, got, err)
 		}
 	}
 	var closed websocket.CloseError

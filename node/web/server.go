@@ -20,12 +20,12 @@ import (
 
 const (
 	defaultListen = ":7443"
-	setting       = "served"
+	optionsKey    = "served"
 )
 
 // Server runs the web console and implements api.Gatekeeper.
 type Server struct {
-	*Keys
+	*Authenticator
 	Options records.Settings[api.ConsoleOptions]
 	Socket  string // path of the agent's API socket
 	Dir     string // directory of the self-signed certificate
@@ -43,10 +43,10 @@ type Server struct {
 // Run serves the console whenever it is enabled, until ctx is done. If the address cannot be bound,
 // Run raises an alarm and keeps retrying.
 func (s *Server) Run(ctx context.Context) {
-	for ; ctx.Err() == nil; task.Pause(ctx, 5*time.Second) {
+	for ; ctx.Err() == nil; task.Sleep(ctx, 5*time.Second) {
 		s.mu.Lock()
 		all, err := s.Options.All()
-		if options, on := all[setting]; on && s.stop == nil {
+		if options, enabled := all[optionsKey]; enabled && s.stop == nil {
 			err = s.serve(options)
 		}
 		s.Alarm(err != nil, fmt.Sprint("the web console is not served: ", err))
@@ -54,10 +54,10 @@ func (s *Server) Run(ctx context.Context) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.end()
+	s.stopServing()
 }
 
-func (s *Server) end() {
+func (s *Server) stopServing() {
 	if s.stop != nil {
 		s.stop()
 		s.stop = nil
@@ -96,9 +96,9 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 	if err != nil {
 		return link, err
 	}
-	was, on := all[setting]
-	if options.Listen = cmp.Or(options.Listen, was.Listen, defaultListen); options.Certificate+options.Key == "" {
-		options.Certificate, options.Key = was.Certificate, was.Key
+	previous, enabled := all[optionsKey]
+	if options.Listen = cmp.Or(options.Listen, previous.Listen, defaultListen); options.Certificate+options.Key == "" {
+		options.Certificate, options.Key = previous.Certificate, previous.Key
 	}
 	host, port, err := net.SplitHostPort(options.Listen)
 	if err != nil || port == "" || port == "0" {
@@ -109,23 +109,23 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 		return link, api.Errorf(api.Usage, "enable the console: %v", err)
 	}
 	if s.stop == nil || s.served != options {
-		s.end()
+		s.stopServing()
 		if err = s.serve(options); err == nil {
-			err = s.Options.Set(setting, &options)
+			err = s.Options.Set(optionsKey, &options)
 		}
 		if err != nil {
-			if s.end(); on {
-				_ = s.serve(was) // Run reports a failure
+			if s.stopServing(); enabled {
+				_ = s.serve(previous) // Run reports a failure
 			}
 			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Give another address with --listen.")
 		}
 		s.Record("console-changed", "the web console is served at "+options.Listen)
 	}
 	if host == "" || net.ParseIP(host).IsUnspecified() {
-		host = s.nameIn(certificate.Leaf)
+		host = s.linkHost(certificate.Leaf)
 	}
 	return api.ConsoleLink{
-		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.Link(), Expires: api.Time{Time: time.Now().Add(LinkLife)},
+		URL: "https://" + net.JoinHostPort(host, port) + "/#link=" + s.NewLoginLink(), Expires: api.Time{Time: time.Now().Add(LinkLifetime)},
 		Fingerprint: strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(certificate.Leaf.Raw)), " ", ":"),
 	}, nil
 }
@@ -134,11 +134,11 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 func (s *Server) Disable(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.Options.Set(setting, nil); err != nil {
+	if err := s.Options.Set(optionsKey, nil); err != nil {
 		return err
 	}
-	s.end()
-	s.EndAll()
+	s.stopServing()
+	s.EndAllSessions()
 	s.Record("console-changed", "the web console is off")
 	return nil
 }

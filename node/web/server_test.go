@@ -14,14 +14,14 @@ import (
 )
 
 // servedFingerprint returns the fingerprint of the certificate presented to a new connection.
-func (s *site) shown() string {
+func (s *site) servedFingerprint() string {
 	s.client.CloseIdleConnections()
 	answer := s.open("HEAD /", "", nil)
 	return strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(answer.TLS.PeerCertificates[0].Raw)), " ", ":")
 }
 
-func TestWhatIsRefusedChangesNothing(t *testing.T) {
-	s := newSite(t, saying("{}"))
+func TestRejectedEnableChangesNothing(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
 	for _, test := range []struct {
 		options api.ConsoleOptions
 		code    api.Code
@@ -35,7 +35,7 @@ func TestWhatIsRefusedChangesNothing(t *testing.T) {
 		if _, err := s.Enable(t.Context(), test.options); err == nil || api.AsError(err).Code != test.code {
 			t.Errorf("%+v: %v", test.options, err)
 		}
-		if shown := s.shown(); shown != s.link.Fingerprint {
+		if shown := s.servedFingerprint(); shown != s.link.Fingerprint {
 			t.Errorf("after %+v the certificate is %s, not %s", test.options, shown, s.link.Fingerprint)
 		}
 	}
@@ -44,18 +44,18 @@ func TestWhatIsRefusedChangesNothing(t *testing.T) {
 	}
 }
 
-func TestCertificateOfTheUser(t *testing.T) {
-	s, other := newSite(t, saying("{}")), newSite(t, saying("{}"))
+func TestUserCertificate(t *testing.T) {
+	s, other := newSite(t, respondWith("{}")), newSite(t, respondWith("{}"))
 	link, err := s.Enable(t.Context(), api.ConsoleOptions{Certificate: filepath.Join(other.Dir, "console.crt"), Key: filepath.Join(other.Dir, "console.key")})
 	must(t, err)
 	s.client = other.client
-	if shown := s.shown(); shown != other.link.Fingerprint || shown != link.Fingerprint {
+	if shown := s.servedFingerprint(); shown != other.link.Fingerprint || shown != link.Fingerprint {
 		t.Errorf("shown is %s, printed %s, given %s", shown, link.Fingerprint, other.link.Fingerprint)
 	}
 }
 
 func TestDisableEndsSessionsAndKeepsTokens(t *testing.T) {
-	s := newSite(t, saying("{}"))
+	s := newSite(t, respondWith("{}"))
 	session, token, address := s.session(), s.token(api.Look), strings.TrimPrefix(s.url, "https://")
 	must(t, s.Disable(t.Context()))
 	if conn, err := net.Dial("tcp", address); err == nil {

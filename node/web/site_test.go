@@ -54,13 +54,13 @@ func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	t.Cleanup(func() { db.Close() })
 	record := func(_, _ string) {}
 	s := &site{t: t, Server: &Server{
-		Keys: New(db, func() {}, record), Options: records.Settings[api.ConsoleOptions]{DB: db, Kind: "console"},
+		Authenticator: NewAuthenticator(db, func() {}, record), Options: records.Settings[api.ConsoleOptions]{DB: db, Kind: "console"},
 		Socket: filepath.Join(dir, "api"), Dir: dir, Record: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
 	}}
-	s.Keys.Rounds = 1
-	behind, socket := &http.Server{Handler: agent}, listen(t, "unix", s.Socket)
-	go func() { _ = behind.Serve(socket) }()
-	t.Cleanup(func() { behind.Close() })
+	s.Authenticator.Rounds = 1
+	fakeAgent, socket := &http.Server{Handler: agent}, listen(t, "unix", s.Socket)
+	go func() { _ = fakeAgent.Serve(socket) }()
+	t.Cleanup(func() { fakeAgent.Close() })
 
 	free := listen(t, "tcp", "127.0.0.1:0")
 	free.Close()
@@ -68,16 +68,16 @@ func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	s.link, err = s.Enable(t.Context(), api.ConsoleOptions{Listen: free.Addr().String()})
 	must(t, err)
 	t.Cleanup(func() { must(t, s.Disable(context.Background())) })
-	own, err := os.ReadFile(filepath.Join(dir, "console.crt"))
+	certPEM, err := os.ReadFile(filepath.Join(dir, "console.crt"))
 	must(t, err)
 	trusted := x509.NewCertPool()
-	trusted.AppendCertsFromPEM(own)
+	trusted.AppendCertsFromPEM(certPEM)
 	s.client = &http.Client{Timeout: time.Minute, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trusted}, DisableCompression: true}}
 	t.Cleanup(s.client.CloseIdleConnections)
 	return s
 }
 
-func saying(text string) http.HandlerFunc {
+func respondWith(text string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/x-ndjson")
 		_, _ = io.WriteString(w, text)
@@ -111,16 +111,16 @@ func (s *site) open(call, body string, header http.Header) *http.Response {
 func (s *site) want(status int, call, body string, header http.Header) (string, http.Header) {
 	s.t.Helper()
 	answer := s.open(call, body, header)
-	said, err := io.ReadAll(answer.Body)
+	data, err := io.ReadAll(answer.Body)
 	must(s.t, err)
 	if answer.StatusCode != status {
-		s.t.Errorf("%s: %s, not %d: %.200s", call, answer.Status, status, said)
+		s.t.Errorf("%s: %s, not %d: %.200s", call, answer.Status, status, data)
 	}
-	return string(said), answer.Header
+	return string(data), answer.Header
 }
 
 // linkLoginBody returns the request body for a login with the link.
-func (s *site) byLink() string {
+func (s *site) linkLoginBody() string {
 	link, err := url.Parse(s.link.URL)
 	must(s.t, err)
 	return `{"secret":"` + strings.TrimPrefix(link.Fragment, "link=") + `"}`
@@ -129,7 +129,7 @@ func (s *site) byLink() string {
 // session logs in with the link and returns the session's Cookie header.
 func (s *site) session() http.Header {
 	s.t.Helper()
-	_, header := s.want(http.StatusOK, "POST /session", s.byLink(), nil)
+	_, header := s.want(http.StatusOK, "POST /session", s.linkLoginBody(), nil)
 	c, err := http.ParseSetCookie(header.Get("Set-Cookie"))
 	must(s.t, err)
 	if !c.Secure || !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {

@@ -17,15 +17,15 @@ type cluster struct {
 	name  string
 	core  *ha.Witness
 	links []*link
-	known known
+	usage coreUsage
 	// pending holds the actions of the core's last step while the leading ones are being persisted.
 	// Until then the core must not be stepped and the remaining actions must not be executed.
-	held []ha.Action
+	pending []ha.Action
 }
 
 // openCluster loads a cluster so that it can be served. A cluster that enrols again keeps its core,
 // so earlier promises remain in force.
-func (w *Witness) open(id, name string) error {
+func (w *Witness) openCluster(id, name string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.clusters[id] != nil {
@@ -81,7 +81,7 @@ func (c *cluster) key(guest ha.GuestID) string {
 	return c.id + "/" + strings.ReplaceAll(string(guest), "/", "_")
 }
 
-func (c *cluster) link(node ha.NodeID) *link {
+func (c *cluster) linkTo(node ha.NodeID) *link {
 	for _, l := range c.links {
 		if l.node == node {
 			return l
@@ -90,7 +90,7 @@ func (c *cluster) link(node ha.NodeID) *link {
 	return nil
 }
 
-func (c *cluster) remove(gone *link) {
+func (c *cluster) removeLink(gone *link) {
 	for i, l := range c.links {
 		if l == gone {
 			c.links = append(c.links[:i], c.links[i+1:]...)

@@ -17,14 +17,14 @@ import (
 )
 
 // ownedRecord returns the lease record of a guest that node a owns and that can fail over to b.
-func owned(t *testing.T, dir string, guest string, rev uint64) ha.Record {
+func ownedRecord(t *testing.T, dir string, guest string, rev uint64) ha.Record {
 	return ha.Record{
 		Guest: ha.GuestID(guest), Epoch: 1, Rev: rev, Owner: "a", Standby: "b", Arbiter: witnessID(t, dir), Run: true, Level: ha.LevelResume,
 	}
 }
 
 // sendHeartbeat sends a heartbeat without waiting for the acknowledgement.
-func (v *voter) say(t *testing.T, renewals ...ha.Record) {
+func (v *voter) sendHeartbeat(t *testing.T, renewals ...ha.Record) {
 	t.Helper()
 	v.seq++
 	if err := v.conn.Send(kindHeartbeat, ha.Heartbeat{From: ha.NodeID(v.id.Node), Boot: 1, Seq: v.seq, Renewals: renewals}); err != nil {
@@ -36,13 +36,13 @@ func (v *voter) say(t *testing.T, renewals ...ha.Record) {
 // its acknowledgement. After each restart the witness must know every vote that it acknowledged.
 func TestNothingAcknowledgedIsLost(t *testing.T) {
 	dir := t.TempDir()
-	shop := found(t, "shop", "a")
-	other := second(t, shop, "b")
+	shop := newCluster(t, "shop", "a")
+	other := joinNode(t, shop, "b")
 	var acknowledged, rev uint64
 	acks, early := 0, 0
 	const rounds = 30
 	for round := range rounds {
-		process, addr := child(t, dir)
+		process, addr := startProcess(t, dir)
 		if round == 0 {
 			if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 				t.Fatal(err)
@@ -58,14 +58,14 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 		}
 		before := acks
 		rev++
-		owner.say(t, owned(t, dir, "g", rev))
+		owner.sendHeartbeat(t, ownedRecord(t, dir, "g", rev))
 		go func() {
 			defer close(killed)
 			time.Sleep(delay)
 			kill(process)
 		}()
 		for {
-			ack, err := answer[ha.Ack](owner)
+			ack, err := receiveReply[ha.Ack](owner)
 			if err != nil {
 				break
 			}
@@ -76,7 +76,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 			acknowledged = ack.Grants[0].Rev
 			rev++
 			owner.seq++
-			if owner.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 1, Seq: owner.seq, Renewals: []ha.Record{owned(t, dir, "g", rev)}}) != nil {
+			if owner.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 1, Seq: owner.seq, Renewals: []ha.Record{ownedRecord(t, dir, "g", rev)}}) != nil {
 				break
 			}
 		}
@@ -96,12 +96,12 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 func TestRestartedWitnessWaits(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
-	shop := found(t, "shop", "a")
-	other := second(t, shop, "b")
+	shop := newCluster(t, "shop", "a")
+	other := joinNode(t, shop, "b")
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
 	}
-	dial(t, shop, addr, dir).heartbeat(t, owned(t, dir, "g", 1))
+	dial(t, shop, addr, dir).heartbeat(t, ownedRecord(t, dir, "g", 1))
 	stop()
 	began := time.Now()
 	addr, _ = start(t, dir)
@@ -127,18 +127,18 @@ func TestRestartedWitnessWaits(t *testing.T) {
 }
 
 // logBuffer is a log destination that is safe for concurrent use.
-type journal struct {
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (j *journal) Write(p []byte) (int, error) {
+func (j *logBuffer) Write(p []byte) (int, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.text.Write(p)
 }
 
-func (j *journal) count(word string) int {
+func (j *logBuffer) count(word string) int {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return strings.Count(j.text.String(), word)
@@ -159,35 +159,35 @@ func TestFullDisk(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	log := &journal{}
+	log := &logBuffer{}
 	logged := config(dir)
 	logged.Log = slog.New(slog.NewTextHandler(log, nil))
 	addr, stop := startWith(t, logged)
 	defer stop()
-	shop, bank := found(t, "shop", "a"), found(t, "bank", "a")
+	shop, bank := newCluster(t, "shop", "a"), newCluster(t, "bank", "a")
 	for _, id := range []*voter{{id: shop}, {id: bank}} {
 		if err := enrol(id.id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	stuck, calm := dial(t, shop, addr, dir), dial(t, bank, addr, dir)
-	stuck.heartbeat(t, owned(t, dir, "g", 1))
-	calm.heartbeat(t, owned(t, dir, "g", 1))
-	filler := fill(t, dir)
+	stuck, healthy := dial(t, shop, addr, dir), dial(t, bank, addr, dir)
+	stuck.heartbeat(t, ownedRecord(t, dir, "g", 1))
+	healthy.heartbeat(t, ownedRecord(t, dir, "g", 1))
+	filler := fillDisk(t, dir)
 	rev := uint64(1)
 	refused := false
 	for ; !refused && rev < 2000; rev++ { // the store still has some free pages
 		// A missing acknowledgement may only mean that the witness is slow, so check the log too.
-		refused = stuck.ignored(t, addr, dir, manyGuests(t, dir, rev)...) && log.count("votes cannot be stored") > 0
+		refused = stuck.isHeartbeatIgnored(t, addr, dir, manyGuests(t, dir, rev)...) && log.count("votes cannot be stored") > 0
 	}
 	if !refused {
 		t.Fatal("the disk is never full")
 	}
 	for range 3 {
-		if !stuck.ignored(t, addr, dir, manyGuests(t, dir, rev)...) {
+		if !stuck.isHeartbeatIgnored(t, addr, dir, manyGuests(t, dir, rev)...) {
 			t.Error("a vote that could not be stored was cast")
 		}
-		calm.heartbeat(t, owned(t, dir, "g", 1))
+		healthy.heartbeat(t, ownedRecord(t, dir, "g", 1))
 	}
 	if n := log.count("votes cannot be stored"); n != 1 {
 		t.Errorf("%d alarms", n)
@@ -205,18 +205,18 @@ func TestFullDisk(t *testing.T) {
 
 func manyGuests(t *testing.T, dir string, rev uint64) (list []ha.Record) {
 	for i := range 50 {
-		list = append(list, owned(t, dir, fmt.Sprint("guest", i), rev))
+		list = append(list, ownedRecord(t, dir, fmt.Sprint("guest", i), rev))
 	}
 	return list
 }
 
 // isHeartbeatIgnored sends a heartbeat and reports whether it goes unacknowledged, in which case it
 // reconnects.
-func (v *voter) ignored(t *testing.T, addr, dir string, renewals ...ha.Record) bool {
+func (v *voter) isHeartbeatIgnored(t *testing.T, addr, dir string, renewals ...ha.Record) bool {
 	t.Helper()
-	v.say(t, renewals...)
+	v.sendHeartbeat(t, renewals...)
 	v.conn.SetTimeouts(500*time.Millisecond, time.Second)
-	_, err := answer[ha.Ack](v)
+	_, err := receiveReply[ha.Ack](v)
 	if err == nil {
 		return false
 	}
@@ -226,8 +226,8 @@ func (v *voter) ignored(t *testing.T, addr, dir string, renewals ...ha.Record) b
 	return true
 }
 
-// fillDisk uses up the free space in dir and returns the path of the filler file.
-func fill(t *testing.T, dir string) string {
+// createWorkDisk uses up the free space in dir and returns the path of the filler file.
+func fillDisk(t *testing.T, dir string) string {
 	t.Helper()
 	path := filepath.Join(dir, "filler")
 	f, err := os.Create(path)

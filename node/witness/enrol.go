@@ -20,7 +20,7 @@ func (w *Witness) Enrol(request transport.EnrolRequest) error {
 	if err := checkRequest(request); err != nil {
 		return err
 	}
-	if err := w.useToken(request.Secret, func() error { return w.unclaimed(request) }); err != nil {
+	if err := w.useToken(request.Secret, func() error { return w.checkIDUnclaimed(request) }); err != nil {
 		return err
 	}
 	record := clusterRecord{Name: request.ClusterName, CACert: request.CACert}
@@ -31,7 +31,7 @@ func (w *Witness) Enrol(request transport.EnrolRequest) error {
 	if err != nil {
 		return fmt.Errorf("store the cluster: %w", err)
 	}
-	if err := w.open(request.Cluster, request.ClusterName); err != nil {
+	if err := w.openCluster(request.Cluster, request.ClusterName); err != nil {
 		return err
 	}
 	w.config.Log.Info("cluster enrolled", "cluster", request.ClusterName, "id", request.Cluster)
@@ -49,7 +49,7 @@ func checkRequest(request transport.EnrolRequest) error {
 		return refuse(api.Usage, "the request has no certificate of the cluster")
 	}
 	name := request.ClusterName
-	if name == "" || len(name) > maxName || strings.ContainsFunc(name, unicode.IsControl) {
+	if name == "" || len(name) > maxNameLength || strings.ContainsFunc(name, unicode.IsControl) {
 		return refuse(api.Usage, "the request has no cluster name")
 	}
 	return nil
@@ -57,21 +57,21 @@ func checkRequest(request transport.EnrolRequest) error {
 
 // checkIDUnclaimed rejects a cluster ID that is enrolled with a different CA. A token must not give
 // access to an existing cluster.
-func (w *Witness) unclaimed(request transport.EnrolRequest) error {
-	known, err := w.stored(request.Cluster)
+func (w *Witness) checkIDUnclaimed(request transport.EnrolRequest) error {
+	enrolled, err := w.loadClusterRecord(request.Cluster)
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 		return nil
 	case err != nil:
 		return err
-	case !bytes.Equal(known.CACert, request.CACert):
+	case !bytes.Equal(enrolled.CACert, request.CACert):
 		return refuse(api.Unsafe, "this witness already knows the cluster, but with another certificate")
 	}
 	return nil
 }
 
 // loadClusterRecord returns the record of an enrolled cluster, or store.ErrNotFound.
-func (w *Witness) stored(id string) (record clusterRecord, err error) {
+func (w *Witness) loadClusterRecord(id string) (record clusterRecord, err error) {
 	err = w.db.View(func(tx *store.Tx) error {
 		row, err := clusterTable.Get(tx, id)
 		record = row.Value

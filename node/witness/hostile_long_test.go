@@ -17,45 +17,45 @@ import (
 
 // TestConnectionAndBufferLimits checks that connections beyond a cluster's limit are refused, and
 // that connections are dropped when their incomplete messages exceed the shared buffer limit.
-func TestSharesOfOneCluster(t *testing.T) {
+func TestConnectionAndBufferLimits(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
-	evil, good := two(t, dir, addr)
-	calm := dial(t, good, addr, dir)
+	evil, good := enrolTwoClusters(t, dir, addr)
+	healthy := dial(t, good, addr, dir)
 	var links []*voter
 	for i := range maxLinks + 2 {
-		links = append(links, dial(t, second(t, evil, fmt.Sprint("n", i)), addr, dir))
+		links = append(links, dial(t, joinNode(t, evil, fmt.Sprint("n", i)), addr, dir))
 	}
 	for i, v := range links {
 		if i < maxLinks {
 			v.heartbeat(t)
-		} else if !v.ends() {
+		} else if !v.isDisconnected() {
 			t.Errorf("connection %d of a cluster is served", i+1)
 		}
 	}
 	again := dial(t, links[0].id, addr, dir) // replaces the first connection
 	again.seq = 1 << 20
 	again.heartbeat(t)
-	if !links[0].ends() {
+	if !links[0].isDisconnected() {
 		t.Error("a node has two connections")
 	}
-	calm.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 
 	// Two clusters with four links each send 1 MiB frames without their last bytes.
 	ended := make(chan bool)
 	n := 0
 	for range 2 {
-		cluster := found(t, "more", "a")
+		cluster := newCluster(t, "more", "a")
 		if err := enrol(cluster, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
 		}
 		for i := range maxLinks {
-			v := dial(t, second(t, cluster, fmt.Sprint("n", i)), addr, dir)
+			v := dial(t, joinNode(t, cluster, fmt.Sprint("n", i)), addr, dir)
 			n++
 			go func() {
 				part := append([]byte{0, 15, 255, 255, 16}, make([]byte, maxFrame-100)...)
 				_, err := v.conn.Raw().Write(part)
-				ended <- err != nil || v.ends()
+				ended <- err != nil || v.isDisconnected()
 			}()
 		}
 	}
@@ -68,9 +68,9 @@ func TestSharesOfOneCluster(t *testing.T) {
 	if cut < n-maxBuffered/maxFrame {
 		t.Errorf("%d of %d unfinished messages of one MiB are kept", n-cut, n)
 	}
-	calm = dial(t, good, addr, dir)
-	calm.seq = 1 << 20
-	calm.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	healthy = dial(t, good, addr, dir)
+	healthy.seq = 1 << 20
+	healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 }
 
 // TestTenThousandConnections floods the witness from one address with silent, slow and malformed
@@ -78,15 +78,15 @@ func TestSharesOfOneCluster(t *testing.T) {
 // another host.
 func TestTenThousandConnections(t *testing.T) {
 	dir := t.TempDir()
-	process, addr := child(t, dir)
-	shop := found(t, "shop", "a")
+	process, addr := startProcess(t, dir)
+	shop := newCluster(t, "shop", "a")
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
 	}
 	owner := dial(t, shop, addr, dir)
 	record := ha.Record{Guest: "g", Epoch: 1, Owner: "a"}
 	owner.heartbeat(t, record)
-	before := memory(t, process.Process.Pid)
+	before := rssBytes(t, process.Process.Pid)
 	stranger := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 66)}, Timeout: 5 * time.Second}
 	var held []net.Conn
 	defer func() {
@@ -94,7 +94,7 @@ func TestTenThousandConnections(t *testing.T) {
 			conn.Close()
 		}
 	}()
-	most := 0
+	maxOpen := 0
 	for i := range 10_000 {
 		conn, err := stranger.Dial("tcp", addr)
 		if err != nil {
@@ -113,22 +113,22 @@ func TestTenThousandConnections(t *testing.T) {
 			held = held[1:]
 		}
 		if i%1000 == 999 {
-			most = max(most, files(t, process.Process.Pid))
+			maxOpen = max(maxOpen, countOpenFiles(t, process.Process.Pid))
 			owner.heartbeat(t, record)
 		}
 	}
-	dial(t, second(t, shop, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
-	after := memory(t, process.Process.Pid)
-	t.Logf("open files at most %d, memory %.1f MB before and %.1f MB after", most, float64(before)/1e6, float64(after)/1e6)
-	if most > 200 {
-		t.Errorf("the witness held %d files", most)
+	dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
+	after := rssBytes(t, process.Process.Pid)
+	t.Logf("open files at most %d, memory %.1f MB before and %.1f MB after", maxOpen, float64(before)/1e6, float64(after)/1e6)
+	if maxOpen > 200 {
+		t.Errorf("the witness held %d files", maxOpen)
 	}
 	if after > before+20e6 {
 		t.Errorf("the witness grew from %d to %d bytes", before, after)
 	}
 }
 
-func files(t *testing.T, pid int) int {
+func countOpenFiles(t *testing.T, pid int) int {
 	t.Helper()
 	entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 	if err != nil {
@@ -138,7 +138,7 @@ func files(t *testing.T, pid int) int {
 }
 
 // rssBytes returns a process's VmRSS in bytes.
-func memory(t *testing.T, pid int) int {
+func rssBytes(t *testing.T, pid int) int {
 	t.Helper()
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

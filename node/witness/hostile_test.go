@@ -15,8 +15,8 @@ import (
 )
 
 // isDisconnected waits for the witness to close the connection and reports whether it did.
-func (v *voter) ends() bool {
-	v.conn.SetTimeouts(2*silence, 2*silence)
+func (v *voter) isDisconnected() bool {
+	v.conn.SetTimeouts(2*linkTimeout, 2*linkTimeout)
 	for {
 		switch _, _, err := v.conn.Receive(); {
 		case err == nil:
@@ -29,9 +29,9 @@ func (v *voter) ends() bool {
 }
 
 // enrolTwoClusters enrols two clusters. Tests use the first as the hostile one.
-func two(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
+func enrolTwoClusters(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
 	t.Helper()
-	evil, good = found(t, "evil", "a"), found(t, "good", "a")
+	evil, good = newCluster(t, "evil", "a"), newCluster(t, "good", "a")
 	for _, id := range []*transport.Identity{evil, good} {
 		if err := enrol(id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
@@ -42,16 +42,16 @@ func two(t *testing.T, dir, addr string) (evil, good *transport.Identity) {
 
 // keepAlive sends heartbeats until the returned function is called. That function returns the first
 // error.
-func speak(v *voter) (quiet func() error) {
+func keepAlive(v *voter) (stopHeartbeats func() error) {
 	stop, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
-		tick := time.NewTicker(silence / 4)
+		tick := time.NewTicker(linkTimeout / 4)
 		defer tick.Stop()
 		for {
 			v.seq++
 			err := v.conn.Send(kindHeartbeat, ha.Heartbeat{From: ha.NodeID(v.id.Node), Boot: 1, Seq: v.seq, Renewals: []ha.Record{{Guest: "g", Epoch: 1, Owner: "a"}}})
 			if err == nil {
-				_, err = answer[ha.Ack](v)
+				_, err = receiveReply[ha.Ack](v)
 			}
 			select {
 			case <-tick.C:
@@ -71,8 +71,8 @@ func speak(v *voter) (quiet func() error) {
 func TestHostileMembersAreCutOff(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
-	evil, good := two(t, dir, addr)
-	calm := dial(t, good, addr, dir)
+	evil, good := enrolTwoClusters(t, dir, addr)
+	healthy := dial(t, good, addr, dir)
 	guests := func(n int, of string) (list []ha.Record) {
 		for i := range n {
 			list = append(list, ha.Record{Guest: ha.GuestID(fmt.Sprint(of, i)), Epoch: 1, Rev: 1, Owner: "a"})
@@ -90,7 +90,7 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 		act  func(*voter) error
 	}{
 		{"too many messages", func(v *voter) error {
-			for range 20 * maxRate {
+			for range 20 * maxMessageRate {
 				if beat(v, nil) != nil {
 					break
 				}
@@ -111,35 +111,35 @@ func TestHostileMembersAreCutOff(t *testing.T) {
 			}
 			return nil
 		}},
-		{"an endless id", func(v *voter) error { return beat(v, guests(1, strings.Repeat("g", maxID+1))) }},
+		{"an endless id", func(v *voter) error { return beat(v, guests(1, strings.Repeat("g", maxIDLength+1))) }},
 	} {
 		conn, err := evil.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", huge)
 		if err != nil {
 			t.Fatal(err)
 		}
 		v := &voter{id: evil, conn: conn, seq: uint64(time.Now().UnixNano())}
-		quiet := speak(calm)
+		stopHeartbeats := keepAlive(healthy)
 		if err := test.act(v); err != nil && !errors.Is(err, io.EOF) && !strings.Contains(err.Error(), "reset") && !strings.Contains(err.Error(), "broken pipe") {
 			t.Fatalf("%s: %v", test.name, err)
 		}
-		if !v.ends() {
+		if !v.isDisconnected() {
 			t.Errorf("%s: the connection goes on", test.name)
 		}
 		conn.Close()
-		if err := quiet(); err != nil {
+		if err := stopHeartbeats(); err != nil {
 			t.Fatalf("%s: the other cluster: %v", test.name, err)
 		}
-		calm.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+		healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
 	}
 	// Check the limits on claims and nodes directly, since a slow sender would pass the rate limit.
-	known := known{}
+	usage := coreUsage{}
 	for i := range 2 * maxGuests {
-		if err := known.claim("a", ha.GuestID(fmt.Sprint(i))); (err != nil) != (i >= maxGuests) {
+		if err := usage.addClaim("a", ha.GuestID(fmt.Sprint(i))); (err != nil) != (i >= maxGuests) {
 			t.Fatalf("claim %d: %v", i, err)
 		}
 	}
 	for i := range 2 * maxNodes {
-		if err := known.node(ha.NodeID(fmt.Sprint(i))); (err != nil) != (i >= maxNodes) {
+		if err := usage.addNode(ha.NodeID(fmt.Sprint(i))); (err != nil) != (i >= maxNodes) {
 			t.Fatalf("node %d: %v", i, err)
 		}
 	}

@@ -13,11 +13,11 @@ import (
 
 // TestTrimWhileIdle checks that memory is trimmed while the witness is idle, and that activity
 // restarts the wait and removes the memory limit.
-func TestTidyWhileCalm(t *testing.T) {
-	defer loosen()
+func TestTrimWhileIdle(t *testing.T) {
+	defer clearMemoryLimit()
 	var calls []bool
 	now := time.Now()
-	p := &loop{tidy: func(first bool) { calls = append(calls, first); debug.SetMemoryLimit(1 << 40) }}
+	p := &loop{trim: func(first bool) { calls = append(calls, first); debug.SetMemoryLimit(1 << 40) }}
 	sweep := func(n int) {
 		for range n {
 			now = now.Add(time.Second)
@@ -25,17 +25,17 @@ func TestTidyWhileCalm(t *testing.T) {
 		}
 	}
 	limited := func() bool { return debug.SetMemoryLimit(-1) != math.MaxInt64 }
-	sweep(calmAfter - 1)
+	sweep(idleSweeps - 1)
 	if len(calls) > 0 {
 		t.Fatal("tidied too soon")
 	}
-	sweep(1 + 2*calmAfter)
+	sweep(1 + 2*idleSweeps)
 	if !slices.Equal(calls, []bool{true, false, false}) || !limited() {
 		t.Fatalf("calm: %v", calls)
 	}
 	for name, disturb := range map[string]func(){
 		"a new link":          func() { p.changed = true },
-		"unfinished messages": func() { p.held = quick + 1 },
+		"unfinished messages": func() { p.buffered = smallReadSize + 1 },
 	} {
 		calls = nil
 		disturb()
@@ -43,8 +43,8 @@ func TestTidyWhileCalm(t *testing.T) {
 		if limited() {
 			t.Errorf("%s: the limit stays", name)
 		}
-		p.held = 0
-		sweep(calmAfter - 1)
+		p.buffered = 0
+		sweep(idleSweeps - 1)
 		if len(calls) > 0 {
 			t.Errorf("%s: tidied too soon after it", name)
 		}
@@ -55,7 +55,7 @@ func TestTidyWhileCalm(t *testing.T) {
 	}
 }
 
-var kept []byte
+var ballast []byte
 
 // TestTightenedHeap checks that setMemoryLimit makes the collector run after little heap growth. It
 // compares the GC targets, because the actual overshoot depends on scheduling.
@@ -70,19 +70,19 @@ func TestTightenedHeap(t *testing.T) {
 		}
 		return
 	}
-	defer loosen()
+	defer clearMemoryLimit()
 	defer debug.SetGCPercent(debug.SetGCPercent(100))
-	kept = make([]byte, 16<<20)
-	defer func() { kept = nil }()
-	room := func() uint64 {
+	ballast = make([]byte, 16<<20)
+	defer func() { ballast = nil }()
+	gcHeadroom := func() uint64 {
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		return m.NextGC - min(m.NextGC, m.HeapAlloc)
 	}
 	debug.FreeOSMemory()
-	loose := room()
-	tighten()
-	if tight := room(); tight > loose/3 || tight < 1<<20 {
+	loose := gcHeadroom()
+	setMemoryLimit()
+	if tight := gcHeadroom(); tight > loose/3 || tight < 1<<20 {
 		t.Errorf("with 16 MiB in use there is room for %d bytes of garbage, tightened for %d", loose, tight)
 	}
 }

@@ -31,7 +31,7 @@ type voter struct {
 
 func dial(t *testing.T, id *transport.Identity, addr, dir string) *voter {
 	t.Helper()
-	served(addr)
+	waitForPorter(addr)
 	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
 	if err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func call[T ha.Message](t *testing.T, v *voter, kind wire.Kind, message any) (re
 	if err := v.conn.Send(kind, message); err != nil {
 		t.Fatal(err)
 	}
-	reply, err := answer[T](v)
+	reply, err := receiveReply[T](v)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +69,7 @@ func call[T ha.Message](t *testing.T, v *voter, kind wire.Kind, message any) (re
 }
 
 // receiveReply waits for a message from the witness.
-func answer[T ha.Message](v *voter) (reply T, err error) {
+func receiveReply[T ha.Message](v *voter) (reply T, err error) {
 	kind, body, err := v.conn.Receive()
 	if err != nil {
 		return reply, err
@@ -112,10 +112,10 @@ func (v *voter) claim(t *testing.T, claim ha.Claim) ha.ClaimReply {
 	return call[ha.ClaimReply](t, v, kindClaim, claim)
 }
 
-func TestClustersDoNotMix(t *testing.T) {
+func TestClustersAreIsolated(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
-	shop, bank := found(t, "shop", "a"), found(t, "bank", "a") // both have a node a and a guest g
+	shop, bank := newCluster(t, "shop", "a"), newCluster(t, "bank", "a") // both have a node a and a guest g
 	for _, id := range []*transport.Identity{shop, bank} {
 		if err := enrol(id, addr, readToken(t, dir)); err != nil {
 			t.Fatal(err)
@@ -125,14 +125,14 @@ func TestClustersDoNotMix(t *testing.T) {
 	dial(t, bank, addr, dir).heartbeat(t, ha.Record{Guest: "g", Epoch: 2, Owner: "a", Standby: "b"}, ha.Record{Guest: "h", Epoch: 1, Owner: "a"})
 	check := func(when string) {
 		t.Helper()
-		shopB, bankB := dial(t, second(t, shop, "b"), addr, dir), dial(t, second(t, bank, "b"), addr, dir)
+		shopB, bankB := dial(t, joinNode(t, shop, "b"), addr, dir), dial(t, joinNode(t, bank, "b"), addr, dir)
 		if got := shopB.ask(t, ha.Ask{Guest: "g", Epoch: 6}).Record.Epoch; got != 5 {
 			t.Errorf("%s: shop's g is at epoch %d", when, got)
 		}
 		if got := bankB.ask(t, ha.Ask{Guest: "g", Epoch: 3}).Record.Epoch; got != 2 {
 			t.Errorf("%s: bank's g is at epoch %d", when, got)
 		}
-		if reply := shopB.ask(t, ha.Ask{Guest: "h", Epoch: 2}); reply.Verdict != ha.Unknown {
+		if reply := shopB.ask(t, ha.Ask{Guest: "h", Epoch: 2}); reply.Verdict != ha.UnknownGuest {
 			t.Errorf("%s: shop is told of bank's guest: %+v", when, reply)
 		}
 	}
@@ -142,10 +142,10 @@ func TestClustersDoNotMix(t *testing.T) {
 	check("after a restart")
 }
 
-func TestStrangersAreRefused(t *testing.T) {
+func TestImpostorsAreRefused(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
-	shop, evil := found(t, "shop", "a"), found(t, "shop", "b")
+	shop, evil := newCluster(t, "shop", "a"), newCluster(t, "shop", "b")
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
 	}
@@ -163,7 +163,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	renamed := *second(t, shop, "c")
+	renamed := *joinNode(t, shop, "c")
 	renamed.Node = "b" // a member that uses another member's name
 	if conn, err := renamed.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options()); err == nil {
 		conn.Close()
@@ -171,7 +171,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	}
 
 	// A member cannot send messages in another node's name on its own connection.
-	liar := dial(t, second(t, shop, "b"), addr, dir)
+	liar := dial(t, joinNode(t, shop, "b"), addr, dir)
 	if err := liar.conn.Send(kindHeartbeat, ha.Heartbeat{From: "a", Boot: 9, Seq: 9}); err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +179,7 @@ func TestStrangersAreRefused(t *testing.T) {
 		t.Error("a lie was answered")
 	}
 	// A claim is refused while the owner's lease is valid, and the owner keeps renewing.
-	standby := dial(t, second(t, shop, "b"), addr, dir)
+	standby := dial(t, joinNode(t, shop, "b"), addr, dir)
 	if reply := standby.claim(t, ha.Claim{ID: 1, To: 1, Guest: "g", Prior: 1, Epoch: 2}); reply.OK {
 		t.Errorf("a claim under a lease: %+v", reply)
 	}

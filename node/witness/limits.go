@@ -11,25 +11,25 @@ import (
 // Per-cluster resource limits, which keep a broken or hostile cluster from affecting the others.
 // Normal nodes stay far below them.
 const (
-	maxLinks    = 4       // concurrent lease connections
-	maxNodes    = 64      // distinct node names seen since startup
-	maxGuests   = 1024    // stored records, and claimed guests
-	maxID       = 128     // bytes in a guest or node ID
-	maxFrame    = 1 << 20 // bytes in one message
-	maxRate     = 200     // messages per second and connection
-	maxBuffered = 4 << 20 // bytes of incomplete messages across all clusters
+	maxLinks       = 4       // concurrent lease connections
+	maxNodes       = 64      // distinct node names seen since startup
+	maxGuests      = 1024    // stored records, and claimed guests
+	maxIDLength    = 128     // bytes in a guest or node ID
+	maxFrame       = 1 << 20 // bytes in one message
+	maxMessageRate = 200     // messages per second and connection
+	maxBuffered    = 4 << 20 // bytes of incomplete messages across all clusters
 
 	// linkTimeout is how long a connection may deliver no message before it is dropped. It also
 	// catches a node that stops reading, because a link with unsent data is not read.
-	silence = 5 * time.Second
+	linkTimeout = 5 * time.Second
 )
 
 var errLimit = errors.New("over the limit of a witness for one cluster")
 
 // checkLimits rejects a message that would grow the cluster's core beyond its limits. It checks
 // sizes only.
-func (c *cluster) bounds(m ha.Message) error {
-	if err := c.known.node(m.Sender()); err != nil {
+func (c *cluster) checkLimits(m ha.Message) error {
+	if err := c.usage.addNode(m.Sender()); err != nil {
 		return err
 	}
 	switch m := m.(type) {
@@ -39,25 +39,25 @@ func (c *cluster) bounds(m ha.Message) error {
 				return fmt.Errorf("a heartbeat with %d guests (limit %d): %w", len(list), maxGuests, errLimit)
 			}
 			for i := range list {
-				if err := ids(string(list[i].Guest), string(list[i].Owner), string(list[i].Standby), string(list[i].Arbiter), string(list[i].Level)); err != nil {
+				if err := checkIDLengths(string(list[i].Guest), string(list[i].Owner), string(list[i].Standby), string(list[i].Arbiter), string(list[i].Level)); err != nil {
 					return err
 				}
 			}
 		}
-		return c.known.renewed(c.core, m.Renewals)
+		return c.usage.checkRenewals(c.core, m.Renewals)
 	case ha.Claim:
-		if err := ids(string(m.Guest)); err != nil {
+		if err := checkIDLengths(string(m.Guest)); err != nil {
 			return err
 		}
-		return c.known.claim(m.Sender(), m.Guest)
+		return c.usage.addClaim(m.Sender(), m.Guest)
 	}
 	return nil
 }
 
-func ids(list ...string) error {
+func checkIDLengths(list ...string) error {
 	for _, id := range list {
-		if len(id) > maxID {
-			return fmt.Errorf("an id of %d bytes (limit %d): %w", len(id), maxID, errLimit)
+		if len(id) > maxIDLength {
+			return fmt.Errorf("an id of %d bytes (limit %d): %w", len(id), maxIDLength, errLimit)
 		}
 	}
 	return nil
@@ -65,7 +65,7 @@ func ids(list ...string) error {
 
 // coreUsage counts the nodes and claims that a core remembers indefinitely. The map is allocated on
 // demand, because most clusters have two nodes and never claim a guest.
-type known struct {
+type coreUsage struct {
 	nodes  []ha.NodeID
 	claims map[claimant]struct{}
 }
@@ -75,7 +75,7 @@ type claimant struct {
 	guest ha.GuestID
 }
 
-func (k *known) node(id ha.NodeID) error {
+func (k *coreUsage) addNode(id ha.NodeID) error {
 	for _, n := range k.nodes {
 		if n == id {
 			return nil
@@ -88,9 +88,9 @@ func (k *known) node(id ha.NodeID) error {
 	return nil
 }
 
-func (k *known) claim(node ha.NodeID, guest ha.GuestID) error {
-	who := claimant{node, guest}
-	if _, again := k.claims[who]; again {
+func (k *coreUsage) addClaim(node ha.NodeID, guest ha.GuestID) error {
+	key := claimant{node, guest}
+	if _, seen := k.claims[key]; seen {
 		return nil
 	}
 	if len(k.claims) >= maxGuests {
@@ -99,15 +99,15 @@ func (k *known) claim(node ha.NodeID, guest ha.GuestID) error {
 	if k.claims == nil {
 		k.claims = map[claimant]struct{}{}
 	}
-	k.claims[who] = struct{}{}
+	k.claims[key] = struct{}{}
 	return nil
 }
 
 // checkRenewals rejects a heartbeat that would add too many guests to the core.
-func (k *known) renewed(core *ha.Witness, renewals []ha.Record) error {
-	if n := core.Guests(); n+len(renewals) > maxGuests {
+func (k *coreUsage) checkRenewals(core *ha.Witness, renewals []ha.Record) error {
+	if n := core.GuestCount(); n+len(renewals) > maxGuests {
 		for i := range renewals {
-			if !core.Knows(renewals[i].Guest) {
+			if !core.HasGuest(renewals[i].Guest) {
 				n++
 			}
 		}
@@ -120,11 +120,11 @@ func (k *known) renewed(core *ha.Witness, renewals []ha.Record) error {
 
 // largestLink returns the link with the most buffered bytes. When the shared buffer limit is
 // exceeded, this link is dropped rather than the one that added the last few bytes.
-func (p *loop) largest() (most *link) {
+func (p *loop) largestLink() (largest *link) {
 	for _, l := range p.links {
-		if most == nil || l.counted > most.counted {
-			most = l
+		if largest == nil || l.accounted > largest.accounted {
+			largest = l
 		}
 	}
-	return most
+	return largest
 }

@@ -20,44 +20,44 @@ type link struct {
 	cluster *cluster
 	node    ha.NodeID
 	in, out record.Keys
-	from    lease.Decoder
-	form    lease.Encoder
+	decoder lease.Decoder
+	encoder lease.Encoder
 
-	sealed []byte // incomplete TLS record
-	plain  []byte // incomplete frame, or frames waiting for the cluster's pending write
-	unsent []byte
+	ciphertext []byte // incomplete TLS record
+	plaintext  []byte // incomplete frame, or frames waiting for the cluster's pending write
+	unsent     []byte
 
-	counted int // buffered bytes included in loop.buffered
-	heard   ha.Time
-	frames  uint32 // received since the last sweep
-	armed   uint32 // events registered with epoll
-	closed  bool
+	accounted   int // buffered bytes included in loop.buffered
+	lastSeen    ha.Time
+	frames      uint32 // received since the last sweep
+	epollEvents uint32 // events registered with epoll
+	closed      bool
 }
 
 // newLink takes over a connection from the porter, which performed its handshake.
-func newLink(from porter.Link, c *cluster) *link {
+func newLink(accepted porter.Link, c *cluster) *link {
 	return &link{
-		fd: from.FD, cluster: c, node: ha.NodeID(from.Node), in: from.In, out: from.Out, heard: ha.Time(guard.Now()),
-		from: lease.NewDecoder(ha.NodeID(from.Node)),
+		fd: accepted.FD, cluster: c, node: ha.NodeID(accepted.Node), in: accepted.In, out: accepted.Out, lastSeen: ha.Time(guard.Now()),
+		decoder: lease.NewDecoder(ha.NodeID(accepted.Node)),
 	}
 }
 
 // buffered returns the number of bytes in the link's buffers.
-func (l *link) held() int { return len(l.sealed) + len(l.plain) + len(l.unsent) }
+func (l *link) buffered() int { return len(l.ciphertext) + len(l.plaintext) + len(l.unsent) }
 
 // smallReadSize is the read size for a link with no buffered data, enough for a few heartbeats. It
 // limits how much of a loop iteration one link can take.
-const quick = 4 << 10
+const smallReadSize = 4 << 10
 
 // receive reads from the socket, decrypts all complete records, and appends their contents to
 // plain.
 func (l *link) receive(scratch, plain []byte) ([]byte, error) {
-	n := copy(scratch, l.sealed)
-	most := len(scratch)
-	if l.held() == 0 {
-		most = quick
+	n := copy(scratch, l.ciphertext)
+	limit := len(scratch)
+	if l.buffered() == 0 {
+		limit = smallReadSize
 	}
-	got, err := unix.Read(l.fd, scratch[n:most])
+	got, err := unix.Read(l.fd, scratch[n:limit])
 	switch {
 	case err == unix.EAGAIN || err == unix.EINTR:
 		return plain, nil
@@ -75,33 +75,33 @@ func (l *link) receive(scratch, plain []byte) ([]byte, error) {
 		if size == 0 || size > len(data) {
 			break
 		}
-		opened, err := l.in.Open(data[:size])
+		decrypted, err := l.in.Open(data[:size])
 		if err != nil {
 			return plain, err
 		}
-		if len(opened) == 0 {
+		if len(decrypted) == 0 {
 			return plain, fmt.Errorf("an empty record: %w", record.ErrRecord)
 		}
-		plain = append(plain, opened...)
+		plain = append(plain, decrypted...)
 		data = data[size:]
 	}
-	l.sealed = keep(l.sealed, data)
+	l.ciphertext = saveRemainder(l.ciphertext, data)
 	return plain, nil
 }
 
 // saveRemainder copies rest into dst. It returns nil if rest is empty, so that an idle link holds
 // no buffers.
-func keep(to, left []byte) []byte {
-	if len(left) == 0 {
+func saveRemainder(dst, rest []byte) []byte {
+	if len(rest) == 0 {
 		return nil
 	}
-	return append(to[:0], left...)
+	return append(dst[:0], rest...)
 }
 
 // send encodes and encrypts a message, writes as much as the socket accepts, and buffers the rest.
 // scratch is reused to avoid allocations.
 func (l *link) send(m ha.Message, scratch *[]byte) error {
-	kind, body, err := l.form.Frame(m)
+	kind, body, err := l.encoder.Frame(m)
 	if err != nil {
 		return err
 	}
@@ -109,19 +109,19 @@ func (l *link) send(m ha.Message, scratch *[]byte) error {
 	if err != nil {
 		return err
 	}
-	sealed, err := l.out.Seal(frame, frame)
+	encrypted, err := l.out.Seal(frame, frame)
 	if err != nil {
 		return err
 	}
-	if cap(sealed) <= quick {
-		*scratch = sealed
+	if cap(encrypted) <= smallReadSize {
+		*scratch = encrypted
 	}
-	sealed = sealed[len(frame):]
+	encrypted = encrypted[len(frame):]
 	if l.unsent != nil {
-		l.unsent = append(l.unsent, sealed...)
+		l.unsent = append(l.unsent, encrypted...)
 		return nil
 	}
-	return l.write(sealed)
+	return l.write(encrypted)
 }
 
 func (l *link) write(data []byte) error {
@@ -132,6 +132,6 @@ func (l *link) write(data []byte) error {
 	case err != nil:
 		return fmt.Errorf("write: %w", err)
 	}
-	l.unsent = keep(nil, data[n:])
+	l.unsent = saveRemainder(nil, data[n:])
 	return nil
 }

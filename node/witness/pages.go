@@ -15,7 +15,7 @@ type mapping struct{ start, end uintptr }
 
 // readOnlyFileMappings returns the read-only file mappings that contain no anonymous pages, such as
 // the program's code and constants and the store.
-func filePages() (found []mapping, err error) {
+func readOnlyFileMappings() (found []mapping, err error) {
 	maps, err := os.Open("/proc/self/smaps")
 	if err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func filePages() (found []mapping, err error) {
 // dropFilePages unmaps file-backed pages that were needed only once, such as startup code and the
 // store pages read while loading. Pages that are needed again fault back in from the page cache.
 func dropFilePages() error {
-	files, err := filePages()
+	files, err := readOnlyFileMappings()
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ const (
 // protection. No page is ever protected, and asynchronous mode reports no faults, so nothing reads
 // the descriptor. It stays open for the life of the process. On kernels before 6.7, or in a sandbox
 // that forbids userfaultfd, the call fails and fault-around stays enabled.
-func mapSingly() error {
+func disableFaultAround() error {
 	fd, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|uffdUserModeOnly, 0, 0)
 	if errno != 0 {
 		return fmt.Errorf("map pages of files one at a time: %w", errno)
@@ -84,7 +84,7 @@ func mapSingly() error {
 		_ = unix.Close(int(fd))
 		return fmt.Errorf("map pages of files one at a time: %w", errno)
 	}
-	files, err := filePages()
+	files, err := readOnlyFileMappings()
 	for _, m := range files {
 		part := struct{ start, length, mode, ioctls uint64 }{uint64(m.start), uint64(m.end - m.start), uffdModeWP, 0}
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, uffdioRegister, uintptr(unsafe.Pointer(&part))); errno != 0 {

@@ -13,7 +13,7 @@ import (
 )
 
 // residentKB returns the resident size of a file's mapping in kB.
-func resident(t *testing.T, path string) int {
+func residentKB(t *testing.T, path string) int {
 	t.Helper()
 	data, err := os.ReadFile("/proc/self/smaps")
 	if err != nil {
@@ -31,7 +31,7 @@ func resident(t *testing.T, path string) int {
 	return kb
 }
 
-func TestPagesOfFiles(t *testing.T) {
+func TestFaultAroundAndDropFilePages(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "mapped")
 	content := bytes.Repeat([]byte("0123456789abcdef"), 64<<10/4)
 	if err := os.WriteFile(path, content, 0o600); err != nil {
@@ -47,7 +47,7 @@ func TestPagesOfFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = unix.Munmap(mapped) }()
-	err = mapSingly()
+	err = disableFaultAround()
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EINVAL) {
 		t.Fatal("not with this kernel:", err)
 	}
@@ -58,19 +58,19 @@ func TestPagesOfFiles(t *testing.T) {
 	if mapped[middle] != content[middle] {
 		t.Error("another byte")
 	}
-	if kb := resident(t, path); kb != os.Getpagesize()>>10 {
+	if kb := residentKB(t, path); kb != os.Getpagesize()>>10 {
 		t.Errorf("%d kB came with one byte", kb)
 	}
 	if !bytes.Equal(mapped, content) {
 		t.Error("another content")
 	}
-	if kb := resident(t, path); kb != len(content)>>10 {
+	if kb := residentKB(t, path); kb != len(content)>>10 {
 		t.Errorf("%d kB of %d are mapped", kb, len(content)>>10)
 	}
 	if err := dropFilePages(); err != nil {
 		t.Fatal(err)
 	}
-	if kb := resident(t, path); kb != 0 {
+	if kb := residentKB(t, path); kb != 0 {
 		t.Errorf("%d kB stayed", kb)
 	}
 	if !bytes.Equal(mapped, content) {

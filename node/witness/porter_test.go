@@ -19,7 +19,7 @@ import (
 )
 
 // porterPIDs returns the PIDs of this process's porters, the TLS handshake helpers.
-func porters(t *testing.T) (pids []int) {
+func porterPIDs(t *testing.T) (pids []int) {
 	t.Helper()
 	tasks, err := os.ReadDir("/proc/self/task")
 	if err != nil {
@@ -44,29 +44,29 @@ func porters(t *testing.T) (pids []int) {
 }
 
 // waitUntil polls until done returns true, and fails the test on timeout.
-func until(t *testing.T, what string, within time.Duration, done func() bool) {
+func waitUntil(t *testing.T, what string, timeout time.Duration, done func() bool) {
 	t.Helper()
 	for began := time.Now(); !done(); time.Sleep(10 * time.Millisecond) {
-		if time.Since(began) > within {
-			t.Fatalf("%s: not within %s", what, within)
+		if time.Since(began) > timeout {
+			t.Fatalf("%s: not within %s", what, timeout)
 		}
 	}
 }
 
 // openIdleConn opens an idle connection so that a porter is started, and returns the porter's PID.
-func knock(t *testing.T, addr string) (conn net.Conn, pid int) {
+func openIdleConn(t *testing.T, addr string) (conn net.Conn, pid int) {
 	t.Helper()
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	until(t, "a porter", 5*time.Second, func() bool { return len(porters(t)) == 1 })
-	return conn, porters(t)[0]
+	waitUntil(t, "a porter", 5*time.Second, func() bool { return len(porterPIDs(t)) == 1 })
+	return conn, porterPIDs(t)[0]
 }
 
 // dialWithRetry dials until it succeeds, as a node does, and fails the test on timeout.
-func reaches(t *testing.T, id *transport.Identity, addr, dir string, within time.Duration) *voter {
+func dialWithRetry(t *testing.T, id *transport.Identity, addr, dir string, timeout time.Duration) *voter {
 	t.Helper()
 	for began := time.Now(); ; {
 		conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
@@ -74,15 +74,15 @@ func reaches(t *testing.T, id *transport.Identity, addr, dir string, within time
 			t.Cleanup(func() { conn.Close() })
 			return &voter{id: id, conn: conn, seq: uint64(time.Now().UnixNano()), in: lease.NewDecoder(witnessID(t, dir))}
 		}
-		if time.Since(began) > within {
-			t.Fatalf("no connection within %s: %v", within, err)
+		if time.Since(began) > timeout {
+			t.Fatalf("no connection within %s: %v", timeout, err)
 		}
 	}
 }
 
 // TestPorterFailure checks that a porter that dies or hangs loses only the handshakes in progress.
 // Existing links continue, nothing is left behind, and the next porter admits nodes.
-func TestPorterThatEndsBadly(t *testing.T) {
+func TestPorterFailure(t *testing.T) {
 	for name, do := range map[string]func(pid int) error{
 		"killed":  func(pid int) error { return unix.Kill(pid, unix.SIGKILL) },
 		"stopped": func(pid int) error { return unix.Kill(pid, unix.SIGSTOP) },
@@ -91,32 +91,32 @@ func TestPorterThatEndsBadly(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			addr, stop := start(t, dir)
-			shop := found(t, "shop", "a")
+			shop := newCluster(t, "shop", "a")
 			if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 				t.Fatal(err)
 			}
 			owner := dial(t, shop, addr, dir)
 			record := ha.Record{Guest: "g", Epoch: 1, Owner: "a"}
 			owner.heartbeat(t, record)
-			quiet := speak(owner)
-			stranger, pid := knock(t, addr)
+			stopHeartbeats := keepAlive(owner)
+			stranger, pid := openIdleConn(t, addr)
 			if err := do(pid); err != nil {
 				t.Fatal(err)
 			}
-			second := reaches(t, second(t, shop, "b"), addr, dir, 25*time.Second)
+			second := dialWithRetry(t, joinNode(t, shop, "b"), addr, dir, 25*time.Second)
 			second.ask(t, ha.Ask{Guest: "g", Epoch: 2})
-			if err := quiet(); err != nil {
+			if err := stopHeartbeats(); err != nil {
 				t.Errorf("the link of before: %v", err)
 			}
 			_ = stranger.SetReadDeadline(time.Now().Add(10 * time.Second))
 			if _, err := stranger.Read(make([]byte, 1)); os.IsTimeout(err) {
 				t.Error("a handshake of the dead porter goes on")
 			}
-			if now := porters(t); slices.Contains(now, pid) || len(now) > 1 {
+			if now := porterPIDs(t); slices.Contains(now, pid) || len(now) > 1 {
 				t.Errorf("after porter %d there are %v", pid, now)
 			}
 			stop()
-			if left := porters(t); len(left) > 0 {
+			if left := porterPIDs(t); len(left) > 0 {
 				t.Errorf("porters %v outlive the witness", left)
 			}
 		})
@@ -125,27 +125,27 @@ func TestPorterThatEndsBadly(t *testing.T) {
 
 // TestPorterExitsWhenIdle checks that a porter runs only while connections arrive, and that its
 // exit affects no link.
-func TestPorterGoesWhenItIsCalm(t *testing.T) {
+func TestPorterExitsWhenIdle(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
-	if n := len(porters(t)); n != 0 {
+	if n := len(porterPIDs(t)); n != 0 {
 		t.Errorf("%d porters before anybody came", n)
 	}
-	shop := found(t, "shop", "a")
+	shop := newCluster(t, "shop", "a")
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
 	}
 	owner := dial(t, shop, addr, dir)
 	record := ha.Record{Guest: "g", Epoch: 1, Owner: "a"}
 	owner.heartbeat(t, record)
-	if n := len(porters(t)); n > 1 {
+	if n := len(porterPIDs(t)); n > 1 {
 		t.Errorf("%d porters", n)
 	}
-	quiet := speak(owner)
-	until(t, "the porter's end", 20*time.Second, func() bool { return len(porters(t)) == 0 })
-	if err := quiet(); err != nil {
+	stopHeartbeats := keepAlive(owner)
+	waitUntil(t, "the porter's end", 20*time.Second, func() bool { return len(porterPIDs(t)) == 0 })
+	if err := stopHeartbeats(); err != nil {
 		t.Error(err)
 	}
 	owner.heartbeat(t, record)
-	dial(t, second(t, shop, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
+	dial(t, joinNode(t, shop, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
 }

@@ -25,12 +25,12 @@ import (
 
 // Config holds the settings of a witness.
 type Config struct {
-	Name     string
-	StateDir string
-	Listen   string
-	Lean     bool           // return memory to the OS; for a process that runs only this witness
-	Porter   porter.Command // command that runs the TLS handshake helper, porter.Main
-	Log      *slog.Logger
+	Name      string
+	StateDir  string
+	Listen    string
+	LowMemory bool           // return memory to the OS; for a process that runs only this witness
+	Porter    porter.Command // command that runs the TLS handshake helper, porter.Main
+	Log       *slog.Logger
 }
 
 func (c *Config) check() error {
@@ -40,8 +40,8 @@ func (c *Config) check() error {
 	if _, port, err := net.SplitHostPort(c.Listen); err != nil || port == "" {
 		return api.Errorf(api.Usage, "start the witness: --listen: %v", transport.CheckAddr(c.Listen, transport.WitnessPort))
 	}
-	if c.Name == "" || len(c.Name) > maxName || strings.ContainsFunc(c.Name, unicode.IsControl) {
-		return api.Errorf(api.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxName)
+	if c.Name == "" || len(c.Name) > maxNameLength || strings.ContainsFunc(c.Name, unicode.IsControl) {
+		return api.Errorf(api.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxNameLength)
 	}
 	if c.Porter.Path == "" {
 		return errors.New("start the witness: no program for its handshakes")
@@ -50,7 +50,7 @@ func (c *Config) check() error {
 }
 
 // maxNameLength limits the display names of witnesses and clusters.
-const maxName = 63
+const maxNameLength = 63
 
 // selfRecord is the witness's stored identity. Boot counts its starts.
 type selfRecord struct {
@@ -73,7 +73,7 @@ var (
 	leaseTable   = store.NewTable[ha.Record]("leases") // key: cluster/guest
 )
 
-const only = "this"
+const selfKey = "this"
 
 // Witness serves enrolled clusters.
 type Witness struct {
@@ -104,13 +104,13 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
 	w := &Witness{config: config, db: db, clusters: map[string]*cluster{}, ready: ready}
-	if err := w.begin(); err != nil {
+	if err := w.load(); err != nil {
 		return err
 	}
 	if err := w.ensureToken(); err != nil {
 		return err
 	}
-	listener, err := bind(config.Listen)
+	listener, err := listenWithRetry(config.Listen)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return api.Errorf(api.Conflict, "listen for clusters: %v", err).WithHint("Another program uses this address. Give this witness another --listen.")
 	}
@@ -121,12 +121,12 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 }
 
 // bindRetryTimeout is how long the porter of a killed witness may still hold the listening address.
-const bindWait = 2 * time.Second
+const bindRetryTimeout = 2 * time.Second
 
-func bind(addr string) (*net.TCPListener, error) {
+func listenWithRetry(addr string) (*net.TCPListener, error) {
 	listener, err := net.Listen("tcp", addr)
-	for end := time.Now().Add(bindWait); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(end); {
-		time.Sleep(bindWait / 100)
+	for end := time.Now().Add(bindRetryTimeout); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(end); {
+		time.Sleep(bindRetryTimeout / 100)
 		listener, err = net.Listen("tcp", addr)
 	}
 	if err != nil {
@@ -145,33 +145,33 @@ func (w *Witness) serve(ctx context.Context, listener *net.TCPListener) error {
 	if err != nil {
 		return errors.Join(err, listener.Close())
 	}
-	writer.ring = loop.ring
-	if w.config.Lean {
-		loop.tidy = tidy
+	writer.wakeLoop = loop.wake
+	if w.config.LowMemory {
+		loop.trim = trimMemory
 	}
 	w.loop = loop
-	keeper := &porter.Keeper{
+	supervisor := &porter.Keeper{
 		Command: w.config.Porter, Name: w.self.Name, Cert: w.self.Cert, Key: w.self.Key, House: w, Log: w.config.Log,
 	}
 	var looping, writing sync.WaitGroup
-	var failed error
+	var loopErr error
 	writing.Go(writer.run)
-	looping.Go(func() { failed = loop.run(ctx); cancel() })
+	looping.Go(func() { loopErr = loop.run(ctx); cancel() })
 	w.ready(listener.Addr().String())
-	err = keeper.Run(ctx, listener)
+	err = supervisor.Run(ctx, listener)
 	cancel()
 	looping.Wait()
 	close(writer.batches)
 	writing.Wait()
-	return errors.Join(failed, err, loop.close())
+	return errors.Join(loopErr, err, loop.close())
 }
 
 // Take passes an authenticated link from the porter to the event loop.
 func (w *Witness) Take(l porter.Link) {
-	c := w.find(l.Cluster)
+	c := w.findCluster(l.Cluster)
 	if c == nil {
 		_ = unix.Close(l.FD)
-		w.config.Log.Info("connection refused", "cluster", l.Cluster, "node", l.Node, "error", errUnknown)
+		w.config.Log.Info("connection refused", "cluster", l.Cluster, "node", l.Node, "error", errUnknownCluster)
 		return
 	}
 	w.loop.add(newLink(l, c))
@@ -179,12 +179,12 @@ func (w *Witness) Take(l porter.Link) {
 
 // load loads or creates the witness's identity, increments its boot counter, and opens the enrolled
 // clusters.
-func (w *Witness) begin() error {
+func (w *Witness) load() error {
 	err := w.db.Update(func(tx *store.Tx) error {
-		row, err := selfTable.Get(tx, only)
+		row, err := selfTable.Get(tx, selfKey)
 		switch {
 		case errors.Is(err, store.ErrNotFound):
-			if row.Value, err = newSelf(w.config.Name); err != nil {
+			if row.Value, err = newSelfRecord(w.config.Name); err != nil {
 				return err
 			}
 		case err != nil:
@@ -192,7 +192,7 @@ func (w *Witness) begin() error {
 		}
 		w.self = row.Value
 		w.self.Boot++
-		_, err = selfTable.Put(tx, only, w.self)
+		_, err = selfTable.Put(tx, selfKey, w.self)
 		return err
 	})
 	if err != nil {
@@ -207,34 +207,34 @@ func (w *Witness) begin() error {
 		return fmt.Errorf("load the clusters: %w", err)
 	}
 	for _, row := range enrolled {
-		if err := w.open(row.Key, row.Value.Name); err != nil {
+		if err := w.openCluster(row.Key, row.Value.Name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func newSelf(name string) (selfRecord, error) {
-	cert, key, err := transport.NewWitnessPair(name)
+func newSelfRecord(name string) (selfRecord, error) {
+	cert, key, err := transport.NewWitnessKeyPair(name)
 	if err != nil {
 		return selfRecord{}, err
 	}
 	return selfRecord{ID: transport.WitnessID(transport.Fingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
 }
 
-var errUnknown = errors.New("this witness does not know the cluster")
+var errUnknownCluster = errors.New("this witness does not know the cluster")
 
 // Authority returns the CA certificate of an enrolled cluster. The porter uses it to authenticate
 // nodes.
 func (w *Witness) Authority(id string) ([]byte, error) {
-	record, err := w.stored(id)
+	record, err := w.loadClusterRecord(id)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil, fmt.Errorf("this witness does not serve cluster %s; enrol it with `vmctl witness add`", id)
 	}
 	return record.CACert, err
 }
 
-func (w *Witness) find(id string) *cluster {
+func (w *Witness) findCluster(id string) *cluster {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.clusters[id]

@@ -26,20 +26,20 @@ import (
 )
 
 // witnessDirEnv, if set, makes the test binary run a witness with that state directory.
-const childDir = "VMCTL_TEST_WITNESS"
+const witnessDirEnv = "VMCTL_TEST_WITNESS"
 
 // porterEnv, if set, makes the test binary run a porter.
-const isPorter = "VMCTL_TEST_PORTER"
+const porterEnv = "VMCTL_TEST_PORTER"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(isPorter) != "" {
+	if os.Getenv(porterEnv) != "" {
 		if err := porter.Main(context.Background(), slog.New(slog.DiscardHandler)); err != nil {
 			fmt.Fprintln(os.Stderr, "porter:", err)
 			os.Exit(1)
 		}
 		os.Exit(0)
 	}
-	if dir := os.Getenv(childDir); dir != "" {
+	if dir := os.Getenv(witnessDirEnv); dir != "" {
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 		defer stop()
 		err := Run(ctx, config(dir), func(addr string) { fmt.Println(addr) })
@@ -53,10 +53,10 @@ func TestMain(m *testing.M) {
 }
 
 // startProcess runs a witness in a child process.
-func child(t *testing.T, dir string) (cmd *exec.Cmd, addr string) {
+func startProcess(t *testing.T, dir string) (cmd *exec.Cmd, addr string) {
 	t.Helper()
 	cmd = exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), childDir+"="+dir)
+	cmd.Env = append(os.Environ(), witnessDirEnv+"="+dir)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -82,7 +82,7 @@ func kill(cmd *exec.Cmd) {
 func config(dir string) Config {
 	return Config{
 		Name: "w", StateDir: dir, Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler),
-		Porter: porter.Command{Path: "/proc/self/exe", Args: []string{"porter"}, Env: append(os.Environ(), isPorter+"=1")},
+		Porter: porter.Command{Path: "/proc/self/exe", Args: []string{"porter"}, Env: append(os.Environ(), porterEnv+"=1")},
 	}
 }
 
@@ -132,9 +132,9 @@ func readToken(t *testing.T, dir string) transport.Token {
 }
 
 // newCluster returns the identity of the first node of a new cluster.
-func found(t *testing.T, name, node string) *transport.Identity {
+func newCluster(t *testing.T, name, node string) *transport.Identity {
 	t.Helper()
-	id, err := transport.Found(uuid.NewString(), name, node)
+	id, err := transport.NewClusterIdentity(uuid.NewString(), name, node)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,14 +142,14 @@ func found(t *testing.T, name, node string) *transport.Identity {
 }
 
 // joinNode joins another node to the cluster and returns its identity.
-func second(t *testing.T, id *transport.Identity, node string) *transport.Identity {
+func joinNode(t *testing.T, id *transport.Identity, node string) *transport.Identity {
 	t.Helper()
 	token := transport.Token{Kind: transport.JoinToken, Secret: make([]byte, 20), Fingerprint: transport.Fingerprint(id.CACert)}
-	gate := transport.NodeGate{Identity: func() *transport.Identity { return id }, Member: func(string) error { return nil }}
+	gate := transport.NodeGate{Identity: func() *transport.Identity { return id }, CheckMember: func(string) error { return nil }}
 	server := &transport.Server{Self: id.Node, Gate: gate, Log: slog.New(slog.DiscardHandler), Handlers: map[string]transport.Handler{
 		transport.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 			var request transport.JoinRequest
-			_ = transport.Answer(conn, &request, func() (any, error) { return id.Admit(request, nil) })
+			_ = transport.ServeCall(conn, &request, func() (any, error) { return id.Admit(request, nil) })
 		},
 	}}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -167,17 +167,17 @@ func second(t *testing.T, id *transport.Identity, node string) *transport.Identi
 func TestEnrolOnce(t *testing.T) {
 	dir := t.TempDir()
 	addr, _ := start(t, dir)
-	shop, bank := found(t, "shop", "a"), found(t, "bank", "a")
+	shop, bank := newCluster(t, "shop", "a"), newCluster(t, "bank", "a")
 	token := readToken(t, dir)
 	wrong := token
 	wrong.Secret = make([]byte, 20)
-	if code := refusal(enrol(shop, addr, wrong)); code != api.Unsafe {
+	if code := refusalCode(enrol(shop, addr, wrong)); code != api.Unsafe {
 		t.Errorf("a wrong token: %q", code)
 	}
 	if reply, err := shop.Enrol(t.Context(), addr, token); err != nil || reply.Witness != "w" {
 		t.Fatal(reply, err)
 	}
-	if code := refusal(enrol(bank, addr, token)); code != api.Unsafe {
+	if code := refusalCode(enrol(bank, addr, token)); code != api.Unsafe {
 		t.Errorf("a used token: %q", code)
 	}
 	if now := readToken(t, dir); string(now.Secret) == string(token.Secret) {
@@ -191,14 +191,14 @@ func TestEnrolOnce(t *testing.T) {
 	}
 	elsewhere := token
 	elsewhere.Fingerprint = transport.Fingerprint(shop.Cert)
-	if err := enrol(shop, addr, elsewhere); !errors.Is(err, transport.ErrStranger) {
+	if err := enrol(shop, addr, elsewhere); !errors.Is(err, transport.ErrUntrusted) {
 		t.Errorf("a token of another witness: %v", err)
 	}
 }
 
 // waitForPorter waits until the witness responds to a connection. Starting a porter can take longer
 // than the dial timeout on a slow test machine.
-func served(addr string) {
+func waitForPorter(addr string) {
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		return // the caller's next step reports the error
@@ -210,12 +210,12 @@ func served(addr string) {
 }
 
 func enrol(id *transport.Identity, addr string, token transport.Token) error {
-	served(addr)
+	waitForPorter(addr)
 	_, err := id.Enrol(context.Background(), addr, token)
 	return err
 }
 
-func refusal(err error) api.Code {
+func refusalCode(err error) api.Code {
 	var refused *wire.Refused
 	if !errors.As(err, &refused) {
 		return ""
@@ -225,25 +225,25 @@ func refusal(err error) api.Code {
 
 // TestEnrolCannotAffectOtherClusters checks that a valid token gives no access to another cluster's
 // state.
-func TestEnrolmentsThatReachForOthers(t *testing.T) {
+func TestEnrolCannotAffectOtherClusters(t *testing.T) {
 	dir := t.TempDir()
 	addr, stop := start(t, dir)
-	shop := found(t, "shop", "a")
+	shop := newCluster(t, "shop", "a")
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
 	}
-	for name, change := range map[string]func(*transport.Sealed){
-		"the id of another cluster":    func(s *transport.Sealed) { s.Cluster = shop.Cluster },
-		"an id inside another's keys":  func(s *transport.Sealed) { s.Cluster = shop.Cluster + "/x" },
-		"an id in another form":        func(s *transport.Sealed) { s.Cluster = strings.ToUpper(s.Cluster) },
-		"no id":                        func(s *transport.Sealed) { s.Cluster = "" },
-		"no name":                      func(s *transport.Sealed) { s.ClusterName = "" },
-		"a name that moves the cursor": func(s *transport.Sealed) { s.ClusterName = "\x1b[2J" },
+	for name, change := range map[string]func(*transport.Credentials){
+		"the id of another cluster":    func(s *transport.Credentials) { s.Cluster = shop.Cluster },
+		"an id inside another's keys":  func(s *transport.Credentials) { s.Cluster = shop.Cluster + "/x" },
+		"an id in another form":        func(s *transport.Credentials) { s.Cluster = strings.ToUpper(s.Cluster) },
+		"no id":                        func(s *transport.Credentials) { s.Cluster = "" },
+		"no name":                      func(s *transport.Credentials) { s.ClusterName = "" },
+		"a name that moves the cursor": func(s *transport.Credentials) { s.ClusterName = "\x1b[2J" },
 	} {
-		stranger := *found(t, "evil", "a")
-		change(&stranger.Sealed)
+		stranger := *newCluster(t, "evil", "a")
+		change(&stranger.Credentials)
 		token := readToken(t, dir)
-		if code := refusal(enrol(&stranger, addr, token)); code != api.Unsafe && code != api.Usage {
+		if code := refusalCode(enrol(&stranger, addr, token)); code != api.Unsafe && code != api.Usage {
 			t.Errorf("%s: %q", name, code)
 		}
 		if now := readToken(t, dir); string(now.Secret) != string(token.Secret) {

@@ -11,11 +11,11 @@ import (
 // writer persists votes. It commits the votes of all waiting clusters in one transaction, one batch
 // at a time.
 type writer struct {
-	db      *store.DB
-	batches chan []*cluster
-	done    chan []error // per-cluster results of the current batch
-	batch   []*cluster   // batch in progress; owned by the event loop
-	ring    func()
+	db       *store.DB
+	batches  chan []*cluster
+	done     chan []error // per-cluster results of the current batch
+	batch    []*cluster   // batch in progress; owned by the event loop
+	wakeLoop func()
 }
 
 func newWriter(db *store.DB) *writer {
@@ -24,7 +24,7 @@ func newWriter(db *store.DB) *writer {
 
 // trySubmit starts writing a batch and returns true, unless another batch is in progress. The
 // clusters' pending actions must not change until the batch is done.
-func (w *writer) offer(batch []*cluster) bool {
+func (w *writer) trySubmit(batch []*cluster) bool {
 	if w.batch != nil {
 		return false
 	}
@@ -37,7 +37,7 @@ func (w *writer) offer(batch []*cluster) bool {
 func (w *writer) run() {
 	for batch := range w.batches {
 		w.done <- w.store(batch)
-		w.ring()
+		w.wakeLoop()
 	}
 }
 
@@ -51,7 +51,7 @@ func (w *writer) store(batch []*cluster) []error {
 		return errs
 	}
 	for i, c := range batch {
-		if errs[i] = err; len(batch) > 1 && !errors.Is(err, store.ErrFull) && !fatal(err) {
+		if errs[i] = err; len(batch) > 1 && !errors.Is(err, store.ErrFull) && !isFatalStoreError(err) {
 			errs[i] = w.write(c)
 		}
 	}
@@ -61,7 +61,7 @@ func (w *writer) store(batch []*cluster) []error {
 func (w *writer) write(batch ...*cluster) error {
 	return w.db.Update(func(tx *store.Tx) error {
 		for _, c := range batch {
-			for _, action := range c.held[:durable(c.held)] {
+			for _, action := range c.pending[:countDurable(c.pending)] {
 				if err := c.put(tx, action); err != nil {
 					return err
 				}
@@ -72,7 +72,7 @@ func (w *writer) write(batch ...*cluster) error {
 }
 
 // countDurable returns the number of leading actions that must be persisted.
-func durable(actions []ha.Action) int {
+func countDurable(actions []ha.Action) int {
 	for i, action := range actions {
 		switch action.(type) {
 		case ha.Persist, ha.Erase:
@@ -84,12 +84,12 @@ func durable(actions []ha.Action) int {
 }
 
 // isFatalStoreError reports whether the store accepts no more writes until it is reopened.
-func fatal(err error) bool {
+func isFatalStoreError(err error) bool {
 	return errors.Is(err, store.ErrUncertain) || errors.Is(err, store.ErrCorrupt) || errors.Is(err, store.ErrClosed)
 }
 
 // finishBatch resumes the clusters of the writer's batch if that batch has completed.
-func (p *loop) stored() {
+func (p *loop) finishBatch() {
 	var errs []error
 	select {
 	case errs = <-p.writer.done:
@@ -99,23 +99,23 @@ func (p *loop) stored() {
 	batch := p.writer.batch
 	p.writer.batch = nil
 	for i, c := range batch {
-		actions := c.held
-		c.held = nil
-		p.alarm(errs[i])
+		actions := c.pending
+		c.pending = nil
+		p.reportStoreResult(errs[i])
 		if errs[i] != nil {
 			p.step(c, ha.PersistFailed{Err: errs[i].Error()})
 		} else {
-			p.execute(c, actions[durable(actions):])
+			p.execute(c, actions[countDurable(actions):])
 		}
 		for _, l := range slices.Clone(c.links) {
-			p.use(l, func() error { return p.frames(l, l.plain) })
+			p.withLink(l, func() error { return p.processFrames(l, l.plaintext) })
 		}
 	}
 }
 
 // reportStoreResult logs once when votes can no longer be stored and once on recovery. A fatal
 // error stops the loop.
-func (p *loop) alarm(err error) {
+func (p *loop) reportStoreResult(err error) {
 	switch {
 	case err == nil && p.failing:
 		p.failing = false
@@ -124,7 +124,7 @@ func (p *loop) alarm(err error) {
 		p.failing = true
 		p.log.Error("alarm: votes cannot be stored; the witness confirms nothing that it must store first", "error", err)
 	}
-	if fatal(err) {
+	if isFatalStoreError(err) {
 		p.fatal = err
 	}
 }

@@ -22,7 +22,7 @@ func TestAlerts(t *testing.T) {
 
 // TestReferencedMetricsExist proves that the alert rules, the dashboard and the documentation refer
 // only to metrics that a node exports.
-func TestMetricsAreThere(t *testing.T) {
+func TestReferencedMetricsExist(t *testing.T) {
 	source, err := os.ReadFile("../../node/metrics/collect.go")
 	if err != nil {
 		t.Fatal(err)
@@ -37,12 +37,12 @@ func TestMetricsAreThere(t *testing.T) {
 			t.Errorf("%s is no JSON", file)
 		}
 		for _, found := range name.FindAllString(string(data), -1) {
-			word := strings.TrimPrefix(found, "vmctl_")
-			word = strings.TrimPrefix(strings.TrimPrefix(word, "host_network"), "guest_network") // one function emits both families
-			if strings.HasSuffix(word, "_") || word == "" {
+			suffix := strings.TrimPrefix(found, "vmctl_")
+			suffix = strings.TrimPrefix(strings.TrimPrefix(suffix, "host_network"), "guest_network") // one function emits both families
+			if strings.HasSuffix(suffix, "_") || suffix == "" {
 				continue // a wildcard such as vmctl_guest_disk_*
 			}
-			if !strings.Contains(string(source), word+`"`) {
+			if !strings.Contains(string(source), suffix+`"`) {
 				t.Errorf("%s names %s, which no node tells", file, found)
 			}
 		}

@@ -30,7 +30,7 @@ type Packages struct {
 }
 
 // verbatimFiles lists the source files that are copied to the staging directory unchanged.
-var copied = []string{
+var verbatimFiles = []string{
 	"LICENSE",
 	"packaging/systemd/vmctl.service", "packaging/systemd/vmctl-witness.service",
 	"packaging/package/files/vmctl.yaml", "packaging/package/files/vmctl.bash", "packaging/package/files/copyright",
@@ -48,7 +48,7 @@ func Build(ctx context.Context, o Options) (Packages, error) {
 		o.Log = io.Discard
 	}
 	if o.Version == "" {
-		o.Version = describe(ctx, o.Root)
+		o.Version = gitDescribe(ctx, o.Root)
 	}
 	date, err := sourceDate(ctx, o.Root)
 	if err != nil {
@@ -63,7 +63,7 @@ func Build(ctx context.Context, o Options) (Packages, error) {
 		return p, fmt.Errorf("make a directory to pack: %w", err)
 	}
 	defer os.RemoveAll(stage)
-	if err := fill(ctx, o, stage, date); err != nil {
+	if err := populateStage(ctx, o, stage, date); err != nil {
 		return p, err
 	}
 	if err := os.MkdirAll(o.Out, 0o755); err != nil {
@@ -71,12 +71,12 @@ func Build(ctx context.Context, o Options) (Packages, error) {
 	}
 	p.Deb = filepath.Join(o.Out, "vmctl_"+p.Version+"_amd64.deb")
 	p.RPM = filepath.Join(o.Out, "vmctl-"+p.Version+"-1.x86_64.rpm")
-	return p, pack(ctx, o, stage, date, p)
+	return p, runPackager(ctx, o, stage, date, p)
 }
 
 // populateStage creates every file that nfpm.yaml refers to in the staging directory.
-func fill(ctx context.Context, o Options, stage string, date time.Time) error {
-	for _, name := range copied {
+func populateStage(ctx context.Context, o Options, stage string, date time.Time) error {
+	for _, name := range verbatimFiles {
 		data, err := os.ReadFile(filepath.Join(o.Root, name))
 		if err != nil {
 			return fmt.Errorf("copy what is packed: %w", err)
@@ -85,25 +85,25 @@ func fill(ctx context.Context, o Options, stage string, date time.Time) error {
 			return fmt.Errorf("copy what is packed: %w", err)
 		}
 	}
-	if err := pages(o.Root, stage); err != nil {
+	if err := stageDocs(o.Root, stage); err != nil {
 		return err
 	}
 	program := filepath.Join(stage, "vmctl")
 	if err := compile(ctx, o, program); err != nil {
 		return err
 	}
-	page, err := manual(ctx, program, o.Root, date)
+	page, err := renderManPage(ctx, program, o.Root, date)
 	if err != nil {
 		return err
 	}
-	var packed bytes.Buffer
-	z, _ := gzip.NewWriterLevel(&packed, gzip.BestCompression) // the gzip header has no name or timestamp
+	var compressed bytes.Buffer
+	z, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression) // the gzip header has no name or timestamp
 	_, _ = z.Write(page)
 	_ = z.Close()
-	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), packed.Bytes(), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), compressed.Bytes(), 0o644); err != nil {
 		return fmt.Errorf("write the manual page: %w", err)
 	}
-	notices, err := thirdParty(ctx, o.Root)
+	notices, err := thirdPartyLicences(ctx, o.Root)
 	if err != nil {
 		return err
 	}
@@ -114,26 +114,26 @@ func fill(ctx context.Context, o Options, stage string, date time.Time) error {
 }
 
 // targetEnv makes go build and go list use the packages' target platform.
-var target = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64=v1", "GOFLAGS="}
+var targetEnv = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64=v1", "GOFLAGS="}
 
 // noDWARFFlag turns off debug information, as the Makefile does, because the linker would strip it
 // anyway.
-const undebugged = "-gcflags=all=-dwarf=false"
+const noDWARFFlag = "-gcflags=all=-dwarf=false"
 
 func compile(ctx context.Context, o Options, program string) error {
 	// Without -buildvcs=false, an untracked file would change the binary.
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", undebugged,
+	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", noDWARFFlag,
 		"-ldflags", "-s -w -X vmctl/node/cli.version="+o.Version, "-o", program, ".")
 	cmd.Dir = o.Root
-	cmd.Env = append(os.Environ(), target...)
+	cmd.Env = append(os.Environ(), targetEnv...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("compile vmctl: %w: %s", err, strings.TrimSpace(string(out)))
 	}
 	return nil
 }
 
-func pack(ctx context.Context, o Options, stage string, date time.Time, p Packages) error {
-	program, err := nfpm(ctx, o.Root, o.Log)
+func runPackager(ctx context.Context, o Options, stage string, date time.Time, p Packages) error {
+	program, err := ensureNfpm(ctx, o.Root, o.Log)
 	if err != nil {
 		return err
 	}

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	testVersion = "v0.3.1-4-gabc1234"
-	packed      = "0.3.1+4.gabc1234"
-	mostBytes   = 50 << 20
+	testVersion        = "v0.3.1-4-gabc1234"
+	testPackageVersion = "0.3.1+4.gabc1234"
+	maxPackageBytes    = 50 << 20
 )
 
 // build is the fixture that all tests share: the packages built from a private copy of the sources,
@@ -45,7 +45,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func built(t *testing.T) build {
+func sharedBuild(t *testing.T) build {
 	t.Helper()
 	b, err := once()
 	if err != nil {
@@ -100,7 +100,7 @@ func copySources(repository, from, to string) error {
 // TestBuildIsReproducible proves that the same sources produce identical packages in another
 // directory, at another time, and with a different environment and umask.
 func TestBuildIsReproducible(t *testing.T) {
-	first := built(t)
+	first := sharedBuild(t)
 	root, err := FindRoot()
 	if err != nil {
 		t.Fatal(err)
@@ -127,14 +127,14 @@ func TestBuildIsReproducible(t *testing.T) {
 		if errA != nil || errB != nil || !bytes.Equal(a, b) {
 			t.Errorf("%s differs (%d and %d bytes): %v %v", filepath.Base(pair[0]), len(a), len(b), errA, errB)
 		}
-		if len(a) > mostBytes {
+		if len(a) > maxPackageBytes {
 			t.Errorf("%s has %d bytes", filepath.Base(pair[0]), len(a))
 		}
 	}
 }
 
 func TestProgram(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	program := filepath.Join(b.tree, "usr/bin/vmctl")
 	out, err := exec.Command(program, "--version").CombinedOutput()
 	if err != nil || string(out) != "vmctl version "+testVersion+"\n" {
@@ -163,14 +163,14 @@ func TestProgram(t *testing.T) {
 }
 
 func TestNames(t *testing.T) {
-	b := built(t)
-	if filepath.Base(b.Deb) != "vmctl_"+packed+"_amd64.deb" || filepath.Base(b.RPM) != "vmctl-"+packed+"-1.x86_64.rpm" {
+	b := sharedBuild(t)
+	if filepath.Base(b.Deb) != "vmctl_"+testPackageVersion+"_amd64.deb" || filepath.Base(b.RPM) != "vmctl-"+testPackageVersion+"-1.x86_64.rpm" {
 		t.Errorf("names %s, %s", b.Deb, b.RPM)
 	}
 }
 
 func TestLicences(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	data, err := os.ReadFile(filepath.Join(b.tree, "usr/share/doc/vmctl/THIRD-PARTY"))
 	if err != nil {
 		t.Fatal(err)
@@ -181,19 +181,19 @@ func TestLicences(t *testing.T) {
 	}
 	found := 0
 	for line := range strings.Lines(string(linked)) {
-		if words := strings.Fields(line); len(words) > 2 && words[0] == "dep" {
+		if fields := strings.Fields(line); len(fields) > 2 && fields[0] == "dep" {
 			found++
-			if !bytes.Contains(data, []byte("\n"+words[1]+" "+words[2]+"\n")) {
-				t.Errorf("no licence of %s", words[1])
+			if !bytes.Contains(data, []byte("\n"+fields[1]+" "+fields[2]+"\n")) {
+				t.Errorf("no licence of %s", fields[1])
 			}
 		}
 	}
 	if found < 5 || !bytes.Contains(data, []byte("The Go Authors")) {
 		t.Errorf("%d libraries are linked; Go is named: %v", found, bytes.Contains(data, []byte("The Go Authors")))
 	}
-	for _, words := range []string{"\npreact ", "\nhtm ", "\n@xterm/xterm ", "\n@novnc/novnc ", "Mozilla Public License Version 2.0"} {
-		if !bytes.Contains(data, []byte(words)) {
-			t.Errorf("of the web console's libraries, %q is missing", words)
+	for _, fields := range []string{"\npreact ", "\nhtm ", "\n@xterm/xterm ", "\n@novnc/novnc ", "Mozilla Public License Version 2.0"} {
+		if !bytes.Contains(data, []byte(fields)) {
+			t.Errorf("of the web console's libraries, %q is missing", fields)
 		}
 	}
 	own, err := os.ReadFile(filepath.Join(b.tree, "usr/share/doc/vmctl/LICENSE"))

@@ -11,7 +11,7 @@ import (
 )
 
 // commonFiles maps the paths in both packages, except for docs/*.md, to their modes.
-var wanted = map[string]string{
+var commonFiles = map[string]string{
 	"/etc/needrestart/conf.d/vmctl.conf":            "-rw-r--r--",
 	"/etc/vmctl/":                                   "drwxr-xr-x",
 	"/usr/bin/vmctl":                                "-rwxr-xr-x",
@@ -34,13 +34,13 @@ var wanted = map[string]string{
 }
 
 // expectedFiles returns commonFiles plus the documentation files in the sources.
-func everything(t *testing.T) map[string]string {
+func expectedFiles(t *testing.T) map[string]string {
 	t.Helper()
-	pages, err := filepath.Glob(filepath.Join(built(t).sources, "docs", "*.md"))
+	pages, err := filepath.Glob(filepath.Join(sharedBuild(t).sources, "docs", "*.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := maps.Clone(wanted)
+	want := maps.Clone(commonFiles)
 	for _, page := range pages {
 		want["/usr/share/doc/vmctl/docs/"+filepath.Base(page)] = "-rw-r--r--"
 	}
@@ -48,7 +48,7 @@ func everything(t *testing.T) map[string]string {
 }
 
 // systemDirs lists the system directories that only the .deb includes.
-var shared = []string{
+var systemDirs = []string{
 	"/etc/", "/etc/needrestart/", "/etc/needrestart/conf.d/", "/usr/", "/usr/bin/", "/usr/lib/", "/usr/lib/systemd/", "/usr/lib/systemd/system/", "/usr/share/",
 	"/usr/share/bash-completion/", "/usr/share/bash-completion/completions/", "/usr/share/doc/", "/usr/share/man/", "/usr/share/man/man8/",
 }
@@ -64,7 +64,7 @@ func run(t *testing.T, program string, args ...string) string {
 	return string(out)
 }
 
-func compare(t *testing.T, what string, got, want map[string]string) {
+func compareFiles(t *testing.T, what string, got, want map[string]string) {
 	t.Helper()
 	for name, mode := range want {
 		if got[name] != mode {
@@ -79,45 +79,45 @@ func compare(t *testing.T, what string, got, want map[string]string) {
 }
 
 func TestDebContents(t *testing.T) {
-	want := everything(t)
+	want := expectedFiles(t)
 	want["/usr/share/doc/vmctl/copyright"] = "-rw-r--r--"
-	for _, dir := range shared {
+	for _, dir := range systemDirs {
 		want[dir] = "drwxr-xr-x"
 	}
 	got := map[string]string{}
-	for line := range strings.Lines(run(t, "dpkg-deb", "-c", built(t).Deb)) {
-		words := strings.Fields(line) // mode owner size date time name
-		got[strings.TrimPrefix(words[5], ".")] = words[0]
-		if words[1] != "root/root" || words[3] != "2023-11-14" {
+	for line := range strings.Lines(run(t, "dpkg-deb", "-c", sharedBuild(t).Deb)) {
+		fields := strings.Fields(line) // mode owner size date time name
+		got[strings.TrimPrefix(fields[5], ".")] = fields[0]
+		if fields[1] != "root/root" || fields[3] != "2023-11-14" {
 			t.Errorf("owner or date: %s", line)
 		}
 	}
-	compare(t, "deb", got, want)
+	compareFiles(t, "deb", got, want)
 }
 
 func TestRPMContents(t *testing.T) {
 	got := map[string]string{}
-	for line := range strings.Lines(run(t, "rpm", "-qp", "--queryformat", "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILEGROUPNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]", built(t).RPM)) {
-		words := strings.Fields(line)
-		if name := words[3]; strings.HasPrefix(words[0], "d") {
-			got[name+"/"] = words[0]
+	for line := range strings.Lines(run(t, "rpm", "-qp", "--queryformat", "[%{FILEMODES:perms} %{FILEUSERNAME} %{FILEGROUPNAME} %{FILENAMES} %{FILEFLAGS:fflags}\n]", sharedBuild(t).RPM)) {
+		fields := strings.Fields(line)
+		if name := fields[3]; strings.HasPrefix(fields[0], "d") {
+			got[name+"/"] = fields[0]
 		} else {
-			got[name] = words[0]
+			got[name] = fields[0]
 		}
-		flags := strings.Join(words[4:], "")
-		if words[1] != "root" || words[2] != "root" || (words[3] == "/etc/vmctl/vmctl.yaml" || words[3] == "/etc/needrestart/conf.d/vmctl.conf") != (flags == "cn") {
+		flags := strings.Join(fields[4:], "")
+		if fields[1] != "root" || fields[2] != "root" || (fields[3] == "/etc/vmctl/vmctl.yaml" || fields[3] == "/etc/needrestart/conf.d/vmctl.conf") != (flags == "cn") {
 			t.Errorf("owner or flags: %s", line)
 		}
 	}
-	want := everything(t)
+	want := expectedFiles(t)
 	want["/etc/vmctl/vmctl.yaml"] = "-rw-r--r--"
-	compare(t, "rpm", got, want)
+	compareFiles(t, "rpm", got, want)
 }
 
 func TestDebControl(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	for field, want := range map[string]string{
-		"Package": "vmctl", "Version": packed, "Architecture": "amd64", "Section": "admin", "Priority": "optional",
+		"Package": "vmctl", "Version": testPackageVersion, "Architecture": "amd64", "Section": "admin", "Priority": "optional",
 		"Depends": "qemu-system-x86, qemu-utils, seabios", "Recommends": "", "Pre-Depends": "",
 	} {
 		if got := strings.TrimSpace(run(t, "dpkg-deb", "-f", b.Deb, field)); got != want {
@@ -141,12 +141,12 @@ func TestDebControl(t *testing.T) {
 }
 
 func TestRPMHeader(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	query := func(format string) string {
 		return strings.TrimSpace(run(t, "rpm", "-qp", "--queryformat", format, b.RPM))
 	}
 	for format, want := range map[string]string{
-		"%{NAME} %{VERSION} %{RELEASE} %{ARCH}": "vmctl " + packed + " 1 x86_64",
+		"%{NAME} %{VERSION} %{RELEASE} %{ARCH}": "vmctl " + testPackageVersion + " 1 x86_64",
 		"%{LICENSE}":                            "Apache-2.0",
 		"%{BUILDHOST} %{BUILDTIME}":             "localhost 1700000000",
 	} {

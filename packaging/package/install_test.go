@@ -95,9 +95,9 @@ func (h host) dpkg(t *testing.T, args ...string) string {
 	return out
 }
 
-func (h host) tryDpkg(args ...string) (said string, _ error) {
-	words := append([]string{"--root=" + h.root, "--force-depends", "--log=/dev/null"}, args...)
-	cmd := exec.Command("dpkg", words...)
+func (h host) tryDpkg(args ...string) (output string, _ error) {
+	argv := append([]string{"--root=" + h.root, "--force-depends", "--log=/dev/null"}, args...)
+	cmd := exec.Command("dpkg", argv...)
 	cmd.Env = []string{"PATH=/bin:/sbin:/usr/bin:/usr/sbin", "DEBIAN_FRONTEND=noninteractive"}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -105,21 +105,21 @@ func (h host) tryDpkg(args ...string) (said string, _ error) {
 
 // script runs a maintainer script in the chroot with the arguments that a package manager would
 // pass. It returns the script's output and whether the script succeeded.
-func (h host) script(t *testing.T, text string, words ...string) (said string, done bool) {
+func (h host) script(t *testing.T, text string, argv ...string) (output string, ok bool) {
 	t.Helper()
 	h.write(t, "tmp/script", text, 0o755)
-	cmd := exec.Command("/bin/sh", append([]string{"/tmp/script"}, words...)...)
+	cmd := exec.Command("/bin/sh", append([]string{"/tmp/script"}, argv...)...)
 	cmd.Dir, cmd.Env = "/", []string{"PATH=/bin"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: h.root}
 	out, err := cmd.CombinedOutput()
 	if exit := new(exec.ExitError); err != nil && !errors.As(err, &exit) {
-		t.Fatalf("script %v: %v: %s", words, err, out)
+		t.Fatalf("script %v: %v: %s", argv, err, out)
 	}
 	return string(out), err == nil
 }
 
 func TestInstallUpgradeRemovePurge(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	h := newHost(t, true)
 	wants := "etc/systemd/system/multi-user.target.wants/vmctl.service"
 	expect := func(step, want string) {
@@ -151,8 +151,8 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 	h.mkdir(t, "var/lib/vmctl-witness")
 	h.write(t, "var/lib/vmctl/guests/1/disks/d0", "precious", 0o600)
 	h.write(t, "proc/42/cmdline", "/usr/bin/vmctl\x00guard\x00/run/vmctl/g/4a1b2c3d/guard.json\x00", 0o644)
-	if said, err := h.tryDpkg("--remove", "vmctl"); err == nil || !h.exists("usr/bin/vmctl") || !strings.Contains(said, "guests still run on this host") {
-		t.Errorf("removed below a guest: %v: %s", err, said)
+	if output, err := h.tryDpkg("--remove", "vmctl"); err == nil || !h.exists("usr/bin/vmctl") || !strings.Contains(output, "guests still run on this host") {
+		t.Errorf("removed below a guest: %v: %s", err, output)
 	}
 	if calls := h.calls(); !strings.HasPrefix(calls, "stop vmctl.service; start vmctl.service; ") {
 		t.Errorf("the agent of a guest that stays does not run: %s", calls)
@@ -164,7 +164,7 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 		t.Error("remove: the program and its links go, the configuration stays")
 	}
 
-	said := h.dpkg(t, "--purge", "vmctl")
+	output := h.dpkg(t, "--purge", "vmctl")
 	expect("purge", "daemon-reload")
 	if h.exists("etc/vmctl") || h.exists("usr/share/doc/vmctl") || h.exists("var/lib/vmctl-witness") {
 		t.Error("purge leaves the configuration or empty directories")
@@ -172,15 +172,15 @@ func TestInstallUpgradeRemovePurge(t *testing.T) {
 	if data, _ := os.ReadFile(filepath.Join(h.root, "var/lib/vmctl/guests/1/disks/d0")); string(data) != "precious" {
 		t.Error("purge deleted a guest's disk")
 	}
-	if !strings.Contains(said, "/var/lib/vmctl is kept") || strings.Contains(said, "vmctl-witness is kept") {
-		t.Errorf("purge says: %s", said)
+	if !strings.Contains(output, "/var/lib/vmctl is kept") || strings.Contains(output, "vmctl-witness is kept") {
+		t.Errorf("purge says: %s", output)
 	}
 }
 
 // TestInstallIntoImage proves that the scripts do not call systemctl when systemd is not running,
 // as during an image build.
 func TestInstallIntoImage(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	h := newHost(t, false)
 	h.dpkg(t, "-i", b.Deb)
 	h.dpkg(t, "-i", b.Deb)
@@ -193,7 +193,7 @@ func TestInstallIntoImage(t *testing.T) {
 // scripts returns the maintainer scripts of the .deb and the .rpm by name.
 func scripts(t *testing.T) map[string]string {
 	t.Helper()
-	b := built(t)
+	b := sharedBuild(t)
 	found := map[string]string{}
 	for _, name := range []string{"postinst", "prerm", "postrm"} {
 		data, err := os.ReadFile(filepath.Join(b.control, name))
@@ -221,16 +221,16 @@ func TestScripts(t *testing.T) {
 	const (
 		restartWitness = "daemon-reload; try-restart vmctl-witness.service"
 
-		emptied  = "vmctl node status; vmctl node shutdown; stop vmctl.service; "
+		drained  = "vmctl node status; vmctl node shutdown; stop vmctl.service; "
 		refused  = "stop vmctl.service; start vmctl.service"
 		disabled = "--no-reload disable --now vmctl.service vmctl-witness.service"
 	)
 	for _, c := range []struct {
-		script string
-		words  string
-		state  string // host state: enabled, broken, mistake, guests, agent or slow (both imply guests), disks
-		calls  string
-		says   string // expected in the output; if empty, there must be no output
+		script     string
+		argv       string
+		state      string // host state: enabled, broken, mistake, guests, agent or slow (both imply guests), disks
+		calls      string
+		wantOutput string // expected in the output; if empty, there must be no output
 	}{
 		{"postinst", "configure", "", "daemon-reload", ""},
 		{"postinst", "configure 0.1", "", restart, ""},
@@ -242,8 +242,8 @@ func TestScripts(t *testing.T) {
 		{"prerm", "upgrade 0.2", "guests", "", ""},
 		{"prerm", "upgrade 0.2", "agent", "", ""},
 		{"prerm", "remove", "", "stop vmctl.service; stop vmctl-witness.service", ""},
-		{"prerm", "remove", "agent", emptied + "stop vmctl-witness.service", "till goes on on the peer"},
-		{"prerm", "remove", "slow", emptied + "stop vmctl-witness.service", "till goes on on the peer"},
+		{"prerm", "remove", "agent", drained + "stop vmctl-witness.service", "till goes on on the peer"},
+		{"prerm", "remove", "slow", drained + "stop vmctl-witness.service", "till goes on on the peer"},
 		{"prerm", "remove", "guests", refused, "processes by hand: 1 42"},
 		{"postrm", "upgrade 0.2", "disks", "", ""},
 		{"postrm", "remove", "disks", "daemon-reload", ""},
@@ -256,13 +256,13 @@ func TestScripts(t *testing.T) {
 		{"preun", "1", "guests", "", ""},
 		{"preun", "1", "agent", "", ""},
 		{"preun", "0", "", "stop vmctl.service; " + disabled, ""},
-		{"preun", "0", "agent", emptied + disabled, "till goes on on the peer"},
-		{"preun", "0", "slow", emptied + disabled, "till goes on on the peer"},
+		{"preun", "0", "agent", drained + disabled, "till goes on on the peer"},
+		{"preun", "0", "slow", drained + disabled, "till goes on on the peer"},
 		{"preun", "0", "guests", refused, "processes by hand: 1 42"},
 		{"postun", "1", "disks", "daemon-reload", ""},
 		{"postun", "0", "disks", "daemon-reload", "/var/lib/vmctl is kept"},
 	} {
-		t.Run(fmt.Sprintf("%s %s %s", c.script, c.words, c.state), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s %s %s", c.script, c.argv, c.state), func(t *testing.T) {
 			h := newHost(t, true)
 			switch c.state {
 			case "guests", "agent", "slow":
@@ -278,15 +278,15 @@ func TestScripts(t *testing.T) {
 			default:
 				h.write(t, c.state, "", 0o644)
 			}
-			said, done := h.script(t, all[c.script], strings.Fields(c.words)...)
-			if done == (c.calls == refused) {
-				t.Errorf("it succeeded: %t", done)
+			output, ok := h.script(t, all[c.script], strings.Fields(c.argv)...)
+			if ok == (c.calls == refused) {
+				t.Errorf("it succeeded: %t", ok)
 			}
 			if got := h.calls(); got != c.calls {
 				t.Errorf("systemctl was asked %q, want %q", got, c.calls)
 			}
-			if !strings.Contains(said, c.says) || c.says == "" && said != "" {
-				t.Errorf("it says %q, want %q", said, c.says)
+			if !strings.Contains(output, c.wantOutput) || c.wantOutput == "" && output != "" {
+				t.Errorf("it says %q, want %q", output, c.wantOutput)
 			}
 			if c.state == "disks" && !h.exists("var/lib/vmctl/guests/1") {
 				t.Error("a guest is gone")
@@ -299,9 +299,9 @@ func TestScripts(t *testing.T) {
 // command.
 func TestScriptsUseNoNetwork(t *testing.T) {
 	for name, text := range scripts(t) {
-		for _, word := range []string{"apt", "dnf", "yum", "curl", "wget", "http", "/dev/tcp", "ping", "ssh", "rm -r", "kill", "vmctl vm "} {
-			if strings.Contains(text, word) {
-				t.Errorf("%s has %q", name, word)
+		for _, forbidden := range []string{"apt", "dnf", "yum", "curl", "wget", "http", "/dev/tcp", "ping", "ssh", "rm -r", "kill", "vmctl vm "} {
+			if strings.Contains(text, forbidden) {
+				t.Errorf("%s has %q", name, forbidden)
 			}
 		}
 	}

@@ -13,22 +13,22 @@ import (
 
 // thirdPartyLicences returns the licence texts of everything that is linked or embedded into the
 // binary. Most of these licences require that they are distributed with it.
-func thirdParty(ctx context.Context, root string) ([]byte, error) {
+func thirdPartyLicences(ctx context.Context, root string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, "go", "list", "-deps", "-f",
 		"{{with .Module}}{{if not .Main}}{{.Path}} {{.Version}} {{.Dir}}{{end}}{{end}}", ".")
 	cmd.Dir = root
-	cmd.Env = append(os.Environ(), target...)
+	cmd.Env = append(os.Environ(), targetEnv...)
 	listed, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("list the libraries that are linked: %w", err)
 	}
-	goroot, err := output(ctx, root, "go", "env", "GOROOT", "GOVERSION")
+	goroot, err := commandOutput(ctx, root, "go", "env", "GOROOT", "GOVERSION")
 	if err != nil {
 		return nil, err
 	}
 	directory, version, _ := strings.Cut(goroot, "\n")
 	modules := append(strings.Split(strings.TrimSpace(string(listed)), "\n"), "Go "+version+" "+directory)
-	scripts, err := vendored(root)
+	scripts, err := vendoredLibraries(root)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func thirdParty(ctx context.Context, root string) ([]byte, error) {
 		if len(parts) != 3 {
 			continue // the standard library or vmctl itself
 		}
-		text, err := licence(parts[2])
+		text, err := readLicences(parts[2])
 		if err != nil {
 			return nil, fmt.Errorf("licence of %s: %w", parts[0], err)
 		}
@@ -51,7 +51,7 @@ func thirdParty(ctx context.Context, root string) ([]byte, error) {
 
 // vendoredLibraries returns the web console's vendored JavaScript libraries, each as "name version
 // directory".
-func vendored(root string) (libraries []string, err error) {
+func vendoredLibraries(root string) (libraries []string, err error) {
 	dir := filepath.Join(root, "node/web/pages/vendor")
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -69,7 +69,7 @@ func vendored(root string) (libraries []string, err error) {
 
 // readLicences returns the concatenated licence and notice files in dir. It fails if there are
 // none.
-func licence(dir string) ([]byte, error) {
+func readLicences(dir string) ([]byte, error) {
 	var text []byte
 	entries, err := os.ReadDir(dir)
 	if err != nil {

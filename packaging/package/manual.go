@@ -12,7 +12,7 @@ import (
 
 // renderManPage returns the roff source of vmctl(8): a hand-written head and tail around the --help
 // output of every command.
-func manual(ctx context.Context, program, root string, date time.Time) ([]byte, error) {
+func renderManPage(ctx context.Context, program, root string, date time.Time) ([]byte, error) {
 	var page bytes.Buffer
 	fmt.Fprintf(&page, ".TH VMCTL 8 %s vmctl \"System administration\"\n", date.Format(time.DateOnly))
 	files := filepath.Join(root, "packaging", "package", "files")
@@ -34,23 +34,23 @@ func manual(ctx context.Context, program, root string, date time.Time) ([]byte, 
 }
 
 // maxCommandDepth limits the recursion in case the binary lists subcommands endlessly.
-const commandDepth = 4
+const maxCommandDepth = 4
 
-func describeCommands(ctx context.Context, page *bytes.Buffer, program string, words []string) error {
-	listed, err := output(ctx, "", program, append(words, "--generate-bash-completion")...)
+func describeCommands(ctx context.Context, page *bytes.Buffer, program string, parent []string) error {
+	listed, err := commandOutput(ctx, "", program, append(parent, "--generate-bash-completion")...)
 	if err != nil {
 		return err
 	}
 	for name := range strings.FieldsSeq(listed) {
-		if name == "help" || name == "h" || len(words) == commandDepth {
+		if name == "help" || name == "h" || len(parent) == maxCommandDepth {
 			continue
 		}
-		command := append(words[:len(words):len(words)], name)
-		help, err := output(ctx, "", program, append(command, "--help")...)
+		command := append(parent[:len(parent):len(parent)], name)
+		help, err := commandOutput(ctx, "", program, append(command, "--help")...)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(page, ".SS \"vmctl %s\"\n%s", strings.Join(command, " "), helpText(help))
+		fmt.Fprintf(page, ".SS \"vmctl %s\"\n%s", strings.Join(command, " "), helpToRoff(help))
 		if err := describeCommands(ctx, page, program, command); err != nil {
 			return err
 		}
@@ -60,24 +60,24 @@ func describeCommands(ctx context.Context, page *bytes.Buffer, program string, w
 
 // helpToRoff converts a command's --help output to roff. The summary in the NAME section becomes a
 // paragraph, and the rest is preformatted.
-func helpText(help string) string {
+func helpToRoff(help string) string {
 	var text strings.Builder
 	name, rest, _ := strings.Cut(strings.TrimPrefix(help, "NAME:\n"), "\n")
 	if _, usage, ok := strings.Cut(name, " - "); ok {
-		text.WriteString(escape(usage) + "\n")
+		text.WriteString(escapeRoff(usage) + "\n")
 	}
 	text.WriteString(".PP\n.nf\n")
 	for line := range strings.Lines(strings.Trim(rest, "\n") + "\n") {
-		text.WriteString(escape(strings.TrimRight(line, " \n")) + "\n")
+		text.WriteString(escapeRoff(strings.TrimRight(line, " \n")) + "\n")
 	}
 	text.WriteString(".fi\n")
 	return text.String()
 }
 
-var roff = strings.NewReplacer(`\`, `\e`, "-", `\-`, "`", `\(ga`, "'", `\(aq`)
+var roffEscaper = strings.NewReplacer(`\`, `\e`, "-", `\-`, "`", `\(ga`, "'", `\(aq`)
 
-func escape(line string) string {
-	line = roff.Replace(line)
+func escapeRoff(line string) string {
+	line = roffEscaper.Replace(line)
 	if strings.HasPrefix(line, ".") {
 		return `\&` + line
 	}

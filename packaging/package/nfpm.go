@@ -17,7 +17,7 @@ const (
 )
 
 // ensureNfpm returns the path of the cached nfpm binary, which it installs on first use.
-func nfpm(ctx context.Context, root string, log io.Writer) (string, error) {
+func ensureNfpm(ctx context.Context, root string, log io.Writer) (string, error) {
 	dir := filepath.Join(root, ".cache", "nfpm-"+nfpmVersion)
 	program := filepath.Join(dir, "nfpm")
 	if _, err := os.Stat(program); err == nil {
@@ -29,19 +29,19 @@ func nfpm(ctx context.Context, root string, log io.Writer) (string, error) {
 	}
 	// Install into a temporary directory and rename, because another build may be installing nfpm
 	// concurrently.
-	fresh, err := os.MkdirTemp(dir, "new")
+	tempDir, err := os.MkdirTemp(dir, "new")
 	if err != nil {
 		return "", fmt.Errorf("make the cache of nfpm: %w", err)
 	}
-	defer os.RemoveAll(fresh)
+	defer os.RemoveAll(tempDir)
 	cmd := exec.CommandContext(ctx, "go", "install", nfpmModule+"@"+nfpmVersion)
-	cmd.Dir = fresh
+	cmd.Dir = tempDir
 	// nfpm runs on this machine, regardless of the packages' target platform.
-	cmd.Env = append(os.Environ(), "GOBIN="+fresh, "GOFLAGS=-trimpath "+undebugged, "GOOS=", "GOARCH=", "CGO_ENABLED=0")
+	cmd.Env = append(os.Environ(), "GOBIN="+tempDir, "GOFLAGS=-trimpath "+noDWARFFlag, "GOOS=", "GOARCH=", "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("install nfpm %s: %w: %s", nfpmVersion, err, lastLine(out))
 	}
-	if err := os.Rename(filepath.Join(fresh, "nfpm"), program); err != nil {
+	if err := os.Rename(filepath.Join(tempDir, "nfpm"), program); err != nil {
 		return "", fmt.Errorf("install nfpm: %w", err)
 	}
 	return program, nil

@@ -13,7 +13,7 @@ import (
 // stageDocs copies README.md, CHANGELOG.md and docs/*.md to the staging directory in their source
 // layout, so that links between them keep working. A link to a file that is not packaged is
 // replaced by its text.
-func pages(root, stage string) error {
+func stageDocs(root, stage string) error {
 	names := []string{"README.md", "CHANGELOG.md"}
 	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	if err != nil {
@@ -31,14 +31,14 @@ func pages(root, stage string) error {
 	if err := os.Chmod(docs, 0o755); err != nil {
 		return fmt.Errorf("make the directory of pages: %w", err)
 	}
-	packed := slices.Concat(names, []string{"LICENSE", "docs"})
+	packaged := slices.Concat(names, []string{"LICENSE", "docs"})
 	for _, name := range names {
 		text, err := os.ReadFile(filepath.Join(root, name))
 		if err != nil {
 			return fmt.Errorf("copy a page: %w", err)
 		}
 		to := filepath.Join(stage, name)
-		if err := os.WriteFile(to, []byte(unlink(string(text), path.Dir(name), packed)), 0o644); err != nil {
+		if err := os.WriteFile(to, []byte(stripUnpackagedLinks(string(text), path.Dir(name), packaged)), 0o644); err != nil {
 			return fmt.Errorf("copy a page: %w", err)
 		}
 		if err := os.Chmod(to, 0o644); err != nil {
@@ -54,11 +54,11 @@ var codeOrLink = regexp.MustCompile("(?sm)^ *```.*?^ *```|`[^`]+`|!?\\[((?:[^\\[
 
 // stripUnpackagedLinks replaces each link to a file that is not in packaged with the link's text.
 // dir is the directory of the document.
-func unlink(text, dir string, packed []string) string {
+func stripUnpackagedLinks(text, dir string, packaged []string) string {
 	return codeOrLink.ReplaceAllStringFunc(text, func(match string) string {
 		link := codeOrLink.FindStringSubmatch(match)
 		target, _, _ := strings.Cut(link[2], "#")
-		if target == "" || strings.Contains(target, ":") || slices.Contains(packed, path.Join(dir, target)) {
+		if target == "" || strings.Contains(target, ":") || slices.Contains(packaged, path.Join(dir, target)) {
 			return match
 		}
 		return link[1]

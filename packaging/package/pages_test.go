@@ -9,15 +9,15 @@ import (
 	"testing"
 )
 
-func TestUnlink(t *testing.T) {
-	packed := []string{"README.md", "LICENSE", "docs", "docs/guests.md"}
+func TestStripUnpackagedLinks(t *testing.T) {
+	packaged := []string{"README.md", "LICENSE", "docs", "docs/guests.md"}
 	for _, test := range []struct{ dir, text, want string }{
 		{".", "[how](DESIGN.md) [all](docs) [guests](docs/guests.md#disks)", "how [all](docs) [guests](docs/guests.md#disks)"},
 		{"docs", "[home](../README.md) [how](../DESIGN.md#4) [here](#here) [`vm`](guests.md)", "[home](../README.md) how [here](#here) [`vm`](guests.md)"},
 		{"docs", "[`Step`](../ha/core.go) [out](https://example.org/x.md) ![a picture](a.png)", "`Step` [out](https://example.org/x.md) a picture"},
 		{"docs", "`[a](b)`\n```\n[a](b)\n```\n[a](b)", "`[a](b)`\n```\n[a](b)\n```\na"},
 	} {
-		if got := unlink(test.text, test.dir, packed); got != test.want {
+		if got := stripUnpackagedLinks(test.text, test.dir, packaged); got != test.want {
 			t.Errorf("%q became %q, want %q", test.text, got, test.want)
 		}
 	}
@@ -25,11 +25,11 @@ func TestUnlink(t *testing.T) {
 
 // TestPackagedDocLinks proves that every relative link in the packaged documentation points to a
 // packaged file.
-func TestLinksOfPackedPages(t *testing.T) {
+func TestPackagedDocLinks(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^()\s#]+)`)
 	code := regexp.MustCompile("(?sm)^ *```.*?^ *```")
 	pages := 0
-	err := filepath.WalkDir(filepath.Join(built(t).tree, "usr/share/doc/vmctl"), func(page string, _ fs.DirEntry, err error) error {
+	err := filepath.WalkDir(filepath.Join(sharedBuild(t).tree, "usr/share/doc/vmctl"), func(page string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(page) != ".md" {
 			return err
 		}

@@ -33,7 +33,7 @@ func FindRoot() (string, error) {
 func sourceDate(ctx context.Context, root string) (time.Time, error) {
 	text := os.Getenv("SOURCE_DATE_EPOCH")
 	if text == "" {
-		out, err := output(ctx, root, "git", "log", "-1", "--format=%ct")
+		out, err := commandOutput(ctx, root, "git", "log", "-1", "--format=%ct")
 		if err != nil {
 			return time.Date(1980, 1, 1, 0, 0, 0, 0, time.UTC), nil
 		}
@@ -47,8 +47,8 @@ func sourceDate(ctx context.Context, root string) (time.Time, error) {
 }
 
 // gitDescribe returns the output of `git describe` for root, or "0.0.0" if that fails.
-func describe(ctx context.Context, root string) string {
-	if out, err := output(ctx, root, "git", "describe", "--tags", "--always", "--dirty"); err == nil && out != "" {
+func gitDescribe(ctx context.Context, root string) string {
+	if out, err := commandOutput(ctx, root, "git", "describe", "--tags", "--always", "--dirty"); err == nil && out != "" {
 		return out
 	}
 	return "0.0.0"
@@ -56,12 +56,12 @@ func describe(ctx context.Context, root string) string {
 
 // commandOutput runs a program in dir and returns its trimmed standard output. An error includes
 // the program's standard error.
-func output(ctx context.Context, dir, program string, args ...string) (string, error) {
-	var out, said bytes.Buffer
+func commandOutput(ctx context.Context, dir, program string, args ...string) (string, error) {
+	var out, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &said
+	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &out, &stderr
 	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s %s: %w: %s", program, strings.Join(args, " "), err, strings.TrimSpace(said.String()))
+		return "", fmt.Errorf("%s %s: %w: %s", program, strings.Join(args, " "), err, strings.TrimSpace(stderr.String()))
 	}
 	return strings.TrimSpace(out.String()), nil
 }

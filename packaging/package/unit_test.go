@@ -10,9 +10,9 @@ import (
 )
 
 // readUnit returns the KEY=VALUE settings of a packaged systemd unit.
-func unit(t *testing.T, name string) map[string][]string {
+func readUnit(t *testing.T, name string) map[string][]string {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join(built(t).tree, "usr/lib/systemd/system", name))
+	data, err := os.ReadFile(filepath.Join(sharedBuild(t).tree, "usr/lib/systemd/system", name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +26,7 @@ func unit(t *testing.T, name string) map[string][]string {
 }
 
 func TestAgentUnit(t *testing.T) {
-	settings := unit(t, "vmctl.service")
+	settings := readUnit(t, "vmctl.service")
 	for key, want := range map[string]string{
 		"Type": "notify", "NotifyAccess": "main", "WatchdogSec": "10",
 		"ExecStart": "/usr/bin/vmctl node run --config /etc/vmctl/vmctl.yaml",
@@ -62,7 +62,7 @@ func TestAgentUnit(t *testing.T) {
 }
 
 func TestWitnessUnit(t *testing.T) {
-	settings := unit(t, "vmctl-witness.service")
+	settings := readUnit(t, "vmctl-witness.service")
 	for key, want := range map[string]string{
 		"Type": "notify", "ExecStart": "/usr/bin/vmctl witness run --state-dir /var/lib/vmctl-witness",
 		"DynamicUser": "yes", "StateDirectory": "vmctl-witness", "StateDirectoryMode": "0700", "CapabilityBoundingSet": "",
@@ -84,7 +84,7 @@ func TestUnitsVerify(t *testing.T) {
 		t.Log("no systemd-analyze here: only the settings above are checked")
 		return
 	}
-	b := built(t)
+	b := sharedBuild(t)
 	for _, name := range []string{"vmctl.service", "vmctl-witness.service"} {
 		data, err := os.ReadFile(filepath.Join(b.tree, "usr/lib/systemd/system", name))
 		if err != nil {

@@ -45,7 +45,7 @@ func releasedPackages(t *testing.T) Packages {
 	return p
 }
 
-const edited = "listen: 192.0.2.10:7440\n"
+const editedConfig = "listen: 192.0.2.10:7440\n"
 
 func (h host) settings(t *testing.T) string {
 	t.Helper()
@@ -60,18 +60,18 @@ func (h host) settings(t *testing.T) string {
 // edited as the README instructs, without prompting and without changing the file. A prompt would
 // fail here, because dpkg has no input.
 func TestUpgradeFromTheReleaseKeepsSettings(t *testing.T) {
-	old, b := releasedPackages(t), built(t)
+	old, b := releasedPackages(t), sharedBuild(t)
 	h := newHost(t, true)
 	h.dpkg(t, "-i", old.Deb)
-	h.write(t, "etc/vmctl/vmctl.yaml", edited, 0o644)
+	h.write(t, "etc/vmctl/vmctl.yaml", editedConfig, 0o644)
 	for _, step := range []string{"upgrade", "the same again"} {
 		h.dpkg(t, "-i", b.Deb)
-		if got := h.settings(t); got != edited {
+		if got := h.settings(t); got != editedConfig {
 			t.Errorf("%s: the settings are %q", step, got)
 		}
 	}
 	h.dpkg(t, "--remove", "vmctl")
-	if got := h.settings(t); got != edited {
+	if got := h.settings(t); got != editedConfig {
 		t.Errorf("remove: the settings are %q", got)
 	}
 	h.dpkg(t, "--purge", "vmctl")
@@ -81,15 +81,15 @@ func TestUpgradeFromTheReleaseKeepsSettings(t *testing.T) {
 }
 
 func TestRPMUpgradeFromTheReleaseKeepsSettings(t *testing.T) {
-	old, b := releasedPackages(t), built(t)
+	old, b := releasedPackages(t), sharedBuild(t)
 	h := newHost(t, true)
 	for _, step := range []string{old.RPM, b.RPM} {
 		run(t, "rpm", "--root="+h.root, "--dbpath=/var/lib/rpm", "--nodeps", "--nosignature", "-U", step)
 		if step == old.RPM {
-			h.write(t, "etc/vmctl/vmctl.yaml", edited, 0o644)
+			h.write(t, "etc/vmctl/vmctl.yaml", editedConfig, 0o644)
 		}
 	}
-	if got := h.settings(t); got != edited {
+	if got := h.settings(t); got != editedConfig {
 		t.Errorf("the settings are %q", got)
 	}
 	if saved, _ := filepath.Glob(filepath.Join(h.root, "etc/vmctl/*.rpmsave")); len(saved) > 0 {

@@ -8,15 +8,15 @@ import (
 )
 
 var (
-	released = regexp.MustCompile(`^v?(\d+\.\d+(?:\.\d+)*)(?:-?((?:alpha|beta|rc)[.\d]*))?(?:-(\d+)-g([0-9a-f]+))?(-dirty)?$`)
-	untagged = regexp.MustCompile(`^([0-9a-f]{7,40})(-dirty)?$`)
+	taggedPattern   = regexp.MustCompile(`^v?(\d+\.\d+(?:\.\d+)*)(?:-?((?:alpha|beta|rc)[.\d]*))?(?:-(\d+)-g([0-9a-f]+))?(-dirty)?$`)
+	untaggedPattern = regexp.MustCompile(`^([0-9a-f]{7,40})(-dirty)?$`)
 )
 
 // Version converts the output of `git describe` into a version that both dpkg and rpm sort
 // correctly: a release candidate before its release, and later commits after the release. In a
 // repository without tags, versions sort by commit time.
 func Version(described string, committed time.Time) (string, error) {
-	if m := released.FindStringSubmatch(described); m != nil {
+	if m := taggedPattern.FindStringSubmatch(described); m != nil {
 		version := m[1]
 		if m[2] != "" {
 			version += "~" + m[2]
@@ -33,7 +33,7 @@ func Version(described string, committed time.Time) (string, error) {
 		}
 		return version, nil
 	}
-	if m := untagged.FindStringSubmatch(described); m != nil {
+	if m := untaggedPattern.FindStringSubmatch(described); m != nil {
 		return "0.0.0+" + committed.UTC().Format("20060102150405") + ".g" + m[1] + strings.Replace(m[2], "-", ".", 1), nil
 	}
 	return "", fmt.Errorf("%q is no version a package can have: use one like 1.2.3 or v1.2.3-rc1", described)

@@ -72,15 +72,15 @@ func TestSourceDate(t *testing.T) {
 	if date, err := sourceDate(t.Context(), dir); err != nil || date.Year() != 1980 {
 		t.Errorf("without git: %v, %v", date, err)
 	}
-	for _, words := range [][]string{
+	for _, args := range [][]string{
 		{"init", "-q"},
 		{"-c", "user.name=x", "-c", "user.email=x@localhost", "commit", "-q", "--allow-empty", "-m", "x"},
 	} {
-		cmd := exec.Command("git", words...)
+		cmd := exec.Command("git", args...)
 		cmd.Dir = dir
 		cmd.Env = append(cmd.Environ(), "GIT_COMMITTER_DATE=1600000000 +0200")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("git %v: %v: %s", words, err, out)
+			t.Fatalf("git %v: %v: %s", args, err, out)
 		}
 	}
 	if date, err := sourceDate(t.Context(), dir); err != nil || date.Unix() != 1600000000 {

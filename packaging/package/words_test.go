@@ -18,7 +18,7 @@ import (
 // TestManual proves that the manual page documents the public commands and flags, omits the hidden
 // commands and uses only known roff macros.
 func TestManual(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	file, err := os.Open(filepath.Join(b.tree, "usr/share/man/man8/vmctl.8.gz"))
 	if err != nil {
 		t.Fatal(err)
@@ -54,7 +54,7 @@ func TestManual(t *testing.T) {
 	}
 	macros := []string{".TH", ".SH", ".SS", ".PP", ".nf", ".fi", ".B", ".BR", ".I", ".IR", ".RB", ".RI", ".TP"}
 	for line := range strings.Lines(page) {
-		if word, _, _ := strings.Cut(strings.TrimSpace(line), " "); strings.HasPrefix(line, ".") && !slices.Contains(macros, word) {
+		if macro, _, _ := strings.Cut(strings.TrimSpace(line), " "); strings.HasPrefix(line, ".") && !slices.Contains(macros, macro) {
 			t.Errorf("unknown macro: %s", line)
 		}
 		if strings.HasPrefix(line, "'") {
@@ -63,29 +63,29 @@ func TestManual(t *testing.T) {
 	}
 }
 
-func TestHelpText(t *testing.T) {
-	got := helpText("NAME:\n   vmctl x - do it\n\nUSAGE:\n   vmctl x\n.dot 'quote' C:\\\n")
+func TestHelpToRoff(t *testing.T) {
+	got := helpToRoff("NAME:\n   vmctl x - do it\n\nUSAGE:\n   vmctl x\n.dot 'quote' C:\\\n")
 	if want := "do it\n.PP\n.nf\nUSAGE:\n   vmctl x\n\\&.dot \\(aqquote\\(aq C:\\e\n.fi\n"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
 
-var commented = regexp.MustCompile(`(?m)^#([a-z-]+:|  +\S)`)
+var commentedSetting = regexp.MustCompile(`(?m)^#([a-z-]+:|  +\S)`)
 
 // TestConfiguration proves that the packaged configuration yields the defaults, and that it is
 // still valid and sets every option when all its examples are uncommented.
 func TestConfiguration(t *testing.T) {
-	packed := filepath.Join(built(t).tree, "usr/share/vmctl/vmctl.yaml")
-	config, err := node.ReadConfig(packed)
+	packaged := filepath.Join(sharedBuild(t).tree, "usr/share/vmctl/vmctl.yaml")
+	config, err := node.ReadConfig(packaged)
 	if err != nil || !reflect.DeepEqual(config, node.Config{}) {
 		t.Errorf("as packed: %+v, %v; want every default", config, err)
 	}
-	data, err := os.ReadFile(packed)
+	data, err := os.ReadFile(packaged)
 	if err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(t.TempDir(), "all.yaml")
-	if err := os.WriteFile(file, commented.ReplaceAll(data, []byte("$1")), 0o644); err != nil {
+	if err := os.WriteFile(file, commentedSetting.ReplaceAll(data, []byte("$1")), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	if config, err = node.ReadConfig(file); err != nil {
@@ -100,7 +100,7 @@ func TestConfiguration(t *testing.T) {
 }
 
 func TestCompletion(t *testing.T) {
-	b := built(t)
+	b := sharedBuild(t)
 	const script = `source "$1"; shift
 COMP_WORDS=("$@"); COMP_CWORD=$(($# - 1)); _vmctl; printf '%s\n' "${COMPREPLY[@]}"`
 	for line, want := range map[string]string{

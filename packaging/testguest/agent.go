@@ -44,9 +44,9 @@ func fetchProgram(ctx context.Context, dir, name, path string) (map[string]strin
 		if strings.Contains(line, "not found") {
 			return nil, fmt.Errorf("%s needs a library that is not here: %s", name, strings.TrimSpace(line))
 		}
-		for _, word := range strings.Fields(line) {
-			if strings.HasPrefix(word, "/") {
-				files[word[1:]] = word
+		for _, field := range strings.Fields(line) {
+			if strings.HasPrefix(field, "/") {
+				files[field[1:]] = field
 				break
 			}
 		}

@@ -18,32 +18,32 @@ import (
 )
 
 // waitTimeout limits every wait for the guest. It allows for emulation on a busy machine.
-const patience = 90 * time.Second
+const waitTimeout = 90 * time.Second
 
 // machine is a guest in a plain QEMU with user-mode networking. vmctl is not involved.
 type machine struct {
-	t       *testing.T
-	dir     string
-	image   Image
-	disks   []string
-	append  string       // extra kernel arguments
-	more    []string     // extra QEMU arguments
-	records *net.UDPConn // receives the datagram that the guest sends at every step
-	qemu    *exec.Cmd
-	exited  chan error
-	events  *json.Decoder
-	monitor net.Conn
-	http    string
-	echo    string
+	t          *testing.T
+	dir        string
+	image      Image
+	disks      []string
+	kernelArgs string       // extra kernel arguments
+	qemuArgs   []string     // extra QEMU arguments
+	records    *net.UDPConn // receives the datagram that the guest sends at every step
+	qemu       *exec.Cmd
+	exited     chan error
+	events     *json.Decoder
+	monitor    net.Conn
+	http       string
+	echo       string
 }
 
 // newMachine builds the guest image and creates its disks. The first disk is a copy of the base
 // image.
 func newMachine(t *testing.T, disks int) *machine {
 	t.Helper()
-	m := &machine{t: t, dir: t.TempDir(), append: "guest.rate=10 guest.dirty=500K"}
+	m := &machine{t: t, dir: t.TempDir(), kernelArgs: "guest.rate=10 guest.dirty=500K"}
 	var err error
-	if m.image, err = Build(t.Context(), cache(t)); err != nil {
+	if m.image, err = Build(t.Context(), cacheDir(t)); err != nil {
 		t.Fatal(err)
 	}
 	for i := range disks {
@@ -66,7 +66,7 @@ func newMachine(t *testing.T, disks int) *machine {
 }
 
 // cacheDir returns the directory in which `make guest` caches the guest image.
-func cache(t *testing.T) string {
+func cacheDir(t *testing.T) string {
 	t.Helper()
 	out, err := output(t.Context(), "", nil, "go", "list", "-m", "-f", "{{.Dir}}")
 	if err != nil {
@@ -95,7 +95,7 @@ func (m *machine) boot() work.Status {
 		"-nodefaults", "-no-user-config", "-vga", "none", "-display", "none",
 		"-accel", "tcg,thread=multi", "-cpu", "max", "-machine", "q35", "-m", "128M",
 		"-kernel", m.image.Kernel, "-initrd", m.image.Initrd,
-		"-append", fmt.Sprintf(KernelWords+" guest.ip=10.0.2.15/24 guest.gw=10.0.2.2 guest.record=10.0.2.2:%d %s", m.records.LocalAddr().(*net.UDPAddr).Port, m.append),
+		"-append", fmt.Sprintf(KernelArgs+" guest.ip=10.0.2.15/24 guest.gw=10.0.2.2 guest.record=10.0.2.2:%d %s", m.records.LocalAddr().(*net.UDPAddr).Port, m.kernelArgs),
 		"-serial", "file:" + m.serial(), "-qmp", "unix:" + socket + ",server=on,wait=off",
 		"-device", "pvpanic-pci", "-action", "panic=pause",
 		"-netdev", fmt.Sprintf("user,id=n0,hostfwd=tcp:127.0.0.1:%d-:80,hostfwd=udp:127.0.0.1:%d-:7", web, echo),
@@ -104,9 +104,9 @@ func (m *machine) boot() work.Status {
 	for _, disk := range m.disks {
 		args = append(args, "-drive", "if=virtio,format=raw,file="+disk)
 	}
-	m.qemu = exec.Command("qemu-system-x86_64", append(args, m.more...)...)
-	said := &bytes.Buffer{}
-	m.qemu.Stderr = said
+	m.qemu = exec.Command("qemu-system-x86_64", append(args, m.qemuArgs...)...)
+	stderr := &bytes.Buffer{}
+	m.qemu.Stderr = stderr
 	if err := m.qemu.Start(); err != nil {
 		m.t.Fatal(err)
 	}
@@ -118,12 +118,12 @@ func (m *machine) boot() work.Status {
 		<-exited
 		if m.t.Failed() {
 			console, _ := os.ReadFile(m.serial())
-			m.t.Logf("QEMU: %s\nconsole: %s", said, console)
+			m.t.Logf("QEMU: %s\nconsole: %s", stderr, console)
 		}
 	})
 	m.connect(socket)
 	var status work.Status
-	m.await("the guest answers", func() (err error) { status, err = m.ask(); return err })
+	m.await("the guest answers", func() (err error) { status, err = m.status(); return err })
 	return status
 }
 
@@ -152,7 +152,7 @@ func (m *machine) stop() {
 	if _, err := fmt.Fprintln(m.monitor, `{"execute": "stop", "id": "stop"}`); err != nil {
 		m.t.Fatal(err)
 	}
-	_ = m.monitor.SetReadDeadline(time.Now().Add(patience))
+	_ = m.monitor.SetReadDeadline(time.Now().Add(waitTimeout))
 	for {
 		var message struct {
 			ID    string          `json:"id"`
@@ -168,9 +168,9 @@ func (m *machine) stop() {
 }
 
 // waitEvent waits for the named QMP event.
-func (m *machine) event(name string) {
+func (m *machine) waitEvent(name string) {
 	m.t.Helper()
-	_ = m.monitor.SetReadDeadline(time.Now().Add(patience))
+	_ = m.monitor.SetReadDeadline(time.Now().Add(waitTimeout))
 	for {
 		var message struct {
 			Event string          `json:"event"`
@@ -185,7 +185,7 @@ func (m *machine) event(name string) {
 	}
 }
 
-func (m *machine) ask() (status work.Status, err error) {
+func (m *machine) status() (status work.Status, err error) {
 	data, err := m.get("/")
 	if err == nil {
 		err = json.Unmarshal(data, &status)
@@ -208,7 +208,7 @@ func (m *machine) get(path string) ([]byte, error) {
 // await polls try until it succeeds. It fails the test if QEMU exits or waitTimeout passes.
 func (m *machine) await(what string, try func() error) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(m.t.Context(), waitTimeout)
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -219,21 +219,21 @@ func (m *machine) await(what string, try func() error) {
 		}
 		select {
 		case <-tick.C:
-		case ended := <-m.exited:
-			m.exited <- ended
-			m.t.Fatalf("%s: QEMU ended (%v): %v", what, ended, err)
+		case exitErr := <-m.exited:
+			m.exited <- exitErr
+			m.t.Fatalf("%s: QEMU ended (%v): %v", what, exitErr, err)
 		case <-ctx.Done():
-			m.t.Fatalf("%s: not in %v: %v", what, patience, err)
+			m.t.Fatalf("%s: not in %v: %v", what, waitTimeout, err)
 		}
 	}
 }
 
 // waitCounter waits until the guest's counter reaches n, and fails the test if the guest reports
 // corruption.
-func (m *machine) reach(n uint64) (status work.Status) {
+func (m *machine) waitCounter(n uint64) (status work.Status) {
 	m.t.Helper()
 	m.await(fmt.Sprintf("counter %d", n), func() (err error) {
-		if status, err = m.ask(); err == nil && status.Counter < n {
+		if status, err = m.status(); err == nil && status.Counter < n {
 			err = fmt.Errorf("counter %d", status.Counter)
 		}
 		return err
@@ -245,7 +245,7 @@ func (m *machine) reach(n uint64) (status work.Status) {
 }
 
 // waitExit waits for QEMU to exit successfully.
-func (m *machine) ended() {
+func (m *machine) waitExit() {
 	m.t.Helper()
 	select {
 	case err := <-m.exited:
@@ -253,7 +253,7 @@ func (m *machine) ended() {
 		if err != nil {
 			m.t.Fatalf("QEMU: %v", err)
 		}
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		m.t.Fatal("QEMU does not end")
 	}
 }

@@ -17,27 +17,27 @@ import (
 const diskSize = 64 << 20
 
 // blockSize is the block size of the disk's file system.
-const block = 4096
+const blockSize = 4096
 
 // createDisk creates the disk image: an ext4 file system with a preallocated, zeroed log file,
 // which saves every guest from writing the log at boot. mkfs.ext4 does not allocate zero blocks of
 // the files that it copies, so createDisk fills the log with a pattern and zeroes those blocks in
 // the image afterwards.
-func makeDisk(ctx context.Context, dir, disk string) error {
-	full := bytes.Repeat([]byte("a block of log! "), block/16)
-	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, LogName), bytes.Repeat(full, work.LogSize/block), 0o644),
+func createDisk(ctx context.Context, dir, disk string) error {
+	pattern := bytes.Repeat([]byte("a block of log! "), blockSize/16)
+	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, LogName), bytes.Repeat(pattern, work.LogSize/blockSize), 0o644),
 		os.WriteFile(disk, nil, 0o644), os.Truncate(disk, diskSize)); err != nil {
 		return err
 	}
-	if err := run(ctx, "", nil, "mkfs.ext4", "-q", "-F", "-b", fmt.Sprint(block), "-E", "lazy_itable_init=0,lazy_journal_init=0", "-d", dir, disk); err != nil {
+	if err := run(ctx, "", nil, "mkfs.ext4", "-q", "-F", "-b", fmt.Sprint(blockSize), "-E", "lazy_itable_init=0,lazy_journal_init=0", "-d", dir, disk); err != nil {
 		return err
 	}
-	return empty(disk, full, work.LogSize/block)
+	return punchMatchingBlocks(disk, pattern, work.LogSize/blockSize)
 }
 
 // punchMatchingBlocks punches a hole for every block of a file that equals pattern. It fails unless
 // exactly want blocks match.
-func empty(path string, like []byte, want int) (err error) {
+func punchMatchingBlocks(path string, pattern []byte, want int) (err error) {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -48,12 +48,12 @@ func empty(path string, like []byte, want int) (err error) {
 		return err
 	}
 	found := 0
-	for at := 0; at < len(content); at += block {
-		if !bytes.Equal(content[at:at+block], like) {
+	for at := 0; at < len(content); at += blockSize {
+		if !bytes.Equal(content[at:at+blockSize], pattern) {
 			continue
 		}
 		found++
-		if err := unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(at), block); err != nil {
+		if err := unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, int64(at), blockSize); err != nil {
 			return fmt.Errorf("empty the log on %s: %w", path, err)
 		}
 	}

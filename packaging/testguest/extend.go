@@ -12,8 +12,8 @@ import (
 // Extend writes to path a copy of the image's initramfs with files added or replaced. files maps
 // guest paths to host paths.
 func (i Image) Extend(path string, files map[string]string) error {
-	more := &bytes.Buffer{}
-	archive := &cpio{out: more}
+	extra := &bytes.Buffer{}
+	archive := &cpio{out: extra}
 	archive.addTree(files)
 	archive.add("TRAILER!!!", 0, nil)
 	base, err := os.ReadFile(i.Initrd)
@@ -24,12 +24,12 @@ func (i Image) Extend(path string, files map[string]string) error {
 	for len(base)%4 != 0 {
 		base = append(base, 0)
 	}
-	return os.WriteFile(path, append(base, more.Bytes()...), 0o644)
+	return os.WriteFile(path, append(base, extra.Bytes()...), 0o644)
 }
 
 // BuildLoadGenerator is like Build, but replaces the workload with the benchmarks' load generator
 // (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to dir.
-func BuildBurdened(ctx context.Context, cacheDir, dir string) (Image, error) {
+func BuildLoadGenerator(ctx context.Context, cacheDir, dir string) (Image, error) {
 	image, err := Build(ctx, cacheDir)
 	if err != nil {
 		return Image{}, err

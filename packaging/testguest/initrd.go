@@ -33,7 +33,7 @@ func writeInitrd(path string, modules []string, workload string) (err error) {
 		name := fmt.Sprintf("%02d-%s", i, filepath.Base(module))
 		data, err := os.ReadFile(module)
 		if err == nil {
-			data, err = slimModule(data)
+			data, err = stripModule(data)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", module, err)
@@ -66,11 +66,11 @@ func (c *cpio) addFile(name, path string) {
 
 // addTree adds files and their parent directories. files maps archive paths to host paths.
 func (c *cpio) addTree(files map[string]string) {
-	made := map[string]bool{".": true}
+	added := map[string]bool{".": true}
 	var dir func(string)
 	dir = func(name string) {
-		if !made[name] {
-			made[name] = true
+		if !added[name] {
+			added[name] = true
 			dir(filepath.Dir(name))
 			c.add(name, 0o040755, nil)
 		}

@@ -16,7 +16,7 @@ type kernel struct {
 }
 
 // moduleNames lists the modules that the guest needs. moduleFiles resolves their dependencies.
-var wanted = []string{
+var moduleNames = []string{
 	"virtio_pci", "virtio_blk", "virtio_net", "virtio_console", "virtio_rng", "pvpanic-pci", "ext4", "button", "evdev", "softdog", "virtio_balloon",
 }
 
@@ -63,9 +63,9 @@ func kernelPackage(ctx context.Context) (string, error) {
 		if err != nil && update {
 			return "", err
 		}
-		for _, word := range strings.Fields(string(out)) {
-			if strings.HasPrefix(word, "linux-image-") && strings.HasSuffix(word, "-cloud-amd64") && word != "linux-image-cloud-amd64" {
-				return word, nil
+		for _, field := range strings.Fields(string(out)) {
+			if strings.HasPrefix(field, "linux-image-") && strings.HasSuffix(field, "-cloud-amd64") && field != "linux-image-cloud-amd64" {
+				return field, nil
 			}
 		}
 	}
@@ -76,15 +76,15 @@ func kernelPackage(ctx context.Context) (string, error) {
 // kernel have no file.
 func moduleFiles(ctx context.Context, root, version string) (files []string, err error) {
 	seen := map[string]bool{}
-	for _, module := range wanted {
+	for _, module := range moduleNames {
 		out, err := output(ctx, "", nil, "modprobe", "-d", root, "-S", version, "--show-depends", module)
 		if err != nil {
 			return nil, fmt.Errorf("find module %s: %w", module, err)
 		}
 		for _, line := range strings.Split(string(out), "\n") {
-			if words := strings.Fields(line); len(words) > 1 && words[0] == "insmod" && !seen[words[1]] {
-				seen[words[1]] = true
-				files = append(files, words[1])
+			if fields := strings.Fields(line); len(fields) > 1 && fields[0] == "insmod" && !seen[fields[1]] {
+				seen[fields[1]] = true
+				files = append(files, fields[1])
 			}
 		}
 	}

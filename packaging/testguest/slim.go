@@ -13,20 +13,20 @@ import (
 
 // btfSection holds BPF type information (BTF). The guest does not use it, but would spend boot time
 // parsing it.
-const typesSection = ".BTF"
+const btfSection = ".BTF"
 
 // unusedSections lists the kernel sections that the guest never reads.
-var unused = []string{typesSection, ".init.scratch"}
+var unusedSections = []string{btfSection, ".init.scratch"}
 
 // stripKernel returns a copy of a vmlinux ELF file with only the sections that the guest needs. A
 // third of Debian's kernel is padding, BSS and BTF. Size matters because the kernel is loaded at
 // every boot and copied to the peer.
-func slim(kernel []byte) ([]byte, error) {
+func stripKernel(kernel []byte) ([]byte, error) {
 	in, err := elf.NewFile(bytes.NewReader(kernel))
 	if err != nil {
 		return nil, fmt.Errorf("what it holds is no ELF file: %w", err)
 	}
-	progs, err := loaded(in)
+	progs, err := requiredSegments(in)
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func slim(kernel []byte) ([]byte, error) {
 
 // requiredSegments returns one segment for each section that must be in memory at boot, plus the
 // note segments, which contain the PVH entry point.
-func loaded(in *elf.File) (progs []*elf.Prog, err error) {
+func requiredSegments(in *elf.File) (progs []*elf.Prog, err error) {
 	for _, p := range in.Progs {
 		if p.Type == elf.PT_NOTE {
 			progs = append(progs, &elf.Prog{ProgHeader: p.ProgHeader, ReaderAt: io.NewSectionReader(p, 0, int64(p.Filesz))})
@@ -70,7 +70,7 @@ func loaded(in *elf.File) (progs []*elf.Prog, err error) {
 		}
 		for _, s := range in.Sections {
 			within := s.Offset >= p.Off && s.Offset+s.Size <= p.Off+p.Filesz
-			if s.Flags&elf.SHF_ALLOC == 0 || s.Type == elf.SHT_NOBITS || s.Size == 0 || !within || slices.Contains(unused, s.Name) {
+			if s.Flags&elf.SHF_ALLOC == 0 || s.Type == elf.SHT_NOBITS || s.Size == 0 || !within || slices.Contains(unusedSections, s.Name) {
 				continue
 			}
 			head := p.ProgHeader
@@ -87,13 +87,13 @@ func loaded(in *elf.File) (progs []*elf.Prog, err error) {
 
 // signatureMagic ends a signed module. It follows the signature, which follows the module's ELF
 // data.
-var signed = []byte("~Module signature appended~\n")
+var signatureMagic = []byte("~Module signature appended~\n")
 
 // stripModule removes a module's signature and hides its BTF section. With a signature, the guest
 // would hash the module only to find that it lacks the key.
-func slimModule(module []byte) ([]byte, error) {
+func stripModule(module []byte) ([]byte, error) {
 	const info = 12 // size of struct module_signature, which ends with the signature length
-	if rest, ok := bytes.CutSuffix(module, signed); ok && len(rest) > info {
+	if rest, ok := bytes.CutSuffix(module, signatureMagic); ok && len(rest) > info {
 		length := int(binary.BigEndian.Uint32(rest[len(rest)-4:]))
 		if length > len(rest)-info {
 			return nil, errors.New("its signature is longer than itself")
@@ -111,7 +111,7 @@ func slimModule(module []byte) ([]byte, error) {
 		}
 		// The kernel finds the section by name, so renaming it is enough.
 		names := module[s.Offset : s.Offset+s.Size]
-		if at := bytes.Index(names, []byte("\x00"+typesSection+"\x00")); at >= 0 {
+		if at := bytes.Index(names, []byte("\x00"+btfSection+"\x00")); at >= 0 {
 			names[at+1] = '-'
 		}
 	}

@@ -11,7 +11,7 @@ import (
 
 // testELF returns a minimal kernel-like ELF file with named sections in one loadable segment, and a
 // note segment that overlaps it.
-func elfOf(t *testing.T) []byte {
+func testELF(t *testing.T) []byte {
 	t.Helper()
 	sections := []struct {
 		name, content string
@@ -57,13 +57,13 @@ func elfOf(t *testing.T) []byte {
 
 // TestStripKernel proves that the required sections keep their addresses and that the others are
 // removed.
-func TestSlim(t *testing.T) {
-	kernel := elfOf(t)
-	slimmed, err := slim(kernel)
+func TestStripKernel(t *testing.T) {
+	kernel := testELF(t)
+	stripped, err := stripKernel(kernel)
 	if err != nil {
 		t.Fatal(err)
 	}
-	file, err := elf.NewFile(bytes.NewReader(slimmed))
+	file, err := elf.NewFile(bytes.NewReader(stripped))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,25 +87,25 @@ func TestSlim(t *testing.T) {
 			t.Errorf("%s: %+v, want %+v", name, p, want)
 		}
 	}
-	if _, err := slim([]byte("#!/bin/sh")); err == nil {
+	if _, err := stripKernel([]byte("#!/bin/sh")); err == nil {
 		t.Error("a script is a kernel")
 	}
 }
 
 // TestStripModule proves that the signature is removed, the BTF section is renamed and nothing else
 // changes.
-func TestSlimModule(t *testing.T) {
-	module := elfOf(t)
-	signature := "a signature" + string(make([]byte, 8)) + "\x00\x00\x00\x0b" + string(signed)
-	slimmed, err := slimModule(append(bytes.Clone(module), signature...))
+func TestStripModule(t *testing.T) {
+	module := testELF(t)
+	signature := "a signature" + string(make([]byte, 8)) + "\x00\x00\x00\x0b" + string(signatureMagic)
+	stripped, err := stripModule(append(bytes.Clone(module), signature...))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := bytes.Replace(module, []byte("\x00.BTF\x00"), []byte("\x00-BTF\x00"), 1); !bytes.Equal(slimmed, want) {
-		t.Errorf("%d bytes, want %d", len(slimmed), len(want))
+	if want := bytes.Replace(module, []byte("\x00.BTF\x00"), []byte("\x00-BTF\x00"), 1); !bytes.Equal(stripped, want) {
+		t.Errorf("%d bytes, want %d", len(stripped), len(want))
 	}
-	short := "a signature" + string(make([]byte, 8)) + "\x00\x10\x00\x00" + string(signed)
-	if _, err := slimModule([]byte(short)); err == nil {
+	short := "a signature" + string(make([]byte, 8)) + "\x00\x10\x00\x00" + string(signatureMagic)
+	if _, err := stripModule([]byte(short)); err == nil {
 		t.Error("a signature that is longer than all of it is cut off")
 	}
 }

@@ -26,7 +26,7 @@ type Image struct {
 // need, shortens the boot by a quarter. Another tenth is saved by skipping the slowest unused
 // initcalls: kprobes, the KDF self-test, CUBIC congestion control, the slab and hugetlb sysfs
 // files, certificates and encrypted keys.
-const KernelWords = "console=ttyS0 quiet mitigations=off cryptomgr.notests ipv6.disable=1 initcall_blacklist=init_kprobe_trace," +
+const KernelArgs = "console=ttyS0 quiet mitigations=off cryptomgr.notests ipv6.disable=1 initcall_blacklist=init_kprobe_trace," +
 	"crypto_kdf108_init,cubictcp_register,slab_sysfs_init,hugetlb_init,memory_tier_init,load_system_certificate_list,init_encrypted"
 
 //go:embed init.sh
@@ -37,7 +37,7 @@ const busybox = "/bin/busybox"
 
 // recipeVersion is part of the cache key. Increment it whenever the build procedure changes, so
 // that stale images are not reused.
-const recipe = "8"
+const recipeVersion = "8"
 
 // Build returns the guest image from cacheDir, building it if necessary. The working directory must
 // be inside the vmctl module, from which the workload is compiled.
@@ -50,7 +50,7 @@ func Build(ctx context.Context, cacheDir string) (Image, error) {
 		return Image{}, fmt.Errorf("build the test guest: %w", err)
 	}
 	defer unlock()
-	if err := sweep(cacheDir); err != nil {
+	if err := removeStaleWorkDirs(cacheDir); err != nil {
 		return Image{}, fmt.Errorf("build the test guest: %w", err)
 	}
 	work, err := os.MkdirTemp(cacheDir, "work-")
@@ -62,7 +62,7 @@ func Build(ctx context.Context, cacheDir string) (Image, error) {
 	if err := run(ctx, "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", workload, "vmctl/packaging/testguest/workload"); err != nil {
 		return Image{}, fmt.Errorf("build the workload: %w", err)
 	}
-	key, err := keyOf(workload, busybox)
+	key, err := cacheKey(workload, busybox)
 	if err != nil {
 		return Image{}, fmt.Errorf("build the test guest: %w", err)
 	}
@@ -71,11 +71,11 @@ func Build(ctx context.Context, cacheDir string) (Image, error) {
 	if _, err := os.Stat(dir); err == nil {
 		return image, nil
 	}
-	made := filepath.Join(work, "image")
-	if err := assemble(ctx, work, made, workload); err != nil {
+	staged := filepath.Join(work, "image")
+	if err := assemble(ctx, work, staged, workload); err != nil {
 		return Image{}, fmt.Errorf("build the test guest: %w", err)
 	}
-	return image, os.Rename(made, dir)
+	return image, os.Rename(staged, dir)
 }
 
 func imageIn(dir string) Image {
@@ -87,9 +87,9 @@ func imageIn(dir string) Image {
 
 // removeStaleWorkDirs removes the work directories of builders that were killed. The caller must
 // hold the cache lock, which ensures that none of them is in use.
-func sweep(cacheDir string) error {
-	left, err := filepath.Glob(filepath.Join(cacheDir, "work-*"))
-	for _, dir := range left {
+func removeStaleWorkDirs(cacheDir string) error {
+	stale, err := filepath.Glob(filepath.Join(cacheDir, "work-*"))
+	for _, dir := range stale {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	return err
@@ -97,9 +97,9 @@ func sweep(cacheDir string) error {
 
 // cacheKey hashes the inputs of an image. The kernel version is omitted, because looking it up
 // would require the apt package lists on every call.
-func keyOf(files ...string) (string, error) {
+func cacheKey(files ...string) (string, error) {
 	hash := sha256.New()
-	hash.Write([]byte(recipe))
+	hash.Write([]byte(recipeVersion))
 	hash.Write(initScript)
 	for _, path := range files {
 		data, err := os.ReadFile(path)
@@ -135,7 +135,7 @@ func assemble(ctx context.Context, work, dir, workload string) error {
 	if err := image.Extend(image.AgentInitrd, agent); err != nil {
 		return err
 	}
-	return makeDisk(ctx, filepath.Join(work, "files"), image.DiskBase)
+	return createDisk(ctx, filepath.Join(work, "files"), image.DiskBase)
 }
 
 // lock takes an exclusive file lock on path, waiting for any other builder to release it.

@@ -30,17 +30,17 @@ func TestGuest(t *testing.T) {
 	if len(first.Token) != 32 || first.Boots != 1 || first.Disk.Disks != 2 {
 		t.Errorf("first answer: %+v", first)
 	}
-	later := m.reach(first.Counter + 20)
+	later := m.waitCounter(first.Counter + 20)
 	if later.Token != first.Token || later.Chain == first.Chain || later.Disk.Counter == 0 || later.Memory.Written == 0 || later.Clock.IsZero() {
 		t.Errorf("later answer: %+v, first: %+v", later, first)
 	}
-	t.Run("echo", func(t *testing.T) { echo(t, m, first.Token) })
-	t.Run("records", func(t *testing.T) { records(t, m, first.Token) })
-	t.Run("agent", func(t *testing.T) { agent(t, m, socket) })
+	t.Run("echo", func(t *testing.T) { checkEcho(t, m, first.Token) })
+	t.Run("records", func(t *testing.T) { checkStepDatagrams(t, m, first.Token) })
+	t.Run("agent", func(t *testing.T) { checkGuestAgent(t, m, socket) })
 
 	m.command("system_powerdown")
-	m.event("SHUTDOWN")
-	m.ended()
+	m.waitEvent("SHUTDOWN")
+	m.waitExit()
 	if out, err := exec.Command("e2fsck", "-fn", m.disks[0]).CombinedOutput(); err != nil {
 		t.Errorf("the file system was not unmounted: %v: %s", err, out)
 	}
@@ -54,35 +54,35 @@ func TestGuest(t *testing.T) {
 		t.Errorf("second disk ends in %+v, the guest had said %+v", second.Last, later.Disk)
 	}
 
-	m.append, m.image, m.more = plain.append, plain.image, plain.more
+	m.kernelArgs, m.image, m.qemuArgs = plain.kernelArgs, plain.image, plain.qemuArgs
 	again := m.boot()
 	if again.Token == first.Token || again.Boots != 2 || again.Disk.Records < second.Last.Sequence {
 		t.Errorf("second boot: %+v", again)
 	}
-	t.Run("older disk", func(t *testing.T) { olderDisk(t, m) })
+	t.Run("older disk", func(t *testing.T) { checkStaleDiskDetected(t, m) })
 	if _, err := m.get("/reboot"); err != nil {
 		t.Fatal(err)
 	}
-	m.event("RESET")
+	m.waitEvent("RESET")
 	third := work.Status{}
-	m.await("the guest answers again", func() (err error) { third, err = m.ask(); return err })
+	m.await("the guest answers again", func() (err error) { third, err = m.status(); return err })
 	if third.Token == again.Token || third.Boots != 3 || third.Broken {
 		t.Errorf("after a reboot: %+v", third)
 	}
-	m.reach(third.Counter + 5)
+	m.waitCounter(third.Counter + 5)
 	if _, err := m.get("/panic"); err != nil {
 		t.Fatal(err)
 	}
-	m.event("GUEST_PANICKED")
+	m.waitEvent("GUEST_PANICKED")
 	m.command("quit")
-	m.ended()
+	m.waitExit()
 	if _, err := VerifyDisk(t.Context(), m.disks[0]); err != nil {
 		t.Errorf("after a panic: %v", err)
 	}
 }
 
 // checkEcho requests the guest's status over UDP, and retries because a datagram may be lost.
-func echo(t *testing.T, m *machine, token string) {
+func checkEcho(t *testing.T, m *machine, token string) {
 	conn, err := net.Dial("udp", m.echo)
 	if err != nil {
 		t.Fatal(err)
@@ -107,9 +107,9 @@ func echo(t *testing.T, m *machine, token string) {
 }
 
 // checkStepDatagrams checks that the guest sends exactly one datagram per step, in order.
-func records(t *testing.T, m *machine, token string) {
+func checkStepDatagrams(t *testing.T, m *machine, token string) {
 	var last work.Datagram
-	_ = m.records.SetReadDeadline(time.Now().Add(patience))
+	_ = m.records.SetReadDeadline(time.Now().Add(waitTimeout))
 	for range 30 {
 		buffer := make([]byte, 2048)
 		n, err := m.records.Read(buffer)
@@ -142,17 +142,17 @@ func secondLog(t *testing.T, m *machine) work.History {
 
 // checkStaleDiskDetected rolls a disk back under the running guest, as a faulty failover would. The
 // guest must report the corruption and keep reporting it. The disk is restored afterwards.
-func olderDisk(t *testing.T, m *machine) {
-	m.reach(20)
+func checkStaleDiskDetected(t *testing.T, m *machine) {
+	m.waitCounter(20)
 	older, err := os.ReadFile(m.disks[1])
 	if err != nil {
 		t.Fatal(err)
 	}
-	now, err := m.ask() // the counter may be far past 20
+	now, err := m.status() // the counter may be far past 20
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.reach(now.Counter + 20)
+	m.waitCounter(now.Counter + 20)
 	m.stop()
 	newer, err := os.ReadFile(m.disks[1])
 	if err = errors.Join(err, os.WriteFile(m.disks[1], older, 0o644)); err != nil {
@@ -161,7 +161,7 @@ func olderDisk(t *testing.T, m *machine) {
 	m.command("cont")
 	var status work.Status
 	m.await("the guest notices", func() (err error) {
-		if status, err = m.ask(); err == nil && !status.Broken {
+		if status, err = m.status(); err == nil && !status.Broken {
 			err = fmt.Errorf("it says that all is well: %+v", status)
 		}
 		return err
@@ -198,23 +198,23 @@ func olderDisk(t *testing.T, m *machine) {
 
 // TestVerifyDiskRejectsCorruption proves that VerifyDisk detects the kinds of damage that a faulty
 // replica would have.
-func TestVerifyDiskRefuses(t *testing.T) {
+func TestVerifyDiskRejectsCorruption(t *testing.T) {
 	dir := t.TempDir()
 	log := make([]byte, work.LogSize)
 	token := work.NewToken()
-	memory := work.NewMemory(token, work.Aligned(work.PageSize))
-	chain := work.Start(work.Chain{}, token)
+	memory := work.NewMemory(token, work.AlignedBuffer(work.PageSize))
+	chain := work.StartChain(work.Chain{}, token)
 	for i := range uint64(20) {
 		r := work.Record{Sequence: i + 1, Boot: 1, Every: 1, Counter: i + 1, Token: token, Pages: 1, Previous: chain, Sample: memory.Sample(chain)}
-		chain = work.Link(chain, r.Counter, r.Sample)
+		chain = work.NextChain(chain, r.Counter, r.Sample)
 		r.Chain = chain
 		r.Append(log[i*work.RecordSize : i*work.RecordSize])
 	}
-	disk := func(name string, spoil func(log []byte)) string {
+	disk := func(name string, corrupt func(log []byte)) string {
 		files := filepath.Join(dir, name+".d")
 		image := filepath.Join(dir, name)
 		content := bytes.Clone(log)
-		spoil(content)
+		corrupt(content)
 		for _, err := range []error{
 			os.Mkdir(files, 0o755), os.WriteFile(filepath.Join(files, LogName), content, 0o644), os.WriteFile(image, nil, 0o644),
 			os.Truncate(image, diskSize), run(t.Context(), "", nil, "mkfs.ext4", "-q", "-F", "-d", files, image),
@@ -229,13 +229,13 @@ func TestVerifyDiskRefuses(t *testing.T) {
 	if report, err := VerifyDisk(t.Context(), good); err != nil || !strings.Contains(report, "20 records unbroken") {
 		t.Fatalf("a good disk: %q, %v", report, err)
 	}
-	spoiled := map[string]string{
+	corrupted := map[string]string{
 		"flipped": disk("flipped", func(log []byte) { log[7*work.RecordSize+70] ^= 8 }),
 		"skipped": disk("skipped", func(log []byte) { clear(log[7*work.RecordSize : 8*work.RecordSize]) }),
 		"beyond":  disk("beyond", func(log []byte) { log[25*work.RecordSize] = 1 }),
 		"empty":   disk("empty", func(log []byte) { clear(log) }),
 	}
-	for name, image := range spoiled {
+	for name, image := range corrupted {
 		if report, err := VerifyDisk(t.Context(), image); err == nil {
 			t.Errorf("%s: passes: %s", name, report)
 		}
@@ -251,18 +251,18 @@ func TestVerifyDiskRefuses(t *testing.T) {
 
 // TestConcurrentBuilds proves that concurrent builders return the same image and remove the work
 // directory of a killed builder.
-func TestBuildTogether(t *testing.T) {
+func TestConcurrentBuilds(t *testing.T) {
 	dir := t.TempDir()
-	left := filepath.Join(dir, "work-123", "kernel")
-	if err := os.MkdirAll(left, 0o755); err != nil {
+	stale := filepath.Join(dir, "work-123", "kernel")
+	if err := os.MkdirAll(stale, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	// Seed the cache with a copy of the image, because this test is not about downloading.
-	kept, err := Build(t.Context(), cache(t))
+	cached, err := Build(t.Context(), cacheDir(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := run(t.Context(), "", nil, "cp", "-a", "--sparse=always", filepath.Dir(kept.Kernel), dir); err != nil {
+	if err := run(t.Context(), "", nil, "cp", "-a", "--sparse=always", filepath.Dir(cached.Kernel), dir); err != nil {
 		t.Fatal(err)
 	}
 	images := make([]Image, 3)
@@ -277,7 +277,7 @@ func TestBuildTogether(t *testing.T) {
 	}
 	builders.Wait()
 	for _, image := range images {
-		if image != images[0] || filepath.Base(filepath.Dir(image.Kernel)) != filepath.Base(filepath.Dir(kept.Kernel)) {
+		if image != images[0] || filepath.Base(filepath.Dir(image.Kernel)) != filepath.Base(filepath.Dir(cached.Kernel)) {
 			t.Errorf("images differ: %v, %v", image, images[0])
 		}
 		for _, path := range []string{image.Kernel, image.Initrd, image.DiskBase} {

@@ -14,10 +14,10 @@ import (
 // compressionFormats lists the supported kernel compression formats: the magic number, the command
 // that decompresses standard input, and the number of bytes that the kernel build appends to the
 // stream.
-var packed = []struct {
-	magic   string
-	program []string
-	behind  int
+var compressionFormats = []struct {
+	magic       string
+	program     []string
+	trailerSize int
 }{
 	{"\x02\x21\x4c\x18", []string{"lz4", "-d", "-c"}, 4},
 	{"\xfd7zXZ\x00", []string{"xz", "-d", "-c"}, 4},
@@ -36,15 +36,15 @@ func unpackKernel(ctx context.Context, bzImage, path string) error {
 	if err != nil {
 		return fmt.Errorf("unpack kernel %s: %w", bzImage, err)
 	}
-	for _, p := range packed {
+	for _, p := range compressionFormats {
 		if !bytes.HasPrefix(payload, []byte(p.magic)) {
 			continue
 		}
 		cmd := exec.CommandContext(ctx, p.program[0], p.program[1:]...)
-		cmd.Stdin = bytes.NewReader(payload[:len(payload)-p.behind])
+		cmd.Stdin = bytes.NewReader(payload[:len(payload)-p.trailerSize])
 		kernel, err := cmd.Output()
 		if err == nil {
-			kernel, err = slim(kernel)
+			kernel, err = stripKernel(kernel)
 		}
 		if err != nil {
 			return fmt.Errorf("unpack kernel %s with %s: %w", bzImage, p.program[0], err)

@@ -24,19 +24,19 @@ func bzImageOf(payload []byte) []byte {
 // TestUnpackKernel proves that a kernel in any supported compression format is extracted and
 // stripped, that an unknown format is copied unchanged, and that an invalid image is rejected.
 func TestUnpackKernel(t *testing.T) {
-	kernel := elfOf(t)
-	slimmed, err := slim(kernel)
+	kernel := testELF(t)
+	stripped, err := stripKernel(kernel)
 	if err != nil {
 		t.Fatal(err)
 	}
-	pack := func(behind string, name string, args ...string) []byte {
+	compress := func(trailer string, name string, args ...string) []byte {
 		cmd := exec.Command(name, args...)
 		cmd.Stdin = bytes.NewReader(kernel)
 		out, err := cmd.Output()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return bzImageOf(append(out, behind...))
+		return bzImageOf(append(out, trailer...))
 	}
 	unknown, beyond := bzImageOf([]byte("not known to us")), bzImageOf(nil)
 	binary.LittleEndian.PutUint32(beyond[0x24c:], 1<<31)
@@ -44,9 +44,9 @@ func TestUnpackKernel(t *testing.T) {
 		image, want []byte
 		failure     string
 	}{
-		"lz4":     {image: pack("size", "lz4", "-l", "-c"), want: slimmed},
-		"xz":      {image: pack("size", "xz", "-c"), want: slimmed},
-		"gzip":    {image: pack("", "gzip", "-c"), want: slimmed},
+		"lz4":     {image: compress("size", "lz4", "-l", "-c"), want: stripped},
+		"xz":      {image: compress("size", "xz", "-c"), want: stripped},
+		"gzip":    {image: compress("", "gzip", "-c"), want: stripped},
 		"unknown": {image: unknown, want: unknown},
 		"cut":     {image: bzImageOf([]byte("\x02\x21\x4c\x18\x00\x00\x01\x00cut")), failure: "with lz4"},
 		"beyond":  {image: beyond, failure: "not within the file"},

@@ -23,33 +23,33 @@ import (
 // checks a margin of milliseconds, and on a busy host an emulated CPU can stall for longer than
 // that in real time.
 func TestWatchdog(t *testing.T) {
-	image, err := Build(t.Context(), cache(t))
+	image, err := Build(t.Context(), cacheDir(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
 	initrd, console := filepath.Join(dir, "initrd"), filepath.Join(dir, "console")
-	if err := withTrial(t, image.Initrd, initrd, dir); err != nil {
+	if err := writeTrialInitrd(t, image.Initrd, initrd, dir); err != nil {
 		t.Fatal(err)
 	}
 	qemu := exec.CommandContext(t.Context(), "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-vga", "none", "-display", "none",
 		"-accel", "tcg,thread=single", "-icount", "shift=2,sleep=off", "-cpu", "max", "-machine", "q35", "-m", "256M", "-action", "reboot=shutdown",
-		"-kernel", image.Kernel, "-initrd", initrd, "-append", KernelWords+" guest.watchdog=1", "-serial", "file:"+console)
-	ended := make(chan error, 1)
+		"-kernel", image.Kernel, "-initrd", initrd, "-append", KernelArgs+" guest.watchdog=1", "-serial", "file:"+console)
+	exited := make(chan error, 1)
 	if err := qemu.Start(); err != nil {
 		t.Fatal(err)
 	}
-	go func() { ended <- qemu.Wait() }()
+	go func() { exited <- qemu.Wait() }()
 	select {
-	case err = <-ended:
-	case <-time.After(2 * patience):
-		err = errors.Join(errors.New("it is not reset"), qemu.Process.Kill(), <-ended)
+	case err = <-exited:
+	case <-time.After(2 * waitTimeout):
+		err = errors.Join(errors.New("it is not reset"), qemu.Process.Kill(), <-exited)
 	}
-	said, _ := os.ReadFile(console)
+	consoleLog, _ := os.ReadFile(console)
 	if err != nil {
 		t.Errorf("the guest: %v", err)
 	}
-	lines, last := trialLines(said)
+	lines, last := trialLines(consoleLog)
 	for _, want := range []string{"armed", "fed for 4s", "frozen for 4s", "disarmed for 4s, active: false", "guard stopped"} {
 		if !strings.Contains(lines, "trial: "+want+"\n") {
 			t.Errorf("it did not say %q", want)
@@ -60,15 +60,15 @@ func TestWatchdog(t *testing.T) {
 		t.Error("it was not reset when it had to be")
 	}
 	if t.Failed() {
-		t.Logf("console:\n%s", said)
+		t.Logf("console:\n%s", consoleLog)
 	}
 }
 
 // trialLines returns the console lines that watchdogtrial printed, and the time of its last sign of
 // life in milliseconds after the lease deadline.
-func trialLines(said []byte) (lines string, last int) {
+func trialLines(consoleLog []byte) (lines string, last int) {
 	last = 1 << 20
-	for line := range strings.Lines(strings.ReplaceAll(string(said), "\r", "")) {
+	for line := range strings.Lines(strings.ReplaceAll(string(consoleLog), "\r", "")) {
 		if strings.HasPrefix(line, "trial: ") {
 			lines += line
 			_, _ = fmt.Sscanf(line, "trial: alive %d ms", &last)
@@ -79,7 +79,7 @@ func trialLines(said []byte) (lines string, last int) {
 
 // writeTrialInitrd writes a copy of the base initramfs in which watchdogtrial replaces the
 // workload. The kernel extracts concatenated archives in order, so the later file wins.
-func withTrial(t *testing.T, base, initrd, dir string) error {
+func writeTrialInitrd(t *testing.T, base, initrd, dir string) error {
 	program := filepath.Join(dir, "trial")
 	err := run(t.Context(), "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", program, "vmctl/packaging/testguest/watchdogtrial")
 	if err != nil {
@@ -90,11 +90,11 @@ func withTrial(t *testing.T, base, initrd, dir string) error {
 		return err
 	}
 	out := bytes.NewBuffer(first)
-	packed := gzip.NewWriter(out)
-	archive := &cpio{out: packed}
+	compressor := gzip.NewWriter(out)
+	archive := &cpio{out: compressor}
 	archive.addFile("bin/workload", program)
 	archive.add("TRAILER!!!", 0, nil)
-	if err := errors.Join(archive.err, packed.Close()); err != nil {
+	if err := errors.Join(archive.err, compressor.Close()); err != nil {
 		return err
 	}
 	return os.WriteFile(initrd, out.Bytes(), 0o600)

@@ -19,7 +19,7 @@ import (
 // ActivityConfig describes how a guest's disk writes are tracked in addition to the mirrors.
 type ActivityConfig struct {
 	Ledger   *ledger.Ledger
-	Tracking *vm.Tracking
+	Tracking *vm.WriteTracker
 	// Watch connects to the guard's sentinel.
 	Watch func(context.Context) (io.Closer, error)
 	// HotSet returns the maximum size of the hot set in bytes.
@@ -33,17 +33,17 @@ type Activity struct {
 }
 
 const (
-	activityTick = time.Second
+	activityTickInterval = time.Second
 	// coolAfter is how long an extent stays hot without a write. It is also the age at which QEMU's
 	// dirty bitmaps are rotated.
 	coolAfter = 5 * time.Minute
 	// minCoolInterval is the minimum time between two coolings of idle extents.
-	coolEvery    = time.Minute
-	coolTimeout  = 30 * time.Second
-	rearmBackoff = 10 * time.Second
+	minCoolInterval = time.Minute
+	coolTimeout     = 30 * time.Second
+	maxRearmBackoff = 10 * time.Second
 	// coolBackoffFactor is the wait after a cooling, as a multiple of the time that the cooling
 	// took.
-	coolRest = 4
+	coolBackoffFactor = 4
 	// filterCluster is the filter's granularity. QEMU before 9.0 may abort if only part of a
 	// cluster is unlocked.
 	filterCluster = 64 << 10
@@ -60,10 +60,10 @@ type activityLogger struct {
 	stop    func()                             // stops run; nil if run is not running
 
 	// The run goroutine owns the following fields while it runs.
-	sentinel  io.Closer
-	unlocks   []*nbd.Client
-	rotated   time.Time
-	untracked bool // a disk has no dirty bitmap yet
+	sentinel      io.Closer
+	unlockClients []*nbd.Client
+	rotatedAt     time.Time
+	untracked     bool // a disk has no dirty bitmap yet
 }
 
 // newActivityLogger creates a logger and removes any log of a previous agent. That log would be
@@ -106,7 +106,7 @@ func (d intentDevice) Discard(off, length int64, _ bool) error {
 }
 
 // onWrite records a mirrored write.
-func (a *activityLogger) written(disk int, off, length int64) {
+func (a *activityLogger) onWrite(disk int, off, length int64) {
 	a.wrote.Store(true)
 	if log := a.current.Load(); log != nil {
 		if err := log.Touch(disk, off, length); err != nil {
@@ -131,15 +131,15 @@ func (a *activityLogger) halt() {
 }
 
 func (a *activityLogger) run(ctx context.Context) {
-	a.rotated = time.Now()
-	for wait := time.Duration(0); ; wait = min(2*wait+activityTick, rearmBackoff) {
+	a.rotatedAt = time.Now()
+	for wait := time.Duration(0); ; wait = min(2*wait+activityTickInterval, maxRearmBackoff) {
 		err := a.serve(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		// If QEMU has exited, the log is needed for recovery, so errors caused by the exit must not
 		// remove it.
-		if _, gone := a.p.config.Machine.Doing(ctx); gone != nil {
+		if _, statusErr := a.p.config.Machine.QueryStatus(ctx); statusErr != nil {
 			err = nil
 		} else {
 			a.log.Warn("the guest runs without an activity log", "error", errors.Join(err, a.drop(err.Error())))
@@ -148,11 +148,11 @@ func (a *activityLogger) run(ctx context.Context) {
 			if !sleep(ctx, coolAfter) {
 				return
 			}
-			if failed := a.rotate(ctx, nil); failed != nil {
-				a.log.Info("cannot renew the dirty bitmaps", "error", failed)
+			if rotateErr := a.rotate(ctx, nil); rotateErr != nil {
+				a.log.Info("cannot renew the dirty bitmaps", "error", rotateErr)
 			}
 		}
-		if !sleep(ctx, wait+activityTick) {
+		if !sleep(ctx, wait+activityTickInterval) {
 			return
 		}
 	}
@@ -170,9 +170,9 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 		return err
 	}
 	a.reason.Store(nil)
-	ticker := time.NewTicker(activityTick)
+	ticker := time.NewTicker(activityTickInterval)
 	defer ticker.Stop()
-	var rested time.Time
+	var nextCooling time.Time
 	for {
 		select {
 		case <-ctx.Done():
@@ -184,18 +184,18 @@ func (a *activityLogger) serve(ctx context.Context) (err error) {
 			return err
 		}
 		now := time.Now()
-		if now.Before(rested) {
+		if now.Before(nextCooling) {
 			continue
 		}
-		hot, idle := log.Hot(now.Add(-coolAfter))
-		age := time.Since(a.rotated)
-		if hot <= a.HotSet()/8*7 && (idle == 0 || age < coolEvery) {
+		hot, idle := log.HotBytes(now.Add(-coolAfter))
+		age := time.Since(a.rotatedAt)
+		if hot <= a.HotSet()/8*7 && (idle == 0 || age < minCoolInterval) {
 			if age > coolAfter && a.wrote.Load() {
 				err = a.rotate(ctx, nil)
 			}
 		} else if err = a.cool(ctx, log); err == nil {
-			a.p.replicator.Renew()
-			rested = time.Now().Add(coolRest * time.Since(now))
+			a.p.replicator.RequestGeneration()
+			nextCooling = time.Now().Add(coolBackoffFactor * time.Since(now))
 		}
 		if err != nil {
 			return err
@@ -222,15 +222,15 @@ func (a *activityLogger) create(ctx context.Context) (log *ledger.ActivityLog, e
 
 // unlock lets writes to hot extents bypass the filter.
 func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) error {
-	for _, client := range a.unlocks {
+	for _, client := range a.unlockClients {
 		defer context.AfterFunc(ctx, func() { client.Close() })() // a hung QEMU never answers the trim
 	}
-	if len(a.unlocks) == 0 {
+	if len(a.unlockClients) == 0 {
 		return nil
 	}
 	for i, extents := range log.Unlockable() {
-		for s := range extents.Spans(a.unlocks[i].Size() &^ (filterCluster - 1)) {
-			if err := a.unlocks[i].Trim(s.Start, s.End-s.Start); err != nil {
+		for s := range extents.Spans(a.unlockClients[i].Size() &^ (filterCluster - 1)) {
+			if err := a.unlockClients[i].Trim(s.Start, s.End-s.Start); err != nil {
 				return err
 			}
 		}
@@ -243,7 +243,7 @@ func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) erro
 	if err := a.preflush(ctx, log); err != nil {
 		return err
 	}
-	a.closeUnlocks()
+	a.closeUnlockClients()
 	log.BeginCooling(a.HotSet()/2, time.Now().Add(-coolAfter))
 	return a.rotate(ctx, log)
 }
@@ -251,7 +251,7 @@ func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) erro
 // preflush writes back the page cache while the guest runs. QEMU blocks guest I/O and flushes when
 // it replaces a filter, and preflush keeps that stall short.
 func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) (err error) {
-	if len(a.unlocks) == 0 {
+	if len(a.unlockClients) == 0 {
 		return nil
 	}
 	flushed := make(chan struct{})
@@ -274,13 +274,13 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, coolTimeout)
 	defer cancel()
-	a.rotated = time.Now()
+	a.rotatedAt = time.Now()
 	a.wrote.Store(false)
 	var exports []string
 	var bitmap string
-	mayLack := false // a disk's first bitmap omits earlier writes, which only an intact mirror has reported
+	maybeIncomplete := false // a disk's first bitmap omits earlier writes, which only an intact mirror has reported
 	defer func() {
-		if mayLack {
+		if maybeIncomplete {
 			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))
 		}
 	}()
@@ -290,7 +290,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 				return err
 			}
 		}
-		mayLack = a.untracked
+		maybeIncomplete = a.untracked
 		bitmap, err = a.Tracking.Rotate(ctx)
 		return err
 	})
@@ -298,19 +298,19 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 		return err
 	}
 	for _, export := range exports {
-		client, err := nbd.Dial(ctx, a.Tracking.Export, export)
+		client, err := nbd.Dial(ctx, a.Tracking.NBDSocket, export)
 		if err != nil {
-			a.closeUnlocks()
+			a.closeUnlockClients()
 			return err
 		}
-		a.unlocks = append(a.unlocks, client)
+		a.unlockClients = append(a.unlockClients, client)
 	}
 	// If the mirrors are intact, every earlier write has been reported to the ledger.
 	if err := a.p.config.Mirror.Check(ctx); err != nil {
 		return err
 	}
-	a.untracked, mayLack = false, false
-	if a.p.replicator.Record(); log == nil {
+	a.untracked, maybeIncomplete = false, false
+	if a.p.replicator.UpdateLedger(); log == nil {
 		err = a.Ledger.Save()
 	} else if err = a.unlock(ctx, log); err == nil {
 		err = log.EndCooling()
@@ -321,17 +321,17 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	return a.Tracking.DropBitmaps(ctx, bitmap)
 }
 
-func (a *activityLogger) closeUnlocks() {
-	for _, client := range a.unlocks {
+func (a *activityLogger) closeUnlockClients() {
+	for _, client := range a.unlockClients {
 		_ = client.Close() // nothing was written
 	}
-	a.unlocks = nil
+	a.unlockClients = nil
 }
 
 // drop removes the log and only then lets writes proceed unlogged.
 func (a *activityLogger) drop(reason string) error {
 	a.reason.Store(&reason)
-	a.closeUnlocks()
+	a.closeUnlockClients()
 	if err := a.Ledger.DropActivityLog(); err != nil {
 		return fmt.Errorf("remove the activity log: %w", err)
 	}
@@ -344,7 +344,7 @@ func (a *activityLogger) drop(reason string) error {
 // close closes the log without removing it. If QEMU has exited, the ledger reads the log; otherwise
 // the guard removes it. The NBD server must already have stopped.
 func (a *activityLogger) close() (err error) {
-	a.closeUnlocks()
+	a.closeUnlockClients()
 	if log := a.current.Load(); log != nil {
 		err = log.Close()
 	}
@@ -364,7 +364,7 @@ func (p *Protector) Activity() *Activity {
 	}
 	state := new(Activity)
 	if log := p.activity.current.Load(); log != nil {
-		state.Hot, _ = log.Hot(time.Time{})
+		state.Hot, _ = log.HotBytes(time.Time{})
 	}
 	return state
 }

@@ -13,42 +13,42 @@ import (
 // wasRunning argument tells load whether the peer should resume the guest. SwitchOverPostCopy then
 // calls transfer, which makes the peer the owner and terminates the local QEMU. If any step fails,
 // including transfer, the guest resumes on this host.
-func (p *Protector) HandOverAhead(ctx context.Context, load func(ctx context.Context, devices []byte, ran bool) error, give func(context.Context) error) error {
-	ahead := func(ctx context.Context) error {
-		if err := p.handOverAhead(ctx, load, give); err != nil {
+func (p *Protector) SwitchOverPostCopy(ctx context.Context, load func(ctx context.Context, devices []byte, wasRunning bool) error, transfer func(context.Context) error) error {
+	postCopy := func(ctx context.Context) error {
+		if err := p.switchOverPostCopy(ctx, load, transfer); err != nil {
 			return fmt.Errorf("hand the guest over ahead of its memory: %w", err)
 		}
 		return nil
 	}
 	if p.sender == nil {
-		return ahead(ctx)
+		return postCopy(ctx)
 	}
-	h := handing{ctx: ctx, ahead: ahead, done: make(chan error, 1)}
+	req := switchoverRequest{ctx: ctx, postCopy: postCopy, done: make(chan error, 1)}
 	select {
-	case p.handings <- h:
-		return <-h.done
+	case p.switchovers <- req:
+		return <-req.done
 	case <-ctx.Done():
 		return fmt.Errorf("hand the guest over: its replica is not ready: %w", ctx.Err())
 	}
 }
 
-func (p *Protector) handOverAhead(ctx context.Context, load func(context.Context, []byte, bool) error, give func(context.Context) error) error {
-	var taken instant
+func (p *Protector) switchOverPostCopy(ctx context.Context, load func(context.Context, []byte, bool) error, transfer func(context.Context) error) error {
+	var captured capturedState
 	var err error
-	if taken.Sequence, err = p.number(); err != nil {
+	if captured.Sequence, err = p.nextSequence(); err != nil {
 		return err
 	}
 	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
 		defer func() {
 			if err != nil {
-				_, endErr := p.goOn(ctx, &taken)
+				_, endErr := p.resumeGuest(ctx, &captured)
 				err = errors.Join(err, endErr)
 			}
 		}()
-		if err := p.standStill(ctx, &taken, handBound); err != nil {
+		if err := p.pauseGuest(ctx, &captured, switchoverTimeout); err != nil {
 			return err
 		}
-		if err := p.mirrored(ctx); err != nil {
+		if err := p.checkMirrors(ctx); err != nil {
 			return err
 		}
 		devices, err := p.config.Machine.SaveDevices(ctx)
@@ -60,9 +60,9 @@ func (p *Protector) handOverAhead(ctx context.Context, load func(context.Context
 		if p.replicator != nil && p.replicator.State().Phase != mirror.InSync {
 			return mirror.ErrNotInSync
 		}
-		if err := load(ctx, devices, taken.ran); err != nil {
+		if err := load(ctx, devices, captured.wasRunning); err != nil {
 			return err
 		}
-		return p.letGo(ctx, taken, func(ctx context.Context, _ uint64) error { return give(ctx) })
+		return p.transferOwnership(ctx, captured, func(ctx context.Context, _ uint64) error { return transfer(ctx) })
 	})
 }

@@ -13,59 +13,59 @@ import (
 // The audit verifies the dirty-page tracker by hashing guest memory at a fixed rate between
 // checkpoints.
 const (
-	auditRate  = 32 << 20         // bytes per second: 16 GiB in 9 minutes, at about 1 % of a core
-	auditSlice = 4 << 20          // bytes per step; delays a checkpoint by at most a millisecond
-	auditShare = 25               // a slow or busy host spends at most 1/25 of its time on the audit
-	auditSweep = 10 * time.Second // minimum time between the starts of two sweeps
+	auditRate             = 32 << 20         // bytes per second: 16 GiB in 9 minutes, at about 1 % of a core
+	auditStepBytes        = 4 << 20          // bytes per step; delays a checkpoint by at most a millisecond
+	auditTimeDivisor      = 25               // a slow or busy host spends at most 1/25 of its time on the audit
+	minAuditSweepInterval = 10 * time.Second // minimum time between the starts of two sweeps
 )
 
 // auditor is the progress of the audit. The checkpoint loop owns it.
 type auditor struct {
-	last   time.Time // the rate budget is spent up to this time
-	began  time.Time // start of the current sweep
-	sweeps int       // number of completed sweeps
-	missed bool      // the tracker has missed a page at least once
+	spentUntil time.Time // the rate budget is spent up to this time
+	sweepStart time.Time // start of the current sweep
+	sweeps     int       // number of completed sweeps
+	missed     bool      // the tracker has missed a page at least once
 }
 
 // audit runs the next audit step if it is due, and reports whether the replica needs a repair.
 func (p *Protector) audit(now time.Time) (repair bool, err error) {
-	due := min(int64(now.Sub(p.auditor.last).Seconds()*auditRate), auditSlice)
-	if due < auditSlice/4 {
+	due := min(int64(now.Sub(p.auditor.spentUntil).Seconds()*auditRate), auditStepBytes)
+	if due < auditStepBytes/4 {
 		return false, nil
 	}
 	select {
-	case p.using <- struct{}{}:
-		defer func() { <-p.using }()
+	case p.captureLock <- struct{}{}:
+		defer func() { <-p.captureLock }()
 	default: // a snapshot is capturing the guest
 		return false, nil
 	}
-	p.auditor.last = now
+	p.auditor.spentUntil = now
 	repair, err = p.auditBytes(now, due)
-	if rested := now.Add(auditShare * time.Since(now)); rested.Sub(now) > tellEvery && rested.After(p.auditor.last) {
-		p.auditor.last = rested
+	if idleUntil := now.Add(auditTimeDivisor * time.Since(now)); idleUntil.Sub(now) > connectionsInterval && idleUntil.After(p.auditor.spentUntil) {
+		p.auditor.spentUntil = idleUntil
 	}
 	return repair, err
 }
 
 func (p *Protector) auditBytes(now time.Time, bytes int64) (repair bool, err error) {
 	a := &p.auditor
-	if a.began.IsZero() {
-		a.began = now
+	if a.sweepStart.IsZero() {
+		a.sweepStart = now
 	}
 	end, err := p.copy.Audit(bytes)
-	if errors.Is(err, memory.ErrMissed) {
+	if errors.Is(err, memory.ErrMissedWrite) {
 		a.missed = true
 		return true, nil
 	}
 	if end {
-		a.last, a.began, a.sweeps = a.began.Add(auditSweep), time.Time{}, a.sweeps+1
+		a.spentUntil, a.sweepStart, a.sweeps = a.sweepStart.Add(minAuditSweepInterval), time.Time{}, a.sweeps+1
 	}
 	return false, err
 }
 
 // MemoryVerification is the result of comparing guest memory with the replica. Compared and
 // Differed are in bytes.
-type MemoryVerified struct {
+type MemoryVerification struct {
 	Compared, Differed int64
 	Missed             bool // the dirty-page tracker had missed a page
 }
@@ -73,7 +73,7 @@ type MemoryVerified struct {
 // VerifyMemory audits all guest memory and then compares the replica's memory with what was sent to
 // it. Checkpoints continue meanwhile, and a checkpoint has repaired any differences by the time
 // VerifyMemory returns. progress is called after each step.
-func (p *Protector) VerifyMemory(ctx context.Context, each func(MemoryVerified)) (v MemoryVerified, err error) {
+func (p *Protector) VerifyMemory(ctx context.Context, progress func(MemoryVerification)) (v MemoryVerification, err error) {
 	if p.sender == nil {
 		return v, nil
 	}
@@ -83,69 +83,69 @@ func (p *Protector) VerifyMemory(ctx context.Context, each func(MemoryVerified))
 		}
 	}()
 	var before auditor
-	err = p.between(ctx, func(context.Context) (bool, error) {
+	err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) {
 		p.copy.RewindAudit()
 		before = p.auditor
 		return false, nil
 	})
-	for done := false; err == nil && !done; each(v) {
-		err = p.between(ctx, func(context.Context) (bool, error) {
-			repair, err := p.auditBytes(time.Now(), 4*auditSlice)
+	for done := false; err == nil && !done; progress(v) {
+		err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) {
+			repair, err := p.auditBytes(time.Now(), 4*auditStepBytes)
 			done, v.Missed = p.auditor.sweeps > before.sweeps, p.auditor.missed && !before.missed
 			return repair, err
 		})
 	}
-	var c replica.Compared
-	for ; err == nil && !c.Last; each(v) {
-		err = p.between(ctx, func(ctx context.Context) (_ bool, err error) {
+	var c replica.CompareResult
+	for ; err == nil && !c.Last; progress(v) {
+		err = p.runBetweenCheckpoints(ctx, func(ctx context.Context) (_ bool, err error) {
 			c, err = p.sender.Compare(ctx, c.Next)
 			v.Compared, v.Differed = v.Compared+int64(c.Pages)*memory.PageSize, v.Differed+int64(c.Differed)*memory.PageSize
 			return c.Differed > 0, err
 		})
 	}
 	if err == nil && (v.Missed || v.Differed > 0) { // an empty task waits for the repairing checkpoint
-		err = p.between(ctx, func(context.Context) (bool, error) { return false, nil })
+		err = p.runBetweenCheckpoints(ctx, func(context.Context) (bool, error) { return false, nil })
 	}
 	return v, err
 }
 
 // loopTask is work for the checkpoint loop. Its do function reports whether a checkpoint is due
 // immediately.
-type errand struct {
+type loopTask struct {
 	do   func(context.Context) (due bool, err error)
 	done chan error // capacity 1
 }
 
-var errLinkEnded = fmt.Errorf("%w: it has ended", replica.ErrLink)
+var errLinkClosed = fmt.Errorf("%w: it has ended", replica.ErrLink)
 
 // runBetweenCheckpoints runs do in the checkpoint loop, between two checkpoints. It fails if there
 // is no link to the peer.
-func (p *Protector) between(ctx context.Context, do func(context.Context) (bool, error)) error {
+func (p *Protector) runBetweenCheckpoints(ctx context.Context, do func(context.Context) (bool, error)) error {
 	p.mu.Lock()
-	loop := p.loop
+	loop := p.loopDone
 	p.mu.Unlock()
 	if loop == nil {
-		return errLinkEnded
+		return errLinkClosed
 	}
-	e := errand{do, make(chan error, 1)}
+	task := loopTask{do, make(chan error, 1)}
 	select {
-	case p.errands <- e:
-		return <-e.done
+	case p.tasks <- task:
+		return <-task.done
 	case <-loop:
-		return errLinkEnded
+		return errLinkClosed
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 }
 
 // runTask runs a task in the checkpoint loop. An error that it returns closes the link.
-func (p *Protector) run(ctx context.Context, e errand) (due bool, err error) {
-	release, err := p.use(ctx)
+func (p *Protector) runTask(ctx context.Context, task loopTask) (due bool, err error) {
+	release, err := p.lockCapture(ctx)
 	if err == nil {
-		due, err = e.do(ctx)
+		due, err = task.do(ctx)
 		release()
 	}
-	if e.done <- err; errors.Is(err, replica.ErrNotNow) {
+	if task.done <- err; errors.Is(err, replica.ErrCompareUnavailable) {
 		err = nil
 	}
 	return due, err

@@ -10,14 +10,14 @@ import (
 )
 
 // ReadBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a bitmap
-// has no entry. See vm.Tracking.ReadBitmaps for the meaning of label.
-func ReadBitmaps(ctx context.Context, t *vm.Tracking, label string) (ledger.Maps, error) {
+// has no entry. See vm.WriteTracker.ReadBitmaps for the meaning of label.
+func ReadBitmaps(ctx context.Context, t *vm.WriteTracker, label string) (ledger.Maps, error) {
 	written := ledger.Maps{}
 	err := t.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
 		if written[disk] = (ledger.Set{}); export == "" {
 			return nil
 		}
-		client, err := nbd.DialBitmap(ctx, t.Export, export, export)
+		client, err := nbd.DialBitmap(ctx, t.NBDSocket, export, export)
 		if err != nil {
 			return err
 		}
@@ -42,7 +42,7 @@ func ReadBitmaps(ctx context.Context, t *vm.Tracking, label string) (ledger.Maps
 
 // AbsorbBitmaps moves the contents of QEMU's dirty bitmaps into the ledger, for a guest without
 // mirrors. Concurrent writes stay in the new bitmap.
-func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) error {
+func AbsorbBitmaps(ctx context.Context, t *vm.WriteTracker, changes *ledger.Ledger) error {
 	if len(t.Disks) == 0 {
 		return nil
 	}
@@ -57,8 +57,8 @@ func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) err
 		if err != nil {
 			return err
 		}
-		book.Absorb(disks, written, false)
-		return book.Save()
+		changes.AddDirtyBitmaps(disks, written, false)
+		return changes.Save()
 	}
 	if err := absorb(); err != nil {
 		return err
@@ -75,17 +75,17 @@ func AbsorbBitmaps(ctx context.Context, t *vm.Tracking, book *ledger.Ledger) err
 
 // beforeMirrorsStop records that writes may bypass the mirrors from now on. Call it before stopping
 // the mirrors.
-func (p *Protector) unmirror(why string) error {
+func (p *Protector) beforeMirrorsStop(reason string) error {
 	if p.activity == nil {
 		return p.replicator.Recheck()
 	}
 	p.activity.halt()
-	return errors.Join(p.replicator.Unmirror(), p.activity.drop(why))
+	return errors.Join(p.replicator.Unmirror(), p.activity.drop(reason))
 }
 
 // afterMirrorsStart resumes write tracking once the mirrors are running. adopted means that a
 // previous agent started them.
-func (p *Protector) remirror(ctx context.Context, kept bool) error {
+func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	if p.activity == nil {
 		return nil
 	}
@@ -93,8 +93,8 @@ func (p *Protector) remirror(ctx context.Context, kept bool) error {
 	if err != nil {
 		return err
 	}
-	if kept {
-		p.replicator.KeepMirrors(written)
+	if adopted {
+		p.replicator.AdoptMirrors(written)
 	} else if err := p.replicator.Remirror(written); err != nil {
 		return err
 	}
@@ -111,6 +111,6 @@ func (p *Protector) remirror(ctx context.Context, kept bool) error {
 // does not wait.
 func (p *Protector) ShareChanges() {
 	if p.replicator != nil {
-		p.replicator.Renew()
+		p.replicator.RequestGeneration()
 	}
 }

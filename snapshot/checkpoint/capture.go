@@ -14,66 +14,68 @@ import (
 )
 
 // checkpointRetryInterval is the wait after a skipped checkpoint.
-const retryCheckpoint = 100 * time.Millisecond
+const checkpointRetryInterval = 100 * time.Millisecond
 
 // Report describes a committed checkpoint and its cost.
 type Report struct {
-	Sequence  uint64
-	Time      time.Time     // when the guest was paused
-	Before    time.Duration // from the start of the checkpoint to the pause
-	Pause     time.Duration // how long the guest was paused
-	Bytes     int64         // bytes of RAM and device state sent
-	Full      bool
-	Copied    uint64        // pages copied during the pause
-	Span      time.Duration // time since the previous checkpoint's pause; 0 for the first
-	Sent      time.Duration // from the first byte to the peer's acknowledgement
-	Waited    time.Duration // part of SendTime spent in the rate limiter
-	Held      time.Duration // part of Pause added to slow the guest down
-	Memory    int64         // uncompressed size of the pages sent
-	Rate      int64         // uncompressed bytes per second, measured on large transfers; 0 if unknown
-	Throttled float64       // fraction of time that the guest was paused during pre-copy
+	Sequence      uint64
+	Time          time.Time     // when the guest was paused
+	PrepareTime   time.Duration // from the start of the checkpoint to the pause
+	Pause         time.Duration // how long the guest was paused
+	Bytes         int64         // bytes of RAM and device state sent
+	Full          bool
+	PausePages    uint64        // pages copied during the pause
+	SincePrevious time.Duration // time since the previous checkpoint's pause; 0 for the first
+	SendTime      time.Duration // from the first byte to the peer's acknowledgement
+	RateLimitWait time.Duration // part of SendTime spent in the rate limiter
+	SlowdownTime  time.Duration // part of Pause added to slow the guest down
+	PageBytes     int64         // uncompressed size of the pages sent
+	Rate          int64         // uncompressed bytes per second, measured on large transfers; 0 if unknown
+	Throttled     float64       // fraction of time that the guest was paused during pre-copy
 
-	rates rates
-	lost  time.Duration // time that a failed attempt cost the guest
+	rates  rates
+	wasted time.Duration // time that a failed attempt cost the guest
 }
 
 // checkpointLoop takes checkpoints one after another until ctx ends or the link fails.
-func (p *Protector) checkpoints(ctx context.Context, interval func() time.Duration) error {
+func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Duration) error {
 	synced, gated := false, false
 	take := p.checkpoint
-	var counting chan error // receives the result of a Synced call in progress
+	var syncResult chan error // receives the result of a Synced call in progress
 	ctx, cancel := context.WithCancel(ctx)
-	var telling sync.WaitGroup
-	defer telling.Wait() // otherwise the replica could be marked in sync after the link has closed
+	var syncCall sync.WaitGroup
+	defer syncCall.Wait() // otherwise the replica could be marked in sync after the link has closed
 	defer cancel()
-	p.told = nil
-	held := p.config.Output == nil
-	var before, skipping time.Time
+	p.sentConnections = nil
+	buffering := p.config.Output == nil
+	var previousPause, skippingSince time.Time
 	failures := 0
 	for {
 		began := time.Now()
-		p.rhythm.yields = p.config.Turns.yields(&p.rhythm, !p.waits.IsZero(), began) && p.pace().Interval == 0
-		p.waits = time.Time{}
-		p.holdsOutput = held
+		p.timing.yields = p.config.Pauses.shouldYield(&p.timing, !p.outputWaitingSince.IsZero(), began) && p.pace().Interval == 0
+		p.outputWaitingSince = time.Time{}
+		p.buffersOutput = buffering
 		report, err := take(ctx)
 		if errors.Is(err, errTooBusy) {
-			p.noteTooBusy(began)
+			p.recordTooBusy(began)
 		}
-		overrun := errors.Is(err, errPauseEnded) || errors.Is(err, errTooBusy) || errors.Is(err, errOverflow)
-		passing := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrNotYet)
-		if err != nil && !passing {
+		overrun := errors.Is(err, errPauseExpired) || errors.Is(err, errTooBusy) || errors.Is(err, errOverflow)
+		transient := overrun || errors.Is(err, mirror.ErrNotInSync) || errors.Is(err, ErrNotYet)
+		if err != nil && !transient {
 			return err
 		}
-		p.rhythm.add(report)
-		if overrun || !passing {
-			p.setStrain(strainOf(report, err, p.rhythm.pause, p.rhythm.cost, interval(), !p.copy.Tracked()))
+		p.timing.add(report)
+		if overrun || !transient {
+			p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), !p.copy.IsTracked()))
 		}
-		next := func() time.Time { return p.rhythm.next(began, p.waits, interval(), p.pace().Interval, p.budget()) }
-		if passing {
-			if skipping.IsZero() {
-				skipping = began
+		next := func() time.Time {
+			return p.timing.next(began, p.outputWaitingSince, interval(), p.pace().Interval, p.budget())
+		}
+		if transient {
+			if skippingSince.IsZero() {
+				skippingSince = began
 			}
-			if held && starved(p, skipping) {
+			if buffering && isOutputStarved(p, skippingSince) {
 				return fmt.Errorf("the guest's output has waited too long for a checkpoint: %w", err)
 			}
 			// The skipped checkpoint's pages are sent with the next checkpoint. One cause is a
@@ -82,49 +84,49 @@ func (p *Protector) checkpoints(ctx context.Context, interval func() time.Durati
 			if overrun {
 				failures++
 			}
-			retry := time.Now().Add(max(backoff(report.lost, max(failures, 1)), min(interval(), retryCheckpoint)-time.Since(began)))
+			retry := time.Now().Add(max(backoff(report.wasted, max(failures, 1)), min(interval(), checkpointRetryInterval)-time.Since(began)))
 			next = func() time.Time { return retry }
 		} else {
-			if !before.IsZero() {
-				report.Span = report.Time.Sub(before)
+			if !previousPause.IsZero() {
+				report.SincePrevious = report.Time.Sub(previousPause)
 			}
-			before, skipping, failures = report.Time, time.Time{}, 0
-			p.report(report)
+			previousPause, skippingSince, failures = report.Time, time.Time{}, 0
+			p.publishReport(report)
 		}
-		if !held && !passing {
+		if !buffering && !transient {
 			// Output buffering starts only after the first checkpoint, which carries all of guest
 			// memory and would delay output for too long.
-			again, err := p.config.Output.Hold(ctx)
+			needsCheckpoint, err := p.config.Output.StartBuffering(ctx)
 			if err != nil {
 				return err
 			}
-			if held, gated = true, again; again {
+			if buffering, gated = true, needsCheckpoint; needsCheckpoint {
 				continue
 			}
 		}
-		if !synced && !passing {
+		if !synced && !transient {
 			synced = true
 			if gated { // buffered output needs checkpoints while the peer records that it is in sync
-				counting = make(chan error, 1)
-				take = func(ctx context.Context) (Report, error) { return checkpointFor(ctx, p, nil) }
-				telling.Go(func() { counting <- p.config.Synced(ctx) })
+				syncResult = make(chan error, 1)
+				take = func(ctx context.Context) (Report, error) { return takeCheckpoint(ctx, p, nil) }
+				syncCall.Go(func() { syncResult <- p.config.Synced(ctx) })
 			} else if err := p.config.Synced(ctx); err != nil {
 				return err
 			}
 		}
-		if counting != nil {
-			p.waits = began
+		if syncResult != nil {
+			p.outputWaitingSince = began
 			select { // skip waitForNextCheckpoint: no switchover may start yet
-			case err := <-counting:
+			case err := <-syncResult:
 				if err != nil {
 					return err
 				}
-				counting, take = nil, p.checkpoint
+				syncResult, take = nil, p.checkpoint
 			case <-time.After(time.Until(next())):
 				continue
 			}
 		}
-		if err := p.rest(ctx, next); err != nil {
+		if err := p.waitForNextCheckpoint(ctx, next); err != nil {
 			return err
 		}
 	}
@@ -139,27 +141,27 @@ type StrictOutput interface {
 // isOutputStarved reports whether buffered output has waited so long for a checkpoint that the link
 // should be closed to release the output. It returns false for strict output: closing the link
 // would release nothing and would only make the replica outdated.
-func starved(p *Protector, since time.Time) bool {
+func isOutputStarved(p *Protector, since time.Time) bool {
 	if output, ok := p.config.Output.(StrictOutput); ok && output.Strict() {
 		return false
 	}
-	return p.budget().Latency > 0 && time.Since(since) > cmp.Or(p.config.patience, ackTimeout)
+	return p.budget().Latency > 0 && time.Since(since) > cmp.Or(p.config.testAckTimeout, ackTimeout)
 }
 
 // migrationDecisionDelay is the time after each checkpoint in which a migration can decide to
 // switch over instead of waiting for another checkpoint.
-const decided = 5 * time.Millisecond
+const migrationDecisionDelay = 5 * time.Millisecond
 
 // waitForNextCheckpoint waits until the next checkpoint is due, which is sooner during a migration.
 // Meanwhile it serves the other requests that need the sender. An error closes the link.
-func (p *Protector) rest(ctx context.Context, next func() time.Time) error {
+func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.Time) error {
 	if p.pace().Interval > 0 {
-		least, due := time.Now().Add(decided), next
+		earliest, due := time.Now().Add(migrationDecisionDelay), next
 		next = func() time.Time {
-			if at := due(); at.After(least) {
+			if at := due(); at.After(earliest) {
 				return at
 			}
-			return least
+			return earliest
 		}
 	}
 	for {
@@ -169,142 +171,142 @@ func (p *Protector) rest(ctx context.Context, next func() time.Time) error {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case err := <-p.failed:
+		case err := <-p.replicatorErr:
 			return err
-		case e := <-p.errands:
-			if due, err := p.run(ctx, e); due || err != nil {
+		case task := <-p.tasks:
+			if due, err := p.runTask(ctx, task); due || err != nil {
 				return err
 			}
-		case h := <-p.handings:
-			err := p.hand(h)
-			h.done <- err
+		case req := <-p.switchovers:
+			err := p.serveSwitchover(req)
+			req.done <- err
 			if err == nil {
-				return ErrHandedOver
+				return ErrSwitchedOver
 			}
 			return nil
-		case v := <-p.voidings:
-			err := p.sender.Void(v.ctx, v.reason)
-			v.done <- err
+		case req := <-p.invalidations:
+			err := p.sender.Invalidate(req.ctx, req.reason)
+			req.done <- err
 			return err
-		case at := <-waits(p.config.Output):
-			if p.waits.IsZero() {
-				p.waits = at
+		case at := <-outputPending(p.config.Output):
+			if p.outputWaitingSince.IsZero() {
+				p.outputWaitingSince = at
 			}
-		case <-time.After(min(time.Until(next()), tellEvery)):
+		case <-time.After(min(time.Until(next()), connectionsInterval)):
 		}
 		if !time.Now().Before(next()) {
 			return nil
 		}
-		if err := p.tellConnections(ctx); err != nil {
+		if err := p.sendConnections(ctx); err != nil {
 			return err
 		}
 	}
 }
 
 // outputPending returns output's Pending channel, or nil if output is nil.
-func waits(output Output) <-chan time.Time {
+func outputPending(output Output) <-chan time.Time {
 	if output == nil {
 		return nil
 	}
-	return output.Waits()
+	return output.Pending()
 }
 
 // connectionsInterval is how often changes to the guest's open connections are sent to the peer
 // between two checkpoints.
-const tellEvery = 100 * time.Millisecond
+const connectionsInterval = 100 * time.Millisecond
 
-func (p *Protector) tellConnections(ctx context.Context) error {
+func (p *Protector) sendConnections(ctx context.Context) error {
 	if p.config.Connections == nil {
 		return nil
 	}
 	open := p.config.Connections()
-	if bytes.Equal(open, p.told) {
+	if bytes.Equal(open, p.sentConnections) {
 		return nil
 	}
-	p.told = open
-	return p.sender.Tell(ctx, open)
+	p.sentConnections = open
+	return p.sender.SendConnections(ctx, open)
 }
 
 // checkpoint captures a checkpoint and sends it.
 func (p *Protector) checkpoint(ctx context.Context) (Report, error) {
-	return checkpointFor(ctx, p, p.config.Detached)
+	return takeCheckpoint(ctx, p, p.config.IsOutdated)
 }
 
 // takeCheckpoint implements checkpoint. isOutdated reports whether the peer may discard its current
 // checkpoint; nil means that it may not.
-func checkpointFor(ctx context.Context, p *Protector, detached func() bool) (Report, error) {
-	release, err := p.use(ctx)
+func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (Report, error) {
+	release, err := p.lockCapture(ctx)
 	if err != nil {
 		return Report{}, err
 	}
 	defer release()
 	began := time.Now()
-	taken, err := p.capture(ctx, detached != nil && detached())
+	captured, err := p.captureCheckpoint(ctx, isOutdated != nil && isOutdated())
 	if err != nil {
-		lost := taken.pause
+		wasted := captured.pause
 		if errors.Is(err, errTooBusy) {
-			lost = time.Since(began)
+			wasted = time.Since(began)
 		}
-		return Report{lost: lost}, fmt.Errorf("take a checkpoint: %w", err)
+		return Report{wasted: wasted}, fmt.Errorf("take a checkpoint: %w", err)
 	}
 	// A failed mirror stays failed, so the check can run after the pause and in parallel with the
 	// transfer.
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	var failed error
-	asking.Go(func() { failed = p.mirrored(ctx) })
-	taken.Vouch = func() error { asking.Wait(); return failed }
-	taken.Outdated, taken.Awaited = detached != nil && detached(), p.budget().Latency > 0
-	sent, err := p.sender.Send(ctx, taken.Outgoing)
-	if unmirrored := taken.Vouch(); unmirrored != nil {
-		return Report{}, fmt.Errorf("take a checkpoint: %w", unmirrored)
+	var mirrorCheck sync.WaitGroup
+	defer mirrorCheck.Wait()
+	var checkErr error
+	mirrorCheck.Go(func() { checkErr = p.checkMirrors(ctx) })
+	captured.BeforeCommit = func() error { mirrorCheck.Wait(); return checkErr }
+	captured.Outdated, captured.Awaited = isOutdated != nil && isOutdated(), p.budget().Latency > 0
+	sent, err := p.sender.Send(ctx, captured.Outgoing)
+	if mirrorErr := captured.BeforeCommit(); mirrorErr != nil {
+		return Report{}, fmt.Errorf("take a checkpoint: %w", mirrorErr)
 	}
 	if err != nil {
 		return Report{}, err
 	}
 	if p.config.Output != nil {
-		p.config.Output.Release(taken.Sequence)
+		p.config.Output.Release(captured.Sequence)
 	}
 	if p.skipsPrecopy() {
 		p.copy.Refresh()
 	}
 	p.copy.Buffer().Trim(bufferSize(p.config.RAMSize))
-	p.log.Debug("checkpoint", "sequence", taken.Sequence, "pause", taken.pause, "stop", taken.at.Sub(taken.asked), "memory", taken.memory.Duration,
-		"devices", taken.devices, "continue", taken.going, "send", sent.Out, "acknowledge", sent.Duration-sent.Out, "pages", sent.Pages, "bytes", sent.Bytes+uint64(sent.Blob))
-	return Report{Sequence: taken.Sequence, Time: taken.at, Before: max(taken.asked.Sub(began)-sent.Draft, 0), Throttled: taken.throttled, rates: taken.rates, Pause: taken.pause, Full: sent.Full, Copied: taken.memory.Pages,
-		Bytes: int64(sent.Bytes) + int64(sent.Blob), Sent: sent.Duration, Waited: sent.Waited, Held: taken.held,
-		Memory: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
+	p.log.Debug("checkpoint", "sequence", captured.Sequence, "pause", captured.pause, "stop", captured.pausedAt.Sub(captured.requestedAt), "memory", captured.memory.Duration,
+		"devices", captured.deviceTime, "continue", captured.resumeTime, "send", sent.WriteTime, "acknowledge", sent.Duration-sent.WriteTime, "pages", sent.Pages, "bytes", sent.Bytes+uint64(sent.DeviceStateBytes))
+	return Report{Sequence: captured.Sequence, Time: captured.pausedAt, PrepareTime: max(captured.requestedAt.Sub(began)-sent.PrecopyTime, 0), Throttled: captured.throttled, rates: captured.rates, Pause: captured.pause, Full: sent.Full, PausePages: captured.memory.Pages,
+		Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration, RateLimitWait: sent.RateLimitWait, SlowdownTime: captured.slowdownTime,
+		PageBytes: int64(sent.Pages) * memory.PageSize, Rate: sent.Rate}, nil
 }
 
 // captureCheckpoint runs pre-copy, assigns a sequence number and captures the guest, which then
 // resumes.
-func (p *Protector) capture(ctx context.Context, outdated bool) (taken instant, err error) {
-	taken.Outdated = outdated
+func (p *Protector) captureCheckpoint(ctx context.Context, outdated bool) (captured capturedState, err error) {
+	captured.Outdated = outdated
 	if err := p.sender.Reserve(ctx, outdated); err != nil {
-		return taken, err
+		return captured, err
 	}
-	if err := p.precopy(ctx, &taken); err != nil {
-		return taken, err
+	if err := p.precopy(ctx, &captured); err != nil {
+		return captured, err
 	}
-	if taken.Sequence, err = p.sender.Number(); err != nil {
-		return taken, err
+	if captured.Sequence, err = p.sender.NextSequence(); err != nil {
+		return captured, err
 	}
-	taken.copyMemory = func(ctx context.Context) (memory.Stats, error) {
-		stats, err := p.copyStopped(ctx, taken.buffer)
+	captured.copyMemory = func(ctx context.Context) (memory.Stats, error) {
+		stats, err := p.copyPaused(ctx, captured.buffer)
 		if err == nil && p.copy.Pending() > 0 {
 			err = errOverflow
 		}
 		return stats, err
 	}
-	taken.endTurn = p.config.Turns.take(ctx)
-	defer taken.endTurn()
-	p.rhythm.work(p.work.part(p.config.PID))
-	if err := p.takeInstant(ctx, &taken, pauseBound, nil); err != nil {
-		if p.precopied = (precopied{changed: unknownPages}); errors.Is(err, errOverflow) {
-			p.precopied.buffer = max(taken.buffer, burst)
+	captured.releaseSlot = p.config.Pauses.acquire(ctx)
+	defer captured.releaseSlot()
+	p.timing.addUtilization(p.cpu.utilization(p.config.PID))
+	if err := p.pauseAndCapture(ctx, &captured, pauseTimeout, nil); err != nil {
+		if p.lastPrecopy = (precopyHistory{changed: unknownPages}); errors.Is(err, errOverflow) {
+			p.lastPrecopy.buffer = max(captured.buffer, bufferBurst)
 		}
-		return taken, err
+		return captured, err
 	}
-	p.copied(&taken)
-	return taken, nil
+	p.updatePrecopyHistory(&captured)
+	return captured, nil
 }

@@ -34,9 +34,9 @@ func TestCheckpointsOfABusyGuest(t *testing.T) {
 		report := g.checkpoint(t, p)
 		cancel()
 		working.Wait()
-		g.isReplicated(t)
-		if n > 1 && report.Copied > interval/2 {
-			t.Errorf("checkpoint %d: %d pages copied in the pause, %d were written before it", n, report.Copied, interval)
+		g.requireReplicated(t)
+		if n > 1 && report.PausePages > interval/2 {
+			t.Errorf("checkpoint %d: %d pages copied in the pause, %d were written before it", n, report.PausePages, interval)
 		}
 	}
 }
@@ -55,7 +55,7 @@ func (c slowConn) Write(p []byte) (int, error) {
 // TestSlowLinkLengthensTheInterval checks that a link slower than the guest's dirty rate lengthens
 // the interval rather than the pause, and that no backlog builds up.
 func TestSlowLinkLengthensTheInterval(t *testing.T) {
-	const size, rate, most = 8 << 20, 8 << 20, 4
+	const size, rate, wantReports = 8 << 20, 8 << 20, 4
 	g := newFakeGuest(t, size, touch(20))
 	for range size / memory.PageSize / 20 {
 		g.write(g.ram)
@@ -67,7 +67,7 @@ func TestSlowLinkLengthensTheInterval(t *testing.T) {
 	working.Go(func() { g.work(ctx) })
 	var reports []Report
 	working.Go(func() {
-		for ; len(reports) < most && ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
+		for ; len(reports) < wantReports && ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
 			if last := p.Last(); last.Sequence != 0 && (len(reports) == 0 || last.Sequence != reports[len(reports)-1].Sequence) {
 				reports = append(reports, last)
 			}
@@ -77,16 +77,16 @@ func TestSlowLinkLengthensTheInterval(t *testing.T) {
 	err := p.Protect(ctx, nil, dial, func() time.Duration { return 20 * time.Millisecond })
 	cancel()
 	working.Wait()
-	if !errors.Is(err, context.Canceled) || len(reports) < most || !g.running.Load() {
+	if !errors.Is(err, context.Canceled) || len(reports) < wantReports || !g.running.Load() {
 		t.Fatalf("%v, %d checkpoints, running %v", err, len(reports), g.running.Load())
 	}
 	var stopped, all time.Duration
 	for i, r := range reports[1:] {
-		apart := r.Time.Sub(reports[i].Time)
-		if least := time.Duration(float64(reports[i].Bytes) / rate * float64(time.Second)); apart < least*9/10 {
-			t.Errorf("%d bytes went out in %v", reports[i].Bytes, apart)
+		gap := r.Time.Sub(reports[i].Time)
+		if minGap := time.Duration(float64(reports[i].Bytes) / rate * float64(time.Second)); gap < minGap*9/10 {
+			t.Errorf("%d bytes went out in %v", reports[i].Bytes, gap)
 		}
-		stopped, all = stopped+r.Pause, all+apart
+		stopped, all = stopped+r.Pause, all+gap
 	}
 	// If pages were sent during the pause, the guest would be paused nearly all the time.
 	if stopped > all/2 {

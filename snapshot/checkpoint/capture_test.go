@@ -26,20 +26,20 @@ import (
 // fakeGuest simulates a guest without QEMU. A goroutine writes to its memory unless the guest is
 // paused.
 type fakeGuest struct {
-	world    sync.Mutex // held during a pause and during each write
-	ram      []byte
-	path     string
-	ended    bool // makes the next pause expire at the guard
-	running  atomic.Bool
-	instant  []byte // memory at the last pause
-	write    func(ram []byte)
-	devices  func(context.Context) ([]byte, error) // if nil, SaveDevices returns immediately
-	stopping func()                                // the guest's last action before a pause
-	fellBack func(error)                           // called on a fallback to hashing; if nil, the test fails
-	peeking  func()                                // called when a pause queries the tracker
-	replica  *replica.Replica
-	paused   bool     // paused by the user
-	orders   []string // commands sent to the guest and its guard
+	runLock      sync.Mutex // held during a pause and during each write
+	ram          []byte
+	path         string
+	pauseExpires bool // makes the next pause expire at the guard
+	running      atomic.Bool
+	ramAtPause   []byte // memory at the last pause
+	write        func(ram []byte)
+	devices      func(context.Context) ([]byte, error) // if nil, SaveDevices returns immediately
+	beforePause  func()                                // the guest's last action before a pause
+	onFallback   func(error)                           // called on a fallback to hashing; if nil, the test fails
+	onPeek       func()                                // called when a pause queries the tracker
+	replica      *replica.Replica
+	paused       bool     // paused by the user
+	commands     []string // commands sent to the guest and its guard
 }
 
 func newFakeGuest(t testing.TB, size int, write func([]byte)) *fakeGuest {
@@ -66,35 +66,35 @@ func newFakeGuest(t testing.TB, size int, write func([]byte)) *fakeGuest {
 // work writes to memory until ctx ends.
 func (g *fakeGuest) work(ctx context.Context) {
 	for ctx.Err() == nil {
-		g.world.Lock()
+		g.runLock.Lock()
 		g.write(g.ram)
-		g.world.Unlock()
+		g.runLock.Unlock()
 		time.Sleep(time.Millisecond)
 	}
 }
 
-func (g *fakeGuest) Doing(context.Context) (string, error) {
+func (g *fakeGuest) QueryStatus(context.Context) (string, error) {
 	if g.paused {
 		return "paused", nil
 	}
 	return "running", nil
 }
 
-func (g *fakeGuest) StandStill(context.Context) error {
-	g.orders = append(g.orders, "stop")
-	g.world.Lock()
+func (g *fakeGuest) StopCPUs(context.Context) error {
+	g.commands = append(g.commands, "stop")
+	g.runLock.Lock()
 	g.running.Store(false)
-	if g.stopping != nil {
-		g.stopping()
+	if g.beforePause != nil {
+		g.beforePause()
 	}
-	g.instant = bytes.Clone(g.ram)
+	g.ramAtPause = bytes.Clone(g.ram)
 	return nil
 }
 
 func (g *fakeGuest) Continue(context.Context) error {
-	g.orders = append(g.orders, "cont")
+	g.commands = append(g.commands, "cont")
 	g.running.Store(true)
-	g.world.Unlock()
+	g.runLock.Unlock()
 	return nil
 }
 
@@ -106,14 +106,14 @@ func (g *fakeGuest) SaveDevices(ctx context.Context) ([]byte, error) {
 }
 
 func (g *fakeGuest) BeginPause(context.Context, uint64, time.Duration) error {
-	g.orders = append(g.orders, "begin")
+	g.commands = append(g.commands, "begin")
 	return nil
 }
 func (g *fakeGuest) EndPause(context.Context, uint64) (bool, error) {
-	g.orders = append(g.orders, "end")
-	ended := g.ended
-	g.ended = false
-	return ended, nil
+	g.commands = append(g.commands, "end")
+	expired := g.pauseExpires
+	g.pauseExpires = false
+	return expired, nil
 }
 func (g *fakeGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
@@ -130,10 +130,10 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 	}
 	g.replica = r
 	p, err := NewProtector(ProtectorConfig{
-		UUID: "g", Epoch: 1, RAM: g.path, RAMSize: int64(len(g.ram)), Counter: filepath.Join(dir, "counter"), PID: os.Getpid(),
+		UUID: "g", Epoch: 1, RAM: g.path, RAMSize: int64(len(g.ram)), CounterPath: filepath.Join(dir, "counter"), PID: os.Getpid(),
 		Machine: g, Synced: func(context.Context) error { return nil },
 		Dirty: g.dirtyLog(t), Log: slog.New(slog.DiscardHandler),
-		patience: time.Hour, // the tests must not depend on speed under the race detector
+		testAckTimeout: time.Hour, // the tests must not depend on speed under the race detector
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -145,13 +145,13 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 		}
 		receiving.Wait()
 	})
-	return p, func(context.Context) (Stream, mirror.Peer, error) {
+	return p, func(context.Context) (Stream, mirror.PeerInfo, error) {
 		near, far := net.Pipe()
 		if slow != nil {
 			near = slow(near)
 		}
 		receiving.Go(func() { _ = r.Receive(context.Background(), wire.NewConn(far, wire.Options{})) })
-		return wire.NewConn(near, wire.Options{}), mirror.Peer{}, nil
+		return wire.NewConn(near, wire.Options{}), mirror.PeerInfo{}, nil
 	}
 }
 
@@ -183,11 +183,11 @@ func touch(n int) func([]byte) {
 // dirtyLog tracks the guest's memory in the same way that the agent tracks QEMU's.
 func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 	return memory.NewDirtyLog(uint64(len(g.ram))/memory.PageSize, func() (memory.Tracker, error) {
-		mode, err := uffd.Supported()
+		mode, err := uffd.SupportedMode()
 		if err != nil {
 			t.Fatal(err)
 		}
-		descriptor, err := uffd.Own(mode)
+		descriptor, err := uffd.Open(mode)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -195,26 +195,26 @@ func (g *fakeGuest) dirtyLog(t testing.TB) *memory.DirtyLog {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if g.peeking != nil {
-			return peeking{tracker, g.peeking}, nil
+		if g.onPeek != nil {
+			return hookedTracker{tracker, g.onPeek}, nil
 		}
 		return tracker, nil
 	}, func(reason error) {
-		if g.fellBack == nil {
+		if g.onFallback == nil {
 			t.Error(reason)
 		} else {
-			g.fellBack(reason)
+			g.onFallback(reason)
 		}
 	})
 }
 
 // hookedTracker calls before whenever a pause queries the tracker.
-type peeking struct {
+type hookedTracker struct {
 	memory.Tracker
 	before func()
 }
 
-func (p peeking) Peek(first, end uint64, add func(first, count uint64)) error {
+func (p hookedTracker) Peek(first, end uint64, add func(first, count uint64)) error {
 	p.before()
 	return p.Tracker.Peek(first, end, add)
 }
@@ -227,15 +227,15 @@ func (g *fakeGuest) replicaPath(t testing.TB) string {
 }
 
 // requireReplicated fails the test unless the replica has the memory of the last pause.
-func (g *fakeGuest) isReplicated(t testing.TB) {
+func (g *fakeGuest) requireReplicated(t testing.TB) {
 	t.Helper()
-	if got, err := os.ReadFile(g.replicaPath(t)); err != nil || !bytes.Equal(got, g.instant) {
+	if got, err := os.ReadFile(g.replicaPath(t)); err != nil || !bytes.Equal(got, g.ramAtPause) {
 		t.Fatalf("the replica does not have the memory of the last pause (%v)", err)
 	}
 }
 
 // writeUntracked modifies a file without going through the tracked mapping.
-func writeBehindTheBack(t testing.TB, path string, offset int64) {
+func writeUntracked(t testing.TB, path string, offset int64) {
 	t.Helper()
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	must(t, err)
@@ -301,7 +301,7 @@ func TestPauseIsClosedThoughQEMUHangs(t *testing.T) {
 
 // TestPauseIsClosedAfterLateGuardReply checks that a pause which a stalled guard opens late does
 // not block all later pauses.
-func TestPauseThatBeganUnheardIsClosed(t *testing.T) {
+func TestPauseIsClosedAfterLateGuardReply(t *testing.T) {
 	g := newFakeGuest(t, 1<<20, nil)
 	p, dial := g.protect(t, nil)
 	stream, _, _ := dial(t.Context())

@@ -41,15 +41,15 @@ func TestCutAtEveryChange(t *testing.T) {
 			if *cutEnding != "" && ending != *cutEnding {
 				continue
 			}
-			last := len(lifeOf(t, ending))
+			last := len(traceScenario(t, ending))
 			first := 1
 			if ending != "resume" && ending != "resync" && ending != "grown, booted" {
 				first = last * 4 / 5 // the "resume" ending covers the earlier points
 			}
-			for lane := range cutLanes {
-				t.Run(fmt.Sprintf("%s %d", ending, lane), func(t *testing.T) {
+			for worker := range cutWorkers {
+				t.Run(fmt.Sprintf("%s %d", ending, worker), func(t *testing.T) {
 					t.Parallel()
-					for at := first + lane; at <= last+1 && !t.Failed(); at += cutLanes {
+					for at := first + worker; at <= last+1 && !t.Failed(); at += cutWorkers {
 						cutAt(t, ending, at, &points, &syncs)
 					}
 				})
@@ -63,37 +63,37 @@ func TestCutAtEveryChange(t *testing.T) {
 }
 
 // cutWorkers is the number of parallel subtests that share the cut points of one ending.
-const cutLanes = 4
+const cutWorkers = 4
 
 // cutAt tests a failure at one file operation. For a write it also tests a torn write.
 func cutAt(t *testing.T, ending string, at int, points, syncs *atomic.Int64) {
 	for _, torn := range []bool{false, true} {
 		c := newCut(t, ending, at, torn)
-		if torn && !strings.HasPrefix(c.what, "write") {
+		if torn && !strings.HasPrefix(c.description, "write") {
 			return
 		}
 		points.Add(1)
-		if strings.HasPrefix(c.what, "sync") || strings.HasPrefix(c.what, "rename") {
+		if strings.HasPrefix(c.description, "sync") || strings.HasPrefix(c.description, "rename") {
 			syncs.Add(1)
 		}
-		c.power(uint64(at % 2)) // keep all unsynced data, or none
+		c.checkPowerCut(uint64(at % 2)) // keep all unsynced data, or none
 		for seed := range uint64(*cutsPerPoint - 1) {
-			c.power(2 + uint64(at) + seed)
+			c.checkPowerCut(2 + uint64(at) + seed)
 		}
-		c.death()
+		c.checkProcessCrash()
 	}
 }
 
 // traceScenario returns the file operations of an uninterrupted scenario.
-func lifeOf(t *testing.T, ending string) []string {
+func traceScenario(t *testing.T, ending string) []string {
 	t.Helper()
 	dir := shmtest.TempDir(t)
-	config := replicaIn(filepath.Join(dir, "disk"), filepath.Join(dir, "ram"))
+	config := replicaConfigIn(filepath.Join(dir, "disk"), filepath.Join(dir, "ram"))
 	must(t, os.Mkdir(filepath.Join(dir, "disk"), 0o700))
 	p := durabletest.New(t, filepath.Join(dir, "disk"), 0, false)
 	config.files = p.Files()
-	g := newTeller(t, 1, config)
-	if err := g.tell(ending); err != nil || g.acked != 6 && !strings.HasPrefix(ending, "resync") && !strings.HasPrefix(ending, "grown") {
+	g := newScriptedOwner(t, 1, config)
+	if err := g.runScenario(ending); err != nil || g.acked != 6 && !strings.HasPrefix(ending, "resync") && !strings.HasPrefix(ending, "grown") {
 		t.Fatalf("undisturbed: checkpoint %d, %v", g.acked, err)
 	}
 	return p.Trace()
@@ -101,10 +101,10 @@ func lifeOf(t *testing.T, ending string) []string {
 
 // cut is a scenario that was interrupted.
 type cut struct {
-	*teller
-	dir  string
-	p    *durabletest.Platter
-	what string // describes the interrupted operation
+	*scriptedOwner
+	dir         string
+	p           *durabletest.Disk
+	description string // describes the interrupted operation
 }
 
 func newCut(t *testing.T, ending string, at int, torn bool) *cut {
@@ -112,15 +112,15 @@ func newCut(t *testing.T, ending string, at int, torn bool) *cut {
 	c := &cut{dir: shmtest.TempDir(t)}
 	disk := filepath.Join(c.dir, "disk")
 	must(t, os.Mkdir(disk, 0o700))
-	config := replicaIn(disk, filepath.Join(c.dir, "ram"))
+	config := replicaConfigIn(disk, filepath.Join(c.dir, "ram"))
 	c.p = durabletest.New(t, disk, at, torn)
 	config.files = c.p.Files()
-	c.teller = newTeller(t, 1, config)
-	_ = c.tell(ending)
-	c.p.Cut()
-	c.what = c.p.Trace()[min(at, len(c.p.Trace()))-1]
-	c.what = fmt.Sprintf("%s, cut at change %d torn %v", c.what, at, torn)
-	if ending == "resume" && at > len(c.p.Trace()) && !c.taken {
+	c.scriptedOwner = newScriptedOwner(t, 1, config)
+	_ = c.runScenario(ending)
+	c.p.Crash()
+	c.description = c.p.Trace()[min(at, len(c.p.Trace()))-1]
+	c.description = fmt.Sprintf("%s, cut at change %d torn %v", c.description, at, torn)
+	if ending == "resume" && at > len(c.p.Trace()) && !c.promoted {
 		t.Fatal("it lived to its end and was not taken over")
 	}
 	return c
@@ -128,17 +128,17 @@ func newCut(t *testing.T, ending string, at int, torn bool) *cut {
 
 // configAt returns the configuration of the same replica in other directories, with the given boot
 // ID.
-func (c *cut) at(root, ram, bootID string) ReplicaConfig {
-	config := replicaIn(root, ram)
+func (c *cut) configAt(root, ram, bootID string) ReplicaConfig {
+	config := replicaConfigIn(root, ram)
 	config.BootID = bootID
 	for i, d := range c.config.Disks {
-		config.Disks[i].Size, config.Disks[i].Was = d.Size, d.Was
+		config.Disks[i].Size, config.Disks[i].PreviousSize = d.Size, d.PreviousSize
 	}
 	return config
 }
 
 // checkProcessCrash reopens and checks the files that a process crash leaves.
-func (c *cut) death() {
+func (c *cut) checkProcessCrash() {
 	t := c.t
 	t.Helper()
 	for _, how := range []string{"resume", "boot"} {
@@ -148,36 +148,36 @@ func (c *cut) death() {
 		if _, err := os.Stat(filepath.Join(c.dir, "ram")); err == nil {
 			must(t, os.CopyFS(ram, os.DirFS(filepath.Join(c.dir, "ram"))))
 		}
-		sameImages(t, c.at(root, ram, "boot-1"))
-		s, err := OpenReplica(t.Context(), c.at(root, ram, "boot-1"))
+		rebindIdentity(t, c.configAt(root, ram, "boot-1"))
+		s, err := OpenReplica(t.Context(), c.configAt(root, ram, "boot-1"))
 		if err != nil {
-			t.Errorf("%s, process died: %v", c.what, err)
+			t.Errorf("%s, process died: %v", c.description, err)
 			return
 		}
 		if how == "resume" {
-			err = c.resumed(s)
-		} else if err = s.TakeOverDisks(t.Context(), 9); err == nil {
-			err = c.booted(s, nothingAcknowledgedLost)
+			err = c.checkResume(s)
+		} else if err = s.PromoteDisks(t.Context(), 9); err == nil {
+			err = c.checkBoot(s, nothingAcknowledgedLost)
 		}
 		if err = errors.Join(err, s.Close()); err != nil {
-			t.Errorf("%s, process died, %s: %v", c.what, how, err)
+			t.Errorf("%s, process died, %s: %v", c.description, how, err)
 		}
 	}
 }
 
 // checkResume promotes a replica and checks the checkpoint that it returns.
-func (c *cut) resumed(s *Replica) error {
-	from, err := s.TakeOver(c.t.Context(), 19)
+func (c *cut) checkResume(s *Replica) error {
+	from, err := s.Promote(c.t.Context(), 19)
 	switch {
-	case c.voided || c.voiding && errors.Is(err, replica.ErrVoid):
-		if !errors.Is(err, replica.ErrVoid) {
+	case c.invalidated || c.invalidating && errors.Is(err, replica.ErrInvalidated):
+		if !errors.Is(err, replica.ErrInvalidated) {
 			return fmt.Errorf("a void checkpoint is given: %v", err)
 		}
 		return nil
 	case c.acked == 0 && errors.Is(err, replica.ErrNoCheckpoint):
 		return nil
 	case c.activating && errors.Is(err, replica.ErrMemoryAbsent): // the guest may already be running
-		return c.writeHistory.follow(s.config.Disks, atMark(c.acked))
+		return c.writeHistory.checkRule(s.config.Disks, atMark(c.acked))
 	case err != nil:
 		return err
 	case from.Sequence != c.acked && from.Sequence != c.tried:
@@ -190,60 +190,60 @@ func (c *cut) resumed(s *Replica) error {
 	if _, err := s.Activate(c.t.Context()); err != nil { // rolls the disks back
 		return err
 	}
-	if !bytes.Equal(ram, c.instants[from.Sequence]) || string(from.Blob) != fmt.Sprintf("devices %d", from.Sequence) {
+	if !bytes.Equal(ram, c.ramAtPause[from.Sequence]) || string(from.DeviceState) != fmt.Sprintf("devices %d", from.Sequence) {
 		return fmt.Errorf("memory or devices are not those of checkpoint %d", from.Sequence)
 	}
-	return c.writeHistory.follow(s.config.Disks, atMark(from.Sequence))
+	return c.writeHistory.checkRule(s.config.Disks, atMark(from.Sequence))
 }
 
 // checkPowerCut reopens and checks the files that a power cut leaves.
-func (c *cut) power(seed uint64) {
+func (c *cut) checkPowerCut(seed uint64) {
 	t := c.t
 	t.Helper()
 	root := filepath.Join(c.dir, fmt.Sprintf("power%d", seed))
-	c.p.Leave(t, seed, root)
+	c.p.WriteCrashState(t, seed, root)
 	if seed%4 == 3 { // cut the power again during recovery
-		root = c.again(root, seed)
+		root = c.cutDuringRecovery(root, seed)
 	}
 	other := root + "-other"
 	must(t, os.CopyFS(other, os.DirFS(root)))
-	sameImages(t, c.at(root, root+"-ram", "boot-2"))
-	s, err := OpenReplica(t.Context(), c.at(root, root+"-ram", "boot-2"))
+	rebindIdentity(t, c.configAt(root, root+"-ram", "boot-2"))
+	s, err := OpenReplica(t.Context(), c.configAt(root, root+"-ram", "boot-2"))
 	if err == nil {
-		err = errors.Join(c.afterBoot(s), s.Close())
+		err = errors.Join(c.checkAfterReboot(s), s.Close())
 	}
-	if err == nil && !c.taking && seed%3 == 0 {
-		err = c.onceMore(other)
+	if err == nil && !c.promoting && seed%3 == 0 {
+		err = c.checkReprotect(other)
 	}
 	if err != nil {
-		t.Errorf("%s, power cut with seed %d: %v\nchanges: %s", c.what, seed, err, strings.Join(c.p.Trace()[max(len(c.p.Trace())-40, 0):], ", "))
+		t.Errorf("%s, power cut with seed %d: %v\nchanges: %s", c.description, seed, err, strings.Join(c.p.Trace()[max(len(c.p.Trace())-40, 0):], ", "))
 	}
 	must(t, errors.Join(os.RemoveAll(root), os.RemoveAll(other), os.RemoveAll(other+"-ram"), os.RemoveAll(root+"-ram")))
 }
 
 // cutDuringRecovery cuts the power at a random file operation of the recovery, and returns the
 // directory with the resulting files.
-func (c *cut) again(root string, seed uint64) string {
+func (c *cut) cutDuringRecovery(root string, seed uint64) string {
 	p := durabletest.New(c.t, root, 1+c.random.IntN(12), seed%8 == 3)
-	config := c.at(root, root+"-ram", "boot-2")
-	sameImages(c.t, config)
+	config := c.configAt(root, root+"-ram", "boot-2")
+	rebindIdentity(c.t, config)
 	config.files = p.Files()
 	if s, err := OpenReplica(c.t.Context(), config); err == nil {
-		if c.taking {
-			_, _ = s.TakeOver(c.t.Context(), 8)
+		if c.promoting {
+			_, _ = s.Promote(c.t.Context(), 8)
 		}
-		if c.hold != 0 {
-			_ = s.TakeOverDisks(c.t.Context(), 8)
+		if c.holdMark != 0 {
+			_ = s.PromoteDisks(c.t.Context(), 8)
 		}
 		_ = s.Close()
 	}
-	p.Cut()
-	p.Leave(c.t, seed+100, root+"-again")
+	p.Crash()
+	p.WriteCrashState(c.t, seed+100, root+"-again")
 	return root + "-again"
 }
 
 // checkAfterReboot checks a replica after its host has rebooted.
-func (c *cut) afterBoot(s *Replica) error {
+func (c *cut) checkAfterReboot(s *Replica) error {
 	status, err := s.Status(c.t.Context())
 	switch {
 	case err != nil:
@@ -252,29 +252,29 @@ func (c *cut) afterBoot(s *Replica) error {
 		return errors.New("it says that it can be resumed")
 	case status.Floor < c.floor:
 		return fmt.Errorf("it takes epoch %d, %d was fenced", status.Floor, c.floor)
-	case status.Sequence != c.acked && status.Sequence != c.tried && !(c.voiding && status.Sequence == 0):
+	case status.Sequence != c.acked && status.Sequence != c.tried && !(c.invalidating && status.Sequence == 0):
 		return fmt.Errorf("its record is of checkpoint %d, acknowledged was %d", status.Sequence, c.acked)
-	case c.voided && status.Sequence != 0:
+	case c.invalidated && status.Sequence != 0:
 		return errors.New("a void checkpoint is there")
 	}
-	if _, err := s.TakeOver(c.t.Context(), 19); !errors.Is(err, replica.ErrMemoryAbsent) && !errors.Is(err, replica.ErrNoCheckpoint) && !errors.Is(err, replica.ErrVoid) {
+	if _, err := s.Promote(c.t.Context(), 19); !errors.Is(err, replica.ErrMemoryAbsent) && !errors.Is(err, replica.ErrNoCheckpoint) && !errors.Is(err, replica.ErrInvalidated) {
 		return fmt.Errorf("taken over without its memory: %v", err)
 	}
-	if err := s.TakeOverDisks(c.t.Context(), 20); err != nil {
+	if err := s.PromoteDisks(c.t.Context(), 20); err != nil {
 		return err
 	}
-	if c.taken && c.activating {
-		return c.writeHistory.follow(s.config.Disks, atMark(c.acked))
+	if c.promoted && c.activating {
+		return c.writeHistory.checkRule(s.config.Disks, atMark(c.acked))
 	}
-	return c.booted(s, nothingDurableLost)
+	return c.checkBoot(s, nothingDurableLost)
 }
 
 // checkReprotect checks that the files left by a power cut can serve as a replica again.
-func (c *cut) onceMore(root string) error {
-	config := c.at(root, root+"-ram", "boot-2")
-	sameImages(c.t, config)
+func (c *cut) checkReprotect(root string) error {
+	config := c.configAt(root, root+"-ram", "boot-2")
+	rebindIdentity(c.t, config)
 	config.Epoch = 11
-	g := newTeller(c.t, 2, config)
+	g := newScriptedOwner(c.t, 2, config)
 	g.number = 1000
 	s, err := OpenReplica(c.t.Context(), config)
 	if err != nil {
@@ -283,13 +283,13 @@ func (c *cut) onceMore(root string) error {
 	defer s.Close()
 	g.s = s
 	defer func() { _ = g.disks.Close() }()
-	for _, step := range []func() error{g.link, g.fill, g.agent, g.checkpoint, g.checkpoint, func() error { return g.scribble(3) }} {
+	for _, step := range []func() error{g.connectDisks, g.fill, g.restartAgent, g.checkpoint, g.checkpoint, func() error { return g.writeRandom(3) }} {
 		if err := step(); err != nil {
 			return fmt.Errorf("protect again: %w", err)
 		}
 	}
-	again := &cut{teller: g}
-	if err := again.resumed(s); err != nil {
+	again := &cut{scriptedOwner: g}
+	if err := again.checkResume(s); err != nil {
 		return fmt.Errorf("protected again and taken over: %w", err)
 	}
 	return nil

@@ -7,35 +7,35 @@ import (
 )
 
 // endings maps the name of a scenario to its final step.
-var endings = map[string]func(g *teller) error{
-	"resume": func(g *teller) error {
-		g.taking = true
-		_, err := g.s.TakeOver(context.Background(), 7)
+var endings = map[string]func(g *scriptedOwner) error{
+	"resume": func(g *scriptedOwner) error {
+		g.promoting = true
+		_, err := g.s.Promote(context.Background(), 7)
 		if err == nil {
 			g.floor, g.activating = 7, true
 			_, err = g.s.Activate(context.Background())
-			g.taken = err == nil
+			g.promoted = err == nil
 		}
 		return err
 	},
-	"boot": func(g *teller) error {
-		err := g.s.TakeOverDisks(context.Background(), 7)
+	"boot": func(g *scriptedOwner) error {
+		err := g.s.PromoteDisks(context.Background(), 7)
 		if err == nil {
 			g.floor = 7
 		}
 		return err
 	},
-	"void": func(g *teller) error {
-		g.voiding = true
-		err := g.sender.Void(context.Background(), "the user stopped it")
-		g.voided = err == nil
+	"void": func(g *scriptedOwner) error {
+		g.invalidating = true
+		err := g.sender.Invalidate(context.Background(), "the user stopped it")
+		g.invalidated = err == nil
 		return err
 	},
 }
 
 // runScenario drives a replica until a step fails. The default scenario fills the disks, commits,
 // abandons and merges checkpoints, and restarts the agent and the links.
-func (g *teller) tell(ending string) error {
+func (g *scriptedOwner) runScenario(ending string) error {
 	var err error
 	if g.s, err = OpenReplica(context.Background(), g.config); err != nil {
 		return err
@@ -54,23 +54,23 @@ func (g *teller) tell(ending string) error {
 	return nil
 }
 
-func (g *teller) steps(ending string) []func() error {
+func (g *scriptedOwner) steps(ending string) []func() error {
 	switch {
 	case strings.HasPrefix(ending, "resync"):
 		return g.resyncSteps()
 	case strings.HasPrefix(ending, "grown"):
-		return g.grownSteps()
+		return g.growSteps()
 	}
 	return []func() error{
-		g.link, g.fill, func() error { return g.scribble(2) }, g.flush,
-		g.agent, g.checkpoint, // checkpoint 1: full image
-		func() error { return g.scribble(4) }, g.flush, func() error { return g.scribble(2) },
+		g.connectDisks, g.fill, func() error { return g.writeRandom(2) }, g.flush,
+		g.restartAgent, g.checkpoint, // checkpoint 1: full image
+		func() error { return g.writeRandom(4) }, g.flush, func() error { return g.writeRandom(2) },
 		g.checkpoint, // checkpoint 2: delta
-		func() error { return g.scribble(2) }, g.abandon, g.abandon,
+		func() error { return g.writeRandom(2) }, g.abandon, g.abandon,
 		g.checkpoint, // checkpoint 5: merges markers 3 and 4 into 2
-		g.link, func() error { return g.scribble(3) },
-		g.agent, g.checkpoint, // checkpoint 6: full image from a new agent
-		func() error { return g.scribble(3) }, g.abandon, g.flush, func() error { return g.scribble(2) },
+		g.connectDisks, func() error { return g.writeRandom(3) },
+		g.restartAgent, g.checkpoint, // checkpoint 6: full image from a new agent
+		func() error { return g.writeRandom(3) }, g.abandon, g.flush, func() error { return g.writeRandom(2) },
 	}
 }
 

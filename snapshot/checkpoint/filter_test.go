@@ -19,41 +19,41 @@ import (
 
 // intentRecorder is a filter's NBD target. It records the offset, in MiB, of each write that QEMU
 // announces.
-type intents struct {
+type intentRecorder struct {
 	t     *testing.T
 	image string
 
-	mu    sync.Mutex
-	asked []int64
+	mu      sync.Mutex
+	offsets []int64
 }
 
-func (*intents) Size() int64                       { return trackedSize }
-func (*intents) ReadAt([]byte, int64) (int, error) { return 0, nbd.ErrNotSupported }
-func (*intents) Flush() error                      { return nil }
+func (*intentRecorder) Size() int64                       { return trackedSize }
+func (*intentRecorder) ReadAt([]byte, int64) (int, error) { return 0, nbd.ErrNotSupported }
+func (*intentRecorder) Flush() error                      { return nil }
 
-func (i *intents) WriteAt(p []byte, off int64) (int, error) {
+func (i *intentRecorder) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), i.Discard(off, int64(len(p)), true)
 }
 
-func (i *intents) Discard(off, _ int64, _ bool) error {
+func (i *intentRecorder) Discard(off, _ int64, _ bool) error {
 	image, err := os.ReadFile(i.image)
 	if err != nil || image[off] == newData {
 		i.t.Errorf("QEMU wrote at %d before it asked (%v)", off, err)
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.asked = append(i.asked, off>>20)
+	i.offsets = append(i.offsets, off>>20)
 	return nil
 }
 
-func (i *intents) expect(megabytes ...int64) {
+func (i *intentRecorder) expect(megabytes ...int64) {
 	i.t.Helper()
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if !slices.Equal(i.asked, megabytes) {
-		i.t.Fatalf("QEMU asked for the megabytes %v, want %v", i.asked, megabytes)
+	if !slices.Equal(i.offsets, megabytes) {
+		i.t.Fatalf("QEMU asked for the megabytes %v, want %v", i.offsets, megabytes)
 	}
-	i.asked = nil
+	i.offsets = nil
 }
 
 const (
@@ -76,24 +76,24 @@ func newTrackedDisk(t *testing.T) *trackedDisk {
 	return b
 }
 
-func (b *trackedDisk) tracked() *vm.Tracking {
-	return &vm.Tracking{
-		Monitor: b.qemu, Disks: []vm.BlocksDisk{{Monitor: b.qemu, Name: "disk"}},
-		Intent: filepath.Join(b.dir, "intent"), Export: filepath.Join(b.dir, "nbd"),
+func (b *trackedDisk) tracked() *vm.WriteTracker {
+	return &vm.WriteTracker{
+		Monitor: b.qemu, Disks: []vm.BlockDevice{{Monitor: b.qemu, Name: "disk"}},
+		ActivityLogSocket: filepath.Join(b.dir, "intent"), NBDSocket: filepath.Join(b.dir, "nbd"),
 	}
 }
 
 // filtered adds the disk's Low node and serves the filter's target.
-func (b *trackedDisk) filtered() (*vm.Tracking, *intents) {
-	t, tracking, nodes := b.t, b.tracked(), vm.First(0)
+func (b *trackedDisk) filtered() (*vm.WriteTracker, *intentRecorder) {
+	t, tracking, nodes := b.t, b.tracked(), vm.InitialNodes(0)
 	raw := func(name, child string) map[string]any {
 		return map[string]any{"driver": "raw", "node-name": name, "file": child, "discard": "unmap"}
 	}
 	must(t, b.qemu.Execute(t.Context(), "blockdev-add", raw(nodes.Low, nodes.Base), nil))
 	must(t, b.qemu.Execute(t.Context(), "blockdev-reopen", map[string]any{"options": []any{raw(nodes.Top, nodes.Low)}}, nil))
-	listener, err := net.Listen("unix", tracking.Intent)
+	listener, err := net.Listen("unix", tracking.ActivityLogSocket)
 	must(t, err)
-	target := &intents{t: t, image: b.image}
+	target := &intentRecorder{t: t, image: b.image}
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	serving.Go(func() {
@@ -115,7 +115,7 @@ func (b *trackedDisk) nodeCount() int {
 	return len(nodes)
 }
 
-func TestFilterAsksBeforeEachKindOfWrite(t *testing.T) {
+func TestFilterAnnouncesEachKindOfWrite(t *testing.T) {
 	b := newTrackedDisk(t)
 	tracking, target := b.filtered()
 	for megabyte := range 3 {
@@ -141,7 +141,7 @@ func TestUnlockLastsUntilTheNextFilter(t *testing.T) {
 	b.writeAt(6, oldData)
 	target.expect(6)
 
-	client, err := nbd.Dial(t.Context(), tracking.Export, exports[0])
+	client, err := nbd.Dial(t.Context(), tracking.NBDSocket, exports[0])
 	must(t, err)
 	must(t, errors.Join(client.Trim(4<<20, 4<<20), client.Close()))
 	b.qemu.IO(t, fmt.Sprintf("read -P %d 6M 64k", oldData)) // the trim did not reach the disk
@@ -169,13 +169,13 @@ func TestFailedFilterLeaksNoNodes(t *testing.T) {
 	b := newTrackedDisk(t)
 	tracking, _ := b.filtered()
 	before := b.nodeCount()
-	tracking.Disks = append(tracking.Disks, vm.BlocksDisk{Monitor: b.qemu, Name: "missing", Number: 1})
+	tracking.Disks = append(tracking.Disks, vm.BlockDevice{Monitor: b.qemu, Name: "missing", Number: 1})
 	if _, err := tracking.InstallFilters(t.Context()); err == nil || b.nodeCount() != before {
 		t.Errorf("QEMU has %d nodes, and had %d: %v", b.nodeCount(), before, err)
 	}
 }
 
-func TestGuestOfTheReleaseGetsNoFilter(t *testing.T) {
+func TestGuestFromPreviousReleaseGetsNoFilter(t *testing.T) {
 	if _, err := newTrackedDisk(t).tracked().InstallFilters(t.Context()); !errors.Is(err, vm.ErrNoFilter) {
 		t.Fatal(err)
 	}
@@ -191,7 +191,7 @@ func TestBitmapsHaveWritesUntilTheyAreDropped(t *testing.T) {
 			if got = "written:"; export == "" {
 				return nil
 			}
-			client, err := nbd.DialBitmap(t.Context(), tracking.Export, export, export)
+			client, err := nbd.DialBitmap(t.Context(), tracking.NBDSocket, export, export)
 			if err != nil {
 				return err
 			}

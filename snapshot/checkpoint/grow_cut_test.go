@@ -7,26 +7,26 @@ import (
 
 // growSteps returns a scenario in which the disks grow twice: first while the replica is
 // consistent, then during the resync that follows. It ends with the replica in sync.
-func (g *teller) grownSteps() []func() error {
-	scribble := func(writes int) func() error { return func() error { return g.scribble(writes) } }
+func (g *scriptedOwner) growSteps() []func() error {
+	scribble := func(writes int) func() error { return func() error { return g.writeRandom(writes) } }
 	return []func() error{
-		g.link, g.fill, g.resync, g.whole,
-		g.agent, g.checkpoint, scribble(3), g.flush, scribble(2),
-		g.grow, g.link, g.resync, scribble(4), g.zeroSome,
-		g.grow, g.link, g.resync, scribble(4), g.whole, scribble(2),
-		g.agent, g.checkpoint, scribble(2),
+		g.connectDisks, g.fill, g.beginResync, g.finishResync,
+		g.restartAgent, g.checkpoint, scribble(3), g.flush, scribble(2),
+		g.grow, g.connectDisks, g.beginResync, scribble(4), g.zeroSome,
+		g.grow, g.connectDisks, g.beginResync, scribble(4), g.finishResync, scribble(2),
+		g.restartAgent, g.checkpoint, scribble(2),
 	}
 }
 
 func init() {
 	for _, how := range []string{"booted", "resumed"} {
-		endings["grown, "+how] = func(g *teller) error { return endings["resync, "+how](g) }
+		endings["grown, "+how] = func(g *scriptedOwner) error { return endings["resync, "+how](g) }
 	}
 }
 
 // grow closes the replica and reopens it with larger disks. In production the new sizes are durable
 // before the first disk grows; g.config plays that role here.
-func (g *teller) grow() error {
+func (g *scriptedOwner) grow() error {
 	if err := g.closeSender(); err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (g *teller) grow() error {
 	g.config.Disks = slices.Clone(g.config.Disks)
 	for i := range g.config.Disks {
 		d := &g.config.Disks[i]
-		d.Was, d.Size = d.Size, d.Size+int64(3+7*i)*sector
+		d.PreviousSize, d.Size = d.Size, d.Size+int64(3+7*i)*sector
 		g.writeHistory.grow(d.Name, int(d.Size/sector))
 	}
 	opened, err := OpenReplica(context.Background(), g.config)
@@ -46,7 +46,7 @@ func (g *teller) grow() error {
 	}
 	g.s, g.config.Disks = opened, slices.Clone(g.config.Disks)
 	for i := range g.config.Disks {
-		g.config.Disks[i].Was = 0
+		g.config.Disks[i].PreviousSize = 0
 	}
 	return nil
 }
@@ -57,7 +57,7 @@ func (l *writeHistory) grow(disk string, sectors int) {
 	defer l.mu.Unlock()
 	d := l.disks[disk]
 	for len(d.versions) < sectors {
-		d.versions, d.acked, d.promised = append(d.versions, []uint64{0}), append(d.acked, 0), append(d.promised, 0)
+		d.versions, d.acked, d.durable = append(d.versions, []uint64{0}), append(d.acked, 0), append(d.durable, 0)
 	}
 	for _, mark := range l.marks {
 		m := mark[disk]

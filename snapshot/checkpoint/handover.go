@@ -12,71 +12,71 @@ import (
 
 // ErrSwitchedOver is returned by Protect after ownership of the guest has been transferred to the
 // peer.
-var ErrHandedOver = errors.New("the guest was handed over to the peer")
+var ErrSwitchedOver = errors.New("the guest was handed over to the peer")
 
 // switchoverTimeout is the maximum pause for a switchover, including the transfer of the final
 // checkpoint. After the timeout the guest resumes on this host.
-const handBound = 20 * time.Second
+const switchoverTimeout = 20 * time.Second
 
 // switchoverRequest asks the checkpoint loop to perform a switchover.
-type handing struct {
-	ctx  context.Context
-	give func(context.Context, uint64) error
+type switchoverRequest struct {
+	ctx      context.Context
+	transfer func(context.Context, uint64) error
 	// postCopy, if set, runs instead of a final checkpoint.
-	ahead func(context.Context) error
-	done  chan error // capacity 1
+	postCopy func(context.Context) error
+	done     chan error // capacity 1
 }
 
 // SwitchOver pauses the guest, sends a final checkpoint to the peer, and calls transfer with the
 // checkpoint's sequence number. transfer makes the peer the owner and terminates the local QEMU. If
 // any step fails, including transfer, the guest resumes on this host. SwitchOver waits until ctx
 // ends for a link with an in-sync replica.
-func (p *Protector) HandOver(ctx context.Context, give func(ctx context.Context, sequence uint64) error) error {
+func (p *Protector) SwitchOver(ctx context.Context, transfer func(ctx context.Context, sequence uint64) error) error {
 	if p.sender == nil {
 		return errors.New("hand the guest over: there are no checkpoints of it")
 	}
-	h := handing{ctx: ctx, give: give, done: make(chan error, 1)}
+	req := switchoverRequest{ctx: ctx, transfer: transfer, done: make(chan error, 1)}
 	select {
-	case p.handings <- h:
-		return <-h.done
+	case p.switchovers <- req:
+		return <-req.done
 	case <-ctx.Done():
 		return fmt.Errorf("hand the guest over: its replica is not ready: %w", ctx.Err())
 	}
 }
 
-func (p *Protector) hand(h handing) error {
-	release, err := p.use(h.ctx)
+func (p *Protector) serveSwitchover(req switchoverRequest) error {
+	release, err := p.lockCapture(req.ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
-	if h.ahead != nil {
-		return h.ahead(h.ctx)
+	if req.postCopy != nil {
+		return req.postCopy(req.ctx)
 	}
-	return p.handOver(h.ctx, h.give)
+	return p.switchOver(req.ctx, req.transfer)
 }
 
 // switchOver is the part of SwitchOver that runs in the checkpoint loop.
-func (p *Protector) handOver(ctx context.Context, give func(context.Context, uint64) error) error {
-	taken := instant{Outgoing: replica.Outgoing{Urgent: true}, copyMemory: func(ctx context.Context) (memory.Stats, error) { return p.copyStopped(ctx, burst) }}
-	err := p.precopyLast(ctx)
+func (p *Protector) switchOver(ctx context.Context, transfer func(context.Context, uint64) error) error {
+	captured := capturedState{Outgoing: replica.Outgoing{Urgent: true}, copyMemory: func(ctx context.Context) (memory.Stats, error) { return p.copyPaused(ctx, bufferBurst) }}
+	err := p.precopyForSwitchover(ctx)
 	if err == nil {
-		taken.Sequence, err = p.sender.Number()
+		captured.Sequence, err = p.sender.NextSequence()
 	}
 	if err != nil {
 		return fmt.Errorf("hand the guest over: %w", err)
 	}
-	err = p.takeInstant(ctx, &taken, handBound, func(ctx context.Context) error {
-		if err := p.sendRest(ctx, taken.Outgoing); err != nil {
+	err = p.pauseAndCapture(ctx, &captured, switchoverTimeout, func(ctx context.Context) error {
+		if err := p.sendOverflow(ctx, captured.Outgoing); err != nil {
 			return err
 		}
-		sent, err := p.sender.Send(ctx, taken.Outgoing)
+		sent, err := p.sender.Send(ctx, captured.Outgoing)
 		if err != nil {
 			return err
 		}
-		p.report(Report{Sequence: taken.Sequence, Time: taken.at, Pause: time.Since(taken.asked), Full: sent.Full, Copied: taken.memory.Pages,
-			Bytes: int64(sent.Bytes) + int64(sent.Blob), Sent: sent.Duration})
-		return p.letGo(ctx, taken, give)
+		p.publishReport(Report{Sequence: captured.Sequence, Time: captured.pausedAt, Pause: time.Since(captured.requestedAt), Full: sent.Full, PausePages: captured.memory.Pages,
+			Bytes: int64(sent.Bytes) + int64(sent.DeviceStateBytes), SendTime: sent.Duration})
+		return p.transferOwnership(ctx, captured, transfer)
 	})
 	if err != nil {
 		return fmt.Errorf("hand the guest over: %w", err)
@@ -86,18 +86,18 @@ func (p *Protector) handOver(ctx context.Context, give func(context.Context, uin
 
 // transferOwnership calls transfer if the guest has stayed paused throughout. It first closes the
 // pause at the guard, so that the guard can no longer resume the guest.
-func (p *Protector) letGo(ctx context.Context, taken instant, give func(context.Context, uint64) error) error {
-	if taken.ran {
-		ended, err := p.config.Machine.EndPause(ctx, taken.Sequence)
+func (p *Protector) transferOwnership(ctx context.Context, captured capturedState, transfer func(context.Context, uint64) error) error {
+	if captured.wasRunning {
+		expired, err := p.config.Machine.EndPause(ctx, captured.Sequence)
 		if err != nil {
 			return err
 		}
-		if ended {
-			return errPauseEnded
+		if expired {
+			return errPauseExpired
 		}
 	}
 	p.quiesced.Store(true) // must be set before QEMU is killed
-	err := give(ctx, taken.Sequence)
+	err := transfer(ctx, captured.Sequence)
 	p.quiesced.Store(err == nil)
 	return err
 }

@@ -13,17 +13,17 @@ type fakeOutput struct {
 	released func()
 }
 
-func (*fakeOutput) Hold(context.Context) (bool, error) { return true, nil }
-func (*fakeOutput) Mark(uint64) bool                   { return true }
-func (o *fakeOutput) Release(uint64)                   { o.released() }
-func (*fakeOutput) Waits() <-chan time.Time            { return nil }
-func (o *fakeOutput) Strict() bool                     { return o.strict }
+func (*fakeOutput) StartBuffering(context.Context) (bool, error) { return true, nil }
+func (*fakeOutput) Mark(uint64) bool                             { return true }
+func (o *fakeOutput) Release(uint64)                             { o.released() }
+func (*fakeOutput) Pending() <-chan time.Time                    { return nil }
+func (o *fakeOutput) Strict() bool                               { return o.strict }
 
 func everyMillisecond() time.Duration { return time.Millisecond }
 
 // TestSkippedCheckpointsCloseLinkToReleaseOutput checks that a long run of skipped checkpoints
 // closes the link only if that releases buffered output.
-func TestSkippedWhileOutputWaits(t *testing.T) {
+func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 	for name, test := range map[string]struct {
 		latency time.Duration
 		strict  bool
@@ -37,11 +37,11 @@ func TestSkippedWhileOutputWaits(t *testing.T) {
 			p, dial := newFakeGuest(t, 1<<20, nil).protect(t, nil)
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			p.config.patience = time.Nanosecond
-			p.config.Budget = func() Budget { return Budget{Latency: test.latency} }
+			p.config.testAckTimeout = time.Nanosecond
+			p.config.Budget = func() OutputBudget { return OutputBudget{Latency: test.latency} }
 			p.config.Output = &fakeOutput{strict: test.strict, released: func() {}}
 			tries := 0
-			p.config.Screen = func(context.Context) error {
+			p.config.SyncVideoRAM = func(context.Context) error {
 				switch tries++; {
 				case tries == 1:
 					return nil
@@ -60,7 +60,7 @@ func TestSkippedWhileOutputWaits(t *testing.T) {
 
 // TestOutputIsReleasedWhileSyncedBlocks checks that output keeps being released while the peer is
 // slow to confirm that its replica is in sync.
-func TestReleasedWhileSyncedWaits(t *testing.T) {
+func TestOutputIsReleasedWhileSyncedBlocks(t *testing.T) {
 	p, dial := newFakeGuest(t, 1<<20, nil).protect(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()

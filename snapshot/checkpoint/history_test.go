@@ -20,14 +20,14 @@ type writeHistory struct {
 	last  uint64
 	marks map[uint64]map[string]historyMark
 
-	stories map[int]story // see checkCrashConsistent
-	tick    int
+	writerLogs map[int]writerLog // see checkCrashConsistent
+	tick       int
 }
 
 type diskHistory struct {
 	versions [][]uint64 // write IDs of each sector, oldest first
 	acked    []int      // per sector, index of the newest acknowledged version
-	promised []int      // per sector, index of the newest version reported durable
+	durable  []int      // per sector, index of the newest version reported durable
 }
 
 // historyMark is the state of a disk at a marker.
@@ -40,7 +40,7 @@ func newWriteHistory(disks []DiskImage) *writeHistory {
 	l := &writeHistory{disks: map[string]*diskHistory{}, marks: map[uint64]map[string]historyMark{}}
 	for _, d := range disks {
 		sectors := int(d.Size / sector)
-		disk := &diskHistory{acked: make([]int, sectors), promised: make([]int, sectors)}
+		disk := &diskHistory{acked: make([]int, sectors), durable: make([]int, sectors)}
 		for range sectors {
 			disk.versions = append(disk.versions, []uint64{0})
 		}
@@ -50,17 +50,17 @@ func newWriteHistory(disks []DiskImage) *writeHistory {
 }
 
 // sectorWrite is a write of count sectors, starting at sector first.
-type ledgerWrite struct {
+type sectorWrite struct {
 	disk         string
 	first, count int
 	id           uint64
 }
 
 // begin records a write that is in flight. If zero is true, the write stores zeros.
-func (l *writeHistory) begin(disk string, first, count int, zero bool) ledgerWrite {
+func (l *writeHistory) begin(disk string, first, count int, zero bool) sectorWrite {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w := ledgerWrite{disk: disk, first: first, count: count}
+	w := sectorWrite{disk: disk, first: first, count: count}
 	if !zero {
 		l.last++
 		w.id = l.last
@@ -73,7 +73,7 @@ func (l *writeHistory) begin(disk string, first, count int, zero bool) ledgerWri
 }
 
 // beginRandom begins a random write.
-func (l *writeHistory) some(random *rand.Rand) ledgerWrite {
+func (l *writeHistory) beginRandom(random *rand.Rand) sectorWrite {
 	name := []string{"d0", "d1"}[random.IntN(2)]
 	sectors := len(l.disks[name].versions)
 	count := 1 + random.IntN([]int{1, 8, 40}[random.IntN(3)])
@@ -81,7 +81,7 @@ func (l *writeHistory) some(random *rand.Rand) ledgerWrite {
 }
 
 // data returns the write's payload, or nil for a write of zeros.
-func (w ledgerWrite) data() []byte {
+func (w sectorWrite) data() []byte {
 	if w.id == 0 {
 		return nil
 	}
@@ -89,7 +89,7 @@ func (w ledgerWrite) data() []byte {
 }
 
 // done records that a write was acknowledged. Writes to the same sector must not be concurrent.
-func (l *writeHistory) done(w ledgerWrite) {
+func (l *writeHistory) done(w sectorWrite) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	d := l.disks[w.disk]
@@ -115,7 +115,7 @@ func (l *writeHistory) mark(sequence uint64) {
 
 // markDurable records that all writes acknowledged before a marker are durable. Sequence 0 means
 // all writes acknowledged so far.
-func (l *writeHistory) promise(sequence uint64) {
+func (l *writeHistory) markDurable(sequence uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for name, d := range l.disks {
@@ -124,7 +124,7 @@ func (l *writeHistory) promise(sequence uint64) {
 			acked = l.marks[sequence][name].acked
 		}
 		for i, at := range acked {
-			d.promised[i] = max(d.promised[i], at)
+			d.durable[i] = max(d.durable[i], at)
 		}
 	}
 }
@@ -146,11 +146,11 @@ func nothingAcknowledgedLost(l *writeHistory, disk string, at int) []uint64 {
 // nothingDurableLost allows the last durable content or any later write.
 func nothingDurableLost(l *writeHistory, disk string, at int) []uint64 {
 	d := l.disks[disk]
-	return d.versions[at][d.promised[at]:]
+	return d.versions[at][d.durable[at]:]
 }
 
 // checkRule returns an error for the first sector of the images that violates rule.
-func (l *writeHistory) follow(images []DiskImage, rule rule) error {
+func (l *writeHistory) checkRule(images []DiskImage, rule rule) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, image := range images {
@@ -167,8 +167,8 @@ func (l *writeHistory) follow(images []DiskImage, rule rule) error {
 			if want := bytes.Repeat(raw[:8], sector/8); !bytes.Equal(raw, want) {
 				return fmt.Errorf("sector %d of %s is of more than one write", at, image.Name)
 			}
-			if may := rule(l, image.Name, at); !slices.Contains(may, id) {
-				return fmt.Errorf("sector %d of %s is of write %d, it may be of %v", at, image.Name, id, may)
+			if allowed := rule(l, image.Name, at); !slices.Contains(allowed, id) {
+				return fmt.Errorf("sector %d of %s is of write %d, it may be of %v", at, image.Name, id, allowed)
 			}
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // errPauseExpired means that the guard resumed the guest before the capture was complete.
-var errPauseEnded = errors.New("the guard stopped the pause, because it took too long")
+var errPauseExpired = errors.New("the guard stopped the pause, because it took too long")
 
 // ErrNotYet means that the guest cannot be captured at the moment. The caller should retry later.
 var ErrNotYet = errors.New("no checkpoint is possible yet")
@@ -19,26 +19,26 @@ var ErrNotYet = errors.New("no checkpoint is possible yet")
 // pauseTimeout is the maximum pause for a checkpoint, even if the agent dies during the pause.
 // commandTimeout limits each step within the pause.
 const (
-	pauseBound   = 2 * time.Second
-	commandBound = 5 * time.Second
-	closeBound   = time.Second
+	pauseTimeout      = 2 * time.Second
+	commandTimeout    = 5 * time.Second
+	abortPauseTimeout = time.Second
 )
 
 // capturedState is the state of a guest captured in one pause, with the timings of that pause.
-type instant struct {
-	replica.Outgoing               // the caller sets Sequence
-	ran              bool          // the guest was running and must be resumed
-	asked            time.Time     // when the pause was requested
-	bound            time.Duration // maximum length of the pause
-	at               time.Time     // when the guest was paused
-	pause            time.Duration // from the request until the guest resumed
-	held             time.Duration // part of pause added to slow the guest down
-	endTurn          func()        // lets other guests pause; nil if no slot is held
-	memory           memory.Stats  // pages copied during the pause
-	devices, going   time.Duration // parts of pause spent saving devices and resuming
+type capturedState struct {
+	replica.Outgoing                     // the caller sets Sequence
+	wasRunning             bool          // the guest was running and must be resumed
+	requestedAt            time.Time     // when the pause was requested
+	timeout                time.Duration // maximum length of the pause
+	pausedAt               time.Time     // when the guest was paused
+	pause                  time.Duration // from the request until the guest resumed
+	slowdownTime           time.Duration // part of pause added to slow the guest down
+	releaseSlot            func()        // lets other guests pause; nil if no slot is held
+	memory                 memory.Stats  // pages copied during the pause
+	deviceTime, resumeTime time.Duration // parts of pause spent saving devices and resuming
 
 	precopy   memory.Stats // first pre-copy pass
-	buffer    allowance    // buffer level at the end of pre-copy
+	buffer    bufferLevel  // buffer level at the end of pre-copy
 	throttled float64      // see Report.Throttled
 	rates     rates
 
@@ -46,7 +46,7 @@ type instant struct {
 	copyMemory func(context.Context) (memory.Stats, error)
 	// captureDisks captures the local disks for a snapshot. If it is nil, a marker is sent through
 	// the mirrors instead.
-	kept func(context.Context) error
+	captureDisks func(context.Context) error
 }
 
 // pauseAndCapture captures memory, device state and a marker on every disk in a single pause. All
@@ -59,61 +59,61 @@ type instant struct {
 //
 // If transfer is not nil, it is called last, while the guest is still paused. If transfer succeeds,
 // the peer owns the guest and the guest is not resumed here.
-func (p *Protector) takeInstant(ctx context.Context, taken *instant, bound time.Duration, give func(context.Context) error) error {
+func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState, timeout time.Duration, transfer func(context.Context) error) error {
 	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
 		defer func() {
-			if err == nil && give != nil {
+			if err == nil && transfer != nil {
 				return
 			}
 			if err == nil {
-				p.hold(ctx, taken)
+				p.extendPause(ctx, captured)
 			}
-			ended, endErr := p.goOn(ctx, taken)
-			p.work.goOn(p.config.PID)
-			taken.pause = p.work.runs.Sub(taken.asked) // QEMU stops the vCPUs first and then flushes the disks
-			if err == nil && endErr == nil && ended {
-				endErr = errPauseEnded
+			expired, endErr := p.resumeGuest(ctx, captured)
+			p.cpu.markResumed(p.config.PID)
+			captured.pause = p.cpu.resumedAt.Sub(captured.requestedAt) // QEMU stops the vCPUs first and then flushes the disks
+			if err == nil && endErr == nil && expired {
+				endErr = errPauseExpired
 			}
 			err = errors.Join(err, endErr)
 		}()
-		if err := p.standStill(ctx, taken, bound); err != nil {
+		if err := p.pauseGuest(ctx, captured, timeout); err != nil {
 			return err
 		}
-		if err := p.take(ctx, taken); err != nil || give == nil {
+		if err := p.capturePaused(ctx, captured); err != nil || transfer == nil {
 			return err
 		}
-		if err := p.mirrored(ctx); err != nil {
+		if err := p.checkMirrors(ctx); err != nil {
 			return err
 		}
-		return give(ctx)
+		return transfer(ctx)
 	})
 }
 
 // whilePaused runs f while the guest is paused and has no disk writes in flight.
-func (p *Protector) withoutWrites(ctx context.Context, f func(context.Context) error) error {
-	var pause instant
+func (p *Protector) whilePaused(ctx context.Context, f func(context.Context) error) error {
+	var pause capturedState
 	var err error
-	if pause.Sequence, err = p.number(); err != nil {
+	if pause.Sequence, err = p.nextSequence(); err != nil {
 		return err
 	}
 	return p.config.Machine.Exclusive(ctx, func(ctx context.Context) (err error) {
 		defer func() {
-			_, endErr := p.goOn(ctx, &pause)
+			_, endErr := p.resumeGuest(ctx, &pause)
 			err = errors.Join(err, endErr)
 		}()
 		m := p.config.Machine
-		state, err := m.Doing(ctx)
+		state, err := m.QueryStatus(ctx)
 		if err != nil {
 			return err
 		}
 		if state == "running" {
-			if err := m.BeginPause(ctx, pause.Sequence, pauseBound); err != nil {
-				p.neverBegun(ctx, pause.Sequence)
+			if err := m.BeginPause(ctx, pause.Sequence, pauseTimeout); err != nil {
+				p.abortPause(ctx, pause.Sequence)
 				return err
 			}
-			pause.ran = true
+			pause.wasRunning = true
 		}
-		if err := m.StandStill(ctx); err != nil { // also drains the writes of a guest that is already paused
+		if err := m.StopCPUs(ctx); err != nil { // also drains the writes of a guest that is already paused
 			return err
 		}
 		return f(ctx)
@@ -121,11 +121,11 @@ func (p *Protector) withoutWrites(ctx context.Context, f func(context.Context) e
 }
 
 // nextSequence returns the next sequence number. Pauses and checkpoints share one counter.
-func (p *Protector) number() (uint64, error) {
+func (p *Protector) nextSequence() (uint64, error) {
 	if p.sender != nil {
-		return p.sender.Number()
+		return p.sender.NextSequence()
 	}
-	counter, err := replica.OpenCounter(p.config.Counter)
+	counter, err := replica.OpenCounter(p.config.CounterPath)
 	if err != nil {
 		return 0, err
 	}
@@ -134,47 +134,47 @@ func (p *Protector) number() (uint64, error) {
 
 // pauseGuest pauses a running guest for at most timeout. It leaves a guest that the user has paused
 // as it is.
-func (p *Protector) standStill(ctx context.Context, taken *instant, bound time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, commandBound)
+func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	m := p.config.Machine
-	state, err := m.Doing(ctx)
+	state, err := m.QueryStatus(ctx)
 	if err != nil {
 		return err
 	}
-	taken.RunState = state
+	captured.RunState = state
 	running := state == "running"
 	if !running && state != "paused" {
 		return fmt.Errorf("the guest is %s", state)
 	}
-	if p.config.Lost != nil {
-		taken.Lost = p.config.Lost()
+	if p.config.ClockLag != nil {
+		captured.ClockLag = p.config.ClockLag()
 	}
-	taken.asked = time.Now()
+	captured.requestedAt = time.Now()
 	// The guard must not resume a guest that the user has paused, so the guard is notified only for
 	// a running guest.
 	if running {
-		if err := m.BeginPause(ctx, taken.Sequence, bound); err != nil {
-			p.neverBegun(ctx, taken.Sequence)
+		if err := m.BeginPause(ctx, captured.Sequence, timeout); err != nil {
+			p.abortPause(ctx, captured.Sequence)
 			return err
 		}
-		taken.ran, taken.asked, taken.bound = true, time.Now(), bound
-		if err := m.StandStill(ctx); err != nil {
+		captured.wasRunning, captured.requestedAt, captured.timeout = true, time.Now(), timeout
+		if err := m.StopCPUs(ctx); err != nil {
 			return err
 		}
 	}
-	taken.at = time.Now()
-	taken.Time = taken.at.UnixNano()
-	if p.config.Output != nil && taken.kept == nil {
-		taken.Held = p.config.Output.Mark(taken.Sequence)
+	captured.pausedAt = time.Now()
+	captured.Time = captured.pausedAt.UnixNano()
+	if p.config.Output != nil && captured.captureDisks == nil {
+		captured.OutputBuffered = p.config.Output.Mark(captured.Sequence)
 	}
 	return nil
 }
 
 // abortPause closes a pause after BeginPause has failed. If only the guard's reply was late, the
 // pause is open at the guard and would block all further pauses until this agent exits.
-func (p *Protector) neverBegun(ctx context.Context, id uint64) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeBound)
+func (p *Protector) abortPause(ctx context.Context, id uint64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortPauseTimeout)
 	defer cancel()
 	if _, err := p.config.Machine.EndPause(ctx, id); err != nil {
 		p.log.Debug("a pause that was not begun is not closed", "pause", id, "reason", err) // the guard refused the pause, or will get this request late
@@ -184,16 +184,16 @@ func (p *Protector) neverBegun(ctx context.Context, id uint64) {
 // capturePaused performs the steps that need the guest to be paused. It saves device state and
 // memory concurrently. That is safe because saving a device never writes to guest memory: QEMU's
 // own migration saves devices after it has sent all memory.
-func (p *Protector) take(ctx context.Context, taken *instant) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, commandBound)
+func (p *Protector) capturePaused(ctx context.Context, captured *capturedState) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	devices := make(chan error, 1)
 	go func() {
 		var err error
 		began := time.Now()
-		taken.Blob, err = p.config.Machine.SaveDevices(ctx)
-		if taken.devices = time.Since(began); err == nil && taken.kept != nil {
-			err = taken.kept(ctx)
+		captured.DeviceState, err = p.config.Machine.SaveDevices(ctx)
+		if captured.deviceTime = time.Since(began); err == nil && captured.captureDisks != nil {
+			err = captured.captureDisks(ctx)
 		}
 		if err != nil {
 			cancel() // the memory is useless without the device state
@@ -201,31 +201,31 @@ func (p *Protector) take(ctx context.Context, taken *instant) (err error) {
 		devices <- err
 	}()
 	if p.config.Connections != nil {
-		taken.Connections = p.config.Connections()
+		captured.Connections = p.config.Connections()
 	}
-	taken.memory, err = p.takeMemory(ctx, taken)
-	if failed := <-devices; failed != nil {
-		return failed
+	captured.memory, err = p.captureMemory(ctx, captured)
+	if deviceErr := <-devices; deviceErr != nil {
+		return deviceErr
 	}
-	if err != nil || p.replicator == nil || taken.kept != nil {
+	if err != nil || p.replicator == nil || captured.captureDisks != nil {
 		return err
 	}
-	return p.replicator.Mark(ctx, taken.Sequence)
+	return p.replicator.Mark(ctx, captured.Sequence)
 }
 
 // captureMemory copies guest memory, including video memory.
-func (p *Protector) takeMemory(ctx context.Context, taken *instant) (memory.Stats, error) {
-	if p.config.Screen != nil {
-		if err := p.config.Screen(ctx); err != nil {
+func (p *Protector) captureMemory(ctx context.Context, captured *capturedState) (memory.Stats, error) {
+	if p.config.SyncVideoRAM != nil {
+		if err := p.config.SyncVideoRAM(ctx); err != nil {
 			return memory.Stats{}, err
 		}
 	}
-	if taken.ran { // copying is pointless once the guard has resumed the guest
+	if captured.wasRunning { // copying is pointless once the guard has resumed the guest
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithDeadlineCause(ctx, taken.asked.Add(taken.bound), errPauseEnded)
+		ctx, cancel = context.WithDeadlineCause(ctx, captured.requestedAt.Add(captured.timeout), errPauseExpired)
 		defer cancel()
 	}
-	stats, err := taken.copyMemory(ctx)
+	stats, err := captured.copyMemory(ctx)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -233,7 +233,7 @@ func (p *Protector) takeMemory(ctx context.Context, taken *instant) (memory.Stat
 }
 
 // checkMirrors returns nil if every mirror has carried all guest writes since it was started.
-func (p *Protector) mirrored(ctx context.Context) error {
+func (p *Protector) checkMirrors(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
@@ -242,20 +242,20 @@ func (p *Protector) mirrored(ctx context.Context) error {
 
 // resumeGuest resumes the guest if it was running, and notifies the guard. It ignores the
 // cancellation of ctx, because a lost link must not leave the guest paused.
-func (p *Protector) goOn(ctx context.Context, taken *instant) (ended bool, err error) {
-	if !taken.ran {
+func (p *Protector) resumeGuest(ctx context.Context, captured *capturedState) (expired bool, err error) {
+	if !captured.wasRunning {
 		return false, nil
 	}
 	m := p.config.Machine
-	told, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandBound)
+	resumeCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
 	defer cancel()
 	began := time.Now()
-	err = m.Continue(told)
-	taken.going = time.Since(began)
+	err = m.Continue(resumeCtx)
+	captured.resumeTime = time.Since(began)
 	// EndPause gets its own timeout, because Continue may have used up the first: QEMU hangs while
 	// a disk write waits for the peer. A pause left open would block all later pauses.
-	closed, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandBound)
+	endCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
 	defer cancel()
-	ended, endErr := m.EndPause(closed, taken.Sequence)
-	return ended, errors.Join(err, endErr)
+	expired, endErr := m.EndPause(endCtx, captured.Sequence)
+	return expired, errors.Join(err, endErr)
 }

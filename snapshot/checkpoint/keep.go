@@ -11,9 +11,9 @@ import (
 // delay must not miss the first retry, so the timeout covers that delay plus the time to connect
 // and resend the write.
 const (
-	returnBound = firstTry + 250*time.Millisecond
-	firstTry    = time.Second
-	returnLook  = 20 * time.Millisecond
+	reconnectTimeout      = firstReconnectDelay + 250*time.Millisecond
+	firstReconnectDelay   = time.Second
+	reconnectPollInterval = 20 * time.Millisecond
 )
 
 // AdoptMirror continues with the mirrors of a previous agent whose dirty map has been loaded. It
@@ -25,28 +25,28 @@ const (
 // that serves the socket. If QEMU times out first, the job fails permanently, which Check detects.
 // A disk whose mirror has not reconnected yet is intact if it has no write in flight, because its
 // next write triggers the reconnect.
-func (p *Protector) KeepMirror(ctx context.Context) error {
+func (p *Protector) AdoptMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
-	p.replicator.NoteOutdated()
+	p.replicator.SetOutdated()
 	for began := time.Now(); ; {
-		loaded, missing := p.replicator.Loaded()
+		loaded, disconnected := p.replicator.DirtyMapLoaded()
 		if !loaded {
 			return fmt.Errorf("keep the disk mirrors: it is not known what the guest wrote in the meantime")
 		}
-		waiting, err := p.config.Mirror.Waiting(ctx, missing)
+		blocked, err := p.config.Mirror.BlockedDisk(ctx, disconnected)
 		if err != nil {
 			return fmt.Errorf("keep the disks' mirrors: %w", err)
 		}
-		if waiting == "" {
-			return p.remirror(ctx, true)
+		if blocked == "" {
+			return p.afterMirrorsStart(ctx, true)
 		}
-		if time.Since(began) > returnBound {
-			return fmt.Errorf("keep the disks' mirrors: a write to disk %s waits for QEMU to come back", waiting)
+		if time.Since(began) > reconnectTimeout {
+			return fmt.Errorf("keep the disks' mirrors: a write to disk %s waits for QEMU to come back", blocked)
 		}
 		select {
-		case <-time.After(returnLook):
+		case <-time.After(reconnectPollInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

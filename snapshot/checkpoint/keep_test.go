@@ -16,86 +16,86 @@ import (
 )
 
 // unresponsiveMirror is the mirror of a QEMU that does not answer.
-type muteMirror struct{ goodMirror }
+type unresponsiveMirror struct{ healthyMirror }
 
-var errMute = errors.New("no answer")
+var errUnresponsive = errors.New("no answer")
 
-func (muteMirror) Start(context.Context) error { return errMute }
+func (unresponsiveMirror) Start(context.Context) error { return errUnresponsive }
 
 // testAgent is one of several successive agents of the same QEMU.
-type keeper struct {
+type testAgent struct {
 	*Protector
 	stop func()
 }
 
 // newTestAgent starts an agent. If load is true, the agent loads the dirty map of its predecessor.
-func newKeeper(t *testing.T, config ProtectorConfig, file string, load bool) keeper {
+func newTestAgent(t *testing.T, config ProtectorConfig, file string, load bool) testAgent {
 	t.Helper()
 	nothing := func(context.Context) error { return nil }
 	never := func(context.Context) error { return errors.New("nobody hears it") }
 	owner, err := mirror.New(mirror.Options{
 		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: never, InSync: nothing, Outdated: !load,
-		Map: mirror.MapOptions{Path: file, Instance: "qemu", Load: load},
+		DirtyMap: mirror.DirtyMapOptions{Path: file, Instance: "qemu", Load: load},
 	}, slog.New(slog.DiscardHandler))
 	check(t, err)
 	listeners, err := owner.Listen()
 	check(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
-	over := make(chan error, 1)
-	go func() { over <- owner.Serve(ctx, listeners) }()
-	stop := func() { cancel(); over <- <-over }
+	result := make(chan error, 1)
+	go func() { result <- owner.Serve(ctx, listeners) }()
+	stop := func() { cancel(); result <- <-result }
 	t.Cleanup(stop)
 	config.Synced = nothing
-	return keeper{&Protector{config: config, replicator: owner, unmirrored: make(chan error, 1)}, stop}
+	return testAgent{&Protector{config: config, replicator: owner, mirrorErr: make(chan error, 1)}, stop}
 }
 
 // startUnmirroredQEMU starts a QEMU with one disk and no mirror. file is the path for the
 // replicator's dirty map.
-func unmirrored(t *testing.T) (config ProtectorConfig, monitor qmptest.QEMU, file string) {
+func startUnmirroredQEMU(t *testing.T) (config ProtectorConfig, monitor qmptest.QEMU, file string) {
 	t.Helper()
 	dir := t.TempDir()
 	image := filepath.Join(dir, "disk.raw")
 	check(t, os.WriteFile(image, nil, 0o600))
-	check(t, os.Truncate(image, sparseDisk))
+	check(t, os.Truncate(image, sparseDiskSize))
 	monitor = qmptest.StartQEMU(t, dir, image)
-	return mirrored(monitor, dir, sparseDisk), monitor, filepath.Join(dir, "map")
+	return mirrorConfig(monitor, dir, sparseDiskSize), monitor, filepath.Join(dir, "map")
 }
 
 // TestAdoptMirror checks that successive agents can adopt the mirrors as long as no write has
 // bypassed them.
-func TestKeepMirror(t *testing.T) {
-	config, monitor, file := unmirrored(t)
+func TestAdoptMirror(t *testing.T) {
+	config, monitor, file := startUnmirroredQEMU(t)
 	m := config.Mirror
-	agent := newKeeper(t, config, file, false)
+	agent := newTestAgent(t, config, file, false)
 	check(t, m.Start(t.Context()))
-	if err := agent.KeepMirror(t.Context()); err == nil {
+	if err := agent.AdoptMirror(t.Context()); err == nil {
 		t.Error("kept, by the agent that made them")
 	}
 	monitor.IO(t, "write -P 7 0 1M")
 	agent.stop()
 
-	agent = newKeeper(t, config, file, true)
-	check(t, agent.KeepMirror(t.Context())) // no write is in flight
+	agent = newTestAgent(t, config, file, true)
+	check(t, agent.AdoptMirror(t.Context())) // no write is in flight
 	monitor.IO(t, "write -P 8 0 1M")
-	if loaded, missing := agent.replicator.Loaded(); !loaded || len(missing) != 0 {
+	if loaded, missing := agent.replicator.DirtyMapLoaded(); !loaded || len(missing) != 0 {
 		t.Errorf("after a write: loaded %t, missing %v", loaded, missing)
 	}
-	check(t, agent.KeepMirror(t.Context()))
+	check(t, agent.AdoptMirror(t.Context()))
 	agent.stop()
 
 	monitor.IO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits", func() bool {
-		waiting, err := m.Waiting(t.Context(), []string{"disk"})
+		waiting, err := m.BlockedDisk(t.Context(), []string{"disk"})
 		check(t, err)
 		return waiting == "disk"
 	})
-	if waiting, err := m.Waiting(t.Context(), nil); waiting != "" || err != nil {
+	if waiting, err := m.BlockedDisk(t.Context(), nil); waiting != "" || err != nil {
 		t.Errorf("with a mirror that has connected: %q %v", waiting, err)
 	}
-	agent = newKeeper(t, config, file, true) // QEMU reconnects within a second
-	check(t, agent.KeepMirror(t.Context()))
+	agent = newTestAgent(t, config, file, true) // QEMU reconnects within a second
+	check(t, agent.AdoptMirror(t.Context()))
 	eventually(t, "the write is through", func() bool {
-		waiting, err := m.Waiting(t.Context(), []string{"disk"})
+		waiting, err := m.BlockedDisk(t.Context(), []string{"disk"})
 		check(t, err)
 		return waiting == ""
 	})
@@ -117,25 +117,25 @@ func TestKeepMirror(t *testing.T) {
 	if len(jobs) != 1 || jobs[0].IOStatus != "ok" {
 		t.Errorf("this QEMU does not forget a job's error: what is tested here? %v", jobs)
 	}
-	if err := agent.KeepMirror(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
+	if err := agent.AdoptMirror(t.Context()); !errors.Is(err, vm.ErrMirror) || !strings.Contains(err.Error(), "disk") {
 		t.Errorf("kept: %v", err)
 	}
-	if err := agent.disksSynced(t.Context()); !errors.Is(err, vm.ErrMirror) || len(agent.unmirrored) != 1 {
+	if err := agent.onDisksSynced(t.Context()); !errors.Is(err, vm.ErrMirror) || len(agent.mirrorErr) != 1 {
 		t.Errorf("a replica that lacks a write counts: %v", err)
 	}
-	agent.config.Mirror = muteMirror{}
-	if err := agent.StartMirror(t.Context()); !errors.Is(err, errMute) {
+	agent.config.Mirror = unresponsiveMirror{}
+	if err := agent.StartMirror(t.Context()); !errors.Is(err, errUnresponsive) {
 		t.Errorf("started: %v", err)
 	}
-	if loaded, _ := agent.replicator.Loaded(); loaded {
+	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
 		t.Error("mirrors are taken down before it is known that writes may go past them")
 	}
 	agent.config.Mirror = m
 	check(t, agent.StartMirror(t.Context()))
-	if loaded, _ := agent.replicator.Loaded(); loaded {
+	if loaded, _ := agent.replicator.DirtyMapLoaded(); loaded {
 		t.Error("with mirrors made anew, what is known of the old ones still counts")
 	}
-	check(t, agent.disksSynced(t.Context()))
+	check(t, agent.onDisksSynced(t.Context()))
 }
 
 func eventually(t *testing.T, what string, test func() bool) {

@@ -9,27 +9,27 @@ import (
 
 // writerLog lists the writes of one writer in order. The writer waits for each write before it
 // starts the next. Times are ticks of the write history, and done is 0 for an unacknowledged write.
-type story []*told
+type writerLog []*timedWrite
 
-type told struct {
-	ledgerWrite
+type timedWrite struct {
+	sectorWrite
 	begun, done int
 }
 
 // logStart records that a writer has started a write.
-func (l *writeHistory) tell(writer int, w ledgerWrite) *told {
+func (l *writeHistory) logStart(writer int, w sectorWrite) *timedWrite {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.stories == nil {
-		l.stories = map[int]story{}
+	if l.writerLogs == nil {
+		l.writerLogs = map[int]writerLog{}
 	}
 	l.tick++
-	t := &told{ledgerWrite: w, begun: l.tick}
-	l.stories[writer] = append(l.stories[writer], t)
+	t := &timedWrite{sectorWrite: w, begun: l.tick}
+	l.writerLogs[writer] = append(l.writerLogs[writer], t)
 	return t
 }
 
-func (l *writeHistory) told(t *told) {
+func (l *writeHistory) logDone(t *timedWrite) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.tick++
@@ -39,7 +39,7 @@ func (l *writeHistory) told(t *told) {
 // checkCrashConsistent returns an error unless the images match the guest's disks at some point in
 // time. The images must contain a prefix of each writer's writes and at most part of the next
 // write. They must not contain a write that started after a missing write was acknowledged.
-func (l *writeHistory) legal(images []DiskImage) error {
+func (l *writeHistory) checkCrashConsistent(images []DiskImage) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	content := map[string][]uint64{}
@@ -52,32 +52,32 @@ func (l *writeHistory) legal(images []DiskImage) error {
 			content[image.Name] = append(content[image.Name], binary.LittleEndian.Uint64(raw[at:]))
 		}
 	}
-	var moments [][]int // for each writer, the prefix lengths that match the images
-	var stories []story
-	for writer, s := range l.stories {
-		may := s.moments(content)
-		if len(may) == 0 {
+	var prefixes [][]int // for each writer, the prefix lengths that match the images
+	var logs []writerLog
+	for writer, s := range l.writerLogs {
+		matches := s.matchingPrefixes(content)
+		if len(matches) == 0 {
 			return fmt.Errorf("what writer %d wrote (%d writes) is of no moment", writer, len(s))
 		}
-		moments, stories = append(moments, may), append(stories, s)
+		prefixes, logs = append(prefixes, matches), append(logs, s)
 	}
-	if !together(stories, moments, nil) {
-		return fmt.Errorf("what the writers wrote is of different moments: %v", moments)
+	if !canCoincide(logs, prefixes, nil) {
+		return fmt.Errorf("what the writers wrote is of different moments: %v", prefixes)
 	}
 	return nil
 }
 
 // matchingPrefixes returns the numbers of writes after which the disks could have had this content.
-func (s story) moments(content map[string][]uint64) (may []int) {
-	type place struct {
+func (s writerLog) matchingPrefixes(content map[string][]uint64) (matches []int) {
+	type sectorKey struct {
 		disk string
 		at   int
 	}
-	wrong := map[place]bool{} // sectors in which the model differs from content
-	model := map[place]uint64{}
+	wrong := map[sectorKey]bool{} // sectors in which the model differs from content
+	model := map[sectorKey]uint64{}
 	for _, w := range s {
 		for at := w.first; at < w.first+w.count; at++ {
-			if p := (place{w.disk, at}); content[w.disk][at] != 0 {
+			if p := (sectorKey{w.disk, at}); content[w.disk][at] != 0 {
 				wrong[p] = true
 			}
 		}
@@ -86,19 +86,19 @@ func (s story) moments(content map[string][]uint64) (may []int) {
 		explained := 0
 		if k < len(s) {
 			for at := s[k].first; at < s[k].first+s[k].count; at++ {
-				if wrong[place{s[k].disk, at}] && content[s[k].disk][at] == s[k].id {
+				if wrong[sectorKey{s[k].disk, at}] && content[s[k].disk][at] == s[k].id {
 					explained++
 				}
 			}
 		}
 		if len(wrong) == explained {
-			may = append(may, k)
+			matches = append(matches, k)
 		}
 		if k == len(s) {
-			return may
+			return matches
 		}
 		for at := s[k].first; at < s[k].first+s[k].count; at++ {
-			p := place{s[k].disk, at}
+			p := sectorKey{s[k].disk, at}
 			if model[p] = s[k].id; content[p.disk][p.at] != model[p] {
 				wrong[p] = true
 			} else {
@@ -110,11 +110,11 @@ func (s story) moments(content map[string][]uint64) (may []int) {
 
 // canCoincide reports whether one prefix per writer can be chosen so that all prefixes describe the
 // same point in time.
-func together(stories []story, moments [][]int, chosen []int) bool {
+func canCoincide(logs []writerLog, prefixes [][]int, chosen []int) bool {
 	n := len(chosen)
-	if n == len(stories) {
+	if n == len(logs) {
 		newest, missing := 0, 1<<62
-		for i, s := range stories {
+		for i, s := range logs {
 			if chosen[i] > 0 {
 				newest = max(newest, s[chosen[i]-1].begun)
 			}
@@ -124,5 +124,5 @@ func together(stories []story, moments [][]int, chosen []int) bool {
 		}
 		return newest < missing
 	}
-	return slices.ContainsFunc(moments[n], func(k int) bool { return together(stories, moments, append(chosen[:n:n], k)) })
+	return slices.ContainsFunc(prefixes[n], func(k int) bool { return canCoincide(logs, prefixes, append(chosen[:n:n], k)) })
 }

@@ -14,16 +14,16 @@ import (
 
 // ReplicaView is a read-only view of a replica at one committed checkpoint. It lets a snapshot be
 // stored while newer checkpoints arrive. The caller must call Close.
-type Seen struct {
-	replica.Seen
+type ReplicaView struct {
+	replica.View
 	Disks []*undo.View // in the order of ReplicaConfig.Disks
 
-	of *Replica
-	id string
+	source *Replica
+	id     string
 }
 
 // ViewOptions selects what OpenView provides.
-type Looking struct {
+type ViewOptions struct {
 	ID     string               // name of the snapshot, which MarkStored records
 	Memory bool                 // include guest memory
 	Usable func(id string) bool // see replica.Replica.OpenView
@@ -31,46 +31,46 @@ type Looking struct {
 
 // OpenView returns a view of the guest at the last committed checkpoint; see
 // replica.Replica.OpenView. The view stays valid until the replica is promoted.
-func (r *Replica) Look(ctx context.Context, l Looking) (seen Seen, err error) {
-	seen.of, seen.id = r, l.ID
+func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result ReplicaView, err error) {
+	result.source, result.id = r, opts.ID
 	disks := func(sequence uint64) error {
 		for _, d := range r.config.Disks {
-			view, err := r.disks[d.Name].View(sequence, l.ID)
+			view, err := r.disks[d.Name].View(sequence, opts.ID)
 			if err != nil {
 				return fmt.Errorf("disk %s: %w", d.Name, err)
 			}
-			seen.Disks = append(seen.Disks, view)
+			result.Disks = append(result.Disks, view)
 		}
 		return nil
 	}
-	if l.Memory {
-		seen.Seen, err = r.replica.Look(ctx, l.ID, l.Usable, disks)
+	if opts.Memory {
+		result.View, err = r.replica.OpenView(ctx, opts.ID, opts.Usable, disks)
 	} else {
-		seen.Seen, err = r.replica.LookAtDisks(ctx, disks)
+		result.View, err = r.replica.OpenDiskView(ctx, disks)
 	}
 	if err != nil {
-		return Seen{}, errors.Join(err, seen.Close())
+		return ReplicaView{}, errors.Join(err, result.Close())
 	}
-	return seen, nil
+	return result, nil
 }
 
 // BaseCandidates returns the snapshots for which the blocks changed since may be known, best
 // candidate first.
-func (s *Seen) Earlier() (names []string) {
-	if last, known := s.Last(); known {
+func (s *ReplicaView) BaseCandidates() (names []string) {
+	if last, known := s.LastStored(); known {
 		names = append(names, last)
 	}
-	if book := s.of.config.Ledger; book != nil {
-		names = append(names, book.Snapshots()...)
+	if changes := s.source.config.Ledger; changes != nil {
+		names = append(names, changes.Snapshots()...)
 	}
 	return names
 }
 
 // LastStored returns the name of the most recently stored snapshot, provided that the writes since
 // that snapshot are known for all disks.
-func (s *Seen) Last() (name string, known bool) {
-	for _, disk := range s.of.disks {
-		last := disk.LastKept()
+func (s *ReplicaView) LastStored() (name string, known bool) {
+	for _, disk := range s.source.disks {
+		last := disk.LastSavedView()
 		if last == "" || name != "" && last != name {
 			return "", false
 		}
@@ -81,16 +81,16 @@ func (s *Seen) Last() (name string, known bool) {
 
 // Changed returns the ranges in which a disk may differ from the named snapshot, and reports
 // whether those ranges are known.
-func (s *Seen) Changed(disk int, name string) ([]undo.Span, bool) {
-	image, book := s.of.config.Disks[disk], s.of.config.Ledger
-	spans, known := s.of.disks[image.Name].Changed(name)
-	if known || book == nil {
+func (s *ReplicaView) Changed(disk int, name string) ([]undo.Span, bool) {
+	image, changes := s.source.config.Disks[disk], s.source.config.Ledger
+	spans, known := s.source.disks[image.Name].Changed(name)
+	if known || changes == nil {
 		return spans, known
 	}
 	// The ledger compares the snapshot with the current image, but the view is older. Add the
 	// ranges written since the view was opened.
-	changed, known := book.Changed(name, image.Name)
-	later, alsoKnown := s.of.disks[image.Name].SinceView(s.id)
+	changed, known := changes.Changed(name, image.Name)
+	later, alsoKnown := s.source.disks[image.Name].SinceView(s.id)
 	for _, span := range later {
 		changed.Add(span.Start, span.End-span.Start)
 	}
@@ -102,27 +102,27 @@ func (s *Seen) Changed(disk int, name string) ([]undo.Span, bool) {
 
 // MarkStored records that the view has been stored as a snapshot, so that the next view can report
 // what has changed since.
-func (s *Seen) Kept(ctx context.Context) error {
+func (s *ReplicaView) MarkStored(ctx context.Context) error {
 	err := s.track()
-	for _, disk := range s.of.disks {
-		disk.Kept(s.id)
+	for _, disk := range s.source.disks {
+		disk.MarkViewSaved(s.id)
 	}
 	if s.Memory == nil {
 		return err
 	}
-	return errors.Join(err, s.of.replica.Kept(ctx, s.id))
+	return errors.Join(err, s.source.replica.MarkStored(ctx, s.id))
 }
 
 // track makes the ledger record the blocks changed since the view, across restarts.
-func (s *Seen) track() error {
-	book := s.of.config.Ledger
-	if book == nil {
+func (s *ReplicaView) track() error {
+	changes := s.source.config.Ledger
+	if changes == nil {
 		return nil
 	}
-	book.Track(s.id, slices.Collect(maps.Keys(s.of.disks)))
-	defer book.Untrack(s.id)
+	changes.Track(s.id, slices.Collect(maps.Keys(s.source.disks)))
+	defer changes.Untrack(s.id)
 	earlier := ledger.Maps{}
-	for name, disk := range s.of.disks {
+	for name, disk := range s.source.disks {
 		spans, known := disk.SinceView(s.id)
 		if !known {
 			return nil
@@ -131,11 +131,11 @@ func (s *Seen) track() error {
 			earlier.Add(name, span.Start, span.End-span.Start)
 		}
 	}
-	return book.Keep(s.id, earlier)
+	return changes.CommitSnapshot(s.id, earlier)
 }
 
 // Close releases the view's disks and memory.
-func (s *Seen) Close() (err error) {
+func (s *ReplicaView) Close() (err error) {
 	for _, view := range s.Disks {
 		err = errors.Join(err, view.Close())
 	}

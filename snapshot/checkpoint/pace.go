@@ -8,7 +8,7 @@ import (
 )
 
 // MigrationPace controls the checkpoints of a guest during a live migration.
-type Pace struct {
+type MigrationPace struct {
 	// Interval is the time between checkpoints, if it is shorter than the normal interval. The less
 	// memory the guest has dirtied since the last checkpoint, the shorter the downtime.
 	Interval time.Duration
@@ -22,47 +22,47 @@ type Pace struct {
 
 // maxSlowdownPause limits a single pause that slows the guest down. It is well below both network
 // timeouts and the guard's limit.
-const longestHold = 250 * time.Millisecond
+const maxSlowdownPause = 250 * time.Millisecond
 
-func (p *Protector) pace() Pace {
+func (p *Protector) pace() MigrationPace {
 	if p.config.Pace == nil {
-		return Pace{}
+		return MigrationPace{}
 	}
 	return p.config.Pace()
 }
 
 // extendPause prolongs a pause by as much as MigrationPace.Slowdown requires. Waiting uses no CPU,
 // so extendPause first lets other guests take their checkpoints.
-func (p *Protector) hold(ctx context.Context, taken *instant) {
-	part := p.pace().Slowdown
-	if !taken.ran || part <= 0 || p.work.runs.IsZero() {
+func (p *Protector) extendPause(ctx context.Context, captured *capturedState) {
+	fraction := p.pace().Slowdown
+	if !captured.wasRunning || fraction <= 0 || p.cpu.resumedAt.IsZero() {
 		return
 	}
-	ran, stood := taken.asked.Sub(p.work.runs), time.Since(taken.asked)
-	rest := min(time.Duration(float64(ran)*part/(1-part)), longestHold) - stood
-	if rest <= 0 {
+	ran, paused := captured.requestedAt.Sub(p.cpu.resumedAt), time.Since(captured.requestedAt)
+	remaining := min(time.Duration(float64(ran)*fraction/(1-fraction)), maxSlowdownPause) - paused
+	if remaining <= 0 {
 		return
 	}
-	if taken.endTurn != nil {
-		taken.endTurn()
+	if captured.releaseSlot != nil {
+		captured.releaseSlot()
 	}
-	timer := time.NewTimer(rest)
+	timer := time.NewTimer(remaining)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	taken.held = rest
+	captured.slowdownTime = remaining
 }
 
 // publishReport stores the report of the newest committed checkpoint and wakes watchers.
-func (p *Protector) report(r Report) {
+func (p *Protector) publishReport(r Report) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.last = r
-	if p.news != nil {
-		close(p.news)
-		p.news = nil
+	if p.reportChanged != nil {
+		close(p.reportChanged)
+		p.reportChanged = nil
 	}
 }
 

@@ -23,17 +23,17 @@ var (
 	errOverflow = errors.New("the guest had more dirty pages in the pause than the buffer holds")
 	// errNoMemory closes the link to an older peer that does not accept pre-copy data. Checkpoints
 	// are retried later.
-	errNoRoom = errors.New("too little memory for checkpoints")
+	errNoMemory = errors.New("too little memory for checkpoints")
 )
 
 const (
 	// convergedPages is the number of pages that a pause copies in about half a millisecond.
-	fewPages = 512
+	convergedPages = 512
 	// streamBatch is the number of bytes sent at a time when the dirty pages exceed the buffer.
 	streamBatch = 4 << 20
 	// throttleStep and defaultMaxThrottle are fractions of the guest's time.
-	throttleStep = 0.25
-	mostThrottle = 0.5
+	throttleStep       = 0.25
+	defaultMaxThrottle = 0.5
 	// unknownPages is the dirty-page estimate before the first measurement.
 	unknownPages = math.MaxUint64
 )
@@ -51,76 +51,76 @@ func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 func Overhead(ram int64) int64 { return min(bufferSize(ram), ram) + 3*ram/512 }
 
 // precopyStep is the action that follows a pre-copy pass.
-type step int
+type precopyStep int
 
 const (
-	copyAgain step = iota
+	copyAgain precopyStep = iota
 	pauseNow
 	giveUp
 )
 
 // bufferLevel selects how large the buffer may grow, if the host can spare the memory.
-type allowance int
+type bufferLevel int
 
 const (
-	usual allowance = iota // bufferSize
-	burst                  // burstSize
-	whole                  // all dirty pages
+	bufferNormal    bufferLevel = iota // bufferSize
+	bufferBurst                        // burstSize
+	bufferUnlimited                    // all dirty pages
 )
 
 // convergence decides how pre-copy proceeds. Passes continue while they shrink. If the link is the
 // bottleneck, convergence escalates: it enlarges the buffer, then throttles the guest, then lets
 // the buffer take all dirty pages. If the host lacks the memory for that, the attempt is abandoned.
 type convergence struct {
-	buffer   allowance
-	throttle float64 // fraction of time that the guest is paused
-	most     float64 // upper limit of throttle
+	buffer      bufferLevel
+	throttle    float64 // fraction of time that the guest is paused
+	maxThrottle float64 // upper limit of throttle
 
-	best    uint64 // fewest dirty pages seen so far; 0 before the first pass
-	stalls  int
-	stalled time.Duration
+	minRemaining uint64 // fewest dirty pages seen so far; 0 before the first pass
+	stalls       int
+	stallTime    time.Duration
 }
 
 // Pre-copy escalates after maxStalls passes, or maxStallTime, of waiting for the link without
 // shrinking.
 const (
-	mostStalls  = 3
-	mostStalled = 2 * time.Second
+	maxStalls    = 3
+	maxStallTime = 2 * time.Second
 )
 
 // next returns the next step. remaining is the number of dirty pages. sending is the duration of
 // the last pass if that pass waited for the link, and 0 otherwise.
-func (c *convergence) next(left uint64, sending time.Duration) step {
+func (c *convergence) next(remaining uint64, sending time.Duration) precopyStep {
 	switch {
-	case left <= fewPages:
+	case remaining <= convergedPages:
 		return pauseNow
-	case c.best == 0 || left < c.best-c.best/4:
-		c.best, c.stalls, c.stalled = left, 0, 0
+	case c.minRemaining == 0 || remaining < c.minRemaining-c.minRemaining/4:
+		c.minRemaining, c.stalls, c.stallTime = remaining, 0, 0
 		return copyAgain
 	case sending == 0: // the guest rewrites buffered pages, which the pause copies as fast as a pass
 		return pauseNow
-	case c.buffer == usual:
-		c.buffer = burst
+	case c.buffer == bufferNormal:
+		c.buffer = bufferBurst
 		return copyAgain
 	}
-	if c.stalls, c.stalled = c.stalls+1, c.stalled+sending; c.stalls < mostStalls && c.stalled < mostStalled {
+	if c.stalls, c.stallTime = c.stalls+1, c.stallTime+sending; c.stalls < maxStalls && c.stallTime < maxStallTime {
 		return copyAgain
 	}
 	switch {
-	case c.throttle < c.most:
-		c.throttle = min(c.throttle+throttleStep, c.most)
-	case c.buffer == burst:
-		c.buffer = whole
+	case c.throttle < c.maxThrottle:
+		c.throttle = min(c.throttle+throttleStep, c.maxThrottle)
+	case c.buffer == bufferBurst:
+		c.buffer = bufferUnlimited
 	default:
 		return giveUp
 	}
-	c.best, c.stalls, c.stalled = left, 0, 0
+	c.minRemaining, c.stalls, c.stallTime = remaining, 0, 0
 	return copyAgain
 }
 
 // precopyHistory summarizes the previous pre-copy and pause. The checkpoint loop owns it.
-type precopied struct {
-	buffer  allowance
+type precopyHistory struct {
+	buffer  bufferLevel
 	quiet   bool   // the previous round read few pages
 	changed uint64 // changed pages in that round; the estimate for a guest without a tracker
 }
@@ -134,69 +134,69 @@ func (r rates) String() string {
 }
 
 // bufferLimit returns the current maximum size of the buffer.
-func (p *Protector) bufferLimit(allowed allowance) int64 {
+func (p *Protector) bufferLimit(level bufferLevel) int64 {
 	ram := p.config.RAMSize
-	least, most := bufferSize(ram), burstSize(ram)
+	guaranteed, limit := bufferSize(ram), burstSize(ram)
 	switch {
 	case !p.sender.CanFlush():
-		most = 2 * ram
-	case allowed == usual:
-		return least
-	case allowed == whole, p.pace().Interval > 0: // a live migration controls convergence itself
-		most = 2 * ram
+		limit = 2 * ram
+	case level == bufferNormal:
+		return guaranteed
+	case level == bufferUnlimited, p.pace().Interval > 0: // a live migration controls convergence itself
+		limit = 2 * ram
 	}
-	if p.config.Room != nil {
-		most = min(most, p.copy.Buffer().Held()+p.config.Room())
+	if p.config.SpareMemory != nil {
+		limit = min(limit, p.copy.Buffer().Allocated()+p.config.SpareMemory())
 	}
-	return max(least, most)
+	return max(guaranteed, limit)
 }
 
 // remainingPages refreshes the dirty pages and returns their number. For a guest without a tracker
 // it returns the estimate changed.
-func (p *Protector) left(changed uint64) uint64 {
-	if pending := p.copy.Refresh(); p.copy.Tracked() {
+func (p *Protector) remainingPages(changed uint64) uint64 {
+	if pending := p.copy.Refresh(); p.copy.IsTracked() {
 		return pending
 	}
 	return changed
 }
 
 // precopy copies dirty pages until a pause would be short, or cannot be made shorter.
-func (p *Protector) precopy(ctx context.Context, taken *instant) error {
+func (p *Protector) precopy(ctx context.Context, captured *capturedState) error {
 	if p.skipsPrecopy() {
 		return nil
 	}
 	p.writeBehind(ctx)
-	c := convergence{buffer: p.precopied.buffer, most: p.mostThrottle()}
+	c := convergence{buffer: p.lastPrecopy.buffer, maxThrottle: p.maxThrottle()}
 	var throttle throttle
 	defer throttle.stop()
-	left, sending, started := p.left(p.precopied.changed), time.Duration(0), time.Now()
+	remaining, sending, started := p.remainingPages(p.lastPrecopy.changed), time.Duration(0), time.Now()
 	for pass := 0; ; pass++ {
-		switch next := c.next(left, sending); {
+		switch next := c.next(remaining, sending); {
 		case next == pauseNow:
 			return nil
-		case next == giveUp, sending > 0 && p.holdsOutput && starved(p, started):
-			return fmt.Errorf("%w: throttled by %.0f %%, %v", errTooBusy, 100*c.throttle, taken.rates)
+		case next == giveUp, sending > 0 && p.buffersOutput && isOutputStarved(p, started):
+			return fmt.Errorf("%w: throttled by %.0f %%, %v", errTooBusy, 100*c.throttle, captured.rates)
 		}
-		taken.throttled, taken.buffer = c.throttle, c.buffer
+		captured.throttled, captured.buffer = c.throttle, c.buffer
 		throttle.set(ctx, p, c.throttle)
 		began := time.Now()
-		stats, flushed, err := p.pass(ctx, c.buffer, taken.Outdated)
+		stats, flushed, err := p.pass(ctx, c.buffer, captured.Outdated)
 		if err != nil {
 			return err
 		}
 		took := time.Since(began).Seconds()
 		if pass == 0 {
-			taken.precopy = stats
+			captured.precopy = stats
 		}
 		if took > longPass.Seconds() {
 			p.writeBehind(ctx)
 		}
-		if left, sending = p.left(stats.Pages), 0; !flushed {
+		if remaining, sending = p.remainingPages(stats.Pages), 0; !flushed {
 			continue
 		}
-		sending, taken.rates = time.Since(began), rates{float64(left*memory.PageSize) / took, float64(stats.Pages*memory.PageSize) / took}
-		if time.Since(started) > mostStalled && left > stats.Pages/2 { // the next report may be minutes away
-			p.setStrain(delayedBy(c.throttle, taken.rates))
+		sending, captured.rates = time.Since(began), rates{float64(remaining*memory.PageSize) / took, float64(stats.Pages*memory.PageSize) / took}
+		if time.Since(started) > maxStallTime && remaining > stats.Pages/2 { // the next report may be minutes away
+			p.setStrain(describeDelay(c.throttle, captured.rates))
 		}
 	}
 }
@@ -204,28 +204,28 @@ func (p *Protector) precopy(ctx context.Context, taken *instant) error {
 // skipsPrecopy reports whether pre-copy is skipped because output is buffered and the guest is
 // nearly idle. The dirty pages are then collected after the checkpoint, when no output is waiting.
 func (p *Protector) skipsPrecopy() bool {
-	return p.precopied.quiet && p.budget().Latency > 0 && p.copy.Pending() <= 2*fewPages
+	return p.lastPrecopy.quiet && p.budget().Latency > 0 && p.copy.Pending() <= 2*convergedPages
 }
 
-func (p *Protector) mostThrottle() float64 {
+func (p *Protector) maxThrottle() float64 {
 	if pace := p.pace(); pace.Interval > 0 {
 		return pace.MaxSlowdown
 	}
-	if most := p.budget().Slowdown; most > 0 {
-		return most
+	if limit := p.budget().Slowdown; limit > 0 {
+		return limit
 	}
-	return mostThrottle
+	return defaultMaxThrottle
 }
 
 // pass reads all pending pages. It uses one thread so as not to take CPUs from the guest, and
 // leaves a quarter of the buffer free for the pause.
-func (p *Protector) pass(ctx context.Context, allowed allowance, outdated bool) (sum memory.Stats, flushed bool, err error) {
+func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) (sum memory.Stats, flushed bool, err error) {
 	for {
 		if err := p.sender.Reserve(ctx, outdated); err != nil {
 			return sum, flushed, err
 		}
-		limit := p.bufferLimit(allowed) / 4 * 3
-		if allowed == usual && (flushed || p.sender.Full()) && p.sender.CanFlush() {
+		limit := p.bufferLimit(level) / 4 * 3
+		if level == bufferNormal && (flushed || p.sender.IsNextFull()) && p.sender.CanFlush() {
 			limit = streamBatch
 		}
 		stats, err := p.copy.Fill(ctx, limit, 1)
@@ -233,13 +233,13 @@ func (p *Protector) pass(ctx context.Context, allowed allowance, outdated bool) 
 			return sum, flushed, err
 		}
 		if !p.sender.CanFlush() {
-			if p.copy.Buffer().Used() < p.bufferLimit(allowed)/4*3 {
+			if p.copy.Buffer().Used() < p.bufferLimit(level)/4*3 {
 				continue // pre-copy has reached the limit that a peer on release 74ae0454 accepts
 			}
-			if p.sender.PreferFull() {
+			if p.sender.FallBackToFull() {
 				continue
 			}
-			return sum, flushed, fmt.Errorf("%w: the peer runs an older vmctl, for which this host must buffer all dirty pages, and %d MiB are not enough", errNoRoom, limit>>20)
+			return sum, flushed, fmt.Errorf("%w: the peer runs an older vmctl, for which this host must buffer all dirty pages, and %d MiB are not enough", errNoMemory, limit>>20)
 		}
 		if err := p.sender.Flush(ctx, replica.Outgoing{Outdated: outdated}); err != nil {
 			return sum, flushed, err
@@ -250,34 +250,34 @@ func (p *Protector) pass(ctx context.Context, allowed allowance, outdated bool) 
 
 // precopyForSwitchover shortens the downtime of a live migration. As long as the passes shrink, it
 // sends their pages before the guest is paused.
-func (p *Protector) precopyLast(ctx context.Context) error {
+func (p *Protector) precopyForSwitchover(ctx context.Context) error {
 	p.writeBehind(ctx)
-	before, changed := uint64(p.Last().Memory/memory.PageSize), p.precopied.changed
+	previous, changed := uint64(p.Last().PageBytes/memory.PageSize), p.lastPrecopy.changed
 	for range 4 {
-		left := p.left(changed)
-		if left <= fewPages/4 {
+		remaining := p.remainingPages(changed)
+		if remaining <= convergedPages/4 {
 			return nil
 		}
-		stats, _, err := p.pass(ctx, burst, false)
-		if err != nil || left >= before-before/4 || p.pace().Rate > 0 || !p.sender.CanFlush() {
+		stats, _, err := p.pass(ctx, bufferBurst, false)
+		if err != nil || remaining >= previous-previous/4 || p.pace().Rate > 0 || !p.sender.CanFlush() {
 			return err
 		}
 		if err := p.sender.Flush(ctx, replica.Outgoing{}); err != nil {
 			return err
 		}
-		before, changed = left, stats.Pages
+		previous, changed = remaining, stats.Pages
 	}
 	return nil
 }
 
 // copyPaused reads as many dirty pages of the paused guest as fit in the buffer, using all CPUs.
-func (p *Protector) copyStopped(ctx context.Context, allowed allowance) (memory.Stats, error) {
+func (p *Protector) copyPaused(ctx context.Context, level bufferLevel) (memory.Stats, error) {
 	p.copy.RefreshStopped()
-	return p.copy.Fill(ctx, p.bufferLimit(max(allowed, burst)), runtime.NumCPU())
+	return p.copy.Fill(ctx, p.bufferLimit(max(level, bufferBurst)), runtime.NumCPU())
 }
 
 // sendOverflow sends the pages of a paused guest that did not fit in the buffer.
-func (p *Protector) sendRest(ctx context.Context, out replica.Outgoing) error {
+func (p *Protector) sendOverflow(ctx context.Context, out replica.Outgoing) error {
 	for p.copy.Pending() > 0 {
 		if !p.sender.CanFlush() {
 			return errOverflow
@@ -293,48 +293,48 @@ func (p *Protector) sendRest(ctx context.Context, out replica.Outgoing) error {
 }
 
 // updatePrecopyHistory records a pause that copied all dirty pages.
-func (p *Protector) copied(taken *instant) {
-	p.precopied = precopied{
-		quiet:   taken.precopy.Read+taken.memory.Read <= 2*fewPages,
-		changed: max(taken.precopy.Pages, taken.memory.Pages),
+func (p *Protector) updatePrecopyHistory(captured *capturedState) {
+	p.lastPrecopy = precopyHistory{
+		quiet:   captured.precopy.Read+captured.memory.Read <= 2*convergedPages,
+		changed: max(captured.precopy.Pages, captured.memory.Pages),
 	}
 	// The next round starts at the buffer level that this round needed, so throttling that did not
 	// help is not tried again.
 	switch used := p.copy.Buffer().Used(); {
-	case taken.buffer == whole && used > burstSize(p.config.RAMSize)/4*3:
-		p.precopied.buffer = whole
+	case captured.buffer == bufferUnlimited && used > burstSize(p.config.RAMSize)/4*3:
+		p.lastPrecopy.buffer = bufferUnlimited
 	case used > bufferSize(p.config.RAMSize)/4*3:
-		p.precopied.buffer = burst
+		p.lastPrecopy.buffer = bufferBurst
 	}
 }
 
 // throttle slows a running guest down by pausing it at short intervals.
 type throttle struct {
-	part   float64
-	cancel context.CancelFunc
-	done   chan struct{}
+	fraction float64
+	cancel   context.CancelFunc
+	done     chan struct{}
 }
 
 // throttleRunTime is how long a throttled guest runs between two pauses.
-const throttleRun = 100 * time.Millisecond
+const throttleRunTime = 100 * time.Millisecond
 
-func (t *throttle) set(ctx context.Context, p *Protector, part float64) {
-	if part == t.part {
+func (t *throttle) set(ctx context.Context, p *Protector, fraction float64) {
+	if fraction == t.fraction {
 		return
 	}
 	t.stop()
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
-	t.part, t.cancel, t.done = part, cancel, done
-	stopped := min(time.Duration(float64(throttleRun)*part/(1-part)), longestHold)
-	running := time.Duration(float64(stopped) * (1 - part) / part)
+	t.fraction, t.cancel, t.done = fraction, cancel, done
+	stopped := min(time.Duration(float64(throttleRunTime)*fraction/(1-fraction)), maxSlowdownPause)
+	running := time.Duration(float64(stopped) * (1 - fraction) / fraction)
 	go func() {
 		defer close(done)
 		for sleep(ctx, running) {
 			// Cancelling a command midway would leave the run state unknown.
-			commands, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandBound)
+			commands, cancel := context.WithTimeout(context.WithoutCancel(ctx), commandTimeout)
 			began := time.Now()
-			err := p.withoutWrites(commands, func(context.Context) error { sleep(ctx, stopped-time.Since(began)); return nil })
+			err := p.whilePaused(commands, func(context.Context) error { sleep(ctx, stopped-time.Since(began)); return nil })
 			cancel()
 			if err != nil {
 				p.log.Info("cannot throttle the guest", "error", err)

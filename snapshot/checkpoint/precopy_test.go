@@ -17,9 +17,9 @@ import (
 // converge simulates pre-copy for a guest that dirties memory at ratio times the link rate, within
 // a hot set of hot pages. A pass over the link takes the duration pass, and the host can spare
 // spare pages.
-func converge(ratio float64, hot, spare uint64, pass time.Duration) (end step, c convergence, passes int) {
-	c.most = mostThrottle
-	holds := map[allowance]uint64{usual: 10_000, burst: 100_000, whole: max(100_000, spare)}
+func converge(ratio float64, hot, spare uint64, pass time.Duration) (end precopyStep, c convergence, passes int) {
+	c.maxThrottle = defaultMaxThrottle
+	holds := map[bufferLevel]uint64{bufferNormal: 10_000, bufferBurst: 100_000, bufferUnlimited: max(100_000, spare)}
 	for left, sending := hot, time.Duration(0); passes < 1000; passes++ {
 		if end = c.next(left, sending); end != copyAgain {
 			break
@@ -39,20 +39,20 @@ func TestConvergence(t *testing.T) {
 		ratio      float64
 		hot, spare uint64
 		pass       time.Duration
-		end        step
-		buffer     allowance
+		end        precopyStep
+		buffer     bufferLevel
 		throttle   float64
 		passes     int // maximum
 	}{
-		"quiet":                         {0.01, 100, 0, quick, pauseNow, usual, 0, 0},
-		"slower than the link":          {0.5, 1_000_000, 0, quick, pauseNow, usual, 0, 10},
-		"a loop over a small buffer":    {100, 5_000, 0, quick, pauseNow, usual, 0, 1},
-		"a hot set that a burst holds":  {3, 80_000, 0, quick, pauseNow, burst, 0, 6},
-		"a little faster":               {1.1, 1_000_000, 0, quick, pauseNow, burst, 0.25, 25},
-		"half as fast again":            {1.5, 1_000_000, 0, quick, pauseNow, burst, 0.5, 25},
-		"far faster, with spare memory": {5, 1_000_000, 2_000_000, quick, pauseNow, whole, 0.5, 15},
-		"far faster, without":           {5, 1_000_000, 0, quick, giveUp, whole, 0.5, 15},
-		"the same over a slow link":     {5, 1_000_000, 0, slow, giveUp, whole, 0.5, 5},
+		"quiet":                         {0.01, 100, 0, quick, pauseNow, bufferNormal, 0, 0},
+		"slower than the link":          {0.5, 1_000_000, 0, quick, pauseNow, bufferNormal, 0, 10},
+		"a loop over a small buffer":    {100, 5_000, 0, quick, pauseNow, bufferNormal, 0, 1},
+		"a hot set that a burst holds":  {3, 80_000, 0, quick, pauseNow, bufferBurst, 0, 6},
+		"a little faster":               {1.1, 1_000_000, 0, quick, pauseNow, bufferBurst, 0.25, 25},
+		"half as fast again":            {1.5, 1_000_000, 0, quick, pauseNow, bufferBurst, 0.5, 25},
+		"far faster, with spare memory": {5, 1_000_000, 2_000_000, quick, pauseNow, bufferUnlimited, 0.5, 15},
+		"far faster, without":           {5, 1_000_000, 0, quick, giveUp, bufferUnlimited, 0.5, 15},
+		"the same over a slow link":     {5, 1_000_000, 0, slow, giveUp, bufferUnlimited, 0.5, 5},
 	} {
 		end, c, passes := converge(test.ratio, test.hot, test.spare, test.pass)
 		if end != test.end || c.buffer != test.buffer || c.throttle != test.throttle || passes > test.passes {
@@ -75,23 +75,23 @@ func TestStrainNamesItsCause(t *testing.T) {
 	const ms, interval = time.Millisecond, 500 * time.Millisecond
 	wrapped := func(err error) error { return fmt.Errorf("take a checkpoint: %w", err) }
 	for want, got := range map[string]string{
-		"to 4s: each checkpoint pauses the guest for 200ms to hash": strainOf(Report{}, nil, 200*ms, 300*ms, interval, true),
-		"dirties 300 MB between two checkpoints":                    strainOf(Report{Memory: 300e6, Sent: 3000 * ms}, nil, 10*ms, 3000*ms, interval, false),
-		"throttled by 25 % before each checkpoint: it dirties 9":    strainOf(Report{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, false),
-		"skipped: the guest would be paused for more than 2s":       strainOf(Report{}, wrapped(errPauseEnded), ms, ms, interval, false),
-		"skipped: the guest dirties its memory faster":              strainOf(Report{}, wrapped(errTooBusy), ms, ms, interval, false),
+		"to 4s: each checkpoint pauses the guest for 200ms to hash": describeStrain(Report{}, nil, 200*ms, 300*ms, interval, true),
+		"dirties 300 MB between two checkpoints":                    describeStrain(Report{PageBytes: 300e6, SendTime: 3000 * ms}, nil, 10*ms, 3000*ms, interval, false),
+		"throttled by 25 % before each checkpoint: it dirties 9":    describeStrain(Report{Throttled: 0.25, rates: rates{9e6, 8e6}}, nil, ms, ms, interval, false),
+		"skipped: the guest would be paused for more than 2s":       describeStrain(Report{}, wrapped(errPauseExpired), ms, ms, interval, false),
+		"skipped: the guest dirties its memory faster":              describeStrain(Report{}, wrapped(errTooBusy), ms, ms, interval, false),
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q lacks %q", got, want)
 		}
 	}
-	if got := strainOf(Report{Sent: 20 * ms}, nil, 10*ms, 40*ms, interval, false); got != "" {
+	if got := describeStrain(Report{SendTime: 20 * ms}, nil, 10*ms, 40*ms, interval, false); got != "" {
 		t.Errorf("checkpoints that keep their interval: %q", got)
 	}
 }
 
 // newAttachedGuest returns a guest and a Protector that is attached to a replica.
-func attached(t *testing.T, size int) (*fakeGuest, *Protector) {
+func newAttachedGuest(t *testing.T, size int) (*fakeGuest, *Protector) {
 	g := newFakeGuest(t, size, nil)
 	p, dial := g.protect(t, nil)
 	stream, _, _ := dial(t.Context())
@@ -111,8 +111,8 @@ func (g *fakeGuest) dirtyAll() {
 // and that none are copied during the pause.
 func TestBufferStaysBounded(t *testing.T) {
 	const size = 48 << 20
-	g, p := attached(t, size)
-	p.config.Room = func() int64 { return 0 }
+	g, p := newAttachedGuest(t, size)
+	p.config.SpareMemory = func() int64 { return 0 }
 	g.devices = func(context.Context) ([]byte, error) {
 		if held := p.Buffered(); held > bufferSize(size) {
 			t.Errorf("the buffer takes %d bytes", held)
@@ -121,63 +121,63 @@ func TestBufferStaysBounded(t *testing.T) {
 	}
 	for _, full := range []bool{true, false} {
 		g.dirtyAll()
-		if report := g.checkpoint(t, p); report.Full != full || report.Copied != 0 || report.Memory != size {
+		if report := g.checkpoint(t, p); report.Full != full || report.PausePages != 0 || report.PageBytes != size {
 			t.Errorf("%+v", report)
 		}
-		g.isReplicated(t)
+		g.requireReplicated(t)
 	}
 }
 
 // TestPauseOverflows checks that a pause with more dirty pages than the buffer holds is abandoned,
 // except in a live migration.
 func TestPauseOverflows(t *testing.T) {
-	g, p := attached(t, 40<<20)
-	p.config.Room = func() int64 { return 0 }
+	g, p := newAttachedGuest(t, 40<<20)
+	p.config.SpareMemory = func() int64 { return 0 }
 	g.checkpoint(t, p)
-	g.stopping = g.dirtyAll
+	g.beforePause = g.dirtyAll
 	if _, err := p.checkpoint(t.Context()); !errors.Is(err, errOverflow) || !g.running.Load() {
 		t.Fatalf("%v, running: %t", err, g.running.Load())
 	}
-	g.stopping = nil
+	g.beforePause = nil
 	g.checkpoint(t, p)
-	g.isReplicated(t)
-	g.stopping = g.dirtyAll
-	if err := p.handOver(t.Context(), func(context.Context, uint64) error { return nil }); err != nil {
+	g.requireReplicated(t)
+	g.beforePause = g.dirtyAll
+	if err := p.switchOver(t.Context(), func(context.Context, uint64) error { return nil }); err != nil {
 		t.Fatal(err)
 	}
-	g.isReplicated(t)
+	g.requireReplicated(t)
 }
 
 // TestExpiredPauseLosesNoPages checks that pages dirtied before an expired pause are sent with the
 // next checkpoint.
-func TestEndedPauseLosesNothing(t *testing.T) {
-	g, p := attached(t, 4<<20)
+func TestExpiredPauseLosesNoPages(t *testing.T) {
+	g, p := newAttachedGuest(t, 4<<20)
 	g.checkpoint(t, p)
-	g.ended, g.stopping = true, g.dirtyAll
-	if _, err := p.checkpoint(t.Context()); !errors.Is(err, errPauseEnded) {
+	g.pauseExpires, g.beforePause = true, g.dirtyAll
+	if _, err := p.checkpoint(t.Context()); !errors.Is(err, errPauseExpired) {
 		t.Fatal(err)
 	}
-	g.stopping = nil
+	g.beforePause = nil
 	g.ram[len(g.ram)-1]++
 	g.checkpoint(t, p)
-	g.isReplicated(t)
+	g.requireReplicated(t)
 }
 
 func TestThrottleLeavesTheGuestRunning(t *testing.T) {
-	g, p := attached(t, 1<<20)
+	g, p := newAttachedGuest(t, 1<<20)
 	stops := make(chan struct{}, 100)
-	g.stopping = func() { stops <- struct{}{} }
+	g.beforePause = func() { stops <- struct{}{} }
 	var throttle throttle
 	throttle.set(t.Context(), p, 0.5)
 	<-stops
 	throttle.stop()
-	if want := []string{"begin", "stop", "cont", "end"}; !g.running.Load() || !slices.Equal(g.orders[len(g.orders)-4:], want) {
-		t.Errorf("the guest was told %q", g.orders)
+	if want := []string{"begin", "stop", "cont", "end"}; !g.running.Load() || !slices.Equal(g.commands[len(g.commands)-4:], want) {
+		t.Errorf("the guest was told %q", g.commands)
 	}
 }
 
 // startProtecting runs Protect until the test ends, and returns after the first checkpoint.
-func protecting(t *testing.T, p *Protector, dial Dial) {
+func startProtecting(t *testing.T, p *Protector, dial Dial) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var link sync.WaitGroup
 	_, first := p.Watch()
@@ -196,38 +196,38 @@ func TestAuditRepairsTheReplica(t *testing.T) {
 	g := newFakeGuest(t, 4<<20, nil)
 	_, _ = rand.Read(g.ram) // never fails
 	fellBack := make(chan error, 1)
-	g.fellBack = func(reason error) { fellBack <- reason }
+	g.onFallback = func(reason error) { fellBack <- reason }
 	p, dial := g.protect(t, nil)
-	protecting(t, p, dial)
+	startProtecting(t, p, dial)
 	_, repaired := p.Watch()
-	writeBehindTheBack(t, g.path, 3<<20)
-	if err := p.between(t.Context(), func(context.Context) (bool, error) { p.auditor = auditor{}; return false, nil }); err != nil {
+	writeUntracked(t, g.path, 3<<20)
+	if err := p.runBetweenCheckpoints(t.Context(), func(context.Context) (bool, error) { p.auditor = auditor{}; return false, nil }); err != nil {
 		t.Fatal(err)
 	}
-	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissed) || p.Tracking().Name != memory.Hashing {
+	if reason := <-fellBack; !errors.Is(reason, memory.ErrMissedWrite) || p.Tracking().Name != memory.Hashing {
 		t.Errorf("%v: %+v", reason, p.Tracking())
 	}
 	<-repaired
-	g.isReplicated(t)
+	g.requireReplicated(t)
 }
 
 func TestVerifyMemory(t *testing.T) {
 	const size = 20 << 20
 	g := newFakeGuest(t, size, nil)
 	g.dirtyAll()
-	g.fellBack = func(error) {}
+	g.onFallback = func(error) {}
 	p, dial := g.protect(t, nil)
-	protecting(t, p, dial)
-	verify := func(want MemoryVerified) {
+	startProtecting(t, p, dial)
+	verify := func(want MemoryVerification) {
 		t.Helper()
-		if got, err := p.VerifyMemory(t.Context(), func(MemoryVerified) {}); err != nil || got != want {
+		if got, err := p.VerifyMemory(t.Context(), func(MemoryVerification) {}); err != nil || got != want {
 			t.Errorf("%+v, %v", got, err)
 		}
-		g.isReplicated(t)
+		g.requireReplicated(t)
 	}
-	verify(MemoryVerified{Compared: size})
-	writeBehindTheBack(t, g.replicaPath(t), 19<<20)
-	verify(MemoryVerified{Compared: size, Differed: memory.PageSize})
-	writeBehindTheBack(t, g.path, 18<<20)
-	verify(MemoryVerified{Compared: size, Missed: true})
+	verify(MemoryVerification{Compared: size})
+	writeUntracked(t, g.replicaPath(t), 19<<20)
+	verify(MemoryVerification{Compared: size, Differed: memory.PageSize})
+	writeUntracked(t, g.path, 18<<20)
+	verify(MemoryVerification{Compared: size, Missed: true})
 }

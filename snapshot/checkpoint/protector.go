@@ -19,9 +19,9 @@ import (
 // Machine is the part of a running QEMU that a Protector needs.
 type Machine interface {
 	// QueryStatus returns QEMU's run state, such as "running" or "paused".
-	Doing(ctx context.Context) (string, error)
+	QueryStatus(ctx context.Context) (string, error)
 	// StopCPUs pauses the guest and flushes its disks. Continue resumes the guest.
-	StandStill(ctx context.Context) error
+	StopCPUs(ctx context.Context) error
 	Continue(ctx context.Context) error
 	// SaveDevices returns the device state of the paused guest.
 	SaveDevices(ctx context.Context) ([]byte, error)
@@ -44,13 +44,13 @@ type Mirror interface {
 	// Stop removes everything that Start created. It returns vm.ErrMirror if a mirror has failed.
 	// The caller must then call ForceStop, during which the guest must not write.
 	Stop(ctx context.Context) error
-	Force(ctx context.Context) error
+	ForceStop(ctx context.Context) error
 	// Check returns nil if every write to every disk has been mirrored since Start, and the mirrors
 	// are still active.
 	Check(ctx context.Context) error
 	// BlockedDisk performs Check and returns one of the disconnected disks that has a write in
 	// flight, or "" if there is none.
-	Waiting(ctx context.Context, missing []string) (disk string, err error)
+	BlockedDisk(ctx context.Context, missing []string) (disk string, err error)
 }
 
 // Output buffers a guest's outgoing network traffic until the peer has the checkpoint that produced
@@ -59,7 +59,7 @@ type Output interface {
 	// StartBuffering starts output buffering. needsCheckpoint reports whether output that has
 	// already left may be newer than the last checkpoint. The replica is then in sync only from the
 	// next checkpoint on.
-	Hold(ctx context.Context) (again bool, err error)
+	StartBuffering(ctx context.Context) (again bool, err error)
 	// Mark is called while the guest is paused, and assigns the output so far to checkpoint n. It
 	// reports whether later output is buffered.
 	Mark(n uint64) (held bool)
@@ -67,7 +67,7 @@ type Output interface {
 	Release(n uint64)
 	// Pending returns a channel that receives the time at which output started to wait for a
 	// checkpoint. The channel is nil while output is not buffered.
-	Waits() <-chan time.Time
+	Pending() <-chan time.Time
 }
 
 // Disk describes a guest disk.
@@ -83,44 +83,44 @@ type ProtectorConfig struct {
 	RAM   string // path of the RAM file; empty for disk replication without checkpoints
 	// SyncVideoRAM, if set, copies memory that is private to QEMU into the RAM file while the guest
 	// is paused. It returns ErrNotYet if the guest cannot be captured at the moment.
-	Screen  func(ctx context.Context) error
-	RAMSize int64
-	Dirty   *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
-	PID     int              // QEMU's process ID
-	Spec    []byte           // hash of the spec that the device state belongs to
-	Counter string           // path of the sequence counter file
-	Disks   []Disk
+	SyncVideoRAM func(ctx context.Context) error
+	RAMSize      int64
+	Dirty        *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
+	PID          int              // QEMU's process ID
+	SpecHash     []byte           // hash of the spec that the device state belongs to
+	CounterPath  string           // path of the sequence counter file
+	Disks        []Disk
 	// DiskFiles returns the current paths of the disk images. It may be nil.
-	DiskFiles func() []string
-	Mirror    Mirror            // mirrors Disks
-	Target    string            // Unix socket on which the replicator serves the mirror
-	Export    string            // Unix socket on which QEMU exports the disks
-	Map       mirror.MapOptions // where the map of out-of-sync chunks is stored
-	Activity  *ActivityConfig   // if nil, every start of the mirrors causes a full resync
-	Rate      func() int64      // resync rate limit in bytes per second; nil or 0 for no limit
-	Machine   Machine
-	Share     *replica.Share // shares the link with this node's other guests; may be nil
-	Turns     *Turns         // serializes the pauses of this node's guests
+	DiskFiles    func() []string
+	Mirror       Mirror                 // mirrors Disks
+	TargetSocket string                 // Unix socket on which the replicator serves the mirror
+	NBDSocket    string                 // Unix socket on which QEMU exports the disks
+	Map          mirror.DirtyMapOptions // where the map of out-of-sync chunks is stored
+	Activity     *ActivityConfig        // if nil, every start of the mirrors causes a full resync
+	ResyncRate   func() int64           // resync rate limit in bytes per second; nil or 0 for no limit
+	Machine      Machine
+	Share        *replica.LinkShare // shares the link with this node's other guests; may be nil
+	Pauses       *PauseScheduler    // serializes the pauses of this node's guests
 
 	// Output buffers the guest's network output. It is nil if output is never buffered.
 	Output Output
 	// Budget returns the allowed cost of output buffering, which determines when checkpoints are
 	// taken. Nil means that output is not buffered.
-	Budget func() Budget
+	Budget func() OutputBudget
 	// Pace returns the current migration settings. Nil means normal checkpointing.
-	Pace func() Pace
+	Pace func() MigrationPace
 	// Connections returns the guest's open network connections. It is nil if they are not tracked.
 	Connections func() []byte
 	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
 	// is not tracked.
-	Lost func() time.Duration
+	ClockLag func() time.Duration
 	// Outdated means that the peer's replica is durably outdated or does not exist. Only then may
 	// writes complete without the replica from the start.
-	Outdated bool
-	Detached func() bool // reports whether the replica is outdated now; nil if unknown
+	Outdated   bool
+	IsOutdated func() bool // reports whether the replica is outdated now; nil if unknown
 	// SpareMemory returns how many bytes of memory this host can spare. It is nil if that is
 	// unknown.
-	Room func() int64
+	SpareMemory func() int64
 	// Degrade marks the peer's replica durably outdated; see mirror.Options.
 	Degrade func(ctx context.Context) error
 	// Synced is called when the replica is in sync: after the first checkpoint is committed or, for
@@ -128,51 +128,51 @@ type ProtectorConfig struct {
 	Synced func(ctx context.Context) error
 	Log    *slog.Logger
 
-	ackDeadline time.Duration // for tests; see mirror.Options; 0 for the default
-	patience    time.Duration // for tests; replaces ackTimeout unless 0
+	ackDeadline    time.Duration // for tests; see mirror.Options; 0 for the default
+	testAckTimeout time.Duration // for tests; replaces ackTimeout unless 0
 }
 
 // Protector keeps the replica of one running guest up to date. It lives as long as the QEMU
 // process, across any number of links to the peer.
 type Protector struct {
-	config      ProtectorConfig
-	log         *slog.Logger
-	replicator  *mirror.Replicator // nil if the guest has no disks
-	sender      *replica.Sender    // nil if the guest has no checkpoints
-	activity    *activityLogger    // nil without disks or without a ledger
-	quiesced    atomic.Bool        // the guest is permanently paused and all its writes are mirrored
-	image       *memory.Image
-	copy        *memory.Copy
-	precopied   precopied
-	holdsOutput bool // output buffering has started on this link; owned by the checkpoint loop
-	auditor     auditor
-	work        work      // owned by the checkpoint loop
-	waits       time.Time // when output started to wait for the next checkpoint; zero if none waits
-	rhythm      rhythm    // owned by the checkpoint loop
-	told        []byte    // last sent to the peer; owned by the checkpoint loop
-	serving     sync.WaitGroup
-	stop        context.CancelFunc
-	failed      chan error // receives the error if the replicator stops unexpectedly
-	unmirrored  chan error // receives a mirror failure found at the end of a resync
-	handings    chan handing
-	voidings    chan voiding
-	errands     chan errand
-	using       chan struct{} // held while numbering and making a pause, or while using copy
-	closed      chan struct{}
-	writing     atomic.Bool // a write-behind is in progress
+	config             ProtectorConfig
+	log                *slog.Logger
+	replicator         *mirror.Replicator // nil if the guest has no disks
+	sender             *replica.Sender    // nil if the guest has no checkpoints
+	activity           *activityLogger    // nil without disks or without a ledger
+	quiesced           atomic.Bool        // the guest is permanently paused and all its writes are mirrored
+	image              *memory.Image
+	copy               *memory.Copier
+	lastPrecopy        precopyHistory
+	buffersOutput      bool // output buffering has started on this link; owned by the checkpoint loop
+	auditor            auditor
+	cpu                cpuUsage         // owned by the checkpoint loop
+	outputWaitingSince time.Time        // when output started to wait for the next checkpoint; zero if none waits
+	timing             checkpointTiming // owned by the checkpoint loop
+	sentConnections    []byte           // last sent to the peer; owned by the checkpoint loop
+	serving            sync.WaitGroup
+	stop               context.CancelFunc
+	replicatorErr      chan error // receives the error if the replicator stops unexpectedly
+	mirrorErr          chan error // receives a mirror failure found at the end of a resync
+	switchovers        chan switchoverRequest
+	invalidations      chan invalidateRequest
+	tasks              chan loopTask
+	captureLock        chan struct{} // held while numbering and making a pause, or while using copy
+	closed             chan struct{}
+	writing            atomic.Bool // a write-behind is in progress
 
-	mu      sync.Mutex
-	last    Report
-	news    chan struct{} // closed when last changes; nil if there are no watchers
-	strain  string
-	tooBusy time.Time     // start of the last attempt in which pre-copy did not converge
-	loop    chan struct{} // closed when the current link's checkpoint loop ends
+	mu            sync.Mutex
+	last          Report
+	reportChanged chan struct{} // closed when last changes; nil if there are no watchers
+	strain        string
+	tooBusyAt     time.Time     // start of the last attempt in which pre-copy did not converge
+	loopDone      chan struct{} // closed when the current link's checkpoint loop ends
 }
 
 // NewProtector opens the guest's memory and starts serving the disk mirrors. Call StartMirror to
 // connect QEMU to them.
 func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
-	p := &Protector{config: config, log: config.Log.With("guest", config.UUID), failed: make(chan error, 1), unmirrored: make(chan error, 1), handings: make(chan handing), voidings: make(chan voiding), errands: make(chan errand), using: make(chan struct{}, 1), closed: make(chan struct{})}
+	p := &Protector{config: config, log: config.Log.With("guest", config.UUID), replicatorErr: make(chan error, 1), mirrorErr: make(chan error, 1), switchovers: make(chan switchoverRequest), invalidations: make(chan invalidateRequest), tasks: make(chan loopTask), captureLock: make(chan struct{}, 1), closed: make(chan struct{})}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.closeMemory())
@@ -201,13 +201,13 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 	config := p.config
 	options := mirror.Options{
 		Guest: config.UUID, Epoch: config.Epoch, Disks: config.replicatorDisks(), Outdated: config.Outdated,
-		Map: config.Map, Rate: config.Rate, Degrade: config.Degrade, InSync: p.disksSynced, AckDeadline: config.ackDeadline,
+		DirtyMap: config.Map, RateLimit: config.ResyncRate, Degrade: config.Degrade, InSync: p.onDisksSynced, AckTimeout: config.ackDeadline,
 	}
 	if config.Activity != nil {
 		if p.activity, err = newActivityLogger(p); err != nil {
 			return err
 		}
-		listener, err := mirror.Listen(p.activity.Tracking.Intent)
+		listener, err := mirror.Listen(p.activity.Tracking.ActivityLogSocket)
 		if err != nil {
 			return fmt.Errorf("listen for the activity log: %w", err)
 		}
@@ -216,7 +216,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 				p.log.Error("the activity log is not served any more", "error", errors.Join(err, p.activity.Ledger.DropActivityLog()))
 			}
 		})
-		options.Ledger, options.Written, options.Check = p.activity.Ledger, p.activity.written, config.Mirror.Check
+		options.Ledger, options.OnWrite, options.CheckMirrors = p.activity.Ledger, p.activity.onWrite, config.Mirror.Check
 	}
 	if p.replicator, err = mirror.New(options, config.Log); err != nil {
 		return err
@@ -227,7 +227,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 	}
 	p.serving.Go(func() {
 		if err := p.replicator.Serve(ctx, listeners); ctx.Err() == nil {
-			p.failed <- err
+			p.replicatorErr <- err
 		}
 	})
 	return nil
@@ -236,10 +236,10 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 // replicatorDisks returns the disk descriptions for the replicator.
 func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	var disks []mirror.Disk
-	export := c.Export
+	export := c.NBDSocket
 	for _, d := range c.Disks {
 		disks = append(disks, mirror.Disk{
-			Name: d.Name, Size: d.Size, Socket: c.Target,
+			Name: d.Name, Size: d.Size, Socket: c.TargetSocket,
 			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, export, d.Name) },
 		})
 	}
@@ -255,16 +255,16 @@ func (p *Protector) StartMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
-	if err := p.unmirror("the disk mirrors are being started"); err != nil {
+	if err := p.beforeMirrorsStop("the disk mirrors are being started"); err != nil {
 		return err
 	}
-	if err := p.endMirror(ctx); err != nil {
+	if err := p.removeMirrors(ctx); err != nil {
 		return err
 	}
 	if err := p.config.Mirror.Start(ctx); err != nil {
 		return err
 	}
-	return p.remirror(ctx, false)
+	return p.afterMirrorsStart(ctx, false)
 }
 
 // StopMirror stops QEMU's mirrors, after which writes go only to the local disks. Writes that are
@@ -274,38 +274,38 @@ func (p *Protector) StopMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
 	}
-	p.replicator.NoteOutdated()
+	p.replicator.SetOutdated()
 	if p.activity != nil && p.activity.stop != nil {
 		p.activity.halt()
 		if err := p.activity.rotate(ctx, nil); err != nil {
 			p.log.Info("the next resync also compares recent writes", "reason", err)
 		}
 	}
-	if err := p.unmirror("the disk mirrors are stopped"); err != nil {
+	if err := p.beforeMirrorsStop("the disk mirrors are stopped"); err != nil {
 		return err
 	}
-	if err := p.endMirror(ctx); err != nil || p.activity == nil {
+	if err := p.removeMirrors(ctx); err != nil || p.activity == nil {
 		return err
 	}
 	return p.activity.Tracking.RemoveFilters(ctx)
 }
 
 // removeMirrors stops the mirrors, whatever state they are in.
-func (p *Protector) endMirror(ctx context.Context) error {
+func (p *Protector) removeMirrors(ctx context.Context) error {
 	err := p.config.Mirror.Stop(ctx)
 	if !errors.Is(err, vm.ErrMirror) {
 		return err
 	}
-	return p.withoutWrites(ctx, p.config.Mirror.Force)
+	return p.whilePaused(ctx, p.config.Mirror.ForceStop)
 }
 
 // onDisksSynced is called by the replicator when a resync is complete. The peer's disks are in sync
 // only if no write has bypassed the mirrors. One check proves that, because a failed mirror stays
 // failed.
-func (p *Protector) disksSynced(ctx context.Context) error {
+func (p *Protector) onDisksSynced(ctx context.Context) error {
 	if err := p.config.Mirror.Check(ctx); err != nil {
 		select {
-		case p.unmirrored <- err:
+		case p.mirrorErr <- err:
 		default: // already reported
 		}
 		return err
@@ -318,33 +318,33 @@ func (p *Protector) disksSynced(ctx context.Context) error {
 
 // Dial opens a disk or checkpoint stream to the peer, and returns the peer's description of its
 // replica.
-type Dial func(ctx context.Context) (Stream, mirror.Peer, error)
+type Dial func(ctx context.Context) (Stream, mirror.PeerInfo, error)
 
 // Protect replicates the guest over one link until the link is lost or ctx ends, and returns the
 // cause. interval returns the time between checkpoints.
-func (p *Protector) Protect(ctx context.Context, disks, checkpoints Dial, interval func() time.Duration) error {
+func (p *Protector) Protect(ctx context.Context, dialDisks, dialCheckpoints Dial, interval func() time.Duration) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	defer cancel(nil)
 	select {
-	case <-p.unmirrored: // left over from an earlier link; the caller has repaired the mirrors
+	case <-p.mirrorErr: // left over from an earlier link; the caller has repaired the mirrors
 	default:
 	}
 	if p.replicator != nil {
-		stream, peer, err := disks(ctx)
+		stream, peer, err := dialDisks(ctx)
 		if err != nil {
 			return err
 		}
 		parts.Go(func() { cancel(p.replicator.Attach(ctx, stream, peer)) })
 	}
 	if p.sender == nil {
-		return p.watch(ctx)
+		return p.watchMirrors(ctx)
 	}
-	if err := p.waitDisks(ctx); err != nil {
+	if err := p.waitForDiskSync(ctx); err != nil {
 		return err
 	}
-	stream, _, err := checkpoints(ctx)
+	stream, _, err := dialCheckpoints(ctx)
 	if err != nil {
 		return err
 	}
@@ -352,23 +352,23 @@ func (p *Protector) Protect(ctx context.Context, disks, checkpoints Dial, interv
 	if _, err := p.sender.Attach(ctx, stream); err != nil {
 		return err
 	}
-	p.precopied = precopied{changed: unknownPages}
+	p.lastPrecopy = precopyHistory{changed: unknownPages}
 	defer p.setStrain("")
-	defer p.looping()()
-	return p.checkpoints(ctx, interval)
+	defer p.markLoopRunning()()
+	return p.checkpointLoop(ctx, interval)
 }
 
 // watchMirrors monitors the mirrors of a guest without checkpoints, until they fail or ctx ends.
-func (p *Protector) watch(ctx context.Context) error {
+func (p *Protector) watchMirrors(ctx context.Context) error {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case err := <-p.failed:
+		case err := <-p.replicatorErr:
 			return err
-		case err := <-p.unmirrored:
+		case err := <-p.mirrorErr:
 			return err
 		case <-ticker.C:
 		}
@@ -382,16 +382,16 @@ func (p *Protector) watch(ctx context.Context) error {
 }
 
 // waitForDiskSync waits until every disk is in sync.
-func (p *Protector) waitDisks(ctx context.Context) error {
+func (p *Protector) waitForDiskSync(ctx context.Context) error {
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
 	for p.replicator != nil && p.replicator.State().Phase != mirror.InSync {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case err := <-p.failed:
+		case err := <-p.replicatorErr:
 			return err
-		case err := <-p.unmirrored:
+		case err := <-p.mirrorErr:
 			return err
 		case <-ticker.C:
 		}
@@ -411,10 +411,10 @@ func (p *Protector) Last() Report {
 func (p *Protector) Watch() (Report, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.news == nil {
-		p.news = make(chan struct{})
+	if p.reportChanged == nil {
+		p.reportChanged = make(chan struct{})
 	}
-	return p.last, p.news
+	return p.last, p.reportChanged
 }
 
 // Disks returns the state of disk replication.
@@ -429,7 +429,7 @@ func (p *Protector) Disks() mirror.State {
 // must be stopped, because nothing serves mirrored writes afterwards.
 func (p *Protector) Close() error {
 	close(p.closed)
-	p.using <- struct{}{} // never released
+	p.captureLock <- struct{}{} // never released
 	if p.activity != nil {
 		p.activity.halt()
 	}

@@ -13,19 +13,19 @@ func (p *Protector) openMemory() (err error) {
 		return err
 	}
 	if p.config.Dirty == nil {
-		p.config.Dirty = memory.Untracked(p.image.Pages())
+		p.config.Dirty = memory.NewUntrackedLog(p.image.Pages())
 	}
-	if p.copy, err = memory.NewCopy(p.image, p.config.Dirty); err != nil {
+	if p.copy, err = memory.NewCopier(p.image, p.config.Dirty); err != nil {
 		return err
 	}
-	counter, err := replica.OpenCounter(p.config.Counter)
+	counter, err := replica.OpenCounter(p.config.CounterPath)
 	if err != nil {
 		return err
 	}
 	p.sender, err = replica.NewSender(replica.SenderConfig{
-		Epoch: p.config.Epoch, Spec: p.config.Spec, Copy: p.copy, Numbers: counter, Share: p.config.Share, Rate: func() int64 { return p.pace().Rate }, Log: p.config.Log, AckTimeout: cmp.Or(p.config.patience, ackTimeout),
+		Epoch: p.config.Epoch, SpecHash: p.config.SpecHash, Copy: p.copy, Sequencer: counter, Share: p.config.Share, Rate: func() int64 { return p.pace().Rate }, Log: p.config.Log, AckTimeout: cmp.Or(p.config.testAckTimeout, ackTimeout),
 	})
-	p.precopied.changed = unknownPages
+	p.lastPrecopy.changed = unknownPages
 	return err
 }
 
@@ -43,7 +43,7 @@ func (p *Protector) Buffered() int64 {
 	if p.copy == nil {
 		return 0
 	}
-	return p.copy.Buffer().Held()
+	return p.copy.Buffer().Allocated()
 }
 
 func (p *Protector) closeMemory() (err error) {

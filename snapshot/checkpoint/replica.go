@@ -26,29 +26,29 @@ type DiskImage struct {
 	Size int64 // bytes
 	// PreviousSize, if not 0, is a smaller size that the image may still have. OpenReplica grows
 	// such an image to Size.
-	Was int64
+	PreviousSize int64
 }
 
 // ReplicaConfig describes a guest's replica and where it is stored.
 type ReplicaConfig struct {
-	UUID   string
-	Epoch  uint64 // the owner's epoch; earlier epochs are refused
-	Dir    string // persistent directory for the replica's record
-	RAMDir string // tmpfs directory for guest memory
-	Disks  []DiskImage
-	MaxRAM func() int64 // RAM size in the guest's current spec; nil for no limit
-	Room   func() int64 // bytes still available in RAMDir; nil if unknown
-	BootID string       // this host's boot ID; empty to read it from the kernel
+	UUID        string
+	Epoch       uint64 // the owner's epoch; earlier epochs are refused
+	Dir         string // persistent directory for the replica's record
+	RAMDir      string // tmpfs directory for guest memory
+	Disks       []DiskImage
+	MaxRAM      func() int64 // RAM size in the guest's current spec; nil for no limit
+	SpareMemory func() int64 // bytes still available in RAMDir; nil if unknown
+	BootID      string       // this host's boot ID; empty to read it from the kernel
 	// HoldLimit is the maximum number of bytes used to preserve the disks' consistent content
 	// during a resync. 0 means a quarter of their size.
-	HoldLimit int64
-	Ledger    *ledger.Ledger   // may be nil
-	Retention *Retention       // may be nil
-	Silent    func() time.Time // see mirror.ReceiverOptions
-	Heard     func() time.Time // see mirror.ReceiverOptions
+	HoldLimit        int64
+	Ledger           *ledger.Ledger   // may be nil
+	Retention        *Retention       // may be nil
+	OwnerSilentSince func() time.Time // see mirror.ReceiverOptions
+	OwnerLastSeen    func() time.Time // see mirror.ReceiverOptions
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
-	Noted func(kind, text string)
-	Log   *slog.Logger
+	OnEvent func(kind, text string)
+	Log     *slog.Logger
 
 	files durable.Files // lets tests intercept file operations
 }
@@ -56,12 +56,12 @@ type ReplicaConfig struct {
 // Replica is the secondary side of one guest: its disks with their undo logs, and its last
 // checkpoint. It is safe for concurrent use.
 type Replica struct {
-	config   ReplicaConfig
-	disks    map[string]*undo.Disk
-	identity *mirror.Identity
-	receiver *mirror.Receiver // nil if the guest has no disks
-	replica  *replica.Replica
-	folded   bool // markers were merged since the last commit; guarded by the commit lock
+	config        ReplicaConfig
+	disks         map[string]*undo.Disk
+	identity      *mirror.Identity
+	receiver      *mirror.Receiver // nil if the guest has no disks
+	replica       *replica.Replica
+	mergeReported bool // markers were merged since the last commit; guarded by the commit lock
 }
 
 // OpenReplica opens a replica, or creates an empty replica if none exists.
@@ -83,11 +83,11 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			return nil, fmt.Errorf("open the replica's disk %s: %w", d.Name, err)
 		}
 		r.disks[d.Name] = disk
-		fresh = fresh || disk.Fresh()
+		fresh = fresh || disk.WasCreated()
 		paths = append(paths, d.Path)
 	}
 	rc := replica.Config{Dir: config.Dir, RAMDir: config.RAMDir, Name: config.UUID, MaxRAM: config.MaxRAM, DiskPaths: paths, Log: config.Log, Files: config.files, BootID: config.BootID,
-		Room: config.Room, Noted: config.Noted}
+		SpareMemory: config.SpareMemory, OnEvent: config.OnEvent}
 	if len(r.disks) > 0 {
 		if err := config.files.MakeDir(config.Dir); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
@@ -105,8 +105,8 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			return nil, fmt.Errorf("open the replica: %w", err)
 		}
 		r.receiver = mirror.NewReceiver(mirror.ReceiverOptions{
-			Resynced: resynced,
-			Guest:    config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, Silent: config.Silent, Heard: config.Heard, Noted: config.Noted,
+			OnResynced: resynced,
+			Guest:      config.UUID, Epoch: config.Epoch, Disks: r.disks, Identity: r.identity, Ledger: config.Ledger, HoldLimit: config.HoldLimit, OwnerSilentSince: config.OwnerSilentSince, OwnerLastSeen: config.OwnerLastSeen, OnEvent: config.OnEvent,
 		}, config.Log)
 		if err := r.receiver.Recover(); err != nil {
 			return nil, fmt.Errorf("open the replica: %w", err)
@@ -126,8 +126,8 @@ func IsDamaged(err error) bool {
 // openDisk opens a disk, growing it first if necessary. Growing preserves the current content and
 // all retained older versions; the new part reads as zeros in each of them.
 func openDisk(files durable.Files, d DiskImage) (*undo.Disk, error) {
-	if d.Was != 0 {
-		if err := undo.Grow(files, d.Path, d.Was, d.Size); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if d.PreviousSize != 0 {
+		if err := undo.Grow(files, d.Path, d.PreviousSize, d.Size); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 	}
@@ -149,27 +149,27 @@ func (r *Replica) ServeCheckpoints(ctx context.Context, stream Stream) error {
 }
 
 // PrepareRAMFile creates the RAM file for the first checkpoint before that checkpoint arrives.
-func (r *Replica) Expect(ctx context.Context) error { return r.replica.Expect(ctx) }
+func (r *Replica) PrepareRAMFile(ctx context.Context) error { return r.replica.PrepareRAMFile(ctx) }
 
 // Describe returns what the owner must know before it opens a disk stream. It also persists
 // whatever must be durable before the first write, so that no guest write has to wait for that.
-func (r *Replica) Says() (mirror.Peer, error) {
+func (r *Replica) Describe() (mirror.PeerInfo, error) {
 	if r.receiver == nil {
-		return mirror.Peer{Holds: true}, nil
+		return mirror.PeerInfo{SupportsHold: true}, nil
 	}
 	return r.receiver.Describe()
 }
 
 // MarkConsistent durably records that the disks hold the guest's consistent state as of the given
 // time. It is for disks that were the guest's primary disks and that no owner has written to since.
-func (r *Replica) SayWhole(of time.Time) error {
+func (r *Replica) MarkConsistent(asOf time.Time) error {
 	if r.receiver == nil {
 		return nil
 	}
 	if err := r.receiver.Sync(); err != nil {
 		return err
 	}
-	return r.identity.SayWhole(of)
+	return r.identity.SetConsistent(asOf)
 }
 
 // Content describes the contents of the replica's disks. It returns the zero value for a guest
@@ -186,8 +186,8 @@ func (r *Replica) Status(ctx context.Context) (replica.Status, error) { return r
 
 // Promote ends replication and returns the checkpoint to resume; see replica.Replica.Promote. No
 // further disk writes are applied.
-func (r *Replica) TakeOver(ctx context.Context, epoch uint64) (replica.Checkpoint, error) {
-	checkpoint, err := r.replica.TakeOver(ctx, epoch)
+func (r *Replica) Promote(ctx context.Context, epoch uint64) (replica.Checkpoint, error) {
+	checkpoint, err := r.replica.Promote(ctx, epoch)
 	if err == nil && r.receiver != nil {
 		r.receiver.Stop()
 	}
@@ -196,7 +196,7 @@ func (r *Replica) TakeOver(ctx context.Context, epoch uint64) (replica.Checkpoin
 
 // RevertToPrevious abandons the last checkpoint in favour of the previous checkpoint; see
 // replica.Replica.RevertToPrevious.
-func (r *Replica) StepBack(ctx context.Context) error { return r.replica.StepBack(ctx) }
+func (r *Replica) RevertToPrevious(ctx context.Context) error { return r.replica.RevertToPrevious(ctx) }
 
 // Activate must be called immediately before the guest runs; see replica.Replica.Activate.
 func (r *Replica) Activate(ctx context.Context) (string, error) { return r.replica.Activate(ctx) }
@@ -204,19 +204,19 @@ func (r *Replica) Activate(ctx context.Context) (string, error) { return r.repli
 // PromoteDisks fences earlier owners and releases the disks, for a guest that will be booted
 // instead of resumed. The disks keep their last write. If a resync was in progress, the disks are
 // restored to their state before the resync, provided that state was preserved.
-func (r *Replica) TakeOverDisks(ctx context.Context, epoch uint64) error {
+func (r *Replica) PromoteDisks(ctx context.Context, epoch uint64) error {
 	if err := r.replica.Fence(ctx, epoch); err != nil {
 		return err
 	}
 	if r.receiver != nil {
 		r.receiver.Stop()
-		of, err := r.receiver.Restore()
+		asOf, err := r.receiver.Restore()
 		if err != nil {
 			return fmt.Errorf("set the disks back to their state before the resync: %w", err)
 		}
-		if !of.IsZero() && r.config.Noted != nil {
-			r.config.Noted("disks-set-back", fmt.Sprintf("a resync of the disks was not complete. The disks are set back to their state before it, from %s, "+
-				"%s ago. Later writes are missing", of.UTC().Format(time.RFC3339), time.Since(of).Round(time.Second)))
+		if !asOf.IsZero() && r.config.OnEvent != nil {
+			r.config.OnEvent("disks-set-back", fmt.Sprintf("a resync of the disks was not complete. The disks are set back to their state before it, from %s, "+
+				"%s ago. Later writes are missing", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 		}
 		if err := r.identity.Forget(); err != nil {
 			return err
@@ -227,13 +227,13 @@ func (r *Replica) TakeOverDisks(ctx context.Context, epoch uint64) error {
 
 // Close ends all streams and closes the files.
 func (r *Replica) Close() error {
-	var failed error
+	var closeErr error
 	if r.receiver != nil {
-		if failed = r.receiver.Close(); errors.Is(failed, undo.ErrClosed) { // the replica was promoted
-			failed = nil
+		if closeErr = r.receiver.Close(); errors.Is(closeErr, undo.ErrClosed) { // the replica was promoted
+			closeErr = nil
 		}
 	}
-	return errors.Join(failed, r.replica.Close(), r.closeDisks())
+	return errors.Join(closeErr, r.replica.Close(), r.closeDisks())
 }
 
 func (r *Replica) closeDisks() (err error) {
@@ -250,7 +250,7 @@ func DiscardUndo(path string) error { return undo.Discard(path) }
 // replicaDisks adapts a Replica to the replica.Disks interface.
 type replicaDisks Replica
 
-func (r *replicaDisks) WaitMark(ctx context.Context, sequence uint64) error {
+func (r *replicaDisks) WaitForMarker(ctx context.Context, sequence uint64) error {
 	return r.receiver.WaitMark(ctx, sequence)
 }
 
@@ -261,14 +261,14 @@ func (r *replicaDisks) Sync() error { return r.receiver.Sync() }
 // skips the syncs, which would add to the downtime.
 func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 	r.receiver.Stop()
-	if !r.areAt(sequence) {
-		if err := r.logged(ready); err != nil {
+	if !r.areAtMarker(sequence) {
+		if err := r.syncUndoLogs(ready); err != nil {
 			return err
 		}
 	}
 	// Content preserved for a resync belongs to another point in time and must never be restored
 	// over the checkpoint. From here on the rollback completes even after a crash.
-	if err := errors.Join(r.receiver.LetGo(), r.identity.Forget()); err != nil {
+	if err := errors.Join(r.receiver.DropHold(), r.identity.Forget()); err != nil {
 		return err
 	}
 	for name, disk := range r.disks {
@@ -279,7 +279,7 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 	return nil
 }
 
-func (r *replicaDisks) areAt(sequence uint64) bool {
+func (r *replicaDisks) areAtMarker(sequence uint64) bool {
 	for _, disk := range r.disks {
 		if !disk.IsAt(sequence) {
 			return false
@@ -289,7 +289,7 @@ func (r *replicaDisks) areAt(sequence uint64) bool {
 }
 
 // syncUndoLogs makes the undo logs durable and then calls ready.
-func (r *replicaDisks) logged(ready func() error) error {
+func (r *replicaDisks) syncUndoLogs(ready func() error) error {
 	for name, disk := range r.disks {
 		if err := disk.SyncLog(); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
@@ -298,8 +298,8 @@ func (r *replicaDisks) logged(ready func() error) error {
 	return ready()
 }
 
-func (r *replicaDisks) Drop(before uint64) error {
-	r.folded = false
+func (r *replicaDisks) DropMarkers(before uint64) error {
+	r.mergeReported = false
 	for name, disk := range r.disks {
 		if err := disk.Drop(before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
@@ -309,22 +309,22 @@ func (r *replicaDisks) Drop(before uint64) error {
 }
 
 // MergeMarkers emits an event the first time that it removes a marker after a commit.
-func (r *replicaDisks) Fold(keep, before uint64) error {
-	shorter := false
+func (r *replicaDisks) MergeMarkers(keep, before uint64) error {
+	merged := false
 	var used int64
 	for name, disk := range r.disks {
 		marks := len(disk.Marks())
 		if err := disk.Fold(keep, before); err != nil {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
-		shorter = shorter || len(disk.Marks()) < marks
-		used += disk.Used()
+		merged = merged || len(disk.Marks()) < marks
+		used += disk.LogBytes()
 	}
-	if shorter && !r.folded && r.config.Noted != nil {
-		r.config.Noted("undo-folded", fmt.Sprintf("no checkpoint was completed since number %d, although others were begun. "+
+	if merged && !r.mergeReported && r.config.OnEvent != nil {
+		r.config.OnEvent("undo-folded", fmt.Sprintf("no checkpoint was completed since number %d, although others were begun. "+
 			"The data that the guest has overwritten since then is kept: %d MiB now, at most the size of all its disks", keep, used>>20))
 	}
-	r.folded = r.folded || shorter
+	r.mergeReported = r.mergeReported || merged
 	return nil
 }
 

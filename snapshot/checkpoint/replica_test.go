@@ -11,7 +11,7 @@ import (
 
 // TestReplicaIdentity checks that a replica keeps its identity across a host reboot only after a
 // clean close, and never after a promotion.
-func TestReplicaIsKnownAgain(t *testing.T) {
+func TestReplicaIdentity(t *testing.T) {
 	dir := t.TempDir()
 	open := func(boot string) *Replica {
 		t.Helper()
@@ -24,9 +24,9 @@ func TestReplicaIsKnownAgain(t *testing.T) {
 		}
 		return s
 	}
-	says := func(s *Replica) []byte {
+	identityOf := func(s *Replica) []byte {
 		t.Helper()
-		peer, err := s.Says()
+		peer, err := s.Describe()
 		if err != nil || len(peer.Replica) == 0 {
 			t.Fatalf("%+v %v", peer, err)
 		}
@@ -44,52 +44,52 @@ func TestReplicaIsKnownAgain(t *testing.T) {
 		}
 	}
 	s := open("1")
-	first := says(s)
+	first := identityOf(s)
 	die(s)
 	s = open("1")
-	if !bytes.Equal(says(s), first) {
+	if !bytes.Equal(identityOf(s), first) {
 		t.Error("not known after a kill of the agent")
 	}
-	_ = says(s) // a second stream
+	_ = identityOf(s) // a second stream
 	must(s.Close())
 	s = open("2")
-	if !bytes.Equal(says(s), first) {
+	if !bytes.Equal(identityOf(s), first) {
 		t.Error("not known after a shutdown of the host")
 	}
 	die(s)
 	s = open("3")
-	second := says(s)
+	second := identityOf(s)
 	if bytes.Equal(second, first) {
 		t.Error("known after a power cut")
 	}
-	must(s.TakeOverDisks(t.Context(), 2))
-	if _, err := s.identity.Wake(); err != nil || bytes.Equal(s.identity.Value(), second) {
+	must(s.PromoteDisks(t.Context(), 2))
+	if _, err := s.identity.BeginWrites(); err != nil || bytes.Equal(s.identity.Value(), second) {
 		t.Error("known after it was taken over")
 	}
 	must(s.Close())
 	must(os.Remove(filepath.Join(dir, "disks", "d.raw")))
 	third := s.identity.Value()
-	if bytes.Equal(says(open("3")), third) {
+	if bytes.Equal(identityOf(open("3")), third) {
 		t.Error("known with an image made anew")
 	}
 }
 
 // TestMarkerMergeIsReportedOnce checks that a series of abandoned checkpoints causes one event, and
 // another event only after a commit.
-func TestFoldIsNotedOnce(t *testing.T) {
+func TestMarkerMergeIsReportedOnce(t *testing.T) {
 	dir := t.TempDir()
-	var noted []string
+	var kinds []string
 	s, err := OpenReplica(t.Context(), ReplicaConfig{
 		UUID: "g", Epoch: 1, Dir: filepath.Join(dir, "replica"), RAMDir: filepath.Join(dir, "ram"),
-		Disks: []DiskImage{{Name: "d", Path: filepath.Join(dir, "d.raw"), Size: 1 << 20}, {Name: "e", Path: filepath.Join(dir, "e.raw"), Size: 1 << 20}},
-		Noted: func(kind, text string) { noted = append(noted, kind) }, Log: slog.New(slog.DiscardHandler),
+		Disks:   []DiskImage{{Name: "d", Path: filepath.Join(dir, "d.raw"), Size: 1 << 20}, {Name: "e", Path: filepath.Join(dir, "e.raw"), Size: 1 << 20}},
+		OnEvent: func(kind, text string) { kinds = append(kinds, kind) }, Log: slog.New(slog.DiscardHandler),
 	})
 	check(t, err)
 	defer s.Close()
 	disks := (*replicaDisks)(s)
 	begin := func(committed, sequence uint64) {
 		t.Helper()
-		check(t, disks.Fold(committed, sequence))
+		check(t, disks.MergeMarkers(committed, sequence))
 		for _, disk := range s.disks {
 			check(t, disk.Mark(sequence))
 			_, err := disk.WriteAt([]byte{byte(sequence)}, int64(sequence)*4096)
@@ -98,21 +98,21 @@ func TestFoldIsNotedOnce(t *testing.T) {
 	}
 	begin(0, 1)
 	begin(1, 2)
-	if len(noted) != 0 {
-		t.Errorf("noted %v, and nothing was folded", noted)
+	if len(kinds) != 0 {
+		t.Errorf("noted %v, and nothing was folded", kinds)
 	}
 	begin(1, 3)
 	begin(1, 4)
 	begin(1, 5)
-	if len(noted) != 1 || noted[0] != "undo-folded" {
-		t.Errorf("noted %v", noted)
+	if len(kinds) != 1 || kinds[0] != "undo-folded" {
+		t.Errorf("noted %v", kinds)
 	}
-	check(t, disks.Drop(5))
+	check(t, disks.DropMarkers(5))
 	begin(5, 6)
 	begin(5, 7)
 	begin(5, 8)
-	if len(noted) != 2 {
-		t.Errorf("after a commit: noted %v", noted)
+	if len(kinds) != 2 {
+		t.Errorf("after a commit: noted %v", kinds)
 	}
 	for name, disk := range s.disks {
 		if marks := disk.Marks(); len(marks) > 3 {

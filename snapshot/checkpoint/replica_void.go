@@ -4,6 +4,6 @@ import "context"
 
 // Invalidate makes all checkpoints up to (epoch, sequence) unusable and frees their memory; see
 // replica.Replica.Invalidate.
-func (r *Replica) Void(ctx context.Context, epoch, sequence uint64, reason string) error {
-	return r.replica.Void(ctx, epoch, sequence, reason)
+func (r *Replica) Invalidate(ctx context.Context, epoch, sequence uint64, reason string) error {
+	return r.replica.Invalidate(ctx, epoch, sequence, reason)
 }

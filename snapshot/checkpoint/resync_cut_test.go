@@ -18,69 +18,69 @@ const holdMarks = 1 << 40
 
 // resyncSteps returns a scenario in which a consistent replica receives resync writes in an order
 // that the guest never produced, loses its link, and becomes consistent again.
-func (g *teller) resyncSteps() []func() error {
-	scribble := func(writes int) func() error { return func() error { return g.scribble(writes) } }
+func (g *scriptedOwner) resyncSteps() []func() error {
+	scribble := func(writes int) func() error { return func() error { return g.writeRandom(writes) } }
 	return []func() error{
-		g.link, g.fill, g.resync, scribble(2), g.whole, // the first resync has no consistent state to preserve
-		g.agent, g.checkpoint, scribble(3),
-		g.link, g.resync, scribble(4), g.zeroSome, g.flush, scribble(2),
-		g.link, g.resync, scribble(3), g.whole, scribble(2),
+		g.connectDisks, g.fill, g.beginResync, scribble(2), g.finishResync, // the first resync has no consistent state to preserve
+		g.restartAgent, g.checkpoint, scribble(3),
+		g.connectDisks, g.beginResync, scribble(4), g.zeroSome, g.flush, scribble(2),
+		g.connectDisks, g.beginResync, scribble(3), g.finishResync, scribble(2),
 		g.checkpoint, scribble(2),
-		g.link, g.resync, scribble(4),
+		g.connectDisks, g.beginResync, scribble(4),
 	}
 }
 
 func init() {
-	endings["resync"] = func(*teller) error { return nil } // ends in the middle of a resync
-	endings["resync, booted"] = func(g *teller) error {
-		g.taking = true
+	endings["resync"] = func(*scriptedOwner) error { return nil } // ends in the middle of a resync
+	endings["resync, booted"] = func(g *scriptedOwner) error {
+		g.promoting = true
 		err := endings["boot"](g)
-		g.taken = err == nil
+		g.promoted = err == nil
 		return err
 	}
 	endings["resync, resumed"] = endings["resume"]
 }
 
 // beginResync starts a resync and waits until the replica has processed the request.
-func (g *teller) resync() error {
-	if !g.kept && g.settled {
-		g.hold = holdMarks + uint64(len(g.writeHistory.marks))
-		g.writeHistory.mark(g.hold)
+func (g *scriptedOwner) beginResync() error {
+	if !g.preserved && g.wasConsistent {
+		g.holdMark = holdMarks + uint64(len(g.writeHistory.marks))
+		g.writeHistory.mark(g.holdMark)
 	}
 	if err := g.disks.Send(mirror.KindHold, &mirror.Hold{Keep: true}); err != nil {
 		return err
 	}
 	// An empty Zero frame is a barrier: its acknowledgement proves that the Hold was processed.
 	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.Zero{Disk: 0, ID: id, Offset: 0, Length: 0} })
-	g.kept = err == nil && g.hold != 0
+	g.preserved = err == nil && g.holdMark != 0
 	return err
 }
 
 // finishResync completes the resync.
-func (g *teller) whole() error {
-	g.settling = true
-	if err := g.disks.Send(mirror.KindWhole, &mirror.Whole{ID: 1}); err != nil {
+func (g *scriptedOwner) finishResync() error {
+	g.finishingResync = true
+	if err := g.disks.Send(mirror.KindConsistent, &mirror.Consistent{ID: 1}); err != nil {
 		return err
 	}
 	kind, body, err := g.disks.Receive()
-	if err == nil && kind != mirror.KindWhole {
+	if err == nil && kind != mirror.KindConsistent {
 		err = fmt.Errorf("the replica says %q", body)
 	}
-	var m mirror.Whole
+	var m mirror.Consistent
 	if err = errors.Join(err, wire.Decode(body, &m)); err != nil {
 		return err
 	}
-	g.hold, g.kept, g.settling, g.settled = 0, false, false, true
-	g.writeHistory.promise(0)
+	g.holdMark, g.preserved, g.finishingResync, g.wasConsistent = 0, false, false, true
+	g.writeHistory.markDurable(0)
 	return nil
 }
 
 // zeroSome punches a hole that spans more than one undo record.
-func (g *teller) zeroSome() error { return g.zero(g.writeHistory.begin("d0", 3, 100, true)) }
+func (g *scriptedOwner) zeroSome() error { return g.zero(g.writeHistory.begin("d0", 3, 100, true)) }
 
 // rebindIdentity updates the identity file of a copied replica with the inodes of the copied
 // images.
-func sameImages(t testing.TB, config ReplicaConfig) {
+func rebindIdentity(t testing.TB, config ReplicaConfig) {
 	t.Helper()
 	path := filepath.Join(config.Dir, "identity")
 	raw, err := os.ReadFile(path)

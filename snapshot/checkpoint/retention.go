@@ -16,30 +16,30 @@ type Retention struct {
 // retain opens the retention logs. It returns the function that the receiver calls after the first
 // resync, or nil if that resync is already complete.
 func (r *Replica) retain() (resynced func() error, err error) {
-	keep := r.config.Retention
-	if keep == nil {
+	retention := r.config.Retention
+	if retention == nil {
 		return nil, nil
 	}
 	for name, disk := range r.disks {
-		if path := keep.Log(name); path != "" {
-			if err := disk.Retain(undo.Retention{Path: path, Limit: keep.Limit(disk.Size()), Abandon: keep.Abandon}); err != nil {
+		if path := retention.Log(name); path != "" {
+			if err := disk.Retain(undo.Retention{Path: path, Limit: retention.Limit(disk.Size()), Abandon: retention.Abandon}); err != nil {
 				return nil, err
 			}
 		}
 	}
-	if keep.Limit(0) != 0 {
+	if retention.Limit(0) != 0 {
 		return nil, nil
 	}
 	return func() error {
 		var bytes int64
 		for _, disk := range r.disks {
-			bytes += disk.Retained()
+			bytes += disk.RetainedBytes()
 		}
-		if err := keep.Resynced(bytes); err != nil {
+		if err := retention.Resynced(bytes); err != nil {
 			return err
 		}
 		for _, disk := range r.disks {
-			disk.LimitRetention(keep.Limit(disk.Size()))
+			disk.LimitRetention(retention.Limit(disk.Size()))
 		}
 		return nil
 	}, nil

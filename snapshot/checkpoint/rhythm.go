@@ -10,50 +10,50 @@ import (
 // while output is buffered. A mostly idle guest loses little by being paused, so with buffered
 // output it may be paused for up to maxIdlePauseFraction of the time.
 const (
-	pauseShare = 20
-	hasteShare = 4
-	heldShare  = 3
-	idleShare  = 0.6
+	pauseDivisor          = 20
+	migrationPauseDivisor = 4
+	bufferedPauseDivisor  = 3
+	maxIdlePauseFraction  = 0.6
 )
 
 // idleOutputInterval is the checkpoint interval while output buffering is on but no output is
 // waiting.
-const longestInterval = 200 * time.Millisecond
+const idleOutputInterval = 200 * time.Millisecond
 
 // maxYieldDelay is the longest that a guest's output waits so that other guests can meet their
 // latency targets. It is exceeded if the guest's own checkpoints are slow.
-const longestYield = time.Second
+const maxYieldDelay = time.Second
 
 // OutputBudget limits the cost of output buffering.
-type Budget struct {
+type OutputBudget struct {
 	Latency  time.Duration // target for the median output delay; 0 if output is not buffered
 	Slowdown float64       // fraction of time that the guest may be paused; 0 for the default
 }
 
 // medianWindow holds the most recent durations. A single sample says more about other load on the
 // host than about the guest.
-type recent struct {
-	pauses [5]time.Duration
-	n      int
+type medianWindow struct {
+	samples [5]time.Duration
+	n       int
 }
 
 // add records a sample, unless it is zero, and returns the median.
-func (r *recent) add(pause time.Duration) time.Duration {
-	if pause > 0 {
-		r.pauses[r.n%len(r.pauses)] = pause
+func (r *medianWindow) add(sample time.Duration) time.Duration {
+	if sample > 0 {
+		r.samples[r.n%len(r.samples)] = sample
 		r.n++
 	}
-	known := slices.Clone(r.pauses[:min(r.n, len(r.pauses))])
-	if len(known) == 0 {
+	sorted := slices.Clone(r.samples[:min(r.n, len(r.samples))])
+	if len(sorted) == 0 {
 		return 0
 	}
-	slices.Sort(known)
-	return known[(len(known)-1)/2]
+	slices.Sort(sorted)
+	return sorted[(len(sorted)-1)/2]
 }
 
 // checkpointTiming computes when checkpoints are due from the cost of recent checkpoints.
-type rhythm struct {
-	pauses, costs recent
+type checkpointTiming struct {
+	pauses, costs medianWindow
 	pause, cost   time.Duration // medians of pauses and costs
 	busy          float64       // fraction of time that the guest uses the CPU
 	bytes         float64       // moving average of memory bytes per checkpoint
@@ -64,73 +64,75 @@ type rhythm struct {
 // dirties to answer a client.
 const heavyBytes = 3 << 20
 
-func (r *rhythm) heavy() bool { return r.bytes > heavyBytes }
+func (r *checkpointTiming) isHeavy() bool { return r.bytes > heavyBytes }
 
-func (r *rhythm) add(report Report) {
-	pause := report.Pause - report.Held
-	r.pause, r.cost = r.pauses.add(pause), r.costs.add(report.Before+pause+report.Sent)
+func (r *checkpointTiming) add(report Report) {
+	pause := report.Pause - report.SlowdownTime
+	r.pause, r.cost = r.pauses.add(pause), r.costs.add(report.PrepareTime+pause+report.SendTime)
 	if !report.Full {
-		r.bytes += (float64(report.Memory) - r.bytes) / 4
+		r.bytes += (float64(report.PageBytes) - r.bytes) / 4
 	}
 }
 
 // addUtilization adds a sample of the guest's CPU utilization to the moving average.
-func (r *rhythm) work(part float64) { r.busy = (r.busy + min(part, 1)) / 2 }
+func (r *checkpointTiming) addUtilization(utilization float64) {
+	r.busy = (r.busy + min(utilization, 1)) / 2
+}
 
 // minInterval returns the shortest checkpoint interval that keeps the guest's pause time within
 // budget.
-func (r *rhythm) least(budget Budget) time.Duration {
-	share := budget.Slowdown
-	if share == 0 {
-		share = max(1.0/heldShare, min(1/(heldShare*max(r.busy, 0.01)), idleShare))
+func (r *checkpointTiming) minInterval(budget OutputBudget) time.Duration {
+	fraction := budget.Slowdown
+	if fraction == 0 {
+		fraction = max(1.0/bufferedPauseDivisor, min(1/(bufferedPauseDivisor*max(r.busy, 0.01)), maxIdlePauseFraction))
 	}
-	least := time.Duration(float64(r.pause) / share)
+	shortest := time.Duration(float64(r.pause) / fraction)
 	if r.yields {
-		return max(least, longestInterval, r.cost*hasteShare, min(r.cost*pauseShare, longestYield))
+		return max(shortest, idleOutputInterval, r.cost*migrationPauseDivisor, min(r.cost*pauseDivisor, maxYieldDelay))
 	}
-	return least
+	return shortest
 }
 
 // baseInterval returns the checkpoint interval while no output is waiting. The result is at least
 // interval, unless migrationInterval is set and shorter. With output buffering, the result is short
 // enough to keep the next checkpoint quick.
-func (r *rhythm) apart(interval, soon time.Duration, budget Budget) time.Duration {
+func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duration, budget OutputBudget) time.Duration {
 	switch {
 	case budget.Latency > 0:
-		quick := longestInterval
+		quick := idleOutputInterval
 		if r.cost > budget.Latency {
-			quick = max(time.Duration(float64(quick)*float64(budget.Latency)/float64(r.cost)), longestInterval/4)
+			quick = max(time.Duration(float64(quick)*float64(budget.Latency)/float64(r.cost)), idleOutputInterval/4)
 		}
-		return max(quick, r.least(budget))
-	case soon > 0:
-		return max(min(interval, soon), r.pause*hasteShare)
+		return max(quick, r.minInterval(budget))
+	case migrationInterval > 0:
+		return max(min(interval, migrationInterval), r.pause*migrationPauseDivisor)
 	}
-	return max(interval, r.pause*pauseShare)
+	return max(interval, r.pause*pauseDivisor)
 }
 
 // next returns when the next checkpoint is due, given the start of the previous checkpoint. If
 // output has been waiting since waitingSince, the checkpoint is due at the latest time at which the
 // peer can still acknowledge it within the latency budget.
-func (r *rhythm) next(begun, since time.Time, interval, soon time.Duration, budget Budget) time.Time {
-	calm := begun.Add(r.apart(interval, soon, budget))
-	if budget.Latency == 0 || since.IsZero() {
-		return calm
+func (r *checkpointTiming) next(previousStart, waitingSince time.Time, interval, migrationInterval time.Duration, budget OutputBudget) time.Time {
+	latest := previousStart.Add(r.baseInterval(interval, migrationInterval, budget))
+	if budget.Latency == 0 || waitingSince.IsZero() {
+		return latest
 	}
 	// Allow a quarter more than the measured cost, because timers fire late and a guest is slow
 	// after a pause.
-	at := since.Add(max(budget.Latency-r.cost-r.cost/4, 0))
-	if least := begun.Add(r.least(budget)); at.Before(least) {
-		at = least
+	at := waitingSince.Add(max(budget.Latency-r.cost-r.cost/4, 0))
+	if earliest := previousStart.Add(r.minInterval(budget)); at.Before(earliest) {
+		at = earliest
 	}
-	if at.After(calm) {
-		return calm
+	if at.After(latest) {
+		return latest
 	}
 	return at
 }
 
-func (p *Protector) budget() Budget {
+func (p *Protector) budget() OutputBudget {
 	if p.config.Budget == nil {
-		return Budget{}
+		return OutputBudget{}
 	}
 	return p.config.Budget()
 }

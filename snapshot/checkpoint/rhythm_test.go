@@ -13,8 +13,8 @@ const ms = time.Millisecond
 // TestBaseInterval checks that long pauses lengthen the interval, and that they do so less during a
 // migration or with output buffering. With output buffering the interval is short enough to keep
 // checkpoints quick.
-func TestApart(t *testing.T) {
-	for _, test := range []struct{ interval, soon, latency, pause, sent, want time.Duration }{
+func TestBaseInterval(t *testing.T) {
+	for _, test := range []struct{ interval, migrationInterval, latency, pause, sent, want time.Duration }{
 		{500 * ms, 0, 0, 10 * ms, 0, 500 * ms},
 		{500 * ms, 0, 0, 60 * ms, 0, 1200 * ms},
 		{500 * ms, 100 * ms, 0, 10 * ms, 0, 100 * ms},
@@ -25,9 +25,9 @@ func TestApart(t *testing.T) {
 		{500 * ms, 0, 50 * ms, 5 * ms, 900 * ms, 50 * ms},
 		{500 * ms, 0, 50 * ms, 90 * ms, 60 * ms, 270 * ms},
 	} {
-		r := rhythm{busy: 1}
-		r.add(Report{Pause: test.pause, Sent: test.sent})
-		if got := r.apart(test.interval, test.soon, Budget{Latency: test.latency}); got != test.want {
+		r := checkpointTiming{busy: 1}
+		r.add(Report{Pause: test.pause, SendTime: test.sent})
+		if got := r.baseInterval(test.interval, test.migrationInterval, OutputBudget{Latency: test.latency}); got != test.want {
 			t.Errorf("%+v: %v", test, got)
 		}
 	}
@@ -35,7 +35,7 @@ func TestApart(t *testing.T) {
 
 // TestNextCheckpointTime checks that waiting output triggers a checkpoint as late as the latency
 // budget allows, but not before the guest has had its share of run time.
-func TestNext(t *testing.T) {
+func TestNextCheckpointTime(t *testing.T) {
 	begun := time.Now()
 	for _, test := range []struct {
 		since, latency time.Duration
@@ -52,12 +52,12 @@ func TestNext(t *testing.T) {
 		{10 * ms, 25 * ms, 0.1, 0, 100 * ms}, // user-defined slowdown
 		{10 * ms, 0, 0, 1, 500 * ms},         // no output buffering
 	} {
-		r, since := rhythm{busy: test.busy}, time.Time{}
-		r.add(Report{Before: 2 * ms, Pause: 10 * ms, Sent: 13 * ms})
+		r, since := checkpointTiming{busy: test.busy}, time.Time{}
+		r.add(Report{PrepareTime: 2 * ms, Pause: 10 * ms, SendTime: 13 * ms})
 		if test.since > 0 {
 			since = begun.Add(test.since)
 		}
-		got := r.next(begun, since, 500*ms, 0, Budget{test.latency, test.slowdown}).Sub(begun)
+		got := r.next(begun, since, 500*ms, 0, OutputBudget{test.latency, test.slowdown}).Sub(begun)
 		if d := got - test.want; d < -ms/10 || d > ms/10 {
 			t.Errorf("%+v: %v", test, got)
 		}
@@ -66,28 +66,28 @@ func TestNext(t *testing.T) {
 
 // TestCPUUsage checks that a busy process is measured as busy, and that unknown usage is not
 // mistaken for idleness.
-func TestWork(t *testing.T) {
-	var w work
-	if w.part(os.Getpid()) != 1 {
+func TestCPUUsage(t *testing.T) {
+	var w cpuUsage
+	if w.utilization(os.Getpid()) != 1 {
 		t.Error("what is not known is taken for rest")
 	}
 	began := time.Now()
-	w.goOn(os.Getpid())
+	w.markResumed(os.Getpid())
 	var workers sync.WaitGroup
 	for range 2 { // one worker may run on the main thread
 		workers.Go(func() {
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()
-			for processorTime(os.Getpid()) < w.before+20*ms {
+			for guestCPUTime(os.Getpid()) < w.cpuAtResume+20*ms {
 				continue
 			}
 		})
 	}
 	workers.Wait()
-	if part := w.part(os.Getpid()); part < float64(10*ms)/float64(time.Since(began)) {
+	if part := w.utilization(os.Getpid()); part < float64(10*ms)/float64(time.Since(began)) {
 		t.Errorf("it works, and %.2f is seen", part)
 	}
-	if processorTime(1<<22) >= 0 {
+	if guestCPUTime(1<<22) >= 0 {
 		t.Error("a process that is not there has worked")
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // orphanedGuest is a QEMU whose agent goes down. The guest appears to be paused by the user.
-type awayGuest struct {
+type orphanedGuest struct {
 	qmptest.QEMU
 	t      *testing.T
 	dir    string
@@ -28,51 +28,51 @@ type awayGuest struct {
 }
 
 // shortReconnectQEMU makes QEMU wait only one second for an agent that is down.
-type hasty struct{ qmptest.QEMU }
+type shortReconnectQEMU struct{ qmptest.QEMU }
 
-func (h hasty) Execute(ctx context.Context, command string, args, reply any) error {
+func (h shortReconnectQEMU) Execute(ctx context.Context, command string, args, reply any) error {
 	if command == "blockdev-add" {
 		args.(map[string]any)["reconnect-delay"] = 1
 	}
 	return h.QEMU.Execute(ctx, command, args, reply)
 }
 
-func (g *awayGuest) Doing(context.Context) (string, error)                   { return "paused", nil }
-func (g *awayGuest) StandStill(context.Context) error                        { return nil }
-func (g *awayGuest) Continue(context.Context) error                          { return nil }
-func (g *awayGuest) SaveDevices(context.Context) ([]byte, error)             { return []byte("devices"), nil }
-func (g *awayGuest) BeginPause(context.Context, uint64, time.Duration) error { return nil }
-func (g *awayGuest) EndPause(context.Context, uint64) (bool, error)          { return false, nil }
-func (g *awayGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g *orphanedGuest) QueryStatus(context.Context) (string, error)             { return "paused", nil }
+func (g *orphanedGuest) StopCPUs(context.Context) error                          { return nil }
+func (g *orphanedGuest) Continue(context.Context) error                          { return nil }
+func (g *orphanedGuest) SaveDevices(context.Context) ([]byte, error)             { return []byte("devices"), nil }
+func (g *orphanedGuest) BeginPause(context.Context, uint64, time.Duration) error { return nil }
+func (g *orphanedGuest) EndPause(context.Context, uint64) (bool, error)          { return false, nil }
+func (g *orphanedGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }
 
-const awayDisk = 8 << 20
+const orphanedDiskSize = 8 << 20
 
-func newAwayGuest(t *testing.T) *awayGuest {
+func newOrphanedGuest(t *testing.T) *orphanedGuest {
 	t.Helper()
 	dir := shmtest.TempDir(t)
-	g := &awayGuest{t: t, dir: dir, image: filepath.Join(dir, "disk.raw")}
+	g := &orphanedGuest{t: t, dir: dir, image: filepath.Join(dir, "disk.raw")}
 	must(t, os.WriteFile(g.image, nil, 0o600))
-	must(t, os.Truncate(g.image, awayDisk))
-	ram, err := memory.Create(filepath.Join(dir, "ram"), tellerRAM)
+	must(t, os.Truncate(g.image, orphanedDiskSize))
+	ram, err := memory.Create(filepath.Join(dir, "ram"), testRAMSize)
 	must(t, errors.Join(err, ram.Close()))
 	g.QEMU = qmptest.StartQEMU(t, dir, g.image)
-	g.config = mirrored(hasty{g.QEMU}, dir, awayDisk)
+	g.config = mirrorConfig(shortReconnectQEMU{g.QEMU}, dir, orphanedDiskSize)
 	g.peer, err = OpenReplica(t.Context(), ReplicaConfig{UUID: "g", Epoch: 1, Dir: filepath.Join(dir, "replica"), RAMDir: filepath.Join(dir, "replica-ram"),
-		Disks: []DiskImage{{Name: "disk", Path: filepath.Join(dir, "replica.raw"), Size: awayDisk}}, MaxRAM: func() int64 { return tellerRAM }, Log: slog.New(slog.DiscardHandler)})
+		Disks: []DiskImage{{Name: "disk", Path: filepath.Join(dir, "replica.raw"), Size: orphanedDiskSize}}, MaxRAM: func() int64 { return testRAMSize }, Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	t.Cleanup(func() { must(t, g.peer.Close()) })
 	return g
 }
 
 // agent starts a new agent, with the replica outdated.
-func (g *awayGuest) agent() *Protector {
+func (g *orphanedGuest) agent() *Protector {
 	g.t.Helper()
 	nothing := func(context.Context) error { return nil }
 	p, err := NewProtector(ProtectorConfig{
-		UUID: "g", Epoch: 1, RAM: filepath.Join(g.dir, "ram"), RAMSize: tellerRAM, PID: os.Getpid(), Counter: filepath.Join(g.dir, "counter"),
-		Disks: g.config.Disks, Mirror: g.config.Mirror, Target: g.config.Target, Export: g.config.Export,
+		UUID: "g", Epoch: 1, RAM: filepath.Join(g.dir, "ram"), RAMSize: testRAMSize, PID: os.Getpid(), CounterPath: filepath.Join(g.dir, "counter"),
+		Disks: g.config.Disks, Mirror: g.config.Mirror, TargetSocket: g.config.TargetSocket, NBDSocket: g.config.NBDSocket,
 		Machine: g, Outdated: true, Degrade: nothing, Synced: nothing,
 		Log: slog.New(slog.DiscardHandler), ackDeadline: 2 * time.Second,
 	})
@@ -82,32 +82,32 @@ func (g *awayGuest) agent() *Protector {
 
 // protect runs Protect until the until function returns true or the link fails. It retries a link
 // that failed only because the test machine was slow.
-func (g *awayGuest) protect(p *Protector, until func() bool) error {
+func (g *orphanedGuest) protect(p *Protector, until func() bool) error {
 	g.t.Helper()
 	for {
-		if err := g.protectOnce(p, until); !errors.Is(err, mirror.ErrSilent) {
+		if err := g.protectOnce(p, until); !errors.Is(err, mirror.ErrPeerTimeout) {
 			return err
 		}
 	}
 }
 
-func (g *awayGuest) protectOnce(p *Protector, until func() bool) error {
+func (g *orphanedGuest) protectOnce(p *Protector, until func() bool) error {
 	g.t.Helper()
 	ctx, cancel := context.WithCancel(g.t.Context())
 	defer cancel()
-	over := make(chan error, 1)
+	result := make(chan error, 1)
 	dial := func(serve func(context.Context, Stream) error) Dial {
-		return func(context.Context) (Stream, mirror.Peer, error) {
-			said, err := g.peer.Says()
-			return join(serve), said, err
+		return func(context.Context) (Stream, mirror.PeerInfo, error) {
+			peerInfo, err := g.peer.Describe()
+			return connect(serve), peerInfo, err
 		}
 	}
 	go func() {
-		over <- p.Protect(ctx, dial(g.peer.ServeDisks), dial(g.peer.ServeCheckpoints), func() time.Duration { return 50 * time.Millisecond })
+		result <- p.Protect(ctx, dial(g.peer.ServeDisks), dial(g.peer.ServeCheckpoints), func() time.Duration { return 50 * time.Millisecond })
 	}()
 	for deadline := time.Now().Add(30 * time.Second); !until(); {
 		select {
-		case err := <-over:
+		case err := <-result:
 			return err
 		case <-time.After(5 * time.Millisecond):
 		}
@@ -116,11 +116,11 @@ func (g *awayGuest) protectOnce(p *Protector, until func() bool) error {
 		}
 	}
 	cancel()
-	<-over
+	<-result
 	return nil
 }
 
-func (g *awayGuest) committed() uint64 {
+func (g *orphanedGuest) committed() uint64 {
 	g.t.Helper()
 	status, err := g.peer.Status(g.t.Context())
 	must(g.t, err)
@@ -131,8 +131,8 @@ func (g *awayGuest) committed() uint64 {
 // too long, QEMU abandons the mirror and later writes reach only the local disk, although a new
 // agent's link appears to be in sync. No checkpoint may be committed over such a mirror, and a
 // restarted mirror must be resynced in full.
-func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
-	g := newAwayGuest(t)
+func TestNoCheckpointAfterMirrorTimeout(t *testing.T) {
+	g := newOrphanedGuest(t)
 	first := g.agent()
 	must(t, first.StartMirror(t.Context()))
 	must(t, g.protect(first, func() bool { return first.Last().Sequence != 0 }))
@@ -171,7 +171,7 @@ func TestAgentAwayLongerThanTheMirrorWaits(t *testing.T) {
 		}
 		return began != before && g.committed() > began
 	}))
-	from, err := g.peer.TakeOver(t.Context(), 2)
+	from, err := g.peer.Promote(t.Context(), 2)
 	must(t, err)
 	_, err = g.peer.Activate(t.Context()) // rolls the disk back
 	must(t, err)

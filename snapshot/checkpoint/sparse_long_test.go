@@ -25,32 +25,32 @@ func TestSparse(t *testing.T) {
 	dir := t.TempDir()
 	image := filepath.Join(dir, "disk.raw")
 	check(t, os.WriteFile(image, nil, 0o600))
-	check(t, os.Truncate(image, sparseDisk))
+	check(t, os.Truncate(image, sparseDiskSize))
 	monitor := qmptest.StartQEMU(t, dir, image)
 	log := slog.New(slog.DiscardHandler)
-	config := mirrored(monitor, dir, sparseDisk)
+	config := mirrorConfig(monitor, dir, sparseDiskSize)
 	copied := filepath.Join(dir, "replica.raw")
-	disk, err := undo.Open(copied, sparseDisk)
+	disk, err := undo.Open(copied, sparseDiskSize)
 	check(t, err)
 	defer disk.Close()
 	nothing := func(context.Context) error { return nil }
 	owner, err := mirror.New(mirror.Options{
 		Guest: "g", Epoch: 1, Disks: config.replicatorDisks(), Degrade: nothing, InSync: nothing,
-		AckDeadline: 20 * time.Second, // tolerate a heavily loaded machine
+		AckTimeout: 20 * time.Second, // tolerate a heavily loaded machine
 	}, log)
 	check(t, err)
 	listeners, err := owner.Listen()
 	check(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
-	over := make(chan error, 3)
-	go func() { over <- owner.Serve(ctx, listeners) }()
-	defer func() { cancel(); <-over }()
+	result := make(chan error, 3)
+	go func() { result <- owner.Serve(ctx, listeners) }()
+	defer func() { cancel(); <-result }()
 	check(t, config.Mirror.Start(ctx))
 	x, y := net.Pipe()
 	peer := mirror.NewReceiver(mirror.ReceiverOptions{Guest: "g", Epoch: 1, Disks: map[string]*undo.Disk{"disk": disk}}, log)
-	go func() { over <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), mirror.Peer{}) }()
-	go func() { over <- peer.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
-	defer func() { cancel(); <-over; <-over }()
+	go func() { result <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), mirror.PeerInfo{}) }()
+	go func() { result <- peer.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
+	defer func() { cancel(); <-result; <-result }()
 
 	synced := func() { // also waits for the resync of discards, which are acknowledged early
 		t.Helper()

@@ -8,7 +8,7 @@ import (
 	"vmctl/vm"
 )
 
-const sparseDisk = 64 << 20
+const sparseDiskSize = 64 << 20
 
 func check(t *testing.T, err error) {
 	t.Helper()
@@ -22,24 +22,24 @@ type monitor interface {
 }
 
 // mirrorConfig returns a ProtectorConfig for a QEMU's disk, with its sockets in dir.
-func mirrored(monitor monitor, dir string, size int64) ProtectorConfig {
-	m := &vm.Mirror{Numbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, Target: filepath.Join(dir, "repl"), Export: filepath.Join(dir, "exp")}
+func mirrorConfig(monitor monitor, dir string, size int64) ProtectorConfig {
+	m := &vm.DiskMirror{Numbers: []int{0}, Monitor: monitor, Disks: []string{"disk"}, TargetSocket: filepath.Join(dir, "repl"), NBDSocket: filepath.Join(dir, "exp")}
 	return ProtectorConfig{
-		Disks: []Disk{{Name: "disk", Size: size}}, Mirror: m, Target: m.Target, Export: m.Export,
-		Machine: stillGuest{monitor: monitor}, Counter: filepath.Join(dir, "counter"),
+		Disks: []Disk{{Name: "disk", Size: size}}, Mirror: m, TargetSocket: m.TargetSocket, NBDSocket: m.NBDSocket,
+		Machine: pausedMachine{monitor: monitor}, CounterPath: filepath.Join(dir, "counter"),
 	}
 }
 
 // pausedMachine is the Machine of a QEMU that never runs its guest.
-type stillGuest struct {
+type pausedMachine struct {
 	Machine
 	monitor monitor
 }
 
-func (g stillGuest) Doing(context.Context) (string, error) { return "paused", nil }
-func (g stillGuest) StandStill(ctx context.Context) error {
+func (g pausedMachine) QueryStatus(context.Context) (string, error) { return "paused", nil }
+func (g pausedMachine) StopCPUs(ctx context.Context) error {
 	return g.monitor.Execute(ctx, "stop", nil, nil)
 }
-func (g stillGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g pausedMachine) Exclusive(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }

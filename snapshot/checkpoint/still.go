@@ -12,7 +12,7 @@ import (
 )
 
 // Capture is a point-in-time capture of a guest, to be stored as a snapshot.
-type Still struct {
+type Capture struct {
 	Time     time.Time
 	Pause    time.Duration // how long the guest was paused
 	RunState string        // QEMU's run state before the pause
@@ -27,25 +27,25 @@ type Still struct {
 }
 
 // CaptureConfig describes a one-time capture of a guest.
-type StillConfig struct {
-	UUID    string
-	Machine Machine
-	Counter string // path of the counter file that numbers the pauses
-	Turns   *Turns // serializes the pauses of this node's guests
-	Log     *slog.Logger
+type CaptureConfig struct {
+	UUID        string
+	Machine     Machine
+	CounterPath string          // path of the counter file that numbers the pauses
+	Pauses      *PauseScheduler // serializes the pauses of this node's guests
+	Log         *slog.Logger
 
-	RAM       string // path of the RAM file; empty to capture only the disks
-	RAMSize   int64
-	Dirty     *memory.DirtyLog
-	PID       int                         // QEMU's process ID
-	DiskFiles func() []string             // see ProtectorConfig
-	Screen    func(context.Context) error // see ProtectorConfig
+	RAM          string // path of the RAM file; empty to capture only the disks
+	RAMSize      int64
+	Dirty        *memory.DirtyLog
+	PID          int                         // QEMU's process ID
+	DiskFiles    func() []string             // see ProtectorConfig
+	SyncVideoRAM func(context.Context) error // see ProtectorConfig
 
-	Take
+	CaptureOptions
 }
 
 // CaptureOptions controls how a guest is captured.
-type Take struct {
+type CaptureOptions struct {
 	// Disks captures the disks. It is called while the guest is paused.
 	Disks func(context.Context) error
 	// Around, if set, must call do, which pauses and captures the guest. It lets the caller act on
@@ -55,7 +55,7 @@ type Take struct {
 	Spool  memory.SpoolOptions
 }
 
-func (t Take) around(ctx context.Context, do func(context.Context) error) error {
+func (t CaptureOptions) around(ctx context.Context, do func(context.Context) error) error {
 	if t.Around == nil {
 		return do(ctx)
 	}
@@ -66,10 +66,10 @@ func (t Take) around(ctx context.Context, do func(context.Context) error) error 
 var errClosed = errors.New("the protection of the guest has ended")
 
 // lockCapture serializes checkpoints and snapshots. The caller must call release.
-func (p *Protector) use(ctx context.Context) (release func(), err error) {
+func (p *Protector) lockCapture(ctx context.Context) (release func(), err error) {
 	select {
-	case p.using <- struct{}{}:
-		return func() { <-p.using }, nil
+	case p.captureLock <- struct{}{}:
+		return func() { <-p.captureLock }, nil
 	case <-p.closed:
 		return nil, errClosed
 	case <-ctx.Done():
@@ -78,40 +78,40 @@ func (p *Protector) use(ctx context.Context) (release func(), err error) {
 }
 
 // HasCheckpoints reports whether the Protector replicates guest memory as well as disks.
-func (p *Protector) Copies() bool { return p.sender != nil }
+func (p *Protector) HasCheckpoints() bool { return p.sender != nil }
 
 // Capture captures the guest between two checkpoints, with or without its memory. Checkpoints
 // continue while most of the memory is copied.
-func (p *Protector) Still(ctx context.Context, take Take, withMemory bool) (still Still, err error) {
+func (p *Protector) Capture(ctx context.Context, opts CaptureOptions, withMemory bool) (result Capture, err error) {
 	if withMemory {
-		still, err = p.takeOnce(ctx, take)
-	} else if release, failed := p.use(ctx); failed != nil {
-		err = failed
+		result, err = p.captureWithMemory(ctx, opts)
+	} else if release, lockErr := p.lockCapture(ctx); lockErr != nil {
+		err = lockErr
 	} else {
 		defer release()
-		still, err = p.takeDisks(ctx, take)
+		result, err = p.captureDisksOnly(ctx, opts)
 	}
 	if err != nil {
 		err = fmt.Errorf("take the guest at one instant: %w", err)
 	}
-	return still, err
+	return result, err
 }
 
 // CaptureGuest captures a guest that has no checkpoints.
-func TakeStill(ctx context.Context, c StillConfig) (still Still, err error) {
-	p := &Protector{log: c.Log.With("guest", c.UUID), using: make(chan struct{}, 1), config: ProtectorConfig{
-		UUID: c.UUID, Machine: c.Machine, Counter: c.Counter, Turns: c.Turns, Log: c.Log,
-		RAM: c.RAM, RAMSize: c.RAMSize, Dirty: c.Dirty, PID: c.PID, Screen: c.Screen, DiskFiles: c.DiskFiles,
+func CaptureGuest(ctx context.Context, c CaptureConfig) (result Capture, err error) {
+	p := &Protector{log: c.Log.With("guest", c.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
+		UUID: c.UUID, Machine: c.Machine, CounterPath: c.CounterPath, Pauses: c.Pauses, Log: c.Log,
+		RAM: c.RAM, RAMSize: c.RAMSize, Dirty: c.Dirty, PID: c.PID, SyncVideoRAM: c.SyncVideoRAM, DiskFiles: c.DiskFiles,
 	}}
 	defer p.serving.Wait()
 	if c.RAM == "" {
-		defer c.Turns.take(ctx)()
+		defer c.Pauses.acquire(ctx)()
 	}
-	return p.Still(ctx, c.Take, c.RAM != "")
+	return p.Capture(ctx, c.CaptureOptions, c.RAM != "")
 }
 
 // Close releases the captured memory and the baseline.
-func (s *Still) Close() (err error) {
+func (s *Capture) Close() (err error) {
 	s.Baseline.Close()
 	if s.Baseline = nil; s.Memory != nil {
 		err = s.Memory.Close()
@@ -122,38 +122,38 @@ func (s *Still) Close() (err error) {
 
 // captureWithMemory spools most of the memory while the guest runs, and the remainder while it is
 // paused.
-func (p *Protector) takeOnce(ctx context.Context, take Take) (still Still, err error) {
+func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) (result Capture, err error) {
 	image, err := memory.Open(p.config.RAM, p.config.RAMSize)
 	if err != nil {
-		return still, err
+		return result, err
 	}
 	defer image.Close()
-	spool, err := memory.NewSpool(image, p.config.Dirty, take.Spool)
+	spool, err := memory.NewSpool(image, p.config.Dirty, opts.Spool)
 	if err != nil {
-		return still, err
+		return result, err
 	}
 	defer func() { err = errors.Join(err, spool.Close()) }()
-	if err := catchUp(ctx, spool); err != nil {
-		return still, err
+	if err := precopyToSpool(ctx, spool); err != nil {
+		return result, err
 	}
-	taken, err := p.pauseFor(ctx, take, spool)
+	captured, err := p.pauseAndSpool(ctx, opts, spool)
 	if err != nil {
-		return still, err
+		return result, err
 	}
-	still = Still{Time: taken.at, Pause: taken.pause, RunState: taken.RunState, Devices: taken.Blob, Since: spool.Since()}
-	still.Memory, still.Baseline, err = spool.Finish(take.ID)
-	return still, err
+	result = Capture{Time: captured.pausedAt, Pause: captured.pause, RunState: captured.RunState, Devices: captured.DeviceState, Since: spool.BaseID()}
+	result.Memory, result.Baseline, err = spool.Finish(opts.ID)
+	return result, err
 }
 
 // precopyToSpool spools the running guest's memory for as long as the passes shrink.
-func catchUp(ctx context.Context, spool *memory.Spool) error {
+func precopyToSpool(ctx context.Context, spool *memory.Spool) error {
 	var c convergence
 	for changed := uint64(unknownPages); ; {
-		left := spool.Refresh()
-		if !spool.Tracked() {
-			left = changed
+		remaining := spool.Refresh()
+		if !spool.IsTracked() {
+			remaining = changed
 		}
-		if c.next(left, 0) != copyAgain {
+		if c.next(remaining, 0) != copyAgain {
 			return nil
 		}
 		stats, err := spool.Pass(ctx)
@@ -164,44 +164,44 @@ func catchUp(ctx context.Context, spool *memory.Spool) error {
 	}
 }
 
-func (p *Protector) pauseFor(ctx context.Context, take Take, spool *memory.Spool) (taken instant, err error) {
-	release, err := p.use(ctx)
+func (p *Protector) pauseAndSpool(ctx context.Context, opts CaptureOptions, spool *memory.Spool) (captured capturedState, err error) {
+	release, err := p.lockCapture(ctx)
 	if err != nil {
-		return taken, err
+		return captured, err
 	}
 	defer release()
 	p.writeBehind(ctx)
-	if spool.Tracked() { // catch up after a possibly long wait for the lock
-		if err := catchUp(ctx, spool); err != nil {
-			return taken, err
+	if spool.IsTracked() { // catch up after a possibly long wait for the lock
+		if err := precopyToSpool(ctx, spool); err != nil {
+			return captured, err
 		}
 	}
-	if taken.Sequence, err = p.number(); err != nil {
-		return taken, err
+	if captured.Sequence, err = p.nextSequence(); err != nil {
+		return captured, err
 	}
-	limit := max(bufferSize(p.config.RAMSize), min(burstSize(p.config.RAMSize), take.Spool.Room))
-	taken.kept, taken.copyMemory = take.Disks, func(ctx context.Context) (memory.Stats, error) {
+	limit := max(bufferSize(p.config.RAMSize), min(burstSize(p.config.RAMSize), opts.Spool.SpareMemory))
+	captured.captureDisks, captured.copyMemory = opts.Disks, func(ctx context.Context) (memory.Stats, error) {
 		spool.RefreshStopped()
 		return spool.Drain(ctx, limit, runtime.NumCPU())
 	}
-	defer p.config.Turns.take(ctx)()
-	err = take.around(ctx, func(ctx context.Context) error { return p.takeInstant(ctx, &taken, pauseBound, nil) })
-	return taken, err
+	defer p.config.Pauses.acquire(ctx)()
+	err = opts.around(ctx, func(ctx context.Context) error { return p.pauseAndCapture(ctx, &captured, pauseTimeout, nil) })
+	return captured, err
 }
 
 // captureDisksOnly pauses the guest to capture its disks, without memory or device state.
-func (p *Protector) takeDisks(ctx context.Context, take Take) (still Still, err error) {
-	if still.RunState, err = p.config.Machine.Doing(ctx); err != nil {
-		return still, err
+func (p *Protector) captureDisksOnly(ctx context.Context, opts CaptureOptions) (result Capture, err error) {
+	if result.RunState, err = p.config.Machine.QueryStatus(ctx); err != nil {
+		return result, err
 	}
 	p.writeBehind(ctx)
-	err = take.around(ctx, func(ctx context.Context) error {
-		asked := time.Now()
-		defer func() { still.Pause = time.Since(asked) }()
-		return p.withoutWrites(ctx, func(ctx context.Context) error {
-			still.Time = time.Now()
-			return take.Disks(ctx)
+	err = opts.around(ctx, func(ctx context.Context) error {
+		requestedAt := time.Now()
+		defer func() { result.Pause = time.Since(requestedAt) }()
+		return p.whilePaused(ctx, func(ctx context.Context) error {
+			result.Time = time.Now()
+			return opts.Disks(ctx)
 		})
 	})
-	return still, err
+	return result, err
 }

@@ -14,32 +14,32 @@ import (
 // complete immediately, and QEMU must then be able to grow the disk, which it refuses to do under a
 // mirror.
 func TestStopMirror(t *testing.T) {
-	config, monitor, file := unmirrored(t)
+	config, monitor, file := startUnmirroredQEMU(t)
 	m := config.Mirror
-	agent := newKeeper(t, config, file, false)
+	agent := newTestAgent(t, config, file, false)
 	check(t, m.Start(t.Context()))
 	agent.stop()
-	agent = newKeeper(t, config, file, true) // the replica is in sync and cannot be marked outdated
+	agent = newTestAgent(t, config, file, true) // the replica is in sync and cannot be marked outdated
 	monitor.IO(t, "aio_write -q -P 9 0 1M")
 	eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
-	if err := monitor.ResizeDisk(t, 2*sparseDisk); err == nil {
+	if err := monitor.ResizeDisk(t, 2*sparseDiskSize); err == nil {
 		t.Error("QEMU makes a mirrored disk larger: what is this for?")
 	}
 	began := time.Now()
-	const most = 5 * time.Second
-	bound, cancel := context.WithTimeout(t.Context(), most)
+	const timeout = 5 * time.Second
+	stopCtx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
-	check(t, agent.StopMirror(bound))
-	if took := time.Since(began); took > most/2 {
+	check(t, agent.StopMirror(stopCtx))
+	if took := time.Since(began); took > timeout/2 {
 		t.Errorf("it took %v", took)
 	}
-	check(t, monitor.ResizeDisk(t, 2*sparseDisk))
-	if info, err := os.Stat(filepath.Join(filepath.Dir(file), "disk.raw")); err != nil || info.Size() != 2*sparseDisk {
+	check(t, monitor.ResizeDisk(t, 2*sparseDiskSize))
+	if info, err := os.Stat(filepath.Join(filepath.Dir(file), "disk.raw")); err != nil || info.Size() != 2*sparseDiskSize {
 		t.Errorf("the image has %d bytes, %v", info.Size(), err)
 	}
 	config.Disks[0].Size *= 2
 	agent.stop()
-	agent = newKeeper(t, config, file, false)
+	agent = newTestAgent(t, config, file, false)
 	check(t, agent.StartMirror(t.Context()))
 	monitor.IO(t, "write -P 7 64k 64k")
 	check(t, m.Check(t.Context()))
@@ -48,28 +48,28 @@ func TestStopMirror(t *testing.T) {
 // TestStopMirrorDuringWrites stops the mirrors while writes are in flight. QEMU tracks such writes
 // in a bitmap and crashes if the job is force-cancelled under them. A large disk, and thus a large
 // bitmap, triggers the crash immediately.
-func TestMirrorEndsUnderWrites(t *testing.T) {
+func TestStopMirrorDuringWrites(t *testing.T) {
 	const size = 1 << 40
-	start := func(t *testing.T) (keeper, qmptest.QEMU) {
+	start := func(t *testing.T) (testAgent, qmptest.QEMU) {
 		dir := t.TempDir()
 		image := filepath.Join(dir, "disk.raw")
 		check(t, os.WriteFile(image, nil, 0o600))
 		check(t, os.Truncate(image, size))
 		monitor := qmptest.StartQEMU(t, dir, image)
-		config, file := mirrored(monitor, dir, size), filepath.Join(dir, "map")
-		agent := newKeeper(t, config, file, false)
+		config, file := mirrorConfig(monitor, dir, size), filepath.Join(dir, "map")
+		agent := newTestAgent(t, config, file, false)
 		check(t, config.Mirror.Start(t.Context()))
 		agent.stop()
-		return newKeeper(t, config, file, true), monitor // the replica is in sync
+		return newTestAgent(t, config, file, true), monitor // the replica is in sync
 	}
 	t.Run("good", func(t *testing.T) {
 		agent, monitor := start(t)
 		monitor.IO(t, "aio_write -q -P 9 0 1M")
 		eventually(t, "a write waits at the agent", func() bool { return agent.replicator.State().Waiting > 0 })
 		ended := make(chan error, 1)
-		go func() { ended <- agent.endMirror(t.Context()) }()
+		go func() { ended <- agent.removeMirrors(t.Context()) }()
 		time.Sleep(100 * time.Millisecond)
-		agent.replicator.NoteOutdated() // lets the write complete
+		agent.replicator.SetOutdated() // lets the write complete
 		check(t, agent.replicator.Recheck())
 		check(t, <-ended)
 		monitor.IO(t, "write -P 3 0 1M")
@@ -83,7 +83,7 @@ func TestMirrorEndsUnderWrites(t *testing.T) {
 		monitor.CutMirror(t)
 		monitor.IO(t, "write -P 3 0 1M")
 		monitor.IO(t, "aio_write -q -P 9 0 64M")
-		check(t, agent.endMirror(t.Context()))
+		check(t, agent.removeMirrors(t.Context()))
 		monitor.IO(t, "write -P 3 0 1M")
 	})
 }

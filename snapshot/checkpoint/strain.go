@@ -9,38 +9,38 @@ import (
 // backoff returns the wait after a failed attempt that paused or throttled the guest for the
 // duration cost. The wait starts at cost and doubles with each further failure, up to a limit.
 func backoff(cost time.Duration, failures int) time.Duration {
-	return min(cost*time.Duration(min(1<<min(failures-1, 5), pauseShare)), max(cost, time.Minute))
+	return min(cost*time.Duration(min(1<<min(failures-1, 5), pauseDivisor)), max(cost, time.Minute))
 }
 
 // describeStrain explains why checkpoints are less frequent than configured or slow the guest down.
 // It returns "" if neither is the case. pause and cost are the medians of recent checkpoints.
-func strainOf(r Report, failed error, pause, cost, interval time.Duration, hashing bool) string {
-	why := ""
+func describeStrain(r Report, err error, pause, cost, interval time.Duration, hashing bool) string {
+	detail := ""
 	if hashing {
-		why = " to hash all of its memory"
+		detail = " to hash all of its memory"
 	}
-	kept := max(pause*pauseShare, cost)
+	actualInterval := max(pause*pauseDivisor, cost)
 	switch {
-	case errors.Is(failed, errPauseEnded):
-		return fmt.Sprintf("checkpoints are skipped: the guest would be paused for more than %v%s", pauseBound, why)
-	case errors.Is(failed, errTooBusy), errors.Is(failed, errOverflow):
-		return "checkpoints are skipped: " + errors.Unwrap(failed).Error()
+	case errors.Is(err, errPauseExpired):
+		return fmt.Sprintf("checkpoints are skipped: the guest would be paused for more than %v%s", pauseTimeout, detail)
+	case errors.Is(err, errTooBusy), errors.Is(err, errOverflow):
+		return "checkpoints are skipped: " + errors.Unwrap(err).Error()
 	case r.Throttled > 0:
 		return fmt.Sprintf("the guest is throttled by %.0f %% before each checkpoint: %v", 100*r.Throttled, r.rates)
-	case r.Full || kept <= 2*interval:
+	case r.Full || actualInterval <= 2*interval:
 		return ""
-	case kept > cost:
+	case actualInterval > cost:
 		return fmt.Sprintf("the checkpoint interval is lengthened to %v: each checkpoint pauses the guest for %v%s, and pauses may take %d %% of its time",
-			kept.Round(100*time.Millisecond), pause.Round(time.Millisecond), why, 100/pauseShare)
-	case r.Sent < cost/2:
-		return fmt.Sprintf("the checkpoint interval is lengthened to %v: this host needs that long to write out the guest's disks and to read its dirty pages", kept.Round(100*time.Millisecond))
+			actualInterval.Round(100*time.Millisecond), pause.Round(time.Millisecond), detail, 100/pauseDivisor)
+	case r.SendTime < cost/2:
+		return fmt.Sprintf("the checkpoint interval is lengthened to %v: this host needs that long to write out the guest's disks and to read its dirty pages", actualInterval.Round(100*time.Millisecond))
 	}
 	return fmt.Sprintf("the checkpoint interval is lengthened to %v: the guest dirties %.0f MB between two checkpoints, and the link and the peer take %.0f MB/s",
-		max(kept, r.Sent).Round(100*time.Millisecond), float64(r.Memory)/1e6, float64(r.Memory)/1e6/r.Sent.Seconds())
+		max(actualInterval, r.SendTime).Round(100*time.Millisecond), float64(r.PageBytes)/1e6, float64(r.PageBytes)/1e6/r.SendTime.Seconds())
 }
 
 // describeDelay describes a slow pre-copy that is still in progress.
-func delayedBy(throttle float64, r rates) string {
+func describeDelay(throttle float64, r rates) string {
 	if throttle > 0 {
 		return fmt.Sprintf("the next checkpoint is delayed, and the guest is throttled by %.0f %%: %v", 100*throttle, r)
 	}
@@ -62,14 +62,14 @@ func (p *Protector) setStrain(strain string) {
 }
 
 // FailedToConvergeSince reports whether pre-copy has abandoned an attempt that started after t.
-func (p *Protector) TooBusySince(t time.Time) bool {
+func (p *Protector) FailedToConvergeSince(t time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.tooBusy.After(t)
+	return p.tooBusyAt.After(t)
 }
 
-func (p *Protector) noteTooBusy(began time.Time) {
+func (p *Protector) recordTooBusy(began time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.tooBusy = began
+	p.tooBusyAt = began
 }

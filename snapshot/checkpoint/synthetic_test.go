@@ -26,18 +26,18 @@ import (
 // write goes to the local disk and then over NBD to the mirror target, as in write-blocking mode. A
 // pause waits for writes in flight. A mirror that loses its target reconnects and resends the
 // unanswered write.
-type synthetic struct {
+type syntheticGuest struct {
 	dir          string
 	writeHistory *writeHistory
 	ram          []byte
 	disks        []Disk
 	export       *nbd.Server
 
-	mu       sync.Mutex
-	content  map[string][]byte // disk contents
-	links    map[string]*mirrorLink
-	instants map[uint64][]byte
-	pause    uint64
+	mu         sync.Mutex
+	content    map[string][]byte // disk contents
+	links      map[string]*mirrorLink
+	ramAtPause map[uint64][]byte
+	pause      uint64
 
 	run     chan struct{} // one token per writer; a pause takes all tokens
 	stopped bool
@@ -48,16 +48,16 @@ type synthetic struct {
 
 const syntheticWriters = 3
 
-func newSynthetic(t testing.TB, dir string, disks []DiskImage) *synthetic {
+func newSyntheticGuest(t testing.TB, dir string, disks []DiskImage) *syntheticGuest {
 	t.Helper()
-	g := &synthetic{dir: dir, writeHistory: newWriteHistory(disks), content: map[string][]byte{}, links: map[string]*mirrorLink{}, instants: map[uint64][]byte{}, run: make(chan struct{}, syntheticWriters)}
+	g := &syntheticGuest{dir: dir, writeHistory: newWriteHistory(disks), content: map[string][]byte{}, links: map[string]*mirrorLink{}, ramAtPause: map[uint64][]byte{}, run: make(chan struct{}, syntheticWriters)}
 	g.dead, g.kill = context.WithCancel(context.Background())
-	file, err := memory.Create(g.ramPath(), tellerRAM)
+	file, err := memory.Create(g.ramPath(), testRAMSize)
 	must(t, err)
 	must(t, file.Close())
 	fd, err := unix.Open(g.ramPath(), unix.O_RDWR, 0)
 	must(t, err)
-	g.ram, err = unix.Mmap(fd, 0, tellerRAM, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	g.ram, err = unix.Mmap(fd, 0, testRAMSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	must(t, errors.Join(err, unix.Close(fd)))
 	exports := map[string]nbd.Export{}
 	for _, d := range disks {
@@ -78,13 +78,13 @@ func newSynthetic(t testing.TB, dir string, disks []DiskImage) *synthetic {
 	return g
 }
 
-func (g *synthetic) ramPath() string    { return filepath.Join(g.dir, "ram") }
-func (g *synthetic) targetPath() string { return filepath.Join(g.dir, "target") }
-func (g *synthetic) exportPath() string { return filepath.Join(g.dir, "export") }
+func (g *syntheticGuest) ramPath() string    { return filepath.Join(g.dir, "ram") }
+func (g *syntheticGuest) targetPath() string { return filepath.Join(g.dir, "target") }
+func (g *syntheticGuest) exportPath() string { return filepath.Join(g.dir, "export") }
 
 // liveDisk is the read-only export of a disk.
 type liveDisk struct {
-	g    *synthetic
+	g    *syntheticGuest
 	name string
 }
 
@@ -99,7 +99,7 @@ func (d *liveDisk) Discard(int64, int64, bool) error   { return nbd.ErrNotSuppor
 func (d *liveDisk) Flush() error                       { return nil }
 
 // begin starts the guest's writers.
-func (g *synthetic) begin(seed uint64) {
+func (g *syntheticGuest) begin(seed uint64) {
 	for n := range syntheticWriters {
 		g.run <- struct{}{}
 		g.writers.Go(func() { g.work(rand.New(rand.NewPCG(seed, uint64(n))), n) })
@@ -107,14 +107,14 @@ func (g *synthetic) begin(seed uint64) {
 }
 
 // work runs writer n, which has its own sectors and pages.
-func (g *synthetic) work(random *rand.Rand, n int) {
+func (g *syntheticGuest) work(random *rand.Rand, n int) {
 	for {
 		select {
 		case <-g.run:
 		case <-g.dead.Done():
 			return
 		}
-		page := (random.IntN(tellerRAM/memory.PageSize/syntheticWriters)*syntheticWriters + n) * memory.PageSize
+		page := (random.IntN(testRAMSize/memory.PageSize/syntheticWriters)*syntheticWriters + n) * memory.PageSize
 		g.ram[page+random.IntN(memory.PageSize)]++
 		if g.write(random, n) != nil {
 			return // the guest is dead, so the token is not returned
@@ -125,12 +125,12 @@ func (g *synthetic) work(random *rand.Rand, n int) {
 }
 
 // write performs one guest disk write.
-func (g *synthetic) write(random *rand.Rand, n int) error {
+func (g *syntheticGuest) write(random *rand.Rand, n int) error {
 	d := g.disks[random.IntN(len(g.disks))]
 	share := int(d.Size/sector) / syntheticWriters
 	count := 1 + random.IntN(min(16, share))
 	w := g.writeHistory.begin(d.Name, n*share+random.IntN(share-count+1), count, random.IntN(6) == 0)
-	told := g.writeHistory.tell(n, w)
+	logged := g.writeHistory.logStart(n, w)
 	g.mu.Lock()
 	data, off := w.data(), w.first*sector
 	if data == nil {
@@ -142,22 +142,22 @@ func (g *synthetic) write(random *rand.Rand, n int) error {
 		return err
 	}
 	g.writeHistory.done(w)
-	g.writeHistory.told(told)
+	g.writeHistory.logDone(logged)
 	return nil
 }
 
 // healthyMirror is a Mirror that never fails. The test delivers the writes itself.
-type goodMirror struct{}
+type healthyMirror struct{}
 
-func (goodMirror) Start(context.Context) error                       { return nil }
-func (goodMirror) Stop(context.Context) error                        { return nil }
-func (goodMirror) Force(context.Context) error                       { return nil }
-func (goodMirror) Check(context.Context) error                       { return nil }
-func (goodMirror) Waiting(context.Context, []string) (string, error) { return "", nil }
+func (healthyMirror) Start(context.Context) error                           { return nil }
+func (healthyMirror) Stop(context.Context) error                            { return nil }
+func (healthyMirror) ForceStop(context.Context) error                       { return nil }
+func (healthyMirror) Check(context.Context) error                           { return nil }
+func (healthyMirror) BlockedDisk(context.Context, []string) (string, error) { return "", nil }
 
-func (g *synthetic) Doing(context.Context) (string, error) { return "running", nil }
+func (g *syntheticGuest) QueryStatus(context.Context) (string, error) { return "running", nil }
 
-func (g *synthetic) Continue(context.Context) error {
+func (g *syntheticGuest) Continue(context.Context) error {
 	if g.stopped {
 		g.stopped = false
 		for range syntheticWriters {
@@ -168,42 +168,42 @@ func (g *synthetic) Continue(context.Context) error {
 }
 
 // StopCPUs pauses the guest once its writes are acknowledged, as QEMU does.
-func (g *synthetic) StandStill(ctx context.Context) error {
-	for had := range syntheticWriters {
+func (g *syntheticGuest) StopCPUs(ctx context.Context) error {
+	for acquired := range syntheticWriters {
 		select {
 		case <-g.run:
 		case <-ctx.Done():
-			for range had {
+			for range acquired {
 				g.run <- struct{}{}
 			}
 			return ctx.Err()
 		case <-g.dead.Done():
-			return durabletest.ErrDead
+			return durabletest.ErrCrashed
 		}
 	}
 	g.stopped = true
 	g.mu.Lock()
-	g.instants[g.pause] = slices.Clone(g.ram)
+	g.ramAtPause[g.pause] = slices.Clone(g.ram)
 	g.mu.Unlock()
 	g.writeHistory.mark(g.pause)
 	return nil
 }
 
-func (g *synthetic) SaveDevices(context.Context) ([]byte, error) {
+func (g *syntheticGuest) SaveDevices(context.Context) ([]byte, error) {
 	return fmt.Appendf(nil, "devices %d", g.pause), nil
 }
-func (g *synthetic) BeginPause(_ context.Context, id uint64, _ time.Duration) error {
+func (g *syntheticGuest) BeginPause(_ context.Context, id uint64, _ time.Duration) error {
 	g.pause = id
 	return nil
 }
-func (g *synthetic) EndPause(context.Context, uint64) (bool, error) { return false, nil }
-func (g *synthetic) Exclusive(ctx context.Context, f func(context.Context) error) error {
+func (g *syntheticGuest) EndPause(context.Context, uint64) (bool, error) { return false, nil }
+func (g *syntheticGuest) Exclusive(ctx context.Context, f func(context.Context) error) error {
 	return f(ctx)
 }
 
 // mirrorLink is a mirror's NBD connection to its target. It carries one write at a time.
 type mirrorLink struct {
-	g    *synthetic
+	g    *syntheticGuest
 	disk string
 	mu   sync.Mutex
 	conn net.Conn
@@ -219,7 +219,7 @@ func (l *mirrorLink) close() {
 }
 
 // forward resends a write until it is acknowledged or the guest is killed.
-func (l *mirrorLink) forward(w ledgerWrite) error {
+func (l *mirrorLink) forward(w sectorWrite) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for l.g.dead.Err() == nil {
@@ -233,17 +233,17 @@ func (l *mirrorLink) forward(w ledgerWrite) error {
 		case <-l.g.dead.Done():
 		}
 	}
-	return durabletest.ErrDead
+	return durabletest.ErrCrashed
 }
 
-func (l *mirrorLink) try(w ledgerWrite) error {
+func (l *mirrorLink) try(w sectorWrite) error {
 	if l.conn == nil {
 		conn, err := net.Dial("unix", l.g.targetPath())
 		if err != nil {
 			return err
 		}
 		l.conn, l.stop = conn, context.AfterFunc(l.g.dead, func() { conn.Close() })
-		if err := l.enter(); err != nil {
+		if err := l.handshake(); err != nil {
 			return err
 		}
 	}
@@ -271,7 +271,7 @@ func (l *mirrorLink) try(w ledgerWrite) error {
 }
 
 // handshake performs the simplest NBD handshake.
-func (l *mirrorLink) enter() error {
+func (l *mirrorLink) handshake() error {
 	var hello [18]byte
 	if _, err := io.ReadFull(l.conn, hello[:]); err != nil {
 		return err

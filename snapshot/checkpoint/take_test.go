@@ -16,9 +16,9 @@ import (
 
 // TestDevicesAndMemoryAreCapturedConcurrently checks that device state and memory are saved in
 // parallel. The test hangs if they are not.
-func TestDevicesAndMemoryAreTakenTogether(t *testing.T) {
+func TestDevicesAndMemoryAreCapturedConcurrently(t *testing.T) {
 	g, both := newFakeGuest(t, 1<<20, nil), make(chan struct{})
-	g.peeking = func() { <-both }
+	g.onPeek = func() { <-both }
 	g.devices = func(context.Context) ([]byte, error) { both <- struct{}{}; return []byte("devices"), nil }
 	g.ram[5] = 1
 	p, dial := g.protect(t, nil)
@@ -27,19 +27,19 @@ func TestDevicesAndMemoryAreTakenTogether(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.checkpoint(t, p)
-	g.isReplicated(t)
+	g.requireReplicated(t)
 }
 
 // TestVideoRAMIsPartOfACheckpoint checks that QEMU's private memory is copied into the RAM file
 // during the pause and is included in the same checkpoint. While that memory is unavailable,
 // checkpoints are skipped and the link stays up.
-func TestScreenIsPartOfACheckpoint(t *testing.T) {
+func TestVideoRAMIsPartOfACheckpoint(t *testing.T) {
 	const size, at = 1 << 20, 1<<20 - memory.PageSize
 	g := newFakeGuest(t, size, func([]byte) {})
 	p, dial := g.protect(t, nil)
-	shown, looks := byte(0), 0
-	p.config.Screen = func(context.Context) error {
-		if looks++; looks <= 3 {
+	shown, calls := byte(0), 0
+	p.config.SyncVideoRAM = func(context.Context) error {
+		if calls++; calls <= 3 {
 			return fmt.Errorf("%w: in this test", ErrNotYet)
 		}
 		if g.running.Load() {
@@ -73,9 +73,9 @@ func TestScreenIsPartOfACheckpoint(t *testing.T) {
 // paused under the guard's supervision.
 func TestPausedGuestIsLeftPaused(t *testing.T) {
 	for _, test := range []struct {
-		paused bool
-		state  string
-		orders []string
+		paused   bool
+		state    string
+		commands []string
 	}{{false, "running", []string{"begin", "stop", "cont", "end"}}, {true, "paused", nil}} {
 		g := newFakeGuest(t, 1<<20, nil)
 		g.paused = test.paused
@@ -84,16 +84,16 @@ func TestPausedGuestIsLeftPaused(t *testing.T) {
 		if _, err := p.sender.Attach(t.Context(), stream); err != nil {
 			t.Fatal(err)
 		}
-		taken, err := p.capture(t.Context(), false)
-		if err != nil || taken.RunState != test.state || !slices.Equal(g.orders, test.orders) {
-			t.Errorf("a %s guest: saved as %q after %q, %v", test.state, taken.RunState, g.orders, err)
+		captured, err := p.captureCheckpoint(t.Context(), false)
+		if err != nil || captured.RunState != test.state || !slices.Equal(g.commands, test.commands) {
+			t.Errorf("a %s guest: saved as %q after %q, %v", test.state, captured.RunState, g.commands, err)
 		}
 	}
 }
 
 // TestFailedDeviceSaveLosesNoPages checks that a failure to save device state produces no
 // checkpoint, that the guest resumes, and that its dirty pages are in the next checkpoint.
-func TestFailedDevicesLoseNoPage(t *testing.T) {
+func TestFailedDeviceSaveLosesNoPages(t *testing.T) {
 	const size = 8 << 20
 	g := newFakeGuest(t, size, nil)
 	p, dial := g.protect(t, nil)
@@ -112,7 +112,7 @@ func TestFailedDevicesLoseNoPage(t *testing.T) {
 	}
 	g.devices = nil
 	report := g.checkpoint(t, p)
-	g.isReplicated(t)
+	g.requireReplicated(t)
 	if report.Bytes < size {
 		t.Errorf("%d bytes went out, %d were written", report.Bytes, size)
 	}

@@ -20,13 +20,13 @@ import (
 )
 
 const (
-	tellerRAM   = 70 * memory.PageSize // more than one block, and not a multiple of the block size
-	tellerEpoch = 3
+	testRAMSize = 70 * memory.PageSize // more than one block, and not a multiple of the block size
+	testEpoch   = 3
 )
 
 // scriptedOwner simulates an owner without QEMU. It drives a replica step by step and records what
 // the replica has acknowledged.
-type teller struct {
+type scriptedOwner struct {
 	t            testing.TB
 	random       *rand.Rand
 	config       ReplicaConfig
@@ -36,35 +36,35 @@ type teller struct {
 	disks  Stream
 	lastID uint64
 
-	ram      []byte
-	file     *memory.File
-	image    *memory.Image
-	copy     *memory.Copy
-	agents   byte
-	sender   *replica.Sender
-	number   uint64
-	instants map[uint64][]byte
+	ram        []byte
+	file       *memory.File
+	image      *memory.Image
+	copy       *memory.Copier
+	agents     byte
+	sender     *replica.Sender
+	number     uint64
+	ramAtPause map[uint64][]byte
 
 	tried, acked uint64 // last checkpoint sent, and last acknowledged
 	floor        uint64 // acknowledged epoch floor
-	voiding      bool
-	voided       bool
-	taking       bool // a promotion has started
+	invalidating bool
+	invalidated  bool
+	promoting    bool // a promotion has started
 	activating   bool // the disk rollback has started too
-	taken        bool // the promotion is complete
+	promoted     bool // the promotion is complete
 
-	hold     uint64 // marker of the state that a resync must preserve; 0 for none
-	kept     bool   // the replica has confirmed that it preserves that state
-	settling bool   // the resync is ending, so that state may be dropped
-	settled  bool   // the replica has been consistent at least once
+	holdMark        uint64 // marker of the state that a resync must preserve; 0 for none
+	preserved       bool   // the replica has confirmed that it preserves that state
+	finishingResync bool   // the resync is ending, so that state may be dropped
+	wasConsistent   bool   // the replica has been consistent at least once
 }
 
 // replicaConfigIn returns the configuration of a replica in the directory root, with its memory in
 // the directory ram.
-func replicaIn(root, ram string) ReplicaConfig {
+func replicaConfigIn(root, ram string) ReplicaConfig {
 	config := ReplicaConfig{
-		UUID: "8f14e45f-ceea-467f-9538-6d1a1f0f1a11", Epoch: tellerEpoch, Dir: filepath.Join(root, "guest", "replica"), RAMDir: ram,
-		MaxRAM: func() int64 { return tellerRAM }, HoldLimit: 1 << 20, Log: slog.New(slog.DiscardHandler), BootID: "boot-1",
+		UUID: "8f14e45f-ceea-467f-9538-6d1a1f0f1a11", Epoch: testEpoch, Dir: filepath.Join(root, "guest", "replica"), RAMDir: ram,
+		MaxRAM: func() int64 { return testRAMSize }, HoldLimit: 1 << 20, Log: slog.New(slog.DiscardHandler), BootID: "boot-1",
 	}
 	for i, sectors := range []int64{203, 130} {
 		name := fmt.Sprintf("d%d", i)
@@ -73,15 +73,15 @@ func replicaIn(root, ram string) ReplicaConfig {
 	return config
 }
 
-func newTeller(t testing.TB, seed uint64, config ReplicaConfig) *teller {
+func newScriptedOwner(t testing.TB, seed uint64, config ReplicaConfig) *scriptedOwner {
 	t.Helper()
-	g := &teller{t: t, random: rand.New(rand.NewPCG(seed, 1)), config: config, writeHistory: newWriteHistory(config.Disks),
-		ram: make([]byte, tellerRAM), instants: map[uint64][]byte{}}
+	g := &scriptedOwner{t: t, random: rand.New(rand.NewPCG(seed, 1)), config: config, writeHistory: newWriteHistory(config.Disks),
+		ram: make([]byte, testRAMSize), ramAtPause: map[uint64][]byte{}}
 	path := filepath.Join(shmtest.TempDir(t), "ram")
 	var err error
-	g.file, err = memory.Create(path, tellerRAM)
+	g.file, err = memory.Create(path, testRAMSize)
 	must(t, err)
-	g.image, err = memory.Open(path, tellerRAM)
+	g.image, err = memory.Open(path, testRAMSize)
 	must(t, err)
 	t.Cleanup(func() {
 		must(t, errors.Join(g.closeSender(), g.image.Close(), g.file.Close()))
@@ -90,31 +90,31 @@ func newTeller(t testing.TB, seed uint64, config ReplicaConfig) *teller {
 }
 
 // Next implements replica.Sequencer.
-func (g *teller) Next(above uint64) (uint64, error) {
+func (g *scriptedOwner) Next(above uint64) (uint64, error) {
 	g.number = max(g.number, above) + 1
 	return g.number, nil
 }
 
 // restartAgent simulates a new agent. The agent uses a new spec hash, so its first checkpoint is a
 // full image.
-func (g *teller) agent() error {
+func (g *scriptedOwner) restartAgent() error {
 	if err := g.closeSender(); err != nil {
 		return err
 	}
 	var err error
-	if g.copy, err = memory.NewCopy(g.image, memory.Untracked(g.image.Pages())); err != nil {
+	if g.copy, err = memory.NewCopier(g.image, memory.NewUntrackedLog(g.image.Pages())); err != nil {
 		return err
 	}
 	g.agents++
-	g.sender, err = replica.NewSender(replica.SenderConfig{Epoch: g.config.Epoch, Spec: []byte{g.agents}, Copy: g.copy, Numbers: g, AckTimeout: 10 * time.Second})
+	g.sender, err = replica.NewSender(replica.SenderConfig{Epoch: g.config.Epoch, SpecHash: []byte{g.agents}, Copy: g.copy, Sequencer: g, AckTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}
-	_, err = g.sender.Attach(context.Background(), join(g.s.ServeCheckpoints))
+	_, err = g.sender.Attach(context.Background(), connect(g.s.ServeCheckpoints))
 	return err
 }
 
-func (g *teller) closeSender() (err error) {
+func (g *scriptedOwner) closeSender() (err error) {
 	if g.sender != nil {
 		err = errors.Join(g.sender.Close(), g.copy.Close())
 		g.sender = nil
@@ -123,15 +123,15 @@ func (g *teller) closeSender() (err error) {
 }
 
 // connect starts serve on one end of a pipe and returns the other end.
-func join(serve func(context.Context, Stream) error) Stream {
+func connect(serve func(context.Context, Stream) error) Stream {
 	near, far := net.Pipe()
 	go func() { _ = serve(context.Background(), wire.NewConn(far, wire.Options{})) }()
 	return wire.NewConn(near, wire.Options{})
 }
 
 // connectDisks opens a disk replication stream.
-func (g *teller) link() error {
-	g.disks, g.lastID = join(g.s.ServeDisks), 0
+func (g *scriptedOwner) connectDisks() error {
+	g.disks, g.lastID = connect(g.s.ServeDisks), 0
 	hello := &mirror.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch, Holds: true}
 	for _, d := range g.config.Disks {
 		hello.Disks = append(hello.Disks, mirror.DiskInfo{Name: d.Name, Size: d.Size})
@@ -140,7 +140,7 @@ func (g *teller) link() error {
 }
 
 // frame sends one frame and waits until the replica has applied it.
-func (g *teller) frame(kind wire.Kind, body func(id uint64) any) error {
+func (g *scriptedOwner) frame(kind wire.Kind, body func(id uint64) any) error {
 	g.lastID++
 	// Send in the background: a failed replica writes an error and stops reading, which would
 	// deadlock a synchronous send. The send error can be ignored, because an unread frame is never
@@ -162,7 +162,7 @@ func (g *teller) frame(kind wire.Kind, body func(id uint64) any) error {
 	}
 }
 
-func (g *teller) write(w ledgerWrite) error {
+func (g *scriptedOwner) write(w sectorWrite) error {
 	number := uint32(slices.IndexFunc(g.config.Disks, func(d DiskImage) bool { return d.Name == w.disk }))
 	err := g.frame(mirror.KindWrite, func(id uint64) any {
 		return &mirror.Write{Disk: number, ID: id, Offset: int64(w.first) * sector, Data: w.data()}
@@ -176,7 +176,7 @@ func (g *teller) write(w ledgerWrite) error {
 	return err
 }
 
-func (g *teller) zero(w ledgerWrite) error {
+func (g *scriptedOwner) zero(w sectorWrite) error {
 	number := uint32(slices.IndexFunc(g.config.Disks, func(d DiskImage) bool { return d.Name == w.disk }))
 	err := g.frame(mirror.KindZero, func(id uint64) any {
 		return &mirror.Zero{Disk: number, ID: id, Offset: int64(w.first) * sector, Length: int64(w.count) * sector}
@@ -188,7 +188,7 @@ func (g *teller) zero(w ledgerWrite) error {
 }
 
 // fill writes every sector of every disk.
-func (g *teller) fill() error {
+func (g *scriptedOwner) fill() error {
 	for _, d := range g.config.Disks {
 		if err := g.write(g.writeHistory.begin(d.Name, 0, int(d.Size/sector), false)); err != nil {
 			return err
@@ -198,9 +198,9 @@ func (g *teller) fill() error {
 }
 
 // writeRandom performs the given number of random writes.
-func (g *teller) scribble(writes int) error {
+func (g *scriptedOwner) writeRandom(writes int) error {
 	for range writes {
-		w := g.writeHistory.some(g.random)
+		w := g.writeHistory.beginRandom(g.random)
 		do := g.write
 		if w.id == 0 {
 			do = g.zero
@@ -213,34 +213,34 @@ func (g *teller) scribble(writes int) error {
 }
 
 // pause captures a checkpoint and sends only its disk marker.
-func (g *teller) pause() (out replica.Outgoing, err error) {
+func (g *scriptedOwner) pause() (out replica.Outgoing, err error) {
 	for range 5 {
-		page := g.random.IntN(tellerRAM/memory.PageSize) * memory.PageSize
+		page := g.random.IntN(testRAMSize/memory.PageSize) * memory.PageSize
 		g.ram[page+g.random.IntN(memory.PageSize)]++
 		if _, err := g.file.WriteAt(g.ram[page:page+memory.PageSize], int64(page)); err != nil {
 			return out, err
 		}
 	}
-	if out.Sequence, err = g.sender.Number(); err != nil {
+	if out.Sequence, err = g.sender.NextSequence(); err != nil {
 		return out, err
 	}
 	g.copy.RefreshStopped()
-	if _, err := g.copy.Fill(context.Background(), tellerRAM+1, 1); err != nil {
+	if _, err := g.copy.Fill(context.Background(), testRAMSize+1, 1); err != nil {
 		return out, err
 	}
-	g.instants[out.Sequence] = slices.Clone(g.ram)
+	g.ramAtPause[out.Sequence] = slices.Clone(g.ram)
 	g.writeHistory.mark(out.Sequence)
-	out.Blob, out.RunState = fmt.Appendf(nil, "devices %d", out.Sequence), "running"
+	out.DeviceState, out.RunState = fmt.Appendf(nil, "devices %d", out.Sequence), "running"
 	return out, g.frame(mirror.KindMarker, func(id uint64) any { return &mirror.Marker{ID: id, Sequence: out.Sequence} })
 }
 
 // checkpoint captures a checkpoint, writes more data, and then sends the checkpoint.
-func (g *teller) checkpoint() error {
+func (g *scriptedOwner) checkpoint() error {
 	out, err := g.pause()
 	if err != nil {
 		return err
 	}
-	if err := g.scribble(3); err != nil {
+	if err := g.writeRandom(3); err != nil {
 		return err
 	}
 	g.tried = out.Sequence
@@ -248,23 +248,23 @@ func (g *teller) checkpoint() error {
 		return err
 	}
 	g.acked, g.floor = out.Sequence, max(g.floor, g.config.Epoch)
-	g.writeHistory.promise(out.Sequence)
+	g.writeHistory.markDurable(out.Sequence)
 	return nil
 }
 
 // abandon captures a checkpoint of which only the marker reaches the replica.
-func (g *teller) abandon() error {
+func (g *scriptedOwner) abandon() error {
 	if _, err := g.pause(); err != nil {
 		return err
 	}
-	return g.scribble(3)
+	return g.writeRandom(3)
 }
 
 // flush syncs the replica's disks, as the peer does every second.
-func (g *teller) flush() error {
+func (g *scriptedOwner) flush() error {
 	if err := g.s.receiver.Sync(); err != nil {
 		return err
 	}
-	g.writeHistory.promise(0)
+	g.writeHistory.markDurable(0)
 	return nil
 }

@@ -8,22 +8,22 @@ import (
 	"time"
 )
 
-func TestPausesTakeTurns(t *testing.T) {
+func TestPausesAreSerialized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		turns := NewTurns()
+		pauses := NewPauseScheduler()
 		var mu sync.Mutex
-		stopped, most := 0, 0
+		stopped, peak := 0, 0
 		count := func(by int) {
 			mu.Lock()
 			defer mu.Unlock()
 			stopped += by
-			most = max(most, stopped)
+			peak = max(peak, stopped)
 		}
 		began := time.Now()
 		var guests sync.WaitGroup
 		for range 8 {
 			guests.Go(func() {
-				release := turns.take(t.Context())
+				release := pauses.acquire(t.Context())
 				count(1)
 				time.Sleep(20 * time.Millisecond)
 				count(-1)
@@ -31,30 +31,30 @@ func TestPausesTakeTurns(t *testing.T) {
 			})
 		}
 		guests.Wait()
-		if took := time.Since(began); most != 1 || took != 160*time.Millisecond {
-			t.Errorf("%d guests stopped at once, in %v", most, took)
+		if took := time.Since(began); peak != 1 || took != 160*time.Millisecond {
+			t.Errorf("%d guests stopped at once, in %v", peak, took)
 		}
 	})
 }
 
-func TestATurnThatHangsHoldsUpNobodyForLong(t *testing.T) {
+func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		turns := NewTurns()
-		hanging := turns.take(t.Context())
+		pauses := NewPauseScheduler()
+		hanging := pauses.acquire(t.Context())
 		began := time.Now()
-		turns.take(t.Context())() // times out without the slot, so the release has no effect
-		if waited := time.Since(began); waited != turnPatience {
+		pauses.acquire(t.Context())() // times out without the slot, so the release has no effect
+		if waited := time.Since(began); waited != pauseSlotTimeout {
 			t.Errorf("waited %v", waited)
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		began = time.Now()
-		turns.take(ctx)()
+		pauses.acquire(ctx)()
 		if time.Since(began) != 0 {
 			t.Error("waited although the caller has gone")
 		}
 		hanging()
-		turns.take(t.Context())()
+		pauses.acquire(t.Context())()
 		if time.Since(began) != 0 {
 			t.Error("the turn was not given back")
 		}
@@ -63,27 +63,27 @@ func TestATurnThatHangsHoldsUpNobodyForLong(t *testing.T) {
 
 // TestSlowdownReleasesThePauseSlot checks that a guest does not hold the pause slot while its pause
 // is extended to slow it down.
-func TestASlowedGuestHoldsUpNobody(t *testing.T) {
+func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		p := &Protector{config: ProtectorConfig{Turns: NewTurns(), Pace: func() Pace { return Pace{Slowdown: 0.5} }}, work: work{runs: time.Now()}}
+		p := &Protector{config: ProtectorConfig{Pauses: NewPauseScheduler(), Pace: func() MigrationPace { return MigrationPace{Slowdown: 0.5} }}, cpu: cpuUsage{resumedAt: time.Now()}}
 		time.Sleep(time.Second)
-		slowed := instant{ran: true, asked: time.Now(), endTurn: p.config.Turns.take(t.Context())}
+		slowed := capturedState{wasRunning: true, requestedAt: time.Now(), releaseSlot: p.config.Pauses.acquire(t.Context())}
 		var other sync.WaitGroup
 		other.Go(func() {
 			began := time.Now()
-			defer p.config.Turns.take(t.Context())()
+			defer p.config.Pauses.acquire(t.Context())()
 			if waited := time.Since(began); waited != 0 {
 				t.Errorf("another guest's checkpoint has waited for %v", waited)
 			}
 			time.Sleep(time.Second)
 		})
-		p.hold(t.Context(), &slowed)
-		if slowed.held != longestHold {
-			t.Errorf("slowed by %v", slowed.held)
+		p.extendPause(t.Context(), &slowed)
+		if slowed.slowdownTime != maxSlowdownPause {
+			t.Errorf("slowed by %v", slowed.slowdownTime)
 		}
-		slowed.endTurn() // second release, as at the end of a checkpoint
+		slowed.releaseSlot() // second release, as at the end of a checkpoint
 		began := time.Now()
-		p.config.Turns.take(t.Context())
+		p.config.Pauses.acquire(t.Context())
 		if time.Since(began) == 0 {
 			t.Error("the other guest's turn was ended")
 		}

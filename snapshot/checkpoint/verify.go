@@ -9,11 +9,11 @@ import (
 
 // Verify compares the guest's disks with the replica, which must be in sync; see
 // mirror.Replicator.Verify. It does nothing for a guest without disks.
-func (p *Protector) Verify(ctx context.Context, tell func(mirror.Verified)) (mirror.Verified, error) {
+func (p *Protector) Verify(ctx context.Context, progress func(mirror.VerifyResult)) (mirror.VerifyResult, error) {
 	if p.replicator == nil {
-		return mirror.Verified{}, nil
+		return mirror.VerifyResult{}, nil
 	}
-	v, err := p.replicator.Verify(ctx, tell)
+	v, err := p.replicator.Verify(ctx, progress)
 	if err != nil {
 		return v, fmt.Errorf("compare the disks: %w", err)
 	}

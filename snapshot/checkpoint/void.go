@@ -8,7 +8,7 @@ import (
 )
 
 // invalidateRequest asks the checkpoint loop to invalidate the replica's checkpoints.
-type voiding struct {
+type invalidateRequest struct {
 	ctx    context.Context
 	reason string
 	done   chan error // capacity 1
@@ -16,19 +16,19 @@ type voiding struct {
 
 // Invalidate tells the replica that the guest was stopped deliberately and must not be resumed. A
 // checkpoint in progress is sent first. Invalidate fails if there is no link.
-func (p *Protector) Void(ctx context.Context, reason string) error {
+func (p *Protector) Invalidate(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
 	p.mu.Lock()
-	loop := p.loop
+	loop := p.loopDone
 	p.mu.Unlock()
 	if loop == nil {
 		return replica.ErrLink
 	}
-	v := voiding{ctx, reason, make(chan error, 1)}
+	req := invalidateRequest{ctx, reason, make(chan error, 1)}
 	select {
-	case p.voidings <- v:
-		return <-v.done
+	case p.invalidations <- req:
+		return <-req.done
 	case <-loop:
 		return replica.ErrLink
 	case <-ctx.Done():
@@ -38,12 +38,12 @@ func (p *Protector) Void(ctx context.Context, reason string) error {
 
 // markLoopRunning records that the checkpoint loop is running, until the returned function is
 // called.
-func (p *Protector) looping() (end func()) {
+func (p *Protector) markLoopRunning() (end func()) {
 	loop := make(chan struct{})
-	set := func(now chan struct{}) {
+	set := func(done chan struct{}) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		p.loop = now
+		p.loopDone = done
 	}
 	set(loop)
 	return func() { set(nil); close(loop) }

@@ -13,11 +13,11 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var voidRandom = seedtest.New()
+var invalidateRandom = seedtest.New()
 
 // TestInvalidateDuringCheckpoint checks that invalidation succeeds when the guest shuts down while
 // a checkpoint is being sent, so that the guest is never resumed from that checkpoint.
-func TestVoidBesideACheckpoint(t *testing.T) {
+func TestInvalidateDuringCheckpoint(t *testing.T) {
 	const size = 4 << 20
 	for n := range 4 {
 		g := newFakeGuest(t, size, touch(size/memory.PageSize))
@@ -29,13 +29,13 @@ func TestVoidBesideACheckpoint(t *testing.T) {
 		done := make(chan error, 1)
 		go func() { done <- p.Protect(ctx, nil, dial, func() time.Duration { return time.Millisecond }) }()
 		<-synced
-		g.world.Lock()
+		g.runLock.Lock()
 		for at := 0; at < size; at += 8 {
-			binary.LittleEndian.PutUint64(g.ram[at:], voidRandom.Uint64())
+			binary.LittleEndian.PutUint64(g.ram[at:], invalidateRandom.Uint64())
 		}
-		g.world.Unlock()
+		g.runLock.Unlock()
 		time.Sleep(time.Duration(70*n) * time.Millisecond)
-		if err := p.Void(ctx, "the guest shut itself down"); err != nil {
+		if err := p.Invalidate(ctx, "the guest shut itself down"); err != nil {
 			t.Errorf("not voided: %v", err)
 		}
 		cancel()

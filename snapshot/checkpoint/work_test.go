@@ -8,7 +8,7 @@ import (
 )
 
 // TestMainThreadIsNotGuestCPUTime checks that a single-threaded process has no guest CPU time.
-func TestFirstThreadIsNoWork(t *testing.T) {
+func TestMainThreadIsNotGuestCPUTime(t *testing.T) {
 	if _, err := os.Stat("/proc/self/schedstat"); err != nil {
 		t.Fatal("not with this kernel:", err)
 	}
@@ -22,7 +22,7 @@ func TestFirstThreadIsNoWork(t *testing.T) {
 	}
 	defer func() { _ = shell.Wait() }()
 	_, _ = io.ReadAll(out) // the process has exited, but its CPU times remain until Wait
-	first, others := firstThreadTime(shell.Process.Pid), processorTime(shell.Process.Pid)
+	first, others := mainThreadCPUTime(shell.Process.Pid), guestCPUTime(shell.Process.Pid)
 	if first <= 0 || others < 0 || others > first/2 {
 		t.Errorf("its first thread took %v, and the others %v", first, others)
 	}

@@ -15,7 +15,7 @@ const (
 	longPass = 20 * time.Millisecond
 	// writeBehindTimeout is how long a checkpoint waits for a slow disk before it pauses the guest
 	// anyway.
-	writeBehindBound = 5 * time.Second
+	writeBehindTimeout = 5 * time.Second
 )
 
 // writeBehind writes back the dirty page cache of the guest's disks while the guest is still
@@ -31,14 +31,14 @@ func (p *Protector) writeBehind(ctx context.Context) {
 		for range 3 {
 			began := time.Now()
 			for _, path := range p.config.DiskFiles() {
-				writeOut(path)
+				writeBackFile(path)
 			}
 			if time.Since(began) < longPass {
 				return
 			}
 		}
 	})
-	ctx, cancel := context.WithTimeout(ctx, writeBehindBound)
+	ctx, cancel := context.WithTimeout(ctx, writeBehindTimeout)
 	defer cancel()
 	select {
 	case <-done:
@@ -48,7 +48,7 @@ func (p *Protector) writeBehind(ctx context.Context) {
 
 // writeBackFile writes back a file's dirty page cache, which costs nothing for a clean file. It
 // ignores errors, because QEMU's own sync still reports them.
-func writeOut(path string) {
+func writeBackFile(path string) {
 	file, err := os.Open(path)
 	if err != nil {
 		return

@@ -43,7 +43,7 @@ type Files struct {
 	Watch func(Change) error
 }
 
-func (f Files) ask(c Change) error {
+func (f Files) notify(c Change) error {
 	if f.Watch == nil {
 		return nil
 	}
@@ -60,7 +60,7 @@ func (f Files) Open(path string, flag int) (*File, error) {
 			change.Kind = Truncate
 		}
 		if change.Kind == Create || flag&os.O_TRUNC != 0 {
-			if err := f.ask(change); err != nil {
+			if err := f.notify(change); err != nil {
 				return nil, err
 			}
 		}
@@ -76,7 +76,7 @@ func (f Files) Open(path string, flag int) (*File, error) {
 // temporary file. After an error it leaves nothing new behind. The content survives a power loss if
 // fill syncs it, and the directory entry is durable after SyncDir. The caller closes the returned
 // file.
-func (f Files) Place(path string, fill func(*File) error) (*File, error) {
+func (f Files) WriteAtomic(path string, fill func(*File) error) (*File, error) {
 	temporary := path + TemporarySuffix
 	file, err := f.Open(temporary, os.O_CREATE|os.O_TRUNC)
 	if err != nil {
@@ -105,7 +105,7 @@ func (f Files) MakeDir(path string) error {
 			return err
 		}
 	}
-	if err := f.ask(Change{Kind: Mkdir, Path: path}); err != nil {
+	if err := f.notify(Change{Kind: Mkdir, Path: path}); err != nil {
 		return err
 	}
 	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -116,7 +116,7 @@ func (f Files) MakeDir(path string) error {
 
 // Rename renames a file. The new name is durable after SyncDir.
 func (f Files) Rename(from, to string) error {
-	if err := f.ask(Change{Kind: Rename, Path: from, To: to}); err != nil {
+	if err := f.notify(Change{Kind: Rename, Path: from, To: to}); err != nil {
 		return err
 	}
 	return os.Rename(from, to)
@@ -124,7 +124,7 @@ func (f Files) Rename(from, to string) error {
 
 // Remove removes a file.
 func (f Files) Remove(path string) error {
-	if err := f.ask(Change{Kind: Remove, Path: path}); err != nil {
+	if err := f.notify(Change{Kind: Remove, Path: path}); err != nil {
 		return err
 	}
 	return os.Remove(path)
@@ -132,7 +132,7 @@ func (f Files) Remove(path string) error {
 
 // SyncDir makes the entries of a directory durable.
 func (f Files) SyncDir(path string) error {
-	if err := f.ask(Change{Kind: SyncDir, Path: path}); err != nil {
+	if err := f.notify(Change{Kind: SyncDir, Path: path}); err != nil {
 		return err
 	}
 	dir, err := os.Open(path)

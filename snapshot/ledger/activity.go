@@ -29,13 +29,13 @@ type ActivityLog struct {
 	ahead  int64   // extra extents marked for a sequential writer
 	wake   chan struct{}
 
-	syncing sync.Mutex // held while sectors are written; taken before mu
-	file    *durable.File
+	syncMu sync.Mutex // held while sectors are written; taken before mu
+	file   *durable.File
 
 	mu      sync.Mutex
 	content []byte
 	dirty   map[int64]bool // sectors that differ from the file
-	hot     map[extent]*heat
+	hot     map[extent]*hotExtent
 	marked  uint64 // number of the latest batch of bit changes
 	synced  uint64 // number of the latest durable batch
 	era     uint64 // incremented for each new filter in QEMU
@@ -48,7 +48,7 @@ type extent struct {
 	index int64
 }
 
-type heat struct {
+type hotExtent struct {
 	batch    uint64
 	era      uint64 // last era in which the extent was marked or stayed hot
 	used     time.Time
@@ -71,13 +71,13 @@ func (l *Ledger) DropActivityLog() error {
 func (l *Ledger) NewActivityLog(disks []Disk, limit int64) (*ActivityLog, error) {
 	a := &ActivityLog{
 		ledger: l, id: rand.Text(), disks: disks, ahead: min(readAhead, limit/ExtentSize/8),
-		wake: make(chan struct{}, 1), dirty: map[int64]bool{}, hot: map[extent]*heat{},
+		wake: make(chan struct{}, 1), dirty: map[int64]bool{}, hot: map[extent]*hotExtent{},
 	}
 	var err error
 	if a.content, a.first, err = formatLog(a.id, disks); err != nil {
 		return nil, err
 	}
-	if a.file, err = l.place(l.logPath(), a.content); err != nil {
+	if a.file, err = l.writeFile(l.logPath(), a.content); err != nil {
 		return nil, err
 	}
 	return a, nil
@@ -108,7 +108,7 @@ func (a *ActivityLog) Mark(disk int, off, length int64) error {
 		e := extent{disk, index}
 		h := a.hot[e]
 		if h == nil {
-			h = &heat{batch: next}
+			h = &hotExtent{batch: next}
 			a.hot[e], a.marked = h, next
 			a.setBit(e, true)
 		}
@@ -139,8 +139,8 @@ func (a *ActivityLog) setBit(e extent, hot bool) {
 // sync writes the changed sectors, unless the batch is already durable. Concurrent writes share one
 // sync.
 func (a *ActivityLog) sync(batch uint64) error {
-	a.syncing.Lock()
-	defer a.syncing.Unlock()
+	a.syncMu.Lock()
+	defer a.syncMu.Unlock()
 	a.mu.Lock()
 	if failure := a.failure; failure != nil || batch <= a.synced {
 		a.mu.Unlock()
@@ -172,9 +172,9 @@ func (a *ActivityLog) sync(batch uint64) error {
 }
 
 // invalidate removes a log that no longer covers every write.
-func (a *ActivityLog) invalidate(why error) error {
+func (a *ActivityLog) invalidate(cause error) error {
 	a.mu.Lock()
-	a.failure, a.armed = cmp.Or(a.failure, why), false
+	a.failure, a.armed = cmp.Or(a.failure, cause), false
 	a.mu.Unlock()
 	a.signal()
 	return a.ledger.DropActivityLog()
@@ -211,7 +211,7 @@ func (a *ActivityLog) Err() error {
 
 // HotBytes returns the size of the hot set, and of the part that was not written since the given
 // time.
-func (a *ActivityLog) Hot(since time.Time) (all, idle int64) {
+func (a *ActivityLog) HotBytes(since time.Time) (all, idle int64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range a.hot {

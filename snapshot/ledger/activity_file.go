@@ -55,9 +55,9 @@ func formatLog(id string, disks []Disk) (content []byte, first []int64, err erro
 }
 
 var (
-	errNoLog      = errors.New("it had no activity log")
-	errVoidLog    = errors.New("its activity log was invalidated while no agent served it")
-	errDamagedLog = errors.New("its activity log is damaged or belongs to another run")
+	errNoLog          = errors.New("it had no activity log")
+	errInvalidatedLog = errors.New("its activity log was invalidated while no agent served it")
+	errDamagedLog     = errors.New("its activity log is damaged or belongs to another run")
 )
 
 // readActivityLog returns the hot extents of the log with this ID.
@@ -67,7 +67,7 @@ func readActivityLog(path, id string) (Maps, error) {
 	}
 	content, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errVoidLog
+		return nil, errInvalidatedLog
 	}
 	if err != nil {
 		return nil, fmt.Errorf("its activity log cannot be read: %w", err)

@@ -39,7 +39,7 @@ func (l *Ledger) find(id string) int {
 func (l *Ledger) Track(id string, disks []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.verify()
+	l.checkSeals()
 	l.fold()
 	s := &snapshot{id: id, changed: Maps{}, pending: true}
 	for _, disk := range disks {
@@ -50,21 +50,21 @@ func (l *Ledger) Track(id string, disks []string) {
 }
 
 // CommitSnapshot adds earlier writes to the changes of a completed snapshot, and stores them.
-func (l *Ledger) Keep(id string, earlier Maps) error {
+func (l *Ledger) CommitSnapshot(id string, earlier Maps) error {
 	l.mu.Lock()
 	tracked := l.find(id) >= 0
 	l.mu.Unlock()
 	if !tracked {
 		return nil
 	}
-	flushed := l.Flush() // a power loss must not undo data that the snapshot has read
+	flushErr := l.Flush() // a power loss must not undo data that the snapshot has read
 	return l.update(func() bool {
 		i := l.find(id)
 		if i < 0 {
 			return false
 		}
 		s := l.snapshots[i]
-		if flushed != nil {
+		if flushErr != nil {
 			l.snapshots = slices.Delete(l.snapshots, i, i+1)
 			return false
 		}
@@ -112,7 +112,7 @@ func (l *Ledger) snapshotIDs() (ids []string) {
 func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.verify()
+	l.checkSeals()
 	l.fold()
 	i := l.find(id)
 	if i < 0 || l.Lossy {
@@ -125,7 +125,7 @@ func (l *Ledger) Changed(id, disk string) (changed Set, known bool) {
 // AddDirtyBitmaps adds the content of QEMU's dirty bitmaps. A disk that is listed in disks but
 // missing from written had no bitmap, and its metadata is dropped. Unless mirrored is set, the
 // writes are also marked out of sync.
-func (l *Ledger) Absorb(disks []string, written Maps, mirrored bool) {
+func (l *Ledger) AddDirtyBitmaps(disks []string, written Maps, mirrored bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, disk := range disks {

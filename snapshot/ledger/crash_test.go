@@ -40,7 +40,7 @@ type image [modelChunks + 1]int
 type host struct {
 	*Ledger
 	dir           string
-	platter       *durabletest.Platter
+	simDisk       *durabletest.Disk
 	cache, stable image
 	left          *image // the image after the power loss; nil while the host is up
 	boots         int
@@ -62,7 +62,7 @@ type world struct {
 	log       *ActivityLog
 	unlocked  map[int]bool // keyed by extent
 	bitmap    Set
-	work      Set
+	dirty     Set
 	mirrored  bool
 	linked    bool
 	lossy     bool
@@ -70,21 +70,21 @@ type world struct {
 	snapshots map[string]image
 
 	links, partial int
-	wrong          error
+	violation      error
 }
 
 func (w *world) boot(h *host) {
 	h.boots++
 	dir, err := os.MkdirTemp(w.root, "")
 	must(w.t, err)
-	if h.platter == nil {
+	if h.simDisk == nil {
 		must(w.t, os.WriteFile(filepath.Join(dir, modelDisk), nil, 0o600))
 	} else {
-		h.platter.Leave(w.t, w.chance.Uint64N(4), dir)
+		h.simDisk.WriteCrashState(w.t, w.chance.Uint64N(4), dir)
 		h.cache, h.stable, h.left, h.undo = *h.left, *h.left, nil, nil
 	}
-	h.dir, h.platter = dir, durabletest.New(w.t, dir, 0, false)
-	watch := h.platter.Files().Watch
+	h.dir, h.simDisk = dir, durabletest.New(w.t, dir, 0, false)
+	watch := h.simDisk.Files().Watch
 	h.Ledger = open(Options{
 		Dir: dir, LogName: "log", Guest: "g", Boot: fmt.Sprint(h.boots), HasRun: h.hasRun, Log: slog.New(slog.DiscardHandler),
 		Path: func(disk string) string { return filepath.Join(dir, disk) },
@@ -106,7 +106,7 @@ func (w *world) step() bool {
 			if w.victims>>i&1 == 0 {
 				continue
 			}
-			h.platter.Cut()
+			h.simDisk.Crash()
 			h.left = new(h.stable)
 			for i := range h.left {
 				if w.chance.IntN(2) == 0 {
@@ -130,7 +130,7 @@ func (w *world) apply(chunk int) {
 	if _, logged := h.undo[chunk]; !logged && h.undo != nil {
 		h.undo[chunk] = h.cache[chunk]
 	}
-	h.Wrote(modelDisk, offsetOf(chunk), 1)
+	h.RecordWrite(modelDisk, offsetOf(chunk), 1)
 	w.put(h, chunk, w.owner.cache[chunk])
 }
 
@@ -146,11 +146,11 @@ func (w *world) write() {
 	if !w.mirrored {
 		return
 	}
-	w.owner.Wrote(modelDisk, offsetOf(chunk), 1)
+	w.owner.RecordWrite(modelDisk, offsetOf(chunk), 1)
 	if w.linked && up {
 		w.apply(chunk)
 	} else {
-		w.work.Add(offsetOf(chunk), 1)
+		w.dirty.Add(offsetOf(chunk), 1)
 	}
 }
 
@@ -174,7 +174,7 @@ func (w *world) cool() {
 	w.unlocked, w.bitmap = map[int]bool{}, Set{}
 	w.maybeWrite()
 	w.unlock()
-	w.owner.Record(Maps{modelDisk: w.work})
+	w.owner.SetOutOfSync(Maps{modelDisk: w.dirty})
 	_ = w.log.EndCooling()
 }
 
@@ -188,14 +188,14 @@ func (w *world) closeLog() {
 // start boots the guest and starts mirroring.
 func (w *world) start() {
 	h := w.owner
-	h.Verify()
+	h.CheckSeals()
 	h.hasRun = true
 	_ = h.BeginRun()
 	w.bitmap = Set{}
 	w.maybeWrite()
 	w.step()
-	h.Absorb([]string{modelDisk}, Maps{modelDisk: w.bitmap}, false)
-	w.work, w.mirrored = h.Bind(map[string]int64{modelDisk: modelSize})[modelDisk], true
+	h.AddDirtyBitmaps([]string{modelDisk}, Maps{modelDisk: w.bitmap}, false)
+	w.dirty, w.mirrored = h.Bind(map[string]int64{modelDisk: modelSize})[modelDisk], true
 	var err error
 	if w.log, err = h.NewActivityLog([]Disk{{modelDisk, modelSize}}, 0); err == nil {
 		w.unlocked = map[int]bool{}
@@ -209,8 +209,8 @@ func (w *world) stop(clean bool) {
 		w.write()
 	}
 	w.closeLog()
-	w.owner.Record(Maps{modelDisk: w.work})
-	w.owner.Exact(true)
+	w.owner.SetOutOfSync(Maps{modelDisk: w.dirty})
+	w.owner.SetExact(true)
 	_ = w.owner.EndRun(clean)
 }
 
@@ -218,7 +218,7 @@ func (w *world) link() {
 	if w.linked || !w.step() {
 		return
 	}
-	_, _ = w.replica.Receive()
+	_, _ = w.replica.BeginReceive()
 	if !w.step() {
 		return
 	}
@@ -227,14 +227,14 @@ func (w *world) link() {
 	report := w.replica.Report()
 	match, _ := w.owner.Match(report, false)
 	if w.links++; match.Generation == "" {
-		w.work.Add(0, modelSize)
+		w.dirty.Add(0, modelSize)
 	} else {
-		w.work.Union(match.Differs[modelDisk])
+		w.dirty.Union(match.Differs[modelDisk])
 		w.partial++
 	}
 	for chunk := range modelChunks {
-		if w.owner.cache[chunk] != w.replica.cache[chunk] && !has(w.work, chunk) {
-			w.wrong = fmt.Errorf("chunk %d differs, and is not compared", chunk)
+		if w.owner.cache[chunk] != w.replica.cache[chunk] && !has(w.dirty, chunk) {
+			w.violation = fmt.Errorf("chunk %d differs, and is not compared", chunk)
 		}
 	}
 	if w.step() {
@@ -245,7 +245,7 @@ func (w *world) link() {
 
 func (w *world) unlink() {
 	if w.linked = false; w.replica.left == nil && w.replica.Flush() == nil {
-		_ = w.replica.Rest()
+		_ = w.replica.EndReceive()
 	}
 }
 
@@ -254,24 +254,24 @@ func (w *world) resync() {
 	end := []int{modelChunks, modelChunks, w.random.IntN(modelChunks)}[w.random.IntN(3)]
 	var rest Set
 	for chunk := range modelChunks {
-		if has(w.work, chunk) && chunk >= end {
+		if has(w.dirty, chunk) && chunk >= end {
 			rest.Add(offsetOf(chunk), 1)
-		} else if has(w.work, chunk) && w.owner.cache[chunk] != w.replica.cache[chunk] {
+		} else if has(w.dirty, chunk) && w.owner.cache[chunk] != w.replica.cache[chunk] {
 			w.apply(chunk)
 		}
 	}
-	w.work = rest
+	w.dirty = rest
 }
 
 func (w *world) renew() {
 	missing := slices.DeleteFunc(w.owner.Snapshots(), func(id string) bool { return slices.Contains(w.passed, id) })
-	w.owner.Record(Maps{modelDisk: w.work})
+	w.owner.SetOutOfSync(Maps{modelDisk: w.dirty})
 	generation, _ := w.owner.Prepare()
 	if w.maybeWrite(); !w.step() {
 		return
 	}
-	proposal := w.owner.Propose(generation, Maps{modelDisk: w.work}, w.lossy, missing)
-	must(w.t, w.replica.Offer(proposal))
+	proposal := w.owner.Propose(generation, Maps{modelDisk: w.dirty}, w.lossy, missing)
+	must(w.t, w.replica.ImportProposal(proposal))
 	_, _ = w.owner.Flush(), w.replica.Flush()
 	w.maybeWrite()
 	if _, _ = w.replica.Accept(generation); w.step() {
@@ -285,7 +285,7 @@ func (w *world) snapshot() {
 	w.owner.Track(id, []string{modelDisk})
 	w.snapshots[id] = w.owner.cache
 	w.maybeWrite()
-	_ = w.owner.Keep(id, nil)
+	_ = w.owner.CommitSnapshot(id, nil)
 }
 
 // promote makes the replica the owner, at its last checkpoint if rollback is set.
@@ -295,7 +295,7 @@ func (w *world) promote(rollback bool) {
 	h.hasRun = true
 	for _, chunk := range slices.Sorted(maps.Keys(h.undo)) {
 		if rollback {
-			h.Diverged(modelDisk, offsetOf(chunk), 1)
+			h.RecordLocalWrite(modelDisk, offsetOf(chunk), 1)
 			w.put(h, chunk, h.undo[chunk])
 		}
 	}
@@ -361,7 +361,7 @@ func (w *world) checkChanges() {
 			changed, known := h.Changed(id, modelDisk)
 			for chunk := range modelChunks {
 				if known && h.cache[chunk] != w.snapshots[id][chunk] && !has(changed, chunk) {
-					w.wrong = fmt.Errorf("chunk %d differs from snapshot %s, and is not tracked", chunk, id)
+					w.violation = fmt.Errorf("chunk %d differs from snapshot %s, and is not tracked", chunk, id)
 				}
 			}
 		}
@@ -405,7 +405,7 @@ func play(t *testing.T, root string, m mutant, seed uint64, cutAt, victims int) 
 }
 
 // everyCut runs a scenario with a power loss at each step in turn, and returns the first violation.
-func everyCut(t *testing.T, m mutant, seed uint64) (links, partial int, wrong error) {
+func everyCut(t *testing.T, m mutant, seed uint64) (links, partial int, violation error) {
 	root := shmtest.TempDir(t)
 	for cutAt := 1; ; cutAt++ {
 		for victims := 1; victims <= 3; victims++ {
@@ -413,8 +413,8 @@ func everyCut(t *testing.T, m mutant, seed uint64) (links, partial int, wrong er
 			if w == nil {
 				return links, partial, nil
 			}
-			if links, partial = links+w.links, partial+w.partial; w.wrong != nil {
-				return links, partial, fmt.Errorf("seed %d, cut at step %d of hosts %02b: %w", seed, cutAt, victims, w.wrong)
+			if links, partial = links+w.links, partial+w.partial; w.violation != nil {
+				return links, partial, fmt.Errorf("seed %d, cut at step %d of hosts %02b: %w", seed, cutAt, victims, w.violation)
 			}
 		}
 	}

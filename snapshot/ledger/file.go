@@ -116,8 +116,8 @@ func (l *Ledger) encode(promoted bool) ([]byte, error) {
 // save stores the ledger. If that fails, as on a full disk, it removes the file instead.
 // An error means that an outdated file may remain.
 func (l *Ledger) save() error {
-	l.saving.Lock()
-	defer l.saving.Unlock()
+	l.saveMu.Lock()
+	defer l.saveMu.Unlock()
 	l.mu.Lock()
 	promoted := l.promoted && l.State != receiving
 	l.mu.Unlock()
@@ -149,16 +149,16 @@ func (l *Ledger) save() error {
 }
 
 func (l *Ledger) replace(path string, content []byte) error {
-	file, err := l.place(path, content)
+	file, err := l.writeFile(path, content)
 	if err != nil {
 		return err
 	}
 	return file.Close()
 }
 
-// writeFile durably creates or replaces a file, and returns it open.
-func (l *Ledger) place(path string, content []byte) (*durable.File, error) {
-	file, err := l.opts.Files.Place(path, func(file *durable.File) error {
+// writeFileAtomic durably creates or replaces a file, and returns it open.
+func (l *Ledger) writeFile(path string, content []byte) (*durable.File, error) {
+	file, err := l.opts.Files.WriteAtomic(path, func(file *durable.File) error {
 		if _, err := file.Write(content); err != nil {
 			return err
 		}

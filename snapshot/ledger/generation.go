@@ -40,26 +40,26 @@ type Match struct {
 
 // Match compares the owner's ledger with a replica's report, which is nil for a peer without
 // ledgers. Set noLostWrites if the replica is known to have lost no write.
-func (l *Ledger) Match(r *Report, unbroken bool) (m Match, err error) {
+func (l *Ledger) Match(r *Report, noLostWrites bool) (m Match, err error) {
 	err = l.update(func() bool {
-		m = l.match(r, unbroken)
+		m = l.match(r, noLostWrites)
 		l.next = nil
 		return m.Generation == "" && l.dropGeneration(m.Reason)
 	})
 	return m, err
 }
 
-func (l *Ledger) match(r *Report, unbroken bool) (m Match) {
+func (l *Ledger) match(r *Report, noLostWrites bool) (m Match) {
 	if r == nil {
 		return Match{Reason: "the peer runs a version without disk generations"}
 	}
 	if m.Reason = l.Reason; m.Reason == "" && r.Reason != "" {
 		m.Reason = "on the peer, " + r.Reason
 	}
-	theirs, bad := r.OutOfSync.decode()
-	unconfirmed, worse := r.Unconfirmed.decode()
+	theirs, theirsErr := r.OutOfSync.decode()
+	unconfirmed, unconfirmedErr := r.Unconfirmed.decode()
 	for _, id := range []string{l.Generation, l.Proposed} {
-		if id != "" && (id == r.Generation || id == r.Proposed) && errors.Join(bad, worse) == nil {
+		if id != "" && (id == r.Generation || id == r.Proposed) && errors.Join(theirsErr, unconfirmedErr) == nil {
 			m.Generation = id
 		}
 	}
@@ -83,7 +83,7 @@ func (l *Ledger) match(r *Report, unbroken bool) (m Match) {
 			s.Union(unconfirmed[disk])
 			l.addChanged(disk, s)
 		}
-		if r.Lossy && !unbroken {
+		if r.Lossy && !noLostWrites {
 			s.Union(l.unconfirmed[disk])
 		}
 		m.Differs[disk] = s
@@ -107,13 +107,13 @@ func (l *Ledger) Admit(generation string) error {
 }
 
 // SetOutOfSync replaces the out-of-sync map with the owner's current map. It does no I/O.
-func (l *Ledger) Record(outOfSync Maps) {
+func (l *Ledger) SetOutOfSync(outOfSync Maps) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.record(outOfSync)
+	l.setOutOfSync(outOfSync)
 }
 
-func (l *Ledger) record(outOfSync Maps) {
+func (l *Ledger) setOutOfSync(outOfSync Maps) {
 	for disk := range l.disks {
 		l.outOfSync[disk] = outOfSync[disk].Clone()
 		l.unconfirmed.union(disk, outOfSync[disk])
@@ -153,7 +153,7 @@ func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshot
 	}
 	l.fold()
 	l.next = Maps{}
-	l.record(outOfSync)
+	l.setOutOfSync(outOfSync)
 	p := &Proposal{Generation: generation, Snapshots: l.exportChanges(func(id string) bool { return slices.Contains(snapshots, id) }, outOfSync)}
 	if lossy {
 		p.Lost = l.unconfirmed.encode()
@@ -163,7 +163,7 @@ func (l *Ledger) Propose(generation string, outOfSync Maps, lossy bool, snapshot
 
 // ImportProposal adds the changed blocks of a proposal to the replica's ledger. Call it at the
 // proposal's position in the stream.
-func (l *Ledger) Offer(p *Proposal) error {
+func (l *Ledger) ImportProposal(p *Proposal) error {
 	lost, err := p.Lost.decode()
 	if err != nil {
 		return err
@@ -208,7 +208,7 @@ func (l *Ledger) Confirm(generation string) error {
 
 // IsConfirmed reports whether the ledger has a generation and no unconfirmed chunks, so that a new
 // generation is unnecessary.
-func (l *Ledger) Settled() bool {
+func (l *Ledger) IsConfirmed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fold()

@@ -24,7 +24,7 @@ type Options struct {
 	Path func(disk string) string
 	// ReferencedFiles, if set, returns the files that a disk's image refers to: external data
 	// files, which QEMU writes to, and backing files.
-	Others func(disk string) (data, backing []string)
+	ReferencedFiles func(disk string) (data, backing []string)
 	// HasRun is set if this host has run the guest from these files since they last became a
 	// replica. A failover stores that fact anyway, so it does not have to wait for the ledger as
 	// well.
@@ -49,7 +49,7 @@ type Ledger struct {
 	opts   Options
 	mutant mutant
 
-	saving sync.Mutex // held from encoding a record until it is stored; taken before mu
+	saveMu sync.Mutex // held from encoding a record until it is stored; taken before mu
 	stored bool       // the file may exist; guarded by saving
 
 	mu sync.Mutex
@@ -77,8 +77,8 @@ func open(opts Options, m mutant) *Ledger {
 	if opts.Stat == nil {
 		opts.Stat = statSeal
 	}
-	if opts.Others == nil {
-		opts.Others = func(string) (_, _ []string) { return nil, nil }
+	if opts.ReferencedFiles == nil {
+		opts.ReferencedFiles = func(string) (_, _ []string) { return nil, nil }
 	}
 	l := &Ledger{opts: opts, mutant: m}
 	l.reset("")
@@ -143,7 +143,7 @@ func (l *Ledger) Invalidate(reason string) error {
 
 // DropGeneration durably drops the generation, but keeps the changed blocks of snapshots. Use it
 // when this copy is intact but its differences from the other copy are unknown.
-func (l *Ledger) Distrust(reason string) error {
+func (l *Ledger) DropGeneration(reason string) error {
 	return l.update(func() bool { return l.dropGeneration(reason) })
 }
 
@@ -161,14 +161,14 @@ func (l *Ledger) dropGeneration(reason string) bool {
 }
 
 // RecordWrite records a write to this copy. It does no I/O.
-func (l *Ledger) Wrote(disk string, off, length int64) {
+func (l *Ledger) RecordWrite(disk string, off, length int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written.Add(disk, off, length)
 }
 
 // RecordLocalWrite records a write that the other copy does not receive, such as a rollback.
-func (l *Ledger) Diverged(disk string, off, length int64) {
+func (l *Ledger) RecordLocalWrite(disk string, off, length int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written.Add(disk, off, length)
@@ -194,7 +194,7 @@ func (l *Ledger) fold() {
 func (l *Ledger) Bind(sizes map[string]int64) Maps {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.verify()
+	l.checkSeals()
 	for disk, e := range l.disks {
 		if size, ok := sizes[disk]; !ok || size < e.Size {
 			l.forget(disk)
@@ -246,7 +246,7 @@ func (l *Ledger) Adopt() error {
 
 // SetExact declares whether every write of the running guest was recorded and no further write can
 // succeed. BeginRun clears the flag.
-func (l *Ledger) Exact(exact bool) {
+func (l *Ledger) SetExact(exact bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.exact = exact
@@ -273,7 +273,7 @@ func (l *Ledger) EndRun(clean bool) error {
 		if l.State != running {
 			return false
 		}
-		l.verify()
+		l.checkSeals()
 		switch {
 		case len(l.disks) == 0:
 		case err != nil:
@@ -307,12 +307,12 @@ func (l *Ledger) recover(hot Maps) {
 
 // BeginReceive durably records that the copy is a replica that streams may write to. It reports
 // whether an image was modified or replaced while it was sealed.
-func (l *Ledger) Receive() (tampered bool, err error) {
+func (l *Ledger) BeginReceive() (tampered bool, err error) {
 	if err := l.EndRun(false); err != nil {
 		return false, err
 	}
 	err = l.update(func() bool {
-		tampered = l.verify()
+		tampered = l.checkSeals()
 		store := tampered || l.State != receiving || !l.Replica || l.promoted || l.Boot != l.opts.Boot
 		l.State, l.Boot, l.Replica, l.promoted = receiving, l.opts.Boot, true, false
 		return store
@@ -321,7 +321,7 @@ func (l *Ledger) Receive() (tampered bool, err error) {
 }
 
 // EndReceive seals a replica. Its images must be flushed, and no stream may be writing.
-func (l *Ledger) Rest() error {
+func (l *Ledger) EndReceive() error {
 	return l.update(func() bool {
 		if l.State != receiving || l.promoted {
 			return false
@@ -336,13 +336,13 @@ func (l *Ledger) Rest() error {
 func (l *Ledger) Promote() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.verify(); l.Replica && l.State != running {
+	if l.checkSeals(); l.Replica && l.State != running {
 		l.State, l.promoted = receiving, true
 	}
 }
 
 // SealPromoted seals and stores the ledger of a promoted replica whose guest stays stopped.
-func (l *Ledger) Promoted() error {
+func (l *Ledger) SealPromoted() error {
 	return l.update(func() bool {
 		if l.State != receiving || !l.promoted {
 			return false
@@ -364,7 +364,7 @@ func (l *Ledger) Flush() error {
 	disks := maps.Clone(l.disks)
 	l.mu.Unlock()
 	for disk := range disks {
-		data, _ := l.opts.Others(disk)
+		data, _ := l.opts.ReferencedFiles(disk)
 		for _, path := range append(data, l.opts.Path(disk)) {
 			image, err := l.opts.Files.Open(path, 0)
 			if err == nil {
@@ -387,7 +387,7 @@ func (l *Ledger) NeedsVerification() bool {
 }
 
 // MarkVerified records that the two copies were compared in full.
-func (l *Ledger) Verified() error {
+func (l *Ledger) MarkVerified() error {
 	return l.update(func() (was bool) {
 		was, l.Unverified = l.Unverified, false
 		return was

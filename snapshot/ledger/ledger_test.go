@@ -24,16 +24,16 @@ func must(t testing.TB, err error) {
 const testSize = 1 << 30
 
 // testCopy is a ledger with one real image file.
-type copyOf struct {
+type testCopy struct {
 	*Ledger
 	t    *testing.T
 	opts Options
 	size int64
 }
 
-func newCopy(t *testing.T) *copyOf {
+func newCopy(t *testing.T) *testCopy {
 	dir := t.TempDir()
-	c := &copyOf{t: t, size: testSize, opts: Options{
+	c := &testCopy{t: t, size: testSize, opts: Options{
 		Dir: dir, LogName: "log", Guest: "g", Boot: "1", Log: slog.New(slog.DiscardHandler),
 		Path: func(disk string) string { return filepath.Join(dir, disk) },
 	}}
@@ -42,12 +42,12 @@ func newCopy(t *testing.T) *copyOf {
 	return c
 }
 
-func (c *copyOf) file(name string) string { return filepath.Join(c.opts.Dir, name) }
-func (c *copyOf) restart()                { c.Ledger = Open(c.opts) }
-func (c *copyOf) bind() Set               { return c.Bind(map[string]int64{"d": c.size})["d"] }
+func (c *testCopy) file(name string) string { return filepath.Join(c.opts.Dir, name) }
+func (c *testCopy) restart()                { c.Ledger = Open(c.opts) }
+func (c *testCopy) bind() Set               { return c.Bind(map[string]int64{"d": c.size})["d"] }
 
 // edit modifies the image in place and restores its mtime, as a user could.
-func (c *copyOf) edit() {
+func (c *testCopy) edit() {
 	before := statSeal(c.file("d"))
 	info, err := os.Stat(c.file("d"))
 	must(c.t, err)
@@ -57,10 +57,10 @@ func (c *copyOf) edit() {
 }
 
 // connect returns how many bytes a resync would compare, and the reason for a full resync.
-func connect(t *testing.T, owner, replica *copyOf) (bytes int64, reason string) {
+func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string) {
 	t.Helper()
 	work := owner.bind()
-	_, err := replica.Receive()
+	_, err := replica.BeginReceive()
 	must(t, err)
 	replica.bind()
 	match, err := owner.Match(replica.Report(), false)
@@ -74,16 +74,16 @@ func connect(t *testing.T, owner, replica *copyOf) (bytes int64, reason string) 
 	return bytes, match.Reason
 }
 
-func renew(t *testing.T, owner, replica *copyOf) {
+func renew(t *testing.T, owner, replica *testCopy) {
 	t.Helper()
 	generation, err := owner.Prepare()
-	must(t, errors.Join(err, replica.Offer(owner.Propose(generation, nil, false, owner.Snapshots()))))
+	must(t, errors.Join(err, replica.ImportProposal(owner.Propose(generation, nil, false, owner.Snapshots()))))
 	_, err = replica.Accept(generation)
 	must(t, errors.Join(err, owner.Confirm(generation)))
 }
 
 // inSync returns a running owner with one hot extent, its replica and its activity log.
-func inSync(t *testing.T) (owner, replica *copyOf, log *ActivityLog) {
+func inSync(t *testing.T) (owner, replica *testCopy, log *ActivityLog) {
 	owner, replica = newCopy(t), newCopy(t)
 	must(t, owner.BeginRun())
 	connect(t, owner, replica)
@@ -96,10 +96,10 @@ func inSync(t *testing.T) (owner, replica *copyOf, log *ActivityLog) {
 	return owner, replica, log
 }
 
-func TestWhatIsCompared(t *testing.T) {
-	shutDown := func(owner, replica *copyOf) {
-		owner.Exact(true)
-		must(t, errors.Join(owner.EndRun(true), replica.Rest()))
+func TestResyncSizeAfterEachEvent(t *testing.T) {
+	shutDown := func(owner, replica *testCopy) {
+		owner.SetExact(true)
+		must(t, errors.Join(owner.EndRun(true), replica.EndReceive()))
 	}
 	flip := func(path string) {
 		raw, err := os.ReadFile(path)
@@ -109,41 +109,41 @@ func TestWhatIsCompared(t *testing.T) {
 	}
 	for _, c := range []struct {
 		event  string
-		happen func(owner, replica *copyOf)
+		happen func(owner, replica *testCopy)
 		bytes  int64
 		reason string
 	}{
 		{"clean stop", shutDown, 0, ""},
-		{"crash", func(_, _ *copyOf) {}, ExtentSize, ""},
-		{"exit with an unmirrored write", func(o, _ *copyOf) { must(t, o.EndRun(true)) }, ExtentSize, ""},
-		{"growth", func(o, r *copyOf) { shutDown(o, r); o.size, r.size = 2*testSize, 2*testSize }, testSize, ""},
-		{"edit of the disk", func(o, r *copyOf) { shutDown(o, r); o.edit() }, testSize, "modified outside"},
-		{"edit of the replica", func(o, r *copyOf) { shutDown(o, r); r.edit() }, testSize, "on the peer, the file of disk d was modified"},
-		{"edit by vmctl", func(o, r *copyOf) { shutDown(o, r); o.edit(); must(t, o.Reseal("d")) }, 0, ""},
-		{"edit after a power cut", func(o, _ *copyOf) {
+		{"crash", func(_, _ *testCopy) {}, ExtentSize, ""},
+		{"exit with an unmirrored write", func(o, _ *testCopy) { must(t, o.EndRun(true)) }, ExtentSize, ""},
+		{"growth", func(o, r *testCopy) { shutDown(o, r); o.size, r.size = 2*testSize, 2*testSize }, testSize, ""},
+		{"edit of the disk", func(o, r *testCopy) { shutDown(o, r); o.edit() }, testSize, "modified outside"},
+		{"edit of the replica", func(o, r *testCopy) { shutDown(o, r); r.edit() }, testSize, "on the peer, the file of disk d was modified"},
+		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.Reseal("d")) }, 0, ""},
+		{"edit after a power cut", func(o, _ *testCopy) {
 			for o.opts.Boot, o.opts.Booted = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.Booted.UnixNano(); {
 				o.edit()
 			}
 		}, testSize, "modified outside"},
-		{"another file", func(o, _ *copyOf) {
+		{"another file", func(o, _ *testCopy) {
 			must(t, errors.Join(os.WriteFile(o.file("new"), []byte("data"), 0o600), os.Rename(o.file("new"), o.file("d"))))
 		}, testSize, "another file"},
-		{"damaged ledger", func(o, _ *copyOf) { flip(o.file(fileName)) }, testSize, "damaged"},
-		{"foreign ledger", func(o, _ *copyOf) { o.opts.Guest = "other" }, testSize, "another guest"},
-		{"damaged log", func(o, _ *copyOf) { flip(o.file("log")) }, testSize, "activity log is damaged"},
-		{"foreign log", func(o, _ *copyOf) {
+		{"damaged ledger", func(o, _ *testCopy) { flip(o.file(fileName)) }, testSize, "damaged"},
+		{"foreign ledger", func(o, _ *testCopy) { o.opts.Guest = "other" }, testSize, "another guest"},
+		{"damaged log", func(o, _ *testCopy) { flip(o.file("log")) }, testSize, "activity log is damaged"},
+		{"foreign log", func(o, _ *testCopy) {
 			other, _, _ := inSync(t)
 			must(t, os.Rename(other.file("log"), o.file("log")))
 		}, testSize, "another run"},
-		{"log removed by the guard", func(o, _ *copyOf) { must(t, os.Remove(o.file("log"))) }, testSize, "no agent served it"},
-		{"no filter", func(o, _ *copyOf) { must(t, errors.Join(o.DropActivityLog(), o.Save())) }, testSize, "no activity log"},
-		{"replica of the release", func(_, r *copyOf) { must(t, os.Remove(r.file(fileName))) }, testSize, "version without"},
-		{"replica of an older generation", func(o, r *copyOf) {
+		{"log removed by the guard", func(o, _ *testCopy) { must(t, os.Remove(o.file("log"))) }, testSize, "no agent served it"},
+		{"no filter", func(o, _ *testCopy) { must(t, errors.Join(o.DropActivityLog(), o.Save())) }, testSize, "no activity log"},
+		{"replica of the release", func(_, r *testCopy) { must(t, os.Remove(r.file(fileName))) }, testSize, "version without"},
+		{"replica of an older generation", func(o, r *testCopy) {
 			old, err := os.ReadFile(r.file(fileName))
 			renew(t, o, r)
 			must(t, errors.Join(err, os.WriteFile(r.file(fileName), old, 0o600)))
 		}, testSize, "another generation"},
-		{"stream of the release", func(_, r *copyOf) { must(t, r.Admit("")) }, testSize, "version without"},
+		{"stream of the release", func(_, r *testCopy) { must(t, r.Admit("")) }, testSize, "version without"},
 	} {
 		owner, replica, _ := inSync(t)
 		c.happen(owner, replica)
@@ -166,7 +166,7 @@ func TestUncleanEndNeedsVerification(t *testing.T) {
 	if owner.restart(); !owner.NeedsVerification() {
 		t.Fatal("the owner has forgotten the replica's unclean end")
 	}
-	must(t, owner.Verified())
+	must(t, owner.MarkVerified())
 	if owner.restart(); owner.NeedsVerification() {
 		t.Error("the verification is due again")
 	}
@@ -213,7 +213,7 @@ func TestSequentialWriterGetsReadAhead(t *testing.T) {
 	}
 	log.BeginCooling(3*ExtentSize, time.Time{})
 	must(t, log.EndCooling())
-	if hot, _ := log.Hot(time.Time{}); hot != 3*ExtentSize {
+	if hot, _ := log.HotBytes(time.Time{}); hot != 3*ExtentSize {
 		t.Errorf("%d bytes are hot after a cooling to three extents", hot)
 	}
 }
@@ -221,11 +221,11 @@ func TestSequentialWriterGetsReadAhead(t *testing.T) {
 func TestChangedBlocksFollowTheReplica(t *testing.T) {
 	owner, replica, _ := inSync(t)
 	owner.Track("s", []string{"d"})
-	owner.Wrote("d", 0, 1)
-	must(t, owner.Keep("s", nil))
+	owner.RecordWrite("d", 0, 1)
+	must(t, owner.CommitSnapshot("s", nil))
 	renew(t, owner, replica)
-	replica.Wrote("d", 10*ChunkSize, 1)
-	must(t, replica.Rest())
+	replica.RecordWrite("d", 10*ChunkSize, 1)
+	must(t, replica.EndReceive())
 	replica.restart()
 	if changed, known := replica.Changed("s", "d"); !known || !slices.Equal(chunksOf(changed, testSize), []int64{0, 10}) {
 		t.Errorf("chunks %v have changed, known: %t", chunksOf(changed, testSize), known)
@@ -236,19 +236,19 @@ func TestChangedBlocksFollowTheReplica(t *testing.T) {
 	}
 }
 
-func TestSealCoversTheFilesThatAnImageNames(t *testing.T) {
+func TestSealCoversReferencedFiles(t *testing.T) {
 	for _, c := range []struct {
 		change  string
-		apply   func(named *copyOf)
+		apply   func(named *testCopy)
 		backing bool
 		differs bool
 	}{
-		{"edit of the data file", (*copyOf).edit, false, true},
-		{"new mtime of the backing file", func(n *copyOf) { must(t, os.Chtimes(n.file("d"), time.Time{}, time.Unix(1, 0))) }, true, true},
-		{"new mode of the backing file", func(n *copyOf) { must(t, os.Chmod(n.file("d"), 0o644)) }, true, false},
+		{"edit of the data file", (*testCopy).edit, false, true},
+		{"new mtime of the backing file", func(n *testCopy) { must(t, os.Chtimes(n.file("d"), time.Time{}, time.Unix(1, 0))) }, true, true},
+		{"new mode of the backing file", func(n *testCopy) { must(t, os.Chmod(n.file("d"), 0o644)) }, true, false},
 	} {
 		image, named := newCopy(t), newCopy(t)
-		image.opts.Others = func(string) (data, backing []string) {
+		image.opts.ReferencedFiles = func(string) (data, backing []string) {
 			if c.backing {
 				return nil, []string{named.file("d")}
 			}
@@ -256,7 +256,7 @@ func TestSealCoversTheFilesThatAnImageNames(t *testing.T) {
 		}
 		image.restart()
 		image.Track("snapshot", []string{"d"})
-		must(t, image.Keep("snapshot", nil))
+		must(t, image.CommitSnapshot("snapshot", nil))
 		c.apply(named)
 		if _, known := image.Changed("snapshot", "d"); known == c.differs {
 			t.Errorf("%s: the changed blocks are known: %t", c.change, known)

@@ -26,7 +26,7 @@ func statSeal(path string) Seal {
 // stat returns the combined seal of all files of a disk.
 func (l *Ledger) stat(disk string) Seal {
 	seal := l.opts.Stat(l.opts.Path(disk))
-	data, backing := l.opts.Others(disk)
+	data, backing := l.opts.ReferencedFiles(disk)
 	for _, path := range data {
 		other := l.opts.Stat(path)
 		seal = Seal{seal.File + " " + other.File, max(seal.Changed, other.Changed)}
@@ -48,19 +48,19 @@ func (l *Ledger) seal() {
 }
 
 // CheckSeals drops the metadata of disks whose images were replaced, or modified while sealed.
-func (l *Ledger) Verify() {
+func (l *Ledger) CheckSeals() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.verify()
+	l.checkSeals()
 }
 
-func (l *Ledger) verify() (tampered bool) {
+func (l *Ledger) checkSeals() (tampered bool) {
 	for disk, e := range l.disks {
 		switch now := l.stat(disk); {
 		case now.File != e.Seal.File || now.File == "":
 			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
 		case l.State == idle && now.Changed != e.Seal.Changed:
-			l.Reason = modified(disk)
+			l.Reason = modifiedReason(disk)
 		default:
 			continue
 		}
@@ -70,7 +70,7 @@ func (l *Ledger) verify() (tampered bool) {
 	return tampered
 }
 
-func modified(disk string) string {
+func modifiedReason(disk string) string {
 	return fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk)
 }
 
@@ -83,7 +83,7 @@ func (l *Ledger) checkSinceBoot() {
 	}
 	for disk := range l.disks {
 		if l.stat(disk).Changed >= booted {
-			l.Reason = modified(disk)
+			l.Reason = modifiedReason(disk)
 			l.forget(disk)
 		}
 	}

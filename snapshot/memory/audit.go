@@ -6,19 +6,19 @@ import "fmt"
 // hashes. It reports whether it reached the end of memory, in which case the next call starts over.
 // If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and the
 // guest falls back to hashing, which repairs every destination.
-func (c *Copy) Audit(bytes int64) (end bool, err error) {
-	r := newReader(hashKey)
+func (c *Copier) Audit(bytes int64) (end bool, err error) {
+	r := newBlockReader(hashKey)
 	defer r.release()
 	for ; bytes > 0; bytes -= blockSize {
-		block, err := c.hashes.nextUsed(c.image, c.audited)
+		block, err := c.hashes.nextUsed(c.image, c.auditNext)
 		if err != nil {
 			return false, err
 		}
-		if block == c.image.blocks() || c.all || !c.Tracked() {
-			c.audited = 0
+		if block == c.image.blocks() || c.all || !c.IsTracked() {
+			c.auditNext = 0
 			return true, nil
 		}
-		c.audited = block + 1
+		c.auditNext = block + 1
 		if err := c.auditBlock(r, block); err != nil {
 			return false, err
 		}
@@ -27,9 +27,9 @@ func (c *Copy) Audit(bytes int64) (end bool, err error) {
 }
 
 // RewindAudit makes the next Audit start at the first page.
-func (c *Copy) RewindAudit() { c.audited = 0 }
+func (c *Copier) RewindAudit() { c.auditNext = 0 }
 
-func (c *Copy) auditBlock(r *reader, block uint64) error {
+func (c *Copier) auditBlock(r *blockReader, block uint64) error {
 	known, suspects := c.hashes.of(block), c.pending.mask(block)&^c.pending.words[block]
 	// Check twice, because the balloon may have been clearing a page during the first pass.
 	for range 2 {
@@ -47,8 +47,8 @@ func (c *Copy) auditBlock(r *reader, block uint64) error {
 		}
 	}
 	for n := range bitsOf(suspects) {
-		err := fmt.Errorf("%w (at %#x of the RAM file)", ErrMissed, block*blockSize+n*PageSize)
-		c.log.distrust(err)
+		err := fmt.Errorf("%w (at %#x of the RAM file)", ErrMissedWrite, block*blockSize+n*PageSize)
+		c.log.disableTracker(err)
 		return err
 	}
 	return nil

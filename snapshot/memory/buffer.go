@@ -10,12 +10,12 @@ import (
 // Buffer holds changed pages until they are sent. Copying a page again reuses its slot. The
 // buffer's memory is outside the Go heap and is allocated on first use.
 type Buffer struct {
-	pages *Delta
-	slots map[uint64]int // page number to offset in data; a page without a slot is all zeros
-	data  []byte
-	used  int
-	warm  int // bytes used by recent rounds, which stay allocated
-	held  atomic.Int64
+	pages     *PageSet
+	slots     map[uint64]int // page number to offset in data; a page without a slot is all zeros
+	data      []byte
+	used      int
+	warm      int // bytes used by recent rounds, which stay allocated
+	allocated atomic.Int64
 }
 
 func newBuffer(image *Image) (*Buffer, error) {
@@ -23,36 +23,36 @@ func newBuffer(image *Image) (*Buffer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("reserve addresses for a buffer of dirty pages: %w", err)
 	}
-	return &Buffer{pages: NewDelta(image.Pages()), slots: map[uint64]int{}, data: data}, nil
+	return &Buffer{pages: NewPageSet(image.Pages()), slots: map[uint64]int{}, data: data}, nil
 }
 
 // Pages returns the set of pages in the buffer.
-func (b *Buffer) Pages() *Delta { return b.pages }
+func (b *Buffer) Pages() *PageSet { return b.pages }
 
 // Used returns how many bytes the buffered pages occupy. Zero pages occupy none.
 func (b *Buffer) Used() int64 { return int64(b.used) }
 
 // Allocated returns how many bytes of memory the buffer has allocated. It is safe for concurrent
 // use.
-func (b *Buffer) Held() int64 { return b.held.Load() }
+func (b *Buffer) Allocated() int64 { return b.allocated.Load() }
 
 // slot returns the slice to copy a page into, or nil for a zero page that has no slot.
 func (b *Buffer) slot(page uint64, zero bool) []byte {
-	at, has := b.slots[page]
+	offset, has := b.slots[page]
 	if !has {
 		if zero {
 			return nil
 		}
-		at, b.used = b.used, b.used+PageSize
-		b.slots[page] = at
-		b.held.Store(max(b.held.Load(), int64(b.used)))
+		offset, b.used = b.used, b.used+PageSize
+		b.slots[page] = offset
+		b.allocated.Store(max(b.allocated.Load(), int64(b.used)))
 	}
-	return b.data[at : at+PageSize]
+	return b.data[offset : offset+PageSize]
 }
 
 func (b *Buffer) page(page uint64) []byte {
-	if at, has := b.slots[page]; has {
-		return b.data[at : at+PageSize]
+	if offset, has := b.slots[page]; has {
+		return b.data[offset : offset+PageSize]
 	}
 	return zeroPage[:]
 }
@@ -69,17 +69,17 @@ func (b *Buffer) Reset() {
 
 // Trim frees the memory that recent rounds have not used, and all unused memory above limit bytes.
 // Retaining some memory avoids page faults during the next pause.
-func (b *Buffer) Trim(most int64) {
+func (b *Buffer) Trim(limit int64) {
 	const step = 1 << 20
-	b.warm = min(b.warm-b.warm/8, int(most))
+	b.warm = min(b.warm-b.warm/8, int(limit))
 	keep := (max(b.warm, b.used) + step - 1) / step * step
-	if held := int(b.held.Load()); held > keep {
-		_ = unix.Madvise(b.data[keep:held], unix.MADV_DONTNEED) // cannot fail for this mapping
-		b.held.Store(int64(keep))
+	if allocated := int(b.allocated.Load()); allocated > keep {
+		_ = unix.Madvise(b.data[keep:allocated], unix.MADV_DONTNEED) // cannot fail for this mapping
+		b.allocated.Store(int64(keep))
 	}
 }
 
 func (b *Buffer) close() error {
-	b.held.Store(0)
+	b.allocated.Store(0)
 	return unix.Munmap(b.data)
 }

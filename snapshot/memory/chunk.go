@@ -16,25 +16,25 @@ import (
 //	per run: u64 first page, u32 page count with the top bit set for zero pages
 //	payload: the pages of the non-zero runs, in order
 const (
-	chunkVersion = 1
-	chunkHeader  = 8 + 4 + 3*4
-	runSize      = 12
-	flagZstd     = 1
-	flagS2       = 2
-	zeroBit      = 1 << 31
+	chunkVersion    = 1
+	chunkHeaderSize = 8 + 4 + 3*4
+	runSize         = 12
+	flagZstd        = 1
+	flagS2          = 2
+	zeroBit         = 1 << 31
 
 	// maxRuns limits the runs in a chunk. The payload limit is not enough, because zero runs have
 	// no payload.
 	maxRuns = 1024
 
 	// MaxChunkSize is the maximum size of an encoded chunk in bytes.
-	MaxChunk = chunkHeader + maxRuns*runSize + blockSize
+	MaxChunkSize = chunkHeaderSize + maxRuns*runSize + blockSize
 )
 
 // Errors for a damaged chunk and for pages outside the image.
 var (
-	ErrChunk  = errors.New("damaged chunk of guest RAM")
-	ErrBounds = errors.New("pages outside the guest's RAM")
+	ErrCorruptChunk = errors.New("damaged chunk of guest RAM")
+	ErrOutOfRange   = errors.New("pages outside the guest's RAM")
 )
 
 // Chunk is an encoded batch of pages: up to 256 KiB of data and any number of zero pages. A chunk
@@ -48,7 +48,7 @@ func (c Chunk) sum() uint64 { return binary.LittleEndian.Uint64(c) }
 func (c Chunk) PageBytes() int { return int(binary.LittleEndian.Uint32(c[20:])) }
 
 // chunkRun is one run of a decoded chunk.
-type part struct {
+type chunkRun struct {
 	Run
 	zero bool
 }
@@ -56,11 +56,11 @@ type part struct {
 // parseChunk validates everything except the compressed data: the checksum, the lengths, and that
 // all runs lie inside an image of the given number of pages. It appends the runs to parts, and
 // returns the payload as stored and its uncompressed size.
-func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, raw int, err error) {
-	bad := func(format string, args ...any) ([]part, []byte, int, error) {
-		return parts, nil, 0, fmt.Errorf("%w: %s", ErrChunk, fmt.Sprintf(format, args...))
+func parseChunk(chunk Chunk, pages uint64, parts []chunkRun) (_ []chunkRun, payload []byte, raw int, err error) {
+	bad := func(format string, args ...any) ([]chunkRun, []byte, int, error) {
+		return parts, nil, 0, fmt.Errorf("%w: %s", ErrCorruptChunk, fmt.Sprintf(format, args...))
 	}
-	if len(chunk) < chunkHeader || len(chunk) > MaxChunk {
+	if len(chunk) < chunkHeaderSize || len(chunk) > MaxChunkSize {
 		return bad("%d bytes", len(chunk))
 	}
 	if sum := xxhash.Sum64(chunk[8:]); sum != chunk.sum() {
@@ -72,16 +72,16 @@ func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, r
 	runs := binary.LittleEndian.Uint32(chunk[12:])
 	stored := binary.LittleEndian.Uint32(chunk[16:])
 	size := binary.LittleEndian.Uint32(chunk[20:])
-	if runs > maxRuns || size > blockSize || int(runs)*runSize+int(stored) != len(chunk)-chunkHeader {
+	if runs > maxRuns || size > blockSize || int(runs)*runSize+int(stored) != len(chunk)-chunkHeaderSize {
 		return bad("%d runs, %d bytes stored for %d", runs, stored, size)
 	}
-	list, filled := chunk[chunkHeader:chunkHeader+int(runs)*runSize], uint64(0)
+	list, filled := chunk[chunkHeaderSize:chunkHeaderSize+int(runs)*runSize], uint64(0)
 	for ; len(list) > 0; list = list[runSize:] {
-		p := part{Run: Run{First: binary.LittleEndian.Uint64(list)}}
+		p := chunkRun{Run: Run{First: binary.LittleEndian.Uint64(list)}}
 		count := binary.LittleEndian.Uint32(list[8:])
 		p.zero, p.Count = count&zeroBit != 0, uint64(count&^zeroBit)
 		if p.Count == 0 || p.Count > pages || p.First > pages-p.Count {
-			return parts, nil, 0, fmt.Errorf("chunk with pages %d+%d of %d: %w", p.First, p.Count, pages, ErrBounds)
+			return parts, nil, 0, fmt.Errorf("chunk with pages %d+%d of %d: %w", p.First, p.Count, pages, ErrOutOfRange)
 		}
 		if !p.zero {
 			filled += p.Count * PageSize
@@ -91,7 +91,7 @@ func parse(chunk Chunk, pages uint64, parts []part) (_ []part, payload []byte, r
 	if filled != uint64(size) || (chunk[9] == 0 && stored != size) {
 		return bad("%d bytes of pages announced, %d in its runs, %d stored", size, filled, stored)
 	}
-	return parts, chunk[chunkHeader+int(runs)*runSize:], int(size), nil
+	return parts, chunk[chunkHeaderSize+int(runs)*runSize:], int(size), nil
 }
 
 // Digest is a running checksum over a sequence of chunks. Sender and receiver get the same value

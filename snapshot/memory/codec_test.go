@@ -13,7 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-func encode(t testing.TB, c *Copy, opts EncodeOptions) ([]Chunk, Summary) {
+func encode(t testing.TB, c *Copier, opts EncodeOptions) ([]Chunk, Summary) {
 	t.Helper()
 	e, err := NewEncoder()
 	if err != nil {
@@ -52,7 +52,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 	for seed := range uint64(8) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		g := newGuest(t, size)
-		c := g.copy(t, nil)
+		c := g.newCopier(t, nil)
 		path := filepath.Join(t.TempDir(), "peer")
 		peer, err := Create(path, size)
 		if err != nil {
@@ -70,9 +70,9 @@ func TestPeerFollowsTheSource(t *testing.T) {
 			if rng.IntN(3) == 0 {
 				continue // this checkpoint is lost, so its pages are sent with the next
 			}
-			chunks, sum := encode(t, c, EncodeOptions{Compress: seed%2 == 0, Quick: func() bool { return seed%4 == 0 }})
-			if sum.Pages+sum.Zeros != c.buffer.pages.Pages() || sum.Chunks != uint64(len(chunks)) {
-				t.Fatalf("summary %+v for %d pages in %d chunks", sum, c.buffer.pages.Pages(), len(chunks))
+			chunks, sum := encode(t, c, EncodeOptions{Compress: seed%2 == 0, UseS2: func() bool { return seed%4 == 0 }})
+			if sum.Pages+sum.Zeros != c.buffer.pages.Len() || sum.Chunks != uint64(len(chunks)) {
+				t.Fatalf("summary %+v for %d pages in %d chunks", sum, c.buffer.pages.Len(), len(chunks))
 			}
 			if digest := apply(t, chunks, peer, c.image.Pages()); digest.Sum() != sum.Checksum {
 				t.Fatal("digest differs")
@@ -88,7 +88,7 @@ func TestPeerFollowsTheSource(t *testing.T) {
 
 func TestDigestSeesOrderLossAndChange(t *testing.T) {
 	g := newGuest(t, 4<<20)
-	c := g.copy(t, nil)
+	c := g.newCopier(t, nil)
 	scribble(rand.New(rand.NewPCG(6, 6)), g.ram, 900)
 	catchUp(t, c)
 	chunks, sum := encode(t, c, EncodeOptions{})
@@ -111,7 +111,7 @@ func TestDigestSeesOrderLossAndChange(t *testing.T) {
 // valid checksum but invalid content is rejected.
 func TestDamagedChunksAreRefused(t *testing.T) {
 	g := newGuest(t, 1<<20)
-	c := g.copy(t, nil)
+	c := g.newCopier(t, nil)
 	g.page(3)[9], g.page(4)[9] = 1, 2
 	catchUp(t, c)
 	for _, compress := range []bool{false, true} {
@@ -124,12 +124,12 @@ func TestDamagedChunksAreRefused(t *testing.T) {
 		for i := range min(len(chunks[0])*8, 4096) {
 			bad := slices.Clone(chunks[0])
 			bad[i/8] ^= 1 << (i % 8)
-			if err := d.Check(bad, nil); !errors.Is(err, ErrChunk) {
+			if err := d.Check(bad, nil); !errors.Is(err, ErrCorruptChunk) {
 				t.Fatalf("bit %d: %v", i, err)
 			}
 		}
 		for n := range chunks[0] {
-			if err := d.Check(chunks[0][:n], nil); !errors.Is(err, ErrChunk) {
+			if err := d.Check(chunks[0][:n], nil); !errors.Is(err, ErrCorruptChunk) {
 				t.Fatalf("cut at %d: %v", n, err)
 			}
 		}
@@ -143,16 +143,16 @@ func TestDamagedChunksAreRefused(t *testing.T) {
 			chunk Chunk
 			want  error
 		}{
-			"page outside":   {resum(func(c Chunk) { c[chunkHeader+1] = 1 }), ErrBounds},
-			"index overflow": {resum(func(c Chunk) { binary.LittleEndian.PutUint64(c[chunkHeader:], 1<<64-1) }), ErrBounds},
-			"empty run":      {resum(func(c Chunk) { c[chunkHeader+8] = 0 }), ErrBounds},
-			"longer run":     {resum(func(c Chunk) { c[chunkHeader+8]++ }), ErrChunk},
-			"zero run":       {resum(func(c Chunk) { c[chunkHeader+11] = 0x80 }), ErrChunk},
-			"version":        {resum(func(c Chunk) { c[8]++ }), ErrChunk},
-			"flags":          {resum(func(c Chunk) { c[9] |= 2 }), ErrChunk},
-			"runs":           {resum(func(c Chunk) { c[12]++ }), ErrChunk},
-			"size":           {resum(func(c Chunk) { c[21]++ }), ErrChunk},
-			"zstd flag":      {resum(func(c Chunk) { c[9] ^= 1 }), ErrChunk},
+			"page outside":   {resum(func(c Chunk) { c[chunkHeaderSize+1] = 1 }), ErrOutOfRange},
+			"index overflow": {resum(func(c Chunk) { binary.LittleEndian.PutUint64(c[chunkHeaderSize:], 1<<64-1) }), ErrOutOfRange},
+			"empty run":      {resum(func(c Chunk) { c[chunkHeaderSize+8] = 0 }), ErrOutOfRange},
+			"longer run":     {resum(func(c Chunk) { c[chunkHeaderSize+8]++ }), ErrCorruptChunk},
+			"zero run":       {resum(func(c Chunk) { c[chunkHeaderSize+11] = 0x80 }), ErrCorruptChunk},
+			"version":        {resum(func(c Chunk) { c[8]++ }), ErrCorruptChunk},
+			"flags":          {resum(func(c Chunk) { c[9] |= 2 }), ErrCorruptChunk},
+			"runs":           {resum(func(c Chunk) { c[12]++ }), ErrCorruptChunk},
+			"size":           {resum(func(c Chunk) { c[21]++ }), ErrCorruptChunk},
+			"zstd flag":      {resum(func(c Chunk) { c[9] ^= 1 }), ErrCorruptChunk},
 		} {
 			if err := d.Check(tc.chunk, nil); !errors.Is(err, tc.want) {
 				t.Errorf("%s (compress %v): %v", name, compress, err)
@@ -163,13 +163,13 @@ func TestDamagedChunksAreRefused(t *testing.T) {
 
 func FuzzDecoder(f *testing.F) {
 	g := newGuest(f, 1<<20)
-	c := g.copy(f, nil)
+	c := g.newCopier(f, nil)
 	g.page(3)[5], g.page(4)[6], g.page(9)[0] = 1, 2, 3 // small seeds: fuzzing is slow on large ones
 	catchUp(f, c)
 	_ = c.buffer.pages.Add(Run{100, 50})
 	for _, compress := range []bool{false, true} {
 		chunks, _ := encode(f, c, EncodeOptions{Compress: compress})
-		quick, _ := encode(f, c, EncodeOptions{Compress: compress, Quick: func() bool { return true }})
+		quick, _ := encode(f, c, EncodeOptions{Compress: compress, UseS2: func() bool { return true }})
 		chunks = append(chunks, quick...)
 		f.Add([]byte(chunks[0]), false)
 		f.Add([]byte(chunks[0][8:]), true)
@@ -185,7 +185,7 @@ func FuzzDecoder(f *testing.F) {
 			binary.LittleEndian.PutUint64(data, xxhash.Sum64(data[8:]))
 		}
 		checked := d.Check(data, nil)
-		target := &bounded{t: t}
+		target := &boundsCheckingTarget{t: t}
 		if err := d.Apply(data, target); (err == nil) != (checked == nil) {
 			t.Fatalf("check says %v, apply %v", checked, err)
 		}
@@ -196,16 +196,16 @@ func FuzzDecoder(f *testing.F) {
 }
 
 // boundsCheckingTarget is a Target that fails the test on a write outside the first 1 MiB.
-type bounded struct {
+type boundsCheckingTarget struct {
 	t      *testing.T
 	writes int
 }
 
-func (b *bounded) WriteAt(p []byte, off int64) (int, error) {
+func (b *boundsCheckingTarget) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), b.Zero(off, int64(len(p)))
 }
 
-func (b *bounded) Zero(off, length int64) error {
+func (b *boundsCheckingTarget) Zero(off, length int64) error {
 	b.writes++
 	if off < 0 || length <= 0 || off > 1<<20 || length > 1<<20-off {
 		b.t.Fatalf("write of %d at %d", length, off)
@@ -217,12 +217,12 @@ func TestRuns(t *testing.T) {
 	for seed := range uint64(50) {
 		rng := rand.New(rand.NewPCG(seed, 1))
 		pages := uint64(1 + rng.IntN(300))
-		d, other := NewDelta(pages), NewDelta(pages)
+		d, other := NewPageSet(pages), NewPageSet(pages)
 		want := make([]bool, pages)
 		for range rng.IntN(12) {
 			first := rng.Uint64N(pages)
 			run := Run{first, 1 + rng.Uint64N(pages-first)%90}
-			if err := []*Delta{d, other}[rng.IntN(2)].Add(run); err != nil {
+			if err := []*PageSet{d, other}[rng.IntN(2)].Add(run); err != nil {
 				t.Fatal(err)
 			}
 			for p := run.First; p < run.First+run.Count; p++ {
@@ -241,11 +241,11 @@ func TestRuns(t *testing.T) {
 			}
 			last = int64(run.First+run.Count) - 1
 		}
-		if !slices.Equal(got, want) || d.Pages() != uint64(len(slices.DeleteFunc(got, func(in bool) bool { return !in }))) {
+		if !slices.Equal(got, want) || d.Len() != uint64(len(slices.DeleteFunc(got, func(in bool) bool { return !in }))) {
 			t.Fatalf("seed %d: runs do not give the set", seed)
 		}
 	}
-	if err := NewDelta(5).Add(Run{4, 2}); !errors.Is(err, ErrBounds) {
+	if err := NewPageSet(5).Add(Run{4, 2}); !errors.Is(err, ErrOutOfRange) {
 		t.Errorf("outside: %v", err)
 	}
 }

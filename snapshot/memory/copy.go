@@ -15,20 +15,20 @@ import (
 // While the guest runs, callers alternate Refresh and Fill. Pages copied then may be torn, but such
 // pages are dirty again. After RefreshStopped and a complete Fill, with the guest paused for both,
 // the destination plus the buffer equal the guest's RAM at that point in time.
-type Copy struct {
+type Copier struct {
 	image   *Image
 	log     *DirtyLog
 	cursor  *cursor
 	hashes  hashes
 	buffer  *Buffer
-	pending *Delta // pages that may differ from their hashes
-	all     bool   // every page is pending
+	pending *PageSet // pages that may differ from their hashes
+	all     bool     // every page is pending
 
 	// units, if not nil, holds the pages of the 64 KiB units that were copied so far. The
 	// destination then accepts only complete units.
-	units *Delta
+	units *PageSet
 
-	audited uint64 // block at which the next Audit starts
+	auditNext uint64 // block at which the next Audit starts
 }
 
 // Stats describes the work done by Fill.
@@ -45,11 +45,11 @@ func (s Stats) Plus(t Stats) Stats {
 
 // NewCopier returns a Copier for a destination that is all zeros. The caller keeps ownership of
 // image.
-func NewCopy(image *Image, log *DirtyLog) (*Copy, error) {
-	return newCopy(image, log, make(hashes, image.blocks()), nil)
+func NewCopier(image *Image, log *DirtyLog) (*Copier, error) {
+	return newCopier(image, log, make(hashes, image.blocks()), nil)
 }
 
-func newCopy(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copy, error) {
+func newCopier(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copier, error) {
 	if log.pages != image.Pages() {
 		return nil, fmt.Errorf("copy %d pages with a dirty log of %d: %w", image.Pages(), log.pages, ErrSize)
 	}
@@ -57,46 +57,46 @@ func newCopy(image *Image, log *DirtyLog, known hashes, from *cursor) (*Copy, er
 	if err != nil {
 		return nil, err
 	}
-	return &Copy{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewDelta(image.Pages())}, nil
+	return &Copier{image: image, log: log, cursor: log.subscribe(from), hashes: known, buffer: buffer, pending: NewPageSet(image.Pages())}, nil
 }
 
 // Image returns the source image.
-func (c *Copy) Image() *Image { return c.image }
+func (c *Copier) Image() *Image { return c.image }
 
 // Buffer returns the buffer of changed pages. The caller resets it after delivering them.
-func (c *Copy) Buffer() *Buffer { return c.buffer }
+func (c *Copier) Buffer() *Buffer { return c.buffer }
 
 // IsTracked reports whether dirty pages are found by a tracker rather than by hashing all memory.
-func (c *Copy) Tracked() bool { return c.log.Tracking().Name != Hashing }
+func (c *Copier) IsTracked() bool { return c.log.Tracking().Name != Hashing }
 
 // Refresh fetches the pages that the running guest has written, and returns the number of pending
 // pages.
-func (c *Copy) Refresh() uint64 {
+func (c *Copier) Refresh() uint64 {
 	c.all = c.log.fetch(c.cursor, false, c.pending) || c.all
 	return c.Pending()
 }
 
 // RefreshStopped is like Refresh for a paused guest. It does not reset the tracker, which keeps the
 // pause short.
-func (c *Copy) RefreshStopped() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
+func (c *Copier) RefreshStopped() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
 
 // Pending returns the maximum number of pages that Fill has to read.
-func (c *Copy) Pending() uint64 {
+func (c *Copier) Pending() uint64 {
 	if c.all {
 		return c.image.Pages()
 	}
-	return c.pending.Pages()
+	return c.pending.Len()
 }
 
 // Invalidate marks the destination's content of the given pages as unknown, so that they are copied
 // again.
-func (c *Copy) Forget(pages *Delta) {
+func (c *Copier) Invalidate(pages *PageSet) {
 	for block, word := range pages.blocks() {
-		c.forget(block, word)
+		c.invalidate(block, word)
 	}
 }
 
-func (c *Copy) forget(block, pages uint64) {
+func (c *Copier) invalidate(block, pages uint64) {
 	for n := range bitsOf(pages) {
 		c.hashes.of(block)[n] = unknownHash
 	}
@@ -104,7 +104,7 @@ func (c *Copy) forget(block, pages uint64) {
 }
 
 // Restart resets the Copier for a destination that is all zeros.
-func (c *Copy) Restart() {
+func (c *Copier) Restart() {
 	clear(c.hashes)
 	c.buffer.Reset()
 	c.all = true
@@ -112,7 +112,7 @@ func (c *Copy) Restart() {
 
 // AdoptHashes imports the hashes of the pages that the destination already has. Call it after
 // Restart. It reports whether list reaches the end of the image.
-func (c *Copy) Adopt(list HashList) (last bool, err error) {
+func (c *Copier) AdoptHashes(list HashList) (last bool, err error) {
 	return list.Next == c.image.blocks(), list.each(c.image.blocks(), func(block uint64, sums *[blockPages]uint64) {
 		if sums != nil {
 			*c.hashes.of(block) = *sums
@@ -123,7 +123,7 @@ func (c *Copy) Adopt(list HashList) (last bool, err error) {
 // Verify compares the destination's hashes in list with the expected hashes, and schedules
 // differing pages to be copied again. The destination must have received everything except the
 // current buffer. last reports whether list reaches the end of the image.
-func (c *Copy) Verify(list HashList) (compared, differed uint64, last bool, err error) {
+func (c *Copier) Verify(list HashList) (compared, differed uint64, last bool, err error) {
 	err = list.each(c.image.blocks(), func(block uint64, theirs *[blockPages]uint64) {
 		if theirs == nil && c.hashes[block] == nil {
 			return
@@ -135,7 +135,7 @@ func (c *Copy) Verify(list HashList) (compared, differed uint64, last bool, err 
 		for n := range bitsOf(c.pending.mask(block) &^ c.buffer.pages.words[block]) {
 			if compared++; ours[n] != theirs[n] && ours[n] != unknownHash {
 				differed++
-				c.forget(block, 1<<n)
+				c.invalidate(block, 1<<n)
 			}
 		}
 	})
@@ -148,14 +148,14 @@ const pagesPerThread = 1024
 // Fill reads the pending pages with up to the given number of threads, and puts the changed pages
 // into the buffer. It stops early once the buffer holds limit bytes; Pending is then not zero.
 // After an error the pages that were not copied are still pending.
-func (c *Copy) Fill(ctx context.Context, limit int64, threads int) (Stats, error) {
+func (c *Copier) Fill(ctx context.Context, limit int64, threads int) (Stats, error) {
 	started := time.Now()
-	if err := c.expand(); err != nil {
+	if err := c.expandAll(); err != nil {
 		return Stats{}, err
 	}
-	f := &filling{Copy: c, limit: limit}
+	f := &fillJob{Copier: c, limit: limit}
 	var others sync.WaitGroup
-	for range min(uint64(threads-1), c.pending.Pages()/pagesPerThread) {
+	for range min(uint64(threads-1), c.pending.Len()/pagesPerThread) {
 		others.Go(func() { f.work(ctx) })
 	}
 	f.work(ctx)
@@ -165,7 +165,7 @@ func (c *Copy) Fill(ctx context.Context, limit int64, threads int) (Stats, error
 }
 
 // expandAll converts the all flag into explicit pending pages. It skips holes that were never read.
-func (c *Copy) expand() (err error) {
+func (c *Copier) expandAll() (err error) {
 	for block := uint64(0); c.all; block++ {
 		if block, err = c.hashes.nextUsed(c.image, block); err != nil {
 			return err
@@ -177,10 +177,10 @@ func (c *Copy) expand() (err error) {
 	return nil
 }
 
-// fillJob is the shared state of one Fill call. A block belongs to the thread that removed it from
+// streamJob is the shared state of one Fill call. A block belongs to the thread that removed it from
 // pending.
-type filling struct {
-	*Copy
+type fillJob struct {
+	*Copier
 	limit int64
 
 	mu    sync.Mutex // also guards pending, units and the buffer's index
@@ -189,15 +189,15 @@ type filling struct {
 	err   error
 }
 
-func (f *filling) work(ctx context.Context) {
-	r := newReader(hashKey)
+func (f *fillJob) work(ctx context.Context) {
+	r := newBlockReader(hashKey)
 	defer r.release()
 	for {
-		block, pages, has := f.take(ctx)
+		block, pages, present := f.take(ctx)
 		if pages == 0 {
 			return
 		}
-		if err := f.copyBlock(r, block, pages, has); err != nil {
+		if err := f.copyBlock(r, block, pages, present); err != nil {
 			f.mu.Lock()
 			f.pending.put(block, pages)
 			f.err = err
@@ -208,7 +208,7 @@ func (f *filling) work(ctx context.Context) {
 
 // take removes the next block from pending and returns its pending pages, or no pages if the job is
 // done. present has the block's pages in units that the destination already has.
-func (f *filling) take(ctx context.Context) (block, pages, has uint64) {
+func (f *fillJob) take(ctx context.Context) (block, pages, present uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	block, found := f.pending.next(f.next)
@@ -218,20 +218,20 @@ func (f *filling) take(ctx context.Context) (block, pages, has uint64) {
 	if !found || f.err != nil || f.buffer.Used() >= f.limit {
 		return 0, 0, 0
 	}
-	f.next, has = block+1, lowBits(blockPages)
+	f.next, present = block+1, lowBits(blockPages)
 	if f.units != nil {
-		has = f.units.words[block]
+		present = f.units.words[block]
 	}
-	return block, f.pending.take(block), has
+	return block, f.pending.take(block), present
 }
 
-func (f *filling) copyBlock(r *reader, block, pages, has uint64) error {
+func (f *fillJob) copyBlock(r *blockReader, block, pages, present uint64) error {
 	known := f.hashes.of(block)
 	changed, err := r.differing(f.image, block, pages, known)
 	if err != nil {
 		return err
 	}
-	fresh := widen(changed) &^ has & f.pending.mask(block)
+	fresh := widenToUnits(changed) &^ present & f.pending.mask(block)
 	if err := r.read(f.image, block, fresh&^pages); err != nil {
 		return err
 	}
@@ -255,10 +255,10 @@ func (f *filling) copyBlock(r *reader, block, pages, has uint64) error {
 }
 
 // Close frees the buffer, and stops the tracker if no other Copier needs it.
-func (c *Copy) Close() error {
+func (c *Copier) Close() error {
 	c.log.remove(c.cursor)
-	return c.retire()
+	return c.closeKeepingCursor()
 }
 
 // closeKeepingCursor is like Close, but the cursor keeps collecting dirty pages.
-func (c *Copy) retire() error { return errors.Join(c.log.release(), c.buffer.close()) }
+func (c *Copier) closeKeepingCursor() error { return errors.Join(c.log.release(), c.buffer.close()) }

@@ -45,7 +45,7 @@ func (e *exactTracker) Collect(add func(first, count uint64)) error {
 
 // newTrackedGuest returns a guest, its tracker, its dirty log, and a list that collects the log's
 // fallback reasons.
-func tracked(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, *[]error) {
+func newTrackedGuest(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, *[]error) {
 	g, reasons := newGuest(t, size), &[]error{}
 	e := &exactTracker{g: g, blind: map[uint64]bool{}}
 	log := NewDirtyLog(uint64(size/PageSize), func() (Tracker, error) {
@@ -57,7 +57,7 @@ func tracked(t *testing.T, size int) (*guest, *exactTracker, *DirtyLog, *[]error
 }
 
 // deliver copies the buffered pages into to and resets the buffer.
-func deliver(c *Copy, to []byte) {
+func deliver(c *Copier, to []byte) {
 	for run := range c.buffer.pages.Runs() {
 		for page := run.First; page < run.First+run.Count; page++ {
 			copy(to[page*PageSize:], c.buffer.page(page))
@@ -66,10 +66,10 @@ func deliver(c *Copy, to []byte) {
 	c.buffer.Reset()
 }
 
-func TestCopyReadsOnlyDirtyPages(t *testing.T) {
-	g, _, log, _ := tracked(t, 4<<20)
+func TestCopierReadsOnlyDirtyPages(t *testing.T) {
+	g, _, log, _ := newTrackedGuest(t, 4<<20)
 	scribble(rand.New(rand.NewPCG(1, 1)), g.ram, 500)
-	c := g.copy(t, log)
+	c := g.newCopier(t, log)
 	catchUp(t, c)
 	c.buffer.Reset()
 	g.page(7)[1]++
@@ -80,18 +80,18 @@ func TestCopyReadsOnlyDirtyPages(t *testing.T) {
 	// RefreshStopped does not reset the tracker, so the same pages are read again but not sent
 	// again.
 	c.buffer.Reset()
-	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 0 || c.buffer.pages.Pages() != 0 {
+	if stats := catchUp(t, c); stats.Read != 2 || stats.Pages != 0 || c.buffer.pages.Len() != 0 {
 		t.Errorf("after no write: %+v", stats)
 	}
 }
 
-func TestCopyLeavesHolesAlone(t *testing.T) {
+func TestCopierSkipsHoles(t *testing.T) {
 	g := newGuest(t, 64<<30)
 	g.ram[40<<30] = 1
-	if stats := catchUp(t, g.copy(t, nil)); stats.Read > 512 || stats.Pages != 1 {
+	if stats := catchUp(t, g.newCopier(t, nil)); stats.Read > 512 || stats.Pages != 1 {
 		t.Errorf("one page of 64 GiB is in use: %+v", stats)
 	}
-	if used, err := Allocated(g.path); err != nil || used > hugePage {
+	if used, err := Allocated(g.path); err != nil || used > hugePageSize {
 		t.Errorf("reading has allocated %d bytes: %v", used, err)
 	}
 }
@@ -100,14 +100,14 @@ func TestBufferIsBoundedAndFreed(t *testing.T) {
 	const size, limit = 16 << 20, 2 << 20
 	for _, g := range []*guest{newGuest(t, size), newGuestOnDisk(t, size)} {
 		scribble(rand.New(rand.NewPCG(2, 2)), g.ram, 8000)
-		c, got := g.copy(t, nil), make([]byte, size)
+		c, got := g.newCopier(t, nil), make([]byte, size)
 		for c.RefreshStopped(); c.Pending() > 0; deliver(c, got) {
-			if _, err := c.Fill(t.Context(), limit, 2); err != nil || c.buffer.Held() > limit+2*blockSize {
-				t.Fatalf("the buffer holds %d bytes: %v", c.buffer.Held(), err)
+			if _, err := c.Fill(t.Context(), limit, 2); err != nil || c.buffer.Allocated() > limit+2*blockSize {
+				t.Fatalf("the buffer holds %d bytes: %v", c.buffer.Allocated(), err)
 			}
 		}
-		if c.buffer.Trim(0); !bytes.Equal(got, g.ram) || c.buffer.Held() != 0 {
-			t.Errorf("the destination differs, or the buffer keeps %d bytes", c.buffer.Held())
+		if c.buffer.Trim(0); !bytes.Equal(got, g.ram) || c.buffer.Allocated() != 0 {
+			t.Errorf("the destination differs, or the buffer keeps %d bytes", c.buffer.Allocated())
 		}
 	}
 }
@@ -115,7 +115,7 @@ func TestBufferIsBoundedAndFreed(t *testing.T) {
 func TestFailedFillLosesNothing(t *testing.T) {
 	g := newGuest(t, 1<<20)
 	g.page(200)[0] = 1
-	c := g.copy(t, nil)
+	c := g.newCopier(t, nil)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	c.RefreshStopped()
@@ -130,15 +130,15 @@ func TestFailedFillLosesNothing(t *testing.T) {
 	}
 }
 
-func auditAll(c *Copy) error {
+func auditAll(c *Copier) error {
 	_, err := c.Audit(math.MaxInt64)
 	return err
 }
 
 func TestAuditCatchesAMissedPage(t *testing.T) {
-	g, tracker, log, reasons := tracked(t, 4<<20)
+	g, tracker, log, reasons := newTrackedGuest(t, 4<<20)
 	scribble(rand.New(rand.NewPCG(3, 3)), g.ram, 500)
-	c, got := g.copy(t, log), make([]byte, len(g.ram))
+	c, got := g.newCopier(t, log), make([]byte, len(g.ram))
 	catchUp(t, c)
 	deliver(c, got)
 	g.page(5)[0]++
@@ -147,23 +147,23 @@ func TestAuditCatchesAMissedPage(t *testing.T) {
 	}
 	tracker.blind[777] = true
 	g.page(777)[0] = 99
-	if catchUp(t, c); !errors.Is(auditAll(c), ErrMissed) || len(*reasons) != 1 || tracker.open {
+	if catchUp(t, c); !errors.Is(auditAll(c), ErrMissedWrite) || len(*reasons) != 1 || tracker.open {
 		t.Fatalf("the audit overlooks the page; fallbacks: %v", *reasons)
 	}
 	catchUp(t, c)
 	if deliver(c, got); !bytes.Equal(got, g.ram) {
 		t.Error("the fallback has not repaired the destination")
 	}
-	g.copy(t, log).Refresh()
-	if now := log.Tracking(); now.Name != Hashing || !errors.Is(now.Reason, ErrMissed) || tracker.opened != 1 {
+	g.newCopier(t, log).Refresh()
+	if now := log.Tracking(); now.Name != Hashing || !errors.Is(now.Reason, ErrMissedWrite) || tracker.opened != 1 {
 		t.Errorf("the tracker is trusted again: %+v", now)
 	}
 }
 
-func TestBalloonIsNoMiss(t *testing.T) {
-	g, tracker, log, _ := tracked(t, 1<<20)
+func TestAuditIgnoresBalloonedPages(t *testing.T) {
+	g, tracker, log, _ := newTrackedGuest(t, 1<<20)
 	g.page(9)[0], tracker.blind[9] = 1, true
-	c, got := g.copy(t, log), make([]byte, len(g.ram))
+	c, got := g.newCopier(t, log), make([]byte, len(g.ram))
 	catchUp(t, c)
 	deliver(c, got)
 	if err := errors.Join(unix.Madvise(g.page(9), unix.MADV_REMOVE), auditAll(c)); err != nil {
@@ -176,12 +176,12 @@ func TestBalloonIsNoMiss(t *testing.T) {
 }
 
 func TestFailingTrackerFallsBack(t *testing.T) {
-	for reason, told := range map[error]int{errors.New("broken"): 1, os.ErrProcessDone: 0} {
-		g, tracker, log, reasons := tracked(t, 1<<20)
-		c := g.copy(t, log)
+	for reason, wantFallbacks := range map[error]int{errors.New("broken"): 1, os.ErrProcessDone: 0} {
+		g, tracker, log, reasons := newTrackedGuest(t, 1<<20)
+		c := g.newCopier(t, log)
 		catchUp(t, c)
 		g.page(3)[0], tracker.blind[3], tracker.fails = 1, true, reason
-		if stats := catchUp(t, c); stats.Pages != 1 || len(*reasons) != told {
+		if stats := catchUp(t, c); stats.Pages != 1 || len(*reasons) != wantFallbacks {
 			t.Errorf("%v: %+v, told %v", reason, stats, *reasons)
 		}
 	}
@@ -193,10 +193,10 @@ func TestSpoolsAtRandom(t *testing.T) {
 	const size = 3<<20 + 5*PageSize
 	for seed := range uint64(6) {
 		rng := rand.New(rand.NewPCG(seed, 4))
-		g, tracker, log, _ := tracked(t, size)
-		var replica *Copy
+		g, tracker, log, _ := newTrackedGuest(t, size)
+		var replica *Copier
 		if seed%2 == 0 {
-			replica = g.copy(t, log)
+			replica = g.newCopier(t, log)
 		}
 		replicated, stored := make([]byte, size), make([]byte, size)
 		work := func() {
@@ -211,7 +211,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 		var last *Baseline
 		for round := range 12 {
 			work()
-			spool, err := NewSpool(g.image(t), log, SpoolOptions{Dir: t.TempDir(), Room: int64(rng.IntN(2)) * size, Baseline: last})
+			spool, err := NewSpool(g.image(t), log, SpoolOptions{Dir: t.TempDir(), SpareMemory: int64(rng.IntN(2)) * size, Baseline: last})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -236,7 +236,7 @@ func TestSpoolsAtRandom(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			log.fetch(&cursor{dirty: NewDelta(log.pages)}, replica == nil, NewDelta(log.pages))
+			log.fetch(&cursor{dirty: NewPageSet(log.pages)}, replica == nil, NewPageSet(log.pages))
 			if now := restore(t, content, stored); !bytes.Equal(now, g.ram) {
 				t.Fatalf("seed %d: snapshot %d differs from the memory", seed, round)
 			} else if rng.IntN(4) > 0 {
@@ -284,11 +284,11 @@ func restore(t *testing.T, content *Content, earlier []byte) []byte {
 func (g *guest) snapshot(t *testing.T, since *Baseline) (*Content, *Baseline) {
 	t.Helper()
 	image := g.image(t)
-	spool, err := NewSpool(image, Untracked(image.Pages()), SpoolOptions{Baseline: since})
+	spool, err := NewSpool(image, NewUntrackedLog(image.Pages()), SpoolOptions{Baseline: since})
 	if err != nil {
 		t.Fatal(err)
 	}
-	catchUp(t, spool.Copy)
+	catchUp(t, spool.Copier)
 	content, baseline, err := spool.Finish("one")
 	if err != nil {
 		t.Fatal(err)
@@ -310,7 +310,7 @@ func TestBaselineKnowsWhatChanged(t *testing.T) {
 	if runs, _ := part.Runs(); !slices.Equal(runs, want) {
 		t.Errorf("copied: %v", runs)
 	}
-	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrPart) {
+	if _, err := part.ReadAt(make([]byte, 1), PageSize); !errors.Is(err, ErrNotCopied) {
 		t.Errorf("a page that was not copied: %v", err)
 	}
 }
@@ -318,7 +318,7 @@ func TestBaselineKnowsWhatChanged(t *testing.T) {
 func FuzzHashList(f *testing.F) {
 	g := newGuest(f, 1<<20)
 	g.page(70)[0] = 1
-	c := g.copy(f, nil)
+	c := g.newCopier(f, nil)
 	list, err := c.image.ListHashes(HashKey(), 0)
 	if err != nil {
 		f.Fatal(err)
@@ -327,7 +327,7 @@ func FuzzHashList(f *testing.F) {
 	f.Fuzz(func(t *testing.T, first, next uint64, blocks []byte) {
 		list := HashList{first, next, blocks}
 		c.Restart()
-		if _, err := c.Adopt(list); err != nil {
+		if _, err := c.AdoptHashes(list); err != nil {
 			return
 		}
 		if _, differed, _, err := c.Verify(list); err != nil || differed > 0 {
@@ -337,21 +337,21 @@ func FuzzHashList(f *testing.F) {
 }
 
 func TestZeroKeepsHugePages(t *testing.T) {
-	g := newGuest(t, 4*hugePage)
+	g := newGuest(t, 4*hugePageSize)
 	for i := range g.ram {
 		g.ram[i] = 1
 	}
-	file, err := OpenFile(g.path, 4*hugePage)
+	file, err := OpenFile(g.path, 4*hugePageSize)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
 	file.huge = true
-	const from, end = hugePage - PageSize, 2*hugePage + 3*PageSize
+	const from, end = hugePageSize - PageSize, 2*hugePageSize + 3*PageSize
 	if err := file.Zero(from, end-from); err != nil {
 		t.Fatal(err)
 	}
-	if used, _ := Allocated(g.path); used != 3*hugePage {
+	if used, _ := Allocated(g.path); used != 3*hugePageSize {
 		t.Errorf("%d bytes are left", used)
 	}
 	if zeros := bytes.Count(g.ram, []byte{0}); zeros != end-from || g.ram[from] != 0 || g.ram[end-1] != 0 {

@@ -18,7 +18,7 @@ type Target interface {
 type Decoder struct {
 	pages        uint64
 	decompressor *zstd.Decoder
-	parts        []part
+	parts        []chunkRun
 	buf          []byte
 }
 
@@ -44,16 +44,16 @@ func (d *Decoder) Close() { d.decompressor.Close() }
 // Check validates a chunk without writing it. A chunk that passes can fail in Apply only because of
 // the target. If visit is not nil, Check calls it for each run.
 func (d *Decoder) Check(chunk Chunk, visit func(Extent) error) error {
-	return d.Take(chunk, visit, nil)
+	return d.CheckAndApply(chunk, visit, nil)
 }
 
 // Apply writes a chunk's pages to target. It writes nothing unless the entire chunk is valid, and
 // it is idempotent.
-func (d *Decoder) Apply(chunk Chunk, target Target) error { return d.Take(chunk, nil, target) }
+func (d *Decoder) Apply(chunk Chunk, target Target) error { return d.CheckAndApply(chunk, nil, target) }
 
 // CheckAndApply combines Check and Apply, and decodes the chunk only once. A nil target skips
 // Apply.
-func (d *Decoder) Take(chunk Chunk, visit func(Extent) error, target Target) error {
+func (d *Decoder) CheckAndApply(chunk Chunk, visit func(Extent) error, target Target) error {
 	payload, err := d.decode(chunk)
 	if err != nil {
 		return err
@@ -87,7 +87,7 @@ func (d *Decoder) Take(chunk Chunk, visit func(Extent) error, target Target) err
 
 // decode fills d.parts and returns the uncompressed pages.
 func (d *Decoder) decode(chunk Chunk) ([]byte, error) {
-	parts, payload, raw, err := parse(chunk, d.pages, d.parts[:0])
+	parts, payload, raw, err := parseChunk(chunk, d.pages, d.parts[:0])
 	d.parts = parts
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (d *Decoder) decode(chunk Chunk) ([]byte, error) {
 	}
 	pages, err := d.decompress(chunk[9], payload)
 	if err != nil || len(pages) != raw {
-		return nil, fmt.Errorf("%w: decompressed to %d bytes of %d (%v)", ErrChunk, len(pages), raw, err)
+		return nil, fmt.Errorf("%w: decompressed to %d bytes of %d (%v)", ErrCorruptChunk, len(pages), raw, err)
 	}
 	return pages, nil
 }

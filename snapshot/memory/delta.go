@@ -8,7 +8,7 @@ import (
 
 // PageSet is a set of page numbers. It is a two-level bitmap, so the cost of its operations depends
 // on its content rather than on the guest's RAM size. It is not safe for concurrent use.
-type Delta struct {
+type PageSet struct {
 	pages   uint64
 	count   uint64
 	words   []uint64 // one word per block
@@ -16,9 +16,9 @@ type Delta struct {
 }
 
 // NewPageSet returns an empty set for an image with the given number of pages.
-func NewDelta(pages uint64) *Delta {
+func NewPageSet(pages uint64) *PageSet {
 	blocks := (pages + blockPages - 1) / blockPages
-	return &Delta{pages: pages, words: make([]uint64, blocks), summary: make([]uint64, (blocks+63)/64)}
+	return &PageSet{pages: pages, words: make([]uint64, blocks), summary: make([]uint64, (blocks+63)/64)}
 }
 
 // Run is a range of consecutive pages.
@@ -27,20 +27,20 @@ type Run struct {
 }
 
 // Len returns the number of pages in the set.
-func (d *Delta) Pages() uint64 { return d.count }
+func (d *PageSet) Len() uint64 { return d.count }
 
 // Has reports whether page is in the set.
-func (d *Delta) Has(page uint64) bool {
+func (d *PageSet) Has(page uint64) bool {
 	return page < d.pages && d.words[page/blockPages]&(1<<(page%blockPages)) != 0
 }
 
 // mask returns a word with one bit set for each page of a block. The last block may be short.
-func (d *Delta) mask(block uint64) uint64 { return lowBits(d.pages - block*blockPages) }
+func (d *PageSet) mask(block uint64) uint64 { return lowBits(d.pages - block*blockPages) }
 
 func lowBits(n uint64) uint64 { return 1<<min(n, 64) - 1 }
 
 // put adds pages of one block.
-func (d *Delta) put(block, pages uint64) {
+func (d *PageSet) put(block, pages uint64) {
 	if pages &^= d.words[block]; pages != 0 {
 		d.words[block] |= pages
 		d.summary[block/64] |= 1 << (block % 64)
@@ -49,7 +49,7 @@ func (d *Delta) put(block, pages uint64) {
 }
 
 // take removes the pages of one block and returns them.
-func (d *Delta) take(block uint64) uint64 {
+func (d *PageSet) take(block uint64) uint64 {
 	pages := d.words[block]
 	d.words[block] = 0
 	d.summary[block/64] &^= 1 << (block % 64)
@@ -58,7 +58,7 @@ func (d *Delta) take(block uint64) uint64 {
 }
 
 // next returns the first block at or after from that has pages.
-func (d *Delta) next(from uint64) (block uint64, found bool) {
+func (d *PageSet) next(from uint64) (block uint64, found bool) {
 	for i := from / 64; i < uint64(len(d.summary)); i++ {
 		word := d.summary[i]
 		if i == from/64 {
@@ -72,7 +72,7 @@ func (d *Delta) next(from uint64) (block uint64, found bool) {
 }
 
 // blocks yields each non-empty block and its page bits, in ascending order.
-func (d *Delta) blocks() iter.Seq2[uint64, uint64] {
+func (d *PageSet) blocks() iter.Seq2[uint64, uint64] {
 	return func(yield func(uint64, uint64) bool) {
 		for block, found := d.next(0); found && yield(block, d.words[block]); {
 			block, found = d.next(block + 1)
@@ -81,16 +81,16 @@ func (d *Delta) blocks() iter.Seq2[uint64, uint64] {
 }
 
 // Reset empties the set.
-func (d *Delta) Reset() {
+func (d *PageSet) Reset() {
 	for block := range d.blocks() {
 		d.take(block)
 	}
 }
 
 // Add adds the pages of run. It fails with ErrOutOfRange if the run exceeds the image.
-func (d *Delta) Add(run Run) error {
+func (d *PageSet) Add(run Run) error {
 	if run.Count > d.pages || run.First > d.pages-run.Count {
-		return fmt.Errorf("pages %d+%d of %d: %w", run.First, run.Count, d.pages, ErrBounds)
+		return fmt.Errorf("pages %d+%d of %d: %w", run.First, run.Count, d.pages, ErrOutOfRange)
 	}
 	for page, end := run.First, run.First+run.Count; page < end; page = (page/blockPages + 1) * blockPages {
 		d.put(page/blockPages, lowBits(end-page)<<(page%blockPages))
@@ -99,14 +99,14 @@ func (d *Delta) Add(run Run) error {
 }
 
 // Merge adds the pages of another set of the same image.
-func (d *Delta) Merge(other *Delta) {
+func (d *PageSet) Merge(other *PageSet) {
 	for block, pages := range other.blocks() {
 		d.put(block, pages)
 	}
 }
 
 // Runs yields the pages as maximal runs, in ascending order.
-func (d *Delta) Runs() iter.Seq[Run] {
+func (d *PageSet) Runs() iter.Seq[Run] {
 	return func(yield func(Run) bool) {
 		var run Run
 		for block, pages := range d.blocks() {
@@ -152,7 +152,7 @@ func bitsOf(word uint64) iter.Seq[uint64] {
 const unitPages = 16
 
 // widenToUnits extends a block's page bits to complete units.
-func widen(pages uint64) uint64 {
+func widenToUnits(pages uint64) uint64 {
 	for unit := lowBits(unitPages); unit != 0; unit <<= unitPages {
 		if pages&unit != 0 {
 			pages |= unit

@@ -24,7 +24,7 @@ type Tracker interface {
 const Hashing = "hashing"
 
 // ErrMissedWrite is returned when an audit finds a changed page that the tracker reports as clean.
-var ErrMissed = errors.New("the audit found a changed page that dirty page tracking had missed")
+var ErrMissedWrite = errors.New("the audit found a changed page that dirty page tracking had missed")
 
 // Tracking describes how a guest's dirty pages are found.
 type Tracking struct {
@@ -35,51 +35,51 @@ type Tracking struct {
 // DirtyLog shares one Tracker among all Copiers of a guest, for the lifetime of its QEMU. The
 // tracker runs only while a Copier exists. A DirtyLog is safe for concurrent use.
 type DirtyLog struct {
-	pages    uint64
-	open     func() (Tracker, error)
-	fellBack func(reason error)
-	tracking atomic.Pointer[Tracking]
+	pages      uint64
+	open       func() (Tracker, error)
+	onFallback func(reason error)
+	tracking   atomic.Pointer[Tracking]
 
 	mu      sync.Mutex
 	tracker Tracker // if nil, every page is dirty
 	failed  error   // why tracking is permanently disabled
 	retries int     // open fails until QEMU has cleaned up after a post-copy migration
-	copies  int
+	copiers int
 	cursors map[*cursor]struct{}
 }
 
 // cursor accumulates the pages dirtied since one reader's last fetch. DirtyLog.mu guards it.
 type cursor struct {
-	dirty *Delta
+	dirty *PageSet
 	all   bool
 }
 
 // NewDirtyLog returns a log for an image with the given number of pages. onFallback is called once
 // if a running tracker fails, and must not call the log's methods.
-func NewDirtyLog(pages uint64, open func() (Tracker, error), fellBack func(reason error)) *DirtyLog {
-	l := &DirtyLog{pages: pages, open: open, fellBack: fellBack, cursors: map[*cursor]struct{}{}}
+func NewDirtyLog(pages uint64, open func() (Tracker, error), onFallback func(reason error)) *DirtyLog {
+	l := &DirtyLog{pages: pages, open: open, onFallback: onFallback, cursors: map[*cursor]struct{}{}}
 	l.tracking.Store(&Tracking{})
 	return l
 }
 
 // NewUntrackedLog returns a log in which every page is always dirty.
-func Untracked(pages uint64) *DirtyLog {
+func NewUntrackedLog(pages uint64) *DirtyLog {
 	return NewDirtyLog(pages, func() (Tracker, error) { return nil, errors.New("there is no tracker") }, nil)
 }
 
 // NewManualLog returns a log for an image whose only writer reports its writes with Mark.
-func Marked(pages uint64) *DirtyLog {
+func NewManualLog(pages uint64) *DirtyLog {
 	l := NewDirtyLog(pages, nil, nil)
-	l.tracker, l.copies = marksOnly{}, 1
+	l.tracker, l.copiers = manualTracker{}, 1
 	return l
 }
 
-type marksOnly struct{}
+type manualTracker struct{}
 
-func (marksOnly) Collect(func(first, count uint64)) error             { return nil }
-func (marksOnly) Peek(_, _ uint64, _ func(first, count uint64)) error { return nil }
-func (marksOnly) Name() string                                        { return "marks" }
-func (marksOnly) Close() error                                        { return nil }
+func (manualTracker) Collect(func(first, count uint64)) error             { return nil }
+func (manualTracker) Peek(_, _ uint64, _ func(first, count uint64)) error { return nil }
+func (manualTracker) Name() string                                        { return "marks" }
+func (manualTracker) Close() error                                        { return nil }
 
 // Pages returns the number of pages in the image.
 func (l *DirtyLog) Pages() uint64 { return l.pages }
@@ -122,10 +122,10 @@ func (l *DirtyLog) add(first, count uint64) {
 func (l *DirtyLog) subscribe(from *cursor) *cursor {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.copies++; l.tracker == nil {
+	if l.copiers++; l.tracker == nil {
 		l.start()
 	}
-	c := &cursor{dirty: NewDelta(l.pages), all: true}
+	c := &cursor{dirty: NewPageSet(l.pages), all: true}
 	if _, ours := l.cursors[from]; ours {
 		c.all = from.all
 		c.dirty.Merge(from.dirty)
@@ -152,7 +152,7 @@ func (l *DirtyLog) start() {
 func (l *DirtyLog) release() (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.copies--; l.copies > 0 {
+	if l.copiers--; l.copiers > 0 {
 		return nil
 	}
 	l.tracking.Store(&Tracking{})
@@ -170,7 +170,7 @@ func (l *DirtyLog) remove(c *cursor) {
 
 // fetch moves a cursor's dirty pages into pending, and reports whether all pages are dirty. For a
 // paused guest it does not write-protect the pages again, which keeps the pause short.
-func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *Delta) (all bool) {
+func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *PageSet) (all bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.tracker == nil && l.failed == nil && !stopped {
@@ -179,9 +179,9 @@ func (l *DirtyLog) fetch(c *cursor, stopped bool, pending *Delta) (all bool) {
 		}
 	}
 	if l.tracker != nil && stopped {
-		l.check(l.tracker.Peek(0, l.pages, func(first, count uint64) { c.all = c.all || pending.Add(Run{first, count}) != nil }))
+		l.fallBackOnError(l.tracker.Peek(0, l.pages, func(first, count uint64) { c.all = c.all || pending.Add(Run{first, count}) != nil }))
 	} else if l.tracker != nil {
-		l.check(l.tracker.Collect(l.add))
+		l.fallBackOnError(l.tracker.Collect(l.add))
 	}
 	pending.Merge(c.dirty)
 	c.dirty.Reset()
@@ -195,7 +195,7 @@ func (l *DirtyLog) dirtyIn(c *cursor, block uint64) (pages uint64) {
 	defer l.mu.Unlock()
 	start := block * blockPages
 	if l.tracker != nil {
-		l.check(l.tracker.Peek(start, start+blockPages, func(first, count uint64) {
+		l.fallBackOnError(l.tracker.Peek(start, start+blockPages, func(first, count uint64) {
 			if end := first + count; end > start && first < start+blockPages {
 				pages |= lowBits(end-start) &^ lowBits(max(first, start)-start)
 			}
@@ -208,24 +208,24 @@ func (l *DirtyLog) dirtyIn(c *cursor, block uint64) (pages uint64) {
 }
 
 // disableTracker falls back to hashing, unless there is no tracker.
-func (l *DirtyLog) distrust(reason error) {
+func (l *DirtyLog) disableTracker(reason error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.tracker != nil {
-		l.check(reason)
+		l.fallBackOnError(reason)
 	}
 }
 
 // fallBackOnError switches to hashing for the rest of QEMU's lifetime if err is not nil. The caller
 // must hold l.mu.
-func (l *DirtyLog) check(err error) {
+func (l *DirtyLog) fallBackOnError(err error) {
 	if err == nil {
 		return
 	}
 	l.failed, l.tracker = errors.Join(err, l.tracker.Close()), nil
 	l.tracking.Store(&Tracking{Hashing, l.failed})
 	l.markAll()
-	if l.fellBack != nil && !errors.Is(err, os.ErrProcessDone) {
-		l.fellBack(l.failed)
+	if l.onFallback != nil && !errors.Is(err, os.ErrProcessDone) {
+		l.onFallback(l.failed)
 	}
 }

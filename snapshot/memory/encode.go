@@ -15,10 +15,10 @@ import (
 type EncodeOptions struct {
 	Compress bool // use zstd level 1 where it saves at least an eighth
 	// ShouldCompress, if not nil, overrides Compress and is called before each chunk.
-	Choose func() bool
+	ShouldCompress func() bool
 	// UseS2, if not nil, reports whether to compress the next chunk with S2, which saves less than
 	// zstd but is much faster.
-	Quick func() bool
+	UseS2 func() bool
 }
 
 // Summary describes an encoded sequence of chunks. It is sent in the trailer that follows them.
@@ -36,7 +36,7 @@ type Encoder struct {
 	compressor *zstd.Encoder
 	out        []byte // header and runs, then the stored payload
 	pages      []byte
-	parts      []part
+	parts      []chunkRun
 	skip       int // number of upcoming chunks to leave uncompressed
 }
 
@@ -47,8 +47,8 @@ func NewEncoder() (*Encoder, error) {
 	if err != nil {
 		return nil, fmt.Errorf("set up compression of guest RAM: %w", err)
 	}
-	return &Encoder{compressor: compressor, out: make([]byte, 0, MaxChunk+4096),
-		pages: make([]byte, 0, blockSize), parts: make([]part, 0, maxRuns)}, nil
+	return &Encoder{compressor: compressor, out: make([]byte, 0, MaxChunkSize+4096),
+		pages: make([]byte, 0, blockSize), parts: make([]chunkRun, 0, maxRuns)}, nil
 }
 
 // zeroPage is a page of zeros. It must never be modified.
@@ -65,10 +65,10 @@ func (e *Encoder) Encode(ctx context.Context, buffer *Buffer, opts EncodeOptions
 			return err
 		}
 		compress := opts.Compress
-		if opts.Choose != nil {
-			compress = opts.Choose()
+		if opts.ShouldCompress != nil {
+			compress = opts.ShouldCompress()
 		}
-		chunk := e.chunk(compress, opts.Quick != nil && opts.Quick())
+		chunk := e.chunk(compress, opts.UseS2 != nil && opts.UseS2())
 		digest.Add(chunk)
 		sum.Chunks++
 		sum.Bytes += uint64(len(chunk))
@@ -122,7 +122,7 @@ func (e *Encoder) add(index uint64, zero bool, page []byte) {
 	if e.extends(index, zero) {
 		e.parts[len(e.parts)-1].Count++
 	} else {
-		e.parts = append(e.parts, part{Run{index, 1}, zero})
+		e.parts = append(e.parts, chunkRun{Run{index, 1}, zero})
 	}
 	if !zero {
 		e.pages = append(e.pages, page...)
@@ -130,12 +130,12 @@ func (e *Encoder) add(index uint64, zero bool, page []byte) {
 }
 
 // chunk encodes the collected pages.
-func (e *Encoder) chunk(compress, quick bool) Chunk {
-	start := chunkHeader + len(e.parts)*runSize
+func (e *Encoder) chunk(compress, useS2 bool) Chunk {
+	start := chunkHeaderSize + len(e.parts)*runSize
 	out := append(e.out[:0], make([]byte, start)...)
 	flags := byte(0)
-	if compress && len(e.pages) > 0 && e.worthTrying() {
-		if quick { // out has capacity for the worst case
+	if compress && len(e.pages) > 0 && e.shouldTryCompression() {
+		if useS2 { // out has capacity for the worst case
 			out, flags = out[:start+len(s2.Encode(out[start:cap(out)], e.pages))], flagS2
 		} else {
 			out, flags = e.compressor.EncodeAll(e.pages, out), flagZstd
@@ -152,7 +152,7 @@ func (e *Encoder) chunk(compress, quick bool) Chunk {
 	binary.LittleEndian.PutUint32(out[16:], uint32(len(out)-start))
 	binary.LittleEndian.PutUint32(out[20:], uint32(len(e.pages)))
 	for i, p := range e.parts {
-		at := out[chunkHeader+i*runSize:]
+		at := out[chunkHeaderSize+i*runSize:]
 		count := uint32(p.Count)
 		if p.zero {
 			count |= zeroBit
@@ -168,7 +168,7 @@ func (e *Encoder) chunk(compress, quick bool) Chunk {
 // shouldTryCompression returns false for a few chunks after one that did not shrink. That saves CPU
 // time, because incompressible memory such as cached media or encrypted data tends to be
 // contiguous.
-func (e *Encoder) worthTrying() bool {
+func (e *Encoder) shouldTryCompression() bool {
 	if e.skip > 0 {
 		e.skip--
 		return false

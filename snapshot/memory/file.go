@@ -15,11 +15,11 @@ type File struct {
 	huge bool // backed by transparent huge pages
 }
 
-const hugePage = 2 << 20
+const hugePageSize = 2 << 20
 
 func newFile(file *os.File) *File {
 	var stat unix.Stat_t
-	return &File{file, unix.Fstat(int(file.Fd()), &stat) == nil && stat.Blksize == hugePage && onTmpfs(file)}
+	return &File{file, unix.Fstat(int(file.Fd()), &stat) == nil && stat.Blksize == hugePageSize && onTmpfs(file)}
 }
 
 // Create creates a sparse RAM file of size bytes. The file must not exist yet.
@@ -55,7 +55,7 @@ func (f *File) ReadAt(p []byte, off int64) (int, error)  { return f.file.ReadAt(
 func (f *File) WriteAt(p []byte, off int64) (int, error) { return f.file.WriteAt(p, off) }
 
 // HasData reports whether any byte in [from, end) is backed by memory rather than a hole.
-func (f *File) Has(from, end int64) (bool, error) {
+func (f *File) HasData(from, end int64) (bool, error) {
 	start, err := unix.Seek(int(f.file.Fd()), from, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) {
 		return false, nil
@@ -71,8 +71,8 @@ func (f *File) Has(from, end int64) (bool, error) {
 func (f *File) Zero(off, length int64) error {
 	first, last := off, off+length
 	if f.huge {
-		first = min((off+hugePage-1)/hugePage*hugePage, last)
-		last = max(last/hugePage*hugePage, first)
+		first = min((off+hugePageSize-1)/hugePageSize*hugePageSize, last)
+		last = max(last/hugePageSize*hugePageSize, first)
 	}
 	if first < last {
 		err := allocate(f.file, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, first, last-first)
@@ -88,7 +88,7 @@ func (f *File) Zero(off, length int64) error {
 // overwrite writes zeros over the pages in [from, end) that are not holes.
 func (f *File) overwrite(from, end int64) error {
 	for ; from < end; from += PageSize {
-		has, err := f.Has(from, from+PageSize)
+		has, err := f.HasData(from, from+PageSize)
 		if has {
 			_, err = f.file.WriteAt(zeroPage[:], from)
 		}

@@ -41,7 +41,9 @@ func (h hashes) clone() hashes {
 }
 
 // isZero reports whether a block is all zeros.
-func (h hashes) empty(block uint64) bool { return h[block] == nil || *h[block] == [blockPages]uint64{} }
+func (h hashes) isZero(block uint64) bool {
+	return h[block] == nil || *h[block] == [blockPages]uint64{}
+}
 
 // nextUsed returns the first block at or after from that was read before or has data in the image.
 // It returns the number of blocks if there is none.
@@ -56,7 +58,7 @@ func (h hashes) nextUsed(image *Image, from uint64) (uint64, error) {
 }
 
 // blockReader reads and hashes one block at a time.
-type reader struct {
+type blockReader struct {
 	key    uint64
 	hasher *xxh3.Hasher // reused, because expanding the key is a fifth of the work per page
 	zero   uint64       // the raw hash of a zero page
@@ -64,11 +66,11 @@ type reader struct {
 	sums   [blockPages]uint64
 }
 
-var readers = sync.Pool{New: func() any { return &reader{data: make([]byte, blockSize)} }}
+var blockReaderPool = sync.Pool{New: func() any { return &blockReader{data: make([]byte, blockSize)} }}
 
 // newBlockReader takes a reader from the pool. The caller must call release.
-func newReader(key uint64) *reader {
-	r := readers.Get().(*reader)
+func newBlockReader(key uint64) *blockReader {
+	r := blockReaderPool.Get().(*blockReader)
 	if r.hasher == nil || r.key != key {
 		r.key, r.hasher = key, xxh3.NewSeed(key)
 		r.zero = r.raw(zeroPage[:])
@@ -76,18 +78,18 @@ func newReader(key uint64) *reader {
 	return r
 }
 
-func (r *reader) release() { readers.Put(r) }
+func (r *blockReader) release() { blockReaderPool.Put(r) }
 
-func (r *reader) raw(page []byte) uint64 {
+func (r *blockReader) raw(page []byte) uint64 {
 	r.hasher.Reset()
 	_, _ = r.hasher.Write(page) // never fails
 	return r.hasher.Sum64()
 }
 
-func (r *reader) page(n uint64) []byte { return r.data[n*PageSize:][:PageSize] }
+func (r *blockReader) page(n uint64) []byte { return r.data[n*PageSize:][:PageSize] }
 
 // read fills r.data and r.sums for the given pages of a block.
-func (r *reader) read(image *Image, block, pages uint64) error {
+func (r *blockReader) read(image *Image, block, pages uint64) error {
 	if err := image.read(block, pages, r.data); err != nil {
 		return err
 	}
@@ -103,7 +105,7 @@ func (r *reader) read(image *Image, block, pages uint64) error {
 
 // differing reads the given pages of a block and returns those that do not match their known
 // hashes.
-func (r *reader) differing(image *Image, block, pages uint64, known *[blockPages]uint64) (differ uint64, err error) {
+func (r *blockReader) differing(image *Image, block, pages uint64, known *[blockPages]uint64) (differ uint64, err error) {
 	if err := r.read(image, block, pages); err != nil {
 		return 0, err
 	}
@@ -126,8 +128,8 @@ type HashList struct {
 }
 
 const (
-	listEntry  = 8 + blockPages*8
-	listBlocks = 64 // 16 MiB of RAM, hashed in a few milliseconds
+	listEntrySize = 8 + blockPages*8
+	maxListBlocks = 64 // 16 MiB of RAM, hashed in a few milliseconds
 )
 
 // HashKey returns the key that another host must pass to ListHashes to produce hashes for this
@@ -136,10 +138,10 @@ func HashKey() uint64 { return hashKey }
 
 // ListHashes hashes the next batch of blocks that have data, starting at block first.
 func (m *Image) ListHashes(key, first uint64) (HashList, error) {
-	r := newReader(key)
+	r := newBlockReader(key)
 	defer r.release()
 	list := HashList{First: first, Next: min(first, m.blocks())}
-	for range listBlocks {
+	for range maxListBlocks {
 		block, err := m.nextData(list.Next)
 		if list.Next = block; err != nil || block == m.blocks() {
 			return list, err
@@ -160,8 +162,8 @@ func (m *Image) ListHashes(key, first uint64) (HashList, error) {
 // each calls visit for every block in the list's range. The hashes are nil for a block of zeros.
 func (l HashList) each(blocks uint64, visit func(block uint64, sums *[blockPages]uint64)) error {
 	rest := l.Blocks
-	if l.First >= l.Next || l.Next > blocks || len(rest)%listEntry != 0 {
-		return fmt.Errorf("%d bytes of hashes for the blocks %d to %d of %d: %w", len(rest), l.First, l.Next, blocks, ErrBounds)
+	if l.First >= l.Next || l.Next > blocks || len(rest)%listEntrySize != 0 {
+		return fmt.Errorf("%d bytes of hashes for the blocks %d to %d of %d: %w", len(rest), l.First, l.Next, blocks, ErrOutOfRange)
 	}
 	var sums [blockPages]uint64
 	for block := l.First; block < l.Next; block++ {
@@ -172,19 +174,19 @@ func (l HashList) each(blocks uint64, visit func(block uint64, sums *[blockPages
 		for n := range sums {
 			sums[n] = binary.LittleEndian.Uint64(rest[8+8*n:])
 		}
-		rest = rest[listEntry:]
+		rest = rest[listEntrySize:]
 		visit(block, &sums)
 	}
 	if len(rest) > 0 {
-		return fmt.Errorf("hashes of block %d are out of place: %w", binary.LittleEndian.Uint64(rest), ErrBounds)
+		return fmt.Errorf("hashes of block %d are out of place: %w", binary.LittleEndian.Uint64(rest), ErrOutOfRange)
 	}
 	return nil
 }
 
 // NonZeroBytes returns the total size of the pages that are not all zeros. It reads the entire
 // image.
-func (m *Image) NonZero(ctx context.Context) (bytes int64, err error) {
-	r := newReader(hashKey)
+func (m *Image) NonZeroBytes(ctx context.Context) (bytes int64, err error) {
+	r := newBlockReader(hashKey)
 	defer r.release()
 	for block := uint64(0); ctx.Err() == nil; block++ {
 		if block, err = m.nextData(block); err != nil || block == m.blocks() {

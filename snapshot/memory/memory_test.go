@@ -69,10 +69,10 @@ func (g *guest) image(t testing.TB) *Image {
 }
 
 // newCopier returns a Copier for the guest. If log is nil, every page is dirty.
-func (g *guest) copy(t testing.TB, log *DirtyLog) *Copy {
+func (g *guest) newCopier(t testing.TB, log *DirtyLog) *Copier {
 	t.Helper()
 	image := g.image(t)
-	c, err := NewCopy(image, cmp.Or(log, Untracked(image.Pages())))
+	c, err := NewCopier(image, cmp.Or(log, NewUntrackedLog(image.Pages())))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func scribble(rng *rand.Rand, ram []byte, n int) {
 }
 
 // catchUp copies all dirty pages, as during a checkpoint pause.
-func catchUp(t testing.TB, c *Copy) Stats {
+func catchUp(t testing.TB, c *Copier) Stats {
 	t.Helper()
 	c.RefreshStopped()
 	stats, err := c.Fill(context.Background(), math.MaxInt64, 2)

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrNotCopied is returned for a read of a page that an incremental Content does not include.
-var ErrPart = errors.New("this part of the memory was not copied")
+var ErrNotCopied = errors.New("this part of the memory was not copied")
 
 // Baseline holds the page hashes of a stored snapshot's memory. While the guest's tracker keeps
 // running, it also accumulates the pages dirtied since. Its hashes are immutable, so it may be
@@ -36,15 +36,15 @@ func (b *Baseline) Close() {
 
 // Changed returns the pages of the 64 KiB units in which image differs from the baseline. The image
 // must not be written during the call.
-func (b *Baseline) Changed(ctx context.Context, image *Image) (*Delta, error) {
+func (b *Baseline) Changed(ctx context.Context, image *Image) (*PageSet, error) {
 	if b.size != image.Size() {
 		return nil, fmt.Errorf("the guest has %d bytes of memory and had %d: %w", image.Size(), b.size, ErrSize)
 	}
-	parts := make([]*Delta, min(runtime.NumCPU(), 8))
+	parts := make([]*PageSet, min(runtime.NumCPU(), 8))
 	errs := make([]error, len(parts))
 	var threads sync.WaitGroup
 	for i := range parts {
-		parts[i] = NewDelta(image.Pages())
+		parts[i] = NewPageSet(image.Pages())
 		threads.Go(func() { errs[i] = b.compare(ctx, image, uint64(i), uint64(len(parts)), parts[i]) })
 	}
 	threads.Wait()
@@ -55,8 +55,8 @@ func (b *Baseline) Changed(ctx context.Context, image *Image) (*Delta, error) {
 }
 
 // compare adds the differing units of every n-th block, starting at block first, to changed.
-func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, changed *Delta) (err error) {
-	r := newReader(hashKey)
+func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, changed *PageSet) (err error) {
+	r := newBlockReader(hashKey)
 	defer r.release()
 	for block := uint64(0); ctx.Err() == nil; block++ {
 		if block, err = b.hashes.nextUsed(image, block); err != nil || block == image.blocks() {
@@ -73,7 +73,7 @@ func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, c
 		if err != nil {
 			return err
 		}
-		changed.put(block, widen(differ)&changed.mask(block))
+		changed.put(block, widenToUnits(differ)&changed.mask(block))
 	}
 	return ctx.Err()
 }
@@ -81,15 +81,15 @@ func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, c
 const (
 	// maxSpoolInRAM is the largest amount of used guest memory that is spooled in RAM, if the host
 	// can spare it.
-	spoolInRAM = 256 << 20
+	maxSpoolInRAM = 256 << 20
 	// spoolBatch is how many bytes are buffered between writes while the guest runs.
 	spoolBatch = 4 << 20
 )
 
 // SpoolOptions control where a snapshot's memory is held until the repository has read it.
 type SpoolOptions struct {
-	Dir  string // directory for an unnamed file; if empty, the spool stays in RAM
-	Room int64  // bytes of RAM that the host can spare
+	Dir         string // directory for an unnamed file; if empty, the spool stays in RAM
+	SpareMemory int64  // bytes of RAM that the host can spare
 	// Baseline, if not nil, is an earlier snapshot. Only the memory that differs from it is
 	// spooled.
 	Baseline *Baseline
@@ -97,10 +97,10 @@ type SpoolOptions struct {
 
 // Spool copies a guest's memory into a temporary file, for a snapshot or a backup.
 type Spool struct {
-	*Copy
+	*Copier
 	file   *File
 	onDisk bool
-	since  string
+	baseID string
 }
 
 // NewSpool creates a spool. The caller must call Finish or Close, and keeps ownership of image.
@@ -109,7 +109,7 @@ func NewSpool(image *Image, log *DirtyLog, o SpoolOptions) (s *Spool, err error)
 	if err != nil {
 		return nil, err
 	}
-	s = &Spool{onDisk: o.Dir != "" && used > min(spoolInRAM, o.Room)}
+	s = &Spool{onDisk: o.Dir != "" && used > min(maxSpoolInRAM, o.SpareMemory)}
 	file, err := s.create(o.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("create a temporary file for the guest's memory: %w", err)
@@ -119,9 +119,9 @@ func NewSpool(image *Image, log *DirtyLog, o SpoolOptions) (s *Spool, err error)
 		return nil, errors.Join(err, file.Close())
 	}
 	if b := o.Baseline; b == nil || b.size != image.Size() {
-		s.Copy, err = NewCopy(image, log)
-	} else if s.Copy, err = newCopy(image, log, b.hashes.clone(), b.cursor); err == nil {
-		s.since, s.units = b.ID, NewDelta(image.Pages())
+		s.Copier, err = NewCopier(image, log)
+	} else if s.Copier, err = newCopier(image, log, b.hashes.clone(), b.cursor); err == nil {
+		s.baseID, s.units = b.ID, NewPageSet(image.Pages())
 	}
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
@@ -149,7 +149,7 @@ func (s *Spool) create(dir string) (*os.File, error) {
 
 // BaseID returns the ID of the snapshot that has the rest of the memory, or "" if the spool gets
 // all of it.
-func (s *Spool) Since() string { return s.since }
+func (s *Spool) BaseID() string { return s.baseID }
 
 // Pass writes all pending pages to the file. It uses one thread, to leave the CPUs to the running
 // guest.
@@ -186,7 +186,7 @@ func (s *Spool) flush() error {
 			at, has := b.slots[page]
 			count := uint64(1)
 			for ; page+count < end; count++ {
-				if next, too := b.slots[page+count]; too != has || has && next != at+int(count)*PageSize {
+				if next, nextHas := b.slots[page+count]; nextHas != has || has && next != at+int(count)*PageSize {
 					break
 				}
 			}
@@ -227,11 +227,11 @@ func (s *Spool) Finish(id string) (*Content, *Baseline, error) {
 	if err := s.flush(); err != nil {
 		return nil, nil, err
 	}
-	c, file := s.Copy, s.file
-	s.Copy = nil
-	content := &Content{file: file, size: c.image.Size(), hashes: c.hashes, has: c.units}
+	c, file := s.Copier, s.file
+	s.Copier = nil
+	content := &Content{file: file, size: c.image.Size(), hashes: c.hashes, copied: c.units}
 	baseline := &Baseline{ID: id, size: c.image.Size(), hashes: c.hashes, log: c.log, cursor: c.cursor}
-	if err := c.retire(); err != nil {
+	if err := c.closeKeepingCursor(); err != nil {
 		baseline.Close()
 		return nil, nil, errors.Join(err, content.Close())
 	}
@@ -240,11 +240,11 @@ func (s *Spool) Finish(id string) (*Content, *Baseline, error) {
 
 // Close abandons a spool. After Finish it does nothing.
 func (s *Spool) Close() error {
-	if s.Copy == nil {
+	if s.Copier == nil {
 		return nil
 	}
-	c := s.Copy
-	s.Copy = nil
+	c := s.Copier
+	s.Copier = nil
 	return errors.Join(c.Close(), s.file.Close())
 }
 
@@ -253,7 +253,7 @@ type Content struct {
 	file   *File
 	size   int64
 	hashes hashes
-	has    *Delta // the pages that were copied; nil means all
+	copied *PageSet // the pages that were copied; nil means all
 }
 
 // Size returns the size of the memory in bytes.
@@ -262,11 +262,11 @@ func (c *Content) Size() int64 { return c.size }
 // ReadAt implements io.ReaderAt.
 func (c *Content) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 || off > c.size {
-		return 0, fmt.Errorf("read at %d of %d: %w", off, c.size, ErrBounds)
+		return 0, fmt.Errorf("read at %d of %d: %w", off, c.size, ErrOutOfRange)
 	}
-	for page := uint64(off) / PageSize; c.has != nil && int64(page*PageSize) < min(off+int64(len(p)), c.size); page++ {
-		if sums := c.hashes[page/blockPages]; !c.has.Has(page) && sums != nil && sums[page%blockPages] != zeroHash {
-			return 0, fmt.Errorf("read %d bytes at %d: %w", len(p), off, ErrPart)
+	for page := uint64(off) / PageSize; c.copied != nil && int64(page*PageSize) < min(off+int64(len(p)), c.size); page++ {
+		if sums := c.hashes[page/blockPages]; !c.copied.Has(page) && sums != nil && sums[page%blockPages] != zeroHash {
+			return 0, fmt.Errorf("read %d bytes at %d: %w", len(p), off, ErrNotCopied)
 		}
 	}
 	return c.file.ReadAt(p, off)
@@ -274,27 +274,27 @@ func (c *Content) ReadAt(p []byte, off int64) (int, error) {
 
 // Runs returns the copied pages and true if the content is incremental, and nil and false if it is
 // complete.
-func (c *Content) Runs() (runs []Run, part bool) {
-	if c.has == nil {
+func (c *Content) Runs() (runs []Run, incremental bool) {
+	if c.copied == nil {
 		return nil, false
 	}
-	return slices.Collect(c.has.Runs()), true
+	return slices.Collect(c.copied.Runs()), true
 }
 
 // maxDataBlocks limits the length of a range that Data returns, and thus the cost of one call.
-const longestData = 256
+const maxDataBlocks = 256
 
 // Data returns the first byte range at or after from that may contain non-zero bytes. It returns
 // io.EOF if there is none.
 func (c *Content) Data(from int64) (start, end int64, err error) {
 	block, blocks := uint64(from)/blockSize, uint64(len(c.hashes))
-	for ; block < blocks && c.hashes.empty(block); block++ {
+	for ; block < blocks && c.hashes.isZero(block); block++ {
 	}
 	if block >= blocks || from >= c.size {
 		return 0, 0, io.EOF
 	}
 	start = max(from, int64(block*blockSize))
-	for last := min(block+longestData, blocks); block < last && !c.hashes.empty(block); block++ {
+	for last := min(block+maxDataBlocks, blocks); block < last && !c.hashes.isZero(block); block++ {
 	}
 	return start, min(int64(block*blockSize), c.size), nil
 }

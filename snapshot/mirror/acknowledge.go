@@ -8,16 +8,16 @@ import (
 
 // markApplied records that all frames up to id were applied. The receiving goroutine calls it. If
 // no more input is buffered, it sends the ack itself, which is faster than waking ackLoop.
-func (s *session) done(id uint64) error {
+func (s *session) markApplied(id uint64) error {
 	s.applied.Store(id)
-	if ahead, ok := s.stream.(interface{ Buffered() int }); ok && ahead.Buffered() == 0 {
-		return s.tell(false)
+	if buffered, ok := s.stream.(interface{ Buffered() int }); ok && buffered.Buffered() == 0 {
+		return s.sendAck(false)
 	}
-	s.wakeTeller()
+	s.wakeAckLoop()
 	return nil
 }
 
-func (s *session) wakeTeller() {
+func (s *session) wakeAckLoop() {
 	select {
 	case s.wake <- struct{}{}:
 	default:
@@ -26,29 +26,29 @@ func (s *session) wakeTeller() {
 
 // sendAck acknowledges the applied frames. It sends nothing if they are already acknowledged,
 // unless force is set.
-func (s *session) tell(anyway bool) error {
-	s.telling.Lock()
-	defer s.telling.Unlock()
+func (s *session) sendAck(force bool) error {
+	s.ackMu.Lock()
+	defer s.ackMu.Unlock()
 	id := s.applied.Load()
-	if id <= s.told && !anyway {
+	if id <= s.lastAcked && !force {
 		return nil
 	}
 	if err := s.stream.Send(KindAck, &Ack{ID: id}); err != nil {
 		return fmt.Errorf("acknowledge to the owner: %w", err)
 	}
-	s.told = id
+	s.lastAcked = id
 	return nil
 }
 
 // keepaliveInterval is how often the last ack is repeated during a slow sync, so that the owner
 // does not consider the peer dead.
-const repeatEvery = 200 * time.Millisecond
+const keepaliveInterval = 200 * time.Millisecond
 
 // ackLoop sends acks to the owner. Frames that are applied during a send share the next ack. While
 // frames wait for a sync, ackLoop repeats the last ack, so that the owner applies MaxStall rather
 // than AckTimeout.
-func (s *session) acknowledge(ctx context.Context) error {
-	repeat := time.NewTicker(repeatEvery)
+func (s *session) ackLoop(ctx context.Context) error {
+	repeat := time.NewTicker(keepaliveInterval)
 	defer repeat.Stop()
 	for {
 		again := false
@@ -59,7 +59,7 @@ func (s *session) acknowledge(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		if err := s.tell(again); err != nil {
+		if err := s.sendAck(again); err != nil {
 			return err
 		}
 	}

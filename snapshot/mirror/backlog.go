@@ -32,31 +32,31 @@ func (c change) apply() error {
 }
 
 // maxBacklogBytes limits the write data queued in a backlog.
-const mostBacklog = 8 << 20
+const maxBacklogBytes = 8 << 20
 
 type backlog struct {
 	mu      sync.Mutex
 	changes []change
 	bytes   int
 	busy    bool          // a batch is being applied
-	moved   chan struct{} // closed and replaced when a field above changes
+	changed chan struct{} // closed and replaced when a field above changes
 }
 
-func (b *backlog) init() { b.moved = make(chan struct{}) }
+func (b *backlog) init() { b.changed = make(chan struct{}) }
 
 func (b *backlog) broadcast() {
-	close(b.moved)
-	b.moved = make(chan struct{})
+	close(b.changed)
+	b.changed = make(chan struct{})
 }
 
 // await waits until cond is true. On success it returns with b.mu held.
-func (b *backlog) await(ctx context.Context, test func() bool) error {
+func (b *backlog) await(ctx context.Context, cond func() bool) error {
 	b.mu.Lock()
-	for !test() {
-		moved := b.moved
+	for !cond() {
+		changed := b.changed
 		b.mu.Unlock()
 		select {
-		case <-moved:
+		case <-changed:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -68,7 +68,7 @@ func (b *backlog) await(ctx context.Context, test func() bool) error {
 // add queues a change, waiting while the backlog is full. It copies the data, so the caller may
 // reuse the buffer.
 func (b *backlog) add(ctx context.Context, c change) error {
-	if err := b.await(ctx, func() bool { return b.bytes < mostBacklog }); err != nil {
+	if err := b.await(ctx, func() bool { return b.bytes < maxBacklogBytes }); err != nil {
 		return err
 	}
 	defer b.mu.Unlock()
@@ -79,7 +79,7 @@ func (b *backlog) add(ctx context.Context, c change) error {
 }
 
 // waitDrained waits until all queued changes have been applied.
-func (b *backlog) drained(ctx context.Context) error {
+func (b *backlog) waitDrained(ctx context.Context) error {
 	if err := b.await(ctx, func() bool { return len(b.changes) == 0 && !b.busy }); err != nil {
 		return err
 	}
@@ -108,58 +108,58 @@ func (b *backlog) done() {
 }
 
 // submitChange applies a change, or queues it for applyBacklog if it must wait for a log sync.
-func (s *session) change(ctx context.Context, c change) error {
-	if s.r.logsDurably() {
-		if err := s.held.add(ctx, c); err != nil {
+func (s *session) submitChange(ctx context.Context, c change) error {
+	if s.r.needsDurableLog() {
+		if err := s.backlog.add(ctx, c); err != nil {
 			return err
 		}
 		s.lastID = c.id
 		return nil
 	}
-	if err := s.held.drained(ctx); err != nil {
+	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
-	if err := s.r.apply(s.generation, c.apply); err != nil {
+	if err := s.r.apply(s.streamID, c.apply); err != nil {
 		return err
 	}
 	s.lastID = c.id
-	return s.done(c.id)
+	return s.markApplied(c.id)
 }
 
 // applyBacklog applies queued changes until the session ends.
-func (s *session) applyHeld(ctx context.Context) error {
+func (s *session) applyBacklog(ctx context.Context) error {
 	for {
-		batch, err := s.held.take(ctx)
+		batch, err := s.backlog.take(ctx)
 		if err != nil {
 			return nil // the session is ending
 		}
 		if err := s.applyBatch(batch); err != nil {
 			return err
 		}
-		s.held.done()
+		s.backlog.done()
 	}
 }
 
 func (s *session) applyBatch(batch []change) error {
 	s.syncing.Store(true)
 	defer s.syncing.Store(false)
-	if err := s.r.prepare(s.generation, batch); err != nil {
+	if err := s.r.prepareBatch(s.streamID, batch); err != nil {
 		return err
 	}
 	for _, c := range batch {
-		err := s.r.apply(s.generation, c.apply)
+		err := s.r.apply(s.streamID, c.apply)
 		if err != nil && !errors.Is(err, errStopped) && s.r.isHolding() { // for example, a full disk
-			if err := s.r.giveUp(s.generation, err); err != nil {
+			if err := s.r.abandonHold(s.streamID, err); err != nil {
 				return err
 			}
-			err = s.r.apply(s.generation, c.apply)
+			err = s.r.apply(s.streamID, c.apply)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	s.applied.Store(batch[len(batch)-1].id)
-	s.wakeTeller()
+	s.wakeAckLoop()
 	return nil
 }
 

@@ -29,11 +29,11 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	replica, err := undo.Open(filepath.Join(b.TempDir(), "d"), disk)
 	must(b, err)
 	defer replica.Close()
-	l := &live{bytes: make([]byte, disk)}
+	l := &liveDisk{bytes: make([]byte, disk)}
 	owner, err := New(Options{
 		Guest: "g", Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
 		Disks: []Disk{{Name: "d", Size: disk, Socket: socket, Source: func(context.Context) (Source, error) { return l, nil }}},
-	}, quiet())
+	}, discardLogger())
 	must(b, err)
 	listeners, err := owner.Listen()
 	must(b, err)
@@ -41,9 +41,9 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 	ended := make(chan error, 3)
 	go func() { ended <- owner.Serve(ctx, listeners) }()
 	x, y := loopback(b)
-	receiver := NewReceiver(ReceiverOptions{Guest: "g", Disks: map[string]*undo.Disk{"d": replica}}, quiet())
+	receiver := NewReceiver(ReceiverOptions{Guest: "g", Disks: map[string]*undo.Disk{"d": replica}}, discardLogger())
 	go func() { ended <- receiver.Serve(ctx, wire.NewConn(y, wire.Options{})) }()
-	go func() { ended <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), Peer{}) }()
+	go func() { ended <- owner.Attach(ctx, wire.NewConn(x, wire.Options{}), PeerInfo{}) }()
 
 	conn, err := net.Dial("unix", socket)
 	must(b, err)
@@ -63,13 +63,13 @@ func benchmarkWrite(b *testing.B, size, depth int) {
 
 // pipeline sends b.N writes with up to depth requests in flight.
 func pipeline(b *testing.B, conn net.Conn, size, depth, disk int) {
-	room := make(chan struct{}, depth)
+	slots := make(chan struct{}, depth)
 	go func() {
 		raw := make([]byte, 28+size)
 		binary.BigEndian.PutUint32(raw, 0x25609513)
 		raw[7] = 1 // NBD_CMD_WRITE
 		for n := range b.N {
-			room <- struct{}{}
+			slots <- struct{}{}
 			binary.BigEndian.PutUint64(raw[16:], uint64(n*size%disk))
 			binary.BigEndian.PutUint32(raw[24:], uint32(size))
 			raw[28]++
@@ -84,7 +84,7 @@ func pipeline(b *testing.B, conn net.Conn, size, depth, disk int) {
 		if _, err := io.ReadFull(conn, reply); err != nil || binary.BigEndian.Uint32(reply[4:]) != 0 {
 			b.Fatalf("reply %x, %v", reply, err)
 		}
-		<-room
+		<-slots
 	}
 }
 

@@ -9,11 +9,11 @@ import (
 const (
 	// resyncWorkers is the number of batches compared concurrently. It hides the round trip, and
 	// limits the resync data queued ahead of a guest write to 4 MiB.
-	workers = 4
+	resyncWorkers = 4
 	// mergeThreshold is the number of touched spans that a batch records before merging them.
-	mergeAbove = 512
+	mergeThreshold = 512
 	// sourceRetryDelay is the pause after a failed read of the live disk.
-	sourceRetry = 200 * time.Millisecond
+	sourceRetryDelay = 200 * time.Millisecond
 )
 
 // batch is a disk range that is being compared with the replica.
@@ -25,7 +25,7 @@ type batch struct {
 }
 
 // peerRequest is an outstanding HashRequest or HoleRequest.
-type hashCall struct {
+type peerRequest struct {
 	since  time.Time
 	chunks int
 	sums   []undo.Sum
@@ -44,7 +44,7 @@ func touchIn(batches map[*batch]struct{}, disk int, off, length int64) {
 		from, to := max(off, b.off), min(off+length, b.off+b.length)
 		if b.disk == disk && from < to {
 			b.touched = append(b.touched, span{from, to})
-			if len(b.touched) > mergeAbove {
+			if len(b.touched) > mergeThreshold {
 				b.touched = merge(b.touched)
 			}
 		}
@@ -52,9 +52,9 @@ func touchIn(batches map[*batch]struct{}, disk int, off, length int64) {
 }
 
 func (l *link) wakeWorkers() {
-	for range workers {
+	for range resyncWorkers {
 		select {
-		case l.idle <- struct{}{}:
+		case l.workerWake <- struct{}{}:
 		default:
 			return
 		}
@@ -62,27 +62,27 @@ func (l *link) wakeWorkers() {
 }
 
 // resyncWorker compares batches until the link ends.
-func (l *link) compare(sources *sources) {
+func (l *link) resyncWorker(sources *sources) {
 	buf := make([]byte, batchSize)
 	for l.ctx.Err() == nil {
-		b, wait := l.begin()
+		b, wait := l.beginBatch()
 		if b == nil {
-			l.rest(wait)
+			l.waitForWork(wait)
 			continue
 		}
 		var err error
 		began := time.Now()
-		if l.hole(b, sources) {
-			err = l.examineHole(b)
+		if l.extendIfHole(b, sources) {
+			err = l.resyncHole(b)
 		} else {
-			err = l.examine(b, buf[:b.length], sources)
+			err = l.resyncBatch(b, buf[:b.length], sources)
 		}
-		l.finish(b, err, time.Since(began))
+		l.finishBatch(b, err, time.Since(began))
 		if err != nil && l.ctx.Err() == nil {
 			l.r.log.Warn("compare of a chunk failed, it will be tried again", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
 			select {
 			case <-l.ctx.Done():
-			case <-time.After(sourceRetry):
+			case <-time.After(sourceRetryDelay):
 			}
 		}
 	}
@@ -90,22 +90,22 @@ func (l *link) compare(sources *sources) {
 
 // beginBatch takes the next batch and starts recording the writes forwarded into it. If no batch is
 // available, wait is the time until the next attempt, or 0 to wait for a wakeup.
-func (l *link) begin() (b *batch, wait time.Duration) {
+func (l *link) beginBatch() (b *batch, wait time.Duration) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	now := time.Now()
-	if wait := l.allowed.Sub(now); wait > 0 {
+	if wait := l.nextBatchAt.Sub(now); wait > 0 {
 		return nil, wait
 	}
-	if l.distrusted { // the replica must be outdated before it is repaired
+	if l.mismatch { // the replica must be outdated before it is repaired
 		return nil, 0
 	}
-	disk, off, length, ok := l.r.work.take()
+	disk, off, length, ok := l.r.bitmap.take()
 	if !ok {
 		return nil, 0
 	}
-	if rate := l.r.rate(); rate > 0 {
-		l.allowed = later(l.allowed, now.Add(-burst)).Add(time.Duration(float64(length) / float64(rate) * float64(time.Second)))
+	if rate := l.r.rateLimit(); rate > 0 {
+		l.nextBatchAt = later(l.nextBatchAt, now.Add(-rateBurst)).Add(time.Duration(float64(length) / float64(rate) * float64(time.Second)))
 	}
 	b = &batch{disk: disk, off: off, length: length}
 	l.batches[b] = struct{}{}
@@ -113,7 +113,7 @@ func (l *link) begin() (b *batch, wait time.Duration) {
 }
 
 // waitForWork blocks until the worker is woken, the link ends, or a nonzero wait has elapsed.
-func (l *link) rest(wait time.Duration) {
+func (l *link) waitForWork(wait time.Duration) {
 	var due <-chan time.Time
 	if wait > 0 {
 		timer := time.NewTimer(wait)
@@ -122,38 +122,38 @@ func (l *link) rest(wait time.Duration) {
 	}
 	select {
 	case <-l.ctx.Done():
-	case <-l.idle:
+	case <-l.workerWake:
 	case <-due:
 	}
 }
 
 // rateBurst is how much unused time the rate limiter credits to later batches.
-const burst = 50 * time.Millisecond
+const rateBurst = 50 * time.Millisecond
 
 // maxYield limits a single pause that a resync or verification makes for guest writes.
 const maxYield = 250 * time.Millisecond
 
 // finishBatch ends the comparison of a batch, and requeues the batch if it failed. If a guest write
 // is waiting, all workers pause for as long as the batch took, up to maxYield.
-func (l *link) finish(b *batch, err error, took time.Duration) {
+func (l *link) finishBatch(b *batch, err error, took time.Duration) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if l.r.waiting > 0 {
-		l.allowed = later(l.allowed, time.Now().Add(min(took, maxYield)))
+		l.nextBatchAt = later(l.nextBatchAt, time.Now().Add(min(took, maxYield)))
 	}
 	delete(l.batches, b)
 	if err != nil {
-		l.r.work.failed(b.disk, b.off, b.length)
+		l.r.bitmap.requeue(b.disk, b.off, b.length)
 	} else {
-		l.r.work.done(b.disk, b.off, b.length, l.examined(b.disk))
+		l.r.bitmap.done(b.disk, b.off, b.length, l.activeSpans(b.disk))
 	}
-	if l.r.work.finished() {
-		l.r.wakeKeeper()
+	if l.r.bitmap.isClean() {
+		l.r.wakeCallbackLoop()
 	}
 }
 
 // activeSpans returns the ranges of a disk that are being compared. r.mu must be held.
-func (l *link) examined(disk int) (all []span) {
+func (l *link) activeSpans(disk int) (all []span) {
 	for b := range l.batches {
 		if b.disk == disk {
 			all = append(all, span{b.off, b.off + b.length})
@@ -164,10 +164,10 @@ func (l *link) examined(disk int) (all []span) {
 
 // resyncBatch compares one batch with the replica and sends the chunks that differ. It returns once
 // the peer has acknowledged them.
-func (l *link) examine(b *batch, buf []byte, sources *sources) error {
-	call := l.request(b)
+func (l *link) resyncBatch(b *batch, buf []byte, sources *sources) error {
+	call := l.requestHashes(b)
 	if err := sources.read(l.ctx, b.disk, buf, b.off); err != nil {
-		l.forget(call)
+		l.discardReply(call)
 		return err
 	}
 	select {
@@ -175,7 +175,7 @@ func (l *link) examine(b *batch, buf []byte, sources *sources) error {
 	case <-l.ctx.Done():
 		return l.ctx.Err()
 	}
-	last := l.sendDiffering(b, buf, differing(buf, call))
+	last := l.sendDiffering(b, buf, differingRuns(buf, call))
 	if last == nil {
 		return nil
 	}
@@ -188,22 +188,22 @@ func (l *link) examine(b *batch, buf []byte, sources *sources) error {
 }
 
 // requestHashes asks the peer for the hashes of a batch.
-func (l *link) request(b *batch) *hashCall {
-	call := &hashCall{
+func (l *link) requestHashes(b *batch) *peerRequest {
+	call := &peerRequest{
 		since: time.Now(), done: make(chan struct{}),
 		chunks: int((b.length + chunkSize - 1) / chunkSize),
 	}
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	l.lastCall++
-	l.requests[l.lastCall] = call
-	l.push(frame{KindHashRequest, &HashRequest{Disk: uint32(b.disk), ID: l.lastCall, Offset: b.off, Count: uint32(call.chunks)}})
+	l.lastRequestID++
+	l.requests[l.lastRequestID] = call
+	l.push(frame{KindHashRequest, &HashRequest{Disk: uint32(b.disk), ID: l.lastRequestID, Offset: b.off, Count: uint32(call.chunks)}})
 	return call
 }
 
 // discardReply waits for the reply to a request that is no longer needed. The request must stay
 // registered, because an unmatched reply is a protocol error.
-func (l *link) forget(call *hashCall) {
+func (l *link) discardReply(call *peerRequest) {
 	select {
 	case <-call.done:
 	case <-l.ctx.Done():
@@ -211,14 +211,14 @@ func (l *link) forget(call *hashCall) {
 }
 
 // diffRun is a run of adjacent differing chunks, either all zero or all containing data.
-type run struct {
+type diffRun struct {
 	span // relative to the batch
 	zero bool
 }
 
 // differingRuns returns the chunks of buf whose hashes differ from the peer's, merged into runs.
-func differing(buf []byte, call *hashCall) []run {
-	var runs []run
+func differingRuns(buf []byte, call *peerRequest) []diffRun {
+	var runs []diffRun
 	for i := range call.chunks {
 		from := int64(i) * chunkSize
 		to := min(from+chunkSize, int64(len(buf)))
@@ -231,17 +231,17 @@ func differing(buf []byte, call *hashCall) []run {
 			runs[n-1].to = to
 			continue
 		}
-		runs = append(runs, run{span{from, to}, zero})
+		runs = append(runs, diffRun{span{from, to}, zero})
 	}
 	return runs
 }
 
 // sendDiffering queues the runs, except for ranges that were forwarded since the runs were read. It
 // returns the pending ack of the last frame, or nil if it queued nothing.
-func (l *link) sendDiffering(b *batch, buf []byte, runs []run) *pending {
+func (l *link) sendDiffering(b *batch, buf []byte, runs []diffRun) *pendingAck {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	var last *pending
+	var last *pendingAck
 	now := time.Now()
 	b.touched = merge(b.touched)
 	for _, r := range runs {
@@ -250,10 +250,10 @@ func (l *link) sendDiffering(b *batch, buf []byte, runs []run) *pending {
 			if !r.zero {
 				data = buf[part.from-b.off : part.to-b.off]
 			}
-			last = l.put(b.disk, part.from, part.to-part.from, data, now)
+			last = l.pushWrite(b.disk, part.from, part.to-part.from, data, now)
 			l.sent += part.to - part.from
-			if len(l.differed) < mostRanges {
-				l.differed = append(l.differed, Range{l.r.opts.Disks[b.disk].Name, part.from, part.to - part.from})
+			if len(l.sentRanges) < maxRanges {
+				l.sentRanges = append(l.sentRanges, Range{l.r.opts.Disks[b.disk].Name, part.from, part.to - part.from})
 			}
 		}
 	}

@@ -18,7 +18,7 @@ func TestReplicaEqualsTheDiskWhateverHappens(t *testing.T) {
 	for seed := range seeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { whateverHappens(t, seed) })
+			synctest.Test(t, func(t *testing.T) { runRandomLinkCuts(t, seed) })
 		})
 	}
 }
@@ -32,19 +32,19 @@ func seeds() uint64 {
 	return 8
 }
 
-func whateverHappens(t *testing.T, seed uint64) {
+func runRandomLinkCuts(t *testing.T, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 3))
 	size := 3<<20 + random.IntN(100_000)
-	g := newRig(t, size, func(o *Options) { o.AckDeadline = 50 * time.Millisecond })
+	g := newRig(t, size, func(o *Options) { o.AckTimeout = 50 * time.Millisecond })
 	for _, l := range g.live {
 		l.slow = func() { time.Sleep(time.Millisecond) }
 	}
 	for range 3 {
 		c := g.attach()
-		g.guests(random, size, 60) // four writers, during the resync
+		g.runWriters(random, size, 60) // four writers, during the resync
 		if random.IntN(2) == 0 {
 			g.waitInSync(t)
-			must(t, g.same())
+			must(t, g.checkEqual())
 		}
 		cut := make(chan struct{})
 		go func() {
@@ -52,13 +52,13 @@ func whateverHappens(t *testing.T, seed uint64) {
 			time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond)
 			c.cut()
 		}()
-		g.guests(rand.New(rand.NewPCG(seed, 4)), size, 60) // while the link is cut
+		g.runWriters(rand.New(rand.NewPCG(seed, 4)), size, 60) // while the link is cut
 		<-cut
 	}
 	g.attach()
-	g.guests(random, size, 30)
+	g.runWriters(random, size, 30)
 	g.waitInSync(t)
-	must(t, g.same())
+	must(t, g.checkEqual())
 	g.stop()
 }
 
@@ -69,7 +69,7 @@ func (g *rig) waitInSync(t *testing.T) {
 	eventually(t, "in sync", func() bool {
 		s := g.owner.State()
 		select {
-		case <-g.last.over:
+		case <-g.last.attachDone:
 			g.attach()
 			time.Sleep(10 * time.Millisecond)
 		default:
@@ -80,7 +80,7 @@ func (g *rig) waitInSync(t *testing.T) {
 
 // runWriters runs four concurrent writers. Each uses its own 1 KiB stripes, because a real guest
 // does not overlap its in-flight writes either.
-func (g *rig) guests(random *rand.Rand, size, writes int) {
+func (g *rig) runWriters(random *rand.Rand, size, writes int) {
 	var all sync.WaitGroup
 	for guest := range 4 {
 		mine := rand.New(rand.NewPCG(random.Uint64(), 5))
@@ -128,7 +128,7 @@ func TestTouchedIsExact(t *testing.T) {
 	b := &batch{disk: 1, off: batchSize, length: batchSize}
 	l := &link{batches: map[*batch]struct{}{b: {}}}
 	touched := make([]bool, batchSize)
-	for range 3 * mergeAbove {
+	for range 3 * mergeThreshold {
 		disk, off, length := random.IntN(2), int64(random.IntN(3*batchSize)), int64(1+random.IntN(3000))
 		l.touch(disk, off, length)
 		for at := off; at < off+length && disk == 1; at++ {
@@ -150,14 +150,14 @@ func TestTouchedIsExact(t *testing.T) {
 	}
 }
 
-func TestWork(t *testing.T) {
-	w := newWork([]Disk{{Size: batchSize*70 + 1}, {Size: 5}})
+func TestResyncBitmap(t *testing.T) {
+	w := newResyncBitmap([]Disk{{Size: batchSize*70 + 1}, {Size: 5}})
 	must(t, w.addAll())
 	if added, err := w.add(0, batchSize-1, 2); added != 0 || err != nil { // already dirty
 		t.Fatalf("%d bytes added twice, %v", added, err)
 	}
 	var bytes int64
-	for !w.finished() {
+	for !w.isClean() {
 		disk, off, length, ok := w.take()
 		if !ok || off%chunkSize != 0 || length > batchSize {
 			t.Fatalf("took %d bytes at %d, %t, with %d to do", length, off, ok, w.todo)
@@ -165,10 +165,10 @@ func TestWork(t *testing.T) {
 		bytes += length
 		w.done(disk, off, length, nil)
 	}
-	if bytes != batchSize*70+6 || w.left != 0 {
-		t.Fatalf("%d bytes taken, %d left", bytes, w.left)
+	if bytes != batchSize*70+6 || w.dirtyBytes != 0 {
+		t.Fatalf("%d bytes taken, %d left", bytes, w.dirtyBytes)
 	}
-	if added, _ := w.add(0, batchSize-1, 2); added != 2*chunkSize || w.todo != 2 || w.finished() {
+	if added, _ := w.add(0, batchSize-1, 2); added != 2*chunkSize || w.todo != 2 || w.isClean() {
 		t.Fatalf("a range across two batches: %d bytes added, %d to do", added, w.todo)
 	}
 	disk, off, length, ok := w.take()
@@ -180,18 +180,18 @@ func TestWork(t *testing.T) {
 		t.Fatalf("%d bytes added, %d to do", added, w.todo)
 	}
 	w.done(disk, off, length, nil)
-	if w.todo != 2 || w.left != 2*chunkSize {
-		t.Fatalf("%d to do, %d bytes left", w.todo, w.left)
+	if w.todo != 2 || w.dirtyBytes != 2*chunkSize {
+		t.Fatalf("%d to do, %d bytes left", w.todo, w.dirtyBytes)
 	}
 	// A chunk in two active batches stays dirty until the second batch is done.
 	_, _, _, _ = w.take()
 	w.done(disk, off, length, []span{{off, off + length}})
-	if w.left != 2*chunkSize {
-		t.Fatalf("%d bytes left", w.left)
+	if w.dirtyBytes != 2*chunkSize {
+		t.Fatalf("%d bytes left", w.dirtyBytes)
 	}
 	w.active++
-	w.failed(disk, off, length)
-	if w.todo != 2 || w.left != 2*chunkSize || w.active != 0 {
-		t.Fatalf("after a failure %d to do, %d bytes left", w.todo, w.left)
+	w.requeue(disk, off, length)
+	if w.todo != 2 || w.dirtyBytes != 2*chunkSize || w.active != 0 {
+		t.Fatalf("after a failure %d to do, %d bytes left", w.todo, w.dirtyBytes)
 	}
 }

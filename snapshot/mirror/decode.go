@@ -8,7 +8,7 @@ import (
 // decodeWrite decodes a Write without copying: the returned Data aliases body. Write is the only
 // message large enough for a copy to matter.
 func decodeWrite(body []byte) (Write, error) {
-	r := reader{rest: body}
+	r := msgpackReader{rest: body}
 	if n := r.arrayLength(); n != 4 && !r.failed {
 		r.failed = true
 	}
@@ -21,12 +21,12 @@ func decodeWrite(body []byte) (Write, error) {
 }
 
 // msgpackReader consumes msgpack values from a buffer. Any error sets failed.
-type reader struct {
+type msgpackReader struct {
 	rest   []byte
 	failed bool
 }
 
-func (r *reader) take(n uint64) []byte {
+func (r *msgpackReader) take(n uint64) []byte {
 	if r.failed || n > uint64(len(r.rest)) {
 		r.failed = true
 		return nil
@@ -36,7 +36,7 @@ func (r *reader) take(n uint64) []byte {
 	return out
 }
 
-func (r *reader) big(size uint64) uint64 {
+func (r *msgpackReader) bigEndian(size uint64) uint64 {
 	raw := r.take(size)
 	if raw == nil {
 		return 0
@@ -46,14 +46,14 @@ func (r *reader) big(size uint64) uint64 {
 	return binary.BigEndian.Uint64(wide[:])
 }
 
-func (r *reader) code() byte {
+func (r *msgpackReader) code() byte {
 	if raw := r.take(1); raw != nil {
 		return raw[0]
 	}
 	return 0
 }
 
-func (r *reader) arrayLength() int {
+func (r *msgpackReader) arrayLength() int {
 	if c := r.code(); c&0xf0 == 0x90 {
 		return int(c & 0x0f)
 	}
@@ -62,16 +62,16 @@ func (r *reader) arrayLength() int {
 }
 
 // unsigned reads a non-negative integer in any msgpack encoding.
-func (r *reader) unsigned() uint64 {
+func (r *msgpackReader) unsigned() uint64 {
 	c := r.code()
 	switch {
 	case c < 0x80:
 		return uint64(c)
 	case c >= 0xcc && c <= 0xcf: // uint 8 to 64
-		return r.big(1 << (c - 0xcc))
+		return r.bigEndian(1 << (c - 0xcc))
 	case c >= 0xd0 && c <= 0xd3: // int 8 to 64
 		size := uint64(1) << (c - 0xd0)
-		value := r.big(size)
+		value := r.bigEndian(size)
 		if value>>(8*size-1) == 0 {
 			return value
 		}
@@ -80,7 +80,7 @@ func (r *reader) unsigned() uint64 {
 	return 0
 }
 
-func (r *reader) bytes() []byte {
+func (r *msgpackReader) bytes() []byte {
 	c := r.code()
 	if c == 0xc0 { // nil
 		return nil
@@ -89,5 +89,5 @@ func (r *reader) bytes() []byte {
 		r.failed = true
 		return nil
 	}
-	return r.take(r.big(1 << (c - 0xc4)))
+	return r.take(r.bigEndian(1 << (c - 0xc4)))
 }

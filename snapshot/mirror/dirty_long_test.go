@@ -18,10 +18,10 @@ import (
 	"vmctl/snapshot/nbd"
 )
 
-func TestOnlyWhatWasWrittenIsSent(t *testing.T) {
+func TestResyncSendsOnlyDirtyChunks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 40<<20 + 77
-		g := degraded(t, size, nil)
+		g := newDegradedRig(t, size, nil)
 		must(t, g.write(0, bytes.Repeat([]byte{1}, 3*chunkSize), 20<<20+1)) // spans four chunks
 		must(t, g.write(1, []byte("end"), size-3))
 		g.live[1].set(make([]byte, 9), 9)
@@ -29,10 +29,10 @@ func TestOnlyWhatWasWrittenIsSent(t *testing.T) {
 		g.live[1].set(make([]byte, 5), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 1}).Discard(1<<20, 5, false))
 		g.attach()
-		s := settled(g, InSync)
-		must(t, g.same())
-		const most = 7*chunkSize + 77
-		if s.Full || s.Total != most || s.Compared != most || s.Sent > most || s.Sent < most-2*chunkSize || s.Dirty != 0 {
+		s := expectPhase(g, InSync)
+		must(t, g.checkEqual())
+		const dirtyBytes = 7*chunkSize + 77
+		if s.Full || s.Total != dirtyBytes || s.Compared != dirtyBytes || s.Sent > dirtyBytes || s.Sent < dirtyBytes-2*chunkSize || s.Dirty != 0 {
 			t.Errorf("a resync of seven chunks and the end: %+v", s)
 		}
 		g.stop()
@@ -40,34 +40,34 @@ func TestOnlyWhatWasWrittenIsSent(t *testing.T) {
 }
 
 // Each event leaves the replica's content unknown to the owner, and forces a full resync.
-func TestEverythingIsCompared(t *testing.T) {
+func TestUnknownReplicaGetsFullResync(t *testing.T) {
 	for name, change := range map[string]func(g *rig){
 		"another replica":              func(g *rig) { must(g.t, g.identity.Renew()) },
-		"peer's host went down":        func(g *rig) { g.wake(); g.openIdentity("other boot") },
+		"peer's host went down":        func(g *rig) { g.beginWrites(); g.openIdentity("other boot") },
 		"a replica without identity":   func(g *rig) { g.identity, g.receiver.opts.Identity = nil, nil },
-		"a mirror that connects anew":  func(g *rig) { g.owner.connected(1)() },
-		"an image that another one is": func(g *rig) { otherFile(g.t, filepath.Join(g.dir, names[0])); g.openIdentity("boot") },
+		"a mirror that connects anew":  func(g *rig) { g.owner.onConnect(1)() },
+		"an image that another one is": func(g *rig) { replaceWithCopy(g.t, filepath.Join(g.dir, names[0])); g.openIdentity("boot") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := degraded(t, 4<<20, nil)
+				g := newDegradedRig(t, 4<<20, nil)
 				change(g)
 				g.attach()
-				if s := settled(g, InSync); !s.Full || s.Total != 8<<20 {
+				if s := expectPhase(g, InSync); !s.Full || s.Total != 8<<20 {
 					t.Errorf("%+v", s)
 				}
-				must(t, g.same())
+				must(t, g.checkEqual())
 				g.stop()
 			})
 		})
 	}
 	t.Run("the same replica", func(t *testing.T) { // control case
 		synctest.Test(t, func(t *testing.T) {
-			g := degraded(t, 4<<20, nil)
+			g := newDegradedRig(t, 4<<20, nil)
 			must(t, g.receiver.Close())
 			g.openIdentity("boot after a shutdown")
 			g.attach()
-			if s := settled(g, InSync); s.Full || s.Total != chunkSize {
+			if s := expectPhase(g, InSync); s.Full || s.Total != chunkSize {
 				t.Errorf("%+v", s)
 			}
 			g.stop()
@@ -76,7 +76,7 @@ func TestEverythingIsCompared(t *testing.T) {
 }
 
 // replaceWithCopy replaces a file by a copy with a new inode.
-func otherFile(t testing.TB, path string) {
+func replaceWithCopy(t testing.TB, path string) {
 	t.Helper()
 	content, err := os.ReadFile(path)
 	must(t, err)
@@ -87,24 +87,24 @@ func otherFile(t testing.TB, path string) {
 // After the agent is killed while degraded, its successor resyncs only the written chunks.
 func TestKilledWhileDegraded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := degraded(t, 20<<20, mapped(t.TempDir()))
+		g := newDegradedRig(t, 20<<20, withDirtyMap(t.TempDir()))
 		must(t, g.write(1, []byte("x"), 7<<20))
 		g.stop()
-		g.opts.Map.Load, g.opts.Outdated = true, true
+		g.opts.DirtyMap.Load, g.opts.Outdated = true, true
 		g.serve()
-		if loaded, missing := g.owner.Loaded(); !loaded || len(missing) != 2 {
+		if loaded, missing := g.owner.DirtyMapLoaded(); !loaded || len(missing) != 2 {
 			t.Errorf("loaded %t, missing %v", loaded, missing)
 		}
-		g.owner.connected(0)()
-		g.owner.connected(1)()
+		g.owner.onConnect(0)()
+		g.owner.onConnect(1)()
 		must(t, g.write(1, []byte("y"), 9<<20))
 		g.attach()
-		if s := settled(g, InSync); s.Full || s.Total != 3*chunkSize || s.Sent != s.Total {
+		if s := expectPhase(g, InSync); s.Full || s.Total != 3*chunkSize || s.Sent != s.Total {
 			t.Errorf("%+v", s)
 		}
-		must(t, g.same())
-		g.owner.connected(1)() // an unexpected connection
-		if s := settled(g, InSync); !s.Full {
+		must(t, g.checkEqual())
+		g.owner.onConnect(1)() // an unexpected connection
+		if s := expectPhase(g, InSync); !s.Full {
 			t.Errorf("after another connection: %+v", s)
 		}
 		g.stop()
@@ -112,28 +112,28 @@ func TestKilledWhileDegraded(t *testing.T) {
 }
 
 // A previous agent's dirty map is ignored in each of these cases.
-func TestMapThatIsNotUsed(t *testing.T) {
+func TestUnusableDirtyMapIsIgnored(t *testing.T) {
 	for name, spoil := range map[string]func(t *testing.T, g *rig){
-		"not adopted":     func(t *testing.T, g *rig) { g.opts.Map.Load = false },
-		"another QEMU":    func(t *testing.T, g *rig) { g.opts.Map.Instance = "boot other" },
+		"not adopted":     func(t *testing.T, g *rig) { g.opts.DirtyMap.Load = false },
+		"another QEMU":    func(t *testing.T, g *rig) { g.opts.DirtyMap.Instance = "boot other" },
 		"another epoch":   func(t *testing.T, g *rig) { g.opts.Epoch++ },
 		"a larger disk":   func(t *testing.T, g *rig) { g.opts.Disks[1].Size++ },
-		"missing":         func(t *testing.T, g *rig) { must(t, os.Remove(g.opts.Map.Path)) },
-		"cut off":         func(t *testing.T, g *rig) { must(t, os.Truncate(g.opts.Map.Path, blockSize)) },
-		"damaged header":  func(t *testing.T, g *rig) { flip(t, g.opts.Map.Path, 50) },
+		"missing":         func(t *testing.T, g *rig) { must(t, os.Remove(g.opts.DirtyMap.Path)) },
+		"cut off":         func(t *testing.T, g *rig) { must(t, os.Truncate(g.opts.DirtyMap.Path, blockSize)) },
+		"damaged header":  func(t *testing.T, g *rig) { flipBit(t, g.opts.DirtyMap.Path, 50) },
 		"of a bad mirror": func(t *testing.T, g *rig) {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g := degraded(t, 4<<20, mapped(t.TempDir()))
+				g := newDegradedRig(t, 4<<20, withDirtyMap(t.TempDir()))
 				if name == "of a bad mirror" {
 					must(t, g.owner.Recheck())
 				}
 				g.stop()
-				g.opts.Map.Load = true
+				g.opts.DirtyMap.Load = true
 				g.opts.Disks = append([]Disk(nil), g.opts.Disks...)
 				spoil(t, g)
-				owner, err := New(g.opts, quiet())
+				owner, err := New(g.opts, discardLogger())
 				must(t, err)
 				if s := owner.State(); s.Dirty != s.Total {
 					t.Errorf("%d of %d bytes are known to be dirty", s.Dirty, s.Total)
@@ -146,7 +146,7 @@ func TestMapThatIsNotUsed(t *testing.T) {
 // Links are cut, agents on both hosts are killed and replicas change identity while the guest
 // writes and QEMU resends unanswered writes. The replica ends up equal to the disk, and resyncs are
 // partial where possible.
-func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
+func TestReplicaEqualsDiskAfterAgentKills(t *testing.T) {
 	var all atomic.Int32
 	for seed := range seeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -156,8 +156,8 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 			dir := t.TempDir()
 			// No peer goes silent here, so the timeout must exceed scheduling delays, which can
 			// reach 0.2 s. It must also stay short, because a write without a link waits that long.
-			g := newRig(t, size, func(o *Options) { o.AckDeadline = 300 * time.Millisecond; mapped(dir)(o) })
-			g.opts.Map.Load = true
+			g := newRig(t, size, func(o *Options) { o.AckTimeout = 300 * time.Millisecond; withDirtyMap(dir)(o) })
+			g.opts.DirtyMap.Load = true
 			partial := 0
 			for range 8 {
 				c := g.attach()
@@ -170,7 +170,7 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 				var writers sync.WaitGroup
 				for guest := range 4 {
 					mine := rand.New(rand.NewPCG(random.Uint64(), 5))
-					writers.Go(func() { g.persist(mine, size, guest, 30) })
+					writers.Go(func() { g.writeWithResend(mine, size, guest, 30) })
 				}
 				time.Sleep(time.Duration(random.IntN(3000)) * time.Microsecond)
 				if random.IntN(2) == 0 {
@@ -181,20 +181,20 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 					time.Sleep(time.Duration(random.IntN(1000)) * time.Microsecond)
 					g.opts.Outdated = g.owner.State().Outdated
 					g.serve()
-					g.owner.connected(0)()
-					g.owner.connected(1)()
+					g.owner.onConnect(0)()
+					g.owner.onConnect(1)()
 				}
 				if random.IntN(6) == 0 { // the peer loses power
 					g.receiver.Stop()
-					g.wake()
+					g.beginWrites()
 					g.openIdentity(fmt.Sprint(random.Uint64()))
-					g.spoil("d0", random.Int64N(int64(size)))
-					<-g.last.over // the owner considers the replica in sync until the link ends
+					g.corrupt("d0", random.Int64N(int64(size)))
+					<-g.last.attachDone // the owner considers the replica in sync until the link ends
 				}
 				writers.Wait()
 			}
 			g.waitInSync(t)
-			must(t, g.same())
+			must(t, g.checkEqual())
 			g.stop()
 			all.Add(int32(partial))
 		})
@@ -207,7 +207,7 @@ func TestReplicaEqualsTheDiskWhoeverIsKilled(t *testing.T) {
 }
 
 // writeWithResend writes like QEMU, which resends a write when the agent is killed.
-func (g *rig) persist(random *rand.Rand, size, guest, writes int) {
+func (g *rig) writeWithResend(random *rand.Rand, size, guest, writes int) {
 	for range writes {
 		off := int64((random.IntN(size/1024/4)*4 + guest) * 1024)
 		p := bytes.Repeat([]byte{byte(random.Uint32())}, 1+random.IntN(min(1024, size-int(off))))

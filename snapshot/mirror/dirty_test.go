@@ -13,47 +13,47 @@ import (
 
 // newDegradedRig returns a rig whose replica was in sync until its link was cut, and is now
 // outdated.
-func degraded(t *testing.T, size int, change func(*Options)) *rig {
+func newDegradedRig(t *testing.T, size int, change func(*Options)) *rig {
 	t.Helper()
 	g := newRig(t, size, change)
 	c := g.attach()
-	settled(g, InSync)
+	expectPhase(g, InSync)
 	c.cut()
 	must(t, g.write(0, []byte("outdates"), 3))
-	if s := settled(g, Detached); !s.Outdated || s.Dirty != chunkSize {
+	if s := expectPhase(g, Detached); !s.Outdated || s.Dirty != chunkSize {
 		t.Fatalf("state %+v", s)
 	}
 	return g
 }
 
-func mapped(dir string) func(*Options) {
-	return func(o *Options) { o.Map = MapOptions{Path: filepath.Join(dir, "map"), Instance: "boot qemu"} }
+func withDirtyMap(dir string) func(*Options) {
+	return func(o *Options) { o.DirtyMap = DirtyMapOptions{Path: filepath.Join(dir, "map"), Instance: "boot qemu"} }
 }
 
 // An interrupted full resync resumes where it stopped.
-func TestCompareGoesOnAfterACut(t *testing.T) {
+func TestResyncResumesAfterLinkCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newRig(t, 20<<20, func(o *Options) { o.Rate = func() int64 { return 10 << 20 } })
+		g := newRig(t, 20<<20, func(o *Options) { o.RateLimit = func() int64 { return 10 << 20 } })
 		c := g.attach()
 		time.Sleep(2 * time.Second)
-		s := settled(g, Resync)
+		s := expectPhase(g, Resync)
 		if !s.Full || s.Compared < 19<<20 || s.Compared > 25<<20 {
 			t.Errorf("2 s at 10 MiB/s: %+v", s)
 		}
 		c.cut()
 		g.attach()
 		time.Sleep(2100 * time.Millisecond)
-		if s := settled(g, InSync); s.Full || s.Total > 21<<20 {
+		if s := expectPhase(g, InSync); s.Full || s.Total > 21<<20 {
 			t.Errorf("the rest: %+v", s)
 		}
-		must(t, g.same())
+		must(t, g.checkEqual())
 		g.stop()
 	})
 }
 
 // The resync completes even if a new link is attached before the old link's workers have requeued
 // their batches.
-func TestLinkThatIsBackTooSoon(t *testing.T) {
+func TestReattachWhileOldWorkersRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		hold := make(chan struct{})
@@ -61,44 +61,44 @@ func TestLinkThatIsBackTooSoon(t *testing.T) {
 			l.slow = func() { <-hold }
 		}
 		c := g.attach()
-		settled(g, Resync)
+		expectPhase(g, Resync)
 		c.peer.Close()
-		settled(g, Detached)
+		expectPhase(g, Detached)
 		g.attach()
 		synctest.Wait()
 		close(hold)
-		settled(g, InSync)
-		must(t, g.same())
+		expectPhase(g, InSync)
+		must(t, g.checkEqual())
 		g.stop()
 	})
 }
 
 // beginWrites prepares the replica's identity for a stream.
-func (g *rig) wake() {
+func (g *rig) beginWrites() {
 	g.t.Helper()
-	_, err := g.identity.Wake()
+	_, err := g.identity.BeginWrites()
 	must(g.t, err)
 }
 
 // The replica rejects a stream if its identity changed after the owner learned it.
-func TestReplicaThatChangesBeforeTheHello(t *testing.T) {
+func TestIdentityChangeBeforeHello(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := degraded(t, 1<<20, nil)
-		c := &connection{lost: make(chan error, 1)}
+		g := newDegradedRig(t, 1<<20, nil)
+		c := &connection{attachErr: make(chan error, 1)}
 		owner, peer := pipe()
-		says := Peer{Replica: g.identity.Value(), Holds: true}
+		info := PeerInfo{Replica: g.identity.Value(), SupportsHold: true}
 		must(t, g.identity.Renew())
-		go func() { c.lost <- g.owner.Attach(t.Context(), owner, says) }()
-		if err := g.receiver.Serve(t.Context(), peer); !errors.Is(err, errOtherReplica) {
+		go func() { c.attachErr <- g.owner.Attach(t.Context(), owner, info) }()
+		if err := g.receiver.Serve(t.Context(), peer); !errors.Is(err, errIdentityMismatch) {
 			t.Errorf("Serve: %v", err)
 		}
-		<-c.lost
+		<-c.attachErr
 		g.stop()
 	})
 }
 
 // Hello is compatible with the previous release in both directions.
-func TestHelloOneVersionBack(t *testing.T) {
+func TestHelloCompatibleWithPreviousRelease(t *testing.T) {
 	type before struct {
 		Guest string
 		Epoch uint64
@@ -120,22 +120,22 @@ func TestHelloOneVersionBack(t *testing.T) {
 }
 
 // All chunks of a corrupt dirty map block are treated as dirty.
-func TestDamagedBlockOfAMap(t *testing.T) {
+func TestCorruptDirtyMapBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size = 300 << 20 // two blocks per disk
-		m := MapOptions{Path: filepath.Join(t.TempDir(), "map"), Instance: "i"}
+		m := DirtyMapOptions{Path: filepath.Join(t.TempDir(), "map"), Instance: "i"}
 		disks := []Disk{{Name: "a", Size: size}, {Name: "b", Size: size}}
-		made, _, _, err := openMap(m, "g", 1, disks)
+		made, _, _, err := openDirtyMap(m, "g", 1, disks)
 		must(t, err)
-		w := newWork(disks)
+		w := newResyncBitmap(disks)
 		w.file = made
-		must(t, w.file.keep(0, w.disks[0].dirty, 0, len(w.disks[0].dirty)))
-		must(t, w.file.keep(1, w.disks[1].dirty, 0, len(w.disks[1].dirty)))
+		must(t, w.file.store(0, w.disks[0].dirty, 0, len(w.disks[0].dirty)))
+		must(t, w.file.store(1, w.disks[1].dirty, 0, len(w.disks[1].dirty)))
 		_, err = w.add(1, 299<<20, 1)
 		must(t, err)
-		flip(t, m.Path, blockSize*2+77) // the second block of disk a
+		flipBit(t, m.Path, blockSize*2+77) // the second block of disk a
 		m.Load = true
-		_, words, _, err := openMap(m, "g", 1, disks)
+		_, words, _, err := openDirtyMap(m, "g", 1, disks)
 		must(t, err)
 		for disk, all := range words {
 			for word, got := range all {
@@ -156,19 +156,19 @@ func TestDamagedBlockOfAMap(t *testing.T) {
 
 // A dirty map that cannot be written is removed. If it cannot be removed either, the guest write
 // blocks.
-func TestMapThatCannotBeWritten(t *testing.T) {
+func TestUnwritableDirtyMap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := degraded(t, 1<<20, mapped(t.TempDir()))
-		m := g.owner.work.file
+		g := newDegradedRig(t, 1<<20, withDirtyMap(t.TempDir()))
+		m := g.owner.bitmap.file
 		must(t, m.file.Close())
 		must(t, g.write(1, []byte("x"), 5))
-		if _, err := os.Stat(g.opts.Map.Path); !errors.Is(err, os.ErrNotExist) {
+		if _, err := os.Stat(g.opts.DirtyMap.Path); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the map is still there: %v", err)
 		}
 		none, err := os.Open(os.DevNull)
 		must(t, err)
 		must(t, none.Close())
-		m.file, m.dead = none, false
+		m.file, m.invalid = none, false
 		must(t, os.MkdirAll(filepath.Join(m.path, "stays"), 0o700))
 		done := make(chan error, 1)
 		go func() { done <- g.write(0, []byte("x"), 900_000) }()
@@ -184,7 +184,7 @@ func TestMapThatCannotBeWritten(t *testing.T) {
 	})
 }
 
-func flip(t *testing.T, path string, at int) {
+func flipBit(t *testing.T, path string, at int) {
 	t.Helper()
 	raw, err := os.ReadFile(path)
 	must(t, err)

@@ -15,7 +15,7 @@ import (
 
 // DirtyMapOptions configure a guest's dirty map, the file that preserves the resync bitmap across
 // agent restarts.
-type MapOptions struct {
+type DirtyMapOptions struct {
 	// Path is the map file, preferably on a tmpfs. If it is empty, the bitmap is kept only in
 	// memory.
 	Path string
@@ -31,10 +31,10 @@ type MapOptions struct {
 // disk. Every block has a checksum. A bitmap block with a bad checksum is treated as all dirty, and
 // a bad header invalidates the map.
 const (
-	blockSize  = 512
-	blockWords = (blockSize - 8) / 8 // 4032 chunks, 252 MiB of a disk
-	mapMagic   = "vmdirty1"
-	mostID     = 64 // longest replica identity, in bytes
+	blockSize      = 512
+	blockWords     = (blockSize - 8) / 8 // 4032 chunks, 252 MiB of a disk
+	mapMagic       = "vmdirty1"
+	maxIdentityLen = 64 // longest replica identity, in bytes
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -42,19 +42,19 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // dirtyMap is the file copy of the resync bitmap. A nil dirtyMap stores nothing. It is guarded by
 // Replicator.mu.
 type dirtyMap struct {
-	file   *os.File
-	path   string
-	digest [sha256.Size]byte
-	base   []int64 // first block of each disk
-	blocks int64
-	dead   bool // the file must not be used any more
-	paused bool // the header is erased until resume
+	file      *os.File
+	path      string
+	digest    [sha256.Size]byte
+	base      []int64 // first block of each disk
+	blocks    int64
+	invalid   bool // the file must not be used any more
+	suspended bool // the header is erased until resume
 }
 
 // openDirtyMap opens the dirty map of a guest. With o.Load it returns the bitmap words that a
 // previous agent left for each disk, and the identity of the replica they apply to. If there is no
 // usable map, words is nil and the new file marks everything dirty.
-func openMap(o MapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMap, words [][]uint64, replica []byte, err error) {
+func openDirtyMap(o DirtyMapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMap, words [][]uint64, replica []byte, err error) {
 	if o.Path == "" {
 		return nil, nil, nil, nil
 	}
@@ -77,7 +77,7 @@ func openMap(o MapOptions, guest string, epoch uint64, disks []Disk) (_ *dirtyMa
 		return nil, nil, nil, fmt.Errorf("remove an old dirty map: %w", err)
 	}
 	if err := m.create(disks); err != nil {
-		return nil, nil, nil, errors.Join(fmt.Errorf("make the dirty map %s: %w", o.Path, err), m.kill())
+		return nil, nil, nil, errors.Join(fmt.Errorf("make the dirty map %s: %w", o.Path, err), m.invalidate())
 	}
 	return m, nil, nil, nil
 }
@@ -104,7 +104,7 @@ func (m *dirtyMap) load(disks []Disk) (words [][]uint64, replica []byte) {
 		for word := range all {
 			block := m.base[i] + int64(word/blockWords)
 			at := raw[block*blockSize:][:blockSize]
-			if !sealed(at, block) {
+			if !hasValidChecksum(at, block) {
 				all[word] = ^uint64(0)
 				continue
 			}
@@ -137,26 +137,26 @@ func (m *dirtyMap) create(disks []Disk) (err error) {
 
 // store writes words [from, to) of a disk's bitmap. If the write fails, store invalidates the map
 // so that the next agent cannot load it. An error means that an incomplete map remains loadable.
-func (m *dirtyMap) keep(disk int, dirty []uint64, from, to int) error {
+func (m *dirtyMap) store(disk int, dirty []uint64, from, to int) error {
 	if m == nil {
 		return nil
 	}
-	if m.dead {
-		return m.kill()
+	if m.invalid {
+		return m.invalidate()
 	}
 	if err := m.write(disk, dirty, from, to); err != nil {
-		return m.kill()
+		return m.invalidate()
 	}
 	return nil
 }
 
 // setReplica records the identity of the replica that the map applies to.
-func (m *dirtyMap) about(replica []byte) error {
-	if m == nil || m.dead || m.paused {
+func (m *dirtyMap) setReplica(replica []byte) error {
+	if m == nil || m.invalid || m.suspended {
 		return nil
 	}
 	if err := m.writeHeader(replica); err != nil {
-		return m.kill()
+		return m.invalidate()
 	}
 	return nil
 }
@@ -166,27 +166,27 @@ func (m *dirtyMap) suspend() error {
 	if m == nil {
 		return nil
 	}
-	m.paused = true
-	if !m.dead {
+	m.suspended = true
+	if !m.invalid {
 		if _, err := m.file.WriteAt(make([]byte, blockSize), 0); err == nil {
 			return nil
 		}
 	}
-	return m.kill()
+	return m.invalidate()
 }
 
 // resume rewrites the whole map and makes it loadable again.
-func (m *dirtyMap) resume(w *work, replica []byte) error {
+func (m *dirtyMap) resume(w *resyncBitmap, replica []byte) error {
 	if m == nil {
 		return nil
 	}
 	for i, d := range w.disks {
-		if err := m.keep(i, d.dirty, 0, len(d.dirty)); err != nil {
+		if err := m.store(i, d.dirty, 0, len(d.dirty)); err != nil {
 			return err
 		}
 	}
-	m.paused = false
-	return m.about(replica)
+	m.suspended = false
+	return m.setReplica(replica)
 }
 
 func (m *dirtyMap) write(disk int, dirty []uint64, from, to int) error {
@@ -196,7 +196,7 @@ func (m *dirtyMap) write(disk int, dirty []uint64, from, to int) error {
 		for i, word := range dirty[first:min(first+blockWords, len(dirty))] {
 			binary.LittleEndian.PutUint64(raw[8+8*i:], word)
 		}
-		seal(raw[:], block)
+		putChecksum(raw[:], block)
 		if _, err := m.file.WriteAt(raw[:], block*blockSize); err != nil {
 			return err
 		}
@@ -205,19 +205,19 @@ func (m *dirtyMap) write(disk int, dirty []uint64, from, to int) error {
 }
 
 // errStaleDirtyMap means that an incomplete map could be neither erased nor removed.
-var errStays = errors.New("an incomplete dirty map cannot be taken away")
+var errStaleDirtyMap = errors.New("an incomplete dirty map cannot be taken away")
 
 // invalidate makes the map unusable for the next agent.
-func (m *dirtyMap) kill() error {
-	m.dead = true
+func (m *dirtyMap) invalidate() error {
+	m.invalid = true
 	if m.file == nil {
 		return nil
 	}
-	var nothing [blockSize]byte
-	_, overwritten := m.file.WriteAt(nothing[:], 0)
-	removed := os.Remove(m.path)
-	if overwritten != nil && removed != nil && !errors.Is(removed, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %w", errStays, removed)
+	var zeroes [blockSize]byte
+	_, eraseErr := m.file.WriteAt(zeroes[:], 0)
+	removeErr := os.Remove(m.path)
+	if eraseErr != nil && removeErr != nil && !errors.Is(removeErr, fs.ErrNotExist) {
+		return fmt.Errorf("%w: %w", errStaleDirtyMap, removeErr)
 	}
 	m.file.Close()
 	m.file = nil
@@ -225,18 +225,18 @@ func (m *dirtyMap) kill() error {
 }
 
 // isStale reports whether an incomplete map remains loadable because invalidate failed.
-func (m *dirtyMap) stays() bool { return m != nil && m.dead && m.file != nil }
+func (m *dirtyMap) isStale() bool { return m != nil && m.invalid && m.file != nil }
 
 func (m *dirtyMap) close() {
 	if m != nil && m.file != nil {
 		m.file.Close()
 		m.file = nil
-		m.dead = true
+		m.invalid = true
 	}
 }
 
 func (m *dirtyMap) writeHeader(replica []byte) error {
-	if len(replica) > mostID {
+	if len(replica) > maxIdentityLen {
 		replica = nil
 	}
 	var raw [blockSize]byte
@@ -244,29 +244,29 @@ func (m *dirtyMap) writeHeader(replica []byte) error {
 	rest = append(rest, m.digest[:]...)
 	rest = append(rest, byte(len(replica)))
 	_ = append(rest, replica...)
-	seal(raw[:], 0)
+	putChecksum(raw[:], 0)
 	_, err := m.file.WriteAt(raw[:], 0)
 	return err
 }
 
 func (m *dirtyMap) parseHeader(raw []byte) (replica []byte, ok bool) {
 	want := append([]byte(mapMagic), m.digest[:]...)
-	if !sealed(raw, 0) || !bytes.Equal(raw[8:8+len(want)], want) {
+	if !hasValidChecksum(raw, 0) || !bytes.Equal(raw[8:8+len(want)], want) {
 		return nil, false
 	}
 	rest := raw[8+len(want):]
-	if int(rest[0]) > mostID {
+	if int(rest[0]) > maxIdentityLen {
 		return nil, false
 	}
 	return bytes.Clone(rest[1 : 1+rest[0]]), true
 }
 
 // putChecksum writes the checksum and the block number at the start of a block.
-func seal(raw []byte, block int64) {
+func putChecksum(raw []byte, block int64) {
 	binary.LittleEndian.PutUint32(raw[4:], uint32(block))
 	binary.LittleEndian.PutUint32(raw, crc32.Checksum(raw[4:], castagnoli))
 }
 
-func sealed(raw []byte, block int64) bool {
+func hasValidChecksum(raw []byte, block int64) bool {
 	return binary.LittleEndian.Uint32(raw) == crc32.Checksum(raw[4:], castagnoli) && binary.LittleEndian.Uint32(raw[4:]) == uint32(block)
 }

@@ -18,39 +18,39 @@ func (r *Replicator) forward(disk int, off, length int64, data []byte) error {
 	defer r.mu.Unlock()
 	r.waiting++
 	defer func() { r.waiting-- }()
-	return r.carry(disk, off, length, data, since)
+	return r.replicateWrite(disk, off, length, data, since)
 }
 
 // forwardAsync is the asynchronous form of forward, and calls done with the result. While a link is
 // up, done is called by the goroutine that receives the ack.
-func (r *Replicator) start(disk int, off int64, data []byte, done func(error)) {
+func (r *Replicator) forwardAsync(disk int, off int64, data []byte, done func(error)) {
 	length, since := int64(len(data)), time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.waiting++
 	if l := r.link; l != nil && !r.closed && length <= maxData {
 		l.touch(disk, off, length)
-		r.wrote(disk, off, length)
-		p := l.await(since)
+		r.recordWrite(disk, off, length)
+		p := l.expectAck(since)
 		p.done = nil
-		p.over = func(acked bool) {
+		p.onDone = func(acked bool) {
 			if acked {
 				done(nil)
 			} else {
-				go r.carryOn(disk, off, data, since, done)
+				go r.finishAsync(disk, off, data, since, done)
 			}
 		}
 		l.sendNow(frame{KindWrite, &Write{Disk: uint32(disk), ID: p.id, Offset: off, Data: data}})
 		return
 	}
-	go r.carryOn(disk, off, data, since, done)
+	go r.finishAsync(disk, off, data, since, done)
 }
 
 // finishAsync completes a forwardAsync that has to block, in a goroutine of its own. It is not
 // tracked, because the caller of forwardAsync already waits for done.
-func (r *Replicator) carryOn(disk int, off int64, data []byte, since time.Time, done func(error)) {
+func (r *Replicator) finishAsync(disk int, off int64, data []byte, since time.Time, done func(error)) {
 	r.mu.Lock()
-	err := r.carry(disk, off, int64(len(data)), data, since)
+	err := r.replicateWrite(disk, off, int64(len(data)), data, since)
 	r.waiting--
 	r.mu.Unlock()
 	done(err)
@@ -58,15 +58,15 @@ func (r *Replicator) carryOn(disk int, off int64, data []byte, since time.Time, 
 
 // replicateWrite waits until the peer has acknowledged a write, or the write is recorded in the
 // resync bitmap. r.mu must be held, and is released while waiting.
-func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.Time) error {
+func (r *Replicator) replicateWrite(disk int, off, length int64, data []byte, since time.Time) error {
 	for sending := since; ; sending = time.Now() {
 		switch {
 		case r.closed:
 			return fmt.Errorf("%w: %w", errClosed, nbd.ErrHangup)
 		case r.link != nil:
 			r.link.touch(disk, off, length)
-			r.wrote(disk, off, length)
-			wait := r.link.put(disk, off, length, data, sending)
+			r.recordWrite(disk, off, length)
+			wait := r.link.pushWrite(disk, off, length, data, sending)
 			r.mu.Unlock()
 			<-wait.done
 			r.mu.Lock()
@@ -77,12 +77,12 @@ func (r *Replicator) carry(disk int, off, length int64, data []byte, since time.
 			// no newer write overlaps it.
 		case r.outdated:
 			// The write is already on the source disk, so the resync of any later link picks it up.
-			r.wrote(disk, off, length)
-			_, err := r.work.add(disk, off, length)
+			r.recordWrite(disk, off, length)
+			_, err := r.bitmap.add(disk, off, length)
 			if err == nil {
 				return nil
 			}
-			r.hold(err)
+			r.delayUnrecorded(err)
 		default:
 			r.stall(since)
 		}
@@ -97,7 +97,7 @@ func (r *Replicator) stall(since time.Time) {
 	}
 	r.stalled.count++
 	changed := r.changed
-	r.wakeKeeper()
+	r.wakeCallbackLoop()
 	r.mu.Unlock()
 	<-changed
 	r.mu.Lock()
@@ -106,14 +106,14 @@ func (r *Replicator) stall(since time.Time) {
 
 // delayUnrecorded delays a write that could not be recorded in the dirty map, since the next agent
 // would miss it. r.mu must be held, and is released while sleeping.
-func (r *Replicator) hold(err error) {
+func (r *Replicator) delayUnrecorded(err error) {
 	r.log.Error("a write waits: it cannot be recorded for the resync", "error", err)
 	r.mu.Unlock()
-	time.Sleep(holdFor)
+	time.Sleep(unrecordedRetryDelay)
 	r.mu.Lock()
 }
 
-const holdFor = 100 * time.Millisecond
+const unrecordedRetryDelay = 100 * time.Millisecond
 
 // recheckRange marks a range for resync over the current link, or over the next link if there is
 // none.
@@ -123,16 +123,16 @@ func (r *Replicator) recheckRange(disk int, off, length int64) {
 	if length == 0 {
 		return
 	}
-	r.wrote(disk, off, length)
-	added, err := r.work.add(disk, off, length)
+	r.recordWrite(disk, off, length)
+	added, err := r.bitmap.add(disk, off, length)
 	for err != nil && !r.closed {
-		r.hold(err)
-		_, err = r.work.add(disk, off, length)
+		r.delayUnrecorded(err)
+		_, err = r.bitmap.add(disk, off, length)
 	}
 	if l := r.link; l != nil {
-		l.goal += added
-		l.disturbed++
+		l.resyncBytes += added
+		l.requeues++
 		l.wakeWorkers()
-		r.wakeKeeper()
+		r.wakeCallbackLoop()
 	}
 }

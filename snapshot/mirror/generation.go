@@ -10,15 +10,15 @@ import (
 )
 
 // generationInterval is how often the hosts start a new ledger generation while the guest writes.
-const renewEvery = 30 * time.Second
+const generationInterval = 30 * time.Second
 
 // RequestGeneration asks for a new ledger generation without waiting for it. It does nothing
 // without a link.
-func (r *Replicator) Renew() {
+func (r *Replicator) RequestGeneration() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.link != nil {
-		r.link.askRenewal()
+		r.link.requestGeneration()
 	}
 }
 
@@ -36,7 +36,7 @@ func (r *Replicator) AwaitGeneration(ctx context.Context) {
 	}
 }
 
-func (l *link) askRenewal() {
+func (l *link) requestGeneration() {
 	select {
 	case l.renew <- struct{}{}:
 	default:
@@ -46,17 +46,17 @@ func (l *link) askRenewal() {
 // renewGenerations starts a generation when the link comes up, and further generations periodically
 // or on request.
 func (l *link) renewGenerations() error {
-	book, report := l.r.opts.Ledger, l.peer.Ledger
-	if book == nil || report == nil {
+	diskLedger, report := l.r.opts.Ledger, l.peer.Ledger
+	if diskLedger == nil || report == nil {
 		return nil
 	}
-	ticker := time.NewTicker(renewEvery)
+	ticker := time.NewTicker(generationInterval)
 	defer ticker.Stop()
 	lossy, passed := report.Lossy, report.Snapshots
 	for first := true; ; first = false {
-		tracked := book.Snapshots()
+		tracked := diskLedger.Snapshots()
 		missing := slices.DeleteFunc(slices.Clone(tracked), func(id string) bool { return slices.Contains(passed, id) })
-		if first || len(missing) > 0 || !book.Settled() {
+		if first || len(missing) > 0 || !diskLedger.IsConfirmed() {
 			done, err := l.renewGeneration(lossy, missing)
 			if err != nil {
 				return fmt.Errorf("start a new generation of the disks: %w", err)
@@ -80,18 +80,18 @@ func (l *link) renewGenerations() error {
 // renewGeneration makes both hosts flush their disks and store a new generation. It returns false
 // if the ledger was invalidated meanwhile or a mirror has failed.
 func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err error) {
-	r, book := l.r, l.r.opts.Ledger
+	r, diskLedger := l.r, l.r.opts.Ledger
 	// A snapshot may contain writes that never reached the replica because a mirror failed.
-	if len(snapshots) > 0 && r.opts.Check != nil && r.opts.Check(l.ctx) != nil {
+	if len(snapshots) > 0 && r.opts.CheckMirrors != nil && r.opts.CheckMirrors(l.ctx) != nil {
 		return false, nil
 	}
-	r.Record()
-	generation, err := book.Prepare()
+	r.UpdateLedger()
+	generation, err := diskLedger.Prepare()
 	if err != nil {
 		return false, err
 	}
 	r.mu.Lock()
-	proposal := book.Propose(generation, r.outOfSync(), lossy, snapshots)
+	proposal := diskLedger.Propose(generation, r.outOfSync(), lossy, snapshots)
 	if proposal != nil {
 		l.push(frame{KindPropose, proposal})
 	}
@@ -99,7 +99,7 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 	if proposal == nil {
 		return false, nil
 	}
-	flushed := book.Flush()
+	flushErr := diskLedger.Flush()
 	select {
 	case <-l.ctx.Done():
 		return false, nil
@@ -108,11 +108,11 @@ func (l *link) renewGeneration(lossy bool, snapshots []string) (done bool, err e
 			return false, fmt.Errorf("%w: the peer has accepted another generation", errMessage)
 		}
 	}
-	if flushed != nil { // a disk relocation may have just deleted the file; retry later
-		r.log.Warn("cannot flush the disks for a new generation", "error", flushed)
-		return false, book.Distrust(flushed.Error())
+	if flushErr != nil { // a disk relocation may have just deleted the file; retry later
+		r.log.Warn("cannot flush the disks for a new generation", "error", flushErr)
+		return false, diskLedger.DropGeneration(flushErr.Error())
 	}
-	return true, book.Confirm(generation)
+	return true, diskLedger.Confirm(generation)
 }
 
 func (l *link) deliverAccepted(m Accepted) error {
@@ -134,10 +134,10 @@ func (s *session) queueProposal(ctx context.Context, body []byte) error {
 	if s.r.opts.Ledger == nil || p.Generation == "" {
 		return fmt.Errorf("%w: a proposal that the replica cannot store", errMessage)
 	}
-	if err := s.held.drained(ctx); err != nil {
+	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
-	if err := s.r.apply(s.generation, func() error { return s.r.opts.Ledger.Offer(p) }); err != nil {
+	if err := s.r.apply(s.streamID, func() error { return s.r.opts.Ledger.ImportProposal(p) }); err != nil {
 		return err
 	}
 	select {
@@ -155,7 +155,7 @@ func (s *session) acceptGenerations(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case p := <-s.proposals:
-			if err := s.r.accept(s.generation, p.Generation); err != nil {
+			if err := s.r.acceptGeneration(s.streamID, p.Generation); err != nil {
 				return err
 			}
 			if err := s.stream.Send(KindAccepted, &Accepted{p.Generation}); err != nil {
@@ -166,14 +166,14 @@ func (s *session) acceptGenerations(ctx context.Context) error {
 }
 
 // acceptGeneration flushes the disks and stores a generation, unless the stream was replaced.
-func (r *Receiver) accept(stream uint64, generation string) error {
+func (r *Receiver) acceptGeneration(streamID uint64, generation string) error {
 	if err := r.Sync(); err != nil {
 		return err
 	}
-	r.turning.Lock()
-	defer r.turning.Unlock()
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
-	current := r.generation == stream
+	current := r.streamID == streamID
 	r.mu.Unlock()
 	if !current {
 		return errStopped
@@ -186,15 +186,15 @@ func (r *Receiver) accept(stream uint64, generation string) error {
 }
 
 // observeDisks makes the ledger record every change to the replica's disks.
-func (r *Receiver) observe() {
-	book := r.opts.Ledger
-	r.opts.Identity.ledger = book
+func (r *Receiver) observeDisks() {
+	diskLedger := r.opts.Ledger
+	r.opts.Identity.ledger = diskLedger
 	for name, disk := range r.opts.Disks {
 		disk.Observe(func(off, length int64, undone bool) {
 			if undone {
-				book.Diverged(name, off, length)
+				diskLedger.RecordLocalWrite(name, off, length)
 			} else {
-				book.Wrote(name, off, length)
+				diskLedger.RecordWrite(name, off, length)
 			}
 		})
 	}
@@ -202,18 +202,18 @@ func (r *Receiver) observe() {
 
 // Describe prepares the replica for a stream, and returns the PeerInfo that the owner passes to
 // Attach.
-func (r *Receiver) Describe() (Peer, error) {
-	if _, err := r.opts.Identity.Wake(); err != nil {
-		return Peer{}, err
+func (r *Receiver) Describe() (PeerInfo, error) {
+	if _, err := r.opts.Identity.BeginWrites(); err != nil {
+		return PeerInfo{}, err
 	}
-	peer := Peer{Replica: r.opts.Identity.Value(), Holds: true, Holes: true}
-	if book := r.opts.Ledger; book != nil {
+	peer := PeerInfo{Replica: r.opts.Identity.Value(), SupportsHold: true, SupportsHoles: true}
+	if diskLedger := r.opts.Ledger; diskLedger != nil {
 		sizes := map[string]int64{}
 		for name, disk := range r.opts.Disks {
 			sizes[name] = disk.Size()
 		}
-		book.Bind(sizes)
-		peer.Ledger = book.Report()
+		diskLedger.Bind(sizes)
+		peer.Ledger = diskLedger.Report()
 	}
 	return peer, nil
 }

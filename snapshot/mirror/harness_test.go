@@ -17,7 +17,7 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -27,7 +27,7 @@ func must(t testing.TB, err error) {
 }
 
 // liveDisk is an in-memory guest disk that implements Source.
-type live struct {
+type liveDisk struct {
 	mu    sync.Mutex
 	bytes []byte
 	slow  func() // called in the middle of a read
@@ -35,7 +35,7 @@ type live struct {
 	reads *atomic.Int64 // counts the bytes read, if set
 }
 
-func (l *live) ReadAt(p []byte, off int64) (int, error) {
+func (l *liveDisk) ReadAt(p []byte, off int64) (int, error) {
 	if l.reads != nil {
 		l.reads.Add(int64(len(p)))
 	}
@@ -53,9 +53,9 @@ func (l *live) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), fail
 }
 
-func (l *live) Close() error { return nil }
+func (l *liveDisk) Close() error { return nil }
 
-func (l *live) set(p []byte, off int64) {
+func (l *liveDisk) set(p []byte, off int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	copy(l.bytes[off:], p)
@@ -63,18 +63,18 @@ func (l *live) set(p []byte, off int64) {
 
 // rig is the owner and the peer of one guest, without QEMU.
 type rig struct {
-	t        testing.TB
-	live     []*live
-	owner    *Replicator
-	replicas map[string]*undo.Disk
-	receiver *Receiver
-	identity *Identity
-	dir      string
-	opts     Options
-	cancel   context.CancelFunc
-	served   chan error
-	parting  sync.WaitGroup // tracks the peer's Serve calls
-	last     *connection    // the latest connection
+	t         testing.TB
+	live      []*liveDisk
+	owner     *Replicator
+	replicas  map[string]*undo.Disk
+	receiver  *Receiver
+	identity  *Identity
+	dir       string
+	opts      Options
+	cancel    context.CancelFunc
+	served    chan error
+	peerCalls sync.WaitGroup // tracks the peer's Serve calls
+	last      *connection    // the latest connection
 
 	mu       sync.Mutex
 	degrade  func(context.Context) error
@@ -93,7 +93,7 @@ func newRig(t testing.TB, size int, change func(*Options)) *rig {
 	opts := Options{Guest: "g", Epoch: 3}
 	dir := t.TempDir()
 	for i, name := range names {
-		l := &live{bytes: bytes.Repeat([]byte{byte(17 * (i + 1)), 0, 1}, size)[:size]}
+		l := &liveDisk{bytes: bytes.Repeat([]byte{byte(17 * (i + 1)), 0, 1}, size)[:size]}
 		clear(l.bytes[size/2 : size*3/4])
 		g.live = append(g.live, l)
 		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), Source: func(context.Context) (Source, error) { return l, nil }})
@@ -145,13 +145,13 @@ func (g *rig) openIdentity(boot string) {
 	var err error
 	g.identity, err = OpenIdentity(durable.Files{}, filepath.Join(g.dir, "identity"), boot, images)
 	must(g.t, err)
-	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, Identity: g.identity}, quiet())
+	g.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: g.replicas, Identity: g.identity}, discardLogger())
 }
 
 // serve simulates a start of the owner's agent.
 func (g *rig) serve() {
 	g.t.Helper()
-	owner, err := New(g.opts, quiet())
+	owner, err := New(g.opts, discardLogger())
 	must(g.t, err)
 	g.mu.Lock()
 	g.owner = owner
@@ -166,7 +166,7 @@ func (g *rig) stop() {
 	g.t.Helper()
 	g.cancel()
 	must(g.t, <-g.served)
-	g.parting.Wait()
+	g.peerCalls.Wait()
 }
 
 func (g *rig) counts() (degraded, synced int) {
@@ -176,12 +176,12 @@ func (g *rig) counts() (degraded, synced int) {
 }
 
 // mutableStream is a peer's stream that drops outgoing frames while silent is set.
-type muted struct {
+type mutableStream struct {
 	*wire.Conn
 	silent atomic.Bool
 }
 
-func (m *muted) Send(kind wire.Kind, body any) error {
+func (m *mutableStream) Send(kind wire.Kind, body any) error {
 	if m.silent.Load() {
 		return nil
 	}
@@ -190,10 +190,10 @@ func (m *muted) Send(kind wire.Kind, body any) error {
 
 // connection is an attached link.
 type connection struct {
-	owner        *wire.Conn
-	peer         *muted
-	lost, parted chan error // results of Attach and Serve
-	over         chan struct{}
+	owner               *wire.Conn
+	peer                *mutableStream
+	attachErr, serveErr chan error // results of Attach and Serve
+	attachDone          chan struct{}
 }
 
 func pipe() (a, b *wire.Conn) {
@@ -205,28 +205,28 @@ func pipe() (a, b *wire.Conn) {
 func (g *rig) attach() *connection {
 	c := g.attachTo(nil)
 	receiver := g.receiver
-	g.parting.Go(func() { c.parted <- receiver.Serve(context.Background(), c.peer) })
+	g.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
 	return c
 }
 
 // attachTo connects the owner to a fake peer, which play implements if it is not nil.
 func (g *rig) attachTo(play func(peer *wire.Conn)) *connection {
-	c := &connection{lost: make(chan error, 1), parted: make(chan error, 1), over: make(chan struct{})}
+	c := &connection{attachErr: make(chan error, 1), serveErr: make(chan error, 1), attachDone: make(chan struct{})}
 	g.last = c
 	owner, peer := pipe()
-	if _, err := g.identity.Wake(); err != nil {
+	if _, err := g.identity.BeginWrites(); err != nil {
 		g.t.Error(err)
 	}
-	c.owner, c.peer = owner, &muted{Conn: peer}
-	link, says := g.owner, Peer{Replica: g.identity.Value(), Holds: true}
+	c.owner, c.peer = owner, &mutableStream{Conn: peer}
+	link, info := g.owner, PeerInfo{Replica: g.identity.Value(), SupportsHold: true}
 	go func() {
-		defer close(c.over)
-		c.lost <- link.Attach(context.Background(), c.owner, says)
+		defer close(c.attachDone)
+		c.attachErr <- link.Attach(context.Background(), c.owner, info)
 	}()
 	if play != nil {
 		go func() {
 			play(peer)
-			c.parted <- nil
+			c.serveErr <- nil
 		}()
 	}
 	return c
@@ -234,12 +234,12 @@ func (g *rig) attachTo(play func(peer *wire.Conn)) *connection {
 
 func (c *connection) cut() {
 	c.peer.Close()
-	<-c.lost
-	<-c.parted
+	<-c.attachErr
+	<-c.serveErr
 }
 
 // unresponsivePeer reads all frames and never replies.
-func deaf(peer *wire.Conn) {
+func unresponsivePeer(peer *wire.Conn) {
 	for {
 		if _, _, err := peer.Receive(); err != nil {
 			return
@@ -256,7 +256,7 @@ func (g *rig) write(disk int, p []byte, off int64) error {
 }
 
 // checkEqual returns an error if a replica differs from its live disk.
-func (g *rig) same() error {
+func (g *rig) checkEqual() error {
 	for i, name := range names {
 		got := make([]byte, len(g.live[i].bytes))
 		if _, err := g.replicas[name].ReadAt(got, 0); err != nil {
@@ -276,13 +276,13 @@ func (g *rig) same() error {
 func itoa(n int) string { return slog.IntValue(n).String() }
 
 var _ Stream = (*wire.Conn)(nil)
-var _ io.ReaderAt = (*live)(nil)
+var _ io.ReaderAt = (*liveDisk)(nil)
 
 // resyncAndStop ends a test by checking that a new link brings the replica in sync.
-func (g *rig) recovers(t *testing.T) {
+func (g *rig) resyncAndStop(t *testing.T) {
 	t.Helper()
 	g.attach()
-	settled(g, InSync)
-	must(t, g.same())
+	expectPhase(g, InSync)
+	must(t, g.checkEqual())
 	g.stop()
 }

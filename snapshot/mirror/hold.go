@@ -13,7 +13,7 @@ var errHoldLimit = errors.New("keeping it took more space than it may")
 
 // needsDurableLog reports whether a write must wait until the data that it overwrites is durable in
 // a log.
-func (r *Receiver) logsDurably() bool {
+func (r *Receiver) needsDurableLog() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.holding || r.retaining
@@ -28,17 +28,17 @@ func (r *Receiver) isHolding() bool {
 // Recover reconciles the disks' holds with the Identity at startup, since a crash may have left
 // them in disagreement. Call it before Serve.
 func (r *Receiver) Recover() error {
-	r.turning.Lock()
-	defer r.turning.Unlock()
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.opts.Identity.Content().Held {
-		return r.release()
+		return r.releaseHolds()
 	}
 	for name, disk := range r.opts.Disks {
 		if err := disk.CheckHold(); err != nil {
-			r.note("the older content that the replica of %s kept cannot be restored (disk %s: %v): until the resync is complete, its disks are of no moment", r.opts.Guest, name, err)
-			return r.letGo()
+			r.recordEvent("the older content that the replica of %s kept cannot be restored (disk %s: %v): until the resync is complete, its disks are of no moment", r.opts.Guest, name, err)
+			return r.dropHold()
 		}
 	}
 	r.holding = true
@@ -46,30 +46,30 @@ func (r *Receiver) Recover() error {
 }
 
 // beginHold handles a Hold message. Only the calling goroutine may be writing to the disks.
-func (r *Receiver) hold(generation uint64, keep bool) error {
+func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 	if keep {
 		if err := r.Sync(); err != nil { // flush the bulk now; the locks below block a newer stream
 			return err
 		}
 	}
-	r.turning.Lock()
-	defer r.turning.Unlock()
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.generation != generation {
+	if r.streamID != streamID {
 		return errStopped
 	}
-	r.turn++
+	r.holdCount++
 	content := r.opts.Identity.Content()
 	switch {
 	case r.holding: // the existing hold has the last consistent content
-		return r.opts.Identity.SayHeld(content.Time)
-	case !keep || !content.Whole:
-		return r.opts.Identity.SayTorn()
+		return r.opts.Identity.SetHeld(content.Time)
+	case !keep || !content.Consistent:
+		return r.opts.Identity.SetInconsistent()
 	}
 	if err := r.holdAll(); err != nil {
-		r.note("the content that the replica of %s has is not kept: until the resync is complete, its disks are of no moment: %v", r.opts.Guest, err)
-		return r.letGo()
+		r.recordEvent("the content that the replica of %s has is not kept: until the resync is complete, its disks are of no moment: %v", r.opts.Guest, err)
+		return r.dropHold()
 	}
 	r.log.Info("replica keeps what it has during the resync")
 	return nil
@@ -77,7 +77,7 @@ func (r *Receiver) hold(generation uint64, keep bool) error {
 
 // holdAll starts a hold on every disk. r.mu must be held.
 func (r *Receiver) holdAll() error {
-	last, err := r.opts.Identity.lastWhole(r.opts.Disks)
+	last, err := r.opts.Identity.lastConsistentTime(r.opts.Disks)
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (r *Receiver) holdAll() error {
 			return fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	if err := r.opts.Identity.SayHeld(last); err != nil {
+	if err := r.opts.Identity.SetHeld(last); err != nil {
 		return err
 	}
 	r.holding = true
@@ -95,15 +95,15 @@ func (r *Receiver) holdAll() error {
 
 // dropHold marks the replica inconsistent and releases the holds. The mark is durable before any
 // hold is released. r.holdMu and r.mu must be held.
-func (r *Receiver) letGo() error {
-	if err := r.opts.Identity.SayTorn(); err != nil {
+func (r *Receiver) dropHold() error {
+	if err := r.opts.Identity.SetInconsistent(); err != nil {
 		return err
 	}
 	r.holding = false
-	return r.release()
+	return r.releaseHolds()
 }
 
-func (r *Receiver) release() (err error) {
+func (r *Receiver) releaseHolds() (err error) {
 	for _, disk := range r.opts.Disks {
 		err = errors.Join(err, disk.Release())
 	}
@@ -112,8 +112,8 @@ func (r *Receiver) release() (err error) {
 
 // prepareBatch durably logs the data that a batch will overwrite. If that fails, it abandons the
 // hold.
-func (r *Receiver) prepare(generation uint64, batch []change) error {
-	err := r.apply(generation, func() error {
+func (r *Receiver) prepareBatch(streamID uint64, batch []change) error {
+	err := r.apply(streamID, func() error {
 		for _, c := range batch {
 			if err := c.disk.Prepare(c.off, c.length); err != nil {
 				return err
@@ -133,12 +133,12 @@ func (r *Receiver) prepare(generation uint64, batch []change) error {
 		err = errHoldLimit
 	}
 	if err == nil {
-		err = leavesRoom(batch[0].disk)
+		err = checkFreeSpace(batch[0].disk)
 	}
 	if err == nil {
 		return nil
 	}
-	return r.giveUp(generation, err)
+	return r.abandonHold(streamID, err)
 }
 
 func (r *Receiver) holdBytes() (sum int64) {
@@ -149,100 +149,100 @@ func (r *Receiver) holdBytes() (sum int64) {
 }
 
 // minFreeDivisor makes a hold leave 1/50 of the file system free.
-const leastFree = 50
+const minFreeDivisor = 50
 
-func leavesRoom(disk *undo.Disk) error {
-	free, all, err := disk.Room()
-	if err == nil && free < all/leastFree {
+func checkFreeSpace(disk *undo.Disk) error {
+	free, total, err := disk.FreeSpace()
+	if err == nil && free < total/minFreeDivisor {
 		err = fmt.Errorf("the file system has only %d MiB left", free>>20)
 	}
 	return err
 }
 
 // holdLimitDivisor limits a hold to a quarter of the total disk size by default.
-const holdShare = 4
+const holdLimitDivisor = 4
 
 func (r *Receiver) holdLimit() int64 {
 	if r.opts.HoldLimit > 0 {
 		return r.opts.HoldLimit
 	}
-	var all int64
+	var total int64
 	for _, disk := range r.opts.Disks {
-		all += disk.Size()
+		total += disk.Size()
 	}
-	return all / holdShare
+	return total / holdLimitDivisor
 }
 
 // abandonHold drops the hold so that the resync can continue.
-func (r *Receiver) giveUp(generation uint64, why error) error {
-	r.turning.Lock()
-	defer r.turning.Unlock()
+func (r *Receiver) abandonHold(streamID uint64, cause error) error {
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.generation != generation {
+	if r.streamID != streamID {
 		return errStopped
 	}
 	if !r.holding {
 		return nil
 	}
-	r.note("the replica of %s does not keep its content of %s any more, %d MiB, so until the resync is complete its disks are of no moment: %v",
-		r.opts.Guest, r.opts.Identity.Content().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, why)
-	return r.letGo()
+	r.recordEvent("the replica of %s does not keep its content of %s any more, %d MiB, so until the resync is complete its disks are of no moment: %v",
+		r.opts.Guest, r.opts.Identity.Content().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)
+	return r.dropHold()
 }
 
-func (r *Receiver) note(format string, args ...any) {
+func (r *Receiver) recordEvent(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
 	r.log.Warn(text)
-	if r.opts.Noted != nil {
-		r.opts.Noted("undo-folded", text)
+	if r.opts.OnEvent != nil {
+		r.opts.OnEvent("undo-folded", text)
 	}
 }
 
 // commitConsistent durably marks the replica consistent and releases the holds. It returns false if
 // the stream was replaced or another Hold has arrived since holdCount was read.
-func (r *Receiver) settleWhole(generation, turn uint64) (settled bool, err error) {
+func (r *Receiver) commitConsistent(streamID, holdCount uint64) (committed bool, err error) {
 	if err := r.Sync(); err != nil {
 		return false, err
 	}
-	r.turning.Lock()
-	defer r.turning.Unlock()
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
-	if r.generation != generation || r.turn != turn {
+	if r.streamID != streamID || r.holdCount != holdCount {
 		r.mu.Unlock()
 		return false, nil
 	}
-	err = r.opts.Identity.SayWhole(time.Now())
+	err = r.opts.Identity.SetConsistent(time.Now())
 	if err == nil {
 		r.holding = false
 	}
 	if err == nil && r.retaining {
-		err = r.opts.Resynced()
+		err = r.opts.OnResynced()
 		r.retaining = err != nil
 	}
 	r.mu.Unlock()
 	if err != nil {
 		return false, err
 	}
-	return true, r.release()
+	return true, r.releaseHolds()
 }
 
 // Restore rolls the disks back to the held content and returns the time of that content. Without a
 // usable hold it leaves the disks unchanged and returns the zero Time. Call it after Stop. An
 // interrupted Restore must be repeated, which is safe because the hold is dropped only after the
 // rollback is durable.
-func (r *Receiver) Restore() (of time.Time, err error) {
-	r.turning.Lock()
-	defer r.turning.Unlock()
+func (r *Receiver) Restore() (asOf time.Time, err error) {
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.holding {
 		return time.Time{}, nil
 	}
-	of = r.opts.Identity.Content().Time
+	asOf = r.opts.Identity.Content().Time
 	for name, disk := range r.opts.Disks { // restore all disks or none
 		if err := disk.VerifyHold(); errors.Is(err, undo.ErrDamaged) {
-			r.note("the older content that the replica of %s kept cannot be restored, its disks stay as they are, of no moment: disk %s: %v", r.opts.Guest, name, err)
-			return time.Time{}, r.letGo()
+			r.recordEvent("the older content that the replica of %s kept cannot be restored, its disks stay as they are, of no moment: disk %s: %v", r.opts.Guest, name, err)
+			return time.Time{}, r.dropHold()
 		} else if err != nil {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
 		}
@@ -257,19 +257,19 @@ func (r *Receiver) Restore() (of time.Time, err error) {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
-	return of, r.letGo()
+	return asOf, r.dropHold()
 }
 
 // DropHold discards the held content, if any. Call it before the disks are put to another use.
-func (r *Receiver) LetGo() error {
-	r.turning.Lock()
-	defer r.turning.Unlock()
+func (r *Receiver) DropHold() error {
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.holding {
 		return nil
 	}
-	return r.letGo()
+	return r.dropHold()
 }
 
 // Content returns the consistency state of the replica's disks.
@@ -278,6 +278,6 @@ func (r *Receiver) Content() Content {
 	c.Bytes = r.holdBytes()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c.Followed = r.stream != nil
+	c.Replicating = r.stream != nil
 	return c
 }

@@ -16,19 +16,19 @@ import (
 )
 
 // holdFixture is a Receiver with one disk and an identity.
-type holder struct {
+type holdFixture struct {
 	*Receiver
 	disk     *undo.Disk
 	identity *Identity
 	fail     func(durable.Change) error // injects faults, if set
 
-	mu    sync.Mutex
-	noted []string
+	mu     sync.Mutex
+	events []string
 }
 
-func newHolder(t *testing.T, limit int64) *holder {
+func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 	t.Helper()
-	h, dir := &holder{}, t.TempDir()
+	h, dir := &holdFixture{}, t.TempDir()
 	files := durable.Files{Watch: func(c durable.Change) error {
 		if h.fail != nil {
 			return h.fail(c)
@@ -43,28 +43,28 @@ func newHolder(t *testing.T, limit int64) *holder {
 	must(t, err)
 	h.Receiver = NewReceiver(ReceiverOptions{
 		Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": h.disk}, Identity: h.identity, HoldLimit: limit,
-		Noted: func(kind, text string) {
+		OnEvent: func(kind, text string) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
-			h.noted = append(h.noted, kind+": "+text)
+			h.events = append(h.events, kind+": "+text)
 		},
-	}, quiet())
+	}, discardLogger())
 	return h
 }
 
-func holds() frame {
+func helloWithHolds() frame {
 	m := hello()
 	m.Holds = true
 	return frame{KindHello, m}
 }
 
-func writeOf(id uint64, off int64, b byte) frame {
+func writeFrame(id uint64, off int64, b byte) frame {
 	return frame{KindWrite, &Write{ID: id, Offset: off, Data: bytes.Repeat([]byte{b}, 4096)}}
 }
 
 // runSession sends frames, waits for all replies including the one to Consistent, and closes the
 // stream.
-func (h *holder) speak(t *testing.T, frames ...frame) {
+func (h *holdFixture) runSession(t *testing.T, frames ...frame) {
 	t.Helper()
 	owner, peer := pipe()
 	served := make(chan error, 1)
@@ -84,7 +84,7 @@ func (h *holder) speak(t *testing.T, frames ...frame) {
 			left[m.ID] = true
 		case *Zero:
 			left[m.ID] = true
-		case *Whole:
+		case *Consistent:
 			whole = true
 		}
 	}
@@ -100,7 +100,7 @@ func (h *holder) speak(t *testing.T, frames ...frame) {
 					delete(left, id)
 				}
 			}
-		case KindWhole:
+		case KindConsistent:
 			whole = false
 		default:
 			t.Fatalf("the replica says %q", body)
@@ -110,7 +110,7 @@ func (h *holder) speak(t *testing.T, frames ...frame) {
 	<-served
 }
 
-func (h *holder) first(t *testing.T) byte {
+func (h *holdFixture) firstByte(t *testing.T) byte {
 	t.Helper()
 	p := make([]byte, 1)
 	_, err := h.disk.ReadAt(p, 0)
@@ -122,32 +122,32 @@ func (h *holder) first(t *testing.T) byte {
 // is consistent again, a failover keeps the latest writes.
 func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
-	whole := []frame{holds(), writeOf(1, 0, old), {KindWhole, &Whole{ID: 1}}}
-	hold, doubt := frame{KindHold, &Hold{Keep: true}}, frame{KindHold, &Hold{}}
+	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindConsistent, &Consistent{ID: 1}}}
+	hold, noKeep := frame{KindHold, &Hold{Keep: true}}, frame{KindHold, &Hold{}}
 	for name, c := range map[string]struct {
 		before [][]frame
 		last   []frame
 		want   byte
 	}{
-		"in a resync":              {[][]frame{whole}, []frame{holds(), hold, writeOf(1, 0, mixed)}, old},
-		"in the next one":          {[][]frame{whole, {holds(), hold, writeOf(1, 0, 5)}}, []frame{holds(), hold, writeOf(1, 0, mixed)}, old},
-		"no matter what is doubt":  {[][]frame{whole, {holds(), hold, writeOf(1, 0, 5)}}, []frame{holds(), doubt, writeOf(1, 0, mixed)}, old},
-		"after it":                 {[][]frame{whole, {holds(), hold, writeOf(1, 0, 5)}}, []frame{holds(), writeOf(1, 0, mixed), {KindWhole, &Whole{ID: 7}}}, mixed},
-		"without one":              {[][]frame{whole}, []frame{holds(), writeOf(1, 0, mixed)}, mixed},
-		"never whole":              {[][]frame{{holds(), writeOf(1, 0, old)}}, []frame{holds(), hold, writeOf(1, 0, mixed)}, mixed},
-		"in doubt before":          {[][]frame{whole, {holds(), doubt, writeOf(1, 0, 5)}}, []frame{holds(), hold, writeOf(1, 0, mixed)}, mixed},
-		"owner that does not hold": {[][]frame{whole, {holds(), hold, writeOf(1, 0, 5)}}, []frame{{KindHello, hello()}, writeOf(1, 0, mixed)}, mixed},
+		"in a resync":              {[][]frame{whole}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
+		"in the next one":          {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
+		"no matter what is doubt":  {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), noKeep, writeFrame(1, 0, mixed)}, old},
+		"after it":                 {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), writeFrame(1, 0, mixed), {KindConsistent, &Consistent{ID: 7}}}, mixed},
+		"without one":              {[][]frame{whole}, []frame{helloWithHolds(), writeFrame(1, 0, mixed)}, mixed},
+		"never whole":              {[][]frame{{helloWithHolds(), writeFrame(1, 0, old)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
+		"in doubt before":          {[][]frame{whole, {helloWithHolds(), noKeep, writeFrame(1, 0, 5)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
+		"owner that does not hold": {[][]frame{whole, {helloWithHolds(), hold, writeFrame(1, 0, 5)}}, []frame{{KindHello, hello()}, writeFrame(1, 0, mixed)}, mixed},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newHolder(t, 0)
+			h := newHoldFixture(t, 0)
 			for _, frames := range c.before {
-				h.speak(t, frames...)
+				h.runSession(t, frames...)
 			}
-			h.speak(t, c.last...)
+			h.runSession(t, c.last...)
 			h.Stop()
 			of, err := h.Restore()
 			must(t, err)
-			if got := h.first(t); got != c.want {
+			if got := h.firstByte(t); got != c.want {
 				t.Errorf("the disk has %d, want %d", got, c.want)
 			}
 			if back := c.want == old; back == of.IsZero() || back && time.Since(of) > time.Minute {
@@ -161,7 +161,7 @@ func TestHoldOfAReplica(t *testing.T) {
 }
 
 // A hold that exceeds its limit or runs out of space is abandoned, and the resync continues.
-func TestHoldIsGivenUp(t *testing.T) {
+func TestHoldIsAbandoned(t *testing.T) {
 	full := errors.New("no space left on device")
 	for name, c := range map[string]struct {
 		limit int64
@@ -186,23 +186,23 @@ func TestHoldIsGivenUp(t *testing.T) {
 		}()},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newHolder(t, c.limit)
+			h := newHoldFixture(t, c.limit)
 			var fill []frame
 			for i := range uint64(16) {
-				fill = append(fill, writeOf(i+1, int64(i)*4096, 1))
+				fill = append(fill, writeFrame(i+1, int64(i)*4096, 1))
 			}
-			h.speak(t, append(append([]frame{holds()}, fill...), frame{KindWhole, &Whole{ID: 1}})...)
+			h.runSession(t, append(append([]frame{helloWithHolds()}, fill...), frame{KindConsistent, &Consistent{ID: 1}})...)
 			h.fail = c.fail
-			frames := []frame{holds(), {KindHold, &Hold{Keep: true}}}
+			frames := []frame{helloWithHolds(), {KindHold, &Hold{Keep: true}}}
 			for i := range uint64(16) {
-				frames = append(frames, writeOf(i+1, int64(i)*4096, 2+byte(i)%2))
+				frames = append(frames, writeFrame(i+1, int64(i)*4096, 2+byte(i)%2))
 			}
-			h.speak(t, frames...)
-			if content := h.Content(); content.Held || content.Whole || content.Bytes != 0 {
+			h.runSession(t, frames...)
+			if content := h.Content(); content.Held || content.Consistent || content.Bytes != 0 {
 				t.Errorf("content: %+v", content)
 			}
-			if len(h.noted) != 1 || !strings.HasPrefix(h.noted[0], "undo-folded: ") {
-				t.Errorf("noted: %q", h.noted)
+			if len(h.events) != 1 || !strings.HasPrefix(h.events[0], "undo-folded: ") {
+				t.Errorf("noted: %q", h.events)
 			}
 			image := make([]byte, 16*4096)
 			_, err := h.disk.ReadAt(image, 0)
@@ -218,26 +218,26 @@ func TestHoldIsGivenUp(t *testing.T) {
 
 // Writes that wait for the hold log are applied in order.
 func TestBacklogKeepsTheOrder(t *testing.T) {
-	h := newHolder(t, 0)
-	h.speak(t, holds(), writeOf(1, 0, 1), frame{KindWhole, &Whole{ID: 1}})
+	h := newHoldFixture(t, 0)
+	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindConsistent, &Consistent{ID: 1}})
 	h.fail = func(c durable.Change) error {
 		if c.Kind == durable.Sync {
 			time.Sleep(2 * time.Millisecond) // lets more writes queue up
 		}
 		return nil
 	}
-	frames, want := []frame{holds(), {KindHold, &Hold{Keep: true}}}, make([]byte, 8)
+	frames, want := []frame{helloWithHolds(), {KindHold, &Hold{Keep: true}}}, make([]byte, 8)
 	for id := uint64(1); id < 200; id++ {
 		block := id * 7 % 8
 		want[block] = byte(id)
-		f := writeOf(id, int64(block)*4096, byte(id))
+		f := writeFrame(id, int64(block)*4096, byte(id))
 		if id%9 == 0 {
 			want[block] = 0
 			f = frame{KindZero, &Zero{ID: id, Offset: int64(block) * 4096, Length: 4096}}
 		}
 		frames = append(frames, f)
 	}
-	h.speak(t, frames...)
+	h.runSession(t, frames...)
 	for block, b := range want {
 		p := make([]byte, 1)
 		_, err := h.disk.ReadAt(p, int64(block)*4096)
@@ -249,7 +249,7 @@ func TestBacklogKeepsTheOrder(t *testing.T) {
 	h.Stop()
 	_, err := h.Restore()
 	must(t, err)
-	if h.first(t) != 1 {
+	if h.firstByte(t) != 1 {
 		t.Error("not what was held")
 	}
 }
@@ -259,7 +259,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 	g := newRig(t, 1<<20, nil)
 	held := make(chan bool, 10)
 	g.inSync = func(context.Context) error {
-		held <- g.receiver.isHolding() || !g.receiver.Content().Whole
+		held <- g.receiver.isHolding() || !g.receiver.Content().Consistent
 		return nil
 	}
 	wait := func(what string) {
@@ -295,8 +295,8 @@ func TestWholeBeforeInSync(t *testing.T) {
 	must(t, g.write(1, []byte("in the resync"), 0))
 	close(block)
 	wait("the resync")
-	must(t, g.same())
-	if g.replicas["d0"].Held() {
+	must(t, g.checkEqual())
+	if g.replicas["d0"].HasHold() {
 		t.Error("held after it")
 	}
 	c.cut()
@@ -304,12 +304,12 @@ func TestWholeBeforeInSync(t *testing.T) {
 }
 
 // The peer sends keepalive acks during a slow log sync, so the owner does not consider it dead.
-func TestSlowLogIsNoSilence(t *testing.T) {
-	h := newHolder(t, 0)
-	h.speak(t, holds(), writeOf(1, 0, 1), frame{KindWhole, &Whole{ID: 1}})
+func TestKeepaliveDuringSlowLogSync(t *testing.T) {
+	h := newHoldFixture(t, 0)
+	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindConsistent, &Consistent{ID: 1}})
 	h.fail = func(c durable.Change) error {
 		if c.Kind == durable.Sync && strings.HasPrefix(filepath.Base(c.Path), "hold.log") {
-			time.Sleep(5 * repeatEvery)
+			time.Sleep(5 * keepaliveInterval)
 		}
 		return nil
 	}
@@ -317,7 +317,7 @@ func TestSlowLogIsNoSilence(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- h.Serve(context.Background(), peer) }()
 	go func() {
-		for _, f := range []frame{holds(), {KindHold, &Hold{Keep: true}}, writeOf(1, 0, 9)} {
+		for _, f := range []frame{helloWithHolds(), {KindHold, &Hold{Keep: true}}, writeFrame(1, 0, 9)} {
 			_ = owner.Send(f.kind, f.body)
 		}
 	}()
@@ -349,15 +349,15 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 		keep   bool
 	}{
 		"the replica counts":                    {func(*Replicator) {}, false},
-		"the replica is outdated":               {(*Replicator).NoteOutdated, true},
-		"outdated, and writes went past a disk": {func(r *Replicator) { r.NoteOutdated(); _ = r.Recheck() }, false},
+		"the replica is outdated":               {(*Replicator).SetOutdated, true},
+		"outdated, and writes went past a disk": {func(r *Replicator) { r.SetOutdated(); _ = r.Recheck() }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newRig(t, 4*chunkSize, nil)
 			first := g.attach()
 			eventually(t, "in sync", func() bool { return g.owner.State().Phase == InSync })
 			must(t, first.owner.Close())
-			<-first.lost
+			<-first.attachErr
 			c.before(g.owner)
 			must(t, (&device{g.owner, 0}).Discard(0, chunkSize, false)) // gives the resync some work
 			asked := make(chan Hold, 1)
@@ -381,7 +381,7 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 				t.Errorf("asked to keep what it has: %t, want %t", m.Keep, c.keep)
 			}
 			must(t, second.owner.Close())
-			<-second.lost
+			<-second.attachErr
 			g.stop()
 		})
 	}

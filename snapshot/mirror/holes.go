@@ -13,10 +13,10 @@ import (
 
 // maxHoleBatch limits the size of a batch that lies in a hole, because the peer may have data there
 // and must read it to hash it.
-const mostHole = 16 << 20
+const maxHoleBatch = 16 << 20
 
 // extentSource is a Source that can report its holes.
-type surveyed interface {
+type extentSource interface {
 	Extents(off, length int64) ([]nbd.Extent, error)
 }
 
@@ -24,22 +24,22 @@ var zeroSum = undo.SumOf(make([]byte, chunkSize))
 
 // extendIfHole reports whether a batch lies in a hole of the live disk. If so, it extends the batch
 // over the following chunks of the hole that are still queued.
-func (l *link) hole(b *batch, sources *sources) bool {
-	taken, zero := b.length, sources.zeroes(l.ctx, b.disk, b.off, mostHole)
+func (l *link) extendIfHole(b *batch, sources *sources) bool {
+	taken, zero := b.length, sources.zeroPrefix(l.ctx, b.disk, b.off, maxHoleBatch)
 	if taken%chunkSize != 0 || zero < taken {
 		return false
 	}
 	l.r.mu.Lock()
-	b.length += l.r.work.widen(b.disk, b.off+taken, b.off+zero)
+	b.length += l.r.bitmap.extend(b.disk, b.off+taken, b.off+zero)
 	l.r.mu.Unlock()
 	// Writes to the extension are recorded only from now on, so check the hole again.
-	if sources.zeroes(l.ctx, b.disk, b.off, b.length) >= b.length {
+	if sources.zeroPrefix(l.ctx, b.disk, b.off, b.length) >= b.length {
 		return true
 	}
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if b.length > taken {
-		_, _ = l.r.work.add(b.disk, b.off+taken, b.length-taken) // the dirty map still has these chunks
+		_, _ = l.r.bitmap.add(b.disk, b.off+taken, b.length-taken) // the dirty map still has these chunks
 		b.length = taken
 		l.wakeWorkers()
 	}
@@ -48,8 +48,8 @@ func (l *link) hole(b *batch, sources *sources) bool {
 
 // resyncHole compares an all-zero batch with the replica and zeroes the chunks that differ, at most
 // batchSize bytes at a time.
-func (l *link) examineHole(b *batch) error {
-	call := l.request(b)
+func (l *link) resyncHole(b *batch) error {
+	call := l.requestHashes(b)
 	select {
 	case <-call.done:
 	case <-l.ctx.Done():
@@ -64,8 +64,8 @@ func (l *link) examineHole(b *batch) error {
 			i++
 			continue
 		}
-		part := run{span{int64(from) * chunkSize, int64(i) * chunkSize}, true}
-		last := l.sendDiffering(b, nil, []run{part})
+		part := diffRun{span{int64(from) * chunkSize, int64(i) * chunkSize}, true}
+		last := l.sendDiffering(b, nil, []diffRun{part})
 		if last == nil {
 			continue
 		}
@@ -80,25 +80,25 @@ func (l *link) examineHole(b *batch) error {
 
 // zeroPrefix returns how many bytes starting at off read as zeroes, up to length. It returns 0 if
 // that is unknown, or if off lies in the last data extent seen, which avoids repeated queries.
-func (s *sources) zeroes(ctx context.Context, disk int, off, length int64) (zero int64) {
+func (s *sources) zeroPrefix(ctx context.Context, disk int, off, length int64) (zero int64) {
 	source, err := s.get(ctx, disk)
 	if err != nil || s.isData(disk, off) {
 		return 0
 	}
-	known, ok := source.(surveyed)
+	extentSrc, ok := source.(extentSource)
 	if !ok {
 		return 0
 	}
 	length = min(length, s.disks[disk].Size-off)
 	defer context.AfterFunc(ctx, func() { s.drop(disk, source) })()
 	for zero < length {
-		extents, err := known.Extents(off+zero, length-zero)
+		extents, err := extentSrc.Extents(off+zero, length-zero)
 		if err != nil {
 			return zero
 		}
 		for _, e := range extents {
 			if !e.Zero {
-				s.noteData(disk, span{off + zero, off + zero + e.Length})
+				s.setLastData(disk, span{off + zero, off + zero + e.Length})
 				return zero
 			}
 			zero += e.Length
@@ -113,7 +113,7 @@ func (s *sources) isData(disk int, off int64) bool {
 	return off >= s.data[disk].from && off < s.data[disk].to
 }
 
-func (s *sources) noteData(disk int, data span) {
+func (s *sources) setLastData(disk int, data span) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.data[disk] = data

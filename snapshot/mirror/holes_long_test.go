@@ -26,7 +26,7 @@ func TestHolesAreNotRead(t *testing.T) {
 func holesAreNotRead(t *testing.T, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 6))
 	size := 40<<20 + random.IntN(100_000)
-	g := newRig(t, size, func(o *Options) { o.AckDeadline = 50 * time.Millisecond })
+	g := newRig(t, size, func(o *Options) { o.AckTimeout = 50 * time.Millisecond })
 	var read atomic.Int64
 	for i, l := range g.live {
 		clear(l.bytes[2<<20:])
@@ -38,12 +38,12 @@ func holesAreNotRead(t *testing.T, seed uint64) {
 	}
 	g.attach()
 	if seed%2 == 0 {
-		g.guests(random, size, 20) // four writers, during the resync
+		g.runWriters(random, size, 20) // four writers, during the resync
 	}
 	g.waitInSync(t)
-	must(t, g.same())
-	if most := int64(len(g.live) * 4 << 20); seed%2 == 1 && read.Load() > most {
-		t.Errorf("%d bytes were read of disks that have %d", read.Load(), most)
+	must(t, g.checkEqual())
+	if limit := int64(len(g.live) * 4 << 20); seed%2 == 1 && read.Load() > limit {
+		t.Errorf("%d bytes were read of disks that have %d", read.Load(), limit)
 	}
 	g.stop()
 }

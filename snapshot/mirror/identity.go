@@ -28,13 +28,13 @@ import (
 // The same file records whether the content is consistent, which it is not during a resync, and
 // whether an earlier consistent content is held.
 type Identity struct {
-	path  string
-	files durable.Files
-	mu    sync.Mutex
-	rec   identityRecord
-	shut  bool // another Identity may own the file now
-	stale bool // the file may differ from rec
-	wakes uint64
+	path       string
+	files      durable.Files
+	mu         sync.Mutex
+	rec        identityRecord
+	closed     bool // another Identity may own the file now
+	stale      bool // the file may differ from rec
+	writeToken uint64
 	// ledger, if set, is sealed while the replica is marked clean.
 	ledger *ledger.Ledger
 }
@@ -75,10 +75,10 @@ func OpenIdentity(files durable.Files, path, boot string, images []string) (*Ide
 	case err != nil || len(i.rec.ID) == 0 || !slices.Equal(i.rec.Images, inodes):
 		i.rec = identityRecord{ID: newID()}
 	case i.rec.Boot != boot && !i.rec.Rests: // a hold survives a power loss
-		was := i.rec
-		i.rec = identityRecord{ID: newID(), Held: was.Held}
-		if was.Whole {
-			i.rec.unflushed = max(was.Until, written)
+		previous := i.rec
+		i.rec = identityRecord{ID: newID(), Held: previous.Held}
+		if previous.Whole {
+			i.rec.unflushed = max(previous.Until, written)
 		}
 	}
 	// BeginWrites writes the file, so that opening and failover work on a full disk.
@@ -120,7 +120,7 @@ func (i *Identity) Renew() error {
 // writeOrRemove replaces the file, or removes it if the write fails.
 func (i *Identity) writeOrRemove() error {
 	err := i.write()
-	if err == nil || i.shut {
+	if err == nil || i.closed {
 		return err
 	}
 	if removed := i.files.Remove(i.path); removed != nil && !errors.Is(removed, fs.ErrNotExist) {
@@ -138,8 +138,8 @@ func (i *Identity) Forget() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	i.rec.ID, i.rec.Rests, i.rec.Whole, i.stale = newID(), false, false, true
-	if i.shut {
-		return errShut
+	if i.closed {
+		return errIdentityClosed
 	}
 	if err := i.files.Remove(i.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("forget the identity of a replica: %w", err)
@@ -149,60 +149,60 @@ func (i *Identity) Forget() error {
 
 // BeginWrites durably clears the clean mark, and returns a token for the next MarkClean. Call it
 // before a stream writes anything.
-func (i *Identity) Wake() (since uint64, err error) {
+func (i *Identity) BeginWrites() (token uint64, err error) {
 	if i == nil {
 		return 0, nil
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	i.wakes++ // invalidates earlier tokens even if this call fails
+	i.writeToken++ // invalidates earlier tokens even if this call fails
 	i.rec.unflushed = 0
-	if i.ledger != nil && !i.shut {
-		tampered, err := i.ledger.Receive()
+	if i.ledger != nil && !i.closed {
+		tampered, err := i.ledger.BeginReceive()
 		if err != nil {
-			return i.wakes, err
+			return i.writeToken, err
 		}
 		if tampered {
 			i.rec.ID, i.rec.Whole, i.stale = newID(), false, true
 		}
 	}
 	if !i.rec.Rests && !i.stale {
-		return i.wakes, nil
+		return i.writeToken, nil
 	}
 	i.rec.Rests = false
-	return i.wakes, i.write()
+	return i.writeToken, i.write()
 }
 
 // lastToken returns the token of the latest BeginWrites.
-func (i *Identity) woken() uint64 {
+func (i *Identity) lastToken() uint64 {
 	if i == nil {
 		return 0
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.wakes
+	return i.writeToken
 }
 
 // MarkClean records that all writes are durable and that no stream is writing. asOf is the last
 // time at which a consistent replica matched the guest's disks. MarkClean does nothing unless token
 // comes from the latest BeginWrites, because a newer stream may be writing.
-func (i *Identity) Rest(since uint64, whole time.Time) error {
+func (i *Identity) MarkClean(token uint64, asOf time.Time) error {
 	if i == nil {
 		return nil
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.ledger != nil && i.wakes == since && !i.shut {
-		if err := i.ledger.Rest(); err != nil {
+	if i.ledger != nil && i.writeToken == token && !i.closed {
+		if err := i.ledger.EndReceive(); err != nil {
 			return err
 		}
 	}
-	if i.wakes != since || i.stale || i.rec.Rests {
+	if i.writeToken != token || i.stale || i.rec.Rests {
 		return nil
 	}
 	i.rec.Rests = true
 	if i.rec.Whole {
-		i.rec.Until = whole.UnixNano()
+		i.rec.Until = asOf.UnixNano()
 	}
 	return i.write()
 }
@@ -212,16 +212,16 @@ func (i *Identity) close() {
 	if i != nil {
 		i.mu.Lock()
 		defer i.mu.Unlock()
-		i.shut = true
+		i.closed = true
 	}
 }
 
-var errShut = errors.New("the identity of a replica is closed")
+var errIdentityClosed = errors.New("the identity of a replica is closed")
 
 // write replaces the file durably.
 func (i *Identity) write() error {
-	if i.shut {
-		return errShut
+	if i.closed {
+		return errIdentityClosed
 	}
 	raw, err := json.Marshal(i.rec)
 	if err == nil {
@@ -235,7 +235,7 @@ func (i *Identity) write() error {
 }
 
 func replaceFile(files durable.Files, path string, content []byte) error {
-	file, err := files.Place(path, func(file *durable.File) error {
+	file, err := files.WriteAtomic(path, func(file *durable.File) error {
 		if _, err := file.Write(content); err != nil {
 			return err
 		}

@@ -12,34 +12,34 @@ import (
 
 // The identity survives a reboot only if the replica was marked clean and no stream could have
 // written since.
-func TestIdentityOverABoot(t *testing.T) {
+func TestIdentityAcrossReboot(t *testing.T) {
 	wake := func(t *testing.T, i *Identity) uint64 {
 		t.Helper()
-		since, err := i.Wake()
+		token, err := i.BeginWrites()
 		must(t, err)
-		return since
+		return token
 	}
 	for name, c := range map[string]struct {
 		live func(t *testing.T, i *Identity)
 		same bool
 	}{
 		"nothing":               {func(*testing.T, *Identity) {}, false},
-		"rests":                 {func(t *testing.T, i *Identity) { must(t, i.Rest(wake(t, i), time.Now())) }, true},
-		"writes again":          {func(t *testing.T, i *Identity) { must(t, i.Rest(wake(t, i), time.Now())); wake(t, i) }, false},
-		"another stream writes": {func(t *testing.T, i *Identity) { old := wake(t, i); wake(t, i); must(t, i.Rest(old, time.Now())) }, false},
-		"and that one rests":    {func(t *testing.T, i *Identity) { wake(t, i); must(t, i.Rest(wake(t, i), time.Now())) }, true},
+		"rests":                 {func(t *testing.T, i *Identity) { must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
+		"writes again":          {func(t *testing.T, i *Identity) { must(t, i.MarkClean(wake(t, i), time.Now())); wake(t, i) }, false},
+		"another stream writes": {func(t *testing.T, i *Identity) { old := wake(t, i); wake(t, i); must(t, i.MarkClean(old, time.Now())) }, false},
+		"and that one rests":    {func(t *testing.T, i *Identity) { wake(t, i); must(t, i.MarkClean(wake(t, i), time.Now())) }, true},
 		"becomes another replica": {func(t *testing.T, i *Identity) {
-			since := wake(t, i)
+			token := wake(t, i)
 			must(t, i.Renew())
-			must(t, i.Rest(since, time.Now()))
+			must(t, i.MarkClean(token, time.Now()))
 		}, false},
 		"is taken over": {func(t *testing.T, i *Identity) {
-			since := wake(t, i)
+			token := wake(t, i)
 			must(t, i.Forget())
-			must(t, i.Rest(since, time.Now()))
+			must(t, i.MarkClean(token, time.Now()))
 		}, false},
 		"its file is damaged": {func(t *testing.T, i *Identity) {
-			must(t, i.Rest(wake(t, i), time.Now()))
+			must(t, i.MarkClean(wake(t, i), time.Now()))
 			must(t, os.Truncate(i.path, 20))
 		}, false},
 	} {
@@ -77,21 +77,21 @@ func TestIdentityOnAFullDisk(t *testing.T) {
 	path := filepath.Join(dir, "identity")
 	i, err := OpenIdentity(durable.Files{}, path, "1", nil)
 	must(t, err)
-	since, err := i.Wake()
+	token, err := i.BeginWrites()
 	must(t, err)
-	must(t, i.Rest(since, time.Now()))
+	must(t, i.MarkClean(token, time.Now()))
 	id := i.Value()
 	must(t, os.Mkdir(path+".tmp", 0o700)) // makes writing the file fail
 	i, err = OpenIdentity(durable.Files{}, path, "2", nil)
 	must(t, err)
-	if _, err := i.Wake(); err == nil || i.Value() != nil {
+	if _, err := i.BeginWrites(); err == nil || i.Value() != nil {
 		t.Errorf("awake as %x, %v", i.Value(), err)
 	}
 	must(t, i.Renew())
 	must(t, os.Remove(path+".tmp"))
 	i, err = OpenIdentity(durable.Files{}, path, "2", nil) // the agent was killed
 	must(t, err)
-	_, err = i.Wake()
+	_, err = i.BeginWrites()
 	must(t, err)
 	if bytes.Equal(i.Value(), id) {
 		t.Error("known as what it was")

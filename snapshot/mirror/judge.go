@@ -7,21 +7,21 @@ import (
 
 // These constants control how Verify confirms that a chunk differs.
 const (
-	looksPerRound = 5  // a single match clears the chunk
-	roundsToTrust = 2  // consecutive mismatching rounds without a write
-	mostRounds    = 30 // after that, the chunk is reported as unsettled
+	comparesPerRound = 5  // a single match clears the chunk
+	roundsToConfirm  = 2  // consecutive mismatching rounds without a write
+	maxVerifyRounds  = 30 // after that, the chunk is reported as unsettled
 )
 
 // suspect is a chunk whose hash differed in the first comparison.
 type suspect struct {
-	watch     *batch
-	disturbed int // link.requeues at the start of the round
-	differing int // consecutive conclusive rounds with a mismatch
+	chunk      *batch
+	requeues   int // link.requeues at the start of the round
+	mismatches int // consecutive conclusive rounds with a mismatch
 }
 
 // verifyBatch compares one batch and rechecks the chunks that appear to differ.
-func (p *verification) batch(ctx context.Context, b *batch, v *Verified) error {
-	runs, err := p.look(ctx, b)
+func (p *verification) verifyBatch(ctx context.Context, b *batch, v *VerifyResult) error {
+	runs, err := p.compareOnce(ctx, b)
 	if err != nil {
 		return err
 	}
@@ -29,17 +29,17 @@ func (p *verification) batch(ctx context.Context, b *batch, v *Verified) error {
 	for _, r := range runs {
 		for from := r.from; from < r.to; from += chunkSize {
 			chunk := &batch{disk: b.disk, off: b.off + from, length: min(chunkSize, r.to-from)}
-			suspects = append(suspects, &suspect{watch: chunk})
+			suspects = append(suspects, &suspect{chunk: chunk})
 		}
 	}
 	for round := 0; len(suspects) > 0 && len(v.Differs) == 0; round++ {
-		if round == mostRounds {
+		if round == maxVerifyRounds {
 			for _, s := range suspects {
-				v.Unsettled += s.watch.length
+				v.Unsettled += s.chunk.length
 			}
 			return nil
 		}
-		if suspects, err = p.judge(ctx, suspects, v); err != nil {
+		if suspects, err = p.recheckSuspects(ctx, suspects, v); err != nil {
 			return err
 		}
 	}
@@ -54,18 +54,18 @@ func (p *verification) batch(ctx context.Context, b *batch, v *Verified) error {
 // queued for resync after a discard. In both cases the round is inconclusive. A chunk really
 // differs if it mismatches and stays untouched from before the comparison until forwardDelay after
 // it.
-func (p *verification) judge(ctx context.Context, suspects []*suspect, v *Verified) ([]*suspect, error) {
+func (p *verification) recheckSuspects(ctx context.Context, suspects []*suspect, v *VerifyResult) ([]*suspect, error) {
 	for _, s := range suspects {
-		s.disturbed = p.l.observe(s.watch)
+		s.requeues = p.l.watchChunk(s.chunk)
 	}
 	defer func() {
 		for _, s := range suspects {
-			p.l.unwatch(s.watch)
+			p.l.unwatchChunk(s.chunk)
 		}
 	}()
 	var left []*suspect
 	for _, s := range suspects {
-		differs, err := p.lookClosely(ctx, s.watch)
+		differs, err := p.alwaysDiffers(ctx, s.chunk)
 		if err != nil {
 			return nil, err
 		}
@@ -77,18 +77,18 @@ func (p *verification) judge(ctx context.Context, suspects []*suspect, v *Verifi
 		return nil, nil
 	}
 	select {
-	case <-time.After(p.l.r.settle):
+	case <-time.After(p.l.r.forwardDelay):
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	p.count(left, v)
+	p.tallyRound(left, v)
 	return left, nil
 }
 
 // alwaysDiffers reports whether a chunk differs in each of comparesPerRound comparisons.
-func (p *verification) lookClosely(ctx context.Context, chunk *batch) (differs bool, err error) {
-	for range looksPerRound {
-		runs, err := p.look(ctx, chunk)
+func (p *verification) alwaysDiffers(ctx context.Context, chunk *batch) (differs bool, err error) {
+	for range comparesPerRound {
+		runs, err := p.compareOnce(ctx, chunk)
 		if err != nil || len(runs) == 0 {
 			return false, err
 		}
@@ -98,30 +98,30 @@ func (p *verification) lookClosely(ctx context.Context, chunk *batch) (differs b
 
 // tallyRound records the outcome of a round. A suspect is confirmed after roundsToConfirm
 // consecutive rounds without a write or a resync.
-func (p *verification) count(left []*suspect, v *Verified) {
+func (p *verification) tallyRound(left []*suspect, v *VerifyResult) {
 	p.l.r.mu.Lock()
 	defer p.l.r.mu.Unlock()
 	for _, s := range left {
-		quiet := len(s.watch.touched) == 0 && p.l.disturbed == s.disturbed && p.l.r.work.finished()
+		quiet := len(s.chunk.touched) == 0 && p.l.requeues == s.requeues && p.l.r.bitmap.isClean()
 		if !quiet {
-			s.differing = 0
-		} else if s.differing++; s.differing == roundsToTrust {
-			v.Differs = append(v.Differs, Range{p.l.r.opts.Disks[s.watch.disk].Name, s.watch.off, s.watch.length})
+			s.mismatches = 0
+		} else if s.mismatches++; s.mismatches == roundsToConfirm {
+			v.Differs = append(v.Differs, Range{p.l.r.opts.Disks[s.chunk.disk].Name, s.chunk.off, s.chunk.length})
 		}
 	}
 }
 
 // compareOnce compares a batch once and returns the runs that differ.
-func (p *verification) look(ctx context.Context, b *batch) ([]run, error) {
+func (p *verification) compareOnce(ctx context.Context, b *batch) ([]diffRun, error) {
 	buf := p.buf[:b.length]
-	call := p.l.request(b)
+	call := p.l.requestHashes(b)
 	if err := p.sources.read(ctx, b.disk, buf, b.off); err != nil {
-		p.l.forget(call)
+		p.l.discardReply(call)
 		return nil, err
 	}
 	select {
 	case <-call.done:
-		return differing(buf, call), nil
+		return differingRuns(buf, call), nil
 	case <-p.l.ctx.Done():
 		return nil, context.Cause(p.l.ctx)
 	}
@@ -129,18 +129,18 @@ func (p *verification) look(ctx context.Context, b *batch) ([]run, error) {
 
 // watchChunk starts recording the writes to b. It returns l.requeues, or -1 if a resync is in
 // progress.
-func (l *link) observe(b *batch) int {
+func (l *link) watchChunk(b *batch) int {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	b.touched = nil
 	l.watched[b] = struct{}{}
-	if !l.r.work.finished() {
+	if !l.r.bitmap.isClean() {
 		return -1
 	}
-	return l.disturbed
+	return l.requeues
 }
 
-func (l *link) unwatch(b *batch) {
+func (l *link) unwatchChunk(b *batch) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	delete(l.watched, b)

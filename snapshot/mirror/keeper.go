@@ -6,24 +6,24 @@ import (
 )
 
 // progressInterval is how often OnChange is called during a resync.
-const progressEvery = 250 * time.Millisecond
+const progressInterval = 250 * time.Millisecond
 
 // callbackLoop runs the callbacks one at a time and in order, so Degrade never overtakes a running
 // InSync.
-func (r *Replicator) keep(ctx context.Context) {
-	const first, most = 50 * time.Millisecond, time.Second
-	pause := first // backoff after a failed callback
-	var told State
+func (r *Replicator) callbackLoop(ctx context.Context) {
+	const minBackoff, maxBackoff = 50 * time.Millisecond, time.Second
+	pause := minBackoff // backoff after a failed callback
+	var reported State
 	for ctx.Err() == nil {
-		told = r.tell(told)
-		call, wait, changed := r.due(time.Now())
+		reported = r.reportState(reported)
+		call, wait, changed := r.nextCallback(time.Now())
 		if call == nil {
-			pause = first
+			pause = minBackoff
 			r.sleep(ctx, wait)
 			continue
 		}
 		if err := call(ctx); err == nil {
-			pause = first
+			pause = minBackoff
 			continue
 		}
 		// Ignore r.wake here: every guest write may signal it, which would defeat the backoff.
@@ -32,7 +32,7 @@ func (r *Replicator) keep(ctx context.Context) {
 		case <-changed:
 		case <-time.After(pause):
 		}
-		pause = min(2*pause, most)
+		pause = min(2*pause, maxBackoff)
 	}
 }
 
@@ -41,39 +41,39 @@ func (r *Replicator) sleep(ctx context.Context, wait time.Duration) {
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
-	case <-r.kick:
+	case <-r.wake:
 	case <-timer.C:
 	}
 }
 
 // reportState calls OnChange if the state differs from last, and returns the current state.
-func (r *Replicator) tell(told State) State {
+func (r *Replicator) reportState(last State) State {
 	now := r.State()
 	now.Waiting = 0 // changes with every write
-	if now != told && r.opts.Changed != nil {
-		r.opts.Changed(now)
+	if now != last && r.opts.OnChange != nil {
+		r.opts.OnChange(now)
 	}
 	return now
 }
 
 // nextCallback returns the callback to run now, or else how long to wait. changed is closed when
 // the result may have changed.
-func (r *Replicator) due(now time.Time) (call func(context.Context) error, wait time.Duration, changed <-chan struct{}) {
+func (r *Replicator) nextCallback(now time.Time) (call func(context.Context) error, wait time.Duration, changed <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	changed = r.changed
 	switch l := r.link; {
 	case r.closed:
 		return nil, time.Hour, changed
-	case l != nil && l.distrusted && l.ctx.Err() == nil:
-		return func(ctx context.Context) error { return r.condemn(ctx, l) }, 0, changed
-	case l != nil && r.work.finished() && !l.ready:
+	case l != nil && l.mismatch && l.ctx.Err() == nil:
+		return func(ctx context.Context) error { return r.degradeAfterMismatch(ctx, l) }, 0, changed
+	case l != nil && r.bitmap.isClean() && !l.ready:
 		round := l.round
-		return func(context.Context) error { return r.announce(l, round) }, 0, changed
-	case l != nil && !r.work.finished():
-		return nil, progressEvery, changed
+		return func(context.Context) error { return r.declareInSync(l, round) }, 0, changed
+	case l != nil && !r.bitmap.isClean():
+		return nil, progressInterval, changed
 	case l == nil && !r.outdated && r.stalled.count > 0:
-		if wait := r.opts.AckDeadline - now.Sub(r.stalled.since); wait > 0 {
+		if wait := r.opts.AckTimeout - now.Sub(r.stalled.since); wait > 0 {
 			return nil, wait, changed
 		}
 		return r.degrade, 0, changed
@@ -83,16 +83,16 @@ func (r *Replicator) due(now time.Time) (call func(context.Context) error, wait 
 
 // declareInSync calls InSync for a link whose resync is complete, once the peer has released its
 // hold.
-func (r *Replicator) announce(l *link, round int) error {
+func (r *Replicator) declareInSync(l *link, round int) error {
 	ctx, cancel := context.WithTimeout(l.ctx, 10*time.Second)
 	defer cancel()
-	if err := l.settleWhole(ctx); err != nil {
+	if err := l.awaitConsistent(ctx); err != nil {
 		return err
 	}
-	if !r.mayCount(l, round) {
+	if !r.clearOutdated(l, round) {
 		return nil
 	}
-	l.askRenewal()
+	l.requestGeneration()
 	if err := r.opts.InSync(ctx); err != nil {
 		r.log.Warn("replica is in sync, but that could not be recorded", "error", err)
 		return err
@@ -109,13 +109,13 @@ func (r *Replicator) announce(l *link, round int) error {
 // clearOutdated clears the outdated flag and returns true, unless the link has changed or needs
 // another resync. From then on the replica may be eligible for failover even if InSync fails, so
 // losing the link requires a new Degrade.
-func (r *Replicator) mayCount(l *link, round int) bool {
+func (r *Replicator) clearOutdated(l *link, round int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.link != l || l.round != round || !r.work.finished() || l.distrusted {
+	if r.link != l || l.round != round || !r.bitmap.isClean() || l.mismatch {
 		return false
 	}
-	r.outdated, r.doubt = false, false
+	r.outdated, r.maybeInconsistent = false, false
 	return true
 }
 
@@ -138,7 +138,7 @@ func (r *Replicator) degrade(ctx context.Context) error {
 
 // SetOutdated records that the replica is durably outdated, as after a successful Degrade. It does
 // nothing while a link is up, because losing that link requires its own Degrade.
-func (r *Replicator) NoteOutdated() {
+func (r *Replicator) SetOutdated() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.link == nil && !r.outdated {

@@ -11,7 +11,7 @@ import (
 // from the ledger, and copied back before the ledger is stored.
 
 // bindLedger registers the disks with the ledger and returns the ledger's out-of-sync map.
-func (r *Replicator) bind() ledger.Maps {
+func (r *Replicator) bindLedger() ledger.Maps {
 	sizes := map[string]int64{}
 	for _, d := range r.opts.Disks {
 		sizes[d.Name] = d.Size
@@ -20,10 +20,10 @@ func (r *Replicator) bind() ledger.Maps {
 }
 
 // addDirty adds maps to the resync bitmap. r.mu must be held.
-func (r *Replicator) add(differs ledger.Maps) (added int64, err error) {
+func (r *Replicator) addDirty(differs ledger.Maps) (added int64, err error) {
 	for i, d := range r.opts.Disks {
 		for s := range differs[d.Name].Spans(d.Size) {
-			more, failed := r.work.add(i, s.Start, s.End-s.Start)
+			more, failed := r.bitmap.add(i, s.Start, s.End-s.Start)
 			added, err = added+more, errors.Join(err, failed)
 		}
 	}
@@ -33,8 +33,8 @@ func (r *Replicator) add(differs ledger.Maps) (added int64, err error) {
 // outOfSync returns the resync bitmap as ledger maps. r.mu must be held.
 func (r *Replicator) outOfSync() ledger.Maps {
 	maps := ledger.Maps{}
-	for i, d := range r.work.disks {
-		if r.work.left == 0 {
+	for i, d := range r.bitmap.disks {
+		if r.bitmap.dirtyBytes == 0 {
 			break
 		}
 		var s ledger.Set
@@ -58,12 +58,12 @@ func (r *Replicator) outOfSync() ledger.Maps {
 }
 
 // recordWrite records a guest write at its position in the stream. r.mu must be held.
-func (r *Replicator) wrote(disk int, off, length int64) {
+func (r *Replicator) recordWrite(disk int, off, length int64) {
 	if r.opts.Ledger != nil {
-		r.opts.Ledger.Wrote(r.opts.Disks[disk].Name, off, length)
+		r.opts.Ledger.RecordWrite(r.opts.Disks[disk].Name, off, length)
 	}
-	if r.opts.Written != nil {
-		r.opts.Written(disk, off, length)
+	if r.opts.OnWrite != nil {
+		r.opts.OnWrite(disk, off, length)
 	}
 }
 
@@ -71,17 +71,17 @@ func (r *Replicator) dropGeneration(reason string) error {
 	if r.opts.Ledger == nil {
 		return nil
 	}
-	return r.opts.Ledger.Distrust(reason)
+	return r.opts.Ledger.DropGeneration(reason)
 }
 
 // UpdateLedger copies the current out-of-sync map to the ledger. It does no I/O.
-func (r *Replicator) Record() {
+func (r *Replicator) UpdateLedger() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.opts.Ledger.Record(r.outOfSync())
+	r.opts.Ledger.SetOutOfSync(r.outOfSync())
 }
 
-func (r *Replicator) names() (names []string) {
+func (r *Replicator) diskNames() (names []string) {
 	for _, d := range r.opts.Disks {
 		names = append(names, d.Name)
 	}
@@ -94,11 +94,11 @@ func (r *Replicator) Unmirror() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.loaded, r.mirrored = false, false
-	r.doubt = r.doubt || r.newest != nil // writes may bypass only some of the mirrors
+	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // writes may bypass only some of the mirrors
 	for i := range r.expected {
 		r.expected[i] = true
 	}
-	return r.work.file.suspend()
+	return r.bitmap.file.suspend()
 }
 
 // Remirror must be called once new mirrors are running, with the dirty bitmaps read after they
@@ -106,23 +106,23 @@ func (r *Replicator) Unmirror() error {
 func (r *Replicator) Remirror(written ledger.Maps) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.opts.Ledger.Record(r.outOfSync())
-	r.opts.Ledger.Absorb(r.names(), written, false)
-	if _, err := r.add(r.bind()); err != nil {
+	r.opts.Ledger.SetOutOfSync(r.outOfSync())
+	r.opts.Ledger.AddDirtyBitmaps(r.diskNames(), written, false)
+	if _, err := r.addDirty(r.bindLedger()); err != nil {
 		return err
 	}
 	clear(r.expected)
 	r.mirrored = true
-	return r.work.file.resume(&r.work, r.replica)
+	return r.bitmap.file.resume(&r.bitmap, r.replica)
 }
 
 // AdoptMirrors replaces Remirror when a previous agent's mirrors are intact and its dirty map was
 // loaded.
-func (r *Replicator) KeepMirrors(written ledger.Maps) {
+func (r *Replicator) AdoptMirrors(written ledger.Maps) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.opts.Ledger.Absorb(r.names(), written, true)
-	r.bind()
-	r.opts.Ledger.Record(r.outOfSync())
+	r.opts.Ledger.AddDirtyBitmaps(r.diskNames(), written, true)
+	r.bindLedger()
+	r.opts.Ledger.SetOutOfSync(r.outOfSync())
 	r.mirrored = true
 }

@@ -18,13 +18,13 @@ const ledgerDiskSize = 8 << 20
 // pair is a rig in which both hosts have a ledger.
 type pair struct {
 	*rig
-	ownerDir string
-	book     *ledger.Ledger // the owner's ledger
+	ownerDir    string
+	ownerLedger *ledger.Ledger // the owner's ledger
 }
 
 func openLedger(dir, boot string) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
-		Dir: dir, LogName: "activity", Guest: "g", Boot: boot, Log: quiet(),
+		Dir: dir, LogName: "activity", Guest: "g", Boot: boot, Log: discardLogger(),
 		Path: func(disk string) string { return filepath.Join(dir, disk) },
 	})
 }
@@ -38,21 +38,21 @@ func newPair(t *testing.T) *pair {
 	}
 	p.startPeer("boot")
 	p.startGuest(nil)
-	p.resyncs(2*ledgerDiskSize, "the replica is new")
+	p.expectResync(2*ledgerDiskSize, "the replica is new")
 	return p
 }
 
 func (p *pair) startPeer(boot string) {
 	p.openIdentity(boot)
-	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: p.replicas, Identity: p.identity, Ledger: openLedger(p.dir, boot)}, quiet())
+	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: p.replicas, Identity: p.identity, Ledger: openLedger(p.dir, boot)}, discardLogger())
 }
 
 // startGuest simulates a new agent and a new QEMU, which writes the first byte of the chunks in
 // early before its mirrors run.
 func (p *pair) startGuest(early []int64) {
-	p.book = openLedger(p.ownerDir, "boot")
-	must(p.t, p.book.BeginRun())
-	p.opts.Ledger, p.opts.Outdated = p.book, true
+	p.ownerLedger = openLedger(p.ownerDir, "boot")
+	must(p.t, p.ownerLedger.BeginRun())
+	p.opts.Ledger, p.opts.Outdated = p.ownerLedger, true
 	p.serve()
 	bitmaps := ledger.Maps{"d0": {}, "d1": {}}
 	for _, chunk := range early {
@@ -65,7 +65,7 @@ func (p *pair) startGuest(early []int64) {
 
 func (p *pair) stopGuest(clean bool) {
 	p.stop()
-	must(p.t, p.book.EndRun(clean))
+	must(p.t, p.ownerLedger.EndRun(clean))
 }
 
 func (p *pair) writeChunk(chunk int64) {
@@ -73,22 +73,22 @@ func (p *pair) writeChunk(chunk int64) {
 }
 
 // expectResync attaches a link, and checks how much the resync compares and why.
-func (p *pair) resyncs(want int64, reason string) {
+func (p *pair) expectResync(want int64, reason string) {
 	p.t.Helper()
-	says, err := p.receiver.Describe()
+	info, err := p.receiver.Describe()
 	must(p.t, err)
 	owner, peer := pipe()
-	c := &connection{owner: owner, peer: &muted{Conn: peer}, lost: make(chan error, 1), parted: make(chan error, 1)}
+	c := &connection{owner: owner, peer: &mutableStream{Conn: peer}, attachErr: make(chan error, 1), serveErr: make(chan error, 1)}
 	p.last = c
 	link, receiver := p.owner, p.receiver
-	p.parting.Go(func() { c.lost <- link.Attach(context.Background(), owner, says) })
-	p.parting.Go(func() { c.parted <- receiver.Serve(context.Background(), c.peer) })
+	p.peerCalls.Go(func() { c.attachErr <- link.Attach(context.Background(), owner, info) })
+	p.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
 	time.Sleep(2 * time.Second) // fake time, for the hole scan and the first generation
-	s := settled(p.rig, InSync)
+	s := expectPhase(p.rig, InSync)
 	if s.Total != want || !strings.Contains(s.Reason, reason) {
 		p.t.Errorf("the resync compared %d bytes, want %d; its reason is %q, want %q", s.Total, want, s.Reason, reason)
 	}
-	must(p.t, p.same())
+	must(p.t, p.checkEqual())
 }
 
 func TestLedgerBoundsTheResync(t *testing.T) {
@@ -97,18 +97,18 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 			p.writeChunk(1)
 			p.stopGuest(true)
 			p.startGuest([]int64{5, 70})
-			p.resyncs(2*chunkSize, "")
+			p.expectResync(2*chunkSize, "")
 		},
 		"writes without a link outlive the guest": func(p *pair) {
 			p.last.cut()
 			p.writeChunk(9)
 			p.stopGuest(true)
 			p.startGuest(nil)
-			p.resyncs(chunkSize, "")
+			p.expectResync(chunkSize, "")
 		},
 		"a power cut of the peer compares the unconfirmed writes": func(p *pair) {
 			p.writeChunk(1)
-			time.Sleep(renewEvery + time.Second)
+			time.Sleep(generationInterval + time.Second)
 			p.writeChunk(2)
 			stored, err := os.ReadFile(filepath.Join(p.dir, "ledger"))
 			must(p.t, err)
@@ -118,20 +118,20 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 			_, err = p.replicas["d0"].WriteAt([]byte{0}, 2*chunkSize) // the page cache is lost
 			must(p.t, err)
 			p.startPeer("second boot")
-			p.resyncs(chunkSize, "")
+			p.expectResync(chunkSize, "")
 		},
 		"a crash without an activity log compares everything": func(p *pair) {
 			p.live[1].set([]byte{0xcc}, 0) // QEMU dies between its local write and the mirror write
 			p.stopGuest(false)
 			p.startGuest(nil)
-			p.resyncs(2*ledgerDiskSize, "ledger is missing or was invalidated")
+			p.expectResync(2*ledgerDiskSize, "ledger is missing or was invalidated")
 		},
 		"a replica without its ledger is compared completely": func(p *pair) {
 			p.stopGuest(true)
 			must(p.t, os.Remove(filepath.Join(p.dir, "ledger")))
 			p.startPeer("boot")
 			p.startGuest(nil)
-			p.resyncs(2*ledgerDiskSize, "the replica is new")
+			p.expectResync(2*ledgerDiskSize, "the replica is new")
 		},
 		"a replaced image is compared alone": func(p *pair) {
 			p.stopGuest(true)
@@ -139,7 +139,7 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 			must(p.t, os.Rename(filepath.Join(p.ownerDir, "other"), filepath.Join(p.ownerDir, "d1")))
 			p.live[1].set([]byte{0xcc}, 0)
 			p.startGuest(nil)
-			p.resyncs(ledgerDiskSize, "disk d1 is in another file")
+			p.expectResync(ledgerDiskSize, "disk d1 is in another file")
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

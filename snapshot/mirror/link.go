@@ -18,77 +18,77 @@ type frame struct {
 }
 
 // pendingAck tracks a frame until it is acknowledged or its link is lost.
-type pending struct {
-	id    uint64
-	since time.Time
-	done  chan struct{}    // closed on ack or loss; if nil, onDone is called instead
-	acked bool             // valid once done is closed
-	over  func(acked bool) // called without r.mu
+type pendingAck struct {
+	id     uint64
+	since  time.Time
+	done   chan struct{}    // closed on ack or loss; if nil, onDone is called instead
+	acked  bool             // valid once done is closed
+	onDone func(acked bool) // called without r.mu
 }
 
 // complete records the outcome and wakes the waiter. r.mu must be held. The caller must run the
 // returned callback, if any, after releasing r.mu.
-func (p *pending) end(acked bool) func(bool) {
+func (p *pendingAck) complete(acked bool) func(bool) {
 	p.acked = acked
 	if p.done != nil {
 		close(p.done)
 	}
-	return p.over
+	return p.onDone
 }
 
 // link is one replication stream to the peer, for the duration of an Attach call. The fields below
 // the blank line are guarded by Replicator.mu. Frames are queued under that lock, which defines the
 // stream order.
 type link struct {
-	r      *Replicator
-	stream Stream
-	peer   Peer
-	ctx    context.Context // canceled when the link ends, with the reason as its cause
-	lose   context.CancelCauseFunc
-	over   chan struct{} // closed when all goroutines have exited
-	wake   chan struct{} // wakes sendLoop
-	idle   chan struct{} // wakes the resync workers
+	r          *Replicator
+	stream     Stream
+	peer       PeerInfo
+	ctx        context.Context // canceled when the link ends, with the reason as its cause
+	abort      context.CancelCauseFunc
+	exited     chan struct{} // closed when all goroutines have exited
+	wake       chan struct{} // wakes sendLoop
+	workerWake chan struct{} // wakes the resync workers
 
-	queue    []frame
-	busy     bool       // a goroutine is sending frames
-	calm     sync.Cond  // signaled when sending becomes false
-	pending  []*pending // ordered by id
-	lastID   uint64
-	acked    uint64
-	heard    time.Time // time of the peer's last message
-	requests map[uint64]*hashCall
-	lastCall uint64
-	batches  map[*batch]struct{} // batches being compared
-	round    int                 // number of full resyncs requested
-	began    time.Time           // start of this round's resync
-	full     bool                // the resync covers all disks completely
-	goal     int64               // bytes that the resync covers
-	allowed  time.Time           // earliest start of the next batch
-	ready    bool                // InSync returned nil for this round
-	sent     int64
-	differed []Range // the first maxRanges ranges sent
-	skipped  int64   // part of resyncBytes that was a hole on both hosts
-	reason   string  // why a full resync is needed
+	queue         []frame
+	sending       bool          // a goroutine is sending frames
+	sendDone      sync.Cond     // signaled when sending becomes false
+	pending       []*pendingAck // ordered by id
+	lastID        uint64
+	acked         uint64
+	lastHeard     time.Time // time of the peer's last message
+	requests      map[uint64]*peerRequest
+	lastRequestID uint64
+	batches       map[*batch]struct{} // batches being compared
+	round         int                 // number of full resyncs requested
+	began         time.Time           // start of this round's resync
+	full          bool                // the resync covers all disks completely
+	resyncBytes   int64               // bytes that the resync covers
+	nextBatchAt   time.Time           // earliest start of the next batch
+	ready         bool                // InSync returned nil for this round
+	sent          int64
+	sentRanges    []Range // the first maxRanges ranges sent
+	skipped       int64   // part of resyncBytes that was a hole on both hosts
+	reason        string  // why a full resync is needed
 
 	renew       chan struct{} // requests a new generation
 	established chan struct{} // closed after the first attempt at a generation
 	accepted    chan string   // generations that the peer has stored
 
-	lastWhole uint64        // ID of the last Consistent sent
-	settling  uint64        // ID of the unanswered Consistent, or 0
-	settled   chan struct{} // closed when the reply arrives
+	lastConsistentID    uint64        // ID of the last Consistent sent
+	awaitedConsistentID uint64        // ID of the unanswered Consistent, or 0
+	consistentAck       chan struct{} // closed when the reply arrives
 
-	watched    map[*batch]struct{} // chunks that Verify suspects; nil if no Verify is running
-	disturbed  int                 // number of times that chunks were queued for resync
-	distrusted bool                // Verify confirmed a difference
+	watched  map[*batch]struct{} // chunks that Verify suspects; nil if no Verify is running
+	requeues int                 // number of times that chunks were queued for resync
+	mismatch bool                // Verify confirmed a difference
 }
 
 // PeerInfo is what the peer reports about its replica before a stream opens. The zero value
 // describes a peer that reports nothing.
-type Peer struct {
-	Replica []byte // the replica's Identity
-	Holds   bool   // the peer accepts Hold and Consistent
-	Holes   bool   // the peer answers HoleRequest
+type PeerInfo struct {
+	Replica       []byte // the replica's Identity
+	SupportsHold  bool   // the peer accepts Hold and Consistent
+	SupportsHoles bool   // the peer answers HoleRequest
 	// Ledger is nil if the peer has no ledger. Such a peer does not accept KindPropose.
 	Ledger *ledger.Report
 }
@@ -96,7 +96,7 @@ type Peer struct {
 // Attach replicates over stream until the stream fails, ctx is canceled or a newer stream is
 // attached. It closes the stream and always returns a non-nil error with the reason. The resync
 // starts immediately, so call Attach only when the mirror jobs of all disks are running.
-func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error {
+func (r *Replicator) Attach(ctx context.Context, stream Stream, peer PeerInfo) error {
 	if r.opts.Ledger != nil { // otherwise install may flush the images while guest writes are blocked
 		if err := r.opts.Ledger.SavePromotion(); err != nil {
 			stream.Close()
@@ -109,22 +109,22 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 		return err
 	}
 	r.mu.Lock()
-	goal := l.goal // a connecting mirror may change it
+	resyncBytes := l.resyncBytes // a connecting mirror may change it
 	r.mu.Unlock()
-	r.log.Info("replication link attached", "epoch", r.opts.Epoch, "compare", goal)
+	r.log.Info("replication link attached", "epoch", r.opts.Epoch, "compare", resyncBytes)
 	var running sync.WaitGroup
-	for _, run := range []func() error{l.send, l.receive, l.watch, l.renewGenerations} {
+	for _, run := range []func() error{l.sendLoop, l.receiveLoop, l.watchTimeouts, l.renewGenerations} {
 		running.Go(func() {
 			if err := run(); err != nil {
-				l.lose(err)
+				l.abort(err)
 			}
 		})
 	}
 	sources := newSources(r.opts.Disks)
 	running.Go(func() {
 		l.skipHoles(sources)
-		for range workers {
-			running.Go(func() { l.compare(sources) })
+		for range resyncWorkers {
+			running.Go(func() { l.resyncWorker(sources) })
 		}
 	})
 	<-l.ctx.Done()
@@ -133,8 +133,8 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 	stream.Close()
 	running.Wait()
 	sources.close()
-	r.release(l)
-	close(l.over)
+	r.failPending(l)
+	close(l.exited)
 	level := slog.LevelWarn
 	if ctx.Err() != nil { // this node ended the link on purpose
 		level = slog.LevelInfo
@@ -145,44 +145,44 @@ func (r *Replicator) Attach(ctx context.Context, stream Stream, peer Peer) error
 
 // install creates a link and makes it current. It first ends the previous link and waits for it,
 // because the old workers must requeue their batches before the new workers start.
-func (r *Replicator) install(ctx context.Context, stream Stream, peer Peer) (*link, error) {
+func (r *Replicator) install(ctx context.Context, stream Stream, peer PeerInfo) (*link, error) {
 	l := &link{
-		r: r, stream: stream, peer: peer, over: make(chan struct{}), wake: make(chan struct{}, 1),
-		idle: make(chan struct{}, workers), renew: make(chan struct{}, 1), established: make(chan struct{}), accepted: make(chan string, 1),
-		requests: map[uint64]*hashCall{}, batches: map[*batch]struct{}{},
+		r: r, stream: stream, peer: peer, exited: make(chan struct{}), wake: make(chan struct{}, 1),
+		workerWake: make(chan struct{}, resyncWorkers), renew: make(chan struct{}, 1), established: make(chan struct{}), accepted: make(chan string, 1),
+		requests: map[uint64]*peerRequest{}, batches: map[*batch]struct{}{},
 	}
-	l.calm.L = &r.mu
+	l.sendDone.L = &r.mu
 	for {
 		r.mu.Lock()
 		old := r.newest
-		if old == nil || old.isOver() {
+		if old == nil || old.hasExited() {
 			break
 		}
 		r.mu.Unlock()
-		old.lose(errReplaced)
-		<-old.over
+		old.abort(errReplaced)
+		<-old.exited
 	}
 	defer r.mu.Unlock()
 	if r.closed {
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, errClosed)
 	}
-	l.ctx, l.lose = context.WithCancelCause(ctx)
-	match, err := r.know(peer)
+	l.ctx, l.abort = context.WithCancelCause(ctx)
+	match, err := r.matchReplica(peer)
 	if err != nil {
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, err)
 	}
-	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, Holds: peer.Holds, Generation: match.Generation}
+	hello := &Hello{Guest: r.opts.Guest, Epoch: r.opts.Epoch, Replica: peer.Replica, Holds: peer.SupportsHold, Generation: match.Generation}
 	for _, d := range r.opts.Disks {
 		hello.Disks = append(hello.Disks, DiskInfo{Name: d.Name, Size: d.Size})
 	}
-	l.heard = time.Now()
-	l.began = l.heard
+	l.lastHeard = time.Now()
+	l.began = l.lastHeard
 	l.push(frame{KindHello, hello})
-	if r.work.left > 0 {
-		l.beginHold(r.outdated && !r.doubt)
+	if r.bitmap.dirtyBytes > 0 {
+		l.beginHold(r.outdated && !r.maybeInconsistent)
 	}
-	l.goal, l.full = r.work.left, r.work.left == r.total
-	if r.work.hasWholeDisk() {
+	l.resyncBytes, l.full = r.bitmap.dirtyBytes, r.bitmap.dirtyBytes == r.total
+	if r.bitmap.hasWholeDisk() {
 		l.reason = match.Reason
 	}
 	r.link, r.newest = l, l
@@ -190,9 +190,9 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer Peer) (*li
 	return l, nil
 }
 
-func (l *link) isOver() bool {
+func (l *link) hasExited() bool {
 	select {
-	case <-l.over:
+	case <-l.exited:
 		return true
 	default:
 		return false
@@ -211,27 +211,27 @@ func (r *Replicator) detach(l *link) {
 
 // failPending wakes all writes that wait for an ack on l. Their buffers are no longer in use:
 // sendLoop has exited, and failPending waits for any inline send.
-func (r *Replicator) release(l *link) {
+func (r *Replicator) failPending(l *link) {
 	r.mu.Lock()
-	for l.busy {
-		l.calm.Wait()
+	for l.sending {
+		l.sendDone.Wait()
 	}
-	var over []func(bool)
+	var callbacks []func(bool)
 	for _, p := range l.pending {
-		if call := p.end(false); call != nil {
-			over = append(over, call)
+		if call := p.complete(false); call != nil {
+			callbacks = append(callbacks, call)
 		}
 	}
 	l.pending, l.queue = nil, nil
 	r.mu.Unlock()
-	for _, call := range over {
+	for _, call := range callbacks {
 		call(false)
 	}
 }
 
 // phase returns the link's replication phase. r.mu must be held.
 func (l *link) phase() Phase {
-	if l.ready && l.r.work.finished() && !l.distrusted {
+	if l.ready && l.r.bitmap.isClean() && !l.mismatch {
 		return InSync
 	}
 	return Resync
@@ -252,18 +252,18 @@ func (l *link) wakeSender() {
 
 // expectAck allocates the next frame ID and registers its pending ack. The caller must push the
 // frame before releasing r.mu.
-func (l *link) await(since time.Time) *pending {
+func (l *link) expectAck(since time.Time) *pendingAck {
 	l.lastID++
-	p := &pending{id: l.lastID, since: since, done: make(chan struct{})}
+	p := &pendingAck{id: l.lastID, since: since, done: make(chan struct{})}
 	l.pending = append(l.pending, p)
 	return p
 }
 
 // pushWrite queues a write, split into frames of at most maxData bytes; nil data writes zeroes. It
 // returns the pending ack of the last frame. r.mu must be held.
-func (l *link) put(disk int, off, length int64, data []byte, since time.Time) *pending {
+func (l *link) pushWrite(disk int, off, length int64, data []byte, since time.Time) *pendingAck {
 	if data == nil {
-		p := l.await(since)
+		p := l.expectAck(since)
 		l.push(frame{KindZero, &Zero{Disk: uint32(disk), ID: p.id, Offset: off, Length: length}})
 		return p
 	}
@@ -272,7 +272,7 @@ func (l *link) put(disk int, off, length int64, data []byte, since time.Time) *p
 		l.push(frame{KindWrite, &Write{Disk: uint32(disk), ID: l.lastID, Offset: off, Data: data[:maxData]}})
 		data, off = data[maxData:], off+maxData
 	}
-	p := l.await(since)
+	p := l.expectAck(since)
 	l.push(frame{KindWrite, &Write{Disk: uint32(disk), ID: p.id, Offset: off, Data: data}})
 	return p
 }

@@ -21,8 +21,8 @@ const (
 	KindHashReply
 	KindAck
 	KindError
-	KindHold  // from the owner
-	KindWhole // from the owner; echoed by the peer
+	KindHold       // from the owner
+	KindConsistent // from the owner; echoed by the peer
 	KindHoleRequest
 	KindHoleReply
 	KindPropose  // from the owner: a ledger.Proposal
@@ -142,7 +142,7 @@ type Hold struct {
 
 // Consistent ends a resync: the replica is consistent at this position in the stream. The peer
 // echoes the message once the content is durable and the hold is released.
-type Whole struct {
+type Consistent struct {
 	ID uint64
 }
 

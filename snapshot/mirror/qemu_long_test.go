@@ -13,28 +13,28 @@ func TestQemuLinkCutAndReattached(t *testing.T) {
 	p := startProtected(t)
 	random := rand.New(rand.NewPCG(1, 1))
 	c := p.attach()
-	p.scribble(random, 20) // during the initial sync
+	p.writeRandom(random, 20) // during the initial sync
 	p.waitInSync()
-	p.scribble(random, 40)
+	p.writeRandom(random, 40)
 	p.waitInSync() // discarded ranges are resynced
 	p.mustBeSame()
 	must(t, p.owner.Mark(t.Context(), 1))
 	must(t, p.receiver.WaitMark(t.Context(), 1))
 	atMark, err := os.ReadFile(p.image)
 	must(t, err)
-	p.scribble(random, 20)
+	p.writeRandom(random, 20)
 	c.cut()
-	p.scribble(random, 20) // the first write outdates the replica
+	p.writeRandom(random, 20) // the first write outdates the replica
 	if p.degraded.Load() != 1 || !p.owner.State().Outdated {
 		t.Errorf("Degrade succeeded %d times, state %+v", p.degraded.Load(), p.owner.State())
 	}
 	p.attach()
-	p.scribble(random, 30) // during the resync
-	p.scribble(random, 10)
+	p.writeRandom(random, 30) // during the resync
+	p.writeRandom(random, 10)
 	p.waitInSync()
 	p.mustBeSame()
 	p.receiver.Stop()
-	p.scribble(random, 5)
+	p.writeRandom(random, 5)
 	must(t, p.replica.Rollback(1))
 	got := make([]byte, qemuDisk)
 	_, err = p.replica.ReadAt(got, 0)

@@ -102,7 +102,7 @@ func (m *machine) protect(socket string) {
 func (m *machine) export() string { return filepath.Join(m.dir, "exp") }
 
 // writeRandom issues random writes and discards through the guest's device.
-func (m *machine) scribble(random *rand.Rand, times int) {
+func (m *machine) writeRandom(random *rand.Rand, times int) {
 	m.t.Helper()
 	for range times {
 		length := (1 + random.IntN(400)) * 512
@@ -129,7 +129,7 @@ func eventually(t *testing.T, what string, done func() bool) {
 
 // testAckTimeout is how long a write waits for a silent peer. A faster write did not wait for the
 // timeout.
-const silence = time.Second
+const testAckTimeout = time.Second
 
 // protected is a machine with a Replicator and a Receiver.
 type protected struct {
@@ -149,7 +149,7 @@ func startProtected(t *testing.T) *protected {
 	p.replica, err = undo.Open(filepath.Join(t.TempDir(), "replica"), qemuDisk)
 	must(t, err)
 	t.Cleanup(func() { p.replica.Close() })
-	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Disks: map[string]*undo.Disk{"d0": p.replica}}, quiet())
+	p.receiver = NewReceiver(ReceiverOptions{Guest: "g", Disks: map[string]*undo.Disk{"d0": p.replica}}, discardLogger())
 	p.allow.Store(true)
 	p.serve()
 	p.protect(p.socket)
@@ -161,7 +161,7 @@ func (p *protected) serve() (stop func()) {
 	p.t.Helper()
 	var err error
 	p.owner, err = New(Options{
-		Guest: "g", AckDeadline: silence,
+		Guest: "g", AckTimeout: testAckTimeout,
 		Disks: []Disk{{Name: "d0", Size: qemuDisk, Socket: p.socket, Source: func(ctx context.Context) (Source, error) {
 			return nbd.Dial(ctx, p.export(), "d0")
 		}}},
@@ -173,7 +173,7 @@ func (p *protected) serve() (stop func()) {
 			p.degraded.Add(1)
 			return nil
 		},
-	}, quiet())
+	}, discardLogger())
 	must(p.t, err)
 	listeners, err := p.owner.Listen()
 	must(p.t, err)
@@ -205,10 +205,10 @@ func (p *protected) attach() *connection {
 	must(p.t, err)
 	b, err := listener.Accept()
 	must(p.t, err)
-	c := &connection{owner: wire.NewConn(a, wire.Options{}), peer: &muted{Conn: wire.NewConn(b, wire.Options{})},
-		lost: make(chan error, 1), parted: make(chan error, 1)}
-	go func() { c.lost <- p.owner.Attach(context.Background(), c.owner, Peer{}) }()
-	go func() { c.parted <- p.receiver.Serve(context.Background(), c.peer) }()
+	c := &connection{owner: wire.NewConn(a, wire.Options{}), peer: &mutableStream{Conn: wire.NewConn(b, wire.Options{})},
+		attachErr: make(chan error, 1), serveErr: make(chan error, 1)}
+	go func() { c.attachErr <- p.owner.Attach(context.Background(), c.owner, PeerInfo{}) }()
+	go func() { c.serveErr <- p.receiver.Serve(context.Background(), c.peer) }()
 	return c
 }
 
@@ -245,7 +245,7 @@ func TestQemuSilentPeer(t *testing.T) {
 	}
 	began = time.Now()
 	p.io("write -P 8 2M 64k")
-	if took := time.Since(began); took >= silence {
+	if took := time.Since(began); took >= testAckTimeout {
 		t.Errorf("degraded write took %v", took)
 	}
 	p.attach()
@@ -272,7 +272,7 @@ func TestQemuOutlivesTheAgent(t *testing.T) {
 	p.attach()
 	<-done
 	p.waitInSync()
-	p.scribble(rand.New(rand.NewPCG(2, 2)), 20)
+	p.writeRandom(rand.New(rand.NewPCG(2, 2)), 20)
 	p.waitInSync()
 	p.mustBeSame()
 	if jobs := p.qmp("query-block-jobs", ""); !strings.Contains(jobs, `"io-status": "ok"`) || !strings.Contains(jobs, `"ready": true`) {
@@ -283,7 +283,7 @@ func TestQemuOutlivesTheAgent(t *testing.T) {
 // QMP stop drains I/O, and QEMU then serves no export reads until the mirror's writes are
 // acknowledged. Those writes must not wait for a running resync, or they would block until the peer
 // times out and Degrade is called.
-func TestQemuStopsQuicklyDuringTheCompare(t *testing.T) {
+func TestQemuStopsQuicklyDuringResync(t *testing.T) {
 	p := startProtected(t)
 	p.attach()
 	p.waitInSync()
@@ -303,7 +303,7 @@ func TestQemuStopsQuicklyDuringTheCompare(t *testing.T) {
 	}
 	p.waitInSync()
 	p.mustBeSame()
-	if during == 0 || longest >= silence || p.degraded.Load() != 0 {
+	if during == 0 || longest >= testAckTimeout || p.degraded.Load() != 0 {
 		t.Errorf("longest stop %v, %d of 40 during the compare, Degrade called %d times", longest, during, p.degraded.Load())
 	}
 }

@@ -21,9 +21,9 @@ var (
 	// errStaleEpoch rejects an owner from an earlier epoch.
 	errStaleEpoch = errors.New("owner's epoch is stale")
 	// errDiskMismatch rejects an owner whose guest or disks do not match the replica.
-	errOtherDisks = errors.New("owner's disks are not those of the replica")
+	errDiskMismatch = errors.New("owner's disks are not those of the replica")
 	// errIdentityMismatch rejects an owner that expects another replica identity.
-	errOtherReplica = errors.New("replica is not the one that the owner knows")
+	errIdentityMismatch = errors.New("replica is not the one that the owner knows")
 	// errSilentOwner ends the stream of an owner whose host may be down.
 	errSilentOwner = errors.New("owner is silent")
 	// ErrLinkLost is returned by WaitMark when there is no stream that could deliver the marker.
@@ -32,24 +32,24 @@ var (
 
 // ReceiverOptions configure a Receiver.
 type ReceiverOptions struct {
-	Guest      string
-	Epoch      uint64                // lowest epoch accepted from an owner
-	Disks      map[string]*undo.Disk // all disks of the guest by name; the caller closes them
-	FlushEvery time.Duration         // longest time that a write stays unflushed (default 1 s)
-	Identity   *Identity             // if nil, every owner does a full resync
-	Ledger     *ledger.Ledger        // optional; requires Identity
-	HoldLimit  int64                 // size limit of the hold logs in bytes (default: 1/4 of the disks)
+	Guest         string
+	Epoch         uint64                // lowest epoch accepted from an owner
+	Disks         map[string]*undo.Disk // all disks of the guest by name; the caller closes them
+	FlushInterval time.Duration         // longest time that a write stays unflushed (default 1 s)
+	Identity      *Identity             // if nil, every owner does a full resync
+	Ledger        *ledger.Ledger        // optional; requires Identity
+	HoldLimit     int64                 // size limit of the hold logs in bytes (default: 1/4 of the disks)
 	// OwnerSilentSince, if set, returns when the owner's node last became unreachable, or the zero
 	// Time if no such time is known.
-	Silent func() time.Time
+	OwnerSilentSince func() time.Time
 	// OwnerLastSeen, if set, returns when the owner's node was last heard on any connection.
 	// Without it, only a network error ends the stream of a dead owner.
-	Heard func() time.Time
+	OwnerLastSeen func() time.Time
 	// OnResynced, if set, is called once, when the first resync completes. Until then writes are
 	// batched, because the disks' strict retention logs must be synced first.
-	Resynced func() error
+	OnResynced func() error
 	// OnEvent, if set, receives events for the operator, with their event kind.
-	Noted func(kind, text string)
+	OnEvent func(kind, text string)
 }
 
 // Receiver applies the replicated writes of one guest on the peer. It outlives streams: each Serve
@@ -60,31 +60,31 @@ type Receiver struct {
 
 	// mu is held during each disk write, so that no write lands after Stop or a newer Serve has
 	// taken the lock.
-	mu         sync.Mutex
-	generation uint64 // identifies the stream that may write
-	stream     Stream // nil if there is none
-	stopped    bool
-	epoch      uint64 // highest epoch seen from an owner
-	marked     bool
-	mark       uint64        // newest marker set on all disks
-	changed    chan struct{} // closed and replaced when stream, stopped or mark changes
-	dirty      bool          // written since the last flush began
-	holding    bool          // the disks have a hold
-	retaining  bool          // OnResynced has yet to be called
-	turn       uint64        // number of Hold messages received
+	mu        sync.Mutex
+	streamID  uint64 // identifies the stream that may write
+	stream    Stream // nil if there is none
+	stopped   bool
+	epoch     uint64 // highest epoch seen from an owner
+	marked    bool
+	mark      uint64        // newest marker set on all disks
+	changed   chan struct{} // closed and replaced when stream, stopped or mark changes
+	dirty     bool          // written since the last flush began
+	holding   bool          // the disks have a hold
+	retaining bool          // OnResynced has yet to be called
+	holdCount uint64        // number of Hold messages received
 
-	heard atomic.Int64 // arrival time of the last frame, in Unix ns
+	lastFrame atomic.Int64 // arrival time of the last frame, in Unix ns
 
-	turning sync.Mutex // held while holding changes; taken before mu
-	syncing sync.Mutex // serializes Sync, including its failure handling
+	holdMu sync.Mutex // held while holding changes; taken before mu
+	syncMu sync.Mutex // serializes Sync, including its failure handling
 }
 
 // NewReceiver returns a Receiver that is idle until Serve is called.
 func NewReceiver(opts ReceiverOptions, log *slog.Logger) *Receiver {
-	setDefault(&opts.FlushEvery, time.Second)
-	r := &Receiver{opts: opts, epoch: opts.Epoch, log: log.With("guest", opts.Guest), changed: make(chan struct{}), retaining: opts.Resynced != nil}
+	setDefault(&opts.FlushInterval, time.Second)
+	r := &Receiver{opts: opts, epoch: opts.Epoch, log: log.With("guest", opts.Guest), changed: make(chan struct{}), retaining: opts.OnResynced != nil}
 	if opts.Ledger != nil {
-		r.observe()
+		r.observeDisks()
 	}
 	return r
 }
@@ -95,7 +95,7 @@ func (r *Receiver) Stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stopped = true
-	r.generation++
+	r.streamID++
 	if r.stream != nil {
 		r.stream.Close()
 		r.stream = nil
@@ -106,8 +106,8 @@ func (r *Receiver) Stop() {
 // Sync makes all applied writes durable, undo logs before data. A failed sync may have lost any of
 // those writes, so it gives the replica a new identity.
 func (r *Receiver) Sync() error {
-	r.syncing.Lock()
-	defer r.syncing.Unlock()
+	r.syncMu.Lock()
+	defer r.syncMu.Unlock()
 	r.mu.Lock()
 	r.dirty = false
 	r.mu.Unlock()
@@ -116,7 +116,7 @@ func (r *Receiver) Sync() error {
 			r.mu.Lock()
 			r.dirty = true
 			r.mu.Unlock()
-			return r.spoilt(fmt.Errorf("flush replica disk %s: %w", name, err))
+			return r.invalidateContent(fmt.Errorf("flush replica disk %s: %w", name, err))
 		}
 	}
 	return nil
@@ -152,7 +152,7 @@ func (r *Receiver) WaitMark(ctx context.Context, sequence uint64) error {
 
 // invalidateContent handles an error that leaves a disk's content unknown, by invalidating the
 // ledger and renewing the identity.
-func (r *Receiver) spoilt(err error) error {
+func (r *Receiver) invalidateContent(err error) error {
 	if errors.Is(err, undo.ErrClosed) {
 		return err
 	}
@@ -164,26 +164,26 @@ func (r *Receiver) spoilt(err error) error {
 
 // markClean flushes the disks after a stream has ended and marks the replica clean, so that its
 // identity survives a reboot. It does not mark the replica if another stream is about to write.
-func (r *Receiver) rest(since uint64) error {
+func (r *Receiver) markClean(token uint64) error {
 	if err := r.Sync(); err != nil {
 		return err
 	}
-	return r.opts.Identity.Rest(since, r.followedUntil(time.Now()))
+	return r.opts.Identity.MarkClean(token, r.currentUntil(time.Now()))
 }
 
 // currentUntil returns the last time at which the replica is known to have matched the guest's
 // disks: now, or the time when the owner fell silent. A broken link is detected much later, often
 // only when the owner is reachable again, and the guest has run without replication in between.
-func (r *Receiver) followedUntil(now time.Time) time.Time {
-	if r.opts.Silent == nil {
+func (r *Receiver) currentUntil(now time.Time) time.Time {
+	if r.opts.OwnerSilentSince == nil {
 		return now
 	}
-	silent := r.opts.Silent()
+	silent := r.opts.OwnerSilentSince()
 	if silent.IsZero() {
 		return now
 	}
-	if frame := time.Unix(0, r.heard.Load()); frame.After(silent) {
-		if frame.Sub(silent) > lastWords {
+	if frame := time.Unix(0, r.lastFrame.Load()); frame.After(silent) {
+		if frame.Sub(silent) > silenceTolerance {
 			return now // the owner has sent frames since that silence
 		}
 		silent = frame
@@ -196,22 +196,22 @@ func (r *Receiver) followedUntil(now time.Time) time.Time {
 
 // silenceTolerance is the longest expected gap between the last heartbeat and the last frame of a
 // failing owner.
-const lastWords = time.Second
+const silenceTolerance = time.Second
 
 // ownerSilenceTimeout is how long an owner may be silent before its stream is ended. The network
 // would report the failure much later, and this host may be about to lose power too. After a reboot
 // the replica is trusted only if it was flushed and no stream could write to it.
-const silentOwner = 5 * time.Second
+const ownerSilenceTimeout = 5 * time.Second
 
 // isOwnerSilent reports whether the owner has been silent for longer than ownerSilenceTimeout.
-func (r *Receiver) abandoned(now time.Time) bool {
-	return r.opts.Heard != nil && now.Sub(r.opts.Heard()) > silentOwner && now.UnixNano()-r.heard.Load() > int64(silentOwner)
+func (r *Receiver) isOwnerSilent(now time.Time) bool {
+	return r.opts.OwnerLastSeen != nil && now.Sub(r.opts.OwnerLastSeen()) > ownerSilenceTimeout && now.UnixNano()-r.lastFrame.Load() > int64(ownerSilenceTimeout)
 }
 
 // Close calls Stop, flushes the disks and marks the replica clean for the next open.
 func (r *Receiver) Close() error {
 	r.Stop()
-	err := r.rest(r.opts.Identity.woken())
+	err := r.markClean(r.opts.Identity.lastToken())
 	r.opts.Identity.close()
 	return err
 }
@@ -224,23 +224,23 @@ func (r *Receiver) broadcast() {
 
 // admit validates an owner's Hello and makes stream the only writer. It returns the disks in the
 // owner's order, the stream ID to write with, and the token for Identity.MarkClean.
-func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation, wakes uint64, err error) {
+func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, token uint64, err error) {
 	if hello.Guest != r.opts.Guest || len(hello.Disks) != len(r.opts.Disks) {
 		return nil, 0, 0, fmt.Errorf("guest %q with %d disks, here it is %q with %d: %w",
-			hello.Guest, len(hello.Disks), r.opts.Guest, len(r.opts.Disks), errOtherDisks)
+			hello.Guest, len(hello.Disks), r.opts.Guest, len(r.opts.Disks), errDiskMismatch)
 	}
 	var disks []*undo.Disk
 	seen := map[string]bool{}
 	for _, d := range hello.Disks {
 		disk := r.opts.Disks[d.Name]
 		if disk == nil || seen[d.Name] || disk.Size() != d.Size {
-			return nil, 0, 0, fmt.Errorf("disk %q of %d bytes: %w", d.Name, d.Size, errOtherDisks)
+			return nil, 0, 0, fmt.Errorf("disk %q of %d bytes: %w", d.Name, d.Size, errDiskMismatch)
 		}
 		seen[d.Name] = true
 		disks = append(disks, disk)
 	}
-	r.turning.Lock()
-	defer r.turning.Unlock()
+	r.holdMu.Lock()
+	defer r.holdMu.Unlock()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -249,9 +249,9 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation
 	case hello.Epoch < r.epoch:
 		return nil, 0, 0, fmt.Errorf("epoch %d, here it is %d: %w", hello.Epoch, r.epoch, errStaleEpoch)
 	case len(hello.Replica) > 0 && !bytes.Equal(hello.Replica, r.opts.Identity.Value()):
-		return nil, 0, 0, errOtherReplica
+		return nil, 0, 0, errIdentityMismatch
 	}
-	if wakes, err = r.opts.Identity.Wake(); err != nil {
+	if token, err = r.opts.Identity.BeginWrites(); err != nil {
 		return nil, 0, 0, err
 	}
 	if r.opts.Ledger != nil {
@@ -260,36 +260,36 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, generation
 		}
 	}
 	if !hello.Holds { // this owner never sends Consistent
-		if err := r.letGo(); err != nil {
+		if err := r.dropHold(); err != nil {
 			return nil, 0, 0, err
 		}
 	}
 	r.epoch = hello.Epoch
-	r.generation++
+	r.streamID++
 	if r.stream != nil {
 		r.stream.Close()
 	}
 	r.stream = stream
 	r.broadcast()
-	return disks, r.generation, wakes, nil
+	return disks, r.streamID, token, nil
 }
 
 // endStream revokes a stream's permission to write, if it is still the current stream.
-func (r *Receiver) leave(generation uint64) {
+func (r *Receiver) endStream(streamID uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.generation == generation {
-		r.generation++
+	if r.streamID == streamID {
+		r.streamID++
 		r.stream = nil
 		r.broadcast()
 	}
 }
 
 // apply runs one change to the disks, or returns errStopped if the stream is no longer current.
-func (r *Receiver) apply(generation uint64, change func() error) error {
+func (r *Receiver) apply(streamID uint64, change func() error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.generation != generation {
+	if r.streamID != streamID {
 		return errStopped
 	}
 	r.dirty = true

@@ -24,7 +24,7 @@ func newReceiver(t testing.TB) (*Receiver, *undo.Disk) {
 	disk, err := undo.Open(filepath.Join(t.TempDir(), "d"), replicaSize)
 	must(t, err)
 	t.Cleanup(func() { disk.Close() })
-	return NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}}, quiet()), disk
+	return NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}}, discardLogger()), disk
 }
 
 func hello() *Hello {
@@ -33,17 +33,17 @@ func hello() *Hello {
 
 // sendFrames sends messages to a receiver. It returns the text of the receiver's last Failure and
 // the result of Serve.
-func converse(r *Receiver, messages ...frame) (said string, _ error) {
+func sendFrames(r *Receiver, messages ...frame) (failureText string, _ error) {
 	owner, peer := pipe()
 	served := make(chan error, 1)
 	go func() { served <- r.Serve(context.Background(), peer) }()
-	word := make(chan string, 1)
+	reported := make(chan string, 1)
 	go func() {
 		last := ""
 		for {
 			kind, body, err := owner.Receive()
 			if err != nil {
-				word <- last
+				reported <- last
 				return
 			}
 			var failure Failure
@@ -58,7 +58,7 @@ func converse(r *Receiver, messages ...frame) (said string, _ error) {
 		}
 	}
 	err := <-served
-	return <-word, err
+	return <-reported, err
 }
 
 func TestReceiverRefuses(t *testing.T) {
@@ -73,10 +73,10 @@ func TestReceiverRefuses(t *testing.T) {
 		want     error
 	}{
 		"stale epoch":        {[]frame{change(func(h *Hello) { h.Epoch = 2 })}, errStaleEpoch},
-		"other guest":        {[]frame{change(func(h *Hello) { h.Guest = "x" })}, errOtherDisks},
-		"other size":         {[]frame{change(func(h *Hello) { h.Disks[0].Size++ })}, errOtherDisks},
-		"other disk":         {[]frame{change(func(h *Hello) { h.Disks[0].Name = "x" })}, errOtherDisks},
-		"missing disk":       {[]frame{change(func(h *Hello) { h.Disks = nil })}, errOtherDisks},
+		"other guest":        {[]frame{change(func(h *Hello) { h.Guest = "x" })}, errDiskMismatch},
+		"other size":         {[]frame{change(func(h *Hello) { h.Disks[0].Size++ })}, errDiskMismatch},
+		"other disk":         {[]frame{change(func(h *Hello) { h.Disks[0].Name = "x" })}, errDiskMismatch},
+		"missing disk":       {[]frame{change(func(h *Hello) { h.Disks = nil })}, errDiskMismatch},
 		"no hello":           {[]frame{{KindMarker, &Marker{ID: 1}}}, errMessage},
 		"second hello":       {[]frame{ok, ok}, errMessage},
 		"gap in the ids":     {[]frame{ok, {KindWrite, &Write{ID: 2, Data: []byte("x")}}}, errMessage},
@@ -91,12 +91,12 @@ func TestReceiverRefuses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r, _ := newReceiver(t)
-			word, err := converse(r, c.messages...)
+			reported, err := sendFrames(r, c.messages...)
 			if !errors.Is(err, c.want) {
 				t.Errorf("Serve: %v, want %v", err, c.want)
 			}
-			if word == "" || !strings.Contains(err.Error(), word) {
-				t.Errorf("the owner was told %q, the reason is %v", word, err)
+			if reported == "" || !strings.Contains(err.Error(), reported) {
+				t.Errorf("the owner was told %q, the reason is %v", reported, err)
 			}
 		})
 	}
@@ -143,14 +143,14 @@ func TestNothingLandsAfterStop(t *testing.T) {
 		if !bytes.Equal(image, after) {
 			t.Fatal("a write landed after Stop")
 		}
-		if _, err := converse(r, frame{KindHello, hello()}); !errors.Is(err, errStopped) {
+		if _, err := sendFrames(r, frame{KindHello, hello()}); !errors.Is(err, errStopped) {
 			t.Fatalf("a stream after Stop: %v", err)
 		}
 		owner.Close()
 	}
 }
 
-func TestNewerStreamTakesOver(t *testing.T) {
+func TestNewerStreamReplacesOlder(t *testing.T) {
 	r, _ := newReceiver(t)
 	first, peer := pipe()
 	served := make(chan error, 1)
@@ -162,14 +162,14 @@ func TestNewerStreamTakesOver(t *testing.T) {
 	}
 	newer := hello()
 	newer.Epoch = 4
-	_, err := converse(r, frame{KindHello, newer}, frame{KindMarker, "bad"})
+	_, err := sendFrames(r, frame{KindHello, newer}, frame{KindMarker, "bad"})
 	if !errors.Is(err, errMessage) {
 		t.Fatalf("second stream: %v", err)
 	}
 	if err := <-served; err == nil {
 		t.Fatal("first stream was not ended")
 	}
-	if _, err := converse(r, frame{KindHello, hello()}); !errors.Is(err, errStaleEpoch) {
+	if _, err := sendFrames(r, frame{KindHello, hello()}); !errors.Is(err, errStaleEpoch) {
 		t.Fatalf("the epoch before again: %v", err)
 	}
 	if err := r.WaitMark(t.Context(), 1); !errors.Is(err, ErrLinkLost) {
@@ -242,7 +242,7 @@ func FuzzReceiver(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, kind uint8, raw []byte) {
 		r, disk := newReceiver(t)
-		script := &scripted{frames: []frame{{KindHello, hello()}, {wire.Kind(kind), msgpack.RawMessage(raw)}}}
+		script := &scriptedStream{frames: []frame{{KindHello, hello()}, {wire.Kind(kind), msgpack.RawMessage(raw)}}}
 		if err := r.Serve(t.Context(), script); err == nil {
 			t.Fatal("Serve returned nil")
 		}
@@ -265,21 +265,21 @@ func FuzzOwner(f *testing.F) {
 		r, err := New(Options{
 			Guest: "g", Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
 			Disks: []Disk{{Name: "d", Size: 5, Source: func(context.Context) (Source, error) { return nil, os.ErrNotExist }}},
-		}, quiet())
+		}, discardLogger())
 		must(t, err)
-		l := &link{r: r, requests: map[uint64]*hashCall{1: {chunks: 1, done: make(chan struct{})}}}
-		l.await(time.Now())
-		_ = l.take(wire.Kind(kind), raw)
+		l := &link{r: r, requests: map[uint64]*peerRequest{1: {chunks: 1, done: make(chan struct{})}}}
+		l.expectAck(time.Now())
+		_ = l.handleMessage(wire.Kind(kind), raw)
 	})
 }
 
 // scriptedStream is a Stream that returns the given frames and then fails.
-type scripted struct{ frames []frame }
+type scriptedStream struct{ frames []frame }
 
-func (s *scripted) Send(wire.Kind, any) error { return nil }
-func (s *scripted) Close() error              { return nil }
+func (s *scriptedStream) Send(wire.Kind, any) error { return nil }
+func (s *scriptedStream) Close() error              { return nil }
 
-func (s *scripted) Receive() (wire.Kind, []byte, error) {
+func (s *scriptedStream) Receive() (wire.Kind, []byte, error) {
 	if len(s.frames) == 0 {
 		return 0, nil, os.ErrClosed
 	}

@@ -22,7 +22,7 @@ var (
 	// errReplaced ends a link when a newer one is attached.
 	errReplaced = errors.New("link was replaced by a newer one")
 	// ErrPeerTimeout ends a link whose peer does not reply in time.
-	ErrSilent = errors.New("peer does not answer")
+	ErrPeerTimeout = errors.New("peer does not answer")
 	// errPeer ends a link when the peer reports a failure or rejects the stream.
 	errPeer = errors.New("peer reports a failure")
 	// errOptions means that the Options are invalid.
@@ -52,15 +52,15 @@ type Options struct {
 	Epoch uint64
 	Disks []Disk
 
-	Map MapOptions // preserves the resync bitmap across agent restarts
+	DirtyMap DirtyMapOptions // preserves the resync bitmap across agent restarts
 	// Ledger, if set, preserves the out-of-sync map across restarts of QEMU and of both hosts.
 	Ledger *ledger.Ledger
 	// OnWrite, if set, is called for each guest write before the write is acknowledged.
-	Written func(disk int, off, length int64)
+	OnWrite func(disk int, off, length int64)
 	// CheckMirrors, if set, returns nil if no write has bypassed the mirrors.
-	Check func(ctx context.Context) error
+	CheckMirrors func(ctx context.Context) error
 
-	AckDeadline    time.Duration // longest silence of the peer while writes wait (1 s)
+	AckTimeout     time.Duration // longest silence of the peer while writes wait (1 s)
 	MaxStall       time.Duration // longest wait of one write on a slow but live link (5 s)
 	DegradeTimeout time.Duration // timeout for one Degrade call (3 s)
 
@@ -75,10 +75,10 @@ type Options struct {
 	InSync func(ctx context.Context) error
 	// RateLimit, if set, returns the resync rate limit in compared bytes per second, or 0 for no
 	// limit. It is called for every batch.
-	Rate func() int64
+	RateLimit func() int64
 	// OnChange, if set, receives the state after every change, and four times a second during a
 	// resync. It must not block.
-	Changed func(State)
+	OnChange func(State)
 }
 
 // Phase is the replication state of the replica.
@@ -137,44 +137,44 @@ type Replicator struct {
 	opts  Options
 	log   *slog.Logger
 	total int64
-	kick  chan struct{} // wakes callbackLoop
+	wake  chan struct{} // wakes callbackLoop
 	// forwardDelay is the longest time that QEMU is expected to take to forward a write that is
 	// already visible on the live disk.
-	settle time.Duration
+	forwardDelay time.Duration
 
-	mu       sync.Mutex
-	link     *link // nil while detached
-	newest   *link // the latest link, which may still be shutting down
-	outdated bool
-	closed   bool
-	changed  chan struct{} // closed and replaced when a field above changes
-	work     work          // chunks that may differ from the replica
-	replica  []byte        // Identity that bitmap applies to; if nil, the replica is unknown
-	doubt    bool          // the replica may have content that the disks never had
-	loaded   bool          // bitmap was loaded from a previous agent's dirty map
-	expected []bool        // disks whose mirrors are about to connect
-	mirrored bool          // bitmap covers every write of this QEMU that the replica lacks
-	stalled  stalled
-	waiting  int
+	mu                sync.Mutex
+	link              *link // nil while detached
+	newest            *link // the latest link, which may still be shutting down
+	outdated          bool
+	closed            bool
+	changed           chan struct{} // closed and replaced when a field above changes
+	bitmap            resyncBitmap  // chunks that may differ from the replica
+	replica           []byte        // Identity that bitmap applies to; if nil, the replica is unknown
+	maybeInconsistent bool          // the replica may have content that the disks never had
+	loaded            bool          // bitmap was loaded from a previous agent's dirty map
+	expected          []bool        // disks whose mirrors are about to connect
+	mirrored          bool          // bitmap covers every write of this QEMU that the replica lacks
+	stalled           stalledWrites
+	waiting           int
 }
 
 // stalledWrites counts the guest writes that are waiting without a link.
-type stalled struct {
+type stalledWrites struct {
 	count int
 	since time.Time // when the oldest of them arrived from QEMU
 }
 
 // New returns a Replicator that is idle until Serve is called.
 func New(opts Options, log *slog.Logger) (*Replicator, error) {
-	setDefault(&opts.AckDeadline, time.Second)
-	setDefault(&opts.MaxStall, 5*opts.AckDeadline)
+	setDefault(&opts.AckTimeout, time.Second)
+	setDefault(&opts.MaxStall, 5*opts.AckTimeout)
 	setDefault(&opts.DegradeTimeout, 3*time.Second)
 	if opts.Degrade == nil || opts.InSync == nil || len(opts.Disks) == 0 {
 		return nil, fmt.Errorf("replicator of %s: Degrade, InSync and a disk are needed: %w", opts.Guest, errOptions)
 	}
 	r := &Replicator{
-		opts: opts, log: log.With("guest", opts.Guest), outdated: opts.Outdated, settle: time.Second,
-		kick: make(chan struct{}, 1), changed: make(chan struct{}),
+		opts: opts, log: log.With("guest", opts.Guest), outdated: opts.Outdated, forwardDelay: time.Second,
+		wake: make(chan struct{}, 1), changed: make(chan struct{}),
 	}
 	names := map[string]bool{}
 	for _, d := range opts.Disks {
@@ -184,73 +184,73 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 		names[d.Name] = true
 		r.total += d.Size
 	}
-	return r, r.open()
+	return r, r.initBitmap()
 }
 
 // initBitmap loads the resync bitmap from a previous agent's dirty map, or else from the ledger.
 // Without either it marks everything dirty.
-func (r *Replicator) open() error {
-	r.work, r.expected = newWork(r.opts.Disks), make([]bool, len(r.opts.Disks))
-	file, known, replica, err := openMap(r.opts.Map, r.opts.Guest, r.opts.Epoch, r.opts.Disks)
+func (r *Replicator) initBitmap() error {
+	r.bitmap, r.expected = newResyncBitmap(r.opts.Disks), make([]bool, len(r.opts.Disks))
+	file, known, replica, err := openDirtyMap(r.opts.DirtyMap, r.opts.Guest, r.opts.Epoch, r.opts.Disks)
 	if err != nil {
 		return fmt.Errorf("replicator of %s: %w", r.opts.Guest, err)
 	}
 	switch {
 	case known != nil:
 	case r.opts.Ledger == nil:
-		_ = r.work.addAll() // the new file is already all dirty
-		r.work.file = file
+		_ = r.bitmap.addAll() // the new file is already all dirty
+		r.bitmap.file = file
 		return nil
 	default:
-		_, _ = r.add(r.bind())
-		r.work.file = file
+		_, _ = r.addDirty(r.bindLedger())
+		r.bitmap.file = file
 		return file.suspend()
 	}
 	r.loaded, r.replica = true, replica
 	for i, words := range known {
-		_, _ = r.work.or(i, 0, len(words), func(word int) uint64 { return words[word] })
+		_, _ = r.bitmap.or(i, 0, len(words), func(word int) uint64 { return words[word] })
 		r.expected[i] = true
 	}
-	r.work.file = file
+	r.bitmap.file = file
 	if r.opts.Ledger != nil {
-		r.bind()
-		r.opts.Ledger.Record(r.outOfSync())
+		r.bindLedger()
+		r.opts.Ledger.SetOutOfSync(r.outOfSync())
 	}
-	r.log.Info("what may differ from the replica is known from an earlier process", "bytes", r.work.left)
+	r.log.Info("what may differ from the replica is known from an earlier process", "bytes", r.bitmap.dirtyBytes)
 	return nil
 }
 
 // matchReplica adds the chunks that may differ from the peer's replica to the resync bitmap: none
 // if the replica's identity is the known one, the ledgers' differences if they share a generation,
 // and otherwise all. r.mu must be held.
-func (r *Replicator) know(peer Peer) (match ledger.Match, err error) {
+func (r *Replicator) matchReplica(peer PeerInfo) (match ledger.Match, err error) {
 	same := len(peer.Replica) > 0 && bytes.Equal(peer.Replica, r.replica)
 	if r.opts.Ledger != nil {
-		r.opts.Ledger.Record(r.outOfSync())
-		if _, err := r.add(r.bind()); err != nil { // the ledger may have dropped a disk
+		r.opts.Ledger.SetOutOfSync(r.outOfSync())
+		if _, err := r.addDirty(r.bindLedger()); err != nil { // the ledger may have dropped a disk
 			return match, err
 		}
 		if match, err = r.opts.Ledger.Match(peer.Ledger, same); err != nil {
 			return match, err
 		}
 	}
-	if _, err := r.add(match.Differs); err != nil || same {
+	if _, err := r.addDirty(match.Differs); err != nil || same {
 		return match, err
 	}
 	if r.replica = nil; match.Generation == "" {
-		if err := r.work.addAll(); err != nil {
+		if err := r.bitmap.addAll(); err != nil {
 			return match, err
 		}
 	}
 	r.replica = peer.Replica
-	return match, r.work.file.about(peer.Replica)
+	return match, r.bitmap.file.setReplica(peer.Replica)
 }
 
-func (r *Replicator) rate() int64 {
-	if r.opts.Rate == nil {
+func (r *Replicator) rateLimit() int64 {
+	if r.opts.RateLimit == nil {
 		return 0
 	}
-	return r.opts.Rate()
+	return r.opts.RateLimit()
 }
 
 func setDefault(d *time.Duration, value time.Duration) {
@@ -267,10 +267,10 @@ func (r *Replicator) State() State {
 }
 
 func (r *Replicator) state() State {
-	s := State{Phase: Detached, Outdated: r.outdated, Total: r.total, Dirty: r.work.left, Waiting: r.waiting}
+	s := State{Phase: Detached, Outdated: r.outdated, Total: r.total, Dirty: r.bitmap.dirtyBytes, Waiting: r.waiting}
 	if l := r.link; l != nil {
 		s.Phase = l.phase()
-		s.Compared, s.Total, s.Full, s.Sent, s.Since = l.goal-r.work.left, l.goal, l.full, l.sent, l.began
+		s.Compared, s.Total, s.Full, s.Sent, s.Since = l.resyncBytes-r.bitmap.dirtyBytes, l.resyncBytes, l.full, l.sent, l.began
 		s.Skipped, s.Reason = l.skipped, l.reason
 	}
 	return s
@@ -286,7 +286,7 @@ func (r *Replicator) Mark(_ context.Context, sequence uint64) error {
 	if l == nil || l.phase() != InSync {
 		return fmt.Errorf("mark %d: %s: %w", sequence, r.state().Phase, ErrNotInSync)
 	}
-	p := l.await(time.Now())
+	p := l.expectAck(time.Now())
 	l.push(frame{KindMarker, &Marker{ID: p.id, Sequence: sequence}})
 	return nil
 }
@@ -300,18 +300,18 @@ func (r *Replicator) Recheck() error {
 	r.loaded = false
 	clear(r.expected)
 	const reason = "writes may have gone past a disk mirror"
-	err := errors.Join(r.work.addAll(), r.dropGeneration(reason))
-	r.doubt = r.doubt || r.newest != nil // writes may have bypassed only some of the mirrors
+	err := errors.Join(r.bitmap.addAll(), r.dropGeneration(reason))
+	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // writes may have bypassed only some of the mirrors
 	if l := r.link; l != nil {
 		l.beginHold(false)
-		l.ready, l.sent, l.differed, l.began = false, 0, nil, time.Now()
-		l.goal, l.full, l.skipped, l.reason = r.work.left, true, 0, reason
+		l.ready, l.sent, l.sentRanges, l.began = false, 0, nil, time.Now()
+		l.resyncBytes, l.full, l.skipped, l.reason = r.bitmap.dirtyBytes, true, 0, reason
 		l.round++
-		l.disturbed++
+		l.requeues++
 		l.wakeWorkers()
 	}
 	r.mu.Unlock()
-	r.wakeKeeper()
+	r.wakeCallbackLoop()
 	return err
 }
 
@@ -320,12 +320,12 @@ func (r *Replicator) Recheck() error {
 func (r *Replicator) broadcast() {
 	close(r.changed)
 	r.changed = make(chan struct{})
-	r.wakeKeeper()
+	r.wakeCallbackLoop()
 }
 
-func (r *Replicator) wakeKeeper() {
+func (r *Replicator) wakeCallbackLoop() {
 	select {
-	case r.kick <- struct{}{}:
+	case r.wake <- struct{}{}:
 	default:
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // expectPhase waits until all goroutines are blocked, then checks the phase and returns the state.
-func settled(g *rig, phase Phase) State {
+func expectPhase(g *rig, phase Phase) State {
 	g.t.Helper()
 	synctest.Wait()
 	s := g.owner.State()
@@ -22,30 +22,30 @@ func settled(g *rig, phase Phase) State {
 	return s
 }
 
-func TestFirstCopyThenForwarding(t *testing.T) {
+func TestInitialSyncThenForwarding(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var told []State
-		g := newRig(t, 3<<20+700, func(o *Options) { o.Changed = func(s State) { told = append(told, s) } })
+		var states []State
+		g := newRig(t, 3<<20+700, func(o *Options) { o.OnChange = func(s State) { states = append(states, s) } })
 		if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 			t.Errorf("mark without a link: %v", err)
 		}
 		c := g.attach()
-		s := settled(g, InSync)
+		s := expectPhase(g, InSync)
 		if s.Compared != s.Total || s.Outdated || s.Sent == 0 || s.Sent > s.Total*3/4+4*chunkSize {
 			t.Errorf("after the first copy: %+v", s)
 		}
-		must(t, g.same())
+		must(t, g.checkEqual())
 		if degraded, synced := g.counts(); degraded != 0 || synced != 1 {
 			t.Errorf("Degrade called %d times, InSync %d", degraded, synced)
 		}
 		must(t, g.write(0, bytes.Repeat([]byte("w"), 2<<20+5), 77)) // more than one frame
 		g.live[1].set(make([]byte, 999), 5)
 		must(t, (&device{g.owner, 1}).Discard(5, 999, true))
-		must(t, g.same())
+		must(t, g.checkEqual())
 		c.cut()
-		settled(g, Detached)
+		expectPhase(g, Detached)
 		g.stop()
-		if last := told[len(told)-1]; last.Phase != Detached {
+		if last := states[len(states)-1]; last.Phase != Detached {
 			t.Errorf("last state told: %+v", last)
 		}
 	})
@@ -63,21 +63,21 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 		}
 		silent := func() time.Duration { // silences an in-sync link and times a write
 			c := g.attach()
-			settled(g, InSync)
+			expectPhase(g, InSync)
 			c.peer.silent.Store(true)
 			began = time.Now()
 			must(t, g.write(0, []byte("hello"), 100))
 			took := time.Since(began)
-			if err := <-c.lost; !errors.Is(err, ErrSilent) {
+			if err := <-c.attachErr; !errors.Is(err, ErrPeerTimeout) {
 				t.Errorf("link lost by %v", err)
 			}
-			<-c.parted
+			<-c.serveErr
 			return took
 		}
 		if took := silent(); took < 3*time.Second || took > 4100*time.Millisecond {
 			t.Errorf("the write was acknowledged after %v; Degrade succeeds from 3 s on", took)
 		}
-		if s := settled(g, Detached); !s.Outdated {
+		if s := expectPhase(g, Detached); !s.Outdated {
 			t.Errorf("state %+v", s)
 		}
 		began = time.Now()
@@ -89,7 +89,7 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 		if took := silent(); took < time.Second || took > 1300*time.Millisecond {
 			t.Errorf("the guest stood still for %v with a deadline of 1 s", took)
 		}
-		g.recovers(t)
+		g.resyncAndStop(t)
 	})
 }
 
@@ -100,11 +100,11 @@ func TestWriteWaitsForANewLinkRatherThanDegrade(t *testing.T) {
 		done := make(chan error, 1)
 		go func() { done <- g.write(1, []byte("hello"), 4000) }()
 		time.Sleep(500 * time.Millisecond)
-		settled(g, Detached)
+		expectPhase(g, Detached)
 		g.attach()
 		must(t, <-done)
-		settled(g, InSync)
-		must(t, g.same())
+		expectPhase(g, InSync)
+		must(t, g.checkEqual())
 		if degraded, _ := g.counts(); degraded != 0 {
 			t.Errorf("Degrade called %d times", degraded)
 		}
@@ -116,7 +116,7 @@ func TestIdleGuestNeedsNoDegrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		c := g.attach()
-		settled(g, InSync)
+		expectPhase(g, InSync)
 		c.cut()
 		time.Sleep(time.Hour)
 		if degraded, _ := g.counts(); degraded != 0 || g.owner.State().Outdated {
@@ -148,7 +148,7 @@ func TestLinkLostDuringInSync(t *testing.T) {
 			t.Errorf("a write to a guest without replica took %v", took)
 		}
 		c := g.attach()
-		if s := settled(g, Resync); s.Outdated {
+		if s := expectPhase(g, Resync); s.Outdated {
 			t.Errorf("outdated while InSync runs: %+v", s)
 		}
 		c.cut()
@@ -160,11 +160,11 @@ func TestLinkLostDuringInSync(t *testing.T) {
 	})
 }
 
-func TestMarkersCutAllDisksAtOnePlace(t *testing.T) {
+func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		c := g.attach()
-		settled(g, InSync)
+		expectPhase(g, InSync)
 		var copies [][]byte
 		for mark := range uint64(3) {
 			must(t, g.write(0, bytes.Repeat([]byte{byte(mark) + 1}, 5000), int64(mark)*100))
@@ -184,7 +184,7 @@ func TestMarkersCutAllDisksAtOnePlace(t *testing.T) {
 		if err := g.receiver.WaitMark(t.Context(), 3); !errors.Is(err, errStopped) {
 			t.Errorf("wait after Stop: %v", err)
 		}
-		<-c.lost
+		<-c.attachErr
 		for mark := 2; mark >= 0; mark-- {
 			for i, name := range names {
 				must(t, g.replicas[name].Rollback(uint64(mark)))
@@ -204,18 +204,18 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.attach()
-		settled(g, InSync)
+		expectPhase(g, InSync)
 		hold := make(chan struct{})
 		g.live[0].slow = func() { <-hold }
 		g.live[0].set(make([]byte, 10000), 1<<20) // the result of the TRIM in QEMU's drivers
 		must(t, (&device{g.owner, 0}).Discard(1<<20-500, 12000, false))
-		settled(g, Resync)
+		expectPhase(g, Resync)
 		if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 			t.Errorf("mark before the trimmed range was compared: %v", err)
 		}
 		close(hold)
-		settled(g, InSync)
-		must(t, g.same())
+		expectPhase(g, InSync)
+		must(t, g.checkEqual())
 		must(t, g.owner.Mark(t.Context(), 1))
 		if _, synced := g.counts(); synced != 1 {
 			t.Errorf("InSync called %d times", synced)
@@ -228,14 +228,14 @@ func TestRecheckFindsWhatWentPastTheMirror(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.attach()
-		settled(g, InSync)
+		expectPhase(g, InSync)
 		g.live[1].set([]byte("unmirrored"), 3<<20)
-		if g.same() == nil {
+		if g.checkEqual() == nil {
 			t.Fatal("nothing to find")
 		}
 		must(t, g.owner.Recheck())
-		s := settled(g, InSync)
-		must(t, g.same())
+		s := expectPhase(g, InSync)
+		must(t, g.checkEqual())
 		if _, synced := g.counts(); synced != 2 || s.Sent != chunkSize {
 			t.Errorf("InSync called %d times, %d bytes sent", synced, s.Sent)
 		}
@@ -248,15 +248,15 @@ func TestFailingSourceIsTriedAgain(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.live[0].fail = errors.New("export is not there yet")
 		g.attach()
-		settled(g, Resync)
+		expectPhase(g, Resync)
 		time.Sleep(time.Second)
-		settled(g, Resync)
+		expectPhase(g, Resync)
 		g.live[0].mu.Lock()
 		g.live[0].fail = nil
 		g.live[0].mu.Unlock()
 		time.Sleep(time.Second)
-		settled(g, InSync)
-		must(t, g.same())
+		expectPhase(g, InSync)
+		must(t, g.checkEqual())
 		g.stop()
 	})
 }
@@ -264,16 +264,16 @@ func TestFailingSourceIsTriedAgain(t *testing.T) {
 func TestNewerLinkReplacesTheOlder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
-		old := g.attachTo(deaf)
+		old := g.attachTo(unresponsivePeer)
 		synctest.Wait()
 		g.attach()
-		if err := <-old.lost; !errors.Is(err, errReplaced) {
+		if err := <-old.attachErr; !errors.Is(err, errReplaced) {
 			t.Errorf("old link: %v", err)
 		}
-		settled(g, InSync)
-		must(t, g.same())
+		expectPhase(g, InSync)
+		must(t, g.checkEqual())
 		g.stop()
-		if _, peer := pipe(); g.owner.Attach(t.Context(), peer, Peer{}) == nil {
+		if _, peer := pipe(); g.owner.Attach(t.Context(), peer, PeerInfo{}) == nil {
 			t.Error("attached after the end")
 		}
 	})
@@ -281,14 +281,14 @@ func TestNewerLinkReplacesTheOlder(t *testing.T) {
 
 // Shutdown must leave writes unanswered. QEMU would treat an error as final and continue without
 // the mirror.
-func TestEndLeavesWritesUnanswered(t *testing.T) {
+func TestShutdownLeavesWritesUnanswered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		g.degrade = func(context.Context) error { return errors.New("never") }
 		done := make(chan error, 2)
 		go func() { done <- g.write(0, []byte("x"), 0) }()
 		time.Sleep(10 * time.Second)
-		g.attachTo(deaf)
+		g.attachTo(unresponsivePeer)
 		go func() { done <- g.write(0, []byte("x"), 9) }()
 		synctest.Wait()
 		g.stop()

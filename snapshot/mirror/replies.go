@@ -9,32 +9,32 @@ import (
 )
 
 // receiveLoop handles the peer's messages until the stream fails.
-func (l *link) receive() error {
+func (l *link) receiveLoop() error {
 	for {
 		kind, body, err := l.stream.Receive()
 		if err != nil {
 			return fmt.Errorf("receive from the peer: %w", err)
 		}
-		if err := l.take(kind, body); err != nil {
+		if err := l.handleMessage(kind, body); err != nil {
 			return err
 		}
 	}
 }
 
-func (l *link) take(kind wire.Kind, body []byte) error {
+func (l *link) handleMessage(kind wire.Kind, body []byte) error {
 	switch kind {
 	case KindAck:
 		var ack Ack
 		if err := decode(body, &ack); err != nil {
 			return err
 		}
-		return l.acknowledge(ack.ID)
+		return l.handleAck(ack.ID)
 	case KindHashReply:
 		var reply HashReply
 		if err := decode(body, &reply); err != nil {
 			return err
 		}
-		return l.deliver(reply)
+		return l.deliverHashes(reply)
 	case KindHoleReply:
 		var reply HoleReply
 		if err := decode(body, &reply); err != nil {
@@ -47,12 +47,12 @@ func (l *link) take(kind wire.Kind, body []byte) error {
 			return err
 		}
 		return l.deliverAccepted(m)
-	case KindWhole:
-		var m Whole
+	case KindConsistent:
+		var m Consistent
 		if err := decode(body, &m); err != nil {
 			return err
 		}
-		return l.deliverWhole(m)
+		return l.deliverConsistent(m)
 	case KindError:
 		var failure Failure
 		if err := decode(body, &failure); err != nil {
@@ -64,36 +64,36 @@ func (l *link) take(kind wire.Kind, body []byte) error {
 }
 
 // handleAck completes the writes that wait for frames up to id.
-func (l *link) acknowledge(id uint64) error {
-	over, err := l.upTo(id)
-	for _, call := range over {
+func (l *link) handleAck(id uint64) error {
+	callbacks, err := l.completeUpTo(id)
+	for _, call := range callbacks {
 		call(true)
 	}
 	return err
 }
 
 // completeUpTo completes the pending acks up to id, and returns the callbacks to run without r.mu.
-func (l *link) upTo(id uint64) (over []func(bool), err error) {
+func (l *link) completeUpTo(id uint64) (callbacks []func(bool), err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if id > l.lastID || id < l.acked {
 		return nil, fmt.Errorf("%w: acknowledgement of %d, after %d of %d", errMessage, id, l.acked, l.lastID)
 	}
-	l.acked, l.heard = id, time.Now()
+	l.acked, l.lastHeard = id, time.Now()
 	done := 0
 	for ; done < len(l.pending) && l.pending[done].id <= id; done++ {
-		if call := l.pending[done].end(true); call != nil {
-			over = append(over, call)
+		if call := l.pending[done].complete(true); call != nil {
+			callbacks = append(callbacks, call)
 			l.r.waiting--
 		}
 		l.pending[done] = nil
 	}
 	l.pending = l.pending[done:]
-	return over, nil
+	return callbacks, nil
 }
 
 // deliverHashes passes a hash reply to the goroutine that waits for it.
-func (l *link) deliver(reply HashReply) error {
+func (l *link) deliverHashes(reply HashReply) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	call := l.requests[reply.ID]
@@ -101,7 +101,7 @@ func (l *link) deliver(reply HashReply) error {
 		return fmt.Errorf("%w: %d bytes of sums for request %d", errMessage, len(reply.Sums), reply.ID)
 	}
 	delete(l.requests, reply.ID)
-	l.heard = time.Now()
+	l.lastHeard = time.Now()
 	call.sums = make([]undo.Sum, call.chunks)
 	for i := range call.sums {
 		copy(call.sums[i][:], reply.Sums[i*len(call.sums[i]):])
@@ -111,8 +111,8 @@ func (l *link) deliver(reply HashReply) error {
 }
 
 // watchTimeouts ends the link when the peer does not answer a write or request in time.
-func (l *link) watch() error {
-	tick := time.NewTicker(l.r.opts.AckDeadline / 8)
+func (l *link) watchTimeouts() error {
+	tick := time.NewTicker(l.r.opts.AckTimeout / 8)
 	defer tick.Stop()
 	before := time.Now()
 	for {
@@ -122,14 +122,14 @@ func (l *link) watch() error {
 		case <-tick.C:
 		}
 		now := time.Now()
-		if now.Sub(before) >= l.r.opts.AckDeadline {
+		if now.Sub(before) >= l.r.opts.AckTimeout {
 			// This process was stalled, not the peer. Replies may be waiting in the socket.
 			l.r.mu.Lock()
-			l.heard = now
+			l.lastHeard = now
 			l.r.mu.Unlock()
 		}
 		before = now
-		if err := l.silent(now); err != nil {
+		if err := l.checkTimeouts(now); err != nil {
 			return err
 		}
 	}
@@ -137,24 +137,24 @@ func (l *link) watch() error {
 
 // hashTimeoutFactor is the timeout for a hash request as a multiple of AckTimeout. The peer may
 // have to read a cold disk, and no guest write waits for the reply.
-const hashPatience = 10
+const hashTimeoutFactor = 10
 
-func (l *link) silent(now time.Time) error {
+func (l *link) checkTimeouts(now time.Time) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	limit := l.r.opts.AckDeadline
+	limit := l.r.opts.AckTimeout
 	if len(l.pending) > 0 {
 		first := l.pending[0].since
-		if waited := now.Sub(later(first, l.heard)); waited >= limit {
-			return fmt.Errorf("%w: a write waits for %v", ErrSilent, now.Sub(first).Round(time.Millisecond))
+		if waited := now.Sub(later(first, l.lastHeard)); waited >= limit {
+			return fmt.Errorf("%w: a write waits for %v", ErrPeerTimeout, now.Sub(first).Round(time.Millisecond))
 		}
 		if waited := now.Sub(first); waited >= l.r.opts.MaxStall {
-			return fmt.Errorf("%w fast enough: a write waits for %v", ErrSilent, waited.Round(time.Millisecond))
+			return fmt.Errorf("%w fast enough: a write waits for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
 		}
 	}
 	for _, call := range l.requests {
-		if waited := now.Sub(later(call.since, l.heard)); waited >= hashPatience*limit {
-			return fmt.Errorf("%w: sums are missing for %v", ErrSilent, waited.Round(time.Millisecond))
+		if waited := now.Sub(later(call.since, l.lastHeard)); waited >= hashTimeoutFactor*limit {
+			return fmt.Errorf("%w: sums are missing for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
 		}
 	}
 	return nil

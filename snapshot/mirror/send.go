@@ -8,15 +8,15 @@ import "fmt"
 // queue to sendLoop.
 
 // sendLoop sends queued frames until the link ends.
-func (l *link) send() error {
+func (l *link) sendLoop() error {
 	var batch []frame
 	for {
 		l.r.mu.Lock()
-		if l.busy {
+		if l.sending {
 			batch = batch[:0] // the inline sender wakes this loop
 		} else {
 			batch, l.queue = l.queue, batch[:0]
-			l.busy = len(batch) > 0
+			l.sending = len(batch) > 0
 		}
 		l.r.mu.Unlock()
 		if len(batch) == 0 {
@@ -29,7 +29,7 @@ func (l *link) send() error {
 		}
 		err := l.sendAll(batch)
 		l.r.mu.Lock()
-		l.handOver()
+		l.endSend()
 		l.r.mu.Unlock()
 		if err != nil {
 			return err
@@ -48,9 +48,9 @@ func (l *link) sendAll(batch []frame) error {
 }
 
 // endSend gives up the right to send, and wakes sendLoop if frames are queued. r.mu must be held.
-func (l *link) handOver() {
-	l.busy = false
-	l.calm.Broadcast()
+func (l *link) endSend() {
+	l.sending = false
+	l.sendDone.Broadcast()
 	if len(l.queue) > 0 {
 		l.wakeSender()
 	}
@@ -59,16 +59,16 @@ func (l *link) handOver() {
 // sendNow sends a frame inline if the stream is idle, and queues it otherwise. r.mu must be held,
 // and is released while sending.
 func (l *link) sendNow(f frame) {
-	if l.busy || len(l.queue) > 0 {
+	if l.sending || len(l.queue) > 0 {
 		l.push(f)
 		return
 	}
-	l.busy = true
+	l.sending = true
 	l.r.mu.Unlock()
 	err := l.sendAll([]frame{f})
 	l.r.mu.Lock()
-	l.handOver()
+	l.endSend()
 	if err != nil {
-		l.lose(err)
+		l.abort(err)
 	}
 }

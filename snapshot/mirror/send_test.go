@@ -13,7 +13,7 @@ import (
 
 // gatedStream is an owner's stream that blocks Write frames until gate is closed, and records the
 // IDs that pass.
-type gated struct {
+type gatedStream struct {
 	Stream
 	gate   chan struct{}
 	closed chan struct{}
@@ -24,17 +24,17 @@ type gated struct {
 	sending int // Write frames inside Send
 }
 
-func (g *gated) count(change int) {
+func (g *gatedStream) count(change int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.sending += change
 }
 
-func newGated(stream Stream) *gated {
-	return &gated{Stream: stream, gate: make(chan struct{}), closed: make(chan struct{})}
+func newGatedStream(stream Stream) *gatedStream {
+	return &gatedStream{Stream: stream, gate: make(chan struct{}), closed: make(chan struct{})}
 }
 
-func (g *gated) Send(kind wire.Kind, body any) error {
+func (g *gatedStream) Send(kind wire.Kind, body any) error {
 	if w, ok := body.(*Write); ok {
 		g.count(1)
 		defer g.count(-1)
@@ -51,19 +51,19 @@ func (g *gated) Send(kind wire.Kind, body any) error {
 	return g.Stream.Send(kind, body)
 }
 
-func (g *gated) Close() error {
+func (g *gatedStream) Close() error {
 	g.once.Do(func() { close(g.closed) })
 	return g.Stream.Close()
 }
 
 // attachGated is attach with a gatedStream on the owner's side.
-func (g *rig) attachGated() (*gated, *connection) {
-	c := &connection{lost: make(chan error, 1), parted: make(chan error, 1)}
+func (g *rig) attachGated() (*gatedStream, *connection) {
+	c := &connection{attachErr: make(chan error, 1), serveErr: make(chan error, 1)}
 	owner, peer := pipe()
-	c.owner, c.peer = owner, &muted{Conn: peer}
-	stream, receiver := newGated(owner), g.receiver
-	g.parting.Go(func() { c.parted <- receiver.Serve(context.Background(), c.peer) })
-	go func() { c.lost <- g.owner.Attach(context.Background(), stream, Peer{}) }()
+	c.owner, c.peer = owner, &mutableStream{Conn: peer}
+	stream, receiver := newGatedStream(owner), g.receiver
+	g.peerCalls.Go(func() { c.serveErr <- receiver.Serve(context.Background(), c.peer) })
+	go func() { c.attachErr <- g.owner.Attach(context.Background(), stream, PeerInfo{}) }()
 	return stream, c
 }
 
@@ -77,19 +77,19 @@ func (g *rig) start(p []byte, off int64) chan error {
 }
 
 // newSyncedRig returns a rig whose replicas equal the disks, so a link sends only guest writes.
-func equalDisks(t *testing.T) *rig {
+func newSyncedRig(t *testing.T) *rig {
 	g := newRig(t, 1<<20, nil)
 	g.attach()
-	settled(g, InSync)
+	expectPhase(g, InSync)
 	return g
 }
 
 // Frames queued during an inline send are all sent afterwards, in order.
-func TestOrderOfTheStreamWhoeverSends(t *testing.T) {
+func TestInlineSendKeepsStreamOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := equalDisks(t)
+		g := newSyncedRig(t)
 		stream, _ := g.attachGated()
-		settled(g, InSync)
+		expectPhase(g, InSync)
 		var ends []chan error
 		for i := range 5 {
 			ends = append(ends, g.start([]byte{byte(i)}, 7)) // the same byte, so order matters
@@ -103,7 +103,7 @@ func TestOrderOfTheStreamWhoeverSends(t *testing.T) {
 			must(t, <-end)
 		}
 		must(t, g.receiver.WaitMark(t.Context(), 9))
-		must(t, g.same())
+		must(t, g.checkEqual())
 		for i, id := range stream.ids {
 			if id != stream.ids[0]+uint64(i) {
 				t.Errorf("writes left in the order %v", stream.ids)
@@ -120,22 +120,22 @@ func TestOrderOfTheStreamWhoeverSends(t *testing.T) {
 // write. No buffer is used after its write has completed.
 func TestLinkLostWhileAWriteIsBeingSent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g := equalDisks(t)
+		g := newSyncedRig(t)
 		stream, c := g.attachGated()
-		settled(g, InSync)
+		expectPhase(g, InSync)
 		first, second := g.start([]byte("first"), 0), g.start([]byte("second"), 9000)
 		must(t, <-first)
 		must(t, <-second)
 		if stream.sending != 0 {
 			t.Error("a write was answered while its data was being sent")
 		}
-		if err := <-c.lost; !errors.Is(err, ErrSilent) {
+		if err := <-c.attachErr; !errors.Is(err, ErrPeerTimeout) {
 			t.Errorf("link lost by %v", err)
 		}
 		if degraded, _ := g.counts(); degraded != 1 {
 			t.Errorf("Degrade called %d times", degraded)
 		}
-		g.recovers(t)
+		g.resyncAndStop(t)
 	})
 }
 

@@ -19,19 +19,19 @@ type Listeners map[string]net.Listener
 // once Listen returns, and Serve answers. An agent that adopts a guest must listen before it uses
 // QMP, because QEMU may hang until the socket is back.
 func (r *Replicator) Listen() (Listeners, error) {
-	bound := Listeners{}
+	listeners := Listeners{}
 	for _, d := range r.opts.Disks {
-		if bound[d.Socket] != nil {
+		if listeners[d.Socket] != nil {
 			continue
 		}
 		listener, err := Listen(d.Socket)
 		if err != nil {
-			bound.Close()
+			listeners.Close()
 			return nil, fmt.Errorf("listen for the mirror of disk %s: %w", d.Name, err)
 		}
-		bound[d.Socket] = listener
+		listeners[d.Socket] = listener
 	}
-	return bound, nil
+	return listeners, nil
 }
 
 // Listen binds a Unix socket for QEMU to connect to, replacing a stale one.
@@ -69,7 +69,7 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 		if servers[d.Socket] == nil {
 			servers[d.Socket] = map[string]nbd.Export{}
 		}
-		servers[d.Socket][d.Name] = nbd.Export{Device: &device{r: r, index: i}, Exclusive: true, Connected: r.connected(i)}
+		servers[d.Socket][d.Name] = nbd.Export{Device: &device{r: r, index: i}, Exclusive: true, Connected: r.onConnect(i)}
 	}
 	var running sync.WaitGroup
 	failures := make(chan error, len(listeners))
@@ -82,20 +82,20 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 			}
 		})
 	}
-	running.Go(func() { r.keep(ctx) })
+	running.Go(func() { r.callbackLoop(ctx) })
 	running.Wait()
 	r.close()
 	r.mu.Lock()
 	l := r.newest
 	r.mu.Unlock()
 	if l != nil {
-		<-l.over
+		<-l.exited
 	}
 	r.mu.Lock()
-	r.work.file.close() // the file remains for the next agent
+	r.bitmap.file.close() // the file remains for the next agent
 	if r.opts.Ledger != nil {
-		r.opts.Ledger.Record(r.outOfSync())
-		r.opts.Ledger.Exact(r.mirrored)
+		r.opts.Ledger.SetOutOfSync(r.outOfSync())
+		r.opts.Ledger.SetExact(r.mirrored)
 	}
 	r.mu.Unlock()
 	close(failures)
@@ -106,7 +106,7 @@ func (r *Replicator) Serve(ctx context.Context, listeners Listeners) error {
 // are unknown, so a connection triggers a full resync unless it is expected. The mirrors covered by
 // a loaded dirty map are expected to reconnect once; the caller checks their jobs (see
 // DirtyMapLoaded).
-func (r *Replicator) connected(disk int) func() {
+func (r *Replicator) onConnect(disk int) func() {
 	return func() {
 		r.log.Info("mirror connected", "disk", r.opts.Disks[disk].Name)
 		r.mu.Lock()
@@ -125,7 +125,7 @@ func (r *Replicator) connected(disk int) func() {
 // DirtyMapLoaded reports whether a previous agent's dirty map was loaded, and returns the disks
 // whose mirrors have not reconnected yet. The map is valid only if that agent's mirror jobs are
 // still healthy. The caller must check the jobs, and call Recheck if one has failed.
-func (r *Replicator) Loaded() (loaded bool, missing []string) {
+func (r *Replicator) DirtyMapLoaded() (loaded bool, missing []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, d := range r.opts.Disks {
@@ -145,7 +145,7 @@ func (r *Replicator) close() {
 	}
 	r.closed = true
 	if r.link != nil {
-		r.link.lose(errClosed)
+		r.link.abort(errClosed)
 	}
 	r.broadcast()
 }
@@ -169,7 +169,9 @@ func (d *device) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // StartWrite is the asynchronous form of WriteAt.
-func (d *device) StartWrite(p []byte, off int64, done func(error)) { d.r.start(d.index, off, p, done) }
+func (d *device) StartWrite(p []byte, off int64, done func(error)) {
+	d.r.forwardAsync(d.index, off, p, done)
+}
 
 // Discard forwards a write of zeroes. After a TRIM the content depends on QEMU's block drivers, so
 // the range is queued for resync instead.

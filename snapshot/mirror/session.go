@@ -17,22 +17,22 @@ import (
 
 // session is the peer's end of one replication stream.
 type session struct {
-	r          *Receiver
-	stream     Stream
-	disks      []*undo.Disk
-	generation uint64
-	wakes      uint64 // from Identity.BeginWrites at admission
-	lastID     uint64
-	applied    atomic.Uint64 // ID of the last frame applied to the disks
-	wake       chan struct{} // wakes ackLoop
-	telling    sync.Mutex    // held while an ack is sent, so that IDs ascend
-	told       uint64        // ID of the last ack sent
-	hashes     chan HashRequest
-	holes      chan HoleRequest
-	wholes     chan whole
-	proposals  chan *ledger.Proposal
-	held       backlog     // writes waiting for the hold log
-	syncing    atomic.Bool // frames are waiting for a sync
+	r                  *Receiver
+	stream             Stream
+	disks              []*undo.Disk
+	streamID           uint64
+	writeToken         uint64 // from Identity.BeginWrites at admission
+	lastID             uint64
+	applied            atomic.Uint64 // ID of the last frame applied to the disks
+	wake               chan struct{} // wakes ackLoop
+	ackMu              sync.Mutex    // held while an ack is sent, so that IDs ascend
+	lastAcked          uint64        // ID of the last ack sent
+	hashes             chan HashRequest
+	holes              chan HoleRequest
+	consistentRequests chan consistentRequest
+	proposals          chan *ledger.Proposal
+	backlog            backlog     // writes waiting for the hold log
+	syncing            atomic.Bool // frames are waiting for a sync
 }
 
 // Serve applies the owner's frames until the stream fails, ctx is canceled, Stop is called or a
@@ -41,38 +41,38 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	defer stream.Close()
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
-	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), wholes: make(chan whole, 4),
+	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), consistentRequests: make(chan consistentRequest, 4),
 		holes: make(chan HoleRequest, 4), proposals: make(chan *ledger.Proposal, 1)}
-	s.held.init()
-	hello, err := greet(stream)
+	s.backlog.init()
+	hello, err := receiveHello(stream)
 	if err == nil {
-		s.disks, s.generation, s.wakes, err = r.admit(stream, hello)
+		s.disks, s.streamID, s.writeToken, err = r.admit(stream, hello)
 	}
 	admitted := err == nil
 	if admitted {
-		r.heard.Store(time.Now().UnixNano())
+		r.lastFrame.Store(time.Now().UnixNano())
 		r.log.Info("replica follows its owner", "epoch", hello.Epoch)
 		err = s.run(ctx)
-		r.leave(s.generation)
+		r.endStream(s.streamID)
 	}
 	if ctx.Err() != nil {
 		err = ctx.Err()
 	}
-	s.complain(err)
+	s.sendFailure(err)
 	level := slog.LevelWarn
 	if ctx.Err() != nil || errors.Is(err, io.EOF) { // one side ended the stream on purpose
 		level = slog.LevelInfo
 	}
 	r.log.Log(context.WithoutCancel(ctx), level, "replica stops following its owner", "reason", err)
 	if admitted {
-		if failed := r.rest(s.wakes); failed != nil && !errors.Is(failed, undo.ErrClosed) && !errors.Is(failed, errShut) {
+		if failed := r.markClean(s.writeToken); failed != nil && !errors.Is(failed, undo.ErrClosed) && !errors.Is(failed, errIdentityClosed) {
 			r.log.Warn("the replica's disks were not made durable", "error", failed)
 		}
 	}
 	return fmt.Errorf("replica of %s: %w", r.opts.Guest, err)
 }
 
-func greet(stream Stream) (Hello, error) {
+func receiveHello(stream Stream) (Hello, error) {
 	kind, body, err := stream.Receive()
 	if err != nil {
 		return Hello{}, fmt.Errorf("receive from the owner: %w", err)
@@ -85,10 +85,10 @@ func greet(stream Stream) (Hello, error) {
 }
 
 // failureSendTimeout limits sending a Failure to an owner that may not be reading.
-const complainTime = time.Second
+const failureSendTimeout = time.Second
 
-func (s *session) complain(reason error) {
-	timer := time.AfterFunc(complainTime, func() { s.stream.Close() })
+func (s *session) sendFailure(reason error) {
+	timer := time.AfterFunc(failureSendTimeout, func() { s.stream.Close() })
 	defer timer.Stop()
 	// Ignore the error: the stream itself may be what failed.
 	_ = s.stream.Send(KindError, &Failure{Text: reason.Error()})
@@ -98,19 +98,19 @@ func (s *session) complain(reason error) {
 func (s *session) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var beside sync.WaitGroup
-	for _, part := range []func(context.Context) error{s.acknowledge, s.hash, s.flush, s.applyHeld, s.settle, s.acceptGenerations} {
-		beside.Go(func() {
+	var background sync.WaitGroup
+	for _, part := range []func(context.Context) error{s.ackLoop, s.hashLoop, s.flushLoop, s.applyBacklog, s.consistentLoop, s.acceptGenerations} {
+		background.Go(func() {
 			if err := part(ctx); err != nil {
 				cancel(err)
-				s.r.leave(s.generation) // stop applying frames
-				s.complain(err)
+				s.r.endStream(s.streamID) // stop applying frames
+				s.sendFailure(err)
 				s.stream.Close()
 			}
 		})
 	}
 	for {
-		err := s.receive(ctx)
+		err := s.receiveFrame(ctx)
 		if err == nil {
 			continue
 		}
@@ -118,25 +118,25 @@ func (s *session) run(ctx context.Context) error {
 			err = cause
 		}
 		cancel(err)
-		beside.Wait()
+		background.Wait()
 		return err
 	}
 }
 
 // receiveFrame receives and handles one frame.
-func (s *session) receive(ctx context.Context) error {
+func (s *session) receiveFrame(ctx context.Context) error {
 	kind, body, err := s.stream.Receive()
 	if err != nil {
 		return fmt.Errorf("receive from the owner: %w", err)
 	}
-	s.r.heard.Store(time.Now().UnixNano())
+	s.r.lastFrame.Store(time.Now().UnixNano())
 	switch kind {
 	case KindWrite:
-		return s.write(ctx, body)
+		return s.handleWrite(ctx, body)
 	case KindZero:
-		return s.zero(ctx, body)
+		return s.handleZero(ctx, body)
 	case KindMarker:
-		return s.mark(ctx, body)
+		return s.handleMarker(ctx, body)
 	case KindHashRequest:
 		return s.queueHash(ctx, body)
 	case KindHoleRequest:
@@ -144,9 +144,9 @@ func (s *session) receive(ctx context.Context) error {
 	case KindPropose:
 		return s.queueProposal(ctx, body)
 	case KindHold:
-		return s.hold(ctx, body)
-	case KindWhole:
-		return s.queueWhole(ctx, body)
+		return s.handleHold(ctx, body)
+	case KindConsistent:
+		return s.queueConsistent(ctx, body)
 	default:
 		return fmt.Errorf("%w: kind %d from the owner", errMessage, kind)
 	}
@@ -154,7 +154,7 @@ func (s *session) receive(ctx context.Context) error {
 
 // diskForFrame checks that id is the next frame ID, and returns the disk with this index in
 // Hello.Disks.
-func (s *session) disk(number uint32, id uint64) (*undo.Disk, error) {
+func (s *session) diskForFrame(number uint32, id uint64) (*undo.Disk, error) {
 	if id != s.lastID+1 {
 		return nil, fmt.Errorf("%w: frame %d after %d", errMessage, id, s.lastID)
 	}
@@ -164,31 +164,31 @@ func (s *session) disk(number uint32, id uint64) (*undo.Disk, error) {
 	return s.disks[number], nil
 }
 
-func (s *session) write(ctx context.Context, body []byte) error {
+func (s *session) handleWrite(ctx context.Context, body []byte) error {
 	m, err := decodeWrite(body)
 	if err != nil {
 		return err
 	}
-	disk, err := s.disk(m.Disk, m.ID)
+	disk, err := s.diskForFrame(m.Disk, m.ID)
 	if err != nil {
 		return err
 	}
-	return s.change(ctx, change{id: m.ID, disk: disk, off: m.Offset, length: int64(len(m.Data)), data: m.Data})
+	return s.submitChange(ctx, change{id: m.ID, disk: disk, off: m.Offset, length: int64(len(m.Data)), data: m.Data})
 }
 
-func (s *session) zero(ctx context.Context, body []byte) error {
+func (s *session) handleZero(ctx context.Context, body []byte) error {
 	var m Zero
 	if err := decode(body, &m); err != nil {
 		return err
 	}
-	disk, err := s.disk(m.Disk, m.ID)
+	disk, err := s.diskForFrame(m.Disk, m.ID)
 	if err != nil {
 		return err
 	}
-	return s.change(ctx, change{id: m.ID, disk: disk, off: m.Offset, length: m.Length, zero: true})
+	return s.submitChange(ctx, change{id: m.ID, disk: disk, off: m.Offset, length: m.Length, zero: true})
 }
 
-func (s *session) mark(ctx context.Context, body []byte) error {
+func (s *session) handleMarker(ctx context.Context, body []byte) error {
 	var m Marker
 	if err := decode(body, &m); err != nil {
 		return err
@@ -196,14 +196,14 @@ func (s *session) mark(ctx context.Context, body []byte) error {
 	if m.ID != s.lastID+1 {
 		return fmt.Errorf("%w: frame %d after %d", errMessage, m.ID, s.lastID)
 	}
-	if err := s.held.drained(ctx); err != nil {
+	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
-	if err := s.r.apply(s.generation, func() error { return s.r.setMark(m.Sequence) }); err != nil {
+	if err := s.r.apply(s.streamID, func() error { return s.r.setMark(m.Sequence) }); err != nil {
 		return err
 	}
 	s.lastID = m.ID
-	return s.done(m.ID)
+	return s.markApplied(m.ID)
 }
 
 // queueHash passes a request to hashLoop, so that disk reads do not delay the acks of writes.
@@ -226,7 +226,7 @@ func (s *session) queueHash(ctx context.Context, body []byte) error {
 }
 
 // hashLoop answers hash and hole requests.
-func (s *session) hash(ctx context.Context) error {
+func (s *session) hashLoop(ctx context.Context) error {
 	for {
 		var m HashRequest
 		select {
@@ -257,8 +257,8 @@ func (s *session) hash(ctx context.Context) error {
 
 // flushLoop flushes applied writes every FlushInterval. It ends the session if the owner has gone
 // silent.
-func (s *session) flush(ctx context.Context) error {
-	tick := time.NewTicker(s.r.opts.FlushEvery)
+func (s *session) flushLoop(ctx context.Context) error {
+	tick := time.NewTicker(s.r.opts.FlushInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -266,7 +266,7 @@ func (s *session) flush(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
-		if s.r.abandoned(time.Now()) {
+		if s.r.isOwnerSilent(time.Now()) {
 			return errSilentOwner
 		}
 		s.r.mu.Lock()

@@ -7,39 +7,39 @@ import (
 )
 
 // consistentRequest is a received Consistent message that has not been committed yet.
-type whole struct {
-	id, turn uint64
+type consistentRequest struct {
+	id, holdCount uint64
 }
 
 // handleHold handles a Hold message.
-func (s *session) hold(ctx context.Context, body []byte) error {
+func (s *session) handleHold(ctx context.Context, body []byte) error {
 	var m Hold
 	if err := decode(body, &m); err != nil {
 		return err
 	}
-	if err := s.held.drained(ctx); err != nil {
+	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
 	s.syncing.Store(true)
 	defer s.syncing.Store(false)
-	return s.r.hold(s.generation, m.Keep)
+	return s.r.beginHold(s.streamID, m.Keep)
 }
 
 // queueConsistent passes a Consistent message to consistentLoop, so that its flush does not delay
 // writes.
-func (s *session) queueWhole(ctx context.Context, body []byte) error {
-	var m Whole
+func (s *session) queueConsistent(ctx context.Context, body []byte) error {
+	var m Consistent
 	if err := decode(body, &m); err != nil {
 		return err
 	}
-	if err := s.held.drained(ctx); err != nil {
+	if err := s.backlog.waitDrained(ctx); err != nil {
 		return err
 	}
 	s.r.mu.Lock()
-	turn := s.r.turn
+	holdCount := s.r.holdCount
 	s.r.mu.Unlock()
 	select {
-	case s.wholes <- whole{m.ID, turn}:
+	case s.consistentRequests <- consistentRequest{m.ID, holdCount}:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -47,22 +47,22 @@ func (s *session) queueWhole(ctx context.Context, body []byte) error {
 }
 
 // consistentLoop commits each Consistent message and replies to the owner.
-func (s *session) settle(ctx context.Context) error {
+func (s *session) consistentLoop(ctx context.Context) error {
 	for {
-		var w whole
+		var w consistentRequest
 		select {
-		case w = <-s.wholes:
+		case w = <-s.consistentRequests:
 		case <-ctx.Done():
 			return nil
 		}
-		settled, err := s.r.settleWhole(s.generation, w.turn)
+		committed, err := s.r.commitConsistent(s.streamID, w.holdCount)
 		if err != nil {
 			return err
 		}
-		if !settled {
+		if !committed {
 			continue
 		}
-		if err := s.stream.Send(KindWhole, &Whole{ID: w.id}); err != nil {
+		if err := s.stream.Send(KindConsistent, &Consistent{ID: w.id}); err != nil {
 			return fmt.Errorf("tell the owner that the replica is whole: %w", err)
 		}
 	}
@@ -71,18 +71,18 @@ func (s *session) settle(ctx context.Context) error {
 // awaitConsistent runs on the owner. It sends Consistent and waits until the peer has durably
 // marked its disks consistent and released its hold. Until then, a failover would roll back to the
 // held content.
-func (l *link) settleWhole(ctx context.Context) error {
-	if !l.peer.Holds {
+func (l *link) awaitConsistent(ctx context.Context) error {
+	if !l.peer.SupportsHold {
 		return nil
 	}
 	l.r.mu.Lock()
-	l.lastWhole++
-	settled := make(chan struct{})
-	l.settling, l.settled = l.lastWhole, settled
-	l.push(frame{KindWhole, &Whole{ID: l.lastWhole}})
+	l.lastConsistentID++
+	replied := make(chan struct{})
+	l.awaitedConsistentID, l.consistentAck = l.lastConsistentID, replied
+	l.push(frame{KindConsistent, &Consistent{ID: l.lastConsistentID}})
 	l.r.mu.Unlock()
 	select {
-	case <-settled:
+	case <-replied:
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("wait until the peer's disks are whole and durable: %w", context.Cause(ctx))
@@ -90,16 +90,16 @@ func (l *link) settleWhole(ctx context.Context) error {
 }
 
 // deliverConsistent handles the peer's reply, which may belong to an earlier request.
-func (l *link) deliverWhole(m Whole) error {
+func (l *link) deliverConsistent(m Consistent) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
-	if m.ID == 0 || m.ID > l.lastWhole {
-		return fmt.Errorf("%w: whole at %d of %d", errMessage, m.ID, l.lastWhole)
+	if m.ID == 0 || m.ID > l.lastConsistentID {
+		return fmt.Errorf("%w: whole at %d of %d", errMessage, m.ID, l.lastConsistentID)
 	}
-	l.heard = time.Now()
-	if m.ID == l.settling {
-		l.settling = 0
-		close(l.settled)
+	l.lastHeard = time.Now()
+	if m.ID == l.awaitedConsistentID {
+		l.awaitedConsistentID = 0
+		close(l.consistentAck)
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func (l *link) deliverWhole(m Whole) error {
 // beginHold tells the peer that a resync starts with the next frame. keep may be set only while the
 // replica is outdated, because an automatic failover never checks for a hold. r.mu must be held.
 func (l *link) beginHold(keep bool) {
-	if l.peer.Holds {
+	if l.peer.SupportsHold {
 		l.push(frame{KindHold, &Hold{Keep: keep}})
 	}
 }

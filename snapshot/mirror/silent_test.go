@@ -12,7 +12,7 @@ import (
 
 // After a link is cut, the replica's content is dated to when the owner fell silent, not to when
 // the broken link was detected.
-func TestFollowedUntil(t *testing.T) {
+func TestCurrentUntil(t *testing.T) {
 	for name, c := range map[string]struct {
 		silent time.Duration // time before the link ended; 0 means never
 		frame  time.Duration
@@ -27,17 +27,17 @@ func TestFollowedUntil(t *testing.T) {
 		ended := time.Now()
 		identity, err := OpenIdentity(durable.Files{}, filepath.Join(t.TempDir(), "identity"), "boot", nil)
 		must(t, err)
-		must(t, identity.SayWhole(ended.Add(-time.Hour)))
-		r := NewReceiver(ReceiverOptions{Guest: "g", Identity: identity, Silent: func() time.Time {
+		must(t, identity.SetConsistent(ended.Add(-time.Hour)))
+		r := NewReceiver(ReceiverOptions{Guest: "g", Identity: identity, OwnerSilentSince: func() time.Time {
 			if c.silent == 0 {
 				return time.Time{}
 			}
 			return ended.Add(-c.silent)
-		}}, quiet())
-		r.heard.Store(ended.Add(-c.frame).UnixNano())
-		since, err := identity.Wake()
+		}}, discardLogger())
+		r.lastFrame.Store(ended.Add(-c.frame).UnixNano())
+		token, err := identity.BeginWrites()
 		must(t, err)
-		must(t, r.rest(since))
+		must(t, r.markClean(token))
 		if got := ended.Sub(r.Content().Time); (got - c.want).Abs() > time.Second {
 			t.Errorf("%s: whole %v before the end, want %v", name, got, c.want)
 		}
@@ -52,7 +52,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 		want Content
 	}{
 		"together":            {gone: 0, want: Content{Unflushed: true}},
-		"one after the other": {gone: silentOwner + 2*time.Second, want: Content{Whole: true}},
+		"one after the other": {gone: ownerSilenceTimeout + 2*time.Second, want: Content{Consistent: true}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -61,11 +61,11 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 			must(t, err)
 			identity, err := OpenIdentity(durable.Files{}, path, "1", []string{image})
 			must(t, err)
-			must(t, identity.SayWhole(time.Now()))
+			must(t, identity.SetConsistent(time.Now()))
 			synctest.Test(t, func(t *testing.T) {
 				last := time.Now()
 				r := NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}, Identity: identity,
-					Heard: func() time.Time { return last }}, quiet())
+					OwnerLastSeen: func() time.Time { return last }}, discardLogger())
 				owner, peer := pipe()
 				defer owner.Close()
 				served := make(chan error, 1)
@@ -86,7 +86,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 				after, err := OpenIdentity(durable.Files{}, path, "2", []string{image})
 				must(t, err)
 				got := after.Content()
-				if got.Whole != c.want.Whole || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {
+				if got.Consistent != c.want.Consistent || got.Unflushed != c.want.Unflushed || got.Time.IsZero() {
 					t.Errorf("after the next boot it is known as %+v, want %+v", got, c.want)
 				}
 				owner.Close()

@@ -14,7 +14,7 @@ const (
 	holeWindow = 1 << 30 // bytes covered by one HoleRequest
 	maxHoles   = 4096    // per HoleReply
 	// minHoleScanBytes is how much of a window must be dirty for a hole lookup to be worthwhile.
-	minSweep = 4 << 20
+	minHoleScanBytes = 4 << 20
 )
 
 // skipHoles clears the holes common to both hosts from the resync bitmap. It runs before the
@@ -22,30 +22,30 @@ const (
 func (l *link) skipHoles(sources *sources) {
 	r := l.r
 	for disk, d := range r.opts.Disks {
-		for off := int64(0); off < d.Size && l.ctx.Err() == nil && l.peer.Holes; off += holeWindow {
+		for off := int64(0); off < d.Size && l.ctx.Err() == nil && l.peer.SupportsHoles; off += holeWindow {
 			r.mu.Lock()
-			pending, disturbed := r.work.within(disk, off, holeWindow), l.disturbed
+			pending, requeues := r.bitmap.dirtyBytesIn(disk, off, holeWindow), l.requeues
 			r.mu.Unlock()
-			if pending < minSweep {
+			if pending < minHoleScanBytes {
 				continue
 			}
 			holes := l.commonHoles(l.ctx, sources, disk, off)
 			r.mu.Lock()
-			if l.disturbed == disturbed && r.link == l {
+			if l.requeues == requeues && r.link == l {
 				for _, hole := range holes {
-					l.skipped += r.work.skip(disk, hole)
+					l.skipped += r.bitmap.skip(disk, hole)
 				}
 			}
 			r.mu.Unlock()
 		}
 	}
-	r.wakeKeeper()
+	r.wakeCallbackLoop()
 }
 
 // commonHoles returns the complete chunks of a window that are holes on both hosts. After an error
 // the result is incomplete.
 func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []span) {
-	if !l.peer.Holes {
+	if !l.peer.SupportsHoles {
 		return nil
 	}
 	size := l.r.opts.Disks[disk].Size
@@ -54,7 +54,7 @@ func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off 
 	if len(ours) == 0 {
 		return nil
 	}
-	theirs := l.askHoles(ctx, disk, window)
+	theirs := l.requestHoles(ctx, disk, window)
 	for len(ours) > 0 && len(theirs) > 0 {
 		from, to := chunksOf(max(ours[0].from, theirs[0].from))*chunkSize, min(ours[0].to, theirs[0].to)
 		if to < size {
@@ -75,13 +75,13 @@ func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off 
 // holes returns the parts of a window of the live disk that read as zeroes.
 func (s *sources) holes(ctx context.Context, disk int, window span) (holes []span) {
 	source, err := s.get(ctx, disk)
-	known, ok := source.(surveyed)
+	extentSrc, ok := source.(extentSource)
 	if err != nil || !ok {
 		return nil
 	}
 	defer context.AfterFunc(ctx, func() { s.drop(disk, source) })()
 	for at := window.from; at < window.to; {
-		extents, err := known.Extents(at, window.to-at)
+		extents, err := extentSrc.Extents(at, window.to-at)
 		if err != nil {
 			break
 		}
@@ -95,12 +95,12 @@ func (s *sources) holes(ctx context.Context, disk int, window span) (holes []spa
 	return merge(holes)
 }
 
-func (l *link) askHoles(ctx context.Context, disk int, window span) (holes []span) {
-	call := &hashCall{since: time.Now(), done: make(chan struct{})}
+func (l *link) requestHoles(ctx context.Context, disk int, window span) (holes []span) {
+	call := &peerRequest{since: time.Now(), done: make(chan struct{})}
 	l.r.mu.Lock()
-	l.lastCall++
-	l.requests[l.lastCall] = call
-	l.push(frame{KindHoleRequest, &HoleRequest{Disk: uint32(disk), ID: l.lastCall, Offset: window.from, Length: window.to - window.from}})
+	l.lastRequestID++
+	l.requests[l.lastRequestID] = call
+	l.push(frame{KindHoleRequest, &HoleRequest{Disk: uint32(disk), ID: l.lastRequestID, Offset: window.from, Length: window.to - window.from}})
 	l.r.mu.Unlock()
 	select {
 	case <-call.done:
@@ -121,7 +121,7 @@ func (l *link) deliverHoles(reply HoleReply) error {
 		return fmt.Errorf("%w: %d bounds of holes for request %d", errMessage, len(reply.Holes), reply.ID)
 	}
 	delete(l.requests, reply.ID)
-	l.heard, call.holes = time.Now(), reply.Holes
+	l.lastHeard, call.holes = time.Now(), reply.Holes
 	close(call.done)
 	return nil
 }

@@ -11,11 +11,11 @@ var (
 	// errDiffers ends a link whose supposedly in-sync replica differs from the disk.
 	errDiffers = errors.New("replica differs from the disk")
 	// ErrVerifyRunning means that another Verify is already running.
-	ErrBusy = errors.New("a verification is under way")
+	ErrVerifyRunning = errors.New("a verification is under way")
 )
 
 // maxRanges limits the differing ranges that are kept for reports.
-const mostRanges = 256
+const maxRanges = 256
 
 // Range is a byte range of a disk.
 type Range struct {
@@ -24,7 +24,7 @@ type Range struct {
 }
 
 // VerifyResult is the progress or final result of a Verify.
-type Verified struct {
+type VerifyResult struct {
 	Compared, Total int64   // in bytes
 	Skipped         int64   // part of Compared that is a hole on both hosts
 	Differs         []Range // confirmed differences; Verify stops at the first ones
@@ -32,7 +32,7 @@ type Verified struct {
 }
 
 // DifferingBytes returns the total length of Differs.
-func (v Verified) Differed() (sum int64) {
+func (v VerifyResult) DifferingBytes() (sum int64) {
 	for _, r := range v.Differs {
 		sum += r.Length
 	}
@@ -47,8 +47,8 @@ func (v Verified) Differed() (sum int64) {
 // replica with a full resync. Verify returns once the link has ended.
 //
 // Verify returns ErrNotInSync if the replica is not in sync or the link is lost.
-func (r *Replicator) Verify(ctx context.Context, tell func(Verified)) (Verified, error) {
-	v := Verified{Total: r.total}
+func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (VerifyResult, error) {
+	v := VerifyResult{Total: r.total}
 	l, err := r.beginVerify()
 	if err != nil {
 		return v, err
@@ -76,16 +76,16 @@ func (r *Replicator) Verify(ctx context.Context, tell func(Verified)) (Verified,
 		for _, s := range spans {
 			for off := s.from; off < s.to; off += batchSize {
 				b, began := &batch{disk: disk, off: off, length: min(batchSize, s.to-off)}, time.Now()
-				if err := pass.batch(ctx, b, &v); err != nil {
-					return v, pass.why(ctx, err)
+				if err := pass.verifyBatch(ctx, b, &v); err != nil {
+					return v, pass.explainError(ctx, err)
 				}
 				if len(v.Differs) > 0 {
-					tell(v)
-					return v, pass.distrust(caller)
+					progress(v)
+					return v, pass.reportMismatch(caller)
 				}
 				v.Compared += b.length
 				pass.yield(ctx, time.Since(began))
-				tell(v)
+				progress(v)
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func (r *Replicator) beginVerify() (*link, error) {
 	case l == nil || l.phase() != InSync:
 		return nil, fmt.Errorf("verify the replica: %s: %w", r.state().Phase, ErrNotInSync)
 	case l.watched != nil:
-		return nil, fmt.Errorf("verify the replica: %w", ErrBusy)
+		return nil, fmt.Errorf("verify the replica: %w", ErrVerifyRunning)
 	}
 	l.watched = map[*batch]struct{}{}
 	return l, nil
@@ -130,7 +130,7 @@ type verification struct {
 }
 
 // explainError returns the error to report for a verification that ended early.
-func (p *verification) why(ctx context.Context, err error) error {
+func (p *verification) explainError(ctx context.Context, err error) error {
 	if p.l.ctx.Err() != nil {
 		return fmt.Errorf("verify the replica: the link was lost: %w: %w", context.Cause(p.l.ctx), ErrNotInSync)
 	}
@@ -142,24 +142,24 @@ func (p *verification) why(ctx context.Context, err error) error {
 
 // reportMismatch marks everything dirty, makes callbackLoop outdate the replica, and waits for the
 // link to end.
-func (p *verification) distrust(ctx context.Context) error {
+func (p *verification) reportMismatch(ctx context.Context) error {
 	r := p.l.r
 	r.mu.Lock()
-	p.l.distrusted = true // even if the link is already lost, the next one does a full resync
-	r.doubt = true
+	p.l.mismatch = true // even if the link is already lost, the next one does a full resync
+	r.maybeInconsistent = true
 	p.l.beginHold(false)
-	err := r.work.addAll()
+	err := r.bitmap.addAll()
 	if r.opts.Ledger != nil { // either copy may be the wrong one
 		err = errors.Join(err, r.opts.Ledger.Invalidate("a verification has found a difference"))
-		r.bind()
+		r.bindLedger()
 	}
 	r.mu.Unlock()
 	if err != nil {
 		r.log.Error("the replica differs and is repaired, but not if this agent is killed now", "error", err)
 	}
-	r.wakeKeeper()
+	r.wakeCallbackLoop()
 	select {
-	case <-p.l.over:
+	case <-p.l.exited:
 		return nil
 	case <-ctx.Done(): // callbackLoop continues regardless
 		return ctx.Err()
@@ -167,7 +167,7 @@ func (p *verification) distrust(ctx context.Context) error {
 }
 
 // degradeAfterMismatch outdates the replica and ends its link.
-func (r *Replicator) condemn(ctx context.Context, l *link) error {
+func (r *Replicator) degradeAfterMismatch(ctx context.Context, l *link) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
 	defer cancel()
 	if err := r.opts.Degrade(ctx); err != nil {
@@ -178,7 +178,7 @@ func (r *Replicator) condemn(ctx context.Context, l *link) error {
 	r.outdated = true
 	r.broadcast()
 	r.mu.Unlock()
-	l.lose(errDiffers)
+	l.abort(errDiffers)
 	return nil
 }
 
@@ -189,5 +189,5 @@ func (r *Replicator) Differences() []Range {
 	if r.link == nil {
 		return nil
 	}
-	return append([]Range(nil), r.link.differed...)
+	return append([]Range(nil), r.link.sentRanges...)
 }

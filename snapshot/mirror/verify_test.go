@@ -14,16 +14,16 @@ import (
 const verifySize = 3<<20 + 5000
 
 // newVerifyRig returns an in-sync rig with a forwardDelay of 50 ms.
-func verified(t *testing.T) (*rig, *connection) {
+func newVerifyRig(t *testing.T) (*rig, *connection) {
 	t.Helper()
 	// Long timeouts keep the link up on a busy machine.
-	g := newRig(t, verifySize, func(o *Options) { o.AckDeadline, o.MaxStall = 20*time.Second, time.Minute })
-	g.owner.settle = 50 * time.Millisecond
-	return g, g.join(t)
+	g := newRig(t, verifySize, func(o *Options) { o.AckTimeout, o.MaxStall = 20*time.Second, time.Minute })
+	g.owner.forwardDelay = 50 * time.Millisecond
+	return g, g.attachAndSync(t)
 }
 
 // attachAndSync attaches a link and waits until the resync is complete.
-func (g *rig) join(t *testing.T) *connection {
+func (g *rig) attachAndSync(t *testing.T) *connection {
 	t.Helper()
 	c := g.attach()
 	eventually(t, "in sync", func() bool { return g.owner.State().Phase == InSync })
@@ -31,7 +31,7 @@ func (g *rig) join(t *testing.T) *connection {
 }
 
 // corrupt flips a bit directly in the replica, bypassing replication.
-func (g *rig) spoil(disk string, at int64) {
+func (g *rig) corrupt(disk string, at int64) {
 	g.t.Helper()
 	p := make([]byte, 1)
 	_, err := g.replicas[disk].ReadAt(p, at)
@@ -41,15 +41,15 @@ func (g *rig) spoil(disk string, at int64) {
 	must(g.t, err)
 }
 
-func quietly(Verified) {}
+func ignoreProgress(VerifyResult) {}
 
 // An equal replica passes verification and stays in sync throughout.
 func TestVerifyEqual(t *testing.T) {
-	g, _ := verified(t)
-	var told []int64
+	g, _ := newVerifyRig(t)
+	var progress []int64
 	sequence := uint64(0)
-	v, err := g.owner.Verify(t.Context(), func(v Verified) {
-		told = append(told, v.Compared)
+	v, err := g.owner.Verify(t.Context(), func(v VerifyResult) {
+		progress = append(progress, v.Compared)
 		sequence++
 		must(t, g.owner.Mark(t.Context(), sequence))
 	})
@@ -57,8 +57,8 @@ func TestVerifyEqual(t *testing.T) {
 	if len(v.Differs) != 0 || v.Unsettled != 0 || v.Compared != 2*verifySize || v.Total != v.Compared {
 		t.Errorf("verified: %+v", v)
 	}
-	if len(told) != 8 || !slices.IsSorted(told) {
-		t.Errorf("progress %v", told)
+	if len(progress) != 8 || !slices.IsSorted(progress) {
+		t.Errorf("progress %v", progress)
 	}
 	if degraded, _ := g.counts(); degraded != 0 {
 		t.Errorf("outdated %d times", degraded)
@@ -68,9 +68,9 @@ func TestVerifyEqual(t *testing.T) {
 
 // A replica that differs is first outdated, then repaired, and only then in sync again.
 func TestVerifyDiffers(t *testing.T) {
-	g, c := verified(t)
+	g, c := newVerifyRig(t)
 	const at = 2*chunkSize + 77
-	g.spoil("d1", at)
+	g.corrupt("d1", at)
 	var repairedEarly, marked atomic.Bool
 	g.mu.Lock()
 	g.degrade = func(ctx context.Context) error {
@@ -79,20 +79,20 @@ func TestVerifyDiffers(t *testing.T) {
 		if s := g.owner.State(); s.Dirty != 2*verifySize {
 			t.Errorf("an agent killed now leaves %d bytes to compare", s.Dirty)
 		}
-		repairedEarly.Store(g.same() == nil)
+		repairedEarly.Store(g.checkEqual() == nil)
 		marked.Store(g.owner.Mark(ctx, 1) == nil)
 		return nil
 	}
 	g.mu.Unlock()
-	v, err := g.owner.Verify(t.Context(), quietly)
+	v, err := g.owner.Verify(t.Context(), ignoreProgress)
 	must(t, err)
-	if want := []Range{{"d1", 2 * chunkSize, chunkSize}}; !slices.Equal(v.Differs, want) || v.Differed() != chunkSize {
+	if want := []Range{{"d1", 2 * chunkSize, chunkSize}}; !slices.Equal(v.Differs, want) || v.DifferingBytes() != chunkSize {
 		t.Errorf("differs: %v, want %v", v.Differs, want)
 	}
-	if err := <-c.lost; !errors.Is(err, errDiffers) {
+	if err := <-c.attachErr; !errors.Is(err, errDiffers) {
 		t.Errorf("the link ended with %v", err)
 	}
-	if content := g.receiver.Content(); content.Whole || content.Held {
+	if content := g.receiver.Content(); content.Consistent || content.Held {
 		t.Errorf("the replica that differs would be gone back to: %+v", content)
 	}
 	degraded, synced := g.counts()
@@ -102,15 +102,15 @@ func TestVerifyDiffers(t *testing.T) {
 	if s := g.owner.State(); s.Phase != Detached || !s.Outdated {
 		t.Errorf("state %+v", s)
 	}
-	g.join(t)
-	must(t, g.same())
-	if content := g.receiver.Content(); !content.Whole {
+	g.attachAndSync(t)
+	must(t, g.checkEqual())
+	if content := g.receiver.Content(); !content.Consistent {
 		t.Error("not whole after the repair")
 	}
 	if got := g.owner.Differences(); !slices.Equal(got, v.Differs) {
 		t.Errorf("the repair sent %v", got)
 	}
-	v, err = g.owner.Verify(t.Context(), quietly)
+	v, err = g.owner.Verify(t.Context(), ignoreProgress)
 	if err != nil || len(v.Differs) != 0 {
 		t.Errorf("after the repair: %+v %v", v, err)
 	}
@@ -119,8 +119,8 @@ func TestVerifyDiffers(t *testing.T) {
 
 // While a differing replica cannot be outdated, no marker is set and no repair starts.
 func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
-	g, c := verified(t)
-	g.spoil("d0", 0)
+	g, c := newVerifyRig(t)
+	g.corrupt("d0", 0)
 	refused := make(chan struct{}, 100)
 	var allow atomic.Bool
 	g.mu.Lock()
@@ -134,7 +134,7 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	g.mu.Unlock()
 	ended := make(chan error, 1)
 	go func() {
-		_, err := g.owner.Verify(t.Context(), quietly)
+		_, err := g.owner.Verify(t.Context(), ignoreProgress)
 		ended <- err
 	}()
 	<-refused
@@ -142,12 +142,12 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 	if err := g.owner.Mark(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
 		t.Errorf("a marker on a replica that differs: %v", err)
 	}
-	if g.same() == nil {
+	if g.checkEqual() == nil {
 		t.Error("repaired while it counted")
 	}
 	allow.Store(true)
 	must(t, <-ended)
-	<-c.lost
+	<-c.attachErr
 	g.stop()
 }
 
@@ -155,7 +155,7 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 // forwards them.
 func TestVerifyWhileTheGuestWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, _ := verified(t)
+		g, _ := newVerifyRig(t)
 		for _, l := range g.live {
 			l.slow = func() { time.Sleep(time.Millisecond) }
 		}
@@ -175,11 +175,11 @@ func TestVerifyWhileTheGuestWrites(t *testing.T) {
 				if _, err := (&device{g.owner, 0}).WriteAt([]byte{i}, at); err != nil {
 					t.Error(err)
 				}
-				g.guests(random, verifySize, 5)
+				g.runWriters(random, verifySize, 5)
 			}
 		}()
 		for range 3 {
-			v, err := g.owner.Verify(t.Context(), quietly)
+			v, err := g.owner.Verify(t.Context(), ignoreProgress)
 			if err != nil || len(v.Differs) != 0 {
 				t.Errorf("verified: %+v, %v", v, err)
 			}
@@ -196,13 +196,13 @@ func TestVerifyWhileTheGuestWrites(t *testing.T) {
 // A discarded range is left to the resync and is not reported as a difference.
 func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, _ := verified(t)
+		g, _ := newVerifyRig(t)
 		stop, done := make(chan struct{}), make(chan struct{})
 		go func() {
 			defer close(done)
 			for i := byte(0); ; i++ {
 				g.live[1].set([]byte{i}, 5000)
-				time.Sleep(g.owner.settle / 2) // QEMU forwards late
+				time.Sleep(g.owner.forwardDelay / 2) // QEMU forwards late
 				must(t, (&device{g.owner, 1}).Discard(5000, 1, false))
 				select {
 				case <-stop:
@@ -214,7 +214,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 		}()
 		// Retry, because Verify fails while a discarded range is being resynced.
 		eventually(t, "verified", func() bool {
-			v, err := g.owner.Verify(t.Context(), quietly)
+			v, err := g.owner.Verify(t.Context(), ignoreProgress)
 			if len(v.Differs) > 0 {
 				t.Errorf("differs: %v", v.Differs)
 			}
@@ -228,7 +228,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 
 // A chunk that the guest writes constantly is reported as unsettled, not as different.
 func TestVerifyHotChunk(t *testing.T) {
-	g, _ := verified(t)
+	g, _ := newVerifyRig(t)
 	stop, done := make(chan struct{}), make(chan struct{})
 	g.live[0].set([]byte{1}, 9)
 	go func() {
@@ -245,7 +245,7 @@ func TestVerifyHotChunk(t *testing.T) {
 			}
 		}
 	}()
-	v, err := g.owner.Verify(t.Context(), quietly)
+	v, err := g.owner.Verify(t.Context(), ignoreProgress)
 	close(stop)
 	<-done
 	if err != nil || len(v.Differs) != 0 || v.Unsettled != chunkSize {
@@ -256,18 +256,18 @@ func TestVerifyHotChunk(t *testing.T) {
 
 func TestVerifyRefused(t *testing.T) {
 	g := newRig(t, verifySize, nil)
-	if _, err := g.owner.Verify(t.Context(), quietly); !errors.Is(err, ErrNotInSync) {
+	if _, err := g.owner.Verify(t.Context(), ignoreProgress); !errors.Is(err, ErrNotInSync) {
 		t.Errorf("without a link: %v", err)
 	}
-	c := g.join(t)
-	_, err := g.owner.Verify(t.Context(), func(Verified) {
-		if _, err := g.owner.Verify(t.Context(), quietly); !errors.Is(err, ErrBusy) {
+	c := g.attachAndSync(t)
+	_, err := g.owner.Verify(t.Context(), func(VerifyResult) {
+		if _, err := g.owner.Verify(t.Context(), ignoreProgress); !errors.Is(err, ErrVerifyRunning) {
 			t.Errorf("a second one: %v", err)
 		}
 	})
 	must(t, err)
 	cut := false
-	_, err = g.owner.Verify(t.Context(), func(Verified) {
+	_, err = g.owner.Verify(t.Context(), func(VerifyResult) {
 		if !cut {
 			cut = true
 			c.cut()
@@ -277,8 +277,8 @@ func TestVerifyRefused(t *testing.T) {
 		t.Errorf("after the link was cut: %v", err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	g.join(t)
-	_, err = g.owner.Verify(ctx, func(Verified) { cancel() })
+	g.attachAndSync(t)
+	_, err = g.owner.Verify(ctx, func(VerifyResult) { cancel() })
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("after its end: %v", err)
 	}

@@ -13,9 +13,9 @@ import (
 
 // Content describes the consistency of a replica's disks.
 type Content struct {
-	Whole    bool // the disks are consistent as they are
-	Followed bool // an owner's stream is being applied
-	Held     bool // the consistent content from Time can be restored
+	Consistent  bool // the disks are consistent as they are
+	Replicating bool // an owner's stream is being applied
+	Held        bool // the consistent content from Time can be restored
 	// Unflushed is set if the replica was consistent and replicating when this host crashed or lost
 	// power. Some writes from the second before Time may be missing.
 	Unflushed bool
@@ -30,11 +30,11 @@ func (i *Identity) Content() Content {
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	c := Content{Whole: i.rec.Whole, Held: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0}
+	c := Content{Consistent: i.rec.Whole, Held: i.rec.Held != 0, Unflushed: i.rec.unflushed != 0}
 	switch {
 	case c.Held:
 		c.Time = time.Unix(0, i.rec.Held)
-	case c.Whole:
+	case c.Consistent:
 		c.Time = time.Unix(0, i.rec.Until)
 	case c.Unflushed:
 		c.Time = time.Unix(0, i.rec.unflushed)
@@ -44,23 +44,23 @@ func (i *Identity) Content() Content {
 
 // SetConsistent durably records that the content is consistent as of the given time, and that there
 // is no hold.
-func (i *Identity) SayWhole(of time.Time) error {
-	return i.say(func(rec *identityRecord) {
-		rec.Whole, rec.Held, rec.Until = true, 0, of.UnixNano()
+func (i *Identity) SetConsistent(asOf time.Time) error {
+	return i.update(func(rec *identityRecord) {
+		rec.Whole, rec.Held, rec.Until = true, 0, asOf.UnixNano()
 	})
 }
 
 // SetHeld durably records that the consistent content from the given time is held, and that the
 // disks themselves are about to become inconsistent.
-func (i *Identity) SayHeld(of time.Time) error {
-	return i.say(func(rec *identityRecord) {
-		rec.Whole, rec.Held = false, of.UnixNano()
+func (i *Identity) SetHeld(asOf time.Time) error {
+	return i.update(func(rec *identityRecord) {
+		rec.Whole, rec.Held = false, asOf.UnixNano()
 	})
 }
 
 // SetInconsistent durably records that the content is inconsistent and that there is no hold. It
 // works on a full disk.
-func (i *Identity) SayTorn() error {
+func (i *Identity) SetInconsistent() error {
 	if i == nil {
 		return nil
 	}
@@ -80,7 +80,7 @@ func (i *Identity) SayTorn() error {
 }
 
 // update applies change, and rewrites the file if it is stale or the consistency state has changed.
-func (i *Identity) say(change func(*identityRecord)) error {
+func (i *Identity) update(change func(*identityRecord)) error {
 	if i == nil {
 		return nil
 	}
@@ -100,10 +100,10 @@ func (i *Identity) say(change func(*identityRecord)) error {
 
 // lastConsistentTime returns the time of a consistent replica's content: the recorded time or the
 // last write to an image, whichever is later.
-func (i *Identity) lastWhole(disks map[string]*undo.Disk) (time.Time, error) {
+func (i *Identity) lastConsistentTime(disks map[string]*undo.Disk) (time.Time, error) {
 	last := i.Content().Time
 	for _, disk := range disks {
-		written, err := disk.Written()
+		written, err := disk.ModTime()
 		if err != nil {
 			return last, err
 		}

@@ -13,15 +13,15 @@ const (
 
 // resyncBitmap has one bit per chunk that may differ between the live disks and the replica. It
 // outlives links (see the package comment) and is guarded by Replicator.mu.
-type work struct {
-	disks  []workDisk
-	todo   int       // chunks queued for comparison
-	active int       // batches being compared
-	left   int64     // bytes that may differ, whether queued or being compared
-	file   *dirtyMap // nil if the bitmap is not stored
+type resyncBitmap struct {
+	disks      []diskBitmap
+	todo       int       // chunks queued for comparison
+	active     int       // batches being compared
+	dirtyBytes int64     // bytes that may differ, whether queued or being compared
+	file       *dirtyMap // nil if the bitmap is not stored
 }
 
-type workDisk struct {
+type diskBitmap struct {
 	size  int64
 	todo  []uint64
 	dirty []uint64 // todo plus the chunks being compared
@@ -29,11 +29,11 @@ type workDisk struct {
 }
 
 // newResyncBitmap returns a bitmap with no dirty chunks.
-func newWork(disks []Disk) work {
-	w := work{disks: make([]workDisk, len(disks))}
+func newResyncBitmap(disks []Disk) resyncBitmap {
+	w := resyncBitmap{disks: make([]diskBitmap, len(disks))}
 	for i, d := range disks {
 		words := wordsOf(d.Size)
-		w.disks[i] = workDisk{size: d.Size, todo: make([]uint64, words), dirty: make([]uint64, words)}
+		w.disks[i] = diskBitmap{size: d.Size, todo: make([]uint64, words), dirty: make([]uint64, words)}
 	}
 	return w
 }
@@ -42,7 +42,7 @@ func chunksOf(size int64) int64 { return (size + chunkSize - 1) / chunkSize }
 func wordsOf(size int64) int    { return int((chunksOf(size) + 63) / 64) }
 
 // mask returns the bits of a word that correspond to chunks inside the disk.
-func (d *workDisk) mask(word int) uint64 {
+func (d *diskBitmap) mask(word int) uint64 {
 	if over := int64(word+1)*64 - chunksOf(d.size); over > 0 {
 		return ^uint64(0) >> over
 	}
@@ -50,7 +50,7 @@ func (d *workDisk) mask(word int) uint64 {
 }
 
 // bytesOf returns the total size of the chunks that set selects in a word.
-func (d *workDisk) bytesOf(word int, set uint64) int64 {
+func (d *diskBitmap) bytesOf(word int, set uint64) int64 {
 	sum := int64(bits.OnesCount64(set)) * chunkSize
 	if last := chunksOf(d.size) - 1; last/64 == int64(word) && set&(1<<(last%64)) != 0 {
 		sum -= (last+1)*chunkSize - d.size
@@ -60,7 +60,7 @@ func (d *workDisk) bytesOf(word int, set uint64) int64 {
 
 // add marks the chunks of a non-empty byte range dirty, and returns the number of newly dirty
 // bytes. An error means that the next agent would load a dirty map that lacks these chunks.
-func (w *work) add(disk int, off, length int64) (added int64, err error) {
+func (w *resyncBitmap) add(disk int, off, length int64) (added int64, err error) {
 	first, last := off/chunkSize, (off+length-1)/chunkSize
 	from, to := int(first/64), int(last/64)+1
 	return w.or(disk, from, to, func(word int) uint64 {
@@ -76,7 +76,7 @@ func (w *work) add(disk int, off, length int64) (added int64, err error) {
 }
 
 // or sets the bits returned by bitsOf in words [from, to) of a disk.
-func (w *work) or(disk, from, to int, bitsOf func(word int) uint64) (added int64, err error) {
+func (w *resyncBitmap) or(disk, from, to int, bitsOf func(word int) uint64) (added int64, err error) {
 	d := &w.disks[disk]
 	for word := from; word < to; word++ {
 		set := bitsOf(word) & d.mask(word)
@@ -90,15 +90,15 @@ func (w *work) or(disk, from, to int, bitsOf func(word int) uint64) (added int64
 			added += d.bytesOf(word, fresh)
 		}
 	}
-	w.left += added
-	if added == 0 && !w.file.stays() {
+	w.dirtyBytes += added
+	if added == 0 && !w.file.isStale() {
 		return 0, nil
 	}
-	return added, w.file.keep(disk, d.dirty, from, to)
+	return added, w.file.store(disk, d.dirty, from, to)
 }
 
 // addAll marks every chunk dirty.
-func (w *work) addAll() (err error) {
+func (w *resyncBitmap) addAll() (err error) {
 	for i := range w.disks {
 		_, failed := w.or(i, 0, len(w.disks[i].todo), func(int) uint64 { return ^uint64(0) })
 		if failed != nil {
@@ -110,7 +110,7 @@ func (w *work) addAll() (err error) {
 
 // skip clears complete chunks without comparing them, and returns their size in bytes. No batch may
 // be active.
-func (w *work) skip(disk int, s span) (skipped int64) {
+func (w *resyncBitmap) skip(disk int, s span) (skipped int64) {
 	d := &w.disks[disk]
 	first, end := s.from/chunkSize, chunksOf(s.to)
 	for at := first; at < end; {
@@ -122,13 +122,13 @@ func (w *work) skip(disk int, s span) (skipped int64) {
 		skipped += d.bytesOf(word, set)
 		at += count
 	}
-	w.left -= skipped
-	_ = w.file.keep(disk, d.dirty, int(first/64), int((end+63)/64)) // stale dirty bits are harmless
+	w.dirtyBytes -= skipped
+	_ = w.file.store(disk, d.dirty, int(first/64), int((end+63)/64)) // stale dirty bits are harmless
 	return skipped
 }
 
 // dirtyBytesIn returns the number of dirty bytes in a range, which must be aligned to 64 chunks.
-func (w *work) within(disk int, off, length int64) (sum int64) {
+func (w *resyncBitmap) dirtyBytesIn(disk int, off, length int64) (sum int64) {
 	d := &w.disks[disk]
 	for word := int(off / chunkSize / 64); word < min(len(d.dirty), int((off+length)/chunkSize/64)); word++ {
 		sum += d.bytesOf(word, d.dirty[word])
@@ -137,9 +137,9 @@ func (w *work) within(disk int, off, length int64) (sum int64) {
 }
 
 // hasWholeDisk reports whether every chunk of some disk may differ.
-func (w *work) hasWholeDisk() bool {
+func (w *resyncBitmap) hasWholeDisk() bool {
 	for i, d := range w.disks {
-		if w.left >= d.size && w.within(i, 0, int64(len(d.dirty))*64*chunkSize) == d.size {
+		if w.dirtyBytes >= d.size && w.dirtyBytesIn(i, 0, int64(len(d.dirty))*64*chunkSize) == d.size {
 			return true
 		}
 	}
@@ -148,7 +148,7 @@ func (w *work) hasWholeDisk() bool {
 
 // take dequeues a batch of consecutive chunks. The batch stays active until done or requeue is
 // called.
-func (w *work) take() (disk int, off, length int64, ok bool) {
+func (w *resyncBitmap) take() (disk int, off, length int64, ok bool) {
 	if w.todo == 0 {
 		return 0, 0, 0, false
 	}
@@ -173,7 +173,7 @@ func (w *work) take() (disk int, off, length int64, ok bool) {
 
 // extend dequeues the complete chunks in [from, to) that follow an active batch, stopping at the
 // first chunk that is not queued. It returns the number of bytes that the batch gains.
-func (w *work) widen(disk int, from, to int64) (more int64) {
+func (w *resyncBitmap) extend(disk int, from, to int64) (more int64) {
 	d := &w.disks[disk]
 	for at := from; at+chunkSize <= to; at += chunkSize {
 		word, bit := at/chunkSize/64, uint64(1)<<(at/chunkSize%64)
@@ -189,7 +189,7 @@ func (w *work) widen(disk int, from, to int64) (more int64) {
 
 // done clears the chunks of a batch that now matches the replica. Chunks that were queued again
 // meanwhile, or that overlap the other active batches, stay dirty.
-func (w *work) done(disk int, off, length int64, others []span) {
+func (w *resyncBitmap) done(disk int, off, length int64, others []span) {
 	w.active--
 	d := &w.disks[disk]
 	first, last := int(off/chunkSize/64), int((off+length-1)/chunkSize/64)
@@ -208,16 +208,16 @@ func (w *work) done(disk int, off, length int64, others []span) {
 		}
 		equal &= d.dirty[word]
 		d.dirty[word] &^= equal
-		w.left -= d.bytesOf(word, equal)
+		w.dirtyBytes -= d.bytesOf(word, equal)
 	}
 	// Stale dirty bits in the file only cost the next agent some extra comparisons.
-	_ = w.file.keep(disk, d.dirty, first, last+1)
+	_ = w.file.store(disk, d.dirty, first, last+1)
 }
 
 // requeue puts a failed batch back into the queue.
-func (w *work) failed(disk int, off, length int64) {
+func (w *resyncBitmap) requeue(disk int, off, length int64) {
 	w.active--
 	_, _ = w.add(disk, off, length) // the dirty map still has these chunks
 }
 
-func (w *work) finished() bool { return w.todo == 0 && w.active == 0 }
+func (w *resyncBitmap) isClean() bool { return w.todo == 0 && w.active == 0 }

@@ -22,7 +22,7 @@ func poolOf(size int) *sync.Pool {
 	return &pools[shift-smallestShift]
 }
 
-func takeBuffer(size int) []byte {
+func getBuffer(size int) []byte {
 	if size == 0 {
 		return nil
 	}
@@ -30,13 +30,13 @@ func takeBuffer(size int) []byte {
 	if pool == nil {
 		return make([]byte, size)
 	}
-	if kept, ok := pool.Get().(*[]byte); ok {
-		return (*kept)[:size]
+	if pooled, ok := pool.Get().(*[]byte); ok {
+		return (*pooled)[:size]
 	}
 	return make([]byte, size, 1<<max(bits.Len(uint(size-1)), smallestShift))
 }
 
-func giveBuffer(buf []byte) {
+func putBuffer(buf []byte) {
 	if cap(buf) == 0 {
 		return
 	}

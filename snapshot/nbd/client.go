@@ -15,19 +15,19 @@ import (
 
 // Client reads and trims an NBD export. It is safe for concurrent use.
 type Client struct {
-	conn       net.Conn
-	size       int64
-	flags      uint16
-	structured bool
-	context    string // metadata context that Extents queries
-	meta       uint32 // the server's ID for metaContext
-	hasMeta    bool
+	conn        net.Conn
+	size        int64
+	flags       uint16
+	structured  bool
+	metaContext string // metadata context that Extents queries
+	metaID      uint32 // the server's ID for metaContext
+	hasMeta     bool
 
-	writing sync.Mutex // serializes requests on conn
+	writeMu sync.Mutex // serializes requests on conn
 
 	mu      sync.Mutex
 	next    uint64
-	waiting map[uint64]*call
+	pending map[uint64]*call
 	err     error
 	done    chan struct{}
 }
@@ -50,7 +50,7 @@ type Extent struct {
 // Dial connects to an export on a Unix socket. ctx applies only to the handshake. The export's size
 // is read once, during the handshake.
 func Dial(ctx context.Context, socket, export string) (*Client, error) {
-	return dial(ctx, socket, export, allocation)
+	return dial(ctx, socket, export, baseAllocation)
 }
 
 // DialBitmap is like Dial for a QEMU export with the named dirty bitmap. Extents then reports clean
@@ -64,14 +64,14 @@ func DialBitmap(ctx context.Context, socket, export, bitmap string) (*Client, er
 }
 
 // baseAllocation is the metadata context that reports which ranges read as zeroes.
-const allocation = "base:allocation"
+const baseAllocation = "base:allocation"
 
-func dial(ctx context.Context, socket, export, about string) (*Client, error) {
+func dial(ctx context.Context, socket, export, metaContext string) (*Client, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", socket)
 	if err != nil {
 		return nil, fmt.Errorf("connect to nbd export %q: %w", export, err)
 	}
-	c, err := newClient(ctx, conn, export, about)
+	c, err := newClient(ctx, conn, export, metaContext)
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connect to nbd export %q on %s: %w", export, socket, err)
@@ -79,8 +79,8 @@ func dial(ctx context.Context, socket, export, about string) (*Client, error) {
 	return c, nil
 }
 
-func newClient(ctx context.Context, conn net.Conn, export, about string) (*Client, error) {
-	deadline := time.Now().Add(negotiationTime)
+func newClient(ctx context.Context, conn net.Conn, export, metaContext string) (*Client, error) {
+	deadline := time.Now().Add(handshakeTimeout)
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
 	}
@@ -89,7 +89,7 @@ func newClient(ctx context.Context, conn net.Conn, export, about string) (*Clien
 	}
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	c := &Client{conn: conn, context: about, waiting: map[uint64]*call{}, done: make(chan struct{})}
+	c := &Client{conn: conn, metaContext: metaContext, pending: map[uint64]*call{}, done: make(chan struct{})}
 	if err := c.negotiate(export); err != nil {
 		return nil, err
 	}
@@ -106,10 +106,10 @@ func (c *Client) Size() int64 { return c.size }
 // Close sends NBD_CMD_DISC and closes the connection. Calls in flight fail with errClosed. Close
 // returns after the receive goroutine has exited.
 func (c *Client) Close() error {
-	c.writing.Lock()
+	c.writeMu.Lock()
 	_ = c.conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	_, _ = c.conn.Write(request{kind: cmdDisc}.append(nil))
-	c.writing.Unlock()
+	c.writeMu.Unlock()
 	err := c.conn.Close()
 	<-c.done
 	return err
@@ -158,12 +158,12 @@ func (c *Client) do(r request, waiter *call) (*call, error) {
 	}
 	c.next++
 	r.handle = c.next
-	c.waiting[r.handle] = waiter
+	c.pending[r.handle] = waiter
 	c.mu.Unlock()
 
-	c.writing.Lock()
+	c.writeMu.Lock()
 	_, err := c.conn.Write(r.append(make([]byte, 0, requestSize)))
-	c.writing.Unlock()
+	c.writeMu.Unlock()
 	if err != nil {
 		c.conn.Close() // receive then fails all calls, including this one
 	}
@@ -185,22 +185,22 @@ func (c *Client) receive() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.err = err
-	for handle, waiter := range c.waiting {
-		delete(c.waiting, handle)
+	for handle, waiter := range c.pending {
+		delete(c.pending, handle)
 		waiter.result <- err
 	}
 }
 
 // lookupCall returns the pending call for a handle. If last is set, it also removes the call.
-func (c *Client) find(handle uint64, last bool) (*call, error) {
+func (c *Client) lookupCall(handle uint64, last bool) (*call, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	waiter := c.waiting[handle]
+	waiter := c.pending[handle]
 	if waiter == nil {
 		return nil, fmt.Errorf("answer to unknown request %d: %w", handle, errProtocol)
 	}
 	if last {
-		delete(c.waiting, handle)
+		delete(c.pending, handle)
 	}
 	return waiter, nil
 }
@@ -227,12 +227,12 @@ func (c *Client) receiveOne(in *bufio.Reader) error {
 	return fmt.Errorf("reply magic %#x: %w", head[:4], errProtocol)
 }
 
-func (c *Client) simpleReply(in io.Reader, number uint32, handle uint64) error {
-	waiter, err := c.find(handle, false)
+func (c *Client) simpleReply(in io.Reader, errCode uint32, handle uint64) error {
+	waiter, err := c.lookupCall(handle, false)
 	if err != nil {
 		return err
 	}
-	if number == 0 {
+	if errCode == 0 {
 		if c.structured && waiter.buf != nil {
 			return fmt.Errorf("simple reply to a read: %w", errProtocol)
 		}
@@ -240,9 +240,9 @@ func (c *Client) simpleReply(in io.Reader, number uint32, handle uint64) error {
 			return err
 		}
 	} else {
-		waiter.err = syscall.Errno(number)
+		waiter.err = syscall.Errno(errCode)
 	}
-	if _, err := c.find(handle, true); err != nil {
+	if _, err := c.lookupCall(handle, true); err != nil {
 		return err
 	}
 	waiter.result <- waiter.err

@@ -11,42 +11,42 @@ import (
 )
 
 // memDevice is an in-memory Device that counts its requests.
-type memory struct {
-	mu      sync.Mutex
-	bytes   []byte
-	flushes int
-	trims   int
-	zeroes  int
-	fail    error
-	gate    chan struct{} // if set, each write waits for one token
-	atGate  int           // writes that reached the gate
-	through int           // writes that passed the gate
-	beside  bool          // two writes were at the gate at once
+type memDevice struct {
+	mu         sync.Mutex
+	bytes      []byte
+	flushes    int
+	trims      int
+	zeroes     int
+	fail       error
+	gate       chan struct{} // if set, each write waits for one token
+	atGate     int           // writes that reached the gate
+	passedGate int           // writes that passed the gate
+	overlapped bool          // two writes were at the gate at once
 }
 
-func (m *memory) Size() int64 { return int64(len(m.bytes)) }
+func (m *memDevice) Size() int64 { return int64(len(m.bytes)) }
 
-func (m *memory) ReadAt(p []byte, off int64) (int, error) {
+func (m *memDevice) ReadAt(p []byte, off int64) (int, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return copy(p, m.bytes[off:]), m.fail
 }
 
-func (m *memory) WriteAt(p []byte, off int64) (int, error) {
+func (m *memDevice) WriteAt(p []byte, off int64) (int, error) {
 	if m.gate != nil {
 		m.mu.Lock()
-		m.beside = m.beside || m.atGate > m.through
+		m.overlapped = m.overlapped || m.atGate > m.passedGate
 		m.atGate++
 		m.mu.Unlock()
 		<-m.gate
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.through++
+	m.passedGate++
 	return copy(m.bytes[off:], p), m.fail
 }
 
-func (m *memory) Discard(off, length int64, zero bool) error {
+func (m *memDevice) Discard(off, length int64, zero bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !zero {
@@ -58,7 +58,7 @@ func (m *memory) Discard(off, length int64, zero bool) error {
 	return m.fail
 }
 
-func (m *memory) Flush() error {
+func (m *memDevice) Flush() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.flushes++
@@ -66,13 +66,13 @@ func (m *memory) Flush() error {
 }
 
 // locked calls check with the device's mutex held.
-func (m *memory) look(check func() bool) bool {
+func (m *memDevice) locked(check func() bool) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return check()
 }
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 // serve serves the exports on a Unix socket until the test ends, and returns the socket's path.
 func serve(t testing.TB, exports map[string]Export) string {
@@ -84,7 +84,7 @@ func serve(t testing.TB, exports map[string]Export) string {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- NewServer(exports, quiet()).Serve(ctx, listener) }()
+	go func() { done <- NewServer(exports, discardLogger()).Serve(ctx, listener) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {

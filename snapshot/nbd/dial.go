@@ -20,8 +20,8 @@ func (c *Client) negotiate(export string) error {
 	if flags&flagFixedNewstyle == 0 {
 		return fmt.Errorf("nbd handshake: server flags %#x: %w", flags, errProtocol)
 	}
-	answer := uint32(flagFixedNewstyle) | uint32(flags&flagNoZeroes)
-	if _, err := c.conn.Write(binary.BigEndian.AppendUint32(nil, answer)); err != nil {
+	clientFlags := uint32(flagFixedNewstyle) | uint32(flags&flagNoZeroes)
+	if _, err := c.conn.Write(binary.BigEndian.AppendUint32(nil, clientFlags)); err != nil {
 		return fmt.Errorf("nbd handshake: %w", err)
 	}
 	kind, _, err := c.option(optStructured, nil, nil)
@@ -29,7 +29,7 @@ func (c *Client) negotiate(export string) error {
 		return err
 	}
 	if c.structured = kind == repAck; c.structured {
-		if err := c.askAllocation(export); err != nil {
+		if err := c.setMetaContext(export); err != nil {
 			return err
 		}
 	}
@@ -37,8 +37,8 @@ func (c *Client) negotiate(export string) error {
 }
 
 // setMetaContext selects the metadata context for Extents, if the server supports it.
-func (c *Client) askAllocation(export string) error {
-	query := c.context
+func (c *Client) setMetaContext(export string) error {
+	query := c.metaContext
 	body := binary.BigEndian.AppendUint32(nil, uint32(len(export)))
 	body = append(body, export...)
 	body = binary.BigEndian.AppendUint32(body, 1)
@@ -46,7 +46,7 @@ func (c *Client) askAllocation(export string) error {
 	body = append(body, query...)
 	_, _, err := c.option(optSetMeta, body, func(kind uint32, reply []byte) error {
 		if kind == repMeta && len(reply) >= 4 && string(reply[4:]) == query {
-			c.meta, c.hasMeta = binary.BigEndian.Uint32(reply), true
+			c.metaID, c.hasMeta = binary.BigEndian.Uint32(reply), true
 		}
 		return nil
 	})
@@ -54,13 +54,13 @@ func (c *Client) askAllocation(export string) error {
 }
 
 func (c *Client) open(export string) error {
-	known := false
+	gotSize := false
 	body := infoRequest{name: export, infos: []uint16{infoBlockSize}}.append(nil)
 	kind, text, err := c.option(optGo, body, func(kind uint32, reply []byte) error {
 		if kind == repInfo && len(reply) >= 12 && binary.BigEndian.Uint16(reply) == infoExport {
 			c.size = int64(binary.BigEndian.Uint64(reply[2:]))
 			c.flags = binary.BigEndian.Uint16(reply[10:])
-			known = true
+			gotSize = true
 		}
 		return nil
 	})
@@ -71,7 +71,7 @@ func (c *Client) open(export string) error {
 		return fmt.Errorf("%w: %s", errNoExport, text)
 	case kind != repAck:
 		return fmt.Errorf("server refused the export (%#x): %s", kind, text)
-	case !known || c.size < 0:
+	case !gotSize || c.size < 0:
 		return fmt.Errorf("nbd handshake: no export size: %w", errProtocol)
 	}
 	return nil

@@ -50,7 +50,7 @@ func FuzzServer(f *testing.F) {
 	f.Add(append(append(bytes.Clone(hello), option(optList, nil)...), option(optStartTLS, nil)...))
 	f.Add(append(bytes.Clone(hello), option(optExportName, []byte("d"))...))
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		server := NewServer(map[string]Export{"d": {Device: &memory{bytes: make([]byte, 8192)}}}, quiet())
+		server := NewServer(map[string]Export{"d": {Device: &memDevice{bytes: make([]byte, 8192)}}}, discardLogger())
 		ours, theirs := net.Pipe()
 		done := make(chan struct{})
 		go func() {
@@ -77,9 +77,9 @@ func FuzzClient(f *testing.F) {
 		return append([]byte{0, 3, 0xe8, 0x89, 4, 0x55, 0x65, 0xa9}, 0, 0, 0, option, 0, 0, 0, 1, 0, 0, 0, 0)
 	}
 	info := append([]byte{0, 3, 0xe8, 0x89, 4, 0x55, 0x65, 0xa9}, 0, 0, 0, optGo, 0, 0, 0, 3, 0, 0, 0, 12, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0, 1)
-	talk := bytes.Join([][]byte{greeting, ack(optStructured), ack(optSetMeta), info, ack(optGo)}, nil)
-	f.Add(talk)
-	f.Add(append(bytes.Clone(talk), 0x66, 0x8e, 0x33, 0xef, 0, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 16))
+	handshake := bytes.Join([][]byte{greeting, ack(optStructured), ack(optSetMeta), info, ack(optGo)}, nil)
+	f.Add(handshake)
+	f.Add(append(bytes.Clone(handshake), 0x66, 0x8e, 0x33, 0xef, 0, 1, 0, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 16))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		ours, theirs := net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, theirs) }()
@@ -87,7 +87,7 @@ func FuzzClient(f *testing.F) {
 			_, _ = theirs.Write(raw)
 			theirs.Close()
 		}()
-		client, err := newClient(t.Context(), ours, "d", allocation)
+		client, err := newClient(t.Context(), ours, "d", baseAllocation)
 		if err != nil {
 			ours.Close()
 			return

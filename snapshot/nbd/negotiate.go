@@ -10,15 +10,15 @@ import (
 )
 
 // handshakeTimeout limits the duration of the handshake.
-const negotiationTime = 10 * time.Second
+const handshakeTimeout = 10 * time.Second
 
 // maxOptions limits the number of options that a client may send in one handshake.
 const maxOptions = 64
 
 // negotiate performs the server handshake and records the client's extensions in agreed. It returns
 // a nil export and no error if the client disconnects cleanly.
-func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*served, error) {
-	if err := conn.SetDeadline(time.Now().Add(negotiationTime)); err != nil {
+func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*exportState, error) {
+	if err := conn.SetDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return nil, fmt.Errorf("nbd handshake: %w", err)
 	}
 	hello := binary.BigEndian.AppendUint64(nil, magicInit)
@@ -43,7 +43,7 @@ func (s *Server) negotiate(conn net.Conn, agreed *extensions) (*served, error) {
 		if err != nil {
 			return nil, err
 		}
-		export, done, err := s.answer(conn, option, body, flags&flagNoZeroes != 0, agreed)
+		export, done, err := s.handleOption(conn, option, body, flags&flagNoZeroes != 0, agreed)
 		if err != nil || done {
 			if err == nil {
 				err = conn.SetDeadline(time.Time{})
@@ -77,7 +77,7 @@ func readOption(from io.Reader) (option uint32, body []byte, err error) {
 }
 
 // handleOption replies to one option. done reports that the handshake is over.
-func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool, agreed *extensions) (export *served, done bool, err error) {
+func (s *Server) handleOption(to io.Writer, option uint32, body []byte, noZeroes bool, agreed *extensions) (export *exportState, done bool, err error) {
 	switch option {
 	case optGo, optInfo:
 		info, err := parseInfoRequest(body)
@@ -88,7 +88,7 @@ func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool,
 		if export == nil {
 			return nil, false, reply(to, option, repErrUnknown, []byte("no export "+info.name))
 		}
-		if err := describe(to, option, export); err != nil {
+		if err := sendExportInfo(to, option, export); err != nil {
 			return nil, false, err
 		}
 		if option == optInfo {
@@ -116,7 +116,7 @@ func (s *Server) answer(to io.Writer, option uint32, body []byte, noZeroes bool,
 		return nil, false, s.list(to, body)
 	case optStructured, optListMeta, optSetMeta:
 		if s.sparse {
-			return nil, false, s.extend(to, option, body, agreed)
+			return nil, false, s.handleExtension(to, option, body, agreed)
 		}
 	}
 	return nil, false, reply(to, option, repErrUnsup, nil)
@@ -141,7 +141,7 @@ func (s *Server) list(to io.Writer, body []byte) error {
 }
 
 // sendExportInfo sends the export's size, transmission flags and block sizes, followed by the ack.
-func describe(to io.Writer, option uint32, export *served) error {
+func sendExportInfo(to io.Writer, option uint32, export *exportState) error {
 	info := binary.BigEndian.AppendUint16(nil, infoExport)
 	info = binary.BigEndian.AppendUint64(info, uint64(export.Device.Size()))
 	info = binary.BigEndian.AppendUint16(info, export.flags())
@@ -158,7 +158,7 @@ func describe(to io.Writer, option uint32, export *served) error {
 	return reply(to, option, repAck, nil)
 }
 
-func (e *served) flags() uint16 {
+func (e *exportState) flags() uint16 {
 	flags := uint16(transHasFlags | transFlush | transFUA)
 	if e.ReadOnly {
 		return flags | transReadOnly

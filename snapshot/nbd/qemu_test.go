@@ -24,9 +24,9 @@ func run(t *testing.T, name string, args ...string) string {
 
 // TestQemuAsClient checks the server against qemu-io, qemu-img and qemu-nbd.
 func TestQemuAsClient(t *testing.T) {
-	disk := &memory{bytes: make([]byte, 16<<20)}
+	disk := &memDevice{bytes: make([]byte, 16<<20)}
 	uri := func(path string) string { return "nbd+unix:///d?socket=" + path }
-	path := serve(t, map[string]Export{"d": {Device: disk}, "e": {Device: &memory{bytes: make([]byte, 513)}}})
+	path := serve(t, map[string]Export{"d": {Device: disk}, "e": {Device: &memDevice{bytes: make([]byte, 513)}}})
 	out := run(t, "qemu-io", "-f", "raw", "-t", "none", "--discard=unmap",
 		"-c", "write -P 0x5a 0 64k", "-c", "write -f -P 0x11 1000448 3584", "-c", "write -z -u 4k 4k",
 		"-c", "aio_write -P 0x77 2M 1M", "-c", "aio_write -P 0x78 4M 1M", "-c", "aio_flush", "-c", "discard 8M 1M", "-c", "flush",
@@ -69,13 +69,13 @@ func qemuExport(t *testing.T, file string) string {
 		_ = server.Process.Kill()
 		_ = server.Wait()
 	})
-	waitFor(t, func() bool { return listens(socket) })
+	waitFor(t, func() bool { return isListening(socket) })
 	return socket
 }
 
 // isListening checks /proc/net/unix, because a probe connection would count as a client of
 // qemu-nbd. The socket file exists before the server listens, so its presence proves nothing.
-func listens(socket string) bool {
+func isListening(socket string) bool {
 	data, err := os.ReadFile("/proc/net/unix")
 	if err != nil {
 		return false

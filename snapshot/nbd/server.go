@@ -41,13 +41,13 @@ type Export struct {
 // Server serves exports by name. It may serve several listeners.
 type Server struct {
 	log     *slog.Logger
-	exports map[string]*served
+	exports map[string]*exportState
 	sparse  bool // every Device implements Sparse
 }
 
-type served struct {
+type exportState struct {
 	Export
-	turn sync.Mutex // held by the active connection of an exclusive export
+	exclusive sync.Mutex // held by the active connection of an exclusive export
 
 	mu      sync.Mutex
 	current net.Conn
@@ -55,9 +55,9 @@ type served struct {
 
 // NewServer returns a server for the given exports.
 func NewServer(exports map[string]Export, log *slog.Logger) *Server {
-	s := &Server{log: log, exports: make(map[string]*served, len(exports)), sparse: true}
+	s := &Server{log: log, exports: make(map[string]*exportState, len(exports)), sparse: true}
 	for name, export := range exports {
-		s.exports[name] = &served{Export: export}
+		s.exports[name] = &exportState{Export: export}
 		if _, ok := export.Device.(Sparse); !ok {
 			s.sparse = false
 		}
@@ -112,8 +112,8 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 		return err
 	}
 	if export.Exclusive {
-		export.enter(conn)
-		defer export.leave(conn)
+		export.acquire(conn)
+		defer export.release(conn)
 	}
 	if export.Connected != nil {
 		export.Connected()
@@ -123,21 +123,21 @@ func (s *Server) ServeConn(ctx context.Context, conn net.Conn) error {
 
 // acquire closes the export's current connection and waits for exclusive access. If several
 // connections wait, all but the newest are already closed when they get access.
-func (e *served) enter(conn net.Conn) {
+func (e *exportState) acquire(conn net.Conn) {
 	e.mu.Lock()
 	if e.current != nil {
 		e.current.Close()
 	}
 	e.current = conn
 	e.mu.Unlock()
-	e.turn.Lock()
+	e.exclusive.Lock()
 }
 
-func (e *served) leave(conn net.Conn) {
+func (e *exportState) release(conn net.Conn) {
 	e.mu.Lock()
 	if e.current == conn {
 		e.current = nil
 	}
 	e.mu.Unlock()
-	e.turn.Unlock()
+	e.exclusive.Unlock()
 }

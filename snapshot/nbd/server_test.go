@@ -14,7 +14,7 @@ import (
 )
 
 // openExport enters the transmission phase on export "d".
-func enter(t *testing.T, conn net.Conn) {
+func openExport(t *testing.T, conn net.Conn) {
 	t.Helper()
 	client := &Client{conn: conn}
 	if err := client.open("d"); err != nil {
@@ -22,14 +22,14 @@ func enter(t *testing.T, conn net.Conn) {
 	}
 }
 
-func ask(t *testing.T, conn net.Conn, r request, payload []byte) {
+func sendRequest(t *testing.T, conn net.Conn, r request, payload []byte) {
 	t.Helper()
 	if _, err := conn.Write(append(r.append(nil), payload...)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func answerTo(t *testing.T, conn net.Conn, data int) (handle uint64, number uint32, body []byte) {
+func readSimpleReply(t *testing.T, conn net.Conn, data int) (handle uint64, errCode uint32, body []byte) {
 	t.Helper()
 	raw := make([]byte, 16)
 	if _, err := io.ReadFull(conn, raw); err != nil {
@@ -46,40 +46,40 @@ func answerTo(t *testing.T, conn net.Conn, data int) (handle uint64, number uint
 }
 
 func TestRequestsReachTheDevice(t *testing.T) {
-	disk := &memory{bytes: make([]byte, 1<<20)}
+	disk := &memDevice{bytes: make([]byte, 1<<20)}
 	conn := session(t, serve(t, map[string]Export{"d": {Device: disk}}))
-	enter(t, conn)
+	openExport(t, conn)
 	data := pattern(5000, 1)
-	ask(t, conn, request{kind: cmdWrite, flags: cmdFlagFUA, handle: 1, offset: 777, length: 5000}, data)
-	if handle, number, _ := answerTo(t, conn, 0); handle != 1 || number != 0 {
-		t.Fatalf("write: handle %d, error %d", handle, number)
+	sendRequest(t, conn, request{kind: cmdWrite, flags: cmdFlagFUA, handle: 1, offset: 777, length: 5000}, data)
+	if handle, errCode, _ := readSimpleReply(t, conn, 0); handle != 1 || errCode != 0 {
+		t.Fatalf("write: handle %d, error %d", handle, errCode)
 	}
-	if !disk.look(func() bool { return disk.flushes == 1 && bytes.Equal(disk.bytes[777:5777], data) }) {
+	if !disk.locked(func() bool { return disk.flushes == 1 && bytes.Equal(disk.bytes[777:5777], data) }) {
 		t.Fatal("a FUA write was not stored or not flushed")
 	}
-	ask(t, conn, request{kind: cmdRead, handle: 2, offset: 777, length: 5000}, nil)
-	if _, number, got := answerTo(t, conn, 5000); number != 0 || !bytes.Equal(got, data) {
-		t.Fatalf("read: error %d", number)
+	sendRequest(t, conn, request{kind: cmdRead, handle: 2, offset: 777, length: 5000}, nil)
+	if _, errCode, got := readSimpleReply(t, conn, 5000); errCode != 0 || !bytes.Equal(got, data) {
+		t.Fatalf("read: error %d", errCode)
 	}
-	ask(t, conn, request{kind: cmdWriteZeroes, flags: cmdFlagNoHole | cmdFlagFastZero, handle: 3, offset: 778, length: 10}, nil)
-	answerTo(t, conn, 0)
-	if !disk.look(func() bool {
+	sendRequest(t, conn, request{kind: cmdWriteZeroes, flags: cmdFlagNoHole | cmdFlagFastZero, handle: 3, offset: 778, length: 10}, nil)
+	readSimpleReply(t, conn, 0)
+	if !disk.locked(func() bool {
 		return bytes.Equal(disk.bytes[778:788], make([]byte, 10)) && disk.bytes[777] == data[0] && disk.bytes[788] == data[11]
 	}) {
 		t.Fatal("zeroes landed elsewhere")
 	}
-	ask(t, conn, request{kind: cmdTrim, handle: 4, offset: 0, length: 4096}, nil)
-	answerTo(t, conn, 0)
-	ask(t, conn, request{kind: cmdFlush, handle: 5}, nil)
-	answerTo(t, conn, 0)
-	if !disk.look(func() bool { return disk.trims == 1 && disk.flushes == 2 }) {
+	sendRequest(t, conn, request{kind: cmdTrim, handle: 4, offset: 0, length: 4096}, nil)
+	readSimpleReply(t, conn, 0)
+	sendRequest(t, conn, request{kind: cmdFlush, handle: 5}, nil)
+	readSimpleReply(t, conn, 0)
+	if !disk.locked(func() bool { return disk.trims == 1 && disk.flushes == 2 }) {
 		t.Fatal("TRIM or FLUSH did not arrive")
 	}
 }
 
-func TestBadRequestsAreRefusedAndTheConnectionGoesOn(t *testing.T) {
+func TestBadRequestsKeepConnectionOpen(t *testing.T) {
 	const size = 1 << 20
-	disk := &memory{bytes: make([]byte, size)}
+	disk := &memDevice{bytes: make([]byte, size)}
 	path := serve(t, map[string]Export{"d": {Device: disk}})
 	for _, c := range []struct {
 		name    string
@@ -99,14 +99,14 @@ func TestBadRequestsAreRefusedAndTheConnectionGoesOn(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			conn := session(t, path)
-			enter(t, conn)
-			ask(t, conn, c.r, make([]byte, c.payload))
-			if _, number, _ := answerTo(t, conn, 0); syscall.Errno(number) != c.want {
-				t.Errorf("answer %v, want %v", syscall.Errno(number), c.want)
+			openExport(t, conn)
+			sendRequest(t, conn, c.r, make([]byte, c.payload))
+			if _, errCode, _ := readSimpleReply(t, conn, 0); syscall.Errno(errCode) != c.want {
+				t.Errorf("answer %v, want %v", syscall.Errno(errCode), c.want)
 			}
-			ask(t, conn, request{kind: cmdRead, handle: 9, length: 1}, nil)
-			if handle, number, _ := answerTo(t, conn, 1); handle != 9 || number != 0 {
-				t.Errorf("next request: handle %d, error %d", handle, number)
+			sendRequest(t, conn, request{kind: cmdRead, handle: 9, length: 1}, nil)
+			if handle, errCode, _ := readSimpleReply(t, conn, 1); handle != 9 || errCode != 0 {
+				t.Errorf("next request: handle %d, error %d", handle, errCode)
 			}
 		})
 	}
@@ -127,20 +127,20 @@ func TestDeviceErrorsKeepTheirMeaning(t *testing.T) {
 }
 
 func TestReadOnlyRefusesWrites(t *testing.T) {
-	disk := &memory{bytes: make([]byte, 4096)}
+	disk := &memDevice{bytes: make([]byte, 4096)}
 	conn := session(t, serve(t, map[string]Export{"d": {Device: disk, ReadOnly: true}}))
-	enter(t, conn)
-	ask(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
-	if _, number, _ := answerTo(t, conn, 0); syscall.Errno(number) != syscall.EPERM || !disk.look(func() bool { return disk.bytes[0] == 0 }) {
-		t.Fatalf("answer %v, or it was written", syscall.Errno(number))
+	openExport(t, conn)
+	sendRequest(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
+	if _, errCode, _ := readSimpleReply(t, conn, 0); syscall.Errno(errCode) != syscall.EPERM || !disk.locked(func() bool { return disk.bytes[0] == 0 }) {
+		t.Fatalf("answer %v, or it was written", syscall.Errno(errCode))
 	}
 }
 
-func TestHangupGivesNoAnswer(t *testing.T) {
-	disk := &memory{bytes: make([]byte, 4096), fail: ErrHangup}
+func TestHangupSendsNoReply(t *testing.T) {
+	disk := &memDevice{bytes: make([]byte, 4096), fail: ErrHangup}
 	conn := session(t, serve(t, map[string]Export{"d": {Device: disk}}))
-	enter(t, conn)
-	ask(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
+	openExport(t, conn)
+	sendRequest(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
 	if n, err := conn.Read(make([]byte, 16)); n != 0 || err == nil {
 		t.Fatalf("read %d bytes, %v; want the end of the connection", n, err)
 	}
@@ -148,19 +148,19 @@ func TestHangupGivesNoAnswer(t *testing.T) {
 
 // TestExclusiveWaitsForPreviousConnection checks that a write of a closed connection completes
 // before the next connection's first write.
-func TestExclusiveWaitsForTheOneBefore(t *testing.T) {
-	disk := &memory{bytes: make([]byte, 4096), gate: make(chan struct{}, 2)}
+func TestExclusiveWaitsForPreviousConnection(t *testing.T) {
+	disk := &memDevice{bytes: make([]byte, 4096), gate: make(chan struct{}, 2)}
 	path := serve(t, map[string]Export{"d": {Device: disk, Exclusive: true}})
 	first := session(t, path)
-	enter(t, first)
-	ask(t, first, request{kind: cmdWrite, length: 3}, []byte("old"))
-	waitFor(t, func() bool { return disk.look(func() bool { return disk.atGate == 1 }) })
+	openExport(t, first)
+	sendRequest(t, first, request{kind: cmdWrite, length: 3}, []byte("old"))
+	waitFor(t, func() bool { return disk.locked(func() bool { return disk.atGate == 1 }) })
 	second := session(t, path)
-	enter(t, second)
+	openExport(t, second)
 	if _, err := first.Read(make([]byte, 1)); err == nil {
 		t.Fatal("the first connection was answered")
 	}
-	ask(t, second, request{kind: cmdWrite, length: 3}, []byte("new"))
+	sendRequest(t, second, request{kind: cmdWrite, length: 3}, []byte("new"))
 	// Allow time for a bug to show. The device records any write that arrives before the first
 	// completes.
 	if err := second.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
@@ -174,9 +174,9 @@ func TestExclusiveWaitsForTheOneBefore(t *testing.T) {
 	}
 	disk.gate <- struct{}{}
 	disk.gate <- struct{}{}
-	answerTo(t, second, 0)
-	if !disk.look(func() bool { return string(disk.bytes[:3]) == "new" && !disk.beside }) {
-		t.Fatalf("disk has %q, the writes were at it beside each other: %t", disk.bytes[:3], disk.beside)
+	readSimpleReply(t, second, 0)
+	if !disk.locked(func() bool { return string(disk.bytes[:3]) == "new" && !disk.overlapped }) {
+		t.Fatalf("disk has %q, the writes were at it beside each other: %t", disk.bytes[:3], disk.overlapped)
 	}
 }
 
@@ -195,7 +195,7 @@ func waitFor(t *testing.T, done func() bool) {
 }
 
 func TestClientReadsBackFromOurServer(t *testing.T) {
-	disk := &memory{bytes: pattern(3<<20+17, 5)}
+	disk := &memDevice{bytes: pattern(3<<20+17, 5)}
 	path := serve(t, map[string]Export{"d": {Device: disk}})
 	client, err := Dial(context.Background(), path, "d")
 	if err != nil {

@@ -32,11 +32,11 @@ const (
 // extensions are the protocol extensions that one client has negotiated.
 type extensions struct {
 	structured bool
-	allocation *served // the export for which base:allocation is selected, or nil
+	allocation *exportState // the export for which base:allocation is selected, or nil
 }
 
 // handleExtension replies to the options for structured replies and metadata contexts.
-func (s *Server) extend(to io.Writer, option uint32, body []byte, agreed *extensions) error {
+func (s *Server) handleExtension(to io.Writer, option uint32, body []byte, agreed *extensions) error {
 	if option == optStructured {
 		if len(body) != 0 {
 			return reply(to, option, repErrInvalid, nil)
@@ -56,12 +56,12 @@ func (s *Server) extend(to io.Writer, option uint32, body []byte, agreed *extens
 		return reply(to, option, repErrUnknown, []byte("no export "+name))
 	}
 	listed := option == optListMeta && (len(queries) == 0 || slices.Contains(queries, "base:"))
-	if listed || slices.Contains(queries, allocation) {
+	if listed || slices.Contains(queries, baseAllocation) {
 		id := uint32(0) // a list has no IDs
 		if option == optSetMeta {
 			id, agreed.allocation = allocationID, export
 		}
-		if err := reply(to, option, repMeta, append(binary.BigEndian.AppendUint32(nil, id), allocation...)); err != nil {
+		if err := reply(to, option, repMeta, append(binary.BigEndian.AppendUint32(nil, id), baseAllocation...)); err != nil {
 			return err
 		}
 	}
@@ -131,7 +131,7 @@ func (t *transmission) blockStatus(r request) ([]byte, error) {
 
 // appendChunkHeader appends what precedes length bytes of data in the structured reply to a read
 // or a block status request. Every such reply is a single chunk.
-func appendChunkHeader(to []byte, r request, number uint32, length int) []byte {
+func appendChunkHeader(to []byte, r request, errCode uint32, length int) []byte {
 	header := func(kind uint16, length int) []byte {
 		to = binary.BigEndian.AppendUint32(to, magicStructured)
 		to = binary.BigEndian.AppendUint16(to, chunkFlagDone)
@@ -140,8 +140,8 @@ func appendChunkHeader(to []byte, r request, number uint32, length int) []byte {
 		return binary.BigEndian.AppendUint32(to, uint32(length))
 	}
 	switch {
-	case number != 0:
-		return append(binary.BigEndian.AppendUint32(header(chunkError, 6), number), 0, 0) // with an empty message
+	case errCode != 0:
+		return append(binary.BigEndian.AppendUint32(header(chunkError, 6), errCode), 0, 0) // with an empty message
 	case r.kind == cmdBlockStatus:
 		return header(chunkBlockStatus, length)
 	case length == 0:

@@ -14,16 +14,16 @@ import (
 )
 
 // sparseDevice is a Sparse Device whose data ranges are filled with 0x5a.
-type thin struct {
-	memory
+type sparseDevice struct {
+	memDevice
 	size int64
 	runs [][2]int64
 	read atomic.Int64
 }
 
-func (d *thin) Size() int64 { return d.size }
+func (d *sparseDevice) Size() int64 { return d.size }
 
-func (d *thin) ReadAt(p []byte, off int64) (int, error) {
+func (d *sparseDevice) ReadAt(p []byte, off int64) (int, error) {
 	if d.read.Add(int64(len(p))) > 64<<20 {
 		return 0, errors.New("holes are being read")
 	}
@@ -36,7 +36,7 @@ func (d *thin) ReadAt(p []byte, off int64) (int, error) {
 	return len(p), d.fail
 }
 
-func (d *thin) Data(from int64) (start, end int64, err error) {
+func (d *sparseDevice) Data(from int64) (start, end int64, err error) {
 	if d.fail != nil {
 		return 0, 0, d.fail
 	}
@@ -54,7 +54,7 @@ func connect(t *testing.T, exports map[string]Export) *Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := newClient(t.Context(), conn, "d", allocation)
+	client, err := newClient(t.Context(), conn, "d", baseAllocation)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -63,7 +63,7 @@ func connect(t *testing.T, exports map[string]Export) *Client {
 }
 
 func TestBlockStatus(t *testing.T) {
-	client := connect(t, map[string]Export{"d": {Device: &thin{size: 1000, runs: [][2]int64{{100, 200}, {300, 400}}}}})
+	client := connect(t, map[string]Export{"d": {Device: &sparseDevice{size: 1000, runs: [][2]int64{{100, 200}, {300, 400}}}}})
 	for _, c := range []struct {
 		off, length int64
 		want        []Extent
@@ -89,7 +89,7 @@ func TestBlockStatus(t *testing.T) {
 
 // TestStructuredErrors checks that a failing Device does not appear to be empty.
 func TestStructuredErrors(t *testing.T) {
-	client := connect(t, map[string]Export{"d": {Device: &thin{size: 1000, memory: memory{fail: syscall.EIO}}}})
+	client := connect(t, map[string]Export{"d": {Device: &sparseDevice{size: 1000, memDevice: memDevice{fail: syscall.EIO}}}})
 	if extents, err := client.Extents(0, 1000); !errors.Is(err, syscall.EIO) {
 		t.Errorf("block status returns %v, %v", extents, err)
 	}
@@ -99,20 +99,20 @@ func TestStructuredErrors(t *testing.T) {
 }
 
 func TestOnlySparseDevicesOfferBlockStatus(t *testing.T) {
-	client := connect(t, map[string]Export{"d": {Device: &memory{bytes: make([]byte, 10)}}, "e": {Device: &thin{size: 10}}})
+	client := connect(t, map[string]Export{"d": {Device: &memDevice{bytes: make([]byte, 10)}}, "e": {Device: &sparseDevice{size: 10}}})
 	if client.structured || client.hasMeta {
 		t.Error("the server offers structured replies for a Device that is not Sparse")
 	}
-	conn := session(t, serve(t, map[string]Export{"d": {Device: &thin{size: 10}}}))
-	enter(t, conn)
-	ask(t, conn, request{kind: cmdBlockStatus, length: 10}, nil)
-	if _, number, _ := answerTo(t, conn, 0); number != uint32(syscall.EINVAL) {
-		t.Errorf("block status without negotiation returns error %d", number)
+	conn := session(t, serve(t, map[string]Export{"d": {Device: &sparseDevice{size: 10}}}))
+	openExport(t, conn)
+	sendRequest(t, conn, request{kind: cmdBlockStatus, length: 10}, nil)
+	if _, errCode, _ := readSimpleReply(t, conn, 0); errCode != uint32(syscall.EINVAL) {
+		t.Errorf("block status without negotiation returns error %d", errCode)
 	}
 }
 
 func TestQemuSkipsHoles(t *testing.T) {
-	disk := &thin{size: 2 << 40, runs: [][2]int64{{0, 64 << 10}, {1 << 40, 1<<40 + 64<<10}, {2<<40 - 512, 2 << 40}}}
+	disk := &sparseDevice{size: 2 << 40, runs: [][2]int64{{0, 64 << 10}, {1 << 40, 1<<40 + 64<<10}, {2<<40 - 512, 2 << 40}}}
 	source := "nbd+unix:///d?socket=" + serve(t, map[string]Export{"d": {Device: disk, ReadOnly: true}})
 	file := filepath.Join(t.TempDir(), "copy")
 	run(t, "qemu-img", "convert", "-f", "raw", "-O", "qcow2", source, file)

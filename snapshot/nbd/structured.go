@@ -17,7 +17,7 @@ type chunk struct {
 
 // structuredReply reads one chunk of a reply. The chunk with the done flag completes the call.
 func (c *Client) structuredReply(in io.Reader, k chunk) error {
-	waiter, err := c.find(k.handle, false)
+	waiter, err := c.lookupCall(k.handle, false)
 	if err != nil {
 		return err
 	}
@@ -27,18 +27,18 @@ func (c *Client) structuredReply(in io.Reader, k chunk) error {
 			err = fmt.Errorf("empty chunk with %d bytes: %w", k.length, errProtocol)
 		}
 	case k.kind == chunkOffsetData || k.kind == chunkOffsetHole:
-		err = waiter.takeRange(in, k)
+		err = waiter.readRange(in, k)
 	case k.kind == chunkBlockStatus:
-		err = waiter.takeStatus(in, k.length, c.meta, c.isZero)
+		err = waiter.readStatus(in, k.length, c.metaID, c.isZero)
 	case k.kind&chunkErrBit != 0:
-		err = waiter.takeError(in, k.length)
+		err = waiter.readError(in, k.length)
 	default:
 		err = fmt.Errorf("chunk of kind %d: %w", k.kind, errProtocol)
 	}
 	if err != nil || k.flags&chunkFlagDone == 0 {
 		return err
 	}
-	if _, err := c.find(k.handle, true); err != nil {
+	if _, err := c.lookupCall(k.handle, true); err != nil {
 		return err
 	}
 	waiter.result <- waiter.err
@@ -46,7 +46,7 @@ func (c *Client) structuredReply(in io.Reader, k chunk) error {
 }
 
 // readRange copies a data chunk into the call's buffer, or zeroes the range of a hole chunk.
-func (w *call) takeRange(in io.Reader, k chunk) error {
+func (w *call) readRange(in io.Reader, k chunk) error {
 	if k.length < 8 || (k.kind == chunkOffsetHole && k.length != 12) {
 		return fmt.Errorf("data chunk of %d bytes: %w", k.length, errProtocol)
 	}
@@ -80,7 +80,7 @@ const stateDirty = 1
 
 // isZero converts an extent's status flags to Extent.Zero for the client's metadata context.
 func (c *Client) isZero(status uint32) bool {
-	if c.context == allocation {
+	if c.metaContext == baseAllocation {
 		return status&stateZero != 0
 	}
 	return status&stateDirty == 0
@@ -90,7 +90,7 @@ func (c *Client) isZero(status uint32) bool {
 // extents).
 const maxStatus = 1 << 20
 
-func (w *call) takeStatus(in io.Reader, length, meta uint32, isZero func(status uint32) bool) error {
+func (w *call) readStatus(in io.Reader, length, meta uint32, isZero func(status uint32) bool) error {
 	if length < 12 || length > maxStatus || (length-4)%8 != 0 {
 		return fmt.Errorf("block status chunk of %d bytes: %w", length, errProtocol)
 	}
@@ -111,7 +111,7 @@ func (w *call) takeStatus(in io.Reader, length, meta uint32, isZero func(status 
 	return nil
 }
 
-func (w *call) takeError(in io.Reader, length uint32) error {
+func (w *call) readError(in io.Reader, length uint32) error {
 	if length < 6 || length > maxOption {
 		return fmt.Errorf("error chunk of %d bytes: %w", length, errProtocol)
 	}

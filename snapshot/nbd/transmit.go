@@ -23,21 +23,21 @@ const (
 // transmission is the state of one connection in the transmission phase.
 type transmission struct {
 	conn    net.Conn
-	export  *served
+	export  *exportState
 	agreed  extensions
-	starter Starter // nil unless the Device implements it
-	room    room
-	out     replies
+	async   AsyncWriter // nil unless the Device implements it
+	limiter inFlightLimiter
+	out     replyWriter
 	tasks   sync.WaitGroup
 }
 
 // transmit serves requests until the client disconnects or the connection fails, then waits for the
 // requests in flight.
-func transmit(conn net.Conn, export *served, agreed extensions) error {
-	conn = wire.New(conn)
-	t := &transmission{conn: conn, export: export, agreed: agreed, out: replies{conn: conn}}
-	t.starter, _ = export.Device.(Starter)
-	t.room.init()
+func transmit(conn net.Conn, export *exportState, agreed extensions) error {
+	conn = wire.WithRawSyscalls(conn)
+	t := &transmission{conn: conn, export: export, agreed: agreed, out: replyWriter{conn: conn}}
+	t.async, _ = export.Device.(AsyncWriter)
+	t.limiter.init()
 	defer t.tasks.Wait()
 	in := bufio.NewReaderSize(conn, 64<<10)
 	var header [requestSize]byte
@@ -66,26 +66,26 @@ func (t *transmission) accept(r request, in *bufio.Reader) error {
 	if r.payload() > maxRequest {
 		return fmt.Errorf("nbd write of %d bytes: %w", r.length, errProtocol)
 	}
-	if t.starts(r) {
-		return t.start(r, in)
+	if t.isAsyncWrite(r) {
+		return t.startAsyncWrite(r, in)
 	}
 	size := r.payload()
 	if r.kind == cmdRead && r.length <= maxRequest {
 		size = int(r.length)
 	}
-	t.room.take(size)
-	buf := takeBuffer(size)
+	t.limiter.acquire(size)
+	buf := getBuffer(size)
 	if r.kind == cmdWrite {
 		if _, err := io.ReadFull(in, buf); err != nil {
-			giveBuffer(buf)
-			t.room.give(size)
+			putBuffer(buf)
+			t.limiter.release(size)
 			return fmt.Errorf("read nbd write of %d bytes: %w", size, err)
 		}
 	}
 	t.tasks.Go(func() {
 		t.run(r, buf)
-		giveBuffer(buf)
-		t.room.give(size)
+		putBuffer(buf)
+		t.limiter.release(size)
 	})
 	return nil
 }
@@ -93,9 +93,9 @@ func (t *transmission) accept(r request, in *bufio.Reader) error {
 // run executes one request on the Device and sends the reply. If sending fails, the connection is
 // closed, which stops the read loop.
 func (t *transmission) run(r request, buf []byte) {
-	number := uint32(r.check(t.export.Device.Size()))
+	errCode := uint32(r.check(t.export.Device.Size()))
 	var data []byte
-	if number == 0 {
+	if errCode == 0 {
 		var err error
 		if r.kind == cmdBlockStatus {
 			data, err = t.blockStatus(r)
@@ -106,23 +106,23 @@ func (t *transmission) run(r request, buf []byte) {
 			t.conn.Close()
 			return
 		}
-		number = errno(err)
+		errCode = errno(err)
 	}
-	if r.kind == cmdRead && number == 0 {
+	if r.kind == cmdRead && errCode == 0 {
 		data = buf
 	}
-	t.answer(r, number, data)
+	t.sendReply(r, errCode, data)
 }
 
 // sendReply sends the reply to a request. data must be empty if errCode is not zero.
-func (t *transmission) answer(r request, number uint32, data []byte) {
+func (t *transmission) sendReply(r request, errCode uint32, data []byte) {
 	var space [maxReplyHeader]byte
 	header := space[:0]
 	if t.agreed.structured && (r.kind == cmdRead || r.kind == cmdBlockStatus) {
-		header = appendChunkHeader(header, r, number, len(data))
+		header = appendChunkHeader(header, r, errCode, len(data))
 	} else {
 		header = binary.BigEndian.AppendUint32(header, magicSimple)
-		header = binary.BigEndian.AppendUint32(header, number)
+		header = binary.BigEndian.AppendUint32(header, errCode)
 		header = binary.BigEndian.AppendUint64(header, r.handle)
 	}
 	if err := t.out.send(header, data); err != nil {
@@ -161,7 +161,7 @@ func (t *transmission) execute(r request, buf []byte) error {
 
 // replyWriter serializes replies. Replies that arrive during a write are batched into the next
 // write.
-type replies struct {
+type replyWriter struct {
 	conn net.Conn
 
 	mu      sync.Mutex
@@ -172,7 +172,7 @@ type replies struct {
 	err     error
 }
 
-func (o *replies) send(header, data []byte) error {
+func (o *replyWriter) send(header, data []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.idle.L == nil {
@@ -209,16 +209,16 @@ func (o *replies) send(header, data []byte) error {
 }
 
 // inFlightLimiter limits the number and payload size of the requests in flight.
-type room struct {
+type inFlightLimiter struct {
 	mu    sync.Mutex
 	freed sync.Cond
 	count int
 	bytes int
 }
 
-func (r *room) init() { r.freed.L = &r.mu }
+func (r *inFlightLimiter) init() { r.freed.L = &r.mu }
 
-func (r *room) take(size int) {
+func (r *inFlightLimiter) acquire(size int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for r.count >= maxInFlight || (r.count > 0 && r.bytes+size > maxInFlightBytes) {
@@ -228,7 +228,7 @@ func (r *room) take(size int) {
 	r.bytes += size
 }
 
-func (r *room) give(size int) {
+func (r *inFlightLimiter) release(size int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.count--

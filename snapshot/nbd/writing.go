@@ -10,7 +10,7 @@ import (
 
 // AsyncWriter is a Device with asynchronous writes. No goroutine waits for such a write, and the
 // first pieces of a long write are submitted while the rest is still being received.
-type Starter interface {
+type AsyncWriter interface {
 	// StartWrite starts writing p at offset off. It calls done exactly once, from any goroutine,
 	// possibly before it returns. The Device owns p until then. The server does not read from the
 	// connection while StartWrite blocks.
@@ -22,52 +22,52 @@ const pieceSize = 256 << 10
 
 // isAsyncWrite reports whether a request is a valid write without flags that can go to the
 // AsyncWriter.
-func (t *transmission) starts(r request) bool {
-	return t.starter != nil && r.kind == cmdWrite && r.flags == 0 && r.check(t.export.Device.Size()) == 0 && !t.export.ReadOnly
+func (t *transmission) isAsyncWrite(r request) bool {
+	return t.async != nil && r.kind == cmdWrite && r.flags == 0 && r.check(t.export.Device.Size()) == 0 && !t.export.ReadOnly
 }
 
 // asyncWrite tracks a write whose pieces are in flight.
-type writing struct {
+type asyncWrite struct {
 	t *transmission
 	r request
 
-	mu    sync.Mutex
-	parts int // pieces in flight, plus one while receiving
-	cut   bool
-	err   error // the first error
+	mu        sync.Mutex
+	parts     int // pieces in flight, plus one while receiving
+	truncated bool
+	err       error // the first error
 }
 
 // startAsyncWrite receives the payload of a write and submits it piece by piece.
-func (t *transmission) start(r request, in *bufio.Reader) error {
+func (t *transmission) startAsyncWrite(r request, in *bufio.Reader) error {
 	size := r.payload()
-	t.room.take(size)
+	t.limiter.acquire(size)
 	t.tasks.Add(1)
-	w := &writing{t: t, r: r, parts: 1}
+	w := &asyncWrite{t: t, r: r, parts: 1}
 	for at := 0; at < size; {
-		buf := takeBuffer(min(pieceSize, size-at))
+		buf := getBuffer(min(pieceSize, size-at))
 		if _, err := io.ReadFull(in, buf); err != nil {
-			giveBuffer(buf)
+			putBuffer(buf)
 			w.mu.Lock()
-			w.cut = true
+			w.truncated = true
 			w.mu.Unlock()
-			w.part(nil)
+			w.finishPart(nil)
 			return fmt.Errorf("read nbd write of %d bytes: %w", size, err)
 		}
 		w.mu.Lock()
 		w.parts++
 		w.mu.Unlock()
-		t.starter.StartWrite(buf, int64(r.offset)+int64(at), func(err error) {
-			giveBuffer(buf)
-			w.part(err)
+		t.async.StartWrite(buf, int64(r.offset)+int64(at), func(err error) {
+			putBuffer(buf)
+			w.finishPart(err)
 		})
 		at += len(buf)
 	}
-	w.part(nil)
+	w.finishPart(nil)
 	return nil
 }
 
 // finishPart records the completion of one part. The last completion sends the reply.
-func (w *writing) part(err error) {
+func (w *asyncWrite) finishPart(err error) {
 	w.mu.Lock()
 	if w.err == nil {
 		w.err = err
@@ -78,11 +78,11 @@ func (w *writing) part(err error) {
 	if !last {
 		return
 	}
-	w.t.room.give(w.r.payload())
+	w.t.limiter.release(w.r.payload())
 	if errors.Is(w.err, ErrHangup) {
 		w.t.conn.Close()
-	} else if !w.cut {
-		w.t.answer(w.r, errno(w.err), nil)
+	} else if !w.truncated {
+		w.t.sendReply(w.r, errno(w.err), nil)
 	}
 	w.t.tasks.Done()
 }

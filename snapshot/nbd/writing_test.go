@@ -16,21 +16,23 @@ type piece struct {
 }
 
 // asyncDevice is an AsyncWriter whose writes complete when the test calls done.
-type starting struct {
-	*memory
-	begun chan piece
+type asyncDevice struct {
+	*memDevice
+	started chan piece
 }
 
-func newStarting(size int) *starting {
-	return &starting{&memory{bytes: make([]byte, size)}, make(chan piece, 16)}
+func newAsyncDevice(size int) *asyncDevice {
+	return &asyncDevice{&memDevice{bytes: make([]byte, size)}, make(chan piece, 16)}
 }
 
-func (s *starting) StartWrite(p []byte, off int64, done func(error)) { s.begun <- piece{off, p, done} }
+func (s *asyncDevice) StartWrite(p []byte, off int64, done func(error)) {
+	s.started <- piece{off, p, done}
+}
 
-func (s *starting) next(t *testing.T) piece {
+func (s *asyncDevice) next(t *testing.T) piece {
 	t.Helper()
 	select {
-	case p := <-s.begun:
+	case p := <-s.started:
 		return p
 	case <-time.After(5 * time.Second):
 		t.Fatal("the device was given nothing")
@@ -38,18 +40,18 @@ func (s *starting) next(t *testing.T) piece {
 	}
 }
 
-func TestLongWriteIsHandedOnWhileItIsRead(t *testing.T) {
+func TestLongWriteIsSubmittedWhileReceived(t *testing.T) {
 	const size = 2*pieceSize + 100
 	for name, c := range map[string]struct {
 		fail error // result of the second piece
 		want syscall.Errno
 	}{"good": {}, "failed": {syscall.ENOSPC, syscall.ENOSPC}} {
 		t.Run(name, func(t *testing.T) {
-			disk := newStarting(1 << 20)
+			disk := newAsyncDevice(1 << 20)
 			conn := session(t, serve(t, map[string]Export{"d": {Device: disk}}))
-			enter(t, conn)
+			openExport(t, conn)
 			data := pattern(size, 3)
-			ask(t, conn, request{kind: cmdWrite, handle: 7, offset: 512, length: size}, data[:pieceSize])
+			sendRequest(t, conn, request{kind: cmdWrite, handle: 7, offset: 512, length: size}, data[:pieceSize])
 			pieces := []piece{disk.next(t)} // submitted before the rest is sent
 			if _, err := conn.Write(data[pieceSize:]); err != nil {
 				t.Fatal(err)
@@ -77,18 +79,18 @@ func TestLongWriteIsHandedOnWhileItIsRead(t *testing.T) {
 				t.Fatal(err)
 			}
 			pieces[0].done(nil)
-			if handle, number, _ := answerTo(t, conn, 0); handle != 7 || syscall.Errno(number) != c.want {
-				t.Errorf("handle %d, error %v, want %v", handle, syscall.Errno(number), c.want)
+			if handle, errCode, _ := readSimpleReply(t, conn, 0); handle != 7 || syscall.Errno(errCode) != c.want {
+				t.Errorf("handle %d, error %v, want %v", handle, syscall.Errno(errCode), c.want)
 			}
 		})
 	}
 }
 
-func TestHangupOfAPieceGivesNoAnswer(t *testing.T) {
-	disk := newStarting(1 << 20)
+func TestAsyncHangupSendsNoReply(t *testing.T) {
+	disk := newAsyncDevice(1 << 20)
 	conn := session(t, serve(t, map[string]Export{"d": {Device: disk}}))
-	enter(t, conn)
-	ask(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
+	openExport(t, conn)
+	sendRequest(t, conn, request{kind: cmdWrite, length: 3}, []byte("abc"))
 	disk.next(t).done(ErrHangup)
 	if n, err := conn.Read(make([]byte, 16)); n != 0 || err == nil {
 		t.Fatalf("read %d bytes, %v; want the end of the connection", n, err)
@@ -97,54 +99,54 @@ func TestHangupOfAPieceGivesNoAnswer(t *testing.T) {
 
 // TestExclusiveWaitsForTruncatedWrite checks that the next connection's writes wait for the
 // in-flight piece of a truncated write.
-func TestExclusiveWaitsForAPieceOfTheOneBefore(t *testing.T) {
-	disk := newStarting(1 << 20)
+func TestExclusiveWaitsForTruncatedWrite(t *testing.T) {
+	disk := newAsyncDevice(1 << 20)
 	path := serve(t, map[string]Export{"d": {Device: disk, Exclusive: true}})
 	first := session(t, path)
-	enter(t, first)
-	ask(t, first, request{kind: cmdWrite, length: 2 * pieceSize}, make([]byte, pieceSize+1))
+	openExport(t, first)
+	sendRequest(t, first, request{kind: cmdWrite, length: 2 * pieceSize}, make([]byte, pieceSize+1))
 	cut := disk.next(t)
 	first.Close()
 	second := session(t, path)
-	enter(t, second)
-	ask(t, second, request{kind: cmdWrite, handle: 2, length: 3}, []byte("new"))
+	openExport(t, second)
+	sendRequest(t, second, request{kind: cmdWrite, handle: 2, length: 3}, []byte("new"))
 	select {
-	case <-disk.begun:
+	case <-disk.started:
 		t.Fatal("a write of the second connection began before the first one's had ended")
 	case <-time.After(50 * time.Millisecond):
 	}
 	cut.done(errors.New("whatever"))
 	disk.next(t).done(nil)
-	if handle, number, _ := answerTo(t, second, 0); handle != 2 || number != 0 {
-		t.Errorf("handle %d, error %d", handle, number)
+	if handle, errCode, _ := readSimpleReply(t, second, 0); handle != 2 || errCode != 0 {
+		t.Errorf("handle %d, error %d", handle, errCode)
 	}
 }
 
 // TestOnlyPlainWritesAreAsync checks that FUA, out-of-range and read-only writes take the
 // synchronous path.
-func TestOnlyPlainWritesAreHandedOn(t *testing.T) {
-	disk := newStarting(4096)
+func TestOnlyPlainWritesAreAsync(t *testing.T) {
+	disk := newAsyncDevice(4096)
 	path := serve(t, map[string]Export{"d": {Device: disk}, "r": {Device: disk, ReadOnly: true}})
 	conn := session(t, path)
-	enter(t, conn)
-	ask(t, conn, request{kind: cmdWrite, flags: cmdFlagFUA, length: 3}, []byte("abc"))
-	if _, number, _ := answerTo(t, conn, 0); number != 0 || !disk.look(func() bool { return disk.flushes == 1 && string(disk.bytes[:3]) == "abc" }) {
-		t.Errorf("a FUA write: error %d, or not stored and flushed", number)
+	openExport(t, conn)
+	sendRequest(t, conn, request{kind: cmdWrite, flags: cmdFlagFUA, length: 3}, []byte("abc"))
+	if _, errCode, _ := readSimpleReply(t, conn, 0); errCode != 0 || !disk.locked(func() bool { return disk.flushes == 1 && string(disk.bytes[:3]) == "abc" }) {
+		t.Errorf("a FUA write: error %d, or not stored and flushed", errCode)
 	}
-	ask(t, conn, request{kind: cmdWrite, offset: 4095, length: 3}, []byte("abc"))
-	if _, number, _ := answerTo(t, conn, 0); syscall.Errno(number) != syscall.ENOSPC {
-		t.Errorf("a write across the end: error %d", number)
+	sendRequest(t, conn, request{kind: cmdWrite, offset: 4095, length: 3}, []byte("abc"))
+	if _, errCode, _ := readSimpleReply(t, conn, 0); syscall.Errno(errCode) != syscall.ENOSPC {
+		t.Errorf("a write across the end: error %d", errCode)
 	}
 	readOnly := session(t, path)
 	client := &Client{conn: readOnly}
 	if err := client.open("r"); err != nil {
 		t.Fatal(err)
 	}
-	ask(t, readOnly, request{kind: cmdWrite, length: 3}, []byte("xyz"))
-	if _, number, _ := answerTo(t, readOnly, 0); syscall.Errno(number) != syscall.EPERM {
-		t.Errorf("a write to a read-only export: error %d", number)
+	sendRequest(t, readOnly, request{kind: cmdWrite, length: 3}, []byte("xyz"))
+	if _, errCode, _ := readSimpleReply(t, readOnly, 0); syscall.Errno(errCode) != syscall.EPERM {
+		t.Errorf("a write to a read-only export: error %d", errCode)
 	}
-	if len(disk.begun) != 0 {
+	if len(disk.started) != 0 {
 		t.Error("a refused write reached the device")
 	}
 }

@@ -21,50 +21,50 @@ import (
 
 // reverseDeltaDivisor limits a reverse delta to 1/8 of guest RAM. The previous checkpoint is not
 // retained after a larger delta or after a full image.
-const maxBefore = 8
+const reverseDeltaDivisor = 8
 
 // errReverseDeltaTooLarge means that a reverse delta would exceed the size limit.
-var errNoBefore = errors.New("too many pages changed")
+var errReverseDeltaTooLarge = errors.New("too many pages changed")
 
 // savePrevious writes the reverse delta from a staged checkpoint to the committed checkpoint. It
 // returns the entry for record.Before, or nil if the previous checkpoint is not retained. The RAM
 // must still be that of the committed checkpoint: the caller holds the commit lock and has not
 // reached the commit point.
-func (r *Replica) keepBefore(s *staged) *commit {
+func (r *Replica) savePrevious(s *staged) *commit {
 	c := r.rec.Commit
 	if s.delta == nil || c == nil || s.begin.Awaited {
 		return nil
 	}
-	b := *c
-	b.Delta = r.fileName(s.begin, "undo")
-	if err := r.writeBefore(s, &b); err != nil {
+	previous := *c
+	previous.Delta = r.fileName(s.begin, "undo")
+	if err := r.writeReverseDelta(s, &previous); err != nil {
 		r.cfg.Log.Info("no way back to the checkpoint before is kept", "guest", r.cfg.Name, "sequence", s.begin.Sequence, "error", err)
-		if err := r.files.remove(r.ramPath(b.Delta)); err != nil {
+		if err := r.files.remove(r.ramPath(previous.Delta)); err != nil {
 			r.cfg.Log.Warn("cannot remove a way back that was not finished", "guest", r.cfg.Name, "error", err)
 		}
 		return nil
 	}
-	return &b
+	return &previous
 }
 
-func (r *Replica) writeBefore(s *staged, b *commit) (err error) {
-	if (s.pages+s.zeros)*memory.PageSize > uint64(b.Begin.RAMSize)/maxBefore {
-		return errNoBefore
+func (r *Replica) writeReverseDelta(s *staged, previous *commit) (err error) {
+	if (s.pages+s.zeros)*memory.PageSize > uint64(previous.Begin.RAMSize)/reverseDeltaDivisor {
+		return errReverseDeltaTooLarge
 	}
-	file, err := r.files.create(r.ramPath(b.Delta))
+	file, err := r.files.create(r.ramPath(previous.Delta))
 	if err != nil {
 		return err
 	}
 	sum, err := memory.EncodeRuns(s.ram.file, s.runs, func(chunk memory.Chunk) error {
-		s.buf = framed(s.buf[:0], chunk)
+		s.buf = appendFramed(s.buf[:0], chunk)
 		return r.files.write(file, s.buf)
 	})
-	b.End.Chunks, b.End.Pages, b.End.Zeros, b.End.Checksum = sum.Chunks, sum.Pages, sum.Zeros, sum.Checksum
+	previous.End.Chunks, previous.End.Pages, previous.End.Zeros, previous.End.Checksum = sum.Chunks, sum.Pages, sum.Zeros, sum.Checksum
 	return errors.Join(err, file.Close())
 }
 
 // removeReverseDelta removes the reverse delta of a record that is no longer needed.
-func (r *Replica) dropBefore(old *record) {
+func (r *Replica) removeReverseDelta(old *record) {
 	if old.Before == nil {
 		return
 	}
@@ -76,58 +76,58 @@ func (r *Replica) dropBefore(old *record) {
 // RevertToPrevious makes the previous checkpoint current, so that the next Promote returns it. Use
 // it when the checkpoint that Promote returned cannot be loaded. The revert cannot be undone. If
 // there is no previous checkpoint, RevertToPrevious returns ErrNoCheckpoint and changes nothing.
-func (r *Replica) StepBack(ctx context.Context) error {
+func (r *Replica) RevertToPrevious(ctx context.Context) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("go back to the checkpoint before of %s: %w", r.cfg.Name, err)
 	}
 	defer r.release()
-	if err := r.stepBack(); err != nil {
+	if err := r.revertToPrevious(); err != nil {
 		return fmt.Errorf("go back to the checkpoint before of %s: %w", r.cfg.Name, err)
 	}
 	return nil
 }
 
-func (r *Replica) stepBack() error {
-	if err := r.mend(); err != nil {
+func (r *Replica) revertToPrevious() error {
+	if err := r.recoverIfBroken(); err != nil {
 		return err
 	}
-	b := r.rec.Before
+	previous := r.rec.Before
 	switch {
-	case !r.taken:
+	case !r.promoted:
 		return fmt.Errorf("the last one was not taken over: %w", ErrNoCheckpoint)
-	case b == nil:
+	case previous == nil:
 		return fmt.Errorf("the way back was not kept: %w", ErrNoCheckpoint)
-	case !r.memory:
+	case !r.hasMemory:
 		return fmt.Errorf("the last one's RAM is in use or gone: %w", ErrMemoryAbsent)
 	}
-	if err := r.checkBefore(b); err != nil {
+	if err := r.checkReverseDelta(previous); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoCheckpoint, err)
 	}
 	next := *r.rec
-	next.Commit, next.Before = b, nil
+	next.Commit, next.Before = previous, nil
 	if err := r.writeRecord(&next); err != nil {
-		if errors.Is(err, errUnsure) {
+		if errors.Is(err, errRecordUncertain) {
 			r.broken = err
 		}
 		return err
 	}
 	r.rec = &next
 	var err error
-	if r.memory, err = r.restoreRAM(b); err != nil {
+	if r.hasMemory, err = r.restoreRAM(previous); err != nil {
 		r.broken = err
 		return err
 	}
-	r.cfg.Log.Warn("replica went back to the checkpoint before", "guest", r.cfg.Name, "epoch", b.Begin.Epoch, "sequence", b.Begin.Sequence)
+	r.cfg.Log.Warn("replica went back to the checkpoint before", "guest", r.cfg.Name, "epoch", previous.Begin.Epoch, "sequence", previous.Begin.Sequence)
 	return nil
 }
 
-func (r *Replica) checkBefore(b *commit) error {
-	file, err := os.Open(r.ramPath(b.Delta))
+func (r *Replica) checkReverseDelta(previous *commit) error {
+	file, err := os.Open(r.ramPath(previous.Delta))
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	return checkDelta(file, b)
+	return checkDelta(file, previous)
 }
 
 // addRun records a run of pages that the delta overwrites.
@@ -155,7 +155,7 @@ func (s *staged) sortRuns() {
 }
 
 // oldestSequence returns the oldest checkpoint that the disks must be able to roll back to.
-func (r *record) earliest() uint64 {
+func (r *record) oldestSequence() uint64 {
 	if r.Before != nil {
 		return r.Before.Begin.Sequence
 	}

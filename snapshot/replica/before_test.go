@@ -9,12 +9,12 @@ import (
 )
 
 // promotedReplica runs the standard scenario and returns the replica, promoted at checkpoint 5.
-func taken(t *testing.T, cfg Config) (*Replica, *source) {
+func promotedReplica(t *testing.T, cfg Config) (*Replica, *source) {
 	t.Helper()
 	src := newSource(t, 4, 3, cfg.Disks.(testDisks))
-	story(t, cfg, src, func(uint64) {})
+	runScenario(t, cfg, src, func(uint64) {})
 	r := mustOpen(t, cfg)
-	if c, err := r.TakeOver(t.Context(), 7); err != nil || c.Sequence != 5 {
+	if c, err := r.Promote(t.Context(), 7); err != nil || c.Sequence != 5 {
 		t.Fatalf("took over %d: %v", c.Sequence, err)
 	}
 	return r, src
@@ -22,23 +22,23 @@ func taken(t *testing.T, cfg Config) (*Replica, *source) {
 
 // TestRevertToPrevious checks that a revert restores the RAM, device state and disks of the
 // previous checkpoint, and that a second revert fails.
-func TestStepBack(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
-	r, src := taken(t, cfg)
+func TestRevertToPrevious(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
+	r, src := promotedReplica(t, cfg)
 	if disk, err := os.ReadFile(cfg.DiskPaths[0]); err != nil || string(disk) != "after 5" {
 		t.Errorf("the newest disk is gone before anything was loaded: %q, %v", disk, err)
 	}
-	if err := r.StepBack(t.Context()); err != nil {
+	if err := r.RevertToPrevious(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	c, err := r.TakeOver(t.Context(), 7)
-	if err != nil || c.Sequence != 4 || c.From != 3 || !bytes.Equal(c.Blob, blobOf(4)) {
-		t.Fatalf("took over %d of epoch %d: %v", c.Sequence, c.From, err)
+	c, err := r.Promote(t.Context(), 7)
+	if err != nil || c.Sequence != 4 || c.SourceEpoch != 3 || !bytes.Equal(c.DeviceState, deviceStateOf(4)) {
+		t.Fatalf("took over %d of epoch %d: %v", c.Sequence, c.SourceEpoch, err)
 	}
-	if ram, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(ram, src.instants[4]) {
+	if ram, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(ram, src.ramAtPause[4]) {
 		t.Errorf("RAM is not that of checkpoint 4: %v", err)
 	}
-	if err := r.StepBack(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
+	if err := r.RevertToPrevious(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
 		t.Errorf("another step back: %v", err)
 	}
 	activate(t, r, c)
@@ -50,7 +50,7 @@ func TestStepBack(t *testing.T) {
 
 // TestFailedRevertChangesNothing checks that a revert without a usable reverse delta, or without a
 // promotion, leaves the last checkpoint intact.
-func TestNoStepBack(t *testing.T) {
+func TestFailedRevertChangesNothing(t *testing.T) {
 	undo := func(r *Replica) string { return r.ramPath(r.rec.Before.Delta) }
 	for name, spoil := range map[string]func(*testing.T, Config, *Replica) *Replica{
 		"gone": func(t *testing.T, cfg Config, r *Replica) *Replica {
@@ -78,16 +78,16 @@ func TestNoStepBack(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg := peerIn(t, t.TempDir())
-			r, src := taken(t, cfg)
+			cfg := configIn(t, t.TempDir())
+			r, src := promotedReplica(t, cfg)
 			r = spoil(t, cfg, r)
-			if err := r.StepBack(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
+			if err := r.RevertToPrevious(t.Context()); !errors.Is(err, ErrNoCheckpoint) {
 				t.Errorf("step back: %v", err)
 			}
 			if err := r.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if n := verify(t, cfg, src.instants, 8); n != 5 {
+			if n := verify(t, cfg, src.ramAtPause, 8); n != 5 {
 				t.Errorf("holds %d", n)
 			}
 		})
@@ -96,8 +96,8 @@ func TestNoStepBack(t *testing.T) {
 
 // TestReverseDeltaIsBounded checks that a full image and a large delta get no reverse delta, which
 // would double their memory use.
-func TestWayBackIsBounded(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestReverseDeltaIsBounded(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 4, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
@@ -109,7 +109,7 @@ func TestWayBackIsBounded(t *testing.T) {
 	if src.mustCheckpoint(); r.rec.Before == nil {
 		t.Fatal("no way back from a delta")
 	}
-	src.scribble(2000)
+	src.dirtyPages(2000)
 	if src.mustCheckpoint(); r.rec.Before != nil {
 		t.Error("a way back over all of the RAM")
 	}
@@ -121,25 +121,25 @@ func TestWayBackIsBounded(t *testing.T) {
 
 // TestRevertCrashesAtEveryChange checks that a revert is atomic across a crash at any file
 // operation.
-func TestStepBackCrashesAtEveryChange(t *testing.T) {
+func TestRevertCrashesAtEveryChange(t *testing.T) {
 	done := false
 	for at := 1; !done; at++ {
-		cfg := peerIn(t, t.TempDir())
+		cfg := configIn(t, t.TempDir())
 		src := newSource(t, 4, 3, cfg.Disks.(testDisks))
-		story(t, cfg, src, func(uint64) {})
-		crash := &reaper{}
-		r := mustOpen(t, withReaper(cfg, crash))
-		if _, err := r.TakeOver(t.Context(), 7); err != nil {
+		runScenario(t, cfg, src, func(uint64) {})
+		crash := &crashInjector{}
+		r := mustOpen(t, withCrashInjector(cfg, crash))
+		if _, err := r.Promote(t.Context(), 7); err != nil {
 			t.Fatal(err)
 		}
 		crash.mu.Lock()
 		crash.n, crash.at = 0, at
 		crash.mu.Unlock()
-		err := r.StepBack(context.Background())
+		err := r.RevertToPrevious(context.Background())
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
-		n := verify(t, cfg, src.instants, 7)
+		n := verify(t, cfg, src.ramAtPause, 7)
 		if err == nil && n != 4 || n != 4 && n != 5 {
 			t.Errorf("crash at %d: %d, %v", at, n, err)
 		}

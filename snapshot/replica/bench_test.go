@@ -34,7 +34,7 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 		b.Fatal(err)
 	}
 	defer live.Close()
-	pages, err := memory.NewCopy(live, memory.Untracked(live.Pages()))
+	pages, err := memory.NewCopier(live, memory.NewUntrackedLog(live.Pages()))
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	s, err := NewSender(SenderConfig{Epoch: 1, Copy: pages, Numbers: numbers})
+	s, err := NewSender(SenderConfig{Epoch: 1, Copy: pages, Sequencer: numbers})
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -59,9 +59,9 @@ func benchmarkCheckpoint(b *testing.B, changed int) {
 		b.Fatal(err)
 	}
 	round := func() {
-		n, err := s.Number()
+		n, err := s.NextSequence()
 		if err == nil {
-			_, err = s.Send(b.Context(), Outgoing{Sequence: n, Blob: make([]byte, 127<<10)})
+			_, err = s.Send(b.Context(), Outgoing{Sequence: n, DeviceState: make([]byte, 127<<10)})
 		}
 		if err != nil {
 			b.Fatal(err)

@@ -12,11 +12,11 @@ import "errors"
 // must survive a reboot (an epoch, an invalidation, a rollback, a full image) is written to the
 // durable record, which is then authoritative again.
 
-func (r *Replica) besidePath() string { return r.ramPath(r.fileName(Begin{}, "record")) }
+func (r *Replica) volatilePath() string { return r.ramPath(r.fileName(Begin{}, "record")) }
 
 // canCommitVolatile reports whether a staged checkpoint can be committed with a volatile record.
 // The caller holds the commit lock.
-func (r *Replica) mayBeBeside(s *staged) bool {
+func (r *Replica) canCommitVolatile(s *staged) bool {
 	return s.begin.Awaited && s.delta != nil && s.begin.Epoch == r.rec.Floor && r.rec.Rolling == 0
 }
 
@@ -24,50 +24,50 @@ func (r *Replica) mayBeBeside(s *staged) bool {
 func (r *Replica) writeRecord(next *record) error {
 	err := r.files.writeRecord(r.cfg.Dir, next)
 	if err == nil {
-		r.beside = false
+		r.volatile = false
 	}
 	return err
 }
 
 // writeVolatile writes next as the volatile record. A failure leaves the old record in effect.
-func (r *Replica) writeBeside(next *record) error {
-	if !r.beside {
-		if err := r.goBeside(); err != nil {
+func (r *Replica) writeVolatile(next *record) error {
+	if !r.volatile {
+		if err := r.switchToVolatile(); err != nil {
 			return err
 		}
 	}
-	return r.placeBeside(next)
+	return r.replaceVolatile(next)
 }
 
-func (r *Replica) placeBeside(rec *record) error {
+func (r *Replica) replaceVolatile(rec *record) error {
 	data, err := rec.encode()
 	if err != nil {
 		return err
 	}
-	return r.files.place(r.besidePath(), data, nil)
+	return r.files.replaceWith(r.volatilePath(), data, nil)
 }
 
 // switchToVolatile copies the current record to tmpfs and makes the durable record point to the
 // copy.
-func (r *Replica) goBeside() error {
-	if err := r.placeBeside(r.rec); err != nil {
+func (r *Replica) switchToVolatile() error {
+	if err := r.replaceVolatile(r.rec); err != nil {
 		return err
 	}
-	said, without := *r.rec, *r.rec.Commit
-	without.BootID = ""
-	said.Commit, said.Before, said.Beside = &without, nil, true
-	if err := r.files.writeRecord(r.cfg.Dir, &said); err != nil {
+	pointer, noMemory := *r.rec, *r.rec.Commit
+	noMemory.BootID = ""
+	pointer.Commit, pointer.Before, pointer.Beside = &noMemory, nil, true
+	if err := r.files.writeRecord(r.cfg.Dir, &pointer); err != nil {
 		return err
 	}
-	r.beside = true
+	r.volatile = true
 	return nil
 }
 
 // readVolatile returns the volatile record that a durable record points to. If there is no volatile
 // record from this boot, readVolatile returns the durable record, which has no memory.
-func (r *Replica) readBeside(durable *record) *record {
+func (r *Replica) readVolatile(durable *record) *record {
 	durable.Beside = false
-	rec, err := readRecordFile(r.besidePath())
+	rec, err := readRecordFile(r.volatilePath())
 	if err == nil && (rec.Commit == nil || rec.Commit.BootID != r.cfg.BootID || rec.Floor != durable.Floor) {
 		err = errors.New("it is of an earlier boot")
 	}
@@ -75,6 +75,6 @@ func (r *Replica) readBeside(durable *record) *record {
 		r.cfg.Log.Info("the last checkpoint went with this host's memory", "guest", r.cfg.Name, "reason", err)
 		return durable
 	}
-	r.beside = true
+	r.volatile = true
 	return rec
 }

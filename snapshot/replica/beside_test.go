@@ -9,11 +9,11 @@ import (
 
 // TestVolatileCommit checks that an awaited checkpoint needs no sync and survives a process restart
 // but not a host reboot, and that an older release treats its memory as lost.
-func TestAwaited(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
-	src, changes := newSource(t, 1, 3, cfg.Disks.(testDisks)), &reaper{}
+func TestVolatileCommit(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
+	src, changes := newSource(t, 1, 3, cfg.Disks.(testDisks)), &crashInjector{}
 	src.awaited = true
-	r := mustOpen(t, withReaper(cfg, changes))
+	r := mustOpen(t, withCrashInjector(cfg, changes))
 	src.attach(r)
 	src.mustCheckpoint()
 	src.mustCheckpoint() // makes the durable record point to the volatile record
@@ -38,15 +38,15 @@ func TestAwaited(t *testing.T) {
 
 	booted := cfg
 	booted.BootID, booted.RAMDir = "boot-2", t.TempDir()
-	if s := mustStatus(t, mustOpen(t, booted)); s.Memory || s.Complete || s.Floor != 3 {
+	if s := mustStatus(t, mustOpen(t, booted)); s.HasMemory || s.Complete || s.Floor != 3 {
 		t.Errorf("after a boot: %+v", s)
 	}
 }
 
 // TestFenceAfterVolatileCommit checks that a fenced owner is refused after volatile commits, even
 // after a process restart.
-func TestAwaitedAndFenced(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestFenceAfterVolatileCommit(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
 	src.awaited = true
 	r := mustOpen(t, cfg)
@@ -65,32 +65,32 @@ func TestAwaitedAndFenced(t *testing.T) {
 		t.Errorf("after the fence: %+v", s)
 	}
 	l, _ := dial(r)
-	if _, err := src.sender.Attach(context.Background(), l); !errors.Is(err, errStale) {
+	if _, err := src.sender.Attach(context.Background(), l); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("the old owner attached: %v", err)
 	}
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n := verify(t, cfg, src.instants, 6); n != 3 {
+	if n := verify(t, cfg, src.ramAtPause, 6); n != 3 {
 		t.Errorf("took over %d", n)
 	}
 }
 
 // TestAwaitedCheckpointCannotBeReverted checks that an awaited checkpoint has no reverse delta. The
 // previous checkpoint lacks writes that clients have seen acknowledged.
-func TestAwaitedIsNotTakenBack(t *testing.T) {
+func TestAwaitedCheckpointCannotBeReverted(t *testing.T) {
 	for _, awaited := range []bool{false, true} {
-		cfg := peerIn(t, t.TempDir())
+		cfg := configIn(t, t.TempDir())
 		src, r := newSource(t, 1, 3, cfg.Disks.(testDisks)), mustOpen(t, cfg)
 		src.awaited, src.churn = awaited, 3
 		src.attach(r)
 		for range 3 {
 			src.mustCheckpoint()
 		}
-		if _, err := r.TakeOver(t.Context(), 4); err != nil {
+		if _, err := r.Promote(t.Context(), 4); err != nil {
 			t.Fatal(err)
 		}
-		if err := r.StepBack(t.Context()); errors.Is(err, ErrNoCheckpoint) != awaited {
+		if err := r.RevertToPrevious(t.Context()); errors.Is(err, ErrNoCheckpoint) != awaited {
 			t.Errorf("awaited %t: %v", awaited, err)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 
 // isBefore reports whether b precedes (epoch, sequence). Checkpoints are ordered by epoch, then by
 // sequence.
-func (b Begin) before(epoch, sequence uint64) bool {
+func (b Begin) isBefore(epoch, sequence uint64) bool {
 	return b.Epoch < epoch || (b.Epoch == epoch && b.Sequence < sequence)
 }
 
@@ -21,18 +21,18 @@ func (b Begin) before(epoch, sequence uint64) bool {
 func (r *Replica) admit(b Begin) error {
 	c, v := r.rec.Commit, r.rec.Void
 	switch {
-	case r.taken:
-		return ErrTaken
+	case r.promoted:
+		return ErrPromoted
 	case r.broken != nil:
 		return fmt.Errorf("an earlier commit failed, the replica has to be opened again: %w", r.broken)
 	case b.Epoch == 0 || b.Sequence == 0 || (b.Base == 0) != (b.Root == b.Sequence) || b.Base >= b.Sequence:
 		return fmt.Errorf("checkpoint %d/%d with base %d and root %d: %w", b.Epoch, b.Sequence, b.Base, b.Root, errProtocol)
 	case b.Epoch < r.floor.Load():
-		return fmt.Errorf("epoch %d, the replica is at %d: %w", b.Epoch, r.floor.Load(), errStale)
-	case v != nil && !(Begin{Epoch: v.Epoch, Sequence: v.Sequence}).before(b.Epoch, b.Sequence):
-		return fmt.Errorf("all up to %d/%d: %w", v.Epoch, v.Sequence, ErrVoid)
-	case c != nil && !c.Begin.before(b.Epoch, b.Sequence):
-		return fmt.Errorf("checkpoint %d/%d after %d/%d: %w", b.Epoch, b.Sequence, c.Begin.Epoch, c.Begin.Sequence, errUsed)
+		return fmt.Errorf("epoch %d, the replica is at %d: %w", b.Epoch, r.floor.Load(), errStaleEpoch)
+	case v != nil && !(Begin{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(b.Epoch, b.Sequence):
+		return fmt.Errorf("all up to %d/%d: %w", v.Epoch, v.Sequence, ErrInvalidated)
+	case c != nil && !c.Begin.isBefore(b.Epoch, b.Sequence):
+		return fmt.Errorf("checkpoint %d/%d after %d/%d: %w", b.Epoch, b.Sequence, c.Begin.Epoch, c.Begin.Sequence, errSequenceUsed)
 	case b.RAMSize <= 0 || b.RAMSize%memory.PageSize != 0 || (r.cfg.MaxRAM != nil && b.RAMSize > r.cfg.MaxRAM()):
 		return fmt.Errorf("guest of %d bytes of RAM: %w", b.RAMSize, memory.ErrSize)
 	case len(b.RunState) > maxText || len(b.Spec) > maxText:
@@ -41,7 +41,7 @@ func (r *Replica) admit(b Begin) error {
 		return fmt.Errorf("connections of %d bytes: %w", len(b.Connections), errProtocol)
 	case b.Base == 0:
 		return nil
-	case c == nil || !r.memory:
+	case c == nil || !r.hasMemory:
 		return fmt.Errorf("there is no RAM to build on: %w", errNeedFull)
 	case c.Begin.Epoch != b.Epoch || c.Begin.Root != b.Root || b.Base < b.Root || b.Base > c.Begin.Sequence ||
 		c.Begin.RAMSize != b.RAMSize || !bytes.Equal(c.Begin.Spec, b.Spec):
@@ -53,14 +53,14 @@ func (r *Replica) admit(b Begin) error {
 
 // admitNew admits a checkpoint and records that it has started, so that its sequence number cannot
 // be used again. The caller holds the commit lock.
-func (r *Replica) note(b Begin) error {
+func (r *Replica) admitNew(b Begin) error {
 	if err := r.admit(b); err != nil {
 		return err
 	}
-	if !r.seen.before(b.Epoch, b.Sequence) {
-		return fmt.Errorf("checkpoint %d/%d was begun before: %w", b.Epoch, b.Sequence, errUsed)
+	if !r.highestStarted.isBefore(b.Epoch, b.Sequence) {
+		return fmt.Errorf("checkpoint %d/%d was begun before: %w", b.Epoch, b.Sequence, errSequenceUsed)
 	}
-	r.seen = b
+	r.highestStarted = b
 	return nil
 }
 
@@ -70,21 +70,21 @@ func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 		return nil, err
 	}
 	defer r.release()
-	if err := r.mend(); err != nil {
+	if err := r.recoverIfBroken(); err != nil {
 		return nil, err
 	}
-	if err := r.note(b); err != nil {
+	if err := r.admitNew(b); err != nil {
 		return nil, err
 	}
-	if err := r.makeRoom(b); err != nil {
+	if err := r.ensureMemory(b); err != nil {
 		return nil, err
 	}
-	r.foldAbandoned(b)
+	r.mergeAbandonedMarkers(b)
 	decoder, err := memory.NewDecoder(uint64(b.RAMSize) / memory.PageSize)
 	if err != nil {
 		return nil, err
 	}
-	s := &staged{files: r.files, begin: b, loads: r.loads, room: r.cfg.Room, decoder: decoder, digest: memory.NewDigest()}
+	s := &staged{files: r.files, begin: b, loads: r.loads, spareMemory: r.cfg.SpareMemory, decoder: decoder, digest: memory.NewDigest()}
 	if b.Base == 0 {
 		if s.ram, err = r.imageFile(b); err == nil {
 			s.path = s.ram.path
@@ -107,39 +107,39 @@ func (r *Replica) stage(ctx context.Context, b Begin) (*staged, error) {
 // mergeAbandonedMarkers limits the growth of the undo logs when checkpoints keep being started but
 // not committed. Only b can be committed now, so the markers between the committed checkpoint and b
 // are useless. The caller holds the commit lock.
-func (r *Replica) foldAbandoned(b Begin) {
+func (r *Replica) mergeAbandonedMarkers(b Begin) {
 	c := r.rec.Commit
 	if c == nil || c.Begin.Epoch != b.Epoch {
 		return
 	}
-	if err := r.cfg.Disks.Fold(c.Begin.Sequence, b.Sequence); err != nil {
+	if err := r.cfg.Disks.MergeMarkers(c.Begin.Sequence, b.Sequence); err != nil {
 		r.cfg.Log.Warn("cannot shorten the disks' undo log", "guest", r.cfg.Name, "error", err)
 	}
 }
 
 // checkCommittable returns an error if a staged checkpoint cannot be committed now. The caller
 // holds the commit lock.
-func (r *Replica) stillGood(s *staged) error {
+func (r *Replica) checkCommittable(s *staged) error {
 	if err := r.admit(s.begin); err != nil {
 		return err
 	}
-	if later := r.seen; s.begin.before(later.Epoch, later.Sequence) { // the marker of s may have been merged away
-		return fmt.Errorf("checkpoint %d/%d, %d/%d was begun since: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errUsed)
+	if later := r.highestStarted; s.begin.isBefore(later.Epoch, later.Sequence) { // the marker of s may have been merged away
+		return fmt.Errorf("checkpoint %d/%d, %d/%d was begun since: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errSequenceUsed)
 	}
 	if s.loads != r.loads {
-		return fmt.Errorf("what was staged of checkpoint %d/%d was swept away after a failure: %w", s.begin.Epoch, s.begin.Sequence, errFailed)
+		return fmt.Errorf("what was staged of checkpoint %d/%d was swept away after a failure: %w", s.begin.Epoch, s.begin.Sequence, errCommitFailed)
 	}
 	return nil
 }
 
 // precheckCommit runs checkCommittable for a caller that does not hold the lock. The result may be
 // stale by the time of the commit.
-func (r *Replica) mayCommit(ctx context.Context, s *staged) error {
+func (r *Replica) precheckCommit(ctx context.Context, s *staged) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
 	defer r.release()
-	return r.stillGood(s)
+	return r.checkCommittable(s)
 }
 
 // commit makes a staged checkpoint the current checkpoint. For a volatile commit, which output is
@@ -149,23 +149,23 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 	if err := s.verify(end); err != nil {
 		return err
 	}
-	if err := r.mayCommit(ctx, s); err != nil { // do not wait for the marker of a doomed checkpoint
+	if err := r.precheckCommit(ctx, s); err != nil { // do not wait for the marker of a doomed checkpoint
 		return err
 	}
-	wait, cancel := context.WithTimeout(ctx, r.cfg.MarkTimeout)
+	wait, cancel := context.WithTimeout(ctx, r.cfg.MarkerTimeout)
 	defer cancel()
-	if err := r.cfg.Disks.WaitMark(wait, s.begin.Sequence); err != nil {
-		return fmt.Errorf("wait for mark %d: %w: %w", s.begin.Sequence, errMark, err)
+	if err := r.cfg.Disks.WaitForMarker(wait, s.begin.Sequence); err != nil {
+		return fmt.Errorf("wait for mark %d: %w: %w", s.begin.Sequence, errMarker, err)
 	}
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
 	defer r.release()
-	if err := r.stillGood(s); err != nil {
+	if err := r.checkCommittable(s); err != nil {
 		return err
 	}
-	beside := r.mayBeBeside(s)
-	if !beside { // sync under the lock, because a promotion closes the disks under it
+	volatile := r.canCommitVolatile(s)
+	if !volatile { // sync under the lock, because a promotion closes the disks under it
 		if err := r.cfg.Disks.Sync(); err != nil {
 			return fmt.Errorf("flush disks before the commit: %w", err)
 		}
@@ -174,31 +174,31 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 	next.Floor, next.Rolling = max(next.Floor, s.begin.Epoch), 0
 	next.Commit = &commit{Begin: s.begin, End: *end, BootID: r.cfg.BootID, BlobData: s.blob}
 	if s.delta == nil {
-		next.Commit.RAM, r.expected = s.ram.name(), ""
+		next.Commit.RAM, r.incomingFile = s.ram.name(), ""
 	} else {
 		next.Commit.RAM, next.Commit.Delta = r.rec.Commit.RAM, filepath.Base(s.path)
 	}
 	s.sortRuns()
-	next.Before = r.keepBefore(s)
+	next.Before = r.savePrevious(s)
 	write := r.writeRecord
-	if beside {
-		write = r.writeBeside
+	if volatile {
+		write = r.writeVolatile
 	}
 	if err := write(&next); err != nil {
-		if errors.Is(err, errUnsure) {
-			r.broken, s.kept = err, true
+		if errors.Is(err, errRecordUncertain) {
+			r.broken, s.keepFile = err, true
 		} else {
-			r.dropBefore(&next)
+			r.removeReverseDelta(&next)
 		}
 		return err
 	}
 	old := r.rec
-	r.rec, s.kept = &next, true
-	r.raise(s.begin.Epoch)
-	if beside {
+	r.rec, s.keepFile = &next, true
+	r.raiseFloor(s.begin.Epoch)
+	if volatile {
 		committed()
 	}
-	if err := r.settle(s, old); err != nil {
+	if err := r.finishCommit(s, old); err != nil {
 		r.broken = err
 		return err
 	}
@@ -209,9 +209,9 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 
 // finishCommit performs the steps after the commit point. It updates the RAM image and removes what
 // only the previous checkpoint needed.
-func (r *Replica) settle(s *staged, old *record) error {
+func (r *Replica) finishCommit(s *staged, old *record) error {
 	if s.delta != nil {
-		r.looks.note(s.runs)
+		r.views.markDirty(s.runs)
 		if err := applyDelta(s.delta, s.decoder, s.ram); err != nil {
 			return fmt.Errorf("apply checkpoint %d/%d: %w", s.begin.Epoch, s.begin.Sequence, err)
 		}
@@ -219,15 +219,15 @@ func (r *Replica) settle(s *staged, old *record) error {
 			return fmt.Errorf("remove applied delta: %w", err)
 		}
 	} else {
-		r.looks.forget()
+		r.views.markReplaced()
 		// This also removes a prepared RAM file that the image did not use.
-		if err := r.removeFiles(append(r.rec.ramFiles(), filepath.Base(r.besidePath()))...); err != nil {
+		if err := r.removeFiles(append(r.rec.ramFiles(), filepath.Base(r.volatilePath()))...); err != nil {
 			return fmt.Errorf("remove RAM of the checkpoint before: %w", err)
 		}
 	}
-	r.memory = true
-	r.dropBefore(old)
-	if err := r.cfg.Disks.Drop(r.rec.earliest()); err != nil {
+	r.hasMemory = true
+	r.removeReverseDelta(old)
+	if err := r.cfg.Disks.DropMarkers(r.rec.oldestSequence()); err != nil {
 		// The undo log is merely longer than necessary, and the next commit tries again.
 		r.cfg.Log.Warn("cannot shorten the disks' undo log", "guest", r.cfg.Name, "error", err)
 	}

@@ -5,28 +5,28 @@ import "testing"
 // TestConnections checks that Promote returns the connections that were open at the checkpoint and
 // those reported separately, and that nothing is sent to an older peer.
 func TestConnections(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
-	tell := func(listens bool, text string) {
-		if !src.sender.listens {
+	send := func(accepts bool, text string) {
+		if !src.sender.peerAcceptsConnections {
 			t.Fatal("the replica does not say that it listens")
 		}
-		src.sender.listens = listens
-		if err := src.sender.Tell(t.Context(), []byte(text)); err != nil {
+		src.sender.peerAcceptsConnections = accepts
+		if err := src.sender.SendConnections(t.Context(), []byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		src.sender.listens = true
+		src.sender.peerAcceptsConnections = true
 	}
-	tell(true, "since")
-	tell(false, "nothing")
+	send(true, "since")
+	send(false, "nothing")
 	out := src.pause() // the Ack proves that the earlier messages were read
-	out.Connections, out.Held = []byte("then "), true
+	out.Connections, out.OutputBuffered = []byte("then "), true
 	if _, err := src.sender.Send(t.Context(), out); err != nil {
 		t.Fatal(err)
 	}
-	if c, err := r.TakeOver(t.Context(), 4); err != nil || string(c.Connections) != "then since" || !c.Held {
-		t.Errorf("got %q, held: %t, %v", c.Connections, c.Held, err)
+	if c, err := r.Promote(t.Context(), 4); err != nil || string(c.Connections) != "then since" || !c.OutputBuffered {
+		t.Errorf("got %q, held: %t, %v", c.Connections, c.OutputBuffered, err)
 	}
 }

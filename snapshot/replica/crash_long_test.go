@@ -28,7 +28,7 @@ func TestCrashAtEveryChangeAwaited(t *testing.T) {
 }
 
 func crashAtEveryChange(t *testing.T, awaited bool) {
-	trace, step := countChangesOf(t, awaited), 1
+	trace, step := traceChangesFor(t, awaited), 1
 	if underRace {
 		step = 5
 	}
@@ -39,7 +39,7 @@ func crashAtEveryChange(t *testing.T, awaited bool) {
 			}
 			for again, more := 0, true; more; again++ {
 				if !t.Run(fmt.Sprintf("%d-%v-%d", at, torn, again), func(t *testing.T) {
-					more = crashTwice(t, awaited, &reaper{at: at, torn: torn}, &reaper{at: again}) && again < 6
+					more = crashTwice(t, awaited, &crashInjector{at: at, torn: torn}, &crashInjector{at: again}) && again < 6
 				}) {
 					return
 				}
@@ -49,17 +49,17 @@ func crashAtEveryChange(t *testing.T, awaited bool) {
 }
 
 // crashTwice reports whether the second crash occurred during the recovery.
-func crashTwice(t *testing.T, awaited bool, first, second *reaper) bool {
-	cfg := peerIn(t, t.TempDir())
+func crashTwice(t *testing.T, awaited bool, first, second *crashInjector) bool {
+	cfg := configIn(t, t.TempDir())
 	src, acked := newSource(t, 1, 3, cfg.Disks.(testDisks)), uint64(0)
 	src.awaited = awaited
-	story(t, withReaper(cfg, first), src, func(n uint64) { acked = n })
+	runScenario(t, withCrashInjector(cfg, first), src, func(n uint64) { acked = n })
 	if second.at > 0 {
-		if r, err := Open(context.Background(), withReaper(cfg, second)); err == nil {
+		if r, err := Open(context.Background(), withCrashInjector(cfg, second)); err == nil {
 			_ = r.Close()
 		}
 	}
-	if n := verify(t, cfg, src.instants, 4); n != acked && n != acked+1 {
+	if n := verify(t, cfg, src.ramAtPause, 4); n != acked && n != acked+1 {
 		t.Fatalf("crash before %s: replica holds %d, acknowledged was %d", first.trace[min(first.at, len(first.trace))-1], n, acked)
 	}
 	return second.n >= second.at && first.at%7 == 0
@@ -67,11 +67,11 @@ func crashTwice(t *testing.T, awaited bool, first, second *reaper) bool {
 
 // TestKilledAtEveryChange is like TestCrashAtEveryChange, but kills a real process.
 func TestKilledAtEveryChange(t *testing.T) {
-	trace := countChanges(t)
+	trace := traceChanges(t)
 	// The simulated guest is seeded, so its memory at each checkpoint is the same in every process.
-	reference := peerIn(t, t.TempDir())
+	reference := configIn(t, t.TempDir())
 	src := newSource(t, 1, 3, reference.Disks.(testDisks))
-	story(t, reference, src, func(uint64) {})
+	runScenario(t, reference, src, func(uint64) {})
 	for at := 1; at <= len(trace)+1; at += 3 {
 		dir := t.TempDir()
 		child := exec.Command(os.Args[0], "-test.run=^TestChildOfKilled$", "-test.count=1")
@@ -83,7 +83,7 @@ func TestKilledAtEveryChange(t *testing.T) {
 		}
 		data, _ := os.ReadFile(filepath.Join(dir, "acked"))
 		acked, _ := strconv.ParseUint(string(data), 10, 64)
-		if n := verify(t, peerIn(t, dir), src.instants, 4); n != acked && n != acked+1 {
+		if n := verify(t, configIn(t, dir), src.ramAtPause, 4); n != acked && n != acked+1 {
 			t.Fatalf("killed before %s: replica holds %d, acknowledged was %d", trace[min(at, len(trace))-1], n, acked)
 		}
 	}
@@ -91,22 +91,22 @@ func TestKilledAtEveryChange(t *testing.T) {
 
 // TestPromoteCrashesAtEveryChange checks that Promote can be retried after a crash at any point,
 // and that the old owner is refused in every case.
-func TestTakeOverCrashesAtEveryChange(t *testing.T) {
+func TestPromoteCrashesAtEveryChange(t *testing.T) {
 	for at, more := 1, true; more; at++ {
-		if !t.Run(fmt.Sprint(at), func(t *testing.T) { more = takeOverTwice(t, at) }) {
+		if !t.Run(fmt.Sprint(at), func(t *testing.T) { more = promoteTwice(t, at) }) {
 			return
 		}
 	}
 }
 
 // promoteTwice reports whether the crash occurred during the promotion.
-func takeOverTwice(t *testing.T, at int) bool {
-	cfg := peerIn(t, t.TempDir())
+func promoteTwice(t *testing.T, at int) bool {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 2, 3, cfg.Disks.(testDisks))
-	story(t, cfg, src, func(uint64) {})
-	crash := &reaper{at: at}
-	r := mustOpen(t, withReaper(cfg, crash))
-	c, err := r.TakeOver(context.Background(), 7)
+	runScenario(t, cfg, src, func(uint64) {})
+	crash := &crashInjector{at: at}
+	r := mustOpen(t, withCrashInjector(cfg, crash))
+	c, err := r.Promote(context.Background(), 7)
 	if err == nil {
 		_, err = r.Activate(context.Background())
 	}
@@ -118,19 +118,19 @@ func takeOverTwice(t *testing.T, at int) bool {
 		if disk, err := os.ReadFile(c.DiskPaths[0]); err != nil || string(disk) != "disk of 5" {
 			t.Fatalf("crash at %d: disk is %q, %v", at, disk, err)
 		}
-	} else if n := verify(t, cfg, src.instants, 7); n != 5 {
+	} else if n := verify(t, cfg, src.ramAtPause, 7); n != 5 {
 		t.Fatalf("crash at %d: took over %d", at, n)
 	}
 	r = mustOpen(t, cfg)
 	l, _ := dial(r)
-	if _, err := src.sender.Attach(context.Background(), l); !errors.Is(err, errStale) {
+	if _, err := src.sender.Attach(context.Background(), l); !errors.Is(err, errStaleEpoch) {
 		t.Fatalf("crash at %d: old owner attached: %v", at, err)
 	}
-	over := err == nil && crash.n < at
-	if over && at < 11 {
+	finished := err == nil && crash.n < at
+	if finished && at < 11 {
 		t.Fatalf("only %d changes in a takeover: %v", at, crash.trace)
 	}
-	return !over
+	return !finished
 }
 
 func mustFloor(t testing.TB, r *Replica) uint64 { return mustStatus(t, r).Floor }

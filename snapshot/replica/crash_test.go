@@ -17,7 +17,7 @@ var errDead = errors.New("the process has died")
 
 // crashInjector simulates a crash at file operation number at. That operation and all later
 // operations fail, as if the process had died.
-type reaper struct {
+type crashInjector struct {
 	mu    sync.Mutex
 	at    int
 	torn  bool
@@ -26,7 +26,7 @@ type reaper struct {
 	kill  bool // send a real SIGKILL
 }
 
-func (r *reaper) before(change, path string) error {
+func (r *crashInjector) hook(change, path string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.n++
@@ -44,7 +44,7 @@ func (r *reaper) before(change, path string) error {
 
 // runScenario sends a full image, two deltas, a full image from a restarted agent, and a delta. It
 // stops at the first failure, and calls acked with each acknowledged sequence.
-func story(t testing.TB, cfg Config, src *source, acked func(uint64)) {
+func runScenario(t testing.TB, cfg Config, src *source, acked func(uint64)) {
 	r, err := Open(context.Background(), cfg)
 	if err != nil {
 		return
@@ -53,7 +53,7 @@ func story(t testing.TB, cfg Config, src *source, acked func(uint64)) {
 	src.churn = 6
 	for round := range 5 {
 		if round == 3 {
-			src.restartAnew()
+			src.restartWithFullImage()
 		}
 		if round == 0 || round == 3 {
 			l, done := dial(r)
@@ -71,27 +71,27 @@ func story(t testing.TB, cfg Config, src *source, acked func(uint64)) {
 }
 
 // withCrashInjector installs r for all file operations of a replica and its disks.
-func withReaper(cfg Config, r *reaper) Config {
-	cfg.before = r.before
+func withCrashInjector(cfg Config, r *crashInjector) Config {
+	cfg.fileHook = r.hook
 	disks := cfg.Disks.(testDisks)
-	disks.before = r.before
+	disks.hook = r.hook
 	cfg.Disks = disks
 	return cfg
 }
 
-func countChanges(t *testing.T) []string { return countChangesOf(t, false) }
+func traceChanges(t *testing.T) []string { return traceChangesFor(t, false) }
 
-func countChangesOf(t *testing.T, awaited bool) []string {
+func traceChangesFor(t *testing.T, awaited bool) []string {
 	t.Helper()
-	cfg, count := peerIn(t, t.TempDir()), &reaper{}
+	cfg, count := configIn(t, t.TempDir()), &crashInjector{}
 	last := uint64(0)
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
 	src.awaited = awaited
-	story(t, withReaper(cfg, count), src, func(n uint64) { last = n })
+	runScenario(t, withCrashInjector(cfg, count), src, func(n uint64) { last = n })
 	if last != 5 {
 		t.Fatalf("undisturbed, checkpoint %d was reached", last)
 	}
-	if n := verify(t, cfg, src.instants, 4); n != 5 {
+	if n := verify(t, cfg, src.ramAtPause, 4); n != 5 {
 		t.Fatalf("undisturbed, the replica holds %d", n)
 	}
 	return count.trace
@@ -107,8 +107,8 @@ func TestChildOfKilled(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg := peerIn(t, dir)
-	story(t, withReaper(cfg, &reaper{at: at, kill: true}), newSource(t, 1, 3, cfg.Disks.(testDisks)), func(n uint64) {
+	cfg := configIn(t, dir)
+	runScenario(t, withCrashInjector(cfg, &crashInjector{at: at, kill: true}), newSource(t, 1, 3, cfg.Disks.(testDisks)), func(n uint64) {
 		if err := os.WriteFile(filepath.Join(dir, "acked"), strconv.AppendUint(nil, n, 10), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -117,7 +117,7 @@ func TestChildOfKilled(t *testing.T) {
 
 // TestOrderOfACommit checks that a commit performs its file operations in the only safe order.
 func TestOrderOfACommit(t *testing.T) {
-	trace := strings.Join(countChanges(t), "\n")
+	trace := strings.Join(traceChanges(t), "\n")
 	name := func(n int, suffix string) string { return fmt.Sprintf("%s-%016x-%016x.%s", guestName, 3, n, suffix) }
 	tail := func(changes ...string) {
 		t.Helper()

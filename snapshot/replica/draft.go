@@ -16,61 +16,61 @@ import (
 // Reserve checks that the peer has enough memory for a full image, before the first page is copied.
 // See Outgoing.Outdated for outdated.
 func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
-	if s.root != 0 || s.draft != nil || s.needs != 0 || s.stream == nil {
+	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
 	}
 	image := s.cfg.Copy.Image()
-	needs, err := image.Allocated()
+	size, err := image.Allocated()
 	// The exact size costs a pass over guest memory, so it is computed only if the peer has little
 	// memory.
-	if err == nil && s.room > 0 && (needs > s.room || s.displaces && 2*needs > s.room) {
-		needs, err = image.NonZero(ctx)
+	if err == nil && s.peerSpace > 0 && (size > s.peerSpace || s.peerHasImage && 2*size > s.peerSpace) {
+		size, err = image.NonZeroBytes(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	if s.room == 0 || needs <= s.room {
-		s.needs = needs
+	if s.peerSpace == 0 || size <= s.peerSpace {
+		s.fullImageSize = size
 		return nil
 	}
 	s.wantFull = false // a delta may fit once the guest is less busy
-	if s.replaces {
-		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the peer has %d of the %d MiB for a full image", errNoRoom, s.room>>20, needs>>20)
+	if s.peerHasStalePrecopy {
+		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the peer has %d of the %d MiB for a full image", errNoMemory, s.peerSpace>>20, size>>20)
 	}
-	sequence, err := s.Number()
+	sequence, err := s.NextSequence()
 	if err != nil {
 		return err
 	}
-	ctx, end := s.watched(ctx)
+	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	b := s.header(sequence, outdated)
-	b.Needs = needs
-	return s.bounded(ctx, func() error { return s.offer(b) })
+	b.Needs = size
+	return s.withStream(ctx, func() error { return s.offerEmptyImage(b) })
 }
 
 // IsNextFull reports whether the next checkpoint is a full image.
-func (s *Sender) Full() bool { return s.root == 0 }
+func (s *Sender) IsNextFull() bool { return s.root == 0 }
 
 // CanFlush reports whether the peer accepts the buffer as pre-copy data. Release 74ae0454 accepts
 // pre-copy data only for a full image, and only slightly more than one pass of it.
 func (s *Sender) CanFlush() bool {
-	return s.stream != nil && (s.precopy || s.drafts && s.root == 0 && !s.overflows())
+	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())
 }
 
 // FallBackToFull abandons a delta in favour of a full image if the peer accepts pre-copy data for
 // full images. It reports whether it did so.
-func (s *Sender) PreferFull() bool {
-	if !s.drafts || s.root == 0 {
+func (s *Sender) FallBackToFull() bool {
+	if !s.peerAcceptsFullPrecopy || s.root == 0 {
 		return false
 	}
-	s.restart()
+	s.resetToFull()
 	return true
 }
 
 // precopyExceedsRAM reports whether flushing the buffer would make the pre-copy data larger than
 // guest memory.
-func (s *Sender) overflows() bool {
-	return s.draft != nil && int64(s.draft.Pages)*memory.PageSize+s.cfg.Copy.Buffer().Used() > s.cfg.Copy.Image().Size()
+func (s *Sender) precopyExceedsRAM() bool {
+	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().Used() > s.cfg.Copy.Image().Size()
 }
 
 // Flush sends the buffer as pre-copy data for the next checkpoint. out.Sequence is 0 while the
@@ -80,35 +80,35 @@ func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 	if !s.CanFlush() {
 		return fmt.Errorf("send the memory of the running guest: no stream takes it: %w", ErrLink)
 	}
-	if s.root != 0 && s.overflows() { // from here on, a full image needs less of the peer's memory
+	if s.root != 0 && s.precopyExceedsRAM() { // from here on, a full image needs less of the peer's memory
 		s.wantFull = true
-		s.restart()
+		s.resetToFull()
 		return nil
 	}
-	if s.draft == nil && out.Sequence == 0 {
-		if out.Sequence, err = s.Number(); err != nil {
+	if s.precopyTransfer == nil && out.Sequence == 0 {
+		if out.Sequence, err = s.NextSequence(); err != nil {
 			return err
 		}
 	}
-	ctx, end := s.watched(ctx)
+	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
 	s.cfg.Share.begin(true)
 	defer s.cfg.Share.end(true)
 	began := time.Now()
-	err = s.bounded(ctx, func() error {
-		if s.draft == nil {
-			s.draft = newOutflow(s.header(out.Sequence, out.Outdated))
-			s.draft.begin.Draft, s.replaces = true, false
-			s.progress.begin(max(uint64(s.needs)/memory.PageSize, s.cfg.Copy.Buffer().Pages().Pages()+s.cfg.Copy.Pending()))
-			if err := s.begin(s.draft.begin); err != nil {
+	err = s.withStream(ctx, func() error {
+		if s.precopyTransfer == nil {
+			s.precopyTransfer = newTransfer(s.header(out.Sequence, out.Outdated))
+			s.precopyTransfer.begin.Draft, s.peerHasStalePrecopy = true, false
+			s.progress.begin(max(uint64(s.fullImageSize)/memory.PageSize, s.cfg.Copy.Buffer().Pages().Len()+s.cfg.Copy.Pending()))
+			if err := s.sendBegin(s.precopyTransfer.begin); err != nil {
 				return err
 			}
 		}
-		flow := s.draft
-		s.resume(flow)
+		flow := s.precopyTransfer
+		s.excludeIdleTime(flow)
 		flow.bulk, flow.urgent = true, out.Urgent
 		defer func() {
-			flow.took, flow.waited, flow.rested = flow.took+time.Since(began), flow.waited+s.pace.waited, time.Now()
+			flow.took, flow.waited, flow.idleSince = flow.took+time.Since(began), flow.waited+s.limiter.waited, time.Now()
 		}()
 		return s.sendPages(ctx, flow)
 	})
@@ -119,55 +119,55 @@ func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 }
 
 // excludeIdleTime keeps the time between two flushes out of the measured link speed.
-func (s *Sender) resume(flow *outflow) {
-	if !flow.rested.IsZero() {
-		s.pays.idle(time.Since(flow.rested))
+func (s *Sender) excludeIdleTime(flow *transfer) {
+	if !flow.idleSince.IsZero() {
+		s.compression.excludeIdle(time.Since(flow.idleSince))
 	}
 }
 
 // abandonPrecopy discards the pre-copy data of an open transfer, if there is any.
-func (in *receiver) abandonDraft() error {
-	if !in.drafted() {
+func (in *receiver) abandonPrecopy() error {
+	if !in.inPrecopy() {
 		return nil
 	}
 	in.open, in.refusal = false, nil
-	return in.drop()
+	return in.discardStaged()
 }
 
 // continueFromPrecopy makes the received pre-copy data the start of checkpoint b.
-func (in *receiver) goOn(ctx context.Context, b Begin) error {
+func (in *receiver) continueFromPrecopy(ctx context.Context, b Begin) error {
 	if b.Base != in.begin.Base || b.Base != 0 && b.Root != in.begin.Root || b.Epoch != in.begin.Epoch || b.RAMSize != in.begin.RAMSize {
 		return fmt.Errorf("checkpoint %d/%d does not go on from draft %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
 	}
 	if in.begin = b; in.refusal == nil {
-		in.refusal = in.staged.become(ctx, in.replica, b)
+		in.refusal = in.staged.convertToCheckpoint(ctx, in.replica, b)
 	}
 	if in.refusal != nil {
-		return in.drop()
+		return in.discardStaged()
 	}
 	return nil
 }
 
 // convertToCheckpoint admits checkpoint b and assigns the staged pre-copy data to it.
-func (s *staged) become(ctx context.Context, r *Replica, b Begin) error {
+func (s *staged) convertToCheckpoint(ctx context.Context, r *Replica, b Begin) error {
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
 	defer r.release()
-	if err := r.stillGood(s); err != nil {
+	if err := r.checkCommittable(s); err != nil {
 		return err
 	}
-	admit := r.note
+	admit := r.admitNew
 	if b.Sequence == s.begin.Sequence { // the transfer started during this checkpoint's own pause
 		admit = r.admit
 	}
 	if err := admit(b); err != nil {
 		return err
 	}
-	if r.cfg.Room != nil && r.cfg.Room() < 0 {
-		return fmt.Errorf("%w: this host is short of it", errNoRoom)
+	if r.cfg.SpareMemory != nil && r.cfg.SpareMemory() < 0 {
+		return fmt.Errorf("%w: this host is short of it", errNoMemory)
 	}
-	r.foldAbandoned(b)
+	r.mergeAbandonedMarkers(b)
 	s.begin, s.bytes = b, 0
 	return nil
 }

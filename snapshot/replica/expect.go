@@ -11,7 +11,7 @@ import (
 // PrepareRAMFile creates the file that will receive the first full image, so that QEMU can be
 // started on the file during the transfer. It does nothing if the replica already has memory or
 // such a file.
-func (r *Replica) Expect(ctx context.Context) error {
+func (r *Replica) PrepareRAMFile(ctx context.Context) error {
 	if r.cfg.MaxRAM == nil {
 		return nil
 	}
@@ -19,7 +19,7 @@ func (r *Replica) Expect(ctx context.Context) error {
 		return err
 	}
 	defer r.release()
-	if r.memory || r.taken || r.coming() != "" {
+	if r.hasMemory || r.promoted || r.incomingPath() != "" {
 		return nil
 	}
 	// No checkpoint has such a sequence number, and the timestamp makes the name unique.
@@ -28,17 +28,17 @@ func (r *Replica) Expect(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("make a file for the memory of %s: %w", r.cfg.Name, err)
 	}
-	r.expected, r.free = name, true
+	r.incomingFile, r.incomingUnused = name, true
 	return ram.Close()
 }
 
 // incomingPath returns the path of the file for the incoming full image, or "" if the file does not
 // exist. Discarding an uncommitted image removes the file. The caller holds the commit lock.
-func (r *Replica) coming() string {
-	if r.expected == "" {
+func (r *Replica) incomingPath() string {
+	if r.incomingFile == "" {
 		return ""
 	}
-	path := r.ramPath(r.expected)
+	path := r.ramPath(r.incomingFile)
 	if _, err := os.Stat(path); err != nil {
 		return ""
 	}
@@ -48,16 +48,16 @@ func (r *Replica) coming() string {
 // imageFile opens the prepared file for a full image, or creates a new file. The caller holds the
 // commit lock.
 func (r *Replica) imageFile(b Begin) (*ramFile, error) {
-	if path := r.coming(); path != "" && r.free {
+	if path := r.incomingPath(); path != "" && r.incomingUnused {
 		if ram, err := r.files.openRAM(path, b.RAMSize); err == nil {
-			r.free = false
+			r.incomingUnused = false
 			return ram, nil
 		}
 	}
 	name := r.fileName(b, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), b.RAMSize)
 	if err == nil && b.Outdated { // otherwise a failover may still need the current image
-		r.expected, r.free = name, false
+		r.incomingFile, r.incomingUnused = name, false
 	}
 	return ram, err
 }

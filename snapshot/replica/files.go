@@ -13,52 +13,52 @@ import (
 // change. An error from hook fails the change, so a test can simulate a crash or kill the process
 // between any two changes. Changes that must survive a power cut also go through durable.
 type files struct {
-	before  func(change, path string) error
+	hook    func(change, path string) error
 	durable durable.Files
 }
 
 // errTorn, when returned by the hook, makes a write stop halfway.
 var errTorn = errors.New("torn write")
 
-func (f files) ask(change, path string) error {
-	if f.before == nil {
+func (f files) runHook(change, path string) error {
+	if f.hook == nil {
 		return nil
 	}
-	return f.before(change, path)
+	return f.hook(change, path)
 }
 
 // create creates a file, or truncates a file that a crash left behind.
 func (f files) create(path string) (*durable.File, error) {
-	if err := f.ask("create", path); err != nil {
+	if err := f.runHook("create", path); err != nil {
 		return nil, err
 	}
 	return f.durable.Open(path, os.O_CREATE|os.O_TRUNC)
 }
 
 // replace atomically replaces a file's content. The rename is durable only after syncDir.
-func (f files) replace(path string, data []byte) error { return f.place(path, data, f.sync) }
+func (f files) replace(path string, data []byte) error { return f.replaceWith(path, data, f.sync) }
 
 // replaceWith is like replace, but calls beforeRename, if not nil, instead of syncing the new file.
-func (f files) place(path string, data []byte, settle func(*durable.File) error) error {
-	fresh := path + ".new"
-	file, err := f.create(fresh)
+func (f files) replaceWith(path string, data []byte, beforeRename func(*durable.File) error) error {
+	tmpPath := path + ".new"
+	file, err := f.create(tmpPath)
 	if err != nil {
 		return err
 	}
-	if err = f.write(file, data); err == nil && settle != nil {
-		err = settle(file)
+	if err = f.write(file, data); err == nil && beforeRename != nil {
+		err = beforeRename(file)
 	}
 	if err = errors.Join(err, file.Close()); err == nil {
-		err = f.rename(fresh, path)
+		err = f.rename(tmpPath, path)
 	}
 	if err != nil { // remove the partial file, in case the disk is full
-		return errors.Join(err, f.remove(fresh))
+		return errors.Join(err, f.remove(tmpPath))
 	}
 	return nil
 }
 
 func (f files) write(file *durable.File, p []byte) error {
-	if err := f.ask("write", file.Name()); err != nil {
+	if err := f.runHook("write", file.Name()); err != nil {
 		if errors.Is(err, errTorn) {
 			_, _ = file.Write(p[:len(p)/2])
 		}
@@ -69,14 +69,14 @@ func (f files) write(file *durable.File, p []byte) error {
 }
 
 func (f files) sync(file *durable.File) error {
-	if err := f.ask("sync", file.Name()); err != nil {
+	if err := f.runHook("sync", file.Name()); err != nil {
 		return err
 	}
 	return file.Sync()
 }
 
 func (f files) rename(from, to string) error {
-	if err := f.ask("rename", to); err != nil {
+	if err := f.runHook("rename", to); err != nil {
 		return err
 	}
 	return f.durable.Rename(from, to)
@@ -84,7 +84,7 @@ func (f files) rename(from, to string) error {
 
 // remove removes a file. A missing file is not an error.
 func (f files) remove(path string) error {
-	if err := f.ask("remove", path); err != nil {
+	if err := f.runHook("remove", path); err != nil {
 		return err
 	}
 	if err := f.durable.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -94,7 +94,7 @@ func (f files) remove(path string) error {
 }
 
 func (f files) syncDir(path string) error {
-	if err := f.ask("syncdir", path); err != nil {
+	if err := f.runHook("syncdir", path); err != nil {
 		return err
 	}
 	return f.durable.SyncDir(path)
@@ -102,7 +102,7 @@ func (f files) syncDir(path string) error {
 
 // createRAM creates an empty RAM file.
 func (f files) createRAM(path string, size int64) (*ramFile, error) {
-	if err := f.ask("create", path); err != nil {
+	if err := f.runHook("create", path); err != nil {
 		return nil, err
 	}
 	file, err := memory.Create(path, size)
@@ -128,7 +128,7 @@ type ramFile struct {
 }
 
 func (r *ramFile) WriteAt(p []byte, off int64) (int, error) {
-	if err := r.files.ask("page", r.path); err != nil {
+	if err := r.files.runHook("page", r.path); err != nil {
 		if errors.Is(err, errTorn) {
 			_, _ = r.file.WriteAt(p[:len(p)/2], off)
 		}
@@ -138,7 +138,7 @@ func (r *ramFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 func (r *ramFile) Zero(off, length int64) error {
-	if err := r.files.ask("page", r.path); err != nil {
+	if err := r.files.runHook("page", r.path); err != nil {
 		return err
 	}
 	return r.file.Zero(off, length)
@@ -146,7 +146,7 @@ func (r *ramFile) Zero(off, length int64) error {
 
 // reserve allocates memory for a range without changing its content.
 func (r *ramFile) reserve(off, length int64) error {
-	if err := r.files.ask("reserve", r.path); err != nil {
+	if err := r.files.runHook("reserve", r.path); err != nil {
 		return err
 	}
 	return r.file.Reserve(off, length)

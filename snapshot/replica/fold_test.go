@@ -13,7 +13,7 @@ import (
 // TestAbandonedCheckpoints checks that abandoned checkpoints do not accumulate markers, that a late
 // End for such a checkpoint is refused, and that the committed checkpoint can still be resumed.
 func TestAbandonedCheckpoints(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
@@ -27,7 +27,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 	}
 	var early *staged
 	for n := first + 1; n < first+20; n++ {
-		src.disks.at(t, n)
+		src.disks.writeMarker(t, n)
 		s := begin(n)
 		if n == first+10 {
 			early = s
@@ -39,9 +39,9 @@ func TestAbandonedCheckpoints(t *testing.T) {
 			t.Fatalf("marks %v, %v", marks, err)
 		}
 	}
-	src.disks.at(t, first+10) // recreate the merged marker
+	src.disks.writeMarker(t, first+10) // recreate the merged marker
 	end := &End{Epoch: 3, Sequence: first + 10, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}
-	if err := r.commit(t.Context(), early, end, nil); !errors.Is(err, errUsed) {
+	if err := r.commit(t.Context(), early, end, nil); !errors.Is(err, errSequenceUsed) {
 		t.Errorf("a checkpoint that was passed over: %v", err)
 	}
 	if err := early.discard(); err != nil {
@@ -50,7 +50,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := verify(t, cfg, src.instants, 4); got != first {
+	if got := verify(t, cfg, src.ramAtPause, 4); got != first {
 		t.Errorf("holds %d, want %d", got, first)
 	}
 }
@@ -58,7 +58,7 @@ func TestAbandonedCheckpoints(t *testing.T) {
 // TestFenceBeforeTheEnd checks that a fence just before a checkpoint's End frame prevents the
 // commit.
 func TestFenceBeforeTheEnd(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 15, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	l, _ := src.attach(r)
@@ -71,7 +71,7 @@ func TestFenceBeforeTheEnd(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if _, _, err := src.checkpoint(); !errors.Is(err, errStale) {
+	if _, _, err := src.checkpoint(); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("committed behind a fence: %v", err)
 	}
 	if s := mustStatus(t, r); s.Sequence != n || s.Floor != 9 {

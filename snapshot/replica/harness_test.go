@@ -25,76 +25,78 @@ import (
 // testDisks simulates one disk with files, so that it survives a crash. The file "disk" holds the
 // last write, and "mark-N" holds the result of a rollback to marker N.
 type testDisks struct {
-	dir    string
-	before func(change, path string) error
-	wait   func(ctx context.Context) error
+	dir  string
+	hook func(change, path string) error
+	wait func(ctx context.Context) error
 }
 
-func (d testDisks) ask(what string) error {
-	if d.before == nil {
+func (d testDisks) runHook(what string) error {
+	if d.hook == nil {
 		return nil
 	}
-	return d.before(what, d.dir)
+	return d.hook(what, d.dir)
 }
 
-func (d testDisks) mark(n uint64) string { return filepath.Join(d.dir, fmt.Sprintf("mark-%06d", n)) }
-func (d testDisks) disk() string         { return filepath.Join(d.dir, "disk") }
+func (d testDisks) markerPath(n uint64) string {
+	return filepath.Join(d.dir, fmt.Sprintf("mark-%06d", n))
+}
+func (d testDisks) disk() string { return filepath.Join(d.dir, "disk") }
 
-func (d testDisks) WaitMark(ctx context.Context, n uint64) error {
+func (d testDisks) WaitForMarker(ctx context.Context, n uint64) error {
 	if d.wait != nil {
 		if err := d.wait(ctx); err != nil {
 			return err
 		}
 	}
-	if _, err := os.Stat(d.mark(n)); err != nil {
+	if _, err := os.Stat(d.markerPath(n)); err != nil {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	return d.ask("waitmark")
+	return d.runHook("waitmark")
 }
 
-func (d testDisks) Sync() error { return d.ask("disksync") }
+func (d testDisks) Sync() error { return d.runHook("disksync") }
 
 func (d testDisks) Rollback(n uint64, ready func() error) error {
-	if err := errors.Join(d.ask("logsync"), ready()); err != nil {
+	if err := errors.Join(d.runHook("logsync"), ready()); err != nil {
 		return err
 	}
-	data, err := os.ReadFile(d.mark(n)) // fails if the marker was dropped too early
+	data, err := os.ReadFile(d.markerPath(n)) // fails if the marker was dropped too early
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.ask("rollback"), os.WriteFile(d.disk(), data, 0o600), d.ask("rolledback"))
+	return errors.Join(d.runHook("rollback"), os.WriteFile(d.disk(), data, 0o600), d.runHook("rolledback"))
 }
 
-func (d testDisks) Drop(before uint64) error {
-	if err := d.ask("drop"); err != nil {
+func (d testDisks) DropMarkers(before uint64) error {
+	if err := d.runHook("drop"); err != nil {
 		return err
 	}
 	marks, err := filepath.Glob(filepath.Join(d.dir, "mark-*"))
 	for _, m := range marks {
-		if m < d.mark(before) {
+		if m < d.markerPath(before) {
 			err = errors.Join(err, os.Remove(m))
 		}
 	}
 	return err
 }
 
-func (d testDisks) Fold(keep, before uint64) error {
+func (d testDisks) MergeMarkers(keep, before uint64) error {
 	marks, err := filepath.Glob(filepath.Join(d.dir, "mark-*"))
 	for i, m := range marks {
-		if i < len(marks)-1 && m > d.mark(keep) && m < d.mark(before) {
+		if i < len(marks)-1 && m > d.markerPath(keep) && m < d.markerPath(before) {
 			err = errors.Join(err, os.Remove(m))
 		}
 	}
 	return err
 }
 
-func (d testDisks) Close() error { return d.ask("diskclose") }
+func (d testDisks) Close() error { return d.runHook("diskclose") }
 
 // writeMarker creates the marker of checkpoint n and then simulates a later guest write.
-func (d testDisks) at(t testing.TB, n uint64) {
+func (d testDisks) writeMarker(t testing.TB, n uint64) {
 	t.Helper()
-	err := os.WriteFile(d.mark(n), fmt.Appendf(nil, "disk of %d", n), 0o600)
+	err := os.WriteFile(d.markerPath(n), fmt.Appendf(nil, "disk of %d", n), 0o600)
 	if err = errors.Join(err, os.WriteFile(d.disk(), fmt.Appendf(nil, "after %d", n), 0o600)); err != nil {
 		t.Fatal(err)
 	}
@@ -109,14 +111,14 @@ func TestMain(m *testing.M) {
 const guestName = "8f14e45f-ceea-467f-9538-6d1a1f0f1a11"
 
 // configIn returns the configuration of a replica in the directory root.
-func peerIn(t testing.TB, root string) Config {
+func configIn(t testing.TB, root string) Config {
 	t.Helper()
 	disks := testDisks{dir: filepath.Join(root, "disks")}
 	if err := os.MkdirAll(disks.dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	return Config{Dir: filepath.Join(root, "state"), RAMDir: filepath.Join(root, "ram"), Name: guestName,
-		Disks: disks, DiskPaths: []string{disks.disk()}, MarkTimeout: 5 * time.Second, BootID: "boot-1"}
+		Disks: disks, DiskPaths: []string{disks.disk()}, MarkerTimeout: 5 * time.Second, BootID: "boot-1"}
 }
 
 func mustOpen(t testing.TB, cfg Config) *Replica {
@@ -138,20 +140,20 @@ func mustStatus(t testing.TB, r *Replica) Status {
 	return s
 }
 
-// source simulates the owner, with changing RAM, a memory.Copy and a Sender.
+// source simulates the owner, with changing RAM, a memory.Copier and a Sender.
 type source struct {
-	t        testing.TB
-	rng      *rand.Rand
-	ram      []byte
-	live     *memory.Image
-	copy     *memory.Copy
-	sender   *Sender
-	numbers  *Counter
-	instants map[uint64][]byte // RAM at each checkpoint
-	disks    testDisks
-	epoch    uint64
-	churn    int  // pages written before and after each pause
-	awaited  bool // marks every checkpoint as Awaited
+	t          testing.TB
+	rng        *rand.Rand
+	ram        []byte
+	live       *memory.Image
+	copy       *memory.Copier
+	sender     *Sender
+	numbers    *Counter
+	ramAtPause map[uint64][]byte // RAM at each checkpoint
+	disks      testDisks
+	epoch      uint64
+	churn      int  // pages written before and after each pause
+	awaited    bool // marks every checkpoint as Awaited
 }
 
 const ramPages = 64*3 + 7
@@ -170,7 +172,7 @@ func newSource(t testing.TB, seed, epoch uint64, disks testDisks) *source {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &source{t: t, rng: rand.New(rand.NewPCG(seed, 0)), ram: ram, instants: map[uint64][]byte{}, disks: disks, epoch: epoch, churn: 30}
+	s := &source{t: t, rng: rand.New(rand.NewPCG(seed, 0)), ram: ram, ramAtPause: map[uint64][]byte{}, disks: disks, epoch: epoch, churn: 30}
 	if s.live, err = memory.Open(fmt.Sprintf("/proc/self/fd/%d", fd), int64(len(ram))); err != nil {
 		t.Fatal(err)
 	}
@@ -196,10 +198,10 @@ func (s *source) restart() {
 		}
 	}
 	var err error
-	if s.copy, err = memory.NewCopy(s.live, memory.Untracked(ramPages)); err != nil {
+	if s.copy, err = memory.NewCopier(s.live, memory.NewUntrackedLog(ramPages)); err != nil {
 		s.t.Fatal(err)
 	}
-	if s.sender, err = NewSender(SenderConfig{Epoch: s.epoch, Spec: []byte("spec"), Copy: s.copy, Numbers: s.numbers,
+	if s.sender, err = NewSender(SenderConfig{Epoch: s.epoch, SpecHash: []byte("spec"), Copy: s.copy, Sequencer: s.numbers,
 		compressAlways: true, AckTimeout: 10 * time.Second}); err != nil {
 		s.t.Fatal(err)
 	}
@@ -207,14 +209,14 @@ func (s *source) restart() {
 
 // restartWithFullImage simulates a new agent that cannot reuse the replica's memory, as after a
 // guest restart.
-func (s *source) restartAnew() {
+func (s *source) restartWithFullImage() {
 	s.t.Helper()
 	s.restart()
 	s.sender.wantFull = true
 }
 
-// dirtyPages modifies n random pages and zeroes some of them.
-func (s *source) scribble(n int) {
+// checkDirtyTracking modifies n random pages and zeroes some of them.
+func (s *source) dirtyPages(n int) {
 	for range n {
 		page := s.ram[s.rng.IntN(ramPages)*memory.PageSize:][:memory.PageSize]
 		switch s.rng.IntN(3) {
@@ -242,19 +244,19 @@ func (s *source) fill(limit int64) {
 // pause captures a checkpoint's sequence number and pages, and then lets the guest write again.
 func (s *source) pause() Outgoing {
 	s.t.Helper()
-	n, err := s.sender.Number()
+	n, err := s.sender.NextSequence()
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.fill(ramBytes)
-	s.instants[n] = slices.Clone(s.ram)
-	s.disks.at(s.t, n)
-	s.scribble(s.churn)
-	return Outgoing{Sequence: n, Blob: blobOf(n), RunState: "running", Time: int64(n) * 1000, Awaited: s.awaited}
+	s.ramAtPause[n] = slices.Clone(s.ram)
+	s.disks.writeMarker(s.t, n)
+	s.dirtyPages(s.churn)
+	return Outgoing{Sequence: n, DeviceState: deviceStateOf(n), RunState: "running", Time: int64(n) * 1000, Awaited: s.awaited}
 }
 
 // deviceStateOf returns the device state of checkpoint n. Every third state needs two frames.
-func blobOf(n uint64) []byte {
+func deviceStateOf(n uint64) []byte {
 	times := 500
 	if n%3 == 2 {
 		times = 20000
@@ -262,15 +264,15 @@ func blobOf(n uint64) []byte {
 	return bytes.Repeat(fmt.Appendf(nil, "device state %d;", n), times)
 }
 
-func (s *source) checkpoint() (uint64, Sent, error) {
+func (s *source) checkpoint() (uint64, SendStats, error) {
 	s.t.Helper()
-	s.scribble(s.churn)
+	s.dirtyPages(s.churn)
 	out := s.pause()
 	sent, err := s.sender.Send(context.Background(), out)
 	return out.Sequence, sent, err
 }
 
-func (s *source) mustCheckpoint() (uint64, Sent) {
+func (s *source) mustCheckpoint() (uint64, SendStats) {
 	s.t.Helper()
 	n, sent, err := s.checkpoint()
 	if err != nil {
@@ -346,9 +348,9 @@ func (s *source) attach(r *Replica) (*link, <-chan error) {
 
 // verify promotes the replica and compares its state with the source's state at the checkpoint that
 // the replica reports. It returns that checkpoint's sequence, or 0 if there is none.
-func verify(t testing.TB, cfg Config, instants map[uint64][]byte, epoch uint64) uint64 {
+func verify(t testing.TB, cfg Config, ramAtPause map[uint64][]byte, epoch uint64) uint64 {
 	t.Helper()
-	cfg.before = nil
+	cfg.fileHook = nil
 	r, err := Open(context.Background(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -368,14 +370,14 @@ func verify(t testing.TB, cfg Config, instants map[uint64][]byte, epoch uint64) 
 			t.Errorf("%s was left over", f.Name())
 		}
 	}
-	c, err := r.TakeOver(context.Background(), epoch)
+	c, err := r.Promote(context.Background(), epoch)
 	if errors.Is(err, ErrNoCheckpoint) && !status.Complete {
 		return 0
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	want, ok := instants[c.Sequence]
+	want, ok := ramAtPause[c.Sequence]
 	if !ok || !status.Complete || status.Sequence != c.Sequence || c.Epoch != epoch {
 		t.Fatalf("checkpoint %d of epoch %d was never made (status %+v)", c.Sequence, c.Epoch, status)
 	}
@@ -386,7 +388,7 @@ func verify(t testing.TB, cfg Config, instants map[uint64][]byte, epoch uint64) 
 	if !bytes.Equal(got, want) {
 		t.Fatalf("RAM differs from the instant of checkpoint %d", c.Sequence)
 	}
-	if !bytes.Equal(c.Blob, blobOf(c.Sequence)) || c.RunState != "running" || c.Time != int64(c.Sequence)*1000 {
+	if !bytes.Equal(c.DeviceState, deviceStateOf(c.Sequence)) || c.RunState != "running" || c.Time != int64(c.Sequence)*1000 {
 		t.Fatalf("device state or facts are not those of checkpoint %d", c.Sequence)
 	}
 	activate(t, r, c)

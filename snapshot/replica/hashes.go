@@ -11,7 +11,7 @@ import (
 
 // ErrCompareUnavailable means that the replica's memory cannot be compared until after a later
 // checkpoint.
-var ErrNotNow = errors.New("the replica's memory is being replaced")
+var ErrCompareUnavailable = errors.New("the replica's memory is being replaced")
 
 // adopt reuses the RAM that the replica received from a previous agent. The next checkpoint is then
 // a delta of the differing pages instead of a full image.
@@ -19,14 +19,14 @@ func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 	for first, last := uint64(0), false; !last; {
 		answer, err := s.listHashes(ctx, first)
 		if err == nil && (answer.Sequence != ready.Sequence || answer.Root != ready.Root) {
-			s.restart()
+			s.resetToFull()
 			return nil
 		}
 		if err == nil {
-			last, err = s.cfg.Copy.Adopt(answer.List)
+			last, err = s.cfg.Copy.AdoptHashes(answer.List)
 		}
 		if err != nil {
-			s.restart()
+			s.resetToFull()
 			return err
 		}
 		first = answer.List.Next
@@ -36,7 +36,7 @@ func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 }
 
 // CompareResult is the result of one step of Compare. Pages and Differed are page counts.
-type Compared struct {
+type CompareResult struct {
 	Pages, Differed uint64
 	Next            uint64 // where the next step starts
 	Last            bool
@@ -45,19 +45,19 @@ type Compared struct {
 // Compare checks part of the replica's RAM against what was sent to it. Differing pages are sent
 // with the next checkpoint. first is 0 for the first step. Nothing is compared if the peer runs
 // release 74ae0454.
-func (s *Sender) Compare(ctx context.Context, first uint64) (c Compared, err error) {
-	if !s.precopy {
-		return Compared{Last: true}, nil
+func (s *Sender) Compare(ctx context.Context, first uint64) (c CompareResult, err error) {
+	if !s.peerAcceptsPrecopy {
+		return CompareResult{Last: true}, nil
 	}
-	if s.stream == nil || s.root == 0 || s.draft != nil {
-		return c, ErrNotNow
+	if s.stream == nil || s.root == 0 || s.precopyTransfer != nil {
+		return c, ErrCompareUnavailable
 	}
 	answer, err := s.listHashes(ctx, first)
 	if err != nil {
 		return c, err
 	}
 	if answer.Sequence != s.base || answer.Root != s.root {
-		return c, ErrNotNow
+		return c, ErrCompareUnavailable
 	}
 	c.Next = answer.List.Next
 	c.Pages, c.Differed, c.Last, err = s.cfg.Copy.Verify(answer.List)
@@ -66,15 +66,15 @@ func (s *Sender) Compare(ctx context.Context, first uint64) (c Compared, err err
 
 func (s *Sender) listHashes(ctx context.Context, first uint64) (answer Hashes, err error) {
 	if first == 0 {
-		if _, err := s.Number(); err != nil {
+		if _, err := s.NextSequence(); err != nil {
 			return answer, err
 		}
 	}
-	ctx, end := s.watched(ctx)
+	ctx, end := s.withIdleTimeout(ctx)
 	defer end()
-	err = s.bounded(ctx, func() error {
-		ask := ListHashes{Epoch: s.cfg.Epoch, Sequence: s.number.Load(), Key: memory.HashKey(), First: first}
-		if err := s.stream.Send(KindListHashes, ask); err != nil {
+	err = s.withStream(ctx, func() error {
+		req := ListHashes{Epoch: s.cfg.Epoch, Sequence: s.lastSequence.Load(), Key: memory.HashKey(), First: first}
+		if err := s.stream.Send(KindListHashes, req); err != nil {
 			return err
 		}
 		kind, body, err := s.stream.Receive()
@@ -96,33 +96,33 @@ func (s *Sender) listHashes(ctx context.Context, first uint64) (answer Hashes, e
 }
 
 func (in *receiver) handleListHashes(ctx context.Context, body []byte) error {
-	var ask ListHashes
-	if err := wire.Decode(body, &ask); err != nil {
+	var req ListHashes
+	if err := wire.Decode(body, &req); err != nil {
 		return err
 	}
 	if in.open {
 		return fmt.Errorf("hashes are asked for inside a checkpoint: %w", errProtocol)
 	}
-	answer, err := in.replica.listHashes(ctx, ask)
+	answer, err := in.replica.listHashes(ctx, req)
 	if err != nil {
 		return err
 	}
 	return in.stream.Send(KindHashes, answer)
 }
 
-func (r *Replica) listHashes(ctx context.Context, ask ListHashes) (answer Hashes, err error) {
+func (r *Replica) listHashes(ctx context.Context, req ListHashes) (answer Hashes, err error) {
 	if err := r.acquire(ctx); err != nil {
 		return answer, err
 	}
 	defer r.release()
 	c := r.rec.Commit
-	if c == nil || !r.memory || r.taken || r.broken != nil || c.Begin.Epoch != ask.Epoch || ask.Epoch < r.floor.Load() {
+	if c == nil || !r.hasMemory || r.promoted || r.broken != nil || c.Begin.Epoch != req.Epoch || req.Epoch < r.floor.Load() {
 		return answer, nil
 	}
 	// A previous agent's stream may still have a checkpoint staged or in transit. Prevent that
 	// checkpoint from being committed.
-	if r.seen.before(ask.Epoch, ask.Sequence) {
-		r.seen = Begin{Epoch: ask.Epoch, Sequence: ask.Sequence}
+	if r.highestStarted.isBefore(req.Epoch, req.Sequence) {
+		r.highestStarted = Begin{Epoch: req.Epoch, Sequence: req.Sequence}
 	}
 	image, err := memory.Open(r.ramPath(c.RAM), c.Begin.RAMSize)
 	if err != nil {
@@ -130,6 +130,6 @@ func (r *Replica) listHashes(ctx context.Context, ask ListHashes) (answer Hashes
 	}
 	defer image.Close()
 	answer.Sequence, answer.Root = c.Begin.Sequence, c.Begin.Root
-	answer.List, err = image.ListHashes(ask.Key, ask.First)
+	answer.List, err = image.ListHashes(req.Key, req.First)
 	return answer, err
 }

@@ -11,42 +11,42 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var lookRandom = seedtest.New()
+var viewRandom = seedtest.New()
 
 // TestViewsDuringCheckpoints opens views while newer checkpoints arrive. Each view, applied on top
 // of its base if it is incremental, must equal the guest's memory at that checkpoint.
-func TestLookAtRandom(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestViewsDuringCheckpoints(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	r := mustOpen(t, cfg)
-	r.looks.few = 20 // forces several passes
+	r.views.testMaxLockedPages = 20 // forces several passes
 	s := newSource(t, 1, 1, cfg.Disks.(testDisks))
 	s.attach(r)
 	s.mustCheckpoint()
-	kept := map[string][]byte{}
-	parts := 0
+	stored := map[string][]byte{}
+	incrementals := 0
 	for n := range 40 {
 		id := fmt.Sprint(n)
 		type result struct {
-			Seen
+			View
 			at  uint64
 			err error
 		}
 		done := make(chan result, 1)
 		go func() {
 			var at uint64
-			seen, err := r.Look(t.Context(), id, func(id string) bool { return kept[id] != nil }, func(sequence uint64) error { at = sequence; return nil })
-			done <- result{seen, at, err}
+			view, err := r.OpenView(t.Context(), id, func(id string) bool { return stored[id] != nil }, func(sequence uint64) error { at = sequence; return nil })
+			done <- result{view, at, err}
 		}()
 		var got result
-		for over := false; !over; {
-			if lookRandom.IntN(50) == 0 {
-				s.restartAnew() // the next checkpoint is a full image
+		for finished := false; !finished; {
+			if viewRandom.IntN(50) == 0 {
+				s.restartWithFullImage() // the next checkpoint is a full image
 				s.attach(r)
 			}
 			s.mustCheckpoint()
 			select {
 			case got = <-done:
-				over = true
+				finished = true
 			default:
 			}
 		}
@@ -56,20 +56,20 @@ func TestLookAtRandom(t *testing.T) {
 		if got.err != nil {
 			t.Fatal(got.err)
 		}
-		want := s.instants[got.Sequence]
-		if want == nil || got.at != got.Sequence || !bytes.Equal(got.Blob, blobOf(got.Sequence)) || got.Time != int64(got.Sequence)*1000 {
+		want := s.ramAtPause[got.Sequence]
+		if want == nil || got.at != got.Sequence || !bytes.Equal(got.DeviceState, deviceStateOf(got.Sequence)) || got.Time != int64(got.Sequence)*1000 {
 			t.Fatalf("checkpoint %d was never made so, disks were asked for at %d", got.Sequence, got.at)
 		}
 		now := make([]byte, len(want))
-		runs, part := got.Memory.Runs()
-		if part {
-			copy(now, kept[got.Since])
-			parts++
+		runs, incremental := got.Memory.Runs()
+		if incremental {
+			copy(now, stored[got.Since])
+			incrementals++
 		} else {
 			runs = []memory.Run{{First: 0, Count: ramPages}}
 		}
-		if part != (got.Since != "") {
-			t.Errorf("a part (%v) since %q", part, got.Since)
+		if incremental != (got.Since != "") {
+			t.Errorf("a part (%v) since %q", incremental, got.Since)
 		}
 		for _, run := range runs {
 			from, end := run.First*memory.PageSize, (run.First+run.Count)*memory.PageSize
@@ -83,24 +83,24 @@ func TestLookAtRandom(t *testing.T) {
 		if err := got.Memory.Close(); err != nil {
 			t.Error(err)
 		}
-		if lookRandom.IntN(4) > 0 {
-			kept[id] = now
-			if err := r.Kept(t.Context(), id); err != nil {
+		if viewRandom.IntN(4) > 0 {
+			stored[id] = now
+			if err := r.MarkStored(t.Context(), id); err != nil {
 				t.Error(err)
 			}
 		}
 	}
-	if parts < 5 {
-		t.Errorf("only %d copies were parts", parts)
+	if incrementals < 5 {
+		t.Errorf("only %d copies were parts", incrementals)
 	}
 }
 
 // TestOpenViewErrors checks the errors that OpenView returns when no view is possible.
-func TestNoLook(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestOpenViewErrors(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	r := mustOpen(t, cfg)
 	disks := func(uint64) error { return nil }
-	if _, err := r.Look(t.Context(), "a", nil, disks); !errors.Is(err, ErrNoCheckpoint) {
+	if _, err := r.OpenView(t.Context(), "a", nil, disks); !errors.Is(err, ErrNoCheckpoint) {
 		t.Errorf("without a checkpoint: %v", err)
 	}
 	s := newSource(t, 1, 1, cfg.Disks.(testDisks))
@@ -108,14 +108,14 @@ func TestNoLook(t *testing.T) {
 	s.mustCheckpoint()
 	broken := errors.New("broken")
 	for range 2 { // a failure does not block the next attempt
-		if _, err := r.Look(t.Context(), "a", nil, func(uint64) error { return broken }); !errors.Is(err, broken) {
+		if _, err := r.OpenView(t.Context(), "a", nil, func(uint64) error { return broken }); !errors.Is(err, broken) {
 			t.Errorf("without disks: %v", err)
 		}
 	}
-	if _, err := r.TakeOver(t.Context(), 2); err != nil {
+	if _, err := r.Promote(t.Context(), 2); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.Look(t.Context(), "a", nil, disks); !errors.Is(err, ErrTaken) {
+	if _, err := r.OpenView(t.Context(), "a", nil, disks); !errors.Is(err, ErrPromoted) {
 		t.Errorf("after a takeover: %v", err)
 	}
 }

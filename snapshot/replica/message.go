@@ -17,9 +17,9 @@ const (
 	KindChunk                             // sender: Chunk
 	KindBlob                              // sender: Blob
 	KindEnd                               // sender: End
-	KindVoid                              // sender: Invalidation
+	KindInvalidate                        // sender: Invalidation
 	KindAck                               // receiver: Ack
-	KindVoided                            // receiver: Ack
+	KindInvalidated                       // receiver: Ack
 	KindRefused                           // receiver: Refused
 	KindConnections                       // sender, between checkpoints, if Ready.Listens: Connections
 	KindListHashes                        // sender, between checkpoints, if Ready.Precopy: ListHashes
@@ -150,7 +150,7 @@ type End struct {
 
 // Invalidation reports that the guest was stopped deliberately. No checkpoint up to and including
 // (Epoch, Sequence) may ever be resumed.
-type Void struct {
+type Invalidation struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Reason   string `msgpack:"reason"`
@@ -172,9 +172,9 @@ type Refused struct {
 
 // These constants limit what is accepted from the other end.
 const (
-	maxBlob  = 64 << 20
-	blobPart = 256 << 10
-	maxText  = 4096
+	maxBlob      = 64 << 20
+	blobPartSize = 256 << 10
+	maxText      = 4096
 	// maxConnections is the maximum size of a connection list in bytes. It is enough for eight
 	// NICs.
 	maxConnections = 512 << 10
@@ -182,14 +182,14 @@ const (
 
 // Both ends use these errors. Those listed in codes keep their identity across the link.
 var (
-	errStale    = errors.New("epoch is over")
-	errUsed     = errors.New("sequence was used before")
-	errNeedFull = errors.New("replica needs a full image")
-	ErrVoid     = errors.New("checkpoint is void")
-	errMark     = errors.New("disks did not reach the checkpoint's mark")
-	errDamaged  = errors.New("checkpoint arrived damaged")
-	ErrTaken    = errors.New("replica was taken over")
-	errFailed   = errors.New("replica could not commit")
+	errStaleEpoch   = errors.New("epoch is over")
+	errSequenceUsed = errors.New("sequence was used before")
+	errNeedFull     = errors.New("replica needs a full image")
+	ErrInvalidated  = errors.New("checkpoint is void")
+	errMarker       = errors.New("disks did not reach the checkpoint's mark")
+	errDamaged      = errors.New("checkpoint arrived damaged")
+	ErrPromoted     = errors.New("replica was taken over")
+	errCommitFailed = errors.New("replica could not commit")
 
 	errProtocol     = errors.New("unexpected frame on a checkpoint stream")
 	ErrLink         = errors.New("checkpoint link is lost")
@@ -201,8 +201,8 @@ var (
 )
 
 var codes = map[string]error{
-	"stale": errStale, "used": errUsed, "need_full": errNeedFull, "void": ErrVoid,
-	"mark": errMark, "damaged": errDamaged, "taken": ErrTaken, "no_room": errNoRoom,
+	"stale": errStaleEpoch, "used": errSequenceUsed, "need_full": errNeedFull, "void": ErrInvalidated,
+	"mark": errMarker, "damaged": errDamaged, "taken": ErrPromoted, "no_room": errNoMemory,
 }
 
 // codeOf returns the protocol code for an error.
@@ -212,7 +212,7 @@ func codeOf(err error) string {
 			return code
 		}
 	}
-	if errors.Is(err, memory.ErrChunk) || errors.Is(err, memory.ErrBounds) {
+	if errors.Is(err, memory.ErrCorruptChunk) || errors.Is(err, memory.ErrOutOfRange) {
 		return "damaged"
 	}
 	return "failed"
@@ -222,16 +222,16 @@ func codeOf(err error) string {
 func (m Refused) asError() error {
 	sentinel, ok := codes[m.Code]
 	if !ok {
-		sentinel = errFailed
+		sentinel = errCommitFailed
 	}
-	return &saidError{fmt.Sprintf("peer refused checkpoint %d/%d: %.300s", m.Epoch, m.Sequence, m.Reason), sentinel}
+	return &peerError{fmt.Sprintf("peer refused checkpoint %d/%d: %.300s", m.Epoch, m.Sequence, m.Reason), sentinel}
 }
 
 // peerError wraps a sentinel error with the peer's message.
-type saidError struct {
-	text string
-	is   error
+type peerError struct {
+	text     string
+	sentinel error
 }
 
-func (e *saidError) Error() string { return e.text }
-func (e *saidError) Unwrap() error { return e.is }
+func (e *peerError) Error() string { return e.text }
+func (e *peerError) Unwrap() error { return e.sentinel }

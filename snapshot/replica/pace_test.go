@@ -8,10 +8,10 @@ import (
 
 // TestRateLimiter checks that the limiter enforces its rate, also after an idle period and after a
 // rate change.
-func TestPace(t *testing.T) {
+func TestRateLimiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rate := int64(0)
-		p := pace{rate: func() int64 { return rate }}
+		p := rateLimiter{rate: func() int64 { return rate }}
 		send := func(chunks int) time.Duration {
 			began := time.Now()
 			for range chunks {
@@ -25,8 +25,8 @@ func TestPace(t *testing.T) {
 			t.Errorf("without a bound: %v", took)
 		}
 		rate = 1_000_000
-		for _, rest := range []time.Duration{0, time.Hour} {
-			time.Sleep(rest)
+		for _, idle := range []time.Duration{0, time.Hour} {
+			time.Sleep(idle)
 			if took := send(101); took < 9900*time.Millisecond || took > 10*time.Second {
 				t.Errorf("10 MB at 1 MB/s took %v", took)
 			}

@@ -8,51 +8,51 @@ import (
 
 // TestCompressState checks that device state survives a round trip and never grows, and that
 // damaged or oversized data is rejected.
-func TestPack(t *testing.T) {
+func TestCompressState(t *testing.T) {
 	noise := make([]byte, 5000)
 	_, _ = rand.Read(noise)
 	for _, blob := range [][]byte{nil, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
-		small, packed := pack(blob)
-		if len(small) > len(blob) || packed != (len(blob) > 100_000) {
-			t.Errorf("%d bytes are packed to %d: %t", len(blob), len(small), packed)
+		small, compressed := compressState(blob)
+		if len(small) > len(blob) || compressed != (len(blob) > 100_000) {
+			t.Errorf("%d bytes are packed to %d: %t", len(blob), len(small), compressed)
 		}
-		if !packed {
+		if !compressed {
 			continue
 		}
-		if back, err := unpack(small); err != nil || !bytes.Equal(back, blob) {
+		if back, err := decompressState(small); err != nil || !bytes.Equal(back, blob) {
 			t.Errorf("%d bytes come back as %d, %v", len(blob), len(back), err)
 		}
 		small[len(small)/2] ^= 1
-		if back, err := unpack(small); err == nil && bytes.Equal(back, blob) {
+		if back, err := decompressState(small); err == nil && bytes.Equal(back, blob) {
 			t.Error("damage goes unseen")
 		}
 	}
-	bomb, _ := pack(make([]byte, maxBlob+1<<20))
-	if _, err := unpack(bomb); err == nil {
+	bomb, _ := compressState(make([]byte, maxBlob+1<<20))
+	if _, err := decompressState(bomb); err == nil {
 		t.Errorf("%d bytes become more than %d", len(bomb), maxBlob)
 	}
 }
 
 // TestOlderPeerGetsUncompressedState checks that device state is sent uncompressed to a peer that
 // does not set Ready.Unpacks.
-func TestOlderPeer(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestOlderPeerGetsUncompressedState(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
-	if _, sent := src.mustCheckpoint(); sent.Blob >= len(blobOf(1)) {
-		t.Errorf("%d bytes of %d are sent", sent.Blob, len(blobOf(1)))
+	if _, sent := src.mustCheckpoint(); sent.DeviceStateBytes >= len(deviceStateOf(1)) {
+		t.Errorf("%d bytes of %d are sent", sent.DeviceStateBytes, len(deviceStateOf(1)))
 	}
-	src.sender.unpacks = false
+	src.sender.peerAcceptsCompressedState = false
 	for range 2 {
-		if n, sent := src.mustCheckpoint(); sent.Blob != len(blobOf(n)) {
-			t.Errorf("%d bytes of %d are sent", sent.Blob, len(blobOf(n)))
+		if n, sent := src.mustCheckpoint(); sent.DeviceStateBytes != len(deviceStateOf(n)) {
+			t.Errorf("%d bytes of %d are sent", sent.DeviceStateBytes, len(deviceStateOf(n)))
 		}
 	}
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if n := verify(t, cfg, src.instants, 4); n != 3 {
+	if n := verify(t, cfg, src.ramAtPause, 4); n != 3 {
 		t.Errorf("took over %d", n)
 	}
 }

@@ -15,33 +15,33 @@ const modelChunk = 256 << 10
 
 // send simulates a checkpoint and returns the number of compressed chunks. Like the real encoder,
 // it tries only one chunk in eight while the data is incompressible.
-func (m wireModel) send(p *pays, at time.Time, bytes int) (end time.Time, compressed int) {
+func (m wireModel) send(p *compressionTuner, at time.Time, bytes int) (end time.Time, compressed int) {
 	p.begin(at)
 	buffered, skip := m.buffer, 0
 	for ; bytes > 0; bytes -= modelChunk {
 		stored, took := float64(modelChunk), 0.0
-		if p.compress() && skip > 0 {
+		if p.shouldCompress() && skip > 0 {
 			skip--
-		} else if p.compress() {
+		} else if p.shouldCompress() {
 			compressed++
 			stored, took = stored*m.ratio, stored/m.encoder
 			if m.ratio > 7./8 {
 				stored, skip = modelChunk, 7
 			}
 		}
-		as := int(stored)
+		wireBytes := int(stored)
 		if free := min(stored, buffered); free > 0 {
 			buffered, stored = buffered-free, stored-free
 		}
 		at = at.Add(time.Duration((took + stored/m.link) * float64(time.Second)))
-		p.sent(modelChunk, as, at)
+		p.addChunk(modelChunk, wireBytes, at)
 	}
 	at = at.Add(time.Duration((m.buffer - buffered) / m.link * float64(time.Second)))
 	p.end(at)
 	return at, compressed
 }
 
-func TestCompressionFollowsWhatPays(t *testing.T) {
+func TestCompressionIsUsedOnlyIfFaster(t *testing.T) {
 	const encoder, ratio = 400e6, 0.4
 	for _, test := range []struct {
 		name string
@@ -57,7 +57,7 @@ func TestCompressionFollowsWhatPays(t *testing.T) {
 		{"1 Gbit/s, a slow host", wireModel{117e6, 60e6, ratio, 0}, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			var p pays
+			var p compressionTuner
 			at := time.Unix(0, 0)
 			chunks := 0
 			for range 100 {
@@ -76,7 +76,7 @@ func TestCompressionFollowsWhatPays(t *testing.T) {
 }
 
 func TestCompressionOfSmallCheckpoints(t *testing.T) {
-	var p pays
+	var p compressionTuner
 	at := time.Unix(0, 0)
 	slow := wireModel{1.2e6, 400e6, 0.4, 8 << 20} // each checkpoint fits in the buffer
 	for range 30 {
@@ -87,8 +87,8 @@ func TestCompressionOfSmallCheckpoints(t *testing.T) {
 	}
 }
 
-func TestCompressionFollowsAChange(t *testing.T) {
-	var p pays
+func TestCompressionAdaptsToLinkSpeed(t *testing.T) {
+	var p compressionTuner
 	at := time.Unix(0, 0)
 	for _, step := range []struct {
 		link float64
@@ -104,17 +104,17 @@ func TestCompressionFollowsAChange(t *testing.T) {
 }
 
 // TestUselessProbeIsShort checks that a guest's first image is barely compressed on a fast link.
-func TestTrialOfNoUseIsShort(t *testing.T) {
-	var p pays
-	if _, n := (wireModel{600e6, 300e6, 0.5, 4 << 20}).send(&p, time.Unix(0, 0), 50<<20); n != paysWindow/modelChunk {
+func TestUselessProbeIsShort(t *testing.T) {
+	var p compressionTuner
+	if _, n := (wireModel{600e6, 300e6, 0.5, 4 << 20}).send(&p, time.Unix(0, 0), 50<<20); n != sampleBytes/modelChunk {
 		t.Errorf("%d chunks were compressed", n)
 	}
 }
 
 // TestCompressionAfterIncompressiblePages checks that compression starts promptly on a slow link
 // even if the first probes met incompressible pages.
-func TestCompressionAfterRowsThatDoNot(t *testing.T) {
-	var p pays
+func TestCompressionAfterIncompressiblePages(t *testing.T) {
+	var p compressionTuner
 	slow := wireModel{117e6, 400e6, 1, 6 << 20}
 	at, _ := slow.send(&p, time.Unix(0, 0), 64<<20)
 	if slow.ratio = 0.5; p.on {
@@ -129,8 +129,8 @@ func TestCompressionAfterRowsThatDoNot(t *testing.T) {
 // link, and little of it on a fast link.
 func TestFirstImageBeginsCompressed(t *testing.T) {
 	for link, want := range map[float64]bool{117e6: true, 1.17e9: false} {
-		var p pays
-		p.hope()
+		var p compressionTuner
+		p.startCompressed()
 		_, n := wireModel{link, 400e6, 0.5, 4 << 20}.send(&p, time.Unix(0, 0), 200<<20)
 		if want && n < 720 || !want && n > 200 {
 			t.Errorf("link of %.0f bytes a second: %d of 800 chunks were compressed", link, n)

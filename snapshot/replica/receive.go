@@ -30,7 +30,7 @@ func (r *Replica) Receive(ctx context.Context, stream Stream) error {
 	defer stream.Close()
 	in := &receiver{replica: r, stream: stream}
 	err := in.run(ctx)
-	err = errors.Join(err, in.drop())
+	err = errors.Join(err, in.discardStaged())
 	if ctx.Err() != nil && err == nil {
 		err = ctx.Err()
 	}
@@ -52,7 +52,7 @@ type receiver struct {
 }
 
 // inPrecopy reports whether the open transfer is pre-copy data.
-func (in *receiver) drafted() bool { return in.open && in.begin.Draft }
+func (in *receiver) inPrecopy() bool { return in.open && in.begin.Draft }
 
 func (in *receiver) run(ctx context.Context) error {
 	ready, err := in.replica.ready(ctx)
@@ -81,22 +81,22 @@ func (r *Replica) ready(ctx context.Context) (Ready, error) {
 		return Ready{}, err
 	}
 	defer r.release()
-	if err := r.mend(); err != nil {
+	if err := r.recoverIfBroken(); err != nil {
 		return Ready{}, err
 	}
-	ready := Ready{Floor: r.floor.Load(), Newest: r.seen.Epoch, Highest: r.seen.Sequence, Memory: r.memory, Room: r.room(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
-	known := func(epoch, sequence uint64) {
-		if (Begin{Epoch: ready.Newest, Sequence: ready.Highest}).before(epoch, sequence) {
+	ready := Ready{Floor: r.floor.Load(), Newest: r.highestStarted.Epoch, Highest: r.highestStarted.Sequence, Memory: r.hasMemory, Room: r.spaceForImage(), Listens: true, Unpacks: true, Quick: true, Drafts: true, Precopy: true}
+	observe := func(epoch, sequence uint64) {
+		if (Begin{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {
 			ready.Newest, ready.Highest = epoch, sequence
 		}
 	}
 	if c := r.rec.Commit; c != nil {
 		ready.Epoch, ready.Sequence, ready.Root = c.Begin.Epoch, c.Begin.Sequence, c.Begin.Root
 		ready.RAMSize, ready.Spec = c.Begin.RAMSize, c.Begin.Spec
-		known(ready.Epoch, ready.Sequence)
+		observe(ready.Epoch, ready.Sequence)
 	}
 	if v := r.rec.Void; v != nil {
-		known(v.Epoch, v.Sequence)
+		observe(v.Epoch, v.Sequence)
 	}
 	return ready, nil
 }
@@ -112,17 +112,17 @@ func (in *receiver) handle(ctx context.Context, kind wire.Kind, body []byte) err
 		if err := wire.Decode(body, &in.chunk); err != nil {
 			return err
 		}
-		return in.part(in.chunk.Epoch, in.chunk.Sequence, func() error { return in.staged.addChunk(&in.chunk) })
+		return in.handlePart(in.chunk.Epoch, in.chunk.Sequence, func() error { return in.staged.addChunk(&in.chunk) })
 	case KindBlob:
 		var m Blob
 		if err := wire.Decode(body, &m); err != nil {
 			return err
 		}
-		return in.part(m.Epoch, m.Sequence, func() error { return in.staged.addBlob(&m) })
+		return in.handlePart(m.Epoch, m.Sequence, func() error { return in.staged.addBlob(&m) })
 	case KindEnd:
 		return in.handleEnd(ctx, body)
-	case KindVoid:
-		return in.handleVoid(ctx, body)
+	case KindInvalidate:
+		return in.handleInvalidate(ctx, body)
 	case KindListHashes:
 		return in.handleListHashes(ctx, body)
 	case KindConnections:
@@ -136,10 +136,10 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &b); err != nil {
 		return err
 	}
-	if in.drafted() && !b.Draft {
-		return in.goOn(ctx, b)
+	if in.inPrecopy() && !b.Draft {
+		return in.continueFromPrecopy(ctx, b)
 	}
-	if err := in.abandonDraft(); err != nil {
+	if err := in.abandonPrecopy(); err != nil {
 		return err
 	}
 	if in.open {
@@ -151,12 +151,12 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 }
 
 // handlePart processes a RAM chunk or a piece of device state.
-func (in *receiver) part(epoch, sequence uint64, add func() error) error {
+func (in *receiver) handlePart(epoch, sequence uint64, add func() error) error {
 	if !in.open || epoch != in.begin.Epoch || sequence != in.begin.Sequence {
 		return fmt.Errorf("part of checkpoint %d/%d out of place: %w", epoch, sequence, errProtocol)
 	}
 	if in.refusal == nil && epoch < in.replica.floor.Load() {
-		in.refusal = errStale
+		in.refusal = errStaleEpoch
 	}
 	if in.refusal == nil {
 		in.refusal = add()
@@ -165,7 +165,7 @@ func (in *receiver) part(epoch, sequence uint64, add func() error) error {
 		return in.refusal
 	}
 	if in.refusal != nil {
-		return in.drop()
+		return in.discardStaged()
 	}
 	return nil
 }
@@ -175,7 +175,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &end); err != nil {
 		return err
 	}
-	if !in.open || in.drafted() || end.Epoch != in.begin.Epoch || end.Sequence != in.begin.Sequence {
+	if !in.open || in.inPrecopy() || end.Epoch != in.begin.Epoch || end.Sequence != in.begin.Sequence {
 		return fmt.Errorf("end of checkpoint %d/%d out of place: %w", end.Epoch, end.Sequence, errProtocol)
 	}
 	acknowledge := sync.OnceValue(func() error {
@@ -186,7 +186,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 		err = in.replica.commit(ctx, in.staged, &end, func() { committed = true; _ = acknowledge() })
 	}
 	in.open, in.refusal = false, nil
-	if dropErr := in.drop(); dropErr != nil {
+	if dropErr := in.discardStaged(); dropErr != nil {
 		in.replica.cfg.Log.Warn("cannot remove a staged checkpoint", "guest", in.replica.cfg.Name, "error", dropErr)
 	}
 	if committed && err != nil { // the next checkpoint finishes the commit or reports the error
@@ -194,27 +194,27 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 		err = nil
 	}
 	if err != nil {
-		in.replica.ranOut(ctx, in.begin, err)
+		in.replica.freeMemoryAfterFailure(ctx, in.begin, err)
 		return in.refuse(end.Epoch, end.Sequence, err)
 	}
 	return acknowledge()
 }
 
-func (in *receiver) handleVoid(ctx context.Context, body []byte) error {
-	var v Void
+func (in *receiver) handleInvalidate(ctx context.Context, body []byte) error {
+	var v Invalidation
 	if err := wire.Decode(body, &v); err != nil {
 		return err
 	}
-	if err := in.abandonDraft(); err != nil {
+	if err := in.abandonPrecopy(); err != nil {
 		return err
 	}
 	if in.open {
 		return fmt.Errorf("void inside a checkpoint: %w", errProtocol)
 	}
-	if err := in.replica.Void(ctx, v.Epoch, v.Sequence, v.Reason); err != nil {
+	if err := in.replica.Invalidate(ctx, v.Epoch, v.Sequence, v.Reason); err != nil {
 		return in.refuse(v.Epoch, v.Sequence, err)
 	}
-	return in.stream.Send(KindVoided, Ack{Epoch: v.Epoch, Sequence: v.Sequence})
+	return in.stream.Send(KindInvalidated, Ack{Epoch: v.Epoch, Sequence: v.Sequence})
 }
 
 // handleConnections stores the guest's open connections for a failover. They are kept only in
@@ -224,7 +224,7 @@ func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	if err := wire.Decode(body, &m); err != nil {
 		return err
 	}
-	if in.open && !in.drafted() || len(m.Open) > maxConnections {
+	if in.open && !in.inPrecopy() || len(m.Open) > maxConnections {
 		return fmt.Errorf("connections of %d bytes, inside a checkpoint: %t: %w", len(m.Open), in.open, errProtocol)
 	}
 	r := in.replica
@@ -245,7 +245,7 @@ func (in *receiver) refuse(epoch, sequence uint64, err error) error {
 }
 
 // discardStaged discards the staged checkpoint, if there is one.
-func (in *receiver) drop() error {
+func (in *receiver) discardStaged() error {
 	if in.staged == nil {
 		return nil
 	}

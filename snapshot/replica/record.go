@@ -20,10 +20,10 @@ import (
 // record is the complete durable state of a replica. It is stored in one file that is replaced by
 // rename, so its fields are always consistent with each other.
 type record struct {
-	Floor  uint64  `msgpack:"floor"` // lower epochs are refused
-	Void   *Void   `msgpack:"void"`
-	Commit *commit `msgpack:"commit"`
-	Before *commit `msgpack:"before,omitempty"` // previous checkpoint; its Delta is the reverse delta
+	Floor  uint64        `msgpack:"floor"` // lower epochs are refused
+	Void   *Invalidation `msgpack:"void"`
+	Commit *commit       `msgpack:"commit"`
+	Before *commit       `msgpack:"before,omitempty"` // previous checkpoint; its Delta is the reverse delta
 	// Rolling is the checkpoint that a promotion is rolling all disks back to, or 0. While it is
 	// set, no disk may be used until the rollback is complete.
 	Rolling uint64 `msgpack:"rolling,omitempty"`
@@ -47,9 +47,9 @@ func (c *commit) pages() uint64 { return c.Begin.pages() }
 func (b Begin) pages() uint64 { return uint64(b.RAMSize) / memory.PageSize }
 
 const (
-	recordName  = "checkpoint"
-	recordMagic = "vmctl replica 1\n"
-	recordMax   = 2*maxBlob + 1<<20
+	recordName    = "checkpoint"
+	recordMagic   = "vmctl replica 1\n"
+	maxRecordSize = 2*maxBlob + 1<<20
 )
 
 // encode serializes the record as magic, body length, SHA-256 of the body, and body.
@@ -87,7 +87,7 @@ func decodeRecord(data []byte) (*record, error) {
 			continue
 		}
 		sum := sha256.Sum256(c.BlobData)
-		if !plainName(c.RAM) || (c.Delta != "" && !plainName(c.Delta)) ||
+		if !isPlainName(c.RAM) || (c.Delta != "" && !isPlainName(c.Delta)) ||
 			c.Begin.RAMSize <= 0 || c.Begin.RAMSize%memory.PageSize != 0 || !bytes.Equal(sum[:], c.End.BlobSum) {
 			return nil, fmt.Errorf("%w: checkpoint %d/%d does not describe itself", ErrRecord, c.Begin.Epoch, c.Begin.Sequence)
 		}
@@ -97,7 +97,7 @@ func decodeRecord(data []byte) (*record, error) {
 
 // isPlainName reports whether name is a non-hidden file name without a directory. It prevents a
 // record from referring to files elsewhere.
-func plainName(name string) bool {
+func isPlainName(name string) bool {
 	return name != "" && name == filepath.Base(name) && !strings.HasPrefix(name, ".")
 }
 
@@ -114,7 +114,7 @@ func readRecordFile(path string) (*record, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read replica record: %w", err)
 	}
-	if info.Size() > recordMax {
+	if info.Size() > maxRecordSize {
 		return nil, fmt.Errorf("read replica record %s: %w: %d bytes", path, ErrRecord, info.Size())
 	}
 	data, err := os.ReadFile(path)
@@ -130,7 +130,7 @@ func readRecordFile(path string) (*record, error) {
 
 // errRecordUncertain marks a failure after the rename. Only rereading the record shows which
 // version is in effect.
-var errUnsure = errors.New("record may or may not be in place")
+var errRecordUncertain = errors.New("record may or may not be in place")
 
 // writeRecord durably replaces the record. A failure leaves the old record in place, unless the
 // error is errRecordUncertain.
@@ -143,7 +143,7 @@ func (f files) writeRecord(dir string, r *record) error {
 		return fmt.Errorf("write replica record: %w", err)
 	}
 	if err := f.syncDir(dir); err != nil {
-		return fmt.Errorf("write replica record: %w (%w)", err, errUnsure)
+		return fmt.Errorf("write replica record: %w (%w)", err, errRecordUncertain)
 	}
 	return nil
 }

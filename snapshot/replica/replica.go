@@ -24,7 +24,7 @@ import (
 // after a crash or failure, and must then succeed.
 type Disks interface {
 	// WaitForMarker waits until every disk has reached the marker of a checkpoint.
-	WaitMark(ctx context.Context, sequence uint64) error
+	WaitForMarker(ctx context.Context, sequence uint64) error
 	// Sync makes the data and the undo logs durable.
 	Sync() error
 	// Rollback refuses further writes, makes the undo logs durable and calls ready. If ready
@@ -32,34 +32,34 @@ type Disks interface {
 	// in that state, it may skip the sync and ready.
 	Rollback(sequence uint64, ready func() error) error
 	// DropMarkers discards the undo data for markers below before.
-	Drop(before uint64) error
+	DropMarkers(before uint64) error
 	// MergeMarkers removes the markers of abandoned checkpoints between keep and before, while
 	// preserving the ability to roll back to keep. The newest marker may remain.
-	Fold(keep, before uint64) error
+	MergeMarkers(keep, before uint64) error
 	// Close releases the images so that another program can write to them.
 	Close() error
 }
 
 // defaultMarkerTimeout is how long a commit waits for the disks to reach its marker.
-const defaultMarkTimeout = 5 * time.Second
+const defaultMarkerTimeout = 5 * time.Second
 
 // Config describes a replica and where it is stored.
 type Config struct {
-	Dir         string        // persistent directory of this replica; created if missing
-	RAMDir      string        // tmpfs directory; may be shared with other guests
-	Name        string        // the guest's UUID, used as the prefix of its files in RAMDir
-	Disks       Disks         // nil without disks; the caller closes them unless Activate has
-	DiskPaths   []string      // images behind Disks, which Promote returns
-	MaxRAM      func() int64  // checkpoints with more bytes of RAM are refused; nil for no limit
-	Room        func() int64  // bytes still available in RAMDir; nil if unknown
-	MarkTimeout time.Duration // 0 means defaultMarkerTimeout
-	BootID      string        // empty to read it from the kernel
-	Log         *slog.Logger  // nil disables logging
-	Files       durable.Files // performs the file operations
+	Dir           string        // persistent directory of this replica; created if missing
+	RAMDir        string        // tmpfs directory; may be shared with other guests
+	Name          string        // the guest's UUID, used as the prefix of its files in RAMDir
+	Disks         Disks         // nil without disks; the caller closes them unless Activate has
+	DiskPaths     []string      // images behind Disks, which Promote returns
+	MaxRAM        func() int64  // checkpoints with more bytes of RAM are refused; nil for no limit
+	SpareMemory   func() int64  // bytes still available in RAMDir; nil if unknown
+	MarkerTimeout time.Duration // 0 means defaultMarkerTimeout
+	BootID        string        // empty to read it from the kernel
+	Log           *slog.Logger  // nil disables logging
+	Files         durable.Files // performs the file operations
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
-	Noted func(kind, text string)
+	OnEvent func(kind, text string)
 
-	before func(change, path string) error // for tests; see files
+	fileHook func(change, path string) error // for tests; see files
 }
 
 // Replica is the peer's copy of one guest. All methods are safe for concurrent use. After Promote,
@@ -70,19 +70,19 @@ type Replica struct {
 	flock *os.File
 	floor atomic.Uint64 // raised before taking the lock, so frames waiting for the lock are refused too
 
-	lock   chan struct{} // the commit lock; holds one token
-	rec    *record
-	seen   Begin  // highest (epoch, sequence) started
-	memory bool   // the RAM file holds rec.Commit
-	taken  bool   // this process has called Promote
-	rolled bool   // the disks have been rolled back and released
-	broken error  // a commit failed after its rename, so load must run again
-	loads  uint64 // how often load has cleaned the RAM directory
-	beside bool   // rec is the volatile record; see volatile.go
-	looks  looks
+	lock           chan struct{} // the commit lock; holds one token
+	rec            *record
+	highestStarted Begin  // highest (epoch, sequence) started
+	hasMemory      bool   // the RAM file holds rec.Commit
+	promoted       bool   // this process has called Promote
+	rolledBack     bool   // the disks have been rolled back and released
+	broken         error  // a commit failed after its rename, so load must run again
+	loads          uint64 // how often load has cleaned the RAM directory
+	volatile       bool   // rec is the volatile record; see volatile.go
+	views          viewState
 
-	expected string // file for an incoming full image; see PrepareRAMFile
-	free     bool   // no image has been written to incomingFile yet
+	incomingFile   string // file for an incoming full image; see PrepareRAMFile
+	incomingUnused bool   // no image has been written to incomingFile yet
 
 	connections []byte // the guest's open connections, as last reported by the owner
 
@@ -101,10 +101,10 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 	if cfg.Disks == nil {
 		cfg.Disks = noDisks{}
 	}
-	if cfg.MarkTimeout <= 0 {
-		cfg.MarkTimeout = defaultMarkTimeout
+	if cfg.MarkerTimeout <= 0 {
+		cfg.MarkerTimeout = defaultMarkerTimeout
 	}
-	if !plainName(cfg.Name) {
+	if !isPlainName(cfg.Name) {
 		return nil, fmt.Errorf("open replica: %q is no name of a guest", cfg.Name)
 	}
 	if cfg.BootID == "" {
@@ -119,7 +119,7 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 			return nil, fmt.Errorf("open replica: %w", err)
 		}
 	}
-	r := &Replica{cfg: cfg, files: files{cfg.before, cfg.Files}, lock: make(chan struct{}, 1)}
+	r := &Replica{cfg: cfg, files: files{cfg.fileHook, cfg.Files}, lock: make(chan struct{}, 1)}
 	r.ctx, r.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	flock, err := lockDir(cfg.Dir)
 	if err != nil {
@@ -153,24 +153,24 @@ func (r *Replica) load() error {
 	if err != nil {
 		return err
 	}
-	if r.beside = false; rec.Beside {
-		rec = r.readBeside(rec)
+	if r.volatile = false; rec.Beside {
+		rec = r.readVolatile(rec)
 	}
-	r.rec, r.memory = rec, false
+	r.rec, r.hasMemory = rec, false
 	r.loads++
-	r.looks.forget()
-	r.raise(rec.Floor)
+	r.views.markReplaced()
+	r.raiseFloor(rec.Floor)
 	var keep []string
 	if c := rec.Commit; c != nil {
-		r.raise(c.Begin.Epoch)
-		if r.memory, err = r.restoreRAM(c); err != nil {
+		r.raiseFloor(c.Begin.Epoch)
+		if r.hasMemory, err = r.restoreRAM(c); err != nil {
 			return err
 		}
-		if r.memory {
-			keep = append(rec.ramFiles(), filepath.Base(r.besidePath()))
+		if r.hasMemory {
+			keep = append(rec.ramFiles(), filepath.Base(r.volatilePath()))
 		}
 	}
-	if err := r.rollOn(); err != nil {
+	if err := r.resumeRollback(); err != nil {
 		return err
 	}
 	if err := r.removeFiles(keep...); err != nil {
@@ -182,7 +182,7 @@ func (r *Replica) load() error {
 
 // recoverIfBroken completes a commit that failed after its rename, as Open would. This removes
 // anything that other streams have staged. The caller holds the commit lock.
-func (r *Replica) mend() error {
+func (r *Replica) recoverIfBroken() error {
 	if r.broken == nil {
 		return nil
 	}
@@ -240,13 +240,13 @@ func (r *Replica) removeFiles(keep ...string) error {
 	if err != nil {
 		return err
 	}
-	var failed error
+	var errs error
 	for _, entry := range entries {
-		if name := entry.Name(); !slices.Contains(keep, name) && r.isOurs(name) {
-			failed = errors.Join(failed, r.files.remove(r.ramPath(name)))
+		if name := entry.Name(); !slices.Contains(keep, name) && r.ownsFile(name) {
+			errs = errors.Join(errs, r.files.remove(r.ramPath(name)))
 		}
 	}
-	return failed
+	return errs
 }
 
 // fileName returns the name of a file in the RAM directory. suffix is "ram", "delta", "undo" or
@@ -255,7 +255,7 @@ func (r *Replica) fileName(b Begin, suffix string) string {
 	return fmt.Sprintf("%s-%016x-%016x.%s", r.cfg.Name, b.Epoch, b.Sequence, suffix)
 }
 
-func (r *Replica) isOurs(name string) bool {
+func (r *Replica) ownsFile(name string) bool {
 	rest, ok := strings.CutPrefix(name, r.cfg.Name+"-")
 	if !ok {
 		return false
@@ -267,7 +267,7 @@ func (r *Replica) isOurs(name string) bool {
 func (r *Replica) ramPath(name string) string { return filepath.Join(r.cfg.RAMDir, name) }
 
 // raiseFloor raises the epoch floor to epoch. The floor never decreases.
-func (r *Replica) raise(epoch uint64) {
+func (r *Replica) raiseFloor(epoch uint64) {
 	for {
 		old := r.floor.Load()
 		if epoch <= old || r.floor.CompareAndSwap(old, epoch) {

@@ -23,7 +23,7 @@ import (
 func TestReplicaFollowsTheSource(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			cfg := peerIn(t, t.TempDir())
+			cfg := configIn(t, t.TempDir())
 			src := newSource(t, seed, 3, cfg.Disks.(testDisks))
 			r := mustOpen(t, cfg)
 			rng := rand.New(rand.NewPCG(seed, 99))
@@ -55,7 +55,7 @@ func TestReplicaFollowsTheSource(t *testing.T) {
 			if err := r.Close(); err != nil {
 				t.Fatal(err)
 			}
-			if n := verify(t, cfg, src.instants, 4); n < acked || n > last {
+			if n := verify(t, cfg, src.ramAtPause, 4); n < acked || n > last {
 				t.Fatalf("replica holds %d, acknowledged %d, last %d", n, acked, last)
 			}
 		})
@@ -68,13 +68,13 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		for cut, reached := 0, false; !reached; cut++ {
 			if !t.Run(fmt.Sprintf("full=%v/%d", full, cut), func(t *testing.T) {
-				cfg := peerIn(t, t.TempDir())
+				cfg := configIn(t, t.TempDir())
 				src := newSource(t, 5, 3, cfg.Disks.(testDisks))
 				r := mustOpen(t, cfg)
 				src.attach(r)
 				first, _ := src.mustCheckpoint()
 				if full {
-					src.restartAnew()
+					src.restartWithFullImage()
 				}
 				l, done := src.attach(r)
 				l.cut = l.frame + cut
@@ -100,7 +100,7 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 				}
 				third, _ := src.mustCheckpoint()
 				_ = r.Close()
-				if n := verify(t, cfg, src.instants, 4); n != third {
+				if n := verify(t, cfg, src.ramAtPause, 4); n != third {
 					t.Fatalf("replica holds %d, not %d", n, third)
 				}
 			}) {
@@ -112,13 +112,13 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 
 // TestLostAcknowledgement checks that the next Ready substitutes for a lost Ack.
 func TestLostAcknowledgement(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	l, done := src.attach(r)
 	src.mustCheckpoint()
 	l.lose = KindAck
-	src.scribble(40)
+	src.dirtyPages(40)
 	out := src.pause()
 	if _, err := src.sender.Send(t.Context(), out); !errors.Is(err, ErrLink) {
 		t.Fatal(err)
@@ -138,26 +138,26 @@ func TestLostAcknowledgement(t *testing.T) {
 	if _, _, err := src.checkpoint(); !errors.Is(err, ErrLink) {
 		t.Fatal(err)
 	}
-	src.scribble(40)
+	src.dirtyPages(40)
 	out = src.pause()
 	src.attach(r)
 	if _, err := src.sender.Send(t.Context(), out); err != nil {
 		t.Fatal(err)
 	}
 	_ = r.Close()
-	if n := verify(t, cfg, src.instants, 4); n != out.Sequence {
+	if n := verify(t, cfg, src.ramAtPause, 4); n != out.Sequence {
 		t.Errorf("holds %d", n)
 	}
 }
 
-func TestTakeOverBeatsFramesOnTheirWay(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestPromoteRefusesCheckpointInFlight(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	disks := cfg.Disks.(testDisks)
-	waiting, goOn := make(chan struct{}, 1), make(chan struct{})
+	waiting, proceed := make(chan struct{}, 1), make(chan struct{})
 	blocked := disks
-	blocked.wait = func(context.Context) error { waiting <- struct{}{}; <-goOn; return nil }
-	free := sync.OnceFunc(func() { close(goOn) })
-	defer free()
+	blocked.wait = func(context.Context) error { waiting <- struct{}{}; <-proceed; return nil }
+	unblock := sync.OnceFunc(func() { close(proceed) })
+	defer unblock()
 	src := newSource(t, 7, 3, disks)
 	r := mustOpen(t, cfg)
 	src.attach(r)
@@ -168,38 +168,38 @@ func TestTakeOverBeatsFramesOnTheirWay(t *testing.T) {
 	r = mustOpen(t, cfg)
 	src.attach(r)
 	result := make(chan error, 1)
-	src.scribble(10)
+	src.dirtyPages(10)
 	out := src.pause()
 	go func() {
 		_, err := src.sender.Send(context.Background(), out)
 		result <- err
 	}()
 	<-waiting // all frames have arrived, and the commit is waiting for the disks
-	c, err := r.TakeOver(context.Background(), 4)
+	c, err := r.Promote(context.Background(), 4)
 	if err != nil || c.Sequence != first {
 		t.Fatalf("took over %+v: %v", c, err)
 	}
-	free()
-	if err := <-result; !errors.Is(err, ErrTaken) && !errors.Is(err, errStale) {
+	unblock()
+	if err := <-result; !errors.Is(err, ErrPromoted) && !errors.Is(err, errStaleEpoch) {
 		t.Fatalf("checkpoint after the takeover: %v", err)
 	}
-	if got, _ := os.ReadFile(c.RAMPath); !bytes.Equal(got, src.instants[first]) {
+	if got, _ := os.ReadFile(c.RAMPath); !bytes.Equal(got, src.ramAtPause[first]) {
 		t.Errorf("RAM is not that of checkpoint %d", first)
 	}
 	activate(t, r, c)
 }
 
-func TestTakeOverWaitsForACommit(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestPromoteWaitsForACommit(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	disks := cfg.Disks.(testDisks)
-	syncing, goOn := make(chan struct{}, 1), make(chan struct{})
-	free := sync.OnceFunc(func() { close(goOn) })
-	defer free()
+	syncing, proceed := make(chan struct{}, 1), make(chan struct{})
+	unblock := sync.OnceFunc(func() { close(proceed) })
+	defer unblock()
 	slow := disks
-	slow.before = func(change, _ string) error {
+	slow.hook = func(change, _ string) error {
 		if change == "disksync" {
 			syncing <- struct{}{}
-			<-goOn
+			<-proceed
 		}
 		return nil
 	}
@@ -213,20 +213,20 @@ func TestTakeOverWaitsForACommit(t *testing.T) {
 	<-syncing
 	short, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	if _, err := r.TakeOver(short, 4); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := r.Promote(short, 4); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("takeover inside a commit: %v", err)
 	}
-	free()
+	unblock()
 	if err := <-sent; err != nil {
 		t.Fatal(err)
 	}
-	if c, err := r.TakeOver(t.Context(), 4); err != nil || c.Sequence != out.Sequence {
+	if c, err := r.Promote(t.Context(), 4); err != nil || c.Sequence != out.Sequence {
 		t.Fatalf("took over %d: %v", c.Sequence, err)
 	}
 }
 
-func TestActivateEndsTheCheckpoint(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestActivateConsumesTheCheckpoint(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 9, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
@@ -234,11 +234,11 @@ func TestActivateEndsTheCheckpoint(t *testing.T) {
 	if _, err := r.Activate(t.Context()); err == nil {
 		t.Fatal("activated without a takeover")
 	}
-	if _, err := r.TakeOver(t.Context(), 3); !errors.Is(err, errStale) {
+	if _, err := r.Promote(t.Context(), 3); !errors.Is(err, errStaleEpoch) {
 		t.Fatalf("takeover in the owner's epoch: %v", err)
 	}
 	for epoch := uint64(4); epoch < 6; epoch++ { // the first promotion may be abandoned
-		if _, err := r.TakeOver(t.Context(), epoch); err != nil {
+		if _, err := r.Promote(t.Context(), epoch); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -251,7 +251,7 @@ func TestActivateEndsTheCheckpoint(t *testing.T) {
 	}
 	_ = r.Close()
 	r = mustOpen(t, cfg)
-	if _, err := r.TakeOver(t.Context(), 6); !errors.Is(err, ErrMemoryAbsent) {
+	if _, err := r.Promote(t.Context(), 6); !errors.Is(err, ErrMemoryAbsent) {
 		t.Fatalf("takeover of a running guest: %v", err)
 	}
 	if disk, _ := os.ReadFile(cfg.DiskPaths[0]); string(disk) != "the guest runs" {
@@ -263,7 +263,7 @@ func TestActivateEndsTheCheckpoint(t *testing.T) {
 }
 
 func TestRebootLosesRAMOnly(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 10, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
@@ -271,7 +271,7 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 	_ = r.Close()
 	cfg.BootID = "boot-2"
 	r = mustOpen(t, cfg)
-	if s := mustStatus(t, r); s.Memory || s.Complete || s.Sequence != n {
+	if s := mustStatus(t, r); s.HasMemory || s.Complete || s.Sequence != n {
 		t.Errorf("status %+v", s)
 	}
 	src.attach(r)
@@ -283,7 +283,7 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 		t.Error("no full image")
 	}
 	_ = r.Close()
-	if got := verify(t, cfg, src.instants, 4); got != n {
+	if got := verify(t, cfg, src.ramAtPause, 4); got != n {
 		t.Errorf("holds %d", got)
 	}
 	cfg.BootID = "boot-3"
@@ -291,7 +291,7 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 	if err := os.WriteFile(cfg.DiskPaths[0], []byte("latest"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.TakeOver(t.Context(), 5); !errors.Is(err, ErrMemoryAbsent) {
+	if _, err := r.Promote(t.Context(), 5); !errors.Is(err, ErrMemoryAbsent) {
 		t.Errorf("takeover without RAM: %v", err)
 	}
 	if disk, _ := os.ReadFile(cfg.DiskPaths[0]); string(disk) != "latest" {
@@ -299,41 +299,41 @@ func TestRebootLosesRAMOnly(t *testing.T) {
 	}
 }
 
-func TestVoid(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestInvalidate(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 11, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
 	first, _ := src.mustCheckpoint()
-	if err := src.sender.Void(t.Context(), "guest was shut down"); err != nil {
+	if err := src.sender.Invalidate(t.Context(), "guest was shut down"); err != nil {
 		t.Fatal(err)
 	}
 	_ = r.Close()
 	r = mustOpen(t, cfg)
-	if _, err := r.TakeOver(t.Context(), 4); !errors.Is(err, ErrVoid) || !strings.Contains(err.Error(), "shut down") {
+	if _, err := r.Promote(t.Context(), 4); !errors.Is(err, ErrInvalidated) || !strings.Contains(err.Error(), "shut down") {
 		t.Fatalf("takeover of a void checkpoint: %v", err)
 	}
 	_ = r.Close()
-	if s := (verifyStatus(t, cfg)); s.Complete || s.Void == "" || s.Floor != 4 {
+	if s := (verifyStatus(t, cfg)); s.Complete || s.InvalidReason == "" || s.Floor != 4 {
 		t.Errorf("status %+v", s)
 	}
 	// The owner of a later epoch starts the guest again.
 	src.epoch = 5
-	src.restartAnew()
+	src.restartWithFullImage()
 	r = mustOpen(t, cfg)
 	src.attach(r)
 	second, _ := src.mustCheckpoint()
-	if err := r.Void(t.Context(), 5, first, "late"); err != nil {
+	if err := r.Invalidate(t.Context(), 5, first, "late"); err != nil {
 		t.Fatal(err)
 	}
 	if s := mustStatus(t, r); !s.Complete || s.Sequence != second {
 		t.Errorf("a late void took a newer checkpoint: %+v", s)
 	}
-	if err := r.Void(t.Context(), 3, 99, "older"); !errors.Is(err, errStale) {
+	if err := r.Invalidate(t.Context(), 3, 99, "older"); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("void of a fenced epoch: %v", err)
 	}
 	_ = r.Close()
-	if n := verify(t, cfg, src.instants, 6); n != second {
+	if n := verify(t, cfg, src.ramAtPause, 6); n != second {
 		t.Errorf("holds %d", n)
 	}
 }
@@ -353,19 +353,19 @@ func TestFailedCommits(t *testing.T) {
 		err    error
 		want   error
 	}{
-		"no memory for pages":   {"reserve", syscall.ENOSPC, errFailed},
-		"no memory for staging": {"write", syscall.ENOSPC, errFailed},
-		"no mark":               {"waitmark", errors.New("degraded"), errMark},
-		"disks do not sync":     {"disksync", syscall.EIO, errFailed},
-		"record not written":    {"sync", syscall.EIO, errFailed},
-		"record not renamed":    {"rename", syscall.EIO, errFailed},
-		"rename not durable":    {"syncdir", syscall.EIO, errFailed},
-		"pages not written":     {"page", errTorn, errFailed},
+		"no memory for pages":   {"reserve", syscall.ENOSPC, errCommitFailed},
+		"no memory for staging": {"write", syscall.ENOSPC, errCommitFailed},
+		"no mark":               {"waitmark", errors.New("degraded"), errMarker},
+		"disks do not sync":     {"disksync", syscall.EIO, errCommitFailed},
+		"record not written":    {"sync", syscall.EIO, errCommitFailed},
+		"record not renamed":    {"rename", syscall.EIO, errCommitFailed},
+		"rename not durable":    {"syncdir", syscall.EIO, errCommitFailed},
+		"pages not written":     {"page", errTorn, errCommitFailed},
 		"undo not dropped":      {"drop", syscall.EIO, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cfg, armed := peerIn(t, t.TempDir()), false
-			before := func(change, _ string) error {
+			cfg, armed := configIn(t, t.TempDir()), false
+			hook := func(change, _ string) error {
 				if armed && change == tc.change {
 					armed = false
 					return tc.err
@@ -373,8 +373,8 @@ func TestFailedCommits(t *testing.T) {
 				return nil
 			}
 			disks := cfg.Disks.(testDisks)
-			disks.before = before
-			cfg.Disks, cfg.before = disks, before
+			disks.hook = hook
+			cfg.Disks, cfg.fileHook = disks, hook
 			src := newSource(t, 12, 3, disks)
 			r := mustOpen(t, cfg)
 			src.attach(r)
@@ -389,7 +389,7 @@ func TestFailedCommits(t *testing.T) {
 				t.Error("a full image was needed")
 			}
 			_ = r.Close()
-			if got := verify(t, cfg, src.instants, 4); got != n {
+			if got := verify(t, cfg, src.ramAtPause, 4); got != n {
 				t.Errorf("holds %d, not %d", got, n)
 			}
 		})
@@ -397,7 +397,7 @@ func TestFailedCommits(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	cfg.MaxRAM = func() int64 { return 2 * ramPages * memory.PageSize }
 	src := newSource(t, 13, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
@@ -409,8 +409,8 @@ func TestRefusals(t *testing.T) {
 		change func(*Begin)
 		want   error
 	}{
-		"older epoch":     {func(b *Begin) { b.Epoch = 2 }, errStale},
-		"same sequence":   {func(b *Begin) { b.Sequence, b.Base = n, n-1 }, errUsed},
+		"older epoch":     {func(b *Begin) { b.Epoch = 2 }, errStaleEpoch},
+		"same sequence":   {func(b *Begin) { b.Sequence, b.Base = n, n-1 }, errSequenceUsed},
 		"base to come":    {func(b *Begin) { b.Sequence, b.Base = n+5, n+4 }, errNeedFull},
 		"other root":      {func(b *Begin) { b.Root = 2 }, errNeedFull},
 		"new epoch":       {func(b *Begin) { b.Epoch = 4 }, errNeedFull},
@@ -438,13 +438,13 @@ func TestRefusals(t *testing.T) {
 	if err := s.discard(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := r.stage(t.Context(), good); !errors.Is(err, errUsed) {
+	if _, err := r.stage(t.Context(), good); !errors.Is(err, errSequenceUsed) {
 		t.Errorf("a sequence begun twice: %v", err)
 	}
 }
 
 // TestCorruptionInTransit checks that corrupted data is refused and costs only one checkpoint.
-func TestDamageOnTheWay(t *testing.T) {
+func TestCorruptionInTransit(t *testing.T) {
 	var earlier []byte // a valid chunk of the previous checkpoint
 	for name, damage := range map[string]func(kind wire.Kind, m any){
 		"a bit of a chunk": func(kind wire.Kind, m any) {
@@ -463,7 +463,7 @@ func TestDamageOnTheWay(t *testing.T) {
 			}
 		},
 	} {
-		cfg := peerIn(t, t.TempDir())
+		cfg := configIn(t, t.TempDir())
 		src := newSource(t, 14, 3, cfg.Disks.(testDisks))
 		r := mustOpen(t, cfg)
 		l, _ := src.attach(r)
@@ -480,7 +480,7 @@ func TestDamageOnTheWay(t *testing.T) {
 		l.alter = nil
 		n, _ := src.mustCheckpoint()
 		_ = r.Close()
-		if got := verify(t, cfg, src.instants, 4); got != n {
+		if got := verify(t, cfg, src.ramAtPause, 4); got != n {
 			t.Errorf("%s: holds %d, not %d", name, got, n)
 		}
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // errNoMemory means that the host has too little memory for an image of guest RAM.
-var errNoRoom = errors.New("no room for an image of the guest's memory")
+var errNoMemory = errors.New("no room for an image of the guest's memory")
 
 // A new full image is staged while the current image still exists, so a guest needs twice its
 // memory until the commit. If there is not enough memory, the current image is discarded, provided
@@ -20,78 +20,78 @@ var errNoRoom = errors.New("no room for an image of the guest's memory")
 
 // spaceForImage returns the bytes available for a full image if the current image is discarded, or
 // 0 if that is unknown. The caller holds the commit lock.
-func (r *Replica) room() int64 {
-	if r.cfg.Room == nil {
+func (r *Replica) spaceForImage() int64 {
+	if r.cfg.SpareMemory == nil {
 		return 0
 	}
-	room := r.cfg.Room()
-	if r.memory {
-		if held, err := memory.Allocated(r.ramPath(r.rec.Commit.RAM)); err == nil {
-			room += held
+	available := r.cfg.SpareMemory()
+	if r.hasMemory {
+		if allocated, err := memory.Allocated(r.ramPath(r.rec.Commit.RAM)); err == nil {
+			available += allocated
 		}
 	}
-	return max(1, room)
+	return max(1, available)
 }
 
 // ensureMemory checks that there is enough memory for a new checkpoint, and discards an outdated
 // image if necessary. Negative spare memory means that this host needs the current image's memory
 // back. The checkpoint is then refused, and the image is discarded once the owner has marked the
 // replica outdated. The caller holds the commit lock.
-func (r *Replica) makeRoom(b Begin) error {
-	if r.cfg.Room == nil || b.Base == 0 && b.Needs <= 0 {
+func (r *Replica) ensureMemory(b Begin) error {
+	if r.cfg.SpareMemory == nil || b.Base == 0 && b.Needs <= 0 {
 		return nil
 	}
-	free := r.cfg.Room()
+	free := r.cfg.SpareMemory()
 	if b.Base != 0 && free >= 0 || b.Base == 0 && b.Needs <= free {
 		return nil
 	}
-	all := r.room()
-	fits := b.Base == 0 && b.Needs <= all && free >= 0
-	if b.Outdated && r.memory && (fits || free < 0) {
-		r.giveUp(free < 0)
+	available := r.spaceForImage()
+	fits := b.Base == 0 && b.Needs <= available && free >= 0
+	if b.Outdated && r.hasMemory && (fits || free < 0) {
+		r.discardImage(free < 0)
 	}
-	if fits && !r.memory {
+	if fits && !r.hasMemory {
 		return nil
 	}
 	if b.Base != 0 {
-		return fmt.Errorf("%w: this host is short of it", errNoRoom)
+		return fmt.Errorf("%w: this host is short of it", errNoMemory)
 	}
-	return fmt.Errorf("%w: it takes %d MiB, %d MiB may be taken", errNoRoom, b.Needs>>20, max(0, free)>>20)
+	return fmt.Errorf("%w: it takes %d MiB, %d MiB may be taken", errNoMemory, b.Needs>>20, max(0, free)>>20)
 }
 
 // freeMemoryAfterFailure discards the outdated image if a full image failed because memory ran out,
 // so that the next attempt has more memory.
-func (r *Replica) ranOut(ctx context.Context, b Begin, why error) {
-	if b.Base != 0 || !b.Outdated || !errors.Is(why, unix.ENOSPC) {
+func (r *Replica) freeMemoryAfterFailure(ctx context.Context, b Begin, cause error) {
+	if b.Base != 0 || !b.Outdated || !errors.Is(cause, unix.ENOSPC) {
 		return
 	}
 	if err := r.acquire(ctx); err != nil {
 		return
 	}
 	defer r.release()
-	if r.memory && r.broken == nil && !r.taken && r.rec.Commit.Begin.before(b.Epoch, b.Sequence) && b.Epoch >= r.floor.Load() {
-		r.giveUp(false)
+	if r.hasMemory && r.broken == nil && !r.promoted && r.rec.Commit.Begin.isBefore(b.Epoch, b.Sequence) && b.Epoch >= r.floor.Load() {
+		r.discardImage(false)
 	}
 }
 
 // discardImage frees the memory of the committed checkpoint. The record remains, as it does after a
 // host reboot, so the guest can still be booted from its disks. lowMemory means that the reason is
 // the host's memory shortage rather than a new image.
-func (r *Replica) giveUp(short bool) {
+func (r *Replica) discardImage(lowMemory bool) {
 	c := r.rec.Commit
-	r.memory = false
-	r.dropBefore(r.rec)
+	r.hasMemory = false
+	r.removeReverseDelta(r.rec)
 	if err := r.files.remove(r.ramPath(c.RAM)); err != nil {
 		r.cfg.Log.Warn("cannot remove the RAM of a checkpoint that is given up", "guest", r.cfg.Name, "error", err)
 	}
 	text := fmt.Sprintf("the image of checkpoint %d/%d, which did not count any more, is given up: ", c.Begin.Epoch, c.Begin.Sequence)
-	if short {
+	if lowMemory {
 		text += "this host is short of memory"
 	} else {
 		text += "there is no room for the next one beside it"
 	}
 	r.cfg.Log.Warn(text, "guest", r.cfg.Name)
-	if r.cfg.Noted != nil {
-		r.cfg.Noted("checkpoint-given-up", text)
+	if r.cfg.OnEvent != nil {
+		r.cfg.OnEvent("checkpoint-given-up", text)
 	}
 }

@@ -15,25 +15,25 @@ const ramBytes = ramPages * memory.PageSize
 
 // replicaWithSpareMemory returns a replica that holds a checkpoint and has *spare bytes of spare
 // memory.
-func crowded(t *testing.T, room *int64) (Config, *source, *Replica, *[]string) {
+func replicaWithSpareMemory(t *testing.T, spare *int64) (Config, *source, *Replica, *[]string) {
 	t.Helper()
-	cfg, noted := peerIn(t, t.TempDir()), &[]string{}
-	cfg.Room = func() int64 { return *room }
-	cfg.Noted = func(kind, _ string) { *noted = append(*noted, kind) }
+	cfg, kinds := configIn(t, t.TempDir()), &[]string{}
+	cfg.SpareMemory = func() int64 { return *spare }
+	cfg.OnEvent = func(kind, _ string) { *kinds = append(*kinds, kind) }
 	src := newSource(t, 31, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
 	src.mustCheckpoint()
 	src.mustCheckpoint()
-	return cfg, src, r, noted
+	return cfg, src, r, kinds
 }
 
 // checkpointOutdated sends a checkpoint with the given value of Outdated.
-func (s *source) next(outdated bool) (uint64, Sent, error) {
+func (s *source) checkpointOutdated(outdated bool) (uint64, SendStats, error) {
 	s.t.Helper()
-	s.scribble(s.churn)
+	s.dirtyPages(s.churn)
 	if err := s.sender.Reserve(context.Background(), outdated); err != nil {
-		return 0, Sent{}, err
+		return 0, SendStats{}, err
 	}
 	out := s.pause()
 	out.Outdated = outdated
@@ -45,46 +45,46 @@ func (s *source) next(outdated bool) (uint64, Sent, error) {
 // it only if the replica is outdated.
 func TestOneImageAtATime(t *testing.T) {
 	for name, c := range map[string]struct {
-		room     int64
+		spare    int64
 		outdated bool
-		gives    bool
+		discards bool
 		want     error
 	}{
-		"room for both":               {room: ramBytes, outdated: true},
-		"room for one":                {room: 45 * memory.PageSize, outdated: true, gives: true},
-		"room for one, and it counts": {room: memory.PageSize, want: errNoRoom},
-		"this host is short":          {room: -1, outdated: true, gives: true, want: errNoRoom},
-		"it is short, and it counts":  {room: -1, want: errNoRoom},
+		"room for both":               {spare: ramBytes, outdated: true},
+		"room for one":                {spare: 45 * memory.PageSize, outdated: true, discards: true},
+		"room for one, and it counts": {spare: memory.PageSize, want: errNoMemory},
+		"this host is short":          {spare: -1, outdated: true, discards: true, want: errNoMemory},
+		"it is short, and it counts":  {spare: -1, want: errNoMemory},
 	} {
 		t.Run(name, func(t *testing.T) {
-			room := int64(ramBytes)
-			cfg, src, r, noted := crowded(t, &room)
-			held := mustStatus(t, r)
-			src.restartAnew() // a new agent sends all memory again
-			room = c.room
+			spare := int64(ramBytes)
+			cfg, src, r, kinds := replicaWithSpareMemory(t, &spare)
+			initial := mustStatus(t, r)
+			src.restartWithFullImage() // a new agent sends all memory again
+			spare = c.spare
 			l, _ := dial(r)
 			ready, err := src.sender.Attach(t.Context(), l)
-			if want := max(1, c.room+held.Bytes); err != nil || ready.Room != want {
+			if want := max(1, c.spare+initial.Bytes); err != nil || ready.Room != want {
 				t.Errorf("room for an image: %d, want %d, %v", ready.Room, want, err)
 			}
-			n, sent, err := src.next(c.outdated)
+			n, sent, err := src.checkpointOutdated(c.outdated)
 			if !errors.Is(err, c.want) || err == nil && !sent.Full {
 				t.Errorf("%v, full %t; want %v", err, sent.Full, c.want)
 			}
 			status := mustStatus(t, r)
-			if lost := status.Sequence == held.Sequence && !status.Complete; lost != (c.gives && c.want != nil) || (len(*noted) > 0) != c.gives {
-				t.Errorf("%+v, noted %q", status, *noted)
+			if lost := status.Sequence == initial.Sequence && !status.Complete; lost != (c.discards && c.want != nil) || (len(*kinds) > 0) != c.discards {
+				t.Errorf("%+v, noted %q", status, *kinds)
 			}
 			if c.want == nil && (status.Sequence != n || !status.Complete) {
 				t.Errorf("%+v, not checkpoint %d", status, n)
 			}
-			room = ramBytes
+			spare = ramBytes
 			src.attach(r)
-			if n, _, err = src.next(true); err != nil {
+			if n, _, err = src.checkpointOutdated(true); err != nil {
 				t.Fatalf("with room again: %v", err)
 			}
 			_ = r.Close()
-			if got := verify(t, cfg, src.instants, 4); got != n {
+			if got := verify(t, cfg, src.ramAtPause, 4); got != n {
 				t.Errorf("holds %d, not %d", got, n)
 			}
 		})
@@ -94,64 +94,64 @@ func TestOneImageAtATime(t *testing.T) {
 // TestShortOfMemory checks that a host that is short of memory discards the image only after the
 // owner has marked the replica outdated.
 func TestShortOfMemory(t *testing.T) {
-	room := int64(ramBytes)
-	cfg, src, r, noted := crowded(t, &room)
-	held := mustStatus(t, r)
-	room = -1
-	if _, _, err := src.next(false); !errors.Is(err, errNoRoom) || len(*noted) > 0 {
-		t.Errorf("%v, noted %q", err, *noted)
+	spare := int64(ramBytes)
+	cfg, src, r, kinds := replicaWithSpareMemory(t, &spare)
+	initial := mustStatus(t, r)
+	spare = -1
+	if _, _, err := src.checkpointOutdated(false); !errors.Is(err, errNoMemory) || len(*kinds) > 0 {
+		t.Errorf("%v, noted %q", err, *kinds)
 	}
-	if s := mustStatus(t, r); s != held {
-		t.Errorf("%+v, was %+v", s, held)
+	if s := mustStatus(t, r); s != initial {
+		t.Errorf("%+v, was %+v", s, initial)
 	}
-	if _, _, err := src.next(true); !errors.Is(err, errNoRoom) || len(*noted) != 1 {
-		t.Errorf("%v, noted %q", err, *noted)
+	if _, _, err := src.checkpointOutdated(true); !errors.Is(err, errNoMemory) || len(*kinds) != 1 {
+		t.Errorf("%v, noted %q", err, *kinds)
 	}
-	if s := mustStatus(t, r); s.Memory || s.Complete || s.Sequence != held.Sequence {
+	if s := mustStatus(t, r); s.HasMemory || s.Complete || s.Sequence != initial.Sequence {
 		t.Errorf("%+v", s)
 	}
 	files, err := os.ReadDir(cfg.RAMDir)
 	if err != nil || len(files) > 0 {
 		t.Errorf("%v, %v", files, err)
 	}
-	if _, err := r.TakeOver(t.Context(), 4); !errors.Is(err, ErrMemoryAbsent) {
+	if _, err := r.Promote(t.Context(), 4); !errors.Is(err, ErrMemoryAbsent) {
 		t.Errorf("taken over: %v", err)
 	}
 }
 
 // TestOutOfMemoryDuringImage checks that an outdated image is discarded when memory runs out while
 // a new image arrives. The size of an image cannot be predicted exactly.
-func TestMemoryEndsInAnImage(t *testing.T) {
+func TestOutOfMemoryDuringImage(t *testing.T) {
 	for _, outdated := range []bool{true, false} {
-		room, full := int64(ramBytes), false
-		cfg, src, r, noted := crowded(t, &room)
-		held := mustStatus(t, r)
-		r.files.before = func(change, path string) error {
-			if full && change == "page" && !strings.Contains(held.RAMPath, path) {
-				if _, err := os.Stat(held.RAMPath); err == nil {
+		spare, full := int64(ramBytes), false
+		cfg, src, r, kinds := replicaWithSpareMemory(t, &spare)
+		initial := mustStatus(t, r)
+		r.files.hook = func(change, path string) error {
+			if full && change == "page" && !strings.Contains(initial.RAMPath, path) {
+				if _, err := os.Stat(initial.RAMPath); err == nil {
 					return syscall.ENOSPC // for as long as the old image exists
 				}
 			}
 			return nil
 		}
 		full = true
-		src.restartAnew()
+		src.restartWithFullImage()
 		src.attach(r)
-		if _, _, err := src.next(outdated); !errors.Is(err, errFailed) {
+		if _, _, err := src.checkpointOutdated(outdated); !errors.Is(err, errCommitFailed) {
 			t.Errorf("outdated %t: %v", outdated, err)
 		}
-		if s := mustStatus(t, r); s.Complete == outdated || (len(*noted) == 1) != outdated {
-			t.Errorf("outdated %t: %+v, noted %q", outdated, s, *noted)
+		if s := mustStatus(t, r); s.Complete == outdated || (len(*kinds) == 1) != outdated {
+			t.Errorf("outdated %t: %+v, noted %q", outdated, s, *kinds)
 		}
-		n, _, err := src.next(outdated)
+		n, _, err := src.checkpointOutdated(outdated)
 		if (err == nil) != outdated {
 			t.Errorf("outdated %t, the next one: %v", outdated, err)
 		}
 		if !outdated {
-			n = held.Sequence
+			n = initial.Sequence
 		}
 		_ = r.Close()
-		if got := verify(t, cfg, src.instants, 4); got != n {
+		if got := verify(t, cfg, src.ramAtPause, 4); got != n {
 			t.Errorf("outdated %t: holds %d, not %d", outdated, got, n)
 		}
 	}

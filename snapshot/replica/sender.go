@@ -16,7 +16,7 @@ import (
 const defaultAckTimeout = 30 * time.Second
 
 // Sequencer issues sequence numbers. Counter implements it.
-type Numbers interface {
+type Sequencer interface {
 	// Next returns a number greater than above. It never returns the same number twice.
 	Next(above uint64) (uint64, error)
 }
@@ -24,10 +24,10 @@ type Numbers interface {
 // SenderConfig configures a Sender.
 type SenderConfig struct {
 	Epoch      uint64
-	Spec       []byte       // hash of the spec that the guest runs with
-	Copy       *memory.Copy // the caller fills its buffer, and the Sender drains it
-	Numbers    Numbers
-	Share      *Share        // shared by this node's senders; may be nil
+	SpecHash   []byte         // hash of the spec that the guest runs with
+	Copy       *memory.Copier // the caller fills its buffer, and the Sender drains it
+	Sequencer  Sequencer
+	Share      *LinkShare    // shared by this node's senders; may be nil
 	Rate       func() int64  // current rate limit in bytes per second; nil or 0 for no limit
 	AckTimeout time.Duration // 0 means defaultAckTimeout
 	Log        *slog.Logger  // nil disables logging
@@ -40,42 +40,42 @@ type SenderConfig struct {
 //
 // A failed checkpoint loses no pages. The Sender remembers the pages it has sent until the commit
 // is confirmed, by an Ack or by the Ready of the next stream. If the checkpoint was not committed,
-// the memory.Copy forgets the hashes of those pages. The next checkpoint then has the same base and
+// the memory.Copier forgets the hashes of those pages. The next checkpoint then has the same base and
 // includes the pages with their current content.
 type Sender struct {
-	cfg       SenderConfig
-	stream    Stream
-	encoder   *memory.Encoder
-	unproved  *memory.Delta // pages sent but not confirmed
-	pending   Begin         // the checkpoint of those pages; Sequence is 0 if there is none
-	base      uint64        // last sequence known to be committed
-	root      uint64        // full image that deltas build on; 0 if a full image is next
-	number    atomic.Uint64 // last number issued; atomic because a snapshot may take one during Invalidate
-	above     uint64        // highest sequence that the peer has seen
-	room      int64         // bytes that the peer has for a full image; 0 if unknown
-	listens   bool          // Ready.Listens
-	unpacks   bool          // Ready.Unpacks
-	quick     bool          // Ready.Quick
-	drafts    bool          // Ready.Drafts
-	precopy   bool          // Ready.Precopy
-	displaces bool          // the peer keeps its current image while a new full image arrives
-	needs     int64         // size of the next full image, once it is known to fit on the peer
-	wantFull  bool          // the peer has refused a delta
-	draft     *outflow      // pre-copy transfer for the next checkpoint; nil if there is none
-	replaces  bool          // the peer still holds abandoned pre-copy data
-	idle      *time.Timer   // progress timeout of the current transfer
-	pays      pays
-	pace      pace
-	progress  progress
+	cfg                        SenderConfig
+	stream                     Stream
+	encoder                    *memory.Encoder
+	unconfirmed                *memory.PageSet // pages sent but not confirmed
+	pending                    Begin           // the checkpoint of those pages; Sequence is 0 if there is none
+	base                       uint64          // last sequence known to be committed
+	root                       uint64          // full image that deltas build on; 0 if a full image is next
+	lastSequence               atomic.Uint64   // last number issued; atomic because a snapshot may take one during Invalidate
+	peerHighest                uint64          // highest sequence that the peer has seen
+	peerSpace                  int64           // bytes that the peer has for a full image; 0 if unknown
+	peerAcceptsConnections     bool            // Ready.Listens
+	peerAcceptsCompressedState bool            // Ready.Unpacks
+	peerAcceptsS2              bool            // Ready.Quick
+	peerAcceptsFullPrecopy     bool            // Ready.Drafts
+	peerAcceptsPrecopy         bool            // Ready.Precopy
+	peerHasImage               bool            // the peer keeps its current image while a new full image arrives
+	fullImageSize              int64           // size of the next full image, once it is known to fit on the peer
+	wantFull                   bool            // the peer has refused a delta
+	precopyTransfer            *transfer       // pre-copy transfer for the next checkpoint; nil if there is none
+	peerHasStalePrecopy        bool            // the peer still holds abandoned pre-copy data
+	idleTimer                  *time.Timer     // progress timeout of the current transfer
+	compression                compressionTuner
+	limiter                    rateLimiter
+	progress                   progress
 }
 
 // Outgoing describes a checkpoint to send. Its RAM pages are in the buffer or have already been
 // sent by Flush.
 type Outgoing struct {
-	Sequence uint64 // from NextSequence
-	Blob     []byte
-	RunState string // QEMU's run state before the pause
-	Time     int64  // wall-clock time of the pause, in Unix nanoseconds
+	Sequence    uint64 // from NextSequence
+	DeviceState []byte
+	RunState    string // QEMU's run state before the pause
+	Time        int64  // wall-clock time of the pause, in Unix nanoseconds
 	// Connections lists the guest's open network connections.
 	Connections []byte
 	// Outdated means that the replica is durably outdated until this checkpoint is committed.
@@ -83,26 +83,26 @@ type Outgoing struct {
 	// Awaited means that buffered output is waiting for the peer to commit this checkpoint.
 	Awaited bool
 	// OutputBuffered and ClockLag are sent as Begin.Held and Begin.Lost.
-	Held bool
-	Lost time.Duration
+	OutputBuffered bool
+	ClockLag       time.Duration
 	// BeforeCommit, if not nil, is called just before the End frame. An error prevents the commit
 	// and closes the stream.
-	Vouch func() error
+	BeforeCommit func() error
 	// Urgent means that the guest stays paused until the checkpoint has arrived, so the rate limit
 	// does not apply.
 	Urgent bool
 }
 
 // SendStats describes the cost of sending a checkpoint.
-type Sent struct {
+type SendStats struct {
 	memory.Summary
-	Full     bool
-	Blob     int           // size of the device state as sent
-	Duration time.Duration // from the first frame to the Ack
-	Draft    time.Duration // part of Duration before the pause
-	Out      time.Duration // part of Duration until the last frame was written
-	Waited   time.Duration // part of Duration spent in the rate limiter
-	Rate     int64         // throughput in page bytes per second; 0 if unknown
+	Full             bool
+	DeviceStateBytes int           // size of the device state as sent
+	Duration         time.Duration // from the first frame to the Ack
+	PrecopyTime      time.Duration // part of Duration before the pause
+	WriteTime        time.Duration // part of Duration until the last frame was written
+	RateLimitWait    time.Duration // part of Duration spent in the rate limiter
+	Rate             int64         // throughput in page bytes per second; 0 if unknown
 }
 
 // NewSender returns a sender whose first checkpoint is a full image.
@@ -117,7 +117,7 @@ func NewSender(cfg SenderConfig) (*Sender, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Sender{cfg: cfg, encoder: encoder, unproved: memory.NewDelta(cfg.Copy.Image().Pages()), pace: pace{rate: cfg.Rate}}, nil
+	return &Sender{cfg: cfg, encoder: encoder, unconfirmed: memory.NewPageSet(cfg.Copy.Image().Pages()), limiter: rateLimiter{rate: cfg.Rate}}, nil
 }
 
 // Attach switches the Sender to a new stream and reads the replica's state.
@@ -127,7 +127,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 	greeting, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
 	var ready Ready
-	if err := s.bounded(greeting, func() error {
+	if err := s.withStream(greeting, func() error {
 		kind, body, err := stream.Receive()
 		if err != nil {
 			return err
@@ -141,14 +141,14 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 	}
 	if ready.Floor > s.cfg.Epoch || ready.Epoch > s.cfg.Epoch {
 		s.detach()
-		return ready, fmt.Errorf("attach to the replica: it is at epoch %d, we at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStale)
+		return ready, fmt.Errorf("attach to the replica: it is at epoch %d, we at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
 	}
-	s.compare(ready)
-	s.room, s.listens, s.unpacks, s.quick = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
-	s.drafts, s.precopy, s.displaces, s.needs = ready.Drafts, ready.Precopy, ready.Memory, 0
-	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.Copy.Image().Size() && bytes.Equal(ready.Spec, s.cfg.Spec)
-	if s.root == 0 && s.precopy && fits && !s.wantFull {
-		s.restart()
+	s.reconcile(ready)
+	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
+	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.Drafts, ready.Precopy, ready.Memory, 0
+	fits := ready.Epoch == s.cfg.Epoch && ready.Memory && ready.RAMSize == s.cfg.Copy.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
+	if s.root == 0 && s.peerAcceptsPrecopy && fits && !s.wantFull {
+		s.resetToFull()
 		return ready, s.adopt(ctx, ready)
 	}
 	return ready, nil
@@ -156,57 +156,57 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 
 // reconcile determines whether the last checkpoint was committed and whether the replica still
 // holds the base for the next delta.
-func (s *Sender) compare(ready Ready) {
+func (s *Sender) reconcile(ready Ready) {
 	same := ready.Epoch == s.cfg.Epoch && ready.Memory
 	if ready.Newest == s.cfg.Epoch {
-		s.above = max(s.above, ready.Highest)
+		s.peerHighest = max(s.peerHighest, ready.Highest)
 	}
 	arrived := s.pending.Sequence != 0 && same && ready.Sequence == s.pending.Sequence && ready.Root == s.pending.Root
-	s.settle(arrived)
+	s.resolvePending(arrived)
 	if s.root != 0 && !(same && ready.Root == s.root && ready.Sequence >= s.base) {
 		s.cfg.Log.Info("replica is not what deltas build on: full image", "root", s.root, "base", s.base,
 			"replica_root", ready.Root, "replica_sequence", ready.Sequence, "replica_memory", ready.Memory)
-		s.restart()
+		s.resetToFull()
 	}
 }
 
 // resolvePending records whether the pending checkpoint was committed. If it was not, its pages are
 // sent again.
-func (s *Sender) settle(committed bool) {
+func (s *Sender) resolvePending(committed bool) {
 	switch {
 	case committed:
-		s.base, s.root, s.needs, s.wantFull, s.displaces = s.pending.Sequence, s.pending.Root, 0, false, true
+		s.base, s.root, s.fullImageSize, s.wantFull, s.peerHasImage = s.pending.Sequence, s.pending.Root, 0, false, true
 	case s.root != 0:
-		s.cfg.Copy.Forget(s.unproved)
-	case s.unproved.Pages() > 0:
-		s.restart()
+		s.cfg.Copy.Invalidate(s.unconfirmed)
+	case s.unconfirmed.Len() > 0:
+		s.resetToFull()
 	}
-	s.unproved.Reset()
+	s.unconfirmed.Reset()
 	s.pending = Begin{}
 }
 
 // resetToFull makes the next checkpoint a full image. The next pre-copy transfer replaces any open
 // transfer.
-func (s *Sender) restart() {
+func (s *Sender) resetToFull() {
 	s.cfg.Copy.Restart()
-	s.unproved.Reset()
-	s.replaces = s.replaces || s.draft != nil
-	s.pending, s.draft, s.root, s.needs = Begin{}, nil, 0, 0
+	s.unconfirmed.Reset()
+	s.peerHasStalePrecopy = s.peerHasStalePrecopy || s.precopyTransfer != nil
+	s.pending, s.precopyTransfer, s.root, s.fullImageSize = Begin{}, nil, 0, 0
 }
 
 // NextSequence issues the sequence number of the next checkpoint. A number is never issued twice.
 // NextSequence may write to disk, so call it before pausing the guest.
-func (s *Sender) Number() (uint64, error) {
-	n, err := s.cfg.Numbers.Next(max(s.number.Load(), s.above))
+func (s *Sender) NextSequence() (uint64, error) {
+	n, err := s.cfg.Sequencer.Next(max(s.lastSequence.Load(), s.peerHighest))
 	if err != nil {
 		return 0, err
 	}
-	s.number.Store(n)
+	s.lastSequence.Store(n)
 	return n, nil
 }
 
 func (s *Sender) detach() {
-	s.draft, s.replaces = nil, false
+	s.precopyTransfer, s.peerHasStalePrecopy = nil, false
 	if s.stream != nil {
 		_ = s.stream.Close()
 		s.stream = nil
@@ -218,7 +218,7 @@ func (s *Sender) detach() {
 func (s *Sender) Close() error {
 	s.detach()
 	buffer := s.cfg.Copy.Buffer()
-	s.cfg.Copy.Forget(buffer.Pages())
+	s.cfg.Copy.Invalidate(buffer.Pages())
 	buffer.Reset()
 	buffer.Trim(0)
 	return nil

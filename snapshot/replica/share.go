@@ -8,13 +8,13 @@ import (
 
 const (
 	// bulkShareDivisor lets full images send one byte for every eight bytes that deltas send.
-	fullShare = 8
+	bulkShareDivisor = 8
 	// maxBulkCredit limits the bytes of credit that full images can accumulate, so that a delta
 	// never waits for more than a chunk or two.
-	mostCredit = 512 << 10
+	maxBulkCredit = 512 << 10
 	// maxBulkWait is the longest that a full image waits to send one chunk. It is shorter than
 	// every stream timeout.
-	fullPatience = 500 * time.Millisecond
+	maxBulkWait = 500 * time.Millisecond
 	// bulkPages is the size (64 MiB) above which a delta is treated like a full image.
 	bulkPages = 16 << 10
 )
@@ -25,59 +25,59 @@ const (
 // connections share the link evenly.
 //
 // LinkShare is safe for concurrent use. A nil *LinkShare imposes no limit.
-type Share struct {
-	mu     sync.Mutex
-	deltas int           // number of deltas in progress
-	credit int64         // bytes that full images may send despite the deltas
-	news   chan struct{} // closed when deltas or credit changes
+type LinkShare struct {
+	mu      sync.Mutex
+	deltas  int           // number of deltas in progress
+	credit  int64         // bytes that full images may send despite the deltas
+	changed chan struct{} // closed when deltas or credit changes
 }
 
 // NewLinkShare returns a LinkShare with no transfers in progress.
-func NewShare() *Share { return &Share{news: make(chan struct{})} }
+func NewLinkShare() *LinkShare { return &LinkShare{changed: make(chan struct{})} }
 
 // begin registers a transfer. The caller must call end afterwards.
-func (s *Share) begin(bulk bool) { s.count(bulk, 1) }
+func (s *LinkShare) begin(bulk bool) { s.count(bulk, 1) }
 
-func (s *Share) end(bulk bool) { s.count(bulk, -1) }
+func (s *LinkShare) end(bulk bool) { s.count(bulk, -1) }
 
-func (s *Share) count(bulk bool, by int) {
+func (s *LinkShare) count(bulk bool, by int) {
 	if s == nil || bulk {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.deltas += by
-	s.tell()
+	s.notify()
 }
 
 // notify wakes the waiting full images. The caller holds mu.
-func (s *Share) tell() {
-	close(s.news)
-	s.news = make(chan struct{})
+func (s *LinkShare) notify() {
+	close(s.changed)
+	s.changed = make(chan struct{})
 }
 
 // waitForChunk waits until a chunk of the given size may be sent.
-func (s *Share) chunk(ctx context.Context, bulk bool, bytes int) error {
+func (s *LinkShare) waitForChunk(ctx context.Context, bulk bool, bytes int) error {
 	if s == nil {
 		return nil
 	}
 	if !bulk {
 		s.mu.Lock()
-		s.credit = min(s.credit+int64(bytes)/fullShare, mostCredit)
-		s.tell()
+		s.credit = min(s.credit+int64(bytes)/bulkShareDivisor, maxBulkCredit)
+		s.notify()
 		s.mu.Unlock()
 		return nil
 	}
-	patience := time.NewTimer(fullPatience)
-	defer patience.Stop()
+	timeout := time.NewTimer(maxBulkWait)
+	defer timeout.Stop()
 	for {
-		free, news := s.take(int64(bytes))
-		if free {
+		ok, changed := s.tryBulk(int64(bytes))
+		if ok {
 			return nil
 		}
 		select {
-		case <-news:
-		case <-patience.C:
+		case <-changed:
+		case <-timeout.C:
 			return nil
 		case <-ctx.Done():
 			return ctx.Err()
@@ -87,7 +87,7 @@ func (s *Share) chunk(ctx context.Context, bulk bool, bytes int) error {
 
 // tryBulk reports whether a chunk of a full image may be sent now. If not, it returns a channel to
 // wait on.
-func (s *Share) take(bytes int64) (free bool, news <-chan struct{}) {
+func (s *LinkShare) tryBulk(bytes int64) (ok bool, changed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -97,5 +97,5 @@ func (s *Share) take(bytes int64) (free bool, news <-chan struct{}) {
 		s.credit -= bytes
 		return true, nil
 	}
-	return false, s.news
+	return false, s.changed
 }

@@ -29,12 +29,12 @@ func (p *pipe) write(bytes int, full bool) {
 }
 
 // send simulates one transfer through a LinkShare and the link.
-func (p *pipe) send(ctx context.Context, s *Share, bulk bool, bytes int) error {
+func (p *pipe) send(ctx context.Context, s *LinkShare, bulk bool, bytes int) error {
 	const chunk = 256 << 10
 	s.begin(bulk)
 	defer s.end(bulk)
 	for ; bytes > 0 && ctx.Err() == nil; bytes -= chunk {
-		if err := s.chunk(ctx, bulk, chunk); err != nil {
+		if err := s.waitForChunk(ctx, bulk, chunk); err != nil {
 			return err
 		}
 		p.write(chunk, bulk)
@@ -49,9 +49,9 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 	for _, share := range []bool{false, true} {
 		t.Run(fmt.Sprintf("share=%v", share), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				var s *Share
+				var s *LinkShare
 				if share {
-					s = NewShare()
+					s = NewLinkShare()
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 				defer cancel()
@@ -85,9 +85,9 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 				// The limit covers the seven deltas, the full images' eighth, leftover credit, and
 				// two chunks per full image: one in flight, and one released by maxBulkWait, which
 				// is shorter than a delta.
-				bytes := 7*1536<<10*9/8 + mostCredit + 4*2*256<<10
-				if bound := time.Duration(bytes) * time.Second / time.Duration(p.rate); share != (worst <= bound) {
-					t.Errorf("the slowest delta took %v, %v is the bound", worst, bound)
+				bytes := 7*1536<<10*9/8 + maxBulkCredit + 4*2*256<<10
+				if limit := time.Duration(bytes) * time.Second / time.Duration(p.rate); share != (worst <= limit) {
+					t.Errorf("the slowest delta took %v, %v is the bound", worst, limit)
 				}
 				if busy := float64(p.all) / 30 / float64(p.rate); share && (busy < 0.95 || p.full < p.all/5) {
 					t.Errorf("the link was used to %.0f %%, full images got %d of %d MiB", 100*busy, p.full>>20, p.all>>20)
@@ -101,7 +101,7 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 // image.
 func TestFullImageGetsAnEighth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := NewShare()
+		s := NewLinkShare()
 		ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 		defer cancel()
 		p := &pipe{turn: make(chan struct{}, 1), rate: 8 << 20}
@@ -117,14 +117,14 @@ func TestFullImageGetsAnEighth(t *testing.T) {
 		s.begin(false)
 		began := time.Now()
 		for range 10 {
-			_ = s.chunk(t.Context(), true, 256<<10)
+			_ = s.waitForChunk(t.Context(), true, 256<<10)
 		}
-		if waited := time.Since(began); waited > 10*fullPatience || waited == 0 {
+		if waited := time.Since(began); waited > 10*maxBulkWait || waited == 0 {
 			t.Errorf("ten chunks waited %v for a delta that hangs", waited)
 		}
 		ended, end := context.WithCancel(t.Context())
 		end()
-		if err := s.chunk(ended, true, 1<<20); err != nil && !errors.Is(err, context.Canceled) {
+		if err := s.waitForChunk(ended, true, 1<<20); err != nil && !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
 	})

@@ -16,22 +16,22 @@ import (
 // staged is a checkpoint that is being received. It has no effect until it is committed. The
 // receiver's goroutine owns it.
 type staged struct {
-	files   files
-	begin   Begin
-	loads   uint64        // Replica.loads when staging started
-	ram     *ramFile      // the RAM image; a new file for a full image
-	delta   *durable.File // chunks of a delta; nil for a full image
-	path    string        // file to remove if the checkpoint is discarded
-	room    func() int64  // Config.SpareMemory
-	decoder *memory.Decoder
-	digest  *memory.Digest
-	buf     []byte
-	runs    []memory.Run // pages that a delta overwrites
+	files       files
+	begin       Begin
+	loads       uint64        // Replica.loads when staging started
+	ram         *ramFile      // the RAM image; a new file for a full image
+	delta       *durable.File // chunks of a delta; nil for a full image
+	path        string        // file to remove if the checkpoint is discarded
+	spareMemory func() int64  // Config.SpareMemory
+	decoder     *memory.Decoder
+	digest      *memory.Digest
+	buf         []byte
+	runs        []memory.Run // pages that a delta overwrites
 
 	chunks, pages, zeros uint64
 	bytes                int64
 	blob                 []byte
-	kept                 bool
+	keepFile             bool
 }
 
 // addChunk fully verifies a chunk and stages it. For a delta it also reserves memory for the pages,
@@ -45,7 +45,7 @@ func (s *staged) addChunk(m *Chunk) error {
 	if s.delta == nil {
 		image = s.ram
 	}
-	err := s.decoder.Take(chunk, func(e memory.Extent) error {
+	err := s.decoder.CheckAndApply(chunk, func(e memory.Extent) error {
 		if s.delta != nil {
 			s.addRun(e.Run)
 		}
@@ -71,7 +71,7 @@ func (s *staged) addChunk(m *Chunk) error {
 	if s.delta == nil {
 		return nil
 	}
-	s.buf = framed(s.buf[:0], chunk)
+	s.buf = appendFramed(s.buf[:0], chunk)
 	if err := s.files.write(s.delta, s.buf); err != nil {
 		return fmt.Errorf("stage chunk %d: %w", m.Index, err)
 	}
@@ -79,17 +79,17 @@ func (s *staged) addChunk(m *Chunk) error {
 }
 
 // memoryCheckBytes is the number of delta bytes between two checks of the host's free memory.
-const roomEvery = 64 << 20
+const memoryCheckBytes = 64 << 20
 
 // checkSize limits the amount of staged data. The pre-copy data of a full image is written in
 // place, so it may have any number of passes.
 func (s *staged) checkSize(added int64) error {
 	switch {
 	case s.delta == nil && s.begin.Draft:
-	case s.bytes > s.begin.RAMSize+s.begin.RAMSize/8+memory.MaxChunk:
+	case s.bytes > s.begin.RAMSize+s.begin.RAMSize/8+memory.MaxChunkSize:
 		return fmt.Errorf("%d bytes for %d of RAM: %w", s.bytes, s.begin.RAMSize, errDamaged)
-	case s.delta != nil && s.room != nil && s.bytes%roomEvery < added && s.room() < roomEvery:
-		return fmt.Errorf("%w: a delta has grown to %d MiB", errNoRoom, s.bytes>>20)
+	case s.delta != nil && s.spareMemory != nil && s.bytes%memoryCheckBytes < added && s.spareMemory() < memoryCheckBytes:
+		return fmt.Errorf("%w: a delta has grown to %d MiB", errNoMemory, s.bytes>>20)
 	}
 	return nil
 }
@@ -108,14 +108,14 @@ func (s *staged) addBlob(m *Blob) error {
 // verify checks the received data against the totals and checksums in end.
 func (s *staged) verify(end *End) error {
 	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // see offerEmptyImage
-		return fmt.Errorf("%w when its sender asked; there is some by this time", errNoRoom)
+		return fmt.Errorf("%w when its sender asked; there is some by this time", errNoMemory)
 	}
 	if end.Chunks != s.chunks || end.Pages != s.pages || end.Zeros != s.zeros || end.Checksum != s.digest.Sum() {
 		return fmt.Errorf("%d chunks with %d and %d zero pages of %d, %d and %d: %w",
 			s.chunks, s.pages, s.zeros, end.Chunks, end.Pages, end.Zeros, errDamaged)
 	}
 	if end.Packed {
-		blob, err := unpack(s.blob)
+		blob, err := decompressState(s.blob)
 		if err != nil {
 			return fmt.Errorf("device state of %d bytes: %w: %w", len(s.blob), errDamaged, err)
 		}
@@ -139,21 +139,21 @@ func (s *staged) discard() error {
 	if s.delta != nil {
 		err = errors.Join(err, s.delta.Close())
 	}
-	if !s.kept {
+	if !s.keepFile {
 		err = errors.Join(err, s.files.remove(s.path))
 	}
 	return err
 }
 
 // appendFramed appends a chunk to buf in the length-prefixed format of a delta file.
-func framed(buf []byte, chunk memory.Chunk) []byte {
+func appendFramed(buf []byte, chunk memory.Chunk) []byte {
 	return append(binary.LittleEndian.AppendUint32(buf, uint32(len(chunk))), chunk...)
 }
 
 // eachChunk calls use for each chunk of a staged delta.
 func eachChunk(delta io.Reader, use func(memory.Chunk) error) error {
 	in := bufio.NewReaderSize(delta, 64<<10)
-	buf := make([]byte, memory.MaxChunk)
+	buf := make([]byte, memory.MaxChunkSize)
 	for {
 		var length [4]byte
 		if _, err := io.ReadFull(in, length[:]); err == io.EOF {
@@ -162,7 +162,7 @@ func eachChunk(delta io.Reader, use func(memory.Chunk) error) error {
 			return fmt.Errorf("read staged delta: %w", err)
 		}
 		n := binary.LittleEndian.Uint32(length[:])
-		if n > memory.MaxChunk {
+		if n > memory.MaxChunkSize {
 			return fmt.Errorf("read staged delta: chunk of %d bytes: %w", n, errDamaged)
 		}
 		if _, err := io.ReadFull(in, buf[:n]); err != nil {

@@ -11,20 +11,20 @@ import (
 
 // Status describes a replica and its committed checkpoint.
 type Status struct {
-	Floor    uint64 // lower epochs are refused
-	Epoch    uint64 // epoch of the committed checkpoint
-	Sequence uint64 // sequence of the committed checkpoint; 0 if there is none
-	Root     uint64 // sequence of the full image that the checkpoint builds on
-	Time     int64  // wall-clock time of the pause, in Unix nanoseconds
-	RunState string // QEMU's run state before the pause
-	Memory   bool   // the checkpoint's RAM is available
-	Complete bool   // the guest can be resumed from the checkpoint
-	Void     string // why there is no checkpoint, after Invalidate
-	RAMPath  string // the checkpoint's RAM file; changes with every full image
-	Coming   string // RAM file of an incoming image, if no valid image exists; see PrepareRAMFile
-	RAMSize  int64  // bytes
-	Bytes    int64  // memory allocated to the RAM file
-	Blob     int    // size of the device state
+	Floor            uint64 // lower epochs are refused
+	Epoch            uint64 // epoch of the committed checkpoint
+	Sequence         uint64 // sequence of the committed checkpoint; 0 if there is none
+	Root             uint64 // sequence of the full image that the checkpoint builds on
+	Time             int64  // wall-clock time of the pause, in Unix nanoseconds
+	RunState         string // QEMU's run state before the pause
+	HasMemory        bool   // the checkpoint's RAM is available
+	Complete         bool   // the guest can be resumed from the checkpoint
+	InvalidReason    string // why there is no checkpoint, after Invalidate
+	RAMPath          string // the checkpoint's RAM file; changes with every full image
+	IncomingRAMPath  string // RAM file of an incoming image, if no valid image exists; see PrepareRAMFile
+	RAMSize          int64  // bytes
+	Bytes            int64  // memory allocated to the RAM file
+	DeviceStateBytes int    // size of the device state
 }
 
 // Status returns the replica's status. It waits for a commit in progress to finish.
@@ -35,18 +35,18 @@ func (r *Replica) Status(ctx context.Context) (Status, error) {
 	defer r.release()
 	s := Status{Floor: r.floor.Load()}
 	if r.rec.Void != nil && r.rec.Commit == nil {
-		s.Void = r.rec.Void.Reason
+		s.InvalidReason = r.rec.Void.Reason
 	}
-	s.Coming = r.coming()
+	s.IncomingRAMPath = r.incomingPath()
 	c := r.rec.Commit
 	if c == nil {
 		return s, nil
 	}
 	s.Epoch, s.Sequence, s.Root, s.Time = c.Begin.Epoch, c.Begin.Sequence, c.Begin.Root, c.Begin.Time
-	s.RunState, s.RAMSize, s.Blob = c.Begin.RunState, c.Begin.RAMSize, len(c.BlobData)
-	s.Memory = r.memory
-	s.Complete = s.Memory && r.broken == nil
-	if s.Memory {
+	s.RunState, s.RAMSize, s.DeviceStateBytes = c.Begin.RunState, c.Begin.RAMSize, len(c.BlobData)
+	s.HasMemory = r.hasMemory
+	s.Complete = s.HasMemory && r.broken == nil
+	if s.HasMemory {
 		s.RAMPath = r.ramPath(c.RAM)
 		bytes, err := memory.Allocated(s.RAMPath)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -20,7 +20,7 @@ import (
 )
 
 func TestCloseEndsItsReceivers(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	r := mustOpen(t, cfg)
 	if _, err := Open(t.Context(), cfg); !errors.Is(err, errInUse) {
 		t.Errorf("opened twice: %v", err)
@@ -36,7 +36,7 @@ func TestCloseEndsItsReceivers(t *testing.T) {
 			t.Error("a stream was cut, its receiver says nothing")
 		}
 	}
-	if _, err := r.TakeOver(t.Context(), 9); !errors.Is(err, errClosed) {
+	if _, err := r.Promote(t.Context(), 9); !errors.Is(err, errClosed) {
 		t.Errorf("takeover of a closed replica: %v", err)
 	}
 	_, done := dial(r)
@@ -59,14 +59,14 @@ func dialReady(t *testing.T, r *Replica) (*link, <-chan error) {
 
 // TestNewStreamSupersedesOld checks that a sender can reconnect while its old stream is still open,
 // and that the old stream's staged checkpoint is refused.
-func TestNewStreamBesideTheOld(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+func TestNewStreamSupersedesOld(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 2, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
 	src.mustCheckpoint()
 	old, _ := dialReady(t, r)
-	n, _ := src.sender.Number()
+	n, _ := src.sender.NextSequence()
 	stale := Begin{Epoch: 3, Sequence: n, Base: 0, Root: n, RAMSize: ramPages * memory.PageSize, Spec: []byte("spec")}
 	if err := old.Send(KindBegin, stale); err != nil {
 		t.Fatal(err)
@@ -81,16 +81,16 @@ func TestNewStreamBesideTheOld(t *testing.T) {
 		t.Errorf("kind %d, %v", kind, err)
 	}
 	_ = r.Close()
-	if got := verify(t, cfg, src.instants, 4); got != last {
+	if got := verify(t, cfg, src.ramAtPause, 4); got != last {
 		t.Errorf("holds %d", got)
 	}
 }
 
 // TestPromoteAfterAFailedApply checks that Promote first completes a commit that failed while
 // applying its delta.
-func TestTakeOverAfterAFailedApply(t *testing.T) {
-	cfg, armed := peerIn(t, t.TempDir()), false
-	cfg.before = func(change, _ string) error {
+func TestPromoteAfterAFailedApply(t *testing.T) {
+	cfg, armed := configIn(t, t.TempDir()), false
+	cfg.fileHook = func(change, _ string) error {
 		if armed && change == "page" {
 			armed = false
 			return errTorn
@@ -103,14 +103,14 @@ func TestTakeOverAfterAFailedApply(t *testing.T) {
 	src.mustCheckpoint()
 	armed = true
 	n, _, err := src.checkpoint()
-	if !errors.Is(err, errFailed) {
+	if !errors.Is(err, errCommitFailed) {
 		t.Fatal(err)
 	}
-	c, err := r.TakeOver(t.Context(), 4)
+	c, err := r.Promote(t.Context(), 4)
 	if err != nil || c.Sequence != n {
 		t.Fatalf("took over %d: %v", c.Sequence, err)
 	}
-	if got, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(got, src.instants[n]) {
+	if got, err := os.ReadFile(c.RAMPath); err != nil || !bytes.Equal(got, src.ramAtPause[n]) {
 		t.Errorf("RAM differs from the instant of checkpoint %d (%v)", n, err)
 	}
 }
@@ -118,8 +118,8 @@ func TestTakeOverAfterAFailedApply(t *testing.T) {
 // TestSweptStageIsNotCommitted checks that a checkpoint is refused if recovery from a failed write
 // has removed its staged file.
 func TestSweptStageIsNotCommitted(t *testing.T) {
-	cfg, armed := peerIn(t, t.TempDir()), false
-	cfg.before = func(change, _ string) error {
+	cfg, armed := configIn(t, t.TempDir()), false
+	cfg.fileHook = func(change, _ string) error {
 		if armed && change == "syncdir" {
 			armed = false
 			return io.ErrShortWrite
@@ -136,11 +136,11 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 		t.Fatal(err)
 	}
 	armed = true
-	if err := r.Void(t.Context(), 3, 2, "off"); err == nil || armed {
+	if err := r.Invalidate(t.Context(), 3, 2, "off"); err == nil || armed {
 		t.Fatal("the void did not fail")
 	}
 	_, _ = dialReady(t, r) // reloads the record
-	src.disks.at(t, 5)
+	src.disks.writeMarker(t, 5)
 	if err := l.Send(KindEnd, End{Epoch: 3, Sequence: 5, Checksum: memory.NewDigest().Sum(), BlobSum: emptySum}); err != nil {
 		t.Fatal(err)
 	}
@@ -162,7 +162,7 @@ func TestSilentPeer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s, err := NewSender(SenderConfig{Epoch: 1, Copy: src.copy, Numbers: numbers, AckTimeout: time.Second})
+		s, err := NewSender(SenderConfig{Epoch: 1, Copy: src.copy, Sequencer: numbers, AckTimeout: time.Second})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -180,7 +180,7 @@ func TestSilentPeer(t *testing.T) {
 			t.Fatal(err)
 		}
 		go func() { _, _ = io.Copy(io.Discard, far) }()
-		n, err := s.Number()
+		n, err := s.NextSequence()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -205,8 +205,8 @@ func TestCounterNeverRepeats(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			crash := &reaper{at: at * (round % 2)}
-			c.files.before = crash.before
+			crash := &crashInjector{at: at * (round % 2)}
+			c.files.hook = crash.hook
 			for i := range uint64(3) {
 				n, err := c.Next(i * 5000)
 				if err != nil {
@@ -229,7 +229,7 @@ func TestCounterNeverRepeats(t *testing.T) {
 }
 
 func TestDamagedRecordIsNotTrusted(t *testing.T) {
-	cfg := peerIn(t, t.TempDir())
+	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 3, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
@@ -273,7 +273,7 @@ func TestDamagedRecordIsNotTrusted(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	for _, r := range []*record{{}, {Floor: 3, Void: &Void{Epoch: 2, Reason: "off"}},
+	for _, r := range []*record{{}, {Floor: 3, Void: &Invalidation{Epoch: 2, Reason: "off"}},
 		{Commit: &commit{RAM: "a.ram", Begin: Begin{RAMSize: 4096}, End: End{BlobSum: emptySum}}}} {
 		data, err := r.encode()
 		if err != nil {
@@ -324,12 +324,12 @@ func FuzzReceiver(f *testing.F) {
 	f.Add(play(KindBegin, begin, KindEnd, end))
 	f.Add(play(KindBegin, begin, KindChunk, Chunk{Epoch: 1, Sequence: 5, Data: make([]byte, 40)}, KindEnd, end))
 	f.Add(play(KindBegin, begin, KindBlob, Blob{Epoch: 1, Sequence: 5, Data: []byte("x")}, KindEnd, end))
-	f.Add(play(KindVoid, Void{Epoch: 1, Sequence: 5, Reason: "off"}, KindBegin, begin))
+	f.Add(play(KindInvalidate, Invalidation{Epoch: 1, Sequence: 5, Reason: "off"}, KindBegin, begin))
 	f.Add([]byte{byte(KindEnd), 0, 1, 0xc0})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		root := t.TempDir()
 		r, err := Open(t.Context(), Config{Dir: filepath.Join(root, "s"), RAMDir: filepath.Join(root, "r"), Name: "g",
-			MaxRAM: func() int64 { return 1 << 20 }, MarkTimeout: time.Second, BootID: "b"})
+			MaxRAM: func() int64 { return 1 << 20 }, MarkerTimeout: time.Second, BootID: "b"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,20 +14,20 @@ import (
 
 // Checkpoint is the state from which a guest is resumed.
 type Checkpoint struct {
-	Epoch     uint64 // the new owner's epoch
-	From      uint64 // epoch in which the checkpoint was taken
-	Sequence  uint64
-	RAMPath   string // RAM file; must not be written before Activate
-	RAMSize   int64  // bytes
-	Blob      []byte
-	DiskPaths []string // disk images; Activate rolls them back and closes them
-	RunState  string   // QEMU's run state; a guest paused by the user stays paused
-	Time      int64    // wall-clock time of the pause, in Unix nanoseconds
-	Spec      []byte   // hash of the spec that the device state belongs to
+	Epoch       uint64 // the new owner's epoch
+	SourceEpoch uint64 // epoch in which the checkpoint was taken
+	Sequence    uint64
+	RAMPath     string // RAM file; must not be written before Activate
+	RAMSize     int64  // bytes
+	DeviceState []byte
+	DiskPaths   []string // disk images; Activate rolls them back and closes them
+	RunState    string   // QEMU's run state; a guest paused by the user stays paused
+	Time        int64    // wall-clock time of the pause, in Unix nanoseconds
+	SpecHash    []byte   // hash of the spec that the device state belongs to
 
-	Connections []byte        // connections open at the checkpoint or since; empty if none are known
-	Held        bool          // see Begin.Held
-	Lost        time.Duration // see Begin.Lost
+	Connections    []byte        // connections open at the checkpoint or since; empty if none are known
+	OutputBuffered bool          // see Begin.Held
+	ClockLag       time.Duration // see Begin.Lost
 }
 
 // Fence durably refuses all epochs below epoch. A commit that has started to write its record
@@ -43,9 +43,9 @@ func (r *Replica) Fence(ctx context.Context, epoch uint64) error {
 // fence implements Fence. On success it returns with the commit lock held.
 func (r *Replica) fence(ctx context.Context, epoch uint64) error {
 	if floor := r.floor.Load(); epoch < floor {
-		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStale)
+		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStaleEpoch)
 	}
-	r.raise(epoch)
+	r.raiseFloor(epoch)
 	if err := r.acquire(ctx); err != nil {
 		return err
 	}
@@ -58,9 +58,9 @@ func (r *Replica) fence(ctx context.Context, epoch uint64) error {
 
 func (r *Replica) fenceLocked(epoch uint64) error {
 	if floor := r.floor.Load(); epoch < floor {
-		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStale)
+		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStaleEpoch)
 	}
-	if err := r.mend(); err != nil {
+	if err := r.recoverIfBroken(); err != nil {
 		return err
 	}
 	next := *r.rec
@@ -75,7 +75,7 @@ func (r *Replica) store(next *record) error {
 		return nil
 	}
 	if err := r.writeRecord(next); err != nil {
-		if errors.Is(err, errUnsure) {
+		if errors.Is(err, errRecordUncertain) {
 			r.broken = err
 		}
 		return err
@@ -92,7 +92,7 @@ func (r *Replica) store(next *record) error {
 // Until Activate, Promote may be retried after a failure or crash, with the same or a higher epoch.
 // The older epochs are fenced even if Promote returns ErrInvalidated, ErrNoCheckpoint or
 // ErrMemoryAbsent.
-func (r *Replica) TakeOver(ctx context.Context, newEpoch uint64) (Checkpoint, error) {
+func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, error) {
 	if err := r.fence(ctx, newEpoch); err != nil {
 		return Checkpoint{}, fmt.Errorf("take over %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
 	}
@@ -101,12 +101,12 @@ func (r *Replica) TakeOver(ctx context.Context, newEpoch uint64) (Checkpoint, er
 	if err != nil {
 		return Checkpoint{}, fmt.Errorf("take over %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
 	}
-	r.taken = true
+	r.promoted = true
 	r.cfg.Log.Info("replica taken over", "guest", r.cfg.Name, "epoch", newEpoch, "from", c.Begin.Epoch, "sequence", c.Begin.Sequence)
-	return Checkpoint{Epoch: newEpoch, From: c.Begin.Epoch, Sequence: c.Begin.Sequence,
-		RAMPath: r.ramPath(c.RAM), RAMSize: c.Begin.RAMSize, Blob: c.BlobData, DiskPaths: r.cfg.DiskPaths,
-		RunState: c.Begin.RunState, Time: c.Begin.Time, Spec: c.Begin.Spec,
-		Connections: slices.Concat(c.Begin.Connections, r.connections), Held: c.Begin.Held, Lost: c.Begin.Lost}, nil
+	return Checkpoint{Epoch: newEpoch, SourceEpoch: c.Begin.Epoch, Sequence: c.Begin.Sequence,
+		RAMPath: r.ramPath(c.RAM), RAMSize: c.Begin.RAMSize, DeviceState: c.BlobData, DiskPaths: r.cfg.DiskPaths,
+		RunState: c.Begin.RunState, Time: c.Begin.Time, SpecHash: c.Begin.Spec,
+		Connections: slices.Concat(c.Begin.Connections, r.connections), OutputBuffered: c.Begin.Held, ClockLag: c.Begin.Lost}, nil
 }
 
 // resumable returns the committed checkpoint if all of its parts are available. The record's
@@ -115,17 +115,17 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	c := r.rec.Commit
 	switch {
 	case c == nil && r.rec.Void != nil:
-		return nil, fmt.Errorf("%w: %s", ErrVoid, r.rec.Void.Reason)
+		return nil, fmt.Errorf("%w: %s", ErrInvalidated, r.rec.Void.Reason)
 	case c == nil:
 		return nil, ErrNoCheckpoint
 	case newEpoch <= c.Begin.Epoch:
-		return nil, fmt.Errorf("the checkpoint is of epoch %d itself: %w", c.Begin.Epoch, errStale)
-	case !r.memory:
+		return nil, fmt.Errorf("the checkpoint is of epoch %d itself: %w", c.Begin.Epoch, errStaleEpoch)
+	case !r.hasMemory:
 		return nil, ErrMemoryAbsent
 	}
 	ram, err := memory.OpenFile(r.ramPath(c.RAM), c.Begin.RAMSize)
 	if err != nil {
-		r.memory = false
+		r.hasMemory = false
 		return nil, fmt.Errorf("%w: %w", ErrMemoryAbsent, err)
 	}
 	return c, ram.Close()
@@ -141,7 +141,7 @@ func (r *Replica) Activate(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)
 	}
 	defer r.release()
-	if !r.taken || !r.memory {
+	if !r.promoted || !r.hasMemory {
 		return "", fmt.Errorf("activate %s: it was not taken over: %w", r.cfg.Name, ErrNoCheckpoint)
 	}
 	if err := r.rollBack(); err != nil {
@@ -151,14 +151,14 @@ func (r *Replica) Activate(ctx context.Context) (string, error) {
 	if err := r.files.rename(r.ramPath(r.rec.Commit.RAM), path); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)
 	}
-	r.memory = false
-	r.dropBefore(r.rec)
+	r.hasMemory = false
+	r.removeReverseDelta(r.rec)
 	return path, nil
 }
 
 // rollBack rolls the disks back to the checkpoint and releases them.
 func (r *Replica) rollBack() error {
-	if r.rolled {
+	if r.rolledBack {
 		return nil
 	}
 	sequence := r.rec.Commit.Begin.Sequence
@@ -168,7 +168,7 @@ func (r *Replica) rollBack() error {
 	if err := r.cfg.Disks.Close(); err != nil {
 		return fmt.Errorf("let go of the disks: %w", err)
 	}
-	r.rolled = true
+	r.rolledBack = true
 	return nil
 }
 
@@ -177,20 +177,20 @@ func (r *Replica) rollBack() error {
 // then changes a disk. It clears the intent before the guest runs, so the guest's new writes are
 // never rolled back.
 func (r *Replica) rollTo(sequence uint64) error {
-	say := func(rolling uint64) error {
+	setRolling := func(rolling uint64) error {
 		next := *r.rec
 		next.Rolling = rolling
 		return r.store(&next)
 	}
-	if err := r.cfg.Disks.Rollback(sequence, func() error { return say(sequence) }); err != nil {
+	if err := r.cfg.Disks.Rollback(sequence, func() error { return setRolling(sequence) }); err != nil {
 		return err
 	}
-	return say(0)
+	return setRolling(0)
 }
 
 // resumeRollback completes an interrupted rollback.
-func (r *Replica) rollOn() error {
-	if r.rec.Rolling == 0 || r.rolled {
+func (r *Replica) resumeRollback() error {
+	if r.rec.Rolling == 0 || r.rolledBack {
 		return nil
 	}
 	if err := r.rollTo(r.rec.Rolling); err != nil {
@@ -202,36 +202,36 @@ func (r *Replica) rollOn() error {
 // Invalidate durably makes every checkpoint up to (epoch, sequence) unusable, because the guest was
 // stopped deliberately and must not be resumed. A newer checkpoint, from a later start of the
 // guest, remains valid.
-func (r *Replica) Void(ctx context.Context, epoch, sequence uint64, reason string) error {
+func (r *Replica) Invalidate(ctx context.Context, epoch, sequence uint64, reason string) error {
 	if err := r.acquire(ctx); err != nil {
 		return fmt.Errorf("void checkpoints of %s: %w", r.cfg.Name, err)
 	}
 	defer r.release()
-	if err := r.void(epoch, sequence, reason); err != nil {
+	if err := r.invalidate(epoch, sequence, reason); err != nil {
 		return fmt.Errorf("void checkpoints of %s up to %d/%d: %w", r.cfg.Name, epoch, sequence, err)
 	}
 	return nil
 }
 
-func (r *Replica) void(epoch, sequence uint64, reason string) error {
-	if r.taken {
-		return ErrTaken
+func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
+	if r.promoted {
+		return ErrPromoted
 	}
 	if floor := r.floor.Load(); epoch < floor {
-		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStale)
+		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStaleEpoch)
 	}
-	if err := r.mend(); err != nil {
+	if err := r.recoverIfBroken(); err != nil {
 		return err
 	}
 	next := *r.rec
-	if v := next.Void; v == nil || (Begin{Epoch: v.Epoch, Sequence: v.Sequence}).before(epoch, sequence) {
-		next.Void = &Void{Epoch: epoch, Sequence: sequence, Reason: reason[:min(len(reason), maxText)]}
+	if v := next.Void; v == nil || (Begin{Epoch: v.Epoch, Sequence: v.Sequence}).isBefore(epoch, sequence) {
+		next.Void = &Invalidation{Epoch: epoch, Sequence: sequence, Reason: reason[:min(len(reason), maxText)]}
 	}
-	if c := next.Commit; c != nil && !(Begin{Epoch: epoch, Sequence: sequence}).before(c.Begin.Epoch, c.Begin.Sequence) {
+	if c := next.Commit; c != nil && !(Begin{Epoch: epoch, Sequence: sequence}).isBefore(c.Begin.Epoch, c.Begin.Sequence) {
 		next.Commit, next.Before = nil, nil
 	}
 	if err := r.writeRecord(&next); err != nil {
-		if errors.Is(err, errUnsure) {
+		if errors.Is(err, errRecordUncertain) {
 			r.broken = err
 		}
 		return err
@@ -241,8 +241,8 @@ func (r *Replica) void(epoch, sequence uint64, reason string) error {
 	if old.Commit == nil || next.Commit != nil {
 		return nil
 	}
-	r.memory = false
-	r.dropBefore(old)
+	r.hasMemory = false
+	r.removeReverseDelta(old)
 	if err := r.files.remove(r.ramPath(old.Commit.RAM)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		r.cfg.Log.Warn("cannot remove the RAM of a void checkpoint", "guest", r.cfg.Name, "error", err)
 	}

@@ -18,90 +18,90 @@ import (
 
 const (
 	// partialSuffix ends the name of an unfinished archive.
-	partial = ".part"
+	partialSuffix = ".part"
 	// noticePrefix is the directory of the notices, which an archive holds only in memory.
-	notices = "work/"
+	noticePrefix = "work/"
 	// maxArchiveEntries limits the number of entries, to far more than a 1 TiB archive has.
-	mostEntries  = 1 << 20
-	archiveBlock = 512
+	maxArchiveEntries = 1 << 20
+	tarBlockSize      = 512
 )
 
 // introduction is the name of the first entry, a text that tells people what the archive is.
 const introduction = "introduction.txt"
 
 // ErrNotArchive means that a file is not a vmctl export archive.
-var ErrFormat = errors.New("it is no guest that vmctl has exported")
+var ErrNotArchive = errors.New("it is no guest that vmctl has exported")
 
 // Archive is a Backend in a single tar file.
-type File struct {
-	// ReserveFor, if set, returns how many bytes to leave free on a file system of total bytes.
+type Archive struct {
+	// Leave, if set, returns how many bytes to leave free on a file system of total bytes.
 	Leave func(total int64) int64
 
 	path string
 	file *os.File
 
-	mu      sync.Mutex
-	end     int64 // offset of the next entry
-	entries map[string]entry
-	work    map[string][]byte
-	sealed  bool // the archive is complete
+	mu       sync.Mutex
+	end      int64 // offset of the next entry
+	entries  map[string]archiveEntry
+	notices  map[string][]byte
+	readOnly bool // the archive is complete
 }
 
-type entry struct{ at, size int64 }
+type archiveEntry struct{ at, size int64 }
 
-var _ Place = (*File)(nil)
+var _ Backend = (*Archive)(nil)
 
 // CreateArchive creates an archive whose introduction is text. It resumes an unfinished archive at
 // the same path if the introduction is the same, and fails if path exists.
-func Create(path, text string) (*File, error) {
+func CreateArchive(path, text string) (*Archive, error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
 		if err == nil {
 			err = fs.ErrExist
 		}
 		return nil, fmt.Errorf("write %s: %w", path, err)
 	}
-	file, err := os.OpenFile(path+partial, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	file, err := os.OpenFile(path+partialSuffix, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	f := newFile(path, file)
-	if err := f.goOn(text); err != nil {
+	f := newArchive(path, file)
+	if err := f.resume(text); err != nil {
 		return nil, errors.Join(fmt.Errorf("write %s: %w", path, err), file.Close())
 	}
 	return f, nil
 }
 
 // OpenArchive opens a complete archive for reading.
-func ArchiveOpen(path string) (*File, error) {
+func OpenArchive(path string) (*Archive, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	f := newFile(path, file)
-	f.sealed = true
-	if err := f.survey(); err != nil {
+	f := newArchive(path, file)
+	f.readOnly = true
+	if err := f.loadEntries(); err != nil {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
 	}
 	return f, nil
 }
 
-func newFile(path string, file *os.File) *File {
-	return &File{path: path, file: file, entries: map[string]entry{}, work: map[string][]byte{}}
+func newArchive(path string, file *os.File) *Archive {
+	return &Archive{path: path, file: file, entries: map[string]archiveEntry{}, notices: map[string][]byte{}}
 }
 
 // resume locks the file and retains its entries except the last, which a power failure may have
 // corrupted.
-func (f *File) goOn(text string) error {
+func (f *Archive) resume(text string) error {
 	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("somebody else writes %s: %w", f.path+partial, err)
+		return fmt.Errorf("somebody else writes %s: %w", f.path+partialSuffix, err)
 	}
 	last := int64(0)
-	err := f.read(func(_ string, _ entry, begins int64) { last = begins })
+	err := f.scanEntries(func(_ string, _ archiveEntry, headerOffset int64) { last = headerOffset })
 	if errors.Is(err, ErrDamaged) { // truncated within an entry
 		err = nil
 	}
-	if err != nil || last == 0 || !f.introduces(text) { // unusable, or another guest's export
-		f.entries, last = map[string]entry{}, 0
+	if err != nil || last == 0 || !f.hasIntroduction(text) { // unusable, or another guest's export
+		f.entries, last = map[string]archiveEntry{}, 0
 	}
 	for name, e := range f.entries {
 		if e.at > last {
@@ -118,18 +118,18 @@ func (f *File) goOn(text string) error {
 }
 
 // hasIntroduction reports whether the archive's introduction equals text.
-func (f *File) introduces(text string) bool {
+func (f *Archive) hasIntroduction(text string) bool {
 	e := f.entries[introduction]
 	if e.size != int64(len(text)) {
 		return false
 	}
-	said := make([]byte, e.size)
-	_, err := f.file.ReadAt(said, e.at)
-	return err == nil && string(said) == text
+	stored := make([]byte, e.size)
+	_, err := f.file.ReadAt(stored, e.at)
+	return err == nil && string(stored) == text
 }
 
 // loadEntries reads the entry list of a complete archive and checks that the file is not truncated.
-func (f *File) survey() error {
+func (f *Archive) loadEntries() error {
 	info, err := f.file.Stat()
 	if err != nil {
 		return err
@@ -137,21 +137,21 @@ func (f *File) survey() error {
 	if !info.Mode().IsRegular() {
 		return errors.New("it is no file")
 	}
-	ended := int64(0)
-	if err := f.read(func(_ string, e entry, _ int64) { ended = e.at + padded(e.size) + 2*archiveBlock }); err != nil {
+	minSize := int64(0)
+	if err := f.scanEntries(func(_ string, e archiveEntry, _ int64) { minSize = e.at + padded(e.size) + 2*tarBlockSize }); err != nil {
 		return err
 	}
-	if len(f.entries) == 0 || f.entries[introduction].at != archiveBlock {
-		return ErrFormat
+	if len(f.entries) == 0 || f.entries[introduction].at != tarBlockSize {
+		return ErrNotArchive
 	}
-	if info.Size() < ended {
-		return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, ended-info.Size())
+	if info.Size() < minSize {
+		return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, minSize-info.Size())
 	}
 	return nil
 }
 
 // scanEntries records every entry and calls each with the entry and the offset of its header.
-func (f *File) read(each func(name string, e entry, begins int64)) error {
+func (f *Archive) scanEntries(each func(name string, e archiveEntry, headerOffset int64)) error {
 	if _, err := f.file.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -159,38 +159,38 @@ func (f *File) read(each func(name string, e entry, begins int64)) error {
 	if err != nil {
 		return err
 	}
-	for r, begins := tar.NewReader(f.file), int64(0); ; {
+	for r, headerOffset := tar.NewReader(f.file), int64(0); ; {
 		header, err := r.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
 			if len(f.entries) == 0 {
-				return ErrFormat
+				return ErrNotArchive
 			}
-			return fmt.Errorf("%w after %d bytes: copy it again", ErrDamaged, begins)
+			return fmt.Errorf("%w after %d bytes: copy it again", ErrDamaged, headerOffset)
 		}
 		at, err := f.file.Seek(0, io.SeekCurrent)
 		if err != nil {
 			return err
 		}
-		if len(f.entries) >= mostEntries || header.Typeflag != tar.TypeReg {
-			return ErrFormat
+		if len(f.entries) >= maxArchiveEntries || header.Typeflag != tar.TypeReg {
+			return ErrNotArchive
 		}
 		if header.Size > info.Size()-at {
 			return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, header.Size-(info.Size()-at))
 		}
-		e := entry{at, header.Size}
+		e := archiveEntry{at, header.Size}
 		f.entries[header.Name] = e
-		each(header.Name, e, begins)
-		begins = at + padded(header.Size)
+		each(header.Name, e, headerOffset)
+		headerOffset = at + padded(header.Size)
 	}
 }
 
-func padded(size int64) int64 { return (size + archiveBlock - 1) / archiveBlock * archiveBlock }
+func padded(size int64) int64 { return (size + tarBlockSize - 1) / tarBlockSize * tarBlockSize }
 
 // append writes an entry at the end of the archive and syncs it.
-func (f *File) append(name string, data []byte) error {
+func (f *Archive) append(name string, data []byte) error {
 	out := io.NewOffsetWriter(f.file, f.end)
 	w := tar.NewWriter(out)
 	header := &tar.Header{Name: name, Size: int64(len(data)), Mode: 0o600, ModTime: time.Unix(0, 0), Format: tar.FormatUSTAR}
@@ -203,31 +203,31 @@ func (f *File) append(name string, data []byte) error {
 	if err := errors.Join(w.Flush(), f.file.Sync()); err != nil { // later entries may depend on this one
 		return err
 	}
-	f.entries[name] = entry{f.end + archiveBlock, int64(len(data))}
-	f.end += archiveBlock + padded(int64(len(data)))
+	f.entries[name] = archiveEntry{f.end + tarBlockSize, int64(len(data))}
+	f.end += tarBlockSize + padded(int64(len(data)))
 	return nil
 }
 
-func (f *File) String() string { return f.path }
+func (f *Archive) String() string { return f.path }
 
 // Prepare implements Backend. An archive needs no directories.
-func (f *File) Prepare(context.Context, []string) error { return nil }
+func (f *Archive) Prepare(context.Context, []string) error { return nil }
 
 // Put implements Backend.
-func (f *File) Put(ctx context.Context, name string, data []byte) error {
+func (f *Archive) Put(ctx context.Context, name string, data []byte) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if strings.HasPrefix(name, notices) {
-		f.work[name] = append([]byte(nil), data...)
+	if strings.HasPrefix(name, noticePrefix) {
+		f.notices[name] = append([]byte(nil), data...)
 		return nil
 	}
-	if f.sealed {
+	if f.readOnly {
 		return fmt.Errorf("write %s: %w", f.path, fs.ErrPermission)
 	}
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := f.room(int64(len(data))); err != nil {
+	if err := f.checkSpace(int64(len(data))); err != nil {
 		return err
 	}
 	err := f.append(name, data)
@@ -238,7 +238,7 @@ func (f *File) Put(ctx context.Context, name string, data []byte) error {
 }
 
 // checkSpace returns ErrFull if length more bytes would use the reserved free space.
-func (f *File) room(length int64) error {
+func (f *Archive) checkSpace(length int64) error {
 	if f.Leave == nil {
 		return nil
 	}
@@ -246,24 +246,24 @@ func (f *File) room(length int64) error {
 	if err := unix.Fstatfs(int(f.file.Fd()), &stat); err != nil {
 		return err
 	}
-	free, spare := int64(stat.Bavail)*stat.Bsize, f.Leave(int64(stat.Blocks)*stat.Bsize)
-	if free-length < spare {
-		return fmt.Errorf("%w for %s: %d MiB are free, and %d are left for others", ErrFull, f.path, free>>20, spare>>20)
+	free, reserved := int64(stat.Bavail)*stat.Bsize, f.Leave(int64(stat.Blocks)*stat.Bsize)
+	if free-length < reserved {
+		return fmt.Errorf("%w for %s: %d MiB are free, and %d are left for others", ErrFull, f.path, free>>20, reserved>>20)
 	}
 	return nil
 }
 
 // Get implements Backend.
-func (f *File) Get(_ context.Context, name string, offset, length int64) ([]byte, error) {
+func (f *Archive) Get(_ context.Context, name string, offset, length int64) ([]byte, error) {
 	f.mu.Lock()
-	data, noted := f.work[name]
-	e, there := f.entries[name]
+	data, isNotice := f.notices[name]
+	e, exists := f.entries[name]
 	f.mu.Unlock()
-	if noted {
+	if isNotice {
 		offset = min(offset, int64(len(data)))
 		return data[offset:][:min(length, int64(len(data))-offset)], nil
 	}
-	if !there {
+	if !exists {
 		return nil, fmt.Errorf("%w in %s: %s", ErrNotFound, f.path, name)
 	}
 	part := make([]byte, max(0, min(length, e.size-offset)))
@@ -274,7 +274,7 @@ func (f *File) Get(_ context.Context, name string, offset, length int64) ([]byte
 }
 
 // List implements Backend.
-func (f *File) List(_ context.Context, prefix string, each func(string, int64) error) error {
+func (f *Archive) List(_ context.Context, prefix string, each func(string, int64) error) error {
 	type found struct {
 		name string
 		size int64
@@ -286,7 +286,7 @@ func (f *File) List(_ context.Context, prefix string, each func(string, int64) e
 			list = append(list, found{name, e.size})
 		}
 	}
-	for name, data := range f.work {
+	for name, data := range f.notices {
 		if strings.HasPrefix(name, prefix) {
 			list = append(list, found{name, int64(len(data))})
 		}
@@ -301,19 +301,19 @@ func (f *File) List(_ context.Context, prefix string, each func(string, int64) e
 }
 
 // Remove implements Backend. The bytes stay in the file, where a resumed export can use them.
-func (f *File) Remove(_ context.Context, name string) error {
+func (f *Archive) Remove(_ context.Context, name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	delete(f.work, name)
+	delete(f.notices, name)
 	delete(f.entries, name)
 	return nil
 }
 
 // Finish terminates the archive, closes it and renames it to its final name.
-func (f *File) Finish() error {
+func (f *Archive) Finish() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	end := make([]byte, 2*archiveBlock)
+	end := make([]byte, 2*tarBlockSize)
 	_, err := f.file.WriteAt(end, f.end)
 	if err == nil {
 		err = f.file.Sync()
@@ -322,8 +322,8 @@ func (f *File) Finish() error {
 		return fmt.Errorf("complete %s: %w", f.path, err)
 	}
 	// Do not overwrite a file that was created in the meantime.
-	if err := unix.Renameat2(unix.AT_FDCWD, f.path+partial, unix.AT_FDCWD, f.path, unix.RENAME_NOREPLACE); errors.Is(err, unix.EINVAL) {
-		err = os.Rename(f.path+partial, f.path) // RENAME_NOREPLACE is unsupported
+	if err := unix.Renameat2(unix.AT_FDCWD, f.path+partialSuffix, unix.AT_FDCWD, f.path, unix.RENAME_NOREPLACE); errors.Is(err, unix.EINVAL) {
+		err = os.Rename(f.path+partialSuffix, f.path) // RENAME_NOREPLACE is unsupported
 		if err != nil {
 			return err
 		}
@@ -338,4 +338,4 @@ func (f *File) Finish() error {
 }
 
 // Close closes the file without finishing the archive.
-func (f *File) Close() error { return f.file.Close() }
+func (f *Archive) Close() error { return f.file.Close() }

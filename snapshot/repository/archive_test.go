@@ -20,18 +20,18 @@ func archiveContent(seed byte, size int) []byte {
 }
 
 // storeInArchive stores a snapshot of one stream in an archive and returns the snapshot.
-func archiveKeep(t *testing.T, f *File, data []byte) Snapshot {
+func storeInArchive(t *testing.T, f *Archive, data []byte) Snapshot {
 	t.Helper()
-	r, err := Open(t.Context(), f, Options{Alone: true})
-	if errors.Is(err, ErrAway) || errors.Is(err, ErrNotFound) {
-		r, err = Init(t.Context(), f, Options{Alone: true})
+	r, err := Open(t.Context(), f, Options{Exclusive: true})
+	if errors.Is(err, ErrUnreachable) || errors.Is(err, ErrNotFound) {
+		r, err = Init(t.Context(), f, Options{Exclusive: true})
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	w, err := r.Begin(t.Context(), nil)
 	if err == nil {
-		err = w.Stream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil)
+		err = w.AddStream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil)
 	}
 	var made Snapshot
 	if err == nil {
@@ -45,28 +45,28 @@ func archiveKeep(t *testing.T, f *File, data []byte) Snapshot {
 
 func TestArchive(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "web.vmctl"), archiveContent(1, 3<<20+5)
-	f, err := Create(path, "a guest")
+	f, err := CreateArchive(path, "a guest")
 	if err != nil {
 		t.Fatal(err)
 	}
-	archiveKeep(t, f, data)
+	storeInArchive(t, f, data)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		t.Error("it has its name before it is complete")
 	}
 	if err := f.Finish(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Create(path, ""); !errors.Is(err, fs.ErrExist) {
+	if _, err := CreateArchive(path, ""); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("written over: %v", err)
 	}
 	if out, err := exec.Command("tar", "-xOf", path, introduction).Output(); err != nil || string(out) != "a guest" {
 		t.Errorf("for people: %q, %v", out, err)
 	}
-	if f, err = ArchiveOpen(path); err != nil {
+	if f, err = OpenArchive(path); err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	r, err := Open(t.Context(), f, Options{Alone: true})
+	r, err := Open(t.Context(), f, Options{Exclusive: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,35 +85,35 @@ func TestArchive(t *testing.T) {
 
 // TestArchiveOfAnotherGuestIsNotResumed checks that an archive retains nothing from the interrupted
 // export of a different guest.
-func TestAnotherGuest(t *testing.T) {
+func TestArchiveOfAnotherGuestIsNotResumed(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "guest.vmctl")
-	f, err := Create(path, "the guest web")
+	f, err := CreateArchive(path, "the guest web")
 	if err != nil {
 		t.Fatal(err)
 	}
-	archiveKeep(t, f, archiveContent(1, 3<<20))
+	storeInArchive(t, f, archiveContent(1, 3<<20))
 	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if f, err = Create(path, "the guest sql"); err != nil {
+	if f, err = CreateArchive(path, "the guest sql"); err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if info, err := f.file.Stat(); err != nil || len(f.entries) != 1 || info.Size() > 2*archiveBlock {
+	if info, err := f.file.Stat(); err != nil || len(f.entries) != 1 || info.Size() > 2*tarBlockSize {
 		t.Errorf("it has %d entries, %+v: %v", len(f.entries), info, err)
 	}
 }
 
 // TestInvalidArchives checks that OpenArchive tells a file that is not an archive from a damaged or
 // truncated archive.
-func TestStrangeFiles(t *testing.T) {
+func TestInvalidArchives(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "web.vmctl")
-	f, err := Create(path, "a guest")
+	f, err := CreateArchive(path, "a guest")
 	if err != nil {
 		t.Fatal(err)
 	}
-	archiveKeep(t, f, archiveContent(3, 3<<20))
+	storeInArchive(t, f, archiveContent(3, 3<<20))
 	if err := f.Finish(); err != nil {
 		t.Fatal(err)
 	}
@@ -133,10 +133,10 @@ func TestStrangeFiles(t *testing.T) {
 		data []byte
 		want error
 	}{
-		"nothing":           {nil, ErrFormat},
-		"a text":            {[]byte("<html>not found</html>"), ErrFormat},
-		"zeroes":            {make([]byte, 4096), ErrFormat},
-		"another tar":       {other, ErrFormat},
+		"nothing":           {nil, ErrNotArchive},
+		"a text":            {[]byte("<html>not found</html>"), ErrNotArchive},
+		"zeroes":            {make([]byte, 4096), ErrNotArchive},
+		"another tar":       {other, ErrNotArchive},
 		"the half":          {whole[:len(whole)/2], ErrDamaged},
 		"without an end":    {whole[:len(whole)-1025], ErrDamaged},
 		"with a bad header": {append(append(bytes.Clone(whole[:1024]), bytes.Repeat([]byte{7}, 512)...), whole[1536:]...), ErrDamaged},
@@ -144,7 +144,7 @@ func TestStrangeFiles(t *testing.T) {
 		if err := os.WriteFile(path, test.data, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if f, err := ArchiveOpen(path); !errors.Is(err, test.want) {
+		if f, err := OpenArchive(path); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", name, err, test.want)
 			if err == nil {
 				f.Close()
@@ -154,8 +154,8 @@ func TestStrangeFiles(t *testing.T) {
 }
 
 // TestArchiveLeavesReserve checks that an archive does not use the free space reserved for guests.
-func TestLeavesRoom(t *testing.T) {
-	f, err := Create(filepath.Join(t.TempDir(), "web.vmctl"), "a guest")
+func TestArchiveLeavesReserve(t *testing.T) {
+	f, err := CreateArchive(filepath.Join(t.TempDir(), "web.vmctl"), "a guest")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -168,9 +168,9 @@ func TestLeavesRoom(t *testing.T) {
 
 // TestArchiveResumesAfterTruncatedEntry checks resuming an archive that a full disk or a power
 // failure cut off within an entry.
-func TestGoesOnAmidAnEntry(t *testing.T) {
+func TestArchiveResumesAfterTruncatedEntry(t *testing.T) {
 	path, data := filepath.Join(t.TempDir(), "web.vmctl"), archiveContent(4, 4096)
-	f, err := Create(path, "a guest")
+	f, err := CreateArchive(path, "a guest")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +180,7 @@ func TestGoesOnAmidAnEntry(t *testing.T) {
 	if err := errors.Join(err, f.file.Truncate(f.end-1000), f.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if f, err = Create(path, "a guest"); err != nil {
+	if f, err = CreateArchive(path, "a guest"); err != nil {
 		t.Fatal(err)
 	}
 	defer f.Close()

@@ -16,9 +16,9 @@ import (
 type Findings struct {
 	// Missing lists the catalogued snapshots whose records are gone although no removal was
 	// recorded.
-	Missing []Entry
+	Missing []CatalogEntry
 	// Incomplete lists the snapshots that need absent or truncated packs.
-	Incomplete []Entry
+	Incomplete []CatalogEntry
 	// Orphaned is the size of the blocks that no record references and no removal explains, in
 	// packs that the catalog does not account for. Either their record is missing, or a vmctl
 	// version without a catalog removed it.
@@ -28,16 +28,16 @@ type Findings struct {
 	// Audited is when all packs were last accounted for, or zero if they never were.
 	Audited time.Time
 
-	unlisted []Entry  // records that the catalog lacks
-	packs    []packID // examined packs that the catalog does not account for
+	unlisted []CatalogEntry // records that the catalog lacks
+	packs    []packID       // examined packs that the catalog does not account for
 }
 
 // IsClean reports whether nothing is missing.
-func (f Findings) Clean() bool { return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0 }
+func (f Findings) IsClean() bool { return len(f.Missing)+len(f.Incomplete) == 0 && f.Orphaned == 0 }
 
 // Missing returns the catalogued snapshots whose records are gone although no removal was recorded,
 // oldest first, and the time of the last audit. It reads no packs.
-func (r *Repository) Missing(ctx context.Context) (missing []Entry, audited time.Time, err error) {
+func (r *Repository) Missing(ctx context.Context) (missing []CatalogEntry, audited time.Time, err error) {
 	v, err := r.inventory(ctx)
 	return v.missing, v.audited, err
 }
@@ -47,7 +47,7 @@ type inventory struct {
 	catalog
 	snapshots []Snapshot
 	present   map[string]bool
-	missing   []Entry
+	missing   []CatalogEntry
 }
 
 // inventory reads the catalog before and after the records. A record is written before it is
@@ -69,7 +69,7 @@ func (r *Repository) inventory(ctx context.Context) (v inventory, err error) {
 			v.missing = append(v.missing, e)
 		}
 	}
-	slices.SortFunc(v.missing, func(x, y Entry) int { return cmp.Or(x.Time.Compare(y.Time), cmp.Compare(x.ID, y.ID)) })
+	slices.SortFunc(v.missing, func(x, y CatalogEntry) int { return cmp.Or(x.Time.Compare(y.Time), cmp.Compare(x.ID, y.ID)) })
 	return v, nil
 }
 
@@ -80,9 +80,9 @@ func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error)
 	for attempt := 1; ; attempt++ {
 		f, sizes, err := r.audit(ctx, thorough)
 		if err != nil {
-			return f, fmt.Errorf("audit %s: %w", r.place, err)
+			return f, fmt.Errorf("audit %s: %w", r.backend, err)
 		}
-		if len(f.Incomplete) == 0 && f.Orphaned == 0 || attempt == looks {
+		if len(f.Incomplete) == 0 && f.Orphaned == 0 || attempt == maxUnlockedAttempts {
 			return f, nil
 		}
 		// Retry if the packs have changed: a prune on another host may have moved blocks.
@@ -95,10 +95,10 @@ func (r *Repository) Audit(ctx context.Context, thorough bool) (Findings, error)
 // Accept records the findings as deliberate: the snapshots are written off, and Prune may free the
 // orphaned blocks. Accept also completes the catalog, so it is useful for clean findings too.
 func (r *Repository) Accept(ctx context.Context, f Findings) error {
-	if f.Clean() && len(f.unlisted)+len(f.packs) == 0 {
+	if f.IsClean() && len(f.unlisted)+len(f.packs) == 0 {
 		return nil
 	}
-	next := catalogFile{Added: f.unlisted, Removed: lost(f.Missing), Packs: packNames(f.packs), Audited: r.now().UTC()}
+	next := catalogFile{Added: f.unlisted, Removed: markLost(f.Missing), Packs: packNames(f.packs), Audited: r.now().UTC()}
 	for _, e := range f.Incomplete {
 		next.Incomplete = append(next.Incomplete, e.ID)
 	}
@@ -106,11 +106,11 @@ func (r *Repository) Accept(ctx context.Context, f Findings) error {
 }
 
 // Forget writes off snapshots whose records are missing, without accepting any other finding.
-func (r *Repository) Forget(ctx context.Context, missing ...Entry) error {
-	return r.putCatalogFile(ctx, catalogFile{Removed: lost(missing)})
+func (r *Repository) Forget(ctx context.Context, missing ...CatalogEntry) error {
+	return r.putCatalogFile(ctx, catalogFile{Removed: markLost(missing)})
 }
 
-func lost(missing []Entry) []Entry {
+func markLost(missing []CatalogEntry) []CatalogEntry {
 	missing = slices.Clone(missing)
 	for i := range missing {
 		missing[i].Lost = true
@@ -125,7 +125,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, size
 	if err != nil {
 		return f, nil, err
 	}
-	if err := r.load(ctx); err != nil {
+	if err := r.loadIndex(ctx); err != nil {
 		return f, nil, err
 	}
 	if sizes, _, err = r.listPacks(ctx); err != nil {
@@ -143,7 +143,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, size
 	r.mu.RLock()
 	a := auditor{r: r, table: r.table, sizes: sizes, inventory: v, notices: notices}
 	r.mu.RUnlock()
-	a.busy = slices.ContainsFunc(notices, func(n notice) bool { return n.Kind == writing && r.alive(n) })
+	a.busy = slices.ContainsFunc(notices, func(n notice) bool { return n.Kind == noticeWriteLock && r.isLive(n) })
 	if !a.busy {
 		if err := r.adopt(ctx, a.table, sizes, false); err != nil {
 			return f, nil, err
@@ -155,7 +155,7 @@ func (r *Repository) audit(ctx context.Context, thorough bool) (f Findings, size
 	}
 	known, err := a.walk(ctx, earlier, &f)
 	if err == nil && known {
-		a.orphans(unaccounted, &f)
+		a.countOrphans(unaccounted, &f)
 	}
 	return f, sizes, err
 }
@@ -177,8 +177,8 @@ func (a *auditor) compare() (unaccounted []int, agree bool) {
 	defer a.r.mu.RUnlock()
 	a.used = make([]bool, len(a.table.blocks))
 	for i, p := range a.table.packs {
-		_, there := a.sizes[p.id]
-		if !a.packs[p.id] && (p.file != "" || there && !a.busy) {
+		_, present := a.sizes[p.id]
+		if !a.packs[p.id] && (p.file != "" || present && !a.busy) {
 			unaccounted = append(unaccounted, i)
 		}
 	}
@@ -191,7 +191,7 @@ func (a *auditor) compare() (unaccounted []int, agree bool) {
 }
 
 // markUsed marks every copy of a block as used and reports whether at least one copy is present.
-func (a *auditor) use(h Hash) (there bool) {
+func (a *auditor) markUsed(h Hash) (present bool) {
 	a.r.mu.RLock()
 	defer a.r.mu.RUnlock()
 	for i := range a.table.copies(h) {
@@ -199,9 +199,9 @@ func (a *auditor) use(h Hash) (there bool) {
 			a.used[i] = true
 		}
 		p := a.table.packOf(i)
-		there = there || a.sizes[p.id] == p.size
+		present = present || a.sizes[p.id] == p.size
 	}
-	return there
+	return present
 }
 
 // walk marks the blocks of present, missing and removed snapshots, and finds the incomplete
@@ -209,8 +209,8 @@ func (a *auditor) use(h Hash) (there bool) {
 // known.
 func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings) (known bool, err error) {
 	known = len(a.present) == len(a.snapshots)
-	lacks := false
-	w := a.r.walker(func(h Hash, _, _ int) { lacks = !a.use(h) || lacks })
+	blocksAbsent := false
+	w := a.r.newWalker(func(h Hash, _, _ int) { blocksAbsent = !a.markUsed(h) || blocksAbsent })
 	visit := func(parts []Part) (readable bool, err error) {
 		readable = true
 		for _, p := range parts {
@@ -228,15 +228,15 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 			return false, err
 		}
 		known = known && readable
-		if lacks && earlier[s.ID] && !a.incomplete[s.ID] {
+		if blocksAbsent && earlier[s.ID] && !a.incomplete[s.ID] {
 			f.Incomplete = append(f.Incomplete, a.r.entryOf(s))
 		}
-		if lacks { // the next snapshot may share the nodes above the absent blocks
-			lacks = false
-			clear(w.lists)
+		if blocksAbsent { // the next snapshot may share the nodes above the absent blocks
+			blocksAbsent = false
+			clear(w.visited)
 		}
 	}
-	for _, entries := range []map[string]Entry{a.added, a.removed} {
+	for _, entries := range []map[string]CatalogEntry{a.added, a.removed} {
 		for id, e := range entries {
 			if a.present[id] {
 				continue
@@ -250,12 +250,12 @@ func (a *auditor) walk(ctx context.Context, earlier map[string]bool, f *Findings
 }
 
 // countOrphans adds up the unused blocks in the packs that no notice explains.
-func (a *auditor) orphans(packs []int, f *Findings) {
-	doomed, writers := map[packID]bool{}, map[string]bool{}
+func (a *auditor) countOrphans(packs []int, f *Findings) {
+	condemned, writers := map[packID]bool{}, map[string]bool{}
 	for _, n := range a.notices {
-		writers[writerOf(n.id)] = n.Kind == writing
+		writers[writerOf(n.id)] = n.Kind == noticeWriteLock
 		for _, id := range n.packs() {
-			doomed[id] = doomed[id] || n.Kind == doom
+			condemned[id] = condemned[id] || n.Kind == noticeCondemned
 		}
 	}
 	a.r.mu.RLock()
@@ -263,7 +263,7 @@ func (a *auditor) orphans(packs []int, f *Findings) {
 	f.Residue = true
 	for _, i := range packs {
 		id := a.table.packs[i].id
-		if f.packs = append(f.packs, id); doomed[id] || writers[writerOf(id.String())] {
+		if f.packs = append(f.packs, id); condemned[id] || writers[writerOf(id.String())] {
 			continue
 		}
 		from, end := a.table.framesOf(i)
@@ -278,7 +278,7 @@ func (a *auditor) orphans(packs []int, f *Findings) {
 			}
 		}
 		f.Orphaned += unused
-		f.Residue = f.Residue && unused*mostWaste <= total
+		f.Residue = f.Residue && unused*wasteDivisor <= total
 	}
 	f.Residue = f.Residue && f.Orphaned > 0
 }
@@ -289,12 +289,12 @@ func writerOf(id string) string { return id[len(id)/2:] }
 
 // auditBeforePrune returns ErrMissing if the repository lacks files. Otherwise it returns the
 // catalog for the prune to merge.
-func (r *Repository) guard(ctx context.Context) (catalog, error) {
+func (r *Repository) auditBeforePrune(ctx context.Context) (catalog, error) {
 	f, err := r.Audit(ctx, false)
 	if err != nil {
 		return catalog{}, err
 	}
-	if !f.Clean() {
+	if !f.IsClean() {
 		var ids []string
 		for _, e := range slices.Concat(f.Missing, f.Incomplete) {
 			ids = append(ids, e.ID)

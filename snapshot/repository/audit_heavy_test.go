@@ -16,24 +16,24 @@ import (
 func TestUnfinishedCopy(t *testing.T) {
 	t.Parallel()
 	for _, catalog := range []bool{true, false} {
-		r, place := newRepository(t, Options{Key: withCatalog.Key, Catalog: catalog})
-		list, disks := history(t, r)
+		r, backend := newRepository(t, Options{Key: withCatalog.Key, Catalog: catalog})
+		list, disks := createHistory(t, r)
 		random := rand.New(rand.NewPCG(26, 3))
 		for round := range 25 {
 			share := random.Float64()
-			absent := slices.DeleteFunc(filesOf(t, place, catalogDir, indexDir, packsDir, snapshotsDir), func(string) bool { return random.Float64() > share })
-			other, copied := copyWithout(t, place, absent...)
+			absent := slices.DeleteFunc(filesOf(t, backend, catalogDir, indexDir, packsDir, snapshotsDir), func(string) bool { return random.Float64() > share })
+			other, copied := copyWithout(t, backend, absent...)
 			got(other.Check(t.Context(), false))(t)
 			if _, err := other.Prune(t.Context()); err != nil && !errors.Is(err, ErrMissing) {
 				t.Fatalf("round %d: %v", round, err)
 			}
 			for _, name := range absent {
-				must(t, copied.Put(t.Context(), name, got(place.Get(t.Context(), name, 0, mostPack))(t)))
+				must(t, copied.Put(t.Context(), name, got(backend.Get(t.Context(), name, 0, maxPackSize))(t)))
 			}
 			other = got(Open(t.Context(), copied, withCatalog))(t)
-			isClean(t, other)
+			checkAuditClean(t, other)
 			for i, s := range list {
-				same(t, "after the copy has finished", content(t, other, s), disks[i])
+				checkEqual(t, "after the copy has finished", readDisk(t, other, s), disks[i])
 			}
 		}
 	}
@@ -43,25 +43,25 @@ func TestUnfinishedCopy(t *testing.T) {
 // without a false audit finding.
 func TestHostsShareCatalog(t *testing.T) {
 	t.Parallel()
-	first, place := newRepository(t, withCatalog)
-	hosts := []*Repository{first, got(Open(t.Context(), place, withCatalog))(t)}
-	random, kept := rand.New(rand.NewPCG(26, 4)), map[int]Snapshot{}
+	first, backend := newRepository(t, withCatalog)
+	hosts := []*Repository{first, got(Open(t.Context(), backend, withCatalog))(t)}
+	random, stored := rand.New(rand.NewPCG(26, 4)), map[int]Snapshot{}
 	disk := noise(1, 1<<19)
 	for step := range 80 {
 		r := hosts[random.IntN(2)]
-		switch steps := slices.Sorted(maps.Keys(kept)); {
+		switch steps := slices.Sorted(maps.Keys(stored)); {
 		case random.IntN(2) == 0 || len(steps) == 0:
 			disk[random.IntN(len(disk))]++
-			kept[step] = keep(t, r, nil, disk, nil)
+			stored[step] = storeSnapshot(t, r, nil, disk, nil)
 		case random.IntN(3) > 0:
 			victim := steps[random.IntN(len(steps))]
-			must(t, r.Remove(t.Context(), kept[victim].ID))
-			delete(kept, victim)
+			must(t, r.Remove(t.Context(), stored[victim].ID))
+			delete(stored, victim)
 		default:
 			got(r.Prune(t.Context()))(t)
 		}
-		isClean(t, hosts[random.IntN(2)])
-		if c := got(r.readCatalog(t.Context()))(t); len(r.unlisted(c, slices.Collect(maps.Values(kept)))) > 0 {
+		checkAuditClean(t, hosts[random.IntN(2)])
+		if c := got(r.readCatalog(t.Context()))(t); len(r.unlisted(c, slices.Collect(maps.Values(stored)))) > 0 {
 			t.Fatalf("step %d: a snapshot is not in the catalog", step)
 		}
 	}

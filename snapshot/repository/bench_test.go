@@ -26,67 +26,67 @@ func BenchmarkBesideRestic(b *testing.B) {
 	}
 	dir := b.TempDir()
 	disk := filepath.Join(dir, "disk")
-	run(b, "mke2fs", "-q", "-t", "ext4", "-d", "/usr/lib/x86_64-linux-gnu", disk, "2G")
+	runProgram(b, "mke2fs", "-q", "-t", "ext4", "-d", "/usr/lib/x86_64-linux-gnu", disk, "2G")
 	original := filepath.Join(dir, "original")
-	run(b, "cp", "--sparse=always", disk, original)
+	runProgram(b, "cp", "--sparse=always", disk, original)
 	b.Setenv("RESTIC_PASSWORD", "key")
 	b.Setenv("RESTIC_CACHE_DIR", filepath.Join(dir, "cache"))
 	days := []string{"first", "next", "same"}
 	var took, busy [2][3]time.Duration
-	var room [2][3]int64
+	var space [2][3]int64
 	for round := 0; b.Loop(); round++ {
-		run(b, "cp", "--sparse=always", original, disk)
+		runProgram(b, "cp", "--sparse=always", original, disk)
 		b.Setenv("RESTIC_REPOSITORY", filepath.Join(dir, fmt.Sprint("restic", round)))
-		run(b, "restic", "init", "--repository-version", "2")
+		runProgram(b, "restic", "init", "--repository-version", "2")
 		begin := time.Now()
-		idle := run(b, "restic", "snapshots")
+		idle := runProgram(b, "restic", "snapshots")
 		pause := time.Since(begin)
-		place := &Directory{Path: filepath.Join(dir, fmt.Sprint("ours", round))}
-		got(Init(b.Context(), place, Options{Key: []byte("key")}))(b)
+		backend := &Directory{Path: filepath.Join(dir, fmt.Sprint("ours", round))}
+		got(Init(b.Context(), backend, Options{Key: []byte("key")}))(b)
 		for day := range days {
 			if day == 1 {
-				change(b, disk)
+				changeDisk(b, disk)
 			}
 			for turn := range 2 {
 				who := (turn + round + day) % 2
-				at := []string{place.Path, os.Getenv("RESTIC_REPOSITORY")}[who]
-				before := used(b, at)
+				at := []string{backend.Path, os.Getenv("RESTIC_REPOSITORY")}[who]
+				before := diskUsage(b, at)
 				start := time.Now()
 				if who == 0 {
-					before := processor(b)
-					ours(b, place, disk)
-					busy[who][day] += processor(b) - before
+					before := cpuTime(b)
+					backUpDisk(b, backend, disk)
+					busy[who][day] += cpuTime(b) - before
 				} else {
-					busy[who][day] += run(b, "restic", "backup", "--force", disk) - idle
+					busy[who][day] += runProgram(b, "restic", "backup", "--force", disk) - idle
 					start = start.Add(pause)
 				}
 				took[who][day] += time.Since(start)
-				room[who][day] += used(b, at) - before
+				space[who][day] += diskUsage(b, at) - before
 			}
 		}
-		must(b, os.RemoveAll(place.Path))
+		must(b, os.RemoveAll(backend.Path))
 		must(b, os.RemoveAll(os.Getenv("RESTIC_REPOSITORY")))
 	}
 	for day, name := range days {
 		for who, program := range []string{"ours", "restic"} {
 			b.ReportMetric(took[who][day].Seconds()/float64(b.N), name+"-"+program+"-s")
 			b.ReportMetric(busy[who][day].Seconds()/float64(b.N), name+"-"+program+"-cpu-s")
-			b.ReportMetric(float64(room[who][day])/float64(b.N)/(1<<20), name+"-"+program+"-MiB")
+			b.ReportMetric(float64(space[who][day])/float64(b.N)/(1<<20), name+"-"+program+"-MiB")
 		}
 	}
 }
 
-func ours(b *testing.B, place *Directory, disk string) {
-	r := got(Open(b.Context(), place, Options{Key: []byte("key"), Dense: true}))(b)
+func backUpDisk(b *testing.B, backend *Directory, disk string) {
+	r := got(Open(b.Context(), backend, Options{Key: []byte("key"), HighCompression: true}))(b)
 	file := got(os.Open(disk))(b)
 	defer file.Close()
 	w := got(r.Begin(b.Context(), nil))(b)
-	must(b, w.Stream(b.Context(), "disk", got(file.Stat())(b).Size(), FileSource(file), nil))
+	must(b, w.AddStream(b.Context(), "disk", got(file.Stat())(b).Size(), FileSource(file), nil))
 	got(w.Commit(b.Context(), Description{}))(b)
 }
 
 // changeDisk overwrites 5% of a disk with data from elsewhere on the disk.
-func change(b *testing.B, disk string) {
+func changeDisk(b *testing.B, disk string) {
 	file := got(os.OpenFile(disk, os.O_RDWR, 0))(b)
 	defer file.Close()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -100,7 +100,7 @@ func change(b *testing.B, disk string) {
 }
 
 // runProgram runs a program and returns its CPU time.
-func run(t testing.TB, program string, args ...string) time.Duration {
+func runProgram(t testing.TB, program string, args ...string) time.Duration {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), program, args...)
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -110,7 +110,7 @@ func run(t testing.TB, program string, args ...string) time.Duration {
 }
 
 // cpuTime returns the CPU time that this process has used.
-func processor(t testing.TB) time.Duration {
+func cpuTime(t testing.TB) time.Duration {
 	t.Helper()
 	var usage syscall.Rusage
 	must(t, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
@@ -121,12 +121,12 @@ func processor(t testing.TB) time.Duration {
 func BenchmarkLoadIndex(b *testing.B) {
 	r, _ := newRepository(b, Options{Key: []byte("key")})
 	random := rand.New(rand.NewPCG(1, 2))
-	var packs []indexed
+	var packs []indexEntry
 	const blocks = 20 << 30 / blockSize
 	for range blocks / 256 {
-		p := indexed{id: newPackID(), size: packSize}
+		p := indexEntry{id: newPackID(), size: packSize}
 		for range 16 {
-			f := frame{stored: frameSize - 1, packed: true}
+			f := frame{stored: frameSize - 1, compressed: true}
 			for range 16 {
 				h := Hash{}
 				for i := range h {
@@ -142,7 +142,7 @@ func BenchmarkLoadIndex(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		r.table = &table{}
-		must(b, r.load(b.Context()))
+		must(b, r.loadIndex(b.Context()))
 	}
 	if len(r.table.blocks) != blocks {
 		b.Errorf("%d blocks", len(r.table.blocks))
@@ -156,12 +156,12 @@ func BenchmarkRead(b *testing.B) {
 	for i := range disk {
 		disk[i] &= 0x1f
 	}
-	s := keep(b, r, nil, disk, nil)
+	s := storeSnapshot(b, r, nil, disk, nil)
 	b.Run("all", func(b *testing.B) {
 		b.SetBytes(int64(len(disk)))
 		for b.Loop() {
 			r.frames = frameCache{}
-			must(b, got(r.OpenStream(b.Context(), s.ID, "disk"))(b).WriteTo(nowhere{}, nil))
+			must(b, got(r.OpenStream(b.Context(), s.ID, "disk"))(b).WriteTo(discardTarget{}, nil))
 		}
 	})
 	b.Run("random", func(b *testing.B) {
@@ -173,7 +173,7 @@ func BenchmarkRead(b *testing.B) {
 	})
 }
 
-type nowhere struct{}
+type discardTarget struct{}
 
-func (nowhere) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
-func (nowhere) Punch(int64, int64) error               { return nil }
+func (discardTarget) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
+func (discardTarget) Punch(int64, int64) error               { return nil }

@@ -9,14 +9,14 @@ import (
 )
 
 // quotaPrefix is the directory of the packs, the only files that count towards the quota.
-const packs = "packs/"
+const quotaPrefix = "packs/"
 
 // recountInterval is how long the measured usage stays valid. Other hosts write to the backend too.
-const countEvery = 10 * time.Minute
+const recountInterval = 10 * time.Minute
 
 // QuotaBackend is a Backend that limits the total size of its packs.
-type BoundedPlace struct {
-	Place
+type QuotaBackend struct {
+	Backend
 	limit int64
 
 	mu      sync.Mutex
@@ -26,23 +26,25 @@ type BoundedPlace struct {
 
 // NewQuotaBackend returns a backend whose Put fails with ErrFull if the packs would exceed limit
 // bytes.
-func New(place Place, limit int64) *BoundedPlace { return &BoundedPlace{Place: place, limit: limit} }
+func NewQuotaBackend(backend Backend, limit int64) *QuotaBackend {
+	return &QuotaBackend{Backend: backend, limit: limit}
+}
 
 // Used returns the total size of the packs in bytes.
-func (p *BoundedPlace) Used(ctx context.Context) (int64, error) {
+func (p *QuotaBackend) Used(ctx context.Context) (int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.used, p.count(ctx, countEvery)
+	return p.used, p.count(ctx, recountInterval)
 }
 
 // count measures the usage unless the last measurement is younger than maxAge. The caller must hold
 // p.mu.
-func (p *BoundedPlace) count(ctx context.Context, after time.Duration) error {
-	if !p.counted.IsZero() && time.Since(p.counted) < after {
+func (p *QuotaBackend) count(ctx context.Context, maxAge time.Duration) error {
+	if !p.counted.IsZero() && time.Since(p.counted) < maxAge {
 		return nil
 	}
 	used := int64(0)
-	if err := p.Place.List(ctx, packs, func(_ string, size int64) error { used += size; return nil }); err != nil {
+	if err := p.Backend.List(ctx, quotaPrefix, func(_ string, size int64) error { used += size; return nil }); err != nil {
 		return err
 	}
 	p.used, p.counted = used, time.Now()
@@ -50,26 +52,26 @@ func (p *BoundedPlace) count(ctx context.Context, after time.Duration) error {
 }
 
 // Put implements Backend.
-func (p *BoundedPlace) Put(ctx context.Context, name string, data []byte) error {
-	if !strings.HasPrefix(name, packs) {
-		return p.Place.Put(ctx, name, data)
+func (p *QuotaBackend) Put(ctx context.Context, name string, data []byte) error {
+	if !strings.HasPrefix(name, quotaPrefix) {
+		return p.Backend.Put(ctx, name, data)
 	}
 	size := int64(len(data))
-	if err := p.take(ctx, size); err != nil {
+	if err := p.reserve(ctx, size); err != nil {
 		return err
 	}
-	err := p.Place.Put(ctx, name, data)
+	err := p.Backend.Put(ctx, name, data)
 	if err != nil {
-		p.recount()
+		p.invalidateCount()
 	}
 	return err
 }
 
 // reserve adds size bytes to the usage, or returns ErrFull if they exceed the quota.
-func (p *BoundedPlace) take(ctx context.Context, size int64) error {
+func (p *QuotaBackend) reserve(ctx context.Context, size int64) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.count(ctx, countEvery); err != nil {
+	if err := p.count(ctx, recountInterval); err != nil {
 		return err
 	}
 	if p.used+size > p.limit { // packs may have been removed
@@ -84,16 +86,16 @@ func (p *BoundedPlace) take(ctx context.Context, size int64) error {
 	return nil
 }
 
-func (p *BoundedPlace) recount() {
+func (p *QuotaBackend) invalidateCount() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.counted = time.Time{}
 }
 
 // Remove implements Backend.
-func (p *BoundedPlace) Remove(ctx context.Context, name string) error {
-	if strings.HasPrefix(name, packs) {
-		defer p.recount()
+func (p *QuotaBackend) Remove(ctx context.Context, name string) error {
+	if strings.HasPrefix(name, quotaPrefix) {
+		defer p.invalidateCount()
 	}
-	return p.Place.Remove(ctx, name)
+	return p.Backend.Remove(ctx, name)
 }

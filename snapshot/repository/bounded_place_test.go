@@ -8,21 +8,21 @@ import (
 
 // TestQuota checks that a snapshot beyond the quota is refused, that existing snapshots survive,
 // and that a prune frees space again.
-func TestLimit(t *testing.T) {
+func TestQuota(t *testing.T) {
 	directory := &Directory{Path: t.TempDir()}
-	place := New(directory, 3<<20)
-	r, err := Init(t.Context(), place, Options{Alone: true})
+	backend := NewQuotaBackend(directory, 3<<20)
+	r, err := Init(t.Context(), backend, Options{Exclusive: true})
 	if err != nil {
 		t.Fatal(err)
 	}
-	keep := func() (Snapshot, error) {
+	store := func() (Snapshot, error) {
 		data := make([]byte, 2<<20)
 		_, _ = rand.Read(data)
 		w, err := r.Begin(t.Context(), nil)
 		if err != nil {
 			return Snapshot{}, err
 		}
-		if err = w.Stream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil); err == nil {
+		if err = w.AddStream(t.Context(), "disk", int64(len(data)), BytesSource(data), nil); err == nil {
 			var made Snapshot
 			if made, err = w.Commit(t.Context(), Description{Guest: "guest"}); err == nil {
 				return made, nil
@@ -30,14 +30,14 @@ func TestLimit(t *testing.T) {
 		}
 		return Snapshot{}, errors.Join(err, w.Abort())
 	}
-	first, err := keep()
+	first, err := store()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if used, err := place.Used(t.Context()); err != nil || used < 2<<20 || used > 3<<20 {
+	if used, err := backend.Used(t.Context()); err != nil || used < 2<<20 || used > 3<<20 {
 		t.Errorf("%d bytes are used: %v", used, err)
 	}
-	if _, err := keep(); !errors.Is(err, ErrFull) {
+	if _, err := store(); !errors.Is(err, ErrFull) {
 		t.Fatalf("beyond the limit: %v", err)
 	}
 	if _, err := r.Get(t.Context(), first.ID); err != nil {
@@ -49,11 +49,11 @@ func TestLimit(t *testing.T) {
 	if _, err := r.Prune(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := keep(); err != nil {
+	if _, err := store(); err != nil {
 		t.Errorf("after a prune: %v", err)
 	}
 	// Another host sees the same snapshots.
-	other, err := Open(t.Context(), directory, Options{Alone: true})
+	other, err := Open(t.Context(), directory, Options{Exclusive: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,26 +16,26 @@ import (
 // AES-256-GCM under a per-file key that is derived from the file's random name, with the section's
 // offset as the nonce. A file is written only once, so no nonce is reused. Without a key, a
 // checksum follows each section to detect damage.
-type box struct{ master []byte }
+type envelope struct{ master []byte }
 
 // envelopeOverhead is the number of bytes that wrap adds to a section.
-const overhead = 16
+const envelopeOverhead = 16
 
-type fileBox struct {
+type fileEnvelope struct {
 	name string
 	aead cipher.AEAD // nil without encryption
 }
 
-func (b box) file(name string) (fileBox, error) {
+func (b envelope) file(name string) (fileEnvelope, error) {
 	if b.master == nil {
-		return fileBox{name: name}, nil
+		return fileEnvelope{name: name}, nil
 	}
 	key, err := hkdf.Key(sha256.New, b.master, nil, "vmctl repository file "+name, 32)
 	if err != nil {
-		return fileBox{}, err
+		return fileEnvelope{}, err
 	}
 	aead, err := newAEAD(key)
-	return fileBox{name, aead}, err
+	return fileEnvelope{name, aead}, err
 }
 
 func newAEAD(key []byte) (cipher.AEAD, error) {
@@ -51,28 +51,28 @@ func nonce(at int64) []byte {
 }
 
 // wrap appends the encrypted or checksummed section to dst. at is the section's offset in the file.
-func (f fileBox) close(dst, part []byte, at int64) []byte {
+func (f fileEnvelope) wrap(dst, part []byte, at int64) []byte {
 	if f.aead != nil {
 		return f.aead.Seal(dst, nonce(at), part, nil)
 	}
 	sum := blake3.Sum256(part)
-	return append(append(dst, part...), sum[:overhead]...)
+	return append(append(dst, part...), sum[:envelopeOverhead]...)
 }
 
 // unwrap verifies and decrypts the section at offset at. The result reuses the memory of wrapped.
-func (f fileBox) open(closed []byte, at int64) ([]byte, error) {
-	if len(closed) < overhead {
+func (f fileEnvelope) unwrap(wrapped []byte, at int64) ([]byte, error) {
+	if len(wrapped) < envelopeOverhead {
 		return nil, fmt.Errorf("%w: %s ends early", ErrDamaged, f.name)
 	}
 	if f.aead != nil {
-		part, err := f.aead.Open(closed[:0], nonce(at), closed, nil)
+		part, err := f.aead.Open(wrapped[:0], nonce(at), wrapped, nil)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %s at %d is not what was sealed", ErrDamaged, f.name, at)
 		}
 		return part, nil
 	}
-	part, tag := closed[:len(closed)-overhead], closed[len(closed)-overhead:]
-	if sum := blake3.Sum256(part); subtle.ConstantTimeCompare(sum[:overhead], tag) == 0 {
+	part, tag := wrapped[:len(wrapped)-envelopeOverhead], wrapped[len(wrapped)-envelopeOverhead:]
+	if sum := blake3.Sum256(part); subtle.ConstantTimeCompare(sum[:envelopeOverhead], tag) == 0 {
 		return nil, fmt.Errorf("%w: %s at %d has another checksum", ErrDamaged, f.name, at)
 	}
 	return part, nil

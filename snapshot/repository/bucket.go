@@ -23,7 +23,7 @@ import (
 
 // Bucket is a Backend on an S3-compatible server.
 type Bucket struct {
-	client atomic.Pointer[regional]
+	client atomic.Pointer[regionalClient]
 	url    string
 	bucket string
 	prefix string
@@ -35,7 +35,7 @@ type Bucket struct {
 }
 
 // regionalClient is a client that signs requests for one region.
-type regional struct {
+type regionalClient struct {
 	*minio.Core
 	region string
 }
@@ -58,12 +58,12 @@ var errNoBucket = errors.New("there is no bucket")
 
 // Bucket errors that the user can fix.
 var (
-	ErrUntrusted = errors.New("the server's certificate is not trusted")
-	ErrToken     = errors.New("the session token has expired or is not valid")
+	ErrUntrustedCert = errors.New("the server's certificate is not trusted")
+	ErrSessionToken  = errors.New("the session token has expired or is not valid")
 )
 
 // requestTimeout limits the transfer of one file, including retries: 16 MiB at 30 KiB/s.
-const slowest = 10 * time.Minute
+const requestTimeout = 10 * time.Minute
 
 // NewBucket validates the options and returns the backend. It does not contact the server.
 func NewBucket(options BucketOptions) (*Bucket, error) {
@@ -98,7 +98,7 @@ func NewBucket(options BucketOptions) (*Bucket, error) {
 		// reading.
 		MaxRetries: 1,
 	}
-	if err := b.signFor(options.Region); err != nil {
+	if err := b.setRegion(options.Region); err != nil {
 		return nil, fmt.Errorf("bucket %s: %w", text, err)
 	}
 	if b.attempts <= 0 {
@@ -124,12 +124,12 @@ func bucketTransport(secure bool, ca string) (*http.Transport, error) {
 }
 
 // setRegion makes subsequent requests use a signature for region.
-func (b *Bucket) signFor(region string) error {
+func (b *Bucket) setRegion(region string) error {
 	options := b.options
 	options.Region = region
 	core, err := minio.NewCore(b.host, &options)
 	if err == nil {
-		b.client.Store(&regional{core, region})
+		b.client.Store(&regionalClient{core, region})
 	}
 	return err
 }
@@ -142,22 +142,22 @@ func (b *Bucket) inRegion(ctx context.Context, request func(ctx context.Context)
 	answer, _ := errors.AsType[minio.ErrorResponse](err)
 	wrong := answer.StatusCode == http.StatusMovedPermanently || answer.StatusCode == http.StatusBadRequest || answer.StatusCode == http.StatusForbidden
 	switch {
-	case wrong && answer.Region != "" && answer.Region != used && b.signFor(answer.Region) == nil:
+	case wrong && answer.Region != "" && answer.Region != used && b.setRegion(answer.Region) == nil:
 		return request(ctx)
-	case answer.Code == minio.AuthorizationHeaderMalformed && answer.Region == "" && used != "" && b.signFor("") == nil: // discover the region
+	case answer.Code == minio.AuthorizationHeaderMalformed && answer.Region == "" && used != "" && b.setRegion("") == nil: // discover the region
 		return request(ctx)
 	}
 	return err
 }
 
 // withRetry repeats a request while the server is unreachable or busy, up to b.attempts times.
-func (b *Bucket) try(ctx context.Context, request func(ctx context.Context) error) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, slowest)
+func (b *Bucket) withRetry(ctx context.Context, request func(ctx context.Context) error) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	pause := 100 * time.Millisecond
 	for attempt := 1; ; attempt++ {
-		err = b.explain(ctx, b.inRegion(ctx, request))
-		if !errors.Is(err, ErrAway) || errors.Is(err, errNoBucket) || errors.Is(err, ErrUntrusted) || attempt >= b.attempts {
+		err = b.translateError(ctx, b.inRegion(ctx, request))
+		if !errors.Is(err, ErrUnreachable) || errors.Is(err, errNoBucket) || errors.Is(err, ErrUntrustedCert) || attempt >= b.attempts {
 			return err
 		}
 		select {
@@ -173,9 +173,9 @@ func (b *Bucket) String() string { return b.url }
 
 // Prepare creates the bucket if it does not exist.
 func (b *Bucket) Prepare(ctx context.Context, _ []string) error {
-	return b.try(ctx, func(ctx context.Context) error {
-		there, err := b.client.Load().BucketExists(ctx, b.bucket)
-		if err == nil && !there {
+	return b.withRetry(ctx, func(ctx context.Context) error {
+		exists, err := b.client.Load().BucketExists(ctx, b.bucket)
+		if err == nil && !exists {
 			err = b.client.Load().MakeBucket(ctx, b.bucket, minio.MakeBucketOptions{Region: b.client.Load().region})
 		}
 		return err
@@ -184,7 +184,7 @@ func (b *Bucket) Prepare(ctx context.Context, _ []string) error {
 
 // Put uploads an object in a single request.
 func (b *Bucket) Put(ctx context.Context, name string, data []byte) error {
-	return b.try(ctx, func(ctx context.Context) error {
+	return b.withRetry(ctx, func(ctx context.Context) error {
 		options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, ContentType: "application/octet-stream"}
 		_, err := b.client.Load().Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
 		return err
@@ -200,7 +200,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 	if err := options.SetRange(offset, offset+length-1); err != nil {
 		return nil, err
 	}
-	err = b.try(ctx, func(ctx context.Context) error {
+	err = b.withRetry(ctx, func(ctx context.Context) error {
 		body, _, _, err := b.client.Load().GetObject(ctx, b.bucket, b.prefix+name, options)
 		if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 			data = nil // offset is at or past the end
@@ -221,7 +221,7 @@ func (b *Bucket) Get(ctx context.Context, name string, offset, length int64) (da
 // List calls each for every object below prefix.
 func (b *Bucket) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	var objects []minio.ObjectInfo
-	if err := b.try(ctx, func(ctx context.Context) error {
+	if err := b.withRetry(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel() // stops minio's paging goroutine
 		objects = objects[:0]
@@ -245,7 +245,7 @@ func (b *Bucket) List(ctx context.Context, prefix string, each func(name string,
 
 // Remove removes an object.
 func (b *Bucket) Remove(ctx context.Context, name string) error {
-	err := b.try(ctx, func(ctx context.Context) error {
+	err := b.withRetry(ctx, func(ctx context.Context) error {
 		return b.client.Load().RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{})
 	})
 	if errors.Is(err, ErrNotFound) {
@@ -256,7 +256,7 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 
 // translateError maps an S3 error to this package's errors. An error that is not a response from
 // the server is a network failure.
-func (b *Bucket) explain(ctx context.Context, err error) error {
+func (b *Bucket) translateError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -264,7 +264,7 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 		return errors.Join(ctx.Err(), err)
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return fmt.Errorf("%w: %s: %w: %w", ErrAway, b.url, ErrUntrusted, err)
+		return fmt.Errorf("%w: %s: %w: %w", ErrUnreachable, b.url, ErrUntrustedCert, err)
 	}
 	answer, _ := errors.AsType[minio.ErrorResponse](err)
 	if masked := redact.Values(answer.Message, b.secrets); masked != answer.Message { // a server may quote the request
@@ -273,29 +273,29 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 	}
 	switch answer.Code {
 	case "ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired":
-		return fmt.Errorf("%s refuses the access key: %w: %w", b.url, ErrToken, err)
+		return fmt.Errorf("%s refuses the access key: %w: %w", b.url, ErrSessionToken, err)
 	case minio.NoSuchKey:
 		return fmt.Errorf("%w: %s has no %s", ErrNotFound, b.url, answer.Key)
 	case minio.NoSuchBucket:
-		return fmt.Errorf("%w: %w %s", ErrAway, errNoBucket, b.url)
+		return fmt.Errorf("%w: %w %s", ErrUnreachable, errNoBucket, b.url)
 	case "XMinioStorageFull", "QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "InsufficientStorage":
 		return fmt.Errorf("%w in %s: %w", ErrFull, b.url, err)
 	case minio.AccessDenied:
-		return fmt.Errorf("%s refuses the access key: %w", b.url, refused{err})
+		return fmt.Errorf("%s refuses the access key: %w", b.url, accessDeniedError{err})
 	case minio.InvalidAccessKeyID, minio.SignatureDoesNotMatch:
 		return fmt.Errorf("%s refuses the access key: %w", b.url, err)
 	}
 	if answer.StatusCode == 0 || answer.StatusCode >= http.StatusInternalServerError || isBusy(answer) {
-		return fmt.Errorf("%w: %s: %w", ErrAway, b.url, err)
+		return fmt.Errorf("%w: %s: %w", ErrUnreachable, b.url, err)
 	}
 	return fmt.Errorf("%s: %w", b.url, err)
 }
 
 // accessDeniedError wraps an S3 AccessDenied response so that it matches fs.ErrPermission.
-type refused struct{ error }
+type accessDeniedError struct{ error }
 
-func (r refused) Unwrap() error        { return r.error }
-func (r refused) Is(target error) bool { return target == fs.ErrPermission }
+func (r accessDeniedError) Unwrap() error        { return r.error }
+func (r accessDeniedError) Is(target error) bool { return target == fs.ErrPermission }
 
 // isBusy reports whether the same request may succeed later. Some servers signal overload with a
 // 4xx status.

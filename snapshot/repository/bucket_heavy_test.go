@@ -14,11 +14,11 @@ import (
 	"testing"
 )
 
-func TestBucketKeeps(t *testing.T) { t.Parallel(); bucketKeeps(t, newServer(t)) }
+func TestBucketRoundTrip(t *testing.T) { t.Parallel(); testBucketRoundTrip(t, newS3Server(t)) }
 
-func bucketKeeps(t *testing.T, s *server) {
+func testBucketRoundTrip(t *testing.T, s *s3Server) {
 	options := Options{Key: []byte("key")}
-	if _, err := Open(t.Context(), s.bucket(t), options); !errors.Is(err, ErrAway) {
+	if _, err := Open(t.Context(), s.bucket(t), options); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("no bucket: %v", err)
 	}
 	r := got(Init(t.Context(), s.bucket(t), options))(t)
@@ -26,26 +26,26 @@ func bucketKeeps(t *testing.T, s *server) {
 		t.Errorf("a second one: %v", err)
 	}
 	disk := append(noise(1, 20<<20), make([]byte, 8<<20)...)
-	first := keep(t, r, nil, disk, nil)
+	first := storeSnapshot(t, r, nil, disk, nil)
 	changed := bytes.Clone(disk)
 	copy(changed[22<<20:], "changed")
-	second := keep(t, r, &first, changed, Extents{{22 << 20, 22<<20 + 7}})
+	second := storeSnapshot(t, r, &first, changed, Extents{{22 << 20, 22<<20 + 7}})
 	fresh := got(Open(t.Context(), s.bucket(t), options))(t)
-	same(t, "the first", content(t, fresh, first), disk)
+	checkEqual(t, "the first", readDisk(t, fresh, first), disk)
 	must(t, fresh.Remove(t.Context(), first.ID))
 	got(fresh.Prune(t.Context()))(t)
-	same(t, "the second, after a prune elsewhere", content(t, r, second), changed)
+	checkEqual(t, "the second, after a prune elsewhere", readDisk(t, r, second), changed)
 	if found := got(r.Check(t.Context(), true))(t); found.Damaged > 0 || found.Snapshots != 1 {
 		t.Errorf("a check finds %+v", found)
 	}
 }
 
-func TestBucketHasMoreFilesThanOneAnswer(t *testing.T) {
+func TestBucketListPaginates(t *testing.T) {
 	t.Parallel()
-	bucketHasMoreFiles(t, newServer(t))
+	testBucketListPaginates(t, newS3Server(t))
 }
 
-func bucketHasMoreFiles(t *testing.T, s *server) {
+func testBucketListPaginates(t *testing.T, s *s3Server) {
 	b := s.bucket(t)
 	must(t, b.Prepare(t.Context(), nil))
 	const count, atOnce = 1003, 8
@@ -89,17 +89,17 @@ func bucketHasMoreFiles(t *testing.T, s *server) {
 
 // TestReadaheadSavesRequests checks that sequential reads fetch several frames per request, and
 // that random reads need one request each.
-func TestReadingOnAsksLessOften(t *testing.T) {
+func TestReadaheadSavesRequests(t *testing.T) {
 	t.Parallel()
-	s := newServer(t)
+	s := newS3Server(t)
 	r := got(Init(t.Context(), s.bucket(t), Options{}))(t)
 	disk := noise(1, 30<<20)
-	one := keep(t, r, nil, disk, nil)
+	one := storeSnapshot(t, r, nil, disk, nil)
 	r = got(Open(t.Context(), s.bucket(t), Options{}))(t)
 	stream := got(r.OpenStream(t.Context(), one.ID, "disk"))(t)
 	got(stream.ReadAt(make([]byte, 1), 0))(t)
 	before := s.requests.Load()
-	same(t, "the disk", got(io.ReadAll(io.NewSectionReader(stream, 0, stream.Size())))(t), disk)
+	checkEqual(t, "the disk", got(io.ReadAll(io.NewSectionReader(stream, 0, stream.Size())))(t), disk)
 	if asked := s.requests.Load() - before; asked > 12 {
 		t.Errorf("%d requests for 30 frames in order", asked)
 	}
@@ -114,37 +114,37 @@ func TestReadingOnAsksLessOften(t *testing.T) {
 }
 
 // TestBucketOutage checks several kinds of server failure during a snapshot.
-func TestBucketGoesAway(t *testing.T) { t.Parallel(); bucketGoesAway(t, newServer(t)) }
+func TestBucketOutage(t *testing.T) { t.Parallel(); testBucketOutage(t, newS3Server(t)) }
 
-func bucketGoesAway(t *testing.T, s *server) {
+func testBucketOutage(t *testing.T, s *s3Server) {
 	r := got(Init(t.Context(), s.bucket(t), Options{}))(t)
 	disk := noise(1, 20<<20)
-	first := keep(t, r, nil, disk, nil)
+	first := storeSnapshot(t, r, nil, disk, nil)
 	var turn atomic.Int64
-	s.set(func(w http.ResponseWriter, _ *http.Request) bool { // every second request fails
+	s.setIntercept(func(w http.ResponseWriter, _ *http.Request) bool { // every second request fails
 		if turn.Add(1)%2 == 0 {
 			return false
 		}
 		w.WriteHeader(http.StatusServiceUnavailable)
 		return true
 	})
-	second := keep(t, r, &first, noise(2, 20<<20), nil)
+	second := storeSnapshot(t, r, &first, noise(2, 20<<20), nil)
 	w := got(r.Begin(t.Context(), &second))(t)
-	must(t, w.Stream(t.Context(), "disk", 10<<20, BytesSource(noise(3, 10<<20)), nil))
-	s.set(func(w http.ResponseWriter, _ *http.Request) bool { // every connection is dropped
+	must(t, w.AddStream(t.Context(), "disk", 10<<20, BytesSource(noise(3, 10<<20)), nil))
+	s.setIntercept(func(w http.ResponseWriter, _ *http.Request) bool { // every connection is dropped
 		conn, _, err := w.(http.Hijacker).Hijack()
 		if err == nil {
 			conn.Close()
 		}
 		return true
 	})
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrAway) {
+	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("commit to a server that is gone: %v", err)
 	}
-	if err := w.Abort(); !errors.Is(err, ErrAway) {
+	if err := w.Abort(); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("abort: %v", err)
 	}
-	s.set(func(w http.ResponseWriter, r *http.Request) bool { // response bodies are truncated
+	s.setIntercept(func(w http.ResponseWriter, r *http.Request) bool { // response bodies are truncated
 		if r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/packs/") {
 			w.Header().Set("Content-Length", "1000000")
 			_, _ = w.Write([]byte("short"))
@@ -154,12 +154,12 @@ func bucketGoesAway(t *testing.T, s *server) {
 	})
 	fresh := got(Open(t.Context(), s.bucket(t), Options{}))(t)
 	stream := got(fresh.OpenStream(t.Context(), first.ID, "disk"))(t)
-	if _, err := stream.ReadAt(make([]byte, 10), 0); !errors.Is(err, ErrAway) {
+	if _, err := stream.ReadAt(make([]byte, 10), 0); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("read what ends early: %v", err)
 	}
-	s.before.Store(nil)
-	same(t, "the first", content(t, fresh, first), disk)
-	same(t, "the second", content(t, fresh, second), noise(2, 20<<20))
+	s.intercept.Store(nil)
+	checkEqual(t, "the first", readDisk(t, fresh, first), disk)
+	checkEqual(t, "the second", readDisk(t, fresh, second), noise(2, 20<<20))
 	if all := got(fresh.Snapshots(t.Context()))(t); len(all) != 2 {
 		t.Errorf("there are %d snapshots", len(all))
 	}

@@ -12,9 +12,9 @@ import (
 )
 
 // TestRealS3Server runs the bucket tests against a real S3 server.
-func TestServerInUse(t *testing.T) {
+func TestRealS3Server(t *testing.T) {
 	t.Parallel()
-	real, err := s3test.Start(t.Context(), t.TempDir(), s3test.Here())
+	real, err := s3test.Start(t.Context(), t.TempDir(), s3test.Loopback())
 	must(t, err)
 	defer func() { must(t, real.Close()) }()
 	target := got(url.Parse(real.URL))(t)
@@ -22,12 +22,12 @@ func TestServerInUse(t *testing.T) {
 		r.SetURL(target)
 		r.Out.Host = r.In.Host // the signature covers the Host header
 	}}
-	for name, test := range map[string]func(*testing.T, *server){"keeps": bucketKeeps, "many-files": bucketHasMoreFiles, "goes-away": bucketGoesAway, "wrong-key": bucketRefuses} {
-		t.Run(name, func(t *testing.T) { test(t, before(t, name, proxy)) })
+	for name, test := range map[string]func(*testing.T, *s3Server){"keeps": testBucketRoundTrip, "many-files": testBucketListPaginates, "goes-away": testBucketOutage, "wrong-key": testBucketRejectsWrongKey} {
+		t.Run(name, func(t *testing.T) { test(t, serveS3(t, name, proxy)) })
 	}
 }
 
-func bucketRefuses(t *testing.T, s *server) {
+func testBucketRejectsWrongKey(t *testing.T, s *s3Server) {
 	got(Init(t.Context(), s.bucket(t), Options{}))(t)
 	b := got(NewBucket(BucketOptions{URL: s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: "another", Region: s3test.Region}))(t)
 	if _, err := Open(t.Context(), b, Options{}); err == nil || !strings.Contains(err.Error(), "refuses the access key") {

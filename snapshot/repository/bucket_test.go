@@ -17,21 +17,23 @@ import (
 )
 
 // s3Server is an S3 server on loopback, with a hook that can intercept requests.
-type server struct {
+type s3Server struct {
 	*httptest.Server
-	name     string // of the bucket
-	requests atomic.Int64
-	before   atomic.Pointer[func(w http.ResponseWriter, r *http.Request) (answered bool)]
+	name      string // of the bucket
+	requests  atomic.Int64
+	intercept atomic.Pointer[func(w http.ResponseWriter, r *http.Request) (answered bool)]
 }
 
 // newS3Server starts a server that stores its objects in memory.
-func newServer(t *testing.T) *server { return before(t, "backups", gofakes3.New(s3mem.New()).Server()) }
+func newS3Server(t *testing.T) *s3Server {
+	return serveS3(t, "backups", gofakes3.New(s3mem.New()).Server())
+}
 
-func before(t *testing.T, name string, handler http.Handler) *server {
-	s := &server{name: name}
+func serveS3(t *testing.T, name string, handler http.Handler) *s3Server {
+	s := &s3Server{name: name}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.requests.Add(1)
-		if before := s.before.Load(); before == nil || !(*before)(w, r) {
+		if before := s.intercept.Load(); before == nil || !(*before)(w, r) {
 			handler.ServeHTTP(w, r)
 		}
 	}))
@@ -39,9 +41,11 @@ func before(t *testing.T, name string, handler http.Handler) *server {
 	return s
 }
 
-func (s *server) set(before func(http.ResponseWriter, *http.Request) bool) { s.before.Store(&before) }
+func (s *s3Server) setIntercept(before func(http.ResponseWriter, *http.Request) bool) {
+	s.intercept.Store(&before)
+}
 
-func (s *server) bucket(t *testing.T) *Bucket {
+func (s *s3Server) bucket(t *testing.T) *Bucket {
 	t.Helper()
 	return got(NewBucket(BucketOptions{URL: "s3:" + s.URL + "/" + s.name + "/site", AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey, Region: s3test.Region, Attempts: 3}))(t)
 }
@@ -50,7 +54,7 @@ func (s *server) bucket(t *testing.T) *Bucket {
 // overload.
 func TestBucketIsBusy(t *testing.T) {
 	t.Parallel()
-	s := newServer(t)
+	s := newS3Server(t)
 	b := s.bucket(t)
 	must(t, b.Prepare(t.Context(), nil))
 	for _, answer := range []struct {
@@ -58,7 +62,7 @@ func TestBucketIsBusy(t *testing.T) {
 		code   string
 	}{{http.StatusTooManyRequests, "TooManyRequests"}, {http.StatusRequestTimeout, ""}, {http.StatusBadRequest, "RequestTimeout"}} {
 		asked := 0
-		s.set(func(w http.ResponseWriter, _ *http.Request) bool {
+		s.setIntercept(func(w http.ResponseWriter, _ *http.Request) bool {
 			if asked++; asked > 1 {
 				return false
 			}
@@ -74,12 +78,12 @@ func TestBucketIsBusy(t *testing.T) {
 	}
 }
 
-func TestBucketThatIsSilent(t *testing.T) {
+func TestUnresponsiveBucket(t *testing.T) {
 	t.Parallel()
-	s := newServer(t)
+	s := newS3Server(t)
 	b := s.bucket(t)
 	release := make(chan struct{})
-	s.set(func(_ http.ResponseWriter, r *http.Request) bool {
+	s.setIntercept(func(_ http.ResponseWriter, r *http.Request) bool {
 		select {
 		case <-release:
 		case <-r.Context().Done():
@@ -89,7 +93,7 @@ func TestBucketThatIsSilent(t *testing.T) {
 	defer close(release)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if _, err := Open(ctx, b, Options{}); !errors.Is(err, ErrAway) {
+	if _, err := Open(ctx, b, Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("a silent server: %v", err)
 	}
 }

@@ -15,12 +15,12 @@ import (
 // random name, so hosts need no mutual exclusion and no encryption key is used twice. Prune merges
 // the files. Versions of vmctl without a catalog ignore the directory.
 const (
-	catalogDir      = "catalog/"
-	mostCatalogFile = 256 << 20
+	catalogDir         = "catalog/"
+	maxCatalogFileSize = 256 << 20
 )
 
 // CatalogEntry describes a snapshot in the catalog.
-type Entry struct {
+type CatalogEntry struct {
 	ID    string    `json:"id"` // the record's file name
 	Guest string    `json:"guest,omitempty"`
 	Label string    `json:"label,omitempty"` // see Options.Label
@@ -33,8 +33,8 @@ type Entry struct {
 
 // catalogFile is the content of one catalog file.
 type catalogFile struct {
-	Added   []Entry `json:"added,omitempty"`
-	Removed []Entry `json:"removed,omitempty"` // removed on purpose, or accepted as lost
+	Added   []CatalogEntry `json:"added,omitempty"`
+	Removed []CatalogEntry `json:"removed,omitempty"` // removed on purpose, or accepted as lost
 	// Packs lists the packs that are accounted for: the catalog has every record that referenced
 	// them when this file was written.
 	Packs []string `json:"packs,omitempty"`
@@ -47,7 +47,7 @@ type catalogFile struct {
 // catalog is the union of the catalog files.
 type catalog struct {
 	files          []string
-	added, removed map[string]Entry
+	added, removed map[string]CatalogEntry
 	packs          map[packID]bool
 	incomplete     map[string]bool
 	audited        time.Time
@@ -58,15 +58,15 @@ func parseCatalogFile(data []byte) (c catalogFile, err error) {
 		return catalogFile{}, fmt.Errorf("%w: catalog file: %w", ErrDamaged, err)
 	}
 	for _, e := range slices.Concat(c.Added, c.Removed) {
-		if !goodID(e.ID) || slices.ContainsFunc(e.Parts, func(p Part) bool { return p.Size < 0 || p.Size > mostStream }) {
+		if !isValidID(e.ID) || slices.ContainsFunc(e.Parts, func(p Part) bool { return p.Size < 0 || p.Size > maxStreamSize }) {
 			return catalogFile{}, fmt.Errorf("%w: a catalog file has an invalid entry %q", ErrDamaged, e.ID)
 		}
 	}
 	return c, nil
 }
 
-func (r *Repository) entryOf(s Snapshot) Entry {
-	e := Entry{ID: s.ID, Guest: s.Guest, Time: s.Time, Parts: s.Parts}
+func (r *Repository) entryOf(s Snapshot) CatalogEntry {
+	e := CatalogEntry{ID: s.ID, Guest: s.Guest, Time: s.Time, Parts: s.Parts}
 	if r.options.Label != nil {
 		e.Label = r.options.Label(s)
 	}
@@ -86,9 +86,9 @@ func (r *Repository) readCatalog(ctx context.Context) (c catalog, err error) {
 }
 
 func (r *Repository) readCatalogOnce(ctx context.Context) (catalog, error) {
-	c := catalog{added: map[string]Entry{}, removed: map[string]Entry{}, packs: map[packID]bool{}, incomplete: map[string]bool{}}
-	if err := r.place.List(ctx, catalogDir, func(name string, _ int64) error {
-		if goodID(strings.TrimPrefix(name, catalogDir)) {
+	c := catalog{added: map[string]CatalogEntry{}, removed: map[string]CatalogEntry{}, packs: map[packID]bool{}, incomplete: map[string]bool{}}
+	if err := r.backend.List(ctx, catalogDir, func(name string, _ int64) error {
+		if isValidID(strings.TrimPrefix(name, catalogDir)) {
 			c.files = append(c.files, name)
 		}
 		return nil
@@ -96,14 +96,14 @@ func (r *Repository) readCatalogOnce(ctx context.Context) (catalog, error) {
 		return c, err
 	}
 	r.mu.RLock()
-	cached := r.changes // the map is replaced, never modified
+	cached := r.catalogCache // the map is replaced, never modified
 	r.mu.RUnlock()
 	changes := make([]*catalogFile, len(c.files))
-	if err := r.parallel(ctx, most, len(c.files), func(i int) error {
+	if err := r.parallel(ctx, maxParallelRequests, len(c.files), func(i int) error {
 		if changes[i] = cached[c.files[i]]; changes[i] != nil {
 			return nil
 		}
-		data, err := r.getClosed(ctx, c.files[i], mostCatalogFile)
+		data, err := r.getWrapped(ctx, c.files[i], maxCatalogFileSize)
 		if err == nil {
 			var read catalogFile
 			if read, err = parseCatalogFile(data); err == nil {
@@ -118,23 +118,23 @@ func (r *Repository) readCatalogOnce(ctx context.Context) (catalog, error) {
 		return c, err
 	}
 	cached = map[string]*catalogFile{}
-	for i, one := range changes {
-		if one != nil {
-			cached[c.files[i]] = one
-			c.apply(one)
+	for i, file := range changes {
+		if file != nil {
+			cached[c.files[i]] = file
+			c.apply(file)
 		}
 	}
 	r.mu.Lock()
-	r.changes = cached
+	r.catalogCache = cached
 	r.mu.Unlock()
 	return c, nil
 }
 
-func (c *catalog) apply(one *catalogFile) {
-	for _, e := range one.Added {
+func (c *catalog) apply(file *catalogFile) {
+	for _, e := range file.Added {
 		c.added[e.ID] = e
 	}
-	for _, e := range one.Removed {
+	for _, e := range file.Removed {
 		if known, twice := c.removed[e.ID]; twice {
 			if e.Lost = e.Lost && known.Lost; len(e.Parts) == 0 {
 				e.Parts = known.Parts
@@ -142,19 +142,19 @@ func (c *catalog) apply(one *catalogFile) {
 		}
 		c.removed[e.ID] = e
 	}
-	for _, id := range (notice{Packs: one.Packs}).packs() {
+	for _, id := range (notice{Packs: file.Packs}).packs() {
 		c.packs[id] = true
 	}
-	for _, id := range one.Incomplete {
+	for _, id := range file.Incomplete {
 		c.incomplete[id] = true
 	}
-	if one.Audited.After(c.audited) {
-		c.audited = one.Audited
+	if file.Audited.After(c.audited) {
+		c.audited = file.Audited
 	}
 }
 
 // unlisted returns entries for the snapshots that the catalog lacks.
-func (r *Repository) unlisted(c catalog, snapshots []Snapshot) (entries []Entry) {
+func (r *Repository) unlisted(c catalog, snapshots []Snapshot) (entries []CatalogEntry) {
 	for _, s := range snapshots {
 		if c.added[s.ID].ID == "" && c.removed[s.ID].ID == "" {
 			entries = append(entries, r.entryOf(s))
@@ -170,10 +170,10 @@ func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 	if err != nil {
 		return err
 	}
-	err = r.putClosed(ctx, catalogDir+newID(), data)
+	err = r.putWrapped(ctx, catalogDir+newID(), data)
 	if errors.Is(err, ErrFull) {
-		if err = r.place.Remove(ctx, reserveFile); err == nil {
-			err = r.putClosed(ctx, catalogDir+newID(), data)
+		if err = r.backend.Remove(ctx, reserveFile); err == nil {
+			err = r.putWrapped(ctx, catalogDir+newID(), data)
 		}
 	}
 	return err
@@ -181,7 +181,7 @@ func (r *Repository) putCatalogFile(ctx context.Context, c catalogFile) error {
 
 // catalogWriterOutput adds a writer's packs to the catalog. After a commit it also adds the
 // writer's record and any records from vmctl versions without a catalog.
-func (r *Repository) catalogWriter(ctx context.Context, packs []packID, committed bool) error {
+func (r *Repository) catalogWriterOutput(ctx context.Context, packs []packID, committed bool) error {
 	if !r.options.Catalog || !committed && len(packs) == 0 {
 		return nil
 	}
@@ -203,19 +203,19 @@ func (r *Repository) catalogWriter(ctx context.Context, packs []packID, committe
 // removeCatalogued adds the removal of a snapshot to the catalog and then deletes its record. If
 // the backend is completely full, the record is deleted first; a crash in between looks like a
 // loss, which is safe.
-func (r *Repository) removeListed(ctx context.Context, id string) error {
+func (r *Repository) removeCatalogued(ctx context.Context, id string) error {
 	s, err := r.Get(ctx, id)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}
 	s.ID = id
-	removal := catalogFile{Removed: []Entry{r.entryOf(s)}}
+	removal := catalogFile{Removed: []CatalogEntry{r.entryOf(s)}}
 	err = r.putCatalogFile(ctx, removal)
 	full := errors.Is(err, ErrFull)
 	if err != nil && !full {
 		return fmt.Errorf("remove snapshot %s: %w", id, err)
 	}
-	if err := r.place.Remove(ctx, snapshotsDir+id); err != nil || !full {
+	if err := r.backend.Remove(ctx, snapshotsDir+id); err != nil || !full {
 		return err
 	}
 	return r.putCatalogFile(ctx, removal)
@@ -232,10 +232,10 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(c.removed, func(id string, e Entry) bool { return e.Lost && present[id] })
+	maps.DeleteFunc(c.removed, func(id string, e CatalogEntry) bool { return e.Lost && present[id] })
 	merged := catalogFile{Audited: c.audited, Packs: packNames(rewritten)}
 	for id := range c.packs {
-		if _, there := sizes[id]; there {
+		if _, exists := sizes[id]; exists {
 			merged.Packs = append(merged.Packs, id.String())
 		}
 	}
@@ -248,7 +248,7 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 		// Retain a removal while its record exists, or while a file that lists the record could
 		// survive a crash below.
 		if present[id] || c.added[id].ID != "" {
-			merged.Removed = append(merged.Removed, Entry{ID: id, Lost: e.Lost})
+			merged.Removed = append(merged.Removed, CatalogEntry{ID: id, Lost: e.Lost})
 		}
 	}
 	for id := range c.incomplete {
@@ -261,7 +261,7 @@ func (r *Repository) mergeCatalog(ctx context.Context, c catalog, rewritten []pa
 	} else if err != nil {
 		return err
 	}
-	return r.parallel(ctx, most, len(c.files), func(i int) error { return r.place.Remove(ctx, c.files[i]) })
+	return r.parallel(ctx, maxParallelRequests, len(c.files), func(i int) error { return r.backend.Remove(ctx, c.files[i]) })
 }
 
 // readRecords returns the readable snapshots and the names of all records, including damaged ones.

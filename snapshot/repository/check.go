@@ -11,7 +11,7 @@ import (
 )
 
 // CheckResult is the result of Check.
-type Checked struct {
+type CheckResult struct {
 	Snapshots int
 	Packs     int
 	Bytes     int64 // read to verify the packs
@@ -28,41 +28,41 @@ type Checked struct {
 // every pack and verifies the hashes. Damaged blocks are repaired from another copy in this
 // repository or in others, and no new snapshot will reference a damaged pack. A read-only backend
 // is checked without repairs.
-func (r *Repository) Check(ctx context.Context, all bool, others ...*Repository) (Checked, error) {
+func (r *Repository) Check(ctx context.Context, readData bool, others ...*Repository) (CheckResult, error) {
 	w := r.newWriter(ctx, nil)
-	if err := r.putNotice(ctx, &w.mark); errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
-		return r.look(ctx, all)
+	if err := r.putNotice(ctx, &w.lock); errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
+		return r.checkReadOnly(ctx, readData)
 	} else if err != nil {
-		return Checked{}, fmt.Errorf("check %s: %w", r.place, err)
+		return CheckResult{}, fmt.Errorf("check %s: %w", r.backend, err)
 	}
 	c := checker{r: r, w: w, packer: w.packer, others: others, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}}
-	if err := errors.Join(c.check(ctx, all), mendHeader(ctx, r.place), w.Abort()); err != nil {
-		return c.found, fmt.Errorf("check %s: %w", r.place, err)
+	if err := errors.Join(c.check(ctx, readData), repairHeader(ctx, r.backend), w.Abort()); err != nil {
+		return c.result, fmt.Errorf("check %s: %w", r.backend, err)
 	}
-	return c.found, nil
+	return c.result, nil
 }
 
 // maxUnlockedAttempts limits how often a check or audit without a lock runs because another host is
 // pruning.
-const looks = 3
+const maxUnlockedAttempts = 3
 
 // checkReadOnly is Check without a lock. A concurrent prune can then remove packs, so it starts
 // over if it finds damage and packs have disappeared.
-func (r *Repository) look(ctx context.Context, all bool) (found Checked, err error) {
-	for range looks {
-		c := checker{r: r, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}, found: Checked{ReadOnly: true}}
-		if err = c.check(ctx, all); err != nil {
-			return c.found, fmt.Errorf("check %s: %w", r.place, err)
+func (r *Repository) checkReadOnly(ctx context.Context, readData bool) (found CheckResult, err error) {
+	for range maxUnlockedAttempts {
+		c := checker{r: r, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}, result: CheckResult{ReadOnly: true}}
+		if err = c.check(ctx, readData); err != nil {
+			return c.result, fmt.Errorf("check %s: %w", r.backend, err)
 		}
-		found = c.found
+		found = c.result
 		now, _, err := r.listPacks(ctx)
 		if err != nil {
-			return found, fmt.Errorf("check %s: %w", r.place, err)
+			return found, fmt.Errorf("check %s: %w", r.backend, err)
 		}
 		gone := false
 		for id := range c.sizes {
-			_, there := now[id]
-			gone = gone || !there
+			_, exists := now[id]
+			gone = gone || !exists
 		}
 		if !gone || found.Damaged == 0 && len(found.Broken) == 0 {
 			break
@@ -73,7 +73,7 @@ func (r *Repository) look(ctx context.Context, all bool) (found Checked, err err
 
 // maxParallelPackChecks is how many packs are verified concurrently. Each takes about 32 MiB of
 // memory.
-const packsAtOnce = 3
+const maxParallelPackChecks = 3
 
 type checker struct {
 	r      *Repository
@@ -81,53 +81,53 @@ type checker struct {
 	w      *Writer // holds the lock against pruning; nil if read-only
 	packer *packer // takes the repaired blocks
 	sizes  map[packID]int64
-	found  Checked
+	result CheckResult
 	bad    map[Hash]bool // blocks with a damaged copy
 	lost   map[Hash]bool // blocks without a readable copy
 	healed map[Hash]bool // blocks that were stored again
 
-	adopted   []indexed
+	adopted   []indexEntry
 	published int // number of the packer's packs already indexed
 }
 
-func (c *checker) check(ctx context.Context, all bool) error {
-	own := ""
+func (c *checker) check(ctx context.Context, readData bool) error {
+	ownLock := ""
 	if c.w != nil {
-		own = c.w.mark.id
+		ownLock = c.w.lock.id
 	}
-	seen, err := c.r.survey(ctx, own)
+	seen, err := c.r.survey(ctx, ownLock)
 	if err != nil {
 		return err
 	}
-	c.sizes, c.found.Packs, c.adopted = seen.sizes, len(seen.sizes), seen.adopted
-	if all {
-		if err := c.packs(ctx, seen); err != nil {
+	c.sizes, c.result.Packs, c.adopted = seen.sizes, len(seen.sizes), seen.adopted
+	if readData {
+		if err := c.verifyPacks(ctx, seen); err != nil {
 			return err
 		}
 	}
 	c.r.mu.Lock()
 	clear(c.r.records) // force the records to be read too
-	c.r.changes = nil
+	c.r.catalogCache = nil
 	c.r.mu.Unlock()
 	snapshots, err := c.r.Snapshots(ctx)
 	if err != nil && !errors.Is(err, ErrDamaged) {
 		return err
 	}
 	if err != nil {
-		c.found.Broken = append(c.found.Broken, err.Error())
+		c.result.Broken = append(c.result.Broken, err.Error())
 	}
-	c.found.Snapshots = len(snapshots)
+	c.result.Snapshots = len(snapshots)
 	for _, s := range snapshots {
-		if err := c.alive(ctx); err != nil {
+		if err := c.keepAlive(ctx); err != nil {
 			return err
 		}
 		for _, p := range s.Parts {
-			whole, err := c.part(ctx, p)
+			intact, err := c.checkPart(ctx, p)
 			if err != nil {
 				return err
 			}
-			if !whole {
-				c.found.Broken = append(c.found.Broken, s.ID+" "+p.Name)
+			if !intact {
+				c.result.Broken = append(c.result.Broken, s.ID+" "+p.Name)
 			}
 		}
 	}
@@ -135,11 +135,11 @@ func (c *checker) check(ctx context.Context, all bool) error {
 }
 
 // keepAlive refreshes the check's lock so that other processes do not consider it stale.
-func (c *checker) alive(ctx context.Context) error {
+func (c *checker) keepAlive(ctx context.Context) error {
 	if c.w == nil {
 		return ctx.Err()
 	}
-	return c.w.alive(ctx)
+	return c.w.keepAlive(ctx)
 }
 
 // publish writes an index for the repaired blocks and the adopted packs.
@@ -155,45 +155,45 @@ func (c *checker) publish(ctx context.Context) error {
 	if len(packs) == 0 {
 		return nil
 	}
-	c.w.known = true
+	c.w.packsShared = true
 	files, err := c.r.putIndex(ctx, packs)
 	if err != nil {
 		return err
 	}
-	return c.r.know(files, packs)
+	return c.r.addWrittenPacks(files, packs)
 }
 
 // verifyPacks reads every pack and records the damaged packs in a notice.
-func (c *checker) packs(ctx context.Context, seen survey) error {
+func (c *checker) verifyPacks(ctx context.Context, seen survey) error {
 	r := c.r
 	known := map[packID]bool{}
 	for _, n := range seen.notices {
 		for _, id := range n.packs() {
-			known[id] = known[id] || n.Kind == suspect
+			known[id] = known[id] || n.Kind == noticeDamaged
 		}
 	}
 	r.mu.RLock()
 	t, count := r.table, len(r.table.packs)
 	r.mu.RUnlock()
-	damaged := notice{Kind: suspect}
+	damaged := notice{Kind: noticeDamaged}
 	var mu sync.Mutex // guards damaged and c
-	if err := r.parallel(ctx, packsAtOnce, count, func(i int) error {
+	if err := r.parallel(ctx, maxParallelPackChecks, count, func(i int) error {
 		r.mu.RLock()
-		p := t.indexed(i)
+		p := t.indexEntry(i)
 		r.mu.RUnlock()
-		if _, there := seen.sizes[p.id]; !there {
+		if _, exists := seen.sizes[p.id]; !exists {
 			return nil
 		}
-		if err := c.alive(ctx); err != nil {
+		if err := c.keepAlive(ctx); err != nil {
 			return err
 		}
-		read, bad, err := c.pack(ctx, p)
+		read, bad, err := c.verifyPack(ctx, p)
 		if err == nil && len(bad) > 0 { // read again to rule out a transfer error
-			read, bad, err = c.pack(ctx, p)
+			read, bad, err = c.verifyPack(ctx, p)
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		c.found.Bytes += read
+		c.result.Bytes += read
 		for _, h := range bad {
 			c.bad[h] = true
 		}
@@ -216,21 +216,21 @@ func (c *checker) packs(ctx context.Context, seen survey) error {
 	defer r.mu.Unlock()
 	for _, id := range damaged.packs() {
 		pack := &t.packs[t.byID[id]]
-		pack.whole, pack.trusted = false, false
+		pack.intact, pack.trusted = false, false
 	}
 	return nil
 }
 
 // verifyPack reads a pack and returns its damaged blocks.
-func (c *checker) pack(ctx context.Context, p indexed) (read int64, bad []Hash, err error) {
-	data, err := get(ctx, c.r.place, p.id.file(), 0, mostPack)
+func (c *checker) verifyPack(ctx context.Context, p indexEntry) (read int64, bad []Hash, err error) {
+	data, err := readRange(ctx, c.r.backend, p.id.file(), 0, maxPackSize)
 	if err != nil && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrDamaged) {
 		return 0, nil, err
 	}
 	err = parseDirectory(p.directory, p.size, func(f frame, at int64) {
-		l := location{frameID: frameID{p.id, at}, stored: f.stored, raw: f.raw, packed: f.packed}
+		l := location{frameID: frameID{p.id, at}, stored: f.stored, raw: f.raw, compressed: f.compressed}
 		from := min(at, int64(len(data)))
-		content, failed := c.r.openFrame(data[from:min(from+int64(f.stored), int64(len(data)))], l)
+		content, failed := c.r.decodeFrame(data[from:min(from+int64(f.stored), int64(len(data)))], l)
 		for _, b := range f.blocks {
 			if failed != nil || hashOf(content[:b.length]) != b.hash {
 				bad = append(bad, b.hash)
@@ -245,50 +245,50 @@ func (c *checker) pack(ctx context.Context, p indexed) (read int64, bad []Hash, 
 
 // checkPart checks every block of a part, repairs what it can, and reports whether the part is
 // intact.
-func (c *checker) part(ctx context.Context, p Part) (whole bool, err error) {
-	whole = true
+func (c *checker) checkPart(ctx context.Context, p Part) (intact bool, err error) {
+	intact = true
 	visit := func(h Hash, length, kind int) {
 		if err != nil {
 			return
 		}
 		var good bool
-		if good, err = c.block(ctx, h, length, kind); !good {
-			whole = false
+		if good, err = c.checkBlock(ctx, h, length, kind); !good {
+			intact = false
 		}
 	}
-	if walked := c.r.walker(visit).part(ctx, p); err == nil && walked != nil {
+	if walked := c.r.newWalker(visit).part(ctx, p); err == nil && walked != nil {
 		if !errors.Is(walked, ErrDamaged) {
 			return false, walked
 		}
-		whole = false
+		intact = false
 	}
-	return whole, err
+	return intact, err
 }
 
 // checkBlock reports whether a block is available, and repairs it if necessary and possible.
-func (c *checker) block(ctx context.Context, h Hash, length, kind int) (good bool, err error) {
+func (c *checker) checkBlock(ctx context.Context, h Hash, length, kind int) (good bool, err error) {
 	if c.lost[h] {
 		return false, nil
 	}
 	c.r.mu.RLock()
-	whole := c.r.table.whole(h)
+	intact := c.r.table.hasIntactCopy(h)
 	c.r.mu.RUnlock()
-	if whole || c.healed[h] {
+	if intact || c.healed[h] {
 		if c.bad[h] { // one copy is good and another is damaged
 			delete(c.bad, h)
-			c.found.Damaged++
+			c.result.Damaged++
 			if c.w != nil {
-				c.found.Healed++
+				c.result.Healed++
 			}
 		}
 		return true, nil
 	}
-	c.found.Damaged++
+	c.result.Damaged++
 	delete(c.bad, h)
 	for _, from := range append([]*Repository{c.r}, c.others...) {
 		data, err := from.block(ctx, h, length)
 		if err != nil {
-			if errors.Is(err, ErrDamaged) || from != c.r && errors.Is(err, ErrAway) {
+			if errors.Is(err, ErrDamaged) || from != c.r && errors.Is(err, ErrUnreachable) {
 				continue
 			}
 			return false, err
@@ -297,8 +297,8 @@ func (c *checker) block(ctx context.Context, h Hash, length, kind int) (good boo
 		if c.w == nil { // the read-only backend has a good copy
 			return true, nil
 		}
-		c.found.Healed++
-		if err := c.packer.add(h, data, kind); err != nil || kind == ofStream {
+		c.result.Healed++
+		if err := c.packer.add(h, data, kind); err != nil || kind == kindData {
 			return true, err
 		}
 		return true, c.publish(ctx) // the walk reads this tree node next

@@ -15,33 +15,33 @@ import (
 
 // crashModel tracks the content hashes of the snapshots that must exist because Commit returned,
 // and of those that may exist.
-type tale struct {
-	there map[string][32]byte // by name
-	maybe map[string][32]byte
+type crashModel struct {
+	committed map[string][32]byte // by name
+	possible  map[string][32]byte
 }
 
 // runWorkload creates, removes and prunes snapshots until an operation fails because of the
 // simulated crash.
-func (s *tale) tell(t *testing.T, r *Repository) error {
+func (s *crashModel) runWorkload(t *testing.T, r *Repository) error {
 	disk := noise(1, 3*blockSize)
 	disk = append(disk, make([]byte, 5*blockSize)...)
 	var last *Snapshot
-	keep := func(name string, at int, change string) error {
+	store := func(name string, at int, change string) error {
 		copy(disk[at:], change)
 		w, err := r.Begin(t.Context(), last)
 		if err != nil {
 			return err
 		}
 		defer w.Abort()
-		if err := w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{{int64(at), int64(at + len(change))}}); err != nil {
+		if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{{int64(at), int64(at + len(change))}}); err != nil {
 			return err
 		}
-		s.maybe[name] = sha256.Sum256(disk)
+		s.possible[name] = sha256.Sum256(disk)
 		snapshot, err := w.Commit(t.Context(), Description{Name: name})
 		if err != nil {
 			return err
 		}
-		s.there[name] = s.maybe[name]
+		s.committed[name] = s.possible[name]
 		last = &snapshot
 		return nil
 	}
@@ -52,7 +52,7 @@ func (s *tale) tell(t *testing.T, r *Repository) error {
 		}
 		for _, one := range all {
 			if one.Name == name {
-				delete(s.there, name)
+				delete(s.committed, name)
 				return r.Remove(t.Context(), one.ID)
 			}
 		}
@@ -63,11 +63,11 @@ func (s *tale) tell(t *testing.T, r *Repository) error {
 		return err
 	}
 	for _, step := range []func() error{
-		func() error { return keep("first", 10, "one") },
-		func() error { return keep("second", 6*blockSize, "two") },
+		func() error { return store("first", 10, "one") },
+		func() error { return store("second", 6*blockSize, "two") },
 		func() error { return remove("first") },
 		prune,
-		func() error { return keep("third", 2*blockSize+7, "three") },
+		func() error { return store("third", 2*blockSize+7, "three") },
 		func() error { return remove("second") },
 		prune,
 	} {
@@ -80,22 +80,22 @@ func (s *tale) tell(t *testing.T, r *Repository) error {
 
 // verify checks that all committed snapshots exist and are intact, and that there are no unexpected
 // ones.
-func (s *tale) verify(t *testing.T, r *Repository) error {
+func (s *crashModel) verify(t *testing.T, r *Repository) error {
 	all, err := r.Snapshots(t.Context())
 	if err != nil {
 		return err
 	}
-	missing := maps.Clone(s.there)
+	missing := maps.Clone(s.committed)
 	for _, one := range all {
 		stream, err := r.OpenStream(t.Context(), one.ID, "disk")
 		if err != nil {
 			return err
 		}
-		content, err := whole(stream, nil)
+		content, err := readStream(stream, nil)
 		if err != nil {
 			return fmt.Errorf("%s: %w", one.Name, err)
 		}
-		if s.maybe[one.Name] != sha256.Sum256(content) {
+		if s.possible[one.Name] != sha256.Sum256(content) {
 			return fmt.Errorf("%s has another content", one.Name)
 		}
 		delete(missing, one.Name)
@@ -111,27 +111,27 @@ func (s *tale) verify(t *testing.T, r *Repository) error {
 func TestCrashAtEveryChange(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	made, _ := newRepository(t, Options{Alone: true})
-	start := made.place.(*Directory).Path
+	made, _ := newRepository(t, Options{Exclusive: true})
+	start := made.backend.(*Directory).Path
 	for at := 1; ; at++ {
 		root := filepath.Join(dir, fmt.Sprint(at))
 		copyTree(t, start, root)
 		disk := durabletest.New(t, root, at, at%3 == 0)
-		r := got(Open(t.Context(), &Directory{Path: root, Files: disk.Files()}, Options{Alone: true}))(t)
-		s := &tale{map[string][32]byte{}, map[string][32]byte{}}
-		failed := s.tell(t, r)
+		r := got(Open(t.Context(), &Directory{Path: root, Files: disk.Files()}, Options{Exclusive: true}))(t)
+		s := &crashModel{map[string][32]byte{}, map[string][32]byte{}}
+		failed := s.runWorkload(t, r)
 		trace := disk.Trace()
 		if failed == nil && len(trace) < at {
 			t.Logf("%d changes", len(trace))
 			return
 		}
-		if failed != nil && !errors.Is(failed, durabletest.ErrDead) {
+		if failed != nil && !errors.Is(failed, durabletest.ErrCrashed) {
 			t.Fatalf("change %d: %v", at, failed)
 		}
 		for seed := range uint64(3) {
 			left := fmt.Sprint(root, "-", seed)
-			disk.Leave(t, seed, left)
-			if err := s.afterwards(t, left); err != nil {
+			disk.WriteCrashState(t, seed, left)
+			if err := s.checkRecovery(t, left); err != nil {
 				t.Fatalf("after change %d (%s), power cut %d: %v", at, trace[at-1], seed, err)
 			}
 		}
@@ -140,8 +140,8 @@ func TestCrashAtEveryChange(t *testing.T) {
 
 // checkRecovery opens the crashed repository as another process, verifies it, and then writes,
 // prunes and checks it.
-func (s *tale) afterwards(t *testing.T, root string) error {
-	r, err := Open(t.Context(), &Directory{Path: root}, Options{Alone: true})
+func (s *crashModel) checkRecovery(t *testing.T, root string) error {
+	r, err := Open(t.Context(), &Directory{Path: root}, Options{Exclusive: true})
 	if err != nil {
 		return err
 	}
@@ -149,22 +149,22 @@ func (s *tale) afterwards(t *testing.T, root string) error {
 	if err := s.verify(t, r); err != nil {
 		return err
 	}
-	next := &tale{maps.Clone(s.there), maps.Clone(s.maybe)}
-	delete(next.maybe, "first")
+	next := &crashModel{maps.Clone(s.committed), maps.Clone(s.possible)}
+	delete(next.possible, "first")
 	w, err := r.Begin(t.Context(), nil)
 	if err != nil {
 		return err
 	}
 	disk := noise(1, 4*blockSize) // shares blocks with what the crashed writer may have left
-	if err := w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil); err != nil {
+	if err := w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil); err != nil {
 		return err
 	}
 	if _, err := w.Commit(t.Context(), Description{Name: "next"}); err != nil {
 		return err
 	}
-	next.there["next"] = sha256.Sum256(disk)
-	next.maybe = maps.Clone(s.maybe)
-	next.maybe["next"] = next.there["next"]
+	next.committed["next"] = sha256.Sum256(disk)
+	next.possible = maps.Clone(s.possible)
+	next.possible["next"] = next.committed["next"]
 	if _, err := r.Prune(t.Context()); err != nil {
 		return err
 	}

@@ -21,10 +21,10 @@ import (
 // into an empty mount point.
 type Directory struct {
 	Path string
-	// Reserve is the number of bytes to leave free. Put returns ErrFull for a pack that would use
+	// Spare is the number of bytes to leave free. Put returns ErrFull for a pack that would use
 	// them.
 	Spare int64
-	// ReserveFor, if set, replaces Reserve with a value computed from the file system's total size.
+	// Leave, if set, replaces Reserve with a value computed from the file system's total size.
 	Leave func(total int64) int64
 	// Files lets tests intercept file operations.
 	Files durable.Files
@@ -64,12 +64,12 @@ func (d *Directory) Put(ctx context.Context, name string, data []byte) error {
 	}
 	return d.do(ctx, func() error {
 		if strings.HasPrefix(name, packsDir) { // other files are small, and needed to remove packs
-			if err := d.room(int64(len(data))); err != nil {
+			if err := d.checkSpace(int64(len(data))); err != nil {
 				return err
 			}
 		}
 		err := d.write(ctx, path, data)
-		if errors.Is(err, fs.ErrNotExist) && d.there() { // a copy may lack empty directories
+		if errors.Is(err, fs.ErrNotExist) && d.hasRepository() { // a copy may lack empty directories
 			if err = d.Files.MakeDir(filepath.Dir(path)); err == nil {
 				err = d.write(ctx, path, data)
 			}
@@ -79,7 +79,7 @@ func (d *Directory) Put(ctx context.Context, name string, data []byte) error {
 }
 
 func (d *Directory) write(ctx context.Context, path string, data []byte) error {
-	file, err := d.Files.Place(path, func(file *durable.File) error {
+	file, err := d.Files.WriteAtomic(path, func(file *durable.File) error {
 		const part = 1 << 20
 		for rest := data; len(rest) > 0; rest = rest[min(part, len(rest)):] {
 			if err := ctx.Err(); err != nil {
@@ -99,16 +99,16 @@ func (d *Directory) write(ctx context.Context, path string, data []byte) error {
 
 // hasRepository reports whether the header or its copy exists. An unmounted disk looks like an
 // empty directory.
-func (d *Directory) there() bool {
+func (d *Directory) hasRepository() bool {
 	_, err := os.Stat(filepath.Join(d.Path, headerFile))
 	if err != nil {
-		_, err = os.Stat(filepath.Join(d.Path, headerSpare))
+		_, err = os.Stat(filepath.Join(d.Path, headerCopyFile))
 	}
 	return err == nil
 }
 
 // checkSpace returns ErrFull if length more bytes would use the reserved free space.
-func (d *Directory) room(length int64) error {
+func (d *Directory) checkSpace(length int64) error {
 	if d.Spare <= 0 && d.Leave == nil {
 		return nil
 	}
@@ -116,12 +116,12 @@ func (d *Directory) room(length int64) error {
 	if err := unix.Statfs(d.Path, &stat); err != nil {
 		return err
 	}
-	spare := d.Spare
+	reserved := d.Spare
 	if d.Leave != nil {
-		spare = d.Leave(int64(stat.Blocks) * stat.Bsize)
+		reserved = d.Leave(int64(stat.Blocks) * stat.Bsize)
 	}
-	if free := int64(stat.Bavail) * stat.Bsize; free-length < spare {
-		return fmt.Errorf("%w in %s: %d MiB are free, and %d are left for others", ErrFull, d.Path, free>>20, spare>>20)
+	if free := int64(stat.Bavail) * stat.Bsize; free-length < reserved {
+		return fmt.Errorf("%w in %s: %d MiB are free, and %d are left for others", ErrFull, d.Path, free>>20, reserved>>20)
 	}
 	return nil
 }
@@ -174,13 +174,13 @@ func (d *Directory) List(ctx context.Context, prefix string, each func(name stri
 	if err := d.do(ctx, func() error {
 		var found []file
 		err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
-			if path == root && errors.Is(err, fs.ErrNotExist) && d.there() {
+			if path == root && errors.Is(err, fs.ErrNotExist) && d.hasRepository() {
 				return nil
 			}
 			if err == nil {
 				err = ctx.Err()
 			}
-			if err == nil && entry.Type() == fs.ModeSymlink && (goodID(entry.Name()) || len(entry.Name()) == 1) {
+			if err == nil && entry.Type() == fs.ModeSymlink && (isValidID(entry.Name()) || len(entry.Name()) == 1) {
 				err = fmt.Errorf("%s is a symbolic link: replace it with what it leads to", path)
 			}
 			if err != nil || !entry.Type().IsRegular() {
@@ -229,7 +229,7 @@ func (d *Directory) Remove(ctx context.Context, name string) error {
 }
 
 // cancelGracePeriod is how long do still waits for its system calls after the context is done.
-const hung = 5 * time.Second
+const cancelGracePeriod = 5 * time.Second
 
 // do runs calls in a goroutine, so that the caller can return although system calls hang on an
 // unresponsive share. An abandoned call that completes later is harmless.
@@ -241,37 +241,37 @@ func (d *Directory) do(ctx context.Context, calls func() error) error {
 	go func() { done <- calls() }()
 	select {
 	case err := <-done:
-		return d.explain(err)
+		return d.translateError(err)
 	case <-ctx.Done():
 	}
 	select {
 	case err := <-done:
-		return d.explain(err)
-	case <-time.After(hung):
-		return fmt.Errorf("%w: %s does not answer: %w", ErrAway, d.Path, ctx.Err())
+		return d.translateError(err)
+	case <-time.After(cancelGracePeriod):
+		return fmt.Errorf("%w: %s does not answer: %w", ErrUnreachable, d.Path, ctx.Err())
 	}
 }
 
 // translateError maps a system error to this package's errors.
-func (d *Directory) explain(err error) error {
+func (d *Directory) translateError(err error) error {
 	if err == nil {
 		return nil
 	}
-	for _, no := range []unix.Errno{unix.ENOSPC, unix.EDQUOT} {
-		if errors.Is(err, no) {
+	for _, errno := range []unix.Errno{unix.ENOSPC, unix.EDQUOT} {
+		if errors.Is(err, errno) {
 			return fmt.Errorf("%w in %s: %w", ErrFull, d.Path, err)
 		}
 	}
-	for _, no := range []unix.Errno{unix.ESTALE, unix.ENODEV, unix.ENOTCONN, unix.ETIMEDOUT, unix.EHOSTDOWN, unix.ENXIO} {
-		if errors.Is(err, no) {
-			return fmt.Errorf("%w: %w", ErrAway, err)
+	for _, errno := range []unix.Errno{unix.ESTALE, unix.ENODEV, unix.ENOTCONN, unix.ETIMEDOUT, unix.EHOSTDOWN, unix.ENXIO} {
+		if errors.Is(err, errno) {
+			return fmt.Errorf("%w: %w", ErrUnreachable, err)
 		}
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if !d.there() {
-		return fmt.Errorf("%w: %s has no repository; is the disk or share mounted?", ErrAway, d.Path)
+	if !d.hasRepository() {
+		return fmt.Errorf("%w: %s has no repository; is the disk or share mounted?", ErrUnreachable, d.Path)
 	}
 	return fmt.Errorf("%w: %w", ErrNotFound, err)
 }

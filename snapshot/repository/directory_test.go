@@ -12,10 +12,10 @@ func TestPruneWithLinks(t *testing.T) {
 	t.Parallel()
 	for pattern, followed := range map[string]bool{"snapshots": true, "packs": true, "index": true, "snapshots/*": false, "packs/?": false} {
 		t.Run(pattern, func(t *testing.T) {
-			r, place := newRepository(t, Options{})
+			r, backend := newRepository(t, Options{})
 			disk := noise(1, 1<<17)
-			s := keep(t, r, nil, disk, nil)
-			for _, path := range got(filepath.Glob(filepath.Join(place.Path, pattern)))(t) {
+			s := storeSnapshot(t, r, nil, disk, nil)
+			for _, path := range got(filepath.Glob(filepath.Join(backend.Path, pattern)))(t) {
 				moved := filepath.Join(t.TempDir(), "moved")
 				must(t, os.Rename(path, moved))
 				must(t, os.Symlink(moved, path))
@@ -23,7 +23,7 @@ func TestPruneWithLinks(t *testing.T) {
 			if done, err := r.Prune(t.Context()); done.Packs != 0 || (err == nil) != followed {
 				t.Fatalf("pruned %+v, %v", done, err)
 			}
-			same(t, "the disk", content(t, got(Open(t.Context(), place, Options{}))(t), s), disk)
+			checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), s), disk)
 		})
 	}
 }

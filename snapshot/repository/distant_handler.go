@@ -11,36 +11,36 @@ import (
 )
 
 // maxRemoteFileSize limits one upload or download. It is larger than any file of a repository.
-const mostFile = 64 << 20
+const maxRemoteFileSize = 64 << 20
 
 // NewBackendHandler returns an HTTP handler that serves backend to a RemoteBackend on another host.
-func Handler(place Place) http.Handler {
+func NewBackendHandler(backend Backend) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name := strings.TrimPrefix(r.URL.Path, "/")
 		var err error
 		switch {
 		case r.Method == http.MethodPut:
 			var data []byte
-			if data, err = io.ReadAll(http.MaxBytesReader(w, r.Body, mostFile)); err == nil {
-				err = place.Put(r.Context(), name, data)
+			if data, err = io.ReadAll(http.MaxBytesReader(w, r.Body, maxRemoteFileSize)); err == nil {
+				err = backend.Put(r.Context(), name, data)
 			}
 		case r.Method == http.MethodDelete:
-			err = place.Remove(r.Context(), name)
+			err = backend.Remove(r.Context(), name)
 		case r.URL.Query().Get("list") != "":
-			distantList(w, r, place, name)
+			serveList(w, r, backend, name)
 			return
 		default:
-			distantGet(w, r, place, name)
+			serveGet(w, r, backend, name)
 			return
 		}
 		if err != nil {
-			fail(w, err)
+			writeHTTPError(w, err)
 		}
 	})
 }
 
-func fail(w http.ResponseWriter, err error) {
-	for status, known := range failures {
+func writeHTTPError(w http.ResponseWriter, err error) {
+	for status, known := range errorsByStatus {
 		if errors.Is(err, known) {
 			http.Error(w, err.Error(), status)
 			return
@@ -49,16 +49,16 @@ func fail(w http.ResponseWriter, err error) {
 	http.Error(w, err.Error(), http.StatusInternalServerError)
 }
 
-func distantGet(w http.ResponseWriter, r *http.Request, place Place, name string) {
+func serveGet(w http.ResponseWriter, r *http.Request, backend Backend, name string) {
 	offset, err := strconv.ParseInt(r.URL.Query().Get("offset"), 10, 64)
 	length, bad := strconv.ParseInt(r.URL.Query().Get("length"), 10, 64)
 	if err = errors.Join(err, bad); err != nil || offset < 0 || length < 0 {
 		http.Error(w, fmt.Sprintf("%d bytes at %d: %v", length, offset, err), http.StatusBadRequest)
 		return
 	}
-	data, err := place.Get(r.Context(), name, offset, min(length, mostFile))
+	data, err := backend.Get(r.Context(), name, offset, min(length, maxRemoteFileSize))
 	if err != nil {
-		fail(w, err)
+		writeHTTPError(w, err)
 		return
 	}
 	w.Header().Set("Content-Length", strconv.Itoa(len(data)))
@@ -66,16 +66,16 @@ func distantGet(w http.ResponseWriter, r *http.Request, place Place, name string
 }
 
 // serveList writes one line per file, and then a line with an empty name to mark the end.
-func distantList(w http.ResponseWriter, r *http.Request, place Place, prefix string) {
+func serveList(w http.ResponseWriter, r *http.Request, backend Backend, prefix string) {
 	out, begun := bufio.NewWriter(w), false
-	err := place.List(r.Context(), prefix, func(name string, size int64) error {
+	err := backend.List(r.Context(), prefix, func(name string, size int64) error {
 		begun = true
 		_, err := fmt.Fprintf(out, "%d %s\n", size, name)
 		return err
 	})
 	if err != nil {
 		if !begun {
-			fail(w, err)
+			writeHTTPError(w, err)
 		}
 		return // the client notices the missing end marker
 	}

@@ -15,23 +15,23 @@ import (
 )
 
 // RemoteBackend is a Backend on another host, accessed over HTTP.
-type DistantPlace struct {
+type RemoteBackend struct {
 	client *http.Client
 	name   string
 }
 
 // NewRemoteBackend returns a backend that reaches the named node's handler through transport.
-func NewPlace(name string, transport http.RoundTripper) *DistantPlace {
-	return &DistantPlace{&http.Client{Transport: transport}, name}
+func NewRemoteBackend(name string, transport http.RoundTripper) *RemoteBackend {
+	return &RemoteBackend{&http.Client{Transport: transport}, name}
 }
 
-func (p *DistantPlace) String() string { return "node " + p.name }
+func (p *RemoteBackend) String() string { return "node " + p.name }
 
 // errorsByStatus maps HTTP status codes to the errors that they carry between the hosts.
-var failures = map[int]error{http.StatusNotFound: ErrNotFound, http.StatusInsufficientStorage: ErrFull, http.StatusBadGateway: ErrAway}
+var errorsByStatus = map[int]error{http.StatusNotFound: ErrNotFound, http.StatusInsufficientStorage: ErrFull, http.StatusBadGateway: ErrUnreachable}
 
 // do sends a request for a file or directory. The caller must close the returned body.
-func (p *DistantPlace) do(ctx context.Context, method, name string, query url.Values, body []byte) (io.ReadCloser, error) {
+func (p *RemoteBackend) do(ctx context.Context, method, name string, query url.Values, body []byte) (io.ReadCloser, error) {
 	to := url.URL{Scheme: "http", Host: "node", Path: "/" + name, RawQuery: query.Encode()}
 	request, err := http.NewRequestWithContext(ctx, method, to.String(), bytes.NewReader(body))
 	if err != nil {
@@ -42,41 +42,41 @@ func (p *DistantPlace) do(ctx context.Context, method, name string, query url.Va
 		err = io.ErrUnexpectedEOF
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s does not answer: %w", ErrAway, p, err)
+		return nil, fmt.Errorf("%w: %s does not answer: %w", ErrUnreachable, p, err)
 	}
 	if response.StatusCode == http.StatusOK {
 		return response.Body, nil
 	}
 	text, _ := io.ReadAll(io.LimitReader(response.Body, 4<<10))
 	response.Body.Close()
-	if known := failures[response.StatusCode]; known != nil {
+	if known := errorsByStatus[response.StatusCode]; known != nil {
 		return nil, fmt.Errorf("%w on %s: %s", known, p, strings.TrimSpace(string(text)))
 	}
 	return nil, fmt.Errorf("%s: %s: %s", p, response.Status, strings.TrimSpace(string(text)))
 }
 
 // Prepare does nothing, because the other host creates its own repository.
-func (p *DistantPlace) Prepare(context.Context, []string) error { return nil }
+func (p *RemoteBackend) Prepare(context.Context, []string) error { return nil }
 
 // Put implements Backend. It then sleeps for as long as the upload took, to leave bandwidth for
 // more urgent traffic between the hosts.
-func (p *DistantPlace) Put(ctx context.Context, name string, data []byte) error {
+func (p *RemoteBackend) Put(ctx context.Context, name string, data []byte) error {
 	began := time.Now()
 	answer, err := p.do(ctx, http.MethodPut, name, nil, data)
 	if err != nil {
 		return err
 	}
-	rest := time.NewTimer(time.Since(began))
-	defer rest.Stop()
+	pause := time.NewTimer(time.Since(began))
+	defer pause.Stop()
 	select {
-	case <-rest.C:
+	case <-pause.C:
 	case <-ctx.Done():
 	}
 	return answer.Close()
 }
 
 // Get implements Backend.
-func (p *DistantPlace) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+func (p *RemoteBackend) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	query := url.Values{"offset": {strconv.FormatInt(offset, 10)}, "length": {strconv.FormatInt(length, 10)}}
 	answer, err := p.do(ctx, http.MethodGet, name, query, nil)
 	if err != nil {
@@ -88,13 +88,13 @@ func (p *DistantPlace) Get(ctx context.Context, name string, offset, length int6
 		err = fmt.Errorf("%s answered with more than was asked for", p)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: read %s of %s: %w", ErrAway, name, p, err)
+		return nil, fmt.Errorf("%w: read %s of %s: %w", ErrUnreachable, name, p, err)
 	}
 	return data, nil
 }
 
 // List implements Backend.
-func (p *DistantPlace) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
+func (p *RemoteBackend) List(ctx context.Context, prefix string, each func(name string, size int64) error) error {
 	answer, err := p.do(ctx, http.MethodGet, prefix, url.Values{"list": {"true"}}, nil)
 	if err != nil {
 		return err
@@ -115,13 +115,13 @@ func (p *DistantPlace) List(ctx context.Context, prefix string, each func(name s
 		}
 	}
 	if !ended {
-		return fmt.Errorf("%w: the list of %s is incomplete (%v)", ErrAway, p, lines.Err())
+		return fmt.Errorf("%w: the list of %s is incomplete (%v)", ErrUnreachable, p, lines.Err())
 	}
 	return nil
 }
 
 // Remove implements Backend.
-func (p *DistantPlace) Remove(ctx context.Context, name string) error {
+func (p *RemoteBackend) Remove(ctx context.Context, name string) error {
 	answer, err := p.do(ctx, http.MethodDelete, name, nil, nil)
 	if err != nil {
 		return err

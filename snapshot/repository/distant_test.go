@@ -14,16 +14,16 @@ import (
 	"vmctl/store/seedtest"
 )
 
-var distantRandom = seedtest.New()
+var remoteRandom = seedtest.New()
 
 // testTransport sends all requests to a test server, and can simulate a network failure.
-type via struct {
+type testTransport struct {
 	server *httptest.Server
 	cut    atomic.Bool
 	sent   atomic.Int64
 }
 
-func (v *via) RoundTrip(r *http.Request) (*http.Response, error) {
+func (v *testTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if v.cut.Load() {
 		return nil, io.ErrUnexpectedEOF
 	}
@@ -36,29 +36,29 @@ func (v *via) RoundTrip(r *http.Request) (*http.Response, error) {
 // TestRemoteBackend writes to a repository both locally and over HTTP. Both sides must read
 // everything, existing blocks must not be sent again, and a network failure must be reported as
 // ErrUnreachable.
-func TestRepositoryElsewhere(t *testing.T) {
+func TestRemoteBackend(t *testing.T) {
 	ctx := t.Context()
 	here := &Directory{Path: t.TempDir()}
-	own, err := Init(ctx, here, Options{})
+	local, err := Init(ctx, here, Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := httptest.NewServer(Handler(here))
+	server := httptest.NewServer(NewBackendHandler(here))
 	defer server.Close()
-	way := &via{server: server}
-	away, err := Open(ctx, NewPlace("b", way), Options{})
+	transport := &testTransport{server: server}
+	remote, err := Open(ctx, NewRemoteBackend("b", transport), Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	content := make([]byte, 5<<20+17)
 	for i := range content {
-		content[i] = byte(distantRandom.IntN(256))
+		content[i] = byte(remoteRandom.IntN(256))
 	}
-	keep := func(in *Repository) Snapshot {
+	store := func(in *Repository) Snapshot {
 		t.Helper()
 		w, err := in.Begin(ctx, nil)
 		if err == nil {
-			err = w.Stream(ctx, "disk", int64(len(content)), BytesSource(content), nil)
+			err = w.AddStream(ctx, "disk", int64(len(content)), BytesSource(content), nil)
 		}
 		var made Snapshot
 		if err == nil {
@@ -69,15 +69,15 @@ func TestRepositoryElsewhere(t *testing.T) {
 		}
 		return made
 	}
-	first := keep(own)
-	before := way.sent.Load()
-	second := keep(away)
-	if sent := way.sent.Load() - before; sent > int64(len(content))/10 {
+	first := store(local)
+	before := transport.sent.Load()
+	second := store(remote)
+	if sent := transport.sent.Load() - before; sent > int64(len(content))/10 {
 		t.Errorf("%d bytes were sent that are there", sent)
 	}
 	content[0]++
-	third := keep(away)
-	for _, in := range []*Repository{own, away} {
+	third := store(remote)
+	for _, in := range []*Repository{local, remote} {
 		all, err := in.Snapshots(ctx)
 		if err != nil || len(all) != 3 {
 			t.Fatalf("there are %d snapshots: %v", len(all), err)
@@ -85,7 +85,7 @@ func TestRepositoryElsewhere(t *testing.T) {
 		if err := in.Remove(ctx, second.ID); err != nil && !errors.Is(err, ErrNotFound) {
 			t.Fatal(err)
 		}
-		keep(in)
+		store(in)
 		for _, id := range []string{first.ID, third.ID} {
 			stream, err := in.OpenStream(ctx, id, "disk")
 			if err != nil {
@@ -97,13 +97,13 @@ func TestRepositoryElsewhere(t *testing.T) {
 			}
 		}
 	}
-	if _, err := away.Get(ctx, "0123456789abcdef0123456789abcdef"); !errors.Is(err, ErrNotFound) {
+	if _, err := remote.Get(ctx, "0123456789abcdef0123456789abcdef"); !errors.Is(err, ErrNotFound) {
 		t.Errorf("what is not there: %v", err)
 	}
-	way.cut.Store(true)
-	bound, cancel := context.WithTimeout(ctx, 5*time.Second)
+	transport.cut.Store(true)
+	timeoutCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	if _, err := away.Snapshots(bound); !errors.Is(err, ErrAway) {
+	if _, err := remote.Snapshots(timeoutCtx); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("a host that does not answer: %v", err)
 	}
 	if err := here.Put(ctx, "../x", nil); err == nil {
@@ -112,15 +112,15 @@ func TestRepositoryElsewhere(t *testing.T) {
 }
 
 // hangupTransport simulates a host that closes the connection without a response.
-type hangsUp struct{}
+type hangupTransport struct{}
 
-func (hangsUp) RoundTrip(*http.Request) (*http.Response, error) { return nil, io.EOF }
+func (hangupTransport) RoundTrip(*http.Request) (*http.Response, error) { return nil, io.EOF }
 
 // TestHangupIsNotEOF checks that a closed connection is not reported as io.EOF, which a stream
 // reader would take for the end of the data and fill with zeroes.
-func TestHangUpIsNoEnd(t *testing.T) {
-	_, err := NewPlace("b", hangsUp{}).Get(t.Context(), "packs/0/0", 0, 1)
-	if !errors.Is(err, ErrAway) || errors.Is(err, io.EOF) {
+func TestHangupIsNotEOF(t *testing.T) {
+	_, err := NewRemoteBackend("b", hangupTransport{}).Get(t.Context(), "packs/0/0", 0, 1)
+	if !errors.Is(err, ErrUnreachable) || errors.Is(err, io.EOF) {
 		t.Errorf("it says %v", err)
 	}
 }

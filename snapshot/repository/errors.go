@@ -6,14 +6,14 @@ var (
 	// ErrUnreachable means that the backend cannot be reached, such as an unmounted disk or an
 	// unresponsive server. Stored data is unaffected. The CLI matches the error's text, which must
 	// not change.
-	ErrAway = errors.New("the place is away")
+	ErrUnreachable = errors.New("the place is away")
 	// ErrNotFound means that a file, snapshot or stream does not exist.
 	ErrNotFound = errors.New("not found")
 	// ErrExists means that the backend already holds a repository.
 	ErrExists = errors.New("there is a repository already")
 	// ErrWrongKey means that the key is wrong or missing, or was given for an unencrypted
 	// repository.
-	ErrKey = errors.New("wrong key")
+	ErrWrongKey = errors.New("wrong key")
 	// ErrDamaged means that a file differs from what was written.
 	ErrDamaged = errors.New("damaged")
 	// ErrMissing means that the repository lacks records or packs; see Audit.
@@ -24,7 +24,7 @@ var (
 	ErrBusy = errors.New("another prune is under way")
 	// ErrLockExpired means that a lock was not refreshed in time, so a prune may have removed data
 	// that its holder relies on.
-	ErrOverdue = errors.New("the writer was given up")
+	ErrLockExpired = errors.New("the writer was given up")
 )
 
 // RecordError identifies a snapshot in a listing whose record is unreadable.

@@ -19,13 +19,13 @@ type Extent struct{ Start, End int64 }
 type Extents []Extent
 
 // overlaps reports whether any byte of [start, end) is in e.
-func (e Extents) touch(start, end int64) bool {
+func (e Extents) overlaps(start, end int64) bool {
 	i := sort.Search(len(e), func(i int) bool { return e[i].End > start })
 	return i < len(e) && e[i].Start < end
 }
 
 // covers reports whether a single extent of e contains all of [start, end).
-func (e Extents) cover(start, end int64) bool {
+func (e Extents) covers(start, end int64) bool {
 	i := sort.Search(len(e), func(i int) bool { return e[i].End > start })
 	return i < len(e) && e[i].Start <= start && e[i].End >= end
 }
@@ -40,7 +40,7 @@ func (e Extents) add(start, end int64) Extents {
 }
 
 // Union returns the extents that are in e or in o.
-func (e Extents) Join(o Extents) Extents {
+func (e Extents) Union(o Extents) Extents {
 	all := slices.Concat(e, o)
 	slices.SortFunc(all, func(a, b Extent) int { return cmp.Compare(a.Start, b.Start) })
 	joined := Extents{}
@@ -91,18 +91,18 @@ func (f fileSource) Data(from int64) (run Extent, err error) {
 
 // BytesSource returns a Source that reads data.
 func BytesSource(data []byte) Source {
-	return wholeSource{bytes.NewReader(data), int64(len(data))}
+	return denseSource{bytes.NewReader(data), int64(len(data))}
 }
 
 // ReaderSource returns a Source of size bytes that reads r and reports no holes.
-func ReaderSource(r io.ReaderAt, size int64) Source { return wholeSource{r, size} }
+func ReaderSource(r io.ReaderAt, size int64) Source { return denseSource{r, size} }
 
-type wholeSource struct {
+type denseSource struct {
 	io.ReaderAt
 	size int64
 }
 
-func (w wholeSource) Data(from int64) (Extent, error) {
+func (w denseSource) Data(from int64) (Extent, error) {
 	if from >= w.size {
 		return Extent{}, io.EOF
 	}

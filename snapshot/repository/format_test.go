@@ -25,7 +25,7 @@ import (
 var update = flag.Bool("repository.update", false, "make the repositories in testdata anew: only before their format is released")
 
 // goldenDisk returns the disk stored in testdata, which spans two leaf nodes and is mostly holes.
-func keptDisk() []byte {
+func goldenDisk() []byte {
 	disk := make([]byte, 300*blockSize+1000)
 	for i, at := range []int{5 * blockSize, 7*blockSize + 99, 299 * blockSize, len(disk) - 500} {
 		copy(disk[at:], strings.Repeat(fmt.Sprintf("line %d of a guest\n", i), 20))
@@ -35,7 +35,7 @@ func keptDisk() []byte {
 
 // TestGoldenRepositories checks that repositories written by an earlier version can be read, both
 // by this package and by an independent reader that follows docs/repository.md.
-func TestKeptRepositories(t *testing.T) {
+func TestGoldenRepositories(t *testing.T) {
 	for name, key := range map[string]string{"plain": "", "sealed": "a key of 2026"} {
 		t.Run(name, func(t *testing.T) {
 			root := filepath.Join("testdata", name)
@@ -43,8 +43,8 @@ func TestKeptRepositories(t *testing.T) {
 				must(t, os.RemoveAll(root))
 				r := got(Init(t.Context(), &Directory{Path: root}, Options{Key: []byte(key)}))(t)
 				w := got(r.Begin(t.Context(), nil))(t)
-				must(t, w.Stream(t.Context(), "disk", int64(len(keptDisk())), BytesSource(keptDisk()), nil))
-				must(t, w.Blob("spec", []byte("name: web\n")))
+				must(t, w.AddStream(t.Context(), "disk", int64(len(goldenDisk())), BytesSource(goldenDisk()), nil))
+				must(t, w.AddBlob("spec", []byte("name: web\n")))
 				got(w.Commit(t.Context(), Description{Guest: "web", Name: "first", Time: time.Unix(1.8e9, 0).UTC()}))(t)
 				must(t, os.RemoveAll(filepath.Join(root, "work")))
 			}
@@ -53,23 +53,23 @@ func TestKeptRepositories(t *testing.T) {
 			if len(all) != 1 || all[0].Guest != "web" || all[0].Name != "first" || all[0].Time.Unix() != 1.8e9 {
 				t.Fatalf("there are %+v", all)
 			}
-			same(t, "the disk", content(t, r, all[0]), keptDisk())
-			same(t, "the spec", got(r.Blob(t.Context(), all[0].ID, "spec"))(t), []byte("name: web\n"))
-			h := &hand{t: t, root: root, key: key}
-			same(t, "the disk, read by hand", h.read("disk"), keptDisk())
+			checkEqual(t, "the disk", readDisk(t, r, all[0]), goldenDisk())
+			checkEqual(t, "the spec", got(r.Blob(t.Context(), all[0].ID, "spec"))(t), []byte("name: web\n"))
+			h := &referenceReader{t: t, root: root, key: key}
+			checkEqual(t, "the disk, read by hand", h.read("disk"), goldenDisk())
 		})
 	}
 }
 
 // referenceReader reads a repository without using any code of this package.
-type hand struct {
+type referenceReader struct {
 	t         *testing.T
 	root, key string
 	master    []byte
 	blocks    map[string][]byte // by hash
 }
 
-func (h *hand) read(part string) []byte {
+func (h *referenceReader) read(part string) []byte {
 	var header struct {
 		Version, Block int
 		ID             string
@@ -81,8 +81,8 @@ func (h *hand) read(part string) []byte {
 	}
 	must(h.t, json.Unmarshal(got(os.ReadFile(filepath.Join(h.root, "vmctl-repository")))(h.t), &header))
 	for _, k := range header.Keys {
-		bound := fmt.Appendf(nil, "vmctl repository %d %s %d", header.Version, header.ID, header.Block)
-		h.master = got(h.gcm(argon2.IDKey([]byte(h.key), k.Salt, k.Passes, k.Memory, k.Lanes, 32)).Open(nil, make([]byte, 12), k.Master, bound))(h.t)
+		additional := fmt.Appendf(nil, "vmctl repository %d %s %d", header.Version, header.ID, header.Block)
+		h.master = got(h.gcm(argon2.IDKey([]byte(h.key), k.Salt, k.Passes, k.Memory, k.Lanes, 32)).Open(nil, make([]byte, 12), k.Master, additional))(h.t)
 	}
 	h.blocks = map[string][]byte{}
 	for _, path := range got(filepath.Glob(filepath.Join(h.root, "packs/?/*")))(h.t) {
@@ -123,14 +123,14 @@ func (h *hand) read(part string) []byte {
 	return nil
 }
 
-func (h *hand) block(name []byte, length int) []byte {
+func (h *referenceReader) block(name []byte, length int) []byte {
 	if bytes.Equal(name, make([]byte, 24)) {
 		return make([]byte, length)
 	}
 	return h.blocks[string(name)]
 }
 
-func (h *hand) pack(path string) {
+func (h *referenceReader) pack(path string) {
 	data := got(os.ReadFile(path))(h.t)
 	end := len(data) - len("vmctlpk1") - 4
 	start := end - int(binary.BigEndian.Uint32(data[end:]))
@@ -156,7 +156,7 @@ func (h *hand) pack(path string) {
 	}
 }
 
-func (h *hand) open(path string, closed []byte, at int) []byte {
+func (h *referenceReader) open(path string, closed []byte, at int) []byte {
 	if h.master == nil {
 		content, sum := closed[:len(closed)-16], closed[len(closed)-16:]
 		if want := blake3.Sum256(content); !bytes.Equal(sum, want[:16]) {
@@ -169,6 +169,6 @@ func (h *hand) open(path string, closed []byte, at int) []byte {
 	return got(h.gcm(key).Open(nil, binary.BigEndian.AppendUint64(make([]byte, 4), uint64(at)), closed, nil))(h.t)
 }
 
-func (h *hand) gcm(key []byte) cipher.AEAD {
+func (h *referenceReader) gcm(key []byte) cipher.AEAD {
 	return got(cipher.NewGCM(got(aes.NewCipher(key))(h.t)))(h.t)
 }

@@ -14,10 +14,10 @@ type frameCache struct {
 	mu     sync.Mutex
 	frames map[frameID]*list.Element
 	order  list.List // of *cachedFrame, most recently used first
-	runs   map[packID]pace
+	runs   map[packID]readahead
 }
 
-type cached struct {
+type cachedFrame struct {
 	location
 	ready   chan struct{}
 	content []byte
@@ -26,34 +26,34 @@ type cached struct {
 
 // readahead tracks sequential reads of a pack. A sequential reader gets several frames per request,
 // so that it does not pay a remote backend's latency for each frame.
-type pace struct {
+type readahead struct {
 	next  int64 // offset after the last frames read
 	ahead int
 	run   int // content bytes read sequentially
 }
 
 const (
-	mostFrames = 32 // 1 MiB each
-	mostAhead  = 7
-	mostRuns   = 64
-	leastRun   = frameSize / 2 // a shorter run does not predict the next read
+	maxCachedFrames    = 32 // 1 MiB each
+	maxReadaheadFrames = 7
+	maxTrackedPacks    = 64
+	minSequentialRun   = frameSize / 2 // a shorter run does not predict the next read
 )
 
 // claim returns the cache entry of a frame. If the entry is new, ours is true and the caller must
 // read the frame.
-func (c *frameCache) claim(l location) (f *cached, ours bool) {
+func (c *frameCache) claim(l location) (f *cachedFrame, ours bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if element, known := c.frames[l.frameID]; known {
 		c.order.MoveToFront(element)
-		return element.Value.(*cached), false
+		return element.Value.(*cachedFrame), false
 	}
-	f = &cached{location: l, ready: make(chan struct{})}
+	f = &cachedFrame{location: l, ready: make(chan struct{})}
 	if c.frames == nil {
 		c.frames = map[frameID]*list.Element{}
 	}
 	c.frames[l.frameID] = c.order.PushFront(f)
-	for len(c.frames) > mostFrames {
+	for len(c.frames) > maxCachedFrames {
 		c.remove(c.order.Back())
 	}
 	return f, true
@@ -61,24 +61,24 @@ func (c *frameCache) claim(l location) (f *cached, ours bool) {
 
 // planReadahead returns how many frames to read ahead on a cache miss for l, and the length of the
 // sequential run including l.
-func (c *frameCache) ahead(l location) (next pace) {
+func (c *frameCache) planReadahead(l location) (next readahead) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	next.run = l.raw
 	if last, known := c.runs[l.pack]; known && last.next == l.frameID.at {
-		if next.run = min(next.run+last.run, leastRun); last.run >= leastRun {
-			next.ahead = min(2*last.ahead+1, mostAhead)
+		if next.run = min(next.run+last.run, minSequentialRun); last.run >= minSequentialRun {
+			next.ahead = min(2*last.ahead+1, maxReadaheadFrames)
 		}
 	}
 	return next
 }
 
 // recordRead records where the latest read of a pack ended.
-func (c *frameCache) read(last location, run pace) {
+func (c *frameCache) recordRead(last location, run readahead) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.runs == nil || len(c.runs) >= mostRuns {
-		c.runs = map[packID]pace{}
+	if c.runs == nil || len(c.runs) >= maxTrackedPacks {
+		c.runs = map[packID]readahead{}
 	}
 	run.next = last.frameID.at + int64(last.stored)
 	c.runs[last.pack] = run
@@ -86,7 +86,7 @@ func (c *frameCache) read(last location, run pace) {
 
 // complete sets the content or the error of a claimed frame and wakes its waiters. A failed frame
 // is evicted so that the next request tries again.
-func (c *frameCache) settle(f *cached, content []byte, err error) {
+func (c *frameCache) complete(f *cachedFrame, content []byte, err error) {
 	f.content, f.err = content, err
 	if err != nil {
 		c.mu.Lock()
@@ -101,11 +101,11 @@ func (c *frameCache) settle(f *cached, content []byte, err error) {
 // remove evicts a frame. The caller must hold c.mu.
 func (c *frameCache) remove(element *list.Element) {
 	c.order.Remove(element)
-	delete(c.frames, element.Value.(*cached).frameID)
+	delete(c.frames, element.Value.(*cachedFrame).frameID)
 }
 
 // DropCache empties the frame cache, so that subsequent block reads go to the backend.
-func (r *Repository) Reread() {
+func (r *Repository) DropCache() {
 	r.frames.mu.Lock()
 	defer r.frames.mu.Unlock()
 	clear(r.frames.frames)
@@ -117,7 +117,7 @@ func (r *Repository) frame(ctx context.Context, l location) ([]byte, error) {
 	for {
 		f, ours := r.frames.claim(l)
 		if ours {
-			r.read(ctx, f)
+			r.readFrames(ctx, f)
 		}
 		select {
 		case <-f.ready:
@@ -132,9 +132,9 @@ func (r *Repository) frame(ctx context.Context, l location) ([]byte, error) {
 }
 
 // readFrames reads a claimed frame and any following frames that readahead predicts.
-func (r *Repository) read(ctx context.Context, first *cached) {
-	claimed, length := []*cached{first}, int64(first.stored)
-	run := r.frames.ahead(first.location)
+func (r *Repository) readFrames(ctx context.Context, first *cachedFrame) {
+	claimed, length := []*cachedFrame{first}, int64(first.stored)
+	run := r.frames.planReadahead(first.location)
 	if run.ahead > 0 {
 		r.mu.RLock()
 		following := r.table.following(first.location, run.ahead)
@@ -147,42 +147,42 @@ func (r *Repository) read(ctx context.Context, first *cached) {
 			claimed, length = append(claimed, f), length+int64(l.stored)
 		}
 	}
-	r.frames.read(claimed[len(claimed)-1].location, run)
-	data, err := get(ctx, r.place, first.pack.file(), first.frameID.at, length)
+	r.frames.recordRead(claimed[len(claimed)-1].location, run)
+	data, err := readRange(ctx, r.backend, first.pack.file(), first.frameID.at, length)
 	var decoding sync.WaitGroup // takes no r.threads token: the caller may hold one
 	for _, f := range claimed {
 		part := data[:min(len(data), f.stored):min(len(data), f.stored)]
 		data = data[len(part):]
 		err := err
 		if len(claimed) > 1 && errors.Is(err, ErrDamaged) { // the bad sector may belong to another frame
-			part, err = get(ctx, r.place, f.pack.file(), f.frameID.at, int64(f.stored))
+			part, err = readRange(ctx, r.backend, f.pack.file(), f.frameID.at, int64(f.stored))
 		}
 		if err != nil {
-			r.frames.settle(f, nil, err)
+			r.frames.complete(f, nil, err)
 			continue
 		}
 		decoding.Go(func() {
-			content, err := r.openFrame(part, f.location)
-			r.frames.settle(f, content, err)
+			content, err := r.decodeFrame(part, f.location)
+			r.frames.complete(f, content, err)
 		})
 	}
 	decoding.Wait()
 }
 
 // decodeFrame verifies, decrypts and decompresses a frame. The result may reuse the memory of data.
-func (r *Repository) openFrame(data []byte, l location) ([]byte, error) {
-	f, err := r.box.file(l.pack.file())
+func (r *Repository) decodeFrame(data []byte, l location) ([]byte, error) {
+	f, err := r.envelope.file(l.pack.file())
 	if err != nil {
 		return nil, err
 	}
 	if len(data) != l.stored {
 		return nil, fmt.Errorf("%w: pack %s ends early", ErrDamaged, l.pack)
 	}
-	content, err := f.open(data, l.frameID.at)
+	content, err := f.unwrap(data, l.frameID.at)
 	if err != nil {
 		return nil, err
 	}
-	if l.packed {
+	if l.compressed {
 		if content, err = r.decoder.DecodeAll(content, make([]byte, 0, l.raw)); err != nil {
 			return nil, fmt.Errorf("%w: pack %s at %d: %w", ErrDamaged, l.pack, l.frameID.at, err)
 		}
@@ -198,14 +198,14 @@ func (r *Repository) openFrame(data []byte, l location) ([]byte, error) {
 // block.
 func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, error) {
 	var failed error
-	for again := range 3 {
+	for attempt := range 3 {
 		var err error
 		switch {
-		case again == 1:
-			err = r.load(ctx)
-		case again == 2 && failed == nil: // the block is in no index
-			err = r.search(ctx)
-		case again == 2:
+		case attempt == 1:
+			err = r.loadIndex(ctx)
+		case attempt == 2 && failed == nil: // the block is in no index
+			err = r.findUnindexedPacks(ctx)
+		case attempt == 2:
 			continue
 		}
 		if err != nil {
@@ -215,7 +215,7 @@ func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, err
 		copies := r.table.locate(h)
 		r.mu.RUnlock()
 		for _, l := range copies {
-			data, err := r.copyOf(ctx, h, l)
+			data, err := r.readCopy(ctx, h, l)
 			if err == nil && len(data) != length {
 				return nil, fmt.Errorf("%w: block %x has %d bytes, not %d", ErrDamaged, h[:4], len(data), length)
 			}
@@ -235,7 +235,7 @@ func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, err
 }
 
 // readCopy reads one copy of a block and verifies its hash.
-func (r *Repository) copyOf(ctx context.Context, h Hash, l location) ([]byte, error) {
+func (r *Repository) readCopy(ctx context.Context, h Hash, l location) ([]byte, error) {
 	content, err := r.frame(ctx, l)
 	if err != nil {
 		return nil, err

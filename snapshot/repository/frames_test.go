@@ -10,13 +10,13 @@ import (
 )
 
 // meteredBackend counts the requests for packs and the bytes that they return.
-type metered struct {
-	Place
+type meteredBackend struct {
+	Backend
 	bytes, gets atomic.Int64
 }
 
-func (m *metered) Get(ctx context.Context, name string, off, length int64) ([]byte, error) {
-	data, err := m.Place.Get(ctx, name, off, length)
+func (m *meteredBackend) Get(ctx context.Context, name string, off, length int64) ([]byte, error) {
+	data, err := m.Backend.Get(ctx, name, off, length)
 	if strings.HasPrefix(name, packsDir) {
 		m.bytes.Add(int64(len(data)))
 		m.gets.Add(1)
@@ -26,71 +26,71 @@ func (m *metered) Get(ctx context.Context, name string, off, length int64) ([]by
 
 // TestRandomAccessStream checks that a small read fetches little more than its own blocks, and that
 // sequential reads use readahead.
-func TestScattered(t *testing.T) {
+func TestRandomAccessStream(t *testing.T) {
 	r, directory := newRepository(t, Options{})
 	memory := noise(3, 8<<20)
-	s := keepScattered(t, r, memory)
-	place := &metered{Place: directory}
-	r.place = place
+	s := storeRandomAccess(t, r, memory)
+	backend := &meteredBackend{Backend: directory}
+	r.backend = backend
 	stream, part := got(r.OpenStream(t.Context(), s.ID, "disk"))(t), make([]byte, 4*blockSize)
 	got(stream.ReadAt(part, 3<<20))(t)
-	same(t, "a part", part, memory[3<<20:][:len(part)])
-	if n := place.bytes.Load(); n > 5*blockSize {
+	checkEqual(t, "a part", part, memory[3<<20:][:len(part)])
+	if n := backend.bytes.Load(); n > 5*blockSize {
 		t.Errorf("%d bytes were read for %d", n, len(part))
 	}
 	for at := 0; at < len(memory); at += blockSize {
 		got(stream.ReadAt(part[:blockSize], int64(at)))(t)
-		same(t, "a block", part[:blockSize], memory[at:][:blockSize])
+		checkEqual(t, "a block", part[:blockSize], memory[at:][:blockSize])
 	}
-	if n := place.gets.Load(); n > 64 {
+	if n := backend.gets.Load(); n > 64 {
 		t.Errorf("128 blocks were read in %d steps", n)
 	}
 }
 
-func keepScattered(t *testing.T, r *Repository, memory []byte) Snapshot {
+func storeRandomAccess(t *testing.T, r *Repository, memory []byte) Snapshot {
 	t.Helper()
 	w := got(r.Begin(t.Context(), nil))(t)
-	must(t, w.Scattered(t.Context(), "disk", int64(len(memory)), BytesSource(memory), nil))
+	must(t, w.AddRandomAccessStream(t.Context(), "disk", int64(len(memory)), BytesSource(memory), nil))
 	return got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
 }
 
 // TestRandomAccessStreamAfterPrune checks that blocks stay individually readable when a prune
 // rewrites their pack.
-func TestScatteredAfterPrune(t *testing.T) {
+func TestRandomAccessStreamAfterPrune(t *testing.T) {
 	r, directory := newRepository(t, Options{})
 	memory := noise(3, 8<<20)
-	first, second := keepScattered(t, r, memory), keepScattered(t, r, memory[:2<<20])
+	first, second := storeRandomAccess(t, r, memory), storeRandomAccess(t, r, memory[:2<<20])
 	must(t, r.Remove(t.Context(), first.ID))
 	if done := got(r.Prune(t.Context()))(t); done.Freed < 5<<20 {
 		t.Fatalf("no pack was made anew: %+v", done)
 	}
-	place := &metered{Place: directory}
-	r = got(Open(t.Context(), place, Options{}))(t) // start with an empty cache
+	backend := &meteredBackend{Backend: directory}
+	r = got(Open(t.Context(), backend, Options{}))(t) // start with an empty cache
 	part := make([]byte, blockSize)
 	got(got(r.OpenStream(t.Context(), second.ID, "disk"))(t).ReadAt(part, 1<<20))(t)
-	same(t, "a block", part, memory[1<<20:][:len(part)])
-	if n := place.bytes.Load(); n > 2*blockSize {
+	checkEqual(t, "a block", part, memory[1<<20:][:len(part)])
+	if n := backend.bytes.Load(); n > 2*blockSize {
 		t.Errorf("%d bytes were read for %d", n, len(part))
 	}
 }
 
 // TestDirectoryCountsTowardsPackSize checks that a pack is finished on time when its blocks
 // compress to less than their hashes, so that the directory dominates its size.
-func TestPackOfNearlyNothing(t *testing.T) {
+func TestDirectoryCountsTowardsPackSize(t *testing.T) {
 	const blocks = 512
 	r, directory := newRepository(t, Options{})
-	r.pack = 8 << 10
+	r.packTargetSize = 8 << 10
 	memory := make([]byte, blocks*blockSize)
 	for i := range blocks {
 		binary.BigEndian.PutUint16(memory[i*blockSize:], uint16(i+1))
 	}
-	keepScattered(t, r, memory)
+	storeRandomAccess(t, r, memory)
 	full, larger := 0, 0
 	must(t, directory.List(t.Context(), packsDir, func(_ string, size int64) error {
 		switch {
-		case size > int64(r.pack)*9/8:
+		case size > int64(r.packTargetSize)*9/8:
 			larger++
-		case size >= int64(r.pack):
+		case size >= int64(r.packTargetSize):
 			full++
 		}
 		return nil

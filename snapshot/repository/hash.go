@@ -17,7 +17,7 @@ const hashSize = 24
 // hole is the hash that stands for an all-zero block or subtree, which is never stored.
 var hole Hash
 
-var zeroes [maxBlock]byte
+var zeroes [maxBlockSize]byte
 
 // hashOf returns the hash of a block, or hole if the block is all zeroes.
 func hashOf(block []byte) (h Hash) {

@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	format      = "vmctl repository"
-	version     = 1
-	masterSize  = 32
-	mostHeader  = 64 << 10
-	mostSlots   = 64
-	headerFile  = "vmctl-repository" // written after its copy
-	headerSpare = "vmctl-repository.copy"
+	formatName     = "vmctl repository"
+	formatVersion  = 1
+	masterKeySize  = 32
+	maxHeaderSize  = 64 << 10
+	maxKeySlots    = 64
+	headerFile     = "vmctl-repository" // written after its copy
+	headerCopyFile = "vmctl-repository.copy"
 )
 
 // header describes a repository. The header is not secret, but its format, version, ID and block
@@ -32,11 +32,11 @@ type header struct {
 	ID      string    `json:"id"`
 	Block   int       `json:"block"` // block size in bytes
 	Made    time.Time `json:"made"`
-	Keys    []slot    `json:"keys,omitempty"` // empty without encryption
+	Keys    []keySlot `json:"keys,omitempty"` // empty without encryption
 }
 
 // keySlot holds the master key, encrypted with a key derived from the user's key.
-type slot struct {
+type keySlot struct {
 	Salt   []byte `json:"salt"`
 	Passes uint32 `json:"passes"` // Argon2id iterations
 	Memory uint32 `json:"memory"` // KiB
@@ -46,82 +46,82 @@ type slot struct {
 
 // defaultKDF holds the Argon2id parameters of new key slots, as RFC 9106 recommends for
 // memory-constrained hosts.
-var stretch = slot{Passes: 3, Memory: 64 << 10, Lanes: 4}
+var defaultKDF = keySlot{Passes: 3, Memory: 64 << 10, Lanes: 4}
 
-func (h header) bound() []byte {
+func (h header) additionalData() []byte {
 	return fmt.Appendf(nil, "%s %d %s %d", h.Format, h.Version, h.ID, h.Block)
 }
 
 // kdfMu serializes key derivations so that parallel requests do not multiply Argon2id's memory use.
-var stretching sync.Mutex
+var kdfMu sync.Mutex
 
-func (s slot) box(key []byte) (fileBox, error) {
-	stretching.Lock()
-	defer stretching.Unlock()
+func (s keySlot) deriveEnvelope(key []byte) (fileEnvelope, error) {
+	kdfMu.Lock()
+	defer kdfMu.Unlock()
 	aead, err := newAEAD(argon2.IDKey(key, s.Salt, s.Passes, s.Memory, s.Lanes, 32))
-	return fileBox{headerFile, aead}, err
+	return fileEnvelope{headerFile, aead}, err
 }
 
 // addKey adds a key slot that holds master, encrypted with key.
-func (h *header) lock(master, key []byte) error {
-	s := stretch
+func (h *header) addKey(master, key []byte) error {
+	s := defaultKDF
 	s.Salt = make([]byte, 16)
 	_, _ = rand.Read(s.Salt) // never fails
-	sealer, err := s.box(key)
+	sealer, err := s.deriveEnvelope(key)
 	if err != nil {
 		return err
 	}
-	s.Master = sealer.aead.Seal(nil, nonce(0), master, h.bound())
+	s.Master = sealer.aead.Seal(nil, nonce(0), master, h.additionalData())
 	h.Keys = append(h.Keys, s)
 	return nil
 }
 
 // masterKey decrypts and returns the master key, or nil for an unencrypted repository. The CLI
 // matches "no key was given" in the error, so that text must not change.
-func (h header) unlock(key []byte) ([]byte, error) {
+func (h header) masterKey(key []byte) ([]byte, error) {
 	switch {
 	case len(h.Keys) == 0 && len(key) == 0:
 		return nil, nil
 	case len(h.Keys) == 0:
-		return nil, fmt.Errorf("%w: the repository is not sealed, and a key was given: what is written there could be read by anyone", ErrKey)
+		return nil, fmt.Errorf("%w: the repository is not sealed, and a key was given: what is written there could be read by anyone", ErrWrongKey)
 	case len(key) == 0:
-		return nil, fmt.Errorf("%w: the repository is sealed, and no key was given", ErrKey)
+		return nil, fmt.Errorf("%w: the repository is sealed, and no key was given", ErrWrongKey)
 	}
 	for _, s := range h.Keys {
-		sealer, err := s.box(key)
+		sealer, err := s.deriveEnvelope(key)
 		if err != nil {
 			return nil, err
 		}
-		if master, err := sealer.aead.Open(nil, nonce(0), s.Master, h.bound()); err == nil {
+		if master, err := sealer.aead.Open(nil, nonce(0), s.Master, h.additionalData()); err == nil {
 			return master, nil
 		}
 	}
-	return nil, fmt.Errorf("%w: it is not the one that the repository was sealed by", ErrKey)
+	return nil, fmt.Errorf("%w: it is not the one that the repository was sealed by", ErrWrongKey)
 }
 
 func parseHeader(data []byte) (h header, err error) {
-	if len(data) > mostHeader {
+	if len(data) > maxHeaderSize {
 		return h, fmt.Errorf("%w: it is too long", ErrDamaged)
 	}
 	if err := json.Unmarshal(data, &h); err != nil {
 		return h, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	if h.Format == format && h.Version > version {
-		return h, fmt.Errorf("it has version %d, and this vmctl knows %d: use a newer one", h.Version, version)
+	if h.Format == formatName && h.Version > formatVersion {
+		return h, fmt.Errorf("it has version %d, and this vmctl knows %d: use a newer one", h.Version, formatVersion)
 	}
-	if h.Format != format || h.Version < 1 || h.Block < minBlock || h.Block > maxBlock || h.Block&(h.Block-1) != 0 || len(h.Keys) > mostSlots {
+	if h.Format != formatName || h.Version < 1 || h.Block < minBlockSize || h.Block > maxBlockSize || h.Block&(h.Block-1) != 0 || len(h.Keys) > maxKeySlots {
 		return h, fmt.Errorf("%w: it does not describe a repository", ErrDamaged)
 	}
 	for _, s := range h.Keys { // limit the KDF cost that a forged header can impose
-		if s.Passes < 1 || s.Passes > 64 || s.Memory > 1<<20 || s.Lanes < 1 || len(s.Salt) > 64 || len(s.Master) != masterSize+overhead {
+		if s.Passes < 1 || s.Passes > 64 || s.Memory > 1<<20 || s.Lanes < 1 || len(s.Salt) > 64 || len(s.Master) != masterKeySize+envelopeOverhead {
 			return h, fmt.Errorf("%w: its keys make no sense", ErrDamaged)
 		}
 	}
 	return h, nil
 }
 
-func headerIn(ctx context.Context, place Place, name string) (header, error) {
-	data, err := get(ctx, place, name, 0, mostHeader+1)
+func readHeaderFile(ctx context.Context, backend Backend, name string) (header, error) {
+	data, err := readRange(ctx, backend, name, 0, maxHeaderSize+1)
 	if err != nil {
 		return header{}, err
 	}
@@ -129,33 +129,33 @@ func headerIn(ctx context.Context, place Place, name string) (header, error) {
 }
 
 // readHeader returns the header, or its copy if only the copy is intact.
-func readHeader(ctx context.Context, place Place) (header, error) {
-	h, err := headerIn(ctx, place, headerFile)
-	if errors.Is(err, ErrDamaged) || errors.Is(err, ErrNotFound) && wasMade(ctx, place) {
-		if h, err := headerIn(ctx, place, headerSpare); err == nil {
+func readHeader(ctx context.Context, backend Backend) (header, error) {
+	h, err := readHeaderFile(ctx, backend, headerFile)
+	if errors.Is(err, ErrDamaged) || errors.Is(err, ErrNotFound) && wasInitialized(ctx, backend) {
+		if h, err := readHeaderFile(ctx, backend, headerCopyFile); err == nil {
 			return h, nil
 		}
 	}
 	if errors.Is(err, ErrNotFound) {
-		return header{}, fmt.Errorf("%w: %s has no repository; is the disk or share mounted? A new place has to be made ready first", ErrAway, place)
+		return header{}, fmt.Errorf("%w: %s has no repository; is the disk or share mounted? A new place has to be made ready first", ErrUnreachable, backend)
 	}
-	if err != nil && !errors.Is(err, ErrAway) {
-		err = fmt.Errorf("read %s of %s: %w", headerFile, place, err)
+	if err != nil && !errors.Is(err, ErrUnreachable) {
+		err = fmt.Errorf("read %s of %s: %w", headerFile, backend, err)
 	}
 	return h, err
 }
 
 // wasInitialized reports whether an Init has completed on the backend. An interrupted Init leaves a
 // header copy whose key nobody may have.
-func wasMade(ctx context.Context, place Place) bool {
+func wasInitialized(ctx context.Context, backend Backend) bool {
 	found := func(string, int64) error { return ErrExists }
-	return errors.Is(place.List(ctx, workDir, found), ErrExists) || errors.Is(place.List(ctx, snapshotsDir, found), ErrExists)
+	return errors.Is(backend.List(ctx, workDir, found), ErrExists) || errors.Is(backend.List(ctx, snapshotsDir, found), ErrExists)
 }
 
 // HeaderJSON returns the backend's current header as JSON. The result changes if the repository is
 // replaced or its keys change.
-func Header(ctx context.Context, place Place) ([]byte, error) {
-	h, err := readHeader(ctx, place)
+func HeaderJSON(ctx context.Context, backend Backend) ([]byte, error) {
+	h, err := readHeader(ctx, backend)
 	if err != nil {
 		return nil, err
 	}
@@ -163,23 +163,23 @@ func Header(ctx context.Context, place Place) ([]byte, error) {
 }
 
 // repairHeader rewrites the header and its copy if either is damaged or missing.
-func mendHeader(ctx context.Context, place Place) error {
-	h, err := readHeader(ctx, place)
-	for _, name := range []string{headerFile, headerSpare} {
-		if _, bad := headerIn(ctx, place, name); err == nil && (errors.Is(bad, ErrDamaged) || errors.Is(bad, ErrNotFound)) {
-			return h.put(ctx, place)
+func repairHeader(ctx context.Context, backend Backend) error {
+	h, err := readHeader(ctx, backend)
+	for _, name := range []string{headerFile, headerCopyFile} {
+		if _, bad := readHeaderFile(ctx, backend, name); err == nil && (errors.Is(bad, ErrDamaged) || errors.Is(bad, ErrNotFound)) {
+			return h.put(ctx, backend)
 		}
 	}
 	return err
 }
 
-func (h header) put(ctx context.Context, place Place) error {
+func (h header) put(ctx context.Context, backend Backend) error {
 	data, err := json.MarshalIndent(h, "", "  ")
 	if err != nil {
 		return err
 	}
-	for _, name := range []string{headerSpare, headerFile} {
-		if err := place.Put(ctx, name, append(data, '\n')); err != nil {
+	for _, name := range []string{headerCopyFile, headerFile} {
+		if err := backend.Put(ctx, name, append(data, '\n')); err != nil {
 			return err
 		}
 	}
@@ -188,23 +188,23 @@ func (h header) put(ctx context.Context, place Place) error {
 
 // ChangeKey replaces the key that opens a repository. Data is not re-encrypted: anyone with the old
 // key and an old copy of the file vmctl-repository can still read it.
-func ChangeKey(ctx context.Context, place Place, old, key []byte) error {
-	h, err := readHeader(ctx, place)
+func ChangeKey(ctx context.Context, backend Backend, old, key []byte) error {
+	h, err := readHeader(ctx, backend)
 	if err != nil {
 		return err
 	}
-	master, err := h.unlock(trimKey(old))
+	master, err := h.masterKey(trimKey(old))
 	if err != nil {
-		return fmt.Errorf("change the key of %s: %w", place, err)
+		return fmt.Errorf("change the key of %s: %w", backend, err)
 	}
 	if key = trimKey(key); master == nil || len(key) == 0 {
-		return fmt.Errorf("change the key of %s: %w: a repository is sealed from its beginning or never", place, ErrKey)
+		return fmt.Errorf("change the key of %s: %w: a repository is sealed from its beginning or never", backend, ErrWrongKey)
 	}
 	h.Keys = nil
-	if err := h.lock(master, key); err != nil {
+	if err := h.addKey(master, key); err != nil {
 		return err
 	}
-	return h.put(ctx, place)
+	return h.put(ctx, backend)
 }
 
 // NewKey returns a random key as text.

@@ -12,7 +12,7 @@ func (s *Stream) Holes() (Extents, error) {
 // holes appends the holes under one node to found.
 func (s *Stream) holes(found Extents, level int, index int64) (Extents, error) {
 	t := s.tree
-	h, err := t.name(s.ctx, level, index)
+	h, err := t.hashAt(s.ctx, level, index)
 	if err != nil {
 		return nil, err
 	}
@@ -20,7 +20,7 @@ func (s *Stream) holes(found Extents, level int, index int64) (Extents, error) {
 		width := span(level) * int64(t.block)
 		return found.add(index*width, min((index+1)*width, t.size)), nil
 	}
-	for child := index * fan; level > 1 && child < min((index+1)*fan, t.levels[level-1]); child++ {
+	for child := index * fanout; level > 1 && child < min((index+1)*fanout, t.levels[level-1]); child++ {
 		if found, err = s.holes(found, level-1, child); err != nil {
 			return nil, err
 		}

@@ -38,7 +38,7 @@ func (d sparseDisk) Data(from int64) (Extent, error) {
 }
 
 // hashes returns the hashes of the blocks that are not holes.
-func (d sparseDisk) names() map[int64]Hash {
+func (d sparseDisk) hashes() map[int64]Hash {
 	names := map[int64]Hash{}
 	for i, data := range d.blocks {
 		if length := min(d.block, d.size-i*d.block); length > 0 && hashOf(data[:length]) != hole {
@@ -49,14 +49,14 @@ func (d sparseDisk) names() map[int64]Hash {
 }
 
 // naiveRoot builds the tree block by block, as docs/repository.md describes it.
-func (d sparseDisk) plainRoot() Hash {
+func (d sparseDisk) naiveRoot() Hash {
 	list := make([]byte, (d.size+d.block-1)/d.block*hashSize)
-	for i, name := range d.names() {
+	for i, name := range d.hashes() {
 		copy(list[i*hashSize:], name[:])
 	}
 	for {
 		var above []byte
-		for node := range slices.Chunk(list, fan*hashSize) {
+		for node := range slices.Chunk(list, fanout*hashSize) {
 			name := hashOf(node)
 			above = append(above, name[:]...)
 		}
@@ -78,7 +78,7 @@ func (r *recorder) record(off, length int64, data []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.calls++
-	r.touched = r.touched.Join(Extents{{off, off + length}})
+	r.touched = r.touched.Union(Extents{{off, off + length}})
 	if data != nil {
 		r.written[off] = bytes.Clone(data)
 	}
@@ -89,7 +89,7 @@ func (r *recorder) WriteAt(p []byte, off int64) (int, error) {
 	return len(p), nil
 }
 func (r *recorder) Punch(off, length int64) error         { r.record(off, length, nil); return nil }
-func (r *recorder) Has(int64, int64) (bool, error)        { return false, nil }
+func (r *recorder) HasData(int64, int64) (bool, error)    { return false, nil }
 func (r *recorder) ReadAt(p []byte, _ int64) (int, error) { clear(p); return len(p), nil }
 
 // check fails unless exactly the disk's content was written and the rest was punched.
@@ -101,18 +101,18 @@ func (r *recorder) check(t *testing.T, d sparseDisk) {
 			names[off/d.block], off = hashOf(block), off+d.block
 		}
 	}
-	if !maps.Equal(names, d.names()) || !slices.Equal(r.touched, Extents{{0, d.size}}) {
-		t.Fatalf("%d blocks were written, want %d; %v of %d bytes were written or punched", len(names), len(d.names()), r.touched, d.size)
+	if !maps.Equal(names, d.hashes()) || !slices.Equal(r.touched, Extents{{0, d.size}}) {
+		t.Fatalf("%d blocks were written, want %d; %v of %d bytes were written or punched", len(names), len(d.hashes()), r.touched, d.size)
 	}
 }
 
 // storeDisk stores a disk and opens it again. If distrustParent is set, the writer does not assume
 // that the parent's blocks exist.
-func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d Source, changed Extents, careful bool) (*Snapshot, *Stream) {
+func storeDisk(t *testing.T, r *Repository, parent *Snapshot, size int64, d Source, changed Extents, distrustParent bool) (*Snapshot, *Stream) {
 	t.Helper()
 	w := got(r.Begin(t.Context(), parent))(t)
-	w.careful = careful
-	must(t, w.Stream(t.Context(), "disk", size, d, changed))
+	w.distrustParent = distrustParent
+	must(t, w.AddStream(t.Context(), "disk", size, d, changed))
 	s := got(w.Commit(t.Context(), Description{}))(t)
 	return &s, got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 }
@@ -135,36 +135,36 @@ func mutate(random *rand.Rand, old sparseDisk) (sparseDisk, Extents) {
 		a, b := nearBoundary(random, count), nearBoundary(random, count)
 		first, end := min(a, b), max(a, b)+1
 		maps.DeleteFunc(d.blocks, func(i int64, _ []byte) bool { return first <= i && i < end })
-		changed = changed.Join(Extents{{first * d.block, end * d.block}})
+		changed = changed.Union(Extents{{first * d.block, end * d.block}})
 	}
 	for range random.IntN(5) {
 		i := nearBoundary(random, count)
 		d.blocks[i] = make([]byte, d.block) // allocated, and possibly all zeroes
 		copy(d.blocks[i], noise(random.Uint64(), random.IntN(3)*8))
-		changed = changed.Join(Extents{{i * d.block, (i + 1) * d.block}})
+		changed = changed.Union(Extents{{i * d.block, (i + 1) * d.block}})
 	}
 	return d, changed
 }
 
 // naiveChanged compares two disks block by block.
-func plainChanged(a, b sparseDisk) (changed Extents) {
-	one, two, shorter := a.names(), b.names(), min(a.size, b.size)
+func naiveChanged(a, b sparseDisk) (changed Extents) {
+	one, two, shorter := a.hashes(), b.hashes(), min(a.size, b.size)
 	for i := int64(0); i*a.block < shorter; i++ {
 		if one[i] != two[i] {
 			changed = changed.add(i*a.block, min((i+1)*a.block, shorter))
 		}
 	}
 	if a.size != b.size {
-		changed = changed.Join(Extents{{shorter / a.block * a.block, max(a.size, b.size)}})
+		changed = changed.Union(Extents{{shorter / a.block * a.block, max(a.size, b.size)}})
 	}
 	return changed
 }
 
 // naiveHoles finds the holes by examining every leaf node.
-func plainHoles(d sparseDisk) (holes Extents) {
-	used, width := map[int64]bool{}, fan*d.block
-	for i := range d.names() {
-		used[i/fan] = true
+func naiveHoles(d sparseDisk) (holes Extents) {
+	used, width := map[int64]bool{}, fanout*d.block
+	for i := range d.hashes() {
+		used[i/fanout] = true
 	}
 	for i := int64(0); i*width < d.size; i++ {
 		if !used[i] {
@@ -176,7 +176,7 @@ func plainHoles(d sparseDisk) (holes Extents) {
 
 // TestSkippingMatchesNaiveConstruction checks on random histories of sparse disks that skipping
 // subtrees yields the same roots, differences and holes as visiting every block.
-func TestSkippingMatchesPlainConstruction(t *testing.T) {
+func TestSkippingMatchesNaiveConstruction(t *testing.T) {
 	t.Parallel()
 	random := seedtest.New()
 	r, _ := newRepository(t, Options{})
@@ -190,23 +190,23 @@ func TestSkippingMatchesPlainConstruction(t *testing.T) {
 		if parent != nil && d.size == old.size && random.IntN(2) == 0 {
 			// Like a partial copy of memory, this source has only the blocks that have changed.
 			source.blocks = maps.Clone(d.blocks)
-			maps.DeleteFunc(source.blocks, func(i int64, _ []byte) bool { return !changed.touch(i*d.block, (i+1)*d.block) })
+			maps.DeleteFunc(source.blocks, func(i int64, _ []byte) bool { return !changed.overlaps(i*d.block, (i+1)*d.block) })
 		} else if random.IntN(5) == 0 {
 			changed = nil
 		}
 		s, stream := storeDisk(t, r, parent, d.size, source, changed, random.IntN(4) == 0)
 		_, copied := storeDisk(t, other, nil, d.size, stream, nil, false)
-		if want := d.plainRoot(); stream.tree.root != want || copied.tree.root != want {
+		if want := d.naiveRoot(); stream.tree.root != want || copied.tree.root != want {
 			t.Fatalf("round %d: the root is %x and its copy's %x, want %x", round, stream.tree.root, copied.tree.root, want)
 		}
 		to := &recorder{written: map[int64][]byte{}}
 		must(t, copied.WriteTo(to, nil))
 		to.check(t, d)
-		if have, want := got(stream.Holes())(t), plainHoles(d); !slices.Equal(have, want) {
+		if have, want := got(stream.Holes())(t), naiveHoles(d); !slices.Equal(have, want) {
 			t.Fatalf("round %d: the holes are %v, want %v", round, have, want)
 		}
 		if previous != nil {
-			if have, want := got(stream.Changed(previous))(t), plainChanged(d, old); !slices.Equal(have, want) {
+			if have, want := got(stream.Changed(previous))(t), naiveChanged(d, old); !slices.Equal(have, want) {
 				t.Fatalf("round %d: %v have changed, want %v", round, have, want)
 			}
 		}
@@ -221,8 +221,8 @@ func TestHolesCostNothing(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})
 	other, _ := newRepository(t, Options{})
-	d := sparseDisk{mostStream, blockSize, map[int64][]byte{}}
-	for _, i := range []int64{0, 1<<33 + 77, mostStream/blockSize - 1} {
+	d := sparseDisk{maxStreamSize, blockSize, map[int64][]byte{}}
+	for _, i := range []int64{0, 1<<33 + 77, maxStreamSize/blockSize - 1} {
 		d.blocks[i] = noise(uint64(i), blockSize)
 	}
 	first, before := storeDisk(t, r, nil, d.size, d, nil, false)
@@ -245,7 +245,7 @@ func TestHolesCostNothing(t *testing.T) {
 	}
 	for _, write := range []func(*recorder) error{
 		func(to *recorder) error { return stream.WriteTo(to, nil) },
-		func(to *recorder) error { return stream.Renew(to, nil) },
+		func(to *recorder) error { return stream.SyncTo(to, nil) },
 	} {
 		to := &recorder{written: map[int64][]byte{}}
 		must(t, write(to))
@@ -267,7 +267,7 @@ func TestUnchangedSubtreeIsNotVisited(t *testing.T) {
 	_, old := storeDisk(t, r, nil, d.size, d, nil, false)
 	w := got(r.Begin(t.Context(), nil))(t)
 	defer func() { must(t, w.Abort()) }()
-	c := &cutter{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: Extents{}, old: old.tree, tree: newBuilder(d.size, blockSize, nil)}
+	c := &chunker{w: w, ctx: t.Context(), block: blockSize, size: d.size, changed: Extents{}, parentTree: old.tree, tree: newTreeBuilder(d.size, blockSize, nil)}
 	must(t, c.subtree(len(old.tree.levels)-1, 0))
 	if root := got(c.tree.root())(t); root != old.tree.root || len(old.tree.nodes) != 0 {
 		t.Errorf("the root is %x, want %x; %d nodes were visited", root, old.tree.root, len(old.tree.nodes))

@@ -31,15 +31,15 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 			for _, below := range []string{packsDir, indexDir, snapshotsDir} {
 				t.Run(key+" "+way+" "+below, func(t *testing.T) {
 					options := Options{Key: []byte(key)}
-					r, place := newRepository(t, options)
-					s := keep(t, r, nil, disk, nil)
+					r, backend := newRepository(t, options)
+					s := storeSnapshot(t, r, nil, disk, nil)
 					other, _ := newRepository(t, Options{}) // a second repository with the same blocks
-					keep(t, other, nil, disk, nil)
-					path := files(t, place, below)[0]
+					storeSnapshot(t, other, nil, disk, nil)
+					path := files(t, backend, below)[0]
 					data := got(os.ReadFile(path))(t)
 					must(t, os.WriteFile(path, damage(data), 0o600))
 
-					r = got(Open(t.Context(), place, options))(t)
+					r = got(Open(t.Context(), backend, options))(t)
 					stream, err := r.OpenStream(t.Context(), s.ID, "disk")
 					if err == nil {
 						var read []byte
@@ -54,9 +54,9 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 					if below == indexDir && err != nil {
 						t.Errorf("the packs are there, and: %v", err)
 					}
-					r.place = readOnly{place}
+					r.backend = readOnly{backend}
 					seen := got(r.Check(t.Context(), true, other))(t)
-					r = got(Open(t.Context(), place, options))(t)
+					r = got(Open(t.Context(), backend, options))(t)
 					found := got(r.Check(t.Context(), true, other))(t)
 					t.Logf("%v: %+v", err, found)
 					if !seen.ReadOnly || (seen.Damaged > 0) != (found.Damaged > 0) || seen.Healed > 0 || (len(seen.Broken) > 0) != (err != nil) {
@@ -76,10 +76,10 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 					if err != nil && found.Damaged == 0 || found.Healed != found.Damaged || len(found.Broken) > 0 {
 						t.Errorf("a check finds %+v", found)
 					}
-					fresh := got(Open(t.Context(), place, options))(t)
-					same(t, "healed", content(t, fresh, s), disk)
+					fresh := got(Open(t.Context(), backend, options))(t)
+					checkEqual(t, "healed", readDisk(t, fresh, s), disk)
 					got(fresh.Prune(t.Context()))(t)
-					same(t, "healed and pruned", content(t, fresh, s), disk)
+					checkEqual(t, "healed and pruned", readDisk(t, fresh, s), disk)
 					if found := got(fresh.Check(t.Context(), true))(t); found.Damaged > 0 || len(found.Broken) > 0 {
 						t.Errorf("after all a check finds %+v", found)
 					}
@@ -93,10 +93,10 @@ func TestDamageIsFoundAndHealed(t *testing.T) {
 // still has them.
 func TestNextSnapshotHeals(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
-	s := keep(t, r, nil, disk, nil)
-	path := files(t, place, packsDir)[0]
+	s := storeSnapshot(t, r, nil, disk, nil)
+	path := files(t, backend, packsDir)[0]
 	data := got(os.ReadFile(path))(t)
 	data[len(data)/2] ^= 1
 	must(t, os.WriteFile(path, data, 0o600))
@@ -107,33 +107,33 @@ func TestNextSnapshotHeals(t *testing.T) {
 	for range 2 { // the pack stays while any of its blocks is referenced
 		got(r.Prune(t.Context()))(t)
 	}
-	keep(t, r, &s, disk, Extents{}) // nothing has changed, but the damaged blocks are read again
-	fresh := got(Open(t.Context(), place, Options{}))(t)
-	same(t, "the first", content(t, fresh, s), disk)
+	storeSnapshot(t, r, &s, disk, Extents{}) // nothing has changed, but the damaged blocks are read again
+	fresh := got(Open(t.Context(), backend, Options{}))(t)
+	checkEqual(t, "the first", readDisk(t, fresh, s), disk)
 }
 
 // TestFullDisk fills a 20 MiB file system and checks that removing snapshots and pruning frees the
 // space.
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	const size = 20 << 20
-	place.Files.Watch = func(c durable.Change) error {
+	backend.Files.Watch = func(c durable.Change) error {
 		if c.Kind != durable.Write && c.Kind != durable.Create {
 			return nil
 		}
-		if used(t, place.Path)+int64(len(c.Data)) > size {
+		if diskUsage(t, backend.Path)+int64(len(c.Data)) > size {
 			return syscall.ENOSPC
 		}
 		return nil
 	}
 	disk := noise(0, 4<<20)
-	all := []Snapshot{keep(t, r, nil, disk, nil)}
+	all := []Snapshot{storeSnapshot(t, r, nil, disk, nil)}
 	fill := func() {
 		for i := uint64(1); ; i++ {
 			w, err := r.Begin(t.Context(), nil)
 			if err == nil {
-				if err = w.Stream(t.Context(), "disk", 3<<20, BytesSource(noise(i, 3<<20)), nil); err == nil {
+				if err = w.AddStream(t.Context(), "disk", 3<<20, BytesSource(noise(i, 3<<20)), nil); err == nil {
 					var s Snapshot
 					if s, err = w.Commit(t.Context(), Description{}); err == nil {
 						all = append(all, s)
@@ -149,15 +149,15 @@ func TestFullDisk(t *testing.T) {
 		}
 	}
 	fill()
-	if packs := len(files(t, place, packsDir)); packs != len(all) {
+	if packs := len(files(t, backend, packsDir)); packs != len(all) {
 		t.Errorf("%d snapshots have %d packs: one that was given up has left some", len(all), packs)
 	}
 	// Another program uses up the remaining space.
-	must(t, os.WriteFile(filepath.Join(place.Path, "other"), make([]byte, size-used(t, place.Path)), 0o600))
+	must(t, os.WriteFile(filepath.Join(backend.Path, "other"), make([]byte, size-diskUsage(t, backend.Path)), 0o600))
 	if len(all) < 3 || len(got(r.Snapshots(t.Context()))(t)) != len(all) {
 		t.Fatalf("there are not %d", len(all))
 	}
-	same(t, "the first", content(t, r, all[0]), disk)
+	checkEqual(t, "the first", readDisk(t, r, all[0]), disk)
 	must(t, r.Remove(t.Context(), all[1].ID))
 	must(t, r.Remove(t.Context(), all[2].ID))
 	if done := got(r.Prune(t.Context()))(t); done.Freed < 6<<20 {
@@ -168,5 +168,5 @@ func TestFullDisk(t *testing.T) {
 	if len(all) == before {
 		t.Error("the room is not used")
 	}
-	same(t, "the first", content(t, r, all[0]), disk)
+	checkEqual(t, "the first", readDisk(t, r, all[0]), disk)
 }

@@ -17,10 +17,10 @@ import (
 )
 
 // files returns the paths of a backend's files below a directory.
-func files(t testing.TB, place *Directory, below string) (paths []string) {
+func files(t testing.TB, backend *Directory, below string) (paths []string) {
 	t.Helper()
-	must(t, place.List(t.Context(), below, func(name string, _ int64) error {
-		paths = append(paths, filepath.Join(place.Path, name))
+	must(t, backend.List(t.Context(), below, func(name string, _ int64) error {
+		paths = append(paths, filepath.Join(backend.Path, name))
 		return nil
 	}))
 	return paths
@@ -34,44 +34,44 @@ func (readOnly) Remove(context.Context, string) error      { return syscall.EROF
 
 // TestBackendIsUnmounted checks that all operations fail with ErrUnreachable while a disk is
 // unmounted, and that nothing is written into the mount point.
-func TestPlaceIsPulledAway(t *testing.T) {
+func TestBackendIsUnmounted(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
-	s := keep(t, r, nil, disk, nil)
+	s := storeSnapshot(t, r, nil, disk, nil)
 	w := got(r.Begin(t.Context(), &s))(t)
-	must(t, w.Stream(t.Context(), "disk", 4<<20, BytesSource(noise(2, 4<<20)), nil))
-	must(t, os.Rename(place.Path, place.Path+".away"))
-	must(t, os.Mkdir(place.Path, 0o700)) // the mount point
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrAway) {
+	must(t, w.AddStream(t.Context(), "disk", 4<<20, BytesSource(noise(2, 4<<20)), nil))
+	must(t, os.Rename(backend.Path, backend.Path+".away"))
+	must(t, os.Mkdir(backend.Path, 0o700)) // the mount point
+	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("commit: %v", err)
 	}
 	_ = w.Abort()
-	if _, err := r.Begin(t.Context(), nil); !errors.Is(err, ErrAway) {
+	if _, err := r.Begin(t.Context(), nil); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("begin: %v", err)
 	}
-	if _, err := r.Snapshots(t.Context()); !errors.Is(err, ErrAway) {
+	if _, err := r.Snapshots(t.Context()); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("list: %v", err)
 	}
-	if _, err := Open(t.Context(), place, Options{}); !errors.Is(err, ErrAway) {
+	if _, err := Open(t.Context(), backend, Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("open: %v", err)
 	}
-	if left := got(os.ReadDir(place.Path))(t); len(left) > 0 {
+	if left := got(os.ReadDir(backend.Path))(t); len(left) > 0 {
 		t.Errorf("written into the mount point: %v", left)
 	}
-	must(t, os.Remove(place.Path))
-	must(t, os.Rename(place.Path+".away", place.Path))
-	same(t, "when it is back", content(t, r, s), disk)
-	keep(t, r, &s, disk, Extents{})
+	must(t, os.Remove(backend.Path))
+	must(t, os.Rename(backend.Path+".away", backend.Path))
+	checkEqual(t, "when it is back", readDisk(t, r, s), disk)
+	storeSnapshot(t, r, &s, disk, Extents{})
 }
 
-func TestRoomIsLeftForOthers(t *testing.T) {
+func TestDirectoryLeavesReserve(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
-	s := keep(t, r, nil, noise(1, 1<<20), nil)
-	place.Spare = 1 << 60
+	r, backend := newRepository(t, Options{})
+	s := storeSnapshot(t, r, nil, noise(1, 1<<20), nil)
+	backend.Spare = 1 << 60
 	w := got(r.Begin(t.Context(), &s))(t)
-	must(t, w.Stream(t.Context(), "disk", 1<<20, BytesSource(noise(2, 1<<20)), nil))
+	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(2, 1<<20)), nil))
 	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrFull) {
 		t.Errorf("commit: %v", err)
 	}
@@ -82,7 +82,7 @@ func TestRoomIsLeftForOthers(t *testing.T) {
 	}
 }
 
-func used(t testing.TB, dir string) (sum int64) {
+func diskUsage(t testing.TB, dir string) (sum int64) {
 	t.Helper()
 	must(t, filepath.WalkDir(dir, func(path string, _ os.DirEntry, _ error) error {
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
@@ -93,21 +93,21 @@ func used(t testing.TB, dir string) (sum int64) {
 	return sum
 }
 
-func TestNamesThatLeadOut(t *testing.T) {
+func TestPathTraversalIsRejected(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	for _, name := range []string{"../x", "/etc/x", "packs/../../x", ""} {
-		if err := place.Put(t.Context(), name, nil); err == nil {
+		if err := backend.Put(t.Context(), name, nil); err == nil {
 			t.Errorf("%q was put", name)
 		}
-		if _, err := place.Get(t.Context(), name, 0, 1); err == nil {
+		if _, err := backend.Get(t.Context(), name, 0, 1); err == nil {
 			t.Errorf("%q was read", name)
 		}
 	}
 	w := got(r.Begin(t.Context(), nil))(t)
 	defer w.Abort()
 	for _, name := range []string{"", ".", "..", "a/b", "a\\b", "a\nb", strings.Repeat("a", 200)} {
-		if err := w.Blob(name, nil); err == nil {
+		if err := w.AddBlob(name, nil); err == nil {
 			t.Errorf("a part has the name %q", name)
 		}
 		data := got(json.Marshal(Snapshot{Parts: []Part{{Name: name}}}))(t)
@@ -123,20 +123,20 @@ func TestNamesThatLeadOut(t *testing.T) {
 }
 
 func FuzzDirectory(f *testing.F) {
-	good := appendFrame(nil, frame{stored: 100, packed: true, blocks: []block{{Hash{1}, 4096}, {Hash{2}, 10}}})
+	good := appendFrame(nil, frame{stored: 100, compressed: true, blocks: []block{{Hash{1}, 4096}, {Hash{2}, 10}}})
 	f.Add(good)
 	f.Add(good[:len(good)-1])
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 1, 1})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		type indexTable = table
 		table := &indexTable{}
-		if table.add(indexed{packID{1}, 1 << 20, data}, "", true) != nil {
+		if table.add(indexEntry{packID{1}, 1 << 20, data}, "", true) != nil {
 			if len(table.blocks) > 0 || len(table.packs) > 0 {
 				t.Error("something is left of a bad one")
 			}
 			return
 		}
-		again := table.indexed(0)
+		again := table.indexEntry(0)
 		other := new(indexTable)
 		must(t, other.add(again, "", true))
 		if len(other.blocks) != len(table.blocks) {
@@ -151,7 +151,7 @@ func FuzzDirectory(f *testing.F) {
 }
 
 func FuzzIndex(f *testing.F) {
-	f.Add(appendIndexed(nil, indexed{packID{1}, 1000, []byte("directory")}))
+	f.Add(appendIndexEntry(nil, indexEntry{packID{1}, 1000, []byte("directory")}))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		packs, err := parseIndex(data)
 		if err != nil {
@@ -159,7 +159,7 @@ func FuzzIndex(f *testing.F) {
 		}
 		var again []byte
 		for _, p := range packs {
-			again = appendIndexed(again, p)
+			again = appendIndexEntry(again, p)
 		}
 		if len(again) > len(data) {
 			t.Errorf("%d bytes have become %d", len(data), len(again))
@@ -172,7 +172,7 @@ func FuzzRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		s, err := parseRecord(newID(), data)
 		for _, p := range s.Parts {
-			if err == nil && (!goodName(p.Name) || p.Size < 0) {
+			if err == nil && (!isValidPartName(p.Name) || p.Size < 0) {
 				t.Errorf("a part is %+v", p)
 			}
 		}
@@ -182,7 +182,7 @@ func FuzzRecord(f *testing.F) {
 func FuzzHeader(f *testing.F) {
 	f.Add([]byte(`{"format":"vmctl repository","version":1,"block":65536}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if h, err := parseHeader(data); err == nil && (h.Block < minBlock || h.Block > maxBlock) {
+		if h, err := parseHeader(data); err == nil && (h.Block < minBlockSize || h.Block > maxBlockSize) {
 			t.Errorf("the header is %+v", h)
 		}
 	})
@@ -190,24 +190,24 @@ func FuzzHeader(f *testing.F) {
 
 // FuzzCorruptFile checks that corrupting any file of a small repository never makes a read return
 // wrong data.
-func FuzzPlace(f *testing.F) {
-	r, place := newRepository(f, Options{})
+func FuzzCorruptFile(f *testing.F) {
+	r, backend := newRepository(f, Options{})
 	disk := noise(1, 3*blockSize)
-	s := keep(f, r, nil, disk, nil)
+	s := storeSnapshot(f, r, nil, disk, nil)
 	for i := range 4 {
 		f.Add(uint8(i), []byte("x"), uint16(3))
 	}
-	start := place.Path
+	start := backend.Path
 	f.Fuzz(func(t *testing.T, which uint8, data []byte, at uint16) {
 		root := filepath.Join(t.TempDir(), "place")
 		copyTree(t, start, root)
-		place := &Directory{Path: root, Files: durable.Files{}}
-		paths := slices.Concat(files(t, place, packsDir), files(t, place, indexDir), files(t, place, snapshotsDir))
+		backend := &Directory{Path: root, Files: durable.Files{}}
+		paths := slices.Concat(files(t, backend, packsDir), files(t, backend, indexDir), files(t, backend, snapshotsDir))
 		path := paths[int(which)%len(paths)]
 		old := got(os.ReadFile(path))(t)
 		from := int(at) % len(old)
 		must(t, os.WriteFile(path, slices.Concat(old[:from], data, old[min(len(old), from+len(data)):]), 0o600))
-		r := got(Open(t.Context(), place, Options{}))(t)
+		r := got(Open(t.Context(), backend, Options{}))(t)
 		stream, err := r.OpenStream(t.Context(), s.ID, "disk")
 		if err == nil {
 			read, err := io.ReadAll(io.NewSectionReader(stream, 0, stream.Size()))

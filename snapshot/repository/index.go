@@ -13,26 +13,26 @@ import (
 // An index file holds copies of pack directories, so that opening a repository does not need a
 // request for every pack.
 const (
-	indexSize = 8 << 20 // size at which a new file is started
-	mostIndex = 64 << 20
+	indexSize    = 8 << 20 // size at which a new file is started
+	maxIndexSize = 64 << 20
 )
 
 // indexEntry describes a pack in an index file.
-type indexed struct {
+type indexEntry struct {
 	id        packID
 	size      int64
 	directory []byte
 }
 
-func appendIndexed(index []byte, p indexed) []byte {
+func appendIndexEntry(index []byte, p indexEntry) []byte {
 	index = binary.AppendUvarint(append(index, p.id[:]...), uint64(p.size))
 	return append(binary.AppendUvarint(index, uint64(len(p.directory))), p.directory...)
 }
 
-func parseIndex(index []byte) (packs []indexed, err error) {
+func parseIndex(index []byte) (packs []indexEntry, err error) {
 	d := decoder{data: index}
 	for len(d.data) > 0 {
-		p := indexed{id: packID(d.bytes(len(packID{}))), size: int64(d.number(mostPack))}
+		p := indexEntry{id: packID(d.bytes(len(packID{}))), size: int64(d.number(maxPackSize))}
 		p.directory = d.bytes(d.number(len(d.data)))
 		packs = append(packs, p)
 	}
@@ -44,15 +44,15 @@ func parseIndex(index []byte) (packs []indexed, err error) {
 
 // putIndex writes index files for packs and returns, for each pack, the name of its index file.
 // After an error, names covers only the files written before the failure.
-func (r *Repository) putIndex(ctx context.Context, packs []indexed) (names []string, err error) {
+func (r *Repository) putIndex(ctx context.Context, packs []indexEntry) (names []string, err error) {
 	var index []byte
 	for i, p := range packs {
-		index = appendIndexed(index, p)
-		if len(index) < r.index && i < len(packs)-1 {
+		index = appendIndexEntry(index, p)
+		if len(index) < r.indexTargetSize && i < len(packs)-1 {
 			continue
 		}
 		name := indexDir + newID()
-		if err := r.putClosed(ctx, name, index); err != nil {
+		if err := r.putWrapped(ctx, name, index); err != nil {
 			return names, err
 		}
 		for len(names) <= i {
@@ -64,50 +64,50 @@ func (r *Repository) putIndex(ctx context.Context, packs []indexed) (names []str
 }
 
 // putWrapped writes a file that consists of one encrypted or checksummed section.
-func (r *Repository) putClosed(ctx context.Context, name string, content []byte) error {
-	f, err := r.box.file(name)
+func (r *Repository) putWrapped(ctx context.Context, name string, content []byte) error {
+	f, err := r.envelope.file(name)
 	if err != nil {
 		return err
 	}
-	return r.place.Put(ctx, name, f.close(make([]byte, 0, len(content)+overhead), content, 0))
+	return r.backend.Put(ctx, name, f.wrap(make([]byte, 0, len(content)+envelopeOverhead), content, 0))
 }
 
 // getWrapped reads and verifies a file written by putWrapped, of at most maxSize bytes.
-func (r *Repository) getClosed(ctx context.Context, name string, most int64) ([]byte, error) {
-	data, err := get(ctx, r.place, name, 0, most+1)
+func (r *Repository) getWrapped(ctx context.Context, name string, maxSize int64) ([]byte, error) {
+	data, err := readRange(ctx, r.backend, name, 0, maxSize+1)
 	if err != nil {
 		return nil, err
 	}
-	if int64(len(data)) > most {
+	if int64(len(data)) > maxSize {
 		return nil, fmt.Errorf("%w: %s is too long", ErrDamaged, name)
 	}
-	f, err := r.box.file(name)
+	f, err := r.envelope.file(name)
 	if err != nil {
 		return nil, err
 	}
-	return f.open(data, 0)
+	return f.unwrap(data, 0)
 }
 
 // loadIndex reads the new index files. If index files have disappeared, packs have too, and it
 // rebuilds the table from all files. The entries of a damaged index file are recovered from the
 // packs.
-func (r *Repository) load(ctx context.Context) error {
+func (r *Repository) loadIndex(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
 	const attempts = 5 // a concurrent prune may merge index files
 	for attempt := 1; ; attempt++ {
-		err := r.loadOnce(ctx)
+		err := r.loadIndexOnce(ctx)
 		if attempt == attempts || !errors.Is(err, ErrNotFound) {
 			return err
 		}
 	}
 }
 
-func (r *Repository) loadOnce(ctx context.Context) error {
+func (r *Repository) loadIndexOnce(ctx context.Context) error {
 	var fresh, all []string
 	known := 0
-	if err := r.place.List(ctx, indexDir, func(name string, _ int64) error {
-		if !goodID(strings.TrimPrefix(name, indexDir)) {
+	if err := r.backend.List(ctx, indexDir, func(name string, _ int64) error {
+		if !isValidID(strings.TrimPrefix(name, indexDir)) {
 			return nil
 		}
 		r.mu.RLock()
@@ -127,10 +127,10 @@ func (r *Repository) loadOnce(ctx context.Context) error {
 		t, fresh = &table{}, all
 	}
 	r.mu.RUnlock()
-	files := make([][]indexed, len(fresh))
+	files := make([][]indexEntry, len(fresh))
 	damaged := make([]bool, len(fresh))
-	if err := r.parallel(ctx, most, len(fresh), func(i int) error {
-		content, err := r.getClosed(ctx, fresh[i], mostIndex)
+	if err := r.parallel(ctx, maxParallelRequests, len(fresh), func(i int) error {
+		content, err := r.getWrapped(ctx, fresh[i], maxIndexSize)
 		if err == nil {
 			files[i], err = parseIndex(content)
 		}
@@ -151,7 +151,7 @@ func (r *Repository) loadOnce(ctx context.Context) error {
 	t.grow(count)
 	for i, packs := range files {
 		for _, p := range packs {
-			if err := t.add(p, fresh[i], r.table.trusts(p.id)); err != nil {
+			if err := t.add(p, fresh[i], r.table.trustsPack(p.id)); err != nil {
 				damaged[i] = true
 			}
 		}
@@ -169,7 +169,7 @@ func (r *Repository) loadOnce(ctx context.Context) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, name := range fresh {
-		t.file(name)
+		t.addFile(name)
 	}
 	r.table = t
 	return nil
@@ -177,7 +177,7 @@ func (r *Repository) loadOnce(ctx context.Context) error {
 
 // findUnindexedPacks adds the packs that are in no index to the table, for reading only. It
 // searches once per table, because many blocks may be lost.
-func (r *Repository) search(ctx context.Context) error {
+func (r *Repository) findUnindexedPacks(ctx context.Context) error {
 	r.loading.Lock()
 	defer r.loading.Unlock()
 	t := r.table // r.loading keeps the table from being replaced
@@ -194,12 +194,12 @@ func (r *Repository) search(ctx context.Context) error {
 
 // addWrittenPacks adds packs that this process has indexed to the table. files[i] is the index file
 // of packs[i].
-func (r *Repository) know(files []string, packs []indexed) error {
+func (r *Repository) addWrittenPacks(files []string, packs []indexEntry) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var err error
 	for i, p := range packs {
-		r.table.file(files[i])
+		r.table.addFile(files[i])
 		err = errors.Join(err, r.table.add(p, files[i], true))
 	}
 	return err
@@ -207,17 +207,17 @@ func (r *Repository) know(files []string, packs []indexed) error {
 
 // listPacks returns the sizes of the existing packs, and the names of other files in the packs
 // directory.
-func (r *Repository) listPacks(ctx context.Context) (sizes map[packID]int64, strange []string, err error) {
+func (r *Repository) listPacks(ctx context.Context) (sizes map[packID]int64, stray []string, err error) {
 	sizes = map[packID]int64{}
-	err = r.place.List(ctx, packsDir, func(name string, size int64) error {
+	err = r.backend.List(ctx, packsDir, func(name string, size int64) error {
 		if id, ok := parsePack(name); ok {
 			sizes[id] = size
 		} else {
-			strange = append(strange, name)
+			stray = append(stray, name)
 		}
 		return nil
 	})
-	return sizes, strange, err
+	return sizes, stray, err
 }
 
 // adopt reads the directories of packs that are in no index, because a writer crashed or an index
@@ -231,8 +231,8 @@ func (r *Repository) adopt(ctx context.Context, t *table, sizes map[packID]int64
 		}
 	}
 	r.mu.RUnlock()
-	return r.parallel(ctx, most, len(unknown), func(i int) error {
-		p := indexed{id: unknown[i], size: sizes[unknown[i]]}
+	return r.parallel(ctx, maxParallelRequests, len(unknown), func(i int) error {
+		p := indexEntry{id: unknown[i], size: sizes[unknown[i]]}
 		var err error
 		if p.directory, err = r.readDirectory(ctx, p.id, p.size); err == nil {
 			r.mu.Lock()
@@ -249,48 +249,48 @@ func (r *Repository) adopt(ctx context.Context, t *table, sizes map[packID]int64
 // readDirectory reads the directory at the end of a pack.
 func (r *Repository) readDirectory(ctx context.Context, id packID, size int64) ([]byte, error) {
 	damaged := fmt.Errorf("%w: pack %s has no directory", ErrDamaged, id)
-	if size > mostPack || size < int64(tailSize) {
+	if size > maxPackSize || size < int64(tailSize) {
 		return nil, damaged
 	}
 	for length := min(size, 64<<10); ; {
-		end, err := get(ctx, r.place, id.file(), size-length, length)
+		end, err := readRange(ctx, r.backend, id.file(), size-length, length)
 		if err != nil {
 			return nil, err
 		}
-		if int64(len(end)) != length || string(end[length-int64(len(packTail)):]) != packTail {
+		if int64(len(end)) != length || string(end[length-int64(len(packMagic)):]) != packMagic {
 			return nil, damaged
 		}
 		rest := end[:length-int64(tailSize)]
-		closed := int64(binary.BigEndian.Uint32(end[len(rest):]))
+		wrappedSize := int64(binary.BigEndian.Uint32(end[len(rest):]))
 		switch {
-		case closed > size-int64(tailSize):
+		case wrappedSize > size-int64(tailSize):
 			return nil, damaged
-		case closed > int64(len(rest)):
-			length = closed + int64(tailSize)
+		case wrappedSize > int64(len(rest)):
+			length = wrappedSize + int64(tailSize)
 			continue
 		}
-		f, err := r.box.file(id.file())
+		f, err := r.envelope.file(id.file())
 		if err != nil {
 			return nil, err
 		}
-		return f.open(rest[int64(len(rest))-closed:], size-int64(tailSize)-closed)
+		return f.unwrap(rest[int64(len(rest))-wrappedSize:], size-int64(tailSize)-wrappedSize)
 	}
 }
 
 // maxParallelRequests is how many small requests run concurrently, to hide a remote backend's
 // latency.
-const most = 8
+const maxParallelRequests = 8
 
 // parallel calls work for every i in [0, n) on at most workers goroutines. It starts no more calls
 // after an error.
-func (r *Repository) parallel(ctx context.Context, most, n int, work func(i int) error) error {
+func (r *Repository) parallel(ctx context.Context, workers, n int, work func(i int) error) error {
 	var (
 		wg     sync.WaitGroup
 		mu     sync.Mutex
 		next   int
 		failed error
 	)
-	for range min(most, n) {
+	for range min(workers, n) {
 		wg.Go(func() {
 			for {
 				mu.Lock()

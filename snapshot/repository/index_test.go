@@ -7,32 +7,32 @@ import (
 )
 
 // checkAllIndexed fails the test if a pack is in no index file.
-func allIndexed(t *testing.T, place *Directory) {
+func checkAllIndexed(t *testing.T, backend *Directory) {
 	t.Helper()
-	r := got(Open(t.Context(), place, Options{}))(t)
-	must(t, r.load(t.Context()))
-	if have, want := len(r.table.packs), len(files(t, place, packsDir)); have != want {
+	r := got(Open(t.Context(), backend, Options{}))(t)
+	must(t, r.loadIndex(t.Context()))
+	if have, want := len(r.table.packs), len(files(t, backend, packsDir)); have != want {
 		t.Errorf("the index has %d of %d packs", have, want)
 	}
 }
 
 // TestInterruptedTwice checks that a snapshot indexes the packs that it reuses from two interrupted
 // writers, the second of which had adopted the first one's packs.
-func TestCutOffTwice(t *testing.T) {
+func TestInterruptedTwice(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := noise(1, 3<<20)
 	for _, end := range []int64{1 << 20, 2 << 20} {
 		w := got(r.Begin(t.Context(), nil))(t)
-		must(t, w.Stream(t.Context(), "disk", end, BytesSource(disk[:end]), nil))
+		must(t, w.AddStream(t.Context(), "disk", end, BytesSource(disk[:end]), nil))
 		must(t, w.packer.flush())
-		must(t, w.Leave())
+		must(t, w.Suspend())
 	}
-	made := keep(t, r, nil, disk, nil)
-	allIndexed(t, place)
-	same(t, "on another host", content(t, got(Open(t.Context(), place, Options{}))(t), made), disk)
-	keep(t, r, nil, disk, nil)
-	if index := files(t, place, indexDir); len(index) != 1 {
+	made := storeSnapshot(t, r, nil, disk, nil)
+	checkAllIndexed(t, backend)
+	checkEqual(t, "on another host", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), made), disk)
+	storeSnapshot(t, r, nil, disk, nil)
+	if index := files(t, backend, indexDir); len(index) != 1 {
 		t.Errorf("packs are indexed again: %v", index)
 	}
 }
@@ -41,21 +41,21 @@ func TestCutOffTwice(t *testing.T) {
 // a prune by the process that wrote it.
 func TestIndexOfSeveralFiles(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
-	r.pack, r.index = frameSize, 1
+	r, backend := newRepository(t, Options{})
+	r.packTargetSize, r.indexTargetSize = frameSize, 1
 	disk := noise(1, 3<<20)
-	made := keep(t, r, nil, disk, nil)
+	made := storeSnapshot(t, r, nil, disk, nil)
 	got(r.Prune(t.Context()))(t)
-	allIndexed(t, place)
-	same(t, "on another host", content(t, got(Open(t.Context(), place, Options{}))(t), made), disk)
+	checkAllIndexed(t, backend)
+	checkEqual(t, "on another host", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), made), disk)
 }
 
 // TestReadWithoutIndex checks that a read-only repository can be read without its index.
 func TestReadWithoutIndex(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := noise(1, 1<<20)
-	made := keep(t, r, nil, disk, nil)
-	must(t, os.RemoveAll(filepath.Join(place.Path, indexDir)))
-	same(t, "the disk", content(t, got(Open(t.Context(), readOnly{place}, Options{}))(t), made), disk)
+	made := storeSnapshot(t, r, nil, disk, nil)
+	must(t, os.RemoveAll(filepath.Join(backend.Path, indexDir)))
+	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), readOnly{backend}, Options{}))(t), made), disk)
 }

@@ -3,11 +3,11 @@ package repository
 // Suspend ends the writer like Abort, but retains the uploaded packs, as a crash would, so that the
 // next writer of the same blocks reuses them. It is meant for long transfers that are retried.
 // Prune removes packs that no snapshot has come to reference.
-func (w *Writer) Leave() error {
+func (w *Writer) Suspend() error {
 	w.mu.Lock()
 	if !w.ended {
-		w.packer.land()
-		w.known = true
+		w.packer.waitForUploads()
+		w.packsShared = true
 	}
 	w.mu.Unlock()
 	return w.Abort()
@@ -15,12 +15,12 @@ func (w *Writer) Leave() error {
 
 // waitForUploads waits for the packs that are being uploaded, and discards the blocks that are not
 // in such a pack.
-func (p *packer) land() {
+func (p *packer) waitForUploads() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, b := range p.queue {
 		<-b.done
 	}
 	p.queue = nil
-	p.flying.Wait()
+	p.uploads.Wait()
 }

@@ -6,27 +6,27 @@ import "testing"
 
 // TestSuspend checks that the next writer reuses the packs of a suspended writer, and that a prune
 // removes packs that were not reused.
-func TestLeave(t *testing.T) {
+func TestSuspend(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"", "key"} {
-		r, place := newRepository(t, Options{Key: []byte(key)})
+		r, backend := newRepository(t, Options{Key: []byte(key)})
 		disk := noise(1, 3*packSize+packSize/2)
 		cut := func() {
 			w := got(r.Begin(t.Context(), nil))(t)
-			must(t, w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
-			must(t, w.Leave())
-			must(t, w.Leave())
+			must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+			must(t, w.Suspend())
+			must(t, w.Suspend())
 		}
 		cut()
 		if all := got(r.Snapshots(t.Context()))(t); len(all) > 0 {
 			t.Fatalf("there is half a snapshot: %+v", all)
 		}
-		again := got(Open(t.Context(), place, Options{Key: []byte(key)}))(t)
-		made := keep(t, again, nil, disk, nil)
+		again := got(Open(t.Context(), backend, Options{Key: []byte(key)}))(t)
+		made := storeSnapshot(t, again, nil, disk, nil)
 		if made.Added > packSize {
 			t.Errorf("%d bytes were added again", made.Added)
 		}
-		same(t, "what was left", content(t, again, made), disk)
+		checkEqual(t, "what was left", readDisk(t, again, made), disk)
 		must(t, again.Remove(t.Context(), made.ID))
 		got(again.Prune(t.Context()))(t)
 		cut()

@@ -24,52 +24,52 @@ var rounds = flag.Int("repository.rounds", 12, "schedules of random operations")
 
 // simulation models a backend that two processes share, and the snapshots that it must contain. Any
 // file operation may crash its process, find the disk full, or let the other process run first.
-type world struct {
+type simulation struct {
 	t         *testing.T
 	random    *rand.Rand
 	root      string
 	clock     time.Time
-	processes [2]*player
+	processes [2]*simProcess
 	guests    [3][]byte
-	there     map[string]kept // by name
-	maybe     map[string]kept // Commit or Remove failed: may be absent, but never damaged
-	made      int
-	deep      bool // inside an interleaved operation
+	committed map[string]modelSnapshot // by name
+	uncertain map[string]modelSnapshot // Commit or Remove failed: may be absent, but never damaged
+	begun     int
+	nested    bool // inside an interleaved operation
 	watching  sync.Mutex
-	read      []byte // buffer reused by verify
+	buf       []byte // buffer reused by verify
 	log       []string
 	counts    map[string]int
 }
 
-type player struct {
-	w       *world
+type simProcess struct {
+	w       *simulation
 	name    string
 	r       *Repository
-	writers []*draft
+	writers []*pendingSnapshot
 
 	mu      sync.Mutex
 	until   int   // file operations left before failing; -1 for never
 	failure error // returned by every operation from then on
 }
 
-type draft struct {
+type pendingSnapshot struct {
 	*Writer
-	kept
+	modelSnapshot
 	name string
 }
 
 var errCrash = errors.New("the process has crashed")
 
-func (p *player) open() {
+func (p *simProcess) open() {
 	w := p.w
-	place := &Directory{Path: w.root, Files: durable.Files{Watch: p.watch}}
+	backend := &Directory{Path: w.root, Files: durable.Files{Watch: p.watch}}
 	p.writers = nil
 	p.fail(-1, nil)
-	p.r = got(Open(w.t.Context(), place, Options{Threads: 1}))(w.t)
-	p.r.process, p.r.now, p.r.pack = fmt.Sprint(p.name, len(w.log)), func() time.Time { return w.clock }, 2*blockSize
+	p.r = got(Open(w.t.Context(), backend, Options{Threads: 1}))(w.t)
+	p.r.process, p.r.now, p.r.packTargetSize = fmt.Sprint(p.name, len(w.log)), func() time.Time { return w.clock }, 2*blockSize
 }
 
-func (p *player) watch(c durable.Change) error {
+func (p *simProcess) watch(c durable.Change) error {
 	if err := p.fails(); err != nil {
 		return err
 	}
@@ -81,9 +81,9 @@ func (p *player) watch(c durable.Change) error {
 		return nil // nested or concurrent: a writer removes packs in parallel
 	}
 	defer w.watching.Unlock()
-	if !w.deep && w.random.IntN(40) == 0 {
-		w.deep = true
-		defer func() { w.deep = false }()
+	if !w.nested && w.random.IntN(40) == 0 {
+		w.nested = true
+		defer func() { w.nested = false }()
 		for _, other := range w.processes {
 			if other != p {
 				w.note("meanwhile")
@@ -94,7 +94,7 @@ func (p *player) watch(c durable.Change) error {
 	return nil
 }
 
-func (p *player) fails() error {
+func (p *simProcess) fails() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.until == 0 {
@@ -107,20 +107,20 @@ func (p *player) fails() error {
 }
 
 // fail makes all file operations fail once another after operations have succeeded.
-func (p *player) fail(after int, failure error) {
+func (p *simProcess) fail(after int, failure error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.until, p.failure = after, failure
 }
 
-func (w *world) note(format string, args ...any) {
+func (w *simulation) note(format string, args ...any) {
 	what := fmt.Sprintf(format, args...)
 	w.log = append(w.log, what)
 	w.counts[strings.Fields(what)[0]]++
 }
 
 // step makes a process perform a random operation.
-func (w *world) step(p *player) {
+func (w *simulation) step(p *simProcess) {
 	ctx := w.t.Context()
 	switch n := w.random.IntN(100); {
 	case n < 20: // a guest writes
@@ -142,26 +142,26 @@ func (w *world) step(p *player) {
 			p.writers = p.writers[1:]
 		}
 	case n < 78:
-		names := slices.Sorted(maps.Keys(w.there))
+		names := slices.Sorted(maps.Keys(w.committed))
 		if len(names) > 2 {
 			name := names[w.random.IntN(len(names))]
 			w.note("%s removes %s", p.name, name)
-			w.maybe[name] = w.there[name]
-			delete(w.there, name)
-			err := p.r.Remove(ctx, w.maybe[name].snapshot.ID)
+			w.uncertain[name] = w.committed[name]
+			delete(w.committed, name)
+			err := p.r.Remove(ctx, w.uncertain[name].snapshot.ID)
 			if err == nil {
-				delete(w.maybe, name)
+				delete(w.uncertain, name)
 			}
-			w.ended(p, err)
+			w.handleError(p, err)
 		}
 	case n < 90:
 		done, err := p.r.Prune(ctx)
 		w.note("prune by %s: %+v %v", p.name, done, err)
-		w.ended(p, err, ErrBusy)
+		w.handleError(p, err, ErrBusy)
 		w.verify(p.r)
-	case n < 92 && !w.deep:
+	case n < 92 && !w.nested:
 		w.note("hours pass")
-		w.clock = w.clock.Add(patience * time.Duration(w.random.IntN(3)) / 2)
+		w.clock = w.clock.Add(lockTimeout * time.Duration(w.random.IntN(3)) / 2)
 	case n < 95:
 		after := w.random.IntN(30)
 		w.note("full disk for %s after %d changes", p.name, after)
@@ -176,13 +176,13 @@ func (w *world) step(p *player) {
 	}
 }
 
-func (w *world) begin(ctx context.Context, p *player) {
+func (w *simulation) begin(ctx context.Context, p *simProcess) {
 	guest := w.random.IntN(len(w.guests))
 	disk := bytes.Clone(w.guests[guest])
 	var parent *Snapshot
 	var changed Extents
-	for _, name := range slices.Sorted(maps.Keys(w.there)) {
-		if one := w.there[name]; one.guest == guest && w.random.IntN(3) > 0 {
+	for _, name := range slices.Sorted(maps.Keys(w.committed)) {
+		if one := w.committed[name]; one.guest == guest && w.random.IntN(3) > 0 {
 			parent, changed = &one.snapshot, Extents{}
 			for at := 0; at < len(disk); at += 512 {
 				if !bytes.Equal(disk[at:at+512], one.content[at:at+512]) {
@@ -191,49 +191,49 @@ func (w *world) begin(ctx context.Context, p *player) {
 			}
 		}
 	}
-	w.made++
-	d := &draft{name: fmt.Sprintf("s%03d", w.made), kept: kept{guest: guest, content: disk}}
+	w.begun++
+	d := &pendingSnapshot{name: fmt.Sprintf("s%03d", w.begun), modelSnapshot: modelSnapshot{guest: guest, content: disk}}
 	w.note("%s begins %s", p.name, d.name)
 	writer, err := p.r.Begin(ctx, parent)
 	if err == nil {
-		err = writer.Stream(ctx, "disk", int64(len(disk)), BytesSource(disk), changed)
+		err = writer.AddStream(ctx, "disk", int64(len(disk)), BytesSource(disk), changed)
 		if err != nil {
 			_ = writer.Abort()
 		}
 	}
 	if err != nil {
-		w.ended(p, err)
+		w.handleError(p, err)
 		return
 	}
 	d.Writer = writer
 	p.writers = append(p.writers, d)
 }
 
-func (w *world) commit(ctx context.Context, p *player) {
+func (w *simulation) commit(ctx context.Context, p *simProcess) {
 	if len(p.writers) == 0 {
 		return
 	}
 	d := p.writers[0]
 	p.writers = p.writers[1:]
-	w.maybe[d.name] = d.kept
+	w.uncertain[d.name] = d.modelSnapshot
 	s, err := d.Commit(ctx, Description{Name: d.name, Time: w.clock})
 	w.note("%s commits %s: %v", p.name, d.name, err)
 	if err != nil {
 		_ = d.Abort()
-		w.ended(p, err, ErrOverdue)
+		w.handleError(p, err, ErrLockExpired)
 		return
 	}
-	delete(w.maybe, d.name)
+	delete(w.uncertain, d.name)
 	d.snapshot = s
-	w.there[d.name] = d.kept
+	w.committed[d.name] = d.modelSnapshot
 }
 
 // handleError recovers from an injected failure. Any other error that is not in expected fails the
 // test.
-func (w *world) ended(p *player, err error, fine ...error) {
+func (w *simulation) handleError(p *simProcess, err error, expected ...error) {
 	w.t.Helper()
 	switch {
-	case err == nil || slices.ContainsFunc(fine, func(one error) bool { return errors.Is(err, one) }):
+	case err == nil || slices.ContainsFunc(expected, func(one error) bool { return errors.Is(err, one) }):
 	case errors.Is(err, errCrash):
 		p.open()
 	case errors.Is(err, ErrFull):
@@ -243,23 +243,23 @@ func (w *world) ended(p *player, err error, fine ...error) {
 	}
 }
 
-func (w *world) fail(format string, args ...any) {
+func (w *simulation) fail(format string, args ...any) {
 	w.t.Helper()
 	w.t.Fatalf("%s\nafter: %s", fmt.Sprintf(format, args...), strings.Join(w.log[max(0, len(w.log)-60):], "\n  "))
 }
 
 // verify reads every snapshot and compares it with the model.
-func (w *world) verify(r *Repository) {
+func (w *simulation) verify(r *Repository) {
 	w.t.Helper()
 	all, err := r.Snapshots(w.t.Context())
 	if err != nil {
 		w.fail("%v", err)
 	}
-	missing := maps.Clone(w.there)
+	missing := maps.Clone(w.committed)
 	for _, one := range all {
-		want, known := w.there[one.Name]
+		want, known := w.committed[one.Name]
 		if !known {
-			want, known = w.maybe[one.Name]
+			want, known = w.uncertain[one.Name]
 		}
 		if !known {
 			w.fail("there is %s, which nobody has made, or which was removed", one.Name)
@@ -269,8 +269,8 @@ func (w *world) verify(r *Repository) {
 		if err != nil {
 			w.fail("%v", err)
 		}
-		content, err := whole(stream, w.read)
-		w.read = content
+		content, err := readStream(stream, w.buf)
+		w.buf = content
 		if err != nil || !bytes.Equal(content, want.content) {
 			w.fail("%s has another content: %v", one.Name, err)
 		}
@@ -290,16 +290,16 @@ func TestRandomOperations(t *testing.T) {
 	for seed := range *rounds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			w := &world{
+			w := &simulation{
 				t: t, random: rand.New(rand.NewPCG(uint64(seed), 3)), root: t.TempDir(), clock: time.Unix(1e9, 0),
-				there: map[string]kept{}, maybe: map[string]kept{}, counts: map[string]int{},
+				committed: map[string]modelSnapshot{}, uncertain: map[string]modelSnapshot{}, counts: map[string]int{},
 			}
 			for i := range w.guests {
 				w.guests[i] = append(noise(uint64(i), 6*blockSize), make([]byte, 6*blockSize+512)...)
 			}
 			got(Init(t.Context(), &Directory{Path: w.root}, Options{}))(t)
 			for i := range w.processes {
-				w.processes[i] = &player{w: w, name: string(rune('A' + i))}
+				w.processes[i] = &simProcess{w: w, name: string(rune('A' + i))}
 				w.processes[i].open()
 			}
 			for range 300 {
@@ -308,8 +308,8 @@ func TestRandomOperations(t *testing.T) {
 			// Once all locks have expired, pruning must leave little more than the referenced data.
 			last := w.processes[0]
 			last.open()
-			w.deep = true
-			w.clock = w.clock.Add(2 * patience)
+			w.nested = true
+			w.clock = w.clock.Add(2 * lockTimeout)
 			for range 3 {
 				got(last.r.Prune(t.Context()))(t)
 			}
@@ -321,7 +321,7 @@ func TestRandomOperations(t *testing.T) {
 			live := map[Hash]int{}
 			for _, s := range got(last.r.Snapshots(t.Context()))(t) {
 				for _, p := range s.Parts {
-					must(t, last.r.walker(func(h Hash, length, _ int) { live[h] = length }).part(t.Context(), p))
+					must(t, last.r.newWalker(func(h Hash, length, _ int) { live[h] = length }).part(t.Context(), p))
 				}
 			}
 			needed := 0

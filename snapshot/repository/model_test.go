@@ -1,6 +1,6 @@
 package repository
 
-type kept struct {
+type modelSnapshot struct {
 	guest    int
 	content  []byte
 	snapshot Snapshot

@@ -12,12 +12,12 @@ import (
 // frame is a run of consecutive blocks that are compressed together; compressing blocks
 // individually would take about 10% more space.
 const (
-	frameSize = 1 << 20           // content size at which a frame is finished
-	mostFrame = frameSize * 2     // hard limit
-	packSize  = 16 << 20          // size at which a pack is finished
-	mostPack  = packSize + 8<<20  // hard limit
-	tailSize  = 4 + len(packTail) // wrapped directory's length, then the magic
-	packTail  = "vmctlpk1"
+	frameSize    = 1 << 20            // content size at which a frame is finished
+	maxFrameSize = frameSize * 2      // hard limit
+	packSize     = 16 << 20           // size at which a pack is finished
+	maxPackSize  = packSize + 8<<20   // hard limit
+	tailSize     = 4 + len(packMagic) // wrapped directory's length, then the magic
+	packMagic    = "vmctlpk1"
 )
 
 type packID [16]byte
@@ -38,7 +38,7 @@ func (id packID) file() string {
 // parsePack returns the ID in a pack's file name. ok is false for any other file.
 func parsePack(file string) (id packID, ok bool) {
 	name := file[strings.LastIndexByte(file, '/')+1:]
-	if !goodID(name) {
+	if !isValidID(name) {
 		return id, false
 	}
 	_, err := hex.Decode(id[:], []byte(name))
@@ -47,10 +47,10 @@ func parsePack(file string) (id packID, ok bool) {
 
 // frame describes a frame in a pack's directory.
 type frame struct {
-	stored int  // size in the pack
-	raw    int  // size of the content
-	packed bool // with zstd
-	blocks []block
+	stored     int  // size in the pack
+	raw        int  // size of the content
+	compressed bool // with zstd
+	blocks     []block
 }
 
 type block struct {
@@ -61,7 +61,7 @@ type block struct {
 // appendFrame adds a frame to a directory.
 func appendFrame(directory []byte, f frame) []byte {
 	kind := uint64(0)
-	if f.packed {
+	if f.compressed {
 		kind = 1
 	}
 	directory = binary.AppendUvarint(directory, uint64(f.stored))
@@ -76,20 +76,20 @@ func appendFrame(directory []byte, f frame) []byte {
 // parseDirectory calls each for every frame in the directory of a pack of size bytes. each must not
 // retain f.blocks.
 func parseDirectory(directory []byte, size int64, each func(f frame, at int64)) error {
-	d := decoder{data: directory, bad: size > mostPack}
+	d := decoder{data: directory, bad: size > maxPackSize}
 	var blocks []block
 	for at := int64(0); len(d.data) > 0 && !d.bad; {
-		f := frame{stored: d.number(mostFrame + overhead), packed: d.number(1) == 1}
+		f := frame{stored: d.number(maxFrameSize + envelopeOverhead), compressed: d.number(1) == 1}
 		count := d.number(len(d.data) / (hashSize + 1))
 		blocks = blocks[:0]
 		for range count {
-			b := block{hash: Hash(d.bytes(hashSize)), length: d.number(maxBlock)}
+			b := block{hash: Hash(d.bytes(hashSize)), length: d.number(maxBlockSize)}
 			d.bad = d.bad || b.length == 0
 			f.raw += b.length
 			blocks = append(blocks, b)
 		}
 		f.blocks = blocks
-		if d.bad = d.bad || count == 0 || f.raw > mostFrame || at+int64(f.stored) > size; d.bad {
+		if d.bad = d.bad || count == 0 || f.raw > maxFrameSize || at+int64(f.stored) > size; d.bad {
 			break
 		}
 		each(f, at)
@@ -107,9 +107,9 @@ type decoder struct {
 	bad  bool
 }
 
-func (d *decoder) number(most int) int {
+func (d *decoder) number(limit int) int {
 	n, length := binary.Uvarint(d.data)
-	if length <= 0 || n > uint64(most) {
+	if length <= 0 || n > uint64(limit) {
 		d.bad, d.data = true, nil
 		return 0
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // maxParallelUploads is how many packs are uploaded while the next pack is being built.
-const atOnce = 2
+const maxParallelUploads = 2
 
 // packer collects new blocks into packs, in arrival order. Frames are compressed and packs are
 // uploaded in the background, and a later call returns any error.
@@ -20,149 +20,149 @@ type packer struct {
 	// writer supplies the suffix of the pack IDs; see writerOf.
 	writer packID
 
-	mu     sync.Mutex
-	fresh  map[Hash]struct{} // blocks already accepted
-	open   [kinds]batch
-	many   [kinds]bool   // a full frame of that kind was written
-	queue  []*batch      // being compressed
-	pack   []byte        // frames of the pack being built
-	box    fileBox       // envelope of pack
-	next   indexed       // index entry of pack, still growing
-	puts   chan struct{} // one token per upload in progress
-	room   int           // capacity to allocate for the next pack
-	flying sync.WaitGroup
+	mu           sync.Mutex
+	seen         map[Hash]struct{} // blocks already accepted
+	open         [numKinds]batch
+	hadFullFrame [numKinds]bool // a full frame of that kind was written
+	queue        []*batch       // being compressed
+	pack         []byte         // frames of the pack being built
+	envelope     fileEnvelope   // envelope of pack
+	next         indexEntry     // index entry of pack, still growing
+	uploadSlots  chan struct{}  // one token per upload in progress
+	nextCapacity int            // capacity to allocate for the next pack
+	uploads      sync.WaitGroup
 
-	arrived sync.Mutex // guards the fields below
-	packs   []indexed  // uploaded successfully
-	tried   []packID   // upload started, so possibly present
-	failed  error
-	stored  int64
+	resultMu  sync.Mutex   // guards the fields below
+	packs     []indexEntry // uploaded successfully
+	attempted []packID     // upload started, so possibly present
+	failed    error
+	stored    int64
 }
 
 // batch is the content of a frame.
 type batch struct {
-	content []byte
-	blocks  []block
-	packed  []byte        // used only if smaller than content
-	done    chan struct{} // closed when compression is done
+	content    []byte
+	blocks     []block
+	compressed []byte        // used only if smaller than content
+	done       chan struct{} // closed when compression is done
 }
 
 func (r *Repository) newPacker(ctx context.Context) *packer {
-	return &packer{r: r, ctx: ctx, writer: newPackID(), fresh: map[Hash]struct{}{}, puts: make(chan struct{}, atOnce), room: 64 << 10}
+	return &packer{r: r, ctx: ctx, writer: newPackID(), seen: map[Hash]struct{}{}, uploadSlots: make(chan struct{}, maxParallelUploads), nextCapacity: 64 << 10}
 }
 
 // Kinds of blocks. Each kind goes into frames of its own, because the kinds are read at different
 // times.
 const (
-	ofStream = iota
-	ofList
-	ofScattered // one block per frame
-	kinds
+	kindData = iota
+	kindTree
+	kindRandomAccess // one block per frame
+	numKinds
 )
 
 // add queues a block that no trusted pack contains. It copies data.
 func (p *packer) add(h Hash, data []byte, kind int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, known := p.fresh[h]; known || h == hole {
+	if _, known := p.seen[h]; known || h == hole {
 		return nil
 	}
-	p.fresh[h] = struct{}{}
+	p.seen[h] = struct{}{}
 	b := &p.open[kind]
-	if b.content == nil && p.many[kind] && kind != ofScattered {
+	if b.content == nil && p.hadFullFrame[kind] && kind != kindRandomAccess {
 		b.content = make([]byte, 0, frameSize+len(data))
 	}
 	b.content = append(b.content, data...)
 	b.blocks = append(b.blocks, block{h, len(data)})
-	if len(b.content) < frameSize && kind != ofScattered {
+	if len(b.content) < frameSize && kind != kindRandomAccess {
 		return nil
 	}
-	p.many[kind] = true
-	return p.squeeze(kind)
+	p.hadFullFrame[kind] = true
+	return p.compressBatch(kind)
 }
 
 // compressBatch starts compressing the open batch of a kind, and appends the oldest batch to the
 // pack if the queue is long. The caller must hold p.mu.
-func (p *packer) squeeze(kind int) error {
+func (p *packer) compressBatch(kind int) error {
 	b := p.open[kind]
 	p.open[kind] = batch{}
 	if len(b.blocks) == 0 {
 		return nil
 	}
-	b.done = p.r.run(func() {
-		b.packed = p.r.encoder.EncodeAll(b.content, make([]byte, 0, len(b.content)/2))
+	b.done = p.r.goWorker(func() {
+		b.compressed = p.r.encoder.EncodeAll(b.content, make([]byte, 0, len(b.content)/2))
 	})
 	p.queue = append(p.queue, &b)
 	if len(p.queue) <= 2*cap(p.r.threads) {
 		return nil
 	}
-	return p.settle()
+	return p.appendOldestBatch()
 }
 
 // appendOldestBatch appends the oldest queued batch to the pack. The caller must hold p.mu.
-func (p *packer) settle() error {
+func (p *packer) appendOldestBatch() error {
 	b := p.queue[0]
 	p.queue = p.queue[1:]
 	<-b.done
 	if p.pack == nil {
-		if err := p.begin(); err != nil {
+		if err := p.startPack(); err != nil {
 			return err
 		}
 	}
-	f := frame{blocks: b.blocks, packed: len(b.packed) < len(b.content)}
+	f := frame{blocks: b.blocks, compressed: len(b.compressed) < len(b.content)}
 	content := b.content
-	if f.packed {
-		content = b.packed
+	if f.compressed {
+		content = b.compressed
 	}
 	at := len(p.pack)
-	p.pack = p.box.close(p.pack, content, int64(at))
+	p.pack = p.envelope.wrap(p.pack, content, int64(at))
 	f.stored = len(p.pack) - at
 	p.next.directory = appendFrame(p.next.directory, f)
-	if len(p.pack)+len(p.next.directory) < p.r.pack {
+	if len(p.pack)+len(p.next.directory) < p.r.packTargetSize {
 		return nil
 	}
-	return p.send()
+	return p.upload()
 }
 
-func (p *packer) begin() (err error) {
-	p.next = indexed{id: newPackID()}
+func (p *packer) startPack() (err error) {
+	p.next = indexEntry{id: newPackID()}
 	copy(p.next.id[len(p.writer)/2:], p.writer[len(p.writer)/2:])
-	if p.box, err = p.r.box.file(p.next.id.file()); err != nil {
+	if p.envelope, err = p.r.envelope.file(p.next.id.file()); err != nil {
 		return err
 	}
 	// Never reuse the buffer: a server may respond before it has the whole request, so the HTTP
 	// client may still be reading an earlier pack.
-	p.pack = make([]byte, 0, p.room)
+	p.pack = make([]byte, 0, p.nextCapacity)
 	return nil
 }
 
 // upload finishes the current pack and starts its upload. The caller must hold p.mu.
-func (p *packer) send() error {
+func (p *packer) upload() error {
 	if p.pack == nil {
 		return p.err()
 	}
 	data, next := p.pack, p.next
 	p.pack = nil
 	at := len(data)
-	data = p.box.close(data, next.directory, int64(at))
+	data = p.envelope.wrap(data, next.directory, int64(at))
 	data = binary.BigEndian.AppendUint32(data, uint32(len(data)-at))
-	data = append(data, packTail...)
-	next.size, p.room = int64(len(data)), len(data)+frameSize/2
-	p.puts <- struct{}{}
+	data = append(data, packMagic...)
+	next.size, p.nextCapacity = int64(len(data)), len(data)+frameSize/2
+	p.uploadSlots <- struct{}{}
 	if err := p.err(); err != nil {
-		<-p.puts
+		<-p.uploadSlots
 		return err
 	}
-	p.arrived.Lock()
-	p.tried = append(p.tried, next.id)
-	p.arrived.Unlock()
-	p.flying.Go(func() {
-		defer func() { <-p.puts }()
-		err := p.r.place.Put(p.ctx, next.id.file(), data)
-		p.arrived.Lock()
-		defer p.arrived.Unlock()
+	p.resultMu.Lock()
+	p.attempted = append(p.attempted, next.id)
+	p.resultMu.Unlock()
+	p.uploads.Go(func() {
+		defer func() { <-p.uploadSlots }()
+		err := p.r.backend.Put(p.ctx, next.id.file(), data)
+		p.resultMu.Lock()
+		defer p.resultMu.Unlock()
 		if err != nil {
-			p.failed = errors.Join(p.failed, fmt.Errorf("put a pack into %s: %w", p.r.place, err))
+			p.failed = errors.Join(p.failed, fmt.Errorf("put a pack into %s: %w", p.r.backend, err))
 			return
 		}
 		p.packs = append(p.packs, next)
@@ -172,8 +172,8 @@ func (p *packer) send() error {
 }
 
 func (p *packer) err() error {
-	p.arrived.Lock()
-	defer p.arrived.Unlock()
+	p.resultMu.Lock()
+	defer p.resultMu.Unlock()
 	return p.failed
 }
 
@@ -181,14 +181,14 @@ func (p *packer) err() error {
 func (p *packer) flush() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	err := errors.Join(p.squeeze(ofStream), p.squeeze(ofList))
+	err := errors.Join(p.compressBatch(kindData), p.compressBatch(kindTree))
 	for len(p.queue) > 0 && err == nil {
-		err = p.settle()
+		err = p.appendOldestBatch()
 	}
 	if err == nil {
-		err = p.send()
+		err = p.upload()
 	}
-	p.flying.Wait()
+	p.uploads.Wait()
 	if err == nil {
 		err = p.err()
 	}
@@ -196,22 +196,22 @@ func (p *packer) flush() error {
 }
 
 // attemptedPacks returns the packs that may exist in the backend.
-func (p *packer) landed() []packID {
-	p.arrived.Lock()
-	defer p.arrived.Unlock()
-	return slices.Clone(p.tried)
+func (p *packer) attemptedPacks() []packID {
+	p.resultMu.Lock()
+	defer p.resultMu.Unlock()
+	return slices.Clone(p.attempted)
 }
 
 // removePacks deletes the packer's packs. No other process may know about them yet.
-func (p *packer) drop(ctx context.Context) error {
+func (p *packer) removePacks(ctx context.Context) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, b := range p.queue {
 		<-b.done
 	}
 	p.queue = nil
-	p.flying.Wait()
-	return p.r.parallel(ctx, most, len(p.tried), func(i int) error {
-		return p.r.place.Remove(ctx, p.tried[i].file())
+	p.uploads.Wait()
+	return p.r.parallel(ctx, maxParallelRequests, len(p.attempted), func(i int) error {
+		return p.r.backend.Remove(ctx, p.attempted[i].file())
 	})
 }

@@ -9,7 +9,7 @@ import (
 
 // ProcessID identifies the process that wrote a notice, even if its PID is reused, so that other
 // processes on the same host detect its death immediately.
-type Owner struct {
+type ProcessID struct {
 	Numbers string `json:"numbers,omitempty"` // boot ID and PID namespace in which PID is valid
 	PID     int    `json:"pid,omitempty"`
 	Start   string `json:"start,omitempty"` // start time, to detect PID reuse
@@ -17,19 +17,19 @@ type Owner struct {
 
 // CurrentProcess returns the identity of this process, or the zero value if /proc does not provide
 // it.
-var Self = sync.OnceValue(func() Owner {
+var CurrentProcess = sync.OnceValue(func() ProcessID {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	space, second := os.Readlink("/proc/self/ns/pid")
-	start := startOf(os.Getpid())
+	start := processStartTime(os.Getpid())
 	if err != nil || second != nil || start == "" {
-		return Owner{}
+		return ProcessID{}
 	}
-	return Owner{strings.TrimSpace(string(boot)) + " " + space, os.Getpid(), start}
+	return ProcessID{strings.TrimSpace(string(boot)) + " " + space, os.Getpid(), start}
 })
 
 // processStartTime returns the starttime field of /proc/PID/stat, or "" if there is no such
 // process.
-func startOf(pid int) string {
+func processStartTime(pid int) string {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return ""
@@ -44,6 +44,6 @@ func startOf(pid int) string {
 
 // HasExited reports whether the process is known to have exited. It is false for a process of
 // another host, boot or PID namespace.
-func (o Owner) Ended() bool {
-	return o.Numbers != "" && o.Numbers == Self().Numbers && startOf(o.PID) != o.Start
+func (o ProcessID) HasExited() bool {
+	return o.Numbers != "" && o.Numbers == CurrentProcess().Numbers && processStartTime(o.PID) != o.Start
 }

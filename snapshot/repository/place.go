@@ -10,7 +10,7 @@ import (
 // Backend stores a repository's files by name, for example in a directory or an S3 bucket. Names
 // are slash-separated, and only files in work/ change their content. If the storage does not
 // respond, a method returns ErrUnreachable after a limited number of attempts.
-type Place interface {
+type Backend interface {
 	// Prepare sets up an empty backend to hold files in these directories.
 	Prepare(ctx context.Context, directories []string) error
 	// Put creates or replaces a file atomically and durably.
@@ -27,8 +27,8 @@ type Place interface {
 }
 
 // readRange calls Get and reports media errors, such as a bad sector, as ErrDamaged.
-func get(ctx context.Context, place Place, name string, offset, length int64) ([]byte, error) {
-	data, err := place.Get(ctx, name, offset, length)
+func readRange(ctx context.Context, backend Backend, name string, offset, length int64) ([]byte, error) {
+	data, err := backend.Get(ctx, name, offset, length)
 	if errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, syscall.EUCLEAN) {
 		err = fmt.Errorf("%w: %w", ErrDamaged, err)
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // PruneResult is the result of Prune.
-type Pruned struct {
+type PruneResult struct {
 	Packs   int   // number of packs removed
 	Freed   int64 // bytes removed minus bytes rewritten
 	Waiting int64 // bytes left to a later Prune because a writer is active
@@ -22,81 +22,81 @@ type Pruned struct {
 // A pack is rewritten when more than 1/wasteDivisor of it is unreferenced. Small packs and small
 // index files are merged once there are mergeThreshold of them.
 const (
-	mostWaste = 4 // a quarter
-	mostSmall = 8
-	smallPack = packSize / 4
-	smallFile = indexSize / 4
+	wasteDivisor   = 4 // a quarter
+	mergeThreshold = 8
+	smallPackSize  = packSize / 4
+	smallIndexSize = indexSize / 4
 )
 
 // Prune removes the data that no snapshot references. Writers on this and other hosts may run
 // concurrently. Prune returns ErrBusy if another prune is running, and ErrMissing if
 // Options.Catalog is set and Audit has findings.
-func (r *Repository) Prune(ctx context.Context) (Pruned, error) {
-	p := pruner{r: r, mark: notice{Kind: pruning}}
-	if err := r.putNotice(ctx, &p.mark); err != nil {
-		return p.done, fmt.Errorf("prune %s: %w", r.place, err)
+func (r *Repository) Prune(ctx context.Context) (PruneResult, error) {
+	p := pruner{r: r, lock: notice{Kind: noticePruneLock}}
+	if err := r.putNotice(ctx, &p.lock); err != nil {
+		return p.result, fmt.Errorf("prune %s: %w", r.backend, err)
 	}
 	err := p.prune(ctx)
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)
 	defer cancel()
-	if err = errors.Join(err, r.removeNotice(cleanup, p.mark.id)); err != nil {
-		return p.done, fmt.Errorf("prune %s: %w", r.place, err)
+	if err = errors.Join(err, r.removeNotice(cleanup, p.lock.id)); err != nil {
+		return p.result, fmt.Errorf("prune %s: %w", r.backend, err)
 	}
-	return p.done, nil
+	return p.result, nil
 }
 
 type pruner struct {
-	r    *Repository
-	mark notice
-	done Pruned
+	r      *Repository
+	lock   notice
+	result PruneResult
 
-	seen  survey
-	table *table // as of the survey; later packs are left alone
-	limit int    // number of blocks in table at the survey
-	packs int    // number of packs in table at the survey
-	files map[string]bool
-	need  []byte // per block copy: 1<<kind if it is the copy to retain
-	known map[string]bool
+	seen       survey
+	table      *table // as of the survey; later packs are left alone
+	blockCount int    // number of blocks in table at the survey
+	packCount  int    // number of packs in table at the survey
+	files      map[string]bool
+	need       []byte // per block copy: 1<<kind if it is the copy to retain
+	visited    map[string]bool
 
 	rewritten []packID // packs that this prune created
 }
 
 func (p *pruner) prune(ctx context.Context) (err error) {
 	r := p.r
-	if p.seen, err = r.survey(ctx, p.mark.id); err != nil {
+	if p.seen, err = r.survey(ctx, p.lock.id); err != nil {
 		return err
 	}
 	for _, n := range p.seen.notices {
-		if n.Kind == pruning && r.alive(n) {
+		if n.Kind == noticePruneLock && r.isLive(n) {
 			return fmt.Errorf("%w, since %s %s", ErrBusy, n.Time.Format(time.RFC3339), n.Host)
 		}
 	}
 	var listed catalog
 	if r.options.Catalog { // while the locks of crashed writers still explain their packs
-		if listed, err = r.guard(ctx); err != nil {
+		if listed, err = r.auditBeforePrune(ctx); err != nil {
 			return err
 		}
 	}
 	for _, n := range p.seen.notices {
-		if (n.Kind == pruning || n.Kind == writing) && !r.alive(n) {
+		if (n.Kind == noticePruneLock || n.Kind == noticeWriteLock) && !r.isLive(n) {
 			if err := r.removeNotice(ctx, n.id); err != nil {
 				return err
 			}
 		}
 	}
 	r.mu.RLock()
-	p.table, p.limit = r.table, len(r.table.blocks)
-	p.packs, p.files = len(r.table.packs), maps.Clone(r.table.files)
+	p.table, p.blockCount = r.table, len(r.table.blocks)
+	p.packCount, p.files = len(r.table.packs), maps.Clone(r.table.files)
 	r.mu.RUnlock()
-	p.need, p.known = make([]byte, p.limit), map[string]bool{}
-	if _, err = p.judge(ctx); err != nil {
+	p.need, p.visited = make([]byte, p.blockCount), map[string]bool{}
+	if _, err = p.markLive(ctx); err != nil {
 		return err
 	}
-	dead, partly := p.sort()
+	dead, toRewrite := p.classify()
 	if err := p.remove(ctx, dead); err != nil { // first, because rewriting may need the space
 		return err
 	}
-	moved, err := p.rewrite(ctx, partly)
+	moved, err := p.rewrite(ctx, toRewrite)
 	if err != nil && !errors.Is(err, ErrFull) {
 		return err
 	}
@@ -111,27 +111,27 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	if err := p.sweep(ctx); err != nil {
 		return err
 	}
-	return p.merge(ctx)
+	return p.compactIndex(ctx)
 }
 
 // markLive marks the blocks of the snapshots that it has not visited yet, and returns the packs
 // that those snapshots need.
-func (p *pruner) judge(ctx context.Context) (packs map[int]bool, err error) {
+func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 	snapshots, err := p.r.Snapshots(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("nothing can be removed while it is not known what is needed; repair or remove the snapshot: %w", err)
 	}
 	packs = map[int]bool{}
-	w := p.r.walker(func(h Hash, _, kind int) {
+	w := p.r.newWalker(func(h Hash, _, kind int) {
 		p.r.mu.RLock()
 		defer p.r.mu.RUnlock()
 		best := -1
 		for i := range p.table.copies(h) {
-			if i < p.limit && p.need[i] != 0 {
+			if i < p.blockCount && p.need[i] != 0 {
 				best = i
 				break
 			}
-			if i < p.limit && (best < 0 || p.table.packOf(i).trusted && !p.table.packOf(best).trusted) {
+			if i < p.blockCount && (best < 0 || p.table.packOf(i).trusted && !p.table.packOf(best).trusted) {
 				best = i
 			}
 		}
@@ -141,10 +141,10 @@ func (p *pruner) judge(ctx context.Context) (packs map[int]bool, err error) {
 		}
 	})
 	for _, s := range snapshots {
-		if p.known[s.ID] {
+		if p.visited[s.ID] {
 			continue
 		}
-		p.known[s.ID] = true
+		p.visited[s.ID] = true
 		for _, part := range s.Parts {
 			if err := w.part(ctx, part); err != nil {
 				return nil, fmt.Errorf("it is not known what snapshot %s needs; remove it, or repair it by a check: %w", s.ID, err)
@@ -155,13 +155,13 @@ func (p *pruner) judge(ctx context.Context) (packs map[int]bool, err error) {
 }
 
 // classify returns the unreferenced packs and the packs to rewrite.
-func (p *pruner) sort() (dead, partly []int) {
+func (p *pruner) classify() (dead, toRewrite []int) {
 	p.r.mu.RLock()
 	defer p.r.mu.RUnlock()
 	var small []int
-	for i := range p.packs {
+	for i := range p.packCount {
 		pack := p.table.packs[i]
-		if _, there := p.seen.sizes[pack.id]; !there {
+		if _, exists := p.seen.sizes[pack.id]; !exists {
 			continue
 		}
 		live, total := 0, 0
@@ -178,16 +178,16 @@ func (p *pruner) sort() (dead, partly []int) {
 		switch {
 		case live == 0:
 			dead = append(dead, i)
-		case !pack.trusted || (total-live)*mostWaste > total:
-			partly = append(partly, i)
-		case pack.size < smallPack:
+		case !pack.trusted || (total-live)*wasteDivisor > total:
+			toRewrite = append(toRewrite, i)
+		case pack.size < smallPackSize:
 			small = append(small, i)
 		}
 	}
-	if len(small) >= mostSmall {
-		partly = append(partly, small...)
+	if len(small) >= mergeThreshold {
+		toRewrite = append(toRewrite, small...)
 	}
-	return dead, partly
+	return dead, toRewrite
 }
 
 // rewrite copies the live blocks of packs into new packs, and returns the packs that are no longer
@@ -198,44 +198,44 @@ func (p *pruner) rewrite(ctx context.Context, packs []int) (moved []int, err err
 	}
 	packer := p.r.newPacker(ctx)
 	for _, i := range packs {
-		if err := p.r.touch(ctx, &p.mark); err != nil {
+		if err := p.r.refreshLockIfDue(ctx, &p.lock); err != nil {
 			return nil, err
 		}
-		whole, err := p.copy(ctx, packer, i)
+		complete, err := p.copyLive(ctx, packer, i)
 		if err != nil {
-			return nil, errors.Join(err, packer.drop(context.WithoutCancel(ctx)))
+			return nil, errors.Join(err, packer.removePacks(context.WithoutCancel(ctx)))
 		}
-		if whole {
+		if complete {
 			moved = append(moved, i)
 		}
 	}
 	if err := packer.flush(); err != nil {
-		return nil, errors.Join(err, packer.drop(context.WithoutCancel(ctx)))
+		return nil, errors.Join(err, packer.removePacks(context.WithoutCancel(ctx)))
 	}
 	if len(packer.packs) > 0 {
 		files, err := p.r.putIndex(ctx, packer.packs)
 		if err != nil {
 			return nil, err
 		}
-		if err := p.r.know(files, packer.packs); err != nil {
+		if err := p.r.addWrittenPacks(files, packer.packs); err != nil {
 			return nil, err
 		}
 	}
-	p.done.Freed -= packer.stored
-	p.rewritten = packer.landed()
-	return moved, p.r.renew(ctx, &p.mark)
+	p.result.Freed -= packer.stored
+	p.rewritten = packer.attemptedPacks()
+	return moved, p.r.refreshLock(ctx, &p.lock)
 }
 
 // copyLive adds the live blocks of a pack to packer. It reports whether it could read them all,
 // from this pack or another.
-func (p *pruner) copy(ctx context.Context, packer *packer, pack int) (whole bool, err error) {
+func (p *pruner) copyLive(ctx context.Context, packer *packer, pack int) (complete bool, err error) {
 	r := p.r
 	r.mu.RLock()
-	blocks := p.table.indexed(pack)
+	blocks := p.table.indexEntry(pack)
 	from, _ := p.table.framesOf(pack)
 	at, _ := p.table.blocksOf(from)
 	r.mu.RUnlock()
-	whole = true
+	complete = true
 	bad := parseDirectory(blocks.directory, blocks.size, func(f frame, _ int64) {
 		for _, b := range f.blocks {
 			kind := p.need[at]
@@ -245,18 +245,18 @@ func (p *pruner) copy(ctx context.Context, packer *packer, pack int) (whole bool
 			}
 			data, failed := r.block(ctx, b.hash, b.length)
 			if errors.Is(failed, ErrDamaged) {
-				whole = false
+				complete = false
 				continue
 			}
-			if kind >>= 1; kind == ofStream && len(f.blocks) == 1 {
-				kind = ofScattered
+			if kind >>= 1; kind == kindData && len(f.blocks) == 1 {
+				kind = kindRandomAccess
 			}
 			if err = failed; err == nil {
 				err = packer.add(b.hash, data, int(kind))
 			}
 		}
 	})
-	return whole, errors.Join(err, bad)
+	return complete, errors.Join(err, bad)
 }
 
 // remove condemns packs and then deletes those that nobody can rely on. The order matters: a writer
@@ -267,35 +267,35 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 		return nil
 	}
 	r := p.r
-	d := notice{Kind: doom}
+	d := notice{Kind: noticeCondemned}
 	for _, i := range packs {
 		d.Packs = append(d.Packs, p.table.packs[i].id.String())
 	}
 	if err := r.putNotice(ctx, &d); err != nil {
 		return err
 	}
-	writers, err := p.writers(ctx)
+	writers, err := p.activeWriters(ctx)
 	if err != nil {
 		return err
 	}
-	needed, err := p.judge(ctx)
+	needed, err := p.markLive(ctx)
 	if err != nil {
 		return err
 	}
 	d.Packs, d.After = nil, writers
 	for _, i := range packs {
 		pack := p.table.packs[i]
-		if needed[i] || !p.free(pack.id, writers) {
+		if needed[i] || !p.canDelete(pack.id, writers) {
 			d.Packs = append(d.Packs, pack.id.String())
-			p.done.Waiting += pack.size
+			p.result.Waiting += pack.size
 			continue
 		}
-		if err := r.place.Remove(ctx, pack.id.file()); err != nil {
+		if err := r.backend.Remove(ctx, pack.id.file()); err != nil {
 			return err
 		}
 		delete(p.seen.sizes, pack.id)
-		p.done.Packs++
-		p.done.Freed += pack.size
+		p.result.Packs++
+		p.result.Freed += pack.size
 	}
 	if len(d.Packs) > 0 {
 		return r.putNotice(ctx, &d)
@@ -305,10 +305,10 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 
 // activeWriters returns the lock IDs of the active writers. Stale locks were removed at the start
 // of the prune, so a lock taken since then is live, whatever the hosts' clocks show.
-func (p *pruner) writers(ctx context.Context) (ids []string, err error) {
+func (p *pruner) activeWriters(ctx context.Context) (ids []string, err error) {
 	notices, err := p.r.notices(ctx)
 	for _, n := range notices {
-		if n.Kind == writing && !p.r.ended(n) && (!p.r.options.Alone || p.r.alive(n)) {
+		if n.Kind == noticeWriteLock && !p.r.holderExited(n) && (!p.r.options.Exclusive || p.r.isLive(n)) {
 			ids = append(ids, n.id)
 		}
 	}
@@ -317,12 +317,12 @@ func (p *pruner) writers(ctx context.Context) (ids []string, err error) {
 
 // canDelete reports whether none of these writers can rely on a condemned pack: there are no
 // writers, or all of them started after an earlier prune condemned the pack.
-func (p *pruner) free(id packID, writers []string) bool {
+func (p *pruner) canDelete(id packID, writers []string) bool {
 	if len(writers) == 0 {
 		return true
 	}
 	for _, n := range p.seen.notices {
-		if n.Kind == doom && len(n.After) > 0 && slices.Contains(n.packs(), id) &&
+		if n.Kind == noticeCondemned && len(n.After) > 0 && slices.Contains(n.packs(), id) &&
 			!slices.ContainsFunc(writers, func(w string) bool { return slices.Contains(n.After, w) }) {
 			return true
 		}
@@ -334,9 +334,9 @@ func (p *pruner) free(id packID, writers []string) bool {
 // earlier condemnations that still apply.
 func (p *pruner) sweep(ctx context.Context) error {
 	r := p.r
-	there := func(id packID) bool { _, there := p.seen.sizes[id]; return there }
+	exists := func(id packID) bool { _, exists := p.seen.sizes[id]; return exists }
 	for _, n := range p.seen.notices {
-		if n.Kind == doom || n.Kind == suspect && !slices.ContainsFunc(n.packs(), there) {
+		if n.Kind == noticeCondemned || n.Kind == noticeDamaged && !slices.ContainsFunc(n.packs(), exists) {
 			if err := r.removeNotice(ctx, n.id); err != nil {
 				return err
 			}
@@ -344,21 +344,21 @@ func (p *pruner) sweep(ctx context.Context) error {
 	}
 	// Remove temporary files only if no writer is active. A writer that starts later cannot own a
 	// file that the survey saw.
-	if writers, err := p.writers(ctx); err != nil || len(writers) > 0 {
+	if writers, err := p.activeWriters(ctx); err != nil || len(writers) > 0 {
 		return err
 	}
-	for _, name := range p.seen.strange {
+	for _, name := range p.seen.stray {
 		if strings.HasSuffix(name, durable.TemporarySuffix) {
-			if err := r.place.Remove(ctx, name); err != nil {
+			if err := r.backend.Remove(ctx, name); err != nil {
 				return err
 			}
 		}
 	}
-	return r.reserve(ctx)
+	return r.ensureReserve(ctx)
 }
 
 // compactIndex rewrites the index files that list deleted packs, and merges small index files.
-func (p *pruner) merge(ctx context.Context) error {
+func (p *pruner) compactIndex(ctx context.Context) error {
 	r := p.r
 	type content struct {
 		size int64
@@ -368,28 +368,28 @@ func (p *pruner) merge(ctx context.Context) error {
 	for name := range p.files {
 		files[name] = &content{}
 	}
-	there := func(pack packState) bool { _, there := p.seen.sizes[pack.id]; return there }
+	exists := func(pack packState) bool { _, exists := p.seen.sizes[pack.id]; return exists }
 	r.mu.RLock()
 	small := 0
-	for i, pack := range p.table.packs[:p.packs] {
+	for i, pack := range p.table.packs[:p.packCount] {
 		if f := files[pack.file]; f != nil {
 			from, end := p.table.framesOf(i)
 			first, _ := p.table.blocksOf(from)
 			_, last := p.table.blocksOf(end - 1)
 			f.size += int64(last-first) * (hashSize + 3)
-			f.gone = f.gone || !there(pack)
+			f.gone = f.gone || !exists(pack)
 		}
 	}
 	for _, f := range files {
-		if f.size < smallFile {
+		if f.size < smallIndexSize {
 			small++
 		}
 	}
-	var packs []indexed
-	for i, pack := range p.table.packs[:p.packs] {
+	var packs []indexEntry
+	for i, pack := range p.table.packs[:p.packCount] {
 		f := files[pack.file]
-		if there(pack) && (f == nil || f.gone || f.size < smallFile && small >= mostSmall) {
-			packs = append(packs, p.table.indexed(i))
+		if exists(pack) && (f == nil || f.gone || f.size < smallIndexSize && small >= mergeThreshold) {
+			packs = append(packs, p.table.indexEntry(i))
 		}
 	}
 	r.mu.RUnlock()
@@ -402,8 +402,8 @@ func (p *pruner) merge(ctx context.Context) error {
 		}
 	}
 	for name, f := range files {
-		if f.gone || f.size == 0 || f.size < smallFile && small >= mostSmall {
-			if err := r.place.Remove(ctx, name); err != nil {
+		if f.gone || f.size == 0 || f.size < smallIndexSize && small >= mergeThreshold {
+			if err := r.backend.Remove(ctx, name); err != nil {
 				return err
 			}
 		}

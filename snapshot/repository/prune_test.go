@@ -8,31 +8,31 @@ import (
 )
 
 // failingBackend fails one read of a whole frame.
-type failing struct {
-	Place
+type failingBackend struct {
+	Backend
 	with error
 }
 
-func (f *failing) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+func (f *failingBackend) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	if strings.HasPrefix(name, packsDir) && length >= frameSize && f.with != nil {
 		err := f.with
 		f.with = nil
 		return nil, err
 	}
-	return f.Place.Get(ctx, name, offset, length)
+	return f.Backend.Get(ctx, name, offset, length)
 }
 
 // TestPruneThatCannotRead checks that a prune retains a pack whose live blocks it could not copy.
 func TestPruneThatCannotRead(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := noise(1, 2<<20)
-	old := keep(t, r, nil, disk, nil)
-	half := keep(t, r, nil, disk[:1<<20], nil)
+	old := storeSnapshot(t, r, nil, disk, nil)
+	half := storeSnapshot(t, r, nil, disk[:1<<20], nil)
 	must(t, r.Remove(t.Context(), old.ID))
-	pruner := got(Open(t.Context(), &failing{place, ErrAway}, Options{}))(t)
-	if done, err := pruner.Prune(t.Context()); !errors.Is(err, ErrAway) {
+	pruner := got(Open(t.Context(), &failingBackend{backend, ErrUnreachable}, Options{}))(t)
+	if done, err := pruner.Prune(t.Context()); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("the prune says %+v, %v", done, err)
 	}
-	same(t, "the disk", content(t, got(Open(t.Context(), place, Options{}))(t), half), disk[:1<<20])
+	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), half), disk[:1<<20])
 }

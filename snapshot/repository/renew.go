@@ -3,46 +3,46 @@ package repository
 import "io"
 
 // SyncTarget is a Target that already has content, which SyncTo reads to avoid needless writes.
-type Renewed interface {
+type SyncTarget interface {
 	io.ReaderAt
 	Target
-	// Has reports whether [from, end) may contain non-zero bytes. It does not return where the data
+	// HasData reports whether [from, end) may contain non-zero bytes. It does not return where the data
 	// ends, because tmpfs would have to examine every page to find out.
-	Has(from, end int64) (bool, error)
+	HasData(from, end int64) (bool, error)
 }
 
 // SyncTo makes the target's content equal to the stream. The target must be at least as long as the
 // stream. If only is not nil, the target differs only in those extents. Otherwise SyncTo reads the
 // target and writes only the blocks whose hashes differ.
-func (s *Stream) Renew(to Renewed, only Extents) error {
+func (s *Stream) SyncTo(to SyncTarget, only Extents) error {
 	if only != nil {
 		return s.WriteTo(to, only)
 	}
-	return s.pieces(Extents{{0, s.tree.size}}, func(s *Stream, from, end int64, buf []byte) error {
+	return s.forEachPiece(Extents{{0, s.tree.size}}, func(s *Stream, from, end int64, buf []byte) error {
 		if end-from > int64(len(buf)) { // a long hole
 			return to.Punch(from, end-from)
 		}
-		has, err := to.Has(from, end)
+		hasData, err := to.HasData(from, end)
 		if err != nil {
 			return err
 		}
-		if !has {
+		if !hasData {
 			return s.write(to, from, end, buf)
 		}
-		return s.renew(to, from, end, buf)
+		return s.syncRange(to, from, end, buf)
 	})
 }
 
-func (s *Stream) renew(to Renewed, from, end int64, buf []byte) error {
+func (s *Stream) syncRange(to SyncTarget, from, end int64, buf []byte) error {
 	if _, err := to.ReadAt(buf[:end-from], from); err != nil {
 		return err
 	}
 	block := int64(s.tree.block)
 	for at := from; at < end; at += block {
-		has := buf[at-from : min(at+block, end)-from]
-		name, err := s.tree.name(s.ctx, 0, at/block)
-		if err == nil && hashOf(has) != name {
-			err = s.write(to, at, at+int64(len(has)), has)
+		current := buf[at-from : min(at+block, end)-from]
+		want, err := s.tree.hashAt(s.ctx, 0, at/block)
+		if err == nil && hashOf(current) != want {
+			err = s.write(to, at, at+int64(len(current)), current)
 		}
 		if err != nil {
 			return err

@@ -13,17 +13,17 @@ import (
 )
 
 // countingTarget is a SyncTarget that counts the bytes written to its file.
-type renewed struct {
+type countingTarget struct {
 	fileSource
 	written *atomic.Int64
 }
 
-func (r renewed) WriteAt(p []byte, off int64) (int, error) {
+func (r countingTarget) WriteAt(p []byte, off int64) (int, error) {
 	r.written.Add(int64(len(p)))
 	return r.File.WriteAt(p, off)
 }
 
-func (r renewed) Has(from, end int64) (bool, error) {
+func (r countingTarget) HasData(from, end int64) (bool, error) {
 	run, err := r.Data(from)
 	if errors.Is(err, io.EOF) {
 		return false, nil
@@ -31,14 +31,16 @@ func (r renewed) Has(from, end int64) (bool, error) {
 	return run.Start < end, err
 }
 
-func (r renewed) Punch(off, length int64) error { return punched{r.File}.Punch(off, length) }
+func (r countingTarget) Punch(off, length int64) error {
+	return zeroFillTarget{r.File}.Punch(off, length)
+}
 
 // TestSyncTo checks that SyncTo restores a modified file and writes only the blocks that differ.
-func TestRenew(t *testing.T) {
+func TestSyncTo(t *testing.T) {
 	r, _ := newRepository(t, Options{})
 	random := rand.New(rand.NewPCG(8, 9))
 	disk := append(noise(1, 9<<20), make([]byte, 9<<20+12345)...)
-	s := keep(t, r, nil, disk, nil)
+	s := storeSnapshot(t, r, nil, disk, nil)
 	stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 	for round := range 6 {
 		file := got(os.CreateTemp(t.TempDir(), ""))(t)
@@ -47,7 +49,7 @@ func TestRenew(t *testing.T) {
 		for range 1 + random.IntN(5) {
 			at := int64(random.IntN(len(disk) - 80))
 			copy(has[at:], noise(random.Uint64(), 80))
-			changed = changed.Join(Extents{{at, at + 80}})
+			changed = changed.Union(Extents{{at, at + 80}})
 		}
 		must(t, file.Truncate(int64(len(has))))
 		for at := 0; at < len(has); at += 4096 { // leave holes
@@ -58,9 +60,9 @@ func TestRenew(t *testing.T) {
 		if round%2 == 0 {
 			changed = nil
 		}
-		to := renewed{fileSource{file}, &atomic.Int64{}}
-		must(t, stream.Renew(to, changed))
-		same(t, "the file", got(os.ReadFile(file.Name()))(t), disk)
+		to := countingTarget{fileSource{file}, &atomic.Int64{}}
+		must(t, stream.SyncTo(to, changed))
+		checkEqual(t, "the file", got(os.ReadFile(file.Name()))(t), disk)
 		if n := to.written.Load(); n > 10*blockSize {
 			t.Errorf("%d bytes were written", n)
 		}
@@ -68,6 +70,6 @@ func TestRenew(t *testing.T) {
 	empty := got(os.CreateTemp(t.TempDir(), ""))(t)
 	defer empty.Close()
 	must(t, empty.Truncate(int64(len(disk))))
-	must(t, stream.Renew(renewed{fileSource{empty}, &atomic.Int64{}}, nil))
-	same(t, "a new file", got(os.ReadFile(empty.Name()))(t), disk)
+	must(t, stream.SyncTo(countingTarget{fileSource{empty}, &atomic.Int64{}}, nil))
+	checkEqual(t, "a new file", got(os.ReadFile(empty.Name()))(t), disk)
 }

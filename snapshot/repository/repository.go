@@ -21,9 +21,9 @@ const (
 )
 
 const (
-	minBlock  = 4 << 10
-	maxBlock  = 1 << 20
-	blockSize = 64 << 10
+	minBlockSize = 4 << 10
+	maxBlockSize = 1 << 20
+	blockSize    = 64 << 10
 )
 
 // Options configures an open repository.
@@ -33,7 +33,7 @@ type Options struct {
 	Key []byte
 	// Exclusive declares that no other process uses the backend, so the locks of other processes
 	// are stale immediately.
-	Alone bool
+	Exclusive bool
 	// Writer is a stable name for the caller, which at most one process uses at a time, even across
 	// reboots. Locks that an earlier process left under the same name are stale immediately. Empty
 	// means anonymous.
@@ -42,7 +42,7 @@ type Options struct {
 	Threads int
 	// HighCompression takes twice the CPU time to save about 10% of the space. It suits slow or
 	// expensive backends.
-	Dense bool
+	HighCompression bool
 	// Catalog maintains a list of the records inside the repository, and makes Prune refuse a
 	// repository that lacks files. It is meant for repositories that users copy and share.
 	Catalog bool
@@ -53,96 +53,96 @@ type Options struct {
 
 // Repository is an open repository. It is safe for concurrent use and does not need to be closed.
 type Repository struct {
-	place   Place
-	options Options
-	header  header
-	box     box
-	now     func() time.Time
-	process string // distinguishes its locks from those of a dead process
-	pack    int    // size at which a pack is finished
-	index   int    // size at which an index file is finished
+	backend         Backend
+	options         Options
+	header          header
+	envelope        envelope
+	now             func() time.Time
+	process         string // distinguishes its locks from those of a dead process
+	packTargetSize  int    // size at which a pack is finished
+	indexTargetSize int    // size at which an index file is finished
 
 	threads chan struct{} // one token per busy worker
 	encoder *zstd.Encoder
 	decoder *zstd.Decoder
 	frames  frameCache
 
-	loading sync.Mutex // serializes loading the index
-	mu      sync.RWMutex
-	table   *table                  // the loaded index; replaced when packs disappear
-	records map[string]Snapshot     // cache of the last listing; records are immutable
-	changes map[string]*catalogFile // cache of catalog files, by name
+	loading      sync.Mutex // serializes loading the index
+	mu           sync.RWMutex
+	table        *table                  // the loaded index; replaced when packs disappear
+	records      map[string]Snapshot     // cache of the last listing; records are immutable
+	catalogCache map[string]*catalogFile // cache of catalog files, by name
 }
 
 // Init creates a repository in an empty backend and opens it.
-func Init(ctx context.Context, place Place, options Options) (*Repository, error) {
+func Init(ctx context.Context, backend Backend, options Options) (*Repository, error) {
 	options.Key = trimKey(options.Key)
-	switch _, err := place.Get(ctx, headerFile, 0, 1); {
+	switch _, err := backend.Get(ctx, headerFile, 0, 1); {
 	case err == nil:
-		return nil, fmt.Errorf("%w in %s", ErrExists, place)
-	case !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrAway):
+		return nil, fmt.Errorf("%w in %s", ErrExists, backend)
+	case !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrUnreachable):
 		return nil, err
 	}
 	directories := []string{indexDir, snapshotsDir, workDir}
-	for _, shelf := range hexDigits {
-		directories = append(directories, packsDir+string(shelf)+"/")
+	for _, digit := range hexDigits {
+		directories = append(directories, packsDir+string(digit)+"/")
 	}
-	if err := place.Prepare(ctx, directories); err != nil {
-		return nil, fmt.Errorf("make a repository in %s: %w", place, err)
+	if err := backend.Prepare(ctx, directories); err != nil {
+		return nil, fmt.Errorf("make a repository in %s: %w", backend, err)
 	}
-	old := errors.New("not empty")
-	err := place.List(ctx, snapshotsDir, func(string, int64) error { return old })
-	if errors.Is(err, old) {
-		return nil, fmt.Errorf("%w in %s, which has lost its file %s: without that nothing there can be read", ErrExists, place, headerFile)
+	errNotEmpty := errors.New("not empty")
+	err := backend.List(ctx, snapshotsDir, func(string, int64) error { return errNotEmpty })
+	if errors.Is(err, errNotEmpty) {
+		return nil, fmt.Errorf("%w in %s, which has lost its file %s: without that nothing there can be read", ErrExists, backend, headerFile)
 	}
 	if err != nil {
 		return nil, err
 	}
-	h := header{Format: format, Version: version, ID: newID(), Block: blockSize, Made: time.Now().UTC().Truncate(time.Second)}
+	h := header{Format: formatName, Version: formatVersion, ID: newID(), Block: blockSize, Made: time.Now().UTC().Truncate(time.Second)}
 	var master []byte
 	if len(options.Key) > 0 {
-		master = make([]byte, masterSize)
+		master = make([]byte, masterKeySize)
 		_, _ = rand.Read(master) // never fails
-		if err := h.lock(master, options.Key); err != nil {
+		if err := h.addKey(master, options.Key); err != nil {
 			return nil, err
 		}
 	}
-	if err := h.put(ctx, place); err != nil {
-		return nil, fmt.Errorf("make a repository in %s: %w", place, err)
+	if err := h.put(ctx, backend); err != nil {
+		return nil, fmt.Errorf("make a repository in %s: %w", backend, err)
 	}
-	r, err := open(place, options, h, master)
+	r, err := open(backend, options, h, master)
 	if err != nil {
 		return nil, err
 	}
-	return r, r.reserve(ctx)
+	return r, r.ensureReserve(ctx)
 }
 
 // Open opens the repository in a backend. It returns ErrUnreachable if there is none, because an
 // unmounted disk looks like an empty directory, and ErrWrongKey if the key does not match.
-func Open(ctx context.Context, place Place, options Options) (*Repository, error) {
+func Open(ctx context.Context, backend Backend, options Options) (*Repository, error) {
 	options.Key = trimKey(options.Key)
-	h, err := readHeader(ctx, place)
+	h, err := readHeader(ctx, backend)
 	if err != nil {
 		return nil, err
 	}
-	master, err := h.unlock(options.Key)
+	master, err := h.masterKey(options.Key)
 	if err != nil {
-		return nil, fmt.Errorf("open the repository in %s: %w", place, err)
+		return nil, fmt.Errorf("open the repository in %s: %w", backend, err)
 	}
-	return open(place, options, h, master)
+	return open(backend, options, h, master)
 }
 
-func open(place Place, options Options, h header, master []byte) (*Repository, error) {
+func open(backend Backend, options Options, h header, master []byte) (*Repository, error) {
 	if options.Threads <= 0 {
 		options.Threads = runtime.GOMAXPROCS(0)
 	}
 	r := &Repository{
-		place: place, options: options, header: h, box: box{master}, now: time.Now, process: process, pack: packSize, index: indexSize,
+		backend: backend, options: options, header: h, envelope: envelope{master}, now: time.Now, process: processToken, packTargetSize: packSize, indexTargetSize: indexSize,
 		threads: make(chan struct{}, options.Threads),
 		table:   &table{}, records: map[string]Snapshot{},
 	}
 	level := zstd.SpeedFastest
-	if options.Dense {
+	if options.HighCompression {
 		level = zstd.SpeedDefault
 	}
 	var err error
@@ -173,7 +173,7 @@ func codersFor(threads int, level zstd.EncoderLevel) (*zstd.Encoder, *zstd.Decod
 		coders.encoders[key] = encoder
 	}
 	if coders.decoders[threads] == nil {
-		decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(threads), zstd.WithDecoderMaxMemory(mostFrame))
+		decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(threads), zstd.WithDecoderMaxMemory(maxFrameSize))
 		if err != nil {
 			return nil, nil, err
 		}
@@ -186,10 +186,10 @@ func codersFor(threads int, level zstd.EncoderLevel) (*zstd.Encoder, *zstd.Decod
 func (r *Repository) ID() string { return r.header.ID }
 
 // IsEncrypted reports whether a key is needed to read the repository.
-func (r *Repository) Sealed() bool { return r.box.master != nil }
+func (r *Repository) IsEncrypted() bool { return r.envelope.master != nil }
 
 // goWorker runs CPU-bound work in a goroutine as soon as a worker token is free.
-func (r *Repository) run(work func()) (done chan struct{}) {
+func (r *Repository) goWorker(work func()) (done chan struct{}) {
 	done = make(chan struct{})
 	go func() {
 		defer close(done)
@@ -210,7 +210,7 @@ func newID() string {
 }
 
 // isValidID reports whether id has the format that newID returns.
-func goodID(id string) bool {
+func isValidID(id string) bool {
 	for _, c := range id {
 		if (c < '0' || c > '9') && (c < 'a' || c > 'f') {
 			return false

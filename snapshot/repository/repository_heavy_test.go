@@ -11,26 +11,26 @@ import (
 	"testing"
 )
 
-func TestKeepAndRead(t *testing.T) {
+func TestStoreAndRead(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{"", "a key"} {
 		t.Run("key="+key, func(t *testing.T) {
-			r, place := newRepository(t, Options{Key: []byte(key)})
+			r, backend := newRepository(t, Options{Key: []byte(key)})
 			disk := make([]byte, 40<<20+123)
 			copy(disk[1<<20:], noise(1, 18<<20))
 			copy(disk[len(disk)-100:], noise(2, 100))
-			first := keep(t, r, nil, disk, nil)
+			first := storeSnapshot(t, r, nil, disk, nil)
 			changed := bytes.Clone(disk)
 			copy(changed[5<<20+10:], "changed")
-			second := keep(t, r, &first, changed, Extents{{5<<20 + 10, 5<<20 + 17}})
+			second := storeSnapshot(t, r, &first, changed, Extents{{5<<20 + 10, 5<<20 + 17}})
 			if second.Added > 1<<20 {
 				t.Errorf("7 changed bytes have added %d", second.Added)
 			}
-			fresh := got(Open(t.Context(), place, Options{Key: []byte(key + "\n")}))(t)
+			fresh := got(Open(t.Context(), backend, Options{Key: []byte(key + "\n")}))(t)
 			for _, r := range []*Repository{r, fresh} {
-				same(t, "the first", content(t, r, first), disk)
-				same(t, "the second", content(t, r, second), changed)
-				same(t, "the spec", got(r.Blob(t.Context(), second.ID, "spec"))(t), fmt.Append(nil, "a guest of ", len(disk)))
+				checkEqual(t, "the first", readDisk(t, r, first), disk)
+				checkEqual(t, "the second", readDisk(t, r, second), changed)
+				checkEqual(t, "the spec", got(r.Blob(t.Context(), second.ID, "spec"))(t), fmt.Append(nil, "a guest of ", len(disk)))
 			}
 			all := got(fresh.Snapshots(t.Context()))(t)
 			if len(all) != 2 || all[0].ID != first.ID || all[1].ID != second.ID {
@@ -38,11 +38,11 @@ func TestKeepAndRead(t *testing.T) {
 			}
 			must(t, r.Remove(t.Context(), first.ID))
 			t.Logf("%+v", got(r.Prune(t.Context()))(t))
-			same(t, "the second, after a prune", content(t, fresh, second), changed)
+			checkEqual(t, "the second, after a prune", readDisk(t, fresh, second), changed)
 			must(t, r.Remove(t.Context(), second.ID))
 			t.Logf("%+v", got(r.Prune(t.Context()))(t))
 			left := 0
-			must(t, filepath.WalkDir(place.Path, func(path string, entry os.DirEntry, err error) error {
+			must(t, filepath.WalkDir(backend.Path, func(path string, entry os.DirEntry, err error) error {
 				if entry.Type().IsRegular() {
 					left++
 				}
@@ -67,14 +67,14 @@ func TestCopyReadsWhatIsNew(t *testing.T) {
 		read int64 // upper limit
 	}{{0, 20<<20 + blockSize}, {30 << 20, blockSize}, {5 << 20, blockSize}} {
 		copy(disk[change.at:], "changed")
-		s := keep(t, local, nil, disk, nil)
+		s := storeSnapshot(t, local, nil, disk, nil)
 		w := got(backup.Begin(t.Context(), nil))(t)
-		must(t, w.Stream(t.Context(), "disk", int64(len(disk)), got(local.OpenStream(t.Context(), s.ID, "disk"))(t), nil))
+		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), got(local.OpenStream(t.Context(), s.ID, "disk"))(t), nil))
 		copied := got(w.Commit(t.Context(), s.Description))(t)
-		if w.Read() > change.read {
-			t.Errorf("%d bytes were read, %d are the most", w.Read(), change.read)
+		if w.BytesRead() > change.read {
+			t.Errorf("%d bytes were read, %d are the most", w.BytesRead(), change.read)
 		}
-		same(t, "the copy", content(t, backup, copied), disk)
+		checkEqual(t, "the copy", readDisk(t, backup, copied), disk)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestChangedAndWriteTo(t *testing.T) {
 	r, _ := newRepository(t, Options{})
 	random := rand.New(rand.NewPCG(5, 6))
 	disk := append(noise(1, 18<<20), make([]byte, 20<<20)...)
-	old := keep(t, r, nil, disk, nil)
+	old := storeSnapshot(t, r, nil, disk, nil)
 	before := got(r.OpenStream(t.Context(), old.ID, "disk"))(t)
 	for _, size := range []int{len(disk), len(disk) - 5, len(disk) + 9<<20, 3 << 20, 100} {
 		next := make([]byte, size)
@@ -93,7 +93,7 @@ func TestChangedAndWriteTo(t *testing.T) {
 			at := random.IntN(size)
 			clear(next[at:min(size, at+200<<10)])
 		}
-		s := keep(t, r, nil, next, nil)
+		s := storeSnapshot(t, r, nil, next, nil)
 		stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 		changed := got(stream.Changed(before))(t)
 		// Writing only the changed extents must turn the old disk into the new one.
@@ -101,8 +101,8 @@ func TestChangedAndWriteTo(t *testing.T) {
 		defer file.Close()
 		got(file.Write(disk))(t)
 		must(t, file.Truncate(int64(size)))
-		must(t, stream.WriteTo(punched{file}, changed))
-		same(t, fmt.Sprint("a disk of ", size), got(os.ReadFile(file.Name()))(t), next)
+		must(t, stream.WriteTo(zeroFillTarget{file}, changed))
+		checkEqual(t, fmt.Sprint("a disk of ", size), got(os.ReadFile(file.Name()))(t), next)
 		sum := int64(0)
 		for _, e := range changed {
 			sum += e.End - e.Start
@@ -114,9 +114,9 @@ func TestChangedAndWriteTo(t *testing.T) {
 }
 
 // zeroFillTarget implements Punch by writing zeroes, like a file system without holes.
-type punched struct{ *os.File }
+type zeroFillTarget struct{ *os.File }
 
-func (p punched) Punch(off, length int64) error {
+func (p zeroFillTarget) Punch(off, length int64) error {
 	_, err := p.WriteAt(make([]byte, length), off)
 	return err
 }
@@ -125,15 +125,15 @@ func (p punched) Punch(off, length int64) error {
 // its empty directories, as S3 tools do.
 func TestCopyWithoutEmptyDirectories(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
-	s := keep(t, r, nil, noise(1, 1<<20), nil)
+	r, backend := newRepository(t, Options{})
+	s := storeSnapshot(t, r, nil, noise(1, 1<<20), nil)
 	for _, dir := range []string{"packs", "index", "work"} {
-		for _, path := range got(filepath.Glob(filepath.Join(place.Path, dir, "?")))(t) {
+		for _, path := range got(filepath.Glob(filepath.Join(backend.Path, dir, "?")))(t) {
 			_ = os.Remove(path) // succeeds only if empty
 		}
 	}
-	must(t, os.RemoveAll(filepath.Join(place.Path, "work")))
-	r = got(Open(t.Context(), place, Options{}))(t)
-	keep(t, r, &s, noise(2, 20<<20), nil)
-	same(t, "the first", content(t, r, s), noise(1, 1<<20))
+	must(t, os.RemoveAll(filepath.Join(backend.Path, "work")))
+	r = got(Open(t.Context(), backend, Options{}))(t)
+	storeSnapshot(t, r, &s, noise(2, 20<<20), nil)
+	checkEqual(t, "the first", readDisk(t, r, s), noise(1, 1<<20))
 }

@@ -16,7 +16,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	stretch.Passes, stretch.Memory = 1, 64 // a cheap KDF keeps the tests fast
+	defaultKDF.Passes, defaultKDF.Memory = 1, 64 // a cheap KDF keeps the tests fast
 	os.Exit(shmtest.Main(m))
 }
 
@@ -44,33 +44,33 @@ func noise(seed uint64, length int) []byte {
 
 func newRepository(t testing.TB, options Options) (*Repository, *Directory) {
 	t.Helper()
-	place := &Directory{Path: filepath.Join(t.TempDir(), "place")}
-	return got(Init(t.Context(), place, options))(t), place
+	backend := &Directory{Path: filepath.Join(t.TempDir(), "place")}
+	return got(Init(t.Context(), backend, options))(t), backend
 }
 
 // storeSnapshot stores a snapshot of one disk.
-func keep(t testing.TB, r *Repository, parent *Snapshot, disk []byte, changed Extents) Snapshot {
+func storeSnapshot(t testing.TB, r *Repository, parent *Snapshot, disk []byte, changed Extents) Snapshot {
 	t.Helper()
 	w := got(r.Begin(t.Context(), parent))(t)
-	must(t, w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), changed))
-	must(t, w.Blob("spec", fmt.Append(nil, "a guest of ", len(disk))))
+	must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), changed))
+	must(t, w.AddBlob("spec", fmt.Append(nil, "a guest of ", len(disk))))
 	return got(w.Commit(t.Context(), Description{Guest: "web", Time: time.Now()}))(t)
 }
 
-func content(t testing.TB, r *Repository, s Snapshot) []byte {
+func readDisk(t testing.TB, r *Repository, s Snapshot) []byte {
 	t.Helper()
-	return got(whole(got(r.OpenStream(t.Context(), s.ID, "disk"))(t), nil))(t)
+	return got(readStream(got(r.OpenStream(t.Context(), s.ID, "disk"))(t), nil))(t)
 }
 
 // readStream reads a whole stream, into buf if that is large enough. It uses a single ReadAt,
 // because every read of a block hashes the block again.
-func whole(stream *Stream, buf []byte) ([]byte, error) {
+func readStream(stream *Stream, buf []byte) ([]byte, error) {
 	data := slices.Grow(buf[:0], int(stream.Size()))[:stream.Size()]
 	_, err := stream.ReadAt(data, 0)
 	return data, err
 }
 
-func same(t testing.TB, what string, have, want []byte) {
+func checkEqual(t testing.TB, what string, have, want []byte) {
 	t.Helper()
 	if !bytes.Equal(have, want) {
 		t.Fatalf("%s: %d bytes differ from %d", what, len(have), len(want))
@@ -81,12 +81,12 @@ func same(t testing.TB, what string, have, want []byte) {
 // worker thread.
 func TestCopyWithin(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
-	s := keep(t, r, nil, noise(1, 9<<20), nil)
-	r = got(Open(t.Context(), place, Options{Threads: 1}))(t)
+	r, backend := newRepository(t, Options{})
+	s := storeSnapshot(t, r, nil, noise(1, 9<<20), nil)
+	r = got(Open(t.Context(), backend, Options{Threads: 1}))(t)
 	stream := got(r.OpenStream(t.Context(), s.ID, "disk"))(t)
 	w := got(r.Begin(t.Context(), nil))(t)
-	must(t, w.Stream(t.Context(), "disk", stream.Size(), ReaderSource(stream, stream.Size()), nil))
+	must(t, w.AddStream(t.Context(), "disk", stream.Size(), ReaderSource(stream, stream.Size()), nil))
 	if s = got(w.Commit(t.Context(), Description{}))(t); s.Added > 0 {
 		t.Errorf("a copy has added %d bytes", s.Added)
 	}
@@ -94,17 +94,17 @@ func TestCopyWithin(t *testing.T) {
 
 func TestWrongKey(t *testing.T) {
 	t.Parallel()
-	_, place := newRepository(t, Options{Key: []byte("right")})
+	_, backend := newRepository(t, Options{Key: []byte("right")})
 	for _, key := range []string{"", "wrong"} {
-		if _, err := Open(t.Context(), place, Options{Key: []byte(key)}); !errors.Is(err, ErrKey) {
+		if _, err := Open(t.Context(), backend, Options{Key: []byte(key)}); !errors.Is(err, ErrWrongKey) {
 			t.Errorf("with key %q: %v", key, err)
 		}
 	}
-	_, place = newRepository(t, Options{})
-	if _, err := Open(t.Context(), place, Options{Key: []byte("one")}); !errors.Is(err, ErrKey) {
+	_, backend = newRepository(t, Options{})
+	if _, err := Open(t.Context(), backend, Options{Key: []byte("one")}); !errors.Is(err, ErrWrongKey) {
 		t.Errorf("a key where nothing is sealed: %v", err)
 	}
-	if _, err := Open(context.Background(), &Directory{Path: t.TempDir()}, Options{}); !errors.Is(err, ErrAway) {
+	if _, err := Open(context.Background(), &Directory{Path: t.TempDir()}, Options{}); !errors.Is(err, ErrUnreachable) {
 		t.Errorf("an empty mount point: %v", err)
 	}
 }
@@ -112,21 +112,21 @@ func TestWrongKey(t *testing.T) {
 func TestChangeKey(t *testing.T) {
 	t.Parallel()
 	old, next := []byte("old"), []byte(NewKey()+"\n")
-	r, place := newRepository(t, Options{Key: old})
-	s := keep(t, r, nil, noise(1, 100), nil)
-	if err := ChangeKey(t.Context(), place, next, next); !errors.Is(err, ErrKey) {
+	r, backend := newRepository(t, Options{Key: old})
+	s := storeSnapshot(t, r, nil, noise(1, 100), nil)
+	if err := ChangeKey(t.Context(), backend, next, next); !errors.Is(err, ErrWrongKey) {
 		t.Errorf("without the old one: %v", err)
 	}
-	if err := ChangeKey(t.Context(), place, old, nil); !errors.Is(err, ErrKey) {
+	if err := ChangeKey(t.Context(), backend, old, nil); !errors.Is(err, ErrWrongKey) {
 		t.Errorf("to none: %v", err)
 	}
-	must(t, ChangeKey(t.Context(), place, old, next))
-	if _, err := Open(t.Context(), place, Options{Key: old}); !errors.Is(err, ErrKey) {
+	must(t, ChangeKey(t.Context(), backend, old, next))
+	if _, err := Open(t.Context(), backend, Options{Key: old}); !errors.Is(err, ErrWrongKey) {
 		t.Errorf("the old one: %v", err)
 	}
-	same(t, "by the new one", content(t, got(Open(t.Context(), place, Options{Key: next}))(t), s), noise(1, 100))
-	must(t, os.Truncate(filepath.Join(place.Path, headerFile), 10)) // Open falls back to the header's copy
-	got(Open(t.Context(), place, Options{Key: next}))(t)
+	checkEqual(t, "by the new one", readDisk(t, got(Open(t.Context(), backend, Options{Key: next}))(t), s), noise(1, 100))
+	must(t, os.Truncate(filepath.Join(backend.Path, headerFile), 10)) // Open falls back to the header's copy
+	got(Open(t.Context(), backend, Options{Key: next}))(t)
 }
 
 func copyTree(t testing.TB, from, to string) {

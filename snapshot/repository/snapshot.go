@@ -39,7 +39,7 @@ type Part struct {
 	Blob bool   `json:"blob,omitempty"`
 	Root Hash   `json:"root"`
 
-	whole bool // set by the writer once the part is written
+	complete bool // set by the writer once the part is written
 }
 
 // Part returns the part with that name.
@@ -52,14 +52,14 @@ func (s Snapshot) Part(name string) (Part, bool) {
 }
 
 const (
-	mostRecord = 4 << 20
-	mostBlob   = 256 << 20
-	mostStream = 1 << 50
+	maxRecordSize = 4 << 20
+	maxBlobSize   = 256 << 20
+	maxStreamSize = 1 << 50
 )
 
 // isValidPartName reports whether name is safe as a part name. Callers use part names as file
 // names.
-func goodName(name string) bool {
+func isValidPartName(name string) bool {
 	return name != "" && name != "." && name != ".." && len(name) <= 128 && utf8.ValidString(name) &&
 		!strings.ContainsFunc(name, func(c rune) bool { return c == '/' || c == '\\' || !unicode.IsPrint(c) })
 }
@@ -72,8 +72,8 @@ func parseRecord(id string, data []byte) (s Snapshot, err error) {
 	}
 	s.ID = id
 	for i, p := range s.Parts {
-		_, earlier := Snapshot{Parts: s.Parts[:i]}.Part(p.Name)
-		if !goodName(p.Name) || earlier || p.Size < 0 || p.Size > mostStream || p.Blob && p.Size > mostBlob {
+		_, duplicate := Snapshot{Parts: s.Parts[:i]}.Part(p.Name)
+		if !isValidPartName(p.Name) || duplicate || p.Size < 0 || p.Size > maxStreamSize || p.Blob && p.Size > maxBlobSize {
 			return s, fmt.Errorf("%w: snapshot %s has a part %q of %d bytes", ErrDamaged, id, p.Name, p.Size)
 		}
 	}
@@ -84,8 +84,8 @@ func parseRecord(id string, data []byte) (s Snapshot, err error) {
 // snapshots and an error that contains a RecordError for each damaged record.
 func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) {
 	var ids []string
-	if err := r.place.List(ctx, snapshotsDir, func(name string, _ int64) error {
-		if id := strings.TrimPrefix(name, snapshotsDir); goodID(id) {
+	if err := r.backend.List(ctx, snapshotsDir, func(name string, _ int64) error {
+		if id := strings.TrimPrefix(name, snapshotsDir); isValidID(id) {
 			ids = append(ids, id)
 		}
 		return nil
@@ -93,7 +93,7 @@ func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) 
 		return nil, err
 	}
 	read, bad := make([]Snapshot, len(ids)), make([]error, len(ids))
-	if err := r.parallel(ctx, most, len(ids), func(i int) error {
+	if err := r.parallel(ctx, maxParallelRequests, len(ids), func(i int) error {
 		r.mu.RLock()
 		known, ok := r.records[ids[i]]
 		r.mu.RUnlock()
@@ -133,10 +133,10 @@ func (r *Repository) Snapshots(ctx context.Context) (all []Snapshot, err error) 
 
 // Get returns the snapshot with this ID.
 func (r *Repository) Get(ctx context.Context, id string) (Snapshot, error) {
-	if !goodID(id) {
+	if !isValidID(id) {
 		return Snapshot{}, fmt.Errorf("snapshot %q: %w", id, ErrNotFound)
 	}
-	data, err := r.getClosed(ctx, snapshotsDir+id, mostRecord)
+	data, err := r.getWrapped(ctx, snapshotsDir+id, maxRecordSize)
 	if err != nil {
 		return Snapshot{}, fmt.Errorf("snapshot %s: %w", id, err)
 	}
@@ -146,14 +146,14 @@ func (r *Repository) Get(ctx context.Context, id string) (Snapshot, error) {
 // Remove removes a snapshot without affecting any other. The next Prune frees the blocks that only
 // this snapshot referenced.
 func (r *Repository) Remove(ctx context.Context, id string) error {
-	if !goodID(id) {
+	if !isValidID(id) {
 		return fmt.Errorf("snapshot %q: %w", id, ErrNotFound)
 	}
-	if _, err := get(ctx, r.place, snapshotsDir+id, 0, 1); err != nil && !errors.Is(err, ErrDamaged) {
+	if _, err := readRange(ctx, r.backend, snapshotsDir+id, 0, 1); err != nil && !errors.Is(err, ErrDamaged) {
 		return fmt.Errorf("remove snapshot %s: %w", id, err)
 	}
 	if r.options.Catalog {
-		return r.removeListed(ctx, id)
+		return r.removeCatalogued(ctx, id)
 	}
-	return r.place.Remove(ctx, snapshotsDir+id)
+	return r.backend.Remove(ctx, snapshotsDir+id)
 }

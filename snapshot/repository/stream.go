@@ -39,14 +39,14 @@ func (r *Repository) Blob(ctx context.Context, id, name string) ([]byte, error) 
 	if err != nil {
 		return nil, err
 	}
-	if s.Size() > mostBlob {
+	if s.Size() > maxBlobSize {
 		return nil, fmt.Errorf("%q of snapshot %s has %d bytes: read it as a stream", name, id, s.Size())
 	}
 	return io.ReadAll(io.NewSectionReader(s, 0, s.Size()))
 }
 
 // WithContext returns the same stream with ctx as the context of its reads.
-func (s *Stream) With(ctx context.Context) *Stream { return &Stream{ctx, s.tree} }
+func (s *Stream) WithContext(ctx context.Context) *Stream { return &Stream{ctx, s.tree} }
 
 // Size returns the stream's length in bytes.
 func (s *Stream) Size() int64 { return s.tree.size }
@@ -58,11 +58,11 @@ func (s *Stream) ReadAt(p []byte, off int64) (n int, err error) {
 	}
 	for n < len(p) && off < s.tree.size {
 		index := off / int64(s.tree.block)
-		h, err := s.tree.name(s.ctx, 0, index)
+		h, err := s.tree.hashAt(s.ctx, 0, index)
 		if err != nil {
 			return n, err
 		}
-		length, skip := s.tree.length(index), int(off%int64(s.tree.block))
+		length, skip := s.tree.blockLength(index), int(off%int64(s.tree.block))
 		part := p[n:min(len(p), n+length-skip)]
 		if h == hole {
 			clear(part)
@@ -87,7 +87,7 @@ func (s *Stream) Data(from int64) (Extent, error) {
 		return Extent{}, io.EOF
 	}
 	block := int64(s.tree.block)
-	start, end, err := s.tree.data(s.ctx, from/block)
+	start, end, err := s.tree.nextData(s.ctx, from/block)
 	if err != nil {
 		return Extent{}, err
 	}
@@ -104,11 +104,11 @@ func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 		width := span(level) * block
 		start, end := index*width, (index+1)*width
 		if sameRange(a.size, b.size, end) {
-			one, err := a.name(s.ctx, level, index)
+			one, err := a.hashAt(s.ctx, level, index)
 			if err != nil {
 				return err
 			}
-			if two, err := b.name(s.ctx, level, index); err != nil || one == two {
+			if two, err := b.hashAt(s.ctx, level, index); err != nil || one == two {
 				return err
 			}
 		}
@@ -116,7 +116,7 @@ func (s *Stream) Changed(other *Stream) (changed Extents, err error) {
 			changed = changed.add(start, min(end, shorter))
 			return nil
 		}
-		for child := index * fan; child < (index+1)*fan && child*(width/fan) < shorter; child++ {
+		for child := index * fanout; child < (index+1)*fanout && child*(width/fanout) < shorter; child++ {
 			if err := compare(level-1, child); err != nil {
 				return err
 			}
@@ -147,12 +147,12 @@ func (s *Stream) WriteTo(to Target, only Extents) error {
 	if only == nil {
 		only = Extents{{0, s.tree.size}}
 	}
-	return s.pieces(only, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
+	return s.forEachPiece(only, func(s *Stream, from, end int64, buf []byte) error { return s.write(to, from, end, buf) })
 }
 
 // forEachPiece calls each for every piece of these extents, from several goroutines. A piece is no
 // longer than buf unless the whole piece is a hole.
-func (s *Stream) pieces(only Extents, each func(s *Stream, from, end int64, buf []byte) error) error {
+func (s *Stream) forEachPiece(only Extents, each func(s *Stream, from, end int64, buf []byte) error) error {
 	const piece = frameSize
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)

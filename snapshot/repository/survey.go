@@ -7,24 +7,24 @@ import (
 
 // survey is the state of the backend as seen after taking a lock.
 type survey struct {
-	sizes   map[packID]int64
-	strange []string  // files with unexpected names
-	notices []notice  // without the caller's lock
-	adopted []indexed // packs that were in no index
-	careful bool      // some indexed packs cannot be relied on
+	sizes        map[packID]int64
+	stray        []string     // files with unexpected names
+	notices      []notice     // without the caller's lock
+	adopted      []indexEntry // packs that were in no index
+	hasUntrusted bool         // some indexed packs cannot be relied on
 }
 
 // survey determines which packs a writer may rely on and records the result in the table. The lock
 // with the ID ownLock must already exist in the backend.
-func (r *Repository) survey(ctx context.Context, own string) (s survey, err error) {
+func (r *Repository) survey(ctx context.Context, ownLock string) (s survey, err error) {
 	if s.notices, err = r.notices(ctx); err != nil {
 		return s, err
 	}
-	s.notices = slices.DeleteFunc(s.notices, func(n notice) bool { return n.id == own })
-	if err = r.load(ctx); err != nil {
+	s.notices = slices.DeleteFunc(s.notices, func(n notice) bool { return n.id == ownLock })
+	if err = r.loadIndex(ctx); err != nil {
 		return s, err
 	}
-	if s.sizes, s.strange, err = r.listPacks(ctx); err != nil {
+	if s.sizes, s.stray, err = r.listPacks(ctx); err != nil {
 		return s, err
 	}
 	directories := []string{indexDir, snapshotsDir}
@@ -32,9 +32,9 @@ func (r *Repository) survey(ctx context.Context, own string) (s survey, err erro
 		directories = append(directories, catalogDir)
 	}
 	for _, directory := range directories {
-		if err := r.place.List(ctx, directory, func(name string, _ int64) error {
-			if !goodID(name[len(directory):]) {
-				s.strange = append(s.strange, name)
+		if err := r.backend.List(ctx, directory, func(name string, _ int64) error {
+			if !isValidID(name[len(directory):]) {
+				s.stray = append(s.stray, name)
 			}
 			return nil
 		}); err != nil {
@@ -44,13 +44,13 @@ func (r *Repository) survey(ctx context.Context, own string) (s survey, err erro
 	r.mu.RLock()
 	t := r.table
 	r.mu.RUnlock()
-	doomed, damaged := map[packID]bool{}, map[packID]bool{}
+	condemned, damaged := map[packID]bool{}, map[packID]bool{}
 	busy := false
 	for _, n := range s.notices {
-		busy = busy || (n.Kind == writing || n.Kind == pruning) && r.alive(n)
+		busy = busy || (n.Kind == noticeWriteLock || n.Kind == noticePruneLock) && r.isLive(n)
 		for _, id := range n.packs() {
-			doomed[id] = true
-			damaged[id] = damaged[id] || n.Kind == suspect
+			condemned[id] = true
+			damaged[id] = damaged[id] || n.Kind == noticeDamaged
 		}
 	}
 	if !busy { // otherwise their owner may still remove them
@@ -62,12 +62,12 @@ func (r *Repository) survey(ctx context.Context, own string) (s survey, err erro
 	defer r.mu.Unlock()
 	for i := range t.packs {
 		p := &t.packs[i]
-		size, there := s.sizes[p.id]
-		p.whole = there && size == p.size && !damaged[p.id]
-		p.trusted = p.whole && !doomed[p.id] && (p.file != "" || !busy)
-		s.careful = s.careful || !p.trusted
-		if there && p.file == "" && !busy { // includes packs adopted earlier
-			s.adopted = append(s.adopted, t.indexed(i))
+		size, exists := s.sizes[p.id]
+		p.intact = exists && size == p.size && !damaged[p.id]
+		p.trusted = p.intact && !condemned[p.id] && (p.file != "" || !busy)
+		s.hasUntrusted = s.hasUntrusted || !p.trusted
+		if exists && p.file == "" && !busy { // includes packs adopted earlier
+			s.adopted = append(s.adopted, t.indexEntry(i))
 		}
 	}
 	return s, nil

@@ -24,14 +24,14 @@ type packState struct {
 	size    int64
 	file    string // first index file that listed the pack, or ""
 	first   uint32 // first frame; the next pack's first frame ends the range
-	whole   bool   // present and not known to be damaged
+	intact  bool   // present and not known to be damaged
 	trusted bool   // intact and not condemned at the last survey
 }
 
 type frameState struct {
 	pack, at, stored, raw uint32
 	first                 uint32 // first block; the next frame's first block ends the range
-	packed                bool
+	compressed            bool
 }
 
 type blockState struct {
@@ -43,7 +43,7 @@ type blockState struct {
 type location struct {
 	frameID
 	stored, raw int
-	packed      bool
+	compressed  bool
 	at, length  int // within the frame's content
 }
 
@@ -54,7 +54,7 @@ type frameID struct {
 }
 
 // add adds a pack to the table. For a known pack, it only sets the index file if none is recorded.
-func (t *table) add(p indexed, file string, trusted bool) error {
+func (t *table) add(p indexEntry, file string, trusted bool) error {
 	if i, known := t.byID[p.id]; known {
 		if t.packs[i].file == "" {
 			t.packs[i].file = file
@@ -74,7 +74,7 @@ func (t *table) add(p indexed, file string, trusted bool) error {
 	t.grow(len(t.blocks) + count)
 	return parseDirectory(p.directory, p.size, func(f frame, at int64) {
 		number, offset := uint32(len(t.frames)), uint32(0)
-		t.frames = append(t.frames, frameState{pack, uint32(at), uint32(f.stored), uint32(f.raw), uint32(len(t.blocks)), f.packed})
+		t.frames = append(t.frames, frameState{pack, uint32(at), uint32(f.stored), uint32(f.raw), uint32(len(t.blocks)), f.compressed})
 		for _, b := range f.blocks {
 			t.blocks = append(t.blocks, blockState{b.hash, number, offset, uint32(b.length)})
 			t.put(uint32(len(t.blocks)))
@@ -84,7 +84,7 @@ func (t *table) add(p indexed, file string, trusted bool) error {
 }
 
 // addFile records that an index file was loaded.
-func (t *table) file(name string) {
+func (t *table) addFile(name string) {
 	if t.files == nil {
 		t.files = map[string]bool{}
 	}
@@ -92,7 +92,7 @@ func (t *table) file(name string) {
 }
 
 // trustsPack reports whether a pack is known and trusted.
-func (t *table) trusts(id packID) bool {
+func (t *table) trustsPack(id packID) bool {
 	i, known := t.byID[id]
 	return known && t.packs[i].trusted
 }
@@ -113,11 +113,11 @@ func (t *table) blocksOf(frame int) (from, end int) {
 }
 
 // indexEntry reconstructs the entry from which a pack was added.
-func (t *table) indexed(pack int) indexed {
-	p := indexed{id: t.packs[pack].id, size: t.packs[pack].size}
+func (t *table) indexEntry(pack int) indexEntry {
+	p := indexEntry{id: t.packs[pack].id, size: t.packs[pack].size}
 	from, end := t.framesOf(pack)
 	for i := from; i < end; i++ {
-		f := frame{stored: int(t.frames[i].stored), packed: t.frames[i].packed}
+		f := frame{stored: int(t.frames[i].stored), compressed: t.frames[i].compressed}
 		first, last := t.blocksOf(i)
 		for _, b := range t.blocks[first:last] {
 			f.blocks = append(f.blocks, block{b.hash, int(b.length)})
@@ -174,7 +174,7 @@ func (t *table) packOf(block int) *packState {
 }
 
 // hasTrustedCopy reports whether a new snapshot may reference a block without storing it.
-func (t *table) trusted(h Hash) bool {
+func (t *table) hasTrustedCopy(h Hash) bool {
 	for i := range t.copies(h) {
 		if t.packOf(i).trusted {
 			return true
@@ -185,9 +185,9 @@ func (t *table) trusted(h Hash) bool {
 
 // hasIntactCopy reports whether a copy of a block is in a pack that is present and not known to be
 // damaged.
-func (t *table) whole(h Hash) bool {
+func (t *table) hasIntactCopy(h Hash) bool {
 	for i := range t.copies(h) {
-		if t.packOf(i).whole {
+		if t.packOf(i).intact {
 			return true
 		}
 	}
@@ -218,18 +218,18 @@ func (t *table) location(i int) location {
 // frame returns the location of a whole frame.
 func (t *table) frame(i int) location {
 	f := t.frames[i]
-	return location{frameID: frameID{t.packs[f.pack].id, int64(f.at)}, stored: int(f.stored), raw: int(f.raw), packed: f.packed}
+	return location{frameID: frameID{t.packs[f.pack].id, int64(f.at)}, stored: int(f.stored), raw: int(f.raw), compressed: f.compressed}
 }
 
 // following returns up to limit frames that follow l in its pack.
-func (t *table) following(l location, most int) (next []location) {
+func (t *table) following(l location, limit int) (next []location) {
 	pack, known := t.byID[l.pack]
 	if !known {
 		return nil
 	}
 	from, end := t.framesOf(int(pack))
 	after := sort.Search(end-from, func(i int) bool { return int64(t.frames[from+i].at) > l.frameID.at })
-	for i := from + after; i < end && len(next) < most; i++ {
+	for i := from + after; i < end && len(next) < limit; i++ {
 		next = append(next, t.frame(i))
 	}
 	return next

@@ -11,14 +11,14 @@ import (
 // hashes form the next list, until a single root node remains. Nodes are stored like blocks, so
 // snapshots share their common subtrees, and one comparison shows that the whole range under a node
 // is unchanged.
-const fan = 256 // hashes per node
+const fanout = 256 // hashes per node
 
 // levelSizes returns the number of hashes at each level of a tree: blocks, leaf nodes, and so on up
 // to the root.
-func shape(size int64, block int) []int64 {
+func levelSizes(size int64, block int) []int64 {
 	levels := []int64{(size + int64(block) - 1) / int64(block)}
 	for levels[len(levels)-1] > 1 || len(levels) == 1 {
-		levels = append(levels, (levels[len(levels)-1]+fan-1)/fan)
+		levels = append(levels, (levels[len(levels)-1]+fanout-1)/fanout)
 	}
 	return levels
 }
@@ -27,7 +27,7 @@ func shape(size int64, block int) []int64 {
 func span(level int) int64 {
 	blocks := int64(1)
 	for range level {
-		blocks *= fan
+		blocks *= fanout
 	}
 	return blocks
 }
@@ -37,26 +37,26 @@ func span(level int) int64 {
 func sameRange(a, b, end int64) bool { return a == b || end <= min(a, b) }
 
 // treeBuilder builds a tree from a stream's block hashes, which are added in order.
-type builder struct {
+type treeBuilder struct {
 	levels [][]byte // hashes not yet in a node
 	store  func(node []byte) (Hash, error)
 }
 
-func newBuilder(size int64, block int, store func([]byte) (Hash, error)) *builder {
-	return &builder{make([][]byte, len(shape(size, block))), store}
+func newTreeBuilder(size int64, block int, store func([]byte) (Hash, error)) *treeBuilder {
+	return &treeBuilder{make([][]byte, len(levelSizes(size, block))), store}
 }
 
 // add appends the next hash of a level: 0 for a block, higher for a node. All lower levels must be
 // empty.
-func (b *builder) add(level int, h Hash) error {
+func (b *treeBuilder) add(level int, h Hash) error {
 	b.levels[level] = append(b.levels[level], h[:]...)
-	if len(b.levels[level]) < fan*hashSize || level == len(b.levels)-1 {
+	if len(b.levels[level]) < fanout*hashSize || level == len(b.levels)-1 {
 		return nil
 	}
-	return b.node(level)
+	return b.flushNode(level)
 }
 
-func (b *builder) node(level int) error {
+func (b *treeBuilder) flushNode(level int) error {
 	h, err := b.store(b.levels[level])
 	if err != nil {
 		return err
@@ -65,11 +65,11 @@ func (b *builder) node(level int) error {
 	return b.add(level+1, h)
 }
 
-func (b *builder) root() (Hash, error) {
+func (b *treeBuilder) root() (Hash, error) {
 	top := len(b.levels) - 1
 	for level := range top {
 		if len(b.levels[level]) > 0 {
-			if err := b.node(level); err != nil {
+			if err := b.flushNode(level); err != nil {
 				return hole, err
 			}
 		}
@@ -89,42 +89,42 @@ type tree struct {
 	levels []int64
 
 	mu    sync.Mutex
-	nodes map[nodeAt][]byte
+	nodes map[nodeKey][]byte
 }
 
-type nodeAt struct {
+type nodeKey struct {
 	level int
 	index int64
 }
 
-const mostNodes = 1024 // 6 KiB each
+const maxCachedNodes = 1024 // 6 KiB each
 
 func (r *Repository) tree(root Hash, size int64) *tree {
-	return &tree{r: r, root: root, block: r.header.Block, size: size, levels: shape(size, r.header.Block), nodes: map[nodeAt][]byte{}}
+	return &tree{r: r, root: root, block: r.header.Block, size: size, levels: levelSizes(size, r.header.Block), nodes: map[nodeKey][]byte{}}
 }
 
 // hashAt returns the hash of a block (level 0) or a node.
-func (t *tree) name(ctx context.Context, level int, index int64) (Hash, error) {
+func (t *tree) hashAt(ctx context.Context, level int, index int64) (Hash, error) {
 	if level == len(t.levels)-1 {
 		return t.root, nil
 	}
-	node, err := t.node(ctx, level+1, index/fan)
+	node, err := t.node(ctx, level+1, index/fanout)
 	if err != nil || node == nil {
 		return hole, err
 	}
-	return Hash(node[index%fan*hashSize:]), nil
+	return Hash(node[index%fanout*hashSize:]), nil
 }
 
 // node returns the child hashes of a node, or nil if all children are holes.
 func (t *tree) node(ctx context.Context, level int, index int64) ([]byte, error) {
-	at := nodeAt{level, index}
+	at := nodeKey{level, index}
 	t.mu.Lock()
 	node, known := t.nodes[at]
 	t.mu.Unlock()
 	if known {
 		return node, nil
 	}
-	h, err := t.name(ctx, level, index)
+	h, err := t.hashAt(ctx, level, index)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +136,7 @@ func (t *tree) node(ctx context.Context, level int, index int64) ([]byte, error)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.nodes) >= mostNodes {
+	if len(t.nodes) >= maxCachedNodes {
 		clear(t.nodes)
 	}
 	t.nodes[at] = node
@@ -145,23 +145,23 @@ func (t *tree) node(ctx context.Context, level int, index int64) ([]byte, error)
 
 // nodeSize returns a node's size in bytes. All nodes but the last of a level are full.
 func nodeSize(levels []int64, level int, index int64) int {
-	return int(min(fan, levels[level-1]-index*fan)) * hashSize
+	return int(min(fanout, levels[level-1]-index*fanout)) * hashSize
 }
 
 // blockLength returns a block's length in bytes.
-func (t *tree) length(index int64) int {
+func (t *tree) blockLength(index int64) int {
 	return int(min(int64(t.block), t.size-index*int64(t.block)))
 }
 
 // nextData returns the first run of blocks at or after from that are not holes, or io.EOF if there
 // is none. A run never extends past its leaf node.
-func (t *tree) data(ctx context.Context, from int64) (start, end int64, err error) {
+func (t *tree) nextData(ctx context.Context, from int64) (start, end int64, err error) {
 	for i := from; i < t.levels[0]; {
 		// The highest node that contains block i and is a hole is skipped in one step.
 		level := len(t.levels) - 1
 		width := span(level)
-		for ; level >= 1; level, width = level-1, width/fan {
-			h, err := t.name(ctx, level, i/width)
+		for ; level >= 1; level, width = level-1, width/fanout {
+			h, err := t.hashAt(ctx, level, i/width)
 			if err != nil {
 				return 0, 0, err
 			}
@@ -173,17 +173,17 @@ func (t *tree) data(ctx context.Context, from int64) (start, end int64, err erro
 			i = (i/width + 1) * width
 			continue
 		}
-		node, err := t.node(ctx, 1, i/fan)
+		node, err := t.node(ctx, 1, i/fanout)
 		if err != nil {
 			return 0, 0, err
 		}
-		last := min((i/fan+1)*fan, t.levels[0])
-		for ; i < last && Hash(node[i%fan*hashSize:]) == hole; i++ {
+		last := min((i/fanout+1)*fanout, t.levels[0])
+		for ; i < last && Hash(node[i%fanout*hashSize:]) == hole; i++ {
 		}
 		if i == last {
 			continue
 		}
-		for start = i; i < last && Hash(node[i%fan*hashSize:]) != hole; i++ {
+		for start = i; i < last && Hash(node[i%fanout*hashSize:]) != hole; i++ {
 		}
 		return start, i, nil
 	}

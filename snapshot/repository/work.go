@@ -13,14 +13,14 @@ import (
 
 // lockTimeout is how long a lock stays valid without a refresh. Its holder gives up after half that
 // time; the other half allows for clock skew between the hosts that share a backend.
-const patience = 3 * time.Hour
+const lockTimeout = 3 * time.Hour
 
 // maxFutureSkew is how far ahead of this host's clock a lock's time may be. A lock that is dated
 // later is stale, because nobody could wait for it to expire.
-const ahead = 24 * time.Hour
+const maxFutureSkew = 24 * time.Hour
 
 // processToken identifies this process in notices.
-var process = rand.Text()
+var processToken = rand.Text()
 
 // notice is a small file in work/ through which the processes that share a backend coordinate: a
 // lock, or a list of packs not to rely on. A notice holds no secrets and is not encrypted.
@@ -29,7 +29,7 @@ type notice struct {
 	Host    string     `json:"host,omitempty"` // only in unencrypted repositories
 	Process string     `json:"process"`
 	Writer  string     `json:"writer,omitempty"` // Options.Writer
-	Owner
+	ProcessID
 	Time  time.Time `json:"time"`            // of the last write or refresh
 	Packs []string  `json:"packs,omitempty"` // condemned or damaged packs
 	After []string  `json:"after,omitempty"` // writers that may rely on the condemned packs; empty until listed
@@ -40,37 +40,37 @@ type notice struct {
 type noticeKind string
 
 const (
-	writing noticeKind = "write" // a writer's lock
-	pruning noticeKind = "prune"
-	doom    noticeKind = "doom"   // nothing new may rely on these packs
-	suspect noticeKind = "damage" // likewise, because of damage; stays while the packs exist
+	noticeWriteLock noticeKind = "write" // a writer's lock
+	noticePruneLock noticeKind = "prune"
+	noticeCondemned noticeKind = "doom"   // nothing new may rely on these packs
+	noticeDamaged   noticeKind = "damage" // likewise, because of damage; stays while the packs exist
 )
 
-const mostNotice = 64 << 20
+const maxNoticeSize = 64 << 20
 
 func (r *Repository) putNotice(ctx context.Context, n *notice) error {
 	if n.id == "" {
 		n.id = newID()
 	}
-	if !r.Sealed() {
+	if !r.IsEncrypted() {
 		n.Host, _ = os.Hostname()
 	}
-	n.Owner = Self()
+	n.ProcessID = CurrentProcess()
 	n.Process, n.Writer, n.Time = r.process, r.options.Writer, r.now().UTC()
-	return r.putRaw(ctx, *n)
+	return r.writeNotice(ctx, *n)
 }
 
-func (r *Repository) putRaw(ctx context.Context, n notice) error {
+func (r *Repository) writeNotice(ctx context.Context, n notice) error {
 	data, err := json.Marshal(n)
 	if err != nil {
 		return err
 	}
-	err = r.place.Put(ctx, workDir+n.id, data)
+	err = r.backend.Put(ctx, workDir+n.id, data)
 	if errors.Is(err, ErrFull) {
-		if err := r.place.Remove(ctx, reserveFile); err != nil {
+		if err := r.backend.Remove(ctx, reserveFile); err != nil {
 			return err
 		}
-		err = r.place.Put(ctx, workDir+n.id, data)
+		err = r.backend.Put(ctx, workDir+n.id, data)
 	}
 	return err
 }
@@ -80,12 +80,12 @@ func (r *Repository) putRaw(ctx context.Context, n notice) error {
 const reserveFile = workDir + "reserve"
 
 // ensureReserve creates the reserve file if it is missing and there is space.
-func (r *Repository) reserve(ctx context.Context) error {
-	_, err := r.place.Get(ctx, reserveFile, 0, 1)
+func (r *Repository) ensureReserve(ctx context.Context) error {
+	_, err := r.backend.Get(ctx, reserveFile, 0, 1)
 	if errors.Is(err, ErrNotFound) {
 		random := make([]byte, 256<<10) // zeroes would reserve nothing on a compressing file system
 		_, _ = rand.Read(random)        // never fails
-		err = r.place.Put(ctx, reserveFile, random)
+		err = r.backend.Put(ctx, reserveFile, random)
 	}
 	if errors.Is(err, ErrFull) {
 		return nil
@@ -94,15 +94,15 @@ func (r *Repository) reserve(ctx context.Context) error {
 }
 
 func (r *Repository) removeNotice(ctx context.Context, id string) error {
-	return r.place.Remove(ctx, workDir+id)
+	return r.backend.Remove(ctx, workDir+id)
 }
 
 // refreshLock renews the lock of a writer or a prune. It returns ErrLockExpired if another process
 // has removed the lock or may be about to.
-func (r *Repository) renew(ctx context.Context, n *notice) error {
-	_, err := r.place.Get(ctx, workDir+n.id, 0, 1)
-	if errors.Is(err, ErrNotFound) || err == nil && r.now().Sub(n.Time) > patience/2 {
-		return fmt.Errorf("%w: it was silent since %s, and what it relies on may be gone; begin again", ErrOverdue, n.Time.Format(time.RFC3339))
+func (r *Repository) refreshLock(ctx context.Context, n *notice) error {
+	_, err := r.backend.Get(ctx, workDir+n.id, 0, 1)
+	if errors.Is(err, ErrNotFound) || err == nil && r.now().Sub(n.Time) > lockTimeout/2 {
+		return fmt.Errorf("%w: it was silent since %s, and what it relies on may be gone; begin again", ErrLockExpired, n.Time.Format(time.RFC3339))
 	}
 	if err != nil {
 		return err
@@ -111,33 +111,33 @@ func (r *Repository) renew(ctx context.Context, n *notice) error {
 }
 
 // refreshLockIfDue refreshes a lock unless it was written recently.
-func (r *Repository) touch(ctx context.Context, n *notice) error {
-	if r.now().Sub(n.Time) < patience/20 {
+func (r *Repository) refreshLockIfDue(ctx context.Context, n *notice) error {
+	if r.now().Sub(n.Time) < lockTimeout/20 {
 		return nil
 	}
-	return r.renew(ctx, n)
+	return r.refreshLock(ctx, n)
 }
 
 // isLive reports whether a lock's holder may still be active.
-func (r *Repository) alive(n notice) bool {
-	if r.options.Alone {
+func (r *Repository) isLive(n notice) bool {
+	if r.options.Exclusive {
 		return n.Process == r.process
 	}
 	age := r.now().Sub(n.Time)
-	return !r.ended(n) && age < patience && age > -ahead
+	return !r.holderExited(n) && age < lockTimeout && age > -maxFutureSkew
 }
 
 // holderExited reports whether a lock's holder is known to have exited.
-func (r *Repository) ended(n notice) bool {
-	return n.Ended() || n.Writer != "" && n.Writer == r.options.Writer && n.Process != r.process
+func (r *Repository) holderExited(n notice) bool {
+	return n.HasExited() || n.Writer != "" && n.Writer == r.options.Writer && n.Process != r.process
 }
 
 // notices reads the notices in work/. Malformed files are skipped: notices are written atomically,
 // so a malformed file is never a notice in progress.
 func (r *Repository) notices(ctx context.Context) (found []notice, err error) {
 	var names []string
-	if err := r.place.List(ctx, workDir, func(name string, _ int64) error {
-		if goodID(strings.TrimPrefix(name, workDir)) {
+	if err := r.backend.List(ctx, workDir, func(name string, _ int64) error {
+		if isValidID(strings.TrimPrefix(name, workDir)) {
 			names = append(names, name)
 		}
 		return nil
@@ -145,7 +145,7 @@ func (r *Repository) notices(ctx context.Context) (found []notice, err error) {
 		return nil, err
 	}
 	for _, name := range names {
-		data, err := r.place.Get(ctx, name, 0, mostNotice)
+		data, err := r.backend.Get(ctx, name, 0, maxNoticeSize)
 		if errors.Is(err, ErrNotFound) {
 			continue
 		}

@@ -10,20 +10,20 @@ import (
 // active writer relies on the pack and commits. A second writer uses that snapshot as its parent,
 // and the parent is removed before the prune lists the snapshots again. The second snapshot must be
 // intact.
-func TestParentGoesAmidAPrune(t *testing.T) {
+func TestParentRemovedDuringPrune(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := append(noise(1, 4<<20), make([]byte, 20<<20)...) // more than one leaf node
-	gone := keep(t, r, nil, disk, nil)
+	gone := storeSnapshot(t, r, nil, disk, nil)
 	must(t, r.Remove(t.Context(), gone.ID))
 	first := got(r.Begin(t.Context(), nil))(t)
-	must(t, first.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+	must(t, first.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 
-	way := &hooked{Place: place}
-	pruner := got(Open(t.Context(), way, Options{}))(t)
+	hooks := &hookedBackend{Backend: backend}
+	pruner := got(Open(t.Context(), hooks, Options{}))(t)
 	var next *Writer
 	works, snapshots := 0, 0
-	way.list = func(prefix string) {
+	hooks.list = func(prefix string) {
 		switch prefix {
 		case workDir:
 			if works++; works == 2 { // after the packs are condemned
@@ -32,7 +32,7 @@ func TestParentGoesAmidAPrune(t *testing.T) {
 		case snapshotsDir:
 			if snapshots++; snapshots == 3 { // after the survey and the first markLive
 				next = got(r.Begin(t.Context(), &gone))(t)
-				must(t, next.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{}))
+				must(t, next.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), Extents{}))
 				must(t, r.Remove(t.Context(), gone.ID))
 			}
 		}
@@ -41,5 +41,5 @@ func TestParentGoesAmidAPrune(t *testing.T) {
 		t.Fatalf("the story is another one: %+v", done)
 	}
 	last := got(next.Commit(t.Context(), Description{}))(t)
-	same(t, "the disk", content(t, got(Open(t.Context(), place, Options{}))(t), last), disk)
+	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), last), disk)
 }

@@ -12,11 +12,11 @@ import (
 
 // TestDeadWriterIsDetected checks that the next prune removes the packs of a killed process on this
 // host, without waiting for its lock to expire.
-func TestDeadWriterIsKnown(t *testing.T) {
+func TestDeadWriterIsDetected(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	w := got(r.Begin(t.Context(), nil))(t)
-	must(t, w.Stream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
+	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
 	must(t, w.packer.flush())
 	if done := got(r.Prune(t.Context()))(t); done.Packs != 0 {
 		t.Errorf("beside a writer: %+v", done)
@@ -25,80 +25,80 @@ func TestDeadWriterIsKnown(t *testing.T) {
 	must(t, child.Run())
 	for _, test := range []struct {
 		name  string
-		owner Owner
+		owner ProcessID
 		packs int
 	}{
-		{"on another host", Owner{Numbers: "elsewhere", PID: child.Process.Pid, Start: "1"}, 0},
-		{"alive", Self(), 0},
-		{"its number is another's", Owner{Numbers: Self().Numbers, PID: os.Getpid(), Start: "1"}, 1},
+		{"on another host", ProcessID{Numbers: "elsewhere", PID: child.Process.Pid, Start: "1"}, 0},
+		{"alive", CurrentProcess(), 0},
+		{"its number is another's", ProcessID{Numbers: CurrentProcess().Numbers, PID: os.Getpid(), Start: "1"}, 1},
 	} {
-		n := w.mark
-		n.Owner = test.owner
-		must(t, r.putRaw(t.Context(), n))
+		n := w.lock
+		n.ProcessID = test.owner
+		must(t, r.writeNotice(t.Context(), n))
 		if done := got(r.Prune(t.Context()))(t); done.Packs != test.packs {
 			t.Errorf("%s: %+v", test.name, done)
 		}
 	}
-	if left := files(t, place, packsDir); len(left) > 0 {
+	if left := files(t, backend, packsDir); len(left) > 0 {
 		t.Errorf("left are %v", left)
 	}
-	if !(Owner{Numbers: Self().Numbers, PID: child.Process.Pid, Start: "1"}).Ended() || (Owner{}).Ended() {
+	if !(ProcessID{Numbers: CurrentProcess().Numbers, PID: child.Process.Pid, Start: "1"}).HasExited() || (ProcessID{}).HasExited() {
 		t.Error("a process that has ended is not known, or one is that nobody knows")
 	}
 }
 
 // hookedBackend calls a hook before each List and Put.
-type hooked struct {
-	Place
+type hookedBackend struct {
+	Backend
 	list func(prefix string)
 	put  func(name string)
 }
 
-func (h *hooked) Put(ctx context.Context, name string, data []byte) error {
+func (h *hookedBackend) Put(ctx context.Context, name string, data []byte) error {
 	if h.put != nil {
 		h.put(name)
 	}
-	return h.Place.Put(ctx, name, data)
+	return h.Backend.Put(ctx, name, data)
 }
 
-func (h *hooked) List(ctx context.Context, prefix string, each func(string, int64) error) error {
+func (h *hookedBackend) List(ctx context.Context, prefix string, each func(string, int64) error) error {
 	if h.list != nil {
 		h.list(prefix)
 	}
-	return h.Place.List(ctx, prefix, each)
+	return h.Backend.List(ctx, prefix, each)
 }
 
 // TestRemovedParent checks that a snapshot is complete even if its parent has been removed and
 // pruned.
-func TestParentThatIsGone(t *testing.T) {
+func TestRemovedParent(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})
 	disk := noise(1, 1<<20)
-	gone := keep(t, r, nil, disk, nil)
+	gone := storeSnapshot(t, r, nil, disk, nil)
 	must(t, r.Remove(t.Context(), gone.ID))
 	got(r.Prune(t.Context()))(t)
-	same(t, "the disk", content(t, r, keep(t, r, &gone, disk, Extents{})), disk)
+	checkEqual(t, "the disk", readDisk(t, r, storeSnapshot(t, r, &gone, disk, Extents{})), disk)
 }
 
 // TestPruneWithSkewedClock checks that Commit fails if a prune with a skewed clock expires the
 // writer's lock during the commit. The snapshot would otherwise lack the pruned packs.
-func TestPruneWithAnotherClock(t *testing.T) {
+func TestPruneWithSkewedClock(t *testing.T) {
 	t.Parallel()
-	way := &hooked{}
-	r, place := newRepository(t, Options{})
-	way.Place, r.place = place, way
-	pruner := got(Open(t.Context(), place, Options{}))(t)
-	pruner.now = func() time.Time { return time.Now().Add(2 * patience) }
+	hooks := &hookedBackend{}
+	r, backend := newRepository(t, Options{})
+	hooks.Backend, r.backend = backend, hooks
+	pruner := got(Open(t.Context(), backend, Options{}))(t)
+	pruner.now = func() time.Time { return time.Now().Add(2 * lockTimeout) }
 	w := got(r.Begin(t.Context(), nil))(t)
-	must(t, w.Stream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
-	way.put = func(name string) {
+	must(t, w.AddStream(t.Context(), "disk", 1<<20, BytesSource(noise(1, 1<<20)), nil))
+	hooks.put = func(name string) {
 		if strings.HasPrefix(name, snapshotsDir) {
 			if done := got(pruner.Prune(t.Context()))(t); done.Packs == 0 {
 				t.Errorf("the story is another one: %+v", done)
 			}
 		}
 	}
-	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrOverdue) {
+	if _, err := w.Commit(t.Context(), Description{}); !errors.Is(err, ErrLockExpired) {
 		t.Errorf("it is kept: %v", err)
 	}
 	must(t, w.Abort())
@@ -109,60 +109,60 @@ func TestPruneWithAnotherClock(t *testing.T) {
 
 // TestPruneWithFastClock checks that a prune whose clock is hours ahead retains an unreferenced
 // pack if a writer on another host starts to reuse its blocks.
-func TestPruneByAClockAhead(t *testing.T) {
+func TestPruneWithFastClock(t *testing.T) {
 	t.Parallel()
-	r, place := newRepository(t, Options{})
+	r, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
-	gone := keep(t, r, nil, disk, nil)
+	gone := storeSnapshot(t, r, nil, disk, nil)
 	must(t, r.Remove(t.Context(), gone.ID))
 
-	way := &hooked{Place: place}
-	pruner := got(Open(t.Context(), way, Options{}))(t)
-	pruner.now = func() time.Time { return time.Now().Add(2 * patience) }
+	hooks := &hookedBackend{Backend: backend}
+	pruner := got(Open(t.Context(), hooks, Options{}))(t)
+	pruner.now = func() time.Time { return time.Now().Add(2 * lockTimeout) }
 	var w *Writer
 	snapshots := 0
-	way.list = func(prefix string) {
+	hooks.list = func(prefix string) {
 		if prefix != snapshotsDir {
 			return
 		}
 		if snapshots++; snapshots == 2 { // after the survey, before the packs are condemned
 			w = got(r.Begin(t.Context(), nil))(t)
-			must(t, w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+			must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		}
 	}
 	got(pruner.Prune(t.Context()))(t)
-	kept := got(w.Commit(t.Context(), Description{}))(t)
-	same(t, "the disk", content(t, got(Open(t.Context(), place, Options{}))(t), kept), disk)
+	stored := got(w.Commit(t.Context(), Description{}))(t)
+	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), backend, Options{}))(t), stored), disk)
 }
 
 // TestWriterAfterPowerFailure checks that a writer with the same Options.Writer name reuses its
 // packs immediately after a reboot, and is not blocked by its own earlier prune lock.
-func TestWriterAfterAPowerCut(t *testing.T) {
+func TestWriterAfterPowerFailure(t *testing.T) {
 	t.Parallel()
-	_, place := newRepository(t, Options{})
+	_, backend := newRepository(t, Options{})
 	disk := noise(1, 4<<20)
-	was := got(Open(t.Context(), place, Options{Writer: "a"}))(t)
+	was := got(Open(t.Context(), backend, Options{Writer: "a"}))(t)
 	cut := got(was.Begin(t.Context(), nil))(t)
-	must(t, cut.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+	must(t, cut.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 	must(t, cut.packer.flush())
-	another := Owner{Numbers: "an earlier boot", PID: 1, Start: "1"}
-	for _, kind := range []noticeKind{writing, pruning} {
-		n := notice{Kind: kind, Process: "before", Writer: "a", Owner: another, Time: time.Now(), id: newID()}
-		if kind == writing {
-			n.id = cut.mark.id
+	another := ProcessID{Numbers: "an earlier boot", PID: 1, Start: "1"}
+	for _, kind := range []noticeKind{noticeWriteLock, noticePruneLock} {
+		n := notice{Kind: kind, Process: "before", Writer: "a", ProcessID: another, Time: time.Now(), id: newID()}
+		if kind == noticeWriteLock {
+			n.id = cut.lock.id
 		}
-		must(t, was.putRaw(t.Context(), n))
+		must(t, was.writeNotice(t.Context(), n))
 	}
 	for _, test := range []struct {
 		writer string
 		added  bool
 	}{{"b", true}, {"", true}, {"a", false}} {
-		r := got(Open(t.Context(), place, Options{Writer: test.writer}))(t)
+		r := got(Open(t.Context(), backend, Options{Writer: test.writer}))(t)
 		w := got(r.Begin(t.Context(), nil))(t)
-		must(t, w.Stream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
+		must(t, w.AddStream(t.Context(), "disk", int64(len(disk)), BytesSource(disk), nil))
 		must(t, w.packer.flush())
-		if added := w.Added() > 1<<20; added != test.added {
-			t.Errorf("by %q %d bytes are added", test.writer, w.Added())
+		if added := w.BytesAdded() > 1<<20; added != test.added {
+			t.Errorf("by %q %d bytes are added", test.writer, w.BytesAdded())
 		}
 		must(t, w.Abort())
 		if _, err := r.Prune(t.Context()); errors.Is(err, ErrBusy) != test.added {
@@ -173,15 +173,15 @@ func TestWriterAfterAPowerCut(t *testing.T) {
 
 // TestLockFromTheFuture checks that a lock is stale if it was left by a host whose clock was years
 // ahead.
-func TestMarkOfTheFuture(t *testing.T) {
+func TestLockFromTheFuture(t *testing.T) {
 	t.Parallel()
 	r, _ := newRepository(t, Options{})
 	for _, test := range []struct {
 		ahead time.Duration
 		busy  bool
 	}{{12 * time.Hour, true}, {10 * 365 * 24 * time.Hour, false}} {
-		n := notice{Kind: pruning, Process: "another", Time: time.Now().Add(test.ahead), id: newID()}
-		must(t, r.putRaw(t.Context(), n))
+		n := notice{Kind: noticePruneLock, Process: "another", Time: time.Now().Add(test.ahead), id: newID()}
+		must(t, r.writeNotice(t.Context(), n))
 		if _, err := r.Prune(t.Context()); errors.Is(err, ErrBusy) != test.busy {
 			t.Errorf("%v ahead: %v", test.ahead, err)
 		}

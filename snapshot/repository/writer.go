@@ -15,45 +15,45 @@ import (
 // Writer creates one snapshot. Its streams may be written concurrently. A Writer ends with Commit
 // or Abort. After a crash its packs remain, for the next writer to reuse or for Prune to remove.
 type Writer struct {
-	r       *Repository
-	ctx     context.Context
-	parent  *Snapshot
-	parents map[string]*Snapshot // per-stream overrides of parent
-	careful bool                 // the parent's blocks may be gone or about to go
-	adopted []indexed
-	packer  *packer
-	read    atomic.Int64
+	r              *Repository
+	ctx            context.Context
+	parent         *Snapshot
+	parents        map[string]*Snapshot // per-stream overrides of parent
+	distrustParent bool                 // the parent's blocks may be gone or about to go
+	adopted        []indexEntry
+	packer         *packer
+	read           atomic.Int64
 
-	marking sync.Mutex
-	mark    notice
+	lockMu sync.Mutex
+	lock   notice
 
-	mu    sync.Mutex
-	parts []Part
-	ended bool
-	known bool // other writers may rely on the packs
+	mu          sync.Mutex
+	parts       []Part
+	ended       bool
+	packsShared bool // other writers may rely on the packs
 }
 
 func (r *Repository) newWriter(ctx context.Context, parent *Snapshot) *Writer {
 	packer := r.newPacker(ctx)
-	return &Writer{r: r, ctx: ctx, parent: parent, packer: packer, mark: notice{Kind: writing, id: packer.writer.String()}}
+	return &Writer{r: r, ctx: ctx, parent: parent, packer: packer, lock: notice{Kind: noticeWriteLock, id: packer.writer.String()}}
 }
 
 // Begin starts a snapshot. parent, which may be nil, supplies the unchanged ranges of the streams.
 // Cancelling ctx cancels the whole writer.
 func (r *Repository) Begin(ctx context.Context, parent *Snapshot) (*Writer, error) {
 	w := r.newWriter(ctx, parent)
-	if err := r.putNotice(ctx, &w.mark); err != nil {
-		return nil, fmt.Errorf("begin a snapshot in %s: %w", r.place, err)
+	if err := r.putNotice(ctx, &w.lock); err != nil {
+		return nil, fmt.Errorf("begin a snapshot in %s: %w", r.backend, err)
 	}
-	seen, err := r.survey(ctx, w.mark.id)
+	seen, err := r.survey(ctx, w.lock.id)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("begin a snapshot in %s: %w", r.place, err), w.Abort())
+		return nil, errors.Join(fmt.Errorf("begin a snapshot in %s: %w", r.backend, err), w.Abort())
 	}
-	w.careful, w.adopted = seen.careful, seen.adopted
+	w.distrustParent, w.adopted = seen.hasUntrusted, seen.adopted
 	if parent != nil {
-		if there, err := r.has(ctx, parent); err != nil {
+		if exists, err := r.snapshotExists(ctx, parent); err != nil {
 			return nil, errors.Join(err, w.Abort())
-		} else if !there {
+		} else if !exists {
 			w.parent = nil // its blocks may be pruned, so read everything
 		}
 	}
@@ -62,8 +62,8 @@ func (r *Repository) Begin(ctx context.Context, parent *Snapshot) (*Writer, erro
 
 // snapshotExists reports whether a snapshot's record still exists. If it does, its blocks stay
 // available to a writer that took its lock before the call.
-func (r *Repository) has(ctx context.Context, s *Snapshot) (bool, error) {
-	_, err := r.place.Get(ctx, snapshotsDir+s.ID, 0, 1)
+func (r *Repository) snapshotExists(ctx context.Context, s *Snapshot) (bool, error) {
+	_, err := r.backend.Get(ctx, snapshotsDir+s.ID, 0, 1)
 	if errors.Is(err, ErrNotFound) {
 		return false, nil
 	}
@@ -72,9 +72,9 @@ func (r *Repository) has(ctx context.Context, s *Snapshot) (bool, error) {
 
 // SetStreamParent makes the named stream incremental to another snapshot than the writer's parent.
 // It returns ErrNotFound if that snapshot is gone. It is not safe for concurrent use.
-func (w *Writer) Since(ctx context.Context, name string, parent *Snapshot) error {
-	there, err := w.r.has(ctx, parent)
-	if err == nil && !there {
+func (w *Writer) SetStreamParent(ctx context.Context, name string, parent *Snapshot) error {
+	exists, err := w.r.snapshotExists(ctx, parent)
+	if err == nil && !exists {
 		err = fmt.Errorf("snapshot %s: %w", parent.ID, ErrNotFound)
 	}
 	if w.parents == nil {
@@ -85,73 +85,73 @@ func (w *Writer) Since(ctx context.Context, name string, parent *Snapshot) error
 }
 
 // BytesRead returns how many bytes of content have been read so far.
-func (w *Writer) Read() int64 { return w.read.Load() }
+func (w *Writer) BytesRead() int64 { return w.read.Load() }
 
 // BytesAdded returns how many bytes have been added to the backend so far.
-func (w *Writer) Added() int64 {
-	w.packer.arrived.Lock()
-	defer w.packer.arrived.Unlock()
+func (w *Writer) BytesAdded() int64 {
+	w.packer.resultMu.Lock()
+	defer w.packer.resultMu.Unlock()
 	return w.packer.stored
 }
 
 // AddBlob adds a small part that is read as a whole.
-func (w *Writer) Blob(name string, data []byte) error {
-	if len(data) > mostBlob {
+func (w *Writer) AddBlob(name string, data []byte) error {
+	if len(data) > maxBlobSize {
 		return fmt.Errorf("%q has %d bytes: make it a stream", name, len(data))
 	}
-	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, ofStream)
+	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, kindData)
 }
 
 // AddStream adds a stream of size bytes. changed lists where the content may differ from the
 // parent's stream of that name, and only those extents are read; nil means unknown. If content is a
 // Stream of any repository, only the blocks that this repository lacks are read.
-func (w *Writer) Stream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
-	return w.write(ctx, Part{Name: name, Size: size}, content, changed, ofStream)
+func (w *Writer) AddStream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
+	return w.write(ctx, Part{Name: name, Size: size}, content, changed, kindData)
 }
 
 // AddRandomAccessStream is like AddStream for a stream that will be read at random offsets. Each
 // block is compressed separately, which takes slightly more space.
-func (w *Writer) Scattered(ctx context.Context, name string, size int64, content Source, changed Extents) error {
-	return w.write(ctx, Part{Name: name, Size: size}, content, changed, ofScattered)
+func (w *Writer) AddRandomAccessStream(ctx context.Context, name string, size int64, content Source, changed Extents) error {
+	return w.write(ctx, Part{Name: name, Size: size}, content, changed, kindRandomAccess)
 }
 
 func (w *Writer) write(ctx context.Context, p Part, content Source, changed Extents, kind int) error {
-	if !goodName(p.Name) || p.Size < 0 || p.Size > mostStream {
+	if !isValidPartName(p.Name) || p.Size < 0 || p.Size > maxStreamSize {
 		return fmt.Errorf("a snapshot cannot have a part %q of %d bytes", p.Name, p.Size)
 	}
 	w.mu.Lock()
-	if _, twice := (Snapshot{Parts: w.parts}).Part(p.Name); twice || w.ended {
+	if _, duplicate := (Snapshot{Parts: w.parts}).Part(p.Name); duplicate || w.ended {
 		w.mu.Unlock()
 		return fmt.Errorf("write %q: the snapshot has one already, or has ended", p.Name)
 	}
-	place := len(w.parts)
+	partIndex := len(w.parts)
 	w.parts = append(w.parts, p)
 	w.mu.Unlock()
-	root, err := w.cut(ctx, p, content, changed, kind)
+	root, err := w.writeBlocks(ctx, p, content, changed, kind)
 	if err != nil {
 		return fmt.Errorf("write %q of a snapshot: %w", p.Name, err)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.parts[place].Root = root
-	w.parts[place].whole = true
+	w.parts[partIndex].Root = root
+	w.parts[partIndex].complete = true
 	return nil
 }
 
 // Commit writes the snapshot's record. If Commit succeeds, the snapshot is durable. If it fails,
 // the snapshot is absent and the caller must still call Abort.
-func (w *Writer) Commit(ctx context.Context, about Description) (Snapshot, error) {
+func (w *Writer) Commit(ctx context.Context, description Description) (Snapshot, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s := Snapshot{ID: newID(), Description: about, Parts: slices.Clone(w.parts)}
+	s := Snapshot{ID: newID(), Description: description, Parts: slices.Clone(w.parts)}
 	if err := w.commit(ctx, &s); err != nil {
-		return Snapshot{}, fmt.Errorf("keep the snapshot in %s: %w", w.r.place, err)
+		return Snapshot{}, fmt.Errorf("keep the snapshot in %s: %w", w.r.backend, err)
 	}
 	w.ended = true
 	// If this fails, the next writer, check or prune adds the snapshot to the catalog.
-	_ = w.r.catalogWriter(ctx, w.packer.landed(), true)
+	_ = w.r.catalogWriterOutput(ctx, w.packer.attemptedPacks(), true)
 	// The snapshot is durable. A leftover lock only delays pruning.
-	_ = w.r.removeNotice(ctx, w.mark.id)
+	_ = w.r.removeNotice(ctx, w.lock.id)
 	return s, nil
 }
 
@@ -160,25 +160,25 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 		return errors.New("it has ended")
 	}
 	for _, p := range s.Parts {
-		if !p.whole {
+		if !p.complete {
 			return fmt.Errorf("%q is not complete", p.Name)
 		}
 	}
 	if err := w.packer.flush(); err != nil {
 		return err
 	}
-	if err := w.r.renew(ctx, &w.mark); err != nil {
+	if err := w.r.refreshLock(ctx, &w.lock); err != nil {
 		return err
 	}
-	w.known = true
+	w.packsShared = true
 	packs := slices.Concat(w.adopted, w.packer.packs)
 	if len(packs) > 0 {
 		files, err := w.r.putIndex(ctx, packs)
 		if err != nil {
-			w.known = len(files) > 0 || !errors.Is(err, ErrFull) // a full backend has stored no index file
+			w.packsShared = len(files) > 0 || !errors.Is(err, ErrFull) // a full backend has stored no index file
 			return err
 		}
-		if err := w.r.know(files, packs); err != nil {
+		if err := w.r.addWrittenPacks(files, packs); err != nil {
 			return err
 		}
 	}
@@ -187,18 +187,18 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 	if err != nil {
 		return err
 	}
-	if len(data) > mostRecord {
-		return fmt.Errorf("its description has %d bytes, %d are the most", len(data), mostRecord)
+	if len(data) > maxRecordSize {
+		return fmt.Errorf("its description has %d bytes, %d are the most", len(data), maxRecordSize)
 	}
-	if err := w.r.putClosed(ctx, snapshotsDir+s.ID, data); err != nil {
+	if err := w.r.putWrapped(ctx, snapshotsDir+s.ID, data); err != nil {
 		// The record may exist despite the error. That is safe, because its blocks exist too.
-		return errors.Join(err, w.r.place.Remove(ctx, snapshotsDir+s.ID))
+		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
 	}
 	// A host with a skewed clock may have considered the lock stale. Such a host removes the lock
 	// first, and then the packs that no record referenced at that time.
-	if _, err := w.r.place.Get(ctx, workDir+w.mark.id, 0, 1); errors.Is(err, ErrNotFound) {
-		err = fmt.Errorf("%w by a host whose clock differs by hours; set the clocks, and begin again", ErrOverdue)
-		return errors.Join(err, w.r.place.Remove(ctx, snapshotsDir+s.ID))
+	if _, err := w.r.backend.Get(ctx, workDir+w.lock.id, 0, 1); errors.Is(err, ErrNotFound) {
+		err = fmt.Errorf("%w by a host whose clock differs by hours; set the clocks, and begin again", ErrLockExpired)
+		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
 	}
 	return nil
 }
@@ -215,15 +215,15 @@ func (w *Writer) Abort() error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(w.ctx), time.Minute)
 	defer cancel()
 	var err error
-	if !w.known {
-		err = w.packer.drop(ctx)
+	if !w.packsShared {
+		err = w.packer.removePacks(ctx)
 	}
-	if w.known || err != nil {
-		if failed := w.r.catalogWriter(ctx, w.packer.landed(), false); failed != nil {
+	if w.packsShared || err != nil {
+		if failed := w.r.catalogWriterOutput(ctx, w.packer.attemptedPacks(), false); failed != nil {
 			return errors.Join(err, failed) // the lock stays, to explain the packs to an audit
 		}
 	}
-	return errors.Join(err, w.r.removeNotice(ctx, w.mark.id))
+	return errors.Join(err, w.r.removeNotice(ctx, w.lock.id))
 }
 
 // piece is a run of blocks that are read and hashed together. A piece with a count of 0 needs no
@@ -232,7 +232,7 @@ type piece struct {
 	first, count int64
 	level        int // tree level of hashes; 0 for blocks
 	content      []byte
-	names        []Hash
+	hashes       []Hash
 	err          error
 	done         chan struct{}
 }
@@ -245,32 +245,32 @@ const (
 )
 
 // writeBlocks writes the new blocks of a stream and returns the root of its tree.
-func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extents, kind int) (Hash, error) {
-	c := &cutter{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, depth: 2 * cap(w.r.threads)}
+func (w *Writer) writeBlocks(ctx context.Context, p Part, content Source, changed Extents, kind int) (Hash, error) {
+	c := &chunker{w: w, ctx: ctx, block: int64(w.r.header.Block), size: p.Size, content: content, changed: changed, kind: kind, maxReads: 2 * cap(w.r.threads)}
 	parent := w.parent
 	if other := w.parents[p.Name]; other != nil {
 		parent = other
 	}
 	if parent != nil && changed != nil {
 		if old, ok := parent.Part(p.Name); ok {
-			c.old = w.r.tree(old.Root, old.Size)
+			c.parentTree = w.r.tree(old.Root, old.Size)
 		}
 	}
 	if s, ok := content.(*Stream); ok && s.tree.block == int(c.block) && s.tree.size == p.Size {
-		c.from = s.tree
+		c.sourceTree = s.tree
 	}
-	c.tree = newBuilder(p.Size, int(c.block), func(node []byte) (Hash, error) {
+	c.tree = newTreeBuilder(p.Size, int(c.block), func(node []byte) (Hash, error) {
 		h := hashOf(node)
-		return h, w.keep(h, node, ofList)
+		return h, w.storeBlock(h, node, kindTree)
 	})
 	defer c.wait()
 	if p.Size > 0 {
-		if err := c.subtree(len(shape(p.Size, int(c.block)))-1, 0); err != nil {
+		if err := c.subtree(len(levelSizes(p.Size, int(c.block)))-1, 0); err != nil {
 			return hole, err
 		}
 	}
 	for len(c.queue) > 0 {
-		if err := c.settle(); err != nil {
+		if err := c.consumeOldest(); err != nil {
 			return hole, err
 		}
 	}
@@ -278,18 +278,18 @@ func (w *Writer) cut(ctx context.Context, p Part, content Source, changed Extent
 }
 
 // keepAlive refreshes the writer's lock so that other processes do not consider it stale.
-func (w *Writer) alive(ctx context.Context) error {
-	w.marking.Lock()
-	defer w.marking.Unlock()
-	return w.r.touch(ctx, &w.mark)
+func (w *Writer) keepAlive(ctx context.Context) error {
+	w.lockMu.Lock()
+	defer w.lockMu.Unlock()
+	return w.r.refreshLockIfDue(ctx, &w.lock)
 }
 
 // storeBlock stores a block unless a trusted pack already contains it.
-func (w *Writer) keep(h Hash, data []byte, kind int) error {
+func (w *Writer) storeBlock(h Hash, data []byte, kind int) error {
 	w.r.mu.RLock()
-	there := w.r.table.trusted(h)
+	exists := w.r.table.hasTrustedCopy(h)
 	w.r.mu.RUnlock()
-	if there {
+	if exists {
 		return nil
 	}
 	return w.packer.add(h, data, kind)
@@ -297,39 +297,39 @@ func (w *Writer) keep(h Hash, data []byte, kind int) error {
 
 // chunker splits one stream into blocks. Pieces are read and hashed concurrently, and consumed in
 // order.
-type cutter struct {
-	w       *Writer
-	ctx     context.Context
-	block   int64
-	size    int64
-	content Source
-	changed Extents
-	kind    int   // block kind
-	old     *tree // the parent's tree; nil if nothing can be reused
-	from    *tree // the source's tree, if the source is a Stream
-	tree    *builder
-	next    Extent // the data run at or after the last offset examined
-	ended   bool   // the source has no more data
-	depth   int    // maximum number of concurrent reads
-	reading int
-	queue   []*piece
-	spare   [][]byte
+type chunker struct {
+	w           *Writer
+	ctx         context.Context
+	block       int64
+	size        int64
+	content     Source
+	changed     Extents
+	kind        int   // block kind
+	parentTree  *tree // the parent's tree; nil if nothing can be reused
+	sourceTree  *tree // the source's tree, if the source is a Stream
+	tree        *treeBuilder
+	next        Extent // the data run at or after the last offset examined
+	ended       bool   // the source has no more data
+	maxReads    int    // maximum number of concurrent reads
+	reading     int
+	queue       []*piece
+	freeBuffers [][]byte
 }
 
 // subtree adds the node with this index at a level of 1 or higher. It descends only if the node's
 // hash is unknown, so holes and unchanged ranges cost the same whatever their size.
-func (c *cutter) subtree(level int, index int64) error {
-	name, known, err := c.knownNode(level, index)
+func (c *chunker) subtree(level int, index int64) error {
+	hash, known, err := c.knownNode(level, index)
 	if err != nil {
 		return err
 	}
 	if known {
-		return c.push(&piece{level: level, names: []Hash{name}})
+		return c.push(&piece{level: level, hashes: []Hash{hash}})
 	}
 	width := span(level-1) * c.block // of a child
-	first, end := index*fan, min((index+1)*fan, (c.size+width-1)/width)
+	first, end := index*fanout, min((index+1)*fanout, (c.size+width-1)/width)
 	if level == 1 {
-		return c.blocks(first, end)
+		return c.addBlocks(first, end)
 	}
 	for child := first; child < end; child++ {
 		if err := c.subtree(level-1, child); err != nil {
@@ -340,47 +340,47 @@ func (c *cutter) subtree(level int, index int64) error {
 }
 
 // knownNode returns a node's hash if the node is a hole or can be reused from the parent.
-func (c *cutter) knownNode(level int, index int64) (name Hash, known bool, err error) {
+func (c *chunker) knownNode(level int, index int64) (hash Hash, known bool, err error) {
 	width := span(level) * c.block
 	start, end := index*width, min((index+1)*width, c.size)
-	if c.old != nil && start < c.old.size && !c.changed.cover(start, min(end, c.old.size)) {
+	if c.parentTree != nil && start < c.parentTree.size && !c.changed.covers(start, min(end, c.parentTree.size)) {
 		// Some blocks come from the parent. The source need not have them, so its holes prove nothing.
-		if c.changed.touch(start, end) || !sameRange(c.old.size, c.size, start+width) {
+		if c.changed.overlaps(start, end) || !sameRange(c.parentTree.size, c.size, start+width) {
 			return hole, false, nil
 		}
-		name, err := c.old.name(c.ctx, level, index)
+		hash, err := c.parentTree.hashAt(c.ctx, level, index)
 		if !errors.Is(err, ErrDamaged) {
-			return name, err == nil && (name == hole || !c.w.careful && c.w.has(name)), err
+			return hash, err == nil && (hash == hole || !c.w.distrustParent && c.w.hasBlock(hash)), err
 		}
-		c.old = nil
+		c.parentTree = nil
 	}
-	if c.from != nil { // a stored node does not imply stored blocks, so skip only holes
-		name, err := c.from.name(c.ctx, level, index)
-		return hole, err == nil && name == hole, err
+	if c.sourceTree != nil { // a stored node does not imply stored blocks, so skip only holes
+		hash, err := c.sourceTree.hashAt(c.ctx, level, index)
+		return hole, err == nil && hash == hole, err
 	}
-	known, err = c.empty(start, end)
+	known, err = c.isHole(start, end)
 	return hole, known, err
 }
 
 // addBlocks adds the blocks in [first, end), which belong to one leaf node.
-func (c *cutter) blocks(first, end int64) error {
+func (c *chunker) addBlocks(first, end int64) error {
 	for i := first; i < end; {
-		name, known, err := c.known(i)
+		hash, known, err := c.knownBlock(i)
 		if err != nil {
 			return err
 		}
 		if known {
-			names := []Hash{name}
+			hashes := []Hash{hash}
 			for i++; i < end; i++ {
-				if name, known, err = c.known(i); err != nil {
+				if hash, known, err = c.knownBlock(i); err != nil {
 					return err
 				}
 				if !known {
 					break
 				}
-				names = append(names, name)
+				hashes = append(hashes, hash)
 			}
-			if err := c.push(&piece{names: names}); err != nil {
+			if err := c.push(&piece{hashes: hashes}); err != nil {
 				return err
 			}
 			continue
@@ -389,7 +389,7 @@ func (c *cutter) blocks(first, end int64) error {
 		for known = false; !known && i < end && p.count < pieceSize/c.block; i++ {
 			p.count++
 			if i+1 < end {
-				if _, known, err = c.known(i + 1); err != nil {
+				if _, known, err = c.knownBlock(i + 1); err != nil {
 					return err
 				}
 			}
@@ -402,30 +402,30 @@ func (c *cutter) blocks(first, end int64) error {
 }
 
 // knownBlock returns a block's hash if it is known without reading the block.
-func (c *cutter) known(i int64) (Hash, bool, error) {
+func (c *chunker) knownBlock(i int64) (Hash, bool, error) {
 	start, end := i*c.block, min((i+1)*c.block, c.size)
-	if c.old != nil && i < c.old.levels[0] && c.old.length(i) == int(end-start) && !c.changed.touch(start, end) {
-		name, err := c.old.name(c.ctx, 0, i)
+	if c.parentTree != nil && i < c.parentTree.levels[0] && c.parentTree.blockLength(i) == int(end-start) && !c.changed.overlaps(start, end) {
+		hash, err := c.parentTree.hashAt(c.ctx, 0, i)
 		switch {
 		case errors.Is(err, ErrDamaged):
-			c.old = nil // fall back to reading the source
+			c.parentTree = nil // fall back to reading the source
 		case err != nil:
 			return hole, false, err
-		case !c.w.careful || c.w.has(name):
-			return name, true, nil
+		case !c.w.distrustParent || c.w.hasBlock(hash):
+			return hash, true, nil
 		}
 	}
-	if c.from != nil {
-		name, err := c.from.name(c.ctx, 0, i)
-		return name, err == nil && c.w.has(name), err
+	if c.sourceTree != nil {
+		hash, err := c.sourceTree.hashAt(c.ctx, 0, i)
+		return hash, err == nil && c.w.hasBlock(hash), err
 	}
-	empty, err := c.empty(start, end)
+	empty, err := c.isHole(start, end)
 	return hole, empty, err
 }
 
 // isHole reports whether [start, end) is a hole in the source. start must not decrease between
 // calls.
-func (c *cutter) empty(start, end int64) (bool, error) {
+func (c *chunker) isHole(start, end int64) (bool, error) {
 	for !c.ended && c.next.End <= start {
 		next, err := c.content.Data(start)
 		if errors.Is(err, io.EOF) {
@@ -443,33 +443,33 @@ func (c *cutter) empty(start, end int64) (bool, error) {
 	return c.ended || c.next.Start >= end, nil
 }
 
-func (w *Writer) has(h Hash) bool {
+func (w *Writer) hasBlock(h Hash) bool {
 	w.r.mu.RLock()
 	defer w.r.mu.RUnlock()
-	return w.r.table.trusted(h)
+	return w.r.table.hasTrustedCopy(h)
 }
 
 // push queues a piece and starts reading it, and consumes the oldest pieces if the queue is long.
-func (c *cutter) push(p *piece) error {
+func (c *chunker) push(p *piece) error {
 	if p.count > 0 {
-		if last := len(c.spare) - 1; last >= 0 {
-			p.content, c.spare = c.spare[last], c.spare[:last]
+		if last := len(c.freeBuffers) - 1; last >= 0 {
+			p.content, c.freeBuffers = c.freeBuffers[last], c.freeBuffers[:last]
 		} else {
 			p.content = make([]byte, min(pieceSize, c.size))
 		}
 		c.reading++
-		p.done = c.w.r.run(func() { c.read(p) })
+		p.done = c.w.r.goWorker(func() { c.read(p) })
 	}
 	c.queue = append(c.queue, p)
-	for len(c.queue) > 0 && (c.reading > c.depth || len(c.queue) > maxQueued || c.queue[0].done == nil) {
-		if err := c.settle(); err != nil {
+	for len(c.queue) > 0 && (c.reading > c.maxReads || len(c.queue) > maxQueued || c.queue[0].done == nil) {
+		if err := c.consumeOldest(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *cutter) read(p *piece) {
+func (c *chunker) read(p *piece) {
 	start := p.first * c.block
 	p.content = p.content[:min(p.count*c.block, c.size-start)]
 	if p.err = c.ctx.Err(); p.err != nil {
@@ -485,14 +485,14 @@ func (c *cutter) read(p *piece) {
 	}
 	for rest := p.content; len(rest) > 0; {
 		block := rest[:min(int(c.block), len(rest))]
-		p.names = append(p.names, hashOf(block))
+		p.hashes = append(p.hashes, hashOf(block))
 		rest = rest[len(block):]
 	}
 	c.w.read.Add(int64(n))
 }
 
 // consumeOldest adds the oldest piece's hashes to the tree and its new blocks to the packer.
-func (c *cutter) settle() error {
+func (c *chunker) consumeOldest() error {
 	p := c.queue[0]
 	c.queue = c.queue[1:]
 	if p.done != nil {
@@ -501,31 +501,31 @@ func (c *cutter) settle() error {
 		if p.err != nil {
 			return p.err
 		}
-		if err := c.w.alive(c.ctx); err != nil {
+		if err := c.w.keepAlive(c.ctx); err != nil {
 			return err
 		}
 	}
 	rest := p.content
-	for _, name := range p.names {
+	for _, hash := range p.hashes {
 		if p.done != nil {
 			block := rest[:min(int(c.block), len(rest))]
 			rest = rest[len(block):]
-			if err := c.w.keep(name, block, c.kind); err != nil {
+			if err := c.w.storeBlock(hash, block, c.kind); err != nil {
 				return err
 			}
 		}
-		if err := c.tree.add(p.level, name); err != nil {
+		if err := c.tree.add(p.level, hash); err != nil {
 			return err
 		}
 	}
 	if p.done != nil {
-		c.spare = append(c.spare, p.content[:cap(p.content)])
+		c.freeBuffers = append(c.freeBuffers, p.content[:cap(p.content)])
 	}
 	return nil
 }
 
 // wait blocks until no goroutine reads the source any more.
-func (c *cutter) wait() {
+func (c *chunker) wait() {
 	for _, p := range c.queue {
 		if p.done != nil {
 			<-p.done

@@ -11,13 +11,13 @@ type Calendar struct {
 	text     string
 	zone     *time.Location // nil means the zone of the queried time
 	weekdays []int          // Monday is 0; nil matches any day
-	years    set
-	months   set
-	days     set
+	years    valueSet
+	months   valueSet
+	days     valueSet
 	fromEnd  bool // days are counted from the end of the month
-	hours    set
-	minutes  set
-	seconds  set
+	hours    valueSet
+	minutes  valueSet
+	seconds  valueSet
 }
 
 func (c Calendar) String() string { return c.text }
@@ -60,7 +60,7 @@ func (c Calendar) Next(t time.Time) time.Time {
 	for _, side := range []time.Time{t.In(zone), next} {
 		_, offset := side.Zone()
 		again := c.next(t, time.FixedZone("", offset)).In(zone)
-		if _, there := again.Zone(); there == offset && again.Before(next) && again.After(t) {
+		if _, againOffset := again.Zone(); againOffset == offset && again.Before(next) && again.After(t) {
 			next = again
 		}
 	}
@@ -80,7 +80,7 @@ func (c Calendar) next(t time.Time, zone *time.Location) time.Time {
 			date = time.Date(date.Year(), date.Month()+1, 1, 0, 0, 0, 0, time.UTC)
 			continue
 		case c.hasDay(date):
-			if next := c.nextOf(date, zone, t); !next.IsZero() {
+			if next := c.nextOnDate(date, zone, t); !next.IsZero() {
 				return next
 			}
 		}
@@ -102,7 +102,7 @@ func (c Calendar) hasDay(date time.Time) bool {
 
 // nextOnDate returns the first scheduled time after t on a date, or zero if there is none. A time
 // that a clock change skips is due an hour earlier or later.
-func (c Calendar) nextOf(date time.Time, zone *time.Location, t time.Time) time.Time {
+func (c Calendar) nextOnDate(date time.Time, zone *time.Location, t time.Time) time.Time {
 	year, month, day := date.Date()
 	at := func(hour, minute, second int) time.Time {
 		return time.Date(year, month, day, hour, minute, second, 0, zone)
@@ -126,31 +126,31 @@ func (c Calendar) nextOf(date time.Time, zone *time.Location, t time.Time) time.
 }
 
 // valueSet holds the values that one field of a schedule matches. An empty set matches everything.
-type set []span
+type valueSet []valueRange
 
 // valueRange is from..to/every. For a single value, to equals from.
-type span struct{ from, to, every int }
+type valueRange struct{ from, to, every int }
 
-func (s set) has(value int) bool {
+func (s valueSet) has(value int) bool {
 	if len(s) == 0 {
 		return true
 	}
-	return slices.ContainsFunc(s, func(r span) bool {
+	return slices.ContainsFunc(s, func(r valueRange) bool {
 		return value >= r.from && value <= r.to && (value-r.from)%r.every == 0
 	})
 }
 
 // CheckMinInterval fails if two consecutive runs are less than minInterval apart. It examines 100
 // runs.
-func (c Calendar) Fit(least time.Duration) error {
+func (c Calendar) CheckMinInterval(minInterval time.Duration) error {
 	t := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	for range 100 {
 		next := c.Next(t)
 		if next.IsZero() {
 			return nil
 		}
-		if after := c.Next(next); !after.IsZero() && after.Sub(next) < least {
-			return fmt.Errorf("%q is due every %s, and %s is the least", c.text, after.Sub(next), least)
+		if after := c.Next(next); !after.IsZero() && after.Sub(next) < minInterval {
+			return fmt.Errorf("%q is due every %s, and %s is the least", c.text, after.Sub(next), minInterval)
 		}
 		t = next
 	}

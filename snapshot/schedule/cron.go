@@ -17,23 +17,23 @@ func fromCron(text string) string {
 	if day != "*" && weekday != "*" { // cron matches either field, a calendar requires both
 		return ""
 	}
-	var words []string
+	var parts []string
 	if weekday != "*" {
 		days, ok := cronDays(weekday)
 		if !ok {
 			return ""
 		}
-		words = append(words, days)
+		parts = append(parts, days)
 	}
 	if day != "*" || month != "*" {
-		words = append(words, fmt.Sprintf("*-%s-%s", cronPart(month), cronPart(day)))
+		parts = append(parts, fmt.Sprintf("*-%s-%s", cronPart(month), cronPart(day)))
 	}
-	words = append(words, cronPart(hour)+":"+cronPart(minute))
-	said := strings.Join(words, " ")
-	if _, err := parse(said); err != nil {
+	parts = append(parts, cronPart(hour)+":"+cronPart(minute))
+	expression := strings.Join(parts, " ")
+	if _, err := parse(expression); err != nil {
 		return ""
 	}
-	return said
+	return expression
 }
 
 // cronPart translates one time or date field, for example 8-18/2 to 08..18/2.

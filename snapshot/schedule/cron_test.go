@@ -18,7 +18,7 @@ func TestCron(t *testing.T) {
 			continue
 		}
 		if want == "" {
-			if strings.Contains(err.Error(), "cron") || !strings.Contains(err.Error(), help) {
+			if strings.Contains(err.Error(), "cron") || !strings.Contains(err.Error(), syntaxHelp) {
 				t.Errorf("%q: %v", text, err)
 			}
 			continue

@@ -10,7 +10,7 @@ import (
 )
 
 // shorthands maps the named schedules to their expressions.
-var words = map[string]string{
+var shorthands = map[string]string{
 	"minutely":     "*-*-* *:*:00",
 	"hourly":       "*-*-* *:00:00",
 	"daily":        "*-*-* 00:00:00",
@@ -22,7 +22,7 @@ var words = map[string]string{
 	"annually":     "*-01-01 00:00:00",
 }
 
-const help = `use hourly, daily, weekly, monthly, or systemd's words: "02:30", "Mon..Fri 22:00", "Sat *-*-1..7 18:00"`
+const syntaxHelp = `use hourly, daily, weekly, monthly, or systemd's words: "02:30", "Mon..Fri 22:00", "Sat *-*-1..7 18:00"`
 
 // Parse parses a shorthand such as hourly, daily or weekly, or a systemd.time(7) calendar
 // expression of weekdays, date, time and zone. Unix timestamps and fractional seconds are not
@@ -33,7 +33,7 @@ func Parse(text string) (Calendar, error) {
 		return Calendar{}, fmt.Errorf("schedule %q: these are cron's words; here the same is %q", text, same)
 	}
 	if err != nil {
-		return Calendar{}, fmt.Errorf("schedule %q: %w; %s", text, err, help)
+		return Calendar{}, fmt.Errorf("schedule %q: %w; %s", text, err, syntaxHelp)
 	}
 	c.text = strings.TrimSpace(text)
 	if c.Next(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
@@ -52,8 +52,8 @@ func parse(text string) (c Calendar, err error) {
 			c.zone, fields = zone, fields[:len(fields)-1]
 		}
 	}
-	if word, ok := words[strings.ToLower(fields[0])]; ok && len(fields) == 1 {
-		fields = strings.Fields(word)
+	if expansion, ok := shorthands[strings.ToLower(fields[0])]; ok && len(fields) == 1 {
+		fields = strings.Fields(expansion)
 	}
 	if weekdays, err := parseWeekdays(fields[0]); err == nil {
 		c.weekdays, fields = weekdays, fields[1:]
@@ -132,7 +132,7 @@ func (c *Calendar) parseDate(text string) (err error) {
 	if strings.Contains(day, "/") && fromEnd && !strings.Contains(day, "..") {
 		for i, r := range c.days { // ~7/3 is the seventh-last day and every third day after it
 			if r.every > 1 || r.to == 31 {
-				c.days[i] = span{(r.from-1)%r.every + 1, r.from, r.every}
+				c.days[i] = valueRange{(r.from-1)%r.every + 1, r.from, r.every}
 			}
 		}
 	}
@@ -159,23 +159,23 @@ func (c *Calendar) parseTime(text string) (err error) {
 
 // parseSet parses a field whose values range from lowest to highest, such as *, 5, 1,15, 1..7, 0/15
 // or 8..18/2.
-func parseSet(text string, least, most int) (s set, err error) {
+func parseSet(text string, lowest, highest int) (s valueSet, err error) {
 	if text == "*" {
 		return nil, nil
 	}
 	number := func(text string) int {
 		n, wrong := strconv.ParseUint(text, 10, 16)
-		if wrong != nil || int(n) < least || int(n) > most {
-			err = fmt.Errorf("%q is no number from %d to %d", text, least, most)
+		if wrong != nil || int(n) < lowest || int(n) > highest {
+			err = fmt.Errorf("%q is no number from %d to %d", text, lowest, highest)
 		}
 		return int(n)
 	}
 	for part := range strings.SplitSeq(text, ",") {
 		value, every, repeats := strings.Cut(part, "/")
 		first, last, isRange := strings.Cut(value, "..")
-		r := span{every: 1}
+		r := valueRange{every: 1}
 		if first == "*" && !isRange {
-			r.from = least
+			r.from = lowest
 		} else {
 			r.from = number(first)
 		}
@@ -183,7 +183,7 @@ func parseSet(text string, least, most int) (s set, err error) {
 		case isRange:
 			r.to = number(last)
 		case repeats || first == "*":
-			r.to = most
+			r.to = highest
 		default:
 			r.to = r.from
 		}

@@ -19,7 +19,7 @@ type Policy struct {
 }
 
 // KeepAll is a Policy count without a limit.
-const All = -1
+const KeepAll = -1
 
 // Snapshot holds what a Policy needs to know about a snapshot.
 type Snapshot struct {
@@ -51,7 +51,7 @@ func (p Policy) Decide(snapshots []Snapshot) []Decision {
 		d := &decisions[i]
 		d.Snapshot = s
 		for r := range rules {
-			if rules[r].counts(i, s.Time, i == len(snapshots)-1) {
+			if rules[r].retains(i, s.Time, i == len(snapshots)-1) {
 				d.Reasons = append(d.Reasons, rules[r].name)
 			}
 		}
@@ -71,10 +71,10 @@ func (p Policy) Decide(snapshots []Snapshot) []Decision {
 
 // rule retains the newest snapshot of each period until its count is used up.
 type rule struct {
-	name   string
-	left   int
-	period func(number int, t time.Time) [2]int
-	last   [2]int // the most recently counted period
+	name      string
+	remaining int
+	period    func(number int, t time.Time) [2]int
+	last      [2]int // the most recently counted period
 }
 
 func (p Policy) rules() []rule {
@@ -92,14 +92,14 @@ func (p Policy) rules() []rule {
 // retains reports whether the rule retains the next snapshot, and counts it if so. While its count
 // is not used up, the rule also retains the oldest snapshot, so that history reaches back as far as
 // possible.
-func (r *rule) counts(number int, t time.Time, eldest bool) bool {
+func (r *rule) retains(number int, t time.Time, oldest bool) bool {
 	period := r.period(number, t)
-	if r.left == 0 || period == r.last && !eldest {
+	if r.remaining == 0 || period == r.last && !oldest {
 		return false
 	}
 	r.last = period
-	if r.left > 0 {
-		r.left--
+	if r.remaining > 0 {
+		r.remaining--
 	}
 	return true
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // snapshotsAged returns snapshots with the given ages in hours.
-func hours(ages ...int) (snapshots []Snapshot) {
+func snapshotsAged(ages ...int) (snapshots []Snapshot) {
 	now := time.Date(2026, 12, 24, 12, 30, 0, 0, time.UTC) // a Thursday
 	for _, age := range ages {
 		snapshots = append(snapshots, Snapshot{ID: fmt.Sprint(age), Time: now.Add(-time.Duration(age) * time.Hour)})
@@ -18,7 +18,7 @@ func hours(ages ...int) (snapshots []Snapshot) {
 	return snapshots
 }
 
-func kept(decisions []Decision) string {
+func retainedIDs(decisions []Decision) string {
 	var ids []string
 	for _, d := range decisions {
 		if d.Keep() {
@@ -38,7 +38,7 @@ func TestPolicy(t *testing.T) {
 	}{
 		{"nothing is asked for", Policy{}, []int{1, 2}, "1 2"},
 		{"the last", Policy{Last: 2}, []int{1, 2, 3}, "1 2"},
-		{"all", Policy{Last: All}, []int{1, 2, 3}, "1 2 3"},
+		{"all", Policy{Last: KeepAll}, []int{1, 2, 3}, "1 2 3"},
 		{"one an hour", Policy{Hourly: 2}, []int{1, 1, 2, 3}, "1 2"},
 		{"one a day, the newest", Policy{Daily: 2}, []int{1, 2, 13, 14, 40}, "1 13"},
 		{"days without one do not count", Policy{Daily: 3}, []int{0, 5 * day, 9 * day, 20 * day}, "0 120 216"},
@@ -46,19 +46,19 @@ func TestPolicy(t *testing.T) {
 		{"a month", Policy{Monthly: 2}, []int{0, 23 * day, 24 * day, 40 * day, 90 * day}, "0 576"},
 		{"a year", Policy{Yearly: 1}, []int{0, 400 * day}, "0"},
 		{"the eldest, while there are few", Policy{Daily: 3}, []int{1, 2, 3}, "1 3"},
-		{"together", Policy{Last: 1, Daily: 2, Yearly: All}, []int{0, 1, 2, 30, 400 * day, 401 * day}, "0 30 9600 9624"},
+		{"together", Policy{Last: 1, Daily: 2, Yearly: KeepAll}, []int{0, 1, 2, 30, 400 * day, 401 * day}, "0 30 9600 9624"},
 	} {
-		if have := kept(test.policy.Decide(hours(test.ages...))); have != test.want {
+		if have := retainedIDs(test.policy.Decide(snapshotsAged(test.ages...))); have != test.want {
 			t.Errorf("%s: kept are %q, want %q", test.name, have, test.want)
 		}
 	}
 }
 
 func TestGoodAndHeldStay(t *testing.T) {
-	snapshots := hours(1, 2, 3, 4, 5)
+	snapshots := snapshotsAged(1, 2, 3, 4, 5)
 	snapshots[2].Good, snapshots[3].Good, snapshots[4].Held = true, true, true
 	decisions := Policy{Last: 1}.Decide(snapshots)
-	if have := kept(decisions); have != "1 3 5" {
+	if have := retainedIDs(decisions); have != "1 3 5" {
 		t.Errorf("kept are %q", have)
 	}
 	if reasons := decisions[2].Reasons; !slices.Equal(reasons, []string{"good"}) {
@@ -70,25 +70,25 @@ func TestGoodAndHeldStay(t *testing.T) {
 func TestRotation(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	policy := Policy{Hourly: 24, Daily: 7, Weekly: 4, Monthly: 12, Yearly: 3}
-	var there []Snapshot
+	var retained []Snapshot
 	for hour := range 3 * 365 * 24 {
 		if random.IntN(50) == 0 {
 			continue // the host was off
 		}
-		there = append(there, Snapshot{ID: fmt.Sprint(hour), Good: true, Time: time.Date(2026, 1, 1, hour, 7, 0, 0, time.UTC)})
-		left := there[:0]
-		for _, d := range policy.Decide(there) {
+		retained = append(retained, Snapshot{ID: fmt.Sprint(hour), Good: true, Time: time.Date(2026, 1, 1, hour, 7, 0, 0, time.UTC)})
+		left := retained[:0]
+		for _, d := range policy.Decide(retained) {
 			if d.Keep() {
 				left = append(left, d.Snapshot)
 			}
 		}
-		there = left
+		retained = left
 	}
 	days, months := map[string]bool{}, map[string]bool{}
-	for _, s := range there {
+	for _, s := range retained {
 		days[s.Time.Format("2006-01-02")], months[s.Time.Format("2006-01")] = true, true
 	}
-	if len(there) < 40 || len(there) > 50 || len(months) < 12 || len(days) < 20 {
-		t.Errorf("there are %d, of %d days and %d months", len(there), len(days), len(months))
+	if len(retained) < 40 || len(retained) > 50 || len(months) < 12 || len(days) < 20 {
+		t.Errorf("there are %d, of %d days and %d months", len(retained), len(days), len(months))
 	}
 }

@@ -67,7 +67,7 @@ func TestRefused(t *testing.T) {
 
 // TestDaylightSavingTime counts a year's runs and the gaps between them. No clock change may repeat
 // or skip a daily run, or skip an hourly run.
-func TestClocksAreSet(t *testing.T) {
+func TestDaylightSavingTime(t *testing.T) {
 	for _, name := range []string{"Europe/Berlin", "America/New_York", "Australia/Lord_Howe"} {
 		zone, err := time.LoadLocation(name)
 		if err != nil {
@@ -121,13 +121,13 @@ func TestDue(t *testing.T) {
 	}
 }
 
-func TestFit(t *testing.T) {
+func TestCheckMinInterval(t *testing.T) {
 	for text, fits := range map[string]bool{"hourly": true, "*:0/30": false, "daily": true, "Mon 12:00,20": false, "2026-01-02": true} {
 		c, err := Parse(text)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Fit(time.Hour); (err == nil) != fits {
+		if err := c.CheckMinInterval(time.Hour); (err == nil) != fits {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -149,17 +149,17 @@ func TestLikeSystemd(t *testing.T) {
 		t.Fatal(err)
 	}
 	random := rand.New(rand.NewPCG(1, 2))
-	number := func(least, most int) string {
-		from := least + random.IntN(most-least+1)
+	number := func(lowest, highest int) string {
+		from := lowest + random.IntN(highest-lowest+1)
 		switch random.IntN(6) {
 		case 0, 1:
 			return "*"
 		case 2:
-			return fmt.Sprintf("%d..%d", from, from+random.IntN(most-from+1))
+			return fmt.Sprintf("%d..%d", from, from+random.IntN(highest-from+1))
 		case 3:
 			return fmt.Sprintf("%d/%d", from, 1+random.IntN(9))
 		case 4:
-			return fmt.Sprintf("%d,%d", from, least+random.IntN(most-least+1))
+			return fmt.Sprintf("%d,%d", from, lowest+random.IntN(highest-lowest+1))
 		}
 		return fmt.Sprint(from)
 	}

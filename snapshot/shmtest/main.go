@@ -13,7 +13,7 @@ const pattern = "/dev/shm/vmctl-test-%d-"
 // TempDir returns a directory on tmpfs that is removed when the test ends.
 func TempDir(t testing.TB) string {
 	t.Helper()
-	once.Do(sweep)
+	once.Do(removeStaleDirs)
 	dir, err := os.MkdirTemp("/dev/shm", filepath.Base(fmt.Sprintf(pattern, os.Getpid())))
 	if err != nil {
 		t.Fatal(err)
@@ -26,7 +26,7 @@ var once sync.Once
 
 // Main runs the tests with TMPDIR on tmpfs and returns the exit code for the process.
 func Main(m *testing.M) int {
-	once.Do(sweep)
+	once.Do(removeStaleDirs)
 	dir, err := os.MkdirTemp("/dev/shm", filepath.Base(fmt.Sprintf(pattern, os.Getpid())))
 	if err != nil { // without tmpfs the tests are only slower
 		return m.Run()
@@ -40,7 +40,7 @@ func Main(m *testing.M) int {
 }
 
 // removeStaleDirs removes the directories of processes that have exited.
-func sweep() {
+func removeStaleDirs() {
 	left, _ := filepath.Glob("/dev/shm/vmctl-test-*-*")
 	for _, dir := range left {
 		var pid int

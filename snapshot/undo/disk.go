@@ -44,16 +44,16 @@ type Disk struct {
 	held     *segment   // nil without a Hold
 	retained *retention // nil without a Retain
 	view     *View      // nil without an open View
-	since    since
+	changes  changeTracker
 	observer Observer // optional
 	scratch  []byte
 	closed   bool
-	fresh    bool
+	created  bool
 
-	syncing sync.Mutex // serializes syncs without blocking writes
+	syncMu sync.Mutex // serializes syncs without blocking writes
 	// readMu is read-locked by reads, so that Close can wait for them. A file is closed, and its
 	// flock released, only when the last call that uses it returns.
-	reading sync.RWMutex
+	readMu sync.RWMutex
 }
 
 // Open opens the image at path and its undo log, creating a sparse image of size bytes if there is
@@ -66,7 +66,7 @@ func Open(path string, size int64) (*Disk, error) {
 func OpenWith(files durable.Files, path string, size int64) (*Disk, error) {
 	d := &Disk{path: path, size: size, files: files}
 	if err := d.open(); err != nil {
-		d.release()
+		d.closeFiles()
 		return nil, fmt.Errorf("open replica disk %s: %w", path, err)
 	}
 	return d, nil
@@ -90,7 +90,7 @@ func (d *Disk) open() error {
 	switch info.Size() {
 	case d.size:
 	case 0:
-		d.fresh = true
+		d.created = true
 		if err := d.image.Truncate(d.size); err != nil {
 			return err
 		}
@@ -112,7 +112,7 @@ func (d *Disk) undoPath() string { return d.path + ".undo" }
 // content.
 type Observer func(off, length int64, undone bool)
 
-func (o Observer) note(off, length int64, undone bool) {
+func (o Observer) notify(off, length int64, undone bool) {
 	if o != nil {
 		o(off, length, undone)
 	}
@@ -126,13 +126,13 @@ func (d *Disk) Observe(o Observer) {
 }
 
 // WasCreated reports whether Open created the image.
-func (d *Disk) Fresh() bool { return d.fresh }
+func (d *Disk) WasCreated() bool { return d.created }
 
 // Size returns the size of the image in bytes.
 func (d *Disk) Size() int64 { return d.size }
 
 // ModTime returns the time of the last write to the image.
-func (d *Disk) Written() (time.Time, error) {
+func (d *Disk) ModTime() (time.Time, error) {
 	info, err := os.Stat(d.path)
 	if err != nil {
 		return time.Time{}, fmt.Errorf("look at the age of a replica's disk: %w", err)
@@ -141,7 +141,7 @@ func (d *Disk) Written() (time.Time, error) {
 }
 
 // FreeSpace returns the free and total bytes of the file system that holds the image.
-func (d *Disk) Room() (free, all uint64, err error) {
+func (d *Disk) FreeSpace() (free, total uint64, err error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(d.path, &s); err != nil {
 		return 0, 0, fmt.Errorf("look at the room for %s: %w", d.path, err)
@@ -152,12 +152,12 @@ func (d *Disk) Room() (free, all uint64, err error) {
 // ReadAt reads the image's current content. It does not wait for writes, so it may see part of a
 // concurrent write.
 func (d *Disk) ReadAt(p []byte, off int64) (int, error) {
-	if err := d.inside(off, int64(len(p))); err != nil {
+	if err := d.checkRange(off, int64(len(p))); err != nil {
 		return 0, fmt.Errorf("read: %w", err)
 	}
-	d.reading.RLock()
+	d.readMu.RLock()
 	n, err := d.image.ReadAt(p, off)
-	d.reading.RUnlock()
+	d.readMu.RUnlock()
 	if err != nil {
 		return n, fmt.Errorf("read %d bytes at %d of %s: %w", len(p), off, d.path, err)
 	}
@@ -168,7 +168,7 @@ func (d *Disk) ReadAt(p []byte, off int64) (int, error) {
 // last marker. After an error the range may be partly written, but everything overwritten is
 // logged.
 func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
-	if err := d.inside(off, int64(len(p))); err != nil {
+	if err := d.checkRange(off, int64(len(p))); err != nil {
 		return 0, fmt.Errorf("write: %w", err)
 	}
 	d.mu.Lock()
@@ -176,8 +176,8 @@ func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 	if err := d.preserve(off, int64(len(p))); err != nil {
 		return 0, err
 	}
-	d.since.note(off, int64(len(p)))
-	d.observer.note(off, int64(len(p)), false)
+	d.changes.recordWrite(off, int64(len(p)))
+	d.observer.notify(off, int64(len(p)), false)
 	n, err := d.image.WriteAt(p, off)
 	if err != nil {
 		return n, fmt.Errorf("write %d bytes at %d of %s: %w", len(p), off, d.path, err)
@@ -187,7 +187,7 @@ func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 
 // Zero makes [off, off+length) read as zeroes and frees its space.
 func (d *Disk) Zero(off, length int64) error {
-	if err := d.inside(off, length); err != nil {
+	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("zero: %w", err)
 	}
 	d.mu.Lock()
@@ -195,8 +195,8 @@ func (d *Disk) Zero(off, length int64) error {
 	if err := d.preserve(off, length); err != nil {
 		return err
 	}
-	d.since.note(off, length)
-	d.observer.note(off, length, false)
+	d.changes.recordWrite(off, length)
+	d.observer.notify(off, length, false)
 	return d.zero(off, length)
 }
 
@@ -220,7 +220,7 @@ func (d *Disk) zero(off, length int64) error {
 	return nil
 }
 
-func (d *Disk) inside(off, length int64) error {
+func (d *Disk) checkRange(off, length int64) error {
 	if off < 0 || length < 0 || off > d.size || length > d.size-off {
 		return fmt.Errorf("%d bytes at %d of %s (%d bytes): %w", length, off, d.path, d.size, ErrRange)
 	}
@@ -230,8 +230,8 @@ func (d *Disk) inside(off, length int64) error {
 // Sync makes all earlier writes durable, first the undo log and then the data. It does not block
 // writes.
 func (d *Disk) Sync() error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	d.syncRetained()
 	if err := d.syncLog(); err != nil {
 		return err
@@ -245,8 +245,8 @@ func (d *Disk) Sync() error {
 // SyncLog makes the undo records of all earlier writes durable. Call it before a Rollback that must
 // survive a power loss.
 func (d *Disk) SyncLog() error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	return d.syncLog()
 }
 
@@ -285,20 +285,20 @@ func (d *Disk) syncLog() error {
 // Close closes the image and its segments without syncing them. The image can be reopened as soon
 // as Close returns. A second Close returns nil.
 func (d *Disk) Close() error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed {
 		return nil
 	}
 	d.closed = true
-	d.reading.Lock()
-	defer d.reading.Unlock()
-	return d.release()
+	d.readMu.Lock()
+	defer d.readMu.Unlock()
+	return d.closeFiles()
 }
 
-func (d *Disk) release() error {
+func (d *Disk) closeFiles() error {
 	var all []error
 	for _, s := range d.segments {
 		all = append(all, s.file.Close())

@@ -59,7 +59,7 @@ func (d *Disk) Retain(r Retention) error {
 }
 
 // RetainedBytes returns the size of the retention log, or 0 if there is none.
-func (d *Disk) Retained() int64 {
+func (d *Disk) RetainedBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.retained == nil {
@@ -94,20 +94,20 @@ func (d *Disk) stopRetaining() {
 
 // retain logs the blocks that a write will overwrite. If flush is set, it also makes a strict log
 // durable. d.mu must be held.
-func (d *Disk) retain(off, length int64, settle bool) error {
+func (d *Disk) retain(off, length int64, flush bool) error {
 	r := d.retained
 	if r == nil {
 		return nil
 	}
 	err := r.log.damage
 	if err == nil {
-		err = d.retentionFits()
+		err = d.checkRetentionSpace()
 	}
 	if err == nil {
 		err = d.preserveIn(r.log, off, length)
 	}
-	if err == nil && settle && r.Limit == 0 && r.log.unsynced {
-		err = r.log.settle()
+	if err == nil && flush && r.Limit == 0 && r.log.unsynced {
+		err = r.log.syncLocked()
 	}
 	if err == nil {
 		return nil
@@ -119,12 +119,12 @@ func (d *Disk) retain(off, length int64, settle bool) error {
 	return nil
 }
 
-func (d *Disk) retentionFits() error {
+func (d *Disk) checkRetentionSpace() error {
 	r := d.retained
 	if r.Limit != 0 && r.log.end > r.Limit {
 		return fmt.Errorf("the kept blocks have reached their limit of %d MiB", r.Limit>>20)
 	}
-	if r.log.end-r.checked < lookEvery {
+	if r.log.end-r.checked < spaceCheckBytes {
 		return nil
 	}
 	var fs unix.Statfs_t
@@ -146,7 +146,7 @@ func (d *Disk) syncRetained() {
 	}
 	end := r.log.end
 	d.mu.Unlock()
-	_ = d.syncedTo(r.log, end, r.log.file.SyncData())
+	_ = d.finishSync(r.log, end, r.log.file.SyncData())
 }
 
 // Diverged is a retention log opened for reading.
@@ -167,7 +167,7 @@ func OpenDiverged(path string) (*Diverged, error) {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	size := int64(binary.LittleEndian.Uint64(head[16:]))
-	if !ofSmaller(head[:], 0, size) {
+	if !isValidSegmentHeader(head[:], 0, size) {
 		return nil, fmt.Errorf("read %s: %w", path, ErrDamaged)
 	}
 	log, err := openSegment(durable.Files{}, path, 0, size)

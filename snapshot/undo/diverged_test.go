@@ -15,7 +15,7 @@ const retainedSize = 1 << 20
 
 // openRetaining opens a disk of random data with an empty retention log, and also returns the log's
 // path and the data.
-func retaining(t *testing.T, files durable.Files, r Retention) (d *Disk, log string, old []byte) {
+func openRetaining(t *testing.T, files durable.Files, r Retention) (d *Disk, log string, old []byte) {
 	t.Helper()
 	dir := t.TempDir()
 	old = make([]byte, retainedSize)
@@ -32,7 +32,7 @@ func retaining(t *testing.T, files durable.Files, r Retention) (d *Disk, log str
 }
 
 // exportOldDisk applies a retention log to a copy of the image and returns the result.
-func exported(t *testing.T, d *Disk, log string) []byte {
+func exportOldDisk(t *testing.T, d *Disk, log string) []byte {
 	t.Helper()
 	content, err := os.ReadFile(d.path)
 	must(t, err)
@@ -50,10 +50,10 @@ func exported(t *testing.T, d *Disk, log string) []byte {
 	return content
 }
 
-func TestRetainedBlocksGiveTheOldDisk(t *testing.T) {
+func TestRetainedBlocksReconstructOldDisk(t *testing.T) {
 	for seed := range uint64(4) {
 		r := Retention{Abandon: func(why error) error { return why }}
-		d, log, old := retaining(t, durable.Files{}, r)
+		d, log, old := openRetaining(t, durable.Files{}, r)
 		random := rand.New(rand.NewPCG(seed, 0))
 		for step := range 40 {
 			off := random.Int64N(retainedSize - 1)
@@ -71,7 +71,7 @@ func TestRetainedBlocksGiveTheOldDisk(t *testing.T) {
 			}
 		}
 		must(t, d.Sync())
-		if !bytes.Equal(exported(t, d, log), old) {
+		if !bytes.Equal(exportOldDisk(t, d, log), old) {
 			t.Errorf("seed %d: the export differs from the old disk", seed)
 		}
 	}
@@ -87,7 +87,7 @@ func TestStrictRetentionIsDurableBeforeTheWrite(t *testing.T) {
 		}
 		return nil
 	}}
-	d, _, _ := retaining(t, files, Retention{Abandon: func(why error) error { return why }})
+	d, _, _ := openRetaining(t, files, Retention{Abandon: func(why error) error { return why }})
 	order = nil
 	_, err := d.WriteAt(bytes.Repeat([]byte{1}, 4096), 0)
 	must(t, err)
@@ -100,7 +100,7 @@ func TestRetentionAtItsLimit(t *testing.T) {
 	refusal := errors.New("the blocks must be kept")
 	for _, answer := range []error{nil, refusal} {
 		asked := 0
-		d, log, old := retaining(t, durable.Files{}, Retention{Limit: 8192, Abandon: func(error) error { asked++; return answer }})
+		d, log, old := openRetaining(t, durable.Files{}, Retention{Limit: 8192, Abandon: func(error) error { asked++; return answer }})
 		var err error
 		for off := int64(0); off < retainedSize/2 && err == nil; off += 64 << 10 {
 			_, err = d.WriteAt(make([]byte, 64<<10), off)
@@ -108,7 +108,7 @@ func TestRetentionAtItsLimit(t *testing.T) {
 		if !errors.Is(err, answer) || asked != 1 {
 			t.Errorf("the writes ended with %v after %d calls of Abandon; want %v after one", err, asked, answer)
 		}
-		if exact := bytes.Equal(exported(t, d, log), old); exact != (answer != nil) {
+		if exact := bytes.Equal(exportOldDisk(t, d, log), old); exact != (answer != nil) {
 			t.Errorf("Abandon returns %v, and the export is exact: %v", answer, exact)
 		}
 	}

@@ -20,8 +20,8 @@ const foldName = "fold"
 // interrupted or fails, for example on a full disk, the log stays valid and Fold may be called
 // again. It does nothing if marker keep does not exist.
 func (d *Disk) Fold(keep, before uint64) error {
-	d.syncing.Lock() // excludes Rollback, Drop, Sync and Close
-	defer d.syncing.Unlock()
+	d.syncMu.Lock() // excludes Rollback, Drop, Sync and Close
+	defer d.syncMu.Unlock()
 	into, between := d.foldable(keep, before)
 	if len(between) == 0 {
 		return nil
@@ -59,12 +59,12 @@ func (d *Disk) fold(into *segment, between []*segment) error {
 		return err
 	}
 	saved := blockSet{}
-	had, err := d.verify(into)
+	existing, err := d.verify(into)
 	if err != nil {
 		return err
 	}
-	for _, r := range had {
-		saved.add(r.whole(d.size))
+	for _, r := range existing {
+		saved.add(r.fullBlocks(d.size))
 	}
 	for _, s := range between {
 		if err := d.copyMissing(into, s, saved); err != nil {
@@ -91,15 +91,15 @@ func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 	if err != nil {
 		return err
 	}
-	room := longest(all)
-	buf, raw := make([]byte, room), make([]byte, headerSize+room)
+	bufSize := maxContentLength(all)
+	buf, raw := make([]byte, bufSize), make([]byte, headerSize+bufSize)
 	for _, r := range all {
 		content, err := from.readContent(r, buf)
 		if err != nil {
 			return err
 		}
 		block, last := r.blocks()
-		_, wholeEnd := r.whole(d.size)
+		_, fullEnd := r.fullBlocks(d.size)
 		for {
 			first, end := saved.missing(block, last)
 			if first == end {
@@ -118,7 +118,7 @@ func (d *Disk) copyMissing(into, from *segment, saved blockSet) error {
 			if err != nil {
 				return err
 			}
-			saved.add(first, min(end, wholeEnd))
+			saved.add(first, min(end, fullEnd))
 			block = end
 		}
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // After a Fold is interrupted at any byte, the disk still rolls back to every remaining marker.
-func TestFoldCutOff(t *testing.T) {
+func TestInterruptedFold(t *testing.T) {
 	dir := t.TempDir()
 	random := rand.New(rand.NewPCG(2, 1))
 	path := filepath.Join(dir, "disk")
@@ -24,13 +24,13 @@ func TestFoldCutOff(t *testing.T) {
 		copies[mark] = bytes.Clone(model)
 		must(t, d.Mark(mark))
 		for range 3 {
-			scribble(t, random, d, model)
+			changeRandomly(t, random, d, model)
 		}
 	}
-	before := files(t, path)
+	before := readDiskFiles(t, path)
 	must(t, d.Fold(1, 4))
 	must(t, d.Close())
-	after := files(t, path)
+	after := readDiskFiles(t, path)
 	whole := after[segmentPath(path+".undo", 1)]
 	old := before[segmentPath(path+".undo", 1)]
 	if len(whole) <= len(old) {

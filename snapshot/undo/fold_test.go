@@ -16,21 +16,21 @@ func TestFoldBoundsTheLog(t *testing.T) {
 	d := mustOpen(t, filepath.Join(t.TempDir(), "disk"), size)
 	model := make([]byte, size)
 	for range 20 {
-		scribble(t, random, d, model)
+		changeRandomly(t, random, d, model)
 	}
 	kept := bytes.Clone(model)
 	must(t, d.Mark(1))
 	for mark := uint64(2); mark < 60; mark++ {
 		for range 20 {
-			scribble(t, random, d, model)
+			changeRandomly(t, random, d, model)
 		}
 		must(t, d.Fold(1, mark))
 		must(t, d.Mark(mark))
 		if n := len(d.Marks()); n > 3 {
 			t.Fatalf("markers %v", d.Marks())
 		}
-		if used, most := d.Used(), int64(3*(size+size/blockSize*headerSize)); used > most {
-			t.Fatalf("after marker %d the log has %d bytes, %d are the most", mark, used, most)
+		if used, limit := d.LogBytes(), int64(3*(size+size/blockSize*headerSize)); used > limit {
+			t.Fatalf("after marker %d the log has %d bytes, %d are the most", mark, used, limit)
 		}
 	}
 	must(t, d.Rollback(1))
@@ -41,7 +41,7 @@ func TestFoldBoundsTheLog(t *testing.T) {
 }
 
 // readDiskFiles returns the contents of an image and its undo files by path.
-func files(t *testing.T, path string) map[string][]byte {
+func readDiskFiles(t *testing.T, path string) map[string][]byte {
 	t.Helper()
 	names, err := filepath.Glob(path + ".undo/*")
 	must(t, err)

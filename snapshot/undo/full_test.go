@@ -14,7 +14,7 @@ import (
 // An operation that fails on a full disk leaves nothing behind: neither a temporary file nor a hold
 // that was reported as failed.
 func TestNothingIsLeftOnAFullDisk(t *testing.T) {
-	for name, keep := range map[string]func(*Disk) error{
+	for name, operation := range map[string]func(*Disk) error{
 		"hold":     (*Disk).Hold,
 		"mark":     func(d *Disk) error { return d.Mark(2) },
 		"rollback": func(d *Disk) error { return d.Rollback(1) },
@@ -34,7 +34,7 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 				must(t, err)
 				must(t, d.Mark(1))
 				must(t, d.Sync())
-				before := names(t, d)
+				before := undoFileNames(t, d)
 				full.Watch = func(c durable.Change) error {
 					if !strings.HasPrefix(c.Path, path) || c.Kind == durable.Remove {
 						return nil // removal needs no space
@@ -45,10 +45,10 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 					}
 					return nil
 				}
-				if err := keep(d); (err != nil) != (failed == fail) {
+				if err := operation(d); (err != nil) != (failed == fail) {
 					t.Fatalf("change %d of %d fails, and the answer is %v", fail, changes, err)
 				}
-				if got := names(t, d); failed == fail && got != before {
+				if got := undoFileNames(t, d); failed == fail && got != before {
 					t.Errorf("change %d failed and left %s, there was %s", fail, got, before)
 				}
 				must(t, d.Close())
@@ -60,7 +60,7 @@ func TestNothingIsLeftOnAFullDisk(t *testing.T) {
 	}
 }
 
-func names(t *testing.T, d *Disk) string {
+func undoFileNames(t *testing.T, d *Disk) string {
 	t.Helper()
 	entries, err := os.ReadDir(d.undoPath())
 	must(t, err)

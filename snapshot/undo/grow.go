@@ -55,7 +55,7 @@ func Grow(files durable.Files, path string, from, to int64) (err error) {
 
 // isValidSegmentHeader reports whether head is a segment header for this disk, at its current size
 // or a smaller one.
-func ofSmaller(head []byte, sequence uint64, diskSize int64) bool {
+func isValidSegmentHeader(head []byte, sequence uint64, diskSize int64) bool {
 	size := int64(binary.LittleEndian.Uint64(head[16:]))
 	if size <= 0 || size > diskSize {
 		return false
@@ -67,7 +67,7 @@ func ofSmaller(head []byte, sequence uint64, diskSize int64) bool {
 
 // fullBlocks returns the range of blocks that a record covers completely. It excludes a partial
 // block that was the end of the disk before the disk grew.
-func (r record) whole(diskSize int64) (first, end int64) {
+func (r record) fullBlocks(diskSize int64) (first, end int64) {
 	first, end = r.blocks()
 	if last := r.offset + r.length; last%blockSize != 0 && last < diskSize {
 		end--

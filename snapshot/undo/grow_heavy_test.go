@@ -13,7 +13,7 @@ import (
 
 // A disk that has grown repeatedly rolls back to every marker and to its hold, with the new part
 // reading as zeroes.
-func TestGrownDiskGoesBack(t *testing.T) {
+func TestGrownDiskRollsBack(t *testing.T) {
 	for seed := range uint64(60) {
 		random := rand.New(rand.NewPCG(seed, 9))
 		path, size := filepath.Join(t.TempDir(), "d"), int64(512*(100+random.IntN(1000)))
@@ -27,12 +27,12 @@ func TestGrownDiskGoesBack(t *testing.T) {
 		}
 		mark()
 		for range 5 {
-			scribble(t, random, d, model)
+			changeRandomly(t, random, d, model)
 		}
 		must(t, d.Hold())
 		held := bytes.Clone(model)
 		for range 40 {
-			scribble(t, random, d, model)
+			changeRandomly(t, random, d, model)
 			switch random.IntN(8) {
 			case 0:
 				mark()

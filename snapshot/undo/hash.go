@@ -49,13 +49,13 @@ func IsZero(p []byte) bool {
 // Hash returns the hash of the current content of [off, off+length). It does not wait for writes.
 // It does not read a chunk that is a hole, which would fill the page cache with zeroes.
 func (d *Disk) Hash(off, length int64) (Sum, error) {
-	if err := d.inside(off, length); err != nil {
+	if err := d.checkRange(off, length); err != nil {
 		return Sum{}, fmt.Errorf("hash: %w", err)
 	}
 	if length == ChunkSize {
-		d.reading.RLock()
+		d.readMu.RLock()
 		data, err := d.nextData(off)
-		d.reading.RUnlock()
+		d.readMu.RUnlock()
 		if err != nil {
 			return Sum{}, err
 		} else if data >= off+length {
@@ -82,11 +82,11 @@ func (d *Disk) Hash(off, length int64) (Sum, error) {
 
 // Holes returns the first holes in a range, at most limit of them.
 func (d *Disk) Holes(off, length int64, limit int) (holes []Span, err error) {
-	if err := d.inside(off, length); err != nil {
+	if err := d.checkRange(off, length); err != nil {
 		return nil, fmt.Errorf("find holes: %w", err)
 	}
-	d.reading.RLock()
-	defer d.reading.RUnlock()
+	d.readMu.RLock()
+	defer d.readMu.RUnlock()
 	for end := off + length; off < end && len(holes) < limit; {
 		data, err := d.nextData(off)
 		if err != nil {

@@ -24,7 +24,7 @@ func (d *Disk) holdPath() string { return filepath.Join(d.undoPath(), holdName) 
 // Hold preserves the current content until Release, so that Restore can bring it back. All earlier
 // writes are durable when it returns. It does nothing if a hold already exists.
 func (d *Disk) Hold() error {
-	if d.Held() {
+	if d.HasHold() {
 		return nil
 	}
 	if err := d.Sync(); err != nil { // flush the bulk without blocking writes
@@ -48,7 +48,7 @@ func (d *Disk) Hold() error {
 func createHold(files durable.Files, path string, diskSize int64) (*segment, error) {
 	s := &segment{path: path, files: files, end: headerSize, synced: headerSize, saved: blockSet{}, hold: true}
 	var err error
-	s.file, err = files.Place(path, func(file *durable.File) error {
+	s.file, err = files.WriteAtomic(path, func(file *durable.File) error {
 		var head [headerSize]byte
 		putHeader(head[:], magicSegment, 0, 0, diskSize, nil)
 		if _, err := file.WriteAt(head[:], 0); err != nil {
@@ -66,7 +66,7 @@ func createHold(files durable.Files, path string, diskSize int64) (*segment, err
 }
 
 // HasHold reports whether a hold exists, even a damaged one.
-func (d *Disk) Held() bool {
+func (d *Disk) HasHold() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held != nil
@@ -97,7 +97,7 @@ func (d *Disk) HoldBytes() int64 {
 // After SyncHold, which can cover many ranges, the write does not have to wait for a sync. Without
 // those logs both methods do nothing.
 func (d *Disk) Prepare(off, length int64) error {
-	if err := d.inside(off, length); err != nil {
+	if err := d.checkRange(off, length); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
 	d.mu.Lock()
@@ -113,8 +113,8 @@ func (d *Disk) Prepare(off, length int64) error {
 
 // SyncHold makes the hold and retention logs durable without blocking writes.
 func (d *Disk) SyncHold() error {
-	d.syncing.Lock() // excludes Release and Close
-	defer d.syncing.Unlock()
+	d.syncMu.Lock() // excludes Release and Close
+	defer d.syncMu.Unlock()
 	d.syncRetained()
 	d.mu.Lock()
 	s := d.held
@@ -124,15 +124,15 @@ func (d *Disk) SyncHold() error {
 	}
 	end := s.end
 	d.mu.Unlock()
-	return d.syncedTo(s, end, s.file.SyncData())
+	return d.finishSync(s, end, s.file.SyncData())
 }
 
 // finishSync records the result of a sync that started when the log's size was end.
-func (d *Disk) syncedTo(s *segment, end int64, err error) error {
+func (d *Disk) finishSync(s *segment, end int64, err error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err != nil {
-		return s.doubt(err)
+		return s.failSync(err)
 	}
 	s.synced = max(s.synced, end)
 	s.unsynced = s.synced < s.end
@@ -140,9 +140,9 @@ func (d *Disk) syncedTo(s *segment, end int64, err error) error {
 }
 
 // syncLocked makes a hold log durable. Disk.mu must be held.
-func (s *segment) settle() error {
+func (s *segment) syncLocked() error {
 	if err := s.file.SyncData(); err != nil {
-		return s.doubt(err)
+		return s.failSync(err)
 	}
 	s.synced, s.unsynced = s.end, false
 	return nil
@@ -150,15 +150,15 @@ func (s *segment) settle() error {
 
 // failSync marks the log damaged after a failed sync, because a later sync would not report what
 // was lost.
-func (s *segment) doubt(err error) error {
+func (s *segment) failSync(err error) error {
 	s.damage = fmt.Errorf("%w: it was not made durable: %w", ErrDamaged, err)
 	return fmt.Errorf("sync what is held: %w", err)
 }
 
 // VerifyHold reads the whole hold log, and returns an error if Restore could not use it.
 func (d *Disk) VerifyHold() error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed || d.held == nil {
@@ -172,8 +172,8 @@ func (d *Disk) VerifyHold() error {
 // repeated, even after a power loss, provided that nothing is written in between. After ErrDamaged,
 // or ErrMarker if there is no hold, nothing has changed.
 func (d *Disk) Restore() error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
@@ -184,7 +184,7 @@ func (d *Disk) Restore() error {
 	}
 	all, err := d.verifyHold(d.held)
 	if err == nil {
-		d.wentBack()
+		d.invalidateViews()
 		err = d.undo(d.held, all)
 	}
 	if err == nil {
@@ -199,8 +199,8 @@ func (d *Disk) Restore() error {
 // Release deletes the hold. After a crash the hold may reappear at the next Open with stale
 // content, so the caller must record the release durably itself.
 func (d *Disk) Release() error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	d.mu.Lock()
 	s := d.held
 	d.held = nil

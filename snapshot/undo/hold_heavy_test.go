@@ -12,7 +12,7 @@ import (
 
 // Restore brings back the held content after any mix of writes, markers, folds and reopens, and the
 // hold does not affect the markers.
-func TestHoldBringsBackTheContent(t *testing.T) {
+func TestHoldRestoresContent(t *testing.T) {
 	for seed := range uint64(20) {
 		random := rand.New(rand.NewPCG(seed, 5))
 		path, size := filepath.Join(t.TempDir(), "d"), int64(1<<20)+512
@@ -20,13 +20,13 @@ func TestHoldBringsBackTheContent(t *testing.T) {
 		model := make([]byte, size)
 		must(t, d.Mark(1))
 		for range 10 {
-			scribble(t, random, d, model)
+			changeRandomly(t, random, d, model)
 		}
 		marked := make([]byte, size)
 		must(t, d.Hold())
 		held := bytes.Clone(model)
 		for i := range 40 {
-			scribble(t, random, d, model)
+			changeRandomly(t, random, d, model)
 			switch random.IntN(8) {
 			case 0:
 				must(t, d.Mark(uint64(10+i)))
@@ -46,7 +46,7 @@ func TestHoldBringsBackTheContent(t *testing.T) {
 			t.Fatalf("seed %d: not what was held", seed)
 		}
 		must(t, d.Release())
-		if d.Held() || d.HoldBytes() != 0 || !errors.Is(d.Restore(), ErrMarker) {
+		if d.HasHold() || d.HoldBytes() != 0 || !errors.Is(d.Restore(), ErrMarker) {
 			t.Fatalf("seed %d: held after Release", seed)
 		}
 		must(t, d.Rollback(1))

@@ -104,7 +104,7 @@ func TestTornHold(t *testing.T) {
 }
 
 // A failed sync marks the hold damaged, even if a later sync succeeds.
-func TestHoldThatIsNotDurable(t *testing.T) {
+func TestFailedSyncDamagesHold(t *testing.T) {
 	broken := errors.New("input/output error")
 	fail := false
 	files := durable.Files{Watch: func(c durable.Change) error {

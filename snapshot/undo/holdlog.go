@@ -44,7 +44,7 @@ func (d *Disk) resumeHold(s *segment) error {
 		return err
 	}
 	for _, r := range all {
-		s.saved.add(r.whole(d.size))
+		s.saved.add(r.fullBlocks(d.size))
 	}
 	if end < s.end {
 		if err := s.file.Truncate(end); err != nil {
@@ -53,14 +53,14 @@ func (d *Disk) resumeHold(s *segment) error {
 		s.end = end
 	}
 	// The previous process may not have synced its last records.
-	return s.settle()
+	return s.syncLocked()
 }
 
 // durableRecords returns the records of a hold log up to the first incomplete one. For records that
 // a later record declares durable, it checks only the header and not the content.
 func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 	var listed []record
-	var certain int64
+	var durableEnd int64
 	end = headerSize
 	for end+headerSize <= s.end {
 		r, err := s.recordAt(d.size, end)
@@ -70,15 +70,15 @@ func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 		if err != nil {
 			return nil, 0, err
 		}
-		listed, end, certain = append(listed, r), r.next(), max(certain, int64(r.stamp))
+		listed, end, durableEnd = append(listed, r), r.next(), max(durableEnd, int64(r.stamp))
 	}
 	buf := make([]byte, maxRecord)
-	if err := d.nothingDurableBehind(s, end, buf); err != nil {
+	if err := d.checkTornTail(s, end, buf); err != nil {
 		return nil, 0, err
 	}
 	end = headerSize
 	for _, r := range listed {
-		if r.data-headerSize >= certain {
+		if r.data-headerSize >= durableEnd {
 			if _, err := s.readContent(r, buf); errors.Is(err, ErrDamaged) {
 				break
 			} else if err != nil {
@@ -92,7 +92,7 @@ func (d *Disk) durableRecords(s *segment) (all []record, end int64, err error) {
 
 // checkTornTail scans the log beyond end, the end of the last readable record. It returns
 // ErrDamaged if an intact record there shows that the log was durable past end.
-func (d *Disk) nothingDurableBehind(s *segment, end int64, buf []byte) error {
+func (d *Disk) checkTornTail(s *segment, end int64, buf []byte) error {
 	magic := binary.LittleEndian.AppendUint32(nil, magicData)
 	zeroMagic := binary.LittleEndian.AppendUint32(nil, magicZero)
 	window := make([]byte, maxRecord)

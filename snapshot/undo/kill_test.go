@@ -19,7 +19,7 @@ import (
 )
 
 // killedDiskSize is the size of the disk that the killed process writes.
-const killedDisk = 4 << 20
+const killedDiskSize = 4 << 20
 
 // killVariable is the environment variable that turns the test binary into the writer process. Its
 // value is the path of the disk.
@@ -36,14 +36,14 @@ func TestMain(m *testing.M) {
 }
 
 // nthWrite returns write number n for a seed. Parent and child compute the same value.
-func change(seed, n uint64) (off int64, p []byte) {
+func nthWrite(seed, n uint64) (off int64, p []byte) {
 	random := rand.New(rand.NewPCG(seed, n))
 	length := []int{512, 4096, 65536, 1 << 20}[random.IntN(4)]
 	p = make([]byte, length)
 	for i := 0; i < length; i += 8 {
 		binary.LittleEndian.PutUint64(p[i:], seed<<32|n<<8|uint64(i&0xff))
 	}
-	return random.Int64N(int64(killedDisk-length)/512) * 512, p
+	return random.Int64N(int64(killedDiskSize-length)/512) * 512, p
 }
 
 // changesPerMark is the number of writes between two markers.
@@ -53,7 +53,7 @@ const changesPerMark = 20
 // markers, and returns only on an error.
 func writeUntilKilled(path string) {
 	seed, _ := strconv.ParseUint(os.Getenv("UNDO_TEST_SEED"), 10, 64)
-	d, err := Open(path, killedDisk)
+	d, err := Open(path, killedDiskSize)
 	for n := uint64(0); err == nil; n++ {
 		if n%changesPerMark == 0 {
 			mark := n / changesPerMark
@@ -65,7 +65,7 @@ func writeUntilKilled(path string) {
 				err = d.Drop(mark - 1)
 			}
 		}
-		off, p := change(seed, n)
+		off, p := nthWrite(seed, n)
 		if n%7 == 3 {
 			err = d.Zero(off, int64(len(p)))
 		} else if err == nil {
@@ -77,9 +77,9 @@ func writeUntilKilled(path string) {
 
 // imageAt returns the expected content of the disk at a marker.
 func imageAt(seed, mark uint64) []byte {
-	image := make([]byte, killedDisk)
+	image := make([]byte, killedDiskSize)
 	for n := range mark * changesPerMark {
-		off, p := change(seed, n)
+		off, p := nthWrite(seed, n)
 		if n%7 == 3 {
 			clear(p)
 		}
@@ -104,13 +104,13 @@ func TestKilledWriterRollsBackExactly(t *testing.T) {
 		must(t, err)
 		time.Sleep(time.Duration(random.IntN(60_000)) * time.Microsecond)
 		must(t, writer.Process.Kill())
-		said, err := io.ReadAll(lines)
+		output, err := io.ReadAll(lines)
 		must(t, err)
 		_ = writer.Wait()
-		if bytes.Contains(said, []byte("error")) {
-			t.Fatalf("seed %d: the writer failed: %s", seed, said)
+		if bytes.Contains(output, []byte("error")) {
+			t.Fatalf("seed %d: the writer failed: %s", seed, output)
 		}
-		d := mustOpen(t, path, killedDisk)
+		d := mustOpen(t, path, killedDiskSize)
 		marks := d.Marks()
 		if len(marks) == 0 || len(marks) > 3 {
 			t.Fatalf("seed %d: markers %v", seed, marks)

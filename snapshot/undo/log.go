@@ -101,7 +101,7 @@ func (d *Disk) Marks() []uint64 {
 }
 
 // LogBytes returns the total size of the undo segments.
-func (d *Disk) Used() int64 {
+func (d *Disk) LogBytes() int64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	var used int64
@@ -114,8 +114,8 @@ func (d *Disk) Used() int64 {
 // Drop removes the markers older than before. If no marker remains, nothing is logged until the
 // next Mark.
 func (d *Disk) Drop(before uint64) error {
-	d.syncing.Lock() // do not close a segment that is being synced
-	defer d.syncing.Unlock()
+	d.syncMu.Lock() // do not close a segment that is being synced
+	defer d.syncMu.Unlock()
 	d.mu.Lock()
 	if d.closed {
 		d.mu.Unlock()
@@ -149,7 +149,7 @@ func (d *Disk) preserve(off, length int64) error {
 		return err
 	}
 	if d.held != nil && d.held.unsynced {
-		if err := d.held.settle(); err != nil {
+		if err := d.held.syncLocked(); err != nil {
 			return err
 		}
 	}
@@ -179,14 +179,14 @@ func (d *Disk) preserveIn(s *segment, off, length int64) error {
 }
 
 // seekThreshold is the run length from which looking for holes is cheaper than reading.
-const seekAbove = 256 << 10
+const seekThreshold = 256 << 10
 
 // preserveRun logs the block-aligned range [off, end), none of which is in s yet.
 func (d *Disk) preserveRun(s *segment, off, end int64) error {
 	for off < end {
 		stop := min(off+maxRecord, end)
 		hole := false
-		if end-off >= seekAbove {
+		if end-off >= seekThreshold {
 			data, err := d.nextData(off)
 			if err != nil {
 				return err
@@ -201,8 +201,8 @@ func (d *Disk) preserveRun(s *segment, off, end int64) error {
 		if err != nil {
 			return err
 		}
-		if s.noted != nil {
-			s.noted(off, stop-off, at, zero)
+		if s.onRecord != nil {
+			s.onRecord(off, stop-off, at, zero)
 		}
 		s.saved.add(off/blockSize, (stop+blockSize-1)/blockSize)
 		off = stop

@@ -20,8 +20,8 @@ const intentName = "rollback"
 // markers. After ErrMarker or ErrDamaged nothing has changed. If the process dies, the next Open
 // finishes the rollback. After a power loss the caller must call Rollback again; see SyncLog.
 func (d *Disk) Rollback(to uint64) error {
-	d.syncing.Lock()
-	defer d.syncing.Unlock()
+	d.syncMu.Lock()
+	defer d.syncMu.Unlock()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed {
@@ -51,7 +51,7 @@ func (d *Disk) rollback(to uint64) error {
 	if first < 0 {
 		return fmt.Errorf("%w (there are %d)", ErrMarker, len(d.segments))
 	}
-	d.wentBack()
+	d.invalidateViews()
 	if d.isAt(to) {
 		return d.image.Sync()
 	}
@@ -92,7 +92,7 @@ func (d *Disk) rollback(to uint64) error {
 // writeIntent writes an intent file that names a marker. The write is atomic if the process dies,
 // but is not synced.
 func (d *Disk) writeIntent(path string, to uint64) error {
-	file, err := d.files.Place(path, func(file *durable.File) error {
+	file, err := d.files.WriteAtomic(path, func(file *durable.File) error {
 		_, err := file.Write(strconv.AppendUint(nil, to, 10))
 		return err
 	})
@@ -114,7 +114,7 @@ func (d *Disk) verify(s *segment) ([]record, error) {
 	if torn != s.end {
 		return nil, fmt.Errorf("%w: segment %d is cut off at %d", ErrDamaged, s.sequence, torn)
 	}
-	buf := make([]byte, longest(all))
+	buf := make([]byte, maxContentLength(all))
 	for _, r := range all {
 		if _, err := s.readContent(r, buf); err != nil {
 			return nil, err
@@ -125,13 +125,13 @@ func (d *Disk) verify(s *segment) ([]record, error) {
 
 // undo writes the old contents back, newest record first.
 func (d *Disk) undo(s *segment, all []record) error {
-	buf := make([]byte, longest(all))
+	buf := make([]byte, maxContentLength(all))
 	for _, r := range slices.Backward(all) {
 		content, err := s.readContent(r, buf)
 		if err != nil {
 			return err
 		}
-		d.observer.note(r.offset, r.length, true)
+		d.observer.notify(r.offset, r.length, true)
 		if content == nil {
 			err = d.zero(r.offset, r.length)
 		} else {

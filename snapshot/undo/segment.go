@@ -35,7 +35,7 @@ type segment struct {
 	damage   error // why the segment cannot be undone; if set, it accepts no records
 
 	// onRecord, if set, is called with the disk range and the data offset of each new record.
-	noted func(off, length, data int64, zero bool)
+	onRecord func(off, length, data int64, zero bool)
 
 	hold   bool  // the segment is a hold log; see hold.go
 	synced int64 // durable size of a hold log
@@ -113,7 +113,7 @@ func (r record) next() int64 {
 // maxContentLength returns the size of the largest data record. Callers size their buffers with it,
 // because most segments are so short that zeroing maxRecord bytes would take longer than reading
 // them.
-func longest(all []record) (n int64) {
+func maxContentLength(all []record) (n int64) {
 	for _, r := range all {
 		if r.magic == magicData {
 			n = max(n, r.length)
@@ -126,7 +126,7 @@ func longest(all []record) (n int64) {
 func createSegment(files durable.Files, dir string, sequence uint64, diskSize int64) (*segment, error) {
 	s := &segment{files: files, sequence: sequence, path: segmentPath(dir, sequence), end: headerSize, saved: blockSet{}, unsynced: true}
 	var err error
-	s.file, err = files.Place(s.path, func(file *durable.File) error {
+	s.file, err = files.WriteAtomic(s.path, func(file *durable.File) error {
 		var head [headerSize]byte
 		putHeader(head[:], magicSegment, sequence, 0, diskSize, nil)
 		_, err := file.WriteAt(head[:], 0)
@@ -152,7 +152,7 @@ func openSegment(files durable.Files, path string, sequence uint64, diskSize int
 	}
 	s.end = info.Size()
 	var head [headerSize]byte
-	if _, err := file.ReadAt(head[:], 0); err != nil || !ofSmaller(head[:], sequence, diskSize) {
+	if _, err := file.ReadAt(head[:], 0); err != nil || !isValidSegmentHeader(head[:], sequence, diskSize) {
 		s.damage = fmt.Errorf("%w: segment header is wrong", ErrDamaged)
 	}
 	return s, nil
@@ -196,7 +196,7 @@ func (s *segment) resume(diskSize int64) error {
 		return err
 	}
 	for _, r := range all {
-		s.saved.add(r.whole(diskSize))
+		s.saved.add(r.fullBlocks(diskSize))
 	}
 	if torn < s.end {
 		if err := s.file.Truncate(torn); err != nil {

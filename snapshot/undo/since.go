@@ -4,45 +4,45 @@ import "slices"
 
 // changeTracker tracks the blocks written since the last view that was saved as a snapshot, so that
 // the next snapshot can be incremental. It is guarded by Disk.mu and kept only in memory.
-type since struct {
-	kept   string // name of the last saved view, or empty
-	blocks blockSet
-	taken  string // name of the latest view if it is not saved yet, or empty
-	later  blockSet
+type changeTracker struct {
+	savedView   string // name of the last saved view, or empty
+	sinceSaved  blockSet
+	latestView  string // name of the latest view if it is not saved yet, or empty
+	sinceLatest blockSet
 }
 
-func (s *since) note(off, length int64) {
+func (s *changeTracker) recordWrite(off, length int64) {
 	if length == 0 {
 		return
 	}
 	first, end := off/blockSize, (off+length+blockSize-1)/blockSize
-	if s.kept != "" {
-		s.blocks.add(first, end)
+	if s.savedView != "" {
+		s.sinceSaved.add(first, end)
 	}
-	if s.taken != "" {
-		s.later.add(first, end)
+	if s.latestView != "" {
+		s.sinceLatest.add(first, end)
 	}
 }
 
 // reset discards the tracking after a rollback.
-func (s *since) forget() { s.kept, s.taken = "", "" }
+func (s *changeTracker) reset() { s.savedView, s.latestView = "", "" }
 
 // MarkViewSaved records that the named view was saved as a snapshot. From then on Changed tracks
 // writes relative to that view instead of the previous one.
-func (d *Disk) Kept(name string) {
+func (d *Disk) MarkViewSaved(name string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if s := &d.since; name != "" && s.taken == name {
-		s.kept, s.blocks, s.taken, s.later = name, s.later, "", blockSet{}
+	if s := &d.changes; name != "" && s.latestView == name {
+		s.savedView, s.sinceSaved, s.latestView, s.sinceLatest = name, s.sinceLatest, "", blockSet{}
 	}
 }
 
 // LastSavedView returns the name of the last saved view, or "" if the changes since that view are
 // unknown.
-func (d *Disk) LastKept() string {
+func (d *Disk) LastSavedView() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.since.kept
+	return d.changes.savedView
 }
 
 // Span is the byte range [Start, End).
@@ -53,10 +53,10 @@ type Span struct{ Start, End int64 }
 func (d *Disk) Changed(name string) (spans []Span, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if name == "" || d.since.kept != name {
+	if name == "" || d.changes.savedView != name {
 		return nil, false
 	}
-	return d.spans(d.since.blocks), true
+	return d.spans(d.changes.sinceSaved), true
 }
 
 // SinceView returns the ranges written since the marker of the latest view. known is false if that
@@ -64,10 +64,10 @@ func (d *Disk) Changed(name string) (spans []Span, known bool) {
 func (d *Disk) SinceView(name string) (spans []Span, known bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if name == "" || d.since.taken != name {
+	if name == "" || d.changes.latestView != name {
 		return nil, false
 	}
-	return d.spans(d.since.later), true
+	return d.spans(d.changes.sinceLatest), true
 }
 
 // spans returns the byte ranges of a set in ascending order.

@@ -27,7 +27,7 @@ func TestRollbackEqualsTheCopy(t *testing.T) {
 			for range 60 {
 				switch action := random.IntN(20); {
 				case action < 13:
-					scribble(t, random, d, model)
+					changeRandomly(t, random, d, model)
 				case action < 16:
 					must(t, d.Mark(next))
 					copies[next] = bytes.Clone(model)

@@ -39,7 +39,7 @@ func content(t testing.TB, d *Disk) []byte {
 }
 
 // changeRandomly applies one random write or zeroing to both the disk and the model.
-func scribble(t testing.TB, random *rand.Rand, d *Disk, model []byte) {
+func changeRandomly(t testing.TB, random *rand.Rand, d *Disk, model []byte) {
 	t.Helper()
 	size := int(d.Size())
 	length := []int{1, 512, 4096, 4097, 65536, 300_000}[random.IntN(6)]
@@ -61,26 +61,26 @@ func TestABlockIsLoggedOncePerMarker(t *testing.T) {
 	block := bytes.Repeat([]byte{1}, 4096)
 	_, err := d.WriteAt(bytes.Repeat([]byte{9}, 1<<20), 0)
 	must(t, err)
-	if d.Used() != 0 {
-		t.Fatalf("%d bytes logged without a marker", d.Used())
+	if d.LogBytes() != 0 {
+		t.Fatalf("%d bytes logged without a marker", d.LogBytes())
 	}
 	must(t, d.Mark(1))
-	empty := d.Used()
+	empty := d.LogBytes()
 	for range 100 {
 		_, err := d.WriteAt(block, 8192)
 		must(t, err)
 	}
-	if got := d.Used() - empty; got != headerSize+4096 {
+	if got := d.LogBytes() - empty; got != headerSize+4096 {
 		t.Fatalf("a hundred writes of a block logged %d bytes", got)
 	}
 	_, err = d.WriteAt(bytes.Repeat(block, 4), 0) // one of the four blocks is already logged
 	must(t, err)
-	if got := d.Used() - empty; got > 4*4096+4*headerSize {
+	if got := d.LogBytes() - empty; got > 4*4096+4*headerSize {
 		t.Fatalf("logged again: %d bytes", got)
 	}
 	must(t, d.Drop(^uint64(0)))
-	if d.Used() != 0 || len(d.Marks()) != 0 {
-		t.Fatalf("after Drop: %d bytes, markers %v", d.Used(), d.Marks())
+	if d.LogBytes() != 0 || len(d.Marks()) != 0 {
+		t.Fatalf("after Drop: %d bytes, markers %v", d.LogBytes(), d.Marks())
 	}
 }
 
@@ -91,8 +91,8 @@ func TestHolesAreCheap(t *testing.T) {
 	must(t, d.Zero(0, size))
 	_, err := d.WriteAt([]byte("x"), size-1)
 	must(t, err)
-	if d.Used() > 1<<10 {
-		t.Fatalf("zeroing a hole logged %d bytes", d.Used())
+	if d.LogBytes() > 1<<10 {
+		t.Fatalf("zeroing a hole logged %d bytes", d.LogBytes())
 	}
 	must(t, d.Rollback(1))
 	last := make([]byte, 1)
@@ -112,9 +112,9 @@ func TestRefusals(t *testing.T) {
 		"rollback nowhere": {d.Rollback(4), ErrMarker},
 		"zero outside":     {d.Zero(9999, 2), ErrRange},
 		"negative":         {d.Zero(-1, 2), ErrRange},
-		"write outside":    {second(d.WriteAt(make([]byte, 2), 9999)), ErrRange},
-		"offset overflows": {second(d.ReadAt(make([]byte, 2), 1<<63-1)), ErrRange},
-		"open twice":       {second(Open(path, 10000)), errInUse},
+		"write outside":    {errorOf(d.WriteAt(make([]byte, 2), 9999)), ErrRange},
+		"offset overflows": {errorOf(d.ReadAt(make([]byte, 2), 1<<63-1)), ErrRange},
+		"open twice":       {errorOf(Open(path, 10000)), errInUse},
 	} {
 		if !errors.Is(c.err, c.want) {
 			t.Errorf("%s: %v, want %v", name, c.err, c.want)
@@ -122,9 +122,9 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-func second[T any](_ T, err error) error { return err }
+func errorOf[T any](_ T, err error) error { return err }
 
-func TestOpenAgainstClosedAndResized(t *testing.T) {
+func TestClosedOrResizedDiskIsRejected(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	d := mustOpen(t, path, 10000)
 	must(t, d.Close())
@@ -144,7 +144,7 @@ func TestOpenAgainstClosedAndResized(t *testing.T) {
 
 // The disk rolls back wherever the newest segment is truncated, because the torn record belongs to
 // a block that was not overwritten.
-func TestTornTailIsCutOff(t *testing.T) {
+func TestTornTailIsTruncated(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
 	const size = 64 << 10
 	d := mustOpen(t, path, size)
@@ -154,7 +154,7 @@ func TestTornTailIsCutOff(t *testing.T) {
 	must(t, d.Mark(1))
 	_, err = d.WriteAt([]byte("first"), 100)
 	must(t, err)
-	kept := d.Used()
+	kept := d.LogBytes()
 	now := content(t, d)
 	_, err = d.WriteAt([]byte("second"), 9000)
 	must(t, err)
@@ -165,8 +165,8 @@ func TestTornTailIsCutOff(t *testing.T) {
 		must(t, os.WriteFile(path, now, 0o600)) // the second write did not happen
 		must(t, os.WriteFile(segmentPath(path+".undo", 1), log[:cut], 0o600))
 		d := mustOpen(t, path, size)
-		if d.Used() != kept {
-			t.Fatalf("cut at %d: %d bytes used, want %d", cut, d.Used(), kept)
+		if d.LogBytes() != kept {
+			t.Fatalf("cut at %d: %d bytes used, want %d", cut, d.LogBytes(), kept)
 		}
 		_, err = d.WriteAt([]byte("third"), 9000) // logs that block again
 		must(t, err)
@@ -216,7 +216,7 @@ func TestDamageIsFoundBeforeAnythingChanges(t *testing.T) {
 }
 
 // Open finishes a rollback that was interrupted at any step.
-func TestCutOffRollbackIsFinished(t *testing.T) {
+func TestInterruptedRollbackIsFinished(t *testing.T) {
 	const size = 256 << 10
 	build := func(t *testing.T) (string, []byte) {
 		random := rand.New(rand.NewPCG(1, 2))
@@ -226,14 +226,14 @@ func TestCutOffRollbackIsFinished(t *testing.T) {
 		var want []byte
 		for mark := range uint64(4) {
 			for range 10 {
-				scribble(t, random, d, model)
+				changeRandomly(t, random, d, model)
 			}
 			must(t, d.Mark(mark+1))
 			if mark == 1 {
 				want = bytes.Clone(model)
 			}
 		}
-		scribble(t, random, d, model)
+		changeRandomly(t, random, d, model)
 		must(t, d.Close())
 		return path, want
 	}
@@ -302,7 +302,7 @@ func BenchmarkOverwrite(b *testing.B) {
 }
 
 // A rollback to the current state writes nothing, because a guest is waiting for it.
-func TestRollbackToWhereItIs(t *testing.T) {
+func TestRollbackToCurrentStateWritesNothing(t *testing.T) {
 	var changes []durable.Kind
 	files := durable.Files{Watch: func(c durable.Change) error { changes = append(changes, c.Kind); return nil }}
 	d, err := OpenWith(files, filepath.Join(t.TempDir(), "disk"), 1<<20)

@@ -16,40 +16,40 @@ import (
 
 // ErrViewInvalid means that a view can no longer be read: the disk was rolled back, the view was
 // closed, or there was no space for the overwritten blocks.
-var ErrView = errors.New("the view of the disk has ended")
+var ErrViewInvalid = errors.New("the view of the disk has ended")
 
 // View is a read-only image of a disk at a marker. It stays valid while writes continue and markers
 // are set or dropped. It reads older content from the segment files, which it keeps open. Blocks
 // overwritten after the view was opened go to an unlinked file of its own.
 type View struct {
-	disk   *Disk
-	size   int64
-	files  []*durable.File // oldest first; the last is the file of log
-	log    *segment        // appended to under Disk.mu
-	looked int64           // size of log at the last free space check
+	disk      *Disk
+	size      int64
+	files     []*durable.File // oldest first; the last is the file of log
+	log       *segment        // appended to under Disk.mu
+	checkedAt int64           // size of log at the last free space check
 
-	mu    sync.RWMutex
-	where map[int64]*[regionSpan]place // keyed by region number
-	ended error
+	mu         sync.RWMutex
+	locations  map[int64]*[regionSpan]location // keyed by region number
+	invalidErr error
 }
 
 // location encodes the file and offset of a block's old content. 0 means that the image still has
 // the content.
-type place uint64
+type location uint64
 
 // regionSpan is the number of blocks per entry of View.locations, which covers 1 MiB.
 const regionSpan = 256
 
 // zeroLocation marks a block that contained only zeroes.
-const blank place = 1
+const zeroLocation location = 1
 
 // locationFileShift is the position of the bits in a location that hold the file index plus 1.
-const placeFile = 48
+const locationFileShift = 48
 
 // View opens a view of the disk at a marker. name identifies the view to MarkViewSaved. Only one
 // view can be open at a time.
 func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
-	v := &View{disk: d, size: d.size, where: map[int64]*[regionSpan]place{}}
+	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}}
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("look at %s as it was at %d: %w", d.path, marker, err)
@@ -70,13 +70,13 @@ func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 		}
 		d.mu.Lock()
 		for _, r := range all { // written since the marker
-			if d.since.taken == name && name != "" {
-				d.since.later.add(r.blocks())
+			if d.changes.latestView == name && name != "" {
+				d.changes.sinceLatest.add(r.blocks())
 			}
 		}
 		d.mu.Unlock()
 		for _, r := range all {
-			v.note(i, r.offset, r.length, r.data, r.magic == magicZero)
+			v.index(i, r.offset, r.length, r.data, r.magic == magicZero)
 		}
 	}
 	return v, nil
@@ -99,11 +99,11 @@ func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
 	}
 	for _, s := range d.segments[first:] {
 		if s.damage != nil {
-			return nil, errors.Join(s.damage, v.letGo())
+			return nil, errors.Join(s.damage, v.closeFiles())
 		}
 		file, err := d.files.Open(s.path, 0)
 		if err != nil {
-			return nil, errors.Join(err, v.letGo())
+			return nil, errors.Join(err, v.closeFiles())
 		}
 		v.files = append(v.files, file)
 		older = append(older, &segment{sequence: s.sequence, file: file, end: s.end})
@@ -111,21 +111,21 @@ func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
 	path := filepath.Join(d.undoPath(), "view"+durable.TemporarySuffix)
 	file, err := d.files.Open(path, os.O_CREATE|os.O_TRUNC)
 	if err != nil {
-		return nil, errors.Join(err, v.letGo())
+		return nil, errors.Join(err, v.closeFiles())
 	}
 	v.files = append(v.files, file)
 	if err := d.files.Remove(path); err != nil {
-		return nil, errors.Join(err, v.letGo())
+		return nil, errors.Join(err, v.closeFiles())
 	}
 	number := len(v.files) - 1
-	v.log = &segment{file: file, saved: blockSet{}, noted: func(off, length, data int64, zero bool) { v.noteNew(number, off, length, data, zero) }}
+	v.log = &segment{file: file, saved: blockSet{}, onRecord: func(off, length, data int64, zero bool) { v.indexNew(number, off, length, data, zero) }}
 	d.view = v
-	d.since.taken, d.since.later = name, blockSet{}
+	d.changes.latestView, d.changes.sinceLatest = name, blockSet{}
 	return older, nil
 }
 
 // closeFiles closes the view's files.
-func (v *View) letGo() (err error) {
+func (v *View) closeFiles() (err error) {
 	for _, file := range v.files {
 		err = errors.Join(err, file.Close())
 	}
@@ -134,7 +134,7 @@ func (v *View) letGo() (err error) {
 }
 
 // index records the location of a range's old content, replacing earlier entries.
-func (v *View) note(file int, off, length, data int64, zero bool) {
+func (v *View) index(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.set(file, off, length, data, zero, true)
@@ -142,7 +142,7 @@ func (v *View) note(file int, off, length, data int64, zero bool) {
 
 // indexNew is index for blocks that are being overwritten now. Existing entries are older and take
 // precedence.
-func (v *View) noteNew(file int, off, length, data int64, zero bool) {
+func (v *View) indexNew(file int, off, length, data int64, zero bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.set(file, off, length, data, zero, false)
@@ -150,24 +150,24 @@ func (v *View) noteNew(file int, off, length, data int64, zero bool) {
 
 func (v *View) set(file int, off, length, data int64, zero, replace bool) {
 	for block := off / blockSize; block*blockSize < off+length; block++ {
-		region := v.where[block/regionSpan]
+		region := v.locations[block/regionSpan]
 		if region == nil {
-			region = new([regionSpan]place)
-			v.where[block/regionSpan] = region
+			region = new([regionSpan]location)
+			v.locations[block/regionSpan] = region
 		}
 		at := &region[block%regionSpan]
 		if *at != 0 && !replace {
 			continue
 		}
-		if *at = blank; !zero {
-			*at = place(file+1)<<placeFile | place(data+block*blockSize-off)
+		if *at = zeroLocation; !zero {
+			*at = location(file+1)<<locationFileShift | location(data+block*blockSize-off)
 		}
 	}
 }
 
 // find returns the location of a block's content.
-func (v *View) find(block int64) place {
-	region := v.where[block/regionSpan]
+func (v *View) find(block int64) location {
+	region := v.locations[block/regionSpan]
 	if region == nil {
 		return 0
 	}
@@ -196,20 +196,20 @@ func (v *View) ReadAt(p []byte, off int64) (n int, err error) {
 }
 
 // overlay is a part of a read buffer, and the location of the old content that belongs there.
-type older struct {
+type overlay struct {
 	into []byte
-	at   place
+	at   location
 	skip int64
 }
 
 // patch overwrites the current image data in p with the old content.
 func (v *View) patch(p []byte, off int64) error {
-	pieces, err := v.olderOf(p, off)
+	pieces, err := v.overlaysFor(p, off)
 	if err != nil {
 		return err
 	}
 	for _, o := range pieces { // no lock is held, so guest writes do not wait
-		file, data := v.files[o.at>>placeFile-1], int64(o.at&(1<<placeFile-1))
+		file, data := v.files[o.at>>locationFileShift-1], int64(o.at&(1<<locationFileShift-1))
 		if _, err := file.ReadAt(o.into, data+o.skip); err != nil {
 			return fmt.Errorf("read what was overwritten in %s: %w", v.disk.path, err)
 		}
@@ -219,11 +219,11 @@ func (v *View) patch(p []byte, off int64) error {
 
 // overlaysFor clears the parts of p that were zero at the marker, and returns the locations of the
 // other overwritten parts.
-func (v *View) olderOf(p []byte, off int64) (pieces []older, err error) {
+func (v *View) overlaysFor(p []byte, off int64) (pieces []overlay, err error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if v.ended != nil {
-		return nil, v.ended
+	if v.invalidErr != nil {
+		return nil, v.invalidErr
 	}
 	for at := off; at < off+int64(len(p)); {
 		block := at / blockSize
@@ -231,10 +231,10 @@ func (v *View) olderOf(p []byte, off int64) (pieces []older, err error) {
 		part := p[at-off : next-off]
 		switch from := v.find(block); from {
 		case 0:
-		case blank:
+		case zeroLocation:
 			clear(part)
 		default:
-			pieces = append(pieces, older{part, from, at % blockSize})
+			pieces = append(pieces, overlay{part, from, at % blockSize})
 		}
 		at = next
 	}
@@ -247,22 +247,22 @@ func (v *View) Data(from int64) (start, end int64, err error) {
 	if from >= v.size {
 		return 0, 0, io.EOF
 	}
-	if start, end, err = v.data(from); err != nil {
+	if start, end, err = v.imageData(from); err != nil {
 		return 0, 0, err
 	}
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if v.ended != nil {
-		return 0, 0, v.ended
+	if v.invalidErr != nil {
+		return 0, 0, v.invalidErr
 	}
 	// Blocks before the image's first data may have held data at the marker.
 	for block := from / blockSize; block*blockSize < start; block++ {
-		region := v.where[block/regionSpan]
+		region := v.locations[block/regionSpan]
 		if region == nil {
 			block = (block/regionSpan+1)*regionSpan - 1
 			continue
 		}
-		if at := region[block%regionSpan]; at != 0 && at != blank {
+		if at := region[block%regionSpan]; at != 0 && at != zeroLocation {
 			return max(from, block*blockSize), min((block+1)*blockSize, v.size), nil
 		}
 	}
@@ -274,10 +274,10 @@ func (v *View) Data(from int64) (start, end int64, err error) {
 
 // imageData returns the image's first data extent at or after from. If there is none, both offsets
 // are the view's size.
-func (v *View) data(from int64) (start, end int64, err error) {
+func (v *View) imageData(from int64) (start, end int64, err error) {
 	d := v.disk
-	d.reading.RLock()
-	defer d.reading.RUnlock()
+	d.readMu.RLock()
+	defer d.readMu.RUnlock()
 	if start, err = d.nextData(from); err != nil || start >= v.size {
 		return v.size, v.size, err
 	}
@@ -298,44 +298,44 @@ func (v *View) preserve(off, length int64) {
 		return
 	}
 	err := v.disk.preserveIn(v.log, off, length)
-	if err == nil && v.log.end-v.looked > lookEvery {
-		v.looked = v.log.end
-		err = v.leavesRoom()
+	if err == nil && v.log.end-v.checkedAt > spaceCheckBytes {
+		v.checkedAt = v.log.end
+		err = v.checkFreeSpace()
 	}
 	if err != nil {
-		v.end(err)
+		v.invalidate(err)
 	}
 }
 
 // spaceCheckBytes is how much a log may grow between free space checks.
-const lookEvery = 16 << 20
+const spaceCheckBytes = 16 << 20
 
 // minFreeDivisor makes a view leave 1/20 of the file system free, above all for the guest's writes.
-const leastFree = 20
+const minFreeDivisor = 20
 
-func (v *View) leavesRoom() error {
-	free, all, err := v.disk.Room()
-	if err == nil && free < all/leastFree {
+func (v *View) checkFreeSpace() error {
+	free, total, err := v.disk.FreeSpace()
+	if err == nil && free < total/minFreeDivisor {
 		err = fmt.Errorf("the file system has only %d MiB left", free>>20)
 	}
 	return err
 }
 
 // invalidateViews must be called before the image changes without logging. d.mu must be held.
-func (d *Disk) wentBack() {
-	d.view.end(errors.New("the disk went back"))
-	d.since.forget()
+func (d *Disk) invalidateViews() {
+	d.view.invalidate(errors.New("the disk went back"))
+	d.changes.reset()
 }
 
 // invalidate makes all further reads of the view fail. Disk.mu must be held.
-func (v *View) end(why error) {
+func (v *View) invalidate(cause error) {
 	if v == nil {
 		return
 	}
-	v.disk.view, v.disk.since.taken = nil, ""
+	v.disk.view, v.disk.changes.latestView = nil, ""
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.ended = fmt.Errorf("%w: %w", ErrView, why)
+	v.invalidErr = fmt.Errorf("%w: %w", ErrViewInvalid, cause)
 }
 
 // Close releases the view, which must not be read afterwards.
@@ -347,9 +347,9 @@ func (v *View) Close() error {
 	v.disk.mu.Unlock()
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.ended == nil {
-		v.ended = ErrView
+	if v.invalidErr == nil {
+		v.invalidErr = ErrViewInvalid
 	}
-	v.where = nil
-	return v.letGo()
+	v.locations = nil
+	return v.closeFiles()
 }

@@ -15,7 +15,7 @@ import (
 
 // readView reads a whole view, and checks that reading only the ranges reported by Data gives the
 // same content.
-func whole(t *testing.T, v *View) []byte {
+func readView(t *testing.T, v *View) []byte {
 	t.Helper()
 	all, some := make([]byte, v.Size()), make([]byte, v.Size())
 	if n, err := v.ReadAt(all, 0); err != nil || n != len(all) {
@@ -42,7 +42,7 @@ func whole(t *testing.T, v *View) []byte {
 
 // A view keeps showing the content at its marker during concurrent writes, and while markers are
 // set, folded and dropped.
-func TestViewAtRandom(t *testing.T) {
+func TestViewUnderRandomChanges(t *testing.T) {
 	const size = 9<<20 + 512
 	d, err := Open(filepath.Join(t.TempDir(), "disk"), size)
 	if err != nil {
@@ -66,7 +66,7 @@ func TestViewAtRandom(t *testing.T) {
 				}
 			}
 		default:
-			scribbleDisk(t, d, now)
+			writeOrZeroRandomly(t, d, now)
 		}
 	}
 	kept, last := []byte(nil), ""
@@ -103,7 +103,7 @@ func TestViewAtRandom(t *testing.T) {
 			defer writing.Wait()
 			defer close(stop)
 			for range 3 {
-				if !bytes.Equal(whole(t, v), want) {
+				if !bytes.Equal(readView(t, v), want) {
 					t.Errorf("the view of marker %d has another content", at)
 				}
 			}
@@ -111,7 +111,7 @@ func TestViewAtRandom(t *testing.T) {
 		if err := d.Drop(sequence); err != nil {
 			t.Fatal(err)
 		}
-		if !bytes.Equal(whole(t, v), want) {
+		if !bytes.Equal(readView(t, v), want) {
 			t.Errorf("the view of marker %d has another content when that is dropped", at)
 		}
 		if spans, known := d.Changed(last); known {
@@ -129,7 +129,7 @@ func TestViewAtRandom(t *testing.T) {
 		}
 		if viewRandom.IntN(3) > 0 {
 			kept, last = bytes.Clone(want), name
-			d.Kept(name)
+			d.MarkViewSaved(name)
 		}
 	}
 	left, err := os.ReadDir(d.undoPath())

@@ -12,25 +12,25 @@ import (
 var viewRandom = seedtest.New()
 
 // writeOrZeroRandomly writes or zeroes a random range of both the disk and the model.
-func scribbleDisk(t *testing.T, d *Disk, copied []byte) {
-	off := viewRandom.Int64N(int64(len(copied)))
-	length := min(viewRandom.Int64N(200<<10)+1, int64(len(copied))-off)
+func writeOrZeroRandomly(t *testing.T, d *Disk, model []byte) {
+	off := viewRandom.Int64N(int64(len(model)))
+	length := min(viewRandom.Int64N(200<<10)+1, int64(len(model))-off)
 	if viewRandom.IntN(4) == 0 {
 		if err := d.Zero(off, length); err != nil {
 			t.Error(err)
 		}
-		clear(copied[off : off+length])
+		clear(model[off : off+length])
 		return
 	}
 	data := bytes.Repeat([]byte{byte(viewRandom.IntN(255) + 1)}, int(length))
 	if _, err := d.WriteAt(data, off); err != nil {
 		t.Error(err)
 	}
-	copy(copied[off:], data)
+	copy(model[off:], data)
 }
 
 // After a rollback, reading a view fails rather than returning wrong data.
-func TestViewEnds(t *testing.T) {
+func TestRollbackInvalidatesView(t *testing.T) {
 	d, err := Open(filepath.Join(t.TempDir(), "disk"), 1<<20)
 	if err != nil {
 		t.Fatal(err)
@@ -39,11 +39,11 @@ func TestViewEnds(t *testing.T) {
 	if _, err := d.View(1, ""); !errors.Is(err, ErrMarker) {
 		t.Errorf("without a marker: %v", err)
 	}
-	scribbleDisk(t, d, make([]byte, 1<<20))
+	writeOrZeroRandomly(t, d, make([]byte, 1<<20))
 	if err := d.Mark(1); err != nil {
 		t.Fatal(err)
 	}
-	scribbleDisk(t, d, make([]byte, 1<<20))
+	writeOrZeroRandomly(t, d, make([]byte, 1<<20))
 	v, err := d.View(1, "")
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestViewEnds(t *testing.T) {
 	if err := d.Rollback(1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := v.ReadAt(make([]byte, 9), 0); !errors.Is(err, ErrView) {
+	if _, err := v.ReadAt(make([]byte, 9), 0); !errors.Is(err, ErrViewInvalid) {
 		t.Errorf("after a rollback: %v", err)
 	}
 	if err := v.Close(); err != nil {

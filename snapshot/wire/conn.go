@@ -47,9 +47,9 @@ type Conn struct {
 	opts    Options
 	version int // negotiated by the handshake; 0 before it
 
-	gather *Gathering // the connection below TLS, or nil
+	coalescing *CoalescingConn // the connection below TLS, or nil
 
-	writing sync.Mutex
+	writeMu sync.Mutex
 	out     bytes.Buffer
 	encoder *msgpack.Encoder
 
@@ -69,7 +69,7 @@ func NewConn(raw net.Conn, opts Options) *Conn {
 	c := &Conn{raw: raw, opts: opts, in: bufio.NewReaderSize(raw, opts.Buffer)}
 	// Coalesce only after the TLS handshake, whose messages must not be delayed.
 	if secure, ok := raw.(*tls.Conn); ok && secure.ConnectionState().HandshakeComplete {
-		c.gather, _ = secure.NetConn().(*Gathering)
+		c.coalescing, _ = secure.NetConn().(*CoalescingConn)
 	}
 	c.encoder = msgpack.NewEncoder(&c.out)
 	c.encoder.UseCompactInts(true)
@@ -82,8 +82,8 @@ func (c *Conn) Version() int { return c.version }
 // Send writes one frame and returns once the kernel has accepted it. A frame over the limit is
 // rejected, and the connection remains usable.
 func (c *Conn) Send(kind Kind, body any) error {
-	c.writing.Lock()
-	defer c.writing.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	c.out.Reset()
 	c.out.Write(make([]byte, headerSize))
 	if err := c.encoder.EncodeUint(uint64(kind)); err != nil {
@@ -102,12 +102,12 @@ func (c *Conn) Send(kind Kind, body any) error {
 			return fmt.Errorf("send frame of kind %d: %w", kind, err)
 		}
 	}
-	if c.gather != nil {
-		c.gather.hold()
+	if c.coalescing != nil {
+		c.coalescing.cork()
 	}
 	_, err := c.raw.Write(c.out.Bytes())
-	if c.gather != nil {
-		err = errors.Join(err, c.gather.release())
+	if c.coalescing != nil {
+		err = errors.Join(err, c.coalescing.uncork())
 	}
 	if err != nil {
 		return fmt.Errorf("send frame of kind %d: %w", kind, err)
@@ -138,8 +138,8 @@ func (c *Conn) LimitReceive(size int) { c.maxIn = min(size, c.opts.MaxFrame) }
 // to wait for the network. Only the receiving goroutine may call it.
 func (c *Conn) Buffered() int {
 	n := c.in.Buffered()
-	if c.gather != nil {
-		n += c.gather.in.Buffered()
+	if c.coalescing != nil {
+		n += c.coalescing.in.Buffered()
 	}
 	return n
 }
@@ -248,7 +248,7 @@ func (c *Conn) Close() error {
 }
 
 // RemoteAddr returns the peer's address.
-func (c *Conn) Remote() net.Addr { return c.raw.RemoteAddr() }
+func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
 // Raw returns the underlying byte stream, including any bytes read ahead, for a protocol that
 // continues without frames (HTTP between agents). The Conn must not be used afterwards.

@@ -9,76 +9,76 @@ import (
 // CoalescingConn is a buffering layer below TLS. TLS reads and writes one record of at most 16 KiB
 // at a time; CoalescingConn merges the records of a large frame into few system calls. Writes are
 // buffered only during a Send, and pass straight through otherwise.
-type Gathering struct {
+type CoalescingConn struct {
 	net.Conn
 	in   *bufio.Reader
-	head [recordHeader]byte // header of the record being read
-	got  int                // bytes of head read so far
-	left int                // unread bytes of the record's body
+	head [tlsRecordHeaderSize]byte // header of the record being read
+	got  int                       // bytes of head read so far
+	left int                       // unread bytes of the record's body
 
-	mu   sync.Mutex
-	held bool
-	out  []byte
+	mu     sync.Mutex
+	corked bool
+	out    []byte
 }
 
 // coalesceSize is the size of the read buffer, and the size at which buffered writes are flushed.
-const gatherSize = 64 << 10
+const coalesceSize = 64 << 10
 
 // NewCoalescingConn returns a CoalescingConn that takes ownership of raw.
-func Gather(raw net.Conn) *Gathering {
-	raw = New(raw)
-	return &Gathering{Conn: raw, in: bufio.NewReaderSize(raw, gatherSize)}
+func NewCoalescingConn(raw net.Conn) *CoalescingConn {
+	raw = WithRawSyscalls(raw)
+	return &CoalescingConn{Conn: raw, in: bufio.NewReaderSize(raw, coalesceSize)}
 }
 
 // tlsRecordHeaderSize is the length of a TLS record header, whose last two bytes hold the length of
 // the body.
-const recordHeader = 5
+const tlsRecordHeaderSize = 5
 
 // Read never reads past the end of a TLS record. TLS does not expose bytes that it has received
 // beyond a record, so all read-ahead must stay here, where Conn.Buffered can count it.
-func (g *Gathering) Read(p []byte) (int, error) {
+func (g *CoalescingConn) Read(p []byte) (int, error) {
 	if g.left > 0 {
 		n, err := g.in.Read(p[:min(len(p), g.left)])
 		g.left -= n
 		return n, err
 	}
-	n, err := g.in.Read(p[:min(len(p), recordHeader-g.got)])
+	n, err := g.in.Read(p[:min(len(p), tlsRecordHeaderSize-g.got)])
 	g.got += copy(g.head[g.got:], p[:n])
-	if g.got == recordHeader {
+	if g.got == tlsRecordHeaderSize {
 		g.left, g.got = int(g.head[3])<<8|int(g.head[4]), 0
 	}
 	return n, err
 }
 
-func (g *Gathering) Write(p []byte) (int, error) {
+func (g *CoalescingConn) Write(p []byte) (int, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.held {
+	if !g.corked {
 		return g.Conn.Write(p)
 	}
 	g.out = append(g.out, p...)
-	if len(g.out) >= gatherSize {
+	if len(g.out) >= coalesceSize {
 		return len(p), g.flush()
 	}
 	return len(p), nil
 }
 
-func (g *Gathering) flush() error {
+func (g *CoalescingConn) flush() error {
 	_, err := g.Conn.Write(g.out)
 	g.out = g.out[:0]
 	return err
 }
 
 // cork buffers writes until uncork is called.
-func (g *Gathering) hold() {
+func (g *CoalescingConn) cork() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.held = true
+	g.corked = true
 }
 
-func (g *Gathering) release() error {
+func (g *CoalescingConn) uncork() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.held = false
+	g.corked = false
 	return g.flush()
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // countingConn counts writes, and fails them while broken is set.
-type counted struct {
+type countingConn struct {
 	net.Conn
 	other  net.Conn // the far end
 	writes atomic.Int32
@@ -27,7 +27,7 @@ type counted struct {
 
 var errBroken = errors.New("broken")
 
-func (c *counted) Write(p []byte) (int, error) {
+func (c *countingConn) Write(p []byte) (int, error) {
 	if c.broken.Load() {
 		return 0, errBroken
 	}
@@ -36,7 +36,7 @@ func (c *counted) Write(p []byte) (int, error) {
 }
 
 // unreadAtPeer returns the number of bytes in the far end's receive queue.
-func (c *counted) arrived(t *testing.T) (bytes int) {
+func (c *countingConn) unreadAtPeer(t *testing.T) (bytes int) {
 	t.Helper()
 	raw, err := c.other.(*net.TCPConn).SyscallConn()
 	if err != nil {
@@ -51,7 +51,7 @@ func (c *counted) arrived(t *testing.T) (bytes int) {
 }
 
 // tlsPair returns both ends of a TLS connection over CoalescingConns.
-func secure(t *testing.T) (near, far *Conn, below *counted) {
+func tlsPair(t *testing.T) (near, far *Conn, below *countingConn) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -75,10 +75,10 @@ func secure(t *testing.T) (near, far *Conn, below *counted) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	below = &counted{Conn: x, other: y}
+	below = &countingConn{Conn: x, other: y}
 	pair := tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
-	client := tls.Client(Gather(below), &tls.Config{InsecureSkipVerify: true})
-	server := tls.Server(Gather(y), &tls.Config{Certificates: []tls.Certificate{pair}})
+	client := tls.Client(NewCoalescingConn(below), &tls.Config{InsecureSkipVerify: true})
+	server := tls.Server(NewCoalescingConn(y), &tls.Config{Certificates: []tls.Certificate{pair}})
 	shaken := make(chan error, 1)
 	go func() { shaken <- server.Handshake() }()
 	if err := errors.Join(client.Handshake(), <-shaken); err != nil {
@@ -91,8 +91,8 @@ func secure(t *testing.T) (near, far *Conn, below *counted) {
 
 // TestCoalescing checks that a large frame over TLS takes few writes, that a small frame is sent
 // immediately, and that both arrive.
-func TestGather(t *testing.T) {
-	near, far, below := secure(t)
+func TestCoalescing(t *testing.T) {
+	near, far, below := tlsPair(t)
 	long := bytes.Repeat([]byte("what is to be sent"), 60_000)
 	sent := make(chan error, 1)
 	for n, body := range [][]byte{[]byte("short"), long, long, []byte("short")} {
@@ -106,11 +106,11 @@ func TestGather(t *testing.T) {
 		if err := Decode(raw, &got); err != nil || kind != 40 || !bytes.Equal(got, body) {
 			t.Errorf("frame %d: %d bytes of kind %d arrived, %v", n, len(got), kind, err)
 		}
-		if writes := below.writes.Load() - before; int(writes) > 1+len(body)/gatherSize {
+		if writes := below.writes.Load() - before; int(writes) > 1+len(body)/coalesceSize {
 			t.Errorf("frame %d of %d bytes: %d writes", n, len(body), writes)
 		}
 	}
-	if fresh := NewConn(tls.Client(Gather(below), &tls.Config{}), Options{}); fresh.gather != nil {
+	if fresh := NewConn(tls.Client(NewCoalescingConn(below), &tls.Config{}), Options{}); fresh.coalescing != nil {
 		t.Error("writes are held back before the handshake")
 	}
 	below.broken.Store(true)
@@ -122,7 +122,7 @@ func TestGather(t *testing.T) {
 // TestBufferedBelowTLS checks that Buffered reports frames that have arrived but not been received,
 // even with TLS in between.
 func TestBufferedBelowTLS(t *testing.T) {
-	near, far, below := secure(t)
+	near, far, below := tlsPair(t)
 	sent := make(chan error, 1)
 	go func() {
 		for range 3 {
@@ -136,7 +136,7 @@ func TestBufferedBelowTLS(t *testing.T) {
 	if err := <-sent; err != nil {
 		t.Fatal(err)
 	}
-	for below.arrived(t) < 3*3000 { // the kernel may still be delivering
+	for below.unreadAtPeer(t) < 3*3000 { // the kernel may still be delivering
 		time.Sleep(time.Millisecond)
 	}
 	for left := 2; left >= 0; left-- {

@@ -12,35 +12,35 @@ import (
 // RawSyscallConn is a net.Conn whose Read and Write bypass the Go scheduler's system call
 // bookkeeping, to reduce latency; see the package comment. Deadlines, Close and all other methods
 // are those of the wrapped connection.
-type PromptConn struct {
+type RawSyscallConn struct {
 	net.Conn
 	raw syscall.RawConn
 }
 
 // WithRawSyscalls wraps conn in a RawSyscallConn. A connection without a file descriptor is
 // returned unchanged.
-func New(conn net.Conn) net.Conn {
-	below, ok := conn.(syscall.Conn)
+func WithRawSyscalls(conn net.Conn) net.Conn {
+	sysConn, ok := conn.(syscall.Conn)
 	if !ok {
 		return conn
 	}
-	raw, err := below.SyscallConn()
+	raw, err := sysConn.SyscallConn()
 	if err != nil {
 		return conn
 	}
-	return &PromptConn{Conn: conn, raw: raw}
+	return &RawSyscallConn{Conn: conn, raw: raw}
 }
 
 // maxSyscallBytes limits the size of one system call, because a goroutine cannot be preempted
 // during a raw one.
-const most = 256 << 10
+const maxSyscallBytes = 256 << 10
 
 // Read implements net.Conn.
-func (c *PromptConn) Read(p []byte) (int, error) {
+func (c *RawSyscallConn) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
-	n, err := call("read", c.raw.Read, syscall.SYS_READ, p[:min(len(p), most)])
+	n, err := rawIO("read", c.raw.Read, syscall.SYS_READ, p[:min(len(p), maxSyscallBytes)])
 	if err == nil && n == 0 {
 		err = io.EOF
 	}
@@ -48,9 +48,9 @@ func (c *PromptConn) Read(p []byte) (int, error) {
 }
 
 // Write implements net.Conn.
-func (c *PromptConn) Write(p []byte) (written int, err error) {
+func (c *RawSyscallConn) Write(p []byte) (written int, err error) {
 	for written < len(p) {
-		n, err := call("write", c.raw.Write, syscall.SYS_WRITE, p[written:min(len(p), written+most)])
+		n, err := rawIO("write", c.raw.Write, syscall.SYS_WRITE, p[written:min(len(p), written+maxSyscallBytes)])
 		if err == nil && n == 0 {
 			err = io.ErrUnexpectedEOF
 		}
@@ -63,27 +63,27 @@ func (c *PromptConn) Write(p []byte) (written int, err error) {
 }
 
 // rawIO makes a read or write system call once the socket is ready. p must not be empty.
-func call(op string, when func(func(fd uintptr) bool) error, number uintptr, p []byte) (n int, err error) {
-	var failed syscall.Errno
-	err = when(func(fd uintptr) bool {
+func rawIO(op string, whenReady func(func(fd uintptr) bool) error, number uintptr, p []byte) (n int, err error) {
+	var errno syscall.Errno
+	err = whenReady(func(fd uintptr) bool {
 		for {
 			var r uintptr
-			r, _, failed = syscall.RawSyscall(number, fd, uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)))
-			if failed != syscall.EINTR {
+			r, _, errno = syscall.RawSyscall(number, fd, uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)))
+			if errno != syscall.EINTR {
 				n = int(r)
-				return failed != syscall.EAGAIN
+				return errno != syscall.EAGAIN
 			}
 		}
 	})
-	var told *net.OpError
-	if errors.As(err, &told) { // closed or timed out; net names the op raw-read or raw-write
-		told.Op = op
+	var opErr *net.OpError
+	if errors.As(err, &opErr) { // closed or timed out; net names the op raw-read or raw-write
+		opErr.Op = op
 	}
 	if err != nil {
 		return 0, err
 	}
-	if failed != 0 {
-		return 0, os.NewSyscallError(op, failed)
+	if errno != 0 {
+		return 0, os.NewSyscallError(op, errno)
 	}
 	return n, nil
 }

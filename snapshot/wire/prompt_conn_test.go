@@ -13,7 +13,7 @@ import (
 )
 
 // socketPairs returns a connected pair of TCP sockets and of Unix sockets.
-func pairs(t *testing.T) map[string][2]net.Conn {
+func socketPairs(t *testing.T) map[string][2]net.Conn {
 	t.Helper()
 	all := map[string][2]net.Conn{}
 	for network, address := range map[string]string{"tcp": "127.0.0.1:0", "unix": filepath.Join(t.TempDir(), "s")} {
@@ -31,14 +31,14 @@ func pairs(t *testing.T) map[string][2]net.Conn {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { near.Close(); far.Close() })
-		all[network] = [2]net.Conn{New(near), New(far)}
+		all[network] = [2]net.Conn{WithRawSyscalls(near), WithRawSyscalls(far)}
 	}
 	return all
 }
 
 // TestBytesArriveInOrder sends far more than the socket buffers hold, in both directions at once.
 func TestBytesArriveInOrder(t *testing.T) {
-	for network, pair := range pairs(t) {
+	for network, pair := range socketPairs(t) {
 		t.Run(network, func(t *testing.T) {
 			sent := make([]byte, 9<<20+3)
 			_, _ = rand.NewChaCha8([32]byte{1}).Read(sent)
@@ -75,8 +75,8 @@ func TestBytesArriveInOrder(t *testing.T) {
 	}
 }
 
-func TestDeadlinesAndCloseEndWaiting(t *testing.T) {
-	for network, pair := range pairs(t) {
+func TestDeadlinesAndCloseUnblock(t *testing.T) {
+	for network, pair := range socketPairs(t) {
 		t.Run(network, func(t *testing.T) {
 			conn := pair[0]
 			if err := conn.SetDeadline(time.Now().Add(20 * time.Millisecond)); err != nil {
@@ -86,8 +86,8 @@ func TestDeadlinesAndCloseEndWaiting(t *testing.T) {
 				t.Errorf("read: %v", err)
 			}
 			n := 0
-			for bound := 50 * time.Millisecond; n == 0 && bound < time.Minute; bound *= 2 { // the deadline may pass before the first byte
-				if err := conn.SetDeadline(time.Now().Add(bound)); err != nil {
+			for timeout := 50 * time.Millisecond; n == 0 && timeout < time.Minute; timeout *= 2 { // the deadline may pass before the first byte
+				if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 					t.Fatal(err)
 				}
 				var err error
@@ -116,8 +116,8 @@ func TestDeadlinesAndCloseEndWaiting(t *testing.T) {
 
 // TestWriteToClosedPeer checks that writing to a closed connection returns an error rather than
 // killing the process with SIGPIPE.
-func TestWriteToNobody(t *testing.T) {
-	for network, pair := range pairs(t) {
+func TestWriteToClosedPeer(t *testing.T) {
+	for network, pair := range socketPairs(t) {
 		t.Run(network, func(t *testing.T) {
 			if err := pair[1].Close(); err != nil {
 				t.Fatal(err)
@@ -132,11 +132,11 @@ func TestWriteToNobody(t *testing.T) {
 	}
 }
 
-func TestConnWithoutADescriptorStaysAsItIs(t *testing.T) {
+func TestConnWithoutDescriptorIsNotWrapped(t *testing.T) {
 	near, far := net.Pipe()
 	defer near.Close()
 	defer far.Close()
-	if New(near) != near {
+	if WithRawSyscalls(near) != near {
 		t.Error("it was wrapped")
 	}
 }

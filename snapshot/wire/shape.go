@@ -20,7 +20,7 @@ func checkShape(body []byte) error {
 			continue
 		}
 		open[depth]--
-		rest, elements, err := stepOver(body)
+		rest, elements, err := skipHead(body)
 		switch {
 		case err != nil:
 			return err
@@ -39,7 +39,7 @@ func checkShape(body []byte) error {
 
 // skipHead skips a scalar value or the header of an array or map, and returns the number of
 // elements that follow.
-func stepOver(body []byte) (rest []byte, elements uint64, err error) {
+func skipHead(body []byte) (rest []byte, elements uint64, err error) {
 	if len(body) == 0 {
 		return nil, 0, fmt.Errorf("a value is missing: %w", ErrMalformed)
 	}
@@ -52,7 +52,7 @@ func stepOver(body []byte) (rest []byte, elements uint64, err error) {
 	case code <= 0x9f:
 		return body, uint64(code & 0x0f), nil
 	case code <= 0xbf:
-		return cutOff(body, uint64(code&0x1f))
+		return skipBytes(body, uint64(code&0x1f))
 	}
 	head := heads[code-0xc0]
 	if head == (valueHead{}) {
@@ -67,10 +67,10 @@ func stepOver(body []byte) (rest []byte, elements uint64, err error) {
 	if head.each > 0 {
 		return body[head.length:], count * head.each, nil
 	}
-	return cutOff(body[head.length:], count+head.fixed)
+	return skipBytes(body[head.length:], count+head.fixed)
 }
 
-func cutOff(body []byte, size uint64) ([]byte, uint64, error) {
+func skipBytes(body []byte, size uint64) ([]byte, uint64, error) {
 	if size > uint64(len(body)) {
 		return nil, 0, fmt.Errorf("%d of %d bytes: %w", len(body), size, ErrMalformed)
 	}

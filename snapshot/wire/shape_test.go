@@ -11,7 +11,7 @@ import (
 
 // TestDecodeRejectsResourceExhaustion checks that Decode rejects inputs that would make the msgpack
 // decoder allocate gigabytes or overflow the stack.
-func TestDecodeMakesNoRoomForWhatIsNotThere(t *testing.T) {
+func TestDecodeRejectsResourceExhaustion(t *testing.T) {
 	for name, body := range map[string][]byte{
 		"array of 2^32-1":            {0xdd, 0xff, 0xff, 0xff, 0xff},
 		"array of 2^32-1, one there": {0xdd, 0xff, 0xff, 0xff, 0xff, 0x80},

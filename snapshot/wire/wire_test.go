@@ -97,7 +97,7 @@ func TestBadFrames(t *testing.T) {
 	}
 }
 
-func TestSendRefusesOversizedAndStaysGood(t *testing.T) {
+func TestConnSurvivesOversizedSend(t *testing.T) {
 	a, b := pair(t, Options{MaxFrame: 1000})
 	if err := a.Send(16, note{Data: make([]byte, 2000)}); !errors.Is(err, errFrameTooLarge) {
 		t.Fatal(err)
@@ -195,7 +195,7 @@ const (
 
 // TestHandshakeWithFirstRelease replays the first release's handshake byte for byte, as client and
 // as server.
-func TestReleasedNodeIsUnderstood(t *testing.T) {
+func TestHandshakeWithFirstRelease(t *testing.T) {
 	released, ours := net.Pipe()
 	defer released.Close()
 	greeted := make(chan error, 1)
@@ -227,9 +227,9 @@ func TestReleasedNodeIsUnderstood(t *testing.T) {
 	}()
 	// The release accepts a Hello whose version range includes 2.
 	want := strings.Replace(releasedHello, "min_version\x01", "min_version\x02", 1)
-	said := make([]byte, len(want))
-	if _, err := io.ReadFull(released, said); err != nil || string(said) != want {
-		t.Errorf("a released node hears %q, %v", said, err)
+	sent := make([]byte, len(want))
+	if _, err := io.ReadFull(released, sent); err != nil || string(sent) != want {
+		t.Errorf("a released node hears %q, %v", sent, err)
 	}
 	if _, err := released.Write([]byte(releasedWelcome)); err != nil {
 		t.Fatal(err)
@@ -257,7 +257,7 @@ func TestRawKeepsWhatWasReadAhead(t *testing.T) {
 	}
 }
 
-func TestDecodeOutlivesTheDecodersPanic(t *testing.T) {
+func TestDecodeRecoversFromPanic(t *testing.T) {
 	var v struct {
 		At time.Time `msgpack:"at"`
 	}

@@ -19,19 +19,19 @@ const DHCP = "dhcp"
 
 // MaxTextSize limits the bytes of the user data, and separately of all SSH keys together, because
 // the nodes exchange the specs of all guests in one message.
-const MostText = 16 << 10
+const MaxTextSize = 16 << 10
 
-var userForm = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
+var userNamePattern = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
 
 // Check returns the problems of the configuration for a guest with the given number of NICs.
-func (c *CloudInit) Check(cards int) (problems []string) {
+func (c *CloudInit) Check(nicCount int) (problems []string) {
 	if c == nil {
 		return nil
 	}
 	add := func(format string, args ...any) {
 		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
 	}
-	if c.User != "" && !userForm.MatchString(c.User) {
+	if c.User != "" && !userNamePattern.MatchString(c.User) {
 		add("user %q: use 1 to 32 of a-z, 0-9, '_' and '-', and begin with a letter", c.User)
 	}
 	if c.User == "" && (len(c.SSHKeys) > 0 || c.Password != "") {
@@ -47,8 +47,8 @@ func (c *CloudInit) Check(cards int) (problems []string) {
 			add("ssh_keys: %v", err)
 		}
 	}
-	if size > MostText {
-		add("ssh_keys have %d bytes together, %d are the most", size, MostText)
+	if size > MaxTextSize {
+		add("ssh_keys have %d bytes together, %d are the most", size, MaxTextSize)
 	}
 	if c.Password != "" && (!isHash(c.Password) || len(c.Password) > 512 || strings.ContainsFunc(c.Password, unicode.IsControl)) {
 		add("password is not one")
@@ -59,16 +59,16 @@ func (c *CloudInit) Check(cards int) (problems []string) {
 	if err := checkUserData(c.UserData); err != nil {
 		add("user_data: %v", err)
 	}
-	problems = append(problems, c.checkNetwork(cards)...)
+	problems = append(problems, c.checkNetwork(nicCount)...)
 	return problems
 }
 
-func (c *CloudInit) checkNetwork(cards int) (problems []string) {
+func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 	add := func(format string, args ...any) {
 		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
 	}
-	if len(c.IP) > cards {
-		add("ip: %d cards are given addresses, and the guest has %d; addresses of one card are separated by a comma", len(c.IP), cards)
+	if len(c.IP) > nicCount {
+		add("ip: %d cards are given addresses, and the guest has %d; addresses of one card are separated by a comma", len(c.IP), nicCount)
 	}
 	var nets []netip.Prefix
 	for i := range c.IP {
@@ -95,7 +95,7 @@ func (c *CloudInit) checkNetwork(cards int) (problems []string) {
 				add("gateway %q is not an address such as 10.0.0.1", text)
 			case len(nets) == 0:
 				add("gateway %s: give the guest an address with ip, too", text)
-			case !slices.ContainsFunc(nets, reaching(gateway)):
+			case !slices.ContainsFunc(nets, canUseGateway(gateway)):
 				add("gateway %s cannot be reached from %s", text, strings.Join(c.IP, " and "))
 			}
 		}
@@ -122,19 +122,19 @@ func CheckKey(key string) error {
 }
 
 // userDataPrefixes are the prefixes by which cloud-init recognizes the type of user data.
-var beginnings = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "Content-Type:", "MIME-Version:", "From "}
+var userDataPrefixes = []string{"#cloud-config", "#!", "#include", "#cloud-boothook", "#part-handler", "## template:", "Content-Type:", "MIME-Version:", "From "}
 
 func checkUserData(text string) error {
 	if text == "" {
 		return nil
 	}
-	if len(text) > MostText {
-		return fmt.Errorf("it has %d bytes, %d are the most: have the guest fetch the rest, by `#include` and a URL", len(text), MostText)
+	if len(text) > MaxTextSize {
+		return fmt.Errorf("it has %d bytes, %d are the most: have the guest fetch the rest, by `#include` and a URL", len(text), MaxTextSize)
 	}
 	if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
 		return errors.New("it is not text in UTF-8")
 	}
-	if !slices.ContainsFunc(beginnings, func(begin string) bool { return strings.HasPrefix(text, begin) }) {
+	if !slices.ContainsFunc(userDataPrefixes, func(begin string) bool { return strings.HasPrefix(text, begin) }) {
 		return fmt.Errorf("it begins with %.20q, and cloud-init would not know what it is: begin with #cloud-config, or #! for a script", text)
 	}
 	first, _, _ := strings.Cut(text, "\n")

@@ -9,52 +9,52 @@ import (
 )
 
 // cryptHashPattern matches a password hash as stored in /etc/shadow.
-var hashForm = regexp.MustCompile(`^\$[0-9a-z]+\$[^:\s]+$`)
+var cryptHashPattern = regexp.MustCompile(`^\$[0-9a-z]+\$[^:\s]+$`)
 
-func isHash(password string) bool { return hashForm.MatchString(password) }
+func isHash(password string) bool { return cryptHashPattern.MatchString(password) }
 
-const digits = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+const cryptAlphabet = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 
 func newSalt() string {
 	salt := make([]byte, 16)
 	_, _ = rand.Read(salt)
 	for i, b := range salt {
-		salt[i] = digits[b&63]
+		salt[i] = cryptAlphabet[b&63]
 	}
 	return string(salt)
 }
 
 // cryptRounds is the default number of rounds for "$6$".
-const rounds = 5000
+const cryptRounds = 5000
 
 // HashPassword returns the SHA-512 crypt(3) hash ("$6$") of a password, which every Linux accepts
 // in /etc/shadow.
-func Hash(password, salt string) string {
-	key, seasoning := []byte(password), []byte(salt)
+func HashPassword(password, salt string) string {
+	key, saltBytes := []byte(password), []byte(salt)
 	sum := func(parts ...[]byte) []byte {
 		h := sha512.Sum512(bytes.Join(parts, nil))
 		return h[:]
 	}
 	stretch := func(from []byte, size int) []byte { return bytes.Repeat(from, size/len(from)+1)[:size] }
-	other := sum(key, seasoning, key)
-	first := bytes.Join([][]byte{key, seasoning, stretch(other, len(key))}, nil)
+	alternate := sum(key, saltBytes, key)
+	first := bytes.Join([][]byte{key, saltBytes, stretch(alternate, len(key))}, nil)
 	for n := len(key); n > 0; n >>= 1 {
 		if n&1 != 0 {
-			first = append(first, other...)
+			first = append(first, alternate...)
 		} else {
 			first = append(first, key...)
 		}
 	}
-	now := sum(first)
+	digest := sum(first)
 	p := stretch(sum(bytes.Repeat(key, len(key))), len(key))
-	s := stretch(sum(bytes.Repeat(seasoning, 16+int(now[0]))), len(seasoning))
-	for i := range rounds {
+	s := stretch(sum(bytes.Repeat(saltBytes, 16+int(digest[0]))), len(saltBytes))
+	for i := range cryptRounds {
 		var parts [][]byte
 		odd := i%2 == 1
 		if odd {
 			parts = append(parts, p)
 		} else {
-			parts = append(parts, now)
+			parts = append(parts, digest)
 		}
 		if i%3 != 0 {
 			parts = append(parts, s)
@@ -63,21 +63,21 @@ func Hash(password, salt string) string {
 			parts = append(parts, p)
 		}
 		if odd {
-			parts = append(parts, now)
+			parts = append(parts, digest)
 		} else {
 			parts = append(parts, p)
 		}
-		now = sum(parts...)
+		digest = sum(parts...)
 	}
-	return "$6$" + salt + "$" + encode(now)
+	return "$6$" + salt + "$" + encodeCrypt(digest)
 }
 
 // encodeCrypt encodes a digest in crypt's byte order and base-64 alphabet.
-func encode(sum []byte) string {
+func encodeCrypt(sum []byte) string {
 	var out strings.Builder
 	write := func(bits uint32, n int) {
 		for range n {
-			out.WriteByte(digits[bits&63])
+			out.WriteByte(cryptAlphabet[bits&63])
 			bits >>= 6
 		}
 	}

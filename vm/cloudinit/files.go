@@ -14,28 +14,28 @@ type Guest struct {
 }
 
 // seedFile is a file on the seed disk.
-type file struct{ name, text string }
+type seedFile struct{ name, text string }
 
 // files returns the files that cloud-init looks for, sorted by name.
-func (c *CloudInit) files(g Guest) []file {
-	ours, theirs := c.config(), c.UserData
+func (c *CloudInit) files(g Guest) []seedFile {
+	generated, userData := c.cloudConfig(), c.UserData
 	id := g.UUID
 	if c.Revision > 0 {
 		id += fmt.Sprintf("-%d", c.Revision)
 	}
-	list := []file{{"meta-data", "instance-id: " + quoted(id) + "\nlocal-hostname: " + quoted(g.Name) + "\n"}}
-	if network := c.network(g); network != "" {
-		list = append(list, file{"network-config", network})
+	list := []seedFile{{"meta-data", "instance-id: " + quoteYAML(id) + "\nlocal-hostname: " + quoteYAML(g.Name) + "\n"}}
+	if network := c.networkConfig(g); network != "" {
+		list = append(list, seedFile{"network-config", network})
 	}
-	if theirs == "" {
-		return append(list, file{"user-data", ours})
+	if userData == "" {
+		return append(list, seedFile{"user-data", generated})
 	}
-	return append(list, file{"user-data", theirs}, file{"vendor-data", ours}) // user-data overrides vendor-data
+	return append(list, seedFile{"user-data", userData}, seedFile{"vendor-data", generated}) // user-data overrides vendor-data
 }
 
 // cloudConfig returns the generated #cloud-config. It replaces the image's default user, so the
 // user gets that user's shell and groups.
-func (c *CloudInit) config() string {
+func (c *CloudInit) cloudConfig() string {
 	text := "#cloud-config\nmanage_etc_hosts: localhost\n" // sudo resolves the guest's own hostname
 	if c.Revision > 0 {                                    // keep the SSH host keys that clients already know
 		text += "ssh_deletekeys: false\n"
@@ -46,21 +46,21 @@ func (c *CloudInit) config() string {
 	if c.User == "root" {
 		text += "disable_root: false\n"
 	}
-	text += "user:\n  name: " + quoted(c.User) + "\n"
+	text += "user:\n  name: " + quoteYAML(c.User) + "\n"
 	if len(c.SSHKeys) > 0 {
 		text += "  ssh_authorized_keys:\n"
 		for _, key := range c.SSHKeys {
-			text += "    - " + quoted(key) + "\n"
+			text += "    - " + quoteYAML(key) + "\n"
 		}
 	}
 	if c.Password != "" {
-		text += "  lock_passwd: false\n  hashed_passwd: " + quoted(c.Password) + "\nssh_pwauth: true\n"
+		text += "  lock_passwd: false\n  hashed_passwd: " + quoteYAML(c.Password) + "\nssh_pwauth: true\n"
 	}
 	return text
 }
 
 // networkConfig returns the network-config file, or "" to keep the image's default.
-func (c *CloudInit) network(g Guest) string {
+func (c *CloudInit) networkConfig(g Guest) string {
 	if len(c.IP) == 0 {
 		return ""
 	}
@@ -71,7 +71,7 @@ func (c *CloudInit) network(g Guest) string {
 		if len(addresses) == 0 {
 			continue
 		}
-		text += fmt.Sprintf("  - type: physical\n    name: eth%d\n    mac_address: %s\n    subnets:\n", i, quoted(mac))
+		text += fmt.Sprintf("  - type: physical\n    name: eth%d\n    mac_address: %s\n    subnets:\n", i, quoteYAML(mac))
 		for _, address := range addresses {
 			net, err := netip.ParsePrefix(address)
 			if err != nil {
@@ -82,20 +82,20 @@ func (c *CloudInit) network(g Guest) string {
 			if net.Addr().Is6() {
 				kind = "static6"
 			}
-			text += "      - type: " + kind + "\n        address: " + quoted(address) + "\n"
-			for at, word := range gateways {
-				gateway, err := netip.ParseAddr(word)
-				if err != nil || !reaching(gateway)(net) {
+			text += "      - type: " + kind + "\n        address: " + quoteYAML(address) + "\n"
+			for at, gatewayText := range gateways {
+				gateway, err := netip.ParseAddr(gatewayText)
+				if err != nil || !canUseGateway(gateway)(net) {
 					continue
 				}
-				text += "        gateway: " + quoted(word) + "\n"
+				text += "        gateway: " + quoteYAML(gatewayText) + "\n"
 				gateways = append(gateways[:at:at], gateways[at+1:]...) // use each gateway only once
 				break
 			}
 			if len(c.DNS) > 0 {
 				text += "        dns_nameservers:\n"
 				for _, server := range c.DNS {
-					text += "          - " + quoted(server) + "\n"
+					text += "          - " + quoteYAML(server) + "\n"
 				}
 			}
 		}
@@ -104,7 +104,7 @@ func (c *CloudInit) network(g Guest) string {
 }
 
 // quoteYAML quotes text so that every YAML parser reads it back as the same string.
-func quoted(text string) string {
+func quoteYAML(text string) string {
 	var b strings.Builder
 	b.WriteByte('"')
 	for _, r := range text {

@@ -17,46 +17,46 @@ import (
 
 const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ7xLRPOTmRjgYDEtAQ0+7hGB1cb1hNGe+6IJcEKVUA6"
 
-var owner = Guest{UUID: "c0ffee00-0000-4000-8000-000000000001", Name: "web", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}}
+var testGuest = Guest{UUID: "c0ffee00-0000-4000-8000-000000000001", Name: "web", MACs: []string{"52:54:00:00:00:01", "52:54:00:00:00:02"}}
 
 // TestHashPassword compares the hashes with those from `openssl passwd -6`.
-func TestHash(t *testing.T) {
+func TestHashPassword(t *testing.T) {
 	for _, test := range [][3]string{
 		{"Hello world!", "saltstring", "$6$saltstring$svn8UoSVapNtMuq1ukKS4tPQd8iKwSMHWjl/O817G3uBnIFNjnQJuesI68u4OTLiBFdcbYEdFCoEOfaS35inz1"},
 		{"a much longer password with more than sixty-four characters, just to be sure of it äöü", "abcdefghijklmnop",
 			"$6$abcdefghijklmnop$IlJ/GyCNKD76BKUca8s1kdXXWgCHkvKrjeD9NIiGyM7QgAsHHwzxSMVK.gO9J1XZgEvNY60ua.cGlXAp88XPe/"},
 	} {
-		if got := Hash(test[0], test[1]); got != test[2] {
+		if got := HashPassword(test[0], test[1]); got != test[2] {
 			t.Errorf("%q: %s", test[0], got)
 		}
 	}
 }
 
-func TestDefaults(t *testing.T) {
+func TestNormalized(t *testing.T) {
 	typed := &CloudInit{User: "anna", Password: "$ecret: #1", SSHKeys: []string{" " + key + "\n"}}
-	kept := typed.Defaults()
-	if !isHash(kept.Password) || kept.SSHKeys[0] != key || typed.SSHKeys[0] == key || !reflect.DeepEqual(kept.Defaults(), kept) {
-		t.Errorf("kept is %+v of %+v", kept, typed)
+	normalized := typed.Normalized()
+	if !isHash(normalized.Password) || normalized.SSHKeys[0] != key || typed.SSHKeys[0] == key || !reflect.DeepEqual(normalized.Normalized(), normalized) {
+		t.Errorf("kept is %+v of %+v", normalized, typed)
 	}
-	if parts := strings.Split(kept.Password, "$"); Hash(typed.Password, parts[2]) != kept.Password {
-		t.Errorf("%s is not the password", kept.Password)
+	if parts := strings.Split(normalized.Password, "$"); HashPassword(typed.Password, parts[2]) != normalized.Password {
+		t.Errorf("%s is not the password", normalized.Password)
 	}
 }
 
 // TestWithRevisionAfter checks that the revision and instance ID change exactly when the
 // configuration does.
-func TestAfter(t *testing.T) {
+func TestWithRevisionAfter(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}}
-	if same := first.Clone().After(first); same.Revision != 0 {
+	if same := first.Clone().WithRevisionAfter(first); same.Revision != 0 {
 		t.Errorf("nothing has changed, and the revision is %d", same.Revision)
 	}
 	second := &CloudInit{User: "anna", SSHKeys: []string{key, key}}
-	if second = second.After(first); second.Revision != 1 || first.Clone().After(second).Revision != 2 {
+	if second = second.WithRevisionAfter(first); second.Revision != 1 || first.Clone().WithRevisionAfter(second).Revision != 2 {
 		t.Errorf("the revision is %d", second.Revision)
 	}
 	for _, c := range []*CloudInit{first, second} {
-		files := c.files(owner)
-		if again := strings.Contains(files[0].text, owner.UUID+"-1"); again != (c == second) {
+		files := c.files(testGuest)
+		if again := strings.Contains(files[0].text, testGuest.UUID+"-1"); again != (c == second) {
 			t.Errorf("revision %d: %s", c.Revision, files[0].text)
 		}
 		if keeps := strings.Contains(files[1].text, "ssh_deletekeys: false"); keeps != (c == second) {
@@ -67,20 +67,20 @@ func TestAfter(t *testing.T) {
 
 // TestForClone checks that a clone keeps the login settings but not the original's addresses or
 // revision.
-func TestForAnother(t *testing.T) {
+func TestForClone(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key}, IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.1", DNS: []string{"10.0.0.1"}, Revision: 2}
-	if got := first.ForAnother(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
+	if got := first.ForClone(); !reflect.DeepEqual(got, &CloudInit{User: "anna", SSHKeys: []string{key}}) || first.Revision != 2 {
 		t.Errorf("another guest is told %+v", got)
 	}
-	if got := (*CloudInit)(nil).ForAnother(); got != nil {
+	if got := (*CloudInit)(nil).ForClone(); got != nil {
 		t.Errorf("a guest without a seed has a clone with %+v", got)
 	}
 }
 
 // parseSeedFile returns the decoded YAML of a seed file.
-func read(t *testing.T, c *CloudInit, name string) (value map[string]any) {
+func parseSeedFile(t *testing.T, c *CloudInit, name string) (value map[string]any) {
 	t.Helper()
-	for _, f := range c.files(owner) {
+	for _, f := range c.files(testGuest) {
 		if f.name == name {
 			if err := yaml.Unmarshal([]byte(f.text), &value); err != nil {
 				t.Fatalf("%s: %v\n%s", name, err, f.text)
@@ -98,19 +98,19 @@ func TestFiles(t *testing.T) {
 	if problems := c.Check(2); problems != nil {
 		t.Fatal(problems)
 	}
-	if got, want := read(t, c, "user-data"), (map[string]any{
+	if got, want := parseSeedFile(t, c, "user-data"), (map[string]any{
 		"ssh_pwauth": true, "manage_etc_hosts": "localhost",
 		"user": map[string]any{"name": "anna", "ssh_authorized_keys": []any{c.SSHKeys[0]}, "lock_passwd": false, "hashed_passwd": "$6$a$b"},
 	}); !reflect.DeepEqual(got, want) {
 		t.Errorf("user data %v", got)
 	}
 	dns := []any{"10.0.0.2"}
-	if got, want := read(t, c, "network-config"), (map[string]any{"version": 1, "config": []any{
-		map[string]any{"type": "physical", "name": "eth0", "mac_address": owner.MACs[0], "subnets": []any{
+	if got, want := parseSeedFile(t, c, "network-config"), (map[string]any{"version": 1, "config": []any{
+		map[string]any{"type": "physical", "name": "eth0", "mac_address": testGuest.MACs[0], "subnets": []any{
 			map[string]any{"type": "static", "address": "10.0.0.5/24", "gateway": "10.0.0.1", "dns_nameservers": dns},
 			map[string]any{"type": "static6", "address": "fd00::5/64", "gateway": "fe80::1", "dns_nameservers": dns},
 		}},
-		map[string]any{"type": "physical", "name": "eth1", "mac_address": owner.MACs[1], "subnets": []any{map[string]any{"type": "dhcp"}}},
+		map[string]any{"type": "physical", "name": "eth1", "mac_address": testGuest.MACs[1], "subnets": []any{map[string]any{"type": "dhcp"}}},
 	}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("network %v\nwant    %v", got, want)
 	}
@@ -118,13 +118,13 @@ func TestFiles(t *testing.T) {
 		t.Errorf("addresses %v", got)
 	}
 	c.UserData, c.IP = "#!/bin/sh\ntrue\n", nil
-	if read(t, c, "vendor-data")["user"] == nil || read(t, c, "network-config") != nil {
+	if parseSeedFile(t, c, "vendor-data")["user"] == nil || parseSeedFile(t, c, "network-config") != nil {
 		t.Error("the user's own text takes the place of all the rest")
 	}
 }
 
 // FuzzQuoteYAML checks that any quoted text stays on one line and parses back to the same string.
-func FuzzQuoted(f *testing.F) {
+func FuzzQuoteYAML(f *testing.F) {
 	for _, text := range []string{"", "yes", "010", "1:20", "a: b # c", "\x7f\u0085\u2028\ufeff\U0001F600", "\"\\\n\t\r\x00", "- x", "{}", "ключ"} {
 		f.Add(text)
 	}
@@ -132,7 +132,7 @@ func FuzzQuoted(f *testing.F) {
 		if !utf8.ValidString(text) {
 			return
 		}
-		written := quoted(text)
+		written := quoteYAML(text)
 		var got struct{ A, B any }
 		if err := yaml.Unmarshal([]byte("a: "+written+"\nb: "+written+"\n"), &got); err != nil || got.A != text || got.B != text || strings.ContainsAny(written, "\r\n") {
 			t.Errorf("%q is written as %s and read as %q, %v", text, written, got.A, err)
@@ -148,11 +148,11 @@ func TestCheck(t *testing.T) {
 		"or is cut off":                 {User: "anna", SSHKeys: []string{key[:60]}},
 		"is not a public key":           {User: "anna", SSHKeys: []string{"ssh-ed25519 AAAA"}},
 		"a key is text on one line":     {User: "anna", SSHKeys: []string{key + "\nruncmd: [reboot]"}},
-		"bytes together":                {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", MostText)}},
+		"bytes together":                {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", MaxTextSize)}},
 		"begin with #cloud-config":      {UserData: "packages: [nginx]"},
 		"line 2":                        {UserData: "#cloud-config\na: [\n"},
 		"a mapping is expected":         {UserData: "#cloud-config\n- a\n"},
-		"are the most":                  {UserData: "#!" + strings.Repeat("x", MostText)},
+		"are the most":                  {UserData: "#!" + strings.Repeat("x", MaxTextSize)},
 		"is not text":                   {UserData: "#!\xff"},
 		"such as 10.0.0.5/24, or dhcp":  {IP: []string{"10.0.0.5"}},
 		"cannot be the address":         {IP: []string{"10.0.0.0/24"}},
@@ -180,13 +180,13 @@ func TestCheck(t *testing.T) {
 // TestImage reads the files back as Linux does, through both the ISO 9660 and the Joliet tree.
 func TestImage(t *testing.T) {
 	c := &CloudInit{User: "anna", Password: "$6$a$b", IP: []string{"10.0.0.5/24"}, UserData: "#!/bin/sh\n" + strings.Repeat("true\n", 3000)}
-	image, err := c.Image(owner)
-	if err != nil || len(image) != Size {
+	image, err := c.Image(testGuest)
+	if err != nil || len(image) != ImageSize {
 		t.Fatal(len(image), err)
 	}
 	for at, plain := range map[int]func(string) string{
-		atPlain: func(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".;1")) },
-		atJoliet: func(name string) string {
+		primaryDescriptorSector: func(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".;1")) },
+		jolietDescriptorSector: func(name string) string {
 			var units []uint16
 			for i := 0; i < len(name); i += 2 {
 				units = append(units, binary.BigEndian.Uint16([]byte(name[i:])))
@@ -194,19 +194,19 @@ func TestImage(t *testing.T) {
 			return strings.TrimSuffix(string(utf16.Decode(units)), ";1")
 		},
 	} {
-		root := image[at*sector+156:]
-		dir := image[binary.LittleEndian.Uint32(root[2:])*sector:][:binary.BigEndian.Uint32(root[14:])]
+		root := image[at*sectorSize+156:]
+		dir := image[binary.LittleEndian.Uint32(root[2:])*sectorSize:][:binary.BigEndian.Uint32(root[14:])]
 		found := map[string]string{}
 		for dir[0] != 0 {
 			r := dir[:dir[0]]
 			if name := string(r[33 : 33+r[32]]); len(name) > 1 {
-				from := binary.LittleEndian.Uint32(r[2:]) * sector
+				from := binary.LittleEndian.Uint32(r[2:]) * sectorSize
 				found[plain(name)] = string(image[from : from+binary.LittleEndian.Uint32(r[10:])])
 			}
 			dir = dir[dir[0]:]
 		}
 		want := map[string]string{}
-		for _, f := range c.files(owner) {
+		for _, f := range c.files(testGuest) {
 			want[f.name] = f.text
 		}
 		if len(want) != 4 || !reflect.DeepEqual(found, want) {
@@ -221,8 +221,8 @@ func TestImage(t *testing.T) {
 	if err != nil || !bytes.Contains(out, []byte("\nLABEL=cidata\n")) || !bytes.Contains(out, []byte("TYPE=iso9660\n")) {
 		t.Errorf("blkid: %v: %s", err, out)
 	}
-	c.UserData = strings.Repeat("x", Size)
-	if _, err := c.Image(owner); err == nil {
+	c.UserData = strings.Repeat("x", ImageSize)
+	if _, err := c.Image(testGuest); err == nil {
 		t.Error("more than there is room for")
 	}
 }

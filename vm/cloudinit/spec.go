@@ -37,13 +37,13 @@ func (c *CloudInit) Clone() *CloudInit {
 }
 
 // Normalized returns a copy with a plain-text password hashed and the SSH keys trimmed.
-func (c *CloudInit) Defaults() *CloudInit {
+func (c *CloudInit) Normalized() *CloudInit {
 	c = c.Clone()
 	if c == nil {
 		return nil
 	}
 	if c.Password != "" && !isHash(c.Password) {
-		c.Password = Hash(c.Password, newSalt())
+		c.Password = HashPassword(c.Password, newSalt())
 	}
 	for i, key := range c.SSHKeys {
 		c.SSHKeys[i] = strings.TrimSpace(key)
@@ -53,7 +53,7 @@ func (c *CloudInit) Defaults() *CloudInit {
 
 // WithRevisionAfter returns a copy of c that replaces before. Its revision is that of before, plus
 // one if anything changed, so that cloud-init applies the change.
-func (c *CloudInit) After(before *CloudInit) *CloudInit {
+func (c *CloudInit) WithRevisionAfter(before *CloudInit) *CloudInit {
 	if c == nil || before == nil {
 		return c
 	}
@@ -66,7 +66,7 @@ func (c *CloudInit) After(before *CloudInit) *CloudInit {
 
 // ForClone returns the configuration for a new guest with copies of the same disks. cloud-init sees
 // a new instance, and the addresses stay with the original guest.
-func (c *CloudInit) ForAnother() *CloudInit {
+func (c *CloudInit) ForClone() *CloudInit {
 	if c = c.Clone(); c != nil {
 		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0
 	}
@@ -75,7 +75,7 @@ func (c *CloudInit) ForAnother() *CloudInit {
 
 // WithoutNIC returns the configuration after NIC i is removed, without the gateways and DNS servers
 // that only that NIC could reach.
-func (c *CloudInit) WithoutCard(i int) *CloudInit {
+func (c *CloudInit) WithoutNIC(i int) *CloudInit {
 	if c == nil || i >= len(c.IP) {
 		return c
 	}
@@ -91,7 +91,7 @@ func (c *CloudInit) WithoutCard(i int) *CloudInit {
 	}
 	c.Gateway = strings.Join(slices.DeleteFunc(strings.Split(c.Gateway, ","), func(text string) bool {
 		gateway, _ := netip.ParseAddr(text)
-		return !slices.ContainsFunc(nets, reaching(gateway))
+		return !slices.ContainsFunc(nets, canUseGateway(gateway))
 	}), ",")
 	if len(nets) == 0 {
 		c.DNS = nil
@@ -101,7 +101,7 @@ func (c *CloudInit) WithoutCard(i int) *CloudInit {
 
 // canUseGateway returns a predicate that reports whether an address can use gateway. A
 // single-address prefix, as hosting providers assign, may have its gateway outside its network.
-func reaching(gateway netip.Addr) func(netip.Prefix) bool {
+func canUseGateway(gateway netip.Addr) func(netip.Prefix) bool {
 	return func(net netip.Prefix) bool {
 		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && (net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast())
 	}

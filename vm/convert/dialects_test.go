@@ -13,7 +13,7 @@ import (
 
 func mustParse(t *testing.T, name, text string) Guest {
 	t.Helper()
-	g, err := Parse(name, []byte(text))
+	g, err := ParseDescription(name, []byte(text))
 	if err != nil {
 		t.Fatalf("%s: %v", name, err)
 	}
@@ -32,17 +32,17 @@ func TestNestedVApp(t *testing.T) {
 	}
 	both := ovf(vApp(system("web") + vApp(vApp(system("db")))))
 	for _, which := range []string{"", "mail"} {
-		if _, err := ParseGuest("a.ovf", both, which); !errors.Is(err, ErrWhich) || !strings.Contains(err.Error(), `"web", "db"`) {
+		if _, err := ParseNamedGuest("a.ovf", both, which); !errors.Is(err, ErrSelectGuest) || !strings.Contains(err.Error(), `"web", "db"`) {
 			t.Errorf("guest %q: %v", which, err)
 		}
 	}
-	if g, err := ParseGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Left, []string{`the other guests of the vApp ("web")`}) {
+	if g, err := ParseNamedGuest("a.ovf", both, "db"); err != nil || g.Disks[0].File != "db.vmdk" || !slices.Equal(g.Omitted, []string{`the other guests of the vApp ("web")`}) {
 		t.Errorf("db: %+v, %v", g, err)
 	}
-	if g, err := Parse("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
+	if g, err := ParseDescription("a.ovf", ovf(vApp(vApp(system("db"))))); err != nil || g.Name != "db" {
 		t.Errorf("one nested guest: %+v, %v", g, err)
 	}
-	if g, err := ParseGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Left) != 1 {
+	if g, err := ParseNamedGuest("a.ovf", ovf(vApp(system("db")+vApp(system("db")))), "#2"); err != nil || len(g.Omitted) != 1 {
 		t.Errorf("guests of one name: %+v, %v", g, err)
 	}
 }
@@ -64,7 +64,7 @@ func TestCodePages(t *testing.T) {
 			t.Errorf("%s: %q, want %q", test.codePage, got, test.want)
 		}
 	}
-	if _, err := Parse("a.vmx", []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")); err == nil || !strings.Contains(err.Error(), "unheard-of") {
+	if _, err := ParseDescription("a.vmx", []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")); err == nil || !strings.Contains(err.Error(), "unheard-of") {
 		t.Errorf("an unknown code page: %v", err)
 	}
 	if g := mustParse(t, "a.xml", "<?xml version='1.0' encoding='windows-1252'?><domain><name>\x80</name></domain>"); g.Name != "€" {
@@ -82,8 +82,8 @@ func TestWindowsUnderLibvirt(t *testing.T) {
 		`<clock offset="utc"><timer name="hypervclock" present="no"/></clock>`:  false,
 		debian + `<features><hyperv/></features>`:                               false,
 	} {
-		if g := mustParse(t, "a.xml", "<domain>"+elements+"</domain>"); g.Windows() != want || (len(g.Notes) == 1) != want {
-			t.Errorf("%s: Windows is %v, notes %q", elements, g.Windows(), g.Notes)
+		if g := mustParse(t, "a.xml", "<domain>"+elements+"</domain>"); g.IsWindows() != want || (len(g.Notes) == 1) != want {
+			t.Errorf("%s: Windows is %v, notes %q", elements, g.IsWindows(), g.Notes)
 		}
 	}
 	if g := mustParse(t, "a.xml", "<domain>"+debian+`<clock offset="localtime"/></domain>`); len(g.Notes) != 1 || !strings.Contains(g.Notes[0], "UTC") {
@@ -117,7 +117,7 @@ func TestDiskOrder(t *testing.T) {
 	} {
 		g, got := mustParse(t, test.name, test.text), ""
 		for i, d := range g.Disks {
-			if got += d.File; i == g.Boot {
+			if got += d.File; i == g.BootDisk {
 				got += "*"
 			}
 		}
@@ -134,7 +134,7 @@ func TestVirtualBoxSnapshots(t *testing.T) {
 	g := mustParse(t, "a.vbox", `<VirtualBox><Machine stateFile="a.sav"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base"><HardDisk uuid="1" location="first">
 		<HardDisk uuid="2" location="branch"/><HardDisk uuid="3" location="current"/></HardDisk></HardDisk></HardDisks></MediaRegistry>
 		<Snapshot>`+hardware(64, "0")+`</Snapshot>`+hardware(128, "3")+`</Machine></VirtualBox>`)
-	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].Files(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.Left, []string{leftSnapshots, leftMemory}) {
+	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].Files(), []string{"current", "first", "base"}) || g.Memory != 128<<20 || !slices.Equal(g.Omitted, []string{omittedSnapshots, omittedMemory}) {
 		t.Errorf("got %+v", g)
 	}
 }
@@ -158,7 +158,7 @@ func TestParseIsLinear(t *testing.T) {
 			text = append(text, test.end...)
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			_, _ = Parse(test.name, text) // rejected input counts too
+			_, _ = ParseDescription(test.name, text) // rejected input counts too
 			runtime.ReadMemStats(&after)
 			return after.TotalAlloc - before.TotalAlloc
 		}
@@ -178,8 +178,8 @@ func FuzzParse(f *testing.F) {
 		f.Add(filepath.Ext(path), data)
 	}
 	f.Fuzz(func(t *testing.T, name string, data []byte) {
-		g, err := Parse(name, data)
-		if err != nil && !errors.Is(err, ErrBad) || err == nil && len(g.Disks) > 0 && g.Boot >= len(g.Disks) {
+		g, err := ParseDescription(name, data)
+		if err != nil && !errors.Is(err, ErrBadDescription) || err == nil && len(g.Disks) > 0 && g.BootDisk >= len(g.Disks) {
 			t.Errorf("got %+v, %v", g, err)
 		}
 	})

@@ -39,43 +39,43 @@ func zipName(f *zip.File) string {
 }
 
 // addMember records an archive member. Its name must not lead outside the archive.
-func (s *Set) add(name string, m member) error {
+func (s *Bundle) addMember(name string, m member) error {
 	clean := memberName(name)
-	if path.IsAbs(clean) || outside(clean) {
-		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutside, name)
+	if path.IsAbs(clean) || escapesRoot(clean) {
+		return fmt.Errorf("%w: the archive has a file %.100q", ErrOutsideBundle, name)
 	}
-	if len(s.members) >= mostMembers {
-		return fmt.Errorf("%w: the archive has more than %d files", FilesErrBad, mostMembers)
+	if len(s.members) >= maxMembers {
+		return fmt.Errorf("%w: the archive has more than %d files", ErrBadBundle, maxMembers)
 	}
 	s.members[clean] = m
 	return nil
 }
 
 // indexTar records the offsets of the members of an uncompressed tar.
-func (s *Set) readTar(file *os.File, name string, size int64) error {
+func (s *Bundle) indexTar(file *os.File, name string, size int64) error {
 	for r := tar.NewReader(file); ; {
 		header, err := r.Next()
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {
-			return cut(err)
+			return damagedError(err)
 		}
 		at, err := file.Seek(0, io.SeekCurrent)
 		if err != nil {
 			return err
 		}
 		if header.Size > size-at {
-			return fmt.Errorf("%w: it is cut off: %d bytes are missing at least; copy or download it again", FilesErrBad, header.Size-(size-at))
+			return fmt.Errorf("%w: it is cut off: %d bytes are missing at least; copy or download it again", ErrBadBundle, header.Size-(size-at))
 		}
 		if header.Typeflag == tar.TypeDir {
 			continue
 		}
 		m := member{path: name, offset: at, size: header.Size, link: header.Typeflag != tar.TypeReg}
 		if isSparse(header) {
-			return fmt.Errorf("%w: the archive was made with tar --sparse: make it without", FilesErrBad)
+			return fmt.Errorf("%w: the archive was made with tar --sparse: make it without", ErrBadBundle)
 		}
-		if err := s.add(header.Name, m); err != nil {
+		if err := s.addMember(header.Name, m); err != nil {
 			return err
 		}
 	}
@@ -90,95 +90,95 @@ func isSparse(h *tar.Header) bool {
 	return h.Typeflag == tar.TypeGNUSparse
 }
 
-func cut(err error) error {
-	return fmt.Errorf("%w: it is damaged or cut off (%w); copy or download it again", FilesErrBad, err)
+func damagedError(err error) error {
+	return fmt.Errorf("%w: it is damaged or cut off (%w); copy or download it again", ErrBadBundle, err)
 }
 
 // indexZip records the members of a zip. Stored (uncompressed) members are later read in place.
-func (s *Set) readZip(file *os.File, name string, size int64) error {
-	if err := checkDirectory(file, size); err != nil {
+func (s *Bundle) indexZip(file *os.File, name string, size int64) error {
+	if err := checkZipDirectorySize(file, size); err != nil {
 		return err
 	}
 	r, err := zip.NewReader(file, size)
 	if err != nil && !errors.Is(err, zip.ErrInsecurePath) {
-		return cut(err)
+		return damagedError(err)
 	}
 	s.archive = "zip"
-	kept := 0
+	textBytes := 0
 	for _, f := range r.File {
 		if f.FileInfo().IsDir() {
 			continue
 		}
-		m := member{size: int64(f.UncompressedSize64), link: !f.Mode().IsRegular(), squeezed: true}
+		m := member{size: int64(f.UncompressedSize64), link: !f.Mode().IsRegular(), compressed: true}
 		if f.Method == zip.Store && f.Flags&1 == 0 {
 			at, err := f.DataOffset()
 			if err != nil || m.size > size-at || m.size != int64(f.CompressedSize64) {
-				return cut(errors.Join(err, io.ErrUnexpectedEOF))
+				return damagedError(errors.Join(err, io.ErrUnexpectedEOF))
 			}
-			m.path, m.offset, m.squeezed = name, at, false
-		} else if small(f.Name) {
-			if m.text, err = readSmall(f); err != nil {
+			m.path, m.offset, m.compressed = name, at, false
+		} else if isMetadataFile(f.Name) {
+			if m.text, err = readZipText(f); err != nil {
 				return err
 			}
-			if kept += len(m.text); kept > mostSmall {
-				return fmt.Errorf("%w: the archive has too much text", FilesErrBad)
+			if textBytes += len(m.text); textBytes > maxMetadataBytes {
+				return fmt.Errorf("%w: the archive has too much text", ErrBadBundle)
 			}
 		}
-		if err := s.add(zipName(f), m); err != nil {
+		if err := s.addMember(zipName(f), m); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func readSmall(f *zip.File) ([]byte, error) {
+func readZipText(f *zip.File) ([]byte, error) {
 	r, err := f.Open()
 	if err != nil {
-		return nil, cut(err)
+		return nil, damagedError(err)
 	}
 	defer r.Close()
-	return bounded(r, f.Name)
+	return readLimitedText(r, f.Name)
 }
 
 // readLimitedText reads a text member of at most MaxDescriptionSize bytes.
-func bounded(r io.Reader, name string) ([]byte, error) {
-	text, err := io.ReadAll(io.LimitReader(r, MostText+1))
+func readLimitedText(r io.Reader, name string) ([]byte, error) {
+	text, err := io.ReadAll(io.LimitReader(r, MaxDescriptionSize+1))
 	if err != nil {
-		return nil, cut(err)
+		return nil, damagedError(err)
 	}
-	if len(text) > MostText {
-		return nil, fmt.Errorf("%w: %.100q has more than %d MiB, and is text", FilesErrBad, name, MostText>>20)
+	if len(text) > MaxDescriptionSize {
+		return nil, fmt.Errorf("%w: %.100q has more than %d MiB, and is text", ErrBadBundle, name, MaxDescriptionSize>>20)
 	}
 	return text, nil
 }
 
 // checkZipDirectorySize limits the size of a zip's central directory, because every entry takes
 // memory.
-func checkDirectory(file *os.File, size int64) error {
-	const most = 4 << 20
+func checkZipDirectorySize(file *os.File, size int64) error {
+	const maxDirectorySize = 4 << 20
 	tail := make([]byte, min(size, 66<<10))
 	if _, err := file.ReadAt(tail, size-int64(len(tail))); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
 	at := bytes.LastIndex(tail, []byte("PK\x05\x06"))
 	if at < 0 || at+22 > len(tail) {
-		return cut(io.ErrUnexpectedEOF)
+		return damagedError(io.ErrUnexpectedEOF)
 	}
 	length := uint64(binary.LittleEndian.Uint32(tail[at+12:]))
 	if before := bytes.LastIndex(tail[:at], []byte("PK\x06\x06")); length == 1<<32-1 && before >= 0 && before+56 <= len(tail) {
 		length = binary.LittleEndian.Uint64(tail[before+40:]) // ZIP64
 	}
-	if length > most {
-		return fmt.Errorf("%w: the archive has too many files", FilesErrBad)
+	if length > maxDirectorySize {
+		return fmt.Errorf("%w: the archive has too many files", ErrBadBundle)
 	}
 	return nil
 }
 
 // isMetadataFile reports whether a member is a description or a manifest.
-func small(name string) bool {
+func isMetadataFile(name string) bool {
 	kind := strings.ToLower(path.Ext(name))
-	for _, one := range kinds {
-		if kind == one {
+	for _, extension := range descriptionExtensions {
+		if kind == extension {
 			return true
 		}
 	}
@@ -187,26 +187,26 @@ func small(name string) bool {
 
 // walkCompressedTar calls visit for each member of a compressed tar until visit returns done.
 // isArchive is false if the decompressed data is not a tar.
-func (s *Set) stream(ctx context.Context, each func(h *tar.Header, r io.Reader) (enough bool, err error)) (tarred bool, err error) {
+func (s *Bundle) walkCompressedTar(ctx context.Context, visit func(h *tar.Header, r io.Reader) (done bool, err error)) (isArchive bool, err error) {
 	file, err := os.Open(s.Path)
 	if err != nil {
 		return false, err
 	}
 	defer file.Close()
-	plain, err := unpacked(ctx, file, s.archive)
+	decompressed, err := newDecompressor(ctx, file, s.archive)
 	if err != nil {
 		return false, err
 	}
-	defer plain.Close()
+	defer decompressed.Close()
 	start := make([]byte, 512)
-	n, err := io.ReadFull(plain, start)
+	n, err := io.ReadFull(decompressed, start)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return false, cut(err)
+		return false, damagedError(err)
 	}
 	if !isTar(start[:n]) {
 		return false, nil
 	}
-	for r := tar.NewReader(io.MultiReader(bytes.NewReader(start[:n]), plain)); ; {
+	for r := tar.NewReader(io.MultiReader(bytes.NewReader(start[:n]), decompressed)); ; {
 		header, err := r.Next()
 		if errors.Is(err, io.EOF) {
 			return true, nil
@@ -215,12 +215,12 @@ func (s *Set) stream(ctx context.Context, each func(h *tar.Header, r io.Reader) 
 			err = ctx.Err()
 		}
 		if err != nil {
-			return true, cut(err)
+			return true, damagedError(err)
 		}
 		if header.Typeflag == tar.TypeDir {
 			continue
 		}
-		if enough, err := each(header, r); enough || err != nil {
+		if done, err := visit(header, r); done || err != nil {
 			return true, err
 		}
 	}
@@ -228,22 +228,22 @@ func (s *Set) stream(ctx context.Context, each func(h *tar.Header, r io.Reader) 
 
 // scanCompressedTar reads the metadata files of a compressed tar. It stops at the first disk after
 // the description, because a standard OVA has its metadata first.
-func (s *Set) skim(ctx context.Context) (tarred bool, err error) {
-	described, kept := false, 0
-	return s.stream(ctx, func(h *tar.Header, r io.Reader) (bool, error) {
-		m := member{size: h.Size, link: h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse, squeezed: true}
-		if small(h.Name) && !m.link {
-			if m.text, err = bounded(r, h.Name); err != nil {
+func (s *Bundle) scanCompressedTar(ctx context.Context) (isArchive bool, err error) {
+	described, textBytes := false, 0
+	return s.walkCompressedTar(ctx, func(h *tar.Header, r io.Reader) (bool, error) {
+		m := member{size: h.Size, link: h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse, compressed: true}
+		if isMetadataFile(h.Name) && !m.link {
+			if m.text, err = readLimitedText(r, h.Name); err != nil {
 				return false, err
 			}
-			if kept += len(m.text); kept > mostSmall {
-				return false, fmt.Errorf("%w: the archive has too much text", FilesErrBad)
+			if textBytes += len(m.text); textBytes > maxMetadataBytes {
+				return false, fmt.Errorf("%w: the archive has too much text", ErrBadBundle)
 			}
-			described = described || path.Ext(h.Name) != ".mf" && !ignored(h.Name)
-		} else if described && h.Size > MostText {
+			described = described || path.Ext(h.Name) != ".mf" && !isAppleDouble(h.Name)
+		} else if described && h.Size > MaxDescriptionSize {
 			s.partial = true
-			return true, s.add(h.Name, m)
+			return true, s.addMember(h.Name, m)
 		}
-		return false, s.add(h.Name, m)
+		return false, s.addMember(h.Name, m)
 	})
 }

@@ -15,35 +15,35 @@ import (
 	"strings"
 )
 
-var sumLine = regexp.MustCompile(`^(SHA1|SHA256|SHA512)\s*\((.*)\)\s*=\s*([0-9a-fA-F]+)\s*$`)
+var manifestLine = regexp.MustCompile(`^(SHA1|SHA256|SHA512)\s*\((.*)\)\s*=\s*([0-9a-fA-F]+)\s*$`)
 
-type sum struct{ kind, want string }
+type manifestEntry struct{ algorithm, digest string }
 
 // readManifest returns the checksums in the manifest next to the description, or nil if there is no
 // manifest.
-func (s *Set) sums() (map[string]sum, error) {
-	if s.about == "" {
+func (s *Bundle) readManifest() (map[string]manifestEntry, error) {
+	if s.description == "" {
 		return nil, nil
 	}
-	name := strings.TrimSuffix(s.about, path.Ext(s.about)) + ".mf"
+	name := strings.TrimSuffix(s.description, path.Ext(s.description)) + ".mf"
 	if s.dir == "" { // in an archive, the manifest may have another name
 		for member := range s.members {
-			if path.Ext(member) == ".mf" && path.Dir(member) == path.Dir(s.about) && !ignored(member) {
+			if path.Ext(member) == ".mf" && path.Dir(member) == path.Dir(s.description) && !isAppleDouble(member) {
 				name = member
 			}
 		}
 	}
-	text, err := s.small(path.Base(name))
-	if errors.Is(err, FilesErrBad) && text == nil {
+	text, err := s.readText(path.Base(name))
+	if errors.Is(err, ErrBadBundle) && text == nil {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	all := map[string]sum{}
+	all := map[string]manifestEntry{}
 	for _, line := range strings.Split(string(text), "\n") {
-		if m := sumLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
-			all[m[2]] = sum{m[1], strings.ToLower(m[3])}
+		if m := manifestLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
+			all[m[2]] = manifestEntry{m[1], strings.ToLower(m[3])}
 		}
 	}
 	return all, nil
@@ -51,8 +51,8 @@ func (s *Set) sums() (map[string]sum, error) {
 
 // VerifyManifest compares the named files, which are the description and disks, with the manifest.
 // verified reports whether the manifest lists at least one of them.
-func (s *Set) Check(ctx context.Context, names ...string) (known bool, err error) {
-	all, err := s.sums()
+func (s *Bundle) VerifyManifest(ctx context.Context, names ...string) (verified bool, err error) {
+	all, err := s.readManifest()
 	if err != nil {
 		return false, err
 	}
@@ -61,21 +61,21 @@ func (s *Set) Check(ctx context.Context, names ...string) (known bool, err error
 		if !ok {
 			continue
 		}
-		known = true
-		if err := s.check(ctx, name, want); err != nil {
-			return known, err
+		verified = true
+		if err := s.verifyFile(ctx, name, want); err != nil {
+			return verified, err
 		}
 	}
-	return known, nil
+	return verified, nil
 }
 
-func (s *Set) check(ctx context.Context, name string, want sum) error {
+func (s *Bundle) verifyFile(ctx context.Context, name string, want manifestEntry) error {
 	m, err := s.find(name)
 	if err != nil {
 		return err
 	}
-	kinds := map[string]func() hash.Hash{"SHA1": sha1.New, "SHA256": sha256.New, "SHA512": sha512.New}
-	h := kinds[want.kind]()
+	hashes := map[string]func() hash.Hash{"SHA1": sha1.New, "SHA256": sha256.New, "SHA512": sha512.New}
+	h := hashes[want.algorithm]()
 	if m.text != nil {
 		_, _ = h.Write(m.text)
 	} else {
@@ -99,8 +99,8 @@ func (s *Set) check(ctx context.Context, name string, want sum) error {
 			}
 		}
 	}
-	if got := hex.EncodeToString(h.Sum(nil)); got != want.want {
-		return fmt.Errorf("%w: %s is not as it was when the guest was exported: its %s differs from that in the manifest; copy or download it again", FilesErrBad, name, want.kind)
+	if got := hex.EncodeToString(h.Sum(nil)); got != want.digest {
+		return fmt.Errorf("%w: %s is not as it was when the guest was exported: its %s differs from that in the manifest; copy or download it again", ErrBadBundle, name, want.algorithm)
 	}
 	return nil
 }

@@ -19,16 +19,16 @@ import (
 // Errors about the files of a guest. Test for them with errors.Is.
 var (
 	// ErrBadBundle means that the files cannot be imported.
-	FilesErrBad = errors.New("not a usable guest")
+	ErrBadBundle = errors.New("not a usable guest")
 	// ErrOutsideBundle means that a filename or link leads outside the guest's files.
-	ErrOutside = errors.New("it leads out of the guest's own files")
+	ErrOutsideBundle = errors.New("it leads out of the guest's own files")
 	// ErrCompressed means that a disk must be decompressed first; see Bundle.Unpack.
-	ErrPacked = errors.New("it is packed")
+	ErrCompressed = errors.New("it is packed")
 )
 
 const (
-	mostMembers = 10_000   // files in an archive or directory
-	mostSmall   = 16 << 20 // total bytes of metadata files held in memory
+	maxMembers       = 10_000   // files in an archive or directory
+	maxMetadataBytes = 16 << 20 // total bytes of metadata files held in memory
 )
 
 // member is one file of a Bundle: a range of a file on this host, or an entry of a compressed
@@ -38,38 +38,38 @@ type member struct {
 	offset, size int64
 	link         bool
 	text         []byte // contents of a compressed metadata file
-	squeezed     bool   // by the archive; see Unpack
+	compressed   bool   // by the archive; see Unpack
 }
 
 // Bundle is the set of files of one guest to import: a directory, an archive or a single disk.
-type Set struct {
+type Bundle struct {
 	// Path is the file or directory that the user named.
 	Path string
 	// DiskDir is an extra directory, named by the user, that the description may refer to.
-	Beside string
+	DiskDir string
 
-	dir     string // directory of the description; empty for an archive
-	members map[string]member
-	archive string            // "zip" or the compression of a tar; empty if nothing needs unpacking
-	partial bool              // the scan stopped early, so more members may follow
-	about   string            // name of the description; empty if there is none
-	disk    string            // the only disk, if there is no description
-	plain   map[string]member // decompressed copies of individually compressed disks
+	dir          string // directory of the description; empty for an archive
+	members      map[string]member
+	archive      string            // "zip" or the compression of a tar; empty if nothing needs unpacking
+	partial      bool              // the scan stopped early, so more members may follow
+	description  string            // name of the description; empty if there is none
+	disk         string            // the only disk, if there is no description
+	decompressed map[string]member // decompressed copies of individually compressed disks
 }
 
 // descriptionExtensions lists the filename extensions of descriptions, in order of preference.
-var kinds = []string{".ovf", ".vmx", ".vbox", ".conf", ".xml"}
+var descriptionExtensions = []string{".ovf", ".vmx", ".vbox", ".conf", ".xml"}
 
 // OpenBundle finds the files of the guest at name. diskDir optionally names another directory that
 // holds disks; it is ignored for a downloaded guest.
-func Open(ctx context.Context, name, beside string) (*Set, error) {
-	s := &Set{Path: name, members: map[string]member{}}
-	if beside != "" && !disk.Holds(name) {
-		real, err := filepath.EvalSymlinks(beside)
+func OpenBundle(ctx context.Context, name, diskDir string) (*Bundle, error) {
+	s := &Bundle{Path: name, members: map[string]member{}}
+	if diskDir != "" && !disk.IsDownloaded(name) {
+		real, err := filepath.EvalSymlinks(diskDir)
 		if err != nil {
 			return nil, err
 		}
-		s.Beside = real
+		s.DiskDir = real
 	}
 	info, err := os.Stat(name)
 	if err != nil {
@@ -79,7 +79,7 @@ func Open(ctx context.Context, name, beside string) (*Set, error) {
 	case info.IsDir():
 		err = s.openDirectory(name, "")
 	case !info.Mode().IsRegular():
-		err = fmt.Errorf("%w: it is neither a file nor a directory", FilesErrBad)
+		err = fmt.Errorf("%w: it is neither a file nor a directory", ErrBadBundle)
 	default:
 		err = s.openFile(ctx, name, info.Size())
 	}
@@ -89,7 +89,7 @@ func Open(ctx context.Context, name, beside string) (*Set, error) {
 	return s, nil
 }
 
-func (s *Set) openFile(ctx context.Context, name string, size int64) error {
+func (s *Bundle) openFile(ctx context.Context, name string, size int64) error {
 	file, err := os.Open(name)
 	if err != nil {
 		return err
@@ -98,31 +98,31 @@ func (s *Set) openFile(ctx context.Context, name string, size int64) error {
 	start := make([]byte, 512)
 	n, err := io.ReadFull(file, start)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
-		return fmt.Errorf("%w: it is empty", FilesErrBad)
+		return fmt.Errorf("%w: it is empty", ErrBadBundle)
 	}
 	start = start[:n]
 	base := filepath.Base(name)
-	switch packing := packingOf(start); {
-	case slices.Contains(kinds, strings.ToLower(filepath.Ext(name))):
+	switch compression := detectCompression(start); {
+	case slices.Contains(descriptionExtensions, strings.ToLower(filepath.Ext(name))):
 		return s.openDirectory(filepath.Dir(name), base)
 	case isTar(start):
 		if _, err := file.Seek(0, io.SeekStart); err != nil {
 			return err
 		}
-		if err := s.readTar(file, name, size); err != nil {
+		if err := s.indexTar(file, name, size); err != nil {
 			return err
 		}
 	case bytes.HasPrefix(start, []byte("PK\x03\x04")):
-		if err := s.readZip(file, name, size); err != nil {
+		if err := s.indexZip(file, name, size); err != nil {
 			return err
 		}
-	case packing != "":
-		s.archive = packing
-		tarred, err := s.skim(ctx)
+	case compression != "":
+		s.archive = compression
+		isArchive, err := s.scanCompressedTar(ctx)
 		if err != nil {
 			return err
 		}
-		if !tarred { // a single compressed disk
+		if !isArchive { // a single compressed disk
 			s.archive = ""
 			s.disk = base
 			s.members[base] = member{path: name, size: size}
@@ -136,16 +136,16 @@ func (s *Set) openFile(ctx context.Context, name string, size int64) error {
 		s.dir, s.disk = filepath.Dir(real), filepath.Base(real)
 		return nil
 	}
-	return s.findAbout()
+	return s.findDescription()
 }
 
 // openDirectory uses the files of a directory. If description is empty, the directory must hold
 // only one guest.
-func (s *Set) openDirectory(dir, about string) (err error) {
+func (s *Bundle) openDirectory(dir, description string) (err error) {
 	if s.dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return err
 	}
-	if s.about = about; about != "" {
+	if s.description = description; description != "" {
 		return nil
 	}
 	list, err := os.Open(s.dir)
@@ -153,7 +153,7 @@ func (s *Set) openDirectory(dir, about string) (err error) {
 		return err
 	}
 	defer list.Close()
-	entries, err := list.ReadDir(mostMembers)
+	entries, err := list.ReadDir(maxMembers)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
@@ -162,59 +162,59 @@ func (s *Set) openDirectory(dir, about string) (err error) {
 			s.members[entry.Name()] = member{}
 		}
 	}
-	err = s.findAbout()
+	err = s.findDescription()
 	clear(s.members) // files in a directory are looked up on demand
 	return err
 }
 
 // findDescription finds the description, or else the only disk, among the members.
-func (s *Set) findAbout() error {
-	var rest []string
+func (s *Bundle) findDescription() error {
+	var disks []string
 	found := map[string][]string{}
 	for name := range s.members {
 		kind := strings.ToLower(path.Ext(name))
 		switch {
-		case ignored(name):
-		case slices.Contains(kinds, kind):
+		case isAppleDouble(name):
+		case slices.Contains(descriptionExtensions, kind):
 			found[kind] = append(found[kind], name)
 		case slices.Contains([]string{".vmdk", ".vhd", ".vhdx", ".vdi", ".qcow2", ".img", ".raw"}, kind):
-			rest = append(rest, name)
+			disks = append(disks, name)
 		}
 	}
-	for _, kind := range kinds {
+	for _, kind := range descriptionExtensions {
 		if list := found[kind]; len(list) > 1 {
 			slices.Sort(list)
-			return fmt.Errorf("%w: it has %d guests: name the file of one of them, such as %s", FilesErrBad, len(list), list[0])
+			return fmt.Errorf("%w: it has %d guests: name the file of one of them, such as %s", ErrBadBundle, len(list), list[0])
 		} else if len(list) == 1 {
-			s.about = list[0]
+			s.description = list[0]
 			return nil
 		}
 	}
-	if len(rest) != 1 {
-		return fmt.Errorf("%w: it has no description of a guest (a file that ends in %s), and %d disks", FilesErrBad, strings.Join(kinds, ", "), len(rest))
+	if len(disks) != 1 {
+		return fmt.Errorf("%w: it has no description of a guest (a file that ends in %s), and %d disks", ErrBadBundle, strings.Join(descriptionExtensions, ", "), len(disks))
 	}
-	s.disk = rest[0]
+	s.disk = disks[0]
 	return nil
 }
 
 // isAppleDouble reports whether name is one of the "._" files that macOS puts next to other files.
-func ignored(name string) bool { return strings.HasPrefix(path.Base(name), "._") }
+func isAppleDouble(name string) bool { return strings.HasPrefix(path.Base(name), "._") }
 
 // Description returns the name and text of the guest's description. The name is empty if the bundle
 // is just a disk.
-func (s *Set) Description() (name string, text []byte, err error) {
-	if s.about == "" {
+func (s *Bundle) Description() (name string, text []byte, err error) {
+	if s.description == "" {
 		return "", nil, nil
 	}
-	text, err = s.small(path.Base(s.about))
-	return path.Base(s.about), text, err
+	text, err = s.readText(path.Base(s.description))
+	return path.Base(s.description), text, err
 }
 
 // OnlyDisk returns the name of the single disk of a bundle that has no description.
-func (s *Set) Disk() string { return s.disk }
+func (s *Bundle) OnlyDisk() string { return s.disk }
 
 // readText reads a description or manifest.
-func (s *Set) small(name string) ([]byte, error) {
+func (s *Bundle) readText(name string) ([]byte, error) {
 	m, err := s.find(name)
 	if err != nil {
 		return nil, err
@@ -227,14 +227,14 @@ func (s *Set) small(name string) ([]byte, error) {
 		return nil, err
 	}
 	defer r.Close()
-	text, err := io.ReadAll(io.LimitReader(r, MostText+1))
-	if err == nil && len(text) > MostText {
-		err = fmt.Errorf("%w: %s has more than %d MiB, and is text", FilesErrBad, name, MostText>>20)
+	text, err := io.ReadAll(io.LimitReader(r, MaxDescriptionSize+1))
+	if err == nil && len(text) > MaxDescriptionSize {
+		err = fmt.Errorf("%w: %s has more than %d MiB, and is text", ErrBadBundle, name, MaxDescriptionSize>>20)
 	}
 	return text, err
 }
 
-type section struct {
+type sectionReadCloser struct {
 	io.Reader
 	io.Closer
 }
@@ -245,46 +245,46 @@ func (m member) open() (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	return section{io.NewSectionReader(file, m.offset, m.size), file}, nil
+	return sectionReadCloser{io.NewSectionReader(file, m.offset, m.size), file}, nil
 }
 
 // find looks up a file by the name that a description or an image uses for it.
-func (s *Set) find(name string) (member, error) {
-	m, err := s.findPlain(name)
-	if plain, failed := url.PathUnescape(name); errors.Is(err, FilesErrBad) && failed == nil && plain != name { // OVF refers to files by URL
-		return s.findPlain(plain)
+func (s *Bundle) find(name string) (member, error) {
+	m, err := s.findLiteral(name)
+	if unescaped, unescapeErr := url.PathUnescape(name); errors.Is(err, ErrBadBundle) && unescapeErr == nil && unescaped != name { // OVF refers to files by URL
+		return s.findLiteral(unescaped)
 	}
 	return m, err
 }
 
-func (s *Set) findPlain(name string) (m member, err error) {
-	plain := strings.ReplaceAll(name, `\`, "/") // Windows path separators
+func (s *Bundle) findLiteral(name string) (m member, err error) {
+	slashed := strings.ReplaceAll(name, `\`, "/") // Windows path separators
 	if s.dir == "" {
-		from := path.Dir(s.about)
-		plain = path.Join(from, plain)
-		m, there := s.members[plain]
+		from := path.Dir(s.description)
+		slashed = path.Join(from, slashed)
+		m, exists := s.members[slashed]
 		switch {
-		case path.IsAbs(plain) || outside(plain):
-			return m, fmt.Errorf("%w: %.100q", ErrOutside, name)
-		case !there && s.partial:
-			return member{squeezed: true}, nil
-		case !there:
-			return m, fmt.Errorf("%w: the file %.100q is not in it", FilesErrBad, name)
+		case path.IsAbs(slashed) || escapesRoot(slashed):
+			return m, fmt.Errorf("%w: %.100q", ErrOutsideBundle, name)
+		case !exists && s.partial:
+			return member{compressed: true}, nil
+		case !exists:
+			return m, fmt.Errorf("%w: the file %.100q is not in it", ErrBadBundle, name)
 		case m.link:
-			return m, fmt.Errorf("%w: %.100q is a link", ErrOutside, name)
+			return m, fmt.Errorf("%w: %.100q is a link", ErrOutsideBundle, name)
 		}
 		return m, nil
 	}
-	if disk.Holds(s.Path) && name != filepath.Base(s.Path) && name != s.disk && !strings.HasSuffix(name, ".mf") {
-		return m, fmt.Errorf("%w, and this one names %.200q; fetch an archive that has all files", disk.ErrFetched, name)
+	if disk.IsDownloaded(s.Path) && name != filepath.Base(s.Path) && name != s.disk && !strings.HasSuffix(name, ".mf") {
+		return m, fmt.Errorf("%w, and this one names %.200q; fetch an archive that has all files", disk.ErrDownloadedReference, name)
 	}
-	real, err := s.look(name, plain)
+	real, err := s.locate(name, slashed)
 	if err != nil {
 		return m, err
 	}
 	info, err := os.Stat(real)
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%w: %s is no file", FilesErrBad, real)
+		err = fmt.Errorf("%w: %s is no file", ErrBadBundle, real)
 	}
 	if err != nil {
 		return m, err
@@ -293,13 +293,13 @@ func (s *Set) findPlain(name string) (m member, err error) {
 }
 
 // escapesRoot reports whether a clean relative path leads to a parent directory.
-func outside(name string) bool { return name == ".." || strings.HasPrefix(name, "../") }
+func escapesRoot(name string) bool { return name == ".." || strings.HasPrefix(name, "../") }
 
 // contains reports whether a path with symlinks resolved is inside one of the permitted
 // directories.
-func (s *Set) contains(real string) bool {
-	for _, dir := range []string{s.dir, s.Beside} {
-		if inside, err := filepath.Rel(dir, real); dir != "" && err == nil && !outside(inside) {
+func (s *Bundle) contains(real string) bool {
+	for _, dir := range []string{s.dir, s.DiskDir} {
+		if inside, err := filepath.Rel(dir, real); dir != "" && err == nil && !escapesRoot(inside) {
 			return true
 		}
 	}
@@ -307,26 +307,26 @@ func (s *Set) contains(real string) bool {
 }
 
 // locate returns the real path of a file in the description's directory or in DiskDir.
-func (s *Set) look(name, plain string) (string, error) {
+func (s *Bundle) locate(name, slashed string) (string, error) {
 	// The last two path elements find Snapshots/disk.vdi after its directory was moved.
-	base := path.Base(plain)
-	tail := path.Join(path.Base(path.Dir(plain)), base)
-	places := []struct{ dir, name string }{{s.dir, plain}, {s.dir, base}, {s.Beside, base}, {s.dir, tail}, {s.Beside, tail}}
-	if path.IsAbs(plain) || len(plain) > 1 && plain[1] == ':' {
+	base := path.Base(slashed)
+	tail := path.Join(path.Base(path.Dir(slashed)), base)
+	candidates := []struct{ dir, name string }{{s.dir, slashed}, {s.dir, base}, {s.DiskDir, base}, {s.dir, tail}, {s.DiskDir, tail}}
+	if path.IsAbs(slashed) || len(slashed) > 1 && slashed[1] == ':' {
 		// Try the path itself first and DiskDir next, because a file of the same name next to the
 		// description may be a different disk.
-		places[1], places[2] = places[2], places[1]
-		if real, err := filepath.EvalSymlinks(plain); err == nil && path.IsAbs(plain) && s.contains(real) {
+		candidates[1], candidates[2] = candidates[2], candidates[1]
+		if real, err := filepath.EvalSymlinks(slashed); err == nil && path.IsAbs(slashed) && s.contains(real) {
 			return real, nil
 		}
-		if inside, err := filepath.Rel(s.dir, plain); err == nil && path.IsAbs(plain) && !outside(inside) {
-			places[0].name = inside
+		if inside, err := filepath.Rel(s.dir, slashed); err == nil && path.IsAbs(slashed) && !escapesRoot(inside) {
+			candidates[0].name = inside
 		} else {
-			places = places[1:]
+			candidates = candidates[1:]
 		}
 	}
-	led := ""
-	for _, p := range places {
+	escaped := ""
+	for _, p := range candidates {
 		if p.dir == "" {
 			continue
 		}
@@ -337,13 +337,13 @@ func (s *Set) look(name, plain string) (string, error) {
 		if s.contains(real) {
 			return real, nil
 		}
-		led = real
+		escaped = real
 	}
-	if led != "" {
-		return "", fmt.Errorf("%w: %.200q is %s", ErrOutside, name, led)
+	if escaped != "" {
+		return "", fmt.Errorf("%w: %.200q is %s", ErrOutsideBundle, name, escaped)
 	}
-	if _, err := os.Stat(plain); err == nil && path.IsAbs(plain) {
-		return "", fmt.Errorf("%w: %.200q is in another directory", ErrOutside, name)
+	if _, err := os.Stat(slashed); err == nil && path.IsAbs(slashed) {
+		return "", fmt.Errorf("%w: %.200q is in another directory", ErrOutsideBundle, name)
 	}
-	return "", fmt.Errorf("%w: the file %.200q is not there", FilesErrBad, name)
+	return "", fmt.Errorf("%w: the file %.200q is not there", ErrBadBundle, name)
 }

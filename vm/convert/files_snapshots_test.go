@@ -16,7 +16,7 @@ import (
 
 func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 	t.Helper()
-	s, err := Open(t.Context(), path, "")
+	s, err := OpenBundle(t.Context(), path, "")
 	if err == nil {
 		err = s.Unpack(t.Context(), t.TempDir(), d.Files(), func(int64) {})
 	}
@@ -27,12 +27,12 @@ func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	image, err := disk.MediaTool{}.Examine(t.Context(), source)
+	image, err := disk.Converter{}.Examine(t.Context(), source)
 	if err != nil {
 		return nil, err
 	}
 	to := filepath.Join(t.TempDir(), "disk.raw")
-	if err := errors.Join(os.WriteFile(to, nil, 0o600), os.Truncate(to, image.Size), disk.MediaTool{}.Fill(t.Context(), source, to, func(float64) {})); err != nil {
+	if err := errors.Join(os.WriteFile(to, nil, 0o600), os.Truncate(to, image.Size), disk.Converter{}.CopyToRaw(t.Context(), source, to, func(float64) {})); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(to)
@@ -40,7 +40,7 @@ func readChain(t *testing.T, path string, d Disk) ([]byte, error) {
 
 // linkToParent edits an image created by qemu-img into an overlay of another image, the way
 // VirtualBox links them.
-func patch(t *testing.T, path, parentPath string, change func(image, parent []byte)) {
+func linkToParent(t *testing.T, path, parentPath string, change func(image, parent []byte)) {
 	t.Helper()
 	image, err := os.ReadFile(path)
 	parent, failed := os.ReadFile(parentPath)
@@ -75,17 +75,17 @@ func TestSnapshotChains(t *testing.T) {
 		},
 	} {
 		dir := t.TempDir()
-		want := append(content(t, dir+"/disk.raw"), make([]byte, 2*mib)...)
+		want := append(writeTestDisk(t, dir+"/disk.raw"), make([]byte, 2*mib)...)
 		copy(want, bytes.Repeat([]byte{1}, mib))
 		copy(want[mib:], bytes.Repeat([]byte{2}, mib))
 		options := map[string]string{"vpc": " -o force_size=on"}[format]
 		shell(t, dir, strings.NewReplacer("F", format+options, "G", format).Replace(`mkdir Snapshots; printf x >a.vbox; qemu-img convert -O F disk.raw base; qemu-img convert -O F disk.raw other
 			qemu-img create -q -f F Snapshots/1 4M; qemu-io -f G -c 'write -P 1 0 2M' Snapshots/1
 			qemu-img create -q -f F Snapshots/2 6M; qemu-io -f G -c 'write -P 2 1M 1M' Snapshots/2`))
-		patch(t, dir+"/Snapshots/1", dir+"/base", link)
-		patch(t, dir+"/Snapshots/2", dir+"/Snapshots/1", link)
+		linkToParent(t, dir+"/Snapshots/1", dir+"/base", link)
+		linkToParent(t, dir+"/Snapshots/2", dir+"/Snapshots/1", link)
 		if format == "vdi" { // the guest has discarded MiB 3
-			patch(t, dir+"/Snapshots/2", dir+"/base", func(image, _ []byte) { binary.LittleEndian.PutUint32(image[512+3*4:], 0xfffffffe) })
+			linkToParent(t, dir+"/Snapshots/2", dir+"/base", func(image, _ []byte) { binary.LittleEndian.PutUint32(image[512+3*4:], 0xfffffffe) })
 			clear(want[3*mib:])
 		}
 		shell(t, dir, "zip -qr a.zip a.vbox base Snapshots")
@@ -117,7 +117,7 @@ func TestSnapshotChains(t *testing.T) {
 // a qcow2 header that refers to another guest's disk.
 func TestDeclaredRaw(t *testing.T) {
 	dir := t.TempDir()
-	content(t, dir+"/neighbour.raw")
+	writeTestDisk(t, dir+"/neighbour.raw")
 	shell(t, dir, "printf x >a.xml; qemu-img create -q -f qcow2 -F raw -b neighbour.raw a.img; truncate -s 1M a.img")
 	if got, err := readChain(t, dir+"/a.xml", Disk{File: "a.img", Format: "raw"}); len(got) != mib || !bytes.HasPrefix(got, []byte("QFI")) {
 		t.Errorf("%d bytes, %v", len(got), err)
@@ -131,12 +131,12 @@ func TestUnpackKeepsTheReserve(t *testing.T) {
 	}
 	defer func() { _ = unix.Unmount(small, unix.MNT_DETACH) }()
 	shell(t, dir, "printf x >a.ovf; yes | head -c 2M >a.raw; tar -czf a.ova a.ovf a.raw")
-	s, err := Open(t.Context(), dir+"/a.ova", "")
+	s, err := OpenBundle(t.Context(), dir+"/a.ova", "")
 	if err != nil {
 		t.Fatal(err)
 	}
 	err = s.Unpack(t.Context(), small, []string{"a.raw"}, func(int64) {})
-	if free, _ := disk.Free(small); !errors.Is(err, disk.ErrReserve) || free == 0 {
+	if free, _ := disk.FreeSpace(small); !errors.Is(err, disk.ErrReserve) || free == 0 {
 		t.Errorf("%v, with %d bytes free", err, free)
 	}
 }

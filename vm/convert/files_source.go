@@ -13,7 +13,7 @@ import (
 
 // Source resolves a disk of the description. The result consists only of existing files of this
 // bundle.
-func (s *Set) Source(d Disk) (disk.Source, error) {
+func (s *Bundle) Source(d Disk) (disk.Source, error) {
 	var chain []disk.File
 	for _, name := range d.Files() {
 		file, err := s.unpackedFile(name)
@@ -22,10 +22,10 @@ func (s *Set) Source(d Disk) (disk.Source, error) {
 		}
 		chain = append(chain, file)
 	}
-	source, err := disk.Resolve(chain[0], d.Format, chain[1:], finder{s})
+	source, err := disk.Resolve(chain[0], d.Format, chain[1:], bundleFinder{s})
 	if err != nil {
-		if !errors.Is(err, FilesErrBad) && !errors.Is(err, ErrOutside) && !errors.Is(err, disk.ErrFetched) {
-			err = fmt.Errorf("%w: %w", FilesErrBad, err)
+		if !errors.Is(err, ErrBadBundle) && !errors.Is(err, ErrOutsideBundle) && !errors.Is(err, disk.ErrDownloadedReference) {
+			err = fmt.Errorf("%w: %w", ErrBadBundle, err)
 		}
 		return source, fmt.Errorf("disk %s: %w", d.File, err)
 	}
@@ -35,7 +35,7 @@ func (s *Set) Source(d Disk) (disk.Source, error) {
 // CheckDistinctDisks fails if two disks with different paths resolve to the same local file. VMware
 // gives the first disk on each datastore the same filename, so the guest would get one of them
 // twice.
-func (s *Set) Distinct(disks []Disk) error {
+func (s *Bundle) CheckDistinctDisks(disks []Disk) error {
 	if s.dir == "" { // archive members are looked up by their full path
 		return nil
 	}
@@ -47,7 +47,7 @@ func (s *Set) Distinct(disks []Disk) error {
 		}
 		if other, taken := names[m.path]; taken && other != d.File {
 			return fmt.Errorf("%w: the disks %.200q and %.200q would both be read from %s: name the directory of the other file with --disk-dir, or give the files different names, in the description too",
-				FilesErrBad, other, d.File, m.path)
+				ErrBadBundle, other, d.File, m.path)
 		}
 		names[m.path] = d.File
 	}
@@ -56,27 +56,27 @@ func (s *Set) Distinct(disks []Disk) error {
 
 // unpackedFile finds a file that the description names. For a compressed file it returns
 // ErrCompressed until Unpack has run.
-func (s *Set) unpackedFile(name string) (disk.File, error) {
+func (s *Bundle) unpackedFile(name string) (disk.File, error) {
 	m, err := s.find(name)
 	if err != nil {
 		return disk.File{}, err
 	}
-	if made, ok := s.plain[name]; ok {
-		m = made
-	} else if m.squeezed {
-		return disk.File{}, fmt.Errorf("%s: %w", name, ErrPacked)
+	if unpacked, ok := s.decompressed[name]; ok {
+		m = unpacked
+	} else if m.compressed {
+		return disk.File{}, fmt.Errorf("%s: %w", name, ErrCompressed)
 	}
-	if packing, err := m.packing(); err != nil {
+	if compression, err := m.compression(); err != nil {
 		return disk.File{}, err
-	} else if packing != "" {
-		return disk.File{}, fmt.Errorf("%s: %w", name, ErrPacked)
+	} else if compression != "" {
+		return disk.File{}, fmt.Errorf("%s: %w", name, ErrCompressed)
 	}
 	return m.file()
 }
 
 func (m member) file() (disk.File, error) {
-	if m.squeezed {
-		return disk.File{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", FilesErrBad)
+	if m.compressed {
+		return disk.File{}, fmt.Errorf("%w: a disk is in several compressed files: unpack the archive first, and import the directory", ErrBadBundle)
 	}
 	file, err := disk.Stat(m.path)
 	file.Offset, file.Size = m.offset, m.size
@@ -84,17 +84,17 @@ func (m member) file() (disk.File, error) {
 }
 
 // bundleFinder is a disk.Finder that confines the references in an image to the files of a Bundle.
-type finder struct{ *Set }
+type bundleFinder struct{ *Bundle }
 
 // Backing looks for a backing file next to the overlay first, and then like any file in a
 // description.
-func (s finder) Backing(of disk.File, name string) (disk.File, error) {
+func (s bundleFinder) Backing(referrer disk.File, name string) (disk.File, error) {
 	if s.dir == "" {
-		return disk.File{}, fmt.Errorf("%w: it has only what differs from %.100q: merge the two first, and export the guest again", FilesErrBad, name)
+		return disk.File{}, fmt.Errorf("%w: it has only what differs from %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
 	}
 	name = strings.TrimPrefix(name, "file:")
-	if beside, err := filepath.EvalSymlinks(filepath.Dir(of.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(beside) {
-		return disk.Stat(beside)
+	if sibling, err := filepath.EvalSymlinks(filepath.Dir(referrer.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(sibling) {
+		return disk.Stat(sibling)
 	}
 	m, err := s.find(name)
 	if err != nil {
@@ -104,9 +104,9 @@ func (s finder) Backing(of disk.File, name string) (disk.File, error) {
 }
 
 // Extent finds an extent file, which must be next to the image that refers to it.
-func (s finder) Extent(of disk.File, name string) (disk.File, error) {
+func (s bundleFinder) Extent(referrer disk.File, name string) (disk.File, error) {
 	if strings.ContainsAny(name, `/\:`) || name == ".." {
-		return disk.File{}, fmt.Errorf("%w: it names the file %.100q", ErrOutside, name)
+		return disk.File{}, fmt.Errorf("%w: it names the file %.100q", ErrOutsideBundle, name)
 	}
 	if s.dir == "" {
 		m, err := s.find(name)
@@ -115,16 +115,16 @@ func (s finder) Extent(of disk.File, name string) (disk.File, error) {
 		}
 		return m.file()
 	}
-	beside := filepath.Join(filepath.Dir(of.Path), name)
-	info, err := os.Lstat(beside)
+	sibling := filepath.Join(filepath.Dir(referrer.Path), name)
+	info, err := os.Lstat(sibling)
 	if errors.Is(err, os.ErrNotExist) {
-		return disk.File{}, fmt.Errorf("%w: the file %.100q, which has its content, is not beside it", FilesErrBad, name)
+		return disk.File{}, fmt.Errorf("%w: the file %.100q, which has its content, is not beside it", ErrBadBundle, name)
 	}
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%w: %s is a link, or no file", ErrOutside, beside)
+		err = fmt.Errorf("%w: %s is a link, or no file", ErrOutsideBundle, sibling)
 	}
 	if err != nil {
 		return disk.File{}, err
 	}
-	return disk.Stat(beside)
+	return disk.Stat(sibling)
 }

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	mib  = 1 << 20
-	text = "<Envelope/>"
+	mib      = 1 << 20
+	emptyOVF = "<Envelope/>"
 )
 
 // shell runs shell commands in dir.
@@ -34,7 +34,7 @@ func shell(t *testing.T, dir, commands string) {
 }
 
 // writeTestDisk writes a disk with known data and a range of zeros, and returns its contents.
-func content(t *testing.T, path string) []byte {
+func writeTestDisk(t *testing.T, path string) []byte {
 	t.Helper()
 	data := make([]byte, 4*mib)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(data[:mib])
@@ -46,9 +46,9 @@ func content(t *testing.T, path string) []byte {
 }
 
 // importDisk copies a disk of a bundle as an import does, and returns its contents.
-func read(ctx context.Context, t *testing.T, s *Set, name string) ([]byte, error) {
+func importDisk(ctx context.Context, t *testing.T, s *Bundle, name string) ([]byte, error) {
 	t.Helper()
-	if s.Packed([]string{name}) {
+	if s.NeedsUnpack([]string{name}) {
 		if err := s.Unpack(ctx, t.TempDir(), []string{name}, func(int64) {}); err != nil {
 			return nil, err
 		}
@@ -57,15 +57,15 @@ func read(ctx context.Context, t *testing.T, s *Set, name string) ([]byte, error
 	if err != nil {
 		return nil, err
 	}
-	info, err := disk.MediaTool{}.Examine(ctx, source)
+	info, err := disk.Converter{}.Examine(ctx, source)
 	if err != nil {
 		return nil, err
 	}
 	to := filepath.Join(t.TempDir(), "disk.raw")
-	if err := (disk.Tool{}).Create(ctx, disk.Request{Path: to, Format: "raw", Size: info.Size}); err != nil {
+	if err := (disk.Tool{}).Create(ctx, disk.CreateOptions{Path: to, Format: "raw", Size: info.Size}); err != nil {
 		return nil, err
 	}
-	if err := (disk.MediaTool{}).Fill(ctx, source, to, func(float64) {}); err != nil {
+	if err := (disk.Converter{}).CopyToRaw(ctx, source, to, func(float64) {}); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(to)
@@ -73,9 +73,9 @@ func read(ctx context.Context, t *testing.T, s *Set, name string) ([]byte, error
 
 // TestBundleDiskFormats reads the supported disk formats from a directory and from each common kind
 // of archive.
-func TestDisks(t *testing.T) {
+func TestBundleDiskFormats(t *testing.T) {
 	dir := t.TempDir()
-	want := content(t, filepath.Join(dir, "disk.raw"))
+	want := writeTestDisk(t, filepath.Join(dir, "disk.raw"))
 	shell(t, dir, `
 		printf '<Envelope/>' >web.ovf
 		qemu-img convert -O vmdk -o subformat=streamOptimized disk.raw stream.vmdk
@@ -110,16 +110,16 @@ func TestDisks(t *testing.T) {
 		} else {
 			shell(t, dir, "printf '<Envelope/>' >web.ovf")
 		}
-		s, err := Open(t.Context(), path, "")
+		s, err := OpenBundle(t.Context(), path, "")
 		if err != nil {
 			t.Errorf("%s: %v", archive, err)
 			continue
 		}
-		if name, got, err := s.Description(); err != nil || s.Disk() == "" && (string(got) != text || name != "web.ovf") {
+		if name, got, err := s.Description(); err != nil || s.OnlyDisk() == "" && (string(got) != emptyOVF || name != "web.ovf") {
 			t.Errorf("%s: description %s %q, %v", archive, name, got, err)
 		}
 		for _, name := range strings.Fields(disks) {
-			if got, err := read(t.Context(), t, s, name); err != nil || !bytes.Equal(got, want) {
+			if got, err := importDisk(t.Context(), t, s, name); err != nil || !bytes.Equal(got, want) {
 				t.Errorf("%s: %s: %d bytes, not those of the disk: %v", archive, name, len(got), err)
 			}
 		}
@@ -128,38 +128,38 @@ func TestDisks(t *testing.T) {
 
 // TestBundleRejectsBadInput checks that escaping, malformed and truncated input is rejected within
 // seconds with a clear error, and that nothing it refers to is opened.
-func TestRefused(t *testing.T) {
+func TestBundleRejectsBadInput(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret.raw")
-	content(t, secret)
+	writeTestDisk(t, secret)
 	for name, test := range map[string]struct {
 		make, path, disk string
 		want             error
 		say              string
 	}{
-		"up":               {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutside, ""},
-		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutside, "another directory"},
-		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutside, ""},
-		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutside, ""},
-		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", FilesErrBad, "no file"},
-		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutside, ""},
-		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", FilesErrBad, "not there"},
-		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", FilesErrBad, "itself"},
-		"extent":           {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
-		"extent, in lines": {`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
-		"extent, linked":   {`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
-		"extent, distant":  {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutside, ""},
-		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutside, ""},
-		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutside, "link"},
-		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", FilesErrBad, "bytes are missing"},
-		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", FilesErrBad, "cut off"},
-		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", FilesErrBad, "cut off"},
-		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", FilesErrBad, "cut off"},
-		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", FilesErrBad, "cut off"},
-		"much text":        {"truncate -s 10G web.ovf", "web.ovf", "", FilesErrBad, "more than 2 MiB"},
-		"much packed text": {"truncate -s 30M web.ovf; tar -czf a.ova web.ovf", "a.ova", "", FilesErrBad, "more than 2 MiB"},
-		"many guests":      {"touch a.ovf b.ovf", ".", "", FilesErrBad, "2 guests"},
-		"nothing":          {"touch a.txt; rm disk.raw", ".", "", FilesErrBad, "no description"},
-		"missing":          {"printf x >web.ovf", "web.ovf", "gone.vmdk", FilesErrBad, "not there"},
+		"up":               {"mv disk.raw ..; printf x >web.ovf", "web.ovf", "../disk.raw", ErrOutsideBundle, ""},
+		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutsideBundle, "another directory"},
+		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutsideBundle, ""},
+		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutsideBundle, ""},
+		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrBadBundle, "no file"},
+		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutsideBundle, ""},
+		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", ErrBadBundle, "not there"},
+		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", ErrBadBundle, "itself"},
+		"extent":           {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "` + secret + `" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
+		"extent, in lines": {`printf '# Disk DescriptorFile\nversion=1\nRW\n2048\nSPARSE\n"` + secret + `"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
+		"extent, linked":   {`ln -s ` + secret + ` b.vmdk; printf '# Disk DescriptorFile\nversion=1\nRW 2048 FLAT "b.vmdk" 0\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
+		"extent, distant":  {`printf '# Disk DescriptorFile\nversion=1\nRW 2048 SPARSE "nbd:127.0.0.1:1"\n' >a.vmdk`, "a.vmdk", "a.vmdk", ErrOutsideBundle, ""},
+		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutsideBundle, ""},
+		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutsideBundle, "link"},
+		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "bytes are missing"},
+		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "cut off"},
+		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", ErrBadBundle, "cut off"},
+		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", ErrBadBundle, "cut off"},
+		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "cut off"},
+		"much text":        {"truncate -s 10G web.ovf", "web.ovf", "", ErrBadBundle, "more than 2 MiB"},
+		"much packed text": {"truncate -s 30M web.ovf; tar -czf a.ova web.ovf", "a.ova", "", ErrBadBundle, "more than 2 MiB"},
+		"many guests":      {"touch a.ovf b.ovf", ".", "", ErrBadBundle, "2 guests"},
+		"nothing":          {"touch a.txt; rm disk.raw", ".", "", ErrBadBundle, "no description"},
+		"missing":          {"printf x >web.ovf", "web.ovf", "gone.vmdk", ErrBadBundle, "not there"},
 		"a web page":       {"printf '<html>' >a.vmdk", "a.vmdk", "a.vmdk", nil, "web page"},
 		"differing VHD":    {"qemu-img convert -O vpc disk.raw a.vhd; printf '\\0\\0\\0\\4' | dd of=a.vhd bs=1 seek=60 conv=notrunc status=none", "a.vhd", "a.vhd", nil, "merge"},
 	} {
@@ -168,15 +168,15 @@ func TestRefused(t *testing.T) {
 			if err := os.Mkdir(dir, 0o700); err != nil {
 				t.Fatal(err)
 			}
-			content(t, filepath.Join(dir, "disk.raw"))
+			writeTestDisk(t, filepath.Join(dir, "disk.raw"))
 			shell(t, dir, test.make)
 			began := time.Now()
-			s, err := Open(t.Context(), filepath.Join(dir, test.path), "")
+			s, err := OpenBundle(t.Context(), filepath.Join(dir, test.path), "")
 			if err == nil {
 				_, _, err = s.Description()
 			}
 			if err == nil && test.disk != "" {
-				_, err = read(t.Context(), t, s, test.disk)
+				_, err = importDisk(t.Context(), t, s, test.disk)
 			}
 			if err == nil || test.want != nil && !errors.Is(err, test.want) || !strings.Contains(err.Error(), test.say) {
 				t.Errorf("%v, want %v: %q", err, test.want, test.say)
@@ -189,15 +189,15 @@ func TestRefused(t *testing.T) {
 }
 
 // TestDiskDir checks that a description may refer to files in the directory that the user named.
-func TestBeside(t *testing.T) {
+func TestDiskDir(t *testing.T) {
 	images, dir := t.TempDir(), t.TempDir()
-	want := content(t, filepath.Join(images, "web.raw"))
+	want := writeTestDisk(t, filepath.Join(images, "web.raw"))
 	shell(t, dir, "printf x >web.xml")
-	s, err := Open(t.Context(), filepath.Join(dir, "web.xml"), images)
+	s, err := OpenBundle(t.Context(), filepath.Join(dir, "web.xml"), images)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := read(t.Context(), t, s, filepath.Join(images, "web.raw")); err != nil || !bytes.Equal(got, want) {
+	if got, err := importDisk(t.Context(), t, s, filepath.Join(images, "web.raw")); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("%d bytes, %v", len(got), err)
 	}
 }
@@ -205,19 +205,19 @@ func TestBeside(t *testing.T) {
 // TestManifest checks that files are verified against a manifest with LF or CRLF line endings.
 func TestManifest(t *testing.T) {
 	dir := t.TempDir()
-	data := content(t, filepath.Join(dir, "disk.raw"))
+	data := writeTestDisk(t, filepath.Join(dir, "disk.raw"))
 	for _, end := range []string{"\n", "\r\n"} {
-		manifest := fmt.Sprintf("SHA1(disk.raw)= %x%sSHA256 (web.ovf) = %x%s", sha1.Sum(data), end, sha256.Sum256([]byte(text)), end)
+		manifest := fmt.Sprintf("SHA1(disk.raw)= %x%sSHA256 (web.ovf) = %x%s", sha1.Sum(data), end, sha256.Sum256([]byte(emptyOVF)), end)
 		for _, archive := range []string{"", "tar -cf a.ova web.ovf web.mf disk.raw", "tar -czf a.ova web.ovf web.mf disk.raw"} {
 			for _, bad := range []string{"", "web.ovf", "disk.raw"} {
-				if err := errors.Join(os.WriteFile(filepath.Join(dir, "web.mf"), []byte(manifest), 0o600), os.WriteFile(filepath.Join(dir, "web.ovf"), []byte(text), 0o600)); err != nil {
+				if err := errors.Join(os.WriteFile(filepath.Join(dir, "web.mf"), []byte(manifest), 0o600), os.WriteFile(filepath.Join(dir, "web.ovf"), []byte(emptyOVF), 0o600)); err != nil {
 					t.Fatal(err)
 				}
-				held := bytes.Clone(data)
+				diskData := bytes.Clone(data)
 				if bad == "disk.raw" {
-					held[5] ^= 1
+					diskData[5] ^= 1
 				}
-				if err := os.WriteFile(filepath.Join(dir, "disk.raw"), held, 0o600); err != nil {
+				if err := os.WriteFile(filepath.Join(dir, "disk.raw"), diskData, 0o600); err != nil {
 					t.Fatal(err)
 				}
 				if bad == "web.ovf" {
@@ -228,14 +228,14 @@ func TestManifest(t *testing.T) {
 					shell(t, dir, archive)
 					path = "a.ova"
 				}
-				s, err := Open(t.Context(), filepath.Join(dir, path), "")
+				s, err := OpenBundle(t.Context(), filepath.Join(dir, path), "")
 				if err == nil {
 					err = s.Unpack(t.Context(), t.TempDir(), []string{"disk.raw"}, func(int64) {})
 				}
 				if err != nil {
 					t.Fatal(err)
 				}
-				known, err := s.Check(t.Context(), "web.ovf", "disk.raw")
+				known, err := s.VerifyManifest(t.Context(), "web.ovf", "disk.raw")
 				if !known || (bad == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), bad+" is not as it was") {
 					t.Errorf("%s, bad %q: %v, %v", archive, bad, known, err)
 				}

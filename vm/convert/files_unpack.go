@@ -23,12 +23,12 @@ import (
 )
 
 // compressionMagics identifies compression formats by their first bytes.
-var packings = []struct{ begin, name string }{
+var compressionMagics = []struct{ begin, name string }{
 	{"\x1f\x8b", "gzip"}, {"\xfd7zXZ\x00", "xz"}, {"\x28\xb5\x2f\xfd", "zstd"}, {"BZh", "bzip2"}, {"\x89LZO\x00", "lzop"},
 }
 
-func packingOf(start []byte) string {
-	for _, p := range packings {
+func detectCompression(start []byte) string {
+	for _, p := range compressionMagics {
 		if bytes.HasPrefix(start, []byte(p.begin)) {
 			return p.name
 		}
@@ -36,20 +36,20 @@ func packingOf(start []byte) string {
 	return ""
 }
 
-type closer struct {
+type readCloser struct {
 	io.Reader
 	close func() error
 }
 
-func (c closer) Close() error { return c.close() }
+func (c readCloser) Close() error { return c.close() }
 
 // newDecompressor returns a reader that decompresses r. The caller must close both readers.
-func unpacked(ctx context.Context, r io.Reader, packing string) (io.ReadCloser, error) {
-	switch packing {
+func newDecompressor(ctx context.Context, r io.Reader, compression string) (io.ReadCloser, error) {
+	switch compression {
 	case "gzip":
 		plain, err := gzip.NewReader(r)
 		if err != nil {
-			return nil, cut(err)
+			return nil, damagedError(err)
 		}
 		return plain, nil
 	case "bzip2":
@@ -57,13 +57,13 @@ func unpacked(ctx context.Context, r io.Reader, packing string) (io.ReadCloser, 
 	case "zstd":
 		plain, err := zstd.NewReader(r, zstd.WithDecoderMaxMemory(256<<20), zstd.WithDecoderConcurrency(1))
 		if err != nil {
-			return nil, cut(err)
+			return nil, damagedError(err)
 		}
 		return plain.IOReadCloser(), nil
 	case "xz":
 		return unxz(ctx, r)
 	}
-	return nil, fmt.Errorf("%w: it is packed with %s: unpack it first", FilesErrBad, packing)
+	return nil, fmt.Errorf("%w: it is packed with %s: unpack it first", ErrBadBundle, compression)
 }
 
 // unxz decompresses r with the xz program, under a memory limit.
@@ -71,37 +71,37 @@ func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	command := exec.CommandContext(ctx, "xz", "--decompress", "--stdout", "--memlimit-decompress=512MiB")
 	command.Stdin = r
-	var said bytes.Buffer
-	command.Stderr = &said
+	var stderr bytes.Buffer
+	command.Stderr = &stderr
 	out, err := command.StdoutPipe()
 	if err == nil {
 		err = command.Start()
 	}
 	if errors.Is(err, exec.ErrNotFound) {
-		err = fmt.Errorf("%w: it is packed with xz, which this host lacks: install xz-utils, or unpack it first", FilesErrBad)
+		err = fmt.Errorf("%w: it is packed with xz, which this host lacks: install xz-utils, or unpack it first", ErrBadBundle)
 	}
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	var last error // sticky read error
+	var readErr error // sticky read error
 	read := readerFunc(func(p []byte) (int, error) {
-		if last != nil {
-			return 0, last
+		if readErr != nil {
+			return 0, readErr
 		}
 		n, err := out.Read(p)
 		if err != nil {
-			if last = err; errors.Is(err, io.EOF) {
-				if failed := command.Wait(); failed != nil {
-					last = fmt.Errorf("xz: %w: %.200s", failed, said.String())
+			if readErr = err; errors.Is(err, io.EOF) {
+				if waitErr := command.Wait(); waitErr != nil {
+					readErr = fmt.Errorf("xz: %w: %.200s", waitErr, stderr.String())
 				}
 			}
 		}
-		return n, last
+		return n, readErr
 	})
-	return closer{read, func() error {
+	return readCloser{read, func() error {
 		cancel()
-		if last == nil || !errors.Is(last, io.EOF) && command.ProcessState == nil {
+		if readErr == nil || !errors.Is(readErr, io.EOF) && command.ProcessState == nil {
 			_ = command.Wait() // the output was not read to the end
 		}
 		return nil
@@ -113,28 +113,28 @@ type readerFunc func([]byte) (int, error)
 func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // OpenDecompressed opens a file for reading, and decompresses it if it is compressed.
-func Plain(ctx context.Context, name string) (io.ReadCloser, error) {
+func OpenDecompressed(ctx context.Context, name string) (io.ReadCloser, error) {
 	file, err := os.Open(name)
 	if err != nil {
 		return nil, err
 	}
 	start := make([]byte, 8)
 	n, err := file.ReadAt(start, 0)
-	packing := packingOf(start[:n])
-	if err != nil && !errors.Is(err, io.EOF) || packing == "" {
+	compression := detectCompression(start[:n])
+	if err != nil && !errors.Is(err, io.EOF) || compression == "" {
 		return file, nil
 	}
-	plain, err := unpacked(ctx, file, packing)
+	plain, err := newDecompressor(ctx, file, compression)
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return closer{plain, func() error { return errors.Join(plain.Close(), file.Close()) }}, nil
+	return readCloser{plain, func() error { return errors.Join(plain.Close(), file.Close()) }}, nil
 }
 
 // NeedsUnpack reports whether any of the disks must be decompressed before it can be read.
-func (s *Set) Packed(disks []string) bool {
+func (s *Bundle) NeedsUnpack(disks []string) bool {
 	for _, name := range disks {
-		if _, err := s.unpackedFile(name); errors.Is(err, ErrPacked) {
+		if _, err := s.unpackedFile(name); errors.Is(err, ErrCompressed) {
 			return true
 		}
 	}
@@ -142,18 +142,18 @@ func (s *Set) Packed(disks []string) bool {
 }
 
 // Unpack decompresses the compressed disks into dir. onProgress receives the total bytes written.
-func (s *Set) Unpack(ctx context.Context, dir string, disks []string, tell func(bytes int64)) error {
-	u := unpacking{ctx: ctx, dir: dir, tell: tell}
+func (s *Bundle) Unpack(ctx context.Context, dir string, disks []string, onProgress func(bytes int64)) error {
+	u := unpacker{ctx: ctx, dir: dir, onProgress: onProgress}
 	wanted := map[string]bool{}
 	for _, name := range disks {
 		m, err := s.find(name)
 		if err != nil {
 			return err
 		}
-		if m.squeezed {
-			wanted[path.Join(path.Dir(s.about), memberName(name))] = true
+		if m.compressed {
+			wanted[path.Join(path.Dir(s.description), memberName(name))] = true
 			if plain, err := url.PathUnescape(name); err == nil {
-				wanted[path.Join(path.Dir(s.about), memberName(plain))] = true
+				wanted[path.Join(path.Dir(s.description), memberName(plain))] = true
 			}
 		}
 	}
@@ -168,32 +168,32 @@ func (s *Set) Unpack(ctx context.Context, dir string, disks []string, tell func(
 		if err != nil {
 			return err
 		}
-		packing, err := m.packing()
-		if err != nil || packing == "" {
+		compression, err := m.compression()
+		if err != nil || compression == "" {
 			if err != nil {
 				return err
 			}
 			continue
 		}
-		if err := s.unpackDisk(&u, name, m, packing); err != nil {
+		if err := s.unpackDisk(&u, name, m, compression); err != nil {
 			return fmt.Errorf("unpack %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-func (s *Set) unpackArchive(u *unpacking, wanted map[string]bool) error {
+func (s *Bundle) unpackArchive(u *unpacker, wanted map[string]bool) error {
 	if s.archive == "zip" {
 		r, err := zip.OpenReader(s.Path)
 		if err != nil && !errors.Is(err, zip.ErrInsecurePath) {
-			return cut(err)
+			return damagedError(err)
 		}
 		defer r.Close()
 		for _, f := range r.File {
 			if name := memberName(zipName(f)); wanted[name] && f.Mode().IsRegular() {
 				content, err := f.Open()
 				if err != nil {
-					return cut(err)
+					return damagedError(err)
 				}
 				m, err := u.write(content)
 				if err = errors.Join(err, content.Close()); err != nil {
@@ -205,7 +205,7 @@ func (s *Set) unpackArchive(u *unpacking, wanted map[string]bool) error {
 		}
 		return nil
 	}
-	_, err := s.stream(u.ctx, func(h *tar.Header, r io.Reader) (enough bool, err error) {
+	_, err := s.walkCompressedTar(u.ctx, func(h *tar.Header, r io.Reader) (enough bool, err error) {
 		name := memberName(h.Name)
 		if !wanted[name] || h.Typeflag != tar.TypeReg && h.Typeflag != tar.TypeGNUSparse {
 			return false, nil
@@ -218,7 +218,7 @@ func (s *Set) unpackArchive(u *unpacking, wanted map[string]bool) error {
 }
 
 // compression returns the compression format of the member's own contents, or "".
-func (m member) packing() (string, error) {
+func (m member) compression() (string, error) {
 	r, err := m.open()
 	if err != nil {
 		return "", err
@@ -229,40 +229,40 @@ func (m member) packing() (string, error) {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		err = nil
 	}
-	return packingOf(start[:n]), err
+	return detectCompression(start[:n]), err
 }
 
-func (s *Set) unpackDisk(u *unpacking, name string, m member, packing string) error {
+func (s *Bundle) unpackDisk(u *unpacker, name string, m member, compression string) error {
 	r, err := m.open()
 	if err != nil {
 		return err
 	}
 	defer r.Close()
-	plain, err := unpacked(u.ctx, r, packing)
+	plain, err := newDecompressor(u.ctx, r, compression)
 	if err != nil {
 		return err
 	}
 	defer plain.Close()
-	made, err := u.write(plain)
+	unpackedDisk, err := u.write(plain)
 	if err == nil {
-		if s.plain == nil {
-			s.plain = map[string]member{}
+		if s.decompressed == nil {
+			s.decompressed = map[string]member{}
 		}
-		s.plain[name] = made
+		s.decompressed[name] = unpackedDisk
 	}
 	return err
 }
 
 // unpacker writes numbered sparse files into a directory.
-type unpacking struct {
-	ctx   context.Context
-	dir   string
-	tell  func(int64)
-	files int
-	bytes int64
+type unpacker struct {
+	ctx        context.Context
+	dir        string
+	onProgress func(int64)
+	files      int
+	bytes      int64
 }
 
-func (u *unpacking) write(r io.Reader) (m member, err error) {
+func (u *unpacker) write(r io.Reader) (m member, err error) {
 	u.files++
 	m.path = filepath.Join(u.dir, strconv.Itoa(u.files))
 	file, err := os.OpenFile(m.path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
@@ -286,19 +286,19 @@ func (u *unpacking) write(r io.Reader) (m member, err error) {
 		}
 		m.size += int64(n)
 		u.bytes += int64(n)
-		u.tell(u.bytes)
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) && n < len(part) && ended(r) {
+		u.onProgress(u.bytes)
+		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) && n < len(part) && isCleanEOF(r) {
 			return m, file.Truncate(m.size)
 		}
 		if err != nil {
-			return m, cut(err)
+			return m, damagedError(err)
 		}
 	}
 }
 
 // isCleanEOF reports whether a short read was the true end of r rather than truncated input. Only a
 // true end returns io.EOF on the next read.
-func ended(r io.Reader) bool {
+func isCleanEOF(r io.Reader) bool {
 	n, err := r.Read(make([]byte, 1))
 	return n == 0 && errors.Is(err, io.EOF)
 }

@@ -17,58 +17,58 @@ func TestParse(t *testing.T) {
 	tpm, cd, floppy := "a TPM, with all that is sealed by it", "a CD-ROM drive", "a floppy drive"
 	for name, want := range map[string]Guest{
 		"vmware.ovf": {
-			Kind: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, System: "debian11_64Guest",
-			Disks: []Disk{{File: "web-disk1.vmdk", Size: 8 * gib, Bus: "scsi", Slot: "scsi0:0"}, {Size: gib, Bus: "sata", Slot: "sata0:1"}},
-			NICs:  []NIC{{MAC: "00:50:56:9a:12:34", Network: "VM Network", Model: "vmxnet3"}},
-			Left:  []string{"settings for its first start (vApp properties)", cd, floppy},
+			Kind: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "debian11_64Guest",
+			Disks:   []Disk{{File: "web-disk1.vmdk", Size: 8 * gib, Bus: "scsi", Slot: "scsi0:0"}, {Size: gib, Bus: "sata", Slot: "sata0:1"}},
+			NICs:    []NIC{{MAC: "00:50:56:9a:12:34", Network: "VM Network", Model: "vmxnet3"}},
+			Omitted: []string{"settings for its first start (vApp properties)", cd, floppy},
 		},
 		"virtualbox.ovf": {
-			Kind: "OVF", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 1, Memory: gib, Firmware: BIOS, System: "Debian_64",
-			Disks: []Disk{{File: "web-disk001.vmdk", Size: 8 * gib, Bus: "sata", Slot: "sata0:0"}},
-			NICs:  []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "NAT", Model: "e1000"}},
-			Left:  []string{"a USB controller", cd, "a sound card"},
+			Kind: "OVF", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 1, Memory: gib, Firmware: BIOS, OS: "Debian_64",
+			Disks:   []Disk{{File: "web-disk001.vmdk", Size: 8 * gib, Bus: "sata", Slot: "sata0:0"}},
+			NICs:    []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "NAT", Model: "e1000"}},
+			Omitted: []string{"a USB controller", cd, "a sound card"},
 		},
 		"virt-v2v.ovf": {
-			Kind: "OVF", Name: "web", CPUs: 4, Memory: gib, System: "other_linux",
+			Kind: "OVF", Name: "web", CPUs: 4, Memory: gib, OS: "other_linux",
 			Disks: []Disk{{File: "6e1a/9c2b", Size: 512 << 20}}, NICs: []NIC{{MAC: "00:11:22:33:44:55", Network: "default"}},
 		},
 		"nameless.ovf": {Kind: "OVF", CPUs: 1, Memory: 256 << 20, Disks: []Disk{{File: "disk.vmdk", Size: 64 << 20, Bus: "ide", Slot: "ide0:0"}}},
 		"esx.vmx": {
-			Kind: "VMware", Name: `say "web"`, UUID: "564d1234-5678-9abc-def0-123456789abc", CPUs: 2, Memory: 4 * gib, Firmware: UEFI, System: "windows2019srv-64",
+			Kind: "VMware", Name: `say "web"`, UUID: "564d1234-5678-9abc-def0-123456789abc", CPUs: 2, Memory: 4 * gib, Firmware: UEFI, OS: "windows2019srv-64",
 			Disks: []Disk{{File: "web.vmdk", Bus: "scsi", Slot: "scsi0:0"}, {File: "/vmfs/volumes/5e/data/web_1.vmdk", Bus: "scsi", Slot: "scsi0:10"}},
-			NICs:  []NIC{{MAC: "00:0c:29:12:34:56", Network: "LAN", Model: "vmxnet3"}}, Left: []string{cd, tpm},
+			NICs:  []NIC{{MAC: "00:0c:29:12:34:56", Network: "LAN", Model: "vmxnet3"}}, Omitted: []string{cd, tpm},
 		},
 		"machine.vbox": {
-			Kind: "VirtualBox", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, System: "Debian_64",
-			Disks: []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}}, NICs: []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}}, Left: []string{tpm, "shared folders", cd},
+			Kind: "VirtualBox", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "Debian_64",
+			Disks: []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}}, NICs: []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}}, Omitted: []string{tpm, "shared folders", cd},
 		},
 		"libvirt.xml": {
-			Kind: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, System: "http://debian.org/debian/12",
-			Disks: []Disk{{File: "/var/lib/libvirt/images/web.qcow2", Bus: "virtio", Slot: "vda"}}, NICs: []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Model: "virtio"}}, Left: []string{cd, tpm},
+			Kind: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "http://debian.org/debian/12",
+			Disks: []Disk{{File: "/var/lib/libvirt/images/web.qcow2", Bus: "virtio", Slot: "vda"}}, NICs: []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Model: "virtio"}}, Omitted: []string{cd, tpm},
 		},
 		"100.conf": {
-			Kind: "Proxmox VE", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 4, Memory: 2 * gib, Firmware: UEFI, System: "l26",
-			Disks: []Disk{{File: "vm-100-disk-1", Size: 528 << 10, Bus: "virtio", Slot: "virtio1"}, {File: "100/vm-100-disk-0.qcow2", Size: 8 * gib, Bus: "scsi", Slot: "scsi0"}}, Boot: 1,
-			NICs: []NIC{{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Model: "virtio"}, {MAC: "bc:24:11:12:34:57", Network: "vmbr1", Model: "e1000"}},
-			Left: []string{cd, "firewall rules", tpm, leftSnapshots},
+			Kind: "Proxmox VE", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 4, Memory: 2 * gib, Firmware: UEFI, OS: "l26",
+			Disks: []Disk{{File: "vm-100-disk-1", Size: 528 << 10, Bus: "virtio", Slot: "virtio1"}, {File: "100/vm-100-disk-0.qcow2", Size: 8 * gib, Bus: "scsi", Slot: "scsi0"}}, BootDisk: 1,
+			NICs:    []NIC{{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Model: "virtio"}, {MAC: "bc:24:11:12:34:57", Network: "vmbr1", Model: "e1000"}},
+			Omitted: []string{cd, "firewall rules", tpm, omittedSnapshots},
 		},
 	} {
 		text, err := os.ReadFile(filepath.Join("testdata", name))
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := Parse(name, text)
+		got, err := ParseDescription(name, text)
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %v\n got %+v\nwant %+v", name, err, got, want)
 		}
-		if got.Windows() != (name == "esx.vmx") {
-			t.Errorf("%s: Windows is %v", name, got.Windows())
+		if got.IsWindows() != (name == "esx.vmx") {
+			t.Errorf("%s: Windows is %v", name, got.IsWindows())
 		}
-		if again, err := Parse(name, []byte(strings.ReplaceAll(string(text), "\n", "\r\n"))); err != nil || !reflect.DeepEqual(again, want) {
+		if again, err := ParseDescription(name, []byte(strings.ReplaceAll(string(text), "\n", "\r\n"))); err != nil || !reflect.DeepEqual(again, want) {
 			t.Errorf("%s with CRLF: %+v, %v", name, again, err)
 		}
 		for cut := 0; cut < len(text); cut += 37 { // truncated input must not panic
-			_, _ = Parse(name, text[:cut])
+			_, _ = ParseDescription(name, text[:cut])
 		}
 	}
 }
@@ -89,7 +89,7 @@ func TestParseRefuses(t *testing.T) {
 	for _, test := range []struct{ name, text, want string }{
 		{"a.ovf", `<!DOCTYPE x [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;&a;">]><Envelope><VirtualSystem><Name>&b;&b;</Name></VirtualSystem></Envelope>`, "entity"},
 		{"a.ovf", "<Envelope>" + strings.Repeat("<a>", 500_000), "syntax error"},
-		{"a.ovf", strings.Repeat(" ", MostText+1), "more than 2 MiB"},
+		{"a.ovf", strings.Repeat(" ", MaxDescriptionSize+1), "more than 2 MiB"},
 		{"a.ovf", "", "empty"},
 		{"a.ovf", "<html></html>", "begins with <html>"},
 		{"a.ovf", "<Envelope></Envelope>", "0 guests"},
@@ -105,9 +105,9 @@ func TestParseRefuses(t *testing.T) {
 		{"a.xml", "<domain><devices><disk type='network'><source name='pool/web'/></disk></devices></domain>", "not in a file (pool/web)"},
 	} {
 		runtime.ReadMemStats(&before)
-		_, err := Parse(test.name, []byte(test.text))
+		_, err := ParseDescription(test.name, []byte(test.text))
 		runtime.ReadMemStats(&after)
-		if !errors.Is(err, ErrBad) || !strings.Contains(err.Error(), test.want) {
+		if !errors.Is(err, ErrBadDescription) || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%.60s: %v, want %q", test.text, err, test.want)
 		}
 		if took := after.TotalAlloc - before.TotalAlloc; took > 256<<20 {
@@ -116,11 +116,11 @@ func TestParseRefuses(t *testing.T) {
 	}
 }
 
-func TestPlainName(t *testing.T) {
+func TestSanitizeName(t *testing.T) {
 	for name, want := range map[string]string{
 		"Web Server (prod)": "web-server-prod", "büro..alt": "buero.alt", "--": "", strings.Repeat("a", 70): strings.Repeat("a", 63), "../../etc": "etc", "Web_01.local": "web-01.local",
 	} {
-		if got := PlainName(name); got != want {
+		if got := SanitizeName(name); got != want {
 			t.Errorf("%q: %q, want %q", name, got, want)
 		}
 	}

@@ -14,10 +14,10 @@ import (
 )
 
 // ErrBadDescription means that a VM description cannot be used.
-var ErrBad = errors.New("not a usable description of a guest")
+var ErrBadDescription = errors.New("not a usable description of a guest")
 
 // MaxDescriptionSize is the size in bytes of the largest description that is read.
-const MostText = 2 << 20
+const MaxDescriptionSize = 2 << 20
 
 // Guest is a virtual machine as another hypervisor describes it.
 type Guest struct {
@@ -27,12 +27,12 @@ type Guest struct {
 	CPUs     int    // 0 if unspecified
 	Memory   int64  // bytes; 0 if unspecified
 	Firmware string // BIOS or UEFI; empty if unspecified
-	System   string // guest OS, in the source hypervisor's naming
+	OS       string // guest OS, in the source hypervisor's naming
 	Disks    []Disk
-	Boot     int // index of the boot disk
+	BootDisk int // index of the boot disk
 	NICs     []NIC
 	// Omitted lists the features that are not imported, as a short phrase each.
-	Left []string
+	Omitted []string
 	// Notes lists what was assumed or changed, as a sentence each.
 	Notes []string
 	// LocalTime is set if the guest's hardware clock runs in local time.
@@ -43,12 +43,12 @@ type Guest struct {
 // many.
 const maxDevices = 256
 
-var errDevices = fmt.Errorf("%w: it has more than %d disks or NICs", ErrBad, maxDevices)
+var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", ErrBadDescription, maxDevices)
 
 // Entries of Guest.Omitted that several formats share.
 const (
-	leftSnapshots = "its snapshots (the current state is imported)"
-	leftMemory    = "its saved memory (it boots as after a power cut)"
+	omittedSnapshots = "its snapshots (the current state is imported)"
+	omittedMemory    = "its saved memory (it boots as after a power cut)"
 )
 
 // Values of Guest.Firmware.
@@ -84,50 +84,52 @@ type NIC struct {
 	Network string // network name on the source hypervisor
 	VLAN    int    // 0 if untagged
 	// Isolated is set if the NIC reaches only other guests, or is disconnected.
-	Apart bool
-	Model string // lower case, such as virtio or vmxnet3; empty if unspecified
+	Isolated bool
+	Model    string // lower case, such as virtio or vmxnet3; empty if unspecified
 }
 
 // unplugged returns a disconnected copy of the NIC.
 func (n NIC) unplugged() NIC {
-	return NIC{MAC: n.MAC, Model: n.Model, Network: "unplugged", Apart: true}
+	return NIC{MAC: n.MAC, Model: n.Model, Network: "unplugged", Isolated: true}
 }
 
 // ParseDescription parses the description of a single guest. The extension of the filename selects
 // the format.
-func Parse(name string, data []byte) (Guest, error) { return ParseGuest(name, data, "") }
+func ParseDescription(name string, data []byte) (Guest, error) {
+	return ParseNamedGuest(name, data, "")
+}
 
 // ParseNamedGuest is like ParseDescription, but selects one guest of a vApp by name or ID.
-func ParseGuest(name string, data []byte, which string) (g Guest, err error) {
-	if len(data) > MostText {
-		return g, fmt.Errorf("%w: it has more than %d MiB", ErrBad, MostText>>20)
+func ParseNamedGuest(name string, data []byte, selector string) (g Guest, err error) {
+	if len(data) > MaxDescriptionSize {
+		return g, fmt.Errorf("%w: it has more than %d MiB", ErrBadDescription, MaxDescriptionSize>>20)
 	}
-	data = parse.UTF8(data)
+	data = parse.NormalizeText(data)
 	switch strings.ToLower(path.Ext(name)) {
 	case ".vmx":
 		g, err = parseVMX(data)
 	case ".conf":
 		g, err = parseProxmox(data)
 	default:
-		g, err = parseXML(data, which)
+		g, err = parseXML(data, selector)
 	}
 	switch {
 	case err != nil:
 		return g, err
 	case len(g.Disks) > maxDevices || len(g.NICs) > maxDevices:
-		return g, errDevices
-	case which != "" && g.Kind != "OVF" && which != g.Name:
-		return g, fmt.Errorf("%w: it has no guest %.80q, but %.80q: %w", ErrBad, which, g.Name, ErrWhich)
+		return g, errTooManyDevices
+	case selector != "" && g.Kind != "OVF" && selector != g.Name:
+		return g, fmt.Errorf("%w: it has no guest %.80q, but %.80q: %w", ErrBadDescription, selector, g.Name, ErrSelectGuest)
 	}
 	g.mergeBuses()
-	if g.Left = distinct(g.Left); len(g.Left) > maxListed {
-		g.Left = append(g.Left[:maxListed:maxListed], fmt.Sprintf("%d more", len(g.Left)-maxListed))
+	if g.Omitted = collapseDuplicates(g.Omitted); len(g.Omitted) > maxListed {
+		g.Omitted = append(g.Omitted[:maxListed:maxListed], fmt.Sprintf("%d more", len(g.Omitted)-maxListed))
 	}
-	if g.LocalTime && !g.Windows() {
+	if g.LocalTime && !g.IsWindows() {
 		g.Notes = append(g.Notes, "its hardware clock ran in local time, and runs in UTC here")
 	}
 	for i := range g.NICs {
-		g.NICs[i].MAC, g.NICs[i].Model = address(g.NICs[i].MAC), strings.ToLower(strings.TrimSpace(g.NICs[i].Model))
+		g.NICs[i].MAC, g.NICs[i].Model = normalizeMAC(g.NICs[i].MAC), strings.ToLower(strings.TrimSpace(g.NICs[i].Model))
 		if strings.HasPrefix(g.NICs[i].Model, "virtio") { // virtio-net, virtio-transitional
 			g.NICs[i].Model = "virtio"
 		}
@@ -143,79 +145,79 @@ func (g Guest) HasVirtio(disk int, format string) bool {
 	if disk < len(g.Disks) {
 		bus = g.Disks[disk].Bus
 	}
-	if bus == "virtio" || g.Windows() {
+	if bus == "virtio" || g.IsWindows() {
 		return bus == "virtio"
 	}
 	return bus != "ide" && bus != "sata" && slices.Contains([]string{"", "raw", "qcow2", "vma"}, format) && (bus == "" || g.Kind == "libvirt" || g.Kind == "Proxmox VE")
 }
 
 // IsWindows reports whether the guest runs Windows, which has no built-in virtio drivers.
-func (g Guest) Windows() bool {
-	system := strings.ToLower(g.System)
+func (g Guest) IsWindows() bool {
+	system := strings.ToLower(g.OS)
 	return strings.Contains(system, "win") && !strings.Contains(system, "darwin") || slices.Contains([]string{"wxp", "w2k", "w2k3", "w2k8", "wvista"}, system)
 }
 
-var notPlain = regexp.MustCompile(`[^a-z0-9.-]+`)
+var invalidNameChars = regexp.MustCompile(`[^a-z0-9.-]+`)
 
 // SanitizeName converts a name from another hypervisor into a valid guest name. The result may be
 // empty.
-func PlainName(name string) string {
+func SanitizeName(name string) string {
 	name = strings.NewReplacer("ä", "ae", "ö", "oe", "ü", "ue", "ß", "ss", "é", "e", "è", "e", "..", ".").Replace(strings.ToLower(name))
-	name = strings.Trim(notPlain.ReplaceAllString(name, "-"), "-.")
+	name = strings.Trim(invalidNameChars.ReplaceAllString(name, "-"), "-.")
 	for strings.Contains(name, "..") {
 		name = strings.ReplaceAll(name, "..", ".")
 	}
 	return strings.Trim(name[:min(len(name), 63)], "-.")
 }
 
-var twelve = regexp.MustCompile(`^[0-9a-f]{12}$`)
+var macDigits = regexp.MustCompile(`^[0-9a-f]{12}$`)
 
 // normalizeMAC returns a MAC address in lower case with colons, or "" if it is invalid or all
 // zeros.
-func address(mac string) string {
-	plain := strings.NewReplacer(":", "", "-", "", ".", "").Replace(strings.ToLower(strings.TrimSpace(mac)))
-	if !twelve.MatchString(plain) || plain == "000000000000" {
+func normalizeMAC(mac string) string {
+	hexDigits := strings.NewReplacer(":", "", "-", "", ".", "").Replace(strings.ToLower(strings.TrimSpace(mac)))
+	if !macDigits.MatchString(hexDigits) || hexDigits == "000000000000" {
 		return ""
 	}
 	var pairs []string
 	for i := 0; i < 12; i += 2 {
-		pairs = append(pairs, plain[i:i+2])
+		pairs = append(pairs, hexDigits[i:i+2])
 	}
 	return strings.Join(pairs, ":")
 }
 
 // collapseDuplicates keeps the first of equal entries and appends their count to it.
-func distinct(list []string) (out []string) {
+func collapseDuplicates(list []string) (out []string) {
 	count := map[string]int{}
-	for _, one := range list {
-		if count[one]++; count[one] == 1 {
-			out = append(out, one)
+	for _, entry := range list {
+		if count[entry]++; count[entry] == 1 {
+			out = append(out, entry)
 		}
 	}
-	for i, one := range out {
-		if count[one] > 1 {
-			out[i] = fmt.Sprintf("%s (%d of them)", one, count[one])
+	for i, entry := range out {
+		if count[entry] > 1 {
+			out[i] = fmt.Sprintf("%s (%d of them)", entry, count[entry])
 		}
 	}
 	return out
 }
 
-var power = regexp.MustCompile(`^byte\s*\*\s*(2|10)\s*\^\s*(\d{1,2})$`)
+var powerUnit = regexp.MustCompile(`^byte\s*\*\s*(2|10)\s*\^\s*(\d{1,2})$`)
 
 // parseQuantity converts a quantity and unit from a description to bytes. defaultUnit is the
 // multiplier if no unit is given.
-func foreignBytes(quantity, unit string, otherwise int64) (int64, error) {
+func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 	quantity = strings.TrimSpace(quantity)
 	if quantity == "" {
 		return 0, nil
 	}
 	number, err := strconv.ParseFloat(quantity, 64)
 	if err != nil || number < 0 || math.IsNaN(number) {
-		return 0, fmt.Errorf("%w: %.40q is no size", ErrBad, quantity)
+		return 0, fmt.Errorf("%w: %.40q is no size", ErrBadDescription, quantity)
 	}
-	factor := float64(otherwise)
+	factor := float64(defaultUnit)
 	unit = strings.ToLower(strings.TrimSpace(unit))
-	if p := power.FindStringSubmatch(unit); p != nil {
+	if p := powerUnit.FindStringSubmatch(unit); p != nil {
 		base, _ := strconv.ParseFloat(p[1], 64)
 		exponent, _ := strconv.ParseFloat(p[2], 64)
 		factor = math.Pow(base, exponent)
@@ -225,11 +227,11 @@ func foreignBytes(quantity, unit string, otherwise int64) (int64, error) {
 			"gigabytes": 1 << 30, "gb": 1 << 30, "gib": 1 << 30, "g": 1 << 30, "terabytes": 1 << 40, "tb": 1 << 40, "tib": 1 << 40, "t": 1 << 40,
 		}
 		if factor = known[unit]; factor == 0 {
-			return 0, fmt.Errorf("%w: %.40q is no unit of a size", ErrBad, unit)
+			return 0, fmt.Errorf("%w: %.40q is no unit of a size", ErrBadDescription, unit)
 		}
 	}
 	if number*factor > 1<<60 {
-		return 0, fmt.Errorf("%w: a size of %.40s %.40s is out of reach", ErrBad, quantity, unit)
+		return 0, fmt.Errorf("%w: a size of %.40s %.40s is out of reach", ErrBadDescription, quantity, unit)
 	}
 	return int64(number * factor), nil
 }

@@ -53,7 +53,7 @@ type libvirtDomain struct {
 type libvirtElement struct{ XMLName xml.Name }
 
 // libvirtOmitted describes the features that are not imported, by XML element name.
-var libvirtLeft = map[string]string{
+var libvirtOmitted = map[string]string{
 	"hostdev": "a device of its host", "filesystem": "a directory of its host", "tpm": "a TPM, with all that is sealed by it", "sound": "a sound card",
 	"redirdev": "USB redirection", "smartcard": "a smart card reader", "parallel": "a parallel port", "watchdog": "a watchdog", "shmem": "shared memory",
 	"vsock": "a vsock device", "memory": "a memory module", "cputune": "CPU pinning and limits", "numatune": "NUMA placement", "memtune": "memory limits",
@@ -96,13 +96,13 @@ type libvirtDisk struct {
 
 // bus returns the disk's bus, which libvirt derives from the target's name if it is not given.
 func (d libvirtDisk) bus() string {
-	return firstOf(d.Target.Bus, map[string]string{"vd": "virtio", "hd": "ide", "sd": "scsi"}[d.Target.Dev[:min(2, len(d.Target.Dev))]])
+	return firstNonEmpty(d.Target.Bus, map[string]string{"vd": "virtio", "hd": "ide", "sd": "scsi"}[d.Target.Dev[:min(2, len(d.Target.Dev))]])
 }
 
 // sortInGuestOrder sorts disks by bus, in the order in which the buses first appear. Within a bus
 // it sorts them as the guest enumerates them: by address, or else by target name, from which
 // libvirt derives missing addresses.
-func inGuestOrder(disks []libvirtDisk) {
+func sortInGuestOrder(disks []libvirtDisk) {
 	buses, unaddressed := map[string]int{}, map[string]bool{}
 	for _, d := range disks {
 		if d.Device == "" || d.Device == "disk" {
@@ -126,7 +126,7 @@ func inGuestOrder(disks []libvirtDisk) {
 
 // windowsHint describes a setting that libvirt's tools use only for Windows guests, or returns ""
 // if there is none.
-func (v libvirtDomain) windowsSign() string {
+func (v libvirtDomain) windowsHint() string {
 	if v.HyperV != nil {
 		return "Hyper-V enlightenments"
 	}
@@ -135,13 +135,13 @@ func (v libvirtDomain) windowsSign() string {
 			return "a Hyper-V clock"
 		}
 	}
-	if v.localTime() {
+	if v.usesLocalTime() {
 		return "a hardware clock in local time"
 	}
 	return ""
 }
 
-func (v libvirtDomain) localTime() bool {
+func (v libvirtDomain) usesLocalTime() bool {
 	return v.Clock.Offset == "localtime" || v.Clock.Offset == "timezone" || v.Clock.Basis == "localtime"
 }
 
@@ -173,52 +173,52 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		return g, err
 	}
 	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
-		return g, fmt.Errorf("%w: the guest is made for %.20s processors, and those here are x86-64", ErrBad, arch)
+		return g, fmt.Errorf("%w: the guest is made for %.20s processors, and those here are x86-64", ErrBadDescription, arch)
 	}
-	g = Guest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), System: v.System.ID, CPUs: number(firstOf(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
-	if g.Memory, err = foreignBytes(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
+	g = Guest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
+	if g.Memory, err = parseQuantity(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
 		return g, err
 	}
 	if v.OS.Firmware == "efi" || v.OS.Loader.Type == "pflash" {
 		g.Firmware = UEFI
 	}
-	g.LocalTime = v.localTime()
-	if sign := v.windowsSign(); sign != "" && (g.System == "" || strings.HasSuffix(g.System, "libosinfo.org/unknown")) {
-		g.System = "Windows"
-		g.Notes = append(g.Notes, "it does not name its operating system, and is taken for Windows because it has "+sign)
+	g.LocalTime = v.usesLocalTime()
+	if hint := v.windowsHint(); hint != "" && (g.OS == "" || strings.HasSuffix(g.OS, "libosinfo.org/unknown")) {
+		g.OS = "Windows"
+		g.Notes = append(g.Notes, "it does not name its operating system, and is taken for Windows because it has "+hint)
 	}
 	if len(v.Devices.Disks) > maxDevices {
-		return g, errDevices
+		return g, errTooManyDevices
 	}
-	inGuestOrder(v.Devices.Disks)
+	sortInGuestOrder(v.Devices.Disks)
 	first := 0
 	for _, d := range v.Devices.Disks {
 		switch d.Device {
 		case "cdrom":
-			g.Left = append(g.Left, "a CD-ROM drive")
+			g.Omitted = append(g.Omitted, "a CD-ROM drive")
 			continue
 		case "floppy":
-			g.Left = append(g.Left, "a floppy drive")
+			g.Omitted = append(g.Omitted, "a floppy drive")
 			continue
 		case "lun":
-			g.Left = append(g.Left, "a device of its host")
+			g.Omitted = append(g.Omitted, "a device of its host")
 			continue
 		}
-		file := firstOf(d.Source.File, d.Source.Dev, d.Source.Volume)
+		file := firstNonEmpty(d.Source.File, d.Source.Dev, d.Source.Volume)
 		if file == "" {
-			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", ErrBad, d.Type, d.Source.Name)
+			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that", ErrBadDescription, d.Type, d.Source.Name)
 		}
-		if order := number(d.Boot.Order); order > 0 && (first == 0 || order < first) {
-			g.Boot, first = len(g.Disks), order
+		if order := parseCount(d.Boot.Order); order > 0 && (first == 0 || order < first) {
+			g.BootDisk, first = len(g.Disks), order
 		}
 		if d.ReadOnly != nil {
-			g.Left = append(g.Left, "that a disk is read-only")
+			g.Omitted = append(g.Omitted, "that a disk is read-only")
 		}
 		if d.Encrypted != nil || d.Source.Encrypted != nil {
-			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", ErrBad, file)
+			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", ErrBadDescription, file)
 		}
 		if d.Limits != nil {
-			g.Left = append(g.Left, "a limit of a disk")
+			g.Omitted = append(g.Omitted, "a limit of a disk")
 		}
 		disk := Disk{File: file, Bus: d.bus(), Slot: d.Target.Dev}
 		if d.Driver.Type == "raw" {
@@ -227,30 +227,30 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		g.Disks = append(g.Disks, disk)
 	}
 	for _, n := range v.Devices.NICs {
-		card := NIC{MAC: n.MAC.Address, Network: firstOf(n.Source.Bridge, n.Source.Network, n.Source.Dev), Model: n.Model.Type}
+		nic := NIC{MAC: n.MAC.Address, Network: firstNonEmpty(n.Source.Bridge, n.Source.Network, n.Source.Dev), Model: n.Model.Type}
 		if n.Filter != nil {
-			g.Left = append(g.Left, "firewall rules")
+			g.Omitted = append(g.Omitted, "firewall rules")
 		}
 		if n.Limits != nil {
-			g.Left = append(g.Left, "a limit of a network card")
+			g.Omitted = append(g.Omitted, "a limit of a network card")
 		}
 		switch {
 		case n.Link.State == "down":
-			card = card.unplugged()
+			nic = nic.unplugged()
 		case len(n.Tags) == 1:
-			card.VLAN = number(n.Tags[0].ID)
+			nic.VLAN = parseCount(n.Tags[0].ID)
 		case len(n.Tags) > 1:
-			g.Left = append(g.Left, "a card's list of VLANs: it hears all")
+			g.Omitted = append(g.Omitted, "a card's list of VLANs: it hears all")
 		}
-		g.NICs = append(g.NICs, card)
+		g.NICs = append(g.NICs, nic)
 	}
 	for _, element := range slices.Concat(v.Devices.Others, v.Others) {
-		if left := libvirtLeft[element.XMLName.Local]; left != "" {
-			g.Left = append(g.Left, left)
+		if omitted := libvirtOmitted[element.XMLName.Local]; omitted != "" {
+			g.Omitted = append(g.Omitted, omitted)
 		}
 	}
 	if v.OS.Kernel != "" {
-		g.Left = append(g.Left, "a kernel from a file of its host: to keep it, make the guest by `vmctl vm create --kernel FILE --image DISK`")
+		g.Omitted = append(g.Omitted, "a kernel from a file of its host: to keep it, make the guest by `vmctl vm create --kernel FILE --image DISK`")
 	}
 	return g, nil
 }

@@ -13,7 +13,7 @@ func (g *Guest) mergeBuses() {
 	if len(g.Disks) == 0 {
 		return
 	}
-	rank := map[string]int{g.Disks[g.Boot].Bus: 1}
+	rank := map[string]int{g.Disks[g.BootDisk].Bus: 1}
 	rank["virtio"] = 0
 	order := make([]int, len(g.Disks))
 	for i, d := range g.Disks {
@@ -27,7 +27,7 @@ func (g *Guest) mergeBuses() {
 	for to, from := range order {
 		disks[to] = g.Disks[from]
 	}
-	g.Disks, g.Boot = disks, slices.Index(order, g.Boot)
+	g.Disks, g.BootDisk = disks, slices.Index(order, g.BootDisk)
 }
 
 // bootFrom selects the disk in the first occupied one of the given slots as the boot disk.
@@ -38,24 +38,24 @@ func (g *Guest) bootFrom(slots ...string) {
 	}
 	for _, slot := range slots {
 		if i, ok := index[slot]; ok {
-			g.Boot = i
+			g.BootDisk = i
 			return
 		}
 	}
 }
 
 // naturalSortedKeys returns the keys in natural order, so that scsi0:10 comes after scsi0:2.
-func ordered(values map[string]string) (keys []string) {
+func naturalSortedKeys(values map[string]string) (keys []string) {
 	sortKeys := make(map[string]string, len(values))
 	for key := range values {
-		keys, sortKeys[key] = append(keys, key), numbersWithLength(key)
+		keys, sortKeys[key] = append(keys, key), naturalSortKey(key)
 	}
 	slices.SortFunc(keys, func(a, b string) int { return cmp.Compare(sortKeys[a], sortKeys[b]) })
 	return keys
 }
 
 // naturalSortKey prefixes each number in key with its length, so that longer numbers sort later.
-func numbersWithLength(key string) string {
+func naturalSortKey(key string) string {
 	var out []byte
 	for i := 0; i < len(key); {
 		end := i

@@ -7,9 +7,9 @@ import (
 
 // TestBootDiskAndNetworks checks the boot disk and NIC attachments in each format. A guest that
 // boots its data disk or lands in the wrong network is worse than a failed import.
-func TestWhatBootsAndWhereCardsLead(t *testing.T) {
-	disk := func(id string, place int) string {
-		return fmt.Sprintf("<Item><ResourceType>17</ResourceType><Parent>3</Parent><AddressOnParent>%d</AddressOnParent><HostResource>/file/%s</HostResource></Item>", place, id)
+func TestBootDiskAndNetworks(t *testing.T) {
+	disk := func(id string, unit int) string {
+		return fmt.Sprintf("<Item><ResourceType>17</ResourceType><Parent>3</Parent><AddressOnParent>%d</AddressOnParent><HostResource>/file/%s</HostResource></Item>", unit, id)
 	}
 	cpus := func(size string, n int) string {
 		return fmt.Sprintf(`<Item configuration="%s"><ResourceType>3</ResourceType><VirtualQuantity>%d</VirtualQuantity></Item>`, size, n)
@@ -31,10 +31,10 @@ func TestWhatBootsAndWhereCardsLead(t *testing.T) {
 			<VirtualSystem><VirtualHardwareSection>` + cpus("tiny", 1) + cpus("small", 2) + cpus("large", 8) + disk("d", 1) + disk("s", 0) +
 			`</VirtualHardwareSection></VirtualSystem></Envelope>`, "2 system []"},
 	} {
-		g, err := Parse(name, []byte(test[0]))
+		g, err := ParseDescription(name, []byte(test[0]))
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
-		} else if got := fmt.Sprint(g.CPUs, " ", g.Disks[g.Boot].File, " ", g.NICs); got != test[1] {
+		} else if got := fmt.Sprint(g.CPUs, " ", g.Disks[g.BootDisk].File, " ", g.NICs); got != test[1] {
 			t.Errorf("%s: %s, want %s", name, got, test[1])
 		}
 	}

@@ -13,9 +13,11 @@ import (
 	"time"
 )
 
-const block = 512
+const tarBlockSize = 512
 
-func padded(size int64) int64 { return (size + block - 1) / block * block }
+func roundUpToTarBlock(size int64) int64 {
+	return (size + tarBlockSize - 1) / tarBlockSize * tarBlockSize
+}
 
 // ovaMember is a file in an OVA archive.
 type ovaMember struct {
@@ -24,7 +26,7 @@ type ovaMember struct {
 }
 
 // writeHeader writes the tar header that precedes the member's contents.
-func (m ovaMember) header(out io.WriterAt, now time.Time) error {
+func (m ovaMember) writeHeader(out io.WriterAt, now time.Time) error {
 	format := tar.FormatUSTAR
 	if m.size >= 8<<30 { // the USTAR size limit
 		format = tar.FormatGNU
@@ -33,31 +35,31 @@ func (m ovaMember) header(out io.WriterAt, now time.Time) error {
 	if err := tar.NewWriter(&head).WriteHeader(&tar.Header{Name: m.name, Size: m.size, Mode: 0o644, ModTime: now, Format: format}); err != nil {
 		return err
 	}
-	if head.Len() != block {
+	if head.Len() != tarBlockSize {
 		return fmt.Errorf("the name %q is too long for an OVA", m.name)
 	}
-	_, err := out.WriteAt(head.Bytes(), m.at-block)
+	_, err := out.WriteAt(head.Bytes(), m.at-tarBlockSize)
 	return err
 }
 
 // WriteOVA writes g as an OVA. Each of its disks must have File and Size set. writeDisk writes disk
 // i as a VMDK and returns the number of bytes written.
-func Write(out io.WriterAt, g Guest, disk func(i int, to io.Writer) (int64, error)) error {
+func WriteOVA(out io.WriterAt, g Guest, writeDisk func(i int, to io.Writer) (int64, error)) error {
 	now, lengths, sums := time.Now().Truncate(time.Second), make([]int64, len(g.Disks)), make([]hash.Hash, len(g.Disks)+1)
 	for i := range lengths {
 		lengths[i] = math.MaxInt64 // reserves room for the longest possible number
 	}
-	about := ovaMember{name: g.Name + ".ovf", at: block, size: int64(len(OVF(g, lengths)))}
-	manifest := ovaMember{name: g.Name + ".mf", at: about.at + padded(about.size) + block}
+	descriptorFile := ovaMember{name: g.Name + ".ovf", at: tarBlockSize, size: int64(len(BuildOVF(g, lengths)))}
+	manifest := ovaMember{name: g.Name + ".mf", at: descriptorFile.at + roundUpToTarBlock(descriptorFile.size) + tarBlockSize}
 	for i := range sums {
 		sums[i] = sha256.New()
 	}
-	manifest.size = int64(len(manifestOf(about.name, g, sums)))
-	end := manifest.at + padded(manifest.size)
+	manifest.size = int64(len(buildManifest(descriptorFile.name, g, sums)))
+	end := manifest.at + roundUpToTarBlock(manifest.size)
 	for i, d := range g.Disks {
-		m := ovaMember{name: d.File, at: end + block}
+		m := ovaMember{name: d.File, at: end + tarBlockSize}
 		to := bufio.NewWriterSize(io.NewOffsetWriter(out, m.at), 1<<20)
-		size, err := disk(i, io.MultiWriter(to, sums[i+1]))
+		size, err := writeDisk(i, io.MultiWriter(to, sums[i+1]))
 		if err == nil {
 			err = to.Flush()
 		}
@@ -65,32 +67,32 @@ func Write(out io.WriterAt, g Guest, disk func(i int, to io.Writer) (int64, erro
 			return err
 		}
 		m.size, lengths[i] = size, size
-		if err := m.header(out, now); err != nil {
+		if err := m.writeHeader(out, now); err != nil {
 			return err
 		}
-		end = m.at + padded(size)
+		end = m.at + roundUpToTarBlock(size)
 	}
-	text := OVF(g, lengths)
-	text = append(text, bytes.Repeat([]byte{'\n'}, int(about.size)-len(text))...)
+	text := BuildOVF(g, lengths)
+	text = append(text, bytes.Repeat([]byte{'\n'}, int(descriptorFile.size)-len(text))...)
 	_, _ = sums[0].Write(text)
 	for _, part := range []struct {
 		ovaMember
 		content []byte
-	}{{about, text}, {manifest, manifestOf(about.name, g, sums)}} {
-		if err := part.header(out, now); err != nil {
+	}{{descriptorFile, text}, {manifest, buildManifest(descriptorFile.name, g, sums)}} {
+		if err := part.writeHeader(out, now); err != nil {
 			return err
 		}
 		if _, err := out.WriteAt(part.content, part.at); err != nil {
 			return err
 		}
 	}
-	_, err := out.WriteAt(make([]byte, 2*block), end)
+	_, err := out.WriteAt(make([]byte, 2*tarBlockSize), end)
 	return err
 }
 
-func manifestOf(about string, g Guest, sums []hash.Hash) []byte {
+func buildManifest(descriptorName string, g Guest, sums []hash.Hash) []byte {
 	var out bytes.Buffer
-	fmt.Fprintf(&out, "SHA256(%s)= %s\n", about, hex.EncodeToString(sums[0].Sum(nil)))
+	fmt.Fprintf(&out, "SHA256(%s)= %s\n", descriptorName, hex.EncodeToString(sums[0].Sum(nil)))
 	for i, d := range g.Disks {
 		fmt.Fprintf(&out, "SHA256(%s)= %s\n", d.File, hex.EncodeToString(sums[i+1].Sum(nil)))
 	}

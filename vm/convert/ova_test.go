@@ -11,19 +11,19 @@ import (
 )
 
 // TestWriteOVA checks that both tar and the importer can read a written OVA.
-func TestWrite(t *testing.T) {
+func TestWriteOVA(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "web.ova")
 	file, err := os.Create(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := Guest{
-		Kind: "OVF", Name: "web", CPUs: 2, Memory: 2 << 30, Firmware: BIOS, System: "otherGuest64",
+		Kind: "OVF", Name: "web", CPUs: 2, Memory: 2 << 30, Firmware: BIOS, OS: "otherGuest64",
 		Disks: []Disk{{File: "web-disk1.vmdk", Size: 1 << 30, Bus: "sata", Slot: "sata0:0"}, {File: "web-disk2.vmdk", Size: 1 << 20, Bus: "sata", Slot: "sata0:1"}},
 		NICs:  []NIC{{MAC: "52:54:00:12:34:56", Network: "a <b> & c", Model: "e1000"}},
 	}
 	content := [][]byte{bytes.Repeat([]byte("one"), 1000), []byte("two")}
-	err = Write(file, want, func(i int, to io.Writer) (int64, error) {
+	err = WriteOVA(file, want, func(i int, to io.Writer) (int64, error) {
 		n, err := to.Write(content[i])
 		return int64(n), err
 	})
@@ -36,7 +36,7 @@ func TestWrite(t *testing.T) {
 	if out, err := exec.CommandContext(t.Context(), "tar", "-xOf", path, "web-disk1.vmdk").Output(); err != nil || !bytes.Equal(out, content[0]) {
 		t.Errorf("the first disk has %d bytes, %v", len(out), err)
 	}
-	set, err := Open(t.Context(), path, "")
+	set, err := OpenBundle(t.Context(), path, "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,10 +44,10 @@ func TestWrite(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := Parse(name, text); err != nil || !reflect.DeepEqual(got, want) {
+	if got, err := ParseDescription(name, text); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	if known, err := set.Check(t.Context(), name, "web-disk1.vmdk", "web-disk2.vmdk"); err != nil || !known {
+	if known, err := set.VerifyManifest(t.Context(), name, "web-disk1.vmdk", "web-disk2.vmdk"); err != nil || !known {
 		t.Errorf("its checksums: %v, %v", known, err)
 	}
 }

@@ -12,7 +12,7 @@ import (
 // ovfEnvelope is the root of an OVF descriptor. Elements are matched without their namespace,
 // because namespaces differ between dialects. oVirt, whose format virt-v2v also writes, gives the
 // type of a section as an attribute.
-type envelope struct {
+type ovfEnvelope struct {
 	Files []ovfFile `xml:"References>File"`
 	Disks []ovfDisk `xml:"DiskSection>Disk"`
 	ovfContent
@@ -54,7 +54,7 @@ type ovfSystem struct {
 	Machine *vboxMachine `xml:"Machine"`
 }
 
-func (s *ovfSystem) name() string { return firstOf(s.Name, s.ID) }
+func (s *ovfSystem) name() string { return firstNonEmpty(s.Name, s.ID) }
 
 type ovfOS struct {
 	Type        string `xml:"osType,attr"` // VMware only
@@ -110,25 +110,25 @@ type ovfItem struct {
 
 // CIM resource types of an item.
 const (
-	resourceCPU, resourceMemory          = 3, 4
-	resourceIDE, resourceSCSI            = 5, 6
-	resourceNIC                          = 10
-	resourceFloppy, resourceCD           = 14, 15
-	resourceDVD, resourceDisk            = 16, 17
-	resourceSATA                         = 20
-	resourceSerial, resourceParallel     = 21, 22
-	resourceUSB, resourceVideo, resAudio = 23, 24, 35
-	resourceOther                        = 1
+	resourceCPU, resourceMemory               = 3, 4
+	resourceIDE, resourceSCSI                 = 5, 6
+	resourceNIC                               = 10
+	resourceFloppy, resourceCD                = 14, 15
+	resourceDVD, resourceDisk                 = 16, 17
+	resourceSATA                              = 20
+	resourceSerial, resourceParallel          = 21, 22
+	resourceUSB, resourceVideo, resourceAudio = 23, 24, 35
+	resourceOther                             = 1
 )
 
-func parseOVF(d *xml.Decoder, root xml.StartElement, which string) (g Guest, err error) {
-	var e envelope
+func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g Guest, err error) {
+	var e ovfEnvelope
 	if err := d.DecodeElement(&e, &root); err != nil {
 		return g, err
 	}
-	var all members
+	var all vAppMembers
 	all.collect(e.ovfContent)
-	s, left, err := all.pick(which)
+	s, omitted, err := all.pick(selector)
 	if err != nil {
 		return g, err
 	}
@@ -147,74 +147,74 @@ func parseOVF(d *xml.Decoder, root xml.StartElement, which string) (g Guest, err
 			s.OS.Description = section.Description
 		}
 	}
-	g = Guest{Kind: "OVF", Name: s.name(), Left: left, System: firstOf(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
+	g = Guest{Kind: "OVF", Name: s.name(), Omitted: omitted, OS: firstNonEmpty(s.OS.Type, s.OS.VirtualBox, s.OS.Description)}
 	if len(s.Settings) > 0 {
-		g.Left = append(g.Left, "settings for its first start (vApp properties)")
+		g.Omitted = append(g.Omitted, "settings for its first start (vApp properties)")
 	}
 	if len(s.Hardware) == 0 {
-		return g, fmt.Errorf("%w: it says nothing of the guest's hardware", ErrBad)
+		return g, fmt.Errorf("%w: it says nothing of the guest's hardware", ErrBadDescription)
 	}
 	for _, c := range s.Hardware[0].Config {
 		if strings.EqualFold(c.Key, "firmware") {
-			g.Firmware = firmware(c.Value)
+			g.Firmware = parseFirmware(c.Value)
 		}
 	}
 	if len(s.Hardware) > 1 {
 		g.Notes = append(g.Notes, fmt.Sprintf("it describes its hardware for %d platforms, and the first is used", len(s.Hardware)))
 	}
 	if len(e.Sizes) > 1 {
-		g.Notes = append(g.Notes, fmt.Sprintf("it has %d deployment options, and the default, %.40q, is used", len(e.Sizes), e.defaultSize()))
+		g.Notes = append(g.Notes, fmt.Sprintf("it has %d deployment options, and the default, %.40q, is used", len(e.Sizes), e.defaultOption()))
 	}
-	if err := e.hardware(&g, s.Hardware[0], s.BootOrder); err != nil {
+	if err := e.addHardware(&g, s.Hardware[0], s.BootOrder); err != nil {
 		return g, err
 	}
 	if unused := len(e.Disks) - len(g.Disks); unused > 0 && len(all.guests) == 1 {
-		g.Left = append(g.Left, slices.Repeat([]string{"a disk that is not attached"}, unused)...)
+		g.Omitted = append(g.Omitted, slices.Repeat([]string{"a disk that is not attached"}, unused)...)
 	}
 	if m := s.Machine; m != nil {
 		g.UUID = strings.Trim(m.UUID, "{}")
-		g.Firmware = firstOf(g.Firmware, firmware(m.Hardware.Firmware.Type))
-		g.Left = append(g.Left, m.left()...)
-		cards := m.cards()
-		for i := range min(len(g.NICs), len(cards)) {
-			if g.NICs[i].MAC = firstOf(g.NICs[i].MAC, cards[i].MAC); cards[i].Apart {
-				g.NICs[i].Network, g.NICs[i].Apart = cards[i].Network, true
+		g.Firmware = firstNonEmpty(g.Firmware, parseFirmware(m.Hardware.Firmware.Type))
+		g.Omitted = append(g.Omitted, m.omitted()...)
+		nics := m.nics()
+		for i := range min(len(g.NICs), len(nics)) {
+			if g.NICs[i].MAC = firstNonEmpty(g.NICs[i].MAC, nics[i].MAC); nics[i].Isolated {
+				g.NICs[i].Network, g.NICs[i].Isolated = nics[i].Network, true
 			}
 		}
 	}
 	return g, nil
 }
 
-func (e envelope) hardware(g *Guest, section ovfSection, boot []ovfBoot) (err error) {
-	items := e.chosen(slices.Concat(section.Items, section.Storage, section.Ethernet))
-	if err := e.disks(g, items, boot); err != nil {
+func (e ovfEnvelope) addHardware(g *Guest, section ovfSection, boot []ovfBoot) (err error) {
+	items := e.defaultItems(slices.Concat(section.Items, section.Storage, section.Ethernet))
+	if err := e.addDisks(g, items, boot); err != nil {
 		return err
 	}
 	for _, item := range items {
-		if (item.Resource == resourceCPU || item.Resource == resourceMemory) && number(item.Limit)+number(item.Reservation) > 0 {
-			g.Left = append(g.Left, "a limit or reservation of CPU or memory")
+		if (item.Resource == resourceCPU || item.Resource == resourceMemory) && parseCount(item.Limit)+parseCount(item.Reservation) > 0 {
+			g.Omitted = append(g.Omitted, "a limit or reservation of CPU or memory")
 		}
 		switch item.Resource {
 		case resourceCPU:
-			g.CPUs = number(item.Quantity)
-			if sockets := number(item.Sockets); sockets > 0 {
-				g.CPUs = sockets * max(1, number(item.Cores))
+			g.CPUs = parseCount(item.Quantity)
+			if sockets := parseCount(item.Sockets); sockets > 0 {
+				g.CPUs = sockets * max(1, parseCount(item.Cores))
 			}
 		case resourceMemory:
-			if g.Memory, err = foreignBytes(item.Quantity, item.Units, 1<<20); err != nil {
+			if g.Memory, err = parseQuantity(item.Quantity, item.Units, 1<<20); err != nil {
 				return err
 			}
 		case resourceNIC:
-			card := NIC{MAC: firstOf(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt uses a number
+			nic := NIC{MAC: firstNonEmpty(item.Address, item.MAC), Model: strings.TrimLeft(item.SubType, "0123456789")} // oVirt uses a number
 			if len(item.Connection) > 0 {
-				card.Network = item.Connection[0]
+				nic.Network = item.Connection[0]
 			}
-			if g.NICs = append(g.NICs, card); strings.TrimSpace(item.Connected) == "false" && len(g.NICs) <= maxDevices {
+			if g.NICs = append(g.NICs, nic); strings.TrimSpace(item.Connected) == "false" && len(g.NICs) <= maxDevices {
 				g.Notes = append(g.Notes, fmt.Sprintf("NIC %d was not connected at power-on, and is here", len(g.NICs)))
 			}
 		default:
-			if left := item.left(); left != "" {
-				g.Left = append(g.Left, left)
+			if omitted := item.omitted(); omitted != "" {
+				g.Omitted = append(g.Omitted, omitted)
 			}
 		}
 	}
@@ -223,7 +223,7 @@ func (e envelope) hardware(g *Guest, section ovfSection, boot []ovfBoot) (err er
 
 // addDisks adds the disks to g, sorted by bus, controller and address. Without an explicit boot
 // order, the guest boots from the bus of the first disk in the OVF.
-func (e envelope) disks(g *Guest, items []ovfItem, boot []ovfBoot) error {
+func (e ovfEnvelope) addDisks(g *Guest, items []ovfItem, boot []ovfBoot) error {
 	type attached struct {
 		item                          ovfItem
 		bus                           string
@@ -242,12 +242,12 @@ func (e envelope) disks(g *Guest, items []ovfItem, boot []ovfBoot) error {
 			continue
 		}
 		if len(list) == maxDevices {
-			return errDevices
+			return errTooManyDevices
 		}
 		controller := controllers[strings.TrimSpace(item.Parent)]
 		bus := controller.bus()
 		buses[bus], parents[item.Parent] = cmp.Or(buses[bus], len(buses)+1), cmp.Or(parents[item.Parent], len(parents)+1)
-		list = append(list, attached{item, bus, buses[bus], number(controller.Address), parents[item.Parent], number(item.Place)})
+		list = append(list, attached{item, bus, buses[bus], parseCount(controller.Address), parents[item.Parent], parseCount(item.Place)})
 	}
 	slices.SortStableFunc(list, func(a, b attached) int {
 		return cmp.Or(a.busRank-b.busRank, a.address-b.address, a.first-b.first, a.unit-b.unit)
@@ -258,7 +258,7 @@ func (e envelope) disks(g *Guest, items []ovfItem, boot []ovfBoot) error {
 		if len(a.item.Host) > 0 {
 			host = a.item.Host[0]
 		}
-		d, err := e.disk(host)
+		d, err := e.resolveDisk(host)
 		if err != nil {
 			return err
 		}
@@ -269,14 +269,14 @@ func (e envelope) disks(g *Guest, items []ovfItem, boot []ovfBoot) error {
 	}
 	for _, b := range boot {
 		if i, ok := slots[b.ID]; ok && b.Type == "disk" {
-			g.Boot = i
+			g.BootDisk = i
 			break
 		}
 	}
 	return nil
 }
 
-func (i ovfItem) id() string { return firstOf(i.ID, i.OldID) }
+func (i ovfItem) id() string { return firstNonEmpty(i.ID, i.OldID) }
 
 // bus returns the bus of a disk controller, or "" for any other item.
 func (i ovfItem) bus() string {
@@ -293,25 +293,25 @@ func (i ovfItem) bus() string {
 	return "sata"
 }
 
-func (e envelope) defaultSize() (size string) {
+func (e ovfEnvelope) defaultOption() (option string) {
 	for i, s := range e.Sizes {
 		if i == 0 || s.Default == "true" || s.Default == "1" {
-			size = s.ID
+			option = s.ID
 		}
 	}
-	return size
+	return option
 }
 
 // defaultItems returns the items of the default deployment option.
-func (e envelope) chosen(items []ovfItem) []ovfItem {
-	size := e.defaultSize()
+func (e ovfEnvelope) defaultItems(items []ovfItem) []ovfItem {
+	option := e.defaultOption()
 	return slices.DeleteFunc(items, func(i ovfItem) bool {
-		return i.Bound == "min" || i.Bound == "max" || i.For != "" && !slices.Contains(strings.Fields(i.For), size)
+		return i.Bound == "min" || i.Bound == "max" || i.For != "" && !slices.Contains(strings.Fields(i.For), option)
 	})
 }
 
 // omitted describes an item that is not imported. It returns "" for an item that needs no mention.
-func (i ovfItem) left() string {
+func (i ovfItem) omitted() string {
 	switch i.Resource {
 	case resourceFloppy:
 		return "a floppy drive"
@@ -323,7 +323,7 @@ func (i ovfItem) left() string {
 		return "a parallel port"
 	case resourceUSB:
 		return "a USB controller"
-	case resAudio:
+	case resourceAudio:
 		return "a sound card"
 	case resourceOther:
 		switch kind := strings.ToLower(i.SubType); {
@@ -344,37 +344,37 @@ func (i ovfItem) left() string {
 }
 
 // resolveDisk finds the disk for a HostResource: ovf:/disk/ID, /file/ID, or oVirt's file reference.
-func (e envelope) disk(resource string) (d Disk, err error) {
-	words := strings.TrimPrefix(strings.TrimSpace(resource), "ovf:")
-	if strings.HasPrefix(words, "//") { // OVF 0.9
-		words = words[1:]
+func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
+	reference := strings.TrimPrefix(strings.TrimSpace(resource), "ovf:")
+	if strings.HasPrefix(reference, "//") { // OVF 0.9
+		reference = reference[1:]
 	}
 	file := ""
-	if id, ok := strings.CutPrefix(words, "/file/"); ok {
+	if id, ok := strings.CutPrefix(reference, "/file/"); ok {
 		file = id
 	} else {
-		id, byID := strings.CutPrefix(words, "/disk/")
+		id, byID := strings.CutPrefix(reference, "/disk/")
 		found := false
-		for _, one := range e.Disks {
-			if byID && one.ID != id || !byID && one.File != words {
+		for _, candidate := range e.Disks {
+			if byID && candidate.ID != id || !byID && candidate.File != reference {
 				continue
 			}
-			if one.Parent != "" {
-				return d, fmt.Errorf("%w: disk %.60q has only what differs from another one: remove the guest's snapshots there, and export it again", ErrBad, one.ID)
+			if candidate.Parent != "" {
+				return d, fmt.Errorf("%w: disk %.60q has only what differs from another one: remove the guest's snapshots there, and export it again", ErrBadDescription, candidate.ID)
 			}
-			if key, ok := strings.CutPrefix(one.Capacity, "${"); ok { // a property set at deployment; an image file has its own size
-				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || one.File != "" {
-					one.Capacity = value
+			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok { // a property set at deployment; an image file has its own size
+				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || candidate.File != "" {
+					candidate.Capacity = value
 				}
 			}
-			if d.Size, err = foreignBytes(one.Capacity, one.Units, 1); err != nil {
+			if d.Size, err = parseQuantity(candidate.Capacity, candidate.Units, 1); err != nil {
 				return d, err
 			}
-			file, found = one.File, true
+			file, found = candidate.File, true
 			break
 		}
 		if !found {
-			return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more", ErrBad, resource)
+			return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more", ErrBadDescription, resource)
 		}
 		if file == "" {
 			return d, nil
@@ -385,25 +385,25 @@ func (e envelope) disk(resource string) (d Disk, err error) {
 			continue
 		}
 		if n, _ := strconv.ParseInt(f.Chunk, 10, 64); n > 0 {
-			return d, fmt.Errorf("%w: disk %.60q is in several files: join them with cat, and remove chunkSize", ErrBad, f.Name)
+			return d, fmt.Errorf("%w: disk %.60q is in several files: join them with cat, and remove chunkSize", ErrBadDescription, f.Name)
 		}
 		d.File = f.Name
 		return d, nil
 	}
-	return d, fmt.Errorf("%w: it does not say which file %.60q is", ErrBad, file)
+	return d, fmt.Errorf("%w: it does not say which file %.60q is", ErrBadDescription, file)
 }
 
-func firstOf(list ...string) string {
-	for _, one := range list {
-		if one = strings.TrimSpace(one); one != "" {
-			return one
+func firstNonEmpty(list ...string) string {
+	for _, value := range list {
+		if value = strings.TrimSpace(value); value != "" {
+			return value
 		}
 	}
 	return ""
 }
 
 // parseCount parses a non-negative integer. It returns 0 if text is empty or invalid.
-func number(text string) int {
+func parseCount(text string) int {
 	n, err := strconv.Atoi(strings.TrimSpace(text))
 	if err != nil || n < 0 {
 		return 0
@@ -413,7 +413,7 @@ func number(text string) int {
 
 // parseFirmware maps the firmware names of all formats (efi, uefi, EFI64, ovmf, bios, seabios) to
 // UEFI or BIOS. It returns "" for empty text.
-func firmware(text string) string {
+func parseFirmware(text string) string {
 	text = strings.ToLower(strings.TrimSpace(text))
 	switch {
 	case text == "":

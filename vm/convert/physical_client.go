@@ -11,18 +11,18 @@ import (
 )
 
 // P2VClient copies the disks of a running machine by sending requests to its P2VServer.
-type Client struct {
+type P2VClient struct {
 	in  *bufio.Reader
 	out *bufio.Writer
 }
 
 // NewP2VClient returns a client that reads a P2VServer's responses from in and writes requests to
 // out.
-func NewClient(in io.Reader, out io.Writer) *Client {
-	return &Client{bufio.NewReaderSize(in, 1<<20), bufio.NewWriterSize(out, 1<<20)}
+func NewP2VClient(in io.Reader, out io.Writer) *P2VClient {
+	return &P2VClient{bufio.NewReaderSize(in, 1<<20), bufio.NewWriterSize(out, 1<<20)}
 }
 
-func (c *Client) ask(q request, sums []physicalSum) error {
+func (c *P2VClient) sendRequest(q p2vRequest, sums []blockSum) error {
 	if err := writeJSON(c.out, q); err != nil {
 		return err
 	}
@@ -34,7 +34,7 @@ func (c *Client) ask(q request, sums []physicalSum) error {
 	return c.out.Flush()
 }
 
-func (c *Client) answer() (a answer, err error) {
+func (c *P2VClient) readResponse() (a p2vResponse, err error) {
 	if err := readJSON(c.in, &a); err != nil {
 		return a, fmt.Errorf("the connection to the machine has ended: %w", err)
 	}
@@ -42,93 +42,93 @@ func (c *Client) answer() (a answer, err error) {
 }
 
 // Describe returns the hardware and operating system of the remote machine.
-func (c *Client) Describe() (Machine, error) {
-	if err := c.ask(request{Do: doDescribe}, nil); err != nil {
-		return Machine{}, err
+func (c *P2VClient) Describe() (PhysicalMachine, error) {
+	if err := c.sendRequest(p2vRequest{Do: opDescribe}, nil); err != nil {
+		return PhysicalMachine{}, err
 	}
-	a, err := c.answer()
+	a, err := c.readResponse()
 	if err == nil && a.Machine == nil {
 		err = errors.New("the machine says nothing of itself")
 	}
 	if err != nil {
-		return Machine{}, err
+		return PhysicalMachine{}, err
 	}
 	return *a.Machine, nil
 }
 
 // Freeze freezes the file systems on a disk until Thaw is called.
-func (c *Client) Freeze(disk string) error { return c.do(request{Do: doFreeze, Disk: disk}) }
+func (c *P2VClient) Freeze(disk string) error { return c.call(p2vRequest{Do: opFreeze, Disk: disk}) }
 
 // Thaw thaws all frozen file systems.
-func (c *Client) Thaw() error { return c.do(request{Do: doThaw}) }
+func (c *P2VClient) Thaw() error { return c.call(p2vRequest{Do: opThaw}) }
 
-func (c *Client) do(q request) error {
-	if err := c.ask(q, nil); err != nil {
+func (c *P2VClient) call(q p2vRequest) error {
+	if err := c.sendRequest(q, nil); err != nil {
 		return err
 	}
-	_, err := c.answer()
+	_, err := c.readResponse()
 	return err
 }
 
 // DiskCopy tracks the incremental copy of one physical disk.
-type Copy struct {
+type DiskCopy struct {
 	disk PhysicalDisk
 	to   io.WriterAt
-	sums []physicalSum // of the blocks copied so far; nil before the first pass
+	sums []blockSum // of the blocks copied so far; nil before the first pass
 }
 
 // NewDiskCopy returns a copy of disk into to, which must be of the same size and zeroed.
-func NewCopy(disk PhysicalDisk, to io.WriterAt) *Copy { return &Copy{disk: disk, to: to} }
+func NewDiskCopy(disk PhysicalDisk, to io.WriterAt) *DiskCopy { return &DiskCopy{disk: disk, to: to} }
 
 // CopyPass copies the blocks that differ from the local copy, and returns the number of bytes
 // copied. onProgress receives the approximate offset reached and the bytes copied so far.
-func (c *Client) Pass(p *Copy, tell func(at, bytes int64)) (bytes int64, err error) {
-	if err := c.ask(request{Do: doSend, Disk: p.disk.Path, Sums: len(p.sums)}, p.sums); err != nil {
+func (c *P2VClient) CopyPass(p *DiskCopy, onProgress func(at, bytes int64)) (bytes int64, err error) {
+	if err := c.sendRequest(p2vRequest{Do: opSend, Disk: p.disk.Path, Sums: len(p.sums)}, p.sums); err != nil {
 		return 0, err
 	}
 	if p.sums == nil {
-		p.sums = make([]physicalSum, (p.disk.Size+physicalBlock-1)/physicalBlock)
+		p.sums = make([]blockSum, (p.disk.Size+p2vBlockSize-1)/p2vBlockSize)
 		for i := range p.sums {
-			p.sums[i] = blake3.Sum256(empty[:min(physicalBlock, p.disk.Size-int64(i)*physicalBlock)])
+			p.sums[i] = blake3.Sum256(zeroBlock[:min(p2vBlockSize, p.disk.Size-int64(i)*p2vBlockSize)])
 		}
 	}
-	unpack, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(4*physicalBlock), zstd.WithDecoderConcurrency(1))
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderMaxMemory(4*p2vBlockSize), zstd.WithDecoderConcurrency(1))
 	if err != nil {
 		return 0, err
 	}
-	defer unpack.Close()
-	packed, plain := make([]byte, physicalBlock), make([]byte, 0, physicalBlock)
+	defer decoder.Close()
+	compressed, decoded := make([]byte, p2vBlockSize), make([]byte, 0, p2vBlockSize)
 	for {
-		head, err := readPiece(c.in)
+		head, err := readBlockHeader(c.in)
 		if err != nil {
 			return bytes, fmt.Errorf("the connection to the machine has ended: %w", err)
 		}
 		if head.Offset < 0 {
 			break
 		}
-		if head.Offset%physicalBlock != 0 || head.Offset >= p.disk.Size || int64(head.Length) != min(physicalBlock, p.disk.Size-head.Offset) || head.Packed > head.Length {
+		if head.Offset%p2vBlockSize != 0 || head.Offset >= p.disk.Size || int64(head.Length) != min(p2vBlockSize, p.disk.Size-head.Offset) || head.EncodedLength > head.Length {
 			return bytes, errors.New("the machine sends something that is not on its disk")
 		}
-		if _, err := io.ReadFull(c.in, packed[:head.Packed]); err != nil {
+		if _, err := io.ReadFull(c.in, compressed[:head.EncodedLength]); err != nil {
 			return bytes, fmt.Errorf("the connection to the machine has ended: %w", err)
 		}
-		content := packed[:head.Packed]
-		switch head.Packed {
+		content := compressed[:head.EncodedLength]
+		switch head.EncodedLength {
 		case head.Length:
 		case 0:
-			content = empty[:head.Length]
+			content = zeroBlock[:head.Length]
 		default:
-			if content, err = unpack.DecodeAll(content, plain[:0]); err != nil || len(content) != int(head.Length) {
+			if content, err = decoder.DecodeAll(content, decoded[:0]); err != nil || len(content) != int(head.Length) {
 				return bytes, errors.Join(errors.New("what the machine sends is damaged"), err)
 			}
 		}
 		if _, err := p.to.WriteAt(content, head.Offset); err != nil {
 			return bytes, err
 		}
-		p.sums[head.Offset/physicalBlock] = blake3.Sum256(content)
+		p.sums[head.Offset/p2vBlockSize] = blake3.Sum256(content)
 		bytes += int64(head.Length)
-		tell(head.Offset, bytes)
+		onProgress(head.Offset, bytes)
 	}
-	_, err = c.answer()
+	_, err = c.readResponse()
 	return bytes, err
 }

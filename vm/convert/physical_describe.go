@@ -12,21 +12,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func word(path ...string) string {
+func readTrimmed(path ...string) string {
 	text, _ := os.ReadFile(filepath.Join(path...))
 	return strings.TrimSpace(string(text))
 }
 
 // describeMachine returns the hardware and operating system of the local machine.
-func describe() *Machine {
+func describeMachine() *PhysicalMachine {
 	name, _ := os.Hostname()
-	m := &Machine{Name: name, CPUs: runtime.NumCPU(), Disks: []PhysicalDisk{}, NICs: []PhysicalNIC{}, ByPath: []string{}}
-	for line := range strings.Lines(word("/etc/os-release")) {
+	m := &PhysicalMachine{Name: name, CPUs: runtime.NumCPU(), Disks: []PhysicalDisk{}, NICs: []PhysicalNIC{}, ByPath: []string{}}
+	for line := range strings.Lines(readTrimmed("/etc/os-release")) {
 		if text, ok := strings.CutPrefix(line, "PRETTY_NAME="); ok {
 			m.System = strings.Trim(strings.TrimSpace(text), `"'`)
 		}
 	}
-	if fields := strings.Fields(word("/proc/meminfo")); len(fields) > 1 {
+	if fields := strings.Fields(readTrimmed("/proc/meminfo")); len(fields) > 1 {
 		kib, _ := strconv.ParseInt(fields[1], 10, 64)
 		m.Memory = kib << 10
 	}
@@ -35,26 +35,26 @@ func describe() *Machine {
 	disks, _ := os.ReadDir("/sys/class/block")
 	for _, entry := range disks {
 		dir := filepath.Join("/sys/class/block", entry.Name())
-		sectors, _ := strconv.ParseInt(word(dir, "size"), 10, 64)
-		if sectors == 0 || word(dir, "partition") != "" {
+		sectors, _ := strconv.ParseInt(readTrimmed(dir, "size"), 10, 64)
+		if sectors == 0 || readTrimmed(dir, "partition") != "" {
 			continue
 		}
-		_, device := os.Stat(filepath.Join(dir, "device"))
-		sector, _ := strconv.Atoi(word(dir, "queue", "logical_block_size"))
+		_, deviceErr := os.Stat(filepath.Join(dir, "device"))
+		sector, _ := strconv.Atoi(readTrimmed(dir, "queue", "logical_block_size"))
 		m.Disks = append(m.Disks, PhysicalDisk{
 			Sector: sector,
-			Path:   "/dev/" + strings.ReplaceAll(entry.Name(), "!", "/"), Size: sectors * 512, Name: word(dir, "device", "model"),
-			Main: device == nil && word(dir, "ro") != "1" && word(dir, "removable") != "1",
+			Path:   "/dev/" + strings.ReplaceAll(entry.Name(), "!", "/"), Size: sectors * 512, Name: readTrimmed(dir, "device", "model"),
+			Main: deviceErr == nil && readTrimmed(dir, "ro") != "1" && readTrimmed(dir, "removable") != "1",
 		})
 	}
-	cards, _ := os.ReadDir("/sys/class/net")
-	for _, entry := range cards {
+	interfaces, _ := os.ReadDir("/sys/class/net")
+	for _, entry := range interfaces {
 		dir := filepath.Join("/sys/class/net", entry.Name())
 		if _, err := os.Stat(filepath.Join(dir, "device")); err == nil {
-			m.NICs = append(m.NICs, PhysicalNIC{entry.Name(), word(dir, "address")})
+			m.NICs = append(m.NICs, PhysicalNIC{entry.Name(), readTrimmed(dir, "address")})
 		}
 	}
-	for line := range strings.Lines(word("/etc/fstab")) {
+	for line := range strings.Lines(readTrimmed("/etc/fstab")) {
 		if line = strings.TrimSpace(line); strings.HasPrefix(line, "/dev/") && !strings.HasPrefix(line, "/dev/mapper/") && !strings.HasPrefix(line, "/dev/disk/by-uuid/") {
 			m.ByPath = append(m.ByPath, line)
 		}
@@ -64,11 +64,11 @@ func describe() *Machine {
 
 // mountPoints returns one mount point for each file system on a disk, its partitions, or devices
 // stacked on them.
-func mountedOf(disk string) (places []string) {
+func mountPoints(disk string) (points []string) {
 	numbers := map[string]bool{}
 	var add func(dir string)
 	add = func(dir string) {
-		number := word(dir, "dev")
+		number := readTrimmed(dir, "dev")
 		if number == "" || numbers[number] {
 			return
 		}
@@ -77,9 +77,9 @@ func mountedOf(disk string) (places []string) {
 		for _, part := range parts {
 			add(filepath.Dir(part))
 		}
-		above, _ := os.ReadDir(filepath.Join(dir, "holders"))
-		for _, one := range above {
-			add(filepath.Join("/sys/class/block", one.Name()))
+		holders, _ := os.ReadDir(filepath.Join(dir, "holders"))
+		for _, holder := range holders {
+			add(filepath.Join("/sys/class/block", holder.Name()))
 		}
 	}
 	real, err := filepath.EvalSymlinks(disk)
@@ -88,7 +88,7 @@ func mountedOf(disk string) (places []string) {
 	}
 	add(filepath.Join("/sys/class/block", filepath.Base(real)))
 	seen := map[string]bool{}
-	for line := range strings.Lines(word("/proc/self/mountinfo")) {
+	for line := range strings.Lines(readTrimmed("/proc/self/mountinfo")) {
 		fields := strings.Fields(line)
 		if len(fields) < 5 {
 			continue
@@ -102,9 +102,9 @@ func mountedOf(disk string) (places []string) {
 		}
 		if numbers[number] && !seen[number] {
 			seen[number] = true
-			places = append(places, strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]))
+			points = append(points, strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`).Replace(fields[4]))
 		}
 	}
-	slices.Reverse(places) // nested mounts first
-	return places
+	slices.Reverse(points) // nested mounts first
+	return points
 }

@@ -17,37 +17,37 @@ import (
 )
 
 // P2VServer runs on the machine being copied and serves the requests of a P2VClient.
-type Sender struct {
-	frozen []*os.File
-	thaw   *time.Timer
-	mu     sync.Mutex
+type P2VServer struct {
+	frozen    []*os.File
+	thawTimer *time.Timer
+	mu        sync.Mutex
 }
 
 // freezeTimeout is the longest time that file systems stay frozen, whatever happens to the client.
-const frozenBound = 30 * time.Minute
+const freezeTimeout = 30 * time.Minute
 
 // Serve handles requests until the connection closes, and then thaws any frozen file systems.
-func (s *Sender) Serve(in io.Reader, out io.Writer) error {
-	defer s.release()
+func (s *P2VServer) Serve(in io.Reader, out io.Writer) error {
+	defer s.thawAll()
 	r, w := bufio.NewReaderSize(in, 1<<20), bufio.NewWriterSize(out, 1<<20)
 	for {
-		var q request
+		var q p2vRequest
 		if err := readJSON(r, &q); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
-		var a answer
+		var a p2vResponse
 		var err error
 		switch q.Do {
-		case doDescribe:
-			a.Machine = describe()
-		case doSend:
-			err = send(r, w, q)
-		case doFreeze:
+		case opDescribe:
+			a.Machine = describeMachine()
+		case opSend:
+			err = sendChangedBlocks(r, w, q)
+		case opFreeze:
 			err = s.freeze(q.Disk)
-		case doThaw:
-			s.release()
+		case opThaw:
+			s.thawAll()
 		default:
 			err = fmt.Errorf("it is not known what %q is", q.Do)
 		}
@@ -61,15 +61,15 @@ func (s *Sender) Serve(in io.Reader, out io.Writer) error {
 }
 
 // freeze flushes the file systems on a disk and blocks further writes to them.
-func (s *Sender) freeze(disk string) error {
+func (s *P2VServer) freeze(disk string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.thaw != nil {
-		s.thaw.Stop()
+	if s.thawTimer != nil {
+		s.thawTimer.Stop()
 	}
-	s.thaw = time.AfterFunc(frozenBound, s.release)
-	for _, place := range mountedOf(disk) {
-		dir, err := os.Open(place)
+	s.thawTimer = time.AfterFunc(freezeTimeout, s.thawAll)
+	for _, mountPoint := range mountPoints(disk) {
+		dir, err := os.Open(mountPoint)
 		if err != nil {
 			return err
 		}
@@ -79,7 +79,7 @@ func (s *Sender) freeze(disk string) error {
 			if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EBUSY) { // unsupported, or already frozen
 				continue
 			}
-			return fmt.Errorf("have %s stand still: %w", place, err)
+			return fmt.Errorf("have %s stand still: %w", mountPoint, err)
 		}
 		s.frozen = append(s.frozen, dir)
 	}
@@ -93,11 +93,11 @@ const (
 )
 
 // thawAll thaws the frozen file systems.
-func (s *Sender) release() {
+func (s *P2VServer) thawAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.thaw != nil {
-		s.thaw.Stop()
+	if s.thawTimer != nil {
+		s.thawTimer.Stop()
 	}
 	for _, dir := range s.frozen {
 		_ = unix.IoctlSetInt(int(dir.Fd()), fithaw, 0) // harmless if already thawed
@@ -108,12 +108,12 @@ func (s *Sender) release() {
 
 // directDisk is a disk opened with O_DIRECT, because the block device's page cache may be older
 // than what a mounted file system has written.
-type source struct {
+type directDisk struct {
 	file *os.File
 	size int64
 }
 
-func openSource(path string) (s source, err error) {
+func openDirectDisk(path string) (s directDisk, err error) {
 	s.file, err = os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
 		return s, fmt.Errorf("read %s past the kernel's cache: %w", path, err)
@@ -123,41 +123,41 @@ func openSource(path string) (s source, err error) {
 }
 
 // sendChangedBlocks sends the blocks of a disk that differ from the client's checksums.
-func send(r io.Reader, w io.Writer, q request) error {
-	known := make([]physicalSum, q.Sums)
-	for i := range known {
-		if _, err := io.ReadFull(r, known[i][:]); err != nil {
+func sendChangedBlocks(r io.Reader, w io.Writer, q p2vRequest) error {
+	clientSums := make([]blockSum, q.Sums)
+	for i := range clientSums {
+		if _, err := io.ReadFull(r, clientSums[i][:]); err != nil {
 			return err
 		}
 	}
-	defer func() { _, _ = w.Write(piece{Offset: -1}.append(nil)) }()
-	disk, err := openSource(q.Disk)
+	defer func() { _, _ = w.Write(blockHeader{Offset: -1}.append(nil)) }()
+	disk, err := openDirectDisk(q.Disk)
 	if err != nil {
 		return err
 	}
 	defer disk.file.Close()
-	blocks := int((disk.size + physicalBlock - 1) / physicalBlock)
+	blocks := int((disk.size + p2vBlockSize - 1) / p2vBlockSize)
 	if q.Sums != 0 && q.Sums != blocks {
 		return fmt.Errorf("%s has another size than before", q.Disk)
 	}
-	var writing sync.Mutex
+	var writeMu sync.Mutex
 	next, failed := make(chan int), make(chan error, runtime.GOMAXPROCS(0))
 	var workers sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		workers.Go(func() {
 			var err error
-			worker, bad := newWorker(disk)
+			worker, setupErr := newBlockSender(disk)
 			for i := range next {
-				if bad == nil && err == nil {
-					var was *physicalSum
+				if setupErr == nil && err == nil {
+					var previous *blockSum
 					if q.Sums != 0 {
-						was = &known[i]
+						previous = &clientSums[i]
 					}
-					err = worker.send(w, &writing, int64(i)*physicalBlock, was)
+					err = worker.send(w, &writeMu, int64(i)*p2vBlockSize, previous)
 				}
 			}
 			worker.close()
-			failed <- errors.Join(bad, err)
+			failed <- errors.Join(setupErr, err)
 		})
 	}
 	for i := range blocks {
@@ -166,53 +166,53 @@ func send(r io.Reader, w io.Writer, q request) error {
 	close(next)
 	workers.Wait()
 	close(failed)
-	for one := range failed {
-		err = errors.Join(err, one)
+	for workerErr := range failed {
+		err = errors.Join(err, workerErr)
 	}
 	return err
 }
 
-type worker struct {
-	disk   source
-	memory []byte // page-aligned for O_DIRECT
-	packer *zstd.Encoder
+type blockSender struct {
+	disk    directDisk
+	buffer  []byte // page-aligned for O_DIRECT
+	encoder *zstd.Encoder
 }
 
-func newWorker(disk source) (w *worker, err error) {
-	w = &worker{disk: disk}
-	if w.memory, err = unix.Mmap(-1, 0, physicalBlock, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
+func newBlockSender(disk directDisk) (w *blockSender, err error) {
+	w = &blockSender{disk: disk}
+	if w.buffer, err = unix.Mmap(-1, 0, p2vBlockSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
 		return w, err
 	}
-	w.packer, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
+	w.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
 	return w, err
 }
 
-func (w *worker) close() {
-	if w.memory != nil {
-		_ = unix.Munmap(w.memory)
+func (w *blockSender) close() {
+	if w.buffer != nil {
+		_ = unix.Munmap(w.buffer)
 	}
 }
 
-var empty [physicalBlock]byte
+var zeroBlock [p2vBlockSize]byte
 
-func (w *worker) send(to io.Writer, writing *sync.Mutex, at int64, was *physicalSum) error {
-	plain := w.memory[:min(physicalBlock, w.disk.size-at)]
-	if n, err := w.disk.file.ReadAt(plain, at); n < len(plain) {
+func (w *blockSender) send(to io.Writer, writeMu *sync.Mutex, at int64, previous *blockSum) error {
+	data := w.buffer[:min(p2vBlockSize, w.disk.size-at)]
+	if n, err := w.disk.file.ReadAt(data, at); n < len(data) {
 		return fmt.Errorf("read %s at %d: %w", w.disk.file.Name(), at, err)
 	}
-	zero := bytes.Equal(plain, empty[:len(plain)])
-	if was == nil && zero || was != nil && *was == blake3.Sum256(plain) {
+	zero := bytes.Equal(data, zeroBlock[:len(data)])
+	if previous == nil && zero || previous != nil && *previous == blake3.Sum256(data) {
 		return nil
 	}
-	head, content := piece{Offset: at, Length: uint32(len(plain))}, []byte(nil)
+	head, content := blockHeader{Offset: at, Length: uint32(len(data))}, []byte(nil)
 	if !zero {
-		if content = w.packer.EncodeAll(plain, nil); len(content) >= len(plain) {
-			content = plain
+		if content = w.encoder.EncodeAll(data, nil); len(content) >= len(data) {
+			content = data
 		}
-		head.Packed = uint32(len(content))
+		head.EncodedLength = uint32(len(content))
 	}
-	writing.Lock()
-	defer writing.Unlock()
+	writeMu.Lock()
+	defer writeMu.Unlock()
 	_, err := to.Write(append(head.append(nil), content...))
 	return err
 }

@@ -13,28 +13,28 @@ import (
 )
 
 // startP2VServer returns a client that is connected to a new server by pipes.
-func serve(t *testing.T) *Client {
+func startP2VServer(t *testing.T) *P2VClient {
 	t.Helper()
 	toSender, fromClient := io.Pipe()
 	toClient, fromSender := io.Pipe()
-	ended := make(chan error, 1)
-	go func() { ended <- new(Sender).Serve(toSender, fromSender) }()
+	served := make(chan error, 1)
+	go func() { served <- new(P2VServer).Serve(toSender, fromSender) }()
 	t.Cleanup(func() {
-		if err := errors.Join(fromClient.Close(), <-ended); err != nil {
+		if err := errors.Join(fromClient.Close(), <-served); err != nil {
 			t.Error(err)
 		}
 	})
-	return NewClient(toClient, fromClient)
+	return NewP2VClient(toClient, fromClient)
 }
 
 // TestCopyPassIsIncremental checks that later passes copy only the blocks that have changed.
-func TestPasses(t *testing.T) {
-	client := serve(t)
+func TestCopyPassIsIncremental(t *testing.T) {
+	client := startP2VServer(t)
 	path := filepath.Join(t.TempDir(), "disk")
-	const size = 9*physicalBlock + 4096
+	const size = 9*p2vBlockSize + 4096
 	data := make([]byte, size)
-	_, _ = rand.NewChaCha8([32]byte{1}).Read(data[physicalBlock : 2*physicalBlock])
-	copy(data[5*physicalBlock:], strings.Repeat("packs well ", 10000))
+	_, _ = rand.NewChaCha8([32]byte{1}).Read(data[p2vBlockSize : 2*p2vBlockSize])
+	copy(data[5*p2vBlockSize:], strings.Repeat("packs well ", 10000))
 	copy(data[size-5:], "ended")
 	write := func() {
 		t.Helper()
@@ -48,22 +48,22 @@ func TestPasses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer to.Close()
-	pass := NewCopy(PhysicalDisk{Path: path, Size: size}, to)
-	for i, want := range []int64{2*physicalBlock + 4096, 0, 2 * physicalBlock} {
+	pass := NewDiskCopy(PhysicalDisk{Path: path, Size: size}, to)
+	for i, want := range []int64{2*p2vBlockSize + 4096, 0, 2 * p2vBlockSize} {
 		if i == 2 {
-			clear(data[physicalBlock : 2*physicalBlock])
-			copy(data[3*physicalBlock:], "new")
+			clear(data[p2vBlockSize : 2*p2vBlockSize])
+			copy(data[3*p2vBlockSize:], "new")
 			write()
 		}
-		moved, err := client.Pass(pass, func(int64, int64) {})
-		if err != nil || moved != want {
-			t.Fatalf("pass %d: %d bytes, want %d: %v", i, moved, want, err)
+		copied, err := client.CopyPass(pass, func(int64, int64) {})
+		if err != nil || copied != want {
+			t.Fatalf("pass %d: %d bytes, want %d: %v", i, copied, want, err)
 		}
 		if got, err := os.ReadFile(to.Name()); err != nil || !bytes.Equal(got, data) {
 			t.Errorf("pass %d: the copy is another one: %v", i, err)
 		}
 	}
-	if _, err := client.Pass(NewCopy(PhysicalDisk{Path: path + "x", Size: size}, to), func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
+	if _, err := client.CopyPass(NewDiskCopy(PhysicalDisk{Path: path + "x", Size: size}, to), func(int64, int64) {}); err == nil || !strings.Contains(err.Error(), "no such file") {
 		t.Errorf("a disk that is not there: %v", err)
 	}
 	if m, err := client.Describe(); err != nil || m.CPUs < 1 || m.Memory < 1<<20 || m.Name == "" {
@@ -89,12 +89,12 @@ func TestFreeze(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	if got := mountedOf(loop); len(got) != 1 || got[0] != at {
+	if got := mountPoints(loop); len(got) != 1 || got[0] != at {
 		t.Errorf("mounted are %q", got)
 	}
 	written := make(chan error, 1)
 	t.Run("frozen", func(t *testing.T) {
-		client := serve(t)
+		client := startP2VServer(t)
 		if err := client.Freeze(loop); err != nil {
 			t.Fatal(err)
 		}

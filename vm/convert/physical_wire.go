@@ -9,28 +9,28 @@ import (
 )
 
 // p2vBlockSize is the unit in which disks are compared and sent.
-const physicalBlock = 1 << 20
+const p2vBlockSize = 1 << 20
 
 // blockSum is the BLAKE3 checksum of a block.
-type physicalSum [32]byte
+type blockSum [32]byte
 
 // p2vRequest is a request from the client. Do is the operation, and Sums is the number of block
 // checksums that follow the request.
-type request struct {
+type p2vRequest struct {
 	Do   string `json:"do"`
 	Disk string `json:"disk,omitempty"`
 	Sums int    `json:"sums,omitempty"`
 }
 
 const (
-	doDescribe = "describe"
-	doSend     = "send"   // blocks that differ from the checksums; without checksums, nonzero blocks
-	doFreeze   = "freeze" // the file systems on a disk
-	doThaw     = "thaw"
+	opDescribe = "describe"
+	opSend     = "send"   // blocks that differ from the checksums; without checksums, nonzero blocks
+	opFreeze   = "freeze" // the file systems on a disk
+	opThaw     = "thaw"
 )
 
 // PhysicalMachine describes the source machine of a P2V import.
-type Machine struct {
+type PhysicalMachine struct {
 	Name   string         `json:"name"`
 	System string         `json:"system"` // PRETTY_NAME from os-release
 	CPUs   int            `json:"cpus"`
@@ -58,7 +58,7 @@ type PhysicalNIC struct {
 }
 
 // maxMessageSize limits the size of a JSON message.
-const mostLine = 1 << 20
+const maxMessageSize = 1 << 20
 
 func writeJSON(w io.Writer, value any) error {
 	text, err := json.Marshal(value)
@@ -75,7 +75,7 @@ func readJSON(r io.Reader, value any) error {
 		return err
 	}
 	n := binary.BigEndian.Uint32(length)
-	if n > mostLine {
+	if n > maxMessageSize {
 		return fmt.Errorf("the other side says something of %d bytes, which is no vmctl's", n)
 	}
 	text := make([]byte, n)
@@ -86,12 +86,12 @@ func readJSON(r io.Reader, value any) error {
 }
 
 // p2vResponse is the final message of every request.
-type answer struct {
-	Error   string   `json:"error,omitempty"`
-	Machine *Machine `json:"machine,omitempty"`
+type p2vResponse struct {
+	Error   string           `json:"error,omitempty"`
+	Machine *PhysicalMachine `json:"machine,omitempty"`
 }
 
-func (a answer) err() error {
+func (a p2vResponse) err() error {
 	if a.Error == "" {
 		return nil
 	}
@@ -100,20 +100,20 @@ func (a answer) err() error {
 
 // blockHeader precedes the data of a block. An EncodedLength of 0 means that the block is all
 // zeros, and one equal to Length that it is uncompressed. An Offset of -1 ends the sequence.
-type piece struct {
-	Offset         int64
-	Length, Packed uint32
+type blockHeader struct {
+	Offset                int64
+	Length, EncodedLength uint32
 }
 
-const pieceSize = 16
+const blockHeaderSize = 16
 
-func (p piece) append(to []byte) []byte {
+func (p blockHeader) append(to []byte) []byte {
 	to = binary.BigEndian.AppendUint64(to, uint64(p.Offset))
-	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(to, p.Length), p.Packed)
+	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(to, p.Length), p.EncodedLength)
 }
 
-func readPiece(r io.Reader) (p piece, err error) {
-	head := make([]byte, pieceSize)
+func readBlockHeader(r io.Reader) (p blockHeader, err error) {
+	head := make([]byte, blockHeaderSize)
 	_, err = io.ReadFull(r, head)
-	return piece{int64(binary.BigEndian.Uint64(head)), binary.BigEndian.Uint32(head[8:]), binary.BigEndian.Uint32(head[12:])}, err
+	return blockHeader{int64(binary.BigEndian.Uint64(head)), binary.BigEndian.Uint32(head[8:]), binary.BigEndian.Uint32(head[12:])}, err
 }

@@ -7,18 +7,18 @@ import (
 )
 
 //go:embed tune.sh
-var script string
+var tuneScript string
 
 // TuneScript returns the shell script that adapts an imported Linux guest. It must run as root in
 // the guest. With dryRun it changes nothing.
-func Script(dry bool) string {
-	if dry {
-		return "dry=1\n" + script
+func TuneScript(dryRun bool) string {
+	if dryRun {
+		return "dry=1\n" + tuneScript
 	}
-	return "dry=\n" + script
+	return "dry=\n" + tuneScript
 }
 
-// TuneStep is the result of one step of the tune script.
+// Step is the result of one step of the tune script.
 type Step struct {
 	Name  string `json:"name"`
 	State string `json:"state"` // fine, changed, wanted (in a dry run) or failed
@@ -26,12 +26,12 @@ type Step struct {
 }
 
 // ParseTuneOutput extracts the steps from the output of the tune script.
-func Read(said string) []Step {
+func ParseTuneOutput(output string) []Step {
 	steps := []Step{}
-	for line := range strings.Lines(said) {
+	for line := range strings.Lines(output) {
 		line = strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), "")
-		if words := strings.SplitN(line, " ", 4); len(words) == 4 && words[0] == "tune:" {
-			steps = append(steps, Step{words[1], words[2], words[3]})
+		if fields := strings.SplitN(line, " ", 4); len(fields) == 4 && fields[0] == "tune:" {
+			steps = append(steps, Step{fields[1], fields[2], fields[3]})
 		}
 	}
 	return steps
@@ -39,7 +39,7 @@ func Read(said string) []Step {
 
 // IsVirtioReady reports whether, after these steps, the guest can boot from virtio disks and find
 // its NICs.
-func Ready(steps []Step) bool {
+func IsVirtioReady(steps []Step) bool {
 	good := map[string]bool{}
 	for _, s := range steps {
 		good[s.Name] = s.State == "fine" || s.State == "changed"

@@ -9,7 +9,7 @@ import (
 
 // ErrSelectGuest means that the caller must select one of the guests in a description, or has
 // selected one that does not exist.
-var ErrWhich = errors.New("pick one guest")
+var ErrSelectGuest = errors.New("pick one guest")
 
 // ovfContent holds the guests and vApps inside an OVF or a vApp. OVF 0.9 and oVirt call both
 // Content.
@@ -20,13 +20,13 @@ type ovfContent struct {
 }
 
 // vAppMembers collects the guests of an OVF from vApps nested to any depth.
-type members struct {
+type vAppMembers struct {
 	guests   []*ovfSystem
 	settings []ovfProperty // properties of the vApps
 	startup  bool          // a vApp has a start order
 }
 
-func (m *members) collect(c ovfContent) {
+func (m *vAppMembers) collect(c ovfContent) {
 	for kind, list := range [][]ovfSystem{c.Systems, c.Contents, c.Collections} {
 		for i := range list {
 			s := &list[i]
@@ -45,9 +45,9 @@ const maxListed = 50
 
 // pick returns the guest whose name or ID is selector, or the only guest if selector is empty.
 // omitted lists the parts of the vApps that are not imported.
-func (m members) pick(which string) (picked *ovfSystem, left []string, err error) {
+func (m vAppMembers) pick(selector string) (picked *ovfSystem, omitted []string, err error) {
 	if len(m.guests) == 0 {
-		return nil, nil, fmt.Errorf("%w: it has 0 guests", ErrBad)
+		return nil, nil, fmt.Errorf("%w: it has 0 guests", ErrBadDescription)
 	}
 	// A guest is identified by its name, by its ID if the name is not unique, or else by its
 	// position.
@@ -65,7 +65,7 @@ func (m members) pick(which string) (picked *ovfSystem, left []string, err error
 		} else if count[s.ID] == 1 && s.ID != "" {
 			name = s.ID
 		}
-		if which == "" && len(m.guests) == 1 || which == name || which != "" && which == s.ID && count[s.ID] == 1 {
+		if selector == "" && len(m.guests) == 1 || selector == name || selector != "" && selector == s.ID && count[s.ID] == 1 {
 			picked = s
 		} else {
 			names = append(names, fmt.Sprintf("%.80q", name))
@@ -75,18 +75,18 @@ func (m members) pick(which string) (picked *ovfSystem, left []string, err error
 		names = append(slices.Clip(names[:maxListed]), fmt.Sprintf("%d more", len(names)-maxListed))
 	}
 	switch {
-	case picked == nil && which == "":
-		return nil, nil, fmt.Errorf("%w: it has %d guests, %s: %w", ErrBad, len(m.guests), strings.Join(names, ", "), ErrWhich)
+	case picked == nil && selector == "":
+		return nil, nil, fmt.Errorf("%w: it has %d guests, %s: %w", ErrBadDescription, len(m.guests), strings.Join(names, ", "), ErrSelectGuest)
 	case picked == nil:
-		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, but %s: %w", ErrBad, which, strings.Join(names, ", "), ErrWhich)
+		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, but %s: %w", ErrBadDescription, selector, strings.Join(names, ", "), ErrSelectGuest)
 	case len(names) > 0:
-		left = append(left, "the other guests of the vApp ("+strings.Join(names, ", ")+")")
+		omitted = append(omitted, "the other guests of the vApp ("+strings.Join(names, ", ")+")")
 	}
 	if len(m.settings) > 0 {
-		left = append(left, "the properties of the vApp")
+		omitted = append(omitted, "the properties of the vApp")
 	}
 	if m.startup && len(names) > 0 {
-		left = append(left, "the start order of the vApp")
+		omitted = append(omitted, "the start order of the vApp")
 	}
-	return picked, left, nil
+	return picked, omitted, nil
 }

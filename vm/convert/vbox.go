@@ -91,27 +91,27 @@ type vboxAdapter struct {
 	Forwards []struct{} `xml:"NAT>Forwarding"`
 }
 
-func (m vboxMachine) cards() (cards []NIC) {
+func (m vboxMachine) nics() (result []NIC) {
 	for _, a := range m.Hardware.Adapters {
 		if !strings.EqualFold(a.Enabled, "true") {
 			continue
 		}
-		card := NIC{MAC: a.MAC, Network: "NAT", Model: a.Type}
+		nic := NIC{MAC: a.MAC, Network: "NAT", Model: a.Type}
 		switch {
 		case a.Cable == "false":
-			card = card.unplugged()
+			nic = nic.unplugged()
 		case a.HostNetwork != nil:
-			card.Network, card.Apart = a.HostNetwork.Name, true
+			nic.Network, nic.Isolated = a.HostNetwork.Name, true
 		case a.Bridged != nil:
-			card.Network = a.Bridged.Name
+			nic.Network = a.Bridged.Name
 		case a.Internal != nil:
-			card.Network, card.Apart = a.Internal.Name, true
+			nic.Network, nic.Isolated = a.Internal.Name, true
 		case a.HostOnly != nil:
-			card.Network, card.Apart = a.HostOnly.Name, true
+			nic.Network, nic.Isolated = a.HostOnly.Name, true
 		}
-		cards = append(cards, card)
+		result = append(result, nic)
 	}
-	return cards
+	return result
 }
 
 func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
@@ -128,51 +128,51 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		if file.Sealed != nil {
 			why = "it is encrypted: remove the encryption in VirtualBox first"
 		}
-		return g, fmt.Errorf("%w: %s", ErrBad, why)
+		return g, fmt.Errorf("%w: %s", ErrBadDescription, why)
 	}
 	g = Guest{
-		Kind: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), System: m.System,
-		CPUs: max(1, number(m.Hardware.CPU.Count)), Memory: int64(number(m.Hardware.Memory.MiB)) << 20,
-		Firmware: firstOf(firmware(m.Hardware.Firmware.Type), BIOS), NICs: m.cards(),
+		Kind: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), OS: m.System,
+		CPUs: max(1, parseCount(m.Hardware.CPU.Count)), Memory: int64(parseCount(m.Hardware.Memory.MiB)) << 20,
+		Firmware: firstNonEmpty(parseFirmware(m.Hardware.Firmware.Type), BIOS), NICs: m.nics(),
 	}
 	if len(m.OldDisks) > 0 {
-		return g, fmt.Errorf("%w: it is of a VirtualBox before 2.2: open it with a newer one first", ErrBad)
+		return g, fmt.Errorf("%w: it is of a VirtualBox before 2.2: open it with a newer one first", ErrBadDescription)
 	}
-	if g.Left = m.left(); len(m.Hardware.USB) > 0 {
-		g.Left = append(g.Left, "a USB controller")
+	if g.Omitted = m.omitted(); len(m.Hardware.USB) > 0 {
+		g.Omitted = append(g.Omitted, "a USB controller")
 	}
 	if m.Hardware.Audio.Enabled {
-		g.Left = append(g.Left, "a sound card")
+		g.Omitted = append(g.Omitted, "a sound card")
 	}
 	if slices.Contains(m.Hardware.Serial, vboxSwitch{true}) {
-		g.Left = append(g.Left, "a serial port")
+		g.Omitted = append(g.Omitted, "a serial port")
 	}
-	return g, m.disks(&g)
+	return g, m.addDisks(&g)
 }
 
 // omitted lists the features that are not imported and that the items of an OVF do not already
 // cover.
-func (m vboxMachine) left() (left []string) {
+func (m vboxMachine) omitted() (features []string) {
 	if t := m.Hardware.TPM.Type; t != "" && !strings.EqualFold(t, "None") {
-		left = append(left, "a TPM, with all that is sealed by it")
+		features = append(features, "a TPM, with all that is sealed by it")
 	}
 	if slices.ContainsFunc(m.Hardware.Adapters, func(a vboxAdapter) bool { return len(a.Forwards) > 0 }) {
-		left = append(left, "forwarded ports")
+		features = append(features, "forwarded ports")
 	}
 	if len(m.Hardware.Shared) > 0 {
-		left = append(left, "shared folders")
+		features = append(features, "shared folders")
 	}
 	if len(m.Snapshots) > 0 {
-		left = append(left, leftSnapshots)
+		features = append(features, omittedSnapshots)
 	}
 	if m.State != "" {
-		left = append(left, leftMemory)
+		features = append(features, omittedMemory)
 	}
-	return left
+	return features
 }
 
 // addDisks adds the disks of the machine's current state to g.
-func (m vboxMachine) disks(g *Guest) error {
+func (m vboxMachine) addDisks(g *Guest) error {
 	registry := vboxRegistry{}
 	registry.add(m.HardDisks, nil)
 	controllers := slices.Concat(m.Hardware.Controllers, m.Controllers)
@@ -182,25 +182,25 @@ func (m vboxMachine) disks(g *Guest) error {
 	slices.SortStableFunc(controllers, func(a, b vboxController) int { return rank(a) - rank(b) })
 	for _, c := range controllers {
 		slices.SortStableFunc(c.Devices, func(a, b vboxDevice) int {
-			return cmp.Or(number(a.Port)-number(b.Port), number(a.Device)-number(b.Device))
+			return cmp.Or(parseCount(a.Port)-parseCount(b.Port), parseCount(a.Device)-parseCount(b.Device))
 		})
 		for _, device := range c.Devices {
 			switch device.Type {
 			case "HardDisk":
 				if len(g.Disks) == maxDevices {
-					return errDevices
+					return errTooManyDevices
 				}
 				d, err := registry.disk(g, device.Image.UUID)
 				if err != nil {
 					return err
 				}
 				d.Bus = vboxBus(c.Type)
-				d.Slot = fmt.Sprintf("%s%d:%d", d.Bus, number(device.Port), number(device.Device))
+				d.Slot = fmt.Sprintf("%s%d:%d", d.Bus, parseCount(device.Port), parseCount(device.Device))
 				g.Disks = append(g.Disks, d)
 			case "DVD":
-				g.Left = append(g.Left, "a CD-ROM drive")
+				g.Omitted = append(g.Omitted, "a CD-ROM drive")
 			case "Floppy":
-				g.Left = append(g.Left, "a floppy drive")
+				g.Omitted = append(g.Omitted, "a floppy drive")
 			}
 		}
 	}
@@ -234,22 +234,22 @@ func (r vboxRegistry) add(list []vboxMedium, parent *vboxImage) {
 func (r vboxRegistry) disk(g *Guest, uuid string) (d Disk, err error) {
 	top := r[strings.ToLower(uuid)]
 	if top == nil {
-		return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more; export a linked clone as an OVA", ErrBad, uuid)
+		return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more; export a linked clone as an OVA", ErrBadDescription, uuid)
 	}
 	d.File = top.File
 	for image := top; image != nil; image = image.parent {
 		switch {
 		case image.encrypted:
-			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", ErrBad, image.File)
+			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", ErrBadDescription, image.File)
 		case image.File == "" || strings.EqualFold(image.Format, "iSCSI"):
-			return d, fmt.Errorf("%w: disk %.60q is not in a file", ErrBad, uuid)
+			return d, fmt.Errorf("%w: disk %.60q is not in a file", ErrBadDescription, uuid)
 		case len(d.Parents) == maxSnapshots:
-			return d, fmt.Errorf("%w: disk %.80q has more than %d snapshots: remove some in VirtualBox first", ErrBad, d.File, maxSnapshots)
+			return d, fmt.Errorf("%w: disk %.80q has more than %d snapshots: remove some in VirtualBox first", ErrBadDescription, d.File, maxSnapshots)
 		case image != top:
 			d.Parents = append(d.Parents, image.File)
 		}
 		if image.Type == "Immutable" {
-			g.Left = append(g.Left, "that a disk forgets its changes")
+			g.Omitted = append(g.Omitted, "that a disk forgets its changes")
 		}
 	}
 	return d, nil

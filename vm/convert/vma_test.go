@@ -11,24 +11,24 @@ import (
 )
 
 // fixedDisk is an in-memory disk that does not grow.
-type fixed []byte
+type fixedDisk []byte
 
-func (f fixed) WriteAt(p []byte, off int64) (int, error) {
+func (f fixedDisk) WriteAt(p []byte, off int64) (int, error) {
 	if off+int64(len(p)) > int64(len(f)) {
 		return 0, io.ErrShortWrite
 	}
 	return copy(f[off:], p), nil
 }
 
-func TestRestore(t *testing.T) {
-	one, two := make([]byte, 70*cluster+1536), make([]byte, 3*cluster)
-	_, _ = rand.NewChaCha8([32]byte{1}).Read(one[5*vmaBlock : 6*cluster])
+func TestVMARestore(t *testing.T) {
+	one, two := make([]byte, 70*vmaClusterSize+1536), make([]byte, 3*vmaClusterSize)
+	_, _ = rand.NewChaCha8([32]byte{1}).Read(one[5*vmaBlockSize : 6*vmaClusterSize])
 	copy(one[len(one)-5:], "ended")
-	copy(two[cluster:], "second")
-	file := vmatest.Write("name: web\n", []string{"drive-scsi0", "drive-virtio1"}, [][]byte{one, two})
-	restore := func(file []byte) (a, b fixed, err error) {
-		a, b = make(fixed, len(one)), make(fixed, len(two))
-		backup, err := VmaOpen(bytes.NewReader(file))
+	copy(two[vmaClusterSize:], "second")
+	file := vmatest.Build("name: web\n", []string{"drive-scsi0", "drive-virtio1"}, [][]byte{one, two})
+	restore := func(file []byte) (a, b fixedDisk, err error) {
+		a, b = make(fixedDisk, len(one)), make(fixedDisk, len(two))
+		backup, err := NewVMAReader(bytes.NewReader(file))
 		if err != nil {
 			return a, b, err
 		}
@@ -43,18 +43,18 @@ func TestRestore(t *testing.T) {
 		t.Errorf("the disks are not those of the backup: %v", err)
 	}
 	for _, cut := range []int{9, 100, 12300, 13000, len(file) / 2, len(file) - 1, len(file) - 512*3} {
-		if _, _, err := restore(file[:cut]); !errors.Is(err, errDamaged) {
+		if _, _, err := restore(file[:cut]); !errors.Is(err, errVMADamaged) {
 			t.Errorf("cut off after %d of %d bytes: %v", cut, len(file), err)
 		}
 	}
 	for _, at := range []int{20, 5000, len(file) - 600} { // the last offset may hit a header or data; neither may panic
 		bad := bytes.Clone(file)
 		bad[at] ^= 0xff
-		if _, _, err := restore(bad); at < 12288 && !errors.Is(err, errDamaged) {
+		if _, _, err := restore(bad); at < 12288 && !errors.Is(err, errVMADamaged) {
 			t.Errorf("with another byte at %d: %v", at, err)
 		}
 	}
-	if _, _, err := restore([]byte("something else, which is no backup")); !errors.Is(err, ErrFormat) {
+	if _, _, err := restore([]byte("something else, which is no backup")); !errors.Is(err, ErrNotVMA) {
 		t.Error(err)
 	}
 }

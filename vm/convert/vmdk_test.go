@@ -11,12 +11,12 @@ import (
 )
 
 // sparseDisk is a SparseReader with data in the given ranges.
-type sparse struct {
+type sparseDisk struct {
 	*bytes.Reader
 	runs [][2]int64
 }
 
-func (s sparse) Data(from int64) (start, end int64, err error) {
+func (s sparseDisk) Data(from int64) (start, end int64, err error) {
 	for _, r := range s.runs {
 		if from < r[1] {
 			return max(from, r[0]), r[1], nil
@@ -26,7 +26,7 @@ func (s sparse) Data(from int64) (start, end int64, err error) {
 }
 
 // TestWriteVMDK checks with qemu-img that the written VMDK is valid and equal to the source disk.
-func TestVmdkWrite(t *testing.T) {
+func TestWriteVMDK(t *testing.T) {
 	const mib = 1 << 20
 	dir := t.TempDir()
 	for _, size := range []int64{mib, 70*mib + 512, 100 * mib} {
@@ -46,10 +46,10 @@ func TestVmdkWrite(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		told := int64(0)
-		written, err := VmdkWrite(t.Context(), file, sparse{bytes.NewReader(data), runs}, size, 7, func(done int64) { told = done })
-		if err != nil || file.Close() != nil || told != size {
-			t.Fatalf("%d bytes: %v, told %d", size, err, told)
+		progress := int64(0)
+		written, err := WriteVMDK(t.Context(), file, sparseDisk{bytes.NewReader(data), runs}, size, 7, func(done int64) { progress = done })
+		if err != nil || file.Close() != nil || progress != size {
+			t.Fatalf("%d bytes: %v, told %d", size, err, progress)
 		}
 		if info, err := os.Stat(path); err != nil || info.Size() != written || written > 2*mib {
 			t.Errorf("%d bytes: %d were written, %v", size, written, err)
@@ -75,12 +75,12 @@ func (d lastGrain) ReadAt(p []byte, _ int64) (int, error) {
 
 func (d lastGrain) Data(from int64) (start, end int64, err error) {
 	*d.calls++
-	return max(from, d.size-grain), d.size, nil
+	return max(from, d.size-grainSize), d.size, nil
 }
 
-func TestWriteSkipsEmptyTables(t *testing.T) {
+func TestWriteVMDKSkipsEmptyTables(t *testing.T) {
 	d := lastGrain{2 << 40, new(int)}
-	written, err := VmdkWrite(t.Context(), io.Discard, d, d.size, 7, func(int64) {})
+	written, err := WriteVMDK(t.Context(), io.Discard, d, d.size, 7, func(int64) {})
 	if err != nil || written > 1<<20 || *d.calls > 2 {
 		t.Errorf("%d bytes were written after %d searches for data: %v", written, *d.calls, err)
 	}

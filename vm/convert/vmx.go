@@ -14,14 +14,14 @@ import (
 var (
 	vmxLine   = regexp.MustCompile(`^\s*([A-Za-z0-9_.:-]+)\s*=\s*(?:"(.*)"|([^"\s#]+))\s*(?:#[^"]*)?$`)
 	vmxDisk   = regexp.MustCompile(`^(scsi|sata|ide|nvme)(\d+):(\d+)\.filename$`)
-	vmxCard   = regexp.MustCompile(`^ethernet(\d+)\.present$`)
+	vmxNIC    = regexp.MustCompile(`^ethernet(\d+)\.present$`)
 	vmxDevice = regexp.MustCompile(`^([a-z_]+)\d*\.present$`)
 	vmxDelta  = regexp.MustCompile(`-\d{6}\.vmdk$`)
 	vmxEscape = regexp.MustCompile(`\|[0-9A-Fa-f]{2}`)
 )
 
 // vmxOmitted describes the devices that are not imported, by key prefix.
-var vmxLeft = map[string]string{
+var vmxOmitted = map[string]string{
 	"vtpm": "a TPM, with all that is sealed by it", "usb": "a USB controller", "usb_xhci": "a USB controller", "sound": "a sound card", "floppy": "a floppy drive",
 	"serial": "a serial port", "parallel": "a parallel port", "pcipassthru": "a device of its host", "sharedfolder": "a shared folder",
 	"nvdimm": "persistent memory", "vwdt": "a watchdog",
@@ -33,7 +33,7 @@ func vmxValues(data []byte) (map[string]string, error) {
 	codePage := parse.VMwareCodePage(data)
 	data, err := parse.FromCodePage(codePage, data)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrBad, err)
+		return nil, fmt.Errorf("%w: %w", ErrBadDescription, err)
 	}
 	values := map[string]string{}
 	for line := range strings.Lines(string(data)) {
@@ -61,28 +61,28 @@ func parseVMX(data []byte) (g Guest, err error) {
 		return g, err
 	}
 	if values["virtualhw.version"] == "" && values["config.version"] == "" {
-		return g, fmt.Errorf("%w: it is no .vmx file of VMware, or an encrypted one", ErrBad)
+		return g, fmt.Errorf("%w: it is no .vmx file of VMware, or an encrypted one", ErrBadDescription)
 	}
 	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
 	g = Guest{
-		Kind: "VMware", Name: values["displayname"], System: values["guestos"], CPUs: max(1, number(values["numvcpus"])),
-		Memory: int64(number(firstOf(values["memsize"], "256"))) << 20, Firmware: firstOf(firmware(values["firmware"]), BIOS),
+		Kind: "VMware", Name: values["displayname"], OS: values["guestos"], CPUs: max(1, parseCount(values["numvcpus"])),
+		Memory: int64(parseCount(firstNonEmpty(values["memsize"], "256"))) << 20, Firmware: firstNonEmpty(parseFirmware(values["firmware"]), BIOS),
 	}
 	if id := strings.NewReplacer(" ", "", "-", "").Replace(values["uuid.bios"]); len(id) == 32 {
 		g.UUID = strings.ToLower(strings.Join([]string{id[:8], id[8:12], id[12:16], id[16:20], id[20:]}, "-"))
 	}
 	snapshots := false
-	for _, key := range ordered(values) {
-		if m := vmxCard.FindStringSubmatch(key); m != nil && on(key) {
-			card := "ethernet" + m[1]
-			nic := NIC{MAC: firstOf(values[card+".address"], values[card+".generatedaddress"]), Network: firstOf(values[card+".networkname"], values[card+".connectiontype"]), Model: values[card+".virtualdev"]}
-			if nic.Apart = slices.Contains([]string{"hostonly", "pvn"}, values[card+".connectiontype"]); strings.EqualFold(values[card+".startconnected"], "false") {
+	for _, key := range naturalSortedKeys(values) {
+		if m := vmxNIC.FindStringSubmatch(key); m != nil && on(key) {
+			prefix := "ethernet" + m[1]
+			nic := NIC{MAC: firstNonEmpty(values[prefix+".address"], values[prefix+".generatedaddress"]), Network: firstNonEmpty(values[prefix+".networkname"], values[prefix+".connectiontype"]), Model: values[prefix+".virtualdev"]}
+			if nic.Isolated = slices.Contains([]string{"hostonly", "pvn"}, values[prefix+".connectiontype"]); strings.EqualFold(values[prefix+".startconnected"], "false") {
 				nic = nic.unplugged()
 			}
 			g.NICs = append(g.NICs, nic)
 		}
-		if m := vmxDevice.FindStringSubmatch(key); m != nil && on(key) && vmxLeft[m[1]] != "" {
-			g.Left = append(g.Left, vmxLeft[m[1]])
+		if m := vmxDevice.FindStringSubmatch(key); m != nil && on(key) && vmxOmitted[m[1]] != "" {
+			g.Omitted = append(g.Omitted, vmxOmitted[m[1]])
 		}
 		m := vmxDisk.FindStringSubmatch(key)
 		if m == nil {
@@ -93,16 +93,16 @@ func parseVMX(data []byte) (g Guest, err error) {
 		switch {
 		case strings.EqualFold(values[device+".present"], "false"), strings.EqualFold(values[m[1]+m[2]+".present"], "false"):
 		case strings.Contains(kind, "passthru"):
-			g.Left = append(g.Left, "a device of its host")
+			g.Omitted = append(g.Omitted, "a device of its host")
 		case strings.Contains(kind, "cdrom") || values[key] == "auto detect" || strings.HasSuffix(strings.ToLower(values[key]), ".iso"):
-			g.Left = append(g.Left, "a CD-ROM drive")
+			g.Omitted = append(g.Omitted, "a CD-ROM drive")
 		case kind == "rawdisk":
-			return g, fmt.Errorf("%w: %s is a disk of its host", ErrBad, device)
+			return g, fmt.Errorf("%w: %s is a disk of its host", ErrBadDescription, device)
 		default:
 			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1], Slot: device})
 			snapshots = snapshots || vmxDelta.MatchString(values[key])
 			if strings.Contains(values[device+".mode"], "nonpersistent") {
-				g.Left = append(g.Left, "that a disk forgets its changes")
+				g.Omitted = append(g.Omitted, "that a disk forgets its changes")
 			}
 		}
 	}
@@ -110,11 +110,11 @@ func parseVMX(data []byte) (g Guest, err error) {
 	// controller.
 	g.bootFrom(append(strings.Split(strings.ReplaceAll(strings.ToLower(values["bios.hddorder"]), " ", ""), ","), "scsi0:0", "nvme0:0")...)
 	if snapshots {
-		g.Left = append(g.Left, leftSnapshots)
+		g.Omitted = append(g.Omitted, omittedSnapshots)
 	}
 	if values["checkpoint.vmstate"] != "" {
-		g.Left = append(g.Left, leftMemory)
+		g.Omitted = append(g.Omitted, omittedMemory)
 	}
-	slices.Sort(g.Left)
+	slices.Sort(g.Omitted)
 	return g, nil
 }

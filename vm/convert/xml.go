@@ -12,7 +12,7 @@ import (
 
 // newXMLDecoder returns a decoder that honors the declared character set. Custom entities are an
 // error, which prevents entity expansion attacks.
-func decoder(data []byte) *xml.Decoder {
+func newXMLDecoder(data []byte) *xml.Decoder {
 	d := xml.NewDecoder(stdbytes.NewReader(data))
 	d.CharsetReader = func(charset string, in io.Reader) (io.Reader, error) {
 		all, err := io.ReadAll(in)
@@ -26,15 +26,15 @@ func decoder(data []byte) *xml.Decoder {
 }
 
 // parseXML selects the format by the root element.
-func parseXML(data []byte, which string) (g Guest, err error) {
-	d := decoder(data)
+func parseXML(data []byte, selector string) (g Guest, err error) {
+	d := newXMLDecoder(data)
 	for {
 		token, err := d.Token()
 		if errors.Is(err, io.EOF) {
-			return g, fmt.Errorf("%w: it is empty", ErrBad)
+			return g, fmt.Errorf("%w: it is empty", ErrBadDescription)
 		}
 		if err != nil {
-			return g, fmt.Errorf("%w: %w", ErrBad, err)
+			return g, fmt.Errorf("%w: %w", ErrBadDescription, err)
 		}
 		root, ok := token.(xml.StartElement)
 		if !ok {
@@ -42,16 +42,16 @@ func parseXML(data []byte, which string) (g Guest, err error) {
 		}
 		switch root.Name.Local {
 		case "Envelope":
-			g, err = parseOVF(d, root, which)
+			g, err = parseOVF(d, root, selector)
 		case "domain":
 			g, err = parseLibvirt(d, root)
 		case "VirtualBox":
 			g, err = parseVBox(d, root)
 		default:
-			return g, fmt.Errorf("%w: it begins with <%.40s>; OVF has Envelope there, libvirt domain, and VirtualBox VirtualBox", ErrBad, root.Name.Local)
+			return g, fmt.Errorf("%w: it begins with <%.40s>; OVF has Envelope there, libvirt domain, and VirtualBox VirtualBox", ErrBadDescription, root.Name.Local)
 		}
-		if err != nil && !errors.Is(err, ErrBad) {
-			err = fmt.Errorf("%w: %w", ErrBad, err)
+		if err != nil && !errors.Is(err, ErrBadDescription) {
+			err = fmt.Errorf("%w: %w", ErrBadDescription, err)
 		}
 		return g, err
 	}

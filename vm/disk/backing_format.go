@@ -4,6 +4,6 @@ import "io"
 
 // BackingFormat returns the format that a qcow2 image declares for its backing file, or "".
 func BackingFormat(image io.Reader) (string, error) {
-	header, err := io.ReadAll(io.LimitReader(image, mostHeader))
-	return parseNames(header).baseFormat, err
+	header, err := io.ReadAll(io.LimitReader(image, maxQcow2Header))
+	return parseQcow2Refs(header).backingFormat, err
 }

@@ -13,43 +13,43 @@ import (
 const (
 	// nbdReconnectSeconds is how long a guest's read waits for the NBD server to come back. It
 	// amounts to years, because no other source has the data.
-	patience = 1 << 28
+	nbdReconnectSeconds = 1 << 28
 	// nbdOpenSeconds is how long a starting QEMU waits for the NBD server.
-	openPatience = 20
+	nbdOpenSeconds = 20
 )
 
 // SetNBDBacking makes an NBD export the backing file of a new, empty qcow2 image. The server does
 // not have to be running yet.
-func (t Tool) Base(ctx context.Context, path, socket, export string) error {
-	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", exportName(socket, export), path); err != nil {
+func (t Tool) SetNBDBacking(ctx context.Context, path, socket, export string) error {
+	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", nbdBackingName(socket, export), path); err != nil {
 		return fmt.Errorf("base %s on an export: %w", path, err)
 	}
 	return Sync(path)
 }
 
-func exportName(socket, export string) string {
+func nbdBackingName(socket, export string) string {
 	name, _ := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{ // strings and numbers cannot fail to marshal
-		"driver": "nbd", "export": export, "reconnect-delay": patience, "open-timeout": openPatience,
+		"driver": "nbd", "export": export, "reconnect-delay": nbdReconnectSeconds, "open-timeout": nbdOpenSeconds,
 		"server": map[string]string{"type": "unix", "path": socket},
 	}})
 	return "json:" + string(name)
 }
 
 // maxZeroWrite is the most bytes that one qemu-io write command may zero.
-const mostZeroed = 1 << 30
+const maxZeroWrite = 1 << 30
 
 // ZeroRanges marks ranges of a new qcow2 image as zero, so that they are never read from its
 // backing file. Each range is an offset and a length, and must be cluster-aligned except at the end
 // of the disk.
-func (t Tool) Empty(ctx context.Context, path string, parts [][2]int64) error {
+func (t Tool) ZeroRanges(ctx context.Context, path string, ranges [][2]int64) error {
 	file, err := json.Marshal(map[string]any{"driver": "qcow2", "backing": nil, "file": map[string]string{"driver": "file", "filename": path}})
-	if err != nil || len(parts) == 0 {
+	if err != nil || len(ranges) == 0 {
 		return err
 	}
 	var commands bytes.Buffer
-	for _, p := range parts {
-		for at, end := p[0], p[0]+p[1]; at < end; at += mostZeroed {
-			fmt.Fprintf(&commands, "write -z -q %d %d\n", at, min(mostZeroed, end-at))
+	for _, p := range ranges {
+		for at, end := p[0], p[0]+p[1]; at < end; at += maxZeroWrite {
+			fmt.Fprintf(&commands, "write -z -q %d %d\n", at, min(maxZeroWrite, end-at))
 		}
 	}
 	program := "qemu-io"

@@ -15,35 +15,35 @@ import (
 // refer to.
 
 // maxBackingFiles limits the length of a backing chain, which also stops loops.
-const mostBases = 32
+const maxBackingFiles = 32
 
 // qcow2Refs holds the backing file, its format, and the external data file that a qcow2 header
 // refers to.
-type names struct{ base, baseFormat, data string }
+type qcow2Refs struct{ backing, backingFormat, dataFile string }
 
 // Layout of a qcow2 header.
 const (
-	qcow2Magic                       = "QFI\xfb"
-	atVersion, atBase, atBaseLength  = 4, 8, 16
-	atHeaderLength, headerOfVersion2 = 100, 72
-	extensionFormat, extensionData   = 0xe2792aca, 0x44415441
-	mostHeader                       = 2 << 20 // the largest cluster size
+	qcow2Magic                                                       = "QFI\xfb"
+	qcow2VersionOffset, qcow2BackingOffset, qcow2BackingLengthOffset = 4, 8, 16
+	qcow2HeaderLengthOffset, qcow2V2HeaderLength                     = 100, 72
+	qcow2ExtBackingFormat, qcow2ExtDataFile                          = 0xe2792aca, 0x44415441
+	maxQcow2Header                                                   = 2 << 20 // the largest cluster size
 )
 
 // readQcow2Refs returns the files that the image at path refers to. It returns the zero value for a
 // file that is not qcow2.
-func namesOf(path string) (names, error) {
+func readQcow2Refs(path string) (qcow2Refs, error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return names{}, err
+		return qcow2Refs{}, err
 	}
 	defer file.Close()
-	header, err := io.ReadAll(io.LimitReader(file, mostHeader))
-	return parseNames(header), err
+	header, err := io.ReadAll(io.LimitReader(file, maxQcow2Header))
+	return parseQcow2Refs(header), err
 }
 
-func parseNames(header []byte) (n names) {
-	if len(header) < atHeaderLength+4 || string(header[:4]) != qcow2Magic {
+func parseQcow2Refs(header []byte) (n qcow2Refs) {
+	if len(header) < qcow2HeaderLengthOffset+4 || string(header[:4]) != qcow2Magic {
 		return n
 	}
 	number := func(at uint64) uint64 { return uint64(binary.BigEndian.Uint32(header[at:])) }
@@ -52,87 +52,89 @@ func parseNames(header []byte) (n names) {
 		text, _, _ := strings.Cut(string(header[min(at, size):min(min(at, size)+length, size)]), "\x00")
 		return text
 	}
-	if at := binary.BigEndian.Uint64(header[atBase:]); at != 0 {
-		n.base = text(at, number(atBaseLength))
+	if at := binary.BigEndian.Uint64(header[qcow2BackingOffset:]); at != 0 {
+		n.backing = text(at, number(qcow2BackingLengthOffset))
 	}
-	at := number(atHeaderLength)
-	if number(atVersion) == 2 {
-		at = headerOfVersion2
+	at := number(qcow2HeaderLengthOffset)
+	if number(qcow2VersionOffset) == 2 {
+		at = qcow2V2HeaderLength
 	}
 	for ; at+8 <= size && number(at) != 0; at += 8 + (number(at+4)+7)&^7 {
 		switch number(at) {
-		case extensionFormat:
-			n.baseFormat = text(at+8, number(at+4))
-		case extensionData:
-			n.data = text(at+8, number(at+4))
+		case qcow2ExtBackingFormat:
+			n.backingFormat = text(at+8, number(at+4))
+		case qcow2ExtDataFile:
+			n.dataFile = text(at+8, number(at+4))
 		}
 	}
 	return n
 }
 
 // ErrForbiddenReference means that a disk image refers to a file that its guest may not access.
-var ErrNames = errors.New("it names a file that the guest may not have")
+var ErrForbiddenReference = errors.New("it names a file that the guest may not have")
 
 // CheckStandalone fails if a disk created by vmctl refers to another file. The only exception is
 // the NBD export set by SetNBDBacking.
-func Alone(path, format, socket, export string) error {
+func CheckStandalone(path, format, socket, export string) error {
 	if format == "raw" {
 		return nil
 	}
-	n, err := namesOf(path)
-	if err != nil || n.data == "" && (n.base == "" || n.base == exportName(socket, export)) {
+	n, err := readQcow2Refs(path)
+	if err != nil || n.dataFile == "" && (n.backing == "" || n.backing == nbdBackingName(socket, export)) {
 		return err
 	}
-	return fmt.Errorf("disk %s: %w, %.200q; if you did not write that there, its QEMU has: go back to a snapshot", path, ErrNames, n.base+n.data)
+	return fmt.Errorf("disk %s: %w, %.200q; if you did not write that there, its QEMU has: go back to a snapshot", path, ErrForbiddenReference, n.backing+n.dataFile)
 }
 
 // Dependencies lists the other files that a user-supplied disk needs.
-type Needs struct {
-	Bases []string // opened read-only: backing files and their data files
-	Data  []string // opened read-write: the disk's external data file
+type Dependencies struct {
+	ReadOnly []string // opened read-only: backing files and their data files
+	Writable []string // opened read-write: the disk's external data file
 }
 
 // ResolveDependencies walks the backing chain of disk and returns the files it needs. Each file
 // must be in the disk's directory, or be a world-readable file that is only read, and none may be
 // listed in otherDisks. A missing file ends the chain without an error; opening the disk reports it
 // later.
-func NeedsOf(disk, format string, others []string) (needs Needs, err error) {
+func ResolveDependencies(disk, format string, otherDisks []string) (deps Dependencies, err error) {
 	for path := disk; format != "raw" && path != ""; {
-		n, err := namesOf(path)
+		n, err := readQcow2Refs(path)
 		if errors.Is(err, os.ErrNotExist) {
 			break
 		}
-		if err == nil && len(needs.Bases) == mostBases {
-			err = fmt.Errorf("disk %s is based on more than %d files", disk, mostBases)
+		if err == nil && len(deps.ReadOnly) == maxBackingFiles {
+			err = fmt.Errorf("disk %s is based on more than %d files", disk, maxBackingFiles)
 		}
 		if err != nil {
-			return needs, err
+			return deps, err
 		}
-		base, err := allowed(disk, path, n.base, true, others)
-		data, failed := allowed(disk, path, n.data, path != disk, others)
-		if err := errors.Join(err, failed); err != nil {
-			return needs, err
+		base, err := resolveReference(disk, path, n.backing, true, otherDisks)
+		data, dataErr := resolveReference(disk, path, n.dataFile, path != disk, otherDisks)
+		if err := errors.Join(err, dataErr); err != nil {
+			return deps, err
 		}
 		if data != "" && path == disk {
-			needs.Data = append(needs.Data, data)
+			deps.Writable = append(deps.Writable, data)
 		} else if data != "" {
-			needs.Bases = append(needs.Bases, data)
+			deps.ReadOnly = append(deps.ReadOnly, data)
 		}
 		if base != "" {
-			needs.Bases = append(needs.Bases, base)
+			deps.ReadOnly = append(deps.ReadOnly, base)
 		}
-		path, format = base, n.baseFormat
+		path, format = base, n.backingFormat
 	}
-	return needs, nil
+	return deps, nil
 }
 
 // resolveReference returns the path of the file that image, a layer of disk's backing chain, refers
 // to by name. It fails if the guest may not access that file.
-func allowed(disk, image, name string, read bool, others []string) (path string, err error) {
+func resolveReference(disk, image, name string, readOnly bool, otherDisks []string) (path string, err error) {
 	if path = name; name == "" {
 		return "", nil
 	}
-	refuse := func(remedy string) error { return fmt.Errorf("disk %s: %w, %.200q: %s", disk, ErrNames, path, remedy) }
+	refuse := func(remedy string) error {
+		return fmt.Errorf("disk %s: %w, %.200q: %s", disk, ErrForbiddenReference, path, remedy)
+	}
 	if protocol, _, found := strings.Cut(name, ":"); found && !strings.Contains(protocol, "/") {
 		return "", refuse("have it name a plain file, with `qemu-img rebase`")
 	}
@@ -143,25 +145,25 @@ func allowed(disk, image, name string, read bool, others []string) (path string,
 	if errors.Is(err, os.ErrNotExist) {
 		return path, nil
 	}
-	other, failed := Conflict(path, others)
-	switch err = errors.Join(err, failed); {
+	other, conflictErr := FindSameFile(path, otherDisks)
+	switch err = errors.Join(err, conflictErr); {
 	case err != nil:
 		return "", err
 	case other != "":
 		return "", refuse("it is the disk of a guest")
 	case !info.Mode().IsRegular():
 		return "", refuse("it is no plain file")
-	case !Beside(path, disk) && (!read || info.Mode()&0o004 == 0):
+	case !InSameDirectory(path, disk) && (!readOnly || info.Mode()&0o004 == 0):
 		return "", refuse("put it beside the disk, or let anybody read a base: chmod a+r")
 	}
 	return path, nil
 }
 
 // InSameDirectory reports whether two paths are in the same directory.
-func Beside(a, b string) bool {
+func InSameDirectory(a, b string) bool {
 	dir := func(path string) os.FileInfo {
-		above, _ := filepath.Split(path)
-		info, _ := os.Stat(above + ".")
+		parent, _ := filepath.Split(path)
+		info, _ := os.Stat(parent + ".")
 		return info
 	}
 	return os.SameFile(dir(a), dir(b))

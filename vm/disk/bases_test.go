@@ -18,7 +18,7 @@ func shell(t *testing.T, dir, script string) {
 	}
 }
 
-func TestNeedsOf(t *testing.T) {
+func TestResolveDependencies(t *testing.T) {
 	for _, test := range []struct {
 		made        string
 		bases, data []string // both nil: the disk is rejected
@@ -36,32 +36,32 @@ func TestNeedsOf(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		shell(t, dir, "mkdir d; "+test.made)
-		whole := func(names []string) (paths []string) {
+		absolute := func(names []string) (paths []string) {
 			for _, name := range names {
 				paths = append(paths, dir+"/"+name)
 			}
 			return paths
 		}
-		got, err := NeedsOf(dir+"/d/top", "qcow2", []string{dir + "/d/other"})
-		if refused := test.bases == nil && test.data == nil; refused != errors.Is(err, ErrNames) ||
-			!refused && (err != nil || !slices.Equal(got.Bases, whole(test.bases)) || !slices.Equal(got.Data, whole(test.data))) {
+		got, err := ResolveDependencies(dir+"/d/top", "qcow2", []string{dir + "/d/other"})
+		if refused := test.bases == nil && test.data == nil; refused != errors.Is(err, ErrForbiddenReference) ||
+			!refused && (err != nil || !slices.Equal(got.ReadOnly, absolute(test.bases)) || !slices.Equal(got.Writable, absolute(test.data))) {
 			t.Errorf("%s: %+v, %v", test.made, got, err)
 		}
 	}
 }
 
-func TestAlone(t *testing.T) {
+func TestCheckStandalone(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, dir, "q plain; q filled; q -b plain -F qcow2 based; q -o data_file=data apart")
-	if err := (Tool{}).Base(t.Context(), dir+"/filled", "/run/a.sock", "disk0"); err != nil {
+	if err := (Tool{}).SetNBDBacking(t.Context(), dir+"/filled", "/run/a.sock", "disk0"); err != nil {
 		t.Fatal(err)
 	}
 	for name, refused := range map[string]bool{"plain": false, "filled": false, "based": true, "apart": true} {
-		if err := Alone(filepath.Join(dir, name), "qcow2", "/run/a.sock", "disk0"); (err != nil) != refused {
+		if err := CheckStandalone(filepath.Join(dir, name), "qcow2", "/run/a.sock", "disk0"); (err != nil) != refused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if Alone(dir+"/filled", "qcow2", "/run/b.sock", "disk0") == nil {
+	if CheckStandalone(dir+"/filled", "qcow2", "/run/b.sock", "disk0") == nil {
 		t.Error("it may read another guest's backup")
 	}
 }
@@ -71,7 +71,7 @@ func TestAlone(t *testing.T) {
 func TestRawIsNotProbed(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, dir, "q disk; truncate -s 8M disk")
-	if info, err := (Tool{}).InfoOf(t.Context(), dir+"/disk", "raw"); err != nil || info.VirtualSize != 8<<20 {
+	if info, err := (Tool{}).InfoWithFormat(t.Context(), dir+"/disk", "raw"); err != nil || info.VirtualSize != 8<<20 {
 		t.Errorf("%+v, %v", info, err)
 	}
 	if err := (Tool{}).Grow(t.Context(), dir+"/disk", "raw", 4<<20, false); !errors.Is(err, ErrShrink) {
@@ -79,7 +79,7 @@ func TestRawIsNotProbed(t *testing.T) {
 	}
 }
 
-func FuzzParseNames(f *testing.F) {
+func FuzzParseQcow2Refs(f *testing.F) {
 	path := filepath.Join(f.TempDir(), "top")
 	if err := exec.Command("qemu-img", "create", "-f", "qcow2", "-u", "-b", "base", "-F", "raw", path, "1M").Run(); err != nil {
 		f.Fatal(err)
@@ -90,7 +90,7 @@ func FuzzParseNames(f *testing.F) {
 	}
 	f.Add(header[:1024])
 	f.Fuzz(func(t *testing.T, header []byte) {
-		if n := parseNames(header); max(len(n.base), len(n.data)) > len(header) {
+		if n := parseQcow2Refs(header); max(len(n.backing), len(n.dataFile)) > len(header) {
 			t.Errorf("%+v", n)
 		}
 	})

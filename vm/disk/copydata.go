@@ -14,11 +14,11 @@ import (
 // CopyData copies the first size bytes of a raw image to an empty file, skipping holes. It refuses
 // a copy that would leave less than 2% of the target file system free.
 func CopyData(ctx context.Context, from string, to *os.File, size int64, progress func(done, total int64)) error {
-	total, err := Taken(from)
+	total, err := AllocatedBytes(from)
 	if err != nil {
 		return err
 	}
-	if free, all, err := Space(filepath.Dir(to.Name())); err == nil && free-all/50 < total {
+	if free, capacity, err := Space(filepath.Dir(to.Name())); err == nil && free-capacity/50 < total {
 		return fmt.Errorf("the copy needs %d MiB, and %d MiB are free: %w", total>>20, free>>20, unix.ENOSPC)
 	}
 	source, err := os.Open(from)

@@ -13,7 +13,7 @@ import (
 )
 
 // CreateOptions describes a disk to create.
-type Request struct {
+type CreateOptions struct {
 	Path   string // must not exist yet
 	Format string // raw or qcow2
 	Size   int64  // bytes, a multiple of 512; 0 means the size of Image
@@ -36,7 +36,7 @@ type Request struct {
 
 // Create creates a disk atomically: on error no file is left behind. The file has mode 0600 and is
 // on stable storage when Create returns.
-func (t Tool) Create(ctx context.Context, r Request) (err error) {
+func (t Tool) Create(ctx context.Context, r CreateOptions) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("create disk %s: %w", r.Path, err)
@@ -51,7 +51,7 @@ func (t Tool) Create(ctx context.Context, r Request) (err error) {
 	if r.Size < 0 || r.Size%512 != 0 || r.Size == 0 && r.Image == "" {
 		return fmt.Errorf("size %d is not a positive multiple of 512", r.Size)
 	}
-	file, err := os.CreateTemp(filepath.Dir(r.Path), partPrefix(r.Path)+"*"+partSuffix)
+	file, err := os.CreateTemp(filepath.Dir(r.Path), partialPrefix(r.Path)+"*"+partialSuffix)
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (t Tool) Create(ctx context.Context, r Request) (err error) {
 	if r.Image != "" {
 		err = t.copyImage(ctx, r, file)
 	} else {
-		err = t.empty(ctx, r, file)
+		err = t.createBlank(ctx, r, file)
 	}
 	if err == nil && r.Fill != nil {
 		err = r.Fill(ctx, file.Name())
@@ -71,22 +71,22 @@ func (t Tool) Create(ctx context.Context, r Request) (err error) {
 	if err := file.Sync(); err != nil {
 		return err
 	}
-	if err := renameNew(file.Name(), r.Path); err != nil {
+	if err := renameNoReplace(file.Name(), r.Path); err != nil {
 		return err
 	}
 	return SyncDirectory(filepath.Dir(r.Path))
 }
 
 // partialPrefix returns the start of the temporary name of a disk that is being created.
-func partPrefix(path string) string { return "." + filepath.Base(path) + "-" }
+func partialPrefix(path string) string { return "." + filepath.Base(path) + "-" }
 
-const partSuffix = ".partial"
+const partialSuffix = ".partial"
 
 // partialFiles returns the temporary files of a disk that is being created.
-func parts(path string) (list []string, err error) {
+func partialFiles(path string) (list []string, err error) {
 	entries, err := os.ReadDir(filepath.Dir(path))
 	for _, entry := range entries {
-		if name := entry.Name(); strings.HasPrefix(name, partPrefix(path)) && strings.HasSuffix(name, partSuffix) {
+		if name := entry.Name(); strings.HasPrefix(name, partialPrefix(path)) && strings.HasSuffix(name, partialSuffix) {
 			list = append(list, filepath.Join(filepath.Dir(path), name))
 		}
 	}
@@ -94,8 +94,8 @@ func parts(path string) (list []string, err error) {
 }
 
 // PartialBytes returns how many bytes have been allocated so far for a disk that is being created.
-func Made(path string) (bytes int64) {
-	list, _ := parts(path)
+func PartialBytes(path string) (bytes int64) {
+	list, _ := partialFiles(path)
 	for _, part := range list {
 		var stat unix.Stat_t
 		if unix.Stat(part, &stat) == nil {
@@ -107,14 +107,14 @@ func Made(path string) (bytes int64) {
 
 // Remove deletes a disk and any temporary files left by an interrupted Create. A missing disk or
 // directory is not an error.
-func Discard(path string) error {
-	list, err := parts(path)
+func Remove(path string) error {
+	list, err := partialFiles(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	for _, file := range append(list, path) {
-		if failed := os.Remove(file); !errors.Is(failed, os.ErrNotExist) {
-			err = errors.Join(err, failed)
+		if removeErr := os.Remove(file); !errors.Is(removeErr, os.ErrNotExist) {
+			err = errors.Join(err, removeErr)
 		}
 	}
 	if err != nil {
@@ -123,7 +123,7 @@ func Discard(path string) error {
 	return nil
 }
 
-func (t Tool) empty(ctx context.Context, r Request, file *os.File) error {
+func (t Tool) createBlank(ctx context.Context, r CreateOptions, file *os.File) error {
 	if r.Format == "qcow2" {
 		preallocation := "off"
 		if r.Preallocate {
@@ -133,10 +133,10 @@ func (t Tool) empty(ctx context.Context, r Request, file *os.File) error {
 			file.Name(), strconv.FormatInt(r.Size, 10))
 		return err
 	}
-	return sizeRaw(r, file)
+	return resizeRaw(r, file)
 }
 
-func sizeRaw(r Request, file *os.File) error {
+func resizeRaw(r CreateOptions, file *os.File) error {
 	if err := file.Truncate(r.Size); errors.Is(err, unix.EFBIG) {
 		return fmt.Errorf("%w: %d bytes", ErrTooLarge, r.Size)
 	} else if err != nil {
@@ -151,8 +151,8 @@ func sizeRaw(r Request, file *os.File) error {
 	return nil
 }
 
-func (t Tool) copyImage(ctx context.Context, r Request, file *os.File) error {
-	source, err := t.InfoOf(ctx, r.Image, r.ImageFormat)
+func (t Tool) copyImage(ctx context.Context, r CreateOptions, file *os.File) error {
+	source, err := t.InfoWithFormat(ctx, r.Image, r.ImageFormat)
 	if err != nil {
 		return err
 	}
@@ -173,13 +173,13 @@ func (t Tool) copyImage(ctx context.Context, r Request, file *os.File) error {
 		return nil
 	}
 	if r.Format == "raw" {
-		return sizeRaw(r, file)
+		return resizeRaw(r, file)
 	}
 	return t.grow(ctx, file.Name(), r.Format, r.Size, r.Preallocate)
 }
 
 // renameNoReplace renames a file, and returns errExists if the new name is taken.
-func renameNew(from, to string) error {
+func renameNoReplace(from, to string) error {
 	err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE)
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS) {
 		// Not every file system supports RENAME_NOREPLACE. Linking also fails if the name is taken.

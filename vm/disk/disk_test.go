@@ -14,7 +14,7 @@ import (
 
 const mib = 1 << 20
 
-func diskWrite(t *testing.T, path string, content []byte, size int64) {
+func writeSizedFile(t *testing.T, path string, content []byte, size int64) {
 	t.Helper()
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
@@ -32,7 +32,7 @@ func qemuImg(t *testing.T, args ...string) {
 }
 
 // assertOnlyFiles checks that dir holds exactly the named files, with no temporary files left over.
-func only(t *testing.T, dir string, names ...string) {
+func assertOnlyFiles(t *testing.T, dir string, names ...string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -51,21 +51,21 @@ func TestCreate(t *testing.T) {
 	source := t.TempDir()
 	base, overlay := filepath.Join(source, "base,x:1.raw"), filepath.Join(source, "overlay.qcow2")
 	content := []byte("the beginning of a disk")
-	diskWrite(t, base, content, mib)
+	writeSizedFile(t, base, content, mib)
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "file:"+base, overlay)
 	tests := map[string]struct {
-		request Request
+		request CreateOptions
 		size    int64
 		content []byte
 	}{
-		"raw":               {Request{Format: "raw", Size: 3 * mib}, 3 * mib, nil},
-		"qcow2":             {Request{Format: "qcow2", Size: 3 * mib}, 3 * mib, nil},
-		"raw, all space":    {Request{Format: "raw", Size: mib, Preallocate: true}, mib, nil},
-		"qcow2, all space":  {Request{Format: "qcow2", Size: mib, Preallocate: true}, mib, nil},
-		"copy of raw":       {Request{Format: "qcow2", Image: base, ImageFormat: "raw"}, mib, content},
-		"flat copy":         {Request{Format: "raw", Image: overlay, ImageFormat: "qcow2"}, mib, content},
-		"larger copy":       {Request{Format: "raw", Image: overlay, ImageFormat: "qcow2", Size: 2 * mib}, 2 * mib, content},
-		"larger qcow2 copy": {Request{Format: "qcow2", Image: base, ImageFormat: "raw", Size: 2 * mib, Preallocate: true}, 2 * mib, content},
+		"raw":               {CreateOptions{Format: "raw", Size: 3 * mib}, 3 * mib, nil},
+		"qcow2":             {CreateOptions{Format: "qcow2", Size: 3 * mib}, 3 * mib, nil},
+		"raw, all space":    {CreateOptions{Format: "raw", Size: mib, Preallocate: true}, mib, nil},
+		"qcow2, all space":  {CreateOptions{Format: "qcow2", Size: mib, Preallocate: true}, mib, nil},
+		"copy of raw":       {CreateOptions{Format: "qcow2", Image: base, ImageFormat: "raw"}, mib, content},
+		"flat copy":         {CreateOptions{Format: "raw", Image: overlay, ImageFormat: "qcow2"}, mib, content},
+		"larger copy":       {CreateOptions{Format: "raw", Image: overlay, ImageFormat: "qcow2", Size: 2 * mib}, 2 * mib, content},
+		"larger qcow2 copy": {CreateOptions{Format: "qcow2", Image: base, ImageFormat: "raw", Size: 2 * mib, Preallocate: true}, 2 * mib, content},
 	}
 	for name, test := range tests {
 		dir := t.TempDir()
@@ -98,51 +98,51 @@ func TestCreate(t *testing.T) {
 		if test.request.Format != "raw" {
 			qemuImg(t, "check", "-f", test.request.Format, test.request.Path)
 		}
-		only(t, dir, "disk")
+		assertOnlyFiles(t, dir, "disk")
 	}
 }
 
 func TestCreateFails(t *testing.T) {
 	dir := t.TempDir()
-	image, there := filepath.Join(dir, "image"), filepath.Join(dir, "there")
-	diskWrite(t, image, []byte("x"), 2*mib)
-	diskWrite(t, there, []byte("precious"), 8)
-	ended, cancel := context.WithCancel(t.Context())
+	image, existing := filepath.Join(dir, "image"), filepath.Join(dir, "there")
+	writeSizedFile(t, image, []byte("x"), 2*mib)
+	writeSizedFile(t, existing, []byte("precious"), 8)
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	tests := map[string]struct {
 		ctx     context.Context
-		request Request
+		request CreateOptions
 		is      error
 	}{
-		"exists":           {t.Context(), Request{Path: there, Format: "raw", Size: mib}, errExists},
-		"format":           {t.Context(), Request{Path: dir + "/new", Format: "vmdk", Size: mib}, errFormat},
-		"no size":          {t.Context(), Request{Path: dir + "/new", Format: "raw"}, nil},
-		"odd size":         {t.Context(), Request{Path: dir + "/new", Format: "raw", Size: 513}, nil},
-		"image is larger":  {t.Context(), Request{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw", Size: mib}, ErrShrink},
-		"image is missing": {t.Context(), Request{Path: dir + "/new", Format: "raw", Image: dir + "/no", ImageFormat: "raw"}, nil},
-		"no directory":     {t.Context(), Request{Path: dir + "/no/new", Format: "raw", Size: mib}, os.ErrNotExist},
-		"ended":            {ended, Request{Path: dir + "/new", Format: "qcow2", Size: mib}, context.Canceled},
-		"no room":          {t.Context(), Request{Path: dir + "/new", Format: "raw", Size: 1 << 50, Preallocate: true}, nil},
-		"too large":        {t.Context(), Request{Path: dir + "/new", Format: "qcow2", Size: 1 << 62}, nil},
+		"exists":           {t.Context(), CreateOptions{Path: existing, Format: "raw", Size: mib}, errExists},
+		"format":           {t.Context(), CreateOptions{Path: dir + "/new", Format: "vmdk", Size: mib}, errFormat},
+		"no size":          {t.Context(), CreateOptions{Path: dir + "/new", Format: "raw"}, nil},
+		"odd size":         {t.Context(), CreateOptions{Path: dir + "/new", Format: "raw", Size: 513}, nil},
+		"image is larger":  {t.Context(), CreateOptions{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw", Size: mib}, ErrShrink},
+		"image is missing": {t.Context(), CreateOptions{Path: dir + "/new", Format: "raw", Image: dir + "/no", ImageFormat: "raw"}, nil},
+		"no directory":     {t.Context(), CreateOptions{Path: dir + "/no/new", Format: "raw", Size: mib}, os.ErrNotExist},
+		"ended":            {canceled, CreateOptions{Path: dir + "/new", Format: "qcow2", Size: mib}, context.Canceled},
+		"no room":          {t.Context(), CreateOptions{Path: dir + "/new", Format: "raw", Size: 1 << 50, Preallocate: true}, nil},
+		"too large":        {t.Context(), CreateOptions{Path: dir + "/new", Format: "qcow2", Size: 1 << 62}, nil},
 	}
 	for name, test := range tests {
 		err := (Tool{}).Create(test.ctx, test.request)
 		if err == nil || test.is != nil && !errors.Is(err, test.is) {
 			t.Errorf("%s: %v", name, err)
 		}
-		only(t, dir, "image", "there")
+		assertOnlyFiles(t, dir, "image", "there")
 	}
-	if data, _ := os.ReadFile(there); string(data) != "precious" {
+	if data, _ := os.ReadFile(existing); string(data) != "precious" {
 		t.Errorf("an existing file became %q", data)
 	}
 }
 
 // TestCreateCanceled checks that a canceled copy leaves no files. The fake qemu-img hangs, as it
 // would on a dead network file system.
-func TestCreateCutShort(t *testing.T) {
+func TestCreateCanceled(t *testing.T) {
 	dir := t.TempDir()
 	image := filepath.Join(dir, "image")
-	diskWrite(t, image, []byte("x"), mib)
+	writeSizedFile(t, image, []byte("x"), mib)
 	slow := filepath.Join(t.TempDir(), "qemu-img")
 	script := "#!/bin/sh\n[ $1 = info ] && exec /usr/bin/qemu-img \"$@\"\nfor f; do :; done\necho partial > \"$f\"\necho > " + slow + ".begun\nexec sleep 600\n"
 	if err := os.WriteFile(slow, []byte(script), 0o700); err != nil {
@@ -151,7 +151,7 @@ func TestCreateCutShort(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
-		done <- Tool{Path: slow}.Create(ctx, Request{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw"})
+		done <- Tool{Path: slow}.Create(ctx, CreateOptions{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw"})
 	}()
 	for {
 		if _, err := os.Stat(slow + ".begun"); err == nil {
@@ -167,13 +167,13 @@ func TestCreateCutShort(t *testing.T) {
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("error: %v", err)
 	}
-	only(t, dir, "image")
+	assertOnlyFiles(t, dir, "image")
 }
 
 func TestGrow(t *testing.T) {
 	for _, format := range []string{"raw", "qcow2"} {
 		path := filepath.Join(t.TempDir(), "disk")
-		if err := (Tool{}).Create(t.Context(), Request{Path: path, Format: format, Size: 2 * mib}); err != nil {
+		if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: format, Size: 2 * mib}); err != nil {
 			t.Fatal(err)
 		}
 		if err := (Tool{}).Grow(t.Context(), path, format, 4*mib, false); err != nil {
@@ -193,10 +193,10 @@ func TestGrow(t *testing.T) {
 
 // TestGrowPreallocates checks that Grow and Preallocate allocate the new space before they return,
 // and that Preallocate does not change the size.
-func TestGrowTakesSpace(t *testing.T) {
+func TestGrowPreallocates(t *testing.T) {
 	for _, format := range []string{"raw", "qcow2"} {
 		path := filepath.Join(t.TempDir(), "disk")
-		if err := (Tool{}).Create(t.Context(), Request{Path: path, Format: format, Size: 2 * mib}); err != nil {
+		if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: format, Size: 2 * mib}); err != nil {
 			t.Fatal(err)
 		}
 		if err := (Tool{}).Grow(t.Context(), path, format, 8*mib, true); err != nil {
@@ -207,19 +207,19 @@ func TestGrowTakesSpace(t *testing.T) {
 		}
 	}
 	path := filepath.Join(t.TempDir(), "disk")
-	if err := (Tool{}).Create(t.Context(), Request{Path: path, Format: "raw", Size: 2 * mib}); err != nil {
+	if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: "raw", Size: 2 * mib}); err != nil {
 		t.Fatal(err)
 	}
-	if err := Reserve(path, 2*mib, 8*mib); err != nil {
+	if err := Preallocate(path, 2*mib, 8*mib); err != nil {
 		t.Fatal(err)
 	}
 	if info, err := (Tool{}).Info(t.Context(), path); err != nil || info.VirtualSize != 2*mib || info.ActualSize < 6*mib {
 		t.Errorf("reserved: %+v, %v", info, err)
 	}
-	if err := Reserve(path, 2*mib, 1<<60); !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EFBIG) {
+	if err := Preallocate(path, 2*mib, 1<<60); !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EFBIG) {
 		t.Errorf("more than there is: %v", err)
 	}
-	if free, err := Free(path); err != nil || free <= 0 {
+	if free, err := FreeSpace(path); err != nil || free <= 0 {
 		t.Errorf("free: %d, %v", free, err)
 	}
 	if err := Sync(path + "x"); !errors.Is(err, os.ErrNotExist) {
@@ -229,7 +229,7 @@ func TestGrowTakesSpace(t *testing.T) {
 
 func TestGrowOfDiskInUse(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "disk")
-	if err := (Tool{}).Create(t.Context(), Request{Path: path, Format: "qcow2", Size: mib}); err != nil {
+	if err := (Tool{}).Create(t.Context(), CreateOptions{Path: path, Format: "qcow2", Size: mib}); err != nil {
 		t.Fatal(err)
 	}
 	// Take the lock that QEMU holds on an image it writes: byte 201 of the file.
@@ -251,11 +251,11 @@ func TestGrowOfDiskInUse(t *testing.T) {
 	}
 }
 
-func TestConflict(t *testing.T) {
+func TestFindSameFile(t *testing.T) {
 	dir := t.TempDir()
 	disk, link, hard, other := dir+"/disk", dir+"/link", dir+"/hard", dir+"/other"
-	diskWrite(t, disk, nil, 0)
-	diskWrite(t, other, nil, 0)
+	writeSizedFile(t, disk, nil, 0)
+	writeSizedFile(t, other, nil, 0)
 	if err := errors.Join(os.Symlink(disk, link), os.Link(disk, hard)); err != nil {
 		t.Fatal(err)
 	}
@@ -275,7 +275,7 @@ func TestConflict(t *testing.T) {
 		{dir + "/gone", []string{disk}, ""},
 	}
 	for _, test := range tests {
-		if got, err := Conflict(test.path, test.used); err != nil || got != test.want {
+		if got, err := FindSameFile(test.path, test.used); err != nil || got != test.want {
 			t.Errorf("Conflict(%s, %v) = %q, %v", test.path, test.used, got, err)
 		}
 	}

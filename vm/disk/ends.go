@@ -10,8 +10,8 @@ import (
 var errIncomplete = errors.New("it is damaged or incomplete: copy or download it again")
 
 // isTruncatedError reports whether qemu-img failed to open an image because part of it is missing.
-func isCut(err error) bool {
-	return slices.ContainsFunc([]string{"truncated", "end of file", "No valid VHDX header", "Invalid argument"}, func(words string) bool {
-		return strings.Contains(err.Error(), words)
+func isTruncatedError(err error) bool {
+	return slices.ContainsFunc([]string{"truncated", "end of file", "No valid VHDX header", "Invalid argument"}, func(fragment string) bool {
+		return strings.Contains(err.Error(), fragment)
 	})
 }

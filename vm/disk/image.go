@@ -9,14 +9,14 @@ import (
 )
 
 // errBadImage means that a file cannot be used to create a disk.
-var errBad = errors.New("not a usable image")
+var errBadImage = errors.New("not a usable image")
 
 // Image describes a validated disk image.
 type Image struct {
-	Path   string
-	Format string // from the header
-	Size   int64  // virtual size in bytes
-	Data   int64  // estimated size of a sparse copy in bytes
+	Path     string
+	Format   string // from the header
+	Size     int64  // virtual size in bytes
+	DataSize int64  // estimated size of a sparse copy in bytes
 	// Chain lists the image's extents and backing files, nearest first, with symlinks resolved. A
 	// copy is flattened and needs none of them.
 	Chain []string
@@ -27,8 +27,8 @@ type Image struct {
 // Inspect validates an image on this host and every file that it refers to.
 func Inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	image, err := inspect(ctx, tool, path)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, errBad) {
-		err = fmt.Errorf("%w: %w", errBad, err)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errBadImage) {
+		err = fmt.Errorf("%w: %w", errBadImage, err)
 	}
 	if err != nil {
 		return Image{}, fmt.Errorf("image %s: %w", path, err)
@@ -48,14 +48,14 @@ func inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	if err != nil {
 		return Image{}, err
 	}
-	if err := checkUnwrapped(source); err != nil {
+	if err := rejectImportOnlyFormats(source); err != nil {
 		return Image{}, err
 	}
-	found, err := MediaTool{Path: tool.Path}.Examine(ctx, source)
+	found, err := Converter{Path: tool.Path}.Examine(ctx, source)
 	if err != nil {
 		return Image{}, err
 	}
-	image := Image{Path: path, Format: source.Format, Size: found.Size, Data: found.Data, source: source}
+	image := Image{Path: path, Format: source.Format, Size: found.Size, DataSize: found.DataSize, source: source}
 	image.Chain, err = realPaths(source.Files()[1:])
 	return image, err
 }
@@ -72,7 +72,7 @@ func realPaths(paths []string) (real []string, err error) {
 
 // CopyTo creates the disk described by r with the contents of the image. The zero Image creates a
 // blank disk. The copy fails rather than fill the file system.
-func (i Image) CopyTo(ctx context.Context, tool Tool, r Request) error {
+func (i Image) CopyTo(ctx context.Context, tool Tool, r CreateOptions) error {
 	if i.Path == "" {
 		return tool.Create(ctx, r)
 	}
@@ -81,7 +81,7 @@ func (i Image) CopyTo(ctx context.Context, tool Tool, r Request) error {
 	}
 	r.Size = max(r.Size, i.Size)
 	r.Fill = func(ctx context.Context, path string) error {
-		return MediaTool{Path: tool.Path}.Convert(ctx, i.source, path, r.Format, func(float64) {})
+		return Converter{Path: tool.Path}.Convert(ctx, i.source, path, r.Format, func(float64) {})
 	}
 	return tool.Create(ctx, r)
 }
@@ -90,17 +90,17 @@ func (i Image) CopyTo(ctx context.Context, tool Tool, r Request) error {
 // a protocol.
 type hostFiles struct{}
 
-func (hostFiles) Extent(of File, name string) (File, error) {
+func (hostFiles) Extent(referrer File, name string) (File, error) {
 	if !filepath.IsAbs(name) {
-		name = filepath.Dir(of.Path) + "/" + name // not cleaned: symlinks resolve before ".."
+		name = filepath.Dir(referrer.Path) + "/" + name // not cleaned: symlinks resolve before ".."
 	}
 	return Stat(name)
 }
 
-func (h hostFiles) Backing(of File, name string) (File, error) {
+func (h hostFiles) Backing(referrer File, name string) (File, error) {
 	name, isFile := strings.CutPrefix(name, "file:")
 	if protocol, _, found := strings.Cut(name, ":"); found && !isFile && !strings.Contains(protocol, "/") {
 		return File{}, fmt.Errorf("%.200q is no path of this host: have the image name a plain file, with `qemu-img rebase -u`", name)
 	}
-	return h.Extent(of, name)
+	return h.Extent(referrer, name)
 }

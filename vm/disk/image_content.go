@@ -9,7 +9,7 @@ import (
 
 // nonImageSignatures identifies archives, compressed files and unsupported formats that image tools
 // would mistake for a raw disk. A real raw disk starts with boot code or zeros.
-var packed = []struct {
+var nonImageSignatures = []struct {
 	begin string
 	at    int64
 	what  string
@@ -26,18 +26,18 @@ var packed = []struct {
 	{"PK\x03\x04", 0, "a zip archive", "unpack it with unzip"},
 	{"7z\xbc\xaf\x27\x1c", 0, "a 7z archive", "unpack it with 7z"},
 	{"ustar", 257, "a tar archive, as .ova files are", "unpack it with tar and use the image in it"},
-	{"WithoutFreeSpace", 0, "in format parallels", convertIt},
-	{"WithouFreSpacExt", 0, "in format parallels", convertIt},
-	{"Bochs Virtual HD Image", 0, "in format bochs", convertIt},
-	{"#!/bin/sh\n#V2.0 Format", 0, "in format cloop", convertIt},
+	{"WithoutFreeSpace", 0, "in format parallels", convertHint},
+	{"WithouFreSpacExt", 0, "in format parallels", convertHint},
+	{"Bochs Virtual HD Image", 0, "in format bochs", convertHint},
+	{"#!/bin/sh\n#V2.0 Format", 0, "in format cloop", convertHint},
 }
 
-const convertIt = `convert it with "qemu-img convert -O qcow2" first`
+const convertHint = `convert it with "qemu-img convert -O qcow2" first`
 
 // vhdFooterMagic starts the last sector of a VHD. A fixed-size VHD has no other signature.
 const (
-	footer     = "conectix"
-	footerSize = 512
+	vhdFooterMagic = "conectix"
+	vhdFooterSize  = 512
 )
 
 // isText reports whether the start of a file is human-readable text, such as a checksum list or a
@@ -53,15 +53,15 @@ func isText(start []byte) bool {
 
 // rejectImportOnlyFormats rejects two kinds of image that only `vmctl import` accepts: a fixed-size
 // VHD, and a LUKS volume, which QEMU sees as an encrypted image and a guest as a raw disk.
-func checkUnwrapped(s Source) error {
+func rejectImportOnlyFormats(s Source) error {
 	return s.Read(func(r *io.SectionReader) error {
-		start := make([]byte, len(footer))
+		start := make([]byte, len(vhdFooterMagic))
 		_, _ = r.ReadAt(start, 0) // a shorter file is neither
 		switch {
-		case s.Format == "vpc" && string(start) != footer:
+		case s.Format == "vpc" && string(start) != vhdFooterMagic:
 			return errors.New("it is a VHD of fixed size: convert it with \"qemu-img convert -f vpc -O qcow2\"")
 		case bytes.HasPrefix(start, []byte("LUKS\xba\xbe\x00\x01")):
-			return errors.New("it is in format luks: " + convertIt)
+			return errors.New("it is in format luks: " + convertHint)
 		}
 		return nil
 	})

@@ -11,7 +11,7 @@ import (
 
 // TestInspectRejectsNonImages checks that archives, compressed files and text are not mistaken for
 // raw disks, which would not boot.
-func TestInspectRefusesPacked(t *testing.T) {
+func TestInspectRejectsNonImages(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
 	imageQemuImg(t, "create", "-q", "-f", "raw", "disk.raw", "1M")
@@ -36,15 +36,15 @@ func TestInspectRefusesPacked(t *testing.T) {
 		if out, err := exec.CommandContext(t.Context(), "sh", "-c", command).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", command, err, out)
 		}
-		made, err := filepath.Glob("disk.*")
-		if err != nil || len(made) != len(before)+1 {
-			t.Fatalf("%s made %v of %v, %v", command, made, before, err)
+		created, err := filepath.Glob("disk.*")
+		if err != nil || len(created) != len(before)+1 {
+			t.Fatalf("%s made %v of %v, %v", command, created, before, err)
 		}
-		for _, file := range made {
+		for _, file := range created {
 			if file == "disk.raw" {
 				continue
 			}
-			if _, err := Inspect(t.Context(), Tool{}, filepath.Join(dir, file)); !errors.Is(err, errBad) || !strings.Contains(err.Error(), name) {
+			if _, err := Inspect(t.Context(), Tool{}, filepath.Join(dir, file)); !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), name) {
 				t.Errorf("%s: %v, want %q", file, err, name)
 			}
 			if err := os.Remove(file); err != nil {

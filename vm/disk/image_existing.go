@@ -10,34 +10,34 @@ import (
 // InspectInPlace measures a disk that a guest will use in place. It fails only for a downloaded
 // image that refers to other files, or an overlay of such an image. Any other problem is reported
 // when the guest starts.
-func Existing(ctx context.Context, tool Tool, path, format string) (Image, error) {
+func InspectInPlace(ctx context.Context, tool Tool, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
 	if _, err := Stat(path); err != nil {
 		return image, nil
 	}
-	needs, err := NeedsOf(path, format, nil)
-	named := slices.Concat(needs.Data, needs.Bases)
-	if (err != nil || len(named) > 0) && Holds(path) {
-		return Image{}, fmt.Errorf("disk %s: %w", path, ErrFetched)
+	deps, err := ResolveDependencies(path, format, nil)
+	referenced := slices.Concat(deps.Writable, deps.ReadOnly)
+	if (err != nil || len(referenced) > 0) && IsDownloaded(path) {
+		return Image{}, fmt.Errorf("disk %s: %w", path, ErrDownloadedReference)
 	}
 	if err != nil {
 		return image, nil
 	}
-	if len(needs.Bases) > 0 {
-		if whole, err := inspect(ctx, tool, path); err == nil {
-			return whole, nil
-		} else if errors.Is(err, ErrFetched) {
+	if len(deps.ReadOnly) > 0 {
+		if inspected, err := inspect(ctx, tool, path); err == nil {
+			return inspected, nil
+		} else if errors.Is(err, ErrDownloadedReference) {
 			return Image{}, fmt.Errorf("disk %s: %w", path, err)
 		}
 	}
-	image.Chain = named
-	info, err := tool.InfoOf(ctx, path, format) // opens no backing file
+	image.Chain = referenced
+	info, err := tool.InfoWithFormat(ctx, path, format) // opens no backing file
 	if err != nil {
 		return image, nil
 	}
-	image.Size, image.Data = info.VirtualSize, info.ActualSize
-	if len(needs.Bases) == 0 {
-		image.Data, _ = tool.Data(ctx, path, info)
+	image.Size, image.DataSize = info.VirtualSize, info.ActualSize
+	if len(deps.ReadOnly) == 0 {
+		image.DataSize, _ = tool.Measure(ctx, path, info)
 	}
 	return image, nil
 }

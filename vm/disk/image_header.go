@@ -13,7 +13,7 @@ import (
 // file that an image refers to as soon as it opens the image.
 type header struct {
 	format        string
-	backing       name
+	backing       fileRef
 	backingFormat string       // "raw" if the backing file must not be probed
 	extents       []extentLine // empty if the image holds its own data
 	// differencing marks an overlay that refers to its parent by UUID.
@@ -23,7 +23,7 @@ type header struct {
 }
 
 // firstReference returns the first file that the image refers to, or "".
-func (h header) firstName() string {
+func (h header) firstReference() string {
 	if len(h.extents) > 0 {
 		return h.extents[0].name.decoded
 	}
@@ -39,49 +39,49 @@ func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 		return h, err
 	}
 	if n == 0 {
-		return h, fmt.Errorf("%w: it is empty", errBad)
+		return h, fmt.Errorf("%w: it is empty", errBadImage)
 	}
-	whole := start // zero-padded if the file is short
+	sector := start // zero-padded if the file is short
 	start = start[:n]
 	switch {
 	case declared == "raw" && !isText(start):
 		return header{format: "raw"}, nil
 	case declared == "raw": // a backing file such as /etc/shadow, rejected below
 	case bytes.HasPrefix(start, []byte("QFI\xfb")):
-		return imageQcow2Header(r, whole)
+		return parseQcow2Header(r, sector)
 	case bytes.HasPrefix(start, []byte("QED\x00")):
-		return qedHeader(r, whole)
+		return parseQEDHeader(r, sector)
 	case bytes.HasPrefix(start, []byte("KDMV")):
-		return vmdkHeader(r, whole)
+		return parseVMDKHeader(r, sector)
 	case bytes.HasPrefix(start, []byte("COWD")):
 		return header{format: "vmdk"}, nil
 	case vmdkStart.Match(start):
-		return vmdkDescriptor(r, 0, min(r.Size(), maxDescriptor), true)
+		return parseVMDKDescriptor(r, 0, min(r.Size(), maxDescriptor), true)
 	case bytes.HasPrefix(start, []byte("vhdxfile")): // QEMU rejects a VHDX that has a parent
 		return header{format: "vhdx"}, nil
-	case binary.LittleEndian.Uint32(whole[0x40:]) == 0xbeda107f:
+	case binary.LittleEndian.Uint32(sector[0x40:]) == 0xbeda107f:
 		const differencing = 4
 		return header{
-			format: "vdi", differencing: binary.LittleEndian.Uint32(whole[0x4c:]) == differencing,
-			id: binaryUUID(whole[0x188:]), parentID: binaryUUID(whole[0x1a8:]),
+			format: "vdi", differencing: binary.LittleEndian.Uint32(sector[0x4c:]) == differencing,
+			id: binaryUUID(sector[0x188:]), parentID: binaryUUID(sector[0x1a8:]),
 		}, nil
-	case bytes.HasPrefix(start, []byte(footer)):
-		return vhdHeader(r, whole)
+	case bytes.HasPrefix(start, []byte(vhdFooterMagic)):
+		return parseVHDHeader(r, sector)
 	}
-	if r.Size() >= footerSize {
-		end := make([]byte, footerSize)
-		if _, err := r.ReadAt(end, r.Size()-footerSize); err != nil && !errors.Is(err, io.EOF) {
+	if r.Size() >= vhdFooterSize {
+		end := make([]byte, vhdFooterSize)
+		if _, err := r.ReadAt(end, r.Size()-vhdFooterSize); err != nil && !errors.Is(err, io.EOF) {
 			return h, err
 		}
-		if bytes.HasPrefix(end, []byte(footer)) && declared != "raw" {
-			return vhdHeader(r, end)
+		if bytes.HasPrefix(end, []byte(vhdFooterMagic)) && declared != "raw" {
+			return parseVHDHeader(r, end)
 		}
 		if bytes.HasPrefix(end, []byte("koly\x00\x00\x00\x04")) {
-			return h, fmt.Errorf("%w: it is in format dmg: %s", errBad, convertIt)
+			return h, fmt.Errorf("%w: it is in format dmg: %s", errBadImage, convertHint)
 		}
 	}
-	if err := checkStart(start); err != nil {
-		return h, fmt.Errorf("%w: %w", errBad, err)
+	if err := checkFirstSector(start); err != nil {
+		return h, fmt.Errorf("%w: %w", errBadImage, err)
 	}
 	return header{format: "raw"}, nil
 }
@@ -89,59 +89,59 @@ func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 // binaryUUID returns the UUID at the start of data, or "" if it is all zeroes.
 func binaryUUID(data []byte) string { return strings.TrimRight(string(data[:16]), "\x00") }
 
-func imageQcow2Header(r io.ReaderAt, start []byte) (h header, err error) {
+func parseQcow2Header(r io.ReaderAt, start []byte) (h header, err error) {
 	const externalData = 1 << 2
 	version := binary.BigEndian.Uint32(start[4:])
 	switch {
 	case version != 2 && version != 3:
-		return h, fmt.Errorf("%w: version %d of the format qcow2 is not known", errBad, version)
+		return h, fmt.Errorf("%w: version %d of the format qcow2 is not known", errBadImage, version)
 	case binary.BigEndian.Uint32(start[32:]) != 0:
-		return h, fmt.Errorf("%w: it is encrypted, convert it to one that is not with \"qemu-img convert\" first", errBad)
+		return h, fmt.Errorf("%w: it is encrypted, convert it to one that is not with \"qemu-img convert\" first", errBadImage)
 	case version == 3 && binary.BigEndian.Uint64(start[72:])&externalData != 0:
-		return h, fmt.Errorf("%w: its data is in another file, convert it with \"qemu-img convert\" first", errBad)
+		return h, fmt.Errorf("%w: its data is in another file, convert it with \"qemu-img convert\" first", errBadImage)
 	}
 	h.format = "qcow2"
 	at, length := binary.BigEndian.Uint64(start[8:]), binary.BigEndian.Uint32(start[16:])
 	if at == 0 || length == 0 {
 		return h, nil
 	}
-	if h.backing, err = backingName(r, at, length); err != nil {
+	if h.backing, err = readBackingName(r, at, length); err != nil {
 		return h, err
 	}
 	h.backingFormat, err = BackingFormat(io.NewSectionReader(r, 0, max(int64(at), 512)))
 	return h, err
 }
 
-func qedHeader(r io.ReaderAt, start []byte) (h header, err error) {
+func parseQEDHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	const hasBacking, rawBacking = 1 << 0, 1 << 2
 	features := binary.LittleEndian.Uint64(start[16:])
 	if h.format = "qed"; features&rawBacking != 0 {
 		h.backingFormat = "raw"
 	}
 	if features&hasBacking != 0 {
-		h.backing, err = backingName(r, uint64(binary.LittleEndian.Uint32(start[56:])), binary.LittleEndian.Uint32(start[60:]))
+		h.backing, err = readBackingName(r, uint64(binary.LittleEndian.Uint32(start[56:])), binary.LittleEndian.Uint32(start[60:]))
 	}
 	return h, err
 }
 
-func backingName(r io.ReaderAt, at uint64, length uint32) (name, error) {
+func readBackingName(r io.ReaderAt, at uint64, length uint32) (fileRef, error) {
 	if length == 0 || length > 1023 || at > 1<<21 {
-		return name{}, fmt.Errorf("%w: it is damaged: the name of the file it is based on has %d bytes", errBad, length)
+		return fileRef{}, fmt.Errorf("%w: it is damaged: the name of the file it is based on has %d bytes", errBadImage, length)
 	}
 	data := make([]byte, length)
 	if _, err := r.ReadAt(data, int64(at)); err != nil {
-		return name{}, fmt.Errorf("%w: it is cut off: %w", errBad, err)
+		return fileRef{}, fmt.Errorf("%w: it is cut off: %w", errBadImage, err)
 	}
-	return name{string(data), string(data)}, nil
+	return fileRef{string(data), string(data)}, nil
 }
 
-func vhdHeader(r io.ReaderAt, foot []byte) (header, error) {
+func parseVHDHeader(r io.ReaderAt, foot []byte) (header, error) {
 	const differencing = 4
 	h := header{format: "vpc", id: binaryUUID(foot[68:]), differencing: binary.BigEndian.Uint32(foot[60:]) == differencing}
 	if h.differencing {
 		dynamic := make([]byte, 56)
 		if _, err := r.ReadAt(dynamic, int64(binary.BigEndian.Uint64(foot[16:]))); err != nil {
-			return h, fmt.Errorf("%w: it is cut off: %w", errBad, err)
+			return h, fmt.Errorf("%w: it is cut off: %w", errBadImage, err)
 		}
 		h.parentID = binaryUUID(dynamic[40:])
 	}
@@ -149,8 +149,8 @@ func vhdHeader(r io.ReaderAt, foot []byte) (header, error) {
 }
 
 // checkFirstSector rejects files that would be mistaken for a raw disk.
-func checkStart(start []byte) error {
-	for _, p := range packed {
+func checkFirstSector(start []byte) error {
+	for _, p := range nonImageSignatures {
 		if int64(len(start)) > p.at && bytes.HasPrefix(start[p.at:], []byte(p.begin)) {
 			return fmt.Errorf("it is %s: %s", p.what, p.help)
 		}

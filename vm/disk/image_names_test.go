@@ -26,10 +26,10 @@ func imageShell(t *testing.T, dir, commands string) {
 }
 
 // copyToRaw copies an image to a raw disk and returns the disk's contents.
-func copyOf(t *testing.T, image Image) ([]byte, error) {
+func copyToRaw(t *testing.T, image Image) ([]byte, error) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "disk.raw")
-	if err := image.CopyTo(t.Context(), Tool{}, Request{Path: path, Format: "raw"}); err != nil {
+	if err := image.CopyTo(t.Context(), Tool{}, CreateOptions{Path: path, Format: "raw"}); err != nil {
 		return nil, err
 	}
 	return os.ReadFile(path)
@@ -58,7 +58,7 @@ func sparseDescriptor(extent string) []byte {
 // TestReferencedFiles tries every way in which an image can refer to a file. A local image is
 // accepted and lists the file. The same image is rejected once it is in the library, even through a
 // symlink or an overlay.
-func TestNamedFiles(t *testing.T) {
+func TestReferencedFiles(t *testing.T) {
 	host := hostDir(t)
 	for name, test := range map[string]struct{ make, reads string }{
 		"qcow2 backing":      {"qemu-img create -q -f qcow2 -F raw -b $H/f a", "f"},
@@ -83,13 +83,13 @@ func TestNamedFiles(t *testing.T) {
 			t.Errorf("%s, local: reads %q, %v", name, image.Chain, err)
 			continue
 		}
-		if data, err := copyOf(t, image); !bytes.HasPrefix(data, []byte("PRIVATE")) {
+		if data, err := copyToRaw(t, image); !bytes.HasPrefix(data, []byte("PRIVATE")) {
 			t.Errorf("%s, local: the copy lacks the data: %v", name, err)
 		}
 		other := t.TempDir()
 		imageShell(t, other, fmt.Sprintf("echo {} >%[1]s/.entry.json; ln -s %[1]s/a link; qemu-img create -q -u -f qcow2 -F qcow2 -b %[1]s/a overlay 1M", dir))
 		for _, path := range []string{dir + "/a", other + "/link", other + "/overlay"} {
-			if _, err := Inspect(t.Context(), Tool{}, path); !errors.Is(err, ErrFetched) {
+			if _, err := Inspect(t.Context(), Tool{}, path); !errors.Is(err, ErrDownloadedReference) {
 				t.Errorf("%s, fetched, as %s: %v", name, filepath.Base(path), err)
 			}
 		}
@@ -97,7 +97,7 @@ func TestNamedFiles(t *testing.T) {
 }
 
 // TestForbiddenReferences covers references that are rejected even in a local image.
-func TestRefusedNames(t *testing.T) {
+func TestForbiddenReferences(t *testing.T) {
 	host := hostDir(t)
 	for name, test := range map[string]struct{ make, want string }{
 		"json:":           {`qemu-img create -q -u -f qcow2 -F raw -b "json:{\"driver\":\"file\",\"filename\":\"$H/f\"}" a 1M`, "no path of this host"},
@@ -117,7 +117,7 @@ func TestRefusedNames(t *testing.T) {
 			t.Fatal(err)
 		}
 		imageShell(t, dir, "H="+host+"; "+test.make)
-		if _, err := Inspect(t.Context(), Tool{}, dir+"/a"); !errors.Is(err, errBad) || !strings.Contains(err.Error(), test.want) {
+		if _, err := Inspect(t.Context(), Tool{}, dir+"/a"); !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: %v, want %q", name, err, test.want)
 		}
 	}
@@ -132,7 +132,7 @@ func TestRawBackingIsNotProbed(t *testing.T) {
 	if err != nil || !slices.Equal(image.Chain, []string{dir + "/guest.raw"}) {
 		t.Fatalf("reads %q, %v", image.Chain, err)
 	}
-	if data, err := copyOf(t, image); !bytes.HasPrefix(data, []byte("QFI")) {
+	if data, err := copyToRaw(t, image); !bytes.HasPrefix(data, []byte("QFI")) {
 		t.Errorf("the copy begins with %.8q: %v", data, err)
 	}
 }
@@ -147,7 +147,7 @@ func TestReplacedImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	imageShell(t, dir, `printf '`+descriptor+`RW 2048 FLAT "%s" 0\n' $PWD/f >new; mv new a`)
-	if _, err := copyOf(t, image); err == nil || !strings.Contains(err.Error(), "has changed") {
+	if _, err := copyToRaw(t, image); err == nil || !strings.Contains(err.Error(), "has changed") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -164,7 +164,7 @@ func TestDescriptorCodePage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if data, err := copyOf(t, image); len(data) != 2*imageMib || !bytes.HasPrefix(data, []byte("PRIVATE")) || data[imageMib] != 'A' {
+	if data, err := copyToRaw(t, image); len(data) != 2*imageMib || !bytes.HasPrefix(data, []byte("PRIVATE")) || data[imageMib] != 'A' {
 		t.Errorf("the copy has %d bytes, or other data: %v", len(data), err)
 	}
 }
@@ -182,7 +182,7 @@ func TestCopyKeepsTheReserve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = image.CopyTo(t.Context(), Tool{}, Request{Path: small + "/disk", Format: "raw"})
+	err = image.CopyTo(t.Context(), Tool{}, CreateOptions{Path: small + "/disk", Format: "raw"})
 	if left, _ := os.ReadDir(small); !errors.Is(err, ErrReserve) || len(left) != 1 {
 		t.Errorf("got %v, and the files %v", err, left)
 	}
@@ -193,20 +193,20 @@ func FuzzReadHeader(f *testing.F) {
 	f.Add([]byte("# Disk DescriptorFile\nencoding=\"GBK\"\nRW 1 FLAT \"\xc1\xaa\" 0\n"))
 	f.Add([]byte("QFI\xfb\x00\x00\x00\x03\x00\x00\x00\x00\x00\x00\x00\x14\x00\x00\x00\x01a"))
 	f.Add([]byte("QED\x00"))
-	f.Add([]byte(footer))
+	f.Add([]byte(vhdFooterMagic))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		h, err := readHeader(io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), "")
-		if err == nil && (h.format == "" || len(h.extents) > 0 && h.firstName() == "") {
+		if err == nil && (h.format == "" || len(h.extents) > 0 && h.firstReference() == "") {
 			t.Errorf("accepted %+v", h)
 		}
 	})
 }
 
-func TestOverlayInPlaceOfAFetchedImage(t *testing.T) {
+func TestInspectInPlaceRejectsOverlayOfDownload(t *testing.T) {
 	host, fetched, own := hostDir(t), t.TempDir(), t.TempDir()
 	imageShell(t, fetched, "echo {} >.entry.json; qemu-img create -q -f qcow2 -F raw -b "+host+"/f a")
 	imageShell(t, own, "qemu-img create -q -f qcow2 -F qcow2 -b "+fetched+"/a overlay")
-	if image, err := Existing(t.Context(), Tool{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrFetched) {
+	if image, err := InspectInPlace(t.Context(), Tool{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrDownloadedReference) {
 		t.Errorf("the guest would read %q: %v", image.Chain, err)
 	}
 }

@@ -7,10 +7,10 @@ import (
 )
 
 // ErrDownloadedReference means that a downloaded image refers to another file.
-var ErrFetched = errors.New("an image from the network may not name other files")
+var ErrDownloadedReference = errors.New("an image from the network may not name other files")
 
 // maxChainDepth limits the length of a backing chain.
-const maxChain = 64
+const maxChainDepth = 64
 
 // Finder maps the filenames in an image header to files, and rejects those that may not be read.
 type Finder interface {
@@ -34,8 +34,8 @@ func Resolve(file File, format string, parents []File, find Finder) (Source, err
 }
 
 func resolve(file File, format string, parents []File, find Finder, depth int) (s Source, h header, err error) {
-	if depth > maxChain {
-		return s, h, fmt.Errorf("%w: it is based on itself, or on too many others", errBad)
+	if depth > maxChainDepth {
+		return s, h, fmt.Errorf("%w: it is based on itself, or on too many others", errBadImage)
 	}
 	err = file.Read(func(r *io.SectionReader) (err error) {
 		h, err = readHeader(r, format)
@@ -44,41 +44,41 @@ func resolve(file File, format string, parents []File, find Finder, depth int) (
 	if err != nil {
 		return s, h, err
 	}
-	if named := h.firstName(); named != "" && !file.InArchive() && Holds(file.Path) {
-		return s, h, fmt.Errorf("%w, and this one names %.200q; ask its publisher for a self-contained image", ErrFetched, named)
+	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsDownloaded(file.Path) {
+		return s, h, fmt.Errorf("%w, and this one names %.200q; ask its publisher for a self-contained image", ErrDownloadedReference, reference)
 	}
 	s = Source{File: file, Format: h.format}
-	if s.Extents, err = extents(file, h, find); err != nil {
+	if s.Extents, err = resolveExtents(file, h, find); err != nil {
 		return s, h, err
 	}
-	var below File
+	var parentFile File
 	switch {
 	case len(parents) > 0 && (h.format == "raw" || h.format == "vhdx"):
-		return s, h, fmt.Errorf("%w: a %s image cannot be read as an overlay: remove the guest's snapshots first", errBad, h.format)
+		return s, h, fmt.Errorf("%w: a %s image cannot be read as an overlay: remove the guest's snapshots first", errBadImage, h.format)
 	case len(parents) > 0:
-		below, parents = parents[0], parents[1:]
+		parentFile, parents = parents[0], parents[1:]
 	case h.backing.decoded != "":
-		if below, err = h.backing.find(file, find.Backing); err != nil {
+		if parentFile, err = h.backing.find(file, find.Backing); err != nil {
 			return s, h, &backingError{err}
 		}
 	case h.differencing:
-		return s, h, fmt.Errorf("%w: it has only what differs from another image: import the guest's .vbox file, or merge the two first (in Hyper-V by \"Edit Disk\")", errBad)
+		return s, h, fmt.Errorf("%w: it has only what differs from another image: import the guest's .vbox file, or merge the two first (in Hyper-V by \"Edit Disk\")", errBadImage)
 	default:
 		return s, h, nil
 	}
-	base, parent, err := resolve(below, h.backingFormat, parents, find, depth+1)
+	base, parent, err := resolve(parentFile, h.backingFormat, parents, find, depth+1)
 	if nested := (*backingError)(nil); errors.As(err, &nested) {
 		return s, h, err
 	} else if err != nil {
-		return s, h, &backingError{fmt.Errorf("%s: %w", below.Path, err)}
+		return s, h, &backingError{fmt.Errorf("%s: %w", parentFile.Path, err)}
 	}
 	differ := func(a, b string) bool { return a != "" && b != "" && a != b }
 	if h.format == parent.format && (differ(h.parentID, parent.id) || differ(h.parentCID, parent.cid)) {
-		return s, h, fmt.Errorf("%w: %s is not the parent of %s, or has changed since the snapshot", errBad, below.Path, file.Path)
+		return s, h, fmt.Errorf("%w: %s is not the parent of %s, or has changed since the snapshot", errBadImage, parentFile.Path, file.Path)
 	}
 	s.Backing = &base
 	if h.format == "vmdk" {
-		err = errors.Join(describe(&s), describe(&base))
+		err = errors.Join(ensureExtents(&s), ensureExtents(&base))
 	}
 	return s, h, err
 }
@@ -92,13 +92,13 @@ func (e *backingError) Error() string {
 
 func (e *backingError) Unwrap() error { return e.cause }
 
-var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive first, and import the directory", errBad)
+var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive first, and import the directory", errBadImage)
 
 // ensureExtents gives a layer of a VMDK chain at least one extent, so that graph.descriptor
 // generates a descriptor for it.
-func describe(s *Source) error {
+func ensureExtents(s *Source) error {
 	if s.Format != "vmdk" {
-		return fmt.Errorf("%w: %s is the parent of a VMDK, and no VMDK itself", errBad, s.Path)
+		return fmt.Errorf("%w: %s is the parent of a VMDK, and no VMDK itself", errBadImage, s.Path)
 	}
 	if len(s.Extents) == 0 { // QEMU takes the size of a sparse extent from its header
 		s.Extents = []Extent{{File: s.File, Type: "SPARSE", Sectors: 1}}
@@ -109,21 +109,21 @@ func describe(s *Source) error {
 	return nil
 }
 
-func extents(file File, h header, find Finder) (list []Extent, err error) {
+func resolveExtents(file File, h header, find Finder) (list []Extent, err error) {
 	for _, line := range h.extents {
 		e := Extent{Type: line.kind, Sectors: line.sectors, Start: line.start}
 		if e.File, err = line.name.find(file, find.Extent); err != nil {
 			return nil, fmt.Errorf("its data is in another file: %w", err)
 		}
-		switch needs := (e.Start + e.Sectors) * 512; {
+		switch minSize := (e.Start + e.Sectors) * 512; {
 		case e.InArchive() && (len(h.extents) > 1 || e.Type != "FLAT"):
 			return nil, errInArchive
 		case e.Type != "FLAT":
 			if err := e.Read(checkSparseExtent); err != nil {
 				return nil, fmt.Errorf("extent %s: %w", e.Path, err)
 			}
-		case e.Size < needs:
-			return nil, fmt.Errorf("%w: it is damaged or incomplete: copy or download it again (%s has %d of %d bytes)", errBad, e.Path, e.Size, needs)
+		case e.Size < minSize:
+			return nil, fmt.Errorf("%w: it is damaged or incomplete: copy or download it again (%s has %d of %d bytes)", errBadImage, e.Path, e.Size, minSize)
 		}
 		list = append(list, e)
 	}
@@ -131,14 +131,14 @@ func extents(file File, h header, find Finder) (list []Extent, err error) {
 }
 
 // fileRef is a filename from an image header, both decoded to UTF-8 and as the original bytes.
-type name struct{ decoded, written string }
+type fileRef struct{ decoded, raw string }
 
 // find tries both forms of the name, because copying from Windows may or may not have converted the
 // filename.
-func (n name) find(of File, find func(File, string) (File, error)) (File, error) {
-	file, err := find(of, n.decoded)
-	if err != nil && n.written != n.decoded {
-		if other, failed := find(of, n.written); failed == nil {
+func (n fileRef) find(referrer File, find func(File, string) (File, error)) (File, error) {
+	file, err := find(referrer, n.decoded)
+	if err != nil && n.raw != n.decoded {
+		if other, rawErr := find(referrer, n.raw); rawErr == nil {
 			return other, nil
 		}
 	}

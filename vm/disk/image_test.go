@@ -69,20 +69,20 @@ func TestInspectRefuses(t *testing.T) {
 	}
 	for path, want := range tests {
 		_, err := Inspect(t.Context(), Tool{}, path)
-		if !errors.Is(err, errBad) || !strings.Contains(err.Error(), want) {
+		if !errors.Is(err, errBadImage) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", filepath.Base(path), err, want)
 		}
 	}
 }
 
-func TestInspectEndsWithContext(t *testing.T) {
+func TestInspectCanceled(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "a")
 	if err := os.WriteFile(path, make([]byte, imageMib), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := Inspect(ctx, Tool{}, path); !errors.Is(err, context.Canceled) || errors.Is(err, errBad) {
+	if _, err := Inspect(ctx, Tool{}, path); !errors.Is(err, context.Canceled) || errors.Is(err, errBadImage) {
 		t.Errorf("error: %v", err)
 	}
 }

@@ -30,32 +30,32 @@ var (
 
 // extentLine is one extent line of a descriptor.
 type extentLine struct {
-	name           name
+	name           fileRef
 	kind           string
 	sectors, start int64
 }
 
 // parseVMDKHeader parses a sparse VMDK. A file without a capacity is only a descriptor that refers
 // to other files.
-func vmdkHeader(r io.ReaderAt, start []byte) (h header, err error) {
+func parseVMDKHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	capacity := binary.LittleEndian.Uint64(start[12:])
 	at, length := binary.LittleEndian.Uint64(start[28:]), binary.LittleEndian.Uint64(start[36:])
 	switch {
 	case at == 0 && capacity == 0:
-		return h, fmt.Errorf("%w: the disk in it has no size", errBad)
+		return h, fmt.Errorf("%w: the disk in it has no size", errBadImage)
 	case at == 0:
 		return header{format: "vmdk"}, nil
 	case at > 1<<31:
-		return h, fmt.Errorf("%w: it is damaged", errBad)
+		return h, fmt.Errorf("%w: it is damaged", errBadImage)
 	case length == 0 || length > maxDescriptor/512:
 		length = maxDescriptor / 512
 	}
-	return vmdkDescriptor(r, int64(at)*512, int64(length)*512, capacity == 0)
+	return parseVMDKDescriptor(r, int64(at)*512, int64(length)*512, capacity == 0)
 }
 
 // parseVMDKDescriptor parses a descriptor. The extent lines are used only if the data is external;
 // a sparse file lists itself there.
-func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, err error) {
+func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, err error) {
 	data := make([]byte, length)
 	n, err := r.ReadAt(data, at)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -63,11 +63,11 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 	}
 	data, _, _ = bytes.Cut(data[:n], []byte{0})
 	codePage := parse.VMwareCodePage(data)
-	decode := func(written string) name {
+	decode := func(written string) fileRef {
 		if decoded, err := parse.FromCodePage(codePage, []byte(written)); err == nil {
-			return name{string(decoded), written}
+			return fileRef{string(decoded), written}
 		}
-		return name{written, written}
+		return fileRef{written, written}
 	}
 	settings := map[string]string{}
 	for _, m := range vmdkSetting.FindAllSubmatch(data, 64) {
@@ -92,7 +92,7 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 	}
 	lines := vmdkExtent.FindAllSubmatch(data, maxExtents+1)
 	if len(lines) == 0 || len(lines) > maxExtents {
-		return h, fmt.Errorf("%w: its descriptor has no extent, or more than %d", errBad, maxExtents)
+		return h, fmt.Errorf("%w: its descriptor has no extent, or more than %d", errBadImage, maxExtents)
 	}
 	for _, m := range lines {
 		e := extentLine{name: decode(string(m[3])), kind: string(m[2])}
@@ -103,10 +103,10 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 			e.kind = "FLAT"
 		case "FLAT", "SPARSE", "VMFSSPARSE", "SESPARSE":
 		default: // QEMU would skip it and shift all the data after it
-			return h, fmt.Errorf("%w: it has an extent of type %s, which is no file: clone the disk to an ordinary one first", errBad, e.kind)
+			return h, fmt.Errorf("%w: it has an extent of type %s, which is no file: clone the disk to an ordinary one first", errBadImage, e.kind)
 		}
 		if e.name.decoded == "" || e.sectors <= 0 || e.sectors > 1<<40 || e.start > 1<<40 {
-			return h, fmt.Errorf("%w: its descriptor is damaged: %.100q", errBad, m[0])
+			return h, fmt.Errorf("%w: its descriptor is damaged: %.100q", errBadImage, m[0])
 		}
 		h.extents = append(h.extents, e)
 	}
@@ -117,10 +117,10 @@ func vmdkDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, e
 func checkSparseExtent(r *io.SectionReader) error {
 	start := make([]byte, 20)
 	if _, err := r.ReadAt(start, 0); err != nil {
-		return fmt.Errorf("%w: it is cut off", errBad)
+		return fmt.Errorf("%w: it is cut off", errBadImage)
 	}
 	if bytes.HasPrefix(start, []byte("KDMV")) && binary.LittleEndian.Uint64(start[12:]) == 0 {
-		return fmt.Errorf("%w: it has no data, but names further files", errBad)
+		return fmt.Errorf("%w: it has no data, but names further files", errBadImage)
 	}
 	return nil
 }

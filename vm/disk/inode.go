@@ -9,7 +9,7 @@ import (
 // FileID returns an identifier that changes when another file replaces path, but survives writes
 // and reboots. Inode numbers are reused, so FileID returns "" if the file system does not record
 // birth times.
-func Inode(path string) string {
+func FileID(path string) string {
 	var info unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME, &info); err != nil || info.Mask&unix.STATX_BTIME == 0 {
 		return ""

@@ -25,18 +25,20 @@ type Info struct {
 
 // Info probes the format of an image and returns its metadata. It also works while a guest has the
 // image open.
-func (t Tool) Info(ctx context.Context, path string) (Info, error) { return t.InfoOf(ctx, path, "") }
+func (t Tool) Info(ctx context.Context, path string) (Info, error) {
+	return t.InfoWithFormat(ctx, path, "")
+}
 
 // InfoWithFormat is like Info but does not probe. Use it for guest disks, because a guest may have
 // written something that looks like another format's header.
-func (t Tool) InfoOf(ctx context.Context, path, format string) (Info, error) {
+func (t Tool) InfoWithFormat(ctx context.Context, path, format string) (Info, error) {
 	// The "file:" prefix keeps a name with a colon from being parsed as a protocol.
 	args := []string{"info", "-U", "--output=json", "file:" + path}
 	if format != "" {
 		args = append(args, "-f", format)
 	}
 	output, _, err := t.run(ctx, args...)
-	if err != nil && ctx.Err() == nil && isCut(err) {
+	if err != nil && ctx.Err() == nil && isTruncatedError(err) {
 		first, _, _ := strings.Cut(err.Error(), "\n")
 		return Info{}, fmt.Errorf("inspect %s: %w (%s)", path, errIncomplete, first)
 	}
@@ -90,7 +92,7 @@ func (t Tool) Grow(ctx context.Context, path, format string, size int64, preallo
 	if err := checkFormat(format); err != nil {
 		return fmt.Errorf("grow %s: %w", path, err)
 	}
-	info, err := t.InfoOf(ctx, path, format)
+	info, err := t.InfoWithFormat(ctx, path, format)
 	if err != nil {
 		return fmt.Errorf("grow disk: %w", err)
 	}
@@ -120,8 +122,8 @@ func (t Tool) grow(ctx context.Context, path, format string, size int64, preallo
 // FindSameFile returns the entry of used that is the same file as path, following symlinks and hard
 // links, or "" if there is none. A guest must not start if one of its disks is also another guest's
 // disk.
-func Conflict(path string, used []string) (string, error) {
-	mine, err := os.Stat(path)
+func FindSameFile(path string, used []string) (string, error) {
+	pathInfo, err := os.Stat(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", fmt.Errorf("compare disks: %w", err)
 	}
@@ -129,17 +131,17 @@ func Conflict(path string, used []string) (string, error) {
 		if filepath.Clean(other) == filepath.Clean(path) {
 			return other, nil
 		}
-		if mine == nil {
+		if pathInfo == nil {
 			continue
 		}
-		theirs, err := os.Stat(other)
+		otherInfo, err := os.Stat(other)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if err != nil {
 			return "", fmt.Errorf("compare disks: %w", err)
 		}
-		if os.SameFile(mine, theirs) {
+		if os.SameFile(pathInfo, otherInfo) {
 			return other, nil
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // TestExceedsMaxFileSize checks that a disk larger than the maximum file size fails with
 // ErrTooLarge and leaves no file. RLIMIT_FSIZE stands in for the file system's limit, because the
 // kernel returns the same error for both.
-func TestLargerThanTheFileSystemTakes(t *testing.T) {
+func TestExceedsMaxFileSize(t *testing.T) {
 	const tib = 1 << 40
 	var before syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_FSIZE, &before); err != nil {
@@ -30,8 +30,8 @@ func TestLargerThanTheFileSystemTakes(t *testing.T) {
 		}
 	}()
 	dir, source := t.TempDir(), filepath.Join(t.TempDir(), "image")
-	diskWrite(t, source, []byte("x"), mib)
-	for what, request := range map[string]Request{
+	writeSizedFile(t, source, []byte("x"), mib)
+	for what, request := range map[string]CreateOptions{
 		"an empty one":         {Format: "raw", Size: 2 * tib},
 		"one with its space":   {Format: "raw", Size: 2 * tib, Preallocate: true},
 		"one from an image":    {Format: "raw", Size: 2 * tib, Image: source, ImageFormat: "raw"},
@@ -41,16 +41,16 @@ func TestLargerThanTheFileSystemTakes(t *testing.T) {
 		if err := (Tool{}).Create(t.Context(), request); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("%s: %v", what, err)
 		}
-		only(t, dir)
+		assertOnlyFiles(t, dir)
 	}
-	diskWrite(t, filepath.Join(dir, "disk"), []byte("x"), mib)
+	writeSizedFile(t, filepath.Join(dir, "disk"), []byte("x"), mib)
 	if err := (Tool{}).Grow(t.Context(), filepath.Join(dir, "disk"), "raw", 2*tib, false); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("one that grows: %v", err)
 	}
 	for size, want := range map[int64]error{tib: nil, 2 * tib: ErrTooLarge} { // the check made before QEMU grows a disk
-		if err := Takes(filepath.Join(dir, "disk"), size); !errors.Is(err, want) {
+		if err := CheckMaxFileSize(filepath.Join(dir, "disk"), size); !errors.Is(err, want) {
 			t.Errorf("of %d bytes: %v, want %v", size, err, want)
 		}
 	}
-	only(t, dir, "disk")
+	assertOnlyFiles(t, dir, "disk")
 }

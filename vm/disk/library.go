@@ -29,7 +29,7 @@ type Library struct {
 }
 
 // LibraryEntry describes a downloaded image.
-type Entry struct {
+type LibraryEntry struct {
 	Name     string    `json:"name"` // filename on the server
 	URL      string    `json:"url"`
 	Path     string    `json:"path"`
@@ -42,51 +42,51 @@ type Entry struct {
 // ErrImageNotFound means that the library has no such image. ErrInvalidRequest means that the URL
 // or checksum of a download is invalid.
 var (
-	ErrNone  = errors.New("there is no such image")
-	ErrAsked = errors.New("wrong request")
+	ErrImageNotFound  = errors.New("there is no such image")
+	ErrInvalidRequest = errors.New("wrong request")
 )
 
 const (
-	entryName = ".entry.json" // image names never start with a dot
-	partName  = ".part"       // the download in progress
-	partInfo  = ".part.json"
+	entryFileName         = ".entry.json" // image names never start with a dot
+	downloadFileName      = ".part"       // the download in progress
+	downloadStateFileName = ".part.json"
 )
 
 // parseImageURL parses an HTTP or HTTPS URL that names a file.
-func libraryParse(text string) (*url.URL, error) {
+func parseImageURL(text string) (*url.URL, error) {
 	u, err := url.Parse(text)
 	if err != nil {
-		return nil, fmt.Errorf("%w: fetch an image: %w", ErrAsked, err)
+		return nil, fmt.Errorf("%w: fetch an image: %w", ErrInvalidRequest, err)
 	}
 	if u.Scheme != "https" && u.Scheme != "http" || u.Host == "" || strings.HasSuffix(u.Path, "/") || strings.HasPrefix(path.Base(u.Path), ".") {
-		return nil, fmt.Errorf("%w: fetch %s: give the https address of a file", ErrAsked, u.Redacted())
+		return nil, fmt.Errorf("%w: fetch %s: give the https address of a file", ErrInvalidRequest, u.Redacted())
 	}
 	return u, nil
 }
 
 // imageDir returns the directory that holds the download of u.
-func (l *Library) dirOf(u *url.URL) string {
+func (l *Library) imageDir(u *url.URL) string {
 	sum := sha256.Sum256([]byte(u.String()))
 	return filepath.Join(l.Dir, hex.EncodeToString(sum[:8]))
 }
 
 // lockImage waits for exclusive access to the image in dir.
-func (l *Library) hold(ctx context.Context, dir string) (release func(), err error) {
+func (l *Library) lockImage(ctx context.Context, dir string) (release func(), err error) {
 	for {
 		l.mu.Lock()
 		other, taken := l.busy[dir]
 		if !taken {
-			mine := make(chan struct{})
+			released := make(chan struct{})
 			if l.busy == nil {
 				l.busy = map[string]chan struct{}{}
 			}
-			l.busy[dir] = mine
+			l.busy[dir] = released
 			l.mu.Unlock()
 			return func() {
 				l.mu.Lock()
 				defer l.mu.Unlock()
 				delete(l.busy, dir)
-				close(mine)
+				close(released)
 			}, nil
 		}
 		l.mu.Unlock()
@@ -98,17 +98,17 @@ func (l *Library) hold(ctx context.Context, dir string) (release func(), err err
 	}
 }
 
-func readEntry(dir string) (e Entry, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, entryName))
+func readEntry(dir string) (e LibraryEntry, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, entryFileName))
 	if err == nil {
 		err = json.Unmarshal(data, &e)
 	}
 	if err != nil {
-		return Entry{}, err
+		return LibraryEntry{}, err
 	}
 	info, err := os.Stat(e.Path)
 	if err != nil {
-		return Entry{}, err
+		return LibraryEntry{}, err
 	}
 	e.Bytes = info.Size()
 	return e, nil
@@ -126,17 +126,17 @@ func writeJSON(path string, value any) error {
 }
 
 // List returns the downloaded images, sorted by name.
-func (l *Library) List() (list []Entry, err error) {
+func (l *Library) List() (list []LibraryEntry, err error) {
 	dirs, err := os.ReadDir(l.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	for _, d := range dirs {
-		if e, failed := readEntry(filepath.Join(l.Dir, d.Name())); failed == nil {
+		if e, readErr := readEntry(filepath.Join(l.Dir, d.Name())); readErr == nil {
 			list = append(list, e)
 		}
 	}
-	slices.SortFunc(list, func(a, b Entry) int { return strings.Compare(a.Name+a.URL, b.Name+b.URL) })
+	slices.SortFunc(list, func(a, b LibraryEntry) int { return strings.Compare(a.Name+a.URL, b.Name+b.URL) })
 	return list, err
 }
 
@@ -153,16 +153,16 @@ func (l *Library) Remove(ctx context.Context, name string) error {
 			dirs = append(dirs, filepath.Dir(e.Path))
 		}
 	}
-	if u, err := libraryParse(name); err == nil && len(dirs) == 0 {
-		if _, err := os.Stat(l.dirOf(u)); err == nil {
-			dirs = append(dirs, l.dirOf(u))
+	if u, err := parseImageURL(name); err == nil && len(dirs) == 0 {
+		if _, err := os.Stat(l.imageDir(u)); err == nil {
+			dirs = append(dirs, l.imageDir(u))
 		}
 	}
 	if len(dirs) == 0 {
-		return ErrNone
+		return ErrImageNotFound
 	}
 	for _, dir := range dirs {
-		release, err := l.hold(ctx, dir)
+		release, err := l.lockImage(ctx, dir)
 		if err != nil {
 			return err
 		}
@@ -176,28 +176,28 @@ func (l *Library) Remove(ctx context.Context, name string) error {
 }
 
 // libraryReserve is the free space that downloads leave to guests, capped at 5% of the file system.
-const spared = 5 << 30
+const libraryReserve = 5 << 30
 
 // spaceAboveReserve returns how many bytes the library may still write to dir.
-func room(dir string) (int64, error) {
+func spaceAboveReserve(dir string) (int64, error) {
 	free, total, err := Space(dir)
-	return free - min(spared, total/20), err
+	return free - min(libraryReserve, total/20), err
 }
 
 // reserveWriter is a file whose writes fail rather than use up the free space reserve.
-type bounded struct {
+type reserveWriter struct {
 	*os.File
-	left int64 // bytes available before the first write
+	available int64 // bytes available before the first write
 }
 
-func newBounded(file *os.File) (*bounded, error) {
-	left, err := room(filepath.Dir(file.Name()))
-	return &bounded{file, left}, err
+func newReserveWriter(file *os.File) (*reserveWriter, error) {
+	left, err := spaceAboveReserve(filepath.Dir(file.Name()))
+	return &reserveWriter{file, left}, err
 }
 
 // Write measures the free space every time, because guests and other downloads write too.
-func (b *bounded) Write(data []byte) (int, error) {
-	left, err := room(filepath.Dir(b.Name()))
+func (b *reserveWriter) Write(data []byte) (int, error) {
+	left, err := spaceAboveReserve(filepath.Dir(b.Name()))
 	if err != nil {
 		return 0, err
 	}

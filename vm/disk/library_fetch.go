@@ -16,25 +16,25 @@ import (
 )
 
 // FetchProgress reports the bytes downloaded so far. Total is 0 if the server sends no length.
-type Progress struct{ Done, Total int64 }
+type FetchProgress struct{ Done, Total int64 }
 
 // Limits of a download. maxFetchAttempts counts consecutive attempts that receive no data, and
 // fetchIdleTimeout is how long the server may stay silent.
 const (
-	tries           = 6
-	libraryPatience = time.Minute
-	firstPause      = 500 * time.Millisecond
-	tellEvery       = 250 * time.Millisecond
-	longestList     = 4 << 20 // bytes
+	maxFetchAttempts    = 6
+	fetchIdleTimeout    = time.Minute
+	initialRetryDelay   = 500 * time.Millisecond
+	progressInterval    = 250 * time.Millisecond
+	maxChecksumListSize = 4 << 20 // bytes
 )
 
 // permanentError wraps an error that retrying will not fix.
-type errFinal struct{ error }
+type permanentError struct{ error }
 
-func (e errFinal) Unwrap() error { return e.error }
+func (e permanentError) Unwrap() error { return e.error }
 
 // downloadState is stored next to an incomplete download so that it can be resumed.
-type part struct {
+type downloadState struct {
 	Version string `json:"version"`
 	Total   int64  `json:"total"`
 }
@@ -42,63 +42,63 @@ type part struct {
 // Fetch returns the image at a URL, downloading it unless the cached copy is current. checksum is
 // that of the remote file; if it is empty, Fetch uses a checksum published next to the file, if
 // any. Compressed images are decompressed.
-func (l *Library) Fetch(ctx context.Context, from, checksum string, tell func(Progress)) (Entry, error) {
-	u, err := libraryParse(from)
+func (l *Library) Fetch(ctx context.Context, rawURL, checksum string, onProgress func(FetchProgress)) (LibraryEntry, error) {
+	u, err := parseImageURL(rawURL)
 	if err != nil {
-		return Entry{}, err
+		return LibraryEntry{}, err
 	}
-	e, err := l.fetch(ctx, u, checksum, tell)
+	e, err := l.fetch(ctx, u, checksum, onProgress)
 	if err != nil {
 		return e, fmt.Errorf("fetch %s: %w", u.Redacted(), err)
 	}
 	return e, nil
 }
 
-func (l *Library) fetch(ctx context.Context, u *url.URL, checksum string, tell func(Progress)) (e Entry, err error) {
-	wanted, err := parseSum(checksum)
+func (l *Library) fetch(ctx context.Context, u *url.URL, checksum string, onProgress func(FetchProgress)) (e LibraryEntry, err error) {
+	wanted, err := parseChecksum(checksum)
 	if err != nil {
 		return e, err
 	}
-	dir := l.dirOf(u)
-	release, err := l.hold(ctx, dir)
+	dir := l.imageDir(u)
+	release, err := l.lockImage(ctx, dir)
 	if err != nil {
 		return e, err
 	}
 	defer release()
-	kept, none := readEntry(dir)
-	if none == nil && checksum != "" && wanted.String() == kept.Checksum {
-		return kept, nil
+	cached, cacheErr := readEntry(dir)
+	if cacheErr == nil && checksum != "" && wanted.String() == cached.Checksum {
+		return cached, nil
 	}
-	version, reached := l.ask(ctx, u)
-	if none == nil && checksum == "" && (!reached || version != "" && version == kept.Version) {
-		return kept, nil // use the cached copy if the server is unreachable
+	version, reached := l.remoteVersion(ctx, u)
+	if cacheErr == nil && checksum == "" && (!reached || version != "" && version == cached.Version) {
+		return cached, nil // use the cached copy if the server is unreachable
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return e, err
 	}
 	if wanted.sum == "" {
-		if wanted, err = l.published(ctx, u); err != nil {
+		if wanted, err = l.publishedChecksum(ctx, u); err != nil {
 			return e, err
 		}
-		if none == nil && wanted.sum != "" && wanted.String() == kept.Checksum {
-			return kept, nil
+		if cacheErr == nil && wanted.sum != "" && wanted.String() == cached.Checksum {
+			return cached, nil
 		}
 	}
-	file := filepath.Join(dir, partName)
-	pause := firstPause
+	file := filepath.Join(dir, downloadFileName)
+	pause := initialRetryDelay
 	for failures := 0; ; {
 		before := sizeOf(file)
-		err := l.download(ctx, u, dir, tell)
+		err := l.download(ctx, u, dir, onProgress)
 		if err == nil {
 			break
 		}
 		if sizeOf(file) > before {
-			failures, pause = 0, firstPause
+			failures, pause = 0, initialRetryDelay
 		}
-		var final errFinal
+		var permanent permanentError
 		if failures++; ctx.Err() != nil {
 			return e, context.Cause(ctx)
-		} else if errors.As(err, &final) || failures >= tries {
+		} else if errors.As(err, &permanent) || failures >= maxFetchAttempts {
 			return e, err
 		}
 		select {
@@ -108,18 +108,18 @@ func (l *Library) fetch(ctx context.Context, u *url.URL, checksum string, tell f
 			return e, context.Cause(ctx)
 		}
 	}
-	if err := wanted.check(file); err != nil {
+	if err := wanted.verify(file); err != nil {
 		return e, errors.Join(err, os.Remove(file)) // the next fetch starts over
 	}
-	known, _ := readPart(dir)
-	e = Entry{Name: path.Base(u.Path), URL: u.String(), Checksum: wanted.String(), Fetched: time.Now(), Version: known.Version}
+	state, _ := readDownloadState(dir)
+	e = LibraryEntry{Name: path.Base(u.Path), URL: u.String(), Checksum: wanted.String(), Fetched: time.Now(), Version: state.Version}
 	if e.Path, err = unpack(ctx, file, dir, e.Name); err != nil {
 		return e, err
 	}
-	if err := writeJSON(filepath.Join(dir, entryName), e); err != nil {
+	if err := writeJSON(filepath.Join(dir, entryFileName), e); err != nil {
 		return e, err
 	}
-	_ = os.Remove(filepath.Join(dir, partInfo))
+	_ = os.Remove(filepath.Join(dir, downloadStateFileName))
 	return readEntry(dir)
 }
 
@@ -131,8 +131,8 @@ func sizeOf(file string) int64 {
 	return info.Size()
 }
 
-func readPart(dir string) (p part, err error) {
-	data, err := os.ReadFile(filepath.Join(dir, partInfo))
+func readDownloadState(dir string) (p downloadState, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, downloadStateFileName))
 	if err == nil {
 		err = json.Unmarshal(data, &p)
 	}
@@ -142,7 +142,7 @@ func readPart(dir string) (p part, err error) {
 func (l *Library) do(ctx context.Context, method string, u *url.URL, header http.Header) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
 	if err != nil {
-		return nil, errFinal{err}
+		return nil, permanentError{err}
 	}
 	request.Header = header.Clone()
 	if request.Header == nil {
@@ -157,7 +157,7 @@ func (l *Library) do(ctx context.Context, method string, u *url.URL, header http
 }
 
 // contentVersion returns the strong ETag of a response, or else its Last-Modified header, or "".
-func versionOf(r *http.Response) string {
+func contentVersion(r *http.Response) string {
 	if tag := r.Header.Get("ETag"); tag != "" && tag[0] == '"' {
 		return tag
 	}
@@ -165,104 +165,104 @@ func versionOf(r *http.Response) string {
 }
 
 // remoteVersion returns the version of the file on the server, using a HEAD request.
-func (l *Library) ask(ctx context.Context, u *url.URL) (version string, reached bool) {
-	ctx, cancel := context.WithTimeout(ctx, libraryPatience/4)
+func (l *Library) remoteVersion(ctx context.Context, u *url.URL) (version string, reached bool) {
+	ctx, cancel := context.WithTimeout(ctx, fetchIdleTimeout/4)
 	defer cancel()
-	answer, err := l.do(ctx, http.MethodHead, u, nil)
+	response, err := l.do(ctx, http.MethodHead, u, nil)
 	if err != nil {
 		return "", false
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode != http.StatusOK {
-		return "", answer.StatusCode < 500
+	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return "", response.StatusCode < 500
 	}
-	return versionOf(answer), true
+	return contentVersion(response), true
 }
 
 // download makes one attempt to fetch the rest of the file.
-func (l *Library) download(ctx context.Context, u *url.URL, dir string, tell func(Progress)) (err error) {
+func (l *Library) download(ctx context.Context, u *url.URL, dir string, onProgress func(FetchProgress)) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	silent := time.AfterFunc(libraryPatience, func() { cancel(fmt.Errorf("the server was silent for %v", libraryPatience)) })
-	defer silent.Stop()
-	file, err := os.OpenFile(filepath.Join(dir, partName), os.O_CREATE|os.O_RDWR, 0o600)
+	idleTimer := time.AfterFunc(fetchIdleTimeout, func() { cancel(fmt.Errorf("the server was silent for %v", fetchIdleTimeout)) })
+	defer idleTimer.Stop()
+	file, err := os.OpenFile(filepath.Join(dir, downloadFileName), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
-		return errFinal{err}
+		return permanentError{err}
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	have := sizeOf(file.Name())
-	known, unknown := readPart(dir)
+	state, stateErr := readDownloadState(dir)
 	header := http.Header{}
-	if have > 0 && unknown == nil && known.Version != "" {
-		if have == known.Total {
+	if have > 0 && stateErr == nil && state.Version != "" {
+		if have == state.Total {
 			return nil
 		}
 		header.Set("Range", "bytes="+strconv.FormatInt(have, 10)+"-")
-		header.Set("If-Range", known.Version)
+		header.Set("If-Range", state.Version)
 	}
-	answer, err := l.do(ctx, http.MethodGet, u, header)
+	response, err := l.do(ctx, http.MethodGet, u, header)
 	if err != nil {
-		return because(ctx, err)
+		return causeOrError(ctx, err)
 	}
-	defer answer.Body.Close()
+	defer response.Body.Close()
 	switch {
-	case answer.StatusCode == http.StatusPartialContent && header.Get("Range") != "":
-		if begins := fmt.Sprintf("bytes %d-", have); len(answer.Header.Get("Content-Range")) < len(begins) || answer.Header.Get("Content-Range")[:len(begins)] != begins {
+	case response.StatusCode == http.StatusPartialContent && header.Get("Range") != "":
+		if begins := fmt.Sprintf("bytes %d-", have); len(response.Header.Get("Content-Range")) < len(begins) || response.Header.Get("Content-Range")[:len(begins)] != begins {
 			return errors.Join(errors.New("the server goes on elsewhere in the file than it was asked to"), file.Truncate(0))
 		}
-	case answer.StatusCode == http.StatusOK:
-		have, known = 0, part{Version: versionOf(answer), Total: max(answer.ContentLength, 0)}
-		if err := errors.Join(file.Truncate(0), writeJSON(filepath.Join(dir, partInfo), known)); err != nil {
-			return errFinal{err}
+	case response.StatusCode == http.StatusOK:
+		have, state = 0, downloadState{Version: contentVersion(response), Total: max(response.ContentLength, 0)}
+		if err := errors.Join(file.Truncate(0), writeJSON(filepath.Join(dir, downloadStateFileName), state)); err != nil {
+			return permanentError{err}
 		}
-	case answer.StatusCode == http.StatusRequestedRangeNotSatisfiable:
+	case response.StatusCode == http.StatusRequestedRangeNotSatisfiable:
 		return errors.Join(errors.New("the file is another one by now"), file.Truncate(0))
-	case answer.StatusCode >= 500 || answer.StatusCode == http.StatusTooManyRequests:
-		return fmt.Errorf("the server answers %s", answer.Status)
+	case response.StatusCode >= 500 || response.StatusCode == http.StatusTooManyRequests:
+		return fmt.Errorf("the server answers %s", response.Status)
 	default:
-		return errFinal{fmt.Errorf("the server answers %s", answer.Status)}
+		return permanentError{fmt.Errorf("the server answers %s", response.Status)}
 	}
 	if _, err := file.Seek(have, io.SeekStart); err != nil {
-		return errFinal{err}
+		return permanentError{err}
 	}
-	out, err := newBounded(file)
+	out, err := newReserveWriter(file)
 	if err != nil {
-		return errFinal{err}
+		return permanentError{err}
 	}
-	if known.Total-have > out.left {
-		return errFinal{fmt.Errorf("it has %d MiB, and %s has no room for that: the guests need the rest", known.Total>>20, l.Dir)}
+	if state.Total-have > out.available {
+		return permanentError{fmt.Errorf("it has %d MiB, and %s has no room for that: the guests need the rest", state.Total>>20, l.Dir)}
 	}
-	buffer, told := make([]byte, 1<<20), time.Time{}
+	buffer, lastReport := make([]byte, 1<<20), time.Time{}
 	for {
-		n, err := answer.Body.Read(buffer)
+		n, err := response.Body.Read(buffer)
 		if n > 0 {
-			silent.Reset(libraryPatience)
+			idleTimer.Reset(fetchIdleTimeout)
 			if _, err := out.Write(buffer[:n]); err != nil {
-				return errFinal{errors.Join(err, file.Truncate(0))} // return the space to the guests
+				return permanentError{errors.Join(err, file.Truncate(0))} // return the space to the guests
 			}
-			if have += int64(n); time.Since(told) > tellEvery {
-				told = time.Now()
-				tell(Progress{have, known.Total})
+			if have += int64(n); time.Since(lastReport) > progressInterval {
+				lastReport = time.Now()
+				onProgress(FetchProgress{have, state.Total})
 			}
 		}
 		if errors.Is(err, io.EOF) {
 			break
 		}
 		if err != nil {
-			return because(ctx, err)
+			return causeOrError(ctx, err)
 		}
 	}
-	if known.Total > 0 && have != known.Total {
-		return fmt.Errorf("%d of %d bytes have come", have, known.Total)
+	if state.Total > 0 && have != state.Total {
+		return fmt.Errorf("%d of %d bytes have come", have, state.Total)
 	}
-	tell(Progress{have, have})
+	onProgress(FetchProgress{have, have})
 	if err := file.Sync(); err != nil {
-		return errFinal{err}
+		return permanentError{err}
 	}
 	return nil
 }
 
-func because(ctx context.Context, err error) error {
+func causeOrError(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}

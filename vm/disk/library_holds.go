@@ -8,12 +8,12 @@ import (
 // IsDownloaded reports whether a file was downloaded by a Library, whichever path or symlink names
 // it. It looks for the library's metadata files next to the file, which move with the state
 // directory.
-func Holds(path string) bool {
+func IsDownloaded(path string) bool {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return false
 	}
-	for _, record := range []string{partInfo, entryName} { // the second is written before the first is removed
+	for _, record := range []string{downloadStateFileName, entryFileName} { // the second is written before the first is removed
 		if _, err := os.Lstat(filepath.Join(filepath.Dir(real), record)); err == nil {
 			return true
 		}

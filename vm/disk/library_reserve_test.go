@@ -13,7 +13,7 @@ import (
 
 // TestUnpackStopsAtReserve checks that a small download that decompresses to more than fits fails
 // and leaves no files.
-func TestUnpackingStops(t *testing.T) {
+func TestUnpackStopsAtReserve(t *testing.T) {
 	small := t.TempDir()
 	if err := unix.Mount("none", small, "tmpfs", 0, "size=2m"); err != nil {
 		t.Fatal(err)
@@ -22,9 +22,9 @@ func TestUnpackingStops(t *testing.T) {
 	for _, program := range []string{"gzip", "xz"} {
 		command := exec.CommandContext(t.Context(), program, "-1")
 		command.Stdin = bytes.NewReader(bytes.Repeat([]byte{1}, 4<<20))
-		packed, err := command.Output()
-		file := filepath.Join(small, partName)
-		if err = errors.Join(err, os.WriteFile(file, packed, 0o600)); err != nil {
+		compressed, err := command.Output()
+		file := filepath.Join(small, downloadFileName)
+		if err = errors.Join(err, os.WriteFile(file, compressed, 0o600)); err != nil {
 			t.Fatal(err)
 		}
 		_, err = unpack(t.Context(), file, small, "image")

@@ -31,7 +31,7 @@ func (c checksum) String() string {
 }
 
 // parseChecksum parses sha256:HEX, sha512:HEX, or a bare HEX.
-func parseSum(text string) (c checksum, err error) {
+func parseChecksum(text string) (c checksum, err error) {
 	if text == "" {
 		return c, nil
 	}
@@ -40,15 +40,15 @@ func parseSum(text string) (c checksum, err error) {
 		kind, sum = "", kind
 	}
 	data, err := hex.DecodeString(sum)
-	is := map[int]string{sha256.Size: "sha256", sha512.Size: "sha512"}[len(data)]
-	if err != nil || is == "" || named && kind != is {
-		return c, fmt.Errorf("%w: checksum %q is none: write sha256: or sha512: and its digits", ErrAsked, text)
+	algorithm := map[int]string{sha256.Size: "sha256", sha512.Size: "sha512"}[len(data)]
+	if err != nil || algorithm == "" || named && kind != algorithm {
+		return c, fmt.Errorf("%w: checksum %q is none: write sha256: or sha512: and its digits", ErrInvalidRequest, text)
 	}
-	return checksum{is, sum}, nil
+	return checksum{algorithm, sum}, nil
 }
 
 // verify compares the file at path with the checksum. The zero checksum matches any file.
-func (c checksum) check(path string) error {
+func (c checksum) verify(path string) error {
 	if c.sum == "" {
 		return nil
 	}
@@ -71,16 +71,16 @@ func (c checksum) check(path string) error {
 }
 
 // publishedChecksum looks up the file's checksum in the checksum lists next to it on the server.
-func (l *Library) published(ctx context.Context, u *url.URL) (c checksum, err error) {
+func (l *Library) publishedChecksum(ctx context.Context, u *url.URL) (c checksum, err error) {
 	name := path.Base(u.Path)
 	for _, list := range []string{"SHA512SUMS", "SHA256SUMS", name + ".sha256", name + ".sha512", "CHECKSUM"} {
-		beside := *u
-		beside.Path, beside.RawPath, beside.RawQuery = path.Join(path.Dir(u.Path), list), "", ""
-		sums, err := l.read(ctx, &beside)
+		listURL := *u
+		listURL.Path, listURL.RawPath, listURL.RawQuery = path.Join(path.Dir(u.Path), list), "", ""
+		sums, err := l.fetchText(ctx, &listURL)
 		if err != nil {
 			return c, err
 		}
-		if c = find(sums, name); c.sum != "" {
+		if c = findChecksum(sums, name); c.sum != "" {
 			return c, nil
 		}
 	}
@@ -88,42 +88,42 @@ func (l *Library) published(ctx context.Context, u *url.URL) (c checksum, err er
 }
 
 // fetchText returns a small text file from the server, or "" if the server does not have it.
-func (l *Library) read(ctx context.Context, u *url.URL) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, libraryPatience)
+func (l *Library) fetchText(ctx context.Context, u *url.URL) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, fetchIdleTimeout)
 	defer cancel()
-	answer, err := l.do(ctx, http.MethodGet, u, nil)
+	response, err := l.do(ctx, http.MethodGet, u, nil)
 	if err != nil {
 		return "", fmt.Errorf("look for its checksum: %w", err)
 	}
-	defer answer.Body.Close()
-	if answer.StatusCode >= 500 {
-		return "", fmt.Errorf("look for its checksum in %s: the server answers %s", path.Base(u.Path), answer.Status)
+	defer response.Body.Close()
+	if response.StatusCode >= 500 {
+		return "", fmt.Errorf("look for its checksum in %s: the server answers %s", path.Base(u.Path), response.Status)
 	}
-	if answer.StatusCode != http.StatusOK {
+	if response.StatusCode != http.StatusOK {
 		return "", nil
 	}
-	data, err := io.ReadAll(io.LimitReader(answer.Body, longestList))
+	data, err := io.ReadAll(io.LimitReader(response.Body, maxChecksumListSize))
 	if err != nil {
 		return "", fmt.Errorf("look for its checksum in %s: %w", path.Base(u.Path), err)
 	}
-	return string(parse.UTF8(data)), nil
+	return string(parse.NormalizeText(data)), nil
 }
 
 // findChecksum returns the checksum of name in a list with lines of the form "SUM name", "SUM
 // *name" or "SHA256 (name) = SUM". A list for a single file may hold just the sum.
-func find(list, name string) (c checksum) {
+func findChecksum(list, name string) (c checksum) {
 	for line := range strings.Lines(list) {
-		words := strings.Fields(line)
+		fields := strings.Fields(line)
 		var sum string
 		switch {
-		case len(words) == 2 && path.Base(strings.TrimPrefix(words[1], "*")) == name:
-			sum = words[0]
-		case len(words) == 4 && words[1] == "("+name+")" && words[2] == "=":
-			sum = words[3]
-		case len(words) == 1 && strings.Count(strings.TrimSpace(list), "\n") == 0:
-			sum = words[0]
+		case len(fields) == 2 && path.Base(strings.TrimPrefix(fields[1], "*")) == name:
+			sum = fields[0]
+		case len(fields) == 4 && fields[1] == "("+name+")" && fields[2] == "=":
+			sum = fields[3]
+		case len(fields) == 1 && strings.Count(strings.TrimSpace(list), "\n") == 0:
+			sum = fields[0]
 		}
-		if c, err := parseSum(sum); err == nil && c.sum != "" {
+		if c, err := parseChecksum(sum); err == nil && c.sum != "" {
 			return c
 		}
 	}

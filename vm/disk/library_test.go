@@ -22,26 +22,26 @@ import (
 )
 
 // imageServer serves images over HTTP on loopback.
-type site struct {
+type imageServer struct {
 	*httptest.Server
-	mu     sync.Mutex
-	files  map[string][]byte
-	breaks int // abort each response after this many bytes; 0 means never
-	asked  []string
+	mu         sync.Mutex
+	files      map[string][]byte
+	abortAfter int // abort each response after this many bytes; 0 means never
+	requests   []string
 }
 
-func newSite(t *testing.T) *site {
-	s := &site{files: map[string][]byte{}}
+func newImageServer(t *testing.T) *imageServer {
+	s := &imageServer{files: map[string][]byte{}}
 	s.Server = httptest.NewServer(s)
 	t.Cleanup(s.Close)
 	return s
 }
 
-func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *imageServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	content, ok := s.files[strings.TrimPrefix(r.URL.Path, "/d/")]
-	breaks := s.breaks
-	s.asked = append(s.asked, strings.TrimSpace(r.Method+" "+filepath.Base(r.URL.Path)+" "+r.Header.Get("Range")))
+	breaks := s.abortAfter
+	s.requests = append(s.requests, strings.TrimSpace(r.Method+" "+filepath.Base(r.URL.Path)+" "+r.Header.Get("Range")))
 	s.mu.Unlock()
 	if !ok {
 		http.NotFound(w, r)
@@ -49,14 +49,14 @@ func (s *site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("ETag", fmt.Sprintf(`"%x"`, sha256.Sum256(content)))
 	if breaks > 0 && r.Method == http.MethodGet {
-		w = &breaking{w, breaks}
+		w = &abortingWriter{w, breaks}
 	}
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(content))
 }
 
 // put adds a file to the server and returns its URL. If sums is set, it also publishes the
 // checksum.
-func (s *site) put(name string, content []byte, sums bool) string {
+func (s *imageServer) put(name string, content []byte, sums bool) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.files[name] = content
@@ -67,24 +67,24 @@ func (s *site) put(name string, content []byte, sums bool) string {
 }
 
 // gets returns the GET requests for a file since the last call.
-func (s *site) gets(name string) (list []string) {
+func (s *imageServer) gets(name string) (list []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, line := range s.asked {
+	for _, line := range s.requests {
 		if strings.HasPrefix(line, "GET "+name) {
 			list = append(list, line)
 		}
 	}
-	s.asked = nil
+	s.requests = nil
 	return list
 }
 
-type breaking struct {
+type abortingWriter struct {
 	http.ResponseWriter
 	left int
 }
 
-func (b *breaking) Write(data []byte) (int, error) {
+func (b *abortingWriter) Write(data []byte) (int, error) {
 	if len(data) <= b.left {
 		b.left -= len(data)
 		return b.ResponseWriter.Write(data)
@@ -94,15 +94,15 @@ func (b *breaking) Write(data []byte) (int, error) {
 	panic(http.ErrAbortHandler)
 }
 
-func noise(size int) []byte {
+func randomBytes(size int) []byte {
 	data := make([]byte, size)
 	_, _ = rand.NewChaCha8([32]byte{1}).Read(data)
 	return data
 }
 
-func (l *Library) must(t *testing.T, url, checksum string, want []byte) Entry {
+func (l *Library) mustFetch(t *testing.T, url, checksum string, want []byte) LibraryEntry {
 	t.Helper()
-	e, err := l.Fetch(t.Context(), url, checksum, func(Progress) {})
+	e, err := l.Fetch(t.Context(), url, checksum, func(FetchProgress) {})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -114,11 +114,11 @@ func (l *Library) must(t *testing.T, url, checksum string, want []byte) Entry {
 
 // TestFetchResumesAfterDisconnects checks that no byte is downloaded twice over a connection that
 // keeps breaking, and that a second fetch uses the cache.
-func TestGoesOnAfterBreaks(t *testing.T) {
-	s, l, image := newSite(t), &Library{Dir: t.TempDir()}, noise(3<<20)
+func TestFetchResumesAfterDisconnects(t *testing.T) {
+	s, l, image := newImageServer(t), &Library{Dir: t.TempDir()}, randomBytes(3<<20)
 	url := s.put("a.raw", image, true)
-	s.breaks = 1<<20 + 1
-	e := l.must(t, url, "", image)
+	s.abortAfter = 1<<20 + 1
+	e := l.mustFetch(t, url, "", image)
 	gets := s.gets("a.raw")
 	if len(gets) != 3 || gets[0] != "GET a.raw" || gets[1] == gets[2] || !strings.HasPrefix(gets[2], "GET a.raw bytes=") {
 		t.Errorf("asked for %q", gets)
@@ -126,77 +126,77 @@ func TestGoesOnAfterBreaks(t *testing.T) {
 	if want := fmt.Sprintf("sha256:%x", sha256.Sum256(image)); e.Checksum != want || e.Name != "a.raw" {
 		t.Errorf("%+v", e)
 	}
-	l.must(t, url, "", image)
-	l.must(t, url, e.Checksum, image)
+	l.mustFetch(t, url, "", image)
+	l.mustFetch(t, url, e.Checksum, image)
 	if gets := s.gets("a.raw"); len(gets) != 0 {
 		t.Errorf("what is here was asked for: %q", gets)
 	}
 	s.Close()
-	l.must(t, url, "", image) // the server is down, so the cached copy is used
+	l.mustFetch(t, url, "", image) // the server is down, so the cached copy is used
 	if list, err := l.List(); err != nil || len(list) != 1 || list[0].URL != url || list[0].Bytes != int64(len(image)) {
 		t.Errorf("kept are %+v, %v", list, err)
 	}
-	if err := errors.Join(l.Remove(t.Context(), "a.raw")); err != nil || !errors.Is(l.Remove(t.Context(), "a.raw"), ErrNone) {
+	if err := errors.Join(l.Remove(t.Context(), "a.raw")); err != nil || !errors.Is(l.Remove(t.Context(), "a.raw"), ErrImageNotFound) {
 		t.Errorf("removed: %v", err)
 	}
 }
 
 // TestFetchResumesAfterCancel checks that the next fetch resumes a canceled download, unless the
 // file has changed.
-func TestGoesOnAfterItsEnd(t *testing.T) {
+func TestFetchResumesAfterCancel(t *testing.T) {
 	for _, changes := range []bool{false, true} {
-		s, dir, image := newSite(t), t.TempDir(), noise(3<<20)
+		s, dir, image := newImageServer(t), t.TempDir(), randomBytes(3<<20)
 		url := s.put("a.raw", image, true)
-		s.breaks = 1 << 20
+		s.abortAfter = 1 << 20
 		ctx, cancel := context.WithCancel(t.Context())
-		if _, err := (&Library{Dir: dir}).Fetch(ctx, url, "", func(Progress) { cancel() }); !errors.Is(err, context.Canceled) {
+		if _, err := (&Library{Dir: dir}).Fetch(ctx, url, "", func(FetchProgress) { cancel() }); !errors.Is(err, context.Canceled) {
 			t.Fatalf("interrupted: %v", err)
 		}
 		s.gets("")
-		s.breaks = 0
+		s.abortAfter = 0
 		if changes {
-			image = noise(2 << 20)[1:]
+			image = randomBytes(2 << 20)[1:]
 			s.put("a.raw", image, true)
 		}
-		(&Library{Dir: dir}).must(t, url, "", image)
+		(&Library{Dir: dir}).mustFetch(t, url, "", image)
 		if gets := s.gets("a.raw"); len(gets) != 1 || !strings.Contains(gets[0], "bytes=") {
 			t.Errorf("changed %t: asked for %q", changes, gets)
 		}
 	}
 }
 
-func TestOnlyWhatItShouldBe(t *testing.T) {
-	s, l, image := newSite(t), &Library{Dir: t.TempDir()}, noise(1<<20)
+func TestFetchValidatesChecksumAndURL(t *testing.T) {
+	s, l, image := newImageServer(t), &Library{Dir: t.TempDir()}, randomBytes(1<<20)
 	url := s.put("a.raw", image, true)
-	s.files["a.raw"] = append(noise(1<<20-1), 0)
+	s.files["a.raw"] = append(randomBytes(1<<20-1), 0)
 	wrong := s.files["a.raw"]
-	if _, err := l.Fetch(t.Context(), url, "", func(Progress) {}); err == nil || !strings.Contains(err.Error(), "is not what it should be") {
+	if _, err := l.Fetch(t.Context(), url, "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "is not what it should be") {
 		t.Errorf("another file: %v", err)
 	}
 	if list, _ := l.List(); len(list) != 0 {
 		t.Errorf("kept are %+v", list)
 	}
-	l.must(t, url, fmt.Sprintf("%x", sha256.Sum256(wrong)), wrong) // an explicit checksum overrides the published one
+	l.mustFetch(t, url, fmt.Sprintf("%x", sha256.Sum256(wrong)), wrong) // an explicit checksum overrides the published one
 	s.put("b.raw", image, false)
-	if e := l.must(t, s.URL+"/d/b.raw", "", image); e.Checksum != "" {
+	if e := l.mustFetch(t, s.URL+"/d/b.raw", "", image); e.Checksum != "" {
 		t.Errorf("nothing is published, and it was compared with %s", e.Checksum)
 	}
 	for from, want := range map[string]string{
 		s.URL + "/d/none": "404", s.URL + "/": "give the https address", "file:///etc/passwd": "give the https address",
 		s.URL + "/d/..": "give the https address", "ftp://127.0.0.1/x": "give the https address",
 	} {
-		if _, err := l.Fetch(t.Context(), from, "", func(Progress) {}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := l.Fetch(t.Context(), from, "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", from, err)
 		}
 	}
-	if _, err := l.Fetch(t.Context(), url, "md5:00", func(Progress) {}); err == nil || !strings.Contains(err.Error(), "write sha256:") {
+	if _, err := l.Fetch(t.Context(), url, "md5:00", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "write sha256:") {
 		t.Errorf("a checksum of another kind: %v", err)
 	}
 }
 
-func TestUnpacks(t *testing.T) {
-	s, l := newSite(t), &Library{Dir: t.TempDir()}
-	image := append(append(noise(100_000), make([]byte, 4<<20)...), noise(70_000)...)
+func TestFetchDecompresses(t *testing.T) {
+	s, l := newImageServer(t), &Library{Dir: t.TempDir()}
+	image := append(append(randomBytes(100_000), make([]byte, 4<<20)...), randomBytes(70_000)...)
 	image = append(image, make([]byte, 1000)...)
 	var gz, zst bytes.Buffer
 	packer := gzip.NewWriter(&gz)
@@ -208,31 +208,31 @@ func TestUnpacks(t *testing.T) {
 	if _, err := other.Write(image); errors.Join(err, other.Close()) != nil {
 		t.Fatal(err)
 	}
-	packed := map[string][]byte{"a.raw.gz": gz.Bytes(), "a.raw.zst": zst.Bytes()}
+	compressed := map[string][]byte{"a.raw.gz": gz.Bytes(), "a.raw.zst": zst.Bytes()}
 	cmd := exec.Command("xz", "-0", "--stdout")
 	cmd.Stdin = bytes.NewReader(image)
-	if packed["a.raw.xz"], err = cmd.Output(); err != nil {
+	if compressed["a.raw.xz"], err = cmd.Output(); err != nil {
 		t.Fatal(err)
 	}
-	for name, content := range packed {
-		if e := l.must(t, s.put(name, content, true), "", image); filepath.Base(e.Path) != "a.raw" {
+	for name, content := range compressed {
+		if e := l.mustFetch(t, s.put(name, content, true), "", image); filepath.Base(e.Path) != "a.raw" {
 			t.Errorf("%s is in %s", name, e.Path)
 		}
 		broken := "broken." + name
-		if _, err := l.Fetch(t.Context(), s.put(broken, content[:len(content)-20], false), "", func(Progress) {}); err == nil || !strings.Contains(err.Error(), "unpack it") {
+		if _, err := l.Fetch(t.Context(), s.put(broken, content[:len(content)-20], false), "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "unpack it") {
 			t.Errorf("%s, cut off: %v", name, err)
 		}
 	}
 }
 
-func TestFind(t *testing.T) {
+func TestFindChecksum(t *testing.T) {
 	sum := strings.Repeat("ab", 32)
 	for list, want := range map[string]string{
 		sum + "  a.raw\n": "sha256:" + sum, sum + " *./a.raw\n": "sha256:" + sum, "# x\nSHA256 (a.raw) = " + sum + "\n": "sha256:" + sum,
 		sum + "\n": "sha256:" + sum, sum + "  b.raw\n": "", "<html>a.raw</html>": "", strings.Repeat("ab", 64) + "  a.raw": "sha512:" + strings.Repeat("ab", 64),
 		"abcd  a.raw\n": "",
 	} {
-		if got := find(list, "a.raw").String(); got != want {
+		if got := findChecksum(list, "a.raw").String(); got != want {
 			t.Errorf("%q: %q", list, got)
 		}
 	}

@@ -17,7 +17,7 @@ import (
 
 // decompressors lists the supported compression formats with their magic bytes and filename
 // suffixes.
-var packings = []struct {
+var decompressors = []struct {
 	begin, end string
 	open       func(context.Context, *os.File) (io.ReadCloser, error)
 }{
@@ -40,21 +40,21 @@ func unpack(ctx context.Context, file, dir, name string) (path string, err error
 		return "", err
 	}
 	defer in.Close()
-	begin := make([]byte, 6)
-	if _, err := io.ReadFull(in, begin); err != nil {
+	magic := make([]byte, 6)
+	if _, err := io.ReadFull(in, magic); err != nil {
 		return "", errors.Join(errors.New("it is no image: it has less than 6 bytes"), os.Remove(file))
 	}
 	if _, err := in.Seek(0, io.SeekStart); err != nil {
 		return "", err
 	}
-	for _, p := range packings {
-		if !bytes.HasPrefix(begin, []byte(p.begin)) {
+	for _, p := range decompressors {
+		if !bytes.HasPrefix(magic, []byte(p.begin)) {
 			continue
 		}
 		path = filepath.Join(dir, strings.TrimSuffix(name, p.end))
 		content, err := p.open(ctx, in)
 		if err == nil {
-			err = errors.Join(write(ctx, content, path), content.Close())
+			err = errors.Join(writeSparseFile(ctx, content, path), content.Close())
 		}
 		if err != nil {
 			return "", errors.Join(fmt.Errorf("unpack it: %w", err), os.RemoveAll(path+".new"), os.Remove(file))
@@ -66,19 +66,19 @@ func unpack(ctx context.Context, file, dir, name string) (path string, err error
 }
 
 // writeSparseFile writes content to path atomically and durably, leaving holes for blocks of zeros.
-func write(ctx context.Context, content io.Reader, path string) (err error) {
+func writeSparseFile(ctx context.Context, content io.Reader, path string) (err error) {
 	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	out, err := newBounded(file)
+	out, err := newReserveWriter(file)
 	if err != nil {
 		return err
 	}
 	block, zeroes := make([]byte, 64<<10), make([]byte, 64<<10)
 	for size := int64(0); ; {
-		n, err := fill(content, block)
+		n, err := readBlock(content, block)
 		if n > 0 && bytes.Equal(block[:n], zeroes[:n]) {
 			if _, err := file.Seek(int64(n), io.SeekCurrent); err != nil {
 				return err
@@ -102,7 +102,7 @@ func write(ctx context.Context, content io.Reader, path string) (err error) {
 }
 
 // readBlock reads until block is full or the reader returns an error.
-func fill(from io.Reader, block []byte) (n int, err error) {
+func readBlock(from io.Reader, block []byte) (n int, err error) {
 	for n < len(block) && err == nil {
 		var more int
 		more, err = from.Read(block[n:])
@@ -118,8 +118,8 @@ func openXZ(ctx context.Context, file *os.File) (io.ReadCloser, error) {
 		return nil, fmt.Errorf("%w: install package xz-utils", err)
 	}
 	cmd := exec.CommandContext(ctx, program, "--decompress", "--stdout", "--memlimit-decompress=1GiB")
-	var said bytes.Buffer
-	cmd.Stdin, cmd.Stderr = file, &said
+	var stderr bytes.Buffer
+	cmd.Stdin, cmd.Stderr = file, &stderr
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()
@@ -127,28 +127,28 @@ func openXZ(ctx context.Context, file *os.File) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &xz{ReadCloser: out, cmd: cmd, said: &said}, nil
+	return &xzReader{ReadCloser: out, cmd: cmd, stderr: &stderr}, nil
 }
 
-type xz struct {
+type xzReader struct {
 	io.ReadCloser
-	cmd  *exec.Cmd
-	said *bytes.Buffer
+	cmd    *exec.Cmd
+	stderr *bytes.Buffer
 	// drained is set once all output has been read. If the pipe is closed earlier, xz dies of
 	// SIGPIPE, which is not worth reporting.
-	ended bool
+	drained bool
 }
 
-func (x *xz) Read(p []byte) (int, error) {
+func (x *xzReader) Read(p []byte) (int, error) {
 	n, err := x.ReadCloser.Read(p)
-	x.ended = err != nil
+	x.drained = err != nil
 	return n, err
 }
 
-func (x *xz) Close() error {
+func (x *xzReader) Close() error {
 	_ = x.ReadCloser.Close() // or xz would block forever on unread output
-	if err := x.cmd.Wait(); err != nil && x.ended {
-		return fmt.Errorf("xz: %w: %s", err, strings.TrimSpace(x.said.String()))
+	if err := x.cmd.Wait(); err != nil && x.drained {
+		return fmt.Errorf("xz: %w: %s", err, strings.TrimSpace(x.stderr.String()))
 	}
 	return nil
 }

@@ -10,9 +10,9 @@ import (
 
 // TestWriteSparseFileKeepsTrailingZeros checks that a file that ends in zeros, as every tar archive
 // does, keeps its length.
-func TestEndsInZeroes(t *testing.T) {
+func TestWriteSparseFileKeepsTrailingZeros(t *testing.T) {
 	path, content := filepath.Join(t.TempDir(), "image"), append([]byte{1}, make([]byte, 100<<10)...)
-	if err := write(t.Context(), iotest.DataErrReader(bytes.NewReader(content)), path); err != nil {
+	if err := writeSparseFile(t.Context(), iotest.DataErrReader(bytes.NewReader(content)), path); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := os.ReadFile(path); !bytes.Equal(got, content) {

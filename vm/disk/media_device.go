@@ -17,12 +17,12 @@ import (
 )
 
 var (
-	errNoDevice   = errors.New("not a disk that can be written to")
-	mediaErrInUse = errors.New("it is in use")
+	errNotWritableDisk = errors.New("not a disk that can be written to")
+	errDeviceInUse     = errors.New("it is in use")
 )
 
 // mountPathUnescaper decodes the octal escapes that the kernel uses in mount paths.
-var mediaBlanks = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
+var mountPathUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\134`, `\`)
 
 // Device is a block device of this host, opened exclusively for writing.
 type Device struct {
@@ -46,50 +46,50 @@ func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 		return nil, fmt.Errorf("look at %s: %w", real, err)
 	}
 	if stat.Mode&unix.S_IFMT != unix.S_IFBLK {
-		return nil, fmt.Errorf("%w: %s is no block device", errNoDevice, path)
+		return nil, fmt.Errorf("%w: %s is no block device", errNotWritableDisk, path)
 	}
 	number := fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
-	system, err := filepath.EvalSymlinks("/sys/dev/block/" + number)
+	sysfsDir, err := filepath.EvalSymlinks("/sys/dev/block/" + number)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errNoDevice, err)
+		return nil, fmt.Errorf("%w: %w", errNotWritableDisk, err)
 	}
-	said := func(name string) string {
-		text, _ := os.ReadFile(filepath.Join(system, name))
+	attribute := func(name string) string {
+		text, _ := os.ReadFile(filepath.Join(sysfsDir, name))
 		return strings.TrimSpace(string(text))
 	}
-	if said("partition") != "" {
-		return nil, fmt.Errorf("%w: %s is a partition: name its disk, such as /dev/%s", errNoDevice, path, filepath.Base(filepath.Dir(system)))
+	if attribute("partition") != "" {
+		return nil, fmt.Errorf("%w: %s is a partition: name its disk, such as /dev/%s", errNotWritableDisk, path, filepath.Base(filepath.Dir(sysfsDir)))
 	}
-	if said("ro") == "1" {
-		return nil, fmt.Errorf("%w: %s is read-only", errNoDevice, path)
+	if attribute("ro") == "1" {
+		return nil, fmt.Errorf("%w: %s is read-only", errNotWritableDisk, path)
 	}
-	if sector := said("queue/logical_block_size"); sector != "" && sector != "512" {
-		return nil, fmt.Errorf("%w: %s has sectors of %s bytes, and a guest's partitions are found only with 512", errNoDevice, path, sector)
+	if sector := attribute("queue/logical_block_size"); sector != "" && sector != "512" {
+		return nil, fmt.Errorf("%w: %s has sectors of %s bytes, and a guest's partitions are found only with 512", errNotWritableDisk, path, sector)
 	}
-	if users := deviceUsers(system); len(users) > 0 {
-		return nil, fmt.Errorf("%w: %s", mediaErrInUse, strings.Join(users, ", "))
+	if users := deviceUsers(sysfsDir); len(users) > 0 {
+		return nil, fmt.Errorf("%w: %s", errDeviceInUse, strings.Join(users, ", "))
 	}
 	file, err := os.OpenFile(real, os.O_RDWR|unix.O_EXCL, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return nil, fmt.Errorf("%w, as the kernel says", mediaErrInUse)
+		return nil, fmt.Errorf("%w, as the kernel says", errDeviceInUse)
 	}
 	if err != nil {
 		return nil, err
 	}
-	d = &Device{Path: real, Name: strings.TrimSpace(said("device/vendor") + " " + said("device/model")), Serial: said("device/serial"), file: file}
-	if backing := said("loop/backing_file"); backing != "" {
+	d = &Device{Path: real, Name: strings.TrimSpace(attribute("device/vendor") + " " + attribute("device/model")), Serial: attribute("device/serial"), file: file}
+	if backing := attribute("loop/backing_file"); backing != "" {
 		d.Name = "loop device of " + backing
 	}
 	if d.Size, err = file.Seek(0, io.SeekEnd); err != nil || d.Size == 0 {
-		return nil, errors.Join(fmt.Errorf("%w: %s has no size: is a medium in it?", errNoDevice, path), err, file.Close())
+		return nil, errors.Join(fmt.Errorf("%w: %s has no size: is a medium in it?", errNotWritableDisk, path), err, file.Close())
 	}
-	d.Contents = contentsOf(ctx, real, system)
+	d.Contents = describeContents(ctx, real, sysfsDir)
 	return d, nil
 }
 
 // partitionNames returns the names of a disk's partitions, given its sysfs directory.
-func partitionsOf(system string) (names []string) {
-	found, _ := filepath.Glob(filepath.Join(system, "*", "partition"))
+func partitionNames(sysfsDir string) (names []string) {
+	found, _ := filepath.Glob(filepath.Join(sysfsDir, "*", "partition"))
 	for _, path := range found {
 		names = append(names, filepath.Base(filepath.Dir(path)))
 	}
@@ -99,23 +99,23 @@ func partitionsOf(system string) (names []string) {
 
 // deviceUsers describes what is using a disk or its partitions: mounts, swap, and holders such as
 // md, LVM and device-mapper.
-func deviceUsers(system string) (users []string) {
+func deviceUsers(sysfsDir string) (users []string) {
 	numbers := map[string]string{}
-	for _, dir := range append([]string{"."}, partitionsOf(system)...) {
-		name := filepath.Base(filepath.Join(system, dir))
-		if text, err := os.ReadFile(filepath.Join(system, dir, "dev")); err == nil {
+	for _, dir := range append([]string{"."}, partitionNames(sysfsDir)...) {
+		name := filepath.Base(filepath.Join(sysfsDir, dir))
+		if text, err := os.ReadFile(filepath.Join(sysfsDir, dir, "dev")); err == nil {
 			numbers[strings.TrimSpace(string(text))] = name
 		}
-		holders, _ := os.ReadDir(filepath.Join(system, dir, "holders"))
+		holders, _ := os.ReadDir(filepath.Join(sysfsDir, dir, "holders"))
 		for _, holder := range holders {
-			what, _ := os.ReadFile(filepath.Join(system, dir, "holders", holder.Name(), "dm", "name"))
+			what, _ := os.ReadFile(filepath.Join(sysfsDir, dir, "holders", holder.Name(), "dm", "name"))
 			users = append(users, strings.TrimSpace(fmt.Sprintf("%s belongs to %s %s", name, holder.Name(), strings.TrimSpace(string(what)))))
 		}
 	}
 	mounts, _ := os.ReadFile("/proc/self/mountinfo")
 	for line := range strings.Lines(string(mounts)) {
-		if words := strings.Fields(line); len(words) > 4 && numbers[words[2]] != "" {
-			users = append(users, fmt.Sprintf("%s is mounted on %s", numbers[words[2]], mediaBlanks.Replace(words[4])))
+		if fields := strings.Fields(line); len(fields) > 4 && numbers[fields[2]] != "" {
+			users = append(users, fmt.Sprintf("%s is mounted on %s", numbers[fields[2]], mountPathUnescaper.Replace(fields[4])))
 		}
 	}
 	swaps, _ := os.ReadFile("/proc/swaps")
@@ -133,8 +133,8 @@ func deviceUsers(system string) (users []string) {
 }
 
 // describeContents returns a human-readable summary of what is on a disk.
-func contentsOf(ctx context.Context, path, system string) (lines []string) {
-	kind := func(path string) string {
+func describeContents(ctx context.Context, path, sysfsDir string) (lines []string) {
+	probe := func(path string) string {
 		out, _ := exec.CommandContext(ctx, "blkid", "-p", "-o", "export", path).Output() // exits with 2 if nothing is recognized
 		values := map[string]string{}
 		for line := range strings.Lines(string(out)) {
@@ -147,13 +147,13 @@ func contentsOf(ctx context.Context, path, system string) (lines []string) {
 		}
 		return text
 	}
-	if all := kind(path); all != "" {
+	if all := probe(path); all != "" {
 		lines = append(lines, all)
 	}
-	for _, name := range partitionsOf(system) {
-		text, _ := os.ReadFile(filepath.Join(system, name, "size"))
+	for _, name := range partitionNames(sysfsDir) {
+		text, _ := os.ReadFile(filepath.Join(sysfsDir, name, "size"))
 		sectors, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
-		lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s: %d MiB %s", name, sectors>>11, kind(filepath.Join(filepath.Dir(path), name)))))
+		lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s: %d MiB %s", name, sectors>>11, probe(filepath.Join(filepath.Dir(path), name)))))
 	}
 	return lines
 }

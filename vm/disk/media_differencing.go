@@ -17,12 +17,12 @@ import (
 // neither, so this file applies them to a copy of their base image.
 
 // isDifferencing reports whether the top layer of s is a differencing VDI or VHD.
-func (s Source) differencing() bool {
+func (s Source) isDifferencing() bool {
 	return s.Backing != nil && (s.Format == "vdi" || s.Format == "vpc")
 }
 
 // diffRange is a range of the disk that a differencing image overrides.
-type run struct {
+type diffRange struct {
 	to, length int64
 	from       int64 // offset in the image file, or zeroed
 }
@@ -37,15 +37,15 @@ const (
 
 // walkDifferencing calls visit for each range of a differencing image, and returns its virtual
 // size.
-func walk(ctx context.Context, format string, r *io.SectionReader, visit func(run) error) (size int64, err error) {
-	checked := func(one run) error {
-		if one.from != zeroed && one.from+one.length > r.Size() {
+func walkDifferencing(ctx context.Context, format string, r *io.SectionReader, visit func(diffRange) error) (size int64, err error) {
+	checked := func(span diffRange) error {
+		if span.from != zeroed && span.from+span.length > r.Size() {
 			return errDamaged
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		return visit(one)
+		return visit(span)
 	}
 	if format == "vdi" {
 		size, err = walkVDI(r, checked)
@@ -59,7 +59,7 @@ func walk(ctx context.Context, format string, r *io.SectionReader, visit func(ru
 }
 
 // walkBlockTable calls visit for each block that has an entry in the table at offset at.
-func blockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block, size int64, visit func(entry uint32, to, length int64) error) error {
+func walkBlockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block, size int64, visit func(entry uint32, to, length int64) error) error {
 	if at < 0 || at > r.Size() || block < minBlock || block > maxBlock || block%512 != 0 || size <= 0 || size > entries*block || size/block > maxBlocks {
 		return errDamaged
 	}
@@ -87,26 +87,26 @@ func blockTable(r *io.SectionReader, order binary.ByteOrder, at, entries, block,
 	return nil
 }
 
-func walkVDI(r *io.SectionReader, visit func(run) error) (int64, error) {
+func walkVDI(r *io.SectionReader, visit func(diffRange) error) (int64, error) {
 	header := make([]byte, 0x200)
 	if _, err := r.ReadAt(header, 0); err != nil {
 		return 0, err
 	}
-	word := func(at int) int64 { return int64(binary.LittleEndian.Uint32(header[at:])) }
-	table, data, block, extra, entries := word(0x154), word(0x158), word(0x178), word(0x17c), word(0x180)
+	field := func(at int) int64 { return int64(binary.LittleEndian.Uint32(header[at:])) }
+	table, data, block, extra, entries := field(0x154), field(0x158), field(0x178), field(0x17c), field(0x180)
 	size := int64(binary.LittleEndian.Uint64(header[0x170:]))
 	if extra > maxBlock {
 		return 0, errDamaged
 	}
-	return size, blockTable(r, binary.LittleEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
+	return size, walkBlockTable(r, binary.LittleEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
 		if entry == 0xfffffffe {
-			return visit(run{to, length, zeroed})
+			return visit(diffRange{to, length, zeroed})
 		}
-		return visit(run{to, length, data + int64(entry)*(block+extra) + extra})
+		return visit(diffRange{to, length, data + int64(entry)*(block+extra) + extra})
 	})
 }
 
-func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
+func walkVHD(r *io.SectionReader, visit func(diffRange) error) (int64, error) {
 	footer, header := make([]byte, 512), make([]byte, 64)
 	if _, err := r.ReadAt(footer, 0); err != nil {
 		return 0, err
@@ -119,7 +119,7 @@ func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
 	// Each block starts with a bitmap of the sectors present in it, padded to whole sectors.
 	bitmap := make([]byte, (min(block, maxBlock)/512+4095)/4096*512)
 	has := func(at int64) bool { return bitmap[at/512/8]&(0x80>>(at/512%8)) != 0 }
-	return size, blockTable(r, binary.BigEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
+	return size, walkBlockTable(r, binary.BigEndian, table, entries, block, size, func(entry uint32, to, length int64) error {
 		if _, err := r.ReadAt(bitmap, int64(entry)*512); err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
 			if at == begin {
 				continue
 			}
-			if err := visit(run{to + begin, min(at, length) - begin, int64(entry)*512 + int64(len(bitmap)) + begin}); err != nil {
+			if err := visit(diffRange{to + begin, min(at, length) - begin, int64(entry)*512 + int64(len(bitmap)) + begin}); err != nil {
 				return err
 			}
 		}
@@ -140,12 +140,12 @@ func walkVHD(r *io.SectionReader, visit func(run) error) (int64, error) {
 }
 
 // examineDifferencing validates a differencing image and adds its sizes to those of its base.
-func examineDifferencing(ctx context.Context, s Source, base MediaImage) (image MediaImage, err error) {
-	image.Data = base.Data
+func examineDifferencing(ctx context.Context, s Source, base SourceInfo) (image SourceInfo, err error) {
+	image.DataSize = base.DataSize
 	err = s.Read(func(r *io.SectionReader) (err error) {
-		image.Size, err = walk(ctx, s.Format, r, func(one run) error {
-			if one.from != zeroed {
-				image.Data += one.length
+		image.Size, err = walkDifferencing(ctx, s.Format, r, func(span diffRange) error {
+			if span.from != zeroed {
+				image.DataSize += span.length
 			}
 			return nil
 		})
@@ -155,12 +155,12 @@ func examineDifferencing(ctx context.Context, s Source, base MediaImage) (image 
 		return image, fmt.Errorf("%s: %w", s.Path, err)
 	}
 	image.Size = max(image.Size, base.Size)
-	image.Data = min(image.Data, image.Size)
+	image.DataSize = min(image.DataSize, image.Size)
 	return image, nil
 }
 
 // applyDifferencing writes a differencing image over the raw copy of its base at path.
-func apply(ctx context.Context, s Source, path string) (err error) {
+func applyDifferencing(ctx context.Context, s Source, path string) (err error) {
 	target, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -168,24 +168,24 @@ func apply(ctx context.Context, s Source, path string) (err error) {
 	defer func() { err = errors.Join(err, target.Close()) }()
 	buffer, zeroes := make([]byte, 1<<20), make([]byte, 1<<20)
 	return s.Read(func(r *io.SectionReader) error {
-		_, err := walk(ctx, s.Format, r, func(one run) error {
-			for done := int64(0); done < one.length; done += int64(len(buffer)) {
-				length := min(int64(len(buffer)), one.length-done)
+		_, err := walkDifferencing(ctx, s.Format, r, func(span diffRange) error {
+			for done := int64(0); done < span.length; done += int64(len(buffer)) {
+				length := min(int64(len(buffer)), span.length-done)
 				part := zeroes[:length]
-				if one.from != zeroed {
+				if span.from != zeroed {
 					part = buffer[:length]
-					if _, err := r.ReadAt(part, one.from+done); err != nil {
+					if _, err := r.ReadAt(part, span.from+done); err != nil {
 						return err
 					}
 				}
 				const punch = unix.FALLOC_FL_PUNCH_HOLE | unix.FALLOC_FL_KEEP_SIZE
-				if bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(target.Fd()), punch, one.to+done, length) == nil {
+				if bytes.Equal(part, zeroes[:length]) && unix.Fallocate(int(target.Fd()), punch, span.to+done, length) == nil {
 					continue
 				}
 				if err := CheckReserve(path, length); err != nil {
 					return err
 				}
-				if _, err := target.WriteAt(part, one.to+done); err != nil {
+				if _, err := target.WriteAt(part, span.to+done); err != nil {
 					return err
 				}
 			}

@@ -136,7 +136,7 @@ func (g *graph) inherit(file *os.File, path string) string {
 }
 
 // restorePaths replaces the /proc/self/fd names in a qemu-img message with the real paths.
-func (g *graph) explain(message string) string {
+func (g *graph) restorePaths(message string) string {
 	var pairs []string
 	for i := len(g.paths) - 1; i >= 0; i-- { // replace fd 30 before fd 3
 		pairs = append(pairs, inheritedName(i), g.paths[i])

@@ -24,18 +24,18 @@ var errDamaged = errors.New("it is damaged or incomplete: copy or download it ag
 
 // exitCheckUnsupported is the exit code of qemu-img check for formats and subformats that it cannot
 // check.
-const cannotCheck = 63
+const exitCheckUnsupported = 63
 
 // Converter runs qemu-img on untrusted images, with limits on its memory. The zero value finds
 // qemu-img in $PATH.
-type MediaTool struct {
+type Converter struct {
 	Path string // path of the program; empty means "qemu-img"
 }
 
 // SourceInfo holds the measured sizes of a Source.
-type MediaImage struct {
-	Size int64 // virtual size in bytes
-	Data int64 // estimated size of a sparse copy in bytes
+type SourceInfo struct {
+	Size     int64 // virtual size in bytes
+	DataSize int64 // estimated size of a sparse copy in bytes
 }
 
 // Limits of qemu-img's address space. A valid image needs about a tenth of maxMemory, and each
@@ -49,13 +49,13 @@ const (
 // get an extra second per GiB of virtual size, up to maxScanTime.
 const (
 	openTimeout = 30 * time.Second
-	maxScan     = 4 * time.Hour
+	maxScanTime = 4 * time.Hour
 )
 
 // scanContext returns a context with the timeout for reading the metadata of a disk of the given
 // size.
 func scanContext(ctx context.Context, size int64) (context.Context, context.CancelFunc) {
-	seconds := min(size>>30, int64(maxScan/time.Second))
+	seconds := min(size>>30, int64(maxScanTime/time.Second))
 	return context.WithTimeoutCause(ctx, openTimeout+time.Duration(seconds)*time.Second, errors.New("it takes too long to look at it"))
 }
 
@@ -64,8 +64,8 @@ const sourceArgument = "SOURCE"
 
 // runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. The
 // process is killed when ctx is done.
-func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, args ...string) (code int, err error) {
-	g, most := &graph{}, uint64(maxMemory)
+func (t Converter) runLimited(ctx context.Context, s *Source, stdout io.Writer, args ...string) (code int, err error) {
+	g, memoryLimit := &graph{}, uint64(maxMemory)
 	if s != nil {
 		if g, err = openGraph(*s); err != nil {
 			return -1, err
@@ -73,7 +73,7 @@ func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, ar
 		defer g.close()
 		args[slices.Index(args, sourceArgument)] = g.name
 		for layer := s.Backing; layer != nil; layer = layer.Backing {
-			most += memoryPerLayer
+			memoryLimit += memoryPerLayer
 		}
 	}
 	program := t.Path
@@ -89,19 +89,19 @@ func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, ar
 	if err := command.Start(); err != nil {
 		return -1, fmt.Errorf("qemu-img %s: %w", args[0], err)
 	}
-	limited := unix.Prlimit(command.Process.Pid, unix.RLIMIT_AS, &unix.Rlimit{Cur: most, Max: most}, nil)
-	if errors.Is(limited, unix.ESRCH) { // the process has already exited
-		limited = nil
+	limitErr := unix.Prlimit(command.Process.Pid, unix.RLIMIT_AS, &unix.Rlimit{Cur: memoryLimit, Max: memoryLimit}, nil)
+	if errors.Is(limitErr, unix.ESRCH) { // the process has already exited
+		limitErr = nil
 	}
-	if limited != nil {
+	if limitErr != nil {
 		_ = command.Process.Kill()
 	}
 	err = command.Wait()
 	switch {
 	case ctx.Err() != nil:
 		return -1, fmt.Errorf("qemu-img %s: %w", args[0], context.Cause(ctx))
-	case limited != nil:
-		return -1, fmt.Errorf("bound the memory of qemu-img: %w", limited)
+	case limitErr != nil:
+		return -1, fmt.Errorf("bound the memory of qemu-img: %w", limitErr)
 	case err == nil:
 		return 0, nil
 	}
@@ -113,27 +113,27 @@ func (t MediaTool) confined(ctx context.Context, s *Source, stdout io.Writer, ar
 	if at := strings.LastIndex(first, "}': "); at >= 0 { // strip the json: filename
 		first = first[at+4:]
 	}
-	return code, fmt.Errorf("qemu-img %s: %w: %.300s", args[0], err, g.explain(strings.TrimPrefix(first, "qemu-img: ")))
+	return code, fmt.Errorf("qemu-img %s: %w: %.300s", args[0], err, g.restorePaths(strings.TrimPrefix(first, "qemu-img: ")))
 }
 
 // Examine measures an image and checks that every layer contains all the data it refers to.
-func (t MediaTool) Examine(ctx context.Context, s Source) (image MediaImage, err error) {
-	if s.differencing() {
+func (t Converter) Examine(ctx context.Context, s Source) (image SourceInfo, err error) {
+	if s.isDifferencing() {
 		if image, err = t.Examine(ctx, *s.Backing); err != nil {
 			return image, err
 		}
 		return examineDifferencing(ctx, s, image)
 	}
 	for layer := &s; layer != nil; layer = layer.Backing {
-		if layer.differencing() {
+		if layer.isDifferencing() {
 			return image, fmt.Errorf("%s is a differencing image below one of another format: remove the guest's snapshots first", layer.Path)
 		}
 	}
-	if image, err = t.check(ctx, s); err != nil {
+	if image, err = t.checkLayer(ctx, s); err != nil {
 		return image, err
 	}
 	for layer := s.Backing; layer != nil; layer = layer.Backing {
-		if _, err := t.check(ctx, *layer); err != nil {
+		if _, err := t.checkLayer(ctx, *layer); err != nil {
 			return image, fmt.Errorf("it is based on a file that cannot be used: %s: %w", layer.Path, err)
 		}
 	}
@@ -145,20 +145,20 @@ func (t MediaTool) Examine(ctx context.Context, s Source) (image MediaImage, err
 		var measured struct {
 			Required int64 `json:"required"`
 		}
-		if _, err := t.ask(ctx, s, &measured, "measure", "-U", "--output=json", "-O", "qcow2", sourceArgument); err != nil {
+		if _, err := t.runJSON(ctx, s, &measured, "measure", "-U", "--output=json", "-O", "qcow2", sourceArgument); err != nil {
 			return image, err
 		}
 		required += measured.Required
 	}
 	if s.Format == "vhdx" { // qemu-img does not see VHDX holes
-		required = min(required, image.Data)
+		required = min(required, image.DataSize)
 	}
-	return MediaImage{Size: image.Size, Data: required}, nil
+	return SourceInfo{Size: image.Size, DataSize: required}, nil
 }
 
 // checkLayer checks the top layer of an image. DataSize in the result is the space allocated to the
 // file.
-func (t MediaTool) check(ctx context.Context, s Source) (image MediaImage, err error) {
+func (t Converter) checkLayer(ctx context.Context, s Source) (image SourceInfo, err error) {
 	s.Backing = nil
 	var info struct {
 		Size   int64 `json:"virtual-size"`
@@ -171,7 +171,7 @@ func (t MediaTool) check(ctx context.Context, s Source) (image MediaImage, err e
 	}
 	opening, cancel := scanContext(ctx, 0)
 	defer cancel()
-	if code, err := t.ask(opening, s, &info, "info", "-U", "--output=json", sourceArgument); code > 0 && err != nil && !strings.Contains(strings.ToLower(err.Error()), "support") {
+	if code, err := t.runJSON(opening, s, &info, "info", "-U", "--output=json", sourceArgument); code > 0 && err != nil && !strings.Contains(strings.ToLower(err.Error()), "support") {
 		return image, fmt.Errorf("%w (%w)", errDamaged, err)
 	} else if err != nil {
 		return image, err
@@ -184,26 +184,26 @@ func (t MediaTool) check(ctx context.Context, s Source) (image MediaImage, err e
 	case info.Detail.Data.Corrupt:
 		err = errors.New(`it is marked as damaged, try "qemu-img check -r all" on a copy`)
 	case s.Format == "vdi": // qemu-img does not notice missing blocks
-		_, err = examineDifferencing(ctx, s, MediaImage{})
+		_, err = examineDifferencing(ctx, s, SourceInfo{})
 	case slices.Contains([]string{"qcow2", "qed", "vmdk", "vhdx"}, s.Format):
 		var found struct {
 			Corruptions int64 `json:"corruptions"`
 		}
-		code, failed := t.ask(ctx, s, &found, "check", "-U", "--output=json", sourceArgument)
+		code, checkErr := t.runJSON(ctx, s, &found, "check", "-U", "--output=json", sourceArgument)
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
-		} else if code != cannotCheck && failed != nil || found.Corruptions > 0 {
-			err = errors.Join(errDamaged, failed)
+		} else if code != exitCheckUnsupported && checkErr != nil || found.Corruptions > 0 {
+			err = errors.Join(errDamaged, checkErr)
 		}
 	}
-	return MediaImage{Size: info.Size, Data: info.Taken}, err
+	return SourceInfo{Size: info.Size, DataSize: info.Taken}, err
 }
 
 // runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.
-func (t MediaTool) ask(ctx context.Context, s Source, answer any, args ...string) (code int, err error) {
+func (t Converter) runJSON(ctx context.Context, s Source, result any, args ...string) (code int, err error) {
 	var out bytes.Buffer
-	code, err = t.confined(ctx, &s, &out, args...)
-	if json.Unmarshal(out.Bytes(), answer) == nil {
+	code, err = t.runLimited(ctx, &s, &out, args...)
+	if json.Unmarshal(out.Bytes(), result) == nil {
 		err = nil
 	} else if err == nil {
 		err = fmt.Errorf("qemu-img %s said something unexpected", args[0])
@@ -213,11 +213,11 @@ func (t MediaTool) ask(ctx context.Context, s Source, answer any, args ...string
 
 // CopyToRaw copies an image to a zeroed raw disk of the same size and syncs it. onProgress receives
 // the fraction completed.
-func (t MediaTool) Fill(ctx context.Context, s Source, path string, tell func(part float64)) (err error) {
-	if !s.differencing() {
-		err = t.Convert(ctx, s, path, "raw", tell)
-	} else if err = t.Fill(ctx, *s.Backing, path, tell); err == nil {
-		err = apply(ctx, s, path)
+func (t Converter) CopyToRaw(ctx context.Context, s Source, path string, onProgress func(fraction float64)) (err error) {
+	if !s.isDifferencing() {
+		err = t.Convert(ctx, s, path, "raw", onProgress)
+	} else if err = t.CopyToRaw(ctx, *s.Backing, path, onProgress); err == nil {
+		err = applyDifferencing(ctx, s, path)
 	}
 	if err != nil {
 		return err
@@ -227,18 +227,18 @@ func (t MediaTool) Fill(ctx context.Context, s Source, path string, tell func(pa
 
 // Convert copies an image that QEMU can read to a blank disk that is large enough. It stops before
 // the file system is full, whatever size the image claims to have.
-func (t MediaTool) Convert(ctx context.Context, s Source, path, format string, tell func(part float64)) error {
-	return KeepReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
+func (t Converter) Convert(ctx context.Context, s Source, path, format string, onProgress func(fraction float64)) error {
+	return WithReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
 		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot represent such a path
-			return t.convert(ctx, s, path, format, tell)
+			return t.convert(ctx, s, path, format, onProgress)
 		}
 		done := int64(0)
 		for _, s.window = range windows {
 			node := map[string]any{"driver": format, "file": map[string]string{"driver": "file", "filename": path}}
 			target, _ := json.Marshal(s.window.options(node)) // strings and numbers cannot fail to marshal
 			length := cmp.Or(s.window.length, total-done)
-			report := func(part float64) { tell((float64(done) + part*float64(length)) / float64(total)) }
+			report := func(fraction float64) { onProgress((float64(done) + fraction*float64(length)) / float64(total)) }
 			if err := t.convert(ctx, s, "json:"+string(target), "raw", report); err != nil {
 				return err
 			}
@@ -248,42 +248,42 @@ func (t MediaTool) Convert(ctx context.Context, s Source, path, format string, t
 	})
 }
 
-func (t MediaTool) convert(ctx context.Context, s Source, target, format string, tell func(part float64)) error {
-	_, err := t.confined(ctx, &s, &progress{tell: tell}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
+func (t Converter) convert(ctx context.Context, s Source, target, format string, onProgress func(fraction float64)) error {
+	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress}, "convert", "-p", "-n", "--target-is-zero", "-O", format, sourceArgument, target)
 	return err
 }
 
 // progressParser parses the output of qemu-img -p: " (12.50/100%)", separated by carriage returns.
-type progress struct {
-	tell func(part float64)
-	rest []byte
+type progressParser struct {
+	onProgress func(part float64)
+	rest       []byte
 }
 
-func (p *progress) Write(said []byte) (int, error) {
-	p.rest = append(p.rest, said...)
+func (p *progressParser) Write(output []byte) (int, error) {
+	p.rest = append(p.rest, output...)
 	for {
-		word, behind, ok := bytes.Cut(p.rest, []byte("/100%)"))
+		before, after, ok := bytes.Cut(p.rest, []byte("/100%)"))
 		if !ok {
 			break
 		}
-		if _, number, ok := bytes.Cut(word, []byte("(")); ok {
+		if _, number, ok := bytes.Cut(before, []byte("(")); ok {
 			if percent, err := strconv.ParseFloat(string(number), 64); err == nil {
-				p.tell(percent / 100)
+				p.onProgress(percent / 100)
 			}
 		}
-		p.rest = behind
+		p.rest = after
 	}
 	p.rest = append([]byte(nil), p.rest[max(0, len(p.rest)-64):]...)
-	return len(said), nil
+	return len(output), nil
 }
 
 // CopyFromNBD writes the contents of the NBD export at socket to a new image at path, replacing any
 // existing file.
-func (t MediaTool) Save(ctx context.Context, socket, format, path string, tell func(part float64)) error {
+func (t Converter) CopyFromNBD(ctx context.Context, socket, format, path string, onProgress func(fraction float64)) error {
 	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
 	if err != nil {
 		return err
 	}
-	_, err = t.confined(ctx, nil, &progress{tell: tell}, "convert", "-p", "-O", format, "json:"+string(name), path)
+	_, err = t.runLimited(ctx, nil, &progressParser{onProgress: onProgress}, "convert", "-p", "-O", format, "json:"+string(name), path)
 	return err
 }

@@ -82,7 +82,7 @@ func (s Source) windows(ctx context.Context) (found []window, total int64) {
 	return found, total
 }
 
-var little = binary.LittleEndian
+var littleEndian = binary.LittleEndian
 
 // bytesAt returns length bytes at offset at, or nil if the image is too short.
 func bytesAt(r *io.SectionReader, at, length int64) []byte {
@@ -97,24 +97,24 @@ func bytesAt(r *io.SectionReader, at, length int64) []byte {
 func grainDirectory(r *io.SectionReader) (table allocationTable, ok bool) {
 	const inFooter = 1<<64 - 1
 	header := bytesAt(r, 0, 512)
-	if header != nil && little.Uint64(header[56:]) == inFooter && r.Size()%512 == 0 {
+	if header != nil && littleEndian.Uint64(header[56:]) == inFooter && r.Size()%512 == 0 {
 		header = bytesAt(r, r.Size()-1024, 512)
 	}
 	if header == nil || string(header[:4]) != "KDMV" {
 		return table, false
 	}
-	sectors, grain, perTable, directory := little.Uint64(header[12:]), little.Uint64(header[20:]), little.Uint32(header[44:]), little.Uint64(header[56:])
+	sectors, grain, perTable, directory := littleEndian.Uint64(header[12:]), littleEndian.Uint64(header[20:]), littleEndian.Uint32(header[44:]), littleEndian.Uint64(header[56:])
 	if sectors > maxMapped/512 || grain < 8 || grain > 1<<21 || perTable != 512 || directory > uint64(r.Size()/512) {
 		return table, false
 	}
 	entries, entry := bufio.NewReader(io.NewSectionReader(r, int64(directory)*512, r.Size())), make([]byte, 4)
 	grains, empty := make([]byte, 4*perTable), make([]byte, 4*perTable)
 	return allocationTable{int64(sectors) * 512, int64(grain) * int64(perTable) * 512, func() (bool, error) {
-		if _, err := io.ReadFull(entries, entry); err != nil || little.Uint32(entry) == 0 {
+		if _, err := io.ReadFull(entries, entry); err != nil || littleEndian.Uint32(entry) == 0 {
 			return false, err
 		}
 		// Unless the image is stream-optimized, empty grain tables are allocated too.
-		_, err := r.ReadAt(grains, int64(little.Uint32(entry))*512)
+		_, err := r.ReadAt(grains, int64(littleEndian.Uint32(entry))*512)
 		return !bytes.Equal(grains, empty), err
 	}}, true
 }
@@ -132,7 +132,7 @@ const (
 func vhdxEntry(entries []byte, count int64, guid string) uint64 {
 	for ; count > 0 && len(entries) >= 32; count, entries = count-1, entries[32:] {
 		if hex.EncodeToString(entries[:16]) == guid {
-			return little.Uint64(entries[16:])
+			return littleEndian.Uint64(entries[16:])
 		}
 	}
 	return 0
@@ -146,7 +146,7 @@ func blockAllocationTable(r *io.SectionReader) (table allocationTable, ok bool) 
 		return table, false
 	}
 	region := func(guid string) int64 {
-		return int64(vhdxEntry(regions[16:], int64(little.Uint32(regions[8:])), guid))
+		return int64(vhdxEntry(regions[16:], int64(littleEndian.Uint32(regions[8:])), guid))
 	}
 	tableAt, metadataAt := region(vhdxTable), region(vhdxMetadata)
 	metadata := bytesAt(r, metadataAt, 64<<10)
@@ -154,9 +154,9 @@ func blockAllocationTable(r *io.SectionReader) (table allocationTable, ok bool) 
 		return table, false
 	}
 	item := func(guid string) uint64 { // the item's first 8 bytes, or 0
-		at := uint32(vhdxEntry(metadata[32:], int64(little.Uint16(metadata[10:])), guid))
+		at := uint32(vhdxEntry(metadata[32:], int64(littleEndian.Uint16(metadata[10:])), guid))
 		if value := bytesAt(r, metadataAt+int64(at), 8); at != 0 && value != nil {
-			return little.Uint64(value)
+			return littleEndian.Uint64(value)
 		}
 		return 0
 	}

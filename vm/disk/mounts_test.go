@@ -2,9 +2,9 @@ package disk
 
 import "testing"
 
-func TestUnmounted(t *testing.T) {
+func TestMissingMount(t *testing.T) {
 	const (
-		named = `# <file system> <mount point> <type> <options> <dump> <pass>
+		fstab = `# <file system> <mount point> <type> <options> <dump> <pass>
 UUID=1 / ext4 errors=remount-ro 0 1
 UUID=2 none swap sw 0 0
 UUID=3 /srv/fast/ xfs nofail 0 2
@@ -12,7 +12,7 @@ UUID=3 /srv/fast/ xfs nofail 0 2
 UUID=5 /srv/my\040disks ext4 nofail 0 2
 UUID=6 /home ext4 defaults 0 2
 `
-		mounted = `22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw
+		mountinfo = `22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw
 30 22 8:2 / /home rw,relatime shared:2 - ext4 /dev/sda2 rw
 `
 	)
@@ -25,15 +25,15 @@ UUID=6 /home ext4 defaults 0 2
 		"/home/web-disk0.raw":         "",
 		"/web-disk0.raw":              "",
 	} {
-		if got := unmounted(path, named, mounted); got != want {
+		if got := missingMount(path, fstab, mountinfo); got != want {
 			t.Errorf("%s lacks %q, want %q", path, got, want)
 		}
 	}
-	later := mounted + `31 22 8:3 / /srv/fast rw - xfs /dev/sdb rw
+	later := mountinfo + `31 22 8:3 / /srv/fast rw - xfs /dev/sdb rw
 32 22 8:4 / /srv/my\040disks rw - ext4 /dev/sdc rw
 `
 	for _, path := range []string{"/srv/fast/web-disk0.raw", "/srv/my disks/web-disk0.raw"} {
-		if got := unmounted(path, named, later); got != "" {
+		if got := missingMount(path, fstab, later); got != "" {
 			t.Errorf("%s lacks %q, which is mounted", path, got)
 		}
 	}

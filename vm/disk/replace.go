@@ -18,7 +18,7 @@ const maxLinks = 40
 
 // LinkTarget follows symbolic links from path and returns the final path, even if that file is
 // missing. Replacing the target instead of path keeps a user's symbolic link intact.
-func Target(path string) string {
+func LinkTarget(path string) string {
 	for range maxLinks {
 		next, err := os.Readlink(path)
 		if err != nil {
@@ -47,7 +47,7 @@ func Fingerprint(path string) string {
 }
 
 // IsMissing reports whether path is known not to exist.
-func Missing(path string) bool {
+func IsMissing(path string) bool {
 	_, err := os.Stat(path)
 	return errors.Is(err, os.ErrNotExist)
 }
@@ -76,7 +76,7 @@ func Rename(from, to string) error {
 
 // Replace durably renames staged over path. It can be repeated after a crash.
 func Replace(staged, path string) error {
-	if !Missing(staged) || Missing(path) {
+	if !IsMissing(staged) || IsMissing(path) {
 		if err := os.Rename(staged, path); err != nil {
 			return fmt.Errorf("replace disk %s: %w", path, err)
 		}
@@ -85,7 +85,7 @@ func Replace(staged, path string) error {
 }
 
 // CheckReplaceable fails if path is a mount point, which a rename cannot replace.
-func Replaceable(path string) error {
+func CheckReplaceable(path string) error {
 	var stat unix.Statx_t
 	if unix.Statx(unix.AT_FDCWD, path, 0, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
 		return fmt.Errorf("%s is a mount point, so it cannot be replaced: mount its directory instead", path)
@@ -95,13 +95,13 @@ func Replaceable(path string) error {
 
 // CopyPermissions copies the owner, mode, ACL and SELinux label from one file to another. It does
 // nothing if from does not exist.
-func CopyAccess(from, to string) error {
+func CopyPermissions(from, to string) error {
 	old, err := os.Stat(from)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	now, failed := os.Stat(to)
-	if err = errors.Join(err, failed); err != nil {
+	now, statErr := os.Stat(to)
+	if err = errors.Join(err, statErr); err != nil {
 		return err
 	}
 	// Only what differs is set, because some file systems have fixed owners and modes.
@@ -113,7 +113,7 @@ func CopyAccess(from, to string) error {
 	}
 	value := make([]byte, 64<<10)
 	for _, name := range []string{"system.posix_acl_access", "security.selinux"} {
-		if n, absent := unix.Getxattr(from, name, value); absent == nil {
+		if n, getErr := unix.Getxattr(from, name, value); getErr == nil {
 			err = errors.Join(err, unix.Setxattr(to, name, value[:n], 0))
 		}
 	}
@@ -124,16 +124,16 @@ func CopyAccess(from, to string) error {
 }
 
 // Offsets in the header of a qcow2 image.
-const atSize, atSnapshots, headerEnd = 24, 60, 64
+const qcow2SizeOffset, qcow2SnapshotCountOffset, qcow2PrefixLength = 24, 60, 64
 
-// qcow2Header returns the start of a qcow2 image, or nil for any other file.
-func qcow2Header(path string) []byte {
+// readQcow2Prefix returns the start of a qcow2 image, or nil for any other file.
+func readQcow2Prefix(path string) []byte {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil
 	}
 	defer file.Close()
-	header := make([]byte, headerEnd)
+	header := make([]byte, qcow2PrefixLength)
 	if _, err := io.ReadFull(file, header); err != nil || !bytes.HasPrefix(header, []byte(qcow2Magic)) {
 		return nil
 	}
@@ -145,20 +145,20 @@ func HasSnapshots(path, format string) bool {
 	if format == "raw" {
 		return false
 	}
-	header := qcow2Header(path)
-	return header != nil && binary.BigEndian.Uint32(header[atSnapshots:]) > 0
+	header := readQcow2Prefix(path)
+	return header != nil && binary.BigEndian.Uint32(header[qcow2SnapshotCountOffset:]) > 0
 }
 
 // ReferencedFile returns the backing file or external data file that an image refers to, or "".
-func Dependency(path, format string) string {
+func ReferencedFile(path, format string) string {
 	if format == "raw" {
 		return ""
 	}
-	n, _ := namesOf(path)
-	if n.base != "" {
-		return n.base
+	n, _ := readQcow2Refs(path)
+	if n.backing != "" {
+		return n.backing
 	}
-	return n.data
+	return n.dataFile
 }
 
 // VirtualSize returns the size that a guest sees, or 0 if it is unknown. It does not run qemu-img.
@@ -167,8 +167,8 @@ func VirtualSize(path, format string) int64 {
 		if info, err := os.Stat(path); err == nil {
 			return info.Size()
 		}
-	} else if header := qcow2Header(path); header != nil {
-		return max(0, int64(binary.BigEndian.Uint64(header[atSize:])))
+	} else if header := readQcow2Prefix(path); header != nil {
+		return max(0, int64(binary.BigEndian.Uint64(header[qcow2SizeOffset:])))
 	}
 	return 0
 }

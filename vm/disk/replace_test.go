@@ -14,14 +14,14 @@ func TestReplaceCanBeRepeated(t *testing.T) {
 	if err := os.Symlink("disk", link); err != nil {
 		t.Fatal(err)
 	}
-	if err := Replace(staged, Target(link)); err == nil {
+	if err := Replace(staged, LinkTarget(link)); err == nil {
 		t.Error("a disk counts as replaced although both files are missing")
 	}
 	if err := os.WriteFile(staged, []byte("new"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
-		if err := Replace(staged, Target(link)); err != nil {
+		if err := Replace(staged, LinkTarget(link)); err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range []string{path, link} {

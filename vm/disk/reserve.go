@@ -22,15 +22,15 @@ func CheckReserve(path string, bytes int64) error {
 
 // reservePollInterval is short enough that a fast disk uses up only a small part of the reserve
 // between two checks.
-const reservePoll = 10 * time.Millisecond
+const reservePollInterval = 10 * time.Millisecond
 
 // WithReserve runs write, and cancels it when the free space at path falls below the reserve.
-func KeepReserve(ctx context.Context, path string, write func(context.Context) error) error {
+func WithReserve(ctx context.Context, path string, write func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		poll := time.NewTicker(reservePoll)
+		poll := time.NewTicker(reservePollInterval)
 		defer poll.Stop()
 		for ctx.Err() == nil {
 			if err := CheckReserve(path, 0); errors.Is(err, ErrReserve) {

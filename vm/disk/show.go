@@ -16,7 +16,7 @@ import (
 // connects. If shared is set, the image is not locked, so another process may start writing to it.
 // qemu-nbd exits when the client disconnects, when ctx is done, or when this process dies. The
 // exited channel then yields nil after a clean exit, and an error otherwise.
-func (t Tool) Show(ctx context.Context, path, format, socket string, shared bool) (ended <-chan error, err error) {
+func (t Tool) ServeNBD(ctx context.Context, path, format, socket string, shared bool) (exited <-chan error, err error) {
 	if err := checkFormat(format); err != nil {
 		return nil, fmt.Errorf("show %s: %w", path, err)
 	}
@@ -24,17 +24,17 @@ func (t Tool) Show(ctx context.Context, path, format, socket string, shared bool
 	if t.Path != "" {
 		program = filepath.Join(filepath.Dir(t.Path), program)
 	}
-	var said bytes.Buffer
+	var stderr bytes.Buffer
 	image := []string{"--format=" + format, "file:" + path}
 	if shared {
 		image = []string{"--image-opts", "driver=" + format + ",file.driver=file,file.locking=off,file.filename=" + strings.ReplaceAll(path, ",", ",,")}
 	}
 	command := exec.CommandContext(ctx, program, append([]string{"--read-only", "--socket=" + socket}, image...)...)
-	command.Stderr = &said
+	command.Stderr = &stderr
 	command.Env = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"}
 	command.WaitDelay = 2 * time.Second
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	started, over := make(chan error), make(chan error, 1)
+	started, done := make(chan error), make(chan error, 1)
 	go func() {
 		// Pdeathsig fires when the thread that started the child exits, so keep that thread alive.
 		runtime.LockOSThread()
@@ -44,12 +44,12 @@ func (t Tool) Show(ctx context.Context, path, format, socket string, shared bool
 			return
 		}
 		if err := command.Wait(); err != nil {
-			over <- fmt.Errorf("show %s: qemu-nbd: %w: %s", path, err, strings.TrimSpace(said.String()))
+			done <- fmt.Errorf("show %s: qemu-nbd: %w: %s", path, err, strings.TrimSpace(stderr.String()))
 		}
-		close(over)
+		close(done)
 	}()
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("show %s: %w", path, err)
 	}
-	return over, nil
+	return done, nil
 }

@@ -13,7 +13,7 @@ import (
 
 // TestServeNBD checks that a client reads the guest-visible contents, and that the export ends when
 // the client disconnects or the context is canceled.
-func TestShow(t *testing.T) {
+func TestServeNBD(t *testing.T) {
 	t.Parallel()
 	dir, data := t.TempDir(), bytes.Repeat([]byte("vmctl"), 1<<18)
 	data = data[:1<<20]
@@ -21,14 +21,14 @@ func TestShow(t *testing.T) {
 	if err := os.WriteFile(raw, data, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (Tool{}).Create(t.Context(), Request{Path: image, Format: "qcow2", Image: raw, ImageFormat: "raw"}); err != nil {
+	if err := (Tool{}).Create(t.Context(), CreateOptions{Path: image, Format: "qcow2", Image: raw, ImageFormat: "raw"}); err != nil {
 		t.Fatal(err)
 	}
-	ended, err := Tool{}.Show(t.Context(), image, "qcow2", socket, false)
+	exited, err := Tool{}.ServeNBD(t.Context(), image, "qcow2", socket, false)
 	if err != nil {
 		t.Fatal(err)
 	}
-	await(t, socket)
+	waitForFile(t, socket)
 	seen := filepath.Join(dir, "seen")
 	if out, err := exec.Command("qemu-img", "convert", "-f", "raw", "-O", "raw", "nbd+unix:///?socket="+socket, seen).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -36,29 +36,29 @@ func TestShow(t *testing.T) {
 	if got, err := os.ReadFile(seen); err != nil || !bytes.Equal(got, data) {
 		t.Errorf("%d bytes that differ from the disk's, %v", len(got), err)
 	}
-	if err := <-ended; err != nil {
+	if err := <-exited; err != nil {
 		t.Error(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	if ended, err = (Tool{}).Show(ctx, image, "qcow2", socket, false); err != nil {
+	if exited, err = (Tool{}).ServeNBD(ctx, image, "qcow2", socket, false); err != nil {
 		t.Fatal(err)
 	}
 	cancel()
-	if <-ended == nil {
+	if <-exited == nil {
 		t.Error("it was ended, and says that a client has left")
 	}
-	if ended, err = (Tool{}).Show(t.Context(), filepath.Join(dir, "none"), "raw", socket, false); err != nil {
+	if exited, err = (Tool{}).ServeNBD(t.Context(), filepath.Join(dir, "none"), "raw", socket, false); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; err == nil || !strings.Contains(err.Error(), "No such file") {
+	if err := <-exited; err == nil || !strings.Contains(err.Error(), "No such file") {
 		t.Errorf("a disk that is not there: %v", err)
 	}
-	if _, err := (Tool{Path: filepath.Join(dir, "qemu-img")}).Show(t.Context(), image, "qcow2", socket, false); err == nil {
+	if _, err := (Tool{Path: filepath.Join(dir, "qemu-img")}).ServeNBD(t.Context(), image, "qcow2", socket, false); err == nil {
 		t.Error("a program that is not there shows a disk")
 	}
 }
 
-func await(t *testing.T, path string) {
+func waitForFile(t *testing.T, path string) {
 	t.Helper()
 	for began := time.Now(); time.Since(began) < 10*time.Second; time.Sleep(time.Millisecond) {
 		if _, err := os.Stat(path); err == nil {

@@ -23,7 +23,7 @@ func Sync(path string) error {
 }
 
 // Preallocate allocates space for bytes [from, to) of a raw image without changing its size.
-func Reserve(path string, from, to int64) error {
+func Preallocate(path string, from, to int64) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return fmt.Errorf("take space for disk: %w", err)
@@ -38,7 +38,7 @@ func Reserve(path string, from, to int64) error {
 // CheckMaxFileSize returns ErrTooLarge if the file system of path cannot hold a file of size bytes,
 // regardless of free space. It returns nil if the file system cannot be tested with an O_TMPFILE
 // file, which leaves no trace.
-func Takes(path string, size int64) error {
+func CheckMaxFileSize(path string, size int64) error {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return fmt.Errorf("look at the file system of %s: %w", path, err)
@@ -56,7 +56,7 @@ func Takes(path string, size int64) error {
 
 // TmpfsSize returns the size of the tmpfs that path is on. It fails for an unlimited tmpfs and for
 // any other file system.
-func Total(path string) (int64, error) {
+func TmpfsSize(path string) (int64, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
 		return 0, fmt.Errorf("look at the size of the file system of %s: %w", path, err)
@@ -68,7 +68,7 @@ func Total(path string) (int64, error) {
 }
 
 // FreeSpace returns the free bytes on the file system of path.
-func Free(path string) (int64, error) {
+func FreeSpace(path string) (int64, error) {
 	free, _, err := Space(path)
 	return free, err
 }
@@ -84,13 +84,13 @@ func Space(path string) (free, total int64, err error) {
 
 // OnSameFileSystem reports whether two paths are known to be on the same file system, and so share
 // its free space.
-func Same(one, other string) bool {
+func OnSameFileSystem(one, other string) bool {
 	var a, b unix.Stat_t
 	return unix.Stat(one, &a) == nil && unix.Stat(other, &b) == nil && a.Dev == b.Dev
 }
 
 // AllocatedBytes returns the space that a file occupies on its file system.
-func Taken(path string) (int64, error) {
+func AllocatedBytes(path string) (int64, error) {
 	var stat unix.Stat_t
 	if err := unix.Stat(path, &stat); err != nil {
 		return 0, fmt.Errorf("look at disk %s: %w", path, err)
@@ -100,7 +100,7 @@ func Taken(path string) (int64, error) {
 
 // OnePerFileSystem returns the first of dirs on each distinct file system. Missing directories are
 // skipped.
-func PerFileSystem(dirs []string) (first []string) {
+func OnePerFileSystem(dirs []string) (first []string) {
 	seen := map[uint64]bool{}
 	for _, dir := range dirs {
 		var stat unix.Stat_t

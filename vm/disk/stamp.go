@@ -9,13 +9,13 @@ import (
 
 // minStampAge is how long a file must be unchanged before it has a change stamp. File system
 // timestamps are coarse, so two changes within one tick look like one.
-const settled = 2 * time.Second
+const minStampAge = 2 * time.Second
 
 // ChangeStamp returns a string that differs after every change to a file. It returns "" if that
 // cannot be guaranteed, because the file changed too recently or stat failed.
-func Stamp(path string) string { return stamp(path, time.Now()) }
+func ChangeStamp(path string) string { return changeStampAt(path, time.Now()) }
 
-func stamp(path string, now time.Time) string {
+func changeStampAt(path string, now time.Time) string {
 	info, err := os.Stat(path)
 	if err != nil {
 		return ""
@@ -25,7 +25,7 @@ func stamp(path string, now time.Time) string {
 		return ""
 	}
 	changed := time.Unix(stat.Ctim.Unix())
-	if now.Sub(changed) < settled || now.Sub(info.ModTime()) < settled {
+	if now.Sub(changed) < minStampAge || now.Sub(info.ModTime()) < minStampAge {
 		return ""
 	}
 	return fmt.Sprintf("%d %d %d %d", stat.Ino, stat.Size, info.ModTime().UnixNano(), changed.UnixNano())

@@ -19,7 +19,7 @@ func fakeAgent() error {
 	if err != nil {
 		return err
 	}
-	b, err := openBoard(os.Getenv("AGENT_BOARD"))
+	b, err := openSharedState(os.Getenv("AGENT_BOARD"))
 	if err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func fakeStarter() error {
 		return err
 	}
 	defer hold.Close()
-	c, err := Start(context.Background(), os.Args[0], l, &Session{})
+	c, err := Start(context.Background(), os.Args[0], l, &SessionLauncher{})
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func fakeStarter() error {
 }
 
 // runRole starts the test binary in a role and returns the command and its first line of output.
-func (b *bench) run(role string, env ...string) (*exec.Cmd, string) {
+func (b *fixture) runRole(role string, env ...string) (*exec.Cmd, string) {
 	b.Helper()
 	cmd := exec.Command(b.exe)
 	cmd.Env = append(os.Environ(), append(env, "GUARD_TEST_ROLE="+role,
@@ -83,9 +83,9 @@ func (b *bench) run(role string, env ...string) (*exec.Cmd, string) {
 	return cmd, strings.TrimSpace(line)
 }
 
-func (b *bench) agentBoard() *board {
+func (b *fixture) agentState() *sharedState {
 	b.Helper()
-	board, err := openBoard(b.launch.ConfigPath + ".board")
+	board, err := openSharedState(b.launch.ConfigPath + ".board")
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -96,24 +96,24 @@ func (b *bench) agentBoard() *board {
 func TestGuardFreezesWithoutAgent(t *testing.T) {
 	t.Run("killed", func(t *testing.T) {
 		t.Parallel()
-		b := startBench(t)
-		agent, _ := b.run("agent")
-		seen := b.agentBoard()
-		b.until("renewal", func() bool { return seen.Deadline.Load() != 0 })
+		b := startFixture(t)
+		agent, _ := b.runRole("agent")
+		shared := b.agentState()
+		b.waitUntil("renewal", func() bool { return shared.Deadline.Load() != 0 })
 		_ = agent.Process.Kill()
-		b.frozenAt(seen)
+		b.checkFrozenAtDeadline(shared)
 	})
 	t.Run("stopped", func(t *testing.T) {
 		t.Parallel()
-		b := startBench(t)
-		agent, _ := b.run("agent")
-		seen := b.agentBoard()
-		b.until("renewal", func() bool { return seen.Deadline.Load() != 0 })
+		b := startFixture(t)
+		agent, _ := b.runRole("agent")
+		shared := b.agentState()
+		b.waitUntil("renewal", func() bool { return shared.Deadline.Load() != 0 })
 		_ = agent.Process.Signal(stopSignal)
-		b.frozenAt(seen)
+		b.checkFrozenAtDeadline(shared)
 		pid := b.status().PID
 		_ = agent.Process.Signal(contSignal)
-		b.untilTicks()
+		b.waitForTicks()
 		if s := b.status(); s.PID != pid {
 			t.Errorf("a thawed guest has another process: %d, was %d", s.PID, pid)
 		}
@@ -122,15 +122,15 @@ func TestGuardFreezesWithoutAgent(t *testing.T) {
 
 // checkFrozenAtDeadline waits for the freeze and compares it with the last deadline granted to the
 // agent.
-func (b *bench) frozenAt(seen *board) {
+func (b *fixture) checkFrozenAtDeadline(shared *sharedState) {
 	b.Helper()
-	b.untilStopped()
-	deadline := seen.Deadline.Load()
+	b.waitStopped()
+	deadline := shared.Deadline.Load()
 	if s := b.status(); s.Deadline < deadline {
 		b.Errorf("guard has deadline %d, the agent was granted %d", s.Deadline, deadline)
 	}
-	b.mustBeStill()
-	last := b.board.lastTick()
+	b.assertFrozen()
+	last := b.shared.lastTick()
 	b.Logf("last tick %v after the deadline, stop sent after %v",
 		time.Duration(last-b.status().Deadline), time.Duration(b.status().FreezeNS))
 }
@@ -138,20 +138,20 @@ func (b *bench) frozenAt(seen *board) {
 // No guard or fake QEMU outlives a killed test binary.
 func TestNothingOutlivesAKilledTest(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	if err := writeLaunch(withID(b.launch)); err != nil {
 		t.Fatal(err)
 	}
-	starter, line := b.run("starter")
+	starter, line := b.runRole("starter")
 	var guardPID, qemuPID int
 	if _, err := fmt.Sscan(line, &guardPID, &qemuPID); err != nil {
 		t.Fatal(err)
 	}
-	if !alive(guardPID) || !alive(qemuPID) {
+	if !isAlive(guardPID) || !isAlive(qemuPID) {
 		t.Fatal("guard or QEMU does not run")
 	}
 	_ = starter.Process.Kill()
-	b.until("guard and QEMU are gone", func() bool { return !alive(guardPID) && !alive(qemuPID) })
+	b.waitUntil("guard and QEMU are gone", func() bool { return !isAlive(guardPID) && !isAlive(qemuPID) })
 }
 
 func withID(l Launch) Launch {

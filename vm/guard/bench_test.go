@@ -9,16 +9,16 @@ import (
 // BenchmarkFreeze measures how long a busy guest (more threads than the host has cores) keeps
 // running after its deadline. Run it with -benchtime=80x.
 func BenchmarkFreeze(b *testing.B) {
-	guest := startBench(b, "FAKE_GAP_US=0")
-	guest.untilTicks()
+	guest := startFixture(b, "FAKE_GAP_US=0")
+	guest.waitForTicks()
 	var late, sent []float64
 	for b.Loop() {
 		// A deadline can only move earlier from Forever.
 		guest.renew(Forever)
-		deadline := soon(50 * time.Millisecond)
+		deadline := deadlineIn(50 * time.Millisecond)
 		guest.renew(deadline)
-		guest.untilStopped()
-		late = append(late, float64(guest.board.lastTick()-deadline)/1e3)
+		guest.waitStopped()
+		late = append(late, float64(guest.shared.lastTick()-deadline)/1e3)
 		sent = append(sent, float64(guest.status().FreezeNS)/1e3)
 	}
 	slices.Sort(late)
@@ -31,8 +31,8 @@ func BenchmarkFreeze(b *testing.B) {
 
 // BenchmarkRenew measures the round trip of one renewal.
 func BenchmarkRenew(b *testing.B) {
-	guest := startBench(b)
+	guest := startFixture(b)
 	for b.Loop() {
-		guest.renew(soon(time.Minute))
+		guest.renew(deadlineIn(time.Minute))
 	}
 }

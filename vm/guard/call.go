@@ -11,24 +11,24 @@ import (
 // call sends one request and returns the fields of the reply. A guard replies immediately, so if
 // ctx expires first, the guard is stopped or the host is stalled.
 func (c *Client) call(ctx context.Context, v verb, args ...uint64) ([]string, error) {
-	words, err := c.exchange(ctx, v, args)
+	fields, err := c.exchange(ctx, v, args)
 	if err != nil {
-		return nil, fmt.Errorf("%s guest %s: %w", verbs[v].word, c.launch.Guest.Name, err)
+		return nil, fmt.Errorf("%s guest %s: %w", verbs[v].name, c.launch.Guest.Name, err)
 	}
-	return words, nil
+	return fields, nil
 }
 
 func (c *Client) exchange(ctx context.Context, v verb, args []uint64) ([]string, error) {
-	answer := make(chan reply, 1)
+	replyCh := make(chan reply, 1)
 	c.mu.Lock()
-	if c.broken != nil {
+	if c.connErr != nil {
 		c.mu.Unlock()
-		return nil, c.lost()
+		return nil, c.disconnectError()
 	}
 	c.seq++
 	r := request{tag: c.seq, verb: v}
 	copy(r.args[:], args)
-	c.pending[r.tag] = answer
+	c.pending[r.tag] = replyCh
 	c.mu.Unlock()
 	defer func() {
 		c.mu.Lock()
@@ -40,27 +40,27 @@ func (c *Client) exchange(ctx context.Context, v verb, args []uint64) ([]string,
 			<-ctx.Done() // the ctx timer lags the socket deadline; the connection is still usable
 			return nil, ctx.Err()
 		}
-		return nil, errors.Join(c.lost(), err)
+		return nil, errors.Join(c.disconnectError(), err)
 	}
 	select {
-	case r, ok := <-answer:
+	case r, ok := <-replyCh:
 		if !ok {
-			return nil, c.lost()
+			return nil, c.disconnectError()
 		}
-		return r.words, r.err
+		return r.fields, r.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
 func (c *Client) send(ctx context.Context, packet []byte) error {
-	c.write.Lock()
-	defer c.write.Unlock()
-	until := time.Now().Add(writeBound)
-	if d, ok := ctx.Deadline(); ok && d.Before(until) {
-		until = d
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
+	deadline := time.Now().Add(writeTimeout)
+	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
+		deadline = d
 	}
-	if err := c.conn.SetWriteDeadline(until); err != nil {
+	if err := c.conn.SetWriteDeadline(deadline); err != nil {
 		return err
 	}
 	_, err := c.conn.Write(packet)
@@ -69,7 +69,7 @@ func (c *Client) send(ctx context.Context, packet []byte) error {
 
 // disconnectError returns the error for a closed connection. The error matches ErrGone if QEMU has
 // exited.
-func (c *Client) lost() error {
+func (c *Client) disconnectError() error {
 	if r, ok := c.Exit(); ok {
 		return &GoneError{Record: &r, Detail: "the guard has ended"}
 	}
@@ -80,19 +80,19 @@ func (c *Client) lost() error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.broken != nil {
-		return c.broken
+	if c.connErr != nil {
+		return c.connErr
 	}
 	return ErrDetached
 }
 
 // Status returns the current state of the guard and its guest.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	words, err := c.call(ctx, verbStatus)
+	fields, err := c.call(ctx, verbStatus)
 	if err != nil {
 		return Status{}, err
 	}
-	return decodeStatus(words)
+	return decodeStatus(fields)
 }
 
 // Renew extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or Forever) and thaws the guest
@@ -114,7 +114,7 @@ func (c *Client) Claim(ctx context.Context, epoch uint64, deadline int64) error 
 // SetIsolation changes what happens when the lease expires. It fails with errMalformed if the guard
 // predates this request.
 func (c *Client) SetIsolation(ctx context.Context, i Isolation) error {
-	n, ok := i.number()
+	n, ok := i.wireNumber()
 	if !ok {
 		return fmt.Errorf("%w: isolation %q", errMalformed, i)
 	}
@@ -125,19 +125,19 @@ func (c *Client) SetIsolation(ctx context.Context, i Isolation) error {
 // Revoke kills the QEMU that runs under epoch and waits until it has been reaped, after which none
 // of its writes can reach a disk. On errStaleEpoch or errUnknownEpoch, QEMU was not killed.
 func (c *Client) Revoke(ctx context.Context, epoch uint64) error {
-	return c.finish(ctx, verbRevoke, epoch)
+	return c.callAndWaitExit(ctx, verbRevoke, epoch)
 }
 
 // Kill kills QEMU regardless of its epoch and waits until it has been reaped.
-func (c *Client) Kill(ctx context.Context) error { return c.finish(ctx, verbKill) }
+func (c *Client) Kill(ctx context.Context) error { return c.callAndWaitExit(ctx, verbKill) }
 
 // Terminate sends SIGTERM to QEMU, kills it after timeout, and waits until it has been reaped. A
 // frozen QEMU is killed immediately.
-func (c *Client) Terminate(ctx context.Context, bound time.Duration) error {
-	return c.finish(ctx, verbTerminate, uint64(max(bound, 0)))
+func (c *Client) Terminate(ctx context.Context, timeout time.Duration) error {
+	return c.callAndWaitExit(ctx, verbTerminate, uint64(max(timeout, 0)))
 }
 
-func (c *Client) finish(ctx context.Context, v verb, args ...uint64) error {
+func (c *Client) callAndWaitExit(ctx context.Context, v verb, args ...uint64) error {
 	_, err := c.call(ctx, v, args...)
 	if err != nil && !errors.Is(err, ErrGone) && !errors.Is(err, ErrDetached) {
 		return err
@@ -149,16 +149,16 @@ func (c *Client) finish(ctx context.Context, v verb, args ...uint64) error {
 		return ErrDetached
 	case <-c.hangup:
 	case <-ctx.Done():
-		return fmt.Errorf("%s guest %s: QEMU (pid %d) is not gone yet: %w", verbs[v].word, c.launch.Guest.Name, c.pid, ctx.Err())
+		return fmt.Errorf("%s guest %s: QEMU (pid %d) is not gone yet: %w", verbs[v].name, c.launch.Guest.Name, c.pid, ctx.Err())
 	}
 	// The connection closed. If the guard exited, QEMU exits too, but the guard may only have
 	// dropped this client.
 	select {
 	case <-c.done:
 		return nil
-	case <-time.After(newsBound):
-		return fmt.Errorf("%s guest %s: %w", verbs[v].word, c.launch.Guest.Name, ErrDetached)
+	case <-time.After(exitReportTimeout):
+		return fmt.Errorf("%s guest %s: %w", verbs[v].name, c.launch.Guest.Name, ErrDetached)
 	case <-ctx.Done():
-		return fmt.Errorf("%s guest %s: %w", verbs[v].word, c.launch.Guest.Name, ctx.Err())
+		return fmt.Errorf("%s guest %s: %w", verbs[v].name, c.launch.Guest.Name, ctx.Err())
 	}
 }

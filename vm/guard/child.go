@@ -17,14 +17,14 @@ import (
 // child is the guard's handle on its QEMU process. Only reap collects the process, so the pid
 // cannot be reused before then. A child is not safe for concurrent use.
 type child struct {
-	pid   int
-	pidfd int
-	start uint64
-	tasks int        // open descriptor of /proc/PID/task
-	buf   [4096]byte // getdents buffer
-	tids  [1024]int32
-	known int // number of valid entries in tids
-	info  unix.Siginfo
+	pid        int
+	pidfd      int
+	startTicks uint64
+	taskDirFD  int        // open descriptor of /proc/PID/task
+	buf        [4096]byte // getdents buffer
+	tids       [1024]int32
+	numTIDs    int // number of valid entries in tids
+	info       unix.Siginfo
 }
 
 // spawn starts QEMU. The caller must be locked to an OS thread that lives as long as QEMU, because
@@ -44,7 +44,7 @@ func spawn(l *Launch) (*child, error) {
 		return nil, fmt.Errorf("open the log of QEMU: %w", err)
 	}
 	defer log.Close()
-	c := &child{pidfd: -1, tasks: -1}
+	c := &child{pidfd: -1, taskDirFD: -1}
 	attr := &syscall.ProcAttr{
 		Dir:   cmp.Or(l.Dir, "/"),
 		Env:   childEnv(l.Env),
@@ -57,14 +57,14 @@ func spawn(l *Launch) (*child, error) {
 	}
 	if l.Jail == nil {
 		err = start()
-	} else if err = l.Jail.Run(attr.Sys, start); errors.Is(err, ErrImpossible) {
+	} else if err = l.Jail.Run(attr.Sys, start); errors.Is(err, ErrJailUnsupported) {
 		fmt.Fprintf(log, "vmctl: QEMU runs as the agent's user: %v\n", err)
 		err = start()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("start QEMU %s: %w", program, err)
 	}
-	if err := c.attach(); err != nil {
+	if err := c.openHandles(); err != nil {
 		_ = syscall.Kill(c.pid, syscall.SIGKILL)
 		_, _ = syscall.Wait4(c.pid, nil, 0, nil)
 		return nil, fmt.Errorf("watch QEMU (pid %d): %w", c.pid, err)
@@ -72,17 +72,17 @@ func spawn(l *Launch) (*child, error) {
 	return c, nil
 }
 
-func (c *child) attach() (err error) {
+func (c *child) openHandles() (err error) {
 	if c.pidfd < 0 {
 		if c.pidfd, err = unix.PidfdOpen(c.pid, 0); err != nil {
 			return err
 		}
 	}
 	dir := filepath.Join("/proc", strconv.Itoa(c.pid))
-	if c.start, err = startTime(c.pid); err != nil {
+	if c.startTicks, err = startTime(c.pid); err != nil {
 		return err
 	}
-	c.tasks, err = unix.Open(dir+"/task", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	c.taskDirFD, err = unix.Open(dir+"/task", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	return err
 }
 
@@ -97,35 +97,35 @@ func (c *child) signal(sig unix.Signal) error {
 //
 // Cached thread IDs are signalled first, because reading /proc can block on another process that
 // reads the same directory.
-func (c *child) freeze() { c.toAll(unix.SIGSTOP) }
+func (c *child) freeze() { c.signalAllThreads(unix.SIGSTOP) }
 
-func (c *child) toAll(sig unix.Signal) {
+func (c *child) signalAllThreads(sig unix.Signal) {
 	_ = c.signal(sig)
-	for _, tid := range c.tids[:c.known] {
+	for _, tid := range c.tids[:c.numTIDs] {
 		_ = unix.Tgkill(c.pid, int(tid), sig)
 	}
-	c.scan()
-	for _, tid := range c.tids[:c.known] {
+	c.scanThreads()
+	for _, tid := range c.tids[:c.numTIDs] {
 		_ = unix.Tgkill(c.pid, int(tid), sig)
 	}
 }
 
 // prefault writes to all buffers that scanThreads may use, so they are resident even if QEMU starts
 // more threads.
-func (c *child) touch() {
+func (c *child) prefault() {
 	clear(c.buf[:])
 	clear(c.tids[:])
 }
 
 // scanThreads refreshes the cached thread IDs. Threads that do not fit are skipped: one thread that
 // handles SIGSTOP stops them all.
-func (c *child) scan() {
-	if _, err := unix.Seek(c.tasks, 0, unix.SEEK_SET); err != nil {
+func (c *child) scanThreads() {
+	if _, err := unix.Seek(c.taskDirFD, 0, unix.SEEK_SET); err != nil {
 		return
 	}
-	c.known = 0
+	c.numTIDs = 0
 	for {
-		n, err := unix.Getdents(c.tasks, c.buf[:])
+		n, err := unix.Getdents(c.taskDirFD, c.buf[:])
 		if err == unix.EINTR {
 			continue
 		}
@@ -138,9 +138,9 @@ func (c *child) scan() {
 			if size < 20 || size > len(b) {
 				return
 			}
-			if tid := dirNumber(b[19:size]); tid > 0 && c.known < len(c.tids) {
-				c.tids[c.known] = int32(tid)
-				c.known++
+			if tid := parseDirentNumber(b[19:size]); tid > 0 && c.numTIDs < len(c.tids) {
+				c.tids[c.numTIDs] = int32(tid)
+				c.numTIDs++
 			}
 			b = b[size:]
 		}
@@ -148,7 +148,7 @@ func (c *child) scan() {
 }
 
 // parseDirentNumber parses a NUL-terminated decimal file name. It returns 0 for any other name.
-func dirNumber(name []byte) int {
+func parseDirentNumber(name []byte) int {
 	n := 0
 	for _, c := range name {
 		if c == 0 {
@@ -164,7 +164,7 @@ func dirNumber(name []byte) int {
 
 // isStopped reports whether all threads of QEMU are stopped. The kernel notifies the parent only
 // after the last thread has stopped, and WNOWAIT keeps the notification available for later calls.
-func (c *child) stopped() bool {
+func (c *child) isStopped() bool {
 	const cldStopped = 5
 	c.info = unix.Siginfo{}
 	err := unix.Waitid(unix.P_PID, c.pid, &c.info, unix.WSTOPPED|unix.WNOHANG|unix.WNOWAIT, nil)
@@ -185,7 +185,7 @@ func (c *child) reap() (syscall.WaitStatus, bool) {
 
 func (c *child) close() {
 	_ = unix.Close(c.pidfd)
-	_ = unix.Close(c.tasks)
+	_ = unix.Close(c.taskDirFD)
 }
 
 // childEnv returns env, or the guard's environment if env is nil, without systemd's variables.
@@ -199,13 +199,13 @@ func childEnv(env []string) []string {
 // withoutServiceEnv removes the variables that systemd sets for a service's main process. A child
 // that inherited them could impersonate its parent.
 func withoutServiceEnv(env []string) []string {
-	kept := make([]string, 0, len(env))
+	filtered := make([]string, 0, len(env))
 	for _, e := range env {
 		switch key, _, _ := strings.Cut(e, "="); key {
 		case "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES":
 		default:
-			kept = append(kept, e)
+			filtered = append(filtered, e)
 		}
 	}
-	return kept
+	return filtered
 }

@@ -13,27 +13,27 @@ import (
 )
 
 const (
-	writeBound = 5 * time.Second // for a guard that does not read its socket
-	newsBound  = 7 * time.Second // from QEMU's exit to the guard's exit event
+	writeTimeout      = 5 * time.Second // for a guard that does not read its socket
+	exitReportTimeout = 7 * time.Second // from QEMU's exit to the guard's exit event
 )
 
 // Client is the agent's connection to a guard. It is safe for concurrent use. Client also holds a
 // pidfd for QEMU, so KillNow works without the guard's help.
 type Client struct {
-	launch  Launch
-	conn    *net.UnixConn
-	process *process
-	pid     int
-	workers sync.WaitGroup
-	closing chan struct{}
-	once    sync.Once
+	launch    Launch
+	conn      *net.UnixConn
+	process   *process
+	pid       int
+	workers   sync.WaitGroup
+	closing   chan struct{}
+	closeOnce sync.Once
 
-	write sync.Mutex // serializes packet writes
+	writeMu sync.Mutex // serializes packet writes
 
 	mu      sync.Mutex
 	seq     uint64
 	pending map[uint64]chan reply
-	broken  error // set once, when the connection closes
+	connErr error // set once, when the connection closes
 	record  *ExitRecord
 
 	hangup chan struct{} // closed when the connection closes
@@ -52,7 +52,7 @@ func dial(ctx context.Context, l Launch) (*Client, error) {
 		launch: l, conn: conn.(*net.UnixConn), pending: map[uint64]chan reply{},
 		closing: make(chan struct{}), hangup: make(chan struct{}), dead: make(chan struct{}), done: make(chan struct{}),
 	}
-	c.workers.Go(c.read)
+	c.workers.Go(c.readLoop)
 	return c, nil
 }
 
@@ -83,7 +83,7 @@ func (c *Client) identify(ctx context.Context) (Status, error) {
 		return s, &GoneError{Detail: fmt.Sprintf("process %d is not the QEMU of this guard (started at tick %d, not %d)", s.PID, start, s.StartTime)}
 	}
 	c.pid = s.PID
-	c.workers.Go(c.follow)
+	c.workers.Go(c.waitForExit)
 	return s, nil
 }
 
@@ -103,7 +103,7 @@ func peerCred(conn *net.UnixConn) (cred *unix.Ucred, err error) {
 }
 
 // readLoop dispatches replies and events until the connection closes.
-func (c *Client) read() {
+func (c *Client) readLoop() {
 	defer close(c.hangup)
 	var buf [maxMessage + 1]byte
 	for {
@@ -117,8 +117,8 @@ func (c *Client) read() {
 			return
 		}
 		if r.tag == 0 {
-			if record, err := decodeExit(r.words); err == nil {
-				c.ended(record)
+			if record, err := decodeExit(r.fields); err == nil {
+				c.setExitRecord(record)
 			}
 			continue // unknown events from newer guards are ignored
 		}
@@ -136,7 +136,7 @@ func (c *Client) fail(err error) {
 	_ = c.conn.Close()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.broken = err
+	c.connErr = err
 	for tag, ch := range c.pending {
 		delete(c.pending, tag)
 		close(ch)
@@ -144,7 +144,7 @@ func (c *Client) fail(err error) {
 }
 
 // setExitRecord stores the exit event. It prefers the exit record file, which has more fields.
-func (c *Client) ended(r ExitRecord) {
+func (c *Client) setExitRecord(r ExitRecord) {
 	if full, err := readExitRecord(c.launch.ExitPath); err == nil && full.PID == r.PID {
 		r = full
 	}
@@ -154,7 +154,7 @@ func (c *Client) ended(r ExitRecord) {
 }
 
 // waitForExit waits for QEMU to exit and then for the guard's exit report.
-func (c *Client) follow() {
+func (c *Client) waitForExit() {
 	if c.process.wait() != nil {
 		return // the client was closed
 	}
@@ -163,10 +163,10 @@ func (c *Client) follow() {
 	case <-c.hangup:
 	case <-c.closing:
 		return
-	case <-time.After(newsBound):
+	case <-time.After(exitReportTimeout):
 	}
 	if r, err := readExitRecord(c.launch.ExitPath); err == nil && r.PID == c.pid {
-		c.ended(r)
+		c.setExitRecord(r)
 	}
 	close(c.done)
 }
@@ -208,7 +208,7 @@ func (c *Client) KillNow() error {
 // Close disconnects and leaves the guard and the guest running. The guard aborts any pause that
 // this client began. Close is idempotent and always returns nil.
 func (c *Client) Close() error {
-	c.once.Do(func() {
+	c.closeOnce.Do(func() {
 		close(c.closing)
 		_ = c.conn.Close()
 		if c.process != nil {

@@ -22,16 +22,16 @@ func Now() int64 {
 }
 
 // timerFD is a CLOCK_BOOTTIME timerfd that takes absolute times.
-type alarm struct{ fd int }
+type timerFD struct{ fd int }
 
-func newAlarm() (alarm, error) {
+func newTimerFD() (timerFD, error) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
-	return alarm{fd}, err
+	return timerFD{fd}, err
 }
 
 // set arms the timer to fire at the absolute time at and then every interval ns. Forever disarms
 // the timer.
-func (a alarm) set(at, interval int64) error {
+func (a timerFD) set(at, interval int64) error {
 	var spec unix.ItimerSpec
 	if at != Forever {
 		spec.Value = unix.NsecToTimespec(max(at, 1)) // zero would disarm
@@ -41,7 +41,7 @@ func (a alarm) set(at, interval int64) error {
 }
 
 // clear consumes the expiration so that epoll stops reporting it.
-func (a alarm) clear() {
+func (a timerFD) clear() {
 	var count [8]byte
 	_, _ = unix.Read(a.fd, count[:]) // EAGAIN if the timer was re-armed
 }

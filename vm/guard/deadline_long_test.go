@@ -31,15 +31,15 @@ var (
 
 // agentFailures lists the ways the agent can fail before the lease expires. The Stop policy kills
 // the guest, so that scenario needs a new guest for each deadline.
-var situations = []struct {
+var agentFailures = []struct {
 	name      string
 	isolation Isolation
-	befalls   func(b *bench, agent int) error
+	inject    func(b *fixture, agent int) error
 }{
-	{"stopped (SIGSTOP)", Freeze, func(_ *bench, agent int) error { return syscall.Kill(agent, stopSignal) }},
-	{"killed (SIGKILL)", Freeze, func(_ *bench, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
-	{"paged out", Freeze, (*bench).pageOut},
-	{"killed (SIGKILL)", Stop, func(_ *bench, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
+	{"stopped (SIGSTOP)", Freeze, func(_ *fixture, agent int) error { return syscall.Kill(agent, stopSignal) }},
+	{"killed (SIGKILL)", Freeze, func(_ *fixture, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
+	{"paged out", Freeze, (*fixture).pageOut},
+	{"killed (SIGKILL)", Stop, func(_ *fixture, agent int) error { return syscall.Kill(agent, syscall.SIGKILL) }},
 }
 
 // TestLastTick measures how long a busy guest runs past its deadline while two busy loops per CPU
@@ -49,16 +49,16 @@ func TestLastTick(t *testing.T) {
 	defer func() {
 		t.Log("last guest tick after the deadline in ms, " + strconv.Itoa(runtime.NumCPU()) + " processors\n" + strings.Join(lines, "\n"))
 	}()
-	busy(t)
-	for _, s := range situations {
-		var b *bench
+	startCPULoad(t)
+	for _, s := range agentFailures {
+		var b *fixture
 		var late []int64
 		for range *deadlineTrials {
 			if b == nil || s.isolation == Stop {
-				b = apart(t, s.isolation)
+				b = startWithOwnBinaries(t, s.isolation)
 			}
-			deadline := b.outlive(s.befalls)
-			late = append(late, b.board.lastTick()-deadline)
+			deadline := b.expireAfterFailure(s.inject)
+			late = append(late, b.shared.lastTick()-deadline)
 		}
 		slices.Sort(late)
 		n := len(late)
@@ -71,13 +71,13 @@ func TestLastTick(t *testing.T) {
 
 // startWithOwnBinaries starts a guest whose guard and agents each run from their own copy of the
 // test binary.
-func apart(t *testing.T, i Isolation) *bench {
+func startWithOwnBinaries(t *testing.T, i Isolation) *fixture {
 	t.Helper()
-	b := newBench(t, "FAKE_GAP_US=0")
+	b := newFixture(t, "FAKE_GAP_US=0")
 	b.launch.Isolation = i
-	b.exe = ownProgram(t)
+	b.exe = copyTestBinary(t)
 	b.start()
-	b.exe = ownProgram(t)
+	b.exe = copyTestBinary(t)
 	return b
 }
 
@@ -85,44 +85,44 @@ func ms(ns int64) string { return strconv.FormatFloat(float64(ns)/1e6, 'f', 3, 6
 
 // expireAfterFailure lets an agent renew the lease, injects a failure into the agent, and returns
 // the deadline at which the guest was stopped.
-func (b *bench) outlive(befalls func(*bench, int) error) int64 {
+func (b *fixture) expireAfterFailure(inject func(*fixture, int) error) int64 {
 	b.Helper()
-	seen := b.agentBoard()
-	seen.Deadline.Store(0)
-	agent, _ := b.run("agent")
+	shared := b.agentState()
+	shared.Deadline.Store(0)
+	agent, _ := b.runRole("agent")
 	defer func() { _ = agent.Process.Kill(); _ = agent.Wait() }()
-	b.until("renewal", func() bool { return seen.Deadline.Load() != 0 })
-	b.untilTicks()
-	if err := befalls(b, agent.Process.Pid); err != nil {
+	b.waitUntil("renewal", func() bool { return shared.Deadline.Load() != 0 })
+	b.waitForTicks()
+	if err := inject(b, agent.Process.Pid); err != nil {
 		b.Fatal(err)
 	}
 	if b.launch.Isolation == Stop {
-		if r := b.untilDone(); r.Reason != ReasonIsolated {
+		if r := b.waitForExit(); r.Reason != ReasonIsolated {
 			b.Errorf("%+v", r)
 		}
-		return seen.Deadline.Load()
+		return shared.Deadline.Load()
 	}
 	var s Status
-	b.until("the guest is stopped", func() bool { s = b.status(); return s.Stopped })
-	if s.Deadline < seen.Deadline.Load() {
-		b.Errorf("frozen by deadline %d, the agent was granted %d", s.Deadline, seen.Deadline.Load())
+	b.waitUntil("the guest is stopped", func() bool { s = b.status(); return s.Stopped })
+	if s.Deadline < shared.Deadline.Load() {
+		b.Errorf("frozen by deadline %d, the agent was granted %d", s.Deadline, shared.Deadline.Load())
 	}
-	b.mustBeStill()
+	b.assertFrozen()
 	return s.Deadline
 }
 
 // pageOut stops the agent, so that its pages stay evicted until the deadline, and pages it out. It
 // also checks that the guard cannot be paged out.
-func (b *bench) pageOut(agent int) error {
+func (b *fixture) pageOut(agent int) error {
 	if err := syscall.Kill(agent, stopSignal); err != nil {
 		return err
 	}
 	guard := b.status().GuardPID
-	agentHad, guardHad := resident(b.TB, agent, "RssFile"), resident(b.TB, guard, "VmRSS")
+	agentHad, guardHad := memoryKB(b.TB, agent, "RssFile"), memoryKB(b.TB, guard, "VmRSS")
 	if err := errors.Join(pageOut(agent), pageOut(guard)); err != nil {
 		return err
 	}
-	agentHas, guardHas := resident(b.TB, agent, "RssFile"), resident(b.TB, guard, "VmRSS")
+	agentHas, guardHas := memoryKB(b.TB, agent, "RssFile"), memoryKB(b.TB, guard, "VmRSS")
 	b.Logf("paged out: of the agent's program %d kB of %d left, of the guard %d of %d", agentHas, agentHad, guardHas, guardHad)
 	if agentHas > agentHad/2 {
 		b.Error("the agent was not paged out")
@@ -135,7 +135,7 @@ func (b *bench) pageOut(agent int) error {
 
 // copyTestBinary returns the path of a copy of the test binary. The kernel does not page out file
 // pages that another process also maps.
-func ownProgram(t *testing.T) string {
+func copyTestBinary(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "program")
 	data, err := os.ReadFile(os.Args[0])
@@ -180,7 +180,7 @@ func pageOut(pid int) error {
 }
 
 // startCPULoad runs two busy loops per CPU until the test ends.
-func busy(t *testing.T) {
+func startCPULoad(t *testing.T) {
 	t.Helper()
 	for range 2 * runtime.NumCPU() {
 		cmd := exec.Command(os.Args[0])

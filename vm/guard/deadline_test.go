@@ -7,7 +7,7 @@ import (
 )
 
 // memoryKB returns a memory field of /proc/PID/status in kB.
-func resident(t testing.TB, pid int, field string) (kB int) {
+func memoryKB(t testing.TB, pid int, field string) (kB int) {
 	t.Helper()
 	text := procStatus(t, "/proc/"+strconv.Itoa(pid)+"/status", field)[field]
 	if _, err := fmt.Sscan(text, &kB); err != nil {

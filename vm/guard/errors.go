@@ -40,7 +40,7 @@ var (
 )
 
 // errorCodes maps errors to their codes on the wire.
-var codes = []struct {
+var errorCodes = []struct {
 	word string
 	err  error
 }{
@@ -58,19 +58,19 @@ var codes = []struct {
 	{"malformed", errMalformed},
 }
 
-func codeOf(err error) string {
-	for i := range codes {
-		if errors.Is(err, codes[i].err) {
-			return codes[i].word
+func encodeErrorCode(err error) string {
+	for i := range errorCodes {
+		if errors.Is(err, errorCodes[i].err) {
+			return errorCodes[i].word
 		}
 	}
 	return "malformed"
 }
 
-func errorOf(code string) error {
-	for i := range codes {
-		if codes[i].word == code {
-			return codes[i].err
+func decodeErrorCode(code string) error {
+	for i := range errorCodes {
+		if errorCodes[i].word == code {
+			return errorCodes[i].err
 		}
 	}
 	return fmt.Errorf("guard answered with error %q, unknown to this version", code)

@@ -21,7 +21,7 @@ import (
 
 // sharedState is a page shared with a helper process. It shows what the helper did up to the moment
 // it was stopped or killed.
-type board struct {
+type sharedState struct {
 	Paused, Hang, Conts, Stops atomic.Int64
 	LateStop                   atomic.Int64 // makes a `stop` take effect right after the next `cont`
 	Status                     atomic.Int64 // index into runStates
@@ -31,7 +31,7 @@ type board struct {
 
 var runStates = []string{"running", "paused", "io-error", "postmigrate"}
 
-func openBoard(path string) (*board, error) {
+func openSharedState(path string) (*sharedState, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
@@ -44,17 +44,17 @@ func openBoard(path string) (*board, error) {
 	if err != nil {
 		return nil, err
 	}
-	return (*board)(unsafe.Pointer(&mem[0])), nil
+	return (*sharedState)(unsafe.Pointer(&mem[0])), nil
 }
 
-func (b *board) lastTick() (last int64) {
+func (b *sharedState) lastTick() (last int64) {
 	for i := range b.Last {
 		last = max(last, b.Last[i].Load())
 	}
 	return last
 }
 
-func (b *board) ticks() (sum int64) {
+func (b *sharedState) ticks() (sum int64) {
 	for i := range b.Count {
 		sum += b.Count[i].Load()
 	}
@@ -63,7 +63,7 @@ func (b *board) ticks() (sum int64) {
 
 // fakeQEMU increments counters on several threads and serves a subset of QMP.
 func fakeQEMU() error {
-	b, err := openBoard(os.Getenv("FAKE_BOARD"))
+	b, err := openSharedState(os.Getenv("FAKE_BOARD"))
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func fakeQEMU() error {
 	}
 }
 
-func fakeMonitor(conn net.Conn, b *board) {
+func fakeMonitor(conn net.Conn, b *sharedState) {
 	defer conn.Close()
 	fmt.Fprintln(conn, `{"QMP": {"version": {}, "capabilities": ["oob"]}}`)
 	for lines := bufio.NewScanner(conn); lines.Scan(); {

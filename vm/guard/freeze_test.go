@@ -11,36 +11,36 @@ import (
 
 func TestFreezeAtDeadlineAndThaw(t *testing.T) {
 	t.Parallel()
-	b := startBench(t, "FAKE_GAP_US=0") // eight busy threads simulate a loaded host
-	b.untilTicks()
-	deadline := b.lapse(150 * time.Millisecond)
-	b.untilStopped()
+	b := startFixture(t, "FAKE_GAP_US=0") // eight busy threads simulate a loaded host
+	b.waitForTicks()
+	deadline := b.expireIn(150 * time.Millisecond)
+	b.waitStopped()
 	s := b.status()
 	if !s.Frozen || s.Freezes != 1 || s.Deadline != deadline {
 		t.Fatalf("status after the deadline: %+v", s)
 	}
-	b.mustBeStill()
+	b.assertFrozen()
 	t.Logf("last tick %v after the deadline, stop sent after %v",
-		time.Duration(b.board.lastTick()-deadline), time.Duration(s.FreezeNS))
+		time.Duration(b.shared.lastTick()-deadline), time.Duration(s.FreezeNS))
 	b.renew(Forever)
-	b.untilTicks()
+	b.waitForTicks()
 	if after := b.status(); after.PID != s.PID || after.StartTime != s.StartTime || after.Frozen || after.Stopped {
 		t.Errorf("status after the thaw: %+v", after)
 	}
 }
 
-func TestStrayContinueIsFrozenAgain(t *testing.T) {
+func TestRefreezeAfterStraySIGCONT(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
-	b.lapse(200 * time.Millisecond)
-	b.untilStopped()
+	b := startFixture(t)
+	b.expireIn(200 * time.Millisecond)
+	b.waitStopped()
 	for range 3 {
 		if err := syscall.Kill(b.client.PID(), syscall.SIGCONT); err != nil {
 			t.Fatal(err)
 		}
-		b.untilStopped()
-		b.until("every thread stopped", func() bool { return len(runningThreads(t, b.client.PID())) == 0 })
-		b.mustBeStill()
+		b.waitStopped()
+		b.waitUntil("every thread stopped", func() bool { return len(runningThreads(t, b.client.PID())) == 0 })
+		b.assertFrozen()
 	}
 	if s := b.status(); s.Freezes != 1 {
 		t.Errorf("a repeated freeze counts as %d missed deadlines", s.Freezes)
@@ -49,7 +49,7 @@ func TestStrayContinueIsFrozenAgain(t *testing.T) {
 
 func TestRenewRefusals(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	ctx := t.Context()
 	for _, c := range []struct {
 		name  string
@@ -76,58 +76,58 @@ func TestRenewRefusals(t *testing.T) {
 		t.Errorf("claim of a guest that is no standby: %v", err)
 	}
 	// Rejected renewals must not thaw a frozen guest.
-	b.lapse(200 * time.Millisecond)
-	b.untilStopped()
+	b.expireIn(200 * time.Millisecond)
+	b.waitStopped()
 	for epoch := range uint64(10) {
 		if epoch != b.launch.Epoch {
 			_ = b.client.Renew(ctx, epoch, Forever)
 		}
 	}
 	_ = b.client.Renew(ctx, b.launch.Epoch, Now()-1)
-	b.mustBeStill()
+	b.assertFrozen()
 }
 
 func TestRevokeKillsAndRecords(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name string
-		end  func(b *bench) error
+		end  func(b *fixture) error
 		want Reason
 		sig  syscall.Signal
 		env  string
 	}{
-		{"revoke", func(b *bench) error { return b.client.Revoke(b.Context(), 7) }, ReasonRevoked, syscall.SIGKILL, ""},
-		{"revoke frozen", func(b *bench) error {
-			b.lapse(200 * time.Millisecond)
-			b.untilStopped()
+		{"revoke", func(b *fixture) error { return b.client.Revoke(b.Context(), 7) }, ReasonRevoked, syscall.SIGKILL, ""},
+		{"revoke frozen", func(b *fixture) error {
+			b.expireIn(200 * time.Millisecond)
+			b.waitStopped()
 			return b.client.Revoke(b.Context(), 7)
 		}, ReasonRevoked, syscall.SIGKILL, ""},
-		{"kill", func(b *bench) error { return b.client.Kill(b.Context()) }, ReasonKilled, syscall.SIGKILL, ""},
-		{"terminate", func(b *bench) error { return b.client.Terminate(b.bounded(), time.Minute) }, ReasonTerminated, syscall.SIGTERM, ""},
-		{"terminate deaf", func(b *bench) error { return b.client.Terminate(b.bounded(), 50*time.Millisecond) }, ReasonTerminated, syscall.SIGKILL, "FAKE_DEAF=1"},
-		{"terminate frozen", func(b *bench) error {
-			b.lapse(200 * time.Millisecond)
-			b.untilStopped()
-			return b.client.Terminate(b.bounded(), time.Minute)
+		{"kill", func(b *fixture) error { return b.client.Kill(b.Context()) }, ReasonKilled, syscall.SIGKILL, ""},
+		{"terminate", func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), time.Minute) }, ReasonTerminated, syscall.SIGTERM, ""},
+		{"terminate deaf", func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), 50*time.Millisecond) }, ReasonTerminated, syscall.SIGKILL, "FAKE_DEAF=1"},
+		{"terminate frozen", func(b *fixture) error {
+			b.expireIn(200 * time.Millisecond)
+			b.waitStopped()
+			return b.client.Terminate(b.timeoutContext(), time.Minute)
 		}, ReasonTerminated, syscall.SIGKILL, ""},
-		{"freeze while terminating", func(b *bench) error {
-			b.lapse(200 * time.Millisecond)
-			return b.client.Terminate(b.bounded(), time.Minute)
+		{"freeze while terminating", func(b *fixture) error {
+			b.expireIn(200 * time.Millisecond)
+			return b.client.Terminate(b.timeoutContext(), time.Minute)
 		}, ReasonTerminated, syscall.SIGKILL, "FAKE_DEAF=1"},
-		{"guard asked", func(b *bench) error { return syscall.Kill(b.status().GuardPID, syscall.SIGTERM) }, ReasonTerminated, syscall.SIGTERM, ""},
-		{"others", func(b *bench) error { return b.client.KillNow() }, ReasonExited, syscall.SIGKILL, ""},
+		{"guard asked", func(b *fixture) error { return syscall.Kill(b.status().GuardPID, syscall.SIGTERM) }, ReasonTerminated, syscall.SIGTERM, ""},
+		{"others", func(b *fixture) error { return b.client.KillNow() }, ReasonExited, syscall.SIGKILL, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := startBench(t, c.env)
+			b := startFixture(t, c.env)
 			other := b.attach()
 			pid := b.client.PID()
-			b.untilTicks()
+			b.waitForTicks()
 			if err := c.end(b); err != nil {
 				t.Fatal(err)
 			}
-			r := b.untilDone()
-			if alive(pid) {
+			r := b.waitForExit()
+			if isAlive(pid) {
 				t.Error("QEMU is alive after its end was reported")
 			}
 			if r.PID != pid || r.Reason != c.want || r.Signal != int(c.sig) || r.Code != -1 || r.Time.IsZero() {
@@ -156,43 +156,43 @@ func TestRevokeKillsAndRecords(t *testing.T) {
 }
 
 // A frozen guest executes nothing more, no matter how it is killed.
-func TestEndedWhereItStood(t *testing.T) {
+func TestFrozenGuestDoesNotRunWhenKilled(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(b *bench) error{
-		"revoke":    func(b *bench) error { return b.client.Revoke(b.Context(), 7) },
-		"kill":      func(b *bench) error { return b.client.Kill(b.Context()) },
-		"terminate": func(b *bench) error { return b.client.Terminate(b.bounded(), time.Minute) },
-		"others":    func(b *bench) error { return b.client.KillNow() },
-		"guard":     func(b *bench) error { return syscall.Kill(b.status().GuardPID, syscall.SIGKILL) },
+	for name, end := range map[string]func(b *fixture) error{
+		"revoke":    func(b *fixture) error { return b.client.Revoke(b.Context(), 7) },
+		"kill":      func(b *fixture) error { return b.client.Kill(b.Context()) },
+		"terminate": func(b *fixture) error { return b.client.Terminate(b.timeoutContext(), time.Minute) },
+		"others":    func(b *fixture) error { return b.client.KillNow() },
+		"guard":     func(b *fixture) error { return syscall.Kill(b.status().GuardPID, syscall.SIGKILL) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := startBench(t, "FAKE_GAP_US=0")
-			b.untilTicks()
-			b.lapse(200 * time.Millisecond)
-			b.untilStopped()
-			b.mustBeStill()
-			pid, ticks := b.client.PID(), b.board.ticks()
+			b := startFixture(t, "FAKE_GAP_US=0")
+			b.waitForTicks()
+			b.expireIn(200 * time.Millisecond)
+			b.waitStopped()
+			b.assertFrozen()
+			pid, ticks := b.client.PID(), b.shared.ticks()
 			if err := end(b); err != nil {
 				t.Fatal(err)
 			}
-			b.until("QEMU is gone", func() bool { return !alive(pid) })
-			if more := b.board.ticks() - ticks; more != 0 {
+			b.waitUntil("QEMU is gone", func() bool { return !isAlive(pid) })
+			if more := b.shared.ticks() - ticks; more != 0 {
 				t.Errorf("the frozen guest ticked %d times while it was ended", more)
 			}
 		})
 	}
 }
 
-func TestGuardKilledTakesQEMUAlong(t *testing.T) {
+func TestQEMUDiesWithGuard(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	s := b.status()
 	if err := syscall.Kill(s.GuardPID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	b.until("QEMU is gone", func() bool { return !alive(s.PID) })
-	if r := b.untilDone(); r.PID != -1 {
+	b.waitUntil("QEMU is gone", func() bool { return !isAlive(s.PID) })
+	if r := b.waitForExit(); r.PID != -1 {
 		t.Errorf("there is a record of a guard that was killed: %+v", r)
 	}
 	if _, err := Attach(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
@@ -203,13 +203,13 @@ func TestGuardKilledTakesQEMUAlong(t *testing.T) {
 // KillNow works while the guard is stopped.
 func TestKillWithoutGuard(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	s := b.status()
 	_ = syscall.Kill(s.GuardPID, syscall.SIGSTOP)
 	if err := b.client.KillNow(); err != nil {
 		t.Fatal(err)
 	}
-	b.until("QEMU is gone", func() bool { return !alive(s.PID) })
+	b.waitUntil("QEMU is gone", func() bool { return !isAlive(s.PID) })
 	_ = syscall.Kill(s.GuardPID, syscall.SIGCONT)
-	b.untilDone()
+	b.waitForExit()
 }

@@ -24,22 +24,22 @@ const (
 // the steady state, so garbage collection is turned off, with a memory limit as a backstop.
 // GOMAXPROCS is fixed so that the loop always finds a free P when it wakes, even if another
 // goroutine is running on a single-core host.
-func calm() {
+func tuneRuntime() {
 	debug.SetGCPercent(-1)
 	debug.SetMemoryLimit(heapLimit)
 	runtime.GOMAXPROCS(guardProcessors)
 }
 
 // hardening records which protections the host granted.
-type hardened struct{ locked, realTime bool }
+type hardening struct{ locked, realTime bool }
 
 // harden protects the guard against swapping, CPU load and the OOM killer. It must run on the
 // loop's thread and after spawn, so that QEMU inherits none of the settings. Failures are reported
 // but not fatal, so guards also work on unprivileged test hosts.
-func harden() (hardened, error) {
-	var h hardened
+func harden() (hardening, error) {
+	var h hardening
 	var errs []error
-	if err := slim(); err != nil {
+	if err := releaseStartupMemory(); err != nil {
 		errs = append(errs, fmt.Errorf("give back memory: %w", err))
 	}
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | mclOnFault); err != nil {
@@ -47,7 +47,7 @@ func harden() (hardened, error) {
 	} else {
 		h.locked = true
 	}
-	if err := realTime(); err != nil {
+	if err := setRealTimePriority(); err != nil {
 		errs = append(errs, fmt.Errorf("set real-time priority: %w", err))
 	} else {
 		h.realTime = true
@@ -72,17 +72,17 @@ func Harden() error {
 // normal-class thread on the same CPU. Both would stall until the kernel throttles real-time
 // threads. With equal priorities sched_yield works as the runtime expects. New threads inherit the
 // priority, and the guard starts no more processes.
-func realTime() error {
+func setRealTimePriority() error {
 	attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Priority: guardPriority}
-	return schedule(&attr)
+	return setSchedAttr(&attr)
 }
 
 // setNormalPriority returns all threads to SCHED_NORMAL.
-func ordinary() {
-	_ = schedule(&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_NORMAL})
+func setNormalPriority() {
+	_ = setSchedAttr(&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_NORMAL})
 }
 
-func schedule(attr *unix.SchedAttr) error {
+func setSchedAttr(attr *unix.SchedAttr) error {
 	done := map[int]bool{}
 	for {
 		tasks, err := os.ReadDir("/proc/self/task")
@@ -107,7 +107,7 @@ func schedule(attr *unix.SchedAttr) error {
 }
 
 // applyLimits applies l to QEMU. It must run right after spawn, before QEMU creates more threads.
-func (c *child) limit(l Limits) error {
+func (c *child) applyLimits(l Limits) error {
 	var errs []error
 	if l.OOMScoreAdj != nil { // containers deny this, so permission errors are ignored
 		if err := writeProc(strconv.Itoa(c.pid), "oom_score_adj", *l.OOMScoreAdj); !errors.Is(err, fs.ErrPermission) {

@@ -21,15 +21,15 @@ func TestMain(m *testing.M) {
 	var err error
 	switch role := os.Getenv("GUARD_TEST_ROLE"); {
 	case len(os.Args) == 3 && os.Args[1] == "guard":
-		holdOn()
+		exitWithLifeline()
 		err = Main(context.Background(), os.Args[2], slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	case role == "qemu":
 		err = fakeQEMU()
 	case role == "agent":
-		holdOn()
+		exitWithLifeline()
 		err = fakeAgent()
 	case role == "busy":
-		holdOn()
+		exitWithLifeline()
 		for spins := uint64(0); ; spins++ { // consume a whole CPU
 		}
 	case role == "starter":
@@ -71,7 +71,7 @@ func newLifeline(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_RDWR, 0)
 }
 
-func holdOn() {
+func exitWithLifeline() {
 	f, err := os.OpenFile(os.Getenv("GUARD_TEST_LIFELINE"), os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		os.Exit(98)
@@ -83,24 +83,24 @@ func holdOn() {
 }
 
 // fixture is one guest with its guard.
-type bench struct {
+type fixture struct {
 	testing.TB
 	exe      string // binary for the guard and the agent
 	launch   Launch
-	board    *board
+	shared   *sharedState
 	client   *Client
 	clients  []*Client
-	launcher Session
+	launcher SessionLauncher
 }
 
-func newBench(t testing.TB, env ...string) *bench {
+func newFixture(t testing.TB, env ...string) *fixture {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "g") // short, because socket paths are limited in length
 	if err != nil {
 		t.Fatal(err)
 	}
 	path := func(name string) string { return filepath.Join(dir, name) }
-	b := &bench{TB: t, exe: os.Args[0], launch: Launch{
+	b := &fixture{TB: t, exe: os.Args[0], launch: Launch{
 		Guest: Guest{Name: "web", UUID: "8f2e7f70-0000-4000-8000-000000000001"},
 		Argv:  []string{os.Args[0]},
 		Env: append([]string{
@@ -109,7 +109,7 @@ func newBench(t testing.TB, env ...string) *bench {
 		ConfigPath: path("guard.json"), LogPath: path("log"), Socket: path("guard.sock"),
 		QMPSocket: path("qmp"), ExitPath: path("exit.json"), Epoch: 7, DeadlineNS: Forever,
 	}}
-	if b.board, err = openBoard(path("board")); err != nil {
+	if b.shared, err = openSharedState(path("board")); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -126,14 +126,14 @@ func newBench(t testing.TB, env ...string) *bench {
 	return b
 }
 
-func startBench(t testing.TB, env ...string) *bench {
+func startFixture(t testing.TB, env ...string) *fixture {
 	t.Helper()
-	b := newBench(t, env...)
+	b := newFixture(t, env...)
 	b.start()
 	return b
 }
 
-func (b *bench) start() {
+func (b *fixture) start() {
 	b.Helper()
 	client, err := Start(b.Context(), b.exe, b.launch, &b.launcher)
 	if err != nil {
@@ -143,7 +143,7 @@ func (b *bench) start() {
 	b.clients = append(b.clients, client)
 }
 
-func (b *bench) attach() *Client {
+func (b *fixture) attach() *Client {
 	b.Helper()
 	c, err := Attach(b.Context(), b.launch.ConfigPath)
 	if err != nil {
@@ -153,13 +153,13 @@ func (b *bench) attach() *Client {
 	return c
 }
 
-func (b *bench) bounded() context.Context {
+func (b *fixture) timeoutContext() context.Context {
 	ctx, cancel := context.WithTimeout(b.Context(), 15*time.Second)
 	b.Cleanup(cancel)
 	return ctx
 }
 
-func (b *bench) status() Status {
+func (b *fixture) status() Status {
 	b.Helper()
 	s, err := b.client.Status(b.Context())
 	if err != nil {
@@ -168,7 +168,7 @@ func (b *bench) status() Status {
 	return s
 }
 
-func (b *bench) renew(deadline int64) {
+func (b *fixture) renew(deadline int64) {
 	b.Helper()
 	if err := b.client.Renew(b.Context(), b.launch.Epoch, deadline); err != nil {
 		b.Fatal(err)
@@ -176,7 +176,7 @@ func (b *bench) renew(deadline int64) {
 }
 
 // waitUntil polls ok until it returns true, and fails the test after a timeout.
-func (b *bench) until(what string, ok func() bool) {
+func (b *fixture) waitUntil(what string, ok func() bool) {
 	b.Helper()
 	for end := time.Now().Add(15 * time.Second); !ok(); time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
@@ -187,10 +187,10 @@ func (b *bench) until(what string, ok func() bool) {
 
 // expireIn sets a lease that expires after d and returns its deadline. It retries if the test
 // process was delayed until after that deadline.
-func (b *bench) lapse(within time.Duration) (deadline int64) {
+func (b *fixture) expireIn(d time.Duration) (deadline int64) {
 	b.Helper()
 	for {
-		deadline = soon(within)
+		deadline = deadlineIn(d)
 		err := b.client.Renew(b.Context(), b.launch.Epoch, deadline)
 		if err == nil {
 			return deadline
@@ -201,18 +201,18 @@ func (b *bench) lapse(within time.Duration) (deadline int64) {
 	}
 }
 
-func (b *bench) untilStopped() {
+func (b *fixture) waitStopped() {
 	b.Helper()
-	b.until("guest confirmed stopped", func() bool { return b.status().Stopped })
+	b.waitUntil("guest confirmed stopped", func() bool { return b.status().Stopped })
 }
 
-func (b *bench) untilTicks() {
+func (b *fixture) waitForTicks() {
 	b.Helper()
-	from := b.board.ticks()
-	b.until("guest ticks", func() bool { return b.board.ticks() > from })
+	from := b.shared.ticks()
+	b.waitUntil("guest ticks", func() bool { return b.shared.ticks() > from })
 }
 
-func (b *bench) untilDone() ExitRecord {
+func (b *fixture) waitForExit() ExitRecord {
 	b.Helper()
 	select {
 	case <-b.client.Done():
@@ -227,14 +227,14 @@ func (b *bench) untilDone() ExitRecord {
 }
 
 // assertFrozen fails if the guest makes progress or any of its threads is not stopped.
-func (b *bench) mustBeStill() {
+func (b *fixture) assertFrozen() {
 	b.Helper()
-	before := b.board.ticks()
+	before := b.shared.ticks()
 	if running := runningThreads(b.TB, b.client.PID()); len(running) > 0 {
 		b.Errorf("threads of a frozen QEMU are not stopped: %v", running)
 	}
 	time.Sleep(50 * time.Millisecond) // give a running thread time to show progress
-	if after := b.board.ticks(); after != before {
+	if after := b.shared.ticks(); after != before {
 		b.Errorf("a frozen guest ticked %d times", after-before)
 	}
 }
@@ -257,13 +257,13 @@ func runningThreads(t testing.TB, pid int) (running []string) {
 	return running
 }
 
-func alive(pid int) bool {
+func isAlive(pid int) bool {
 	stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	_, rest, _ := strings.Cut(string(stat), ") ")
 	return err == nil && !strings.HasPrefix(rest, "Z")
 }
 
-func soon(d time.Duration) int64 { return Now() + int64(d) }
+func deadlineIn(d time.Duration) int64 { return Now() + int64(d) }
 
 const (
 	stopSignal = syscall.SIGSTOP

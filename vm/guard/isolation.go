@@ -13,7 +13,7 @@ const (
 // isolations lists the policies, indexed by their number on the wire.
 var isolations = [...]Isolation{Freeze, Stop}
 
-func (i Isolation) number() (uint64, bool) {
+func (i Isolation) wireNumber() (uint64, bool) {
 	for n, known := range isolations {
 		if i == known || i == "" && known == Freeze {
 			return uint64(n), true

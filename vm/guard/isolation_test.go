@@ -23,7 +23,7 @@ func TestIsolation(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := newBench(t)
+			b := newFixture(t)
 			b.launch.Isolation = c.launch
 			b.start()
 			if c.set != "" {
@@ -31,16 +31,16 @@ func TestIsolation(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			b.untilTicks()
-			pid, deadline := b.client.PID(), b.lapse(200*time.Millisecond)
+			b.waitForTicks()
+			pid, deadline := b.client.PID(), b.expireIn(200*time.Millisecond)
 			if !c.stopped {
-				b.untilStopped()
-				b.mustBeStill()
+				b.waitStopped()
+				b.assertFrozen()
 				b.renew(Forever)
-				b.untilTicks()
+				b.waitForTicks()
 				return
 			}
-			r := b.untilDone()
+			r := b.waitForExit()
 			if r.Reason != ReasonIsolated || r.Signal != int(syscall.SIGKILL) || r.PID != pid {
 				t.Errorf("record %+v", r)
 			}
@@ -56,7 +56,7 @@ func TestIsolation(t *testing.T) {
 
 func TestIsolationRefused(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	if err := b.client.SetIsolation(t.Context(), "thaw"); !errors.Is(err, errMalformed) {
 		t.Errorf("unknown word: %v", err)
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrJailUnsupported means that the host or a file system lacks what a jail needs.
-var ErrImpossible = errors.New("it cannot be confined")
+var ErrJailUnsupported = errors.New("it cannot be confined")
 
 // Jail describes the sandbox of a process: its user, and the files, devices and privileges it gets.
 type Jail struct {
@@ -33,10 +33,10 @@ type Jail struct {
 
 // AddExternalDisk gives the jail access to a user-supplied disk image and to its data and backing
 // files, without changing their owner.
-func (j *Jail) Lend(path string, needs disk.Needs) {
-	j.Lent = append(append(j.Lent, path), needs.Data...)
-	for _, base := range needs.Bases {
-		if reachable(base) && (!disk.Beside(base, path) || lend(base, j.User, mayRead) == nil) {
+func (j *Jail) AddExternalDisk(path string, needs disk.Dependencies) {
+	j.Lent = append(append(j.Lent, path), needs.Writable...)
+	for _, base := range needs.ReadOnly {
+		if isMountable(base) && (!disk.InSameDirectory(base, path) || grantACL(base, j.User, permRead) == nil) {
 			j.Shown = append(j.Shown, base)
 		}
 	}
@@ -44,31 +44,31 @@ func (j *Jail) Lend(path string, needs disk.Needs) {
 
 // isMountable reports whether path exists outside /proc and /sys, and so stays accessible while the
 // jail is built.
-func reachable(path string) bool {
+func isMountable(path string) bool {
 	resolved, err := filepath.EvalSymlinks(path)
 	return err == nil && !strings.HasPrefix(resolved, "/proc/") && !strings.HasPrefix(resolved, "/sys/")
 }
 
 // Jail UIDs lie above the range used by containers and below the range reserved by systemd.
 const (
-	firstUser = 0x70000000
-	users     = 0x0ffe0000
+	firstJailUID = 0x70000000
+	numJailUIDs  = 0x0ffe0000
 )
 
 // JailUID returns the UID of the jail for the guest with this UUID. The UID is the same on every
 // host.
-func User(uuid string) int {
+func JailUID(uuid string) int {
 	hash := fnv.New64a()
 	hash.Write([]byte(uuid))
-	return firstUser + int(hash.Sum64()%users)
+	return firstJailUID + int(hash.Sum64()%numJailUIDs)
 }
 
 // JailUIDOfProcess returns the UID of a jailed process, or 0 if the process is not jailed.
-func Of(pid int) int {
+func JailUIDOfProcess(pid int) int {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	_, rest, _ := strings.Cut(string(status), "\nUid:")
 	var user int
-	if _, err := fmt.Sscan(rest, &user); err != nil || user < firstUser {
+	if _, err := fmt.Sscan(rest, &user); err != nil || user < firstJailUID {
 		return 0
 	}
 	return user
@@ -78,22 +78,22 @@ func Of(pid int) int {
 // spawn the process with attr. The caller must stay locked to its OS thread permanently, because
 // the thread keeps the seccomp filter. If Run fails with ErrJailUnsupported, start was not called.
 func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
-	if err := j.give(); err != nil {
-		return impossible(err)
+	if err := j.grantAccess(); err != nil {
+		return jailSetupError(err)
 	}
-	back, err := wayBack()
+	back, err := saveMountNamespace()
 	if err == nil {
 		err = os.NewSyscallError("unshare", unix.Unshare(unix.CLONE_FS|unix.CLONE_NEWNS))
 	}
 	if err != nil {
-		return impossible(err)
+		return jailSetupError(err)
 	}
 	defer func() { err = errors.Join(err, back()) }()
-	if err := j.build(); err != nil {
-		return impossible(err)
+	if err := j.buildRoot(); err != nil {
+		return jailSetupError(err)
 	}
-	if err := restrict(j.Network); err != nil {
-		return impossible(err)
+	if err := installSeccompFilter(j.Network); err != nil {
+		return jailSetupError(err)
 	}
 	attr.Credential = &syscall.Credential{Uid: uint32(j.User), Gid: uint32(j.User)}
 	if j.LowPorts {
@@ -105,30 +105,30 @@ func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
 	return start()
 }
 
-func impossible(err error) error {
-	for _, lack := range []error{unix.EPERM, unix.EACCES, unix.EINVAL, errors.ErrUnsupported} {
-		if errors.Is(err, lack) {
-			return fmt.Errorf("%w: %w", ErrImpossible, err)
+func jailSetupError(err error) error {
+	for _, unsupported := range []error{unix.EPERM, unix.EACCES, unix.EINVAL, errors.ErrUnsupported} {
+		if errors.Is(err, unsupported) {
+			return fmt.Errorf("%w: %w", ErrJailUnsupported, err)
 		}
 	}
 	return fmt.Errorf("confine it: %w", err)
 }
 
 // grantAccess gives the jail's user access to its files and to the socket directory.
-func (j *Jail) give() error {
-	return errors.Join(j.giveFiles(), os.Chown(j.Sockets, 0, j.User), os.Chmod(j.Sockets, os.ModeSticky|0o770))
+func (j *Jail) grantAccess() error {
+	return errors.Join(j.grantFileAccess(), os.Chown(j.Sockets, 0, j.User), os.Chmod(j.Sockets, os.ModeSticky|0o770))
 }
 
-func (j *Jail) giveFiles() (err error) {
+func (j *Jail) grantFileAccess() (err error) {
 	for _, path := range j.Own {
-		err = errors.Join(err, own(path, j.User))
-		inside, _ := os.ReadDir(path)
-		for _, entry := range inside {
+		err = errors.Join(err, chownToUser(path, j.User))
+		entries, _ := os.ReadDir(path)
+		for _, entry := range entries {
 			_ = os.Lchown(filepath.Join(path, entry.Name()), j.User, j.User) // a failure surfaces when the file is opened
 		}
 	}
 	for _, path := range j.Lent {
-		err = errors.Join(err, lend(path, j.User, mayRead|mayWrite))
+		err = errors.Join(err, grantACL(path, j.User, permRead|permWrite))
 	}
 	return err
 }

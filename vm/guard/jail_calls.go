@@ -10,7 +10,7 @@ import (
 
 // deniedSyscalls fail with ENOSYS in a jail. QEMU's own seccomp filter covers further calls and
 // kills QEMU if it makes one.
-var refused = []uint32{
+var deniedSyscalls = []uint32{
 	unix.SYS_SYMLINKAT, unix.SYS_LINKAT, unix.SYS_MKNODAT, unix.SYS_UNSHARE, unix.SYS_MOUNT, unix.SYS_BPF, unix.SYS_PERF_EVENT_OPEN,
 	unix.SYS_PTRACE, unix.SYS_PROCESS_VM_READV, unix.SYS_PROCESS_VM_WRITEV, unix.SYS_PIDFD_GETFD, unix.SYS_KCMP, unix.SYS_GET_ROBUST_LIST,
 	unix.SYS_MOVE_PAGES, unix.SYS_MIGRATE_PAGES, unix.SYS_KEYCTL, unix.SYS_ADD_KEY, unix.SYS_REQUEST_KEY,
@@ -19,8 +19,8 @@ var refused = []uint32{
 
 // installSeccompFilter installs the jail's filter on the current thread. Child processes inherit
 // the filter.
-func restrict(network bool) error {
-	const number, kind, argument, x32 = 0, 4, 16, 0x40000000
+func installSeccompFilter(network bool) error {
+	const nrOffset, archOffset, arg0Offset, x32 = 0, 4, 16, 0x40000000
 	load := func(at uint32) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: at}
 	}
@@ -29,13 +29,13 @@ func restrict(network bool) error {
 	}
 	allow := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}
 	refuse := unix.SockFilter{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)}
-	program := []unix.SockFilter{load(kind), skip(unix.BPF_JEQ, architecture, 1, 0), refuse, load(number), skip(unix.BPF_JGE, x32, 0, 1), refuse}
-	for _, call := range slices.Concat(refused, older) {
+	program := []unix.SockFilter{load(archOffset), skip(unix.BPF_JEQ, auditArch, 1, 0), refuse, load(nrOffset), skip(unix.BPF_JGE, x32, 0, 1), refuse}
+	for _, call := range slices.Concat(deniedSyscalls, deniedLegacySyscalls) {
 		program = append(program, skip(unix.BPF_JEQ, call, 0, 1), refuse)
 	}
-	program = append(program, skip(unix.BPF_JEQ, unix.SYS_CLONE, 0, 4), load(argument), skip(unix.BPF_JSET, unix.CLONE_NEWUSER, 0, 1), refuse, allow)
+	program = append(program, skip(unix.BPF_JEQ, unix.SYS_CLONE, 0, 4), load(arg0Offset), skip(unix.BPF_JSET, unix.CLONE_NEWUSER, 0, 1), refuse, allow)
 	if !network {
-		program = append(program, skip(unix.BPF_JEQ, unix.SYS_SOCKET, 0, 3), load(argument), skip(unix.BPF_JEQ, unix.AF_UNIX, 1, 0), refuse)
+		program = append(program, skip(unix.BPF_JEQ, unix.SYS_SOCKET, 0, 3), load(arg0Offset), skip(unix.BPF_JEQ, unix.AF_UNIX, 1, 0), refuse)
 	}
 	program = append(program, allow)
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {

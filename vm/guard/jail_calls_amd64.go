@@ -2,7 +2,7 @@ package guard
 
 import "golang.org/x/sys/unix"
 
-const architecture = unix.AUDIT_ARCH_X86_64
+const auditArch = unix.AUDIT_ARCH_X86_64
 
 // deniedLegacySyscalls are the pre-*at variants of calls in deniedSyscalls.
-var older = []uint32{unix.SYS_SYMLINK, unix.SYS_LINK, unix.SYS_MKNOD}
+var deniedLegacySyscalls = []uint32{unix.SYS_SYMLINK, unix.SYS_LINK, unix.SYS_MKNOD}

@@ -2,6 +2,6 @@ package guard
 
 import "golang.org/x/sys/unix"
 
-const architecture = unix.AUDIT_ARCH_AARCH64
+const auditArch = unix.AUDIT_ARCH_AARCH64
 
-var older []uint32
+var deniedLegacySyscalls []uint32

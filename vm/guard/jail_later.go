@@ -24,90 +24,90 @@ type Executor interface {
 
 // JailMounter mounts files into the jail of a running QEMU when a QMP command opens them, and
 // unmounts them after QEMU has closed them.
-type Door struct {
+type JailMounter struct {
 	PID int
 	// Lent reports whether path is a user-supplied disk that must keep its owner, and returns the
 	// disk's data and backing files.
-	Lent func(path string) (needs disk.Needs, lent bool, err error)
+	Lent func(path string) (needs disk.Dependencies, lent bool, err error)
 
 	mu sync.Mutex // keeps unmountClosed from removing a file before QEMU opens it
 }
 
 // Execute runs a QMP command and mounts or unmounts files as the command requires. For a QEMU
 // without a jail it only runs the command.
-func (d *Door) Execute(ctx context.Context, qemu Executor, command string, args, reply any) error {
+func (m *JailMounter) Execute(ctx context.Context, qemu Executor, command string, args, reply any) error {
 	user := 0
 	if slices.Contains([]string{"blockdev-add", "blockdev-change-medium", "blockdev-del", "eject"}, command) {
-		user = Of(d.PID)
+		user = JailUIDOfProcess(m.PID)
 	}
 	if user == 0 {
 		return qemu.Execute(ctx, command, args, reply)
 	}
-	words, _ := args.(map[string]any)
-	path, _ := words["filename"].(string)
+	arguments, _ := args.(map[string]any)
+	path, _ := arguments["filename"].(string)
 	if path == "" && command == "blockdev-add" {
 		return qemu.Execute(ctx, command, args, reply)
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if path != "" {
-		if err := d.admit(path, user); err != nil {
+		if err := m.grantAndMount(path, user); err != nil {
 			return fmt.Errorf("let QEMU use %s: %w; with `jail: false` in the settings it needs no rights of its own", path, err)
 		}
 	}
 	err := qemu.Execute(ctx, command, args, reply)
 	if err != nil || command != "blockdev-add" {
-		d.tidy()
+		m.unmountClosed()
 	}
 	return err
 }
 
-func (d *Door) admit(path string, user int) (err error) {
+func (m *JailMounter) grantAndMount(path string, user int) (err error) {
 	j := Jail{User: user}
-	if needs, lent, err := d.Lent(path); err != nil {
+	if needs, lent, err := m.Lent(path); err != nil {
 		return err
 	} else if lent {
-		j.Lend(path, needs)
+		j.AddExternalDisk(path, needs)
 	} else {
 		j.Own = []string{path}
 	}
-	err = j.giveFiles()
+	err = j.grantFileAccess()
 	for _, path := range slices.Concat(j.Own, j.Lent, j.Shown) {
 		if err == nil {
-			err = d.show(path)
+			err = m.mountInJail(path)
 		}
 	}
 	return err
 }
 
-func (d *Door) show(path string) error {
+func (m *JailMounter) mountInJail(path string) error {
 	file, err := unix.OpenTree(unix.AT_FDCWD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return os.NewSyscallError("open_tree", err)
 	}
 	defer unix.Close(file)
-	return d.inside(func() error {
+	return m.runInJail(func() error {
 		_ = unix.Unmount(path, unix.MNT_DETACH) // remove any earlier mount at this path
-		return cmp.Or(place(path, false), unix.MoveMount(file, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH))
+		return cmp.Or(createMountPoint(path, false), unix.MoveMount(file, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH))
 	})
 }
 
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
+var mountinfoUnescaper = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 
 // unmountClosed unmounts the files that QEMU no longer has open. Otherwise deleting them would not
 // free their space.
-func (d *Door) tidy() {
+func (m *JailMounter) unmountClosed() {
 	var open []os.FileInfo
-	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", d.PID))
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", m.PID))
 	for _, path := range descriptors {
 		if info, err := os.Stat(path); err == nil {
 			open = append(open, info)
 		}
 	}
-	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", d.PID))
-	_ = d.inside(func() error { // leftover mounts disappear when QEMU exits
+	mounts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", m.PID))
+	_ = m.runInJail(func() error { // leftover mounts disappear when QEMU exits
 		for line := range strings.Lines(string(mounts)) {
-			path := unescape.Replace(strings.Split(line, " ")[4])
+			path := mountinfoUnescaper.Replace(strings.Split(line, " ")[4])
 			info, err := os.Stat(path)
 			if err != nil || !info.Mode().IsRegular() || strings.HasPrefix(path, "/etc/") || strings.HasSuffix(path, "resolv.conf") {
 				continue
@@ -121,22 +121,22 @@ func (d *Door) tidy() {
 }
 
 // runInJail runs f in the jail's mount namespace and root directory.
-func (d *Door) inside(f func() error) error {
-	mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", d.PID))
+func (m *JailMounter) runInJail(f func() error) error {
+	mounts, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", m.PID))
 	if err != nil {
 		return err
 	}
 	defer mounts.Close()
-	root, err := os.Open(fmt.Sprintf("/proc/%d/root", d.PID))
+	root, err := os.Open(fmt.Sprintf("/proc/%d/root", m.PID))
 	if err != nil {
 		return err
 	}
 	defer root.Close()
 	done := make(chan error, 1)
-	jailer() <- func() {
+	jailWorker() <- func() {
 		err := unix.Unshare(unix.CLONE_FS)
 		if err == nil {
-			err = visit(mounts, root, f)
+			err = runInMountNamespace(mounts, root, f)
 		}
 		done <- err
 	}
@@ -145,13 +145,13 @@ func (d *Door) inside(f func() error) error {
 
 // jailWorker returns the queue of the only thread that enters jails. That thread must never exit,
 // because the parent-death signal would kill any process it spawned earlier.
-var jailer = sync.OnceValue(func() chan<- func() {
+var jailWorker = sync.OnceValue(func() chan<- func() {
 	work := make(chan func())
-	go serve(work)
+	go runJailWorker(work)
 	return work
 })
 
-func serve(work <-chan func()) {
+func runJailWorker(work <-chan func()) {
 	runtime.LockOSThread()
 	if unix.Gettid() != os.Getpid() {
 		for do := range work {
@@ -162,17 +162,17 @@ func serve(work <-chan func()) {
 	// Keep it locked until the worker has locked another thread.
 	defer runtime.UnlockOSThread()
 	other := make(chan struct{})
-	go func() { runtime.LockOSThread(); close(other); serve(work) }()
+	go func() { runtime.LockOSThread(); close(other); runJailWorker(work) }()
 	<-other
 }
 
-func visit(mounts, root *os.File, f func() error) (err error) {
-	back, err := wayBack()
+func runInMountNamespace(mounts, root *os.File, f func() error) (err error) {
+	back, err := saveMountNamespace()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, back()) }()
-	if err := enter(mounts, root); err != nil {
+	if err := enterMountNamespace(mounts, root); err != nil {
 		return err
 	}
 	unix.Umask(0o022)
@@ -181,8 +181,8 @@ func visit(mounts, root *os.File, f func() error) (err error) {
 
 // ExposeFile returns a path without spaces from which process pid can read a small file. The path
 // is valid while file stays open. A jailed process gets a copy of content instead.
-func Pass(pid int, file *os.File, content []byte) (name string, err error) {
-	if Of(pid) == 0 {
+func ExposeFile(pid int, file *os.File, content []byte) (name string, err error) {
+	if JailUIDOfProcess(pid) == 0 {
 		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd()), nil
 	}
 	path := fmt.Sprintf("/proc/%d/root/passed", pid)

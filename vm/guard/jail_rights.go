@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const mayRead, mayWrite = 4, 2
+const permRead, permWrite = 4, 2
 
-func own(path string, user int) error {
+func chownToUser(path string, user int) error {
 	var stat unix.Stat_t
 	if unix.Stat(path, &stat) == nil && int(stat.Uid) == user && int(stat.Gid) == user {
 		return nil // chown would update the ctime, which seals a disk image
@@ -28,50 +28,50 @@ func own(path string, user int) error {
 }
 
 // aclEntry is an entry of a POSIX access ACL. The kernel requires entries sorted by tag and ID.
-type entry struct {
+type aclEntry struct {
 	Tag, May uint16
 	ID       uint32
 }
 
 const (
-	accessList                                     = "system.posix_acl_access"
+	aclXattr                                       = "system.posix_acl_access"
 	tagOwner, tagUser, tagGroup, tagMask, tagOther = 1, 2, 4, 0x10, 0x20
-	nobody                                         = ^uint32(0)
+	aclUndefinedID                                 = ^uint32(0)
 )
 
 // grantACL gives user the permissions perm on path without changing anyone else's effective
 // permissions.
-func lend(path string, user int, may uint16) error {
+func grantACL(path string, user int, perm uint16) error {
 	info, err := os.Stat(path)
 	if err != nil {
 		return err
 	}
 	mode := uint16(info.Mode().Perm())
-	if mode&may == may {
+	if mode&perm == perm {
 		return nil
 	}
 	mask := mode >> 3 & 7
-	list := []entry{{tagOwner, mode >> 6, nobody}, {tagGroup, mask, nobody}, {tagOther, mode & 7, nobody}}
+	list := []aclEntry{{tagOwner, mode >> 6, aclUndefinedID}, {tagGroup, mask, aclUndefinedID}, {tagOther, mode & 7, aclUndefinedID}}
 	data := make([]byte, 16<<10)
-	if n, err := unix.Getxattr(path, accessList, data); err == nil && n > 4 {
-		list = make([]entry, (n-4)/8)
+	if n, err := unix.Getxattr(path, aclXattr, data); err == nil && n > 4 {
+		list = make([]aclEntry, (n-4)/8)
 		if _, err := binary.Decode(data[4:n], binary.LittleEndian, list); err != nil {
 			return err
 		}
 	}
-	if mask&may == may && slices.Contains(list, entry{tagUser, may, uint32(user)}) {
+	if mask&perm == perm && slices.Contains(list, aclEntry{tagUser, perm, uint32(user)}) {
 		return nil
 	}
-	list = slices.DeleteFunc(list, func(e entry) bool { return e.Tag == tagMask || e.Tag == tagUser && e.ID == uint32(user) })
+	list = slices.DeleteFunc(list, func(e aclEntry) bool { return e.Tag == tagMask || e.Tag == tagUser && e.ID == uint32(user) })
 	for i, e := range list {
 		if e.Tag != tagOwner && e.Tag != tagOther {
 			list[i].May &= mask // so that widening the mask grants them nothing new
 		}
 	}
-	list = append(list, entry{tagUser, may, uint32(user)}, entry{tagMask, mask | may, nobody})
-	slices.SortFunc(list, func(a, b entry) int { return cmp.Or(cmp.Compare(a.Tag, b.Tag), cmp.Compare(a.ID, b.ID)) })
+	list = append(list, aclEntry{tagUser, perm, uint32(user)}, aclEntry{tagMask, mask | perm, aclUndefinedID})
+	slices.SortFunc(list, func(a, b aclEntry) int { return cmp.Or(cmp.Compare(a.Tag, b.Tag), cmp.Compare(a.ID, b.ID)) })
 	if data, err = binary.Append([]byte{2, 0, 0, 0}, binary.LittleEndian, list); err == nil {
-		err = unix.Setxattr(path, accessList, data, 0)
+		err = unix.Setxattr(path, aclXattr, data, 0)
 	}
 	if err != nil {
 		return fmt.Errorf("let user %d use %s: %w", user, path, err)

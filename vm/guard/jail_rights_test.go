@@ -9,13 +9,13 @@ import (
 )
 
 // grantACL gives one user access to a file without widening anyone else's access.
-func TestLend(t *testing.T) {
+func TestGrantACL(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "disk")
 	const group = 4242
-	reader, writer := User("one"), User("two")
+	reader, writer := JailUID("one"), JailUID("two")
 	for _, err := range []error{os.Chmod(dir, 0o755), os.Chmod(filepath.Dir(dir), 0o755), os.WriteFile(file, nil, 0o640), os.Chown(file, 0, group),
-		lend(file, reader, mayRead), lend(file, writer, mayRead|mayWrite)} {
+		grantACL(file, reader, permRead), grantACL(file, writer, permRead|permWrite)} {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -23,7 +23,7 @@ func TestLend(t *testing.T) {
 	for _, test := range []struct {
 		user, group   int
 		reads, writes bool
-	}{{reader, reader, true, false}, {writer, writer, true, true}, {User("three"), group, true, false}, {User("four"), 1, false, false}} {
+	}{{reader, reader, true, false}, {writer, writer, true, true}, {JailUID("three"), group, true, false}, {JailUID("four"), 1, false, false}} {
 		may := func(script string) bool {
 			cmd := exec.Command("sh", "-c", script, file)
 			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(test.user), Gid: uint32(test.group)}}

@@ -13,14 +13,14 @@ import (
 )
 
 // systemPaths are mounted into every jail because programs need them. Only root can modify them.
-var system = []string{"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/sys/devices/system", "/sys/module", "/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}
+var systemPaths = []string{"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/sys/devices/system", "/sys/module", "/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}
 
 // configDir is hidden from jails because it may contain passwords.
-const settings = "/etc/vmctl"
+const configDir = "/etc/vmctl"
 
 // saveMountNamespace returns a function that moves the current thread back to its present mount
 // namespace and root directory.
-func wayBack() (back func() error, err error) {
+func saveMountNamespace() (restore func() error, err error) {
 	mounts, err := os.Open("/proc/thread-self/ns/mnt")
 	if err != nil {
 		return nil, err
@@ -29,15 +29,15 @@ func wayBack() (back func() error, err error) {
 	if err != nil {
 		return nil, errors.Join(err, mounts.Close())
 	}
-	return func() error { return errors.Join(enter(mounts, root), mounts.Close(), root.Close()) }, nil
+	return func() error { return errors.Join(enterMountNamespace(mounts, root), mounts.Close(), root.Close()) }, nil
 }
 
-func enter(mounts, root *os.File) error {
+func enterMountNamespace(mounts, root *os.File) error {
 	return cmp.Or(unix.Setns(int(mounts.Fd()), unix.CLONE_NEWNS), root.Chdir(), unix.Chroot("."))
 }
 
 // InstallPaths returns the directories that a jail needs for a program installed outside /usr.
-func Installation(program string) (paths []string) {
+func InstallPaths(program string) (paths []string) {
 	if strings.HasPrefix(program, "/usr/") {
 		return nil
 	}
@@ -48,7 +48,7 @@ func Installation(program string) (paths []string) {
 }
 
 // buildRoot assembles the jail's root file system and pivots the current thread into it.
-func (j *Jail) build() error {
+func (j *Jail) buildRoot() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return fmt.Errorf("keep mounts from the host: %w", err)
 	}
@@ -57,20 +57,20 @@ func (j *Jail) build() error {
 	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
 		return fmt.Errorf("make a root: %w", err)
 	}
-	shown := slices.Concat(system, j.Shown)
-	if servers, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && j.Network && filepath.Dir(servers) != "/etc" {
-		shown = append(shown, servers)
+	visible := slices.Concat(systemPaths, j.Shown)
+	if resolvConf, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && j.Network && filepath.Dir(resolvConf) != "/etc" {
+		visible = append(visible, resolvConf)
 	}
-	for _, path := range shown {
-		if err := show(path, root); err != nil && !errors.Is(err, os.ErrNotExist) {
+	for _, path := range visible {
+		if err := bindMount(path, root); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
 	}
-	if err := unix.Mount("jail", root+settings, "tmpfs", 0, "mode=755,size=4k"); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("hide %s: %w", settings, err)
+	if err := unix.Mount("jail", root+configDir, "tmpfs", 0, "mode=755,size=4k"); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("hide %s: %w", configDir, err)
 	}
 	for _, path := range slices.Concat([]string{j.Sockets}, j.Own, j.Lent) {
-		if err := show(path, root); err != nil {
+		if err := bindMount(path, root); err != nil {
 			return err
 		}
 	}
@@ -79,7 +79,7 @@ func (j *Jail) build() error {
 		if unix.Stat(path, &stat) != nil {
 			continue
 		}
-		if err := cmp.Or(os.MkdirAll(filepath.Dir(root+path), 0o755), unix.Mknod(root+path, unix.S_IFCHR|0o600, int(stat.Rdev)), own(root+path, j.User)); err != nil {
+		if err := cmp.Or(os.MkdirAll(filepath.Dir(root+path), 0o755), unix.Mknod(root+path, unix.S_IFCHR|0o600, int(stat.Rdev)), chownToUser(root+path, j.User)); err != nil {
 			return fmt.Errorf("make %s: %w", path, err)
 		}
 	}
@@ -93,10 +93,10 @@ func (j *Jail) build() error {
 }
 
 // bindMount mounts the host's path at the same path below root.
-func show(path, root string) error {
+func bindMount(path, root string) error {
 	info, err := os.Stat(path)
 	if err == nil {
-		err = place(root+path, info.IsDir())
+		err = createMountPoint(root+path, info.IsDir())
 	}
 	if err == nil {
 		err = unix.Mount(path, root+path, "", unix.MS_BIND|unix.MS_REC, "")
@@ -108,13 +108,13 @@ func show(path, root string) error {
 }
 
 // createMountPoint creates an empty file or directory at path unless one exists.
-func place(path string, dir bool) error {
+func createMountPoint(path string, dir bool) error {
 	if _, err := os.Lstat(path); err == nil {
 		return nil
 	}
 	if dir {
 		return os.MkdirAll(path, 0o755)
 	}
-	above, _ := filepath.Split(path) // unlike filepath.Dir, does not clean the path
-	return cmp.Or(os.MkdirAll(above, 0o755), os.WriteFile(path, nil, 0))
+	parent, _ := filepath.Split(path) // unlike filepath.Dir, does not clean the path
+	return cmp.Or(os.MkdirAll(parent, 0o755), os.WriteFile(path, nil, 0))
 }

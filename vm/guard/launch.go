@@ -81,13 +81,13 @@ func (l *Launch) Validate() error {
 	if len(l.Argv) == 0 || l.Argv[0] == "" {
 		bad("there is no program to run")
 	}
-	if !plainWord(l.Guest.UUID) || !plainWord(l.ID) {
+	if !isSafeToken(l.Guest.UUID) || !isSafeToken(l.ID) {
 		bad("guest uuid %q and launch id %q must be words of at most 64 plain characters", l.Guest.UUID, l.ID)
 	}
 	if l.DeadlineNS <= 0 {
 		bad("deadline %d is not a time", l.DeadlineNS)
 	}
-	if _, ok := l.Isolation.number(); !ok {
+	if _, ok := l.Isolation.wireNumber(); !ok {
 		bad("isolation %q is neither %s nor %s", l.Isolation, Freeze, Stop)
 	}
 	if l.StopTimeout < 0 {
@@ -96,7 +96,7 @@ func (l *Launch) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (l *Launch) StopBound() time.Duration {
+func (l *Launch) effectiveStopTimeout() time.Duration {
 	if l.StopTimeout == 0 {
 		return 10 * time.Second
 	}
@@ -104,7 +104,7 @@ func (l *Launch) StopBound() time.Duration {
 }
 
 // isSafeToken reports whether s can be used unescaped in a protocol message and in a unit name.
-func plainWord(s string) bool {
+func isSafeToken(s string) bool {
 	return s != "" && len(s) <= 64 && strings.IndexFunc(s, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
 	}) < 0
@@ -116,7 +116,7 @@ func writeLaunch(l Launch) error {
 	if err != nil {
 		return fmt.Errorf("write guard configuration: %w", err)
 	}
-	if err := writeFile(l.ConfigPath, data); err != nil {
+	if err := writeFileAtomic(l.ConfigPath, data); err != nil {
 		return fmt.Errorf("write guard configuration: %w", err)
 	}
 	return nil
@@ -145,7 +145,7 @@ func decodeLaunch(path string, data []byte) (Launch, error) {
 // writeFileAtomic atomically replaces path with a file of mode 0600. The caller must be the only
 // writer: the temporary file has a fixed name, so the next call reuses what a killed writer left
 // behind. There is no fsync, because a guard's files are irrelevant after a reboot.
-func writeFile(path string, data []byte) (err error) {
+func writeFileAtomic(path string, data []byte) (err error) {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err

@@ -8,7 +8,7 @@ type lease struct {
 }
 
 // isExpired reports whether the guest must be stopped at time now.
-func (l *lease) expired(now int64) bool {
+func (l *lease) isExpired(now int64) bool {
 	return l.deadline != Forever && now >= l.deadline
 }
 
@@ -49,7 +49,7 @@ func (l *lease) claim(now int64, epoch uint64, deadline int64) error {
 
 // checkRevoke fails unless epoch is the current epoch. A revocation meant for an earlier epoch must
 // not kill a later one.
-func (l *lease) revoke(epoch uint64) error {
+func (l *lease) checkRevoke(epoch uint64) error {
 	switch {
 	case epoch < l.epoch:
 		return errStaleEpoch

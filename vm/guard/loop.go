@@ -11,7 +11,7 @@ import (
 
 // refreezeInterval is how often the guard checks that a guest with an expired lease is still
 // stopped. A stray SIGCONT would thaw the guest.
-const refreeze = 10 * time.Millisecond
+const refreezeInterval = 10 * time.Millisecond
 
 // scanMargin is the period before the deadline in which renewals skip the thread scan, because the
 // scan can block.
@@ -19,65 +19,65 @@ const scanMargin = 500 * time.Millisecond
 
 // eventLoop owns all state of a running guard. Its methods run on one thread and block only in
 // epoll_wait.
-type loop struct {
+type eventLoop struct {
 	launch *Launch
 	child  *child
-	peers  *peers
+	server *server
 	lease  lease
 	// isolation is the current policy for lease expiry.
-	isolation Isolation
-	pause     pauses
-	userfault userfault
-	side      *side
-	hard      hardened
+	isolation  Isolation
+	pause      pauseTracker
+	userfault  userfault
+	background *background
+	hardening  hardening
 
-	epoll  int
-	expiry alarm // fires at the lease deadline
-	later  alarm // fires at the pause, kill or agent-stall deadline
-	events [maxPeers + 8]unix.EpollEvent
-	in     [maxMessage + 1]byte
-	out    [maxMessage]byte
+	epoll      int
+	leaseTimer timerFD // fires at the lease deadline
+	auxTimer   timerFD // fires at the pause, kill or agent-stall deadline
+	events     [maxClients + 8]unix.EpollEvent
+	in         [maxMessage + 1]byte
+	out        [maxMessage]byte
 
-	frozen   bool
-	resend   int64 // when to check the freeze again
-	freezes  uint64
-	freezeNS int64
+	frozen     bool
+	refreezeAt int64 // when to check the freeze again
+	freezes    uint64
+	freezeNS   int64
 
-	laterAt int64 // current setting of auxTimer
+	auxTimerAt int64 // current setting of auxTimer
 
-	ending Reason // empty unless QEMU is being terminated
-	killAt int64  // when to send SIGKILL, or Forever
-	status syscall.WaitStatus
-	reaped bool
+	exitReason Reason // empty unless QEMU is being terminated
+	killAt     int64  // when to send SIGKILL, or Forever
+	status     syscall.WaitStatus
+	reaped     bool
 }
 
-func newLoop(l *Launch, p *peers, s *side) (*loop, error) {
-	g := &loop{
-		launch: l, peers: p, side: s, pause: newPauses(), killAt: Forever, laterAt: Forever, epoll: -1,
+func newEventLoop(l *Launch, p *server, s *background) (*eventLoop, error) {
+	g := &eventLoop{
+		launch: l, server: p, background: s, pause: newPauseTracker(), killAt: Forever, auxTimerAt: Forever, epoll: -1,
 		lease:     lease{epoch: l.Epoch, deadline: l.DeadlineNS, standby: l.Standby},
-		isolation: l.Isolation, userfault: userfault{fd: -1, stalled: Forever},
+		isolation: l.Isolation, userfault: userfault{fd: -1, stallAt: Forever},
 	}
 	var err error
 	if g.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return nil, fmt.Errorf("create epoll: %w", err)
 	}
-	if g.expiry, err = newAlarm(); err != nil {
+	if g.leaseTimer, err = newTimerFD(); err != nil {
 		return nil, fmt.Errorf("create lease timer: %w", err)
 	}
-	if g.later, err = newAlarm(); err != nil {
+	if g.auxTimer, err = newTimerFD(); err != nil {
 		return nil, fmt.Errorf("create pause timer: %w", err)
 	}
-	for _, fd := range []int{g.expiry.fd, g.later.fd, s.event} {
+	for _, fd := range []int{g.leaseTimer.fd, g.auxTimer.fd, s.eventFD} {
 		if err := g.watch(fd, unix.EPOLLIN); err != nil {
 			return nil, err
 		}
 	}
 	// The listener is edge-triggered so that a connection that cannot be accepted (out of
 	// descriptors) does not make the real-time thread spin.
-	return g, g.watch(p.listen, unix.EPOLLIN|unix.EPOLLET)
+	return g, g.watch(p.listenFD, unix.EPOLLIN|unix.EPOLLET)
 }
 
-func (g *loop) watch(fd int, events uint32) error {
+func (g *eventLoop) watch(fd int, events uint32) error {
 	ev := unix.EpollEvent{Events: events, Fd: int32(fd)}
 	if err := unix.EpollCtl(g.epoll, unix.EPOLL_CTL_ADD, fd, &ev); err != nil {
 		return fmt.Errorf("watch descriptor %d: %w", fd, err)
@@ -86,45 +86,45 @@ func (g *loop) watch(fd int, events uint32) error {
 }
 
 // run handles events from the spawn of QEMU until QEMU has been reaped.
-func (g *loop) run() error {
+func (g *eventLoop) run() error {
 	if err := g.watch(g.child.pidfd, unix.EPOLLIN); err != nil {
 		return err
 	}
-	g.rehearse()
-	if err := g.armExpiry(); err != nil {
+	g.warmFreezePath()
+	if err := g.armLeaseTimer(); err != nil {
 		return fmt.Errorf("arm lease timer: %w", err)
 	}
 	for !g.reaped {
 		n, err := unix.EpollWait(g.epoll, g.events[:], -1)
-		g.enforce(Now()) // must precede reading any message
+		g.enforceLease(Now()) // must precede reading any message
 		if err != nil && err != unix.EINTR {
 			return fmt.Errorf("wait for events: %w", err)
 		}
 		for i := range max(n, 0) {
 			g.dispatch(int(g.events[i].Fd), g.events[i].Events)
 		}
-		g.endings(Now())
+		g.handleTimeouts(Now())
 	}
 	return nil
 }
 
-func (g *loop) dispatch(fd int, events uint32) {
+func (g *eventLoop) dispatch(fd int, events uint32) {
 	switch fd {
-	case g.expiry.fd:
-		g.expiry.clear()
-	case g.later.fd:
-		g.later.clear()
-	case g.side.event:
-		g.sideNews()
+	case g.leaseTimer.fd:
+		g.leaseTimer.clear()
+	case g.auxTimer.fd:
+		g.auxTimer.clear()
+	case g.background.eventFD:
+		g.handleBackgroundEvents()
 	case g.child.pidfd:
 		// All QEMU threads have exited, so there is no deadline left to meet. Reaping at real-time
 		// priority can hog the CPU, because the kernel spins until readers of QEMU's /proc
 		// directory release it.
-		ordinary()
+		setNormalPriority()
 		g.status, g.reaped = g.child.reap()
-	case g.peers.listen:
+	case g.server.listenFD:
 		for {
-			p, more := g.peers.accept()
+			p, more := g.server.accept()
 			if p != nil && g.watch(p.fd, unix.EPOLLIN) != nil {
 				p.close()
 			}
@@ -133,19 +133,19 @@ func (g *loop) dispatch(fd int, events uint32) {
 			}
 		}
 	default:
-		if p := g.peers.find(fd); p != nil {
+		if p := g.server.find(fd); p != nil {
 			g.receive(p, events)
 		}
 	}
 }
 
 // enforceLease freezes the guest if the lease has expired.
-func (g *loop) enforce(now int64) {
-	if g.reaped || !g.lease.expired(now) || g.frozen && now < g.resend {
+func (g *eventLoop) enforceLease(now int64) {
+	if g.reaped || !g.lease.isExpired(now) || g.frozen && now < g.refreezeAt {
 		return
 	}
-	g.resend = now + int64(refreeze)
-	if g.frozen && g.child.stopped() {
+	g.refreezeAt = now + int64(refreezeInterval)
+	if g.frozen && g.child.isStopped() {
 		return // still stopped; no need to signal again
 	}
 	g.child.freeze()
@@ -155,79 +155,81 @@ func (g *loop) enforce(now int64) {
 	g.frozen = true
 	g.freezes++
 	g.freezeNS = Now() - g.lease.deadline
-	g.releaseMemory()
+	g.unprotectMemory()
 	switch {
-	case g.ending != "":
-		g.kill(g.ending) // a frozen QEMU cannot handle SIGTERM
+	case g.exitReason != "":
+		g.kill(g.exitReason) // a frozen QEMU cannot handle SIGTERM
 	case g.isolation == Stop:
 		g.kill(ReasonIsolated)
-		g.side.note(slog.LevelWarn, "lease expired: guest stopped", g.freezeNS)
+		g.background.logAsync(slog.LevelWarn, "lease expired: guest stopped", g.freezeNS)
 	default:
-		g.side.note(slog.LevelWarn, "lease expired: guest frozen", g.freezeNS)
+		g.background.logAsync(slog.LevelWarn, "lease expired: guest frozen", g.freezeNS)
 	}
 }
 
 // warmFreezePath does a dry run of the freeze path, so that its code, data and stack are resident
 // and locked before the host can run short of memory.
-func (g *loop) rehearse() {
-	deepen()
-	g.expiry.clear()
-	g.enforce(0)
-	g.child.touch()
-	g.child.toAll(0)
-	_ = g.child.stopped()
-	g.side.note(slog.LevelDebug, "guard is ready", 0)
+func (g *eventLoop) warmFreezePath() {
+	growStack()
+	g.leaseTimer.clear()
+	g.enforceLease(0)
+	g.child.prefault()
+	g.child.signalAllThreads(0)
+	_ = g.child.isStopped()
+	g.background.logAsync(slog.LevelDebug, "guard is ready", 0)
 }
 
 // growStack grows the stack beyond what the freeze path needs. Growing it at the deadline would
 // require pages that are not locked yet.
 //
 //go:noinline
-func deepen() byte {
-	var room [8 << 10]byte
-	return room[int(Now())&(len(room)-1)]
+func growStack() byte {
+	var pad [8 << 10]byte
+	return pad[int(Now())&(len(pad)-1)]
 }
 
 // applyDeadline thaws the guest if necessary and arms the timer for the new deadline.
-func (g *loop) extend() {
+func (g *eventLoop) applyDeadline() {
 	if g.frozen {
 		g.frozen = false
 		_ = g.child.signal(unix.SIGCONT)
-		g.side.note(slog.LevelInfo, "lease renewed: guest thawed", 0)
+		g.background.logAsync(slog.LevelInfo, "lease renewed: guest thawed", 0)
 	}
 	if g.lease.deadline != Forever && g.lease.deadline-Now() > int64(scanMargin) {
-		g.child.scan() // cache the thread IDs while the deadline is still far off
+		g.child.scanThreads() // cache the thread IDs while the deadline is still far off
 	}
-	if err := g.armExpiry(); err != nil {
+	if err := g.armLeaseTimer(); err != nil {
 		// This cannot happen with a valid descriptor and time. Without a timer the lease would not
 		// be enforced, so the guest must not run.
 		g.kill(ReasonKilled)
 	}
 }
 
-func (g *loop) armExpiry() error { return g.expiry.set(g.lease.deadline, int64(refreeze)) }
+func (g *eventLoop) armLeaseTimer() error {
+	return g.leaseTimer.set(g.lease.deadline, int64(refreezeInterval))
+}
 
 // handleTimeouts handles the agent-stall, pause and kill deadlines, and re-arms auxTimer.
-func (g *loop) endings(now int64) {
-	if now >= g.userfault.stalled {
-		g.releaseMemory()
+func (g *eventLoop) handleTimeouts(now int64) {
+	if now >= g.userfault.stallAt {
+		g.unprotectMemory()
 	}
 	if g.pause.expire(now) {
-		g.releaseMemory()
+		g.unprotectMemory()
 		g.resume("pause exceeded its bound: guest continued")
 	}
 	if now >= g.killAt {
-		g.kill(g.ending)
+		g.kill(g.exitReason)
 	}
-	if at := min(g.pause.due, g.killAt, g.userfault.stalled); at != g.laterAt && g.later.set(at, 0) == nil {
-		g.laterAt = at
+	if at := min(g.pause.due, g.killAt, g.userfault.stallAt); at != g.auxTimerAt && g.auxTimer.set(at, 0) == nil {
+		g.auxTimerAt = at
 	}
 }
 
 // kill sends SIGKILL to QEMU. An exit reason that was set earlier takes precedence.
-func (g *loop) kill(why Reason) {
-	if g.ending == "" {
-		g.ending = why
+func (g *eventLoop) kill(reason Reason) {
+	if g.exitReason == "" {
+		g.exitReason = reason
 	}
 	g.killAt = Forever
 	_ = g.child.signal(unix.SIGKILL)
@@ -235,43 +237,43 @@ func (g *loop) kill(why Reason) {
 
 // terminate sends SIGTERM to QEMU and schedules SIGKILL after timeout. A frozen QEMU is killed
 // immediately, because it must not be thawed to handle the signal.
-func (g *loop) terminate(bound int64) {
-	if g.ending == "" {
-		g.ending = ReasonTerminated
+func (g *eventLoop) terminate(timeout int64) {
+	if g.exitReason == "" {
+		g.exitReason = ReasonTerminated
 	}
 	if g.frozen {
-		g.kill(g.ending)
+		g.kill(g.exitReason)
 		return
 	}
 	now := Now()
-	g.killAt = min(g.killAt, now+min(bound, Forever-1-now))
+	g.killAt = min(g.killAt, now+min(timeout, Forever-1-now))
 	_ = g.child.signal(unix.SIGTERM)
 }
 
 // resume logs why and asks the background worker to resume the guest. The caller has already marked
 // the pause as aborted.
-func (g *loop) resume(why string) {
-	g.side.note(slog.LevelWarn, why, int64(g.pause.id))
+func (g *eventLoop) resume(why string) {
+	g.background.logAsync(slog.LevelWarn, why, int64(g.pause.id))
 	if g.pause.wantResume() {
-		g.side.askResume()
+		g.background.requestResume()
 	}
 }
 
-func (g *loop) sideNews() {
-	terminate, resumed := g.side.news()
+func (g *eventLoop) handleBackgroundEvents() {
+	terminate, resumed := g.background.takeEvents()
 	if terminate {
-		g.terminate(int64(g.launch.StopBound()))
+		g.terminate(int64(g.launch.effectiveStopTimeout()))
 	}
-	if done := g.side.injected.Swap(nil); done != nil {
+	if done := g.background.injected.Swap(nil); done != nil {
 		g.userfaultCreated(done.fd)
 	}
 	if resumed && g.pause.resumeDone() {
-		g.side.askResume()
+		g.background.requestResume()
 	}
 }
 
-func (g *loop) close() {
-	for _, fd := range []int{g.epoll, g.expiry.fd, g.later.fd} {
+func (g *eventLoop) close() {
+	for _, fd := range []int{g.epoll, g.leaseTimer.fd, g.auxTimer.fd} {
 		_ = unix.Close(fd)
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // exitRecordTimeout limits the I/O for the exit record. Clients are notified after it regardless,
 // so that a hung state disk cannot hide QEMU's exit.
-const recordBound = 5 * time.Second
+const exitRecordTimeout = 5 * time.Second
 
 // Main runs a guard: it starts QEMU as configured in configPath and returns when QEMU has exited.
 // Main changes process-wide settings and never unlocks its thread, so the process must exit
@@ -32,25 +32,25 @@ func Main(ctx context.Context, configPath string, log *slog.Logger) error {
 	if err := redirectOutput(launch.LogPath); err != nil {
 		log.Warn("the guard's messages do not go to the guest's log", "error", err)
 	}
-	calm()
-	peers, err := openPeers(launch.Socket)
+	tuneRuntime()
+	srv, err := openServer(launch.Socket)
 	if err != nil {
 		return err // no exit record: the guard that is already running will write its own
 	}
-	defer peers.close()
+	defer srv.close()
 	// The socket lock is held, so no other guard uses these files.
 	for _, leftover := range []string{launch.ExitPath, launch.QMPSocket} {
 		_ = syscall.Unlink(leftover)
 	}
-	output := fileSize(launch.LogPath)
-	g, err := start(ctx, &launch, peers, log)
+	logOffset := fileSize(launch.LogPath)
+	g, err := startGuest(ctx, &launch, srv, log)
 	if err != nil {
-		leave(peers, failure(&launch, err), launch.ExitPath, log)
+		reportExit(srv, startFailureRecord(&launch, err), launch.ExitPath, log)
 		return err
 	}
 	runErr := g.run()
-	record := g.finish(output)
-	leave(peers, &record, launch.ExitPath, log)
+	record := g.finish(logOffset)
+	reportExit(srv, &record, launch.ExitPath, log)
 	if runErr != nil {
 		return fmt.Errorf("guard of %s: %w", launch.Guest.Name, runErr)
 	}
@@ -68,16 +68,16 @@ func redirectOutput(path string) error {
 }
 
 // startGuest checks the lease, spawns QEMU and hardens the guard.
-func start(ctx context.Context, l *Launch, p *peers, log *slog.Logger) (*loop, error) {
-	side, err := newSide(log)
+func startGuest(ctx context.Context, l *Launch, p *server, log *slog.Logger) (*eventLoop, error) {
+	bg, err := newBackground(log)
 	if err != nil {
 		return nil, err
 	}
-	g, err := newLoop(l, p, side)
+	g, err := newEventLoop(l, p, bg)
 	if err != nil {
 		return nil, err
 	}
-	if g.lease.expired(Now()) {
+	if g.lease.isExpired(Now()) {
 		return nil, fmt.Errorf("start QEMU of %s: %w", l.Guest.Name, errPastDeadline)
 	}
 	sentinel, err := l.Sentinel.listen()
@@ -87,12 +87,12 @@ func start(ctx context.Context, l *Launch, p *peers, log *slog.Logger) (*loop, e
 	if g.child, err = spawn(l); err != nil {
 		return nil, err
 	}
-	if err := g.child.limit(l.Limits); err != nil {
+	if err := g.child.applyLimits(l.Limits); err != nil {
 		log.Warn("QEMU runs without its limits", "error", err)
 	}
-	side.start(ctx, l.QMPSocket, sentinel)
-	if g.hard, err = harden(); err != nil {
-		side.note(slog.LevelWarn, "guard is not fully protected: "+err.Error(), 0)
+	bg.start(ctx, l.QMPSocket, sentinel)
+	if g.hardening, err = harden(); err != nil {
+		bg.logAsync(slog.LevelWarn, "guard is not fully protected: "+err.Error(), 0)
 	}
 	// This does nothing unless the guard runs in a unit of Type=notify.
 	_, _ = daemon.SdNotify(true, daemon.SdNotifyReady)
@@ -101,28 +101,28 @@ func start(ctx context.Context, l *Launch, p *peers, log *slog.Logger) (*loop, e
 
 // finish kills QEMU if it is still running, releases the loop's resources and returns the exit
 // record.
-func (g *loop) finish(output int64) ExitRecord {
+func (g *eventLoop) finish(logOffset int64) ExitRecord {
 	if !g.reaped {
 		g.kill(ReasonKilled)
-		ordinary()
-		g.status, g.reaped = g.wait()
+		setNormalPriority()
+		g.status, g.reaped = g.waitAndReap()
 	}
-	g.side.close()
+	g.background.close()
 	g.child.close()
 	g.close()
-	r := newRecord(g.launch)
+	r := newExitRecord(g.launch)
 	r.Epoch, r.PID, r.Code, r.Reason = g.lease.epoch, g.child.pid, g.status.ExitStatus(), ReasonExited
 	if g.status.Signaled() {
 		r.Signal = int(g.status.Signal())
 	}
-	if g.ending != "" {
-		r.Reason = g.ending
+	if g.exitReason != "" {
+		r.Reason = g.exitReason
 	}
-	r.Output, _ = within(recordBound, func() string { return tail(g.launch.LogPath, output) })
+	r.Output, _ = runWithTimeout(exitRecordTimeout, func() string { return tail(g.launch.LogPath, logOffset) })
 	return r
 }
 
-func (g *loop) wait() (syscall.WaitStatus, bool) {
+func (g *eventLoop) waitAndReap() (syscall.WaitStatus, bool) {
 	for {
 		fds := []unix.PollFd{{Fd: int32(g.child.pidfd), Events: unix.POLLIN}}
 		_, _ = unix.Poll(fds, 1000)
@@ -132,12 +132,12 @@ func (g *loop) wait() (syscall.WaitStatus, bool) {
 	}
 }
 
-func newRecord(l *Launch) ExitRecord {
+func newExitRecord(l *Launch) ExitRecord {
 	return ExitRecord{LaunchID: l.ID, Guest: l.Guest, Epoch: l.Epoch, Time: time.Now().Truncate(time.Millisecond)}
 }
 
-func failure(l *Launch, err error) *ExitRecord {
-	r := newRecord(l)
+func startFailureRecord(l *Launch, err error) *ExitRecord {
+	r := newExitRecord(l)
 	r.Code, r.Reason, r.Message = -1, ReasonFailed, err.Error()
 	if errors.Is(err, errPastDeadline) {
 		r.Reason = ReasonExpired
@@ -147,11 +147,11 @@ func failure(l *Launch, err error) *ExitRecord {
 
 // reportExit writes the exit record and then notifies the clients, so that a notified client finds
 // the file.
-func leave(p *peers, r *ExitRecord, path string, log *slog.Logger) {
-	err, ok := within(recordBound, func() error { return writeExitRecord(path, r) })
+func reportExit(p *server, r *ExitRecord, path string, log *slog.Logger) {
+	err, ok := runWithTimeout(exitRecordTimeout, func() error { return writeExitRecord(path, r) })
 	if err != nil || !ok {
 		log.Error("leave an exit record", "error", err, "finished", ok)
 	}
-	p.retire()
+	p.stopListening()
 	p.broadcast(appendExit(nil, r))
 }

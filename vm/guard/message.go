@@ -30,7 +30,7 @@ const (
 
 // verbs holds the wire name and argument count of each verb.
 var verbs = [...]struct {
-	word string
+	name string
 	args int
 }{
 	verbRenew:      {"renew", 2},
@@ -57,8 +57,8 @@ type request struct {
 
 // appendRequest appends the wire form of r to b.
 func appendRequest(b []byte, r request) []byte {
-	b = appendHead(b, r.tag)
-	b = append(b, verbs[r.verb].word...)
+	b = appendHeader(b, r.tag)
+	b = append(b, verbs[r.verb].name...)
 	for _, a := range r.args[:verbs[r.verb].args] {
 		b = append(b, ' ')
 		b = strconv.AppendUint(b, a, 10)
@@ -80,9 +80,9 @@ func decodeRequest(packet []byte) (request, error) {
 	if version != protocolVersion {
 		return r, errVersion
 	}
-	word, rest := cutWord(rest)
+	field, rest := cutField(rest)
 	for v := verbRenew; int(v) < len(verbs); v++ {
-		if string(word) == verbs[v].word {
+		if string(field) == verbs[v].name {
 			r.verb = v
 		}
 	}
@@ -94,14 +94,14 @@ func decodeRequest(packet []byte) (request, error) {
 			return r, errMalformed
 		}
 	}
-	if rest != nil || r.timeTooLarge() {
+	if rest != nil || r.hasTimeOverflow() {
 		return r, errMalformed
 	}
 	return r, nil
 }
 
 // hasTimeOverflow reports whether a time argument does not fit in an int64.
-func (r *request) timeTooLarge() bool {
+func (r *request) hasTimeOverflow() bool {
 	switch r.verb {
 	case verbRenew, verbClaim, verbPauseBegin:
 		return r.args[1] > math.MaxInt64
@@ -113,7 +113,7 @@ func (r *request) timeTooLarge() bool {
 
 // cutField splits b at the first space. rest is nil only if there is no space, so a trailing space
 // leaves an empty non-nil rest and the message is rejected.
-func cutWord(b []byte) (word, rest []byte) {
+func cutField(b []byte) (field, rest []byte) {
 	for i, c := range b {
 		if c == ' ' {
 			return b[:i], b[i+1:]
@@ -124,11 +124,11 @@ func cutWord(b []byte) (word, rest []byte) {
 
 // cutNumber splits off a decimal uint64. It accepts only digits without leading zeros.
 func cutNumber(b []byte) (n uint64, rest []byte, ok bool) {
-	word, rest := cutWord(b)
-	if len(word) == 0 || len(word) > 20 || word[0] == '0' && len(word) > 1 {
+	field, rest := cutField(b)
+	if len(field) == 0 || len(field) > 20 || field[0] == '0' && len(field) > 1 {
 		return 0, rest, false
 	}
-	for _, c := range word {
+	for _, c := range field {
 		if c < '0' || c > '9' {
 			return 0, rest, false
 		}
@@ -141,19 +141,19 @@ func cutNumber(b []byte) (n uint64, rest []byte, ok bool) {
 	return n, rest, true
 }
 
-func appendHead(b []byte, tag uint64) []byte {
+func appendHeader(b []byte, tag uint64) []byte {
 	b = strconv.AppendUint(b, protocolVersion, 10)
 	b = append(b, ' ')
 	b = strconv.AppendUint(b, tag, 10)
 	return append(b, ' ')
 }
 
-func appendOK(b []byte, tag uint64) []byte { return append(appendHead(b, tag), "ok"...) }
+func appendOK(b []byte, tag uint64) []byte { return append(appendHeader(b, tag), "ok"...) }
 
 func appendNumber(b []byte, n uint64) []byte {
 	return strconv.AppendUint(append(b, ' '), n, 10)
 }
 
 func appendError(b []byte, tag uint64, err error) []byte {
-	return append(append(appendHead(b, tag), "error "...), codeOf(err)...)
+	return append(append(appendHeader(b, tag), "error "...), encodeErrorCode(err)...)
 }

@@ -43,8 +43,8 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-func TestErrorsCrossTheWire(t *testing.T) {
-	for _, c := range codes {
+func TestErrorRoundTrip(t *testing.T) {
+	for _, c := range errorCodes {
 		r, err := decodeReply(appendError(nil, 3, c.err))
 		if err != nil || r.tag != 3 || !errors.Is(r.err, c.err) {
 			t.Errorf("%v arrives as %+v, %v", c.err, r, err)
@@ -63,7 +63,7 @@ func sampleStatus() Status {
 	}
 }
 
-func TestStatusCrossesTheWire(t *testing.T) {
+func TestStatusRoundTrip(t *testing.T) {
 	want := sampleStatus()
 	for _, f := range reflect.VisibleFields(reflect.TypeOf(want)) {
 		if reflect.ValueOf(want).FieldByIndex(f.Index).IsZero() {
@@ -75,7 +75,7 @@ func TestStatusCrossesTheWire(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := decodeStatus(r.words); err != nil || got != want {
+	if got, err := decodeStatus(r.fields); err != nil || got != want {
 		t.Errorf("%+v, %v", got, err)
 	}
 	largest := Status{
@@ -88,13 +88,13 @@ func TestStatusCrossesTheWire(t *testing.T) {
 	}
 }
 
-func TestExitCrossesTheWire(t *testing.T) {
+func TestExitEventRoundTrip(t *testing.T) {
 	want := ExitRecord{PID: 11, Code: -1, Signal: 9, Time: time.Unix(5, 6), Reason: ReasonRevoked}
 	r, err := decodeReply(appendExit(nil, &want))
 	if err != nil || r.tag != 0 {
 		t.Fatal(r, err)
 	}
-	if got, err := decodeExit(r.words); err != nil || got != want {
+	if got, err := decodeExit(r.fields); err != nil || got != want {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -163,8 +163,8 @@ func FuzzReply(f *testing.F) {
 		if err != nil {
 			return
 		}
-		_, _ = decodeExit(r.words)
-		if s, err := decodeStatus(r.words); err == nil {
+		_, _ = decodeExit(r.fields)
+		if s, err := decodeStatus(r.fields); err == nil {
 			words := strings.Split(string(s.append(nil)), " ")[1:]
 			if again, err := decodeStatus(words); err != nil || again != s {
 				t.Errorf("%q: %+v reads back as %+v, %v", packet, s, again, err)

@@ -8,15 +8,15 @@ import (
 )
 
 // noLogLauncher starts guards without redirecting their output to the guest's log, as systemd does.
-type withoutLog struct{ *Session }
+type noLogLauncher struct{ *SessionLauncher }
 
-func (w withoutLog) Launch(_ context.Context, exe, config string, _ Launch) (<-chan struct{}, error) {
+func (w noLogLauncher) Launch(_ context.Context, exe, config string, _ Launch) (<-chan struct{}, error) {
 	return w.Run(os.DevNull, exe, "guard", config)
 }
 
 func TestGuardOpensItsLog(t *testing.T) {
-	b := newBench(t)
-	client, err := Start(t.Context(), b.exe, b.launch, withoutLog{&b.launcher})
+	b := newFixture(t)
+	client, err := Start(t.Context(), b.exe, b.launch, noLogLauncher{&b.launcher})
 	if err != nil {
 		t.Fatal(err)
 	}

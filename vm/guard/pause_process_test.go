@@ -9,7 +9,7 @@ import (
 
 func TestPauseEndedInTime(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	ctx := t.Context()
 	if err := b.client.BeginPause(ctx, 1, time.Minute); err != nil {
 		t.Fatal(err)
@@ -18,8 +18,8 @@ func TestPauseEndedInTime(t *testing.T) {
 		t.Errorf("second pause: %v", err)
 	}
 	stopGuest(t, b.launch.QMPSocket)
-	if ended, err := b.client.EndPause(ctx, 1); ended || err != nil {
-		t.Errorf("ended %v, %v", ended, err)
+	if aborted, err := b.client.EndPause(ctx, 1); aborted || err != nil {
+		t.Errorf("ended %v, %v", aborted, err)
 	}
 	if err := b.client.BeginPause(ctx, 1, time.Minute); !errors.Is(err, errPauseUsed) {
 		t.Errorf("used id: %v", err)
@@ -31,32 +31,32 @@ func TestPauseEndedInTime(t *testing.T) {
 	second := b.attach()
 	_ = b.client.Close()
 	b.client = second
-	if s := b.status(); s.Resuming || s.Pause != 0 || b.board.Conts.Load() != 0 {
+	if s := b.status(); s.Resuming || s.Pause != 0 || b.shared.Conts.Load() != 0 {
 		t.Errorf("the guard touched a guest that was stopped on purpose: %+v", s)
 	}
 }
 
-func TestPauseEndedByGuard(t *testing.T) {
+func TestPauseAbortedByGuard(t *testing.T) {
 	t.Run("bound", func(t *testing.T) {
 		t.Parallel()
-		b := startBench(t)
+		b := startFixture(t)
 		ctx := t.Context()
 		if err := b.client.BeginPause(ctx, 1, 50*time.Millisecond); err != nil {
 			t.Fatal(err)
 		}
 		stopGuest(t, b.launch.QMPSocket)
-		b.untilTicks()
+		b.waitForTicks()
 		if s := b.status(); !s.PauseEnded {
 			t.Errorf("the guest runs, but its pause does not count as ended: %+v", s)
 		}
 		// A late stop must not leave the guest paused.
 		stopGuest(t, b.launch.QMPSocket)
-		b.untilTicks()
-		if ended, err := b.client.EndPause(ctx, 1); !ended || err != nil {
-			t.Errorf("ended %v, %v", ended, err)
+		b.waitForTicks()
+		if aborted, err := b.client.EndPause(ctx, 1); !aborted || err != nil {
+			t.Errorf("ended %v, %v", aborted, err)
 		}
-		if ended, err := b.client.EndPause(ctx, 1); !ended || err != nil {
-			t.Errorf("asked again: ended %v, %v", ended, err)
+		if aborted, err := b.client.EndPause(ctx, 1); !aborted || err != nil {
+			t.Errorf("asked again: ended %v, %v", aborted, err)
 		}
 		if err := b.client.BeginPause(ctx, 2, time.Minute); err != nil {
 			t.Errorf("next pause: %v", err)
@@ -64,17 +64,17 @@ func TestPauseEndedByGuard(t *testing.T) {
 	})
 	t.Run("agent killed", func(t *testing.T) {
 		t.Parallel()
-		b := startBench(t)
-		agent, _ := b.run("agent", "AGENT_PAUSE=1")
+		b := startFixture(t)
+		agent, _ := b.runRole("agent", "AGENT_PAUSE=1")
 		stopGuest(t, b.launch.QMPSocket)
 		b.renew(Forever)
-		b.board.LateStop.Store(1) // the agent's stop, which QEMU reads after the guard's cont
+		b.shared.LateStop.Store(1) // the agent's stop, which QEMU reads after the guard's cont
 		_ = agent.Process.Kill()
-		b.untilTicks()
-		b.until("continued again", func() bool { return b.board.Conts.Load() == 2 })
-		b.until("settled", func() bool { return !b.status().Resuming })
-		if ended, err := b.client.EndPause(t.Context(), 1); !ended || err != nil {
-			t.Errorf("ended %v, %v", ended, err)
+		b.waitForTicks()
+		b.waitUntil("continued again", func() bool { return b.shared.Conts.Load() == 2 })
+		b.waitUntil("settled", func() bool { return !b.status().Resuming })
+		if aborted, err := b.client.EndPause(t.Context(), 1); !aborted || err != nil {
+			t.Errorf("ended %v, %v", aborted, err)
 		}
 	})
 }
@@ -83,50 +83,50 @@ func TestPauseEndedByGuard(t *testing.T) {
 // enforced.
 func TestHungMonitor(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	ctx := t.Context()
 	// Stop the guest before BeginPause, which does not use the monitor. Afterwards the pause could
 	// time out before this process gets to run again.
 	stopGuest(t, b.launch.QMPSocket)
-	b.board.Hang.Store(1)
+	b.shared.Hang.Store(1)
 	if err := b.client.BeginPause(ctx, 1, 30*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
-	b.until("pause ended", func() bool { return b.status().PauseEnded })
-	if b.board.Conts.Load() != 0 {
+	b.waitUntil("pause ended", func() bool { return b.status().PauseEnded })
+	if b.shared.Conts.Load() != 0 {
 		t.Error("a hung QEMU has continued")
 	}
 	short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
-	if ended, err := b.client.EndPause(short, 1); !ended || !errors.Is(err, errPauseBusy) {
-		t.Errorf("ended %v, %v", ended, err)
+	if aborted, err := b.client.EndPause(short, 1); !aborted || !errors.Is(err, errPauseBusy) {
+		t.Errorf("ended %v, %v", aborted, err)
 	}
 	if err := b.client.BeginPause(ctx, 2, time.Minute); !errors.Is(err, errPauseBusy) {
 		t.Errorf("pause while a cont is on its way: %v", err)
 	}
-	b.lapse(200 * time.Millisecond)
-	b.untilStopped()
-	b.mustBeStill()
+	b.expireIn(200 * time.Millisecond)
+	b.waitStopped()
+	b.assertFrozen()
 	b.renew(Forever)
-	b.board.Hang.Store(0)
-	b.untilTicks()
-	b.until("settled", func() bool { return !b.status().Resuming })
+	b.shared.Hang.Store(0)
+	b.waitForTicks()
+	b.waitUntil("settled", func() bool { return !b.status().Resuming })
 	if err := b.client.BeginPause(ctx, 2, time.Minute); err != nil {
 		t.Errorf("pause after it: %v", err)
 	}
 }
 
 // The guard does not resume a guest that stopped for another reason, such as an I/O error.
-func TestForeignStopIsLeftAlone(t *testing.T) {
+func TestIOErrorStopIsNotResumed(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
-	b.board.Status.Store(2) // io-error
-	b.board.Paused.Store(1)
+	b := startFixture(t)
+	b.shared.Status.Store(2) // io-error
+	b.shared.Paused.Store(1)
 	if err := b.client.BeginPause(t.Context(), 1, 10*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
-	if ended, err := b.client.EndPause(t.Context(), 1); err != nil {
-		t.Fatal(ended, err)
+	if aborted, err := b.client.EndPause(t.Context(), 1); err != nil {
+		t.Fatal(aborted, err)
 	}
 	second := b.attach()
 	if err := second.BeginPause(t.Context(), 2, time.Minute); err != nil {
@@ -134,11 +134,11 @@ func TestForeignStopIsLeftAlone(t *testing.T) {
 	}
 	_ = second.Close()
 	// If EndPause arrived before the guard noticed the disconnect, the pause would end normally.
-	b.until("pause dropped", func() bool { return b.status().Pause == 0 })
-	if ended, err := b.client.EndPause(t.Context(), 2); !ended || err != nil {
-		t.Fatalf("ended %v, %v", ended, err)
+	b.waitUntil("pause dropped", func() bool { return b.status().Pause == 0 })
+	if aborted, err := b.client.EndPause(t.Context(), 2); !aborted || err != nil {
+		t.Fatalf("ended %v, %v", aborted, err)
 	}
-	if n := b.board.Conts.Load(); n != 0 {
+	if n := b.shared.Conts.Load(); n != 0 {
 		t.Errorf("a guest with an I/O error was continued %d times", n)
 	}
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // resumePollInterval is how often EndPause checks whether the guard's `cont` has completed.
-const settlePoll = 20 * time.Millisecond
+const resumePollInterval = 20 * time.Millisecond
 
 // BeginPause announces that the guest is about to be stopped for a checkpoint. If EndPause does not
 // follow within timeout (at most 10 minutes), or this client disconnects, the guard aborts the
@@ -16,8 +16,8 @@ const settlePoll = 20 * time.Millisecond
 //
 // BeginPause fails with errPauseUsed, ErrGone or errPauseBusy. Retry after errPauseBusy: another
 // pause is open, or the guard is still resuming the guest.
-func (c *Client) BeginPause(ctx context.Context, id uint64, bound time.Duration) error {
-	_, err := c.call(ctx, verbPauseBegin, id, uint64(max(bound, 0)))
+func (c *Client) BeginPause(ctx context.Context, id uint64, timeout time.Duration) error {
+	_, err := c.call(ctx, verbPauseBegin, id, uint64(max(timeout, 0)))
 	return err
 }
 
@@ -27,18 +27,18 @@ func (c *Client) BeginPause(ctx context.Context, id uint64, bound time.Duration)
 //
 // After an abort, EndPause waits until no `cont` from the guard is in flight, so that none can undo
 // a later stop. If ctx expires during that wait, EndPause returns true and errPauseBusy.
-func (c *Client) EndPause(ctx context.Context, id uint64) (ended bool, err error) {
-	words, err := c.call(ctx, verbPauseEnd, id)
+func (c *Client) EndPause(ctx context.Context, id uint64) (aborted bool, err error) {
+	fields, err := c.call(ctx, verbPauseEnd, id)
 	if err != nil {
 		return false, err
 	}
-	if len(words) != 1 || words[0] != "0" && words[0] != "1" {
-		return true, fmt.Errorf("%w: answer %.60q to pause-end", errMalformed, words)
+	if len(fields) != 1 || fields[0] != "0" && fields[0] != "1" {
+		return true, fmt.Errorf("%w: answer %.60q to pause-end", errMalformed, fields)
 	}
-	if words[0] == "0" {
+	if fields[0] == "0" {
 		return false, nil
 	}
-	tick := time.NewTicker(settlePoll)
+	tick := time.NewTicker(resumePollInterval)
 	defer tick.Stop()
 	for {
 		s, err := c.Status(ctx)

@@ -27,7 +27,7 @@ func rawConn(t testing.TB, path string) *net.UnixConn {
 // Misbehaving clients affect neither other clients nor lease enforcement.
 func TestBrokenClientsDoNoHarm(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	for _, packet := range []string{"", "x", "1 1 renew 7", "1 0 status", "1 1 status ", strings.Repeat("9", 3000)} {
 		conn := rawConn(t, b.launch.Socket)
 		_, _ = conn.Write([]byte(packet))
@@ -45,31 +45,31 @@ func TestBrokenClientsDoNoHarm(t *testing.T) {
 			break // the guard dropped the connection, as expected
 		}
 	}
-	for range 2 * maxPeers { // exceed the connection limit
+	for range 2 * maxClients { // exceed the connection limit
 		if conn, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: b.launch.Socket, Net: "unixpacket"}); err == nil {
 			t.Cleanup(func() { _ = conn.Close() })
 		}
 	}
-	b.lapse(200 * time.Millisecond)
-	b.untilStopped()
-	b.mustBeStill()
+	b.expireIn(200 * time.Millisecond)
+	b.waitStopped()
+	b.assertFrozen()
 	b.renew(Forever)
-	b.untilTicks()
+	b.waitForTicks()
 }
 
 // overdueContext reports a past deadline but is not done yet, so the socket times out first.
-type overdue struct{ context.Context }
+type overdueContext struct{ context.Context }
 
-func (overdue) Deadline() (time.Time, bool) { return time.Now().Add(-time.Second), true }
+func (overdueContext) Deadline() (time.Time, bool) { return time.Now().Add(-time.Second), true }
 
 // A call whose deadline has passed when it is sent fails with a timeout, not ErrDetached, and the
 // connection stays usable.
-func TestLateCallIsNoDetachment(t *testing.T) {
+func TestLateCallKeepsConnection(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if _, err := b.client.Status(overdue{ctx}); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrDetached) {
+	if _, err := b.client.Status(overdueContext{ctx}); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrDetached) {
 		t.Errorf("sent too late: %v", err)
 	}
 	if _, err := b.client.Status(t.Context()); err != nil {
@@ -79,14 +79,14 @@ func TestLateCallIsNoDetachment(t *testing.T) {
 
 func TestManyClientsAtOnce(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	var all sync.WaitGroup
 	for range 8 {
 		c := b.attach()
 		for range 3 {
 			all.Go(func() {
 				for range 50 {
-					deadline := soon(time.Minute)
+					deadline := deadlineIn(time.Minute)
 					if err := c.Renew(t.Context(), 7, deadline); err != nil {
 						t.Error(err)
 						return
@@ -104,26 +104,26 @@ func TestManyClientsAtOnce(t *testing.T) {
 
 // newTestLoop returns an event loop without a child process, and a function that sends the loop one
 // packet and returns the reply.
-func loopForTest(t *testing.T, l *Launch) (*loop, func(packet string) string) {
+func newTestLoop(t *testing.T, l *Launch) (*eventLoop, func(packet string) string) {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	side, err := newSide(slog.New(slog.DiscardHandler))
+	bg, err := newBackground(slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := openPeers(t.TempDir() + "/s")
+	p, err := openServer(t.TempDir() + "/s")
 	if err != nil {
 		t.Fatal(err)
 	}
-	g, err := newLoop(l, p, side)
+	g, err := newEventLoop(l, p, bg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { g.close(); p.close(); _ = unix.Close(side.event); _ = unix.Close(pair[1]) })
-	p.slots[0] = peer{fd: pair[0], serial: 1}
+	t.Cleanup(func() { g.close(); p.close(); _ = unix.Close(bg.eventFD); _ = unix.Close(pair[1]) })
+	p.slots[0] = clientConn{fd: pair[0], serial: 1}
 	buf := make([]byte, maxMessage)
 	return g, func(packet string) string {
 		if _, err := unix.Write(pair[1], []byte(packet)); err != nil {
@@ -140,11 +140,11 @@ func loopForTest(t *testing.T, l *Launch) (*loop, func(packet string) string) {
 
 // A guard runs without garbage collection, so any allocation per message would be a leak.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
-	l := Launch{Epoch: 7, DeadlineNS: soon(time.Hour), Guest: Guest{UUID: "u"}, QMPSocket: "/q"}
-	g, send := loopForTest(t, &l)
-	g.child = &child{pid: os.Getpid(), pidfd: -1, tasks: -1}
+	l := Launch{Epoch: 7, DeadlineNS: deadlineIn(time.Hour), Guest: Guest{UUID: "u"}, QMPSocket: "/q"}
+	g, send := newTestLoop(t, &l)
+	g.child = &child{pid: os.Getpid(), pidfd: -1, taskDirFD: -1}
 	work := []request{
-		{tag: 1, verb: verbRenew, args: [2]uint64{7, uint64(soon(2 * time.Hour))}},
+		{tag: 1, verb: verbRenew, args: [2]uint64{7, uint64(deadlineIn(2 * time.Hour))}},
 		{tag: 2, verb: verbPauseBegin, args: [2]uint64{1, 1e9}},
 		{tag: 3, verb: verbPauseEnd, args: [2]uint64{1}},
 		{tag: 4, verb: verbStatus},
@@ -154,7 +154,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 			t.Fatal(got)
 		}
 	}
-	p := &g.peers.slots[0]
+	p := &g.server.slots[0]
 	allocs := testing.AllocsPerRun(200, func() {
 		work[1].args[0]++
 		work[2].args[0]++
@@ -163,12 +163,12 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			g.enforce(Now())
-			out, err := g.answer(appendOK(g.out[:0], r.tag), p, &r)
+			g.enforceLease(Now())
+			out, err := g.handleRequest(appendOK(g.out[:0], r.tag), p, &r)
 			if err != nil || len(out) == 0 {
 				t.Error(err)
 			}
-			g.endings(Now())
+			g.handleTimeouts(Now())
 		}
 	})
 	if allocs != 0 {

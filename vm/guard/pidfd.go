@@ -42,14 +42,14 @@ func (p *process) wait() error {
 
 // kill sends SIGKILL. It succeeds if the process has already exited.
 func (p *process) kill() error {
-	var sent error
+	var signalErr error
 	err := p.raw.Control(func(fd uintptr) {
-		sent = unix.PidfdSendSignal(int(fd), unix.SIGKILL, nil, 0)
+		signalErr = unix.PidfdSendSignal(int(fd), unix.SIGKILL, nil, 0)
 	})
-	if errors.Is(sent, unix.ESRCH) {
-		sent = nil
+	if errors.Is(signalErr, unix.ESRCH) {
+		signalErr = nil
 	}
-	return errors.Join(err, sent)
+	return errors.Join(err, signalErr)
 }
 
 func (p *process) close() { _ = p.file.Close() }

@@ -10,7 +10,7 @@ import (
 
 // IsProcessStopped reports whether every thread of a process is stopped by a signal, as in a frozen
 // QEMU. It reads /proc, so it works when the guard is unresponsive.
-func Stopped(pid int) bool {
+func IsProcessStopped(pid int) bool {
 	threads, err := filepath.Glob("/proc/" + strconv.Itoa(pid) + "/task/*/stat")
 	for _, path := range threads {
 		stat, err := os.ReadFile(path)

@@ -31,9 +31,9 @@ func procStatus(t testing.TB, path, fields string) map[string]string {
 // footprint is only logged, because it depends on the binary.
 func TestProtectionAndFootprint(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	for range 200 {
-		b.lapse(time.Hour)
+		b.expireIn(time.Hour)
 	}
 	s := b.status()
 	of := procStatus(t, "/proc/"+strconv.Itoa(s.GuardPID)+"/status", "VmRSS|VmLck|RssAnon|Threads")
@@ -63,7 +63,7 @@ func TestProtectionAndFootprint(t *testing.T) {
 }
 
 // releaseStartupMemory shrinks the resident set, and the program keeps working.
-func TestSlim(t *testing.T) {
+func TestReleaseStartupMemory(t *testing.T) {
 	// One page fault may bring back megabytes. Map the binary several more times, so that most of
 	// the mapped pages are never needed again.
 	exe, err := os.Open("/proc/self/exe")
@@ -78,23 +78,23 @@ func TestSlim(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = unix.Munmap(again) })
 	}
-	before := resident(t, os.Getpid(), "RssFile")
-	if err := slim(); err != nil {
+	before := memoryKB(t, os.Getpid(), "RssFile")
+	if err := releaseStartupMemory(); err != nil {
 		t.Fatal(err)
 	}
-	if after := resident(t, os.Getpid(), "RssFile"); after > before/2 {
+	if after := memoryKB(t, os.Getpid(), "RssFile"); after > before/2 {
 		t.Errorf("%d kB of the program are in memory, %d were before", after, before)
 	}
 }
 
 // Each thread gets its own SIGSTOP. With only a process-wide signal, the other threads would run
 // until one is scheduled to handle it.
-func TestEveryThreadIsSentTheStop(t *testing.T) {
+func TestEveryThreadGetsSIGSTOP(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
-	b.untilTicks()
-	b.lapse(200 * time.Millisecond)
-	b.untilStopped()
+	b := startFixture(t)
+	b.waitForTicks()
+	b.expireIn(200 * time.Millisecond)
+	b.waitStopped()
 	threads, err := filepath.Glob("/proc/" + strconv.Itoa(b.client.PID()) + "/task/*/status")
 	if err != nil {
 		t.Fatal(err)
@@ -119,13 +119,13 @@ func TestEveryThreadIsSentTheStop(t *testing.T) {
 func TestDeadlineBeforeRenewal(t *testing.T) {
 	runtime.LockOSThread() // spawn ties the child to this thread
 	dir := t.TempDir()
-	l := Launch{Argv: []string{"sleep", "60"}, LogPath: dir + "/log", Epoch: 7, DeadlineNS: soon(20 * time.Millisecond)}
-	g, send := loopForTest(t, &l)
+	l := Launch{Argv: []string{"sleep", "60"}, LogPath: dir + "/log", Epoch: 7, DeadlineNS: deadlineIn(20 * time.Millisecond)}
+	g, send := newTestLoop(t, &l)
 	var err error
 	if g.child, err = spawn(&l); err != nil {
 		t.Fatal(err)
 	}
-	defer g.wait()
+	defer g.waitAndReap()
 	defer g.kill(ReasonKilled)
 	for Now() < l.DeadlineNS {
 		runtime.Gosched()

@@ -11,7 +11,7 @@ import (
 
 // useRealQEMU configures the fixture to run an empty QEMU machine with two monitors, and returns
 // the agent's monitor socket.
-func realQEMU(b *bench, more ...string) (agentQMP string) {
+func useRealQEMU(b *fixture, more ...string) (agentQMP string) {
 	agentQMP = filepath.Join(filepath.Dir(b.launch.ConfigPath), "agent.qmp")
 	b.launch.Env = []string{"PATH=/usr/bin:/bin"}
 	b.launch.Argv = append([]string{
@@ -25,12 +25,12 @@ func realQEMU(b *bench, more ...string) (agentQMP string) {
 
 func TestRealQEMU(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	agentQMP := realQEMU(b)
+	b := newFixture(t)
+	agentQMP := useRealQEMU(b)
 	b.start()
 	var agent *monitor
 	var err error
-	b.until("monitor of the agent", func() bool { agent, err = dialMonitor(t.Context(), agentQMP); return err == nil })
+	b.waitUntil("monitor of the agent", func() bool { agent, err = dialMonitor(t.Context(), agentQMP); return err == nil })
 	do := func(command string, reply any) {
 		t.Helper()
 		if err := agent.execute(command, 10*time.Second, reply); err != nil {
@@ -50,14 +50,14 @@ func TestRealQEMU(t *testing.T) {
 		t.Fatal(err)
 	}
 	do("stop", nil)
-	b.until("QEMU continued by the guard", func() bool { return is("running") })
+	b.waitUntil("QEMU continued by the guard", func() bool { return is("running") })
 	if ended, err := b.client.EndPause(t.Context(), 1); !ended || err != nil {
 		t.Errorf("ended %v, %v", ended, err)
 	}
 
 	// The lease expires and is renewed.
-	b.lapse(200 * time.Millisecond)
-	b.untilStopped()
+	b.expireIn(200 * time.Millisecond)
+	b.waitStopped()
 	if running := runningThreads(t, pid); len(running) > 0 {
 		t.Errorf("threads not stopped: %v", running)
 	}
@@ -78,7 +78,7 @@ func TestRealQEMU(t *testing.T) {
 	if err := b.client.Terminate(t.Context(), 20*time.Second); err != nil {
 		t.Fatal(err)
 	}
-	if r := b.untilDone(); r.Reason != ReasonTerminated || r.Code != 0 || r.Signal != 0 {
+	if r := b.waitForExit(); r.Reason != ReasonTerminated || r.Code != 0 || r.Signal != 0 {
 		t.Errorf("QEMU did not end in order: %+v", r)
 	}
 }
@@ -87,13 +87,13 @@ func TestRealQEMU(t *testing.T) {
 // resume it before Claim.
 func TestGuardLeavesStandbyPaused(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.launch.Standby = true
-	agentQMP := realQEMU(b)
+	agentQMP := useRealQEMU(b)
 	b.start()
 	var agent *monitor
 	var err error
-	b.until("monitor of the agent", func() bool { agent, err = dialMonitor(t.Context(), agentQMP); return err == nil })
+	b.waitUntil("monitor of the agent", func() bool { agent, err = dialMonitor(t.Context(), agentQMP); return err == nil })
 	defer agent.close()
 	is := func(want string) bool {
 		var s struct{ Status string }
@@ -113,7 +113,7 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	if err := b.client.Renew(t.Context(), 7, Forever); !errors.Is(err, errUnclaimed) {
 		t.Errorf("renewal: %v", err)
 	}
-	time.Sleep(2 * qmpSettle)
+	time.Sleep(2 * qmpRecheckDelay)
 	if s := b.status(); !is("paused") || s.Resuming || s.LastPause != 0 || !s.Standby {
 		t.Errorf("it was touched: %+v", s)
 	}
@@ -123,21 +123,21 @@ func TestGuardLeavesStandbyPaused(t *testing.T) {
 	if err := b.client.BeginPause(t.Context(), 1, time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
-	b.until("QEMU continued by the guard", func() bool { return is("running") })
+	b.waitUntil("QEMU continued by the guard", func() bool { return is("running") })
 }
 
 // QEMU's own error message reaches the user.
-func TestQEMUsOwnMessage(t *testing.T) {
+func TestQEMUErrorIsReported(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	realQEMU(b, "-blockdev", "driver=file,node-name=f0,filename=/nonexistent/disk.raw")
+	b := newFixture(t)
+	useRealQEMU(b, "-blockdev", "driver=file,node-name=f0,filename=/nonexistent/disk.raw")
 	client, err := Start(t.Context(), os.Args[0], b.launch, &b.launcher)
 	if err == nil {
 		_ = client.Close() // QEMU binds its monitors before it opens disks
 	} else if !errors.Is(err, ErrGone) || !strings.Contains(err.Error(), "/nonexistent/disk.raw") {
 		t.Errorf("error %v", err)
 	}
-	b.until("exit record", func() bool { _, err := readExitRecord(b.launch.ExitPath); return err == nil })
+	b.waitUntil("exit record", func() bool { _, err := readExitRecord(b.launch.ExitPath); return err == nil })
 	if r, err := readExitRecord(b.launch.ExitPath); err != nil || r.Code != 1 || !strings.Contains(r.Output, "/nonexistent/disk.raw") {
 		t.Errorf("record %+v, %v", r, err)
 	}

@@ -74,7 +74,7 @@ func readExitRecord(path string) (ExitRecord, error) {
 func writeExitRecord(path string, r *ExitRecord) error {
 	data, err := json.MarshalIndent(r, "", "  ")
 	if err == nil {
-		err = writeFile(path, data)
+		err = writeFileAtomic(path, data)
 	}
 	if err != nil {
 		return fmt.Errorf("write exit record: %w", err)

@@ -9,32 +9,32 @@ import (
 
 // reply is a message from a guard: a response (tag > 0) or an event (tag 0).
 type reply struct {
-	tag   uint64
-	err   error    // set for an error response
-	words []string // the fields after "ok", or the event name and its arguments
+	tag    uint64
+	err    error    // set for an error response
+	fields []string // the fields after "ok", or the event name and its arguments
 }
 
 // decodeReply parses one packet from a guard.
 func decodeReply(packet []byte) (reply, error) {
-	words := strings.Split(string(packet), " ")
-	if len(words) < 3 {
+	fields := strings.Split(string(packet), " ")
+	if len(fields) < 3 {
 		return reply{}, fmt.Errorf("%w: %.60q", errMalformed, packet)
 	}
-	if words[0] != strconv.Itoa(protocolVersion) {
-		return reply{}, fmt.Errorf("%w: %.20q", errVersion, words[0])
+	if fields[0] != strconv.Itoa(protocolVersion) {
+		return reply{}, fmt.Errorf("%w: %.20q", errVersion, fields[0])
 	}
-	tag, err := strconv.ParseUint(words[1], 10, 64)
+	tag, err := strconv.ParseUint(fields[1], 10, 64)
 	if err != nil {
-		return reply{}, fmt.Errorf("%w: tag %.30q", errMalformed, words[1])
+		return reply{}, fmt.Errorf("%w: tag %.30q", errMalformed, fields[1])
 	}
 	r := reply{tag: tag}
 	switch {
 	case tag == 0:
-		r.words = words[2:]
-	case words[2] == "ok":
-		r.words = words[3:]
-	case words[2] == "error" && len(words) == 4:
-		r.err = errorOf(words[3])
+		r.fields = fields[2:]
+	case fields[2] == "ok":
+		r.fields = fields[3:]
+	case fields[2] == "error" && len(fields) == 4:
+		r.err = decodeErrorCode(fields[3])
 	default:
 		return reply{}, fmt.Errorf("%w: %.60q", errMalformed, packet)
 	}
@@ -43,7 +43,7 @@ func decodeReply(packet []byte) (reply, error) {
 
 // appendExit appends the exit event for r to b.
 func appendExit(b []byte, r *ExitRecord) []byte {
-	b = append(appendHead(b, 0), "exit"...)
+	b = append(appendHeader(b, 0), "exit"...)
 	b = appendNumber(b, uint64(r.PID))
 	b = strconv.AppendInt(append(b, ' '), int64(r.Code), 10)
 	b = strconv.AppendInt(append(b, ' '), int64(r.Signal), 10)
@@ -52,19 +52,19 @@ func appendExit(b []byte, r *ExitRecord) []byte {
 }
 
 // decodeExit parses the fields of an exit event.
-func decodeExit(words []string) (ExitRecord, error) {
+func decodeExit(fields []string) (ExitRecord, error) {
 	var n [4]int64
-	if len(words) != 6 || words[0] != "exit" {
-		return ExitRecord{}, fmt.Errorf("%w: event %.60q", errMalformed, words)
+	if len(fields) != 6 || fields[0] != "exit" {
+		return ExitRecord{}, fmt.Errorf("%w: event %.60q", errMalformed, fields)
 	}
 	for i := range n {
 		var err error
-		if n[i], err = strconv.ParseInt(words[i+1], 10, 64); err != nil {
-			return ExitRecord{}, fmt.Errorf("%w: exit event: %.60q", errMalformed, words)
+		if n[i], err = strconv.ParseInt(fields[i+1], 10, 64); err != nil {
+			return ExitRecord{}, fmt.Errorf("%w: exit event: %.60q", errMalformed, fields)
 		}
 	}
 	return ExitRecord{
 		PID: int(n[0]), Code: int(n[1]), Signal: int(n[2]),
-		Time: time.Unix(0, n[3]), Reason: Reason(words[5]),
+		Time: time.Unix(0, n[3]), Reason: Reason(fields[5]),
 	}, nil
 }

@@ -10,37 +10,37 @@ import (
 )
 
 const (
-	qmpStep   = 2 * time.Second        // for QMP exchanges that are safe to abandon
-	qmpRetry  = 500 * time.Millisecond // after a failed attempt
-	qmpSettle = 250 * time.Millisecond // a dead agent's `stop` may still be unread in QEMU's socket
+	qmpTimeout       = 2 * time.Second        // for QMP exchanges that are safe to abandon
+	qmpRetryInterval = 500 * time.Millisecond // after a failed attempt
+	qmpRecheckDelay  = 250 * time.Millisecond // a dead agent's `stop` may still be unread in QEMU's socket
 )
 
-var errNotYet = errors.New("QEMU is in a passing state")
+var errTransientRunState = errors.New("QEMU is in a passing state")
 
 // resumeGuest resumes a guest that was stopped for a checkpoint. It checks again after a short
 // delay, because the agent may have died with its `stop` still unread in QEMU's socket. resumeGuest
 // retries until it succeeds, QEMU rejects a command or ctx is canceled. When it returns, none of
 // its `cont` commands is in flight.
 func resumeGuest(ctx context.Context, socket string) error {
-	for look := 0; look < 2; {
+	for checks := 0; checks < 2; {
 		err := resumeOnce(ctx, socket)
 		if ctx.Err() != nil {
 			return nil // QEMU has exited or the guard is shutting down
 		}
-		var refused *refusedError
+		var refused *qmpError
 		if errors.As(err, &refused) {
 			return err
 		}
-		pause := qmpRetry
+		delay := qmpRetryInterval
 		if err == nil {
-			look++
-			pause = qmpSettle
+			checks++
+			delay = qmpRecheckDelay
 		}
-		if look == 2 {
+		if checks == 2 {
 			break
 		}
 		select {
-		case <-time.After(pause):
+		case <-time.After(delay):
 		case <-ctx.Done():
 			return nil
 		}
@@ -49,9 +49,9 @@ func resumeGuest(ctx context.Context, socket string) error {
 }
 
 // qmpError is an error response from QEMU.
-type refusedError struct{ command, class, desc string }
+type qmpError struct{ command, class, desc string }
 
-func (e *refusedError) Error() string {
+func (e *qmpError) Error() string {
 	return fmt.Sprintf("QEMU refused %s: %s (%s)", e.command, e.desc, e.class)
 }
 
@@ -64,7 +64,7 @@ func resumeOnce(ctx context.Context, socket string) error {
 	}
 	defer m.close()
 	var state struct{ Status string }
-	if err := m.execute("query-status", qmpStep, &state); err != nil {
+	if err := m.execute("query-status", qmpTimeout, &state); err != nil {
 		return err
 	}
 	switch state.Status {
@@ -73,7 +73,7 @@ func resumeOnce(ctx context.Context, socket string) error {
 		// may begin until it has.
 		return m.execute("cont", 0, nil)
 	case "finish-migrate", "save-vm", "restore-vm":
-		return fmt.Errorf("%w: %s", errNotYet, state.Status)
+		return fmt.Errorf("%w: %s", errTransientRunState, state.Status)
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ type monitor struct {
 }
 
 func dialMonitor(ctx context.Context, socket string) (*monitor, error) {
-	d := net.Dialer{Timeout: qmpStep}
+	d := net.Dialer{Timeout: qmpTimeout}
 	conn, err := d.DialContext(ctx, "unix", socket)
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU's monitor: %w", err)
@@ -94,12 +94,12 @@ func dialMonitor(ctx context.Context, socket string) (*monitor, error) {
 	m := &monitor{conn: conn, decoder: json.NewDecoder(conn)}
 	m.release = context.AfterFunc(ctx, func() { _ = conn.Close() })
 	var greeting struct{ QMP json.RawMessage }
-	_ = conn.SetDeadline(time.Now().Add(qmpStep))
+	_ = conn.SetDeadline(time.Now().Add(qmpTimeout))
 	if err := m.decoder.Decode(&greeting); err != nil {
 		m.close()
 		return nil, fmt.Errorf("wait for QEMU's greeting: %w", err)
 	}
-	if err := m.execute("qmp_capabilities", qmpStep, nil); err != nil {
+	if err := m.execute("qmp_capabilities", qmpTimeout, nil); err != nil {
 		m.close()
 		return nil, err
 	}
@@ -113,32 +113,32 @@ func (m *monitor) close() {
 
 // execute sends a command without arguments and skips events until the response arrives. A timeout
 // of 0 waits for as long as the connection is open.
-func (m *monitor) execute(command string, bound time.Duration, reply any) error {
+func (m *monitor) execute(command string, timeout time.Duration, reply any) error {
 	var deadline time.Time
-	if bound > 0 {
-		deadline = time.Now().Add(bound)
+	if timeout > 0 {
+		deadline = time.Now().Add(timeout)
 	}
 	_ = m.conn.SetDeadline(deadline)
 	if _, err := fmt.Fprintf(m.conn, "{\"execute\":%q}\n", command); err != nil {
 		return fmt.Errorf("send %s to QEMU: %w", command, err)
 	}
 	for {
-		var answer struct {
+		var response struct {
 			Return json.RawMessage
 			Error  *struct{ Class, Desc string }
 		}
-		if err := m.decoder.Decode(&answer); err != nil {
+		if err := m.decoder.Decode(&response); err != nil {
 			return fmt.Errorf("wait for QEMU's answer to %s: %w", command, err)
 		}
-		if answer.Error != nil {
-			return &refusedError{command, answer.Error.Class, answer.Error.Desc}
+		if response.Error != nil {
+			return &qmpError{command, response.Error.Class, response.Error.Desc}
 		}
-		if answer.Return == nil {
+		if response.Return == nil {
 			continue // an event
 		}
 		if reply == nil {
 			return nil
 		}
-		return json.Unmarshal(answer.Return, reply)
+		return json.Unmarshal(response.Return, reply)
 	}
 }

@@ -25,12 +25,12 @@ type Sentinel struct {
 // exits within that time, the file is kept.
 const SentinelDelay = time.Second
 
-type sentinel struct {
+type sentinelServer struct {
 	file     string
 	listener net.Listener
 }
 
-func (s *Sentinel) listen() (*sentinel, error) {
+func (s *Sentinel) listen() (*sentinelServer, error) {
 	if s == nil {
 		return nil, nil
 	}
@@ -42,12 +42,12 @@ func (s *Sentinel) listen() (*sentinel, error) {
 	if err := os.Chmod(s.Socket, 0o600); err != nil {
 		return nil, errors.Join(err, listener.Close())
 	}
-	return &sentinel{s.File, listener}, nil
+	return &sentinelServer{s.File, listener}, nil
 }
 
 // run serves one agent at a time. It greets the next agent only after it has removed the previous
 // agent's file.
-func (s *sentinel) run(ctx context.Context, log *slog.Logger) {
+func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 	defer s.listener.Close()
 	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
 	for {
@@ -91,7 +91,7 @@ var ErrNoSentinel = errors.New("the guest was started by an earlier version of v
 
 // ConnectSentinel connects to a guard's sentinel socket. The caller may create the sentinel's file
 // only while the connection is open.
-func Watch(ctx context.Context, socket string) (io.Closer, error) {
+func ConnectSentinel(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNoSentinel

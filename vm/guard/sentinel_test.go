@@ -46,7 +46,7 @@ func TestSentinel(t *testing.T) {
 				ctx, endQEMU := context.WithCancel(t.Context())
 				defer endQEMU()
 				file, listener := filepath.Join(t.TempDir(), "log"), pipeListener{conns: make(chan net.Conn), ctx: ctx}
-				go (&sentinel{file, listener}).run(ctx, slog.New(slog.DiscardHandler))
+				go (&sentinelServer{file, listener}).run(ctx, slog.New(slog.DiscardHandler))
 				agent, guard := net.Pipe()
 				listener.conns <- guard
 				_, err := agent.Read(make([]byte, 1))

@@ -11,7 +11,7 @@ import (
 
 // receive handles one packet from a client. epoll reports the socket again if more are queued, so
 // one client cannot starve the others.
-func (g *loop) receive(p *peer, events uint32) {
+func (g *eventLoop) receive(p *clientConn, events uint32) {
 	if events&unix.EPOLLIN == 0 {
 		g.drop(p)
 		return
@@ -29,8 +29,8 @@ func (g *loop) receive(p *peer, events uint32) {
 	if err == nil {
 		// The deadline may have passed since the loop woke up, and a missed deadline must be
 		// enforced before the request takes effect.
-		g.enforce(Now())
-		out, err = g.answer(appendOK(out, r.tag), p, &r)
+		g.enforceLease(Now())
+		out, err = g.handleRequest(appendOK(out, r.tag), p, &r)
 	}
 	if err == errDeferred {
 		return
@@ -45,11 +45,11 @@ func (g *loop) receive(p *peer, events uint32) {
 
 // drop closes a connection, aborts its open pause and write-unprotects the memory that it
 // supervised.
-func (g *loop) drop(p *peer) {
+func (g *eventLoop) drop(p *clientConn) {
 	serial := p.serial
 	p.close()
-	if g.userfault.agent == serial {
-		g.releaseMemory()
+	if g.userfault.agentSerial == serial {
+		g.unprotectMemory()
 		g.userfault.supervised = uffd.Range{}
 	}
 	if g.pause.drop(serial) {
@@ -58,11 +58,11 @@ func (g *loop) drop(p *peer) {
 }
 
 // handleRequest executes one request and appends the reply fields that follow "ok".
-func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
+func (g *eventLoop) handleRequest(out []byte, p *clientConn, r *request) ([]byte, error) {
 	now := Now()
 	switch r.verb {
 	case verbStatus:
-		s := g.report()
+		s := g.currentStatus()
 		return s.append(out), nil
 	case verbKill:
 		g.kill(ReasonKilled)
@@ -71,7 +71,7 @@ func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
 		g.terminate(int64(r.args[0]))
 		return out, nil
 	case verbRevoke:
-		err := g.lease.revoke(r.args[0])
+		err := g.lease.checkRevoke(r.args[0])
 		if err == nil {
 			g.kill(ReasonRevoked)
 		}
@@ -84,16 +84,16 @@ func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
 		}
 		return appendNumber(out, n), err
 	}
-	if g.ending != "" {
+	if g.exitReason != "" {
 		return out, ErrGone
 	}
 	switch r.verb {
 	case verbRenew:
 		err := g.lease.renew(now, r.args[0], int64(r.args[1]))
-		return g.granted(out, err)
+		return g.finishRenewal(out, err)
 	case verbClaim:
 		err := g.lease.claim(now, r.args[0], int64(r.args[1]))
-		return g.granted(out, err)
+		return g.finishRenewal(out, err)
 	case verbIsolation:
 		if r.args[0] >= uint64(len(isolations)) {
 			return out, errMalformed
@@ -109,8 +109,8 @@ func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
 		if r.verb == verbUffd {
 			return appendNumber(appendNumber(out, uint64(g.userfault.fd)), g.userfault.mode), nil
 		}
-		g.userfault.supervised, g.userfault.agent = uffd.Range{Start: r.args[0], Length: r.args[1]}, p.serial
-		g.userfault.stalled = now + int64(stallBound)
+		g.userfault.supervised, g.userfault.agentSerial = uffd.Range{Start: r.args[0], Length: r.args[1]}, p.serial
+		g.userfault.stallAt = now + int64(agentStallTimeout)
 		return out, nil
 	case verbPauseBegin:
 		if r.args[1] > math.MaxInt64 || g.launch.QMPSocket == "" {
@@ -124,26 +124,26 @@ func (g *loop) answer(out []byte, p *peer, r *request) ([]byte, error) {
 	return out, errMalformed
 }
 
-func (g *loop) granted(out []byte, err error) ([]byte, error) {
+func (g *eventLoop) finishRenewal(out []byte, err error) ([]byte, error) {
 	if err != nil {
 		return out, err
 	}
-	g.extend()
+	g.applyDeadline()
 	return appendNumber(out, uint64(g.lease.deadline)), nil
 }
 
-func (g *loop) report() Status {
+func (g *eventLoop) currentStatus() Status {
 	s := Status{
-		GuardPID: os.Getpid(), PID: g.child.pid, StartTime: g.child.start,
+		GuardPID: os.Getpid(), PID: g.child.pid, StartTime: g.child.startTicks,
 		UUID: g.launch.Guest.UUID, LaunchID: g.launch.ID,
 		Epoch: g.lease.epoch, Deadline: g.lease.deadline, Standby: g.lease.standby,
-		Frozen: g.frozen, Freezes: g.freezes, FreezeNS: g.freezeNS, Ending: g.ending != "",
-		PauseEnded: g.pause.open && g.pause.ended, LastPause: g.pause.last, Resuming: g.pause.resuming,
-		MemoryLocked: g.hard.locked, RealTime: g.hard.realTime,
+		Frozen: g.frozen, Freezes: g.freezes, FreezeNS: g.freezeNS, Ending: g.exitReason != "",
+		PauseEnded: g.pause.open && g.pause.aborted, LastPause: g.pause.lastID, Resuming: g.pause.resuming,
+		MemoryLocked: g.hardening.locked, RealTime: g.hardening.realTime,
 	}
 	if g.pause.open {
 		s.Pause = g.pause.id
 	}
-	s.Stopped = g.frozen && g.child.stopped()
+	s.Stopped = g.frozen && g.child.isStopped()
 	return s
 }

@@ -12,7 +12,7 @@ import (
 
 // isGuardGone reports whether err means that no guard is listening, as opposed to a guard that is
 // unresponsive or belongs to someone else.
-func goneLike(err error) bool {
+func isGuardGone(err error) bool {
 	return errors.Is(err, ErrGone) || errors.Is(err, ErrDetached) ||
 		errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist)
 }
@@ -20,16 +20,16 @@ func goneLike(err error) bool {
 // SessionLauncher is the Launcher for hosts without systemd. It starts the guard in a new session,
 // so signals for the agent's process group or terminal do not reach the guard. The zero value is
 // ready to use.
-type Session struct{ children sync.WaitGroup }
+type SessionLauncher struct{ children sync.WaitGroup }
 
 // Launch implements Launcher. The guard's output goes to the guest's log.
-func (s *Session) Launch(_ context.Context, exe, config string, l Launch) (<-chan struct{}, error) {
+func (s *SessionLauncher) Launch(_ context.Context, exe, config string, l Launch) (<-chan struct{}, error) {
 	return s.Run(l.LogPath, exe, "guard", config)
 }
 
 // Run starts exe in a new session and appends its output to logPath. gone is closed when the
 // process has exited.
-func (s *Session) Run(logPath, exe string, args ...string) (gone <-chan struct{}, err error) {
+func (s *SessionLauncher) Run(logPath, exe string, args ...string) (gone <-chan struct{}, err error) {
 	log, err := os.OpenFile(logPath, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open the log of %s: %w", args[0], err)
@@ -44,19 +44,19 @@ func (s *Session) Run(logPath, exe string, args ...string) (gone <-chan struct{}
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start the %s: %w", args[0], err)
 	}
-	ended := make(chan struct{})
+	exited := make(chan struct{})
 	// Reap the guard so that it does not remain a zombie while the agent runs.
 	s.children.Go(func() {
-		defer close(ended)
+		defer close(exited)
 		if p, err := openProcess(cmd.Process.Pid); err == nil {
 			_ = p.wait() // parks the goroutine; cmd.Wait alone would occupy a thread
 			p.close()
 		}
 		_ = cmd.Wait()
 	})
-	return ended, nil
+	return exited, nil
 }
 
 // Wait blocks until all guards started by s, and therefore their guests, have exited. An agent that
 // leaves its guests running must not call it.
-func (s *Session) Wait() { s.children.Wait() }
+func (s *SessionLauncher) Wait() { s.children.Wait() }

@@ -16,7 +16,7 @@ import (
 // releaseStartupMemory frees memory that only startup needed, before mlockall pins it: garbage, and
 // the executable's pages that initialized the packages of other commands. The freeze path is
 // faulted back in immediately, and everything else on demand.
-func slim() error {
+func releaseStartupMemory() error {
 	debug.FreeOSMemory()
 	exe, err := os.Readlink("/proc/self/exe")
 	if err != nil {
@@ -35,9 +35,9 @@ func slim() error {
 		if _, err := fmt.Sscanf(lines.Text(), "%x-%x %s", &from, &to, &mode); err != nil || mode[:2] != "r-" || !strings.HasSuffix(lines.Text(), " "+exe) {
 			continue
 		}
-		errs = append(errs, advise(from, to, unix.MADV_DONTNEED))
+		errs = append(errs, madvise(from, to, unix.MADV_DONTNEED))
 		if mode == "r-xp" {
-			errs = append(errs, fetch(from, to))
+			errs = append(errs, prefaultFreezeCode(from, to))
 		}
 	}
 	return errors.Join(errs...)
@@ -45,25 +45,25 @@ func slim() error {
 
 // prefaultFreezeCode faults in the code that runs at a deadline. It relies on the linker's layout:
 // the runtime comes first, the packages that depend on it follow, and each package is contiguous.
-func fetch(text, end uintptr) error {
+func prefaultFreezeCode(text, end uintptr) error {
 	entry := func(f any) uintptr { return reflect.ValueOf(f).Pointer() }
 	const page = 4096
 	var errs []error
 	for _, code := range [][]uintptr{
 		{text, entry(time.Now)},
 		{entry(unix.EpollWait), entry(unix.PidfdSendSignal), entry(unix.Tgkill), entry(unix.Waitid), entry(unix.TimerfdSettime)},
-		{entry((*child).toAll), entry((*child).stopped), entry((*loop).run), entry((*loop).extend), entry((*loop).kill), entry(Now), entry(alarm.set)},
+		{entry((*child).signalAllThreads), entry((*child).isStopped), entry((*eventLoop).run), entry((*eventLoop).applyDeadline), entry((*eventLoop).kill), entry(Now), entry(timerFD.set)},
 	} {
 		low, high := end, text
 		for _, at := range code {
 			low, high = min(low, at), max(high, at)
 		}
-		errs = append(errs, advise(low&^(page-1), min(end, high&^(page-1)+2*page), unix.MADV_POPULATE_READ))
+		errs = append(errs, madvise(low&^(page-1), min(end, high&^(page-1)+2*page), unix.MADV_POPULATE_READ))
 	}
 	return errors.Join(errs...)
 }
 
-func advise(from, to uintptr, advice int) error {
+func madvise(from, to uintptr, advice int) error {
 	if _, _, errno := unix.Syscall(unix.SYS_MADVISE, from, to-from, uintptr(advice)); errno != 0 {
 		return fmt.Errorf("advice %d: %w", advice, errno)
 	}

@@ -11,11 +11,11 @@ import (
 )
 
 const (
-	answerPoll = 2 * time.Millisecond
+	startPollInterval = 2 * time.Millisecond
 	// earlyExitTimeout is how long Start waits for QEMU's monitor socket, in order to report a QEMU
 	// that exits immediately. It is short because the lease must be renewed soon afterwards.
-	earlyBound   = 500 * time.Millisecond
-	abandonBound = 2 * time.Second
+	earlyExitTimeout  = 500 * time.Millisecond
+	abortStartTimeout = 2 * time.Second
 )
 
 // Launcher starts `exe guard config` as a process that outlives the caller.
@@ -39,24 +39,24 @@ func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Clien
 	if err := l.Validate(); err != nil {
 		return fail(err)
 	}
-	if answers(ctx, l) {
+	if isGuardPresent(ctx, l) {
 		return fail(fmt.Errorf("%w (socket %s)", ErrRunning, l.Socket))
 	}
 	if err := writeLaunch(l); err != nil {
 		return fail(err)
 	}
-	output := fileSize(l.LogPath)
+	logOffset := fileSize(l.LogPath)
 	gone, err := launcher.Launch(ctx, exe, l.ConfigPath, l)
 	if err != nil {
-		if r, ok := recordOf(l); ok {
-			err = notStarted(r) // the exit record is more specific than the launcher's error
+		if r, ok := launchExitRecord(l); ok {
+			err = startError(r) // the exit record is more specific than the launcher's error
 		}
 		return fail(err)
 	}
-	c, err := await(ctx, l, gone, output)
+	c, err := waitForGuard(ctx, l, gone, logOffset)
 	if err != nil {
 		if ctx.Err() != nil {
-			abandon(ctx, l)
+			abortStart(ctx, l)
 		}
 		return fail(err)
 	}
@@ -65,8 +65,8 @@ func Start(ctx context.Context, exe string, l Launch, launcher Launcher) (*Clien
 
 // isGuardPresent reports whether a guard, even a stopped one, is listening on the socket. An
 // exiting guard may still accept a connection but then hangs up, so that case is retried.
-func answers(ctx context.Context, l Launch) bool {
-	ctx, cancel := context.WithTimeout(ctx, earlyBound)
+func isGuardPresent(ctx context.Context, l Launch) bool {
+	ctx, cancel := context.WithTimeout(ctx, earlyExitTimeout)
 	defer cancel()
 	for {
 		c, err := dial(ctx, l)
@@ -79,7 +79,7 @@ func answers(ctx context.Context, l Launch) bool {
 			return true
 		}
 		select {
-		case <-time.After(answerPoll):
+		case <-time.After(startPollInterval):
 		case <-ctx.Done():
 			return true
 		}
@@ -87,29 +87,29 @@ func answers(ctx context.Context, l Launch) bool {
 }
 
 // waitForGuard polls until the new guard responds and returns a client for it.
-func await(ctx context.Context, l Launch, gone <-chan struct{}, output int64) (*Client, error) {
+func waitForGuard(ctx context.Context, l Launch, gone <-chan struct{}, logOffset int64) (*Client, error) {
 	for {
 		c, err := dial(ctx, l)
 		if err == nil {
-			if c, err = settle(ctx, c, l); err == nil {
+			if c, err = verifyStart(ctx, c, l); err == nil {
 				return c, nil
 			}
 		}
-		if r, ok := recordOf(l); ok {
-			return nil, notStarted(r)
+		if r, ok := launchExitRecord(l); ok {
+			return nil, startError(r)
 		}
 		if errors.Is(err, ErrRunning) {
 			return nil, err
 		}
 		select {
-		case <-time.After(answerPoll):
+		case <-time.After(startPollInterval):
 		case <-gone:
-			if r, ok := recordOf(l); ok {
-				return nil, notStarted(r)
+			if r, ok := launchExitRecord(l); ok {
+				return nil, startError(r)
 			}
-			return nil, fmt.Errorf("the guard ended before it answered: %s", lastWords(l.LogPath, output))
+			return nil, fmt.Errorf("the guard ended before it answered: %s", describeLogTail(l.LogPath, logOffset))
 		case <-ctx.Done():
-			return nil, fmt.Errorf("the guard does not answer (%w): %w; %s", err, ctx.Err(), lastWords(l.LogPath, output))
+			return nil, fmt.Errorf("the guard does not answer (%w): %w; %s", err, ctx.Err(), describeLogTail(l.LogPath, logOffset))
 		}
 	}
 }
@@ -117,8 +117,8 @@ func await(ctx context.Context, l Launch, gone <-chan struct{}, output int64) (*
 // abortStart kills whatever a canceled Start has launched. The caller assumes that the guest is not
 // running, but its lease may be Forever. abortStart also removes the configuration file, so a guard
 // that has not read it yet cannot start.
-func abandon(ctx context.Context, l Launch) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonBound)
+func abortStart(ctx context.Context, l Launch) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortStartTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
 		if c, err := dial(ctx, l); err == nil {
@@ -131,12 +131,12 @@ func abandon(ctx context.Context, l Launch) {
 				return
 			}
 		}
-		if _, ended := recordOf(l); ended {
+		if _, exited := launchExitRecord(l); exited {
 			return
 		}
 		_ = os.Remove(l.ConfigPath)
 		select {
-		case <-time.After(answerPoll):
+		case <-time.After(startPollInterval):
 		case <-ctx.Done():
 		}
 	}
@@ -144,7 +144,7 @@ func abandon(ctx context.Context, l Launch) {
 
 // verifyStart identifies the guard and briefly waits for an early QEMU failure. It closes c on
 // error.
-func settle(ctx context.Context, c *Client, l Launch) (*Client, error) {
+func verifyStart(ctx context.Context, c *Client, l Launch) (*Client, error) {
 	s, err := c.identify(ctx)
 	if err == nil && s.LaunchID != l.ID {
 		err = fmt.Errorf("%w (pid %d)", ErrRunning, s.GuardPID)
@@ -153,17 +153,17 @@ func settle(ctx context.Context, c *Client, l Launch) (*Client, error) {
 		_ = c.Close()
 		return nil, err
 	}
-	bound := time.After(earlyBound)
+	timeout := time.After(earlyExitTimeout)
 	for l.QMPSocket != "" {
 		if _, err := os.Stat(l.QMPSocket); err == nil {
 			return c, nil
 		}
 		select {
-		case <-time.After(answerPoll):
+		case <-time.After(startPollInterval):
 		case <-c.Done():
 			_ = c.Close()
 			return nil, ErrGone
-		case <-bound:
+		case <-timeout:
 			return c, nil
 		case <-ctx.Done():
 			_ = c.Close()
@@ -174,7 +174,7 @@ func settle(ctx context.Context, c *Client, l Launch) (*Client, error) {
 }
 
 // launchExitRecord returns the exit record of this launch and ignores records of earlier launches.
-func recordOf(l Launch) (*ExitRecord, bool) {
+func launchExitRecord(l Launch) (*ExitRecord, bool) {
 	r, err := readExitRecord(l.ExitPath)
 	if err != nil || r.LaunchID != l.ID {
 		return nil, false
@@ -182,7 +182,7 @@ func recordOf(l Launch) (*ExitRecord, bool) {
 	return &r, true
 }
 
-func notStarted(r *ExitRecord) error {
+func startError(r *ExitRecord) error {
 	switch r.Reason {
 	case ReasonExpired:
 		return fmt.Errorf("%w: the lease ended before QEMU was started; get a new one and start again", errPastDeadline)
@@ -192,9 +192,9 @@ func notStarted(r *ExitRecord) error {
 	return &GoneError{Record: r, Detail: "it ended at once"}
 }
 
-func lastWords(path string, from int64) string {
-	if words := strings.TrimSpace(tail(path, from)); words != "" {
-		return "its log says:\n" + words
+func describeLogTail(path string, from int64) string {
+	if text := strings.TrimSpace(tail(path, from)); text != "" {
+		return "its log says:\n" + text
 	}
 	return "its log " + path + " says nothing"
 }
@@ -220,7 +220,7 @@ func Attach(ctx context.Context, configPath string) (*Client, error) {
 	if err == nil {
 		return c, nil
 	}
-	if ctx.Err() == nil && goneLike(err) {
+	if ctx.Err() == nil && isGuardGone(err) {
 		gone := &GoneError{Detail: err.Error()}
 		if r, readErr := readExitRecord(l.ExitPath); readErr == nil {
 			gone.Record = &r

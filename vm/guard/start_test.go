@@ -17,11 +17,11 @@ import (
 func TestStartFailures(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name   string
-		change func(l *Launch)
-		want   error
-		says   string
-		reason Reason
+		name     string
+		change   func(l *Launch)
+		want     error
+		wantText string
+		reason   Reason
 	}{
 		{"expired", func(l *Launch) { l.DeadlineNS = Now() - 1 }, errPastDeadline, "get a new one and start again", ReasonExpired},
 		{"no program", func(l *Launch) { l.Argv = []string{"qemu-system-none"} }, nil, "qemu-system-none", ReasonFailed},
@@ -33,21 +33,21 @@ func TestStartFailures(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			b := newBench(t)
+			b := newFixture(t)
 			c.change(&b.launch)
 			client, err := Start(t.Context(), os.Args[0], b.launch, &b.launcher)
 			if err == nil { // QEMU may fail only after Start has stopped waiting
 				b.client, b.clients = client, []*Client{client}
-				r := b.untilDone()
+				r := b.waitForExit()
 				err = &GoneError{Record: &r}
 			}
-			if c.want != nil && !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.says) {
-				t.Errorf("error %q, want %v and %q", err, c.want, c.says)
+			if c.want != nil && !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.wantText) {
+				t.Errorf("error %q, want %v and %q", err, c.want, c.wantText)
 			}
 			if r, err := readExitRecord(b.launch.ExitPath); c.reason != r.Reason {
 				t.Errorf("record %+v, %v; want reason %q", r, err, c.reason)
 			}
-			if c.reason == ReasonExpired && b.board.ticks() != 0 {
+			if c.reason == ReasonExpired && b.shared.ticks() != 0 {
 				t.Error("QEMU was started without a lease")
 			}
 		})
@@ -57,7 +57,7 @@ func TestStartFailures(t *testing.T) {
 // A second guard is refused, because it would run a second copy of the guest.
 func TestSecondGuardIsRefused(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	config, err := os.ReadFile(b.launch.ConfigPath)
 	if err != nil {
 		t.Fatal(err)
@@ -72,21 +72,21 @@ func TestSecondGuardIsRefused(t *testing.T) {
 	if log, _ := os.ReadFile(b.launch.LogPath); err == nil || !strings.Contains(string(log), ErrRunning.Error()) {
 		t.Errorf("second guard: %v: %s%s", err, out, log)
 	}
-	b.untilTicks()
+	b.waitForTicks()
 	if _, err := os.Stat(b.launch.ExitPath); err == nil {
 		t.Error("the guard that was refused left an exit record")
 	}
 }
 
-func TestStartAgainAfterEnd(t *testing.T) {
+func TestRestartAfterGuardKilled(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	first := b.status()
 	// SIGKILL leaves the socket, the lock file and the QMP socket behind.
 	_ = syscall.Kill(first.GuardPID, syscall.SIGKILL)
-	b.untilDone()
+	b.waitForExit()
 	b.start()
-	b.untilTicks()
+	b.waitForTicks()
 	if s := b.status(); s.PID == first.PID || s.LaunchID == first.LaunchID {
 		t.Errorf("status of the second start: %+v", s)
 	}
@@ -94,7 +94,7 @@ func TestStartAgainAfterEnd(t *testing.T) {
 
 func TestLimitsAndEnvironment(t *testing.T) {
 	t.Parallel()
-	b := newBench(t, "NOTIFY_SOCKET=/run/systemd/notify")
+	b := newFixture(t, "NOTIFY_SOCKET=/run/systemd/notify")
 	score, nice := 250, 3
 	b.launch.Limits = Limits{OOMScoreAdj: &score, Nice: &nice}
 	b.start()
@@ -118,7 +118,7 @@ func TestLimitsAndEnvironment(t *testing.T) {
 
 func TestStandbyIsClaimedOnce(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.launch.Standby = true
 	b.start()
 	ctx := t.Context()
@@ -132,14 +132,14 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 		t.Errorf("pause before the claim: %v", err)
 	}
 	for { // retry like expireIn
-		deadline := soon(200 * time.Millisecond)
+		deadline := deadlineIn(200 * time.Millisecond)
 		if err := b.client.Claim(ctx, 9, deadline); err == nil {
 			break
 		} else if !errors.Is(err, errPastDeadline) || Now() < deadline {
 			t.Fatal(err)
 		}
 	}
-	b.untilStopped()
+	b.waitStopped()
 	if err := b.client.Renew(ctx, 7, Forever); !errors.Is(err, errStaleEpoch) {
 		t.Errorf("renewal under the standby's epoch: %v", err)
 	}
@@ -149,12 +149,12 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	if err := b.client.Renew(ctx, 9, Forever); err != nil {
 		t.Errorf("renewal: %v", err)
 	}
-	b.untilTicks()
+	b.waitForTicks()
 }
 
 // startFakeGuard replies to every status request with s, and returns the configuration path.
-func impostor(t *testing.T, s Status) (config string) {
-	b := newBench(t)
+func startFakeGuard(t *testing.T, s Status) (config string) {
+	b := newFixture(t)
 	l := withID(b.launch)
 	if err := writeLaunch(l); err != nil {
 		t.Fatal(err)
@@ -206,7 +206,7 @@ func TestAttachRefusesAnotherProcess(t *testing.T) {
 		{"not the listener", other, false, false},
 	} {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		client, err := Attach(ctx, impostor(t, c.status))
+		client, err := Attach(ctx, startFakeGuard(t, c.status))
 		cancel()
 		if (err == nil) != c.ok || errors.Is(err, ErrGone) != c.gone {
 			t.Errorf("%s: %v", c.name, err)
@@ -221,13 +221,13 @@ func TestAttachRefusesAnotherProcess(t *testing.T) {
 }
 
 // A canceled Start leaves no unmanaged guest running.
-func TestAbandonedStart(t *testing.T) {
+func TestCanceledStartKillsQEMU(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
+	b := newFixture(t)
 	b.launch.QMPSocket += ".never" // Start waits for this socket, as it would for a slow QEMU
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() {
-		for b.board.ticks() == 0 {
+		for b.shared.ticks() == 0 {
 			time.Sleep(time.Millisecond)
 		}
 		cancel()
@@ -236,6 +236,6 @@ func TestAbandonedStart(t *testing.T) {
 		b.clients = []*Client{c}
 		t.Fatal("it started")
 	}
-	b.until("QEMU is gone", func() bool { return fileSize(b.launch.ExitPath) > 0 })
+	b.waitUntil("QEMU is gone", func() bool { return fileSize(b.launch.ExitPath) > 0 })
 	b.launcher.Wait()
 }

@@ -34,11 +34,11 @@ func TestLease(t *testing.T) {
 	}
 	l := lease{deadline: now}
 	for at, want := range map[int64]bool{now - 1: false, now: true, now + 1: true} {
-		if l.expired(at) != want {
+		if l.isExpired(at) != want {
 			t.Errorf("deadline %d: expired(%d) is %v", now, at, !want)
 		}
 	}
-	if l.deadline = Forever; l.expired(Forever) {
+	if l.deadline = Forever; l.isExpired(Forever) {
 		t.Error("Forever expires")
 	}
 }
@@ -70,7 +70,7 @@ func TestClaim(t *testing.T) {
 // Once a `cont` has been requested, its pause is reported as aborted, and no new pause begins until
 // the `cont` completes.
 func TestPauses(t *testing.T) {
-	p := newPauses()
+	p := newPauseTracker()
 	must := func(what string, ok bool) {
 		t.Helper()
 		if !ok {
@@ -84,11 +84,11 @@ func TestPauses(t *testing.T) {
 	must("begin", p.begin(100, 1, 50, 1) == nil && p.due == 150)
 	must("in time", !p.expire(149))
 	must("not another's", !p.drop(2))
-	must("bound passed", p.expire(150) && p.ended && p.wantResume())
+	must("bound passed", p.expire(150) && p.aborted && p.wantResume())
 	must("looked at again later", p.due > 150+50 && !p.expire(151) && p.expire(p.due))
 	must("one after the other", !p.wantResume())
-	ended, err := p.end(1)
-	must("ended", ended && err == nil && p.due == Forever)
+	aborted, err := p.end(1)
+	must("ended", aborted && err == nil && p.due == Forever)
 	must("busy", errors.Is(p.begin(200, 2, 50, 1), errPauseBusy))
 	must("again", p.resumeDone() && p.resuming)
 	must("still busy", errors.Is(p.begin(200, 2, 50, 1), errPauseBusy))
@@ -97,8 +97,8 @@ func TestPauses(t *testing.T) {
 	must("next", p.begin(200, 2, 50, 1) == nil)
 	must("owner gone", p.drop(1) && !p.open)
 	must("owner gone only once", !p.drop(1))
-	ended, err = p.end(2)
-	must("ended by the guard", ended && err == nil)
+	aborted, err = p.end(2)
+	must("ended by the guard", aborted && err == nil)
 
 	for id := uint64(3); id < 200; id++ {
 		if p.begin(0, id, 1, 1) != nil || !p.drop(1) {
@@ -107,15 +107,15 @@ func TestPauses(t *testing.T) {
 	}
 	_, err = p.end(3)
 	must("forgotten", errors.Is(err, errPauseUnknown))
-	ended, err = p.end(199 - 63)
-	must("remembered", ended && err == nil)
+	aborted, err = p.end(199 - 63)
+	must("remembered", aborted && err == nil)
 }
 
 // A pause that times out and is then dropped is recorded as aborted once. The guest is still
 // checked again, because the owner may have stopped it late.
-func TestLateOwnerDies(t *testing.T) {
-	p := newPauses()
-	if p.begin(0, 1, 10, 1) != nil || !p.expire(10) || !p.drop(1) || p.count != 1 {
+func TestDropAfterPauseTimeout(t *testing.T) {
+	p := newPauseTracker()
+	if p.begin(0, 1, 10, 1) != nil || !p.expire(10) || !p.drop(1) || p.numAborted != 1 {
 		t.Errorf("%+v", p)
 	}
 }

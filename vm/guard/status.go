@@ -45,14 +45,14 @@ func (s *Status) append(b []byte) []byte {
 		}
 		number(key, n)
 	}
-	word := func(key, v string) {
+	text := func(key, v string) {
 		b = append(append(append(append(b, ' '), key...), '='), v...)
 	}
 	number("guard", uint64(s.GuardPID))
 	number("pid", uint64(s.PID))
 	number("start", s.StartTime)
-	word("uuid", s.UUID)
-	word("launch", s.LaunchID)
+	text("uuid", s.UUID)
+	text("launch", s.LaunchID)
 	number("epoch", s.Epoch)
 	number("deadline", uint64(s.Deadline))
 	flag("standby", s.Standby)
@@ -71,9 +71,9 @@ func (s *Status) append(b []byte) []byte {
 }
 
 // decodeStatus parses KEY=VALUE fields. It ignores unknown keys, which newer guards may send.
-func decodeStatus(words []string) (Status, error) {
+func decodeStatus(fields []string) (Status, error) {
 	var s Status
-	for _, w := range words {
+	for _, w := range fields {
 		key, value, ok := strings.Cut(w, "=")
 		if !ok {
 			return Status{}, fmt.Errorf("%w: status word %.40q", errMalformed, w)

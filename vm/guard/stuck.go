@@ -15,7 +15,7 @@ import (
 // KillUnresponsive kills an unresponsive guard together with its QEMU, which such a guard could not
 // freeze when the lease expires. On success both processes have exited. ErrNoGuard and ErrGone mean
 // the same as for Attach.
-func EndStuck(ctx context.Context, configPath string) error {
+func KillUnresponsive(ctx context.Context, configPath string) error {
 	l, err := readLaunch(configPath)
 	if errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("end guard: %w: %w", ErrNoGuard, err)
@@ -23,7 +23,7 @@ func EndStuck(ctx context.Context, configPath string) error {
 	if err != nil {
 		return fmt.Errorf("end guard: %w", err)
 	}
-	if err := endStuck(ctx, l); err != nil {
+	if err := killGuardAndChildren(ctx, l); err != nil {
 		return fmt.Errorf("end the guard of %s: %w", l.Guest.Name, err)
 	}
 	return nil
@@ -31,19 +31,19 @@ func EndStuck(ctx context.Context, configPath string) error {
 
 // UnresponsiveHint returns a message for the user about the unresponsive guard of the QEMU with
 // this pid.
-func Silent(qemu int) string {
+func UnresponsiveHint(qemuPID int) string {
 	const text = "its guard does not answer"
-	if pid := parentOf(fmt.Sprintf("/proc/%d/stat", qemu)); pid > 1 {
+	if pid := parentPID(fmt.Sprintf("/proc/%d/stat", qemuPID)); pid > 1 {
 		return fmt.Sprintf("%s; if somebody has stopped that process, `kill -CONT %d` has it go on", text, pid)
 	}
 	return text
 }
 
-func endStuck(ctx context.Context, l Launch) error {
+func killGuardAndChildren(ctx context.Context, l Launch) error {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unixpacket", l.Socket)
 	if err != nil {
-		if goneLike(err) {
+		if isGuardGone(err) {
 			err = &GoneError{Detail: err.Error()}
 		}
 		return err
@@ -65,7 +65,7 @@ func endStuck(ctx context.Context, l Launch) error {
 	if err != nil || !bytes.Contains(line, []byte("guard\x00"+l.ConfigPath+"\x00")) {
 		return fmt.Errorf("socket %s belongs to process %d, which is no guard of it: remove it by hand", l.Socket, pid)
 	}
-	children, err := childrenOf(pid)
+	children, err := openChildren(pid)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func endStuck(ctx context.Context, l Launch) error {
 		if err := p.kill(); err != nil {
 			return err
 		}
-		if err := waitFor(ctx, p); err != nil {
+		if err := waitProcess(ctx, p); err != nil {
 			return err
 		}
 	}
@@ -86,7 +86,7 @@ func endStuck(ctx context.Context, l Launch) error {
 }
 
 // waitProcess waits until the process exits or ctx is canceled.
-func waitFor(ctx context.Context, p *process) error {
+func waitProcess(ctx context.Context, p *process) error {
 	stop := context.AfterFunc(ctx, p.close)
 	defer stop()
 	if err := p.wait(); err != nil {
@@ -96,21 +96,21 @@ func waitFor(ctx context.Context, p *process) error {
 }
 
 // openChildren opens a pidfd for each child of parent.
-func childrenOf(parent int) (list []*process, err error) {
+func openChildren(parent int) (list []*process, err error) {
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	if err != nil {
 		return nil, err
 	}
 	for _, path := range stats {
 		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(path)))
-		if err != nil || parentOf(path) != parent {
+		if err != nil || parentPID(path) != parent {
 			continue
 		}
 		p, err := openProcess(pid)
 		if err != nil {
 			continue // the process has exited
 		}
-		if parentOf(path) != parent { // the pid was reused
+		if parentPID(path) != parent { // the pid was reused
 			p.close()
 			continue
 		}
@@ -121,8 +121,8 @@ func childrenOf(parent int) (list []*process, err error) {
 
 // parentPID reads the parent's pid from a /proc/PID/stat file. It returns 0 if the process has
 // exited.
-func parentOf(stat string) int {
-	data, err := os.ReadFile(stat)
+func parentPID(statPath string) int {
+	data, err := os.ReadFile(statPath)
 	if err != nil {
 		return 0
 	}

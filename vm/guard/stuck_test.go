@@ -9,31 +9,31 @@ import (
 )
 
 // KillUnresponsive kills a stopped guard, which could never freeze its QEMU, along with that QEMU.
-func TestEndStuck(t *testing.T) {
+func TestKillUnresponsive(t *testing.T) {
 	t.Parallel()
-	b := startBench(t)
+	b := startFixture(t)
 	status := b.status()
 	if err := syscall.Kill(status.GuardPID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	bound, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	short, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if _, err := Attach(bound, b.launch.ConfigPath); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := Attach(short, b.launch.ConfigPath); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("attach to a stopped guard: %v", err)
 	}
-	if err := EndStuck(t.Context(), b.launch.ConfigPath); err != nil {
+	if err := KillUnresponsive(t.Context(), b.launch.ConfigPath); err != nil {
 		t.Fatal(err)
 	}
-	if alive(status.PID) {
+	if isAlive(status.PID) {
 		t.Error("QEMU runs on")
 	}
 	if _, err := Attach(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
 		t.Errorf("attach afterwards: %v", err)
 	}
-	if err := EndStuck(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
+	if err := KillUnresponsive(t.Context(), b.launch.ConfigPath); !errors.Is(err, ErrGone) {
 		t.Errorf("end it again: %v", err)
 	}
-	if err := EndStuck(t.Context(), b.launch.ConfigPath+".none"); !errors.Is(err, ErrNoGuard) {
+	if err := KillUnresponsive(t.Context(), b.launch.ConfigPath+".none"); !errors.Is(err, ErrNoGuard) {
 		t.Errorf("end what never was: %v", err)
 	}
 }

@@ -15,15 +15,15 @@ import (
 )
 
 const (
-	startBound = 30 * time.Second // from the guard's start until QEMU is spawned
-	stopMargin = 15 * time.Second // added to QEMU's stop timeout for the guard's own exit
+	unitStartTimeout = 30 * time.Second // from the guard's start until QEMU is spawned
+	unitStopMargin   = 15 * time.Second // added to QEMU's stop timeout for the guard's own exit
 	// systemd may take a moment to unload the guest's previous unit.
-	unloadBound = 5 * time.Second
-	unloadPoll  = 50 * time.Millisecond
+	unitUnloadTimeout      = 5 * time.Second
+	unitUnloadPollInterval = 50 * time.Millisecond
 )
 
 // systemdConn is the subset of the systemd D-Bus API that UnitLauncher uses.
-type manager interface {
+type systemdConn interface {
 	StartTransientUnitContext(ctx context.Context, name, mode string, properties []dbus.Property, result chan<- string) (int, error)
 	StopUnitContext(ctx context.Context, name, mode string, result chan<- string) (int, error)
 	Close()
@@ -32,54 +32,54 @@ type manager interface {
 // UnitLauncher is a Launcher that starts guards as transient systemd units. The zero value is not
 // usable; see DetectLauncher.
 type UnitLauncher struct {
-	dial func(context.Context) (manager, error)
+	dial func(context.Context) (systemdConn, error)
 }
 
-func connect(ctx context.Context) (manager, error) { return dbus.NewWithContext(ctx) }
+func dialSystemd(ctx context.Context) (systemdConn, error) { return dbus.NewWithContext(ctx) }
 
 // newUnitLauncher returns a UnitLauncher if systemd is the host's init and responds on D-Bus.
 // Otherwise the error gives the reason, and the caller should use a SessionLauncher.
-func detect(ctx context.Context) (*UnitLauncher, error) {
+func newUnitLauncher(ctx context.Context) (*UnitLauncher, error) {
 	// This is the check that sd_booted(3) makes.
 	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() {
 		return nil, errors.New("systemd is not this host's init")
 	}
-	m, err := connect(ctx)
+	m, err := dialSystemd(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("systemd does not answer on D-Bus: %w", err)
 	}
 	m.Close()
-	return &UnitLauncher{dial: connect}, nil
+	return &UnitLauncher{dial: dialSystemd}, nil
 }
 
 // unitName returns the name of a guest's unit: vmctl-guest-<first 8 characters of the
 // UUID>.service.
-func name(uuid string) string {
+func unitName(uuid string) string {
 	return "vmctl-guest-" + uuid[:min(8, len(uuid))] + ".service"
 }
 
 // Launch implements Launcher and returns once QEMU has been spawned. The returned channel is nil,
 // because systemd itself reports a failed start.
 func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch Launch) (<-chan struct{}, error) {
-	name := name(launch.Guest.UUID)
+	name := unitName(launch.Guest.UUID)
 	m, err := l.dial(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("connect to systemd: %w", err)
 	}
 	defer m.Close()
 	result := make(chan string, 1)
-	if err := submit(ctx, m, name, properties(exe, config, &launch), result); err != nil {
+	if err := startUnit(ctx, m, name, unitProperties(exe, config, &launch), result); err != nil {
 		return nil, fmt.Errorf("start unit %s: %w", name, err)
 	}
 	select {
-	case word := <-result:
-		if word != "done" {
-			return nil, fmt.Errorf("start unit %s: systemd says %q; see journalctl -u %s and %s", name, word, name, launch.LogPath)
+	case jobResult := <-result:
+		if jobResult != "done" {
+			return nil, fmt.Errorf("start unit %s: systemd says %q; see journalctl -u %s and %s", name, jobResult, name, launch.LogPath)
 		}
 		return nil, nil
 	case <-ctx.Done():
 		// Stop the unit: nobody would renew the lease of a guest that starts later.
-		stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), unloadBound)
+		stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), unitUnloadTimeout)
 		defer cancel()
 		_, stopErr := m.StopUnitContext(stop, name, "replace", nil)
 		return nil, fmt.Errorf("start unit %s: %w", name, errors.Join(ctx.Err(), stopErr))
@@ -92,30 +92,30 @@ const oomPreference = "ManagedOOMPreference"
 
 // startUnit asks systemd to start the unit. It retries while a previous unit of that name is still
 // loaded, and drops oomPreference if systemd rejects it.
-func submit(ctx context.Context, m manager, name string, p []dbus.Property, result chan<- string) error {
-	for end := time.Now().Add(unloadBound); ; {
+func startUnit(ctx context.Context, m systemdConn, name string, p []dbus.Property, result chan<- string) error {
+	for end := time.Now().Add(unitUnloadTimeout); ; {
 		_, err := m.StartTransientUnitContext(ctx, name, "fail", p, result)
-		var answer godbus.Error
-		refused := errors.As(err, &answer)
-		if refused && answer.Name == "org.freedesktop.DBus.Error.PropertyReadOnly" && strings.Contains(answer.Error(), oomPreference) {
+		var dbusErr godbus.Error
+		refused := errors.As(err, &dbusErr)
+		if refused && dbusErr.Name == "org.freedesktop.DBus.Error.PropertyReadOnly" && strings.Contains(dbusErr.Error(), oomPreference) {
 			if known := slices.DeleteFunc(slices.Clone(p), func(p dbus.Property) bool { return p.Name == oomPreference }); len(known) < len(p) {
 				p = known
 				continue
 			}
 		}
-		exists := refused && answer.Name == "org.freedesktop.systemd1.UnitExists"
+		exists := refused && dbusErr.Name == "org.freedesktop.systemd1.UnitExists"
 		if !exists || time.Now().After(end) {
 			return err
 		}
 		select {
-		case <-time.After(unloadPoll):
+		case <-time.After(unitUnloadPollInterval):
 		case <-ctx.Done():
 			return errors.Join(ctx.Err(), err)
 		}
 	}
 }
 
-func properties(exe, config string, l *Launch) []dbus.Property {
+func unitProperties(exe, config string, l *Launch) []dbus.Property {
 	set := func(name string, value any) dbus.Property {
 		return dbus.Property{Name: name, Value: godbus.MakeVariant(value)}
 	}
@@ -129,8 +129,8 @@ func properties(exe, config string, l *Launch) []dbus.Property {
 		set("NotifyAccess", "main"),
 		set("KillMode", "mixed"), // send SIGTERM only to the guard
 		set("Delegate", false),
-		set("TimeoutStartUSec", micros(startBound)),
-		set("TimeoutStopUSec", micros(l.StopBound()+stopMargin)),
+		set("TimeoutStartUSec", micros(unitStartTimeout)),
+		set("TimeoutStopUSec", micros(l.effectiveStopTimeout()+unitStopMargin)),
 		// The guard must survive an OOM kill of QEMU in order to report it.
 		set("OOMPolicy", "continue"),
 		// Exempt the unit from systemd-oomd, like the agent's unit.

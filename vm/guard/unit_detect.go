@@ -7,15 +7,15 @@ import (
 )
 
 // detectTimeout limits how long an unresponsive D-Bus can delay the agent's start.
-const detectBound = 2 * time.Second
+const detectTimeout = 2 * time.Second
 
 // DetectLauncher returns a UnitLauncher if the host runs systemd, systemd responds and the caller
 // is root. Otherwise it returns a SessionLauncher.
 func DetectLauncher(ctx context.Context) Launcher {
-	ctx, cancel := context.WithTimeout(ctx, detectBound)
+	ctx, cancel := context.WithTimeout(ctx, detectTimeout)
 	defer cancel()
-	if l, err := detect(ctx); err == nil && os.Geteuid() == 0 {
+	if l, err := newUnitLauncher(ctx); err == nil && os.Geteuid() == 0 {
 		return l
 	}
-	return &Session{}
+	return &SessionLauncher{}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // fakeSystemd is a fake systemdConn.
-type fakeManager struct {
+type fakeSystemd struct {
 	answers []error // successive results of StartTransientUnit; nil starts a job
 	result  string  // the job's result; if empty, the job never finishes
 	calls   []string
@@ -23,7 +23,7 @@ type fakeManager struct {
 	unit    []dbus.Property
 }
 
-func (f *fakeManager) StartTransientUnitContext(_ context.Context, name, mode string, p []dbus.Property, result chan<- string) (int, error) {
+func (f *fakeSystemd) StartTransientUnitContext(_ context.Context, name, mode string, p []dbus.Property, result chan<- string) (int, error) {
 	f.calls = append(f.calls, "start "+name+" "+mode)
 	f.unit = p
 	err := f.answers[0]
@@ -34,27 +34,27 @@ func (f *fakeManager) StartTransientUnitContext(_ context.Context, name, mode st
 	return 1, err
 }
 
-func (f *fakeManager) StopUnitContext(_ context.Context, name, mode string, _ chan<- string) (int, error) {
+func (f *fakeSystemd) StopUnitContext(_ context.Context, name, mode string, _ chan<- string) (int, error) {
 	f.calls = append(f.calls, "stop "+name+" "+mode)
 	return 1, nil
 }
 
-func (f *fakeManager) Close() { f.closed = true }
+func (f *fakeSystemd) Close() { f.closed = true }
 
-var launch = Launch{
+var sampleLaunch = Launch{
 	Guest:   Guest{Name: "web", UUID: "8f2e7f70-0000-4000-8000-000000000001"},
 	LogPath: "/log/qemu.log", StopTimeout: 30 * time.Second,
 }
 
-func TestLaunch(t *testing.T) {
+func TestUnitLauncher(t *testing.T) {
 	exists := godbus.Error{Name: "org.freedesktop.systemd1.UnitExists"}
 	const start, stop = "start vmctl-guest-8f2e7f70.service fail", "stop vmctl-guest-8f2e7f70.service replace"
 	for _, c := range []struct {
-		name    string
-		answers []error
-		result  string
-		calls   []string
-		says    string // expected substring of the error; empty for success
+		name     string
+		answers  []error
+		result   string
+		calls    []string
+		wantText string // expected substring of the error; empty for success
 	}{
 		{"started", []error{nil}, "done", []string{start}, ""},
 		{"guard failed", []error{nil}, "failed", []string{start}, "/log/qemu.log"},
@@ -65,13 +65,13 @@ func TestLaunch(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				f := &fakeManager{answers: c.answers, result: c.result}
-				l := &UnitLauncher{dial: func(context.Context) (manager, error) { return f, nil }}
+				f := &fakeSystemd{answers: c.answers, result: c.result}
+				l := &UnitLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				_, err := l.Launch(ctx, "/usr/bin/vmctl", "/run/g.json", launch)
-				if (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {
-					t.Errorf("error %v, want %q", err, c.says)
+				_, err := l.Launch(ctx, "/usr/bin/vmctl", "/run/g.json", sampleLaunch)
+				if (err == nil) != (c.wantText == "") || err != nil && !strings.Contains(err.Error(), c.wantText) {
+					t.Errorf("error %v, want %q", err, c.wantText)
 				}
 				if c.calls != nil && !slices.Equal(f.calls, c.calls) {
 					t.Errorf("calls %q, want %q", f.calls, c.calls)
@@ -92,26 +92,26 @@ func TestOldSystemd(t *testing.T) {
 	}
 	// The rejected unit stays loaded for a moment.
 	exists := godbus.Error{Name: "org.freedesktop.systemd1.UnitExists"}
-	f := &fakeManager{answers: []error{refuse("ManagedOOMPreference"), exists, nil}, result: "done"}
-	l := &UnitLauncher{dial: func(context.Context) (manager, error) { return f, nil }}
-	if _, err := l.Launch(t.Context(), "/usr/bin/vmctl", "/run/g.json", launch); err != nil {
+	f := &fakeSystemd{answers: []error{refuse("ManagedOOMPreference"), exists, nil}, result: "done"}
+	l := &UnitLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
+	if _, err := l.Launch(t.Context(), "/usr/bin/vmctl", "/run/g.json", sampleLaunch); err != nil {
 		t.Fatal(err)
 	}
-	all := properties("/usr/bin/vmctl", "/run/g.json", &launch)
+	all := unitProperties("/usr/bin/vmctl", "/run/g.json", &sampleLaunch)
 	if len(f.unit) != len(all)-1 || slices.ContainsFunc(f.unit, func(p dbus.Property) bool { return p.Name == "ManagedOOMPreference" }) {
 		t.Errorf("started with %d of %d properties: %v", len(f.unit), len(all), f.unit)
 	}
 	for _, answers := range [][]error{{refuse("KillMode")}, {refuse("ManagedOOMPreference"), refuse("ManagedOOMPreference")}} {
 		f.answers = answers
-		if _, err := l.Launch(t.Context(), "/usr/bin/vmctl", "/run/g.json", launch); err == nil || len(f.answers) > 0 {
+		if _, err := l.Launch(t.Context(), "/usr/bin/vmctl", "/run/g.json", sampleLaunch); err == nil || len(f.answers) > 0 {
 			t.Errorf("%v: got %v", answers, err)
 		}
 	}
 }
 
-func TestProperties(t *testing.T) {
+func TestUnitProperties(t *testing.T) {
 	got := map[string]string{}
-	for _, p := range properties("/usr/bin/vmctl", "/run/g.json", &launch) {
+	for _, p := range unitProperties("/usr/bin/vmctl", "/run/g.json", &sampleLaunch) {
 		got[p.Name] = fmt.Sprint(p.Value.Value())
 	}
 	for name, want := range map[string]string{
@@ -124,7 +124,7 @@ func TestProperties(t *testing.T) {
 		}
 	}
 	for name, value := range got {
-		if strings.Contains(value, launch.LogPath) {
+		if strings.Contains(value, sampleLaunch.LogPath) {
 			t.Errorf("%s makes systemd open the guest's log, which SELinux may deny", name)
 		}
 	}

@@ -29,41 +29,41 @@ type userfault struct {
 	requested   bool   // injection is attempted only once per QEMU
 	tag, serial uint64 // identify the request that awaits the injection
 
-	supervised uffd.Range // in Sync mode, writes to this range block on the agent
-	agent      uint64     // serial of the supervising agent's connection
-	stalled    int64      // when the agent is considered stalled, or Forever
+	supervised  uffd.Range // in Sync mode, writes to this range block on the agent
+	agentSerial uint64     // serial of the supervising agent's connection
+	stallAt     int64      // when the agent is considered stalled, or Forever
 }
 
 // injection is the result of uffd.Inject.
 type injection struct{ fd int }
 
 // createUserfault starts the injection in the background, because it blocks on QEMU.
-func (g *loop) createUserfault(p *peer, r *request) error {
+func (g *eventLoop) createUserfault(p *clientConn, r *request) error {
 	if r.args[0] >= uint64(len(uffdModes)) || g.userfault.requested {
 		return errMalformed
 	}
-	g.userfault = userfault{fd: -1, stalled: Forever, mode: r.args[0], requested: true, tag: r.tag, serial: p.serial}
+	g.userfault = userfault{fd: -1, stallAt: Forever, mode: r.args[0], requested: true, tag: r.tag, serial: p.serial}
 	pid, pidfd, mode := g.child.pid, g.child.pidfd, uffdModes[r.args[0]]
-	g.side.jobs <- func() {
+	g.background.jobs <- func() {
 		fd, err := uffd.Inject(pid, pidfd, mode)
 		if err != nil {
-			g.side.log.Warn("QEMU has no userfaultfd, so checkpoints hash all of its memory", "error", err)
+			g.background.log.Warn("QEMU has no userfaultfd, so checkpoints hash all of its memory", "error", err)
 		}
-		g.side.injected.Store(&injection{fd})
-		g.side.wake()
+		g.background.injected.Store(&injection{fd})
+		g.background.wake()
 	}
 	return errDeferred
 }
 
 // userfaultCreated stores the descriptor and sends the deferred reply.
-func (g *loop) userfaultCreated(fd int) {
+func (g *eventLoop) userfaultCreated(fd int) {
 	u := &g.userfault
 	out := appendOK(g.out[:0], u.tag)
 	if u.fd = fd; fd < 0 {
 		out = appendError(g.out[:0], u.tag, errNoUserfault)
 	}
-	for i := range g.peers.slots {
-		if p := &g.peers.slots[i]; p.fd >= 0 && p.serial == u.serial && !p.send(out) {
+	for i := range g.server.slots {
+		if p := &g.server.slots[i]; p.fd >= 0 && p.serial == u.serial && !p.send(out) {
 			g.drop(p)
 		}
 	}
@@ -71,38 +71,38 @@ func (g *loop) userfaultCreated(fd int) {
 
 // agentStallTimeout is how long the agent that handles write faults may go without a heartbeat. A
 // guest without a lease is never frozen, so nothing else would detect a stalled agent.
-const stallBound = 3 * uffd.Heartbeat
+const agentStallTimeout = 3 * uffd.Heartbeat
 
 // unprotectMemory write-unprotects the supervised range, which wakes the threads blocked on the
 // agent's fault handler. A thread blocked inside KVM cannot be frozen, and a guest must not hang
 // because its agent died.
-func (g *loop) releaseMemory() {
+func (g *eventLoop) unprotectMemory() {
 	u := &g.userfault
-	if u.stalled = Forever; u.supervised.Length == 0 {
+	if u.stallAt = Forever; u.supervised.Length == 0 {
 		return
 	}
 	select {
-	case g.side.releases <- release{u.fd, u.supervised}:
+	case g.background.unprotectRequests <- unprotectRequest{u.fd, u.supervised}:
 	default: // a request is already queued
 	}
 }
 
-type release struct {
+type unprotectRequest struct {
 	fd     int
 	memory uffd.Range
 }
 
 // runUserfaultWorker runs the operations that may block on QEMU's address space.
-func (s *side) userfaults(ctx context.Context) {
+func (b *background) runUserfaultWorker(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case job := <-s.jobs:
+		case job := <-b.jobs:
 			job()
-		case r := <-s.releases:
+		case r := <-b.unprotectRequests:
 			if err := uffd.Release(r.fd, r.memory); err != nil {
-				s.log.Log(ctx, slog.LevelDebug, "cannot end the write protection of guest RAM", "error", err)
+				b.log.Log(ctx, slog.LevelDebug, "cannot end the write protection of guest RAM", "error", err)
 			}
 		}
 	}
@@ -117,7 +117,7 @@ func (c *Client) CreateUserfault(ctx context.Context, mode uffd.Mode) error {
 
 // Userfault returns a duplicate of QEMU's userfaultfd.
 func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.Mode, error) {
-	words, err := c.call(ctx, verbUffd)
+	fields, err := c.call(ctx, verbUffd)
 	switch {
 	case errors.Is(err, errMalformed):
 		return nil, "", errors.New("an older vmctl has started the guest's QEMU; a restart or a live migration of the guest enables dirty page tracking")
@@ -125,15 +125,15 @@ func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.Mode, error) {
 		return nil, "", fmt.Errorf("%w; %s has the reason", errNoUserfault, c.launch.LogPath)
 	case err != nil:
 		return nil, "", err
-	case len(words) < 2:
-		return nil, "", fmt.Errorf("%w: %q", errMalformed, words)
+	case len(fields) < 2:
+		return nil, "", fmt.Errorf("%w: %q", errMalformed, fields)
 	}
-	theirs, badFD := strconv.Atoi(words[0])
-	mode, badMode := strconv.ParseUint(words[1], 10, 8)
+	guardFD, badFD := strconv.Atoi(fields[0])
+	mode, badMode := strconv.ParseUint(fields[1], 10, 8)
 	if badFD != nil || badMode != nil || mode >= uint64(len(uffdModes)) {
-		return nil, "", fmt.Errorf("%w: %q", errMalformed, words)
+		return nil, "", fmt.Errorf("%w: %q", errMalformed, fields)
 	}
-	fd, err := c.duplicate(theirs)
+	fd, err := c.dupGuardFD(guardFD)
 	if err != nil {
 		return nil, "", fmt.Errorf("get the userfaultfd from the guard of %s: %w", c.launch.Guest.Name, err)
 	}
@@ -141,7 +141,7 @@ func (c *Client) Userfault(ctx context.Context) (*os.File, uffd.Mode, error) {
 }
 
 // dupGuardFD duplicates one of the guard's descriptors into this process.
-func (c *Client) duplicate(theirs int) (int, error) {
+func (c *Client) dupGuardFD(guardFD int) (int, error) {
 	guard, err := peerCred(c.conn)
 	if err != nil {
 		return -1, err
@@ -151,7 +151,7 @@ func (c *Client) duplicate(theirs int) (int, error) {
 		return -1, os.NewSyscallError("pidfd_open", err)
 	}
 	defer unix.Close(pidfd)
-	fd, err := unix.PidfdGetfd(pidfd, theirs, 0)
+	fd, err := unix.PidfdGetfd(pidfd, guardFD, 0)
 	return fd, os.NewSyscallError("pidfd_getfd", err)
 }
 

@@ -63,7 +63,7 @@ func fakeQEMU() int {
 	return 0
 }
 
-func TestVerdict(t *testing.T) {
+func TestProbeResult(t *testing.T) {
 	t.Parallel()
 	const all = "RLCX" + "................" + "PITUSOK\n"
 	for _, test := range []struct {
@@ -91,13 +91,13 @@ func TestVerdict(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			pids := filepath.Join(t.TempDir(), "pids")
-			bound := 1500 * time.Millisecond // the fake needs 20 ms
+			timeout := 1500 * time.Millisecond // the fake needs 20 ms
 			if test.accel == KVM || slices.Contains([]string{"0", "1"}, test.end) || test.errors != "" {
-				bound = patience // the probe must end before the timeout
+				timeout = testTimeout // the probe must end before the timeout
 			}
 			started := time.Now()
-			r, err := prove(t.Context(), trial{
-				qemu: os.Args[0], accel: KVM, cpus: 1, bound: bound, enough: bound / 2, hardware: true,
+			r, err := probeKVM(t.Context(), accelProbe{
+				qemu: os.Args[0], accel: KVM, cpus: 1, timeout: timeout, conclusiveCPUTime: timeout / 2, hasHardware: true,
 				env: append(os.Environ(),
 					"ACCEL_TEST_QEMU="+test.end, "ACCEL_TEST_OUTPUT="+test.output,
 					"ACCEL_TEST_ERRORS="+test.errors, "ACCEL_TEST_PIDS="+pids,
@@ -121,21 +121,21 @@ func TestVerdict(t *testing.T) {
 					t.Errorf("reason %q lacks %q", r.Reason, part)
 				}
 			}
-			if took := time.Since(started); took > patience/2 {
+			if took := time.Since(started); took > testTimeout/2 {
 				t.Errorf("took %v", took)
 			}
-			mustBeGone(t, pids)
+			assertProcessesExited(t, pids)
 		})
 	}
 }
 
 // A probe that times out with little CPU time is pending, unless the CPU lacks hardware
 // virtualization.
-func TestBusyHostIsNoAnswer(t *testing.T) {
+func TestProbeOnBusyHostIsPending(t *testing.T) {
 	t.Parallel()
 	for _, hardware := range []bool{true, false} {
-		r, err := prove(t.Context(), trial{
-			qemu: os.Args[0], accel: KVM, cpus: 1, bound: time.Second, enough: enough, hardware: hardware,
+		r, err := probeKVM(t.Context(), accelProbe{
+			qemu: os.Args[0], accel: KVM, cpus: 1, timeout: time.Second, conclusiveCPUTime: conclusiveCPUTime, hasHardware: hardware,
 			env: append(os.Environ(), "ACCEL_TEST_QEMU=spin", "ACCEL_TEST_OUTPUT=RLCX...."),
 		}, "")
 		if err != nil || r.Accel != TCG || r.Pending != hardware {
@@ -144,7 +144,7 @@ func TestBusyHostIsNoAnswer(t *testing.T) {
 	}
 }
 
-func mustBeGone(t *testing.T, pids string) {
+func assertProcessesExited(t *testing.T, pids string) {
 	t.Helper()
 	data, err := os.ReadFile(pids)
 	if err != nil {
@@ -161,7 +161,7 @@ func mustBeGone(t *testing.T, pids string) {
 	}
 }
 
-func TestCanceledTrialIsAnError(t *testing.T) {
+func TestCanceledProbeIsAnError(t *testing.T) {
 	pids := filepath.Join(t.TempDir(), "pids")
 	env := []string{"ACCEL_TEST_QEMU=hang", "ACCEL_TEST_PIDS=" + pids}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -173,14 +173,14 @@ func TestCanceledTrialIsAnError(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 	}()
-	if _, err := (trial{qemu: os.Args[0], bound: patience, env: env}).run(ctx, guestImage); !errors.Is(err, context.Canceled) {
+	if _, err := (accelProbe{qemu: os.Args[0], timeout: testTimeout, env: env}).run(ctx, guestImage); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
-	mustBeGone(t, pids)
+	assertProcessesExited(t, pids)
 }
 
-func TestNothingToTry(t *testing.T) {
-	if _, err := (trial{qemu: "/nowhere/qemu", bound: patience}).run(t.Context(), guestImage); !errors.Is(err, os.ErrNotExist) {
+func TestProbeWithoutQEMUOrDevice(t *testing.T) {
+	if _, err := (accelProbe{qemu: "/nowhere/qemu", timeout: testTimeout}).run(t.Context(), guestImage); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("no QEMU: got %v", err)
 	}
 	dir := t.TempDir()
@@ -189,7 +189,7 @@ func TestNothingToTry(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, device := range []string{filepath.Join(dir, "none"), file, "/dev/null"} {
-		r, err := prove(t.Context(), trial{qemu: "/nowhere/qemu"}, deviceFault(device))
+		r, err := probeKVM(t.Context(), accelProbe{qemu: "/nowhere/qemu"}, kvmDeviceProblem(device))
 		if err != nil || r.Accel != TCG || !strings.Contains(r.Reason, device) || r.Pending || !r.Passing {
 			t.Errorf("%s: got %+v, %v", device, r, err)
 		}

@@ -9,119 +9,119 @@ import (
 
 // AccelDetector tracks which accelerator works on this host. It probes KVM repeatedly until the
 // result is conclusive.
-type Finder struct {
-	path    string // cache file; if it is unusable, KVM is just probed again
-	subject subject
-	prove   func(context.Context, time.Duration) (Result, error)
-	log     *slog.Logger
+type AccelDetector struct {
+	cachePath string // cache file; if it is unusable, KVM is just probed again
+	cacheKey  accelCacheKey
+	probe     func(context.Context, time.Duration) (AccelResult, error)
+	log       *slog.Logger
 
-	mu       sync.Mutex
-	result   Result
-	settled  sync.Once
-	answered chan struct{} // closed when further waiting for a result is pointless
-	wanted   chan struct{} // a caller is waiting, so skip the backoff
+	mu          sync.Mutex
+	result      AccelResult
+	resolveOnce sync.Once
+	resolved    chan struct{} // closed when further waiting for a result is pointless
+	probeNow    chan struct{} // a caller is waiting, so skip the backoff
 }
 
 // DetectAccel returns a detector with an initial result, taken from the cache file at path or from
 // a probe of at most three seconds. The cache is valid until the host reboots or its kernel, KVM
 // modules, QEMU or firmware change. An inconclusive result stays pending until Run resolves it.
 // DetectAccel fails only if ctx ends or QEMU cannot be started.
-func Find(ctx context.Context, path, qemu, firmware string, log *slog.Logger) (*Finder, error) {
-	return find(ctx, path, identify(ctx, qemu, firmware), deviceFault("/dev/kvm") == "", log, func(ctx context.Context, bound time.Duration) (Result, error) {
-		return Prove(ctx, qemu, firmware, bound)
+func DetectAccel(ctx context.Context, path, qemu, firmware string, log *slog.Logger) (*AccelDetector, error) {
+	return detectAccel(ctx, path, currentAccelCacheKey(ctx, qemu, firmware), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
+		return ProbeKVM(ctx, qemu, firmware, timeout)
 	})
 }
 
 // detectAccel implements DetectAccel. The cache is used only if deviceOK reports that /dev/kvm is
 // usable.
-func find(ctx context.Context, path string, s subject, opens bool, log *slog.Logger, prove func(context.Context, time.Duration) (Result, error)) (*Finder, error) {
-	f := &Finder{path: path, subject: s, prove: prove, log: log, answered: make(chan struct{}), wanted: make(chan struct{}, 1)}
-	if r, ok := recall(path, s); ok && opens {
-		f.learn(r, quick)
-		return f, nil
+func detectAccel(ctx context.Context, path string, s accelCacheKey, deviceOK bool, log *slog.Logger, probe func(context.Context, time.Duration) (AccelResult, error)) (*AccelDetector, error) {
+	d := &AccelDetector{cachePath: path, cacheKey: s, probe: probe, log: log, resolved: make(chan struct{}), probeNow: make(chan struct{}, 1)}
+	if r, ok := readAccelCache(path, s); ok && deviceOK {
+		d.setResult(r, quickProbeTimeout)
+		return d, nil
 	}
-	return f, f.try(ctx, quick)
+	return d, d.probeAndCache(ctx, quickProbeTimeout)
 }
 
-func (f *Finder) try(ctx context.Context, bound time.Duration) error {
-	r, err := f.prove(ctx, bound)
+func (d *AccelDetector) probeAndCache(ctx context.Context, timeout time.Duration) error {
+	r, err := d.probe(ctx, timeout)
 	if err != nil {
 		return err
 	}
-	f.learn(r, bound)
+	d.setResult(r, timeout)
 	if r.Pending || r.Passing {
 		return nil
 	}
-	if err := remember(f.path, memory{Subject: f.subject, Result: r}); err != nil {
-		f.log.Warn("the next start tests KVM again", "error", err)
+	if err := writeAccelCache(d.cachePath, accelCacheEntry{Subject: d.cacheKey, AccelResult: r}); err != nil {
+		d.log.Warn("the next start tests KVM again", "error", err)
 	}
 	return nil
 }
 
-func (f *Finder) learn(r Result, bound time.Duration) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if r != f.result {
-		r.report(f.log)
+func (d *AccelDetector) setResult(r AccelResult, timeout time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if r != d.result {
+		r.logTo(d.log)
 	}
-	f.result = r
-	if !r.Pending || bound >= long {
-		f.settled.Do(func() { close(f.answered) })
+	d.result = r
+	if !r.Pending || timeout >= maxProbeTimeout {
+		d.resolveOnce.Do(func() { close(d.resolved) })
 	}
 }
 
 // Current returns the latest result without blocking.
-func (f *Finder) Now() Result {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.result
+func (d *AccelDetector) Current() AccelResult {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.result
 }
 
 // Wait returns the latest result, after waiting up to timeout for a pending result to be resolved.
 // Run must be running for that. Wait does not block once even the longest probe was inconclusive.
 // After a transient failure, Wait first probes KVM again.
-func (f *Finder) Wait(ctx context.Context, bound time.Duration) Result {
-	if f.Now().Passing {
-		if err := f.try(ctx, quick); err != nil && ctx.Err() == nil {
-			f.log.Warn("cannot test KVM; it is tried again", "error", err)
+func (d *AccelDetector) Wait(ctx context.Context, timeout time.Duration) AccelResult {
+	if d.Current().Passing {
+		if err := d.probeAndCache(ctx, quickProbeTimeout); err != nil && ctx.Err() == nil {
+			d.log.Warn("cannot test KVM; it is tried again", "error", err)
 		}
 	}
 	select {
-	case f.wanted <- struct{}{}:
+	case d.probeNow <- struct{}{}:
 	default:
 	}
-	timer := time.NewTimer(bound)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
-	case <-f.answered:
+	case <-d.resolved:
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	return f.Now()
+	return d.Current()
 }
 
 // Run probes KVM until the result is neither pending nor transient, or ctx ends. The probe timeout
 // grows while the result is pending. The backoff between probes grows to ten minutes and is skipped
 // when a caller of Wait is waiting.
-func (f *Finder) Run(ctx context.Context) {
-	const most = 10 * time.Minute
-	bound, rest := quick, quick
-	for r := f.Now(); r.Pending || r.Passing; r = f.Now() {
-		timer := time.NewTimer(rest)
+func (d *AccelDetector) Run(ctx context.Context) {
+	const maxBackoff = 10 * time.Minute
+	timeout, backoff := quickProbeTimeout, quickProbeTimeout
+	for r := d.Current(); r.Pending || r.Passing; r = d.Current() {
+		timer := time.NewTimer(backoff)
 		select {
 		case <-timer.C:
-		case <-f.wanted:
+		case <-d.probeNow:
 		case <-ctx.Done():
 		}
 		timer.Stop()
 		if ctx.Err() != nil {
 			return
 		}
-		if rest = min(3*rest, most); r.Pending {
-			bound = min(3*bound, long)
+		if backoff = min(3*backoff, maxBackoff); r.Pending {
+			timeout = min(3*timeout, maxProbeTimeout)
 		}
-		if err := f.try(ctx, bound); err != nil && ctx.Err() == nil {
-			f.log.Warn("cannot test KVM; it is tried again", "error", err)
+		if err := d.probeAndCache(ctx, timeout); err != nil && ctx.Err() == nil {
+			d.log.Warn("cannot test KVM; it is tried again", "error", err)
 		}
 	}
 }

@@ -24,8 +24,8 @@ const (
 
 // stages lists the guest's progress markers in order, each with the activity that follows it.
 var stages = []struct {
-	letter byte
-	doing  string
+	letter   byte
+	activity string
 }{
 	{'R', "leaving real mode"},
 	{'L', "starting in long mode"},
@@ -40,20 +40,20 @@ var stages = []struct {
 }
 
 // guestProgress is the state parsed from the test guest's output so far.
-type progress struct {
-	stage  byte // last marker, or 0 before the first
-	chunks int  // completed chunks of plain instructions
-	wrong  bool
-	ended  bool
+type guestProgress struct {
+	stage       byte // last marker, or 0 before the first
+	chunks      int  // completed chunks of plain instructions
+	wrongResult bool
+	finished    bool
 }
 
 // consume processes one output byte and reports whether the guest has finished or failed.
-func (p *progress) take(b byte) bool {
+func (p *guestProgress) consume(b byte) bool {
 	switch b {
 	case wrongMark:
-		p.wrong = true
+		p.wrongResult = true
 	case '\n':
-		p.ended = p.stage == stageEnd
+		p.finished = p.stage == stageEnd
 	case stageRun:
 		p.stage = b
 		p.chunks++
@@ -66,13 +66,13 @@ func (p *progress) take(b byte) bool {
 			}
 		}
 	}
-	return p.wrong || p.ended
+	return p.wrongResult || p.finished
 }
 
-func (p *progress) doing() string {
+func (p *guestProgress) activity() string {
 	for i := range stages {
 		if stages[i].letter == p.stage {
-			return stages[i].doing
+			return stages[i].activity
 		}
 	}
 	if p.stage == stageEnd {

@@ -12,24 +12,24 @@ import (
 const (
 	realQEMU     = "qemu-system-x86_64"
 	realFirmware = "/usr/share/seabios/bios-256k.bin"
-	patience     = time.Minute // the machine may be busy
+	testTimeout  = time.Minute // the machine may be busy
 )
 
-func tcg() trial {
-	return trial{qemu: realQEMU, firmware: realFirmware, accel: TCG, cpu: "max", cpus: 2, bound: patience}
+func tcgProbe() accelProbe {
+	return accelProbe{qemu: realQEMU, firmware: realFirmware, accel: TCG, cpu: "max", cpus: 2, timeout: testTimeout}
 }
 
 // The test guest finishes under TCG, so a failure under KVM is KVM's fault.
 func TestGuestEndsUnderTCG(t *testing.T) {
 	t.Parallel()
-	o, err := tcg().run(t.Context(), guestImage)
+	o, err := tcgProbe().run(t.Context(), guestImage)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if fault := o.fault(patience); fault != "" || !o.ended || o.chunks != 64 {
+	if fault := o.failureReason(testTimeout); fault != "" || !o.finished || o.chunks != 64 {
 		t.Errorf("got %+v, %q; want an end after 64 chunks", o, fault)
 	}
-	t.Logf("64 chunks in %v, CPU time in all %v", o.chunked, o.cpuTime)
+	t.Logf("64 chunks in %v, CPU time in all %v", o.chunkTime, o.cpuTime)
 }
 
 // The test guest detects each missing machine feature at the expected stage.
@@ -37,25 +37,25 @@ func TestGuestFindsFault(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name   string
-		change func(*trial)
+		change func(*accelProbe)
 		stage  byte
 		wrong  bool
 	}{
-		{"no long mode", func(x *trial) { x.cpu = "qemu32" }, 'R', false},
-		{"no cmpxchg16b", func(x *trial) { x.cpu = "max,cx16=off" }, 'C', true},
-		{"no second CPU", func(x *trial) { x.cpus = 1 }, 'S', true},
-		{"no APIC", func(x *trial) { x.cpu = "max,apic=off"; x.cpus = 1 }, 'C', true},
+		{"no long mode", func(x *accelProbe) { x.cpu = "qemu32" }, 'R', false},
+		{"no cmpxchg16b", func(x *accelProbe) { x.cpu = "max,cx16=off" }, 'C', true},
+		{"no second CPU", func(x *accelProbe) { x.cpus = 1 }, 'S', true},
+		{"no APIC", func(x *accelProbe) { x.cpu = "max,apic=off"; x.cpus = 1 }, 'C', true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			x := tcg()
+			x := tcgProbe()
 			test.change(&x)
 			o, err := x.run(t.Context(), guestImage)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if o.stage != test.stage || o.wrong != test.wrong || o.fault(x.bound) == "" {
-				t.Errorf("got %+v, %q; want stage %c, wrong %v", o, o.fault(x.bound), test.stage, test.wrong)
+			if o.stage != test.stage || o.wrongResult != test.wrong || o.failureReason(x.timeout) == "" {
+				t.Errorf("got %+v, %q; want stage %c, wrong %v", o, o.failureReason(x.timeout), test.stage, test.wrong)
 			}
 		})
 	}

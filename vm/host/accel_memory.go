@@ -17,7 +17,7 @@ import (
 )
 
 // accelCacheKey holds everything that a cached KVM probe result depends on.
-type subject struct {
+type accelCacheKey struct {
 	BootID   string   `json:"boot_id"`
 	Kernel   string   `json:"kernel"`
 	Modules  []string `json:"modules"`
@@ -28,28 +28,28 @@ type subject struct {
 }
 
 // probeRuleVersion must be increased whenever the same probe outcome would be judged differently.
-const rule = 2
+const probeRuleVersion = 2
 
 // accelCacheEntry is the content of the cache file.
-type memory struct {
-	Subject subject `json:"subject"`
-	Result
+type accelCacheEntry struct {
+	Subject accelCacheKey `json:"subject"`
+	AccelResult
 }
 
-func identify(ctx context.Context, qemu, firmware string) subject {
+func currentAccelCacheKey(ctx context.Context, qemu, firmware string) accelCacheKey {
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	hash := sha256.Sum256(guestImage)
-	s := subject{
-		BootID: strings.TrimSpace(string(boot)), QEMU: qemu, Firmware: firmware, Guest: hex.EncodeToString(hash[:8]), Rule: rule,
+	s := accelCacheKey{
+		BootID: strings.TrimSpace(string(boot)), QEMU: qemu, Firmware: firmware, Guest: hex.EncodeToString(hash[:8]), Rule: probeRuleVersion,
 	}
 	var u unix.Utsname
 	if err := unix.Uname(&u); err == nil {
 		s.Kernel = unix.ByteSliceToString(u.Release[:]) + " " + unix.ByteSliceToString(u.Version[:])
 	}
 	s.Modules, _ = filepath.Glob("/sys/module/kvm*")
-	bounded, cancel := context.WithTimeout(ctx, quick)
+	versionCtx, cancel := context.WithTimeout(ctx, quickProbeTimeout)
 	defer cancel()
-	if out, err := exec.CommandContext(bounded, qemu, "--version").Output(); err == nil {
+	if out, err := exec.CommandContext(versionCtx, qemu, "--version").Output(); err == nil {
 		version, _, _ := strings.Cut(string(out), "\n")
 		s.QEMU += " " + version
 	}
@@ -59,26 +59,26 @@ func identify(ctx context.Context, qemu, firmware string) subject {
 	return s
 }
 
-func (s subject) equal(t subject) bool {
+func (s accelCacheKey) equal(t accelCacheKey) bool {
 	return s.BootID != "" && s.BootID == t.BootID && s.Kernel == t.Kernel && slices.Equal(s.Modules, t.Modules) &&
 		s.QEMU == t.QEMU && s.Firmware == t.Firmware && s.Guest == t.Guest && s.Rule == t.Rule
 }
 
-func recall(path string, s subject) (Result, bool) {
+func readAccelCache(path string, s accelCacheKey) (AccelResult, bool) {
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return Result{}, false
+		return AccelResult{}, false
 	}
-	var m memory
+	var m accelCacheEntry
 	if json.Unmarshal(data, &m) != nil || !m.Subject.equal(s) || (m.Accel != KVM && m.Accel != TCG) {
-		return Result{}, false
+		return AccelResult{}, false
 	}
-	return m.Result, true
+	return m.AccelResult, true
 }
 
 // writeAccelCache atomically replaces the cache file. It needs no fsync, because a reboot
 // invalidates the cache.
-func remember(path string, m memory) error {
+func writeAccelCache(path string, m accelCacheEntry) error {
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
 		return fmt.Errorf("keep the verdict on KVM: %w", err)

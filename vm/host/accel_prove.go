@@ -20,16 +20,16 @@ const (
 
 // Probe time limits. With a working KVM, a probe takes 0.3 s.
 const (
-	quick = 3 * time.Second // the most that a probe may delay the agent's start
-	long  = 90 * time.Second
+	quickProbeTimeout = 3 * time.Second // the most that a probe may delay the agent's start
+	maxProbeTimeout   = 90 * time.Second
 
 	// conclusiveCPUTime is the CPU time after which an unfinished probe counts as a failure. Such a
 	// KVM is slower than TCG, regardless of other load on the host.
-	enough = 30 * time.Second
+	conclusiveCPUTime = 30 * time.Second
 )
 
 // AccelResult states which accelerator works on this host, and why.
-type Result struct {
+type AccelResult struct {
 	Accel string `json:"accel"` // KVM or TCG
 	// Reason describes the finding in one sentence without a final period.
 	Reason string `json:"reason"`
@@ -44,11 +44,11 @@ type Result struct {
 
 // ProbeKVM runs the test guest under KVM for at most timeout. qemu and firmware are the paths that
 // real guests use. ProbeKVM fails only if ctx ends or QEMU cannot be started.
-func Prove(ctx context.Context, qemu, firmware string, bound time.Duration) (Result, error) {
-	return prove(ctx, trial{qemu: qemu, firmware: firmware, accel: KVM, cpu: "max", cpus: 2, bound: bound, enough: enough, hardware: hardware()}, deviceFault("/dev/kvm"))
+func ProbeKVM(ctx context.Context, qemu, firmware string, timeout time.Duration) (AccelResult, error) {
+	return probeKVM(ctx, accelProbe{qemu: qemu, firmware: firmware, accel: KVM, cpu: "max", cpus: 2, timeout: timeout, conclusiveCPUTime: conclusiveCPUTime, hasHardware: hasHardwareVirtualization()}, kvmDeviceProblem("/dev/kvm"))
 }
 
-func (r Result) report(log *slog.Logger) {
+func (r AccelResult) logTo(log *slog.Logger) {
 	switch {
 	case r.Accel == KVM:
 		log.Info("guests run with KVM", "reason", r.Reason)
@@ -61,34 +61,34 @@ func (r Result) report(log *slog.Logger) {
 
 // probeKVM runs the probe and judges its outcome. A non-empty deviceProblem skips the probe and
 // becomes the reason.
-func prove(ctx context.Context, t trial, device string) (Result, error) {
-	if device != "" {
-		return Result{Accel: TCG, Reason: device, Passing: true}, nil
+func probeKVM(ctx context.Context, t accelProbe, deviceProblem string) (AccelResult, error) {
+	if deviceProblem != "" {
+		return AccelResult{Accel: TCG, Reason: deviceProblem, Passing: true}, nil
 	}
-	if !t.hardware {
-		t.bound = min(t.bound, quick) // without hardware support, waiting longer cannot help
+	if !t.hasHardware {
+		t.timeout = min(t.timeout, quickProbeTimeout) // without hardware support, waiting longer cannot help
 	}
 	started := time.Now()
 	o, err := t.run(ctx, guestImage)
 	if err != nil {
-		return Result{}, err
+		return AccelResult{}, err
 	}
-	reason := o.fault(t.bound)
+	reason := o.failureReason(t.timeout)
 	if reason == "" {
-		return Result{Accel: KVM, Reason: fmt.Sprintf("a test guest ran to its end in %d ms", time.Since(started).Milliseconds())}, nil
+		return AccelResult{Accel: KVM, Reason: fmt.Sprintf("a test guest ran to its end in %d ms", time.Since(started).Milliseconds())}, nil
 	}
-	if !t.hardware {
-		return Result{Accel: TCG, Reason: reason + "; the CPU has neither vmx nor svm, so KVM cannot run guests here"}, nil
+	if !t.hasHardware {
+		return AccelResult{Accel: TCG, Reason: reason + "; the CPU has neither vmx nor svm, so KVM cannot run guests here"}, nil
 	}
-	return Result{
-		Accel: TCG, Reason: reason, Pending: o.late && !o.wrong && !o.gaveUp && o.cpuTime < t.enough,
-		Passing: !o.late && !o.gaveUp && o.stage == 0, // the guest never started
+	return AccelResult{
+		Accel: TCG, Reason: reason, Pending: o.timedOut && !o.wrongResult && !o.kvmError && o.cpuTime < t.conclusiveCPUTime,
+		Passing: !o.timedOut && !o.kvmError && o.stage == 0, // the guest never started
 	}, nil
 }
 
 // kvmDeviceProblem returns why the KVM device is unusable, or "" if it is usable. It is a variable
 // so that tests can replace it.
-var deviceFault = func(device string) string {
+var kvmDeviceProblem = func(device string) string {
 	f, err := os.OpenFile(device, os.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err.Error()
@@ -102,37 +102,37 @@ var deviceFault = func(device string) string {
 }
 
 // failureReason describes why the probe failed, or returns "" if it succeeded.
-func (o *outcome) fault(bound time.Duration) string {
-	at := ", when " + o.doing()
-	if o.message != "" && !o.late {
+func (o *probeOutcome) failureReason(timeout time.Duration) string {
+	at := ", when " + o.activity()
+	if o.message != "" && !o.timedOut {
 		at += ": " + o.message
 	}
 	switch {
-	case o.wrong:
+	case o.wrongResult:
 		return "a test guest got a wrong result from KVM" + at
-	case o.gaveUp:
+	case o.kvmError:
 		return "KVM gave up on a test guest" + at
-	case o.ended:
+	case o.finished:
 		return ""
-	case o.late && o.chunks > 1:
+	case o.timedOut && o.chunks > 1:
 		return fmt.Sprintf("a test guest under KVM did not end within %v%s, about %d million a second",
-			bound, at, int64(float64(o.chunks-1)*chunkInstructions/1e6/max(o.chunked.Seconds(), 1e-6)))
-	case o.late:
-		return fmt.Sprintf("a test guest under KVM did not end within %v%s", bound, at)
+			timeout, at, int64(float64(o.chunks-1)*chunkInstructions/1e6/max(o.chunkTime.Seconds(), 1e-6)))
+	case o.timedOut:
+		return fmt.Sprintf("a test guest under KVM did not end within %v%s", timeout, at)
 	}
 	return "QEMU with KVM ended early (" + o.status + ")" + at
 }
 
 // hasHardwareVirtualization reports whether the host's CPU has the vmx or svm flag.
-func hardware() bool {
+func hasHardwareVirtualization() bool {
 	data, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
 		return true // unknown, so do not blame the CPU
 	}
 	for line := range bytes.Lines(data) {
 		if name, flags, ok := strings.Cut(string(line), ":"); ok && strings.TrimSpace(name) == "flags" {
-			words := " " + strings.TrimSpace(flags) + " "
-			return strings.Contains(words, " vmx ") || strings.Contains(words, " svm ")
+			padded := " " + strings.TrimSpace(flags) + " "
+			return strings.Contains(padded, " vmx ") || strings.Contains(padded, " svm ")
 		}
 	}
 	return true

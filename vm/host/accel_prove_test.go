@@ -15,51 +15,51 @@ import (
 	"time"
 )
 
-func silent() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
+func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
 // Without hardware virtualization the result must be TCG, even if /dev/kvm opens. On other hosts
 // either result is valid.
-func TestProveOnThisHost(t *testing.T) {
+func TestProbeKVMOnThisHost(t *testing.T) {
 	started := time.Now()
-	r, err := Prove(t.Context(), realQEMU, realFirmware, quick)
+	r, err := ProbeKVM(t.Context(), realQEMU, realFirmware, quickProbeTimeout)
 	took := time.Since(started)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("%s after %v: %s", r.Accel, took, r.Reason)
-	if took > quick+2*time.Second {
+	if took > quickProbeTimeout+2*time.Second {
 		t.Errorf("took %v", took)
 	}
 	if r.Reason == "" || (r.Accel != KVM && r.Accel != TCG) {
 		t.Errorf("got %+v", r)
 	}
-	if deviceFault("/dev/kvm") == "" && !hardware() && (r.Accel != TCG || !strings.Contains(r.Reason, "vmx")) {
+	if kvmDeviceProblem("/dev/kvm") == "" && !hasHardwareVirtualization() && (r.Accel != TCG || !strings.Contains(r.Reason, "vmx")) {
 		t.Errorf("KVM without hardware: got %+v", r)
 	}
 }
 
-func TestVerdictIsRemembered(t *testing.T) {
+func TestAccelResultIsCached(t *testing.T) {
 	firmware := filepath.Join(t.TempDir(), "firmware")
 	if err := os.WriteFile(firmware, []byte("one"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(t.TempDir(), "accel.json")
-	s := identify(t.Context(), realQEMU, firmware)
+	s := currentAccelCacheKey(t.Context(), realQEMU, firmware)
 	if s.BootID == "" || s.Kernel == "" || len(s.Modules) == 0 || !strings.Contains(s.QEMU, "version") || s.Firmware == firmware {
 		t.Fatalf("the subject has gaps: %+v", s)
 	}
-	verdict, fault := Result{Accel: TCG, Reason: "first"}, error(nil)
+	verdict, fault := AccelResult{Accel: TCG, Reason: "first"}, error(nil)
 	var calls int
-	ask := func(s subject) (Result, error) {
-		f, err := find(t.Context(), path, s, true, silent(), func(context.Context, time.Duration) (Result, error) { calls++; return verdict, fault })
-		return f.Now(), err
+	ask := func(s accelCacheKey) (AccelResult, error) {
+		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return verdict, fault })
+		return f.Current(), err
 	}
-	want := func(what string, s subject, reason string, trials int) {
+	want := func(what string, s accelCacheKey, reason string, probes int) {
 		t.Helper()
 		calls = 0
 		r, err := ask(s)
-		if !errors.Is(err, fault) || r.Reason != reason || calls != trials {
-			t.Errorf("%s: got %+v, %v after %d trials, want %q after %d", what, r, err, calls, reason, trials)
+		if !errors.Is(err, fault) || r.Reason != reason || calls != probes {
+			t.Errorf("%s: got %+v, %v after %d trials, want %q after %d", what, r, err, calls, reason, probes)
 		}
 	}
 	want("nothing known", s, "first", 1)
@@ -69,14 +69,14 @@ func TestVerdictIsRemembered(t *testing.T) {
 	if err := os.WriteFile(firmware, []byte("other"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	want("other firmware", identify(t.Context(), realQEMU, firmware), "second", 1)
-	for name, change := range map[string]func(*subject){
-		"other boot":   func(s *subject) { s.BootID = "x" },
-		"other kernel": func(s *subject) { s.Kernel = "x" },
-		"other module": func(s *subject) { s.Modules = []string{"x"} },
-		"other QEMU":   func(s *subject) { s.QEMU = "x" },
-		"other guest":  func(s *subject) { s.Guest = "x" },
-		"other rule":   func(s *subject) { s.Rule = 1 },
+	want("other firmware", currentAccelCacheKey(t.Context(), realQEMU, firmware), "second", 1)
+	for name, change := range map[string]func(*accelCacheKey){
+		"other boot":   func(s *accelCacheKey) { s.BootID = "x" },
+		"other kernel": func(s *accelCacheKey) { s.Kernel = "x" },
+		"other module": func(s *accelCacheKey) { s.Modules = []string{"x"} },
+		"other QEMU":   func(s *accelCacheKey) { s.QEMU = "x" },
+		"other guest":  func(s *accelCacheKey) { s.Guest = "x" },
+		"other rule":   func(s *accelCacheKey) { s.Rule = 1 },
 	} {
 		other := s
 		change(&other)
@@ -97,23 +97,23 @@ func TestVerdictIsRemembered(t *testing.T) {
 }
 
 // Pending, transient and failed probes are not cached, and an unwritable cache is not an error.
-func TestVerdictIsNotRemembered(t *testing.T) {
-	s := identify(t.Context(), realQEMU, realFirmware)
+func TestAccelResultIsNotCached(t *testing.T) {
+	s := currentAccelCacheKey(t.Context(), realQEMU, realFirmware)
 	broken := errors.New("broken")
 	for _, test := range []struct {
 		name, path string
-		result     Result
+		result     AccelResult
 		err        error
 	}{
-		{"no answer", filepath.Join(t.TempDir(), "f"), Result{Accel: TCG, Reason: "late", Pending: true}, nil},
-		{"for the moment", filepath.Join(t.TempDir(), "f"), Result{Accel: TCG, Reason: "no device", Passing: true}, nil},
-		{"error", filepath.Join(t.TempDir(), "f"), Result{}, broken},
-		{"no directory", "/nowhere/f", Result{Accel: KVM, Reason: "good"}, nil},
+		{"no answer", filepath.Join(t.TempDir(), "f"), AccelResult{Accel: TCG, Reason: "late", Pending: true}, nil},
+		{"for the moment", filepath.Join(t.TempDir(), "f"), AccelResult{Accel: TCG, Reason: "no device", Passing: true}, nil},
+		{"error", filepath.Join(t.TempDir(), "f"), AccelResult{}, broken},
+		{"no directory", "/nowhere/f", AccelResult{Accel: KVM, Reason: "good"}, nil},
 	} {
 		for range 2 {
 			calls := 0
-			f, err := find(t.Context(), test.path, s, true, silent(), func(context.Context, time.Duration) (Result, error) { calls++; return test.result, test.err })
-			if r := f.Now(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
+			f, err := detectAccel(t.Context(), test.path, s, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) { calls++; return test.result, test.err })
+			if r := f.Current(); calls != 1 || !errors.Is(err, test.err) || r != test.result {
 				t.Errorf("%s: got %+v, %v after %d trials", test.name, r, err, calls)
 			}
 		}
@@ -125,20 +125,20 @@ func TestVerdictIsNotRemembered(t *testing.T) {
 
 // The detector retries with growing timeouts until the third probe succeeds. A waiting caller gets
 // the result, and the result is cached.
-func TestAsksUntilKVMAnswers(t *testing.T) {
+func TestDetectorRetriesUntilConclusive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "f")
-		s := subject{BootID: "b"}
-		var bounds []time.Duration
-		f, err := find(t.Context(), path, s, true, silent(), func(_ context.Context, bound time.Duration) (Result, error) {
-			bounds = append(bounds, bound)
-			if len(bounds) < 3 {
-				time.Sleep(bound)
-				return Result{Accel: TCG, Reason: "late", Pending: true}, nil
+		s := accelCacheKey{BootID: "b"}
+		var timeouts []time.Duration
+		f, err := detectAccel(t.Context(), path, s, true, discardLogger(), func(_ context.Context, timeout time.Duration) (AccelResult, error) {
+			timeouts = append(timeouts, timeout)
+			if len(timeouts) < 3 {
+				time.Sleep(timeout)
+				return AccelResult{Accel: TCG, Reason: "late", Pending: true}, nil
 			}
-			return Result{Accel: KVM, Reason: "good"}, nil
+			return AccelResult{Accel: KVM, Reason: "good"}, nil
 		})
-		if r := f.Now(); err != nil || !r.Pending || r.Accel != TCG {
+		if r := f.Current(); err != nil || !r.Pending || r.Accel != TCG {
 			t.Fatalf("at first: got %+v, %v", r, err)
 		}
 		go f.Run(t.Context())
@@ -148,11 +148,11 @@ func TestAsksUntilKVMAnswers(t *testing.T) {
 		if r := f.Wait(t.Context(), time.Hour); r.Accel != KVM || r.Pending {
 			t.Errorf("after all: got %+v", r)
 		}
-		if want := []time.Duration{quick, 3 * quick, 9 * quick}; !slices.Equal(bounds, want) {
-			t.Errorf("tried for %v, want %v", bounds, want)
+		if want := []time.Duration{quickProbeTimeout, 3 * quickProbeTimeout, 9 * quickProbeTimeout}; !slices.Equal(timeouts, want) {
+			t.Errorf("tried for %v, want %v", timeouts, want)
 		}
 		synctest.Wait()
-		if r, ok := recall(path, s); !ok || r.Accel != KVM {
+		if r, ok := readAccelCache(path, s); !ok || r.Accel != KVM {
 			t.Errorf("kept is %+v, %v", r, ok)
 		}
 	})
@@ -160,15 +160,15 @@ func TestAsksUntilKVMAnswers(t *testing.T) {
 
 // After a transient failure, such as another hypervisor or missing modules, KVM is detected
 // eventually by Run and immediately by Wait.
-func TestFindsKVMThatComesLate(t *testing.T) {
+func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 	for _, asked := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var free atomic.Bool
-			f, err := find(t.Context(), filepath.Join(t.TempDir(), "f"), subject{BootID: "b"}, true, silent(), func(context.Context, time.Duration) (Result, error) {
+			f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{BootID: "b"}, true, discardLogger(), func(context.Context, time.Duration) (AccelResult, error) {
 				if free.Load() {
-					return Result{Accel: KVM, Reason: "good"}, nil
+					return AccelResult{Accel: KVM, Reason: "good"}, nil
 				}
-				return Result{Accel: TCG, Reason: "busy", Passing: true}, nil
+				return AccelResult{Accel: TCG, Reason: "busy", Passing: true}, nil
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -180,12 +180,12 @@ func TestFindsKVMThatComesLate(t *testing.T) {
 				t.Errorf("busy: %+v after %v", r, time.Since(began))
 			}
 			free.Store(true)
-			var r Result
+			var r AccelResult
 			if asked {
 				r = f.Wait(t.Context(), time.Minute)
 			} else {
 				time.Sleep(11 * time.Minute)
-				r = f.Now()
+				r = f.Current()
 			}
 			if r.Accel != KVM {
 				t.Errorf("free, asked %v: %+v", asked, r)
@@ -196,16 +196,16 @@ func TestFindsKVMThatComesLate(t *testing.T) {
 }
 
 // If probes stay inconclusive, Run keeps retrying occasionally but Wait stops blocking.
-func TestNobodyWaitsInVain(t *testing.T) {
+func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var trials atomic.Int32
-		f, err := find(t.Context(), filepath.Join(t.TempDir(), "f"), subject{}, true, silent(), func(ctx context.Context, bound time.Duration) (Result, error) {
-			trials.Add(1)
+		var probes atomic.Int32
+		f, err := detectAccel(t.Context(), filepath.Join(t.TempDir(), "f"), accelCacheKey{}, true, discardLogger(), func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
+			probes.Add(1)
 			select {
-			case <-time.After(bound):
+			case <-time.After(timeout):
 			case <-ctx.Done():
 			}
-			return Result{Accel: TCG, Reason: "late", Pending: true}, nil
+			return AccelResult{Accel: TCG, Reason: "late", Pending: true}, nil
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -213,7 +213,7 @@ func TestNobodyWaitsInVain(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		go f.Run(ctx)
 		time.Sleep(time.Hour)
-		if n := trials.Load(); n < 8 || n > 12 {
+		if n := probes.Load(); n < 8 || n > 12 {
 			t.Errorf("%d trials in an hour", n)
 		}
 		asked := time.Now()

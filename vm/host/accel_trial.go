@@ -16,28 +16,28 @@ import (
 )
 
 // accelProbe configures one run of the test guest.
-type trial struct {
-	qemu, firmware string
-	accel, cpu     string
-	cpus           int
-	bound          time.Duration
-	enough         time.Duration // CPU time after which an unfinished run counts as a failure
-	hardware       bool          // the CPU has vmx or svm
-	env            []string      // nil inherits the environment
+type accelProbe struct {
+	qemu, firmware    string
+	accel, cpu        string
+	cpus              int
+	timeout           time.Duration
+	conclusiveCPUTime time.Duration // CPU time after which an unfinished run counts as a failure
+	hasHardware       bool          // the CPU has vmx or svm
+	env               []string      // nil inherits the environment
 }
 
 // probeOutcome is the raw result of an accelProbe.
-type outcome struct {
-	progress
-	late    bool          // the timeout expired
-	gaveUp  bool          // QEMU reported a KVM internal error
-	status  string        // QEMU's exit status, if it exited on its own
-	message string        // first lines of QEMU's standard error
-	chunked time.Duration // time from the first instruction chunk to the last
-	cpuTime time.Duration // CPU time used by QEMU
+type probeOutcome struct {
+	guestProgress
+	timedOut  bool          // the timeout expired
+	kvmError  bool          // QEMU reported a KVM internal error
+	status    string        // QEMU's exit status, if it exited on its own
+	message   string        // first lines of QEMU's standard error
+	chunkTime time.Duration // time from the first instruction chunk to the last
+	cpuTime   time.Duration // CPU time used by QEMU
 }
 
-func (t trial) line() []string {
+func (t accelProbe) qemuArgs() []string {
 	return []string{
 		"-nodefaults", "-no-user-config", "-vga", "none", "-display", "none",
 		"-machine", "q35", "-accel", t.accel, "-cpu", t.cpu, "-m", "64M", "-smp", strconv.Itoa(t.cpus),
@@ -50,36 +50,36 @@ func (t trial) line() []string {
 
 // run starts QEMU and waits until it has exited. It fails only if ctx ends or QEMU cannot be
 // started.
-func (t trial) run(ctx context.Context, image []byte) (outcome, error) {
+func (t accelProbe) run(ctx context.Context, image []byte) (probeOutcome, error) {
 	file, err := guestFile(image)
 	if err != nil {
-		return outcome{}, err
+		return probeOutcome{}, err
 	}
 	defer file.Close()
-	bounded, cancel := context.WithTimeout(ctx, t.bound)
+	runCtx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	cmd := exec.CommandContext(bounded, t.qemu, t.line()...)
+	cmd := exec.CommandContext(runCtx, t.qemu, t.qemuArgs()...)
 	cmd.Dir, cmd.Env = "/", t.env
 	cmd.ExtraFiles = append(cmd.ExtraFiles, file)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	cmd.WaitDelay = time.Second // a child of QEMU may keep the pipes open
-	output := &watcher{end: cancel}
-	cmd.Stdout, cmd.Stderr = output.guest(), output.qemu()
+	output := &probeWatcher{stop: cancel}
+	cmd.Stdout, cmd.Stderr = output.guestWriter(), output.stderrWriter()
 
 	// The parent-death signal fires when the thread that started QEMU exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
-		return outcome{}, fmt.Errorf("start QEMU to try %s: %w", t.accel, err)
+		return probeOutcome{}, fmt.Errorf("start QEMU to try %s: %w", t.accel, err)
 	}
 	err = cmd.Wait()
 	if ctx.Err() != nil {
-		return outcome{}, ctx.Err()
+		return probeOutcome{}, ctx.Err()
 	}
 	o := output.outcome()
 	o.cpuTime = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
-	o.late = errors.Is(bounded.Err(), context.DeadlineExceeded)
-	if bounded.Err() == nil || (err == nil && !o.ended) {
+	o.timedOut = errors.Is(runCtx.Err(), context.DeadlineExceeded)
+	if runCtx.Err() == nil || (err == nil && !o.finished) {
 		o.status = cmd.ProcessState.String()
 	}
 	return o, nil
@@ -87,34 +87,34 @@ func (t trial) run(ctx context.Context, image []byte) (outcome, error) {
 
 // probeWatcher parses the output of the guest and QEMU, and stops the probe as soon as the outcome
 // is known.
-type watcher struct {
-	end func()
+type probeWatcher struct {
+	stop func()
 
 	mu          sync.Mutex
-	o           outcome
-	errors      []byte
+	o           probeOutcome
+	stderr      []byte
 	first, last time.Time // times of the first and last instruction chunk
 }
 
-const keepErrors = 2048
+const maxStderrBytes = 2048
 
 // kvmInternalError is what QEMU prints before it stops a guest permanently.
-var kvmGaveUp = []byte("KVM internal error")
+var kvmInternalError = []byte("KVM internal error")
 
-type writer func([]byte) (int, error)
+type writerFunc func([]byte) (int, error)
 
-func (w writer) Write(b []byte) (int, error) { return w(b) }
+func (w writerFunc) Write(b []byte) (int, error) { return w(b) }
 
-func (w *watcher) guest() io.Writer {
-	return writer(func(b []byte) (int, error) {
+func (w *probeWatcher) guestWriter() io.Writer {
+	return writerFunc(func(b []byte) (int, error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		for _, c := range b {
-			if w.o.wrong || w.o.ended {
+			if w.o.wrongResult || w.o.finished {
 				break
 			}
-			if w.o.take(c) {
-				w.end()
+			if w.o.consume(c) {
+				w.stop()
 			}
 			if c == stageRun {
 				w.last = time.Now()
@@ -127,30 +127,30 @@ func (w *watcher) guest() io.Writer {
 	})
 }
 
-func (w *watcher) qemu() io.Writer {
-	return writer(func(b []byte) (int, error) {
+func (w *probeWatcher) stderrWriter() io.Writer {
+	return writerFunc(func(b []byte) (int, error) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.errors = append(w.errors, b[:min(len(b), keepErrors-len(w.errors))]...)
-		if bytes.Contains(w.errors, kvmGaveUp) {
-			w.o.gaveUp = true
-			w.end()
+		w.stderr = append(w.stderr, b[:min(len(b), maxStderrBytes-len(w.stderr))]...)
+		if bytes.Contains(w.stderr, kvmInternalError) {
+			w.o.kvmError = true
+			w.stop()
 		}
 		return len(b), nil
 	})
 }
 
 // outcome returns the result. It must be called after both writers have finished.
-func (w *watcher) outcome() outcome {
+func (w *probeWatcher) outcome() probeOutcome {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.o.chunked = w.last.Sub(w.first)
-	w.o.message = firstWords(string(w.errors))
+	w.o.chunkTime = w.last.Sub(w.first)
+	w.o.message = firstLines(string(w.stderr))
 	return w.o
 }
 
 // firstLines joins the first two lines of s into one.
-func firstWords(s string) string {
+func firstLines(s string) string {
 	lines := strings.Split(strings.TrimSpace(s), "\n")
 	return strings.Join(lines[:min(len(lines), 2)], "; ")
 }

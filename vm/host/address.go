@@ -15,7 +15,7 @@ import (
 const defaultPhysBits = 40
 
 // PhysBits returns this host's physical address width, or 0 if it is unknown.
-var HostPhysBits = sync.OnceValue(func() (bits int) {
+var PhysBits = sync.OnceValue(func() (bits int) {
 	file, err := os.Open("/proc/cpuinfo")
 	if err != nil {
 		return 0
@@ -33,16 +33,16 @@ var HostPhysBits = sync.OnceValue(func() (bits int) {
 // WithPhysBits limits a CPU model to a host's physical address width, unless the model already sets
 // a width.
 func WithPhysBits(model string, bits int) string {
-	words := strings.Split(model, ",")
+	parts := strings.Split(model, ",")
 	sets := func(flag string) bool { return strings.Contains(propertyOf(flag), "phys-bits") }
-	if bits == 0 || bits >= defaultPhysBits || words[0] == "host" || slices.ContainsFunc(words[1:], sets) {
+	if bits == 0 || bits >= defaultPhysBits || parts[0] == "host" || slices.ContainsFunc(parts[1:], sets) {
 		return model
 	}
 	return fmt.Sprintf("%s,phys-bits=%d", model, bits)
 }
 
 // WithPhysBits limits a CPU model to the smallest physical address width among the hosts.
-func (t Target) WithPhysBits(model string) string {
+func (t CPUTarget) WithPhysBits(model string) string {
 	bits := defaultPhysBits
 	for _, s := range t.Hosts {
 		if s.PhysBits != 0 {

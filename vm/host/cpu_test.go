@@ -9,59 +9,59 @@ import (
 )
 
 // fakeCPU returns the support of a host with the given level and optional features.
-func host(vendor string, level int, options ...string) Support {
-	s := Support{Vendor: vendor, Features: options}
-	for _, l := range levels[:level] {
+func fakeCPU(vendor string, level int, options ...string) CPUSupport {
+	s := CPUSupport{Vendor: vendor, Features: options}
+	for _, l := range cpuLevels[:level] {
 		s.Features = append(s.Features, l.adds...)
 	}
 	return s
 }
 
 func TestExpand(t *testing.T) {
-	xeon := host(intel, 4, "aes", "pclmulqdq", "pcid", "smep", "spec-ctrl", "md-clear")
-	atom := host(intel, 2, "aes", "smep", "movbe")
-	epyc := host("AuthenticAMD", 3, "aes", "pclmulqdq", "smep", "spec-ctrl", "virt-ssbd")
+	xeon := fakeCPU(vendorIntel, 4, "aes", "pclmulqdq", "pcid", "smep", "spec-ctrl", "md-clear")
+	atom := fakeCPU(vendorIntel, 2, "aes", "smep", "movbe")
+	epyc := fakeCPU("AuthenticAMD", 3, "aes", "pclmulqdq", "smep", "spec-ctrl", "virt-ssbd")
 	for _, test := range []struct {
 		name, asked string
-		hosts       []Support
+		hosts       []CPUSupport
 		emulated    bool
 		want        string
 	}{
-		{"one host", "", []Support{xeon}, false, "x86-64-v3 with aes, pclmulqdq, pcid, smep, spec-ctrl, md-clear"},
-		{"the lesser host decides", "auto", []Support{xeon, atom}, false, "x86-64-v2 with aes, smep"},
-		{"Intel and AMD", "", []Support{xeon, epyc}, false, "x86-64-v3 with aes, pclmulqdq, smep, spec-ctrl, vendor=GenuineIntel"},
-		{"AMD and Intel", "", []Support{epyc, xeon}, false, "x86-64-v3 with aes, pclmulqdq, smep, spec-ctrl, vendor=GenuineIntel"},
-		{"an unknown peer", "", []Support{xeon, {}}, false, "x86-64-v2 with aes, pclmulqdq"},
-		{"a level with an unknown peer", "x86-64-v3", []Support{xeon, {}}, false, "x86-64-v3"},
-		{"the spelling of Proxmox", "x86-64-v2-AES", []Support{{}}, false, "x86-64-v2 with aes"},
-		{"flags stay", "x86-64-v4,-pcid,+rdrand", []Support{xeon}, true, "x86-64-v4 with aes, pclmulqdq, rdrand, -pcid"},
-		{"flags replace ours", "auto,smep=off,vendor=AuthenticAMD", []Support{xeon, epyc}, false, "x86-64-v3 with aes, pclmulqdq, spec-ctrl, smep=off, vendor=AuthenticAMD"},
-		{"a model of QEMU", "Haswell,+md-clear", []Support{xeon}, false, "Haswell,+md-clear"},
+		{"one host", "", []CPUSupport{xeon}, false, "x86-64-v3 with aes, pclmulqdq, pcid, smep, spec-ctrl, md-clear"},
+		{"the lesser host decides", "auto", []CPUSupport{xeon, atom}, false, "x86-64-v2 with aes, smep"},
+		{"Intel and AMD", "", []CPUSupport{xeon, epyc}, false, "x86-64-v3 with aes, pclmulqdq, smep, spec-ctrl, vendor=GenuineIntel"},
+		{"AMD and Intel", "", []CPUSupport{epyc, xeon}, false, "x86-64-v3 with aes, pclmulqdq, smep, spec-ctrl, vendor=GenuineIntel"},
+		{"an unknown peer", "", []CPUSupport{xeon, {}}, false, "x86-64-v2 with aes, pclmulqdq"},
+		{"a level with an unknown peer", "x86-64-v3", []CPUSupport{xeon, {}}, false, "x86-64-v3"},
+		{"the spelling of Proxmox", "x86-64-v2-AES", []CPUSupport{{}}, false, "x86-64-v2 with aes"},
+		{"flags stay", "x86-64-v4,-pcid,+rdrand", []CPUSupport{xeon}, true, "x86-64-v4 with aes, pclmulqdq, rdrand, -pcid"},
+		{"flags replace ours", "auto,smep=off,vendor=AuthenticAMD", []CPUSupport{xeon, epyc}, false, "x86-64-v3 with aes, pclmulqdq, spec-ctrl, smep=off, vendor=AuthenticAMD"},
+		{"a model of QEMU", "Haswell,+md-clear", []CPUSupport{xeon}, false, "Haswell,+md-clear"},
 	} {
-		target := Target{Hosts: test.hosts, KVM: !test.emulated}
+		target := CPUTarget{Hosts: test.hosts, KVM: !test.emulated}
 		model := target.Expand(test.asked)
-		if got := Describe(model); got != test.want {
+		if got := DescribeCPU(model); got != test.want {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
-		if again := (Target{Hosts: []Support{atom}}).Expand(model); again != model {
+		if again := (CPUTarget{Hosts: []CPUSupport{atom}}).Expand(model); again != model {
 			t.Errorf("%s: another host expands %q to %q", test.name, model, again)
 		}
 	}
-	if missing := atom.Missing(Target{}.Expand("x86-64-v3")); !slices.Contains(missing, "avx2") || slices.Contains(missing, "movbe") || atom.Level() != "x86-64-v2" {
+	if missing := atom.Missing(CPUTarget{}.Expand("x86-64-v3")); !slices.Contains(missing, "avx2") || slices.Contains(missing, "movbe") || atom.Level() != "x86-64-v2" {
 		t.Errorf("a host of level %s lacks %q", atom.Level(), missing)
 	}
 }
 
 // The peer may run release 74ae0454, which rejects models longer than 512 bytes.
 func TestLongestModelFits(t *testing.T) {
-	target := Target{Hosts: []Support{{intel, named(), 39}, {"AuthenticAMD", named(), 48}}, KVM: true}
+	target := CPUTarget{Hosts: []CPUSupport{{vendorIntel, trackedFeatures(), 39}, {"AuthenticAMD", trackedFeatures(), 48}}, KVM: true}
 	if model := target.WithHyperV(target.WithPhysBits(target.Expand("x86-64-v4"))); len(model) > 512 {
 		t.Errorf("%d bytes: %s", len(model), model)
 	}
 }
 
 func TestWithHyperV(t *testing.T) {
-	known, unknown := Target{Hosts: []Support{host(intel, 3)}}, Target{Hosts: []Support{host(intel, 3), {}}}
+	known, unknown := CPUTarget{Hosts: []CPUSupport{fakeCPU(vendorIntel, 3)}}, CPUTarget{Hosts: []CPUSupport{fakeCPU(vendorIntel, 3), {}}}
 	if got := known.WithHyperV("Haswell"); !strings.Contains(got, ",hv-stimer") || known.WithHyperV(got) != got {
 		t.Errorf("got %q, and then %q", got, known.WithHyperV(got))
 	}
@@ -73,31 +73,31 @@ func TestWithHyperV(t *testing.T) {
 	}
 }
 
-func TestCheck(t *testing.T) {
+func TestCheckCPUCompatibility(t *testing.T) {
 	zero, one := uint32(0), uint32(1)
-	words := func(subleaf *uint32, name string, bits uint32) []Word {
-		return []Word{{EAX: 7, ECX: subleaf, Register: name, Features: bits}}
+	words := func(subleaf *uint32, name string, bits uint32) []FeatureWord {
+		return []FeatureWord{{EAX: 7, ECX: subleaf, Register: name, Features: bits}}
 	}
 	const avx2, unnamed = 1 << 5, 1 << 0
-	saved := CPUID{Vendor: intel, Words: append(words(&zero, "EBX", avx2|unnamed), Word{EAX: 1, Register: "EDX", Features: 1 << 28})}
+	saved := CPUID{Vendor: vendorIntel, Words: append(words(&zero, "EBX", avx2|unnamed), FeatureWord{EAX: 1, Register: "EDX", Features: 1 << 28})}
 	for name, test := range map[string]struct {
 		here CPUID
 		want string
 	}{
 		"equal":            {saved, ""},
-		"more":             {CPUID{Vendor: intel, Words: words(&zero, "EBX", 0xff)}, ""},
-		"a named feature":  {CPUID{Vendor: intel, Words: words(&zero, "EBX", unnamed)}, "has seen: avx2."},
-		"another feature":  {CPUID{Vendor: intel, Words: words(&zero, "EBX", avx2)}, "0x1 of CPUID leaf 0x7 register EBX"},
-		"another subleaf":  {CPUID{Vendor: intel, Words: words(&one, "EBX", 0xff)}, "avx2"},
-		"another register": {CPUID{Vendor: intel, Words: words(&zero, "ECX", 0xff)}, "avx2"},
+		"more":             {CPUID{Vendor: vendorIntel, Words: words(&zero, "EBX", 0xff)}, ""},
+		"a named feature":  {CPUID{Vendor: vendorIntel, Words: words(&zero, "EBX", unnamed)}, "has seen: avx2."},
+		"another feature":  {CPUID{Vendor: vendorIntel, Words: words(&zero, "EBX", avx2)}, "0x1 of CPUID leaf 0x7 register EBX"},
+		"another subleaf":  {CPUID{Vendor: vendorIntel, Words: words(&one, "EBX", 0xff)}, "avx2"},
+		"another register": {CPUID{Vendor: vendorIntel, Words: words(&zero, "ECX", 0xff)}, "avx2"},
 		"another vendor":   {CPUID{Vendor: "AuthenticAMD", Words: saved.Words}, "of GenuineIntel, and would find one of AuthenticAMD"},
 	} {
-		err := Check(saved, test.here)
-		if test.want == "" && err != nil || test.want != "" && (!errors.Is(err, ErrIncompatible) || !strings.Contains(err.Error(), test.want)) {
+		err := CheckCPUCompatibility(saved, test.here)
+		if test.want == "" && err != nil || test.want != "" && (!errors.Is(err, ErrIncompatibleCPU) || !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if err := Check(CPUID{Words: saved.Words}, saved); err != nil {
+	if err := CheckCPUCompatibility(CPUID{Words: saved.Words}, saved); err != nil {
 		t.Errorf("74ae0454 sends no vendor: %v", err)
 	}
 }
@@ -113,13 +113,13 @@ func TestSynICAddresses(t *testing.T) {
 }
 
 func TestWithPhysBits(t *testing.T) {
-	narrow, wide := Target{Hosts: []Support{{PhysBits: 46}, {PhysBits: 39}}}, Target{Hosts: []Support{{PhysBits: 46}, {}}}
+	narrow, wide := CPUTarget{Hosts: []CPUSupport{{PhysBits: 46}, {PhysBits: 39}}}, CPUTarget{Hosts: []CPUSupport{{PhysBits: 46}, {}}}
 	for model, want := range map[string]string{"Haswell": "Haswell,phys-bits=39", "max,host-phys-bits=on": "max,host-phys-bits=on", "qemu64,phys_bits=36": "qemu64,phys_bits=36"} {
 		if got := narrow.WithPhysBits(model); got != want || wide.WithPhysBits(model) != model {
 			t.Errorf("%s became %s, and on wide hosts %s", model, got, wide.WithPhysBits(model))
 		}
 	}
-	if bits := HostPhysBits(); bits < 32 || bits > 57 {
+	if bits := PhysBits(); bits < 32 || bits > 57 {
 		t.Errorf("this host has %d bits", bits)
 	}
 }

@@ -11,20 +11,20 @@ import (
 )
 
 // ErrIncompatibleCPU means that a guest cannot resume on another CPU.
-var ErrIncompatible = errors.New("the CPU is incompatible")
+var ErrIncompatibleCPU = errors.New("the CPU is incompatible")
 
 // CPUID describes the CPU as a guest sees it.
 type CPUID struct {
 	// Vendor is empty when sent by release 74ae0454.
-	Vendor string `json:"vendor,omitempty"`
-	Words  []Word `json:"words"`
+	Vendor string        `json:"vendor,omitempty"`
+	Words  []FeatureWord `json:"words"`
 	// PhysBits is the physical address width that the guest can use. It is 0 when sent by release
 	// 74ae0454.
 	PhysBits int `json:"phys_bits,omitempty"`
 }
 
 // FeatureWord is one CPUID output register, as in QEMU's feature-words property.
-type Word struct {
+type FeatureWord struct {
 	EAX      uint32  `json:"cpuid-input-eax" msgpack:"eax"`
 	ECX      *uint32 `json:"cpuid-input-ecx,omitempty" msgpack:"ecx"`
 	Register string  `json:"cpuid-register" msgpack:"register"`
@@ -32,28 +32,28 @@ type Word struct {
 }
 
 // cpuidRegister identifies a FeatureWord. subleaf is -1 for a leaf without subleaves.
-type register struct {
+type cpuidRegister struct {
 	leaf    uint32
 	subleaf int64
 	name    string
 }
 
-func (w Word) register() register {
+func (w FeatureWord) register() cpuidRegister {
 	if w.ECX == nil {
-		return register{w.EAX, -1, w.Register}
+		return cpuidRegister{w.EAX, -1, w.Register}
 	}
-	return register{w.EAX, int64(*w.ECX), w.Register}
+	return cpuidRegister{w.EAX, int64(*w.ECX), w.Register}
 }
 
 // topologyBits are the bits that QEMU derives from the number of vCPUs. The guest sees the same
 // bits with every QEMU version, but only newer versions report them.
-var computed = map[register]uint32{
+var topologyBits = map[cpuidRegister]uint32{
 	{1, -1, "EDX"}:          1 << 28, // HTT
 	{0x80000001, -1, "ECX"}: 1 << 1,  // CmpLegacy
 }
 
 // featureNames maps CPUID bits to QEMU's names, for the features of the levels and their options.
-var bitNames = map[register]map[int]string{
+var featureNames = map[cpuidRegister]map[int]string{
 	{1, -1, "ECX"}: {
 		0: "pni", 1: "pclmulqdq", 9: "ssse3", 12: "fma", 13: "cx16", 17: "pcid", 19: "sse4.1", 20: "sse4.2",
 		22: "movbe", 23: "popcnt", 25: "aes", 26: "xsave", 28: "avx", 29: "f16c",
@@ -69,7 +69,7 @@ var bitNames = map[register]map[int]string{
 }
 
 // QueryCPUID returns the CPUID of QEMU's first vCPU.
-func Query(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err error) {
+func QueryCPUID(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err error) {
 	var cpus []struct {
 		Path string `json:"qom-path"`
 	}
@@ -84,34 +84,34 @@ func Query(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, err e
 	if err != nil {
 		return CPUID{}, fmt.Errorf("query the guest's CPU features: %w", err)
 	}
-	if kvm && HostPhysBits() != 0 {
-		id.PhysBits = min(id.PhysBits, HostPhysBits())
+	if kvm && PhysBits() != 0 {
+		id.PhysBits = min(id.PhysBits, PhysBits())
 	}
 	for i, w := range id.Words { // a peer of version 0.1.0 compares every bit it receives
-		id.Words[i].Features &^= computed[w.register()]
+		id.Words[i].Features &^= topologyBits[w.register()]
 	}
 	return id, nil
 }
 
 // CheckCPUCompatibility returns an ErrIncompatibleCPU unless a guest that ran on saved can resume
 // on target.
-func Check(saved, here CPUID) error {
-	if saved.Vendor != "" && saved.Vendor != here.Vendor {
+func CheckCPUCompatibility(saved, target CPUID) error {
+	if saved.Vendor != "" && saved.Vendor != target.Vendor {
 		return fmt.Errorf("%w: the guest has seen a CPU of %s, and would find one of %s. To run on both vendors it needs `--cpu auto`, set while it is stopped",
-			ErrIncompatible, saved.Vendor, here.Vendor)
+			ErrIncompatibleCPU, saved.Vendor, target.Vendor)
 	}
-	have := map[register]uint32{}
-	for _, w := range here.Words {
+	have := map[cpuidRegister]uint32{}
+	for _, w := range target.Words {
 		have[w.register()] = w.Features
 	}
 	var missing []string
-	if saved.PhysBits > here.PhysBits {
-		missing = append(missing, fmt.Sprintf("%d physical address bits (it has %d)", saved.PhysBits, here.PhysBits))
+	if saved.PhysBits > target.PhysBits {
+		missing = append(missing, fmt.Sprintf("%d physical address bits (it has %d)", saved.PhysBits, target.PhysBits))
 	}
 	for _, w := range saved.Words {
 		r := w.register()
-		bits := w.Features &^ have[r] &^ computed[r]
-		for bit, name := range bitNames[r] {
+		bits := w.Features &^ have[r] &^ topologyBits[r]
+		for bit, name := range featureNames[r] {
 			if bits&(1<<bit) != 0 {
 				missing, bits = append(missing, name), bits&^(1<<bit)
 			}
@@ -125,5 +125,5 @@ func Check(saved, here CPUID) error {
 	}
 	slices.Sort(missing)
 	return fmt.Errorf("%w: the CPU lacks features that the guest has seen: %s. `--cpu auto`, set while the guest is stopped, picks a model that both nodes support",
-		ErrIncompatible, strings.Join(missing, ", "))
+		ErrIncompatibleCPU, strings.Join(missing, ", "))
 }

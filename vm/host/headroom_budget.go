@@ -12,12 +12,12 @@ import (
 
 const (
 	// evictionInterval is the time allowed for an evicted copy's memory to be freed.
-	freed = 2 * time.Second
+	evictionInterval = 2 * time.Second
 	// After an eviction, a guest gets no new copy for a backoff period that doubles each time.
-	shortRest, longRest = 30 * time.Second, 16 * time.Minute
+	minEvictionBackoff, maxEvictionBackoff = 30 * time.Second, 16 * time.Minute
 	// evictionBackoffReset is how long after a backoff has ended the next one starts at the minimum
 	// again.
-	forgiven = time.Hour
+	evictionBackoffReset = time.Hour
 )
 
 const (
@@ -27,79 +27,79 @@ const (
 
 // DefaultMemoryReserve returns how much of a host's memory to keep free: 5%, clamped to between 256
 // MiB and 2 GiB, and at most a quarter of the total.
-func DefaultReserve(total int64) int64 {
+func DefaultMemoryReserve(total int64) int64 {
 	return min(max(total/20, 256*mib), 2*gib, total/4)
 }
 
 // MemoryBudget decides which copies of guest RAM this host can afford. It is safe for concurrent
 // use.
-type Budget struct {
+type MemoryBudget struct {
 	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
-	mu    sync.Mutex
-	left  int64              // available bytes at the last Update
-	given time.Time          // time of the last eviction
-	out   map[string]without // guests whose copy was evicted
+	mu           sync.Mutex
+	available    int64                      // available bytes at the last Update
+	lastEviction time.Time                  // time of the last eviction
+	backoffs     map[string]evictionBackoff // guests whose copy was evicted
 }
 
 // NewMemoryBudget returns a budget that keeps reserve bytes of the host's memory free.
-func NewBudget(reserve int64) *Budget {
-	return &Budget{reserve: reserve, out: map[string]without{}}
+func NewMemoryBudget(reserve int64) *MemoryBudget {
+	return &MemoryBudget{reserve: reserve, backoffs: map[string]evictionBackoff{}}
 }
 
 // evictionBackoff is a period during which a guest gets no copy.
-type without struct {
-	until time.Time
-	lasts time.Duration
+type evictionBackoff struct {
+	until    time.Time
+	duration time.Duration
 }
 
 // RAMCopy is a copy of a guest's RAM held on this host.
-type Copy struct {
+type RAMCopy struct {
 	Guest string
 	Bytes int64
 }
 
 // Reserve returns the number of bytes that the budget keeps free.
-func (b *Budget) Reserve() int64 { return b.reserve }
+func (b *MemoryBudget) Reserve() int64 { return b.reserve }
 
 // Update records the available memory. If memory is short, it returns the copy that the caller must
 // evict: the largest, because that frees the most.
-func (b *Budget) Look(now time.Time, available int64, held []Copy) (give Copy, short bool) {
+func (b *MemoryBudget) Update(now time.Time, available int64, held []RAMCopy) (victim RAMCopy, evict bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.left = available
-	for guest, w := range b.out {
-		if now.Sub(w.until) > forgiven {
-			delete(b.out, guest)
+	b.available = available
+	for guest, w := range b.backoffs {
+		if now.Sub(w.until) > evictionBackoffReset {
+			delete(b.backoffs, guest)
 		}
 	}
-	if available >= b.reserve/2 || now.Sub(b.given) < freed {
-		return Copy{}, false
+	if available >= b.reserve/2 || now.Sub(b.lastEviction) < evictionInterval {
+		return RAMCopy{}, false
 	}
 	for _, c := range held {
-		if c.Bytes > give.Bytes {
-			give = c
+		if c.Bytes > victim.Bytes {
+			victim = c
 		}
 	}
-	if give.Bytes == 0 {
-		return Copy{}, false
+	if victim.Bytes == 0 {
+		return RAMCopy{}, false
 	}
-	lasts := min(max(shortRest, 2*b.out[give.Guest].lasts), longRest)
-	b.given, b.out[give.Guest] = now, without{now.Add(lasts), lasts}
-	return give, true
+	duration := min(max(minEvictionBackoff, 2*b.backoffs[victim.Guest].duration), maxEvictionBackoff)
+	b.lastEviction, b.backoffs[victim.Guest] = now, evictionBackoff{now.Add(duration), duration}
+	return victim, true
 }
 
 // Allowance returns how many more bytes a guest's copy may use. A negative result means that the
 // copy must be dropped. An existing copy, even a partial one, may grow down to the eviction
 // threshold.
-func (b *Budget) Room(guest string, there bool, now time.Time) int64 {
+func (b *MemoryBudget) Allowance(guest string, hasCopy bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if now.Before(b.out[guest].until) {
+	if now.Before(b.backoffs[guest].until) {
 		return -1
 	}
-	if there {
-		return max(0, b.left-b.reserve/2)
+	if hasCopy {
+		return max(0, b.available-b.reserve/2)
 	}
-	return max(0, b.left-b.reserve)
+	return max(0, b.available-b.reserve)
 }

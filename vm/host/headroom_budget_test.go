@@ -7,72 +7,72 @@ import (
 
 // Below half of the reserve, copies are evicted one at a time, largest first, with a growing
 // backoff per guest. New copies are allowed only above the reserve.
-func TestBudget(t *testing.T) {
+func TestMemoryBudget(t *testing.T) {
 	const reserve = 1000
-	b := NewBudget(reserve)
+	b := NewMemoryBudget(reserve)
 	now := time.Unix(1000, 0)
-	copies := []Copy{{"small", 10}, {"large", 90}, {"none", 0}}
-	look := func(available int64, want string) {
+	copies := []RAMCopy{{"small", 10}, {"large", 90}, {"none", 0}}
+	update := func(available int64, want string) {
 		t.Helper()
-		if give, short := b.Look(now, available, copies); give.Guest != want || short != (want != "") {
-			t.Errorf("%d available: %q, short %t; want %q", available, give.Guest, short, want)
+		if victim, short := b.Update(now, available, copies); victim.Guest != want || short != (want != "") {
+			t.Errorf("%d available: %q, short %t; want %q", available, victim.Guest, short, want)
 		}
 	}
-	room := func(guest string, want int64) {
+	wantNewAllowance := func(guest string, want int64) {
 		t.Helper()
-		if got := b.Room(guest, false, now); got != want {
+		if got := b.Allowance(guest, false, now); got != want {
 			t.Errorf("room for %s: %d, want %d", guest, got, want)
 		}
 	}
-	grows := func(guest string, want int64) {
+	wantGrowAllowance := func(guest string, want int64) {
 		t.Helper()
-		if got := b.Room(guest, true, now); got != want {
+		if got := b.Allowance(guest, true, now); got != want {
 			t.Errorf("room for %s, which has a copy: %d, want %d", guest, got, want)
 		}
 	}
-	look(5000, "")
-	room("small", 4000)
-	look(700, "") // no new copies, but existing ones stay
-	room("small", 0)
-	grows("small", 200)
-	look(400, "large")
-	room("large", -1)
-	grows("large", -1)
-	room("small", 0)
-	grows("small", 0)
+	update(5000, "")
+	wantNewAllowance("small", 4000)
+	update(700, "") // no new copies, but existing ones stay
+	wantNewAllowance("small", 0)
+	wantGrowAllowance("small", 200)
+	update(400, "large")
+	wantNewAllowance("large", -1)
+	wantGrowAllowance("large", -1)
+	wantNewAllowance("small", 0)
+	wantGrowAllowance("small", 0)
 	copies[1].Bytes = 0
-	look(400, "") // the evicted copy's memory is still being freed
-	now = now.Add(freed)
-	look(400, "small")
+	update(400, "") // the evicted copy's memory is still being freed
+	now = now.Add(evictionInterval)
+	update(400, "small")
 	copies[0].Bytes = 0
-	now = now.Add(freed)
-	look(400, "") // nothing is left to evict
-	now = now.Add(shortRest)
-	look(5000, "")
-	room("large", 4000)
+	now = now.Add(evictionInterval)
+	update(400, "") // nothing is left to evict
+	now = now.Add(minEvictionBackoff)
+	update(5000, "")
+	wantNewAllowance("large", 4000)
 	copies[1].Bytes = 90
-	look(100, "large")
-	now = now.Add(shortRest)
-	room("large", -1) // the backoff has doubled
-	now = now.Add(shortRest)
-	room("large", 0)
+	update(100, "large")
+	now = now.Add(minEvictionBackoff)
+	wantNewAllowance("large", -1) // the backoff has doubled
+	now = now.Add(minEvictionBackoff)
+	wantNewAllowance("large", 0)
 	for range 10 {
-		look(100, "large")
-		now = now.Add(longRest)
+		update(100, "large")
+		now = now.Add(maxEvictionBackoff)
 	}
-	if lasts := b.out["large"].lasts; lasts != longRest {
-		t.Errorf("it rests for %v at most", lasts)
+	if duration := b.backoffs["large"].duration; duration != maxEvictionBackoff {
+		t.Errorf("it rests for %v at most", duration)
 	}
-	now = now.Add(forgiven + time.Second)
-	look(5000, "")
-	if len(b.out) != 0 {
-		t.Errorf("nothing is forgiven: %v", b.out)
+	now = now.Add(evictionBackoffReset + time.Second)
+	update(5000, "")
+	if len(b.backoffs) != 0 {
+		t.Errorf("nothing is forgiven: %v", b.backoffs)
 	}
 }
 
-func TestDefaultReserve(t *testing.T) {
+func TestDefaultMemoryReserve(t *testing.T) {
 	for total, want := range map[int64]int64{512 * mib: 128 * mib, 4 * gib: 256 * mib, 20 * gib: gib, 256 * gib: 2 * gib} {
-		if got := DefaultReserve(total); got != want {
+		if got := DefaultMemoryReserve(total); got != want {
 			t.Errorf("of %d: %d, want %d", total, got, want)
 		}
 	}

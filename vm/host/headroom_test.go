@@ -10,7 +10,7 @@ import (
 
 const meminfo = "MemTotal:       16000000 kB\nMemFree:         1000000 kB\nMemAvailable:    4000000 kB\n"
 
-func TestAvailable(t *testing.T) {
+func TestAvailableMemory(t *testing.T) {
 	const v1, v2 = "/sys/fs/cgroup/memory", "/sys/fs/cgroup"
 	for name, c := range map[string]struct {
 		files map[string]string
@@ -44,7 +44,7 @@ func TestAvailable(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		got, err := System{root}.Available()
+		got, err := System{root}.AvailableMemory()
 		if got != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %d, %v; want %d", name, got, err, c.want)
 		}
@@ -52,12 +52,12 @@ func TestAvailable(t *testing.T) {
 }
 
 // AvailableMemory returns a plausible value on this host.
-func TestAvailableHere(t *testing.T) {
+func TestAvailableMemoryOnThisHost(t *testing.T) {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
 		t.Fatal(err)
 	}
-	got, err := System{}.Available()
+	got, err := System{}.AvailableMemory()
 	if err != nil || got <= 0 || got > int64(info.Totalram)*int64(info.Unit) {
 		t.Errorf("%d of %d bytes, %v", got, info.Totalram, err)
 	}

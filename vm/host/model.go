@@ -8,23 +8,23 @@ import (
 
 const (
 	// AutoCPU is the CPU model name that selects the best level supported by all hosts.
-	Auto = "auto"
+	AutoCPU = "auto"
 	// BaselineCPU is x86-64-v2 with AES, which every server since 2011 supports and every QEMU
 	// emulates. A guest gets this model when the features of a host are unknown.
-	Baseline = base + ",+aes,+cx16,+lahf-lm,+pclmulqdq,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3"
+	BaselineCPU = baseCPUModel + ",+aes,+cx16,+lahf-lm,+pclmulqdq,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3"
 
-	base  = "qemu64"
-	intel = "GenuineIntel"
+	baseCPUModel = "qemu64"
+	vendorIntel  = "GenuineIntel"
 )
 
-// cpuLevel is a microarchitecture level of the x86-64 psABI, with the features that it adds to the
+// checkCPULevel is a microarchitecture level of the x86-64 psABI, with the features that it adds to the
 // previous level.
-type level struct {
+type cpuLevel struct {
 	name string
 	adds []string
 }
 
-var levels = []level{
+var cpuLevels = []cpuLevel{
 	{"x86-64-v1", nil},
 	{"x86-64-v2", []string{"cx16", "lahf-lm", "popcnt", "pni", "sse4.1", "sse4.2", "ssse3"}},
 	// Every such CPU also has xsaveopt. Without it, QEMU 7.2 does not let an emulated guest enable
@@ -35,13 +35,13 @@ var levels = []level{
 
 // maxAutoLevel is the index of the highest level that AutoCPU selects. Many small servers lack
 // AVX-512, so a guest that uses it might not be able to migrate to a replacement host.
-const bestAuto = 2
+const maxAutoLevel = 2
 
 var (
-	crypto = []string{"aes", "pclmulqdq"}
+	cryptoFeatures = []string{"aes", "pclmulqdq"}
 	// mitigationFeatures let a guest mitigate speculative execution attacks cheaply. They are
 	// useless under emulation.
-	mitigations = []string{
+	mitigationFeatures = []string{
 		"pcid", "invpcid", "smep", "smap", "spec-ctrl", "stibp", "ssbd", "md-clear",
 		"ibpb", "ibrs", "amd-stibp", "amd-ssbd", "virt-ssbd",
 	}
@@ -49,7 +49,7 @@ var (
 
 // CPUSupport lists the CPU features that one accelerator on one host can offer a guest. The zero
 // value means unknown.
-type Support struct {
+type CPUSupport struct {
 	Vendor string `msgpack:"vendor,omitempty"`
 	// Features includes only the features that belong to a level or its options.
 	Features []string `msgpack:"features,omitempty"`
@@ -59,67 +59,67 @@ type Support struct {
 }
 
 // Known reports whether the host has reported its features.
-func (s Support) Known() bool { return s.Vendor != "" }
+func (s CPUSupport) Known() bool { return s.Vendor != "" }
 
 // Level returns the highest level that the host fully supports.
-func (s Support) Level() string { return levels[highest(len(levels)-1, s.has)].name }
+func (s CPUSupport) Level() string { return cpuLevels[highestLevel(len(cpuLevels)-1, s.has)].name }
 
-func (s Support) has(feature string) bool { return slices.Contains(s.Features, feature) }
+func (s CPUSupport) has(feature string) bool { return slices.Contains(s.Features, feature) }
 
 // highestLevel returns the index of the highest level, up to limit, whose features all satisfy has.
-func highest(most int, has func(string) bool) (i int) {
-	for i < most && !slices.ContainsFunc(levels[i+1].adds, func(f string) bool { return !has(f) }) {
+func highestLevel(limit int, has func(string) bool) (i int) {
+	for i < limit && !slices.ContainsFunc(cpuLevels[i+1].adds, func(f string) bool { return !has(f) }) {
 		i++
 	}
 	return i
 }
 
 // CPUTarget is the set of hosts that a guest's CPU model must work on. This host comes first.
-type Target struct {
-	Hosts []Support
+type CPUTarget struct {
+	Hosts []CPUSupport
 	KVM   bool
 }
 
 // Known reports whether all hosts have reported their features.
-func (t Target) Known() bool {
-	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s Support) bool { return !s.Known() })
+func (t CPUTarget) Known() bool {
+	return len(t.Hosts) > 0 && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.Known() })
 }
 
 // allSupport reports whether every host is known to support the feature.
-func (t Target) common(feature string) bool {
-	return t.Known() && !slices.ContainsFunc(t.Hosts, func(s Support) bool { return !s.has(feature) })
+func (t CPUTarget) allSupport(feature string) bool {
+	return t.Known() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
 }
 
 // Expand turns "", AutoCPU or a level name into a QEMU CPU model, and keeps any flags that follow
 // the name. It returns any other model unchanged.
-func (t Target) Expand(model string) string {
+func (t CPUTarget) Expand(model string) string {
 	name, flags, _ := strings.Cut(model, ",")
 	name, withAES := strings.CutSuffix(strings.ToLower(name), "-aes") // Proxmox's spelling
-	index := slices.IndexFunc(levels, func(l level) bool { return l.name == name })
+	index := slices.IndexFunc(cpuLevels, func(l cpuLevel) bool { return l.name == name })
 	var expanded string
-	switch auto := IsAuto(model); {
+	switch auto := IsAutoCPU(model); {
 	case auto && !t.Known():
-		expanded = Baseline
+		expanded = BaselineCPU
 	case auto:
-		expanded = t.model(highest(bestAuto, t.common), false)
+		expanded = t.buildModel(highestLevel(maxAutoLevel, t.allSupport), false)
 	case index >= 0:
-		expanded = t.model(index, withAES)
+		expanded = t.buildModel(index, withAES)
 	default:
 		return model
 	}
 	// In QEMU +feature overrides feature=off, so remove the generated flags that the user also
 	// sets.
-	words, own := strings.Split(expanded, ","), strings.FieldsFunc(flags, func(r rune) bool { return r == ',' })
-	words = slices.DeleteFunc(words, func(ours string) bool {
-		return slices.ContainsFunc(own, func(flag string) bool { return propertyOf(flag) == propertyOf(ours) })
+	parts, userFlags := strings.Split(expanded, ","), strings.FieldsFunc(flags, func(r rune) bool { return r == ',' })
+	parts = slices.DeleteFunc(parts, func(generated string) bool {
+		return slices.ContainsFunc(userFlags, func(flag string) bool { return propertyOf(flag) == propertyOf(generated) })
 	})
-	return strings.Join(append(words, own...), ",")
+	return strings.Join(append(parts, userFlags...), ",")
 }
 
 // IsAutoCPU reports whether a CPU model leaves the choice of level to vmctl.
-func IsAuto(model string) bool {
+func IsAutoCPU(model string) bool {
 	name, _, _ := strings.Cut(model, ",")
-	return model == "" || strings.EqualFold(name, Auto)
+	return model == "" || strings.EqualFold(name, AutoCPU)
 }
 
 // propertyOf returns the property name in a flag such as +pcid or pcid=off.
@@ -129,57 +129,57 @@ func propertyOf(flag string) string {
 }
 
 // MixesVendors reports whether the hosts' CPUs are known to come from different vendors.
-func (t Target) MixesVendors() bool {
-	return t.Known() && slices.ContainsFunc(t.Hosts, func(s Support) bool { return s.Vendor != t.Hosts[0].Vendor })
+func (t CPUTarget) MixesVendors() bool {
+	return t.Known() && slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.Vendor != t.Hosts[0].Vendor })
 }
 
-func (t Target) model(index int, withAES bool) string {
-	words := []string{base}
-	for _, l := range levels[:index+1] {
+func (t CPUTarget) buildModel(index int, withAES bool) string {
+	parts := []string{baseCPUModel}
+	for _, l := range cpuLevels[:index+1] {
 		for _, feature := range l.adds {
-			words = append(words, "+"+feature)
+			parts = append(parts, "+"+feature)
 		}
 	}
-	options := crypto
+	options := cryptoFeatures
 	if t.KVM {
-		options = slices.Concat(crypto, mitigations)
+		options = slices.Concat(cryptoFeatures, mitigationFeatures)
 	}
 	for _, feature := range options {
-		if t.common(feature) || withAES && feature == "aes" {
-			words = append(words, "+"+feature)
+		if t.allSupport(feature) || withAES && feature == "aes" {
+			parts = append(parts, "+"+feature)
 		}
 	}
 	// Under KVM a guest sees its host's vendor, which must not change while it runs. Intel is the
 	// safe choice, because a guest that mistook an Intel host for AMD would skip its Meltdown
 	// mitigation.
 	if t.MixesVendors() {
-		words = append(words, "vendor="+intel)
+		parts = append(parts, "vendor="+vendorIntel)
 	}
-	return strings.Join(words, ",")
+	return strings.Join(parts, ",")
 }
 
 // parseCPUFlags returns the features that a model enables and its other flags. ok reports whether
 // the model is based on baseCPUModel.
-func flagsOf(model string) (features, others []string, ok bool) {
-	words := strings.Split(model, ",")
-	for _, word := range words[1:] {
-		if feature, on := strings.CutPrefix(word, "+"); on && !slices.Contains(words, "-"+feature) {
+func parseCPUFlags(model string) (features, others []string, ok bool) {
+	parts := strings.Split(model, ",")
+	for _, part := range parts[1:] {
+		if feature, on := strings.CutPrefix(part, "+"); on && !slices.Contains(parts, "-"+feature) {
 			features = append(features, feature)
 		} else if !on {
-			others = append(others, word)
+			others = append(others, part)
 		}
 	}
-	return features, others, words[0] == base
+	return features, others, parts[0] == baseCPUModel
 }
 
 // Missing returns the features of the model's level that the host lacks. It returns nil if the host
 // is unknown or the model is not an expanded level.
-func (s Support) Missing(model string) (missing []string) {
-	features, _, ok := flagsOf(model)
+func (s CPUSupport) Missing(model string) (missing []string) {
+	features, _, ok := parseCPUFlags(model)
 	if !ok || !s.Known() {
 		return nil
 	}
-	for _, l := range levels {
+	for _, l := range cpuLevels {
 		for _, feature := range l.adds {
 			if slices.Contains(features, feature) && !s.has(feature) {
 				missing = append(missing, feature)
@@ -191,13 +191,13 @@ func (s Support) Missing(model string) (missing []string) {
 
 // DescribeCPU returns a short, readable form of an expanded model, such as "x86-64-v3 with aes,
 // pcid, Hyper-V enlightenments".
-func Describe(model string) string {
-	features, others, ok := flagsOf(model)
+func DescribeCPU(model string) string {
+	features, others, ok := parseCPUFlags(model)
 	if !ok {
 		return model
 	}
-	index := highest(len(levels)-1, func(f string) bool { return slices.Contains(features, f) })
-	for _, l := range levels[:index+1] {
+	index := highestLevel(len(cpuLevels)-1, func(f string) bool { return slices.Contains(features, f) })
+	for _, l := range cpuLevels[:index+1] {
 		features = slices.DeleteFunc(features, func(f string) bool { return slices.Contains(l.adds, f) })
 	}
 	features = append(features, slices.DeleteFunc(others, isHyperV)...)
@@ -205,9 +205,9 @@ func Describe(model string) string {
 		features = append(features, "Hyper-V enlightenments")
 	}
 	if len(features) == 0 {
-		return levels[index].name
+		return cpuLevels[index].name
 	}
-	return fmt.Sprintf("%s with %s", levels[index].name, strings.Join(features, ", "))
+	return fmt.Sprintf("%s with %s", cpuLevels[index].name, strings.Join(features, ", "))
 }
 
 const (
@@ -221,7 +221,7 @@ const (
 // WithHyperV adds the Hyper-V enlightenments to a model, unless the user has set any. The timers
 // are added only if all hosts report their features: they need the SynIC, and older hosts cannot
 // restore its pages.
-func (t Target) WithHyperV(model string) string {
+func (t CPUTarget) WithHyperV(model string) string {
 	switch {
 	case HasHyperV(model):
 		return model

@@ -16,34 +16,34 @@ import (
 )
 
 // MachineTypePattern matches the machine types that a guest may use: versioned q35 types.
-var Machine = regexp.MustCompile(`^pc-q35-[a-z]*[0-9]+(\.[0-9]+)+$`)
+var MachineTypePattern = regexp.MustCompile(`^pc-q35-[a-z]*[0-9]+(\.[0-9]+)+$`)
 
 // QEMUCapabilities describes what an installed QEMU supports. Distributions build QEMU with
 // different machine types and devices. An empty list means unknown.
-type QEMU struct {
+type QEMUCapabilities struct {
 	// Machines lists the versioned q35 types, newest first, with deprecated types at the end.
 	Machines []string `msgpack:"machines,omitempty"`
 	// Devices lists the supported devices among those passed to NewQEMUProber.
 	Devices []string `msgpack:"devices,omitempty"`
 	CPUs    []string `msgpack:"-"` // CPU model names
 	// KVM and TCG are the CPU features of each accelerator. Release 74ae0454 does not report them.
-	KVM Support `msgpack:"kvm,omitempty"`
-	TCG Support `msgpack:"tcg,omitempty"`
+	KVM CPUSupport `msgpack:"kvm,omitempty"`
+	TCG CPUSupport `msgpack:"tcg,omitempty"`
 	// Vhost is set if the kernel has vhost-net.
 	Vhost bool `msgpack:"vhost,omitempty"`
 }
 
 // CPU returns the CPU features of an accelerator.
-func (o QEMU) CPU(accel string) Support {
+func (c QEMUCapabilities) CPU(accel string) CPUSupport {
 	if accel == "kvm" {
-		return o.KVM
+		return c.KVM
 	}
-	return o.TCG
+	return c.TCG
 }
 
 // IsMachineAtLeast reports whether a machine type is at least version qemu or, for a RHEL machine
 // type, version rhel.
-func MachineSince(machine, qemu, rhel string) bool {
+func IsMachineAtLeast(machine, qemu, rhel string) bool {
 	if strings.HasPrefix(machine, "pc-q35-rhel") {
 		return newerFirst(machine, "pc-q35-rhel"+rhel) <= 0
 	}
@@ -52,75 +52,77 @@ func MachineSince(machine, qemu, rhel string) bool {
 
 // QEMUProber queries and caches the capabilities of a QEMU binary. It queries again when an upgrade
 // replaces the binary. It is safe for concurrent use.
-type Asker struct {
+type QEMUProber struct {
 	program string
 	devices []string
 
-	asking sync.Mutex
-	info   os.FileInfo // the binary at the last successful probe
-	failed error       // error, time and partial result of the last probe
-	at     time.Time
-	part   QEMU
-	kernel time.Time // time of the last probe for missing kernel features
+	probeMu         sync.Mutex
+	info            os.FileInfo // the binary at the last successful probe
+	lastErr         error       // error, time and partial result of the last probe
+	lastProbe       time.Time
+	partial         QEMUCapabilities
+	lastKernelProbe time.Time // time of the last probe for missing kernel features
 
-	mu    sync.Mutex
-	offer QEMU
+	mu     sync.Mutex
+	cached QEMUCapabilities
 }
 
 // NewQEMUProber returns a prober for the QEMU at program that also checks for the given devices.
-func New(program string, devices []string) *Asker { return &Asker{program: program, devices: devices} }
+func NewQEMUProber(program string, devices []string) *QEMUProber {
+	return &QEMUProber{program: program, devices: devices}
+}
 
 const (
-	askBound = 10 * time.Second // for QEMU to list its capabilities
-	askAgain = 5 * time.Second  // after a failed probe
+	qemuProbeTimeout       = 10 * time.Second // for QEMU to list its capabilities
+	qemuProbeRetryInterval = 5 * time.Second  // after a failed probe
 )
 
 // Current returns the capabilities of the currently installed QEMU, and probes the binary if it has
 // changed. On error the result may be partial, and a later call probes again, because an upgrade
 // may be in progress.
-func (o *Asker) Now() (QEMU, error) {
-	if o == nil {
-		return QEMU{}, nil
+func (p *QEMUProber) Current() (QEMUCapabilities, error) {
+	if p == nil {
+		return QEMUCapabilities{}, nil
 	}
-	info, err := os.Stat(o.program)
+	info, err := os.Stat(p.program)
 	if err != nil {
-		return QEMU{}, fmt.Errorf("look at QEMU's program: %w", err)
+		return QEMUCapabilities{}, fmt.Errorf("look at QEMU's program: %w", err)
 	}
-	o.asking.Lock()
-	defer o.asking.Unlock()
-	if o.info == nil || !os.SameFile(info, o.info) || !info.ModTime().Equal(o.info.ModTime()) || info.Size() != o.info.Size() {
-		if o.failed != nil && time.Since(o.at) < askAgain {
-			return o.part, o.failed
+	p.probeMu.Lock()
+	defer p.probeMu.Unlock()
+	if p.info == nil || !os.SameFile(info, p.info) || !info.ModTime().Equal(p.info.ModTime()) || info.Size() != p.info.Size() {
+		if p.lastErr != nil && time.Since(p.lastProbe) < qemuProbeRetryInterval {
+			return p.partial, p.lastErr
 		}
-		offer, err := ask(o.program, o.devices)
-		if o.failed, o.at, o.part = err, time.Now(), offer; err != nil {
-			return offer, err
+		caps, err := probeQEMU(p.program, p.devices)
+		if p.lastErr, p.lastProbe, p.partial = err, time.Now(), caps; err != nil {
+			return caps, err
 		}
-		o.info, o.kernel = info, time.Time{}
-		o.set(o.askKernel(offer))
+		p.info, p.lastKernelProbe = info, time.Time{}
+		p.set(p.probeKernel(caps))
 	} else {
-		o.set(o.askKernel(o.Known()))
+		p.set(p.probeKernel(p.Cached()))
 	}
-	return o.Known(), nil
+	return p.Cached(), nil
 }
 
-func (o *Asker) set(offer QEMU) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.offer = offer
+func (p *QEMUProber) set(caps QEMUCapabilities) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.cached = caps
 }
 
 // Cached returns the result of the last successful probe. It never waits for QEMU.
-func (o *Asker) Known() QEMU {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.offer
+func (p *QEMUProber) Cached() QEMUCapabilities {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.cached
 }
 
 // Run refreshes the cached capabilities periodically until ctx ends, so that Cached reflects QEMU
 // upgrades.
-func (o *Asker) Keep(ctx context.Context) {
-	const pause = 10 * time.Second
+func (p *QEMUProber) Run(ctx context.Context) {
+	const interval = 10 * time.Second
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -129,13 +131,13 @@ func (o *Asker) Keep(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		_, _ = o.Now() // a broken QEMU is reported when a guest starts
-		timer.Reset(pause)
+		_, _ = p.Current() // a broken QEMU is reported when a guest starts
+		timer.Reset(interval)
 	}
 }
 
-func ask(program string, devices []string) (o QEMU, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), askBound)
+func probeQEMU(program string, devices []string) (caps QEMUCapabilities, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), qemuProbeTimeout)
 	defer cancel()
 	list := func(option string) string {
 		out, failed := exec.CommandContext(ctx, program, option, "help").Output()
@@ -145,37 +147,37 @@ func ask(program string, devices []string) (o QEMU, err error) {
 		}
 		return string(out)
 	}
-	o.Machines = machinesIn(list("-machine"))
-	o.Devices = devicesIn(list("-device"), devices)
-	o.CPUs = modelsIn(list("-cpu"))
-	o.TCG, _ = Probe(ctx, program, "tcg") // on failure, guests get BaselineCPU
-	return o, err
+	caps.Machines = parseMachines(list("-machine"))
+	caps.Devices = parseDevices(list("-device"), devices)
+	caps.CPUs = parseCPUModels(list("-cpu"))
+	caps.TCG, _ = ProbeCPU(ctx, program, "tcg") // on failure, guests get BaselineCPU
+	return caps, err
 }
 
 // parseMachines parses lines such as "pc-q35-7.0 Standard PC (Q35 + ICH9, 2009) (deprecated)".
-func machinesIn(text string) (names []string) {
-	var leaving []string
+func parseMachines(text string) (names []string) {
+	var deprecated []string
 	for line := range strings.Lines(text) {
 		name, about, _ := strings.Cut(line, " ")
 		switch {
-		case !Machine.MatchString(name):
+		case !MachineTypePattern.MatchString(name):
 		case strings.Contains(about, "(deprecated)"):
-			leaving = append(leaving, name)
+			deprecated = append(deprecated, name)
 		default:
 			names = append(names, name)
 		}
 	}
 	slices.SortFunc(names, newerFirst)
-	slices.SortFunc(leaving, newerFirst)
-	return append(names, leaving...)
+	slices.SortFunc(deprecated, newerFirst)
+	return append(names, deprecated...)
 }
 
-var numbers = regexp.MustCompile(`[0-9]+`)
+var digitsPattern = regexp.MustCompile(`[0-9]+`)
 
 // newerFirst compares machine types by version number, newest first.
 func newerFirst(a, b string) int {
 	version := func(name string) (v []int) {
-		for _, word := range numbers.FindAllString(strings.TrimPrefix(name, "pc-q35-"), -1) {
+		for _, word := range digitsPattern.FindAllString(strings.TrimPrefix(name, "pc-q35-"), -1) {
 			n, _ := strconv.Atoi(word)
 			v = append(v, n)
 		}
@@ -186,11 +188,11 @@ func newerFirst(a, b string) int {
 
 // parseDevices parses lines such as `name "virtio-blk-pci", bus PCI, alias "virtio-blk"` and
 // returns the wanted devices that it finds.
-func devicesIn(text string, wanted []string) (names []string) {
+func parseDevices(text string, wanted []string) (names []string) {
 	for line := range strings.Lines(text) {
-		words := strings.Split(line, `"`)
-		if len(words) > 2 && words[0] == "name " && slices.Contains(wanted, words[1]) {
-			names = append(names, words[1])
+		fields := strings.Split(line, `"`)
+		if len(fields) > 2 && fields[0] == "name " && slices.Contains(wanted, fields[1]) {
+			names = append(names, fields[1])
 		}
 	}
 	return names
@@ -198,11 +200,11 @@ func devicesIn(text string, wanted []string) (names []string) {
 
 // parseCPUModels parses lines such as "Haswell (alias configured by machine type)", which older
 // QEMU versions prefix with "x86 ". It ignores the feature list that follows the models.
-func modelsIn(text string) (names []string) {
+func parseCPUModels(text string) (names []string) {
 	text, _, _ = strings.Cut(text, "Recognized ")
 	for line := range strings.Lines(text) {
-		if words := strings.Fields(strings.TrimPrefix(line, "x86 ")); len(words) > 0 && words[0] != "Available" {
-			names = append(names, words[0])
+		if fields := strings.Fields(strings.TrimPrefix(line, "x86 ")); len(fields) > 0 && fields[0] != "Available" {
+			names = append(names, fields[0])
 		}
 	}
 	return names

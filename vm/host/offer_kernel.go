@@ -12,30 +12,30 @@ const (
 	VhostDevice = "/dev/vhost-net"
 	kvmDevice   = "/dev/kvm"
 	// kernelRetryInterval is the delay before probing a device again that exists but does not work.
-	kernelRetry = time.Minute
+	kernelRetryInterval = time.Minute
 )
 
 // probeKernel adds the capabilities that depend on kernel modules, which may be loaded after the
 // agent has started. The caller must hold probeMu.
-func (o *Asker) askKernel(offer QEMU) QEMU {
-	askKVM, askVhost := !offer.KVM.Known() && exists(kvmDevice), !offer.Vhost && exists(VhostDevice)
-	if !askKVM && !askVhost || time.Since(o.kernel) < kernelRetry {
-		return offer
+func (p *QEMUProber) probeKernel(caps QEMUCapabilities) QEMUCapabilities {
+	needKVM, needVhost := !caps.KVM.Known() && exists(kvmDevice), !caps.Vhost && exists(VhostDevice)
+	if !needKVM && !needVhost || time.Since(p.lastKernelProbe) < kernelRetryInterval {
+		return caps
 	}
-	o.kernel = time.Now()
-	if askKVM {
-		ctx, cancel := context.WithTimeout(context.Background(), askBound)
+	p.lastKernelProbe = time.Now()
+	if needKVM {
+		ctx, cancel := context.WithTimeout(context.Background(), qemuProbeTimeout)
 		defer cancel()
-		offer.KVM, _ = Probe(ctx, o.program, "kvm") // on failure, guests get BaselineCPU
+		caps.KVM, _ = ProbeCPU(ctx, p.program, "kvm") // on failure, guests get BaselineCPU
 	}
-	offer.Vhost = offer.Vhost || opens(VhostDevice)
-	return offer
+	caps.Vhost = caps.Vhost || canOpen(VhostDevice)
+	return caps
 }
 
 // HasVhost reports whether the kernel has vhost-net. It never waits for QEMU, so it is safe to call
 // during a failover.
-func (o *Asker) HasVhost() bool {
-	return o != nil && o.Known().Vhost && exists(VhostDevice) || opens(VhostDevice)
+func (p *QEMUProber) HasVhost() bool {
+	return p != nil && p.Cached().Vhost && exists(VhostDevice) || canOpen(VhostDevice)
 }
 
 func exists(device string) bool {
@@ -44,7 +44,7 @@ func exists(device string) bool {
 }
 
 // canOpen reports whether a device can be opened. Opening it also makes the kernel load its module.
-func opens(device string) bool {
+func canOpen(device string) bool {
 	file, err := os.OpenFile(device, os.O_RDWR, 0)
 	return err == nil && file.Close() == nil
 }

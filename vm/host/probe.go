@@ -18,25 +18,25 @@ const probeCommands = `{"execute":"qmp_capabilities"}
 
 // ProbeCPU starts QEMU without a machine and returns the CPU features that accel supports on this
 // host.
-func Probe(ctx context.Context, program, accel string) (Support, error) {
+func ProbeCPU(ctx context.Context, program, accel string) (CPUSupport, error) {
 	qemu := exec.CommandContext(ctx, program, "-machine", "none", "-accel", accel, "-nodefaults", "-no-user-config", "-display", "none", "-qmp", "stdio")
 	qemu.Stdin = strings.NewReader(probeCommands)
 	var stderr bytes.Buffer
 	qemu.Stderr = &stderr
 	out, err := qemu.Output()
-	if support := supportIn(out); support.Known() {
+	if support := parseCPUSupport(out); support.Known() {
 		if accel == "kvm" {
-			support.PhysBits = HostPhysBits()
+			support.PhysBits = PhysBits()
 		}
 		return support, nil
 	} else if err == nil {
 		err = errors.New("the answer has no CPU model")
 	}
-	return Support{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
+	return CPUSupport{}, fmt.Errorf("ask QEMU for the CPU features of %s: %w: %s", accel, err, bytes.TrimSpace(stderr.Bytes()))
 }
 
 // parseCPUSupport extracts the expanded CPU model from the QMP replies.
-func supportIn(replies []byte) (s Support) {
+func parseCPUSupport(replies []byte) (s CPUSupport) {
 	for line := range bytes.Lines(replies) {
 		var reply struct {
 			Return struct {
@@ -49,7 +49,7 @@ func supportIn(replies []byte) (s Support) {
 			continue
 		}
 		s.Vendor, _ = props["vendor"].(string)
-		for _, feature := range named() {
+		for _, feature := range trackedFeatures() {
 			if props[feature] == true {
 				s.Features = append(s.Features, feature)
 			}
@@ -59,9 +59,9 @@ func supportIn(replies []byte) (s Support) {
 }
 
 // trackedFeatures returns all features that belong to a level or its options.
-func named() []string {
-	features := slices.Concat(crypto, mitigations)
-	for _, l := range levels {
+func trackedFeatures() []string {
+	features := slices.Concat(cryptoFeatures, mitigationFeatures)
+	for _, l := range cpuLevels {
 		features = append(features, l.adds...)
 	}
 	return features

@@ -11,12 +11,12 @@ import (
 
 const qemu = "qemu-system-x86_64"
 
-func TestProbe(t *testing.T) {
-	support, err := Probe(t.Context(), qemu, "tcg")
+func TestProbeCPU(t *testing.T) {
+	support, err := ProbeCPU(t.Context(), qemu, "tcg")
 	if err != nil || support.Level() != "x86-64-v3" || !support.has("aes") {
 		t.Errorf("QEMU emulates %+v: %v", support, err)
 	}
-	if _, err := Probe(t.Context(), qemu, "none-such"); err == nil || !strings.Contains(err.Error(), "none-such") {
+	if _, err := ProbeCPU(t.Context(), qemu, "none-such"); err == nil || !strings.Contains(err.Error(), "none-such") {
 		t.Errorf("an unknown accelerator: %v", err)
 	}
 }
@@ -24,7 +24,7 @@ func TestProbe(t *testing.T) {
 // The feature names and bit positions in this package match QEMU's.
 func TestFeatureNames(t *testing.T) {
 	var all []string
-	for r, bits := range bitNames {
+	for r, bits := range featureNames {
 		model, want := "base", uint32(0)
 		for bit, name := range bits {
 			model, want, all = model+",+"+name, want|1<<bit, append(all, name)
@@ -38,7 +38,7 @@ func TestFeatureNames(t *testing.T) {
 		out, err := cmd.Output()
 		var got uint32
 		for line := range bytes.Lines(out) {
-			var reply struct{ Return []Word }
+			var reply struct{ Return []FeatureWord }
 			_ = json.Unmarshal(line, &reply) // the other replies are not lists
 			for _, w := range reply.Return {
 				if w.register() == r {
@@ -50,7 +50,7 @@ func TestFeatureNames(t *testing.T) {
 			t.Errorf("%s sets %#x of %v, not %#x: %v", model, got, r, want, err)
 		}
 	}
-	if want := slices.Sorted(slices.Values(named())); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
+	if want := slices.Sorted(slices.Values(trackedFeatures())); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
 		t.Errorf("the bits name %q, and the levels %q", all, want)
 	}
 }

@@ -64,7 +64,7 @@ func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mappe
 	}
 	blocks := map[string]int64{}
 	for _, address := range mapped {
-		name, at, err := qmp.Translate(ctx, monitor, address)
+		name, at, err := qmp.TranslateAddress(ctx, monitor, address)
 		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
 			return err
 		}

@@ -3,47 +3,47 @@ package network
 import "golang.org/x/sys/unix"
 
 // snapLen is the number of bytes captured per frame, enough for the headers of a TCP segment.
-const headBytes = 256
+const snapLen = 256
 
 // sampleRate is the N of the 1-in-N sampling of mid-connection segments while no breakDetector
 // runs. Sampling finds connections whose handshake was not captured. It must be a power of two.
-const oneOf = 32
+const sampleRate = 32
 
 // bpfRandomOffset is the ancillary offset from which a classic BPF program loads a random number.
 // See filter.txt in the kernel documentation.
-const random = 0xfffff000 + 56
+const bpfRandomOffset = 0xfffff000 + 56
 
 // tcpFilter returns a classic BPF socket filter that accepts TCP segments: all of them, or only
 // SYN, FIN and RST segments and a sample of the rest. Frames with VLAN tags or IPv6 extension
 // headers are always accepted.
-func filter(all bool) []unix.SockFilter {
+func tcpFilter(all bool) []unix.SockFilter {
 	const accept, drop, sample, beginsOrEnds = "accept", "drop", "sample", flagSYN | flagFIN | flagRST
 	segment4, segment6 := "IPv4 segment", "IPv6 segment"
 	if all {
 		segment4, segment6 = accept, accept
 	}
-	return assemble([]step{
+	return assembleBPF([]bpfStep{
 		{code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, k: 12},
-		{is: typeIPv6, yes: "IPv6"}, {is: typeVLAN, yes: accept}, {is: typeVLANs, yes: accept}, {is: typeIPv4, no: drop},
-		{code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: ethernet + 9},
-		{is: tcp, yes: segment4, no: drop},
-		{label: "IPv6", code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: ethernet + 6},
-		{is: tcp, yes: segment6}, {is: unix.IPPROTO_UDP, yes: drop}, {is: unix.IPPROTO_ICMPV6, yes: drop, no: accept},
-		{label: "IPv4 segment", code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, k: ethernet},
-		{code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, k: ethernet + 13},
+		{is: typeIPv6, yes: "IPv6"}, {is: typeVLAN, yes: accept}, {is: typeQinQ, yes: accept}, {is: typeIPv4, no: drop},
+		{code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: headerEthernet + 9},
+		{is: protoTCP, yes: segment4, no: drop},
+		{label: "IPv6", code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: headerEthernet + 6},
+		{is: protoTCP, yes: segment6}, {is: unix.IPPROTO_UDP, yes: drop}, {is: unix.IPPROTO_ICMPV6, yes: drop, no: accept},
+		{label: "IPv4 segment", code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, k: headerEthernet},
+		{code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, k: headerEthernet + 13},
 		{has: beginsOrEnds, yes: accept, no: sample},
-		{label: "IPv6 segment", code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: ethernet + headerIPv6 + 13},
+		{label: "IPv6 segment", code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, k: headerEthernet + headerIPv6 + 13},
 		{has: beginsOrEnds, yes: accept},
-		{label: sample, code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, k: random},
-		{has: oneOf - 1, yes: drop},
-		{label: accept, code: unix.BPF_RET | unix.BPF_K, k: headBytes},
+		{label: sample, code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, k: bpfRandomOffset},
+		{has: sampleRate - 1, yes: drop},
+		{label: accept, code: unix.BPF_RET | unix.BPF_K, k: snapLen},
 		{label: drop, code: unix.BPF_RET | unix.BPF_K},
 	})
 }
 
 // bpfStep is one filter instruction: either a plain instruction (code, k) or a comparison (is,
 // has). A comparison jumps to the label yes or no; an empty label means the next step.
-type step struct {
+type bpfStep struct {
 	label   string
 	code    uint16
 	k       uint32
@@ -51,7 +51,7 @@ type step struct {
 	yes, no string
 }
 
-func assemble(steps []step) []unix.SockFilter {
+func assembleBPF(steps []bpfStep) []unix.SockFilter {
 	at := map[string]int{}
 	for i, s := range steps {
 		if s.label != "" {

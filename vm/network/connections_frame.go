@@ -13,7 +13,7 @@ type frame struct {
 
 // buildPacket builds the Ethernet and IP headers of a frame from one end of a connection to the
 // other. payload is the last size bytes of data, for the caller to fill in.
-func packet(f flow, l link, toGuest bool, protocol uint8, size int) (data, payload []byte, from, to netip.Addr) {
+func buildPacket(f flow, l macPair, toGuest bool, protocol uint8, size int) (data, payload []byte, from, to netip.Addr) {
 	source, target := l.guestMAC, l.clientMAC
 	from, to = f.guest.Addr(), f.client.Addr()
 	if toGuest {
@@ -60,8 +60,8 @@ func ipHeader(from, to netip.Addr, protocol uint8, size int) []byte {
 }
 
 // buildSegment builds a TCP segment without payload from one end of a connection to the other.
-func tell(f flow, l link, toGuest bool, flags uint8, seq, ack uint32) frame {
-	data, head, from, to := packet(f, l, toGuest, tcp, headerTCP)
+func buildSegment(f flow, l macPair, toGuest bool, flags uint8, seq, ack uint32) frame {
+	data, head, from, to := buildPacket(f, l, toGuest, protoTCP, headerTCP)
 	source, target := f.guest.Port(), f.client.Port()
 	if toGuest {
 		source, target = target, source
@@ -74,21 +74,21 @@ func tell(f flow, l link, toGuest bool, flags uint8, seq, ack uint32) frame {
 	}
 	head[12], head[13] = headerTCP/4<<4, flags
 	binary.BigEndian.PutUint16(head[14:], 1024) // window; 0 would stall the other end
-	binary.BigEndian.PutUint16(head[16:], checksum(pseudo(from, to, tcp, len(head)), head))
+	binary.BigEndian.PutUint16(head[16:], checksum(pseudoHeaderSum(from, to, protoTCP, len(head)), head))
 	return frame{toGuest, data}
 }
 
 // buildUnreachable builds the ICMP destination-unreachable message that a router would send to the
 // client for segment seq. If seq is the client's oldest unacknowledged segment, the client reverts
 // its retransmission backoff (RFC 6069).
-func unreachable(f flow, l link, seq uint32) frame {
-	const first = 8 // quoted TCP bytes: ports and sequence number
+func buildUnreachable(f flow, l macPair, seq uint32) frame {
+	const quotedBytes = 8 // quoted TCP bytes: ports and sequence number
 	protocol, kind, code := uint8(1), uint8(3), uint8(1)
 	if f.client.Addr().Is6() {
 		protocol, kind, code = 58, 1, 0
 	}
-	quoted := ipHeader(f.client.Addr(), f.guest.Addr(), tcp, headerTCP)
-	data, message, from, to := packet(f, l, false, protocol, 8+len(quoted)+first)
+	quoted := ipHeader(f.client.Addr(), f.guest.Addr(), protoTCP, headerTCP)
+	data, message, from, to := buildPacket(f, l, false, protocol, 8+len(quoted)+quotedBytes)
 	message[0], message[1] = kind, code
 	segment := message[8+copy(message[8:], quoted):]
 	binary.BigEndian.PutUint16(segment, f.client.Port())
@@ -96,18 +96,18 @@ func unreachable(f flow, l link, seq uint32) frame {
 	binary.BigEndian.PutUint32(segment[4:], seq)
 	var sum uint32
 	if from.Is6() {
-		sum = pseudo(from, to, protocol, len(message))
+		sum = pseudoHeaderSum(from, to, protocol, len(message))
 	}
 	binary.BigEndian.PutUint16(message[2:], checksum(sum, message))
 	return frame{false, data}
 }
 
 // pseudoHeaderSum returns the partial checksum of the IP pseudo-header.
-func pseudo(from, to netip.Addr, protocol uint8, size int) uint32 {
-	return sum(sum(uint32(protocol)+uint32(size), from.AsSlice()), to.AsSlice())
+func pseudoHeaderSum(from, to netip.Addr, protocol uint8, size int) uint32 {
+	return partialSum(partialSum(uint32(protocol)+uint32(size), from.AsSlice()), to.AsSlice())
 }
 
-func sum(sum uint32, data []byte) uint32 {
+func partialSum(sum uint32, data []byte) uint32 {
 	for ; len(data) > 1; data = data[2:] {
 		sum += uint32(binary.BigEndian.Uint16(data))
 	}
@@ -118,8 +118,8 @@ func sum(sum uint32, data []byte) uint32 {
 }
 
 // checksum returns the Internet checksum (RFC 1071) of data, starting from the partial sum initial.
-func checksum(begun uint32, data []byte) uint16 {
-	total := sum(begun, data)
+func checksum(initial uint32, data []byte) uint16 {
+	total := partialSum(initial, data)
 	for total > 0xffff {
 		total = total>>16 + total&0xffff
 	}

@@ -6,27 +6,27 @@ import "time"
 const (
 	// minProbeInterval is the initial wait for the answer to a probe. Linux answers such probes at
 	// most twice a second per connection.
-	again = 600 * time.Millisecond
+	minProbeInterval = 600 * time.Millisecond
 	// maxProbeInterval caps the exponential backoff of probes.
-	lastAgain = 10 * time.Second
+	maxProbeInterval = 10 * time.Second
 	// gapTimeout is how long a client may take to retransmit the data that the guest expects.
-	patience = 1200 * time.Millisecond
+	gapTimeout = 1200 * time.Millisecond
 	// nudgeInterval is how often the client is prompted by ICMP to retransmit during that time.
-	nudge = 100 * time.Millisecond
+	nudgeInterval = 100 * time.Millisecond
 )
 
 // maxCheckedConns limits the connections that a breakDetector tracks, including those first seen
 // after the resume.
-const mostJudged = 2 * mostOpen
+const maxCheckedConns = 2 * maxTrackedConns
 
 // maxSeqLead is the sequence number difference from which a number counts as behind rather than
 // ahead. The split is asymmetric: at most one window (1 GiB) is ever in flight, but a fast guest
 // may have lost more than that.
-const beyond = 1<<32 - 1<<30
+const maxSeqLead = 1<<32 - 1<<30
 
 // seqLead returns how far sequence number a is ahead of b, or 0 if a is not ahead.
-func higher(a, b uint32) uint32 {
-	if a-b < beyond {
+func seqLead(a, b uint32) uint32 {
+	if a-b < maxSeqLead {
 		return a - b
 	}
 	return 0
@@ -41,60 +41,60 @@ func higher(a, b uint32) uint32 {
 // A client that acknowledges data the guest has not sent has received output that the guest lost in
 // the rollback. A client that sends beyond the byte the guest expects, and never fills the gap, has
 // received an ACK that the guest lost. The second case cannot occur with output buffering.
-type judge struct {
-	suspects map[flow]*suspect
-	held     bool // see ResumeInfo.OutputBuffered
-	ended    int  // number of connections reset
+type breakDetector struct {
+	conns          map[flow]*checkedConn
+	outputBuffered bool // see ResumeInfo.OutputBuffered
+	resets         int  // number of connections reset
 }
 
 // checkedConn is the breakDetector's state for one connection.
-type suspect struct {
+type checkedConn struct {
 	flow
-	link
-	verdict connectionsVerdict
-	asked   time.Time     // time of the last probe; zero if none was sent
-	wait    time.Duration // how long to wait for its answer
+	macPair
+	verdict       connVerdict
+	probedAt      time.Time     // time of the last probe; zero if none was sent
+	probeInterval time.Duration // how long to wait for its answer
 
-	answers int    // probe answers from the guest; if 0, the next two are unknown
-	sent    uint32 // the guest's SND.NXT
-	awaits  uint32 // the guest's RCV.NXT
+	answers       int    // probe answers from the guest; if 0, the next two are unknown
+	guestSendNext uint32 // the guest's SND.NXT
+	guestRcvNext  uint32 // the guest's RCV.NXT
 
-	spoke  bool      // a segment from the client was seen
-	claim  uint32    // highest ACK number from the client
-	gap    time.Time // when the client was first seen beyond guestRcvNext; zero if no gap
-	nudged time.Time
+	clientSeen bool      // a segment from the client was seen
+	clientAck  uint32    // highest ACK number from the client
+	gapSince   time.Time // when the client was first seen beyond guestRcvNext; zero if no gap
+	nudgedAt   time.Time
 }
 
-type connectionsVerdict int
+type connVerdict int
 
 const (
-	unknown connectionsVerdict = iota
-	connectionsWhole
-	broken
+	connUndecided connVerdict = iota
+	connIntact
+	connBroken
 )
 
 // newBreakDetector returns a detector for the connections that were open at the checkpoint.
-func newJudge(all []known) *judge {
-	j := &judge{suspects: map[flow]*suspect{}}
+func newBreakDetector(all []connInfo) *breakDetector {
+	d := &breakDetector{conns: map[flow]*checkedConn{}}
 	for _, k := range all {
-		j.suspects[k.flow] = &suspect{flow: k.flow, link: k.link}
+		d.conns[k.flow] = &checkedConn{flow: k.flow, macPair: k.macPair}
 	}
-	return j
+	return d
 }
 
 // tick returns the frames that are due: probes for undecided connections, retransmission prompts
 // for those with a gap, and resets for those whose gap has lasted gapTimeout.
-func (j *judge) tick(now time.Time) (send []frame) {
-	for _, s := range j.suspects {
+func (d *breakDetector) tick(now time.Time) (send []frame) {
+	for _, s := range d.conns {
 		switch {
-		case s.verdict != unknown:
-		case !s.gap.IsZero() && now.Sub(s.gap) >= patience && !j.held:
-			send = append(send, j.end(s)...)
-		case !s.gap.IsZero() && now.Sub(s.nudged) >= nudge:
-			s.nudged = now
-			send = append(send, unreachable(s.flow, s.link, s.awaits))
-		case s.asked.IsZero() || now.Sub(s.asked) >= s.wait:
-			send = append(send, s.ask(now))
+		case s.verdict != connUndecided:
+		case !s.gapSince.IsZero() && now.Sub(s.gapSince) >= gapTimeout && !d.outputBuffered:
+			send = append(send, d.reset(s)...)
+		case !s.gapSince.IsZero() && now.Sub(s.nudgedAt) >= nudgeInterval:
+			s.nudgedAt = now
+			send = append(send, buildUnreachable(s.flow, s.macPair, s.guestRcvNext))
+		case s.probedAt.IsZero() || now.Sub(s.probedAt) >= s.probeInterval:
+			send = append(send, s.probe(now))
 		}
 	}
 	return send
@@ -102,130 +102,130 @@ func (j *judge) tick(now time.Time) (send []frame) {
 
 // probe returns a segment that makes one end report its sequence numbers. The guest is probed
 // first, because the client's probe is built from the guest's answer.
-func (s *suspect) ask(now time.Time) frame {
-	s.wait = min(max(again, 2*s.wait), lastAgain)
-	s.asked = now
-	if s.answers == 0 || s.unsure() {
-		return tell(s.flow, s.link, true, flagSYN, 0, 0)
+func (s *checkedConn) probe(now time.Time) frame {
+	s.probeInterval = min(max(minProbeInterval, 2*s.probeInterval), maxProbeInterval)
+	s.probedAt = now
+	if s.answers == 0 || s.isAmbiguous() {
+		return buildSegment(s.flow, s.macPair, true, flagSYN, 0, 0)
 	}
-	return tell(s.flow, s.link, false, flagACK, s.sent-1, s.awaits)
+	return buildSegment(s.flow, s.macPair, false, flagACK, s.guestSendNext-1, s.guestRcvNext)
 }
 
 // clientLead returns how many bytes the client has acknowledged beyond what the guest has sent.
-func (s *suspect) ahead() uint32 {
-	if !s.spoke || s.answers == 0 {
+func (s *checkedConn) clientLead() uint32 {
+	if !s.clientSeen || s.answers == 0 {
 		return 0
 	}
-	return higher(s.claim, s.sent)
+	return seqLead(s.clientAck, s.guestSendNext)
 }
 
 // isAmbiguous reports whether the guest must be probed again. A keepalive from the guest carries a
 // sequence number that is one too low, and may have been mistaken for the answer.
-func (s *suspect) unsure() bool { return s.ahead() == 1 && s.answers == 1 }
+func (s *checkedConn) isAmbiguous() bool { return s.clientLead() == 1 && s.answers == 1 }
 
 // onCaptureLoss discards the guest's answers after the socket has dropped segments, because what
 // the guest has sent and received since then is unknown.
-func (j *judge) missed() {
-	for _, s := range j.suspects {
-		s.answers, s.gap = 0, time.Time{}
+func (d *breakDetector) onCaptureLoss() {
+	for _, s := range d.conns {
+		s.answers, s.gapSince = 0, time.Time{}
 	}
 }
 
 // isUndecided reports whether the segment's connection has no verdict yet.
-func (j *judge) doubts(seg segment) bool {
-	s := j.suspects[seg.flow]
-	return s == nil || s.verdict == unknown
+func (d *breakDetector) isUndecided(seg segment) bool {
+	s := d.conns[seg.flow]
+	return s == nil || s.verdict == connUndecided
 }
 
 // observe updates the state of the segment's connection, which may be new, and returns the frames
 // to send in response.
-func (j *judge) heard(now time.Time, seg segment) []frame {
-	s := j.suspects[seg.flow]
+func (d *breakDetector) observe(now time.Time, seg segment) []frame {
+	s := d.conns[seg.flow]
 	if s == nil {
-		if seg.has(flagRST|flagFIN) || !j.room() {
+		if seg.has(flagRST|flagFIN) || !d.makeRoom() {
 			return nil
 		}
-		s = &suspect{flow: seg.flow}
-		j.suspects[seg.flow] = s
+		s = &checkedConn{flow: seg.flow}
+		d.conns[seg.flow] = s
 	}
-	s.link = seg.link
+	s.macPair = seg.macPair
 	switch {
-	case seg.has(flagSYN) && (!seg.has(flagACK) || s.asked.IsZero()):
-		*s = suspect{flow: s.flow, link: s.link, verdict: connectionsWhole} // opened after the resume
-	case s.verdict == connectionsWhole:
-	case s.verdict == broken:
-		return s.repeat(seg)
+	case seg.has(flagSYN) && (!seg.has(flagACK) || s.probedAt.IsZero()):
+		*s = checkedConn{flow: s.flow, macPair: s.macPair, verdict: connIntact} // opened after the resume
+	case s.verdict == connIntact:
+	case s.verdict == connBroken:
+		return s.resetAgain(seg)
 	case seg.has(flagSYN|flagRST) && seg.fromGuest && s.answers == 0:
 		// The guest does not know the connection. Probe the client, so that the guest resets it on
 		// the reply.
-		s.verdict = connectionsWhole
-		return []frame{tell(s.flow, s.link, false, flagACK, seg.seq, seg.ack)}
+		s.verdict = connIntact
+		return []frame{buildSegment(s.flow, s.macPair, false, flagACK, seg.seq, seg.ack)}
 	case seg.has(flagRST):
-		s.verdict = connectionsWhole // already closed
+		s.verdict = connIntact // already closed
 	case seg.fromGuest:
-		return j.guestSaid(now, s, seg)
+		return d.onGuestSegment(now, s, seg)
 	case seg.has(flagACK):
-		return j.clientSaid(now, s, seg)
+		return d.onClientSegment(now, s, seg)
 	}
 	return nil
 }
 
 // makeRoom reports whether another connection can be tracked. At the limit it evicts an intact
 // connection.
-func (j *judge) room() bool {
-	if len(j.suspects) < mostJudged {
+func (d *breakDetector) makeRoom() bool {
+	if len(d.conns) < maxCheckedConns {
 		return true
 	}
-	for f, s := range j.suspects {
-		if s.verdict == connectionsWhole {
-			delete(j.suspects, f)
+	for f, s := range d.conns {
+		if s.verdict == connIntact {
+			delete(d.conns, f)
 			return true
 		}
 	}
 	return false
 }
 
-func (j *judge) guestSaid(now time.Time, s *suspect, seg segment) []frame {
-	if s.answers == 0 || s.unsure() {
-		if s.asked.IsZero() {
-			return []frame{s.ask(now)}
+func (d *breakDetector) onGuestSegment(now time.Time, s *checkedConn, seg segment) []frame {
+	if s.answers == 0 || s.isAmbiguous() {
+		if s.probedAt.IsZero() {
+			return []frame{s.probe(now)}
 		}
-		if !seg.bare() { // may be a retransmission of old data
+		if !seg.isPureACK() { // may be a retransmission of old data
 			return nil
 		}
 		s.answers++
-		s.sent, s.awaits, s.gap, s.wait = seg.seq, seg.ack, time.Time{}, 0
-		if s.ahead() > 0 && !s.unsure() {
-			return j.end(s)
+		s.guestSendNext, s.guestRcvNext, s.gapSince, s.probeInterval = seg.seq, seg.ack, time.Time{}, 0
+		if s.clientLead() > 0 && !s.isAmbiguous() {
+			return d.reset(s)
 		}
-		return []frame{s.ask(now)}
+		return []frame{s.probe(now)}
 	}
-	if after(seg.end(), s.sent) {
-		s.sent = seg.end()
+	if seqAfter(seg.end(), s.guestSendNext) {
+		s.guestSendNext = seg.end()
 	}
-	if after(seg.ack, s.awaits) {
-		s.awaits, s.gap = seg.ack, time.Time{}
+	if seqAfter(seg.ack, s.guestRcvNext) {
+		s.guestRcvNext, s.gapSince = seg.ack, time.Time{}
 	}
 	return nil
 }
 
-func (j *judge) clientSaid(now time.Time, s *suspect, seg segment) []frame {
-	if !s.spoke || after(seg.ack, s.claim) {
-		s.spoke, s.claim = true, seg.ack
+func (d *breakDetector) onClientSegment(now time.Time, s *checkedConn, seg segment) []frame {
+	if !s.clientSeen || seqAfter(seg.ack, s.clientAck) {
+		s.clientSeen, s.clientAck = true, seg.ack
 	}
-	switch gap := higher(seg.seq, s.awaits); {
+	switch gap := seqLead(seg.seq, s.guestRcvNext); {
 	case s.answers == 0:
-		if s.asked.IsZero() {
-			return []frame{s.ask(now)}
+		if s.probedAt.IsZero() {
+			return []frame{s.probe(now)}
 		}
-	case s.unsure():
-	case s.ahead() > 0:
-		return j.end(s)
-	case seg.seq == s.awaits, gap == 0 && !seg.bare():
-		s.verdict = connectionsWhole
-	case gap > 0 && s.gap.IsZero():
-		s.gap, s.nudged = now, now
-		return []frame{unreachable(s.flow, s.link, s.awaits)}
+	case s.isAmbiguous():
+	case s.clientLead() > 0:
+		return d.reset(s)
+	case seg.seq == s.guestRcvNext, gap == 0 && !seg.isPureACK():
+		s.verdict = connIntact
+	case gap > 0 && s.gapSince.IsZero():
+		s.gapSince, s.nudgedAt = now, now
+		return []frame{buildUnreachable(s.flow, s.macPair, s.guestRcvNext)}
 	}
 	return nil
 }
@@ -233,21 +233,21 @@ func (j *judge) clientSaid(now time.Time, s *suspect, seg segment) []frame {
 // reset marks the connection as broken and returns resets for both ends. The last frame provokes a
 // reset from the guest to the client as well, because the guest may use a route that this host does
 // not know.
-func (j *judge) end(s *suspect) []frame {
-	s.verdict = broken
-	j.ended++
+func (d *breakDetector) reset(s *checkedConn) []frame {
+	s.verdict = connBroken
+	d.resets++
 	return []frame{
-		tell(s.flow, s.link, true, flagRST|flagACK, s.awaits, s.sent),
-		tell(s.flow, s.link, false, flagRST, s.claim, 0),
-		tell(s.flow, s.link, true, flagACK, s.awaits, s.claim),
+		buildSegment(s.flow, s.macPair, true, flagRST|flagACK, s.guestRcvNext, s.guestSendNext),
+		buildSegment(s.flow, s.macPair, false, flagRST, s.clientAck, 0),
+		buildSegment(s.flow, s.macPair, true, flagACK, s.guestRcvNext, s.clientAck),
 	}
 }
 
 // resetAgain answers a segment on a broken connection with another reset, since the first may have
 // been lost.
-func (s *suspect) repeat(seg segment) []frame {
+func (s *checkedConn) resetAgain(seg segment) []frame {
 	if seg.has(flagRST) || !seg.has(flagACK) {
 		return nil
 	}
-	return []frame{tell(s.flow, s.link, seg.fromGuest, flagRST, seg.ack, 0)}
+	return []frame{buildSegment(s.flow, s.macPair, seg.fromGuest, flagRST, seg.ack, 0)}
 }

@@ -25,13 +25,13 @@ import (
 // sockets are rolled back with TCP_REPAIR.
 
 // testNetns is a network namespace for one end of a connection.
-type place struct {
+type testNetns struct {
 	t  *testing.T
 	ns netns.NsHandle
 }
 
 // within runs f in the namespace, on a thread that exits afterwards.
-func (p place) within(f func() error) {
+func (p testNetns) within(f func() error) {
 	p.t.Helper()
 	done := make(chan error, 1)
 	go func() {
@@ -43,9 +43,9 @@ func (p place) within(f func() error) {
 	}
 }
 
-func newPlace(t *testing.T) place {
+func newTestNetns(t *testing.T) testNetns {
 	t.Helper()
-	p := place{t: t}
+	p := testNetns{t: t}
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -67,21 +67,21 @@ func newPlace(t *testing.T) place {
 }
 
 // testNet is a host with a bridge to which a guest and a client are attached.
-type world struct{ host, guest, client place }
+type testNet struct{ host, guest, client testNetns }
 
 const guestTap, clientPort = "tap0", "port0"
 
 var addresses = map[string][]string{"guest": {"10.9.0.2/24", "fd09::2/64"}, "client": {"10.9.0.3/24", "fd09::3/64"}}
 
-func newWorld(t *testing.T) *world {
+func newTestNet(t *testing.T) *testNet {
 	t.Helper()
-	w := &world{newPlace(t), newPlace(t), newPlace(t)}
+	w := &testNet{newTestNetns(t), newTestNetns(t), newTestNetns(t)}
 	w.host.within(func() error {
 		bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "br0"}}
 		if err := errors.Join(netlink.LinkAdd(bridge), netlink.LinkSetUp(bridge)); err != nil {
 			return err
 		}
-		for name, p := range map[string]place{guestTap: w.guest, clientPort: w.client} {
+		for name, p := range map[string]testNetns{guestTap: w.guest, clientPort: w.client} {
 			port := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "eth0", PeerNamespace: netlink.NsFd(p.ns)}
 			if err := errors.Join(netlink.LinkAdd(port), netlink.LinkSetMaster(port, bridge), netlink.LinkSetUp(port)); err != nil {
 				return err
@@ -89,7 +89,7 @@ func newWorld(t *testing.T) *world {
 		}
 		return nil
 	})
-	for name, p := range map[string]place{"guest": w.guest, "client": w.client} {
+	for name, p := range map[string]testNetns{"guest": w.guest, "client": w.client} {
 		p.within(func() error {
 			card, err := netlink.LinkByName("eth0")
 			if err != nil {
@@ -112,16 +112,16 @@ func newWorld(t *testing.T) *world {
 }
 
 // kernelConn is an established connection whose guest end can be checkpointed and restored.
-type connected struct {
-	t      *testing.T
-	world  *world
-	client *net.TCPConn
-	guest  *os.File
-	saved  saved
+type kernelConn struct {
+	t       *testing.T
+	network *testNet
+	client  *net.TCPConn
+	guest   *os.File
+	saved   savedSocket
 }
 
 // savedSocket is the state of the guest's socket at a checkpoint.
-type saved struct {
+type savedSocket struct {
 	sent, received int // TCP_QUEUE_SEQ of each queue
 	stamp          int
 	window         [20]byte
@@ -129,9 +129,9 @@ type saved struct {
 	local, remote  unix.Sockaddr
 }
 
-func (w *world) connect(t *testing.T, network int) *connected {
+func (w *testNet) connect(t *testing.T, network int) *kernelConn {
 	t.Helper()
-	c := &connected{t: t, world: w}
+	c := &kernelConn{t: t, network: w}
 	address := strings.Split(addresses["guest"][network], "/")[0]
 	var listener *net.TCPListener
 	w.guest.within(func() (err error) {
@@ -156,7 +156,7 @@ func (w *world) connect(t *testing.T, network int) *connected {
 	return c
 }
 
-func (c *connected) must(err error) {
+func (c *kernelConn) must(err error) {
 	c.t.Helper()
 	if err != nil {
 		c.t.Fatal(err)
@@ -170,20 +170,20 @@ const (
 	queueSent               = 2
 )
 
-func (c *connected) option(fd, name int) int {
+func (c *kernelConn) option(fd, name int) int {
 	c.t.Helper()
 	value, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, name)
 	c.must(err)
 	return value
 }
 
-func (c *connected) set(fd, name, value int) {
+func (c *kernelConn) set(fd, name, value int) {
 	c.t.Helper()
 	c.must(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, name, value))
 }
 
 // checkpoint saves the state of the guest's socket.
-func (c *connected) checkpoint() {
+func (c *kernelConn) checkpoint() {
 	c.t.Helper()
 	fd := int(c.guest.Fd())
 	c.set(fd, unix.TCP_REPAIR, repairOn)
@@ -208,20 +208,20 @@ func (c *connected) checkpoint() {
 }
 
 // lose closes the guest's socket without notifying the client.
-func (c *connected) lose() {
+func (c *kernelConn) lose() {
 	c.t.Helper()
 	c.set(int(c.guest.Fd()), unix.TCP_REPAIR, repairOn)
 	c.must(c.guest.Close())
 }
 
 // resume restores the guest's socket from the checkpoint.
-func (c *connected) resume() {
+func (c *kernelConn) resume() {
 	c.t.Helper()
 	family := unix.AF_INET
 	if _, six := c.saved.local.(*unix.SockaddrInet6); six {
 		family = unix.AF_INET6
 	}
-	c.world.guest.within(func() error {
+	c.network.guest.within(func() error {
 		fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			return err
@@ -250,14 +250,14 @@ func (c *connected) resume() {
 }
 
 // transfer writes text at one end and reads it at the other.
-func (c *connected) say(from io.Writer, to io.Reader, text string) {
+func (c *kernelConn) transfer(from io.Writer, to io.Reader, text string) {
 	c.t.Helper()
 	_, err := io.WriteString(from, text)
 	c.must(err)
-	c.hears(to, text)
+	c.expectRead(to, text)
 }
 
-func (c *connected) hears(to io.Reader, text string) {
+func (c *kernelConn) expectRead(to io.Reader, text string) {
 	c.t.Helper()
 	got := make([]byte, len(text))
 	if _, err := io.ReadFull(to, got); err != nil || string(got) != text {
@@ -266,7 +266,7 @@ func (c *connected) hears(to io.Reader, text string) {
 }
 
 // setAttached attaches the guest's NIC to the bridge or detaches it.
-func (w *world) cable(up bool) {
+func (w *testNet) setAttached(up bool) {
 	w.host.within(func() error {
 		tap, err := netlink.LinkByName(guestTap)
 		if err != nil {
@@ -281,32 +281,32 @@ func (w *world) cable(up bool) {
 }
 
 // run runs a tracker on the host until the test ends. It returns once the tracker is capturing.
-func (w *world) run(t *testing.T, resumed *Resumed) *Watch {
+func (w *testNet) run(t *testing.T, resumed *ResumeInfo) *ConnTracker {
 	t.Helper()
-	watch := New(Config{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	tracker := NewConnTracker(TrackerConfig{Taps: []string{"", guestTap}, Resumed: resumed, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	ctx, cancel := context.WithCancel(t.Context())
 	done, began := make(chan struct{}), make(chan struct{})
-	watch.open = func(tap string, all bool) (s *socket, err error) {
+	tracker.open = func(tap string, all bool) (s *packetSocket, err error) {
 		defer close(began)
-		w.host.within(func() error { s, err = listen(tap, all); return err })
+		w.host.within(func() error { s, err = openCapture(tap, all); return err })
 		return s, err
 	}
 	go func() {
 		defer close(done)
-		watch.Run(ctx)
+		tracker.Run(ctx)
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 	<-began
-	return watch
+	return tracker
 }
 
 // waitForConns waits until the tracker has exactly that number of connections, and returns its
 // list.
-func (w *Watch) knows(t *testing.T, number int) []byte {
+func (w *ConnTracker) waitForConns(t *testing.T, number int) []byte {
 	t.Helper()
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
 		list := w.List()
-		open, err := connectionsDecode(list)
+		open, err := decodeConns(list)
 		if err == nil && len(open[1]) == number {
 			return list
 		}
@@ -322,35 +322,35 @@ func isReset(err error) bool {
 
 // After a rollback to a checkpoint, connections that advanced past it are reset and the others keep
 // working.
-func TestResume(t *testing.T) {
+func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 	for network, name := range []string{"IPv4", "IPv6"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t)
+			w := newTestNet(t)
 			before := w.run(t, nil)
-			var all []*connected
+			var all []*kernelConn
 			for range 6 {
 				all = append(all, w.connect(t, network))
 			}
 			idle, answered, busy, asked, late, closed := all[0], all[1], all[2], all[3], all[4], all[5]
 			for _, c := range all {
-				c.say(c.client, c.guest, "request")
-				c.say(c.guest, c.client, "answer")
+				c.transfer(c.client, c.guest, "request")
+				c.transfer(c.guest, c.client, "answer")
 				c.checkpoint()
 			}
 			// The guest loses everything from here on, including these two connections.
 			unknown, refused := w.connect(t, network), w.connect(t, network)
-			for _, c := range []*connected{unknown, refused} {
-				c.say(c.client, c.guest, "request")
+			for _, c := range []*kernelConn{unknown, refused} {
+				c.transfer(c.client, c.guest, "request")
 			}
-			list := before.knows(t, len(all)+2)
-			answered.say(answered.guest, answered.client, "more")
-			busy.say(busy.guest, busy.client, "more")
-			asked.say(asked.client, asked.guest, "select")
+			list := before.waitForConns(t, len(all)+2)
+			answered.transfer(answered.guest, answered.client, "more")
+			busy.transfer(busy.guest, busy.client, "more")
+			asked.transfer(asked.client, asked.guest, "select")
 			closed.must(closed.client.Close())
 			time.Sleep(100 * time.Millisecond) // wait for delayed ACKs
-			w.cable(false)
-			for _, c := range append([]*connected{unknown, refused}, all...) {
+			w.setAttached(false)
+			for _, c := range append([]*kernelConn{unknown, refused}, all...) {
 				c.lose()
 			}
 			w.guest.within(func() error { // the server still listens but has forgotten this client
@@ -366,7 +366,7 @@ func TestResume(t *testing.T) {
 			for _, c := range all {
 				c.resume()
 			}
-			w.cable(true)
+			w.setAttached(true)
 			var ended atomic.Int64
 			t.Cleanup(func() { // runs after the tracker has stopped
 				if n := ended.Load(); n < 3 {
@@ -374,9 +374,9 @@ func TestResume(t *testing.T) {
 				}
 			})
 			resumed := time.Now()
-			w.run(t, &Resumed{Open: list, Running: func(context.Context) error { return nil }, Ended: func(n int) { ended.Add(int64(n)) }})
-			late.hears(late.guest, "late") // retransmitted in time, so not taken for broken
-			for _, c := range []*connected{answered, busy, asked} {
+			w.run(t, &ResumeInfo{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
+			late.expectRead(late.guest, "late") // retransmitted in time, so not taken for broken
+			for _, c := range []*kernelConn{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
 				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
 					t.Errorf("the client reads %v", err)
@@ -386,7 +386,7 @@ func TestResume(t *testing.T) {
 				}
 				t.Logf("at an end after %v", time.Since(resumed))
 			}
-			for _, c := range []*connected{unknown, refused} {
+			for _, c := range []*kernelConn{unknown, refused} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
 				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {
 					t.Errorf("a client that the guest has forgotten reads %v", err)
@@ -398,9 +398,9 @@ func TestResume(t *testing.T) {
 			if _, err := closed.guest.Read(make([]byte, 1)); err != nil && !isReset(err) {
 				t.Errorf("the client has closed, and the guest reads %v", err)
 			}
-			for _, c := range []*connected{idle, late} {
-				c.say(c.client, c.guest, "request")
-				c.say(c.guest, c.client, "answer")
+			for _, c := range []*kernelConn{idle, late} {
+				c.transfer(c.client, c.guest, "request")
+				c.transfer(c.guest, c.client, "answer")
 			}
 		})
 	}
@@ -408,31 +408,31 @@ func TestResume(t *testing.T) {
 
 // Captured segments are parsed as they were sent, in both directions, including the VLAN tags that
 // the kernel strips.
-func TestSocket(t *testing.T) {
-	w := newWorld(t)
+func TestPacketSocketCapture(t *testing.T) {
+	w := newTestNet(t)
 	w.connect(t, 0) // wait until the bridge forwards
-	on := func(p place, name string, all bool) (s *socket) {
-		p.within(func() (err error) { s, err = listen(name, all); return err })
+	on := func(p testNetns, name string, all bool) (s *packetSocket) {
+		p.within(func() (err error) { s, err = openCapture(name, all); return err })
 		t.Cleanup(func() { s.close() })
 		return s
 	}
 	guest, client := on(w.guest, "eth0", true), on(w.client, "eth0", true)
 	everything, selection := on(w.host, guestTap, true), on(w.host, guestTap, false)
 	const bare = 400 // below the kernel's per-CPU backlog of 1000
-	send := func(from *socket, k known, toGuest bool) {
+	send := func(from *packetSocket, k connInfo, toGuest bool) {
 		for i := range uint32(bare + 1) {
 			flags := uint8(flagACK)
 			if i == bare {
 				flags |= flagFIN
 			}
-			f := tell(k.flow, k.link, toGuest, flags, i, 0)
+			f := buildSegment(k.flow, k.macPair, toGuest, flags, i, 0)
 			f.toGuest = true // send out of this interface
 			if err := from.send(f); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	hear := func(s *socket, k known, toGuest bool) (heard int) {
+	receive := func(s *packetSocket, k connInfo, toGuest bool) (count int) {
 		for {
 			seg, ok, err := s.next(time.Now().Add(5 * time.Second))
 			if err != nil {
@@ -441,26 +441,26 @@ func TestSocket(t *testing.T) {
 			if !ok || seg.client.Port() != k.client.Port() {
 				continue
 			}
-			if heard++; seg.flow != k.flow || seg.link != k.link || seg.fromGuest == toGuest {
+			if count++; seg.flow != k.flow || seg.macPair != k.macPair || seg.fromGuest == toGuest {
 				t.Fatalf("heard %+v", seg)
 			}
 			if seg.has(flagFIN) {
-				return heard
+				return count
 			}
 		}
 	}
-	for _, k := range []known{one, six} {
-		for toGuest, from := range map[bool]*socket{true: client, false: guest} {
+	for _, k := range []connInfo{testConn4, testConn6} {
+		for toGuest, from := range map[bool]*packetSocket{true: client, false: guest} {
 			send(from, k, toGuest)
-			if n := hear(everything, k, toGuest); n != bare+1 {
+			if n := receive(everything, k, toGuest); n != bare+1 {
 				t.Errorf("of %d segments %d are heard", bare+1, n)
 			}
-			if n := hear(selection, k, toGuest); k.tags == one.tags && n > 8*bare/oneOf {
+			if n := receive(selection, k, toGuest); k.tags == testConn4.tags && n > 8*bare/sampleRate {
 				t.Errorf("a selection has %d segments", n)
 			}
 		}
 	}
-	if everything.missed() || selection.missed() {
+	if everything.hasDropped() || selection.hasDropped() {
 		t.Error("segments were missed")
 	}
 }

@@ -7,22 +7,22 @@ import (
 
 // flow identifies a TCP connection on one NIC.
 type flow struct {
-	tags          [2]tag // outer tag first; zero if absent
+	tags          [2]vlanTag // outer tag first; zero if absent
 	guest, client netip.AddrPort
 }
 
 // vlanTag is a VLAN tag without its priority bits, which may differ between the two directions.
-type tag struct{ protocol, id uint16 }
+type vlanTag struct{ protocol, id uint16 }
 
 type mac [6]byte
 
 // macPair holds the MAC addresses by which the two ends reach each other on the NIC's network.
-type link struct{ guestMAC, clientMAC mac }
+type macPair struct{ guestMAC, clientMAC mac }
 
 // segment holds the fields of a TCP segment that connection tracking needs.
 type segment struct {
 	flow
-	link
+	macPair
 	fromGuest bool
 	flags     uint8
 	seq, ack  uint32
@@ -54,37 +54,37 @@ func (s segment) end() uint32 {
 
 // isPureACK reports whether the segment carries only an acknowledgement. The sequence number of
 // such a segment is its sender's SND.NXT.
-func (s segment) bare() bool { return s.length == 0 && s.flags&(flagSYN|flagFIN|flagRST) == 0 }
+func (s segment) isPureACK() bool { return s.length == 0 && s.flags&(flagSYN|flagFIN|flagRST) == 0 }
 
 // seqAfter reports whether sequence number a comes after b, allowing for wraparound.
-func after(a, b uint32) bool { return int32(a-b) > 0 }
+func seqAfter(a, b uint32) bool { return int32(a-b) > 0 }
 
 const (
-	typeIPv4   = 0x0800
-	typeIPv6   = 0x86dd
-	typeVLAN   = 0x8100
-	typeVLANs  = 0x88a8 // 802.1ad service tag
-	ethernet   = 14
-	headerIPv4 = 20
-	headerIPv6 = 40
-	headerTCP  = 20
-	tcp        = 6
+	typeIPv4       = 0x0800
+	typeIPv6       = 0x86dd
+	typeVLAN       = 0x8100
+	typeQinQ       = 0x88a8 // 802.1ad service tag
+	headerEthernet = 14
+	headerIPv4     = 20
+	headerIPv6     = 40
+	headerTCP      = 20
+	protoTCP       = 6
 )
 
 // parseSegment parses the captured start of an Ethernet frame whose full length was size. ok is
 // false unless the frame holds an unfragmented TCP segment.
-func connectionsParse(frame []byte, size int, fromGuest bool) (s segment, ok bool) {
-	if len(frame) < ethernet {
+func parseSegment(frame []byte, size int, fromGuest bool) (s segment, ok bool) {
+	if len(frame) < headerEthernet {
 		return s, false
 	}
 	size = max(size, len(frame))
 	target, source := mac(frame[0:6]), mac(frame[6:12])
-	kind, rest := binary.BigEndian.Uint16(frame[12:]), frame[ethernet:]
-	for i := 0; kind == typeVLAN || kind == typeVLANs; i++ {
+	kind, rest := binary.BigEndian.Uint16(frame[12:]), frame[headerEthernet:]
+	for i := 0; kind == typeVLAN || kind == typeQinQ; i++ {
 		if i == len(s.tags) || len(rest) < 4 {
 			return s, false
 		}
-		s.tags[i] = tag{kind, binary.BigEndian.Uint16(rest) & 0xfff}
+		s.tags[i] = vlanTag{kind, binary.BigEndian.Uint16(rest) & 0xfff}
 		kind, rest = binary.BigEndian.Uint16(rest[2:]), rest[4:]
 	}
 	size -= len(frame) - len(rest)
@@ -104,11 +104,11 @@ func connectionsParse(frame []byte, size int, fromGuest bool) (s segment, ok boo
 	if offset < headerTCP || offset > length {
 		return s, false
 	}
-	source16, target16 := binary.BigEndian.Uint16(head), binary.BigEndian.Uint16(head[2:])
-	s.guest, s.client = netip.AddrPortFrom(to, target16), netip.AddrPortFrom(from, source16)
-	s.link = link{target, source}
+	sourcePort, targetPort := binary.BigEndian.Uint16(head), binary.BigEndian.Uint16(head[2:])
+	s.guest, s.client = netip.AddrPortFrom(to, targetPort), netip.AddrPortFrom(from, sourcePort)
+	s.macPair = macPair{target, source}
 	if s.fromGuest = fromGuest; fromGuest {
-		s.guest, s.client, s.link = s.client, s.guest, link{source, target}
+		s.guest, s.client, s.macPair = s.client, s.guest, macPair{source, target}
 	}
 	s.seq, s.ack = binary.BigEndian.Uint32(head[4:]), binary.BigEndian.Uint32(head[8:])
 	s.flags, s.length = head[13], uint32(length-offset)
@@ -118,15 +118,15 @@ func connectionsParse(frame []byte, size int, fromGuest bool) (s segment, ok boo
 // parseIPv4 returns the addresses of a packet, the captured start of its TCP segment, and the
 // segment's full length.
 func parseIPv4(packet []byte, size int) (from, to netip.Addr, head []byte, length int, ok bool) {
-	if len(packet) < headerIPv4 || packet[0]>>4 != 4 || packet[9] != tcp {
+	if len(packet) < headerIPv4 || packet[0]>>4 != 4 || packet[9] != protoTCP {
 		return from, to, nil, 0, false
 	}
 	offset, total := int(packet[0]&15)*4, int(binary.BigEndian.Uint16(packet[2:]))
 	if total == 0 { // too long for the length field (GSO)
 		total = size
 	}
-	const moreOrLater = 0x3fff // fragment bits; TCP does not fragment
-	if offset < headerIPv4 || offset > len(packet) || total < offset || binary.BigEndian.Uint16(packet[6:])&moreOrLater != 0 {
+	const fragmentMask = 0x3fff // fragment bits; TCP does not fragment
+	if offset < headerIPv4 || offset > len(packet) || total < offset || binary.BigEndian.Uint16(packet[6:])&fragmentMask != 0 {
 		return from, to, nil, 0, false
 	}
 	return netip.AddrFrom4([4]byte(packet[12:16])), netip.AddrFrom4([4]byte(packet[16:20])), packet[offset:], total - offset, true
@@ -142,7 +142,7 @@ func parseIPv6(packet []byte, size int) (from, to netip.Addr, head []byte, lengt
 		length = size - headerIPv6
 	}
 	from, to = netip.AddrFrom16([16]byte(packet[8:24])), netip.AddrFrom16([16]byte(packet[24:40]))
-	for head = packet[headerIPv6:]; next != tcp; {
+	for head = packet[headerIPv6:]; next != protoTCP; {
 		if len(head) < 8 {
 			return from, to, nil, 0, false
 		}

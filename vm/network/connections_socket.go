@@ -16,14 +16,14 @@ import (
 
 // packetSocket captures a tap's traffic in both directions and injects frames on either side of the
 // tap.
-type socket struct {
+type packetSocket struct {
 	vlan        int // tag that the tap adds to the guest's frames; 0 if none
 	file        *os.File
 	raw         syscall.RawConn
 	fd          int
 	tap, bridge int       // interface indexes; bridge is 0 if the tap is not attached
 	deadline    time.Time // current read deadline
-	buffer      [tagBytes + headBytes]byte
+	buffer      [tagBytes + snapLen]byte
 	auxiliary   [64]byte
 }
 
@@ -31,11 +31,11 @@ type socket struct {
 const tagBytes = 4
 
 // captureBufferSize is the socket's receive buffer size. It is large because guests send in bursts.
-const connectionsQueue = 8 << 20
+const captureBufferSize = 8 << 20
 
 // openCapture starts capturing TCP segments on a tap: all of them, or the sample that tcpFilter
 // selects.
-func listen(tap string, all bool) (*socket, error) {
+func openCapture(tap string, all bool) (*packetSocket, error) {
 	link, err := netlink.LinkByName(tap)
 	if err != nil {
 		return nil, fmt.Errorf("look up tap %s: %w", tap, err)
@@ -45,13 +45,13 @@ func listen(tap string, all bool) (*socket, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
-	s := &socket{file: os.NewFile(uintptr(fd), "packets of "+tap), fd: fd, tap: link.Attrs().Index, bridge: link.Attrs().MasterIndex}
+	s := &packetSocket{file: os.NewFile(uintptr(fd), "packets of "+tap), fd: fd, tap: link.Attrs().Index, bridge: link.Attrs().MasterIndex}
 	s.raw, err = s.file.SyscallConn()
-	err = errors.Join(err, s.choose(all),
+	err = errors.Join(err, s.setFilter(all),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_AUXDATA, 1),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, connectionsQueue),
-		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, Ours),
-		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: network16(unix.ETH_P_ALL), Ifindex: s.tap}))
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, captureBufferSize),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, InjectedMark),
+		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL), Ifindex: s.tap}))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen on tap %s: %w", tap, err), s.file.Close())
 	}
@@ -59,89 +59,89 @@ func listen(tap string, all bool) (*socket, error) {
 }
 
 // setFilter selects whether all TCP segments are captured or only a sample.
-func (s *socket) choose(all bool) error {
-	program := filter(all)
+func (s *packetSocket) setFilter(all bool) error {
+	program := tcpFilter(all)
 	return unix.SetsockoptSockFprog(s.fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
 }
 
 // next waits for a frame until the deadline, or forever if the deadline is zero. ok is false if the
 // frame is not a TCP segment.
-func (s *socket) next(deadline time.Time) (heard segment, ok bool, err error) {
+func (s *packetSocket) next(deadline time.Time) (seg segment, ok bool, err error) {
 	if !deadline.Equal(s.deadline) {
 		if err := s.file.SetReadDeadline(deadline); err != nil {
-			return heard, false, err
+			return seg, false, err
 		}
 		s.deadline = deadline
 	}
 	var n, extra int
 	var from unix.Sockaddr
-	var failed error
+	var recvErr error
 	err = s.raw.Read(func(fd uintptr) bool {
-		n, extra, _, from, failed = unix.Recvmsg(int(fd), s.buffer[tagBytes:], s.auxiliary[:], 0)
-		return !errors.Is(failed, unix.EAGAIN)
+		n, extra, _, from, recvErr = unix.Recvmsg(int(fd), s.buffer[tagBytes:], s.auxiliary[:], 0)
+		return !errors.Is(recvErr, unix.EAGAIN)
 	})
-	if errors.Is(failed, unix.ENETDOWN) { // reported once; capture resumes when the tap is up again
-		return heard, false, nil
+	if errors.Is(recvErr, unix.ENETDOWN) { // reported once; capture resumes when the tap is up again
+		return seg, false, nil
 	}
-	if err = errors.Join(err, failed); err != nil {
-		return heard, false, err
+	if err = errors.Join(err, recvErr); err != nil {
+		return seg, false, err
 	}
 	frame, size := s.buffer[tagBytes:tagBytes+n], n
-	if about := auxiliary(s.auxiliary[:extra]); about != nil {
-		size = int(about.Len)
-		if about.Status&unix.TP_STATUS_VLAN_VALID != 0 && n >= ethernet {
-			frame, size = s.tagged(n, about), size+tagBytes
+	if aux := parseAuxdata(s.auxiliary[:extra]); aux != nil {
+		size = int(aux.Len)
+		if aux.Status&unix.TP_STATUS_VLAN_VALID != 0 && n >= headerEthernet {
+			frame, size = s.restoreTag(n, aux), size+tagBytes
 		}
 	}
 	link, _ := from.(*unix.SockaddrLinklayer)
-	heard, ok = connectionsParse(frame, size, link == nil || link.Pkttype != unix.PACKET_OUTGOING)
-	return heard, ok, nil
+	seg, ok = parseSegment(frame, size, link == nil || link.Pkttype != unix.PACKET_OUTGOING)
+	return seg, ok, nil
 }
 
 // restoreTag returns the captured frame with the VLAN tag that the kernel stripped put back.
-func (s *socket) tagged(n int, about *unix.TpacketAuxdata) []byte {
-	protocol := about.Vlan_tpid
-	if about.Status&unix.TP_STATUS_VLAN_TPID_VALID == 0 {
+func (s *packetSocket) restoreTag(n int, aux *unix.TpacketAuxdata) []byte {
+	protocol := aux.Vlan_tpid
+	if aux.Status&unix.TP_STATUS_VLAN_TPID_VALID == 0 {
 		protocol = typeVLAN
 	}
 	copy(s.buffer[:12], s.buffer[tagBytes:])
 	binary.BigEndian.PutUint16(s.buffer[12:], protocol)
-	binary.BigEndian.PutUint16(s.buffer[14:], about.Vlan_tci)
+	binary.BigEndian.PutUint16(s.buffer[14:], aux.Vlan_tci)
 	return s.buffer[:tagBytes+n]
 }
 
 // parseAuxdata returns the PACKET_AUXDATA control message in data, or nil.
-func auxiliary(data []byte) *unix.TpacketAuxdata {
-	head, about, _, err := unix.ParseOneSocketControlMessage(data) // no other message was requested
-	if err != nil || head.Level != unix.SOL_PACKET || head.Type != unix.PACKET_AUXDATA || len(about) < int(unsafe.Sizeof(unix.TpacketAuxdata{})) {
+func parseAuxdata(data []byte) *unix.TpacketAuxdata {
+	head, aux, _, err := unix.ParseOneSocketControlMessage(data) // no other message was requested
+	if err != nil || head.Level != unix.SOL_PACKET || head.Type != unix.PACKET_AUXDATA || len(aux) < int(unsafe.Sizeof(unix.TpacketAuxdata{})) {
 		return nil
 	}
-	return (*unix.TpacketAuxdata)(unsafe.Pointer(&about[0]))
+	return (*unix.TpacketAuxdata)(unsafe.Pointer(&aux[0]))
 }
 
 // hasDropped reports whether the receive buffer has overflowed since the previous call.
-func (s *socket) missed() bool {
+func (s *packetSocket) hasDropped() bool {
 	stats, err := unix.GetsockoptTpacketStats(s.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
 	return err != nil || stats.Drops > 0
 }
 
 // send injects a frame into the guest or into its bridge.
-func (s *socket) send(f frame) error {
-	to := unix.SockaddrLinklayer{Ifindex: s.tap, Protocol: network16(binary.BigEndian.Uint16(f.data[12:])), Halen: 6}
+func (s *packetSocket) send(f frame) error {
+	to := unix.SockaddrLinklayer{Ifindex: s.tap, Protocol: htons(binary.BigEndian.Uint16(f.data[12:])), Halen: 6}
 	if !f.toGuest {
 		if to.Ifindex = s.bridge; s.bridge == 0 {
 			return nil
 		}
 		if s.vlan != 0 {
 			f.data = slices.Concat(f.data[:12], binary.BigEndian.AppendUint32(nil, typeVLAN<<16|uint32(s.vlan)), f.data[12:])
-			to.Protocol = network16(typeVLAN)
+			to.Protocol = htons(typeVLAN)
 		}
 	}
 	copy(to.Addr[:], f.data[:6])
 	return unix.Sendto(s.fd, f.data, 0, &to)
 }
 
-func (s *socket) close() error { return s.file.Close() }
+func (s *packetSocket) close() error { return s.file.Close() }
 
 // htons converts v to network byte order on a little-endian host.
-func network16(v uint16) uint16 { return v<<8 | v>>8 }
+func htons(v uint16) uint16 { return v<<8 | v>>8 }

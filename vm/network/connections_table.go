@@ -9,30 +9,30 @@ import (
 
 // maxTrackedConns limits the connections tracked per NIC. They are sent with every checkpoint, at
 // 36 bytes each (60 for IPv6).
-const mostOpen = 1024
+const maxTrackedConns = 1024
 
 // connTable lists the open connections seen on one NIC. When full, it evicts the connection that
 // has been idle longest.
-type connectionsTable struct {
+type connTable struct {
 	byFlow  map[flow]*list.Element
 	order   *list.List // of *connEntry, most recently seen first
 	changed bool       // since the last call of list
 }
 
-type connectionsOpen struct {
+type connEntry struct {
 	flow
-	link
-	half bool // one end has sent FIN
-	by   bool // that end was the guest
+	macPair
+	halfClosed    bool // one end has sent FIN
+	closedByGuest bool // that end was the guest
 }
 
-func newTable() *connectionsTable {
-	return &connectionsTable{byFlow: map[flow]*list.Element{}, order: list.New()}
+func newConnTable() *connTable {
+	return &connTable{byFlow: map[flow]*list.Element{}, order: list.New()}
 }
 
 // observe updates the table from a segment. The table must see every SYN, FIN and RST; other
 // segments may be sampled.
-func (t *connectionsTable) heard(s segment) {
+func (t *connTable) observe(s segment) {
 	e := t.byFlow[s.flow]
 	switch {
 	case s.has(flagRST):
@@ -44,75 +44,75 @@ func (t *connectionsTable) heard(s segment) {
 	case e == nil && (s.has(flagFIN) || !s.fromGuest && !s.has(flagSYN)):
 		return // closing, or flooded by the bridge and not meant for this guest
 	case e == nil:
-		if t.order.Len() >= mostOpen {
+		if t.order.Len() >= maxTrackedConns {
 			t.drop(t.order.Back())
 		}
-		e = t.order.PushFront(&connectionsOpen{flow: s.flow})
+		e = t.order.PushFront(&connEntry{flow: s.flow})
 		t.byFlow[s.flow] = e
 		t.changed = true
 	}
 	t.order.MoveToFront(e)
-	o := e.Value.(*connectionsOpen)
-	o.link = s.link
+	o := e.Value.(*connEntry)
+	o.macPair = s.macPair
 	if !s.has(flagFIN) {
 		return
 	}
-	if o.half && o.by != s.fromGuest {
+	if o.halfClosed && o.closedByGuest != s.fromGuest {
 		t.drop(e)
 		return
 	}
-	o.half, o.by = true, s.fromGuest
+	o.halfClosed, o.closedByGuest = true, s.fromGuest
 }
 
-func (t *connectionsTable) drop(e *list.Element) {
+func (t *connTable) drop(e *list.Element) {
 	if e != nil {
 		t.changed = true
-		delete(t.byFlow, t.order.Remove(e).(*connectionsOpen).flow)
+		delete(t.byFlow, t.order.Remove(e).(*connEntry).flow)
 	}
 }
 
 // connInfo describes an open connection as it is sent with a checkpoint.
-type known struct {
+type connInfo struct {
 	flow
-	link
+	macPair
 }
 
 // list returns the connections, most recently seen first, and clears changed.
-func (t *connectionsTable) list() []known {
+func (t *connTable) list() []connInfo {
 	t.changed = false
-	all := make([]known, 0, t.order.Len())
+	all := make([]connInfo, 0, t.order.Len())
 	for e := t.order.Front(); e != nil; e = e.Next() {
-		o := e.Value.(*connectionsOpen)
-		all = append(all, known{o.flow, o.link})
+		o := e.Value.(*connEntry)
+		all = append(all, connInfo{o.flow, o.macPair})
 	}
 	return all
 }
 
 // restore adds the connections that list returned on another host.
-func (t *connectionsTable) learn(all []known) {
+func (t *connTable) restore(all []connInfo) {
 	for i := len(all) - 1; i >= 0; i-- {
-		t.heard(segment{flow: all[i].flow, link: all[i].link, fromGuest: true, flags: flagACK})
+		t.observe(segment{flow: all[i].flow, macPair: all[i].macPair, fromGuest: true, flags: flagACK})
 	}
 }
 
 // errConnList means that the connection list of a checkpoint cannot be decoded.
-var errList = errors.New("the list of the guest's connections is damaged")
+var errConnList = errors.New("the list of the guest's connections is damaged")
 
 // encodedIPv6 marks an IPv6 connection in an encoded list. Each entry holds the NIC index, a byte
 // with this bit and the number of VLAN tags, the tags, both MAC addresses, and the IP address and
 // port of each end.
-const long = 0x80
+const encodedIPv6 = 0x80
 
 // appendConns appends the encoded connections of one NIC to data.
-func appendTo(data []byte, card int, all []known) []byte {
+func appendConns(data []byte, nic int, all []connInfo) []byte {
 	for _, k := range all {
 		var tags, kind byte
 		for ; int(tags) < len(k.tags) && k.tags[tags].protocol != 0; tags++ {
 		}
 		if k.guest.Addr().Is6() {
-			kind = long
+			kind = encodedIPv6
 		}
-		data = append(data, byte(card), kind|tags)
+		data = append(data, byte(nic), kind|tags)
 		for _, tag := range k.tags[:tags] {
 			data = binary.BigEndian.AppendUint16(data, tag.protocol)
 			data = binary.BigEndian.AppendUint16(data, tag.id)
@@ -128,23 +128,23 @@ func appendTo(data []byte, card int, all []known) []byte {
 }
 
 // decodeConns decodes a connection list and groups it by NIC index.
-func connectionsDecode(data []byte) (map[int][]known, error) {
-	all := map[int][]known{}
+func decodeConns(data []byte) (map[int][]connInfo, error) {
+	all := map[int][]connInfo{}
 	for len(data) > 0 {
 		if len(data) < 2 {
-			return nil, errList
+			return nil, errConnList
 		}
-		card, tags, address := int(data[0]), int(data[1]&^long), 4
-		if data[1]&long != 0 {
+		nic, tags, address := int(data[0]), int(data[1]&^encodedIPv6), 4
+		if data[1]&encodedIPv6 != 0 {
 			address = 16
 		}
 		data = data[2:]
-		var k known
+		var k connInfo
 		if tags > len(k.tags) || len(data) < 4*tags+2*len(mac{})+2*(address+2) {
-			return nil, errList
+			return nil, errConnList
 		}
 		for i := range tags {
-			k.tags[i] = tag{binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:])}
+			k.tags[i] = vlanTag{binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:])}
 			data = data[4:]
 		}
 		k.guestMAC, k.clientMAC, data = mac(data[:6]), mac(data[6:12]), data[12:]
@@ -153,7 +153,7 @@ func connectionsDecode(data []byte) (map[int][]known, error) {
 			*end = netip.AddrPortFrom(addr, binary.BigEndian.Uint16(data[address:]))
 			data = data[address+2:]
 		}
-		all[card] = append(all[card], k)
+		all[nic] = append(all[nic], k)
 	}
 	return all, nil
 }

@@ -11,80 +11,80 @@ import (
 )
 
 // TrackerConfig describes the running guest whose connections a ConnTracker follows.
-type Config struct {
+type TrackerConfig struct {
 	Taps  []string       // by NIC index; empty for a NIC without a tap
 	VLANs map[string]int // VLAN ID by tap name
 	// Resumed is set for a guest that was resumed from a checkpoint.
-	Resumed *Resumed
+	Resumed *ResumeInfo
 	Log     *slog.Logger
 }
 
 // ResumeInfo describes the resume of a guest from a checkpoint.
-type Resumed struct {
+type ResumeInfo struct {
 	// Connections is what ConnTracker.List returned at the checkpoint or later. It is empty if
 	// nothing is known.
-	Open []byte
+	Connections []byte
 	// OutputBuffered means that no client has received an ACK for data the guest has lost. Clients
 	// will retransmit whatever the guest expects, even if that takes a minute.
-	Held bool
+	OutputBuffered bool
 	// WaitRunning blocks until the guest runs. A guest that its user has paused answers no probes.
-	Running func(ctx context.Context) error
+	WaitRunning func(ctx context.Context) error
 	// OnReset is called with the number of connections that had to be reset.
-	Ended func(number int)
+	OnReset func(number int)
 }
 
 // detectionPeriod is how long after a resume the breakDetector sees every segment. A connection
 // missing from the list is checked only when its client sends, and retransmission backoff can delay
 // that by as long as the guest was down.
-const sits = 20 * time.Second
+const detectionPeriod = 20 * time.Second
 
 // reportDelays are the times after a resume at which resets are reported. The listed connections
 // have been checked by the first.
-var telling = []time.Duration{3 * time.Second, sits}
+var reportDelays = []time.Duration{3 * time.Second, detectionPeriod}
 
 // ConnTracker tracks the open TCP connections of one running guest and resets those that a resume
 // has broken.
-type Watch struct {
-	config Config
-	cards  []card
-	ended  atomic.Int64
-	open   func(tap string, all bool) (*socket, error) // openCapture; replaced in tests
+type ConnTracker struct {
+	config TrackerConfig
+	nics   []trackedNIC
+	resets atomic.Int64
+	open   func(tap string, all bool) (*packetSocket, error) // openCapture; replaced in tests
 }
 
 // trackedNIC is the state of one NIC. mu guards table and list.
-type card struct {
+type trackedNIC struct {
 	tap   string
 	mu    sync.Mutex
-	table *connectionsTable
+	table *connTable
 	list  []byte // encoded table; valid until the table changes
 }
 
 // NewConnTracker returns a tracker. Capturing starts with Run.
-func New(config Config) *Watch {
-	w := &Watch{config: config, cards: make([]card, len(config.Taps)), open: func(tap string, all bool) (*socket, error) {
-		s, err := listen(tap, all)
+func NewConnTracker(config TrackerConfig) *ConnTracker {
+	w := &ConnTracker{config: config, nics: make([]trackedNIC, len(config.Taps)), open: func(tap string, all bool) (*packetSocket, error) {
+		s, err := openCapture(tap, all)
 		if err == nil {
 			s.vlan = config.VLANs[tap]
 		}
 		return s, err
 	}}
 	for i, tap := range config.Taps {
-		w.cards[i].tap, w.cards[i].table = tap, newTable()
+		w.nics[i].tap, w.nics[i].table = tap, newConnTable()
 	}
 	return w
 }
 
 // List returns the encoded open connections, for the host that may resume the guest. The result
 // changes only when a connection opens or closes. A nil tracker returns nil.
-func (w *Watch) List() (list []byte) {
+func (w *ConnTracker) List() (list []byte) {
 	if w == nil {
 		return nil
 	}
-	for i := range w.cards {
-		c := &w.cards[i]
+	for i := range w.nics {
+		c := &w.nics[i]
 		c.mu.Lock()
 		if c.table.changed {
-			c.list = appendTo(nil, i, c.table.list())
+			c.list = appendConns(nil, i, c.table.list())
 		}
 		list = append(list, c.list...)
 		c.mu.Unlock()
@@ -93,42 +93,42 @@ func (w *Watch) List() (list []byte) {
 }
 
 // Run tracks connections until ctx is done.
-func (w *Watch) Run(ctx context.Context) {
-	var open map[int][]known
+func (w *ConnTracker) Run(ctx context.Context) {
+	var open map[int][]connInfo
 	resumed := w.config.Resumed
 	if resumed != nil {
 		var err error
-		if open, err = connectionsDecode(resumed.Open); err != nil {
+		if open, err = decodeConns(resumed.Connections); err != nil {
 			w.config.Log.Warn("after the resume only connections on which somebody speaks are judged", "error", err)
 		}
-		for i := range w.cards {
-			w.cards[i].learn(open[i])
+		for i := range w.nics {
+			w.nics[i].restore(open[i])
 		}
-		if resumed.Running(ctx) != nil {
+		if resumed.WaitRunning(ctx) != nil {
 			return
 		}
 	}
-	var cards sync.WaitGroup
-	for i := range w.cards {
-		if c := &w.cards[i]; c.tap != "" {
-			cards.Go(func() {
-				if err := w.listen(ctx, c, open[i]); err != nil && ctx.Err() == nil {
+	var wg sync.WaitGroup
+	for i := range w.nics {
+		if c := &w.nics[i]; c.tap != "" {
+			wg.Go(func() {
+				if err := w.trackNIC(ctx, c, open[i]); err != nil && ctx.Err() == nil {
 					w.config.Log.Warn("cannot watch the connections of a card of the guest: those that a takeover breaks hang", "error", err)
 				}
 			})
 		}
 	}
 	if resumed != nil {
-		w.tell(ctx)
+		w.reportResets(ctx)
 	}
-	cards.Wait()
+	wg.Wait()
 	w.report()
 }
 
 // reportResets reports the number of reset connections at each of reportDelays.
-func (w *Watch) tell(ctx context.Context) {
+func (w *ConnTracker) reportResets(ctx context.Context) {
 	began := time.Now()
-	for _, at := range telling {
+	for _, at := range reportDelays {
 		select {
 		case <-time.After(time.Until(began.Add(at))):
 			w.report()
@@ -138,14 +138,14 @@ func (w *Watch) tell(ctx context.Context) {
 	}
 }
 
-func (w *Watch) report() {
-	if n := w.ended.Swap(0); n > 0 {
-		w.config.Resumed.Ended(int(n))
+func (w *ConnTracker) report() {
+	if n := w.resets.Swap(0); n > 0 {
+		w.config.Resumed.OnReset(int(n))
 	}
 }
 
 // trackNIC captures on one NIC until ctx is done.
-func (w *Watch) listen(ctx context.Context, c *card, open []known) error {
+func (w *ConnTracker) trackNIC(ctx context.Context, c *trackedNIC, open []connInfo) error {
 	socket, err := w.open(c.tap, w.config.Resumed != nil)
 	if err != nil {
 		return err
@@ -153,28 +153,28 @@ func (w *Watch) listen(ctx context.Context, c *card, open []known) error {
 	defer context.AfterFunc(ctx, func() { _ = socket.close() })()
 	defer socket.close()
 	if w.config.Resumed != nil {
-		judge := newJudge(open)
-		judge.held = w.config.Resumed.Held
-		if err := w.judge(c, socket, judge); err != nil {
+		detector := newBreakDetector(open)
+		detector.outputBuffered = w.config.Resumed.OutputBuffered
+		if err := w.detectBreaks(c, socket, detector); err != nil {
 			return err
 		}
-		if err := socket.choose(false); err != nil {
+		if err := socket.setFilter(false); err != nil {
 			return err
 		}
 	}
 	for {
-		heard, ok, err := socket.next(time.Time{})
+		seg, ok, err := socket.next(time.Time{})
 		if err != nil {
 			return err
 		}
 		if ok {
-			c.heard(heard)
+			c.observe(seg)
 		}
 	}
 }
 
 // detectBreaks runs the detector on one NIC for detectionPeriod.
-func (w *Watch) judge(c *card, socket *socket, judge *judge) error {
+func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector *breakDetector) error {
 	send := func(frames []frame) {
 		for _, f := range frames {
 			if err := socket.send(f); err != nil {
@@ -182,42 +182,42 @@ func (w *Watch) judge(c *card, socket *socket, judge *judge) error {
 			}
 		}
 	}
-	defer func() { w.ended.Add(int64(judge.ended)) }()
+	defer func() { w.resets.Add(int64(detector.resets)) }()
 	var tick time.Time
-	for now, end := time.Now(), time.Now().Add(sits); now.Before(end); now = time.Now() {
+	for now, end := time.Now(), time.Now().Add(detectionPeriod); now.Before(end); now = time.Now() {
 		if !now.Before(tick) {
-			tick = now.Add(nudge)
-			if socket.missed() {
-				judge.missed()
+			tick = now.Add(nudgeInterval)
+			if socket.hasDropped() {
+				detector.onCaptureLoss()
 			}
-			send(judge.tick(now))
-			w.ended.Add(int64(judge.ended))
-			judge.ended = 0
+			send(detector.tick(now))
+			w.resets.Add(int64(detector.resets))
+			detector.resets = 0
 		}
-		heard, ok, err := socket.next(tick)
+		seg, ok, err := socket.next(tick)
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
 		case err != nil:
 			return err
 		case ok:
-			c.heard(heard)
-			if judge.doubts(heard) && socket.missed() {
-				judge.missed()
+			c.observe(seg)
+			if detector.isUndecided(seg) && socket.hasDropped() {
+				detector.onCaptureLoss()
 			}
-			send(judge.heard(now, heard))
+			send(detector.observe(now, seg))
 		}
 	}
 	return nil
 }
 
-func (c *card) heard(s segment) {
+func (c *trackedNIC) observe(s segment) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.table.heard(s)
+	c.table.observe(s)
 }
 
-func (c *card) learn(open []known) {
+func (c *trackedNIC) restore(open []connInfo) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.table.learn(open)
+	c.table.restore(open)
 }

@@ -20,7 +20,7 @@ func FirewallAdvice(bridge string) string {
 }
 
 // bridgeNFCallPath is the sysctl that makes bridged traffic pass through the host's firewall.
-const callsFirewall = "/proc/sys/net/bridge/bridge-nf-call-iptables"
+const bridgeNFCallPath = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 
 // BlockedBridges returns the bridges across which the host's firewall drops every new connection.
 // Only private networks and bridges with a port other than a tap are considered.
@@ -28,33 +28,33 @@ const callsFirewall = "/proc/sys/net/bridge/bridge-nf-call-iptables"
 // A bridge is blocked if br_netfilter is active, the forward policy is drop, and no rule might
 // accept a new connection. Docker and ufw leave hosts in this state. Rules are inspected, not
 // evaluated, so any rule that might accept more than a ping counts as unblocking the bridge.
-func Walled() ([]string, error) {
-	if data, err := os.ReadFile(callsFirewall); err != nil || strings.TrimSpace(string(data)) != "1" {
+func BlockedBridges() ([]string, error) {
+	if data, err := os.ReadFile(bridgeNFCallPath); err != nil || strings.TrimSpace(string(data)) != "1" {
 		return nil, nil
 	}
-	chains, err := forwardingNothing()
+	chains, err := forwardDropChains()
 	if err != nil {
 		return nil, err
 	}
-	var walls []wall
+	var filters []forwardFilter
 	for _, c := range chains {
-		walls = append(walls, c)
+		filters = append(filters, c)
 	}
-	legacy, err := legacyWall()
+	legacy, err := legacyForwardFilter()
 	if err != nil {
 		return nil, err
 	}
 	if legacy != nil {
-		walls = append(walls, legacy)
+		filters = append(filters, legacy)
 	}
-	if len(walls) == 0 {
+	if len(filters) == 0 {
 		return nil, nil
 	}
-	links, err := whole(netlink.LinkList)
+	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list the network's links: %w", err)
 	}
-	var walled []string
+	var blocked []string
 	for _, link := range links {
 		bridge := link.Attrs()
 		if link.Type() != "bridge" || !isPrivate(bridge.Name) && !slices.ContainsFunc(links, func(port netlink.Link) bool {
@@ -63,71 +63,71 @@ func Walled() ([]string, error) {
 		}) {
 			continue
 		}
-		for _, wall := range walls {
-			opens, err := wall.opens(bridge)
+		for _, ruleSet := range filters {
+			allowed, err := ruleSet.mayAllow(bridge)
 			if err != nil {
 				return nil, err
 			}
-			if !opens {
-				walled = append(walled, bridge.Name)
+			if !allowed {
+				blocked = append(blocked, bridge.Name)
 				break
 			}
 		}
 	}
-	return walled, nil
+	return blocked, nil
 }
 
 // forwardFilter is a rule set whose forward policy is drop.
-type wall interface {
+type forwardFilter interface {
 	// mayAllow reports whether a rule might accept a new connection across the bridge.
-	opens(bridge *netlink.LinkAttrs) (bool, error)
+	mayAllow(bridge *netlink.LinkAttrs) (bool, error)
 }
 
 // nftChain identifies a chain in nf_tables, the backend of most firewalls, including iptables-nft.
-type chain struct {
+type nftChain struct {
 	family      byte
 	table, name string
 }
 
-func (c chain) opens(bridge *netlink.LinkAttrs) (bool, error) {
+func (c nftChain) mayAllow(bridge *netlink.LinkAttrs) (bool, error) {
 	return c.mayAccept(bridge, map[string]bool{})
 }
 
 // nlAttrs holds the attributes of a netlink message by type. Of duplicates, the last wins.
-type attrs map[uint16][]byte
+type nlAttrs map[uint16][]byte
 
-func parse(data []byte) (attrs, error) {
+func parseAttrs(data []byte) (nlAttrs, error) {
 	list, err := nl.ParseRouteAttr(data)
 	if err != nil {
 		return nil, fmt.Errorf("read an answer of nf_tables: %w", err)
 	}
-	found := attrs{}
+	found := nlAttrs{}
 	for _, a := range list {
 		found[a.Attr.Type&^unix.NLA_F_NESTED] = a.Value
 	}
 	return found, nil
 }
 
-func (a attrs) number(key uint16) (n uint32, ok bool) {
+func (a nlAttrs) number(key uint16) (n uint32, ok bool) {
 	if len(a[key]) != 4 {
 		return 0, false
 	}
 	return binary.BigEndian.Uint32(a[key]), true
 }
 
-func (a attrs) text(key uint16) string { return string(bytes.TrimRight(a[key], "\x00")) }
+func (a nlAttrs) text(key uint16) string { return string(bytes.TrimRight(a[key], "\x00")) }
 
 // dumpNFT lists chains or rules, and returns the attributes and address family of each.
-func dump(get, found int, family byte, of ...*nl.RtAttr) (list []attrs, families []byte, err error) {
+func dumpNFT(requestType, replyType int, family byte, selectors ...*nl.RtAttr) (list []nlAttrs, families []byte, err error) {
 	const header = 4 // nfgenmsg: family, version, resource ID
-	messages, err := whole(func() ([][]byte, error) {
-		req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|get, syscall.NLM_F_DUMP)
-		asked := []byte{family, unix.NFNETLINK_V0, 0, 0}
-		for _, attr := range of {
-			asked = append(asked, attr.Serialize()...)
+	messages, err := retryDump(func() ([][]byte, error) {
+		req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|requestType, syscall.NLM_F_DUMP)
+		payload := []byte{family, unix.NFNETLINK_V0, 0, 0}
+		for _, attr := range selectors {
+			payload = append(payload, attr.Serialize()...)
 		}
-		req.AddRawData(asked)
-		return req.Execute(unix.NETLINK_NETFILTER, uint16(unix.NFNL_SUBSYS_NFTABLES<<8|found))
+		req.AddRawData(payload)
+		return req.Execute(unix.NETLINK_NETFILTER, uint16(unix.NFNL_SUBSYS_NFTABLES<<8|replyType))
 	})
 	if err != nil {
 		return nil, nil, fmt.Errorf("list the firewall's rules: %w", err)
@@ -136,7 +136,7 @@ func dump(get, found int, family byte, of ...*nl.RtAttr) (list []attrs, families
 		if len(m) < header {
 			continue
 		}
-		a, err := parse(m[header:])
+		a, err := parseAttrs(m[header:])
 		if err != nil {
 			return nil, nil, err
 		}
@@ -146,13 +146,13 @@ func dump(get, found int, family byte, of ...*nl.RtAttr) (list []attrs, families
 }
 
 // forwardDropChains returns the IPv4 and inet forward chains whose policy is drop.
-func forwardingNothing() (walls []chain, err error) {
-	list, families, err := dump(unix.NFT_MSG_GETCHAIN, unix.NFT_MSG_NEWCHAIN, unix.NFPROTO_UNSPEC)
+func forwardDropChains() (chains []nftChain, err error) {
+	list, families, err := dumpNFT(unix.NFT_MSG_GETCHAIN, unix.NFT_MSG_NEWCHAIN, unix.NFPROTO_UNSPEC)
 	if err != nil {
 		return nil, err
 	}
 	for i, a := range list {
-		hook, err := parse(a[unix.NFTA_CHAIN_HOOK])
+		hook, err := parseAttrs(a[unix.NFTA_CHAIN_HOOK])
 		if err != nil {
 			return nil, err
 		}
@@ -160,10 +160,10 @@ func forwardingNothing() (walls []chain, err error) {
 		policy, known := a.number(unix.NFTA_CHAIN_POLICY)
 		sees := families[i] == unix.NFPROTO_IPV4 || families[i] == unix.NFPROTO_INET
 		if sees && hooked && number == unix.NF_INET_FORWARD && known && policy == verdictDrop {
-			walls = append(walls, chain{families[i], a.text(unix.NFTA_CHAIN_TABLE), a.text(unix.NFTA_CHAIN_NAME)})
+			chains = append(chains, nftChain{families[i], a.text(unix.NFTA_CHAIN_TABLE), a.text(unix.NFTA_CHAIN_NAME)})
 		}
 	}
-	return walls, nil
+	return chains, nil
 }
 
 // Netfilter verdicts that package unix does not define.
@@ -175,12 +175,12 @@ const (
 
 // mayAccept reports whether a rule in the chain, or in a chain it jumps to, might accept a new
 // connection across the bridge.
-func (c chain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool, error) {
+func (c nftChain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool, error) {
 	if seen[c.name] {
 		return false, nil
 	}
 	seen[c.name] = true
-	rules, _, err := dump(unix.NFT_MSG_GETRULE, unix.NFT_MSG_NEWRULE, c.family,
+	rules, _, err := dumpNFT(unix.NFT_MSG_GETRULE, unix.NFT_MSG_NEWRULE, c.family,
 		nl.NewRtAttr(unix.NFTA_RULE_TABLE, nl.ZeroTerminated(c.table)), nl.NewRtAttr(unix.NFTA_RULE_CHAIN, nl.ZeroTerminated(c.name)))
 	if err != nil {
 		return false, err
@@ -189,9 +189,9 @@ func (c chain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool,
 		if rule.text(unix.NFTA_RULE_CHAIN) != c.name || rule.text(unix.NFTA_RULE_TABLE) != c.table {
 			continue // old kernels ignore the dump filter
 		}
-		accepts, next, err := outcome(rule[unix.NFTA_RULE_EXPRESSIONS], bridge)
+		accepts, next, err := analyzeRule(rule[unix.NFTA_RULE_EXPRESSIONS], bridge)
 		if err == nil && next != "" {
-			accepts, err = chain{c.family, c.table, next}.mayAccept(bridge, seen)
+			accepts, err = nftChain{c.family, c.table, next}.mayAccept(bridge, seen)
 		}
 		if accepts || err != nil {
 			return accepts, err
@@ -201,55 +201,55 @@ func (c chain) mayAccept(bridge *netlink.LinkAttrs, seen map[string]bool) (bool,
 }
 
 // registerContent classifies the value that a rule has loaded into a register.
-type content int
+type registerContent int
 
 const (
-	something content = iota
-	interfaceName
-	protocol
-	connState
-	oldState // nonzero only for packets of existing connections
+	regOther registerContent = iota
+	regInterfaceName
+	regProtocol
+	regConnState
+	regExistingState // nonzero only for packets of existing connections
 )
 
 // firstPacketStates is the mask of conntrack states that a connection's first packet can have.
-const firstPackets = 1<<3 | 1<<6 // new, untracked
+const firstPacketStates = 1<<3 | 1<<6 // new, untracked
 
 // analyzeRule reports whether a rule might accept a new connection across the bridge, or returns
 // the chain that the rule jumps to. Rules that match only other interfaces, ICMP or existing
 // connections do neither.
-func outcome(expressions []byte, bridge *netlink.LinkAttrs) (accepts bool, next string, err error) {
+func analyzeRule(expressions []byte, bridge *netlink.LinkAttrs) (accepts bool, next string, err error) {
 	list, err := nl.ParseRouteAttr(expressions)
 	if err != nil {
 		return false, "", fmt.Errorf("read a rule of the firewall: %w", err)
 	}
-	registers := map[uint32]content{}
+	registers := map[uint32]registerContent{}
 	for _, element := range list {
-		expression, err := parse(element.Value)
+		expression, err := parseAttrs(element.Value)
 		if err != nil {
 			return false, "", err
 		}
-		a, err := parse(expression[unix.NFTA_EXPR_DATA])
+		a, err := parseAttrs(expression[unix.NFTA_EXPR_DATA])
 		if err != nil {
 			return false, "", err
 		}
 		switch expression.text(unix.NFTA_EXPR_NAME) {
 		case "meta", "payload", "ct", "bitwise":
-			to, what := loaded(expression.text(unix.NFTA_EXPR_NAME), a, registers)
+			to, what := analyzeLoad(expression.text(unix.NFTA_EXPR_NAME), a, registers)
 			registers[to] = what
 		case "cmp":
 			if !a.mayMatch(registers, bridge.Name) {
 				return false, "", nil
 			}
 		case "match":
-			if a.text(unix.NFTA_MATCH_NAME) == "conntrack" && old(a) {
+			if a.text(unix.NFTA_MATCH_NAME) == "conntrack" && matchesOnlyExisting(a) {
 				return false, "", nil
 			}
 		case "immediate":
-			data, err := parse(a[unix.NFTA_IMMEDIATE_DATA])
+			data, err := parseAttrs(a[unix.NFTA_IMMEDIATE_DATA])
 			if err != nil {
 				return false, "", err
 			}
-			verdict, err := parse(data[unix.NFTA_DATA_VERDICT])
+			verdict, err := parseAttrs(data[unix.NFTA_DATA_VERDICT])
 			if err != nil {
 				return false, "", err
 			}
@@ -276,38 +276,38 @@ func outcome(expressions []byte, bridge *netlink.LinkAttrs) (accepts bool, next 
 }
 
 // analyzeLoad returns the register that an expression writes and the kind of value written.
-func loaded(expression string, a attrs, registers map[uint32]content) (to uint32, what content) {
+func analyzeLoad(expression string, a nlAttrs, registers map[uint32]registerContent) (to uint32, what registerContent) {
 	number := func(key uint16) uint32 { n, _ := a.number(key); return n }
 	switch expression {
 	case "meta":
 		switch to = number(unix.NFTA_META_DREG); number(unix.NFTA_META_KEY) {
 		case unix.NFT_META_IIFNAME, unix.NFT_META_OIFNAME:
-			what = interfaceName
+			what = regInterfaceName
 		case unix.NFT_META_L4PROTO:
-			what = protocol
+			what = regProtocol
 		}
 	case "payload":
-		const ofIPv4 = 9 // offset of the protocol field in the IPv4 header
-		if to = number(unix.NFTA_PAYLOAD_DREG); number(unix.NFTA_PAYLOAD_BASE) == unix.NFT_PAYLOAD_NETWORK_HEADER && number(unix.NFTA_PAYLOAD_OFFSET) == ofIPv4 && number(unix.NFTA_PAYLOAD_LEN) == 1 {
-			what = protocol
+		const protocolOffset = 9 // offset of the protocol field in the IPv4 header
+		if to = number(unix.NFTA_PAYLOAD_DREG); number(unix.NFTA_PAYLOAD_BASE) == unix.NFT_PAYLOAD_NETWORK_HEADER && number(unix.NFTA_PAYLOAD_OFFSET) == protocolOffset && number(unix.NFTA_PAYLOAD_LEN) == 1 {
+			what = regProtocol
 		}
 	case "ct":
 		if to = number(unix.NFTA_CT_DREG); number(unix.NFTA_CT_KEY) == unix.NFT_CT_STATE {
-			what = connState
+			what = regConnState
 		}
 	case "bitwise":
 		to = number(unix.NFTA_BITWISE_DREG)
-		mask, err := parse(a[unix.NFTA_BITWISE_MASK])
-		if value := mask[unix.NFTA_DATA_VALUE]; err == nil && registers[number(unix.NFTA_BITWISE_SREG)] == connState && len(value) == 4 && binary.NativeEndian.Uint32(value)&firstPackets == 0 {
-			what = oldState
+		mask, err := parseAttrs(a[unix.NFTA_BITWISE_MASK])
+		if value := mask[unix.NFTA_DATA_VALUE]; err == nil && registers[number(unix.NFTA_BITWISE_SREG)] == regConnState && len(value) == 4 && binary.NativeEndian.Uint32(value)&firstPacketStates == 0 {
+			what = regExistingState
 		}
 	}
 	return to, what
 }
 
 // mayMatch reports whether a cmp expression might be true for a new connection across the bridge.
-func (a attrs) mayMatch(registers map[uint32]content, bridge string) bool {
-	data, err := parse(a[unix.NFTA_CMP_DATA])
+func (a nlAttrs) mayMatch(registers map[uint32]registerContent, bridge string) bool {
+	data, err := parseAttrs(a[unix.NFTA_CMP_DATA])
 	if err != nil {
 		return true
 	}
@@ -315,11 +315,11 @@ func (a attrs) mayMatch(registers map[uint32]content, bridge string) bool {
 	register, _ := a.number(unix.NFTA_CMP_SREG)
 	op, _ := a.number(unix.NFTA_CMP_OP)
 	switch registers[register] {
-	case interfaceName:
-		return isNamed(bridge, value) == (op == unix.NFT_CMP_EQ)
-	case protocol:
+	case regInterfaceName:
+		return matchesInterface(bridge, value) == (op == unix.NFT_CMP_EQ)
+	case regProtocol:
 		return !(op == unix.NFT_CMP_EQ && len(value) == 1 && value[0] == unix.IPPROTO_ICMP)
-	case oldState:
+	case regExistingState:
 		return op != unix.NFT_CMP_NEQ
 	}
 	return true
@@ -327,24 +327,24 @@ func (a attrs) mayMatch(registers map[uint32]content, bridge string) bool {
 
 // matchesOnlyExisting reports whether an iptables conntrack match selects only existing
 // connections.
-func old(a attrs) bool {
+func matchesOnlyExisting(a nlAttrs) bool {
 	revision, _ := a.number(unix.NFTA_MATCH_REV)
-	return oldStates(revision, a[unix.NFTA_MATCH_INFO])
+	return conntrackOnlyExisting(revision, a[unix.NFTA_MATCH_INFO])
 }
 
 // conntrackOnlyExisting is matchesOnlyExisting for the raw struct xt_conntrack_mtinfo3.
-func oldStates(revision uint32, info []byte) bool {
+func conntrackOnlyExisting(revision uint32, info []byte) bool {
 	const flags, inverted, states, byState = 146, 148, 150, 1
 	if revision < 2 || len(info) < states+2 {
 		return false
 	}
 	at := func(offset int) uint16 { return binary.NativeEndian.Uint16(info[offset:]) }
-	return at(flags)&byState != 0 && at(inverted)&byState == 0 && at(states)&firstPackets == 0
+	return at(flags)&byState != 0 && at(inverted)&byState == 0 && at(states)&firstPacketStates == 0
 }
 
 // matchesInterface reports whether an interface name matches a rule's pattern: exactly if the
 // pattern is NUL-terminated, and as a prefix otherwise.
-func isNamed(name string, rule []byte) bool {
+func matchesInterface(name string, rule []byte) bool {
 	if exact, _, found := bytes.Cut(rule, []byte{0}); found {
 		return name == string(exact)
 	}

@@ -12,9 +12,9 @@ import (
 )
 
 // A bridge is reported as blocked if and only if the firewall is certain to drop its traffic.
-func TestWalled(t *testing.T) {
-	ownNetwork(t)
-	if err := os.WriteFile(callsFirewall, []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
+func TestBlockedBridges(t *testing.T) {
+	enterNewNetns(t)
+	if err := os.WriteFile(bridgeNFCallPath, []byte("1"), 0); errors.Is(err, os.ErrNotExist) {
 		t.Fatal("the kernel has no br_netfilter")
 	} else if err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestWalled(t *testing.T) {
 		if out, err := nft.CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", test.what, err, out)
 		}
-		if got, err := Walled(); err != nil || slices.Contains(got, "br0") != test.walled {
+		if got, err := BlockedBridges(); err != nil || slices.Contains(got, "br0") != test.walled {
 			t.Errorf("%s: %q, %v", test.what, got, err)
 		}
 	}
@@ -85,14 +85,14 @@ func TestWalled(t *testing.T) {
 		{"closed once more", []string{"-P FORWARD DROP"}, true},
 	} {
 		legacy(test.rules...)
-		if got, err := Walled(); err != nil || slices.Contains(got, "br0") != test.walled {
+		if got, err := BlockedBridges(); err != nil || slices.Contains(got, "br0") != test.walled {
 			t.Errorf("%s: %q, %v", test.what, got, err)
 		}
 	}
-	if err := os.WriteFile(callsFirewall, []byte("0"), 0); err != nil {
+	if err := os.WriteFile(bridgeNFCallPath, []byte("0"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := Walled(); err != nil || len(got) > 0 {
+	if got, err := BlockedBridges(); err != nil || len(got) > 0 {
 		t.Errorf("the firewall does not see it: %q, %v", got, err)
 	}
 }

@@ -11,29 +11,29 @@ import (
 // BridgesWithUplink returns the bridges through which a guest can reach more than other guests.
 // Such a bridge has a port that is neither a tap nor a service port, or a host address that is not
 // link-local, as on a host that routes.
-func Leading() ([]string, error) {
-	links, err := whole(netlink.LinkList)
+func BridgesWithUplink() ([]string, error) {
+	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list the network's links: %w", err)
 	}
-	addrs, err := whole(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	addrs, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list the network's addresses: %w", err)
 	}
-	leads := map[int]bool{}
+	hasUplink := map[int]bool{}
 	for _, link := range links {
-		if _, tap := link.(*netlink.Tuntap); !tap && !strings.HasPrefix(link.Attrs().Name, ServicePort) {
-			leads[link.Attrs().MasterIndex] = true
+		if _, tap := link.(*netlink.Tuntap); !tap && !strings.HasPrefix(link.Attrs().Name, ServicePortPrefix) {
+			hasUplink[link.Attrs().MasterIndex] = true
 		}
 	}
 	for _, addr := range addrs {
 		if addr.Scope != unix.RT_SCOPE_LINK {
-			leads[addr.LinkIndex] = true
+			hasUplink[addr.LinkIndex] = true
 		}
 	}
 	var bridges []string
 	for _, link := range links {
-		if link.Type() == "bridge" && leads[link.Attrs().Index] {
+		if link.Type() == "bridge" && hasUplink[link.Attrs().Index] {
 			bridges = append(bridges, link.Attrs().Name)
 		}
 	}

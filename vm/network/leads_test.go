@@ -8,28 +8,28 @@ import (
 )
 
 // A bridge with only guests has no uplink until it gets a NIC or a host address.
-func TestLeading(t *testing.T) {
-	ownNetwork(t)
+func TestBridgesWithUplink(t *testing.T) {
+	enterNewNetns(t)
 	expect := func(when string, want ...string) {
 		t.Helper()
-		if got, err := Leading(); err != nil || !slices.Equal(got, want) {
+		if got, err := BridgesWithUplink(); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%s: %q, %v; want %q", when, got, err, want)
 		}
 	}
 	expect("empty")
-	if err := Attach(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
+	if err := AttachTap(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
 		t.Fatal(err)
 	}
 	expect("with a guest")
 	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "far0"}); err != nil {
 		t.Fatal(err)
 	}
-	card, bridge := mustLink(t, "eth0"), mustLink(t, "br0")
-	if err := netlink.LinkSetMaster(card, bridge); err != nil {
+	nic, bridge := mustLink(t, "eth0"), mustLink(t, "br0")
+	if err := netlink.LinkSetMaster(nic, bridge); err != nil {
 		t.Fatal(err)
 	}
 	expect("with a card", "br0")
-	if err := netlink.LinkSetNoMaster(card); err != nil {
+	if err := netlink.LinkSetNoMaster(nic); err != nil {
 		t.Fatal(err)
 	}
 	expect("without it again")

@@ -17,18 +17,18 @@ import (
 
 // legacyTablesPath lists the loaded iptables-legacy tables, which nf_tables does not report. It is
 // read first, because querying an absent table would load its kernel module.
-const legacyTables = "/proc/thread-self/net/ip_tables_names"
+const legacyTablesPath = "/proc/thread-self/net/ip_tables_names"
 
 // legacyForwardFilter returns the iptables-legacy filter table if its FORWARD policy is drop, and
 // nil otherwise.
-func legacyWall() (wall, error) {
-	names, err := os.ReadFile(legacyTables)
+func legacyForwardFilter() (forwardFilter, error) {
+	names, err := os.ReadFile(legacyTablesPath)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains(strings.Fields(string(names)), "filter") {
 		return nil, nil
 	}
-	var t *table
+	var t *legacyTable
 	if err == nil {
-		t, err = readFilter()
+		t, err = readLegacyFilter()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the firewall's old rules: %w", err)
@@ -41,7 +41,7 @@ func legacyWall() (wall, error) {
 }
 
 // legacyTable holds the rules of all chains back to back. A chain is identified by its offset.
-type table struct {
+type legacyTable struct {
 	rules       []byte
 	first, last uint32 // offsets of the FORWARD rules; last is the policy
 }
@@ -66,7 +66,7 @@ type (
 		Packets, Bytes       uint64
 	}
 	// xtHeader starts a match or a target; extension-specific data follows it.
-	element struct {
+	xtHeader struct {
 		Size     uint16
 		Name     [29]byte
 		Revision uint8
@@ -74,7 +74,7 @@ type (
 )
 
 // readLegacyFilter reads the filter table, and retries if the table changes during the read.
-func readFilter() (*table, error) {
+func readLegacyFilter() (*legacyTable, error) {
 	const getInfo, getRules, head, tries = 64, 65, 40, 5
 	socket, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 	if err != nil {
@@ -84,41 +84,41 @@ func readFilter() (*table, error) {
 	for range tries {
 		answer := make([]byte, binary.Size(tableInfo{}))
 		copy(answer, "filter")
-		if err = ask(socket, getInfo, answer); err != nil {
+		if err = getsockopt(socket, getInfo, answer); err != nil {
 			return nil, err
 		}
 		var info tableInfo
-		if err := decode(answer, &info); err != nil {
+		if err := decodeNative(answer, &info); err != nil {
 			return nil, err
 		}
 		answer = make([]byte, head+int(info.Size))
 		copy(answer, "filter")
 		binary.NativeEndian.PutUint32(answer[len(info.Name):], info.Size)
-		if err = ask(socket, getRules, answer); err == nil {
-			return &table{answer[head:], info.First[unix.NF_INET_FORWARD], info.Last[unix.NF_INET_FORWARD]}, nil
+		if err = getsockopt(socket, getRules, answer); err == nil {
+			return &legacyTable{answer[head:], info.First[unix.NF_INET_FORWARD], info.Last[unix.NF_INET_FORWARD]}, nil
 		}
 	}
 	return nil, err
 }
 
 // getsockopt sends the request in buf and lets the kernel overwrite it with the reply.
-func ask(socket, option int, question []byte) error {
-	size := uint32(len(question))
+func getsockopt(socket, option int, buf []byte) error {
+	size := uint32(len(buf))
 	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(socket), unix.SOL_IP, uintptr(option),
-		uintptr(unsafe.Pointer(&question[0])), uintptr(unsafe.Pointer(&size)), 0)
+		uintptr(unsafe.Pointer(&buf[0])), uintptr(unsafe.Pointer(&size)), 0)
 	if errno != 0 {
 		return errno
 	}
 	return nil
 }
 
-func decode(data []byte, to any) error {
+func decodeNative(data []byte, to any) error {
 	_, err := binary.Decode(data, binary.NativeEndian, to)
 	return err
 }
 
 // legacyRule is one decoded rule of a legacyTable.
-type oldRule struct {
+type legacyRule struct {
 	ruleHead
 	matches []byte
 	target  string // empty for the standard target, which uses verdict
@@ -126,49 +126,49 @@ type oldRule struct {
 	next    uint32
 }
 
-func (t *table) rule(at uint32) (r oldRule, err error) {
+func (t *legacyTable) rule(at uint32) (r legacyRule, err error) {
 	if int(at) >= len(t.rules) {
 		return r, fmt.Errorf("no rule at %d", at)
 	}
 	data := t.rules[at:]
-	if err := decode(data, &r.ruleHead); err != nil {
+	if err := decodeNative(data, &r.ruleHead); err != nil {
 		return r, err
 	}
-	var target element
+	var target xtHeader
 	from, matches := int(r.TargetFrom), binary.Size(r.ruleHead)
 	if from < matches || int(r.NextFrom) < from+binary.Size(target) || int(r.NextFrom) > len(data) {
 		return r, fmt.Errorf("the rule at %d has a wrong length", at)
 	}
-	if err := decode(data[from:], &target); err != nil {
+	if err := decodeNative(data[from:], &target); err != nil {
 		return r, err
 	}
-	r.matches, r.target, r.next = data[matches:from], text(target.Name[:]), at+uint32(r.NextFrom)
+	r.matches, r.target, r.next = data[matches:from], cString(target.Name[:]), at+uint32(r.NextFrom)
 	if r.target == "" {
-		err = decode(data[from+binary.Size(target):r.NextFrom], &r.verdict)
+		err = decodeNative(data[from+binary.Size(target):r.NextFrom], &r.verdict)
 	}
 	return r, err
 }
 
-func (t *table) opens(bridge *netlink.LinkAttrs) (bool, error) {
+func (t *legacyTable) mayAllow(bridge *netlink.LinkAttrs) (bool, error) {
 	return t.mayAccept(t.first, bridge.Name, map[uint32]bool{})
 }
 
 // mayAccept reports whether a rule in the chain at the given offset, or in a chain it jumps to,
 // might accept a new connection across the bridge.
-func (t *table) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool, error) {
+func (t *legacyTable) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool, error) {
 	for !seen[at] && at != t.last {
 		seen[at] = true
 		r, err := t.rule(at)
 		if err != nil {
 			return false, err
 		}
-		about := r.mayMatch(bridge)
+		applies := r.mayMatch(bridge)
 		switch {
 		case r.target == "ERROR": // start of the next chain
 			return false, nil
-		case about && (r.target == "NFQUEUE" || r.target == "" && (r.verdict == -verdictAccept-1 || r.verdict == -verdictQueue-1)):
+		case applies && (r.target == "NFQUEUE" || r.target == "" && (r.verdict == -verdictAccept-1 || r.verdict == -verdictQueue-1)):
 			return true, nil
-		case about && r.target == "" && r.verdict >= 0:
+		case applies && r.target == "" && r.verdict >= 0:
 			if accepts, err := t.mayAccept(uint32(r.verdict), bridge, seen); accepts || err != nil {
 				return accepts, err
 			}
@@ -179,19 +179,19 @@ func (t *table) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool,
 }
 
 // mayMatch reports whether the rule might match a new non-ICMP connection across the bridge.
-func (r oldRule) mayMatch(bridge string) bool {
+func (r legacyRule) mayMatch(bridge string) bool {
 	const notIn, notOut, notProtocol = 0x01, 0x02, 0x40
-	if named(bridge, r.In, r.InMask) == (r.Inverted&notIn != 0) || named(bridge, r.Out, r.OutMask) == (r.Inverted&notOut != 0) ||
+	if matchesMasked(bridge, r.In, r.InMask) == (r.Inverted&notIn != 0) || matchesMasked(bridge, r.Out, r.OutMask) == (r.Inverted&notOut != 0) ||
 		r.Protocol == unix.IPPROTO_ICMP && r.Inverted&notProtocol == 0 {
 		return false
 	}
 	for list := r.matches; len(list) > 0; {
-		var match element
+		var match xtHeader
 		head := binary.Size(match)
-		if decode(list, &match) != nil || int(match.Size) < head || int(match.Size) > len(list) {
+		if decodeNative(list, &match) != nil || int(match.Size) < head || int(match.Size) > len(list) {
 			return true
 		}
-		if text(match.Name[:]) == "conntrack" && oldStates(uint32(match.Revision), list[head:match.Size]) {
+		if cString(match.Name[:]) == "conntrack" && conntrackOnlyExisting(uint32(match.Revision), list[head:match.Size]) {
 			return false
 		}
 		list = list[match.Size:]
@@ -200,7 +200,7 @@ func (r oldRule) mayMatch(bridge string) bool {
 }
 
 // matchesMasked reports whether an interface name matches a rule's name under its mask.
-func named(name string, rule, mask [16]byte) bool {
+func matchesMasked(name string, rule, mask [16]byte) bool {
 	var padded [16]byte
 	copy(padded[:], name)
 	for i := range mask {
@@ -211,7 +211,7 @@ func named(name string, rule, mask [16]byte) bool {
 	return true
 }
 
-func text(padded []byte) string {
-	word, _, _ := bytes.Cut(padded, []byte{0})
-	return string(word)
+func cString(padded []byte) string {
+	name, _, _ := bytes.Cut(padded, []byte{0})
+	return string(name)
 }

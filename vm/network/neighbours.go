@@ -10,8 +10,8 @@ import (
 
 // NeighbourIPs returns the IP addresses that the host's neighbour (ARP and NDP) table has for a MAC
 // address. The table has none for a guest that has not exchanged packets with the host.
-func Neighbours(mac string) (addresses []netip.Addr) {
-	list, err := whole(func() ([]netlink.Neigh, error) { return netlink.NeighList(0, unix.AF_UNSPEC) })
+func NeighbourIPs(mac string) (addresses []netip.Addr) {
+	list, err := retryDump(func() ([]netlink.Neigh, error) { return netlink.NeighList(0, unix.AF_UNSPEC) })
 	if err != nil {
 		return nil
 	}

@@ -18,17 +18,17 @@ import (
 // to the bridge of the same name on the other host.
 const privatePrefix, trunkPrefix = "vmn-", "vmt-"
 
-var privateForm = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
+var privateNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
 
 // privateBridgeMu serializes the creation and removal of private bridges.
-var making sync.Mutex
+var privateBridgeMu sync.Mutex
 
 // PrivateBridge returns the bridge name of a private (guest-only) network.
-func Private(name string) string { return privatePrefix + name }
+func PrivateBridge(name string) string { return privatePrefix + name }
 
 // PrivateNetworkOf returns the private network that a bridge belongs to, or "" for any other
 // bridge.
-func PrivateOf(bridge string) string {
+func PrivateNetworkOf(bridge string) string {
 	if !isPrivate(bridge) {
 		return ""
 	}
@@ -37,7 +37,7 @@ func PrivateOf(bridge string) string {
 
 // SanitizePrivateName derives a private network name from a string of lower-case letters, digits,
 // dots and hyphens.
-func PrivateName(plain string) string {
+func SanitizePrivateName(plain string) string {
 	return cmp.Or(strings.ReplaceAll(plain[:min(len(plain), 11)], ".", "-"), "apart")
 }
 
@@ -49,17 +49,17 @@ func CheckPrivate(name, bridge string) error {
 	switch {
 	case name == "" && isPrivate(bridge):
 		return fmt.Errorf("bridge %s: say network=%s", bridge, strings.TrimPrefix(bridge, privatePrefix))
-	case name != "" && !privateForm.MatchString(name):
+	case name != "" && !privateNamePattern.MatchString(name):
 		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", name)
-	case name != "" && bridge != Private(name):
+	case name != "" && bridge != PrivateBridge(name):
 		return errors.New("give a bridge or a network, not both")
 	}
 	return nil
 }
 
-func makePrivate(name string) (netlink.Link, error) {
-	making.Lock()
-	defer making.Unlock()
+func ensurePrivateBridge(name string) (netlink.Link, error) {
+	privateBridgeMu.Lock()
+	defer privateBridgeMu.Unlock()
 	err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}, MulticastSnooping: new(false)})
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return nil, fmt.Errorf("make bridge %s: %w", name, err)
@@ -68,21 +68,21 @@ func makePrivate(name string) (netlink.Link, error) {
 	if err != nil || link.Attrs().RawFlags&unix.IFF_UP != 0 {
 		return link, err
 	}
-	if err := errors.Join(hang(link, netlink.HANDLE_MIN_INGRESS, verdict(drop)), hang(link, netlink.HANDLE_MIN_EGRESS, verdict(drop))); err != nil {
+	if err := errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, constantProgram(tcDrop)), attachProgram(link, netlink.HANDLE_MIN_EGRESS, constantProgram(tcDrop))); err != nil {
 		return nil, fmt.Errorf("keep the host off bridge %s: %w", name, err)
 	}
 	return link, netlink.LinkSetUp(link)
 }
 
 // disableIPv6 stops the host from sending IPv6 traffic on a port.
-func hush(port string) {
+func disableIPv6(port string) {
 	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
 }
 
 // OpenTrunk adds a trunk port to a private network. The port exists until the file is closed. Each
 // Read or Write transfers one frame.
-func Trunk(name string) (*os.File, error) {
-	bridge, err := makePrivate(Private(name))
+func OpenTrunk(name string) (*os.File, error) {
+	bridge, err := ensurePrivateBridge(PrivateBridge(name))
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func Trunk(name string) (*os.File, error) {
 	if err := netlink.LinkAdd(tap); err != nil {
 		return nil, fmt.Errorf("make tap %s: %w", tap.Name, err)
 	}
-	hush(tap.Name)
+	disableIPv6(tap.Name)
 	if err := errors.Join(enslave(tap, bridge), netlink.LinkSetUp(tap)); err != nil {
 		return nil, errors.Join(fmt.Errorf("attach tap %s: %w", tap.Name, err), tap.Fds[0].Close())
 	}
@@ -101,14 +101,14 @@ func Trunk(name string) (*os.File, error) {
 
 // RemovePrivate removes the bridge of a private network, unless the bridge still has ports.
 func RemovePrivate(name string) error {
-	making.Lock()
-	defer making.Unlock()
-	bridge, err := netlink.LinkByName(Private(name))
-	if missing(err) {
+	privateBridgeMu.Lock()
+	defer privateBridgeMu.Unlock()
+	bridge, err := netlink.LinkByName(PrivateBridge(name))
+	if isLinkNotFound(err) {
 		return nil
 	}
-	links, failed := whole(netlink.LinkList)
-	if err := errors.Join(err, failed); err != nil || slices.ContainsFunc(links, func(l netlink.Link) bool { return l.Attrs().MasterIndex == bridge.Attrs().Index }) {
+	links, listErr := retryDump(netlink.LinkList)
+	if err := errors.Join(err, listErr); err != nil || slices.ContainsFunc(links, func(l netlink.Link) bool { return l.Attrs().MasterIndex == bridge.Attrs().Index }) {
 		return err
 	}
 	return netlink.LinkDel(bridge)

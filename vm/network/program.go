@@ -11,7 +11,7 @@ import (
 )
 
 // tc actions (TC_ACT_UNSPEC and TC_ACT_SHOT). A frame that passes continues to the next filter.
-const pass, drop = -1, 2
+const tcPass, tcDrop = -1, 2
 
 // Offsets in struct __sk_buff, which holds the outer VLAN tag separately from the frame.
 const atMark, atTagged, atTag = 8, 20, 24
@@ -29,8 +29,8 @@ type program struct{ code asm.Instructions }
 
 func newProgram() *program { return &program{asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}} }
 
-func verdict(what int32) asm.Instructions {
-	return asm.Instructions{asm.Mov.Imm(asm.R0, what), asm.Return()}
+func constantProgram(action int32) asm.Instructions {
+	return asm.Instructions{asm.Mov.Imm(asm.R0, action), asm.Return()}
 }
 
 func (p *program) add(lines ...asm.Instruction) { p.code = append(p.code, lines...) }
@@ -76,20 +76,20 @@ func (p *program) allow(at, bits int, sources []netip.Prefix, more ...string) {
 
 func (p *program) end() asm.Instructions {
 	p.label("pass")
-	p.add(verdict(pass)...)
+	p.add(constantProgram(tcPass)...)
 	p.label("drop")
-	return append(p.code, verdict(drop)...)
+	return append(p.code, constantProgram(tcDrop)...)
 }
 
 func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instructions {
-	if !r.filters() && r.VLAN == 0 {
-		return verdict(pass)
+	if !r.filtersSource() && r.VLAN == 0 {
+		return constantProgram(tcPass)
 	}
 	p := newProgram()
 	if r.VLAN != 0 { // a second tag would allow VLAN hopping
 		p.add(asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JNE.Imm(asm.R0, 0, "drop"))
 	}
-	if r.filters() {
+	if r.filtersSource() {
 		p.want(atSource, mac, 48, "drop")
 		p.wantNumber(atType, unix.ETH_P_ARP, "ip")
 		p.want(atSenderMAC, mac, 48, "drop")
@@ -121,10 +121,10 @@ func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instr
 
 func (r Rules) toGuest() asm.Instructions {
 	if r.VLAN == 0 {
-		return verdict(pass)
+		return constantProgram(tcPass)
 	}
 	p := newProgram()
-	p.add(asm.LoadMem(asm.R0, asm.R6, atMark, asm.Word), asm.JEq.Imm(asm.R0, Ours, "pass"),
+	p.add(asm.LoadMem(asm.R0, asm.R6, atMark, asm.Word), asm.JEq.Imm(asm.R0, InjectedMark, "pass"),
 		asm.LoadMem(asm.R0, asm.R6, atTagged, asm.Word), asm.JEq.Imm(asm.R0, 0, "drop"),
 		asm.LoadMem(asm.R0, asm.R6, atTag, asm.Word), asm.And.Imm(asm.R0, 0xfff), asm.JNE.Imm(asm.R0, int32(r.VLAN), "drop"),
 		asm.Mov.Reg(asm.R1, asm.R6), asm.FnSkbVlanPop.Call(), asm.JNE.Imm(asm.R0, 0, "drop"))
@@ -132,6 +132,6 @@ func (r Rules) toGuest() asm.Instructions {
 }
 
 // redirectProgram returns a program that redirects every frame to the egress of another link.
-func detour(link int) asm.Instructions {
+func redirectProgram(link int) asm.Instructions {
 	return asm.Instructions{asm.Mov.Imm(asm.R1, int32(link)), asm.Mov.Imm(asm.R2, 0), asm.FnRedirect.Call(), asm.Return()}
 }

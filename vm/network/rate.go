@@ -11,7 +11,7 @@ import (
 
 // ifbName returns the name of the IFB device that shapes a tap's ingress. A qdisc can queue only
 // egress traffic.
-func queueOf(tap string) string { return "vmq" + strings.TrimPrefix(tap, prefix) }
+func ifbName(tap string) string { return "vmq" + strings.TrimPrefix(tap, tapPrefix) }
 
 // SetRate limits a tap to rate bytes per second in each direction. A rate of 0 removes the limit.
 func SetRate(tap string, rate int64) error {
@@ -26,32 +26,32 @@ func setRate(tap string, rate int64) error {
 	if err != nil {
 		return err
 	}
-	queue, err := netlink.LinkByName(queueOf(tap))
+	queue, err := netlink.LinkByName(ifbName(tap))
 	switch {
-	case missing(err) && rate == 0:
+	case isLinkNotFound(err) && rate == 0:
 		return nil
-	case missing(err):
-		queue = &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: queueOf(tap), MTU: link.Attrs().MTU, TxQLen: 32}}
+	case isLinkNotFound(err):
+		queue = &netlink.Ifb{LinkAttrs: netlink.LinkAttrs{Name: ifbName(tap), MTU: link.Attrs().MTU, TxQLen: 32}}
 		err = netlink.LinkAdd(queue)
 	}
 	if err != nil {
 		return err
 	}
 	if rate == 0 {
-		if err = netlink.QdiscDel(bucket(link, 1)); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
+		if err = netlink.QdiscDel(tokenBucket(link, 1)); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
 			err = nil
 		}
-		return errors.Join(err, hangAt(link, netlink.HANDLE_MIN_INGRESS, 2, verdict(pass)), netlink.LinkDel(queue))
+		return errors.Join(err, attachProgramAt(link, netlink.HANDLE_MIN_INGRESS, 2, constantProgram(tcPass)), netlink.LinkDel(queue))
 	}
-	if err := errors.Join(netlink.QdiscReplace(bucket(link, rate)), netlink.QdiscReplace(bucket(queue, rate)), netlink.LinkSetUp(queue)); err != nil {
+	if err := errors.Join(netlink.QdiscReplace(tokenBucket(link, rate)), netlink.QdiscReplace(tokenBucket(queue, rate)), netlink.LinkSetUp(queue)); err != nil {
 		return err
 	}
-	return hangAt(link, netlink.HANDLE_MIN_INGRESS, 2, detour(queue.Attrs().Index))
+	return attachProgramAt(link, netlink.HANDLE_MIN_INGRESS, 2, redirectProgram(queue.Attrs().Index))
 }
 
 // tokenBucket returns a TBF qdisc that allows bursts of 20 ms and queues 100 ms of traffic at the
 // given rate.
-func bucket(link netlink.Link, rate int64) *netlink.Tbf {
+func tokenBucket(link netlink.Link, rate int64) *netlink.Tbf {
 	burst := max(rate/50, 16<<10)
 	return &netlink.Tbf{
 		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(1, 0), Parent: netlink.HANDLE_ROOT},

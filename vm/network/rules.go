@@ -22,9 +22,9 @@ const (
 
 // InjectedMark is the skb mark of frames that vmctl injects into a guest. They bypass the VLAN
 // check.
-const Ours = 0x766d63
+const InjectedMark = 0x766d63
 
-const mostAddresses = 16
+const maxFilterAddresses = 16
 
 // Rules configure anti-spoofing and VLAN tagging for a NIC. They are attached to the tap itself, so
 // they survive a firewall reload and need no bridge settings.
@@ -35,7 +35,7 @@ type Rules struct {
 	VLAN   int      // access VLAN: tag sent frames, deliver only those with the tag; 0 passes all unchanged
 }
 
-func (r Rules) filters() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
+func (r Rules) filtersSource() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
 
 // Check validates the rules of a NIC. bridged says whether the NIC is on a bridge or private
 // network.
@@ -45,9 +45,9 @@ func (r Rules) Check(bridged bool) error {
 		return fmt.Errorf("filter %q: use mac or off", r.Filter)
 	case r.VLAN < 0 || r.VLAN > 4094:
 		return fmt.Errorf("vlan %d: use 1 to 4094", r.VLAN)
-	case len(r.IP) > mostAddresses:
-		return fmt.Errorf("%d times ip: at most %d", len(r.IP), mostAddresses)
-	case !bridged && (r.filters() || r.VLAN != 0):
+	case len(r.IP) > maxFilterAddresses:
+		return fmt.Errorf("%d times ip: at most %d", len(r.IP), maxFilterAddresses)
+	case !bridged && (r.filtersSource() || r.VLAN != 0):
 		return errors.New("vlan, filter and ip are for a card on a bridge or a network")
 	}
 	_, err := r.prefixes()
@@ -60,9 +60,9 @@ func (r Rules) prefixes() (list []netip.Prefix, err error) {
 		addr, err := netip.ParseAddr(first)
 		prefix := netip.PrefixFrom(addr, addr.BitLen())
 		if err == nil && network {
-			var whole netip.Prefix
-			if whole, err = netip.ParsePrefix(text); whole.Masked() == whole { // 10.0.0.5/24 means a single address
-				prefix = whole
+			var parsed netip.Prefix
+			if parsed, err = netip.ParsePrefix(text); parsed.Masked() == parsed { // 10.0.0.5/24 means a single address
+				prefix = parsed
 			}
 		}
 		if err != nil {
@@ -75,18 +75,18 @@ func (r Rules) prefixes() (list []netip.Prefix, err error) {
 
 // PrepareTap makes user the owner of a tap, so that QEMU can open it, and applies the rules. The
 // tap must not be open.
-func (r Rules) Begin(tap string, user int) error {
-	if !ours.MatchString(tap) {
+func (r Rules) PrepareTap(tap string, user int) error {
+	if !managedTapPattern.MatchString(tap) {
 		link, err := netlink.LinkByName(tap)
-		if err != nil || !owned(link) {
+		if err != nil || !hasOwner(link) {
 			return err // a tap without an owner can be opened by anyone
 		}
 	}
 	// Ignore EINVAL: in a container the user may not exist, and QEMU then runs without a sandbox.
-	if err := holding(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, user) }); err != nil && !errors.Is(err, unix.EINVAL) {
+	if err := withExistingTap(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, user) }); err != nil && !errors.Is(err, unix.EINVAL) {
 		return fmt.Errorf("give tap %s to QEMU: %w", tap, err)
 	}
-	if !r.filters() && r.VLAN == 0 {
+	if !r.filtersSource() && r.VLAN == 0 {
 		return nil
 	}
 	return r.Apply(tap)
@@ -95,13 +95,13 @@ func (r Rules) Begin(tap string, user int) error {
 // Apply installs the rules on a tap, replacing any previous rules.
 func (r Rules) Apply(tap string) error {
 	link, err := netlink.LinkByName(tap)
-	mac, wrong := net.ParseMAC(r.MAC)
-	sources, bad := r.prefixes()
-	if err = errors.Join(err, wrong, bad); err == nil {
-		err = errors.Join(hang(link, netlink.HANDLE_MIN_INGRESS, r.fromGuest(mac, sources)), hang(link, netlink.HANDLE_MIN_EGRESS, r.toGuest()))
+	mac, macErr := net.ParseMAC(r.MAC)
+	sources, prefixErr := r.prefixes()
+	if err = errors.Join(err, macErr, prefixErr); err == nil {
+		err = errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, r.fromGuest(mac, sources)), attachProgram(link, netlink.HANDLE_MIN_EGRESS, r.toGuest()))
 	}
 	if err == nil {
-		err = r.Enter(tap)
+		err = r.AddBridgeVLAN(tap)
 	}
 	if err != nil {
 		return fmt.Errorf("filter what passes tap %s: %w; a card with filter=off, and without vlan and ip, needs no filter", tap, err)
@@ -111,7 +111,7 @@ func (r Rules) Apply(tap string) error {
 
 // AddBridgeVLAN adds the NIC's VLAN to the tap's bridge port. The bridge drops this setting when
 // the tap is detached.
-func (r Rules) Enter(tap string) error {
+func (r Rules) AddBridgeVLAN(tap string) error {
 	if r.VLAN == 0 {
 		return nil
 	}
@@ -125,28 +125,28 @@ func (r Rules) Enter(tap string) error {
 	return err
 }
 
-func hooks(link netlink.Link) error {
+func ensureClsact(link netlink.Link) error {
 	return netlink.QdiscReplace(&netlink.GenericQdisc{
 		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT}, QdiscType: "clsact",
 	})
 }
 
 // attachProgram attaches an eBPF program to the ingress or egress hook of a link.
-func hang(link netlink.Link, hook uint32, code asm.Instructions) error {
-	return hangAt(link, hook, 1, code)
+func attachProgram(link netlink.Link, hook uint32, code asm.Instructions) error {
+	return attachProgramAt(link, hook, 1, code)
 }
 
-func hangAt(link netlink.Link, hook uint32, place uint16, code asm.Instructions) error {
+func attachProgramAt(link netlink.Link, hook uint32, priority uint16, code asm.Instructions) error {
 	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: code})
 	if err != nil {
 		return err
 	}
 	defer program.Close()
-	if err := hooks(link); err != nil {
+	if err := ensureClsact(link); err != nil {
 		return err
 	}
 	return netlink.FilterReplace(&netlink.BpfFilter{
-		FilterAttrs: netlink.FilterAttrs{LinkIndex: link.Attrs().Index, Parent: hook, Handle: 1, Protocol: unix.ETH_P_ALL, Priority: place},
+		FilterAttrs: netlink.FilterAttrs{LinkIndex: link.Attrs().Index, Parent: hook, Handle: 1, Protocol: unix.ETH_P_ALL, Priority: priority},
 		Fd:          program.FD(), Name: "vmctl", DirectAction: true,
 	})
 }
@@ -157,7 +157,7 @@ func CanFilter() bool { return ProbeFilter() == nil }
 // ProbeFilter returns the reason why this host cannot load a filter's eBPF program, or nil if it
 // can.
 func ProbeFilter() error {
-	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: verdict(pass)})
+	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, Instructions: constantProgram(tcPass)})
 	if err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func ProbeFilter() error {
 
 // hasOwner reports whether a tap is restricted to one user. It returns true if the owner cannot be
 // read.
-func owned(link netlink.Link) bool {
+func hasOwner(link netlink.Link) bool {
 	owner, err := os.ReadFile("/sys/class/net/" + link.Attrs().Name + "/owner")
 	return err != nil || strings.TrimSpace(string(owner)) != "-1"
 }

@@ -12,32 +12,32 @@ import (
 )
 
 // guestFrame builds a frame as sent by a guest, with the given bytes at the given offsets.
-func networkFrame(source string, kind uint16, at map[int][]byte) []byte {
+func guestFrame(source string, kind uint16, at map[int][]byte) []byte {
 	f := make([]byte, 100)
 	mac, _ := net.ParseMAC(source)
 	copy(f[atSource:], mac)
 	binary.BigEndian.PutUint16(f[atType:], kind)
-	for place, bytes := range at {
-		copy(f[place:], bytes)
+	for offset, bytes := range at {
+		copy(f[offset:], bytes)
 	}
 	return f
 }
 
 // The generated eBPF program, run by the kernel, passes exactly the frames that the rules allow.
-func TestWhatACardMaySend(t *testing.T) {
+func TestAntiSpoofingProgram(t *testing.T) {
 	const other = "52:54:00:12:34:57"
 	own, _ := net.ParseMAC(testMAC)
 	foreign, _ := net.ParseMAC(other)
 	ip := func(text string) []byte { return netip.MustParseAddr(text).AsSlice() }
-	v4 := func(from string) []byte { return networkFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from)}) }
+	v4 := func(from string) []byte { return guestFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from)}) }
 	v6 := func(from string) []byte {
-		return networkFrame(testMAC, unix.ETH_P_IPV6, map[int][]byte{atIP6: ip(from)})
+		return guestFrame(testMAC, unix.ETH_P_IPV6, map[int][]byte{atIP6: ip(from)})
 	}
 	arp := func(mac []byte, from string) []byte {
-		return networkFrame(testMAC, unix.ETH_P_ARP, map[int][]byte{atSenderMAC: mac, atSenderIP: ip(from)})
+		return guestFrame(testMAC, unix.ETH_P_ARP, map[int][]byte{atSenderMAC: mac, atSenderIP: ip(from)})
 	}
 	dhcp := func(from string) []byte {
-		return networkFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
+		return guestFrame(testMAC, unix.ETH_P_IP, map[int][]byte{atIP4: ip(from), atProtocol: {unix.IPPROTO_UDP}, atPort: {0, 67}})
 	}
 	off, byMAC := Rules{Filter: FilterOff}, Rules{Filter: FilterMAC}
 	byIP := Rules{IP: []string{"10.0.0.5/24", "10.0.1.0/25", "fd00:1::/64"}}
@@ -47,8 +47,8 @@ func TestWhatACardMaySend(t *testing.T) {
 		frame  []byte
 		passes bool
 	}{
-		{"another MAC, no filter", off, networkFrame(other, unix.ETH_P_IP, nil), true},
-		{"another MAC", byMAC, networkFrame(other, unix.ETH_P_IP, nil), false},
+		{"another MAC, no filter", off, guestFrame(other, unix.ETH_P_IP, nil), true},
+		{"another MAC", byMAC, guestFrame(other, unix.ETH_P_IP, nil), false},
 		{"any address", byMAC, v4("192.0.2.1"), true},
 		{"ARP for itself", byMAC, arp(own, "192.0.2.1"), true},
 		{"ARP for another MAC", byMAC, arp(foreign, "192.0.2.1"), false},
@@ -65,8 +65,8 @@ func TestWhatACardMaySend(t *testing.T) {
 		{"its IPv6 network", byIP, v6("fd00:1::9"), true},
 		{"another one", byIP, v6("fd00:1:0:1::9"), false},
 		{"link-local", byIP, v6("fe80::1"), true},
-		{"where it is after a move", byIP, networkFrame(testMAC, unix.ETH_P_RARP, nil), true},
-		{"a protocol that hides addresses", byIP, networkFrame(testMAC, unix.ETH_P_MPLS_UC, nil), false},
+		{"where it is after a move", byIP, guestFrame(testMAC, unix.ETH_P_RARP, nil), true},
+		{"a protocol that hides addresses", byIP, guestFrame(testMAC, unix.ETH_P_MPLS_UC, nil), false},
 	} {
 		sources, err := test.rules.prefixes()
 		if err != nil {
@@ -77,13 +77,13 @@ func TestWhatACardMaySend(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, _, err := program.Test(test.frame)
-		if program.Close(); err != nil || (int32(got) == pass) != test.passes {
+		if program.Close(); err != nil || (int32(got) == tcPass) != test.passes {
 			t.Errorf("%s: verdict %d, %v", test.what, int32(got), err)
 		}
 	}
 }
 
-func TestWrongRules(t *testing.T) {
+func TestInvalidRules(t *testing.T) {
 	for want, rules := range map[string]Rules{
 		"use mac or off": {Filter: "on"}, "use 1 to 4094": {VLAN: 4095}, "use an address": {IP: []string{"10.0.0"}}, "at most 16": {IP: make([]string, 17)},
 	} {

@@ -5,38 +5,38 @@ import (
 	"testing"
 )
 
-var low, high = net.HardwareAddr{0x52, 0x56, 0, 0, 0, 1}, net.HardwareAddr{0x52, 0x56, 0, 0, 0, 2}
+var lowMAC, highMAC = net.HardwareAddr{0x52, 0x56, 0, 0, 0, 1}, net.HardwareAddr{0x52, 0x56, 0, 0, 0, 2}
 
 // asSeenByPeer returns what the other host observes of this claim in one round.
-func (c claim) says() heard {
-	if c.here {
-		return heard{rival: c.mac, holder: c.mac}
+func (c vipClaim) asSeenByPeer() probeResult {
+	if c.held {
+		return probeResult{rival: c.mac, holder: c.mac}
 	}
-	return heard{rival: c.mac}
+	return probeResult{rival: c.mac}
 }
 
 // stepBoth runs one round in which each host observes the other's previous state.
-func together(a, b *claim) {
-	fromA, fromB := a.says(), b.says()
+func stepBoth(a, b *vipClaim) {
+	fromA, fromB := a.asSeenByPeer(), b.asSeenByPeer()
 	a.step(fromB)
 	b.step(fromA)
 }
 
 // Exactly one host claims the VIP, whatever head start either has.
-func TestOneTakesIt(t *testing.T) {
-	for _, macs := range [][2]net.HardwareAddr{{low, high}, {high, low}} {
-		for ahead := range 2 * silences {
-			a, b := claim{mac: macs[0]}, claim{mac: macs[1]}
+func TestExactlyOneHostClaimsVIP(t *testing.T) {
+	for _, macs := range [][2]net.HardwareAddr{{lowMAC, highMAC}, {highMAC, lowMAC}} {
+		for ahead := range 2 * claimAfterRounds {
+			a, b := vipClaim{mac: macs[0]}, vipClaim{mac: macs[1]}
 			for range ahead {
-				a.step(heard{})
+				a.step(probeResult{})
 			}
-			had := a.here
-			for round := range 3 * silences {
-				if together(&a, &b); a.here && b.here || had && !a.here {
+			had := a.held
+			for round := range 3 * claimAfterRounds {
+				if stepBoth(&a, &b); a.held && b.held || had && !a.held {
 					t.Fatalf("%v is %d rounds ahead; in round %d: %+v, %+v", a.mac, ahead, round, a, b)
 				}
 			}
-			if !a.here && !b.here {
+			if !a.held && !b.held {
 				t.Errorf("%v is %d rounds ahead: nobody has it", a.mac, ahead)
 			}
 		}
@@ -44,33 +44,33 @@ func TestOneTakesIt(t *testing.T) {
 }
 
 // When a partition heals, one of the two holders yields at once and the other announces the VIP.
-func TestCableIsBack(t *testing.T) {
-	a, b := claim{mac: low}, claim{mac: high}
-	for range silences + loud {
-		a.step(heard{})
-		b.step(heard{})
+func TestVIPAfterPartitionHeals(t *testing.T) {
+	a, b := vipClaim{mac: lowMAC}, vipClaim{mac: highMAC}
+	for range claimAfterRounds + announceRounds {
+		a.step(probeResult{})
+		b.step(probeResult{})
 	}
-	if !a.here || !b.here || a.announces() {
+	if !a.held || !b.held || a.shouldAnnounce() {
 		t.Fatalf("apart: %+v, %+v", a, b)
 	}
-	b.step(a.says())
-	if a.step(b.says()); !a.here || b.here || !a.announces() {
+	b.step(a.asSeenByPeer())
+	if a.step(b.asSeenByPeer()); !a.held || b.held || !a.shouldAnnounce() {
 		t.Errorf("together: %+v, %+v", a, b)
 	}
 }
 
-func TestSilenceThatWasNotHeard(t *testing.T) {
-	c := claim{mac: low}
-	for range 2 * silences {
-		if c.step(heard{late: true}); c.here {
+func TestStalledRoundsDoNotClaimVIP(t *testing.T) {
+	c := vipClaim{mac: lowMAC}
+	for range 2 * claimAfterRounds {
+		if c.step(probeResult{stalled: true}); c.held {
 			t.Fatal("a process that stood still takes the address")
 		}
 	}
 }
 
-func TestStranger(t *testing.T) {
-	c := claim{mac: low, here: true}
-	if c.step(heard{holder: net.HardwareAddr{0xf0, 0, 0, 0, 0, 1}}); c.here {
+func TestVIPYieldsToOtherMachine(t *testing.T) {
+	c := vipClaim{mac: lowMAC, held: true}
+	if c.step(probeResult{holder: net.HardwareAddr{0xf0, 0, 0, 0, 0, 1}}); c.held {
 		t.Error("it keeps the address of another machine")
 	}
 }

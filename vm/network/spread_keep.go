@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	round     = time.Second / 2 // length of one ARP probe round
-	failures  = 3               // consecutive failed checks that mark an instance down
-	checkTime = time.Second     // for one health check
+	arpProbeInterval   = time.Second / 2 // length of one ARP probe round
+	maxCheckFailures   = 3               // consecutive failed checks that mark an instance down
+	healthCheckTimeout = time.Second     // for one health check
 )
 
 // ServiceState is the state of a service on this host. Here is true if this host holds the VIP.
-type State struct {
+type ServiceState struct {
 	Here    bool
 	Healthy []string
 	Problem string
@@ -28,10 +28,10 @@ type State struct {
 // RunService competes for a service's VIP and balances its connections until ctx is done. It calls
 // service each round for the current configuration and passes the resulting state to report.
 // Established connections survive any change that leaves the VIP settings the same.
-func Keep(ctx context.Context, node string, service func() *Service, tell func(State)) {
+func RunService(ctx context.Context, node string, service func() *Service, report func(ServiceState)) {
 	for ctx.Err() == nil {
-		if err := keep(ctx, node, service, tell); err != nil {
-			tell(State{Problem: fmt.Sprintf("node %s cannot have its address: %v", node, err)})
+		if err := runServiceOnce(ctx, node, service, report); err != nil {
+			report(ServiceState{Problem: fmt.Sprintf("node %s cannot have its address: %v", node, err)})
 			select {
 			case <-time.After(2 * time.Second):
 			case <-ctx.Done():
@@ -40,9 +40,9 @@ func Keep(ctx context.Context, node string, service func() *Service, tell func(S
 	}
 }
 
-func keep(ctx context.Context, node string, service func() *Service, tell func(State)) error {
-	place := service().Place
-	s, err := spreadOpen(node, place)
+func runServiceOnce(ctx context.Context, node string, service func() *Service, report func(ServiceState)) error {
+	vip := service().VIP
+	s, err := openServiceNamespace(node, vip)
 	if err != nil {
 		return err
 	}
@@ -50,71 +50,71 @@ func keep(ctx context.Context, node string, service func() *Service, tell func(S
 	if err := s.route(nil); err != nil {
 		return err
 	}
-	var state State
+	var state ServiceState
 	var routed []netip.AddrPort
-	failed, c := map[netip.AddrPort]int{}, claim{mac: s.mac}
-	for ctx.Err() == nil && service().Place == place {
-		h, err := s.ask(c.announces())
+	failed, c := map[netip.AddrPort]int{}, vipClaim{mac: s.mac}
+	for ctx.Err() == nil && service().VIP == vip {
+		h, err := s.probe(c.shouldAnnounce())
 		if err != nil {
 			return err
 		}
-		if c.step(h); c.here != state.Here {
-			if err := s.hold(c.here); err != nil {
+		if c.step(h); c.held != state.Here {
+			if err := s.setHeld(c.held); err != nil {
 				return err
 			}
 		}
-		if state = (State{Here: c.here}); h.holder != nil && !spreadOurs(h.holder) {
+		if state = (ServiceState{Here: c.held}); h.holder != nil && !isServiceMAC(h.holder) {
 			state.Problem = fmt.Sprintf("another machine has its address: %v", h.holder)
 		}
 		if state.Here {
-			healthy, down := s.check(ctx, service(), failed)
+			healthy, down := s.checkHealth(ctx, service(), failed)
 			if !slices.Equal(healthy, routed) {
 				if routed, err = healthy, s.route(healthy); err != nil {
 					return err
 				}
 			}
-			for _, one := range healthy {
-				state.Healthy = append(state.Healthy, one.String())
+			for _, target := range healthy {
+				state.Healthy = append(state.Healthy, target.String())
 			}
 			if len(down) > 0 {
 				state.Problem = "no good answer from " + strings.Join(down, ", ")
 			}
 		}
-		tell(state)
+		report(state)
 	}
 	return nil
 }
 
 // checkHealth checks all instances. An instance that has never answered gets no connections, but is
 // reported down only after the usual number of failures.
-func (s *space) check(ctx context.Context, service *Service, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
-	ctx, cancel := context.WithTimeout(ctx, checkTime)
+func (s *serviceNamespace) checkHealth(ctx context.Context, service *Service, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
+	ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 	defer cancel()
 	good := make([]bool, len(service.Instances))
 	var all sync.WaitGroup
-	for i, one := range service.Instances {
+	for i, target := range service.Instances {
 		path := service.Check
-		if one.Port() != service.Instances[0].Port() { // the other ports may use TLS
+		if target.Port() != service.Instances[0].Port() { // the other ports may use TLS
 			path = ""
 		}
-		all.Go(func() { good[i] = s.answers(ctx, one, path) })
+		all.Go(func() { good[i] = s.isHealthy(ctx, target, path) })
 	}
 	all.Wait()
-	for i, one := range service.Instances {
-		if failed[one]++; good[i] {
-			failed[one], s.seen[one] = 0, true
+	for i, target := range service.Instances {
+		if failed[target]++; good[i] {
+			failed[target], s.seen[target] = 0, true
 		}
-		first := service.Instances[slices.IndexFunc(service.Instances, func(o netip.AddrPort) bool { return o.Addr() == one.Addr() })]
-		if failed[one] >= failures || service.Check != "" && failed[first] >= failures {
-			down = append(down, one.String())
-		} else if s.seen[one] {
-			healthy = append(healthy, one)
+		first := service.Instances[slices.IndexFunc(service.Instances, func(o netip.AddrPort) bool { return o.Addr() == target.Addr() })]
+		if failed[target] >= maxCheckFailures || service.Check != "" && failed[first] >= maxCheckFailures {
+			down = append(down, target.String())
+		} else if s.seen[target] {
+			healthy = append(healthy, target)
 		}
 	}
 	return healthy, down
 }
 
-func (s *space) answers(ctx context.Context, instance netip.AddrPort, path string) bool {
+func (s *serviceNamespace) isHealthy(ctx context.Context, instance netip.AddrPort, path string) bool {
 	var conn net.Conn
 	if s.inside(func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, "tcp4", instance.String())
@@ -130,7 +130,7 @@ func (s *space) answers(ctx context.Context, instance netip.AddrPort, path strin
 	if err != nil {
 		return false
 	}
-	way := http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
-	answer, err := way.RoundTrip(request)
-	return err == nil && answer.Body.Close() == nil && answer.StatusCode < http.StatusBadRequest
+	transport := http.Transport{DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	response, err := transport.RoundTrip(request)
+	return err == nil && response.Body.Close() == nil && response.StatusCode < http.StatusBadRequest
 }

@@ -9,10 +9,10 @@ import (
 	"strings"
 )
 
-const mostInstances = 32 // each address and port pair counts as one
+const maxInstances = 32 // each address and port pair counts as one
 
 // VIP is the virtual IP of a service and its attachment to the network.
-type Place struct {
+type VIP struct {
 	Bridge  string
 	Address netip.Prefix
 	Gateway netip.Addr // zero if there is no gateway
@@ -20,45 +20,45 @@ type Place struct {
 
 // Service is a virtual IP and the instances across which its TCP connections are balanced.
 type Service struct {
-	Place
+	VIP
 	Instances []netip.AddrPort
 	Check     string // HTTP path of the health check; if empty, a TCP connect suffices
 }
 
 // ParseService validates a service as users specify it. Each address in to becomes one instance per
 // port.
-func Parse(bridge, address, gateway, check string, ports []int, to []string) (s Service, err error) {
+func ParseService(bridge, address, gateway, check string, ports []int, to []string) (s Service, err error) {
 	s.Bridge, s.Check = bridge, check
 	if s.Address, err = netip.ParsePrefix(address); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {
 		return s, fmt.Errorf("address %q: use one of IPv4 with the length of its network, such as 192.168.1.80/24", address)
 	}
-	neighbour := func(word, text string) (netip.Addr, error) {
+	parseOnLink := func(option, text string) (netip.Addr, error) {
 		addr, err := netip.ParseAddr(text)
 		if err != nil || !s.Address.Contains(addr) || addr == s.Address.Addr() {
-			return addr, fmt.Errorf("%s %q: use another address of the network %v, without a port", word, text, s.Address.Masked())
+			return addr, fmt.Errorf("%s %q: use another address of the network %v, without a port", option, text, s.Address.Masked())
 		}
 		return addr, nil
 	}
-	if s.Gateway, err = neighbour("gateway", gateway); gateway != "" && err != nil {
+	if s.Gateway, err = parseOnLink("gateway", gateway); gateway != "" && err != nil {
 		return s, err
 	}
 	if _, err := url.ParseRequestURI(check); check != "" && (err != nil || !strings.HasPrefix(check, "/")) {
 		return s, fmt.Errorf("check %q: use a path, such as /health", check)
 	}
-	if n := len(ports) * len(to); n == 0 || n > mostInstances || bridge == "" {
-		return s, fmt.Errorf("give a bridge, a port, and an instance to go to; ports times instances are %d at most", mostInstances)
+	if n := len(ports) * len(to); n == 0 || n > maxInstances || bridge == "" {
+		return s, fmt.Errorf("give a bridge, a port, and an instance to go to; ports times instances are %d at most", maxInstances)
 	}
 	for _, port := range ports {
 		for _, text := range to {
-			addr, err := neighbour("to", text)
+			addr, err := parseOnLink("to", text)
 			if port < 1 || port > 65535 {
 				err = errors.Join(err, fmt.Errorf("port %d: use 1 to 65535", port))
 			}
 			if err != nil {
 				return s, err
 			}
-			if one := netip.AddrPortFrom(addr, uint16(port)); !slices.Contains(s.Instances, one) {
-				s.Instances = append(s.Instances, one)
+			if instance := netip.AddrPortFrom(addr, uint16(port)); !slices.Contains(s.Instances, instance) {
+				s.Instances = append(s.Instances, instance)
 			}
 		}
 	}

@@ -22,11 +22,11 @@ import (
 )
 
 // serviceNamespace is the network namespace of a service on this host.
-type space struct {
-	Place
+type serviceNamespace struct {
+	VIP
 	handle netns.NsHandle
 	port   string // name of the bridge port
-	card   netlink.Link
+	eth0   netlink.Link
 	mac    net.HardwareAddr
 	arp    *os.File
 	seen   map[netip.AddrPort]bool // instances that have answered at least once
@@ -34,30 +34,30 @@ type space struct {
 
 // onLockedThread runs f on a locked OS thread that f may move to another network namespace, and
 // restores the thread's namespace afterwards.
-func elsewhere(f func() error) error {
+func onLockedThread(f func() error) error {
 	runtime.LockOSThread()
 	if unix.Gettid() == unix.Getpid() {
 		// The main thread must not switch, because /proc/net shows its namespace. While it is
 		// locked here, a new goroutine gets another thread.
 		defer runtime.UnlockOSThread()
 		done := make(chan error)
-		go func() { done <- elsewhere(f) }()
+		go func() { done <- onLockedThread(f) }()
 		return <-done
 	}
-	home, err := netns.Get()
+	original, err := netns.Get()
 	if err == nil {
-		defer home.Close()
+		defer original.Close()
 		err = f()
-		if lost := netns.Set(home); lost != nil {
-			return lost // stay locked, so the thread exits with its goroutine
+		if restoreErr := netns.Set(original); restoreErr != nil {
+			return restoreErr // stay locked, so the thread exits with its goroutine
 		}
 	}
 	runtime.UnlockOSThread()
 	return err
 }
 
-func (s *space) inside(f func() error) error {
-	return elsewhere(func() error {
+func (s *serviceNamespace) inside(f func() error) error {
+	return onLockedThread(func() error {
 		if err := netns.Set(s.handle); err != nil {
 			return err
 		}
@@ -65,10 +65,10 @@ func (s *space) inside(f func() error) error {
 	})
 }
 
-func spreadOpen(node string, place Place) (_ *space, err error) {
-	sum := sha256.Sum256(fmt.Append(nil, node, place.Address.Addr()))
-	s := &space{Place: place, port: fmt.Sprintf("%s%x", ServicePort, place.Address.Addr().As4()), mac: slices.Concat(maker, sum[:4]), seen: map[netip.AddrPort]bool{}}
-	if err := elsewhere(func() (err error) { s.handle, err = netns.New(); return err }); err != nil {
+func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error) {
+	sum := sha256.Sum256(fmt.Append(nil, node, vip.Address.Addr()))
+	s := &serviceNamespace{VIP: vip, port: fmt.Sprintf("%s%x", ServicePortPrefix, vip.Address.Addr().As4()), mac: slices.Concat(serviceMACPrefix, sum[:4]), seen: map[netip.AddrPort]bool{}}
+	if err := onLockedThread(func() (err error) { s.handle, err = netns.New(); return err }); err != nil {
 		return nil, fmt.Errorf("make a network namespace: %w", err)
 	}
 	defer func() {
@@ -76,34 +76,34 @@ func spreadOpen(node string, place Place) (_ *space, err error) {
 			s.close()
 		}
 	}()
-	if err := Cable(s.port, s.Bridge, int(s.handle), s.mac); err != nil {
+	if err := AttachNamespace(s.port, s.Bridge, int(s.handle), s.mac); err != nil {
 		return nil, err
 	}
 	return s, s.inside(func() (err error) {
-		if s.card, err = netlink.LinkByName("eth0"); err != nil {
+		if s.eth0, err = netlink.LinkByName("eth0"); err != nil {
 			return err
 		}
 		for name, value := range map[string]string{"ip_forward": "1", "conf/all/send_redirects": "0", "conf/eth0/send_redirects": "0"} {
 			err = cmp.Or(err, os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0))
 		}
 		_ = os.WriteFile("/proc/sys/net/ipv6/conf/eth0/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
-		fd, failed := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
-		if failed != nil {
-			return failed
+		fd, socketErr := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+		if socketErr != nil {
+			return socketErr
 		}
 		s.arp = os.NewFile(uintptr(fd), "ARP")
-		return cmp.Or(err, netlink.LinkSetUp(s.card), unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{8, 6}), Ifindex: s.card.Attrs().Index}))
+		return cmp.Or(err, netlink.LinkSetUp(s.eth0), unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{8, 6}), Ifindex: s.eth0.Attrs().Index}))
 	})
 }
 
-func (s *space) close() {
+func (s *serviceNamespace) close() {
 	_ = netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: s.port}}) // on failure, it is removed with the namespace
 	_, _ = s.arp.Close(), s.handle.Close()
 }
 
 // probe sends an ARP probe for the VIP and collects ARP traffic for one round. If announce is set,
 // it also sends a gratuitous ARP.
-func (s *space) ask(announce bool) (h heard, err error) {
+func (s *serviceNamespace) probe(announce bool) (h probeResult, err error) {
 	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 || port.Attrs().Flags&net.FlagUp == 0 {
 		return h, fmt.Errorf("it is off the bridge %s", s.Bridge)
 	}
@@ -115,7 +115,7 @@ func (s *space) ask(announce bool) (h heard, err error) {
 	if request(make([]byte, 4)); announce {
 		request(address)
 	}
-	frame, end := make([]byte, 64), time.Now().Add(round)
+	frame, end := make([]byte, 64), time.Now().Add(arpProbeInterval)
 	for err = s.arp.SetDeadline(end); err == nil; {
 		var n int
 		if n, err = s.arp.Read(frame); n < 42 {
@@ -125,34 +125,34 @@ func (s *space) ask(announce bool) (h heard, err error) {
 		case bytes.Equal(mac, s.mac):
 		case bytes.Equal(from, address):
 			h.holder = slices.Clone(mac)
-		case spreadOurs(mac) && bytes.Equal(from, make([]byte, 4)) && bytes.Equal(to, address):
+		case isServiceMAC(mac) && bytes.Equal(from, make([]byte, 4)) && bytes.Equal(to, address):
 			h.rival = slices.Clone(mac)
 		}
 	}
-	if h.late = time.Since(end) > round; errors.Is(err, os.ErrDeadlineExceeded) {
+	if h.stalled = time.Since(end) > arpProbeInterval; errors.Is(err, os.ErrDeadlineExceeded) {
 		err = s.arp.SetDeadline(time.Time{})
 	}
 	return h, err
 }
 
 // setHeld adds the VIP and its default route to the namespace, or removes the VIP.
-func (s *space) hold(here bool) error {
+func (s *serviceNamespace) setHeld(held bool) error {
 	address := &netlink.Addr{IPNet: &net.IPNet{IP: s.Address.Addr().AsSlice(), Mask: net.CIDRMask(s.Address.Bits(), 32)}}
 	return s.inside(func() error {
-		if !here {
-			return netlink.AddrDel(s.card, address)
+		if !held {
+			return netlink.AddrDel(s.eth0, address)
 		}
-		if err := netlink.AddrAdd(s.card, address); err != nil || !s.Gateway.IsValid() {
+		if err := netlink.AddrAdd(s.eth0, address); err != nil || !s.Gateway.IsValid() {
 			return err
 		}
-		return netlink.RouteReplace(&netlink.Route{Gw: s.Gateway.AsSlice(), LinkIndex: s.card.Attrs().Index})
+		return netlink.RouteReplace(&netlink.Route{Gw: s.Gateway.AsSlice(), LinkIndex: s.eth0.Attrs().Index})
 	})
 }
 
 // route atomically replaces the nftables rules, so that new connections go to the instances
 // round-robin. Connections are masqueraded behind the VIP, so that replies return through this
 // namespace.
-func (s *space) route(instances []netip.AddrPort) error {
+func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 	c := &nftables.Conn{}
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "vmctl"})
 	in := c.AddChain(&nftables.Chain{Name: "in", Table: table, Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityNATDest})
@@ -163,18 +163,18 @@ func (s *space) route(instances []netip.AddrPort) error {
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: s.Address.Addr().AsSlice()},
 		&expr.Verdict{Kind: expr.VerdictDrop},
 	}})
-	left := map[uint16]uint32{}
-	for _, one := range instances {
-		left[one.Port()]++
+	remaining := map[uint16]uint32{}
+	for _, instance := range instances {
+		remaining[instance.Port()]++
 	}
-	for _, one := range instances {
+	for _, instance := range instances {
 		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Register: 1, Data: []byte{unix.IPPROTO_TCP}},
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, &expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, one.Port())},
-			&expr.Numgen{Register: 1, Modulus: left[one.Port()], Type: unix.NFT_NG_INCREMENTAL}, &expr.Cmp{Register: 1, Data: make([]byte, 4)},
-			&expr.Immediate{Register: 1, Data: one.Addr().AsSlice()}, &expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, &expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, instance.Port())},
+			&expr.Numgen{Register: 1, Modulus: remaining[instance.Port()], Type: unix.NFT_NG_INCREMENTAL}, &expr.Cmp{Register: 1, Data: make([]byte, 4)},
+			&expr.Immediate{Register: 1, Data: instance.Addr().AsSlice()}, &expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
 		}})
-		left[one.Port()]--
+		remaining[instance.Port()]--
 	}
 	if len(instances) == 0 { // drop, because clients retry on silence but give up on a reset
 		c.AddRule(&nftables.Rule{Table: table, Chain: in, Exprs: []expr.Any{

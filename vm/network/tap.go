@@ -21,33 +21,33 @@ var (
 	// errNoTap means that the host has no tap of that name.
 	errNoTap = errors.New("no such tap")
 	// ErrTapInUse means that a running process has the tap open.
-	ErrInUse = errors.New("tap is in use")
+	ErrTapInUse = errors.New("tap is in use")
 )
 
 // BridgeAdvice tells the user how to give a bridge an uplink.
 const BridgeAdvice = `make the host's network card a port of it, as /usr/share/doc/vmctl/docs/install.md says under "Bridge"`
 
-const prefix = "vmc"
+const tapPrefix = "vmc"
 
-var ours = regexp.MustCompile(`^` + prefix + `[0-9a-f]{8}n[0-9]{1,2}$`)
+var managedTapPattern = regexp.MustCompile(`^` + tapPrefix + `[0-9a-f]{8}n[0-9]{1,2}$`)
 
 // TapName returns the tap name for a guest's i-th NIC. It has at most 14 characters; the kernel
 // allows 15.
 func TapName(uuid string, i int) string {
-	return prefix + uuid[:min(8, len(uuid))] + "n" + strconv.Itoa(i)
+	return tapPrefix + uuid[:min(8, len(uuid))] + "n" + strconv.Itoa(i)
 }
 
 // AttachTap creates a tap and attaches it to the bridge. guestMAC is the NIC's address. The tap
 // gets the same address with the first byte set to fe, which is higher than any physical NIC's, so
 // that the bridge does not adopt it. QEMU must open the tap as multiqueue if and only if queues is
 // greater than one.
-func Attach(tap, bridge, guestMAC string, queues int) (err error) {
+func AttachTap(tap, bridge, guestMAC string, queues int) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("attach tap %s to bridge %s: %w", tap, bridge, err)
 		}
 	}()
-	if !ours.MatchString(tap) {
+	if !managedTapPattern.MatchString(tap) {
 		return errors.New("not a name given by this program")
 	}
 	mac, err := net.ParseMAC(guestMAC)
@@ -62,19 +62,19 @@ func Attach(tap, bridge, guestMAC string, queues int) (err error) {
 		return err
 	}
 	mac[0] = 0xfe
-	if err := keepAddress(master, mac); err != nil {
+	if err := pinBridgeMAC(master, mac); err != nil {
 		return err
 	}
-	if err := remake(tap, queues > 1); err != nil {
+	if err := recreateTap(tap, queues > 1); err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, Remove(tap))
+			err = errors.Join(err, RemoveTap(tap))
 		}
 	}()
-	hush(tap)
-	return join(tap, master, mac)
+	disableIPv6(tap)
+	return joinBridge(tap, master, mac)
 }
 
 // pinBridgeMAC fixes the MAC address of a bridge that would otherwise adopt the tap's: a bridge
@@ -82,13 +82,13 @@ func Attach(tap, bridge, guestMAC string, queues int) (err error) {
 // Also, a guest's tap has the same address on both hosts, and a bridge does not forward frames
 // addressed to its own ports, so a bridge with that address would be unreachable from the other
 // host.
-func keepAddress(bridge netlink.Link, tap net.HardwareAddr) error {
-	links, err := whole(netlink.LinkList)
+func pinBridgeMAC(bridge netlink.Link, tap net.HardwareAddr) error {
+	links, err := retryDump(netlink.LinkList)
 	if err != nil {
 		return fmt.Errorf("list the ports: %w", err)
 	}
 	for _, link := range links {
-		if a := link.Attrs(); a.MasterIndex == bridge.Attrs().Index && !ours.MatchString(a.Name) && bytes.Compare(a.HardwareAddr, tap) < 0 {
+		if a := link.Attrs(); a.MasterIndex == bridge.Attrs().Index && !managedTapPattern.MatchString(a.Name) && bytes.Compare(a.HardwareAddr, tap) < 0 {
 			return nil
 		}
 	}
@@ -99,12 +99,12 @@ func keepAddress(bridge netlink.Link, tap net.HardwareAddr) error {
 }
 
 // maxDumpAttempts limits the retries of a netlink dump that keeps being interrupted.
-const listTries = 20
+const maxDumpAttempts = 20
 
 // retryDump repeats a netlink dump that a concurrent change interrupted, since such a dump may also
 // omit unrelated entries. After maxDumpAttempts it returns the last result without an error.
-func whole[T any](list func() ([]T, error)) (all []T, err error) {
-	for range listTries {
+func retryDump[T any](list func() ([]T, error)) (all []T, err error) {
+	for range maxDumpAttempts {
 		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
 			return all, err
 		}
@@ -112,7 +112,7 @@ func whole[T any](list func() ([]T, error)) (all []T, err error) {
 	return all, nil
 }
 
-func join(tap string, master netlink.Link, mac net.HardwareAddr) error {
+func joinBridge(tap string, master netlink.Link, mac net.HardwareAddr) error {
 	link, err := netlink.LinkByName(tap)
 	if err != nil {
 		return err
@@ -144,12 +144,12 @@ func enslave(link, master netlink.Link) error {
 // whether it did. A bridge loses its ports when it is recreated, as in a restart of the host's
 // network. The tap's link state is unchanged. A tap that is gone or on another bridge is left
 // alone.
-func Rejoin(tap, bridge string) (joined bool, err error) {
-	if !ours.MatchString(tap) {
+func ReattachTap(tap, bridge string) (joined bool, err error) {
+	if !managedTapPattern.MatchString(tap) {
 		return false, fmt.Errorf("put tap %s on bridge %s again: not a name given by this program", tap, bridge)
 	}
 	link, err := netlink.LinkByName(tap)
-	if missing(err) || err == nil && link.Attrs().MasterIndex != 0 {
+	if isLinkNotFound(err) || err == nil && link.Attrs().MasterIndex != 0 {
 		return false, nil
 	}
 	var master netlink.Link
@@ -157,47 +157,47 @@ func Rejoin(tap, bridge string) (joined bool, err error) {
 		master, err = findBridge(bridge)
 	}
 	if err == nil {
-		err = keepAddress(master, link.Attrs().HardwareAddr)
+		err = pinBridgeMAC(master, link.Attrs().HardwareAddr)
 	}
 	if err == nil {
 		err = enslave(link, master)
 	}
-	if err != nil && !missing(err) {
+	if err != nil && !isLinkNotFound(err) {
 		return false, fmt.Errorf("put tap %s on its bridge again: %w", tap, err)
 	}
 	return err == nil, nil
 }
 
 // LinkState is the state of a tap as a bridge port.
-type Link int
+type LinkState int
 
 // Values of LinkState.
 const (
-	Down  Link = iota
-	Ready      // up for the bridge, but frames for the guest are dropped
-	Up
+	LinkDown  LinkState = iota
+	LinkReady           // up for the bridge, but frames for the guest are dropped
+	LinkUp
 )
 
 // tapQueueLen is the number of packets queued for the tap's reader. It is the kernel's default.
-const queue = 1000
+const tapQueueLen = 1000
 
 // SetLink sets the state of a tap created by AttachTap. In LinkDown and LinkReady the tap queues
 // nothing for a process that is not reading yet. A bridge with STP, the default of netplan and
 // NetworkManager, blocks a port for its first 30 seconds up; LinkReady lets that time pass before
 // the guest arrives.
-func SetLink(tap string, to Link) error {
-	if !ours.MatchString(tap) {
+func SetLink(tap string, to LinkState) error {
+	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("set link of tap %s: not a name given by this program", tap)
 	}
 	link, err := netlink.LinkByName(tap)
 	if err == nil {
 		switch to {
-		case Down:
+		case LinkDown:
 			err = netlink.LinkSetDown(link)
-		case Ready:
+		case LinkReady:
 			err = errors.Join(netlink.LinkSetTxQLen(link, 0), netlink.LinkSetUp(link))
-		case Up:
-			err = errors.Join(netlink.LinkSetTxQLen(link, queue), netlink.LinkSetUp(link))
+		case LinkUp:
+			err = errors.Join(netlink.LinkSetTxQLen(link, tapQueueLen), netlink.LinkSetUp(link))
 		}
 	}
 	if err != nil {
@@ -207,21 +207,21 @@ func SetLink(tap string, to Link) error {
 }
 
 // RemoveTap deletes a tap created by AttachTap, and its IFB device. A missing tap is not an error.
-func Remove(tap string) error {
-	if !ours.MatchString(tap) {
+func RemoveTap(tap string) error {
+	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("remove tap %s: not a name given by this program", tap)
 	}
 	link, err := netlink.LinkByName(tap)
-	if missing(err) {
+	if isLinkNotFound(err) {
 		return nil
 	}
 	if err == nil {
-		if queue, absent := netlink.LinkByName(queueOf(tap)); absent == nil {
+		if queue, lookupErr := netlink.LinkByName(ifbName(tap)); lookupErr == nil {
 			err = netlink.LinkDel(queue)
 		}
 		err = errors.Join(err, netlink.LinkDel(link))
 	}
-	if err != nil && !missing(err) {
+	if err != nil && !isLinkNotFound(err) {
 		return fmt.Errorf("remove tap %s: %w", tap, err)
 	}
 	return nil
@@ -230,7 +230,7 @@ func Remove(tap string) error {
 // CheckTap returns an error unless the host has the named tap, which its administrator creates.
 func CheckTap(name string) error {
 	link, err := netlink.LinkByName(name)
-	if missing(err) {
+	if isLinkNotFound(err) {
 		return fmt.Errorf("%w: %s: make it with \"ip tuntap add %s mode tap vnet_hdr\"", errNoTap, name, name)
 	}
 	if err != nil {
@@ -253,10 +253,10 @@ func CheckBridge(name string) error {
 
 func findBridge(name string) (netlink.Link, error) {
 	if isPrivate(name) {
-		return makePrivate(name)
+		return ensurePrivateBridge(name)
 	}
 	link, err := netlink.LinkByName(name)
-	if missing(err) {
+	if isLinkNotFound(err) {
 		return nil, fmt.Errorf("%w: %s: make it, and %s", errNoBridge, name, BridgeAdvice)
 	}
 	if err != nil {
@@ -268,31 +268,31 @@ func findBridge(name string) (netlink.Link, error) {
 	return link, nil
 }
 
-func missing(err error) bool {
+func isLinkNotFound(err error) bool {
 	var notFound netlink.LinkNotFoundError
 	return errors.As(err, &notFound) || errors.Is(err, unix.ENODEV)
 }
 
 // recreateTap creates a persistent tap, replacing an existing one unless that is in use.
-func remake(name string, multiqueue bool) error {
+func recreateTap(name string, multiqueue bool) error {
 	if _, err := netlink.LinkByName(name); err == nil {
-		if err := holding(name, func(int) error { return nil }); err != nil {
+		if err := withExistingTap(name, func(int) error { return nil }); err != nil {
 			return err
 		}
-		if err := Remove(name); err != nil {
+		if err := RemoveTap(name); err != nil {
 			return err
 		}
-	} else if !missing(err) {
+	} else if !isLinkNotFound(err) {
 		return err
 	}
-	return open(name, multiqueue, func(fd int) error {
+	return withTap(name, multiqueue, func(fd int) error {
 		return os.NewSyscallError("keep it", unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1))
 	})
 }
 
 // withExistingTap opens an existing tap while do runs. It returns ErrTapInUse if a process has the
 // tap open.
-func holding(name string, do func(fd int) error) error {
+func withExistingTap(name string, do func(fd int) error) error {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
 		return err
@@ -300,14 +300,14 @@ func holding(name string, do func(fd int) error) error {
 	tap, _ := link.(*netlink.Tuntap)
 	multiqueue := tap != nil && tap.Flags&netlink.TUNTAP_MULTI_QUEUE != 0
 	if multiqueue && tap.Queues+tap.DisabledQueues > 0 { // opening would succeed and add a queue
-		return ErrInUse
+		return ErrTapInUse
 	}
-	return open(name, multiqueue, do)
+	return withTap(name, multiqueue, do)
 }
 
 // withTap opens a tap, creating it if necessary, while do runs. IFF_VNET_HDR is what virtio-net
 // needs for checksum and segmentation offload.
-func open(name string, multiqueue bool, do func(fd int) error) error {
+func withTap(name string, multiqueue bool, do func(fd int) error) error {
 	// A child forked meanwhile would hold the tap open until it execs.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
@@ -327,7 +327,7 @@ func open(name string, multiqueue bool, do func(fd int) error) error {
 	request.SetUint16(flags)
 	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
 		if errors.Is(err, unix.EBUSY) {
-			return ErrInUse
+			return ErrTapInUse
 		}
 		return fmt.Errorf("take hold of it: %w", err)
 	}

@@ -24,7 +24,7 @@ const (
 
 // enterNewNetns moves the test into a new network namespace with a bridge br0. The thread is never
 // unlocked, so it exits with the test and the namespace is destroyed.
-func ownNetwork(t *testing.T) {
+func enterNewNetns(t *testing.T) {
 	t.Helper()
 	runtime.LockOSThread()
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
@@ -47,18 +47,18 @@ func mustLink(t *testing.T, name string) netlink.Link {
 
 func TestTapName(t *testing.T) {
 	for i, want := range map[int]string{0: "vmc1b4e28ban0", 11: "vmc1b4e28ban11"} {
-		if got := TapName(testUUID, i); got != want || len(got) > 15 || !ours.MatchString(got) {
+		if got := TapName(testUUID, i); got != want || len(got) > 15 || !managedTapPattern.MatchString(got) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }
 
 func TestAttachAndRemove(t *testing.T) {
-	ownNetwork(t)
+	enterNewNetns(t)
 	tap := TapName(testUUID, 0)
 	bridgeMAC := mustLink(t, "br0").Attrs().HardwareAddr.String()
 	for range 2 { // the second pass replaces a leftover tap
-		if err := Attach(tap, "br0", testMAC, 1); err != nil {
+		if err := AttachTap(tap, "br0", testMAC, 1); err != nil {
 			t.Fatal(err)
 		}
 		link := mustLink(t, tap).(*netlink.Tuntap)
@@ -77,13 +77,13 @@ func TestAttachAndRemove(t *testing.T) {
 	if err := CheckTap(tap); err != nil {
 		t.Error(err)
 	}
-	for _, to := range []Link{Down, Up} {
-		if err := SetLink(tap, to); err != nil || (mustLink(t, tap).Attrs().Flags&net.FlagUp != 0) != (to == Up) {
+	for _, to := range []LinkState{LinkDown, LinkUp} {
+		if err := SetLink(tap, to); err != nil || (mustLink(t, tap).Attrs().Flags&net.FlagUp != 0) != (to == LinkUp) {
 			t.Errorf("link set to %v: %v, %v", to, err, mustLink(t, tap).Attrs().Flags)
 		}
 	}
 	for range 2 {
-		if err := Remove(tap); err != nil {
+		if err := RemoveTap(tap); err != nil {
 			t.Error(err)
 		}
 	}
@@ -94,8 +94,8 @@ func TestAttachAndRemove(t *testing.T) {
 
 // AttachTap and BridgesWithUplink succeed while other links come and go and interrupt netlink
 // dumps, as happens with containers or when many guests start at once.
-func TestAttachBesideOthers(t *testing.T) {
-	ownNetwork(t)
+func TestAttachDuringLinkChurn(t *testing.T) {
+	enterNewNetns(t)
 	for i := range 60 { // more than fit in one netlink reply
 		if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: fmt.Sprint("other", i)}}); err != nil {
 			t.Fatal(err)
@@ -120,31 +120,31 @@ func TestAttachBesideOthers(t *testing.T) {
 	defer churn.Wait()
 	defer cancel()
 	for range 50 {
-		if err := Attach(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
+		if err := AttachTap(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Leading(); err != nil {
+		if _, err := BridgesWithUplink(); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
 // A tap is reattached after a restart of the host's network has recreated its bridge.
-func TestRejoin(t *testing.T) {
-	for name, link := range map[string]Link{"down": Down, "waits for a guest": Ready} {
-		t.Run(name, func(t *testing.T) { rejoin(t, link) })
+func TestReattachTap(t *testing.T) {
+	for name, link := range map[string]LinkState{"down": LinkDown, "waits for a guest": LinkReady} {
+		t.Run(name, func(t *testing.T) { testReattachTap(t, link) })
 	}
 }
 
-func rejoin(t *testing.T, link Link) {
-	ownNetwork(t)
+func testReattachTap(t *testing.T, link LinkState) {
+	enterNewNetns(t)
 	tap := TapName(testUUID, 0)
-	if err := errors.Join(Attach(tap, "br0", testMAC, 1), SetLink(tap, link)); err != nil {
+	if err := errors.Join(AttachTap(tap, "br0", testMAC, 1), SetLink(tap, link)); err != nil {
 		t.Fatal(err)
 	}
 	try := func(when string, want bool, is error) {
 		t.Helper()
-		if joined, err := Rejoin(tap, "br0"); joined != want || !errors.Is(err, is) {
+		if joined, err := ReattachTap(tap, "br0"); joined != want || !errors.Is(err, is) {
 			t.Errorf("%s: joined %v, %v", when, joined, err)
 		}
 	}
@@ -160,7 +160,7 @@ func rejoin(t *testing.T, link Link) {
 	}
 	before := mustLink(t, "br0").Attrs().HardwareAddr.String()
 	try("with a new bridge", true, nil)
-	if a := mustLink(t, tap).Attrs(); a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || (a.Flags&net.FlagUp != 0) != (link == Ready) || link == Ready && a.TxQLen != 0 {
+	if a := mustLink(t, tap).Attrs(); a.MasterIndex != mustLink(t, "br0").Attrs().Index || a.MTU != 1300 || (a.Flags&net.FlagUp != 0) != (link == LinkReady) || link == LinkReady && a.TxQLen != 0 {
 		t.Errorf("the tap: %+v", a)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {
@@ -170,11 +170,11 @@ func rejoin(t *testing.T, link Link) {
 		t.Fatal(err)
 	}
 	try("on another bridge", false, nil)
-	if err := Remove(tap); err != nil {
+	if err := RemoveTap(tap); err != nil {
 		t.Fatal(err)
 	}
 	try("without a tap", false, nil)
-	if _, err := Rejoin("eth0", "br0"); err == nil {
+	if _, err := ReattachTap("eth0", "br0"); err == nil {
 		t.Error("moved an interface of somebody else")
 	}
 }
@@ -182,13 +182,13 @@ func rejoin(t *testing.T, link Link) {
 // Both hosts have a tap with the same MAC address for a guest, so a bridge must not adopt that
 // address, whatever the addresses of its other ports.
 func TestBridgeKeepsItsAddress(t *testing.T) {
-	ownNetwork(t)
+	enterNewNetns(t)
 	port := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0", HardwareAddr: net.HardwareAddr{0xfe, 0xff, 0xff, 0, 0, 1}}, PeerName: "far0"}
 	if err := errors.Join(netlink.LinkAdd(port), netlink.LinkSetMaster(port, mustLink(t, "br0")), netlink.LinkSetUp(port)); err != nil {
 		t.Fatal(err)
 	}
 	before := mustLink(t, "br0").Attrs().HardwareAddr.String()
-	if err := Attach(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
+	if err := AttachTap(TapName(testUUID, 0), "br0", testMAC, 1); err != nil {
 		t.Fatal(err)
 	}
 	if now := mustLink(t, "br0").Attrs().HardwareAddr.String(); now != before {
@@ -197,7 +197,7 @@ func TestBridgeKeepsItsAddress(t *testing.T) {
 }
 
 func TestAttachFails(t *testing.T) {
-	ownNetwork(t)
+	enterNewNetns(t)
 	dummy := &netlink.Dummy{LinkAttrs: netlink.LinkAttrs{Name: "dummy0"}}
 	if err := netlink.LinkAdd(dummy); err != nil {
 		// Not every kernel has the dummy driver; any other interface will do.
@@ -216,7 +216,7 @@ func TestAttachFails(t *testing.T) {
 		"long mac":     {tap, "br0", "52:54:00:12:34:56:00:00", nil, "MAC address"},
 	}
 	for name, test := range tests {
-		err := Attach(test.tap, test.bridge, test.mac, 1)
+		err := AttachTap(test.tap, test.bridge, test.mac, 1)
 		if err == nil || test.is != nil && !errors.Is(err, test.is) || !strings.Contains(err.Error(), test.says) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -224,10 +224,10 @@ func TestAttachFails(t *testing.T) {
 			t.Errorf("%s: the tap is left", name)
 		}
 	}
-	if err := Remove("br0"); err == nil {
+	if err := RemoveTap("br0"); err == nil {
 		t.Error("removed an interface of somebody else")
 	}
-	if SetLink("br0", Down) == nil || SetLink(tap, Up) == nil {
+	if SetLink("br0", LinkDown) == nil || SetLink(tap, LinkUp) == nil {
 		t.Error("set the link of an interface of somebody else, or of none")
 	}
 	if err := CheckTap("br0"); !errors.Is(err, errNoTap) {
@@ -240,9 +240,9 @@ func TestAttachFails(t *testing.T) {
 
 // QEMU can open the tap by name, and AttachTap fails with ErrTapInUse while QEMU has it open.
 func TestQEMUOpensTap(t *testing.T) {
-	ownNetwork(t)
+	enterNewNetns(t)
 	tap := TapName(testUUID, 1)
-	if err := Attach(tap, "br0", testMAC, 1); err != nil {
+	if err := AttachTap(tap, "br0", testMAC, 1); err != nil {
 		t.Fatal(err)
 	}
 	qemu := exec.Command("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-S", "-machine", "pc-q35-7.2", "-accel", "tcg",
@@ -260,7 +260,7 @@ func TestQEMUOpensTap(t *testing.T) {
 			t.Fatal("QEMU does not open the tap")
 		}
 	}
-	if err := Attach(tap, "br0", testMAC, 1); !errors.Is(err, ErrInUse) {
+	if err := AttachTap(tap, "br0", testMAC, 1); !errors.Is(err, ErrTapInUse) {
 		t.Errorf("attach of a tap in use: %v", err)
 	}
 	if err := qemu.Process.Kill(); err != nil {
@@ -270,7 +270,7 @@ func TestQEMUOpensTap(t *testing.T) {
 	if _, err := netlink.LinkByName(tap); err != nil {
 		t.Errorf("the tap went with QEMU: %v", err)
 	}
-	if err := Attach(tap, "br0", testMAC, 1); err != nil {
+	if err := AttachTap(tap, "br0", testMAC, 1); err != nil {
 		t.Errorf("attach of a tap that was left: %v", err)
 	}
 }

@@ -24,12 +24,12 @@ func ip(t *testing.T, args string) string {
 // A bridge with STP blocks a new port for twice its forward delay. A tap in LinkReady has already
 // passed that delay at failover, and delivers no stale frames to the guest.
 func TestReadyOnSpanningTree(t *testing.T) {
-	ownNetwork(t)
+	enterNewNetns(t)
 	ip(t, "link add tree0 type bridge stp_state 1 forward_delay 200")
 	ip(t, "addr add 192.0.2.1/24 broadcast + dev tree0")
 	ip(t, "link set tree0 up")
 	tap := TapName(testUUID, 0)
-	if err := errors.Join(Attach(tap, "tree0", testMAC, 1), SetLink(tap, Ready)); err != nil {
+	if err := errors.Join(AttachTap(tap, "tree0", testMAC, 1), SetLink(tap, LinkReady)); err != nil {
 		t.Fatal(err)
 	}
 	guest, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
@@ -56,9 +56,9 @@ func TestReadyOnSpanningTree(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer host.Close()
-	hears := func(word string) bool {
+	receives := func(payload string) bool {
 		t.Helper()
-		if _, err := host.Write([]byte(word)); err != nil {
+		if _, err := host.Write([]byte(payload)); err != nil {
 			t.Fatal(err)
 		}
 		frame := make([]byte, 4096)
@@ -67,21 +67,21 @@ func TestReadyOnSpanningTree(t *testing.T) {
 			if err != nil {
 				return false
 			}
-			if strings.Contains(string(frame[:n]), word) {
+			if strings.Contains(string(frame[:n]), payload) {
 				return true
 			}
 		}
 	}
-	if hears("early") {
+	if receives("early") {
 		t.Error("the guest is kept what was sent before it came")
 	}
-	if err := SetLink(tap, Up); err != nil {
+	if err := SetLink(tap, LinkUp); err != nil {
 		t.Fatal(err)
 	}
 	if !forwards() {
 		t.Error("the bridge waits again: ", ip(t, "-d link show dev "+tap))
 	}
-	for deadline := time.Now().Add(10 * time.Second); !hears("hello"); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(10 * time.Second); !receives("hello"); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatal("the guest hears nothing")
 		}

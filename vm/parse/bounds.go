@@ -11,23 +11,23 @@ import (
 // a mapping with every other key, and copies the target of each alias. Within these limits its time
 // and memory are linear in the size of the input.
 const (
-	maxMarks    = 20_000       // characters that can begin a value or a comment
-	maxDepth    = 32           // levels of nesting
-	maxKeys     = 256          // per mapping
-	maxItems    = 1024         // per list
-	maxValues   = 2 * maxMarks // with aliases expanded
-	maxExpanded = 2 * MostFile // bytes, with aliases expanded
+	maxIndicators = 20_000            // characters that can begin a value or a comment
+	maxDepth      = 32                // levels of nesting
+	maxKeys       = 256               // per mapping
+	maxItems      = 1024              // per list
+	maxValues     = 2 * maxIndicators // with aliases expanded
+	maxExpanded   = 2 * MaxFileSize   // bytes, with aliases expanded
 )
 
 // Limits of the error reported for a document.
 const (
-	maxProblems = 20
-	maxProblem  = 400 // bytes
+	maxProblems      = 20
+	maxProblemLength = 400 // bytes
 )
 
 // Unmarshal is yaml.Unmarshal for untrusted input: it applies the same limits as Decode.
 func Unmarshal(data []byte, into any) error {
-	if err := CheckSize(data); err != nil {
+	if err := CheckDocumentSize(data); err != nil {
 		return err
 	}
 	var document yaml.Node
@@ -46,23 +46,23 @@ func Unmarshal(data []byte, into any) error {
 
 // CheckDocumentSize rejects a YAML or JSON document that may hold too many values, without parsing
 // it.
-func CheckSize(data []byte) error {
-	if len(data) > MostFile {
+func CheckDocumentSize(data []byte) error {
+	if len(data) > MaxFileSize {
 		return Problems{"the document is larger than 1 MiB"}
 	}
-	marks := 0
+	indicators := 0
 	for i, c := range data {
 		switch c {
 		case ',', ':', '[', '{', '?', '#':
-			marks++
+			indicators++
 		case '-': // begins a list item unless ASCII text follows
 			if i+1 == len(data) || data[i+1] <= ' ' || data[i+1] > '~' {
-				marks++
+				indicators++
 			}
 		}
 	}
-	if marks > maxMarks {
-		return Problems{fmt.Sprintf("the document has more than %d keys, list items and comments", maxMarks)}
+	if indicators > maxIndicators {
+		return Problems{fmt.Sprintf("the document has more than %d keys, list items and comments", maxIndicators)}
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func problemAt(node *yaml.Node, format string, args ...any) error {
 func (p Problems) shortened() Problems {
 	var short Problems
 	for _, problem := range p[:min(len(p), maxProblems)] {
-		short = append(short, Shorten(problem, maxProblem))
+		short = append(short, Shorten(problem, maxProblemLength))
 	}
 	if len(p) > maxProblems {
 		short = append(short, fmt.Sprintf("and %d more problems", len(p)-maxProblems))

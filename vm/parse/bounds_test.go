@@ -15,7 +15,7 @@ type sample struct {
 func TestAliasesAndMergesAreRead(t *testing.T) {
 	const document = "parts:\n- &a {name: x, words: [y]}\n- {<<: *a, name: z}\n- *a\n"
 	var read, unmarshalled sample
-	if err := Read([]byte(document), &read, Words{}); err != nil {
+	if err := Decode([]byte(document), &read, Hints{}); err != nil {
 		t.Fatal(err)
 	}
 	if err := Unmarshal([]byte(document), &unmarshalled); err != nil {
@@ -28,13 +28,13 @@ func TestAliasesAndMergesAreRead(t *testing.T) {
 	}
 }
 
-func FuzzReadIsBounded(f *testing.F) {
+func FuzzDecodeIsBounded(f *testing.F) {
 	for _, seed := range []string{"", "name: x\nname: y", "parts: &a [{parts: *a}]", "tags: {<<: [{a: b}], c: d}"} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		_ = Unmarshal(data, new(sample)) // must not panic
-		if err := Read(data, new(sample), Words{}); err != nil && len(err.Error()) > 10_000 {
+		if err := Decode(data, new(sample), Hints{}); err != nil && len(err.Error()) > 10_000 {
 			t.Errorf("an error of %d bytes", len(err.Error()))
 		}
 	})

@@ -29,26 +29,26 @@ func (p Problems) Error() string { return strings.Join(p, "\n  ") }
 
 // Hints holds the user-facing wording for error messages about the Go types that a file is decoded
 // into.
-type Words struct {
-	Parts map[string]string // by struct name: what owns the fields, such as "a disk"
-	Kinds map[string]string // by qualified type name: the kind of value expected
-	Else  map[string]string // top-level field names of other tools, mapped to ours
+type Hints struct {
+	StructNames map[string]string // by struct name: what owns the fields, such as "a disk"
+	Expected    map[string]string // by qualified type name: the kind of value expected
+	Synonyms    map[string]string // top-level field names of other tools, mapped to ours
 }
 
 // builtinExpected is Hints.Expected for the built-in types.
-var kinds = map[string]string{
+var builtinExpected = map[string]string{
 	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of words",
 	"map[string]string": "a mapping (name: value)",
 }
 
 // Decode decodes a single YAML or JSON document into a struct. Fields that the document omits keep
 // their values. The input is untrusted; limits.go defines its limits.
-func Read(data []byte, into any, words Words) error {
-	reading.Lock()
-	defer reading.Unlock()
-	err := read(UTF8(data), into, words)
+func Decode(data []byte, into any, hints Hints) error {
+	decodeMu.Lock()
+	defer decodeMu.Unlock()
+	err := decodeDocument(NormalizeText(data), into, hints)
 	if problems, ok := errors.AsType[Problems](err); ok {
-		secrets := redact.Find(string(UTF8(data)))
+		secrets := redact.FindSecrets(string(NormalizeText(data)))
 		for i, problem := range problems { // problems quote the file
 			problems[i] = redact.Text(redact.Values(problem, secrets))
 		}
@@ -58,10 +58,10 @@ func Read(data []byte, into any, words Words) error {
 }
 
 // decodeMu serializes Decode, so that the memory use of concurrent requests does not add up.
-var reading sync.Mutex
+var decodeMu sync.Mutex
 
-func read(data []byte, into any, words Words) error {
-	if err := CheckSize(data); err != nil {
+func decodeDocument(data []byte, into any, hints Hints) error {
+	if err := CheckDocumentSize(data); err != nil {
 		return err
 	}
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
@@ -69,10 +69,10 @@ func read(data []byte, into any, words Words) error {
 	if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
 		return ErrEmpty
 	} else if err != nil {
-		return Problems{cmp.Or(syntax(data), inOrder.Replace(strings.TrimPrefix(err.Error(), "yaml: ")))}
+		return Problems{cmp.Or(syntaxHint(data), yamlErrorHints.Replace(strings.TrimPrefix(err.Error(), "yaml: ")))}
 	}
-	if said := syntax(data); said != "" && document.Content[0].Kind == yaml.ScalarNode {
-		return Problems{said}
+	if hint := syntaxHint(data); hint != "" && document.Content[0].Kind == yaml.ScalarNode {
+		return Problems{hint}
 	}
 	if err := decoder.Decode(&more); err == nil {
 		return Problems{fmt.Sprintf("line %d: a second YAML document begins here: put all into the first one, or into a file of its own", more.Line)}
@@ -83,12 +83,12 @@ func read(data []byte, into any, words Words) error {
 		return err
 	}
 	top := reflect.TypeOf(into).Elem()
-	r := reader{words: words, top: top, seen: map[*yaml.Node]bool{}}
-	r.read(document.Content[0], top, "")
+	r := normalizer{hints: hints, top: top, seen: map[*yaml.Node]bool{}}
+	r.walk(document.Content[0], top, "")
 	var typed *yaml.TypeError
 	if err := document.Decode(into); errors.As(err, &typed) {
 		for _, text := range typed.Errors {
-			r.problems = append(r.problems, words.plain(text))
+			r.problems = append(r.problems, hints.explain(text))
 		}
 	} else if err != nil {
 		r.problems = append(r.problems, strings.TrimPrefix(err.Error(), "yaml: "))
@@ -99,13 +99,13 @@ func read(data []byte, into any, words Words) error {
 	return nil
 }
 
-var wrongKind = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+ ?(`.*`)? ?into (\\S+)$")
+var typeErrorPattern = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+ ?(`.*`)? ?into (\\S+)$")
 
 // explain rewrites a type error from the YAML decoder in user-facing terms.
-func (w Words) plain(text string) string {
-	all := maps.Clone(kinds)
-	maps.Copy(all, w.Kinds)
-	if m := wrongKind.FindStringSubmatch(text); m != nil && all[m[3]] != "" {
+func (w Hints) explain(text string) string {
+	all := maps.Clone(builtinExpected)
+	maps.Copy(all, w.Expected)
+	if m := typeErrorPattern.FindStringSubmatch(text); m != nil && all[m[3]] != "" {
 		return m[1] + strings.TrimPrefix(m[2]+": ", ": ") + all[m[3]] + " is expected here"
 	}
 	return text
@@ -113,53 +113,53 @@ func (w Words) plain(text string) string {
 
 // normalizer walks a document to report unknown fields and to rewrite values into the form that the
 // decoder accepts.
-type reader struct {
-	words    Words
+type normalizer struct {
+	hints    Hints
 	top      reflect.Type
 	seen     map[*yaml.Node]bool // aliases may refer to a node many times
 	problems Problems
 }
 
-func (r *reader) add(line int, format string, args ...any) {
+func (r *normalizer) addProblem(line int, format string, args ...any) {
 	r.problems = append(r.problems, fmt.Sprintf("line %d: ", line)+fmt.Sprintf(format, args...))
 }
 
-var decodes = reflect.TypeFor[yaml.Unmarshaler]()
+var unmarshalerType = reflect.TypeFor[yaml.Unmarshaler]()
 
 // walk checks a node that will be decoded into typ. field is the node's key in the file.
-func (r *reader) read(node *yaml.Node, typ reflect.Type, field string) {
+func (r *normalizer) walk(node *yaml.Node, typ reflect.Type, field string) {
 	if node.Kind == yaml.AliasNode {
 		node = node.Alias
 	}
 	if typ.Kind() == reflect.Pointer {
 		typ = typ.Elem()
 	}
-	if r.seen[node] || reflect.PointerTo(typ).Implements(decodes) {
+	if r.seen[node] || reflect.PointerTo(typ).Implements(unmarshalerType) {
 		return
 	}
 	r.seen[node] = true
 	switch {
 	case node.Kind == yaml.ScalarNode:
-		r.value(node, typ, field)
+		r.normalizeScalar(node, typ, field)
 	case node.Kind == yaml.SequenceNode && typ.Kind() == reflect.Slice:
 		for _, item := range node.Content {
-			r.read(item, typ.Elem(), field)
+			r.walk(item, typ.Elem(), field)
 		}
 	case node.Kind == yaml.MappingNode && typ.Kind() == reflect.Struct:
-		known := fields(typ)
+		known := yamlFields(typ)
 		for i := 0; i+1 < len(node.Content); i += 2 {
 			key := node.Content[i]
-			if of, ok := known[key.Value]; ok {
-				r.read(node.Content[i+1], of, key.Value)
+			if fieldType, ok := known[key.Value]; ok {
+				r.walk(node.Content[i+1], fieldType, key.Value)
 			} else if key.ShortTag() != "!!merge" {
-				like := ""
+				suggestion := ""
 				if len(r.problems) < maxProblems { // later problems are only counted
-					like = meant(key.Value, typ, r.top)
+					suggestion = suggestField(key.Value, typ, r.top)
 				}
-				if ours := r.words.Else[key.Value]; ours != "" && typ == r.top {
-					like = "; use `" + ours + "`"
+				if synonym := r.hints.Synonyms[key.Value]; synonym != "" && typ == r.top {
+					suggestion = "; use `" + synonym + "`"
 				}
-				r.add(key.Line, "unknown field %q of %s%s", key.Value, r.words.Parts[typ.Name()], like)
+				r.addProblem(key.Line, "unknown field %q of %s%s", key.Value, r.hints.StructNames[typ.Name()], suggestion)
 			}
 		}
 	}
@@ -167,7 +167,7 @@ func (r *reader) read(node *yaml.Node, typ reflect.Type, field string) {
 
 // normalizeScalar rewrites a value that users may write in more ways than the decoder accepts. An
 // invalid value is replaced by null, so that it is reported only once.
-func (r *reader) value(node *yaml.Node, typ reflect.Type, field string) {
+func (r *normalizer) normalizeScalar(node *yaml.Node, typ reflect.Type, field string) {
 	if node.ShortTag() == "!!null" {
 		return
 	}
@@ -175,24 +175,24 @@ func (r *reader) value(node *yaml.Node, typ reflect.Type, field string) {
 	quoted := node.ShortTag() == "!!str"
 	switch {
 	case typ == reflect.TypeFor[time.Duration]():
-		var span time.Duration
-		span, err = Duration(node.Value)
-		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: span.String(), Line: node.Line}
-	case typ.Kind() == reflect.Float64 && quoted && strings.HasSuffix(field, seconds):
-		var span time.Duration
-		span, err = Duration(node.Value)
-		*node = yaml.Node{Kind: yaml.ScalarNode, Value: strconv.FormatFloat(span.Seconds(), 'g', -1, 64), Line: node.Line}
+		var duration time.Duration
+		duration, err = Duration(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: duration.String(), Line: node.Line}
+	case typ.Kind() == reflect.Float64 && quoted && strings.HasSuffix(field, secondsSuffix):
+		var duration time.Duration
+		duration, err = Duration(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Value: strconv.FormatFloat(duration.Seconds(), 'g', -1, 64), Line: node.Line}
 	case typ.Kind() == reflect.Bool:
 		var on bool
-		on, err = Switch(node.Value)
+		on, err = Bool(node.Value)
 		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!bool", Value: strconv.FormatBool(on), Line: node.Line}
 	case quoted && (typ.Kind() == reflect.Int || typ.Kind() == reflect.Float64):
-		if _, bad := strconv.ParseFloat(node.Value, 64); bad == nil {
+		if _, parseErr := strconv.ParseFloat(node.Value, 64); parseErr == nil {
 			node.Tag, node.Style = "", 0
 		}
 	}
 	if err != nil {
-		r.add(node.Line, "%s: %v", field, err)
+		r.addProblem(node.Line, "%s: %v", field, err)
 		node.Tag, node.Value = "!!null", "null"
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // MaxFileSize limits the size of a user-written file, because the path may name an endless device.
-const MostFile = 1 << 20
+const MaxFileSize = 1 << 20
 
 // ReadFile reads a user-written file of at most MaxFileSize bytes and normalizes it with
 // NormalizeText.
@@ -26,20 +26,20 @@ func ReadFile(path string) ([]byte, error) {
 
 // ReadAll is like ReadFile for an open reader. name is used in error messages.
 func ReadAll(in io.Reader, name string) ([]byte, error) {
-	data, err := io.ReadAll(io.LimitReader(in, MostFile+1))
+	data, err := io.ReadAll(io.LimitReader(in, MaxFileSize+1))
 	if err != nil {
 		return nil, err
 	}
-	if len(data) > MostFile {
+	if len(data) > MaxFileSize {
 		return nil, fmt.Errorf("%s is larger than 1 MiB", name)
 	}
-	return UTF8(data), nil
+	return NormalizeText(data), nil
 }
 
 // NormalizeText converts text to UTF-8 with LF line endings and no byte order mark, because Windows
 // editors may save UTF-16, a BOM or CRLF. Data that is not valid UTF-16 is not transcoded.
-func UTF8(data []byte) []byte {
-	if order := wide(data); order != nil {
+func NormalizeText(data []byte) []byte {
+	if order := utf16ByteOrder(data); order != nil {
 		units := make([]uint16, len(data)/2)
 		for i := range units {
 			units[i] = order.Uint16(data[2*i:])
@@ -54,7 +54,7 @@ func UTF8(data []byte) []byte {
 
 // utf16ByteOrder returns the byte order of UTF-16 text, or nil for other data. Without a BOM it
 // goes by the zero bytes in the first two characters, which other text never has.
-func wide(data []byte) binary.ByteOrder {
+func utf16ByteOrder(data []byte) binary.ByteOrder {
 	if len(data) < 2 {
 		return nil
 	}

@@ -32,7 +32,7 @@ var units = []struct {
 }{{"P", PiB}, {"T", TiB}, {"G", GiB}, {"M", MiB}, {"K", KiB}}
 
 // ByteSize parses a size such as "512M", "1GiB", "1.5G" or "1048576".
-func Parse(text string) (Size, error) {
+func ByteSize(text string) (Size, error) {
 	text = strings.TrimSpace(text)
 	digits := strings.TrimRight(text, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz ")
 	unit, err := parseUnit(strings.TrimSpace(text[len(digits):]))
@@ -92,7 +92,7 @@ func (s Size) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (s *Size) UnmarshalText(text []byte) error {
-	size, err := Parse(string(text))
+	size, err := ByteSize(string(text))
 	if err != nil {
 		return err
 	}

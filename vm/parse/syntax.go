@@ -9,24 +9,24 @@ import (
 
 // missingSpace matches a key whose colon is not followed by an ASCII space. Phone keyboards often
 // insert a non-breaking space.
-var unspaced = regexp.MustCompile(`^ *(?:- +)?([\w-]+):([^ /\r]+)`)
+var missingSpace = regexp.MustCompile(`^ *(?:- +)?([\w-]+):([^ /\r]+)`)
 
 // yamlErrorHints rewrites messages of the YAML parser into advice.
-var inOrder = strings.NewReplacer(
+var yamlErrorHints = strings.NewReplacer(
 	"mapping values are not allowed in this context", "begin words that belong together in the same column, and put a value that has a colon and a blank into quotes",
 )
 
 // syntaxHint describes the first common mistake in a file that is not valid YAML, or returns "" if
 // it finds none.
-func syntax(data []byte) string {
+func syntaxHint(data []byte) string {
 	for i, line := range strings.Split(string(data), "\n") {
 		if !utf8.ValidString(line) {
 			return fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", i+1, strings.TrimSpace(line))
 		}
-		if words := strings.TrimLeft(line, " "); strings.HasPrefix(words, "\t") && strings.TrimSpace(words) != "" {
+		if content := strings.TrimLeft(line, " "); strings.HasPrefix(content, "\t") && strings.TrimSpace(content) != "" {
 			return fmt.Sprintf("line %d: a tab stands before the words: write blanks instead", i+1)
 		}
-		if m := unspaced.FindStringSubmatch(line); m != nil {
+		if m := missingSpace.FindStringSubmatch(line); m != nil {
 			return fmt.Sprintf("line %d: write a plain blank behind the colon: `%s: %s`", i+1, m[1], strings.Trim(m[2], "\u00a0\u202f\u2009"))
 		}
 	}

@@ -39,20 +39,20 @@ type whole struct {
 	Kept  string `yaml:"-"`
 }
 
-func TestRead(t *testing.T) {
+func TestDecode(t *testing.T) {
 	w := whole{Name: "as it was"}
-	err := Read([]byte("---\ncount: \"2\"\non-start: yes\npart: {wait: 120, more: {a: 1}}\nparts: [&x {wait: 7d}, *x]\n"), &w, Words{})
+	err := Decode([]byte("---\ncount: \"2\"\non-start: yes\npart: {wait: 120, more: {a: 1}}\nparts: [&x {wait: 7d}, *x]\n"), &w, Hints{})
 	if err != nil || w.Name != "as it was" || w.Count != 2 || !*w.On || w.Part.Wait != 2*time.Minute || w.Part.More["a"] != "1" || len(w.Parts) != 2 || w.Parts[1].Wait != 7*day {
 		t.Errorf("%+v, %v", w, err)
 	}
-	if err := Read(nil, &w, Words{}); !errors.Is(err, ErrEmpty) {
+	if err := Decode(nil, &w, Hints{}); !errors.Is(err, ErrEmpty) {
 		t.Errorf("empty: %v", err)
 	}
 }
 
 // TestDecodeRejects checks that an invalid file is rejected as a whole, with every problem
 // reported.
-func TestReadRefuses(t *testing.T) {
+func TestDecodeRejects(t *testing.T) {
 	for file, want := range map[string]string{
 		" name: a\ncount: 2\n":            "goes on behind its end",
 		"name: a\n...\ncount: 2\n":        "goes on behind its end",
@@ -75,7 +75,7 @@ func TestReadRefuses(t *testing.T) {
 		"[1]":                             "line 1: a thing is expected here",
 	} {
 		var w whole
-		err := Read([]byte(file), &w, Words{Parts: map[string]string{"whole": "a thing"}, Kinds: map[string]string{"text.whole": "a thing"}})
+		err := Decode([]byte(file), &w, Hints{StructNames: map[string]string{"whole": "a thing"}, Expected: map[string]string{"text.whole": "a thing"}})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", file, err, want)
 		}
@@ -84,9 +84,9 @@ func TestReadRefuses(t *testing.T) {
 
 // TestNormalizeText checks that a file is read in any encoding and line ending that common editors
 // save.
-func TestUTF8(t *testing.T) {
+func TestNormalizeText(t *testing.T) {
 	const want = "name: wëb😀\ncpus: 2\n"
-	words := func(order binary.AppendByteOrder, text string) (data []byte) {
+	encodeUTF16 := func(order binary.AppendByteOrder, text string) (data []byte) {
 		for _, unit := range utf16.Encode([]rune(text)) {
 			data = order.AppendUint16(data, unit)
 		}
@@ -95,21 +95,21 @@ func TestUTF8(t *testing.T) {
 	lines := strings.ReplaceAll(want, "\n", "\r\n")
 	for name, saved := range map[string][]byte{
 		"plain": []byte(want), "mark": []byte("\ufeff" + want), "Windows' lines": []byte("\ufeff" + lines),
-		"UTF-16": words(binary.LittleEndian, "\ufeff"+lines), "UTF-16, high byte first": words(binary.BigEndian, "\ufeff"+lines),
-		"UTF-16 without a mark": words(binary.LittleEndian, lines), "high byte first, without a mark": words(binary.BigEndian, want),
+		"UTF-16": encodeUTF16(binary.LittleEndian, "\ufeff"+lines), "UTF-16, high byte first": encodeUTF16(binary.BigEndian, "\ufeff"+lines),
+		"UTF-16 without a mark": encodeUTF16(binary.LittleEndian, lines), "high byte first, without a mark": encodeUTF16(binary.BigEndian, want),
 	} {
-		if got := string(UTF8(saved)); got != want {
+		if got := string(NormalizeText(saved)); got != want {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
-	half := words(binary.LittleEndian, "\ufeffa: \U0001F600")
+	half := encodeUTF16(binary.LittleEndian, "\ufeffa: \U0001F600")
 	for _, data := range []string{"", "a", "\xff\xfe\x00", string(half[:len(half)-1]), string(half[:len(half)-2]), "\x1f\x8b\x08\x00\x00\x00"} {
-		if got := string(UTF8([]byte(data))); got != data {
+		if got := string(NormalizeText([]byte(data))); got != data {
 			t.Errorf("what is no text has changed: %q, it was %q", got, data)
 		}
 	}
 	var w whole
-	if err := Read(words(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, Words{}); err != nil || w.Name != "a" || w.Count != 2 {
+	if err := Decode(encodeUTF16(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, Hints{}); err != nil || w.Name != "a" || w.Count != 2 {
 		t.Errorf("%+v, %v", w, err)
 	}
 }

@@ -13,45 +13,45 @@ const day = 24 * time.Hour
 // Duration parses a duration such as 500ms, 30s, 5m, 12h, 7d or 1d12h. A number without a unit is
 // seconds.
 func Duration(text string) (time.Duration, error) {
-	wrong := fmt.Errorf("%q is not a time such as 30s, 5m, 12h or 7d", text)
+	invalid := fmt.Errorf("%q is not a time such as 30s, 5m, 12h or 7d", text)
 	text = strings.TrimSpace(text)
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
-		return scaled(seconds, time.Second, wrong)
+		return scaleDuration(seconds, time.Second, invalid)
 	}
 	days, rest, ok := strings.Cut(text, "d")
 	if !ok {
 		span, err := time.ParseDuration(text)
 		if err != nil {
-			return 0, wrong
+			return 0, invalid
 		}
 		return span, nil
 	}
 	count, err := strconv.ParseFloat(days, 64)
 	if err != nil {
-		return 0, wrong
+		return 0, invalid
 	}
-	span, err := scaled(count, day, wrong)
+	span, err := scaleDuration(count, day, invalid)
 	if err != nil || rest == "" {
 		return span, err
 	}
 	more, err := time.ParseDuration(rest)
 	if err != nil || more < 0 || span < 0 || span > math.MaxInt64-more {
-		return 0, wrong
+		return 0, invalid
 	}
 	return span + more, nil
 }
 
 // scaleDuration returns count units, or the error invalid if the result is NaN or out of range.
-func scaled(count float64, unit time.Duration, wrong error) (time.Duration, error) {
+func scaleDuration(count float64, unit time.Duration, invalid error) (time.Duration, error) {
 	span := count * float64(unit)
 	if math.IsNaN(span) || math.Abs(span) >= math.MaxInt64 {
-		return 0, wrong
+		return 0, invalid
 	}
 	return time.Duration(math.Round(span)), nil
 }
 
 // Bool parses true, yes, on or y, and false, no, off or n.
-func Switch(text string) (bool, error) {
+func Bool(text string) (bool, error) {
 	switch strings.ToLower(strings.TrimSpace(text)) {
 	case "true", "yes", "on", "y":
 		return true, nil

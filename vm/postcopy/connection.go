@@ -19,59 +19,59 @@ import (
 
 // ErrStreamEnded means that QEMU accepts no more pages, because the migration has completed or
 // failed.
-var ErrFed = errors.New("QEMU takes no more memory")
+var ErrStreamEnded = errors.New("QEMU takes no more memory")
 
 // socketNamePrefix starts the abstract address of the source's socket, by which Reattach finds it.
-const address = "@vmctl-feed-"
+const socketNamePrefix = "@vmctl-feed-"
 
 // SocketPair creates the connection for a Source. Pass qemuEnd to QEMU for the incoming migration.
 // QEMU must also hold a duplicate of sourceEnd, so that Reattach can recover it.
-func Connect() (theirs, ours *os.File, err error) {
+func SocketPair() (qemuEnd, sourceEnd *os.File, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect to QEMU: %w", err)
 	}
-	theirs, ours = os.NewFile(uintptr(pair[0]), "QEMU's end"), os.NewFile(uintptr(pair[1]), "our end")
-	name := fmt.Sprintf("%s%d-%d", address, os.Getpid(), time.Now().UnixNano())
+	qemuEnd, sourceEnd = os.NewFile(uintptr(pair[0]), "QEMU's end"), os.NewFile(uintptr(pair[1]), "our end")
+	name := fmt.Sprintf("%s%d-%d", socketNamePrefix, os.Getpid(), time.Now().UnixNano())
 	if err := unix.Bind(pair[1], &unix.SockaddrUnix{Name: name}); err != nil {
-		return nil, nil, errors.Join(fmt.Errorf("connect to QEMU: %w", err), theirs.Close(), ours.Close())
+		return nil, nil, errors.Join(fmt.Errorf("connect to QEMU: %w", err), qemuEnd.Close(), sourceEnd.Close())
 	}
-	return theirs, ours, nil
+	return qemuEnd, sourceEnd, nil
 }
 
 // Reattach recovers the Source of a QEMU whose previous agent has exited. ramPath is the guest's
 // RAM file, and ramBlock is QEMU's name for that RAM block. Reattach does not use QEMU's monitor,
 // which may be blocked on a missing page.
-func Find(ctx context.Context, pid int, memory, ram string, size int64) (*Feed, error) {
-	conn, err := findFeed(pid)
+func Reattach(ctx context.Context, pid int, ramPath, ramBlock string, size int64) (*Source, error) {
+	conn, err := dupSourceSocket(pid)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, ErrFed
+		return nil, ErrStreamEnded
 	}
 	if err != nil {
 		return nil, fmt.Errorf("find the connection on which the memory comes: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	file, err := os.Open(memory)
+	file, err := os.Open(ramPath)
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	defer file.Close()
-	feed, err := GoOn(conn, ram, size, isThere(file))
+	source, err := Resume(conn, ramBlock, size, presenceChecker(file))
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
-		err = fmt.Errorf("%w: %w", ErrFed, err)
+		err = fmt.Errorf("%w: %w", ErrStreamEnded, err)
 	}
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	return feed, nil
+	return source, nil
 }
 
 // presenceChecker returns a function that reports whether a page of the RAM file has been written,
 // without reading the page. Pages must be queried in ascending order.
-func isThere(ram *os.File) func(page int64) (bool, error) {
+func presenceChecker(ram *os.File) func(page int64) (bool, error) {
 	from, to := int64(0), int64(0) // the current or next data extent
 	return func(page int64) (bool, error) {
-		at := page * Page
+		at := page * PageSize
 		if at >= to {
 			var err error
 			if from, err = unix.Seek(int(ram.Fd()), at, unix.SEEK_DATA); errors.Is(err, syscall.ENXIO) {
@@ -90,17 +90,17 @@ func isThere(ram *os.File) func(page int64) (bool, error) {
 }
 
 // isSourceSocket reports whether fd has an address assigned by SocketPair.
-func isFeed(fd int) bool {
+func isSourceSocket(fd int) bool {
 	name, err := unix.Getsockname(fd)
 	if err != nil {
 		return false
 	}
 	local, ok := name.(*unix.SockaddrUnix)
-	return ok && strings.HasPrefix(local.Name, address)
+	return ok && strings.HasPrefix(local.Name, socketNamePrefix)
 }
 
 // dupSourceSocket duplicates the source's end of the connection out of QEMU's process.
-func findFeed(pid int) (net.Conn, error) {
+func dupSourceSocket(pid int) (net.Conn, error) {
 	process, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func findFeed(pid int) (net.Conn, error) {
 			return nil, err
 		}
 		file := os.NewFile(uintptr(fd), target)
-		if isFeed(fd) {
+		if isSourceSocket(fd) {
 			conn, err := net.FileConn(file)
 			return conn, errors.Join(err, file.Close())
 		}

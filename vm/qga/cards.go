@@ -6,13 +6,13 @@ import (
 )
 
 // NIC is a network interface as configured inside the guest.
-type Card struct {
+type NIC struct {
 	MAC       string
 	Addresses []netip.Addr
 }
 
 // NICs returns the guest's network interfaces that have IP addresses.
-func (c *Client) Cards(ctx context.Context) (cards []Card, err error) {
+func (c *Client) NICs(ctx context.Context) (nics []NIC, err error) {
 	var list []struct {
 		MAC       string `json:"hardware-address"`
 		Addresses []struct {
@@ -22,16 +22,16 @@ func (c *Client) Cards(ctx context.Context) (cards []Card, err error) {
 	if err := c.execute(ctx, "guest-network-get-interfaces", nil, &list); err != nil {
 		return nil, err
 	}
-	for _, card := range list {
-		found := Card{MAC: card.MAC}
-		for _, a := range card.Addresses {
+	for _, iface := range list {
+		nic := NIC{MAC: iface.MAC}
+		for _, a := range iface.Addresses {
 			if address, err := netip.ParseAddr(a.Address); err == nil {
-				found.Addresses = append(found.Addresses, address.WithZone(""))
+				nic.Addresses = append(nic.Addresses, address.WithZone(""))
 			}
 		}
-		if len(found.Addresses) > 0 {
-			cards = append(cards, found)
+		if len(nic.Addresses) > 0 {
+			nics = append(nics, nic)
 		}
 	}
-	return cards, nil
+	return nics, nil
 }

@@ -14,11 +14,11 @@ import (
 
 // defaultTimeout limits a call unless its context expires sooner. Setting the clock also writes the
 // guest's RTC, which takes up to a second.
-const bound = 5 * time.Second
+const defaultTimeout = 5 * time.Second
 
 var (
 	// errTimeout means that no reply arrived in time. There is no agent, or the guest is paused.
-	errSilent = errors.New("the guest agent does not answer")
+	errTimeout = errors.New("the guest agent does not answer")
 	// errClosed means that either side closed the connection.
 	errClosed = errors.New("the connection to the guest agent is closed")
 	// errProtocol means that the other end does not speak the guest agent protocol.
@@ -45,7 +45,7 @@ type Client struct {
 // Dial connects to the port's socket and synchronizes with the agent. It fails with errTimeout if
 // no agent responds.
 func Dial(ctx context.Context, socket string) (*Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	ctx, cancel := context.WithTimeout(ctx, defaultTimeout)
 	defer cancel()
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "unix", socket)
@@ -90,13 +90,13 @@ func (c *Client) sync(ctx context.Context) error {
 
 // execute runs one command. reply may be nil.
 func (c *Client) execute(ctx context.Context, command string, arguments, reply any) error {
-	return c.executeWithin(ctx, bound, command, arguments, reply)
+	return c.executeWithTimeout(ctx, defaultTimeout, command, arguments, reply)
 }
 
-func (c *Client) executeWithin(ctx context.Context, longest time.Duration, command string, arguments, reply any) error {
+func (c *Client) executeWithTimeout(ctx context.Context, timeout time.Duration, command string, arguments, reply any) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, longest)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := c.exchange(ctx, func() error {
 		if err := c.send(command, arguments); err != nil {
@@ -106,10 +106,10 @@ func (c *Client) executeWithin(ctx context.Context, longest time.Duration, comma
 		if err != nil {
 			return err
 		}
-		return decodeAnswer(line, reply)
+		return decodeReply(line, reply)
 	})
-	var refused *Error
-	if err != nil && !errors.As(err, &refused) {
+	var agentErr *Error
+	if err != nil && !errors.As(err, &agentErr) {
 		_ = c.Close()
 	}
 	if err != nil {
@@ -119,28 +119,28 @@ func (c *Client) executeWithin(ctx context.Context, longest time.Duration, comma
 }
 
 // exchange runs roundTrip, interrupts its I/O when ctx ends, and classifies the error.
-func (c *Client) exchange(ctx context.Context, talk func() error) error {
+func (c *Client) exchange(ctx context.Context, roundTrip func() error) error {
 	deadline, _ := ctx.Deadline()
 	if err := c.conn.SetDeadline(deadline); err != nil {
 		return fmt.Errorf("%w: %w", errClosed, err)
 	}
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	err := talk()
-	var refused *Error
-	var late net.Error
+	err := roundTrip()
+	var agentErr *Error
+	var netErr net.Error
 	switch {
-	case err == nil, errors.As(err, &refused), errors.Is(err, errProtocol):
+	case err == nil, errors.As(err, &agentErr), errors.Is(err, errProtocol):
 		return err
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
-	case errors.As(err, &late) && late.Timeout():
-		return errSilent
+	case errors.As(err, &netErr) && netErr.Timeout():
+		return errTimeout
 	}
 	return fmt.Errorf("%w: %w", errClosed, err)
 }
 
-func (c *Client) send(command string, arguments any, first ...byte) error {
+func (c *Client) send(command string, arguments any, prefix ...byte) error {
 	text, err := json.Marshal(struct {
 		Execute   string `json:"execute"`
 		Arguments any    `json:"arguments,omitempty"`
@@ -148,6 +148,6 @@ func (c *Client) send(command string, arguments any, first ...byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = c.conn.Write(append(append(first, text...), '\n'))
+	_, err = c.conn.Write(append(append(prefix, text...), '\n'))
 	return err
 }

@@ -16,18 +16,18 @@ import (
 )
 
 // fakeAgent is a scripted guest agent that listens on a unix socket.
-type agent struct {
+type fakeAgent struct {
 	t      *testing.T
 	socket string
-	before string // stale data sent before the reply to a sync
+	stale  string // stale data sent before the reply to a sync
 	// answer returns the reply line for a command, or "" for no reply.
 	answer func(command string, arguments map[string]any) string
 
-	mu    sync.Mutex
-	asked []string
+	mu       sync.Mutex
+	commands []string
 }
 
-func startAgent(t *testing.T, a *agent) *agent {
+func startAgent(t *testing.T, a *fakeAgent) *fakeAgent {
 	t.Helper()
 	a.t, a.socket = t, filepath.Join(t.TempDir(), "s")
 	listener, err := net.Listen("unix", a.socket)
@@ -48,7 +48,7 @@ func startAgent(t *testing.T, a *agent) *agent {
 	return a
 }
 
-func (a *agent) serve(conn net.Conn) {
+func (a *fakeAgent) serve(conn net.Conn) {
 	defer conn.Close()
 	lines := bufio.NewScanner(conn)
 	for lines.Scan() {
@@ -62,31 +62,31 @@ func (a *agent) serve(conn net.Conn) {
 			return
 		}
 		a.mu.Lock()
-		a.asked = append(a.asked, command.Execute)
+		a.commands = append(a.commands, command.Execute)
 		a.mu.Unlock()
-		if command.Execute == "guest-sync-delimited" && a.before != "silent" {
+		if command.Execute == "guest-sync-delimited" && a.stale != "silent" {
 			if !delimited {
 				a.t.Error("the sync does not clear the agent's parser")
 			}
-			fmt.Fprintf(conn, "%s\xff{\"return\": %.0f}\n", a.before, command.Arguments["id"])
+			fmt.Fprintf(conn, "%s\xff{\"return\": %.0f}\n", a.stale, command.Arguments["id"])
 		} else if a.answer != nil {
 			fmt.Fprint(conn, a.answer(command.Execute, command.Arguments))
 		}
 	}
 }
 
-func ok(string, map[string]any) string { return "{\"return\": {}}\n" }
+func replyOK(string, map[string]any) string { return "{\"return\": {}}\n" }
 
 func TestTimes(t *testing.T) {
 	clock := time.Unix(1700000000, 123456789)
-	a := startAgent(t, &agent{answer: func(command string, arguments map[string]any) string {
+	a := startAgent(t, &fakeAgent{answer: func(command string, arguments map[string]any) string {
 		switch command {
 		case "guest-get-time":
 			return fmt.Sprintf("{\"return\": %d}\n", clock.UnixNano())
 		case "guest-set-time":
 			clock = time.Unix(0, int64(arguments["time"].(float64)))
 		}
-		return ok(command, arguments)
+		return replyOK(command, arguments)
 	}})
 	c, err := Dial(t.Context(), a.socket)
 	if err != nil {
@@ -118,7 +118,7 @@ func TestStaleStream(t *testing.T) {
 		"a long line delimited": "\xff" + strings.Repeat("x", 3*maxLine) + "\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := startAgent(t, &agent{before: before, answer: ok})
+			a := startAgent(t, &fakeAgent{stale: before, answer: replyOK})
 			c, err := Dial(t.Context(), a.socket)
 			if err != nil {
 				t.Fatal(err)
@@ -137,9 +137,9 @@ func TestFailures(t *testing.T) {
 	for name, test := range map[string]struct {
 		answer string
 		want   error
-		goesOn bool
+		usable bool
 	}{
-		"silence":       {"", errSilent, false},
+		"silence":       {"", errTimeout, false},
 		"no answer":     {"{}\n", errProtocol, false},
 		"no JSON":       {"login:\n", errProtocol, false},
 		"null":          {"{\"return\": null}\n", errProtocol, false},
@@ -147,14 +147,14 @@ func TestFailures(t *testing.T) {
 		"too long":      {strings.Repeat("x", 2*maxLine) + "\n", errProtocol, false},
 		"empty lines":   {strings.Repeat("\r\n", maxLine), errProtocol, false},
 		"an overflow":   {"{\"return\": 1e30}\n", errProtocol, false},
-		"half a line":   {"{\"return\": 5", errSilent, false},
+		"half a line":   {"{\"return\": 5", errTimeout, false},
 		"refused":       {"{\"error\": {\"class\": \"CommandNotFound\", \"desc\": \"no\"}}\n", nil, true},
 		"refused oddly": {"{\"error\": {}}\n", nil, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			a := startAgent(t, &agent{answer: func(command string, arguments map[string]any) string {
+			a := startAgent(t, &fakeAgent{answer: func(command string, arguments map[string]any) string {
 				if command == "guest-ping" {
-					return ok(command, arguments)
+					return replyOK(command, arguments)
 				}
 				return test.answer
 			}})
@@ -163,19 +163,19 @@ func TestFailures(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer c.Close()
-			bound := 30 * time.Second
-			if test.want == errSilent {
-				bound = 200 * time.Millisecond
+			timeout := 30 * time.Second
+			if test.want == errTimeout {
+				timeout = 200 * time.Millisecond
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), bound)
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 			_, err = c.Time(ctx)
 			var refused *Error
-			if test.goesOn != errors.As(err, &refused) || test.want != nil && !errors.Is(err, test.want) {
+			if test.usable != errors.As(err, &refused) || test.want != nil && !errors.Is(err, test.want) {
 				t.Errorf("got %v", err)
 			}
 			err = c.Ping(t.Context())
-			if test.goesOn && err != nil || !test.goesOn && !errors.Is(err, errClosed) {
+			if test.usable && err != nil || !test.usable && !errors.Is(err, errClosed) {
 				t.Errorf("the next command: %v", err)
 			}
 		})
@@ -183,11 +183,11 @@ func TestFailures(t *testing.T) {
 }
 
 // Dial fails distinctly for a missing agent, a canceled context and a missing socket.
-func TestNobody(t *testing.T) {
-	a := startAgent(t, &agent{before: "silent"})
+func TestDialFailures(t *testing.T) {
+	a := startAgent(t, &fakeAgent{stale: "silent"})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := Dial(ctx, a.socket); !errors.Is(err, errSilent) {
+	if _, err := Dial(ctx, a.socket); !errors.Is(err, errTimeout) {
 		t.Errorf("an agent that is silent: %v", err)
 	}
 	gone, cancel := context.WithCancel(t.Context())
@@ -195,15 +195,15 @@ func TestNobody(t *testing.T) {
 	if _, err := Dial(gone, a.socket); !errors.Is(err, context.Canceled) {
 		t.Errorf("a caller that gives up: %v", err)
 	}
-	if _, err := Dial(t.Context(), a.socket+"-not"); err == nil || errors.Is(err, errSilent) {
+	if _, err := Dial(t.Context(), a.socket+"-not"); err == nil || errors.Is(err, errTimeout) {
 		t.Errorf("no socket: %v", err)
 	}
 }
 
 // Dial gives up on a guest that sends endless garbage.
-func TestEndless(t *testing.T) {
-	a := startAgent(t, &agent{before: "silent", answer: func(string, map[string]any) string {
-		return strings.Repeat("\xffx\n", maxPassed/8)
+func TestEndlessGarbage(t *testing.T) {
+	a := startAgent(t, &fakeAgent{stale: "silent", answer: func(string, map[string]any) string {
+		return strings.Repeat("\xffx\n", maxSkipped/8)
 	}})
 	if _, err := Dial(t.Context(), a.socket); !errors.Is(err, errProtocol) {
 		t.Errorf("got %v", err)
@@ -211,11 +211,11 @@ func TestEndless(t *testing.T) {
 }
 
 // Concurrent commands each get their own reply.
-func TestOneAtATime(t *testing.T) {
+func TestConcurrentCommands(t *testing.T) {
 	var now int64
-	a := startAgent(t, &agent{answer: func(command string, arguments map[string]any) string {
+	a := startAgent(t, &fakeAgent{answer: func(command string, arguments map[string]any) string {
 		if command == "guest-ping" {
-			return ok(command, arguments)
+			return replyOK(command, arguments)
 		}
 		now++
 		return fmt.Sprintf("{\"return\": %d}\n", now)

@@ -14,7 +14,7 @@ const (
 	maxLine = 4 << 10
 	// maxSkipped limits the data skipped before the reply to a sync. It exceeds the stale data that
 	// the port and its socket can buffer.
-	maxPassed = 1 << 20
+	maxSkipped = 1 << 20
 )
 
 // reader splits the agent's stream into replies.
@@ -24,7 +24,7 @@ func newReader(r io.Reader) *reader { return &reader{bufio.NewReaderSize(r, maxL
 
 // line returns the next non-empty line. The result is valid until the next read.
 func (r *reader) line() ([]byte, error) {
-	for passed := 0; passed < maxLine; {
+	for skipped := 0; skipped < maxLine; {
 		line, err := r.in.ReadSlice('\n')
 		if errors.Is(err, bufio.ErrBufferFull) {
 			return nil, fmt.Errorf("%w: a line is longer than %d bytes", errProtocol, maxLine)
@@ -32,7 +32,7 @@ func (r *reader) line() ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if passed += len(line); len(bytes.TrimSpace(line)) > 0 {
+		if skipped += len(line); len(bytes.TrimSpace(line)) > 0 {
 			return line, nil
 		}
 	}
@@ -41,9 +41,9 @@ func (r *reader) line() ([]byte, error) {
 
 // skipTo discards input up to and including the delimited reply with this ID.
 func (r *reader) skipTo(id int64) error {
-	for passed := 0; passed < maxPassed; {
+	for skipped := 0; skipped < maxSkipped; {
 		part, err := r.in.ReadSlice(syncByte)
-		passed += len(part)
+		skipped += len(part)
 		if errors.Is(err, bufio.ErrBufferFull) {
 			continue
 		}
@@ -59,7 +59,7 @@ func (r *reader) skipTo(id int64) error {
 			continue
 		}
 		// Parsing a candidate reply costs more than skipping, so charge it a full line.
-		passed += maxLine
+		skipped += maxLine
 		line, err := r.line()
 		if errors.Is(err, errProtocol) {
 			continue
@@ -71,7 +71,7 @@ func (r *reader) skipTo(id int64) error {
 			line = line[end+1:]
 		}
 		var got int64
-		if decodeAnswer(line, &got) == nil && got == id {
+		if decodeReply(line, &got) == nil && got == id {
 			return nil
 		}
 	}
@@ -79,7 +79,7 @@ func (r *reader) skipTo(id int64) error {
 }
 
 // decodeReply parses one reply. It returns an *Error for an error reply.
-func decodeAnswer(line []byte, reply any) error {
+func decodeReply(line []byte, reply any) error {
 	var answer struct {
 		Return json.RawMessage `json:"return"`
 		Error  *Error          `json:"error"`

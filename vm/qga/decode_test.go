@@ -31,7 +31,7 @@ func FuzzDecode(f *testing.F) {
 			}
 			var ns int64
 			var refused *Error
-			if err := decodeAnswer(line, &ns); err != nil && !errors.As(err, &refused) && !errors.Is(err, errProtocol) {
+			if err := decodeReply(line, &ns); err != nil && !errors.As(err, &refused) && !errors.Is(err, errProtocol) {
 				t.Fatalf("an error of no kind: %v", err)
 			} else if err == nil && !json.Valid(line) {
 				t.Fatalf("an answer that is no JSON: %q", line)

@@ -6,12 +6,12 @@ import (
 )
 
 // freezeTimeout is how long the guest may take to flush its file systems.
-const freezeBound = 15 * time.Second
+const freezeTimeout = 15 * time.Second
 
 // Freeze flushes and freezes the guest's file systems and returns their number. Until Thaw, the
 // agent rejects most other commands. The file systems may be frozen even after an error.
 func (c *Client) Freeze(ctx context.Context) (count int, err error) {
-	return count, c.executeWithin(ctx, freezeBound, "guest-fsfreeze-freeze", nil, &count)
+	return count, c.executeWithTimeout(ctx, freezeTimeout, "guest-fsfreeze-freeze", nil, &count)
 }
 
 // Thaw unfreezes the guest's file systems and returns how many were frozen.
@@ -19,8 +19,8 @@ func (c *Client) Thaw(ctx context.Context) (count int, err error) {
 	return count, c.execute(ctx, "guest-fsfreeze-thaw", nil, &count)
 }
 
-// IsFrozen reports whether the agent has frozen the guest's file systems.
-func (c *Client) Frozen(ctx context.Context) (bool, error) {
+// isFrozenByGuard reports whether the agent has frozen the guest's file systems.
+func (c *Client) IsFrozen(ctx context.Context) (bool, error) {
 	var status string
 	err := c.execute(ctx, "guest-fsfreeze-status", nil, &status)
 	return status == "frozen", err

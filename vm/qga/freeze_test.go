@@ -5,11 +5,11 @@ import (
 	"testing"
 )
 
-// Freeze and Thaw return the agent's count, IsFrozen tracks the state, and a second Freeze returns
+// Freeze and Thaw return the agent's count, isFrozenByGuard tracks the state, and a second Freeze returns
 // the agent's error.
 func TestFreeze(t *testing.T) {
 	frozen := false
-	a := startAgent(t, &agent{answer: func(command string, _ map[string]any) string {
+	a := startAgent(t, &fakeAgent{answer: func(command string, _ map[string]any) string {
 		switch command {
 		case "guest-fsfreeze-freeze":
 			if frozen {
@@ -36,7 +36,7 @@ func TestFreeze(t *testing.T) {
 		if want {
 			count, err = c.Freeze(t.Context())
 		}
-		is, failed := c.Frozen(t.Context())
+		is, failed := c.IsFrozen(t.Context())
 		if err := errors.Join(err, failed); err != nil || count != 2 || is != want {
 			t.Errorf("%d file systems, frozen: %v, %v", count, is, err)
 		}

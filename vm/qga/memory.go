@@ -11,7 +11,7 @@ import (
 // MemoryUsed returns the fraction of a Linux guest's memory that is in use: 1 -
 // MemAvailable/MemTotal.
 func (c *Client) MemoryUsed(ctx context.Context) (float64, error) {
-	const path, most = "/proc/meminfo", 512
+	const path, maxBytes = "/proc/meminfo", 512
 	var handle int64
 	if err := c.execute(ctx, "guest-file-open", map[string]any{"path": path, "mode": "r"}, &handle); err != nil {
 		return 0, err
@@ -19,7 +19,7 @@ func (c *Client) MemoryUsed(ctx context.Context) (float64, error) {
 	var read struct {
 		Text []byte `json:"buf-b64"`
 	}
-	err := c.execute(ctx, "guest-file-read", map[string]any{"handle": handle, "count": most}, &read)
+	err := c.execute(ctx, "guest-file-read", map[string]any{"handle": handle, "count": maxBytes}, &read)
 	if err := errors.Join(err, c.execute(ctx, "guest-file-close", map[string]any{"handle": handle}, nil)); err != nil {
 		return 0, err
 	}

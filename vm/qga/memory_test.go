@@ -10,14 +10,14 @@ import (
 
 func TestMemoryUsed(t *testing.T) {
 	text := "MemTotal:        1000 kB\nMemFree:          100 kB\nMemAvailable:     250 kB\n"
-	a := startAgent(t, &agent{answer: func(command string, arguments map[string]any) string {
+	a := startAgent(t, &fakeAgent{answer: func(command string, arguments map[string]any) string {
 		switch command {
 		case "guest-file-open":
 			return "{\"return\": 1000}\n"
 		case "guest-file-read":
 			return fmt.Sprintf("{\"return\": {\"count\": %d, \"eof\": true, \"buf-b64\": %q}}\n", len(text), base64.StdEncoding.EncodeToString([]byte(text)))
 		}
-		return ok(command, arguments)
+		return replyOK(command, arguments)
 	}})
 	c, err := Dial(t.Context(), a.socket)
 	if err != nil {
@@ -27,7 +27,7 @@ func TestMemoryUsed(t *testing.T) {
 	if used, err := c.MemoryUsed(t.Context()); err != nil || used != 0.75 {
 		t.Errorf("%v, %v", used, err)
 	}
-	if !slices.Contains(a.asked, "guest-file-close") {
+	if !slices.Contains(a.commands, "guest-file-close") {
 		t.Error("the file stays open in the guest")
 	}
 	for _, text = range []string{"", "MemTotal: 5 kB\n", "MemTotal: 5 kB\nMemAvailable: 9 kB\n", "MemTotal: NaN kB\nMemAvailable: 9 kB\n"} {

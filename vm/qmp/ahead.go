@@ -12,7 +12,7 @@ import (
 
 // EnablePostcopy enables the postcopy-ram capability on a QEMU that waits for an incoming
 // migration. It fails if the host's kernel or the RAM's file system does not support post-copy.
-func ExpectPostcopy(ctx context.Context, c Executor) error {
+func EnablePostcopy(ctx context.Context, c Executor) error {
 	type capability struct {
 		Capability string `json:"capability"`
 		State      bool   `json:"state"`
@@ -25,11 +25,11 @@ func ExpectPostcopy(ctx context.Context, c Executor) error {
 // StartIncoming starts an incoming migration from the connected socket. It also passes the socket's
 // other end to QEMU under the name otherName, so that the connection survives if the calling
 // process dies.
-func TakeStream(ctx context.Context, c FileExecutor, socket, other *os.File, keep string) error {
+func StartIncoming(ctx context.Context, c FileExecutor, socket, other *os.File, otherName string) error {
 	type named struct {
 		Name string `json:"fdname"`
 	}
-	if err := c.ExecuteWithFile(ctx, "getfd", named{keep}, nil, other); err != nil {
+	if err := c.ExecuteWithFile(ctx, "getfd", named{otherName}, nil, other); err != nil {
 		return err
 	}
 	if err := c.ExecuteWithFile(ctx, "getfd", named{incomingName}, nil, socket); err != nil {
@@ -42,10 +42,10 @@ func TakeStream(ctx context.Context, c FileExecutor, socket, other *os.File, kee
 
 // AwaitLoaded waits until QEMU has loaded the device state and the guest can be resumed.
 func AwaitLoaded(ctx context.Context, c Executor) error {
-	tick := time.NewTicker(loadPoll)
+	tick := time.NewTicker(loadPollInterval)
 	defer tick.Stop()
 	for {
-		done, err := loaded(ctx, c)
+		done, err := isLoaded(ctx, c)
 		if done || err != nil {
 			return loadError(err)
 		}
@@ -58,7 +58,7 @@ func AwaitLoaded(ctx context.Context, c Executor) error {
 }
 
 // IsMigrationCompleted reports whether QEMU has received the whole migration stream.
-func HasStream(ctx context.Context, c Executor) (bool, error) {
+func IsMigrationCompleted(ctx context.Context, c Executor) (bool, error) {
 	var migration struct {
 		Status string `json:"status"`
 	}
@@ -74,34 +74,34 @@ func CloseFD(ctx context.Context, c Executor, name string) error {
 }
 
 // RAMBlocks returns the sizes of QEMU's RAM blocks by name.
-func Blocks(ctx context.Context, c Executor) (map[string]int64, error) {
-	var said string
-	err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": "info ramblock"}, &said)
+func RAMBlocks(ctx context.Context, c Executor) (map[string]int64, error) {
+	var output string
+	err := c.Execute(ctx, "human-monitor-command", map[string]any{"command-line": "info ramblock"}, &output)
 	if err != nil {
 		return nil, err
 	}
-	return blocksIn(said)
+	return parseRAMBlocks(output)
 }
 
-var errBlocks = errors.New("qmp: QEMU does not say what memory it has")
+var errRAMBlocks = errors.New("qmp: QEMU does not say what memory it has")
 
 // parseRAMBlocks parses lines such as "pc.rom 4 KiB 0x0000000000040000 0x0000000000020000
 // 0x0000000000020000 0x..".
-func blocksIn(text string) (map[string]int64, error) {
+func parseRAMBlocks(text string) (map[string]int64, error) {
 	blocks := map[string]int64{}
 	for line := range strings.Lines(text) {
-		words := strings.Fields(line)
-		if len(words) < 6 || !strings.HasPrefix(words[3], "0x") {
+		fields := strings.Fields(line)
+		if len(fields) < 6 || !strings.HasPrefix(fields[3], "0x") {
 			continue
 		}
-		size, err := strconv.ParseInt(words[4], 0, 64)
-		if err != nil || words[1] != "4" || words[2] != "KiB" {
-			return nil, fmt.Errorf("%w: %q", errBlocks, line)
+		size, err := strconv.ParseInt(fields[4], 0, 64)
+		if err != nil || fields[1] != "4" || fields[2] != "KiB" {
+			return nil, fmt.Errorf("%w: %q", errRAMBlocks, line)
 		}
-		blocks[words[0]] = size
+		blocks[fields[0]] = size
 	}
 	if len(blocks) == 0 {
-		return nil, fmt.Errorf("%w: %.100q", errBlocks, text)
+		return nil, fmt.Errorf("%w: %.100q", errRAMBlocks, text)
 	}
 	return blocks, nil
 }

@@ -10,10 +10,10 @@ import (
 // Client is a connection to a QEMU monitor. It is safe for concurrent use. It does not reconnect:
 // after ErrClosed, call Close and Dial again.
 type Client struct {
-	conn   *net.UnixConn
-	in     *decoder // used only by the reader goroutine
-	log    *slog.Logger
-	prefix string // prefix of this connection's command IDs
+	conn     *net.UnixConn
+	in       *decoder // used only by the reader goroutine
+	log      *slog.Logger
+	idPrefix string // prefix of this connection's command IDs
 
 	slot chan struct{} // full while a command is outstanding
 	out  chan packet   // commands for the writer goroutine
@@ -32,10 +32,10 @@ type Client struct {
 
 // call is a command that was, or is about to be, sent.
 type call struct {
-	id      string
-	command string
-	reply   chan message // buffered, so the reader never blocks
-	left    bool         // the caller stopped waiting; guarded by Client.mu
+	id        string
+	command   string
+	reply     chan message // buffered, so the reader never blocks
+	abandoned bool         // the caller stopped waiting; guarded by Client.mu
 }
 
 func newClient(conn *net.UnixConn, log *slog.Logger) *Client {
@@ -43,7 +43,7 @@ func newClient(conn *net.UnixConn, log *slog.Logger) *Client {
 		conn:        conn,
 		in:          newDecoder(conn, maxMessage),
 		log:         log,
-		prefix:      newPrefix(),
+		idPrefix:    newIDPrefix(),
 		slot:        make(chan struct{}, 1),
 		out:         make(chan packet),
 		done:        make(chan struct{}),
@@ -54,8 +54,8 @@ func newClient(conn *net.UnixConn, log *slog.Logger) *Client {
 }
 
 func (c *Client) start() {
-	c.goroutines.Go(c.read)
-	c.goroutines.Go(c.write)
+	c.goroutines.Go(c.readLoop)
+	c.goroutines.Go(c.writeLoop)
 }
 
 // Done returns a channel that is closed when the connection is lost or closed.
@@ -72,19 +72,19 @@ func (c *Client) Err() error {
 // events are discarded, and pending calls fail with ErrClosed.
 func (c *Client) Close() error {
 	c.closeOnce.Do(func() { close(c.quit) })
-	c.end(fmt.Errorf("%w by this side", ErrClosed))
+	c.shutdown(fmt.Errorf("%w by this side", ErrClosed))
 	c.goroutines.Wait()
 	return nil
 }
 
 // shutdown closes the connection, records the first reason and wakes all waiters.
-func (c *Client) end(why error) {
+func (c *Client) shutdown(reason error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
 		return
 	}
-	c.err = why
+	c.err = reason
 	close(c.done)
 	_ = c.conn.Close()
 	for s := range c.subscribers {

@@ -17,8 +17,8 @@ import (
 // The tests in this file run against both the fake and a real QEMU.
 
 func TestRunStates(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		c := dial(t, start(t).path)
 		events, cancel := c.Events()
 		defer cancel()
@@ -33,7 +33,7 @@ func TestRunStates(t *testing.T) {
 		}
 		event := func(name string) qmp.Event {
 			t.Helper()
-			e, err := qmp.WaitEvent(ctx, events, qmp.Named(name))
+			e, err := qmp.WaitEvent(ctx, events, qmp.MatchEvent(name))
 			check(t, err)
 			if age := time.Since(e.Time); age < -time.Minute || age > time.Minute {
 				t.Errorf("%s has time %v", name, e.Time)
@@ -73,11 +73,11 @@ func TestRunStates(t *testing.T) {
 	})
 }
 
-func TestRefusedCommandsHaveTheirClass(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
+func TestErrorReplyHasClass(t *testing.T) {
+	forEachTarget(t, func(t *testing.T, start starter) {
 		c := dial(t, start(t).path)
 		for range 2 { // the connection stays usable
-			err := c.Execute(background(t), "no-such-command", nil, nil)
+			err := c.Execute(testContext(t), "no-such-command", nil, nil)
 			var refused *qmp.Error
 			if !errors.As(err, &refused) || refused.Class != qmp.ClassCommandNotFound ||
 				refused.Command != "no-such-command" || refused.Description == "" {
@@ -87,16 +87,16 @@ func TestRefusedCommandsHaveTheirClass(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		err := c.Execute(background(t), "remove-fd", map[string]int{"fdset-id": 12345}, nil)
-		if !refused(err) {
+		err := c.Execute(testContext(t), "remove-fd", map[string]int{"fdset-id": 12345}, nil)
+		if !isGenericError(err) {
 			t.Fatalf("error is %#v", err)
 		}
 	})
 }
 
 func TestLargeRepliesAndConcurrentCalls(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		c := dial(t, start(t).path)
 		var wait sync.WaitGroup
 		for range 8 {
@@ -128,24 +128,24 @@ func TestLargeRepliesAndConcurrentCalls(t *testing.T) {
 // Calls to an unresponsive QEMU return at their deadline, and late replies are not delivered to
 // other calls.
 func TestDeadlines(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
+	forEachTarget(t, func(t *testing.T, start starter) {
 		q := start(t)
 		c := dial(t, q.path)
-		ctx := background(t)
+		ctx := testContext(t)
 		q.freeze()
 		began := time.Now()
-		bound := 50 * time.Millisecond
-		err := c.Execute(within(t, bound), "query-version", nil, nil)
-		for errors.Is(err, qmp.ErrNotSent) && bound < 5*time.Second { // the deadline passed before the command was sent
-			bound *= 2
-			err = c.Execute(within(t, bound), "query-version", nil, nil)
+		timeout := 50 * time.Millisecond
+		err := c.Execute(timeoutContext(t, timeout), "query-version", nil, nil)
+		for errors.Is(err, qmp.ErrNotSent) && timeout < 5*time.Second { // the deadline passed before the command was sent
+			timeout *= 2
+			err = c.Execute(timeoutContext(t, timeout), "query-version", nil, nil)
 		}
 		wantError(t, err, context.DeadlineExceeded)
 		if errors.Is(err, qmp.ErrNotSent) || !strings.Contains(err.Error(), "query-version") {
 			t.Errorf("error of the command QEMU has: %v", err)
 		}
 		// The next command is never sent.
-		err = qmp.Cont(within(t, 50*time.Millisecond), c)
+		err = qmp.Cont(timeoutContext(t, 50*time.Millisecond), c)
 		wantError(t, err, context.DeadlineExceeded, qmp.ErrNotSent)
 		canceled, cancel := context.WithCancel(ctx)
 		cancel()
@@ -164,8 +164,8 @@ func TestDeadlines(t *testing.T) {
 	})
 }
 
-func TestDeathWakesEveryone(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
+func TestQEMUExitFailsAllCalls(t *testing.T) {
+	forEachTarget(t, func(t *testing.T, start starter) {
 		q := start(t)
 		c := dial(t, q.path)
 		events, _ := c.Events()
@@ -179,9 +179,9 @@ func TestDeathWakesEveryone(t *testing.T) {
 			wantError(t, <-results, qmp.ErrClosed)
 		}
 		<-c.Done()
-		_, err := qmp.WaitEvent(background(t), events, qmp.Named("STOP"))
+		_, err := qmp.WaitEvent(testContext(t), events, qmp.MatchEvent("STOP"))
 		wantError(t, err, qmp.ErrClosed)
-		_, err = qmp.Dial(background(t), q.path, nil)
+		_, err = qmp.Dial(testContext(t), q.path, nil)
 		if err == nil {
 			t.Error("connected to a dead QEMU")
 		}
@@ -191,19 +191,19 @@ func TestDeathWakesEveryone(t *testing.T) {
 // A second client connects only after the first has left, and does not receive the first client's
 // replies.
 func TestOneClientAtATime(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
+	forEachTarget(t, func(t *testing.T, start starter) {
 		q := start(t)
 		first := dial(t, q.path)
-		_, err := qmp.Dial(within(t, 100*time.Millisecond), q.path, nil)
+		_, err := qmp.Dial(timeoutContext(t, 100*time.Millisecond), q.path, nil)
 		wantError(t, err, context.DeadlineExceeded)
 
 		q.freeze() // QEMU will send this command's reply to the next client
-		err = first.Execute(within(t, 20*time.Millisecond), "query-qmp-schema", nil, nil)
+		err = first.Execute(timeoutContext(t, 20*time.Millisecond), "query-qmp-schema", nil, nil)
 		wantError(t, err, context.DeadlineExceeded)
 		check(t, first.Close())
 		q.thaw()
 		second := dial(t, q.path)
-		s, err := qmp.QueryStatus(background(t), second)
+		s, err := qmp.QueryStatus(testContext(t), second)
 		check(t, err)
 		if s.Status != "prelaunch" {
 			t.Errorf("status is %+v", s)
@@ -212,8 +212,8 @@ func TestOneClientAtATime(t *testing.T) {
 }
 
 func TestPassedFiles(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		q := start(t)
 		c := dial(t, q.path)
 		before := q.files()
@@ -242,17 +242,17 @@ func TestPassedFiles(t *testing.T) {
 		if now := q.files(); now != before {
 			t.Errorf("%d files open at the end, %d before", now, before)
 		}
-		waitFor(t, "end of our own handles", func() bool { return ownHandles(t, f.Name()) == 0 })
+		waitFor(t, "end of our own handles", func() bool { return countOpenFDs(t, f.Name()) == 0 })
 		wantError(t, c.ExecuteWithFile(ctx, "getfd", name{"x"}, nil, f), qmp.ErrNotSent)
 		err = c.Execute(ctx, "getfd", name{"x"}, nil)
-		if !refused(err) {
+		if !isGenericError(err) {
 			t.Errorf("getfd without a file: %v", err)
 		}
 	})
 }
 
 // countOpenFDs returns how many descriptors this process has open for path.
-func ownHandles(t *testing.T, path string) int {
+func countOpenFDs(t *testing.T, path string) int {
 	t.Helper()
 	list, err := os.ReadDir("/proc/self/fd")
 	check(t, err)

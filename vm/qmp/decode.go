@@ -17,7 +17,7 @@ type message struct {
 	QMP       *greeting       `json:"QMP"`
 	ID        json.RawMessage `json:"id"`
 	Return    json.RawMessage `json:"return"`
-	Error     *failure        `json:"error"`
+	Error     *errorBody      `json:"error"`
 	Event     string          `json:"event"`
 	Data      json.RawMessage `json:"data"`
 	Timestamp timestamp       `json:"timestamp"`
@@ -27,7 +27,7 @@ type greeting struct {
 	Capabilities []json.RawMessage `json:"capabilities"`
 }
 
-type failure struct {
+type errorBody struct {
 	Class string `json:"class"`
 	Desc  string `json:"desc"`
 }
@@ -52,7 +52,7 @@ func (m *message) isReply() bool { return m.Return != nil || m.Error != nil }
 
 // hasCapability reports whether the greeting lists the capability. Entries that are not strings are
 // ignored.
-func (g *greeting) offers(capability string) bool {
+func (g *greeting) hasCapability(capability string) bool {
 	for _, raw := range g.Capabilities {
 		var name string
 		if json.Unmarshal(raw, &name) == nil && name == capability {
@@ -77,7 +77,7 @@ func newDecoder(r io.Reader, max int) *decoder {
 // next returns the next message. Connection errors are returned unchanged. Any other error wraps
 // ErrProtocol and leaves the decoder unusable.
 func (d *decoder) next() (message, error) {
-	d.in.left = d.max
+	d.in.remaining = d.max
 	var m message
 	err := d.json.Decode(&m)
 	var syntax *json.SyntaxError
@@ -92,15 +92,15 @@ var errTooLong = errors.New("a message is too long")
 
 // limitedReader fails with errTooLong once it has read remaining bytes.
 type limitedReader struct {
-	r    io.Reader
-	left int
+	r         io.Reader
+	remaining int
 }
 
 func (l *limitedReader) Read(p []byte) (int, error) {
-	if l.left <= 0 {
+	if l.remaining <= 0 {
 		return 0, errTooLong
 	}
 	n, err := l.r.Read(p)
-	l.left -= n
+	l.remaining -= n
 	return n, err
 }

@@ -68,9 +68,9 @@ func FuzzDecode(f *testing.F) {
 				break
 			}
 			if m.QMP != nil {
-				m.QMP.offers("oob")
+				m.QMP.hasCapability("oob")
 			}
-			if c.take(m) != nil {
+			if c.dispatch(m) != nil {
 				break
 			}
 		}

@@ -14,7 +14,7 @@ import (
 
 // maxStrayMessages limits how many messages for an earlier client are skipped while waiting for the
 // greeting and for the first reply.
-const maxStray = 1000
+const maxStrayMessages = 1000
 
 // Dial connects to the monitor at a unix socket and negotiates capabilities. ctx applies only to
 // Dial itself. QEMU serves one client per socket, so while another client is connected, Dial waits
@@ -66,9 +66,9 @@ func (c *Client) handshake() error {
 	if err != nil {
 		return err
 	}
-	id := c.prefix + "0"
+	id := c.idPrefix + "0"
 	request := `{"execute":"qmp_capabilities","id":"` + id + `"}`
-	if hello.QMP.offers("oob") {
+	if hello.QMP.hasCapability("oob") {
 		// No command is sent out of band. But without the capability QEMU stops reading while a
 		// command runs, and versions before 6.0 could hang if the client disconnected then.
 		request = `{"execute":"qmp_capabilities","arguments":{"enable":["oob"]},"id":"` + id + `"}`
@@ -89,7 +89,7 @@ func (c *Client) handshake() error {
 // expect reads until the wanted message arrives. It skips events and replies left over from an
 // earlier client.
 func (c *Client) expect(wanted func(*message) bool) (message, error) {
-	for range maxStray {
+	for range maxStrayMessages {
 		m, err := c.in.next()
 		if err != nil {
 			return m, err
@@ -106,7 +106,7 @@ func (c *Client) expect(wanted func(*message) bool) (message, error) {
 
 // newIDPrefix returns a random prefix that makes command IDs unique across connections. QEMU sends
 // the reply for a disconnected client to the next client.
-func newPrefix() string {
+func newIDPrefix() string {
 	var b [6]byte
 	_, _ = rand.Read(b[:]) // documented never to fail
 	return fmt.Sprintf("%x-", b)

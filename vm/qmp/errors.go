@@ -42,7 +42,7 @@ func (e *Error) Error() string {
 }
 
 // canceledError returns the error for a command whose context ended before the reply arrived.
-func gaveUp(ctx context.Context, command string, sent bool) error {
+func canceledError(ctx context.Context, command string, sent bool) error {
 	if !sent {
 		return fmt.Errorf("qmp: %s: %w, its turn did not come in time: %w", command, ErrNotSent, ctx.Err())
 	}

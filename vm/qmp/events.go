@@ -101,7 +101,7 @@ func (s *subscriber) signal() {
 }
 
 // drain empties the queue and returns its events, preceded by EventsDropped if any were lost.
-func (s *subscriber) take() (batch []Event, finished bool) {
+func (s *subscriber) drain() (batch []Event, finished bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.dropped > 0 {
@@ -116,7 +116,7 @@ func (s *subscriber) take() (batch []Event, finished bool) {
 func (s *subscriber) pump(quit <-chan struct{}) {
 	defer close(s.ch)
 	for {
-		batch, finished := s.take()
+		batch, finished := s.drain()
 		for _, e := range batch {
 			select {
 			case s.ch <- e:
@@ -163,6 +163,6 @@ func WaitEvent(ctx context.Context, ch <-chan Event, match func(Event) bool) (Ev
 }
 
 // MatchEvent returns a WaitEvent predicate that matches events by name.
-func Named(name string) func(Event) bool {
+func MatchEvent(name string) func(Event) bool {
 	return func(e Event) bool { return e.Name == name }
 }

@@ -33,7 +33,7 @@ func TestUnreadSubscriber(t *testing.T) {
 		"large": {90, strings.Repeat("x", 100_000)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := script(t)
+			s := startScripted(t)
 			flood(s, test.events, test.padding)
 			c := dial(t, s.Path())
 			lazy, cancelLazy := c.Events()
@@ -58,7 +58,7 @@ func TestUnreadSubscriber(t *testing.T) {
 					}
 				}
 			})
-			check(t, c.Execute(background(t), "flood", nil, nil))
+			check(t, c.Execute(testContext(t), "flood", nil, nil))
 			wait.Wait()
 			cancelKeen()
 			cancelKeen()
@@ -88,34 +88,34 @@ func TestUnreadSubscriber(t *testing.T) {
 }
 
 func TestWaitEvent(t *testing.T) {
-	s := script(t)
+	s := startScripted(t)
 	flood(s, 17_000, "")
 	c := dial(t, s.Path())
 	events, cancel := c.Events()
-	ctx := background(t)
+	ctx := testContext(t)
 	s.Emit("A", nil)
 	s.Emit("B", nil)
-	e, err := qmp.WaitEvent(ctx, events, qmp.Named("B"))
+	e, err := qmp.WaitEvent(ctx, events, qmp.MatchEvent("B"))
 	check(t, err)
 	if e.Name != "B" || e.Data != nil {
 		t.Errorf("event is %+v", e)
 	}
 	canceled, stop := context.WithCancel(ctx)
 	stop()
-	_, err = qmp.WaitEvent(canceled, events, qmp.Named("C"))
+	_, err = qmp.WaitEvent(canceled, events, qmp.MatchEvent("C"))
 	wantError(t, err, context.Canceled)
 	// WaitEvent fails instead of waiting for an event that may have been dropped.
 	check(t, c.Execute(ctx, "flood", nil, nil))
-	_, err = qmp.WaitEvent(ctx, events, qmp.Named("C"))
+	_, err = qmp.WaitEvent(ctx, events, qmp.MatchEvent("C"))
 	wantError(t, err, qmp.ErrEventsDropped)
 	cancel()
-	_, err = qmp.WaitEvent(ctx, events, qmp.Named("C"))
+	_, err = qmp.WaitEvent(ctx, events, qmp.MatchEvent("C"))
 	wantError(t, err, qmp.ErrClosed)
 }
 
 // Queued events stay readable after QEMU exits, but Close discards them.
-func TestEventsAtTheEnd(t *testing.T) {
-	s := script(t)
+func TestEventsAfterDisconnect(t *testing.T) {
+	s := startScripted(t)
 	c := dial(t, s.Path())
 	events, cancel := c.Events()
 	defer cancel()
@@ -140,9 +140,9 @@ func TestEventsAtTheEnd(t *testing.T) {
 	}
 }
 
-func TestSubscribeAndCloseAtOnce(t *testing.T) {
+func TestConcurrentSubscribeAndClose(t *testing.T) {
 	for range 50 {
-		s := script(t)
+		s := startScripted(t)
 		c := dial(t, s.Path())
 		var wait sync.WaitGroup
 		for range 4 {

@@ -31,37 +31,37 @@ var _ FileExecutor = (*Client)(nil)
 // Commands run one at a time, and each waits for its turn until its ctx ends. The package comment
 // lists the errors.
 func (c *Client) Execute(ctx context.Context, command string, args, reply any) error {
-	return c.run(ctx, order{command: command, args: args}, reply)
+	return c.run(ctx, commandRequest{command: command, args: args}, reply)
 }
 
 // ExecuteWithFile is like Execute but passes f to QEMU, for add-fd and getfd. QEMU gets a duplicate
 // descriptor that shares f's offset and flags. The caller keeps ownership of f and may close it
 // once the call returns.
 func (c *Client) ExecuteWithFile(ctx context.Context, command string, args, reply any, f *os.File) error {
-	own, err := duplicate(f)
+	dup, err := duplicate(f)
 	if err != nil {
 		return fmt.Errorf("qmp: %s: %w: %w", command, ErrNotSent, err)
 	}
-	return c.run(ctx, order{command: command, args: args, file: own}, reply)
+	return c.run(ctx, commandRequest{command: command, args: args, file: dup}, reply)
 }
 
 // commandRequest is a command before encoding. run takes ownership of the file.
-type order struct {
+type commandRequest struct {
 	command string
 	args    any
 	file    *os.File
 }
 
-func (c *Client) run(ctx context.Context, o order, reply any) error {
-	m, err := c.roundTrip(ctx, o)
+func (c *Client) run(ctx context.Context, req commandRequest, reply any) error {
+	m, err := c.roundTrip(ctx, req)
 	if err != nil {
 		return err
 	}
 	if m.Error != nil {
-		return &Error{o.command, m.Error.Class, m.Error.Desc}
+		return &Error{req.command, m.Error.Class, m.Error.Desc}
 	}
 	if err := decodeReply(m.Return, reply); err != nil {
-		return fmt.Errorf("qmp: %s: QEMU's answer is not of the expected form: %w", o.command, err)
+		return fmt.Errorf("qmp: %s: QEMU's answer is not of the expected form: %w", req.command, err)
 	}
 	return nil
 }
@@ -76,101 +76,101 @@ func decodeReply(data json.RawMessage, reply any) error {
 }
 
 // roundTrip sends a command and returns its reply, which may be an error reply.
-func (c *Client) roundTrip(ctx context.Context, o order) (message, error) {
-	handed := false
+func (c *Client) roundTrip(ctx context.Context, req commandRequest) (message, error) {
+	enqueued := false
 	defer func() {
-		if !handed && o.file != nil {
-			_ = o.file.Close()
+		if !enqueued && req.file != nil {
+			_ = req.file.Close()
 		}
 	}()
-	k := &call{command: o.command, reply: make(chan message, 1)}
-	if err := c.register(k); err != nil {
+	pending := &call{command: req.command, reply: make(chan message, 1)}
+	if err := c.register(pending); err != nil {
 		return message{}, err
 	}
-	body, err := encode(k.id, o)
+	body, err := encode(pending.id, req)
 	if err != nil {
-		c.forget(k)
-		return message{}, fmt.Errorf("qmp: %s: %w: arguments: %w", o.command, ErrNotSent, err)
+		c.unregister(pending)
+		return message{}, fmt.Errorf("qmp: %s: %w: arguments: %w", req.command, ErrNotSent, err)
 	}
-	if err := c.handOver(ctx, k, packet{body, o.file}); err != nil {
-		c.forget(k)
+	if err := c.enqueue(ctx, pending, packet{body, req.file}); err != nil {
+		c.unregister(pending)
 		return message{}, err
 	}
-	handed = true
-	return c.await(ctx, k)
+	enqueued = true
+	return c.await(ctx, pending)
 }
 
 // enqueue waits until no command is outstanding and passes the command to the writer goroutine.
-func (c *Client) handOver(ctx context.Context, k *call, p packet) error {
+func (c *Client) enqueue(ctx context.Context, pending *call, p packet) error {
 	if ctx.Err() != nil {
-		return gaveUp(ctx, k.command, false)
+		return canceledError(ctx, pending.command, false)
 	}
 	select {
 	case c.slot <- struct{}{}:
 	case <-ctx.Done():
-		return gaveUp(ctx, k.command, false)
+		return canceledError(ctx, pending.command, false)
 	case <-c.done:
-		return c.unsent(k)
+		return c.notSentError(pending)
 	}
 	select {
 	case c.out <- p:
 		return nil
 	case <-ctx.Done():
 		<-c.slot
-		return gaveUp(ctx, k.command, false)
+		return canceledError(ctx, pending.command, false)
 	case <-c.done:
-		return c.unsent(k)
+		return c.notSentError(pending)
 	}
 }
 
-func (c *Client) await(ctx context.Context, k *call) (message, error) {
+func (c *Client) await(ctx context.Context, pending *call) (message, error) {
 	select {
-	case m := <-k.reply:
+	case m := <-pending.reply:
 		return m, nil
 	case <-ctx.Done():
 	case <-c.done:
 	}
 	// Prefer a reply that has already arrived: "quit" replies and then closes the connection.
 	c.mu.Lock()
-	k.left = true
+	pending.abandoned = true
 	c.mu.Unlock()
 	select {
-	case m := <-k.reply:
+	case m := <-pending.reply:
 		return m, nil
 	default:
 	}
 	if err := c.Err(); err != nil {
-		return message{}, fmt.Errorf("qmp: %s: %w", k.command, err)
+		return message{}, fmt.Errorf("qmp: %s: %w", pending.command, err)
 	}
-	return message{}, gaveUp(ctx, k.command, true)
+	return message{}, canceledError(ctx, pending.command, true)
 }
 
-func (c *Client) unsent(k *call) error {
-	return fmt.Errorf("qmp: %s: %w: %w", k.command, ErrNotSent, c.Err())
+func (c *Client) notSentError(pending *call) error {
+	return fmt.Errorf("qmp: %s: %w: %w", pending.command, ErrNotSent, c.Err())
 }
 
-func (c *Client) register(k *call) error {
+func (c *Client) register(pending *call) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
-		return fmt.Errorf("qmp: %s: %w: %w", k.command, ErrNotSent, c.err)
+		return fmt.Errorf("qmp: %s: %w: %w", pending.command, ErrNotSent, c.err)
 	}
 	c.lastID++
-	k.id = c.prefix + strconv.FormatUint(c.lastID, 10)
-	c.pending[k.id] = k
+	pending.id = c.idPrefix + strconv.FormatUint(c.lastID, 10)
+	c.pending[pending.id] = pending
 	return nil
 }
 
-func (c *Client) forget(k *call) {
+func (c *Client) unregister(pending *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.pending, k.id)
+	delete(c.pending, pending.id)
 }
 
-func encode(id string, o order) ([]byte, error) {
+func encode(id string, req commandRequest) ([]byte, error) {
 	body, err := json.Marshal(struct {
 		goqemu.Command
 		ID string `json:"id"`
-	}{goqemu.Command{Execute: o.command, Args: o.args}, id})
+	}{goqemu.Command{Execute: req.command, Args: req.args}, id})
 	return append(body, '\n'), err
 }

@@ -19,20 +19,20 @@ import (
 
 // The tests in this file need a misbehaving QEMU, so they run only against the fake.
 
-func script(t *testing.T) *qmptest.Server {
+func startScripted(t *testing.T) *qmptest.Server {
 	t.Helper()
-	t.Cleanup(func() { noGoroutines(t) })
+	t.Cleanup(func() { assertNoGoroutines(t) })
 	return qmptest.Start(t)
 }
 
 func TestDialFailures(t *testing.T) {
 	dir := t.TempDir()
-	_, err := qmp.Dial(background(t), filepath.Join(dir, "none"), nil)
+	_, err := qmp.Dial(testContext(t), filepath.Join(dir, "none"), nil)
 	wantError(t, err, os.ErrNotExist)
 
 	stale := qmptest.Start(t)
 	stale.Kill()
-	_, err = qmp.Dial(background(t), stale.Path(), nil)
+	_, err = qmp.Dial(testContext(t), stale.Path(), nil)
 	wantError(t, err, syscall.ECONNREFUSED)
 
 	for name, test := range map[string]struct {
@@ -50,9 +50,9 @@ func TestDialFailures(t *testing.T) {
 			s := qmptest.New(t)
 			s.Greeting = test.greeting
 			s.Listen(t)
-			_, err := qmp.Dial(within(t, 200*time.Millisecond), s.Path(), nil)
+			_, err := qmp.Dial(timeoutContext(t, 200*time.Millisecond), s.Path(), nil)
 			wantError(t, err, test.want)
-			noGoroutines(t)
+			assertNoGoroutines(t)
 		})
 	}
 	t.Run("hangs up", func(t *testing.T) {
@@ -65,19 +65,19 @@ func TestDialFailures(t *testing.T) {
 				_ = conn.Close()
 			}
 		}()
-		_, err = qmp.Dial(background(t), path, nil)
+		_, err = qmp.Dial(testContext(t), path, nil)
 		wantError(t, err, qmp.ErrClosed)
 	})
 }
 
 // Dial skips replies and events for an earlier client that arrive before the greeting.
-func TestDialSkipsWhatAnEarlierClientLeft(t *testing.T) {
+func TestDialSkipsStaleMessages(t *testing.T) {
 	s := qmptest.New(t)
 	s.Greeting = `{"return": {"status": "wrong"}, "id": "1"}` + "\r\n" + `{"event": "STOP"}` +
 		qmptest.Greeting72 + `{"error": {"class": "GenericError", "desc": "x"}, "id": "0"}`
 	s.Listen(t)
 	s.Return("query-status", map[string]any{"status": "running", "running": true})
-	status, err := qmp.QueryStatus(background(t), dial(t, s.Path()))
+	status, err := qmp.QueryStatus(testContext(t), dial(t, s.Path()))
 	check(t, err)
 	if !status.Running {
 		t.Errorf("status is %+v", status)
@@ -85,8 +85,8 @@ func TestDialSkipsWhatAnEarlierClientLeft(t *testing.T) {
 }
 
 // While one command hangs, later commands stay queued, and those that time out are never sent.
-func TestHangingCommandHoldsOthersBack(t *testing.T) {
-	s := script(t)
+func TestHangingCommandBlocksQueue(t *testing.T) {
+	s := startScripted(t)
 	free := make(chan struct{})
 	s.Handle("stop", func(call *qmptest.Call) (any, error) {
 		select {
@@ -96,13 +96,13 @@ func TestHangingCommandHoldsOthersBack(t *testing.T) {
 		return nil, nil
 	})
 	s.Return("query-version", map[string]any{})
-	ctx := background(t)
+	ctx := testContext(t)
 	c := dial(t, s.Path())
 	stopped := make(chan error, 1)
 	go func() { stopped <- qmp.Stop(ctx, c) }()
 	waitFor(t, "stop", func() bool { return len(s.Calls("stop")) == 1 })
 	for range 20 { // more than QEMU's read-ahead queue
-		wantError(t, c.Execute(within(t, time.Millisecond), "query-version", nil, nil), qmp.ErrNotSent)
+		wantError(t, c.Execute(timeoutContext(t, time.Millisecond), "query-version", nil, nil), qmp.ErrNotSent)
 	}
 	close(free)
 	check(t, <-stopped)
@@ -112,12 +112,12 @@ func TestHangingCommandHoldsOthersBack(t *testing.T) {
 }
 
 func TestHugeReplyAndExactNumbers(t *testing.T) {
-	s := script(t)
+	s := startScripted(t)
 	const big = 4 << 20
 	s.Return("huge", strings.Repeat("x", big))
 	s.Return("numbers", json.RawMessage(`{"a": 9007199254740993, "b": 18446744073709551615, "c": 0.1000000000000000055}`))
 	c := dial(t, s.Path())
-	ctx := background(t)
+	ctx := testContext(t)
 	var text string
 	check(t, c.Execute(ctx, "huge", nil, &text))
 	if len(text) != big {
@@ -137,7 +137,7 @@ func TestHugeReplyAndExactNumbers(t *testing.T) {
 	check(t, c.Execute(ctx, "numbers", nil, nil)) // the failed call released the slot
 }
 
-func TestNotQMPAnyMore(t *testing.T) {
+func TestProtocolViolation(t *testing.T) {
 	for name, garbage := range map[string]string{
 		"text":              "Segmentation fault\n",
 		"array":             "[1]",
@@ -146,37 +146,37 @@ func TestNotQMPAnyMore(t *testing.T) {
 		"return without id": `{"return": {}}`,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := script(t)
+			s := startScripted(t)
 			s.Handle("stop", func(*qmptest.Call) (any, error) {
 				s.Send([]byte(garbage))
 				return nil, qmptest.ErrNoReply
 			})
 			c := dial(t, s.Path())
-			wantError(t, qmp.Stop(background(t), c), qmp.ErrClosed, qmp.ErrProtocol)
+			wantError(t, qmp.Stop(testContext(t), c), qmp.ErrClosed, qmp.ErrProtocol)
 			wantError(t, c.Err(), qmp.ErrClosed, qmp.ErrProtocol)
 		})
 	}
 	t.Run("strange but harmless", func(t *testing.T) {
-		s := script(t)
+		s := startScripted(t)
 		s.Return("stop", nil)
 		c := dial(t, s.Path())
 		s.Send([]byte(`{"future": 1} {"return": {}, "id": 3} {"return": {}, "id": "nobody"} {"error": {}, "id": null}`))
-		check(t, qmp.Stop(background(t), c))
+		check(t, qmp.Stop(testContext(t), c))
 	})
 	t.Run("half a reply", func(t *testing.T) {
-		s := script(t)
+		s := startScripted(t)
 		s.Handle("stop", func(call *qmptest.Call) (any, error) {
 			s.Send([]byte(`{"return": {"x`))
 			s.Hangup()
 			return nil, qmptest.ErrNoReply
 		})
-		wantError(t, qmp.Stop(background(t), dial(t, s.Path())), qmp.ErrClosed)
+		wantError(t, qmp.Stop(testContext(t), dial(t, s.Path())), qmp.ErrClosed)
 	})
 }
 
 // Close fails both outstanding and queued calls.
 func TestCloseWakesCalls(t *testing.T) {
-	s := script(t)
+	s := startScripted(t)
 	s.Handle("stop", func(call *qmptest.Call) (any, error) {
 		<-call.Done()
 		return nil, nil
@@ -197,11 +197,11 @@ func TestCloseWakesCalls(t *testing.T) {
 
 // A QEMU that does not read blocks neither the caller nor Close, even for a large command.
 func TestBlockedWriter(t *testing.T) {
-	s := script(t)
+	s := startScripted(t)
 	c := dial(t, s.Path())
 	s.Freeze()
 	large := map[string]string{"x": strings.Repeat("x", 1<<20)}
-	err := c.Execute(within(t, 500*time.Millisecond), "stop", large, nil)
+	err := c.Execute(timeoutContext(t, 500*time.Millisecond), "stop", large, nil)
 	wantError(t, err, context.DeadlineExceeded)
 	if errors.Is(err, qmp.ErrNotSent) {
 		t.Fatal("the machine is too slow for this test")

@@ -12,7 +12,7 @@ import (
 const stateOpaque = "vmctl-state"
 
 // fdsetPath returns the path under which QEMU opens a file from an fdset.
-func fdset(id int64) string { return fmt.Sprintf("/dev/fdset/%d", id) }
+func fdsetPath(id int64) string { return fmt.Sprintf("/dev/fdset/%d", id) }
 
 // addFD passes f to QEMU in a new fdset and returns the set's ID.
 func addFD(ctx context.Context, c FileExecutor, f *os.File) (set int64, err error) {
@@ -62,13 +62,13 @@ func RemoveStaleFDs(ctx context.Context, c Executor) (int, error) {
 
 // reopenWriteOnly reopens f write-only, as QEMU requires, with an independent offset that starts at
 // 0.
-func writeOnly(f *os.File) (*os.File, error) {
-	own, err := duplicate(f)
+func reopenWriteOnly(f *os.File) (*os.File, error) {
+	dup, err := duplicate(f)
 	if err != nil {
 		return nil, err
 	}
-	defer own.Close()
-	path := fmt.Sprintf("/proc/self/fd/%d", own.Fd())
+	defer dup.Close()
+	path := fmt.Sprintf("/proc/self/fd/%d", dup.Fd())
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open %s for writing: %w", f.Name(), err)

@@ -8,7 +8,7 @@ import (
 
 // NetFilter redirects the frames that a NIC sends to another process, which sends back those that
 // may leave the host. It is the QEMU side of output buffering.
-type Filter struct {
+type NetFilter struct {
 	Name   string // prefix of the QEMU object and chardev IDs
 	Netdev string // ID of the NIC's backend
 	Out    string // unix socket on which QEMU emits each frame
@@ -16,18 +16,18 @@ type Filter struct {
 }
 
 // chardevIDs returns the IDs of the filter's two chardevs.
-func (f Filter) channels() (out, in string) { return f.Name + "-out", f.Name + "-in" }
+func (f NetFilter) chardevIDs() (out, in string) { return f.Name + "-out", f.Name + "-in" }
 
 // Listen makes QEMU listen on the filter's sockets, without filtering yet. Sockets that already
 // exist are left alone.
-func (f Filter) Listen(ctx context.Context, c Executor) error {
-	there, err := list(ctx, c, "/chardevs")
+func (f NetFilter) Listen(ctx context.Context, c Executor) error {
+	existing, err := qomList(ctx, c, "/chardevs")
 	if err != nil {
 		return err
 	}
-	out, in := f.channels()
+	out, in := f.chardevIDs()
 	for name, path := range map[string]string{out: f.Out, in: f.In} {
-		if there[name] {
+		if existing[name] {
 			continue
 		}
 		err := c.Execute(ctx, "chardev-add", map[string]any{"id": name, "backend": map[string]any{
@@ -45,62 +45,62 @@ func (f Filter) Listen(ctx context.Context, c Executor) error {
 
 // redirectorIDs returns the IDs of the two filter-redirector objects. One diverts all frames from
 // the NIC, and the other injects the released frames.
-func (f Filter) ways() (give, take string) { return f.Name + "-give", f.Name + "-take" }
+func (f NetFilter) redirectorIDs() (divert, inject string) { return f.Name + "-give", f.Name + "-take" }
 
 // Add starts filtering. While nothing is connected to the filter's sockets, the NIC's frames are
 // dropped. Call Add again after reconnecting.
-func (f Filter) Add(ctx context.Context, c Executor) error {
-	there, err := list(ctx, c, "/objects")
+func (f NetFilter) Add(ctx context.Context, c Executor) error {
+	existing, err := qomList(ctx, c, "/objects")
 	if err != nil {
 		return err
 	}
-	out, in := f.channels()
-	give, take := f.ways()
+	out, in := f.chardevIDs()
+	divert, inject := f.redirectorIDs()
 	// The injecting redirector ignores a second connection, so it is recreated. A NIC's frames
 	// traverse the filter list from the tail, so they cannot bypass the diverting redirector.
-	if there[take] {
-		if err := c.Execute(ctx, "object-del", map[string]any{"id": take}, nil); err != nil {
+	if existing[inject] {
+		if err := c.Execute(ctx, "object-del", map[string]any{"id": inject}, nil); err != nil {
 			return err
 		}
 	}
-	if err := f.redirect(ctx, c, take, "indev", in, "head"); err != nil || there[give] {
+	if err := f.addRedirector(ctx, c, inject, "indev", in, "head"); err != nil || existing[divert] {
 		return err
 	}
-	return f.redirect(ctx, c, give, "outdev", out, "tail")
+	return f.addRedirector(ctx, c, divert, "outdev", out, "tail")
 }
 
-func (f Filter) redirect(ctx context.Context, c Executor, name, way, channel, position string) error {
+func (f NetFilter) addRedirector(ctx context.Context, c Executor, name, property, chardev, position string) error {
 	return c.Execute(ctx, "object-add", map[string]any{
 		"qom-type": "filter-redirector", "id": name, "netdev": f.Netdev,
-		"queue": "rx", // from the backend's view: frames sent by the NIC
-		way:     channel, "position": position, "vnet_hdr_support": true,
+		"queue":  "rx", // from the backend's view: frames sent by the NIC
+		property: chardev, "position": position, "vnet_hdr_support": true,
 	}, nil)
 }
 
 // Remove deletes whichever of the filter's redirectors and sockets exist.
-func (f Filter) Remove(ctx context.Context, c Executor) error {
-	give, take := f.ways()
-	out, in := f.channels()
-	var failed error
+func (f NetFilter) Remove(ctx context.Context, c Executor) error {
+	divert, inject := f.redirectorIDs()
+	out, in := f.chardevIDs()
+	var errs error
 	for _, kind := range []struct {
-		place, remove string
-		names         []string
-	}{{"/objects", "object-del", []string{give, take}}, {"/chardevs", "chardev-remove", []string{out, in}}} {
-		there, err := list(ctx, c, kind.place)
+		path, remove string
+		names        []string
+	}{{"/objects", "object-del", []string{divert, inject}}, {"/chardevs", "chardev-remove", []string{out, in}}} {
+		existing, err := qomList(ctx, c, kind.path)
 		if err != nil {
 			return err
 		}
 		for _, name := range kind.names {
-			if there[name] {
-				failed = errors.Join(failed, c.Execute(ctx, kind.remove, map[string]any{"id": name}, nil))
+			if existing[name] {
+				errs = errors.Join(errs, c.Execute(ctx, kind.remove, map[string]any{"id": name}, nil))
 			}
 		}
 	}
-	return failed
+	return errs
 }
 
 // qomList returns the set of names below a path in the QOM tree.
-func list(ctx context.Context, c Executor, path string) (map[string]bool, error) {
+func qomList(ctx context.Context, c Executor, path string) (map[string]bool, error) {
 	var found []struct {
 		Name string `json:"name"`
 	}

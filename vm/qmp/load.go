@@ -12,10 +12,10 @@ import (
 const (
 	// maxStateSize limits the size of a device state. A typical state is 130 KB, or 20 MB with
 	// video memory.
-	maxState = 256 << 20
+	maxStateSize = 256 << 20
 	// loadPollInterval is how often to check whether a load has finished. By default QEMU sends no
 	// event for that.
-	loadPoll = time.Millisecond
+	loadPollInterval = time.Millisecond
 
 	incomingName = "vmctl-incoming"
 )
@@ -27,12 +27,12 @@ const (
 // A QEMU that fails to load the state is unusable. QEMU 7.2 exits (ErrClosed), and newer versions
 // may stay in the "inmigrate" state.
 func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error {
-	state, err := io.ReadAll(io.LimitReader(blob, maxState+1))
+	state, err := io.ReadAll(io.LimitReader(blob, maxStateSize+1))
 	switch {
 	case err != nil:
 		return fmt.Errorf("qmp: read the device state to load: %w", err)
-	case len(state) > maxState:
-		return fmt.Errorf("qmp: the device state is larger than %d MiB: %w", maxState>>20, ErrNotState)
+	case len(state) > maxStateSize:
+		return fmt.Errorf("qmp: the device state is larger than %d MiB: %w", maxStateSize>>20, ErrNotState)
 	}
 	if err := checkState(state); err != nil {
 		return fmt.Errorf("qmp: the device state to load: %w", err)
@@ -44,18 +44,18 @@ func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error 
 	defer r.Close()
 
 	// The writer goroutine must not outlive this call. Closing the pipe unblocks it.
-	fed := make(chan error, 1)
+	written := make(chan error, 1)
 	go func() {
 		_, err := w.Write(state)
 		_ = w.Close()
-		fed <- err
+		written <- err
 	}()
 	err = load(ctx, c, r)
 	_, _ = r.Close(), w.Close()
-	if feedErr := <-fed; err == nil && feedErr != nil {
+	if writeErr := <-written; err == nil && writeErr != nil {
 		// QEMU stops reading at the end of the state, so a write error means that blob had trailing
 		// bytes.
-		err = fmt.Errorf("qmp: QEMU did not take the whole device state: %w", feedErr)
+		err = fmt.Errorf("qmp: QEMU did not take the whole device state: %w", writeErr)
 	}
 	return err
 }
@@ -74,10 +74,10 @@ func load(ctx context.Context, c FileExecutor, r *os.File) error {
 		_ = c.Execute(ctx, "closefd", name, nil)
 		return loadError(err)
 	}
-	tick := time.NewTicker(loadPoll)
+	tick := time.NewTicker(loadPollInterval)
 	defer tick.Stop()
 	for {
-		done, err := loaded(ctx, c)
+		done, err := isLoaded(ctx, c)
 		if done || err != nil {
 			return loadError(err)
 		}
@@ -91,7 +91,7 @@ func load(ctx context.Context, c FileExecutor, r *os.File) error {
 
 // isLoaded reports whether the load has finished. If the load failed, the error includes QEMU's
 // reason.
-func loaded(ctx context.Context, c Executor) (bool, error) {
+func isLoaded(ctx context.Context, c Executor) (bool, error) {
 	status, err := QueryStatus(ctx, c)
 	if err != nil {
 		return false, err

@@ -7,21 +7,21 @@ import (
 )
 
 // readLoop is the only reader of the connection after the handshake.
-func (c *Client) read() {
+func (c *Client) readLoop() {
 	for {
 		m, err := c.in.next()
 		if err == nil {
-			err = c.take(m)
+			err = c.dispatch(m)
 		}
 		if err != nil {
-			c.end(lost(err))
+			c.shutdown(closedError(err))
 			return
 		}
 	}
 }
 
 // closedError wraps a read error in ErrClosed.
-func lost(err error) error {
+func closedError(err error) error {
 	switch {
 	case errors.Is(err, ErrProtocol):
 		return fmt.Errorf("%w: %w", ErrClosed, err)
@@ -31,10 +31,10 @@ func lost(err error) error {
 	return fmt.Errorf("%w: %w", ErrClosed, err)
 }
 
-func (c *Client) take(m message) error {
+func (c *Client) dispatch(m message) error {
 	switch {
 	case m.isReply():
-		return c.takeReply(m)
+		return c.deliverReply(m)
 	case m.Event != "":
 		c.publish(Event{Name: m.Event, Data: m.Data, Time: m.Timestamp.time()})
 	default:
@@ -45,7 +45,7 @@ func (c *Client) take(m message) error {
 
 // deliverReply passes a reply to its caller. A reply without an ID is fatal: it means that QEMU
 // could not parse a command, and the remaining replies can no longer be matched reliably.
-func (c *Client) takeReply(m message) error {
+func (c *Client) deliverReply(m message) error {
 	id := m.id()
 	if id == "" && len(m.ID) == 0 {
 		if m.Error != nil {
@@ -56,13 +56,13 @@ func (c *Client) takeReply(m message) error {
 	c.mu.Lock()
 	call, known := c.pending[id]
 	delete(c.pending, id)
-	left := known && call.left
+	abandoned := known && call.abandoned
 	c.mu.Unlock()
 	if !known {
 		c.log.Debug("reply to a command of another connection dropped")
 		return nil
 	}
-	if left {
+	if abandoned {
 		c.log.Info("late QMP reply dropped", "command", call.command, "failed", m.Error != nil)
 	}
 	call.reply <- m

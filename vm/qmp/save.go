@@ -23,7 +23,7 @@ func save(ctx context.Context, c Executor, set int64) error {
 	return c.Execute(ctx, "xen-save-devices-state", struct {
 		Filename string `json:"filename"`
 		Live     bool   `json:"live"`
-	}{fdset(set), false}, nil)
+	}{fdsetPath(set), false}, nil)
 }
 
 // StateFile repeatedly saves a guest's device state through one memfd that QEMU keeps open. Each
@@ -53,7 +53,7 @@ func (s *StateFile) open(ctx context.Context) error {
 		return fmt.Errorf("qmp: memory file for the device state: %w", err)
 	}
 	read := os.NewFile(uintptr(fd), "device-state")
-	write, err := writeOnly(read)
+	write, err := reopenWriteOnly(read)
 	if err != nil {
 		_ = read.Close()
 		return fmt.Errorf("qmp: memory file for the device state: %w", err)
@@ -71,7 +71,7 @@ func (s *StateFile) open(ctx context.Context) error {
 // If an error leaves it unknown whether QEMU is still writing, the next Save uses a new file.
 func (s *StateFile) Save(ctx context.Context, buf []byte) ([]byte, error) {
 	if s.broken {
-		if err := s.renew(ctx); err != nil {
+		if err := s.replaceFile(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -80,14 +80,14 @@ func (s *StateFile) Save(ctx context.Context, buf []byte) ([]byte, error) {
 		return nil, fmt.Errorf("qmp: rewind the state file: %w", err)
 	}
 	if err := save(ctx, s.c, s.set); err != nil {
-		var refused *Error
-		s.broken = !errors.As(err, &refused) && !errors.Is(err, ErrNotSent)
+		var qemuErr *Error
+		s.broken = !errors.As(err, &qemuErr) && !errors.Is(err, ErrNotSent)
 		return nil, err
 	}
-	return s.content(buf)
+	return s.readState(buf)
 }
 
-func (s *StateFile) content(buf []byte) ([]byte, error) {
+func (s *StateFile) readState(buf []byte) ([]byte, error) {
 	info, err := s.read.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("qmp: size of the device state: %w", err)
@@ -108,7 +108,7 @@ func (s *StateFile) content(buf []byte) ([]byte, error) {
 
 // replaceFile switches to a new memfd. QEMU may not close the old one while the guest is stopped,
 // so each abandoned save can leak one file until RemoveStaleFDs.
-func (s *StateFile) renew(ctx context.Context) error {
+func (s *StateFile) replaceFile(ctx context.Context) error {
 	read, write, set := s.read, s.write, s.set
 	if err := s.open(ctx); err != nil {
 		return err

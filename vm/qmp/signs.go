@@ -6,16 +6,16 @@ import (
 )
 
 // Activity holds the signs of life that QEMU can observe without the guest's cooperation.
-type Signs struct {
+type Activity struct {
 	// PortOpen means that a program in the guest has the virtio-serial port open.
-	Port bool
+	PortOpen bool
 	// DiskOps is the total number of the guest's reads, writes, flushes and discards.
-	Disks uint64
+	DiskOps uint64
 }
 
 // QueryActivity returns a guest's activity. port is the ID of the chardev behind the virtio-serial
 // port to check.
-func Look(ctx context.Context, c Executor, port string) (s Signs, err error) {
+func QueryActivity(ctx context.Context, c Executor, port string) (s Activity, err error) {
 	var ports []struct {
 		Label string `json:"label"`
 		Open  bool   `json:"frontend-open"`
@@ -24,7 +24,7 @@ func Look(ctx context.Context, c Executor, port string) (s Signs, err error) {
 		return s, fmt.Errorf("look for signs of life: %w", err)
 	}
 	for _, p := range ports {
-		s.Port = s.Port || p.Label == port && p.Open
+		s.PortOpen = s.PortOpen || p.Label == port && p.Open
 	}
 	var disks []struct {
 		Stats struct {
@@ -38,7 +38,7 @@ func Look(ctx context.Context, c Executor, port string) (s Signs, err error) {
 		return s, fmt.Errorf("look for signs of life: %w", err)
 	}
 	for _, d := range disks {
-		s.Disks += d.Stats.Reads + d.Stats.Writes + d.Stats.Flushes + d.Stats.Discards
+		s.DiskOps += d.Stats.Reads + d.Stats.Writes + d.Stats.Flushes + d.Stats.Discards
 	}
 	return s, nil
 }

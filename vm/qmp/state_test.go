@@ -19,8 +19,8 @@ const saves = 100
 // Repeated saves leak no descriptors in QEMU, and each state is complete and does not grow. For
 // half of the saves the guest stays stopped, as if its user had paused it.
 func TestStateFileLeaksNothing(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		q := start(t)
 		c := dial(t, q.path)
 		before := q.files()
@@ -58,8 +58,8 @@ func TestStateFileLeaksNothing(t *testing.T) {
 
 // RemoveStaleFDs removes leftover fdsets once the guest runs, and keeps those of others.
 func TestRemoveStaleFDs(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		q := start(t)
 		c := dial(t, q.path)
 		before := q.files()
@@ -89,9 +89,9 @@ func TestRemoveStaleFDs(t *testing.T) {
 }
 
 // After an abandoned save, which QEMU may still be writing, the next save uses a new file.
-func TestStateFileAfterGivingUp(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+func TestStateFileAfterAbandonedSave(t *testing.T) {
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		q := start(t)
 		c := dial(t, q.path)
 		s, err := qmp.NewStateFile(ctx, c)
@@ -99,7 +99,7 @@ func TestStateFileAfterGivingUp(t *testing.T) {
 		first, err := s.Save(ctx, nil)
 		check(t, err)
 		q.freeze()
-		_, err = s.Save(within(t, 50*time.Millisecond), nil)
+		_, err = s.Save(timeoutContext(t, 50*time.Millisecond), nil)
 		wantError(t, err, context.DeadlineExceeded)
 		q.thaw()
 		second, err := s.Save(ctx, nil)
@@ -112,8 +112,8 @@ func TestStateFileAfterGivingUp(t *testing.T) {
 }
 
 func TestLoadDeviceState(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		old := start(t)
 		source := dial(t, old.path)
 		check(t, qmp.Cont(ctx, source))
@@ -125,7 +125,7 @@ func TestLoadDeviceState(t *testing.T) {
 
 		// A QEMU that is not waiting for an incoming state rejects the load.
 		err = qmp.LoadDeviceState(ctx, source, bytes.NewReader(state))
-		if !refused(err) {
+		if !isGenericError(err) {
 			t.Errorf("load into a machine that runs: %v", err)
 		}
 
@@ -160,8 +160,8 @@ func TestLoadDeviceState(t *testing.T) {
 
 // A truncated state makes QEMU 7.2 exit, and the error must report that.
 func TestLoadOfTruncatedState(t *testing.T) {
-	targets(t, func(t *testing.T, start starter) {
-		ctx := background(t)
+	forEachTarget(t, func(t *testing.T, start starter) {
+		ctx := testContext(t)
 		c := dial(t, start(t, filepath.Join(t.TempDir(), "ram")).path)
 		err := qmp.LoadDeviceState(ctx, c, bytes.NewReader([]byte("QEVM\x00\x00\x00\x03")))
 		var refused *qmp.Error

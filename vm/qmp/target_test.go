@@ -32,10 +32,10 @@ type target struct {
 type starter func(t *testing.T, ram ...string) target
 
 // forEachTarget runs test against the fake and against a real QEMU.
-func targets(t *testing.T, test func(t *testing.T, start starter)) {
+func forEachTarget(t *testing.T, test func(t *testing.T, start starter)) {
 	for name, start := range map[string]starter{"fake": startFake, "qemu": startQEMU} {
 		t.Run(name, func(t *testing.T) {
-			t.Cleanup(func() { noGoroutines(t) }) // runs after all other cleanups
+			t.Cleanup(func() { assertNoGoroutines(t) }) // runs after all other cleanups
 			test(t, start)
 		})
 	}
@@ -109,14 +109,14 @@ func runQEMU(t *testing.T, ram string, options ...string) target {
 }
 
 // testContext returns a context that expires before the test times out.
-func background(t *testing.T) context.Context {
+func testContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
@@ -129,7 +129,7 @@ func dial(t *testing.T, path string) *qmp.Client {
 	var c *qmp.Client
 	waitFor(t, "connection", func() bool {
 		var err error
-		c, err = qmp.Dial(background(t), path, slog.New(slog.DiscardHandler))
+		c, err = qmp.Dial(testContext(t), path, slog.New(slog.DiscardHandler))
 		if err != nil && !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Fatal(err)
 		}
@@ -141,7 +141,7 @@ func dial(t *testing.T, path string) *qmp.Client {
 
 // assertNoGoroutines fails if a goroutine of the package is still running. It retries briefly,
 // because a goroutine may take a moment to exit after it signals completion.
-func noGoroutines(t *testing.T) {
+func assertNoGoroutines(t *testing.T) {
 	t.Helper()
 	var left string
 	for range 200 {
@@ -178,7 +178,7 @@ func check(t *testing.T, err error) {
 }
 
 // isGenericError reports whether err is a GenericError reply from QEMU.
-func refused(err error) bool {
+func isGenericError(err error) bool {
 	var e *qmp.Error
 	return errors.As(err, &e) && e.Class == qmp.ClassGeneric
 }

@@ -10,7 +10,7 @@ import (
 
 // drainTimeout is how long the reader keeps reading after a write fails, to receive what QEMU sent
 // last, such as the reply to "quit".
-const drainTime = time.Second
+const drainTimeout = time.Second
 
 // packet is an encoded command with its optional file. The writer closes the file.
 type packet struct {
@@ -20,13 +20,13 @@ type packet struct {
 
 // writeLoop is the only writer of the connection after the handshake. Callers do not write
 // themselves, because a partly written command cannot be withdrawn when a context ends.
-func (c *Client) write() {
+func (c *Client) writeLoop() {
 	for {
 		select {
 		case p := <-c.out:
 			if err := c.send(p); err != nil {
 				c.log.Debug("sending to QEMU failed", "error", err)
-				_ = c.conn.SetReadDeadline(time.Now().Add(drainTime))
+				_ = c.conn.SetReadDeadline(time.Now().Add(drainTimeout))
 				return
 			}
 		case <-c.done:

@@ -14,7 +14,7 @@ const Mask = "xxxxx"
 
 // secretPatterns lists the recognized forms of secrets. A password may contain any character, so it
 // extends to the last "@" of the URL.
-var forms = []struct {
+var secretPatterns = []struct {
 	needs   string // cheap prefilter: a substring that must be present
 	pattern *regexp.Regexp
 	with    string
@@ -36,7 +36,7 @@ var forms = []struct {
 // Text masks passwords and queries in URLs, assignments such as password=..., and the tokens
 // and keys that vmctl issues.
 func Text(text string) string {
-	for _, form := range forms {
+	for _, form := range secretPatterns {
 		if strings.Contains(text, form.needs) {
 			text = form.pattern.ReplaceAllString(text, form.with)
 		}
@@ -60,13 +60,13 @@ func URL(address string) string {
 
 // minSecretLength is the length below which Values does not mask a value, because it would match
 // ordinary text.
-const shortest = 3
+const minSecretLength = 3
 
 // Values masks the given secrets in text, also where %q has escaped them.
 func Values(text string, secrets []string) string {
 	secrets = slices.SortedFunc(slices.Values(secrets), func(a, b string) int { return cmp.Compare(len(b), len(a)) })
 	for _, secret := range secrets {
-		if len(secret) >= shortest {
+		if len(secret) >= minSecretLength {
 			quoted := strconv.Quote(secret)
 			text = strings.ReplaceAll(strings.ReplaceAll(text, quoted[1:len(quoted)-1], Mask), secret, Mask)
 		}
@@ -77,33 +77,33 @@ func Values(text string, secrets []string) string {
 var secretName = regexp.MustCompile(`(?i)passw|passphrase|secret|token|(^|[_-])key$|^webhook$|^user_data$|^append$`)
 
 // IsSecretName reports whether a field or flag of this name may hold a secret.
-func IsSecret(name string) bool { return secretName.MatchString(name) }
+func IsSecretName(name string) bool { return secretName.MatchString(name) }
 
 // settingPrefix matches a key up to the start of its value, in YAML or JSON that need not be valid.
-var setting = regexp.MustCompile(`([\w-]+)["']?[ \t]*[:=][\s\x{a0}\x{202f}\x{2009}]*(?:!!\w+ )?["'*&!]?`)
+var settingPrefix = regexp.MustCompile(`([\w-]+)["']?[ \t]*[:=][\s\x{a0}\x{202f}\x{2009}]*(?:!!\w+ )?["'*&!]?`)
 
 // maxSecrets limits the work that one file can cause.
-const mostFound = 64
+const maxSecrets = 64
 
 // FindSecrets returns the likely values of secret settings in a YAML or JSON file. Pass them to
 // Values to clean parser errors, which quote the text they cannot parse.
-func Find(file string) (secrets []string) {
+func FindSecrets(file string) (secrets []string) {
 	for line := range strings.Lines(file) {
 		if !strings.ContainsAny(line, ":=") || strings.HasPrefix(strings.TrimSpace(line), "#") && utf8.ValidString(line) {
 			continue
 		}
-		for _, m := range setting.FindAllStringSubmatchIndex(line, mostFound*mostFound) {
-			if !IsSecret(line[m[2]:m[3]]) {
+		for _, m := range settingPrefix.FindAllStringSubmatchIndex(line, maxSecrets*maxSecrets) {
+			if !IsSecretName(line[m[2]:m[3]]) {
 				continue
 			}
 			rest := strings.TrimSpace(line[m[1]:])
 			secrets = append(secrets, rest)
-			for _, ends := range []string{" ", `"'`, ",}", " ,}\"'"} {
-				if i := strings.IndexAny(rest, ends); i > 0 {
+			for _, terminators := range []string{" ", `"'`, ",}", " ,}\"'"} {
+				if i := strings.IndexAny(rest, terminators); i > 0 {
 					secrets = append(secrets, rest[:i])
 				}
 			}
-			if len(secrets) >= mostFound {
+			if len(secrets) >= maxSecrets {
 				return secrets
 			}
 		}

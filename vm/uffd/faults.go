@@ -30,19 +30,19 @@ var addSpareProcessors = sync.OnceFunc(func() { runtime.GOMAXPROCS(runtime.GOMAX
 // faultHandler resolves write faults in Sync mode and records the dirty pages.
 type faultHandler struct {
 	fd      int
-	stop    int // eventfd
+	stopFD  int // eventfd
 	mapping Range
 	done    chan struct{}
 
 	// mu makes recording and unprotecting a page atomic. Otherwise a page could be unprotected
 	// after Collect has removed it from the dirty set and protected it.
-	mu     sync.Mutex
-	dirty  []uint64 // bitmap, one bit per page
-	words  []int    // indexes of the non-zero words in dirty
-	failed error
+	mu         sync.Mutex
+	dirty      []uint64 // bitmap, one bit per page
+	dirtyWords []int    // indexes of the non-zero words in dirty
+	err        error
 }
 
-func handleFaults(fd int, mapping Range) (*faultHandler, error) {
+func startFaultHandler(fd int, mapping Range) (*faultHandler, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, os.NewSyscallError("fcntl", err)
 	}
@@ -51,12 +51,12 @@ func handleFaults(fd int, mapping Range) (*faultHandler, error) {
 		return nil, os.NewSyscallError("eventfd", err)
 	}
 	addSpareProcessors()
-	h := &faultHandler{fd: fd, stop: stop, mapping: mapping, done: make(chan struct{}), dirty: make([]uint64, (mapping.Length/pageSize+63)/64)}
+	h := &faultHandler{fd: fd, stopFD: stop, mapping: mapping, done: make(chan struct{}), dirty: make([]uint64, (mapping.Length/pageSize+63)/64)}
 	go func() {
 		defer close(h.done)
 		if err := h.run(); err != nil {
 			h.mu.Lock()
-			h.failed = err
+			h.err = err
 			h.mu.Unlock()
 			_ = Release(fd, mapping) // the guest must not block on a failed handler
 		}
@@ -72,13 +72,13 @@ func (h *faultHandler) run() error {
 	if priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil && unix.Setpriority(unix.PRIO_PROCESS, 0, handlerNice) == nil {
 		defer unix.Setpriority(unix.PRIO_PROCESS, 0, 20-priority) // the system call returns 20 - nice
 	}
-	waiting := []unix.PollFd{{Fd: int32(h.fd), Events: unix.POLLIN}, {Fd: int32(h.stop), Events: unix.POLLIN}}
+	pollFDs := []unix.PollFd{{Fd: int32(h.fd), Events: unix.POLLIN}, {Fd: int32(h.stopFD), Events: unix.POLLIN}}
 	var messages [64 * messageSize]byte
 	for {
-		if _, err := unix.Poll(waiting, -1); err != nil && err != unix.EINTR {
+		if _, err := unix.Poll(pollFDs, -1); err != nil && err != unix.EINTR {
 			return os.NewSyscallError("poll", err)
 		}
-		if waiting[1].Revents != 0 {
+		if pollFDs[1].Revents != 0 {
 			return nil
 		}
 		n, err := unix.Read(h.fd, messages[:])
@@ -99,18 +99,18 @@ func (h *faultHandler) run() error {
 func (h *faultHandler) resolve(address uint64) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	open := Range{address, pageSize}
+	unprotect := Range{address, pageSize}
 	if page := (address - h.mapping.Start) / pageSize; page < h.mapping.Length/pageSize {
 		word := &h.dirty[page/64]
 		if *word == 0 {
-			h.words = append(h.words, int(page/64))
+			h.dirtyWords = append(h.dirtyWords, int(page/64))
 		}
 		*word |= 1 << (page % 64)
 		if first := page &^ 63; bits.OnesCount64(*word) >= faultAround && (first+64)*pageSize <= h.mapping.Length {
-			*word, open = ^uint64(0), Range{h.mapping.Start + first*pageSize, 64 * pageSize}
+			*word, unprotect = ^uint64(0), Range{h.mapping.Start + first*pageSize, 64 * pageSize}
 		}
 	}
-	err := writeProtect(h.fd, open, false)
+	err := writeProtect(h.fd, unprotect, false)
 	if errors.Is(err, unix.ENOENT) { // the guard has unregistered the range
 		return wake(h.fd, Range{address, pageSize})
 	}
@@ -119,10 +119,10 @@ func (h *faultHandler) resolve(address uint64) error {
 
 // forEachDirty calls each for every run of dirty pages in r, which must be chunk-aligned. If reset
 // is set, it clears the whole dirty set.
-func (h *faultHandler) visit(r Range, reset bool, each func(Range) error) error {
+func (h *faultHandler) forEachDirty(r Range, reset bool, each func(Range) error) error {
 	var runs []Range
 	h.mu.Lock()
-	for _, index := range h.words {
+	for _, index := range h.dirtyWords {
 		base := h.mapping.Start + uint64(index)*64*pageSize
 		for word := h.dirty[index]; word != 0 && base >= r.Start && base < r.end(); {
 			first := bits.TrailingZeros64(word)
@@ -135,9 +135,9 @@ func (h *faultHandler) visit(r Range, reset bool, each func(Range) error) error 
 		}
 	}
 	if reset {
-		h.words = h.words[:0]
+		h.dirtyWords = h.dirtyWords[:0]
 	}
-	err := h.failed
+	err := h.err
 	h.mu.Unlock()
 	for i := 0; i < len(runs) && err == nil; i++ {
 		err = each(runs[i])
@@ -146,7 +146,7 @@ func (h *faultHandler) visit(r Range, reset bool, each func(Range) error) error 
 }
 
 func (h *faultHandler) close() {
-	_, _ = unix.Write(h.stop, binary.NativeEndian.AppendUint64(nil, 1))
+	_, _ = unix.Write(h.stopFD, binary.NativeEndian.AppendUint64(nil, 1))
 	<-h.done
-	_ = unix.Close(h.stop)
+	_ = unix.Close(h.stopFD)
 }

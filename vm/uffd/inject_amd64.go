@@ -28,7 +28,7 @@ func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 	}()
 	call := []uint64{unix.SYS_USERFAULTFD, unix.O_CLOEXEC | userModeOnly, 0, 0}
 	if mode == Sync {
-		device, err := deviceIn(pid)
+		device, err := findDeviceFD(pid)
 		if err != nil {
 			return -1, err
 		}
@@ -41,11 +41,11 @@ func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 		return -1, err
 	}
 	fd = -1
-	theirs, err := t.syscall(call[0], call[1], call[2], call[3])
+	remoteFD, err := t.syscall(call[0], call[1], call[2], call[3])
 	if err == nil {
-		fd, err = unix.PidfdGetfd(pidfd, int(theirs), 0)
-		_, closed := t.syscall(unix.SYS_CLOSE, theirs, 0, 0)
-		err = errors.Join(os.NewSyscallError("pidfd_getfd", err), closed)
+		fd, err = unix.PidfdGetfd(pidfd, int(remoteFD), 0)
+		_, closeErr := t.syscall(unix.SYS_CLOSE, remoteFD, 0, 0)
+		err = errors.Join(os.NewSyscallError("pidfd_getfd", err), closeErr)
 	}
 	if err = errors.Join(err, t.detach()); err == nil {
 		err = enable(fd, mode)
@@ -58,7 +58,7 @@ func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 }
 
 // findDeviceFD returns the descriptor number under which a process has Device open.
-func deviceIn(pid int) (uint64, error) {
+func findDeviceFD(pid int) (uint64, error) {
 	var device, open unix.Stat_t
 	if err := unix.Stat(Device, &device); err != nil {
 		return 0, &os.PathError{Op: "stat", Path: Device, Err: err}
@@ -74,11 +74,11 @@ func deviceIn(pid int) (uint64, error) {
 
 // tracee is the stopped main thread of a process.
 type tracee struct {
-	pid         int
-	instruction uint64 // address of a syscall instruction
-	registers   unix.PtraceRegs
-	signals     uint64 // saved signal mask
-	moved       bool   // the thread has left its initial stop
+	pid          int
+	instruction  uint64 // address of a syscall instruction
+	registers    unix.PtraceRegs
+	savedSigmask uint64 // saved signal mask
+	resumed      bool   // the thread has left its initial stop
 }
 
 const (
@@ -99,7 +99,7 @@ func attach(pid int) (*tracee, error) {
 		err = t.awaitInterrupt()
 	}
 	if err == nil {
-		err = errors.Join(unix.PtraceGetRegs(pid, &t.registers), t.signalMask(unix.PTRACE_GETSIGMASK, &t.signals))
+		err = errors.Join(unix.PtraceGetRegs(pid, &t.registers), t.signalMask(unix.PTRACE_GETSIGMASK, &t.savedSigmask))
 	}
 	if err == nil { // no signal handler may run with the injected registers
 		all := ^uint64(0)
@@ -113,11 +113,11 @@ func attach(pid int) (*tracee, error) {
 
 // syscallInstruction returns the address of a syscall instruction in the process's vDSO.
 func syscallInstruction(pid int) (uint64, error) {
-	areas, err := readAreas(pid)
+	areas, err := readVMAs(pid)
 	if err != nil {
 		return 0, err
 	}
-	i := slices.IndexFunc(areas, func(a area) bool { return a.path == "[vdso]" })
+	i := slices.IndexFunc(areas, func(a vma) bool { return a.path == "[vdso]" })
 	if i < 0 {
 		return 0, errors.New("the process has no vDSO")
 	}
@@ -138,7 +138,7 @@ func (t *tracee) syscall(number, a, b, c uint64) (uint64, error) {
 	r := t.registers
 	// Setting Orig_rax to -1 keeps the kernel from restarting the interrupted system call.
 	r.Rip, r.Orig_rax, r.Rax, r.Rdi, r.Rsi, r.Rdx = t.instruction, ^uint64(0), number, a, b, c
-	t.moved = true
+	t.resumed = true
 	if err := unix.PtraceSetRegs(t.pid, &r); err != nil {
 		return 0, err
 	}
@@ -176,13 +176,13 @@ func pendingSignal(status int32) uintptr {
 // detach restores the thread and detaches. It first returns the thread to an interrupt stop,
 // because only from there does the kernel restart the interrupted system call.
 func (t *tracee) detach() (err error) {
-	if t.moved {
+	if t.resumed {
 		if err = errors.Join(t.ptrace(unix.PTRACE_INTERRUPT, 0), t.ptrace(unix.PTRACE_CONT, 0)); err == nil {
 			err = t.awaitInterrupt()
 		}
 	}
 	if err == nil {
-		err = errors.Join(unix.PtraceSetRegs(t.pid, &t.registers), t.signalMask(unix.PTRACE_SETSIGMASK, &t.signals))
+		err = errors.Join(unix.PtraceSetRegs(t.pid, &t.registers), t.signalMask(unix.PTRACE_SETSIGMASK, &t.savedSigmask))
 	}
 	if err != nil && !errors.Is(err, os.ErrProcessDone) {
 		_ = unix.Kill(t.pid, unix.SIGKILL)

@@ -16,19 +16,19 @@ import (
 )
 
 // echoProcess is a process that blocks in a system call, which an injection interrupts.
-type echo struct {
+type echoProcess struct {
 	*exec.Cmd
 	pidfd int
 	in    io.Writer
 	out   *bufio.Reader
 }
 
-func startEcho(t *testing.T) *echo {
+func startEcho(t *testing.T) *echoProcess {
 	t.Helper()
 	device, err := os.OpenFile(Device, os.O_RDWR, 0)
 	must(t, err)
 	defer device.Close()
-	e := &echo{Cmd: exec.Command("cat")}
+	e := &echoProcess{Cmd: exec.Command("cat")}
 	e.ExtraFiles = []*os.File{device}
 	e.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}, PidFD: &e.pidfd}
 	e.in, err = e.StdinPipe()
@@ -41,7 +41,7 @@ func startEcho(t *testing.T) *echo {
 	return e
 }
 
-func (e *echo) check(t *testing.T) {
+func (e *echoProcess) check(t *testing.T) {
 	t.Helper()
 	fmt.Fprintln(e.in, "alive")
 	if line, err := e.out.ReadString('\n'); line != "alive\n" {
@@ -49,7 +49,7 @@ func (e *echo) check(t *testing.T) {
 	}
 }
 
-func (e *echo) inject(t *testing.T, mode Mode) {
+func (e *echoProcess) inject(t *testing.T, mode Mode) {
 	t.Helper()
 	fd, err := Inject(e.Process.Pid, e.pidfd, mode)
 	must(t, err)
@@ -57,7 +57,7 @@ func (e *echo) inject(t *testing.T, mode Mode) {
 }
 
 func TestInjectLeavesNoTrace(t *testing.T) {
-	eachKind(t, func(t *testing.T, mode Mode, _ string) {
+	forEachMode(t, func(t *testing.T, mode Mode, _ string) {
 		e := startEcho(t)
 		for range 20 {
 			e.inject(t, mode)
@@ -78,8 +78,8 @@ func TestInjectLeavesNoTrace(t *testing.T) {
 }
 
 // A SIGSTOP from the guard is not lost, no matter when it arrives during an injection.
-func TestInjectKeepsAFreeze(t *testing.T) {
-	mode, err := Supported()
+func TestInjectPreservesSIGSTOP(t *testing.T) {
+	mode, err := SupportedMode()
 	must(t, err)
 	e := startEcho(t)
 	for round := range 200 {
@@ -101,7 +101,7 @@ func TestInjectKeepsAFreeze(t *testing.T) {
 }
 
 func TestInjectDoesNotReap(t *testing.T) {
-	mode, err := Supported()
+	mode, err := SupportedMode()
 	must(t, err)
 	for round := range 30 {
 		e := startEcho(t)

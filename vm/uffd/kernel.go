@@ -102,8 +102,8 @@ func register(fd int, r Range) error {
 // Release unregisters a range, which ends its write protection. It also wakes the threads blocked
 // in the range, because Linux 6.1 and 6.12 do not.
 func Release(fd int, r Range) error {
-	_, unregistered := ioctl(fd, "UFFDIO_UNREGISTER", ioctlUnregister, unsafe.Pointer(&r))
-	return errors.Join(unregistered, wake(fd, r))
+	_, unregisterErr := ioctl(fd, "UFFDIO_UNREGISTER", ioctlUnregister, unsafe.Pointer(&r))
+	return errors.Join(unregisterErr, wake(fd, r))
 }
 
 func wake(fd int, r Range) error {
@@ -127,20 +127,20 @@ func writeProtect(fd int, r Range, on bool) error {
 
 // scanQuery is a PAGEMAP_SCAN filter. It matches pages that have all categories in mask after those
 // in inverted are negated.
-type query struct{ flags, mask, inverted uint64 }
+type scanQuery struct{ flags, mask, inverted uint64 }
 
 var (
 	// On Linux 6.12 only this exact query reports written pages that were swapped out. It is also
 	// three times as fast as any other query.
-	writtenPages = query{mask: pageWritten}
+	writtenPages = scanQuery{mask: pageWritten}
 	// Linux 6.12 does not report a written huge page that was swapped out, so a huge page counts as
 	// dirty unless this query proves it clean.
-	cleanHugePages = query{mask: pageHuge | pagePresent | pageWritten, inverted: pageWritten}
-	hugePages      = query{mask: pageHuge}
-	trackedPages   = query{mask: pageTracked}
+	cleanHugePages = scanQuery{mask: pageHuge | pagePresent | pageWritten, inverted: pageWritten}
+	hugePages      = scanQuery{mask: pageHuge}
+	trackedPages   = scanQuery{mask: pageTracked}
 	// This query write-protects without splitting a huge mapping, but KVM drops its mappings of the
 	// entire range.
-	protectInPlace = query{flags: scanProtect, mask: pageWritten}
+	protectInPlace = scanQuery{flags: scanProtect, mask: pageWritten}
 )
 
 // pagemap runs PAGEMAP_SCAN on one process.
@@ -156,7 +156,7 @@ type pagemap struct {
 }
 
 // scan calls visit for each matching range in ascending order. visit must not call scan.
-func (p *pagemap) scan(r Range, q query, visit func(Range) error) error {
+func (p *pagemap) scan(r Range, q scanQuery, visit func(Range) error) error {
 	a := &p.argument
 	for at := r.Start; at < r.end(); {
 		a.size, a.flags, a.start, a.end = uint64(unsafe.Sizeof(*a)), q.flags|scanCheckAsync, at, r.end()
@@ -182,7 +182,7 @@ func (p *pagemap) scan(r Range, q query, visit func(Range) error) error {
 }
 
 // isProtected reports whether all pages in r are write-protected. r must not exceed one chunk.
-func (p *pagemap) protected(r Range) (bool, error) {
+func (p *pagemap) isProtected(r Range) (bool, error) {
 	const uffdWP = 1 << 57
 	entries := make([]byte, r.Length/pageSize*8)
 	if _, err := p.file.ReadAt(entries, int64(r.Start/pageSize*8)); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // vma is a virtual memory area: one line of /proc/PID/maps.
-type area struct {
+type vma struct {
 	start, end, offset uint64
 	permissions        string
 	major, minor       uint32
@@ -17,9 +17,9 @@ type area struct {
 	path               string
 }
 
-func parseAreas(maps []byte) (areas []area) {
+func parseVMAs(maps []byte) (areas []vma) {
 	for line := range bytes.Lines(maps) {
-		var a area
+		var a vma
 		n, _ := fmt.Sscanf(string(line), "%x-%x %s %x %x:%x %d %s", &a.start, &a.end, &a.permissions, &a.offset, &a.major, &a.minor, &a.inode, &a.path)
 		if n >= 7 && len(a.permissions) == 4 && a.start < a.end {
 			areas = append(areas, a)
@@ -28,18 +28,18 @@ func parseAreas(maps []byte) (areas []area) {
 	return areas
 }
 
-func readAreas(pid int) ([]area, error) {
+func readVMAs(pid int) ([]vma, error) {
 	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
 	if err == nil && len(maps) == 0 {
 		err = os.ErrProcessDone
 	}
-	return parseAreas(maps), err
+	return parseVMAs(maps), err
 }
 
 // findMapping returns the single shared, writable mapping of a file, which must start at offset 0.
 // The kernel may list it as several adjacent areas. A second mapping is an error, because writes
 // through it would not be tracked.
-func mappingOf(areas []area, file *unix.Stat_t) (Range, error) {
+func findMapping(areas []vma, file *unix.Stat_t) (Range, error) {
 	var r Range
 	for _, a := range areas {
 		if a.inode != file.Ino || unix.Mkdev(a.major, a.minor) != file.Dev || a.permissions[1] != 'w' {

@@ -13,7 +13,7 @@ import (
 
 // SupportedMode returns the best mode that passes its self-test on this kernel. The kernel version
 // is no guide, because distributions backport these features and containers filter them.
-var Supported = sync.OnceValues(func() (Mode, error) {
+var SupportedMode = sync.OnceValues(func() (Mode, error) {
 	asyncErr := SelfTest(Async)
 	if asyncErr == nil {
 		return Async, nil
@@ -25,7 +25,7 @@ var Supported = sync.OnceValues(func() (Mode, error) {
 })
 
 // Open creates a userfaultfd for the calling process.
-func Own(mode Mode) (*os.File, error) {
+func Open(mode Mode) (*os.File, error) {
 	fd, err := create(mode)
 	if err != nil {
 		return nil, err
@@ -89,7 +89,7 @@ func selfTest(mode Mode) (err error) {
 		return err
 	}
 	defer unmap()
-	descriptor, err := Own(mode)
+	descriptor, err := Open(mode)
 	if err != nil {
 		return err
 	}

@@ -29,17 +29,17 @@ type chunkState uint8
 const (
 	// chunkEmpty means that the file had no data here. The chunk is unprotected and becomes dirty
 	// once it has data.
-	empty chunkState = iota
+	chunkEmpty chunkState = iota
 	// chunkHuge is one protected huge page. Any write dirties the whole chunk.
-	whole
+	chunkHuge
 	// chunkSplit consists of 512 individually protected pages.
-	split
+	chunkSplit
 )
 
 type chunk struct {
-	state   chunkState
-	writes  uint8  // recent rounds in which the whole chunk was dirty
-	written uint32 // when the chunk was last dirty, in seconds since Track
+	state       chunkState
+	dirtyRounds uint8  // recent rounds in which the whole chunk was dirty
+	lastDirty   uint32 // when the chunk was last dirty, in seconds since Track
 }
 
 const (
@@ -49,10 +49,10 @@ const (
 	// mergeAfter is how many seconds a split chunk must stay clean to become a huge page again.
 	mergeAfter = 60
 	// A merged chunk must be read again, so merging is limited to 32 MiB per second.
-	mergeBatch = 4
-	mergeEvery = 250 * time.Millisecond
+	mergeBatch    = 4
+	mergeInterval = 250 * time.Millisecond
 	// mergeRetryInterval is the delay after the kernel failed to provide a huge page.
-	mergeRetry = 10 * time.Second
+	mergeRetryInterval = 10 * time.Second
 )
 
 // Tracker reports the pages of a RAM file that a process has dirtied. Pages are numbered from the
@@ -65,9 +65,9 @@ type Tracker struct {
 	mapping Range
 	chunks  []chunk
 
-	pagemap *pagemap
-	beats   func()        // Sync only
-	faults  *faultHandler // Sync only
+	pagemap       *pagemap
+	stopHeartbeat func()        // Sync only
+	faults        *faultHandler // Sync only
 
 	huge      bool // the file system allocates huge pages, and the mapping is aligned for them
 	now       func() time.Time
@@ -95,12 +95,12 @@ func Track(target Target) (_ *Tracker, err error) {
 		return t, nil
 	}
 	if err = t.supervise(t.mapping); err == nil {
-		t.faults, err = handleFaults(t.fd, t.mapping)
+		t.faults, err = startFaultHandler(t.fd, t.mapping)
 	}
 	if err != nil {
 		return nil, errors.Join(err, Release(t.fd, t.mapping))
 	}
-	t.beats = t.beat()
+	t.stopHeartbeat = t.startHeartbeat()
 	return t, nil
 }
 
@@ -109,7 +109,7 @@ const Heartbeat = time.Second
 
 // startHeartbeat calls Supervise periodically, to show that this process is not stalled, until stop
 // is called.
-func (t *Tracker) beat() (stop func()) {
+func (t *Tracker) startHeartbeat() (stop func()) {
 	end, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -142,11 +142,11 @@ func (t *Tracker) open() (err error) {
 	if fs.Type != unix.TMPFS_MAGIC {
 		return fmt.Errorf("%s is not on a tmpfs", t.target.RAM)
 	}
-	areas, err := readAreas(t.target.PID)
+	areas, err := readVMAs(t.target.PID)
 	if err != nil {
 		return err
 	}
-	if t.mapping, err = mappingOf(areas, &file); err != nil {
+	if t.mapping, err = findMapping(areas, &file); err != nil {
 		return err
 	}
 	t.chunks = make([]chunk, (t.mapping.Length+chunkSize-1)/chunkSize)
@@ -173,7 +173,7 @@ func (t *Tracker) Collect(add func(first, count uint64)) error {
 	if t.faults != nil && errors.Is(err, unix.ENOENT) { // the guard released the range during the call
 		err = t.collect(add)
 	}
-	return t.failure(err)
+	return t.wrapError(err)
 }
 
 func (t *Tracker) collect(add func(first, count uint64)) error {
@@ -184,13 +184,13 @@ func (t *Tracker) collect(add func(first, count uint64)) error {
 	second := uint32(now.Sub(t.started) / time.Second)
 	pages := func(r Range) error {
 		for c := t.chunkAt(r.Start); c <= t.chunkAt(r.end()-1); c++ {
-			t.chunks[c].written = second
+			t.chunks[c].lastDirty = second
 		}
 		t.report(r, add)
 		return writeProtect(t.fd, r, true)
 	}
 	var dirty []int
-	if err := t.find(0, len(t.chunks), true, pages, func(c int) { dirty = append(dirty, c) }); err != nil {
+	if err := t.findDirty(0, len(t.chunks), true, pages, func(c int) { dirty = append(dirty, c) }); err != nil {
 		return err
 	}
 	merged, err := t.merge(now, second)
@@ -210,10 +210,10 @@ func (t *Tracker) collect(add func(first, count uint64)) error {
 // pages in [first, end).
 func (t *Tracker) Peek(first, end uint64, add func(first, count uint64)) error {
 	if err := t.checkRegistration(); err != nil {
-		return t.failure(err)
+		return t.wrapError(err)
 	}
 	from, to := min(first/chunkPages, uint64(len(t.chunks))), min((end+chunkPages-1)/chunkPages, uint64(len(t.chunks)))
-	return t.failure(t.find(int(from), int(to), false,
+	return t.wrapError(t.findDirty(int(from), int(to), false,
 		func(r Range) error { t.report(r, add); return nil },
 		func(c int) { t.report(t.span(c, c+1), add) }))
 }
@@ -233,9 +233,9 @@ func (t *Tracker) checkRegistration() error {
 }
 
 // findDirty calls pages for the dirty pages of split chunks, and dirty for every other dirty chunk.
-func (t *Tracker) find(from, to int, reset bool, pages func(Range) error, dirty func(chunk int)) error {
+func (t *Tracker) findDirty(from, to int, reset bool, pages func(Range) error, dirty func(chunk int)) error {
 	if t.faults != nil {
-		if err := t.faults.visit(t.span(from, to), reset, pages); err != nil {
+		if err := t.faults.forEachDirty(t.span(from, to), reset, pages); err != nil {
 			return err
 		}
 	}
@@ -246,10 +246,10 @@ func (t *Tracker) find(from, to int, reset bool, pages func(Range) error, dirty 
 		}
 		var err error
 		switch {
-		case state == empty:
+		case state == chunkEmpty:
 			err = t.findData(first, end, dirty)
-		case state == whole:
-			err = t.findUnclean(first, end, dirty)
+		case state == chunkHuge:
+			err = t.findDirtyHugePages(first, end, dirty)
 		case t.faults == nil:
 			err = t.pagemap.scan(t.span(first, end), writtenPages, pages)
 		}
@@ -289,7 +289,7 @@ func (t *Tracker) findData(first, end int, dirty func(int)) error {
 	return nil
 }
 
-func (t *Tracker) findUnclean(first, end int, dirty func(int)) error {
+func (t *Tracker) findDirtyHugePages(first, end int, dirty func(int)) error {
 	err := t.pagemap.scan(t.span(first, end), cleanHugePages, func(clean Range) error {
 		for ; first < t.chunkAt(clean.Start); first++ {
 			dirty(first)
@@ -306,15 +306,15 @@ func (t *Tracker) findUnclean(first, end int, dirty func(int)) error {
 // protect write-protects a fully dirty chunk and chooses its next state.
 func (t *Tracker) protect(index int, second uint32) error {
 	c, r := &t.chunks[index], t.span(index, index+1)
-	if second-c.written >= mergeAfter {
-		c.writes = 0
+	if second-c.lastDirty >= mergeAfter {
+		c.dirtyRounds = 0
 	}
-	c.writes, c.written = min(c.writes+1, splitAfter), second
-	if t.huge && c.writes < splitAfter && t.mapsHugePage(r) {
-		c.state = whole
+	c.dirtyRounds, c.lastDirty = min(c.dirtyRounds+1, splitAfter), second
+	if t.huge && c.dirtyRounds < splitAfter && t.mapsHugePage(r) {
+		c.state = chunkHuge
 		return t.pagemap.scan(r, protectInPlace, func(Range) error { return nil })
 	}
-	c.state = split
+	c.state = chunkSplit
 	if t.faults != nil {
 		return t.protectChecked(r)
 	}
@@ -331,7 +331,7 @@ func (t *Tracker) protectChecked(r Range) error {
 		if err := writeProtect(t.fd, r, true); err != nil {
 			return err
 		}
-		if protected, err := t.pagemap.protected(r); err != nil || protected {
+		if protected, err := t.pagemap.isProtected(r); err != nil || protected {
 			return err
 		}
 	}
@@ -341,7 +341,7 @@ func (t *Tracker) protectChecked(r Range) error {
 // mapsHugePage reports whether the process maps r as one huge page. It first reads a byte through
 // the process, because QEMU has not mapped most memory yet after a failover, migration or restore.
 func (t *Tracker) mapsHugePage(r Range) (huge bool) {
-	if !t.resident(r) {
+	if !t.isResident(r) {
 		return false
 	}
 	var b [1]byte
@@ -352,7 +352,7 @@ func (t *Tracker) mapsHugePage(r Range) (huge bool) {
 
 // isResident reports whether the whole chunk is in memory, with no page swapped out, ballooned or
 // untouched.
-func (t *Tracker) resident(r Range) bool {
+func (t *Tracker) isResident(r Range) bool {
 	var stat unix.Cachestat_t
 	err := unix.Cachestat(uint(t.ram.Fd()), &unix.CachestatRange{Off: r.Start - t.mapping.Start, Len: r.Length}, &stat, 0)
 	return err == nil && stat.Cache == chunkPages
@@ -364,26 +364,26 @@ func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) 
 	if !t.huge || now.Before(t.nextMerge) {
 		return nil, nil
 	}
-	t.nextMerge = now.Add(mergeEvery)
+	t.nextMerge = now.Add(mergeInterval)
 	for index := 0; index < len(t.chunks) && len(merged) < mergeBatch; index++ {
 		c, r := &t.chunks[index], t.span(index, index+1)
-		if c.state != split || second-c.written < mergeAfter {
+		if c.state != chunkSplit || second-c.lastDirty < mergeAfter {
 			continue
 		}
-		if c.writes, c.written = 0, second; !t.resident(r) {
+		if c.dirtyRounds, c.lastDirty = 0, second; !t.isResident(r) {
 			continue
 		}
 		if err := Release(t.fd, r); err != nil {
 			return nil, err
 		}
 		// A Range has the layout of an iovec.
-		_, _, refused := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(t.pidfd), uintptr(unsafe.Pointer(&r)), 1, unix.MADV_COLLAPSE, 0, 0)
+		_, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(t.pidfd), uintptr(unsafe.Pointer(&r)), 1, unix.MADV_COLLAPSE, 0, 0)
 		if err := register(t.fd, r); err != nil {
 			return nil, err
 		}
 		merged = append(merged, index)
-		if refused != 0 {
-			t.nextMerge = now.Add(mergeRetry)
+		if errno != 0 {
+			t.nextMerge = now.Add(mergeRetryInterval)
 			break
 		}
 	}
@@ -404,11 +404,11 @@ func (t *Tracker) report(r Range, add func(first, count uint64)) {
 
 // wrapError adds context to err. If the process is exiting, which the kernel signals in several
 // ways, the result wraps os.ErrProcessDone.
-func (t *Tracker) failure(err error) error {
+func (t *Tracker) wrapError(err error) error {
 	if err == nil {
 		return nil
 	}
-	if areas, _ := readAreas(t.target.PID); len(areas) == 0 || errors.Is(err, unix.ESRCH) {
+	if areas, _ := readVMAs(t.target.PID); len(areas) == 0 || errors.Is(err, unix.ESRCH) {
 		err = os.ErrProcessDone
 	}
 	return fmt.Errorf("track the dirty pages of process %d: %w", t.target.PID, err)
@@ -416,9 +416,9 @@ func (t *Tracker) failure(err error) error {
 
 // Close unprotects all memory and releases the Tracker's resources.
 func (t *Tracker) Close() error {
-	err := t.failure(Release(t.fd, t.mapping))
+	err := t.wrapError(Release(t.fd, t.mapping))
 	if t.faults != nil {
-		t.beats()
+		t.stopHeartbeat()
 		t.faults.close()
 	}
 	if err == nil {

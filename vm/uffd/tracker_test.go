@@ -36,23 +36,23 @@ func tmpfs(t testing.TB, huge string) string {
 }
 
 // trackedRAM is tracked memory in the test process.
-type guest struct {
+type trackedRAM struct {
 	*Tracker
 	file  *os.File
 	ram   []byte
 	clock time.Time
 }
 
-func newGuest(t testing.TB, mode Mode, huge string, size int) *guest {
+func newTrackedRAM(t testing.TB, mode Mode, huge string, size int) *trackedRAM {
 	t.Helper()
 	file, err := os.Create(tmpfs(t, huge) + "/ram")
 	must(t, err)
 	must(t, file.Truncate(int64(size)))
 	ram, unmap, err := MapAligned(file, size)
 	must(t, err)
-	descriptor, err := Own(mode)
+	descriptor, err := Open(mode)
 	must(t, err)
-	g := &guest{file: file, ram: ram}
+	g := &trackedRAM{file: file, ram: ram}
 	g.Tracker, err = Track(Target{PID: os.Getpid(), RAM: file.Name(), Mode: mode, Descriptor: descriptor})
 	must(t, err)
 	g.clock, g.now = g.started, func() time.Time { return g.clock }
@@ -63,19 +63,19 @@ func newGuest(t testing.TB, mode Mode, huge string, size int) *guest {
 	return g
 }
 
-func (g *guest) collect(t testing.TB) (pages uint64) {
+func (g *trackedRAM) collect(t testing.TB) (pages uint64) {
 	t.Helper()
 	must(t, g.Collect(func(_, count uint64) { pages += count }))
 	return pages
 }
 
-func eachKind(t *testing.T, test func(t *testing.T, mode Mode, huge string)) {
+func forEachMode(t *testing.T, test func(t *testing.T, mode Mode, huge string)) {
 	for _, mode := range []Mode{Async, Sync} {
 		for _, huge := range []string{"never", "within_size"} {
 			t.Run(string(mode)+"/"+huge, func(t *testing.T) {
 				if err := SelfTest(mode); err != nil {
 					// A kernel may lack a mode, but then SupportedMode must not select it.
-					if chosen, err := Supported(); err != nil || chosen == mode {
+					if chosen, err := SupportedMode(); err != nil || chosen == mode {
 						t.Fatalf("the chosen mode is %q: %v", chosen, err)
 					}
 					t.Log(err)
@@ -90,9 +90,9 @@ func eachKind(t *testing.T, test func(t *testing.T, mode Mode, huge string)) {
 // A replica that copies only the reported pages matches the memory at every pause, even though
 // pages are written, evicted, split and merged while they are read.
 func TestNoWriteIsMissed(t *testing.T) {
-	eachKind(t, func(t *testing.T, mode Mode, huge string) {
+	forEachMode(t, func(t *testing.T, mode Mode, huge string) {
 		const size = 6*chunkSize + 5*pageSize
-		g, random := newGuest(t, mode, huge, size), seedtest.New()
+		g, random := newTrackedRAM(t, mode, huge, size), seedtest.New()
 		replica, now := make([]byte, size), make([]byte, size)
 		var runs [][2]uint64
 		note := func(first, count uint64) { runs = append(runs, [2]uint64{first, count}) }
@@ -136,8 +136,8 @@ func TestNoWriteIsMissed(t *testing.T) {
 }
 
 func TestUntouchedMemoryCostsNothing(t *testing.T) {
-	eachKind(t, func(t *testing.T, mode Mode, huge string) {
-		g := newGuest(t, mode, huge, 64<<30)
+	forEachMode(t, func(t *testing.T, mode Mode, huge string) {
+		g := newTrackedRAM(t, mode, huge, 64<<30)
 		g.ram[40<<30] = 1
 		if first, second := g.collect(t), g.collect(t); first != chunkPages || second != 0 {
 			t.Errorf("%d and then %d pages are dirty after one write to 64 GiB", first, second)
@@ -146,14 +146,14 @@ func TestUntouchedMemoryCostsNothing(t *testing.T) {
 }
 
 func TestHugePagesAreSplitAndMerged(t *testing.T) {
-	eachKind(t, func(t *testing.T, mode Mode, huge string) {
-		g := newGuest(t, mode, huge, chunkSize)
+	forEachMode(t, func(t *testing.T, mode Mode, huge string) {
+		g := newTrackedRAM(t, mode, huge, chunkSize)
 		// Simulate data that a replica has received, which is not mapped yet.
 		_, err := g.file.WriteAt(make([]byte, chunkSize), 0)
 		must(t, err)
 		g.collect(t)
 		write := func() uint64 { g.ram[pageSize]++; return g.collect(t) }
-		if g.chunks[0].state == whole { // the kernel may have no huge page available
+		if g.chunks[0].state == chunkHuge { // the kernel may have no huge page available
 			if got := [3]uint64{write(), write(), write()}; got != [3]uint64{chunkPages, chunkPages, 1} {
 				t.Errorf("three writes to a huge page dirty %v pages", got)
 			}
@@ -166,7 +166,7 @@ func TestHugePagesAreSplitAndMerged(t *testing.T) {
 		if pages := g.collect(t); (pages == chunkPages) != merges {
 			t.Errorf("%d pages are dirty after a quiet minute", pages)
 		}
-		if refused := g.nextMerge.Sub(g.clock) == mergeRetry; !refused && (g.chunks[0].state == whole) != merges {
+		if refused := g.nextMerge.Sub(g.clock) == mergeRetryInterval; !refused && (g.chunks[0].state == chunkHuge) != merges {
 			t.Errorf("the chunk is in state %d after a quiet minute", g.chunks[0].state)
 		}
 		if pages := write(); pages == 0 {
@@ -177,7 +177,7 @@ func TestHugePagesAreSplitAndMerged(t *testing.T) {
 
 // After the guard releases the range, as it does on a freeze, all memory with data is dirty.
 func TestReleasedRangeIsAllDirty(t *testing.T) {
-	g := newGuest(t, Sync, "never", 3*chunkSize)
+	g := newTrackedRAM(t, Sync, "never", 3*chunkSize)
 	g.ram[0], g.ram[chunkSize] = 1, 1
 	g.collect(t)
 	must(t, Release(g.fd, g.mapping))
@@ -190,7 +190,7 @@ func TestReleasedRangeIsAllDirty(t *testing.T) {
 	}
 }
 
-func TestMappingOf(t *testing.T) {
+func TestFindMapping(t *testing.T) {
 	file := &unix.Stat_t{Dev: unix.Mkdev(0, 0x1a), Ino: 77, Size: 0x5000}
 	for maps, want := range map[string]Range{
 		"1000-3000 rw-s 00000000 00:1a 77 /a b/ram\n":                                   {0x1000, 0x2000},
@@ -202,7 +202,7 @@ func TestMappingOf(t *testing.T) {
 		"1000-9000 rw-s 0 00:1a 77 /r\n":                                                {},
 		"1000-3000 rw-s 0 00:1b 77 /r\n4000-5000 rw-p 0 00:00 0\nthis is not a mapping": {},
 	} {
-		if got, err := mappingOf(parseAreas([]byte(maps)), file); got != want || (err == nil) != (want.Length > 0) {
+		if got, err := findMapping(parseVMAs([]byte(maps)), file); got != want || (err == nil) != (want.Length > 0) {
 			t.Errorf("%q: %v, %v", maps, got, err)
 		}
 	}

@@ -13,25 +13,25 @@ import (
 // The device is armed only while a guest has a lease.
 func TestArmedOnlyUnderALease(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	c := b.guest(guard.Forever)
+	b := newFixture(t)
+	c := b.startGuest(guard.Forever)
 	b.mustNotFire(500 * time.Millisecond)
-	if _, opens, _ := b.device.seen(); opens != 0 {
+	if _, opens, _ := b.device.snapshot(); opens != 0 {
 		t.Fatal("armed for a guest without a lease")
 	}
 	b.renew(c, 300*time.Millisecond)
-	b.armed(true)
+	b.waitArmed(true)
 	b.renew(c, 1500*time.Millisecond)
 	if err := c.Renew(t.Context(), 7, guard.Forever); err != nil { // as when the witness is removed
 		t.Fatal(err)
 	}
-	b.armed(false)
+	b.waitArmed(false)
 	b.renew(c, 300*time.Millisecond)
-	b.armed(true)
+	b.waitArmed(true)
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.armed(false)
+	b.waitArmed(false)
 	b.mustNotFire(0)
 }
 
@@ -39,40 +39,40 @@ func TestArmedOnlyUnderALease(t *testing.T) {
 // thawed later.
 func TestIsolatedHostIsNotReset(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	c := b.guest(guard.Now() + 2*second)
-	b.armed(true)
+	b := newFixture(t)
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitArmed(true)
 	b.renew(c, 500*time.Millisecond)
-	b.until("frozen", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopped })
+	b.waitUntil("frozen", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopped })
 	b.mustNotFire(2500 * time.Millisecond)
 	b.renew(c, 1500*time.Millisecond)
 	b.mustNotFire(0)
-	b.armed(true)
+	b.waitArmed(true)
 }
 
 // If the guard is stopped and cannot freeze the guest, the device fires before a failover may
 // begin.
 func TestStoppedGuardResetsTheHost(t *testing.T) {
 	t.Parallel()
-	stood := standstills(t)
-	b := newBench(t)
-	other := b.guest(guard.Forever)
-	c := b.guest(guard.Now() + 2*second)
-	b.armed(true)
-	pid := b.guardOf(c)
+	longestStall := measureStalls(t)
+	b := newFixture(t)
+	other := b.startGuest(guard.Forever)
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitArmed(true)
+	pid := b.guardPID(c)
 	deadline := b.renew(c, 500*time.Millisecond)
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
 	defer syscall.Kill(pid, syscall.SIGCONT)
 	var fired int64
-	b.until("reset", func() bool { _, _, fired = b.device.seen(); return fired != 0 })
+	b.waitUntil("reset", func() bool { _, _, fired = b.device.snapshot(); return fired != 0 })
 	// The daemon runs in this process and could not feed while the process was stalled.
-	still := int64(stood())
-	if fired > deadline+int64(stop)+still {
-		t.Errorf("reset %v after the deadline, %v are allowed", time.Duration(fired-deadline), stop)
+	stall := int64(longestStall())
+	if fired > deadline+int64(stopTimeout)+stall {
+		t.Errorf("reset %v after the deadline, %v are allowed", time.Duration(fired-deadline), stopTimeout)
 	}
-	if fired < deadline-still {
+	if fired < deadline-stall {
 		t.Errorf("reset %v before the deadline", time.Duration(deadline-fired))
 	}
 	_ = other.KillNow()
@@ -81,10 +81,10 @@ func TestStoppedGuardResetsTheHost(t *testing.T) {
 // The host is not reset if the agent kills QEMU in time when the guard is unresponsive.
 func TestKilledInTime(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	c := b.guest(guard.Now() + 2*second)
-	b.armed(true)
-	pid := b.guardOf(c)
+	b := newFixture(t)
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitArmed(true)
+	pid := b.guardPID(c)
 	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
@@ -92,49 +92,49 @@ func TestKilledInTime(t *testing.T) {
 	if err := c.KillNow(); err != nil {
 		t.Fatal(err)
 	}
-	b.armed(false)
+	b.waitArmed(false)
 	b.mustNotFire(1500 * time.Millisecond)
 }
 
 // Killing the guard causes no reset, because the kernel kills QEMU with it.
 func TestKilledGuard(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	c := b.guest(guard.Now() + 2*second)
-	b.armed(true)
-	if err := syscall.Kill(b.guardOf(c), syscall.SIGKILL); err != nil {
+	b := newFixture(t)
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitArmed(true)
+	if err := syscall.Kill(b.guardPID(c), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	b.armed(false)
+	b.waitArmed(false)
 	b.mustNotFire(0)
 }
 
 // A daemon that is asked to exit waits for its guests and then disarms the device.
-func TestEnd(t *testing.T) {
+func TestShutdownWaitsForGuests(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	c := b.guest(guard.Now() + 2*second)
-	b.armed(true)
-	b.end()
+	b := newFixture(t)
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitArmed(true)
+	b.shutdown()
 	b.agent.Close()
 	b.renew(c, 1500*time.Millisecond)
 	b.mustNotFire(0)
-	b.armed(true)
+	b.waitArmed(true)
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	b.untilEnded()
-	if open, _, fired := b.device.seen(); open || fired != 0 {
+	b.waitForExit()
+	if open, _, fired := b.device.snapshot(); open || fired != 0 {
 		t.Errorf("left armed (%v), fired at %d", open, fired)
 	}
 }
 
 func TestNoWayOut(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	b.device.be(true, nil)
-	c := b.guest(guard.Now() + 2*second)
-	b.armed(true)
+	b := newFixture(t)
+	b.device.configure(true, nil)
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitArmed(true)
 	if err := c.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -142,28 +142,28 @@ func TestNoWayOut(t *testing.T) {
 	if s, err := b.agent.State(t.Context()); err != nil || !s.Armed || !s.NoWayOut || s.Guests != 0 {
 		t.Errorf("%+v, %v", s, err)
 	}
-	b.device.be(false, nil) // otherwise the daemon would never exit
+	b.device.configure(false, nil) // otherwise the daemon would never exit
 }
 
 func TestBrokenDevice(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	b.device.be(false, errors.New("no such device"))
-	c := b.guest(guard.Now() + 2*second)
-	b.until("the failure is told", func() bool {
+	b := newFixture(t)
+	b.device.configure(false, errors.New("no such device"))
+	c := b.startGuest(guard.Now() + 2*second)
+	b.waitUntil("the failure is told", func() bool {
 		s, err := b.agent.State(t.Context())
 		return err == nil && !s.Armed && s.Guests == 1 && s.Failure == "no such device"
 	})
-	b.device.be(false, nil)
+	b.device.configure(false, nil)
 	b.renew(c, 1500*time.Millisecond)
-	b.armed(true)
+	b.waitArmed(true)
 }
 
 // Registering a guard again, as a restarted agent does, has no effect.
 func TestWatchTwice(t *testing.T) {
 	t.Parallel()
-	b := newBench(t)
-	c := b.guest(guard.Forever)
+	b := newFixture(t)
+	c := b.startGuest(guard.Forever)
 	for range 3 {
 		if s, err := b.agent.Watch(t.Context(), c.Launch().ConfigPath); err != nil || s.Guests != 1 {
 			t.Errorf("%+v, %v", s, err)
@@ -174,15 +174,15 @@ func TestWatchTwice(t *testing.T) {
 	}
 }
 
-func TestSecondKeeperIsRefused(t *testing.T) {
-	b := newBench(t)
+func TestSecondDaemonIsRefused(t *testing.T) {
+	b := newFixture(t)
 	if _, err := listen(b.dir + "/keeper"); !errors.Is(err, errRunning) {
 		t.Errorf("%v", err)
 	}
 }
 
 // Open rejects files that are not watchdog devices.
-func TestOpenRefuses(t *testing.T) {
+func TestOpenRejectsNonWatchdog(t *testing.T) {
 	path := t.TempDir() + "/file"
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -192,7 +192,7 @@ func TestOpenRefuses(t *testing.T) {
 			t.Errorf("%s is taken for a watchdog: %+v", bad, d)
 		}
 	}
-	if s := Look(path + "/none"); s != (Sight{MinTimeout: time.Second}) {
+	if s := Inspect(path + "/none"); s != (DeviceInfo{MinTimeout: time.Second}) {
 		t.Errorf("%+v", s)
 	}
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // requestTimeout limits one request to the daemon.
-const exchangeBound = 2 * time.Second
+const requestTimeout = 2 * time.Second
 
 // ErrGone means that the connection to the daemon is closed.
 var ErrGone = errors.New("the keeper of the watchdog is gone")
@@ -18,7 +18,7 @@ var ErrGone = errors.New("the keeper of the watchdog is gone")
 // Client is an agent's connection to the watchdog daemon. It is not safe for concurrent use.
 type Client struct {
 	conn    *net.UnixConn
-	answers chan State
+	replies chan State
 	gone    chan struct{}
 }
 
@@ -30,11 +30,11 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 		return nil, fmt.Errorf("connect to the keeper of the watchdog: %w", err)
 	}
 	c := &Client{conn.(*net.UnixConn), make(chan State, 1), make(chan struct{})}
-	go c.read() // runs until Close or until the daemon exits
+	go c.readLoop() // runs until Close or until the daemon exits
 	return c, nil
 }
 
-func (c *Client) read() {
+func (c *Client) readLoop() {
 	defer close(c.gone)
 	buf := make([]byte, maxPacket)
 	for {
@@ -44,7 +44,7 @@ func (c *Client) read() {
 			return
 		}
 		select {
-		case c.answers <- s:
+		case c.replies <- s:
 		default: // no request is waiting
 		}
 	}
@@ -70,7 +70,7 @@ func (c *Client) State(ctx context.Context) (State, error) { return c.exchange(c
 // exchange sends a request and waits for the reply. It closes the connection on a timeout, because
 // a late reply would be mistaken for the reply to the next request.
 func (c *Client) exchange(ctx context.Context, r request) (State, error) {
-	ctx, cancel := context.WithTimeout(ctx, exchangeBound)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	packet, err := json.Marshal(r)
 	if err == nil {
@@ -80,7 +80,7 @@ func (c *Client) exchange(ctx context.Context, r request) (State, error) {
 		return State{}, errors.Join(fmt.Errorf("%w: %w", ErrGone, err), c.Close())
 	}
 	select {
-	case s := <-c.answers:
+	case s := <-c.replies:
 		return s, nil
 	case <-c.gone:
 		return State{}, ErrGone

@@ -24,14 +24,14 @@ type Device interface {
 }
 
 // kernelDevice is a Linux watchdog device.
-type device struct {
-	file    *os.File
-	timeout time.Duration
-	magic   bool
+type kernelDevice struct {
+	file      *os.File
+	timeout   time.Duration
+	canDisarm bool
 }
 
 // maxTimeoutSeconds is the longest timeout that Open tries.
-const longestTimeout = 60
+const maxTimeoutSeconds = 60
 
 // Open arms the watchdog at path with the shortest timeout that the device accepts.
 func Open(path string) (Device, error) {
@@ -40,32 +40,32 @@ func Open(path string) (Device, error) {
 		return nil, fmt.Errorf("open the watchdog: %w", err)
 	}
 	fd := int(file.Fd())
-	for seconds := 1; seconds <= longestTimeout; seconds++ {
+	for seconds := 1; seconds <= maxTimeoutSeconds; seconds++ {
 		if err = unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, seconds); err == nil {
 			break
 		}
 	}
-	taken, getErr := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
-	if getErr != nil || taken <= 0 {
-		d := &device{file: file}
+	accepted, getErr := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
+	if getErr != nil || accepted <= 0 {
+		d := &kernelDevice{file: file}
 		_ = d.Disarm()
 		return nil, fmt.Errorf("open the watchdog: %s does not tell its timeout (%v, %v): is it a watchdog?", path, err, getErr)
 	}
-	return &device{file: file, timeout: time.Duration(taken) * time.Second, magic: !Look(path).NoWayOut}, nil
+	return &kernelDevice{file: file, timeout: time.Duration(accepted) * time.Second, canDisarm: !Inspect(path).NoWayOut}, nil
 }
 
-func (d *device) Timeout() time.Duration { return d.timeout }
+func (d *kernelDevice) Timeout() time.Duration { return d.timeout }
 
-func (d *device) CanDisarm() bool { return d.magic }
+func (d *kernelDevice) CanDisarm() bool { return d.canDisarm }
 
-func (d *device) Feed() error {
+func (d *kernelDevice) Feed() error {
 	if err := unix.IoctlWatchdogKeepalive(int(d.file.Fd())); err != nil {
 		return fmt.Errorf("feed the watchdog: %w", err)
 	}
 	return nil
 }
 
-func (d *device) Disarm() error {
+func (d *kernelDevice) Disarm() error {
 	_, err := d.file.WriteString("V")
 	if closeErr := d.file.Close(); err == nil {
 		err = closeErr
@@ -77,7 +77,7 @@ func (d *device) Disarm() error {
 }
 
 // DeviceInfo holds the properties of a watchdog that can be read without arming it.
-type Sight struct {
+type DeviceInfo struct {
 	Identity string // the driver's identity; empty if unknown
 	Active   bool   // the device is armed
 	NoWayOut bool   // the device cannot be disarmed once armed
@@ -101,8 +101,8 @@ func minTimeout(identity, declared string) time.Duration {
 }
 
 // Inspect reads the sysfs attributes of the watchdog at path.
-func Look(path string) Sight {
-	s := Sight{MinTimeout: time.Second}
+func Inspect(path string) DeviceInfo {
+	s := DeviceInfo{MinTimeout: time.Second}
 	var stat unix.Stat_t
 	if unix.Stat(path, &stat) != nil || stat.Mode&unix.S_IFMT != unix.S_IFCHR {
 		return s

@@ -9,20 +9,20 @@ import (
 )
 
 // statusTimeout limits a status request. A healthy guard replies immediately.
-const answerBound = 50 * time.Millisecond
+const statusTimeout = 50 * time.Millisecond
 
 // monitorGuard polls a guard until its QEMU has exited. If the guard is unresponsive or was killed,
 // its last report stays in effect.
-func (k *keeper) follow(ctx context.Context, id int, c *guard.Client) {
+func (d *daemon) monitorGuard(ctx context.Context, id int, c *guard.Client) {
 	defer c.Close()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		select {
 		case <-timer.C:
-			timer.Reset(k.look(ctx, id, c))
+			timer.Reset(d.pollGuard(ctx, id, c))
 		case <-c.Dead():
-			k.send(ctx, report{id: id, gone: true})
+			d.send(ctx, report{id: id, gone: true})
 			return
 		case <-ctx.Done():
 			return
@@ -30,28 +30,28 @@ func (k *keeper) follow(ctx context.Context, id int, c *guard.Client) {
 	}
 }
 
-func (k *keeper) look(ctx context.Context, id int, c *guard.Client) time.Duration {
-	bound, cancel := context.WithTimeout(ctx, answerBound)
+func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Duration {
+	statusCtx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	asked := guard.Now()
-	s, err := c.Status(bound)
+	askedAt := guard.Now()
+	s, err := c.Status(statusCtx)
 	if err != nil {
 		if errors.Is(err, guard.ErrDetached) {
 			return time.Second // the connection will not recover; just wait for QEMU to exit
 		}
-		return answerBound / 5
+		return statusTimeout / 5
 	}
-	r := report{id: id, watched: watched{deadline: s.Deadline}}
+	r := report{id: id, guestState: guestState{deadline: s.Deadline}}
 	if s.Stopped {
-		r.quiet = asked
+		r.stoppedAt = askedAt
 	}
-	k.send(ctx, r)
-	return lookAgain(s, guard.Now())
+	d.send(ctx, r)
+	return nextPollDelay(s, guard.Now())
 }
 
-func (k *keeper) send(ctx context.Context, r report) {
+func (d *daemon) send(ctx context.Context, r report) {
 	select {
-	case k.reports <- r:
+	case d.reports <- r:
 	case <-ctx.Done():
 	}
 }

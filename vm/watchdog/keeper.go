@@ -10,88 +10,88 @@ import (
 )
 
 // retryInterval is the delay before the device is opened again after a failure.
-const openAgain = time.Second
+const retryInterval = time.Second
 
 // finalFeedLead is how long before the feeding deadline the device is fed one last time.
-const lastMoment = 2 * time.Millisecond
+const finalFeedLead = 2 * time.Millisecond
 
 // Config configures the watchdog daemon.
 type Config struct {
-	Device string
-	Socket string        // socket on which the daemon serves agents
-	Stop   time.Duration // D, the time that a failover allows for stopping a guest
-	Open   func(path string) (Device, error)
-	Log    *slog.Logger
+	Device      string
+	Socket      string        // socket on which the daemon serves agents
+	StopTimeout time.Duration // D, the time that a failover allows for stopping a guest
+	Open        func(path string) (Device, error)
+	Log         *slog.Logger
 }
 
 // daemon feeds the watchdog device. Only the goroutine that executes run may access its fields,
 // except for the channels.
-type keeper struct {
-	config  Config
-	tasks   sync.WaitGroup
-	reports chan report
-	added   chan *guard.Client
-	asked   chan chan State
-	leases  chan time.Duration
-	agents  chan int // +1 when an agent connects, -1 when it disconnects
+type daemon struct {
+	config        Config
+	tasks         sync.WaitGroup
+	reports       chan report
+	added         chan *guard.Client
+	stateRequests chan chan State
+	leases        chan time.Duration
+	agentDeltas   chan int // +1 when an agent connects, -1 when it disconnects
 
-	guests map[int]watched
-	launch map[string]int // guest IDs by launch ID
-	serial int
-	joined int // number of connected agents
+	guests     map[int]guestState
+	idByLaunch map[string]int // guest IDs by launch ID
+	serial     int
+	numAgents  int // number of connected agents
 
-	device   Device
-	lease    time.Duration // last duration reported by an agent, or 0
-	timing   timing
-	shortest time.Duration // shortest lease the device supports; 0 until it is opened
-	fed      int64         // time of the last feed, or 0
-	feeds    uint64
-	failed   string
-	retry    int64 // earliest time to open the device again
+	device        Device
+	lease         time.Duration // last duration reported by an agent, or 0
+	timing        timing
+	shortestLease time.Duration // shortest lease the device supports; 0 until it is opened
+	lastFeed      int64         // time of the last feed, or 0
+	feeds         uint64
+	lastError     string
+	retryAt       int64 // earliest time to open the device again
 }
 
 // report carries a guard's latest status, or the news that its QEMU has exited.
 type report struct {
 	id   int
 	gone bool
-	watched
+	guestState
 }
 
-func newKeeper(c Config) *keeper {
-	return &keeper{
-		config: c, reports: make(chan report), added: make(chan *guard.Client), asked: make(chan chan State), agents: make(chan int), leases: make(chan time.Duration),
-		guests: map[int]watched{}, launch: map[string]int{},
+func newDaemon(c Config) *daemon {
+	return &daemon{
+		config: c, reports: make(chan report), added: make(chan *guard.Client), stateRequests: make(chan chan State), agentDeltas: make(chan int), leases: make(chan time.Duration),
+		guests: map[int]guestState{}, idByLaunch: map[string]int{},
 		// Assume a 1 s timeout until the device reports its own.
-		timing: timingOf(time.Second, c.Stop, 0),
+		timing: computeTiming(time.Second, c.StopTimeout, 0),
 	}
 }
 
 // run manages the device until no guest is monitored and either stop is closed or no agent is
 // connected. The device is disarmed before run returns.
-func (k *keeper) run(ctx context.Context, stop <-chan struct{}) {
+func (d *daemon) run(ctx context.Context, stop <-chan struct{}) {
 	wake := time.NewTimer(0)
 	defer wake.Stop()
 	stopping := false
-	patience := time.After(openAgain) // how long to wait for the first agent
+	firstAgentTimeout := time.After(retryInterval) // how long to wait for the first agent
 	for waiting := true; ; {
-		k.act(guard.Now())
-		if len(k.guests) == 0 && k.device == nil && (stopping || k.joined == 0 && !waiting) {
+		d.updateDevice(guard.Now())
+		if len(d.guests) == 0 && d.device == nil && (stopping || d.numAgents == 0 && !waiting) {
 			return
 		}
-		wake.Reset(k.next(guard.Now()))
+		wake.Reset(d.nextUpdateDelay(guard.Now()))
 		select {
-		case r := <-k.reports:
-			k.take(r)
-		case c := <-k.added:
-			k.add(ctx, c)
-		case answer := <-k.asked:
-			answer <- k.state()
-		case k.lease = <-k.leases:
-			k.timing = timingOf(time.Duration(k.timing.timeout), k.config.Stop, k.lease)
-		case n := <-k.agents:
-			k.joined += n
+		case r := <-d.reports:
+			d.applyReport(r)
+		case c := <-d.added:
+			d.addGuest(ctx, c)
+		case answer := <-d.stateRequests:
+			answer <- d.state()
+		case d.lease = <-d.leases:
+			d.timing = computeTiming(time.Duration(d.timing.timeout), d.config.StopTimeout, d.lease)
+		case n := <-d.agentDeltas:
+			d.numAgents += n
 			waiting = false
-		case <-patience:
+		case <-firstAgentTimeout:
 			waiting = false
 		case <-stop:
 			stop, stopping = nil, true
@@ -101,102 +101,102 @@ func (k *keeper) run(ctx context.Context, stop <-chan struct{}) {
 }
 
 // updateDevice arms, feeds or disarms the device as the guests' deadlines require.
-func (k *keeper) act(now int64) {
-	until, leased := fedUntil(k.guests, k.timing)
+func (d *daemon) updateDevice(now int64) {
+	until, leased := feedDeadline(d.guests, d.timing)
 	switch {
-	case k.device == nil && (!leased || now > until || now < k.retry || !mayArm(k.guests, k.timing, now)):
+	case d.device == nil && (!leased || now > until || now < d.retryAt || !canArm(d.guests, d.timing, now)):
 		return
-	case k.device == nil:
-		k.open(now)
-	case !leased && k.device.CanDisarm():
-		k.disarm(now)
-		return
-	}
-	due := now >= k.fed+k.interval() || now >= until-int64(lastMoment) && k.fed < until-int64(lastMoment)
-	if k.device == nil || now > until || !due {
+	case d.device == nil:
+		d.open(now)
+	case !leased && d.device.CanDisarm():
+		d.disarm(now)
 		return
 	}
-	if err := k.device.Feed(); err != nil {
-		k.fail(err)
+	due := now >= d.lastFeed+d.feedInterval() || now >= until-int64(finalFeedLead) && d.lastFeed < until-int64(finalFeedLead)
+	if d.device == nil || now > until || !due {
 		return
 	}
-	k.fed, k.failed = now, ""
-	k.feeds++
+	if err := d.device.Feed(); err != nil {
+		d.fail(err)
+		return
+	}
+	d.lastFeed, d.lastError = now, ""
+	d.feeds++
 }
 
-func (k *keeper) interval() int64 { return k.timing.timeout / 5 }
+func (d *daemon) feedInterval() int64 { return d.timing.timeout / 5 }
 
-func (k *keeper) open(now int64) {
-	device, err := k.config.Open(k.config.Device)
+func (d *daemon) open(now int64) {
+	device, err := d.config.Open(d.config.Device)
 	if err != nil {
-		k.retry = now + int64(openAgain)
-		k.fail(err)
+		d.retryAt = now + int64(retryInterval)
+		d.fail(err)
 		return
 	}
-	k.device, k.fed, k.failed = device, 0, ""
-	k.timing = timingOf(device.Timeout(), k.config.Stop, k.lease)
-	k.shortest = ShortestLease(device.Timeout(), k.config.Stop)
-	k.config.Log.Info("watchdog armed", "device", k.config.Device, "timeout", device.Timeout(), "late", time.Duration(k.timing.late))
+	d.device, d.lastFeed, d.lastError = device, 0, ""
+	d.timing = computeTiming(device.Timeout(), d.config.StopTimeout, d.lease)
+	d.shortestLease = ShortestLease(device.Timeout(), d.config.StopTimeout)
+	d.config.Log.Info("watchdog armed", "device", d.config.Device, "timeout", device.Timeout(), "late", time.Duration(d.timing.late))
 }
 
-func (k *keeper) disarm(now int64) {
-	if err := k.device.Disarm(); err != nil {
-		k.retry = now + int64(openAgain)
-		k.fail(err)
+func (d *daemon) disarm(now int64) {
+	if err := d.device.Disarm(); err != nil {
+		d.retryAt = now + int64(retryInterval)
+		d.fail(err)
 	} else {
-		k.config.Log.Info("watchdog disarmed", "device", k.config.Device)
+		d.config.Log.Info("watchdog disarmed", "device", d.config.Device)
 	}
-	k.device = nil
+	d.device = nil
 }
 
-func (k *keeper) fail(err error) {
-	if k.failed != err.Error() {
-		k.config.Log.Error("the watchdog does not work", "device", k.config.Device, "error", err)
+func (d *daemon) fail(err error) {
+	if d.lastError != err.Error() {
+		d.config.Log.Error("the watchdog does not work", "device", d.config.Device, "error", err)
 	}
-	k.failed = err.Error()
+	d.lastError = err.Error()
 }
 
 // nextUpdateDelay returns how long to wait before calling updateDevice again if no event arrives.
-func (k *keeper) next(now int64) time.Duration {
-	until, _ := fedUntil(k.guests, k.timing)
-	at := now + k.interval()
-	if last := until - int64(lastMoment); last > now {
+func (d *daemon) nextUpdateDelay(now int64) time.Duration {
+	until, _ := feedDeadline(d.guests, d.timing)
+	at := now + d.feedInterval()
+	if last := until - int64(finalFeedLead); last > now {
 		at = min(at, last)
 	}
 	return time.Duration(at - now)
 }
 
-func (k *keeper) take(r report) {
+func (d *daemon) applyReport(r report) {
 	if !r.gone {
-		k.guests[r.id] = r.watched
+		d.guests[r.id] = r.guestState
 		return
 	}
-	delete(k.guests, r.id)
-	for launch, id := range k.launch {
+	delete(d.guests, r.id)
+	for launch, id := range d.idByLaunch {
 		if id == r.id {
-			delete(k.launch, launch)
+			delete(d.idByLaunch, launch)
 		}
 	}
 }
 
 // addGuest starts monitoring a guard, unless the guard is already monitored.
-func (k *keeper) add(ctx context.Context, c *guard.Client) {
-	if _, known := k.launch[c.Launch().ID]; known {
+func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
+	if _, known := d.idByLaunch[c.Launch().ID]; known {
 		_ = c.Close()
 		return
 	}
-	k.serial++
-	id := k.serial
-	k.launch[c.Launch().ID] = id
-	k.guests[id] = watched{deadline: guard.Forever} // placeholder until the first report
-	k.tasks.Go(func() { k.follow(ctx, id, c) })
+	d.serial++
+	id := d.serial
+	d.idByLaunch[c.Launch().ID] = id
+	d.guests[id] = guestState{deadline: guard.Forever} // placeholder until the first report
+	d.tasks.Go(func() { d.monitorGuard(ctx, id, c) })
 }
 
-func (k *keeper) state() State {
-	s := State{Device: k.config.Device, Armed: k.device != nil, Guests: len(k.guests), Feeds: k.feeds, Failure: k.failed, ShortestLeaseSeconds: k.shortest.Seconds()}
-	if k.device != nil {
-		s.TimeoutSeconds, s.LateSeconds = float64(k.timing.timeout)/1e9, float64(k.timing.late)/1e9
-		s.NoWayOut = !k.device.CanDisarm()
+func (d *daemon) state() State {
+	s := State{Device: d.config.Device, Armed: d.device != nil, Guests: len(d.guests), Feeds: d.feeds, Failure: d.lastError, ShortestLeaseSeconds: d.shortestLease.Seconds()}
+	if d.device != nil {
+		s.TimeoutSeconds, s.LateSeconds = float64(d.timing.timeout)/1e9, float64(d.timing.late)/1e9
+		s.NoWayOut = !d.device.CanDisarm()
 	}
 	return s
 }

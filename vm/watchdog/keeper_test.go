@@ -72,7 +72,7 @@ func (d *fakeDevice) CanDisarm() bool {
 }
 
 // configure changes the device's behavior.
-func (d *fakeDevice) be(noWayOut bool, broken error) {
+func (d *fakeDevice) configure(noWayOut bool, broken error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.noWayOut, d.broken = noWayOut, broken
@@ -113,7 +113,7 @@ func (d *fakeDevice) check(now int64) {
 
 // snapshot returns whether the device is armed, how often it was opened, and when it first fired (0
 // if never).
-func (d *fakeDevice) seen() (open bool, opens int, fired int64) {
+func (d *fakeDevice) snapshot() (open bool, opens int, fired int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.check(guard.Now())
@@ -125,16 +125,16 @@ func (d *fakeDevice) seen() (open bool, opens int, fired int64) {
 
 // measureStalls starts measuring how long this process goes without running. The returned function
 // stops the measurement and returns the longest stall.
-func standstills(t *testing.T) func() time.Duration {
+func measureStalls(t *testing.T) func() time.Duration {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	longest := make(chan time.Duration, 1)
 	go func() {
-		most, last := time.Duration(0), time.Now()
+		worst, last := time.Duration(0), time.Now()
 		for tick := time.NewTicker(5 * time.Millisecond); ctx.Err() == nil; <-tick.C {
-			most, last = max(most, time.Since(last)-5*time.Millisecond), time.Now()
+			worst, last = max(worst, time.Since(last)-5*time.Millisecond), time.Now()
 		}
-		longest <- most
+		longest <- worst
 	}()
 	return func() time.Duration {
 		cancel()
@@ -143,38 +143,38 @@ func standstills(t *testing.T) func() time.Duration {
 }
 
 // stopTimeout is D, the time that a failover allows for stopping a guest.
-const stop = 300 * time.Millisecond
+const stopTimeout = 300 * time.Millisecond
 
 // fixture is a daemon with a fake device and real guards.
-type bench struct {
+type fixture struct {
 	*testing.T
-	dir    string
-	device *fakeDevice
-	agent  *Client
-	end    context.CancelFunc
-	ended  chan error
-	guests int
+	dir      string
+	device   *fakeDevice
+	agent    *Client
+	shutdown context.CancelFunc
+	exited   chan error
+	guests   int
 }
 
-func newBench(t *testing.T) *bench {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "w") // short, because socket paths are limited in length
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bench{T: t, dir: dir, device: &fakeDevice{timeout: time.Second}, ended: make(chan error, 1)}
+	b := &fixture{T: t, dir: dir, device: &fakeDevice{timeout: time.Second}, exited: make(chan error, 1)}
 	ctx, cancel := context.WithCancel(context.Background())
-	b.end = cancel
-	config := Config{Device: "fake", Socket: filepath.Join(dir, "keeper"), Stop: stop, Open: b.device.Open, Log: slog.New(slog.DiscardHandler)}
+	b.shutdown = cancel
+	config := Config{Device: "fake", Socket: filepath.Join(dir, "keeper"), StopTimeout: stopTimeout, Open: b.device.Open, Log: slog.New(slog.DiscardHandler)}
 	listener, err := listen(config.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	go func() { b.ended <- keep(ctx, config, listener) }()
+	go func() { b.exited <- runDaemon(ctx, config, listener) }()
 	t.Cleanup(func() {
 		cancel()
 		b.agent.Close()
-		b.untilEnded()
+		b.waitForExit()
 		os.RemoveAll(dir)
 	})
 	if b.agent, err = Dial(t.Context(), config.Socket); err != nil {
@@ -183,11 +183,11 @@ func newBench(t *testing.T) *bench {
 	return b
 }
 
-func (b *bench) untilEnded() {
+func (b *fixture) waitForExit() {
 	b.Helper()
 	select {
-	case err := <-b.ended:
-		b.ended <- nil
+	case err := <-b.exited:
+		b.exited <- nil
 		if err != nil {
 			b.Error(err)
 		}
@@ -197,11 +197,11 @@ func (b *bench) untilEnded() {
 }
 
 // startGuest starts a guard with a sleeping child and registers it with the daemon.
-func (b *bench) guest(deadline int64) *guard.Client {
+func (b *fixture) startGuest(deadline int64) *guard.Client {
 	b.Helper()
 	b.guests++
 	path := func(name string) string { return filepath.Join(b.dir, fmt.Sprintf("%d.%s", b.guests, name)) }
-	var session guard.Session
+	var session guard.SessionLauncher
 	client, err := guard.Start(b.Context(), os.Args[0], guard.Launch{
 		Guest: guard.Guest{Name: "web", UUID: fmt.Sprint("guest-", b.guests)}, Argv: []string{"sleep", "600"},
 		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"), ExitPath: path("exit"),
@@ -217,7 +217,7 @@ func (b *bench) guest(deadline int64) *guard.Client {
 	return client
 }
 
-func (b *bench) guardOf(c *guard.Client) int {
+func (b *fixture) guardPID(c *guard.Client) int {
 	b.Helper()
 	s, err := c.Status(b.Context())
 	if err != nil {
@@ -228,9 +228,9 @@ func (b *bench) guardOf(c *guard.Client) int {
 
 // renew keeps renewing a 2 s lease for the given duration, as an agent does, and returns the last
 // deadline.
-func (b *bench) renew(c *guard.Client, for_ time.Duration) (deadline int64) {
+func (b *fixture) renew(c *guard.Client, duration time.Duration) (deadline int64) {
 	b.Helper()
-	for end := guard.Now() + int64(for_); guard.Now() < end; time.Sleep(200 * time.Millisecond) {
+	for end := guard.Now() + int64(duration); guard.Now() < end; time.Sleep(200 * time.Millisecond) {
 		deadline = guard.Now() + 2*second
 		if err := c.Renew(b.Context(), 7, deadline); err != nil {
 			b.Fatal(err)
@@ -239,7 +239,7 @@ func (b *bench) renew(c *guard.Client, for_ time.Duration) (deadline int64) {
 	return deadline
 }
 
-func (b *bench) until(what string, done func() bool) {
+func (b *fixture) waitUntil(what string, done func() bool) {
 	b.Helper()
 	for end := time.Now().Add(10 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -248,15 +248,15 @@ func (b *bench) until(what string, done func() bool) {
 	}
 }
 
-func (b *bench) mustNotFire(within time.Duration) {
+func (b *fixture) mustNotFire(within time.Duration) {
 	b.Helper()
 	time.Sleep(within) // give the device time to fire
-	if _, _, fired := b.device.seen(); fired != 0 {
+	if _, _, fired := b.device.snapshot(); fired != 0 {
 		b.Error("the host was reset")
 	}
 }
 
-func (b *bench) armed(want bool) {
+func (b *fixture) waitArmed(want bool) {
 	b.Helper()
-	b.until(fmt.Sprint("armed: ", want), func() bool { open, _, _ := b.device.seen(); return open == want })
+	b.waitUntil(fmt.Sprint("armed: ", want), func() bool { open, _, _ := b.device.snapshot(); return open == want })
 }

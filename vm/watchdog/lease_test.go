@@ -23,10 +23,10 @@ func TestShortestLease(t *testing.T) {
 		if got := ShortestLease(timeout, stop); got != c.lease {
 			t.Errorf("%s needs a lease of %v, want %v", c.identity, got, c.lease)
 		}
-		if late := timingOf(timeout, stop, c.lease).late; late != 0 {
+		if late := computeTiming(timeout, stop, c.lease).late; late != 0 {
 			t.Errorf("%s resets %v late with its shortest lease", c.identity, time.Duration(late))
 		}
-		if timeout > time.Second && timingOf(timeout, stop, c.lease-time.Millisecond).late == 0 {
+		if timeout > time.Second && computeTiming(timeout, stop, c.lease-time.Millisecond).late == 0 {
 			t.Errorf("%s is in time with a lease below its shortest", c.identity)
 		}
 	}
@@ -34,12 +34,12 @@ func TestShortestLease(t *testing.T) {
 
 // The daemon learns the timeout from the device and the lease duration from the agent.
 func TestLeaseFromAgent(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.device.mu.Lock()
 	b.device.timeout = 3 * time.Second
 	b.device.mu.Unlock()
-	b.guest(guard.Now() + 600*second)
-	b.armed(true)
+	b.startGuest(guard.Now() + 600*second)
+	b.waitArmed(true)
 	for lease, late := range map[time.Duration]float64{2 * time.Second: 1.5, 3500 * time.Millisecond: 0} {
 		if s, err := b.agent.SetLease(t.Context(), lease); err != nil || s.LateSeconds != late || s.ShortestLeaseSeconds != 3.5 {
 			t.Errorf("with leases of %v: %+v, %v", lease, s, err)
@@ -52,16 +52,16 @@ func TestLeaseFromAgent(t *testing.T) {
 func TestThreeSecondDevice(t *testing.T) {
 	const timeout, stop, deadline = 3 * time.Second, 300 * time.Millisecond, 20 * second
 	for _, freezes := range []bool{true, false} {
-		k := &keeper{timing: timingOf(timeout, stop, ShortestLease(timeout, stop)), device: &fakeDevice{}, guests: map[int]watched{}}
+		k := &daemon{timing: computeTiming(timeout, stop, ShortestLease(timeout, stop)), device: &fakeDevice{}, guests: map[int]guestState{}}
 		reset := guard.Forever
 		for now := 10 * second; now < 30*second && now < reset; now += second / 1000 {
-			w := watched{deadline: min(deadline, now+3300*second/1000)}
+			w := guestState{deadline: min(deadline, now+3300*second/1000)}
 			if freezes && now > deadline {
-				w.quiet = now
+				w.stoppedAt = now
 			}
 			k.guests[1] = w
-			k.act(now)
-			reset = k.fed + int64(timeout)
+			k.updateDevice(now)
+			reset = k.lastFeed + int64(timeout)
 		}
 		if freezes && reset < 30*second || !freezes && (reset < deadline || reset > deadline+int64(stop)) {
 			t.Errorf("frozen %v: the reset is %v after the deadline", freezes, time.Duration(reset-deadline))

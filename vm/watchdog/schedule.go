@@ -10,12 +10,12 @@ const (
 	// margin allows for inaccuracy of the device's clock.
 	margin = 50 * time.Millisecond
 	// maxRenewalDelay is how much of a lease may elapse before a healthy node has renewed it.
-	renewal = 750 * time.Millisecond
+	maxRenewalDelay = 750 * time.Millisecond
 	// minEarlyLimit is how long before a deadline feeding may always stop, however short the lease.
-	leastEarly = time.Second
+	minEarlyLimit = time.Second
 	// stoppedValidity is how long a report that a guest is stopped remains valid. The guest may
 	// have been thawed right afterwards under a new deadline.
-	quietFor = 250 * time.Millisecond
+	stoppedValidity = 250 * time.Millisecond
 )
 
 // timing holds the device's timeout, how early before a deadline feeding stops, and how much too
@@ -27,55 +27,55 @@ type timing struct {
 // computeTiming derives the timing from the device's timeout, the time that a failover allows for
 // stopping a guest (D), and the lease duration (0 if unknown). A lease shorter than ShortestLease
 // makes the reset late, because feeding must not stop before a healthy node has renewed.
-func timingOf(timeout, stop, lease time.Duration) timing {
+func computeTiming(timeout, stop, lease time.Duration) timing {
 	wanted := timeout + margin - stop
-	early := max(0, min(wanted, max(leastEarly, lease-renewal)))
+	early := max(0, min(wanted, max(minEarlyLimit, lease-maxRenewalDelay)))
 	return timing{timeout: int64(timeout), early: int64(early), late: int64(max(0, wanted-early))}
 }
 
 // ShortestLease returns the shortest lease with which a device of that timeout resets the host
 // before a failover. stop is what a failover allows for stopping a guest.
 func ShortestLease(timeout, stop time.Duration) time.Duration {
-	return max(0, timeout+margin-stop) + renewal
+	return max(0, timeout+margin-stop) + maxRenewalDelay
 }
 
 // guestState is a guard's last report about its guest. Times are CLOCK_BOOTTIME nanoseconds.
-type watched struct {
-	deadline int64
-	quiet    int64 // when the guest was last seen stopped; 0 if it may be running
+type guestState struct {
+	deadline  int64
+	stoppedAt int64 // when the guest was last seen stopped; 0 if it may be running
 }
 
 // hasLease reports whether the guest has a lease and therefore needs the device.
-func (w watched) leased() bool { return w.deadline != guard.Forever }
+func (w guestState) hasLease() bool { return w.deadline != guard.Forever }
 
 // feedDeadline returns the latest time at which this guest allows feeding.
-func (w watched) fedUntil(t timing) int64 {
-	if !w.leased() {
+func (w guestState) feedDeadline(t timing) int64 {
+	if !w.hasLease() {
 		return guard.Forever
 	}
 	until := w.deadline - t.early
-	if w.quiet != 0 {
-		until = max(until, w.quiet+int64(quietFor))
+	if w.stoppedAt != 0 {
+		until = max(until, w.stoppedAt+int64(stoppedValidity))
 	}
 	return until
 }
 
 // feedDeadline returns the latest time at which all guests allow feeding, and whether any guest has
 // a lease.
-func fedUntil(guests map[int]watched, t timing) (until int64, leased bool) {
+func feedDeadline(guests map[int]guestState, t timing) (until int64, leased bool) {
 	until = guard.Forever
 	for _, w := range guests {
-		until = min(until, w.fedUntil(t))
-		leased = leased || w.leased()
+		until = min(until, w.feedDeadline(t))
+		leased = leased || w.hasLease()
 	}
 	return until, leased
 }
 
 // canArm reports whether some guest's lease is long enough to feed the device between renewals.
 // With shorter leases the device would reset a healthy host.
-func mayArm(guests map[int]watched, t timing, now int64) bool {
+func canArm(guests map[int]guestState, t timing, now int64) bool {
 	for _, w := range guests {
-		if w.leased() && w.deadline-t.early >= now {
+		if w.hasLease() && w.deadline-t.early >= now {
 			return true
 		}
 	}
@@ -83,12 +83,12 @@ func mayArm(guests map[int]watched, t timing, now int64) bool {
 }
 
 // nextPollDelay returns how long to wait before polling a guard again.
-func lookAgain(s guard.Status, now int64) time.Duration {
+func nextPollDelay(s guard.Status, now int64) time.Duration {
 	switch {
 	case s.Deadline == guard.Forever:
 		return 100 * time.Millisecond
 	case s.Stopped:
-		return quietFor / 5
+		return stoppedValidity / 5
 	case s.Deadline > now: // also poll right after the deadline, when the guard has frozen the guest
 		return min(100*time.Millisecond, time.Duration(s.Deadline-now)+2*time.Millisecond)
 	}

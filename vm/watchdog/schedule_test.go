@@ -10,7 +10,7 @@ import (
 
 const second = int64(time.Second)
 
-func TestTimingOf(t *testing.T) {
+func TestComputeTiming(t *testing.T) {
 	for _, c := range []struct{ timeout, stop, early, late time.Duration }{
 		{time.Second, 300 * time.Millisecond, 750 * time.Millisecond, 0},
 		{time.Second, 50 * time.Millisecond, time.Second, 0},
@@ -18,7 +18,7 @@ func TestTimingOf(t *testing.T) {
 		{2 * time.Second, 300 * time.Millisecond, time.Second, 750 * time.Millisecond},
 		{10 * time.Second, 300 * time.Millisecond, time.Second, 8750 * time.Millisecond},
 	} {
-		got := timingOf(c.timeout, c.stop, 0)
+		got := computeTiming(c.timeout, c.stop, 0)
 		if got != (timing{int64(c.timeout), int64(c.early), int64(c.late)}) {
 			t.Errorf("%v, stop %v: %+v", c.timeout, c.stop, got)
 		}
@@ -29,30 +29,30 @@ func TestTimingOf(t *testing.T) {
 	}
 }
 
-func TestFedUntil(t *testing.T) {
-	tm := timingOf(time.Second, 300*time.Millisecond, 0)
+func TestFeedDeadline(t *testing.T) {
+	tm := computeTiming(time.Second, 300*time.Millisecond, 0)
 	early := tm.early
 	for _, c := range []struct {
 		name   string
-		guests map[int]watched
+		guests map[int]guestState
 		until  int64
 		leased bool
 	}{
 		{"nobody", nil, guard.Forever, false},
-		{"no lease", map[int]watched{1: {deadline: guard.Forever}}, guard.Forever, false},
-		{"a lease", map[int]watched{1: {deadline: 9 * second}}, 9*second - early, true},
-		{"the earliest counts", map[int]watched{1: {deadline: 9 * second}, 2: {deadline: 8 * second}, 3: {deadline: guard.Forever}}, 8*second - early, true},
-		{"stopped", map[int]watched{1: {deadline: 9 * second, quiet: 10 * second}}, 10*second + int64(quietFor), true},
-		{"stopped long ago", map[int]watched{1: {deadline: 9 * second, quiet: 2 * second}}, 9*second - early, true},
-		{"one stopped, one not", map[int]watched{1: {deadline: 9 * second, quiet: 10 * second}, 2: {deadline: 9 * second}}, 9*second - early, true},
+		{"no lease", map[int]guestState{1: {deadline: guard.Forever}}, guard.Forever, false},
+		{"a lease", map[int]guestState{1: {deadline: 9 * second}}, 9*second - early, true},
+		{"the earliest counts", map[int]guestState{1: {deadline: 9 * second}, 2: {deadline: 8 * second}, 3: {deadline: guard.Forever}}, 8*second - early, true},
+		{"stopped", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 10 * second}}, 10*second + int64(stoppedValidity), true},
+		{"stopped long ago", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 2 * second}}, 9*second - early, true},
+		{"one stopped, one not", map[int]guestState{1: {deadline: 9 * second, stoppedAt: 10 * second}, 2: {deadline: 9 * second}}, 9*second - early, true},
 	} {
-		if until, leased := fedUntil(c.guests, tm); until != c.until || leased != c.leased {
+		if until, leased := feedDeadline(c.guests, tm); until != c.until || leased != c.leased {
 			t.Errorf("%s: %v, %v; want %v, %v", c.name, time.Duration(until), leased, time.Duration(c.until), c.leased)
 		}
 	}
 }
 
-func TestLookAgain(t *testing.T) {
+func TestNextPollDelay(t *testing.T) {
 	const now = 100 * second
 	for _, c := range []struct {
 		name string
@@ -65,7 +65,7 @@ func TestLookAgain(t *testing.T) {
 		{"expired, still running", guard.Status{Deadline: now - 1, Frozen: true}, 5 * time.Millisecond},
 		{"stopped", guard.Status{Deadline: now - 1, Frozen: true, Stopped: true}, 50 * time.Millisecond},
 	} {
-		if got := lookAgain(c.s, now); got != c.want {
+		if got := nextPollDelay(c.s, now); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -74,18 +74,18 @@ func TestLookAgain(t *testing.T) {
 // TestNeverFiresWhenFrozen simulates a lease expiry step by step. The gap between the last feed
 // before the freeze and the first feed after it must be shorter than the timeout.
 func TestNeverFiresWhenFrozen(t *testing.T) {
-	tm := timingOf(time.Second, 300*time.Millisecond, 0)
-	k := &keeper{timing: tm, device: &fakeDevice{}, guests: map[int]watched{}}
+	tm := computeTiming(time.Second, 300*time.Millisecond, 0)
+	k := &daemon{timing: tm, device: &fakeDevice{}, guests: map[int]guestState{}}
 	const deadline = 10 * second
 	var last, worst int64
 	for now := 7 * second; now < 14*second; {
-		w := watched{deadline: deadline}
+		w := guestState{deadline: deadline}
 		if now >= deadline+2*second/1000 {
-			w.quiet = now // the guard reported the guest stopped
+			w.stoppedAt = now // the guard reported the guest stopped
 		}
 		k.guests[1] = w
 		feeds := k.feeds
-		k.act(now)
+		k.updateDevice(now)
 		if k.feeds > feeds {
 			if last != 0 {
 				worst = max(worst, now-last)
@@ -96,7 +96,7 @@ func TestNeverFiresWhenFrozen(t *testing.T) {
 			}
 		}
 		// The guard is polled 2 ms after the deadline, and the timer fires 1 ms late.
-		step := int64(k.next(now)) + second/1000
+		step := int64(k.nextUpdateDelay(now)) + second/1000
 		if now < deadline {
 			step = min(step, deadline+2*second/1000-now)
 		}
@@ -115,16 +115,16 @@ func TestNotArmedUnderShortLeases(t *testing.T) {
 		lease int64
 		opens int
 	}{{second / 2, 0}, {2 * second, 1}} {
-		k := newKeeper(Config{Stop: 300 * time.Millisecond, Open: device.Open, Log: slog.New(slog.DiscardHandler)})
+		k := newDaemon(Config{StopTimeout: 300 * time.Millisecond, Open: device.Open, Log: slog.New(slog.DiscardHandler)})
 		for now := 10 * second; now < 20*second; now += second / 10 {
-			w := watched{deadline: now + c.lease}
+			w := guestState{deadline: now + c.lease}
 			if now > 12*second && now < 15*second {
-				w = watched{deadline: 12 * second, quiet: now}
+				w = guestState{deadline: 12 * second, stoppedAt: now}
 			}
 			k.guests[1] = w
-			k.act(now)
+			k.updateDevice(now)
 		}
-		if _, opens, _ := device.seen(); opens != c.opens {
+		if _, opens, _ := device.snapshot(); opens != c.opens {
 			t.Errorf("with leases of %v: armed %d times, want %d", time.Duration(c.lease), opens, c.opens)
 		}
 	}

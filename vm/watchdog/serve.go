@@ -15,7 +15,7 @@ import (
 )
 
 // attachTimeout limits how long attaching to a guard may take.
-const attachBound = 500 * time.Millisecond
+const attachTimeout = 500 * time.Millisecond
 
 // errRunning means that another daemon serves the socket.
 var errRunning = errors.New("a keeper of the watchdog runs already")
@@ -30,17 +30,17 @@ func Main(ctx context.Context, c Config) error {
 	if err := guard.Harden(); err != nil {
 		c.Log.Warn("the keeper is not fully protected", "error", err)
 	}
-	return keep(ctx, c, listener)
+	return runDaemon(ctx, c, listener)
 }
 
-func keep(ctx context.Context, c Config, listener *net.UnixListener) error {
-	k := newKeeper(c)
+func runDaemon(ctx context.Context, c Config, listener *net.UnixListener) error {
+	d := newDaemon(c)
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	k.tasks.Go(func() { k.serve(inner, listener) })
-	k.run(inner, ctx.Done())
+	d.tasks.Go(func() { d.serve(inner, listener) })
+	d.run(inner, ctx.Done())
 	cancel()
 	_ = listener.Close() // also removes the socket file
-	k.tasks.Wait()
+	d.tasks.Wait()
 	return nil
 }
 
@@ -64,29 +64,29 @@ func listen(path string) (*net.UnixListener, error) {
 	return l, os.Chmod(path, 0o600)
 }
 
-func (k *keeper) serve(ctx context.Context, l *net.UnixListener) {
+func (d *daemon) serve(ctx context.Context, l *net.UnixListener) {
 	for {
 		conn, err := l.AcceptUnix()
 		if ctx.Err() != nil {
 			return
 		}
 		if err != nil {
-			k.config.Log.Error("an agent was not heard", "error", err)
-			time.Sleep(attachBound) // possibly out of descriptors
+			d.config.Log.Error("an agent was not heard", "error", err)
+			time.Sleep(attachTimeout) // possibly out of descriptors
 			continue
 		}
-		k.tasks.Go(func() { k.agent(ctx, conn) })
+		d.tasks.Go(func() { d.serveAgent(ctx, conn) })
 	}
 }
 
 // serveAgent handles one agent's requests until it disconnects.
-func (k *keeper) agent(ctx context.Context, conn *net.UnixConn) {
+func (d *daemon) serveAgent(ctx context.Context, conn *net.UnixConn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	if !k.count(ctx, 1) {
+	if !d.countAgent(ctx, 1) {
 		return
 	}
-	defer k.count(ctx, -1)
+	defer d.countAgent(ctx, -1)
 	buf := make([]byte, maxPacket)
 	for {
 		n, err := conn.Read(buf)
@@ -97,18 +97,18 @@ func (k *keeper) agent(ctx context.Context, conn *net.UnixConn) {
 		answer, refused := State{}, json.Unmarshal(buf[:n], &r)
 		if refused == nil && r.LeaseSeconds > 0 {
 			select {
-			case k.leases <- time.Duration(r.LeaseSeconds * float64(time.Second)).Round(time.Millisecond):
+			case d.leases <- time.Duration(r.LeaseSeconds * float64(time.Second)).Round(time.Millisecond):
 			case <-ctx.Done():
 				return
 			}
 		}
 		if refused == nil && r.Watch != "" {
-			refused = k.watch(ctx, r.Watch)
+			refused = d.watch(ctx, r.Watch)
 		}
-		tell := make(chan State, 1)
+		stateCh := make(chan State, 1)
 		select {
-		case k.asked <- tell:
-			answer = <-tell
+		case d.stateRequests <- stateCh:
+			answer = <-stateCh
 		case <-ctx.Done():
 			return
 		}
@@ -125,9 +125,9 @@ func (k *keeper) agent(ctx context.Context, conn *net.UnixConn) {
 	}
 }
 
-func (k *keeper) count(ctx context.Context, n int) bool {
+func (d *daemon) countAgent(ctx context.Context, n int) bool {
 	select {
-	case k.agents <- n:
+	case d.agentDeltas <- n:
 		return true
 	case <-ctx.Done():
 		return false
@@ -136,10 +136,10 @@ func (k *keeper) count(ctx context.Context, n int) bool {
 
 // watch attaches to a guard and starts monitoring it. It does nothing if the guard's QEMU has
 // exited.
-func (k *keeper) watch(ctx context.Context, path string) error {
-	bound, cancel := context.WithTimeout(ctx, attachBound)
+func (d *daemon) watch(ctx context.Context, path string) error {
+	attachCtx, cancel := context.WithTimeout(ctx, attachTimeout)
 	defer cancel()
-	client, err := guard.Attach(bound, path)
+	client, err := guard.Attach(attachCtx, path)
 	if errors.Is(err, guard.ErrGone) || errors.Is(err, guard.ErrNoGuard) {
 		return nil
 	}
@@ -147,7 +147,7 @@ func (k *keeper) watch(ctx context.Context, path string) error {
 		return fmt.Errorf("look after the guard of %s: %w", path, err)
 	}
 	select {
-	case k.added <- client:
+	case d.added <- client:
 		return nil
 	case <-ctx.Done():
 		return client.Close()

@@ -24,7 +24,7 @@ type state struct {
 }
 
 // blockSize is how many schedules run between two saves of the state file.
-const block = 1000
+const blockSize = 1000
 
 func main() {
 	from := flag.Uint64("from", 1, "the first seed")
@@ -49,15 +49,15 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 	}
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, os.Interrupt)
-	said := time.Now()
+	lastReport := time.Now()
 	for end := s.From + count; s.Next < end; {
-		n, begin := min(block, end-s.Next), time.Now()
-		stats, bad := sim.Sweep(s.Next, n, workers, sim.BySeed)
-		if len(bad) > 0 {
-			for _, f := range bad {
+		n, begin := min(blockSize, end-s.Next), time.Now()
+		stats, failures := sim.Sweep(s.Next, n, workers, sim.OptionsForSeed)
+		if len(failures) > 0 {
+			for _, f := range failures {
 				fmt.Printf("VIOLATION %v\n  replay: go test ./ha/sim -run TestSchedules -ha.schedules=1 -ha.seed=%d\n", f.Err, f.Seed)
 			}
-			return fmt.Errorf("%d violations in seeds %d..%d, after %d schedules without", len(bad), s.Next, s.Next+n-1, s.Next-s.From)
+			return fmt.Errorf("%d violations in seeds %d..%d, after %d schedules without", len(failures), s.Next, s.Next+n-1, s.Next-s.From)
 		}
 		s.Stats.Add(stats)
 		s.Next += n
@@ -65,8 +65,8 @@ func soak(from, count uint64, workers int, path string, resume bool) error {
 		if err := s.save(path); err != nil {
 			return err
 		}
-		if time.Since(said) > 20*time.Second {
-			said = time.Now()
+		if time.Since(lastReport) > 20*time.Second {
+			lastReport = time.Now()
 			fmt.Printf("%d of %d schedules, %.0f/s\n", s.Next-s.From, count, float64(s.Next-s.From)/s.Busy.Seconds())
 		}
 		select {

@@ -10,7 +10,7 @@ import (
 
 // fullBackend returns a backend that registers every route. Its implementations are nil, so each
 // handler panics as soon as it has parsed the request.
-func everything() *api.Backend {
+func fullBackend() *api.Backend {
 	var all struct {
 		api.Snapshotter
 		api.BackupKeeper
@@ -23,7 +23,7 @@ func everything() *api.Backend {
 }
 
 func TestEveryCallIsListed(t *testing.T) {
-	served := everything().Patterns()
+	served := fullBackend().Patterns()
 	for _, c := range Calls() {
 		if !slices.Contains(served, c.Pattern) {
 			t.Errorf("%s is not served, or is listed twice", c.Pattern)

@@ -17,19 +17,19 @@ type object = map[string]any
 
 // Document returns the OpenAPI 3.0 description of the API as JSON.
 func Document() ([]byte, error) {
-	paths, types := map[string]object{}, schemas{named: map[string]object{}}
+	paths, types := map[string]object{}, schemaRegistry{named: map[string]object{}}
 	for _, c := range Calls() { // request types first, so that none of their fields is marked required
 		if c.in != nil {
-			types.of(reflect.TypeOf(c.in))
+			types.schemaFor(reflect.TypeOf(c.in))
 		}
 	}
-	types.answers = true
+	types.responsesOnly = true
 	for _, c := range Calls() {
-		method, at, _ := strings.Cut(c.Pattern, " ")
-		if paths[at] == nil {
-			paths[at] = object{}
+		method, urlPath, _ := strings.Cut(c.Pattern, " ")
+		if paths[urlPath] == nil {
+			paths[urlPath] = object{}
 		}
-		paths[at][strings.ToLower(method)] = types.operation(c)
+		paths[urlPath][strings.ToLower(method)] = types.operation(c)
 	}
 	return json.MarshalIndent(object{
 		"openapi": "3.0.3", "info": object{"title": "vmctl", "version": "1"}, "paths": paths, "security": []object{{"token": []string{}}},
@@ -42,42 +42,42 @@ type failure struct {
 }
 
 // schemaRegistry collects the schemas of named struct types.
-type schemas struct {
-	named   map[string]object
-	answers bool // types added from now on appear only in responses
+type schemaRegistry struct {
+	named         map[string]object
+	responsesOnly bool // types added from now on appear only in responses
 }
 
-func (s schemas) body(description, kind string, value any) object {
-	return object{"description": description, "content": object{"application/" + kind: object{"schema": s.of(reflect.TypeOf(value))}}}
+func (s schemaRegistry) body(description, kind string, value any) object {
+	return object{"description": description, "content": object{"application/" + kind: object{"schema": s.schemaFor(reflect.TypeOf(value))}}}
 }
 
-func (s schemas) operation(c Call) object {
-	parameters, answers := []object{}, object{"default": s.body("a failure", "json", failure{})}
-	for step := range strings.SplitSeq(c.Pattern, "/") {
-		if name := strings.Trim(step, "{}"); name != step {
+func (s schemaRegistry) operation(c Call) object {
+	parameters, responses := []object{}, object{"default": s.body("a failure", "json", failure{})}
+	for segment := range strings.SplitSeq(c.Pattern, "/") {
+		if name := strings.Trim(segment, "{}"); name != segment {
 			parameters = append(parameters, object{"name": name, "in": "path", "required": true, "schema": object{"type": "string"}})
 		}
 	}
-	for word := range strings.FieldsSeq(c.query) {
-		name, truth := strings.CutSuffix(word, "?")
-		parameters = append(parameters, object{"name": name, "in": "query", "schema": object{"type": map[bool]string{true: "boolean", false: "string"}[truth]}})
+	for param := range strings.FieldsSeq(c.query) {
+		name, isBool := strings.CutSuffix(param, "?")
+		parameters = append(parameters, object{"name": name, "in": "query", "schema": object{"type": map[bool]string{true: "boolean", false: "string"}[isBool]}})
 	}
 	switch out := c.out.(type) {
 	case nil:
-		answers["200"] = s.body("done", "json", object{})
-	case lines:
-		line := object{"anyOf": []object{s.of(reflect.TypeOf(out.of)), s.of(reflect.TypeFor[failure]())}}
-		answers["200"] = object{"description": "one object a line; the last may be a failure", "content": object{"application/x-ndjson": object{"schema": line}}}
-	case octets:
-		answers["200"] = s.body("bytes", "octet-stream", "")
-	case upgrade:
-		answers["101"] = object{"description": "bytes both ways"}
+		responses["200"] = s.body("done", "json", object{})
+	case ndjson:
+		line := object{"anyOf": []object{s.schemaFor(reflect.TypeOf(out.item)), s.schemaFor(reflect.TypeFor[failure]())}}
+		responses["200"] = object{"description": "one object a line; the last may be a failure", "content": object{"application/x-ndjson": object{"schema": line}}}
+	case octetStream:
+		responses["200"] = s.body("bytes", "octet-stream", "")
+	case protocolUpgrade:
+		responses["101"] = object{"description": "bytes both ways"}
 	default:
-		answers["200"] = s.body("done", "json", out)
+		responses["200"] = s.body("done", "json", out)
 	}
 	operation := object{
 		"operationId": strings.NewReplacer(" /v1", "", "/", "_", "-", "_", "{", "", "}", "").Replace(strings.ToLower(c.Pattern)),
-		"summary":     c.summary, "description": "Needs the role " + string(c.Role) + ".", "parameters": parameters, "responses": answers,
+		"summary":     c.summary, "description": "Needs the role " + string(c.Role) + ".", "parameters": parameters, "responses": responses,
 	}
 	if c.in != nil {
 		body := s.body("what is left out has its default", "json", c.in)
@@ -86,7 +86,7 @@ func (s schemas) operation(c Call) object {
 	return operation
 }
 
-func (s schemas) of(t reflect.Type) object {
+func (s schemaRegistry) schemaFor(t reflect.Type) object {
 	switch t {
 	case reflect.TypeFor[api.Time](), reflect.TypeFor[time.Time]():
 		return object{"type": "string", "format": "date-time"}
@@ -95,26 +95,26 @@ func (s schemas) of(t reflect.Type) object {
 	}
 	switch t.Kind() {
 	case reflect.Pointer:
-		to := s.of(t.Elem())
+		to := s.schemaFor(t.Elem())
 		if to["$ref"] != nil {
 			to = object{"type": "object", "allOf": []object{to}}
 		}
 		to["nullable"] = true
 		return to
 	case reflect.Slice:
-		return object{"type": "array", "items": s.of(t.Elem()), "nullable": true}
+		return object{"type": "array", "items": s.schemaFor(t.Elem()), "nullable": true}
 	case reflect.Map:
-		return object{"type": "object", "additionalProperties": s.of(t.Elem()), "nullable": true}
+		return object{"type": "object", "additionalProperties": s.schemaFor(t.Elem()), "nullable": true}
 	case reflect.Struct:
 		name := t.Name()
-		if from := path.Base(t.PkgPath()); !strings.HasSuffix(from, "api") {
-			name = from + name
+		if pkg := path.Base(t.PkgPath()); !strings.HasSuffix(pkg, "api") {
+			name = pkg + name
 		}
 		if name = strings.ToUpper(name[:1]) + name[1:]; s.named[name] == nil {
 			s.named[name] = object{"type": "object"}
-			fields, always := s.fields(t)
-			if s.named[name]["properties"] = fields; s.answers && len(always) > 0 {
-				s.named[name]["required"] = always
+			fields, required := s.fields(t)
+			if s.named[name]["properties"] = fields; s.responsesOnly && len(required) > 0 {
+				s.named[name]["required"] = required
 			}
 		}
 		return object{"$ref": "#/components/schemas/" + name}
@@ -132,7 +132,7 @@ func (s schemas) of(t reflect.Type) object {
 
 // fields returns the property schemas of a struct type, and the names of the properties that are
 // never omitted.
-func (s schemas) fields(t reflect.Type) (fields object, always []string) {
+func (s schemaRegistry) fields(t reflect.Type) (fields object, required []string) {
 	fields = object{}
 	for f := range t.Fields() {
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -142,15 +142,15 @@ func (s schemas) fields(t reflect.Type) (fields object, always []string) {
 		case name == "" && f.Anonymous:
 			inner, more := s.fields(f.Type)
 			maps.Copy(fields, inner)
-			always = append(always, more...)
+			required = append(required, more...)
 			continue
 		case name == "spec":
 			f.Type = reflect.TypeFor[vm.Spec]()
 		}
 		name = cmp.Or(name, f.Name)
-		if fields[name] = s.of(f.Type); !strings.Contains(options, "omit") {
-			always = append(always, name)
+		if fields[name] = s.schemaFor(f.Type); !strings.Contains(options, "omit") {
+			required = append(required, name)
 		}
 	}
-	return fields, always
+	return fields, required
 }

@@ -56,14 +56,14 @@ func filled(t reflect.Type) reflect.Value {
 
 // TestBodiesMatchSchemas checks that every body type validates against its schema, both empty and
 // fully populated. node/e2e validates the bodies of a real cluster against the document.
-func TestBodies(t *testing.T) {
+func TestBodiesMatchSchemas(t *testing.T) {
 	text, err := Document()
 	if err != nil {
 		t.Fatal(err)
 	}
 	document := openapitest.Load(t, text)
 	for _, c := range Calls() {
-		holds := func(content openapi3.Content, of any) {
+		validate := func(content openapi3.Content, of any) {
 			for _, value := range []any{of, filled(reflect.TypeOf(of)).Interface()} {
 				var decoded any
 				encoded, _ := json.Marshal(value)
@@ -80,22 +80,22 @@ func TestBodies(t *testing.T) {
 		method, path, _ := strings.Cut(c.Pattern, " ")
 		operation := document.Paths.Value(path).GetOperation(method)
 		if c.in != nil {
-			holds(operation.RequestBody.Value.Content, c.in)
+			validate(operation.RequestBody.Value.Content, c.in)
 		}
 		switch out := c.out.(type) {
-		case nil, octets, upgrade:
-		case lines:
-			holds(operation.Responses.Status(200).Value.Content, out.of)
+		case nil, octetStream, protocolUpgrade:
+		case ndjson:
+			validate(operation.Responses.Status(200).Value.Content, out.item)
 		default:
-			holds(operation.Responses.Status(200).Value.Content, out)
+			validate(operation.Responses.Status(200).Value.Content, out)
 		}
 	}
 }
 
 // TestServerAcceptsDocumentedRequests checks that the server accepts every documented field, and
 // requires no body where none is documented.
-func TestRequests(t *testing.T) {
-	server := everything().Handler()
+func TestServerAcceptsDocumentedRequests(t *testing.T) {
+	server := fullBackend().Handler()
 	for _, c := range Calls() {
 		var body []byte
 		if c.in != nil {
@@ -114,7 +114,7 @@ func TestRequests(t *testing.T) {
 // TestQueryParametersAreDocumented checks that the query parameters read in the source of package
 // api are exactly the documented ones. The regular expression depends on the names of the helpers
 // seconds and count.
-func TestQueries(t *testing.T) {
+func TestQueryParametersAreDocumented(t *testing.T) {
 	read, described := map[string]bool{}, map[string]bool{}
 	files, _ := filepath.Glob("../*.go")
 	for _, file := range slices.DeleteFunc(files, func(name string) bool { return strings.HasSuffix(name, "_test.go") }) {

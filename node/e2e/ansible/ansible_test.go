@@ -44,7 +44,7 @@ func TestPlaybook(t *testing.T) {
 		"vars": object{
 			"ansible_connection": "local", "ansible_python_interpreter": "/usr/bin/python3", "ansible_pipelining": true,
 			"vmctl_cluster": "shop", "vmctl_witness": "w", "vmctl_witness_address": l.W.Addr + ":7441", "vmctl_witness_state_dir": l.W.Dir(),
-			"kernel": files.Kernel, "initrd": files.Initrd, "image": files.Disk, "line": lab.KernelLine(),
+			"kernel": files.Kernel, "initrd": files.Initrd, "image": files.Disk, "line": lab.KernelCmdline(),
 		},
 	}})
 	must(errors.Join(err, os.WriteFile(filepath.Join(dir, "hosts.json"), inventory, 0o600)))
@@ -60,7 +60,7 @@ func TestPlaybook(t *testing.T) {
 		}
 	}
 	// changeEvents returns the kinds of the events that record user-initiated changes.
-	done := func() (kinds []string) {
+	changeEvents := func() (kinds []string) {
 		for _, h := range []*lab.Host{l.A, l.B} {
 			must(h.API().Events(ctx, api.EventFilter{}, func(e api.Event) error {
 				if regexp.MustCompile(`^(cluster-|witness-added|disk-resized|guest-(created|changed|started|stopped|removed))`).MatchString(e.Kind) {
@@ -71,12 +71,12 @@ func TestPlaybook(t *testing.T) {
 		}
 		return kinds
 	}
-	play := func(says, does bool, args ...string) {
+	play := func(wantChanged, wantEvents bool, args ...string) {
 		t.Helper()
-		before := done()
+		before := changeEvents()
 		out, err := run("ansible-playbook", append(args, "testdata/site.yml", "-v")...)
-		if err != nil || regexp.MustCompile(`changed=[1-9]`).MatchString(out) != says || reflect.DeepEqual(before, done()) == does || regexp.MustCompile(`vmctl-[\w-]{30}`).MatchString(out) {
-			t.Fatalf("%q: %v; events %q after %q\n%s", args, err, done(), before, out)
+		if err != nil || regexp.MustCompile(`changed=[1-9]`).MatchString(out) != wantChanged || reflect.DeepEqual(before, changeEvents()) == wantEvents || regexp.MustCompile(`vmctl-[\w-]{30}`).MatchString(out) {
+			t.Fatalf("%q: %v; events %q after %q\n%s", args, err, changeEvents(), before, out)
 		}
 		t.Logf("%q: %q", args, regexp.MustCompile(`ok=\d+ +changed=\d+`).FindAllString(out, -1))
 	}
@@ -89,7 +89,7 @@ func TestPlaybook(t *testing.T) {
 	twice()
 	first, err := l.A.WaitState(ctx, 2*time.Minute, lab.Synced)
 	must(err)
-	_, err = l.WaitAnswer(ctx, 2*time.Minute)
+	_, err = l.WaitForGuest(ctx, 2*time.Minute)
 	must(err)
 	if status, err := l.B.API().Status(ctx); err != nil || len(status.Cluster.Members) != 2 || status.Cluster.Witness == nil {
 		t.Fatalf("%+v, %v", status.Cluster, err)
@@ -100,7 +100,7 @@ func TestPlaybook(t *testing.T) {
 	twice("-t", "guest", "-e", `{"pinned": true}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "2M"}]}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "4M"}]}`)
-	if v, err := l.B.Show(ctx); err != nil || v.UUID != first.UUID || v.Owner != "b" || v.Run || v.Memory != "160MiB" || len(v.Disks) != 2 {
+	if v, err := l.B.ShowGuest(ctx); err != nil || v.UUID != first.UUID || v.Owner != "b" || v.Run || v.Memory != "160MiB" || len(v.Disks) != 2 {
 		t.Errorf("%+v, %v", v, err)
 	}
 	if out, err := run("ansible-playbook", "testdata/site.yml", "-e", "vmctl_cluster=other"); err == nil || !strings.Contains(out, "it is one of shop") {

@@ -16,19 +16,19 @@ const idleTime = 30 * time.Second
 
 // measureIdle measures the resident memory and CPU time of both agents, the witness and the guard
 // while the cluster runs one unprotected guest. It returns a Markdown report.
-func idle(ctx context.Context, binary string, files lab.GuestFiles) (table string, err error) {
+func measureIdle(ctx context.Context, binary string, files lab.GuestFiles) (table string, err error) {
 	err = inLab(ctx, binary, func(l *lab.Lab) error {
-		if err := l.Form(ctx); err != nil {
+		if err := l.FormCluster(ctx); err != nil {
 			return err
 		}
 		v, err := l.A.CreateBenchGuest(ctx, files)
 		if err != nil {
 			return err
 		}
-		if _, err := l.WaitAnswer(ctx, time.Minute); err != nil {
+		if _, err := l.WaitForGuest(ctx, time.Minute); err != nil {
 			return err
 		}
-		guard, err := lab.Parent(v.PID)
+		guard, err := lab.ParentPID(v.PID)
 		if err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func idle(ctx context.Context, binary string, files lab.GuestFiles) (table strin
 			if err != nil {
 				return err
 			}
-			rss, err := resident(p.pid)
+			rss, err := residentBytes(p.pid)
 			if err != nil {
 				return err
 			}
@@ -66,7 +66,7 @@ func idle(ctx context.Context, binary string, files lab.GuestFiles) (table strin
 }
 
 // procStatFields returns the fields of /proc/PID/stat that follow the command name.
-func stat(pid int) ([]string, error) {
+func procStatFields(pid int) ([]string, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func stat(pid int) ([]string, error) {
 
 // cpuTime returns a process's utime + stime, which the kernel counts in units of 10 ms.
 func cpuTime(pid int) (time.Duration, error) {
-	fields, err := stat(pid)
+	fields, err := procStatFields(pid)
 	if err != nil {
 		return 0, err
 	}
@@ -93,7 +93,7 @@ func cpuTime(pid int) (time.Duration, error) {
 }
 
 // residentBytes returns a process's VmRSS in bytes.
-func resident(pid int) (int64, error) {
+func residentBytes(pid int) (int64, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err

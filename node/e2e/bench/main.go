@@ -27,7 +27,7 @@ func run(ctx context.Context) error {
 	if err := os.MkdirAll(filepath.Join(root, "bench"), 0o755); err != nil {
 		return err
 	}
-	table, err := idle(ctx, binary, files)
+	table, err := measureIdle(ctx, binary, files)
 	if err != nil {
 		return err
 	}

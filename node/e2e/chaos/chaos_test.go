@@ -20,10 +20,10 @@ import (
 )
 
 var (
-	seed   = flag.Uint64("chaos.seed", 0, "seed of the faults; 0: VMCTL_TEST_SEED")
-	count  = flag.Int("chaos.faults", 1000, "at most so many faults")
-	budget = flag.Duration("chaos.time", 170*time.Second, "no new batch of faults after this time")
-	from   = flag.Int("chaos.from", 1, "leave out the batches of faults before this one")
+	seed       = flag.Uint64("chaos.seed", 0, "seed of the faults; 0: VMCTL_TEST_SEED")
+	maxFaults  = flag.Int("chaos.faults", 1000, "at most so many faults")
+	timeBudget = flag.Duration("chaos.time", 170*time.Second, "no new batch of faults after this time")
+	firstBatch = flag.Int("chaos.from", 1, "leave out the batches of faults before this one")
 )
 
 // diskSize is the size of each host's state file system, and also of its RAM directory.
@@ -32,25 +32,25 @@ const diskSize = 512 << 20
 // chaos holds the state of one test run.
 type chaos struct {
 	*lab.Lab
-	t        *testing.T
-	vm       api.VM
-	recorder *lab.Recorder
-	hosts    map[string]*power
-	began    time.Time
-	judge    judge
-	files    map[bool][]string // baseline file lists of the owner (true) and the standby (false)
+	t             *testing.T
+	vm            api.VM
+	recorder      *lab.Recorder
+	hosts         map[string]*supervisedHost
+	began         time.Time
+	bootChecker   bootChecker
+	baselineFiles map[bool][]string // baseline file lists of the owner (true) and the standby (false)
 
 	claims claims
 
-	mu     sync.Mutex
-	log    []string
-	causes []cause
-	batch  map[string]bool // fault kinds that took effect in the current batch
-	done   map[string]int
+	mu         sync.Mutex
+	log        []string
+	causes     []bootCause
+	batchKinds map[string]bool // fault kinds that took effect in the current batch
+	hitsByKind map[string]int
 }
 
 // logf prints a timestamped line and appends it to the fault log.
-func (c *chaos) say(format string, args ...any) {
+func (c *chaos) logf(format string, args ...any) {
 	line := fmt.Sprintf("%s %7.2f s  %s", time.Now().Format("15:04:05.000"), time.Since(c.began).Seconds(), fmt.Sprintf(format, args...))
 	c.mu.Lock()
 	c.log = append(c.log, line)
@@ -62,40 +62,40 @@ func TestChaos(t *testing.T) {
 	if *seed == 0 {
 		*seed = seedtest.Seed()
 	}
-	c := &chaos{t: t, began: time.Now(), hosts: map[string]*power{}, done: map[string]int{}, batch: map[string]bool{}}
-	c.say("seed %d: again with -chaos.seed=%d -chaos.faults=%d -chaos.time=%v", *seed, *seed, *count, *budget)
-	c.build()
+	c := &chaos{t: t, began: time.Now(), hosts: map[string]*supervisedHost{}, hitsByKind: map[string]int{}, batchKinds: map[string]bool{}}
+	c.logf("seed %d: again with -chaos.seed=%d -chaos.faults=%d -chaos.time=%v", *seed, *seed, *maxFaults, *timeBudget)
+	c.setUp()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	defer cancel()
 	for _, h := range c.Hosts() {
-		p := &power{Host: h, log: c.say, on: true}
+		p := &supervisedHost{Host: h, log: c.logf, on: true}
 		c.hosts[h.Name] = p
 		tasks.Go(func() { p.supervise(ctx) })
 	}
 	tasks.Go(func() { c.watchClaims(ctx) })
 	schedule := newSchedule(*seed)
 	began, injected := time.Now(), 0
-	for n := 1; injected < *count && time.Since(began) < *budget && !t.Failed(); n++ {
-		faults := schedule.batch(*count - injected)
-		if n < *from {
+	for n := 1; injected < *maxFaults && time.Since(began) < *timeBudget && !t.Failed(); n++ {
+		faults := schedule.batch(*maxFaults - injected)
+		if n < *firstBatch {
 			continue
 		}
 		injected += len(faults)
-		c.throw(n, faults)
+		c.injectBatch(n, faults)
 		c.heal()
 		c.check()
 	}
 	if !t.Failed() {
 		c.finish()
 	}
-	c.say("seed %d: %d faults; those that hit something: %v", *seed, injected, c.done)
-	c.say("%s", c.sum())
+	c.logf("seed %d: %d faults; those that hit something: %v", *seed, injected, c.hitsByKind)
+	c.logf("%s", c.summary())
 }
 
-// setUp creates the lab, the cluster and the protected guest.
-func (c *chaos) build() {
+// checkSetup creates the lab, the cluster and the protected guest.
+func (c *chaos) setUp() {
 	t, ctx := c.t, c.t.Context()
 	root, err := filepath.Abs("../../..")
 	c.must(err)
@@ -105,73 +105,73 @@ func (c *chaos) build() {
 	c.must(err)
 	t.Cleanup(func() {
 		if t.Failed() {
-			c.keep()
+			c.saveLogs()
 		}
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
 	})
 	for _, h := range c.Hosts() {
-		c.must(h.SmallDisk(diskSize))
+		c.must(h.MountSmallDisk(diskSize))
 		if h != c.W {
-			c.must(h.SmallRAM(diskSize))
+			c.must(h.MountSmallRAM(diskSize))
 		}
 	}
-	c.must(c.Form(ctx))
+	c.must(c.FormCluster(ctx))
 	c.vm, err = c.A.CreateGuest(ctx, files, "--protection", "resume")
 	c.must(err)
 	_, err = c.A.API().Change(ctx, lab.GuestName, []byte("restart: {attempts: 1000, backoff_seconds: 0.01}"))
 	c.must(err)
-	c.recorder, err = c.Record(context.WithoutCancel(ctx), c.vm.UUID)
+	c.recorder, err = c.StartRecorder(context.WithoutCancel(ctx), c.vm.UUID)
 	c.must(err)
 	t.Cleanup(func() {
 		for _, overlap := range c.recorder.Stop() {
 			t.Error("the guest ran twice, or is broken:", overlap)
 		}
 	})
-	_, err = c.WaitAnswer(ctx, time.Minute)
+	_, err = c.WaitForGuest(ctx, time.Minute)
 	c.must(err)
 	_, err = c.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
 	c.must(err)
-	_, err = c.A.WaitState(ctx, time.Minute, lab.Covered)
+	_, err = c.A.WaitState(ctx, time.Minute, lab.StandbyReady)
 	c.must(err)
-	c.say("%s runs on a", c.vm.Name)
-	c.must(errors.Join(c.sameFiles(c.A, true), c.sameFiles(c.B, false)))
+	c.logf("%s runs on a", c.vm.Name)
+	c.must(errors.Join(c.checkFiles(c.A, true), c.checkFiles(c.B, false)))
 }
 
 func (c *chaos) must(err error) {
 	c.t.Helper()
 	if err != nil {
-		c.say("FAILED: %v", err)
+		c.logf("FAILED: %v", err)
 		c.t.Fatal(err)
 	}
 }
 
 // violationf reports a violated invariant. The run ends after the current batch.
-func (c *chaos) wrong(format string, args ...any) {
-	c.say("WRONG: "+format, args...)
+func (c *chaos) violationf(format string, args ...any) {
+	c.logf("WRONG: "+format, args...)
 	c.t.Errorf(format, args...)
 }
 
 // finish stops the guest and verifies its disk on the owner and on the peer.
 func (c *chaos) finish() {
 	ctx := c.t.Context()
-	v, err := c.A.Show(ctx)
+	v, err := c.A.ShowGuest(ctx)
 	c.must(err)
 	owner := c.hosts[v.Owner]
 	_, err = owner.CLI(ctx, "vm", "stop", lab.GuestName, "--timeout", "20s")
 	c.must(err)
 	report, err := owner.VerifyDisks(ctx, c.vm.UUID)
 	c.must(err)
-	c.say("disk of the owner: %s", report)
+	c.logf("disk of the owner: %s", report)
 	report, err = c.hosts[map[string]string{"a": "b", "b": "a"}[v.Owner]].VerifyDisks(ctx, c.vm.UUID)
 	c.must(err)
-	c.say("disk of the replica: %s", report)
+	c.logf("disk of the replica: %s", report)
 }
 
 // saveLogs copies the fault log and the hosts' logs and events to a directory that outlives the
 // test.
-func (c *chaos) keep() {
+func (c *chaos) saveLogs() {
 	dir, err := os.MkdirTemp("", fmt.Sprintf("vmctl-chaos-%d-", *seed))
 	if err != nil {
 		c.t.Error(err)

@@ -16,13 +16,13 @@ import (
 )
 
 // recoveryTimeout is the time after the last fault within which the cluster must be healthy again.
-const wellWithin = 60 * time.Second
+const recoveryTimeout = 60 * time.Second
 
 // heal ends all faults that are still active.
 func (c *chaos) heal() {
 	ctx := c.t.Context()
 	for _, h := range c.hosts {
-		c.must(h.back(ctx))
+		c.must(h.restorePower(ctx))
 	}
 	c.must(c.Heal(ctx))
 }
@@ -32,24 +32,24 @@ func (c *chaos) heal() {
 func (c *chaos) check() {
 	ctx := c.t.Context()
 	healed := time.Now()
-	err := lab.Eventually(ctx, wellWithin, func() error { return c.well(ctx, healed) })
+	err := lab.Eventually(ctx, recoveryTimeout, func() error { return c.checkHealthy(ctx, healed) })
 	if err != nil {
-		c.wrong("not well %v after the last fault: %v", wellWithin, err)
+		c.violationf("not well %v after the last fault: %v", recoveryTimeout, err)
 	} else {
-		c.say("well again %.1f s after the last fault", time.Since(healed).Seconds())
-		c.readDisks()
+		c.logf("well again %.1f s after the last fault", time.Since(healed).Seconds())
+		c.verifyRunningDisk()
 	}
 	c.mu.Lock()
 	causes := slices.Clone(c.causes)
 	c.mu.Unlock()
 	stints := c.recorder.Stints()
-	for _, line := range slices.Concat(c.judge.boots(stints, causes, c.startedOn), c.claims.judge(stints, c.recorder.CounterAt)) {
-		c.wrong("%s", line)
+	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(stints, causes, c.hasBootedOn), c.claims.check(stints, c.recorder.CounterAt)) {
+		c.violationf("%s", line)
 	}
 	for _, h := range c.Hosts() {
-		for _, word := range []string{"DATA RACE", "panic:", "fatal error:"} {
-			if lab.Contains(h.LogFile(), word) {
-				c.wrong("%q is in the log of %s", word, h.Name)
+		for _, marker := range []string{"DATA RACE", "panic:", "fatal error:"} {
+			if lab.FileContains(h.LogFile(), marker) {
+				c.violationf("%q is in the log of %s", marker, h.Name)
 			}
 		}
 	}
@@ -57,24 +57,24 @@ func (c *chaos) check() {
 
 // verifyRunningDisk verifies a point-in-time copy of the guest's disk on the host that runs the
 // guest.
-func (c *chaos) readDisks() {
+func (c *chaos) verifyRunningDisk() {
 	_, node, _ := c.recorder.Last()
-	found, err := c.hosts[node].VerifyRunning(c.t.Context(), c.vm.UUID)
+	report, err := c.hosts[node].VerifyRunningDisks(c.t.Context(), c.vm.UUID)
 	if err != nil {
-		c.wrong("%v", err)
+		c.violationf("%v", err)
 		return
 	}
-	c.say("    %s", found)
+	c.logf("    %s", report)
 }
 
 // checkHealthy returns an error unless the cluster is fully healthy: both nodes agree on the owner,
 // the replica has synced since the given time, no alarm is active, the guest is alive and nothing
 // has leaked. It also ends any leftover maintenance mode.
-func (c *chaos) well(ctx context.Context, since time.Time) error {
+func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 	views := map[string]api.Status{}
 	for _, h := range []*lab.Host{c.A, c.B} {
-		bound, cancel := context.WithTimeout(ctx, 5*time.Second)
-		status, err := h.API().Status(bound)
+		callCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		status, err := h.API().Status(callCtx)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("status of %s: %w", h.Name, err)
@@ -99,10 +99,10 @@ func (c *chaos) well(ctx context.Context, since time.Time) error {
 		owner, standby = c.B, c.A
 	}
 	v := views[owner.Name].VMs[0]
-	if err := c.wish(ctx, owner, v); err != nil {
+	if err := c.resumeIfExpected(ctx, owner, v); err != nil {
 		return err
 	}
-	if err := errors.Join(lab.SyncedSince(since)(v), lab.Covered(v)); err != nil {
+	if err := errors.Join(lab.SyncedSince(since)(v), lab.StandbyReady(v)); err != nil {
 		return fmt.Errorf("on %s: %w", owner.Name, err)
 	}
 	if other := views[standby.Name].VMs[0]; other.State != v.State || other.Replica == nil || other.Replica.State != v.Replica.State {
@@ -113,18 +113,18 @@ func (c *chaos) well(ctx context.Context, since time.Time) error {
 			return fmt.Errorf("%s is not calm: %s, alarms %+v", name, status.Summary, status.Node.Alarms)
 		}
 	}
-	if _, node, heard := c.recorder.Last(); node != owner.Name || heard.Before(since) || time.Since(heard) > time.Second {
-		return fmt.Errorf("the guest was last heard from %s, %v ago; %s owns it", node, time.Since(heard), owner.Name)
+	if _, node, lastSeen := c.recorder.Last(); node != owner.Name || lastSeen.Before(since) || time.Since(lastSeen) > time.Second {
+		return fmt.Errorf("the guest was last heard from %s, %v ago; %s owns it", node, time.Since(lastSeen), owner.Name)
 	}
-	return errors.Join(c.tidy(ctx, owner, true), c.tidy(ctx, standby, false))
+	return errors.Join(c.checkResources(ctx, owner, true), c.checkResources(ctx, standby, false))
 }
 
 // resumeIfExpected starts or unpauses the guest if the batch included a stop, a pause or a full
 // disk that explains its state. Otherwise it does nothing, and checkHealthy reports the guest as an
 // error.
-func (c *chaos) wish(ctx context.Context, owner *lab.Host, v api.VM) error {
+func (c *chaos) resumeIfExpected(ctx context.Context, owner *lab.Host, v api.VM) error {
 	c.mu.Lock()
-	paused, stopped := c.batch["pause"] || c.batch["full-disk"], c.batch["stop"]
+	paused, stopped := c.batchKinds["pause"] || c.batchKinds["full-disk"], c.batchKinds["stop"]
 	c.mu.Unlock()
 	verb := ""
 	switch {
@@ -136,20 +136,20 @@ func (c *chaos) wish(ctx context.Context, owner *lab.Host, v api.VM) error {
 		return nil
 	}
 	_, err := owner.CLI(ctx, "vm", verb, lab.GuestName)
-	c.say("    it is %s: vm %s on %s: %v", v.State, verb, owner.Name, err)
+	c.logf("    it is %s: vm %s on %s: %v", v.State, verb, owner.Name, err)
 	return err
 }
 
 // checkResources returns an error if h has unexpected or missing processes or tap devices, or
 // unexpected files.
-func (c *chaos) tidy(ctx context.Context, h *lab.Host, owner bool) error {
+func (c *chaos) checkResources(ctx context.Context, h *lab.Host, isOwner bool) error {
 	list, err := h.Processes(ctx)
 	if err != nil {
 		return err
 	}
 	want := []string{"guard", "node", "qemu"} // the guest's QEMU or the standby QEMU
-	if h.Waits(ctx, c.vm.UUID) == owner {
-		return fmt.Errorf("the guest's QEMU on %s (owner: %v) waits to take it: %v", h.Name, owner, !owner)
+	if h.HasStandby(ctx, c.vm.UUID) == isOwner {
+		return fmt.Errorf("the guest's QEMU on %s (owner: %v) waits to take it: %v", h.Name, isOwner, !isOwner)
 	}
 	var have []string
 	for _, p := range list {
@@ -173,25 +173,25 @@ func (c *chaos) tidy(ctx context.Context, h *lab.Host, owner bool) error {
 	if len(taps) != 1 {
 		return fmt.Errorf("tap devices on %s: %v", h.Name, taps)
 	}
-	return c.sameFiles(h, owner)
+	return c.checkFiles(h, isOwner)
 }
 
 // bootChecker checks that every boot of the guest had a cause. seen is the number of stints already
 // checked.
-type judge struct{ seen int }
+type bootChecker struct{ seen int }
 
 // unexplainedBoots returns a violation for each new boot that had no cause. The guest keeps its
 // token when it resumes on another host, so a new token means a boot. A boot requires a fault that
 // terminated the guest, either on its previous host or on the host that runs it now.
-func (j *judge) boots(stints []lab.Stint, causes []cause, started func(node string, from, to time.Time) bool) (wrong []string) {
+func (j *bootChecker) unexplainedBoots(stints []lab.Stint, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
 	for i := max(j.seen, 1); i < len(stints); i++ {
 		before, now := stints[i-1], stints[i]
 		if before.Token == now.Token {
 			continue
 		}
-		found := slices.ContainsFunc(causes, func(k cause) bool {
+		found := slices.ContainsFunc(causes, func(k bootCause) bool {
 			return (k.host == now.Node || k.host == "") && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First)
-		}) || slices.ContainsFunc(causes, func(k cause) bool {
+		}) || slices.ContainsFunc(causes, func(k bootCause) bool {
 			// The guest may have been terminated and rebooted on its previous host, and then failed
 			// over before it sent its first record. A power cut explains this only if that host
 			// logged a boot; otherwise the guest should have resumed.
@@ -199,16 +199,16 @@ func (j *judge) boots(stints []lab.Stint, causes []cause, started func(node stri
 				(k.kind != "power-cut" || started(before.Node, k.at, now.First))
 		})
 		if !found {
-			wrong = append(wrong, fmt.Sprintf("the guest booted anew on %s at %s without cause; it was on %s until %s",
+			violations = append(violations, fmt.Sprintf("the guest booted anew on %s at %s without cause; it was on %s until %s",
 				now.Node, now.First.Format("15:04:05.000"), before.Node, before.Last.Format("15:04:05.000")))
 		}
 	}
 	j.seen = len(stints)
-	return wrong
+	return violations
 }
 
 // hasBootedOn reports whether the agent of node logged a boot of the guest between from and to.
-func (c *chaos) startedOn(node string, from, to time.Time) bool {
+func (c *chaos) hasBootedOn(node string, from, to time.Time) bool {
 	log, err := os.ReadFile(c.hosts[node].LogFile())
 	if err != nil {
 		return false
@@ -226,6 +226,6 @@ func (c *chaos) startedOn(node string, from, to time.Time) bool {
 }
 
 // normalizePath replaces the guest's UUID in path, because the UUID differs from run to run.
-func (c *chaos) short(path string) string {
+func (c *chaos) normalizePath(path string) string {
 	return strings.ReplaceAll(strings.ReplaceAll(path, c.vm.UUID, "UUID"), c.vm.UUID[:8], "UUID8")
 }

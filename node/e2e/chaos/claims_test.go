@@ -15,22 +15,22 @@ import (
 // claims records what the nodes report through the API, as a user would see it: which node runs the
 // guest in which epoch, and which checkpoints the peer has committed.
 type claims struct {
-	mu     sync.Mutex
-	owners map[uint64]string // node name by epoch
-	saved  []saved           // in the order they were reported
-	judged int               // number of stints already checked
-	wrong  []string
+	mu            sync.Mutex
+	owners        map[uint64]string    // node name by epoch
+	checkpoints   []reportedCheckpoint // in the order they were reported
+	checkedStints int                  // number of stints already checked
+	violations    []string
 }
 
 // reportedCheckpoint is a checkpoint as the owner reported it.
-type saved struct {
+type reportedCheckpoint struct {
 	node            string
 	epoch, sequence uint64
 	taken, reported time.Time
 }
 
 // claimsInterval is how often the nodes are polled.
-const claimsEvery = 250 * time.Millisecond
+const claimsInterval = 250 * time.Millisecond
 
 // watchClaims polls both nodes until ctx is done.
 func (c *chaos) watchClaims(ctx context.Context) {
@@ -38,7 +38,7 @@ func (c *chaos) watchClaims(ctx context.Context) {
 	defer tasks.Wait()
 	for _, h := range []*lab.Host{c.A, c.B} {
 		tasks.Go(func() {
-			ticker, client := time.NewTicker(claimsEvery), h.API()
+			ticker, client := time.NewTicker(claimsInterval), h.API()
 			defer ticker.Stop()
 			defer client.Close()
 			for {
@@ -47,66 +47,66 @@ func (c *chaos) watchClaims(ctx context.Context) {
 					return
 				case <-ticker.C:
 				}
-				bound, cancel := context.WithTimeout(ctx, time.Second)
-				v, err := client.VM(bound, c.vm.UUID)
+				callCtx, cancel := context.WithTimeout(ctx, time.Second)
+				v, err := client.VM(callCtx, c.vm.UUID)
 				cancel()
 				if err != nil || v.Owner != h.Name || v.State != "running" {
 					continue
 				}
-				s := saved{node: h.Name, epoch: v.Epoch, reported: time.Now()}
+				s := reportedCheckpoint{node: h.Name, epoch: v.Epoch, reported: time.Now()}
 				if v.Checkpoint != nil {
 					s.sequence, s.taken = v.Checkpoint.Sequence, v.Checkpoint.Time.Time
 				}
-				c.claims.note(s)
+				c.claims.record(s)
 			}
 		})
 	}
 }
 
 // record stores one report from a node that claims to run the guest.
-func (l *claims) note(s saved) {
+func (l *claims) record(s reportedCheckpoint) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.owners == nil {
 		l.owners = map[uint64]string{}
 	}
 	if before, known := l.owners[s.epoch]; known && before != s.node {
-		l.wrong = append(l.wrong, fmt.Sprintf("both %s and %s say that they run the guest under epoch %d", before, s.node, s.epoch))
+		l.violations = append(l.violations, fmt.Sprintf("both %s and %s say that they run the guest under epoch %d", before, s.node, s.epoch))
 	}
 	l.owners[s.epoch] = s.node
-	if n := len(l.saved); s.sequence != 0 && (n == 0 || l.saved[n-1].sequence != s.sequence || l.saved[n-1].epoch != s.epoch) {
-		l.saved = append(l.saved, s)
+	if n := len(l.checkpoints); s.sequence != 0 && (n == 0 || l.checkpoints[n-1].sequence != s.sequence || l.checkpoints[n-1].epoch != s.epoch) {
+		l.checkpoints = append(l.checkpoints, s)
 	}
 }
 
 // check returns the violations since the last call: an epoch that both nodes claimed, or a guest
 // that resumed from a state older than a checkpoint reported before the resume.
-func (l *claims) judge(stints []lab.Stint, counterAt func(time.Time) uint64) (wrong []string) {
+func (l *claims) check(stints []lab.Stint, counterAt func(time.Time) uint64) (violations []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i := max(l.judged, 1); i < len(stints); i++ {
+	for i := max(l.checkedStints, 1); i < len(stints); i++ {
 		before, now := stints[i-1], stints[i]
 		if before.Token != now.Token {
 			continue // the guest rebooted
 		}
-		for _, s := range l.saved {
+		for _, s := range l.checkpoints {
 			if s.taken.Before(before.First) || s.reported.After(now.First) {
 				continue
 			}
-			if least := counterAt(s.taken); now.From < least {
-				wrong = append(wrong, fmt.Sprintf("the guest went on on %s at counter %d, but checkpoint %d of epoch %d, which %s reported at %s, has counter %d",
-					now.Node, now.From, s.sequence, s.epoch, s.node, s.reported.Format("15:04:05.000"), least))
+			if minCounter := counterAt(s.taken); now.From < minCounter {
+				violations = append(violations, fmt.Sprintf("the guest went on on %s at counter %d, but checkpoint %d of epoch %d, which %s reported at %s, has counter %d",
+					now.Node, now.From, s.sequence, s.epoch, s.node, s.reported.Format("15:04:05.000"), minCounter))
 			}
 		}
 	}
-	l.judged = len(stints)
-	wrong = append(wrong, l.wrong...)
-	l.wrong = nil
-	return wrong
+	l.checkedStints = len(stints)
+	violations = append(violations, l.violations...)
+	l.violations = nil
+	return violations
 }
 
 // summary returns the statistics of the run.
-func (c *chaos) sum() string {
+func (c *chaos) summary() string {
 	resumed, booted := 0, 0
 	stints := c.recorder.Stints()
 	for i := 1; i < len(stints); i++ {
@@ -119,11 +119,11 @@ func (c *chaos) sum() string {
 	c.claims.mu.Lock()
 	defer c.claims.mu.Unlock()
 	return fmt.Sprintf("%d records of the guest heard; it was resumed elsewhere %d times and booted anew %d times; %d epochs, %d checkpoints reported",
-		c.recorder.Records(), resumed, booted, len(c.claims.owners), len(c.claims.saved))
+		c.recorder.RecordCount(), resumed, booted, len(c.claims.owners), len(c.claims.checkpoints))
 }
 
 // TestClaimsCheck proves that claims.check detects violations, and reports each only once.
-func TestClaimsAreJudged(t *testing.T) {
+func TestClaimsCheck(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
 	stints := []lab.Stint{
 		{Node: "a", First: at(1), Last: at(10), From: 1, To: 90, Token: "x"},
@@ -132,23 +132,23 @@ func TestClaimsAreJudged(t *testing.T) {
 	}
 	counterAt := func(t time.Time) uint64 { return uint64(t.Unix()) * 10 }
 	for name, test := range map[string]struct {
-		saved saved
-		wrong int
+		checkpoint reportedCheckpoint
+		violations int
 	}{
-		"an older checkpoint":                   {saved{"a", 1, 5, at(7), at(8)}, 0},
-		"a newer checkpoint":                    {saved{"a", 1, 6, at(9), at(10)}, 1},
-		"one that was never reported":           {saved{"a", 1, 6, at(9), at(14)}, 0},
-		"the peer's, after it went on":          {saved{"b", 2, 1, at(14), at(15)}, 0},
-		"the same epoch claimed by the other":   {saved{"b", 1, 1, at(14), at(15)}, 1},
-		"before a boot, which loses the memory": {saved{"b", 2, 9, at(19), at(20)}, 0},
+		"an older checkpoint":                   {reportedCheckpoint{"a", 1, 5, at(7), at(8)}, 0},
+		"a newer checkpoint":                    {reportedCheckpoint{"a", 1, 6, at(9), at(10)}, 1},
+		"one that was never reported":           {reportedCheckpoint{"a", 1, 6, at(9), at(14)}, 0},
+		"the peer's, after it went on":          {reportedCheckpoint{"b", 2, 1, at(14), at(15)}, 0},
+		"the same epoch claimed by the other":   {reportedCheckpoint{"b", 1, 1, at(14), at(15)}, 1},
+		"before a boot, which loses the memory": {reportedCheckpoint{"b", 2, 9, at(19), at(20)}, 0},
 	} {
 		var l claims
-		l.note(saved{node: "a", epoch: 1, reported: at(2)})
-		l.note(test.saved)
-		if wrong := l.judge(stints, counterAt); len(wrong) != test.wrong {
-			t.Errorf("%s: %v", name, wrong)
+		l.record(reportedCheckpoint{node: "a", epoch: 1, reported: at(2)})
+		l.record(test.checkpoint)
+		if violations := l.check(stints, counterAt); len(violations) != test.violations {
+			t.Errorf("%s: %v", name, violations)
 		}
-		if again := l.judge(stints, counterAt); len(again) != 0 {
+		if again := l.check(stints, counterAt); len(again) != 0 {
 			t.Errorf("%s: judged twice: %v", name, again)
 		}
 	}

@@ -10,23 +10,23 @@ import (
 
 // fault is one scheduled failure.
 type fault struct {
-	kind  string
-	host  string        // o (current owner), s (standby) or w (witness); resolved to a, b or w on injection
-	gap   time.Duration // delay after the start of the previous fault
-	lasts time.Duration // time until the fault is ended
+	kind     string
+	host     string        // o (current owner), s (standby) or w (witness); resolved to a, b or w on injection
+	gap      time.Duration // delay after the start of the previous fault
+	duration time.Duration // time until the fault is ended
 }
 
 func (f fault) String() string {
-	return fmt.Sprintf("%s on %s, ended after %v", f.kind, f.host, f.lasts.Round(time.Millisecond))
+	return fmt.Sprintf("%s on %s, ended after %v", f.kind, f.host, f.duration.Round(time.Millisecond))
 }
 
 // faultKinds lists all kinds of fault. The target is a random letter of targets, so repeating a
 // letter makes that role more likely.
-var kinds = []struct {
-	name   string
-	weight int
-	where  string
-	bound  time.Duration // the minimum is a tenth of this
+var faultKinds = []struct {
+	name        string
+	weight      int
+	targets     string
+	maxDuration time.Duration // the minimum is a tenth of this
 }{
 	{"kill-agent", 3, "oos", 6 * time.Second},
 	{"stop-agent", 3, "oos", 6 * time.Second},
@@ -55,10 +55,10 @@ var kinds = []struct {
 
 // isExclusive reports whether a fault of this kind must be alone in its batch, because vmctl does
 // not claim to tolerate it in combination with other faults.
-func exclusive(kind string) bool { return kind == "stop-guard" }
+func isExclusive(kind string) bool { return kind == "stop-guard" }
 
 // maxGap is the longest time between the starts of two consecutive faults.
-const longestGap = 4 * time.Second
+const maxGap = 4 * time.Second
 
 // schedule generates random faults from a seed.
 type schedule struct{ *rand.Rand }
@@ -67,18 +67,18 @@ func newSchedule(seed uint64) schedule { return schedule{rand.New(rand.NewPCG(se
 
 func (s schedule) next() fault {
 	total := 0
-	for _, k := range kinds {
+	for _, k := range faultKinds {
 		total += k.weight
 	}
 	draw := s.IntN(total)
-	for _, k := range kinds {
+	for _, k := range faultKinds {
 		if draw -= k.weight; draw >= 0 {
 			continue
 		}
-		at := s.IntN(len(k.where))
-		f := fault{kind: k.name, host: k.where[at : at+1], gap: time.Duration(s.Int64N(int64(longestGap)))}
-		if k.bound > 0 {
-			f.lasts = k.bound/10 + time.Duration(s.Int64N(int64(k.bound)*9/10))
+		at := s.IntN(len(k.targets))
+		f := fault{kind: k.name, host: k.targets[at : at+1], gap: time.Duration(s.Int64N(int64(maxGap)))}
+		if k.maxDuration > 0 {
+			f.duration = k.maxDuration/10 + time.Duration(s.Int64N(int64(k.maxDuration)*9/10))
 		}
 		return f
 	}
@@ -89,11 +89,11 @@ func (s schedule) next() fault {
 func (s schedule) batch(n int) (faults []fault) {
 	for range min(n, 2+s.IntN(4)) {
 		f := s.next()
-		if exclusive(f.kind) && len(faults) > 0 {
+		if isExclusive(f.kind) && len(faults) > 0 {
 			break
 		}
 		faults = append(faults, f)
-		if exclusive(f.kind) {
+		if isExclusive(f.kind) {
 			break
 		}
 	}

@@ -15,25 +15,25 @@ import (
 
 // checkFiles returns an error if h has a file of the guest that its role (owner or standby) does
 // not need. The first call for each role records the baseline.
-func (c *chaos) sameFiles(h *lab.Host, owner bool) error {
+func (c *chaos) checkFiles(h *lab.Host, isOwner bool) error {
 	have, err := c.guestFiles(h)
 	if err != nil {
 		return err
 	}
-	if c.files == nil {
-		c.files = map[bool][]string{}
+	if c.baselineFiles == nil {
+		c.baselineFiles = map[bool][]string{}
 	}
-	if c.files[owner] == nil {
-		c.files[owner] = have
-		c.say("files on %s, owner %v: %v", h.Name, owner, have)
+	if c.baselineFiles[isOwner] == nil {
+		c.baselineFiles[isOwner] = have
+		c.logf("files on %s, owner %v: %v", h.Name, isOwner, have)
 		return nil
 	}
 	for i, f := range have {
 		if i > 0 && have[i-1] == f && (strings.HasSuffix(f, ".ram") || strings.HasSuffix(f, "-N.undo")) {
 			return fmt.Errorf("%s has this of the guest's memory twice: %s", h.Name, f)
 		}
-		if !slices.Contains(c.files[owner], f) && !slices.Contains(mayBe, f) {
-			return fmt.Errorf("%s (owner: %v) has a file it should not have: %s", h.Name, owner, f)
+		if !slices.Contains(c.baselineFiles[isOwner], f) && !slices.Contains(optionalFiles, f) {
+			return fmt.Errorf("%s (owner: %v) has a file it should not have: %s", h.Name, isOwner, f)
 		}
 	}
 	return nil
@@ -41,7 +41,7 @@ func (c *chaos) sameFiles(h *lab.Host, owner bool) error {
 
 // optionalFiles may exist in addition to the baseline. They are harmless remains of earlier
 // activity.
-var mayBe = []string{
+var optionalFiles = []string{
 	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
 	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
 	"s/guests/UUID/exit.json.new", // left by a guard killed while writing it; the next guard replaces it
@@ -54,7 +54,7 @@ var mayBe = []string{
 }
 
 // hexNumberRE matches an epoch or a sequence number in a file name.
-var number = regexp.MustCompile(`[0-9a-f]{16}`)
+var hexNumberRE = regexp.MustCompile(`[0-9a-f]{16}`)
 
 // guestFiles returns the sorted, normalized names of the guest's files on h. It omits diverged
 // disks, which are retained on purpose.
@@ -65,7 +65,7 @@ func (c *chaos) guestFiles(h *lab.Host) (list []string, err error) {
 				return nil // the file may just have been removed
 			}
 			name := strings.TrimPrefix(strings.TrimPrefix(path, h.Dir()+"/"), h.RAMDir())
-			name = number.ReplaceAllString(c.short(name), "N")
+			name = hexNumberRE.ReplaceAllString(c.normalizePath(name), "N")
 			if !strings.Contains(name, "/kept-epoch-") {
 				list = append(list, name)
 			}

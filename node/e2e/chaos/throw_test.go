@@ -13,33 +13,33 @@ import (
 )
 
 // bootCause is a fault that may have terminated the guest, and so justifies a reboot.
-type cause struct {
+type bootCause struct {
 	at   time.Time
 	host string // the host on which the guest may have been terminated; "" means any
 	kind string
 }
 
 // injectBatch injects batch number n and waits until each of its faults has run for its duration.
-func (c *chaos) throw(n int, faults []fault) {
+func (c *chaos) injectBatch(n int, faults []fault) {
 	c.mu.Lock()
-	clear(c.batch)
+	clear(c.batchKinds)
 	c.mu.Unlock()
 	_, node, _ := c.recorder.Last()
-	c.say("batch %d, guest on %s", n, node)
+	c.logf("batch %d, guest on %s", n, node)
 	var tasks sync.WaitGroup
 	for _, f := range faults {
 		time.Sleep(f.gap)
-		f.host = c.hostOf(f.host)
+		f.host = c.resolveHost(f.host)
 		tasks.Go(func() {
 			hit, err := c.inject(c.t.Context(), f)
 			if err != nil {
-				c.wrong("%v could not be brought about: %v", f, err)
+				c.violationf("%v could not be brought about: %v", f, err)
 			}
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			if hit {
-				c.done[f.kind]++
-				c.batch[f.kind] = true
+				c.hitsByKind[f.kind]++
+				c.batchKinds[f.kind] = true
 			}
 		})
 	}
@@ -48,7 +48,7 @@ func (c *chaos) throw(n int, faults []fault) {
 
 // resolveHost returns the name of the host that currently has the role, judging by where the
 // guest's network traffic comes from.
-func (c *chaos) hostOf(role string) string {
+func (c *chaos) resolveHost(role string) string {
 	_, node, _ := c.recorder.Last()
 	switch {
 	case role == "o":
@@ -60,10 +60,10 @@ func (c *chaos) hostOf(role string) string {
 }
 
 // recordBootCause records that f may have terminated the guest just now.
-func (c *chaos) ended(f fault) {
+func (c *chaos) recordBootCause(f fault) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	k := cause{at: time.Now(), host: f.host, kind: f.kind}
+	k := bootCause{at: time.Now(), host: f.host, kind: f.kind}
 	if k.kind == "stop" {
 		k.host = "" // either node forwards the command to the owner
 	}
@@ -73,13 +73,13 @@ func (c *chaos) ended(f fault) {
 // inject starts one fault and ends it after its duration. It reports whether the fault found a
 // target.
 func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
-	c.say("  %v", f)
+	c.logf("  %v", f)
 	h := c.hosts[f.host]
 	switch f.kind {
 	case "kill-agent", "kill-witness":
-		return h.end(syscall.SIGKILL, f.lasts), nil
+		return h.killAgent(syscall.SIGKILL, f.duration), nil
 	case "restart-agent":
-		return h.end(syscall.SIGTERM, f.lasts), nil
+		return h.killAgent(syscall.SIGTERM, f.duration), nil
 	case "stop-agent":
 		return c.suspend(ctx, h, "node", f), nil
 	case "stop-witness":
@@ -89,43 +89,43 @@ func (c *chaos) inject(ctx context.Context, f fault) (hit bool, err error) {
 	case "stop-qemu":
 		return c.suspend(ctx, h, "qemu", f), nil
 	case "kill-guard", "kill-qemu":
-		c.ended(f)
-		return h.signal(ctx, f.kind[len("kill-"):], syscall.SIGKILL) != 0, nil
+		c.recordBootCause(f)
+		return h.signalProcess(ctx, f.kind[len("kill-"):], syscall.SIGKILL) != 0, nil
 	case "power-cut":
-		c.ended(f)
-		hit, err = h.cut(ctx)
-		time.Sleep(f.lasts)
+		c.recordBootCause(f)
+		hit, err = h.cutPower(ctx)
+		time.Sleep(f.duration)
 		if err == nil {
-			err = h.back(ctx)
+			err = h.restorePower(ctx)
 		}
 		return hit, err
 	case "pause", "stop":
-		return c.operate(ctx, h, f), nil
+		return c.runUserCommands(ctx, h, f), nil
 	case "maintenance":
-		return c.maintain(ctx, h, f), nil
+		return c.toggleMaintenance(ctx, h, f), nil
 	}
-	return c.environment(ctx, h, f)
+	return c.injectEnvironmentFault(ctx, h, f)
 }
 
 // injectEnvironmentFault injects a network fault, or fills the host's disk or RAM directory.
-func (c *chaos) environment(ctx context.Context, h *power, f fault) (bool, error) {
+func (c *chaos) injectEnvironmentFault(ctx context.Context, h *supervisedHost, f fault) (bool, error) {
 	peer := map[string]*lab.Host{"a": c.B, "b": c.A}[f.host]
 	begin, end := map[string]func() error{
 		"cable-cut":         func() error { return h.Unplug(ctx) },
-		"drop-from-peer":    func() error { return h.Drop(ctx, peer) },
-		"drop-from-witness": func() error { return h.Drop(ctx, c.W) },
-		"slow-link":         func() error { return h.Slow(ctx, 4_000_000) },
+		"drop-from-peer":    func() error { return h.DropFrom(ctx, peer) },
+		"drop-from-witness": func() error { return h.DropFrom(ctx, c.W) },
+		"slow-link":         func() error { return h.LimitBandwidth(ctx, 4_000_000) },
 		"full-disk":         h.FillDisk,
 		"full-ram":          h.FillRAM,
 	}[f.kind], map[string]func() error{
 		"cable-cut": func() error { return c.plug(ctx, h) },
-		"slow-link": func() error { return h.Fast(ctx) },
-		"full-disk": h.Free,
-		"full-ram":  h.Free,
+		"slow-link": func() error { return h.RemoveBandwidthLimit(ctx) },
+		"full-disk": h.RemoveBallast,
+		"full-ram":  h.RemoveBallast,
 	}[f.kind]
 	if f.kind == "full-ram" {
-		c.ended(f) // the kernel kills a guest that needs a new page meanwhile
-		defer c.ended(f)
+		c.recordBootCause(f) // the kernel kills a guest that needs a new page meanwhile
+		defer c.recordBootCause(f)
 	}
 	if begin == nil {
 		return false, fmt.Errorf("no way to bring about %q", f.kind)
@@ -133,7 +133,7 @@ func (c *chaos) environment(ctx context.Context, h *power, f fault) (bool, error
 	if err := begin(); err != nil {
 		return false, err
 	}
-	time.Sleep(f.lasts)
+	time.Sleep(f.duration)
 	if end == nil {
 		return true, nil // heal removes the packet filter later
 	}
@@ -141,7 +141,7 @@ func (c *chaos) environment(ctx context.Context, h *power, f fault) (bool, error
 }
 
 // plug reconnects the host's cable, unless the host is powered off.
-func (c *chaos) plug(ctx context.Context, h *power) error {
+func (c *chaos) plug(ctx context.Context, h *supervisedHost) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if !h.on {
@@ -152,17 +152,17 @@ func (c *chaos) plug(ctx context.Context, h *power) error {
 
 // suspend stops a process with SIGSTOP for the fault's duration. It reports whether the process
 // existed.
-func (c *chaos) suspend(ctx context.Context, h *power, what string, f fault) bool {
-	pid := h.signal(ctx, what, syscall.SIGSTOP)
+func (c *chaos) suspend(ctx context.Context, h *supervisedHost, kind string, f fault) bool {
+	pid := h.signalProcess(ctx, kind, syscall.SIGSTOP)
 	if pid == 0 {
 		return false
 	}
-	time.Sleep(f.lasts)
-	if what == "qemu" && h.Frozen(ctx, c.vm.UUID) {
+	time.Sleep(f.duration)
+	if kind == "qemu" && h.IsFrozen(ctx, c.vm.UUID) {
 		// The guard has frozen the guest with a SIGSTOP of its own, so a QEMU that had really hung
 		// would stay stopped now. SIGCONT would briefly undo the freeze on a host that is not
 		// allowed to run the guest.
-		c.say("    the guest is frozen: left to its guard")
+		c.logf("    the guest is frozen: left to its guard")
 		return true
 	}
 	_ = syscall.Kill(pid, syscall.SIGCONT) // the process may have exited
@@ -171,44 +171,44 @@ func (c *chaos) suspend(ctx context.Context, h *power, what string, f fault) boo
 
 // runUserCommands pauses and unpauses, or stops and starts, the guest through the CLI. A refused
 // command is logged and is not a violation.
-func (c *chaos) operate(ctx context.Context, h *power, f fault) bool {
+func (c *chaos) runUserCommands(ctx context.Context, h *supervisedHost, f fault) bool {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	verbs, args := []string{"pause", "unpause"}, []string{}
 	if f.kind == "stop" {
-		c.ended(f)
+		c.recordBootCause(f)
 		verbs, args = []string{"stop", "start"}, []string{"--timeout", "5s"}
 	}
 	_, err := h.CLI(ctx, append([]string{"vm", verbs[0], lab.GuestName}, args...)...)
 	if f.kind == "stop" {
-		c.ended(f) // the guest may have run until now
+		c.recordBootCause(f) // the guest may have run until now
 	}
 	if err != nil {
-		c.say("    refused: %v", err)
+		c.logf("    refused: %v", err)
 	}
 	c.mu.Lock()
-	c.batch[f.kind] = true // a command that failed may still have taken effect
+	c.batchKinds[f.kind] = true // a command that failed may still have taken effect
 	c.mu.Unlock()
-	time.Sleep(f.lasts)
+	time.Sleep(f.duration)
 	if _, err := h.CLI(ctx, "vm", verbs[1], lab.GuestName); err != nil {
-		c.say("    refused: %v", err)
+		c.logf("    refused: %v", err)
 	}
 	return err == nil
 }
 
 // toggleMaintenance puts a host into maintenance mode for the fault's duration, which switches its
 // guests over to the peer.
-func (c *chaos) maintain(ctx context.Context, h *power, f fault) (hit bool) {
-	for _, word := range []string{"on", "off"} {
-		bound, cancel := context.WithTimeout(ctx, 30*time.Second)
-		_, err := h.CLI(bound, "node", "maintenance", word)
+func (c *chaos) toggleMaintenance(ctx context.Context, h *supervisedHost, f fault) (hit bool) {
+	for _, mode := range []string{"on", "off"} {
+		callCtx, cancel := context.WithTimeout(ctx, 30*time.Second)
+		_, err := h.CLI(callCtx, "node", "maintenance", mode)
 		cancel()
 		if err != nil {
-			c.say("    refused: %v", err)
+			c.logf("    refused: %v", err)
 		}
 		hit = hit || err == nil
-		if word == "on" {
-			time.Sleep(f.lasts)
+		if mode == "on" {
+			time.Sleep(f.duration)
 		}
 	}
 	return hit

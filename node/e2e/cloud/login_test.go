@@ -25,12 +25,12 @@ func TestLogin(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	if err := l.Form(t.Context()); err != nil {
+	if err := l.FormCluster(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	anna, began := newPerson(t), time.Now()
+	anna, began := newSSHUser(t), time.Now()
 	if _, err := l.A.CLI(t.Context(), "vm", "create", "web", "--memory", "384M", "--image", image, "--nic", "bridge=br0",
-		"--user", "anna", "--ssh-key", anna.key()+".pub", "--ip", lab.GuestAddr+"/24", "--gateway", lab.SwitchAddr, "--protection", "resume", "--interval", "2", "--start"); err != nil {
+		"--user", "anna", "--ssh-key", anna.keyPath()+".pub", "--ip", lab.GuestAddr+"/24", "--gateway", lab.SwitchAddr, "--protection", "resume", "--interval", "2", "--start"); err != nil {
 		t.Fatal(err)
 	}
 	console := func() string {
@@ -38,18 +38,18 @@ func TestLogin(t *testing.T) {
 		if err != nil {
 			return err.Error()
 		}
-		return l.A.Console(v.UUID)
+		return l.A.ConsoleTail(v.UUID)
 	}
-	var said string
+	var out string
 	if err := lab.Eventually(t.Context(), 20*time.Minute, func() (err error) {
-		said, err = anna.ssh(l.A, "web", "hostname; id -un; sudo id -un; ip -o -4 addr show eth0")
+		out, err = anna.ssh(l.A, "web", "hostname; id -un; sudo id -un; ip -o -4 addr show eth0")
 		return err
 	}); err != nil {
 		t.Fatalf("%v\n%s", err, console())
 	}
-	t.Logf("she is in after %v: %s", time.Since(began).Round(time.Second), said)
-	if words := strings.Fields(said); len(words) < 3 || words[0] != "web" || words[1] != "anna" || words[2] != "root" || !strings.Contains(said, lab.GuestAddr+"/24") {
-		t.Errorf("the guest is %q", said)
+	t.Logf("she is in after %v: %s", time.Since(began).Round(time.Second), out)
+	if fields := strings.Fields(out); len(fields) < 3 || fields[0] != "web" || fields[1] != "anna" || fields[2] != "root" || !strings.Contains(out, lab.GuestAddr+"/24") {
+		t.Errorf("the guest is %q", out)
 	}
 	if _, err := anna.ssh(l.A, "web", "echo kept > /run/user/$(id -u)/note || echo kept > /dev/shm/note"); err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func TestLogin(t *testing.T) {
 		if v, err = l.A.API().VM(t.Context(), "web"); err != nil {
 			return err
 		}
-		return errors.Join(lab.SyncedSince(noted)(v), lab.Covered(v))
+		return errors.Join(lab.SyncedSince(noted)(v), lab.StandbyReady(v))
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -72,13 +72,13 @@ func TestLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := lab.Eventually(t.Context(), 2*time.Minute, func() (err error) {
-		said, err = anna.ssh(l.B, "web", "cat /run/user/*/note /dev/shm/note 2>/dev/null; true")
+		out, err = anna.ssh(l.B, "web", "cat /run/user/*/note /dev/shm/note 2>/dev/null; true")
 		return err
 	}); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("she is in again after %v", time.Since(cut).Round(time.Second/10))
-	if said != "kept" {
-		t.Errorf("what only its memory had is %q", said)
+	if out != "kept" {
+		t.Errorf("what only its memory had is %q", out)
 	}
 }

@@ -18,7 +18,7 @@ import (
 var binary, image string
 
 func TestMain(m *testing.M) {
-	code, err := prepare(m)
+	code, err := buildAndRun(m)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "cloud:", err)
 		code = 1
@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func prepare(m *testing.M) (int, error) {
+func buildAndRun(m *testing.M) (int, error) {
 	root, err := filepath.Abs("../../..")
 	if err != nil {
 		return 1, err
@@ -50,34 +50,34 @@ func prepare(m *testing.M) (int, error) {
 }
 
 // sshUser is a user with an SSH key pair.
-type person struct {
+type sshUser struct {
 	t    *testing.T
 	home string
 }
 
-func newPerson(t *testing.T) person {
+func newSSHUser(t *testing.T) sshUser {
 	t.Helper()
-	p := person{t, t.TempDir()}
-	if out, err := exec.CommandContext(t.Context(), "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", `anna's "desk": #1`, "-f", p.key()).CombinedOutput(); err != nil {
+	p := sshUser{t, t.TempDir()}
+	if out, err := exec.CommandContext(t.Context(), "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", `anna's "desk": #1`, "-f", p.keyPath()).CombinedOutput(); err != nil {
 		t.Fatalf("make a key: %v: %s", err, out)
 	}
 	return p
 }
 
-func (p person) key() string { return filepath.Join(p.home, "key") }
+func (p sshUser) keyPath() string { return filepath.Join(p.home, "key") }
 
 // ssh runs a command in a guest through `vmctl vm ssh` on h, and returns its standard output.
-func (p person) ssh(h *lab.Host, guest string, command ...string) (string, error) {
+func (p sshUser) ssh(h *lab.Host, guest string, command ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), 2*time.Minute)
 	defer cancel()
 	// Pass the key explicitly: ssh takes the home directory from the user database, not from $HOME.
-	line := append([]string{"netns", "exec", h.Namespace(), binary, "--socket", h.Socket(), "vm", "ssh", "-i", p.key(), guest, "--"}, command...)
+	line := append([]string{"netns", "exec", h.Namespace(), binary, "--socket", h.Socket(), "vm", "ssh", "-i", p.keyPath(), guest, "--"}, command...)
 	cmd := exec.CommandContext(ctx, "ip", line...)
-	var said strings.Builder // separate, because ssh reports each new host key there
-	cmd.Stderr = &said
+	var stderr strings.Builder // separate, because ssh reports each new host key there
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		err = fmt.Errorf("%w: %s%s", err, out, said.String())
+		err = fmt.Errorf("%w: %s%s", err, out, stderr.String())
 	}
 	return strings.TrimSpace(string(out)), err
 }

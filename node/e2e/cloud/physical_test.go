@@ -13,13 +13,13 @@ import (
 )
 
 // standalone is a test fixture: an SSH user and a lab in which only host a runs an agent.
-type desk struct {
-	person
+type standalone struct {
+	sshUser
 	*lab.Lab
 }
 
-func newDesk(t *testing.T) desk {
-	d := desk{person: newPerson(t)}
+func newStandalone(t *testing.T) standalone {
+	d := standalone{sshUser: newSSHUser(t)}
 	var err error
 	d.Lab, err = lab.New(t.Context(), binary, t.Logf)
 	d.must(err)
@@ -28,13 +28,13 @@ func newDesk(t *testing.T) desk {
 	return d
 }
 
-func (d desk) must(err error) {
+func (d standalone) must(err error) {
 	if d.t.Helper(); err != nil {
 		d.t.Fatal(err)
 	}
 }
 
-func (d desk) sh(script string) string {
+func (d standalone) sh(script string) string {
 	d.t.Helper()
 	cmd := exec.Command("bash", "-ec", script)
 	cmd.Dir = d.home
@@ -45,18 +45,18 @@ func (d desk) sh(script string) string {
 	return strings.TrimSpace(string(out))
 }
 
-func (d desk) vmctl(args ...string) string {
+func (d standalone) vmctl(args ...string) string {
 	d.t.Helper()
 	return d.sh(fmt.Sprintf("ip netns exec %s %s --socket %s %s", d.A.Namespace(), binary, d.A.Socket(), strings.Join(args, " ")))
 }
 
-func (d desk) shows(guest, text string) {
+func (d standalone) awaitSerialOutput(guest, text string) {
 	d.t.Helper()
 	v, err := d.A.API().VM(d.t.Context(), guest)
 	d.must(err)
 	d.must(lab.Eventually(d.t.Context(), 10*time.Minute, func() error {
-		if !lab.Contains(d.A.StateDir()+"/guests/"+v.UUID+"/serial.log", text) {
-			return fmt.Errorf("%s does not say %q:\n%s", guest, text, d.A.Console(v.UUID))
+		if !lab.FileContains(d.A.StateDir()+"/guests/"+v.UUID+"/serial.log", text) {
+			return fmt.Errorf("%s does not say %q:\n%s", guest, text, d.A.ConsoleTail(v.UUID))
 		}
 		return nil
 	}))
@@ -65,8 +65,8 @@ func (d desk) shows(guest, text string) {
 // TestP2VAndV2P checks a physical-to-virtual import and the way back. A Debian system served by
 // sshd in a chroot is imported, tuned, and exported to a block device, which must boot with the
 // same files. The system refers to its disk and NIC by names that do not exist in a guest.
-func TestPhysicalAndBack(t *testing.T) {
-	d := newDesk(t)
+func TestP2VAndV2P(t *testing.T) {
+	d := newStandalone(t)
 	const sum = "cd /srv && sha256sum * /usr/bin/s* | sha256sum"
 	old := d.sh("qemu-img convert " + image + " old.raw; losetup --find --show --partscan old.raw")
 	t.Cleanup(func() { d.sh("losetup -d " + old) })
@@ -82,16 +82,16 @@ func TestPhysicalAndBack(t *testing.T) {
 	d.must(d.B.Plug(t.Context()))
 	d.must(server.Start())
 	t.Cleanup(func() { _ = server.Process.Kill(); _ = server.Wait() })
-	d.must(d.A.Install("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.key())))
+	d.must(d.A.Install("ssh", fmt.Sprintf(`exec /usr/bin/ssh -i %s -o UserKnownHostsFile=%[1]s.known -o StrictHostKeyChecking=accept-new "$@"`, d.keyPath())))
 	d.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 		_, err := d.A.CLI(t.Context(), "import", "ssh://root@"+d.B.Addr, "--disk", old, "--dry-run")
 		return err
 	}))
 	t.Log(d.vmctl("import ssh://root@"+d.B.Addr, "--disk", old, "--name old --memory 384M --cpus 1"))
-	const card = "--nic bridge=br0,mac=52:54:00:00:00:07"
-	d.vmctl("vm set old", card)
+	const nic = "--nic bridge=br0,mac=52:54:00:00:00:07"
+	d.vmctl("vm set old", nic)
 	d.vmctl("vm start old")
-	d.shows("old", "login:")
+	d.awaitSerialOutput("old", "login:")
 	t.Log(d.vmctl("vm tune old"))
 	d.vmctl("vm stop old --timeout 5m")
 
@@ -99,17 +99,17 @@ func TestPhysicalAndBack(t *testing.T) {
 	t.Cleanup(func() { d.sh("losetup -d " + target) })
 	d.vmctl("export old --force --to-disk", target)
 	d.vmctl("vm rm old")
-	d.vmctl("vm create new --memory 384M --start --disk format=raw,path=new.raw", card)
-	d.shows("new", "login:")
-	var said string
+	d.vmctl("vm create new --memory 384M --start --disk format=raw,path=new.raw", nic)
+	d.awaitSerialOutput("new", "login:")
+	var out string
 	d.must(lab.Eventually(t.Context(), 3*time.Minute, func() (err error) {
-		said, err = d.ssh(d.A, "root@new", sum+"; ls /sys/class/net; cut -c-5 /etc/fstab; tail -1 /etc/adjtime")
+		out, err = d.ssh(d.A, "root@new", sum+"; ls /sys/class/net; cut -c-5 /etc/fstab; tail -1 /etc/adjtime")
 		return err
 	}))
-	if want += "\nens160\nlo\nUUID=\nUTC"; said != want {
-		t.Errorf("it has\n%s\nand not\n%s", said, want)
+	if want += "\nens160\nlo\nUUID=\nUTC"; out != want {
+		t.Errorf("it has\n%s\nand not\n%s", out, want)
 	}
-	if again := d.vmctl("vm tune root@new --restart -i", d.key()); strings.Count(again, " fine ") != 6 {
+	if again := d.vmctl("vm tune root@new --restart -i", d.keyPath()); strings.Count(again, " fine ") != 6 {
 		t.Errorf("tuned again, by ssh:\n%s", again)
 	}
 }
@@ -117,13 +117,13 @@ func TestPhysicalAndBack(t *testing.T) {
 // TestInstaller checks that the Debian installer boots from CD while the disk is empty, and reaches
 // the network through an e1000e NIC.
 func TestInstaller(t *testing.T) {
-	d := newDesk(t)
+	d := newStandalone(t)
 	d.sh(`mkdir cd; cp /usr/lib/debian-installer/images/12/amd64/text/debian-installer/amd64/{linux,initrd.gz} /usr/lib/ISOLINUX/isolinux.bin /usr/lib/syslinux/modules/bios/ldlinux.c32 cd
 		echo 'default linux initrd=initrd.gz console=ttyS0 quiet language=en locale=en_US.UTF-8 keymap=us netcfg/disable_autoconfig=true netcfg/confirm_static=true' \
 			'netcfg/get_ipaddress=` + lab.GuestAddr + `/24 netcfg/get_netmask=255.255.255.0 netcfg/get_gateway=none netcfg/get_nameservers= country=US' >cd/isolinux.cfg
 		xorriso -as mkisofs -b isolinux.bin -no-emul-boot -boot-load-size 4 -boot-info-table -o debian.iso cd`)
 	d.vmctl("vm create new --memory 1G --disk 4G,bus=sata --nic bridge=br0,model=e1000e --cdrom debian.iso --start")
-	d.shows("new", "Hostname:")
+	d.awaitSerialOutput("new", "Hostname:")
 	d.sh("ip netns exec " + d.SwitchNS() + " busybox ping -c1 -W20 " + lab.GuestAddr)
 }
 
@@ -131,13 +131,13 @@ func TestInstaller(t *testing.T) {
 // source machine pointed to its boot loader, as is usual for Debian. The guest must also detect a
 // hot-plugged disk.
 func TestImportWithUEFI(t *testing.T) {
-	d := newDesk(t)
+	d := newStandalone(t)
 	d.sh("qemu-img convert " + image + ` old.raw; mmove -i old.raw@@1M ::EFI/BOOT/grubx64.efi ::EFI/debian; mdeltree -i old.raw@@1M ::EFI/BOOT
 		truncate -s 1M data.raw; printf 'name: old\nmemory: 384\nbios: ovmf\nboot: order=virtio1\nvirtio0: data.raw\nvirtio1: old.raw\n' >100.conf
 		mkdir root; mount -o loop,offset=17M old.raw root; touch root/etc/cloud/cloud-init.disabled
 		echo 'SUBSYSTEM=="block", ATTR{serial}=="later", RUN+="/bin/sh -c '"'echo it has come >/dev/ttyS0'"'"' >root/etc/udev/rules.d/99-later.rules; umount root`)
 	d.vmctl("import 100.conf --start")
-	d.shows("old", "login:")
+	d.awaitSerialOutput("old", "login:")
 	d.vmctl("vm disk add old 8M,name=later")
-	d.shows("old", "it has come")
+	d.awaitSerialOutput("old", "it has come")
 }

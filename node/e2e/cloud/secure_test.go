@@ -35,41 +35,41 @@ func TestSecureBoot(t *testing.T) {
 	l, err := lab.New(ctx, binary, t.Logf)
 	must(err)
 	defer func() { must(l.Close()) }()
-	must(l.Form(ctx))
-	anna := newPerson(t)
+	must(l.FormCluster(ctx))
+	anna := newSSHUser(t)
 	vmctl := func(h *lab.Host, args ...string) { t.Helper(); _, err := h.CLI(ctx, args...); must(err) }
 	run := func(h *lab.Host, command string) string {
 		t.Helper()
 		must(lab.Eventually(ctx, 10*time.Minute, func() error { _, err := anna.ssh(h, lab.GuestName, "true"); return err }))
-		said, err := anna.ssh(h, lab.GuestName, command)
+		out, err := anna.ssh(h, lab.GuestName, command)
 		must(err)
-		return said
+		return out
 	}
-	protected := func(h *lab.Host) {
+	awaitProtected := func(h *lab.Host) {
 		t.Helper()
 		since := lab.SyncedSince(time.Now())
-		_, err := h.WaitState(ctx, 5*time.Minute, func(v api.VM) error { return errors.Join(since(v), lab.Covered(v)) })
+		_, err := h.WaitState(ctx, 5*time.Minute, func(v api.VM) error { return errors.Join(since(v), lab.StandbyReady(v)) })
 		must(err)
 	}
 	vmctl(l.A, "vm", "create", lab.GuestName, "--memory", "512M", "--image", image, "--nic", "bridge=br0", "--secure-boot", "--tpm", "--tablet", "--display", "vnc",
-		"--user", "anna", "--ssh-key", anna.key()+".pub", "--ip", lab.GuestAddr+"/24", "--gateway", lab.SwitchAddr, "--protection", "resume", "--interval", "2", "--start")
-	if said := run(l.A, "sudo dmesg | grep -i 'secure boot'"); !strings.Contains(said, "Secure boot enabled") {
-		t.Errorf("its kernel says %q", said)
+		"--user", "anna", "--ssh-key", anna.keyPath()+".pub", "--ip", lab.GuestAddr+"/24", "--gateway", lab.SwitchAddr, "--protection", "resume", "--interval", "2", "--start")
+	if out := run(l.A, "sudo dmesg | grep -i 'secure boot'"); !strings.Contains(out, "Secure boot enabled") {
+		t.Errorf("its kernel says %q", out)
 	}
-	protected(l.A)
+	awaitProtected(l.A)
 	first := run(l.A, "sudo sh -c '"+seal+"' && "+bootID)
-	protected(l.A)
+	awaitProtected(l.A)
 
 	must(l.A.PowerCut(ctx))
-	if said := run(l.B, unseal+"; "+bootID); said != "the-secret\n"+first {
-		t.Errorf("after a takeover, of boot %s: %q", first, said)
+	if out := run(l.B, unseal+"; "+bootID); out != "the-secret\n"+first {
+		t.Errorf("after a takeover, of boot %s: %q", first, out)
 	}
 
 	must(l.A.PowerOn(ctx))
-	protected(l.B) // the standby on a has cleared the old swtpm state there
+	awaitProtected(l.B) // the standby on a has cleared the old swtpm state there
 	vmctl(l.B, "vm", "set", lab.GuestName, "--recovery", "restart")
 	must(l.B.PowerCut(ctx))
-	if said := run(l.A, unseal+"; "+bootID); !strings.HasPrefix(said, "the-secret\n") || strings.Contains(said, first) {
-		t.Errorf("after another boot than %s: %q", first, said)
+	if out := run(l.A, unseal+"; "+bootID); !strings.HasPrefix(out, "the-secret\n") || strings.Contains(out, first) {
+		t.Errorf("after another boot than %s: %q", first, out)
 	}
 }

@@ -10,89 +10,91 @@ import (
 
 const password = "correct horse battery"
 
-func (u *user) visits(address string) {
+func (u *user) navigate(address string) {
 	u.t.Helper()
-	u.do("Page.navigate", object{"url": address})
+	u.mustCall("Page.navigate", object{"url": address})
 }
 
-func (u *user) link(h *lab.Host) string { return strings.TrimSpace(u.runs(h, "console", "enable")) }
+func (u *user) loginLink(h *lab.Host) string {
+	return strings.TrimSpace(u.vmctl(h, "console", "enable"))
+}
 
 // testStandaloneHost enables the console on host a before a cluster exists. Later steps rely on
 // that console coming back by itself after each power cut.
-func (u *user) startsAlone() {
+func (u *user) testStandaloneHost() {
 	must(u.t, u.A.PowerOn(u.t.Context()))
-	u.window(1440, 850, "light")
+	u.setViewport(1440, 850, "light")
 	u.origin = u.A.Addr + ":7443"
-	u.visits(u.link(u.A))
-	u.sees(".verdict", "has no peer")
-	u.sees(".alone .host", "serves this page")
-	u.looks("alone")
-	u.visits("about:blank")
+	u.navigate(u.loginLink(u.A))
+	u.awaitElement(".verdict", "has no peer")
+	u.awaitElement(".alone .host", "serves this page")
+	u.checkPage("alone")
+	u.navigate("about:blank")
 	must(u.t, u.A.PowerCut(u.t.Context()))
 }
 
-func (u *user) logsIn() {
-	must(u.t, u.Form(u.t.Context()))
-	u.runs(u.B, "ha", "timing", "4s") // a longer lease, since the hosts share their CPUs with the browser
-	link := u.link(u.B)
+func (u *user) testLoginLink() {
+	must(u.t, u.FormCluster(u.t.Context()))
+	u.vmctl(u.B, "ha", "timing", "4s") // a longer lease, since the hosts share their CPUs with the browser
+	link := u.loginLink(u.B)
 	u.origin = u.B.Addr + ":7443"
-	u.visits("https://" + u.origin)
-	u.sees("button", "Log in")
-	u.looks("login")
-	u.visits(link)
-	u.sees("h1", "Nothing is protected")
-	u.until(`!location.href.includes('link')`)
-	u.looks("empty")
-	const paper = `getComputedStyle(document.body).backgroundColor`
+	u.navigate("https://" + u.origin)
+	u.awaitElement("button", "Log in")
+	u.checkPage("login")
+	u.navigate(link)
+	u.awaitElement("h1", "Nothing is protected")
+	u.waitUntil(`!location.href.includes('link')`)
+	u.checkPage("empty")
+	const background = `getComputedStyle(document.body).backgroundColor`
 	for _, colour := range []string{"rgb(15, 18, 23)", "rgb(244, 245, 247)"} {
-		u.clicks("[aria-label='Light or dark']", "")
-		u.until(paper + " === '" + colour + "'")
+		u.click("[aria-label='Light or dark']", "")
+		u.waitUntil(background + " === '" + colour + "'")
 	}
 }
 
-func (u *user) logsInAsAnna() {
+func (u *user) logInAsAnna() {
 	u.t.Helper()
-	u.sees("button", "Log in")
-	u.fills("name", "anna")
-	u.fills("secret", password)
-	u.presses("Enter", 13, 0)
+	u.awaitElement("button", "Log in")
+	u.fill("name", "anna")
+	u.fill("secret", password)
+	u.pressKey("Enter", 13, 0)
 }
 
-func (u *user) makesAccounts() {
-	u.opens("access")
-	u.clicks("button", "New token")
-	u.fills("name", "robot")
-	u.clicks("dialog button", "Save")
-	u.sees("dialog pre", "vmctl_")
-	u.clicks("dialog button", "Close")
-	u.settles()
-	u.clicks("button", "New user")
-	u.fills("name", "anna")
-	u.fills("secret", password)
-	u.fills("days", "30")
-	u.looks("new-user")
-	u.presses("Enter", 13, 0)
-	u.sees("[data-account=anna]", "ends on")
-	u.settles()
-	u.looks("access")
-	u.clicks("[data-account=robot] button", "Remove")
-	u.clicks("dialog button", "Remove")
-	u.seesNo("[data-account=robot]", "")
-	u.settles()
+func (u *user) testAccounts() {
+	u.openPage("access")
+	u.click("button", "New token")
+	u.fill("name", "robot")
+	u.click("dialog button", "Save")
+	u.awaitElement("dialog pre", "vmctl_")
+	u.click("dialog button", "Close")
+	u.awaitJobs()
+	u.click("button", "New user")
+	u.fill("name", "anna")
+	u.fill("secret", password)
+	u.fill("days", "30")
+	u.checkPage("new-user")
+	u.pressKey("Enter", 13, 0)
+	u.awaitElement("[data-account=anna]", "ends on")
+	u.awaitJobs()
+	u.checkPage("access")
+	u.click("[data-account=robot] button", "Remove")
+	u.click("dialog button", "Remove")
+	u.awaitNoElement("[data-account=robot]", "")
+	u.awaitJobs()
 
-	u.clicks("[aria-label='Log out']", "")
-	u.sees("input[type=password]", "")
-	for _, entry := range u.complaints() {
+	u.click("[aria-label='Log out']", "")
+	u.awaitElement("input[type=password]", "")
+	for _, entry := range u.browserErrors() {
 		if !strings.Contains(entry, "status of 401") || !strings.Contains(entry, "/v1/") { // a poll may arrive just after the session has ended
 			u.t.Errorf("after the logout, the browser's log has %s", entry)
 		}
 	}
-	u.logsInAsAnna()
-	u.sees("h1", "needs the role administer")
-	u.presses("/", 0, 0)
-	u.sees("dialog[open]", "Go to a guest")
-	u.types("til")
-	u.sees(".tabs", "Graphs")
-	u.seesNo(".tabs", "Serial line")
-	u.seesNo(".heading button", "")
+	u.logInAsAnna()
+	u.awaitElement("h1", "needs the role administer")
+	u.pressKey("/", 0, 0)
+	u.awaitElement("dialog[open]", "Go to a guest")
+	u.typeLine("til")
+	u.awaitElement(".tabs", "Graphs")
+	u.awaitNoElement(".tabs", "Serial line")
+	u.awaitNoElement(".heading button", "")
 }

@@ -20,7 +20,7 @@ import (
 // browserNetScript connects the browser to the lab's switch with its own veth pair. The browser can
 // reach nothing else, and never sees a host's link go down, which would make it drop its
 // connections.
-const plugIn = `ip link add eth0 type veth peer name pbrowser netns "$0" && ip -n "$0" link set pbrowser master sw0 up &&
+const browserNetScript = `ip link add eth0 type veth peer name pbrowser netns "$0" && ip -n "$0" link set pbrowser master sw0 up &&
 ip link set eth0 addrgenmode none && ip addr add 10.77.0.200/24 dev eth0 && ip link set eth0 up && ip link set lo up && exec "$@"`
 
 // message is a request, response or event of the Chrome DevTools Protocol.
@@ -37,10 +37,10 @@ type object = map[string]any
 
 // chromium is a DevTools connection to a headless browser with one tab.
 type chromium struct {
-	calls   io.Writer
-	answers chan message
-	last    int
-	session string
+	requests  io.Writer
+	responses chan message
+	lastID    int
+	session   string
 
 	mu     sync.Mutex
 	events []message
@@ -48,25 +48,25 @@ type chromium struct {
 
 func startChromium(t *testing.T, l *lab.Lab) *chromium {
 	t.Helper()
-	theirCalls, calls, err := os.Pipe()
+	childRequests, requests, err := os.Pipe()
 	must(t, err)
-	answers, theirAnswers, err := os.Pipe()
+	responses, childResponses, err := os.Pipe()
 	must(t, err)
 	// The lab needs root, and Chromium starts as root only with --no-sandbox.
-	cmd := exec.Command("sh", "-c", plugIn, l.SwitchNS(), *browser, "--headless", "--no-sandbox", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(),
+	cmd := exec.Command("sh", "-c", browserNetScript, l.SwitchNS(), *browser, "--headless", "--no-sandbox", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(),
 		"--ignore-certificate-errors", "--no-proxy-server", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync")
-	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{theirCalls, theirAnswers}, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}
+	cmd.ExtraFiles, cmd.SysProcAttr = []*os.File{childRequests, childResponses}, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}
 	must(t, cmd.Start())
-	theirCalls.Close()
-	theirAnswers.Close()
-	c := &chromium{calls: calls, answers: make(chan message, 16)}
-	go c.listen(answers)
+	childRequests.Close()
+	childResponses.Close()
+	c := &chromium{requests: requests, responses: make(chan message, 16)}
+	go c.listen(responses)
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill() // also kills the rest of its PID namespace
 		_ = cmd.Wait()
-		calls.Close()
-		answers.Close()
+		requests.Close()
+		responses.Close()
 	})
 	var tab struct{ TargetID, SessionID string }
 	must(t, c.call("Target.createTarget", object{"url": "about:blank"}, &tab))
@@ -80,7 +80,7 @@ func startChromium(t *testing.T, l *lab.Lab) *chromium {
 }
 
 func (c *chromium) listen(from io.Reader) {
-	defer close(c.answers)
+	defer close(c.responses)
 	for reader := bufio.NewReader(from); ; {
 		var m message
 		data, err := reader.ReadBytes(0)
@@ -88,7 +88,7 @@ func (c *chromium) listen(from io.Reader) {
 			return
 		}
 		if m.ID != 0 {
-			c.answers <- m
+			c.responses <- m
 			continue
 		}
 		c.mu.Lock()
@@ -98,7 +98,7 @@ func (c *chromium) listen(from io.Reader) {
 }
 
 // takeEvents returns the events received since the previous call.
-func (c *chromium) heard() (events []message) {
+func (c *chromium) takeEvents() (events []message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	events, c.events = c.events, nil
@@ -106,18 +106,18 @@ func (c *chromium) heard() (events []message) {
 }
 
 func (c *chromium) call(method string, params object, result any) error {
-	c.last++
-	data, err := json.Marshal(object{"id": c.last, "sessionId": c.session, "method": method, "params": params})
+	c.lastID++
+	data, err := json.Marshal(object{"id": c.lastID, "sessionId": c.session, "method": method, "params": params})
 	if err == nil {
-		_, err = c.calls.Write(append(data, 0))
+		_, err = c.requests.Write(append(data, 0))
 	}
-	for bound := time.After(time.Minute); err == nil; {
+	for timeout := time.After(time.Minute); err == nil; {
 		select {
-		case m, ok := <-c.answers:
+		case m, ok := <-c.responses:
 			switch {
 			case !ok:
 				err = io.ErrUnexpectedEOF
-			case m.ID != c.last:
+			case m.ID != c.lastID:
 			case m.Error != nil:
 				err = fmt.Errorf("%s", m.Error)
 			case result == nil:
@@ -125,7 +125,7 @@ func (c *chromium) call(method string, params object, result any) error {
 			default:
 				return json.Unmarshal(m.Result, result)
 			}
-		case <-bound:
+		case <-timeout:
 			err = os.ErrDeadlineExceeded
 		}
 	}

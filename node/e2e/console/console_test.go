@@ -13,9 +13,9 @@ import (
 )
 
 var (
-	browser  = flag.String("console.browser", "chromium", "the browser's program")
-	axeCore  = flag.String("console.axe", "", "the file axe.min.js of axe-core")
-	pictures = flag.String("console.pictures", "../../../dist/console", "the directory for pictures of the pages")
+	browser       = flag.String("console.browser", "chromium", "the browser's program")
+	axeCore       = flag.String("console.axe", "", "the file axe.min.js of axe-core")
+	screenshotDir = flag.String("console.pictures", "../../../dist/console", "the directory for pictures of the pages")
 )
 
 // noLoadAlarms disables the load alarms, because the browser takes CPU time from the hosts.
@@ -29,7 +29,7 @@ func TestConsole(t *testing.T) {
 	}
 	root, err := filepath.Abs("../../..")
 	must(t, err)
-	must(t, os.MkdirAll(*pictures, 0o755))
+	must(t, os.MkdirAll(*screenshotDir, 0o755))
 	binary, files, err := lab.Build(t.Context(), root, t.TempDir())
 	must(t, err)
 	l, err := lab.New(context.Background(), binary, t.Logf)
@@ -41,29 +41,29 @@ func TestConsole(t *testing.T) {
 	u := &user{chromium: startChromium(t, l), Lab: l, t: t, files: files}
 	for _, step := range []struct {
 		name string
-		take func()
+		run  func()
 	}{
-		{"a host alone", u.startsAlone}, {"log in by the link", u.logsIn}, {"make a guest", u.creates},
-		{"type on its serial line", u.usesSerial}, {"type on its screen", u.usesScreen},
-		{"change its CD", u.changesCD}, {"take snapshots", u.takesSnapshots}, {"move it", u.moves}, {"ask what if", u.asksWhatIf},
-		{"pull the plug", u.pullsThePlug}, {"restore a snapshot", u.restores}, {"graphs", u.seesGraphs}, {"power", u.switchesPower},
-		{"users and tokens", u.makesAccounts}, {"lose the console's host", u.losesContact}, {"take over by hand", u.promotes},
+		{"a host alone", u.testStandaloneHost}, {"log in by the link", u.testLoginLink}, {"make a guest", u.testCreateGuest},
+		{"type on its serial line", u.testSerialConsole}, {"type on its screen", u.testScreen},
+		{"change its CD", u.testChangeCD}, {"take snapshots", u.testTakeSnapshots}, {"move it", u.testMigration}, {"ask what if", u.testWhatIf},
+		{"pull the plug", u.testFailover}, {"restore a snapshot", u.testRestoreSnapshot}, {"graphs", u.testGraphs}, {"power", u.testPowerButtons},
+		{"users and tokens", u.testAccounts}, {"lose the console's host", u.testConsoleHostLost}, {"take over by hand", u.testManualFailover},
 	} {
-		var through bool
+		var completed bool
 		t.Run(step.name, func(t *testing.T) {
 			u.t = t
 			defer func() {
-				for _, complaint := range u.complaints() {
-					t.Error(complaint)
+				for _, browserError := range u.browserErrors() {
+					t.Error(browserError)
 				}
-				if !through {
-					u.picture("failed")
+				if !completed {
+					u.screenshot("failed")
 				}
 			}()
-			step.take()
-			through = true
+			step.run()
+			completed = true
 		})
-		if !through {
+		if !completed {
 			return
 		}
 	}

@@ -17,11 +17,11 @@ import (
 )
 
 // xssPayload would run a script and send a request to another host if a page treated it as HTML.
-const hostile = `<img src=//10.77.0.1/x onerror=alert(1)>`
+const xssPayload = `<img src=//10.77.0.1/x onerror=alert(1)>`
 
-const terminal = ".xterm-rows"
+const terminalSelector = ".xterm-rows"
 
-func (u *user) cd(name string) string {
+func (u *user) createISO(name string) string {
 	image := filepath.Join(u.Dir, name)
 	if out, err := exec.Command("xorriso", "-as", "mkisofs", "-o", image, "doc.go").CombinedOutput(); err != nil {
 		u.t.Fatalf("make a CD: %v: %s", err, out)
@@ -30,7 +30,7 @@ func (u *user) cd(name string) string {
 }
 
 // normalizedSpec returns a guest's spec as JSON, without the fields that are unique to each guest.
-func (u *user) spec(name string) string {
+func (u *user) normalizedSpec(name string) string {
 	v, err := u.B.API().VM(u.t.Context(), name)
 	must(u.t, err)
 	spec, err := json.Marshal(v.Spec)
@@ -38,50 +38,50 @@ func (u *user) spec(name string) string {
 	return regexp.MustCompile(`"(uuid|mac|copy)":"[^"]*"|"name":"`+name+`"`).ReplaceAllString(strings.ReplaceAll(string(spec), v.UUID, ""), "")
 }
 
-func (u *user) creates() {
-	line := strings.Replace(lab.KernelLine(), "console=ttyS0", "console=ttyS0 guest.shell=1", 1) + " loglevel=7 note=it's"
-	u.presses("n", 0, 0)
-	u.fills("name", hostile)
-	u.clicks("button", "Create on b")
-	u.sees("form [role=alert]", "name")
-	u.seesNo("main img", "")
-	if said := u.complaints(); len(said) != 1 || !strings.Contains(said[0], "status of 400") {
-		u.t.Errorf("of a name that is refused, the browser's log has %q", said)
+func (u *user) testCreateGuest() {
+	line := strings.Replace(lab.KernelCmdline(), "console=ttyS0", "console=ttyS0 guest.shell=1", 1) + " loglevel=7 note=it's"
+	u.pressKey("n", 0, 0)
+	u.fill("name", xssPayload)
+	u.click("button", "Create on b")
+	u.awaitElement("form [role=alert]", "name")
+	u.awaitNoElement("main img", "")
+	if logged := u.browserErrors(); len(logged) != 1 || !strings.Contains(logged[0], "status of 400") {
+		u.t.Errorf("of a name that is refused, the browser's log has %q", logged)
 	}
-	u.clicks("summary", "")
-	u.sees("details[open]", "")
+	u.click("summary", "")
+	u.awaitElement("details[open]", "")
 	for name, value := range map[string]string{
-		"name": "till", "memory": "160M", "image": u.files.Disk, "size": "", "cdrom": u.cd("installer.iso"),
+		"name": "till", "memory": "160M", "image": u.files.Disk, "size": "", "cdrom": u.createISO("installer.iso"),
 		"kernel": u.files.Kernel, "initrd": u.files.Initrd, "append": line,
 	} {
-		u.fills(name, value)
+		u.fill(name, value)
 	}
-	u.looks("create")
-	command := u.reads(".code pre")
-	u.clicks("button", "Create on b")
-	u.sees(".heading", "running on b")
+	u.checkPage("create")
+	command := u.readText(".code pre")
+	u.click("button", "Create on b")
+	u.awaitElement(".heading", "running on b")
 
 	// The command that the form displayed must create an identical guest.
 	command = strings.NewReplacer("vmctl vm create till", `"$0" --socket "$1" vm create twin`, "--start", "").Replace(command)
 	if out, err := exec.Command("sh", "-c", command, u.Binary, u.B.Socket()).CombinedOutput(); err != nil {
 		u.t.Fatalf("%s: %v: %s", command, err, out)
 	}
-	if form, typed := u.spec("till"), u.spec("twin"); form != typed {
+	if form, typed := u.normalizedSpec("till"), u.normalizedSpec("twin"); form != typed {
 		u.t.Errorf("the form has made\n%s\nits command\n%s", form, typed)
 	}
 }
 
 // runInGuest types a command on the guest's serial console and waits until the terminal shows want.
-func (u *user) asksGuest(command, answer string) {
+func (u *user) runInGuest(command, want string) {
 	u.t.Helper()
-	u.opens("guests/till/serial")
-	u.until(find(terminal, "") + " && " + find(".badge.good", "connected"))
-	u.clicks(".glass", "")
-	u.types(command)
-	u.sees(terminal, answer)
+	u.openPage("guests/till/serial")
+	u.waitUntil(findScript(terminalSelector, "") + " && " + findScript(".badge.good", "connected"))
+	u.click(".glass", "")
+	u.typeLine(command)
+	u.awaitElement(terminalSelector, want)
 }
 
-func (u *user) usesSerial() {
+func (u *user) testSerialConsole() {
 	// The page misses output between reading the log and connecting, so wait until the boot has
 	// finished.
 	till, err := u.B.API().VM(u.t.Context(), "till")
@@ -93,110 +93,110 @@ func (u *user) usesSerial() {
 		}
 		return err
 	}))
-	u.clicks(".tabs a", "Serial line")
-	u.sees(terminal, "ready>")
-	u.sees(terminal, "EXT4-fs") // from the boot log
-	u.asksGuest(`clear; kept=$((6*7)); echo "said:$kept`+hostile+`"`, "said:42"+hostile)
-	u.seesNo("main img", "")
-	u.presses("]", 221, control)
-	u.until(`!document.activeElement.closest('.glass')`)
-	u.looks("serial")
+	u.click(".tabs a", "Serial line")
+	u.awaitElement(terminalSelector, "ready>")
+	u.awaitElement(terminalSelector, "EXT4-fs") // from the boot log
+	u.runInGuest(`clear; kept=$((6*7)); echo "said:$kept`+xssPayload+`"`, "said:42"+xssPayload)
+	u.awaitNoElement("main img", "")
+	u.pressKey("]", 221, ctrlModifier)
+	u.waitUntil(`!document.activeElement.closest('.glass')`)
+	u.checkPage("serial")
 }
 
-func (u *user) usesScreen() {
+func (u *user) testScreen() {
 	// The text is long enough to span several checkpoints, during whose pauses QEMU would drop
 	// keys.
 	text := strings.Repeat(`Hello, <World> & "3_a.m."! The quick brown fox jumps over the lazy dog: 0123456789`, 8)
-	u.runs(u.B, "vm", "set", "till", "--interval", "0.1")
-	u.asksGuest(`cat /dev/tty1 >/keys & echo listens:$kept`, "listens:42")
-	u.clicks(".tabs a", "Screen")
-	u.clicks("button", "Paste as keys")
-	u.fills("text", text+"\n")
-	u.clicks("dialog button", "Type it")
-	u.sees(".job", "")
-	u.settles()
-	u.until(`(c => c.getContext('2d').getImageData(0, 0, c.width, c.height).data.some((v, i) => i % 4 < 3 && v > 100))(document.querySelector('.glass canvas'))`)
-	u.looks("screen")
-	u.clicks(".glass canvas", "")
-	u.types("by hand")
-	u.asksGuest(`cat /keys; echo end:$kept`, "end:42")
+	u.vmctl(u.B, "vm", "set", "till", "--interval", "0.1")
+	u.runInGuest(`cat /dev/tty1 >/keys & echo listens:$kept`, "listens:42")
+	u.click(".tabs a", "Screen")
+	u.click("button", "Paste as keys")
+	u.fill("text", text+"\n")
+	u.click("dialog button", "Type it")
+	u.awaitElement(".job", "")
+	u.awaitJobs()
+	u.waitUntil(`(c => c.getContext('2d').getImageData(0, 0, c.width, c.height).data.some((v, i) => i % 4 < 3 && v > 100))(document.querySelector('.glass canvas'))`)
+	u.checkPage("screen")
+	u.click(".glass canvas", "")
+	u.typeLine("by hand")
+	u.runInGuest(`cat /keys; echo end:$kept`, "end:42")
 	// Ignore spaces, because a wrapped terminal row may lose its trailing space.
-	if shown := u.reads(terminal); !strings.Contains(strings.Join(strings.Fields(shown), ""), strings.ReplaceAll(text+"by hand", " ", "")) {
+	if shown := u.readText(terminalSelector); !strings.Contains(strings.Join(strings.Fields(shown), ""), strings.ReplaceAll(text+"by hand", " ", "")) {
 		u.t.Errorf("the guest has got %s", shown)
 	}
-	u.runs(u.B, "vm", "set", "till", "--interval", "0.5")
+	u.vmctl(u.B, "vm", "set", "till", "--interval", "0.5")
 }
 
-func (u *user) changesCD() {
-	u.clicks(".drive button", "Eject")
-	u.sees(".drive", "empty")
-	u.settles()
-	u.clicks(".drive button", "Insert")
-	u.fills("image", u.cd("tools.iso"))
-	u.clicks("dialog button", "Insert")
-	u.sees(".drive", "tools.iso")
+func (u *user) testChangeCD() {
+	u.click(".drive button", "Eject")
+	u.awaitElement(".drive", "empty")
+	u.awaitJobs()
+	u.click(".drive button", "Insert")
+	u.fill("image", u.createISO("tools.iso"))
+	u.click("dialog button", "Insert")
+	u.awaitElement(".drive", "tools.iso")
 }
 
-func (u *user) takesSnapshots() {
-	u.opens("guests/till/snapshots")
-	for _, one := range [][2]string{{"installed", hostile}, {"before-update", "Prices of December"}} {
-		u.clicks("button", "Take a snapshot")
-		u.fills("name", one[0])
-		u.fills("description", one[1])
-		u.clicks("dialog button", "Take")
-		u.sees("[data-snapshot="+one[0]+"]", one[1])
-		u.settles()
+func (u *user) testTakeSnapshots() {
+	u.openPage("guests/till/snapshots")
+	for _, snapshot := range [][2]string{{"installed", xssPayload}, {"before-update", "Prices of December"}} {
+		u.click("button", "Take a snapshot")
+		u.fill("name", snapshot[0])
+		u.fill("description", snapshot[1])
+		u.click("dialog button", "Take")
+		u.awaitElement("[data-snapshot="+snapshot[0]+"]", snapshot[1])
+		u.awaitJobs()
 	}
-	u.seesNo("main img", "")
-	u.asksGuest(`kept=$((kept+1)); echo changed:$kept`, "changed:43")
+	u.awaitNoElement("main img", "")
+	u.runInGuest(`kept=$((kept+1)); echo changed:$kept`, "changed:43")
 }
 
-func (u *user) restores() {
-	u.opens("guests/till/snapshots")
-	u.clicks("[data-snapshot=installed] button", "Restore")
-	u.clicks("dialog button", "Restore")
-	u.sees(".job.good", "is kept as")
-	u.settles()
-	u.sees(".tree .tree [data-snapshot=before-update]", "")
-	u.looks("snapshots")
-	u.asksGuest(`echo restored:$kept`, "restored:42")
+func (u *user) testRestoreSnapshot() {
+	u.openPage("guests/till/snapshots")
+	u.click("[data-snapshot=installed] button", "Restore")
+	u.click("dialog button", "Restore")
+	u.awaitElement(".job.good", "is kept as")
+	u.awaitJobs()
+	u.awaitElement(".tree .tree [data-snapshot=before-update]", "")
+	u.checkPage("snapshots")
+	u.runInGuest(`echo restored:$kept`, "restored:42")
 }
 
-func (u *user) seesGraphs() {
-	u.opens("guests/till/graphs")
-	u.until(`document.querySelector('.graph .line')?.getAttribute('d').split('L').length > 4`)
-	u.looks("graphs")
-	u.opens("guests/stock/graphs")
-	u.sees("h1", "stock")
-	u.clicks(".switch button", "Hour")
-	u.sees(".switch [aria-pressed=true]", "Hour")
-	u.sees(".graph .line", "")
-	u.opens("guests/till/events")
-	u.sees(".events", "snapshot-taken")
-	u.looks("guest-events")
+func (u *user) testGraphs() {
+	u.openPage("guests/till/graphs")
+	u.waitUntil(`document.querySelector('.graph .line')?.getAttribute('d').split('L').length > 4`)
+	u.checkPage("graphs")
+	u.openPage("guests/stock/graphs")
+	u.awaitElement("h1", "stock")
+	u.click(".switch button", "Hour")
+	u.awaitElement(".switch [aria-pressed=true]", "Hour")
+	u.awaitElement(".graph .line", "")
+	u.openPage("guests/till/events")
+	u.awaitElement(".events", "snapshot-taken")
+	u.checkPage("guest-events")
 }
 
-func (u *user) switchesPower() {
-	u.asksGuest(`echo 1 >/proc/sys/kernel/ctrl-alt-del; echo armed:$kept`, "armed:42")
-	u.opens("guests/till/screen")
-	u.clicks("button", "Ctrl-Alt-Del")
-	u.clicks("dialog button", "Send")
-	u.opens("guests/till/serial")
-	u.sees(terminal, "recovery complete") // printed by ext4 during the reboot
-	u.sees(terminal, "ready>")
-	u.asksGuest(`echo booted:${kept:-$((3*3))}`, "booted:9")
+func (u *user) testPowerButtons() {
+	u.runInGuest(`echo 1 >/proc/sys/kernel/ctrl-alt-del; echo armed:$kept`, "armed:42")
+	u.openPage("guests/till/screen")
+	u.click("button", "Ctrl-Alt-Del")
+	u.click("dialog button", "Send")
+	u.openPage("guests/till/serial")
+	u.awaitElement(terminalSelector, "recovery complete") // printed by ext4 during the reboot
+	u.awaitElement(terminalSelector, "ready>")
+	u.runInGuest(`echo booted:${kept:-$((3*3))}`, "booted:9")
 	for _, step := range [][3]string{{"Pause", "", "paused"}, {"Continue", "", "running"}, {"Switch off", "asks", "stopped"}, {"Start", "", "running"}} {
-		u.clicks(".heading button", step[0])
+		u.click(".heading button", step[0])
 		if step[1] != "" {
-			u.clicks("dialog button", step[0])
+			u.click("dialog button", step[0])
 		}
-		u.sees(".heading", fmt.Sprintf("%s on b", step[2]))
-		u.settles()
+		u.awaitElement(".heading", fmt.Sprintf("%s on b", step[2]))
+		u.awaitJobs()
 	}
-	u.opens("guests/twin")
-	u.clicks(".heading button", "Remove")
-	u.fills("name", "twin")
-	u.clicks("dialog button", "Remove")
-	u.sees("[data-guest=till]", "")
-	u.seesNo("[data-guest=twin]", "")
+	u.openPage("guests/twin")
+	u.click(".heading button", "Remove")
+	u.fill("name", "twin")
+	u.click("dialog button", "Remove")
+	u.awaitElement("[data-guest=till]", "")
+	u.awaitNoElement("[data-guest=twin]", "")
 }

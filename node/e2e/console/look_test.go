@@ -11,22 +11,22 @@ import (
 	"strings"
 )
 
-const serious = `axe.run({resultTypes: ['violations']}).then(found => found.violations.filter(v => ['serious', 'critical'].includes(v.impact))
+const axeViolationsScript = `axe.run({resultTypes: ['violations']}).then(found => found.violations.filter(v => ['serious', 'critical'].includes(v.impact))
 	.map(v => v.id + ': ' + v.nodes.slice(0, 3).map(n => n.html.slice(0, 120) + ' ' + n.failureSummary).join('; ')))`
 
-const drawn = `new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))`
+const nextPaintScript = `new Promise(done => requestAnimationFrame(() => requestAnimationFrame(done)))`
 
-func (u *user) window(width, height int, scheme string) {
+func (u *user) setViewport(width, height int, scheme string) {
 	u.t.Helper()
-	u.do("Emulation.setDeviceMetricsOverride", object{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false})
-	u.do("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": "reduce"}}})
-	must(u.t, u.eval("scrollTo(0, 0), "+drawn, nil))
+	u.mustCall("Emulation.setDeviceMetricsOverride", object{"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false})
+	u.mustCall("Emulation.setEmulatedMedia", object{"features": []object{{"name": "prefers-color-scheme", "value": scheme}, {"name": "prefers-reduced-motion", "value": "reduce"}}})
+	must(u.t, u.eval("scrollTo(0, 0), "+nextPaintScript, nil))
 }
 
 // checkPage renders the page at phone and desktop widths, in dark and light mode, and saves a
 // screenshot of each. The page must fit the width, and axe-core must find no serious accessibility
 // violation.
-func (u *user) looks(name string) {
+func (u *user) checkPage(name string) {
 	u.t.Helper()
 	axe, err := os.ReadFile(*axeCore)
 	must(u.t, err)
@@ -38,52 +38,52 @@ func (u *user) looks(name string) {
 	for _, width := range []int{390, 1440} {
 		for _, scheme := range []string{"dark", "light"} {
 			var size [2]int
-			u.window(width, 850, scheme)
+			u.setViewport(width, 850, scheme)
 			must(u.t, u.eval("[document.documentElement.scrollWidth, document.documentElement.scrollHeight]", &size))
-			u.window(width, min(size[1], 2200), scheme)
-			what := fmt.Sprintf("%s-%d-%s", name, width, scheme)
-			u.picture(what)
+			u.setViewport(width, min(size[1], 2200), scheme)
+			variant := fmt.Sprintf("%s-%d-%s", name, width, scheme)
+			u.screenshot(variant)
 			var found []string
-			must(u.t, u.eval(serious, &found))
+			must(u.t, u.eval(axeViolationsScript, &found))
 			if size[0] > width {
 				found = append(found, fmt.Sprintf("it is %d pixels wide", size[0]))
 			}
 			if len(found) > 0 {
-				u.t.Errorf("%s: %s", what, strings.Join(found, "\n"))
+				u.t.Errorf("%s: %s", variant, strings.Join(found, "\n"))
 			}
 		}
 	}
-	u.window(1440, 850, "light")
+	u.setViewport(1440, 850, "light")
 }
 
-func (u *user) picture(name string) {
+func (u *user) screenshot(name string) {
 	u.t.Helper()
 	var shot struct{ Data []byte }
 	must(u.t, u.call("Page.captureScreenshot", object{"optimizeForSpeed": true}, &shot))
-	must(u.t, os.WriteFile(filepath.Join(*pictures, name+".png"), shot.Data, 0o644))
+	must(u.t, os.WriteFile(filepath.Join(*screenshotDir, name+".png"), shot.Data, 0o644))
 }
 
 // browserErrors returns the browser's errors, unexpected dialogs and windows, and requests to any
 // origin other than the console since the previous call.
-func (u *user) complaints() (all []string) {
-	for _, event := range u.heard() {
-		var said struct {
+func (u *user) browserErrors() (all []string) {
+	for _, event := range u.takeEvents() {
+		var params struct {
 			Type, URL string
 			Entry     struct{ Level string }
 			Request   struct{ URL string }
 		}
-		must(u.t, json.Unmarshal(event.Params, &said))
-		var wrong bool
+		must(u.t, json.Unmarshal(event.Params, &params))
+		var isError bool
 		switch event.Method {
 		case "Runtime.exceptionThrown", "Page.javascriptDialogOpening", "Page.windowOpen":
-			wrong = true
+			isError = true
 		case "Runtime.consoleAPICalled", "Log.entryAdded":
-			wrong = said.Type == "error" || said.Entry.Level == "error"
+			isError = params.Type == "error" || params.Entry.Level == "error"
 		case "Network.requestWillBeSent", "Network.webSocketCreated":
-			to, err := url.Parse(said.URL + said.Request.URL)
-			wrong = err != nil || to.Host != u.origin && to.Scheme != "data" && to.Scheme != "about"
+			to, err := url.Parse(params.URL + params.Request.URL)
+			isError = err != nil || to.Host != u.origin && to.Scheme != "data" && to.Scheme != "about"
 		}
-		if wrong {
+		if isError {
 			all = append(all, fmt.Sprintf("%s: %.700s", event.Method, event.Params))
 		}
 	}

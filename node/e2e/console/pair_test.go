@@ -9,26 +9,26 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-func (u *user) moves() {
+func (u *user) testMigration() {
 	// Without a replica and over a slow link, the migration lasts long enough to show its progress.
-	u.runs(u.B, "vm", "set", "till", "--protection", "none")
-	must(u.t, u.A.Slow(u.t.Context(), 10e6))
-	u.clicks("button", "Move to a")
-	u.clicks("dialog button.primary", "Move")
-	u.clicks("nav a", "Pair")
-	const part = `document.querySelector('.job [role=progressbar]')?.ariaValueNow`
-	u.until(part + " > 3 && (window.first = " + part + ")")
-	u.until(part + " > Number(first)")
-	u.sees(".flow.moves", "%")
-	u.picture("move-1440-light")
-	must(u.t, u.A.Fast(u.t.Context()))
-	u.sees(".job.good", "It is on a")
-	u.sees("[data-guest=till][data-host=a]", "running")
-	u.settles()
-	u.runs(u.A, "vm", "set", "till", "--protection", "resume")
+	u.vmctl(u.B, "vm", "set", "till", "--protection", "none")
+	must(u.t, u.A.LimitBandwidth(u.t.Context(), 10e6))
+	u.click("button", "Move to a")
+	u.click("dialog button.primary", "Move")
+	u.click("nav a", "Pair")
+	const progress = `document.querySelector('.job [role=progressbar]')?.ariaValueNow`
+	u.waitUntil(progress + " > 3 && (window.first = " + progress + ")")
+	u.waitUntil(progress + " > Number(first)")
+	u.awaitElement(".flow.moves", "%")
+	u.screenshot("move-1440-light")
+	must(u.t, u.A.RemoveBandwidthLimit(u.t.Context()))
+	u.awaitElement(".job.good", "It is on a")
+	u.awaitElement("[data-guest=till][data-host=a]", "running")
+	u.awaitJobs()
+	u.vmctl(u.A, "vm", "set", "till", "--protection", "resume")
 }
 
-func (u *user) asksWhatIf() {
+func (u *user) testWhatIf() {
 	for _, guest := range []struct {
 		on                   *lab.Host
 		name, address, level string
@@ -37,26 +37,26 @@ func (u *user) asksWhatIf() {
 			"--disk", "image="+u.files.Disk, "--protection", guest.level)
 		must(u.t, err)
 	}
-	u.sees(".verdict", "2 of 2 protected guests will be taken over")
-	u.sees("h1", "All is well")
-	u.looks("pair")
-	u.clicks("[data-plug=b]", "")
-	u.sees("[data-fate=boots]", "stock boots on a")
-	u.clicks(".witness [data-plug]", "")
-	u.sees(".what-if", "every guest would run")
-	u.clicks("[data-plug=a]", "")
-	u.sees("[data-fate=resumes]", "till resumes on b")
-	u.sees("[data-fate=stays-down]", "kiosk")
-	u.sees("[data-fate=goes-on]", "stock")
-	u.looks("what-if")
+	u.awaitElement(".verdict", "2 of 2 protected guests will be taken over")
+	u.awaitElement("h1", "All is well")
+	u.checkPage("pair")
+	u.click("[data-plug=b]", "")
+	u.awaitElement("[data-fate=boots]", "stock boots on a")
+	u.click(".witness [data-plug]", "")
+	u.awaitElement(".what-if", "every guest would run")
+	u.click("[data-plug=a]", "")
+	u.awaitElement("[data-fate=resumes]", "till resumes on b")
+	u.awaitElement("[data-fate=stays-down]", "kiosk")
+	u.awaitElement("[data-fate=goes-on]", "stock")
+	u.checkPage("what-if")
 }
 
 // testFailover cuts the power of host a, as the what-if step simulated, while the guest's serial
 // console is open.
-func (u *user) pullsThePlug() {
-	u.asksGuest(`echo before:$kept`, "before:43")
+func (u *user) testFailover() {
+	u.runInGuest(`echo before:$kept`, "before:43")
 	typed := time.Now()
-	must(u.t, lab.Eventually(u.t.Context(), patience, func() error {
+	must(u.t, lab.Eventually(u.t.Context(), waitTimeout, func() error {
 		v, err := u.A.API().VM(u.t.Context(), "till")
 		if err != nil {
 			return err
@@ -64,58 +64,58 @@ func (u *user) pullsThePlug() {
 		return lab.SyncedSince(typed)(v)
 	}))
 	must(u.t, u.A.PowerCut(u.t.Context()))
-	u.sees(".heading", "running on b")
-	u.asksGuest(`echo after:$kept`, "after:43")
-	u.sees(terminal, "before:43")
+	u.awaitElement(".heading", "running on b")
+	u.runInGuest(`echo after:$kept`, "after:43")
+	u.awaitElement(terminalSelector, "before:43")
 
-	u.opens("")
-	u.sees("h1", "kiosk may be down")
-	u.sees("[data-guest=stock]", "running")
-	u.sees(".verdict a", "b took till over")
-	u.looks("power-cut")
-	u.presses("t", 0, 0)
-	u.sees(".failover h3", "b took till over from a")
-	u.sees(".failover .badge", "resumed after")
-	u.sees(".vote.good", "granted epoch")
-	u.until(`document.querySelectorAll('.failover').length === 1`)
-	u.looks("timeline")
+	u.openPage("")
+	u.awaitElement("h1", "kiosk may be down")
+	u.awaitElement("[data-guest=stock]", "running")
+	u.awaitElement(".verdict a", "b took till over")
+	u.checkPage("power-cut")
+	u.pressKey("t", 0, 0)
+	u.awaitElement(".failover h3", "b took till over from a")
+	u.awaitElement(".failover .badge", "resumed after")
+	u.awaitElement(".vote.good", "granted epoch")
+	u.waitUntil(`document.querySelectorAll('.failover').length === 1`)
+	u.checkPage("timeline")
 
 	must(u.t, u.A.PowerOn(u.t.Context()))
-	u.opens("")
-	u.sees("h1", "All is well")
+	u.openPage("")
+	u.awaitElement("h1", "All is well")
 }
 
-func (u *user) losesContact() {
-	u.presses("p", 0, 0)
-	u.sees("h1", "All is well")
+func (u *user) testConsoleHostLost() {
+	u.pressKey("p", 0, 0)
+	u.awaitElement("h1", "All is well")
 	must(u.t, u.W.PowerCut(u.t.Context()))
-	u.sees("h1", "Needs attention")
-	u.sees(".alarms li", "witness-lost · on a") // an alarm of the peer
-	u.clicks("[data-plug=b]", "")
-	u.sees("[data-fate=stays-down]", "till")
-	for _, complaint := range u.complaints() {
-		u.t.Error(complaint)
+	u.awaitElement("h1", "Needs attention")
+	u.awaitElement(".alarms li", "witness-lost · on a") // an alarm of the peer
+	u.click("[data-plug=b]", "")
+	u.awaitElement("[data-fate=stays-down]", "till")
+	for _, browserError := range u.browserErrors() {
+		u.t.Error(browserError)
 	}
 	must(u.t, u.B.PowerCut(u.t.Context()))
-	u.sees(".silence", "b has not answered")
-	u.sees(".top .badge", "No contact")
-	u.looks("no-contact")
-	u.clicks(".silence a", "console of a")
-	u.sees("button", "Log in")
-	u.heard() // discard the failed requests, which are expected here
+	u.awaitElement(".silence", "b has not answered")
+	u.awaitElement(".top .badge", "No contact")
+	u.checkPage("no-contact")
+	u.click(".silence a", "console of a")
+	u.awaitElement("button", "Log in")
+	u.takeEvents() // discard the failed requests, which are expected here
 	u.origin = u.A.Addr + ":7443"
 }
 
 // testManualFailover uses the console of host a to promote the guest while host b and the witness
 // are down.
-func (u *user) promotes() {
-	u.logsInAsAnna()
-	u.clicks("[data-guest=till]", "")
-	command := strings.Fields(u.reads(".note .code pre"))
-	u.looks("by-hand")
-	u.runs(u.A, command[1:]...)
-	u.sees(".heading", "running on a")
-	u.opens("timeline")
-	u.sees(".failover h3", "a took till over")
-	u.sees(".vote.good", "An operator")
+func (u *user) testManualFailover() {
+	u.logInAsAnna()
+	u.click("[data-guest=till]", "")
+	command := strings.Fields(u.readText(".note .code pre"))
+	u.checkPage("by-hand")
+	u.vmctl(u.A, command[1:]...)
+	u.awaitElement(".heading", "running on a")
+	u.openPage("timeline")
+	u.awaitElement(".failover h3", "a took till over")
+	u.awaitElement(".vote.good", "An operator")
 }

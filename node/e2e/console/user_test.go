@@ -14,7 +14,7 @@ import (
 
 // waitTimeout must cover the longest wait: a guest appears in the metrics history only after it has
 // run through one full minute of that history.
-const patience = 150 * time.Second
+const waitTimeout = 150 * time.Second
 
 // user operates the browser with mouse and keyboard.
 type user struct {
@@ -32,7 +32,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func (u *user) do(method string, params object) {
+func (u *user) mustCall(method string, params object) {
 	u.t.Helper()
 	must(u.t, u.call(method, params, nil))
 }
@@ -55,9 +55,9 @@ func (u *user) eval(script string, value any) error {
 }
 
 // waitUntil waits until a JavaScript expression is true.
-func (u *user) until(script string) {
+func (u *user) waitUntil(script string) {
 	u.t.Helper()
-	must(u.t, lab.Eventually(u.t.Context(), patience, func() error {
+	must(u.t, lab.Eventually(u.t.Context(), waitTimeout, func() error {
 		var holds bool
 		if err := u.eval("Boolean("+script+")", &holds); err != nil || holds {
 			return err
@@ -68,49 +68,55 @@ func (u *user) until(script string) {
 
 // findScript returns a JavaScript expression for the first enabled element that matches selector
 // and contains text.
-func find(selector, text string) string {
+func findScript(selector, text string) string {
 	return fmt.Sprintf(`[...document.querySelectorAll(%q)].find(e => !e.disabled && e.textContent.replaceAll('\u00a0', ' ').includes(%q))`, selector, text)
 }
 
-func (u *user) sees(selector, text string) { u.t.Helper(); u.until(find(selector, text)) }
-
-func (u *user) seesNo(selector, text string) { u.t.Helper(); u.until("!" + find(selector, text)) }
-
-func (u *user) reads(selector string) (text string) {
+func (u *user) awaitElement(selector, text string) {
 	u.t.Helper()
-	u.sees(selector, "")
-	must(u.t, u.eval(find(selector, "")+".textContent", &text))
+	u.waitUntil(findScript(selector, text))
+}
+
+func (u *user) awaitNoElement(selector, text string) {
+	u.t.Helper()
+	u.waitUntil("!" + findScript(selector, text))
+}
+
+func (u *user) readText(selector string) (text string) {
+	u.t.Helper()
+	u.awaitElement(selector, "")
+	must(u.t, u.eval(findScript(selector, "")+".textContent", &text))
 	return text
 }
 
 // click clicks an element once it has stopped moving and nothing covers it.
-func (u *user) clicks(selector, text string) {
+func (u *user) click(selector, text string) {
 	u.t.Helper()
-	u.until(`(e => {
+	u.waitUntil(`(e => {
 		if (!e) return false;
 		e.scrollIntoView({block: 'center'});
 		const box = e.getBoundingClientRect(), before = String(window.aim);
 		window.aim = [box.x + box.width / 2, box.y + box.height / 2];
 		return String(aim) === before && e.contains(document.elementFromPoint(...aim));
-	})(` + find(selector, text) + `)`)
+	})(` + findScript(selector, text) + `)`)
 	var at [2]float64
 	must(u.t, u.eval("aim", &at))
 	for _, kind := range []string{"mousePressed", "mouseReleased"} {
-		u.do("Input.dispatchMouseEvent", object{"type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1})
+		u.mustCall("Input.dispatchMouseEvent", object{"type": kind, "x": at[0], "y": at[1], "button": "left", "clickCount": 1})
 	}
 }
 
-func (u *user) fills(name, value string) {
+func (u *user) fill(name, value string) {
 	u.t.Helper()
-	u.clicks("[name="+name+"]", "")
+	u.click("[name="+name+"]", "")
 	must(u.t, u.eval("document.activeElement.select()", nil))
-	u.presses("Backspace", 8, 0)
-	u.do("Input.insertText", object{"text": value})
+	u.pressKey("Backspace", 8, 0)
+	u.mustCall("Input.insertText", object{"text": value})
 }
 
-const control = 2 // Ctrl in the DevTools modifier mask
+const ctrlModifier = 2 // Ctrl in the DevTools modifier mask
 
-func (u *user) presses(key string, code, modifiers int) {
+func (u *user) pressKey(key string, code, modifiers int) {
 	u.t.Helper()
 	event := object{"type": "keyDown", "key": key, "windowsVirtualKeyCode": code, "modifiers": modifiers}
 	if key == "Enter" {
@@ -118,42 +124,42 @@ func (u *user) presses(key string, code, modifiers int) {
 	} else if len(key) == 1 && modifiers == 0 {
 		event["text"] = key
 	}
-	u.do("Input.dispatchKeyEvent", event)
+	u.mustCall("Input.dispatchKeyEvent", event)
 	event["type"] = "keyUp"
-	u.do("Input.dispatchKeyEvent", event)
+	u.mustCall("Input.dispatchKeyEvent", event)
 }
 
 // typeLine types a line key by key and presses Enter.
-func (u *user) types(line string) {
+func (u *user) typeLine(line string) {
 	u.t.Helper()
 	for _, key := range line {
-		u.presses(string(key), 0, 0)
+		u.pressKey(string(key), 0, 0)
 	}
-	u.presses("Enter", 13, 0)
+	u.pressKey("Enter", 13, 0)
 }
 
 // openPage waits for the jobs of the current page to finish, and navigates to another page.
-func (u *user) opens(page string) {
+func (u *user) openPage(page string) {
 	u.t.Helper()
-	u.settles()
+	u.awaitJobs()
 	must(u.t, u.eval(fmt.Sprintf("location.hash = %q", "#/"+page), nil))
 }
 
 // awaitJobs waits until all jobs on the page have finished, and dismisses them. It fails the test
 // if a job has failed.
-func (u *user) settles() {
+func (u *user) awaitJobs() {
 	u.t.Helper()
-	u.seesNo(".job:not(.good, .bad)", "")
+	u.awaitNoElement(".job:not(.good, .bad)", "")
 	var failures []string
 	must(u.t, u.eval(`[...document.querySelectorAll('.job.bad')].map(e => e.innerText)`, &failures))
 	if len(failures) > 0 {
 		u.t.Fatal(strings.Join(failures, "\n"))
 	}
-	u.until(`(document.querySelector('.job button')?.click(), !document.querySelector('.job'))`)
+	u.waitUntil(`(document.querySelector('.job button')?.click(), !document.querySelector('.job'))`)
 }
 
 // vmctl runs a vmctl command that must succeed on h, and returns its output.
-func (u *user) runs(h *lab.Host, args ...string) string {
+func (u *user) vmctl(h *lab.Host, args ...string) string {
 	u.t.Helper()
 	out, err := h.CLI(u.t.Context(), args...)
 	must(u.t, err)

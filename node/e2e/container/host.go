@@ -16,7 +16,7 @@ import (
 // bootScript starts a container in the lab host's network namespace. Separate cgroups isolate the
 // container's systemd from the test machine's. The overlay is mounted in a private mount namespace,
 // so that it disappears with the container.
-const boot = `tree=$1 state=$2 name=$3 groups=$4; shift 4
+const bootScript = `tree=$1 state=$2 name=$3 groups=$4; shift 4
 for d in $groups; do mkdir -p "$d" && echo $$ >"$d/cgroup.procs"; done
 mkdir -p "$state/upper" "$state/work" "$state/root"
 mount -t overlay -o "lowerdir=$tree,upperdir=$state/upper,workdir=$state/work" overlay "$state/root"
@@ -26,26 +26,26 @@ exec systemd-nspawn -q --register=no --keep-unit -D "$state/root" -M "$name" --b
 // Host is a lab host that runs as a container with its own root file system.
 type Host struct {
 	*lab.Host
-	Tree  string   // read-only lower layer; see BuildRootFS
-	Binds []string // bind mounts from the test machine, in systemd-nspawn's FROM:TO syntax
+	RootFS string   // read-only lower layer; see BuildRootFS
+	Binds  []string // bind mounts from the test machine, in systemd-nspawn's FROM:TO syntax
 }
 
 // UpperDir returns the writable upper layer of the host's overlay file system. Add files to it only
 // before Boot.
-func (h *Host) Layer() string { return filepath.Join(h.StateDir(), "upper") }
+func (h *Host) UpperDir() string { return filepath.Join(h.StateDir(), "upper") }
 
 // Boot connects the host to the lab's switch and starts its systemd.
 func (h *Host) Boot(ctx context.Context) error {
 	ns := h.Namespace()
 	args := []string{"--net=/run/netns/" + ns, "unshare", "--mount", "--propagation", "slave",
-		"sh", "-ec", boot, "sh", h.Tree, h.StateDir(), ns, strings.Join(cgroups(ns), " ")}
+		"sh", "-ec", bootScript, "sh", h.RootFS, h.StateDir(), ns, strings.Join(cgroups(ns), " ")}
 	for _, bind := range h.Binds {
 		args = append(args, "--bind="+bind)
 	}
 	cmd := exec.Command("nsenter", args...)
 	// Use pure cgroup v2, as current hosts do, whatever the test machine uses.
 	cmd.Env = append(os.Environ(), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_LOCK=0")
-	return errors.Join(h.Plug(ctx), h.LaunchInstead(cmd))
+	return errors.Join(h.Plug(ctx), h.LaunchCommand(cmd))
 }
 
 // cgroups returns the paths of the host's cgroups, one in each hierarchy that systemd uses.
@@ -60,7 +60,7 @@ func cgroups(name string) (list []string) {
 
 // Run runs a command in the container and returns its combined output.
 func (h *Host) Run(ctx context.Context, args ...string) (string, error) {
-	pid, err := h.first(ctx)
+	pid, err := h.initPID(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -71,7 +71,7 @@ func (h *Host) Run(ctx context.Context, args ...string) (string, error) {
 }
 
 // initPID returns the PID of the container's init process in the test machine's PID namespace.
-func (h *Host) first(ctx context.Context) (int, error) {
+func (h *Host) initPID(ctx context.Context) (int, error) {
 	list, err := h.Processes(ctx)
 	if err != nil {
 		return 0, err
@@ -82,7 +82,7 @@ func (h *Host) first(ctx context.Context) (int, error) {
 			continue
 		}
 		for line := range strings.Lines(string(status)) {
-			if words := strings.Fields(line); len(words) == 3 && words[0] == "NSpid:" && words[2] == "1" {
+			if fields := strings.Fields(line); len(fields) == 3 && fields[0] == "NSpid:" && fields[2] == "1" {
 				return process.PID, nil
 			}
 		}

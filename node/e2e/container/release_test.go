@@ -29,7 +29,7 @@ func TestPairOfARelease(t *testing.T) {
 	}
 	root, err := filepath.Abs("../../..")
 	must(err)
-	tree, err := Debian(ctx, filepath.Join(root, ".cache", "systemd"), *release)
+	tree, err := DebianRootFS(ctx, filepath.Join(root, ".cache", "systemd"), *release)
 	must(err)
 	built, err := packages.Build(ctx, packages.Options{Root: root, Version: "0.2.0", Out: t.TempDir()})
 	must(err)
@@ -39,9 +39,9 @@ func TestPairOfARelease(t *testing.T) {
 	must(err)
 	t.Cleanup(func() { must(l.Close()) })
 
-	a, b := service{t, &Host{Host: l.A, Tree: tree}}, service{t, &Host{Host: l.B, Tree: tree}}
-	must(a.host.Serve(ctx, built.Deb))
-	must(b.host.Serve(ctx, built.Deb))
+	a, b := service{t, &Host{Host: l.A, RootFS: tree}}, service{t, &Host{Host: l.B, RootFS: tree}}
+	must(a.host.Provision(ctx, built.Deb))
+	must(b.host.Provision(ctx, built.Deb))
 	t.Log(a.run("grep PRETTY_NAME /etc/os-release; systemctl --version | head -1; qemu-system-x86_64 --version | head -1"))
 	a.run("vmctl cluster init shop")
 	b.run(fmt.Sprintf("vmctl cluster join %s:7440 --token %s", l.A.Addr, strings.TrimSpace(a.run("vmctl cluster token"))))
@@ -49,27 +49,27 @@ func TestPairOfARelease(t *testing.T) {
 	must(l.AddWitness(ctx))
 
 	for to, from := range map[string]string{"/root/kernel": files.Kernel, "/root/initrd": files.Initrd, "/root/disk": files.Disk} {
-		must(a.host.Put(ctx, from, to))
+		must(a.host.CopyFile(ctx, from, to))
 	}
-	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q --disk image=/root/disk --nic bridge=br0 --start", lab.KernelLine()))
-	first, err := l.WaitAnswer(ctx, bootBound)
+	a.run(fmt.Sprintf("vmctl vm create shop --memory 96M --kernel /root/kernel --initrd /root/initrd --append %q --disk image=/root/disk --nic bridge=br0 --start", lab.KernelCmdline()))
+	first, err := l.WaitForGuest(ctx, bootTimeout)
 	must(err)
-	goesOn := func(after string) {
+	expectSameGuest := func(after string) {
 		t.Helper()
-		now, err := l.WaitAnswer(ctx, patience)
+		now, err := l.WaitForGuest(ctx, waitTimeout)
 		if err != nil || now.Token != first.Token || now.Broken {
 			t.Fatalf("after %s the guest is %+v, it was %+v: %v\n%s", after, now, first, err, a.run("vmctl events"))
 		}
 	}
 	for _, command := range []string{"migrate shop", "snapshot create shop one", "snapshot restore shop one", "vm set shop --protection ft"} {
 		t.Log(a.run("vmctl " + command))
-		goesOn(command)
+		expectSameGuest(command)
 	}
-	_, err = l.B.WaitState(ctx, patience, lab.SyncedSince(time.Now()))
+	_, err = l.B.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now()))
 	must(err)
 	must(l.B.PowerCut(ctx))
-	goesOn("a power cut")
-	if said := a.run("cat /var/lib/vmctl/guests/*/qemu.log"); strings.Contains(said, "deprecated") {
-		t.Logf("a later QEMU may refuse what this one takes:\n%s", said)
+	expectSameGuest("a power cut")
+	if qemuLog := a.run("cat /var/lib/vmctl/guests/*/qemu.log"); strings.Contains(qemuLog, "deprecated") {
+		t.Logf("a later QEMU may refuse what this one takes:\n%s", qemuLog)
 	}
 }

@@ -15,19 +15,19 @@ import (
 
 // DebianRootFS returns the root file system of a minimal virtualization host with systemd and QEMU.
 // It also has needrestart, which Ubuntu runs after every upgrade.
-func Debian(ctx context.Context, cacheDir, suite string) (string, error) {
-	return Tree(ctx, cacheDir, suite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
+func DebianRootFS(ctx context.Context, cacheDir, suite string) (string, error) {
+	return BuildRootFS(ctx, cacheDir, suite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
 }
 
 // bootTimeout is long enough for a busy test machine.
-const bootBound = 2 * time.Minute
+const bootTimeout = 2 * time.Minute
 
 // Provision boots the host, installs the vmctl package deb, and starts the agent as a systemd
 // service. The agent's socket is at the same path as on any other lab host.
-func (h *Host) Serve(ctx context.Context, deb string) error {
+func (h *Host) Provision(ctx context.Context, deb string) error {
 	runtime := filepath.Dir(h.Socket())
 	h.Binds = append(h.Binds, runtime+":/run/vmctl")
-	name := filepath.Join(h.Layer(), "etc/hostname")
+	name := filepath.Join(h.UpperDir(), "etc/hostname")
 	for _, dir := range []string{runtime, filepath.Dir(name)} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
@@ -37,14 +37,14 @@ func (h *Host) Serve(ctx context.Context, deb string) error {
 		return err
 	}
 	// Mask e2scrub_reap: it scans for LVM snapshots at every boot, which is slow on a busy machine.
-	scrub := filepath.Join(h.Layer(), "etc/systemd/system/e2scrub_reap.service")
+	scrub := filepath.Join(h.UpperDir(), "etc/systemd/system/e2scrub_reap.service")
 	if err := errors.Join(os.MkdirAll(filepath.Dir(scrub), 0o755), os.Symlink("/dev/null", scrub)); err != nil {
 		return err
 	}
 	if err := h.Boot(ctx); err != nil {
 		return err
 	}
-	if err := lab.Eventually(ctx, bootBound, func() error {
+	if err := lab.Eventually(ctx, bootTimeout, func() error {
 		out, err := h.Run(ctx, "systemctl", "is-active", "multi-user.target")
 		if err != nil {
 			err = fmt.Errorf("systemd on %s: %w: %s", h.Name, err, out)
@@ -63,15 +63,15 @@ func (h *Host) Serve(ctx context.Context, deb string) error {
 // Install copies a package from the test machine to the host, and installs or upgrades it with
 // dpkg.
 func (h *Host) Install(ctx context.Context, deb string) (string, error) {
-	if err := h.Put(ctx, deb, "/root/vmctl.deb"); err != nil {
+	if err := h.CopyFile(ctx, deb, "/root/vmctl.deb"); err != nil {
 		return "", err
 	}
 	return h.Shell(ctx, "dpkg -i /root/vmctl.deb")
 }
 
 // CopyFile copies a file from the test machine to the running host.
-func (h *Host) Put(ctx context.Context, from, to string) error {
-	pid, err := h.first(ctx)
+func (h *Host) CopyFile(ctx context.Context, from, to string) error {
+	pid, err := h.initPID(ctx)
 	if err != nil {
 		return err
 	}

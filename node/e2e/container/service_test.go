@@ -19,15 +19,15 @@ import (
 )
 
 // waitTimeout is long enough for a busy test machine.
-const patience = time.Minute
+const waitTimeout = time.Minute
 
 // TestService checks the packaged systemd units. Guests keep running when the agent's service is
 // restarted or killed, and are restarted when systemd stops their own unit. The witness works with
 // the minimal privileges of its unit, and a host shutdown stops the guests cleanly.
 func TestService(t *testing.T) {
-	s := serve(t)
+	s := newService(t)
 	s.run("vmctl vm create web --memory 32M --kernel /root/kernel --append hello --start")
-	before := s.guest()
+	before := s.identify()
 	if !strings.HasPrefix(before.unit, "vmctl-guest-"+before.uuid[:8]) {
 		t.Errorf("QEMU and its guard run in %q, not in a unit of their own", before.unit)
 	}
@@ -37,17 +37,17 @@ func TestService(t *testing.T) {
 		"systemctl kill --kill-whom=all --signal=KILL vmctl",
 		"systemctl stop vmctl; sleep 1; systemctl start vmctl",
 	} {
-		agent, count := s.agent(), s.count(before.uuid)
+		agent, count := s.agentPID(), s.guestCounter(before.uuid)
 		s.run(act)
-		s.until("a new agent that serves", func() bool { return s.agent() != agent && s.serves() })
-		if after := s.guest(); after != before {
+		s.waitUntil("a new agent that serves", func() bool { return s.agentPID() != agent && s.isGuestRunning() })
+		if after := s.identify(); after != before {
 			t.Fatalf("%s: got %+v, want %+v", act, after, before)
 		}
-		s.until("the guest counts on", func() bool { return s.count(before.uuid) > count })
+		s.waitUntil("the guest counts on", func() bool { return s.guestCounter(before.uuid) > count })
 	}
 
 	s.run("systemctl stop " + before.unit)
-	s.until("a guest that its user has not stopped is started again", func() bool { return s.serves() && s.guest().qemu != before.qemu })
+	s.waitUntil("a guest that its user has not stopped is started again", func() bool { return s.isGuestRunning() && s.identify().qemu != before.qemu })
 	if out := s.run("vmctl events"); !strings.Contains(out, "ended-outside") {
 		t.Errorf("the events do not say why the guest was started again:\n%s", out)
 	}
@@ -56,10 +56,10 @@ func TestService(t *testing.T) {
 		t.Errorf("the unit stayed behind:\n%s", out)
 	}
 
-	s.witness()
+	s.checkWitness()
 
 	s.run("vmctl vm start web")
-	s.poweroff()
+	s.checkPoweroff()
 }
 
 // service is a test fixture: a container host whose agent runs as a systemd service.
@@ -68,7 +68,7 @@ type service struct {
 	host *Host
 }
 
-func serve(t *testing.T) service {
+func newService(t *testing.T) service {
 	t.Helper()
 	root, err := filepath.Abs("../../..")
 	if err != nil {
@@ -78,7 +78,7 @@ func serve(t *testing.T) service {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tree, err := Debian(t.Context(), filepath.Join(root, ".cache", "systemd"), Debian12)
+	tree, err := DebianRootFS(t.Context(), filepath.Join(root, ".cache", "systemd"), Debian12)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,15 +91,15 @@ func serve(t *testing.T) service {
 			t.Error(err)
 		}
 	})
-	h := &Host{Host: l.A, Tree: tree}
+	h := &Host{Host: l.A, RootFS: tree}
 	// Make the journal persistent, so that the test can read it after the host has shut down.
-	if err := os.MkdirAll(filepath.Join(h.Layer(), "var/log/journal"), 0o755); err != nil {
+	if err := os.MkdirAll(filepath.Join(h.UpperDir(), "var/log/journal"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.Serve(t.Context(), built.Deb); err != nil {
+	if err := h.Provision(t.Context(), built.Deb); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.Put(t.Context(), filepath.Join(root, "vm/testdata/boot/kernel.bin"), "/root/kernel"); err != nil {
+	if err := h.CopyFile(t.Context(), filepath.Join(root, "vm/testdata/boot/kernel.bin"), "/root/kernel"); err != nil {
 		t.Fatal(err)
 	}
 	return service{t, h}
@@ -114,9 +114,9 @@ func (s service) run(script string) string {
 	return out
 }
 
-func (s service) until(what string, done func() bool) {
+func (s service) waitUntil(what string, done func() bool) {
 	s.Helper()
-	if err := lab.Eventually(s.Context(), patience, func() error {
+	if err := lab.Eventually(s.Context(), waitTimeout, func() error {
 		if !done() {
 			return fmt.Errorf("waited in vain: %s", what)
 		}
@@ -126,25 +126,25 @@ func (s service) until(what string, done func() bool) {
 	}
 }
 
-func (s service) serves() bool {
+func (s service) isGuestRunning() bool {
 	out, err := s.host.Run(s.Context(), "vmctl", "vm", "show", "web", "--output", "json")
 	return err == nil && strings.Contains(out, `"running"`)
 }
 
-func (s service) agent() int {
+func (s service) agentPID() int {
 	pid, _ := strconv.Atoi(strings.TrimSpace(s.run("systemctl show vmctl --property MainPID --value")))
 	return pid
 }
 
 // guestIdentity holds what must not change when the agent restarts.
-type identity struct {
+type guestIdentity struct {
 	uuid, unit  string
 	guard, qemu int
 }
 
 // identify returns the identity of guest web. The unit comes from the processes' cgroups in /proc,
 // not from what the agent reports.
-func (s service) guest() identity {
+func (s service) identify() guestIdentity {
 	s.Helper()
 	var shown struct {
 		UUID string `json:"uuid"`
@@ -153,7 +153,7 @@ func (s service) guest() identity {
 	if err := json.Unmarshal([]byte(s.run("vmctl vm show web --output json")), &shown); err != nil {
 		s.Fatal(err)
 	}
-	id := identity{uuid: shown.UUID, qemu: shown.PID}
+	id := guestIdentity{uuid: shown.UUID, qemu: shown.PID}
 	id.guard, _ = strconv.Atoi(strings.TrimSpace(s.run(fmt.Sprintf("ps -o ppid= -p %d", id.qemu))))
 	units := map[string]bool{}
 	for _, pid := range []int{id.guard, id.qemu} {
@@ -171,19 +171,19 @@ func (s service) guest() identity {
 }
 
 // guestCounter returns the latest complete counter value in the guest's serial log.
-func (s service) count(uuid string) int64 {
-	words := strings.Fields(s.run("tail -n 2 /var/lib/vmctl/guests/" + uuid + "/serial.log"))
-	if len(words) == 0 {
+func (s service) guestCounter(uuid string) int64 {
+	fields := strings.Fields(s.run("tail -n 2 /var/lib/vmctl/guests/" + uuid + "/serial.log"))
+	if len(fields) == 0 {
 		return 0
 	}
-	n, _ := strconv.ParseInt(words[0], 16, 64)
+	n, _ := strconv.ParseInt(fields[0], 16, 64)
 	return n
 }
 
 // checkWitness enrolls the host's cluster with the packaged witness service, and again after a
 // restart of that service. The witness runs as an unprivileged user and must still be able to start
 // its TLS handshake helper processes.
-func (s service) witness() {
+func (s service) checkWitness() {
 	s.Helper()
 	s.run("systemctl start vmctl-witness; vmctl cluster init shop")
 	for range 2 {
@@ -199,25 +199,25 @@ func (s service) witness() {
 
 // checkPoweroff powers the host off and checks that the agent shut its guests down before it
 // exited.
-func (s service) poweroff() {
+func (s service) checkPoweroff() {
 	s.Helper()
 	s.run("systemctl poweroff")
 	select {
-	case <-s.host.Gone():
-	case <-time.After(patience):
+	case <-s.host.AgentExited():
+	case <-time.After(waitTimeout):
 		s.Fatal("the host does not end")
 	}
-	journal, err := exec.CommandContext(s.Context(), "journalctl", "--no-pager", "-o", "cat", "-D", filepath.Join(s.host.Layer(), "var/log/journal")).CombinedOutput()
+	journal, err := exec.CommandContext(s.Context(), "journalctl", "--no-pager", "-o", "cat", "-D", filepath.Join(s.host.UpperDir(), "var/log/journal")).CombinedOutput()
 	if err != nil {
 		s.Fatalf("read the journal: %v\n%s", err, journal)
 	}
 	// The order of the messages shows that the agent stopped the guest by its ACPI power button,
 	// and that systemd did not kill it.
 	last := -1
-	for _, word := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)", "guests handed over: 0; stopped: 1; still running: 0", "Stopped vmctl.service"} {
-		at := bytes.LastIndex(journal, []byte(word))
+	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)", "guests handed over: 0; stopped: 1; still running: 0", "Stopped vmctl.service"} {
+		at := bytes.LastIndex(journal, []byte(message))
 		if at <= last {
-			s.Errorf("%q is at %d of the journal, what comes before it at %d:\n%s", word, at, last, journal[max(0, len(journal)-6000):])
+			s.Errorf("%q is at %d of the journal, what comes before it at %d:\n%s", message, at, last, journal[max(0, len(journal)-6000):])
 		}
 		last = at
 	}

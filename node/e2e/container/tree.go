@@ -23,7 +23,7 @@ const (
 // BuildRootFS returns the path of a Debian root file system with the given packages, without their
 // recommended packages. It builds the file system with mmdebstrap, which takes a minute or two,
 // unless cacheDir already has it.
-func Tree(ctx context.Context, cacheDir, suite string, packages ...string) (string, error) {
+func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string) (string, error) {
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return "", fmt.Errorf("make the hosts' file system: %w", err)
 	}
@@ -40,14 +40,14 @@ func Tree(ctx context.Context, cacheDir, suite string, packages ...string) (stri
 	if _, err := os.Stat(tree); err == nil {
 		return tree, nil
 	}
-	half := tree + ".half"
-	if err := os.RemoveAll(half); err != nil {
+	partial := tree + ".half"
+	if err := os.RemoveAll(partial); err != nil {
 		return "", fmt.Errorf("remove a half made file system: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, "mmdebstrap", "--quiet", "--variant=minbase", "--aptopt=APT::Install-Recommends false",
-		"--include="+strings.Join(packages, ","), suite, half)
+		"--include="+strings.Join(packages, ","), suite, partial)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", errors.Join(fmt.Errorf("make the hosts' file system: %w: %s", err, out), os.RemoveAll(half))
+		return "", errors.Join(fmt.Errorf("make the hosts' file system: %w: %s", err, out), os.RemoveAll(partial))
 	}
-	return tree, os.Rename(half, tree)
+	return tree, os.Rename(partial, tree)
 }

@@ -24,10 +24,10 @@ func main() {
 }
 
 // startTime is the origin of the timestamps that logStep prints.
-var began = time.Now()
+var startTime = time.Now()
 
-func say(format string, args ...any) {
-	fmt.Printf("%6.1f s  %s\n", time.Since(began).Seconds(), fmt.Sprintf(format, args...))
+func logStep(format string, args ...any) {
+	fmt.Printf("%6.1f s  %s\n", time.Since(startTime).Seconds(), fmt.Sprintf(format, args...))
 }
 
 func run(ctx context.Context) (err error) {
@@ -35,17 +35,17 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	say("building vmctl and the guest (a Debian kernel, busybox, our workload)")
+	logStep("building vmctl and the guest (a Debian kernel, busybox, our workload)")
 	binary, files, err := lab.Build(ctx, root, filepath.Join(root, "dist"))
 	if err != nil {
 		return err
 	}
-	l, err := lab.New(ctx, binary, say)
+	l, err := lab.New(ctx, binary, logStep)
 	if err != nil {
 		return err
 	}
 	defer func() {
-		say("cleaning up")
+		logStep("cleaning up")
 		err = errors.Join(err, l.Close())
 	}()
 	if err := scenario(ctx, l, files); err != nil {
@@ -58,52 +58,52 @@ func run(ctx context.Context) (err error) {
 }
 
 func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
-	say("starting nodes a and b and a witness, each in a network of its own, as one cluster")
-	if err := l.Form(ctx); err != nil {
+	logStep("starting nodes a and b and a witness, each in a network of its own, as one cluster")
+	if err := l.FormCluster(ctx); err != nil {
 		return err
 	}
-	say("starting the guest on a: vmctl vm create %s --protection resume --start ...", lab.GuestName)
+	logStep("starting the guest on a: vmctl vm create %s --protection resume --start ...", lab.GuestName)
 	v, err := l.A.CreateBenchGuest(ctx, files, "--protection", "resume")
 	if err != nil {
 		return err
 	}
-	recorder, err := l.Record(ctx, v.UUID)
+	recorder, err := l.StartRecorder(ctx, v.UUID)
 	if err != nil {
 		return err
 	}
-	first, err := l.WaitAnswer(ctx, time.Minute)
+	first, err := l.WaitForGuest(ctx, time.Minute)
 	if err != nil {
 		return fmt.Errorf("the guest never answered: %w", err)
 	}
-	say("the guest answers over HTTP: token %s, counter %d", first.Token, first.Counter)
+	logStep("the guest answers over HTTP: token %s, counter %d", first.Token, first.Counter)
 	if v, err = l.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now())); err != nil {
 		return err
 	}
-	say("b has the guest's memory, devices and disk: checkpoint %d, guest stopped for %.1f ms, %d kB", v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
+	logStep("b has the guest's memory, devices and disk: checkpoint %d, guest stopped for %.1f ms, %d kB", v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
 	for range 3 {
 		time.Sleep(time.Second)
-		proof, err := l.Ask(ctx)
+		proof, err := l.QueryGuest(ctx)
 		if err != nil {
 			return err
 		}
-		say("   counter %d", proof.Counter)
+		logStep("   counter %d", proof.Counter)
 	}
 	if err := failover(ctx, l, recorder, first); err != nil {
 		return err
 	}
-	if err := comeBack(ctx, l, v.UUID); err != nil {
+	if err := rejoin(ctx, l, v.UUID); err != nil {
 		return err
 	}
 	if overlaps := recorder.Stop(); len(overlaps) > 0 {
 		return fmt.Errorf("two hosts executed the guest: %v", overlaps)
 	}
-	say("at no time did both hosts execute the guest (its own records and its vCPU threads were watched)")
+	logStep("at no time did both hosts execute the guest (its own records and its vCPU threads were watched)")
 	return finish(ctx, l, v)
 }
 
 // failover cuts the power of host a and measures the outage that a client of the guest sees.
-func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab.Proof) error {
-	v, err := l.A.Show(ctx)
+func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab.GuestStatus) error {
+	v, err := l.A.ShowGuest(ctx)
 	if err != nil {
 		return err
 	}
@@ -112,12 +112,12 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 		return err
 	}
 	before, _, _ := recorder.Last()
-	say("POWER CUT on a: every process killed, link down. Last counter seen: %d", before.Counter)
-	stint, err := recorder.WaitOn(ctx, "b", cut, 30*time.Second)
+	logStep("POWER CUT on a: every process killed, link down. Last counter seen: %d", before.Counter)
+	stint, err := recorder.WaitForStint(ctx, "b", cut, 30*time.Second)
 	if err != nil {
 		return err
 	}
-	proof, err := l.WaitAnswer(ctx, 10*time.Second)
+	proof, err := l.WaitForGuest(ctx, 10*time.Second)
 	if err != nil {
 		return err
 	}
@@ -125,24 +125,24 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	if proof.Token != first.Token || proof.Broken {
 		return fmt.Errorf("this is not the guest that ran on a, or it is broken: %+v", proof)
 	}
-	if least := recorder.CounterAt(v.Checkpoint.Time.Time); stint.From < least {
-		return fmt.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, v.Checkpoint.Sequence, least)
+	if minCounter := recorder.CounterAt(v.Checkpoint.Time.Time); stint.From < minCounter {
+		return fmt.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, v.Checkpoint.Sequence, minCounter)
 	}
 	lost := int64(before.Counter) - int64(stint.From) + 1
-	say("b RESUMED the guest: its first word came %.2f s after the cut, an HTTP answer at %.2f s (goal 3 s)", stint.First.Sub(cut).Seconds(), answered.Seconds())
-	say("   same token %s, counter goes on at %d, chain unbroken", proof.Token, proof.Counter)
-	say("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchRate, v.Protection.IntervalSeconds)
+	logStep("b RESUMED the guest: its first word came %.2f s after the cut, an HTTP answer at %.2f s (goal 3 s)", stint.First.Sub(cut).Seconds(), answered.Seconds())
+	logStep("   same token %s, counter goes on at %d, chain unbroken", proof.Token, proof.Counter)
+	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchStepsPerSecond, v.Protection.IntervalSeconds)
 	return nil
 }
 
 // rejoin powers host a on again and waits until its replica is in sync.
-func comeBack(ctx context.Context, l *lab.Lab, uuid string) error {
-	found, err := l.A.VerifyDisks(ctx, uuid)
+func rejoin(ctx context.Context, l *lab.Lab, uuid string) error {
+	report, err := l.A.VerifyDisks(ctx, uuid)
 	if err != nil {
 		return err
 	}
-	say("a's disk as the power cut left it: %s", found)
-	say("power is back on a")
+	logStep("a's disk as the power cut left it: %s", report)
+	logStep("power is back on a")
 	if err := l.A.PowerOn(ctx); err != nil {
 		return err
 	}
@@ -150,7 +150,7 @@ func comeBack(ctx context.Context, l *lab.Lab, uuid string) error {
 	if err != nil {
 		return err
 	}
-	say("a is the standby now: replica synced at checkpoint %d of epoch %d", v.Checkpoint.Sequence, v.Checkpoint.Epoch)
+	logStep("a is the standby now: replica synced at checkpoint %d of epoch %d", v.Checkpoint.Sequence, v.Checkpoint.Epoch)
 	out, err := l.B.CLI(ctx, "status")
 	if err != nil {
 		return err
@@ -168,7 +168,7 @@ func finish(ctx context.Context, l *lab.Lab, v api.VM) error {
 	if err != nil {
 		return err
 	}
-	say("the guest's disk is clean and its records are one unbroken chain: %s", report)
+	logStep("the guest's disk is clean and its records are one unbroken chain: %s", report)
 	fmt.Println("\nThe guest went on, and nothing but the time since its last checkpoint was lost.")
 	return nil
 }

@@ -18,29 +18,29 @@ func TestAuditAndS3WithOlderPeer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var place, ca string
-	provoke(t, today, func(s *site) {
+	var target, ca string
+	runFaults(t, currentBinary, func(s *site) {
 		s.B.Upgrade(release)
-		s.must(s.Form(s.t.Context()))
-		place, ca = s.strictS3(true, "the-token")
-		s.small(s.A, "here", "--protection", "resume", "--disk", "1M")
-		s.small(s.B, "there")
-		s.protected(s.A, "here")
+		s.must(s.FormCluster(s.t.Context()))
+		target, ca = s.serveStrictS3(true, "the-token")
+		s.startSmallGuest(s.A, "here", "--protection", "resume", "--disk", "1M")
+		s.startSmallGuest(s.B, "there")
+		s.awaitProtected(s.A, "here")
 	}, []fault{
 		{"a change that the older node carries out", "", func(s *site) string {
-			return works("vm", "pause", "there")(s) + s.eventWith(s.A, "there", "sudo user anna", "/pause")
+			return expectSuccess("vm", "pause", "there")(s) + s.expectEvent(s.A, "there", "sudo user anna", "/pause")
 		}},
 		{"a change that the older node forwards", "", func(s *site) string {
 			s.vmctl(s.B, "vm", "set", "here", "--autostart")
-			return s.eventWith(s.A, "here", "sudo user anna", "on node b")
+			return s.expectEvent(s.A, "here", "sudo user anna", "on node b")
 		}},
 		{"a bucket that the older node cannot open", "", func(s *site) string {
-			s.awsEnv("AWS_SESSION_TOKEN=the-token")
-			return says("until it is upgraded", "backup", "place", "add", "cloud", place, "--ca-file", ca)(s) + works("backup", "run", "here")(s)
+			s.setAWSEnv("AWS_SESSION_TOKEN=the-token")
+			return expectOutput("until it is upgraded", "backup", "place", "add", "cloud", target, "--ca-file", ca)(s) + expectSuccess("backup", "run", "here")(s)
 		}},
 		{"the bucket after the upgrade", "", func(s *site) string {
-			s.restart(s.B, func() { s.B.Upgrade(today) })
-			return s.within(time.Minute, func() string {
+			s.restartAgent(s.B, func() { s.B.Upgrade(currentBinary) })
+			return s.eventually(time.Minute, func() string {
 				if out, _ := s.vmctl(s.B, "backup", "place", "ls"); !strings.Contains(out, "ready") {
 					return out
 				}

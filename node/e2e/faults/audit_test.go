@@ -21,14 +21,14 @@ import (
 )
 
 // expectEvent returns a problem unless a single event on h contains all of the substrings.
-func (s *site) eventWith(h *lab.Host, guest string, words ...string) string {
+func (s *site) expectEvent(h *lab.Host, guest string, substrings ...string) string {
 	out, _ := s.vmctl(h, "events", "--nodes", "here", "--vm", guest)
 	for line := range strings.Lines(out) {
-		if !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(line, word) }) {
+		if !slices.ContainsFunc(substrings, func(substring string) bool { return !strings.Contains(line, substring) }) {
 			return ""
 		}
 	}
-	return fmt.Sprintf("no event of node %s has %q", h.Name, words)
+	return fmt.Sprintf("no event of node %s has %q", h.Name, substrings)
 }
 
 // consoleCall sends a request to the web console of host a and returns the HTTP status.
@@ -42,15 +42,15 @@ func (s *site) consoleCall(token, method, path, body string) int {
 	request, err := http.NewRequestWithContext(s.t.Context(), method, "https://"+s.A.Addr+":7443"+path, strings.NewReader(body))
 	s.must(err)
 	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(token))
-	answer, err := transport.RoundTrip(request)
+	response, err := transport.RoundTrip(request)
 	s.must(err)
-	defer answer.Body.Close()
-	_, _ = io.Copy(io.Discard, answer.Body)
-	return answer.StatusCode
+	defer response.Body.Close()
+	_, _ = io.Copy(io.Discard, response.Body)
+	return response.StatusCode
 }
 
 // runOnTerminal runs vmctl on a pseudo-terminal and returns its output.
-func (s *site) onTerminal(args ...string) string {
+func (s *site) runOnTerminal(args ...string) string {
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
 	s.must(err)
 	defer master.Close()
@@ -70,7 +70,7 @@ func (s *site) onTerminal(args ...string) string {
 
 // expectSecretRedacted returns a check that the command fails and that its password appears in
 // neither the error, the events nor the agent's log.
-func keepsSecret(args ...string) func(*site) string {
+func expectSecretRedacted(args ...string) func(*site) string {
 	return func(s *site) string {
 		out, code := s.vmctl(s.A, args...)
 		events, _ := s.vmctl(s.A, "events", "--output", "json", "--since", "1m")
@@ -89,61 +89,61 @@ func TestAuditTrail(t *testing.T) {
 	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", os.DevNull)
 	t.Setenv("AWS_ACCESS_KEY_ID", "id")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
-	var looker, operator string
-	const says = "\x1b]0;owned\x07\x1b[31mred\x1b[0m\n"
+	var viewer, operator string
+	const guestOutput = "\x1b]0;owned\x07\x1b[31mred\x1b[0m\n"
 	regress(t, func(s *site) {
-		s.must(s.Form(s.t.Context()))
+		s.must(s.FormCluster(s.t.Context()))
 		disk := filepath.Join(s.dir, "boot.raw")
-		s.must(lab.BootDisk(disk, says, 2<<20))
-		s.small(s.B, "there", "--disk", "image="+disk)
-		works("console", "enable")(s)
-		looker, _ = s.vmctl(s.A, "console", "token", "monitor", "--role", "look")
+		s.must(lab.WriteBootDisk(disk, guestOutput, 2<<20))
+		s.startSmallGuest(s.B, "there", "--disk", "image="+disk)
+		expectSuccess("console", "enable")(s)
+		viewer, _ = s.vmctl(s.A, "console", "token", "monitor", "--role", "look")
 		operator, _ = s.vmctl(s.A, "console", "token", "robot", "--role", "operate")
 		s.must(lab.Eventually(s.t.Context(), 30*time.Second, func() error {
-			if out, _ := s.vmctl(s.A, "vm", "logs", "there"); !strings.Contains(out, says) { // output to a pipe is not filtered
+			if out, _ := s.vmctl(s.A, "vm", "logs", "there"); !strings.Contains(out, guestOutput) { // output to a pipe is not filtered
 				return fmt.Errorf("the log is %q", out)
 			}
 			return nil
 		}))
 	}, []fault{
 		{"a guest's escape codes reach the terminal", "owned", func(s *site) string {
-			if shown := s.onTerminal("vm", "logs", "there"); strings.ContainsAny(shown, "\x1b\x07") || !strings.Contains(shown, "red\r\n") {
+			if shown := s.runOnTerminal("vm", "logs", "there"); strings.ContainsAny(shown, "\x1b\x07") || !strings.Contains(shown, "red\r\n") {
 				return fmt.Sprintf("%q", shown)
 			}
 			return ""
 		}},
 		{"a forwarded change names nobody", "no event", func(s *site) string {
-			return works("vm", "set", "there", "--autostart", "--force")(s) +
-				s.eventWith(s.A, "there", "root (sudo user anna", "forced", "autostart=true") + s.eventWith(s.B, "there", "root (sudo user anna", "on node a", "forced", "autostart=true")
+			return expectSuccess("vm", "set", "there", "--autostart", "--force")(s) +
+				s.expectEvent(s.A, "there", "root (sudo user anna", "forced", "autostart=true") + s.expectEvent(s.B, "there", "root (sudo user anna", "on node a", "forced", "autostart=true")
 		}},
 		{"a change by a token is missing from the guest's events", "no event", func(s *site) string {
 			s.consoleCall(operator, "POST", "/v1/vms/there/pause", "")
-			return s.eventWith(s.A, "there", "robot asks from "+lab.SwitchAddr, "/pause") + s.eventWith(s.B, "there", "robot asks from "+lab.SwitchAddr, "through node a")
+			return s.expectEvent(s.A, "there", "robot asks from "+lab.SwitchAddr, "/pause") + s.expectEvent(s.B, "there", "robot asks from "+lab.SwitchAddr, "through node a")
 		}},
 		{"a refused command leaves no event", "no event", func(s *site) string {
 			s.vmctl(s.A, "vm", "rm", "there")
-			return s.eventWith(s.B, "there", "request-refused", "anna", "DELETE /v1/vms/there")
+			return s.expectEvent(s.B, "there", "request-refused", "anna", "DELETE /v1/vms/there")
 		}},
 		{"a failed login leaves no event", "no event", func(s *site) string {
 			s.consoleCall("", "POST", "/session", `{"name": "hunter2", "secret": "hunter2"}`)
-			return s.eventWith(s.A, "", "login-failed", "an unknown user from "+lab.SwitchAddr)
+			return s.expectEvent(s.A, "", "login-failed", "an unknown user from "+lab.SwitchAddr)
 		}},
 		{"calls beyond a role leave no event, or one each", "no event", func(s *site) string {
 			for range 40 {
-				s.consoleCall(looker, "POST", "/v1/vms/there/kill", "")
+				s.consoleCall(viewer, "POST", "/v1/vms/there/kill", "")
 			}
 			if out, _ := s.vmctl(s.A, "events"); strings.Count(out, "/kill") > 25 {
 				return out
 			}
-			return s.eventWith(s.A, "there", "request-refused", "monitor", "/kill", "role operate")
+			return s.expectEvent(s.A, "there", "request-refused", "monitor", "/kill", "role operate")
 		}},
-		{"the password of a bucket's URL is echoed", "hunter", keepsSecret("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
-		{"the password of an image's URL is echoed", "hunter", keepsSecret("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
-		{"the signature of an image's URL is echoed", "hunter", keepsSecret("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
-		{"the password of a machine's URL is echoed", "hunter", keepsSecret("import", "ssh://root:hunter2@127.0.0.1:1/path")},
-		{"a password in place of an argument is echoed", "hunter", keepsSecret("console", "user", "anna", "hunter2")},
+		{"the password of a bucket's URL is echoed", "hunter", expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
+		{"the password of an image's URL is echoed", "hunter", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
+		{"the signature of an image's URL is echoed", "hunter", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
+		{"the password of a machine's URL is echoed", "hunter", expectSecretRedacted("import", "ssh://root:hunter2@127.0.0.1:1/path")},
+		{"a password in place of an argument is echoed", "hunter", expectSecretRedacted("console", "user", "anna", "hunter2")},
 		{"the password of a spec is echoed", "hunter", func(s *site) string {
-			return keepsSecret("vm", "create", "-f", s.file("spec", "name: new\ncloud_init:\n  user: anna\n  password:hunter2\n"))(s)
+			return expectSecretRedacted("vm", "create", "-f", s.writeFile("spec", "name: new\ncloud_init:\n  user: anna\n  password:hunter2\n"))(s)
 		}},
 	})
 }

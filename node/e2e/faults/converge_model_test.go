@@ -39,7 +39,7 @@ const (
 	writtenEnd = 65 * sector // the guest writes from sector 1 up to this offset
 	diskStep   = 1 << 20
 	// settleTimeout limits the wait for an operation to take effect on a loaded machine.
-	settles = 45 * time.Second
+	settleTimeout = 45 * time.Second
 )
 
 // modelDisk is the expected content of a disk. data is never modified in place, because snapshots
@@ -70,8 +70,8 @@ type modelGuest struct {
 }
 
 // formWithRestartSafeLease forms a cluster whose leases outlast an agent restart.
-func patientPair(s *site) {
-	s.must(s.Form(s.t.Context()))
+func formWithRestartSafeLease(s *site) {
+	s.must(s.FormCluster(s.t.Context()))
 	_, err := s.A.CLI(s.t.Context(), "ha", "timing", "20s")
 	s.must(err)
 }
@@ -80,18 +80,18 @@ func patientPair(s *site) {
 func newModelGuest(s *site, name string) *modelGuest {
 	s.t.Helper()
 	g := &modelGuest{site: s, name: name, random: rand.NewChaCha8([32]byte{}), owner: s.A, peer: s.B, running: true, level: "resume"}
-	data := g.data(2 * diskStep)
+	data := g.randomData(2 * diskStep)
 	clear(data[:writtenEnd])
 	copy(data, writerCode)
 	copy(data[0x100:], []byte{16, 0, 1, 0, 0x00, 0x7e}) // disk address packet: one sector, from the counter's address
 	data[510], data[511] = 0x55, 0xaa
 	g.disks = []modelDisk{{"disk0", data}}
-	s.small(s.A, name, "--protection", g.level, "--disk", "image="+s.file(name+".raw", string(data)))
-	s.protected(s.A, name)
+	s.startSmallGuest(s.A, name, "--protection", g.level, "--disk", "image="+s.writeFile(name+".raw", string(data)))
+	s.awaitProtected(s.A, name)
 	return g
 }
 
-func (g *modelGuest) data(size int) []byte {
+func (g *modelGuest) randomData(size int) []byte {
 	data := make([]byte, size)
 	_, _ = g.random.Read(data)
 	return data
@@ -99,11 +99,11 @@ func (g *modelGuest) data(size int) []byte {
 
 // mustRun runs a vmctl command on the owner and fails the test on error. It retries only while
 // vmctl says to try again, or while a restarted agent whose peer is down waits for its first lease.
-func (g *modelGuest) do(args ...string) {
+func (g *modelGuest) mustRun(args ...string) {
 	g.t.Helper()
 	var out string
 	var code int
-	_ = lab.Eventually(g.t.Context(), settles, func() error {
+	_ = lab.Eventually(g.t.Context(), settleTimeout, func() error {
 		out, code = g.vmctl(g.owner, args...)
 		if code != 0 && (strings.Contains(out, "Try again") || g.peerDown && strings.Contains(out, "nor the witness confirms")) {
 			return errors.New(out)
@@ -119,15 +119,15 @@ func (g *modelGuest) logs() string {
 	return fmt.Sprintf("log of a:\n%s\nlog of b:\n%s", lab.Tail(g.A.LogFile(), 25), lab.Tail(g.B.LogFile(), 25))
 }
 
-func (g *modelGuest) resize(i, more int) {
+func (g *modelGuest) resize(i, extraBytes int) {
 	d := &g.disks[i]
-	g.do("vm", "disk", "resize", g.name, d.name, fmt.Sprintf("+%dK", more>>10))
-	d.data = slices.Concat(d.data, make([]byte, more))
+	g.mustRun("vm", "disk", "resize", g.name, d.name, fmt.Sprintf("+%dK", extraBytes>>10))
+	d.data = slices.Concat(d.data, make([]byte, extraBytes))
 }
 
 func (g *modelGuest) add(name, format string, size int) {
-	data := g.data(size)
-	g.do("vm", "disk", "add", g.name, fmt.Sprintf("image=%s,name=%s,format=%s", g.file("added.raw", string(data)), name, format))
+	data := g.randomData(size)
+	g.mustRun("vm", "disk", "add", g.name, fmt.Sprintf("image=%s,name=%s,format=%s", g.writeFile("added.raw", string(data)), name, format))
 	g.disks = append(g.disks, modelDisk{name, data})
 }
 
@@ -135,66 +135,66 @@ func (g *modelGuest) add(name, format string, size int) {
 func (g *modelGuest) attach(name string, size int) {
 	dir, err := os.MkdirTemp(g.owner.Dir(), "user-")
 	g.must(err)
-	data, path := g.data(size), filepath.Join(dir, "own.raw")
+	data, path := g.randomData(size), filepath.Join(dir, "own.raw")
 	g.must(os.WriteFile(path, data, 0o600))
-	g.do("vm", "disk", "add", g.name, fmt.Sprintf("path=%s,name=%s,format=raw", path, name))
+	g.mustRun("vm", "disk", "add", g.name, fmt.Sprintf("path=%s,name=%s,format=raw", path, name))
 	g.disks = append(g.disks, modelDisk{name, data})
 }
 
 func (g *modelGuest) remove(i int) {
-	g.do("vm", "disk", "rm", "--delete", g.name, g.disks[i].name)
+	g.mustRun("vm", "disk", "rm", "--delete", g.name, g.disks[i].name)
 	g.disks = slices.Delete(g.disks, i, i+1)
 }
 
 // relocate moves disk i to a directory on the owner, or back to the default directory.
-func (g *modelGuest) move(i int, dir, format string) {
+func (g *modelGuest) relocate(i int, dir, format string) {
 	if dir != api.DefaultDirectory {
 		dir = filepath.Join(g.owner.Dir(), dir)
 		g.must(os.MkdirAll(dir, 0o755))
 	}
-	g.do("vm", "disk", "move", "--force", "--format", format, g.name, g.disks[i].name, dir)
+	g.mustRun("vm", "disk", "move", "--force", "--format", format, g.name, g.disks[i].name, dir)
 }
 
 func (g *modelGuest) snapshot(memory bool) {
 	name := fmt.Sprint("s", len(g.snapshots))
-	g.do("snapshot", "create", fmt.Sprint("--no-memory=", !memory), g.name, name)
+	g.mustRun("snapshot", "create", fmt.Sprint("--no-memory=", !memory), g.name, name)
 	g.snapshots = append(g.snapshots, modelSnapshot{name, g.owner, slices.Clone(g.disks), memory && g.running})
 }
 
 func (g *modelGuest) restore(i int) {
 	from := g.snapshots[i]
 	if from.host != g.owner {
-		g.needPeer()
+		g.awaitPeer()
 	}
-	g.do("snapshot", "restore", "--discard-current", g.name, from.name)
+	g.mustRun("snapshot", "restore", "--discard-current", g.name, from.name)
 	g.disks, g.running = slices.Clone(from.disks), g.running || from.memory
 }
 
 func (g *modelGuest) migrate() {
-	g.needPeer()
-	g.do("migrate", g.name)
+	g.awaitPeer()
+	g.mustRun("migrate", g.name)
 	g.owner, g.peer = g.peer, g.owner
 }
 
 func (g *modelGuest) protect(level string) {
-	g.do("vm", "set", g.name, "--protection", level)
+	g.mustRun("vm", "set", g.name, "--protection", level)
 	g.level = level
 }
 
 func (g *modelGuest) stop() {
-	g.do("vm", "stop", "--timeout", "1ms", g.name)
+	g.mustRun("vm", "stop", "--timeout", "1ms", g.name)
 	g.running = false
 }
 
 func (g *modelGuest) start() {
-	g.do("vm", "start", g.name)
+	g.mustRun("vm", "start", g.name)
 	g.running = true
 }
 
 // losePeer kills the peer's agent or, if powerCut is set, cuts the power of the peer's host.
-func (g *modelGuest) losePeer(power bool) {
-	g.t.Logf("# %s goes down, power cut: %t", g.peer.Name, power)
-	if g.peerDown = true; power {
+func (g *modelGuest) losePeer(powerCut bool) {
+	g.t.Logf("# %s goes down, power cut: %t", g.peer.Name, powerCut)
+	if g.peerDown = true; powerCut {
 		g.must(g.peer.PowerCut(g.t.Context()))
 	} else {
 		g.must(g.peer.KillAgent())
@@ -210,9 +210,9 @@ func (g *modelGuest) regainPeer() {
 }
 
 // awaitPeer brings the peer back if it is down, and waits until the owner can reach it.
-func (g *modelGuest) needPeer() {
+func (g *modelGuest) awaitPeer() {
 	g.regainPeer()
-	g.must(lab.Eventually(g.t.Context(), settles, func() error {
+	g.must(lab.Eventually(g.t.Context(), settleTimeout, func() error {
 		cluster, err := g.owner.API().Cluster(g.t.Context())
 		if err == nil && slices.ContainsFunc(cluster.Members, func(m api.Member) bool { return m.Name == g.peer.Name && !m.Reachable }) {
 			err = errors.New("the peer is not reachable")
@@ -221,15 +221,15 @@ func (g *modelGuest) needPeer() {
 	}))
 }
 
-func (g *modelGuest) restartAgent(h *lab.Host) {
+func (g *modelGuest) killAndRestartAgent(h *lab.Host) {
 	g.t.Logf("# the agent of %s is killed and started", h.Name)
-	g.restart(h, func() {})
+	g.restartAgent(h, func() {})
 }
 
 // checkConverged starts and protects the guest if necessary, and returns a problem or "". Both
 // nodes must report PROTECTED, the owner's disks must match the model, and the replica must be
 // identical to them.
-func (g *modelGuest) converges() string {
+func (g *modelGuest) checkConverged() string {
 	g.t.Helper()
 	g.regainPeer()
 	if g.level == "none" {
@@ -239,14 +239,14 @@ func (g *modelGuest) converges() string {
 		g.start()
 	}
 	var v api.VM
-	if wrong := g.within(settles, func() string {
+	if problem := g.eventually(settleTimeout, func() string {
 		var err error
 		if v, err = g.owner.API().VM(g.t.Context(), g.name); err == nil {
 			err = lab.Synced(v)
 		}
 		for _, h := range []*lab.Host{g.owner, g.peer} {
-			if status, failed := h.API().Status(g.t.Context()); err == nil && (failed != nil || !status.Protected) {
-				err = errors.Join(fmt.Errorf("%s says NOT PROTECTED: %s", h.Name, status.Summary), failed)
+			if status, statusErr := h.API().Status(g.t.Context()); err == nil && (statusErr != nil || !status.Protected) {
+				err = errors.Join(fmt.Errorf("%s says NOT PROTECTED: %s", h.Name, status.Summary), statusErr)
 			}
 		}
 		if err == nil && !bytes.ContainsFunc(g.read(v.Disks[0])[sector:writtenEnd], func(r rune) bool { return r != 0 }) {
@@ -256,11 +256,11 @@ func (g *modelGuest) converges() string {
 			return err.Error()
 		}
 		return ""
-	}); wrong != "" {
-		return wrong + "\n" + g.logs()
+	}); problem != "" {
+		return problem + "\n" + g.logs()
 	}
-	g.do("vm", "pause", g.name)
-	defer g.do("vm", "unpause", g.name)
+	g.mustRun("vm", "pause", g.name)
+	defer g.mustRun("vm", "unpause", g.name)
 	return g.compareDisks(v)
 }
 
@@ -321,7 +321,7 @@ func (g *modelGuest) read(d api.DiskFile) []byte {
 // finish checks that the guest converges, and removes it.
 func (g *modelGuest) finish() string {
 	g.t.Helper()
-	wrong := g.converges()
-	g.do("vm", "rm", "--force", g.name)
-	return wrong
+	problem := g.checkConverged()
+	g.mustRun("vm", "rm", "--force", g.name)
+	return problem
 }

@@ -18,7 +18,7 @@ var (
 // TestReplicaFollowsChanges checks that the replica converges after disk changes that the peer
 // receives all at once, or misses altogether.
 func TestReplicaFollowsChanges(t *testing.T) {
-	regress(t, patientPair, []fault{
+	regress(t, formWithRestartSafeLease, []fault{
 		{"a resize and an add while the peer is down", "another size", func(s *site) string {
 			g := newModelGuest(s, "added")
 			g.losePeer(false)
@@ -30,7 +30,7 @@ func TestReplicaFollowsChanges(t *testing.T) {
 			g := newModelGuest(s, "restored")
 			g.snapshot(false)
 			g.resize(0, diskStep)
-			s.protected(g.owner, g.name)
+			s.awaitProtected(g.owner, g.name)
 			g.stop()
 			g.restore(0)
 			g.migrate()
@@ -41,15 +41,15 @@ func TestReplicaFollowsChanges(t *testing.T) {
 
 // TestReplicaConverges runs random operations on a guest that writes to its disk, without waiting
 // for the replica in between. Afterwards both nodes must report PROTECTED and have identical disks.
-func TestReplicaConverges(t *testing.T) { convergeAtRandom(t, *convergeSeed, *convergeSteps) }
+func TestReplicaConverges(t *testing.T) { runRandomOperations(t, *convergeSeed, *convergeSteps) }
 
 // opsPerCheck is the number of operations between convergence checks. Checking only at the end is
 // not enough, because a later operation may hide what an earlier one broke.
-const checkEvery = 20
+const opsPerCheck = 20
 
-func convergeAtRandom(t *testing.T, seed uint64, steps int) {
+func runRandomOperations(t *testing.T, seed uint64, steps int) {
 	t.Logf("to replay: go test ./node/e2e/faults -run 'TestReplicaConverges$' -converge.seed %d -converge.steps %d", seed, steps)
-	provoke(t, today, patientPair, []fault{{what: fmt.Sprint("seed ", seed), try: func(s *site) string {
+	runFaults(t, currentBinary, formWithRestartSafeLease, []fault{{name: fmt.Sprint("seed ", seed), reproduce: func(s *site) string {
 		g, random := newModelGuest(s, "random"), rand.New(rand.NewPCG(seed, 0))
 		var deck []func()
 		for step := 1; step <= steps; step++ {
@@ -59,9 +59,9 @@ func convergeAtRandom(t *testing.T, seed uint64, steps int) {
 			}
 			deck[0]()
 			deck = deck[1:]
-			if step%checkEvery == 0 || step == steps {
-				if wrong := g.converges(); wrong != "" {
-					return fmt.Sprintf("after step %d: %s", step, wrong)
+			if step%opsPerCheck == 0 || step == steps {
+				if problem := g.checkConverged(); problem != "" {
+					return fmt.Sprintf("after step %d: %s", step, problem)
 				}
 			}
 		}
@@ -72,7 +72,7 @@ func convergeAtRandom(t *testing.T, seed uint64, steps int) {
 // operations returns the operations to choose from. Their arguments depend only on the seed and the
 // model, never on timing, so that a seed can be replayed.
 func (g *modelGuest) operations(random *rand.Rand) []func() {
-	pick := func(words ...string) string { return words[random.IntN(len(words))] }
+	pick := func(choices ...string) string { return choices[random.IntN(len(choices))] }
 	toss := func() bool { return random.IntN(2) == 0 }
 	resize := func() { g.resize(random.IntN(len(g.disks)), (1+random.IntN(3))*diskStep) }
 	remove := func() { g.remove(1 + random.IntN(len(g.disks)-1)) }
@@ -101,7 +101,7 @@ func (g *modelGuest) operations(random *rand.Rand) []func() {
 			remove()
 		},
 		func() {
-			g.move(random.IntN(len(g.disks)), pick("fast", "slow", api.DefaultDirectory), pick("raw", "qcow2"))
+			g.relocate(random.IntN(len(g.disks)), pick("fast", "slow", api.DefaultDirectory), pick("raw", "qcow2"))
 		},
 		func() { g.snapshot(toss()) },
 		func() {
@@ -113,12 +113,12 @@ func (g *modelGuest) operations(random *rand.Rand) []func() {
 		func() {
 			g.protect(pick(slices.DeleteFunc([]string{"none", "restart", "resume", "ft"}, func(level string) bool { return level == g.level })...))
 		},
-		func() { g.restartAgent(g.owner) },
+		func() { g.killAndRestartAgent(g.owner) },
 		func() {
 			if g.peerDown {
 				g.regainPeer()
 			} else {
-				g.restartAgent(g.peer)
+				g.killAndRestartAgent(g.peer)
 			}
 		},
 		func() {

@@ -18,7 +18,7 @@ import (
 )
 
 // shellInDir runs shell commands in the site's scratch directory.
-func (s *site) inFiles(commands string) {
+func (s *site) shellInDir(commands string) {
 	s.t.Helper()
 	cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", commands)
 	cmd.Dir = s.dir
@@ -64,18 +64,18 @@ func TestUntrustedImages(t *testing.T) {
 	run := func(want, line string) func(*site) string {
 		return func(s *site) string {
 			fill := strings.NewReplacer("URL", url, "DIR", s.dir).Replace
-			return says(fill(want), strings.Fields(fill(line))...)(s)
+			return expectOutput(fill(want), strings.Fields(fill(line))...)(s)
 		}
 	}
 	regress(t, func(s *site) {
-		alone(s)
+		startStandalone(s)
 		url = s.serveFiles()
-		s.inFiles(`printf PRIVATE >private; truncate -s 1M private; chmod a+r private
+		s.shellInDir(`printf PRIVATE >private; truncate -s 1M private; chmod a+r private
 			qemu-img create -q -f qcow2 -F raw -b $PWD/private a.qcow2; gzip -k a.qcow2; cp a.qcow2 local.qcow2
 			qemu-img create -q -f qcow2 plain.qcow2 1M; qemu-img create -q -f qcow2 -F raw -b $PWD/private -o cluster_size=512 a.iso
 			printf '\1CD001' | dd of=a.iso bs=2048 seek=16 conv=notrunc,sync status=none
 			printf '# Disk DescriptorFile\nversion=1\nCID=fffffffe\nparentCID=ffffffff\ncreateType="monolithicFlat"\nRW 2048 FLAT "%s" 0\n' $PWD/private >a.vmdk`)
-		s.file("spec", "{name: spec, memory: 32M, disks: [{image: '"+url+"/a.qcow2'}]}")
+		s.writeFile("spec", "{name: spec, memory: 32M, disks: [{image: '"+url+"/a.qcow2'}]}")
 		if out, code := s.vmctl(s.A, "vm", "create", "old", "--memory", "32M", "--cdrom", s.dir+"/a.iso"); code != 0 {
 			s.t.Fatal(out)
 		}
@@ -101,11 +101,11 @@ func TestUntrustedImages(t *testing.T) {
 			return run(refusal, "vm disk add old image=URL/a.vmdk")(s) + run("disk plain", "vm disk add old name=plain,image=URL/plain.qcow2")(s)
 		}},
 		{"a local backing file is named", "it is done", func(s *site) string {
-			wrong := run("DIR/private", "vm create e --memory 32M --image DIR/a.qcow2")(s)
+			problem := run("DIR/private", "vm create e --memory 32M --image DIR/a.qcow2")(s)
 			if !bytes.HasPrefix(s.firstDisk("e"), []byte("PRIVATE")) {
 				return "the disk lacks the data of its backing file"
 			}
-			return wrong
+			return problem
 		}},
 		{"a local extent is named", "it is done", run("DIR/private", "vm disk add old image=DIR/a.vmdk")},
 		{"the backing file of path= is named", "it is done", run("DIR/private", "vm create f --memory 32M --disk format=qcow2,path=DIR/local.qcow2")},
@@ -117,7 +117,7 @@ func TestUntrustedImages(t *testing.T) {
 func TestImportDialects(t *testing.T) {
 	imports := func(want, file, text string, flags ...string) func(*site) string {
 		return func(s *site) string {
-			return says(want, append([]string{"import", s.file(file, text), "--memory", "64M"}, flags...)...)(s)
+			return expectOutput(want, append([]string{"import", s.writeFile(file, text), "--memory", "64M"}, flags...)...)(s)
 		}
 	}
 	system := func(id string) string {
@@ -125,8 +125,8 @@ func TestImportDialects(t *testing.T) {
 	}
 	vApp := "<Envelope><VirtualSystemCollection>" + system("web") + "<VirtualSystemCollection>" + system("db") + "</VirtualSystemCollection></VirtualSystemCollection></Envelope>"
 	regress(t, func(s *site) {
-		alone(s)
-		s.inFiles(`qemu-img create -q -f vmdk Büro.vmdk 1M; truncate -s 1M 1.raw; truncate -s 2M 2.raw
+		startStandalone(s)
+		s.shellInDir(`qemu-img create -q -f vmdk Büro.vmdk 1M; truncate -s 1M 1.raw; truncate -s 2M 2.raw
 			qemu-img create -q -f vdi base.vdi 2M; qemu-io -c 'write -P 65 0 2M' base.vdi
 			qemu-img create -q -f vdi now.vdi 2M; qemu-io -c 'write -P 66 1M 1M' now.vdi; printf '\4' | dd of=now.vdi bs=1 seek=76 conv=notrunc status=none`)
 	}, []fault{
@@ -135,22 +135,22 @@ func TestImportDialects(t *testing.T) {
 		{"a code page", "not there", imports("Büro.vmdk", "a.vmx", ".encoding = \"windows-1252\"\nconfig.version = \"8\"\nscsi0:0.fileName = \"B\xfcro.vmdk\"\n", "--dry-run")},
 		{"Windows under libvirt", "it is done", func(s *site) string {
 			return imports("taken for Windows", "a.xml", `<domain><name>office</name><features><hyperv/></features><devices><interface><model type="e1000e"/></interface></devices></domain>`)(s) +
-				says(`"e1000e"`, "vm", "show", "office", "--output", "json")(s) + says(`"windows"`, "vm", "show", "office", "--output", "json")(s)
+				expectOutput(`"e1000e"`, "vm", "show", "office", "--output", "json")(s) + expectOutput(`"windows"`, "vm", "show", "office", "--output", "json")(s)
 		}},
 		{"merged buses", "not the first", func(s *site) string {
-			wrong := imports("was on scsi1, and is virtio disk 2", "a.conf", "name: files\nboot: order=virtio0\nscsi1: local:2.raw\nvirtio0: local:1.raw\n")(s)
+			problem := imports("was on scsi1, and is virtio disk 2", "a.conf", "name: files\nboot: order=virtio0\nscsi1: local:2.raw\nvirtio0: local:1.raw\n")(s)
 			if len(s.firstDisk("files")) != 1<<20 {
 				return "virtio0 is not the first disk"
 			}
-			return wrong
+			return problem
 		}},
 		{"a .vbox with a snapshot", "remove the guest's snapshots", func(s *site) string {
-			wrong := imports("the current state is imported", "a.vbox", `<VirtualBox><Machine name="box"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base.vdi"><HardDisk uuid="1" location="now.vdi"/></HardDisk></HardDisks></MediaRegistry>
+			problem := imports("the current state is imported", "a.vbox", `<VirtualBox><Machine name="box"><MediaRegistry><HardDisks><HardDisk uuid="0" location="base.vdi"><HardDisk uuid="1" location="now.vdi"/></HardDisk></HardDisks></MediaRegistry>
 				<Snapshot/><StorageControllers><StorageController type="AHCI"><AttachedDevice type="HardDisk"><Image uuid="1"/></AttachedDevice></StorageController></StorageControllers></Machine></VirtualBox>`)(s)
-			if wrong == "" && string(s.firstDisk("box")) != strings.Repeat("A", 1<<20)+strings.Repeat("B", 1<<20) {
+			if problem == "" && string(s.firstDisk("box")) != strings.Repeat("A", 1<<20)+strings.Repeat("B", 1<<20) {
 				return "the disk is not in its current state"
 			}
-			return wrong
+			return problem
 		}},
 	})
 }

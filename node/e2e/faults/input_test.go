@@ -12,13 +12,13 @@ import (
 )
 
 // startStandalone powers on host a, without a cluster.
-func alone(s *site) { s.must(s.A.PowerOn(s.t.Context())) }
+func startStandalone(s *site) { s.must(s.A.PowerOn(s.t.Context())) }
 
 // badImageFault returns a case that creates the file name with a shell command, which may use the
 // raw image disk.raw. Creating a guest from that file must print a message that says what kind of
 // file it is.
-func image(what, name, command string) fault {
-	return fault{"an image that is " + what, "it is done", func(s *site) string {
+func badImageFault(kind, name, command string) fault {
+	return fault{"an image that is " + kind, "it is done", func(s *site) string {
 		cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "[ -e disk.raw ] || qemu-img create -q -f raw disk.raw 4M; "+command)
 		cmd.Dir = s.dir
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -30,64 +30,64 @@ func image(what, name, command string) fault {
 			}
 			return r
 		}, name)
-		return says(strings.TrimPrefix(what, "a "), "vm", "create", guest, "--memory", "32M", "--disk", "image="+filepath.Join(s.dir, name))(s)
+		return expectOutput(strings.TrimPrefix(kind, "a "), "vm", "create", guest, "--memory", "32M", "--disk", "image="+filepath.Join(s.dir, name))(s)
 	}}
 }
 
 // expectSpecResult returns a check that creates a guest from a spec file. The output must contain
 // wantError; if wantError is empty, the command must succeed.
-func spec(text, word string) func(*site) string {
+func expectSpecResult(text, wantError string) func(*site) string {
 	return func(s *site) string {
-		args := []string{"vm", "create", "-f", s.file("spec", text)}
-		if word == "" {
-			return works(args...)(s)
+		args := []string{"vm", "create", "-f", s.writeFile("spec", text)}
+		if wantError == "" {
+			return expectSuccess(args...)(s)
 		}
-		return says(word, args...)(s)
+		return expectOutput(wantError, args...)(s)
 	}
 }
 
 // TestCreateInput checks that `vmctl vm create` accepts or clearly rejects common mistakes in
 // images, spec files and flags.
-func TestInput(t *testing.T) {
-	try(t, alone, []fault{
-		image("packed with gzip", "disk.raw.gz", "gzip -k disk.raw"),
-		image("packed with xz", "disk.raw.xz", `printf '\375\067zXZ\000\000 and more' >disk.raw.xz`),
-		image("packed with zstd", "disk.raw.zst", `printf '\050\265\057\375 and more' >disk.raw.zst`),
-		image("a zip archive", "disk.zip", `printf 'PK\003\004 and more' >disk.zip`),
-		image("a tar archive", "disk.tar", "tar cf disk.tar disk.raw"),
-		image("a tar archive, as .ova", "disk.ova", "echo '<Envelope/>' >disk.ovf; tar cf disk.ova disk.ovf disk.raw"),
-		image("a web page", "page.qcow2", "echo '<!DOCTYPE html><title>404 Not Found</title>' >page.qcow2"),
-		image("damaged or incomplete", "cut.qcow2", "qemu-img create -q -f qcow2 whole.qcow2 64M; qemu-io -c 'write 0 4M' whole.qcow2; head -c 2M whole.qcow2 >cut.qcow2"),
-		image("a VHD of fixed size", "disk.vhd", "qemu-img convert -O vpc -o subformat=fixed,force_size=on disk.raw disk.vhd"),
+func TestCreateInput(t *testing.T) {
+	regressFirstRelease(t, startStandalone, []fault{
+		badImageFault("packed with gzip", "disk.raw.gz", "gzip -k disk.raw"),
+		badImageFault("packed with xz", "disk.raw.xz", `printf '\375\067zXZ\000\000 and more' >disk.raw.xz`),
+		badImageFault("packed with zstd", "disk.raw.zst", `printf '\050\265\057\375 and more' >disk.raw.zst`),
+		badImageFault("a zip archive", "disk.zip", `printf 'PK\003\004 and more' >disk.zip`),
+		badImageFault("a tar archive", "disk.tar", "tar cf disk.tar disk.raw"),
+		badImageFault("a tar archive, as .ova", "disk.ova", "echo '<Envelope/>' >disk.ovf; tar cf disk.ova disk.ovf disk.raw"),
+		badImageFault("a web page", "page.qcow2", "echo '<!DOCTYPE html><title>404 Not Found</title>' >page.qcow2"),
+		badImageFault("damaged or incomplete", "cut.qcow2", "qemu-img create -q -f qcow2 whole.qcow2 64M; qemu-io -c 'write 0 4M' whole.qcow2; head -c 2M whole.qcow2 >cut.qcow2"),
+		badImageFault("a VHD of fixed size", "disk.vhd", "qemu-img convert -O vpc -o subformat=fixed,force_size=on disk.raw disk.vhd"),
 
-		{"a number in quotes", "a whole number is wanted", spec(`{name: quoted, memory: 32M, cpus: "2"}`, "")},
-		{"a time with a unit", "a number is wanted", spec("{name: timed, memory: 32M, restart: {window_seconds: 7d}}", "")},
-		{"a switch in quotes", "true or false is wanted", spec(`{name: switched, memory: 32M, autostart: "true"}`, "")},
-		{"cpu for cpus", "it is done", spec("{name: model, memory: 32M, cpu: 2}", "the number of CPUs is cpus")},
-		{"disk for disks", `unknown field "disk"`, spec("{name: disk, memory: 32M, disk: [{size: 1M}]}", `did you mean "disks"`)},
-		{"priority outside recovery", `unknown field "priority"`, spec("{name: prior, memory: 32M, priority: 3}", "recovery: {priority")},
-		{"a blank before the first word of a spec", "did not find expected", spec(" name: blank\nmemory: 32M\n", "in the same column")},
-		{"a disk without its format", `format ""`, spec("{name: form, memory: 32M, disks: [{path: /srv/disk}]}", "say the format of /srv/disk")},
+		{"a number in quotes", "a whole number is wanted", expectSpecResult(`{name: quoted, memory: 32M, cpus: "2"}`, "")},
+		{"a time with a unit", "a number is wanted", expectSpecResult("{name: timed, memory: 32M, restart: {window_seconds: 7d}}", "")},
+		{"a switch in quotes", "true or false is wanted", expectSpecResult(`{name: switched, memory: 32M, autostart: "true"}`, "")},
+		{"cpu for cpus", "it is done", expectSpecResult("{name: model, memory: 32M, cpu: 2}", "the number of CPUs is cpus")},
+		{"disk for disks", `unknown field "disk"`, expectSpecResult("{name: disk, memory: 32M, disk: [{size: 1M}]}", `did you mean "disks"`)},
+		{"priority outside recovery", `unknown field "priority"`, expectSpecResult("{name: prior, memory: 32M, priority: 3}", "recovery: {priority")},
+		{"a blank before the first word of a spec", "did not find expected", expectSpecResult(" name: blank\nmemory: 32M\n", "in the same column")},
+		{"a disk without its format", `format ""`, expectSpecResult("{name: form, memory: 32M, disks: [{path: /srv/disk}]}", "say the format of /srv/disk")},
 
 		{"a spec that was shown", "bad spec", func(s *site) string {
-			works("vm", "create", "shown", "--memory", "32M", "--disk", "1M", "--nic", "user")(s)
+			expectSuccess("vm", "create", "shown", "--memory", "32M", "--disk", "1M", "--nic", "user")(s)
 			shown, _ := s.vmctl(s.A, "vm", "show", "shown")
-			works("vm", "rm", "shown")(s)
-			return spec(shown, "")(s)
+			expectSuccess("vm", "rm", "shown")(s)
+			return expectSpecResult(shown, "")(s)
 		}},
 		{"one MAC address for two guests", "it is done", func(s *site) string {
-			const card = "bridge=br0,mac=52:54:00:12:34:56"
-			works("vm", "create", "first", "--memory", "32M", "--nic", card)(s)
-			return says("guest first on node a has too", "vm", "create", "second", "--memory", "32M", "--nic", card)(s)
+			const nic = "bridge=br0,mac=52:54:00:12:34:56"
+			expectSuccess("vm", "create", "first", "--memory", "32M", "--nic", nic)(s)
+			return expectOutput("guest first on node a has too", "vm", "create", "second", "--memory", "32M", "--nic", nic)(s)
 		}},
-		{"a disk larger than the room", "it is done", says("free", "vm", "create", "large", "--memory", "32M", "--disk", "15T")},
-		{"a CPU model that QEMU lacks", "it is done", says("does not have it", "vm", "create", "turin", "--memory", "32M", "--cpu", "EPYC-Turin")},
+		{"a disk larger than the room", "it is done", expectOutput("free", "vm", "create", "large", "--memory", "32M", "--disk", "15T")},
+		{"a CPU model that QEMU lacks", "it is done", expectOutput("does not have it", "vm", "create", "turin", "--memory", "32M", "--cpu", "EPYC-Turin")},
 		{"an image that is gone when a guest is changed", "no such file", func(s *site) string {
 			path := filepath.Join(s.dir, "gone.raw")
 			s.must(exec.CommandContext(s.t.Context(), "qemu-img", "create", "-q", path, "1M").Run())
-			works("vm", "create", "old", "--memory", "32M", "--disk", "image="+path)(s)
+			expectSuccess("vm", "create", "old", "--memory", "32M", "--disk", "image="+path)(s)
 			s.must(exec.CommandContext(s.t.Context(), "rm", path).Run())
-			return works("vm", "set", "old", "--autostart")(s)
+			return expectSuccess("vm", "set", "old", "--autostart")(s)
 		}},
 	})
 }
@@ -95,32 +95,32 @@ func TestInput(t *testing.T) {
 // expectConfigResult returns a check that starts the agent of host a with a config file. Either the
 // log or an alarm must contain wantError, or the agent must start without alarms and applied must
 // report true.
-func settings(text, word string, taken func(api.Node) bool) func(*site) string {
+func expectConfigResult(text, wantError string, applied func(api.Node) bool) func(*site) string {
 	return func(s *site) string {
-		if !s.A.Off() {
+		if !s.A.IsOff() {
 			s.must(s.A.KillAgent())
 		}
 		s.must(s.A.Configure(text))
 		before := lab.Tail(s.A.LogFile(), 1000)
 		s.must(s.A.Launch())
 		var status api.Status
-		failed := lab.Eventually(s.t.Context(), 20*time.Second, func() (err error) {
-			if status, err = s.A.API().Status(s.t.Context()); s.A.Off() {
+		waitErr := lab.Eventually(s.t.Context(), 20*time.Second, func() (err error) {
+			if status, err = s.A.API().Status(s.t.Context()); s.A.IsOff() {
 				return nil
 			}
 			return err
 		})
-		s.must(failed)
-		said := strings.TrimPrefix(lab.Tail(s.A.LogFile(), 1000), before)
+		s.must(waitErr)
+		messages := strings.TrimPrefix(lab.Tail(s.A.LogFile(), 1000), before)
 		for _, alarm := range status.Node.Alarms {
-			said += alarm.Text
+			messages += alarm.Text
 		}
 		switch {
-		case word != "" && strings.Contains(said, word):
+		case wantError != "" && strings.Contains(messages, wantError):
 			return ""
-		case s.A.Off() || len(status.Node.Alarms) > 0:
-			return said
-		case !taken(status.Node):
+		case s.A.IsOff() || len(status.Node.Alarms) > 0:
+			return messages
+		case !applied(status.Node):
 			return "the file is not taken as it is meant"
 		}
 		return ""
@@ -129,13 +129,13 @@ func settings(text, word string, taken func(api.Node) bool) func(*site) string {
 
 // TestConfigFileInput checks that the agent accepts or clearly rejects common mistakes in its
 // config file.
-func TestSettings(t *testing.T) {
-	any := func(api.Node) bool { return true }
-	try(t, alone, []fault{
-		{"a blank before the first word", "not taken", settings(" kept-copies: 3\nguest-memory: 2G\n", "in the same column", func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
-		{"seconds without a unit", "cannot unmarshal", settings("shutdown-timeout: 120\n", "", any)},
-		{"days", "cannot unmarshal", settings("kept-for: 7d\n", "", any)},
-		{"a switch that is a flag, too", `unknown word "verbose"`, settings("verbose: true\n", "", any)},
-		{"memory without a unit", "not taken", settings("guest-memory: 6144\n", "give a unit", func(n api.Node) bool { return n.MemoryBytes == 6<<30 })},
+func TestConfigFileInput(t *testing.T) {
+	anyNode := func(api.Node) bool { return true }
+	regressFirstRelease(t, startStandalone, []fault{
+		{"a blank before the first word", "not taken", expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "in the same column", func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
+		{"seconds without a unit", "cannot unmarshal", expectConfigResult("shutdown-timeout: 120\n", "", anyNode)},
+		{"days", "cannot unmarshal", expectConfigResult("kept-for: 7d\n", "", anyNode)},
+		{"a switch that is a flag, too", `unknown word "verbose"`, expectConfigResult("verbose: true\n", "", anyNode)},
+		{"memory without a unit", "not taken", expectConfigResult("guest-memory: 6144\n", "give a unit", func(n api.Node) bool { return n.MemoryBytes == 6<<30 })},
 	})
 }

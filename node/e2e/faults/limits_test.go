@@ -17,10 +17,10 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-const limitsConsole = "127.0.0.1:7443"
+const consoleAddr = "127.0.0.1:7443"
 
 // dialFromHostA dials from the network namespace of host a.
-func (s *site) dialInside(ctx context.Context, network, address string) (conn net.Conn, err error) {
+func (s *site) dialFromHostA(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	err = lab.InNamespace(s.A.Namespace(), func() (err error) {
 		conn, err = new(net.Dialer).DialContext(ctx, network, address)
 		return err
@@ -33,14 +33,14 @@ func (s *site) dialInside(ctx context.Context, network, address string) (conn ne
 func (s *site) consoleClient(role api.Role) func(ctx context.Context, path string) (*http.Response, error) {
 	s.t.Helper()
 	gate := api.Gate{Client: s.A.API()}
-	_, err := gate.Enable(s.t.Context(), api.ConsoleOptions{Listen: limitsConsole})
+	_, err := gate.Enable(s.t.Context(), api.ConsoleOptions{Listen: consoleAddr})
 	s.must(err)
 	account, err := gate.SetAccount(s.t.Context(), api.Account{Name: string(role), Role: role})
 	s.must(err)
-	transport := &http.Transport{DialContext: s.dialInside, MaxIdleConnsPerHost: 400, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
+	transport := &http.Transport{DialContext: s.dialFromHostA, MaxIdleConnsPerHost: 400, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	s.t.Cleanup(transport.CloseIdleConnections)
 	return func(ctx context.Context, path string) (*http.Response, error) {
-		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+limitsConsole+path, nil)
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+consoleAddr+path, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -50,7 +50,7 @@ func (s *site) consoleClient(role api.Role) func(ctx context.Context, path strin
 }
 
 // agentPeakRSS returns the peak resident memory of the agent on host a, in MiB.
-func (s *site) agentPeak() int {
+func (s *site) agentPeakRSS() int {
 	s.t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.A.Agent().Pid))
 	s.must(err)
@@ -62,10 +62,10 @@ func (s *site) agentPeak() int {
 // TestClientLimits checks that a single client can neither inflate the agent's memory nor lock
 // other clients out.
 func TestClientLimits(t *testing.T) {
-	regress(t, alone, []fault{
+	regress(t, startStandalone, []fault{
 		{"a spec repeats one key", "the agent's peak", func(s *site) string {
 			_, err := s.A.API().Create(s.t.Context(), []byte(strings.Repeat("name: x\n", 1000)))
-			if peak := s.agentPeak(); err == nil || !strings.Contains(err.Error(), "already defined") || len(err.Error()) > 1000 || peak >= 80 {
+			if peak := s.agentPeakRSS(); err == nil || !strings.Contains(err.Error(), "already defined") || len(err.Error()) > 1000 || peak >= 80 {
 				return fmt.Sprintf("the agent's peak is %d MiB, and it answers %.200v", peak, err)
 			}
 			return ""
@@ -73,7 +73,7 @@ func TestClientLimits(t *testing.T) {
 		{"idle connections fill the console", "locked out", func(s *site) string {
 			get := s.consoleClient(api.Administer)
 			for range 1100 {
-				conn, err := s.dialInside(s.t.Context(), "tcp", limitsConsole)
+				conn, err := s.dialFromHostA(s.t.Context(), "tcp", consoleAddr)
 				s.must(err)
 				defer conn.Close()
 			}

@@ -16,13 +16,13 @@ import (
 )
 
 // currentBinary is the path of the vmctl binary built from this tree.
-var today string
+var currentBinary string
 
 // withReleases makes the cases run against released versions too. The build tag "long" sets it.
 var withReleases bool
 
 func TestMain(m *testing.M) {
-	code, err := prepare(m)
+	code, err := buildAndRun(m)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "faults:", err)
 		code = 1
@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-func prepare(m *testing.M) (int, error) {
+func buildAndRun(m *testing.M) (int, error) {
 	ctx := context.Background()
 	root, err := filepath.Abs("../../..")
 	if err != nil {
@@ -41,7 +41,7 @@ func prepare(m *testing.M) (int, error) {
 		return 1, err
 	}
 	defer os.RemoveAll(dir)
-	if today, err = lab.BuildBinary(ctx, root, dir); err != nil {
+	if currentBinary, err = lab.BuildBinary(ctx, root, dir); err != nil {
 		return 1, err
 	}
 	return m.Run(), nil
@@ -49,9 +49,9 @@ func prepare(m *testing.M) (int, error) {
 
 // fault is one test case, usually a bug of a released version.
 type fault struct {
-	what  string
-	shows string             // substring of the problem that the release must show
-	try   func(*site) string // returns the observed problem, or "" if there is none
+	name      string
+	symptom   string             // substring of the problem that the release must show
+	reproduce func(*site) string // returns the observed problem, or "" if there is none
 }
 
 // site is the test fixture: a lab whose hosts run either the current version or a release.
@@ -60,17 +60,17 @@ type fault struct {
 // success. They do not fail the test, because a release is expected to show the problem.
 type site struct {
 	*lab.Lab
-	t       *testing.T      // the running case
-	shows   string          // symptom of the running case
-	dir     string          // scratch directory
-	debian  *container.Host // host a, if it is a systemd container with the vmctl package
-	upgrade string          // path of the package to upgrade that host to
+	t              *testing.T      // the running case
+	symptom        string          // symptom of the running case
+	dir            string          // scratch directory
+	debian         *container.Host // host a, if it is a systemd container with the vmctl package
+	upgradePackage string          // path of the package to upgrade that host to
 }
 
 // regressFirstRelease is like regress, but for bugs of the first release.
-func try(t *testing.T, prepare func(*site), faults []fault) {
+func regressFirstRelease(t *testing.T, prepare func(*site), faults []fault) {
 	t.Helper()
-	compare(t, lab.FirstRelease, prepare, faults)
+	compareWithRelease(t, lab.FirstRelease, prepare, faults)
 }
 
 // regress reproduces bugs of the latest release, in order, in one lab that prepare has set up. The
@@ -78,12 +78,12 @@ func try(t *testing.T, prepare func(*site), faults []fault) {
 // lab, and must show each symptom.
 func regress(t *testing.T, prepare func(*site), faults []fault) {
 	t.Helper()
-	compare(t, lab.LatestRelease, prepare, faults)
+	compareWithRelease(t, lab.LatestRelease, prepare, faults)
 }
 
-func compare(t *testing.T, release lab.Release, prepare func(*site), faults []fault) {
+func compareWithRelease(t *testing.T, release lab.Release, prepare func(*site), faults []fault) {
 	t.Helper()
-	t.Run("today", func(t *testing.T) { provoke(t, today, prepare, faults) })
+	t.Run("today", func(t *testing.T) { runFaults(t, currentBinary, prepare, faults) })
 	if !withReleases {
 		return
 	}
@@ -92,11 +92,11 @@ func compare(t *testing.T, release lab.Release, prepare func(*site), faults []fa
 		if err != nil {
 			t.Fatal(err)
 		}
-		provoke(t, program, prepare, faults)
+		runFaults(t, program, prepare, faults)
 	})
 }
 
-func provoke(t *testing.T, program string, prepare func(*site), faults []fault) {
+func runFaults(t *testing.T, program string, prepare func(*site), faults []fault) {
 	l, err := lab.New(t.Context(), program, t.Logf)
 	if err != nil {
 		t.Fatal(err)
@@ -109,20 +109,20 @@ func provoke(t *testing.T, program string, prepare func(*site), faults []fault) 
 	s := &site{Lab: l, t: t, dir: t.TempDir()}
 	prepare(s)
 	for _, f := range faults {
-		t.Run(f.what, func(t *testing.T) {
-			s.t, s.shows = t, f.shows
-			switch seen := f.try(s); {
-			case !s.released() && seen != "":
-				t.Error(seen)
-			case s.released() && (seen == "" || !strings.Contains(seen, f.shows)):
-				t.Errorf("the released version does not show %q, but %q", f.shows, seen)
+		t.Run(f.name, func(t *testing.T) {
+			s.t, s.symptom = t, f.symptom
+			switch problem := f.reproduce(s); {
+			case !s.isRelease() && problem != "":
+				t.Error(problem)
+			case s.isRelease() && (problem == "" || !strings.Contains(problem, f.symptom)):
+				t.Errorf("the released version does not show %q, but %q", f.symptom, problem)
 			}
 		})
 	}
 }
 
 // isRelease reports whether the hosts run a release rather than the current version.
-func (s *site) released() bool { return s.Binary != today }
+func (s *site) isRelease() bool { return s.Binary != currentBinary }
 
 func (s *site) must(err error) {
 	s.t.Helper()
@@ -146,7 +146,7 @@ func (s *site) vmctl(h *lab.Host, args ...string) (string, int) {
 }
 
 // expectSuccess returns a check that the command succeeds on host a.
-func works(args ...string) func(*site) string {
+func expectSuccess(args ...string) func(*site) string {
 	return func(s *site) string {
 		if out, code := s.vmctl(s.A, args...); code != 0 {
 			return out
@@ -158,10 +158,10 @@ func works(args ...string) func(*site) string {
 // expectOutput returns a check that the command's output on host a contains want, whatever the exit
 // code. If the command succeeds without printing want, the problem starts with "it is done", which
 // many cases use as their symptom.
-func says(word string, args ...string) func(*site) string {
+func expectOutput(want string, args ...string) func(*site) string {
 	return func(s *site) string {
 		switch out, code := s.vmctl(s.A, args...); {
-		case strings.Contains(out, word):
+		case strings.Contains(out, want):
 			return ""
 		case code == 0:
 			return "it is done: " + out
@@ -171,8 +171,8 @@ func says(word string, args ...string) func(*site) string {
 	}
 }
 
-// writeFile writes a file in the scratch directory and returns its path.
-func (s *site) file(name, text string) string {
+// writeFileAtomic writes a file in the scratch directory and returns its path.
+func (s *site) writeFile(name, text string) string {
 	s.t.Helper()
 	path := filepath.Join(s.dir, name)
 	s.must(os.WriteFile(path, []byte(text), 0o600))

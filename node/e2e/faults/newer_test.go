@@ -4,4 +4,4 @@ import (
 	"regexp"
 )
 
-var program = regexp.MustCompile(`exec \S+`)
+var execProgramRE = regexp.MustCompile(`exec \S+`)

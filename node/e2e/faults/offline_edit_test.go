@@ -6,23 +6,23 @@ import "testing"
 // the disk of a stopped guest, although the replica was in sync when the guest stopped.
 func TestOfflineEditMigrates(t *testing.T) {
 	migrated := func(s *site, u userDisk) string {
-		u.do(s.A, "vm", "start", u.guest)
-		s.protected(s.A, u.guest)
-		u.do(s.A, "vm", "kill", u.guest)
-		u.write(s.A, 7)
-		u.do(s.A, "migrate", u.guest)
-		if wrong := u.holds(u.show(s.B).Disks[0].Path, "raw", 7); wrong != "" {
-			return "the edit is lost: " + wrong
+		u.mustRun(s.A, "vm", "start", u.guest)
+		s.awaitProtected(s.A, u.guest)
+		u.mustRun(s.A, "vm", "kill", u.guest)
+		u.writePattern(s.A, 7)
+		u.mustRun(s.A, "migrate", u.guest)
+		if problem := u.expectPattern(u.show(s.B).Disks[0].Path, "raw", 7); problem != "" {
+			return "the edit is lost: " + problem
 		}
 		return ""
 	}
-	regress(t, formedWithLongLeases, []fault{
+	regress(t, formWithLongLeases, []fault{
 		{"a path= file", "the edit is lost", func(s *site) string {
 			return migrated(s, withUserDisk(s, "db", "raw", "--protection", "restart"))
 		}},
 		{"a disk that vmctl made", "the edit is lost", func(s *site) string {
-			u := withMovedDisk(s, "web", "raw")
-			u.do(s.A, "vm", "set", "web", "--protection", "restart")
+			u := withRelocatedDisk(s, "web", "raw")
+			u.mustRun(s.A, "vm", "set", "web", "--protection", "restart")
 			return migrated(s, u)
 		}},
 	})

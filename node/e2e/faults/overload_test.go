@@ -30,9 +30,9 @@ import (
 const fillerEvents = 19_000
 
 // formWithFullEventLog forms a cluster in which host a has a full event log and a protected guest.
-func pairedWithHistory(s *site) {
-	s.must(s.Form(s.t.Context()))
-	s.restart(s.A, func() {
+func formWithFullEventLog(s *site) {
+	s.must(s.FormCluster(s.t.Context()))
+	s.restartAgent(s.A, func() {
 		db, err := store.Open(filepath.Join(s.A.StateDir(), "vmctl.db"), store.Options{Schema: records.Schema})
 		s.must(err)
 		journal := events.NewJournal(db, "a", slog.New(slog.DiscardHandler), func(events.Event) {})
@@ -42,15 +42,15 @@ func pairedWithHistory(s *site) {
 		journal.Flush()
 		s.must(db.Close())
 	})
-	if wrong := hears(s); wrong != "" {
-		s.t.Fatal(wrong)
+	if problem := expectPeerReachable(s); problem != "" {
+		s.t.Fatal(problem)
 	}
-	s.small(s.A, "till", "--disk", "8M", "--protection", "resume")
-	s.protected(s.A, "till")
+	s.startSmallGuest(s.A, "till", "--disk", "8M", "--protection", "resume")
+	s.awaitProtected(s.A, "till")
 }
 
 // agentCPUTime returns the CPU time that the agent on host a has used.
-func (s *site) agentCPU() (used time.Duration) {
+func (s *site) agentCPUTime() (used time.Duration) {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", s.A.Agent().Pid))
 	s.must(err)
 	for _, field := range strings.Fields(string(stat))[13:15] {
@@ -61,7 +61,7 @@ func (s *site) agentCPU() (used time.Duration) {
 	return used
 }
 
-var leaseTrouble = regexp.MustCompile(`event=(lease-expir[a-z]*|guard-failed|rpo-exceeded|peer-lost)\s`)
+var leaseTroubleRE = regexp.MustCompile(`event=(lease-expir[a-z]*|guard-failed|rpo-exceeded|peer-lost)\s`)
 
 // TestReadersDoNotStarveLeases checks that 400 clients with the viewer role cannot disturb leases
 // or replication by making the most expensive API calls. Meanwhile an administrator must be served,
@@ -71,24 +71,24 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	regress(t, pairedWithHistory, []fault{{"400 readers", "refused none", func(s *site) string {
+	regress(t, formWithFullEventLog, []fault{{"400 readers", "refused none", func(s *site) string {
 		viewer, admin := s.consoleClient(api.Look), s.consoleClient(api.Administer)
 		paths := []string{"/v1/events", "/v1/events", "/v1/events?vm=nosuch", "/v1/ha/till", "/v1/status", "/openapi.json"}
-		logged, began, cpu := len(lab.Since(s.A.LogFile(), 0)), time.Now(), s.agentCPU()
+		logged, began, cpu := len(lab.ReadFileFrom(s.A.LogFile(), 0)), time.Now(), s.agentCPUTime()
 		ctx, cancel := context.WithTimeout(s.t.Context(), 12*time.Second)
 		defer cancel()
 		var (
 			readers  sync.WaitGroup
 			mu       sync.Mutex
 			statuses = map[int]int{}
-			wrong    []string
+			problems []string
 		)
 		for i := range 400 {
 			readers.Go(func() {
 				for ctx.Err() == nil {
 					response, err := viewer(ctx, paths[i%len(paths)])
 					if err != nil {
-						task.Pause(ctx, time.Second)
+						task.Sleep(ctx, time.Second)
 						continue
 					}
 					_, _ = io.Copy(io.Discard, response.Body)
@@ -99,25 +99,25 @@ func TestReadersDoNotStarveLeases(t *testing.T) {
 				}
 			})
 		}
-		task.Pause(ctx, 3*time.Second) // let the load build up
+		task.Sleep(ctx, 3*time.Second) // let the load build up
 		if response, err := admin(ctx, "/v1/status"); err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusOK {
-			wrong = append(wrong, fmt.Sprintf("the administrator gets %v, %v", response, err))
+			problems = append(problems, fmt.Sprintf("the administrator gets %v, %v", response, err))
 		}
-		for _, program := range []string{release, today} {
+		for _, program := range []string{release, currentBinary} {
 			out, err := exec.CommandContext(s.t.Context(), program, "--socket", s.A.Socket(), "events", "--output", "json").Output()
 			if n := bytes.Count(out, []byte(`"kind":"filler"`)); err != nil || n != fillerEvents {
-				wrong = append(wrong, fmt.Sprintf("%s gets %d events: %v", program, n, err))
+				problems = append(problems, fmt.Sprintf("%s gets %d events: %v", program, n, err))
 			}
 		}
 		readers.Wait()
-		peak := s.agentPeak()
-		s.t.Logf("answers %v, peak %d MiB, %s of processor time in %s", statuses, peak, s.agentCPU()-cpu, time.Since(began))
+		peak := s.agentPeakRSS()
+		s.t.Logf("answers %v, peak %d MiB, %s of processor time in %s", statuses, peak, s.agentCPUTime()-cpu, time.Since(began))
 		if statuses[http.StatusTooManyRequests]+statuses[http.StatusServiceUnavailable] == 0 {
-			wrong = append(wrong, "the agent refused none")
+			problems = append(problems, "the agent refused none")
 		}
 		if statuses[http.StatusOK] == 0 || peak >= 300 {
-			wrong = append(wrong, fmt.Sprintf("answers %v, peak %d MiB", statuses, peak))
+			problems = append(problems, fmt.Sprintf("answers %v, peak %d MiB", statuses, peak))
 		}
-		return strings.Join(append(wrong, leaseTrouble.FindAllString(string(lab.Since(s.A.LogFile(), int64(logged))), 5)...), "; ")
+		return strings.Join(append(problems, leaseTroubleRE.FindAllString(string(lab.ReadFileFrom(s.A.LogFile(), int64(logged))), 5)...), "; ")
 	}}})
 }

@@ -29,20 +29,20 @@ const dataBytes = 256 << 20
 
 // startWritingGuest starts a protected guest whose disk is full of data. The guest keeps writing to
 // the first writeRange bytes of the disk.
-func withData(s *site, guest string, written int64, flags ...string) userDisk {
+func startWritingGuest(s *site, guest string, writeRange int64, flags ...string) userDisk {
 	s.t.Helper()
 	u := userDisk{site: s, guest: guest, format: "raw"}
 	image := filepath.Join(s.dir, guest+".raw")
-	s.must(lab.DataDisk(image, dataBytes, written))
-	u.do(s.A, append([]string{"vm", "create", guest, "--memory", "32M", "--disk", "image=" + image, "--protection", "restart", "--start"}, flags...)...)
+	s.must(lab.WriteDataDisk(image, dataBytes, writeRange))
+	u.mustRun(s.A, append([]string{"vm", "create", guest, "--memory", "32M", "--disk", "image=" + image, "--protection", "restart", "--start"}, flags...)...)
 	s.must(os.Remove(image))
-	s.protected(s.A, guest)
+	s.awaitProtected(s.A, guest)
 	return u
 }
 
 // awaitRoles waits until the guest runs with its replica in sync, and returns the owner and the
 // peer.
-func (u userDisk) roles() (owner, peer *lab.Host) {
+func (u userDisk) awaitRoles() (owner, peer *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 2*time.Minute, func() error {
 		var seen []string
@@ -74,7 +74,7 @@ func (u userDisk) startIfGivenUp(h *lab.Host) {
 func (u userDisk) awaitHotSet(owner *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
-		if r := u.show(owner).Replica; !u.released() && (r == nil || r.ActivityLog == nil || r.ActivityLog.HotBytes == 0) {
+		if r := u.show(owner).Replica; !u.isRelease() && (r == nil || r.ActivityLog == nil || r.ActivityLog.HotBytes == 0) {
 			return fmt.Errorf("no extent is hot: %+v", r)
 		}
 		return nil
@@ -86,16 +86,16 @@ func (u userDisk) awaitSnapshotCopies(owner *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), time.Minute, func() error {
 		all, err := owner.API().Snapshots(u.t.Context(), u.guest)
-		for _, one := range all {
-			if len(one.Nodes) < 2 {
-				return fmt.Errorf("snapshot %s is only on %v", one.Name, one.Nodes)
+		for _, snapshot := range all {
+			if len(snapshot.Nodes) < 2 {
+				return fmt.Errorf("snapshot %s is only on %v", snapshot.Name, snapshot.Nodes)
 			}
 		}
 		return err
 	}))
 }
 
-func (u userDisk) ledger(h *lab.Host) string {
+func (u userDisk) ledgerPath(h *lab.Host) string {
 	return filepath.Join(h.StateDir(), "guests", u.show(h).UUID, "ledger")
 }
 
@@ -104,18 +104,18 @@ func (u userDisk) ledger(h *lab.Host) string {
 func (u userDisk) awaitSeal(h *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
-		if !lab.Contains(u.ledger(h), "\xa5state\xa4idle") { // msgpack key and value
+		if !lab.FileContains(u.ledgerPath(h), "\xa5state\xa4idle") { // msgpack key and value
 			return fmt.Errorf("%s has not sealed its images", h.Name)
 		}
 		return nil
 	}))
 }
 
-func (u userDisk) image(h *lab.Host) string {
+func (u userDisk) imagePath(h *lab.Host) string {
 	return filepath.Join(h.StateDir(), "guests", u.show(h).UUID, "disks", "disk0.raw")
 }
 
-func (u userDisk) hash(path string) string {
+func (u userDisk) hashFile(path string) string {
 	u.t.Helper()
 	file, err := os.Open(path)
 	u.must(err)
@@ -128,17 +128,17 @@ func (u userDisk) hash(path string) string {
 
 // compareImages pauses the guest and hashes the whole image on both hosts. It returns the owner's
 // hash, and a problem if the hashes differ.
-func (u userDisk) equal(owner, peer *lab.Host) (sum, wrong string) {
+func (u userDisk) compareImages(owner, peer *lab.Host) (sum, problem string) {
 	u.t.Helper()
-	u.do(owner, "vm", "pause", u.guest)
-	defer u.do(owner, "vm", "unpause", u.guest)
-	wrong = u.within(3*time.Second, func() string {
-		if sum = u.hash(u.image(owner)); sum != u.hash(u.image(peer)) {
+	u.mustRun(owner, "vm", "pause", u.guest)
+	defer u.mustRun(owner, "vm", "unpause", u.guest)
+	problem = u.eventually(3*time.Second, func() string {
+		if sum = u.hashFile(u.imagePath(owner)); sum != u.hashFile(u.imagePath(peer)) {
 			return "the replica differs from the disk"
 		}
 		return ""
 	})
-	return sum, wrong
+	return sum, problem
 }
 
 // lastEvent returns the guest's newest event of the given kind on h.
@@ -155,19 +155,19 @@ func (u userDisk) lastEvent(h *lab.Host, kind string) (last api.Event) {
 
 // expectPartialRead runs action and waits until the replica is in sync. It returns a problem if the
 // hosts have read more than half the size of the disk, or if the images differ.
-func (u userDisk) readsLittle(action func()) string {
+func (u userDisk) expectPartialRead(action func()) string {
 	u.t.Helper()
-	before, err := u.Reads(u.t.Context())
+	before, err := u.ReadCounters(u.t.Context())
 	u.must(err)
 	action()
-	owner, peer := u.roles()
-	after, err := u.Reads(u.t.Context())
+	owner, peer := u.awaitRoles()
+	after, err := u.ReadCounters(u.t.Context())
 	u.must(err)
 	if read := after.Since(before); read > dataBytes/2 {
 		return fmt.Sprintf("all data was read: %d MiB; %s", read>>20, u.lastEvent(owner, "replica-synced").Message)
 	}
-	_, wrong := u.equal(owner, peer)
-	return wrong
+	_, problem := u.compareImages(owner, peer)
+	return problem
 }
 
 // TestResyncReadsWhatChanged checks that the resync after a restart, migration, power cut or
@@ -176,29 +176,29 @@ func TestResyncReadsWhatChanged(t *testing.T) {
 	const everything = "all data was read"
 	var u userDisk
 	restart := func(h *lab.Host) {
-		u.do(h, "vm", "stop", u.guest, "--timeout", "1s")
-		u.do(h, "vm", "start", u.guest)
+		u.mustRun(h, "vm", "stop", u.guest, "--timeout", "1s")
+		u.mustRun(h, "vm", "start", u.guest)
 	}
 	after := func(action func(owner, peer *lab.Host)) func(*site) string {
 		return func(s *site) string {
 			if u.site != s {
-				u = withData(s, "db", 8<<20)
+				u = startWritingGuest(s, "db", 8<<20)
 			}
-			owner, peer := u.roles()
+			owner, peer := u.awaitRoles()
 			u.awaitHotSet(owner)
-			return u.readsLittle(func() { action(owner, peer) })
+			return u.expectPartialRead(func() { action(owner, peer) })
 		}
 	}
-	regress(t, formedWithLongLeases, []fault{
+	regress(t, formWithLongLeases, []fault{
 		{"stop and start", everything, after(func(owner, _ *lab.Host) { restart(owner) })},
-		{"migration", everything, after(func(owner, _ *lab.Host) { u.do(owner, "migrate", u.guest) })},
+		{"migration", everything, after(func(owner, _ *lab.Host) { u.mustRun(owner, "migrate", u.guest) })},
 		{"power cut of both hosts", everything, after(func(owner, peer *lab.Host) {
 			u.reboot(owner, func() { u.reboot(peer, func() {}) })
 		})},
 		{"failover", everything, after(func(owner, peer *lab.Host) {
 			u.reboot(owner, func() {
-				if wrong := u.within(time.Minute, u.runs(peer, u.guest)); wrong != "" {
-					u.t.Fatal(wrong)
+				if problem := u.eventually(time.Minute, u.checkRunning(peer, u.guest)); problem != "" {
+					u.t.Fatal(problem)
 				}
 			})
 		})},
@@ -210,42 +210,42 @@ func TestResyncReadsWhatChanged(t *testing.T) {
 func TestSnapshotsReadWhatChanged(t *testing.T) {
 	var u userDisk
 	after := func(name string, action func(owner, peer *lab.Host)) fault {
-		return fault{what: name, try: func(s *site) string {
-			action(u.roles())
-			owner, _ := u.roles()
+		return fault{name: name, reproduce: func(s *site) string {
+			action(u.awaitRoles())
+			owner, _ := u.awaitRoles()
 			u.awaitHotSet(owner)
 			u.awaitSnapshotCopies(owner)
-			if wrong := u.readsLittle(func() { u.do(owner, "snapshot", "create", u.guest, name) }); wrong != "" {
-				return wrong
+			if problem := u.expectPartialRead(func() { u.mustRun(owner, "snapshot", "create", u.guest, name) }); problem != "" {
+				return problem
 			}
-			u.do(owner, "vm", "pause", u.guest)
-			defer u.do(owner, "vm", "unpause", u.guest)
+			u.mustRun(owner, "vm", "pause", u.guest)
+			defer u.mustRun(owner, "vm", "unpause", u.guest)
 			exported := filepath.Join(s.dir, name+".raw")
-			u.do(owner, "snapshot", "create", u.guest, name+"-paused")
-			u.do(owner, "export", u.guest, exported+".qcow2", "--snapshot", name+"-paused")
+			u.mustRun(owner, "snapshot", "create", u.guest, name+"-paused")
+			u.mustRun(owner, "export", u.guest, exported+".qcow2", "--snapshot", name+"-paused")
 			defer os.Remove(exported + ".qcow2")
-			u.tool("qemu-img", "convert", "-O", "raw", exported+".qcow2", exported)
+			u.runTool("qemu-img", "convert", "-O", "raw", exported+".qcow2", exported)
 			defer os.Remove(exported)
-			if u.hash(exported) != u.hash(u.image(owner)) {
+			if u.hashFile(exported) != u.hashFile(u.imagePath(owner)) {
 				return "the snapshot differs from the disk"
 			}
 			return ""
 		}}
 	}
-	provoke(t, today, func(s *site) {
-		formedWithLongLeases(s)
-		u = withData(s, "db", 8<<20)
-		u.do(s.A, "snapshot", "create", u.guest, "first")
+	runFaults(t, currentBinary, func(s *site) {
+		formWithLongLeases(s)
+		u = startWritingGuest(s, "db", 8<<20)
+		u.mustRun(s.A, "snapshot", "create", u.guest, "first")
 	}, []fault{
 		after("guest", func(owner, _ *lab.Host) {
-			u.do(owner, "vm", "stop", u.guest, "--timeout", "1s")
-			u.do(owner, "vm", "start", u.guest)
+			u.mustRun(owner, "vm", "stop", u.guest, "--timeout", "1s")
+			u.mustRun(owner, "vm", "start", u.guest)
 		}),
-		after("agent", func(owner, _ *lab.Host) { u.restart(owner, func() {}) }),
-		after("migration", func(owner, _ *lab.Host) { u.do(owner, "migrate", u.guest) }),
+		after("agent", func(owner, _ *lab.Host) { u.restartAgent(owner, func() {}) }),
+		after("migration", func(owner, _ *lab.Host) { u.mustRun(owner, "migrate", u.guest) }),
 		after("hosts", func(owner, peer *lab.Host) { u.reboot(owner, func() { u.reboot(peer, func() {}) }) }),
 		after("failover", func(owner, peer *lab.Host) {
-			u.reboot(owner, func() { _ = u.within(time.Minute, u.runs(peer, u.guest)) })
+			u.reboot(owner, func() { _ = u.eventually(time.Minute, u.checkRunning(peer, u.guest)) })
 		}),
 	})
 }
@@ -260,41 +260,41 @@ func TestResyncFallsBack(t *testing.T) {
 		pattern++
 		info, err := os.Stat(path)
 		u.must(err)
-		u.tool("qemu-io", "-f", "raw", "-c", fmt.Sprintf("write -P %d 100M 4k", pattern), path)
+		u.runTool("qemu-io", "-f", "raw", "-c", fmt.Sprintf("write -P %d 100M 4k", pattern), path)
 		u.must(os.Chtimes(path, time.Time{}, info.ModTime()))
 	}
 	stopped := func(what string, action func()) fault {
-		return fault{what: what, try: func(s *site) string {
-			u.do(s.A, "vm", "stop", u.guest, "--timeout", "1s")
+		return fault{name: what, reproduce: func(s *site) string {
+			u.mustRun(s.A, "vm", "stop", u.guest, "--timeout", "1s")
 			u.awaitSeal(s.A)
 			u.awaitSeal(s.B)
 			action()
-			u.do(s.A, "vm", "start", u.guest)
-			owner, peer := u.roles()
-			if said := u.lastEvent(owner, "replica-synced").Message; !strings.Contains(said, "because") {
-				return "the event gives no reason: " + said
+			u.mustRun(s.A, "vm", "start", u.guest)
+			owner, peer := u.awaitRoles()
+			if message := u.lastEvent(owner, "replica-synced").Message; !strings.Contains(message, "because") {
+				return "the event gives no reason: " + message
 			}
-			_, wrong := u.equal(owner, peer)
-			return wrong
+			_, problem := u.compareImages(owner, peer)
+			return problem
 		}}
 	}
-	provoke(t, today, func(s *site) {
-		formedWithLongLeases(s)
-		u = withData(s, "db", 8<<20)
+	runFaults(t, currentBinary, func(s *site) {
+		formWithLongLeases(s)
+		u = startWritingGuest(s, "db", 8<<20)
 	}, []fault{
-		stopped("the disk is edited", func() { edit(u.image(u.A)) }),
-		stopped("the replica is edited", func() { edit(u.image(u.B)) }),
+		stopped("the disk is edited", func() { edit(u.imagePath(u.A)) }),
+		stopped("the replica is edited", func() { edit(u.imagePath(u.B)) }),
 		stopped("the replica is edited while its agent is off", func() {
-			image := u.image(u.B)
-			u.restart(u.B, func() { edit(image) })
+			image := u.imagePath(u.B)
+			u.restartAgent(u.B, func() { edit(image) })
 		}),
 		stopped("the ledger is damaged", func() {
-			path := u.ledger(u.A)
-			u.restart(u.A, func() { u.must(os.Truncate(path, 40)) })
+			path := u.ledgerPath(u.A)
+			u.restartAgent(u.A, func() { u.must(os.Truncate(path, 40)) })
 		}),
 		stopped("the ledger is the peer's", func() {
-			from, to := u.ledger(u.B), u.ledger(u.A)
-			u.restart(u.A, func() { u.tool("cp", from, to) })
+			from, to := u.ledgerPath(u.B), u.ledgerPath(u.A)
+			u.restartAgent(u.A, func() { u.runTool("cp", from, to) })
 		}),
 	})
 }
@@ -307,8 +307,8 @@ func TestRandomCrashes(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
 		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")
 	}
-	provoke(t, today, func(s *site) { formedWithLongLeases(s); s.newer(s.B) }, []fault{{what: "the copies are equal", try: func(s *site) string {
-		u := withData(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
+	runFaults(t, currentBinary, func(s *site) { formWithLongLeases(s); s.useNewerQEMU(s.B) }, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
+		u := startWritingGuest(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
 		// These sleeps randomize the moment of a fault; no assertion depends on them.
 		wait := func(limit time.Duration) { time.Sleep(time.Duration(random.Int64N(int64(limit)))) }
@@ -322,13 +322,13 @@ func TestRandomCrashes(t *testing.T) {
 			{"power cut of both", func(owner, peer *lab.Host) {
 				s.reboot(peer, func() { wait(time.Second); s.reboot(owner, func() {}) })
 			}},
-			{"kill of the owner's agent", func(owner, _ *lab.Host) { s.restart(owner, func() { wait(3 * time.Second) }) }},
-			{"kill of the peer's agent", func(_, peer *lab.Host) { s.restart(peer, func() { wait(time.Second) }) }},
+			{"kill of the owner's agent", func(owner, _ *lab.Host) { s.restartAgent(owner, func() { wait(3 * time.Second) }) }},
+			{"kill of the peer's agent", func(_, peer *lab.Host) { s.restartAgent(peer, func() { wait(time.Second) }) }},
 			{"kill of QEMU", func(_, _ *lab.Host) {
 				s.must(lab.Eventually(t.Context(), 2*time.Minute, func() error { // the guest may be restarting, or may have failed over
 					for _, h := range []*lab.Host{s.A, s.B} {
 						u.startIfGivenUp(h)
-						if pid := h.QEMU(t.Context(), id); pid != 0 {
+						if pid := h.ActiveQEMUPID(t.Context(), id); pid != 0 {
 							return syscall.Kill(pid, syscall.SIGKILL)
 						}
 					}
@@ -338,7 +338,7 @@ func TestRandomCrashes(t *testing.T) {
 		}
 		var previous string
 		partial, checks := 0, 0
-		owner, peer := u.roles()
+		owner, peer := u.awaitRoles()
 		for injected := 0; injected < *crashRounds; checks++ {
 			var names []string
 			var lastFault time.Time
@@ -350,23 +350,23 @@ func TestRandomCrashes(t *testing.T) {
 				names, injected = append(names, f.name), injected+1
 			}
 			s.must(lab.Eventually(t.Context(), 2*time.Minute, func() error {
-				if owner, peer = u.roles(); u.lastEvent(owner, "replica-synced").Time.Before(lastFault) {
+				if owner, peer = u.awaitRoles(); u.lastEvent(owner, "replica-synced").Time.Before(lastFault) {
 					return fmt.Errorf("no resync has followed the %s", strings.Join(names, ", then "))
 				}
 				return nil
 			}))
-			said := u.lastEvent(owner, "replica-synced").Message
-			s.t.Logf("fault %d: %s: %s", injected, strings.Join(names, ", then "), said)
-			sum, wrong := u.equal(owner, peer)
+			message := u.lastEvent(owner, "replica-synced").Message
+			s.t.Logf("fault %d: %s: %s", injected, strings.Join(names, ", then "), message)
+			sum, problem := u.compareImages(owner, peer)
 			switch repaired := u.lastEvent(s.A, "replica-repaired").Message + u.lastEvent(s.B, "replica-repaired").Message; {
-			case wrong != "":
-				return wrong
+			case problem != "":
+				return problem
 			case repaired != "":
 				return "a verification has found a difference: " + repaired
 			case sum == previous:
 				return "the guest does not write"
 			}
-			if previous = sum; !strings.Contains(said, "all ") {
+			if previous = sum; !strings.Contains(message, "all ") {
 				partial++
 			}
 		}

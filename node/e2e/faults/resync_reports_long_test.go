@@ -20,20 +20,20 @@ import (
 )
 
 // startIdleGuest starts a protected guest that never writes to its empty disk.
-func idleGuest(s *site, guest string) userDisk {
+func startIdleGuest(s *site, guest string) userDisk {
 	s.t.Helper()
-	s.small(s.A, guest, "--protection", "restart", "--disk", "8M")
-	s.protected(s.A, guest)
+	s.startSmallGuest(s.A, guest, "--protection", "restart", "--disk", "8M")
+	s.awaitProtected(s.A, guest)
 	return userDisk{site: s, guest: guest, format: "raw"}
 }
 
-func (u userDisk) remove() { u.do(u.A, "vm", "rm", "--force", u.guest) }
+func (u userDisk) remove() { u.mustRun(u.A, "vm", "rm", "--force", u.guest) }
 
 // await fails the test unless check returns "" within defaultTimeout.
-func (u userDisk) await(test func() string) {
+func (u userDisk) await(check func() string) {
 	u.t.Helper()
-	if wrong := u.within(soon, test); wrong != "" {
-		u.t.Fatal(wrong)
+	if problem := u.eventually(defaultTimeout, check); problem != "" {
+		u.t.Fatal(problem)
 	}
 }
 
@@ -41,9 +41,9 @@ func (u userDisk) await(test func() string) {
 func (u userDisk) awaitWrites(owner *lab.Host) {
 	u.t.Helper()
 	path := u.show(owner).Disks[0].Path
-	before := u.hash(path)
+	before := u.hashFile(path)
 	u.await(func() string {
-		if u.hash(path) == before {
+		if u.hashFile(path) == before {
 			return "the guest does not write"
 		}
 		return ""
@@ -52,12 +52,12 @@ func (u userDisk) awaitWrites(owner *lab.Host) {
 
 // resyncAfter runs action, waits for the resync that follows, and returns the current owner and
 // peer.
-func (u userDisk) resynced(action func()) (owner, peer *lab.Host) {
+func (u userDisk) resyncAfter(action func()) (owner, peer *lab.Host) {
 	u.t.Helper()
 	began := time.Now()
 	action()
 	u.must(lab.Eventually(u.t.Context(), 2*time.Minute, func() error {
-		if owner, peer = u.roles(); u.lastEvent(owner, "replica-synced").Time.Before(began) {
+		if owner, peer = u.awaitRoles(); u.lastEvent(owner, "replica-synced").Time.Before(began) {
 			return errors.New("no resync has followed")
 		}
 		return nil
@@ -67,23 +67,23 @@ func (u userDisk) resynced(action func()) (owner, peer *lab.Host) {
 
 // stopAndAwaitSeals stops the guest on host a and waits until both hosts have sealed their images
 // in the ledger.
-func (u userDisk) stopSealed() {
+func (u userDisk) stopAndAwaitSeals() {
 	u.t.Helper()
-	u.do(u.A, "vm", "stop", u.guest, "--timeout", "1s")
+	u.mustRun(u.A, "vm", "stop", u.guest, "--timeout", "1s")
 	u.awaitSeal(u.A)
 	u.awaitSeal(u.B)
 }
 
 // takeBaseSnapshot takes a snapshot and waits until both hosts have it, so that later snapshots can
 // be incremental on either host.
-func (u userDisk) baseSnapshot(owner *lab.Host, name string) {
+func (u userDisk) takeBaseSnapshot(owner *lab.Host, name string) {
 	u.t.Helper()
-	u.do(owner, "snapshot", "create", u.guest, name)
+	u.mustRun(owner, "snapshot", "create", u.guest, name)
 	u.awaitSnapshotCopies(owner)
 }
 
 // compareWithDisk returns a problem if the image at path differs from disk in content or size.
-func (u userDisk) differs(what, path, format string, disk api.DiskFile) string {
+func (u userDisk) compareWithDisk(what, path, format string, disk api.DiskFile) string {
 	out, err := exec.CommandContext(u.t.Context(), "qemu-img", "compare", "-U", "-f", format, "-F", disk.Format, path, disk.Path).CombinedOutput()
 	if err != nil || bytes.Contains(out, []byte("size mismatch")) { // qemu-img only warns if the extra part is zero
 		return fmt.Sprintf("%s differs from disk %s: %v: %s\n", what, disk.Name, err, bytes.TrimSpace(out))
@@ -93,115 +93,115 @@ func (u userDisk) differs(what, path, format string, disk api.DiskFile) string {
 
 // expectCopiesEqual pauses the guest and compares each disk with its replica and with a new
 // snapshot.
-func (u userDisk) copiesEqual() (wrong string) {
+func (u userDisk) expectCopiesEqual() (problem string) {
 	u.t.Helper()
-	owner, peer := u.roles()
-	u.do(owner, "vm", "pause", u.guest)
-	defer u.do(owner, "vm", "unpause", u.guest)
-	u.do(owner, "snapshot", "create", u.guest, "last")
+	owner, peer := u.awaitRoles()
+	u.mustRun(owner, "vm", "pause", u.guest)
+	defer u.mustRun(owner, "vm", "unpause", u.guest)
+	u.mustRun(owner, "snapshot", "create", u.guest, "last")
 	for _, disk := range u.show(owner).Disks {
-		replicas, _ := filepath.Glob(filepath.Join(filepath.Dir(u.image(peer)), disk.Name+"*.raw")) // a restored disk has a suffix in its name
+		replicas, _ := filepath.Glob(filepath.Join(filepath.Dir(u.imagePath(peer)), disk.Name+"*.raw")) // a restored disk has a suffix in its name
 		if len(replicas) != 1 {
 			return fmt.Sprintf("the replicas of %s are %q", disk.Name, replicas)
 		}
 		replica := replicas[0]
-		wrong += u.within(3*time.Second, func() string { return u.differs("the replica", replica, "raw", disk) })
+		problem += u.eventually(3*time.Second, func() string { return u.compareWithDisk("the replica", replica, "raw", disk) })
 		exported := filepath.Join(u.dir, u.guest+"-"+disk.Name+".qcow2")
-		u.do(owner, "export", u.guest, exported, "--snapshot", "last", "--disk", disk.Name)
-		wrong += u.differs("the snapshot", exported, "qcow2", disk)
+		u.mustRun(owner, "export", u.guest, exported, "--snapshot", "last", "--disk", disk.Name)
+		problem += u.compareWithDisk("the snapshot", exported, "qcow2", disk)
 		u.must(os.Remove(exported))
 	}
-	return strings.TrimSpace(wrong)
+	return strings.TrimSpace(problem)
 }
 
 // TestCopiesStayEqual checks that replicas and incremental snapshots match the disk in scenarios
 // where the dirty bitmaps of other products have missed changes. Each case has its own guest. Most
 // guests write all over the disk, so that a later write rarely hides a missed one.
 func TestCopiesStayEqual(t *testing.T) {
-	provoke(t, today, formedWithLongLeases, []fault{
-		{what: "online resize, power cut, offline resize and migration", try: func(s *site) string {
-			u := withData(s, "grown", dataBytes+64<<20) // the BIOS refuses writes beyond the size it saw at boot
+	runFaults(t, currentBinary, formWithLongLeases, []fault{
+		{name: "online resize, power cut, offline resize and migration", reproduce: func(s *site) string {
+			u := startWritingGuest(s, "grown", dataBytes+64<<20) // the BIOS refuses writes beyond the size it saw at boot
 			defer u.remove()
-			u.baseSnapshot(s.A, "base")
-			u.resynced(func() { u.do(s.A, "vm", "disk", "resize", u.guest, "disk0", "+32M") })
+			u.takeBaseSnapshot(s.A, "base")
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "disk", "resize", u.guest, "disk0", "+32M") })
 			u.awaitHotSet(s.A)
-			owner, _ := u.resynced(func() { s.reboot(s.A, func() { s.reboot(s.B, func() {}) }) })
+			owner, _ := u.resyncAfter(func() { s.reboot(s.A, func() { s.reboot(s.B, func() {}) }) })
 			u.awaitDataFrom(owner, dataBytes)
-			u.do(owner, "vm", "stop", u.guest, "--timeout", "1s")
-			u.do(owner, "vm", "disk", "resize", u.guest, "disk0", "+32M")
-			owner, _ = u.resynced(func() { u.do(owner, "vm", "start", u.guest) })
+			u.mustRun(owner, "vm", "stop", u.guest, "--timeout", "1s")
+			u.mustRun(owner, "vm", "disk", "resize", u.guest, "disk0", "+32M")
+			owner, _ = u.resyncAfter(func() { u.mustRun(owner, "vm", "start", u.guest) })
 			u.awaitDataFrom(owner, dataBytes+32<<20)
-			u.resynced(func() { u.do(owner, "migrate", u.guest) })
-			return u.copiesEqual()
+			u.resyncAfter(func() { u.mustRun(owner, "migrate", u.guest) })
+			return u.expectCopiesEqual()
 		}},
-		{what: "snapshot revert and failover", try: func(s *site) string {
-			u := withData(s, "reverted", dataBytes)
+		{name: "snapshot revert and failover", reproduce: func(s *site) string {
+			u := startWritingGuest(s, "reverted", dataBytes)
 			defer u.remove()
-			u.baseSnapshot(s.A, "older")
+			u.takeBaseSnapshot(s.A, "older")
 			u.awaitWrites(s.A)
-			u.baseSnapshot(s.A, "newer") // the replica still tracks this snapshot after the revert
-			u.resynced(func() { u.do(s.A, "snapshot", "restore", u.guest, "older", "--discard-current") })
-			u.resynced(func() { s.reboot(s.A, func() { u.await(s.runs(s.B, u.guest)) }) })
-			return u.copiesEqual()
+			u.takeBaseSnapshot(s.A, "newer") // the replica still tracks this snapshot after the revert
+			u.resyncAfter(func() { u.mustRun(s.A, "snapshot", "restore", u.guest, "older", "--discard-current") })
+			u.resyncAfter(func() { s.reboot(s.A, func() { u.await(s.checkRunning(s.B, u.guest)) }) })
+			return u.expectCopiesEqual()
 		}},
-		{what: "a thin disk takes the name of a full one", try: func(s *site) string {
-			u := idleGuest(s, "replaced")
+		{name: "a thin disk takes the name of a full one", reproduce: func(s *site) string {
+			u := startIdleGuest(s, "replaced")
 			defer u.remove()
 			full := filepath.Join(s.dir, "full.raw")
-			s.must(lab.DataDisk(full, 16<<20, 0))
-			u.stopSealed()
-			u.do(s.A, "vm", "disk", "add", u.guest, "image="+full+",name=data")
-			u.resynced(func() { u.do(s.A, "vm", "start", u.guest) })
-			u.baseSnapshot(s.A, "base")
-			u.stopSealed()
-			u.do(s.A, "vm", "disk", "rm", "--delete", u.guest, "data")
-			u.do(s.A, "vm", "disk", "add", u.guest, "16M,name=data")
-			u.resynced(func() { u.do(s.A, "vm", "start", u.guest) })
-			u.resynced(func() { u.do(s.A, "migrate", u.guest) })
-			return u.copiesEqual()
+			s.must(lab.WriteDataDisk(full, 16<<20, 0))
+			u.stopAndAwaitSeals()
+			u.mustRun(s.A, "vm", "disk", "add", u.guest, "image="+full+",name=data")
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) })
+			u.takeBaseSnapshot(s.A, "base")
+			u.stopAndAwaitSeals()
+			u.mustRun(s.A, "vm", "disk", "rm", "--delete", u.guest, "data")
+			u.mustRun(s.A, "vm", "disk", "add", u.guest, "16M,name=data")
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) })
+			u.resyncAfter(func() { u.mustRun(s.A, "migrate", u.guest) })
+			return u.expectCopiesEqual()
 		}},
-		{what: "live and offline storage migration", try: func(s *site) string {
-			u := withData(s, "moved", dataBytes)
+		{name: "live and offline storage migration", reproduce: func(s *site) string {
+			u := startWritingGuest(s, "moved", dataBytes)
 			defer u.remove()
-			u.baseSnapshot(s.A, "base")
+			u.takeBaseSnapshot(s.A, "base")
 			other := filepath.Join(s.A.Dir(), "other")
 			s.must(os.MkdirAll(other, 0o755))
-			u.do(s.A, "vm", "disk", "move", u.guest, "disk0", other, "--format", "qcow2", "--force")
+			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", other, "--format", "qcow2", "--force")
 			u.awaitWrites(s.A)
-			u.stopSealed()
-			u.do(s.A, "vm", "disk", "move", u.guest, "disk0", api.DefaultDirectory, "--format", "raw", "--force")
-			u.resynced(func() { u.do(s.A, "vm", "start", u.guest) })
-			return u.copiesEqual()
+			u.stopAndAwaitSeals()
+			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", api.DefaultDirectory, "--format", "raw", "--force")
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) })
+			return u.expectCopiesEqual()
 		}},
-		{what: "protection off, snapshot, agent restart, protection on and migration", try: func(s *site) string {
-			u := withData(s, "unprotected", dataBytes)
+		{name: "protection off, snapshot, agent restart, protection on and migration", reproduce: func(s *site) string {
+			u := startWritingGuest(s, "unprotected", dataBytes)
 			defer u.remove()
-			u.baseSnapshot(s.A, "base")
-			replica := u.image(s.B)
-			u.do(s.A, "vm", "set", u.guest, "--protection", "none")
+			u.takeBaseSnapshot(s.A, "base")
+			replica := u.imagePath(s.B)
+			u.mustRun(s.A, "vm", "set", u.guest, "--protection", "none")
 			u.await(func() string {
-				before := u.hash(replica)
-				if u.awaitWrites(s.A); u.hash(replica) != before {
+				before := u.hashFile(replica)
+				if u.awaitWrites(s.A); u.hashFile(replica) != before {
 					return "the writes are still mirrored"
 				}
 				return ""
 			})
-			u.do(s.A, "snapshot", "create", u.guest, "alone") // flushes the dirty bitmap into the ledger
-			s.restart(s.A, func() {})
-			u.await(s.runs(s.A, u.guest))
+			u.mustRun(s.A, "snapshot", "create", u.guest, "alone") // flushes the dirty bitmap into the ledger
+			s.restartAgent(s.A, func() {})
+			u.await(s.checkRunning(s.A, u.guest))
 			u.awaitWrites(s.A)
-			u.resynced(func() { u.do(s.A, "vm", "set", u.guest, "--protection", "restart") })
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "set", u.guest, "--protection", "restart") })
 			u.awaitSnapshotCopies(s.A)
-			u.resynced(func() { u.do(s.A, "migrate", u.guest) })
-			return u.copiesEqual()
+			u.resyncAfter(func() { u.mustRun(s.A, "migrate", u.guest) })
+			return u.expectCopiesEqual()
 		}},
-		{what: "a partly resynced replica returns", try: func(s *site) string {
-			u := withData(s, "partial", 8<<20)
+		{name: "a partly resynced replica returns", reproduce: func(s *site) string {
+			u := startWritingGuest(s, "partial", 8<<20)
 			defer u.remove()
-			u.do(s.A, "vm", "set", u.guest, "--resync-rate", "4M")
-			u.stopSealed()
-			u.tool("qemu-io", "-f", "raw", "-c", "write -P 7 250M 1M", u.image(s.B))
-			u.do(s.A, "vm", "start", u.guest)
+			u.mustRun(s.A, "vm", "set", u.guest, "--resync-rate", "4M")
+			u.stopAndAwaitSeals()
+			u.runTool("qemu-io", "-f", "raw", "-c", "write -P 7 250M 1M", u.imagePath(s.B))
+			u.mustRun(s.A, "vm", "start", u.guest)
 			u.await(func() string {
 				if r := u.show(s.A).Replica; r == nil || r.Resync == nil || r.Resync.Kind != api.ResyncFull || r.Resync.ComparedBytes < 4<<20 {
 					return fmt.Sprintf("no full resync is under way: %+v", r)
@@ -210,33 +210,33 @@ func TestCopiesStayEqual(t *testing.T) {
 			})
 			// Both hosts have the same generation by now. Only the owner's ledger records what
 			// remains to be resynced.
-			s.reboot(s.B, func() { u.do(s.A, "vm", "stop", u.guest, "--timeout", "1s") })
-			u.do(s.A, "vm", "set", u.guest, "--resync-rate", "0")
-			_, wrong := u.equal(u.resynced(func() { u.do(s.A, "vm", "start", u.guest) }))
-			return wrong
+			s.reboot(s.B, func() { u.mustRun(s.A, "vm", "stop", u.guest, "--timeout", "1s") })
+			u.mustRun(s.A, "vm", "set", u.guest, "--resync-rate", "0")
+			_, problem := u.compareImages(u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) }))
+			return problem
 		}},
-		{what: "offline migration of a disk that was edited with its mtime preserved", try: func(s *site) string {
-			u := idleGuest(s, "edited")
+		{name: "offline migration of a disk that was edited with its mtime preserved", reproduce: func(s *site) string {
+			u := startIdleGuest(s, "edited")
 			defer u.remove()
-			u.stopSealed()
-			before, err := os.Stat(u.image(s.A))
+			u.stopAndAwaitSeals()
+			before, err := os.Stat(u.imagePath(s.A))
 			s.must(err)
-			u.write(s.A, 7)
-			s.must(os.Chtimes(u.image(s.A), time.Time{}, before.ModTime()))
-			return u.migratesUnchanged()
+			u.writePattern(s.A, 7)
+			s.must(os.Chtimes(u.imagePath(s.A), time.Time{}, before.ModTime()))
+			return u.expectMigrationPreservesDisk()
 		}},
-		{what: "offline migration onto an edited replica", try: func(s *site) string {
-			u := idleGuest(s, "spoiled")
+		{name: "offline migration onto an edited replica", reproduce: func(s *site) string {
+			u := startIdleGuest(s, "spoiled")
 			defer u.remove()
-			u.stopSealed()
-			u.tool("qemu-io", "-f", "raw", "-c", "write -P 7 1M 1M", u.image(s.B))
-			return u.migratesUnchanged()
+			u.stopAndAwaitSeals()
+			u.runTool("qemu-io", "-f", "raw", "-c", "write -P 7 1M 1M", u.imagePath(s.B))
+			return u.expectMigrationPreservesDisk()
 		}},
-		{what: "incremental snapshot after an online verify has found a difference", try: func(s *site) string {
-			u := idleGuest(s, "verified")
+		{name: "incremental snapshot after an online verify has found a difference", reproduce: func(s *site) string {
+			u := startIdleGuest(s, "verified")
 			defer u.remove()
-			u.baseSnapshot(s.A, "base")
-			image, err := os.OpenFile(u.image(s.A), os.O_WRONLY, 0)
+			u.takeBaseSnapshot(s.A, "base")
+			image, err := os.OpenFile(u.imagePath(s.A), os.O_WRONLY, 0)
 			s.must(err)
 			_, err = image.WriteAt([]byte("no bitmap has this write"), 1<<20)
 			s.must(errors.Join(err, image.Close()))
@@ -246,19 +246,19 @@ func TestCopiesStayEqual(t *testing.T) {
 				}
 				return ""
 			})
-			return u.copiesEqual()
+			return u.expectCopiesEqual()
 		}},
-		{what: "offline edit of the external data file of a qcow2 disk", try: func(s *site) string {
+		{name: "offline edit of the external data file of a qcow2 disk", reproduce: func(s *site) string {
 			u := withUserDisk(s, "external", "qcow2", "--protection", "restart")
 			defer u.remove()
 			data := filepath.Join(filepath.Dir(u.path), "data.raw")
-			u.tool("qemu-img", "create", "-q", "-f", "qcow2", "-o", "preallocation=metadata,data_file_raw=on,data_file="+data, u.path, "8M")
-			u.resynced(func() { u.do(s.A, "vm", "start", u.guest) })
-			u.baseSnapshot(s.A, "base")
-			u.stopSealed()
-			u.tool("qemu-io", "-f", "raw", "-c", "write -P 7 1M 1M", data)
-			u.resynced(func() { u.do(s.A, "vm", "start", u.guest) })
-			return u.copiesEqual()
+			u.runTool("qemu-img", "create", "-q", "-f", "qcow2", "-o", "preallocation=metadata,data_file_raw=on,data_file="+data, u.path, "8M")
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) })
+			u.takeBaseSnapshot(s.A, "base")
+			u.stopAndAwaitSeals()
+			u.runTool("qemu-io", "-f", "raw", "-c", "write -P 7 1M 1M", data)
+			u.resyncAfter(func() { u.mustRun(s.A, "vm", "start", u.guest) })
+			return u.expectCopiesEqual()
 		}},
 	})
 }
@@ -267,7 +267,7 @@ func TestCopiesStayEqual(t *testing.T) {
 // that a resize added.
 func (u userDisk) awaitDataFrom(owner *lab.Host, offset int64) {
 	u.t.Helper()
-	image, err := os.Open(u.image(owner))
+	image, err := os.Open(u.imagePath(owner))
 	u.must(err)
 	defer image.Close()
 	u.await(func() string {
@@ -280,11 +280,11 @@ func (u userDisk) awaitDataFrom(owner *lab.Host, offset int64) {
 
 // expectMigrationPreservesDisk migrates the stopped guest from host a to host b, and returns a
 // problem if the disk arrives with different content.
-func (u userDisk) migratesUnchanged() string {
+func (u userDisk) expectMigrationPreservesDisk() string {
 	u.t.Helper()
-	before := u.hash(u.image(u.A))
-	u.do(u.A, "migrate", u.guest)
-	if u.hash(u.image(u.B)) != before {
+	before := u.hashFile(u.imagePath(u.A))
+	u.mustRun(u.A, "migrate", u.guest)
+	if u.hashFile(u.imagePath(u.B)) != before {
 		return "the new owner's disk differs from the one that the guest had"
 	}
 	return ""

@@ -27,7 +27,7 @@ import (
 // serveStrictS3 serves the bucket "backups" on the lab's switch. The server accepts only requests
 // whose Authorization header or session token contains every string in wants. serveStrictS3 returns
 // the URL of the backup target and, if secure is set, the path of the server's certificate.
-func (s *site) strictS3(secure bool, wants ...string) (place, ca string) {
+func (s *site) serveStrictS3(secure bool, wants ...string) (target, ca string) {
 	backend := s3mem.New()
 	s.must(backend.CreateBucket("backups"))
 	s3 := gofakes3.New(backend).Server()
@@ -58,12 +58,12 @@ func (s *site) strictS3(secure bool, wants ...string) (place, ca string) {
 	s.must(err)
 	server.TLS = &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}}}
 	server.StartTLS()
-	return "s3:" + server.URL + "/backups", s.file("ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
+	return "s3:" + server.URL + "/backups", s.writeFile("ca.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
 }
 
 // setAWSEnv replaces the AWS environment of subsequent vmctl commands. The agents are already
 // running and do not see the change.
-func (s *site) awsEnv(variables ...string) {
+func (s *site) setAWSEnv(variables ...string) {
 	for _, variable := range os.Environ() {
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "AWS_") {
 			s.t.Setenv(name, "")
@@ -79,27 +79,27 @@ func (s *site) awsEnv(variables ...string) {
 // TestS3Access checks that S3 targets work with the settings of the AWS CLI: session tokens, CA
 // bundles, regions and profiles.
 func TestS3Access(t *testing.T) {
-	regress(t, alone, []fault{
+	regress(t, startStandalone, []fault{
 		{"a session token is dropped", "wants the-token", func(s *site) string {
-			place, _ := s.strictS3(false, "the-token")
-			s.awsEnv("AWS_SESSION_TOKEN=the-token")
-			return works("backup", "place", "add", "token", place)(s)
+			target, _ := s.serveStrictS3(false, "the-token")
+			s.setAWSEnv("AWS_SESSION_TOKEN=the-token")
+			return expectSuccess("backup", "place", "add", "token", target)(s)
 		}},
 		{"a private CA is not trusted", "certificate", func(s *site) string {
-			place, ca := s.strictS3(true)
-			s.awsEnv("AWS_CA_BUNDLE=" + ca)
-			return works("backup", "place", "add", "ca", place)(s)
+			target, ca := s.serveStrictS3(true)
+			s.setAWSEnv("AWS_CA_BUNDLE=" + ca)
+			return expectSuccess("backup", "place", "add", "ca", target)(s)
 		}},
 		{"AWS_REGION is not the bucket's", "wants eu-west-3", func(s *site) string {
-			place, _ := s.strictS3(false, "eu-west-3/s3/")
-			s.awsEnv("AWS_REGION=us-west-1")
-			return works("backup", "place", "add", "region", place)(s)
+			target, _ := s.serveStrictS3(false, "eu-west-3/s3/")
+			s.setAWSEnv("AWS_REGION=us-west-1")
+			return expectSuccess("backup", "place", "add", "region", target)(s)
 		}},
 		{"the last profile wins", "wants Credential=SITE", func(s *site) string {
-			place, _ := s.strictS3(false, "Credential=SITE")
-			s.awsEnv("AWS_PROFILE=site")
-			file := s.file("credentials", "[site]\naws_access_key_id = SITE\naws_secret_access_key = a\n[last]\naws_access_key_id = LAST\naws_secret_access_key = b\n")
-			return works("backup", "place", "add", "profile", place, "--credentials", file)(s)
+			target, _ := s.serveStrictS3(false, "Credential=SITE")
+			s.setAWSEnv("AWS_PROFILE=site")
+			file := s.writeFile("credentials", "[site]\naws_access_key_id = SITE\naws_secret_access_key = a\n[last]\naws_access_key_id = LAST\naws_secret_access_key = b\n")
+			return expectSuccess("backup", "place", "add", "profile", target, "--credentials", file)(s)
 		}},
 	})
 }

@@ -32,31 +32,31 @@ var releasedPackage = sync.OnceValues(func() (string, error) {
 
 // formWithSystemdHost forms a cluster in which host a is a Debian container with systemd. Host a
 // starts with the released package, as a user's host would, and is upgraded later.
-func served(s *site) {
+func formWithSystemdHost(s *site) {
 	ctx := s.t.Context()
 	root, err := filepath.Abs("../../..")
 	s.must(err)
-	tree, err := container.Debian(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
+	tree, err := container.DebianRootFS(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
 	s.must(err)
 	first, err := releasedPackage()
 	s.must(err)
-	s.upgrade = first
-	if s.Binary == today {
+	s.upgradePackage = first
+	if s.Binary == currentBinary {
 		built, err := packages.Build(ctx, packages.Options{Root: root, Version: "0.2.0", Out: s.dir})
 		s.must(err)
-		s.upgrade = built.Deb
+		s.upgradePackage = built.Deb
 	}
-	s.debian = &container.Host{Host: s.A, Tree: tree}
-	s.must(s.debian.Serve(ctx, cmp.Or(first, s.upgrade)))
+	s.debian = &container.Host{Host: s.A, RootFS: tree}
+	s.must(s.debian.Provision(ctx, cmp.Or(first, s.upgradePackage)))
 
 	s.must(s.B.PowerOn(ctx))
-	s.inside("vmctl cluster init lab")
-	_, err = s.B.CLI(ctx, "cluster", "join", s.A.Addr+":7440", "--token", strings.TrimSpace(s.inside("vmctl cluster token")))
+	s.debianShell("vmctl cluster init lab")
+	_, err = s.B.CLI(ctx, "cluster", "join", s.A.Addr+":7440", "--token", strings.TrimSpace(s.debianShell("vmctl cluster token")))
 	s.must(err)
 }
 
 // debianShell runs a shell script in the Debian container and returns its output.
-func (s *site) inside(script string, args ...any) string {
+func (s *site) debianShell(script string, args ...any) string {
 	s.t.Helper()
 	out, err := s.debian.Shell(s.t.Context(), script, args...)
 	s.must(err)
@@ -66,9 +66,9 @@ func (s *site) inside(script string, args ...any) string {
 
 // qemuIdentity returns the PID and start time of the guest's QEMU process. The result changes if
 // the guest is restarted.
-func (s *site) process(uuid string) string {
+func (s *site) qemuIdentity(uuid string) string {
 	s.t.Helper()
-	pid := s.A.Process(s.t.Context(), uuid)
+	pid := s.A.QEMUPID(s.t.Context(), uuid)
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return "no process"
@@ -79,10 +79,10 @@ func (s *site) process(uuid string) string {
 
 // awaitSystemdIdle waits until systemd has no pending jobs. `systemctl isolate` waits only for its
 // target to start, not for the other units to stop.
-func (s *site) idle() {
+func (s *site) awaitSystemdIdle() {
 	s.t.Helper()
-	s.must(lab.Eventually(s.t.Context(), soon, func() error {
-		if jobs := s.inside("systemctl list-jobs --no-legend"); strings.TrimSpace(jobs) != "" {
+	s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error {
+		if jobs := s.debianShell("systemctl list-jobs --no-legend"); strings.TrimSpace(jobs) != "" {
 			return errors.New("systemd is at work: " + jobs)
 		}
 		return nil
@@ -91,21 +91,21 @@ func (s *site) idle() {
 
 // expectGuestSurvives starts a protected guest and calls act with the name of the guest's systemd
 // unit. It returns a problem if the guest's QEMU process does not survive.
-func (s *site) spared(guest string, act func(unit string)) string {
+func (s *site) expectGuestSurvives(guest string, act func(unit string)) string {
 	s.t.Helper()
-	s.inside("vmctl vm create %s --memory 32M --protection resume --start", guest)
-	s.protected(s.A, guest)
+	s.debianShell("vmctl vm create %s --memory 32M --protection resume --start", guest)
+	s.awaitProtected(s.A, guest)
 	v, err := s.A.API().VM(s.t.Context(), guest)
 	s.must(err)
-	before := s.process(v.UUID)
+	before := s.qemuIdentity(v.UUID)
 	act("vmctl-guest-" + v.UUID[:8])
-	s.idle()
-	after := s.process(v.UUID)
+	s.awaitSystemdIdle()
+	after := s.qemuIdentity(v.UUID)
 	s.t.Logf("%s: before %s, after %s", guest, before, after)
 	if after == before {
-		return s.within(soon, s.runs(s.A, guest))
+		return s.eventually(defaultTimeout, s.checkRunning(s.A, guest))
 	}
-	_ = lab.Eventually(s.t.Context(), soon, func() error { // the agent reports the exit, and then its reason, slightly later
+	_ = lab.Eventually(s.t.Context(), defaultTimeout, func() error { // the agent reports the exit, and then its reason, slightly later
 		if v, err = s.A.API().VM(s.t.Context(), guest); err == nil && (v.State == "running" || v.Reason == "") {
 			return errors.New("its end is not told")
 		}
@@ -116,44 +116,44 @@ func (s *site) spared(guest string, act func(unit string)) string {
 
 // TestSystemd checks that needrestart, `systemctl isolate` and systemd-oomd do not kill guests.
 func TestSystemd(t *testing.T) {
-	try(t, served, []fault{
+	regressFirstRelease(t, formWithSystemdHost, []fault{
 		{"needrestart ends a protected guest after an upgrade", "on request", func(s *site) string {
-			return s.spared("upgraded", func(unit string) {
-				said, err := s.debian.Install(s.t.Context(), s.upgrade)
+			return s.expectGuestSurvives("upgraded", func(unit string) {
+				out, err := s.debian.Install(s.t.Context(), s.upgradePackage)
 				s.must(err)
-				s.t.Log(said)
-				if said = s.inside("needrestart -r a"); !strings.Contains(said, unit) {
+				s.t.Log(out)
+				if out = s.debianShell("needrestart -r a"); !strings.Contains(out, unit) {
 					s.t.Errorf("needrestart has not seen that %s runs a program that was replaced", unit)
 				}
 			})
 		}},
 		{"another target ends a protected guest", "on request", func(s *site) string {
-			return s.spared("isolated", func(string) { s.inside("systemctl isolate multi-user.target") })
+			return s.expectGuestSurvives("isolated", func(string) { s.debianShell("systemctl isolate multi-user.target") })
 		}},
 		{"systemd-oomd may choose a guest", "none", func(s *site) string {
 			v, err := s.A.API().VM(s.t.Context(), "isolated")
 			s.must(err)
-			if s.released() {
-				s.inside("vmctl vm start isolated")
+			if s.isRelease() {
+				s.debianShell("vmctl vm start isolated")
 			}
-			said := strings.TrimSpace(s.inside("systemctl show --property ManagedOOMPreference --value vmctl-guest-%s", v.UUID[:8]))
-			if said != "omit" {
-				return said
+			out := strings.TrimSpace(s.debianShell("systemctl show --property ManagedOOMPreference --value vmctl-guest-%s", v.UUID[:8]))
+			if out != "omit" {
+				return out
 			}
 			// systemd-oomd reads an extended attribute of the cgroup, not the unit's property.
-			group, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.A.Process(s.t.Context(), v.UUID)))
+			group, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", s.A.QEMUPID(s.t.Context(), v.UUID)))
 			s.must(err)
-			return omitted(string(group))
+			return checkOOMDOmit(string(group))
 		}},
 	})
 }
 
 // checkOOMDOmit returns a problem unless the cgroup has the attribute user.oomd_omit=1, which
 // exempts it from systemd-oomd. group is the content of /proc/PID/cgroup.
-func omitted(group string) string {
+func checkOOMDOmit(group string) string {
 	for line := range strings.Lines(group) {
-		path, plain := strings.CutPrefix(strings.TrimSpace(line), "0::")
-		if !plain {
+		path, isV2 := strings.CutPrefix(strings.TrimSpace(line), "0::")
+		if !isV2 {
 			continue
 		}
 		mark := make([]byte, 8)

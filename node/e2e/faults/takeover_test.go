@@ -14,26 +14,26 @@ import (
 // TestFailovers checks that a guest resumes although its bridge appears late, that repeated
 // failovers retain only the configured number of diverged disks, and that an in-sync replica takes
 // over after an outage of all hosts.
-func TestTakeovers(t *testing.T) {
-	try(t, paired, []fault{
+func TestFailovers(t *testing.T) {
+	regressFirstRelease(t, formWithProtectedGuest, []fault{
 		{"a bridge that comes late costs the guest its memory", "guest-started", func(s *site) string {
 			s.ip(s.A, "link add till0 type bridge")
-			s.small(s.A, "till", "--protection", "resume", "--nic", "bridge=till0")
-			s.protected(s.A, "till")
+			s.startSmallGuest(s.A, "till", "--protection", "resume", "--nic", "bridge=till0")
+			s.awaitProtected(s.A, "till")
 			s.must(s.A.PowerCut(s.t.Context()))
 			time.Sleep(5 * time.Second) // let b attempt the resume without the bridge
 			s.ip(s.B, "link add till0 type bridge")
-			patience := soon
-			if s.released() { // the release has given up by now
-				patience /= 6
+			timeout := defaultTimeout
+			if s.isRelease() { // the release has given up by now
+				timeout /= 6
 			}
-			if wrong := s.within(patience, s.runs(s.B, "till")); wrong != "" {
+			if problem := s.eventually(timeout, s.checkRunning(s.B, "till")); problem != "" {
 				s.vmctl(s.B, "vm", "start", "till") // as the user would
 			}
-			wrong := hides("guest-started", "events", "--vm", "till")(s)
+			problem := expectOutputLacks("guest-started", "events", "--vm", "till")(s)
 			s.must(s.A.PowerOn(s.t.Context()))
-			s.protected(s.B, "there")
-			return wrong
+			s.awaitProtected(s.B, "there")
+			return problem
 		}},
 		{"five copies are kept, where two were asked for", "5 copies", func(s *site) string {
 			for _, h := range []*lab.Host{s.B, s.A, s.B, s.A, s.B} {
@@ -51,9 +51,9 @@ func TestTakeovers(t *testing.T) {
 					return err
 				}))
 				s.must(h.PowerOn(s.t.Context()))
-				s.protected(other, "there")
+				s.awaitProtected(other, "there")
 			}
-			return s.within(soon, func() string {
+			return s.eventually(defaultTimeout, func() string {
 				out, _ := s.vmctl(s.A, "vm", "kept", "there")
 				if copies := strings.Count(out, "kept-epoch-"); copies > 2 {
 					return fmt.Sprintf("%d copies: %s", copies, out)
@@ -75,7 +75,7 @@ func TestTakeovers(t *testing.T) {
 			s.must(other.PowerCut(ctx))
 			s.must(other.PowerOn(ctx))
 			s.must(s.W.PowerOn(ctx))
-			return s.within(2*soon, s.runs(other, "there"))
+			return s.eventually(2*defaultTimeout, s.checkRunning(other, "there"))
 		}},
 	})
 }

@@ -16,173 +16,173 @@ import (
 )
 
 // expectEventuallyInPlace waits until the disk is back in the user's file and contains the pattern.
-func (u userDisk) returned(pattern int) string {
-	return u.within(30*time.Second, func() string { return u.atHome(pattern) })
+func (u userDisk) expectEventuallyInPlace(pattern int) string {
+	return u.eventually(30*time.Second, func() string { return u.expectInPlace(pattern) })
 }
 
 // liveRoundTrip live-migrates the guest to host b and back, and writes to the disk in between. The
 // disk must end up in the user's file, with the write and the original ownership.
-func (u userDisk) liveTrip(flags ...string) string {
+func (u userDisk) liveRoundTrip(flags ...string) string {
 	migrate := append([]string{"migrate", u.guest}, flags...)
-	u.do(u.A, "vm", "start", u.guest)
-	defer u.do(u.A, "vm", "kill", u.guest)
-	u.do(u.A, migrate...)
-	u.do(u.B, "vm", "kill", u.guest)
-	u.write(u.B, 7)
-	u.do(u.B, "vm", "start", u.guest)
-	u.do(u.B, migrate...)
-	return cmp.Or(u.returned(7), u.owned())
+	u.mustRun(u.A, "vm", "start", u.guest)
+	defer u.mustRun(u.A, "vm", "kill", u.guest)
+	u.mustRun(u.A, migrate...)
+	u.mustRun(u.B, "vm", "kill", u.guest)
+	u.writePattern(u.B, 7)
+	u.mustRun(u.B, "vm", "start", u.guest)
+	u.mustRun(u.B, migrate...)
+	return cmp.Or(u.expectEventuallyInPlace(7), u.expectOwnershipKept())
 }
 
 func TestDiskStaysInPlaceLong(t *testing.T) {
 	const elsewhere = "the disk is in"
-	regress(t, formedWithLongLeases, []fault{
+	regress(t, formWithLongLeases, []fault{
 		{"live migration of a raw file behind a link", elsewhere, func(s *site) string {
 			u := withUserDisk(s, "linked", "raw")
 			real := filepath.Join(s.dir, "linked.img")
 			s.must(os.Rename(u.path, real))
 			s.must(os.Symlink(real, u.path))
-			return cmp.Or(u.liveTrip(), u.holds(real, "raw", 7))
+			return cmp.Or(u.liveRoundTrip(), u.expectPattern(real, "raw", 7))
 		}},
 		{"post-copy migration of a raw file", elsewhere, func(s *site) string {
-			return withUserDisk(s, "post", "raw").liveTrip("--mode", "postcopy")
+			return withUserDisk(s, "post", "raw").liveRoundTrip("--mode", "postcopy")
 		}},
 		{"live migration of a qcow2 file with a backing file and a snapshot", elsewhere, func(s *site) string {
 			u := withUserDisk(s, "backed", "qcow2")
 			base := filepath.Join(filepath.Dir(u.path), "base.raw")
-			u.tool("qemu-img", "create", "-q", "-f", "raw", base, "8M")
-			u.tool("qemu-io", "-f", "raw", "-c", "write -P 3 1M 1M", base)
-			u.tool("qemu-img", "rebase", "-u", "-F", "raw", "-b", base, u.path)
-			u.tool("qemu-img", "snapshot", "-c", "mine", u.path)
-			if wrong := u.liveTrip(); wrong != "" {
-				return wrong
+			u.runTool("qemu-img", "create", "-q", "-f", "raw", base, "8M")
+			u.runTool("qemu-io", "-f", "raw", "-c", "write -P 3 1M 1M", base)
+			u.runTool("qemu-img", "rebase", "-u", "-F", "raw", "-b", base, u.path)
+			u.runTool("qemu-img", "snapshot", "-c", "mine", u.path)
+			if problem := u.liveRoundTrip(); problem != "" {
+				return problem
 			}
-			return cmp.Or(u.only("base.raw", "own.qcow2", "own.qcow2.old"), u.holds(base, "raw", 3), u.holds(u.path+".old", "qcow2", 3))
+			return cmp.Or(u.expectOnlyFiles("base.raw", "own.qcow2", "own.qcow2.old"), u.expectPattern(base, "raw", 3), u.expectPattern(u.path+".old", "qcow2", 3))
 		}},
 		{"restore of a running guest with a qcow2 file", elsewhere, func(s *site) string {
 			u := withUserDisk(s, "memory", "qcow2")
-			u.write(s.A, 1)
-			u.do(s.A, "vm", "start", u.guest)
-			u.do(s.A, "snapshot", "create", u.guest, "one")
-			u.do(s.A, "vm", "kill", u.guest)
-			u.write(s.A, 2)
-			u.do(s.A, "vm", "start", u.guest)
-			defer u.do(s.A, "vm", "kill", u.guest)
-			u.do(s.A, "snapshot", "restore", u.guest, "one")
-			return cmp.Or(u.atHome(1), u.owned(), u.only("own.qcow2"))
+			u.writePattern(s.A, 1)
+			u.mustRun(s.A, "vm", "start", u.guest)
+			u.mustRun(s.A, "snapshot", "create", u.guest, "one")
+			u.mustRun(s.A, "vm", "kill", u.guest)
+			u.writePattern(s.A, 2)
+			u.mustRun(s.A, "vm", "start", u.guest)
+			defer u.mustRun(s.A, "vm", "kill", u.guest)
+			u.mustRun(s.A, "snapshot", "restore", u.guest, "one")
+			return cmp.Or(u.expectInPlace(1), u.expectOwnershipKept(), u.expectOnlyFiles("own.qcow2"))
 		}},
 		{"a file that was changed meanwhile is not overwritten", "not returned", func(s *site) string {
 			u := withUserDisk(s, "changed", "raw")
-			u.do(s.A, "migrate", u.guest)
-			u.vacated()
-			u.write(s.B, 7)
-			u.tool("qemu-io", "-f", "raw", "-c", "write -P 5 1M 1M", u.path)
-			u.do(s.B, "migrate", u.guest)
-			if wrong := u.holds(u.path, "raw", 5); wrong != "" {
-				return wrong
+			u.mustRun(s.A, "migrate", u.guest)
+			u.awaitSourceCleanup()
+			u.writePattern(s.B, 7)
+			u.runTool("qemu-io", "-f", "raw", "-c", "write -P 5 1M 1M", u.path)
+			u.mustRun(s.B, "migrate", u.guest)
+			if problem := u.expectPattern(u.path, "raw", 5); problem != "" {
+				return problem
 			}
 			if out, code := s.vmctl(s.A, "vm", "disk", "move", u.guest, "disk0", "original"); code != 0 {
 				return "not returned: " + out
 			}
-			return cmp.Or(u.atHome(7), u.holds(u.path+".old", "raw", 5), u.only("own.raw", "own.raw.old"))
+			return cmp.Or(u.expectInPlace(7), u.expectPattern(u.path+".old", "raw", 5), u.expectOnlyFiles("own.raw", "own.raw.old"))
 		}},
 		{"vm disk rm on the other host, and the file is added again at home", "lacks the data", func(s *site) string {
 			u := withUserDisk(s, "detached", "raw")
-			u.write(s.A, 1)
-			u.do(s.A, "migrate", u.guest)
-			u.write(s.B, 7)
-			u.do(s.B, "vm", "disk", "rm", u.guest, "disk0", "--delete")
-			if wrong := u.holds(filepath.Join(s.B.StateDir(), "removed", "detached-disk0.raw"), "raw", 7); wrong != "" {
-				return wrong
+			u.writePattern(s.A, 1)
+			u.mustRun(s.A, "migrate", u.guest)
+			u.writePattern(s.B, 7)
+			u.mustRun(s.B, "vm", "disk", "rm", u.guest, "disk0", "--delete")
+			if problem := u.expectPattern(filepath.Join(s.B.StateDir(), "removed", "detached-disk0.raw"), "raw", 7); problem != "" {
+				return problem
 			}
-			u.do(s.B, "vm", "disk", "add", u.guest, "8M")
-			u.do(s.B, "migrate", u.guest)
-			u.do(s.A, "vm", "disk", "rm", u.guest, "disk0", "--delete")
-			u.do(s.A, "vm", "disk", "add", u.guest, "format=raw,path="+u.path)
-			return cmp.Or(u.atHome(1), u.roundTrip(8))
+			u.mustRun(s.B, "vm", "disk", "add", u.guest, "8M")
+			u.mustRun(s.B, "migrate", u.guest)
+			u.mustRun(s.A, "vm", "disk", "rm", u.guest, "disk0", "--delete")
+			u.mustRun(s.A, "vm", "disk", "add", u.guest, "format=raw,path="+u.path)
+			return cmp.Or(u.expectInPlace(1), u.roundTrip(8))
 		}},
 		{"instant restore of a removed guest", "no warning", func(s *site) string {
 			u, target := withUserDisk(s, "instant", "raw"), filepath.Join(s.dir, "share")
 			s.must(os.Mkdir(target, 0o700))
-			u.write(s.A, 1)
-			u.do(s.A, "backup", "place", "add", "share", "dir:"+target, "--key-file", filepath.Join(s.dir, "share-key"))
-			u.do(s.A, "backup", "run", u.guest)
-			u.write(s.A, 2)
-			u.do(s.A, "vm", "rm", u.guest)
-			out := u.do(s.A, "backup", "restore", u.guest, "--instant")
-			defer u.do(s.A, "backup", "place", "rm", "share")
-			defer u.do(s.A, "vm", "rm", u.guest, "--force")
+			u.writePattern(s.A, 1)
+			u.mustRun(s.A, "backup", "place", "add", "share", "dir:"+target, "--key-file", filepath.Join(s.dir, "share-key"))
+			u.mustRun(s.A, "backup", "run", u.guest)
+			u.writePattern(s.A, 2)
+			u.mustRun(s.A, "vm", "rm", u.guest)
+			out := u.mustRun(s.A, "backup", "restore", u.guest, "--instant")
+			defer u.mustRun(s.A, "backup", "place", "rm", "share")
+			defer u.mustRun(s.A, "vm", "rm", u.guest, "--force")
 			if !strings.Contains(out, u.path+" is not touched") {
 				return "no warning: " + out
 			}
-			return u.holds(u.path, "raw", 2)
+			return u.expectPattern(u.path, "raw", 2)
 		}},
 		{"backup restore", elsewhere, func(s *site) string {
 			u, target := withUserDisk(s, "saved", "raw"), filepath.Join(s.dir, "backups")
 			s.must(os.Mkdir(target, 0o700))
-			u.write(s.A, 1)
-			u.do(s.A, "backup", "place", "add", "usb", "dir:"+target, "--key-file", filepath.Join(s.dir, "key"))
-			u.do(s.A, "backup", "run", u.guest)
-			u.write(s.A, 2)
-			u.do(s.A, "backup", "restore", u.guest)
-			return cmp.Or(u.atHome(1), u.owned(), u.only("own.raw"))
+			u.writePattern(s.A, 1)
+			u.mustRun(s.A, "backup", "place", "add", "usb", "dir:"+target, "--key-file", filepath.Join(s.dir, "key"))
+			u.mustRun(s.A, "backup", "run", u.guest)
+			u.writePattern(s.A, 2)
+			u.mustRun(s.A, "backup", "restore", u.guest)
+			return cmp.Or(u.expectInPlace(1), u.expectOwnershipKept(), u.expectOnlyFiles("own.raw"))
 		}},
 		{"drain and back, with a disk that grows meanwhile", elsewhere, func(s *site) string {
 			u := withUserDisk(s, "drained", "raw", "--protection", "resume")
-			u.write(s.A, 1)
-			u.do(s.A, "vm", "start", u.guest)
-			defer u.do(s.A, "vm", "rm", u.guest, "--force")
-			s.protected(s.A, u.guest)
-			u.do(s.A, "node", "maintenance", "on")
-			u.do(s.A, "node", "maintenance", "off")
-			s.protected(s.B, u.guest)
-			u.do(s.B, "vm", "disk", "resize", u.guest, "disk0", "16M")
+			u.writePattern(s.A, 1)
+			u.mustRun(s.A, "vm", "start", u.guest)
+			defer u.mustRun(s.A, "vm", "rm", u.guest, "--force")
+			s.awaitProtected(s.A, u.guest)
+			u.mustRun(s.A, "node", "maintenance", "on")
+			u.mustRun(s.A, "node", "maintenance", "off")
+			s.awaitProtected(s.B, u.guest)
+			u.mustRun(s.B, "vm", "disk", "resize", u.guest, "disk0", "16M")
 			s.must(s.A.KillAgent())
 			s.must(s.A.StartAgent(s.t.Context()))
-			s.protected(s.B, u.guest)
-			u.do(s.B, "migrate", u.guest)
-			if wrong := u.atHome(1); wrong != "" {
-				return wrong
+			s.awaitProtected(s.B, u.guest)
+			u.mustRun(s.B, "migrate", u.guest)
+			if problem := u.expectInPlace(1); problem != "" {
+				return problem
 			}
 			if info, err := os.Stat(u.path); err != nil || info.Size() != 16<<20 {
 				return fmt.Sprintf("the file has not grown: %v", err)
 			}
-			return u.only("own.raw")
+			return u.expectOnlyFiles("own.raw")
 		}},
 		{"failover and back", elsewhere, func(s *site) string {
 			var guests []userDisk
 			for _, format := range []string{"raw", "qcow2"} {
 				u := withUserDisk(s, "failed-"+format, format, "--protection", "restart")
-				u.write(s.A, 1)
-				u.do(s.A, "vm", "start", u.guest)
-				s.protected(s.A, u.guest)
+				u.writePattern(s.A, 1)
+				u.mustRun(s.A, "vm", "start", u.guest)
+				s.awaitProtected(s.A, u.guest)
 				guests = append(guests, u)
 			}
 			s.reboot(s.A, func() {
 				for _, u := range guests {
-					if wrong := s.within(2*time.Minute, s.runs(s.B, u.guest)); wrong != "" {
-						s.t.Fatal(wrong)
+					if problem := s.eventually(2*time.Minute, s.checkRunning(s.B, u.guest)); problem != "" {
+						s.t.Fatal(problem)
 					}
-					u.tool("qemu-io", "-f", u.format, "-c", "write -P 2 1M 1M", u.path) // a write that b never received
+					u.runTool("qemu-io", "-f", u.format, "-c", "write -P 2 1M 1M", u.path) // a write that b never received
 				}
 			})
 			for _, u := range guests {
-				s.protected(s.B, u.guest)
-				kept := filepath.Join(s.A.StateDir(), "guests", u.show(s.A).UUID, "kept-epoch-1", "disk0.moved."+u.format)
-				if u.format == "raw" && !s.released() {
-					u.do(s.A, "vm", "kept", u.guest, "--export", "1", "--to", s.dir)
-					kept = filepath.Join(s.dir, u.guest+"-disk0-epoch-1.raw")
+				s.awaitProtected(s.B, u.guest)
+				diverged := filepath.Join(s.A.StateDir(), "guests", u.show(s.A).UUID, "kept-epoch-1", "disk0.moved."+u.format)
+				if u.format == "raw" && !s.isRelease() {
+					u.mustRun(s.A, "vm", "kept", u.guest, "--export", "1", "--to", s.dir)
+					diverged = filepath.Join(s.dir, u.guest+"-disk0-epoch-1.raw")
 				}
-				u.do(s.B, "migrate", u.guest)
-				if wrong := cmp.Or(u.returned(1), u.owned()); wrong != "" {
-					return wrong
+				u.mustRun(s.B, "migrate", u.guest)
+				if problem := cmp.Or(u.expectEventuallyInPlace(1), u.expectOwnershipKept()); problem != "" {
+					return problem
 				}
-				if wrong := u.holds(kept, u.format, 2); wrong != "" {
-					return wrong
+				if problem := u.expectPattern(diverged, u.format, 2); problem != "" {
+					return problem
 				}
-				u.do(s.A, "vm", "rm", u.guest, "--force")
-				if wrong := cmp.Or(u.only("own."+u.format), u.holds(u.path, u.format, 1)); wrong != "" {
-					return wrong
+				u.mustRun(s.A, "vm", "rm", u.guest, "--force")
+				if problem := cmp.Or(u.expectOnlyFiles("own."+u.format), u.expectPattern(u.path, u.format, 1)); problem != "" {
+					return problem
 				}
 			}
 			return ""
@@ -198,65 +198,65 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	var guests []userDisk
-	provoke(t, release, func(s *site) {
-		formedWithLongLeases(s)
+	runFaults(t, release, func(s *site) {
+		formWithLongLeases(s)
 		for _, name := range []string{"removed", "returned"} {
 			u := withUserDisk(s, name, "raw")
-			u.write(s.A, 1)
+			u.writePattern(s.A, 1)
 			if u.roundTrip(7) == "" {
 				t.Fatal("the release did not abandon the file")
 			}
 			guests = append(guests, u)
 		}
-		s.Binary = today
-		s.A.Upgrade(today) // b stays on the release
+		s.Binary = currentBinary
+		s.A.Upgrade(currentBinary) // b stays on the release
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(t.Context()))
 	}, []fault{
 		{"vm rm leaves the current data", "", func(s *site) string {
 			u := guests[0]
-			if wrong := s.within(30*time.Second, func() string {
+			if problem := s.eventually(30*time.Second, func() string {
 				if out, code := s.vmctl(s.A, "vm", "rm", u.guest); code != 0 {
 					return out
 				}
 				return ""
-			}); wrong != "" {
-				return wrong
+			}); problem != "" {
+				return problem
 			}
-			return cmp.Or(u.holds(filepath.Join(s.A.StateDir(), "removed", "removed-disk0.raw"), "raw", 7), u.holds(u.path, "raw", 1))
+			return cmp.Or(u.expectPattern(filepath.Join(s.A.StateDir(), "removed", "removed-disk0.raw"), "raw", 7), u.expectPattern(u.path, "raw", 1))
 		}},
 		{"the disk can be returned, and stays", "", func(s *site) string {
 			u := guests[1]
-			if out := u.do(s.A, "vm", "show", u.guest); strings.Contains(out, u.path) {
+			if out := u.mustRun(s.A, "vm", "show", u.guest); strings.Contains(out, u.path) {
 				return fmt.Sprintf("the spec names %s", u.path)
 			}
-			u.do(s.A, "vm", "disk", "move", u.guest, "disk0", "original")
-			return cmp.Or(u.atHome(7), u.holds(u.path+".old", "raw", 1), u.roundTrip(8))
+			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", "original")
+			return cmp.Or(u.expectInPlace(7), u.expectPattern(u.path+".old", "raw", 1), u.roundTrip(8))
 		}},
 	})
 }
 
 // TestCopyBackIsInterrupted checks that copying a disk back to the user's qcow2 file completes
 // after a power cut has interrupted it.
-func TestReturnIsInterrupted(t *testing.T) {
-	provoke(t, today, formedWithLongLeases, []fault{{"power cut", "", func(s *site) string {
-		u, hold := withUserDisk(s, "cut", "qcow2"), s.file("hold", "")
+func TestCopyBackIsInterrupted(t *testing.T) {
+	runFaults(t, currentBinary, formWithLongLeases, []fault{{"power cut", "", func(s *site) string {
+		u, hold := withUserDisk(s, "cut", "qcow2"), s.writeFile("hold", "")
 		tool, err := exec.LookPath("qemu-img")
 		s.must(err)
 		s.must(s.A.Install("qemu-img", fmt.Sprintf("[ $1 = convert ] && [ -e %q ] && exec sleep 600\nexec %q \"$@\"\n", hold, tool)))
 		s.must(s.A.Install("qemu-nbd", fmt.Sprintf("exec %q \"$@\"\n", filepath.Join(filepath.Dir(tool), "qemu-nbd")))) // the agent looks for qemu-nbd next to qemu-img
 		s.must(s.A.KillAgent())
 		s.must(s.A.StartAgent(s.t.Context()))
-		u.write(s.A, 1)
-		u.do(s.A, "migrate", u.guest)
-		u.write(s.B, 7)
-		if out := u.do(s.B, "migrate", u.guest); !strings.Contains(out, "until it is copied back") {
+		u.writePattern(s.A, 1)
+		u.mustRun(s.A, "migrate", u.guest)
+		u.writePattern(s.B, 7)
+		if out := u.mustRun(s.B, "migrate", u.guest); !strings.Contains(out, "until it is copied back") {
 			return "no warning that the disk is not back yet: " + out
 		}
-		if wrong := u.holds(u.path+".outdated", "qcow2", 1); wrong != "" {
-			return wrong
+		if problem := u.expectPattern(u.path+".outdated", "qcow2", 1); problem != "" {
+			return problem
 		}
 		s.reboot(s.A, func() { s.must(os.Remove(hold)) })
-		return cmp.Or(u.returned(7), u.owned(), u.only("own.qcow2"))
+		return cmp.Or(u.expectEventuallyInPlace(7), u.expectOwnershipKept(), u.expectOnlyFiles("own.qcow2"))
 	}}})
 }

@@ -11,21 +11,21 @@ import (
 // TestUserDeletesTheReplica checks that the replica is recreated when the user mistakes the path=
 // file of a migrated guest for a leftover and deletes it.
 func TestUserDeletesTheReplica(t *testing.T) {
-	provoke(t, today, func(s *site) { s.must(s.Form(s.t.Context())) }, []fault{
+	runFaults(t, currentBinary, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
 		{"the replica is written to a deleted file", "", func(s *site) string {
 			u := withUserDisk(s, "db", "raw", "--protection", "restart")
-			u.write(s.A, 7)
-			u.do(s.A, "vm", "start", "db")
-			s.protected(s.A, "db")
-			u.do(s.A, "migrate", "db")
-			s.protected(s.B, "db")
+			u.writePattern(s.A, 7)
+			u.mustRun(s.A, "vm", "start", "db")
+			s.awaitProtected(s.A, "db")
+			u.mustRun(s.A, "migrate", "db")
+			s.awaitProtected(s.B, "db")
 			s.must(os.Remove(u.path))
-			if wrong := s.within(soon, func() string { return u.holds(u.path, "raw", 7) }); wrong != "" {
-				return wrong
+			if problem := s.eventually(defaultTimeout, func() string { return u.expectPattern(u.path, "raw", 7) }); problem != "" {
+				return problem
 			}
-			s.protected(s.B, "db")
-			u.do(s.B, "migrate", "db")
-			return u.atHome(7)
+			s.awaitProtected(s.B, "db")
+			u.mustRun(s.B, "migrate", "db")
+			return u.expectInPlace(7)
 		}},
 	})
 }
@@ -33,22 +33,22 @@ func TestUserDeletesTheReplica(t *testing.T) {
 // TestRestoreWithoutMemoryChangesNothing checks that a snapshot restore that admission control
 // refuses leaves the disk unchanged, even after the next start. The host has memory for one running
 // guest.
-func TestRestoreWithoutRoomChangesNothing(t *testing.T) {
-	provoke(t, today, func(s *site) {
+func TestRestoreWithoutMemoryChangesNothing(t *testing.T) {
+	runFaults(t, currentBinary, func(s *site) {
 		s.must(s.A.Configure("guest-memory: 600M\n"))
-		alone(s)
+		startStandalone(s)
 	}, []fault{
 		{"a refused restore takes effect at the next start", "", func(s *site) string {
 			u := withUserDisk(s, "db", "raw")
-			u.do(s.A, "vm", "start", "db")
-			u.do(s.A, "snapshot", "create", "db", "before")
-			u.do(s.A, "vm", "kill", "db")
-			u.write(s.A, 7)
-			s.small(s.A, "other")
-			refused := says("Nothing was changed", "snapshot", "restore", "db", "before")(s)
-			u.do(s.A, "vm", "kill", "other")
-			u.do(s.A, "vm", "start", "db")
-			return cmp.Or(refused, u.atHome(7))
+			u.mustRun(s.A, "vm", "start", "db")
+			u.mustRun(s.A, "snapshot", "create", "db", "before")
+			u.mustRun(s.A, "vm", "kill", "db")
+			u.writePattern(s.A, 7)
+			s.startSmallGuest(s.A, "other")
+			refused := expectOutput("Nothing was changed", "snapshot", "restore", "db", "before")(s)
+			u.mustRun(s.A, "vm", "kill", "other")
+			u.mustRun(s.A, "vm", "start", "db")
+			return cmp.Or(refused, u.expectInPlace(7))
 		}},
 	})
 }

@@ -26,13 +26,13 @@ func withUserDisk(s *site, guest, format string, flags ...string) userDisk {
 	s.t.Helper()
 	u := userDisk{s, guest, filepath.Join(s.dir, guest, "own."+format), format}
 	s.must(os.Mkdir(filepath.Dir(u.path), 0o755))
-	u.tool("qemu-img", "create", "-q", "-f", format, u.path, "8M")
+	u.runTool("qemu-img", "create", "-q", "-f", format, u.path, "8M")
 	s.must(os.Chown(u.path, 1234, 1234))
-	u.do(s.A, append([]string{"vm", "create", guest, "--memory", "32M", "--disk", "format=" + format + ",path=" + u.path}, flags...)...)
+	u.mustRun(s.A, append([]string{"vm", "create", guest, "--memory", "32M", "--disk", "format=" + format + ",path=" + u.path}, flags...)...)
 	return u
 }
 
-func (u userDisk) tool(args ...string) {
+func (u userDisk) runTool(args ...string) {
 	u.t.Helper()
 	if out, err := exec.CommandContext(u.t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
 		u.t.Fatalf("%s: %v: %s", args, err, out)
@@ -41,7 +41,7 @@ func (u userDisk) tool(args ...string) {
 
 // mustRun runs a vmctl command that must succeed, and returns its output. It retries while the
 // command is refused because the previous migration is still finishing.
-func (u userDisk) do(h *lab.Host, args ...string) (out string) {
+func (u userDisk) mustRun(h *lab.Host, args ...string) (out string) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 20*time.Second, func() error {
 		var code int
@@ -63,15 +63,15 @@ func (u userDisk) show(h *lab.Host) api.VM {
 }
 
 // writePattern fills the second MiB of the stopped guest's disk with the byte pattern.
-func (u userDisk) write(h *lab.Host, pattern int) {
+func (u userDisk) writePattern(h *lab.Host, pattern int) {
 	u.t.Helper()
 	file := u.show(h).Disks[0]
-	u.tool("qemu-io", "-f", file.Format, "-c", fmt.Sprintf("write -P %d 1M 1M", pattern), file.Path)
+	u.runTool("qemu-io", "-f", file.Format, "-c", fmt.Sprintf("write -P %d 1M 1M", pattern), file.Path)
 }
 
 // expectPattern returns a problem unless the second MiB of the image is filled with the byte
 // pattern.
-func (u userDisk) holds(path, format string, pattern int) string {
+func (u userDisk) expectPattern(path, format string, pattern int) string {
 	out, err := exec.CommandContext(u.t.Context(), "qemu-io", "-r", "-U", "-f", format, "-c", fmt.Sprintf("read -P %d 1M 1M", pattern), path).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "failed") {
 		return fmt.Sprintf("%s lacks the data: %v: %s", path, err, out)
@@ -81,17 +81,17 @@ func (u userDisk) holds(path, format string, pattern int) string {
 
 // expectInPlace returns a problem unless the disk is stored in the user's file and contains the
 // pattern.
-func (u userDisk) atHome(pattern int) string {
+func (u userDisk) expectInPlace(pattern int) string {
 	if file := u.show(u.A).Disks[0]; file.Path != u.path || file.Format != u.format {
 		return fmt.Sprintf("the disk is in %s (%s), not in %s", file.Path, file.Format, u.path)
 	}
-	return u.holds(u.path, u.format, pattern)
+	return u.expectPattern(u.path, u.format, pattern)
 }
 
 // expectOnlyFiles returns a problem unless the directory of the user's file comes to contain
 // exactly the given names, which must be sorted.
-func (u userDisk) only(names ...string) string {
-	return u.within(10*time.Second, func() string {
+func (u userDisk) expectOnlyFiles(names ...string) string {
+	return u.eventually(10*time.Second, func() string {
 		entries, err := os.ReadDir(filepath.Dir(u.path))
 		u.must(err)
 		var have []string
@@ -106,7 +106,7 @@ func (u userDisk) only(names ...string) string {
 }
 
 // expectOwnershipKept returns a problem if the UID or GID of the user's file has changed.
-func (u userDisk) owned() string {
+func (u userDisk) expectOwnershipKept() string {
 	out, err := exec.CommandContext(u.t.Context(), "stat", "-Lc", "%u:%g", u.path).Output()
 	if err != nil || string(out) != "1234:1234\n" {
 		return fmt.Sprintf("the file belongs to %s: %v", out, err)
@@ -115,7 +115,7 @@ func (u userDisk) owned() string {
 }
 
 // awaitSourceCleanup waits until host a has deleted its copy of the migrated guest's disks.
-func (u userDisk) vacated() {
+func (u userDisk) awaitSourceCleanup() {
 	u.t.Helper()
 	disks := filepath.Join(u.A.StateDir(), "guests", u.show(u.B).UUID, "disks")
 	u.must(lab.Eventually(u.t.Context(), 20*time.Second, func() error {
@@ -129,87 +129,87 @@ func (u userDisk) vacated() {
 // roundTrip migrates the stopped guest to host b, writes the pattern to its disk, and migrates it
 // back. The disk must end up in the user's file.
 func (u userDisk) roundTrip(pattern int) string {
-	u.do(u.A, "migrate", u.guest)
-	u.vacated()
-	u.write(u.B, pattern)
-	u.do(u.B, "migrate", u.guest)
-	return u.atHome(pattern)
+	u.mustRun(u.A, "migrate", u.guest)
+	u.awaitSourceCleanup()
+	u.writePattern(u.B, pattern)
+	u.mustRun(u.B, "migrate", u.guest)
+	return u.expectInPlace(pattern)
 }
 
 // expectRestoreInPlace takes a snapshot, overwrites the disk, and restores the snapshot. The
 // restored disk must be in the user's file.
-func (u userDisk) restored() string {
-	u.write(u.A, 1)
-	u.do(u.A, "snapshot", "create", u.guest, "one")
-	u.write(u.A, 2)
-	u.do(u.A, "snapshot", "restore", u.guest, "one", "--discard-current")
-	if wrong := u.atHome(1); wrong != "" {
-		return wrong
+func (u userDisk) expectRestoreInPlace() string {
+	u.writePattern(u.A, 1)
+	u.mustRun(u.A, "snapshot", "create", u.guest, "one")
+	u.writePattern(u.A, 2)
+	u.mustRun(u.A, "snapshot", "restore", u.guest, "one", "--discard-current")
+	if problem := u.expectInPlace(1); problem != "" {
+		return problem
 	}
-	return u.only(filepath.Base(u.path))
+	return u.expectOnlyFiles(filepath.Base(u.path))
 }
 
 // withRelocatedDisk creates a stopped guest on host a and relocates its disk to a new directory.
-func withMovedDisk(s *site, guest, format string) userDisk {
+func withRelocatedDisk(s *site, guest, format string) userDisk {
 	u := userDisk{s, guest, filepath.Join(s.dir, guest, guest+"-disk0."+format), format}
 	s.must(os.Mkdir(filepath.Dir(u.path), 0o755))
-	u.do(s.A, "vm", "create", guest, "--memory", "32M", "--disk", "8M")
-	u.do(s.A, "vm", "disk", "move", guest, "disk0", filepath.Dir(u.path), "--format", format, "--force")
+	u.mustRun(s.A, "vm", "create", guest, "--memory", "32M", "--disk", "8M")
+	u.mustRun(s.A, "vm", "disk", "move", guest, "disk0", filepath.Dir(u.path), "--format", format, "--force")
 	return u
 }
 
 // formWithLongLeases forms a cluster whose leases are long enough for a busy test machine.
-func formedWithLongLeases(s *site) {
-	s.must(s.Form(s.t.Context()))
-	userDisk{site: s}.do(s.A, "ha", "timing", "6s")
+func formWithLongLeases(s *site) {
+	s.must(s.FormCluster(s.t.Context()))
+	userDisk{site: s}.mustRun(s.A, "ha", "timing", "6s")
 }
 
 // TestDiskStaysInPlace checks that the disk of a stopped guest stays in the file that the user
 // chose across migrations and restores. TestDiskStaysInPlaceLong covers running guests.
 func TestDiskStaysInPlace(t *testing.T) {
 	const elsewhere = "the disk is in"
-	regress(t, formedWithLongLeases, []fault{
+	regress(t, formWithLongLeases, []fault{
 		{"a migration abandons a raw file", elsewhere, func(s *site) string {
 			return withUserDisk(s, "raw", "raw").roundTrip(7)
 		}},
 		{"a migration abandons a qcow2 file", elsewhere, func(s *site) string {
 			u := withUserDisk(s, "qcow", "qcow2")
-			if wrong := u.roundTrip(7); wrong != "" {
-				return wrong
+			if problem := u.roundTrip(7); problem != "" {
+				return problem
 			}
-			return cmp.Or(u.owned(), u.only("own.qcow2"))
+			return cmp.Or(u.expectOwnershipKept(), u.expectOnlyFiles("own.qcow2"))
 		}},
 		{"a migration undoes a disk move", elsewhere, func(s *site) string {
-			return withMovedDisk(s, "moved", "raw").roundTrip(7)
+			return withRelocatedDisk(s, "moved", "raw").roundTrip(7)
 		}},
 		{"a restore abandons a raw file", elsewhere, func(s *site) string {
 			u := withUserDisk(s, "rawback", "raw")
-			return cmp.Or(u.restored(), u.owned())
+			return cmp.Or(u.expectRestoreInPlace(), u.expectOwnershipKept())
 		}},
 		{"a restore undoes a disk move", elsewhere, func(s *site) string {
-			return withMovedDisk(s, "movedback", "qcow2").restored()
+			return withRelocatedDisk(s, "movedback", "qcow2").expectRestoreInPlace()
 		}},
 		{"the spec names an unused file, and vm rm deletes the only current copy", "the spec names", func(s *site) string {
 			u := withUserDisk(s, "away", "raw")
-			u.do(s.A, "migrate", u.guest)
-			u.write(s.B, 9)
-			shown := u.do(s.A, "vm", "show", u.guest)
+			u.mustRun(s.A, "migrate", u.guest)
+			u.writePattern(s.B, 9)
+			shown := u.mustRun(s.A, "vm", "show", u.guest)
 			if strings.Contains(shown, u.path) {
 				return "the spec names " + u.path
 			}
-			u.do(s.B, "vm", "set", u.guest, "--bus", "sata") // sends the disks back as vm show reports them
-			out, left := u.do(s.A, "vm", "rm", u.guest), filepath.Join(s.B.StateDir(), "removed", "away-disk0.raw")
+			u.mustRun(s.B, "vm", "set", u.guest, "--bus", "sata") // sends the disks back as vm show reports them
+			out, left := u.mustRun(s.A, "vm", "rm", u.guest), filepath.Join(s.B.StateDir(), "removed", "away-disk0.raw")
 			if !strings.Contains(out, left) || !strings.Contains(out, u.path) {
 				return "vm rm does not name what it leaves: " + out
 			}
-			return cmp.Or(u.holds(left, "raw", 9), u.only("own.raw"))
+			return cmp.Or(u.expectPattern(left, "raw", 9), u.expectOnlyFiles("own.raw"))
 		}},
 		{"vm rm does not say what it deletes", "does not name", func(s *site) string {
-			u := withMovedDisk(s, "doomed", "raw")
-			if out := u.do(s.A, "vm", "rm", u.guest); !strings.Contains(out, "deleted  "+u.path) {
+			u := withRelocatedDisk(s, "doomed", "raw")
+			if out := u.mustRun(s.A, "vm", "rm", u.guest); !strings.Contains(out, "deleted  "+u.path) {
 				return "vm rm does not name the disk: " + out
 			}
-			return u.only()
+			return u.expectOnlyFiles()
 		}},
 	})
 }

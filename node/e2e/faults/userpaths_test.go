@@ -10,21 +10,21 @@ import (
 
 // TestConflictingPaths checks that commands refuse a path that vmctl would later delete, or that
 // another disk depends on.
-func TestFilesOfOthers(t *testing.T) {
-	var inside string // the disk directory of guest "old"
+func TestConflictingPaths(t *testing.T) {
+	var disksDir string // the disk directory of guest "old"
 	run := func(want, line string) func(*site) string {
 		return func(s *site) string {
-			fill := strings.NewReplacer("INSIDE", inside, "DIR", s.dir).Replace
-			return says(want, strings.Fields(fill(line))...)(s)
+			fill := strings.NewReplacer("INSIDE", disksDir, "DIR", s.dir).Replace
+			return expectOutput(want, strings.Fields(fill(line))...)(s)
 		}
 	}
 	const deletes, backing = "whose files vmctl deletes", "is a backing file"
 	regress(t, func(s *site) {
-		alone(s)
-		s.inFiles(`for n in 1 2 3; do qemu-img create -q -f raw base$n 1M; qemu-img create -q -f qcow2 -F raw -b base$n over$n; done
+		startStandalone(s)
+		s.shellInDir(`for n in 1 2 3; do qemu-img create -q -f raw base$n 1M; qemu-img create -q -f qcow2 -F raw -b base$n over$n; done
 			mkdir ds1 ds2; printf SYSTEM >system; printf DATA >data; truncate -s 1M system data
 			qemu-img convert -O vmdk system ds1/web.vmdk; qemu-img convert -O vmdk data ds2/web.vmdk`)
-		s.file("ds1/web.vmx", `config.version = "8"
+		s.writeFile("ds1/web.vmx", `config.version = "8"
 			memsize = "32"
 			scsi0:0.fileName = "web.vmdk"
 			scsi0:1.fileName = "/vmfs/volumes/ds2/web/web.vmdk"`)
@@ -34,8 +34,8 @@ func TestFilesOfOthers(t *testing.T) {
 		}
 		v, err := s.A.API().VM(s.t.Context(), "old")
 		s.must(err)
-		inside = filepath.Dir(v.Disks[0].Path)
-		s.inFiles("ln -s " + inside + "/b link; cd " + inside + "; truncate -s 1M a b; mkdir backups")
+		disksDir = filepath.Dir(v.Disks[0].Path)
+		s.shellInDir("ln -s " + disksDir + "/b link; cd " + disksDir + "; truncate -s 1M a b; mkdir backups")
 	}, []fault{
 		{"an export into a guest's directory", "it is done", run(deletes, "export old INSIDE/old.vmctl")},
 		{"backups in a guest's directory", "it is done", run(deletes, "backup place add in dir:INSIDE/backups")},
@@ -46,7 +46,7 @@ func TestFilesOfOthers(t *testing.T) {
 		{"an overlay together with its backing file", "it is done", run(backing, "vm create c --memory 32M --disk format=raw,path=DIR/base3 --disk format=qcow2,path=DIR/over3")},
 		{"one file for the disks of two datastores", "it is done", run("would both be read", "import DIR/ds1/web.vmx --dry-run")},
 		{"the disk of the second datastore", "SYSTEM", func(s *site) string {
-			if out := works("import", s.dir+"/ds1/web.vmx", "--disk-dir", s.dir+"/ds2")(s); out != "" {
+			if out := expectSuccess("import", s.dir+"/ds1/web.vmx", "--disk-dir", s.dir+"/ds2")(s); out != "" {
 				return out
 			}
 			v, err := s.A.API().VM(s.t.Context(), "web")
@@ -60,7 +60,7 @@ func TestFilesOfOthers(t *testing.T) {
 		}},
 		{"an import removes the snapshot that was exported", "is gone", func(s *site) string {
 			for _, line := range []string{"vm create f --memory 32M --disk 1M", "snapshot create f mine", "export f " + s.dir + "/f.vmctl --snapshot mine", "import " + s.dir + "/f.vmctl --name g"} {
-				if out := works(strings.Fields(line)...)(s); out != "" {
+				if out := expectSuccess(strings.Fields(line)...)(s); out != "" {
 					return out
 				}
 			}
@@ -77,11 +77,11 @@ func TestFilesOfOthers(t *testing.T) {
 			return ""
 		}},
 		{"a disk that has come into a guest's directory", "it is done", func(s *site) string {
-			s.inFiles("mkdir mine; truncate -s 1M mine/disk")
-			if out := works("vm", "create", "e", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/mine/disk")(s); out != "" {
+			s.shellInDir("mkdir mine; truncate -s 1M mine/disk")
+			if out := expectSuccess("vm", "create", "e", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/mine/disk")(s); out != "" {
 				return out
 			}
-			s.inFiles("mv mine " + inside + "; ln -s " + inside + "/mine mine")
+			s.shellInDir("mv mine " + disksDir + "; ln -s " + disksDir + "/mine mine")
 			return run("First move that disk", "vm rm old")(s)
 		}},
 	})

@@ -31,68 +31,70 @@ type step struct {
 }
 
 var (
-	proof     = step{"the proof of the accelerator", (*pair).proof}
-	fastPath  = step{"two CPUs, a screen, vhost-net and swap", (*pair).twoCPUs}
-	onlyReads = step{"a guest with a SynIC that only reads", (*pair).reader}
+	detectKVMStep     = step{"the proof of the accelerator", (*pair).checkKVMDetected}
+	fastPathStep      = step{"two CPUs, a screen, vhost-net and swap", (*pair).checkFastPath}
+	readOnlyGuestStep = step{"a guest with a SynIC that only reads", (*pair).checkReadOnlyGuest}
 )
 
 // suites maps each Debian release that the emulated host can run to its steps. The bookworm kernel
 // tracks dirty pages synchronously; trixie has the asynchronous mode and QEMU 10.
 var suites = map[string][]step{
 	"bookworm": {
-		proof,
-		{"a protected guest", (*pair).protected},
-		{"a power cut with a standby", (*pair).cutWithStandby},
-		{"the clock after a resume", (*pair).clock},
-		{"dirty page tracking", (*pair).tracked},
-		{"a handover", (*pair).handover},
-		{"more power cuts", (*pair).moreCuts},
-		{"a reboot after a resume", (*pair).reboot},
-		{"a power cut without a standby", (*pair).cutWithoutStandby},
-		fastPath,
-		onlyReads,
-		{"limits by cgroup v2, and a CPU that comes and goes", (*pair).limits},
+		detectKVMStep,
+		{"a protected guest", (*pair).startProtectedGuest},
+		{"a power cut with a standby", (*pair).checkFailoverWithStandby},
+		{"the clock after a resume", (*pair).checkClock},
+		{"dirty page tracking", (*pair).checkDirtyTracking},
+		{"a handover", (*pair).checkSwitchover},
+		{"more power cuts", (*pair).checkRepeatedFailovers},
+		{"a reboot after a resume", (*pair).checkReboot},
+		{"a power cut without a standby", (*pair).checkFailoverWithoutStandby},
+		fastPathStep,
+		readOnlyGuestStep,
+		{"limits by cgroup v2, and a CPU that comes and goes", (*pair).checkLimits},
 	},
-	"trixie": {proof, fastPath, onlyReads},
+	"trixie": {detectKVMStep, fastPathStep, readOnlyGuestStep},
 }
 
 // selectedSteps returns the steps of the chosen suite that match -kvm.steps. The first step, which
 // creates the lab, is always included.
-func steps() []step {
-	return slices.DeleteFunc(slices.Clone(suites[*suite]), func(s step) bool { return s.name != proof.name && !regexp.MustCompile(*only).MatchString(s.name) })
+func selectedSteps() []step {
+	return slices.DeleteFunc(slices.Clone(suites[*suite]), func(s step) bool {
+		return s.name != detectKVMStep.name && !regexp.MustCompile(*stepFilter).MatchString(s.name)
+	})
 }
 
 // waitTimeout limits every wait in the emulated host. Emulation is slow, and so may be the test
 // machine.
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // guestFiles are the test guest's files on the emulated host's second disk.
-var guest = lab.GuestFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
+var guestFiles = lab.GuestFiles{Kernel: "/inner/kernel", Initrd: "/inner/initrd", AgentInitrd: "/inner/initrd.agent", Disk: "/inner/guest.raw"}
 
 // kernelArgs selects a light workload, because guest work is expensive in an emulated host.
-var line = lab.KernelLine() + " guest.rate=2 guest.dirty=64K"
+var kernelArgs = lab.KernelCmdline() + " guest.rate=2 guest.dirty=64K"
 
 // pair is a two-host lab that runs one guest at a time.
 type pair struct {
 	*lab.Lab
-	*testing.T                   // the current step
-	life         context.Context // spans all steps, because the recorder outlives a step
-	owner, other *lab.Host
-	vm           api.VM
-	recorder     *lab.Recorder
-	first        lab.Proof
-	cuts         int // power cuts that the guest has survived
+	*testing.T                  // the current step
+	suiteCtx    context.Context // spans all steps, because the recorder outlives a step
+	owner, peer *lab.Host
+	vm          api.VM
+	recorder    *lab.Recorder
+	firstProof  lab.GuestStatus
+	powerCuts   int // power cuts that the guest has survived
 }
 
 // runInside runs the steps in the emulated host, and prints each result for the outer test.
-func inside(t *testing.T) {
-	p := &pair{life: t.Context()}
+func runInside(t *testing.T) {
+	p := &pair{suiteCtx: t.Context()}
 	defer func() {
 		if p.Lab != nil {
 			_ = p.Close()
 		}
 	}()
-	for _, s := range steps() {
+	for _, s := range selectedSteps() {
 		passed := t.Run(s.name, func(t *testing.T) {
 			p.T = t
 			if p.Lab != nil {
@@ -101,11 +103,11 @@ func inside(t *testing.T) {
 			s.run(p)
 		})
 		if !passed {
-			p.tell()
-			fmt.Printf("\n%s%s failed\n", stepEnded, s.name)
+			p.dumpLogs()
+			fmt.Printf("\n%s%s failed\n", stepResultPrefix, s.name)
 			return
 		}
-		fmt.Printf("\n%s%s passed\n", stepEnded, s.name)
+		fmt.Printf("\n%s%s passed\n", stepResultPrefix, s.name)
 	}
 }
 
@@ -115,7 +117,7 @@ func (p *pair) must(err error) {
 }
 
 // dumpLogs prints the agents' logs, the guest's console and the recorded stints after a failure.
-func (p *pair) tell() {
+func (p *pair) dumpLogs() {
 	if p.Lab == nil {
 		return
 	}
@@ -126,7 +128,7 @@ func (p *pair) tell() {
 				fmt.Print(line)
 			}
 		}
-		if console := h.Console(p.vm.UUID); console != "" {
+		if console := h.ConsoleTail(p.vm.UUID); console != "" {
 			fmt.Printf("--- the guest's console on %s\n%s\n", h.Name, console)
 		}
 	}
@@ -135,11 +137,11 @@ func (p *pair) tell() {
 	}
 }
 
-func (p *pair) proof() {
+func (p *pair) checkKVMDetected() {
 	out, err := exec.CommandContext(p.Context(), "/inner/vmctl", "--output", "json", "doctor").Output()
 	var findings []doctor.Finding
-	if failed := json.Unmarshal(out, &findings); failed != nil {
-		p.Fatalf("%v, %v: %s", failed, err, out)
+	if parseErr := json.Unmarshal(out, &findings); parseErr != nil {
+		p.Fatalf("%v, %v: %s", parseErr, err, out)
 	}
 	for _, f := range findings {
 		if f.Subject == "KVM" || f.Subject == "dirty pages" || f.Subject == "guest CPU" {
@@ -151,13 +153,13 @@ func (p *pair) proof() {
 	}
 	p.Lab, err = lab.New(p.Context(), "/inner/vmctl", p.Logf)
 	p.must(err)
-	p.owner, p.other = p.A, p.B
-	p.must(errors.Join(p.A.HugeRAM(1<<30), p.B.HugeRAM(1<<30)))
+	p.owner, p.peer = p.A, p.B
+	p.must(errors.Join(p.A.MountHugePageRAM(1<<30), p.B.MountHugePageRAM(1<<30)))
 
 	// The agent must detect KVM by itself, however slowly KVM responds.
 	p.Lab.Accel = "auto"
 	p.must(p.A.PowerOn(p.Context()))
-	p.must(lab.Eventually(p.Context(), patience, func() error {
+	p.must(lab.Eventually(p.Context(), waitTimeout, func() error {
 		status, err := p.A.API().Status(p.Context())
 		if err == nil && status.Node.Accel != "kvm" {
 			err = fmt.Errorf("the agent has found that %s works", status.Node.Accel)
@@ -166,7 +168,7 @@ func (p *pair) proof() {
 	}))
 	p.must(p.A.PowerCut(p.Context()))
 	p.Lab.Accel = "kvm"
-	p.must(p.Form(p.Context()))
+	p.must(p.FormCluster(p.Context()))
 }
 
 // create starts a protected guest on the owner, checks that it runs under KVM, and waits until its
@@ -174,84 +176,84 @@ func (p *pair) proof() {
 func (p *pair) create(flags ...string) {
 	p.Helper()
 	var err error
-	p.vm, err = p.owner.CreateGuest(p.Context(), guest, append(flags, "--protection", "resume", "--interval", "2")...)
+	p.vm, err = p.owner.CreateGuest(p.Context(), guestFiles, append(flags, "--protection", "resume", "--interval", "2")...)
 	p.must(err)
-	p.recorder, err = p.Record(p.life, p.vm.UUID)
+	p.recorder, err = p.StartRecorder(p.suiteCtx, p.vm.UUID)
 	p.must(err)
-	p.first, err = p.WaitAnswer(p.Context(), patience)
+	p.firstProof, err = p.WaitForGuest(p.Context(), waitTimeout)
 	p.must(err)
-	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.owner.QEMU(p.Context(), p.vm.UUID)))
+	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.owner.ActiveQEMUPID(p.Context(), p.vm.UUID)))
 	p.must(err)
 	if !strings.Contains(string(line), "-accel\x00kvm\x00") {
 		p.Errorf("the guest does not run under KVM: %q", line)
 	}
-	p.synced()
+	p.awaitSynced()
 }
 
 // awaitSynced waits until the peer has a checkpoint taken after this call, and returns the guest's
 // state.
-func (p *pair) synced() api.VM {
+func (p *pair) awaitSynced() api.VM {
 	p.Helper()
-	v, err := p.owner.WaitState(p.Context(), patience, lab.SyncedSince(time.Now()))
+	v, err := p.owner.WaitState(p.Context(), waitTimeout, lab.SyncedSince(time.Now()))
 	if err != nil {
 		p.Fatalf("%v: %+v, checkpoint %+v, replica %+v", err, v.Protection, v.Checkpoint, v.Replica)
 	}
 	return v
 }
 
-func (p *pair) covered() {
+func (p *pair) awaitStandby() {
 	p.Helper()
-	_, err := p.owner.WaitState(p.Context(), patience, lab.Covered)
+	_, err := p.owner.WaitState(p.Context(), waitTimeout, lab.StandbyReady)
 	p.must(err)
 }
 
 // expectResumed checks that the same guest resumes on the peer, from a state no older than the
 // checkpoint in saved. It then swaps owner and peer.
-func (p *pair) resumed(since time.Time, saved api.VM) {
+func (p *pair) expectResumed(since time.Time, saved api.VM) {
 	p.Helper()
-	stint, err := p.recorder.WaitOn(p.Context(), p.other.Name, since, patience)
+	stint, err := p.recorder.WaitForStint(p.Context(), p.peer.Name, since, waitTimeout)
 	p.must(err)
-	p.Logf("on %s after %v", p.other.Name, stint.First.Sub(since).Round(time.Millisecond))
-	proof, err := p.WaitAnswer(p.Context(), patience)
+	p.Logf("on %s after %v", p.peer.Name, stint.First.Sub(since).Round(time.Millisecond))
+	proof, err := p.WaitForGuest(p.Context(), waitTimeout)
 	p.must(err)
-	if proof.Token != p.first.Token || proof.Broken || proof.Counter < stint.From {
-		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.first, proof)
+	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < stint.From {
+		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.firstProof, proof)
 	}
-	if least := p.recorder.CounterAt(saved.Checkpoint.Time.Time); stint.From < least {
-		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, saved.Checkpoint.Sequence, least)
+	if minCounter := p.recorder.CounterAt(saved.Checkpoint.Time.Time); stint.From < minCounter {
+		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, saved.Checkpoint.Sequence, minCounter)
 	}
-	p.owner, p.other = p.other, p.owner
+	p.owner, p.peer = p.peer, p.owner
 }
 
 // failOver cuts the owner's power, and restores it once the guest has resumed on the peer. The
 // guest-resumed event must contain want.
-func (p *pair) cut(word string) {
+func (p *pair) failOver(want string) {
 	p.Helper()
-	saved, since := p.synced(), time.Now()
+	saved, since := p.awaitSynced(), time.Now()
 	p.must(p.owner.PowerCut(p.Context()))
-	p.resumed(since, saved)
-	p.cuts++
-	var said string
-	p.must(lab.Eventually(p.Context(), patience, func() error { // the event is recorded after the guest resumes
+	p.expectResumed(since, saved)
+	p.powerCuts++
+	var message string
+	p.must(lab.Eventually(p.Context(), waitTimeout, func() error { // the event is recorded after the guest resumes
 		err := p.owner.API().Events(p.Context(), api.EventFilter{Since: since}, func(e api.Event) error {
 			if e.Kind == "guest-resumed" {
-				said = e.Message
+				message = e.Message
 			}
 			return nil
 		})
-		if err == nil && said == "" {
+		if err == nil && message == "" {
 			err = errors.New("there is no event guest-resumed")
 		}
 		return err
 	}))
-	if p.Log(said); !strings.Contains(said, word) {
-		p.Errorf("%s does not say %q", said, word)
+	if p.Log(message); !strings.Contains(message, want) {
+		p.Errorf("%s does not say %q", message, want)
 	}
-	p.must(p.other.PowerOn(p.Context()))
+	p.must(p.peer.PowerOn(p.Context()))
 }
 
 // lastEventMessage returns the message of the owner's latest event of the given kind, or "".
-func (p *pair) event(kind string) (text string) {
+func (p *pair) lastEventMessage(kind string) (text string) {
 	p.Helper()
 	p.must(p.owner.API().Events(p.Context(), api.EventFilter{}, func(e api.Event) error {
 		if e.Kind == kind {
@@ -262,59 +264,59 @@ func (p *pair) event(kind string) (text string) {
 	return text
 }
 
-func (p *pair) protected() {
-	p.create("--initrd", guest.AgentInitrd, "--append", line+" guest.agent=1")
-	p.covered()
+func (p *pair) startProtectedGuest() {
+	p.create("--initrd", guestFiles.AgentInitrd, "--append", kernelArgs+" guest.agent=1")
+	p.awaitStandby()
 }
 
 // checkDirtyTracking verifies all guest memory against the replica: dirty page tracking must also
 // catch KVM's own writes.
-func (p *pair) tracked() {
-	v := p.afterCheckpoints(p.synced(), 3)
+func (p *pair) checkDirtyTracking() {
+	v := p.afterCheckpoints(p.awaitSynced(), 3)
 	p.Logf("pause %v ms, %d bytes", v.Checkpoint.PauseMS, v.Checkpoint.Bytes)
-	said, err := p.owner.CLI(p.Context(), "vm", "verify", lab.GuestName)
-	if p.Logf("%s: %s", v.Protection.DirtyTracking, said); err != nil || !strings.HasPrefix(v.Protection.DirtyTracking, "uffd") || p.event("memory-compared") != "" {
-		p.Errorf("the dirty pages are not tracked: %s %s; %v", v.Protection.DirtyTrackingReason, p.event("memory-compared"), err)
+	out, err := p.owner.CLI(p.Context(), "vm", "verify", lab.GuestName)
+	if p.Logf("%s: %s", v.Protection.DirtyTracking, out); err != nil || !strings.HasPrefix(v.Protection.DirtyTracking, "uffd") || p.lastEventMessage("memory-compared") != "" {
+		p.Errorf("the dirty pages are not tracked: %s %s; %v", v.Protection.DirtyTrackingReason, p.lastEventMessage("memory-compared"), err)
 	}
 }
 
-func (p *pair) cutWithStandby() { p.cut("by its standby") }
+func (p *pair) checkFailoverWithStandby() { p.failOver("by its standby") }
 
 // checkRepeatedFailovers fails the same guest over until -kvm.cuts is reached. The guest's token
 // and hash chain must survive every failover. A standby does not have to be ready in time.
-func (p *pair) moreCuts() {
-	for p.cuts < *wanted {
-		p.cut("resumed here")
+func (p *pair) checkRepeatedFailovers() {
+	for p.powerCuts < *wantPowerCuts {
+		p.failOver("resumed here")
 	}
 }
 
-func (p *pair) clock() {
-	p.must(lab.Eventually(p.Context(), patience, func() error {
+func (p *pair) checkClock() {
+	p.must(lab.Eventually(p.Context(), waitTimeout, func() error {
 		asked := time.Now()
-		clock, err := p.AskClock(p.Context())
+		clock, err := p.GuestClock(p.Context())
 		if behind := asked.Sub(clock); err == nil && behind.Abs() > time.Second {
 			err = fmt.Errorf("the guest's clock is %v behind", behind)
 		}
 		return err
 	}))
-	p.Log(p.event("clock-set"))
+	p.Log(p.lastEventMessage("clock-set"))
 }
 
-func (p *pair) handover() {
-	saved, since := p.synced(), time.Now()
+func (p *pair) checkSwitchover() {
+	saved, since := p.awaitSynced(), time.Now()
 	_, err := p.owner.CLI(p.Context(), "node", "maintenance", "on")
 	p.must(err)
-	p.resumed(since, saved)
+	p.expectResumed(since, saved)
 	stints := p.recorder.Stints()
 	if turn := stints[len(stints)-2:]; turn[1].From <= turn[0].To {
 		p.Errorf("work was lost: %+v", turn)
 	}
-	_, err = p.other.CLI(p.Context(), "node", "maintenance", "off")
+	_, err = p.peer.CLI(p.Context(), "node", "maintenance", "off")
 	p.must(err)
 }
 
-func (p *pair) reboot() {
-	p.synced()
+func (p *pair) checkReboot() {
+	p.awaitSynced()
 	since := time.Now()
 	p.must(lab.InNamespace(p.SwitchNS(), func() error {
 		conn, err := net.DialTimeout("tcp", lab.GuestAddr+":80", 5*time.Second)
@@ -323,86 +325,86 @@ func (p *pair) reboot() {
 		}
 		defer conn.Close()
 		_, err = fmt.Fprintf(conn, "GET /reboot HTTP/1.0\r\n\r\n")
-		_, read := io.ReadAll(conn)
-		return errors.Join(err, read)
+		_, readErr := io.ReadAll(conn)
+		return errors.Join(err, readErr)
 	}))
-	stint, err := p.recorder.WaitOn(p.Context(), p.owner.Name, since, patience)
+	stint, err := p.recorder.WaitForStint(p.Context(), p.owner.Name, since, waitTimeout)
 	p.must(err)
-	if p.first, err = p.WaitAnswer(p.Context(), patience); err != nil || p.first.Token != stint.Token || p.first.Broken || p.first.Boots != 2 {
-		p.Fatalf("after its reboot: %+v, %v", p.first, err)
+	if p.firstProof, err = p.WaitForGuest(p.Context(), waitTimeout); err != nil || p.firstProof.Token != stint.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
+		p.Fatalf("after its reboot: %+v, %v", p.firstProof, err)
 	}
 	p.Logf("booted after %v", stint.First.Sub(since).Round(time.Millisecond))
 }
 
-func (p *pair) cutWithoutStandby() {
+func (p *pair) checkFailoverWithoutStandby() {
 	_, err := p.owner.CLI(p.Context(), "vm", "set", lab.GuestName, "--standby=false")
 	p.must(err)
-	_, err = p.owner.WaitState(p.Context(), patience, func(v api.VM) error {
+	_, err = p.owner.WaitState(p.Context(), waitTimeout, func(v api.VM) error {
 		if v.Replica == nil || v.Replica.Standby != api.StandbyOff {
 			return fmt.Errorf("a standby although there is to be none: %+v", v.Replica)
 		}
 		return nil
 	})
 	p.must(err)
-	p.cut("started for it")
-	p.end()
+	p.failOver("started for it")
+	p.removeGuest()
 }
 
 // removeGuest reports any split brain or corruption that the recorder saw, and removes the guest.
-func (p *pair) end() {
+func (p *pair) removeGuest() {
 	p.Helper()
 	for _, overlap := range p.recorder.Stop() {
 		p.Error("the guest ran twice, or is broken:", overlap)
 	}
-	p.synced()
+	p.awaitSynced()
 	for _, args := range [][]string{{"vm", "stop", lab.GuestName, "--timeout", "60s"}, {"vm", "rm", lab.GuestName}} {
 		_, err := p.owner.CLI(p.Context(), args...)
 		p.must(err)
 	}
 }
 
-func (p *pair) twoCPUs() {
+func (p *pair) checkFastPath() {
 	p.awaitCPUReports()
-	p.create("--cpus", "2", "--cpu", "auto", "--display", "vnc", "--append", line)
-	p.covered()
-	pid := p.owner.QEMU(p.Context(), p.vm.UUID)
+	p.create("--cpus", "2", "--cpu", "auto", "--display", "vnc", "--append", kernelArgs)
+	p.awaitStandby()
+	pid := p.owner.ActiveQEMUPID(p.Context(), p.vm.UUID)
 	for _, option := range []string{"vhost=on,queues=2", "num-queues=2", "+avx2"} {
-		if !lab.Contains(fmt.Sprintf("/proc/%d/cmdline", pid), option) {
+		if !lab.FileContains(fmt.Sprintf("/proc/%d/cmdline", pid), option) {
 			p.Errorf("QEMU was started without %s", option)
 		}
 	}
 	if log := lab.Tail(filepath.Join(p.owner.StateDir(), "guests", p.vm.UUID, "qemu.log"), 20); strings.Contains(log, "vhost") {
 		p.Errorf("QEMU complains of vhost-net: %s", log)
 	}
-	p.tracked()
-	p.swapped()
-	p.cut("by its standby")
-	p.tracked()
-	p.end()
+	p.checkDirtyTracking()
+	p.checkSwap()
+	p.failOver("by its standby")
+	p.checkDirtyTracking()
+	p.removeGuest()
 }
 
-func (p *pair) limits() {
+func (p *pair) checkLimits() {
 	ctx := p.Context()
-	p.owner.Groups = true
+	p.owner.Cgroups = true
 	p.must(p.owner.KillAgent())
 	p.must(p.owner.StartAgent(ctx))
-	g, err := lab.NewShell(ctx, p.owner, "hog", lab.GuestAddr, guest, "--max-cpus", "2", "--memory-max", "300M")
+	g, err := lab.NewShell(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")
 	p.must(err)
 	set := func(flags ...string) {
 		_, err := p.owner.CLI(ctx, append([]string{"vm", "set", "hog"}, flags...)...)
 		p.must(err)
 	}
 	set("--cpus", "2")
-	p.must(g.Says(ctx, "echo 1 >/sys/devices/system/cpu/cpu1/online; nproc", "2"))
+	p.must(g.Expect(ctx, "echo 1 >/sys/devices/system/cpu/cpu1/online; nproc", "2"))
 	set("--cpus", "1")
-	p.must(g.Says(ctx, "nproc; (while :; do :; done &)", "1"))
+	p.must(g.Expect(ctx, "nproc; (while :; do :; done &)", "1"))
 	set("--cpu-limit", "0.3")
-	pid := p.owner.Process(ctx, g.UUID)
-	busy := lab.Busy(pid, 5*time.Second)
+	pid := p.owner.QEMUPID(ctx, g.UUID)
+	busy := lab.CPUUsage(pid, 5*time.Second)
 	if p.Logf("it takes %.3f of 0.3 processors", busy); busy > 0.33 || busy < 0.1 {
 		p.Error("that is not its limit")
 	}
-	if !lab.Contains(fmt.Sprintf("/sys/fs/cgroup/vmctl-guest-%d/memory.max", pid), fmt.Sprint(300<<20)) || guard.Of(pid) == 0 {
+	if !lab.FileContains(fmt.Sprintf("/sys/fs/cgroup/vmctl-guest-%d/memory.max", pid), fmt.Sprint(300<<20)) || guard.JailUIDOfProcess(pid) == 0 {
 		p.Error("it has no limit of memory, or no jail")
 	}
 }
@@ -414,7 +416,7 @@ func (p *pair) awaitCPUReports() {
 	p.Helper()
 	_, err := p.owner.CLI(p.Context(), "vm", "create", "probe", "--memory", "64M", "--disk", "1M")
 	p.must(err)
-	p.must(lab.Eventually(p.Context(), patience, func() error {
+	p.must(lab.Eventually(p.Context(), waitTimeout, func() error {
 		_, err := p.owner.CLI(p.Context(), "vm", "set", "probe", "--cpu", "auto")
 		return err
 	}))

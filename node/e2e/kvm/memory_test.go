@@ -19,11 +19,11 @@ import (
 )
 
 // readCounter returns the number that follows key in a kernel statistics file.
-func (p *pair) counter(path, word string) (n int64) {
+func (p *pair) readCounter(path, key string) (n int64) {
 	p.Helper()
 	text, err := os.ReadFile(path)
 	p.must(err)
-	_, rest, _ := strings.Cut(string(text), word)
+	_, rest, _ := strings.Cut(string(text), key)
 	_, err = fmt.Sscan(rest, &n)
 	p.must(err)
 	return n
@@ -32,7 +32,7 @@ func (p *pair) counter(path, word string) (n int64) {
 // afterCheckpoints waits until the guest is n checkpoints past from, and returns its state.
 func (p *pair) afterCheckpoints(from api.VM, n uint64) api.VM {
 	p.Helper()
-	v, err := p.owner.WaitState(p.Context(), patience, func(v api.VM) error {
+	v, err := p.owner.WaitState(p.Context(), waitTimeout, func(v api.VM) error {
 		if v.Checkpoint == nil || v.Checkpoint.Sequence < from.Checkpoint.Sequence+n {
 			return fmt.Errorf("there are no %d checkpoints yet", n)
 		}
@@ -44,8 +44,8 @@ func (p *pair) afterCheckpoints(from api.VM, n uint64) api.VM {
 
 // checkSwap makes the kernel swap out the guest's RAM between checkpoints, including dirty pages,
 // and checks that dirty page tracking misses nothing.
-func (p *pair) swapped() {
-	pid := p.owner.QEMU(p.Context(), p.vm.UUID)
+func (p *pair) checkSwap() {
+	pid := p.owner.ActiveQEMUPID(p.Context(), p.vm.UUID)
 	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
 	p.must(err)
 	var ram [][2]uintptr
@@ -58,26 +58,26 @@ func (p *pair) swapped() {
 	process, err := unix.PidfdOpen(pid, 0)
 	p.must(err)
 	defer unix.Close(process)
-	before, v := p.counter("/proc/vmstat", "pswpout"), p.synced()
+	before, v := p.readCounter("/proc/vmstat", "pswpout"), p.awaitSynced()
 	for range 4 {
 		if _, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(process), uintptr(unsafe.Pointer(&ram[0])), uintptr(len(ram)), unix.MADV_PAGEOUT, 0, 0); errno != 0 {
 			p.Fatal("page out the guest's RAM:", errno)
 		}
-		_, err := p.WaitAnswer(p.Context(), patience)
+		_, err := p.WaitForGuest(p.Context(), waitTimeout)
 		p.must(err)
 		v = p.afterCheckpoints(v, 1)
 	}
-	pages := p.counter("/proc/vmstat", "pswpout") - before
+	pages := p.readCounter("/proc/vmstat", "pswpout") - before
 	if p.Logf("%d pages were swapped out", pages); pages < 256 {
 		p.Error("that is too few to show anything")
 	}
-	p.tracked()
+	p.checkDirtyTracking()
 }
 
 // checkReadOnlyGuest runs the boot sector files/reader.S, which only reads its memory. Checkpoints
 // must not make KVM drop the mappings of that memory, and the guest's SynIC page must survive a
 // failover, a snapshot restore and a post-copy migration.
-func (p *pair) reader() {
+func (p *pair) checkReadOnlyGuest() {
 	const name = "reader"
 	p.awaitCPUReports()
 	out, err := p.owner.CLI(p.Context(), "--output", "json", "vm", "create", name, "--os", "windows", "--firmware", "bios", "--cpus", "1", "--memory", "64M",
@@ -99,11 +99,11 @@ func (p *pair) reader() {
 	}
 	// expectCounting waits until the guest has counted further, and checks that its SynIC page is
 	// intact and that it has not rebooted.
-	counts := func(after string) {
+	expectCounting := func(after string) {
 		p.Helper()
-		had := len(serial(p.owner))
-		p.must(lab.Eventually(p.Context(), patience, func() error {
-			if now := serial(p.owner); len(now) < had+2 && !strings.Contains(now, "X") {
+		oldLen := len(serial(p.owner))
+		p.must(lab.Eventually(p.Context(), waitTimeout, func() error {
+			if now := serial(p.owner); len(now) < oldLen+2 && !strings.Contains(now, "X") {
 				return fmt.Errorf("after %s the guest does not count", after)
 			}
 			return nil
@@ -112,50 +112,50 @@ func (p *pair) reader() {
 			p.Fatalf("after %s the guest has sent %q", after, all)
 		}
 	}
-	state := func(holds func(api.VM) error) (v api.VM) {
+	awaitState := func(condition func(api.VM) error) (v api.VM) {
 		p.Helper()
-		p.must(lab.Eventually(p.Context(), patience, func() (err error) {
+		p.must(lab.Eventually(p.Context(), waitTimeout, func() (err error) {
 			if v, err = p.owner.API().VM(p.Context(), name); err == nil {
-				err = holds(v)
+				err = condition(v)
 			}
 			return err
 		}))
 		return v
 	}
-	protected := func() api.VM {
+	awaitProtected := func() api.VM {
 		p.Helper()
 		since := lab.SyncedSince(time.Now())
-		return state(func(v api.VM) error { return errors.Join(since(v), lab.Covered(v)) })
+		return awaitState(func(v api.VM) error { return errors.Join(since(v), lab.StandbyReady(v)) })
 	}
-	counts("its boot")
-	later := func(from api.VM, n uint64) api.VM {
-		return state(func(v api.VM) error {
+	expectCounting("its boot")
+	awaitCheckpoints := func(from api.VM, n uint64) api.VM {
+		return awaitState(func(v api.VM) error {
 			if v.Checkpoint.Sequence < from.Checkpoint.Sequence+n {
 				return errors.New("too few checkpoints yet")
 			}
 			return nil
 		})
 	}
-	first := later(protected(), 2)
+	first := awaitCheckpoints(awaitProtected(), 2)
 	const faultsFile = "/sys/kernel/debug/kvm/pf_taken"
-	before := p.counter(faultsFile, "")
-	last := later(first, 8)
-	faults := float64(p.counter(faultsFile, "")-before) / float64(last.Checkpoint.Sequence-first.Checkpoint.Sequence)
+	before := p.readCounter(faultsFile, "")
+	last := awaitCheckpoints(first, 8)
+	faults := float64(p.readCounter(faultsFile, "")-before) / float64(last.Checkpoint.Sequence-first.Checkpoint.Sequence)
 	if p.Logf("%s: %.1f page faults of KVM for each checkpoint, and %d before", last.Protection.DirtyTracking, faults, before); faults > 100 || before == 0 {
 		p.Error("checkpoints make KVM drop the mappings of memory that the guest only reads")
 	}
 
 	p.must(p.owner.PowerCut(p.Context()))
-	p.owner, p.other = p.other, p.owner
-	counts("a failover")
-	p.must(p.other.PowerOn(p.Context()))
-	protected()
+	p.owner, p.peer = p.peer, p.owner
+	expectCounting("a failover")
+	p.must(p.peer.PowerOn(p.Context()))
+	awaitProtected()
 	cli("snapshot", "create", name, "counting")
 	cli("snapshot", "restore", name, "counting", "--discard-current")
-	counts("a restore")
+	expectCounting("a restore")
 	cli("vm", "set", name, "--protection", "none")
 	cli("migrate", name, "--mode", "postcopy")
-	p.owner, p.other = p.other, p.owner
-	counts("a post-copy migration")
+	p.owner, p.peer = p.peer, p.owner
+	expectCounting("a post-copy migration")
 	cli("vm", "rm", name, "--force")
 }

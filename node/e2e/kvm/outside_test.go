@@ -28,28 +28,28 @@ import (
 const (
 	// insideHostEnv is the environment variable that tells the test binary that it runs in the
 	// emulated host.
-	insideHost = "VMCTL_KVM_HOST"
+	insideHostEnv = "VMCTL_KVM_HOST"
 	// stepResultPrefix starts the line with which the inner test reports the result of a step.
-	stepEnded = "@step "
+	stepResultPrefix = "@step "
 
-	buildBound = 15 * time.Minute // includes downloading the packages
-	hostBound  = 15 * time.Minute // in the emulated host's slowed time
+	buildTimeout = 15 * time.Minute // includes downloading the packages
+	hostTimeout  = 15 * time.Minute // in the emulated host's slowed time
 )
 
 // slowdown is the number of real seconds per second in the emulated host. A slower test machine
 // needs a higher value.
-var slow = flag.Int("kvm.slow", 3, "how many times slower time passes in the emulated host")
+var slowdown = flag.Int("kvm.slow", 3, "how many times slower time passes in the emulated host")
 
-var wanted = flag.Int("kvm.cuts", 5, "cut the power under one guest so many times")
+var wantPowerCuts = flag.Int("kvm.cuts", 5, "cut the power under one guest so many times")
 
 var (
-	suite = flag.String("kvm.suite", "bookworm", "the emulated host's release of Debian: bookworm or trixie")
-	only  = flag.String("kvm.steps", "", "take only the first step and those whose names match this")
+	suite      = flag.String("kvm.suite", "bookworm", "the emulated host's release of Debian: bookworm or trixie")
+	stepFilter = flag.String("kvm.steps", "", "take only the first step and those whose names match this")
 )
 
 func TestKVM(t *testing.T) {
-	if os.Getenv(insideHost) != "" {
-		inside(t)
+	if os.Getenv(insideHostEnv) != "" {
+		runInside(t)
 		return
 	}
 	if suites[*suite] == nil {
@@ -61,68 +61,68 @@ func TestKVM(t *testing.T) {
 	host, err := buildHost(t.Context(), filepath.Join(root, ".cache", "kvm"))
 	must(t, err)
 	work := t.TempDir()
-	must(t, fillDisk(t.Context(), root, work))
+	must(t, createWorkDisk(t.Context(), root, work))
 	t.Logf("the emulated host is ready after %v", time.Since(began).Round(time.Second))
 
-	life, err := runHost(t, host, work)
+	result, err := runHost(t, host, work)
 	must(t, err)
-	for i, s := range steps() {
+	for i, s := range selectedSteps() {
 		t.Run(s.name, func(t *testing.T) {
-			if i > len(life.logs)-1 {
+			if i > len(result.logs)-1 {
 				t.Fatal("not taken, because the step before it failed")
 			}
-			t.Log(life.logs[i])
-			if i < life.passed {
+			t.Log(result.logs[i])
+			if i < result.passed {
 				return
 			}
-			t.Errorf("failed; the host's console:\n%s", life.console)
+			t.Errorf("failed; the host's console:\n%s", result.console)
 		})
 	}
 }
 
 // hostResult is the outcome of the steps in one emulated host. If a step failed, its log is the
 // last in logs.
-type hostLife struct {
+type hostResult struct {
 	logs    []string
 	passed  int
 	console string
 }
 
 // runHost runs the steps in an emulated host, and adds the end of the host's console to the result.
-func runHost(t *testing.T, host, work string) (life hostLife, err error) {
+func runHost(t *testing.T, host, work string) (result hostResult, err error) {
 	console := filepath.Join(work, "console")
-	if life, err = liveOnce(t.Context(), host, work, console); err != nil {
-		return life, err
+	if result, err = bootAndReadSteps(t.Context(), host, work, console); err != nil {
+		return result, err
 	}
 	text, err := os.ReadFile(console)
-	life.console = string(lab.LastLines(text, 90))
-	return life, err
+	result.console = string(lab.LastLines(text, 90))
+	return result, err
 }
 
 // bootAndReadSteps boots the emulated host and collects the result of each step until one fails.
-func liveOnce(ctx context.Context, host, work, console string) (life hostLife, err error) {
-	bound := hostBound * time.Duration(*slow)
-	ctx, cancel := context.WithTimeout(ctx, bound)
+func bootAndReadSteps(ctx context.Context, host, work, console string) (result hostResult, err error) {
+	timeout := hostTimeout * time.Duration(*slowdown)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	output, wait, err := boot(ctx, host, work, console)
 	if err != nil {
 		cancel()
-		return life, err
+		return result, err
 	}
 	defer func() { cancel(); _ = wait() }()
-	for _, s := range steps() {
+	for _, s := range selectedSteps() {
 		began := time.Now()
 		log, passed := readStep(output, s.name)
 		log += fmt.Sprintf("after %v", time.Since(began).Round(time.Second))
 		if ctx.Err() != nil {
-			log += fmt.Sprintf("\nthe emulated host was ended after %v", bound)
+			log += fmt.Sprintf("\nthe emulated host was ended after %v", timeout)
 		}
-		life.logs = append(life.logs, log)
+		result.logs = append(result.logs, log)
 		if !passed {
 			break
 		}
-		life.passed++
+		result.passed++
 	}
-	return life, nil
+	return result, nil
 }
 
 func must(t *testing.T, err error) {
@@ -158,21 +158,21 @@ func buildHost(ctx context.Context, cache string) (dir string, err error) {
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
-	half := dir + ".half"
-	if err := errors.Join(os.RemoveAll(half), os.Mkdir(half, 0o755)); err != nil {
+	partial := dir + ".half"
+	if err := errors.Join(os.RemoveAll(partial), os.Mkdir(partial, 0o755)); err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(ctx, buildBound)
+	ctx, cancel := context.WithTimeout(ctx, buildTimeout)
 	defer cancel()
-	if out, err := exec.CommandContext(ctx, "files/build.sh", half, *suite).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(ctx, "files/build.sh", partial, *suite).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build the emulated host from Debian's packages: %w: %s", err, out)
 	}
-	return dir, os.Rename(half, dir)
+	return dir, os.Rename(partial, dir)
 }
 
 // createWorkDisk creates the emulated host's second disk, which holds vmctl, the test guests and
 // this test binary.
-func fillDisk(ctx context.Context, root, dir string) error {
+func createWorkDisk(ctx context.Context, root, dir string) error {
 	files := filepath.Join(dir, "files")
 	if err := os.Mkdir(files, 0o755); err != nil {
 		return err
@@ -188,7 +188,7 @@ func fillDisk(ctx context.Context, root, dir string) error {
 	// No guest may run on the emulated host's CPU 0. Whenever any emulated CPU restores its FPU
 	// state, QEMU rewrites the flags of CPU 0 without a lock (cpu_clear_ignne). That can undo the
 	// change of CPU 0's global interrupt flag at a VM exit, and the host's kernel panics.
-	run := "#!/bin/bash\ncd /inner && exec taskset -c 1,2 env " + insideHost + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostBound.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.steps=%q\n", *wanted, *suite, *only)
+	run := "#!/bin/bash\ncd /inner && exec taskset -c 1,2 env " + insideHostEnv + "=1 ./test -test.run '^TestKVM$' -test.v -test.timeout " + hostTimeout.String() + fmt.Sprintf(" -kvm.cuts=%d -kvm.suite=%s -kvm.steps=%q\n", *wantPowerCuts, *suite, *stepFilter)
 	if err := os.WriteFile(filepath.Join(files, "run"), []byte(run), 0o755); err != nil {
 		return err
 	}
@@ -214,15 +214,15 @@ func fillDisk(ctx context.Context, root, dir string) error {
 // is done and the host has exited.
 func boot(ctx context.Context, host, work, console string) (output *bufio.Reader, wait func() error, err error) {
 	// Without tsc=reliable, the kernel reads an emulated timer device for every timestamp.
-	words := "console=ttyS0 quiet panic=-1 mitigations=off tsc=reliable"
+	cmdline := "console=ttyS0 quiet panic=-1 mitigations=off tsc=reliable"
 	disk := func(path string) string { return "if=virtio,format=raw,cache=unsafe,snapshot=on,file=" + path }
 	cmd := exec.CommandContext(ctx, filepath.Join(host, "qemu"),
 		"-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "3", "-m", "5G", "-M", "q35", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
-		"-kernel", filepath.Join(host, "kernel"), "-initrd", filepath.Join(host, "initrd"), "-append", words,
+		"-kernel", filepath.Join(host, "kernel"), "-initrd", filepath.Join(host, "initrd"), "-append", cmdline,
 		"-drive", disk(filepath.Join(host, "disk.raw")), "-drive", disk(filepath.Join(work, "work.raw")),
 		"-drive", "if=virtio,driver=raw,cache=unsafe,snapshot=on,file.driver=null-co,file.size=1G,file.read-zeroes=on", // swap
 		"-serial", "file:"+console, "-serial", "stdio")
-	cmd.Env = append(os.Environ(), fmt.Sprintf("SLOW=%d", *slow))
+	cmd.Env = append(os.Environ(), fmt.Sprintf("SLOW=%d", *slowdown))
 	cmd.Stderr = os.Stderr
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
@@ -230,7 +230,7 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 	}
 	// Pdeathsig fires when the thread that started QEMU exits, so that thread stays locked until
 	// QEMU is done.
-	started, ended := make(chan error), make(chan error, 1)
+	started, exited := make(chan error), make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
@@ -239,7 +239,7 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 		started <- err
 		if err == nil {
 			<-ctx.Done()
-			ended <- cmd.Wait()
+			exited <- cmd.Wait()
 		}
 	}()
 	if err := <-started; err != nil {
@@ -250,7 +250,7 @@ func boot(ctx context.Context, host, work, console string) (output *bufio.Reader
 	if err != nil {
 		return nil, nil, err
 	}
-	return bufio.NewReader(io.TeeReader(pipe, follow)), func() error { return <-ended }, nil
+	return bufio.NewReader(io.TeeReader(pipe, follow)), func() error { return <-exited }, nil
 }
 
 // readStep reads the host's output until the step reports its result or the host exits.
@@ -258,8 +258,8 @@ func readStep(output *bufio.Reader, name string) (log string, passed bool) {
 	var text strings.Builder
 	for {
 		line, err := output.ReadString('\n')
-		if word, ok := strings.CutPrefix(strings.TrimSpace(line), stepEnded); ok {
-			return text.String(), word == name+" passed"
+		if status, ok := strings.CutPrefix(strings.TrimSpace(line), stepResultPrefix); ok {
+			return text.String(), status == name+" passed"
 		}
 		text.WriteString(strings.ReplaceAll(line, "\r", ""))
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 
 // GuestStatus is the test guest's report of its own state. Token identifies one boot and Counter
 // counts steps of work. See packaging/testguest.
-type Proof struct {
+type GuestStatus struct {
 	Token   string `json:"token"`
 	Counter uint64 `json:"counter"`
 	Chain   string `json:"chain"`
@@ -61,55 +61,57 @@ func inNamespace(name string, f func() error) error {
 }
 
 // QueryGuest fetches the test guest's status over HTTP, as a client on the switch.
-func (l *Lab) Ask(ctx context.Context) (Proof, error) { return askFrom(ctx, l.switchNS(), GuestAddr) }
+func (l *Lab) QueryGuest(ctx context.Context) (GuestStatus, error) {
+	return queryStatus(ctx, l.switchNS(), GuestAddr)
+}
 
 // queryStatus fetches a guest's status over HTTP from the given network namespace.
-func askFrom(ctx context.Context, namespace, guest string) (proof Proof, err error) {
-	err = askInto(ctx, namespace, guest, &proof)
-	return proof, err
+func queryStatus(ctx context.Context, namespace, guest string) (status GuestStatus, err error) {
+	err = getJSON(ctx, namespace, guest, &status)
+	return status, err
 }
 
 // GuestClock returns the time on the test guest's clock.
-func (l *Lab) AskClock(ctx context.Context) (time.Time, error) {
+func (l *Lab) GuestClock(ctx context.Context) (time.Time, error) {
 	var status struct {
 		Clock time.Time `json:"clock"`
 	}
-	err := askInto(ctx, l.switchNS(), GuestAddr, &status)
+	err := getJSON(ctx, l.switchNS(), GuestAddr, &status)
 	return status.Clock, err
 }
 
 // GuestDiskSizes returns the disk sizes that the test guest's kernel sees, in bytes by device name.
-func (l *Lab) AskSizes(ctx context.Context) (map[string]int64, error) {
+func (l *Lab) GuestDiskSizes(ctx context.Context) (map[string]int64, error) {
 	var status struct {
 		Sizes map[string]int64 `json:"sizes"`
 	}
-	err := askInto(ctx, l.switchNS(), GuestAddr, &status)
+	err := getJSON(ctx, l.switchNS(), GuestAddr, &status)
 	return status.Sizes, err
 }
 
 // GrowGuestFilesystem grows the test guest's file system to fill the first disk, and returns the
 // new size in bytes.
-func (l *Lab) GrowData(ctx context.Context) (size int64, err error) {
-	err = askInto(ctx, l.switchNS(), GuestAddr+"/grow", &size)
+func (l *Lab) GrowGuestFilesystem(ctx context.Context) (size int64, err error) {
+	err = getJSON(ctx, l.switchNS(), GuestAddr+"/grow", &size)
 	return size, err
 }
 
 // PanicGuest triggers a kernel panic in the test guest.
-func (l *Lab) Panic(ctx context.Context) error {
-	return askInto(ctx, l.switchNS(), GuestAddr+"/panic", nil)
+func (l *Lab) PanicGuest(ctx context.Context) error {
+	return getJSON(ctx, l.switchNS(), GuestAddr+"/panic", nil)
 }
 
 // getJSON sends a GET request to guest, an address with an optional path, and decodes the response
 // into reply. If reply is nil, only the status code is checked.
-func askInto(ctx context.Context, namespace, guest string, reply any) error {
+func getJSON(ctx context.Context, namespace, guest string, reply any) error {
 	dial := func(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-		failed := inNamespace(namespace, func() error {
+		nsErr := inNamespace(namespace, func() error {
 			d := net.Dialer{Timeout: 300 * time.Millisecond}
 			conn, err = d.DialContext(ctx, network, addr)
 			return nil
 		})
-		if failed != nil {
-			return nil, failed
+		if nsErr != nil {
+			return nil, nsErr
 		}
 		return conn, err
 	}
@@ -133,10 +135,10 @@ func askInto(ctx context.Context, namespace, guest string, reply any) error {
 }
 
 // WaitForGuest polls the test guest until it responds, and returns its status.
-func (l *Lab) WaitAnswer(ctx context.Context, bound time.Duration) (proof Proof, err error) {
-	err = eventually(ctx, soon, bound, func() (err error) {
-		proof, err = l.Ask(ctx)
+func (l *Lab) WaitForGuest(ctx context.Context, timeout time.Duration) (status GuestStatus, err error) {
+	err = eventually(ctx, fastPollInterval, timeout, func() (err error) {
+		status, err = l.QueryGuest(ctx)
 		return err
 	})
-	return proof, err
+	return status, err
 }

@@ -43,7 +43,7 @@ var writerCode = []byte{
 
 // WriteDataDisk creates a raw image full of random data. A guest that boots from the image writes
 // to random offsets below written, or halts if written is 0.
-func DataDisk(path string, size, written int64) (err error) {
+func WriteDataDisk(path string, size, written int64) (err error) {
 	sector := make([]byte, 512)
 	copy(sector, bootCode)
 	if written > 0 {
@@ -63,7 +63,7 @@ func DataDisk(path string, size, written int64) (err error) {
 }
 
 // DropPageCache flushes a file and drops it from the page cache.
-func Evict(path string) error {
+func DropPageCache(path string) error {
 	file, err := os.Open(path)
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func Evict(path string) error {
 
 // ReadCounters maps the PID of each process in a lab to the bytes it has read from files and
 // sockets.
-type Reads map[int]processReads
+type ReadCounters map[int]processReads
 
 type processReads struct {
 	parent int
@@ -82,8 +82,8 @@ type processReads struct {
 }
 
 // ReadCounters returns the counters of the processes that are running now.
-func (l *Lab) Reads(ctx context.Context) (Reads, error) {
-	reads := Reads{}
+func (l *Lab) ReadCounters(ctx context.Context) (ReadCounters, error) {
+	reads := ReadCounters{}
 	for _, h := range l.hosts() {
 		processes, err := h.Processes(ctx)
 		if err != nil {
@@ -94,7 +94,7 @@ func (l *Lab) Reads(ctx context.Context) (Reads, error) {
 			if fields := strings.Fields(string(text)); err == nil && len(fields) > 1 { // otherwise the process has exited
 				var r processReads
 				r.bytes, _ = strconv.ParseInt(fields[1], 10, 64)
-				r.parent, _ = Parent(p.PID)
+				r.parent, _ = ParentPID(p.PID)
 				reads[p.PID] = r
 			}
 		}
@@ -104,15 +104,15 @@ func (l *Lab) Reads(ctx context.Context) (Reads, error) {
 
 // Since returns the bytes read after the earlier sample by the processes that are still running and
 // by their children.
-func (r Reads) Since(before Reads) (sum int64) {
+func (r ReadCounters) Since(before ReadCounters) (sum int64) {
 	for _, now := range r {
 		sum += now.bytes
 	}
-	for pid, was := range before {
+	for pid, previous := range before {
 		// The kernel adds the counter of an exited process to its parent's counter.
-		for heir := pid; heir != 0; heir = before[heir].parent {
-			if _, runs := r[heir]; runs {
-				sum -= was.bytes
+		for ancestor := pid; ancestor != 0; ancestor = before[ancestor].parent {
+			if _, alive := r[ancestor]; alive {
+				sum -= previous.bytes
 				break
 			}
 		}

@@ -16,7 +16,7 @@ import (
 )
 
 // diskDir returns the directory of a guest's disks on this host, whether the host is owner or peer.
-func (h *Host) disksOf(uuid string) string {
+func (h *Host) diskDir(uuid string) string {
 	return filepath.Join(h.StateDir(), "guests", uuid, "disks")
 }
 
@@ -27,14 +27,14 @@ func (h *Host) VerifyDisks(ctx context.Context, uuid string) (string, error) {
 
 // VerifyRunningDisks checks the disks of the test guest, which must be running on this host. The
 // guest is paused while the disks are copied, so the copies are consistent with each other.
-func (h *Host) VerifyRunning(ctx context.Context, uuid string) (string, error) {
+func (h *Host) VerifyRunningDisks(ctx context.Context, uuid string) (string, error) {
 	return h.verify(ctx, func(dir string) error {
 		if _, err := h.CLI(ctx, "vm", "pause", GuestName); err != nil {
 			return err
 		}
-		err := errors.Join(h.copyDisks(ctx, uuid, dir), copyMoved(ctx, h, uuid, dir))
-		_, failed := h.CLI(context.WithoutCancel(ctx), "vm", "unpause", GuestName)
-		return errors.Join(err, failed)
+		err := errors.Join(h.copyDisks(ctx, uuid, dir), copyRelocatedDisks(ctx, h, uuid, dir))
+		_, cmdErr := h.CLI(context.WithoutCancel(ctx), "vm", "unpause", GuestName)
+		return errors.Join(err, cmdErr)
 	})
 }
 
@@ -48,15 +48,15 @@ func (h *Host) verify(ctx context.Context, copy func(dir string) error) (string,
 	if err := copy(dir); err != nil {
 		return "", err
 	}
-	found, err := checkDisks(ctx, dir)
+	summary, err := checkDisks(ctx, dir)
 	if err != nil {
 		return "", fmt.Errorf("the guest's disks on host %s: %w", h.Name, err)
 	}
-	return found, nil
+	return summary, nil
 }
 
 func (h *Host) copyDisks(ctx context.Context, uuid, dir string) error {
-	out, err := exec.CommandContext(ctx, "cp", "-r", "--sparse=always", h.disksOf(uuid), dir).CombinedOutput()
+	out, err := exec.CommandContext(ctx, "cp", "-r", "--sparse=always", h.diskDir(uuid), dir).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("copy the disks of host %s: %w: %s", h.Name, err, out)
 	}
@@ -65,15 +65,15 @@ func (h *Host) copyDisks(ctx context.Context, uuid, dir string) error {
 
 // copyRelocatedDisks copies the test guest's disks that were relocated out of the default
 // directory. The guest must be owned by h.
-func copyMoved(ctx context.Context, h *Host, uuid, dir string) error {
-	v, err := h.Show(ctx)
+func copyRelocatedDisks(ctx context.Context, h *Host, uuid, dir string) error {
+	v, err := h.ShowGuest(ctx)
 	for _, d := range v.Disks {
-		if filepath.Dir(d.Path) == h.disksOf(uuid) {
+		if filepath.Dir(d.Path) == h.diskDir(uuid) {
 			continue
 		}
-		out, failed := exec.CommandContext(ctx, "cp", "--sparse=always", d.Path, filepath.Join(dir, d.Name+"."+d.Format)).CombinedOutput()
-		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("copy disk %s of host %s: %w: %s", d.Name, h.Name, failed, out))
+		out, cmdErr := exec.CommandContext(ctx, "cp", "--sparse=always", d.Path, filepath.Join(dir, d.Name+"."+d.Format)).CombinedOutput()
+		if cmdErr != nil {
+			err = errors.Join(err, fmt.Errorf("copy disk %s of host %s: %w: %s", d.Name, h.Name, cmdErr, out))
 		}
 	}
 	return err
@@ -82,46 +82,46 @@ func copyMoved(ctx context.Context, h *Host, uuid, dir string) error {
 // checkDisks verifies copies of the test guest's disks and returns a summary. A qcow2 image must
 // pass qemu-img check, the file system on the first disk must be clean after journal replay, and
 // the records on each disk must form an unbroken chain.
-func checkDisks(ctx context.Context, dir string) (found string, err error) {
+func checkDisks(ctx context.Context, dir string) (summary string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return "", err
 	}
-	var words []string
+	var summaries []string
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
 		if e.IsDir() {
 			continue // undo logs
 		}
 		if filepath.Ext(path) == ".qcow2" {
-			raw, said, err := checkQcow2(ctx, path)
+			raw, result, err := checkQcow2(ctx, path)
 			if err != nil {
 				return "", err
 			}
-			path, words = raw, append(words, said)
+			path, summaries = raw, append(summaries, result)
 		}
 		check := testguest.VerifyLog
 		if strings.HasPrefix(e.Name(), "disk0") {
 			check = testguest.VerifyDisk
 		}
-		said, err := check(ctx, path)
+		result, err := check(ctx, path)
 		if err != nil {
 			return "", err
 		}
-		words = append(words, e.Name()+": "+said)
+		summaries = append(summaries, e.Name()+": "+result)
 	}
-	if len(words) == 0 {
+	if len(summaries) == 0 {
 		return "", fmt.Errorf("there are no disks in %s", dir)
 	}
-	return strings.Join(words, "; "), nil
+	return strings.Join(summaries, "; "), nil
 }
 
 // checkQcow2 runs qemu-img check on an image and converts the image to raw. Leaked clusters are the
 // only defect allowed: QEMU updates a cluster's refcount before it writes the reference, so a power
 // cut in between wastes space but never loses data.
-func checkQcow2(ctx context.Context, path string) (raw, found string, err error) {
+func checkQcow2(ctx context.Context, path string) (raw, summary string, err error) {
 	// qemu-img exits with status 3 for leaks. Any other failure is reported below.
-	out, failed := exec.CommandContext(ctx, "qemu-img", "check", "--output=json", "-f", "qcow2", path).Output()
+	out, cmdErr := exec.CommandContext(ctx, "qemu-img", "check", "--output=json", "-f", "qcow2", path).Output()
 	var report struct {
 		CheckErrors int `json:"check-errors"`
 		Corruptions int `json:"corruptions"`
@@ -129,8 +129,8 @@ func checkQcow2(ctx context.Context, path string) (raw, found string, err error)
 		Allocated   int `json:"allocated-clusters"`
 	}
 	var exit *exec.ExitError
-	if failed != nil && !(errors.As(failed, &exit) && exit.ExitCode() == 3) {
-		return "", "", fmt.Errorf("qemu-img check %s: %w: %s", path, failed, out)
+	if cmdErr != nil && !(errors.As(cmdErr, &exit) && exit.ExitCode() == 3) {
+		return "", "", fmt.Errorf("qemu-img check %s: %w: %s", path, cmdErr, out)
 	}
 	if err := json.Unmarshal(out, &report); err != nil {
 		return "", "", fmt.Errorf("qemu-img check %s: %w", path, err)
@@ -147,7 +147,7 @@ func checkQcow2(ctx context.Context, path string) (raw, found string, err error)
 
 // CreateFilledDisk copies the guest's disk into dir and adds a file of size random bytes, because a
 // resync has to compare data but can skip holes. It returns the path of the copy.
-func (f GuestFiles) LadenDisk(ctx context.Context, dir string, size int64) (string, error) {
+func (f GuestFiles) CreateFilledDisk(ctx context.Context, dir string, size int64) (string, error) {
 	disk, load := filepath.Join(dir, "laden.raw"), filepath.Join(dir, "load")
 	data := make([]byte, size)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)

@@ -14,32 +14,32 @@ import (
 )
 
 // Webhook is an HTTP server on the switch that records the hosts' notifications.
-type Ear struct {
+type Webhook struct {
 	server *http.Server
 	done   chan struct{}
 
-	mu    sync.Mutex
-	since time.Time // earlier events are ignored
-	heard []string
+	mu       sync.Mutex
+	since    time.Time // earlier events are ignored
+	received []string
 }
 
-const earPort = 9001
+const webhookPort = 9001
 
 // StartWebhook starts a Webhook and configures both nodes to notify it from the next start of their
 // agents.
-func (l *Lab) Hear() (*Ear, error) {
-	e := &Ear{done: make(chan struct{})}
-	e.server = &http.Server{Handler: http.HandlerFunc(e.take), ReadHeaderTimeout: 10 * time.Second}
+func (l *Lab) StartWebhook() (*Webhook, error) {
+	e := &Webhook{done: make(chan struct{})}
+	e.server = &http.Server{Handler: http.HandlerFunc(e.handle), ReadHeaderTimeout: 10 * time.Second}
 	var listener net.Listener
 	err := l.inSwitch(func() (err error) {
-		listener, err = net.Listen("tcp", fmt.Sprintf("%s:%d", SwitchAddr, earPort))
+		listener, err = net.Listen("tcp", fmt.Sprintf("%s:%d", SwitchAddr, webhookPort))
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 	go func() { defer close(e.done); _ = e.server.Serve(listener) }()
-	if err := l.Configure(); err != nil {
+	if err := l.ConfigureWebhook(); err != nil {
 		e.Close()
 		return nil, err
 	}
@@ -48,13 +48,13 @@ func (l *Lab) Hear() (*Ear, error) {
 
 // ConfigureWebhook replaces the config of both nodes with one that only notifies the Webhook. It
 // takes effect at the next start of their agents.
-func (l *Lab) Configure() error {
-	text := fmt.Sprintf("notify: [{webhook: 'http://%s:%d/'}]\n", SwitchAddr, earPort)
+func (l *Lab) ConfigureWebhook() error {
+	text := fmt.Sprintf("notify: [{webhook: 'http://%s:%d/'}]\n", SwitchAddr, webhookPort)
 	return errors.Join(l.A.Configure(text), l.B.Configure(text))
 }
 
 // handle records one notification as "node kind state".
-func (e *Ear) take(w http.ResponseWriter, r *http.Request) {
+func (e *Webhook) handle(w http.ResponseWriter, r *http.Request) {
 	var d struct {
 		Node, Kind, State string
 		Time              time.Time
@@ -68,15 +68,15 @@ func (e *Ear) take(w http.ResponseWriter, r *http.Request) {
 	if d.Time.Before(e.since) {
 		return
 	}
-	e.heard = append(e.heard, d.Node+" "+d.Kind+" "+d.State)
+	e.received = append(e.received, d.Node+" "+d.Kind+" "+d.State)
 }
 
 // Count returns how often a host has sent a notification of this kind and state. For an alarm,
 // state is "on" or "off".
-func (e *Ear) Heard(h *Host, kind, state string) (n int) {
+func (e *Webhook) Count(h *Host, kind, state string) (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for _, line := range e.heard {
+	for _, line := range e.received {
 		if line == h.Name+" "+kind+" "+state {
 			n++
 		}
@@ -86,12 +86,12 @@ func (e *Ear) Heard(h *Host, kind, state string) (n int) {
 
 // ActiveAlarms returns the alarms, as "node kind", that were reported as raised and not yet as
 // cleared.
-func (e *Ear) Open() (open []string) {
+func (e *Webhook) ActiveAlarms() (open []string) {
 	on := map[string]bool{}
-	for _, line := range e.All() {
-		if alarm, yes := strings.CutSuffix(line, " on"); yes {
+	for _, line := range e.Notifications() {
+		if alarm, ok := strings.CutSuffix(line, " on"); ok {
 			on[alarm] = true
-		} else if alarm, yes := strings.CutSuffix(line, " off"); yes {
+		} else if alarm, ok := strings.CutSuffix(line, " off"); ok {
 			delete(on, alarm)
 		}
 	}
@@ -100,21 +100,21 @@ func (e *Ear) Open() (open []string) {
 
 // Reset discards the recorded notifications. Notifications of earlier events that arrive later are
 // ignored too, because agents delay repeated events.
-func (e *Ear) Forget() {
+func (e *Webhook) Reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.since, e.heard = time.Now(), nil
+	e.since, e.received = time.Now(), nil
 }
 
 // Notifications returns all recorded notifications in order, as "node kind state".
-func (e *Ear) All() []string {
+func (e *Webhook) Notifications() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return slices.Clone(e.heard)
+	return slices.Clone(e.received)
 }
 
 // Close stops the server.
-func (e *Ear) Close() {
+func (e *Webhook) Close() {
 	_ = e.server.Close()
 	<-e.done
 }

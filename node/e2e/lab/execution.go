@@ -21,23 +21,23 @@ import (
 // its threads were already stopped and only used the time to exit.
 
 // busyQEMU is a QEMU whose vCPU threads used CPU time since the previous sample.
-type look struct {
-	*watched
-	pid   int
-	ended bool // killed while stopped, so it used the time to exit
+type busyQEMU struct {
+	*watchedHost
+	pid        int
+	onlyExited bool // killed while stopped, so it used the time to exit
 }
 
 // hasExecuted reports whether the QEMU counts as having executed the guest by the given time, and
 // why.
-func (l look) executed(at time.Time) (why string, yes bool) {
-	if l.ended {
+func (q busyQEMU) hasExecuted(at time.Time) (why string, executed bool) {
+	if q.onlyExited {
 		return "it was killed while it stood still", false
 	}
-	record, err := os.ReadFile(l.runs(l.pid))
+	trace, err := os.ReadFile(q.tracePath(q.pid))
 	if err != nil {
 		return "there is no record of when it ran: " + err.Error(), true
 	}
-	ran, err := firstRun(string(record))
+	ran, err := firstRun(string(trace))
 	switch {
 	case err != nil:
 		return err.Error(), true
@@ -49,8 +49,8 @@ func (l look) executed(at time.Time) (why string, yes bool) {
 
 // firstRun returns when a QEMU first started its vCPUs according to its trace, or the zero time if
 // it has not. QEMU's log trace backend writes lines of the form PID@SECONDS.MICROSECONDS:EVENT.
-func firstRun(record string) (time.Time, error) {
-	for line := range strings.Lines(record) {
+func firstRun(trace string) (time.Time, error) {
+	for line := range strings.Lines(trace) {
 		stamp, _, found := strings.Cut(line, "vm_state_notify running 1 ")
 		if !found {
 			continue
@@ -69,41 +69,41 @@ func firstRun(record string) (time.Time, error) {
 
 // checkOverlap takes QEMUs whose vCPU threads used CPU time in the same sample. It records a
 // violation if all of them had executed the guest by then, and a benign overlap otherwise.
-func (r *Recorder) judge(at time.Time, both []look) {
+func (r *Recorder) checkOverlap(at time.Time, both []busyQEMU) {
 	text, executions := at.Format(time.StampMilli)+": vCPUs ran on both hosts", 0
-	for _, l := range both {
-		why, yes := l.executed(at)
-		text += fmt.Sprintf("; on %s process %d: %s", l.name, l.pid, why)
-		if yes {
+	for _, q := range both {
+		why, executed := q.hasExecuted(at)
+		text += fmt.Sprintf("; on %s process %d: %s", q.name, q.pid, why)
+		if executed {
 			executions++
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if executions == len(both) {
-		r.overlaps = append(r.overlaps, text)
+		r.violations = append(r.violations, text)
 	} else {
-		r.started = append(r.started, text)
+		r.benignOverlaps = append(r.benignOverlaps, text)
 	}
 }
 
 // tracingQEMUScript wraps QEMU so that it logs when it starts a guest's vCPUs.
-const recorded = `#!/bin/sh
+const tracingQEMUScript = `#!/bin/sh
 case " $* " in *" -uuid "*) set -- "$@" -name debug-threads=on -msg timestamp=on -trace vm_state_notify -D "DIR/$$";; esac
 exec QEMU "$@"
 `
 
 // traceDir returns the directory that holds the traces of the host's QEMUs and the wrapper script.
-func (h *Host) runs() string { return h.dir + ".qemu" }
+func (h *Host) traceDir() string { return h.dir + ".qemu" }
 
 // DefaultQEMU returns the path of the QEMU wrapper that the host runs unless Install overrides it.
-func (h *Host) OwnQEMU() string { return filepath.Join(h.runs(), "bin", "qemu-system-x86_64") }
+func (h *Host) DefaultQEMU() string { return filepath.Join(h.traceDir(), "bin", "qemu-system-x86_64") }
 
 func (h *Host) installQEMU() error {
-	qemu, err := exec.LookPath(filepath.Base(h.OwnQEMU()))
+	qemu, err := exec.LookPath(filepath.Base(h.DefaultQEMU()))
 	if err != nil {
 		return err
 	}
-	script := strings.NewReplacer("QEMU", qemu, "DIR", h.runs()).Replace(recorded)
-	return errors.Join(os.MkdirAll(filepath.Dir(h.OwnQEMU()), 0o755), os.WriteFile(h.OwnQEMU(), []byte(script), 0o755), os.Chmod(h.runs(), 0o777))
+	script := strings.NewReplacer("QEMU", qemu, "DIR", h.traceDir()).Replace(tracingQEMUScript)
+	return errors.Join(os.MkdirAll(filepath.Dir(h.DefaultQEMU()), 0o755), os.WriteFile(h.DefaultQEMU(), []byte(script), 0o755), os.Chmod(h.traceDir(), 0o777))
 }

@@ -19,7 +19,7 @@ import (
 
 // startSpinningQEMU starts a QEMU whose firmware is an endless loop, and writes its trace where the
 // recorder expects it.
-func spinning(t *testing.T, dir, name string, more ...string) *watched {
+func startSpinningQEMU(t *testing.T, dir, name string, extraArgs ...string) *watchedHost {
 	t.Helper()
 	firmware := make([]byte, 64<<10)
 	copy(firmware[len(firmware)-16:], []byte{0xeb, 0xfe}) // at the reset vector
@@ -29,7 +29,7 @@ func spinning(t *testing.T, dir, name string, more ...string) *watched {
 	}
 	qemu := exec.Command("qemu-system-x86_64", append([]string{"-name", name + ",debug-threads=on", "-nodefaults", "-no-user-config", "-display", "none", "-vga", "none",
 		"-machine", "pc-q35-7.2", "-accel", "tcg", "-smp", "2", "-m", "32M", "-bios", image, "-qmp", "unix:" + socket + ",server=on,wait=off",
-		"-msg", "timestamp=on", "-trace", "vm_state_notify", "-D", socket + ".runs"}, more...)...)
+		"-msg", "timestamp=on", "-trace", "vm_state_notify", "-D", socket + ".runs"}, extraArgs...)...)
 	qemu.Stderr = os.Stderr
 	if err := qemu.Start(); err != nil {
 		t.Fatal(err)
@@ -37,24 +37,24 @@ func spinning(t *testing.T, dir, name string, more ...string) *watched {
 	t.Cleanup(func() { _ = qemu.Process.Kill(); _ = qemu.Wait() })
 	// Start can return before the kernel has set the new command line, so wait for that.
 	err := Eventually(t.Context(), 20*time.Second, func() error {
-		words, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", qemu.Process.Pid))
-		if err == nil && !bytes.Contains(words, []byte(socket)) {
-			err = fmt.Errorf("its words are %q", words)
+		cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", qemu.Process.Pid))
+		if err == nil && !bytes.Contains(cmdline, []byte(socket)) {
+			err = fmt.Errorf("its words are %q", cmdline)
 		}
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &watched{name: name, process: func(context.Context) int { return qemu.Process.Pid }, runs: func(int) string { return socket + ".runs" }}
+	return &watchedHost{name: name, qemuPID: func(context.Context) int { return qemu.Process.Pid }, tracePath: func(int) string { return socket + ".runs" }}
 }
 
 // execute sends one QMP command and waits until QEMU is in the given run state.
-func (w *watched) tell(t *testing.T, command string, args any, state string) {
+func (w *watchedHost) execute(t *testing.T, command string, args any, state string) {
 	t.Helper()
 	var client *qmp.Client
 	err := Eventually(t.Context(), 20*time.Second, func() (err error) {
-		client, err = qmp.Dial(t.Context(), strings.TrimSuffix(w.runs(0), ".runs"), nil)
+		client, err = qmp.Dial(t.Context(), strings.TrimSuffix(w.tracePath(0), ".runs"), nil)
 		return err
 	})
 	if err != nil {
@@ -81,18 +81,18 @@ func (w *watched) tell(t *testing.T, command string, args any, state string) {
 // by itself.
 func TestRecorderSeesExecution(t *testing.T) {
 	dir := t.TempDir()
-	runs := spinning(t, dir, "a")
-	saved := spinning(t, dir, "saved")
+	primary := startSpinningQEMU(t, dir, "a")
+	saved := startSpinningQEMU(t, dir, "saved")
 	state := filepath.Join(dir, "state")
-	saved.tell(t, "stop", nil, "paused")
-	saved.tell(t, "migrate", map[string]string{"uri": "exec:cat >" + state}, "postmigrate")
+	saved.execute(t, "stop", nil, "paused")
+	saved.execute(t, "migrate", map[string]string{"uri": "exec:cat >" + state}, "postmigrate")
 
-	waits := spinning(t, dir, "b", "-S", "-incoming", "defer")
+	standby := startSpinningQEMU(t, dir, "b", "-S", "-incoming", "defer")
 	ctx, cancel := context.WithCancel(t.Context())
-	r := &Recorder{hosts: []*watched{runs, waits}, cancel: cancel}
+	r := &Recorder{hosts: []*watchedHost{primary, standby}, cancel: cancel}
 	if err := Eventually(ctx, 20*time.Second, func() error {
-		defer waits.close()
-		if waits.sees(waits.process(ctx)); waits.vcpus == nil {
+		defer standby.close()
+		if standby.sampleVCPUs(standby.qemuPID(ctx)); standby.vcpus == nil {
 			return errors.New("it has no vCPUs yet")
 		}
 		return nil
@@ -100,33 +100,33 @@ func TestRecorderSeesExecution(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The trace exists from the first moment in which the standby's vCPUs can use CPU time.
-	r.judge(time.Now(), []look{{watched: runs, pid: runs.process(ctx)}, {watched: waits, pid: waits.process(ctx)}})
+	r.checkOverlap(time.Now(), []busyQEMU{{watchedHost: primary, pid: primary.qemuPID(ctx)}, {watchedHost: standby, pid: standby.qemuPID(ctx)}})
 	r.tasks.Go(func() { r.sample(ctx) })
 	time.Sleep(time.Second) // the last step proves that sampling is active
-	none := func(when string) {
+	expectNoViolation := func(when string) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if r.overlaps != nil || !strings.Contains(r.started[0], "it waits") {
-			t.Errorf("%s: %q, %q", when, r.overlaps, r.started)
+		if r.violations != nil || !strings.Contains(r.benignOverlaps[0], "it waits") {
+			t.Errorf("%s: %q, %q", when, r.violations, r.benignOverlaps)
 		}
 	}
-	none("while it waited")
-	waits.tell(t, "migrate-incoming", map[string]string{"uri": "exec:cat " + state}, "paused")
+	expectNoViolation("while it waited")
+	standby.execute(t, "migrate-incoming", map[string]string{"uri": "exec:cat " + state}, "paused")
 	time.Sleep(time.Second)
-	none("after it had loaded the state")
-	waits.tell(t, "cont", nil, "running")
+	expectNoViolation("after it had loaded the state")
+	standby.execute(t, "cont", nil, "running")
 	_ = Eventually(ctx, 20*time.Second, func() error {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if len(r.overlaps) == 0 {
+		if len(r.violations) == 0 {
 			return errors.New("it is not seen yet")
 		}
 		return nil
 	})
-	if wrong := r.Stop(); len(wrong) == 0 || !strings.Contains(wrong[0], "ran on both hosts") {
-		t.Errorf("a second execution was not seen: %q, %q", wrong, r.started)
+	if violations := r.Stop(); len(violations) == 0 || !strings.Contains(violations[0], "ran on both hosts") {
+		t.Errorf("a second execution was not seen: %q, %q", violations, r.benignOverlaps)
 	} else {
-		t.Log(r.started, wrong[0])
+		t.Log(r.benignOverlaps, violations[0])
 	}
 }
 
@@ -136,42 +136,42 @@ func TestRecorderFindsTheNextQEMU(t *testing.T) {
 	for name, ends := range map[string]bool{"the first has ended": true, "the first only stands still": false} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			runs, first, next := spinning(t, dir, "a"), spinning(t, dir, "b", "-S"), spinning(t, dir, "next")
+			primary, first, next := startSpinningQEMU(t, dir, "a"), startSpinningQEMU(t, dir, "b", "-S"), startSpinningQEMU(t, dir, "next")
 			ctx, cancel := context.WithCancel(t.Context())
-			looked := make(chan struct{}, 1)
+			scanned := make(chan struct{}, 1)
 			var other atomic.Bool
-			b := &watched{name: "b", runs: next.runs, process: func(ctx context.Context) int {
+			b := &watchedHost{name: "b", tracePath: next.tracePath, qemuPID: func(ctx context.Context) int {
 				found := first
 				if other.Load() {
 					found = next
 				}
 				select {
-				case looked <- struct{}{}:
+				case scanned <- struct{}{}:
 				default:
 				}
-				return found.process(ctx)
+				return found.qemuPID(ctx)
 			}}
-			r := &Recorder{hosts: []*watched{runs, b}, cancel: cancel}
+			r := &Recorder{hosts: []*watchedHost{primary, b}, cancel: cancel}
 			r.tasks.Go(func() { r.sample(ctx) })
-			<-looked // the recorder has found the first QEMU
+			<-scanned // the recorder has found the first QEMU
 			other.Store(true)
 			if ends {
-				if err := syscall.Kill(first.process(ctx), syscall.SIGKILL); err != nil {
+				if err := syscall.Kill(first.qemuPID(ctx), syscall.SIGKILL); err != nil {
 					t.Fatal(err)
 				}
 			}
 			err := Eventually(ctx, 20*time.Second, func() error {
 				r.mu.Lock()
 				defer r.mu.Unlock()
-				if len(r.overlaps) == 0 {
+				if len(r.violations) == 0 {
 					return errors.New("the second execution is not seen")
 				}
 				return nil
 			})
-			if wrong := r.Stop(); err != nil {
+			if violations := r.Stop(); err != nil {
 				t.Error(err)
 			} else {
-				t.Log(wrong[0])
+				t.Log(violations[0])
 			}
 		})
 	}
@@ -179,26 +179,26 @@ func TestRecorderFindsTheNextQEMU(t *testing.T) {
 
 // TestRecorderIgnoresKilledStandby checks that a killed standby does not count as having executed
 // the guest, however much CPU time its exit takes, and even if it is killed right after launch.
-func TestRecorderKnowsWhoWasKilled(t *testing.T) {
+func TestRecorderIgnoresKilledStandby(t *testing.T) {
 	dir := t.TempDir()
-	runs, waits := spinning(t, dir, "a"), spinning(t, dir, "b", "-S", "-incoming", "defer")
-	both := []look{{watched: runs, pid: runs.process(t.Context())}, {watched: waits, pid: waits.process(t.Context())}}
+	primary, standby := startSpinningQEMU(t, dir, "a"), startSpinningQEMU(t, dir, "b", "-S", "-incoming", "defer")
+	both := []busyQEMU{{watchedHost: primary, pid: primary.qemuPID(t.Context())}, {watchedHost: standby, pid: standby.qemuPID(t.Context())}}
 	var r Recorder
-	if err := Eventually(t.Context(), 20*time.Second, func() error { _, err := os.Stat(waits.runs(0)); return err }); err != nil {
+	if err := Eventually(t.Context(), 20*time.Second, func() error { _, err := os.Stat(standby.tracePath(0)); return err }); err != nil {
 		t.Fatal(err)
 	}
 	if err := syscall.Kill(both[1].pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	r.judge(time.Now(), both)
-	if len(r.overlaps) != 0 || len(r.started) != 1 {
-		t.Errorf("%q, %q", r.overlaps, r.started)
+	r.checkOverlap(time.Now(), both)
+	if len(r.violations) != 0 || len(r.benignOverlaps) != 1 {
+		t.Errorf("%q, %q", r.violations, r.benignOverlaps)
 	}
 }
 
 // TestRecorderAssumesExecutionWithoutTrace checks how traces are interpreted. A missing or
 // unparsable trace counts as execution.
-func TestRecorderDoubts(t *testing.T) {
+func TestRecorderAssumesExecutionWithoutTrace(t *testing.T) {
 	dir, now := t.TempDir(), time.Unix(1795705304, 500000000)
 	const waited = "7@1795705304.400000:vm_state_notify running 0 reason 3 (paused)\n"
 	for name, test := range map[string]struct {
@@ -220,8 +220,8 @@ func TestRecorderDoubts(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		l := look{watched: &watched{runs: func(int) string { return path }}}
-		if why, ran := l.executed(now); ran != test.ran {
+		l := busyQEMU{watchedHost: &watchedHost{tracePath: func(int) string { return path }}}
+		if why, ran := l.hasExecuted(now); ran != test.ran {
 			t.Errorf("%s: %t, %s", name, ran, why)
 		}
 	}

@@ -13,35 +13,35 @@ import (
 )
 
 // setLink sets the host's switch port "up" or "down".
-func (h *Host) link(ctx context.Context, state string) error {
+func (h *Host) setLink(ctx context.Context, state string) error {
 	return runScript(ctx, []string{"ip -n " + h.lab.switchNS() + " link set p" + h.Name + " " + state})
 }
 
 // Unplug disconnects the host from the switch.
-func (h *Host) Unplug(ctx context.Context) error { return h.link(ctx, "down") }
+func (h *Host) Unplug(ctx context.Context) error { return h.setLink(ctx, "down") }
 
 // Plug reconnects the host to the switch.
-func (h *Host) Plug(ctx context.Context) error { return h.link(ctx, "up") }
+func (h *Host) Plug(ctx context.Context) error { return h.setLink(ctx, "up") }
 
 // dropFrom drops all packets that arrive from another host.
-func (h *Host) drop(ctx context.Context, from *Host) error {
-	h.working.RLock()
-	defer h.working.RUnlock()
-	return h.inside(ctx, "nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }; add rule inet lab in ip saddr "+from.Addr+" drop")
+func (h *Host) dropFrom(ctx context.Context, from *Host) error {
+	h.commandMu.RLock()
+	defer h.commandMu.RUnlock()
+	return h.runInNamespace(ctx, "nft", "add table inet lab; add chain inet lab in { type filter hook input priority 0; }; add rule inet lab in ip saddr "+from.Addr+" drop")
 }
 
 // DropFrom drops all packets that arrive from another host, in that direction only, until Lab.Heal
 // is called.
-func (h *Host) Drop(ctx context.Context, from *Host) error { return h.drop(ctx, from) }
+func (h *Host) DropFrom(ctx context.Context, from *Host) error { return h.dropFrom(ctx, from) }
 
 // LimitBandwidth limits the host's link to the given bits per second in each direction.
-func (h *Host) Slow(ctx context.Context, bits int) error {
-	h.working.RLock()
-	defer h.working.RUnlock()
+func (h *Host) LimitBandwidth(ctx context.Context, bitsPerSecond int) error {
+	h.commandMu.RLock()
+	defer h.commandMu.RUnlock()
 	// A token bucket smaller than one millisecond of traffic does not reach its rate. It also
 	// splits TCP segments into small packets, as a NIC would, but on the CPUs that hosts and guests
 	// need.
-	shape := fmt.Sprintf(" root tbf rate %dbit burst %d latency 500ms", bits, max(32<<10, bits/8/1000))
+	shape := fmt.Sprintf(" root tbf rate %dbit burst %d latency 500ms", bitsPerSecond, max(32<<10, bitsPerSecond/8/1000))
 	return runScript(ctx, []string{
 		"tc -n " + h.lab.switchNS() + " qdisc replace dev p" + h.Name + shape,
 		"tc -n " + h.ns + " qdisc replace dev eth0" + shape,
@@ -49,9 +49,9 @@ func (h *Host) Slow(ctx context.Context, bits int) error {
 }
 
 // RemoveBandwidthLimit undoes LimitBandwidth.
-func (h *Host) Fast(ctx context.Context) error {
-	h.working.RLock()
-	defer h.working.RUnlock()
+func (h *Host) RemoveBandwidthLimit(ctx context.Context) error {
+	h.commandMu.RLock()
+	defer h.commandMu.RUnlock()
 	for ns, dev := range map[string]string{h.lab.switchNS(): "p" + h.Name, h.ns: "eth0"} {
 		out, err := exec.CommandContext(ctx, "tc", "-n", ns, "qdisc", "show", "dev", dev).Output()
 		if err != nil {
@@ -83,15 +83,15 @@ type Process struct {
 
 // Is reports whether the process is of the given kind: "qemu", or a vmctl subcommand such as
 // "node", "witness" or "guard".
-func (p Process) Is(what string) bool {
-	if what == "qemu" {
+func (p Process) Is(kind string) bool {
+	if kind == "qemu" {
 		return strings.Contains(filepath.Base(p.Args[0]), "qemu-system")
 	}
-	return len(p.Args) > 1 && p.Args[1] == what
+	return len(p.Args) > 1 && p.Args[1] == kind
 }
 
 // IsStopped reports whether every thread of a process is stopped by a signal.
-func Stopped(pid int) bool {
+func IsStopped(pid int) bool {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
 	if err != nil || len(tasks) == 0 {
 		return false
@@ -122,7 +122,7 @@ func (h *Host) Processes(context.Context) (list []Process, err error) {
 // may be nil, and adds the PIDs of other namespaces to that cache. It reads /proc directly because
 // the recorder calls it so often that running a command each time would cost more CPU than the
 // guest.
-func (h *Host) pids(strangers map[int]bool) ([]int, error) {
+func (h *Host) pids(foreign map[int]bool) ([]int, error) {
 	var own, other unix.Stat_t
 	if err := unix.Stat(filepath.Join("/run/netns", h.ns), &own); err != nil {
 		return nil, fmt.Errorf("network of host %s: %w", h.Name, err)
@@ -139,13 +139,13 @@ func (h *Host) pids(strangers map[int]bool) ([]int, error) {
 	var pids []int
 	for _, name := range names {
 		pid, err := strconv.Atoi(name)
-		if err != nil || strangers[pid] || unix.Stat("/proc/"+name+"/ns/net", &other) != nil {
+		if err != nil || foreign[pid] || unix.Stat("/proc/"+name+"/ns/net", &other) != nil {
 			continue
 		}
 		if other.Ino == own.Ino && other.Dev == own.Dev {
 			pids = append(pids, pid)
-		} else if strangers != nil {
-			strangers[pid] = true
+		} else if foreign != nil {
+			foreign[pid] = true
 		}
 	}
 	return pids, nil
@@ -171,9 +171,9 @@ func (l *Lab) Hosts() []*Host { return l.hosts() }
 func (h *Host) RAMDir() string { return h.ram }
 
 // IsOff reports whether the agent, or the witness on w, has exited.
-func (h *Host) Off() bool {
+func (h *Host) IsOff() bool {
 	select {
-	case <-h.gone:
+	case <-h.exited:
 		return true
 	default:
 		return false

@@ -10,14 +10,14 @@ import (
 
 // FakeLoad makes a host's agent see idle CPUs and 4 GiB of memory, of which the given fraction is
 // in use, until the agent exits. Without it, both hosts see the load of the real machine.
-func FeignLoad(ctx context.Context, h *Host, memory float64) error {
+func FakeLoad(ctx context.Context, h *Host, usedFraction float64) error {
 	const kilobytes = 4 << 20
 	pid := strconv.Itoa(h.Agent().Pid)
 	own, _ := os.Readlink("/proc/self/ns/mnt")
-	if its, err := os.Readlink("/proc/" + pid + "/ns/mnt"); err != nil || its == own {
+	if agents, err := os.Readlink("/proc/" + pid + "/ns/mnt"); err != nil || agents == own {
 		return fmt.Errorf("feign the load of %s: its agent has no mounts of its own (%v)", h.Name, err)
 	}
-	free := int(kilobytes * (1 - memory))
+	free := int(kilobytes * (1 - usedFraction))
 	for name, text := range map[string]string{
 		"stat":    "cpu  0 0 0 0 0 0 0 0 0 0\ncpu0 0\ncpu1 0\n",
 		"meminfo": fmt.Sprintf("MemTotal: %d kB\nMemFree: %d kB\nMemAvailable: %[2]d kB\n", kilobytes, free),

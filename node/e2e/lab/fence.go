@@ -36,9 +36,9 @@ esac
 
 // ConfigureFencing adds a fencing device to the config of both nodes, so that each can fence the
 // other. ConfigureWebhook resets the config to one without fencing.
-func (l *Lab) Fences() error {
+func (l *Lab) ConfigureFencing() error {
 	agent := filepath.Join(l.Dir, "fence_lab")
-	if err := os.WriteFile(agent, fmt.Appendf(nil, fenceAgent, l.ID, l.ShotLog()), 0o755); err != nil {
+	if err := os.WriteFile(agent, fmt.Appendf(nil, fenceAgent, l.ID, l.FenceLog()), 0o755); err != nil {
 		return err
 	}
 	for h, other := range map[*Host]*Host{l.A: l.B, l.B: l.A} {
@@ -55,4 +55,4 @@ func (l *Lab) Fences() error {
 }
 
 // FenceLog returns the path of a file with one line for each request to the fencing device.
-func (l *Lab) ShotLog() string { return filepath.Join(l.Dir, "shots") }
+func (l *Lab) FenceLog() string { return filepath.Join(l.Dir, "shots") }

@@ -16,24 +16,24 @@ import (
 type Frame struct {
 	VLAN     int // 0 if untagged
 	Protocol int
-	Content  []byte // the bytes after the EtherType
+	Payload  []byte // the bytes after the EtherType
 }
 
 // FrameCapture captures the frames that leave a guest's NIC.
-type Frames struct{ fd int }
+type FrameCapture struct{ fd int }
 
 // CaptureFrames starts capturing on the NIC of the only guest on a host's bridge.
-func HearFrames(ctx context.Context, h *Host, bridge string) (*Frames, error) {
+func CaptureFrames(ctx context.Context, h *Host, bridge string) (*FrameCapture, error) {
 	out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-o", "link", "show", "master", bridge).Output()
 	if err != nil {
 		return nil, fmt.Errorf("list the cards on %s: %w", bridge, err)
 	}
-	words := strings.Fields(string(out))
-	if len(words) < 2 {
+	fields := strings.Fields(string(out))
+	if len(fields) < 2 {
 		return nil, fmt.Errorf("no card is on %s", bridge)
 	}
-	name, _, _ := strings.Cut(strings.TrimSuffix(words[1], ":"), "@")
-	f := &Frames{fd: -1}
+	name, _, _ := strings.Cut(strings.TrimSuffix(fields[1], ":"), "@")
+	f := &FrameCapture{fd: -1}
 	err = inNamespace(h.ns, func() error {
 		index, err := linkIndex(name)
 		if err != nil {
@@ -57,23 +57,23 @@ func HearFrames(ctx context.Context, h *Host, bridge string) (*Frames, error) {
 }
 
 // Next waits for the next frame with the given EtherType. It returns false on timeout.
-func (f *Frames) Next(protocol int, patience time.Duration) (Frame, bool) {
+func (f *FrameCapture) Next(protocol int, timeout time.Duration) (Frame, bool) {
 	data, aux := make([]byte, 64<<10), make([]byte, 256)
-	for began := time.Now(); time.Since(began) < patience; {
+	for began := time.Now(); time.Since(began) < timeout; {
 		n, length, _, _, err := unix.Recvmsg(f.fd, data, aux, 0)
 		if err != nil || n < 14 {
 			continue // receive timeout or short frame
 		}
-		heard := Frame{Protocol: int(binary.BigEndian.Uint16(data[12:])), Content: data[14:n], VLAN: tagOf(aux[:length])}
-		if heard.Protocol == protocol {
-			return heard, true
+		frame := Frame{Protocol: int(binary.BigEndian.Uint16(data[12:])), Payload: data[14:n], VLAN: vlanTag(aux[:length])}
+		if frame.Protocol == protocol {
+			return frame, true
 		}
 	}
 	return Frame{}, false
 }
 
 // vlanTag returns the VLAN tag from a struct tpacket_auxdata control message, or 0.
-func tagOf(aux []byte) int {
+func vlanTag(aux []byte) int {
 	messages, err := unix.ParseSocketControlMessage(aux)
 	if err != nil {
 		return 0
@@ -89,7 +89,7 @@ func tagOf(aux []byte) int {
 }
 
 // Close stops the capture.
-func (f *Frames) Close() error {
+func (f *FrameCapture) Close() error {
 	if f.fd < 0 {
 		return nil
 	}

@@ -10,19 +10,19 @@ import (
 )
 
 // HasStandby reports whether the guest's guard on this host supervises a standby QEMU.
-func (h *Host) Waits(ctx context.Context, uuid string) bool {
-	status, err := h.guarded(ctx, uuid)
+func (h *Host) HasStandby(ctx context.Context, uuid string) bool {
+	status, err := h.guardStatus(ctx, uuid)
 	return err == nil && status.Standby
 }
 
-// IsFrozen reports whether the guest's guard on this host has frozen the guest.
-func (h *Host) Frozen(ctx context.Context, uuid string) bool {
-	status, err := h.guarded(ctx, uuid)
+// isFrozenByGuard reports whether the guest's guard on this host has frozen the guest.
+func (h *Host) IsFrozen(ctx context.Context, uuid string) bool {
+	status, err := h.guardStatus(ctx, uuid)
 	return err == nil && status.Frozen
 }
 
 // guardStatus queries the guest's guard on this host.
-func (h *Host) guarded(ctx context.Context, uuid string) (guard.Status, error) {
+func (h *Host) guardStatus(ctx context.Context, uuid string) (guard.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.Socket()), h.ram, uuid).GuardConfig())
@@ -35,7 +35,7 @@ func (h *Host) guarded(ctx context.Context, uuid string) (guard.Status, error) {
 
 // WaitForStandbyClaim polls the guard, without sleeping, until the standby on this host is put
 // under the new owner's epoch.
-func (h *Host) Claimed(ctx context.Context, uuid string) error {
+func (h *Host) WaitForStandbyClaim(ctx context.Context, uuid string) error {
 	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.Socket()), h.ram, uuid).GuardConfig())
 	if err != nil {
 		return err

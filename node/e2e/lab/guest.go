@@ -28,21 +28,21 @@ const GuestName = "shop"
 // Steps of work that the test guest does per second. Tests use the lower rate, because more steps
 // cost CPU time without showing more. Benchmarks use the higher rate.
 const (
-	Rate      = 10
-	BenchRate = 20
+	StepsPerSecond      = 10
+	BenchStepsPerSecond = 20
 )
 
 // KernelCmdline returns the test guest's kernel command line, which sets its address, the
 // destination of its records and its workload. A step is the same amount of work in tests and
 // benchmarks.
-func KernelLine() string { return kernelLine(Rate) + " guest.memory=8M" }
+func KernelCmdline() string { return kernelCmdline(StepsPerSecond) + " guest.memory=8M" }
 
 // BenchCmdline returns the test guest's kernel command line for benchmarks.
-func BenchLine() string { return kernelLine(BenchRate) }
+func BenchCmdline() string { return kernelCmdline(BenchStepsPerSecond) }
 
-func kernelLine(rate int) string {
+func kernelCmdline(rate int) string {
 	return fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.record=%s:%d guest.rate=%d guest.dirty=%dK",
-		testguest.KernelWords, GuestAddr, netw, SwitchAddr, recordPort, rate, rate*50)
+		testguest.KernelArgs, GuestAddr, subnetSuffix, SwitchAddr, recordPort, rate, rate*50)
 }
 
 // CreateGuest creates and starts the test guest on the host, passing flags to `vmctl vm create`.
@@ -52,29 +52,29 @@ func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, flags ...strin
 	if slices.Contains(flags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
 		memory = "112M"
 	}
-	return h.create(ctx, GuestName, memory, files, KernelLine(), append(flags, "--nic", "bridge=br0")...)
+	return h.create(ctx, GuestName, memory, files, KernelCmdline(), append(flags, "--nic", "bridge=br0")...)
 }
 
 // CreateBenchGuest is like CreateGuest, with the memory size and workload of benchmarks.
 func (h *Host) CreateBenchGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, GuestName, benchMemory, files, BenchLine(), append(flags, "--nic", "bridge=br0")...)
+	return h.create(ctx, GuestName, benchMemory, files, BenchCmdline(), append(flags, "--nic", "bridge=br0")...)
 }
 
 const benchMemory = "128M"
 
 // CreateExtraGuest creates and starts an additional guest that runs the benchmark workload. It has
 // no network, because the test guest's address is taken.
-func (h *Host) CreateBeside(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelWords, BenchRate), flags...)
+func (h *Host) CreateExtraGuest(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
+	return h.create(ctx, name, benchMemory, files, fmt.Sprintf("%s panic=-1 guest.rate=%d", testguest.KernelArgs, BenchStepsPerSecond), flags...)
 }
 
-func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles, line string, flags ...string) (v api.VM, err error) {
+func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles, cmdline string, flags ...string) (v api.VM, err error) {
 	args := append([]string{"--output", "json", "vm", "create", name, "--disk", "image=" + files.Disk, "--start"}, flags...)
 	// The baseline CPU is used because emulating the wider registers of the default CPU slows these
 	// busy guests by a quarter.
-	for _, usual := range [][]string{{"--memory", memory}, {"--cpu", host.Baseline}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", line}} {
-		if !slices.Contains(flags, usual[0]) { // a flag may be given only once
-			args = append(args, usual...)
+	for _, defaultFlag := range [][]string{{"--memory", memory}, {"--cpu", host.BaselineCPU}, {"--kernel", files.Kernel}, {"--initrd", files.Initrd}, {"--append", cmdline}} {
+		if !slices.Contains(flags, defaultFlag[0]) { // a flag may be given only once
+			args = append(args, defaultFlag...)
 		}
 	}
 	out, err := h.CLI(ctx, args...)
@@ -86,19 +86,19 @@ func (h *Host) create(ctx context.Context, name, memory string, files GuestFiles
 
 // CreateGuestAt creates and starts an additional guest with its own address on the switch and extra
 // kernel arguments.
-func CreateAt(ctx context.Context, h *Host, name, address, words string, files GuestFiles, flags ...string) (v api.VM, err error) {
-	line := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelWords, address, netw, Rate, words)
-	return h.create(ctx, name, benchMemory, files, line, append(flags, "--nic", "bridge=br0")...)
+func CreateGuestAt(ctx context.Context, h *Host, name, address, kernelArgs string, files GuestFiles, flags ...string) (v api.VM, err error) {
+	cmdline := fmt.Sprintf("%s panic=-1 guest.ip=%s%s guest.rate=%d %s", testguest.KernelArgs, address, subnetSuffix, StepsPerSecond, kernelArgs)
+	return h.create(ctx, name, benchMemory, files, cmdline, append(flags, "--nic", "bridge=br0")...)
 }
 
 // CreateIdleGuest creates and starts an additional guest that has no network and does only one
 // small step of work per second.
-func (h *Host) CreateQuiet(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
-	return h.create(ctx, name, benchMemory, files, testguest.KernelWords+" panic=-1 guest.rate=1 guest.dirty=64K", flags...)
+func (h *Host) CreateIdleGuest(ctx context.Context, name string, files GuestFiles, flags ...string) (v api.VM, err error) {
+	return h.create(ctx, name, benchMemory, files, testguest.KernelArgs+" panic=-1 guest.rate=1 guest.dirty=64K", flags...)
 }
 
 // CheckBooted fails until a guest on this host has finished booting.
-func (h *Host) Booted(uuid string) error {
+func (h *Host) CheckBooted(uuid string) error {
 	console, err := os.ReadFile(filepath.Join(h.StateDir(), "guests", uuid, "serial.log"))
 	if err == nil && !bytes.Contains(console, []byte("workload: token")) {
 		err = errors.New("the guest is booting")
@@ -107,17 +107,17 @@ func (h *Host) Booted(uuid string) error {
 }
 
 // ShowGuest returns the test guest as the host's agent sees it.
-func (h *Host) Show(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
+func (h *Host) ShowGuest(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
 
 // WaitState polls the host's view of the test guest until condition returns nil, and returns the
 // last view.
-func (h *Host) WaitState(ctx context.Context, bound time.Duration, test func(api.VM) error) (v api.VM, err error) {
-	err = Eventually(ctx, bound, func() error {
+func (h *Host) WaitState(ctx context.Context, timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
+	err = Eventually(ctx, timeout, func() error {
 		var err error
-		if v, err = h.Show(ctx); err != nil {
+		if v, err = h.ShowGuest(ctx); err != nil {
 			return err
 		}
-		return test(v)
+		return condition(v)
 	})
 	return v, err
 }
@@ -137,7 +137,7 @@ func Synced(v api.VM) error {
 }
 
 // StandbyReady is a WaitState condition: a standby QEMU is ready on the peer.
-func Covered(v api.VM) error {
+func StandbyReady(v api.VM) error {
 	if v.Replica == nil || v.Replica.Standby != api.StandbyReady {
 		return fmt.Errorf("no standby waits: %+v", v.Replica)
 	}
@@ -167,7 +167,7 @@ func InState(state string) func(api.VM) error {
 
 // ConsoleTail returns the last lines of a guest's serial log on this host, or "" if there is no
 // log.
-func (h *Host) Console(uuid string) string {
+func (h *Host) ConsoleTail(uuid string) string {
 	path := filepath.Join(h.StateDir(), "guests", uuid, "serial.log")
 	if _, err := os.Stat(path); err != nil {
 		return ""

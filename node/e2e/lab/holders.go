@@ -14,72 +14,72 @@ import (
 
 // ARPProbe continuously sends ARP requests for one IP address on the switch and records who
 // replies.
-type Holders struct {
+type ARPProbe struct {
 	socket *os.File
 	done   chan struct{}
 
-	mu    sync.Mutex
-	turns []string
-	last  time.Time
+	mu         sync.Mutex
+	responders []string
+	lastReply  time.Time
 }
 
 // StartARPProbe starts probing addr.
-func HearHolders(l *Lab, addr string) (*Holders, error) {
-	h := &Holders{done: make(chan struct{}), last: time.Now()}
-	var card *net.Interface
+func StartARPProbe(l *Lab, addr string) (*ARPProbe, error) {
+	p := &ARPProbe{done: make(chan struct{}), lastReply: time.Now()}
+	var iface *net.Interface
 	err := l.inSwitch(func() (err error) {
-		if card, err = net.InterfaceByName("sw0"); err != nil {
+		if iface, err = net.InterfaceByName("sw0"); err != nil {
 			return err
 		}
 		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 		if err != nil {
 			return err
 		}
-		h.socket = os.NewFile(uintptr(fd), "ARP")
-		return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{8, 6}), Ifindex: card.Index})
+		p.socket = os.NewFile(uintptr(fd), "ARP")
+		return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: binary.NativeEndian.Uint16([]byte{8, 6}), Ifindex: iface.Index})
 	})
 	if err != nil {
-		_ = h.socket.Close()
+		_ = p.socket.Close()
 		return nil, err
 	}
-	go h.ask(card.HardwareAddr, net.ParseIP(addr).To4())
-	return h, nil
+	go p.run(iface.HardwareAddr, net.ParseIP(addr).To4())
+	return p, nil
 }
 
-func (h *Holders) ask(own net.HardwareAddr, addr net.IP) {
-	defer close(h.done)
-	question := slices.Concat[[]byte](bytes.Repeat([]byte{0xff}, 6), own, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 1}, own, make([]byte, 10), addr)
-	for frame := make([]byte, 64); h.socket.SetReadDeadline(time.Now().Add(50*time.Millisecond)) == nil; {
-		for _, err := h.socket.Write(question); err == nil; {
+func (p *ARPProbe) run(ownMAC net.HardwareAddr, addr net.IP) {
+	defer close(p.done)
+	request := slices.Concat[[]byte](bytes.Repeat([]byte{0xff}, 6), ownMAC, []byte{8, 6, 0, 1, 8, 0, 6, 4, 0, 1}, ownMAC, make([]byte, 10), addr)
+	for frame := make([]byte, 64); p.socket.SetReadDeadline(time.Now().Add(50*time.Millisecond)) == nil; {
+		for _, err := p.socket.Write(request); err == nil; {
 			var n int
-			if n, err = h.socket.Read(frame); n < 42 || !addr.Equal(frame[28:32]) {
+			if n, err = p.socket.Read(frame); n < 42 || !addr.Equal(frame[28:32]) {
 				continue
 			}
-			who := net.HardwareAddr(frame[22:28]).String()
-			h.mu.Lock()
-			h.turns, h.last = slices.Compact(append(h.turns, who)), time.Now()
-			h.mu.Unlock()
+			sender := net.HardwareAddr(frame[22:28]).String()
+			p.mu.Lock()
+			p.responders, p.lastReply = slices.Compact(append(p.responders, sender)), time.Now()
+			p.mu.Unlock()
 		}
 	}
 }
 
 // Responders returns the MAC addresses that have replied, in order, with consecutive duplicates
 // removed.
-func (h *Holders) Turns() []string {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Clone(h.turns)
+func (p *ARPProbe) Responders() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.responders)
 }
 
 // SinceLastReply returns the time since the last reply, or since the start if there was none.
-func (h *Holders) Silent() time.Duration {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return time.Since(h.last)
+func (p *ARPProbe) SinceLastReply() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Since(p.lastReply)
 }
 
 // Close stops the probe.
-func (h *Holders) Close() {
-	_ = h.socket.Close()
-	<-h.done
+func (p *ARPProbe) Close() {
+	_ = p.socket.Close()
+	<-p.done
 }

@@ -21,8 +21,8 @@ import (
 
 // Host is one machine of the lab: a network namespace with its processes and files.
 type Host struct {
-	Groups bool // let the agent see cgroups, which `ip netns exec` hides
-	NoJail bool // disable the sandbox, for a QEMU wrapper that needs root
+	Cgroups bool // let the agent see cgroups, which `ip netns exec` hides
+	NoJail  bool // disable the sandbox, for a QEMU wrapper that needs root
 
 	lab  *Lab
 	Name string
@@ -38,11 +38,11 @@ type Host struct {
 	kernel kernel
 	binary string // the host's vmctl; "" means Lab.Binary
 	agent  *exec.Cmd
-	gone   chan struct{} // closed once agent has been reaped
+	exited chan struct{} // closed once agent has been reaped
 
 	// commandMu is read-locked while the lab runs its own commands in the namespace, so that a
 	// power cut kills only the host's processes.
-	working sync.RWMutex
+	commandMu sync.RWMutex
 }
 
 // Dir returns the directory that holds the host's files.
@@ -60,7 +60,7 @@ func (h *Host) API() *api.Client { return api.NewClient(h.Socket()) }
 // PowerOn brings the link up, starts the agent (the witness on w) and waits until it serves
 // requests.
 func (h *Host) PowerOn(ctx context.Context) error {
-	return errors.Join(h.link(ctx, "up"), h.StartAgent(ctx))
+	return errors.Join(h.setLink(ctx, "up"), h.StartAgent(ctx))
 }
 
 // StartAgent starts the agent (the witness on w) and waits until it serves requests.
@@ -68,7 +68,7 @@ func (h *Host) StartAgent(ctx context.Context) error {
 	if err := h.Launch(); err != nil {
 		return err
 	}
-	return Eventually(ctx, 20*time.Second, h.serves)
+	return Eventually(ctx, 20*time.Second, h.checkServing)
 }
 
 // Launch starts the agent (the witness on w) without waiting for it.
@@ -88,15 +88,15 @@ func (h *Host) Launch() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
-	if h.Groups { // needs a mount namespace, or the boot ID would change machine-wide
+	if h.Cgroups { // needs a mount namespace, or the boot ID would change machine-wide
 		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns, "unshare", "--mount", "--propagation=slave"}, args[3:]...)...)
 	}
 	if err := h.installQEMU(); err != nil {
 		return err
 	}
-	path := h.bin() + ":" + filepath.Dir(h.OwnQEMU()) + ":" + os.Getenv("PATH")
-	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.bin()+":"+h.runs(), fmt.Sprint("VMCTL_JAIL=", !h.NoJail))
-	return h.LaunchInstead(agent)
+	path := h.binDir() + ":" + filepath.Dir(h.DefaultQEMU()) + ":" + os.Getenv("PATH")
+	agent.Env = append(os.Environ(), "PATH="+path, "VMCTL_JAIL_PATHS="+h.binDir()+":"+h.traceDir(), fmt.Sprint("VMCTL_JAIL=", !h.NoJail))
+	return h.LaunchCommand(agent)
 }
 
 // Upgrade selects the vmctl binary for the next start of the host's agent.
@@ -104,7 +104,7 @@ func (h *Host) Upgrade(binary string) { h.binary = binary }
 
 // LaunchCommand starts a command as the host's agent. The command must enter the host's network
 // namespace itself, or a power cut will not kill it.
-func (h *Host) LaunchInstead(agent *exec.Cmd) error {
+func (h *Host) LaunchCommand(agent *exec.Cmd) error {
 	log, err := os.OpenFile(h.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -115,20 +115,20 @@ func (h *Host) LaunchInstead(agent *exec.Cmd) error {
 	if err := agent.Start(); err != nil {
 		return err
 	}
-	gone := make(chan struct{})
-	h.agent, h.gone = agent, gone
-	go func() { _ = agent.Wait(); close(gone) }()
+	exited := make(chan struct{})
+	h.agent, h.exited = agent, exited
+	go func() { _ = agent.Wait(); close(exited) }()
 	return nil
 }
 
 // binDir returns the directory of the host's own programs, which comes first in its PATH.
-func (h *Host) bin() string { return h.dir + "-bin" }
+func (h *Host) binDir() string { return h.dir + "-bin" }
 
 // Install installs a bash script on the host under a program's name. As in a package upgrade, the
 // file is replaced atomically and running processes keep the old one.
 func (h *Host) Install(name, script string) error {
-	path := filepath.Join(h.bin(), name)
-	if err := os.MkdirAll(h.bin(), 0o755); err != nil {
+	path := filepath.Join(h.binDir(), name)
+	if err := os.MkdirAll(h.binDir(), 0o755); err != nil {
 		return err
 	}
 	if err := os.WriteFile(path+".new", []byte("#!/bin/bash\n"+script), 0o755); err != nil {
@@ -144,7 +144,7 @@ func (h *Host) Configure(text string) error {
 }
 
 // AppendConfig appends text to the agent's existing config file.
-func (h *Host) ConfigureMore(text string) error {
+func (h *Host) AppendConfig(text string) error {
 	before, err := os.ReadFile(h.config)
 	if err != nil {
 		return err
@@ -156,12 +156,12 @@ func (h *Host) ConfigureMore(text string) error {
 func (h *Host) Namespace() string { return h.ns }
 
 // AgentExited returns a channel that is closed when the most recently started agent has exited.
-func (h *Host) Gone() <-chan struct{} { return h.gone }
+func (h *Host) AgentExited() <-chan struct{} { return h.exited }
 
-func (h *Host) serves() error {
+func (h *Host) checkServing() error {
 	if h.Name == "w" {
 		_, err := os.Stat(filepath.Join(h.dir, "token"))
-		return errors.Join(err, listens(h.agent.Process.Pid, witnessPort))
+		return errors.Join(err, checkListening(h.agent.Process.Pid, witnessPort))
 	}
 	_, err := h.API().Status(context.Background())
 	return err
@@ -173,7 +173,7 @@ func (h *Host) Agent() *os.Process { return h.agent.Process }
 // KillAgent sends SIGKILL to the agent and waits until it has exited. Guests keep running.
 func (h *Host) KillAgent() error {
 	err := h.agent.Process.Kill()
-	<-h.gone
+	<-h.exited
 	return err
 }
 
@@ -186,15 +186,15 @@ func (h *Host) PowerCut(ctx context.Context) error {
 	if err := h.kill(ctx); err != nil {
 		return err
 	}
-	<-h.gone
+	<-h.exited
 	h.kernel.running = false
-	return errors.Join(h.dropTaps(ctx), h.dropServicePorts(ctx), h.loseRAM(), os.RemoveAll(filepath.Join(h.dir, "r")))
+	return errors.Join(h.dropTaps(ctx), h.dropServicePorts(ctx), h.clearRAM(), os.RemoveAll(filepath.Join(h.dir, "r")))
 }
 
 // kill kills all processes of the host, and takes the link down after the first round of signals.
 func (h *Host) kill(ctx context.Context) (failed error) {
-	h.working.Lock()
-	defer h.working.Unlock()
+	h.commandMu.Lock()
+	defer h.commandMu.Unlock()
 	for round := 0; round < 20; round++ {
 		pids, err := h.pids(nil)
 		if err != nil {
@@ -207,7 +207,7 @@ func (h *Host) kill(ctx context.Context) (failed error) {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 		if round == 0 {
-			failed = h.link(ctx, "down")
+			failed = h.setLink(ctx, "down")
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -220,7 +220,7 @@ func (h *Host) dropTaps(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		taps, err := h.Taps(ctx)
 		for _, tap := range taps {
-			err = errors.Join(err, h.inside(ctx, "ip", "link", "del", tap))
+			err = errors.Join(err, h.runInNamespace(ctx, "ip", "link", "del", tap))
 		}
 		return err
 	})
@@ -233,8 +233,8 @@ func (h *Host) dropServicePorts(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "veth").Output()
 		for line := range strings.Lines(string(out)) {
-			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, network.ServicePort) {
-				err = errors.Join(err, h.inside(ctx, "ip", "link", "del", port))
+			if port, _, _ := strings.Cut(line, "@"); strings.HasPrefix(port, network.ServicePortPrefix) {
+				err = errors.Join(err, h.runInNamespace(ctx, "ip", "link", "del", port))
 			}
 		}
 		return err
@@ -243,24 +243,24 @@ func (h *Host) dropServicePorts(ctx context.Context) error {
 
 // ActiveQEMUPID returns the PID of the guest's QEMU on this host, or 0 if there is none or it is a
 // standby.
-func (h *Host) QEMU(ctx context.Context, uuid string) int {
-	if h.Waits(ctx, uuid) {
+func (h *Host) ActiveQEMUPID(ctx context.Context, uuid string) int {
+	if h.HasStandby(ctx, uuid) {
 		return 0
 	}
-	return h.Process(ctx, uuid)
+	return h.QEMUPID(ctx, uuid)
 }
 
 // QEMUPID returns the PID of the guest's QEMU on this host, even if it is a standby, or 0 if there
 // is none.
-func (h *Host) Process(_ context.Context, uuid string) int {
+func (h *Host) QEMUPID(_ context.Context, uuid string) int {
 	pids, err := h.pids(nil)
 	if err != nil {
 		return 0
 	}
-	return h.qemuAmong(pids, uuid)
+	return h.findQEMU(pids, uuid)
 }
 
-func (h *Host) qemuAmong(pids []int, uuid string) int {
+func (h *Host) findQEMU(pids []int, uuid string) int {
 	for _, pid := range pids {
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if err == nil && bytes.Contains(line, []byte("qemu-system")) && bytes.Contains(line, []byte(uuid)) && !bytes.Contains(line, []byte("\x00guard\x00")) {
@@ -284,14 +284,14 @@ func (h *Host) CLI(ctx context.Context, args ...string) (string, error) {
 }
 
 // VmctlInNamespace runs vmctl in the host's network namespace, for example to start a second agent.
-func (h *Host) Vmctl(ctx context.Context, args ...string) error {
+func (h *Host) VmctlInNamespace(ctx context.Context, args ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	return h.inside(ctx, append([]string{h.lab.Binary}, args...)...)
+	return h.runInNamespace(ctx, append([]string{h.lab.Binary}, args...)...)
 }
 
 // runInNamespace runs a command in the host's network namespace.
-func (h *Host) inside(ctx context.Context, args ...string) error {
+func (h *Host) runInNamespace(ctx context.Context, args ...string) error {
 	out, err := exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", h.ns}, args...)...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("on %s: %s: %w: %s", h.Name, strings.Join(args, " "), err, out)

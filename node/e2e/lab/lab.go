@@ -15,10 +15,10 @@ import (
 
 // Addresses and ports of the lab's network.
 const (
-	SwitchAddr = "10.77.0.1"
-	GuestAddr  = "10.77.0.50"
-	netw       = "/24"
-	recordPort = 9000
+	SwitchAddr   = "10.77.0.1"
+	GuestAddr    = "10.77.0.50"
+	subnetSuffix = "/24"
+	recordPort   = 9000
 
 	witnessPort = 7441
 )
@@ -34,8 +34,8 @@ type Lab struct {
 	A, B, W *Host
 	Log     func(format string, args ...any)
 
-	janitor *exec.Cmd
-	alive   *os.File // pipe to the janitor, closed when this process dies
+	janitor     *exec.Cmd
+	janitorPipe *os.File // pipe to the janitor, closed when this process dies
 }
 
 // New creates a lab's network with all hosts powered off. binary is the vmctl that they run.
@@ -57,7 +57,7 @@ func New(ctx context.Context, binary string, log func(string, ...any)) (_ *Lab, 
 		}
 	}()
 	l.A, l.B, l.W = l.host("a"), l.host("b"), l.host("w")
-	if err := l.wire(ctx); err != nil {
+	if err := l.createNetwork(ctx); err != nil {
 		return nil, fmt.Errorf("lay the lab's network: %w", err)
 	}
 	return l, nil
@@ -72,13 +72,13 @@ func (l *Lab) host(name string) *Host {
 
 func (l *Lab) switchNS() string { return l.ID + "s" }
 
-func (l *Lab) wire(ctx context.Context) error {
+func (l *Lab) createNetwork(ctx context.Context) error {
 	s := l.switchNS()
 	script := []string{
 		"ip netns add " + s,
 		"ip -n " + s + " link set lo up",
 		"ip -n " + s + " link add sw0 type bridge stp_state 0 forward_delay 0",
-		"ip -n " + s + " addr add " + SwitchAddr + netw + " dev sw0",
+		"ip -n " + s + " addr add " + SwitchAddr + subnetSuffix + " dev sw0",
 		"ip -n " + s + " link set sw0 up",
 	}
 	for _, h := range l.hosts() {
@@ -89,7 +89,7 @@ func (l *Lab) wire(ctx context.Context) error {
 			"ip -n "+s+" link set p"+h.Name+" master sw0 up",
 			"ip -n "+h.ns+" link add br0 type bridge stp_state 0 forward_delay 0",
 			"ip -n "+h.ns+" link set eth0 master br0 up",
-			"ip -n "+h.ns+" addr add "+h.Addr+netw+" dev br0",
+			"ip -n "+h.ns+" addr add "+h.Addr+subnetSuffix+" dev br0",
 			"ip -n "+h.ns+" link set br0 up",
 		)
 	}
@@ -129,22 +129,22 @@ rm -rf "$2" "/dev/shm/$1a" "/dev/shm/$1b" "/dev/shm/$1w"`
 	if err := l.janitor.Start(); err != nil {
 		return errors.Join(err, r.Close(), w.Close())
 	}
-	l.alive = w
+	l.janitorPipe = w
 	return r.Close()
 }
 
 // Close removes the lab and kills everything that runs in it.
 func (l *Lab) Close() error {
-	if l.alive == nil {
+	if l.janitorPipe == nil {
 		return nil
 	}
-	err := l.alive.Close()
-	l.alive = nil
+	err := l.janitorPipe.Close()
+	l.janitorPipe = nil
 	return errors.Join(err, l.janitor.Wait())
 }
 
 // FormCluster powers on all three hosts and joins them into one cluster.
-func (l *Lab) Form(ctx context.Context) error {
+func (l *Lab) FormCluster(ctx context.Context) error {
 	for _, h := range l.hosts() {
 		if err := h.PowerOn(ctx); err != nil {
 			return err
@@ -174,43 +174,43 @@ func (l *Lab) AddWitness(ctx context.Context) error {
 }
 
 // Partition drops all packets between two hosts, in both directions, until Heal is called.
-func (l *Lab) Cut(ctx context.Context, x, y *Host) error {
-	return errors.Join(x.drop(ctx, y), y.drop(ctx, x))
+func (l *Lab) Partition(ctx context.Context, x, y *Host) error {
+	return errors.Join(x.dropFrom(ctx, y), y.dropFrom(ctx, x))
 }
 
 // Heal removes all partitions, bandwidth limits and ballast files, and brings all links up.
 func (l *Lab) Heal(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {
-		failed = errors.Join(failed, h.inside(ctx, "nft", "flush", "ruleset"), h.link(ctx, "up"), h.Fast(ctx), h.Free())
+		failed = errors.Join(failed, h.runInNamespace(ctx, "nft", "flush", "ruleset"), h.setLink(ctx, "up"), h.RemoveBandwidthLimit(ctx), h.RemoveBallast())
 	}
 	return failed
 }
 
 // Eventually polls condition until it returns nil, the timeout expires or ctx is done, and returns
 // the last result.
-func Eventually(ctx context.Context, bound time.Duration, test func() error) error {
-	return eventually(ctx, 100*time.Millisecond, bound, test)
+func Eventually(ctx context.Context, timeout time.Duration, condition func() error) error {
+	return eventually(ctx, 100*time.Millisecond, timeout, condition)
 }
 
 // fastPollInterval is used for waits whose duration is measured and that do not query an agent.
-const soon = 10 * time.Millisecond
+const fastPollInterval = 10 * time.Millisecond
 
-func eventually(ctx context.Context, every, bound time.Duration, test func() error) error {
-	deadline := time.Now().Add(bound)
+func eventually(ctx context.Context, interval, timeout time.Duration, condition func() error) error {
+	deadline := time.Now().Add(timeout)
 	for {
-		err := test()
+		err := condition()
 		if err == nil || time.Now().After(deadline) || ctx.Err() != nil {
 			return err
 		}
-		time.Sleep(every)
+		time.Sleep(interval)
 	}
 }
 
 func runScript(ctx context.Context, lines []string) error {
 	for _, line := range lines {
-		words := strings.Fields(line)
-		if out, err := exec.CommandContext(ctx, words[0], words[1:]...).CombinedOutput(); err != nil {
+		args := strings.Fields(line)
+		if out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput(); err != nil {
 			return fmt.Errorf("%s: %w: %s", line, err, out)
 		}
 	}

@@ -25,7 +25,7 @@ func LastLines(text []byte, lines int) string {
 
 // ReadFileFrom returns a file's content from offset on, which is empty if the file is shorter. If
 // the file cannot be read, it returns the error text.
-func Since(path string, offset int64) []byte {
+func ReadFileFrom(path string, offset int64) []byte {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return []byte(err.Error() + "\n")
@@ -34,14 +34,14 @@ func Since(path string, offset int64) []byte {
 }
 
 // FileContains reports whether a file contains text.
-func Contains(path, word string) bool {
+func FileContains(path, text string) bool {
 	data, err := os.ReadFile(path)
-	return err == nil && bytes.Contains(data, []byte(word))
+	return err == nil && bytes.Contains(data, []byte(text))
 }
 
 // checkListening fails unless a socket listens on the TCP port in the network namespace of pid. It
 // reads /proc so that the server sees no connection.
-func listens(pid, port int) error {
+func checkListening(pid, port int) error {
 	for _, table := range []string{"tcp", "tcp6"} {
 		data, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/%s", pid, table))
 		if err != nil {
@@ -59,7 +59,7 @@ func listens(pid, port int) error {
 }
 
 // ParentPID returns the PID of a process's parent.
-func Parent(pid int) (int, error) {
+func ParentPID(pid int) (int, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err

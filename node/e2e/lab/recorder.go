@@ -14,23 +14,23 @@ import (
 // watches the UDP status records that the guest sends, attributed to a host by switch port, and the
 // CPU time of the guest's vCPU threads on both hosts.
 type Recorder struct {
-	hosts  []*watched
+	hosts  []*watchedHost
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
-	mu       sync.Mutex
-	last     Proof
-	node     string    // host that sent the last record
-	heard    time.Time // when the last record arrived
-	stints   []Stint   // oldest first
-	overlaps []string  // split brain, corruption or unexpected rewinds
-	started  []string  // vCPU time on both hosts that was not split brain
-	rewinds  int       // rewinds still allowed by AllowRewind
-	heardOf  []mark    // one entry per record
+	mu             sync.Mutex
+	last           GuestStatus
+	node           string    // host that sent the last record
+	lastSeen       time.Time // when the last record arrived
+	stints         []Stint   // oldest first
+	violations     []string  // split brain, corruption or unexpected rewinds
+	benignOverlaps []string  // vCPU time on both hosts that was not split brain
+	allowedRewinds int       // rewinds still allowed by AllowRewind
+	receipts       []receipt // one entry per record
 }
 
 // receipt is the arrival time and counter of one record.
-type mark struct {
+type receipt struct {
 	at      time.Time
 	counter uint64
 }
@@ -44,9 +44,9 @@ type Stint struct {
 }
 
 // StartRecorder starts watching a guest.
-func (l *Lab) Record(ctx context.Context, uuid string) (*Recorder, error) {
+func (l *Lab) StartRecorder(ctx context.Context, uuid string) (*Recorder, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	r := &Recorder{cancel: cancel, hosts: []*watched{l.A.watch(uuid), l.B.watch(uuid)}}
+	r := &Recorder{cancel: cancel, hosts: []*watchedHost{l.A.watch(uuid), l.B.watch(uuid)}}
 	for _, h := range []*Host{l.A, l.B} {
 		fd, err := l.sniff("p" + h.Name)
 		if err != nil {
@@ -71,10 +71,10 @@ func (r *Recorder) listen(ctx context.Context, fd int, node string) {
 		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Pkttype == unix.PACKET_OUTGOING {
 			continue
 		}
-		if body := recordOf(packet[:n]); body != nil {
-			var proof Proof
-			if json.Unmarshal(body, &proof) == nil && proof.Token != "" {
-				r.note(node, proof)
+		if body := recordPayload(packet[:n]); body != nil {
+			var status GuestStatus
+			if json.Unmarshal(body, &status) == nil && status.Token != "" {
+				r.addRecord(node, status)
 			}
 		}
 	}
@@ -83,42 +83,42 @@ func (r *Recorder) listen(ctx context.Context, fd int, node string) {
 // addRecord processes one record. A new stint begins when the host or the boot token changes, or
 // with an allowed rewind. It is a violation if the guest reports corruption, if records from both
 // hosts interleave, or if the counter decreases within a stint.
-func (r *Recorder) note(node string, proof Proof) {
+func (r *Recorder) addRecord(node string, status GuestStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	r.heardOf = append(r.heardOf, mark{now, proof.Counter})
-	if proof.Broken {
-		r.overlaps = append(r.overlaps, fmt.Sprintf("%s: the guest on %s says that it is broken: %s", now.Format(time.StampMilli), node, proof.Reason))
+	r.receipts = append(r.receipts, receipt{now, status.Counter})
+	if status.Broken {
+		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s says that it is broken: %s", now.Format(time.StampMilli), node, status.Reason))
 	}
 	n := len(r.stints)
-	rewound := n > 0 && r.rewinds > 0 && r.stints[n-1].Token == proof.Token && (proof.Counter < r.stints[n-1].To || proof.Counter > r.stints[n-1].To+leap)
+	rewound := n > 0 && r.allowedRewinds > 0 && r.stints[n-1].Token == status.Token && (status.Counter < r.stints[n-1].To || status.Counter > r.stints[n-1].To+maxCounterJump)
 	if rewound {
-		r.rewinds--
+		r.allowedRewinds--
 	}
-	if n == 0 || r.stints[n-1].Node != node || r.stints[n-1].Token != proof.Token || rewound {
-		if n >= 2 && r.stints[n-2].Node == node && r.stints[n-2].Token == proof.Token && proof.Counter > r.stints[n-2].To && now.Sub(r.stints[n-1].First) < 500*time.Millisecond {
-			r.overlaps = append(r.overlaps, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.stints[n-1].Node))
+	if n == 0 || r.stints[n-1].Node != node || r.stints[n-1].Token != status.Token || rewound {
+		if n >= 2 && r.stints[n-2].Node == node && r.stints[n-2].Token == status.Token && status.Counter > r.stints[n-2].To && now.Sub(r.stints[n-1].First) < 500*time.Millisecond {
+			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.stints[n-1].Node))
 		}
-		r.stints = append(r.stints, Stint{Node: node, First: now, From: proof.Counter, Token: proof.Token})
+		r.stints = append(r.stints, Stint{Node: node, First: now, From: status.Counter, Token: status.Token})
 		n++
 	}
 	s := &r.stints[n-1]
-	if proof.Counter < s.To {
-		r.overlaps = append(r.overlaps, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d", now.Format(time.StampMilli), node, s.To, proof.Counter))
+	if status.Counter < s.To {
+		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d", now.Format(time.StampMilli), node, s.To, status.Counter))
 	}
-	s.Last, s.To = now, proof.Counter
-	r.last, r.node, r.heard = proof, node, now
+	s.Last, s.To = now, status.Counter
+	r.last, r.node, r.lastSeen = status, node, now
 }
 
 // sampleInterval is the time between samples of the vCPU threads. In a correct change of owner, at
 // least four intervals pass between execution on one host and on the other.
-const sampleEvery = 20 * time.Millisecond
+const sampleInterval = 20 * time.Millisecond
 
 // sample watches the CPU time of the vCPU threads on both hosts until ctx is done.
 func (r *Recorder) sample(ctx context.Context) {
-	seen := map[string]moment{}
-	ticker := time.NewTicker(sampleEvery)
+	seen := map[string]vcpuSample{}
+	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
 	defer func() {
 		for _, h := range r.hosts {
@@ -132,58 +132,58 @@ func (r *Recorder) sample(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		busy := []look{}
+		busy := []busyQEMU{}
 		for _, h := range r.hosts {
 			// Scanning processes is expensive. Apart from a periodic rescan, scan only when the
 			// known QEMU has exited, or when there is none and one may have been launched.
-			if pid := pids[h.name]; round%relook == 0 || pid == 0 && h.launched() || pid != 0 && round%5 == 0 && ended(pid) {
-				pids[h.name] = h.process(ctx)
+			if pid := pids[h.name]; round%cacheLifetime == 0 || pid == 0 && h.mayHaveLaunched() || pid != 0 && round%5 == 0 && hasExited(pid) {
+				pids[h.name] = h.qemuPID(ctx)
 			}
-			now, before := h.sees(pids[h.name]), seen[h.name]
-			if now.used(before) {
-				busy = append(busy, look{watched: h, pid: now.pid, ended: now.ended(before)})
+			now, before := h.sampleVCPUs(pids[h.name]), seen[h.name]
+			if now.usedCPUSince(before) {
+				busy = append(busy, busyQEMU{watchedHost: h, pid: now.pid, onlyExited: now.onlyExitedSince(before)})
 			}
 			seen[h.name] = now
 		}
 		if len(busy) == 2 {
-			r.judge(time.Now(), busy)
+			r.checkOverlap(time.Now(), busy)
 		}
 	}
 }
 
 // maxCounterJump is the largest counter increase between two records that counts as normal progress
 // rather than as a restore of a later state.
-const leap = 20
+const maxCounterJump = 20
 
 // AllowRewind permits one jump of the guest to an earlier or later state, as caused by a restore.
 // The jump begins a new stint.
-func (r *Recorder) MayRewind() {
+func (r *Recorder) AllowRewind() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.rewinds++
+	r.allowedRewinds++
 }
 
 // Last returns the latest record, the host that sent it and its arrival time.
-func (r *Recorder) Last() (Proof, string, time.Time) {
+func (r *Recorder) Last() (GuestStatus, string, time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.last, r.node, r.heard
+	return r.last, r.node, r.lastSeen
 }
 
 // RecordCount returns the number of records received.
-func (r *Recorder) Records() int {
+func (r *Recorder) RecordCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.heardOf)
+	return len(r.receipts)
 }
 
-// OutOfOrder describes the duplicated and reordered records from either host, ignoring the given
+// KindRecoveryUnordered describes the duplicated and reordered records from either host, ignoring the given
 // number of initial records. Gaps are not reported, because buffered UDP output may be lost.
-func (r *Recorder) Disorder(after int) (wrong []string) {
+func (r *Recorder) OutOfOrder(skip int) (wrong []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i := after + 1; i < len(r.heardOf); i++ {
-		if before, m := r.heardOf[i-1], r.heardOf[i]; m.counter <= before.counter {
+	for i := skip + 1; i < len(r.receipts); i++ {
+		if before, m := r.receipts[i-1], r.receipts[i]; m.counter <= before.counter {
 			wrong = append(wrong, fmt.Sprintf("%s: record %d after %d", m.at.Format(time.StampMilli), m.counter, before.counter))
 		}
 	}
@@ -195,9 +195,9 @@ func (r *Recorder) Disorder(after int) (wrong []string) {
 func (r *Recorder) CounterAt(at time.Time) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i := len(r.heardOf) - 1; i >= 0; i-- {
-		if !r.heardOf[i].at.After(at) {
-			return r.heardOf[i].counter
+	for i := len(r.receipts) - 1; i >= 0; i-- {
+		if !r.receipts[i].at.After(at) {
+			return r.receipts[i].counter
 		}
 	}
 	return 0
@@ -212,10 +212,10 @@ func (r *Recorder) Stints() []Stint {
 
 // BenignOverlaps describes the samples in which vCPU threads used CPU time on both hosts although
 // one of the QEMUs had not executed the guest. Each entry gives the reason.
-func (r *Recorder) Started() []string {
+func (r *Recorder) BenignOverlaps() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]string(nil), r.started...)
+	return append([]string(nil), r.benignOverlaps...)
 }
 
 // Stop stops the recorder and returns the violations that it found.
@@ -224,20 +224,20 @@ func (r *Recorder) Stop() []string {
 	r.tasks.Wait()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.overlaps
+	return r.violations
 }
 
 // WaitForStint waits for the first stint on node that began after the given time, and returns it.
-func (r *Recorder) WaitOn(ctx context.Context, node string, after time.Time, bound time.Duration) (Stint, error) {
+func (r *Recorder) WaitForStint(ctx context.Context, node string, after time.Time, timeout time.Duration) (Stint, error) {
 	var found Stint
-	err := eventually(ctx, soon, bound, func() error {
+	err := eventually(ctx, fastPollInterval, timeout, func() error {
 		for _, s := range r.Stints() {
 			if s.Node == node && s.First.After(after) {
 				found = s
 				return nil
 			}
 		}
-		return fmt.Errorf("no records of the guest came from host %s within %s", node, bound)
+		return fmt.Errorf("no records of the guest came from host %s within %s", node, timeout)
 	})
 	return found, err
 }

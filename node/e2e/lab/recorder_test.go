@@ -4,7 +4,7 @@ import "testing"
 
 // TestRecorderFindsViolations checks which sequences of records count as violations. No end-to-end
 // test can find a violation that the recorder misses.
-func TestRecorderSees(t *testing.T) {
+func TestRecorderFindsViolations(t *testing.T) {
 	type record struct {
 		node, token string
 		counter     uint64
@@ -23,21 +23,21 @@ func TestRecorderSees(t *testing.T) {
 	} {
 		var r Recorder
 		for _, v := range test.records {
-			r.note(v.node, Proof{Token: v.token, Counter: v.counter, Broken: v.broken})
+			r.addRecord(v.node, GuestStatus{Token: v.token, Counter: v.counter, Broken: v.broken})
 		}
-		if len(r.overlaps) != test.wrong {
-			t.Errorf("%s: %v", name, r.overlaps)
+		if len(r.violations) != test.wrong {
+			t.Errorf("%s: %v", name, r.violations)
 		}
 	}
 }
 
-func TestRecorderSeesDisorder(t *testing.T) {
+func TestRecorderFindsOutOfOrderRecords(t *testing.T) {
 	var r Recorder
 	for _, counter := range []uint64{1, 1, 3, 2, 4, 9} {
-		r.note("a", Proof{Token: "x", Counter: counter})
+		r.addRecord("a", GuestStatus{Token: "x", Counter: counter})
 	}
 	for after, want := range []int{2, 1, 1, 0} {
-		if wrong := r.Disorder(after); len(wrong) != want {
+		if wrong := r.OutOfOrder(after); len(wrong) != want {
 			t.Errorf("after %d: %v", after, wrong)
 		}
 	}

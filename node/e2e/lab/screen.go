@@ -16,7 +16,7 @@ type Screen struct {
 }
 
 // ColourCount returns the number of distinct colours on the screen.
-func (s Screen) Colours() int {
+func (s Screen) ColourCount() int {
 	seen := map[[4]byte]bool{}
 	for at := 0; at+4 <= len(s.Pixels); at += 4 {
 		seen[[4]byte(s.Pixels[at:])] = true
@@ -26,7 +26,7 @@ func (s Screen) Colours() int {
 
 // CaptureScreen connects to a VNC socket as a viewer and reads the whole framebuffer (RFC 6143, no
 // authentication, raw encoding).
-func LookAt(ctx context.Context, socket string) (s Screen, err error) {
+func CaptureScreen(ctx context.Context, socket string) (s Screen, err error) {
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, "unix", socket)
 	if err != nil {
@@ -53,14 +53,14 @@ func readScreen(conn net.Conn) (s Screen, err error) {
 			_, err = conn.Write(data)
 		}
 	}
-	word := func() int { return int(binary.BigEndian.Uint16(read(2))) }
+	readUint16 := func() int { return int(binary.BigEndian.Uint16(read(2))) }
 	hello := read(12)
 	write(hello...)
 	read(int(read(1)[0])) // security types
 	write(1)              // security type None
 	read(4)               // SecurityResult
 	write(1)              // ClientInit: shared session
-	s.Width, s.Height = word(), word()
+	s.Width, s.Height = readUint16(), readUint16()
 	format := read(16)
 	read(int(binary.BigEndian.Uint32(read(4)))) // desktop name
 	if err == nil && format[0] != 32 {
@@ -69,19 +69,19 @@ func readScreen(conn net.Conn) (s Screen, err error) {
 	write(2, 0, 0, 1, 0, 0, 0, 0) // SetEncodings: raw only
 	write(3, 0, 0, 0, 0, 0, byte(s.Width>>8), byte(s.Width), byte(s.Height>>8), byte(s.Height))
 	s.Pixels = make([]byte, s.Width*s.Height*4)
-	for left := s.Width * s.Height; left > 0 && err == nil; {
+	for remaining := s.Width * s.Height; remaining > 0 && err == nil; {
 		if kind := read(2)[0]; kind != 0 && err == nil {
 			return s, fmt.Errorf("message %d", kind)
 		}
-		for rows := word(); rows > 0 && err == nil; rows-- {
-			x, y, w, h := word(), word(), word(), word()
+		for rectangles := readUint16(); rectangles > 0 && err == nil; rectangles-- {
+			x, y, w, h := readUint16(), readUint16(), readUint16(), readUint16()
 			if encoding := binary.BigEndian.Uint32(read(4)); encoding != 0 || x+w > s.Width || y+h > s.Height {
 				return s, errors.Join(err, fmt.Errorf("%dx%d pixels at %d,%d in encoding %d", w, h, x, y, encoding))
 			}
 			for row := y; row < y+h; row++ {
 				copy(s.Pixels[(row*s.Width+x)*4:], read(w*4))
 			}
-			left -= w * h
+			remaining -= w * h
 		}
 	}
 	return s, err

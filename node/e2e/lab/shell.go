@@ -21,8 +21,8 @@ type Shell struct {
 // NewShell creates and starts a Shell guest and waits for its prompt. The guest has the NICs given
 // in flags, and the first NIC gets address.
 func NewShell(ctx context.Context, h *Host, name, address string, files GuestFiles, flags ...string) (*Shell, error) {
-	line := strings.Replace(KernelLine(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
-	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", line, "--start"}
+	cmdline := strings.Replace(KernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
+	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", cmdline, "--start"}
 	if _, err := h.CLI(ctx, append(args, flags...)...); err != nil {
 		return nil, err
 	}
@@ -31,59 +31,59 @@ func NewShell(ctx context.Context, h *Host, name, address string, files GuestFil
 		return nil, err
 	}
 	s := &Shell{h, name, v.UUID}
-	_, err = s.between(ctx, "", "ready> ")
+	_, err = s.waitForOutputBetween(ctx, "", "ready> ")
 	return s, err
 }
 
-func (s *Shell) between(ctx context.Context, first, last string) (said string, err error) {
+func (s *Shell) waitForOutputBetween(ctx context.Context, first, last string) (output string, err error) {
 	err = Eventually(ctx, 2*time.Minute, func() error {
-		log := Since(filepath.Join(s.Host.StateDir(), "guests", s.UUID, "serial.log"), 0)
+		log := ReadFileFrom(filepath.Join(s.Host.StateDir(), "guests", s.UUID, "serial.log"), 0)
 		_, rest, _ := strings.Cut(string(log), first)
-		var ended bool
-		if said, _, ended = strings.Cut(rest, last); !ended {
+		var complete bool
+		if output, _, complete = strings.Cut(rest, last); !complete {
 			return fmt.Errorf("%s does not answer:\n%s", s.Name, LastLines(log, 15))
 		}
 		return nil
 	})
-	return strings.Join(strings.Fields(said), " "), err
+	return strings.Join(strings.Fields(output), " "), err
 }
 
 // Run runs a command in the guest and returns its output, with each run of white space collapsed to
 // one space.
 func (s *Shell) Run(ctx context.Context, command string) (string, error) {
-	var line io.ReadWriteCloser
-	if err := Eventually(ctx, 10*time.Second, func() (err error) { line, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
+	var console io.ReadWriteCloser
+	if err := Eventually(ctx, 10*time.Second, func() (err error) { console, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
 		return "", err
 	}
 	drained := make(chan struct{})
-	go func() { defer close(drained); _, _ = io.Copy(io.Discard, line) }()
-	defer func() { line.Close(); <-drained }()
+	go func() { defer close(drained); _, _ = io.Copy(io.Discard, console) }()
+	defer func() { console.Close(); <-drained }()
 	mark := rand.Text()[:6]
-	if _, err := fmt.Fprintf(line, "echo %s''[; %s; echo %[1]s'']\r", mark, command); err != nil {
+	if _, err := fmt.Fprintf(console, "echo %s''[; %s; echo %[1]s'']\r", mark, command); err != nil {
 		return "", err
 	}
-	return s.between(ctx, mark+"[", mark+"]")
+	return s.waitForOutputBetween(ctx, mark+"[", mark+"]")
 }
 
 // Expect repeats a command, for up to a minute, until its output equals want.
-func (s *Shell) Says(ctx context.Context, command, want string) error {
+func (s *Shell) Expect(ctx context.Context, command, want string) error {
 	return Eventually(ctx, time.Minute, func() error {
-		said, err := s.Run(ctx, command)
-		if err == nil && said != want {
-			err = fmt.Errorf("%s in %s: %q, not %q", command, s.Name, said, want)
+		output, err := s.Run(ctx, command)
+		if err == nil && output != want {
+			err = fmt.Errorf("%s in %s: %q, not %q", command, s.Name, output, want)
 		}
 		return err
 	})
 }
 
 // CPUUsage returns the average number of CPUs that a process uses over the next span.
-func Busy(pid int, span time.Duration) float64 {
-	taken := func() int64 {
+func CPUUsage(pid int, span time.Duration) float64 {
+	cpuTime := func() int64 {
 		var t unix.Timespec
 		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // the process's CPU clock; 0 if it has exited
 		return t.Nano()
 	}
-	began, before := time.Now(), taken()
+	began, before := time.Now(), cpuTime()
 	time.Sleep(span)
-	return float64(taken()-before) / float64(time.Since(began))
+	return float64(cpuTime()-before) / float64(time.Since(began))
 }

@@ -13,20 +13,20 @@ func RecordAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
 
 // FirstRecordAfterGap calls do, which must interrupt and resume the guest on h. It returns the
 // arrival time of the record that followed the longest gap.
-func (l *Lab) FirstWord(ctx context.Context, h *Host, bound time.Duration, do func() error) (first time.Time, err error) {
+func (l *Lab) FirstRecordAfterGap(ctx context.Context, h *Host, timeout time.Duration, do func() error) (first time.Time, err error) {
 	fd, err := l.sniff("p" + h.Name)
 	if err != nil {
 		return first, err
 	}
 	defer unix.Close(fd)
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	last, longest, packet := time.Now(), time.Duration(0), make([]byte, 4096)
 	done := make(chan error, 1)
 	go func() { done <- do() }()
 	for ctx.Err() == nil {
 		n, _, err := unix.Recvfrom(fd, packet, 0)
-		if err != nil || recordOf(packet[:n]) == nil {
+		if err != nil || recordPayload(packet[:n]) == nil {
 			continue
 		}
 		now := time.Now()

@@ -11,31 +11,33 @@ import (
 
 // MountSmallDisk mounts a tmpfs of size bytes on the host's state directory. It must be called
 // before the host first starts. The tmpfs survives a power cut.
-func (h *Host) SmallDisk(size int64) error { return h.mountSmall(h.StateDir(), size) }
+func (h *Host) MountSmallDisk(size int64) error { return h.mountSmall(h.StateDir(), size) }
 
 // MountSmallRAM mounts a tmpfs of size bytes on the host's RAM directory. It must be called before
 // the host first starts. A power cut empties the tmpfs.
-func (h *Host) SmallRAM(size int64) error {
+func (h *Host) MountSmallRAM(size int64) error {
 	h.ramSize = size
 	return h.mountSmall(h.ram, size)
 }
 
 // MountHugePageRAM is MountSmallRAM with transparent huge pages, like the tmpfs that an agent
 // mounts for itself.
-func (h *Host) HugeRAM(size int64) error {
+func (h *Host) MountHugePageRAM(size int64) error {
 	h.hugeRAM = true
-	return h.SmallRAM(size)
+	return h.MountSmallRAM(size)
 }
 
 // MountHugePageRAM gives both hosts a tmpfs with huge pages, sized for guests with guestRAM bytes
 // of RAM in total.
-func (l *Lab) HugeRAM(guests int64) error {
-	return errors.Join(l.A.HugeRAM(2*guests+1<<30), l.B.HugeRAM(2*guests+1<<30))
+func (l *Lab) MountHugePageRAM(guestRAM int64) error {
+	return errors.Join(l.A.MountHugePageRAM(2*guestRAM+1<<30), l.B.MountHugePageRAM(2*guestRAM+1<<30))
 }
 
 // MountSmallDir mounts a tmpfs of size bytes on the subdirectory "small" of the host, for example
 // as a target of disk relocation. It must be called before the host first starts.
-func SmallDir(h *Host, size int64) error { return h.mountSmall(filepath.Join(h.dir, "small"), size) }
+func MountSmallDir(h *Host, size int64) error {
+	return h.mountSmall(filepath.Join(h.dir, "small"), size)
+}
 
 func (h *Host) mountSmall(dir string, size int64) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -52,7 +54,7 @@ func (h *Host) mountSmall(dir string, size int64) error {
 }
 
 // clearRAM empties the RAM directory, as a power cut does.
-func (h *Host) loseRAM() error {
+func (h *Host) clearRAM() error {
 	if h.ramSize == 0 {
 		return os.RemoveAll(h.ram)
 	}
@@ -69,19 +71,19 @@ func (h *Host) FillDisk() error { return h.fill(h.StateDir()) }
 func (h *Host) FillRAM() error { return h.fill(h.ram) }
 
 // FillRAMExcept is like FillRAM but leaves the given number of bytes free.
-func (h *Host) LeaveRAM(bytes int64) error {
+func (h *Host) FillRAMExcept(bytes int64) error {
 	if err := h.FillRAM(); err != nil {
 		return err
 	}
-	info, err := os.Stat(ballast(h.ram))
+	info, err := os.Stat(ballastPath(h.ram))
 	if err != nil {
 		return err
 	}
-	return os.Truncate(ballast(h.ram), max(0, info.Size()-bytes))
+	return os.Truncate(ballastPath(h.ram), max(0, info.Size()-bytes))
 }
 
 func (h *Host) fill(dir string) error {
-	file, err := os.OpenFile(ballast(dir), os.O_CREATE|os.O_WRONLY, 0o600)
+	file, err := os.OpenFile(ballastPath(dir), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -110,14 +112,14 @@ func (h *Host) fill(dir string) error {
 }
 
 // RemoveBallast frees the space taken by FillDisk and FillRAM.
-func (h *Host) Free() error {
+func (h *Host) RemoveBallast() error {
 	var failed error
 	for _, dir := range []string{h.StateDir(), h.ram} {
-		if err := os.Remove(ballast(dir)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := os.Remove(ballastPath(dir)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			failed = errors.Join(failed, err)
 		}
 	}
 	return failed
 }
 
-func ballast(dir string) string { return filepath.Join(dir, "ballast") }
+func ballastPath(dir string) string { return filepath.Join(dir, "ballast") }

@@ -13,7 +13,7 @@ func (l *Lab) sniff(port string) (fd int, err error) {
 	err = l.inSwitch(func() error {
 		index, err := linkIndex(port)
 		if err == nil {
-			fd, err = sniffer(index)
+			fd, err = openSniffer(index)
 		}
 		return err
 	})
@@ -23,14 +23,14 @@ func (l *Lab) sniff(port string) (fd int, err error) {
 // openSniffer opens a packet socket on one network device. The socket is bound to all protocols,
 // because a bridge consumes its ports' packets before a socket for a single protocol sees them. It
 // is created with protocol 0, or it would receive from every device until it is bound.
-func sniffer(index int) (fd int, err error) {
+func openSniffer(index int) (fd int, err error) {
 	if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil {
 		return -1, fmt.Errorf("open a packet socket: %w", err)
 	}
 	timeout := unix.Timeval{Usec: 100_000}
 	err = errors.Join(
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &timeout),
-		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, onlyUDP()),
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, udpFilter()),
 		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL), Ifindex: index}),
 	)
 	if err != nil {
@@ -42,7 +42,7 @@ func sniffer(index int) (fd int, err error) {
 
 // udpFilter returns a BPF program that accepts only UDP over IPv4, because replication traffic
 // floods the same switch ports.
-func onlyUDP() *unix.SockFprog {
+func udpFilter() *unix.SockFprog {
 	load := func(code uint16, at uint32) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_ABS | code, K: at}
 	}
@@ -62,7 +62,7 @@ func htons(v uint16) uint16 { return v<<8 | v>>8 }
 
 // recordPayload returns the UDP payload of an Ethernet frame addressed to recordPort, or nil for
 // any other frame.
-func recordOf(frame []byte) []byte {
+func recordPayload(frame []byte) []byte {
 	const ethernet = 14
 	if len(frame) < ethernet+20+8 || frame[12] != 8 || frame[13] != 0 || frame[ethernet]>>4 != 4 || frame[ethernet+9] != unix.IPPROTO_UDP {
 		return nil

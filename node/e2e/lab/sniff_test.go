@@ -14,7 +14,7 @@ import (
 // TestSnifferReceivesOnlyItsPort checks that a sniffer never receives packets of another port, even
 // while it is being set up. Otherwise records would seem to come from a host that does not run the
 // guest.
-func TestSnifferHearsItsPort(t *testing.T) {
+func TestSnifferReceivesOnlyItsPort(t *testing.T) {
 	ns := fmt.Sprintf("vl-sniff-%d", os.Getpid())
 	t.Cleanup(func() { _ = runScript(context.Background(), []string{"ip netns del " + ns}) })
 	if err := runScript(t.Context(), []string{"ip netns add " + ns, "ip -n " + ns + " link set lo up", "ip -n " + ns + " link add quiet type bridge", "ip -n " + ns + " link set quiet up"}); err != nil {
@@ -48,13 +48,13 @@ func TestSnifferHearsItsPort(t *testing.T) {
 			return err
 		}
 		for range 100 {
-			if n, err := hears(quiet, unix.MSG_DONTWAIT); err == nil {
+			if n, err := receiveOne(quiet, unix.MSG_DONTWAIT); err == nil {
 				return fmt.Errorf("%d bytes of another port were heard", n)
 			} else if !errors.Is(err, unix.EAGAIN) {
 				return err
 			}
 		}
-		_, err = hears(loud, 0)
+		_, err = receiveOne(loud, 0)
 		return err
 	})
 	close(stop)
@@ -63,8 +63,8 @@ func TestSnifferHearsItsPort(t *testing.T) {
 	}
 }
 
-func hears(index, flags int) (int, error) {
-	fd, err := sniffer(index)
+func receiveOne(index, flags int) (int, error) {
+	fd, err := openSniffer(index)
 	if err != nil {
 		return 0, err
 	}

@@ -15,7 +15,7 @@ import (
 // CorruptCheckpoint overwrites the device state of the latest checkpoint on this host so that no
 // QEMU can load it, and returns the checkpoint's sequence number. All checksums stay valid, as if
 // QEMU had saved garbage. The host's agent must not be running.
-func (h *Host) SpoilCheckpoint(uuid string) (sequence uint64, err error) {
+func (h *Host) CorruptCheckpoint(uuid string) (sequence uint64, err error) {
 	const magic = "vmctl replica 1\n"
 	path := filepath.Join(h.StateDir(), "guests", uuid, "replica", "checkpoint")
 	data, err := os.ReadFile(path)
@@ -37,7 +37,7 @@ func (h *Host) SpoilCheckpoint(uuid string) (sequence uint64, err error) {
 	if len(blob) == 0 || end == nil || record["before"] == nil {
 		return 0, errors.New("there are no two checkpoints in the record")
 	}
-	sequence, err = number(begin["sequence"])
+	sequence, err = toUint64(begin["sequence"])
 	if err != nil {
 		return 0, err
 	}
@@ -48,12 +48,12 @@ func (h *Host) SpoilCheckpoint(uuid string) (sequence uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	whole := sha256.Sum256(body)
+	bodySum := sha256.Sum256(body)
 	out := binary.BigEndian.AppendUint32([]byte(magic), uint32(len(body)))
-	return sequence, os.WriteFile(path, append(append(out, whole[:]...), body...), 0o600)
+	return sequence, os.WriteFile(path, append(append(out, bodySum[:]...), body...), 0o600)
 }
 
-func number(v any) (n uint64, err error) {
+func toUint64(v any) (n uint64, err error) {
 	_, err = fmt.Sscan(fmt.Sprint(v), &n)
 	return n, err
 }

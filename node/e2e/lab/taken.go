@@ -10,23 +10,23 @@ import (
 
 // MemoryUsage returns the anonymous and shared resident memory of a process plus the page cache
 // used by the file at path, in bytes. It does not rely on cgroup accounting.
-func MemoryTaken(pid int, path string) (taken int64, err error) {
+func MemoryUsage(pid int, path string) (used int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
 	}
-	for _, word := range []string{"RssAnon:", "RssShmem:"} {
-		_, rest, _ := strings.Cut(string(status), word)
+	for _, field := range []string{"RssAnon:", "RssShmem:"} {
+		_, rest, _ := strings.Cut(string(status), field)
 		var kilobytes int64
 		if _, err := fmt.Sscan(rest, &kilobytes); err != nil {
-			return 0, fmt.Errorf("read %s of process %d: %w", word, pid, err)
+			return 0, fmt.Errorf("read %s of process %d: %w", field, pid, err)
 		}
-		taken += kilobytes << 10
+		used += kilobytes << 10
 	}
 	out, err := exec.Command("fincore", "--bytes", "--noheadings", "--output", "RES", path).Output()
 	if err != nil {
 		return 0, fmt.Errorf("ask what is cached of %s: %w", path, err)
 	}
 	cached, err := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
-	return taken + cached, err
+	return used + cached, err
 }

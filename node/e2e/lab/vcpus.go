@@ -14,27 +14,27 @@ import (
 
 // vcpuThread holds the /proc files of one vCPU thread. They stay open because opening costs more
 // than reading. Reads return nothing once the thread has exited.
-type thread struct{ schedstat, stat *os.File }
+type vcpuThread struct{ schedstat, stat *os.File }
 
 // vcpuSample is one observation of a QEMU's vCPU threads.
-type moment struct {
-	pid  int
-	ns   uint64 // total CPU time of the threads
-	halt halt
+type vcpuSample struct {
+	pid   int
+	ns    uint64 // total CPU time of the threads
+	state vcpuState
 }
 
 // vcpuState tells whether vCPU threads can execute the guest, and if not, why.
-type halt int
+type vcpuState int
 
 const (
-	running halt = iota
-	stopped      // by a signal, until SIGCONT or a fatal signal
-	ending       // killed; the thread never returns to guest code
+	vcpuRunning vcpuState = iota
+	vcpuStopped           // by a signal, until SIGCONT or a fatal signal
+	vcpuExiting           // killed; the thread never returns to guest code
 )
 
 // usedCPUSince reports whether the vCPU threads used more CPU time since an earlier sample than a
 // brief wake-up takes.
-func (m moment) used(before moment) bool {
+func (m vcpuSample) usedCPUSince(before vcpuSample) bool {
 	return m.pid != 0 && m.pid == before.pid && m.ns > before.ns+uint64(time.Millisecond)
 }
 
@@ -42,18 +42,18 @@ func (m moment) used(before moment) bool {
 // threads were stopped or exiting then, and are exiting now. The last thread frees the guest's
 // memory, which takes 40 to 50 ms for 128 MB. A test in vm/guard shows that a stopped QEMU executes
 // nothing more when it is killed.
-func (m moment) ended(before moment) bool {
-	return m.halt == ending && before.halt != running
+func (m vcpuSample) onlyExitedSince(before vcpuSample) bool {
+	return m.state == vcpuExiting && before.state != vcpuRunning
 }
 
 // sampleVCPUs returns the current state and CPU time of the vCPU threads of QEMU pid.
-func (w *watched) sees(pid int) moment {
-	if w.of != pid || w.reads%relook == 0 || len(w.vcpus) == 0 {
+func (w *watchedHost) sampleVCPUs(pid int) vcpuSample {
+	if w.vcpusPID != pid || w.reads%cacheLifetime == 0 || len(w.vcpus) == 0 {
 		w.close()
-		w.vcpus, w.of, w.reads = vcpusOf(pid), pid, 0
+		w.vcpus, w.vcpusPID, w.reads = openVCPUThreads(pid), pid, 0
 	}
 	w.reads++
-	m := moment{pid: pid}
+	m := vcpuSample{pid: pid}
 	text := make([]byte, 1024)
 	for _, t := range w.vcpus {
 		n, _ := t.schedstat.ReadAt(text, 0)
@@ -71,22 +71,22 @@ func (w *watched) sees(pid int) moment {
 		if errors.Is(err, io.EOF) {
 			err = nil
 		}
-		h := haltOf(text[:n], err)
-		if i == 0 || h < m.halt {
-			m.halt = h
+		h := parseVCPUState(text[:n], err)
+		if i == 0 || h < m.state {
+			m.state = h
 		}
-		killed = killed || err == nil && h == ending
+		killed = killed || err == nil && h == vcpuExiting
 	}
 	// A kill applies to all threads at once. A thread that has dequeued the signal but not yet set
 	// PF_EXITING looks as if it were running.
 	if killed {
-		m.halt = ending
+		m.state = vcpuExiting
 	}
 	return m
 }
 
 // close closes the threads' /proc files. The next sample reopens them.
-func (w *watched) close() {
+func (w *watchedHost) close() {
 	for _, t := range w.vcpus {
 		t.schedstat.Close()
 		t.stat.Close()
@@ -96,7 +96,7 @@ func (w *watched) close() {
 
 // parseVCPUState parses /proc/PID/task/TID/stat (proc_pid_stat(5)). A read error means that the
 // thread has exited.
-func haltOf(stat []byte, err error) halt {
+func parseVCPUState(stat []byte, err error) vcpuState {
 	const (
 		exiting = 0x4                              // PF_EXITING, include/linux/sched.h
 		killed  = 1 << (uint(syscall.SIGKILL) - 1) // a fatal signal appears as SIGKILL on each thread
@@ -104,24 +104,24 @@ func haltOf(stat []byte, err error) halt {
 		pending = 31 - 3
 	)
 	if err != nil {
-		return ending
+		return vcpuExiting
 	}
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(fields) <= pending {
-		return running
+		return vcpuRunning
 	}
 	f, _ := strconv.ParseUint(fields[flags], 10, 64)
 	p, _ := strconv.ParseUint(fields[pending], 10, 64)
 	switch {
 	case f&exiting != 0 || p&killed != 0:
-		return ending
+		return vcpuExiting
 	case fields[0] == "T":
-		return stopped
+		return vcpuStopped
 	}
-	return running
+	return vcpuRunning
 }
 
-func vcpusOf(pid int) (threads []thread) {
+func openVCPUThreads(pid int) (threads []vcpuThread) {
 	if pid == 0 {
 		return nil
 	}
@@ -145,13 +145,13 @@ func vcpusOf(pid int) (threads []thread) {
 			schedstat.Close()
 			continue
 		}
-		threads = append(threads, thread{schedstat, stat})
+		threads = append(threads, vcpuThread{schedstat, stat})
 	}
 	return threads
 }
 
 // hasExited reports whether a process is gone or a zombie.
-func ended(pid int) bool {
+func hasExited(pid int) bool {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	return err != nil || bytes.Contains(stat, []byte(") Z "))
 }

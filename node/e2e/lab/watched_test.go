@@ -10,7 +10,7 @@ import (
 
 // TestExitTimeIsNotExecution checks that the CPU time of a QEMU killed while stopped is attributed
 // to its exit. A QEMU that was running or had been resumed when it was killed counts as executing.
-func TestEndedWhereItStood(t *testing.T) {
+func TestExitTimeIsNotExecution(t *testing.T) {
 	for name, test := range map[string]struct {
 		before []syscall.Signal
 		want   bool
@@ -20,50 +20,50 @@ func TestEndedWhereItStood(t *testing.T) {
 		"ran again":   {[]syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := spinning(t, t.TempDir(), "a", "-S")
-			w.tell(t, "cont", nil, "running")
-			pid := w.process(t.Context())
+			w := startSpinningQEMU(t, t.TempDir(), "a", "-S")
+			w.execute(t, "cont", nil, "running")
+			pid := w.qemuPID(t.Context())
 			for _, s := range test.before {
-				signalled(t, w, pid, s)
+				signalAndWait(t, w, pid, s)
 			}
-			before := w.sees(pid)
-			if before.halt == ending || (before.halt == stopped) != test.want {
-				t.Fatalf("halt %d before the end", before.halt)
+			before := w.sampleVCPUs(pid)
+			if before.state == vcpuExiting || (before.state == vcpuStopped) != test.want {
+				t.Fatalf("halt %d before the end", before.state)
 			}
 			if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 				t.Fatal(err)
 			}
 			for range 3 { // the first sample may still find the process, the last does not
-				now := w.sees(pid)
-				if now.halt != ending || now.ended(before) != test.want {
-					t.Fatalf("after the kill: %+v, ended %t", now, now.ended(before))
+				now := w.sampleVCPUs(pid)
+				if now.state != vcpuExiting || now.onlyExitedSince(before) != test.want {
+					t.Fatalf("after the kill: %+v, ended %t", now, now.onlyExitedSince(before))
 				}
 				t.Logf("%v of processor time to end so far", time.Duration(now.ns-before.ns))
-				if before.halt == running {
+				if before.state == vcpuRunning {
 					break // later samples would already start from the exiting state
 				}
 				before = now
-				time.Sleep(sampleEvery)
+				time.Sleep(sampleInterval)
 			}
 		})
 	}
 }
 
 // signalAndWait sends a signal and waits until the vCPU threads have changed state.
-func signalled(t *testing.T, w *watched, pid int, s syscall.Signal) {
+func signalAndWait(t *testing.T, w *watchedHost, pid int, s syscall.Signal) {
 	t.Helper()
 	if err := syscall.Kill(pid, s); err != nil {
 		t.Fatal(err)
 	}
-	want := map[syscall.Signal]halt{syscall.SIGSTOP: stopped, syscall.SIGCONT: running}[s]
-	for end := time.Now().Add(10 * time.Second); w.sees(pid).halt != want; time.Sleep(time.Millisecond) {
+	want := map[syscall.Signal]vcpuState{syscall.SIGSTOP: vcpuStopped, syscall.SIGCONT: vcpuRunning}[s]
+	for end := time.Now().Add(10 * time.Second); w.sampleVCPUs(pid).state != want; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%v has no effect", s)
 		}
 	}
 }
 
-func TestHaltOf(t *testing.T) {
+func TestParseVCPUState(t *testing.T) {
 	stat := func(state, flags, pending string) []byte {
 		fields := append([]string{"7", "(CPU 0/TCG) x)", state}, strings.Fields("1 7 7 0 -1 "+flags+strings.Repeat(" 0", 21)+" "+pending+strings.Repeat(" 0", 21))...)
 		return []byte(strings.Join(fields, " "))
@@ -71,20 +71,20 @@ func TestHaltOf(t *testing.T) {
 	for name, test := range map[string]struct {
 		stat []byte
 		err  error
-		want halt
+		want vcpuState
 	}{
-		"runs":        {stat("R", "4194368", "0"), nil, running},
-		"sleeps":      {stat("S", "4194368", "0"), nil, running},
-		"stopped":     {stat("T", "4194368", "0"), nil, stopped},
-		"to continue": {stat("T", "4194368", "131072"), nil, stopped},
-		"kill comes":  {stat("R", "4194368", "256"), nil, ending},
-		"exits":       {stat("R", "4194372", "0"), nil, ending},
-		"is dead":     {stat("Z", "4194372", "0"), nil, ending},
-		"gone":        {nil, os.ErrNotExist, ending},
-		"cut short":   {[]byte("7 (x) T 1"), nil, running},
-		"nothing":     {nil, nil, running},
+		"runs":        {stat("R", "4194368", "0"), nil, vcpuRunning},
+		"sleeps":      {stat("S", "4194368", "0"), nil, vcpuRunning},
+		"stopped":     {stat("T", "4194368", "0"), nil, vcpuStopped},
+		"to continue": {stat("T", "4194368", "131072"), nil, vcpuStopped},
+		"kill comes":  {stat("R", "4194368", "256"), nil, vcpuExiting},
+		"exits":       {stat("R", "4194372", "0"), nil, vcpuExiting},
+		"is dead":     {stat("Z", "4194372", "0"), nil, vcpuExiting},
+		"gone":        {nil, os.ErrNotExist, vcpuExiting},
+		"cut short":   {[]byte("7 (x) T 1"), nil, vcpuRunning},
+		"nothing":     {nil, nil, vcpuRunning},
 	} {
-		if got := haltOf(test.stat, test.err); got != test.want {
+		if got := parseVCPUState(test.stat, test.err); got != test.want {
 			t.Errorf("%s: %d, want %d", name, got, test.want)
 		}
 	}

@@ -12,13 +12,13 @@ import (
 )
 
 // Fixture holds a journal and its alarms, and records their notifications.
-type Desk struct {
+type Fixture struct {
 	DB      *store.DB
 	Journal *events.Journal
 	Alarms  *events.Alarms
 
-	mu   sync.Mutex
-	Told []string
+	mu       sync.Mutex
+	Notified []string
 }
 
 // OpenDB opens a store, which the caller must close.
@@ -32,13 +32,13 @@ func OpenDB(t *testing.T, path string) *store.DB {
 }
 
 // NewFixture returns the journal and alarms of an agent that has just started on db.
-func NewDesk(t *testing.T, db *store.DB) *Desk {
+func NewFixture(t *testing.T, db *store.DB) *Fixture {
 	t.Helper()
-	d := &Desk{DB: db}
+	d := &Fixture{DB: db}
 	d.Journal = events.NewJournal(db, "a", slog.New(slog.DiscardHandler), func(e events.Event) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.Told = append(d.Told, strings.TrimPrefix(e.VM+"/", "/")+e.Kind+string(e.State))
+		d.Notified = append(d.Notified, strings.TrimPrefix(e.VM+"/", "/")+e.Kind+string(e.State))
 	})
 	d.Alarms = events.NewAlarms(d.Journal)
 	if err := d.Alarms.Load(); err != nil {
@@ -48,7 +48,7 @@ func NewDesk(t *testing.T, db *store.DB) *Desk {
 }
 
 // Kinds lists the active alarms as "guest/kind", or as "kind" for node alarms.
-func (d *Desk) Kinds() (list []string) {
+func (d *Fixture) Kinds() (list []string) {
 	for _, a := range d.Alarms.List() {
 		list = append(list, strings.TrimPrefix(a.VM+"/", "/")+a.Kind)
 	}
@@ -56,15 +56,15 @@ func (d *Desk) Kinds() (list []string) {
 }
 
 // Want checks the active alarms, and the notifications sent since the previous call.
-func (d *Desk) Want(t *testing.T, step string, kinds, told []string) {
+func (d *Fixture) Want(t *testing.T, step string, kinds, notified []string) {
 	t.Helper()
 	if got := d.Kinds(); !slices.Equal(got, kinds) {
 		t.Errorf("%s: raised are %q, want %q", step, got, kinds)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !slices.Equal(d.Told, told) {
-		t.Errorf("%s: told was %q, want %q", step, d.Told, told)
+	if !slices.Equal(d.Notified, notified) {
+		t.Errorf("%s: told was %q, want %q", step, d.Notified, notified)
 	}
-	d.Told = nil
+	d.Notified = nil
 }

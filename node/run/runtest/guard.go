@@ -31,7 +31,7 @@ func Guard(t *testing.T, launch guard.Launch) *guard.Client {
 		t.Fatal(err)
 	}
 	launch.Guest, launch.Argv = guard.Guest{Name: "web", UUID: "u"}, []string{"sleep", "600"}
-	var session guard.Session
+	var session guard.SessionLauncher
 	client, err := guard.Start(t.Context(), exe, launch, &session)
 	if err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ const ID = "11111111-2222-4333-8444-555555555555"
 // recorder for its events and alarms.
 type Guest struct {
 	*state.Guest
-	Desk *eventstest.Desk
+	Desk *eventstest.Fixture
 	Host state.Host
 }
 
@@ -29,27 +29,29 @@ func New(t *testing.T, owner ha.NodeID) *Guest {
 	dir := t.TempDir()
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	g := &Guest{Desk: eventstest.NewDesk(t, db)}
+	g := &Guest{Desk: eventstest.NewFixture(t, db)}
 	g.Host = state.Host{
-		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), Written: func() {},
+		Name: "a", DB: db, Log: slog.New(slog.DiscardHandler), OnRecordWritten: func() {},
 		Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
 	}
 	record := records.Guest{Spec: vm.Spec{Name: "web", Protection: vm.Protection{Level: vm.ProtectResume}}}
-	g.Guest = state.New(g.Host, ID, record, records.Place{}, func(*state.State) {})
-	g.Place(owner, 1)
+	g.Guest = state.New(g.Host, ID, record, records.LocalState{}, func(*state.State) {})
+	g.SetOwner(owner, 1)
 	return g
 }
 
 // SetLocal sets the guest's local state in memory, as if a previous agent had left it.
-func (g *Guest) Put(place records.Place) { g.Change(func(s *state.State) { s.Place = place }) }
+func (g *Guest) SetLocal(local records.LocalState) {
+	g.Update(func(s *state.State) { s.Local = local })
+}
 
 // SetDisks sets the disks of the guest's spec.
-func (g *Guest) Want(disks ...vm.Disk) {
-	g.Change(func(s *state.State) { s.Record.Spec.Disks = disks })
+func (g *Guest) SetDisks(disks ...vm.Disk) {
+	g.Update(func(s *state.State) { s.Record.Spec.Disks = disks })
 }
 
 // Core is a fake lease core that only records events.
-type Core struct{ Told []ha.Event }
+type Core struct{ Events []ha.Event }
 
 // Submit implements state.EventSink.
-func (c *Core) Tell(event ha.Event) { c.Told = append(c.Told, event) }
+func (c *Core) Submit(event ha.Event) { c.Events = append(c.Events, event) }

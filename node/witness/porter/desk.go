@@ -149,7 +149,7 @@ func (d *desk) enrol(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 		return
 	}
 	var request transport.EnrolRequest
-	err := transport.Answer(conn, &request, func() (any, error) {
+	err := transport.ServeCall(conn, &request, func() (any, error) {
 		if request.Cluster != hello.Cluster {
 			return nil, refuse("the request names two clusters")
 		}

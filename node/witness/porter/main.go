@@ -64,7 +64,7 @@ func serve(ctx context.Context, l *line, door *net.TCPListener, log *slog.Logger
 	if err != nil {
 		return err
 	}
-	pair, err := transport.OpenWitnessPair(set.Cert, set.Key)
+	pair, err := transport.ParseWitnessKeyPair(set.Cert, set.Key)
 	if err != nil {
 		return err
 	}
@@ -72,11 +72,11 @@ func serve(ctx context.Context, l *line, door *net.TCPListener, log *slog.Logger
 	helpers.Go(func() { defer cancel(); p.listen() })
 	helpers.Go(func() { defer cancel(); p.beat(ctx) })
 	server := &transport.Server{
-		Self:    set.Name,
-		Gate:    transport.WitnessGate{Pair: pair, Authority: p.authority},
-		Options: wire.Options{MaxFrame: maxHello, Buffer: 1 << 10, ReadTimeout: slow, WriteTimeout: slow},
-		Lean:    true,
-		Log:     log,
+		Self:      set.Name,
+		Gate:      transport.WitnessGate{KeyPair: pair, LookupCA: p.authority},
+		Options:   wire.Options{MaxFrame: maxHello, Buffer: 1 << 10, ReadTimeout: slow, WriteTimeout: slow},
+		LowMemory: true,
+		Log:       log,
 		Handlers: map[string]transport.Handler{
 			lease.Purpose:          p.handOver,
 			transport.PurposeEnrol: p.enrol,

@@ -11,34 +11,34 @@ import (
 // dirtier rewrites memory pages with a large stride, so that no page is written again for a long
 // time.
 type dirtier struct {
-	memory []byte
-	orders chan order
+	memory  []byte
+	configs chan dirtyConfig
 }
 
 // dirtyConfig sets the rate and pattern of memory writes.
-type order struct {
-	rate     int // bytes per second
-	together int // contiguous pages per run
+type dirtyConfig struct {
+	rate      int // bytes per second
+	runLength int // contiguous pages per run
 }
 
 // dirty sets the rate and pattern at which memory is dirtied from now on. The first call allocates
 // and fills memory bytes, rounded down to whole pages; later calls ignore that argument.
-func (b *burden) dirty(memory int, o order) error {
+func (b *generator) dirty(memory int, o dirtyConfig) error {
 	if b.writer == nil {
-		b.writer = &dirtier{memory: work.Aligned(max(memory, work.PageSize) / work.PageSize * work.PageSize), orders: make(chan order)}
+		b.writer = &dirtier{memory: work.AlignedBuffer(max(memory, work.PageSize) / work.PageSize * work.PageSize), configs: make(chan dirtyConfig)}
 		for at := 0; at < len(b.writer.memory); at += work.PageSize {
-			b.writer.page(at)
+			b.writer.fillPage(at)
 		}
-		go b.writer.work()
+		go b.writer.run()
 	}
-	o.together = max(o.together, 1)
-	b.writer.orders <- o
+	o.runLength = max(o.runLength, 1)
+	b.writer.configs <- o
 	return nil
 }
 
 // fillPage fills a page with data that compresses to about half, like typical data: every other
 // 64-bit word is random.
-func (d *dirtier) page(at int) {
+func (d *dirtier) fillPage(at int) {
 	seed := rand.Uint64()
 	for i := at; i < at+work.PageSize; i += 16 {
 		seed = seed*6364136223846793005 + 1442695040888963407
@@ -48,21 +48,21 @@ func (d *dirtier) page(at int) {
 
 // run writes the pages that are due every 5 ms. After a pause it catches up on at most 0.1 s of
 // writes.
-func (d *dirtier) work() {
+func (d *dirtier) run() {
 	ticker := time.NewTicker(5 * time.Millisecond)
-	now, area, written, due, last := order{together: 1}, 0, 0, 0.0, time.Now()
+	config, area, written, due, last := dirtyConfig{runLength: 1}, 0, 0, 0.0, time.Now()
 	for {
 		select {
-		case now = <-d.orders:
+		case config = <-d.configs:
 			due, written = 0, 0
 		case at := <-ticker.C:
-			due += float64(now.rate) * min(at.Sub(last).Seconds(), 0.1)
+			due += float64(config.rate) * min(at.Sub(last).Seconds(), 0.1)
 			last = at
 		}
 		for ; due >= work.PageSize; due -= work.PageSize {
-			d.page((area + written*work.PageSize) % len(d.memory))
-			if written++; written == now.together {
-				area, written = (area+7919*now.together*work.PageSize)%len(d.memory), 0
+			d.fillPage((area + written*work.PageSize) % len(d.memory))
+			if written++; written == config.runLength {
+				area, written = (area+7919*config.runLength*work.PageSize)%len(d.memory), 0
 			}
 		}
 	}

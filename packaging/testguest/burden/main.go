@@ -24,45 +24,45 @@ type Result struct {
 }
 
 func run() error {
-	b := &burden{}
+	b := &generator{}
 	mux := http.NewServeMux()
-	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { answer(w, Result{}, nil) })
+	mux.HandleFunc("/", func(w http.ResponseWriter, _ *http.Request) { respond(w, Result{}, nil) })
 	mux.HandleFunc("/write", func(w http.ResponseWriter, r *http.Request) {
-		result, err := b.write(number(r, "size"), number(r, "depth"), r.FormValue("random") == "true", seconds(r))
-		answer(w, result, err)
+		result, err := b.write(intParam(r, "size"), intParam(r, "depth"), r.FormValue("random") == "true", durationParam(r))
+		respond(w, result, err)
 	})
 	mux.HandleFunc("/sqlite", func(w http.ResponseWriter, r *http.Request) {
-		result, err := b.transactions(seconds(r))
-		answer(w, result, err)
+		result, err := b.transactions(durationParam(r))
+		respond(w, result, err)
 	})
 	mux.HandleFunc("/dirty", func(w http.ResponseWriter, r *http.Request) {
-		answer(w, Result{}, b.dirty(number(r, "memory"), order{number(r, "rate"), number(r, "together")}))
+		respond(w, Result{}, b.dirty(intParam(r, "memory"), dirtyConfig{intParam(r, "rate"), intParam(r, "together")}))
 	})
 	mux.HandleFunc("/talk", func(w http.ResponseWriter, r *http.Request) {
-		answer(w, Result{}, talk(r.FormValue("to"), number(r, "rate")))
+		respond(w, Result{}, startDatagrams(r.FormValue("to"), intParam(r, "rate")))
 	})
 	mux.HandleFunc("/poweroff", func(w http.ResponseWriter, _ *http.Request) { _ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) })
 	return http.ListenAndServe(":80", mux)
 }
 
 // generator holds the state that persists between requests.
-type burden struct {
+type generator struct {
 	sqlite *sqlite
 	writer *dirtier
 }
 
 // intParam returns a query parameter as an integer, or 0 if it is not a number.
-func number(r *http.Request, name string) int {
+func intParam(r *http.Request, name string) int {
 	n, _ := strconv.Atoi(r.FormValue(name))
 	return n
 }
 
-func seconds(r *http.Request) time.Duration {
+func durationParam(r *http.Request) time.Duration {
 	s, _ := strconv.ParseFloat(r.FormValue("seconds"), 64)
 	return time.Duration(s * float64(time.Second))
 }
 
-func answer(w http.ResponseWriter, result Result, err error) {
+func respond(w http.ResponseWriter, result Result, err error) {
 	if err != nil {
 		fmt.Println("burden:", err)
 		http.Error(w, err.Error(), http.StatusInternalServerError)

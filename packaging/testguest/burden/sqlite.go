@@ -50,7 +50,7 @@ func openSQLite() (*sqlite, error) {
 }
 
 // do sends statements to sqlite3 and waits until it prints the line sentinel.
-func (s *sqlite) do(statements, word string) error {
+func (s *sqlite) do(statements, sentinel string) error {
 	if _, err := io.WriteString(s.in, statements); err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (s *sqlite) do(statements, word string) error {
 		if err != nil {
 			return errors.Join(errors.New("sqlite3 has ended"), err)
 		}
-		if strings.TrimSpace(line) == word {
+		if strings.TrimSpace(line) == sentinel {
 			return nil
 		}
 	}
@@ -67,7 +67,7 @@ func (s *sqlite) do(statements, word string) error {
 
 // transactions commits transactions sequentially for span. Each inserts a row into one table and
 // updates a random row in another.
-func (b *burden) transactions(span time.Duration) (result Result, err error) {
+func (b *generator) transactions(span time.Duration) (result Result, err error) {
 	if b.sqlite == nil {
 		if b.sqlite, err = openSQLite(); err != nil {
 			return result, err

@@ -8,7 +8,7 @@ import (
 
 // startDatagrams starts sending rate datagrams per second to an address, until the guest shuts
 // down.
-func talk(to string, rate int) error {
+func startDatagrams(to string, rate int) error {
 	addr, err := net.ResolveUDPAddr("udp4", to)
 	if err != nil || rate <= 0 {
 		return errors.Join(errors.New("talk needs an address and a rate"), err)

@@ -16,7 +16,7 @@ import (
 const disk = "/dev/vdb"
 
 // write issues direct, synchronous writes of size bytes at the given queue depth for span.
-func (b *burden) write(size, depth int, random bool, span time.Duration) (Result, error) {
+func (b *generator) write(size, depth int, random bool, span time.Duration) (Result, error) {
 	file, err := os.OpenFile(disk, os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
 	if err != nil {
 		return Result{}, err
@@ -26,18 +26,18 @@ func (b *burden) write(size, depth int, random bool, span time.Duration) (Result
 	if err != nil || size <= 0 || depth <= 0 || int64(size) > end {
 		return Result{}, errors.Join(errors.New("size or depth makes no sense"), err)
 	}
-	places := end / int64(size)
+	slots := end / int64(size)
 	var mu sync.Mutex
 	var result Result
 	next := int64(0)
-	place := func(took time.Duration) int64 {
+	nextOffset := func(took time.Duration) int64 {
 		mu.Lock()
 		defer mu.Unlock()
 		if took > 0 {
 			result.Took = append(result.Took, float64(took.Nanoseconds())/1000)
 		}
-		if next = (next + 1) % places; random {
-			next = rand.Int64N(places)
+		if next = (next + 1) % slots; random {
+			next = rand.Int64N(slots)
 		}
 		return next * int64(size)
 	}
@@ -46,18 +46,18 @@ func (b *burden) write(size, depth int, random bool, span time.Duration) (Result
 	began := time.Now()
 	for range depth {
 		writers.Go(func() {
-			content := work.Aligned(size)
+			content := work.AlignedBuffer(size)
 			for i := range content {
 				content[i] = byte(rand.Uint32())
 			}
-			for at := place(0); time.Since(began) < span; {
+			for at := nextOffset(0); time.Since(began) < span; {
 				content[0]++
 				start := time.Now()
 				if _, err := file.WriteAt(content, at); err != nil {
 					failed <- err
 					return
 				}
-				at = place(time.Since(start))
+				at = nextOffset(time.Since(start))
 			}
 		})
 	}

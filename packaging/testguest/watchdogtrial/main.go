@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	device = "/dev/watchdog"
-	socket = "/keeper"
-	lease  = int64(2 * time.Second)
-	long   = 4 * time.Second // four times the device's timeout
+	device      = "/dev/watchdog"
+	socket      = "/keeper"
+	lease       = int64(2 * time.Second)
+	observeTime = 4 * time.Second // four times the device's timeout
 )
 
 func main() {
@@ -29,31 +29,31 @@ func main() {
 	case len(os.Args) == 3 && os.Args[1] == "guard":
 		err = guard.Main(ctx, os.Args[2], log)
 	case len(os.Args) == 2 && os.Args[1] == "watchdog":
-		err = watchdog.Main(ctx, watchdog.Config{Device: device, Socket: socket, Stop: 300 * time.Millisecond, Open: watchdog.Open, Log: log})
+		err = watchdog.Main(ctx, watchdog.Config{Device: device, Socket: socket, StopTimeout: 300 * time.Millisecond, Open: watchdog.Open, Log: log})
 	default:
-		err = trial(ctx)
+		err = runSteps(ctx)
 	}
 	if err != nil {
-		say("FAILED: %v", err)
+		report("FAILED: %v", err)
 		os.Exit(1)
 	}
 }
 
-func say(format string, args ...any) { fmt.Printf("trial: "+format+"\n", args...) }
+func report(format string, args ...any) { fmt.Printf("trial: "+format+"\n", args...) }
 
-func trial(ctx context.Context) error {
-	say("device %+v", watchdog.Look(device))
-	keeper := exec.Command("/proc/self/exe", "watchdog")
-	keeper.Stdout, keeper.Stderr = os.Stdout, os.Stderr
-	if err := keeper.Start(); err != nil {
+func runSteps(ctx context.Context) error {
+	report("device %+v", watchdog.Inspect(device))
+	daemon := exec.Command("/proc/self/exe", "watchdog")
+	daemon.Stdout, daemon.Stderr = os.Stdout, os.Stderr
+	if err := daemon.Start(); err != nil {
 		return err
 	}
 	var agent *watchdog.Client
-	err := until(func() (err error) { agent, err = watchdog.Dial(ctx, socket); return err })
+	err := retry(func() (err error) { agent, err = watchdog.Dial(ctx, socket); return err })
 	if err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context, *watchdog.Client) error{isolated, disarmed, stuck} {
+	for _, step := range []func(context.Context, *watchdog.Client) error{testLeaseExpiry, testDisarm, testStuckGuard} {
 		if err := step(ctx, agent); err != nil {
 			return err
 		}
@@ -63,45 +63,45 @@ func trial(ctx context.Context) error {
 
 // testLeaseExpiry lets a lease expire. The guard must freeze the guest, and the host must not be
 // reset.
-func isolated(ctx context.Context, agent *watchdog.Client) error {
-	guest, err := begin(ctx, agent, "one")
+func testLeaseExpiry(ctx context.Context, agent *watchdog.Client) error {
+	guest, err := startGuard(ctx, agent, "one")
 	if err != nil {
 		return err
 	}
-	say("armed")
-	if err := renew(ctx, guest, long); err != nil {
+	report("armed")
+	if err := renewFor(ctx, guest, observeTime); err != nil {
 		return err
 	}
-	say("fed for %v", long)
-	if err := until(func() error { return stopped(ctx, guest) }); err != nil {
+	report("fed for %v", observeTime)
+	if err := retry(func() error { return checkFrozen(ctx, guest) }); err != nil {
 		return err
 	}
-	time.Sleep(long)
-	if err := stopped(ctx, guest); err != nil {
+	time.Sleep(observeTime)
+	if err := checkFrozen(ctx, guest); err != nil {
 		return err
 	}
-	say("frozen for %v", long)
-	return errors.Join(renew(ctx, guest, time.Second), guest.Kill(ctx))
+	report("frozen for %v", observeTime)
+	return errors.Join(renewFor(ctx, guest, time.Second), guest.Kill(ctx))
 }
 
 // testDisarm waits past the device's timeout after the last guest has exited. The host must not be
 // reset.
-func disarmed(ctx context.Context, agent *watchdog.Client) error {
-	if err := until(func() error { return is(ctx, agent, false) }); err != nil {
+func testDisarm(ctx context.Context, agent *watchdog.Client) error {
+	if err := retry(func() error { return checkArmed(ctx, agent, false) }); err != nil {
 		return err
 	}
-	time.Sleep(long)
-	say("disarmed for %v, active: %v", long, watchdog.Look(device).Active)
+	time.Sleep(observeTime)
+	report("disarmed for %v, active: %v", observeTime, watchdog.Inspect(device).Active)
 	return nil
 }
 
 // testStuckGuard stops a guard with SIGSTOP, so that only a watchdog reset can stop the guest.
-func stuck(ctx context.Context, agent *watchdog.Client) error {
-	guest, err := begin(ctx, agent, "two")
+func testStuckGuard(ctx context.Context, agent *watchdog.Client) error {
+	guest, err := startGuard(ctx, agent, "two")
 	if err != nil {
 		return err
 	}
-	if err := renew(ctx, guest, time.Second); err != nil {
+	if err := renewFor(ctx, guest, time.Second); err != nil {
 		return err
 	}
 	s, err := guest.Status(ctx)
@@ -111,31 +111,31 @@ func stuck(ctx context.Context, agent *watchdog.Client) error {
 	if err := syscall.Kill(s.GuardPID, syscall.SIGSTOP); err != nil {
 		return err
 	}
-	say("guard stopped")
+	report("guard stopped")
 	for range 200 {
-		say("alive %d ms after the deadline", (guard.Now()-s.Deadline)/1e6)
+		report("alive %d ms after the deadline", (guard.Now()-s.Deadline)/1e6)
 		time.Sleep(50 * time.Millisecond)
 	}
 	return errors.New("the host was not reset")
 }
 
-func begin(ctx context.Context, agent *watchdog.Client, name string) (*guard.Client, error) {
+func startGuard(ctx context.Context, agent *watchdog.Client, name string) (*guard.Client, error) {
 	guest, err := guard.Start(ctx, "/proc/self/exe", guard.Launch{
 		Guest: guard.Guest{Name: name, UUID: name}, Argv: []string{"/bin/busybox", "sleep", "600"},
 		ConfigPath: "/" + name + ".json", LogPath: "/" + name + ".log", Socket: "/" + name + ".sock", ExitPath: "/" + name + ".exit",
 		Epoch: 1, DeadlineNS: guard.Now() + lease,
-	}, &guard.Session{})
+	}, &guard.SessionLauncher{})
 	if err != nil {
 		return nil, err
 	}
 	if s, err := agent.Watch(ctx, guest.Launch().ConfigPath); err != nil || s.Refused != "" {
 		return nil, fmt.Errorf("%s, %w", s.Refused, err)
 	}
-	return guest, until(func() error { return is(ctx, agent, true) })
+	return guest, retry(func() error { return checkArmed(ctx, agent, true) })
 }
 
-func renew(ctx context.Context, guest *guard.Client, for_ time.Duration) error {
-	for end := time.Now().Add(for_); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
+func renewFor(ctx context.Context, guest *guard.Client, duration time.Duration) error {
+	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
 		if err := guest.Renew(ctx, 1, guard.Now()+lease); err != nil {
 			return err
 		}
@@ -143,7 +143,7 @@ func renew(ctx context.Context, guest *guard.Client, for_ time.Duration) error {
 	return nil
 }
 
-func stopped(ctx context.Context, guest *guard.Client) error {
+func checkFrozen(ctx context.Context, guest *guard.Client) error {
 	s, err := guest.Status(ctx)
 	if err == nil && !s.Stopped {
 		err = errors.New("the guest runs")
@@ -151,7 +151,7 @@ func stopped(ctx context.Context, guest *guard.Client) error {
 	return err
 }
 
-func is(ctx context.Context, agent *watchdog.Client, armed bool) error {
+func checkArmed(ctx context.Context, agent *watchdog.Client, armed bool) error {
 	s, err := agent.State(ctx)
 	if err == nil && s.Armed != armed {
 		err = fmt.Errorf("want armed %v: %+v", armed, s)
@@ -159,7 +159,7 @@ func is(ctx context.Context, agent *watchdog.Client, armed bool) error {
 	return err
 }
 
-func until(done func() error) (err error) {
+func retry(done func() error) (err error) {
 	for range 500 {
 		if err = done(); err == nil {
 			return nil

@@ -6,7 +6,7 @@ import (
 )
 
 // AlignedBuffer returns a zeroed, page-aligned buffer, as direct I/O requires.
-func Aligned(size int) []byte {
+func AlignedBuffer(size int) []byte {
 	b := make([]byte, size+PageSize)
 	skip := -uintptr(unsafe.Pointer(unsafe.SliceData(b))) % PageSize
 	return b[skip:][:size:size]
@@ -14,8 +14,8 @@ func Aligned(size int) []byte {
 
 // HalfRandomBuffer returns a buffer that compresses to half its size: each page is half random data
 // and half zeroes.
-func HalfRandom(size int) []byte {
-	b, random := Aligned(size), rand.NewChaCha8([32]byte{})
+func HalfRandomBuffer(size int) []byte {
+	b, random := AlignedBuffer(size), rand.NewChaCha8([32]byte{})
 	for at := 0; at+PageSize <= size; at += PageSize {
 		_, _ = random.Read(b[at:][:PageSize/2])
 	}

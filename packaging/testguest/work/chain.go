@@ -30,7 +30,7 @@ type Sample [32]byte
 
 // StartChain returns the initial chain of a boot. last is the chain of the last record on disk, or
 // zero if the disks are empty.
-func Start(last Chain, token Token) Chain {
+func StartChain(last Chain, token Token) Chain {
 	h := sha256.New()
 	h.Write([]byte("start"))
 	h.Write(last[:])
@@ -39,7 +39,7 @@ func Start(last Chain, token Token) Chain {
 }
 
 // NextChain returns the chain after one step.
-func Link(previous Chain, counter uint64, sample Sample) Chain {
+func NextChain(previous Chain, counter uint64, sample Sample) Chain {
 	h := sha256.New()
 	h.Write(previous[:])
 	h.Write(binary.LittleEndian.AppendUint64(nil, counter))

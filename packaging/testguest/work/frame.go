@@ -6,7 +6,7 @@ import (
 )
 
 // FrameCount is the number of Ethernet frames that the guest sends for each kind.
-const Frames = 200
+const FrameCount = 200
 
 // FrameKinds maps each kind of test frame to its approximate payload size in bytes.
 var FrameKinds = map[string]int{"plain": 600, "vlan": 600, "multicast": 600, "jumbo": 8900}
@@ -28,12 +28,12 @@ func Frame(kind string, n int, from []byte) []byte {
 		frame = append(frame, 0x81, 0, 0, FrameVLAN)
 	}
 	frame = binary.BigEndian.AppendUint16(frame, FrameProtocol)
-	return append(frame, FrameContent(kind, n)...)
+	return append(frame, FramePayload(kind, n)...)
 }
 
 // FramePayload returns the payload of the n-th frame of a kind: the kind, the number, and filler
 // derived from both.
-func FrameContent(kind string, n int) []byte {
+func FramePayload(kind string, n int) []byte {
 	content := binary.BigEndian.AppendUint32(append([]byte(kind), 0), uint32(n))
 	return append(content, bytes.Repeat([]byte{byte(n), byte(n >> 8), 7}, FrameKinds[kind]/3)...)
 }
@@ -46,5 +46,5 @@ func FrameNumber(kind string, content []byte) (n int, ok bool) {
 		return 0, false
 	}
 	n = int(binary.BigEndian.Uint32(content[len(head):]))
-	return n, bytes.Equal(content, FrameContent(kind, n))
+	return n, bytes.Equal(content, FramePayload(kind, n))
 }

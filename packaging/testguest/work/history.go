@@ -57,25 +57,25 @@ func ReadHistory(log []byte) (History, error) {
 func (h *History) walk(records []*Record) error {
 	slots := uint64(len(records))
 	h.First = h.Last
-	met := 1
+	visited := 1
 	for h.First.Sequence > 1 {
 		earlier := records[slot(h.First.Sequence-1, slots)]
 		if earlier == nil || earlier.Sequence >= h.First.Sequence {
 			break
 		}
-		if err := h.First.Follows(*earlier); err != nil {
+		if err := h.First.CheckFollows(*earlier); err != nil {
 			return err
 		}
 		h.First = *earlier
-		met++
+		visited++
 	}
-	if met != h.Records {
-		return fmt.Errorf("record %d is the newest, %d records lead to it, but the log holds %d", h.Last.Sequence, met, h.Records)
+	if visited != h.Records {
+		return fmt.Errorf("record %d is the newest, %d records lead to it, but the log holds %d", h.Last.Sequence, visited, h.Records)
 	}
 	// A full log lacks one record for the zero slot after the newest record, and a second if the
 	// last append was torn.
-	if want := min(h.Last.Sequence, slots-2); uint64(met) < want {
-		return fmt.Errorf("record %d is missing: the log holds only %d records up to %d", h.First.Sequence-1, met, h.Last.Sequence)
+	if want := min(h.Last.Sequence, slots-2); uint64(visited) < want {
+		return fmt.Errorf("record %d is missing: the log holds only %d records up to %d", h.First.Sequence-1, visited, h.Last.Sequence)
 	}
 	return nil
 }

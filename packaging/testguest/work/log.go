@@ -15,18 +15,18 @@ type File interface {
 // Log appends records to a File. Before each append it verifies that the file still matches the
 // state in the guest's memory.
 type Log struct {
-	name   string
-	file   File
-	slots  uint64
-	last   Record
-	before Record // the predecessor of last, if this process wrote last
-	buffer []byte // page-aligned buffer for direct I/O of up to three sectors
+	name     string
+	file     File
+	slots    uint64
+	last     Record
+	previous Record // the predecessor of last, if this process wrote last
+	buffer   []byte // page-aligned buffer for direct I/O of up to three sectors
 }
 
 // OpenLog reads and validates the log in file. buffer must be one aligned page, and is used for all
 // later I/O.
 func OpenLog(name string, file File, slots int, buffer []byte) (*Log, History, error) {
-	content := Aligned(slots * RecordSize)
+	content := AlignedBuffer(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {
 		return nil, History{}, fmt.Errorf("%s: read the log: %w", name, err)
 	}
@@ -57,7 +57,7 @@ func (l *Log) Append(r Record) error {
 	if err := l.write(at, l.buffer[:2*RecordSize]); err != nil {
 		return err
 	}
-	l.before, l.last = l.last, r
+	l.previous, l.last = l.last, r
 	return nil
 }
 
@@ -70,8 +70,8 @@ func (l *Log) Check() error {
 		return l.checkNext(slot(1, l.slots))
 	}
 	at, expected := slot(l.last.Sequence, l.slots), []Record{l.last}
-	if at > 0 && l.before.Sequence > 0 {
-		at, expected = at-1, []Record{l.before, l.last}
+	if at > 0 && l.previous.Sequence > 0 {
+		at, expected = at-1, []Record{l.previous, l.last}
 	}
 	sectors := l.buffer[:min(uint64(len(expected))+1, l.slots-at)*RecordSize]
 	if err := l.read(at, sectors); err != nil {
@@ -80,12 +80,12 @@ func (l *Log) Check() error {
 	for _, r := range expected {
 		if have := sectors[:RecordSize]; !bytes.Equal(have, r.Append(nil)) {
 			return fmt.Errorf("%s and memory are of different instants: memory wrote record %d (counter %d), the disk holds %s",
-				l.name, r.Sequence, r.Counter, describe(have))
+				l.name, r.Sequence, r.Counter, describeSector(have))
 		}
 		sectors = sectors[RecordSize:]
 	}
 	if len(sectors) > 0 {
-		return l.isFree(sectors)
+		return l.checkZero(sectors)
 	}
 	return l.checkNext(0)
 }
@@ -96,14 +96,14 @@ func (l *Log) checkNext(at uint64) error {
 	if err := l.read(at, sector); err != nil {
 		return err
 	}
-	return l.isFree(sector)
+	return l.checkZero(sector)
 }
 
 // checkZero returns an error unless sector, the slot after the last record, is zero.
-func (l *Log) isFree(sector []byte) error {
+func (l *Log) checkZero(sector []byte) error {
 	if !isZero(sector) {
 		return fmt.Errorf("%s and memory are of different instants: after record %d (counter %d) the disk holds %s",
-			l.name, l.last.Sequence, l.last.Counter, describe(sector))
+			l.name, l.last.Sequence, l.last.Counter, describeSector(sector))
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func (l *Log) write(at uint64, sectors []byte) error {
 	return nil
 }
 
-func describe(sector []byte) string {
+func describeSector(sector []byte) string {
 	if isZero(sector) {
 		return "nothing"
 	}

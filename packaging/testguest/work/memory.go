@@ -23,7 +23,7 @@ type Memory struct {
 func NewMemory(token Token, bytes []byte) *Memory {
 	m := &Memory{token: token, bytes: bytes, pages: uint64(len(bytes) / PageSize)}
 	for page := range m.pages {
-		fill(m.page(page), token, page, 0)
+		fillPage(m.page(page), token, page, 0)
 	}
 	return m
 }
@@ -35,7 +35,7 @@ func (m *Memory) Dirty(n int) error {
 		if err := m.check(page); err != nil {
 			return err
 		}
-		fill(m.page(page), m.token, page, generation(page, m.pages, m.written)+1)
+		fillPage(m.page(page), m.token, page, generation(page, m.pages, m.written)+1)
 		m.written++
 	}
 	return nil
@@ -54,7 +54,7 @@ func (m *Memory) Sweep(n int) error {
 
 // Sample returns the excerpt of memory to hash into the chain link after previous.
 func (m *Memory) Sample(previous Chain) Sample {
-	page, offset := place(previous, m.pages)
+	page, offset := samplePosition(previous, m.pages)
 	return Sample(m.page(page)[offset:])
 }
 
@@ -77,7 +77,7 @@ func (m *Memory) check(page uint64) error {
 // ExpectedSample returns what Memory.Sample must return after written pages have been rewritten.
 func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 	var s Sample
-	page, offset := place(previous, pages)
+	page, offset := samplePosition(previous, pages)
 	seed := seed(token, page, generation(page, pages, written))
 	for i := 0; i < len(s); i += 8 {
 		binary.LittleEndian.PutUint64(s[i:], word(seed, offset+i))
@@ -87,7 +87,7 @@ func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 
 // samplePosition derives the position of the next link's sample from the chain, which makes the
 // position unpredictable. A sample is 32 bytes long and aligned.
-func place(c Chain, pages uint64) (page uint64, offset int) {
+func samplePosition(c Chain, pages uint64) (page uint64, offset int) {
 	page = binary.LittleEndian.Uint64(c[:]) % pages
 	offset = int(binary.LittleEndian.Uint64(c[8:]) % (PageSize / 32) * 32)
 	return page, offset
@@ -98,7 +98,7 @@ func generation(page, pages, written uint64) uint64 {
 	return (written + pages - 1 - page) / pages
 }
 
-func fill(bytes []byte, token Token, page, generation uint64) {
+func fillPage(bytes []byte, token Token, page, generation uint64) {
 	seed := seed(token, page, generation)
 	for i := 0; i < PageSize; i += 8 {
 		binary.LittleEndian.PutUint64(bytes[i:], word(seed, i))

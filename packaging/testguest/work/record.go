@@ -15,7 +15,7 @@ var magic = [8]byte{'v', 'm', 'r', 'e', 'c', 'o', 'r', 'd'}
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // ErrInvalidRecord means that a sector holds no record or a damaged one.
-var ErrRecord = errors.New("not a record")
+var ErrInvalidRecord = errors.New("not a record")
 
 // Record is one entry of the on-disk log.
 type Record struct {
@@ -55,14 +55,14 @@ func (r Record) Append(b []byte) []byte {
 func ParseRecord(sector []byte) (Record, error) {
 	var r Record
 	if len(sector) != RecordSize {
-		return r, fmt.Errorf("%w: %d bytes", ErrRecord, len(sector))
+		return r, fmt.Errorf("%w: %d bytes", ErrInvalidRecord, len(sector))
 	}
 	le := binary.LittleEndian
 	if [8]byte(sector) != magic {
-		return r, fmt.Errorf("%w: begins with %x", ErrRecord, sector[:8])
+		return r, fmt.Errorf("%w: begins with %x", ErrInvalidRecord, sector[:8])
 	}
 	if have, want := le.Uint32(sector[RecordSize-4:]), crc32.Checksum(sector[:RecordSize-4], castagnoli); have != want {
-		return r, fmt.Errorf("%w: checksum %08x, should be %08x", ErrRecord, have, want)
+		return r, fmt.Errorf("%w: checksum %08x, should be %08x", ErrInvalidRecord, have, want)
 	}
 	r.Sequence = le.Uint64(sector[8:])
 	r.Boot = le.Uint32(sector[16:])
@@ -85,14 +85,14 @@ func (r Record) Check() error {
 		return fmt.Errorf("record %d: impossible numbers (boot %d, counter %d, every %d, pages %d)", r.Sequence, r.Boot, r.Counter, r.Every, r.Pages)
 	case r.Sample != ExpectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written):
 		return fmt.Errorf("record %d: the memory sample is not of this instant (counter %d, %d pages written)", r.Sequence, r.Counter, r.Written)
-	case r.Chain != Link(r.Previous, r.Counter, r.Sample):
+	case r.Chain != NextChain(r.Previous, r.Counter, r.Sample):
 		return fmt.Errorf("record %d: the chain does not follow from its own link (counter %d)", r.Sequence, r.Counter)
 	}
 	return nil
 }
 
 // CheckFollows returns an error unless r is a valid successor of earlier.
-func (r Record) Follows(earlier Record) error {
+func (r Record) CheckFollows(earlier Record) error {
 	if r.Sequence != earlier.Sequence+1 {
 		return fmt.Errorf("record %d follows record %d", r.Sequence, earlier.Sequence)
 	}
@@ -109,7 +109,7 @@ func (r Record) Follows(earlier Record) error {
 		if r.Token == earlier.Token || r.Counter != uint64(r.Every) {
 			return fmt.Errorf("record %d: a new boot begins with token %v, counter %d", r.Sequence, r.Token, r.Counter)
 		}
-		last = Start(earlier.Chain, r.Token)
+		last = StartChain(earlier.Chain, r.Token)
 	default:
 		return fmt.Errorf("record %d: boot %d follows boot %d", r.Sequence, r.Boot, earlier.Boot)
 	}

@@ -30,23 +30,23 @@ func boot(t *testing.T, every int, disks ...*disk) *Worker {
 	t.Helper()
 	var logs []*Log
 	for _, d := range disks {
-		l, _, err := OpenLog("disk", d, testSlots, Aligned(PageSize))
+		l, _, err := OpenLog("disk", d, testSlots, AlignedBuffer(PageSize))
 		if err != nil {
 			t.Fatal(err)
 		}
 		logs = append(logs, l)
 	}
 	token := NewToken()
-	return NewWorker(token, NewMemory(token, Aligned(32*PageSize)), every, logs)
+	return NewWorker(token, NewMemory(token, AlignedBuffer(32*PageSize)), every, logs)
 }
 
-func steps(t *testing.T, w *Worker, n int) {
+func runSteps(t *testing.T, w *Worker, n int) {
 	t.Helper()
 	for range n {
 		w.Step(3, 5)
 	}
-	if w.Broken() != nil {
-		t.Fatalf("broken without a cause: %v", w.Broken())
+	if w.Err() != nil {
+		t.Fatalf("broken without a cause: %v", w.Err())
 	}
 }
 
@@ -59,13 +59,13 @@ func history(t *testing.T, d *disk) History {
 	return h
 }
 
-func TestLogHoldsWhatWasDone(t *testing.T) {
+func TestLogRecordsSteps(t *testing.T) {
 	for _, every := range []int{1, 3} {
 		a, b := newDisk(), newDisk()
 		w := boot(t, every, a, b)
 		sequence := uint64(0)
 		for range 3 * testSlots {
-			steps(t, w, every)
+			runSteps(t, w, every)
 			sequence++
 			h := history(t, a)
 			if h.Last.Sequence != sequence || h.Last.Counter != sequence*uint64(every) || h.Last.Chain != w.chain {
@@ -84,11 +84,11 @@ func TestLogHoldsWhatWasDone(t *testing.T) {
 	}
 }
 
-func TestBootGoesOnWithTheLog(t *testing.T) {
+func TestRebootContinuesLog(t *testing.T) {
 	d := newDisk()
 	for n := range 5 {
 		w := boot(t, 1, d)
-		steps(t, w, 7)
+		runSteps(t, w, 7)
 		if s := w.Status(); s.Boots != uint32(n+1) || s.Counter != 7 || s.Disk.Records != uint64(7*(n+1)) {
 			t.Errorf("boot %d: status %+v", n+1, s)
 		}
@@ -98,37 +98,37 @@ func TestBootGoesOnWithTheLog(t *testing.T) {
 
 // TestInconsistentStateIsDetected proves that a guest restored from memory and disks of different
 // points in time is detected, for each kind of mismatch.
-func TestMixedInstants(t *testing.T) {
+func TestInconsistentStateIsDetected(t *testing.T) {
 	tests := map[string]func(t *testing.T, w *Worker, a, b *disk){
 		"disk older by one record": func(t *testing.T, w *Worker, a, b *disk) {
-			was := slices.Clone(a.content)
-			steps(t, w, 1)
-			a.content = was
+			saved := slices.Clone(a.content)
+			runSteps(t, w, 1)
+			a.content = saved
 		},
 		"disk newer by one record": func(t *testing.T, w *Worker, a, b *disk) {
 			last, chain, counter := w.logs[0].last, w.chain, w.counter
 			memory := *w.memory
 			memory.bytes = slices.Clone(memory.bytes)
-			steps(t, w, 1)
+			runSteps(t, w, 1)
 			*w.memory, w.chain, w.counter = memory, chain, counter
 			w.logs[0].last, w.logs[1].last = last, last
-			w.logs[0].before, w.logs[1].before = Record{}, Record{}
+			w.logs[0].previous, w.logs[1].previous = Record{}, Record{}
 		},
 		"second disk older": func(t *testing.T, w *Worker, a, b *disk) {
-			was := slices.Clone(b.content)
-			steps(t, w, 2)
-			b.content = was
+			saved := slices.Clone(b.content)
+			runSteps(t, w, 2)
+			b.content = saved
 		},
 		"disk older but for the write under way": func(t *testing.T, w *Worker, a, b *disk) {
-			was := slices.Clone(a.content)
-			steps(t, w, 2)
+			saved := slices.Clone(a.content)
+			runSteps(t, w, 2)
 			at := int(slot(w.logs[0].last.Sequence, testSlots)) * RecordSize
-			copy(was[at:at+2*RecordSize], a.content[at:])
-			a.content = was
+			copy(saved[at:at+2*RecordSize], a.content[at:])
+			a.content = saved
 		},
 		"disks swapped out for other ones": func(t *testing.T, w *Worker, a, b *disk) {
 			other := newDisk()
-			steps(t, boot(t, 1, other), 20)
+			runSteps(t, boot(t, 1, other), 20)
 			a.content = other.content
 		},
 		"one bit of the last record": func(t *testing.T, w *Worker, a, b *disk) {
@@ -139,9 +139,9 @@ func TestMixedInstants(t *testing.T) {
 		},
 		"one page of memory older": func(t *testing.T, w *Worker, a, b *disk) {
 			page := w.memory.written % w.memory.pages // the next page to be rewritten
-			was := slices.Clone(w.memory.page(page))
-			steps(t, w, 1)
-			copy(w.memory.page(page), was)
+			saved := slices.Clone(w.memory.page(page))
+			runSteps(t, w, 1)
+			copy(w.memory.page(page), saved)
 		},
 		"one bit of memory": func(t *testing.T, w *Worker, a, b *disk) { w.memory.bytes[17*PageSize+99] ^= 4 },
 		"chain older":       func(t *testing.T, w *Worker, a, b *disk) { w.chain[3] ^= 1 },
@@ -150,12 +150,12 @@ func TestMixedInstants(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			a, b := newDisk(), newDisk()
 			w := boot(t, 1, a, b)
-			steps(t, w, 21)
+			runSteps(t, w, 21)
 			mix(t, w, a, b)
 			for range 7 { // seven steps sweep all of memory
 				w.Step(3, 5)
 			}
-			if w.Broken() == nil && name != "chain older" {
+			if w.Err() == nil && name != "chain older" {
 				t.Fatal("not noticed")
 			}
 			if name == "chain older" { // only the on-disk log reveals this
@@ -173,12 +173,12 @@ func TestMixedInstants(t *testing.T) {
 	}
 }
 
-func TestHistoryIsRefused(t *testing.T) {
+func TestCorruptLogIsRejected(t *testing.T) {
 	at := func(sequence int) int { return (sequence - 1) % testSlots * RecordSize }
 	tests := map[string]struct {
-		steps int
-		spoil func(log []byte)
-		says  string
+		steps   int
+		corrupt func(log []byte)
+		wantErr string
 	}{
 		"flipped bit":      {9, func(log []byte) { log[at(4)+200] ^= 1 }, "checksum"},
 		"bad magic":        {9, func(log []byte) { log[at(4)] ^= 1 }, "not a record"},
@@ -195,7 +195,7 @@ func TestHistoryIsRefused(t *testing.T) {
 			r, _ := ParseRecord(log[at(9):at(10)])
 			r.Previous[20]++
 			r.Sample = ExpectedSample(r.Token, r.Previous, uint64(r.Pages), r.Written)
-			r.Chain = Link(r.Previous, r.Counter, r.Sample)
+			r.Chain = NextChain(r.Previous, r.Counter, r.Sample)
 			r.Append(log[at(9):at(9)])
 		}, "chain is broken"},
 		"memory of another instant": {9, func(log []byte) {
@@ -207,12 +207,12 @@ func TestHistoryIsRefused(t *testing.T) {
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			d := newDisk()
-			steps(t, boot(t, 1, d), test.steps)
-			test.spoil(d.content)
-			if _, err := ReadHistory(d.content); err == nil || !strings.Contains(err.Error(), test.says) {
-				t.Errorf("got %v, want an error with %q", err, test.says)
+			runSteps(t, boot(t, 1, d), test.steps)
+			test.corrupt(d.content)
+			if _, err := ReadHistory(d.content); err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got %v, want an error with %q", err, test.wantErr)
 			}
-			if _, _, err := OpenLog("disk", d, testSlots, Aligned(PageSize)); err == nil {
+			if _, _, err := OpenLog("disk", d, testSlots, AlignedBuffer(PageSize)); err == nil {
 				t.Error("a guest would boot from it")
 			}
 		})
@@ -221,21 +221,21 @@ func TestHistoryIsRefused(t *testing.T) {
 
 // TestTornAppend proves that the next boot continues the log after a power cut between the two
 // sectors of an append, whichever sector was written.
-func TestCutOffWrite(t *testing.T) {
+func TestTornAppend(t *testing.T) {
 	for _, count := range []int{5, testSlots - 1, testSlots, testSlots + 5, 2 * testSlots} {
 		for _, landed := range []string{"record", "zero"} {
 			d := newDisk()
 			w := boot(t, 1, d)
-			steps(t, w, count)
-			was := slices.Clone(d.content)
-			steps(t, w, 1)
+			runSteps(t, w, count)
+			saved := slices.Clone(d.content)
+			runSteps(t, w, 1)
 			sector := int(slot(uint64(count+1), testSlots)) * RecordSize
 			if landed == "zero" {
 				sector = int(slot(uint64(count+2), testSlots)) * RecordSize
 			}
-			copy(was[sector:][:RecordSize], d.content[sector:])
-			d.content = was
-			steps(t, boot(t, 1, d), 2*testSlots)
+			copy(saved[sector:][:RecordSize], d.content[sector:])
+			d.content = saved
+			runSteps(t, boot(t, 1, d), 2*testSlots)
 			history(t, d)
 		}
 	}
@@ -244,17 +244,17 @@ func TestCutOffWrite(t *testing.T) {
 func TestSecondDiskCatchesUp(t *testing.T) {
 	a, b := newDisk(), newDisk()
 	w := boot(t, 1, a, b)
-	steps(t, w, 9)
-	was := slices.Clone(b.content)
-	steps(t, w, 1)
-	b.content = was
-	steps(t, boot(t, 1, a, b), 1)
+	runSteps(t, w, 9)
+	saved := slices.Clone(b.content)
+	runSteps(t, w, 1)
+	b.content = saved
+	runSteps(t, boot(t, 1, a, b), 1)
 
-	steps(t, boot(t, 1, a), 2)
-	if w := boot(t, 1, a, b); w.Broken() == nil {
+	runSteps(t, boot(t, 1, a), 2)
+	if w := boot(t, 1, a, b); w.Err() == nil {
 		t.Error("a second disk two records behind was accepted")
 	}
-	if w := boot(t, 1, a, newDisk()); w.Broken() == nil {
+	if w := boot(t, 1, a, newDisk()); w.Err() == nil {
 		t.Error("an empty second disk was accepted")
 	}
 }
@@ -274,15 +274,15 @@ func TestGeneration(t *testing.T) {
 
 func FuzzParseRecord(f *testing.F) {
 	token := NewToken()
-	m := NewMemory(token, Aligned(PageSize))
+	m := NewMemory(token, AlignedBuffer(PageSize))
 	r := Record{Sequence: 1, Boot: 1, Every: 1, Counter: 1, Token: token, Pages: 1, Sample: m.Sample(Chain{})}
-	r.Chain = Link(r.Previous, 1, r.Sample)
+	r.Chain = NextChain(r.Previous, 1, r.Sample)
 	f.Add(r.Append(nil))
 	f.Add(make([]byte, RecordSize))
 	f.Fuzz(func(t *testing.T, sector []byte) {
 		r, err := ParseRecord(sector)
 		if err != nil {
-			if !errors.Is(err, ErrRecord) {
+			if !errors.Is(err, ErrInvalidRecord) {
 				t.Fatal(err)
 			}
 			return

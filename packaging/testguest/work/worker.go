@@ -23,7 +23,7 @@ func NewWorker(token Token, memory *Memory, every int, logs []*Log) *Worker {
 		last = logs[0].Last()
 		w.boot = last.Boot + 1
 	}
-	w.chain = Start(last.Chain, token)
+	w.chain = StartChain(last.Chain, token)
 	for _, l := range logs[min(1, len(logs)):] {
 		if err := l.catchUp(last); err != nil {
 			w.Fail(err)
@@ -39,7 +39,7 @@ func (l *Log) catchUp(last Record) error {
 		return nil
 	}
 	if l.last.Sequence > 0 {
-		if err := last.Follows(l.last); err != nil {
+		if err := last.CheckFollows(l.last); err != nil {
 			return fmt.Errorf("%s and the first disk are of different instants: %w", l.name, err)
 		}
 	} else if last.Sequence != 1 {
@@ -67,7 +67,7 @@ func (w *Worker) step(dirty, sweep int) error {
 	}
 	previous := w.chain
 	sample := w.memory.Sample(previous)
-	w.chain = Link(previous, w.counter, sample)
+	w.chain = NextChain(previous, w.counter, sample)
 	if len(w.logs) == 0 || w.counter%w.every != 0 {
 		return nil
 	}
@@ -95,7 +95,7 @@ func (w *Worker) Fail(err error) {
 }
 
 // Err returns the reason why the worker is broken, or nil.
-func (w *Worker) Broken() error { return w.reason }
+func (w *Worker) Err() error { return w.reason }
 
 // Status returns the state after the last step. Clock, Uptime and Sizes are left unset.
 func (w *Worker) Status() Status {

@@ -45,7 +45,7 @@ func (s *state) serveHTTP() {
 		_ = json.NewEncoder(w).Encode(s.get())
 	})
 	mux.HandleFunc("/grow", func(w http.ResponseWriter, _ *http.Request) {
-		size, err := growData()
+		size, err := growFileSystem()
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return

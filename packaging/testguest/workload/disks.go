@@ -33,7 +33,7 @@ func (d *disks) open() error {
 // reads bypass the page cache.
 func (d *disks) add(name, path string, create bool) error {
 	if create && !exists(path) {
-		if err := fillZero(path); err != nil {
+		if err := createZeroedLog(path); err != nil {
 			return fmt.Errorf("%s: make the log: %w", name, err)
 		}
 	}
@@ -42,7 +42,7 @@ func (d *disks) add(name, path string, create bool) error {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	d.files = append(d.files, file)
-	log, history, err := work.OpenLog(name, file, work.LogSlots, work.Aligned(work.PageSize))
+	log, history, err := work.OpenLog(name, file, work.LogSlots, work.AlignedBuffer(work.PageSize))
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func exists(path string) bool {
 
 // createZeroedLog writes a zeroed log file under a temporary name and renames it, so that a crash
 // cannot leave a partial file.
-func fillZero(path string) error {
+func createZeroedLog(path string) error {
 	if err := os.WriteFile(path+".new", make([]byte, work.LogSize), 0o644); err != nil {
 		return err
 	}

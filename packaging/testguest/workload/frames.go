@@ -11,11 +11,11 @@ import (
 )
 
 // sendFrames sends the test frames of one kind through the named NIC.
-func sendFrames(card, kind string) error {
-	if out, err := exec.Command("/bin/busybox", "ip", "link", "set", card, "up", "mtu", "9000").CombinedOutput(); err != nil {
-		return fmt.Errorf("prepare %s: %w: %s", card, err, out)
+func sendFrames(nic, kind string) error {
+	if out, err := exec.Command("/bin/busybox", "ip", "link", "set", nic, "up", "mtu", "9000").CombinedOutput(); err != nil {
+		return fmt.Errorf("prepare %s: %w: %s", nic, err, out)
 	}
-	link, err := net.InterfaceByName(card)
+	link, err := net.InterfaceByName(nic)
 	if err != nil {
 		return err
 	}
@@ -25,9 +25,9 @@ func sendFrames(card, kind string) error {
 	}
 	defer unix.Close(fd)
 	to := unix.SockaddrLinklayer{Ifindex: link.Index}
-	for n := range work.Frames {
+	for n := range work.FrameCount {
 		if err := unix.Sendto(fd, work.Frame(kind, n, link.HardwareAddr), 0, &to); err != nil {
-			return fmt.Errorf("send frame %d out of %s: %w", n, card, err)
+			return fmt.Errorf("send frame %d out of %s: %w", n, nic, err)
 		}
 	}
 	return nil

@@ -35,7 +35,7 @@ const resizeExt4 = 0x40086610
 
 // growFileSystem resizes the mounted file system to fill the first disk, and returns its new size
 // in bytes.
-func growData() (int64, error) {
+func growFileSystem() (int64, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs("/data", &stat); err != nil {
 		return 0, err
@@ -46,8 +46,8 @@ func growData() (int64, error) {
 	}
 	defer dir.Close()
 	blocks := uint64(diskSizes()["vda"] / stat.Bsize)
-	if _, _, failed := unix.Syscall(unix.SYS_IOCTL, dir.Fd(), resizeExt4, uintptr(unsafe.Pointer(&blocks))); failed != 0 {
-		return 0, fmt.Errorf("make the file system %d blocks: %w", blocks, failed)
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, dir.Fd(), resizeExt4, uintptr(unsafe.Pointer(&blocks))); errno != 0 {
+		return 0, fmt.Errorf("make the file system %d blocks: %w", blocks, errno)
 	}
 	if err := unix.Statfs("/data", &stat); err != nil {
 		return 0, err

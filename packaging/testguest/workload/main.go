@@ -37,9 +37,9 @@ func readSettings() (settings, error) {
 	}
 	s := settings{rate: 20, every: 1, memory: 16 << 20}
 	perSecond := 2 << 20
-	for _, word := range strings.Fields(string(line)) {
-		key, value, _ := strings.Cut(strings.TrimPrefix(word, "guest."), "=")
-		if !strings.HasPrefix(word, "guest.") {
+	for _, arg := range strings.Fields(string(line)) {
+		key, value, _ := strings.Cut(strings.TrimPrefix(arg, "guest."), "=")
+		if !strings.HasPrefix(arg, "guest.") {
 			continue
 		}
 		var err error
@@ -60,7 +60,7 @@ func readSettings() (settings, error) {
 			perSecond, err = parseBytes(value)
 		}
 		if err != nil {
-			return s, fmt.Errorf("%s: %w", word, err)
+			return s, fmt.Errorf("%s: %w", arg, err)
 		}
 	}
 	if s.rate <= 0 || s.every <= 0 || s.memory < work.PageSize {
@@ -88,32 +88,32 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	idle := work.HalfRandom(s.idle)
+	idle := work.HalfRandomBuffer(s.idle)
 	defer runtime.KeepAlive(idle)
 	d := &disks{}
-	failed := d.open()
+	openErr := d.open()
 	token := work.NewToken()
-	worker := work.NewWorker(token, work.NewMemory(token, work.Aligned(s.memory)), s.every, d.logs)
-	if failed != nil {
-		worker.Fail(failed)
+	worker := work.NewWorker(token, work.NewMemory(token, work.AlignedBuffer(s.memory)), s.every, d.logs)
+	if openErr != nil {
+		worker.Fail(openErr)
 	}
-	power := power{orders: make(chan int, 1)}
+	power := power{requests: make(chan int, 1)}
 	state := &state{started: time.Now(), power: power}
 	state.set(worker.Status())
 	go state.serveHTTP()
 	go state.serveUDP()
 	go power.watchButton()
 	if s.screen {
-		go scribble()
+		go updateScreen()
 	}
 	fmt.Printf("workload: token %s, boot %d, %d disks\n", token, worker.Status().Boots, len(d.logs))
-	command := steps(s, worker, state)
+	command := runSteps(s, worker, state)
 	d.close()
 	return shutDown(command)
 }
 
 // updateScreen writes the time to the VGA text buffer 20 times per second.
-func scribble() {
+func updateScreen() {
 	memory, err := os.OpenFile("/dev/mem", os.O_WRONLY, 0)
 	for tick := time.Tick(50 * time.Millisecond); err == nil; {
 		_, err = memory.WriteAt([]byte((<-tick).String()), 0xb8000)
@@ -123,13 +123,13 @@ func scribble() {
 
 // runSteps runs the workload until a shutdown is requested, and returns the reboot(2) command.
 // Missed steps are not made up, so after a pause the counter continues where it stopped.
-func steps(s settings, worker *work.Worker, state *state) int {
+func runSteps(s settings, worker *work.Worker, state *state) int {
 	sender := dial(s.record)
 	ticker := time.NewTicker(time.Second / time.Duration(s.rate))
-	told := false
+	reported := false
 	for {
 		select {
-		case command := <-state.power.orders:
+		case command := <-state.power.requests:
 			return command
 		case <-ticker.C:
 		}
@@ -137,8 +137,8 @@ func steps(s settings, worker *work.Worker, state *state) int {
 		status := worker.Status()
 		state.set(status)
 		sender.send(status)
-		if status.Broken && !told {
-			told = true
+		if status.Broken && !reported {
+			reported = true
 			fmt.Println("workload: BROKEN:", status.Reason)
 		}
 	}

@@ -18,15 +18,15 @@ const (
 )
 
 // power queues a power-off or reboot request, which runSteps picks up between steps.
-type power struct{ orders chan int }
+type power struct{ requests chan int }
 
-func (p power) off()    { p.order(unix.LINUX_REBOOT_CMD_POWER_OFF) }
-func (p power) reboot() { p.order(unix.LINUX_REBOOT_CMD_RESTART) }
+func (p power) off()    { p.request(unix.LINUX_REBOOT_CMD_POWER_OFF) }
+func (p power) reboot() { p.request(unix.LINUX_REBOOT_CMD_RESTART) }
 
 // request queues a reboot(2) command. Only the first request takes effect.
-func (p power) order(command int) {
+func (p power) request(command int) {
 	select {
-	case p.orders <- command:
+	case p.requests <- command:
 	default:
 	}
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // ErrCrashed is returned for every change from the simulated crash on.
-var ErrDead = errors.New("the process has died")
+var ErrCrashed = errors.New("the process has died")
 
 // Disk simulates the storage under a directory. It sees every change before it is made, and tracks
 // which changes a sync has made durable. A power loss may keep any subset of the others. The
@@ -26,18 +26,18 @@ var ErrDead = errors.New("the process has died")
 //
 // A Disk can crash at a given change. It rejects that change and all later ones, except that a torn
 // write is half made.
-type Platter struct {
+type Disk struct {
 	root string // paths outside it are treated as tmpfs: their changes are only counted
 	Slow func() // if set, called before each change to simulate a slow disk
 
-	mu    sync.Mutex
-	at    int
-	torn  bool
-	n     int
-	dead  bool
-	trace []string
-	dirs  map[string]*directory
-	open  map[*durable.File]*inode
+	mu      sync.Mutex
+	crashAt int
+	torn    bool
+	n       int
+	crashed bool
+	trace   []string
+	dirs    map[string]*directory
+	open    map[*durable.File]*inode
 }
 
 type inode struct {
@@ -52,7 +52,7 @@ type directory struct {
 	pending []map[string]*inode // a nil inode means that the entry was removed
 }
 
-func (d *directory) after(changes int) map[string]*inode {
+func (d *directory) entriesAfter(changes int) map[string]*inode {
 	names := maps.Clone(d.names)
 	for _, change := range d.pending[:changes] {
 		for name, node := range change {
@@ -69,9 +69,9 @@ func (d *directory) after(changes int) map[string]*inode {
 // New returns a Disk for root, whose existing content is durable. The disk crashes at change number
 // crashAt, or only on Crash if crashAt is 0. If torn is set, a write at the crash point is half
 // made.
-func New(t testing.TB, root string, at int, torn bool) *Platter {
+func New(t testing.TB, root string, crashAt int, torn bool) *Disk {
 	t.Helper()
-	p := &Platter{root: root, at: at, torn: torn, dirs: map[string]*directory{}, open: map[*durable.File]*inode{}}
+	p := &Disk{root: root, crashAt: crashAt, torn: torn, dirs: map[string]*directory{}, open: map[*durable.File]*inode{}}
 	must(t, filepath.WalkDir(root, func(path string, entry os.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -91,48 +91,48 @@ func New(t testing.TB, root string, at int, torn bool) *Platter {
 }
 
 // Files returns a durable.Files that reports its changes to the disk.
-func (p *Platter) Files() durable.Files { return durable.Files{Watch: p.watch} }
+func (p *Disk) Files() durable.Files { return durable.Files{Watch: p.watch} }
 
 // Trace returns a description of each change so far.
-func (p *Platter) Trace() []string {
+func (p *Disk) Trace() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.trace)
 }
 
-func (p *Platter) watch(c durable.Change) error {
+func (p *Disk) watch(c durable.Change) error {
 	if p.Slow != nil {
 		p.Slow()
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.dead {
-		return ErrDead
+	if p.crashed {
+		return ErrCrashed
 	}
 	p.n++
 	p.trace = append(p.trace, string(c.Kind)+" "+filepath.Base(c.Path))
-	if p.n != p.at {
-		p.note(c)
+	if p.n != p.crashAt {
+		p.record(c)
 		return nil
 	}
-	p.dead = true
+	p.crashed = true
 	if p.torn && c.Kind == durable.Write {
-		c.Data = c.Data[:durable.Half(c.Data)]
-		p.note(c)
-		return fmt.Errorf("%w (%w)", ErrDead, durable.ErrTorn)
+		c.Data = c.Data[:durable.TornLength(c.Data)]
+		p.record(c)
+		return fmt.Errorf("%w (%w)", ErrCrashed, durable.ErrTorn)
 	}
-	return ErrDead
+	return ErrCrashed
 }
 
 // Crash simulates a crash between two changes.
-func (p *Platter) Cut() {
+func (p *Disk) Crash() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.dead = true
+	p.crashed = true
 }
 
 // record adds a change to the model. p.mu must be held.
-func (p *Platter) note(c durable.Change) {
+func (p *Disk) record(c durable.Change) {
 	if !strings.HasPrefix(c.Path, p.root+"/") && c.Path != p.root {
 		return
 	}
@@ -147,16 +147,16 @@ func (p *Platter) note(c durable.Change) {
 		in.pending = append(in.pending, map[string]*inode{name: {dir: true}})
 		p.dirs[c.Path] = &directory{names: map[string]*inode{}}
 	case durable.Rename: // within one directory
-		in.pending = append(in.pending, map[string]*inode{name: nil, filepath.Base(c.To): in.after(len(in.pending))[name]})
+		in.pending = append(in.pending, map[string]*inode{name: nil, filepath.Base(c.To): in.entriesAfter(len(in.pending))[name]})
 	case durable.Remove:
 		in.pending = append(in.pending, map[string]*inode{name: nil})
 	case durable.SyncDir:
 		d := p.dirs[c.Path]
-		d.names, d.pending = d.after(len(d.pending)), nil
+		d.names, d.pending = d.entriesAfter(len(d.pending)), nil
 	default:
 		node := p.open[c.File]
 		if node == nil { // first use, so look the file up by the name it was opened with
-			node = in.after(len(in.pending))[name]
+			node = in.entriesAfter(len(in.pending))[name]
 			p.open[c.File] = node
 		}
 		if c.Kind == durable.Sync {
@@ -193,15 +193,15 @@ func applyTo(content []byte, c durable.Change) []byte {
 
 // WriteCrashState writes one possible state after a power loss into a new directory. Seed 0 loses
 // all unsynced changes, seed 1 loses none, and other seeds lose a random subset.
-func (p *Platter) Leave(t testing.TB, seed uint64, into string) {
+func (p *Disk) WriteCrashState(t testing.TB, seed uint64, into string) {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	random := rand.New(rand.NewPCG(seed, 11))
-	p.leaveDir(t, seed, random, p.root, into)
+	p.writeCrashDir(t, seed, random, p.root, into)
 }
 
-func (p *Platter) leaveDir(t testing.TB, seed uint64, random *rand.Rand, dir, into string) {
+func (p *Disk) writeCrashDir(t testing.TB, seed uint64, random *rand.Rand, dir, into string) {
 	t.Helper()
 	must(t, os.MkdirAll(into, 0o700))
 	d := p.dirs[dir]
@@ -211,19 +211,19 @@ func (p *Platter) leaveDir(t testing.TB, seed uint64, random *rand.Rand, dir, in
 	} else if seed > 1 {
 		keep = random.IntN(keep + 1)
 	}
-	names := d.after(keep)
+	names := d.entriesAfter(keep)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		node := names[name]
 		if node.dir {
-			p.leaveDir(t, seed, random, filepath.Join(dir, name), filepath.Join(into, name))
+			p.writeCrashDir(t, seed, random, filepath.Join(dir, name), filepath.Join(into, name))
 			continue
 		}
-		must(t, os.WriteFile(filepath.Join(into, name), node.leave(seed, random), 0o600))
+		must(t, os.WriteFile(filepath.Join(into, name), node.crashContent(seed, random), 0o600))
 	}
 }
 
 // crashContent returns one possible content of the file after a power loss.
-func (node *inode) leave(seed uint64, random *rand.Rand) []byte {
+func (node *inode) crashContent(seed uint64, random *rand.Rand) []byte {
 	content := bytes.Clone(node.durable)
 	if seed == 0 {
 		return content

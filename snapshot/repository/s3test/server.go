@@ -26,7 +26,7 @@ const (
 )
 
 // ErrNotInstalled means that no supported S3 server is installed.
-var ErrNone = errors.New("there is no S3 server: `make s3` gets one")
+var ErrNotInstalled = errors.New("there is no S3 server: `make s3` gets one")
 
 // Server is a running S3 server that stores its objects in a directory. It exits no later than the
 // process that started it.
@@ -39,7 +39,7 @@ type Server struct {
 }
 
 // portCount is how many consecutive ports a server uses.
-const ports = 8
+const portCount = 8
 
 // programs lists the supported servers in order of preference. Each listens on consecutive ports
 // from port.
@@ -64,19 +64,19 @@ type Network struct {
 	Address string
 	// CommandPrefix is put before the server's command line to run it in that network. If it is
 	// empty, the server runs on this host.
-	Enter []string
-	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
+	CommandPrefix []string
+	Dial          func(ctx context.Context, network, address string) (net.Conn, error)
 }
 
 // Loopback returns the Network of this host's loopback interface.
-func Here() Network { return Network{Address: "127.0.0.1", Dial: new(net.Dialer).DialContext} }
+func Loopback() Network { return Network{Address: "127.0.0.1", Dial: new(net.Dialer).DialContext} }
 
 // Bucket is the bucket that Start creates.
 const Bucket = "backups"
 
 // Start starts a server and waits until Bucket exists.
 func Start(ctx context.Context, dir string, on Network) (*Server, error) {
-	port, err := free()
+	port, err := findFreePorts()
 	if err != nil {
 		return nil, err
 	}
@@ -88,38 +88,38 @@ func Start(ctx context.Context, dir string, on Network) (*Server, error) {
 		}
 	}
 	if args == nil {
-		return nil, ErrNone
+		return nil, ErrNotInstalled
 	}
 	// The wrapper kills the server when its stdin is closed, which happens however this process
 	// exits.
-	keep := []string{"sh", "-c", `"$@" </dev/null & pid=$!; cat >/dev/null; kill -9 $pid; wait $pid`, "keeper"}
-	words, said := slices.Concat(on.Enter, keep, args), &bytes.Buffer{}
-	keeper := exec.Command(words[0], words[1:]...)
-	keeper.Stdout, keeper.Stderr = said, said
-	keeper.Env = append(os.Environ(), "AWS_ACCESS_KEY_ID="+AccessKey, "AWS_SECRET_ACCESS_KEY="+SecretKey, "ROOT_ACCESS_KEY="+AccessKey, "ROOT_SECRET_KEY="+SecretKey)
-	input, err := keeper.StdinPipe()
+	wrapperArgs := []string{"sh", "-c", `"$@" </dev/null & pid=$!; cat >/dev/null; kill -9 $pid; wait $pid`, "keeper"}
+	argv, output := slices.Concat(on.CommandPrefix, wrapperArgs, args), &bytes.Buffer{}
+	wrapper := exec.Command(argv[0], argv[1:]...)
+	wrapper.Stdout, wrapper.Stderr = output, output
+	wrapper.Env = append(os.Environ(), "AWS_ACCESS_KEY_ID="+AccessKey, "AWS_SECRET_ACCESS_KEY="+SecretKey, "ROOT_ACCESS_KEY="+AccessKey, "ROOT_SECRET_KEY="+SecretKey)
+	input, err := wrapper.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	if err := keeper.Start(); err != nil {
+	if err := wrapper.Start(); err != nil {
 		return nil, err
 	}
 	address := fmt.Sprintf("%s:%d", on.Address, port)
 	s := &Server{URL: "http://" + address, port: port, input: input, done: make(chan struct{})}
-	go func() { defer close(s.done); _ = keeper.Wait() }()
-	if err := makeBucket(ctx, address, on); err != nil {
+	go func() { defer close(s.done); _ = wrapper.Wait() }()
+	if err := createBucket(ctx, address, on); err != nil {
 		err = errors.Join(err, s.Close())
-		return nil, fmt.Errorf("start %s: %w: %s", args[0], err, said)
+		return nil, fmt.Errorf("start %s: %w: %s", args[0], err, output)
 	}
 	return s, nil
 }
 
 // startTimeout is how long a server may take to start.
-const patience = time.Minute
+const startTimeout = time.Minute
 
 // createBucket creates Bucket, retrying until the server is ready.
-func makeBucket(ctx context.Context, address string, on Network) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func createBucket(ctx context.Context, address string, on Network) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	transport := &http.Transport{DialContext: on.Dial}
 	defer transport.CloseIdleConnections()
@@ -129,7 +129,7 @@ func makeBucket(ctx context.Context, address string, on Network) error {
 	}
 	for {
 		err := client.MakeBucket(ctx, Bucket, minio.MakeBucketOptions{Region: Region})
-		if there, _ := client.BucketExists(ctx, Bucket); err == nil || there {
+		if exists, _ := client.BucketExists(ctx, Bucket); err == nil || exists {
 			return nil
 		}
 		select {
@@ -141,7 +141,7 @@ func makeBucket(ctx context.Context, address string, on Network) error {
 }
 
 // findFreePorts returns the first of portCount consecutive unused ports.
-func free() (port int, err error) {
+func findFreePorts() (port int, err error) {
 	for range 100 {
 		var listeners []net.Listener
 		first, err := net.Listen("tcp", "127.0.0.1:0")
@@ -149,7 +149,7 @@ func free() (port int, err error) {
 			return 0, err
 		}
 		listeners, port = append(listeners, first), first.Addr().(*net.TCPAddr).Port
-		for i := 1; i < ports && err == nil; i++ {
+		for i := 1; i < portCount && err == nil; i++ {
 			var next net.Listener
 			if next, err = net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port+i)); err == nil {
 				listeners = append(listeners, next)
@@ -162,14 +162,14 @@ func free() (port int, err error) {
 			return port, nil
 		}
 	}
-	return 0, fmt.Errorf("there are no %d free ports in a row", ports)
+	return 0, fmt.Errorf("there are no %d free ports in a row", portCount)
 }
 
 // Close stops the server.
 func (s *Server) Close() error {
 	err := s.input.Close()
 	<-s.done
-	for i := range ports { // SeaweedFS leaves its sockets behind
+	for i := range portCount { // SeaweedFS leaves its sockets behind
 		left, _ := filepath.Glob(fmt.Sprintf("/tmp/seaweedfs-*-%d.sock", s.port+i))
 		for _, path := range left {
 			err = errors.Join(err, os.Remove(path))

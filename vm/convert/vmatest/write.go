@@ -13,7 +13,7 @@ const (
 
 // Build returns a backup with the given guest configuration and disks. names holds the name of each
 // disk, such as drive-scsi0.
-func Write(config string, names []string, disks [][]byte) []byte {
+func Build(config string, names []string, disks [][]byte) []byte {
 	head, blob := make([]byte, 12288), []byte{0} // blob offset 0 means "none"
 	put := func(data []byte) uint32 {
 		at := len(blob)

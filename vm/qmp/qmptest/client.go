@@ -23,7 +23,7 @@ type client struct {
 	gone   chan struct{} // closed when the client disconnects
 	queue  chan *Call
 
-	writing sync.Mutex
+	writeMu sync.Mutex
 
 	mu    sync.Mutex
 	ready bool // qmp_capabilities has been received
@@ -42,14 +42,14 @@ func (c *client) serve() {
 	}
 	handlers.Go(func() {
 		for call := range c.queue {
-			c.answer(call)
+			c.reply(call)
 		}
 	})
 	c.receive()
 	close(c.gone)
 	close(c.queue)
 	handlers.Wait()
-	c.keep(nil)
+	c.setFile(nil)
 }
 
 // receive reads commands until the client disconnects or the server is killed.
@@ -60,7 +60,7 @@ func (c *client) receive() {
 		if err := decoder.Decode(call); err != nil {
 			return
 		}
-		c.server.thawed()
+		c.server.waitThawed()
 		select {
 		case c.queue <- call:
 		case <-c.server.done:
@@ -72,7 +72,7 @@ func (c *client) receive() {
 // Read reads from the connection and stores any file passed with the data.
 func (c *client) Read(p []byte) (int, error) {
 	oob := make([]byte, unix.CmsgSpace(4*8))
-	c.server.thawed()
+	c.server.waitThawed()
 	n, oobn, _, _, err := c.conn.ReadMsgUnix(p, oob)
 	switch {
 	case err != nil:
@@ -84,14 +84,14 @@ func (c *client) Read(p []byte) (int, error) {
 	for i := range messages {
 		fds, _ := unix.ParseUnixRights(&messages[i])
 		for _, fd := range fds {
-			c.keep(os.NewFile(uintptr(fd), "passed"))
+			c.setFile(os.NewFile(uintptr(fd), "passed"))
 		}
 	}
 	return n, nil
 }
 
 // setFile stores a passed file and closes the previous one if no command has taken it.
-func (c *client) keep(f *os.File) {
+func (c *client) setFile(f *os.File) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.file != nil {
@@ -101,12 +101,12 @@ func (c *client) keep(f *os.File) {
 }
 
 func (c *client) write(raw []byte) {
-	c.writing.Lock()
-	defer c.writing.Unlock()
+	c.writeMu.Lock()
+	defer c.writeMu.Unlock()
 	_, _ = c.conn.Write(raw)
 }
 
-func (c *client) answer(call *Call) {
+func (c *client) reply(call *Call) {
 	value, err := c.handle(call)
 	c.server.gate.RLock()
 	defer c.server.gate.RUnlock()

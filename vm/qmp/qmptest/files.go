@@ -22,7 +22,7 @@ func (m *Machine) addFD(call *Call) (any, error) {
 	}
 	f := call.TakeFile()
 	if f == nil {
-		return nil, refuse("No file descriptor supplied via SCM_RIGHTS")
+		return nil, genericError("No file descriptor supplied via SCM_RIGHTS")
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -45,10 +45,10 @@ func (m *Machine) removeFD(call *Call) (any, error) {
 	defer m.mu.Unlock()
 	set := m.sets[args.Set]
 	if set == nil {
-		return nil, refuse("File descriptor named 'fdset-id:%d' not found", args.Set)
+		return nil, genericError("File descriptor named 'fdset-id:%d' not found", args.Set)
 	}
 	set.removed = true
-	if m.state == qmp.StateRunning {
+	if m.runState == qmp.StateRunning {
 		_ = set.file.Close()
 		delete(m.sets, args.Set)
 	}
@@ -76,7 +76,7 @@ func (m *Machine) getFD(call *Call) (any, error) {
 	}
 	f := call.TakeFile()
 	if f == nil {
-		return nil, refuse("No file descriptor supplied via SCM_RIGHTS")
+		return nil, genericError("No file descriptor supplied via SCM_RIGHTS")
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -94,7 +94,7 @@ func (m *Machine) closeFD(call *Call) (any, error) {
 	}
 	f := m.takeNamed(name)
 	if f == nil {
-		return nil, refuse("File descriptor named '%s' not found", name)
+		return nil, genericError("File descriptor named '%s' not found", name)
 	}
 	return nil, f.Close()
 }
@@ -126,22 +126,22 @@ func (m *Machine) save(call *Call) (any, error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if args.Live && m.state != qmp.StateRunning {
-		return nil, refuse("this would have given up the disks: live must be false")
+	if args.Live && m.runState != qmp.StateRunning {
+		return nil, genericError("this would have given up the disks: live must be false")
 	}
 	var id int64
 	_, err := fmt.Sscanf(args.Filename, "/dev/fdset/%d", &id)
 	set := m.sets[id]
 	if err != nil || set == nil || set.removed {
-		return nil, refuse("Unable to open %s: No such file or directory", args.Filename)
+		return nil, genericError("Unable to open %s: No such file or directory", args.Filename)
 	}
-	if !writable(set.file) {
-		return nil, refuse("Unable to open %s: Permission denied", args.Filename)
+	if !isWriteOnly(set.file) {
+		return nil, genericError("Unable to open %s: Permission denied", args.Filename)
 	}
 	if err := set.file.Truncate(0); err != nil {
-		return nil, refuse("Unable to open %s: Invalid argument", args.Filename)
+		return nil, genericError("Unable to open %s: Invalid argument", args.Filename)
 	}
-	_, err = set.file.Write(m.state0)
+	_, err = set.file.Write(m.deviceState)
 	return nil, err
 }
 
@@ -155,20 +155,20 @@ func (m *Machine) load(call *Call) (any, error) {
 		return nil, err
 	}
 	if m.RunState() != qmp.StateInMigrate {
-		return nil, refuse("'-incoming' was not specified on the command line")
+		return nil, genericError("'-incoming' was not specified on the command line")
 	}
 	f := m.takeNamed(strings.TrimPrefix(args.URI, "fd:"))
 	if f == nil {
-		return nil, refuse("File descriptor named '%s' not found", args.URI)
+		return nil, genericError("File descriptor named '%s' not found", args.URI)
 	}
 	m.running.Go(func() {
 		state, err := io.ReadAll(f)
 		_ = f.Close()
-		if err != nil || len(state) < 9 || !bytes.HasPrefix(state, State(8)) {
+		if err != nil || len(state) < 9 || !bytes.HasPrefix(state, FakeDeviceState(8)) {
 			m.kill()
 			return
 		}
-		m.SetState(state)
+		m.SetDeviceState(state)
 		m.SetRunState(qmp.StatePaused)
 	})
 	return nil, nil

@@ -20,11 +20,11 @@ import (
 type Machine struct {
 	*Server
 
-	mu     sync.Mutex
-	state  string
-	state0 []byte // written by a save and replaced by a load
-	sets   map[int64]*fdset
-	named  map[string]*os.File
+	mu          sync.Mutex
+	runState    string
+	deviceState []byte // written by a save and replaced by a load
+	sets        map[int64]*fdset
+	named       map[string]*os.File
 }
 
 type fdset struct {
@@ -34,7 +34,7 @@ type fdset struct {
 }
 
 // FakeDeviceState returns a device state of size bytes (at least 8) with a real state's header.
-func State(size int) []byte {
+func FakeDeviceState(size int) []byte {
 	state := make([]byte, max(size, 8))
 	binary.BigEndian.PutUint32(state, 0x5145564d)
 	binary.BigEndian.PutUint32(state[4:], 3)
@@ -49,11 +49,11 @@ func State(size int) []byte {
 func StartMachine(t testing.TB, state string) *Machine {
 	t.Helper()
 	m := &Machine{
-		Server: New(t),
-		state:  state,
-		state0: State(32489),
-		sets:   make(map[int64]*fdset),
-		named:  make(map[string]*os.File),
+		Server:      New(t),
+		runState:    state,
+		deviceState: FakeDeviceState(32489),
+		sets:        make(map[int64]*fdset),
+		named:       make(map[string]*os.File),
 	}
 	m.handlers = map[string]Handler{
 		"query-status":           m.queryStatus,
@@ -86,29 +86,29 @@ func StartMachine(t testing.TB, state string) *Machine {
 func (m *Machine) RunState() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.state
+	return m.runState
 }
 
 // SetRunState changes the run state without emitting an event.
 func (m *Machine) SetRunState(state string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.state = state
+	m.runState = state
 }
 
 // SetDeviceState sets the device state that the next save writes.
-func (m *Machine) SetState(state []byte) {
+func (m *Machine) SetDeviceState(state []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.state0 = bytes.Clone(state)
+	m.deviceState = bytes.Clone(state)
 }
 
 // DeviceState returns the current device state: the last one loaded or set, or else the initial
 // one.
-func (m *Machine) LoadedState() []byte {
+func (m *Machine) DeviceState() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return bytes.Clone(m.state0)
+	return bytes.Clone(m.deviceState)
 }
 
 // OpenFiles returns the number of passed files that the machine holds.
@@ -143,7 +143,7 @@ func (m *Machine) queryStatus(*Call) (any, error) {
 }
 
 func (m *Machine) stop(call *Call) (any, error) {
-	if m.change(qmp.StateRunning, qmp.StatePaused) {
+	if m.transition(qmp.StateRunning, qmp.StatePaused) {
 		call.Emit("STOP", nil)
 	}
 	return nil, nil
@@ -153,7 +153,7 @@ func (m *Machine) cont(call *Call) (any, error) {
 	if m.RunState() == qmp.StateInMigrate {
 		return nil, nil // QEMU would start the guest after the load
 	}
-	if m.change("", qmp.StateRunning) {
+	if m.transition("", qmp.StateRunning) {
 		call.Emit("RESUME", nil)
 	}
 	return nil, nil
@@ -161,13 +161,13 @@ func (m *Machine) cont(call *Call) (any, error) {
 
 // transition changes the run state from from ("" matches any state) to to, and reports whether it
 // changed.
-func (m *Machine) change(from, to string) bool {
+func (m *Machine) transition(from, to string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.state == to || from != "" && m.state != from {
+	if m.runState == to || from != "" && m.runState != from {
 		return false
 	}
-	m.state = to
+	m.runState = to
 	return true
 }
 
@@ -184,12 +184,12 @@ func (m *Machine) quit(call *Call) (any, error) {
 }
 
 // isWriteOnly reports whether f has the access mode that QEMU requires for a save.
-func writable(f *os.File) bool {
+func isWriteOnly(f *os.File) bool {
 	flags, err := unix.FcntlInt(f.Fd(), unix.F_GETFL, 0)
 	return err == nil && flags&unix.O_ACCMODE == unix.O_WRONLY
 }
 
 // genericError returns a GenericError reply with the formatted description.
-func refuse(format string, args ...any) error {
+func genericError(format string, args ...any) error {
 	return &qmp.Error{Class: qmp.ClassGeneric, Description: fmt.Sprintf(format, args...)}
 }

@@ -60,13 +60,13 @@ func StartQEMU(t testing.TB, dir, image string) QEMU {
 // IO runs a qemu-io command on the disk, as if the guest had issued the request.
 func (q QEMU) IO(t testing.TB, command string) {
 	t.Helper()
-	var said string
+	var output string
 	line := `qemu-io -d /machine/peripheral/vd0/virtio-backend "` + command + `"`
-	if err := q.Execute(t.Context(), "human-monitor-command", map[string]any{"command-line": line}, &said); err != nil {
+	if err := q.Execute(t.Context(), "human-monitor-command", map[string]any{"command-line": line}, &output); err != nil {
 		t.Fatal(err)
 	}
-	if strings.Contains(said, "failed") || strings.Contains(said, "rror") {
-		t.Fatalf("%s: %s", command, said)
+	if strings.Contains(output, "failed") || strings.Contains(output, "rror") {
+		t.Fatalf("%s: %s", command, output)
 	}
 }
 

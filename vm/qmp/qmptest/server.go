@@ -162,7 +162,7 @@ func (s *Server) Thaw() {
 }
 
 // waitThawed blocks while the server is frozen.
-func (s *Server) thawed() {
+func (s *Server) waitThawed() {
 	s.gate.RLock()
 	defer s.gate.RUnlock()
 }

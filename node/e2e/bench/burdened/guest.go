@@ -20,18 +20,18 @@ import (
 )
 
 // waitTimeout limits every wait for the guest.
-const patience = 5 * time.Minute
+const waitTimeout = 5 * time.Minute
 
 // BuildFiles builds vmctl and the load-generating guest from the sources at root. Files specific to
 // this run are written to dir.
-func Files(ctx context.Context, root, dir string) (binary string, files lab.GuestFiles, err error) {
+func BuildFiles(ctx context.Context, root, dir string) (binary string, files lab.GuestFiles, err error) {
 	if binary, err = lab.BuildBinary(ctx, root, filepath.Join(root, "dist")); err != nil {
 		return "", files, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", files, err
 	}
-	image, err := testguest.BuildBurdened(ctx, filepath.Join(root, ".cache", "guest"), dir)
+	image, err := testguest.BuildLoadGenerator(ctx, filepath.Join(root, ".cache", "guest"), dir)
 	return binary, lab.GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, Disk: image.DiskBase}, err
 }
 
@@ -73,20 +73,20 @@ func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare
 	if err := prepare(l); err != nil {
 		return nil, err
 	}
-	if err := l.Form(ctx); err != nil {
+	if err := l.FormCluster(ctx); err != nil {
 		return nil, err
 	}
 	if _, err := l.A.CreateBenchGuest(ctx, files, flags...); err != nil {
 		return nil, err
 	}
-	return g, g.Join(ctx, monitor)
+	return g, g.Connect(ctx, monitor)
 }
 
 // Connect waits until the guest responds over HTTP and then dials the benchmark's QMP socket at
 // monitor. The guest need not have been started by vmctl.
-func (g *Guest) Join(ctx context.Context, monitor string) (err error) {
+func (g *Guest) Connect(ctx context.Context, monitor string) (err error) {
 	g.http = &http.Client{Transport: &http.Transport{DialContext: g.dial, DisableKeepAlives: true}}
-	err = lab.Eventually(ctx, patience, func() error {
+	err = lab.Eventually(ctx, waitTimeout, func() error {
 		_, err := g.Do(ctx, "/", nil)
 		return err
 	})
@@ -107,20 +107,20 @@ func (g *Guest) Close() error {
 
 // dial connects to the guest from the switch's network namespace, like an external client.
 func (g *Guest) dial(ctx context.Context, network, addr string) (conn net.Conn, err error) {
-	failed := lab.InNamespace(g.SwitchNS(), func() error {
+	nsErr := lab.InNamespace(g.SwitchNS(), func() error {
 		dialer := net.Dialer{Timeout: time.Second}
 		conn, err = dialer.DialContext(ctx, network, addr)
 		return nil
 	})
-	return conn, errors.Join(failed, err)
+	return conn, errors.Join(nsErr, err)
 }
 
 // Do sends a load request to the guest and returns the duration of each operation, as measured by
 // the guest's clock.
-func (g *Guest) Do(ctx context.Context, path string, words url.Values) (took []time.Duration, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (g *Guest) Do(ctx context.Context, path string, query url.Values) (took []time.Duration, err error) {
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+lab.GuestAddr+path+"?"+words.Encode(), nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+lab.GuestAddr+path+"?"+query.Encode(), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (g *Guest) Do(ctx context.Context, path string, words url.Values) (took []t
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("%s in the guest: %s; its console: %s", path, response.Status, g.A.Console(""))
+		return nil, fmt.Errorf("%s in the guest: %s; its console: %s", path, response.Status, g.A.ConsoleTail(""))
 	}
 	var result struct {
 		Took []float64 `json:"took"`
@@ -151,7 +151,7 @@ func (g *Guest) Protect(ctx context.Context, level string, flags ...string) erro
 		return err
 	}
 	if level != "none" {
-		_, err := g.A.WaitState(ctx, patience, func(v api.VM) error {
+		_, err := g.A.WaitState(ctx, waitTimeout, func(v api.VM) error {
 			if v.Protection.Level != level {
 				return errors.New("the protection does not change")
 			}
@@ -159,13 +159,13 @@ func (g *Guest) Protect(ctx context.Context, level string, flags ...string) erro
 		})
 		return err
 	}
-	return lab.Eventually(ctx, patience, func() error { return g.unmirrored(ctx) })
+	return lab.Eventually(ctx, waitTimeout, func() error { return g.checkUnmirrored(ctx) })
 }
 
 // checkUnmirrored returns nil once the guest is unprotected and its QEMU has no NBD mirror target
 // left.
-func (g *Guest) unmirrored(ctx context.Context) error {
-	v, err := g.A.Show(ctx)
+func (g *Guest) checkUnmirrored(ctx context.Context) error {
+	v, err := g.A.ShowGuest(ctx)
 	if err != nil || v.Protection.Level != "none" {
 		return errors.Join(errors.New("the protection does not change"), err)
 	}

@@ -13,28 +13,28 @@ import (
 // SaveVM takes a QEMU internal snapshot with savevm and deletes it again. It returns the guest's
 // downtime in milliseconds and the size of the saved VM state in bytes.
 func (g *Guest) SaveVM(ctx context.Context) (pause float64, size int64, err error) {
-	pause, size, err = g.Save(ctx)
-	return pause, size, errors.Join(err, g.Human(ctx, "delvm bench"))
+	pause, size, err = g.SaveAndKeep(ctx)
+	return pause, size, errors.Join(err, g.RunHMP(ctx, "delvm bench"))
 }
 
 // SaveAndKeep is like SaveVM, but keeps the snapshot under the name "bench".
-func (g *Guest) Save(ctx context.Context) (pause float64, size int64, err error) {
-	return g.SaveBy(ctx, func() error { return g.Human(ctx, "savevm bench") })
+func (g *Guest) SaveAndKeep(ctx context.Context) (pause float64, size int64, err error) {
+	return g.MeasureSave(ctx, func() error { return g.RunHMP(ctx, "savevm bench") })
 }
 
 // MeasureSave is like SaveAndKeep, but calls save to trigger the snapshot, for example through
 // libvirt.
-func (g *Guest) SaveBy(ctx context.Context, save func() error) (pause float64, size int64, err error) {
+func (g *Guest) MeasureSave(ctx context.Context, save func() error) (pause float64, size int64, err error) {
 	events, cancel := g.Monitor.Events()
 	defer cancel()
 	if err := save(); err != nil {
 		return 0, 0, err
 	}
-	stop, err := qmp.WaitEvent(ctx, events, qmp.Named("STOP"))
+	stop, err := qmp.WaitEvent(ctx, events, qmp.MatchEvent("STOP"))
 	if err != nil {
 		return 0, 0, err
 	}
-	resume, err := qmp.WaitEvent(ctx, events, qmp.Named("RESUME"))
+	resume, err := qmp.WaitEvent(ctx, events, qmp.MatchEvent("RESUME"))
 	if err != nil {
 		return 0, 0, err
 	}
@@ -58,10 +58,10 @@ func (g *Guest) SaveBy(ctx context.Context, save func() error) (pause float64, s
 
 // RunHMP runs a human monitor (HMP) command that prints nothing on success. Any output is returned
 // as an error.
-func (g *Guest) Human(ctx context.Context, line string) error {
-	var said json.RawMessage
-	err := g.Monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &said)
-	if text := strings.Trim(string(said), "\""); err == nil && text != "" {
+func (g *Guest) RunHMP(ctx context.Context, line string) error {
+	var output json.RawMessage
+	err := g.Monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output)
+	if text := strings.Trim(string(output), "\""); err == nil && text != "" {
 		err = fmt.Errorf("%s: %s", line, text)
 	}
 	return err

@@ -15,19 +15,19 @@ import (
 )
 
 // collectCheckpoints returns the checkpoints of g that are committed during the next span.
-func checkpoints(ctx context.Context, g *burdened.Guest, span time.Duration) ([]api.Checkpoint, error) {
-	seen, err := committed(ctx, g.A, span)
+func collectCheckpoints(ctx context.Context, g *burdened.Guest, span time.Duration) ([]api.Checkpoint, error) {
+	seen, err := collectHostCheckpoints(ctx, g.A, span)
 	return seen[lab.GuestName], err
 }
 
 // pollInterval is short enough relative to the checkpoint interval that no checkpoint is skipped.
 // It is no shorter because each poll queries every guest's QEMU.
-const pollEvery = 200 * time.Millisecond
+const pollInterval = 200 * time.Millisecond
 
 // collectHostCheckpoints returns, by guest name, the checkpoints that a host's guests commit during
 // the next span. The first checkpoint seen for each guest predates the window and is omitted.
-func committed(ctx context.Context, h *lab.Host, span time.Duration) (map[string][]api.Checkpoint, error) {
-	ticker := time.NewTicker(pollEvery)
+func collectHostCheckpoints(ctx context.Context, h *lab.Host, span time.Duration) (map[string][]api.Checkpoint, error) {
+	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	seen := map[string][]api.Checkpoint{}
 	last := map[string]uint64{}
@@ -55,11 +55,11 @@ func committed(ctx context.Context, h *lab.Host, span time.Duration) (map[string
 }
 
 // numGuests is the number of guests that share one pair of hosts.
-const guests = 8
+const numGuests = 8
 
 // machineCPUSeconds returns the busy time of all CPUs of this machine, including unrelated
 // processes, or 0 if /proc/stat cannot be read.
-func used() float64 {
+func machineCPUSeconds() float64 {
 	var user, nice, system, idle, wait, irq, soft, steal float64
 	data, err := os.ReadFile("/proc/stat")
 	if err != nil {
@@ -72,7 +72,7 @@ func used() float64 {
 }
 
 // measureMany protects several small guests at once and records their checkpoint intervals.
-func (b *bench) many(ctx context.Context) (err error) {
+func (b *bench) measureMany(ctx context.Context) (err error) {
 	binary, files, err := lab.Build(ctx, b.root, filepath.Join(b.root, "dist"))
 	if err != nil {
 		return err
@@ -82,23 +82,23 @@ func (b *bench) many(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	if err := l.Form(ctx); err != nil {
+	if err := l.FormCluster(ctx); err != nil {
 		return err
 	}
 	if err := bootAll(ctx, l.A, files); err != nil {
 		return err
 	}
-	time.Sleep(settle)
-	from, before := time.Now(), used()
-	seen, err := committed(ctx, l.A, *watch)
+	time.Sleep(settleTime)
+	from, before := time.Now(), machineCPUSeconds()
+	seen, err := collectHostCheckpoints(ctx, l.A, *manyDuration)
 	if err != nil {
 		return err
 	}
-	processors := (used() - before) / time.Since(from).Seconds()
-	for i := range guests {
-		s := intervals(seen[fmt.Sprintf("g%d", i)], from, from.Add(*watch))
-		s.Of, s.Guest, s.Busy, s.Processors = ofMany, fmt.Sprintf("g%d", i), *busy, processors
-		if err := b.keep(s); err != nil {
+	processors := (machineCPUSeconds() - before) / time.Since(from).Seconds()
+	for i := range numGuests {
+		s := summarizeIntervals(seen[fmt.Sprintf("g%d", i)], from, from.Add(*manyDuration))
+		s.Of, s.Guest, s.Busy, s.Processors = ofMany, fmt.Sprintf("g%d", i), *busyGuests, processors
+		if err := b.record(s); err != nil {
 			return err
 		}
 	}
@@ -108,34 +108,34 @@ func (b *bench) many(ctx context.Context) (err error) {
 // bootAll boots the guests and waits until all of them are protected. It boots them sequentially
 // because the machine is small.
 func bootAll(ctx context.Context, h *lab.Host, files lab.GuestFiles) error {
-	for i := range guests {
-		create := h.CreateQuiet
-		if *busy {
-			create = h.CreateBeside
+	for i := range numGuests {
+		create := h.CreateIdleGuest
+		if *busyGuests {
+			create = h.CreateExtraGuest
 		}
 		v, err := create(ctx, fmt.Sprintf("g%d", i), files, "--protection", "resume")
 		if err != nil {
 			return err
 		}
-		if err := lab.Eventually(ctx, time.Minute, func() error { return h.Booted(v.UUID) }); err != nil {
+		if err := lab.Eventually(ctx, time.Minute, func() error { return h.CheckBooted(v.UUID) }); err != nil {
 			return fmt.Errorf("%s: %w", v.Name, err)
 		}
 	}
-	return lab.Eventually(ctx, 2*time.Minute, func() error { return protected(ctx, h) })
+	return lab.Eventually(ctx, 2*time.Minute, func() error { return checkAllProtected(ctx, h) })
 }
 
-// settleTime is how long the guests run protected before the measurement starts.
-const settle = 5 * time.Second
+// failbackDelay is how long the guests run protected before the measurement starts.
+const settleTime = 5 * time.Second
 
 // checkAllProtected returns nil if every guest of a host has an in-sync replica and a ready
 // standby.
-func protected(ctx context.Context, h *lab.Host) error {
+func checkAllProtected(ctx context.Context, h *lab.Host) error {
 	list, err := h.API().VMs(ctx)
 	if err != nil {
 		return err
 	}
 	for _, v := range list {
-		if err := errors.Join(lab.Synced(v), lab.Covered(v)); err != nil {
+		if err := errors.Join(lab.Synced(v), lab.StandbyReady(v)); err != nil {
 			return fmt.Errorf("%s: %w", v.Name, err)
 		}
 	}
@@ -143,30 +143,30 @@ func protected(ctx context.Context, h *lab.Host) error {
 }
 
 // defaultIntervalSeconds is a guest's default checkpoint interval.
-const wanted = 0.5
+const defaultIntervalSeconds = 0.5
 
 // summarizeIntervals summarizes how regularly one guest was checkpointed between from and to. A gap
 // of two intervals counts as one missed checkpoint, a gap of three as two, and so on. Both ends of
 // the window are treated as checkpoints.
-func intervals(list []api.Checkpoint, from, to time.Time) Sample {
+func summarizeIntervals(list []api.Checkpoint, from, to time.Time) Sample {
 	slices.SortFunc(list, func(x, y api.Checkpoint) int { return int(int64(x.Sequence) - int64(y.Sequence)) })
-	var pauses, apart []float64
+	var pauses, gaps []float64
 	s := Sample{Taken: len(list)}
 	last := from
 	next := func(at time.Time) float64 {
 		gap := at.Sub(last).Seconds()
 		last = at
 		s.Longest = max(s.Longest, gap)
-		s.Missed += max(0, int(gap/wanted)-1)
+		s.Missed += max(0, int(gap/defaultIntervalSeconds)-1)
 		return gap
 	}
 	for i, c := range list {
 		pauses = append(pauses, c.PauseMS)
 		if gap := next(c.Time.Time); i > 0 {
-			apart = append(apart, gap)
+			gaps = append(gaps, gap)
 		}
 	}
 	next(to)
-	s.Pause, s.Interval = middle(pauses), middle(apart)
+	s.Pause, s.Interval = medianOrZero(pauses), medianOrZero(gaps)
 	return s
 }

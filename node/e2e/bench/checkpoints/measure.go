@@ -13,8 +13,8 @@ func measure(ctx context.Context, b *bench) error {
 	for _, part := range []struct {
 		name string
 		do   func(context.Context) error
-	}{{"sizes", b.bySize}, {"pauses", b.pauses}, {"many", b.many}} {
-		if !slices.Contains(strings.Split(*parts, ","), part.name) || time.Since(b.began) > *budget {
+	}{{"sizes", b.measureSizes}, {"pauses", b.measurePauses}, {"many", b.measureMany}} {
+		if !slices.Contains(strings.Split(*parts, ","), part.name) || time.Since(b.began) > *timeBudget {
 			continue
 		}
 		if err := part.do(ctx); err != nil {

@@ -16,14 +16,14 @@ import (
 
 // The guests' memory sizes in MiB, and the rates at which they dirty memory in MB/s.
 var (
-	memories = []int{256, 1024}
-	rates    = []int{0, 2, 50}
+	memorySizes = []int{256, 1024}
+	dirtyRates  = []int{0, 2, 50}
 )
 
 // measurePauses alternately takes checkpoints and savevm snapshots of guests of each memory size at
 // each dirty rate.
-func (b *bench) pauses(ctx context.Context) error {
-	binary, files, err := burdened.Files(ctx, b.root, b.path("guest"))
+func (b *bench) measurePauses(ctx context.Context) error {
+	binary, files, err := burdened.BuildFiles(ctx, b.root, b.path("guest"))
 	if err != nil {
 		return err
 	}
@@ -33,22 +33,24 @@ func (b *bench) pauses(ctx context.Context) error {
 		return err
 	}
 	files.Disk = disk + ",format=qcow2"
-	for _, memory := range memories {
-		if err := b.pausesOf(ctx, binary, files, memory); err != nil {
+	for _, memory := range memorySizes {
+		if err := b.measurePausesForSize(ctx, binary, files, memory); err != nil {
 			return fmt.Errorf("%d MiB: %w", memory, err)
 		}
 	}
 	return nil
 }
 
-func (b *bench) pausesOf(ctx context.Context, binary string, files lab.GuestFiles, memory int) (err error) {
-	done, err := samples.Read[Sample](b.raw)
+func (b *bench) measurePausesForSize(ctx context.Context, binary string, files lab.GuestFiles, memory int) (err error) {
+	done, err := samples.Read[Sample](b.samplesPath)
 	if err != nil {
 		return err
 	}
-	round := len(samples.Of(done, func(s Sample) bool { return s.Of == ofSavevm && s.Memory == memory && s.Rate == rates[len(rates)-1] },
-		func(s Sample) float64 { return s.Pause })) / savevms
-	if round >= *rounds || time.Since(b.began) > *budget {
+	round := len(samples.Values(done, func(s Sample) bool {
+		return s.Of == ofSavevm && s.Memory == memory && s.Rate == dirtyRates[len(dirtyRates)-1]
+	},
+		func(s Sample) float64 { return s.Pause })) / savevmsPerRound
+	if round >= *rounds || time.Since(b.began) > *timeBudget {
 		return nil
 	}
 	g, err := burdened.Start(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory))
@@ -56,9 +58,9 @@ func (b *bench) pausesOf(ctx context.Context, binary string, files lab.GuestFile
 		return err
 	}
 	defer func() { err = errors.Join(err, g.Close()) }()
-	for ; round < *rounds && time.Since(b.began) < *budget; round++ {
-		for _, rate := range rates {
-			if err := b.pausesAt(ctx, g, Sample{Memory: memory, Rate: rate}); err != nil {
+	for ; round < *rounds && time.Since(b.began) < *timeBudget; round++ {
+		for _, rate := range dirtyRates {
+			if err := b.measurePausesAtRate(ctx, g, Sample{Memory: memory, Rate: rate}); err != nil {
 				return err
 			}
 		}
@@ -67,35 +69,35 @@ func (b *bench) pausesOf(ctx context.Context, binary string, files lab.GuestFile
 }
 
 // savevmsPerRound is the number of savevm snapshots taken at each rate in a round.
-const savevms = 2
+const savevmsPerRound = 2
 
-func (b *bench) pausesAt(ctx context.Context, g *burdened.Guest, s Sample) error {
-	words := url.Values{"rate": {strconv.Itoa(s.Rate * 1e6)}, "memory": {strconv.Itoa(s.Memory << 19)}}
-	if _, err := g.Do(ctx, "/dirty", words); err != nil {
+func (b *bench) measurePausesAtRate(ctx context.Context, g *burdened.Guest, s Sample) error {
+	query := url.Values{"rate": {strconv.Itoa(s.Rate * 1e6)}, "memory": {strconv.Itoa(s.Memory << 19)}}
+	if _, err := g.Do(ctx, "/dirty", query); err != nil {
 		return err
 	}
 	if err := g.Protect(ctx, "resume"); err != nil {
 		return err
 	}
-	taken, err := checkpoints(ctx, g, *span)
+	taken, err := collectCheckpoints(ctx, g, *roundDuration)
 	if err != nil {
 		return err
 	}
 	for _, c := range taken {
 		s.Of, s.Pause, s.Bytes = ofOurs, c.PauseMS, c.Bytes
-		if err := b.keep(s); err != nil {
+		if err := b.record(s); err != nil {
 			return err
 		}
 	}
 	if err := g.Protect(ctx, "none"); err != nil {
 		return err
 	}
-	for range savevms {
+	for range savevmsPerRound {
 		s.Of = ofSavevm
 		if s.Pause, s.Bytes, err = g.SaveVM(ctx); err != nil {
 			return err
 		}
-		if err := b.keep(s); err != nil {
+		if err := b.record(s); err != nil {
 			return err
 		}
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // medianOrZero returns the median of list, or 0 if list is empty.
-func middle(list []float64) float64 {
+func medianOrZero(list []float64) float64 {
 	if len(list) == 0 {
 		return 0
 	}
@@ -40,18 +40,18 @@ guest running again; bytes of a checkpoint are those on the link.
 
 func pauseTable(all []Sample) string {
 	var out strings.Builder
-	for _, memory := range memories {
-		for _, rate := range rates {
+	for _, memory := range memorySizes {
+		for _, rate := range dirtyRates {
 			pick := func(of string, value func(Sample) float64) []float64 {
-				return samples.Of(all, func(s Sample) bool { return s.Of == of && s.Memory == memory && s.Rate == rate }, value)
+				return samples.Values(all, func(s Sample) bool { return s.Of == of && s.Memory == memory && s.Rate == rate }, value)
 			}
-			ours, theirs := pick(ofOurs, pause), pick(ofSavevm, pause)
+			ours, theirs := pick(ofOurs, pauseOf), pick(ofSavevm, pauseOf)
 			if len(ours) == 0 {
 				continue
 			}
 			fmt.Fprintf(&out, "| %d MiB | %d MB/s | %d | %.1f | %.1f | %.1f | %.2f MB | %d | %.0f | %.0f | %.0f MB | %.0fx |\n", memory, rate,
-				len(ours), samples.Median(ours), samples.Quantile(ours, 0.99), slices.Max(ours), middle(pick(ofOurs, volume))/1e6,
-				len(theirs), middle(theirs), samples.Quantile(theirs, 1), middle(pick(ofSavevm, volume))/1e6, middle(theirs)/samples.Median(ours))
+				len(ours), samples.Median(ours), samples.Quantile(ours, 0.99), slices.Max(ours), medianOrZero(pick(ofOurs, bytesOf))/1e6,
+				len(theirs), medianOrZero(theirs), samples.Quantile(theirs, 1), medianOrZero(pick(ofSavevm, bytesOf))/1e6, medianOrZero(theirs)/samples.Median(ours))
 		}
 	}
 	if out.Len() == 0 {
@@ -60,8 +60,8 @@ func pauseTable(all []Sample) string {
 	return pauseHead + out.String()
 }
 
-func pause(s Sample) float64  { return s.Pause }
-func volume(s Sample) float64 { return float64(s.Bytes) }
+func pauseOf(s Sample) float64 { return s.Pause }
+func bytesOf(s Sample) float64 { return float64(s.Bytes) }
 
 const manyHead = `
 ## Eight protected guests on one pair

@@ -10,10 +10,10 @@ import (
 )
 
 // testSamples returns samples for every part of the benchmark.
-func figures() (list []Sample) {
+func testSamples() (list []Sample) {
 	for i, slow := range []float64{1, 3, 2} {
-		for _, memory := range memories {
-			for _, rate := range rates {
+		for _, memory := range memorySizes {
+			for _, rate := range dirtyRates {
 				s := Sample{Memory: memory, Rate: rate}
 				s.Of, s.Pause, s.Bytes = ofOurs, 10*slow, int64(rate)*500_000
 				list = append(list, s)
@@ -29,7 +29,7 @@ func figures() (list []Sample) {
 }
 
 func TestReport(t *testing.T) {
-	golden.Compare(t, "report.golden", report(figures()))
+	golden.Compare(t, "report.golden", report(testSamples()))
 	if part := report(nil); part != head {
 		t.Errorf("nothing was measured:\n%s", part)
 	}
@@ -41,11 +41,11 @@ func TestIntervals(t *testing.T) {
 		list = append(list, api.Checkpoint{Sequence: uint64(i), PauseMS: float64(i), Time: api.Time{Time: time.Unix(0, int64(at*1e9))}})
 	}
 	list[1], list[4] = list[4], list[1] // the order must not matter
-	got := intervals(list, time.Unix(0, 0), time.Unix(4, 0))
+	got := summarizeIntervals(list, time.Unix(0, 0), time.Unix(4, 0))
 	if got.Taken != 6 || got.Missed != 1 || got.Pause != 2.5 || math.Abs(got.Longest-1) > 1e-9 || math.Abs(got.Interval-0.5) > 1e-9 {
 		t.Errorf("got %+v", got)
 	}
-	if none := intervals(nil, time.Unix(0, 0), time.Unix(10, 0)); none.Missed != 19 || none.Taken != 0 || none.Longest != 10 {
+	if none := summarizeIntervals(nil, time.Unix(0, 0), time.Unix(10, 0)); none.Missed != 19 || none.Taken != 0 || none.Longest != 10 {
 		t.Errorf("no checkpoints: %+v", none)
 	}
 }

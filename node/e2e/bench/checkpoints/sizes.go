@@ -18,16 +18,16 @@ import (
 )
 
 // guestSize is a guest's RAM and the part of it that holds data, both in MiB.
-type size struct{ memory, used int }
+type guestSize struct{ memory, used int }
 
 // isTooLargeForRelease reports whether only the current version is measured at this size. The
 // release needs memory for one more copy of the data.
-func (s size) large() bool { return s.used == 4096 }
+func (s guestSize) isTooLargeForRelease() bool { return s.used == 4096 }
 
 // A guest may not have more RAM than its host, so the largest guest is about the size of the
 // machine on which the benchmark was written.
 var (
-	sizes     = []size{{512, 256}, {2560, 2048}, {7168, 6144}, {5120, 4096}, {22528, 4096}}
+	sizes     = []guestSize{{512, 256}, {2560, 2048}, {7168, 6144}, {5120, 4096}, {22528, 4096}}
 	sizeRates = []int{0, 50}
 )
 
@@ -39,8 +39,8 @@ const (
 
 // measureSizes measures guests with a display and increasing amounts of used memory, under both
 // versions.
-func (b *bench) bySize(ctx context.Context) error {
-	present, files, err := burdened.Files(ctx, b.root, b.path("guest"))
+func (b *bench) measureSizes(ctx context.Context) error {
+	present, files, err := burdened.BuildFiles(ctx, b.root, b.path("guest"))
 	if err != nil {
 		return err
 	}
@@ -50,11 +50,11 @@ func (b *bench) bySize(ctx context.Context) error {
 	}
 	for _, s := range sizes {
 		for _, version := range []struct{ name, binary string }{{ofPresent, present}, {ofRelease, release}} {
-			chosen := *only == "" || slices.Contains(strings.Split(*only, ","), strconv.Itoa(s.memory))
-			if !chosen || s.large() && version.name == ofRelease || time.Since(b.began) > *budget {
+			chosen := *onlySizes == "" || slices.Contains(strings.Split(*onlySizes, ","), strconv.Itoa(s.memory))
+			if !chosen || s.isTooLargeForRelease() && version.name == ofRelease || time.Since(b.began) > *timeBudget {
 				continue
 			}
-			if err := b.ofSize(ctx, version.binary, files, Sample{Of: version.name, Memory: s.memory, Used: s.used}); err != nil {
+			if err := b.measureSize(ctx, version.binary, files, Sample{Of: version.name, Memory: s.memory, Used: s.used}); err != nil {
 				return fmt.Errorf("%s, %d MiB: %w", version.name, s.memory, err)
 			}
 		}
@@ -62,14 +62,14 @@ func (b *bench) bySize(ctx context.Context) error {
 	return nil
 }
 
-func (b *bench) ofSize(ctx context.Context, binary string, files lab.GuestFiles, s Sample) (err error) {
+func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestFiles, s Sample) (err error) {
 	// Give each version the kind of tmpfs that it uses by default.
-	tmpfs := (*lab.Host).SmallRAM
+	tmpfs := (*lab.Host).MountSmallRAM
 	if s.Of == ofPresent {
-		tmpfs = (*lab.Host).HugeRAM
+		tmpfs = (*lab.Host).MountHugePageRAM
 	}
-	room := int64(2*s.Memory+1024) << 20
-	prepare := func(l *lab.Lab) error { return errors.Join(tmpfs(l.A, room), tmpfs(l.B, room)) }
+	tmpfsSize := int64(2*s.Memory+1024) << 20
+	prepare := func(l *lab.Lab) error { return errors.Join(tmpfs(l.A, tmpfsSize), tmpfs(l.B, tmpfsSize)) }
 	g, err := burdened.StartWith(ctx, binary, files, prepare, "--memory", fmt.Sprintf("%dM", s.Memory), "--display", "vnc", "--force")
 	if err != nil {
 		return err
@@ -85,17 +85,17 @@ func (b *bench) ofSize(ctx context.Context, binary string, files lab.GuestFiles,
 	if err := g.Protect(ctx, "resume", "--force"); err != nil {
 		return err
 	}
-	if _, err := g.A.WaitState(ctx, time.Minute, lab.Covered); err != nil {
+	if _, err := g.A.WaitState(ctx, time.Minute, lab.StandbyReady); err != nil {
 		return err
 	}
 	for _, s.Rate = range sizeRates {
 		if err := dirty(s.Rate); err != nil {
 			return err
 		}
-		if _, err := checkpoints(ctx, g, *span); err != nil { // discard the warm-up checkpoints
+		if _, err := collectCheckpoints(ctx, g, *roundDuration); err != nil { // discard the warm-up checkpoints
 			return err
 		}
-		if err := b.watchSize(ctx, g, s); err != nil {
+		if err := b.sampleSize(ctx, g, s); err != nil {
 			return err
 		}
 	}
@@ -104,27 +104,27 @@ func (b *bench) ofSize(ctx context.Context, binary string, files lab.GuestFiles,
 
 // sampleSize records one sample. The agent's CPU time is measured first, so that it excludes the
 // cost of polling the agent.
-func (b *bench) watchSize(ctx context.Context, g *burdened.Guest, s Sample) error {
+func (b *bench) sampleSize(ctx context.Context, g *burdened.Guest, s Sample) error {
 	agent := g.A.Agent().Pid
-	s.Processors = lab.Busy(agent, *span)
+	s.Processors = lab.CPUUsage(agent, *roundDuration)
 	began := time.Now()
-	taken, err := checkpoints(ctx, g, 2**span)
+	taken, err := collectCheckpoints(ctx, g, 2**roundDuration)
 	if err != nil {
 		return err
 	}
-	if s.Bytes, err = anonymous(agent); err != nil {
+	if s.Bytes, err = anonymousRSS(agent); err != nil {
 		return err
 	}
 	if s.Taken = len(taken); s.Taken > 0 {
-		pauses := samples.Of(taken, func(api.Checkpoint) bool { return true }, func(c api.Checkpoint) float64 { return c.PauseMS })
-		s.Pause, s.Longest, s.Interval = samples.Median(pauses), slices.Max(pauses), intervals(taken, began, time.Now()).Interval
+		pauses := samples.Values(taken, func(api.Checkpoint) bool { return true }, func(c api.Checkpoint) float64 { return c.PauseMS })
+		s.Pause, s.Longest, s.Interval = samples.Median(pauses), slices.Max(pauses), summarizeIntervals(taken, began, time.Now()).Interval
 	}
 	fmt.Print(sizeRow(s))
-	return b.keep(s)
+	return b.record(s)
 }
 
 // anonymousRSS returns a process's RssAnon in bytes.
-func anonymous(pid int) (kilobytes int64, err error) {
+func anonymousRSS(pid int) (kilobytes int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err == nil {
 		_, rest, _ := strings.Cut(string(status), "RssAnon:")

@@ -11,21 +11,21 @@ import (
 )
 
 // outage describes one power cut as an external client sees it.
-type silence struct {
-	cut    time.Time
-	before caller.Answer
-	answer caller.Answer // first UDP reply after the cut
-	web    time.Time     // time of the first HTTP response
-	last   lab.Proof     // the guest's last datagram before the cut
-	stint  lab.Stint     // the guest's run on the new host
+type outage struct {
+	cut       time.Time
+	before    caller.Reply
+	answer    caller.Reply    // first UDP reply after the cut
+	firstHTTP time.Time       // time of the first HTTP response
+	last      lab.GuestStatus // the guest's last datagram before the cut
+	stint     lab.Stint       // the guest's run on the new host
 
 	ran, waited time.Duration // vCPU run time and run-queue wait on the new host
 }
 
 // cutPower waits for delay, calls cut to power off the guest's host, and waits until the guest
 // responds from host to. It fails if the guest ran on both hosts at once or reports corruption.
-func cutPower(ctx context.Context, l *lab.Lab, uuid string, calls *caller.Caller, to *lab.Host, cut func(context.Context) error, moment time.Duration) (s silence, err error) {
-	recorder, err := l.Record(ctx, uuid)
+func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Prober, to *lab.Host, cut func(context.Context) error, delay time.Duration) (s outage, err error) {
+	recorder, err := l.StartRecorder(ctx, uuid)
 	if err != nil {
 		return s, err
 	}
@@ -34,27 +34,27 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, calls *caller.Caller
 			err = errors.Join(err, fmt.Errorf("two hosts executed the guest, or it is broken: %v", overlaps))
 		}
 	}()
-	time.Sleep(moment)
-	s.before = calls.Last()
+	time.Sleep(delay)
+	s.before = prober.Last()
 	s.cut = time.Now()
 	if err := cut(ctx); err != nil {
 		return s, err
 	}
 	s.last, _, _ = recorder.Last()
-	if s.answer, err = calls.After(ctx, patience); err != nil {
+	if s.answer, err = prober.NextReply(ctx, waitTimeout); err != nil {
 		return s, err
 	}
-	s.ran, s.waited = vcpu(to.QEMU(ctx, uuid))
-	if _, err := l.WaitAnswer(ctx, patience); err != nil {
+	s.ran, s.waited = vcpuTimes(to.ActiveQEMUPID(ctx, uuid))
+	if _, err := l.WaitForGuest(ctx, waitTimeout); err != nil {
 		return s, err
 	}
-	s.web = time.Now()
-	s.stint, err = recorder.WaitOn(ctx, to.Name, s.cut, patience)
+	s.firstHTTP = time.Now()
+	s.stint, err = recorder.WaitForStint(ctx, to.Name, s.cut, waitTimeout)
 	return s, err
 }
 
 // sample returns the measurements that vmctl and Pacemaker have in common.
-func (s silence) sample(who string, from, to *lab.Host) Sample {
-	return Sample{Of: who, Time: s.cut, From: from.Name, To: to.Name, Answer: since(s.cut, s.answer.At), HTTP: since(s.cut, s.web),
-		Record: since(s.cut, s.stint.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}
+func (s outage) sample(contestant string, from, to *lab.Host) Sample {
+	return Sample{Of: contestant, Time: s.cut, From: from.Name, To: to.Name, Answer: secondsSince(s.cut, s.answer.At), HTTP: secondsSince(s.cut, s.firstHTTP),
+		Record: secondsSince(s.cut, s.stint.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}
 }

@@ -15,10 +15,10 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 20, "make so many rounds; a round is two power cuts of ours and one of theirs")
-	budget = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	more   = flag.Bool("append", false, "keep the samples that are there")
-	alone  = flag.Bool("alone", false, "measure ours only")
+	rounds        = flag.Int("rounds", 20, "make so many rounds; a round is two power cuts of ours and one of theirs")
+	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
+	appendSamples = flag.Bool("append", false, "keep the samples that are there")
+	vmctlOnly     = flag.Bool("alone", false, "measure ours only")
 )
 
 func main() {
@@ -36,24 +36,24 @@ func run(ctx context.Context) error {
 		return err
 	}
 	var tree, versions string
-	if !*alone {
-		if tree, err = pacemaker.Tree(ctx, filepath.Join(root, ".cache", "pacemaker")); err != nil {
+	if !*vmctlOnly {
+		if tree, err = pacemaker.RootFS(ctx, filepath.Join(root, ".cache", "pacemaker")); err != nil {
 			return err
 		}
 		if versions, err = pacemaker.Versions(ctx, tree); err != nil {
 			return err
 		}
 	}
-	return samples.Measure(filepath.Join(root, "bench", "failover"), *more,
-		func(raw string) error { return measure(ctx, binary, tree, files, raw) },
+	return samples.Measure(filepath.Join(root, "bench", "failover"), *appendSamples,
+		func(samplesPath string) error { return measure(ctx, binary, tree, files, samplesPath) },
 		func(all []Sample) string { return report(all, versions) })
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent. vmctl and
 // Pacemaker alternate, so that background load on the machine affects both.
-func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, raw string) (err error) {
+func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, samplesPath string) (err error) {
 	began := time.Now()
-	done, err := samples.Read[Sample](raw)
+	done, err := samples.Read[Sample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -64,28 +64,28 @@ func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, raw
 	if round >= *rounds {
 		return nil // only regenerate the report
 	}
-	o, err := newOurs(ctx, binary, files)
+	o, err := newVmctlCluster(ctx, binary, files)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
 	turns := []func(context.Context) (Sample, error){o.round, o.round}
-	if !*alone {
-		t, err := newTheirs(ctx, tree, files, count(done, pacemakerDefault) > count(done, pacemakerTuned))
+	if !*vmctlOnly {
+		t, err := newPacemakerCluster(ctx, tree, files, countSamples(done, pacemakerDefault) > countSamples(done, pacemakerTuned))
 		if err != nil {
 			return err
 		}
 		defer func() { err = errors.Join(err, t.close()) }()
 		turns = append(turns, t.round)
 	}
-	for ; round < *rounds && time.Since(began) < *budget; round++ {
+	for ; round < *rounds && time.Since(began) < *timeBudget; round++ {
 		for _, turn := range turns {
 			s, err := turn(ctx)
 			if err != nil {
 				return err
 			}
 			s.Run, s.Round = began.UTC().Format(time.RFC3339), round
-			if err := samples.Append(raw, s); err != nil {
+			if err := samples.Append(samplesPath, s); err != nil {
 				return err
 			}
 			fmt.Printf("round %d: %s, power cut on %s: answers after %.2f s, %.2f s of work lost\n", round, s.Of, s.From, s.Answer, s.Lost)
@@ -94,7 +94,7 @@ func measure(ctx context.Context, binary, tree string, files lab.GuestFiles, raw
 	return nil
 }
 
-func count(list []Sample, of string) (n int) {
+func countSamples(list []Sample, of string) (n int) {
 	for _, s := range list {
 		if s.Of == of {
 			n++

@@ -9,31 +9,31 @@ import (
 )
 
 // contestants lists the measured configurations in report order.
-var contestants = []string{vmctl, vmctlQuick, pacemakerTuned, pacemakerDefault}
+var contestants = []string{vmctl, vmctlShortLease, pacemakerTuned, pacemakerDefault}
 
 // report renders the samples as a Markdown page. pacemakerVersions lists the Pacemaker packages
 // that were measured, and is empty if only vmctl was measured.
-func report(all []Sample, peer string) string {
+func report(all []Sample, pacemakerVersions string) string {
 	var page strings.Builder
 	page.WriteString(head)
-	if peer != "" {
-		fmt.Fprintf(&page, theirHead, peer)
+	if pacemakerVersions != "" {
+		fmt.Fprintf(&page, pacemakerHead, pacemakerVersions)
 	}
 	page.WriteString("\n| power cut to the guest's answer | n | median | p99 | max | median to ours | over HTTP | own record | work in memory lost, median (max) |\n" +
 		"|---|---|---|---|---|---|---|---|---|\n")
-	base := median(of(all, vmctl), answer)
-	for _, who := range contestants {
-		list := of(all, who)
+	base := median(samplesOf(all, vmctl), answer)
+	for _, contestant := range contestants {
+		list := samplesOf(all, contestant)
 		if len(list) == 0 {
 			continue
 		}
 		all := values(list, answer)
 		lost := "all of it"
-		if who == vmctl || who == vmctlQuick {
+		if contestant == vmctl || contestant == vmctlShortLease {
 			work := values(list, func(s Sample) float64 { return s.Lost })
 			lost = fmt.Sprintf("%.2f (%.2f)", quantile(work, 0.5), quantile(work, 1))
 		}
-		fmt.Fprintf(&page, "| %s | %d | %.2f | %.2f | %.2f | %.1fx | %.2f | %.2f | %s |\n", who, len(list), quantile(all, 0.5), quantile(all, 0.99), quantile(all, 1),
+		fmt.Fprintf(&page, "| %s | %d | %.2f | %.2f | %.2f | %.1fx | %.2f | %.2f | %s |\n", contestant, len(list), quantile(all, 0.5), quantile(all, 0.99), quantile(all, 1),
 			quantile(all, 0.5)/base, median(list, func(s Sample) float64 { return s.HTTP }), median(list, func(s Sample) float64 { return s.Record }), lost)
 	}
 	runs := map[string]bool{}
@@ -42,7 +42,7 @@ func report(all []Sample, peer string) string {
 	}
 	fmt.Fprintf(&page, "\nSeconds; %d power cuts in %d invocations. p99 is the nearest rank: of a hundred samples or fewer that is the largest.\n"+
 		"Other work on the machine makes all of them slower: below, the lines of the vCPU that waits say by how much.\n", len(all), len(runs))
-	page.WriteString(phases(all))
+	page.WriteString(phaseTable(all))
 	return page.String()
 }
 
@@ -57,7 +57,7 @@ pacemaker's has 128 MB.
 **goes on** with its memory, checked by its token; never did both hosts execute it.
 `
 
-const theirHead = `
+const pacemakerHead = `
 *pacemaker*: two containers with systemd, corosync (two_node) and VirtualDomain from Debian's packages (%s),
 the same kernel, initramfs, memory and devices; the disk is on a directory that both share. Its guest **boots cold**: what it had in
 memory is gone. Fencing is by an agent of the bench that asks a power switch over the network, which confirms "off" at once;
@@ -78,14 +78,14 @@ func fencing(s Sample) float64 { return s.Fencing }
 func fenced(s Sample) float64  { return s.Fenced }
 func answer(s Sample) float64  { return s.Answer }
 
-var stretches = map[string][]phase{
-	vmctl:            leased("2.405 s since the last renewal, which was up to 0.2 s before the cut"),
-	vmctlQuick:       leased("0.902 s since the last renewal, which was up to 0.1 s before the cut"),
-	pacemakerDefault: pacemakers,
-	pacemakerTuned:   pacemakers,
+var phasesByContestant = map[string][]phase{
+	vmctl:            vmctlPhases("2.405 s since the last renewal, which was up to 0.2 s before the cut"),
+	vmctlShortLease:  vmctlPhases("0.902 s since the last renewal, which was up to 0.1 s before the cut"),
+	pacemakerDefault: pacemakerPhases,
+	pacemakerTuned:   pacemakerPhases,
 }
 
-func leased(window string) []phase {
+func vmctlPhases(window string) []phase {
 	return []phase{
 		{"the lease may still run (" + window + "); the witness votes", zero, decided},
 		{"replica rolled back, QEMU started, state loaded, lease claimed, running", decided, running},
@@ -93,7 +93,7 @@ func leased(window string) []phase {
 	}
 }
 
-var pacemakers = []phase{
+var pacemakerPhases = []phase{
 	{"membership lost and decided to fence", zero, fencing},
 	{"power off confirmed", fencing, fenced},
 	{"decided to start, libvirt starts QEMU", fenced, running},
@@ -101,31 +101,31 @@ var pacemakers = []phase{
 }
 
 // vcpuPhases show how much time a machine with more CPUs would have saved.
-var busy = []phase{
+var vcpuPhases = []phase{
 	{"in all that time the new vCPU executed", zero, func(s Sample) float64 { return s.Ran }},
 	{"in all that time the new vCPU waited, ready, for a processor of the machine", zero, func(s Sample) float64 { return s.Waited }},
 }
 
 // phaseTable renders the duration of each failover phase.
-func phases(all []Sample) string {
+func phaseTable(all []Sample) string {
 	var out strings.Builder
 	out.WriteString("\n## Where the time goes\n\n| | stretch | median | max |\n|---|---|---|---|\n")
-	for _, who := range contestants {
-		list := of(all, who)
+	for _, contestant := range contestants {
+		list := samplesOf(all, contestant)
 		if len(list) == 0 {
 			continue
 		}
-		for _, p := range slices.Concat(stretches[who], busy) {
+		for _, p := range slices.Concat(phasesByContestant[contestant], vcpuPhases) {
 			took := values(list, func(s Sample) float64 { return p.to(s) - p.from(s) })
-			fmt.Fprintf(&out, "| %s | %s | %.3f | %.3f |\n", who, p.name, quantile(took, 0.5), quantile(took, 1))
+			fmt.Fprintf(&out, "| %s | %s | %.3f | %.3f |\n", contestant, p.name, quantile(took, 0.5), quantile(took, 1))
 		}
 	}
 	return out.String()
 }
 
-func of(all []Sample, who string) (list []Sample) {
+func samplesOf(all []Sample, contestant string) (list []Sample) {
 	for _, s := range all {
-		if s.Of == who {
+		if s.Of == contestant {
 			list = append(list, s)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // testSamples returns three rounds each for vmctl and Pacemaker.
-func cuts() (list []Sample) {
+func testSamples() (list []Sample) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for i, answer := range []float64{2.7, 2.5, 2.6} {
 		list = append(list,
@@ -20,5 +20,5 @@ func cuts() (list []Sample) {
 }
 
 func TestReport(t *testing.T) {
-	golden.Compare(t, "report.golden", report(cuts(), "pacemaker 2.1, corosync 3.1"))
+	golden.Compare(t, "report.golden", report(testSamples(), "pacemaker 2.1, corosync 3.1"))
 }

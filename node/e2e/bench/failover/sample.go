@@ -5,7 +5,7 @@ import "time"
 // Values of Sample.Of: the measured configurations.
 const (
 	vmctl            = "vmctl"
-	vmctlQuick       = "vmctl, lease 0.5 s"
+	vmctlShortLease  = "vmctl, lease 0.5 s"
 	pacemakerDefault = "pacemaker"
 	pacemakerTuned   = "pacemaker tuned"
 )
@@ -35,7 +35,7 @@ type Sample struct {
 }
 
 // secondsSince returns the time from cut to t in seconds, as stored in a Sample.
-func since(cut, t time.Time) float64 { return seconds(t.Sub(cut)) }
+func secondsSince(cut, t time.Time) float64 { return seconds(t.Sub(cut)) }
 
 // seconds converts d to seconds, truncated to milliseconds.
 func seconds(d time.Duration) float64 { return float64(d.Milliseconds()) / 1000 }

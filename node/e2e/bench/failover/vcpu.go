@@ -10,7 +10,7 @@ import (
 
 // vcpuTimes returns how long a QEMU's vCPU threads have run and how long they have waited in the
 // run queue. A long wait indicates a busy machine.
-func vcpu(pid int) (ran, waited time.Duration) {
+func vcpuTimes(pid int) (ran, waited time.Duration) {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 	if err != nil {
 		return 0, 0

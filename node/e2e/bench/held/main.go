@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 2, "measure each way so many times, in turns")
-	span   = flag.Duration("span", 3*time.Second, "ask the guest for so long each time")
-	only   = flag.String("only", "", "measure only guests whose words, such as \"1 CPU, 0 MB/s\", match this expression")
-	more   = flag.Bool("append", false, "keep the samples that are there")
-	out    = flag.String("out", "bench/held", "the page's file, without .md")
+	rounds          = flag.Int("rounds", 2, "measure each way so many times, in turns")
+	requestDuration = flag.Duration("span", 3*time.Second, "ask the guest for so long each time")
+	onlyPattern     = flag.String("only", "", "measure only guests whose words, such as \"1 CPU, 0 MB/s\", match this expression")
+	appendSamples   = flag.Bool("append", false, "keep the samples that are there")
+	out             = flag.String("out", "bench/held", "the page's file, without .md")
 )
 
 func main() {
@@ -29,11 +29,11 @@ func main() {
 }
 
 // protection is a protection level with its --latency and --max-slowdown settings.
-type way struct{ Level, Latency, Slowdown string }
+type protection struct{ Level, Latency, Slowdown string }
 
-var ways = []way{{"none", "", ""}, {"resume", "", ""}, {"ft", "100ms", ""}, {"ft", "50ms", ""}, {"ft", "20ms", ""}, {"ft", "20ms", "75"}}
+var protections = []protection{{"none", "", ""}, {"resume", "", ""}, {"ft", "100ms", ""}, {"ft", "50ms", ""}, {"ft", "20ms", ""}, {"ft", "20ms", "75"}}
 
-func (w way) String() string {
+func (w protection) String() string {
 	if w.Slowdown != "" {
 		return fmt.Sprintf("%s %s, %s %%", w.Level, w.Latency, w.Slowdown)
 	}
@@ -41,16 +41,18 @@ func (w way) String() string {
 }
 
 // guestConfig describes a guest: its number of vCPUs, its dirty rate in MB/s and its RAM in MiB.
-type kind struct{ CPUs, Load, RAM int }
+type guestConfig struct{ CPUs, Load, RAM int }
 
-const small, large = 128, 4096
+const smallRAM, largeRAM = 128, 4096
 
-var kinds = []kind{{1, 0, small}, {1, 0, large}, {1, 2, small}, {1, 50, small}, {2, 0, small}, {2, 2, small}, {2, 50, small}}
+var guestConfigs = []guestConfig{{1, 0, smallRAM}, {1, 0, largeRAM}, {1, 2, smallRAM}, {1, 50, smallRAM}, {2, 0, smallRAM}, {2, 2, smallRAM}, {2, 50, smallRAM}}
 
-func (k kind) String() string { return fmt.Sprintf("%d CPU, %d MB/s, %d MiB", k.CPUs, k.Load, k.RAM) }
+func (k guestConfig) String() string {
+	return fmt.Sprintf("%d CPU, %d MB/s, %d MiB", k.CPUs, k.Load, k.RAM)
+}
 
 func run(ctx context.Context) error {
-	wanted, err := regexp.Compile(*only)
+	filter, err := regexp.Compile(*onlyPattern)
 	if err != nil {
 		return err
 	}
@@ -62,20 +64,20 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *more, func(raw string) error {
-		for _, k := range kinds {
-			if !wanted.MatchString(k.String()) {
+	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
+		for _, k := range guestConfigs {
+			if !filter.MatchString(k.String()) {
 				continue
 			}
-			if err := measure(ctx, binary, files, k, raw); err != nil {
+			if err := measure(ctx, binary, files, k, samplesPath); err != nil {
 				return fmt.Errorf("%v: %w", k, err)
 			}
 		}
-		for name, part := range map[string]func(context.Context, string, lab.GuestFiles, string) error{besides: neighbours, allQuiet: fourLarge} {
-			if !wanted.MatchString(name) || *rounds == 0 {
+		for name, part := range map[string]func(context.Context, string, lab.GuestFiles, string) error{fourGuestsPart: measureNeighbours, allQuiet: measureFourLarge} {
+			if !filter.MatchString(name) || *rounds == 0 {
 				continue
 			}
-			if err := part(ctx, binary, files, raw); err != nil {
+			if err := part(ctx, binary, files, samplesPath); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 		}
@@ -83,7 +85,7 @@ func run(ctx context.Context) error {
 	}, report)
 }
 
-func measure(ctx context.Context, binary string, files lab.GuestFiles, k kind, raw string) (err error) {
+func measure(ctx context.Context, binary string, files lab.GuestFiles, k guestConfig, samplesPath string) (err error) {
 	if *rounds == 0 {
 		return nil
 	}
@@ -93,14 +95,14 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, k kind, r
 	}
 	defer func() { err = errors.Join(err, p.lab.Close()) }()
 	for round := range *rounds {
-		for i := range ways {
-			w := ways[(i+round)%len(ways)] // rotate the order to avoid bias
-			s, err := p.try(ctx, w)
+		for i := range protections {
+			w := protections[(i+round)%len(protections)] // rotate the order to avoid bias
+			s, err := p.measureWith(ctx, w)
 			if err != nil {
-				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.Console(p.uuid), lab.Tail(p.lab.A.LogFile(), 10))
+				return fmt.Errorf("round %d, %v: %w\n%s\n%s", round, w, err, p.lab.A.ConsoleTail(p.uuid), lab.Tail(p.lab.A.LogFile(), 10))
 			}
-			s.kind = k
-			if err := samples.Append(raw, s); err != nil {
+			s.guestConfig = k
+			if err := samples.Append(samplesPath, s); err != nil {
 				return err
 			}
 			fmt.Printf("%v, round %d, %v: answers in %.1f ms (p99 %.1f), %.0f a second, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",

@@ -21,14 +21,14 @@ import (
 )
 
 // waitTimeout limits every wait for the guest.
-const patience = 5 * time.Minute
+const waitTimeout = 5 * time.Minute
 
 // bulkSize is the size in bytes of a bulk download or upload.
-const bulk = 4 << 20
+const bulkSize = 4 << 20
 
 // quietArgs is the kernel argument that limits the guest to one durable record and one datagram per
 // second.
-const quiet = "guest.rate=1"
+const quietArgs = "guest.rate=1"
 
 // pair is a two-host lab with a guest on host a.
 type pair struct {
@@ -36,7 +36,7 @@ type pair struct {
 	uuid string
 }
 
-func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (_ *pair, err error) {
+func newPair(ctx context.Context, binary string, files lab.GuestFiles, k guestConfig) (_ *pair, err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -49,29 +49,29 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles, k kind) (
 	if err := l.A.Configure("verbose: true\n"); err != nil { // log the checkpoint step times
 		return nil, err
 	}
-	if err := errors.Join(l.HugeRAM(int64(k.RAM)<<20), l.Form(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageRAM(int64(k.RAM)<<20), l.FormCluster(ctx)); err != nil {
 		return nil, err
 	}
 	// With the default GOGC the workload's heap would grow to twice its live size, which exceeds
 	// the guest's RAM.
-	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.KernelLine(), max(64, k.Load<<10))
+	line := fmt.Sprintf("%s GOGC=25 guest.memory=32M guest.dirty=%dK", lab.KernelCmdline(), max(64, k.Load<<10))
 	if k.Load == 0 {
-		line += " " + quiet
+		line += " " + quietArgs
 	}
-	if k.RAM == large {
+	if k.RAM == largeRAM {
 		line += " guest.idle=3400M"
 	}
 	v, err := l.A.CreateGuest(ctx, files, "--memory", fmt.Sprint(k.RAM, "M"), "--cpus", strconv.Itoa(k.CPUs), "--append", line)
 	if err != nil {
 		return nil, err
 	}
-	_, err = l.WaitAnswer(ctx, patience)
+	_, err = l.WaitForGuest(ctx, waitTimeout)
 	return &pair{l, v.UUID}, err
 }
 
 // measureWith applies a protection setting to the guest and measures latency, throughput and host
 // load.
-func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
+func (p *pair) measureWith(ctx context.Context, w protection) (s Sample, err error) {
 	s.Level, s.Latency, s.Slowdown, s.Time = w.Level, w.Latency, w.Slowdown, time.Now()
 	args := []string{"vm", "set", lab.GuestName, "--protection", w.Level}
 	if w.Latency != "" {
@@ -81,7 +81,7 @@ func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
 	if _, err := owner.CLI(ctx, args...); err != nil {
 		return s, err
 	}
-	_, err = owner.WaitState(ctx, patience, func(v api.VM) error {
+	_, err = owner.WaitState(ctx, waitTimeout, func(v api.VM) error {
 		if v.Protection.Level != "none" && (v.Protection.Now != v.Protection.Level || v.RPOSeconds == nil) {
 			return errors.New("it is not protected yet")
 		}
@@ -91,42 +91,42 @@ func (p *pair) try(ctx context.Context, w way) (s Sample, err error) {
 		return s, err
 	}
 	time.Sleep(2 * time.Second) // let the checkpoint interval adapt
-	conn, from, err := dial(p.lab, lab.GuestAddr)
+	conn, reader, err := dial(p.lab, lab.GuestAddr)
 	if err != nil {
 		return s, err
 	}
 	defer conn.Close()
 	log, _ := os.Stat(owner.LogFile())
-	busy, sent, began := processorTime(owner.Agent().Pid), p.sent(ctx), time.Now()
-	waits, err := ask(conn, from)
+	busy, sent, began := cpuTime(owner.Agent().Pid), p.bytesSent(ctx), time.Now()
+	waits, err := measureLatency(conn, reader)
 	if err != nil {
 		return s, err
 	}
 	seconds := time.Since(began).Seconds()
 	s.Median, s.P99, s.Rate = samples.Median(waits), samples.Quantile(waits, 0.99), float64(len(waits))/seconds
-	s.CPU = (processorTime(owner.Agent().Pid) - busy).Seconds() / seconds
-	s.Link = float64(p.sent(ctx)-sent) / 1e6 / seconds
+	s.CPU = (cpuTime(owner.Agent().Pid) - busy).Seconds() / seconds
+	s.Link = float64(p.bytesSent(ctx)-sent) / 1e6 / seconds
 	var checkpoints int
-	s.Steps, checkpoints = stepsOf(string(lab.Since(owner.LogFile(), log.Size())))
+	s.Steps, checkpoints = stepMedians(string(lab.ReadFileFrom(owner.LogFile(), log.Size())))
 	s.Checkpoints = float64(checkpoints) / seconds
 	began = time.Now()
-	n, err := fetch(conn, from, fmt.Sprintf("/bytes?n=%d", bulk), nil)
-	if err == nil && n != bulk {
-		err = fmt.Errorf("%d bytes came, not %d", n, bulk)
+	n, err := fetch(conn, reader, fmt.Sprintf("/bytes?n=%d", bulkSize), nil)
+	if err == nil && n != bulkSize {
+		err = fmt.Errorf("%d bytes came, not %d", n, bulkSize)
 	}
 	if err != nil {
 		return s, err
 	}
 	s.Bulk, began = float64(n)/1e6/time.Since(began).Seconds(), time.Now()
-	_, err = fetch(conn, from, "/bytes?n=1", make([]byte, bulk))
-	s.In = bulk / 1e6 / time.Since(began).Seconds()
+	_, err = fetch(conn, reader, "/bytes?n=1", make([]byte, bulkSize))
+	s.In = bulkSize / 1e6 / time.Since(began).Seconds()
 	return s, err
 }
 
 // dial opens an HTTP connection to a guest from the switch's network namespace.
-func dial(l *lab.Lab, address string) (conn net.Conn, from *bufio.Reader, err error) {
+func dial(l *lab.Lab, address string) (conn net.Conn, reader *bufio.Reader, err error) {
 	err = lab.InNamespace(l.SwitchNS(), func() (err error) {
-		conn, err = net.DialTimeout("tcp", address+":80", patience)
+		conn, err = net.DialTimeout("tcp", address+":80", waitTimeout)
 		return err
 	})
 	return conn, bufio.NewReader(conn), err
@@ -134,10 +134,10 @@ func dial(l *lab.Lab, address string) (conn net.Conn, from *bufio.Reader, err er
 
 // measureLatency sends requests sequentially for the -span duration and returns the latency of each
 // in milliseconds.
-func ask(conn net.Conn, from *bufio.Reader) (waits []float64, err error) {
-	for began := time.Now(); time.Since(began) < *span; {
+func measureLatency(conn net.Conn, reader *bufio.Reader) (waits []float64, err error) {
+	for began := time.Now(); time.Since(began) < *requestDuration; {
 		asked := time.Now()
-		if _, err := fetch(conn, from, "/", nil); err != nil {
+		if _, err := fetch(conn, reader, "/", nil); err != nil {
 			return nil, err
 		}
 		waits = append(waits, float64(time.Since(asked).Microseconds())/1000)
@@ -147,28 +147,28 @@ func ask(conn net.Conn, from *bufio.Reader) (waits []float64, err error) {
 
 // fetch sends one HTTP request, as a POST if body is not empty, and returns the size of the
 // response body.
-func fetch(conn net.Conn, from *bufio.Reader, path string, given []byte) (int64, error) {
-	verb := "GET"
-	if len(given) > 0 {
-		verb = "POST"
+func fetch(conn net.Conn, reader *bufio.Reader, path string, body []byte) (int64, error) {
+	method := "GET"
+	if len(body) > 0 {
+		method = "POST"
 	}
-	if _, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: guest\r\nContent-Length: %d\r\n\r\n", verb, path, len(given)); err != nil {
+	if _, err := fmt.Fprintf(conn, "%s %s HTTP/1.1\r\nHost: guest\r\nContent-Length: %d\r\n\r\n", method, path, len(body)); err != nil {
 		return 0, err
 	}
-	if _, err := conn.Write(given); err != nil {
+	if _, err := conn.Write(body); err != nil {
 		return 0, err
 	}
-	answer, err := http.ReadResponse(from, nil)
+	response, err := http.ReadResponse(reader, nil)
 	if err != nil {
 		return 0, err
 	}
-	defer answer.Body.Close()
-	return io.Copy(io.Discard, answer.Body)
+	defer response.Body.Close()
+	return io.Copy(io.Discard, response.Body)
 }
 
 // bytesSent returns the number of bytes that the guest's host has transmitted so far, or 0 on
 // error.
-func (p *pair) sent(ctx context.Context) int64 {
+func (p *pair) bytesSent(ctx context.Context) int64 {
 	out, err := exec.CommandContext(ctx, "ip", "netns", "exec", p.lab.SwitchNS(), "cat", "/sys/class/net/p"+p.lab.A.Name+"/statistics/rx_bytes").Output()
 	if err != nil {
 		return 0
@@ -178,15 +178,15 @@ func (p *pair) sent(ctx context.Context) int64 {
 }
 
 // cpuTime returns a process's utime + stime, or 0 on error.
-func processorTime(pid int) time.Duration {
+func cpuTime(pid int) time.Duration {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0
 	}
-	words := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
+	fields := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
 	var ticks int64
-	for _, word := range words[11:13] { // utime, stime
-		n, _ := strconv.ParseInt(word, 10, 64)
+	for _, field := range fields[11:13] { // utime, stime
+		n, _ := strconv.ParseInt(field, 10, 64)
 		ticks += n
 	}
 	return time.Duration(ticks) * 10 * time.Millisecond

@@ -10,7 +10,7 @@ import (
 
 // Sample is one client's measurement of a guest. Times are in milliseconds.
 type Sample struct {
-	kind
+	guestConfig
 	Time        time.Time          `json:"time"`
 	Level       string             `json:"level"`
 	Latency     string             `json:"latency"`
@@ -38,7 +38,7 @@ packet of the guest waits until the other host has a checkpoint that contains it
 |---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
-const profile = `
+const stepsHead = `
 ## Where the time goes
 
 The steps of a checkpoint with ` + "`ft`" + `, in ms, as ` + "`vmctl node run --verbose`" + ` logs them. Memory and devices are taken at the same time; the pause
@@ -46,7 +46,7 @@ has all up to *continue*.
 
 `
 
-const four = `
+const fourGuestsHead = `
 ## Four guests
 
 All four have ` + "`ft`" + ` and are on one host. A client asks each of three, and the fourth has one CPU's work. In the last row a client
@@ -56,7 +56,7 @@ asks each of four guests, which have 1.5 GiB in use.
 |---|---|---|---|---|
 `
 
-const others = `
+const publishedResults = `
 ## What others publish
 
 On other hardware, and none of it for emulated guests:
@@ -73,11 +73,11 @@ func report(all []Sample) string {
 	var page, times strings.Builder
 	page.WriteString(head)
 	fmt.Fprintf(&times, "| CPUs | RAM | guest changes | protection | a second | %s |\n|---|---|---|---|---|%s\n", strings.Join(steps, " | "), strings.Repeat("---|", len(steps)))
-	for _, k := range kinds {
-		for _, w := range ways {
+	for _, k := range guestConfigs {
+		for _, w := range protections {
 			pick := func(value func(Sample) float64) []float64 {
-				return samples.Of(all, func(s Sample) bool {
-					return s.Beside == "" && s.kind == k && w == way{s.Level, s.Latency, s.Slowdown}
+				return samples.Values(all, func(s Sample) bool {
+					return s.Beside == "" && s.guestConfig == k && w == protection{s.Level, s.Latency, s.Slowdown}
 				}, value)
 			}
 			median := func(value func(Sample) float64) float64 { return samples.Median(pick(value)) }
@@ -100,16 +100,16 @@ func report(all []Sample) string {
 			times.WriteString("\n")
 		}
 	}
-	page.WriteString(profile + times.String() + four)
+	page.WriteString(stepsHead + times.String() + fourGuestsHead)
 	for _, latency := range latencies {
-		for _, beside := range []string{rests, bare, wild, allQuiet} {
+		for _, state := range []string{neighbourPaused, neighbourUnprotected, neighbourBusy, allQuiet} {
 			pick := func(value func(Sample) float64) []float64 {
-				return samples.Of(all, func(s Sample) bool { return s.Beside == beside && s.Latency == latency }, value)
+				return samples.Values(all, func(s Sample) bool { return s.Beside == state && s.Latency == latency }, value)
 			}
 			if medians := pick(func(s Sample) float64 { return s.Median }); len(medians) > 0 {
-				fmt.Fprintf(&page, "| %s | %s | %d | %.1f | %.1f |\n", latency, beside, len(medians), samples.Median(medians), samples.Median(pick(func(s Sample) float64 { return s.P99 })))
+				fmt.Fprintf(&page, "| %s | %s | %d | %.1f | %.1f |\n", latency, state, len(medians), samples.Median(medians), samples.Median(pick(func(s Sample) float64 { return s.P99 })))
 			}
 		}
 	}
-	return page.String() + others
+	return page.String() + publishedResults
 }

@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 20, "make so many rounds: each way once, for each load and link")
-	budget = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	more   = flag.Bool("append", false, "keep the samples that are there")
-	only   = flag.String("only", "", "measure only this way, load or link, such as \"QEMU\" or \"idle\"; several are joined by a semicolon")
-	out    = flag.String("out", "bench/migrate", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 20, "make so many rounds: each way once, for each load and link")
+	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
+	appendSamples = flag.Bool("append", false, "keep the samples that are there")
+	only          = flag.String("only", "", "measure only this way, load or link, such as \"QEMU\" or \"idle\"; several are joined by a semicolon")
+	out           = flag.String("out", "bench/migrate", "the page's file, without .md")
 )
 
 func main() {
@@ -37,20 +37,20 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *more, func(raw string) error { return measure(ctx, binary, files, raw) }, report)
+	return samples.Measure(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, binary, files, samplesPath) }, report)
 }
 
 // Migration methods, as stored in Sample.Way.
 const (
 	byQEMU      = "QEMU"
 	unprotected = "vmctl, not protected"
-	there       = "vmctl, disks there"
+	disksOnPeer = "vmctl, disks there"
 	protected   = "vmctl, protected"
 )
 
 // methods lists the migration methods in execution order. The last method expects a peer without
 // the guest's disks, which is the state that migrating an unprotected guest leaves behind.
-var ways = []string{byQEMU, protected, there, unprotected}
+var methods = []string{byQEMU, protected, disksOnPeer, unprotected}
 
 // gigabit is the rate of the slower link in bits per second.
 const gigabit = 1_000_000_000
@@ -60,20 +60,20 @@ var links = map[bool]string{false: "unbounded", true: "1 Gbit/s"}
 
 // selector returns a predicate that reports whether -only selects a name from all. If -only
 // mentions none of these names, every name is selected.
-func wanted(all ...string) func(string) bool {
-	var some []string
-	for _, one := range strings.Split(*only, ";") {
-		if slices.Contains(all, one) {
-			some = append(some, one)
+func selector(all ...string) func(string) bool {
+	var selected []string
+	for _, name := range strings.Split(*only, ";") {
+		if slices.Contains(all, name) {
+			selected = append(selected, name)
 		}
 	}
-	return func(one string) bool { return len(some) == 0 || slices.Contains(some, one) }
+	return func(name string) bool { return len(selected) == 0 || slices.Contains(selected, name) }
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent.
-func measure(ctx context.Context, binary string, files lab.GuestFiles, raw string) error {
+func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) error {
 	began := time.Now()
-	done, err := samples.Read[Sample](raw)
+	done, err := samples.Read[Sample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 		names = append(names, load.name)
 	}
 	for _, load := range loads {
-		if !wanted(names...)(load.name) {
+		if !selector(names...)(load.name) {
 			continue
 		}
 		first := 0
@@ -91,29 +91,29 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 				first = sample.Round + 1
 			}
 		}
-		if err := under(ctx, binary, files, load, func(s *stage) error {
-			for round := first; round < *rounds && time.Since(began) < *budget; round++ {
+		if err := withTestbed(ctx, binary, files, load, func(s *testbed) error {
+			for round := first; round < *rounds && time.Since(began) < *timeBudget; round++ {
 				for _, slow := range []bool{false, true} {
-					if !wanted(links[false], links[true])(links[slow]) {
+					if !selector(links[false], links[true])(links[slow]) {
 						continue
 					}
-					if err := s.link(ctx, slow); err != nil {
+					if err := s.setLink(ctx, slow); err != nil {
 						return err
 					}
-					for i := range ways { // rotate the order to avoid bias
-						way := ways[(round+i)%len(ways)]
-						if !wanted(ways...)(way) {
+					for i := range methods { // rotate the order to avoid bias
+						method := methods[(round+i)%len(methods)]
+						if !selector(methods...)(method) {
 							continue
 						}
-						sample, err := s.move(ctx, way)
+						sample, err := s.migrate(ctx, method)
 						if err != nil {
-							return fmt.Errorf("round %d, %s, %s: %w", round, way, load.name, err)
+							return fmt.Errorf("round %d, %s, %s: %w", round, method, load.name, err)
 						}
 						sample.Round, sample.Load, sample.Gigabit = round, load.name, slow
-						if err := samples.Append(raw, sample); err != nil {
+						if err := samples.Append(samplesPath, sample); err != nil {
 							return err
 						}
-						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, silent for %.0f ms, %.1f MB\n", round, load.name, slow, way, sample.Total, sample.Gap, sample.Sent)
+						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, silent for %.0f ms, %.1f MB\n", round, load.name, slow, method, sample.Total, sample.Gap, sample.Sent)
 					}
 				}
 			}
@@ -127,15 +127,15 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 
 // withTestbed boots two guests with the same workload, one under vmctl and one in a plain QEMU, and
 // calls f.
-func under(ctx context.Context, binary string, files lab.GuestFiles, load load, f func(*stage) error) (err error) {
+func withTestbed(ctx context.Context, binary string, files lab.GuestFiles, load load, f func(*testbed) error) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	s := &stage{lab: l, ours: side{l.A, l.B}, theirs: side{l.A, l.B}}
-	defer s.end()
-	if err := s.begin(ctx, files, load); err != nil {
+	s := &testbed{lab: l, vmctlHosts: placement{l.A, l.B}, plainHosts: placement{l.A, l.B}}
+	defer s.close()
+	if err := s.start(ctx, files, load); err != nil {
 		return err
 	}
 	return f(s)

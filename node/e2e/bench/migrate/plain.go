@@ -16,25 +16,25 @@ import (
 )
 
 const (
-	plainUUID = "00000000-0000-4000-8000-000000000001"
-	plainMAC  = "52:54:00:00:00:c8"
-	port      = 4444
+	plainUUID     = "00000000-0000-4000-8000-000000000001"
+	plainMAC      = "52:54:00:00:00:c8"
+	migrationPort = 4444
 )
 
 // plainGuest is a guest in a QEMU that vmctl does not manage. Both hosts open the same disk image,
 // as with shared storage, so migration copies no disk data.
-type plain struct {
-	lab     *lab.Lab
-	files   lab.GuestFiles
-	memory  string
-	line    string
-	disk    string
-	qemu    *exec.Cmd
-	monitor *qmp.Client
-	started int
+type plainGuest struct {
+	lab        *lab.Lab
+	files      lab.GuestFiles
+	memory     string
+	kernelArgs string
+	disk       string
+	qemu       *exec.Cmd
+	monitor    *qmp.Client
+	launches   int
 }
 
-func (p *plain) begin(ctx context.Context, at *lab.Host) (err error) {
+func (p *plainGuest) boot(ctx context.Context, at *lab.Host) (err error) {
 	p.disk = filepath.Join(p.lab.Dir, "plain.raw")
 	if err := copyFile(p.files.Disk, p.disk); err != nil {
 		return err
@@ -42,31 +42,31 @@ func (p *plain) begin(ctx context.Context, at *lab.Host) (err error) {
 	if p.qemu, p.monitor, err = p.start(ctx, at); err != nil {
 		return err
 	}
-	recorder, err := p.lab.Record(ctx, plainUUID)
+	recorder, err := p.lab.StartRecorder(ctx, plainUUID)
 	if err != nil {
 		return err
 	}
 	defer recorder.Stop()
-	if _, err := recorder.WaitOn(ctx, at.Name, time.Now(), patience); err != nil { // wait for the guest to boot
+	if _, err := recorder.WaitForStint(ctx, at.Name, time.Now(), waitTimeout); err != nil { // wait for the guest to boot
 		return err
 	}
-	return p.stop(ctx)
+	return p.pause(ctx)
 }
 
 // start launches a QEMU on a host, with extraArgs appended to its command line.
-func (p *plain) start(ctx context.Context, at *lab.Host, more ...string) (*exec.Cmd, *qmp.Client, error) {
-	p.started++
-	if err := p.tap(ctx, at); err != nil {
+func (p *plainGuest) start(ctx context.Context, at *lab.Host, extraArgs ...string) (*exec.Cmd, *qmp.Client, error) {
+	p.launches++
+	if err := p.recreateTap(ctx, at); err != nil {
 		return nil, nil, err
 	}
-	socket := filepath.Join(p.lab.Dir, fmt.Sprintf("plain%d", p.started))
+	socket := filepath.Join(p.lab.Dir, fmt.Sprintf("plain%d", p.launches))
 	args := append([]string{
-		"netns", "exec", at.Namespace(), at.OwnQEMU(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
-		"-kernel", p.files.Kernel, "-initrd", p.files.Initrd, "-append", p.line,
+		"netns", "exec", at.Namespace(), at.DefaultQEMU(), "-uuid", plainUUID, "-nodefaults", "-display", "none", "-machine", "q35,accel=tcg", "-m", p.memory, "-smp", "1",
+		"-kernel", p.files.Kernel, "-initrd", p.files.Initrd, "-append", p.kernelArgs,
 		"-blockdev", "driver=file,node-name=f,locking=off,filename=" + p.disk, "-device", "virtio-blk-pci,drive=f,share-rw=on",
 		"-netdev", "tap,id=n,ifname=plain0,script=no,downscript=no", "-device", "virtio-net-pci,netdev=n,mac=" + plainMAC, "-device", "virtio-rng-pci",
 		"-qmp", "unix:" + socket + ",server=on,wait=off",
-	}, more...)
+	}, extraArgs...)
 	cmd := exec.Command("ip", args...)
 	cmd.Stderr = os.Stderr
 	if err := cmd.Start(); err != nil {
@@ -82,7 +82,7 @@ func (p *plain) start(ctx context.Context, at *lab.Host, more ...string) (*exec.
 
 // recreateTap creates a new tap device for each QEMU, because a reused tap keeps the settings of
 // its previous user.
-func (p *plain) tap(ctx context.Context, at *lab.Host) error {
+func (p *plainGuest) recreateTap(ctx context.Context, at *lab.Host) error {
 	script := strings.ReplaceAll("ip -n NS link del plain0 2>/dev/null; ip -n NS tuntap add dev plain0 mode tap && ip -n NS link set plain0 master br0 up", "NS", at.Namespace())
 	if out, err := exec.CommandContext(ctx, "sh", "-c", script).CombinedOutput(); err != nil {
 		return fmt.Errorf("make a tap on host %s: %w: %s", at.Name, err, out)
@@ -90,15 +90,19 @@ func (p *plain) tap(ctx context.Context, at *lab.Host) error {
 	return nil
 }
 
-func (p *plain) stop(ctx context.Context) error   { return p.monitor.Execute(ctx, "stop", nil, nil) }
-func (p *plain) resume(ctx context.Context) error { return p.monitor.Execute(ctx, "cont", nil, nil) }
+func (p *plainGuest) pause(ctx context.Context) error {
+	return p.monitor.Execute(ctx, "stop", nil, nil)
+}
+func (p *plainGuest) resume(ctx context.Context) error {
+	return p.monitor.Execute(ctx, "cont", nil, nil)
+}
 
 // migrate runs QEMU's native migration to host to. It returns the megabytes of RAM sent and the
 // startup time of the destination QEMU in milliseconds. QEMU must be given the link speed in bits
 // per second, or it misestimates the downtime.
-func (p *plain) move(ctx context.Context, to *lab.Host, link int) (sent, start float64, err error) {
+func (p *plainGuest) migrate(ctx context.Context, to *lab.Host, link int) (sent, start float64, err error) {
 	began := time.Now()
-	next, monitor, err := p.start(ctx, to, "-incoming", fmt.Sprintf("tcp:%s:%d", to.Addr, port))
+	next, monitor, err := p.start(ctx, to, "-incoming", fmt.Sprintf("tcp:%s:%d", to.Addr, migrationPort))
 	if err != nil {
 		return 0, 0, err
 	}
@@ -107,7 +111,7 @@ func (p *plain) move(ctx context.Context, to *lab.Host, link int) (sent, start f
 	if err := p.monitor.Execute(ctx, "migrate-set-parameters", limits, nil); err != nil {
 		return 0, 0, err
 	}
-	if err := p.monitor.Execute(ctx, "migrate", map[string]any{"uri": fmt.Sprintf("tcp:%s:%d", to.Addr, port)}, nil); err != nil {
+	if err := p.monitor.Execute(ctx, "migrate", map[string]any{"uri": fmt.Sprintf("tcp:%s:%d", to.Addr, migrationPort)}, nil); err != nil {
 		return 0, 0, err
 	}
 	var status struct {
@@ -125,12 +129,12 @@ func (p *plain) move(ctx context.Context, to *lab.Host, link int) (sent, start f
 			return 0, 0, errors.New("QEMU's migration failed")
 		}
 	}
-	p.end()
+	p.kill()
 	p.qemu, p.monitor = next, monitor
 	return float64(status.RAM.Transferred) / 1e6, start, nil
 }
 
-func (p *plain) end() {
+func (p *plainGuest) kill() {
 	if p.qemu == nil {
 		return
 	}

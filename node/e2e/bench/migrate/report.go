@@ -56,30 +56,30 @@ const tail = `
 // report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
-	fmt.Fprintf(&page, head, rate)
+	fmt.Fprintf(&page, head, datagramRate)
 	total, gap := func(s Sample) float64 { return s.Total }, func(s Sample) float64 { return s.Gap }
 	for _, guest := range loads {
 		load := guest.name
 		for _, slow := range []bool{false, true} {
-			pick := func(way string, value func(Sample) float64) []float64 {
-				return samples.Of(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == way && !s.Lost }, value)
+			pick := func(method string, value func(Sample) float64) []float64 {
+				return samples.Values(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && !s.Lost }, value)
 			}
-			lost := func(way string) int {
-				return len(samples.Of(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == way && s.Lost }, total))
+			lost := func(method string) int {
+				return len(samples.Values(all, func(s Sample) bool { return s.Load == load && s.Gigabit == slow && s.Way == method && s.Lost }, total))
 			}
-			for _, way := range ways {
-				n := len(pick(way, total))
+			for _, method := range methods {
+				n := len(pick(method, total))
 				if n == 0 {
 					continue
 				}
 				without := "-"
-				if way == byQEMU {
-					without = fmt.Sprintf("%.0f", samples.Median(pick(way, func(s Sample) float64 { return s.Total - s.Start })))
+				if method == byQEMU {
+					without = fmt.Sprintf("%.0f", samples.Median(pick(method, func(s Sample) float64 { return s.Total - s.Start })))
 				}
-				fmt.Fprintf(&page, "| %s | %s | %s | %d | %d | %.0f | %.2f | %s | %.0f | %.0f | %.2f | %.1f |\n", load, links[slow], way, n, lost(way),
-					samples.Median(pick(way, total)), samples.Median(pick(way, total))/samples.Median(pick(byQEMU, total)), without,
-					samples.Median(pick(way, gap)), samples.Quantile(pick(way, gap), 1), samples.Median(pick(way, gap))/samples.Median(pick(byQEMU, gap)),
-					samples.Median(pick(way, func(s Sample) float64 { return s.Sent })))
+				fmt.Fprintf(&page, "| %s | %s | %s | %d | %d | %.0f | %.2f | %s | %.0f | %.0f | %.2f | %.1f |\n", load, links[slow], method, n, lost(method),
+					samples.Median(pick(method, total)), samples.Median(pick(method, total))/samples.Median(pick(byQEMU, total)), without,
+					samples.Median(pick(method, gap)), samples.Quantile(pick(method, gap), 1), samples.Median(pick(method, gap))/samples.Median(pick(byQEMU, gap)),
+					samples.Median(pick(method, func(s Sample) float64 { return s.Sent })))
 			}
 		}
 	}

@@ -12,7 +12,7 @@ func TestReport(t *testing.T) {
 		for _, load := range []string{"idle", "10 MB/s"} {
 			all = append(all, Sample{Round: i, Way: byQEMU, Load: load, Total: 1000 * slow, Start: 100, Gap: 20 * slow, Sent: 60},
 				Sample{Round: i, Way: unprotected, Load: load, Total: 900 * slow, Gap: 30 * slow, Sent: 50},
-				Sample{Round: i, Way: there, Load: load, Total: 800 * slow, Gap: 30 * slow, Sent: 50},
+				Sample{Round: i, Way: disksOnPeer, Load: load, Total: 800 * slow, Gap: 30 * slow, Sent: 50},
 				Sample{Round: i, Way: protected, Load: load, Total: 100 * slow, Gap: 30 * slow, Sent: 1})
 		}
 	}

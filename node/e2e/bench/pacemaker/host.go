@@ -16,7 +16,7 @@ import (
 
 // host returns the container for a lab host, with its root file system and the shared directory.
 func (p *Pair) host(h *lab.Host) *container.Host {
-	return &container.Host{Host: h, Tree: p.tree, Binds: []string{p.shared + ":" + shared}}
+	return &container.Host{Host: h, RootFS: p.tree, Binds: []string{p.sharedDir + ":" + sharedMount}}
 }
 
 // PowerOn boots a host.
@@ -30,7 +30,7 @@ func (p *Pair) PowerCut(ctx context.Context, h *lab.Host) error {
 }
 
 // FenceOps returns the power-off requests that fence agents made after the given time.
-func (p *Pair) Offs(after time.Time) []Off { return p.power.orders(after) }
+func (p *Pair) FenceOps(after time.Time) []FenceOp { return p.power.fenceOpsAfter(after) }
 
 // SetTiming changes the corosync timing while one host is powered off. The running host, on,
 // reloads the configuration immediately; the other host reads it at boot.
@@ -50,8 +50,8 @@ func (p *Pair) run(ctx context.Context, h *lab.Host, args ...string) (string, er
 }
 
 // QEMUStartTime returns when the guest's QEMU process on a host was started.
-func (p *Pair) Started(ctx context.Context, h *lab.Host) (time.Time, error) {
-	pid := h.QEMU(ctx, UUID)
+func (p *Pair) QEMUStartTime(ctx context.Context, h *lab.Host) (time.Time, error) {
+	pid := h.ActiveQEMUPID(ctx, GuestUUID)
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return time.Time{}, fmt.Errorf("the guest's QEMU on %s: %w", h.Name, err)

@@ -15,21 +15,21 @@ var files embed.FS
 
 // renderFile returns an embedded file from files/ with its upper-case placeholders substituted.
 // replacements holds pairs of placeholder and value.
-func fill(name string, words ...string) (string, error) {
+func renderFile(name string, replacements ...string) (string, error) {
 	data, err := files.ReadFile("files/" + name)
 	if err != nil {
 		return "", err
 	}
-	return strings.NewReplacer(words...).Replace(string(data)), nil
+	return strings.NewReplacer(replacements...).Replace(string(data)), nil
 }
 
 // writeLayer writes a host's configuration files into its overlay layer.
 func (p *Pair) writeLayer(h *lab.Host) error {
-	fence, err := fill("fence_lab")
+	fence, err := renderFile("fence_lab")
 	if err != nil {
 		return err
 	}
-	upper := p.host(h).Layer()
+	upper := p.host(h).UpperDir()
 	for path, text := range map[string]string{
 		"etc/hostname": h.Name + "\n",
 		"etc/hosts":    fmt.Sprintf("127.0.0.1 localhost\n%s a\n%s b\n", p.A.Addr, p.B.Addr),
@@ -44,7 +44,7 @@ func (p *Pair) writeLayer(h *lab.Host) error {
 		if strings.HasPrefix(path, "usr/sbin/") {
 			mode = 0o755
 		}
-		if err := write(filepath.Join(upper, path), text, mode); err != nil {
+		if err := writeFile(filepath.Join(upper, path), text, mode); err != nil {
 			return err
 		}
 	}
@@ -53,7 +53,7 @@ func (p *Pair) writeLayer(h *lab.Host) error {
 	if err := os.MkdirAll(filepath.Dir(link), 0o755); err != nil {
 		return err
 	}
-	return os.Symlink(shared+"/corosync.conf", link)
+	return os.Symlink(sharedMount+"/corosync.conf", link)
 }
 
 // Timing is a corosync.conf fragment that sets the membership timeouts.
@@ -61,19 +61,19 @@ type Timing string
 
 // The timings that are measured.
 const (
-	Defaults Timing = ""
-	// Tuned is a typical setting for a quiet, dedicated network: a 1 s token timeout and 1.2 s to
+	DefaultTiming Timing = ""
+	// TunedTiming is a typical setting for a quiet, dedicated network: a 1 s token timeout and 1.2 s to
 	// reach consensus.
-	Tuned Timing = "\ttoken: 1000\n\tconsensus: 1200\n"
+	TunedTiming Timing = "\ttoken: 1000\n\tconsensus: 1200\n"
 )
 
 // writeConfig writes the shared corosync.conf with the given timing.
 func (p *Pair) writeConfig(timing Timing) error {
-	text, err := fill("corosync.conf", "TIMING", string(timing), "ADDR_a", p.A.Addr, "ADDR_b", p.B.Addr)
+	text, err := renderFile("corosync.conf", "TIMING", string(timing), "ADDR_a", p.A.Addr, "ADDR_b", p.B.Addr)
 	if err != nil {
 		return err
 	}
-	return write(filepath.Join(p.shared, "corosync.conf"), text, 0o644)
+	return writeFile(filepath.Join(p.sharedDir, "corosync.conf"), text, 0o644)
 }
 
 // writeGuest copies the guest's kernel, initrd and disk to the shared directory and writes its
@@ -84,18 +84,18 @@ func (p *Pair) writeGuest(guest lab.GuestFiles) error {
 		if err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(p.shared, to), data, 0o644); err != nil {
+		if err := os.WriteFile(filepath.Join(p.sharedDir, to), data, 0o644); err != nil {
 			return err
 		}
 	}
-	text, err := fill("guest.xml", "GUEST", lab.GuestName, "UUID", UUID, "KERNEL_LINE", lab.BenchLine())
+	text, err := renderFile("guest.xml", "GUEST", lab.GuestName, "UUID", GuestUUID, "KERNEL_LINE", lab.BenchCmdline())
 	if err != nil {
 		return err
 	}
-	return write(filepath.Join(p.shared, "guest.xml"), text, 0o644)
+	return writeFile(filepath.Join(p.sharedDir, "guest.xml"), text, 0o644)
 }
 
-func write(path, text string, mode os.FileMode) error {
+func writeFile(path, text string, mode os.FileMode) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}

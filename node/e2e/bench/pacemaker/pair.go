@@ -16,18 +16,18 @@ import (
 
 const (
 	// GuestUUID is the UUID of the libvirt domain.
-	UUID = "6d2f4b0e-5c1d-4f0a-9a57-1f3f5a1c7e11"
+	GuestUUID = "6d2f4b0e-5c1d-4f0a-9a57-1f3f5a1c7e11"
 
-	shared   = "/shared" // mount point of the shared directory in the containers
-	patience = 3 * time.Minute
+	sharedMount = "/shared" // mount point of the shared directory in the containers
+	waitTimeout = 3 * time.Minute
 )
 
 // Pair is a two-node Pacemaker cluster with one guest.
 type Pair struct {
 	*lab.Lab
-	tree   string
-	shared string // path of the shared directory outside the containers
-	power  *powerSwitch
+	tree      string
+	sharedDir string // path of the shared directory outside the containers
+	power     *powerSwitch
 }
 
 // New creates the lab network, boots both hosts from the root file system tree and starts the
@@ -37,7 +37,7 @@ func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) 
 	if err != nil {
 		return nil, err
 	}
-	p := &Pair{Lab: l, tree: tree, shared: filepath.Join(l.Dir, "shared")}
+	p := &Pair{Lab: l, tree: tree, sharedDir: filepath.Join(l.Dir, "shared")}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, p.Close())
@@ -46,7 +46,7 @@ func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) 
 	if err := p.startSwitch(); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(os.Mkdir(p.shared, 0o755), p.writeConfig(timing), p.writeGuest(guest)); err != nil {
+	if err := errors.Join(os.Mkdir(p.sharedDir, 0o755), p.writeConfig(timing), p.writeGuest(guest)); err != nil {
 		return nil, err
 	}
 	for _, h := range []*lab.Host{p.A, p.B} {
@@ -72,7 +72,7 @@ func (p *Pair) Close() error {
 // form waits for both nodes to join, loads the cluster configuration (CIB) and waits until the
 // guest is started.
 func (p *Pair) form(ctx context.Context) error {
-	if err := p.online(ctx, p.A); err != nil {
+	if err := p.waitOnline(ctx, p.A); err != nil {
 		return err
 	}
 	for _, h := range []*lab.Host{p.A, p.B} {
@@ -85,22 +85,22 @@ func (p *Pair) form(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cib, err := fill("cib.xml", "SWITCH", lab.SwitchAddr, "PORT", port, "GUEST", lab.GuestName)
+	cib, err := renderFile("cib.xml", "SWITCH", lab.SwitchAddr, "PORT", port, "GUEST", lab.GuestName)
 	if err != nil {
 		return err
 	}
-	if err := write(filepath.Join(p.shared, "cib.xml"), cib, 0o644); err != nil {
+	if err := writeFile(filepath.Join(p.sharedDir, "cib.xml"), cib, 0o644); err != nil {
 		return err
 	}
-	if out, err := p.run(ctx, p.A, "cibadmin", "--replace", "--scope", "configuration", "--xml-file", shared+"/cib.xml"); err != nil {
+	if out, err := p.run(ctx, p.A, "cibadmin", "--replace", "--scope", "configuration", "--xml-file", sharedMount+"/cib.xml"); err != nil {
 		return fmt.Errorf("configure: %w: %s", err, out)
 	}
-	return p.Settled(ctx, p.A)
+	return p.WaitSettled(ctx, p.A)
 }
 
 // WaitSettled waits until host h sees both nodes online and Pacemaker has no pending actions.
-func (p *Pair) Settled(ctx context.Context, h *lab.Host) error {
-	if err := p.online(ctx, h); err != nil {
+func (p *Pair) WaitSettled(ctx context.Context, h *lab.Host) error {
+	if err := p.waitOnline(ctx, h); err != nil {
 		return err
 	}
 	if out, err := p.run(ctx, h, "crm_resource", "--wait", "--timeout=120s"); err != nil {
@@ -109,8 +109,8 @@ func (p *Pair) Settled(ctx context.Context, h *lab.Host) error {
 	return nil
 }
 
-func (p *Pair) online(ctx context.Context, h *lab.Host) error {
-	return lab.Eventually(ctx, patience, func() error {
+func (p *Pair) waitOnline(ctx context.Context, h *lab.Host) error {
+	return lab.Eventually(ctx, waitTimeout, func() error {
 		out, err := p.run(ctx, h, "crm_mon", "-1")
 		if err != nil || !strings.Contains(out, "Online: [ a b ]") {
 			time.Sleep(500 * time.Millisecond) // polling costs the hosts CPU time
@@ -123,7 +123,7 @@ func (p *Pair) online(ctx context.Context, h *lab.Host) error {
 // Owner returns the host that runs the guest and the other host. It fails unless exactly one host
 // runs the guest.
 func (p *Pair) Owner(ctx context.Context) (owner, other *lab.Host, err error) {
-	switch a, b := p.A.QEMU(ctx, UUID), p.B.QEMU(ctx, UUID); {
+	switch a, b := p.A.ActiveQEMUPID(ctx, GuestUUID), p.B.ActiveQEMUPID(ctx, GuestUUID); {
 	case a != 0 && b == 0:
 		return p.A, p.B, nil
 	case b != 0 && a == 0:

@@ -13,7 +13,7 @@ import (
 )
 
 // FenceOp records a fence agent's request to power a host off.
-type Off struct {
+type FenceOp struct {
 	Host            string
 	Asked, Answered time.Time
 	WasOn           bool // Pacemaker fenced a host that was still running
@@ -26,9 +26,9 @@ type powerSwitch struct {
 	hosts    map[string]*lab.Host
 	tasks    sync.WaitGroup
 
-	mu   sync.Mutex
-	on   map[string]bool
-	offs []Off
+	mu       sync.Mutex
+	on       map[string]bool
+	fenceOps []FenceOp
 }
 
 func (p *Pair) startSwitch() error {
@@ -57,37 +57,37 @@ func (s *powerSwitch) serve() {
 		if err != nil {
 			return
 		}
-		s.tasks.Go(func() { s.answer(conn) })
+		s.tasks.Go(func() { s.handle(conn) })
 	}
 }
 
-func (s *powerSwitch) answer(conn net.Conn) {
+func (s *powerSwitch) handle(conn net.Conn) {
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
 	line, err := bufio.NewReader(conn).ReadString('\n')
-	words := strings.Fields(line)
-	if err != nil || len(words) != 2 || s.hosts[words[1]] == nil {
+	fields := strings.Fields(line)
+	if err != nil || len(fields) != 2 || s.hosts[fields[1]] == nil {
 		return
 	}
-	state := s.order(words[0], words[1], time.Now())
+	state := s.execute(fields[0], fields[1], time.Now())
 	_, _ = fmt.Fprintln(conn, state)
 }
 
 // execute performs a fence agent's action and returns the host's resulting power state, or
 // "failed".
-func (s *powerSwitch) order(action, host string, asked time.Time) string {
+func (s *powerSwitch) execute(action, host string, asked time.Time) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if action == "off" {
-		off := Off{Host: host, Asked: asked, WasOn: s.on[host]}
-		if off.WasOn {
+		op := FenceOp{Host: host, Asked: asked, WasOn: s.on[host]}
+		if op.WasOn {
 			if err := s.hosts[host].PowerCut(context.Background()); err != nil {
 				return "failed"
 			}
 			s.on[host] = false
 		}
-		off.Answered = time.Now()
-		s.offs = append(s.offs, off)
+		op.Answered = time.Now()
+		s.fenceOps = append(s.fenceOps, op)
 	}
 	if s.on[host] {
 		return "on"
@@ -107,12 +107,12 @@ func (s *powerSwitch) set(host string, on bool, act func() error) error {
 }
 
 // fenceOpsAfter returns the power-off requests made after the given time.
-func (s *powerSwitch) orders(after time.Time) (list []Off) {
+func (s *powerSwitch) fenceOpsAfter(after time.Time) (list []FenceOp) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, off := range s.offs {
-		if off.Asked.After(after) {
-			list = append(list, off)
+	for _, op := range s.fenceOps {
+		if op.Asked.After(after) {
+			list = append(list, op)
 		}
 	}
 	return list

@@ -18,8 +18,8 @@ var packages = []string{
 }
 
 // RootFS returns the path of the hosts' root file system, building it if it is not cached.
-func Tree(ctx context.Context, cacheDir string) (string, error) {
-	return container.Tree(ctx, cacheDir, container.Debian12, packages...)
+func RootFS(ctx context.Context, cacheDir string) (string, error) {
+	return container.BuildRootFS(ctx, cacheDir, container.Debian12, packages...)
 }
 
 // Versions returns the versions of Pacemaker, corosync, the resource agents, libvirt and QEMU in a

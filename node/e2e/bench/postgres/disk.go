@@ -47,7 +47,7 @@ func serverFiles(ctx context.Context, root, dir string, files lab.GuestFiles) (l
 	}
 	disk := filepath.Join(root, ".cache", "postgres", fmt.Sprintf("scale%d.raw", scale))
 	if _, err := os.Stat(disk); err != nil {
-		if err := makeDisk(ctx, disk); err != nil {
+		if err := buildDisk(ctx, disk); err != nil {
 			return files, fmt.Errorf("make the server's disk: %w", err)
 		}
 	}
@@ -55,9 +55,9 @@ func serverFiles(ctx context.Context, root, dir string, files lab.GuestFiles) (l
 	return files, nil
 }
 
-func makeDisk(ctx context.Context, disk string) error {
-	tree, half := disk+".tree", disk+".half"
-	if err := errors.Join(os.MkdirAll(filepath.Dir(disk), 0o755), os.RemoveAll(tree), os.RemoveAll(half)); err != nil {
+func buildDisk(ctx context.Context, disk string) error {
+	tree, partial := disk+".tree", disk+".half"
+	if err := errors.Join(os.MkdirAll(filepath.Dir(disk), 0o755), os.RemoveAll(tree), os.RemoveAll(partial)); err != nil {
 		return err
 	}
 	excluded := "--dpkgopt=path-exclude=/usr/share/"
@@ -68,8 +68,8 @@ func makeDisk(ctx context.Context, disk string) error {
 		{"sh", "-c", `rm -f "$1"/usr/lib/x86_64-linux-gnu/libLLVM* "$1"/var/cache/apt/*.bin "$1"/var/lib/apt/lists/*_*
 echo "host all all all trust" >"$1"/etc/postgresql/15/main/pg_hba.conf`, "sh", tree},
 		{"chroot", tree, "sh", "-ec", fmt.Sprintf(fillDatabase, scale)},
-		{"truncate", "-s", "3G", half},
-		{"mkfs.ext4", "-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-d", tree, half},
+		{"truncate", "-s", "3G", partial},
+		{"mkfs.ext4", "-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-d", tree, partial},
 		{"rm", "-rf", tree},
 	}
 	for _, step := range steps {
@@ -77,5 +77,5 @@ echo "host all all all trust" >"$1"/etc/postgresql/15/main/pg_hba.conf`, "sh", t
 			return fmt.Errorf("%s: %w: %s", strings.Join(step[:1], " "), err, out)
 		}
 	}
-	return os.Rename(half, disk)
+	return os.Rename(partial, disk)
 }

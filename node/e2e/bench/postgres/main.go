@@ -13,10 +13,10 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 10, "cut the power so many times with resume and ft, and a quarter as often with restart; with 0 and -append only the page is made anew")
-	level  = flag.String("level", "", "measure only this one")
-	more   = flag.Bool("append", false, "keep the samples that are there")
-	out    = flag.String("out", "bench/postgres", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 10, "cut the power so many times with resume and ft, and a quarter as often with restart; with 0 and -append only the page is made anew")
+	level         = flag.String("level", "", "measure only this one")
+	appendSamples = flag.Bool("append", false, "keep the samples that are there")
+	out           = flag.String("out", "bench/postgres", "the page's file, without .md")
 )
 
 var (
@@ -47,7 +47,7 @@ func run(ctx context.Context) error {
 	if files, err = serverFiles(ctx, root, dir, files); err != nil {
 		return err
 	}
-	return samples.Measure(*out, *more, func(raw string) error {
+	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
 		if *rounds == 0 {
 			return nil
 		}
@@ -55,13 +55,13 @@ func run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return errors.Join(measure(ctx, p, raw), p.lab.Close())
+		return errors.Join(measure(ctx, p, samplesPath), p.lab.Close())
 	}, report)
 }
 
 // measure runs one guest through all protection levels. The power cuts at level restart come last,
 // because a reboot empties the guest's page cache.
-func measure(ctx context.Context, p *pair, raw string) error {
+func measure(ctx context.Context, p *pair, samplesPath string) error {
 	for _, l := range levels {
 		for _, n := range pgbenchClients {
 			if *level != "" && *level != l {
@@ -70,7 +70,7 @@ func measure(ctx context.Context, p *pair, raw string) error {
 			s, err := p.throughput(ctx, l, n)
 			if err == nil {
 				fmt.Printf("%s, %d clients: %.1f transactions a second\n", l, n, s.TPS)
-				err = samples.Append(raw, s)
+				err = samples.Append(samplesPath, s)
 			}
 			if err != nil {
 				return fmt.Errorf("throughput with --protection %s: %w", l, err)
@@ -81,14 +81,14 @@ func measure(ctx context.Context, p *pair, raw string) error {
 		if *level != "" && *level != l {
 			continue
 		}
-		if err := cuts(ctx, p, l, raw); err != nil {
+		if err := measurePowerCuts(ctx, p, l, samplesPath); err != nil {
 			return fmt.Errorf("with --protection %s: %w", l, err)
 		}
 	}
 	return nil
 }
 
-func cuts(ctx context.Context, p *pair, level, raw string) error {
+func measurePowerCuts(ctx context.Context, p *pair, level, samplesPath string) error {
 	if err := p.protect(ctx, level); err != nil {
 		return err
 	}
@@ -97,11 +97,11 @@ func cuts(ctx context.Context, p *pair, level, raw string) error {
 		n = (n + 3) / 4
 	}
 	for round := range n {
-		s, err := p.cut(ctx)
+		s, err := p.measurePowerCut(ctx)
 		if err != nil {
 			return fmt.Errorf("round %d: %w", round, err)
 		}
-		if err := samples.Append(raw, s); err != nil {
+		if err := samples.Append(samplesPath, s); err != nil {
 			return err
 		}
 		fmt.Printf("%s, round %d: away %.1f s, %d connections reset, the last %.1f s later, a commit on the others within %.1f s, %d rows locked, %d of %d commits lost, up to %.2f s before the cut\n",

@@ -20,23 +20,23 @@ const pgbenchTime = 15 * time.Second
 // pgbench is a running pgbench process with the default transaction. It aborts when a connection
 // breaks.
 type pgbench struct {
-	lab  *lab.Lab
-	cmd  *exec.Cmd
-	ends time.Time
-	said bytes.Buffer
+	lab      *lab.Lab
+	cmd      *exec.Cmd
+	deadline time.Time
+	output   bytes.Buffer
 }
 
 func pgbenchCommand(ctx context.Context, l *lab.Lab, args ...string) *exec.Cmd {
-	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNS(), "pgbench"}, args...), server)...)
+	return exec.CommandContext(ctx, "ip", append(append([]string{"netns", "exec", l.SwitchNS(), "pgbench"}, args...), connInfo)...)
 }
 
 // warmCache reads pgbench's accounts table into the guest's page cache.
-func warm(ctx context.Context, l *lab.Lab) error {
+func warmCache(ctx context.Context, l *lab.Lab) error {
 	_, err := query(ctx, l, "select pg_prewarm(oid, 'read') from pg_class where relname like 'pgbench_accounts%'")
 	return err
 }
 
-var rate = regexp.MustCompile(`tps = ([0-9.]+)`)
+var tpsPattern = regexp.MustCompile(`tps = ([0-9.]+)`)
 
 // throughput sets the guest's protection level and measures pgbench with no other clients.
 func (p *pair) throughput(ctx context.Context, level string, clients int) (s Sample, err error) {
@@ -44,7 +44,7 @@ func (p *pair) throughput(ctx context.Context, level string, clients int) (s Sam
 		return s, err
 	}
 	out, err := pgbenchCommand(ctx, p.lab, "--no-vacuum", fmt.Sprint("--client=", clients), fmt.Sprint("--time=", pgbenchTime.Seconds())).CombinedOutput()
-	found := rate.FindSubmatch(out)
+	found := tpsPattern.FindSubmatch(out)
 	if err != nil || found == nil {
 		return s, fmt.Errorf("pgbench: %v: %s", err, out)
 	}
@@ -58,13 +58,13 @@ func startPgbench(ctx context.Context, l *lab.Lab) (*pgbench, error) {
 	if _, err := query(ctx, l, "truncate pgbench_history"); err != nil {
 		return nil, err
 	}
-	p := &pgbench{lab: l, ends: time.Now().Add(pgbenchTime), cmd: pgbenchCommand(ctx, l, "--no-vacuum", "--client=2", fmt.Sprint("--time=", pgbenchTime.Seconds()))}
-	p.cmd.Stdout, p.cmd.Stderr = &p.said, &p.said
+	p := &pgbench{lab: l, deadline: time.Now().Add(pgbenchTime), cmd: pgbenchCommand(ctx, l, "--no-vacuum", "--client=2", fmt.Sprint("--time=", pgbenchTime.Seconds()))}
+	p.cmd.Stdout, p.cmd.Stderr = &p.output, &p.output
 	if err := p.cmd.Start(); err != nil {
 		return nil, err
 	}
-	return p, lab.Eventually(ctx, patience, func() error {
-		rows, err := p.rows(ctx)
+	return p, lab.Eventually(ctx, waitTimeout, func() error {
+		rows, err := p.historyRows(ctx)
 		if err == nil && rows == 0 {
 			err = fmt.Errorf("pgbench has not committed")
 		}
@@ -72,7 +72,7 @@ func startPgbench(ctx context.Context, l *lab.Lab) (*pgbench, error) {
 	})
 }
 
-func (p *pgbench) rows(ctx context.Context) (int, error) {
+func (p *pgbench) historyRows(ctx context.Context) (int, error) {
 	out, err := query(ctx, p.lab, "select count(*) from pgbench_history")
 	if err != nil {
 		return 0, err
@@ -80,21 +80,21 @@ func (p *pgbench) rows(ctx context.Context) (int, error) {
 	return strconv.Atoi(strings.TrimSpace(out))
 }
 
-var processed = regexp.MustCompile(`number of transactions actually processed: (\d+)`)
+var processedPattern = regexp.MustCompile(`number of transactions actually processed: (\d+)`)
 
 // verify waits for pgbench to exit, and adds to s the commits that were acknowledged to pgbench and
 // the number of those that the server no longer has.
-func (p *pgbench) judge(ctx context.Context, s *Sample) error {
+func (p *pgbench) verify(ctx context.Context, s *Sample) error {
 	err := p.cmd.Wait()
-	found := processed.FindSubmatch(p.said.Bytes())
+	found := processedPattern.FindSubmatch(p.output.Bytes())
 	if err != nil || found == nil {
-		return fmt.Errorf("pgbench: %v: %s", err, &p.said)
+		return fmt.Errorf("pgbench: %v: %s", err, &p.output)
 	}
-	if s.Time.After(p.ends) {
+	if s.Time.After(p.deadline) {
 		return fmt.Errorf("pgbench had ended before the cut: the machine is too slow")
 	}
 	s.Pgbench, _ = strconv.Atoi(string(found[1])) // the pattern matches only digits
-	rows, err := p.rows(ctx)
+	rows, err := p.historyRows(ctx)
 	s.Commits, s.Lost = s.Commits+s.Pgbench, s.Lost+max(0, s.Pgbench-rows)
 	return err
 }

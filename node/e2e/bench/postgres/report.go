@@ -43,7 +43,7 @@ func report(all []Sample) string {
 	page.WriteString(head)
 	for _, level := range cutLevels {
 		pick := func(value func(Sample) float64) []float64 {
-			return samples.Of(all, func(s Sample) bool { return s.Level == level && s.Clients == 0 }, value)
+			return samples.Values(all, func(s Sample) bool { return s.Level == level && s.Clients == 0 }, value)
 		}
 		sum := func(value func(Sample) int) (sum int) {
 			for _, n := range pick(func(s Sample) float64 { return float64(value(s)) }) {
@@ -52,27 +52,27 @@ func report(all []Sample) string {
 			return sum
 		}
 		longest := func(value func(Sample) float64) float64 { return samples.Quantile(pick(value), 1) }
-		away := pick(func(s Sample) float64 { return s.Away })
-		if len(away) == 0 {
+		downtimes := pick(func(s Sample) float64 { return s.Away })
+		if len(downtimes) == 0 {
 			continue
 		}
-		since := samples.Of(all, func(s Sample) bool { return s.Level == level && s.Lost > 0 }, func(s Sample) float64 { return s.Since })
+		since := samples.Values(all, func(s Sample) bool { return s.Level == level && s.Lost > 0 }, func(s Sample) float64 { return s.Since })
 		span := "-"
 		if len(since) > 0 {
 			span = fmt.Sprintf("%.1f to %.1f", samples.Quantile(since, 0), samples.Quantile(since, 1))
 		}
-		fmt.Fprintf(&page, "| %s | %d | %.1f | %d | %.1f | %.1f | %d | %d of %d | %d | %s |\n", level, len(away), samples.Median(away),
+		fmt.Fprintf(&page, "| %s | %d | %.1f | %d | %.1f | %.1f | %d | %d of %d | %d | %s |\n", level, len(downtimes), samples.Median(downtimes),
 			sum(func(s Sample) int { return s.Ended }), longest(func(s Sample) float64 { return s.Hang }), longest(func(s Sample) float64 { return s.Commit }),
 			sum(func(s Sample) int { return s.Locked }), sum(func(s Sample) int { return s.Lost }), sum(func(s Sample) int { return s.Commits }), len(since), span)
 	}
 	page.WriteString("\nWith `restart` the server boots and knows no connection. There psql has keepalives, or one that only waits would wait for ever.\n")
-	if known := samples.Of(all, func(s Sample) bool { return s.Pgbench > 0 }, func(s Sample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
+	if known := samples.Values(all, func(s Sample) bool { return s.Pgbench > 0 }, func(s Sample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
 		fmt.Fprintf(&page, "In %d of the cuts with `ft`, `pgbench` ran beside them with two connections, and kept both; its commits are counted.\n", len(known))
 	}
 	page.WriteString("\n## Throughput\n\n`pgbench` alone, with its usual transaction of seven round trips, for 15 s.\n\n| protection | clients | transactions a second |\n|---|---|---|\n")
 	for _, level := range levels {
 		for _, n := range pgbenchClients {
-			if tps := samples.Of(all, func(s Sample) bool { return s.Level == level && s.Clients == n }, func(s Sample) float64 { return s.TPS }); len(tps) > 0 {
+			if tps := samples.Values(all, func(s Sample) bool { return s.Level == level && s.Clients == n }, func(s Sample) float64 { return s.TPS }); len(tps) > 0 {
 				fmt.Fprintf(&page, "| %s | %d | %.1f |\n", level, n, samples.Median(tps))
 			}
 		}

@@ -15,18 +15,18 @@ import (
 )
 
 // waitTimeout limits every wait for a host or the server.
-const patience = 5 * time.Minute
+const waitTimeout = 5 * time.Minute
 
 // numClients is the number of concurrent psql clients.
-const clients = 4
+const numClients = 4
 
 // pair is a two-host lab that runs the PostgreSQL guest.
 type pair struct {
-	lab          *lab.Lab
-	level        string
-	uuid         string
-	owner, other *lab.Host
-	clients      []*client
+	lab         *lab.Lab
+	level       string
+	uuid        string
+	owner, peer *lab.Host
+	clients     []*client
 }
 
 func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair, err error) {
@@ -34,13 +34,13 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 	if err != nil {
 		return nil, err
 	}
-	p := &pair{lab: l, level: "none", owner: l.A, other: l.B}
+	p := &pair{lab: l, level: "none", owner: l.A, peer: l.B}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, fmt.Errorf("the guest's console: %s", lab.LastLines([]byte(p.owner.Console(p.uuid)), 5)), l.Close())
+			err = errors.Join(err, fmt.Errorf("the guest's console: %s", lab.LastLines([]byte(p.owner.ConsoleTail(p.uuid)), 5)), l.Close())
 		}
 	}()
-	if err := errors.Join(l.HugeRAM(4<<30), l.Form(ctx)); err != nil {
+	if err := errors.Join(l.MountHugePageRAM(4<<30), l.FormCluster(ctx)); err != nil {
 		return nil, err
 	}
 	v, err := l.A.CreateGuest(ctx, files, "--memory", "4G")
@@ -48,17 +48,17 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 		return nil, err
 	}
 	p.uuid = v.UUID
-	tables := fmt.Sprintf("create table account as select client, 0 as n from generate_series(1, %d) client; create table done (client int, n int)", clients)
-	if err := lab.Eventually(ctx, patience, func() error { _, err := query(ctx, l, "select 1"); return err }); err != nil {
+	tables := fmt.Sprintf("create table account as select client, 0 as n from generate_series(1, %d) client; create table done (client int, n int)", numClients)
+	if err := lab.Eventually(ctx, waitTimeout, func() error { _, err := query(ctx, l, "select 1"); return err }); err != nil {
 		return nil, err
 	}
 	if _, err := query(ctx, l, tables); err != nil {
 		return nil, err
 	}
-	for id := range clients {
+	for id := range numClients {
 		p.clients = append(p.clients, &client{id: id + 1, lab: l, commits: map[int]time.Time{}})
 	}
-	return p, warm(ctx, l)
+	return p, warmCache(ctx, l)
 }
 
 // protect sets the guest's protection level and waits until the level is in effect.
@@ -68,15 +68,15 @@ func (p *pair) protect(ctx context.Context, level string) error {
 	}
 	p.level = level
 	for _, c := range p.clients {
-		if c.server = server; level == "restart" { // a rebooted server cannot reset connections that it has forgotten
-			c.server += keepalives
+		if c.connInfo = connInfo; level == "restart" { // a rebooted server cannot reset connections that it has forgotten
+			c.connInfo += keepalives
 		}
 	}
-	return p.protected(ctx)
+	return p.waitProtected(ctx)
 }
 
-func (p *pair) protected(ctx context.Context) error {
-	_, err := p.owner.WaitState(ctx, patience, func(v api.VM) error {
+func (p *pair) waitProtected(ctx context.Context) error {
+	_, err := p.owner.WaitState(ctx, waitTimeout, func(v api.VM) error {
 		if p.level != "none" && v.Protection.Now != p.level {
 			return fmt.Errorf("the guest is protected as %q", v.Protection.Now)
 		}
@@ -87,26 +87,26 @@ func (p *pair) protected(ctx context.Context) error {
 
 // measurePowerCut cuts the owner's power while the clients commit, and records the effect on their
 // connections, locks and commits.
-func (p *pair) cut(ctx context.Context) (s Sample, err error) {
-	if _, err := p.owner.WaitState(ctx, patience, lab.SyncedSince(time.Now())); err != nil {
+func (p *pair) measurePowerCut(ctx context.Context) (s Sample, err error) {
+	if _, err := p.owner.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now())); err != nil {
 		return s, err
 	}
-	if err := p.protected(ctx); err != nil {
+	if err := p.waitProtected(ctx); err != nil {
 		return s, err
 	}
 	var running sync.WaitGroup
 	for _, c := range p.clients {
-		c.stopping, c.signs = false, nil
+		c.stopping, c.responses = false, nil
 		running.Go(func() { c.run(ctx) })
 	}
 	defer running.Wait()
-	defer p.stop()
-	if err := lab.Eventually(ctx, patience, p.busy); err != nil {
+	defer p.stopClients()
+	if err := lab.Eventually(ctx, waitTimeout, p.checkClientsActive); err != nil {
 		return s, err
 	}
-	var beside *pgbench
+	var background *pgbench
 	if p.level != "restart" {
-		if beside, err = startPgbench(ctx, p.lab); err != nil {
+		if background, err = startPgbench(ctx, p.lab); err != nil {
 			return s, err
 		}
 	}
@@ -115,88 +115,88 @@ func (p *pair) cut(ctx context.Context) (s Sample, err error) {
 	if err := p.owner.PowerCut(ctx); err != nil {
 		return s, err
 	}
-	back, err := p.back(ctx, s.Time)
+	recovered, err := p.waitRecovered(ctx, s.Time)
 	if err != nil {
 		return s, err
 	}
-	s.Away = back.Sub(s.Time).Seconds()
-	if err := p.hang(ctx, back, &s); err != nil {
+	s.Away = recovered.Sub(s.Time).Seconds()
+	if err := p.measureStalls(ctx, recovered, &s); err != nil {
 		return s, err
 	}
-	p.stop()
+	p.stopClients()
 	running.Wait()
 	switch p.level {
 	case "ft":
-		if err := beside.judge(ctx, &s); err != nil {
+		if err := background.verify(ctx, &s); err != nil {
 			return s, err
 		}
 	case "resume": // pgbench's connections break, so it only provides load
-		_ = beside.cmd.Wait()
+		_ = background.cmd.Wait()
 	}
-	if s.Locked, err = p.locked(ctx); err != nil {
+	if s.Locked, err = p.countLockedRows(ctx); err != nil {
 		return s, err
 	}
-	if err := p.lost(ctx, &s); err != nil {
+	if err := p.countLostCommits(ctx, &s); err != nil {
 		return s, err
 	}
 	if err := p.owner.PowerOn(ctx); err != nil {
 		return s, err
 	}
-	p.owner, p.other = p.other, p.owner
+	p.owner, p.peer = p.peer, p.owner
 	return s, nil
 }
 
 // checkClientsActive returns an error until every client has committed five times.
-func (p *pair) busy() (err error) {
+func (p *pair) checkClientsActive() (err error) {
 	for _, c := range p.clients {
-		c.note(func() {
-			if len(c.signs) < 5 {
-				err = fmt.Errorf("client %d has committed %d times", c.id, len(c.signs))
+		c.withLock(func() {
+			if len(c.responses) < 5 {
+				err = fmt.Errorf("client %d has committed %d times", c.id, len(c.responses))
 			}
 		})
 	}
 	return err
 }
 
-func (p *pair) stop() {
+func (p *pair) stopClients() {
 	for _, c := range p.clients {
-		c.note(func() { c.stopping = true })
+		c.withLock(func() { c.stopping = true })
 	}
 }
 
 // waitRecovered returns the time at which the guest resumed from its checkpoint or, at level
 // restart, at which the rebooted server first responded.
-func (p *pair) back(ctx context.Context, cut time.Time) (back time.Time, err error) {
+func (p *pair) waitRecovered(ctx context.Context, cut time.Time) (recovered time.Time, err error) {
 	if p.level == "restart" {
-		err := lab.Eventually(ctx, patience, func() error { _, err := query(ctx, p.lab, "select 1"); return err })
+		err := lab.Eventually(ctx, waitTimeout, func() error { _, err := query(ctx, p.lab, "select 1"); return err })
 		return time.Now(), err
 	}
-	err = lab.Eventually(ctx, patience, func() error {
-		err := p.other.API().Events(ctx, api.EventFilter{VM: lab.GuestName, Since: cut}, func(e api.Event) error {
+	err = lab.Eventually(ctx, waitTimeout, func() error {
+		err := p.peer.API().Events(ctx, api.EventFilter{VM: lab.GuestName, Since: cut}, func(e api.Event) error {
 			if e.Kind == "guest-resumed" {
-				back = e.Time.Time
+				recovered = e.Time.Time
 			}
 			return nil
 		})
-		if err == nil && back.IsZero() {
+		if err == nil && recovered.IsZero() {
 			err = errors.New("the guest was not resumed")
 		}
 		return err
 	})
-	return back, err
+	return recovered, err
 }
 
 // measureStalls records in s how long after the recovery the clients waited for either a connection
 // reset or their next commit.
-func (p *pair) hang(ctx context.Context, back time.Time, s *Sample) error {
-	return lab.Eventually(ctx, patience, func() error {
+func (p *pair) measureStalls(ctx context.Context, recovered time.Time, s *Sample) error {
+	return lab.Eventually(ctx, waitTimeout, func() error {
 		s.Ended, s.Hang, s.Commit = 0, 0, 0
 		for _, c := range p.clients {
-			first, ok := c.first(back)
+			first, ok := c.firstResponse(recovered)
 			if !ok {
-				return fmt.Errorf("client %d has heard nothing for %v", c.id, time.Since(back))
+				return fmt.Errorf("client %d has heard nothing for %v", c.id, time.Since(recovered))
 			}
-			if waited := first.at.Sub(back).Seconds(); first.ended {
+			if waited := first.at.Sub(recovered).Seconds(); first.disconnected {
 				s.Ended++
 				s.Hang = max(s.Hang, waited)
 			} else {
@@ -208,7 +208,7 @@ func (p *pair) hang(ctx context.Context, back time.Time, s *Sample) error {
 }
 
 // countLockedRows counts the rows that are still locked after all clients have exited.
-func (p *pair) locked(ctx context.Context) (n int, err error) {
+func (p *pair) countLockedRows(ctx context.Context) (n int, err error) {
 	for _, c := range p.clients {
 		_, err := query(ctx, p.lab, fmt.Sprintf("set lock_timeout = '2s'; select * from account where client = %d for update", c.id))
 		switch {
@@ -223,25 +223,25 @@ func (p *pair) locked(ctx context.Context) (n int, err error) {
 
 // countLostCommits compares the commits acknowledged to the clients with the server's table,
 // records the result in s, and clears both for the next round.
-func (p *pair) lost(ctx context.Context, s *Sample) error {
+func (p *pair) countLostCommits(ctx context.Context, s *Sample) error {
 	out, err := query(ctx, p.lab, "select client, n from done")
 	if err != nil {
 		return err
 	}
-	there := map[[2]int]bool{}
+	present := map[[2]int]bool{}
 	for line := range strings.Lines(out) {
 		client, n, _ := strings.Cut(strings.TrimSpace(line), "|")
-		id, failed := strconv.Atoi(client)
+		id, idErr := strconv.Atoi(client)
 		number, err := strconv.Atoi(n)
-		if err = errors.Join(err, failed); err != nil {
+		if err = errors.Join(err, idErr); err != nil {
 			return err
 		}
-		there[[2]int{id, number}] = true
+		present[[2]int{id, number}] = true
 	}
 	for _, c := range p.clients {
 		for n, at := range c.commits {
 			s.Commits++
-			if !there[[2]int{c.id, n}] {
+			if !present[[2]int{c.id, n}] {
 				s.Lost++
 				s.Since = max(s.Since, s.Time.Sub(at).Seconds())
 			}

@@ -18,39 +18,39 @@ import (
 
 // The replication methods, called arms as in an experiment. The values are stored in Sample.Arm.
 const (
-	armNone  = "not replicated"
-	armTwice = "written twice here"
-	armStock = "QEMU's mirror"
-	armCopy  = "QEMU's mirror, copied on"
-	armOurs  = "ours"
-	armOther = "ours, another build"
+	armNone        = "not replicated"
+	armLocalMirror = "written twice here"
+	armQEMUMirror  = "QEMU's mirror"
+	armProxied     = "QEMU's mirror, copied on"
+	armVmctl       = "ours"
+	armOtherBuild  = "ours, another build"
 )
 
 // diskSize returns the size in bytes of the disk for the block-layer measurement.
 func diskSize() int64 { return *size << 20 }
 
 // build is a build of this program together with its running secondary process.
-type side struct {
-	program string
-	peer    *child
-	addr    transport.Remote
+type build struct {
+	program   string
+	secondary *child
+	addr      transport.Remote
 }
 
 // blockRig is the rig that measures at the block layer, without a guest.
-type blocks struct {
+type blockRig struct {
 	dir      string
-	near     *daemon // stands in for the guest's QEMU
-	far      *daemon // target of QEMU's own mirror
+	local    *daemon // stands in for the guest's QEMU
+	remote   *daemon // target of QEMU's own mirror
 	port     string  // NBD port of the remote daemon
 	self     string  // path of this program
-	ours     map[string]*side
-	identity transport.Sealed
-	owner    *child  // the primary or the proxy, while its arm is active
+	builds   map[string]*build
+	identity transport.Credentials
+	primary  *child  // the primary or the proxy, while its arm is active
 	load     *writer // connected while an arm is active
 }
 
-func newBlocks(ctx context.Context, dir string) (_ rig, err error) {
-	b := &blocks{dir: dir, ours: map[string]*side{}}
+func newBlockRig(ctx context.Context, dir string) (_ rig, err error) {
+	b := &blockRig{dir: dir, builds: map[string]*build{}}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, b.close())
@@ -61,54 +61,54 @@ func newBlocks(ctx context.Context, dir string) (_ rig, err error) {
 			return nil, err
 		}
 	}
-	if err := fillEqual(diskSize(), b.path("near/disk"), b.path("near/second"), b.path("far/disk"), b.path("peer/disk"), b.path("peer/other")); err != nil {
+	if err := writeIdenticalFiles(diskSize(), b.path("near/disk"), b.path("near/second"), b.path("far/disk"), b.path("peer/disk"), b.path("peer/other")); err != nil {
 		return nil, err
 	}
-	if b.near, err = startDaemon(ctx, b.path("near"), b.path("near/disk")); err != nil {
+	if b.local, err = startDaemon(ctx, b.path("near"), b.path("near/disk")); err != nil {
 		return nil, err
 	}
-	if b.far, err = startDaemon(ctx, b.path("far"), b.path("far/disk")); err != nil {
+	if b.remote, err = startDaemon(ctx, b.path("far"), b.path("far/disk")); err != nil {
 		return nil, err
 	}
 	if b.port, err = freePort(); err != nil {
 		return nil, err
 	}
-	far := block{b.far.monitor}
+	far := blockGraph{b.remote.monitor}
 	if err := far.serve(ctx, object{"type": "inet", "data": object{"host": "127.0.0.1", "port": b.port}}); err != nil {
 		return nil, err
 	}
 	if err := far.export(ctx, "d0", "far"); err != nil {
 		return nil, err
 	}
-	identity, err := transport.Found("bench", "bench", "bench")
+	identity, err := transport.NewClusterIdentity("bench", "bench", "bench")
 	if err != nil {
 		return nil, err
 	}
-	b.identity = identity.Sealed
+	b.identity = identity.Credentials
 	if b.self, err = os.Executable(); err != nil {
 		return nil, err
 	}
-	if err := b.follow(ctx, armOurs, b.self, "peer/disk"); err != nil || *against == "" {
+	if err := b.startSecondary(ctx, armVmctl, b.self, "peer/disk"); err != nil || *otherBuild == "" {
 		return b, err
 	}
-	return b, b.follow(ctx, armOther, *against, "peer/other")
+	return b, b.startSecondary(ctx, armOtherBuild, *otherBuild, "peer/other")
 }
 
 // startSecondary starts program as the secondary for one of vmctl's arms.
-func (b *blocks) follow(ctx context.Context, arm, program, replica string) (err error) {
-	s := &side{program: program, addr: transport.Remote{Name: b.identity.Node}}
-	s.peer, err = startChild(ctx, program, rolePeer, peerOrders{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
+func (b *blockRig) startSecondary(ctx context.Context, arm, program, replica string) (err error) {
+	s := &build{program: program, addr: transport.Remote{Name: b.identity.Node}}
+	s.secondary, err = startChild(ctx, program, rolePeer, secondaryConfig{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
 	if err == nil {
-		b.ours[arm] = s
+		b.builds[arm] = s
 	}
 	return err
 }
 
-func (b *blocks) path(name string) string { return filepath.Join(b.dir, name) }
+func (b *blockRig) path(name string) string { return filepath.Join(b.dir, name) }
 
 // writeIdenticalFiles creates files of the given size with identical pseudo-random content, so that
 // no block is zero.
-func fillEqual(size int64, paths ...string) error {
+func writeIdenticalFiles(size int64, paths ...string) error {
 	random := rand.NewChaCha8([32]byte{1})
 	chunk := make([]byte, 1<<20)
 	var files []io.Writer
@@ -130,45 +130,45 @@ func fillEqual(size int64, paths ...string) error {
 	return nil
 }
 
-func (b *blocks) arms() []string {
-	if *against == "" {
+func (b *blockRig) arms() []string {
+	if *otherBuild == "" {
 		return blockArms
 	}
-	return append(slices.Clone(blockArms), armOther)
+	return append(slices.Clone(blockArms), armOtherBuild)
 }
 
-func (b *blocks) loads() []load { return blockLoads }
+func (b *blockRig) loads() []load { return blockLoads }
 
-func (b *blocks) start(ctx context.Context, arm string) (err error) {
-	near, socket := block{b.near.monitor}, b.path("near/nbd")
+func (b *blockRig) start(ctx context.Context, arm string) (err error) {
+	near, socket := blockGraph{b.local.monitor}, b.path("near/nbd")
 	switch arm {
-	case armTwice:
+	case armLocalMirror:
 		err = near.mirror(ctx, 0, object{"driver": "raw", "file": object{"driver": "file", "filename": b.path("near/second"), "aio": "threads"}})
-	case armStock:
+	case armQEMUMirror:
 		err = near.mirror(ctx, 0, object{"driver": "nbd", "export": "far", "discard": "unmap", "detect-zeroes": "unmap",
 			"server": object{"type": "inet", "host": "127.0.0.1", "port": b.port}})
-	case armCopy:
-		if b.owner, err = startChild(ctx, b.self, roleCopier, copierOrders{From: b.path("near/copy"), To: net.JoinHostPort("127.0.0.1", b.port)}, new(string)); err != nil {
+	case armProxied:
+		if b.primary, err = startChild(ctx, b.self, roleCopier, proxyConfig{From: b.path("near/copy"), To: net.JoinHostPort("127.0.0.1", b.port)}, new(string)); err != nil {
 			return err
 		}
 		err = near.mirror(ctx, 0, object{"driver": "nbd", "export": "far", "discard": "unmap", "detect-zeroes": "unmap",
 			"server": object{"type": "unix", "path": b.path("near/copy")}})
-	case armOurs, armOther:
-		ours := b.ours[arm]
-		b.owner, err = startChild(ctx, ours.program, roleOwner, ownerOrders{Monitor: b.near.second, Target: b.path("near/mirror"), Export: socket,
+	case armVmctl, armOtherBuild:
+		ours := b.builds[arm]
+		b.primary, err = startChild(ctx, ours.program, roleOwner, primaryConfig{Monitor: b.local.spareMonitor, Target: b.path("near/mirror"), Export: socket,
 			Size: diskSize(), Identity: b.identity, Peer: ours.addr, Profile: *profile}, new(string))
 	}
 	if err != nil {
 		return err
 	}
-	if b.ours[arm] == nil { // in vmctl's arms, the mirror has already started the NBD server
+	if b.builds[arm] == nil { // in vmctl's arms, the mirror has already started the NBD server
 		if err := near.serve(ctx, object{"type": "unix", "data": object{"path": socket}}); err != nil {
 			return err
 		}
 	}
 	node := "top0"
 	if arm != armNone {
-		if node, err = near.filter(ctx); err != nil {
+		if node, err = near.mirrorFilter(ctx); err != nil {
 			return err
 		}
 	}
@@ -190,51 +190,51 @@ func freePort() (string, error) {
 	return port, errors.Join(err, listener.Close())
 }
 
-func (b *blocks) run(ctx context.Context, l load, turn time.Duration) (result, error) {
-	return b.load.write(ctx, l, turn)
+func (b *blockRig) run(ctx context.Context, l load, duration time.Duration) (result, error) {
+	return b.load.write(ctx, l, duration)
 }
 
-func (b *blocks) processes() []process {
-	all := []process{{"writer", os.Getpid()}, {"QEMU", b.near.cmd.Process.Pid}, {"far daemon", b.far.cmd.Process.Pid}}
-	if b.owner != nil {
-		all = append(all, process{"between", b.owner.cmd.Process.Pid})
+func (b *blockRig) processes() []process {
+	all := []process{{"writer", os.Getpid()}, {"QEMU", b.local.cmd.Process.Pid}, {"far daemon", b.remote.cmd.Process.Pid}}
+	if b.primary != nil {
+		all = append(all, process{"between", b.primary.cmd.Process.Pid})
 	}
-	for _, arm := range slices.Sorted(maps.Keys(b.ours)) {
-		all = append(all, process{"peer of " + arm, b.ours[arm].peer.cmd.Process.Pid})
+	for _, arm := range slices.Sorted(maps.Keys(b.builds)) {
+		all = append(all, process{"peer of " + arm, b.builds[arm].secondary.cmd.Process.Pid})
 	}
 	return all
 }
 
-func (b *blocks) stop(ctx context.Context, arm string) error {
-	near := block{b.near.monitor}
+func (b *blockRig) stop(ctx context.Context, arm string) error {
+	near := blockGraph{b.local.monitor}
 	err := b.load.close()
-	if b.ours[arm] != nil {
-		err = errors.Join(err, b.owner.stop())
-		b.owner = nil
+	if b.builds[arm] != nil {
+		err = errors.Join(err, b.primary.stop())
+		b.primary = nil
 		return err
 	}
 	err = errors.Join(err, near.do(ctx, "nbd-server-stop", object{}))
 	if arm != armNone {
-		err = errors.Join(err, near.endMirror(ctx, 0))
+		err = errors.Join(err, near.stopMirror(ctx, 0))
 	}
-	if arm == armCopy {
-		err = errors.Join(err, b.owner.stop())
-		b.owner = nil
+	if arm == armProxied {
+		err = errors.Join(err, b.primary.stop())
+		b.primary = nil
 	}
 	return err
 }
 
-func (b *blocks) close() (err error) {
-	if b.owner != nil { // left over from an arm that failed to start
-		err = b.owner.stop()
+func (b *blockRig) close() (err error) {
+	if b.primary != nil { // left over from an arm that failed to start
+		err = b.primary.stop()
 	}
-	for _, d := range []*daemon{b.near, b.far} {
+	for _, d := range []*daemon{b.local, b.remote} {
 		if d != nil {
 			err = errors.Join(err, d.close())
 		}
 	}
-	for _, s := range b.ours {
-		err = errors.Join(err, s.peer.stop())
+	for _, s := range b.builds {
+		err = errors.Join(err, s.secondary.stop())
 	}
 	if err != nil {
 		return fmt.Errorf("end the bench: %w", err)

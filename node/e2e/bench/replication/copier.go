@@ -9,23 +9,23 @@ import (
 
 // proxyConfig holds the Unix socket that the proxy listens on and the TCP address that it forwards
 // to.
-type copierOrders struct{ From, To string }
+type proxyConfig struct{ From, To string }
 
 // runProxy forwards bytes between QEMU and the mirror target, in the position that vmctl's primary
 // occupies. It adds no encryption, ordering or deadlines, so it shows the baseline cost of an extra
 // process in the data path.
-func copier(ctx context.Context) error {
-	var orders copierOrders
-	ctx, err := takeOrders(ctx, &orders)
+func runProxy(ctx context.Context) error {
+	var config proxyConfig
+	ctx, err := readConfig(ctx, &config)
 	if err != nil {
 		return err
 	}
-	listener, err := net.Listen("unix", orders.From)
+	listener, err := net.Listen("unix", config.From)
 	if err != nil {
 		return err
 	}
 	defer listener.Close()
-	if err := say("listens"); err != nil {
+	if err := reportReady("listens"); err != nil {
 		return err
 	}
 	stop := context.AfterFunc(ctx, func() { listener.Close() })
@@ -35,25 +35,25 @@ func copier(ctx context.Context) error {
 		return err
 	}
 	defer near.Close()
-	far, err := net.Dial("tcp", orders.To)
+	far, err := net.Dial("tcp", config.To)
 	if err != nil {
 		return err
 	}
 	defer far.Close()
 	defer context.AfterFunc(ctx, func() { near.Close(); far.Close() })() // the proxy is stopped before QEMU
-	passed := make(chan error, 2)
-	for _, way := range [][2]net.Conn{{near, far}, {far, near}} {
-		go func() { passed <- pass(way[0], way[1]) }()
+	done := make(chan error, 2)
+	for _, direction := range [][2]net.Conn{{near, far}, {far, near}} {
+		go func() { done <- forward(direction[0], direction[1]) }()
 	}
-	err = <-passed // QEMU ends both directions
+	err = <-done // QEMU ends both directions
 	if ctx.Err() != nil {
-		return ignoreClosed(<-passed)
+		return ignoreClosed(<-done)
 	}
-	return errors.Join(err, near.Close(), far.Close(), ignoreClosed(<-passed))
+	return errors.Join(err, near.Close(), far.Close(), ignoreClosed(<-done))
 }
 
 // forward copies through a user-space buffer, because io.Copy would use splice.
-func pass(from, to net.Conn) error {
+func forward(from, to net.Conn) error {
 	buf := make([]byte, 256<<10)
 	for {
 		n, err := from.Read(buf)

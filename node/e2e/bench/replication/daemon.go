@@ -19,16 +19,16 @@ type object = map[string]any
 // daemon is a qemu-storage-daemon with one disk. Its block graph matches that of a guest: the
 // device would attach to top0, and d0 holds the content.
 type daemon struct {
-	cmd     *exec.Cmd
-	monitor *qmp.Client
-	second  string // second QMP socket, for the primary process
+	cmd          *exec.Cmd
+	monitor      *qmp.Client
+	spareMonitor string // second QMP socket, for the primary process
 }
 
 func startDaemon(ctx context.Context, dir, image string) (_ *daemon, err error) {
-	d := &daemon{second: filepath.Join(dir, "qmp1")}
+	d := &daemon{spareMonitor: filepath.Join(dir, "qmp1")}
 	first := filepath.Join(dir, "qmp0")
 	args := []string{}
-	for i, socket := range []string{first, d.second} {
+	for i, socket := range []string{first, d.spareMonitor} {
 		args = append(args, "--chardev", fmt.Sprintf("socket,id=m%d,path=%s,server=on,wait=off", i, socket), "--monitor", fmt.Sprintf("chardev=m%d", i))
 	}
 	d.cmd = exec.Command("qemu-storage-daemon", append(args,
@@ -60,24 +60,24 @@ func (d *daemon) close() error {
 }
 
 // blockGraph modifies a QEMU's block graph over QMP.
-type block struct{ qmp.Executor }
+type blockGraph struct{ qmp.Executor }
 
-func (b block) do(ctx context.Context, command string, args object) error {
+func (b blockGraph) do(ctx context.Context, command string, args object) error {
 	return b.Execute(ctx, command, args, nil)
 }
 
 // serve starts the NBD server on addr.
-func (b block) serve(ctx context.Context, addr object) error {
+func (b blockGraph) serve(ctx context.Context, addr object) error {
 	return b.do(ctx, "nbd-server-start", object{"addr": addr})
 }
 
-func (b block) export(ctx context.Context, node, name string) error {
+func (b blockGraph) export(ctx context.Context, node, name string) error {
 	return b.do(ctx, "block-export-add", object{"type": "nbd", "id": name, "node-name": node, "name": name, "writable": true})
 }
 
 // mirror starts a write-blocking mirror job from disk i to target, so that a write completes only
 // after it has reached the target. Existing data is not copied.
-func (b block) mirror(ctx context.Context, i int, target object) error {
+func (b blockGraph) mirror(ctx context.Context, i int, target object) error {
 	target["node-name"] = mirrorTarget(i)
 	if err := b.do(ctx, "blockdev-add", target); err != nil {
 		return err
@@ -90,7 +90,7 @@ func mirrorJob(i int) string    { return fmt.Sprintf("bench%d", i) }
 func mirrorTarget(i int) string { return fmt.Sprintf("target%d", i) }
 
 // stopMirror cancels the mirror job of disk i and removes its target node.
-func (b block) endMirror(ctx context.Context, i int) error {
+func (b blockGraph) stopMirror(ctx context.Context, i int) error {
 	if err := b.do(ctx, "block-job-cancel", object{"device": mirrorJob(i), "force": true}); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (b block) endMirror(ctx context.Context, i int) error {
 }
 
 // mirrorFilter returns the name of the filter node that a mirror job has inserted above its source.
-func (b block) filter(ctx context.Context) (string, error) {
+func (b blockGraph) mirrorFilter(ctx context.Context) (string, error) {
 	var nodes []struct {
 		Name   string `json:"node-name"`
 		Driver string `json:"drv"`

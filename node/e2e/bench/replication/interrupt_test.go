@@ -26,12 +26,12 @@ func TestMain(m *testing.M) {
 // TestInterrupted proves that a signal sent only to the benchmark process stops it promptly during
 // any arm, and leaves no child processes or files behind.
 func TestInterrupted(t *testing.T) {
-	for i, when := range []string{"", armNone, armTwice, armStock, armCopy, armOurs} {
+	for i, when := range []string{"", armNone, armLocalMirror, armQEMUMirror, armProxied, armVmctl} {
 		dir := t.TempDir()
 		cmd := exec.Command(os.Args[0], "-part", partBlocks, "-size", "8", "-rounds", "1000", "-turn", "20ms", "-dir", dir, "-out", filepath.Join(dir, "page"))
 		cmd.Env = append(os.Environ(), benchVariable+"="+dir)
-		var said bytes.Buffer
-		cmd.Stderr = &said
+		var stderr bytes.Buffer
+		cmd.Stderr = &stderr
 		out, err := cmd.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
@@ -59,10 +59,10 @@ func TestInterrupted(t *testing.T) {
 		if err == nil {
 			t.Errorf("in %q: it says that it is done", when)
 		}
-		if when != "" && strings.Contains(said.String(), "killed") { // during startup, children are killed by design
-			t.Errorf("in %q: a child did not end by itself:\n%s", when, &said)
+		if when != "" && strings.Contains(stderr.String(), "killed") { // during startup, children are killed by design
+			t.Errorf("in %q: a child did not end by itself:\n%s", when, &stderr)
 		}
-		if left := withVariable(t, benchVariable+"="+dir); len(left) > 0 {
+		if left := processesWithEnv(t, benchVariable+"="+dir); len(left) > 0 {
 			t.Errorf("in %q: left are %q", when, left)
 		}
 		if left, err := filepath.Glob(filepath.Join(dir, "bench-replication-*")); err != nil || len(left) > 0 {
@@ -72,7 +72,7 @@ func TestInterrupted(t *testing.T) {
 }
 
 // processesWithEnv lists the processes whose environment contains the given NAME=value entry.
-func withVariable(t *testing.T, variable string) (list []string) {
+func processesWithEnv(t *testing.T, variable string) (list []string) {
 	t.Helper()
 	paths, err := filepath.Glob("/proc/[0-9]*/environ")
 	if err != nil {

@@ -21,10 +21,10 @@ type load struct {
 
 // The write patterns that are measured.
 var (
-	random1    = load{"4 KiB random, depth 1", 4 << 10, 1, true}
-	random16   = load{"4 KiB random, depth 16", 4 << 10, 16, true}
-	sequential = load{"1 MiB sequential, depth 1", 1 << 20, 1, false}
-	deep       = load{"1 MiB sequential, depth 4", 1 << 20, 4, false}
+	random1          = load{"4 KiB random, depth 1", 4 << 10, 1, true}
+	random16         = load{"4 KiB random, depth 16", 4 << 10, 16, true}
+	sequential       = load{"1 MiB sequential, depth 1", 1 << 20, 1, false}
+	sequentialDepth4 = load{"1 MiB sequential, depth 4", 1 << 20, 4, false}
 )
 
 // writer is a minimal NBD client for writing. The product's NBD client can only read.
@@ -53,11 +53,11 @@ func dialWriter(socket, export string) (_ *writer, err error) {
 	if _, err := w.conn.Write(append(hello, export...)); err != nil {
 		return nil, err
 	}
-	var about [10]byte
-	if _, err := io.ReadFull(w.conn, about[:]); err != nil {
+	var exportInfo [10]byte
+	if _, err := io.ReadFull(w.conn, exportInfo[:]); err != nil {
 		return nil, fmt.Errorf("enter export %s: %w", export, err)
 	}
-	w.size = int64(binary.BigEndian.Uint64(about[:]))
+	w.size = int64(binary.BigEndian.Uint64(exportInfo[:]))
 	return w, nil
 }
 
@@ -65,7 +65,7 @@ func (w *writer) close() error { return w.conn.Close() }
 
 // write keeps l.depth write requests in flight for the given duration and returns their latency
 // statistics.
-func (w *writer) write(ctx context.Context, l load, turn time.Duration) (result, error) {
+func (w *writer) write(ctx context.Context, l load, duration time.Duration) (result, error) {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
 	defer stop()
 	raw := make([]byte, 28+l.size)
@@ -96,17 +96,17 @@ func (w *writer) write(ctx context.Context, l load, turn time.Duration) (result,
 		}
 	}
 	var reply [16]byte
-	for under := l.depth; under > 0; {
+	for inFlight := l.depth; inFlight > 0; {
 		if _, err := io.ReadFull(w.conn, reply[:]); err != nil {
 			return result{}, err
 		}
-		if number := binary.BigEndian.Uint32(reply[4:]); number != 0 {
-			return result{}, fmt.Errorf("a write failed with error %d", number)
+		if errno := binary.BigEndian.Uint32(reply[4:]); errno != 0 {
+			return result{}, fmt.Errorf("a write failed with error %d", errno)
 		}
 		now, slot := time.Now(), int(binary.BigEndian.Uint64(reply[8:]))
 		took = append(took, now.Sub(begun[slot]))
-		if now.Sub(began) >= turn {
-			under--
+		if now.Sub(began) >= duration {
+			inFlight--
 		} else if err := send(slot); err != nil {
 			return result{}, err
 		}

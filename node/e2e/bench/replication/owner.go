@@ -19,71 +19,71 @@ import (
 )
 
 // connPurpose is the transport purpose of the connection between primary and secondary.
-const purpose = "bench-disks"
+const connPurpose = "bench-disks"
 
 // markerInterval is the time between markers. It equals a guest's default checkpoint interval.
-const interval = 500 * time.Millisecond
+const markerInterval = 500 * time.Millisecond
 
 // primaryConfig configures the primary process.
-type ownerOrders struct {
+type primaryConfig struct {
 	Monitor, Target, Export string
 	Size                    int64
-	Identity                transport.Sealed
+	Identity                transport.Credentials
 	Peer                    transport.Remote
 	Profile                 string
 }
 
 // runPrimary replicates a disk in the same way as the agent that owns a guest.
-func owner(ctx context.Context) (err error) {
-	var orders ownerOrders
-	told, err := takeOrders(ctx, &orders)
+func runPrimary(ctx context.Context) (err error) {
+	var config primaryConfig
+	runCtx, err := readConfig(ctx, &config)
 	if err != nil {
 		return err
 	}
-	stop, err := profileTo(orders.Profile, roleOwner)
+	stop, err := startProfile(config.Profile, roleOwner)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	monitor, err := qmp.Dial(ctx, orders.Monitor, nil)
+	monitor, err := qmp.Dial(ctx, config.Monitor, nil)
 	if err != nil {
 		return err
 	}
 	defer monitor.Close()
-	mir := &vm.Mirror{Monitor: monitor, Disks: []string{diskName}, Target: orders.Target, Export: orders.Export}
+	qemuMirror := &vm.DiskMirror{Monitor: monitor, Disks: []string{diskName}, TargetSocket: config.Target, NBDSocket: config.Export}
 	r, err := mirror.New(mirror.Options{
 		Guest: guestName, Epoch: 1, Outdated: true,
-		Disks: []mirror.Disk{{Name: diskName, Size: orders.Size, Socket: orders.Target,
-			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, orders.Export, diskName) }}},
+		Disks: []mirror.Disk{{Name: diskName, Size: config.Size, Socket: config.Target,
+			Source: func(ctx context.Context) (mirror.Source, error) { return nbd.Dial(ctx, config.Export, diskName) }}},
 		Degrade: func(context.Context) error { return nil }, InSync: func(context.Context) error { return nil },
 	}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}
-	return serveMirror(ctx, told, r, mir, orders)
+	return serveMirror(ctx, runCtx, r, qemuMirror, config)
 }
 
-func serveMirror(ctx, told context.Context, r *mirror.Replicator, mir *vm.Mirror, orders ownerOrders) error {
+func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *vm.DiskMirror, config primaryConfig) error {
 	listeners, err := r.Listen()
 	if err != nil {
 		return err
 	}
 	serving, cancel := context.WithCancel(ctx)
 	defer cancel()
-	served, parted := make(chan error, 1), make(chan error, 1)
+	served, detached := make(chan error, 1), make(chan error, 1)
 	go func() { served <- r.Serve(serving, listeners) }()
-	if err := mir.Start(ctx); err != nil {
+	if err := qemuMirror.Start(ctx); err != nil {
 		return err
 	}
-	identity, err := transport.Open(orders.Identity)
+	identity, err := transport.ParseIdentity(config.Identity)
 	if err != nil {
 		return err
 	}
-	conn, err := identity.Dial(ctx, orders.Peer, purpose, "", wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := identity.Dial(ctx, config.Peer, connPurpose, "", wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}
-	go func() { parted <- r.Attach(serving, conn, mirror.Peer{}) }()
+	go func() { detached <- r.Attach(serving, conn, mirror.PeerInfo{}) }()
 	err = lab.Eventually(ctx, time.Minute, func() error {
 		if r.State().Phase != mirror.InSync {
 			return errors.New("the replica does not become complete")
@@ -91,20 +91,20 @@ func serveMirror(ctx, told context.Context, r *mirror.Replicator, mir *vm.Mirror
 		return nil
 	})
 	if err == nil {
-		err = say("in sync")
+		err = reportReady("in sync")
 	}
 	if err == nil {
-		err = mark(told, r)
+		err = sendMarkers(runCtx, r)
 	}
-	err = errors.Join(err, mir.Stop(ctx))
+	err = errors.Join(err, qemuMirror.Stop(ctx))
 	cancel()
-	<-parted // only reports the cancellation
+	<-detached // only reports the cancellation
 	return errors.Join(err, <-served)
 }
 
 // sendMarkers inserts a checkpoint marker every markerInterval until ctx is cancelled.
-func mark(ctx context.Context, r *mirror.Replicator) error {
-	ticker := time.NewTicker(interval)
+func sendMarkers(ctx context.Context, r *mirror.Replicator) error {
+	ticker := time.NewTicker(markerInterval)
 	defer ticker.Stop()
 	for {
 		if err := r.Mark(ctx, uint64(time.Now().UnixNano())); err != nil {
@@ -119,7 +119,7 @@ func mark(ctx context.Context, r *mirror.Replicator) error {
 }
 
 // startProfile starts a CPU profile in dir. It does nothing if dir is empty.
-func profileTo(dir, role string) (stop func() error, err error) {
+func startProfile(dir, role string) (stop func() error, err error) {
 	if dir == "" {
 		return func() error { return nil }, nil
 	}

@@ -19,27 +19,27 @@ const (
 )
 
 // secondaryConfig configures the secondary process.
-type peerOrders struct {
+type secondaryConfig struct {
 	Replica  string // path of the replica image
 	Size     int64
-	Identity transport.Sealed
+	Identity transport.Credentials
 	Profile  string
 }
 
 // runSecondary maintains a disk replica in the same way as the peer's agent: it applies writes,
 // keeps the undo log and commits each marker.
-func follow(ctx context.Context) (err error) {
-	var orders peerOrders
-	ctx, err = takeOrders(ctx, &orders)
+func runSecondary(ctx context.Context) (err error) {
+	var config secondaryConfig
+	ctx, err = readConfig(ctx, &config)
 	if err != nil {
 		return err
 	}
-	stop, err := profileTo(orders.Profile, rolePeer)
+	stop, err := startProfile(config.Profile, rolePeer)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	disk, err := undo.Open(orders.Replica, orders.Size)
+	disk, err := undo.Open(config.Replica, config.Size)
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func follow(ctx context.Context) (err error) {
 	quiet := slog.New(slog.DiscardHandler)
 	receiver := mirror.NewReceiver(mirror.ReceiverOptions{Guest: guestName, Disks: map[string]*undo.Disk{diskName: disk}}, quiet)
 	defer receiver.Stop()
-	identity, err := transport.Open(orders.Identity)
+	identity, err := transport.ParseIdentity(config.Identity)
 	if err != nil {
 		return err
 	}
@@ -56,21 +56,21 @@ func follow(ctx context.Context) (err error) {
 		return err
 	}
 	server := &transport.Server{
-		Self: identity.Node, Gate: transport.NodeGate{Identity: func() *transport.Identity { return identity }, Member: func(string) error { return nil }},
-		Handlers: map[string]transport.Handler{purpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
+		Self: identity.Node, Gate: transport.NodeGate{Identity: func() *transport.Identity { return identity }, CheckMember: func(string) error { return nil }},
+		Handlers: map[string]transport.Handler{connPurpose: func(ctx context.Context, conn *wire.Conn, _ wire.Hello) { _ = receiver.Serve(ctx, conn) }},
 		Log:      quiet,
 	}
-	if err := say(listener.Addr().String()); err != nil {
+	if err := reportReady(listener.Addr().String()); err != nil {
 		return err
 	}
 	committing := make(chan error, 1)
-	go func() { committing <- commit(ctx, receiver, disk) }()
+	go func() { committing <- commitMarkers(ctx, receiver, disk) }()
 	return errors.Join(server.Serve(ctx, listener), <-committing)
 }
 
 // commitMarkers does the disk work of a checkpoint commit for each marker: it syncs the replica and
 // trims the undo log.
-func commit(ctx context.Context, receiver *mirror.Receiver, disk *undo.Disk) error {
+func commitMarkers(ctx context.Context, receiver *mirror.Receiver, disk *undo.Disk) error {
 	for newest := uint64(0); ; {
 		err := receiver.WaitMark(ctx, newest+1)
 		switch {

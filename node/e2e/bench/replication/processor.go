@@ -15,17 +15,17 @@ type process struct {
 }
 
 // cpuUsage is a reading of the cumulative CPU time of several processes.
-type processor struct {
-	of   []process
-	used []time.Duration
+type cpuUsage struct {
+	processes []process
+	used      []time.Duration
 }
 
-func processorOf(all []process) (processor, error) {
-	p := processor{of: all, used: make([]time.Duration, len(all))}
-	for i, one := range all {
+func readCPUUsage(all []process) (cpuUsage, error) {
+	p := cpuUsage{processes: all, used: make([]time.Duration, len(all))}
+	for i, proc := range all {
 		var spec unix.Timespec
-		if err := unix.ClockGettime(clockOf(one.pid), &spec); err != nil {
-			return processor{}, fmt.Errorf("read the processor time of process %d (%s): %w", one.pid, one.name, err)
+		if err := unix.ClockGettime(cpuClockID(proc.pid), &spec); err != nil {
+			return cpuUsage{}, fmt.Errorf("read the processor time of process %d (%s): %w", proc.pid, proc.name, err)
 		}
 		p.used[i] = time.Duration(spec.Nano())
 	}
@@ -33,10 +33,10 @@ func processorOf(all []process) (processor, error) {
 }
 
 // cpuClockID returns the ID of a process's CPU-time clock, like clock_getcpuclockid.
-func clockOf(pid int) int32 { return int32(^pid<<3 | 2) }
+func cpuClockID(pid int) int32 { return int32(^pid<<3 | 2) }
 
 // since returns the CPU time used since before, per process and in total.
-func (p processor) since(before processor) (parts []time.Duration, all time.Duration) {
+func (p cpuUsage) since(before cpuUsage) (parts []time.Duration, all time.Duration) {
 	for i, used := range p.used {
 		parts = append(parts, used-before.used[i])
 		all += used - before.used[i]
@@ -45,10 +45,10 @@ func (p processor) since(before processor) (parts []time.Duration, all time.Dura
 }
 
 // format lists each process's CPU time in microseconds per operation.
-func (p processor) text(parts []time.Duration, ops int) string {
-	var words []string
+func (p cpuUsage) format(parts []time.Duration, ops int) string {
+	var entries []string
 	for i, part := range parts {
-		words = append(words, fmt.Sprintf("%s %d", p.of[i].name, int(part.Microseconds())/max(ops, 1)))
+		entries = append(entries, fmt.Sprintf("%s %d", p.processes[i].name, int(part.Microseconds())/max(ops, 1)))
 	}
-	return strings.Join(words, ", ")
+	return strings.Join(entries, ", ")
 }

@@ -17,10 +17,10 @@ func report(all []Sample) string {
 		loads             []load
 		arms              []string
 	}{
-		{partBlocks, "Below the guest", blocksText, blockLoads, append(slices.Clone(blockArms), armOther)},
+		{partBlocks, "Below the guest", blocksText, blockLoads, append(slices.Clone(blockArms), armOtherBuild)},
 		{partGuest, "In a guest", guestText, guestLoads, guestArms},
 	} {
-		list := only(all, func(s Sample) bool { return s.Part == p.name })
+		list := filterSamples(all, func(s Sample) bool { return s.Part == p.name })
 		if len(list) == 0 {
 			continue
 		}
@@ -37,23 +37,23 @@ func report(all []Sample) string {
 
 // row renders the table row for one load and arm. Ratios compare samples from the same round.
 func row(list []Sample, l load, arm string) string {
-	mine := only(list, func(s Sample) bool { return s.Load == l.name && s.Arm == arm })
-	if len(mine) == 0 {
+	selected := filterSamples(list, func(s Sample) bool { return s.Load == l.name && s.Arm == arm })
+	if len(selected) == 0 {
 		return ""
 	}
-	rate := medianOf(mine, result.rate)
+	rate := medianOf(selected, result.rate)
 	megabytes := "-"
 	if l.size > 0 {
 		megabytes = fmt.Sprintf("%.1f", rate*float64(l.size)/1e6)
 	}
-	return fmt.Sprintf("| %s | %s | %d | %.0f | %s | %.0f | %.0f | %s | %.2f | %.2f |\n", l.name, arm, len(mine), rate, megabytes,
-		medianOf(mine, func(r result) float64 { return r.Median }), medianOf(mine, func(r result) float64 { return r.P99 }),
-		processorOfOne(mine), longer(list, l, arm, armNone), longer(list, l, arm, armStock))
+	return fmt.Sprintf("| %s | %s | %d | %.0f | %s | %.0f | %.0f | %s | %.2f | %.2f |\n", l.name, arm, len(selected), rate, megabytes,
+		medianOf(selected, func(r result) float64 { return r.Median }), medianOf(selected, func(r result) float64 { return r.P99 }),
+		cpuPerOp(selected), slowdown(list, l, arm, armNone), slowdown(list, l, arm, armQEMUMirror))
 }
 
 // cpuPerOp formats the median CPU time per operation, or returns "-" if no sample has one.
-func processorOfOne(mine []Sample) string {
-	known := only(mine, func(s Sample) bool { return s.CPU > 0 })
+func cpuPerOp(selected []Sample) string {
+	known := filterSamples(selected, func(s Sample) bool { return s.CPU > 0 })
 	if len(known) == 0 {
 		return "-"
 	}
@@ -62,7 +62,7 @@ func processorOfOne(mine []Sample) string {
 
 // slowdown returns the median, over all rounds, of how many times longer a write takes with arm
 // than with baseline.
-func longer(list []Sample, l load, arm, than string) float64 {
+func slowdown(list []Sample, l load, arm, baseline string) float64 {
 	rates := map[string]map[string]float64{} // by round and arm
 	for _, s := range list {
 		if s.Load != l.name {
@@ -76,28 +76,28 @@ func longer(list []Sample, l load, arm, than string) float64 {
 	}
 	var ratios []float64
 	for _, r := range rates {
-		if r[arm] > 0 && r[than] > 0 {
-			ratios = append(ratios, r[than]/r[arm])
+		if r[arm] > 0 && r[baseline] > 0 {
+			ratios = append(ratios, r[baseline]/r[arm])
 		}
 	}
 	return samples.Median(ratios)
 }
 
-func only(all []Sample, wanted func(Sample) bool) []Sample {
+func filterSamples(all []Sample, wanted func(Sample) bool) []Sample {
 	return slices.DeleteFunc(slices.Clone(all), func(s Sample) bool { return !wanted(s) })
 }
 
 func medianOf(list []Sample, value func(result) float64) float64 {
-	return samples.Median(samples.Of(list, func(Sample) bool { return true }, func(s Sample) float64 { return value(s.result) }))
+	return samples.Median(samples.Values(list, func(Sample) bool { return true }, func(s Sample) float64 { return value(s.result) }))
 }
 
 // maxLargeWriteSlowdown is the goal for a large replicated write, as a multiple of the time for two
 // local writes.
-const bound = 1.3
+const maxLargeWriteSlowdown = 1.3
 
 // goals renders the table of performance goals and whether each is met.
 func goals(all []Sample) string {
-	list := only(all, func(s Sample) bool { return s.Part == partBlocks })
+	list := filterSamples(all, func(s Sample) bool { return s.Part == partBlocks })
 	if len(list) == 0 {
 		return ""
 	}
@@ -111,11 +111,11 @@ func goals(all []Sample) string {
 		fmt.Fprintf(&out, "| %s | %.2f | %s |\n", goal, value, verdict)
 	}
 	for _, l := range []load{random1, random16} {
-		line("ours takes no longer than QEMU's mirror, "+l.name, longer(list, l, armOurs, armStock), 1)
+		line("ours takes no longer than QEMU's mirror, "+l.name, slowdown(list, l, armVmctl, armQEMUMirror), 1)
 	}
-	for _, l := range []load{sequential, deep} {
-		line(fmt.Sprintf("ours takes at most %.1f times as long as two writes, %s", bound, l.name), longer(list, l, armOurs, armNone)/2, bound)
-		line(fmt.Sprintf("ours takes at most %.1f times as long as writing twice here, %s", bound, l.name), longer(list, l, armOurs, armTwice), bound)
+	for _, l := range []load{sequential, sequentialDepth4} {
+		line(fmt.Sprintf("ours takes at most %.1f times as long as two writes, %s", maxLargeWriteSlowdown, l.name), slowdown(list, l, armVmctl, armNone)/2, maxLargeWriteSlowdown)
+		line(fmt.Sprintf("ours takes at most %.1f times as long as writing twice here, %s", maxLargeWriteSlowdown, l.name), slowdown(list, l, armVmctl, armLocalMirror), maxLargeWriteSlowdown)
 	}
 	return out.String()
 }

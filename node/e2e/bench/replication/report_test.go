@@ -11,7 +11,7 @@ import (
 
 // testSamples returns three rounds of samples in which vmctl's writes take vmctlSlowdown times as
 // long as unreplicated writes.
-func turns(ours float64) (list []Sample) {
+func testSamples(vmctlSlowdown float64) (list []Sample) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	for round, slow := range []float64{1, 3, 2} { // the machine's speed varies by round
 		for _, p := range []struct {
@@ -21,7 +21,7 @@ func turns(ours float64) (list []Sample) {
 		}{{partBlocks, blockArms, blockLoads}, {partGuest, guestArms, guestLoads}} {
 			for _, arm := range p.arms {
 				for _, l := range p.loads {
-					us := slow * 100 * map[string]float64{armNone: 1, armTwice: 2, armStock: 4, armCopy: 5, armOurs: ours, armRestart: 3, armResume: ours}[arm]
+					us := slow * 100 * map[string]float64{armNone: 1, armLocalMirror: 2, armQEMUMirror: 4, armProxied: 5, armVmctl: vmctlSlowdown, armRestart: 3, armResume: vmctlSlowdown}[arm]
 					list = append(list, Sample{Run: "r", Round: round, Time: at, Part: p.name, Arm: arm, Load: l.name,
 						result: result{Ops: 1000, Seconds: us / 1000, Median: us, P99: 2 * us, CPU: map[string]float64{partBlocks: 3 * us}[p.name]}})
 				}
@@ -32,17 +32,17 @@ func turns(ours float64) (list []Sample) {
 }
 
 func TestReport(t *testing.T) {
-	golden.Compare(t, "report.golden", report(turns(2.5)))
+	golden.Compare(t, "report.golden", report(testSamples(2.5)))
 }
 
 // TestGoals proves that the report flags missed goals.
 func TestGoals(t *testing.T) {
 	for ours, missed := range map[float64]int{2.5: 0, 3: 4, 5: 6} {
-		if got := strings.Count(goals(turns(ours)), "missed"); got != missed {
-			t.Errorf("%v times as long: %d goals are missed, want %d:\n%s", ours, got, missed, goals(turns(ours)))
+		if got := strings.Count(goals(testSamples(ours)), "missed"); got != missed {
+			t.Errorf("%v times as long: %d goals are missed, want %d:\n%s", ours, got, missed, goals(testSamples(ours)))
 		}
 	}
-	if got := longer(turns(2.5), random1, armOurs, armNone); math.Abs(got-2.5) > 1e-9 {
+	if got := slowdown(testSamples(2.5), random1, armVmctl, armNone); math.Abs(got-2.5) > 1e-9 {
 		t.Errorf("ours takes %v times as long, want 2.5", got)
 	}
 }

@@ -29,11 +29,11 @@ type child struct {
 }
 
 // childExitTimeout limits how long a child may take to exit after its input is closed.
-const childBound = 10 * time.Second
+const childExitTimeout = 10 * time.Second
 
 // startChild starts a child, sends it config, and decodes the child's ready message into ready. If
 // ctx is cancelled before that message arrives, the child is killed.
-func startChild(ctx context.Context, program, role string, orders, word any) (_ *child, err error) {
+func startChild(ctx context.Context, program, role string, config, ready any) (_ *child, err error) {
 	c := &child{cmd: exec.Command(program)}
 	c.cmd.Env = append(os.Environ(), roleVariable+"="+role)
 	c.cmd.Stderr = os.Stderr
@@ -49,8 +49,8 @@ func startChild(ctx context.Context, program, role string, orders, word any) (_ 
 		return nil, err
 	}
 	kill := context.AfterFunc(ctx, func() { _ = c.cmd.Process.Kill() })
-	if err = json.NewEncoder(c.in).Encode(orders); err == nil {
-		err = json.NewDecoder(out).Decode(word)
+	if err = json.NewEncoder(c.in).Encode(config); err == nil {
+		err = json.NewDecoder(out).Decode(ready)
 	}
 	if !kill() {
 		err = errors.Join(err, ctx.Err())
@@ -64,13 +64,13 @@ func startChild(ctx context.Context, program, role string, orders, word any) (_ 
 // stop closes the child's input and waits for the child to exit. After childExitTimeout it kills
 // the child and returns an error.
 func (c *child) stop() error {
-	defer time.AfterFunc(childBound, func() { _ = c.cmd.Process.Kill() }).Stop()
+	defer time.AfterFunc(childExitTimeout, func() { _ = c.cmd.Process.Kill() }).Stop()
 	return errors.Join(c.in.Close(), c.cmd.Wait())
 }
 
 // readConfig decodes the configuration that startChild sent. The returned context is cancelled when
 // standard input is closed.
-func takeOrders(ctx context.Context, orders any) (context.Context, error) {
+func readConfig(ctx context.Context, config any) (context.Context, error) {
 	in := bufio.NewReader(os.Stdin)
 	line, err := in.ReadBytes('\n')
 	if err != nil {
@@ -81,8 +81,8 @@ func takeOrders(ctx context.Context, orders any) (context.Context, error) {
 		_, _ = io.Copy(io.Discard, in)
 		cancel()
 	}()
-	return ctx, json.Unmarshal(line, orders)
+	return ctx, json.Unmarshal(line, config)
 }
 
 // reportReady sends the ready message that startChild waits for.
-func say(word any) error { return json.NewEncoder(os.Stdout).Encode(word) }
+func reportReady(ready any) error { return json.NewEncoder(os.Stdout).Encode(ready) }

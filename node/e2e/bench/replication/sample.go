@@ -35,8 +35,8 @@ type result struct {
 func (r result) rate() float64 { return float64(r.Ops) / r.Seconds }
 
 // resultOf computes a result from the operations' latencies and the total duration. It sorts took.
-func resultOf(took []time.Duration, all time.Duration) result {
-	r := result{Ops: len(took), Seconds: all.Seconds()}
+func resultOf(took []time.Duration, total time.Duration) result {
+	r := result{Ops: len(took), Seconds: total.Seconds()}
 	if len(took) > 0 {
 		slices.Sort(took)
 		r.Median = float64(took[(len(took)-1)/2].Nanoseconds()) / 1000

@@ -1,10 +1,10 @@
 package main
 
 var (
-	blockLoads = []load{random1, random16, sequential, deep}
-	blockArms  = []string{armNone, armTwice, armStock, armCopy, armOurs} // plus armOtherBuild with -against
-	guestLoads = []load{random1, random16, sequential, database}
-	guestArms  = []string{armNone, armStock, armRestart, armResume}
+	blockLoads = []load{random1, random16, sequential, sequentialDepth4}
+	blockArms  = []string{armNone, armLocalMirror, armQEMUMirror, armProxied, armVmctl} // plus armOtherBuild with -against
+	guestLoads = []load{random1, random16, sequential, sqliteLoad}
+	guestArms  = []string{armNone, armQEMUMirror, armRestart, armResume}
 )
 
 const head = `# Replication of disks

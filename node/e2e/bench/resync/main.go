@@ -16,10 +16,10 @@ import (
 )
 
 var (
-	sizes    = flag.String("gib", "2,20", "GiB of data on the guest's disk")
-	versions = flag.String("versions", release+","+current, "versions to measure")
-	more     = flag.Bool("append", false, "keep the existing samples")
-	out      = flag.String("out", "bench/resync", "the page's file, without .md")
+	sizes         = flag.String("gib", "2,20", "GiB of data on the guest's disk")
+	versions      = flag.String("versions", release+","+current, "versions to measure")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	out           = flag.String("out", "bench/resync", "the page's file, without .md")
 )
 
 const release, current = "release", "current"
@@ -49,14 +49,14 @@ func run(ctx context.Context) error {
 	if binaries[release], err = lab.LatestRelease.Binary(ctx, root); err != nil {
 		return err
 	}
-	return samples.Measure(*out, *more, func(raw string) error {
+	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
 		for size := range strings.SplitSeq(*sizes, ",") {
 			gib, err := strconv.Atoi(size)
 			if err != nil {
 				return fmt.Errorf("read -gib: %w", err)
 			}
 			for version := range strings.SplitSeq(*versions, ",") {
-				if err := measure(ctx, binaries[version], Sample{Version: version, GiB: gib}, raw); err != nil {
+				if err := measure(ctx, binaries[version], Sample{Version: version, GiB: gib}, samplesPath); err != nil {
 					return fmt.Errorf("%s with %d GiB: %w", version, gib, err)
 				}
 			}
@@ -65,7 +65,7 @@ func run(ctx context.Context) error {
 	}, report)
 }
 
-func measure(ctx context.Context, binary string, sample Sample, raw string) (err error) {
+func measure(ctx context.Context, binary string, sample Sample, samplesPath string) (err error) {
 	l, err := lab.New(ctx, binary, func(string, ...any) {})
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func measure(ctx context.Context, binary string, sample Sample, raw string) (err
 			return fmt.Errorf("%s: %w", e.name, err)
 		}
 		fmt.Fprintf(os.Stderr, "%+v\n", sample)
-		if err := samples.Append(raw, sample); err != nil {
+		if err := samples.Append(samplesPath, sample); err != nil {
 			return err
 		}
 	}
@@ -106,7 +106,7 @@ and the MiB that the resync has sent. Each event is measured once. The release i
 
 | event | %s |
 |---|%s
-`, written>>20, strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
+`, writtenBytes>>20, strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
 	for _, e := range events {
 		cells := make([]string, len(columns))
 		for _, s := range all {

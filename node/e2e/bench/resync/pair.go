@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	guest   = "db"
-	written = 64 << 20
-	// settleTime lets the guest write and the effects of the previous event subside.
-	settle = 8 * time.Second
+	guestName    = "db"
+	writtenBytes = 64 << 20
+	// failbackDelay lets the guest write and the effects of the previous event subside.
+	settleTime = 8 * time.Second
 )
 
 // pair is a two-host lab that runs the guest.
@@ -45,20 +45,20 @@ func command(args ...string) func(context.Context, *pair) error {
 // events lists the unclean shutdowns last, because each of them triggers a verification.
 var events = []event{
 	{"stop and start", func(ctx context.Context, p *pair) error {
-		return errors.Join(p.stop(ctx), vmctl(ctx, p.owner, "vm", "start", guest))
+		return errors.Join(p.stop(ctx), vmctl(ctx, p.owner, "vm", "start", guestName))
 	}},
-	{"live migration", command("migrate", guest)},
+	{"live migration", command("migrate", guestName)},
 	{"clean reboot of the peer", func(ctx context.Context, p *pair) error { return reboot(ctx, p.peer) }},
 	{"clean reboot of the owner", func(ctx context.Context, p *pair) error {
 		return errors.Join(p.stop(ctx), reboot(ctx, p.owner), lab.Eventually(ctx, time.Minute, func() error {
-			return vmctl(ctx, p.owner, "vm", "start", guest)
+			return vmctl(ctx, p.owner, "vm", "start", guestName)
 		}))
 	}},
 	{"restart of the owner's agent, as in an upgrade", func(ctx context.Context, p *pair) error {
 		return errors.Join(terminate(p.owner), p.owner.StartAgent(ctx))
 	}},
-	{"a disk is grown", command("vm", "disk", "resize", guest, "disk0", "+10G")},
-	{"a disk is added", command("vm", "disk", "add", guest, "10G,name=data")},
+	{"a disk is grown", command("vm", "disk", "resize", guestName, "disk0", "+10G")},
+	{"a disk is added", command("vm", "disk", "add", guestName, "10G,name=data")},
 	{"power cut of the peer", func(ctx context.Context, p *pair) error {
 		return errors.Join(p.peer.PowerCut(ctx), p.peer.PowerOn(ctx))
 	}},
@@ -84,7 +84,7 @@ func terminate(h *lab.Host) error {
 	if err := h.Signal(syscall.SIGTERM); err != nil {
 		return err
 	}
-	<-h.Gone()
+	<-h.AgentExited()
 	return nil
 }
 
@@ -93,21 +93,21 @@ func reboot(ctx context.Context, h *lab.Host) error {
 }
 
 func (p *pair) stop(ctx context.Context) error {
-	return vmctl(ctx, p.owner, "vm", "stop", guest, "--timeout", "1s")
+	return vmctl(ctx, p.owner, "vm", "stop", guestName, "--timeout", "1s")
 }
 
 func (p *pair) create(ctx context.Context, size int64) error {
-	if err := p.Form(ctx); err != nil {
+	if err := p.FormCluster(ctx); err != nil {
 		return err
 	}
 	image := filepath.Join(p.A.Dir(), "data.raw")
-	if err := lab.DataDisk(image, size, written); err != nil {
+	if err := lab.WriteDataDisk(image, size, writtenBytes); err != nil {
 		return err
 	}
-	if err := vmctl(ctx, p.A, "vm", "create", guest, "--memory", "32M", "--disk", "image="+image, "--protection", "restart", "--force"); err != nil {
+	if err := vmctl(ctx, p.A, "vm", "create", guestName, "--memory", "32M", "--disk", "image="+image, "--protection", "restart", "--force"); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(image), vmctl(ctx, p.A, "vm", "start", guest), p.await(ctx, lab.Synced))
+	return errors.Join(os.Remove(image), vmctl(ctx, p.A, "vm", "start", guestName), p.await(ctx, lab.Synced))
 }
 
 // await waits until a host runs the guest and test accepts the guest's state. It updates p.owner,
@@ -115,12 +115,12 @@ func (p *pair) create(ctx context.Context, size int64) error {
 func (p *pair) await(ctx context.Context, test func(api.VM) error) error {
 	return lab.Eventually(ctx, 20*time.Minute, func() error {
 		for _, hosts := range [][2]*lab.Host{{p.A, p.B}, {p.B, p.A}} {
-			if v, err := hosts[0].API().VM(ctx, guest); err == nil && v.Owner == hosts[0].Name && v.PID != 0 {
+			if v, err := hosts[0].API().VM(ctx, guestName); err == nil && v.Owner == hosts[0].Name && v.PID != 0 {
 				p.owner, p.peer, p.vm = hosts[0], hosts[1], v
 				return test(v)
 			}
 		}
-		return fmt.Errorf("no host runs %s", guest)
+		return fmt.Errorf("no host runs %s", guestName)
 	})
 }
 
@@ -136,13 +136,13 @@ func (p *pair) lastResync(ctx context.Context) (at time.Time, err error) {
 }
 
 func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
-	time.Sleep(settle)
+	time.Sleep(settleTime)
 	for _, h := range []*lab.Host{p.A, p.B} {
-		if err := lab.Evict(filepath.Join(h.StateDir(), "guests", p.vm.UUID, "disks", "disk0.raw")); err != nil {
+		if err := lab.DropPageCache(filepath.Join(h.StateDir(), "guests", p.vm.UUID, "disks", "disk0.raw")); err != nil {
 			return err
 		}
 	}
-	before, err := p.Reads(ctx)
+	before, err := p.ReadCounters(ctx)
 	if err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
 	if err != nil {
 		return err
 	}
-	after, err := p.Reads(ctx)
+	after, err := p.ReadCounters(ctx)
 	sample.Read = after.Since(before)
 	return err
 }

@@ -23,9 +23,9 @@ func Quantile(list []float64, q float64) float64 {
 func Median(list []float64) float64 { return Quantile(list, 0.5) }
 
 // Values returns value(sample) for every sample that match accepts.
-func Of[T any](list []T, wanted func(T) bool, value func(T) float64) (values []float64) {
+func Values[T any](list []T, match func(T) bool, value func(T) float64) (values []float64) {
 	for _, sample := range list {
-		if wanted(sample) {
+		if match(sample) {
 			values = append(values, value(sample))
 		}
 	}

@@ -22,24 +22,24 @@ func Main(name string, run func(context.Context) error) {
 }
 
 // cacheDir holds one samples file per report.
-const dir = ".cache/bench"
+const cacheDir = ".cache/bench"
 
 // Measure calls measure with the path of the samples file, which is first removed unless
 // keepExisting is set. It then renders all samples with report, prints the result and writes it to
 // out + ".md". If measure fails, the report is still written from any samples collected so far.
-func Measure[S any](out string, more bool, measure func(raw string) error, report func([]S) string) error {
-	raw := filepath.Join(dir, filepath.Base(out)+".jsonl")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+func Measure[S any](out string, keepExisting bool, measure func(samplesPath string) error, report func([]S) string) error {
+	samplesPath := filepath.Join(cacheDir, filepath.Base(out)+".jsonl")
+	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return fmt.Errorf("make the directory of samples: %w", err)
 	}
-	if !more {
-		if err := os.RemoveAll(raw); err != nil {
+	if !keepExisting {
+		if err := os.RemoveAll(samplesPath); err != nil {
 			return err
 		}
 	}
-	err := measure(raw)
-	all, failed := Read[S](raw)
-	if err = errors.Join(err, failed); err != nil && len(all) == 0 {
+	err := measure(samplesPath)
+	all, readErr := Read[S](samplesPath)
+	if err = errors.Join(err, readErr); err != nil && len(all) == 0 {
 		return err
 	}
 	page := report(all)

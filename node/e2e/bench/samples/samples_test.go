@@ -38,7 +38,7 @@ type sample struct {
 
 // TestSamplesPersist proves that appended samples are read back in order and that a torn line is an
 // error.
-func TestSamplesAreKept(t *testing.T) {
+func TestSamplesPersist(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "samples")
 	if none, err := Read[sample](path); err != nil || len(none) != 0 {
 		t.Fatalf("a file that is not there: %v, %v", none, err)
@@ -53,7 +53,7 @@ func TestSamplesAreKept(t *testing.T) {
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	values := Of(got, func(s sample) bool { return s.Of == "a" }, func(s sample) float64 { return s.Took })
+	values := Values(got, func(s sample) bool { return s.Of == "a" }, func(s sample) float64 { return s.Took })
 	if !slices.Equal(values, []float64{1, 3}) {
 		t.Errorf("got %v", values)
 	}

@@ -15,7 +15,7 @@ import (
 
 // domainXML is the libvirt definition of the guest. It is a format string that takes the memory in
 // MiB and the kernel command line.
-const domain = `<domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domain/qemu/1.0'>
+const domainXML = `<domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domain/qemu/1.0'>
   <name>shop</name>
   <memory unit='MiB'>%d</memory>
   <os>
@@ -36,16 +36,16 @@ const domain = `<domain type='qemu' xmlns:qemu='http://libvirt.org/schemas/domai
 
 // runQEMUAsRoot reconfigures libvirt, which in a container can neither run QEMU as another user nor
 // apply security labels.
-const asRoot = `printf 'user = "root"\ngroup = "root"\nsecurity_driver = "none"\n' >/etc/libvirt/qemu.conf; systemctl restart libvirtd`
+const runQEMUAsRoot = `printf 'user = "root"\ngroup = "root"\nsecurity_driver = "none"\n' >/etc/libvirt/qemu.conf; systemctl restart libvirtd`
 
 func libvirtTree(ctx context.Context, cacheDir string) (string, error) {
-	return container.Tree(ctx, cacheDir, container.Debian12,
+	return container.BuildRootFS(ctx, cacheDir, container.Debian12,
 		"systemd", "systemd-sysv", "dbus", "iproute2", "qemu-system-x86", "qemu-utils", "seabios", "libvirt-daemon-system", "libvirt-clients")
 }
 
 // measureLibvirt runs the same guest under libvirt and measures both snapshot and revert, and save
 // and restore.
-func libvirtsTurn(ctx context.Context, tree string, files lab.GuestFiles, memory int, keep func(Sample) error) (err error) {
+func measureLibvirt(ctx context.Context, tree string, files lab.GuestFiles, memory int, record func(Sample) error) (err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})
 	if err != nil {
 		return err
@@ -53,37 +53,37 @@ func libvirtsTurn(ctx context.Context, tree string, files lab.GuestFiles, memory
 	g := &burdened.Guest{Lab: l}
 	defer func() { err = errors.Join(err, g.Close()) }()
 	dir := filepath.Join(l.Dir, "bench") // the same file system as vmctl's snapshots
-	host := &container.Host{Host: l.A, Tree: tree, Binds: []string{dir + ":/bench"}}
+	host := &container.Host{Host: l.A, RootFS: tree, Binds: []string{dir + ":/bench"}}
 	run := func(script string) error { _, err := host.Shell(ctx, "%s", script); return err }
 	if err := errors.Join(os.Mkdir(dir, 0o755), host.Boot(ctx)); err != nil {
 		return err
 	}
-	if err := lab.Eventually(ctx, patience, func() error { return run("systemctl is-active libvirtd") }); err != nil {
+	if err := lab.Eventually(ctx, waitTimeout, func() error { return run("systemctl is-active libvirtd") }); err != nil {
 		return err
 	}
 	if err := errors.Join(
-		host.Put(ctx, files.Kernel, "/bench/kernel"), host.Put(ctx, files.Initrd, "/bench/initrd"), host.Put(ctx, files.Disk, "/bench/disk"),
-		os.WriteFile(filepath.Join(dir, "shop.xml"), fmt.Appendf(nil, domain, memory, lab.BenchLine()), 0o644),
-		run(asRoot+"; virsh define /bench/shop.xml; virsh start shop"),
+		host.CopyFile(ctx, files.Kernel, "/bench/kernel"), host.CopyFile(ctx, files.Initrd, "/bench/initrd"), host.CopyFile(ctx, files.Disk, "/bench/disk"),
+		os.WriteFile(filepath.Join(dir, "shop.xml"), fmt.Appendf(nil, domainXML, memory, lab.BenchCmdline()), 0o644),
+		run(runQEMUAsRoot+"; virsh define /bench/shop.xml; virsh start shop"),
 	); err != nil {
 		return err
 	}
-	if err := errors.Join(g.Join(ctx, filepath.Join(dir, "qmp")), ready(ctx, g, memory)); err != nil {
+	if err := errors.Join(g.Connect(ctx, filepath.Join(dir, "qmp")), prepareGuest(ctx, g, memory)); err != nil {
 		return err
 	}
-	back := func(s Sample, script string) error {
-		s.Total = milliseconds(s.Time)
-		if err := goBack(ctx, g, &s, func() error { return run(script) }); err != nil {
+	restore := func(s Sample, script string) error {
+		s.Total = millisecondsSince(s.Time)
+		if err := measureRestore(ctx, g, &s, func() error { return run(script) }); err != nil {
 			return err
 		}
-		return keep(s)
+		return record(s)
 	}
 
 	s := Sample{Way: byVirsh, Time: time.Now()}
-	if s.Pause, s.Bytes, err = g.SaveBy(ctx, func() error { return run("virsh snapshot-create-as shop one") }); err != nil {
+	if s.Pause, s.Bytes, err = g.MeasureSave(ctx, func() error { return run("virsh snapshot-create-as shop one") }); err != nil {
 		return err
 	}
-	if err := back(s, "virsh snapshot-revert shop one"); err != nil {
+	if err := restore(s, "virsh snapshot-revert shop one"); err != nil {
 		return err
 	}
 
@@ -95,6 +95,6 @@ func libvirtsTurn(ctx context.Context, tree string, files lab.GuestFiles, memory
 	if err != nil {
 		return err
 	}
-	s.Pause, s.Bytes = milliseconds(s.Time), saved.Size()
-	return back(s, "virsh restore /bench/saved")
+	s.Pause, s.Bytes = millisecondsSince(s.Time), saved.Size()
+	return restore(s, "virsh restore /bench/saved")
 }

@@ -20,18 +20,18 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 5, "make so many rounds with each size of memory")
-	budget = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	more   = flag.Bool("append", false, "keep the samples that are there")
-	only   = flag.Int("only", 0, "measure only the guest with so many MiB")
-	alone  = flag.Bool("alone", false, "leave libvirt out")
-	out    = flag.String("out", "bench/snapshots", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 5, "make so many rounds with each size of memory")
+	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
+	appendSamples = flag.Bool("append", false, "keep the samples that are there")
+	onlySize      = flag.Int("only", 0, "measure only the guest with so many MiB")
+	skipLibvirt   = flag.Bool("alone", false, "leave libvirt out")
+	out           = flag.String("out", "bench/snapshots", "the page's file, without .md")
 )
 
 // memorySizes lists the guests' RAM sizes in MiB. Each guest fills half of its RAM with data.
-var memories = []int{256, 1024}
+var memorySizes = []int{256, 1024}
 
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 func main() {
 	flag.Parse()
@@ -48,7 +48,7 @@ func run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(work)) }()
-	binary, files, err := burdened.Files(ctx, root, filepath.Join(work, "guest"))
+	binary, files, err := burdened.BuildFiles(ctx, root, filepath.Join(work, "guest"))
 	if err != nil {
 		return err
 	}
@@ -61,21 +61,21 @@ func run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *more, func(raw string) error {
+	return samples.Measure(*out, *appendSamples, func(samplesPath string) error {
 		began := time.Now()
-		for round := 0; round < *rounds && time.Since(began) < *budget; round++ {
-			for _, memory := range memories { // boot a new guest each time: a restore leaves raw disks, which savevm rejects
-				if *only != 0 && memory != *only {
+		for round := 0; round < *rounds && time.Since(began) < *timeBudget; round++ {
+			for _, memory := range memorySizes { // boot a new guest each time: a restore leaves raw disks, which savevm rejects
+				if *onlySize != 0 && memory != *onlySize {
 					continue
 				}
-				keep := func(s Sample) error {
+				record := func(s Sample) error {
 					s.Memory = memory
 					fmt.Printf("%d MiB, %s: %.0f ms, stood still for %.0f ms, %.1f MB; first word after %.0f ms, answer after %.0f\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Word, s.Restore)
-					return samples.Append(raw, s)
+					return samples.Append(samplesPath, s)
 				}
-				err := with(ctx, binary, files, memory, func(g *burdened.Guest) error { return turn(ctx, g, memory, keep) })
-				if err == nil && !*alone {
-					err = libvirtsTurn(ctx, tree, files, memory, keep)
+				err := withGuest(ctx, binary, files, memory, func(g *burdened.Guest) error { return measureVmctlAndQEMU(ctx, g, memory, record) })
+				if err == nil && !*skipLibvirt {
+					err = measureLibvirt(ctx, tree, files, memory, record)
 				}
 				if err != nil {
 					return fmt.Errorf("round %d, %d MiB: %w", round, memory, err)
@@ -86,7 +86,7 @@ func run(ctx context.Context) (err error) {
 	}, report)
 }
 
-func with(ctx context.Context, binary string, files lab.GuestFiles, memory int, f func(*burdened.Guest) error) (err error) {
+func withGuest(ctx context.Context, binary string, files lab.GuestFiles, memory int, f func(*burdened.Guest) error) (err error) {
 	files.Disk += ",format=qcow2"
 	g, err := burdened.Start(ctx, binary, files, "--memory", fmt.Sprintf("%dM", memory), "--protection", "none")
 	if err != nil {
@@ -98,11 +98,11 @@ func with(ctx context.Context, binary string, files lab.GuestFiles, memory int, 
 
 // pagesPerRun is the number of contiguous pages that the guest writes at a time. Runs of 256 KiB
 // resemble how programs fill buffers and how a kernel fills its page cache.
-const together = 64
+const pagesPerRun = 64
 
 // prepareGuest makes the guest fill half of its memory and start sending datagrams.
-func ready(ctx context.Context, g *burdened.Guest, memory int) error {
-	if err := write(ctx, g, memory/2); err != nil {
+func prepareGuest(ctx context.Context, g *burdened.Guest, memory int) error {
+	if err := dirtyMemory(ctx, g, memory/2); err != nil {
 		return err
 	}
 	_, err := g.Do(ctx, "/talk", url.Values{"to": {lab.RecordAddr()}, "rate": {"100"}})
@@ -110,47 +110,47 @@ func ready(ctx context.Context, g *burdened.Guest, memory int) error {
 }
 
 // dirtyMemory makes the guest write size MiB of memory.
-func write(ctx context.Context, g *burdened.Guest, size int) error {
-	words := url.Values{"rate": {strconv.Itoa(size << 20)}, "memory": {strconv.Itoa(size << 20)}, "together": {strconv.Itoa(together)}}
-	if _, err := g.Do(ctx, "/dirty", words); err != nil {
+func dirtyMemory(ctx context.Context, g *burdened.Guest, size int) error {
+	query := url.Values{"rate": {strconv.Itoa(size << 20)}, "memory": {strconv.Itoa(size << 20)}, "together": {strconv.Itoa(pagesPerRun)}}
+	if _, err := g.Do(ctx, "/dirty", query); err != nil {
 		return err
 	}
 	time.Sleep(time.Second)
-	words.Set("rate", "0")
-	_, err := g.Do(ctx, "/dirty", words)
+	query.Set("rate", "0")
+	_, err := g.Do(ctx, "/dirty", query)
 	return err
 }
 
 // measureVmctlAndQEMU measures snapshot and restore, first with savevm and loadvm and then with
 // vmctl.
-func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) error) error {
-	if err := ready(ctx, g, memory); err != nil {
+func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, record func(Sample) error) error {
+	if err := prepareGuest(ctx, g, memory); err != nil {
 		return err
 	}
-	theirs := Sample{Way: bySavevm, Time: time.Now()}
+	savevm := Sample{Way: bySavevm, Time: time.Now()}
 	var err error
-	if theirs.Pause, theirs.Bytes, err = g.Save(ctx); err != nil {
+	if savevm.Pause, savevm.Bytes, err = g.SaveAndKeep(ctx); err != nil {
 		return err
 	}
-	theirs.Total = milliseconds(theirs.Time)
-	if err := goBack(ctx, g, &theirs, func() error { return g.Human(ctx, "loadvm bench") }); err != nil {
+	savevm.Total = millisecondsSince(savevm.Time)
+	if err := measureRestore(ctx, g, &savevm, func() error { return g.RunHMP(ctx, "loadvm bench") }); err != nil {
 		return err
 	}
-	if err := g.Human(ctx, "delvm bench"); err != nil {
+	if err := g.RunHMP(ctx, "delvm bench"); err != nil {
 		return err
 	}
-	first, err := ours(ctx, g, "first")
+	first, err := takeVmctlSnapshot(ctx, g, "first")
 	if err != nil {
 		return err
 	}
-	if err := write(ctx, g, memory/20); err != nil {
+	if err := dirtyMemory(ctx, g, memory/20); err != nil {
 		return err
 	}
-	second, err := ours(ctx, g, "second")
+	second, err := takeVmctlSnapshot(ctx, g, "second")
 	if err != nil {
 		return err
 	}
-	err = goBack(ctx, g, &first, func() error {
+	err = measureRestore(ctx, g, &first, func() error {
 		_, err := g.A.CLI(ctx, "snapshot", "restore", lab.GuestName, "first", "--discard-current")
 		return err
 	})
@@ -162,35 +162,37 @@ func turn(ctx context.Context, g *burdened.Guest, memory int, keep func(Sample) 
 			return err
 		}
 	}
-	second.Way = again
-	return errors.Join(keep(first), keep(second), keep(theirs))
+	second.Way = byVmctlIncremental
+	return errors.Join(record(first), record(second), record(savevm))
 }
 
 // measureRestore runs command and records in s the time until the guest's first datagram, and until
 // its response to an HTTP request sent after that datagram.
-func goBack(ctx context.Context, g *burdened.Guest, s *Sample, command func() error) error {
+func measureRestore(ctx context.Context, g *burdened.Guest, s *Sample, command func() error) error {
 	began := time.Now()
-	word, err := g.FirstWord(ctx, g.A, patience, command)
+	firstDatagram, err := g.FirstRecordAfterGap(ctx, g.A, waitTimeout, command)
 	if err == nil {
-		_, err = g.WaitAnswer(ctx, patience)
+		_, err = g.WaitForGuest(ctx, waitTimeout)
 	}
-	s.Word, s.Restore = float64(word.Sub(began).Microseconds())/1000, milliseconds(began)
+	s.Word, s.Restore = float64(firstDatagram.Sub(began).Microseconds())/1000, millisecondsSince(began)
 	return err
 }
 
-func ours(ctx context.Context, g *burdened.Guest, name string) (Sample, error) {
-	s := Sample{Way: byUs, Time: time.Now()}
+func takeVmctlSnapshot(ctx context.Context, g *burdened.Guest, name string) (Sample, error) {
+	s := Sample{Way: byVmctl, Time: time.Now()}
 	text, err := g.A.CLI(ctx, "--output", "json", "snapshot", "create", lab.GuestName, name)
 	if err != nil {
 		return s, err
 	}
-	s.Total = milliseconds(s.Time)
-	var made api.Snapshot
-	if err := json.Unmarshal([]byte(text), &made); err != nil {
+	s.Total = millisecondsSince(s.Time)
+	var snapshot api.Snapshot
+	if err := json.Unmarshal([]byte(text), &snapshot); err != nil {
 		return s, err
 	}
-	s.Pause, s.Bytes = made.PauseMS, made.StoredBytes
+	s.Pause, s.Bytes = snapshot.PauseMS, snapshot.StoredBytes
 	return s, nil
 }
 
-func milliseconds(since time.Time) float64 { return float64(time.Since(since).Microseconds()) / 1000 }
+func millisecondsSince(since time.Time) float64 {
+	return float64(time.Since(since).Microseconds()) / 1000
+}

@@ -22,11 +22,11 @@ type Sample struct {
 
 // Snapshot methods, as stored in Sample.Way.
 const (
-	byUs     = "vmctl"
-	again    = "vmctl, 5 % changed since"
-	bySavevm = "QEMU's savevm and loadvm"
-	byVirsh  = "virsh snapshot-create-as and snapshot-revert"
-	bySave   = "virsh save and restore"
+	byVmctl            = "vmctl"
+	byVmctlIncremental = "vmctl, 5 % changed since"
+	bySavevm           = "QEMU's savevm and loadvm"
+	byVirsh            = "virsh snapshot-create-as and snapshot-revert"
+	bySave             = "virsh save and restore"
 )
 
 const head = `# Snapshots
@@ -46,32 +46,32 @@ All on one machine with two processors, Linux guests (TCG, one CPU). Command: ` 
 func report(all []Sample) string {
 	var page strings.Builder
 	page.WriteString(head)
-	for _, memory := range memories {
-		pick := func(way string, value func(Sample) float64) []float64 {
-			return samples.Of(all, func(s Sample) bool { return s.Memory == memory && s.Way == way }, value)
+	for _, memory := range memorySizes {
+		pick := func(method string, value func(Sample) float64) []float64 {
+			return samples.Values(all, func(s Sample) bool { return s.Memory == memory && s.Way == method }, value)
 		}
-		pause, total, back := func(s Sample) float64 { return s.Pause }, func(s Sample) float64 { return s.Total }, func(s Sample) float64 { return s.Restore }
-		for _, way := range []string{byUs, again, bySavevm, byVirsh, bySave} {
-			n := len(pick(way, total))
+		pause, total, restore := func(s Sample) float64 { return s.Pause }, func(s Sample) float64 { return s.Total }, func(s Sample) float64 { return s.Restore }
+		for _, method := range []string{byVmctl, byVmctlIncremental, bySavevm, byVirsh, bySave} {
+			n := len(pick(method, total))
 			if n == 0 {
 				continue
 			}
 			cell := func(value func(Sample) float64) string {
-				list := pick(way, value)
+				list := pick(method, value)
 				return fmt.Sprintf("%.0f (%.0f)", samples.Median(list), samples.Quantile(list, 1))
 			}
 			ratio := func(value func(Sample) float64, other string) string {
-				return fmt.Sprintf("%.2f", samples.Median(pick(way, value))/samples.Median(pick(other, value)))
+				return fmt.Sprintf("%.2f", samples.Median(pick(method, value))/samples.Median(pick(other, value)))
 			}
-			first, goes := "-", "- | - | - | -"
-			if way == again {
-				first = ratio(total, byUs)
+			first, restoreCells := "-", "- | - | - | -"
+			if method == byVmctlIncremental {
+				first = ratio(total, byVmctl)
 			} else {
-				word := func(s Sample) float64 { return s.Word }
-				goes = strings.Join([]string{cell(word), ratio(word, bySavevm), cell(back), ratio(back, bySavevm)}, " | ")
+				firstDatagram := func(s Sample) float64 { return s.Word }
+				restoreCells = strings.Join([]string{cell(firstDatagram), ratio(firstDatagram, bySavevm), cell(restore), ratio(restore, bySavevm)}, " | ")
 			}
-			fmt.Fprintf(&page, "| %d MiB | %s | %d | %s | %s | %s | %s | %.1f | %s |\n", memory, way, n, cell(pause), ratio(pause, bySavevm), cell(total), first,
-				samples.Median(pick(way, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })), goes)
+			fmt.Fprintf(&page, "| %d MiB | %s | %d | %s | %s | %s | %s | %.1f | %s |\n", memory, method, n, cell(pause), ratio(pause, bySavevm), cell(total), first,
+				samples.Median(pick(method, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })), restoreCells)
 		}
 	}
 	return page.String()

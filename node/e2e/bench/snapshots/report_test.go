@@ -9,9 +9,9 @@ import (
 func TestReport(t *testing.T) {
 	var all []Sample
 	for _, slow := range []float64{1, 3, 2} {
-		for _, memory := range memories {
-			all = append(all, Sample{Way: byUs, Memory: memory, Total: 800 * slow, Pause: 20 * slow, Bytes: 60e6, Word: 150 * slow, Restore: 200 * slow},
-				Sample{Way: again, Memory: memory, Total: 100 * slow, Pause: 20 * slow, Bytes: 3e6},
+		for _, memory := range memorySizes {
+			all = append(all, Sample{Way: byVmctl, Memory: memory, Total: 800 * slow, Pause: 20 * slow, Bytes: 60e6, Word: 150 * slow, Restore: 200 * slow},
+				Sample{Way: byVmctlIncremental, Memory: memory, Total: 100 * slow, Pause: 20 * slow, Bytes: 3e6},
 				Sample{Way: bySavevm, Memory: memory, Total: 1000 * slow, Pause: 900 * slow, Bytes: 130e6, Word: 600 * slow, Restore: 700 * slow})
 		}
 	}

@@ -14,10 +14,10 @@ import (
 )
 
 var (
-	rounds = flag.Int("rounds", 30, "make so many rounds, of one power cut with a standby and one without")
-	budget = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	more   = flag.Bool("append", false, "keep the samples that are there")
-	out    = flag.String("out", "bench/takeover", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 30, "make so many rounds, of one power cut with a standby and one without")
+	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
+	appendSamples = flag.Bool("append", false, "keep the samples that are there")
+	out           = flag.String("out", "bench/takeover", "the page's file, without .md")
 )
 
 func main() {
@@ -34,13 +34,13 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return samples.Measure(*out, *more, func(raw string) error { return measure(ctx, binary, files, raw) }, report)
+	return samples.Measure(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, binary, files, samplesPath) }, report)
 }
 
 // measure runs rounds until there are enough samples or the time budget is spent.
-func measure(ctx context.Context, binary string, files lab.GuestFiles, raw string) (err error) {
+func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPath string) (err error) {
 	began := time.Now()
-	done, err := samples.Read[Sample](raw)
+	done, err := samples.Read[Sample](samplesPath)
 	if err != nil {
 		return err
 	}
@@ -56,14 +56,14 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, raw strin
 		return err
 	}
 	defer func() { err = errors.Join(err, p.lab.Close()) }()
-	for ; round < *rounds && time.Since(began) < *budget; round++ {
+	for ; round < *rounds && time.Since(began) < *timeBudget; round++ {
 		for _, standby := range []bool{round%2 == 0, round%2 != 0} { // alternate the order to avoid bias
-			s, err := p.cut(ctx, standby)
+			s, err := p.measurePowerCut(ctx, standby)
 			if err != nil {
 				return fmt.Errorf("round %d, standby %t: %w", round, standby, err)
 			}
 			s.Run, s.Round = began.UTC().Format(time.RFC3339), round
-			if err := samples.Append(raw, s); err != nil {
+			if err := samples.Append(samplesPath, s); err != nil {
 				return err
 			}
 			fmt.Printf("round %d, standby %t: running after %.0f ms, first output after %.0f ms\n", s.Round, s.Standby, s.Running, s.Output)

@@ -16,17 +16,17 @@ import (
 )
 
 // waitTimeout limits every wait for a host to boot or a guest to become protected.
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
 // datagramRate is the number of datagrams that the guest sends per second. The first one is seen up
 // to one period late, and half a period on average.
-const rate = 200
+const datagramRate = 200
 
 // pair is a two-host lab that runs one guest with protection resume.
 type pair struct {
-	lab          *lab.Lab
-	vm           api.VM
-	owner, other *lab.Host
+	lab         *lab.Lab
+	vm          api.VM
+	owner, peer *lab.Host
 }
 
 func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair, err error) {
@@ -34,30 +34,30 @@ func newPair(ctx context.Context, binary string, files lab.GuestFiles) (_ *pair,
 	if err != nil {
 		return nil, err
 	}
-	p := &pair{lab: l, owner: l.A, other: l.B}
+	p := &pair{lab: l, owner: l.A, peer: l.B}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, l.Close())
 		}
 	}()
-	if err := l.Form(ctx); err != nil {
+	if err := l.FormCluster(ctx); err != nil {
 		return nil, err
 	}
-	line := strings.Replace(lab.BenchLine(), fmt.Sprintf("guest.rate=%d", lab.BenchRate), fmt.Sprintf("guest.rate=%d guest.every=%d", rate, rate/lab.BenchRate), 1)
+	line := strings.Replace(lab.BenchCmdline(), fmt.Sprintf("guest.rate=%d", lab.BenchStepsPerSecond), fmt.Sprintf("guest.rate=%d guest.every=%d", datagramRate, datagramRate/lab.BenchStepsPerSecond), 1)
 	if p.vm, err = l.A.CreateBenchGuest(ctx, files, "--protection", "resume", "--append", line); err != nil {
 		return nil, err
 	}
-	_, err = l.WaitAnswer(ctx, patience)
+	_, err = l.WaitForGuest(ctx, waitTimeout)
 	return p, err
 }
 
 // measurePowerCut cuts the owner's power with or without a standby on the peer, measures the
 // failover, and powers the host on again.
-func (p *pair) cut(ctx context.Context, standby bool) (s Sample, err error) {
+func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err error) {
 	if err := p.prepare(ctx, standby); err != nil {
 		return s, err
 	}
-	recorder, err := p.lab.Record(ctx, p.vm.UUID)
+	recorder, err := p.lab.StartRecorder(ctx, p.vm.UUID)
 	if err != nil {
 		return s, err
 	}
@@ -72,14 +72,14 @@ func (p *pair) cut(ctx context.Context, standby bool) (s Sample, err error) {
 		return s, err
 	}
 	last, _, _ := recorder.Last()
-	stint, err := recorder.WaitOn(ctx, p.other.Name, s.Time, patience)
+	stint, err := recorder.WaitForStint(ctx, p.peer.Name, s.Time, waitTimeout)
 	if err != nil {
 		return s, err
 	}
 	if stint.Token != last.Token {
 		return s, errors.New("this is not the guest that ran before")
 	}
-	decided, running, err := p.resumed(ctx, s.Time, standby)
+	decided, running, err := p.resumeTimes(ctx, s.Time, standby)
 	if err != nil {
 		return s, err
 	}
@@ -88,7 +88,7 @@ func (p *pair) cut(ctx context.Context, standby bool) (s Sample, err error) {
 	if err := p.owner.PowerOn(ctx); err != nil {
 		return s, err
 	}
-	p.owner, p.other = p.other, p.owner
+	p.owner, p.peer = p.peer, p.owner
 	return s, nil
 }
 
@@ -101,10 +101,10 @@ func (p *pair) prepare(ctx context.Context, standby bool) error {
 	if _, err := p.owner.CLI(ctx, "vm", "set", lab.GuestName, fmt.Sprintf("--standby=%t", standby)); err != nil {
 		return err
 	}
-	if _, err := p.owner.WaitState(ctx, patience, lab.SyncedSince(time.Now())); err != nil {
+	if _, err := p.owner.WaitState(ctx, waitTimeout, lab.SyncedSince(time.Now())); err != nil {
 		return err
 	}
-	return lab.Eventually(ctx, patience, func() error {
+	return lab.Eventually(ctx, waitTimeout, func() error {
 		out, err := p.owner.CLI(ctx, "--output", "json", "vm", "show", lab.GuestName)
 		if err != nil {
 			return err
@@ -123,13 +123,13 @@ func (p *pair) prepare(ctx context.Context, standby bool) error {
 }
 
 // loadTimePattern extracts the state load time from a guest-resumed event's message.
-var loading = regexp.MustCompile(`in (\d+) ms`)
+var loadTimePattern = regexp.MustCompile(`in (\d+) ms`)
 
 // resumeTimes returns when the peer became the owner after lease expiry, and when it resumed the
 // guest. It fails if the peer's use of a standby does not match standby.
-func (p *pair) resumed(ctx context.Context, cut time.Time, standby bool) (decided, running time.Time, err error) {
-	err = p.other.API().Events(ctx, api.EventFilter{VM: lab.GuestName, Since: cut}, func(e api.Event) error {
-		match := loading.FindStringSubmatch(e.Message)
+func (p *pair) resumeTimes(ctx context.Context, cut time.Time, standby bool) (decided, running time.Time, err error) {
+	err = p.peer.API().Events(ctx, api.EventFilter{VM: lab.GuestName, Since: cut}, func(e api.Event) error {
+		match := loadTimePattern.FindStringSubmatch(e.Message)
 		if e.Kind != "guest-resumed" || match == nil {
 			return nil
 		}
@@ -142,7 +142,7 @@ func (p *pair) resumed(ctx context.Context, cut time.Time, standby bool) (decide
 		return err
 	})
 	if err == nil && running.IsZero() {
-		err = fmt.Errorf("host %s has no event of the resume", p.other.Name)
+		err = fmt.Errorf("host %s has no event of the resume", p.peer.Name)
 	}
 	return decided, running, err
 }

@@ -33,10 +33,10 @@ machine with two processors, hosts as namespaces, a Linux guest (TCG, 128 MB, on
 // report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page strings.Builder
-	fmt.Fprintf(&page, head, rate)
+	fmt.Fprintf(&page, head, datagramRate)
 	for _, standby := range []bool{true, false} {
 		pick := func(value func(Sample) float64) []float64 {
-			return samples.Of(all, func(s Sample) bool { return s.Standby == standby }, value)
+			return samples.Values(all, func(s Sample) bool { return s.Standby == standby }, value)
 		}
 		output, running := pick(func(s Sample) float64 { return s.Output }), pick(func(s Sample) float64 { return s.Running })
 		if len(output) == 0 {
@@ -47,8 +47,8 @@ func report(all []Sample) string {
 			samples.Median(running), samples.Quantile(running, 1), samples.Median(pick(func(s Sample) float64 { return s.Output - s.Running })))
 	}
 	fmt.Fprintf(&page, "\nFrom the power cut to the lease's end, with both: median %.0f, longest %.0f.\n",
-		samples.Median(samples.Of(all, func(Sample) bool { return true }, lease)), samples.Quantile(samples.Of(all, func(Sample) bool { return true }, lease), 1))
+		samples.Median(samples.Values(all, func(Sample) bool { return true }, leaseOf)), samples.Quantile(samples.Values(all, func(Sample) bool { return true }, leaseOf), 1))
 	return page.String()
 }
 
-func lease(s Sample) float64 { return s.Lease }
+func leaseOf(s Sample) float64 { return s.Lease }

@@ -11,28 +11,28 @@ import (
 )
 
 // result holds the outcome of one measurement.
-type figures struct {
+type result struct {
 	pairs         int
 	span          time.Duration
-	before, after sight
+	before, after usage
 	sent          int // number of heartbeats sent
-	took          []time.Duration
-	porter        int64 // peak RSS of the TLS handshake helper, bytes
+	latencies     []time.Duration
+	helperRSS     int64 // peak RSS of the TLS handshake helper, bytes
 }
 
 // usage is a reading of the witness's resource counters.
-type sight struct {
+type usage struct {
 	at              time.Time
 	rss, anon, file int64 // bytes
-	most            int64 // peak RSS in bytes since resetPeakRSS
+	peakRSS         int64 // peak RSS in bytes since resetPeakRSS
 	cpu             time.Duration
 	bytes, packets  int64 // loopback traffic in both directions, each packet counted once
 }
 
-func look(pid int) (s sight, err error) {
+func readUsage(pid int) (s usage, err error) {
 	s.at = time.Now()
-	for key, to := range map[string]*int64{"VmRSS:": &s.rss, "RssAnon:": &s.anon, "RssFile:": &s.file, "VmHWM:": &s.most} {
-		if *to, err = statusKB(pid, key); err != nil {
+	for key, to := range map[string]*int64{"VmRSS:": &s.rss, "RssAnon:": &s.anon, "RssFile:": &s.file, "VmHWM:": &s.peakRSS} {
+		if *to, err = procStatusBytes(pid, key); err != nil {
 			return s, err
 		}
 	}
@@ -48,19 +48,19 @@ func look(pid int) (s sight, err error) {
 		}
 		s.cpu += time.Duration(n) * 10 * time.Millisecond
 	}
-	if s.bytes, err = loopback("tx_bytes"); err != nil {
+	if s.bytes, err = loopbackCounter("tx_bytes"); err != nil {
 		return s, err
 	}
-	s.packets, err = loopback("tx_packets")
+	s.packets, err = loopbackCounter("tx_packets")
 	return s, err
 }
 
 // resetPeakRSS resets a process's peak RSS (VmHWM).
-func forgetMost(pid int) error {
+func resetPeakRSS(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
 }
 
-func statusKB(pid int, key string) (int64, error) {
+func procStatusBytes(pid int, key string) (int64, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
@@ -76,7 +76,7 @@ func statusKB(pid int, key string) (int64, error) {
 
 // loopbackCounter reads a counter of the loopback, the only interface in this network namespace. It
 // uses /proc/self/net because /sys may show the namespace in which it was mounted.
-func loopback(counter string) (int64, error) {
+func loopbackCounter(counter string) (int64, error) {
 	data, err := os.ReadFile("/proc/self/net/dev")
 	if err != nil {
 		return 0, err
@@ -91,18 +91,18 @@ func loopback(counter string) (int64, error) {
 }
 
 // waitForLinks waits until the witness has at least the given number of connections.
-func linked(ctx context.Context, pid, links int) error {
-	const patience = 2 * time.Minute
+func waitForLinks(ctx context.Context, pid, links int) error {
+	const timeout = 2 * time.Minute
 	for began := time.Now(); ; {
-		n, err := connections(pid)
+		n, err := countConnections(pid)
 		if err != nil {
 			return err
 		}
 		if n >= links {
 			return nil
 		}
-		if time.Since(began) > patience {
-			return fmt.Errorf("%d of %d links after %s", n, links, patience)
+		if time.Since(began) > timeout {
+			return fmt.Errorf("%d of %d links after %s", n, links, timeout)
 		}
 		select {
 		case <-time.After(200 * time.Millisecond):
@@ -114,7 +114,7 @@ func linked(ctx context.Context, pid, links int) error {
 
 // countConnections counts a process's established TCP connections. That excludes the witness's
 // listener and its socket to the handshake helper.
-func connections(pid int) (n int, err error) {
+func countConnections(pid int) (n int, err error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/tcp", pid))
 	if err != nil {
 		return 0, err
@@ -139,7 +139,7 @@ func connections(pid int) (n int, err error) {
 }
 
 // helperPIDs returns the PIDs of the witness's children, which are its TLS handshake helpers.
-func porters(pid int) (pids []int, err error) {
+func helperPIDs(pid int) (pids []int, err error) {
 	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
 	for _, path := range tasks {
 		data, err := os.ReadFile(path)
@@ -158,27 +158,27 @@ func porters(pid int) (pids []int, err error) {
 }
 
 // helperPeakRSS returns the highest peak RSS of any running handshake helper, in bytes.
-func porterMost(pid int) (most int64, err error) {
-	pids, err := porters(pid)
+func helperPeakRSS(pid int) (peak int64, err error) {
+	pids, err := helperPIDs(pid)
 	for _, child := range pids {
-		n, err := statusKB(child, "VmHWM:")
+		n, err := procStatusBytes(child, "VmHWM:")
 		if err != nil {
 			return 0, err
 		}
-		most = max(most, n)
+		peak = max(peak, n)
 	}
-	return most, err
+	return peak, err
 }
 
 // waitForHelperExit waits until the witness has no handshake helper, because a helper's resource
 // use would be missing from the results.
-func alone(ctx context.Context, pid int, patience time.Duration) error {
+func waitForHelperExit(ctx context.Context, pid int, timeout time.Duration) error {
 	for began := time.Now(); ; {
-		pids, err := porters(pid)
+		pids, err := helperPIDs(pid)
 		if err != nil || len(pids) == 0 {
 			return err
 		}
-		if time.Since(began) > patience {
+		if time.Since(began) > timeout {
 			return fmt.Errorf("the process for handshakes, %v, is there: links are made anew, this machine is too busy", pids)
 		}
 		select {

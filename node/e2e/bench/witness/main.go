@@ -21,7 +21,7 @@ import (
 
 // inNamespaceEnv is the environment variable that is set once this program runs in its private
 // network namespace.
-const inside = "VMCTL_BENCH_WITNESS"
+const inNamespaceEnv = "VMCTL_BENCH_WITNESS"
 
 var (
 	pairs  = flag.String("pairs", "1,10,100,1000", "how many pairs, one measurement each")
@@ -37,8 +37,8 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	run := measureAll
-	if os.Getenv(inside) == "" {
-		run = enter
+	if os.Getenv(inNamespaceEnv) == "" {
+		run = reexecInNamespace
 	}
 	if err := run(ctx); err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
@@ -47,7 +47,7 @@ func main() {
 }
 
 // reexecInNamespace builds vmctl if necessary and reruns this program in a new network namespace.
-func enter(ctx context.Context) error {
+func reexecInNamespace(ctx context.Context) error {
 	args := os.Args[1:]
 	if *binary == "" {
 		root, err := os.Getwd()
@@ -65,7 +65,7 @@ func enter(ctx context.Context) error {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, self, args...)
-	cmd.Env = append(os.Environ(), inside+"=1")
+	cmd.Env = append(os.Environ(), inNamespaceEnv+"=1")
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGTERM}
 	return cmd.Run()
@@ -85,12 +85,12 @@ func measureAll(ctx context.Context) error {
 		if err != nil || n < 1 {
 			return errors.New("-pairs is not a list of numbers")
 		}
-		figures, err := measure(ctx, n)
+		res, err := measure(ctx, n)
 		if err != nil {
 			return err
 		}
-		fmt.Print(figures)
-		rows.WriteString(figures.row())
+		fmt.Print(res)
+		rows.WriteString(res.row())
 	}
 	table := heading() + rows.String() + notes
 	if *out == "-" {

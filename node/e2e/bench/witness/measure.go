@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	listen = "127.0.0.1:7441"
-	settle = 15 * time.Second // wait after the last link is established
+	listenAddr = "127.0.0.1:7441"
+	settleTime = 15 * time.Second // wait after the last link is established
 )
 
 func readToken(dir string) (transport.Token, error) {
@@ -34,7 +34,7 @@ func readToken(dir string) (transport.Token, error) {
 
 // startWitness starts the witness and waits until it is ready. stop terminates the process.
 func startWitness(ctx context.Context, dir string) (pid int, stop func(), err error) {
-	cmd := exec.CommandContext(ctx, *binary, "witness", "run", "--state-dir", dir, "--listen", listen, "--name", "w")
+	cmd := exec.CommandContext(ctx, *binary, "witness", "run", "--state-dir", dir, "--listen", listenAddr, "--name", "w")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // as in its systemd unit
 	log, err := cmd.StderrPipe()
@@ -61,7 +61,7 @@ func startWitness(ctx context.Context, dir string) (pid int, stop func(), err er
 }
 
 // measure connects n pairs to a new witness and measures its resource use.
-func measure(ctx context.Context, n int) (f figures, err error) {
+func measure(ctx context.Context, n int) (f result, err error) {
 	dir, err := os.MkdirTemp("", "bench-witness-")
 	if err != nil {
 		return f, err
@@ -72,7 +72,7 @@ func measure(ctx context.Context, n int) (f figures, err error) {
 		return f, err
 	}
 	defer stop()
-	var answers times
+	var answers heartbeatStats
 	var nodes sync.WaitGroup
 	defer nodes.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -86,51 +86,51 @@ func measure(ctx context.Context, n int) (f figures, err error) {
 			return f, err
 		}
 		if i%16 == 15 { // pace the connections: the witness limits concurrent handshakes per address
-			if err := linked(ctx, pid, 2*i-4); err != nil {
+			if err := waitForLinks(ctx, pid, 2*i-4); err != nil {
 				return f, err
 			}
 		}
 	}
-	if err := linked(ctx, pid, 2*n); err != nil {
+	if err := waitForLinks(ctx, pid, 2*n); err != nil {
 		return f, err
 	}
-	porter, err := porterMost(pid)
+	helperRSS, err := helperPeakRSS(pid)
 	if err != nil {
 		return f, err
 	}
-	time.Sleep(settle)
-	if err := alone(ctx, pid, settle); err != nil {
+	time.Sleep(settleTime)
+	if err := waitForHelperExit(ctx, pid, settleTime); err != nil {
 		return f, err
 	}
-	if err := forgetMost(pid); err != nil {
+	if err := resetPeakRSS(pid); err != nil {
 		return f, err
 	}
-	before, err := look(pid)
+	before, err := readUsage(pid)
 	if err != nil {
 		return f, err
 	}
 	answers.take()
 	time.Sleep(*window)
-	after, err := look(pid)
+	after, err := readUsage(pid)
 	if err != nil {
 		return f, err
 	}
-	if err := alone(ctx, pid, 0); err != nil {
+	if err := waitForHelperExit(ctx, pid, 0); err != nil {
 		return f, err
 	}
-	f = figures{pairs: n, span: after.at.Sub(before.at), before: before, after: after, porter: porter}
-	f.sent, f.took = answers.take()
+	f = result{pairs: n, span: after.at.Sub(before.at), before: before, after: after, helperRSS: helperRSS}
+	f.sent, f.latencies = answers.take()
 	return f, nil
 }
 
 // enrolPairs creates n pairs of identities and enrols them with the witness.
 func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.Identity, err error) {
 	for i := range n {
-		a, b, err := pair(fmt.Sprintf("shop%d", i))
+		a, b, err := newIdentityPair(fmt.Sprintf("shop%d", i))
 		if err != nil {
 			return nil, err
 		}
-		if err := enrol(ctx, a, listen, dir); err != nil {
+		if err := enrol(ctx, a, listenAddr, dir); err != nil {
 			return nil, err
 		}
 		pairs = append(pairs, [2]*transport.Identity{a, b})
@@ -138,12 +138,12 @@ func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.I
 	return pairs, nil
 }
 
-func addPair(ctx context.Context, ids [2]*transport.Identity, real bool, dir string, answers *times, nodes *sync.WaitGroup) error {
+func addPair(ctx context.Context, ids [2]*transport.Identity, realCore bool, dir string, answers *heartbeatStats, nodes *sync.WaitGroup) error {
 	token, err := readToken(dir)
 	if err != nil {
 		return err
 	}
-	to := transport.Remote{Addr: listen, Fingerprint: token.Fingerprint}
+	to := transport.Remote{Addr: listenAddr, Fingerprint: token.Fingerprint}
 	a, err := newNode(ctx, ids[0], ids[1], to, answers)
 	if err != nil {
 		return err
@@ -155,12 +155,12 @@ func addPair(ctx context.Context, ids [2]*transport.Identity, real bool, dir str
 	a.peer, b.peer = b, a
 	owns := map[*node]int{a: (*guests + 1) / 2, b: *guests / 2}
 	for n, guests := range owns {
-		after := rand.N(ha.DefaultTiming().Lease / 3) // real hosts are not synchronized
+		delay := rand.N(ha.DefaultTiming().Lease / 3) // real hosts are not synchronized
 		nodes.Go(func() {
-			if real {
-				n.run(ctx, guests, after)
+			if realCore {
+				n.run(ctx, guests, delay)
 			} else {
-				n.repeat(ctx, ha.NodeID(transport.WitnessID(token.Fingerprint)), guests, after)
+				n.sendHeartbeats(ctx, ha.NodeID(transport.WitnessID(token.Fingerprint)), guests, delay)
 			}
 			n.links.Wait()
 		})

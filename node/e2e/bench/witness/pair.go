@@ -24,15 +24,15 @@ type node struct {
 	links  *lease.Links
 	peer   *node
 	events chan ha.Event
-	times  *times
+	stats  *heartbeatStats
 
 	mu   sync.Mutex
 	sent map[uint64]time.Time // send times of unacknowledged heartbeats, by sequence number
 }
 
 // newIdentityPair creates the identities of a two-node cluster.
-func pair(name string) (a, b *transport.Identity, err error) {
-	if a, err = transport.Found(uuid.NewString(), name, name+"-host-a"); err != nil {
+func newIdentityPair(name string) (a, b *transport.Identity, err error) {
+	if a, err = transport.NewClusterIdentity(uuid.NewString(), name, name+"-host-a"); err != nil {
 		return nil, nil, err
 	}
 	key, err := transport.NewKey()
@@ -52,14 +52,14 @@ func pair(name string) (a, b *transport.Identity, err error) {
 		return nil, nil, err
 	}
 	reply.Sealed.Node, reply.Sealed.Key = name+"-host-b", key
-	b, err = transport.Open(reply.Sealed)
+	b, err = transport.ParseIdentity(reply.Sealed)
 	return a, b, err
 }
 
 // newNode creates a node whose only lease link is to the witness.
-func newNode(ctx context.Context, id, other *transport.Identity, to transport.Remote, times *times) (*node, error) {
+func newNode(ctx context.Context, id, other *transport.Identity, to transport.Remote, stats *heartbeatStats) (*node, error) {
 	n := &node{
-		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, times: times,
+		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, stats: stats,
 	}
 	cluster := ha.Cluster{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, ha.NodeID(other.Node)},
@@ -72,17 +72,17 @@ func newNode(ctx context.Context, id, other *transport.Identity, to transport.Re
 		return nil, err
 	}
 	n.core = core
-	n.links = lease.New(ctx,
+	n.links = lease.NewLinks(ctx,
 		func(ctx context.Context, _ ha.NodeID) (*wire.Conn, error) {
 			return id.Dial(ctx, to, lease.Purpose, "", lease.WitnessOptions())
 		},
-		n.answered,
-		func(_ ha.NodeID, up bool) { n.tell(ha.WitnessLink{Up: up}) },
+		n.onWitnessMessage,
+		func(_ ha.NodeID, up bool) { n.enqueue(ha.WitnessLink{Up: up}) },
 		slog.New(slog.DiscardHandler))
 	return n, nil
 }
 
-func (n *node) tell(event ha.Event) {
+func (n *node) enqueue(event ha.Event) {
 	select {
 	case n.events <- event:
 	default:
@@ -90,28 +90,28 @@ func (n *node) tell(event ha.Event) {
 }
 
 // onWitnessMessage records the latency of an acknowledgement and queues the message for the core.
-func (n *node) answered(m ha.Message) {
+func (n *node) onWitnessMessage(m ha.Message) {
 	if ack, ok := m.(ha.Ack); ok {
 		n.mu.Lock()
 		if at, known := n.sent[ack.Seq]; known {
-			n.times.add(time.Since(at))
+			n.stats.addLatency(time.Since(at))
 			delete(n.sent, ack.Seq)
 		}
 		n.mu.Unlock()
 	}
-	n.tell(ha.Received{Message: m})
+	n.enqueue(ha.Received{Message: m})
 }
 
 // run waits for delay, takes ownership of the given number of guests, and steps the core until ctx
 // is cancelled.
-func (n *node) run(ctx context.Context, guests int, after time.Duration) {
+func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 	select {
-	case <-time.After(after):
+	case <-time.After(delay):
 	case <-ctx.Done():
 		return
 	}
 	for range guests {
-		n.step(ha.Own{Record: ha.Record{Guest: ha.GuestID(uuid.NewString()), Run: true, Level: ha.LevelResume}})
+		n.step(ha.AddGuest{Record: ha.Record{Guest: ha.GuestID(uuid.NewString()), Run: true, Level: ha.LevelResume}})
 	}
 	n.step(ha.PeerLink{Up: true})
 	ticker := time.NewTicker(ha.DefaultTiming().Tick)
@@ -137,11 +137,11 @@ func (n *node) step(event ha.Event) {
 			n.send(a)
 		case ha.Renew:
 			if a.Arm != 0 {
-				n.tell(ha.Armed{Guest: a.Guest, Arm: a.Arm})
+				n.enqueue(ha.Armed{Guest: a.Guest, Arm: a.Arm})
 			}
 		case ha.Settled:
 			if a.Rev == 1 {
-				n.tell(ha.ReplicaState{Guest: a.Guest, Epoch: a.Epoch, InSync: true})
+				n.enqueue(ha.ReplicaState{Guest: a.Guest, Epoch: a.Epoch, InSync: true})
 			}
 		}
 	}
@@ -149,14 +149,14 @@ func (n *node) step(event ha.Event) {
 
 func (n *node) send(a ha.Send) {
 	if a.To == n.peer.self {
-		n.peer.tell(ha.Received{Message: a.Message})
+		n.peer.enqueue(ha.Received{Message: a.Message})
 		return
 	}
 	if hb, ok := a.Message.(ha.Heartbeat); ok {
 		n.mu.Lock()
 		n.sent[hb.Seq] = time.Now()
 		n.mu.Unlock()
-		n.times.count()
+		n.stats.countSent()
 	}
 	n.links.Send(a.To, a.Message)
 }

@@ -13,7 +13,7 @@ import (
 // sendHeartbeats simulates a node in steady state without running a core: it sends the same
 // heartbeats at the same rate. A thousand pairs of real cores would load this machine more than the
 // witness does.
-func (n *node) repeat(ctx context.Context, to ha.NodeID, guests int, after time.Duration) {
+func (n *node) sendHeartbeats(ctx context.Context, to ha.NodeID, guests int, delay time.Duration) {
 	hb := ha.Heartbeat{From: n.self, Boot: 1, Cluster: ha.Cluster{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, n.peer.self}, Mode: ha.ModeWitness, Witness: to,
 	}}
@@ -24,7 +24,7 @@ func (n *node) repeat(ctx context.Context, to ha.NodeID, guests int, after time.
 		})
 	}
 	timing := ha.DefaultTiming()
-	next := time.NewTimer(after)
+	next := time.NewTimer(delay)
 	defer next.Stop()
 	for {
 		select {

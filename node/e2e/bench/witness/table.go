@@ -7,24 +7,24 @@ import (
 
 // ethernetHeaderSize is the link-layer header that the loopback counts for each packet. It is
 // subtracted to obtain TCP/IP bytes.
-const ethernet = 14
+const ethernetHeaderSize = 14
 
-func (f figures) perPair() float64 {
-	bytes := f.after.bytes - f.before.bytes - ethernet*(f.after.packets-f.before.packets)
+func (f result) bytesPerPairPerSecond() float64 {
+	bytes := f.after.bytes - f.before.bytes - ethernetHeaderSize*(f.after.packets-f.before.packets)
 	return float64(bytes) / f.span.Seconds() / float64(f.pairs)
 }
 
-func (f figures) row() string {
+func (f result) row() string {
 	perSecond := 1 / f.span.Seconds() / float64(f.pairs)
 	return fmt.Sprintf("| %d | %.1f | %.1f | %.1f | %.1f | %.2f | %.0f | %.1f | %.1f | %.2f | %.2f | %.1f | %d of %d | %.1f |\n",
-		f.pairs, mb(f.after.rss), mb(f.after.most), mb(f.after.anon), mb(f.after.file),
-		100*float64(f.after.cpu-f.before.cpu)/float64(f.span), f.perPair(),
+		f.pairs, mb(f.after.rss), mb(f.after.peakRSS), mb(f.after.anon), mb(f.after.file),
+		100*float64(f.after.cpu-f.before.cpu)/float64(f.span), f.bytesPerPairPerSecond(),
 		float64(f.after.packets-f.before.packets)*perSecond, float64(f.sent)*perSecond,
-		ms(percentile(f.took, 0.5)), ms(percentile(f.took, 0.99)), ms(percentile(f.took, 1)), f.sent-len(f.took), f.sent, mb(f.porter))
+		ms(percentile(f.latencies, 0.5)), ms(percentile(f.latencies, 0.99)), ms(percentile(f.latencies, 1)), f.sent-len(f.latencies), f.sent, mb(f.helperRSS))
 }
 
 // String returns the table row with a short header, for printing to a terminal.
-func (f figures) String() string {
+func (f result) String() string {
 	return "| pairs | RSS | most | anon | file | % CPU | B/s/pair | pkt/s/pair | hb/s/pair | p50 ms | p99 ms | max ms | unanswered | porter |\n" + f.row()
 }
 
@@ -40,7 +40,7 @@ cores; the others repeat what a calm core says, as often. It is watched for %s, 
 
 | pairs | MB resident | at most | of the first anonymous | of it file | %% of one core | bytes/s a pair | packets/s a pair | heartbeats/s a pair | answer ms, median | p99 | longest | unanswered | MB of handshakes |
 |---|---|---|---|---|---|---|---|---|---|---|---|---|---|
-`, *guests, *cores, *window, settle)
+`, *guests, *cores, *window, settleTime)
 }
 
 const notes = `

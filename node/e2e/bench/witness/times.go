@@ -7,30 +7,30 @@ import (
 )
 
 // heartbeatStats counts heartbeats and collects the witness's response times.
-type times struct {
-	mu   sync.Mutex
-	sent int
-	took []time.Duration
+type heartbeatStats struct {
+	mu        sync.Mutex
+	sent      int
+	latencies []time.Duration
 }
 
-func (t *times) count() {
+func (t *heartbeatStats) countSent() {
 	t.mu.Lock()
 	t.sent++
 	t.mu.Unlock()
 }
 
-func (t *times) add(d time.Duration) {
+func (t *heartbeatStats) addLatency(d time.Duration) {
 	t.mu.Lock()
-	t.took = append(t.took, d)
+	t.latencies = append(t.latencies, d)
 	t.mu.Unlock()
 }
 
 // take returns the number of heartbeats and the sorted response times, and resets both.
-func (t *times) take() (sent int, took []time.Duration) {
+func (t *heartbeatStats) take() (sent int, took []time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	sent, took = t.sent, t.took
-	t.sent, t.took = 0, nil
+	sent, took = t.sent, t.latencies
+	t.sent, t.latencies = 0, nil
 	slices.Sort(took)
 	return sent, took
 }
