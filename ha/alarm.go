@@ -69,14 +69,14 @@ func (c *Core) updateAlarms() {
 		mine := r.Owner == c.self && !r.Gone
 		modePending = modePending || (mine && c.desiredArbiter(g) != "" && r.Bound != c.desiredArbiter(g))
 		c.setAlarm(AlarmUnprotected, r.Guest, mine && peer != "" && r.Run && r.Level != LevelNone && r.Outdated,
-			"the replica on the peer is not in sync, so the peer would not take the guest over")
+			"the replica on the peer is not in sync, so the guest cannot fail over")
 		remaining := c.deadline(g) - c.now
 		leased := mine && r.Run && c.now-max(c.start, g.hold.since) > c.timers.lease && !inStartupGrace(c, g)
 		c.setAlarmLazy(AlarmLeaseExpired, r.Guest, leased && remaining <= 0, func() string { return "the guest must not run: " + c.noLeaseReason(g) })
-		c.setAlarm(AlarmLeaseExpiring, r.Guest, leased && remaining > 0 && remaining < g.hold.leaseLength/2, "the lease ends soon, because neither the peer nor the witness confirms it")
+		c.setAlarm(AlarmLeaseExpiring, r.Guest, leased && remaining > 0 && remaining < g.hold.leaseLength/2, "the lease expires soon, because neither the peer nor the witness renews it")
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
-		c.setAlarm(AlarmPromiseStuck, r.Guest, stuck, "a takeover has begun, but the witness does not answer; the guest cannot run until it does")
+		c.setAlarm(AlarmPromiseStuck, r.Guest, stuck, "a failover has begun, but the witness does not answer; the guest cannot run until it does")
 	}
 	c.setAlarmLazy(AlarmModePending, "", modePending, c.modePendingText)
 	if c.cluster.Mode != ModeFence || c.isReachable(peer) {
@@ -94,9 +94,9 @@ func (c *Core) updateNotTakenOverAlarm(g *guest) {
 	lost := r.Owner != c.self && r.Owner == c.peer() && !r.Gone && r.Run && r.Level != LevelNone && unreachableFor > c.timers.failureTimeout+c.timers.lease
 	c.setAlarmLazy(AlarmNotTakenOver, r.Guest, lost, func() string {
 		if _, reason := c.failoverBlocker(g); reason != nil {
-			return fmt.Sprintf("%s is silent, but its guest is not taken over: %s", r.Owner, reason())
+			return fmt.Sprintf("%s is unreachable, but its guest is not taken over: %s", r.Owner, reason())
 		}
-		return fmt.Sprintf("%s is silent, but its guest is not taken over yet", r.Owner)
+		return fmt.Sprintf("%s is unreachable, but its guest is not taken over yet", r.Owner)
 	})
 }
 
@@ -117,7 +117,7 @@ func (c *Core) updateContactAlarm(kind AlarmKind, id NodeID) {
 		c.setAlarm(kind, "", false, "")
 		return
 	}
-	c.setAlarmLazy(kind, "", true, func() string { return fmt.Sprintf("%s has been silent for %s", id, formatAge(c.now, at)) })
+	c.setAlarmLazy(kind, "", true, func() string { return fmt.Sprintf("%s has been unreachable for %s", id, formatAge(c.now, at)) })
 }
 
 // clearAlarms clears all alarms of a removed guest.

@@ -103,15 +103,15 @@ func (c *Core) clusterRefusal(n Cluster) string {
 	case n.Mode != ModeNone && n.Mode != ModeWitness && n.Mode != ModeFence && n.Mode != ModeBias:
 		return fmt.Sprintf("unknown mode %q", n.Mode)
 	case n.Mode == ModeBias && !n.has(n.Bias):
-		return fmt.Sprintf("the mode bias needs one of the nodes %v, not %q", n.Nodes, n.Bias)
+		return fmt.Sprintf("mode bias needs one of the nodes %v, not %q", n.Nodes, n.Bias)
 	case n.FenceDelay < 0 || n.FenceDelay > time.Hour:
 		return fmt.Sprintf("a fence delay of %v is not between 0 and 1h", n.FenceDelay)
 	case n.Lease != 0 && (n.Lease < MinLease || n.Lease > MaxLease):
 		return fmt.Sprintf("a lease of %v is not between %v and %v", n.Lease, MinLease, MaxLease)
 	case n.Mode == ModeWitness && n.Witness == "":
-		return "the mode witness needs a witness"
+		return "mode witness needs a witness"
 	case n.has(n.Witness):
-		return fmt.Sprintf("%s cannot be a node and the witness", n.Witness)
+		return fmt.Sprintf("%s cannot be both a node and the witness", n.Witness)
 	}
 	oldPeer := c.peer()
 	if oldPeer == "" || n.peerOf(c.self) == oldPeer {

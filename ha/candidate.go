@@ -43,7 +43,7 @@ func (c *Core) askWitness(g *guest) {
 	if g.cand.firstAskSeq == 0 {
 		g.cand.firstAskSeq = seq
 		c.explain(g, Asking, func() string {
-			return fmt.Sprintf("the lease of %s has ended; asking %s for epoch %d", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
+			return fmt.Sprintf("the lease of %s has expired; asking %s for epoch %d", g.rec.Owner, c.cluster.witness(), g.rec.Epoch+1)
 		})
 	}
 	g.cand.askedAt = c.now
@@ -67,7 +67,7 @@ func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
 		}
 	}
 	if arbiter == "" {
-		return blockedBy(NoTiebreaker, "there is no third vote; you can promote the guest by hand")
+		return blockedBy(NoTiebreaker, "there is no tiebreaker; you can promote the guest by hand")
 	}
 	if !g.cand.force {
 		if verdict, reason := c.recordBlocker(g, arbiter); verdict != "" {
@@ -80,20 +80,20 @@ func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
 	// Any recent message proves that the owner is alive, even if its heartbeats are being lost.
 	if at := c.contact(r.Owner).lastSeen; c.isReachable(r.Owner) && (c.now-c.peerBeatAt <= c.timers.failureTimeout || c.now-at <= 2*Time(c.timing.Heartbeat)) {
 		return LeaseAlive, func() string {
-			return fmt.Sprintf("%s was heard %s ago", r.Owner, formatAge(c.now, c.contact(r.Owner).lastSeen))
+			return fmt.Sprintf("%s was last seen %s ago", r.Owner, formatAge(c.now, c.contact(r.Owner).lastSeen))
 		}
 	}
 	if arbiter == FenceVote || arbiter == c.self {
 		return c.witnesslessBlocker(g)
 	}
 	if !c.isReachable(arbiter) {
-		return NoWitness, func() string { return fmt.Sprintf("%s is silent, and the witness %s is silent too", r.Owner, arbiter) }
+		return NoWitness, func() string { return fmt.Sprintf("%s is unreachable, and so is the witness %s", r.Owner, arbiter) }
 	}
 	if k := c.contact(arbiter); !g.cand.force && g.rec.Promised == 0 && c.now-k.reachableSince < 2*Time(c.timing.Heartbeat) {
 		// After a network outage the owner is probably about to return too, with the guest's memory
 		// intact. A failover would roll the guest back.
 		return NoWitness, func() string {
-			return fmt.Sprintf("the witness %s answers again; waiting a moment for %s to answer too", arbiter, r.Owner)
+			return fmt.Sprintf("the witness %s is reachable again; waiting briefly for %s to return too", arbiter, r.Owner)
 		}
 	}
 	return "", nil
@@ -123,7 +123,7 @@ func (c *Core) recordBlocker(g *guest, arbiter NodeID) (Verdict, func() string) 
 		return blockedBy(ReplicaNotReady, "the replica here is not complete")
 	case g.cand.epoch != r.Epoch:
 		return ReplicaNotReady, func() string {
-			return fmt.Sprintf("the replica here is of epoch %d, the guest of epoch %d", g.cand.epoch, r.Epoch)
+			return fmt.Sprintf("the replica here is from epoch %d, but the guest is at epoch %d", g.cand.epoch, r.Epoch)
 		}
 	}
 	return "", nil
@@ -161,8 +161,8 @@ func (c *Core) onAskReply(m AskReply) {
 		if m.Verdict == ReplicaOutdated { // only the owner or a user can change that
 			verdict = ReplicaOutdated
 		}
-		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a takeover: %s", m.From, m.Reason) })
-		c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness does not agree to a takeover: %s", m.Reason))
+		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a failover: %s", m.From, m.Reason) })
+		c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness does not agree to a failover: %s", m.Reason))
 		return
 	}
 	if g.cand.force && !g.cand.acceptOutdated && m.Record.Outdated {
@@ -187,7 +187,7 @@ func (c *Core) startClaim(g *guest, witnessBoot uint64) {
 	g.cand.claimID, g.cand.witnessBoot = c.lastClaimID, witnessBoot
 	c.sendClaim(g)
 	c.explain(g, Claiming, func() string {
-		return fmt.Sprintf("asked for epoch %d at %s; until it answers, this node confirms no lease of %s", g.rec.Epoch+1, g.rec.Arbiter, g.rec.Owner)
+		return fmt.Sprintf("claimed epoch %d at %s; until it answers, this node renews no lease of %s", g.rec.Epoch+1, g.rec.Arbiter, g.rec.Owner)
 	})
 }
 
@@ -237,7 +237,7 @@ func (c *Core) onClaimReply(m ClaimReply) {
 	g.rec.Promised = 0
 	c.finishPromote(g, CodeUnsafe, fmt.Sprintf("the witness refused: %s", m.Reason))
 	g.cand = g.cand.reset()
-	c.explain(g, Withdrawn, func() string { return fmt.Sprintf("%s refused the takeover: %s", m.From, m.Reason) })
+	c.explain(g, Withdrawn, func() string { return fmt.Sprintf("%s refused the failover: %s", m.From, m.Reason) })
 	c.learnRecord(m.Record)
 }
 

@@ -48,7 +48,7 @@ type Core struct {
 // NewCore returns a Core that holds no leases yet.
 func NewCore(s Setup) (*Core, error) {
 	if s.Self == "" || s.Boot == 0 {
-		return nil, fmt.Errorf("ha core: it needs a node name and an incarnation number")
+		return nil, fmt.Errorf("ha core: a node name and an incarnation number are required")
 	}
 	if err := s.Timing.validate(); err != nil {
 		return nil, err

@@ -21,7 +21,7 @@ type fenceState struct {
 func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
 	if (!c.peerSawBoot || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnseenOwner) {
 		return OwnerNotSeen, func() string {
-			return fmt.Sprintf("%s has been silent since this node started; it may have continued without this node", g.rec.Owner)
+			return fmt.Sprintf("%s has been unreachable since this node started; it may have continued without this node", g.rec.Owner)
 		}
 	}
 	if g.cand.awaitFence || c.cluster.Mode != ModeFence {
@@ -29,11 +29,11 @@ func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
 	}
 	if wait := c.timers.failureTimeout + c.fenceDelay(); c.now-c.peerBeatAt <= wait {
 		return FenceDelayed, func() string {
-			return fmt.Sprintf("%s may switch this node off first; waiting until it has been silent for %s", g.rec.Owner, formatAge(wait, 0))
+			return fmt.Sprintf("%s may fence this node first; waiting until it has been unreachable for %s", g.rec.Owner, formatAge(wait, 0))
 		}
 	}
 	if c.fence.id == 0 && c.now < c.fence.retryAt || c.fence.id != 0 && c.fence.peerSeen {
-		return FenceFailed, func() string { return fmt.Sprintf("%s could not be switched off; trying again soon", g.rec.Owner) }
+		return FenceFailed, func() string { return fmt.Sprintf("%s could not be powered off; retrying soon", g.rec.Owner) }
 	}
 	return "", nil
 }
@@ -45,7 +45,7 @@ func (c *Core) takeOverByBias(g *guest) {
 	c.becomeOwner(g, g.rec.Epoch+1, "")
 	g.hold.confirmed = true
 	c.explain(g, TookOver, func() string {
-		return fmt.Sprintf("took over from %s: its lease from this node has ended (mode bias)", former)
+		return fmt.Sprintf("took over from %s: its lease from this node has expired (mode bias)", former)
 	})
 }
 
@@ -54,7 +54,7 @@ func (c *Core) takeOverByBias(g *guest) {
 func (c *Core) fenceOwner(g *guest) {
 	c.startFence()
 	g.cand.awaitFence = true
-	c.explain(g, Fencing, func() string { return fmt.Sprintf("%s is silent; switching it off", g.rec.Owner) })
+	c.explain(g, Fencing, func() string { return fmt.Sprintf("%s is unreachable; powering it off", g.rec.Owner) })
 }
 
 func (c *Core) startFence() {
@@ -86,7 +86,7 @@ func (c *Core) fencePreemptively() {
 		}
 		c.startFence()
 		c.explain(g, Fencing, func() string {
-			return fmt.Sprintf("%s is silent; switching it off so that this node can continue without it", peer)
+			return fmt.Sprintf("%s is unreachable; powering it off so that this node can continue without it", peer)
 		})
 	}
 }
@@ -136,7 +136,7 @@ func (c *Core) onFenced(e Fenced) {
 	} else {
 		c.fence.retryAt = c.now + Time(c.timing.Grace)
 	}
-	c.setAlarm(AlarmFenceFailed, "", !e.OK, fmt.Sprintf("%s could not be switched off: %s", c.peer(), e.Err))
+	c.setAlarm(AlarmFenceFailed, "", !e.OK, fmt.Sprintf("%s could not be powered off: %s", c.peer(), e.Err))
 	for i := range c.guests {
 		g := &c.guests[i]
 		switch {
@@ -155,7 +155,7 @@ func (c *Core) finishFenceFailover(g *guest, e Fenced) {
 	g.cand.awaitFence = false
 	if !e.OK {
 		c.explain(g, FenceFailed, func() string {
-			return fmt.Sprintf("not taking over: %s could not be switched off: %s", g.rec.Owner, e.Err)
+			return fmt.Sprintf("not taking over: %s could not be powered off: %s", g.rec.Owner, e.Err)
 		})
 		return
 	}
@@ -166,5 +166,5 @@ func (c *Core) finishFenceFailover(g *guest, e Fenced) {
 	former := g.rec.Owner
 	c.becomeOwner(g, g.rec.Epoch+1, FenceVote)
 	g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
-	c.explain(g, TookOver, func() string { return fmt.Sprintf("took over from %s: it was switched off", former) })
+	c.explain(g, TookOver, func() string { return fmt.Sprintf("took over from %s: it was powered off", former) })
 }

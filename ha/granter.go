@@ -157,7 +157,7 @@ func (v *voter) leaseBlocker(g *guest) (Verdict, func() string) {
 		return "", nil
 	case g.lastGranted == v.start:
 		return JustStarted, func() string {
-			return fmt.Sprintf("%s started %s ago; leases that it confirmed before may last %s longer", v.self, formatAge(v.now, v.start), formatAge(v.windowOf(&g.rec), 0))
+			return fmt.Sprintf("%s started %s ago; leases that it granted before may last %s longer", v.self, formatAge(v.now, v.start), formatAge(v.windowOf(&g.rec), 0))
 		}
 	}
 	return LeaseAlive, func() string {

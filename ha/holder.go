@@ -177,9 +177,9 @@ func (c *Core) publishLease(g *guest) {
 		}
 		c.explain(g, Unleased, func() string {
 			if r.Bound == FenceVote {
-				return fmt.Sprintf("runs without a lease: %s switches this node off before it takes the guest over", c.peer())
+				return fmt.Sprintf("runs without a lease: %s fences this node before it takes the guest over", c.peer())
 			}
-			return "runs without a lease: there is no automatic takeover"
+			return "runs without a lease: there is no automatic failover"
 		})
 		return
 	}

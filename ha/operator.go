@@ -22,9 +22,9 @@ func (c *Core) promote(e Promote) {
 	case g.rec.Owner == c.self && c.deadline(g) > c.now && !c.writesStalled(g):
 		refuse(CodeConflict, "the guest already belongs to this node and may run")
 	case !e.ConfirmPeerOff:
-		refuse(CodeUnsafe, "the guest could run twice unless %s is off: switch that node off, then confirm it", c.peer())
+		refuse(CodeUnsafe, "the guest could run twice unless %s is off: power that node off, then confirm it", c.peer())
 	case c.peer() != "" && c.isReachable(c.peer()):
-		refuse(CodeUnsafe, "%s is alive, heard %s ago", c.peer(), formatAge(c.now, c.contact(c.peer()).lastSeen))
+		refuse(CodeUnsafe, "%s is alive, last seen %s ago", c.peer(), formatAge(c.now, c.contact(c.peer()).lastSeen))
 	case c.now-c.start <= c.timers.failureTimeout:
 		refuse(CodeUnsafe, "this node just started; try again in %v", time.Duration(c.timers.failureTimeout-(c.now-c.start)))
 	case g.rec.Owner == c.self && witnessUp:
@@ -37,7 +37,7 @@ func (c *Core) promote(e Promote) {
 		g.cand.force, g.cand.promoteID, g.cand.acceptOutdated = true, e.ID, e.AcceptOutdated
 		g.cand.firstAskSeq, g.cand.promoteDeadline = 0, c.now+2*Time(c.timing.Lease)
 	case witnessUp:
-		refuse(CodeConflict, "a takeover is already in progress")
+		refuse(CodeConflict, "a failover is already in progress")
 	default:
 		c.forcePromote(g, e)
 	}
@@ -60,7 +60,7 @@ func (c *Core) forcePromote(g *guest, e Promote) {
 	c.explain(g, Promoted, func() string {
 		return fmt.Sprintf("an operator confirmed that %s is off: promoted at epoch %d", former, g.rec.Epoch)
 	})
-	c.reply(e.ID, OK, fmt.Sprintf("promoted at epoch %d; what %s wrote after it was last heard, %s ago, is missing here", g.rec.Epoch, former, lastSeen))
+	c.reply(e.ID, OK, fmt.Sprintf("promoted at epoch %d; what %s wrote after it was last seen, %s ago, is missing here", g.rec.Epoch, former, lastSeen))
 }
 
 // forceUnleased lets a guest that this node owns continue although no voter renews its lease, on

@@ -72,7 +72,7 @@ func (c *Core) inheritOwnership(g *guest, r Record) {
 	g.hold.quietUntil = quietUntil
 	if quietUntil > c.now {
 		c.explain(g, WaitingForOldLeases, func() string {
-			return fmt.Sprintf("this node is the owner at epoch %d; waiting until the leases of the former owner have ended", r.Epoch)
+			return fmt.Sprintf("this node is the owner at epoch %d; waiting for the former owner's leases to expire", r.Epoch)
 		})
 	}
 }
@@ -101,7 +101,7 @@ func (c *Core) acceptSwitchover(from NodeID, r Record) {
 		// guest is stopped there. End the wait now.
 		g.hold.quietUntil, g.hold.confirmed = 0, true
 		c.sendNow = true
-		c.explain(g, TookOver, func() string { return fmt.Sprintf("%s says that it has handed it over at epoch %d", from, r.Epoch) })
+		c.explain(g, TookOver, func() string { return fmt.Sprintf("%s confirms the switchover at epoch %d", from, r.Epoch) })
 		return
 	}
 	if g.rec.Owner != from || g.rec.Epoch+1 != r.Epoch {
@@ -114,7 +114,7 @@ func (c *Core) acceptSwitchover(from NodeID, r Record) {
 	c.becomeOwner(g, r.Epoch, arbiter)
 	g.rec.Run, g.rec.Level = run, level
 	g.hold.confirmed = true
-	c.explain(g, TookOver, func() string { return fmt.Sprintf("%s handed it over at epoch %d", from, r.Epoch) })
+	c.explain(g, TookOver, func() string { return fmt.Sprintf("switched over from %s at epoch %d", from, r.Epoch) })
 }
 
 // switchOver transfers ownership of a guest to the peer.
@@ -128,7 +128,7 @@ func (c *Core) switchOver(e Switchover) {
 	case g.rec.Taking:
 		c.reply(e.ID, CodeConflict, "the guest is being taken over here")
 	case c.peer() == "" || !c.isReachable(c.peer()):
-		c.reply(e.ID, CodeUnreachable, "the peer is silent")
+		c.reply(e.ID, CodeUnreachable, "the peer is unreachable")
 	case g.rec.Outdated && !e.Streamed:
 		c.reply(e.ID, CodeOutdated, "the replica on the peer is not in sync")
 	case g.rec.Arbiter != g.rec.Bound || g.hold.arm != 0:
@@ -144,7 +144,7 @@ func (c *Core) switchOver(e Switchover) {
 			r.Epoch--
 		}
 		c.emit(Yield{Guest: r.Guest, Epoch: r.Epoch, Owner: r.Owner})
-		c.explain(g, SwitchedOver, func() string { return fmt.Sprintf("handed over to %s at epoch %d", r.Owner, r.Epoch) })
+		c.explain(g, SwitchedOver, func() string { return fmt.Sprintf("switched over to %s at epoch %d", r.Owner, r.Epoch) })
 		c.reply(e.ID, OK, "")
 	}
 }

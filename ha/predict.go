@@ -47,7 +47,7 @@ func predictOwned(c *Core, g *guest, peerLost bool) (Outcome, string) {
 	case remaining != "" && c.isReachable(remaining) && (!peerLost || c.leaseArbiter(g) != c.peer()):
 		return KeepsRunning, string(remaining) + " confirms its lease"
 	}
-	return Halts, "nobody would be left to confirm its lease"
+	return Halts, "no voter would be left to confirm its lease"
 }
 
 func predictFailover(c *Core, g *guest) (Outcome, string) {
@@ -60,11 +60,11 @@ func predictFailover(c *Core, g *guest) (Outcome, string) {
 	case verdict != "":
 		return StaysDown, reason()
 	case arbiter == FenceVote:
-		return FailsOver, "if its fencing device still answers, and says that the host is off"
+		return FailsOver, "if its fencing device still answers and confirms that the host is off"
 	case arbiter == c.self:
-		return FailsOver, "its lease from " + string(c.self) + " would end"
+		return FailsOver, "its lease from " + string(c.self) + " would expire"
 	case !c.isReachable(arbiter):
-		return StaysDown, "the witness " + string(arbiter) + " is silent"
+		return StaysDown, "the witness " + string(arbiter) + " is unreachable"
 	}
 	return FailsOver, string(c.self) + " and " + string(arbiter) + " would vote for it"
 }

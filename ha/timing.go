@@ -52,11 +52,11 @@ func (t Timing) validate() error {
 	case t.Lease <= 0 || t.Stop <= 0 || t.Tick <= 0 || t.Heartbeat <= 0 || t.Grace < 0:
 		return fmt.Errorf("ha timing: every duration must be positive: %+v", t)
 	case t.Lease > time.Hour || t.Stop > time.Hour:
-		return fmt.Errorf("ha timing: a lease of %v or a stop time of %v is beyond an hour", t.Lease, t.Stop)
+		return fmt.Errorf("ha timing: a lease of %v or a stop time of %v exceeds one hour", t.Lease, t.Stop)
 	case t.DriftPPM < 0 || t.DriftPPM > 100_000:
 		return fmt.Errorf("ha timing: a clock drift of %d ppm is outside 0..100000", t.DriftPPM)
 	case t.Heartbeat*3 > t.Lease:
-		return fmt.Errorf("ha timing: a heartbeat of %v leaves fewer than three tries in a lease of %v", t.Heartbeat, t.Lease)
+		return fmt.Errorf("ha timing: a heartbeat interval of %v allows fewer than three renewals in a lease of %v", t.Heartbeat, t.Lease)
 	}
 	return nil
 }

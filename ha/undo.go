@@ -33,7 +33,7 @@ func (c *Core) rollBack(failed PersistFailed) []Action {
 	if id := requestID(ev); id != 0 {
 		c.reply(id, CodeStorage, "the decision could not be stored: "+failed.Err+"; it may still take effect after this agent restarts")
 	}
-	c.setAlarm(AlarmStorage, "", true, "cannot store a record; nothing is confirmed until this works: "+failed.Err)
+	c.setAlarm(AlarmStorage, "", true, "cannot store a record; no lease is confirmed until the store works again: "+failed.Err)
 	list := c.out
 	c.out = nil
 	return list

@@ -37,7 +37,7 @@ type lastClaim struct {
 // NewWitness returns a Witness. It grants no claim until one window after its start.
 func NewWitness(s WitnessSetup) (*Witness, error) {
 	if s.Self == "" || s.Boot == 0 {
-		return nil, fmt.Errorf("ha witness: it needs a name and an incarnation number")
+		return nil, fmt.Errorf("ha witness: a name and an incarnation number are required")
 	}
 	if err := s.Timing.validate(); err != nil {
 		return nil, err
@@ -95,7 +95,7 @@ func (w *Witness) rollBack(failed PersistFailed) []Action {
 	if alreadyFailed {
 		return nil
 	}
-	return []Action{Alarm{Kind: AlarmStorage, On: true, Text: "cannot store a record; nothing is confirmed until this works: " + failed.Err}}
+	return []Action{Alarm{Kind: AlarmStorage, On: true, Text: "cannot store a record; no lease is confirmed until the store works again: " + failed.Err}}
 }
 
 func (w *Witness) onHeartbeat(m Heartbeat) {
@@ -160,7 +160,7 @@ func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (Verdict, string)
 	case g.rec.Epoch == m.Epoch && g.rec.Owner == m.From && !g.rec.Gone:
 		return "", "" // a repeat of a granted claim
 	case m.To != w.boot:
-		return StaleClaim, "the claim was for the witness before it restarted"
+		return StaleClaim, "the claim was sent before the witness restarted"
 	}
 	return w.claimRefusal(g, m.From, m.Epoch, m.Force)
 }

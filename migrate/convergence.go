@@ -173,12 +173,12 @@ func (c *Convergence) Overhead() time.Duration { return c.overhead }
 
 // Failure returns an error that explains a GiveUp verdict and how to proceed.
 func (c *Convergence) Failure() error {
-	downtime := fmt.Sprintf("so that it would stand still for %v, not for %v", c.expected.Round(10*time.Millisecond), c.allowed)
+	downtime := fmt.Sprintf("so the downtime would be %v instead of %v", c.expected.Round(10*time.Millisecond), c.allowed)
 	if !c.IsDirtyRateBound() {
-		return fmt.Errorf("the hosts and the link between them take %v for the least change of its memory, %s; accept that with --max-downtime",
+		return fmt.Errorf("the hosts and the link add a fixed overhead of %v to every round, %s; accept that with --max-downtime",
 			c.overhead.Round(10*time.Millisecond), downtime)
 	}
-	return fmt.Errorf("it changes %s of its memory a second and the link takes %s, %s; "+
+	return fmt.Errorf("it dirties %s of memory per second and the link carries %s, %s; "+
 		"accept that with --max-downtime, slow the guest with --max-slowdown, or use --mode stop",
 		megabytes(c.dirtyRate), megabytes(c.linkRate), downtime)
 }

@@ -29,7 +29,7 @@ func (n *Node) watchBridges(ctx context.Context) {
 			}
 			bridges, err := n.platform.ReattachTaps(now.Record.Spec)
 			if len(bridges) > 0 {
-				n.journal.Record(events.Warning, "network-joined", g.Name(), g.Name()+" is on "+strings.Join(bridges, ", ")+" again: somebody had made the bridge anew")
+				n.journal.Record(events.Warning, "network-joined", g.Name(), g.Name()+" was reattached to "+strings.Join(bridges, ", ")+" because the bridge had been recreated")
 			}
 			text := ""
 			if err != nil {

@@ -84,10 +84,10 @@ type Config struct {
 
 // configTypeNames describes the config file's Go types for parse errors.
 var configTypeNames = parse.Hints{
-	StructNames: map[string]string{"Config": "the settings", "Device": "fence", "Target": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
+	StructNames: map[string]string{"Config": "the settings", "FenceDevice": "fence", "NotifyTarget": "a target of notify", "Thresholds": "thresholds", "GuestThresholds": "a guest of thresholds"},
 	Expected: map[string]string{
-		"node.Config": "a list of settings (name: NAME and so on)", "cluster.Device": "a mapping (agent: NAME and so on)",
-		"events.Config": "a list of targets", "events.Target": "a target (syslog: true and so on)",
+		"node.Config": "a list of settings (name: NAME and so on)", "cluster.FenceDevice": "a mapping (agent: NAME and so on)",
+		"events.NotifyConfig": "a list of targets", "events.NotifyTarget": "a target (syslog: true and so on)",
 		"metrics.Thresholds": "a mapping (host-cpu: 90 and so on)", "[]metrics.GuestThresholds": "a list of guests", "metrics.GuestThresholds": "a guest (vm: NAME and so on)",
 	},
 }
@@ -213,7 +213,7 @@ const (
 func (c *Config) divergedDiskPolicy() (replication.DivergedPolicy, error) {
 	p := replication.DivergedPolicy{KeepNewest: defaultDivergedCopies, MinAge: defaultDivergedRetention}
 	if c.KeptFor < 0 {
-		return p, fmt.Errorf("kept-for %v: use a time of zero or more", c.KeptFor)
+		return p, fmt.Errorf("kept-for %v: use a duration of zero or more", c.KeptFor)
 	}
 	if c.KeptFor > 0 {
 		p.MinAge, p.MinAgeForAll = c.KeptFor, true

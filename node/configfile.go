@@ -91,7 +91,7 @@ func extractStateDir(data []byte) string {
 func readLastConfig(stateDir string, data []byte, startErr error) (Config, time.Time, error) {
 	// Never fall back to an older state directory, because it holds stale votes.
 	if strings.Contains(api.AsError(startErr).Message, "state-dir") || stateDirKey.Match(data) && extractStateDir(data) == "" {
-		return Config{}, time.Time{}, errors.New("the mistake may be about the state directory")
+		return Config{}, time.Time{}, errors.New("the error may concern the state directory")
 	}
 	path := filepath.Join(stateDir, lastConfigName)
 	info, err := os.Stat(path)
@@ -103,7 +103,7 @@ func readLastConfig(stateDir string, data []byte, startErr error) (Config, time.
 		return Config{}, time.Time{}, err
 	}
 	if string(saved) == string(data) {
-		return Config{}, time.Time{}, errors.New("the last ones were the same")
+		return Config{}, time.Time{}, errors.New("the last working settings are identical")
 	}
 	config, err := parseConfig(path, saved)
 	return config, info.ModTime(), err
@@ -124,7 +124,7 @@ func saveLastConfig(stateDir string, data []byte, log *slog.Logger) {
 		err = errors.Join(file.Close(), files.SyncDir(stateDir))
 	}
 	if err != nil {
-		log.Warn("cannot keep a copy of the config file, for starts after a mistake in it", "error", err)
+		log.Warn("cannot save a copy of the config file as a fallback for later starts", "error", err)
 	}
 }
 

@@ -158,8 +158,8 @@ func checkMovedState(db *store.DB, stateDir string) error {
 			for _, moved := range row.Value.Moved {
 				old, rest, ok := strings.Cut(moved.Path, own)
 				if ok && !exists(moved.Path) && exists(stateDir+own+rest) {
-					return api.Errorf(api.Conflict, "start the agent: state-dir was moved to %s, but a guest knows its disk as %s", stateDir, moved.Path).
-						WithHint("Make the old path lead to the new one: ln -s %s/guests %s/guests", stateDir, old)
+					return api.Errorf(api.Conflict, "start the agent: state-dir was moved to %s, but a guest still refers to its disk as %s", stateDir, moved.Path).
+						WithHint("Link the old path to the new one: ln -s %s/guests %s/guests", stateDir, old)
 				}
 			}
 		}

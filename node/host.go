@@ -83,7 +83,7 @@ func (n *Node) watchAccelerator(ctx context.Context) {
 	first := n.accel.Current()
 	switch {
 	case first.Pending:
-		n.journal.Record(events.Warning, "kvm-silent", "", "KVM has not answered yet whether it works here, and is asked again: "+first.Reason)
+		n.journal.Record(events.Warning, "kvm-silent", "", "the KVM probe has no result yet and will be repeated: "+first.Reason)
 	case first.Accel == host.TCG:
 		warnEmulated(first)
 	}

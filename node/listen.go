@@ -89,9 +89,9 @@ func (n *Node) servePeer(ctx context.Context, listener net.Listener) {
 func listenAdvice(err error) string {
 	switch {
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return "; if this host has another address, give `listen` that one, and run `systemctl restart vmctl`"
+		return "; if this host's address has changed, set `listen` to the new one and run `systemctl restart vmctl`"
 	case errors.Is(err, syscall.EADDRINUSE):
-		return "; another program has this port, and `ss -ltnp` names it"
+		return "; another program uses this port, see `ss -ltnp`"
 	}
 	return ""
 }
@@ -105,7 +105,7 @@ func loopbackWarning(listen string, boundAddr net.Addr) string {
 	if !ok || !addr.IP.IsLoopback() || net.ParseIP(name) != nil {
 		return ""
 	}
-	return fmt.Sprintf("the peer cannot reach this node: %s is %s on this host, which only the host itself reaches; give `listen` the address in the network", name, addr.IP)
+	return fmt.Sprintf("the peer cannot reach this node: %s resolves to the loopback address %s on this host; set `listen` to the host's network address", name, addr.IP)
 }
 
 // alarmListener is active while the peer cannot reach this node.

@@ -21,7 +21,7 @@ func watchLoad(ctx context.Context, n *Node) {
 	}
 	past, err := n.history.History(ctx, time.Now().Add(-metrics.HistoryRetention), metrics.MaxHistoryPoints)
 	if err != nil {
-		n.log.Warn("alarms about the load begin without the past", "error", err)
+		n.log.Warn("cannot read the load history; load alarms start without it", "error", err)
 	}
 	watch.Init(n.alarms.List(), past.Points)
 	n.history.OnSample = func(load api.Load) { watch.Step(time.Now(), load) }

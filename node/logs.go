@@ -20,7 +20,7 @@ func (n *Node) trimGuestLogs(ctx context.Context) {
 			for _, path := range []string{g.Layout.SerialLog(), g.Layout.QEMULog()} {
 				err := vm.RotateLog(path, vm.MaxLogSize)
 				if err != nil && !failed[path] {
-					g.Log.Warn("cannot limit the size of a log of the guest", "error", err)
+					g.Log.Warn("cannot limit the size of a guest log", "error", err)
 				}
 				failed[path] = err != nil
 			}

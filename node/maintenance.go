@@ -31,7 +31,7 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 		n.notifyPeer(ctx)
 		return report, nil
 	}
-	n.journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node hands its guests over to the peer")
+	n.journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to the peer")
 	// Notify the peer first, so that it does not mistake this node's absence for a failure,
 	// whatever happens next.
 	refusal := n.checkPeerAcceptsGuests(ctx)
@@ -83,7 +83,7 @@ func (n *Node) maintenanceContext(ctx context.Context) (drainCtx context.Context
 	stop := task.Start(drainCtx, func(ctx context.Context) {
 		task.Every(ctx, maintenancePollInterval, func() {
 			if !n.self.InMaintenance() || n.isShuttingDown() {
-				cancel(errors.New("maintenance was ended"))
+				cancel(errors.New("maintenance was turned off"))
 			}
 		})
 	})
@@ -158,7 +158,7 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 		if migrateErr == nil || ctx.Err() != nil || service.IsPaused(g) || !service.RebootsOnSwitchover(g) {
 			return migrateErr
 		}
-		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s is shut down and boots on the other node, because it could not be moved with its memory: %v", g.Name(), migrateErr))
+		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
 		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // the migration changed the protection level
 		defer cancel()
 		_ = g.Await(synced, func(s *state.State) bool { return s.Phase == state.Synced || !s.IsRunning() })
@@ -210,6 +210,6 @@ func (n *Node) notifyPeer(ctx context.Context) {
 		return
 	}
 	if err := n.exchange.Sync(ctx); err != nil {
-		n.log.Info("cannot tell the peer about the state of this node; vmctl tells it when the peer is back", "error", err)
+		n.log.Info("cannot send this node's state to the peer; it will be sent when the peer is reachable again", "error", err)
 	}
 }

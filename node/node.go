@@ -141,7 +141,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
 	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" {
-		n.config.Mistake = configAlarmText("a target of notifications cannot be told anything", err)
+		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
 	if err := n.probeHost(ctx); err != nil {
 		return err
@@ -180,7 +180,7 @@ func (n *Node) load(ctx context.Context) (err error) {
 	n.planner.Journal, n.planner.Alarms = n.journal, n.alarms
 	n.wireServices()
 	if err := errors.Join(vm.RemovePartialDirs(n.config.StateDir), backup.Sweep(n.config.StateDir)); err != nil {
-		n.log.Warn("cannot tidy up after an earlier agent", "error", err)
+		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
 	}
 	if err := n.guests.Load(); err != nil {
 		return err

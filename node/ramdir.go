@@ -37,11 +37,11 @@ func checkRAMDir(dir string, log *slog.Logger) error {
 			existing = parent
 			continue
 		}
-		return api.Errorf(api.Usage, "start the agent: look at --ram-dir: %v", err)
+		return api.Errorf(api.Usage, "start the agent: check --ram-dir: %v", err)
 	}
 	var stat unix.Statfs_t
 	if err := unix.Statfs(existing, &stat); err != nil {
-		return fmt.Errorf("start the agent: look at the file system of --ram-dir %s: %w", existing, err)
+		return fmt.Errorf("start the agent: check the file system of --ram-dir %s: %w", existing, err)
 	}
 	if stat.Type == unix.TMPFS_MAGIC {
 		return nil

@@ -81,7 +81,7 @@ func serveHTTP(ctx context.Context, conn *wire.Conn, handler http.Handler, log *
 	stop := context.AfterFunc(ctx, func() { server.Close() })
 	defer stop()
 	if err := server.Serve(listener); err != nil && !errors.Is(err, net.ErrClosed) {
-		log.Debug("request of the peer ended", "error", err)
+		log.Debug("stopped serving a peer connection", "error", err)
 	}
 	_ = server.Close()
 }

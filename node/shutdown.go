@@ -65,7 +65,7 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 	defer cancel()
 	defer task.Start(ctx, n.extendStopTimeout)()
 	report := api.Shutdown{Node: n.config.Name, Moved: []string{}, Stopped: []api.Stay{}, Stay: []api.Stay{}}
-	n.journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it hands its guests over to the peer and stops the others")
+	n.journal.Record(events.Warning, "node-shutdown", "", "this node shuts down "+cause+": it migrates its guests to the peer and stops the rest")
 	if err := n.self.Update(func(r *cluster.NodeRecord) { r.Down = true }); err != nil {
 		return report, err
 	}

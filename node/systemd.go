@@ -57,13 +57,13 @@ func (h *Systemd) IsStopping(ctx context.Context) bool {
 	}
 	m, err := h.dial(ctx)
 	if err != nil {
-		h.log.Warn("systemd does not say whether the host is shutting down; guests run on", "error", err)
+		h.log.Warn("cannot ask systemd whether the host is shutting down; guests keep running", "error", err)
 		return false
 	}
 	defer m.Close()
 	state, err := m.SystemStateContext(ctx)
 	if err != nil {
-		h.log.Warn("systemd does not say whether the host is shutting down; guests run on", "error", err)
+		h.log.Warn("cannot ask systemd whether the host is shutting down; guests keep running", "error", err)
 		return false
 	}
 	// The value may be quoted, as in D-Bus text format.

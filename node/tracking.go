@@ -23,7 +23,7 @@ func dirtyTrackingSelector(setting string) (func() (uffd.Mode, error), error) {
 			return uffd.Sync, nil
 		}), nil
 	case memory.Hashing:
-		return func() (uffd.Mode, error) { return "", errors.New("the setting dirty-tracking says so") }, nil
+		return func() (uffd.Mode, error) { return "", errors.New("the dirty-tracking setting selects hashing") }, nil
 	}
 	return nil, api.Errorf(api.Usage, "--dirty-tracking %q: use auto, %s or %s", setting, uffd.Sync, memory.Hashing)
 }

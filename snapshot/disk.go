@@ -152,7 +152,7 @@ func (d *viewSource) Data(from int64) (run repository.Extent, err error) {
 	})
 	switch {
 	case err != nil:
-		return run, fmt.Errorf("look where a disk has data: %w", err)
+		return run, fmt.Errorf("query the allocation of a disk: %w", err)
 	case run.End == 0:
 		return run, io.EOF
 	}

@@ -22,7 +22,7 @@ func (s *Store) HasMemory(ctx context.Context, vm, id string) bool {
 }
 
 // errMaybeModified means that a disk's file cannot be shown to be unchanged.
-var errMaybeModified = errors.New("it is not known whether the disk was written to")
+var errMaybeModified = errors.New("the disk may have been modified")
 
 // OfflineChanges returns empty extents if a disk of a stopped guest is unchanged since snapshot id,
 // judging by Record.Files. It fails if the disk may have changed.
@@ -70,7 +70,7 @@ func (s *Store) setMemoryBase(ctx context.Context, w *repository.Writer, t PutRe
 	}
 	base := s.find(ctx, t.VM, t.MemoryBase)
 	if base == nil {
-		return fmt.Errorf("the snapshot that has the rest is gone: %w", memory.ErrNotCopied)
+		return fmt.Errorf("the base snapshot of the memory is gone: %w", memory.ErrNotCopied)
 	}
 	err := w.SetStreamParent(ctx, memoryPart, base)
 	if errors.Is(err, repository.ErrNotFound) {

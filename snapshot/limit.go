@@ -14,7 +14,7 @@ type limitedTarget struct {
 
 func (b limitedTarget) WriteAt(p []byte, off int64) (int, error) {
 	if off+int64(len(p)) > b.size {
-		return 0, fmt.Errorf("it has more than the %d bytes that it says: the snapshot is damaged, or not made by vmctl", b.size)
+		return 0, fmt.Errorf("the data exceeds its declared size of %d bytes: the snapshot is damaged, or was not created by vmctl", b.size)
 	}
 	return b.Target.WriteAt(p, off)
 }

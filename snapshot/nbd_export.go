@@ -48,7 +48,7 @@ const (
 
 var _ nbd.Sparse = (*DiskExport)(nil)
 
-var errNoResponse = errors.New("it does not answer")
+var errNoResponse = errors.New("the storage backend does not answer")
 
 // NBDExport returns the disk as a read-only export that can be served until ctx is done.
 func (l *DiskExport) NBDExport(ctx context.Context) nbd.Export {

@@ -73,7 +73,7 @@ func (r Record) check() error {
 	}
 	for _, d := range r.Disks {
 		if d.Name != filepath.Base(d.Name) || !filepath.IsLocal(d.Name) || d.Size < 0 {
-			return fmt.Errorf("%q of %d bytes cannot be a guest's disk", d.Name, d.Size)
+			return fmt.Errorf("invalid disk %q of %d bytes", d.Name, d.Size)
 		}
 	}
 	return nil
@@ -84,7 +84,7 @@ func (r Record) check() error {
 func (r Record) CheckComplete() error {
 	same := slices.EqualFunc(r.Disks, r.Spec.Disks, func(has Disk, wants vm.Disk) bool { return has.Name == wants.Name })
 	if !same {
-		return fmt.Errorf("snapshot %s has other disks than its guest: it is damaged", r.Name)
+		return fmt.Errorf("snapshot %s is damaged: its disks do not match its guest's spec", r.Name)
 	}
 	return nil
 }
@@ -96,7 +96,7 @@ func CheckName(name string) error {
 	if validName.MatchString(name) {
 		return nil
 	}
-	return fmt.Errorf("%q is not a name for a snapshot: use up to 63 letters, digits, dots, dashes and underscores, and begin with a letter or a digit", name)
+	return fmt.Errorf("%q is not a valid snapshot name: use up to 63 letters, digits, dots, dashes and underscores, and begin with a letter or a digit", name)
 }
 
 // NewName generates a snapshot name from prefix and a time, and appends a number if that name is

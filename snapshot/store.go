@@ -228,7 +228,7 @@ func (p sparseSource) Data(from int64) (repository.Extent, error) {
 // Parse decodes and validates the Record that is stored in a repository snapshot.
 func Parse(stored repository.Snapshot) (s Snapshot, err error) {
 	if err := json.Unmarshal([]byte(stored.More[recordKey]), &s.Record); err != nil {
-		return s, fmt.Errorf("snapshot %s does not say what guest it is of: %w", stored.ID, err)
+		return s, fmt.Errorf("snapshot %s has no valid guest record: %w", stored.ID, err)
 	}
 	s.Key, s.Stored, s.Provenance = stored.ID, stored.Added, stored.More[provenanceKey]
 	if err := s.check(); err != nil {
@@ -338,7 +338,7 @@ func (s *Store) RestoreMemory(ctx context.Context, key string, to MemoryFile, si
 		return nil, err
 	}
 	if stream.Size() != size {
-		return nil, fmt.Errorf("it has a memory of %d bytes, and its guest one of %d: the snapshot is damaged, or not made by vmctl", stream.Size(), size)
+		return nil, fmt.Errorf("the snapshot has %d bytes of memory, but its guest has %d: the snapshot is damaged, or was not created by vmctl", stream.Size(), size)
 	}
 	return devices, stream.SyncTo(memoryTarget{to}, s.memoryDiff(ctx, key, stream, known))
 }

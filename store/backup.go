@@ -36,7 +36,7 @@ func (db *DB) backup(path string) (err error) {
 	if source, err := db.file.Stat(); err != nil {
 		return err
 	} else if target, err := os.Stat(path); err == nil && os.SameFile(source, target) {
-		return errors.New("that is the store itself, choose another file")
+		return errors.New("the destination is the store itself, choose another file")
 	}
 	db.removeStale(path)
 	temp, err := os.CreateTemp(filepath.Dir(path), tempPattern(path))
@@ -56,7 +56,7 @@ func (db *DB) backup(path string) (err error) {
 		return err
 	}
 	if _, err := verifyFile(temp); err != nil {
-		return fmt.Errorf("the copy does not read back: %w", err)
+		return fmt.Errorf("the copy fails verification: %w", err)
 	}
 	if err := os.Rename(temp.Name(), path); err != nil {
 		return err

@@ -76,7 +76,7 @@ func open(path string, o Options) (*DB, error) {
 		return nil, corruptError(path, "%v", err)
 	}
 	if current.otherDamaged {
-		o.Log.Warn("store: one of the two meta pages is damaged, as a power cut during a commit leaves it; going on with the other",
+		o.Log.Warn("store: one of the two meta pages is damaged, as after a power cut during a commit; using the other",
 			"path", path, "transaction", current.txid)
 	}
 	db := &DB{path: path, file: file, log: o.Log}

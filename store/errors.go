@@ -54,6 +54,6 @@ func explainFull(err error, path string) error {
 // corruptError returns an ErrCorrupt that describes the damage and the remedy. Starting with an
 // empty file is safe, because its owner rejoins the cluster; restoring a backup is not.
 func corruptError(path, what string, args ...any) error {
-	return fmt.Errorf("%w in %s: %s; stop vmctl and move the file away, to begin with an empty one and join the cluster again. "+
-		"Put no backup in its place: it has forgotten the votes given since, and a guest could run twice", ErrCorrupt, path, fmt.Sprintf(what, args...))
+	return fmt.Errorf("%w in %s: %s; stop vmctl and move the file away to start with an empty one, then rejoin the cluster. "+
+		"Put no backup in its place: a backup lacks the votes cast since it was taken, so a guest could run twice", ErrCorrupt, path, fmt.Sprintf(what, args...))
 }

@@ -31,7 +31,7 @@ func (db *DB) markBroken(err error) error {
 	if !db.broken.CompareAndSwap(nil, &err) {
 		return *db.broken.Load()
 	}
-	db.log.Error("store: no more writes are taken", "path", db.path, "reason", err)
+	db.log.Error("store: rejecting all further writes", "path", db.path, "reason", err)
 	return err
 }
 

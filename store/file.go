@@ -57,7 +57,7 @@ func lock(file *os.File, path string, deadline time.Time) (bool, error) {
 			return false, fmt.Errorf("lock %s: %w", path, err)
 		}
 		if time.Now().After(deadline) {
-			return false, fmt.Errorf("%s is %w: %s has it; stop that one first, or give this one a state directory of its own",
+			return false, fmt.Errorf("%s is %w: %s holds it; stop that one first, or use a different state directory",
 				path, ErrLocked, describeLockHolder(file))
 		}
 		time.Sleep(lockPollInterval)
@@ -130,7 +130,7 @@ func (db *DB) removeStale(path string) {
 	}
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), "."+filepath.Base(path)+".") && strings.HasSuffix(e.Name(), ".tmp") {
-			db.log.Info("store: removing a leftover of an earlier crash", "path", filepath.Join(dir, e.Name()))
+			db.log.Info("store: removing a temporary file left by a crash", "path", filepath.Join(dir, e.Name()))
 			_ = os.Remove(filepath.Join(dir, e.Name()))
 		}
 	}

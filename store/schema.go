@@ -56,7 +56,7 @@ func (db *DB) upgrade(schema []Migration, current meta) error {
 			return setVersion(tx.bolt, version+1)
 		})
 		if err != nil {
-			return fmt.Errorf("%s: migration %d (%s): %w; the file is unchanged since version %d", db.path, version+1, m.Name, err, version)
+			return fmt.Errorf("%s: migration %d (%s): %w; the file remains at version %d", db.path, version+1, m.Name, err, version)
 		}
 		db.log.Info("store: migrated", "path", db.path, "version", version+1, "migration", m.Name)
 	}

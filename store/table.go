@@ -69,7 +69,7 @@ func (t Table[T]) Put(tx *Tx, key string, value T) (uint64, error) {
 func (t Table[T]) PutEpoch(tx *Tx, key string, value T, epoch uint64) (uint64, error) {
 	return tx.put(t.bucket, key, value, func(old stamp, _ bool, newEpoch *uint64) error {
 		if old.epoch > epoch {
-			return fmt.Errorf("epoch %d is over, the row is at %d: %w", epoch, old.epoch, ErrStaleEpoch)
+			return fmt.Errorf("epoch %d is lower than the row's epoch %d: %w", epoch, old.epoch, ErrStaleEpoch)
 		}
 		*newEpoch = epoch
 		return nil

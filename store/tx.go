@@ -43,7 +43,7 @@ func (tx *Tx) write(bucket []byte) (*bolt.Bucket, error) {
 func (tx *Tx) nextRevision() (uint64, error) {
 	b := tx.bolt.Bucket(systemBucket)
 	if b == nil {
-		return 0, errors.New("the store has lost its counter")
+		return 0, errors.New("the store's revision counter is missing")
 	}
 	return b.NextSequence()
 }

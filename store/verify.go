@@ -56,7 +56,7 @@ func verify(r io.ReaderAt, size int64) (meta, error) {
 		return meta{}, fmt.Errorf("its page size is %d, not %d", m.pageSize, pageSize)
 	}
 	if m.pages < 4 || m.pages > uint64(size)/pageSize {
-		return meta{}, fmt.Errorf("the file is cut off: %d bytes, %d pages of %d are in use", size, m.pages, pageSize)
+		return meta{}, fmt.Errorf("the file is truncated: it has %d bytes, but %d pages of %d bytes are in use", size, m.pages, pageSize)
 	}
 	w := &walker{r: r, pages: m.pages, seen: make([]bool, m.pages)}
 	if err := w.tree(m.root, nil, nil, 0); err != nil {
@@ -70,7 +70,7 @@ func readMeta(r io.ReaderAt, size int64) (meta, error) {
 		return meta{}, errors.New("the file is empty")
 	}
 	if size < 2*pageSize {
-		return meta{}, fmt.Errorf("the file is cut off: %d bytes", size)
+		return meta{}, fmt.Errorf("the file is truncated: %d bytes", size)
 	}
 	var best meta
 	var bad []error

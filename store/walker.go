@@ -39,7 +39,7 @@ func (w *walker) load(id uint64) (page []byte, flags, count int, err error) {
 		return nil, 0, 0, fmt.Errorf("page %d: %w", id, err)
 	}
 	if headerID := byteOrder.Uint64(header[:]); headerID != id {
-		return nil, 0, 0, fmt.Errorf("page %d says it is page %d", id, headerID)
+		return nil, 0, 0, fmt.Errorf("page %d has the header of page %d", id, headerID)
 	}
 	overflow := uint64(byteOrder.Uint32(header[12:]))
 	for next := id + 1; next <= id+overflow; next++ {
@@ -198,7 +198,7 @@ func span(page []byte, count, at int, pos, length uint32) ([]byte, error) {
 	start := int64(at) + int64(pos)
 	end := start + int64(length)
 	if start < int64(headerLen+elementLen*count) || end > int64(len(page)) {
-		return nil, fmt.Errorf("an entry is outside (%d to %d)", start, end)
+		return nil, fmt.Errorf("an entry is out of bounds (%d to %d)", start, end)
 	}
 	return page[start:end], nil
 }

@@ -103,10 +103,10 @@ func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
 		case !m.ownsJob(j.Device):
 			continue
 		case j.Paused && !force:
-			return fmt.Errorf("end mirror job %s: it is paused, I/O %s: %w", j.Device, j.IOStatus, ErrMirror)
+			return fmt.Errorf("cancel mirror job %s: it is paused, I/O %s: %w", j.Device, j.IOStatus, ErrMirror)
 		}
 		if err := m.execute(ctx, "block-job-cancel", qmpObject{"device": j.Device, "force": force}); err != nil {
-			return fmt.Errorf("end mirror job %s: %w", j.Device, err)
+			return fmt.Errorf("cancel mirror job %s: %w", j.Device, err)
 		}
 	}
 	if err := m.waitForJobsToEnd(ctx, force); err != nil {
@@ -119,7 +119,7 @@ func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
 func (m *DiskMirror) removeTargets(ctx context.Context) error {
 	// Stopping the server also removes its exports. The server may not be running.
 	if err := m.execute(ctx, "nbd-server-stop", nil); err != nil && !strings.Contains(err.Error(), "not running") {
-		return fmt.Errorf("end the export of the disks: %w", err)
+		return fmt.Errorf("stop QEMU's NBD server: %w", err)
 	}
 	var nodes []struct {
 		Name string `json:"node-name"`
@@ -160,12 +160,12 @@ func (m *DiskMirror) waitForJobsToEnd(ctx context.Context, force bool) error {
 			}
 		}
 		if !force && slices.ContainsFunc(remaining, func(j blockJob) bool { return j.Paused }) {
-			return fmt.Errorf("end mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirror)
+			return fmt.Errorf("cancel mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirror)
 		}
 		select {
 		case <-time.After(10 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("end mirror job %s: %w", remaining[0].Device, ctx.Err())
+			return fmt.Errorf("cancel mirror job %s: %w", remaining[0].Device, ctx.Err())
 		}
 	}
 }

@@ -59,7 +59,7 @@ func (d BlockDevice) Copy(ctx context.Context, path, format string, progress fun
 	bitmap := qmpObject{"node": used.Base, "name": relocationBitmap, "granularity": dirtyChunk}
 	source := qmpObject{"driver": "raw", "node-name": d.sourceNode(), "file": used.Base, "read-only": true}
 	if err := d.execute(ctx, "block-dirty-bitmap-add", bitmap); err != nil {
-		return fmt.Errorf("note what is written to the disk: %w", err)
+		return fmt.Errorf("add a dirty bitmap to the disk: %w", err)
 	}
 	if err := d.execute(ctx, "blockdev-add", source); err != nil {
 		return fmt.Errorf("read the disk: %w", err)
@@ -90,7 +90,7 @@ func (d BlockDevice) Copy(ctx context.Context, path, format string, progress fun
 		}
 		if next := throttle.afterPass(copied, dirty, time.Since(began)); next != throttle {
 			if throttle = next; d.throttleWrites(ctx, int64(throttle)) != nil {
-				return fmt.Errorf("copy to %s: the guest writes faster than that", path)
+				return fmt.Errorf("copy to %s: the guest writes faster than the disk is copied, and cannot be throttled", path)
 			}
 		}
 		began, copied = time.Now(), dirty
@@ -131,7 +131,7 @@ func (d BlockDevice) dirtyBytes(ctx context.Context, used BlockNodes) (int64, er
 			return bitmap.Count, nil
 		}
 	}
-	return 0, errors.New("QEMU does not know what was written to the disk")
+	return 0, errors.New("the disk's dirty bitmap is missing")
 }
 
 // copyDirty copies the data written since the previous pass.
@@ -153,11 +153,11 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 		case err != nil:
 			return err
 		case info == nil:
-			return errors.New("QEMU has given it up")
+			return errors.New("QEMU has aborted the copy job")
 		case info.Status == "concluded" && info.Error != "":
 			return errors.New(info.Error)
 		case info.Status == "concluded" && command == "blockdev-mirror" && !completing:
-			return errors.New("QEMU has given it up") // e.g. the target has another size
+			return errors.New("QEMU has aborted the copy job") // e.g. the target has another size
 		case info.Status == "concluded":
 			return d.execute(ctx, "job-dismiss", qmpObject{"id": d.relocationJobID()})
 		case info.Status == "ready" && !completing:
@@ -214,7 +214,7 @@ func (d BlockDevice) throttleWrites(ctx context.Context, rate int64) error {
 		throttle["iops_size"] = dirtyChunk // a larger write counts as several
 	}
 	if err := d.execute(ctx, "block_set_io_throttle", throttle); err != nil {
-		return fmt.Errorf("set how fast the guest may write to a disk: %w", err)
+		return fmt.Errorf("throttle the guest's writes to a disk: %w", err)
 	}
 	return nil
 }
@@ -236,7 +236,7 @@ func (d BlockDevice) relocationJob(ctx context.Context) (*jobInfo, error) {
 func (d BlockDevice) findJob(ctx context.Context, id string) (*jobInfo, error) {
 	var jobs []jobInfo
 	if err := d.Monitor.Execute(ctx, "query-jobs", qmpObject{}, &jobs); err != nil {
-		return nil, fmt.Errorf("look how far the copy of a disk is: %w", err)
+		return nil, fmt.Errorf("query the progress of a disk copy: %w", err)
 	}
 	if i := slices.IndexFunc(jobs, func(j jobInfo) bool { return j.ID == id }); i >= 0 {
 		return &jobs[i], nil

@@ -37,7 +37,7 @@ func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNod
 		Running bool `json:"running"`
 	}
 	if err := d.Monitor.Execute(ctx, "query-status", qmpObject{}, &guest); err != nil {
-		return used, unused, fmt.Errorf("look whether the guest stands still: %w", err)
+		return used, unused, fmt.Errorf("check whether the guest is paused: %w", err)
 	}
 	if guest.Running {
 		return from, to, nil
@@ -59,7 +59,7 @@ func (d BlockDevice) pivot(ctx context.Context, parent string, from, to BlockNod
 	for _, id := range exports {
 		export := qmpObject{"type": "nbd", "id": id, "node-name": used.Base, "name": d.Name, "writable": false}
 		if exportErr := d.execute(ctx, "block-export-add", export); exportErr != nil {
-			err = errors.Join(err, fmt.Errorf("export a disk that has moved: %w", exportErr))
+			err = errors.Join(err, fmt.Errorf("export a relocated disk: %w", exportErr))
 		}
 	}
 	return used, unused, err
@@ -90,7 +90,7 @@ func (d BlockDevice) removeExports(ctx context.Context, match func(id, node stri
 				continue
 			}
 			if err := d.execute(ctx, "block-export-del", qmpObject{"id": e.ID, "mode": "hard"}); err != nil {
-				return ids, fmt.Errorf("end the export of a disk: %w", err)
+				return ids, fmt.Errorf("remove the export of a disk: %w", err)
 			}
 			ids = append(ids, e.ID)
 		}
@@ -112,7 +112,7 @@ func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNod
 			continue
 		}
 		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": used.Base, "name": relocationBitmap}); err != nil {
-			return fmt.Errorf("forget what was written to a disk: %w", err)
+			return fmt.Errorf("remove the dirty bitmap of a disk: %w", err)
 		}
 	}
 	if _, err := d.unexport(ctx, unused); err != nil {
@@ -144,12 +144,12 @@ func (d BlockDevice) cancelRelocationJob(ctx context.Context) error {
 			cancelled = err == nil // an error means the job has changed state
 		}
 		if err != nil && ctx.Err() != nil {
-			return fmt.Errorf("end the copy of a disk: %w", err)
+			return fmt.Errorf("cancel the copy of a disk: %w", err)
 		}
 		select {
 		case <-time.After(fastPollInterval):
 		case <-ctx.Done():
-			return fmt.Errorf("end the copy of a disk: %w", context.Cause(ctx))
+			return fmt.Errorf("cancel the copy of a disk: %w", context.Cause(ctx))
 		}
 	}
 }

@@ -33,7 +33,7 @@ func (d BlockDevice) Stream(ctx context.Context, progress func(done, total int64
 		// exists, hence auto-dismiss.
 		job := qmpObject{"job-id": d.streamJobID(), "device": used.Base, "speed": streamRate, "on-error": "report", "auto-dismiss": true}
 		if err := d.execute(ctx, "block-stream", job); err != nil {
-			return fmt.Errorf("fill disk %s: %w", d.Name, err)
+			return fmt.Errorf("start streaming disk %s: %w", d.Name, err)
 		}
 	}
 	for {
@@ -68,7 +68,7 @@ func (d BlockDevice) streamJob(ctx context.Context) (*jobInfo, error) {
 func (d BlockDevice) checkStreamed(ctx context.Context, used BlockNodes) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
 	if err == nil && graph[used.Base].Backing != "" {
-		err = fmt.Errorf("fill disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
+		err = fmt.Errorf("stream disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
 	}
 	return err
 }

@@ -59,7 +59,7 @@ func (d BlockDevice) viewExports() ViewExports {
 }
 
 // errNoViews means that QEMU's driver whitelist excludes the block drivers that a view needs.
-var errNoViews = errors.New("QEMU on this host cannot keep a disk as it was while a guest writes to it, as that of RHEL, Alma and Rocky cannot: shut the guest down first")
+var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest (the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
 
 // prepareView creates an empty scratch file and adds the scratch and filter nodes to QEMU.
 func (d BlockDevice) prepareView(ctx context.Context, tool disk.Tool, scratch string) error {
@@ -85,7 +85,7 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.Tool, scratch st
 			return fmt.Errorf("%w (%w)", errNoViews, err)
 		}
 		if err != nil {
-			return fmt.Errorf("keep what the guest overwrites in %s: %w", scratch, err)
+			return fmt.Errorf("set up copy-before-write to %s: %w", scratch, err)
 		}
 	}
 	return nil
@@ -120,7 +120,7 @@ func (v DiskViews) Begin(ctx context.Context, name string) error {
 		options = append(options, d.rawNode(reopenParent(graph, d.Number), d.cbwNode()))
 	}
 	if err := v[0].execute(ctx, "blockdev-reopen", qmpObject{"options": options}); err != nil {
-		return fmt.Errorf("keep the disks as they are: %w", err)
+		return fmt.Errorf("insert the copy-before-write filters: %w", err)
 	}
 	var actions []qmpObject
 	for _, d := range v { // on the top node, which survives a relocation
@@ -128,7 +128,7 @@ func (v DiskViews) Begin(ctx context.Context, name string) error {
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
 	if err := v[0].execute(ctx, "transaction", qmpObject{"actions": actions}); err != nil {
-		return fmt.Errorf("note what is written to the disks: %w", err)
+		return fmt.Errorf("add dirty bitmaps to the disks: %w", err)
 	}
 	return nil
 }
@@ -175,7 +175,7 @@ func (v DiskViews) DropBitmaps(ctx context.Context, drop func(name string) bool)
 				continue
 			}
 			if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": b.Name}); err != nil {
-				return fmt.Errorf("forget what was written to a disk: %w", err)
+				return fmt.Errorf("remove the dirty bitmap of a disk: %w", err)
 			}
 		}
 	}
@@ -214,11 +214,11 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names ViewEx
 	used, _ := activeNodes(graph, d.Number)
 	if graph[d.viewNode()].Name == "" {
 		if err := d.execute(ctx, "blockdev-add", qmpObject{"driver": "snapshot-access", "node-name": d.viewNode(), "file": d.cbwNode(), "read-only": true}); err != nil {
-			return fmt.Errorf("read the disk as it was: %w", err)
+			return fmt.Errorf("open the point-in-time view of a disk: %w", err)
 		}
 	}
 	if err := d.ensureNBDServer(ctx, socket); err != nil {
-		return fmt.Errorf("export the disk as it was: %w", err)
+		return fmt.Errorf("export the point-in-time view of a disk: %w", err)
 	}
 	nodeByExport := map[string]string{names.View: d.viewNode(), names.Live: used.Base, names.Old: d.oldDataNode()}
 	if names.Changed != "" {
@@ -235,7 +235,7 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names ViewEx
 			export["bitmaps"] = []string{ChangesBitmap}
 		}
 		if err := d.execute(ctx, "block-export-add", export); err != nil && !strings.Contains(err.Error(), "already in use") {
-			return fmt.Errorf("export the disk as it was: %w", err)
+			return fmt.Errorf("export the point-in-time view of a disk: %w", err)
 		}
 	}
 	return nil
@@ -248,7 +248,7 @@ func (d BlockDevice) copyBitmap(ctx context.Context, node, from string) error {
 		err = d.execute(ctx, "block-dirty-bitmap-merge", qmpObject{"node": node, "target": ChangesBitmap, "bitmaps": []string{from}})
 	}
 	if err != nil {
-		return fmt.Errorf("look what was written to a disk: %w", err)
+		return fmt.Errorf("copy the dirty bitmap of a disk: %w", err)
 	}
 	return nil
 }
@@ -266,26 +266,26 @@ func (d BlockDevice) endView(ctx context.Context) error {
 	}
 	if graph[d.viewNode()].Name != "" {
 		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.viewNode()}); err != nil {
-			return fmt.Errorf("end the view of a disk: %w", err)
+			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}
 	}
 	top := InitialNodes(d.Number).Top
 	if slices.ContainsFunc(graph[top].Bitmaps, func(b bitmapInfo) bool { return b.Name == ChangesBitmap }) {
 		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": ChangesBitmap}); err != nil {
-			return fmt.Errorf("end the view of a disk: %w", err)
+			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}
 	}
 	used, _ := activeNodes(graph, d.Number)
 	// This is a no-op if the filter was never inserted.
 	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(reopenParent(graph, d.Number), used.Base)}}); err != nil {
-		return fmt.Errorf("end the view of a disk: %w", err)
+		return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 	}
 	for _, name := range []string{d.cbwNode(), d.oldDataNode(), d.scratchNode()} {
 		if graph[name].Name == "" {
 			continue
 		}
 		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": name}); err != nil {
-			return fmt.Errorf("end the view of a disk: %w", err)
+			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
 		}
 	}
 	return nil

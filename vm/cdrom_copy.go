@@ -89,10 +89,10 @@ func checkISO(path string) (size int64, err error) {
 	case kind == "\x01CD001":
 		// Some tools count a few sectors of padding that they do not write.
 		if declared := int64(binary.LittleEndian.Uint32(volume[80:])) * isoSectorSize; info.Size() < declared-1<<20 {
-			return 0, fmt.Errorf("%s is cut off: it has %d of its %d bytes; fetch it again", path, info.Size(), declared)
+			return 0, fmt.Errorf("%s is truncated: it has %d of its %d bytes; download it again", path, info.Size(), declared)
 		}
 	case kind[1:] != "CD001" && kind[1:] != "BEA01":
-		return 0, fmt.Errorf("%s is no image of a CD or DVD (ISO 9660 or UDF); if it is packed, unpack it", path)
+		return 0, fmt.Errorf("%s is not a CD or DVD image (ISO 9660 or UDF); if it is compressed, decompress it", path)
 	}
 	return info.Size(), nil
 }

@@ -87,7 +87,7 @@ func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state Compat
 		return errors.Join(err, file.Close(ctx))
 	})
 	if err != nil {
-		return CompatState{}, fmt.Errorf("save a trial state: %w", err)
+		return CompatState{}, fmt.Errorf("save a state for the compatibility check: %w", err)
 	}
 	return state, nil
 }
@@ -119,7 +119,7 @@ func LoadCompatState(ctx context.Context, p CompatEnv, shape Spec, state CompatS
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("load a trial state: %w", err)
+		return fmt.Errorf("load the state of the compatibility check: %w", err)
 	}
 	return nil
 }
@@ -132,12 +132,12 @@ var slirpSectionName = []byte("\x05slirp")
 func hashQEMUBinary(program string) (string, error) {
 	file, err := os.Open(program)
 	if err != nil {
-		return "", fmt.Errorf("read QEMU's program: %w", err)
+		return "", fmt.Errorf("read the QEMU executable: %w", err)
 	}
 	defer file.Close()
 	hash := sha256.New()
 	if _, err := io.Copy(hash, file); err != nil {
-		return "", fmt.Errorf("read QEMU's program: %w", err)
+		return "", fmt.Errorf("read the QEMU executable: %w", err)
 	}
 	return fmt.Sprintf("%x", hash.Sum(nil)[:16]), nil
 }

@@ -35,7 +35,7 @@ func (i *InstalledQEMU) Identity() (string, error) {
 func (i *InstalledQEMU) programIdentity() (string, error) {
 	info, err := os.Stat(i.program)
 	if err != nil {
-		return "", fmt.Errorf("look at QEMU's program: %w", err)
+		return "", fmt.Errorf("stat the QEMU executable: %w", err)
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -88,7 +88,7 @@ func RemovePartialDirs(stateDir string) error {
 		err = errors.Join(err, os.RemoveAll(dir))
 	}
 	if err != nil {
-		return fmt.Errorf("remove a guest that was half made: %w", err)
+		return fmt.Errorf("remove a partially created guest: %w", err)
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func checkConflicts(s Spec, l Layout, o Options, used []string) error {
 // used lists the disk files of all other guests.
 func CheckReusable(s Spec, l Layout, replica bool, used []string) error {
 	if isGuardRunning(l) {
-		return fmt.Errorf("%w: its QEMU is still here", ErrRunning)
+		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)
 	}
 	files := DiskPaths(s, l, replica)
 	if s.Kernel != "" {
@@ -192,7 +192,7 @@ func CheckReusable(s Spec, l Layout, replica bool, used []string) error {
 	}
 	for _, path := range files {
 		if _, err := os.Stat(path); err != nil {
-			return fmt.Errorf("a file of it is missing: %w", err)
+			return fmt.Errorf("one of its files is missing: %w", err)
 		}
 	}
 	return checkConflicts(s, l, Options{Replica: replica}, used)

@@ -23,7 +23,7 @@ var (
 	// errLaunch means that QEMU failed to start. The wrapping error includes QEMU's message.
 	errLaunch = errors.New("QEMU did not start")
 	// ErrNoSpace means that the host lacks free memory or disk space.
-	ErrNoSpace = errors.New("not enough room")
+	ErrNoSpace = errors.New("not enough free space")
 )
 
 // SpecError lists all problems found in a spec. It matches ErrBadSpec.

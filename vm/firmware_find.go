@@ -85,7 +85,7 @@ func installUEFI(path string, secure bool) error {
 	}
 	content := append(addBootEntries(variables), code...)
 	if len(existing) != 0 && len(existing) != len(content) {
-		return fmt.Errorf("the host's UEFI firmware has %d bytes, and the disk for it %d: leave that disk out of the spec", len(content), len(existing))
+		return fmt.Errorf("the host's UEFI firmware has %d bytes, but the firmware disk has %d: leave that disk out of the spec", len(content), len(existing))
 	}
 	flash, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -65,11 +65,11 @@ func GrowStoppedDisk(ctx context.Context, h Host, d Disk, file DiskFile, size in
 func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 	_, sizes, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {
-		return nil, fmt.Errorf("ask for the sizes of the disks: %w", err)
+		return nil, fmt.Errorf("query the sizes of the disks: %w", err)
 	}
 	for i, d := range m.Spec().Disks {
 		if sizes[i] <= 0 {
-			return nil, fmt.Errorf("disk %s has no size that QEMU knows", d.Name)
+			return nil, fmt.Errorf("QEMU reports no size for disk %s", d.Name)
 		}
 	}
 	return sizes, nil
@@ -92,7 +92,7 @@ func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64
 		}
 	}
 	if err := m.monitor.Execute(ctx, "block_resize", map[string]any{"node-name": nodes[i].Top, "size": size}, nil); err != nil {
-		return fmt.Errorf("have QEMU make disk %s larger: %w", d.Name, err)
+		return fmt.Errorf("resize disk %s in QEMU: %w", d.Name, err)
 	}
 	return disk.Sync(file.Path)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrUnplugTimeout means that the guest did not release a device or memory in time.
-var ErrUnplugTimeout = errors.New("the guest does not let go")
+var ErrUnplugTimeout = errors.New("the guest did not release it")
 
 // unplugTimeout is how long the guest has to release a device or memory.
 const unplugTimeout = 20 * time.Second
@@ -155,7 +155,7 @@ func (m Hotplugger) Remove(ctx context.Context, s Spec) error {
 			return current.Actual <= int64(s.Memory) || current.Actual < before-int64(16*MiB), err
 		})
 		if err != nil {
-			return fmt.Errorf("take memory away: %w: it still has %dM; it needs free memory, and the driver of virtio's balloon", err, current.Actual>>20)
+			return fmt.Errorf("reduce the memory: %w: the guest still has %dM; it needs free memory and the virtio balloon driver", err, current.Actual>>20)
 		}
 		if current.Actual <= int64(s.Memory) {
 			return nil

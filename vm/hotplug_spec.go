@@ -129,18 +129,18 @@ func RestartReason(from, to Spec) string {
 	case from.CPUs != to.CPUs && from.MaxCPUs == 0:
 		return "without --max-cpus the number of its CPUs can change only " + whileStopped
 	case from.CPUs > to.CPUs && from.Accel != AccelKVM:
-		return "QEMU crashes when it loses an emulated CPU, so their number can fall only " + whileStopped
+		return "QEMU crashes when an emulated CPU is unplugged, so the number of CPUs can be reduced only " + whileStopped
 	case from.Memory != to.Memory && from.MaxMemory == 0:
 		return "without --max-memory its memory can change only " + whileStopped
 	case !from.HasHotplug() && (len(from.Disks) != len(to.Disks) || len(from.NICs) != len(to.NICs)):
-		return "without --hotplug its disks and cards can change only " + whileStopped
+		return "without --hotplug its disks and NICs can change only " + whileStopped
 	}
 	had, wanted := hotplugDevices(from, Layout{}, Options{}), hotplugDevices(to, Layout{}, Options{})
 	for _, d := range slices.Concat(had, wanted) {
 		a, b := findDevice(had, d.id), findDevice(wanted, d.id)
 		switch {
 		case (a == nil || b == nil) && !d.removable:
-			return fmt.Sprintf("%s is not removable (that takes removable=true, and bus virtio or a bridge), and can come or go only %s", d.name, whileStopped)
+			return fmt.Sprintf("%s is not removable (that needs removable=true, and bus virtio or a bridge), and can be added or removed only %s", d.name, whileStopped)
 		case a != nil && b != nil && !reflect.DeepEqual([]any{a.args, a.backends, a.nic.Bridge}, []any{b.args, b.backends, b.nic.Bridge}):
 			return fmt.Sprintf("%s can change in this way only %s", d.name, whileStopped)
 		}

@@ -32,12 +32,12 @@ func (l Limits) Check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []st
 		}
 	}
 	add(l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "cpu %v: use 0.1 to 1024 processors, or 0 for no limit", l.CPU)
-	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; others have 100", l.CPUWeight)
+	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; the default is 100", l.CPUWeight)
 	add(l.Memory != 0 && l.Memory < minMemory, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (minMemory+1<<20-1)>>20)
 	for i, rate := range []parse.Size{l.IORead, l.IOWrite, l.NetRate} {
 		add(rate != 0 && (rate < 64<<10 || rate > 16<<30), "%s %v: use 64K to 16G bytes a second, or 0 for no limit", []string{"io_read", "io_write", "net_rate"}[i], rate)
 	}
-	add(l.NetRate != 0 && hasNonBridgeNIC, "net_rate is for cards on a bridge or a network")
+	add(l.NetRate != 0 && hasNonBridgeNIC, "net_rate applies only to NICs on a bridge or a network")
 	return problems
 }
 
@@ -45,7 +45,7 @@ func (l Limits) Check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []st
 func (l Limits) ThrottleDisks(ctx context.Context, monitor qmp.Executor, devices []string) error {
 	for _, id := range devices {
 		if err := monitor.Execute(ctx, "block_set_io_throttle", l.ThrottleArguments(id), nil); err != nil {
-			return fmt.Errorf("limit its disks: %w", err)
+			return fmt.Errorf("throttle its disks: %w", err)
 		}
 	}
 	return nil

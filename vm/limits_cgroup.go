@@ -85,7 +85,7 @@ func (l Limits) ApplyCgroup(ctx context.Context, pid int) error {
 			setCgroupLimits(pid, "memory", l.Memory != 0, []any{"memory.max", cgroupMax(int64(l.Memory))}, []any{"memory.limit_in_bytes", cmp.Or(int64(l.Memory), -1)}))
 	}
 	if err != nil {
-		return fmt.Errorf("limit its processors and memory: %w", err)
+		return fmt.Errorf("limit its CPU and memory: %w", err)
 	}
 	return nil
 }

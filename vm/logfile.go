@@ -25,7 +25,7 @@ func RotateLog(path string, maxSize int64) error {
 		err = copyTruncateLog(path)
 	}
 	if err != nil {
-		return fmt.Errorf("keep log %s short: %w", path, err)
+		return fmt.Errorf("rotate log %s: %w", path, err)
 	}
 	return nil
 }

@@ -33,17 +33,17 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 	var sockets []redirectorSockets
 	for _, f := range outputFilters(m) {
 		if err := f.Listen(ctx, m.Monitor()); err != nil {
-			return nil, fmt.Errorf("hold back what %s sends: %w", m.Spec().Name, err)
+			return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
 		}
 		sockets = append(sockets, redirectorSockets{Out: f.Out, In: f.In})
 	}
 	buffer, err := connectOutputBuffer(ctx, sockets) // before adding the filters, or frames would be dropped
 	if err != nil {
-		return nil, fmt.Errorf("hold back what %s sends: %w", m.Spec().Name, err)
+		return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
 	}
 	for _, f := range outputFilters(m) {
 		if err := f.Add(ctx, m.Monitor()); err != nil {
-			return nil, errors.Join(fmt.Errorf("hold back what %s sends: %w", m.Spec().Name, err), buffer.Close())
+			return nil, errors.Join(fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err), buffer.Close())
 		}
 	}
 	return buffer, nil
@@ -58,7 +58,7 @@ func StopOutputBuffering(ctx context.Context, m *Machine) error {
 		err = errors.Join(err, f.Remove(ctx, m.Monitor()))
 	}
 	if err != nil {
-		return fmt.Errorf("let out what %s sends: %w", m.Spec().Name, err)
+		return fmt.Errorf("stop buffering the network output of %s: %w", m.Spec().Name, err)
 	}
 	return nil
 }

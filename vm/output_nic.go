@@ -223,7 +223,7 @@ func (c *nicBuffer) send() error {
 		}
 		n, err := frames.WriteTo(c.in)
 		if err != nil {
-			return fmt.Errorf("give QEMU what may leave: %w", err)
+			return fmt.Errorf("write released frames to QEMU: %w", err)
 		}
 		c.mu.Lock()
 		c.size -= n

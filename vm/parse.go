@@ -37,7 +37,7 @@ var specTerms = parse.Hints{
 		"vm.Spec": "a guest (name: NAME and so on)", "vm.Protection": "a mapping (level: resume and so on)", "vm.Restart": "a mapping (policy: always and so on)",
 		"vm.Recovery": "a mapping (action: resume and so on)", "[]vm.Disk": "a list of disks", "vm.Disk": "a disk (size: 10G and so on)",
 		"vm.Limits": "a mapping (cpu: 1.5 and so on)", "[]vm.Drive": "a list of CD drives", "vm.Drive": "a CD drive (image: FILE)",
-		"cloudinit.CloudInit": "a mapping (user: NAME and so on)", "[]vm.NIC": "a list of network cards", "vm.NIC": "a network card (bridge: br0 and so on)",
+		"cloudinit.CloudInit": "a mapping (user: NAME and so on)", "[]vm.NIC": "a list of NICs", "vm.NIC": "a NIC (bridge: br0 and so on)",
 	},
 	Synonyms: map[string]string{
 		"ram": "memory", "mem": "memory", "vcpus": "cpus", "smp": "cpus", "cores": "cpus", "image": "disks: [{image: FILE}]", "size": "disks: [{size: SIZE}]",

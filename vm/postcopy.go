@@ -23,7 +23,7 @@ const (
 )
 
 // ErrPostcopyUnsupported means that this host cannot receive the guest by post-copy.
-var ErrPostcopyUnsupported = errors.New("this host cannot run a guest before its memory is there")
+var ErrPostcopyUnsupported = errors.New("this host does not support post-copy")
 
 // PreparePostcopy enables post-copy on a machine that was started with Options.Incoming and empty
 // memory.
@@ -100,7 +100,7 @@ func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, sy
 		return nil, err
 	}
 	if sizes[ramBlock] != int64(m.Spec().RAM()) {
-		return nil, fmt.Errorf("%w: QEMU has the memory %v", ErrPostcopyUnsupported, sizes)
+		return nil, fmt.Errorf("%w: QEMU has unexpected RAM blocks %v", ErrPostcopyUnsupported, sizes)
 	}
 	for name, size := range sizes {
 		block := postcopy.RAMBlock{Name: name, Size: size, Content: synic[name]}

@@ -13,25 +13,25 @@ import (
 // than truncated, because a QEMU that hangs in the kernel may still have it mapped.
 func createRAMFile(path string, size Size) (err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return fmt.Errorf("make guest memory: %w", err)
+		return fmt.Errorf("create the guest's memory file: %w", err)
 	}
 	if err := removeFile(path); err != nil {
-		return fmt.Errorf("make guest memory: %w", err)
+		return fmt.Errorf("create the guest's memory file: %w", err)
 	}
 	// QEMU dies with SIGBUS when the guest touches a page that the file system has no space for, so
 	// refuse to start instead.
 	if free, err := freeSpace(filepath.Dir(path)); err != nil {
-		return fmt.Errorf("make guest memory: %w", err)
+		return fmt.Errorf("create the guest's memory file: %w", err)
 	} else if free < size {
-		return fmt.Errorf("make guest memory %s: %w: it needs %v, the file system has %v free", path, ErrNoSpace, size, free/MiB*MiB)
+		return fmt.Errorf("create the guest's memory file %s: %w: it needs %v, the file system has %v free", path, ErrNoSpace, size, free/MiB*MiB)
 	}
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {
-		return fmt.Errorf("make guest memory: %w", err)
+		return fmt.Errorf("create the guest's memory file: %w", err)
 	}
 	defer func() {
 		if err = errors.Join(err, file.Close()); err != nil {
-			err = errors.Join(fmt.Errorf("make guest memory: %w", err), removeFile(path))
+			err = errors.Join(fmt.Errorf("create the guest's memory file: %w", err), removeFile(path))
 		}
 	}()
 	return file.Truncate(int64(size))

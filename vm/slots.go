@@ -75,17 +75,17 @@ func slotArguments(s Spec) (line []string) {
 
 func (s Spec) checkSlots(f *problemList, h Host) {
 	if s.MaxCPUs != 0 && (s.MaxCPUs < s.CPUs || s.MaxCPUs > maxCPUs) {
-		f.add("max_cpus %d: use %d, which is cpus, to %d", s.MaxCPUs, s.CPUs, maxCPUs)
+		f.add("max_cpus %d: use %d (the value of cpus) to %d", s.MaxCPUs, s.CPUs, maxCPUs)
 	}
 	if s.MaxMemory != 0 && s.MaxMemory < s.Memory {
 		f.add("memory %v is more than max_memory, %v: raise that, too, while the guest is stopped", s.Memory, s.MaxMemory)
 	} else if s.MaxMemory != 0 && (s.MaxMemory%MiB != 0 || h.Memory > 0 && s.MaxMemory > h.Memory) {
-		f.add("max_memory %v: use a multiple of 1M from %v, which is memory, to what this host has", s.MaxMemory, s.Memory)
+		f.add("max_memory %v: use a multiple of 1M between %v (the value of memory) and this host's memory", s.MaxMemory, s.Memory)
 	}
 	var taken []int
 	check := func(what string, first, number, limit int, badRemovable bool) {
 		if number < 0 || number >= limit || slices.Contains(taken, first+number) {
-			f.add("%s: slot %d: use one of 1 to %d that no other has", what, number+1, limit)
+			f.add("%s: slot %d: use a free slot from 1 to %d", what, number+1, limit)
 		}
 		if taken = append(taken, first+number); badRemovable {
 			f.add("%s: removable needs hotplug, and bus virtio or a bridge", what)

@@ -354,7 +354,7 @@ func killAndWait(guardConn Guard) error {
 	case <-guardConn.Done():
 		return nil
 	case <-ctx.Done():
-		return errors.Join(fmt.Errorf("QEMU does not end: %w", ctx.Err()), killErr)
+		return errors.Join(fmt.Errorf("QEMU does not exit: %w", ctx.Err()), killErr)
 	}
 }
 

@@ -21,7 +21,7 @@ const tpmDriveID = "tpmstate"
 // checkSwtpm fails if swtpm is not installed on this host.
 func checkSwtpm() error {
 	if _, err := exec.LookPath("swtpm"); err != nil {
-		return errors.New("there is no swtpm for its TPM: install package swtpm")
+		return errors.New("the guest's TPM needs swtpm: install package swtpm")
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read f
 			return err
 		}
 		if !bytes.HasPrefix(content[min(at, len(content)):], record) {
-			return fmt.Errorf("its disk did not take it; is the file system full? %.200s", output)
+			return fmt.Errorf("the write to the TPM disk failed; is the file system full? %.200s", output)
 		}
 	}
 	return os.Rename(next, d.storedPath())

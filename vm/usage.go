@@ -36,7 +36,7 @@ func (s SystemStats) Process(pid int) (p ProcessUsage, err error) {
 	fields := strings.Fields(string(rest))
 	const user, system, resident = 11, 12, 21 // indexes relative to the state, which is field 3
 	if len(fields) <= resident {
-		return p, fmt.Errorf("process %d: the kernel's line makes no sense: %q", pid, stat)
+		return p, fmt.Errorf("process %d: malformed stat line: %q", pid, stat)
 	}
 	var numbers [3]int64
 	for i, at := range []int{user, system, resident} {

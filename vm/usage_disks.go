@@ -43,7 +43,7 @@ func queryDiskStats(ctx context.Context, monitor qmp.Executor, disks []string) (
 		} `json:"stats"`
 	}
 	if err := monitor.Execute(ctx, "query-blockstats", nil, &devices); err != nil {
-		return nil, fmt.Errorf("ask QEMU what its disks have done: %w", err)
+		return nil, fmt.Errorf("query QEMU's disk statistics: %w", err)
 	}
 	stats := make([]DiskStats, len(disks))
 	for i, disk := range disks {

@@ -43,7 +43,7 @@ func (s SystemStats) Host() (h HostUsage, err error) {
 		const user, nice, system, idle, iowait, irq, softirq, steal = 0, 1, 2, 3, 4, 5, 6, 7 // user and nice include guest time
 		times, err := parseTicks(rest)
 		if err != nil || len(times) <= steal {
-			return h, fmt.Errorf("%s makes no sense: %q", s.path("/proc/stat"), line)
+			return h, fmt.Errorf("%s has a malformed line: %q", s.path("/proc/stat"), line)
 		}
 		h.Busy = times[user] + times[nice] + times[system] + times[irq] + times[softirq]
 		h.IOWait, h.Stolen = times[iowait], times[steal]

@@ -162,7 +162,7 @@ func (s Spec) checkProtection(f *problemList) {
 		f.add("protection hot_set %v: use 64M to 256G", p.HotSet)
 	}
 	if p.ResyncRate != 0 && p.ResyncRate < MiB {
-		f.add("protection resync_rate %v: use at least 1M, or 0 for no bound", p.ResyncRate)
+		f.add("protection resync_rate %v: use at least 1M, or 0 for no limit", p.ResyncRate)
 	}
 	if (p.Resumes() || p.IntervalSeconds != 0) && !(p.IntervalSeconds >= 0.01 && p.IntervalSeconds <= 86400) {
 		f.add("protection interval_seconds %v: use 0.01 to 86400", p.IntervalSeconds)
@@ -183,7 +183,7 @@ func (s Spec) checkProtection(f *problemList) {
 	case ProtectResume, ProtectFT:
 		for _, nic := range s.NICs {
 			if nic.Type == NICTap {
-				f.add("protection %s: the peer cannot make tap %q, use a bridge", p.Level, nic.Tap)
+				f.add("protection %s: the peer cannot create tap %q, use a bridge", p.Level, nic.Tap)
 			}
 		}
 	default:

@@ -72,7 +72,7 @@ func (s Spec) checkNICs(f *problemList) {
 		case err != nil || len(mac) != 6 || mac.String() != strings.ToLower(n.MAC):
 			f.add("nic %d: mac %q is not of the form 52:54:00:12:34:56", i, n.MAC)
 		case mac[0]&1 != 0 || bytes.Equal(mac, make([]byte, 6)):
-			f.add("nic %d: mac %q cannot be the address of a card; use one such as 52:54:00:12:34:56", i, n.MAC)
+			f.add("nic %d: mac %q is not a valid unicast address; use one such as 52:54:00:12:34:56", i, n.MAC)
 		case macs[mac.String()]:
 			f.add("nic %d: another nic already uses mac %q", i, n.MAC)
 		default:

@@ -10,7 +10,7 @@ import (
 
 // ErrVRAMUnmapped means that the guest has not mapped its video memory, for example because the
 // firmware has not run yet. QEMU cannot report the memory's address then.
-var ErrVRAMUnmapped = errors.New("the guest has not mapped its screen's memory")
+var ErrVRAMUnmapped = errors.New("the guest has not mapped its video memory")
 
 // findVRAM returns the address of a VGA's memory in the QEMU process. The address is stable for the
 // life of the process.
@@ -26,7 +26,7 @@ func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (u
 		} `json:"devices"`
 	}
 	if err := c.Execute(ctx, "query-pci", nil, &buses); err != nil {
-		return 0, fmt.Errorf("find the screen's memory: %w", err)
+		return 0, fmt.Errorf("locate the video memory: %w", err)
 	}
 	for _, bus := range buses {
 		for _, d := range bus.Devices {
@@ -37,7 +37,7 @@ func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (u
 			}
 		}
 	}
-	return 0, fmt.Errorf("find the screen's memory: %w", ErrVRAMUnmapped)
+	return 0, fmt.Errorf("locate the video memory: %w", ErrVRAMUnmapped)
 }
 
 // vramHostAddress translates a guest-physical address of the video memory to an address in the QEMU
@@ -48,7 +48,7 @@ func vramHostAddress(ctx context.Context, c qmp.Executor, address int64) (uint64
 		err = fmt.Errorf("%w: %w", ErrVRAMUnmapped, err)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("find the screen's memory: %w", err)
+		return 0, fmt.Errorf("locate the video memory: %w", err)
 	}
 	return uint64(at), nil
 }

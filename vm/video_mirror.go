@@ -53,19 +53,19 @@ func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file s
 	// process.
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	if m.process, err = os.Open(filepath.Join(proc, "mem")); err != nil {
-		return nil, fmt.Errorf("copy the screen's memory: %w", err)
+		return nil, fmt.Errorf("copy the video memory: %w", err)
 	}
 	if m.pagemap, err = os.Open(filepath.Join(proc, "pagemap")); err != nil {
-		return nil, fmt.Errorf("copy the screen's memory: %w", err)
+		return nil, fmt.Errorf("copy the video memory: %w", err)
 	}
 	if m.address, err = findVRAM(ctx, c, device, size); err != nil {
 		return nil, err
 	}
 	if m.file, err = os.OpenFile(file, os.O_RDWR, 0); err != nil {
-		return nil, fmt.Errorf("copy the screen's memory: %w", err)
+		return nil, fmt.Errorf("copy the video memory: %w", err)
 	}
 	if _, err := io.ReadFull(io.NewSectionReader(m.file, offset, size), m.shadow); err != nil {
-		return nil, fmt.Errorf("copy the screen's memory: read the last copy: %w", err)
+		return nil, fmt.Errorf("copy the video memory: read the last copy: %w", err)
 	}
 	return m, nil
 }
@@ -76,7 +76,7 @@ func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file s
 func (m *VRAMMirror) Refresh(written func(offset int64)) error {
 	for at := 0; at < len(m.shadow); at += vramReadSize {
 		if err := m.refreshRange(at, min(at+vramReadSize, len(m.shadow)), written); err != nil {
-			return fmt.Errorf("copy the screen's memory: %w", err)
+			return fmt.Errorf("copy the video memory: %w", err)
 		}
 	}
 	return nil
@@ -161,12 +161,12 @@ func (m *VRAMMirror) Close() (err error) {
 func ReadVRAMCopy(file string, offset, size int64) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
-		return nil, fmt.Errorf("read the screen's memory: %w", err)
+		return nil, fmt.Errorf("read the video memory: %w", err)
 	}
 	defer f.Close()
 	data := make([]byte, size)
 	if _, err := io.ReadFull(io.NewSectionReader(f, offset, size), data); err != nil {
-		return nil, fmt.Errorf("read the screen's memory: %w", err)
+		return nil, fmt.Errorf("read the video memory: %w", err)
 	}
 	return data, nil
 }

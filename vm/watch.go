@@ -107,6 +107,6 @@ func (w *watcher) finish() {
 func (w *watcher) publish(e Event) {
 	e.State = w.tracker.State
 	if slow := w.machine.broadcaster.Publish(e); slow > 0 {
-		w.machine.log.Warn("a reader of events is too slow and missed some", "readers", slow)
+		w.machine.log.Warn("an event subscriber is too slow and has missed events", "readers", slow)
 	}
 }

@@ -43,7 +43,7 @@ func zeroValueProblems(data []byte) (problems []string) {
 	if disks := yamlValue(top, "disks"); disks != nil {
 		for _, d := range disks.Content {
 			if value := yamlValue(d, "size"); isZeroScalar(value) {
-				problems = append(problems, fmt.Sprintf("line %d: a disk's size: use more than 0; leave it out for that of its image", value.Line))
+				problems = append(problems, fmt.Sprintf("line %d: a disk's size: use more than 0; leave it out to use the size of the image", value.Line))
 			}
 		}
 	}

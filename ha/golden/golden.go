@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "rewrite the golden files")
 
 // Updating reports whether -update is set, for tests that store their expectations in their own
 // format.
@@ -24,10 +24,10 @@ func Compare(t testing.TB, name, got string) {
 	}
 	want, err := os.ReadFile(file)
 	if err != nil {
-		t.Fatalf("read what is expected (write it with -update): %v", err)
+		t.Fatalf("read the golden file (create it with -update): %v", err)
 	}
 	if got != string(want) {
-		t.Errorf("not what %s has (read it, then write it anew with -update):\n%s", file, got)
+		t.Errorf("output differs from %s (review it, then rewrite the file with -update):\n%s", file, got)
 	}
 }
 

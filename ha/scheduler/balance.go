@@ -74,11 +74,11 @@ func (p BalanceInput) Decide(now time.Time) BalanceAdvice {
 		return a
 	}
 	if i := slices.IndexFunc(p.Guests, func(g BalanceGuest) bool { return now.Sub(g.LastMigrated) < p.Thresholds.Window }); i >= 0 {
-		a.Reason = p.Guests[i].Name + " was moved a moment ago, or that was tried: the load since is not known yet"
+		a.Reason = p.Guests[i].Name + " was migrated a moment ago, or an attempt was made: the load since then is not known yet"
 		return a
 	}
 	best := p.Pressure(host) - minImprovement
-	a.Reason = host.Name + " is above a threshold, but none of its guests is worth a move"
+	a.Reason = host.Name + " is above a threshold, but none of its guests is worth migrating"
 	for i, g := range p.Guests {
 		if g.Host != busier {
 			continue
@@ -92,12 +92,12 @@ func (p BalanceInput) Decide(now time.Time) BalanceAdvice {
 		case after[1-busier].Used.Memory > p.Thresholds.Memory*after[1-busier].Capacity.Memory:
 			a.StayReasons[g.Name] = "the other host would be short of memory"
 		case pressureAfter >= p.Pressure(host)-minImprovement:
-			a.StayReasons[g.Name] = "the fuller host would be no better off"
+			a.StayReasons[g.Name] = "the busier host would be no better off"
 		case pressureAfter+cost >= p.Pressure(host)-minImprovement:
-			a.StayReasons[g.Name] = "its move would cost more than it brings"
+			a.StayReasons[g.Name] = "migrating it would cost more than it gains"
 		case pressureAfter+cost < best:
 			best, a.Guest, a.After = pressureAfter+cost, i, after
-			a.Reason = fmt.Sprintf("%s is above a threshold, and this evens the hosts out most for what it costs", host.Name)
+			a.Reason = fmt.Sprintf("%s is above a threshold, and this migration balances the hosts best for its cost", host.Name)
 		}
 	}
 	return a
@@ -115,7 +115,7 @@ func (p BalanceInput) stayReason(g BalanceGuest, now time.Time) string {
 		return g.PinReason
 	}
 	if now.Sub(g.LastMigrated) < GuestCooldown {
-		return fmt.Sprintf("it was moved within the last %.0f hours, or that was tried", GuestCooldown.Hours())
+		return fmt.Sprintf("it was migrated within the last %.0f hours, or an attempt was made", GuestCooldown.Hours())
 	}
 	for _, other := range p.Guests {
 		if other.Host != g.Host && (slices.Contains(g.AntiAffinity, other.Name) || slices.Contains(other.AntiAffinity, g.Name)) {

@@ -23,7 +23,7 @@ func (p *Planner) planFailback() {
 		why := p.failbackBlocker(g)
 		if why != "" {
 			g.healthySince = 0
-			p.note(g, KindFailbackWaits, g.Name+" does not move home yet: "+why)
+			p.note(g, KindFailbackWaits, g.Name+" does not fail back yet: "+why)
 			continue
 		}
 		if g.healthySince == 0 {
@@ -33,14 +33,14 @@ func (p *Planner) planFailback() {
 		switch {
 		case g.ID == p.failingBack:
 		case p.now-g.healthySince < ha.Time(delay):
-			p.note(g, KindFailbackWaits, fmt.Sprintf("%s moves home to %s after %v without a problem", g.Name, g.Home, delay))
+			p.note(g, KindFailbackWaits, fmt.Sprintf("%s fails back to %s after %v without a problem", g.Name, g.Home, delay))
 		case p.failingBack != "":
-			p.note(g, KindFailbackWaits, g.Name+" does not move home yet: another guest is moving home")
+			p.note(g, KindFailbackWaits, g.Name+" does not fail back yet: another guest is failing back")
 		case p.now < p.failbackRetryAt:
-			p.note(g, KindFailbackWaits, g.Name+" does not move home yet: the last try failed, and the next one comes later")
+			p.note(g, KindFailbackWaits, g.Name+" does not fail back yet: the last attempt failed and will be retried later")
 		default:
 			p.failingBack = g.ID
-			p.note(g, KindFailbackStarts, fmt.Sprintf("handing %s over to its home node %s", g.Name, g.Home))
+			p.note(g, KindFailbackStarts, fmt.Sprintf("switching %s over to its home node %s", g.Name, g.Home))
 			p.emit(StartFailback{ID: g.ID, To: g.Home})
 		}
 	}
@@ -60,7 +60,7 @@ func (p *Planner) failbackBlocker(g *guest) string {
 	case p.peer.Maintenance:
 		return fmt.Sprintf("its home node %s is in maintenance", g.Home)
 	case !g.Synced:
-		return fmt.Sprintf("its replica on its home node %s is not complete", g.Home)
+		return fmt.Sprintf("its replica on its home node %s is not in sync", g.Home)
 	case p.peer.Alarm != "":
 		return fmt.Sprintf("its home node %s has an alarm: %s", g.Home, p.peer.Alarm)
 	case g.Alarm != "":
@@ -109,7 +109,7 @@ func (p *Planner) onFailbackDone(e FailbackDone) {
 	}
 	p.failbackFailures++
 	p.failbackRetryAt = p.now + ha.Time(wait)
-	p.note(g, KindFailbackFailed, fmt.Sprintf("%s could not be handed over to its home node %s; next try in %v or later: %s", g.Name, g.Home, wait, e.Err))
+	p.note(g, KindFailbackFailed, fmt.Sprintf("%s could not fail back to its home node %s; next attempt in %v or later: %s", g.Name, g.Home, wait, e.Err))
 }
 
 // maxFailbackHistory is how many failbacks are remembered per guest.

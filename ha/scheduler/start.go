@@ -56,11 +56,11 @@ func (p *Planner) startReason(g *guest) string {
 	case g.resumeErr != "":
 		return "it could not be resumed: " + g.resumeErr
 	case !g.isRecovery:
-		return "it ended, but should run"
+		return "it exited, but should run"
 	case !g.Taking:
 		return "this node owns it, and it should run"
 	case g.switchedOver:
-		return "it was handed over"
+		return "it was switched over"
 	case g.Policy.Action == Restart:
 		return "its recovery policy is restart"
 	case !g.Resumable:

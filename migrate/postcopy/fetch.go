@@ -197,7 +197,7 @@ func (r *reader) receive(size int) ([]byte, error) {
 	if response.Packed {
 		var err error
 		if r.decoded, err = r.decoder.DecodeAll(data, r.decoded[:0]); err != nil {
-			return nil, fmt.Errorf("unpack the guest's memory: %w", err)
+			return nil, fmt.Errorf("decompress the guest's memory: %w", err)
 		}
 		data = r.decoded
 	}

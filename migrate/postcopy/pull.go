@@ -194,7 +194,7 @@ func (p *Pull) withReconnect(ctx context.Context, do func(context.Context, *wire
 		case time.Since(failingSince) > p.config.ReconnectTimeout:
 			return fmt.Errorf("%w: %w", errUnreachable, err)
 		}
-		p.config.Log.Info("the way to the guest's memory is lost for now", "error", err)
+		p.config.Log.Info("lost the post-copy connection to the source; reconnecting", "error", err)
 		select {
 		case <-time.After(redialInterval):
 		case <-ctx.Done():

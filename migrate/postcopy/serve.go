@@ -78,7 +78,7 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 		case err != nil:
 			return err
 		case kind != kindRequest || request.Offset < 0 || request.Size < 0 || request.Size > chunkSize || request.Offset+int64(request.Size) > info.Size():
-			return fmt.Errorf("a question for %d bytes at %d of the memory: %w", request.Size, request.Offset, wire.ErrMalformed)
+			return fmt.Errorf("request for %d bytes of memory at offset %d: %w", request.Size, request.Offset, wire.ErrMalformed)
 		case request.Size == 0:
 			var chunks chunkMap
 			if chunks, err = scanChunks(memory, info.Size()); err == nil {
@@ -132,7 +132,7 @@ func scanChunks(memory *os.File, size int64) (f chunkMap, err error) {
 			break
 		}
 		if err != nil {
-			return f, fmt.Errorf("look which memory the guest has used: %w", err)
+			return f, fmt.Errorf("find the allocated ranges of the guest's memory: %w", err)
 		}
 		n := at / chunkSize
 		f.Chunks[n/8] |= 1 << (n % 8)

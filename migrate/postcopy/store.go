@@ -45,11 +45,11 @@ const (
 // run the guest before Commit. Memory from the guest's earlier migrations is removed.
 func (s Store) Stage(guest, token, memory string) error {
 	if err := s.remove(guest, 0, stageStaged, stageCommitted); err != nil {
-		return fmt.Errorf("keep the memory of the guest for the other node: %w", err)
+		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
 	path := s.path(guest, token, stageStaged)
 	if err := os.Link(memory, path); err != nil {
-		return fmt.Errorf("keep the memory of the guest for the other node: %w", err)
+		return fmt.Errorf("stage the guest's memory for post-copy: %w", err)
 	}
 	return os.Chtimes(path, time.Time{}, time.Now())
 }
@@ -57,7 +57,7 @@ func (s Store) Stage(guest, token, memory string) error {
 // Commit records that the destination now owns the guest.
 func (s Store) Commit(guest, token string) error {
 	if err := os.Rename(s.path(guest, token, stageStaged), s.path(guest, token, stageCommitted)); err != nil {
-		return fmt.Errorf("leave the memory of the guest to the other node: %w", err)
+		return fmt.Errorf("commit the guest's memory for post-copy: %w", err)
 	}
 	return nil
 }

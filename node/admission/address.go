@@ -31,7 +31,7 @@ func (p Pair) CheckMACs(verb string, spec vm.Spec, before *vm.Spec, force bool) 
 					a.warn(text + ". If both are on one network, neither can be reached reliably")
 				case !force:
 					return a, api.Errorf(api.Unsafe, "%s %s: %s, on the same bridge %s", verb, spec.Name, text, nic.Bridge).
-						WithHint("Leave out the `mac` of the card, and it gets one of its own. With --force the command works, but while both guests run, neither can be reached reliably.")
+						WithHint("Omit the NIC's `mac` to generate a unique one. With --force the command works, but while both guests run, neither can be reached reliably.")
 				default:
 					a.force(text + ", on the same bridge " + nic.Bridge)
 				}

@@ -55,7 +55,7 @@ func (p Pair) CheckLocalMemory(verb string, spec vm.Spec, force bool) (a Result,
 	text := fmt.Sprintf("node %s would have to run %s", p.Self, short)
 	if !force {
 		return a, api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, text).
-			WithHint("Stop another guest, or give this one less memory. `vmctl vm start %s --force` skips the check, but a guest that finds no memory is killed.", spec.Name)
+			WithHint("Stop another guest, or give this one less memory. `vmctl vm start %s --force` skips the check, but a guest is killed if the host runs out of memory.", spec.Name)
 	}
 	a.force(text)
 	return a, nil

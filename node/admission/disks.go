@@ -28,9 +28,9 @@ func CheckNewDisks(guest string, needs []DiskDemand, force bool) (a Result, err 
 	for _, n := range needs {
 		switch {
 		case n.Required.Initial > n.Free:
-			text := fmt.Sprintf("create %s: its disks take %v at once, but %s has only %v free", guest, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
+			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free", guest, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
 			if !force {
-				return a, api.Errorf(api.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is tried all the same.")
+				return a, api.Errorf(api.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
 			}
 			a.force(text)
 		case n.Required.Full > n.Free:
@@ -77,7 +77,7 @@ func CheckRelocation(guest, disk, dir string, allocated, fullSize, free int64, f
 	case allocated > free:
 		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free", disk, guest, roundSize(allocated), dir, roundSize(free))
 		if !force {
-			return a, api.Errorf(api.Unsafe, "%s", text).WithHint("Free some space there. With --force it is tried all the same; if the space is full, the disk stays where it is.")
+			return a, api.Errorf(api.Unsafe, "%s", text).WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
 		}
 		a.force(text)
 	case fullSize > free:

@@ -94,7 +94,7 @@ func (c *Client) call(ctx context.Context, method, path string, in, out any) err
 // out the request.
 func (c *Client) decode(body io.Reader, out any) error {
 	if err := json.NewDecoder(body).Decode(out); err != nil {
-		return Errorf(Unreachable, "the answer of the agent at %s is incomplete: %v", c.socket, err).
+		return Errorf(Unreachable, "the response from the agent at %s is incomplete: %v", c.socket, err).
 			WithHint("The command may or may not have taken effect. Check with `vmctl status`.")
 	}
 	_, _ = io.CopyN(io.Discard, body, 64) // drain the body so that the connection can be reused
@@ -105,7 +105,7 @@ func (c *Client) decode(body io.Reader, out any) error {
 func (c *Client) open(ctx context.Context, method, path string, body io.Reader, header http.Header) (*http.Response, error) {
 	request, err := http.NewRequestWithContext(ctx, method, "http://vmctl"+path, body)
 	if err != nil {
-		return nil, Errorf(Usage, "make the request: %v", err)
+		return nil, Errorf(Usage, "build the request: %v", err)
 	}
 	for key, values := range header {
 		request.Header[key] = values

@@ -31,7 +31,7 @@ func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
 
 func targetPath(name, rest string) (string, error) {
 	if name == "" || name == "." || name == ".." { // would change the URL path
-		return "", Errorf(NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
+		return "", Errorf(NotFound, "no backup target is named %q", name).WithHint("`vmctl backup place ls` lists them.")
 	}
 	return "/v1/backup/places/" + url.PathEscape(name) + rest, nil
 }
@@ -39,7 +39,7 @@ func targetPath(name, rest string) (string, error) {
 // Plan sets the backup schedule and retention policy for a target.
 func (c BackupClient) Plan(ctx context.Context, target string, plan BackupPlan) (out BackupPlan, err error) {
 	if target == "" {
-		return out, Errorf(Usage, "the name of the place is missing").WithHint("Give it with --to. `vmctl backup place ls` lists places.")
+		return out, Errorf(Usage, "the name of the backup target is missing").WithHint("Specify it with --to. `vmctl backup place ls` lists the targets.")
 	}
 	path, err := targetPath(target, "/plan")
 	if err != nil {

@@ -71,8 +71,8 @@ func (c *Client) MoveDisk(ctx context.Context, name, disk string, options DiskMo
 	}
 	last, err = streamGuestCall(ctx, c, name, "disks/"+url.PathEscape(disk)+"/move", options, onProgress)
 	if err == nil && last.State != DiskMoved {
-		err = Errorf(Unreachable, "the agent stopped reporting the progress of the move").
-			WithHint("See `vmctl vm show %s`: it says where the disk is.", name)
+		err = Errorf(Unreachable, "the agent stopped reporting the progress of the disk relocation").
+			WithHint("`vmctl vm show %s` shows where the disk is.", name)
 	}
 	return last, err
 }

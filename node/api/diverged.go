@@ -45,7 +45,7 @@ func (b *Backend) exportKept(w http.ResponseWriter, r *http.Request) {
 func (c *Client) ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport) error) (KeptExport, error) {
 	last, err := streamGuestCall(ctx, c, name, "export-kept", options, onProgress)
 	if err == nil && !last.Done {
-		err = Errorf(Unreachable, "the agent stopped reporting the export of the kept disks of %s", name)
+		err = Errorf(Unreachable, "the agent stopped reporting the export of the diverged disks of %s", name)
 	}
 	return last, err
 }

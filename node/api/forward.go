@@ -74,7 +74,7 @@ func (b *Backend) showFromOwner(w http.ResponseWriter, r *http.Request, peer htt
 		return err
 	}
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
-		b.Log.Debug("the owner did not show its guest", "vm", r.PathValue("vm"), "error", err)
+		b.Log.Debug("cannot get the guest's state from its owner", "vm", r.PathValue("vm"), "error", err)
 		local(w, r)
 	}
 	proxy.ServeHTTP(w, r.WithContext(ctx))
@@ -100,7 +100,7 @@ func (b *Backend) forward(w http.ResponseWriter, r *http.Request, peer http.Roun
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause
 		}
-		b.writeError(w, r, Errorf(Unreachable, "pass the request to the owner of the guest: %v", err).
+		b.writeError(w, r, Errorf(Unreachable, "forward the request to the owner of the guest: %v", err).
 			WithHint("The command may or may not have taken effect. See `vmctl cluster status`."))
 	}
 	proxy.ServeHTTP(w, r.WithContext(ctx))

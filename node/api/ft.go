@@ -70,7 +70,7 @@ func (b *Backend) measureFT(w http.ResponseWriter, r *http.Request) {
 func (c *Client) TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial) error) (HeldTrial, error) {
 	last, err := streamGuestCall(ctx, c, name, "try-ft", options, onProgress)
 	if err == nil && last.State != HeldDone {
-		err = Errorf(Unreachable, "the agent stopped reporting the progress of the trial")
+		err = Errorf(Unreachable, "the agent stopped reporting the progress of the measurement")
 	}
 	return last, err
 }

@@ -62,7 +62,7 @@ func readSpecItem(r *http.Request, list string) (vm.Spec, error) {
 	}
 	specJSON, err := json.Marshal(map[string]any{list: []any{item}})
 	if err != nil || item == nil {
-		return vm.Spec{}, Errorf(Usage, "read the request: it is no JSON object")
+		return vm.Spec{}, Errorf(Usage, "read the request: the body is not a JSON object")
 	}
 	return vm.ParseSpec(specJSON)
 }

@@ -60,7 +60,7 @@ func (b *Backend) imageRoutes(mux *routeMux) {
 func (c *Client) FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageWork) error) (ImageWork, error) {
 	last, err := streamCall(ctx, c, "/v1/images", "fetch "+options.URL, options, onProgress)
 	if err == nil && last.Image == nil {
-		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("The same command goes on where it was.")
+		err = Errorf(Unreachable, "the agent stopped reporting the progress").WithHint("Run the same command again to resume the download.")
 	}
 	return last, err
 }

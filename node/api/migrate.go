@@ -100,15 +100,15 @@ func (o *MigrationOptions) Check() error {
 	case o.Mode != MovePrecopy && o.Mode != MoveStopped && o.Mode != MovePostcopy:
 		return Errorf(Usage, "unknown mode %q: use %s, %s or %s", o.Mode, MovePrecopy, MoveStopped, MovePostcopy)
 	case !(o.TimeoutSeconds >= 0 && o.DowntimeSeconds > 0 && o.MaxDowntimeSeconds > 0):
-		return Errorf(Usage, "a time below zero")
+		return Errorf(Usage, "the timeout and the downtimes must not be negative")
 	case o.MaxDowntimeSeconds < o.DowntimeSeconds:
 		return Errorf(Usage, "a longest downtime of %v s is shorter than the downtime aimed at, %v s", o.MaxDowntimeSeconds, o.DowntimeSeconds)
 	case o.MaxDowntimeSeconds > maxAllowedDowntime:
 		return Errorf(Usage, "a downtime of %v s is above %d s: for milliseconds write 100ms, for more use mode %s", o.MaxDowntimeSeconds, maxAllowedDowntime, MoveStopped)
 	case !(o.MaxSlowdown >= 0 && o.MaxSlowdown <= 0.9):
-		return Errorf(Usage, "a guest can be slowed by 0 to 90 %%")
+		return Errorf(Usage, "the slowdown must be between 0 and 90 %%")
 	case o.MaxBandwidth != 0 && o.MaxBandwidth < minBandwidth:
-		return Errorf(Usage, "a bandwidth of %d bytes a second: use 1M or more, or the copy would never end", o.MaxBandwidth)
+		return Errorf(Usage, "a bandwidth of %d bytes a second is too low: use 1M or more, or the copy would never end", o.MaxBandwidth)
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (c *Client) Migrate(ctx context.Context, name string, options MigrationOpti
 	last, err := streamGuestCall(ctx, c, name, "migrate", options, onProgress)
 	if err == nil && !last.Over() {
 		err = Errorf(Unreachable, "the agent stopped reporting the progress of the migration").
-			WithHint("See `vmctl vm show %s`: it says where the guest is.", name)
+			WithHint("`vmctl vm show %s` shows where the guest is.", name)
 	}
 	return last, err
 }

@@ -92,7 +92,7 @@ func (t *throttle) summaries() map[string]string {
 	clear(t.omitted)
 	messages := map[string]string{}
 	for guest, list := range lists {
-		messages[guest] = "too many events came to record each; omitted: " + strings.Join(list, ", ")
+		messages[guest] = "too many events to record individually; omitted: " + strings.Join(list, ", ")
 	}
 	return messages
 }

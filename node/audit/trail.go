@@ -144,7 +144,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call
 	defer func() {
 		guest, failure := writer.outcome()
 		if !returned { // the proxy panics if the peer's response is cut off
-			failure = api.Errorf(api.Unreachable, "the answer broke off; the call may or may not have taken effect")
+			failure = api.Errorf(api.Unreachable, "the response was cut off; the call may or may not have taken effect")
 		}
 		if failure != nil {
 			t.recordFailure(c, failure.Code, sanitize(redact.Values(failure.Message, args.secrets()), maxReasonLen))

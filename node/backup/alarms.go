@@ -48,12 +48,12 @@ func (b *Backups) updateAlarms(now time.Time) error {
 			unreachable[r.Place] = r.Failure
 		}
 	}
-	b.Alarms.Set(alarmTargetUnreachable, "", len(unreachable) > 0, "backups wait for "+targetReasonsText(targets, unreachable))
-	b.Alarms.Set(alarmTargetFull, "", len(full) > 0, "no room for backups in "+targetReasonsText(targets, full))
+	b.Alarms.Set(alarmTargetUnreachable, "", len(unreachable) > 0, "backups are pending for "+targetReasonsText(targets, unreachable))
+	b.Alarms.Set(alarmTargetFull, "", len(full) > 0, "no free space for backups in "+targetReasonsText(targets, full))
 	low := b.lowSpaceText(targets, rows)
 	unchecked := func(p records.BackupTarget) bool { _, seen := b.lowSpace.Load(p.Name); return !seen }
 	if low != "" || !slices.ContainsFunc(targets, unchecked) { // otherwise keep the previous agent's alarm state
-		b.Alarms.Set(alarmTargetLow, "", low != "", "backups will soon have no room in "+low)
+		b.Alarms.Set(alarmTargetLow, "", low != "", "backups will soon run out of space in "+low)
 	}
 	plans := map[string][]records.BackupPlan{}
 	for _, p := range targets {
@@ -69,9 +69,9 @@ func (b *Backups) updateAlarms(now time.Time) error {
 				continue
 			}
 			if r.Last.IsZero() {
-				text = append(text, "there is none in "+p.Name)
+				text = append(text, "no backup exists in "+p.Name)
 			} else {
-				text = append(text, fmt.Sprintf("the newest in %s is of %s", p.Name, r.Last.Local().Format(time.DateTime)))
+				text = append(text, fmt.Sprintf("the newest in %s is from %s", p.Name, r.Last.Local().Format(time.DateTime)))
 			}
 		}
 		failedTest := lastFailedTest(rows, g.ID)
@@ -105,14 +105,14 @@ func failedTestText(name string, t *records.RestoreTest) string {
 	if t == nil {
 		return ""
 	}
-	return fmt.Sprintf("the backup of %s of %s in %s was tried and does not work: %s", name, t.Made.Local().Format(time.DateTime), t.Place, t.Failed)
+	return fmt.Sprintf("the backup of %s from %s in %s failed its restore test: %s", name, t.Made.Local().Format(time.DateTime), t.Place, t.Failed)
 }
 
 func targetReasonsText(targets []records.BackupTarget, reasons map[string]string) string {
 	var parts []string
 	for _, p := range targets {
 		if text := reasons[p.Name]; text != "" {
-			parts = append(parts, fmt.Sprintf("place %s: %s", p.Name, text))
+			parts = append(parts, fmt.Sprintf("target %s: %s", p.Name, text))
 		}
 	}
 	return strings.Join(parts, "; ")

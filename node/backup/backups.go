@@ -143,7 +143,7 @@ func (b *Backups) Backups(ctx context.Context, name string) (out api.BackupList,
 		list = slices.DeleteFunc(list, func(t storedBackup) bool { return t.VM != name && t.Spec.Name != name && (g == nil || t.VM != g.ID) })
 		if len(list) == 0 && len(unreachable)+len(warnings) == 0 {
 			if err != nil {
-				return out, api.Errorf(api.NotFound, "no guest is named %q, and there are no backups of one", name).WithHint("`vmctl backup ls` lists all backups.")
+				return out, api.Errorf(api.NotFound, "no guest is named %q, and no backup has that guest name", name).WithHint("`vmctl backup ls` lists all backups.")
 			}
 		}
 	}

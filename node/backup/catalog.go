@@ -99,12 +99,12 @@ func (c *Catalog) target(name string) (records.BackupTarget, error) {
 		return all[i], nil
 	}
 	if len(all) == 0 {
-		return records.BackupTarget{}, api.Errorf(api.NotFound, "there is no place for backups yet").WithHint("Add one: `vmctl backup place add nas dir:/mnt/nas/vmctl`.")
+		return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is configured").WithHint("Add one: `vmctl backup place add nas dir:/mnt/nas/vmctl`.")
 	}
 	if name == "" {
-		return records.BackupTarget{}, api.Errorf(api.Usage, "there are %d places for backups, and none was named", len(all)).WithHint("Use --to, or --from. `vmctl backup place ls` lists them.")
+		return records.BackupTarget{}, api.Errorf(api.Usage, "there are %d backup targets, and none was specified", len(all)).WithHint("Use --to, or --from. `vmctl backup place ls` lists them.")
 	}
-	return records.BackupTarget{}, api.Errorf(api.NotFound, "no place is named %q", name).WithHint("`vmctl backup place ls` lists them.")
+	return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is named %q", name).WithHint("`vmctl backup place ls` lists them.")
 }
 
 // guestStatuses returns a guest's backup status in each target, including its last restore test. An

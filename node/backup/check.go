@@ -20,7 +20,7 @@ func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheck
 	if err != nil {
 		return work, err
 	}
-	op := "check place " + target.Name
+	op := "check target " + target.Name
 	work.Place, work.Phase = target.Name, api.SnapshotVerifying
 	progress(work)
 	r, err := b.repositories().get(ctx, target)
@@ -67,7 +67,7 @@ func (b *Backups) CheckPlace(ctx context.Context, name string, o api.BackupCheck
 		return work, err
 	}
 	if len(work.Check.Broken) > 0 {
-		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("place %s has damaged backups: %s", target.Name, strings.Join(work.Check.Broken, "; ")))
+		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("target %s has damaged backups: %s", target.Name, strings.Join(work.Check.Broken, "; ")))
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
@@ -83,7 +83,7 @@ func (b *Backups) checkComplete(ctx context.Context, target records.BackupTarget
 	// knows which of its own backups it deleted, but not what other clusters deleted, so in a
 	// shared target the residue is only a warning.
 	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(ownBackups(list)) < len(list) {
-		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The place is not pruned meanwhile. "+acceptHint(target.Name))
+		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The target is not pruned until this is resolved. "+acceptHint(target.Name))
 		return nil
 	}
 	if check.Incomplete = !f.IsClean(); check.Incomplete {

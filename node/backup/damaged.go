@@ -41,7 +41,7 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 func removeDamagedBackup(ctx context.Context, b *Backups, target, key string, others []storedBackup) error {
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.State().Record.Filling; from != nil && !from.Whole && from.Key == key {
-			return api.Errorf(api.Conflict, "%s still gets its disks from there", g.Name())
+			return api.Errorf(api.Conflict, "%s is still streaming its disks from that backup", g.Name())
 		}
 	}
 	store, err := b.Store(ctx, target)

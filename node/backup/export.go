@@ -62,7 +62,7 @@ func (e *Exports) ExportGuest(ctx context.Context, name string, o api.ExportOpti
 	if err := file.Finish(); err != nil {
 		return work, fileError("export "+g.Name(), o.Path, err)
 	}
-	e.Commands.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s, as it was at %s", g.Name(), o.Path, work.Guest.Time.Local().Format(time.DateTime)))
+	e.Commands.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s with its state as of %s", g.Name(), o.Path, work.Guest.Time.Local().Format(time.DateTime)))
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
 }
@@ -133,7 +133,7 @@ func (e *Exports) findLocal(ctx context.Context, id string) (*snapshot.Store, sn
 
 func checkAbsolutePath(path string) error {
 	if !filepath.IsAbs(path) {
-		return api.Errorf(api.Usage, "%q is no absolute path", path)
+		return api.Errorf(api.Usage, "%q is not an absolute path", path)
 	}
 	return nil
 }
@@ -150,15 +150,15 @@ func fileError(op, path string, err error) error {
 	case isDirectory(path):
 		return api.Errorf(api.Usage, "%s is a directory", op).WithHint("Give the name of a file in it, such as %s.", filepath.Join(path, "guest.vmctl"))
 	case errors.Is(err, fs.ErrExist):
-		return api.Errorf(api.Conflict, "%s is there already", op).WithHint("Use another name, or remove that file.")
+		return api.Errorf(api.Conflict, "%s already exists", op).WithHint("Use another name, or remove that file.")
 	case errors.Is(err, fs.ErrNotExist):
-		return api.Errorf(api.NotFound, "%s: there is no such file or directory", op)
+		return api.Errorf(api.NotFound, "%s: no such file or directory", op)
 	case errors.Is(err, repository.ErrNotArchive):
-		return api.Errorf(api.Usage, "%s: %v", op, repository.ErrNotArchive).WithHint("A disk's image is for `vmctl vm create NAME --disk image=FILE`.")
+		return api.Errorf(api.Usage, "%s: %v", op, repository.ErrNotArchive).WithHint("To use a disk image, run `vmctl vm create NAME --disk image=FILE`.")
 	case errors.Is(err, unix.EFBIG):
-		return api.Errorf(api.Failed, "%s: its file system takes no file that large", op).WithHint("FAT takes 4 GB at most. Use a disk with exFAT, ext4 or XFS.")
+		return api.Errorf(api.Failed, "%s: the file is too large for the file system", op).WithHint("FAT limits files to 4 GB. Use a disk with exFAT, ext4 or XFS.")
 	case errors.Is(err, repository.ErrFull):
-		return api.Errorf(api.Failed, "%s: its file system has no room for it", op).WithHint("Make room and run the command again: it goes on where it was.")
+		return api.Errorf(api.Failed, "%s: not enough free space on the file system", op).WithHint("Free some space and run the command again; the export resumes where it stopped.")
 	}
 	return fmt.Errorf("%s: %w", op, err)
 }

@@ -137,21 +137,21 @@ func (e *Exports) beginExport(ctx context.Context, g *guest.Guest, o api.ExportO
 // cannot hold.
 func portabilityWarnings(s vm.Spec) (warnings []string) {
 	if s.TPM != nil && *s.TPM {
-		warnings = append(warnings, "its TPM stays here: a disk that is locked by it, as by BitLocker, needs its recovery key there")
+		warnings = append(warnings, "its TPM is not exported: a disk locked by the TPM, for example with BitLocker, will need its recovery key")
 	}
 	if s.Firmware == convert.UEFI {
-		warnings = append(warnings, `its UEFI variables stay here: the other machine needs UEFI, and boots what the disk has in \EFI\BOOT`)
+		warnings = append(warnings, `its UEFI variables are not exported: the destination needs UEFI, and boots the loader in \EFI\BOOT on the disk`)
 	}
 	if len(s.Boot) > 0 {
-		warnings = append(warnings, "its order of booting stays here: "+strings.Join(s.Boot, ", "))
+		warnings = append(warnings, "its boot order is not exported: "+strings.Join(s.Boot, ", "))
 	}
 	for i, n := range s.NICs {
 		if n.VLAN != 0 {
-			warnings = append(warnings, fmt.Sprintf("card %d has to be put in VLAN %d there", i, n.VLAN))
+			warnings = append(warnings, fmt.Sprintf("NIC %d must be put in VLAN %d on the destination", i, n.VLAN))
 		}
 	}
 	if s.Kernel != "" {
-		warnings = append(warnings, "its --kernel stays here: the disk needs a boot loader and a kernel of its own")
+		warnings = append(warnings, "its --kernel is not exported: the disk needs its own boot loader and kernel")
 	}
 	return warnings
 }
@@ -170,10 +170,10 @@ func selectDisk(g *guest.Guest, name string) (string, error) {
 	case len(names) == 0:
 		return "", api.Errorf(api.Conflict, "export %s: it has no disk", g.Name())
 	case name != "":
-		return "", api.Errorf(api.NotFound, "export %s: it has no disk %s, but %s", g.Name(), name, strings.Join(names, ", "))
+		return "", api.Errorf(api.NotFound, "export %s: it has no disk %s, only %s", g.Name(), name, strings.Join(names, ", "))
 	}
-	return "", api.Errorf(api.Usage, "export %s: it has %d disks, and this takes one: %s", g.Name(), len(names), strings.Join(names, ", ")).
-		WithHint("Say which: --disk %s. An OVA takes all of them.", names[0])
+	return "", api.Errorf(api.Usage, "export %s: it has %d disks, and this export holds only one: %s", g.Name(), len(names), strings.Join(names, ", ")).
+		WithHint("Select one, for example --disk %s. An OVA holds all disks.", names[0])
 }
 
 // sparseDisk is a snapshot's disk that reports its holes.
@@ -288,7 +288,7 @@ func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.Export
 	info.Mark = fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%s %s %s %d %q", device.Path, device.Name, device.Serial, device.Size, device.Contents)))
 	for _, d := range g.Spec().Disks {
 		if d.Name == name && int64(d.Size) > device.Size {
-			return work, api.Errorf(api.Conflict, "%s: the guest's disk has %v, and that one %v", op, d.Size, vm.Size(device.Size))
+			return work, api.Errorf(api.Conflict, "%s: the guest's disk is %v, but the device is only %v", op, d.Size, vm.Size(device.Size))
 		}
 	}
 	if o.Replace == "" {
@@ -296,7 +296,7 @@ func (e *Exports) exportDevice(ctx context.Context, g *guest.Guest, o api.Export
 		return work, nil
 	}
 	if o.Replace != info.Mark {
-		return work, api.Errorf(api.Conflict, "%s: it is not the disk any more that you were shown", op).WithHint("Look at it again.")
+		return work, api.Errorf(api.Conflict, "%s: the device has changed since it was shown to you", op).WithHint("Check the device again.")
 	}
 	o.Disk = name
 	l, work, cleanup, err := e.beginExport(ctx, g, o, progress)
@@ -324,7 +324,7 @@ func (l *exportJob) writeDevice(ctx context.Context, name string, to *disk.Devic
 	}
 	size := stream.Size()
 	if size > to.Size {
-		return fmt.Errorf("the guest's disk has %v, and that one %v", vm.Size(size), vm.Size(to.Size))
+		return fmt.Errorf("the guest's disk is %v, but the device is only %v", vm.Size(size), vm.Size(to.Size))
 	}
 	buf := make([]byte, 4<<20)
 	for at, done := int64(0), int64(0); at < size; {

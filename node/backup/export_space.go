@@ -20,7 +20,7 @@ func watchTransferSpace(ctx context.Context, dir string, cancel context.CancelCa
 	return task.Start(ctx, func(ctx context.Context) {
 		task.Every(ctx, transferSpaceInterval, func() {
 			if free, total, err := disk.Space(dir); err == nil && free < snapshot.ReservedSpace(total) {
-				cancel(fmt.Errorf("%w: only %v are free in %s, and guests need them", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
+				cancel(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
 			}
 		})
 	})

@@ -72,7 +72,7 @@ func (e *Exports) ImportGuest(ctx context.Context, o api.ImportOptions, progress
 		return work, err
 	}
 	if err := e.removeImportedSnapshot(ctx, snap, copied.Key); err != nil {
-		work.Warnings = append(work.Warnings, fmt.Sprintf("a copy of what was imported stays as a snapshot: %v", err))
+		work.Warnings = append(work.Warnings, fmt.Sprintf("a copy of the imported data remains as a snapshot: %v", err))
 	}
 	if o.Start && o.Name == "" && !work.Resumed {
 		_, err = e.Commands.Act(ctx, work.VM, api.Start, api.Option{Force: o.Force})
@@ -120,10 +120,10 @@ func (e *Exports) checkImportName(name string, snap snapshot.Snapshot, o api.Imp
 		return e.Snapshots.CheckNewName(o.Name)
 	}
 	if other, err := e.Commands.Guests.Lookup(name); err == nil {
-		return api.Errorf(api.Conflict, "import %s: there is a guest of that name, with UUID %s", name, other.ID).WithHint("Give the new one another name: --name NAME.")
+		return api.Errorf(api.Conflict, "import %s: a guest of that name already exists, with UUID %s", name, other.ID).WithHint("Import it under another name with --name NAME.")
 	}
 	if g := e.Commands.Guests.Get(snap.VM); g != nil {
-		return api.Errorf(api.Conflict, "import %s: the same guest is here, and is called %s", name, g.Name()).WithHint("Make another one of it: --name NAME.")
+		return api.Errorf(api.Conflict, "import %s: the same guest already exists here under the name %s", name, g.Name()).WithHint("Import it as a separate guest with --name NAME.")
 	}
 	return nil
 }

@@ -33,11 +33,11 @@ func (c *importJob) noteChanges() {
 			defaultModel = vm.ModelE1000E
 		}
 		if was, is := c.guest.NICs[i].Model, cmp.Or(n.Model, defaultModel); was != "" && was != is {
-			c.note("NIC %d was of model %.40s, and is %s here", i+1, was, is)
+			c.note("NIC %d had model %.40s, and is %s here", i+1, was, is)
 		}
 	}
 	if c.guest.UUID != "" && !strings.EqualFold(c.guest.UUID, spec.UUID) {
-		c.note("it gets a new UUID, because %.40q is not valid or is that of another guest", c.guest.UUID)
+		c.note("it gets a new UUID, because %.40q is invalid or belongs to another guest", c.guest.UUID)
 	}
 }
 

@@ -75,10 +75,10 @@ func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, 
 		return c.work, c.apiError(ctx, err)
 	}
 	c.work.Warnings = append(c.work.Warnings, v.Warnings...)
-	e.Commands.Journal.Record(events.Info, "guest-imported", v.Name, fmt.Sprintf("%s was made of %s", v.Name, o.Path))
+	e.Commands.Journal.Record(events.Info, "guest-imported", v.Name, fmt.Sprintf("%s was imported from %s", v.Name, o.Path))
 	if o.Start {
 		if _, err := e.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: o.Force}); err != nil {
-			return c.work, fmt.Errorf("%s is here, with its disks, but does not run: %w", v.Name, err)
+			return c.work, fmt.Errorf("%s and its disks were imported, but it did not start: %w", v.Name, err)
 		}
 	}
 	c.work.Phase, c.work.Progress, c.work.RemainingSeconds = api.SnapshotDone, 1, 0
@@ -141,7 +141,7 @@ func (c *importJob) validateSpec() error {
 	host := c.Commands.Host
 	err := c.spec().Defaults(host).Validate(host)
 	if f := c.work.Foreign; err != nil && (f.CPUs > host.CPUs || vm.Size(f.Memory) > host.Memory) {
-		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Give it less, with --cpus and --memory.")
+		return api.Errorf(api.Usage, "import %s: %v", c.options.Path, err).WithHint("Reduce its size with --cpus and --memory.")
 	}
 	return err
 }
@@ -169,10 +169,10 @@ func (c *importJob) note(format string, args ...any) {
 // noteHardware adds notes about firmware and disk bus choices that affect the first boot.
 func (c *importJob) noteHardware() {
 	if c.guest.Firmware == convert.UEFI {
-		c.note("its UEFI variables stay behind, and Secure Boot is off: if its boot loader is in none of the usual places, add a boot entry on its screen")
+		c.note("its UEFI variables are not imported, and Secure Boot is off: if its boot loader is not at a standard path, add a boot entry from its display")
 	}
 	if slices.ContainsFunc(c.spec().Disks, func(d vm.Disk) bool { return d.Bus == vm.BusSATA }) {
-		c.note("its disks are SATA, which all but kernels for clouds know; if it has the drivers of virtio, `vmctl vm set %s --bus virtio` makes them faster", c.work.VM)
+		c.note("its disks use SATA, which all but cloud kernels support; if it has virtio drivers, `vmctl vm set %s --bus virtio` makes them faster", c.work.VM)
 	}
 }
 
@@ -190,7 +190,7 @@ func (c *importJob) planNICs() {
 			nic.MAC = ""
 		}
 		if other := used[nic.MAC]; other != "" {
-			c.note("network card %d gets another address, for %s has %s", i+1, other, nic.MAC)
+			c.note("NIC %d gets a new MAC address, because %s uses %s", i+1, other, nic.MAC)
 			nic.MAC = ""
 		}
 		switch private := network.PrivateNetworkOf(n.Network); {
@@ -204,7 +204,7 @@ func (c *importJob) planNICs() {
 		if nic.Bridge+nic.Private != "" {
 			nic.VLAN = n.VLAN
 		} else if n.VLAN != 0 {
-			c.note("network card %d was in VLAN %d, which needs --bridge", i+1, n.VLAN)
+			c.note("NIC %d was in VLAN %d, which needs --bridge", i+1, n.VLAN)
 		}
 		c.work.Foreign.NICs = append(c.work.Foreign.NICs, nic)
 	}
@@ -238,7 +238,7 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 		if c.diskSizes != nil {
 			size, found := c.diskSizes["drive-"+d.Slot]
 			if view.Format = "vma"; !found {
-				c.note("disk %s is not in the backup, and empty here", d.Slot)
+				c.note("disk %s is not in the backup, and is created empty", d.Slot)
 				d.File, view.File, view.Format = "", "", ""
 			} else {
 				view.Size = size
@@ -260,12 +260,12 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 				return fmt.Errorf("%w: disk %s: %w", convert.ErrBadBundle, d.File, err)
 			}
 			if d.Size > 0 && (d.Size-image.Size > int64(vm.MiB) || image.Size-d.Size > int64(vm.MiB)) {
-				c.note("disk %s has %v, and not %v as its description says", d.File, vm.Size(image.Size), vm.Size(d.Size))
+				c.note("disk %s has size %v, not %v as its description says", d.File, vm.Size(image.Size), vm.Size(d.Size))
 			}
 			c.noteFiles(view.Name, source)
 			view.Size, view.Format = image.Size, source.Format
 			if d.Format != "" && hasQcow2Magic(source) {
-				c.note("%s begins like a qcow2 image, and is copied as the raw disk that its description says it is", view.Name)
+				c.note("%s starts like a qcow2 image, but is copied as a raw disk because its description says it is raw", view.Name)
 			}
 			c.dataBytes += image.DataSize
 		case d.Size == 0:
@@ -293,8 +293,8 @@ func (c *importJob) checkSpace() error {
 	if err != nil || c.options.Force || free-c.dataBytes >= snapshot.ReservedSpace(total) {
 		return err
 	}
-	return api.Errorf(api.Unsafe, "import %s: its disks take about %v, and node %s has %v free", c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB).
-		WithHint("Free some space, or give --force to try it all the same.")
+	return api.Errorf(api.Unsafe, "import %s: its disks need about %v, and node %s has %v free", c.options.Path, vm.Size(c.dataBytes)/vm.MiB*vm.MiB, c.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB).
+		WithHint("Free some space, or use --force to try anyway.")
 }
 
 // spec returns the spec of the imported guest.
@@ -402,13 +402,13 @@ func (c *importJob) apiError(ctx context.Context, err error) error {
 	case ctx.Err() != nil, errors.As(err, &apiErr), errors.Is(err, vm.ErrBadSpec):
 		return err
 	case errors.Is(err, convert.ErrSelectGuest):
-		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Import each by itself, with --guest NAME.")
+		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Import each guest separately with --guest NAME.")
 	case errors.Is(err, disk.ErrDownloadedReference):
 		return api.Errorf(api.Unsafe, "%s: %v", op, err)
 	case errors.Is(err, fs.ErrNotExist):
-		return api.Errorf(api.NotFound, "%s: there is no such file or directory", op)
+		return api.Errorf(api.NotFound, "%s: no such file or directory", op)
 	case errors.Is(err, convert.ErrOutsideBundle):
-		return api.Errorf(api.Unsafe, "%s: %v", op, err).WithHint("If you know that it belongs to the guest, name the directory that has it: --disk-dir DIR.")
+		return api.Errorf(api.Unsafe, "%s: %v", op, err).WithHint("If you know that the file belongs to the guest, allow its directory with --disk-dir DIR.")
 	case errors.Is(err, vm.ErrNoSpace), errors.Is(err, disk.ErrReserve):
 		return api.Errorf(api.Conflict, "%s: %v", op, err)
 	}

@@ -42,7 +42,7 @@ func sshArgs(target string) ([]string, error) {
 	}
 	if user := u.User.Username(); user != "" {
 		if _, secret := u.User.Password(); secret || !userPattern.MatchString(user) {
-			return nil, api.Errorf(api.Usage, "%s: give a user without a password; root of this host needs a key there", u.Redacted())
+			return nil, api.Errorf(api.Usage, "%s: specify a user without a password; root on this host needs an SSH key for that machine", u.Redacted())
 		}
 		args = append(args, "-l", user)
 	}
@@ -66,7 +66,7 @@ func connectSource(ctx context.Context, target string) (r p2vSource, err error) 
 			stderr = strings.Join(lines[len(lines)-3:], "; ")
 		}
 		return api.Errorf(api.Unreachable, "import %s: %s", target, firstNonEmpty(stderr, err.Error())).
-			WithHint("As root of this host, `ssh %s true` has to work without a question.", strings.TrimPrefix(target, "ssh://"))
+			WithHint("As root on this host, `ssh %s true` must succeed without a prompt.", strings.TrimPrefix(target, "ssh://"))
 	}
 	program, err := os.Open("/proc/self/exe")
 	if err != nil {
@@ -84,7 +84,7 @@ func connectSource(ctx context.Context, target string) (r p2vSource, err error) 
 		if last := path[strings.LastIndex(path, "\n")+1:]; pathPattern.MatchString(last) && strings.Contains(last, "/tmp.") {
 			_ = exec.CommandContext(ctx, "ssh", append(slices.Clone(args), "rm -f "+last)...).Run() // best effort; the error below matters more
 		}
-		return r, sshError(errors.New("it answers with something else than was asked for: does its shell greet?"), "")
+		return r, sshError(errors.New("unexpected output from the remote shell: does it print a greeting at login?"), "")
 	}
 	stderr.Reset()
 	sender := exec.CommandContext(ctx, "ssh", append(args, path+" sender; rm -f "+path)...)
@@ -120,7 +120,7 @@ func firstNonEmpty(first, second string) string {
 // copies the remaining changes with the machine's file systems frozen.
 func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, progress func(api.ExportWork)) (work api.ExportWork, err error) {
 	if o.Start {
-		return work, api.Errorf(api.Usage, "import %s: the machine runs: switch it off before the guest is started", o.Path)
+		return work, api.Errorf(api.Usage, "import %s: the machine is running: shut it down before you start the guest", o.Path)
 	}
 	r, err := connectSource(ctx, o.Path)
 	if err != nil {
@@ -154,7 +154,7 @@ func (e *Exports) importMachine(ctx context.Context, o api.ImportOptions, progre
 		c.work.Foreign.Disks[i].Format = "running"
 	}
 	for _, line := range m.ByPath {
-		c.note("/etc/fstab there says %q, and disks have other names here: name it by its UUID, which `blkid` says", line)
+		c.note("the machine's /etc/fstab contains %q, but disks have different names here: refer to the file system by its UUID, which `blkid` shows", line)
 	}
 	if c.work.Phase = api.MigrationChecked; o.DryRun {
 		return c.work, nil
@@ -171,15 +171,15 @@ func selectDisks(m convert.PhysicalMachine, o api.ImportOptions) (disks []conver
 	for _, d := range m.Disks {
 		if slices.Contains(o.Devices, d.Path) || len(o.Devices) == 0 && d.Main {
 			if disks = append(disks, d); d.Sector > 512 {
-				return nil, api.Errorf(api.Conflict, "import %s: %s has sectors of %d bytes, and a guest's have 512: it would find nothing on it", o.Path, d.Path, d.Sector).
-					WithHint("Name the others with --disk, and copy the files of that one.")
+				return nil, api.Errorf(api.Conflict, "import %s: %s has %d-byte sectors, but guest disks have 512-byte sectors, so the guest could not read it", o.Path, d.Path, d.Sector).
+					WithHint("Select the other disks with --disk, and copy this disk's files separately.")
 			}
 		}
 		all = append(all, d.Path)
 	}
 	if len(disks) == 0 || len(o.Devices) > 0 && len(disks) != len(o.Devices) {
-		return nil, api.Errorf(api.NotFound, "import %s: it has not all of the disks that are to be copied; it has %s", o.Path, strings.Join(all, ", ")).
-			WithHint("Name them: --disk %s.", append(all, "/dev/sda")[0])
+		return nil, api.Errorf(api.NotFound, "import %s: cannot find all of the disks to copy; the machine has %s", o.Path, strings.Join(all, ", ")).
+			WithHint("Select the disks, for example --disk %s.", append(all, "/dev/sda")[0])
 	}
 	return disks, nil
 }
@@ -235,7 +235,7 @@ func (c *importJob) copyInPasses(ctx context.Context, r p2vSource, disks []conve
 	if err = errors.Join(err, r.Thaw()); err != nil {
 		return err
 	}
-	c.work.Warnings = append(c.work.Warnings, fmt.Sprintf("the machine's file systems stood still for %v; what it has written since is not in the guest", took.Round(time.Millisecond)))
+	c.work.Warnings = append(c.work.Warnings, fmt.Sprintf("the machine's file systems were frozen for %v; later writes are not in the guest", took.Round(time.Millisecond)))
 	for _, file := range files {
 		err = errors.Join(err, file.Sync())
 	}

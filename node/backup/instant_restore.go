@@ -20,8 +20,8 @@ func (b *Backups) restoreInstant(ctx context.Context, found storedBackup, o api.
 	if o.As != "" {
 		name = o.As
 	} else if g := b.Commands.Guests.Get(found.VM); g != nil {
-		return work, api.Errorf(api.Conflict, "restore %s at once: it is still there", g.Name()).
-			WithHint("Leave --instant out, or make another guest beside it: --as NAME.")
+		return work, api.Errorf(api.Conflict, "instant restore of %s: the guest still exists", g.Name()).
+			WithHint("Omit --instant, or restore to a new guest with --as NAME.")
 	}
 	work = api.BackupWork{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotWork{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
@@ -33,11 +33,11 @@ func (b *Backups) restoreInstant(ctx context.Context, found storedBackup, o api.
 	work.Warnings = v.Warnings
 	if err := b.beginStreaming(ctx, v.UUID, found); err != nil { // the new guest has no data yet, so remove it
 		if failed := b.Commands.Remove(context.WithoutCancel(ctx), v.UUID, true); failed != nil {
-			b.Commands.Log.Warn("cannot remove a guest that was half restored", "vm", name, "error", failed)
+			b.Commands.Log.Warn("cannot remove a partially restored guest", "vm", name, "error", failed)
 		}
 		return work, targetError("restore "+name+" from "+found.target.Name, err)
 	}
-	b.Commands.Journal.Record(events.Info, "guest-filling", name, fmt.Sprintf("%s was made of its backup of %s in place %s, and gets its disks from there while it runs", name, found.Time.Local().Format(time.DateTime), found.target.Name))
+	b.Commands.Journal.Record(events.Info, "guest-filling", name, fmt.Sprintf("%s was created from its backup of %s in target %s, and streams its disks from there while it runs", name, found.Time.Local().Format(time.DateTime), found.target.Name))
 	if found.Memory && !o.NoMemory && v.UUID == found.VM {
 		work.Resumed, err = b.Snapshots.ResumeFromMemory(ctx, found.Snapshot, found.target.Name)
 	} else {

@@ -41,7 +41,7 @@ func parseEntry(e repository.CatalogEntry) catalogEntry {
 }
 
 func (l catalogEntry) String() string {
-	return fmt.Sprintf("backup %s of %s of %s", l.id, l.name, l.Time.Local().Format(time.DateTime))
+	return fmt.Sprintf("backup %s of %s from %s", l.id, l.name, l.Time.Local().Format(time.DateTime))
 }
 
 // missingBackups returns the backups that the repository catalog lists but whose records are
@@ -73,7 +73,7 @@ func (b *Backups) missingWarnings(ctx context.Context, target records.BackupTarg
 	if err != nil || len(missing) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("backups are missing in place %s (%d), the newest is %s: see `vmctl backup check %[1]s`", target.Name, len(missing), missing[len(missing)-1])}
+	return []string{fmt.Sprintf("backups are missing from target %s (%d), the newest is %s: see `vmctl backup check %[1]s`", target.Name, len(missing), missing[len(missing)-1])}
 }
 
 // audit returns what is missing from a target, except backups that this cluster deleted with a
@@ -112,7 +112,7 @@ func describeLosses(f repository.Findings) (list []string) {
 		list = append(list, parseEntry(e).String()+" is missing: its record is snapshots/"+e.ID)
 	}
 	for _, e := range f.Incomplete {
-		list = append(list, parseEntry(e).String()+" needs packs that are missing or cut short")
+		list = append(list, parseEntry(e).String()+" needs packs that are missing or truncated")
 	}
 	if f.Orphaned > 0 {
 		size := (vm.Size(f.Orphaned) + vm.KiB - 1) / vm.KiB * vm.KiB
@@ -122,7 +122,7 @@ func describeLosses(f repository.Findings) (list []string) {
 }
 
 func acceptHint(target string) string {
-	return fmt.Sprintf("If the place is a copy, let the copy finish. If the files are lost for good, accept that: `vmctl backup check %s --accept-loss`.", target)
+	return fmt.Sprintf("If the target is still being copied, wait for the copy to finish. If the files are permanently lost, accept the loss: `vmctl backup check %s --accept-loss`.", target)
 }
 
 // requireComplete fails if files are missing from a target, as in an unfinished copy of a
@@ -143,7 +143,7 @@ func (b *Backups) requireComplete(ctx context.Context, target records.BackupTarg
 	if path, isDirectory := strings.CutPrefix(target.URL, directoryScheme); isDirectory {
 		path = filepath.Join(path, "snapshots")
 		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-			return api.Errorf(api.Unsafe, "%s is missing, so it is not known which blocks are needed", path).WithHint("Put that directory back. If the place has no backups, make an empty one.")
+			return api.Errorf(api.Unsafe, "%s is missing, so it is not known which blocks are needed", path).WithHint("Restore that directory. If the target has no backups, create it empty.")
 		}
 	}
 	return nil
@@ -164,7 +164,7 @@ func (b *Backups) acceptLoss(ctx context.Context, target records.BackupTarget, r
 		return nil, err
 	}
 	b.needsPrune.Store(target.Name, true)
-	b.Commands.Journal.Record(events.Warning, "backup-loss-accepted", "", fmt.Sprintf("the losses in place %s are accepted: %s", target.Name, strings.Join(describeLosses(f), "; ")))
+	b.Commands.Journal.Record(events.Warning, "backup-loss-accepted", "", fmt.Sprintf("the losses in target %s were accepted: %s", target.Name, strings.Join(describeLosses(f), "; ")))
 	for _, e := range f.Missing {
 		err = errors.Join(err, forgetMissing(b, target.Name, e.Guest, parseEntry(e).id, remaining))
 	}
@@ -201,7 +201,7 @@ func (b *Backups) newestAbsent(ctx context.Context, target records.BackupTarget)
 }
 
 func absentText(name string, r records.BackupStatus) string {
-	return fmt.Sprintf("the newest backup of %s, of %s, is not in place %s. If disks take turns there, it is on another disk", name, r.Last.Local().Format(time.DateTime), r.Place)
+	return fmt.Sprintf("the newest backup of %s, from %s, is not in target %s. If you rotate disks there, it is on another disk", name, r.Last.Local().Format(time.DateTime), r.Place)
 }
 
 // abandonMissing removes the backup with the given ID from the catalogs of the first target from
@@ -230,7 +230,7 @@ func abandonMissing(ctx context.Context, b *Backups, id, from string, all []stor
 				err = r.Forget(ctx, missing[i].CatalogEntry)
 			}
 			if err != nil {
-				return removed, targetError("give up backup "+id, err)
+				return removed, targetError("forget missing backup "+id, err)
 			}
 			removed.VM = missing[i].Guest
 		} else if i := slices.IndexFunc(statuses, func(r records.BackupStatus) bool { return r.Place == p.Name && r.LastID == id }); i >= 0 {
@@ -239,7 +239,7 @@ func abandonMissing(ctx context.Context, b *Backups, id, from string, all []stor
 			continue
 		}
 		removed.ID, removed.target.Name = id, p.Name
-		b.Commands.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the missing backup %s in place %s is given up by its user", id, p.Name))
+		b.Commands.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the missing backup %s in target %s was forgotten at the user's request", id, p.Name))
 		return removed, forgetMissing(b, p.Name, removed.VM, id, all)
 	}
 	return removed, nil

@@ -35,11 +35,11 @@ func newBackend(p records.BackupTarget) (repository.Backend, error) {
 	path, isDirectory := strings.CutPrefix(p.URL, directoryScheme)
 	switch {
 	case isDirectory && !filepath.IsAbs(path):
-		return nil, api.Errorf(api.Usage, "%s: the path of a directory begins with a slash", p.URL).WithHint("Such as dir:/mnt/nas/vmctl.")
+		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).WithHint("For example dir:/mnt/nas/vmctl.")
 	case isDirectory:
 		return &repository.Directory{Path: filepath.Clean(path), Leave: snapshot.ReservedSpace}, nil
 	case !strings.HasPrefix(p.URL, bucketScheme):
-		return nil, api.Errorf(api.Usage, "%q is no place for backups", redact.URL(p.URL)).WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
+		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
 	}
 	bucket, err := repository.NewBucket(repository.BucketOptions{URL: p.URL, AccessKey: p.AccessKey, SecretKey: p.SecretKey, SessionToken: p.SessionToken, Region: p.Region, CA: p.CA})
 	if err != nil {
@@ -148,7 +148,7 @@ func (o *repositoryCache) add(ctx context.Context, p records.BackupTarget, backe
 		return cachedRepository{}, err
 	}
 	if !bytes.Contains(header, []byte(r.ID())) { // data encrypted under the overwritten header would be unreadable
-		return cachedRepository{}, api.Errorf(api.Conflict, "another host has made %s ready at the same moment", backend).WithHint("Try again, with the key that it was given.")
+		return cachedRepository{}, api.Errorf(api.Conflict, "another host initialized %s at the same time", backend).WithHint("Try again with the key that the other host used.")
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -213,14 +213,14 @@ func checkEmpty(ctx context.Context, backend repository.Backend) error {
 	}
 	entries, err := os.ReadDir(directory.Path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return api.Errorf(api.NotFound, "there is no directory %s", directory.Path).WithHint("If a disk or share is to be there, mount it. Else make the directory.")
+		return api.Errorf(api.NotFound, "there is no directory %s", directory.Path).WithHint("If a disk or share belongs there, mount it. Otherwise create the directory.")
 	}
 	if err != nil {
 		return err
 	}
 	for _, entry := range entries {
 		if entry.Name() != "lost+found" {
-			return api.Errorf(api.Conflict, "%s has other files, such as %s, and no backups", directory.Path, entry.Name()).WithHint("Use an empty directory, such as one below it.")
+			return api.Errorf(api.Conflict, "%s has other files, such as %s, and no backups", directory.Path, entry.Name()).WithHint("Use an empty directory, such as a new subdirectory.")
 		}
 	}
 	return nil
@@ -237,17 +237,17 @@ func targetError(op string, err error) error {
 	case len(snapshot.UnreadableKeys(err)) > 0:
 		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If you have no good copy of that file, remove it: %s.", removeDamagedCommand(snapshot.UnreadableKeys(err)[0]))
 	case errors.Is(err, repository.ErrWrongKey):
-		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Give the file with the right key: --key-file FILE.")
+		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Specify the file with the right key: --key-file FILE.")
 	case errors.Is(err, repository.ErrUntrustedCert):
 		return api.Errorf(api.Unreachable, "%s: %v", op, err).WithHint("If the server has a private CA, give its certificate: `vmctl backup place add NAME URL --ca-file FILE`.")
 	case errors.Is(err, repository.ErrSessionToken):
-		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("Run `vmctl backup place add NAME URL` again with new credentials. Its backups and plans stay.")
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("Run `vmctl backup place add NAME URL` again with new credentials. The target's backups and plans are preserved.")
 	case errors.Is(err, repository.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
 		return api.Errorf(api.Unreachable, "%s: %v", op, err)
 	case errors.Is(err, syscall.EROFS):
-		return api.Errorf(api.Conflict, "%s: the place is read-only", op).WithHint("Its backups can be restored as it is. For anything else, mount it for writing, and look at `dmesg`: a file system with errors becomes read-only.")
+		return api.Errorf(api.Conflict, "%s: the target is read-only", op).WithHint("Its backups can still be restored. For anything else, mount it read-write, and check `dmesg`: a file system with errors becomes read-only.")
 	case errors.Is(err, repository.ErrFull):
-		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove old backups with `vmctl backup prune`, or give the place more room.")
+		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove old backups with `vmctl backup prune`, or give the target more space.")
 	}
 	return api.Errorf(api.Failed, "%s: %v", op, err)
 }

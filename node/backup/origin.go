@@ -214,7 +214,7 @@ func filterByOrigin(list []storedBackup, selector string) ([]storedBackup, error
 	named := slices.DeleteFunc(slices.Clone(list), func(t storedBackup) bool { return !t.origin.matches(selector) })
 	switch origins := originsOf(named); {
 	case len(origins) > 1:
-		return nil, api.Errorf(api.Conflict, "several origins are named %q: %s", selector, originsText(origins)).WithHint("Give the ID in parentheses to --origin.")
+		return nil, api.Errorf(api.Conflict, "several origins are named %q: %s", selector, originsText(origins)).WithHint("Pass the ID in parentheses to --origin.")
 	case len(origins) == 0:
 		return nil, api.Errorf(api.NotFound, "there are no such backups with origin %q", selector).WithHint("`vmctl backup ls` shows the origin of each backup.")
 	}
@@ -243,7 +243,7 @@ func (b *Backups) preferredBackups(list []storedBackup, name string) ([]storedBa
 		return slices.ContainsFunc(list, func(t storedBackup) bool { return t.ID == r.LastID })
 	}
 	if len(rows) > 0 && !slices.ContainsFunc(rows, found) {
-		return nil, api.Errorf(api.Conflict, "this cluster's backups of %s in place %s were not found, only those from origin %s", name, rows[0].Place, origins[0]).WithHint(hint)
+		return nil, api.Errorf(api.Conflict, "this cluster's backups of %s in target %s were not found, only those from origin %s", name, rows[0].Place, origins[0]).WithHint(hint)
 	}
 	return list, err
 }

@@ -43,7 +43,7 @@ func (b *Backups) PlanBackups(_ context.Context, target string, plan api.BackupP
 			err = calendar.CheckMinInterval(minPlanInterval)
 		}
 		if err == nil && calendar.Next(time.Now()).IsZero() {
-			err = fmt.Errorf("schedule %q: that is over, and never comes again", plan.Schedule)
+			err = fmt.Errorf("schedule %q: that time is over and never recurs", plan.Schedule)
 		}
 		if err != nil {
 			return plan, api.Errorf(api.Usage, "%v", err)
@@ -153,7 +153,7 @@ func (b *Backups) takeWithQuiesceFallback(name string, quiesce bool, take func(q
 	}
 	quiesceErr := err
 	if snap, err = take(false); err == nil {
-		b.Commands.Journal.Record(events.Warning, "backup-not-quiesced", name, fmt.Sprintf("%s was backed up without its file systems being frozen, because that failed: %s", name, oneLine(quiesceErr)))
+		b.Commands.Journal.Record(events.Warning, "backup-not-quiesced", name, fmt.Sprintf("%s was backed up without quiescing, because freezing its file systems failed: %s", name, oneLine(quiesceErr)))
 	}
 	return snap, err
 }

@@ -25,7 +25,7 @@ func (b *Backups) PrunePlace(ctx context.Context, name string, o api.BackupPrune
 	progress(work)
 	result, err := b.prune(ctx, target, o)
 	if err != nil {
-		return work, targetError("prune place "+target.Name, err)
+		return work, targetError("prune target "+target.Name, err)
 	}
 	work.Pruned, work.Phase, work.Progress = &result, api.SnapshotDone, 1
 	return work, nil
@@ -177,7 +177,7 @@ const pruneInterval = 20 * time.Hour
 func (b *Backups) pruneAfterBackup(ctx context.Context, target records.BackupTarget, vm string) error {
 	if err := b.requireComplete(ctx, target, false, true); err != nil {
 		if apiErr := api.AsError(err); apiErr.Code == api.Unsafe {
-			b.Commands.Journal.RecordThrottled(events.Warning, "backup-damaged", "", fmt.Sprintf("no backup is removed and no space is freed in place %s: %s. %s", target.Name, apiErr.Message, apiErr.Hint))
+			b.Commands.Journal.RecordThrottled(events.Warning, "backup-damaged", "", fmt.Sprintf("retention and pruning are suspended in target %s: %s. %s", target.Name, apiErr.Message, apiErr.Hint))
 			return nil
 		}
 		return err
@@ -203,7 +203,7 @@ func (b *Backups) pruneAfterBackup(ctx context.Context, target records.BackupTar
 		return nil
 	}
 	if keys := snapshot.UnreadableKeys(err); len(keys) > 0 {
-		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in place %s while it has a damaged record: %s removes that", target.Name, removeDamagedCommand(keys[0])))
+		b.Commands.Journal.Record(events.Warning, "backup-damaged", "", fmt.Sprintf("no space is freed in target %s while it has a damaged record: %s removes the record", target.Name, removeDamagedCommand(keys[0])))
 	}
 	b.lastPrune.Store(repoKey, time.Now())
 	b.needsPrune.Delete(target.Name)

@@ -31,13 +31,13 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 	}
 	op := fmt.Sprintf("remove backup %s of %s", found.ID[:min(shortIDLength, len(found.ID))], found.Spec.Name)
 	if b.backupsInUse()[found.ID] {
-		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest still gets its disks from there", op).WithHint("`vmctl vm ls` says which, and how far that is.")
+		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest is still streaming its disks from this backup", op).WithHint("`vmctl vm ls` shows which guest, and its progress.")
 	}
 	others := slices.DeleteFunc(all, func(t storedBackup) bool {
 		return t.VM != found.VM || t.Key == found.Key && t.target.Name == found.target.Name
 	})
 	if i := slices.IndexFunc(others, func(t storedBackup) bool { return t.ID == found.ID }); i >= 0 && o.Place == "" {
-		return api.Backup{}, api.Errorf(api.Usage, "%s: it is in %s and in %s", op, found.target.Name, others[i].target.Name).WithHint("Say from which one: --from PLACE.")
+		return api.Backup{}, api.Errorf(api.Usage, "%s: it is in %s and in %s", op, found.target.Name, others[i].target.Name).WithHint("Select the target with --from PLACE.")
 	}
 	remaining, err := goodBackups(b, slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.origin != found.origin }))
 	if err != nil {
@@ -46,12 +46,12 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 	if was, err := goodBackups(b, []storedBackup{found}); err != nil {
 		return api.Backup{}, err
 	} else if len(was) > 0 && len(remaining) == 0 && !o.Force {
-		hint := "Back the guest up first: `vmctl backup run`. --force removes it all the same."
+		hint := "Back the guest up first: `vmctl backup run`. --force removes the backup anyway."
 		if found.foreign {
-			hint = fmt.Sprintf("Its origin is %s, not this cluster. --force removes it all the same.", found.origin)
+			hint = fmt.Sprintf("Its origin is %s, not this cluster. --force removes it anyway.", found.origin)
 		}
 		if len(unreachable) > 0 {
-			hint = "There may be others in places that cannot be read now: see `vmctl backup place ls`. " + hint
+			hint = "Other backups may exist in targets that cannot be read now: see `vmctl backup place ls`. " + hint
 		}
 		return api.Backup{}, api.Errorf(api.Unsafe, "%s: it is the last good one", op).WithHint("%s", hint)
 	}

@@ -36,7 +36,7 @@ func (b *Backups) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error 
 	case !b.Commands.Core.IsPeerReachable():
 		return errors.New("the other node does not answer")
 	case now.Phase != state.Synced:
-		return errors.New("its replica is not complete")
+		return errors.New("its replica is not in sync")
 	}
 	return nil
 }
@@ -151,6 +151,6 @@ func (b *Backups) copyFromPeer(ctx context.Context, p records.BackupTarget, snap
 	if err != nil {
 		return view, err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-through-owner", snap.Spec.Name, fmt.Sprintf("the backup of %s went to place %s by way of this node, because node %s cannot reach that: %s", snap.Spec.Name, p.Name, snap.Node, work.Reason))
+	b.Commands.Journal.Record(events.Info, "backup-through-owner", snap.Spec.Name, fmt.Sprintf("the backup of %s was copied to target %s through this node, because node %s cannot reach the target: %s", snap.Spec.Name, p.Name, snap.Node, work.Reason))
 	return created.view(), nil
 }

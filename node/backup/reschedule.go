@@ -54,15 +54,15 @@ func (b *Backups) reschedule(ctx context.Context, from storedBackup, uuid, name 
 			reason = oneLine(err)
 			break
 		}
-		text := fmt.Sprintf("%s has its backup schedule back: %s, to place %s", name, plan.Schedule, target)
+		text := fmt.Sprintf("the backup schedule of %s was restored: %s, to target %s", name, plan.Schedule, target)
 		b.Commands.Journal.Record(events.Info, "backup-rescheduled", name, text)
-		warnings = []string{fmt.Sprintf("%s. `vmctl backup run %s --to %s --schedule off` ends it", text, name, target)}
+		warnings = []string{fmt.Sprintf("%s. `vmctl backup run %s --to %s --schedule off` turns it off", text, name, target)}
 		if others := from.provenance.OtherPlaces; len(others) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s is not backed up to %s any more: add each place, and set its schedule", name, strings.Join(others, ", ")))
+			warnings = append(warnings, fmt.Sprintf("%s is no longer backed up to %s: add each target and set its schedule", name, strings.Join(others, ", ")))
 		}
 		return warnings, nil
 	}
-	text := fmt.Sprintf("%s has no backups any more, because %s: set a schedule with `vmctl backup run %s --schedule daily`", name, reason, name)
+	text := fmt.Sprintf("%s is no longer backed up, because %s: set a schedule with `vmctl backup run %s --schedule daily`", name, reason, name)
 	b.Commands.Journal.Record(events.Warning, "backup-unscheduled", name, text)
 	return []string{text}, nil
 }

@@ -53,7 +53,7 @@ func (b *Backups) restore(ctx context.Context, found storedBackup, o api.BackupR
 		progress(update)
 	})
 	if err != nil {
-		return work, targetError("bring the backup of "+found.Spec.Name+" here from "+found.target.Name, err)
+		return work, targetError("download the backup of "+found.Spec.Name+" from "+found.target.Name, err)
 	}
 	snapshotProgress := func(s api.SnapshotWork) { work.SnapshotWork = s; progress(work) }
 	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force}
@@ -87,7 +87,7 @@ func (b *Backups) checkRestoreName(found storedBackup, as string) error {
 		return b.Snapshots.CheckNewName(as)
 	}
 	if other, err := b.Commands.Guests.Lookup(found.Spec.Name); err == nil && b.Commands.Guests.Get(found.VM) == nil {
-		return api.Errorf(api.Conflict, "restore %s: there is another guest of that name, with UUID %s", found.Spec.Name, other.ID).WithHint("Give the guest of the backup a new name: --as NAME.")
+		return api.Errorf(api.Conflict, "restore %s: another guest has that name, with UUID %s", found.Spec.Name, other.ID).WithHint("Restore under a new name with --as NAME.")
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestO
 	work.SnapshotWork = api.SnapshotWork{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
 	progress(work)
 	if err := b.checkTestResources(found.Snapshot); err != nil && !o.Force {
-		return work, api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Test it on the other node, or when there is room. --force tries it all the same.")
+		return work, api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Test it on the other node, or when resources are free. --force tries anyway.")
 	}
 	readProgress := func(read int64) {
 		update := work
@@ -59,8 +59,8 @@ func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestO
 		}
 	}
 	if errors.Is(err, errNoBootSignal) && lacksBootSignal(b, found.VM, o) {
-		return work, api.Errorf(api.Failed, "%s: %v. The guest itself shows neither, so nobody knows whether the backup works", op, err).
-			WithHint("Say what the guest writes on its serial console when it is up: --console TEXT.")
+		return work, api.Errorf(api.Failed, "%s: %v. The original guest shows neither, so the test is inconclusive", op, err).
+			WithHint("Specify text that the guest prints on its serial console once it is up: --console TEXT.")
 	}
 	if errors.Is(err, errNoBootSignal) {
 		failed, err = err.Error(), nil
@@ -72,9 +72,9 @@ func (b *Backups) TestBackup(ctx context.Context, name string, o api.BackupTestO
 	if err := b.Catalog.recordTest(result); err != nil {
 		return work, err
 	}
-	severity, text := events.Info, fmt.Sprintf("the backup of %s of %s works: it answered %.1f s after its start", found.Spec.Name, found.Time.Local().Format(time.DateTime), took.Seconds())
+	severity, text := events.Info, fmt.Sprintf("the backup of %s from %s works: it answered %.1f s after its start", found.Spec.Name, found.Time.Local().Format(time.DateTime), took.Seconds())
 	if failed != "" {
-		severity, text = events.Warning, fmt.Sprintf("the backup of %s of %s does not work: %s", found.Spec.Name, found.Time.Local().Format(time.DateTime), failed)
+		severity, text = events.Warning, fmt.Sprintf("the backup of %s from %s does not work: %s", found.Spec.Name, found.Time.Local().Format(time.DateTime), failed)
 	}
 	b.Commands.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
 	work.VM, work.Phase, work.Progress = found.Spec.Name, api.SnapshotDone, 1
@@ -110,7 +110,7 @@ func verifyInTarget(ctx context.Context, b *Backups, found storedBackup, progres
 		return "", err
 	}
 	reason, _, _ := strings.Cut(err.Error(), "\n")
-	return fmt.Sprintf("%s%s, which `vmctl backup check %[2]s --read-data` may mend: %s", damagedPrefix, found.target.Name, reason), nil
+	return fmt.Sprintf("%s%s, which `vmctl backup check %[2]s --read-data` may repair: %s", damagedPrefix, found.target.Name, reason), nil
 }
 
 // checkTestResources fails if this host lacks the memory or disk space to run the backup next to
@@ -147,7 +147,7 @@ func (b *Backups) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute) // do not block forever if the agent is stopping
 		defer cancel()
 		if failed := b.Commands.Remove(ctx, uuid, true); err == nil && failed != nil {
-			err = fmt.Errorf("remove the guest of the test: %w", failed)
+			err = fmt.Errorf("remove the test guest: %w", failed)
 		}
 	}()
 	progress(api.SnapshotWork{VM: snap.Spec.Name, Snapshot: snap.Name, Phase: api.SnapshotStarting})
@@ -180,7 +180,7 @@ func (b *Backups) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		case hasBooted(g, marker):
 			return time.Since(began), "", nil
 		case !g.IsRunning():
-			return 0, "it ended before its first word", nil
+			return 0, "it stopped before it finished booting", nil
 		}
 		task.Sleep(ctx, 200*time.Millisecond)
 	}
@@ -242,7 +242,7 @@ func (b *Backups) removeStaleTestGuests(ctx context.Context) {
 			continue
 		}
 		if err := b.Commands.Remove(ctx, g.ID, true); err != nil {
-			b.Commands.Log.Warn("cannot remove the guest of a test that was cut off", "vm", g.Name(), "error", err)
+			b.Commands.Log.Warn("cannot remove the guest of an interrupted restore test", "vm", g.Name(), "error", err)
 		}
 	}
 }
@@ -276,7 +276,7 @@ func testNextDue(ctx context.Context, b *Backups, now time.Time) {
 		if err == nil || ctx.Err() != nil {
 			return // one test per round
 		}
-		b.Commands.Log.Info("a backup is not tested for now", "vm", g.Name(), "place", r.Place, "reason", err)
+		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "place", r.Place, "reason", err)
 	}
 }
 

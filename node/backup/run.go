@@ -63,7 +63,7 @@ func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, 
 // later.
 func withPendingHint(err error, snapshotName string) error {
 	apiErr := *api.AsError(err)
-	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is kept as snapshot %s, which is copied when the place can be used again. See `vmctl backup place ls`.", apiErr.Hint, snapshotName))
+	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is saved in snapshot %s, which will be copied when the target is usable again. See `vmctl backup place ls`.", apiErr.Hint, snapshotName))
 	return &apiErr
 }
 
@@ -75,7 +75,7 @@ func (b *Backups) take(ctx context.Context, g *guest.Guest, o api.BackupOptions,
 	}
 	snap, warnings, err = b.takeLocal(ctx, g, o, progress)
 	if err == nil && !errors.Is(peerErr, errReplicaNotApplicable) {
-		warning := fmt.Sprintf("%s itself was read for its backup, not its replica on the other node: %s", g.Name(), oneLine(errors.New(api.AsError(peerErr).Message)))
+		warning := fmt.Sprintf("%s was backed up from the running guest, not from its replica on the other node: %s", g.Name(), oneLine(errors.New(api.AsError(peerErr).Message)))
 		b.Commands.Journal.Record(events.Info, "backup-without-replica", g.Name(), warning)
 		warnings = append(warnings, warning)
 	}
@@ -127,7 +127,7 @@ func (b *Backups) findLocalSnapshot(ctx context.Context, id string) (snap Locate
 }
 
 // errSnapshotGone means that the snapshot to be copied was not found.
-var errSnapshotGone = errors.New("the snapshot that was to be copied is not there any more")
+var errSnapshotGone = errors.New("the snapshot to be copied no longer exists")
 
 // queueCopy records a snapshot as pending for a target. It replaces and deletes an older pending
 // snapshot, so that a long outage of the target does not use more local space every day.
@@ -172,7 +172,7 @@ func (b *Backups) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 		}
 	})
 	name := snap.Spec.Name
-	b.Commands.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s is kept in place %s as it was at %s", name, p.Name, snap.Time.Local().Format(time.DateTime)))
+	b.Commands.Journal.Record(events.Info, "backup-made", name, fmt.Sprintf("%s was backed up to target %s with its state as of %s", name, p.Name, snap.Time.Local().Format(time.DateTime)))
 	b.removeStaleSnapshots(ctx, snap.VM)
 	return view, err
 }

@@ -25,7 +25,7 @@ const (
 )
 
 // errStalled means that a transfer made no progress although the target reported no error.
-var errStalled = fmt.Errorf("%w: nothing has moved for %v", repository.ErrUnreachable, stallTimeout)
+var errStalled = fmt.Errorf("%w: no progress for %v", repository.ErrUnreachable, stallTimeout)
 
 // withStallTimeout returns a context that is cancelled with errStalled when a transfer makes no
 // progress for stallTimeout. Call advance with the bytes read so far, and with -1 to release the
@@ -69,7 +69,7 @@ func (b *Backups) Run(ctx context.Context) {
 		sweep()
 		targets, err := b.Catalog.targets()
 		if err != nil {
-			b.Commands.Log.Warn("cannot read where backups are kept", "error", err)
+			b.Commands.Log.Warn("cannot read the list of backup targets", "error", err)
 			return
 		}
 		for _, p := range targets {
@@ -84,12 +84,12 @@ func (b *Backups) Run(ctx context.Context) {
 			jobs.Go(func() {
 				defer w.busy.Store(false)
 				if err := w.runOnce(ctx, p, time.Now()); err != nil && ctx.Err() == nil {
-					b.Commands.Log.Warn("cannot see to the backups in a place", "place", p.Name, "error", err)
+					b.Commands.Log.Warn("cannot run the scheduled work of a backup target", "place", p.Name, "error", err)
 				}
 			})
 		}
 		if err := b.updateAlarms(time.Now()); err != nil {
-			b.Commands.Log.Warn("cannot see whether backups are late", "error", err)
+			b.Commands.Log.Warn("cannot update the backup alarms", "error", err)
 		}
 	})
 }
@@ -159,7 +159,7 @@ func (w *targetWorker) runOnce(ctx context.Context, target records.BackupTarget,
 		}
 		err = w.startScheduledBackup(ctx, target.Name, *plan, g, since)
 		if w.recordAttempt(g.ID, err); err != nil && ctx.Err() == nil {
-			w.Commands.Log.Warn("cannot take a guest for its backup; vmctl tries again", "vm", g.Name(), "place", target.Name, "error", err)
+			w.Commands.Log.Warn("cannot snapshot a guest for its backup; will retry", "vm", g.Name(), "place", target.Name, "error", err)
 		}
 	}
 	return w.copyAllPending(ctx, target, now)
@@ -188,7 +188,7 @@ func (w *targetWorker) copyAllPending(ctx context.Context, target records.Backup
 		}
 		err := w.copyPending(ctx, target, r)
 		if w.recordAttempt(copyRetryKey(r), err); err != nil {
-			w.Commands.Log.Info("backups wait for a place", "vm", g.Name(), "place", target.Name, "reason", err)
+			w.Commands.Log.Info("cannot copy a backup to its target yet", "vm", g.Name(), "place", target.Name, "reason", err)
 		}
 		if errors.Is(err, repository.ErrUnreachable) { // the other copies would fail too
 			w.recordAttempt("", err)

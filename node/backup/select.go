@@ -45,10 +45,10 @@ func (b *Backups) selectWithWarnings(ctx context.Context, name string, o api.Bac
 	newest = newestBackup(candidates)
 	for _, t := range candidates {
 		if t.VM != newest.VM {
-			return storedBackup{}, nil, api.Errorf(api.Conflict, "there are backups of several guests that were named %s", name).WithHint("Give the UUID of one: `vmctl backup ls --output json` has them.")
+			return storedBackup{}, nil, api.Errorf(api.Conflict, "there are backups of several guests named %s", name).WithHint("Specify the guest by UUID; `vmctl backup ls --output json` shows the UUIDs.")
 		}
 		if o.ID != "" && t.ID != newest.ID {
-			return storedBackup{}, nil, api.Errorf(api.Conflict, "the IDs of several backups of %s begin with %s", name, o.ID).WithHint("Give more of it.")
+			return storedBackup{}, nil, api.Errorf(api.Conflict, "the IDs of several backups of %s begin with %s", name, o.ID).WithHint("Specify a longer ID prefix.")
 		}
 	}
 	if o.ID != "" {
@@ -58,7 +58,7 @@ func (b *Backups) selectWithWarnings(ctx context.Context, name string, o api.Bac
 		return storedBackup{}, nil, err
 	}
 	if other := list[len(list)-1]; other.origin != newest.origin && other.VM == newest.VM {
-		warnings = append(warnings, fmt.Sprintf("this cluster's own backup is used; origin %s has a newer one, of %s, which --origin takes", other.origin, other.Time.Local().Format(time.DateTime)))
+		warnings = append(warnings, fmt.Sprintf("using this cluster's own backup; origin %s has a newer backup from %s, which --origin selects", other.origin, other.Time.Local().Format(time.DateTime)))
 	}
 	if newest.foreign {
 		if o.Origin == "" {
@@ -87,9 +87,9 @@ func (b *Backups) noBackupError(ctx context.Context, name string, o api.BackupRe
 		return api.Errorf(api.NotFound, "there is no such backup of %s", name).WithHint("`vmctl backup ls` lists all backups.")
 	}
 	if l, target := b.findMissing(ctx, o.Place, unreachable, func(l catalogEntry) bool { return l.name == name || l.Guest == name }); target != "" {
-		return api.Errorf(api.NotFound, "%s is missing in place %s", l, target).WithHint("%s", acceptHint(target))
+		return api.Errorf(api.NotFound, "%s is missing from target %s", l, target).WithHint("%s", acceptHint(target))
 	}
-	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If it is in a place that this node does not know, add that: `vmctl backup place add`.")
+	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If the backup is in a target that this node does not know, add the target: `vmctl backup place add`.")
 }
 
 // checkNoNewerMissing fails if the record of a newer backup from the same origin is missing.
@@ -100,8 +100,8 @@ func (b *Backups) checkNoNewerMissing(ctx context.Context, found storedBackup, f
 	if target == "" {
 		return nil
 	}
-	return api.Errorf(api.Conflict, "the newest backup of %s is missing in place %s: %s", found.Spec.Name, target, l).
-		WithHint("If the place is a copy, let the copy finish. The newest that can be had is of %s: --id %s takes that.", found.Time.Local().Format(time.DateTime), found.ID[:min(8, len(found.ID))])
+	return api.Errorf(api.Conflict, "the newest backup of %s is missing from target %s: %s", found.Spec.Name, target, l).
+		WithHint("If the target is still being copied, wait for the copy to finish. The newest available backup is from %s: select it with --id %s.", found.Time.Local().Format(time.DateTime), found.ID[:min(8, len(found.ID))])
 }
 
 // findMissing returns a missing backup that satisfies match, and the name of its target. The name
@@ -151,8 +151,8 @@ func (b *Backups) checkNoNewerUnreachable(found storedBackup, unreachable map[st
 	}
 	for _, r := range rows {
 		if cause := unreachable[r.Place]; cause != nil && r.Last.After(found.Time) {
-			return api.Errorf(api.Unreachable, "the newest backup of %s, of %s, is in place %s, which cannot be read: %s", found.Spec.Name, r.Last.Local().Format(time.DateTime), r.Place, oneLine(cause)).
-				WithHint("The newest that can be had is of %s, in place %s: --id %s takes that.", found.Time.Local().Format(time.DateTime), found.target.Name, found.ID[:min(8, len(found.ID))])
+			return api.Errorf(api.Unreachable, "the newest backup of %s, from %s, is in target %s, which cannot be read: %s", found.Spec.Name, r.Last.Local().Format(time.DateTime), r.Place, oneLine(cause)).
+				WithHint("The newest available backup is from %s, in target %s: select it with --id %s.", found.Time.Local().Format(time.DateTime), found.target.Name, found.ID[:min(8, len(found.ID))])
 		}
 	}
 	return nil

@@ -121,7 +121,7 @@ func snapshotError(op string, err error) error {
 	case err == nil, errors.As(err, &apiErr):
 		return err
 	case errors.Is(err, checkpoint.ErrNotYet):
-		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If the guest is just starting, try again in a few seconds. --no-memory keeps its disks now.")
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("If the guest is still starting, try again in a few seconds. --no-memory snapshots its disks now.")
 	case errors.Is(err, repository.ErrFull), errors.Is(err, vm.ErrNoSpace):
 		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Remove snapshots with `vmctl snapshot rm`, or free space on the disk that has the agent's state directory.")
 	}
@@ -135,7 +135,7 @@ func (s *Snapshots) CheckNewName(name string) error {
 		return api.Errorf(api.Usage, "%v", err)
 	}
 	if other, err := s.Commands.Guests.Lookup(name); err == nil {
-		return api.Errorf(api.Conflict, "there is a guest named %s already, with UUID %s", name, other.ID).WithHint("Give the new one another name.")
+		return api.Errorf(api.Conflict, "there is a guest named %s already, with UUID %s", name, other.ID).WithHint("Choose another name for the new guest.")
 	}
 	return nil
 }
@@ -144,8 +144,8 @@ func (s *Snapshots) CheckNewName(name string) error {
 // says that the guest exists, so that the user does not create a second copy.
 func notStartedError(name string, err error) error {
 	apiErr := *api.AsError(err)
-	apiErr.Message = fmt.Sprintf("%s is here, with its disks, but does not run: %s", name, apiErr.Message)
-	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s When that is mended, start it: `vmctl vm start %s`.", apiErr.Hint, name))
+	apiErr.Message = fmt.Sprintf("%s and its disks are in place, but it did not start: %s", name, apiErr.Message)
+	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s When that is fixed, start it: `vmctl vm start %s`.", apiErr.Hint, name))
 	return &apiErr
 }
 

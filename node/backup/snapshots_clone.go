@@ -29,7 +29,7 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 		return work, err
 	}
 	if options.Memory && !snap.Memory {
-		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, name).WithHint("Leave --memory out: then the new guest boots.")
+		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, name).WithHint("Omit --memory to boot the new guest instead.")
 	}
 	work = api.SnapshotWork{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(s.Commands.StateDir, clonePrefix) // Sweep removes it if the agent is killed
@@ -44,14 +44,14 @@ func (s *Snapshots) CloneSnapshot(ctx context.Context, vmName, name string, opti
 	for i, nic := range spec.NICs {
 		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
 			spec.NICs[i].Filter, spec.NICs[i].IP = "", nil
-			work.Warnings = append(work.Warnings, fmt.Sprintf("card %d of %s has no filter: until the guest boots it sends with the MAC address of %s", i, options.Name, snap.Spec.Name))
+			work.Warnings = append(work.Warnings, fmt.Sprintf("NIC %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name))
 		}
 	}
 	v, err := s.Commands.Create(ctx, spec, options.Force, s.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
-	s.Commands.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was made of snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
+	s.Commands.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was cloned from snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
 	work.Warnings = append(work.Warnings, v.Warnings...)
 	for _, nic := range spec.NICs {
 		if len(nic.Forward) > 0 || nic.Type == vm.NICTap {

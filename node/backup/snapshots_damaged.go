@@ -26,7 +26,7 @@ func damagedRecords(ctx context.Context, s *Snapshots) (*snapshot.Store, []strin
 // damagedText explains the effect of an unreadable record and how to remove it. The record's guest
 // is unknown, so "damaged" in the command is only a placeholder.
 func damagedText(node, key string) string {
-	return fmt.Sprintf("node %s cannot read the record of a snapshot, and frees no space until that is mended: `vmctl snapshot rm damaged %s` on that node removes it", node, key)
+	return fmt.Sprintf("node %s cannot read the record of a snapshot, and frees no space until that is fixed: `vmctl snapshot rm damaged %s` on that node removes the record", node, key)
 }
 
 // removeDamagedSnapshot removes the unreadable record with the given key. It returns fallback if
@@ -49,6 +49,6 @@ func removeDamagedSnapshot(ctx context.Context, s *Snapshots, key string, fallba
 		return err
 	}
 	s.needsPrune.Store(true)
-	s.Commands.Journal.Record(events.Info, "snapshot-removed", "", fmt.Sprintf("the damaged record %s is removed by its user", key))
+	s.Commands.Journal.Record(events.Info, "snapshot-removed", "", fmt.Sprintf("the damaged record %s was removed by the user", key))
 	return nil
 }

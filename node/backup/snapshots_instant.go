@@ -68,7 +68,7 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 				ranges = append(ranges, [2]int64{hole.Start, hole.End - hole.Start})
 			}
 			if err := tool.ZeroRanges(ctx, path, ranges); err != nil { // the holes are then streamed like data
-				s.Commands.Log.Info("a disk that is filled from a backup does not say what is empty", "disk", path, "reason", err)
+				s.Commands.Log.Info("cannot mark the holes of a disk that is streamed from a backup", "disk", path, "reason", err)
 			}
 		}
 		return nil
@@ -77,7 +77,7 @@ func (s *Snapshots) CreateForInstantRestore(ctx context.Context, snap snapshot.S
 		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
 	}
 	for _, name := range preallocated {
-		v.Warnings = append(v.Warnings, fmt.Sprintf("the space of disk %s is not taken ahead any more", name))
+		v.Warnings = append(v.Warnings, fmt.Sprintf("disk %s is no longer preallocated", name))
 	}
 	return v, err
 }

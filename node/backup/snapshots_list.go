@@ -152,11 +152,11 @@ func (s *Snapshots) listForGuest(ctx context.Context, name string) ([]storedSnap
 	}
 	switch len(uuids) {
 	case 0:
-		return nil, api.Errorf(api.NotFound, "no guest is named %q, and none of that name has left snapshots", name).WithHint("`vmctl snapshot ls` lists all snapshots.")
+		return nil, api.Errorf(api.NotFound, "no guest is named %q, and no snapshot has that guest name", name).WithHint("`vmctl snapshot ls` lists all snapshots.")
 	case 1:
 		return snapshotsOfGuest(all, uuids[0]), nil
 	}
-	return nil, api.Errorf(api.Conflict, "several removed guests were named %q", name).WithHint("Use a UUID: `vmctl snapshot ls --output json` has them.")
+	return nil, api.Errorf(api.Conflict, "several removed guests were named %q", name).WithHint("Use a UUID; `vmctl snapshot ls --output json` shows the UUIDs.")
 }
 
 // find returns the guest's snapshot with the given name or ID.
@@ -172,10 +172,10 @@ func (s *Snapshots) find(ctx context.Context, vmName, name string) (snap storedS
 	notFound := api.Errorf(api.NotFound, "%s has no snapshot %q", vmName, name)
 	_, all, _ := s.listLocal(ctx) // only needed for the hint
 	if i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.Spec.Name == vmName && k.Name == name }); i >= 0 {
-		return snap, notFound.WithHint("A removed guest of that name has one: give its UUID, %s, in place of the name.", all[i].VM)
+		return snap, notFound.WithHint("A removed guest of that name has such a snapshot: use its UUID, %s, instead of the name.", all[i].VM)
 	}
 	if other, paired := s.Commands.Members.Peer(); paired && s.Peer.Name() == "" {
-		return snap, notFound.WithHint("Node %s may have it, and cannot be asked. `vmctl snapshot ls %s` lists those that are here.", other.Name, vmName)
+		return snap, notFound.WithHint("Node %s may have it, but is unreachable. `vmctl snapshot ls %s` lists the snapshots on this node.", other.Name, vmName)
 	}
 	return snap, notFound.WithHint("`vmctl snapshot ls %s` lists them.", vmName)
 }
@@ -191,7 +191,7 @@ func (s *Snapshots) fetch(ctx context.Context, snap storedSnapshot) (storedSnaps
 	}
 	copied, err := snap.store.Copy(ctx, snap.Snapshot, store, func(int64) {})
 	if err != nil {
-		return snap, fmt.Errorf("bring the snapshot here from node %s: %w", snap.nodes[0], err)
+		return snap, fmt.Errorf("copy the snapshot from node %s: %w", snap.nodes[0], err)
 	}
 	return storedSnapshot{copied, store, append(slices.Clone(snap.nodes), s.Commands.Node)}, nil
 }

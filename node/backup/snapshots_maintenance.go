@@ -24,19 +24,19 @@ func (s *Snapshots) Run(ctx context.Context) {
 			return
 		}
 		if err := s.expire(ctx); err != nil && ctx.Err() == nil {
-			s.Commands.Log.Warn("cannot remove snapshots whose time is over", "error", err)
+			s.Commands.Log.Warn("cannot remove expired snapshots", "error", err)
 		}
 		if err := s.updateSpaceAlarm(ctx); err != nil && ctx.Err() == nil {
-			s.Commands.Log.Warn("cannot see whether snapshots have room", "error", err)
+			s.Commands.Log.Warn("cannot check the free space for snapshots", "error", err)
 		}
 		if err := s.syncToPeer(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, errNoPeer) {
-			s.Commands.Log.Warn("cannot bring snapshots of protected guests to the other node; vmctl tries again", "error", err)
+			s.Commands.Log.Warn("cannot copy snapshots of protected guests to the other node; will retry", "error", err)
 		}
 		if !s.needsPrune.Swap(false) {
 			return
 		}
 		if err := s.prune(ctx); err != nil && ctx.Err() == nil {
-			s.Commands.Log.Warn("cannot give back the space of removed snapshots", "error", err)
+			s.Commands.Log.Warn("cannot free the space of removed snapshots", "error", err)
 		}
 	})
 }
@@ -57,7 +57,7 @@ func (s *Snapshots) expire(ctx context.Context) error {
 			return err
 		}
 		s.needsPrune.Store(true)
-		s.Commands.Journal.Record(events.Info, "snapshot-expired", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed, because its time is over", snap.Name, snap.Spec.Name))
+		s.Commands.Journal.Record(events.Info, "snapshot-expired", snap.Spec.Name, fmt.Sprintf("snapshot %s of %s removed, because it expired", snap.Name, snap.Spec.Name))
 	}
 	return nil
 }
@@ -83,7 +83,7 @@ func (s *Snapshots) prune(ctx context.Context) error {
 		s.Commands.Journal.Record(events.Warning, "snapshot-damaged", "", damagedText(s.Commands.Node, key))
 	}
 	if freed > 0 {
-		s.Commands.Log.Info("removed what no snapshot needs", "bytes", freed)
+		s.Commands.Log.Info("removed unreferenced snapshot data", "bytes", freed)
 	}
 	return err
 }

@@ -36,11 +36,11 @@ func (s *Snapshots) Recreate(ctx context.Context, id string, options api.Restore
 	if err != nil {
 		return work, snapshotError("restore "+name, err)
 	}
-	s.Commands.Journal.Record(events.Info, "guest-revived", v.Name, fmt.Sprintf("%s was made again, as it was at %s", v.Name, snap.Time.Local().Format("2006-01-02 15:04:05")))
+	s.Commands.Journal.Record(events.Info, "guest-revived", v.Name, fmt.Sprintf("%s was recreated with its state as of %s", v.Name, snap.Time.Local().Format("2006-01-02 15:04:05")))
 	work.Warnings = append(work.Warnings, v.Warnings...)
 	work.Warnings = append(work.Warnings, userFileWarnings(snap.Spec)...)
 	if !uuidFree {
-		work.Warnings = append(work.Warnings, fmt.Sprintf("the other node or the witness has not heard yet that %s was removed, so it has another UUID, and its memory is not used", name))
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the other node or the witness has not yet acknowledged the removal of %s, so it has a new UUID and its memory is not used", name))
 	}
 	if snap.Memory && !options.NoMemory {
 		work.Phase = api.SnapshotStarting
@@ -49,7 +49,7 @@ func (s *Snapshots) Recreate(ctx context.Context, id string, options api.Restore
 			_, err = s.Commands.Act(ctx, v.UUID, api.Start, api.Option{Force: options.Force})
 		} else {
 			if work.Resumed, err = s.ResumeFromMemory(ctx, snap.Snapshot, ""); err == nil && !work.Resumed {
-				work.Warnings = append(work.Warnings, fmt.Sprintf("%s has booted, for its memory cannot be used here: `vmctl events` says why", name))
+				work.Warnings = append(work.Warnings, fmt.Sprintf("%s has booted, because its saved memory cannot be used here: `vmctl events` shows why", name))
 			}
 		}
 	}

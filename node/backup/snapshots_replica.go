@@ -34,7 +34,7 @@ func (s *Snapshots) SnapshotReplica(ctx context.Context, g *guest.Guest, options
 		snap, err = s.storeReplicaView(ctx, g, options, store, request, progress)
 	}
 	if err != nil {
-		return snap, causeOr(ctx, fmt.Errorf("keep the replica of %s: %w", g.Name(), err))
+		return snap, causeOr(ctx, fmt.Errorf("snapshot the replica of %s: %w", g.Name(), err))
 	}
 	return snap, nil
 }
@@ -68,13 +68,13 @@ func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, option
 		return snap, err
 	}
 	if err := replicaView.MarkStored(ctx); err != nil {
-		s.Commands.Log.Info("the next backup reads the replica whole", "vm", g.Name(), "reason", err)
+		s.Commands.Log.Info("the next backup will read the entire replica", "vm", g.Name(), "reason", err)
 	}
 	return snap, nil
 }
 
 // errChangesUnknown means that the changes since a snapshot were not tracked.
-var errChangesUnknown = errors.New("it is not known what has changed")
+var errChangesUnknown = errors.New("the changed blocks are unknown")
 
 func changedExtents(replicaView *checkpoint.ReplicaView, disk int, id string) (repository.Extents, error) {
 	spans, known := replicaView.Changed(disk, id)

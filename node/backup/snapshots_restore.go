@@ -53,7 +53,7 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 	if !options.DiscardCurrent {
 		saved, warnings, err := s.take(ctx, g, api.SnapshotOptions{Description: "before " + snap.Name + " was restored"}, "before-restore-", progress)
 		if err != nil {
-			return work, snapshotError(fmt.Sprintf("restore %s: keep it as it is", g.Name()), err)
+			return work, snapshotError(fmt.Sprintf("restore %s: snapshot its current state", g.Name()), err)
 		}
 		work.Kept, work.Warnings = saved.Name, warnings
 	}
@@ -103,8 +103,8 @@ func (s *Snapshots) checkRestoreSpace(g *guest.Guest, dir string, need int64, fo
 	if err != nil || force || free-need >= snapshot.ReservedSpace(total) {
 		return err
 	}
-	return api.Errorf(api.Unsafe, "restore %s: the snapshot takes up to %v beside the guest as it is, and node %s has %v free in %s", g.Name(), vm.Size(need)/vm.MiB*vm.MiB, s.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
-		WithHint("Free some space, or give --force to try it all the same.")
+	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s", g.Name(), vm.Size(need)/vm.MiB*vm.MiB, s.Commands.Node, vm.Size(free)/vm.MiB*vm.MiB, dir).
+		WithHint("Free some space, or use --force to try anyway.")
 }
 
 // restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while

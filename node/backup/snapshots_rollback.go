@@ -25,7 +25,7 @@ func (s *Snapshots) RollBackAfterCrash(ctx context.Context, uuid string, before 
 		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotWork) {})
 	}
 	if err != nil {
-		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot go on from a snapshot: %s", g.Name(), events.OneLine(err.Error())))
+		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.OneLine(err.Error())))
 		g.Update(func(s *state.State) { s.NoStartBefore = time.Time{} })
 	}
 }
@@ -44,7 +44,7 @@ func (s *Snapshots) rollbackSnapshot(ctx context.Context, uuid string, ancestors
 			return list[i].ID, nil
 		}
 	}
-	return "", api.Errorf(api.NotFound, "there is none with its memory")
+	return "", api.Errorf(api.NotFound, "no usable snapshot includes its memory")
 }
 
 // preRestoreNamePattern matches the names of the snapshots that a restore takes automatically.

@@ -36,7 +36,7 @@ func (s *Snapshots) updateSpaceAlarm(ctx context.Context) error {
 	}
 	next := snapshot.EstimateGrowth(all)
 	s.lowSpace = len(all) > 0 && snapshot.IsSpaceLow(left, total, next, s.lowSpace)
-	s.Alarms.Set(alarmSnapshotsLow, "", s.lowSpace, "snapshots and backups will soon have no room on this node: "+freeSpaceText(left, next))
+	s.Alarms.Set(alarmSnapshotsLow, "", s.lowSpace, "snapshots and backups will soon run out of space on this node: "+freeSpaceText(left, next))
 	return nil
 }
 

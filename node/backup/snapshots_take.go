@@ -78,7 +78,7 @@ func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.Snapsh
 	defer watchSpace(ctx, c.StateDir, cancel)()
 	stored, err := s.captureAndStore(ctx, g, options, store, work, progress)
 	if errors.Is(err, memory.ErrNotCopied) {
-		c.Log.Info("the guest is taken again, with all of its memory", "vm", g.Name(), "reason", err)
+		c.Log.Info("retrying the snapshot with all of the guest's memory", "vm", g.Name(), "reason", err)
 		stored, err = s.captureAndStore(ctx, g, options, store, work, progress)
 	}
 	if err != nil {
@@ -86,9 +86,9 @@ func (s *Snapshots) take(ctx context.Context, g *guest.Guest, options api.Snapsh
 	}
 	snap = storedSnapshot{stored, store, []string{c.Node}}
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.Lineage() }); err != nil {
-		warnings = append(warnings, fmt.Sprintf("it is not on record that the guest goes on from the snapshot: %v", err))
+		warnings = append(warnings, fmt.Sprintf("cannot record the snapshot as the parent of the guest's current state: %v", err))
 	}
-	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest stood still for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
+	c.Journal.Record(events.Info, "snapshot-taken", g.Name(), fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds()))
 	return snap, warnings, nil
 }
 
@@ -104,7 +104,7 @@ func (s *Snapshots) captureAndStore(ctx context.Context, g *guest.Guest, options
 	}
 	defer func() {
 		if failed := captured.Close(ctx); failed != nil {
-			c.Log.Warn("cannot end what a snapshot was read from", "vm", g.Name(), "error", failed)
+			c.Log.Warn("cannot release the capture of a snapshot", "vm", g.Name(), "error", failed)
 		}
 	}()
 	defer task.Start(ctx, func(ctx context.Context) {
@@ -130,7 +130,7 @@ func (s *Snapshots) captureAndStore(ctx context.Context, g *guest.Guest, options
 		return stored, causeOr(ctx, err)
 	}
 	if err := captured.Commit(ctx); err != nil {
-		c.Log.Info("the next snapshot reads the disks whole", "vm", g.Name(), "reason", err)
+		c.Log.Info("the next snapshot will read the entire disks", "vm", g.Name(), "reason", err)
 	}
 	return stored, nil
 }
@@ -185,7 +185,7 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 	t.Memory, t.Devices, t.Record.Memory = captured.Memory, captured.Devices, captured.Memory != nil
 	t.MemoryBase = captured.Since
 	if t.Bases, err = captured.TrackedSnapshots(ctx); err != nil {
-		s.Commands.Log.Info("the disks are read whole", "vm", g.Name(), "reason", err)
+		s.Commands.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
 	}
 	if t.Changed = captured.ChangedExtents; m == nil {
 		t.Bases, t.Changed = append(t.Bases, now.Record.Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
@@ -224,7 +224,7 @@ func watchSpace(ctx context.Context, dir string, abort context.CancelCauseFunc) 
 		if err != nil || free >= snapshot.ReservedSpace(total) {
 			return false
 		}
-		abort(fmt.Errorf("%w: only %v are free in %s, and guests need them", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
+		abort(fmt.Errorf("%w: only %v free in %s, which is reserved for guests", vm.ErrNoSpace, vm.Size(free)/vm.MiB*vm.MiB, dir))
 		return true
 	}
 	if abortIfLow() {

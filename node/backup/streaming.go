@@ -88,7 +88,7 @@ func (b *Backups) RunStreaming(ctx context.Context) {
 			jobs.Go(func() {
 				defer b.streams.end(g.ID)
 				if err := b.completeInstantRestore(ctx, g); err != nil && ctx.Err() == nil {
-					g.Log.Warn("cannot fill the disks of a guest from its backup", "error", err)
+					g.Log.Warn("cannot stream the disks of a guest from its backup", "error", err)
 					task.Sleep(ctx, streamPollInterval)
 				}
 			})
@@ -102,7 +102,7 @@ func (b *Backups) RunStreaming(ctx context.Context) {
 }
 
 // errNotOwner means that the guest was deleted or is now owned by another node.
-var errNotOwner = errors.New("the guest is not this node's any more")
+var errNotOwner = errors.New("this node no longer owns the guest")
 
 // completeInstantRestore streams the guest's disks from its backup, then re-enables the guest's
 // protection.
@@ -123,7 +123,7 @@ func (b *Backups) completeInstantRestore(ctx context.Context, g *guest.Guest) er
 		if err := g.UpdateRecord(func(r *records.Guest) { r.Filling = &from }); err != nil {
 			return err
 		}
-		b.Commands.Journal.Record(events.Info, "guest-filled", g.Name(), fmt.Sprintf("all disks of %s are here, as its backup of %s has them", g.Name(), from.Time.Local().Format(time.DateTime)))
+		b.Commands.Journal.Record(events.Info, "guest-filled", g.Name(), fmt.Sprintf("all disks of %s are now local, restored from its backup of %s", g.Name(), from.Time.Local().Format(time.DateTime)))
 	}
 	b.restoreProtection(ctx, g, from)
 	if ctx.Err() != nil {
@@ -192,7 +192,7 @@ func (l *stalledDisks) update(disk, target string, cause error) {
 		l.causes[disk] = cause
 	}
 	for _, cause := range l.causes {
-		l.notify(fmt.Sprintf("place %s cannot be read: %s", target, oneLine(cause)))
+		l.notify(fmt.Sprintf("target %s cannot be read: %s", target, oneLine(cause)))
 		return
 	}
 	l.notify("")
@@ -211,7 +211,7 @@ func (b *Backups) streamUntilDone(ctx context.Context, g *guest.Guest) error {
 			return err
 		}
 		if _, ended := m.Exited(); !ended {
-			b.Commands.Journal.Record(events.Warning, "fill-failed", g.Name(), fmt.Sprintf("not all disks of %s are here, and that is tried again: %s", g.Name(), oneLine(err)))
+			b.Commands.Journal.Record(events.Warning, "fill-failed", g.Name(), fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err)))
 		}
 		task.Sleep(ctx, streamRetryDelay)
 	}
@@ -253,6 +253,6 @@ func (b *Backups) restoreProtection(ctx context.Context, g *guest.Guest, from re
 		_, err = b.Commands.Change(ctx, g.ID, change, false)
 	}
 	if err != nil && ctx.Err() == nil {
-		b.Commands.Journal.Record(events.Warning, "guest-unprotected", g.Name(), fmt.Sprintf("%s has all of its disks, but not the protection of its backup, which was %s: %s", g.Name(), level, oneLine(err)))
+		b.Commands.Journal.Record(events.Warning, "guest-unprotected", g.Name(), fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err)))
 	}
 }

@@ -23,9 +23,9 @@ var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // AddPlace implements api.BackupKeeper.
 func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.BackupPlace, error) {
-	op := "add place " + o.Name
+	op := "add target " + o.Name
 	if !targetNamePattern.MatchString(o.Name) {
-		return api.BackupPlace{}, api.Errorf(api.Usage, "%q is no name for a place: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
+		return api.BackupPlace{}, api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
 	}
 	if path, ok := strings.CutPrefix(o.URL, directoryScheme); ok {
 		if err := b.Commands.CheckUserPath(op, path); err != nil {
@@ -38,7 +38,7 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 	}
 	p := records.BackupTarget{Name: o.Name, URL: o.URL, Key: strings.TrimRight(o.Key, "\r\n"), AccessKey: o.AccessKey, SecretKey: o.SecretKey, Region: o.Region, Limit: o.LimitBytes}
 	if p.SessionToken, p.CA = o.SessionToken, o.CA; len(p.CA) > api.MostCA {
-		return api.BackupPlace{}, api.Errorf(api.Usage, "%s: the CA has %d bytes, and %d are the most", op, len(p.CA), api.MostCA).WithHint("Give --ca-file a file with only the CA of this server.")
+		return api.BackupPlace{}, api.Errorf(api.Usage, "%s: the CA is %d bytes long, and the limit is %d", op, len(p.CA), api.MostCA).WithHint("Pass --ca-file a file that contains only this server's CA.")
 	}
 	for _, old := range all {
 		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // renewing credentials keeps the CA
@@ -51,13 +51,13 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 			p.OtherKeys = strings.Join(slices.DeleteFunc(targetKeys(old), func(key string) bool { return key == p.Key }), "\x00")
 		}
 		if old.Name == p.Name && old.URL != p.URL {
-			return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: there is one of that name at %s", op, old.URL).WithHint("Use another name, or have vmctl forget that one: `vmctl backup place rm %s`. Its backups stay.", o.Name)
+			return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).WithHint("Use another name, or remove the existing target: `vmctl backup place rm %s`. Its backups are not deleted.", o.Name)
 		}
 	}
 	if other, err := duplicateTarget(p, all); err != nil {
 		return api.BackupPlace{}, err
 	} else if other != "" {
-		return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: %s is place %s already", op, o.URL, other).WithHint("Use that place, or a directory or prefix of its own for this one. Disks that take turns at one path are one place: add each under the same name.")
+		return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: %s is already target %s", op, o.URL, other).WithHint("Use that target, or give this one its own directory or prefix. Disks that rotate through one path are one target: add each under the same name.")
 	}
 	created, err := b.repositories().openOrInit(ctx, &p, o.Key == "")
 	if err != nil {
@@ -67,14 +67,14 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 	if err := b.Catalog.update(records.BackupTargetKey(p.Name), func(r *records.Backup) error { r.Place = &p; return nil }); err != nil {
 		return api.BackupPlace{}, err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("backups can be kept in place %s, %s", p.Name, p.URL))
+	b.Commands.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
 	view := b.targetStatus(ctx, p)
 	view.Warnings = append(view.Warnings, b.bucketWarnings(p)...)
 	if view.New = created; created && o.Key == "" {
 		view.Key = p.Key
 	}
 	if path, ok := strings.CutPrefix(p.URL, directoryScheme); ok && disk.OnSameFileSystem(path, b.Commands.StateDir) {
-		view.Warnings = append(view.Warnings, path+" is on the same file system as the guests of this node: who loses these loses their backups, too. If a disk or share is to be there, it is not mounted")
+		view.Warnings = append(view.Warnings, path+" is on the same file system as this node's guests: losing that file system loses their backups too. If a disk or share belongs there, it is not mounted")
 	}
 	return view, nil
 }
@@ -153,7 +153,7 @@ func (b *Backups) Places(ctx context.Context) ([]api.BackupPlace, error) {
 // RemovePlace implements api.BackupKeeper.
 func (b *Backups) RemovePlace(_ context.Context, name string) error {
 	if name == "" {
-		return api.Errorf(api.Usage, "the name of the place is empty")
+		return api.Errorf(api.Usage, "the target name is empty")
 	}
 	p, err := b.Catalog.target(name)
 	if err != nil {
@@ -161,7 +161,7 @@ func (b *Backups) RemovePlace(_ context.Context, name string) error {
 	}
 	for _, g := range b.Commands.Guests.List() {
 		if from := g.State().Record.Filling; from != nil && !from.Whole && from.Place == name {
-			return api.Errorf(api.Conflict, "remove place %s: %s still gets its disks from there", name, g.Name()).WithHint("`vmctl vm show %s` says how far that is.", g.Name())
+			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", name, g.Name()).WithHint("`vmctl vm show %s` shows the progress.", g.Name())
 		}
 	}
 	guests, err := b.Catalog.guestStatuses("")
@@ -187,6 +187,6 @@ func (b *Backups) RemovePlace(_ context.Context, name string) error {
 	if err := errors.Join(b.Catalog.remove(records.BackupDamageKey(name)), b.Catalog.remove(records.BackupTargetKey(name))); err != nil {
 		return err
 	}
-	b.Commands.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("place %s is not used any more; the backups in %s stay", name, p.URL))
+	b.Commands.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", name, p.URL))
 	return nil
 }

@@ -15,7 +15,7 @@ func exactArgs(c *cli.Context, names ...string) ([]string, error) {
 	given := c.Args().Slice()
 	switch {
 	case len(given) > len(names) && c.IsSet("password"): // do not quote the arguments: they may be part of the password
-		return nil, usageErrorf(c, "too many arguments: put a password that has spaces into quotes")
+		return nil, usageErrorf(c, "too many arguments: put a password that contains spaces in quotes")
 	case len(given) > len(names):
 		return nil, usageErrorf(c, "too many arguments: %q%s", given[len(names):], suggestBoolSyntax(c, given[len(names)]))
 	case len(given) < len(names):

@@ -68,8 +68,8 @@ func resolveAWSSettings(o awsOptions) (awsSettings, error) {
 	for _, method := range []string{"role_arn", "sso_session", "sso_start_url", "credential_process"} {
 		// If the profile names a role, its key only serves to assume that role.
 		if !fromEnv && setting(method) != "" && (!complete || method == "role_arn" && (o.File == "" || credentials[method] != "")) {
-			return awsSettings{}, fmt.Errorf("%s gets its access key by %s, which vmctl does not support: give a key that does not expire, "+
-				"or the output of `aws configure export-credentials --format env` with --credentials FILE", source, method)
+			return awsSettings{}, fmt.Errorf("%s gets its access key by %s, which vmctl does not support: use a key that does not expire, "+
+				"or pass the output of `aws configure export-credentials --format env` with --credentials FILE", source, method)
 		}
 	}
 	switch {

@@ -15,8 +15,8 @@ import (
 
 // backupCommand returns the `vmctl backup` command group.
 func backupCommand() *cli.Command {
-	return commandGroup("backup", "keep guests in other places, and bring them back",
-		targetAddCommand("init", "begin: the same as 'vmctl backup place add'"), backupTargetCommand(), backupRunCommand(), backupListCommand(),
+	return commandGroup("backup", "back up and restore guests",
+		targetAddCommand("init", "add a backup target (alias of 'vmctl backup place add')"), backupTargetCommand(), backupRunCommand(), backupListCommand(),
 		backupRestoreCommand(), backupRemoveCommand(), backupTestCommand(), backupCheckCommand(), backupPruneCommand())
 }
 
@@ -31,17 +31,21 @@ func backupProgress(c *cli.Context) (onProgress func(api.BackupWork) error, done
 
 func backupRunCommand() *cli.Command {
 	return &cli.Command{
-		Name: "run", Usage: "back up a guest, or all guests, as they are now", ArgsUsage: "[VM]",
-		Description: "The guest stands still for some milliseconds and is kept on its host, as by `vmctl snapshot create`. From there it is\n" +
-			"copied to the place. If the place cannot be used, that is done as soon as it can.\n\n" +
-			"With --schedule it is done by itself from then on, not now. What was missed is made up for once.\n\n" +
+		Name: "run", Usage: "back up one guest or all guests, now or on a schedule", ArgsUsage: "[VM]",
+		Description: "The guest is paused for a few milliseconds for a local snapshot, as in `vmctl snapshot create`.\n" +
+			"The snapshot is then copied to the backup target. If the target is unavailable, the copy is\n" +
+			"made as soon as the target is back.\n" +
+			"\n" +
+			"With --schedule, the command sets up automatic backups instead of running one now. Missed runs\n" +
+			"are caught up with a single backup.\n" +
+			"\n" +
 			"Examples:\n   vmctl backup run till --to nas\n   vmctl backup run --to nas --schedule daily --keep-daily 7 --keep-weekly 4",
 		Flags: append([]cli.Flag{
-			&cli.StringFlag{Name: "schedule", Usage: "`WHEN`: hourly, daily, weekly, or systemd's words such as \"Mon..Fri 22:00\"; off ends it"},
-			&cli.StringFlag{Name: "to", Usage: "name of the `PLACE`; default: the only one there is"},
-			&cli.BoolFlag{Name: "no-memory", Usage: "back up the disks only: the guest boots when it is restored", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "quiesce", Usage: "have qemu-guest-agent in the guest freeze its file systems for the moment", DisableDefaultText: true},
-			&cli.StringFlag{Name: "description", Usage: "a `TEXT` for people"},
+			&cli.StringFlag{Name: "schedule", Usage: "`WHEN` to run: hourly, daily, weekly, a systemd time such as \"Mon..Fri 22:00\", or off"},
+			&cli.StringFlag{Name: "to", Usage: "back up to the target named `PLACE`; optional if there is only one"},
+			&cli.BoolFlag{Name: "no-memory", Usage: "back up only the disks; the guest boots when it is restored", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "quiesce", Usage: "freeze the guest's file systems during the snapshot; needs qemu-guest-agent", DisableDefaultText: true},
+			&cli.StringFlag{Name: "description", Usage: "describe the backup with `TEXT`"},
 		}, retentionFlags()...),
 		Action: backupRun,
 	}
@@ -93,7 +97,7 @@ func backupRun(c *cli.Context) error {
 	}
 	if err := printResult(c, list, func(w *tabwriter.Writer) {
 		for _, b := range list {
-			fmt.Fprintf(w, "%s is kept in %s: backup %s, %s, of which %s are new there\n", b.VM, b.Place, shortID(b.ID), formatBytes(b.Bytes), formatBytes(b.StoredBytes))
+			fmt.Fprintf(w, "%s backed up to %s: backup %s, %s, of which %s are new\n", b.VM, b.Place, shortID(b.ID), formatBytes(b.Bytes), formatBytes(b.StoredBytes))
 		}
 	}); err != nil {
 		return err
@@ -107,8 +111,8 @@ func shortID(id string) string { return id[:min(len(id), 8)] }
 func backupListCommand() *cli.Command {
 	return &cli.Command{
 		Name: "ls", Usage: "list backups", ArgsUsage: "[VM]",
-		Description: "NEW is what a backup has added to its place. A guest that was removed is found by the name that it had, or its UUID.\n" +
-			"ORIGIN is the cluster that wrote the backup, or the node if it was in none.",
+		Description: "NEW is the amount of data that a backup added to its target. To list the backups of a deleted\nguest, give its former name or its UUID.\n" +
+			"ORIGIN is the cluster that wrote the backup, or the node if it was standalone.",
 		Action: backupList,
 	}
 }
@@ -127,10 +131,10 @@ func backupList(c *cli.Context) error {
 		return err
 	}
 	if unreachableTargets := slices.Sorted(maps.Keys(list.Away)); len(list.Backups) == 0 && len(unreachableTargets) > 0 {
-		return api.Errorf(api.Unreachable, "place %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup place ls` shows all places.")
+		return api.Errorf(api.Unreachable, "backup target %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup place ls` lists all backup targets.")
 	}
 	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
-		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: place %s cannot be read: %s\n", place, list.Away[place])
+		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: backup target %s cannot be read: %s\n", place, list.Away[place])
 	}
 	printSnapshotWarnings(c, api.SnapshotWork{Warnings: list.Warnings})
 	return printResult(c, append([]api.Backup{}, list.Backups...), func(w *tabwriter.Writer) {
@@ -159,26 +163,30 @@ func originText(b api.Backup) string {
 }
 
 func originFlag() cli.Flag {
-	return &cli.StringFlag{Name: "origin", Usage: "take a backup of this `ORIGIN`, by name or ID; default: this cluster, or the only origin"}
+	return &cli.StringFlag{Name: "origin", Usage: "use a backup from `ORIGIN` (name or ID); default: this cluster, or the only origin"}
 }
 
 func backupRestoreCommand() *cli.Command {
 	return &cli.Command{
-		Name: "restore", Usage: "have a guest be as it is in a backup", ArgsUsage: "VM",
-		Description: "A guest that is there goes back, as by `vmctl snapshot restore`: it is kept as it is now first. One that is no more is\n" +
-			"made again on this node, with its name and addresses, also if this node has never known it. It goes on where it was.\n" +
-			"Without --id it is this cluster's newest backup. A guest from another cluster gets its backup schedule back.\n\n" +
+		Name: "restore", Usage: "restore a guest from a backup", ArgsUsage: "VM",
+		Description: "An existing guest is reverted as by `vmctl snapshot restore`; its current state is saved as a\nsnapshot first. A guest that does not exist is " +
+			"recreated on this node with its name and\n" +
+			"addresses, even if this node has never seen it. The guest resumes where it was at the backup.\n" +
+			"\n" +
+			"Without --id, this cluster's newest backup is used. A guest from another cluster is restored\n" +
+			"with its backup schedule.\n" +
+			"\n" +
 			"Examples:\n   vmctl backup restore till\n   vmctl backup restore till --id 4KQX7ZPA --as till-monday --start",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "id", Usage: "the `BACKUP`, as `vmctl backup ls` shows it"},
-			&cli.StringFlag{Name: "from", Usage: "look only in this `PLACE`"},
+			&cli.StringFlag{Name: "id", Usage: "ID of the `BACKUP`, as listed by `vmctl backup ls`"},
+			&cli.StringFlag{Name: "from", Usage: "search only the backup target `PLACE`"},
 			originFlag(),
-			&cli.StringFlag{Name: "as", Usage: "make a new guest with this `NAME`; the old one stays as it is"},
-			&cli.BoolFlag{Name: "start", Usage: "start the guest, also if it was off", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "instant", Usage: "have a guest that is no more, or a new one, run before its disks are here", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "no-memory", Usage: "boot the guest from the disks of the backup", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "discard-current", Usage: "do not keep the guest as it is now", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "force", Usage: "skip the checks of failover capacity and disk space", DisableDefaultText: true},
+			&cli.StringFlag{Name: "as", Usage: "restore as a new guest called `NAME`; the original is not changed"},
+			&cli.BoolFlag{Name: "start", Usage: "start the guest even if it was stopped when it was backed up", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "instant", Usage: "start the guest at once and stream its disks from the backup (deleted or new guests only)", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity and free space checks", DisableDefaultText: true},
 		},
 		Action: backupRestore,
 	}
@@ -200,18 +208,18 @@ func backupRestore(c *cli.Context) error {
 	}
 	printSnapshotWarnings(c, work.SnapshotWork)
 	return printResult(c, work, func(w *tabwriter.Writer) {
-		how := "has the disks of"
+		how := "had its disks restored from"
 		switch {
 		case work.Resumed && c.Bool("instant"):
-			how = "goes on, and its disks are filled from"
+			how = "resumed and is streaming its disks from"
 		case work.Resumed:
-			how = "goes on from"
+			how = "resumed from"
 		case c.Bool("instant"):
-			how = "runs, and its disks are filled from"
+			how = "is running and streaming its disks from"
 		}
 		fmt.Fprintf(w, "%s %s backup %s of %s\n", work.VM, how, shortID(work.Backup.ID), work.Backup.Time.Local().Format(time.DateTime))
 		if work.Kept != "" {
-			fmt.Fprintf(w, "as it was before, it is kept as snapshot %s\n", work.Kept)
+			fmt.Fprintf(w, "the previous state is saved as snapshot %s\n", work.Kept)
 		}
 	})
 }
@@ -231,7 +239,7 @@ func backupAgeText(b *api.GuestBackup) string {
 		return formatAgo(b.AgeSeconds) + ", tried"
 	}
 	testedAge := time.Since(b.Tried.Made.Time).Seconds()
-	return formatAgo(b.AgeSeconds) + ", tried one of " + formatAgo(&testedAge)
+	return formatAgo(b.AgeSeconds) + ", tried an older one from " + formatAgo(&testedAge)
 }
 
 // backupSummaryText formats a guest's backup status for `vmctl vm show`.
@@ -241,12 +249,12 @@ func backupSummaryText(b api.GuestBackup) string {
 		text += ", in " + b.Place
 	}
 	if t := b.Tried; t != nil && t.Failed != "" {
-		text += fmt.Sprintf("; backup %s was tried at %s: %s", shortID(t.ID), t.Time.Local().Format(time.DateTime), t.Failed)
+		text += fmt.Sprintf("; the restore test of backup %s failed at %s: %s", shortID(t.ID), t.Time.Local().Format(time.DateTime), t.Failed)
 	} else if t != nil {
-		text += fmt.Sprintf("; backup %s answered %s after its start", shortID(t.ID), formatSeconds(t.Seconds))
+		text += fmt.Sprintf("; in a restore test, backup %s responded after %s", shortID(t.ID), formatSeconds(t.Seconds))
 	}
 	if len(b.Waiting) > 0 {
-		text += "; one waits for " + strings.Join(b.Waiting, " and ")
+		text += "; a backup is waiting to be copied to " + strings.Join(b.Waiting, " and ")
 	}
 	return text
 }

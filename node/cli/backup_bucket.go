@@ -28,7 +28,7 @@ func addBucketSettings(c *cli.Context, options *api.BackupPlaceOptions) error {
 	}
 	if s.CAFile != "" && !strings.HasPrefix(options.URL, "s3:http://") {
 		if options.CA, err = readCA(s.CAFile); err != nil {
-			return usageErrorf(c, "read the CA of the bucket: %v", err)
+			return usageErrorf(c, "read the bucket's CA file: %v", err)
 		}
 	}
 	return nil
@@ -58,7 +58,7 @@ func readCA(path string) (string, error) {
 		}
 	}
 	if len(certificates) == 0 {
-		return "", fmt.Errorf("%s has no certificate in PEM form", path)
+		return "", fmt.Errorf("%s contains no PEM certificate", path)
 	}
 	if len(data) > api.MostCA {
 		certificates = slices.DeleteFunc(certificates, func(c *x509.Certificate) bool {

@@ -12,18 +12,23 @@ import (
 
 func backupTestCommand() *cli.Command {
 	return &cli.Command{
-		Name: "test", Usage: "start a backup without a network, to see whether it works", ArgsUsage: "VM",
-		Description: "It is made a guest of its own on this node, boots, and is removed when it has said that it is up: its guest agent\n" +
-			"answers, or there is \"login:\" on its serial console. The guest itself is not touched. The exit code is 1 if the backup\n" +
-			"does not work. Once a week vmctl does this by itself, where there is room.\n\n" +
+		Name: "test", Usage: "test a backup by booting it without a network", ArgsUsage: "VM",
+		Description: "The backup is restored as a temporary guest on this node and booted. The test passes when the\nguest agent responds or " +
+			"\"login:\" appears on the serial console; the temporary guest is then\n" +
+			"removed. The original guest is not affected.\n" +
+			"\n" +
+			"The exit code is 1 if the test fails. " +
+			"vmctl runs this test automatically once a week if the\n" +
+			"node has the capacity.\n" +
+			"\n" +
 			"Example:\n   vmctl backup test till --console 'till is ready'",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "id", Usage: "the `BACKUP`, as `vmctl backup ls` shows it; default: the newest"},
-			&cli.StringFlag{Name: "from", Usage: "look only in this `PLACE`"},
+			&cli.StringFlag{Name: "id", Usage: "ID of the `BACKUP`, as listed by `vmctl backup ls`; default: the newest"},
+			&cli.StringFlag{Name: "from", Usage: "search only the backup target `PLACE`"},
 			originFlag(),
-			&cli.StringFlag{Name: "console", Usage: "the `TEXT` that the guest writes on its serial console when it is up", DefaultText: "login:"},
-			&cli.DurationFlag{Name: "timeout", Usage: "the `TIME` that it has for that, such as 5m", Value: 10 * time.Minute},
-			&cli.BoolFlag{Name: "force", Usage: "skip the checks of memory and disk space", DisableDefaultText: true},
+			&cli.StringFlag{Name: "console", Usage: "`TEXT` that the guest prints on its serial console once it is up", DefaultText: "login:"},
+			&cli.DurationFlag{Name: "timeout", Usage: "fail if the guest is not up within `TIME`, such as 5m", Value: 10 * time.Minute},
+			&cli.BoolFlag{Name: "force", Usage: "skip the free memory and free space checks", DisableDefaultText: true},
 		},
 		Action: backupTest,
 	}
@@ -46,10 +51,10 @@ func backupTest(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	subject := fmt.Sprintf("backup %s of %s, of %s", shortID(work.Trial.ID), work.VM, work.Trial.Made.Local().Format(time.DateTime))
+	subject := fmt.Sprintf("backup %s of %s (%s)", shortID(work.Trial.ID), work.VM, work.Trial.Made.Local().Format(time.DateTime))
 	if err := printResult(c, work.Trial, func(w *tabwriter.Writer) {
 		if work.Trial.Failed == "" {
-			fmt.Fprintf(w, "%s works: it answered %s after its start\n", subject, formatSeconds(work.Trial.Seconds))
+			fmt.Fprintf(w, "%s works: the guest responded %s after it was started\n", subject, formatSeconds(work.Trial.Seconds))
 		}
 	}); err != nil {
 		return err

@@ -14,8 +14,8 @@ import (
 // retentionFlags returns the --keep-* flags, which set how many backups of a guest are retained.
 func retentionFlags() (flags []cli.Flag) {
 	for _, f := range [][2]string{
-		{"last", "keep the last `N` backups of each guest"}, {"hourly", "keep the last one of each of the last `N` hours that have any"},
-		{"daily", "the same with `N` days"}, {"weekly", "the same with `N` weeks"}, {"monthly", "the same with `N` months"}, {"yearly", "the same with `N` years"},
+		{"last", "keep the last `N` backups of each guest"}, {"hourly", "keep one backup per hour for the last `N` hours that have backups"},
+		{"daily", "keep one backup per day for the last `N` days that have backups"}, {"weekly", "keep one backup per week for the last `N` weeks that have backups"}, {"monthly", "keep one backup per month for the last `N` months that have backups"}, {"yearly", "keep one backup per year for the last `N` years that have backups"},
 	} {
 		flags = append(flags, &cli.IntFlag{Name: "keep-" + f[0], Usage: f[1], DefaultText: "0"})
 	}
@@ -78,7 +78,7 @@ func backupSchedule(c *cli.Context) error {
 		return err
 	}
 	if plan.Schedule == "" {
-		return usageErrorf(c, "--schedule is missing: how many backups are kept is part of it")
+		return usageErrorf(c, "--schedule is missing: the --keep flags set the retention of a schedule")
 	}
 	target := c.String("to")
 	if target == "" {
@@ -101,10 +101,10 @@ func backupSchedule(c *cli.Context) error {
 			name = "every guest without a schedule of its own"
 		}
 		if plan.Off {
-			fmt.Fprintf(w, "%s: not backed up by itself any more\n", name)
+			fmt.Fprintf(w, "%s: backup schedule removed\n", name)
 			return
 		}
-		fmt.Fprintf(w, "%s: backed up by itself, %s; kept are %s\n", name, plan.Schedule, retentionText(plan.Keep))
+		fmt.Fprintf(w, "%s: backup schedule is %s; retention: %s\n", name, plan.Schedule, retentionText(plan.Keep))
 	})
 }
 
@@ -123,12 +123,14 @@ func printScheduleTable(w *tabwriter.Writer, targets []api.BackupPlace) {
 
 func backupCheckCommand() *cli.Command {
 	return &cli.Command{
-		Name: "check", Usage: "look whether all backups in a place can be read", ArgsUsage: "PLACE",
-		Description: "A damaged block is repaired if this host still has it. The exit code is 1 if a backup cannot be restored whole,\n" +
-			"or is missing. A place that lacks files is not pruned until they are back, or their loss is accepted.",
+		Name: "check", Usage: "check the integrity of the backups in a target", ArgsUsage: "PLACE",
+		Description: "Damaged blocks are repaired if this host still has a copy. The exit code is 1 if a backup is\n" +
+			"missing or cannot be fully restored.\n" +
+			"\n" +
+			"A target with missing files is not pruned until the files are back or you use --accept-loss.",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "read-data", Usage: "read everything, and compare it with its checksums", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "accept-loss", Usage: "give up the backups and packs that are missing; the next prune frees their data for good", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "read-data", Usage: "read all data and verify its checksums", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "accept-loss", Usage: "write off missing backups and packs; the next prune frees their data permanently", DisableDefaultText: true},
 		},
 		Action: backupCheck,
 	}
@@ -148,15 +150,15 @@ func backupCheck(c *cli.Context) error {
 	found := work.Check
 	printSnapshotWarnings(c, api.SnapshotWork{Warnings: found.Warnings})
 	if err := printResult(c, found, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s in %s looked at", pluralize(found.Backups, "backup"), work.Place)
+		fmt.Fprintf(w, "%s in %s checked", pluralize(found.Backups, "backup"), work.Place)
 		if found.ReadBytes > 0 {
 			fmt.Fprintf(w, ", %s read", formatBytes(found.ReadBytes))
 		}
 		if found.Damaged > 0 {
-			fmt.Fprintf(w, "; %s damaged, %d mended", pluralize(found.Damaged, "block"), found.Healed)
+			fmt.Fprintf(w, "; %s damaged, %d repaired", pluralize(found.Damaged, "block"), found.Healed)
 		}
 		if found.ReadOnly {
-			fmt.Fprint(w, "; the place is read-only, and nothing there was changed")
+			fmt.Fprint(w, "; the target is read-only and was not changed")
 		}
 		fmt.Fprintln(w)
 		for _, loss := range found.Accepted {
@@ -166,26 +168,26 @@ func backupCheck(c *cli.Context) error {
 		return err
 	}
 	if found.Incomplete {
-		return api.Errorf(api.Failed, "place %s is incomplete: %s", work.Place, strings.Join(found.Broken, "; ")).
-			WithHint("If the place is a copy, let the copy finish. If the files are lost for good, accept that: `vmctl backup check %s --accept-loss`.", work.Place)
+		return api.Errorf(api.Failed, "backup target %s is incomplete: %s", work.Place, strings.Join(found.Broken, "; ")).
+			WithHint("If the target is still being copied, wait for the copy to finish. If the files are permanently lost, run `vmctl backup check %s --accept-loss`.", work.Place)
 	}
 	if len(found.Broken) > 0 {
-		return api.Errorf(api.Failed, "not all backups in %s can be restored whole: %s", work.Place, strings.Join(found.Broken, "; ")).
-			WithHint("Back the guests up again: what they still have mends older backups, too. Check the disk or server of the place.")
+		return api.Errorf(api.Failed, "some backups in %s cannot be fully restored: %s", work.Place, strings.Join(found.Broken, "; ")).
+			WithHint("Back up the guests again: data that they still have also repairs older backups. Check the target's disk or server.")
 	}
 	return nil
 }
 
 func backupPruneCommand() *cli.Command {
 	return &cli.Command{
-		Name: "prune", Usage: "remove old backups from a place, and free its space", ArgsUsage: "PLACE",
-		Description: "Without --keep flags the schedules say what is kept; backups of guests that have none stay. The newest good backup of a\n" +
-			"guest always stays. Backups of other clusters stay, unless --origin names them.\n\n" +
+		Name: "prune", Usage: "remove old backups from a target and free their space", ArgsUsage: "PLACE",
+		Description: "Without --keep flags, the retention of each guest's schedule applies, and guests without a\nschedule keep all their backups. A guest's newest good backup is never removed.\n" +
+			"Backups from other clusters are removed only if --origin selects them.\n\n" +
 			"Examples:\n   vmctl backup prune nas\n   vmctl backup prune nas --keep-daily 7 --keep-monthly 12 --dry-run",
 		Flags: append(retentionFlags(),
-			&cli.StringFlag{Name: "vm", Usage: "remove only backups of this `VM`"},
-			&cli.StringFlag{Name: "origin", Usage: "remove backups of this `ORIGIN`, by name or ID, or of all; default: this cluster"},
-			&cli.BoolFlag{Name: "dry-run", Usage: "only say what would be removed", DisableDefaultText: true}),
+			&cli.StringFlag{Name: "vm", Usage: "prune only the backups of `VM`"},
+			&cli.StringFlag{Name: "origin", Usage: "prune the backups from `ORIGIN`: a name, an ID, or all; default: this cluster"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what would be removed, without removing anything", DisableDefaultText: true}),
 		Action: backupPrune,
 	}
 }
@@ -211,13 +213,13 @@ func backupPrune(c *cli.Context) error {
 		}
 		fmt.Fprintf(w, "%s kept", pluralize(work.Pruned.Kept, "backup"))
 		if n := work.Pruned.OtherOrigins; n > 0 {
-			fmt.Fprintf(w, " (%d of other origins, see --origin)", n)
+			fmt.Fprintf(w, " (%d from other origins, see --origin)", n)
 		}
 		if !c.Bool("dry-run") {
 			fmt.Fprintf(w, ", %s freed", formatBytes(max(0, work.Pruned.FreedBytes)))
 		}
 		if work.Pruned.WaitingBytes > 0 {
-			fmt.Fprintf(w, "; %s follow with the next prune, because somebody writes there now", formatBytes(work.Pruned.WaitingBytes))
+			fmt.Fprintf(w, "; %s will be freed by the next prune, because the target is being written to", formatBytes(work.Pruned.WaitingBytes))
 		}
 		fmt.Fprintln(w)
 	})

@@ -12,11 +12,11 @@ import (
 
 func backupRemoveCommand() *cli.Command {
 	return &cli.Command{
-		Name: "rm", Usage: "remove a backup; all others stay whole", ArgsUsage: "VM BACKUP",
-		Description: "BACKUP is its ID, as `vmctl backup ls` shows it. Its space comes back with the next `vmctl backup prune`.",
+		Name: "rm", Usage: "remove a backup; other backups are not affected", ArgsUsage: "VM BACKUP",
+		Description: "BACKUP is an ID from `vmctl backup ls`. The next `vmctl backup prune` frees the space.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "from", Usage: "the `PLACE`, if several have it"},
-			&cli.BoolFlag{Name: "force", Usage: "remove the last good backup of the guest, too", DisableDefaultText: true},
+			&cli.StringFlag{Name: "from", Usage: "remove from the target `PLACE`; needed if several targets have the backup"},
+			&cli.BoolFlag{Name: "force", Usage: "remove the backup even if it is the guest's last good one", DisableDefaultText: true},
 		},
 		Action: backupRemove,
 	}
@@ -36,6 +36,6 @@ func backupRemove(c *cli.Context) error {
 			fmt.Fprintf(w, "damaged record %s removed from %s\n", removed.ID, removed.Place)
 			return
 		}
-		fmt.Fprintf(w, "backup %s of %s, of %s, removed from %s\n", shortID(removed.ID), removed.VM, removed.Time.Local().Format(time.DateTime), removed.Place)
+		fmt.Fprintf(w, "backup %s of %s (%s) removed from %s\n", shortID(removed.ID), removed.VM, removed.Time.Local().Format(time.DateTime), removed.Place)
 	})
 }

@@ -17,11 +17,11 @@ import (
 )
 
 func backupTargetCommand() *cli.Command {
-	return commandGroup("place", "where backups are kept: directories and buckets", targetAddCommand("add", "use a directory or a bucket for backups"), &cli.Command{
-		Name: "ls", Usage: "list places, and whether they can be used", Action: targetList,
+	return commandGroup("place", "manage backup targets (places): directories and S3 buckets", targetAddCommand("add", "add a directory or an S3 bucket as a backup target"), &cli.Command{
+		Name: "ls", Usage: "list backup targets with their status and schedules", Action: targetList,
 	}, &cli.Command{
-		Name: "rm", Usage: "do not use a place any more; the backups there stay", ArgsUsage: "NAME", Action: targetRemove,
-		Description: "To use it again its key is needed.",
+		Name: "rm", Usage: "remove a backup target; the backups in it are not deleted", ArgsUsage: "NAME", Action: targetRemove,
+		Description: "You need the target's encryption key to add it again.",
 	})
 }
 
@@ -30,20 +30,24 @@ func backupTargetCommand() *cli.Command {
 func targetAddCommand(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
-		Description: "A place that is new is made ready, and sealed by a key: without it nobody can read the backups there, you neither.\n" +
-			"It is shown once. Keep it where you find it when both hosts are lost.\n" +
-			"A place that has backups is opened by its key, also by hosts that have never seen it. Both nodes know it then.\n\n" +
-			"The access key, region and CA of a bucket are found as the AWS CLI finds them: in AWS_ACCESS_KEY_ID,\n" +
-			"AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and their like, or in a profile of ~/.aws. Both nodes store them.\n\n" +
+		Description: "Adding a new target creates an encrypted repository. If you lose the key, the backups cannot be\nrecovered. " +
+			"The key is shown only once: store it where it survives the loss of both hosts.\n\n" +
+			"Adding a target that already holds backups requires its key, and works on any host. The target\n" +
+			"is configured on both nodes.\n" +
+			"\n" +
+			"A bucket's access key, region and CA are looked up as in the AWS CLI: in AWS_ACCESS_KEY_ID,\n" +
+			"AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and related variables, or in a profile in ~/.aws.\n" +
+			"Both nodes store these settings.\n" +
+			"\n" +
 			"Examples:\n   vmctl backup place add nas dir:/mnt/nas/vmctl --key-file /root/backup.key\n" +
 			"   vmctl backup place add cloud s3:https://s3.example.com/bucket/site --credentials /root/s3",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "key-file", Usage: "read the key from this `FILE`, or write the new one there", EnvVars: []string{"VMCTL_BACKUP_KEY_FILE"}},
+			&cli.StringFlag{Name: "key-file", Usage: "read the encryption key from `FILE`, or write a new key to it", EnvVars: []string{"VMCTL_BACKUP_KEY_FILE"}},
 			&cli.StringFlag{Name: "credentials", Usage: "read the bucket's access key from this `FILE`"},
-			&cli.StringFlag{Name: "region", Usage: "`REGION` of the bucket; default: $AWS_REGION, $AWS_DEFAULT_REGION, the profile's, or the server is asked"},
-			&cli.StringFlag{Name: "profile", Usage: "use the profile `NAME` of --credentials or ~/.aws; default: $AWS_PROFILE, or 'default'"},
+			&cli.StringFlag{Name: "region", Usage: "bucket `REGION`; default: $AWS_REGION, $AWS_DEFAULT_REGION, the profile, or ask the server"},
+			&cli.StringFlag{Name: "profile", Usage: "use profile `NAME` from --credentials or ~/.aws; default: $AWS_PROFILE, or 'default'"},
 			&cli.StringFlag{Name: "ca-file", Usage: "also trust the certificates in this PEM `FILE`; default: $AWS_CA_BUNDLE, or the profile's ca_bundle"},
-			&cli.StringFlag{Name: "limit", Usage: "backups take no more than this `SIZE` there, such as 500G; default: what is free"},
+			&cli.StringFlag{Name: "limit", Usage: "limit the backups in this target to `SIZE`, such as 500G; default: all free space"},
 		},
 		Action: targetAdd,
 	}
@@ -58,7 +62,7 @@ func targetAdd(c *cli.Context) error {
 	if limitText := c.String("limit"); limitText != "" {
 		limit, err := vm.ParseSize(limitText)
 		if err != nil || limit < 64*vm.MiB {
-			return usageErrorf(c, "--limit: %q is no size of 64M or more", limitText)
+			return usageErrorf(c, "--limit: %q is not a size of 64M or more", limitText)
 		}
 		options.LimitBytes = int64(limit)
 	}
@@ -85,7 +89,7 @@ func targetAdd(c *cli.Context) error {
 	}
 	target, err := backupClient(c).AddPlace(c.Context, options)
 	if err != nil && file != "" && options.Key == "" && strings.Contains(err.Error(), "no key was given") {
-		return api.AsError(err).WithHint("There is no file %s. Give the one that has the key of these backups: --key-file FILE.", file)
+		return api.AsError(err).WithHint("There is no file %s. Pass the file that holds this target's key with --key-file FILE.", file)
 	}
 	if err != nil {
 		return err
@@ -103,12 +107,15 @@ func targetAdd(c *cli.Context) error {
 	}
 	return printResult(c, target, func(w *tabwriter.Writer) {
 		if !target.New {
-			fmt.Fprintf(w, "place %s has %s\n", target.Name, pluralize(target.Backups, "backup"))
+			fmt.Fprintf(w, "backup target %s has %s\n", target.Name, pluralize(target.Backups, "backup"))
 			return
 		}
-		fmt.Fprintf(w, "place %s is ready\n", target.Name)
+		fmt.Fprintf(w, "backup target %s is ready\n", target.Name)
 		if target.Key != "" {
-			fmt.Fprintf(w, "\n   key: %s\n\nWithout this key nobody can read the backups. It is not shown again%s.\n", target.Key, ifElse(stored, "; it is in "+file, ": keep it outside of both hosts"))
+			fmt.Fprintf(w, "\n"+
+				"   key: %s\n"+
+				"\n"+
+				"The backups cannot be recovered without this key. It is not shown again%s.\n", target.Key, ifElse(stored, "; it was saved to "+file, ": store it somewhere other than these two hosts"))
 		}
 	})
 }
@@ -134,7 +141,7 @@ func targetList(c *cli.Context) error {
 	}
 	return printResult(c, append([]api.BackupPlace{}, list...), func(w *tabwriter.Writer) {
 		if len(list) == 0 {
-			fmt.Fprintln(w, "there are no places yet; see `vmctl backup place add --help`")
+			fmt.Fprintln(w, "there are no backup targets yet; see `vmctl backup place add --help`")
 			return
 		}
 		fmt.Fprintln(w, "PLACE\tURL\tBACKUPS\tLEFT\tSTATE")
@@ -143,9 +150,9 @@ func targetList(c *cli.Context) error {
 				fmt.Fprintf(w, "%s\t%s\t-\t-\tAWAY: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the place is away: "))
 				continue
 			}
-			state := "ready" + ifElse(p.Sealed, "", ", not sealed")
+			state := "ready" + ifElse(p.Sealed, "", ", not encrypted")
 			if p.ReadOnly {
-				state = "READ-ONLY: backups can be restored, and none made"
+				state = "READ-ONLY: backups can be restored but not created"
 			}
 			left := "-"
 			if p.LeftBytes != nil {
@@ -166,6 +173,6 @@ func targetRemove(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "place %s is not used any more; its backups stay, and its key is needed to use them\n", args[0])
+		fmt.Fprintf(w, "backup target %s removed; its backups were not deleted, and its key is needed to use them\n", args[0])
 	})
 }

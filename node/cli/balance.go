@@ -14,12 +14,12 @@ import (
 
 // balanceCommand returns `vmctl balance`.
 func balanceCommand() *cli.Command {
-	command := commandGroup("balance", "say which guest should move because of load; spread a service over guests", serviceCommand())
-	command.Flags = []cli.Flag{&cli.StringFlag{Name: "auto", Usage: "have such moves made by themselves: `on` or off", DefaultText: "unchanged"}}
+	command := commandGroup("balance", "suggest migrations that even out host load; load-balance services across guests", serviceCommand())
+	command.Flags = []cli.Flag{&cli.StringFlag{Name: "auto", Usage: "run the suggested migrations automatically: `on` or off", DefaultText: "unchanged"}}
 	command.Action = balanceAdvise
 	command.Before = func(c *cli.Context) error {
 		if c.IsSet("auto") && c.NArg() > 0 {
-			return usageErrorf(c, "--auto is about moves of guests: give nothing behind on or off")
+			return usageErrorf(c, "--auto controls guest migrations and takes no subcommand or argument after on or off")
 		}
 		return nil
 	}
@@ -45,7 +45,7 @@ func balanceAdvise(c *cli.Context) error {
 		if b.VM == "" {
 			fmt.Fprintf(w, "Nothing to move: %s.\n", b.Reason)
 		} else {
-			fmt.Fprintf(w, "Move %s to %s: %s.\n`vmctl migrate %[1]s` does it, and copies about %[4]s.\n", b.VM, b.To, b.Reason, formatBytes(b.Bytes))
+			fmt.Fprintf(w, "Move %s to %s: %s.\n`vmctl migrate %[1]s` does this and copies about %[4]s.\n", b.VM, b.To, b.Reason, formatBytes(b.Bytes))
 		}
 		change := func(before, after float64) string {
 			return fmt.Sprintf("%.0f %%", 100*before) + ifElse(b.VM == "", "", fmt.Sprintf(" -> %.0f %%", 100*after))
@@ -61,6 +61,6 @@ func balanceAdvise(c *cli.Context) error {
 		for _, name := range slices.Sorted(maps.Keys(b.Stay)) {
 			fmt.Fprintf(w, "%s stays: %s.\n", name, b.Stay[name])
 		}
-		fmt.Fprintf(w, "Automatic moves are %s.\n", ifElse(b.Auto, "on", "off"))
+		fmt.Fprintf(w, "Automatic migrations are %s.\n", ifElse(b.Auto, "on", "off"))
 	})
 }

@@ -12,16 +12,16 @@ import (
 )
 
 func serviceCommand() *cli.Command {
-	return commandGroup("service", "spread the connections to one address over several guests",
+	return commandGroup("service", "load-balance connections to a virtual IP across guests",
 		&cli.Command{
-			Name: "set", Usage: "add a service, or replace it", ArgsUsage: "NAME ADDRESS/LENGTH", Action: setService,
+			Name: "set", Usage: "create or replace a service", ArgsUsage: "NAME ADDRESS/LENGTH", Action: setService,
 			Description: "Example:\n   vmctl balance service set shop 192.168.1.80/24 --bridge br0 --port 80 --to 192.168.1.81 --to 192.168.1.82",
 			Flags: []cli.Flag{
-				&cli.StringFlag{Name: "bridge", Usage: "`BRIDGE` of both hosts that the address is on"},
+				&cli.StringFlag{Name: "bridge", Usage: "`BRIDGE` that carries the virtual IP; must exist on both hosts"},
 				&cli.IntSliceFlag{Name: "port", Usage: "TCP `PORT`; can be repeated"},
-				&cli.StringSliceFlag{Name: "to", Usage: "`ADDRESS` of an instance; can be repeated"},
-				&cli.StringFlag{Name: "gateway", Usage: "`ADDRESS` of the router, for clients of other networks"},
-				&cli.StringFlag{Name: "check", Usage: "ask the first port for this `PATH` by HTTP", DefaultText: "only connect"},
+				&cli.StringSliceFlag{Name: "to", Usage: "`ADDRESS` of a backend; can be repeated"},
+				&cli.StringFlag{Name: "gateway", Usage: "router `ADDRESS`, for clients on other networks"},
+				&cli.StringFlag{Name: "check", Usage: "health check: request `PATH` over HTTP on the first port", DefaultText: "TCP connect only"},
 			},
 		},
 		&cli.Command{Name: "ls", Usage: "list services", Action: listServices},
@@ -41,7 +41,7 @@ func setService(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, s, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s is set; in a few seconds `vmctl balance service ls` says how it is\n", s.Name)
+		fmt.Fprintf(w, "%s is set; run `vmctl balance service ls` in a few seconds to see its health\n", s.Name)
 	})
 }
 

@@ -37,14 +37,14 @@ func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 	return &cli.App{
 		Name:    "vmctl",
-		Usage:   "run virtual machines that keep running when a host dies",
+		Usage:   "run QEMU/KVM virtual machines with high availability on two hosts",
 		Version: version,
-		Description: "vmctl runs virtual machines (guests) on a pair of hosts. It sends checkpoints of each protected\n" +
-			"guest to the other host: memory, device state and disks of one instant. When a host dies, the\n" +
-			"other host resumes the guest from its last checkpoint.\n\n" +
-			"Results go to standard output, messages to standard error. --socket and --output work before\n" +
-			"and after the command.\n\n" +
-			"Exit codes: 0 success; 1 failure; 2 wrong usage; 3 not found; 4 conflict with the current\n" +
+		Description: "vmctl runs virtual machines (guests) on a pair of hosts. It replicates each protected guest to\n" +
+			"the other host as checkpoints: consistent copies of memory, device state and disks. If a host\n" +
+			"fails, the other host resumes its guests from their last checkpoints.\n\n" +
+			"Results go to standard output, messages to standard error. --socket and --output can be given\n" +
+			"before or after the command.\n\n" +
+			"Exit codes: 0 success; 1 failure; 2 usage error; 3 not found; 4 conflict with the current\n" +
 			"state; 5 node unreachable; 6 refused for safety.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "socket", Value: defaultRuntimeDir + "/" + socketName, EnvVars: []string{"VMCTL_SOCKET"}, Usage: "`PATH` of the agent's socket"},

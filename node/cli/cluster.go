@@ -11,23 +11,23 @@ import (
 )
 
 func clusterCommand() *cli.Command {
-	return commandGroup("cluster", "pair this node with another node",
-		&cli.Command{Name: "init", Usage: "create a cluster with only this node in it", ArgsUsage: "NAME", Action: clusterInit},
-		&cli.Command{Name: "token", Usage: "create a token with which one node can join within an hour", Action: clusterToken},
+	return commandGroup("cluster", "create, join and inspect a two-node cluster",
+		&cli.Command{Name: "init", Usage: "create a cluster with this node as its only member", ArgsUsage: "NAME", Action: clusterInit},
+		&cli.Command{Name: "token", Usage: "create a join token, valid for one node and one hour", Action: clusterToken},
 		&cli.Command{
 			Name: "join", Usage: "join the cluster of the node at ADDR:PORT", ArgsUsage: "ADDR:PORT",
 			Description: "Example, with the first node at 10.0.0.1:\n" +
 				"   first#  vmctl cluster init shop && vmctl cluster token\n" +
 				"   second# vmctl cluster join 10.0.0.1:7440 --token vmctl-...",
-			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "the `TOKEN` that `vmctl cluster token` printed on that node"}},
+			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}},
 			Action: clusterJoin,
 		},
 		&cli.Command{Name: "status", Usage: "show the nodes and the witness", Action: clusterStatus},
 		&cli.Command{
 			Name: "leave", Usage: "remove this node from its cluster",
-			Description: "First remove the protection of every guest on both nodes ('vmctl vm set NAME --protection none'). The guests\n" +
-				"keep running where they are. This node then forgets the guests of the other node. The other node is not told:\n" +
-				"it shows this node as lost until it leaves the cluster too.",
+			Description: "First turn off protection for every guest on both nodes ('vmctl vm set NAME --protection none').\n" +
+				"The guests keep running where they are, and this node forgets the guests of its peer.\n\n" +
+				"The peer is not notified. It reports this node as lost until it also leaves the cluster.",
 			Action: clusterLeave,
 		},
 	)
@@ -100,7 +100,7 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 	case x != nil:
 		fmt.Fprintf(w, "witness\t%s\t%s\t%s\t%s\n", x.Name, x.Addr, ifElse(x.Reachable, "yes", "NO"), formatAgo(x.SeenAgo))
 	case cluster.Mode == "none":
-		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic takeover (see `vmctl witness add --help`)")
+		fmt.Fprintln(w, "\nno witness: when a node dies, an alarm is raised, but there is no automatic failover (see `vmctl witness add --help`)")
 	default: // fencing or bias is the tiebreaker
 		fmt.Fprintln(w, "\n"+modeText(cluster))
 	}

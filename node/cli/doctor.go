@@ -39,20 +39,20 @@ func checkConfigFile(file string) doctor.Finding {
 	})
 	if err != nil {
 		return doctor.Finding{Grade: doctor.Bad, Subject: configurationSubject, Found: strings.ReplaceAll(api.AsError(err).Message, "\n ", ";"),
-			Advice: "mend the file; until then an agent that starts uses the settings that it last started with, if there are any"}
+			Advice: "fix the file; until then the agent starts with its last working settings, if it has any"}
 	}
 	if missing != "" {
 		return doctor.Finding{Grade: doctor.Weak, Subject: configurationSubject, Found: "fence: the agent " + missing + " is not installed",
-			Advice: "without it this node cannot switch the other one off; install the package fence-agents"}
+			Advice: "without it this node cannot fence its peer; install the package fence-agents"}
 	}
 	if addrs, err := net.InterfaceAddrs(); err == nil {
 		resolved, problem := resolveListenAddr(listen)
 		if problem = cmp.Or(problem, listenAddrProblem(resolved, addrs)); problem != "" {
 			return doctor.Finding{Grade: doctor.Weak, Subject: configurationSubject, Found: problem,
-				Advice: "set `listen` to the address at which the other host reaches this one, and run `systemctl restart vmctl`; an address that comes later needs nothing"}
+				Advice: "set `listen` to the address at which the peer reaches this host, and run `systemctl restart vmctl`; no change is needed if the address is assigned later"}
 		}
 	}
-	return doctor.Finding{Grade: doctor.Good, Subject: configurationSubject, Found: file + " has no mistakes"}
+	return doctor.Finding{Grade: doctor.Good, Subject: configurationSubject, Found: file + " has no errors"}
 }
 
 // resolveTimeout limits the lookup of a host name.
@@ -70,7 +70,7 @@ func resolveListenAddr(listen string) (resolved, problem string) {
 	defer cancel()
 	found, err := net.DefaultResolver.LookupHost(ctx, host)
 	if err != nil {
-		return "", fmt.Sprintf("listen: the name %s has no address here: %v", host, err)
+		return "", fmt.Sprintf("listen: cannot resolve %s on this host: %v", host, err)
 	}
 	return net.JoinHostPort(found[0], port), ""
 }
@@ -114,7 +114,7 @@ func checkCPUOvercommit(c *cli.Context) (findings []doctor.Finding) {
 		return nil
 	}
 	for _, text := range cpuOvercommitWarnings(&cluster) {
-		findings = append(findings, doctor.Finding{Grade: doctor.Weak, Subject: "CPUs", Found: text, Advice: "the guests work, but slower; give them fewer CPUs if that is too slow"})
+		findings = append(findings, doctor.Finding{Grade: doctor.Weak, Subject: "CPUs", Found: text, Advice: "the guests will run, but more slowly; give them fewer CPUs if that is a problem"})
 	}
 	return findings
 }
@@ -137,9 +137,9 @@ func checkWatchdogLease(c *cli.Context) []doctor.Finding {
 
 func doctorCommand() *cli.Command {
 	return &cli.Command{
-		Name: "doctor", Usage: "check whether this host can run guests, and say what to fix",
-		Description: "The check needs no agent and changes nothing. Exit code 0: guests can run here, perhaps with\n" +
-			"warnings. Exit code 1: they cannot, or the agent's config file has a mistake.",
+		Name: "doctor", Usage: "check whether this host can run guests, and suggest fixes",
+		Description: "The check does not need the agent and changes nothing. The exit code is 0 if guests can run\n" +
+			"here, possibly with warnings, and 1 if they cannot or the agent's config file has an error.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "config", Usage: "check only this config `FILE`, not the host; default: check the host and " + defaultConfig},
 		},
@@ -170,12 +170,12 @@ func doctorCommand() *cli.Command {
 			}
 			for _, f := range findings {
 				if f.Grade == doctor.Bad && f.Subject == configurationSubject {
-					return api.Errorf(api.Failed, "the configuration has a mistake: %s", f.Found).
-						WithHint("Mend it, then run `systemctl restart vmctl` (guests keep running).")
+					return api.Errorf(api.Failed, "the configuration has an error: %s", f.Found).
+						WithHint("Fix it, then run `systemctl restart vmctl` (guests keep running).")
 				}
 				if f.Grade == doctor.Bad {
 					return api.Errorf(api.Failed, "this host cannot run guests yet: %s", f.Found).
-						WithHint("Do what the list says, then run `vmctl doctor` again.")
+						WithHint("Follow the advice above, then run `vmctl doctor` again.")
 				}
 			}
 			return nil

@@ -14,15 +14,19 @@ import (
 func eventsCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "events",
-		Usage: "show what happened, oldest first",
+		Usage: "show the event log, oldest first",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "also print new events, until Ctrl-C", DisableDefaultText: true},
-			&cli.DurationFlag{Name: "since", Usage: "show only events of the last `TIME`, such as 10m or 24h", DefaultText: "all"},
+			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new events until Ctrl-C", DisableDefaultText: true},
+			&cli.DurationFlag{Name: "since", Usage: "show only events from the last `TIME`, such as 10m or 24h", DefaultText: "all"},
 			&cli.StringFlag{Name: "vm", Usage: "show only events of the guest `NAME`"},
-			&cli.StringFlag{Name: "nodes", Usage: "show the events of both nodes, by time, or only of the one here: `both|here`", DefaultText: "both, and here with --output json"},
-			&cli.BoolFlag{Name: "decisions", Usage: "also show each reason why a node may run a guest or not, as 'vmctl ha why' does", DisableDefaultText: true},
+			&cli.StringFlag{Name: "nodes", Usage: "show the events of both nodes merged by time, or only this node's: `both|here`", DefaultText: "both; here with --output json"},
+			&cli.BoolFlag{Name: "decisions", Usage: "also show each decision on whether a node may run a guest, as 'vmctl ha why' does", DisableDefaultText: true},
 		},
-		Description: "With --output json, every line is one JSON object, and decisions are always there.\n\nExamples:\n   vmctl events --since 1h --vm web\n   vmctl events --follow --output json",
+		Description: "With --output json, each line is one JSON object, and decisions are always included.\n" +
+			"\n" +
+			"Examples:\n" +
+			"   vmctl events --since 1h --vm web\n" +
+			"   vmctl events --follow --output json",
 		Action: func(c *cli.Context) error {
 			if _, err := exactArgs(c); err != nil {
 				return err
@@ -38,7 +42,7 @@ func eventsCommand() *cli.Command {
 			read := agentClient(c).Events
 			switch nodes := c.String("nodes"); {
 			case nodes == "both", nodes == "" && !isJSONOutput(c):
-				read = eventMerger{Read: read, OnPeerError: func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: only events of this node: %v\n", err) }}.Events
+				read = eventMerger{Read: read, OnPeerError: func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: showing only this node's events: %v\n", err) }}.Events
 			case nodes != "here" && nodes != "":
 				return usageErrorf(c, "--nodes %s: use both or here", nodes)
 			}

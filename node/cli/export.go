@@ -17,18 +17,24 @@ import (
 // exportCommand returns `vmctl export`.
 func exportCommand() *cli.Command {
 	return &cli.Command{
-		Name: "export", Usage: "write a guest to one file, for another site or hypervisor, or to a disk", ArgsUsage: "VM [FILE]",
-		Description: "The file has all that the guest is made of: hardware, disks, boot files, and its memory if it runs. It runs on.\n" +
-			"The file is called FILE.part until it is complete. After a failure, or Ctrl-C, the same command goes on with it.\n\n" +
-			"With a --format of other hypervisors it has no memory: ova is the whole guest, and qcow2, vmdk and vhdx are a disk.\n\n" +
+		Name: "export", Usage: "export a guest to a file, for another site or hypervisor, or to a physical disk", ArgsUsage: "VM [FILE]",
+		Description: "The file contains the complete guest: hardware settings, disks, boot files and, if the guest is\n" +
+			"running, its memory. The guest keeps running.\n" +
+			"\n" +
+			"The file is named FILE.part until it is complete. After a failure or Ctrl-C, run the same\n" +
+			"command again to resume the export.\n" +
+			"\n" +
+			"The formats of other hypervisors do not include memory: ova holds the whole guest, and qcow2,\n" +
+			"vmdk and vhdx hold a single disk.\n" +
+			"\n" +
 			"Examples:\n   vmctl export till /mnt/usb/till.vmctl\n   vmctl export till till.vmctl --snapshot before-upgrade\n   vmctl export till till.ova\n   vmctl export till --to-disk /dev/sdc",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "snapshot", Usage: "the guest as it was in this `SNAPSHOT`, not as it is now"},
-			&cli.BoolFlag{Name: "no-memory", Usage: "write the disks only: the guest boots when it is imported", DisableDefaultText: true},
-			&cli.StringFlag{Name: "format", Usage: "`FORMAT` of the file: vmctl, ova, qcow2, vmdk or vhdx; default: as its name ends, or vmctl"},
-			&cli.StringFlag{Name: "disk", Usage: "write this `DISK`, if the guest has several and the format takes one"},
-			&cli.StringFlag{Name: "to-disk", Usage: "write a disk of the guest to this `DEVICE` of the host in place of a file, so that a machine can start from it"},
-			&cli.BoolFlag{Name: "force", Usage: "with --to-disk: do not ask before what is on the device is replaced", DisableDefaultText: true},
+			&cli.StringFlag{Name: "snapshot", Usage: "export `SNAPSHOT` instead of the guest's current state"},
+			&cli.BoolFlag{Name: "no-memory", Usage: "export without memory; the guest boots when it is imported", DisableDefaultText: true},
+			&cli.StringFlag{Name: "format", Usage: "file `FORMAT`: vmctl, ova, qcow2, vmdk or vhdx; default: the file's extension, or vmctl"},
+			&cli.StringFlag{Name: "disk", Usage: "`DISK` to export, if the guest has several and the format holds only one"},
+			&cli.StringFlag{Name: "to-disk", Usage: "write a guest disk to the host's block `DEVICE` instead of a file, to boot a machine from it"},
+			&cli.BoolFlag{Name: "force", Usage: "with --to-disk: overwrite the device without asking", DisableDefaultText: true},
 		},
 		Action: exportGuest,
 	}
@@ -63,14 +69,14 @@ func absTransferPath(file string) string {
 // extension suggests a format that vmctl does not write. It returns "" if the name is fine.
 func exportNameProblem(file, format string) string {
 	if strings.HasSuffix(file, "/") {
-		return fmt.Sprintf("%s is a directory by its name; give a file in it, such as %[1]sguest.vmctl", file)
+		return fmt.Sprintf("%s names a directory; give a file name, such as %[1]sguest.vmctl", file)
 	}
 	if file == "-" {
-		return "vmctl writes to no pipe; give a file"
+		return "cannot export to standard output; give a file name"
 	}
 	unsupported := []string{".gz", ".xz", ".zst", ".zip", ".tar", ".vdi", ".vhd", ".ovf", ".raw", ".img", ".qcow", ".vma"}
 	if ext := strings.ToLower(filepath.Ext(file)); format == "" && slices.Contains(unsupported, ext) {
-		return fmt.Sprintf("vmctl writes no %s files; end the name in one of %s, or give --format", ext, strings.Join(api.ExportFormats, ", "))
+		return fmt.Sprintf("cannot export to %s files; use one of the extensions %s, or give --format", ext, strings.Join(api.ExportFormats, ", "))
 	}
 	return ""
 }
@@ -92,7 +98,7 @@ func exportGuest(c *cli.Context) error {
 	options := api.ExportOptions{Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"), Disk: c.String("disk"), Device: absTransferPath(c.String("to-disk"))}
 	if options.Device != "" {
 		if options.Format != "" {
-			return usageErrorf(c, "--format is for a file, and --to-disk writes none")
+			return usageErrorf(c, "--format applies only to files and cannot be used with --to-disk")
 		}
 		return exportDevice(c, args[0], options)
 	}
@@ -122,7 +128,7 @@ func exportGuest(c *cli.Context) error {
 	}
 	printSnapshotWarnings(c, work.SnapshotWork)
 	return printResult(c, work, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s is in %s, as it was at %s\n", work.Guest.VM, options.Path, work.Guest.Time.Local().Format(time.DateTime))
+		fmt.Fprintf(w, "%s exported to %s, as of %s\n", work.Guest.VM, options.Path, work.Guest.Time.Local().Format(time.DateTime))
 	})
 }
 
@@ -137,20 +143,20 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 	}
 	d := work.Device
 	if d == nil {
-		return api.Errorf(api.Failed, "the agent does not say what is on %s", options.Device)
+		return api.Errorf(api.Failed, "the agent did not report the contents of %s", options.Device)
 	}
 	if !c.Bool("force") {
-		fmt.Fprintf(c.App.ErrWriter, "%s: %s, %s\n", d.Path, ifElse(d.Name != "", d.Name, "a disk without a name"), formatBytes(d.Size))
+		fmt.Fprintf(c.App.ErrWriter, "%s: %s, %s\n", d.Path, ifElse(d.Name != "", d.Name, "unnamed disk"), formatBytes(d.Size))
 		for _, line := range d.Contents {
 			fmt.Fprintf(c.App.ErrWriter, "   %s\n", line)
 		}
 		if len(d.Contents) == 0 {
-			fmt.Fprintln(c.App.ErrWriter, "   nothing that is known")
+			fmt.Fprintln(c.App.ErrWriter, "   no recognized contents")
 		}
 		if !isTerminal(c.App.Reader) || !isTerminal(c.App.ErrWriter) {
-			return api.Errorf(api.Unsafe, "all that is on %s would be replaced, and nobody is there to be asked", d.Path).WithHint("If that is meant, give --force.")
+			return api.Errorf(api.Unsafe, "all data on %s would be overwritten, and there is no terminal to ask for confirmation", d.Path).WithHint("To overwrite the device, use --force.")
 		}
-		fmt.Fprintf(c.App.ErrWriter, "All of it is replaced by %s. Go on? [y/N] ", vm)
+		fmt.Fprintf(c.App.ErrWriter, "All data on this device will be overwritten with %s. Continue? [y/N] ", vm)
 		answer, _ := bufio.NewReader(c.App.Reader).ReadString('\n')
 		if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
 			return api.Errorf(api.Failed, "nothing was written to %s", d.Path)
@@ -165,6 +171,6 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 	}
 	printSnapshotWarnings(c, work.SnapshotWork)
 	return printResult(c, work, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s is on %s, as it was at %s\n", vm, d.Path, work.Guest.Time.Local().Format(time.DateTime))
+		fmt.Fprintf(w, "%s written to %s, as of %s\n", vm, d.Path, work.Guest.Time.Local().Format(time.DateTime))
 	})
 }

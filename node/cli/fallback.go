@@ -19,7 +19,7 @@ func fallbackText(f api.Fallback) string {
 		what = f.To
 	}
 	if f.Time != nil && f.AgeSeconds != nil {
-		what += fmt.Sprintf(", of %s, %s ago", f.Time.Local().Format(time.DateTime), formatSeconds(*f.AgeSeconds))
+		what += fmt.Sprintf(", from %s, %s ago", f.Time.Local().Format(time.DateTime), formatSeconds(*f.AgeSeconds))
 	}
 	if f.Unflushed {
 		what += ", without up to a second of the last writes"

@@ -12,11 +12,15 @@ import (
 )
 
 func ftCommand() *cli.Command {
-	return commandGroup("ft", "try what it costs that no answer of a guest is ever taken back", &cli.Command{
-		Name: "try", Usage: "hold the output of a guest for a while, and measure", ArgsUsage: "VM",
-		Description: "The guest runs on, and needs protection resume. Its answers take longer meanwhile. Then it is as before.\n" +
-			"Run it while clients use the guest. It uses the guest's --latency and --max-slowdown: see 'vmctl vm set'.\n" +
-			"To keep it so: 'vmctl vm set VM --protection ft'.",
+	return commandGroup("ft", "measure the overhead of fault tolerance for a guest", &cli.Command{
+		Name: "try", Usage: "enable output buffering for a guest temporarily, and measure the overhead", ArgsUsage: "VM",
+		Description: "The guest needs protection level resume. It keeps running, but its network latency is higher\n" +
+			"during the measurement. Its previous settings apply again afterwards.\n" +
+			"\n" +
+			"Run the command while clients are using the guest. It applies the guest's --latency and\n" +
+			"--max-slowdown settings; see 'vmctl vm set'.\n" +
+			"\n" +
+			"To enable fault tolerance permanently, run 'vmctl vm set VM --protection ft'.",
 		Flags:  []cli.Flag{&cli.StringFlag{Name: "for", Value: "1m", Usage: "measure for `TIME`, from 5s to 1h"}},
 		Action: ftTry,
 	})
@@ -51,19 +55,19 @@ func ftTry(c *cli.Context) error {
 	row := func(what, format string, before, with float64) {
 		fmt.Fprintf(w, "%s\t"+format+"\t"+format+"\n", what, before, with)
 	}
-	row("checkpoints a second", "%.1f", trial.Before.Checkpoints, trial.With.Checkpoints)
-	row("the guest stands still", "%.1f %%", 100*trial.Before.Stopped, 100*trial.With.Stopped)
-	row("to the peer", "%.2f MB/s", float64(trial.Before.BytesSecond)/1e6, float64(trial.With.BytesSecond)/1e6)
-	row("processor time of the agent", "%.0f %%", 100*trial.Before.CPU, 100*trial.With.CPU)
+	row("checkpoints per second", "%.1f", trial.Before.Checkpoints, trial.With.Checkpoints)
+	row("time paused", "%.1f %%", 100*trial.Before.Stopped, 100*trial.With.Stopped)
+	row("replication traffic", "%.2f MB/s", float64(trial.Before.BytesSecond)/1e6, float64(trial.With.BytesSecond)/1e6)
+	row("agent CPU usage", "%.0f %%", 100*trial.Before.CPU, 100*trial.With.CPU)
 	if before, with := trial.Before.Traffic, trial.With.Traffic; before != nil && with != nil {
-		row("the guest sends", "%.1f kB/s", before.Sent/1e3, with.Sent/1e3)
-		row("the guest receives", "%.1f kB/s", before.Received/1e3, with.Received/1e3)
+		row("guest traffic sent", "%.1f kB/s", before.Sent/1e3, with.Sent/1e3)
+		row("guest traffic received", "%.1f kB/s", before.Received/1e3, with.Received/1e3)
 	}
 	if trial.DroppedBytes > 0 {
 		row("dropped", "%.1f kB", 0, float64(trial.DroppedBytes)/1e3)
 	}
 	if trial.Latency.P99MS > 0 {
-		fmt.Fprintf(w, "answers take longer by\t0 ms\t%.0f ms (1 of 100: %.0f ms)\n", trial.Latency.MedianMS, trial.Latency.P99MS)
+		fmt.Fprintf(w, "added latency\t0 ms\t%.0f ms (p99: %.0f ms)\n", trial.Latency.MedianMS, trial.Latency.P99MS)
 	}
 	if err := w.Flush(); err != nil {
 		return err

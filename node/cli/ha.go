@@ -13,51 +13,51 @@ import (
 )
 
 func haCommand() *cli.Command {
-	return commandGroup("ha", "see and control which node may run a guest",
+	return commandGroup("ha", "inspect and control high availability: ownership, leases and failover",
 		haWhatIfCommand(),
 		&cli.Command{Name: "status", Usage: "show the owner, epoch and lease of every guest", Action: haStatus},
-		&cli.Command{Name: "why", Usage: "explain why a guest runs, or does not run, on this node", ArgsUsage: "VM", Action: haWhy},
+		&cli.Command{Name: "why", Usage: "explain why a guest is or is not running on this node", ArgsUsage: "VM", Action: haWhy},
 		&cli.Command{
-			Name: "promote", Usage: "take a guest over by hand when the peer is off", ArgsUsage: "VM",
-			Description: "First make sure that the peer is switched off. If the peer still runs the guest, two copies of the guest\n" +
-				"write, and both are damaged.\n\n" +
-				"Use this command\n" +
-				"   - when the pair has no third vote, so that there is no automatic takeover;\n" +
-				"   - when the replica here lacks writes. Such a guest is never taken over automatically.\n" +
-				"     'vmctl ha why VM' shows what the guest would start from;\n" +
-				"   - when a guest of this node is frozen, because neither peer nor witness confirms its lease.\n\n" +
-				"The command is refused while this node hears the peer. If a witness answers, it must agree.\n\n" +
+			Name: "promote", Usage: "fail a guest over to this node manually when the peer is off", ArgsUsage: "VM",
+			Description: "First make sure that the peer is powered off. If the peer is still running the guest, both\n" +
+				"copies write (split brain), and both are damaged.\n\n" +
+				"Use this command when:\n" +
+				"   - the cluster has no tiebreaker, so there is no automatic failover;\n" +
+				"   - the local replica is missing writes. Such a guest never fails over automatically;\n" +
+				"     'vmctl ha why VM' shows the state that it would start from;\n" +
+				"   - a local guest is frozen because neither the peer nor the witness confirms its lease.\n\n" +
+				"The command is refused while the peer is reachable. If a witness is reachable, it must agree.\n\n" +
 				"Example:\n   vmctl ha promote till --confirm-peer-off",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you checked that the peer is switched off", DisableDefaultText: true}},
+			Flags:  []cli.Flag{&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that you have checked that the peer is powered off", DisableDefaultText: true}},
 			Action: haPromote,
 		},
 		&cli.Command{
-			Name: "mode", Usage: "show or set what decides about a takeover when a node is silent", ArgsUsage: "[none|fence|bias]",
-			Description: "witness  a third machine has the third vote. This is the safest mode. `vmctl witness add` sets it.\n" +
-				"fence    the other node switches a silent node off with a fencing device (section fence: of the\n" +
-				"         config file), then takes its guests over. The devices of both nodes must work now.\n" +
-				"bias     only NODE takes guests over automatically. Guests of the other node freeze whenever\n" +
-				"         NODE is silent, even if NODE has died.\n" +
-				"none     no automatic takeover\n\n" +
+			Name: "mode", Usage: "show or set the tiebreaker that decides on failover when a node is unreachable", ArgsUsage: "[none|fence|bias]",
+			Description: "witness  A third machine provides quorum. This is the safest mode; `vmctl witness add` sets it.\n" +
+				"fence    A node powers off its unreachable peer with a fencing device (fence: in the config\n" +
+				"         file), then takes over its guests. Both nodes' devices must work when you set this.\n" +
+				"bias     Guests fail over automatically only to NODE. The other node's guests freeze whenever\n" +
+				"         NODE is unreachable, even if NODE has failed.\n" +
+				"none     There is no automatic failover.\n\n" +
 				"Examples:\n   vmctl ha mode fence --delay 5s\n   vmctl ha mode bias --bias node-a",
 			Flags: []cli.Flag{
-				&cli.StringFlag{Name: "bias", Usage: "mode bias: the `NODE` that takes guests over"},
-				&cli.DurationFlag{Name: "delay", Value: 5 * time.Second, Usage: "mode fence: the owner of the guests may fence `TIME` before the peer; use more than fencing takes"},
+				&cli.StringFlag{Name: "bias", Usage: "in bias mode: the `NODE` that guests fail over to"},
+				&cli.DurationFlag{Name: "delay", Value: 5 * time.Second, Usage: "in fence mode: the guests' owner may fence `TIME` before its peer; must exceed the fencing time"},
 			},
 			Action: haMode,
 		},
 		&cli.Command{
-			Name: "timing", Usage: "show or set how soon a silent node's guests are taken over", ArgsUsage: "[TIME]",
-			Description: "TIME is how long a lease lasts: from 0.5s to 30s, 2s if you set nothing. The peer waits a little\n" +
-				"longer than that before it takes a guest over; a node that is cut off freezes its guests at the end.\n\n" +
-				"A short lease suits hosts with a cable of their own between them. A long one suits a network that is\n" +
-				"away for some seconds now and then, for example while a switch updates itself: nothing moves meanwhile.\n" +
-				"Guests keep running while you change it.\n\n" +
+			Name: "timing", Usage: "show or set the lease duration, which determines how fast guests fail over", ArgsUsage: "[TIME]",
+			Description: "TIME is the lease duration, from 0.5s to 30s; the default is 2s. An isolated node freezes its\n" +
+				"guests when their leases expire. Its peer waits slightly longer before it starts the failover.\n\n" +
+				"A short lease suits hosts with a direct link. A long lease avoids failovers on a network with\n" +
+				"occasional outages of a few seconds, for example during a switch firmware update.\n" +
+				"Guests keep running while you change the duration.\n\n" +
 				"Examples:\n   vmctl ha timing\n   vmctl ha timing 0.5s",
 			Action: haTiming,
 		},
 		&cli.Command{
-			Name: "fence-check", Usage: "test the fencing device of this node: is the peer on or off? Changes nothing",
+			Name: "fence-check", Usage: "test this node's fencing device by querying the peer's power state; changes nothing",
 			Action: haFenceCheck,
 		},
 	)
@@ -128,9 +128,9 @@ func haTiming(c *cli.Context) error {
 }
 
 func timingText(cluster api.Cluster) string {
-	text := fmt.Sprintf("a lease lasts %g s; guests of a node that is silent for %.1f s are taken over", cluster.LeaseSeconds, cluster.TakeoverSeconds)
+	text := fmt.Sprintf("a lease lasts %g s; guests fail over when their node is unreachable for %.1f s", cluster.LeaseSeconds, cluster.TakeoverSeconds)
 	if cluster.TakeoverSeconds > 1.01*cluster.LeaseSeconds+0.45 { // longer than the current lease requires
-		text += fmt.Sprintf(", and sooner when the longer leases have ended, in %.0f s at most", math.Ceil(cluster.TakeoverSeconds))
+		text += fmt.Sprintf(", and sooner once the earlier, longer leases have expired, in at most %.0f s", math.Ceil(cluster.TakeoverSeconds))
 	}
 	return text
 }
@@ -141,13 +141,13 @@ func modeText(cluster api.Cluster) string {
 		if cluster.Witness == nil {
 			return "witness: this node does not know the witness yet"
 		}
-		return "witness: " + cluster.Witness.Addr + " has the third vote"
+		return "witness: " + cluster.Witness.Addr + " is the tiebreaker"
 	case "fence":
-		return fmt.Sprintf("fence: the other node switches a silent node off, then takes its guests over (the owner may fence %g s earlier)", cluster.FenceDelaySeconds)
+		return fmt.Sprintf("fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence %g s earlier)", cluster.FenceDelaySeconds)
 	case "bias":
 		return "bias: only " + cluster.Bias + " takes guests over automatically"
 	}
-	return "none: no automatic takeover when a node dies"
+	return "none: no automatic failover when a node dies"
 }
 
 func haFenceCheck(c *cli.Context) error {
@@ -221,7 +221,7 @@ func haWhy(c *cli.Context) error {
 			fmt.Fprintln(w)
 			printPromotionAdvice(w, *why.Promote)
 		} else if why.Fallback != nil {
-			fmt.Fprintf(w, "after `vmctl ha promote` it would begin from %s\n", fallbackText(*why.Fallback))
+			fmt.Fprintf(w, "after `vmctl ha promote` the guest would start from %s\n", fallbackText(*why.Fallback))
 		}
 		if why.Promote == nil {
 			fmt.Fprintln(w)

@@ -11,7 +11,7 @@ import (
 
 func haWhatIfCommand() *cli.Command {
 	return &cli.Command{
-		Name: "what-if", Usage: "say what becomes of each guest if a node or the witness loses its power", ArgsUsage: "NODE|witness",
+		Name: "what-if", Usage: "show what would happen to each guest if a node or the witness lost power", ArgsUsage: "NODE|witness",
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NODE")
 			if err != nil {

@@ -16,10 +16,10 @@ import (
 
 // imageCommand returns the `vmctl image` command group.
 func imageCommand() *cli.Command {
-	return commandGroup("image", "list and remove images that were fetched for guests",
-		&cli.Command{Name: "ls", Usage: "list the images that this node keeps", Action: imageList},
+	return commandGroup("image", "list and remove downloaded guest images",
+		&cli.Command{Name: "ls", Usage: "list the images stored on this node", Action: imageList},
 		&cli.Command{
-			Name: "rm", Usage: "remove an image; guests that were made from it need it no more", ArgsUsage: "NAME",
+			Name: "rm", Usage: "remove an image; guests created from it are not affected", ArgsUsage: "NAME",
 			Action: func(c *cli.Context) error {
 				args, err := exactArgs(c, "NAME")
 				if err != nil {
@@ -44,7 +44,7 @@ func imageList(c *cli.Context) error {
 	}
 	return printResult(c, images, func(w *tabwriter.Writer) {
 		if len(images) == 0 {
-			fmt.Fprintln(w, "no images yet; `vmctl vm create NAME --image https://...` fetches one")
+			fmt.Fprintln(w, "no images yet; `vmctl vm create NAME --image https://...` downloads one")
 			return
 		}
 		fmt.Fprintln(w, "NAME\tSIZE\tFETCHED\tCHECKED\tFROM")
@@ -78,7 +78,7 @@ func downloadSpecImages(c *cli.Context, spec []byte, checksum string) ([]byte, e
 		image.Value, checksum, fetched = path, "", true
 	}
 	if checksum != "" {
-		return nil, usageErrorf(c, "--checksum is for an image that is fetched, and there is none")
+		return nil, usageErrorf(c, "--checksum applies only to an image that is downloaded, and there is none")
 	}
 	if !fetched {
 		return spec, nil
@@ -115,7 +115,7 @@ func downloadImage(c *cli.Context, options api.ImageOptions) (path string, err e
 		if first < 0 {
 			first = w.DoneBytes
 		}
-		text := "fetching the image: " + formatBytes(w.DoneBytes)
+		text := "downloading the image: " + formatBytes(w.DoneBytes)
 		if w.TotalBytes > 0 {
 			text += fmt.Sprintf(" of %s, %.0f %%", formatBytes(w.TotalBytes), 100*float64(w.DoneBytes)/float64(w.TotalBytes))
 		}
@@ -130,7 +130,7 @@ func downloadImage(c *cli.Context, options api.ImageOptions) (path string, err e
 		return "", err
 	}
 	if work.Image.Checksum == "" {
-		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum beside it; give one with --checksum\n", work.Image.Name)
+		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum for it; give one with --checksum\n", work.Image.Name)
 	}
 	return work.Image.Path, nil
 }

@@ -18,27 +18,29 @@ import (
 // importCommand returns `vmctl import`.
 func importCommand() *cli.Command {
 	return &cli.Command{
-		Name: "import", Usage: "make a guest of a file, also of one from another hypervisor", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",
-		Description: "A guest that `vmctl export` wrote has its name, UUID and addresses, and goes on where it was: it must not\n" +
-			"run on at the other site.\n\n" +
-			"Others come as OVA, OVF, .vmx, .vbox, libvirt's XML or Proxmox VE's .conf, with their disks beside, or as one\n" +
-			"disk: VMDK, VHD, VHDX, VDI, qcow2 or raw. What a guest cannot have here is listed before anything is copied.\n\n" +
-			"A running Linux machine is copied over ssh, for which root of this host needs a key there: first all of its\n" +
-			"disks, and then what has changed, for which its file systems stand still.\n\n" +
+		Name: "import", Usage: "import a guest from an export file, another hypervisor or a running machine", ArgsUsage: "FILE|DIR|URL|ssh://root@HOST",
+		Description: "A guest written by `vmctl export` keeps its name, UUID and addresses, and resumes where it was.\n" +
+			"Make sure that the original no longer runs at the other site.\n\n" +
+			"Guests from other hypervisors can be imported from OVA, OVF, .vmx, .vbox, libvirt XML or\nProxmox VE .conf files, with their disks in the same directory, or from a single disk image:\n" +
+			"VMDK, VHD, VHDX, VDI, qcow2 or raw. Unsupported features are listed before anything is copied.\n\n" +
+			"A running Linux machine is copied over SSH (P2V); root on this host needs key-based access to\n" +
+			"it. Its disks are copied in full first. Its file systems are then frozen while the remaining\n" +
+			"changes are copied.\n" +
+			"\n" +
 			"Examples:\n   vmctl import /mnt/usb/till.vmctl --dry-run\n   vmctl import till.vmctl --name till-test --start\n   vmctl import web.ova --bridge br0 --start\n   vmctl import ssh://root@old-server --name web",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "name", Usage: "call the guest `NAME`; one that vmctl exported becomes another, with a UUID and addresses of its own"},
-			&cli.StringFlag{Name: "guest", Usage: "import the guest that is called `NAME` in an OVF with several (a vApp)"},
-			&cli.StringFlag{Name: "checksum", Usage: "`SUM` of a file that is fetched, as sha256:... or sha512:...", DefaultText: "the one published beside it"},
-			&cli.BoolFlag{Name: "start", Usage: "start the guest, also if it was off", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "no-memory", Usage: "use the disks only: the guest is off, and boots", DisableDefaultText: true},
-			&cli.StringFlag{Name: "bridge", Usage: "have the network cards of a guest from elsewhere on this `BRIDGE` of the host; default: one called as there"},
-			&cli.IntFlag{Name: "cpus", Usage: "give a guest from elsewhere this `NUMBER` of CPUs", DefaultText: "as many as it had"},
-			&cli.StringFlag{Name: "memory", Usage: "give a guest from elsewhere this `SIZE` of memory, such as 4G; default: as much as it had"},
-			&cli.StringFlag{Name: "disk-dir", Usage: "a `DIR` in which the description of a guest may name disks, beside its own directory"},
+			&cli.StringFlag{Name: "name", Usage: "name the guest `NAME`; a vmctl export then becomes a new guest with a new UUID and addresses"},
+			&cli.StringFlag{Name: "guest", Usage: "import the guest `NAME` from an OVF that contains several (a vApp)"},
+			&cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of the download: sha256:... or sha512:...", DefaultText: "the one published next to it"},
+			&cli.BoolFlag{Name: "start", Usage: "start the guest even if it was stopped when it was exported", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "no-memory", Usage: "import only the disks; the guest is left stopped and boots when started", DisableDefaultText: true},
+			&cli.StringFlag{Name: "bridge", Usage: "attach the NICs of a converted guest to `BRIDGE`; default: a bridge with the original name"},
+			&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of CPUs for a converted guest", DefaultText: "same as the original"},
+			&cli.StringFlag{Name: "memory", Usage: "memory `SIZE` for a converted guest, such as 4G; default: same as the original"},
+			&cli.StringFlag{Name: "disk-dir", Usage: "also allow the guest's definition to refer to disks in `DIR`, outside its own directory"},
 			&cli.StringSliceFlag{Name: "disk", Usage: "copy only this `DEVICE` of a running machine, such as /dev/sda; can be repeated"},
-			&cli.BoolFlag{Name: "force", Usage: "skip the checks of failover capacity and disk space", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "dry-run", Usage: "only say what is in the file, and whether it can be made here", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity and free space checks", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what the file contains and whether it can be imported, without importing it", DisableDefaultText: true},
 		},
 		Action: importGuest,
 	}
@@ -57,11 +59,11 @@ func importGuest(c *cli.Context) error {
 	path, isP2V := args[0], strings.HasPrefix(args[0], "ssh://")
 	switch {
 	case c.IsSet("checksum") && !isHTTPURL(path):
-		return usageErrorf(c, "--checksum is for a file that is fetched")
+		return usageErrorf(c, "--checksum applies only to a file that is downloaded")
 	case strings.Contains(path, "://") && !isP2V && !isHTTPURL(path):
-		return usageErrorf(c, "%s: download it first, and name the file", path)
+		return usageErrorf(c, "%s: download it first, then import the local file", path)
 	case isP2V && c.Bool("start"):
-		return usageErrorf(c, "--start is not for a running machine: switch that off first, and then use `vmctl vm start`")
+		return usageErrorf(c, "--start cannot be used with a running machine: switch that off first, and then use `vmctl vm start`")
 	case !isP2V && c.IsSet("disk"):
 		return usageErrorf(c, "--disk is only for a running machine: ssh://root@HOST")
 	case isHTTPURL(path):
@@ -115,13 +117,13 @@ func importGuest(c *cli.Context) error {
 		case g == nil && options.DryRun:
 			printImportPlan(w, work)
 		case g == nil && work.At != nil:
-			fmt.Fprintf(w, "%s is made of %s, as it was at %s; switch that off before you start it\n", work.VM, path, work.At.Local().Format(time.DateTime))
+			fmt.Fprintf(w, "%s imported from %s, as of %s; switch off the source machine before you start the guest\n", work.VM, path, work.At.Local().Format(time.DateTime))
 		case g == nil:
-			fmt.Fprintf(w, "%s is made of %s\n", work.VM, path)
+			fmt.Fprintf(w, "%s imported from %s\n", work.VM, path)
 		case options.DryRun:
-			fmt.Fprintf(w, "%s, as it was at %s: %s, %s; machine %s, QEMU %s\n", g.VM, g.Time.Local().Format(time.DateTime), snapshotContentsText(api.Snapshot{Memory: g.Memory}), formatBytes(g.Bytes), g.Machine, g.QEMU)
+			fmt.Fprintf(w, "%s, as of %s: %s, %s; machine %s, QEMU %s\n", g.VM, g.Time.Local().Format(time.DateTime), snapshotContentsText(api.Snapshot{Memory: g.Memory}), formatBytes(g.Bytes), g.Machine, g.QEMU)
 		default:
-			fmt.Fprintf(w, "%s %s here, as it was at %s\n", work.VM, ifElse(work.Resumed, "goes on", "is made"), g.Time.Local().Format(time.DateTime))
+			fmt.Fprintf(w, "%s %s here, as of %s\n", work.VM, ifElse(work.Resumed, "was imported and resumed", "was imported"), g.Time.Local().Format(time.DateTime))
 		}
 	})
 }

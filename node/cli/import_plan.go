@@ -13,7 +13,7 @@ func printImportPlan(w io.Writer, work api.ExportWork) {
 	f := work.Foreign
 	from := f.Kind
 	if f.Name != "" && f.Name != work.VM {
-		from += fmt.Sprintf(", called %q there", f.Name)
+		from += fmt.Sprintf(", originally named %q", f.Name)
 	}
 	fmt.Fprintf(w, "guest\t%s, from %s\n", work.VM, from)
 	hardware := []string{"1 CPU"}
@@ -32,8 +32,8 @@ func printImportPlan(w io.Writer, work api.ExportWork) {
 		fmt.Fprintf(w, "%s\t%s, %s\n", d.Name, ifElse(d.Size > 0, formatBytes(d.Size), "size not known yet"), text)
 	}
 	for i, n := range f.NICs {
-		attachment := ifElse(n.Bridge != "", "on bridge "+n.Bridge, ifElse(n.Private != "", "on network "+n.Private+", with guests alone", "behind the host's address"))
-		fmt.Fprintf(w, "card %d\t%s%s, %s\n", i+1, attachment, ifElse(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), ifElse(n.MAC != "", n.MAC, "with a new address"))
+		attachment := ifElse(n.Bridge != "", "on bridge "+n.Bridge, ifElse(n.Private != "", "on network "+n.Private+", guests only", "behind NAT"))
+		fmt.Fprintf(w, "NIC %d\t%s%s, %s\n", i+1, attachment, ifElse(n.VLAN != 0, fmt.Sprint(", VLAN ", n.VLAN), ""), ifElse(n.MAC != "", n.MAC, "with a new MAC address"))
 	}
 	if len(f.Left) > 0 {
 		fmt.Fprintf(w, "left out\t%s\n", strings.Join(f.Left, ", "))

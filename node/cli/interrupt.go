@@ -64,7 +64,7 @@ func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, sho
 					cancel()
 					return
 				}
-				printText("It goes on.\n", false)
+				printText("Continuing.\n", false)
 			}
 		}
 	}()

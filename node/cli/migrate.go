@@ -17,21 +17,21 @@ import (
 
 func migrateCommand() *cli.Command {
 	return &cli.Command{
-		Name: "migrate", Usage: "move a guest to the other node", ArgsUsage: "VM",
-		Description: "The guest keeps running, with its memory, disks and network identity. If anything fails before it\n" +
-			"is the other node's, it stays where it is; Ctrl-C does the same. A guest without protection leaves\n" +
-			"nothing behind. A stopped guest is moved without being started.\n\n" +
+		Name: "migrate", Usage: "live-migrate a guest to the other node", ArgsUsage: "VM",
+		Description: "The guest keeps running, with its memory, disks and network identity. If anything fails before\n" +
+			"the switchover, or you press Ctrl-C, the guest stays where it is. An unprotected guest leaves\n" +
+			"no data on the source node. A stopped guest is migrated offline, without being started.\n\n" +
 			"With --output json, progress and result are printed as one JSON object per line.\n\n" +
 			"Examples:\n   vmctl migrate till --dry-run\n   vmctl migrate till",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "dry-run", Usage: "only check whether the guest can be moved, and list all that stands in the way", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "protect", Usage: "keep the guest protected after the move, at the level resume", DisableDefaultText: true},
-			&cli.StringFlag{Name: "mode", Value: api.MovePrecopy, Usage: "how it is copied: `MODE` precopy while it runs, stop while it stands still, postcopy after it runs there"},
-			&cli.StringFlag{Name: "downtime", Value: "100ms", Usage: "the `TIME` that the guest is to stand still at most"},
-			&cli.StringFlag{Name: "max-downtime", Value: "2s", Usage: "the `TIME` accepted if the guest changes its memory too fast for that"},
-			&cli.StringFlag{Name: "max-slowdown", Value: fmt.Sprintf("%v%%", 100*phase.DefaultSlowdown), Usage: "the `PART` of its time that such a guest may lose to be copied"},
-			&cli.StringFlag{Name: "max-bandwidth", Usage: "send no more than this `SIZE` a second of its disks and memory; default: no limit"},
-			&cli.StringFlag{Name: "timeout", Usage: "give up if the guest is not copied within `TIME`; default: no limit"},
+			&cli.BoolFlag{Name: "dry-run", Usage: "check whether the guest can be migrated and list all obstacles, without migrating", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "protect", Usage: "keep the guest protected at level resume after the migration", DisableDefaultText: true},
+			&cli.StringFlag{Name: "mode", Value: api.MovePrecopy, Usage: "`MODE`: precopy (copy while running), stop (copy while paused) or postcopy (switch over first)"},
+			&cli.StringFlag{Name: "downtime", Value: "100ms", Usage: "target downtime: pause the guest for at most `TIME`"},
+			&cli.StringFlag{Name: "max-downtime", Value: "2s", Usage: "accept a downtime of up to `TIME` if the guest dirties memory too fast for --downtime"},
+			&cli.StringFlag{Name: "max-slowdown", Value: fmt.Sprintf("%v%%", 100*phase.DefaultSlowdown), Usage: "throttle such a guest by at most `PERCENT` so that the migration converges"},
+			&cli.StringFlag{Name: "max-bandwidth", Usage: "limit the transfer of disks and memory to `SIZE` per second; default: no limit"},
+			&cli.StringFlag{Name: "timeout", Usage: "cancel the migration if the copy takes longer than `TIME`; default: no limit"},
 			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity check", DisableDefaultText: true},
 		},
 		Action: migrateGuest,
@@ -49,7 +49,7 @@ func migrateGuest(c *cli.Context) error {
 	}
 	lines := json.NewEncoder(c.App.Writer)
 	line := newProgressLine(c.App.ErrWriter)
-	ctx, show, done := confirmInterrupt(c, fmt.Sprintf("Cancel the move? %s stays where it was, unless it has moved already.", args[0]))
+	ctx, show, done := confirmInterrupt(c, fmt.Sprintf("Cancel the migration? %s stays where it was, unless it has already switched over.", args[0]))
 	defer done()
 	warned := 0 // number printed; each update repeats all earlier warnings
 	showUpdate := func(warnings []string, progress string) {
@@ -78,7 +78,7 @@ func migrateGuest(c *cli.Context) error {
 		return nil
 	}
 	if m.Phase == api.MigrationChecked {
-		fmt.Fprintf(c.App.Writer, "%s can be moved to node %s\n", m.VM, m.To)
+		fmt.Fprintf(c.App.Writer, "%s can be migrated to node %s\n", m.VM, m.To)
 		return nil
 	}
 	var total float64
@@ -93,7 +93,7 @@ func migrateGuest(c *cli.Context) error {
 	case m.Paused:
 		fmt.Fprintf(c.App.Writer, "%s is paused on node %s, after %.1f s\n", m.VM, m.To, total)
 	default:
-		fmt.Fprintf(c.App.Writer, "%s runs on node %s, after %.1f s; it stood still for %.2f s\n", m.VM, m.To, total, m.DowntimeSeconds)
+		fmt.Fprintf(c.App.Writer, "%s runs on node %s, after %.1f s; downtime was %.2f s\n", m.VM, m.To, total, m.DowntimeSeconds)
 	}
 	fmt.Fprintf(c.App.ErrWriter, "(%s)\n", strings.Join(times, ", "))
 	return nil
@@ -105,11 +105,11 @@ func interruptedMigrationText(name, mode string, last api.Migration) string {
 	if last.Phase == string(phase.Activation) || last.Phase == string(phase.PostCopy) {
 		caveat := ""
 		if mode == api.MovePostcopy && !last.Stopped {
-			caveat = fmt.Sprintf(" Keep node %s up until its memory has followed.", last.From)
+			caveat = fmt.Sprintf(" Keep node %s up until all memory has been transferred.", last.From)
 		}
-		return fmt.Sprintf("It is too late to cancel the move: %s belongs to node %s.%s See `vmctl vm show %s`.", name, last.To, caveat, name)
+		return fmt.Sprintf("It is too late to cancel the migration: %s belongs to node %s.%s See `vmctl vm show %s`.", name, last.To, caveat, name)
 	}
-	return fmt.Sprintf("The move was cancelled. %s stays where it was, unless it was just over: see `vmctl vm show %s`.", name, name)
+	return fmt.Sprintf("The migration was cancelled. %s stays where it was, unless it had just switched over: see `vmctl vm show %s`.", name, name)
 }
 
 func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
@@ -136,9 +136,9 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 	slowdown, err := strconv.ParseFloat(strings.TrimSpace(part), 64)
 	switch {
 	case err != nil:
-		return options, usageErrorf(c, "--max-slowdown: %q is no percentage, such as 50%%", c.String("max-slowdown"))
+		return options, usageErrorf(c, "--max-slowdown: %q is not a percentage, such as 50%%", c.String("max-slowdown"))
 	case !percent && slowdown > 0 && slowdown < 1:
-		return options, usageErrorf(c, "--max-slowdown: %s may mean %v %% or %v %%: write the one that you mean, with %%", part, 100*slowdown, slowdown)
+		return options, usageErrorf(c, "--max-slowdown: %s may mean %v %% or %v %%: add a %% sign to the value that you mean", part, 100*slowdown, slowdown)
 	}
 	options.MaxSlowdown = slowdown / 100
 	if c.IsSet("max-bandwidth") {
@@ -167,7 +167,7 @@ func migrationProgress(m api.Migration) string {
 	case m.MemoryProgress < 1:
 		return fmt.Sprintf("%s: %s, %.0f %% of its memory, %.0f MB sent", m.VM, m.Phase, 100*m.MemoryProgress, float64(m.SentBytes)/1e6)
 	}
-	return fmt.Sprintf("%s: %s, round %d, downtime %.2f s, changes %.1f MB/s, link %.1f MB/s",
+	return fmt.Sprintf("%s: %s, round %d, downtime %.2f s, dirty %.1f MB/s, link %.1f MB/s",
 		m.VM, m.Phase, m.Rounds, m.ExpectedDowntimeSeconds, float64(m.WrittenPerSecond)/1e6, float64(m.LinkPerSecond)/1e6)
 }
 

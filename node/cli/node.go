@@ -18,58 +18,62 @@ import (
 )
 
 func nodeCommand() *cli.Command {
-	return commandGroup("node", "run and control the agent of this host",
+	return commandGroup("node", "run and manage the vmctl agent on this host",
 		&cli.Command{
 			Name: "run", Usage: "run the agent in the foreground; guests keep running when it stops",
-			Description: "The settings in the config file have the names of the flags without the dashes, such as\n" +
+			Description: "Settings in the config file are named like the flags, without the leading dashes:\n" +
 				"   listen: 10.0.0.1:7440\n   accel: kvm\n\n" +
-				"If the agent cannot start with the config file, it uses the settings that it last started with, and raises the\n" +
-				"alarm \"configuration\". To check the file first, run `vmctl doctor`.\n\n" +
-				"The config file also says who is notified of events and alarms (notify); see the example\n" +
+				"If the agent cannot start with the config file, it falls back to its last working settings and\n" +
+				"raises the alarm \"configuration\". To check the file beforehand, run `vmctl doctor`.\n\n" +
+				"The config file also lists the notification targets for events and alarms (notify); see\n" +
 				"/usr/share/vmctl/vmctl.yaml.\n" +
-				"If the agent or the host stops first, the next agent sends the missing notifications, as long as their events\n" +
-				"are in the log (20,000 events). After a crash, notifications of the last half minute may arrive twice, with\n" +
-				"the same id.\n\n" +
+				"Notifications that are pending when the agent or the host stops are sent after the next start,\n" +
+				"as long as their events are still in the event log (20,000 events). After a crash,\n" +
+				"notifications from the last 30 seconds may be delivered twice, with the same id.\n\n" +
 				"Examples:\n   vmctl node run --listen 10.0.0.1:7440\n" +
 				"   vmctl node run --name b --listen 127.0.0.1:7450 --state-dir /tmp/b --runtime-dir /tmp/b/run",
 			Flags: []cli.Flag{
 				&cli.StringFlag{Name: "name", Usage: "`NAME` of this node; default: the host name"},
 				&cli.StringFlag{Name: "state-dir", Value: defaultStateDir, Usage: "`DIR` for disks and the database"},
 				&cli.StringFlag{Name: "runtime-dir", Value: defaultRuntimeDir, Usage: "`DIR` for sockets; keep the path short"},
-				&cli.StringFlag{Name: "ram-dir", Usage: "`DIR` for the memory of guests; must be on a tmpfs; default: a tmpfs that the agent mounts at /dev/shm/vmctl-NAME"},
+				&cli.StringFlag{Name: "ram-dir", Usage: "`DIR` for guest memory; must be on a tmpfs; default: the agent mounts one at /dev/shm/vmctl-NAME"},
 				&cli.StringFlag{Name: "listen", Usage: "listen for the peer on `ADDR:PORT`; without it, this node cannot have a peer"},
-				&cli.StringFlag{Name: "advertise", Usage: "tell the peer to use `ADDR:PORT` instead of the address of --listen"},
+				&cli.StringFlag{Name: "advertise", Usage: "advertise `ADDR:PORT` to the peer instead of the --listen address"},
 				&cli.StringFlag{Name: "accel", Value: "auto", Usage: "accelerator `NAME`: auto, kvm or tcg"},
-				&cli.StringFlag{Name: "dirty-tracking", Value: "auto", EnvVars: []string{"VMCTL_DIRTY_TRACKING"}, Usage: "`METHOD` by which checkpoints find dirty pages: auto, uffd-sync or hashing"},
-				&cli.StringFlag{Name: "watchdog", Usage: "watchdog `DEVICE` that resets this host if a guest cannot be stopped when its lease ends; default: none"},
-				&cli.BoolFlag{Name: "jail", Value: true, EnvVars: []string{"VMCTL_JAIL"}, Usage: "run each QEMU as a user of its own, who sees only its files"},
-				&cli.StringFlag{Name: "jail-paths", EnvVars: []string{"VMCTL_JAIL_PATHS"}, Usage: "more `PATHS` that each QEMU sees, separated by colons"},
-				&cli.StringFlag{Name: "metrics", Usage: "`ADDRESS`, or path of a socket, where a Prometheus server asks; default: none"},
-				&cli.StringFlag{Name: "guest-memory", Usage: "maximum memory `SIZE` for guests and replicas; copies made for checkpoints do not count; default: all memory of the host"},
-				&cli.StringFlag{Name: "memory-reserve", Usage: "memory `SIZE` to keep free: vmctl stops checkpoints before it uses this memory; default: 5 % of the host's, 256M to 2G"},
+				&cli.StringFlag{Name: "dirty-tracking", Value: "auto", EnvVars: []string{"VMCTL_DIRTY_TRACKING"}, Usage: "dirty page tracking `METHOD` for checkpoints: auto, uffd-sync or hashing"},
+				&cli.StringFlag{Name: "watchdog", Usage: "watchdog `DEVICE` that resets this host if a guest cannot be stopped on lease expiry; default: none"},
+				&cli.BoolFlag{Name: "jail", Value: true, EnvVars: []string{"VMCTL_JAIL"}, Usage: "sandbox each QEMU under its own user, with access to its own files only"},
+				&cli.StringFlag{Name: "jail-paths", EnvVars: []string{"VMCTL_JAIL_PATHS"}, Usage: "extra `PATHS` visible in each QEMU sandbox, separated by colons"},
+				&cli.StringFlag{Name: "metrics", Usage: "serve Prometheus metrics on `ADDRESS` or on a socket path; default: none"},
+				&cli.StringFlag{Name: "guest-memory", Usage: "total memory `SIZE` for guests and replicas, excluding checkpoint copies; default: all host memory"},
+				&cli.StringFlag{Name: "memory-reserve", Usage: "memory `SIZE` to keep free; checkpoints stop rather than use it; default: 5 % of RAM, 256M to 2G"},
 				&cli.StringFlag{Name: "config", Usage: "YAML `FILE` with settings; flags override it"},
-				&cli.BoolFlag{Name: "verbose", Usage: "log more details", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "verbose", Usage: "enable debug logging", DisableDefaultText: true},
 			},
 			Action: nodeRun,
 		},
 		&cli.Command{Name: "status", Usage: "show this node, its alarms and its notification targets", Action: nodeStatus},
 		&cli.Command{
-			Name: "maintenance", Usage: "on: move the guests of this node to the peer; off: accept guests again", ArgsUsage: "on|off",
-			Description: "Switch maintenance on before you work on this host. A guest with protection resume continues on the peer at once.\n" +
-				"A guest with protection restart is shut down here and booted there. Guests without protection, and stopped ones,\n" +
-				"are copied and then moved. What cannot be moved stays here; the command lists it with the reason. After\n" +
-				"maintenance, only guests with --failback when-synced return automatically.\n\n" +
-				"Maintenance stays on after a reboot. The peer knows about it: while this node is away, the peer shows\n" +
-				"\"protection is reduced\" instead of an alarm. No guest can be moved to, created on or started on a node in\n" +
-				"maintenance. One exception: if the peer dies, this node takes over the guests that it can, because no other\n" +
-				"node could.",
+			Name: "maintenance", Usage: "on: drain this node's guests to the peer; off: accept guests again", ArgsUsage: "on|off",
+			Description: "Turn maintenance on before you work on this host. Guests with protection resume switch over to\n" +
+				"the peer immediately. Guests with protection restart are shut down here and booted there.\n" +
+				"Unprotected and stopped guests are copied first and then migrated. Guests that cannot be moved\nstay here and are listed with the reason. " +
+				"After maintenance, only guests with\n" +
+				"--failback when-synced return automatically.\n" +
+				"\n" +
+				"Maintenance stays on across reboots. While this node is down, the peer reports \"protection is\n" +
+				"reduced\" instead of raising an alarm. No guest can be migrated to, created on or started on a\n" +
+				"node in maintenance. The exception is a failure of the peer: this node then takes over the\n" +
+				"guests that it can, because no other node is left.",
 			Action: nodeMaintenance,
 		},
 		&cli.Command{
-			Name: "shutdown", Usage: "move or stop the guests of this node, then stop the agent",
-			Description: "Use this command before you switch off a host without systemd. With systemd, vmctl does the same automatically\n" +
-				"when the host shuts down or reboots. Protected guests continue on the peer, and so do others that can be copied\n" +
-				"in time. The rest is asked to shut down, and killed after a minute. They start again with the next agent.",
+			Name: "shutdown", Usage: "migrate or stop this node's guests, then stop the agent",
+			Description: "Run this command before you power off a host without systemd. With systemd, vmctl does the same\n" +
+				"automatically when the host shuts down or reboots.\n" +
+				"\n" +
+				"Protected guests continue on the peer, as do other guests that can be copied in time. The rest\n" +
+				"are asked to shut down and are killed after a minute. They start again when the agent does.",
 			Action: nodeShutdown,
 		},
 		&cli.Command{

@@ -46,7 +46,7 @@ func nodeMaintenance(c *cli.Context) error {
 func peerStateText(state string) string {
 	switch state {
 	case "":
-		return "goes on on the peer"
+		return "continues on the peer"
 	case api.MovedStopped:
 		return "is stopped and belongs to the peer"
 	}

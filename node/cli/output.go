@@ -138,7 +138,7 @@ func formatProgress(done float64, bytesPerSecond int64, remainingSeconds float64
 // protectionText summarizes a guest's protection level and the current state of its replication.
 func protectionText(v api.VM) string {
 	if f := v.Filling; v.Protection.Level == "none" && f != nil && f.Protection != "" {
-		return fmt.Sprintf("none, %s when its disks are here (%.0f %%)", f.Protection, 100*f.Progress)
+		return fmt.Sprintf("none, %s once its disks are restored (%.0f %%)", f.Protection, 100*f.Progress)
 	}
 	if v.Protection.Level == "none" {
 		return "none"

@@ -16,12 +16,12 @@ func printPromotionAdvice(w io.Writer, promotions ...api.Promotion) {
 	}
 	peer := promotions[0].PeerOff
 	if why := promotions[0].CutOff; why != "" {
-		fmt.Fprintf(w, "%s. Look at its cable and switch first: when they are mended, no command is needed.\n\n", why)
+		fmt.Fprintf(w, "%s. Check its cable and network switch first: once they are fixed, no command is needed.\n\n", why)
 	}
-	fmt.Fprintf(w, "Is host %s switched off? Look at it. If it is off, run on this host:\n\n", peer)
+	fmt.Fprintf(w, "Is host %s switched off? Check it. If it is off, run on this host:\n\n", peer)
 	for _, o := range promotions {
 		fmt.Fprintf(w, "    %s\n      %s.\n", o.Command, o.Cost)
 	}
-	fmt.Fprintf(w, "\nIf %s still runs, do not: two copies of a guest would write, and both would be damaged.\n", peer)
-	fmt.Fprintf(w, "Or switch %s on again: then no command is needed. After the command, switch it on only when it can reach this host.\n\n", peer)
+	fmt.Fprintf(w, "\nDo not do this if %s is still running: two copies of a guest would write, and both would be damaged.\n", peer)
+	fmt.Fprintf(w, "Alternatively, switch %s on again; then no command is needed. If you do run the command, switch that host on only once it can reach this one.\n\n", peer)
 }

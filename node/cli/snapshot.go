@@ -13,7 +13,7 @@ import (
 
 // snapshotCommand returns the `vmctl snapshot` command group.
 func snapshotCommand() *cli.Command {
-	return commandGroup("snapshot", "keep a guest as it is, and go back to it",
+	return commandGroup("snapshot", "create, restore and manage snapshots of guests",
 		snapshotCreateCommand(), snapshotListCommand(), snapshotShowCommand(), snapshotRestoreCommand(),
 		snapshotCloneCommand(), snapshotRemoveCommand(), snapshotVerifyCommand())
 }

@@ -11,14 +11,16 @@ import (
 
 func snapshotCloneCommand() *cli.Command {
 	return &cli.Command{
-		Name: "clone", Usage: "make a new guest of a snapshot", ArgsUsage: "VM NAME NEWVM",
-		Description: "The new guest has copies of the disks, and a UUID and MAC addresses of its own. It is stopped, and boots when it\n" +
-			"is started: with the memory of the snapshot it would take itself for the old guest.\n\n" +
+		Name: "clone", Usage: "create a new guest from a snapshot", ArgsUsage: "VM NAME NEWVM",
+		Description: "The new guest gets copies of the disks and its own UUID and MAC addresses. It is created\n" +
+			"stopped and boots when started, because resuming from the snapshot's memory would give it the\n" +
+			"identity of the original guest.\n" +
+			"\n" +
 			"Example:\n   vmctl snapshot clone till before-upgrade till-test --start",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "memory", Usage: "go on from the memory of the snapshot, with the addresses that the old guest had then", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "memory", Usage: "resume from the snapshot's memory, with the addresses that the original guest had", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "start", Usage: "start the new guest", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "force", Usage: "skip the checks of failover capacity and disk space", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity and free space checks", DisableDefaultText: true},
 		},
 		Action: snapshotClone,
 	}
@@ -37,6 +39,6 @@ func snapshotClone(c *cli.Context) error {
 	}
 	printSnapshotWarnings(c, work)
 	return printResult(c, work, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s made of snapshot %s of %s\n", args[2], args[1], args[0])
+		fmt.Fprintf(w, "%s created from snapshot %s of %s\n", args[2], args[1], args[0])
 	})
 }

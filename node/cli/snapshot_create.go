@@ -12,14 +12,14 @@ import (
 
 func snapshotCreateCommand() *cli.Command {
 	return &cli.Command{
-		Name: "create", Usage: "keep a guest as it is now", ArgsUsage: "VM [NAME]",
-		Description: "A running guest is kept with its memory: it goes on exactly there when it is restored. It stands still for\n" +
-			"some milliseconds. Without NAME the snapshot is named after the time.\n\n" +
+		Name: "create", Usage: "take a snapshot of a guest", ArgsUsage: "VM [NAME]",
+		Description: "The snapshot of a running guest includes its memory, so a restore resumes at exactly this point.\n" +
+			"The guest is paused for a few milliseconds. NAME defaults to a timestamp.\n\n" +
 			"Examples:\n   vmctl snapshot create till\n   vmctl snapshot create till before-upgrade --description 'Debian 12' --expire 30d",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "no-memory", Usage: "keep the disks only: the guest boots when it is restored", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "quiesce", Usage: "have qemu-guest-agent in the guest freeze its file systems for the moment", DisableDefaultText: true},
-			&cli.StringFlag{Name: "description", Usage: "a `TEXT` for people"},
+			&cli.BoolFlag{Name: "no-memory", Usage: "save only the disks; the guest boots when it is restored", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "quiesce", Usage: "freeze the guest's file systems during the snapshot; needs qemu-guest-agent", DisableDefaultText: true},
+			&cli.StringFlag{Name: "description", Usage: "describe the snapshot with `TEXT`"},
 			&cli.StringFlag{Name: "expire", Usage: "remove the snapshot after this `TIME`, such as 12h or 30d; default: never"},
 		},
 		Action: snapshotCreate,
@@ -60,7 +60,7 @@ func snapshotCreate(c *cli.Context) error {
 	return printResult(c, s, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "snapshot %s of %s: %s, %s, of which %s are new\n", s.Name, s.VM, snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes))
 		if s.PauseMS > 0 {
-			fmt.Fprintf(w, "the guest stood still for %.0f ms\n", s.PauseMS)
+			fmt.Fprintf(w, "the guest was paused for %.0f ms\n", s.PauseMS)
 		}
 	})
 }

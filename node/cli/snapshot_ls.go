@@ -12,9 +12,9 @@ import (
 
 func snapshotListCommand() *cli.Command {
 	return &cli.Command{
-		Name: "ls", Usage: "list snapshots, as a tree of which came from which", ArgsUsage: "[VM]",
-		Description: "A star marks the snapshot that the guest was restored from or taken last: it goes on from there. NEW is what\n" +
-			"a snapshot has added to the space that all of them take.",
+		Name: "ls", Usage: "list snapshots as a tree", ArgsUsage: "[VM]",
+		Description: "An asterisk marks the guest's current snapshot: the one that was last taken or restored.\n" +
+			"NEW is the amount of data that a snapshot added to the snapshot store.",
 		Action: snapshotList,
 	}
 }
@@ -73,7 +73,7 @@ func printSnapshotTree(w *tabwriter.Writer, all []api.Snapshot, parent, indent s
 }
 
 func snapshotShowCommand() *cli.Command {
-	return &cli.Command{Name: "show", Usage: "show what is known of a snapshot", ArgsUsage: "VM NAME", Action: snapshotShow}
+	return &cli.Command{Name: "show", Usage: "show the details of a snapshot", ArgsUsage: "VM NAME", Action: snapshotShow}
 }
 
 func snapshotShow(c *cli.Context) error {
@@ -92,8 +92,8 @@ func snapshotShow(c *cli.Context) error {
 		}
 		for _, line := range [][2]string{
 			{"guest", s.VM + " (" + s.UUID + ")"}, {"snapshot", s.Name + " (" + s.ID + ")"}, {"description", tableCell(s.Description)},
-			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"kept on", strings.Join(s.Nodes, " and ")}, {"guest then", s.State}, {"has", snapshotContentsText(s)},
-			{"came from", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", formatBytes(s.MemoryBytes)},
+			{"taken", s.Time.Local().Format("2006-01-02 15:04:05") + " on node " + s.Node}, {"stored on", strings.Join(s.Nodes, " and ")}, {"guest state", s.State}, {"has", snapshotContentsText(s)},
+			{"parent", s.Parent}, {"expires", expiryText(s)}, {"disks", strings.Join(disks, ", ")}, {"memory", formatBytes(s.MemoryBytes)},
 			{"size", formatBytes(s.Bytes) + ", of which " + formatBytes(s.StoredBytes) + " were new"}, {"machine", s.Machine + ", QEMU " + s.QEMU},
 		} {
 			if line[1] != "" {

@@ -11,13 +11,17 @@ import (
 
 func snapshotRestoreCommand() *cli.Command {
 	return &cli.Command{
-		Name: "restore", Usage: "have a guest go back to a snapshot", ArgsUsage: "VM NAME",
-		Description: "The guest goes on where it was then, with the same memory, disks and hardware; from a snapshot without memory\n" +
-			"it boots. The guest as it is now is kept as a snapshot first. Until everything is ready the guest runs on.\n\n" +
+		Name: "restore", Usage: "revert a guest to a snapshot", ArgsUsage: "VM NAME",
+		Description: "The guest resumes where it was at the snapshot, with the same memory, disks and hardware. If\n" +
+			"the snapshot has no memory, the guest boots.\n" +
+			"\n" +
+			"The current state is saved as a snapshot first. The guest keeps running until everything is\n" +
+			"prepared for the restore.\n" +
+			"\n" +
 			"Examples:\n   vmctl snapshot restore till before-upgrade\n   vmctl snapshot restore till before-upgrade --discard-current",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "discard-current", Usage: "do not keep the guest as it is now", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "no-memory", Usage: "boot the guest from the disks of the snapshot", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "force", Usage: "skip the check for free disk space", DisableDefaultText: true},
 		},
 		Action: snapshotRestore,
@@ -38,13 +42,13 @@ func snapshotRestore(c *cli.Context) error {
 	}
 	printSnapshotWarnings(c, work)
 	return printResult(c, work, func(w *tabwriter.Writer) {
-		how := "has the disks of"
+		how := "had its disks restored from"
 		if work.Resumed {
-			how = "goes on from"
+			how = "resumed from"
 		}
 		fmt.Fprintf(w, "%s %s snapshot %s\n", work.VM, how, work.Snapshot)
 		if work.Kept != "" {
-			fmt.Fprintf(w, "as it was before, it is kept as snapshot %s\n", work.Kept)
+			fmt.Fprintf(w, "the previous state is saved as snapshot %s\n", work.Kept)
 		}
 	})
 }

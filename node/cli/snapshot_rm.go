@@ -9,7 +9,7 @@ import (
 
 func snapshotRemoveCommand() *cli.Command {
 	return &cli.Command{
-		Name: "rm", Usage: "remove a snapshot; all others stay whole", ArgsUsage: "VM NAME",
+		Name: "rm", Usage: "remove a snapshot; other snapshots are not affected", ArgsUsage: "VM NAME",
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "VM", "NAME")
 			if err != nil {

@@ -13,8 +13,8 @@ import (
 
 func snapshotVerifyCommand() *cli.Command {
 	return &cli.Command{
-		Name: "verify", Usage: "read all of a snapshot, and check it", ArgsUsage: "VM [NAME]",
-		Description: "Without NAME all snapshots of the guest are checked. The exit code is 1 if one is damaged.",
+		Name: "verify", Usage: "read all data of a snapshot and verify its integrity", ArgsUsage: "VM [NAME]",
+		Description: "Without NAME, all snapshots of the guest are verified. The exit code is 1 if any is damaged.",
 		Action:      snapshotVerify,
 	}
 }
@@ -38,13 +38,13 @@ func snapshotVerify(c *cli.Context) error {
 	err = printResult(c, work, func(w *tabwriter.Writer) {
 		for _, name := range work.Checked {
 			if work.Damaged[name] == "" {
-				fmt.Fprintf(w, "%s: whole\n", name)
+				fmt.Fprintf(w, "%s: intact\n", name)
 			}
 		}
 	})
 	if damaged := slices.Sorted(maps.Keys(work.Damaged)); err == nil && len(damaged) > 0 {
 		return api.Errorf(api.Failed, "snapshot %s of %s is damaged: %s", damaged[0], work.VM, work.Damaged[damaged[0]]).
-			WithHint("%s cannot be restored whole. Check the disk that has the agent's state directory.", pluralize(len(damaged), "snapshot"))
+			WithHint("%s cannot be fully restored. Check the disk that holds the agent's state directory.", pluralize(len(damaged), "snapshot"))
 	}
 	return err
 }

@@ -14,9 +14,9 @@ import (
 func statusCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "status",
-		Usage: "show whether guests are protected, with nodes, alarms and guests",
-		Description: "The first line says whether all guests are protected. The exit code does not: it is 0 if the agent answered.\n" +
-			"Scripts can read the field `protected` of --output json.",
+		Usage: "show an overview of protection, nodes, alarms and guests",
+		Description: "The first line shows whether all guests are protected. The exit code does not reflect this: it\n" +
+			"is 0 whenever the agent responds. Scripts can read the `protected` field of --output json.",
 		Action: func(c *cli.Context) error {
 			if _, err := exactArgs(c); err != nil {
 				return err

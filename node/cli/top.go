@@ -20,15 +20,17 @@ import (
 // topCommand returns `vmctl top`.
 func topCommand() *cli.Command {
 	return &cli.Command{
-		Name: "top", Usage: "show what hosts and guests take, now or since a time",
-		Description: "On a terminal the screen is live: c, m, d and n sort by processors, memory, disks and network, v by name; q ends it.\n" +
-			"Otherwise it is printed once, after the first interval.\n\n" +
-			"With --since it shows means, the most, and graphs of that time. The agent keeps a week.\n\n" +
+		Name: "top", Usage: "show the current or past resource usage of hosts and guests",
+		Description: "On a terminal the display updates continuously. Press c, m, d or n to sort by CPU, memory, disk\nor network, v to sort by name, and q to quit. " +
+			"Without a terminal, the command prints one\n" +
+			"sample after the first interval.\n" +
+			"\n" +
+			"With --since it shows averages, peaks and graphs for that period. The agent retains one week.\n\n" +
 			"Examples:\n   vmctl top --since 12h\n   vmctl top --since 7d --sort memory",
 		Flags: []cli.Flag{
-			&cli.DurationFlag{Name: "interval", Value: 2 * time.Second, Usage: "`TIME` between two looks"},
-			&cli.DurationFlag{Name: "since", Usage: "show the last `TIME`, such as 12h or 7d", DefaultText: "now"},
-			&cli.StringFlag{Name: "sort", Value: "cpu", Usage: "by this `COLUMN`: cpu, memory, disk, network or vm"},
+			&cli.DurationFlag{Name: "interval", Value: 2 * time.Second, Usage: "`TIME` between updates"},
+			&cli.DurationFlag{Name: "since", Usage: "show the history of the last `TIME`, such as 12h or 7d", DefaultText: "now"},
+			&cli.StringFlag{Name: "sort", Value: "cpu", Usage: "sort by `COLUMN`: cpu, memory, disk, network or vm"},
 		},
 		Action: runTop,
 	}
@@ -53,7 +55,7 @@ func runTop(c *cli.Context) error {
 	case err != nil:
 		return err
 	case window > loadHistoryRetention:
-		return usageErrorf(c, "--since %v: the agent keeps a week", window)
+		return usageErrorf(c, "--since %v: the agent retains only one week of history", window)
 	case c.IsSet("since"):
 		return showLoadHistory(c, max(window, time.Minute), sortKey)
 	}
@@ -132,7 +134,7 @@ func (s *loadView) print(w *tabwriter.Writer) {
 			formatBytes(int64(g.Read)), formatBytes(int64(g.Written)), formatBytes(int64(g.Received)), formatBytes(int64(g.Sent)))
 	}
 	if len(s.Guests) == 0 {
-		fmt.Fprintln(w, "no guest runs")
+		fmt.Fprintln(w, "no guests are running")
 	}
 }
 
@@ -165,7 +167,7 @@ func runLiveTop(c *cli.Context, sampler *usageSampler, interval time.Duration, s
 	}()
 	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	drawScreen(to, "The first figures come in a moment.")
+	drawScreen(to, "Collecting the first sample...")
 	var screen loadView
 	for {
 		select {

@@ -31,8 +31,8 @@ func showLoadHistory(c *cli.Context, window time.Duration, sortKey string) error
 		return err
 	}
 	if len(mean.Points) == 0 {
-		return api.Errorf(api.NotFound, "nothing is known of the load since %s", since.Format(time.DateTime)).
-			WithHint("The agent looks each minute and keeps a week.")
+		return api.Errorf(api.NotFound, "there is no load history since %s", since.Format(time.DateTime)).
+			WithHint("The agent samples the load every minute and retains one week.")
 	}
 	all := loadView{Load: mean.Points[0].Load}
 	all.sort(sortKey)

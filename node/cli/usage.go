@@ -48,7 +48,7 @@ func expectedValueHint(c *cli.Context, text string) string {
 		return ": give a percentage, such as 10%"
 	}
 	if strings.TrimPrefix(name, "-") == "cpu-limit" {
-		return ": give a number of processors, such as 0.5"
+		return ": give a number of CPUs, such as 0.5"
 	}
 	switch findFlag(c.Command.Flags, name).(type) {
 	case *cli.DurationFlag:

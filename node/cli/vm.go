@@ -22,14 +22,14 @@ func vmCommand() *cli.Command {
 		&cli.Command{Name: "show", Usage: "show the state and the spec of a guest", ArgsUsage: "NAME", Action: vmShow},
 		vmVerbCommand(api.Start, "start a guest and wait until it runs", forceFlag("skip the failover capacity check")),
 		vmVerbCommand(api.Stop, "shut a guest down; kill it if it does not stop in time",
-			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "give the guest this `TIME` to shut down, such as 30s"}),
-		vmVerbCommand(api.Kill, "stop a guest at once, like a power cut"),
+			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "wait up to `TIME` for the guest to shut down, such as 30s"}),
+		vmVerbCommand(api.Kill, "stop a guest immediately, like a power cut"),
 		vmVerbCommand(api.Reset, "reset a guest, like its reset button"),
 		vmVerbCommand(api.Pause, "pause a guest; it stays in memory"),
-		vmVerbCommand(api.Unpause, "continue a paused guest"),
+		vmVerbCommand(api.Unpause, "resume a paused guest"),
 		&cli.Command{
 			Name: "rm", Usage: "remove a stopped guest with its disks and its replica", ArgsUsage: "NAME",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "stop the guest first if it runs; remove it even if the peer does not answer", DisableDefaultText: true}},
+			Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "stop the guest if it is running, and remove it even if the peer is unreachable", DisableDefaultText: true}},
 			Action: vmRemove,
 		},
 		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
@@ -152,7 +152,7 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d))
 	}
 	if f := v.Filling; f != nil {
-		fmt.Fprintf(w, "filling\t%.0f %% of its disks are here, the rest comes from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)
+		fmt.Fprintf(w, "filling\t%.0f %% of its disks are local, the rest is streaming from backup %s in %s\n", 100*f.Progress, shortID(f.Backup), f.Place)
 	}
 	for _, k := range v.Kept {
 		fmt.Fprintf(w, "kept\t%s\n", divergedDisksText(k))
@@ -234,7 +234,7 @@ func vmRemove(c *cli.Context) error {
 func vmLogsCommand() *cli.Command {
 	return &cli.Command{
 		Name: "logs", Usage: "print the serial log of a guest", ArgsUsage: "NAME",
-		Flags: []cli.Flag{&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "also print new output, until Ctrl-C", DisableDefaultText: true}},
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new output until Ctrl-C", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NAME")
 			if err != nil {

@@ -13,8 +13,9 @@ import (
 
 func vmCDROMCommand() *cli.Command {
 	return &cli.Command{
-		Name: "cdrom", Usage: "put a CD into a guest's drive, or take it out", ArgsUsage: "NAME FILE|eject",
-		Description: `The guest may run. FILE is on the guest's host; the guest gets a copy of it, and so does its replica.
+		Name: "cdrom", Usage: "insert or eject a guest's CD", ArgsUsage: "NAME FILE|eject",
+		Description: `The guest can be running. FILE is a path on the guest's host. The guest and its replica each
+get a copy of the file.
 
 Examples:
    vmctl vm cdrom web tools.iso
@@ -36,7 +37,7 @@ func vmCDROM(c *cli.Context) error {
 	drives, n := spec.CDROMs, c.Int("drive")
 	if n < 1 || n > len(drives) {
 		return api.Errorf(api.Conflict, "%s has no CD drive %d", spec.Name, n).
-			WithHint("While it is stopped, `vmctl vm set %s --cdrom FILE` gives it one, and the flag twice gives it two.", spec.Name)
+			WithHint("To add a drive, stop the guest and run `vmctl vm set %s --cdrom FILE`. Give the flag twice for two drives.", spec.Name)
 	}
 	result := "is empty"
 	if drives[n-1] = (vm.Drive{}); args[1] != "eject" {

@@ -28,13 +28,13 @@ func cloudInitFlags(change bool) []cli.Flag {
 		unchanged = "unchanged"
 	}
 	return []cli.Flag{
-		&cli.StringFlag{Name: "user", Usage: "cloud-init makes the user `NAME`, who may become root", DefaultText: unchanged},
-		&cli.StringSliceFlag{Name: "ssh-key", Usage: "public SSH key of that user, from `FILE`; can be repeated", DefaultText: unchanged},
-		&cli.StringFlag{Name: "password", Usage: "`PASSWORD` of that user; - asks for it", DefaultText: unchanged},
-		&cli.StringSliceFlag{Name: "ip", Usage: "`ADDRESS` of the first network card, such as 10.0.0.5/24, or dhcp; repeat it for the next", DefaultText: unchanged},
-		&cli.StringFlag{Name: "gateway", Usage: "`ADDRESS` of the router, with --ip", DefaultText: unchanged},
-		&cli.StringSliceFlag{Name: "dns", Usage: "`ADDRESS` of a name server, with --ip; can be repeated", DefaultText: unchanged},
-		&cli.StringFlag{Name: "cloud-init", Usage: "your own user data for cloud-init, from `FILE`", DefaultText: unchanged},
+		&cli.StringFlag{Name: "user", Usage: "create the user `NAME` with cloud-init; the user can become root", DefaultText: unchanged},
+		&cli.StringSliceFlag{Name: "ssh-key", Usage: "read that user's SSH public key from `FILE`; can be repeated", DefaultText: unchanged},
+		&cli.StringFlag{Name: "password", Usage: "`PASSWORD` of that user; use - to be prompted", DefaultText: unchanged},
+		&cli.StringSliceFlag{Name: "ip", Usage: "IP `ADDRESS` of the first NIC, such as 10.0.0.5/24, or dhcp; repeat for further NICs", DefaultText: unchanged},
+		&cli.StringFlag{Name: "gateway", Usage: "default gateway `ADDRESS`, with --ip", DefaultText: unchanged},
+		&cli.StringSliceFlag{Name: "dns", Usage: "DNS server `ADDRESS`, with --ip; can be repeated", DefaultText: unchanged},
+		&cli.StringFlag{Name: "cloud-init", Usage: "read custom cloud-init user data from `FILE`", DefaultText: unchanged},
 	}
 }
 
@@ -96,10 +96,10 @@ func readPublicKeys(from string) (keys []string, err error) {
 		return nil, err
 	}
 	if strings.Contains(string(data), "PRIVATE KEY-----") {
-		return nil, fmt.Errorf("%s is a private key, which stays with you: give the public one, %s.pub", from, from)
+		return nil, fmt.Errorf("%s is a private key: give the public one, %s.pub", from, from)
 	}
 	if strings.HasPrefix(string(data), "PuTTY-User-Key-File") {
-		return nil, fmt.Errorf("%s is a private key, which stays with you: give the file that PuTTYgen's \"Save public key\" writes", from)
+		return nil, fmt.Errorf("%s is a private key: give the file that PuTTYgen's \"Save public key\" writes", from)
 	}
 	data = rfc4716Key.ReplaceAllFunc(data, func(block []byte) []byte { return toOpenSSHKey(rfc4716Key.FindSubmatch(block)[1]) })
 	for line := range strings.Lines(string(data)) {
@@ -139,7 +139,7 @@ func readGuestPassword(in io.Reader, out io.Writer) (string, error) {
 	if !ok || !term.IsTerminal(int(file.Fd())) {
 		line, err := bufio.NewReader(in).ReadString('\n')
 		if line = strings.TrimRight(line, "\r\n"); line == "" {
-			return "", errors.Join(errors.New("there is none on standard input"), err)
+			return "", errors.Join(errors.New("no password on standard input"), err)
 		}
 		return line, nil
 	}
@@ -154,7 +154,7 @@ func readGuestPassword(in io.Reader, out io.Writer) (string, error) {
 		typed[i] = string(input)
 	}
 	if typed[0] != typed[1] || typed[0] == "" {
-		return "", errors.New("you have typed nothing, or two different ones")
+		return "", errors.New("the password is empty, or the two entries differ")
 	}
 	return typed[0], nil
 }

@@ -19,10 +19,10 @@ const consoleEscape = 0x1d
 func vmConsoleCommand() *cli.Command {
 	return &cli.Command{
 		Name: "console", Usage: "connect to the serial console of a guest; Ctrl-] disconnects", ArgsUsage: "NAME",
-		Description: "Only one user can be connected at a time. If standard input is not a terminal, it is sent to the\n" +
-			"guest, and the console stays open when the input ends. `vmctl vm logs` also has everything that\n" +
-			"the guest wrote.",
-		Flags: []cli.Flag{&cli.BoolFlag{Name: "screen", Usage: "connect standard input and output to its screen, for a VNC viewer", DisableDefaultText: true}},
+		Description: "Only one user can be connected at a time. If standard input is not a terminal, it is sent to\n" +
+			"the guest, and the console stays open after the input ends. `vmctl vm logs` also shows all\n" +
+			"console output.",
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "screen", Usage: "connect standard input and output to the guest's VNC display, for a VNC viewer", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NAME")
 			if err != nil {
@@ -59,7 +59,7 @@ func vmConsoleCommand() *cli.Command {
 // VNC is a binary protocol, so there is no escape key.
 func relayVNC(c *cli.Context, guest string) error {
 	if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		return usageErrorf(c, "--screen speaks VNC; give a viewer a port with: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
+		return usageErrorf(c, "--screen speaks the VNC protocol; to offer it to a viewer on a port, run: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
 	}
 	conn, err := api.OpenScreen(c.Context, agentClient(c), guest)
 	if err != nil {

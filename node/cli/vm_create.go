@@ -21,20 +21,22 @@ func vmCreateCommand() *cli.Command {
 		Name: "create", Usage: "create a guest", ArgsUsage: "NAME | -f FILE",
 		Description: deviceOptionsHelp + `
 
-A spec file (YAML or JSON) has the same words, with disks and nics as lists. 'vmctl vm show' prints the spec of a guest.
+A spec file (YAML or JSON) uses the same keys, with disks and nics as lists. 'vmctl vm show'
+prints the spec of an existing guest.
 
-If one node fails, the other must have room for its own running guests and all protected guests of the failed node.
-A guest that would not fit is refused (exit code 6), unless you give --force. So are disks for which a host lacks the
-space when they are made, and a MAC address that another guest has on the same bridge.
+If a node fails, its peer needs capacity for its own running guests plus all protected guests
+of the failed node. A guest that would not fit is refused (exit code 6) unless you use --force.
+The same applies if a host has too little free space to create the disks, or if another guest
+on the same bridge has the same MAC address.
 
 Examples:
    vmctl vm create web --memory 1G --disk image=debian.qcow2 --nic bridge=br0 --protection resume --start
    vmctl vm create -f web.yaml`,
 		Flags: append(specFlags(false),
-			&cli.StringFlag{Name: "checksum", Usage: "`SUM` of an image that is fetched, as sha256:... or sha512:...", DefaultText: "the one published beside it"},
+			&cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of a downloaded image: sha256:... or sha512:...", DefaultText: "the one published next to it"},
 			&cli.StringFlag{Name: "file", Aliases: []string{"f"}, Usage: "read the spec from `FILE`; - is standard input"},
-			&cli.BoolFlag{Name: "start", Usage: "start the guest at once", DisableDefaultText: true},
-			forceFlag("skip the checks of failover capacity, disk space and MAC addresses")),
+			&cli.BoolFlag{Name: "start", Usage: "start the guest after creating it", DisableDefaultText: true},
+			forceFlag("skip the failover capacity, free space and MAC address checks")),
 		Action: vmCreate,
 	}
 }
@@ -162,20 +164,21 @@ func forceFlag(usage string) cli.Flag {
 
 func vmSetCommand() *cli.Command {
 	return &cli.Command{
-		Name: "set", Usage: "change the spec of a guest", ArgsUsage: "NAME",
-		Description: `This changes only the settings that you give, at once. Limits change while the guest runs, and so do CPUs and memory
-up to --max-cpus and --max-memory. For other hardware the command says whether to stop the guest first. See also
-'vmctl vm disk' and 'vmctl vm nic'. To clear the setting, use --after '' or --append ''.
+		Name: "set", Usage: "change the settings of a guest", ArgsUsage: "NAME",
+		Description: `Only the settings that you give are changed, and they apply immediately. Limits can be changed
+while the guest runs, as can CPUs and memory up to --max-cpus and --max-memory. For other
+hardware, the command tells you if the guest must be stopped first. See also 'vmctl vm disk'
+and 'vmctl vm nic'. To clear --after or --append, pass an empty value ('').
 
---nic can be repeated. The cards that you give replace all cards of the guest. Separate words by commas:
+--nic can be repeated, and replaces all NICs of the guest. Separate its options with commas:
 ` + nicOptionsHelp + `
 
 Examples:
    vmctl vm set web --protection resume --interval 0.5
    vmctl vm set web --memory 2G`,
 		Flags: append(specFlags(true),
-			&cli.StringFlag{Name: "bus", Usage: "put all disks on `BUS`, virtio or sata, or one: disk1=virtio", DefaultText: "unchanged"},
-			forceFlag("skip the checks of failover capacity and MAC addresses")),
+			&cli.StringFlag{Name: "bus", Usage: "attach all disks to `BUS` (virtio or sata), or a single disk, as in disk1=virtio", DefaultText: "unchanged"},
+			forceFlag("skip the failover capacity and MAC address checks")),
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NAME")
 			if err != nil {

@@ -31,7 +31,7 @@ func parseDeviceOptions(flag, text string) (map[string]any, error) {
 		if defaultKey := map[string]string{"disk": "size", "nic": "type"}[flag]; !ok {
 			if guessedKey := guessOptionKey(flag, part); i > 0 || guessedKey != defaultKey && guessedKey != "" {
 				if strings.HasPrefix(part, " ") {
-					return nil, api.Errorf(api.Usage, "--%s %s: a comma ends a word, and none begins with a blank", flag, text).WithHint("A file with a comma in its name can be given in a spec file: see `vmctl vm create --help`.")
+					return nil, api.Errorf(api.Usage, "--%s %s: a comma separates options, and an option cannot start with a space", flag, text).WithHint("To use a file with a comma in its name, put it in a spec file: see `vmctl vm create --help`.")
 				}
 				return nil, api.Errorf(api.Usage, "--%s %s: %v", flag, text, missingKeyError(flag, part)).WithHint(deviceOptionsHint)
 			}
@@ -49,7 +49,7 @@ const deviceOptionsHint = "See `vmctl vm create --help`."
 // addDeviceOption validates one key=value pair of a disk or NIC and adds it to options.
 func addDeviceOption(options map[string]any, key, value string) error {
 	if key == "" {
-		return fmt.Errorf("%q has no word before the =", "="+value)
+		return fmt.Errorf("%q has no key before the =", "="+value)
 	}
 	if value == "" {
 		return fmt.Errorf("%s has no value", key)
@@ -69,13 +69,13 @@ func addDeviceOption(options map[string]any, key, value string) error {
 			break
 		}
 		if strings.Contains(value, "://") {
-			return fmt.Errorf("%s takes a file of this host: download %s first", key, value)
+			return fmt.Errorf("%s must be a local file: download %s first", key, value)
 		}
 		options[key] = absPath(value)
 	case "vlan", "slot":
 		n, err := strconv.Atoi(value)
 		if err != nil || n < 1 {
-			return fmt.Errorf("%s: use a number from 1", key)
+			return fmt.Errorf("%s: use a number of 1 or more", key)
 		}
 		options[key] = n
 	case "preallocate", "removable":

@@ -8,18 +8,20 @@ import (
 )
 
 func vmDiskCommand() *cli.Command {
-	remove := deviceRemoveCommand("disk", "DISK", "Unmount it in the guest first. Its file is kept, and the command says where.",
-		&cli.BoolFlag{Name: "delete", Usage: "delete its file, unless that was given by path=", DisableDefaultText: true})
-	return commandGroup("disk", "add, remove, enlarge and move disks; the guest may be running", deviceAddCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), &cli.Command{
-		Name: "resize", Usage: "make a disk larger; the guest may be running", ArgsUsage: "NAME DISK SIZE",
-		Description: "SIZE is the new size, such as 40G, or the increase with a plus, such as +10G. A disk cannot become smaller.\n" +
-			"A running guest sees the new size at once. Then enlarge the file system in the guest (growpart, resize2fs).\n\n" +
-			"If the guest is protected and runs, its replica is outdated until the disks there are as large and all data\n" +
-			"was compared; 'vmctl vm show' shows the progress. If the owner dies before that, the guest starts again when\n" +
-			"the owner is back. If the guest is stopped, the disk grows on both nodes at once. If the peer is away, the\n" +
-			"disk there grows when the peer is back.\n\n" +
-			"The command is refused if a node has less free space than the disk may need. An image file takes this space\n" +
-			"only when the guest writes. This is also true for the new part of a preallocated qcow2 disk, if the guest runs.\n\n" +
+	remove := deviceRemoveCommand("disk", "DISK", "Unmount the disk in the guest first. Its file is not deleted; the command prints the path.",
+		&cli.BoolFlag{Name: "delete", Usage: "also delete the disk's file, unless it was attached with path=", DisableDefaultText: true})
+	return commandGroup("disk", "add, remove, enlarge and relocate disks, even while the guest runs", deviceAddCommand("disk", "DISK", "20G,name=data"), remove, vmDiskMoveCommand(), &cli.Command{
+		Name: "resize", Usage: "enlarge a disk, even while the guest runs", ArgsUsage: "NAME DISK SIZE",
+		Description: "SIZE is the new size, such as 40G, or an increment, such as +10G. Disks cannot shrink. A running\n" +
+			"guest sees the new size immediately; then grow its file system (growpart, resize2fs).\n\n" +
+			"If the guest is protected and running, its replica is outdated until the peer's disks have grown\n" +
+			"and all data has been compared; 'vmctl vm show' shows the progress. If the owner fails before\n" +
+			"then, the guest starts again only when the owner is back. If the guest is stopped, the disk\n" +
+			"grows on both nodes immediately. An unreachable peer grows its disk when it returns.\n\n" +
+			"The command is refused if a node has less free space than the disk may need. An image file\n" +
+			"allocates the space only as the guest writes to it. This also applies to the new part of a\n" +
+			"preallocated qcow2 disk that is resized while the guest runs.\n" +
+			"\n" +
 			"Examples:\n   vmctl vm disk resize till disk0 40G\n   vmctl vm disk resize till disk0 +10G",
 		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "skip the check for free disk space", DisableDefaultText: true}},
 		Action: vmDiskResize,

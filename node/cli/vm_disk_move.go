@@ -12,15 +12,15 @@ import (
 
 func vmDiskMoveCommand() *cli.Command {
 	return &cli.Command{
-		Name: "move", Usage: "move a disk to another directory of its host; the guest may be running", ArgsUsage: "NAME DISK DIR",
-		Description: "DIR is a directory on the host that has the guest. With the word 'default' the disk goes back to where vmctl\n" +
-			"makes disks. The guest keeps running, and stays protected. Space that the disk does not use stays free. The\n" +
-			"replica on the other node stays where it is. If anything fails, or with Ctrl-C, the disk stays where it was.\n\n" +
-			"With the word 'original' a disk that was given with path= goes back to that file.\n\n" +
+		Name: "move", Usage: "relocate a disk to another directory on its host, even while the guest runs", ArgsUsage: "NAME DISK DIR",
+		Description: "DIR is a directory on the guest's host, or 'default' for vmctl's own disk directory. The guest\n" +
+			"keeps running and stays protected. Sparse files stay sparse, and the replica on the peer is not\n" +
+			"moved. If anything fails, or you press Ctrl-C, the disk stays where it was.\n\n" +
+			"Use 'original' as DIR to move a disk that was attached with path= back to that file.\n\n" +
 			"With --output json, progress and result are printed as one JSON object per line.\n\n" +
 			"Examples:\n   vmctl vm disk move till disk0 /srv/fast\n   vmctl vm disk move till disk0 default --format qcow2",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "format", Usage: "change the format of the file to `FORMAT`, raw or qcow2; default: as it is"},
+			&cli.StringFlag{Name: "format", Usage: "convert the disk to `FORMAT`: raw or qcow2; default: unchanged"},
 			&cli.BoolFlag{Name: "force", Usage: "skip the check for free disk space", DisableDefaultText: true},
 		},
 		Action: vmDiskMove,
@@ -63,7 +63,7 @@ func vmDiskMove(c *cli.Context) error {
 	}
 	fmt.Fprintf(c.App.Writer, "disk %s of %s is in %s on %s\n", m.Disk, m.VM, m.To, m.Node)
 	if m.PauseMS > 0 {
-		fmt.Fprintf(c.App.Writer, "the guest stood still for %.0f ms\n", m.PauseMS)
+		fmt.Fprintf(c.App.Writer, "the guest was paused for %.0f ms\n", m.PauseMS)
 	}
 	return nil
 }
@@ -85,7 +85,7 @@ func diskMoveProgress(m api.DiskMove) string {
 	case m.State == api.DiskMoved:
 		return ""
 	case m.TotalBytes == 0:
-		return fmt.Sprintf("%s of %s: the copy begins", m.Disk, m.VM)
+		return fmt.Sprintf("%s of %s: starting the copy", m.Disk, m.VM)
 	}
 	text := fmt.Sprintf("%s of %s: %.0f %%, %s of %s", m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes))
 	if m.RemainingSeconds > 0 {

@@ -13,18 +13,20 @@ import (
 
 func vmDivergedCommand() *cli.Command {
 	return &cli.Command{
-		Name: "kept", Usage: "list, export or remove old disks that a former owner kept", ArgsUsage: "NAME",
-		Description: "When the host of a guest died and comes back after the takeover, it keeps the disks as it wrote them last. They may\n" +
-			"contain writes that the peer never received. If REPLICA is \"complete\", these are only writes after the last checkpoint.\n\n" +
-			"Raw disks become the replica in place, and only the blocks that differ are kept. --export turns them into images, on the\n" +
-			"node that has them. The images are exact until the guest runs on that node again or the blocks reach their limit.\n\n" +
-			"When the guest's replica is complete again, vmctl removes all but the two newest copies (kept-copies in the config\n" +
-			"file). Copies whose REPLICA was not complete stay for a week (kept-for). An event reports each removal.\n\n" +
+		Name: "kept", Usage: "list, export or remove the diverged disks that a former owner kept after a failover", ArgsUsage: "NAME",
+		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\nThese diverged disks may contain writes that the peer never received. If the REPLICA column\n" +
+			"shows \"complete\", these are only the writes made after the last checkpoint.\n\n" +
+			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
+			"exact until the guest runs on that node again or the kept blocks reach their size limit.\n\n" +
+			"Once the guest's replica is complete again, vmctl removes all but the two newest copies\n(kept-copies in the config file). " +
+			"Copies whose REPLICA was not complete are retained for a\n" +
+			"week (kept-for). Each removal is recorded in the event log.\n" +
+			"\n" +
 			"Examples:\n   vmctl vm kept till\n   vmctl vm kept till --export 3 --to /mnt/usb\n   vmctl vm kept till --rm 3",
 		Flags: []cli.Flag{
-			&cli.Uint64Flag{Name: "export", Usage: "write raw images of the disks of this `EPOCH`", DefaultText: "none"},
-			&cli.StringFlag{Name: "to", Usage: "the `DIRECTORY` for those images", Value: "."},
-			&cli.Uint64Flag{Name: "rm", Usage: "remove the disks of this `EPOCH`, on either node", DefaultText: "none"},
+			&cli.Uint64Flag{Name: "export", Usage: "export the disks of `EPOCH` as raw images", DefaultText: "none"},
+			&cli.StringFlag{Name: "to", Usage: "write the exported images to `DIRECTORY`", Value: "."},
+			&cli.Uint64Flag{Name: "rm", Usage: "remove the disks of `EPOCH`, on whichever node holds them", DefaultText: "none"},
 		},
 		Action: vmDiverged,
 	}
@@ -46,7 +48,7 @@ func vmDiverged(c *cli.Context) error {
 			return err
 		}
 		return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
-			fmt.Fprintf(w, "removed the kept disks of %s, epoch %d\n", args[0], c.Uint64("rm"))
+			fmt.Fprintf(w, "removed the diverged disks of %s, epoch %d\n", args[0], c.Uint64("rm"))
 		})
 	}
 	v, err := agentClient(c).VM(c.Context, args[0])
@@ -56,7 +58,7 @@ func vmDiverged(c *cli.Context) error {
 	diverged := append([]api.Kept{}, v.Kept...)
 	return printResult(c, diverged, func(w *tabwriter.Writer) {
 		if len(diverged) == 0 {
-			fmt.Fprintf(w, "%s has no kept disks\n", args[0])
+			fmt.Fprintf(w, "%s has no diverged disks\n", args[0])
 			return
 		}
 		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tKEPT AS")
@@ -83,7 +85,7 @@ func vmDivergedExport(c *cli.Context, name string) error {
 		return err
 	}
 	if !result.Exact {
-		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: the images are not exact: they have the kept blocks, and the current content of all others; check their file systems")
+		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: the images are not exact: they combine the diverged blocks with the current contents of all other blocks; check their file systems")
 	}
 	return printResult(c, result, func(w *tabwriter.Writer) {
 		for _, path := range result.Files {

@@ -13,21 +13,25 @@ import (
 )
 
 func vmNICCommand() *cli.Command {
-	return commandGroup("nic", "add and remove network cards; the guest may be running",
-		deviceAddCommand("nic", "CARD", "bridge=br0,vlan=20"), deviceRemoveCommand("nic", "MAC|NUMBER", "Cards are numbered as in the spec, from 0."))
+	return commandGroup("nic", "add and remove NICs, even while the guest runs",
+		deviceAddCommand("nic", "CARD", "bridge=br0,vlan=20"), deviceRemoveCommand("nic", "MAC|NUMBER", "NICs are numbered from 0, in the order of the spec."))
 }
 
-const hotplugResyncNote = "A protected guest has no complete replica until all of its data was compared again."
+const hotplugResyncNote = "A protected guest's replica is incomplete until all of its data has been compared again."
 
 func deviceAddCommand(kind, argument, example string) *cli.Command {
-	flags := []cli.Flag{forceFlag("skip the checks of disk space and MAC addresses")}
+	flags := []cli.Flag{forceFlag("skip the free space and MAC address checks")}
 	if kind == "disk" {
-		flags = append(flags, &cli.StringFlag{Name: "checksum", Usage: "`SUM` of an image that is fetched, as sha256:... or sha512:...", DefaultText: "the one published beside it"})
+		flags = append(flags, &cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of a downloaded image: sha256:... or sha512:...", DefaultText: "the one published next to it"})
 	}
 	return &cli.Command{
 		Name: "add", Usage: "add a " + strings.ToLower(argument), ArgsUsage: "NAME " + argument,
-		Description: fmt.Sprintf("%s has the words of 'vmctl vm create --%s'.\n%s\n\nExample:\n   vmctl vm %[2]s add web %[4]s", argument, kind, hotplugResyncNote, example),
-		Flags:       flags,
+		Description: fmt.Sprintf("%s takes the same options as 'vmctl vm create --%s'.\n"+
+			"%s\n"+
+			"\n"+
+			"Example:\n"+
+			"   vmctl vm %[2]s add web %[4]s", argument, kind, hotplugResyncNote, example),
+		Flags: flags,
 		Action: deviceAction(argument, func(c *cli.Context, agent api.Fitting, name, text string) (api.VM, error) {
 			options, err := parseDeviceOptions(kind, text)
 			if err != nil {
@@ -38,7 +42,7 @@ func deviceAddCommand(kind, argument, example string) *cli.Command {
 					return api.VM{}, err
 				}
 			} else if c.IsSet("checksum") {
-				return api.VM{}, usageErrorf(c, "--checksum is for an image that is fetched, and there is none")
+				return api.VM{}, usageErrorf(c, "--checksum applies only to an image that is downloaded, and there is none")
 			}
 			return agent.Add(c.Context, name, kind+"s", options)
 		}),
@@ -47,8 +51,8 @@ func deviceAddCommand(kind, argument, example string) *cli.Command {
 
 func deviceRemoveCommand(kind, argument, description string, flags ...cli.Flag) *cli.Command {
 	return &cli.Command{
-		Name: "rm", Usage: "remove one", ArgsUsage: "NAME " + argument, Flags: flags,
-		Description: description + "\nA running guest is asked to let go of it, if it was added later or is removable=true.\n" + hotplugResyncNote,
+		Name: "rm", Usage: "remove the device from a guest", ArgsUsage: "NAME " + argument, Flags: flags,
+		Description: description + "\nA running guest is asked to release the device, if it was added later or has removable=true.\n" + hotplugResyncNote,
 		Action: deviceAction(argument, func(c *cli.Context, agent api.Fitting, name, device string) (api.VM, error) {
 			return agent.Remove(c.Context, name, kind+"s", device, c.Bool("delete"))
 		}),
@@ -81,7 +85,7 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, na
 		}
 		printVMWarnings(c, v)
 		return printResult(c, v, func(w *tabwriter.Writer) {
-			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(devices, ", "), "no disk and no card"))
+			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(devices, ", "), "no disks and no NICs"))
 		})
 	}
 }
@@ -91,15 +95,15 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, na
 func limitFlags(change bool) []cli.Flag {
 	none := ifElse(change, "unchanged", "none")
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "hotplug", Usage: "let disks and cards be added while it runs", DefaultText: ifElse(change, "unchanged", "true")},
-		&cli.IntFlag{Name: "max-cpus", Usage: "let --cpus change while it runs, up to this `NUMBER`", DefaultText: none},
-		&cli.StringFlag{Name: "max-memory", Usage: "let --memory change while it runs, up to this `SIZE`", DefaultText: none},
-		&cli.Float64Flag{Name: "cpu-limit", Usage: "limit it to this `NUMBER` of the host's CPUs, such as 1.5; 0: no limit", DefaultText: none},
-		&cli.IntFlag{Name: "cpu-weight", Usage: "its `SHARE` of busy CPUs, 1 to 10000", DefaultText: ifElse(change, "unchanged", "100")},
-		&cli.StringFlag{Name: "memory-max", Usage: "limit what it takes of the host's memory, with QEMU and caches, to `SIZE`", DefaultText: none},
-		&cli.StringFlag{Name: "io-read", Usage: "limit reading its disks to `SIZE` per second", DefaultText: none},
-		&cli.StringFlag{Name: "io-write", Usage: "limit writing its disks to `SIZE` per second", DefaultText: none},
-		&cli.StringFlag{Name: "net-rate", Usage: "limit each card, each way, to `SIZE` bytes per second", DefaultText: none},
+		&cli.BoolFlag{Name: "hotplug", Usage: "allow disks and NICs to be added while the guest runs", DefaultText: ifElse(change, "unchanged", "true")},
+		&cli.IntFlag{Name: "max-cpus", Usage: "allow --cpus to change while the guest runs, up to `NUMBER`", DefaultText: none},
+		&cli.StringFlag{Name: "max-memory", Usage: "allow --memory to change while the guest runs, up to `SIZE`", DefaultText: none},
+		&cli.Float64Flag{Name: "cpu-limit", Usage: "limit the guest to `NUMBER` host CPUs, such as 1.5; 0: no limit", DefaultText: none},
+		&cli.IntFlag{Name: "cpu-weight", Usage: "relative CPU `SHARE` when the host is busy, 1 to 10000", DefaultText: ifElse(change, "unchanged", "100")},
+		&cli.StringFlag{Name: "memory-max", Usage: "limit the guest's use of host memory, including QEMU and caches, to `SIZE`", DefaultText: none},
+		&cli.StringFlag{Name: "io-read", Usage: "limit disk reads to `SIZE` per second", DefaultText: none},
+		&cli.StringFlag{Name: "io-write", Usage: "limit disk writes to `SIZE` per second", DefaultText: none},
+		&cli.StringFlag{Name: "net-rate", Usage: "limit each NIC to `SIZE` bytes per second in each direction", DefaultText: none},
 	}
 }
 

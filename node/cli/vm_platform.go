@@ -12,13 +12,13 @@ import (
 // devices.
 func platformFlags(change bool) []cli.Flag {
 	return []cli.Flag{
-		&cli.StringFlag{Name: "os", Usage: "`SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, a screen, 4G)", DefaultText: "linux", Hidden: change},
-		&cli.StringFlag{Name: "firmware", Usage: "`KIND` of firmware: bios or uefi", DefaultText: "bios", Hidden: change},
-		&cli.BoolFlag{Name: "secure-boot", Usage: "UEFI that boots only what is signed", DisableDefaultText: true, Hidden: change},
-		&cli.BoolFlag{Name: "tpm", Usage: "give the guest a TPM 2.0", DisableDefaultText: true, Hidden: change},
-		&cli.BoolFlag{Name: "tablet", Usage: "give the guest a USB tablet, so that its pointer follows the mouse", DisableDefaultText: true},
-		&cli.StringSliceFlag{Name: "cdrom", Usage: "a CD drive with a copy of the image `FILE`, or empty, or none; twice at most"},
-		&cli.StringFlag{Name: "boot", Usage: "boot from `NAMES` first, such as cdrom or disk1,disk0", DefaultText: ifElse(change, "unchanged", "disks, then CDs")},
+		&cli.StringFlag{Name: "os", Usage: "guest `SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, display, 4G)", DefaultText: "linux", Hidden: change},
+		&cli.StringFlag{Name: "firmware", Usage: "firmware `KIND`: bios or uefi", DefaultText: "bios", Hidden: change},
+		&cli.BoolFlag{Name: "secure-boot", Usage: "use UEFI with Secure Boot", DisableDefaultText: true, Hidden: change},
+		&cli.BoolFlag{Name: "tpm", Usage: "add a TPM 2.0 device", DisableDefaultText: true, Hidden: change},
+		&cli.BoolFlag{Name: "tablet", Usage: "add a USB tablet, so that the guest's pointer follows the mouse", DisableDefaultText: true},
+		&cli.StringSliceFlag{Name: "cdrom", Usage: "add a CD drive with a copy of the image `FILE`, or empty, or none; at most two drives"},
+		&cli.StringFlag{Name: "boot", Usage: "boot first from the devices `NAMES`, such as cdrom or disk1,disk0", DefaultText: ifElse(change, "unchanged", "disks, then CDs")},
 	}
 }
 
@@ -67,7 +67,7 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 		}
 	}
 	if !found || bus == "" {
-		return usageErrorf(c, "--bus %s: give virtio or sata, alone or behind the name of a disk of %s and =", c.String("bus"), guest)
+		return usageErrorf(c, "--bus %s: use virtio or sata, or DISK=virtio or DISK=sata for one disk of %s", c.String("bus"), guest)
 	}
 	fields["disks"] = spec.Disks
 	return nil

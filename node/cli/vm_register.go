@@ -11,18 +11,19 @@ import (
 
 func vmRegisterCommand() *cli.Command {
 	return &cli.Command{
-		Name: "register", Usage: "list or take back guests whose files are on this node, but which it does not know", ArgsUsage: "[NAME]",
-		Description: `Without NAME this lists them. A node does not know a guest if its database was lost, if a backup of its files was
-restored, or if somebody has copied them here. NAME is the name or the UUID of a guest. The guest is stopped then.
+		Name: "register", Usage: "list or register guests whose files are on this node but not in its database", ArgsUsage: "[NAME]",
+		Description: `Without NAME, the command lists unregistered guests. They appear when the node's database is
+lost, or when a guest's files are restored from a backup or copied here. NAME is a guest's name
+or UUID. The guest is registered as stopped.
 
-vmctl asks the other node first, for a guest must not run twice. If the other node cannot be asked, you must make sure
-that no other host runs the guest, and say so with --confirm-peer-off.
+A guest must never run twice, so vmctl checks with the peer first. If the peer is unreachable,
+make sure that no other host runs the guest, and confirm this with --confirm-peer-off.
 
 Examples:
    vmctl vm register
    vmctl vm register web`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "name", Usage: "give the guest another `NAME`", DefaultText: "unchanged"},
+			&cli.StringFlag{Name: "name", Usage: "register the guest under a different `NAME`", DefaultText: "unchanged"},
 			&cli.BoolFlag{Name: "confirm-peer-off", Usage: "confirm that no other host runs the guest or will run it", DisableDefaultText: true},
 		},
 		Action: vmRegister,
@@ -55,7 +56,7 @@ func vmUnregistered(c *cli.Context) error {
 	}
 	return printResult(c, list, func(w *tabwriter.Writer) {
 		if len(list) == 0 {
-			fmt.Fprintln(w, "this node knows all guests whose files it has")
+			fmt.Fprintln(w, "there are no unregistered guests on this node")
 			return
 		}
 		fmt.Fprintln(w, "NAME\tPATH\tCAN BE REGISTERED")

@@ -25,58 +25,58 @@ func specFlags(change bool) []cli.Flag {
 	return slices.Concat([]cli.Flag{
 		&cli.IntFlag{Name: "cpus", Usage: "`NUMBER` of virtual CPUs", DefaultText: defaultText("1")},
 		&cli.StringFlag{Name: "memory", Usage: "memory `SIZE`, such as 512M or 2GiB", DefaultText: defaultText("512M")},
-		&cli.StringFlag{Name: "image", Usage: "the first disk is a copy of this image `FILE`, or https address; add ,size=20G to enlarge it", Hidden: change},
-		&cli.StringSliceFlag{Name: "disk", Usage: "a `DISK`, see above", Hidden: change},
-		&cli.StringSliceFlag{Name: "nic", Usage: "a network `CARD`, see above"},
+		&cli.StringFlag{Name: "image", Usage: "copy the first disk from the image `FILE` or https URL; append ,size=20G to enlarge it", Hidden: change},
+		&cli.StringSliceFlag{Name: "disk", Usage: "add a `DISK`; see above", Hidden: change},
+		&cli.StringSliceFlag{Name: "nic", Usage: "network interface (`NIC`); see above"},
 		&cli.StringFlag{Name: "kernel", Usage: "boot this kernel `FILE` directly", Hidden: change},
-		&cli.StringFlag{Name: "initrd", Usage: "initial RAM disk `FILE` for that kernel", Hidden: change},
-		&cli.StringFlag{Name: "append", Usage: "command `LINE` for that kernel"},
-		&cli.StringFlag{Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket; 'vmctl vm show' prints its path)", DefaultText: defaultText(vm.DisplayNone)},
-		&cli.StringFlag{Name: "machine", Usage: "QEMU machine `TYPE`: a q35 with its version", DefaultText: defaultText(vm.DefaultMachine + ", or the newest that both hosts have")},
-		&cli.StringFlag{Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a model of QEMU", DefaultText: defaultText("the best level of both hosts")},
+		&cli.StringFlag{Name: "initrd", Usage: "initrd `FILE` for --kernel", Hidden: change},
+		&cli.StringFlag{Name: "append", Usage: "kernel command `LINE` for --kernel"},
+		&cli.StringFlag{Name: "display", Usage: "display `KIND`: none, or vnc (VGA with VNC on a unix socket, listed by 'vmctl vm show')", DefaultText: defaultText(vm.DisplayNone)},
+		&cli.StringFlag{Name: "machine", Usage: "QEMU machine `TYPE`: a versioned q35", DefaultText: defaultText(vm.DefaultMachine + ", or the newest that both hosts support")},
+		&cli.StringFlag{Name: "cpu", Usage: "CPU `MODEL`: auto, a level such as x86-64-v3, or a QEMU model", DefaultText: defaultText("the highest level common to both hosts")},
 		&cli.StringFlag{Name: "accel", Usage: "accelerator `NAME`: auto, kvm or tcg", DefaultText: defaultText("auto")},
-		&cli.IntFlag{Name: "queues", Usage: "`NUMBER` of queues of each virtio disk, and of each NIC with vhost-net", DefaultText: defaultText("with KVM as --cpus, up to 4")},
+		&cli.IntFlag{Name: "queues", Usage: "`NUMBER` of queues per virtio disk and per vhost-net NIC", DefaultText: defaultText("with KVM, same as --cpus up to 4")},
 		&cli.BoolFlag{Name: "vhost", Usage: "use vhost-net for virtio NICs on bridges; not with ft", DefaultText: defaultText("true with KVM")},
-		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boots on the peer), resume (goes on there) or ft (loses no answer)", DefaultText: defaultText("none")},
-		&cli.Float64Flag{Name: "interval", Usage: "take a checkpoint every so many `SECONDS`", DefaultText: defaultText("0.5")},
-		&cli.StringFlag{Name: "latency", Usage: "with ft: hold what the guest sends for `TIME` at the median, such as 25ms", DefaultText: defaultText("25ms")},
-		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: have it stand still for `PERCENT` of its time at most", DefaultText: defaultText("33, more if it mostly waits")},
-		&cli.StringFlag{Name: "degraded", Usage: "with ft and no peer: `ACTION` is run (packets leave at once) or hold", DefaultText: defaultText("run")},
-		&cli.StringFlag{Name: "hot-set", Usage: "limit the activity log to `SIZE`, which a resync compares after a crash", DefaultText: defaultText("4G")},
-		&cli.StringFlag{Name: "resync-rate", Usage: "limit a resync of its disks to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
-		&cli.StringFlag{Name: "restart", Usage: "start the guest again on this node after it ended; `WHEN` is never, on-failure or always", DefaultText: defaultText("on-failure")},
-		&cli.StringFlag{Name: "on-crash", Usage: "where it starts after a crash; `FROM` is restart (boot), resume (last checkpoint), snapshot", DefaultText: defaultText("restart")},
-		&cli.Float64Flag{Name: "silence", Usage: "with --on-crash: a guest that shows no sign of life for `SECONDS` has crashed", DefaultText: defaultText("120")},
-		&cli.StringFlag{Name: "isolation", Usage: "this node's `ACTION` when the lease of the guest ends: freeze or stop", DefaultText: defaultText("freeze")},
-		&cli.StringFlag{Name: "recovery", Usage: "the peer's `ACTION` after a takeover: resume, restart (boot it) or leave (do not start it)", DefaultText: defaultText("resume")},
-		&cli.IntFlag{Name: "priority", Usage: "order of starts: the guest with the highest `NUMBER` starts first", DefaultText: defaultText("0")},
-		&cli.StringSliceFlag{Name: "after", Usage: "start after guest `NAME` runs; can be repeated"},
-		&cli.IntFlag{Name: "attempts", Usage: "give up after this `NUMBER` of failed starts in a row", DefaultText: defaultText("3")},
+		&cli.StringFlag{Name: "protection", Usage: "`LEVEL`: none, restart (boot on the peer), resume (from a checkpoint) or ft (fault tolerant)", DefaultText: defaultText("none")},
+		&cli.Float64Flag{Name: "interval", Usage: "checkpoint interval in `SECONDS`", DefaultText: defaultText("0.5")},
+		&cli.StringFlag{Name: "latency", Usage: "with ft: target median `TIME` that network output is buffered, such as 25ms", DefaultText: defaultText("25ms")},
+		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time", DefaultText: defaultText("33, more if it is mostly idle")},
+		&cli.StringFlag{Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)", DefaultText: defaultText("run")},
+		&cli.StringFlag{Name: "hot-set", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`", DefaultText: defaultText("4G")},
+		&cli.StringFlag{Name: "resync-rate", Usage: "limit disk resync to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
+		&cli.StringFlag{Name: "restart", Usage: "`WHEN` to restart the guest on this node after it exits: never, on-failure or always", DefaultText: defaultText("on-failure")},
+		&cli.StringFlag{Name: "on-crash", Usage: "recover from a guest crash with `METHOD`: restart (boot), resume (checkpoint) or snapshot", DefaultText: defaultText("restart")},
+		&cli.Float64Flag{Name: "silence", Usage: "with --on-crash: treat the guest as crashed after `SECONDS` without a sign of life", DefaultText: defaultText("120")},
+		&cli.StringFlag{Name: "isolation", Usage: "`ACTION` on the owner when the guest's lease expires: freeze or stop", DefaultText: defaultText("freeze")},
+		&cli.StringFlag{Name: "recovery", Usage: "`ACTION` on the peer after a failover: resume, restart (boot) or leave (do not start)", DefaultText: defaultText("resume")},
+		&cli.IntFlag{Name: "priority", Usage: "start priority: guests with a higher `NUMBER` start first", DefaultText: defaultText("0")},
+		&cli.StringSliceFlag{Name: "after", Usage: "start only after guest `NAME` is running; can be repeated"},
+		&cli.IntFlag{Name: "attempts", Usage: "give up after `NUMBER` consecutive failed starts", DefaultText: defaultText("3")},
 		&cli.Float64Flag{Name: "backoff", Usage: "wait `SECONDS` after a failed start; doubles each time", DefaultText: defaultText("5")},
-		&cli.StringFlag{Name: "failback", Usage: "move the guest back home after a takeover; `WHEN` is never or when-synced", DefaultText: defaultText("never")},
-		&cli.Float64Flag{Name: "settle", Usage: "move the guest back home only after `SECONDS` without a problem", DefaultText: defaultText("60")},
+		&cli.StringFlag{Name: "failback", Usage: "`WHEN` to migrate back to the home node after a failover: never or when-synced", DefaultText: defaultText("never")},
+		&cli.Float64Flag{Name: "settle", Usage: "fail back only after `SECONDS` without problems", DefaultText: defaultText("60")},
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
-		&cli.BoolFlag{Name: "pinned", Usage: "'vmctl balance' never moves it", DisableDefaultText: true},
-		&cli.StringFlag{Name: "apart-from", Usage: "'vmctl balance' never brings it together with these `GUESTS`, such as db1,db2"},
-		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for a faster takeover; needs 53 MB there", DefaultText: defaultText("true"), Value: true},
+		&cli.BoolFlag{Name: "pinned", Usage: "exclude the guest from migration by 'vmctl balance'", DisableDefaultText: true},
+		&cli.StringFlag{Name: "apart-from", Usage: "anti-affinity: 'vmctl balance' never moves the guest next to these `GUESTS`, such as db1,db2"},
+		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for faster failover; uses 53 MB there", DefaultText: defaultText("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
 	}, platformFlags(change), limitFlags(change), cloudInitFlags(change))
 }
 
-const deviceOptionsHelp = `--disk and --nic can be repeated. Separate their words by commas:
-   --disk 10G                            an empty disk; short for size=10G
-   --disk image=FILE[,size=20G]          a copy of an image, enlarged to the size
-   --disk path=FILE,format=raw           an existing disk, used where it is
-      more words: name=N, format=raw|qcow2, preallocate=true, bus=virtio|sata, removable=true
+const deviceOptionsHelp = `--disk and --nic can be repeated. Separate their options with commas:
+   --disk 10G                      an empty disk; short for size=10G
+   --disk image=FILE[,size=20G]    a copy of an image, optionally enlarged
+   --disk path=FILE,format=raw     an existing disk, used in place
+      more options: name=N, format=raw|qcow2, preallocate=true, bus=virtio|sata, removable=true
 ` + nicOptionsHelp
 
 const nicOptionsHelp = `   --nic user,forward=tcp:127.0.0.1:8080:80
-                                         behind the host's address; host port 8080 leads to guest port 80
-   --nic bridge=br0                      on a bridge of the host
-   --nic network=back                    on a network between guests alone, of both hosts
-   --nic tap=tap0                        on an existing tap device
-      more words: mac=52:54:00:12:34:56, model=virtio|e1000e, removable=true, vlan=20,
-      filter=off (it may send with other MAC addresses), ip=10.0.0.5 (it may send with no other)`
+                                   NAT; forwards host port 8080 to guest port 80
+   --nic bridge=br0                attached to a host bridge
+   --nic network=back              on a guest-only network that spans both hosts
+   --nic tap=tap0                  attached to an existing tap device
+      more options: mac=52:54:00:12:34:56, model=virtio|e1000e, removable=true, vlan=20,
+      filter=off (allow other source MAC addresses), ip=10.0.0.5 (allow only this source IP)`
 
 // specFields converts the given flags into spec file fields, so that the same strict parser
 // validates flags and files.

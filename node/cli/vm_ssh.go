@@ -14,9 +14,9 @@ import (
 // vmSSHCommand returns `vmctl vm ssh`.
 func vmSSHCommand() *cli.Command {
 	return &cli.Command{
-		Name: "ssh", Usage: "log in to a guest, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",
-		Description: "Without USER it is the one that `vmctl vm create --user` has made. This host must reach the guest's\n" +
-			"address, which `vmctl vm show` prints. The exit code is that of ssh.",
+		Name: "ssh", Usage: "log in to a guest over SSH, or run a command in it", ArgsUsage: "[USER@]NAME [-- COMMAND]",
+		Description: "USER defaults to the user created by `vmctl vm create --user`. This host must be able to reach\n" +
+			"the guest's address, which `vmctl vm show` prints. The exit code is that of ssh.",
 		Flags: []cli.Flag{&cli.StringFlag{Name: "identity", Aliases: []string{"i"}, Usage: "use the private key in `FILE`"}},
 		Action: func(c *cli.Context) error {
 			if c.NArg() == 0 {
@@ -41,7 +41,7 @@ func vmSSHCommand() *cli.Command {
 			}
 			program, err := exec.LookPath(argv[0])
 			if err != nil {
-				return api.Errorf(api.Failed, "log in to %s: %v", name, err).WithHint("Install it: Debian's package is openssh-client.")
+				return api.Errorf(api.Failed, "log in to %s: %v", name, err).WithHint("Install the SSH client; on Debian, the package is openssh-client.")
 			}
 			return syscall.Exec(program, argv, os.Environ())
 		},

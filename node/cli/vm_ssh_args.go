@@ -22,7 +22,7 @@ func sshCommandLine(v api.VM, localNode, user, identity string, command []string
 		user = spec.CloudInit.User
 	}
 	if user == "" {
-		return nil, api.Errorf(api.Usage, "log in to %s: it is not known as whom", v.Name).WithHint("Write `vmctl vm ssh USER@%s`.", v.Name)
+		return nil, api.Errorf(api.Usage, "log in to %s: no user name is known", v.Name).WithHint("Use `vmctl vm ssh USER@%s`.", v.Name)
 	}
 	// The alias ties the host key to the guest's UUID, so the key stays valid on any node and at
 	// any address.
@@ -43,7 +43,7 @@ func sshCommandLine(v api.VM, localNode, user, identity string, command []string
 	}
 	if host == "" {
 		return nil, api.Errorf(api.Conflict, "log in to %s: its address is not known yet", v.Name).
-			WithHint("It may still be booting: `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. `vmctl vm console %s` needs none.", v.Name, v.Name)
+			WithHint("The guest may still be booting: see `vmctl vm logs %s`. Install qemu-guest-agent in it, or give it an address with --ip. `vmctl vm console %s` works without an address.", v.Name, v.Name)
 	}
 	argv = append(argv, "-p", port, "-l", user, "--", host)
 	return append(argv, command...), nil

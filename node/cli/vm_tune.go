@@ -20,13 +20,17 @@ import (
 // vmTuneCommand returns `vmctl vm tune`.
 func vmTuneCommand() *cli.Command {
 	return &cli.Command{
-		Name: "tune", Usage: "make an imported Linux guest at home: drivers, fstab, network names, clock, agent", ArgsUsage: "[USER@]NAME",
-		Description: "This runs a script in the guest, through its agent, or else by ssh as root or as a USER who may use sudo.\n" +
-			"Each file that it changes is kept as FILE.before-vmctl.\n\nExamples:\n   vmctl vm tune web --dry-run\n   vmctl vm tune anna@web --restart",
+		Name: "tune", Usage: "adapt an imported Linux guest to KVM: drivers, fstab, interface names, clock, guest agent", ArgsUsage: "[USER@]NAME",
+		Description: "This runs a script in the guest through the guest agent. Without a guest agent it uses SSH, as\nroot or as a USER who can use sudo. " +
+			"Each changed file is saved as FILE.before-vmctl.\n" +
+			"\n" +
+			"Examples:\n" +
+			"   vmctl vm tune web --dry-run\n" +
+			"   vmctl vm tune anna@web --restart",
 		Flags: []cli.Flag{
-			&cli.BoolFlag{Name: "dry-run", Usage: "only say what it would change", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "restart", Usage: "then shut it down, and start it with virtio disks and cards", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "print", Usage: "only print the script, to run it by hand", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "dry-run", Usage: "show what would be changed, without changing anything", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "restart", Usage: "then shut the guest down and start it with virtio disks and NICs", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "print", Usage: "print the script instead of running it", DisableDefaultText: true},
 			&cli.StringFlag{Name: "identity", Aliases: []string{"i"}, Usage: "private key `FILE` for ssh"},
 		},
 		Action: tuneGuest,
@@ -58,7 +62,7 @@ func tuneGuest(c *cli.Context) error {
 		return err
 	}
 	if spec.OS == vm.OSWindows {
-		return api.Errorf(api.Usage, "tune %s: this is for Linux", name).WithHint("In Windows run virtio-win-guest-tools.exe from the CD virtio-win.")
+		return api.Errorf(api.Usage, "tune %s: only Linux guests are supported", name).WithHint("In Windows, run virtio-win-guest-tools.exe from the virtio-win CD.")
 	}
 	var result api.Tuned
 	if !hasUser {
@@ -81,7 +85,7 @@ func tuneGuest(c *cli.Context) error {
 		err = restartWithVirtio(c, agent, spec)
 	}
 	if err == nil && (len(result.Steps) == 0 || slices.ContainsFunc(result.Steps, func(s convert.Step) bool { return s.State == "failed" })) {
-		err = api.Errorf(api.Failed, "tune %s: not every step was done", name).WithHint("Mend what has failed, and run the command again.")
+		err = api.Errorf(api.Failed, "tune %s: not all steps were completed", name).WithHint("Fix the steps that failed, and run the command again.")
 	}
 	return err
 }
@@ -100,8 +104,8 @@ func tuneBySSH(c *cli.Context, agent *api.Client, v api.VM, user string) (api.Tu
 		output, err = ssh.Output()
 	}
 	if err != nil {
-		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: neither an agent in it nor ssh runs the script: %s", v.Name, api.AsError(err).Message).
-			WithHint("Give it an address on its console (`dhclient`), and name a user: USER@%s. Or run what --print prints as root there.", v.Name)
+		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: cannot run the script through the guest agent or ssh: %s", v.Name, api.AsError(err).Message).
+			WithHint("Give the guest an address from its console (`dhclient`) and specify a user: USER@%s. Or run the output of --print as root in the guest.", v.Name)
 	}
 	return api.Tuned{Steps: convert.ParseTuneOutput(string(output))}, nil
 }
@@ -126,6 +130,6 @@ func restartWithVirtio(c *cli.Context, agent *api.Client, spec vm.Spec) error {
 	if _, startErr := agent.Act(c.Context, spec.Name, api.Start, 0); err != nil || startErr != nil {
 		return cmp.Or(err, startErr)
 	}
-	fmt.Fprintf(c.App.ErrWriter, "%s boots with virtio disks and cards\n", spec.Name)
+	fmt.Fprintf(c.App.ErrWriter, "%s is booting with virtio disks and NICs\n", spec.Name)
 	return nil
 }

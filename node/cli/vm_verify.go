@@ -13,10 +13,10 @@ import (
 
 func vmVerifyCommand() *cli.Command {
 	return &cli.Command{
-		Name: "verify", Usage: "compare the replica of a running guest with its disks and memory, and repair it", ArgsUsage: "NAME",
-		Description: "The nodes compare hashes of all disk data and memory. A replica that differs is outdated until it is repaired.\n" +
-			"Exit code 0: the replica was equal. Exit code 1: it had to be repaired. With --output json, progress\n" +
-			"and result are printed as one JSON object per line.",
+		Name: "verify", Usage: "verify a running guest's replica against its disks and memory, and repair it", ArgsUsage: "NAME",
+		Description: "The nodes compare hashes of all disk data and memory. A replica that differs is marked outdated\nuntil it is repaired. " +
+			"The exit code is 0 if the replica matched, and 1 if it needed repair.\n\n" +
+			"With --output json, progress and result are printed as one JSON object per line.",
 		Action: vmVerify,
 	}
 }

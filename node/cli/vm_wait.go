@@ -28,8 +28,8 @@ const waitPollInterval = 100 * time.Millisecond
 
 func vmWaitCommand() *cli.Command {
 	return &cli.Command{
-		Name: "wait", Usage: "wait until a guest has a state, or its replica is synced", ArgsUsage: "NAME",
-		Description: "Exit code 0: the guest has the state. Exit code 1: the timeout is over.\n\n" +
+		Name: "wait", Usage: "wait until a guest reaches a state or its replica is synced", ArgsUsage: "NAME",
+		Description: "The exit code is 0 if the guest reached the state, and 1 on timeout.\n\n" +
 			"Examples:\n   vmctl vm wait till --state synced --timeout 5m\n   vmctl vm wait till --state stopped",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "state", Value: "running", Usage: "wait for this `STATE`: running, paused, stopped, or synced for the replica"},

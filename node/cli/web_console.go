@@ -20,29 +20,29 @@ import (
 func webConsoleCommand() *cli.Command {
 	accountFlags := func() []cli.Flag {
 		return []cli.Flag{
-			&cli.StringFlag{Name: "role", Usage: "`ROLE`: look, operate (power, screens, moves, snapshots) or administer (all that root may)", DefaultText: "look"},
-			&cli.StringFlag{Name: "expire", Usage: "let it end after `TIME`, such as 90d", DefaultText: "never"},
+			&cli.StringFlag{Name: "role", Usage: "`ROLE`: look (view only), operate (power, displays, migration, snapshots) or administer (as root)", DefaultText: "look"},
+			&cli.StringFlag{Name: "expire", Usage: "expire after `TIME`, such as 90d", DefaultText: "never"},
 		}
 	}
-	return commandGroup("console", "serve the web console and the API over HTTPS; users and tokens",
-		&cli.Command{Name: "enable", Usage: "serve it on this node, and print a link that logs in once", Action: webConsoleAction(webConsoleEnable), Flags: []cli.Flag{
-			&cli.StringFlag{Name: "listen", Usage: "`ADDRESS` and port", DefaultText: "as it is, or :7443"},
-			&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "one that the node signs itself"},
-			&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with its key"},
+	return commandGroup("console", "manage the web console and HTTPS API, and their users and tokens",
+		&cli.Command{Name: "enable", Usage: "enable the web console on this node and print a one-time login link", Action: webConsoleAction(webConsoleEnable), Flags: []cli.Flag{
+			&cli.StringFlag{Name: "listen", Usage: "listen on `ADDRESS` and port", DefaultText: "unchanged, or :7443"},
+			&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "self-signed"},
+			&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with the certificate's private key"},
 		}},
-		&cli.Command{Name: "disable", Usage: "stop serving it on this node", Action: webConsoleAction(webConsoleDisable)},
-		&cli.Command{Name: "token", Usage: "make a token for a program, and print it once", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
-		&cli.Command{Name: "user", Usage: "make or change a user; the password is asked for, or read from standard input", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
+		&cli.Command{Name: "disable", Usage: "disable the web console on this node", Action: webConsoleAction(webConsoleDisable)},
+		&cli.Command{Name: "token", Usage: "create an API token; it is printed only once", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
+		&cli.Command{Name: "user", Usage: "create or update a user; prompts for the password or reads it from standard input", ArgsUsage: "NAME", Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME")},
 		&cli.Command{Name: "ls", Usage: "list users and tokens", Action: webConsoleAction(accountList)},
 		&cli.Command{Name: "rm", Usage: "remove a user or a token", ArgsUsage: "NAME", Action: webConsoleAction(accountRemove, "NAME")},
-		&cli.Command{Name: "openapi", Usage: "print the description of the API", Action: webConsoleAction(printOpenAPI)},
+		&cli.Command{Name: "openapi", Usage: "print the OpenAPI specification", Action: webConsoleAction(printOpenAPI)},
 	)
 }
 
 func webConsoleAction(do func(*cli.Context, api.Gate) error, arguments ...string) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		if c.Command.Name == "user" && c.NArg() > 1 { // the extra argument is probably the password: do not quote it
-			return usageErrorf(c, "too many arguments: give only the name; the password is asked for, or read from standard input")
+			return usageErrorf(c, "too many arguments: give only the name; the password is prompted for, or read from standard input")
 		}
 		if _, err := exactArgs(c, arguments...); err != nil {
 			return err
@@ -57,7 +57,9 @@ func webConsoleEnable(c *cli.Context, gate api.Gate) error {
 		return err
 	}
 	return printResult(c, link, func(w *tabwriter.Writer) {
-		fmt.Fprintf(c.App.ErrWriter, "If the browser warns, compare the certificate's SHA-256 with\n%s\nThis link logs in once, until %s:\n", link.Fingerprint, link.Expires.Local().Format("15:04"))
+		fmt.Fprintf(c.App.ErrWriter, "If the browser shows a warning, compare the certificate's SHA-256 fingerprint with\n"+
+			"%s\n"+
+			"This one-time login link is valid until %s:\n", link.Fingerprint, link.Expires.Local().Format("15:04"))
 		fmt.Fprintln(w, link.URL)
 	})
 }

@@ -19,12 +19,12 @@ const (
 )
 
 func witnessCommand() *cli.Command {
-	stateDir := &cli.StringFlag{Name: "state-dir", Value: defaultWitnessDir, Usage: "`DIR` for votes and identity"}
-	return commandGroup("witness", "run and manage the witness: a third machine with the third vote",
+	stateDir := &cli.StringFlag{Name: "state-dir", Value: defaultWitnessDir, Usage: "`DIR` for the witness's votes and identity"}
+	return commandGroup("witness", "run and manage the witness, a third machine that provides quorum",
 		&cli.Command{
 			Name: "run", Usage: "run a witness in the foreground; one witness can serve many clusters",
-			Description: "A witness has votes, but no guests, and needs very little CPU and memory. Run it on a third machine that\n" +
-				"does not fail together with one of the nodes. A small machine far away is good enough.\n\n" +
+			Description: "A witness votes but runs no guests, and needs very little CPU and memory. Run it on a third\n" +
+				"machine that fails independently of both nodes. A small remote machine is sufficient.\n\n" +
 				"Examples:\n   vmctl witness run\n   vmctl witness token        (prints the token that `vmctl witness add` needs on a node)",
 			Flags: []cli.Flag{
 				stateDir,
@@ -34,7 +34,7 @@ func witnessCommand() *cli.Command {
 			Action: witnessRun,
 		},
 		&cli.Command{
-			Name: "token", Usage: "print the token for the next cluster; run this on the witness",
+			Name: "token", Usage: "print the token for adding this witness to a cluster; run this on the witness",
 			Flags: []cli.Flag{stateDir}, Action: witnessToken,
 		},
 		&cli.Command{
@@ -42,7 +42,7 @@ func witnessCommand() *cli.Command {
 			Flags:  []cli.Flag{&cli.StringFlag{Name: "token", Usage: "the `TOKEN` that `vmctl witness token` printed on the witness"}},
 			Action: witnessAdd,
 		},
-		&cli.Command{Name: "remove", Usage: "remove the witness; there is no automatic takeover without it", Action: witnessRemove},
+		&cli.Command{Name: "remove", Usage: "remove the witness, which disables automatic failover", Action: witnessRemove},
 		&cli.Command{Name: "status", Usage: "show the witness of this cluster", Action: witnessStatus},
 	)
 }
@@ -99,7 +99,7 @@ func witnessToken(c *cli.Context) error {
 	}
 	token, err := witness.ReadToken(c.String("state-dir"))
 	if err != nil {
-		return api.Errorf(api.NotFound, "%v", err).WithHint("Run this command on the machine of the witness, after its first start. Name its directory with --state-dir.")
+		return api.Errorf(api.NotFound, "%v", err).WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
 	}
 	return printResult(c, map[string]string{"token": token}, func(w *tabwriter.Writer) { fmt.Fprintln(w, token) })
 }
@@ -118,7 +118,7 @@ func witnessAdd(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, added, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "witness %s at %s has the third vote\n", added.Name, added.Addr)
+		fmt.Fprintf(w, "witness %s at %s is now the tiebreaker\n", added.Name, added.Addr)
 	})
 }
 
@@ -130,7 +130,7 @@ func witnessRemove(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, "witness removed; when a node dies, take its guests over with `vmctl ha promote`")
+		fmt.Fprintln(w, "witness removed; if a node fails, fail its guests over with `vmctl ha promote`")
 	})
 }
 

@@ -218,7 +218,7 @@ func (x *Exchange) Serve(_ context.Context, conn *wire.Conn, _ wire.Hello) {
 // updatePeerAddr stores the peer's address, which may change with its configuration.
 func (x *Exchange) updatePeerAddr(theirs SyncMessage, conn *wire.Conn) {
 	if err := x.members.UpdateAddr(theirs.State.Node, theirs.Node.Addr, conn.RemoteAddr()); err != nil {
-		x.log.Warn("the peer's address is not stored", "error", err)
+		x.log.Warn("cannot store the peer's address", "error", err)
 	}
 }
 

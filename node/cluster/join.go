@@ -227,7 +227,7 @@ func ConnectError(err error, unreachableHint, wrongPeerHint string) error {
 		return &api.Error{Code: api.Unsafe, Message: err.Error(), Hint: wrongPeerHint}
 	case errors.Is(err, transport.ErrHandshakeTimeout):
 		return &api.Error{Code: api.Unreachable, Message: err.Error(),
-			Hint: "If the agent there runs, give the network cards of both hosts the MTU of the switch between them, mostly 1500: `ip link set dev eno1 mtu 1500`, and the same in the network's configuration."}
+			Hint: "If the agent there runs, set the NICs of both hosts to the MTU of the switch between them, usually 1500: `ip link set dev eno1 mtu 1500`, and the same in the network configuration."}
 	case errors.Is(err, transport.ErrUnreachable):
 		return &api.Error{Code: api.Unreachable, Message: err.Error(), Hint: unreachableHint}
 	}

@@ -50,7 +50,7 @@ func (n *Networks) Run(ctx context.Context) {
 				leave()
 				delete(joined, name)
 				if err := network.RemovePrivate(name); err != nil {
-					n.Log.Warn("cannot remove a network that no guest has", "network", name, "error", err)
+					n.Log.Warn("cannot remove an unused network", "network", name, "error", err)
 				}
 			}
 		}
@@ -67,7 +67,7 @@ func (n *Networks) join(ctx context.Context, name string) {
 			continue // an unreachable peer has its own alarm
 		}
 		if err := n.send(ctx, name, conn); err != nil {
-			n.Log.Warn("a network does not lead to the other node", "network", name, "error", err)
+			n.Log.Warn("cannot connect a network to the other node", "network", name, "error", err)
 			task.Sleep(ctx, networkTimeout)
 		}
 	}

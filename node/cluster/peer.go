@@ -95,7 +95,7 @@ func (p *Peer) Load(name string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("load what the peer said of itself: %w", err)
+		return fmt.Errorf("load the peer's last known state: %w", err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -129,7 +129,7 @@ func (p *Peer) SetState(state NodeState) {
 		return err
 	})
 	if err != nil {
-		p.log.Error("what the peer said of itself is not stored", "error", err)
+		p.log.Error("cannot store the peer's state", "error", err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -235,7 +235,7 @@ func (a *Watchdog) alarmText(s watchdog.State, refused string) string {
 		return fmt.Sprintf("the watchdog %s would reset this host too late for a safe failover: its shortest timeout needs leases of at least %v, and they last %v. %s",
 			a.config.Device, a.ShortestLease(), a.config.Lease(), LeaseAdvice(a.ShortestLease()))
 	case s.LateSeconds > 0: // the feeder belongs to an earlier release
-		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe takeover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
+		return fmt.Sprintf("the watchdog %s has a shortest timeout of %.0f s: it would reset this host %.2f s too late for a safe failover, until the guests that started with the earlier vmctl have stopped and the agent was restarted",
 			a.config.Device, s.TimeoutSeconds, s.LateSeconds)
 	}
 	return ""

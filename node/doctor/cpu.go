@@ -23,7 +23,7 @@ func cpuLevelFinding(qemu host.QEMUCapabilities) Finding {
 	case !qemu.KVM.Known():
 		return Finding{Good, subject, "up to " + qemu.TCG.Level() + ", emulated", ""}
 	case !qemu.Vhost:
-		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s does not open", qemu.KVM.Level(), qemu.KVM.Vendor, host.VhostDevice),
+		return Finding{Weak, subject, fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.Level(), qemu.KVM.Vendor, host.VhostDevice),
 			"guests' NICs are slower without vhost-net; run `modprobe vhost_net`"}
 	}
 	return Finding{Good, subject, fmt.Sprintf("up to %s (%s), with vhost-net", qemu.KVM.Level(), qemu.KVM.Vendor), ""}

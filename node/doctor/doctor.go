@@ -61,13 +61,13 @@ func checkGuestHardware(ctx context.Context) Finding {
 	if err != nil {
 		return Finding{Weak, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
 	}
-	advice := "install the QEMU of your distribution anew; docs/distributions.md names those that are known to work"
+	advice := "reinstall your distribution's QEMU; docs/distributions.md lists the versions known to work"
 	if _, err := host.Capabilities.Current(); err != nil {
 		return Finding{Bad, subject, oneLine(err), advice}
 	}
 	dir, err := os.MkdirTemp("", "vmctl")
 	if err != nil {
-		return Finding{Weak, subject, "not tested: " + oneLine(err), "make room in " + os.TempDir()}
+		return Finding{Weak, subject, "not tested: " + oneLine(err), "free up space in " + os.TempDir()}
 	}
 	defer os.RemoveAll(dir)
 	spec := vm.Spec{Name: "doctor", Disks: []vm.Disk{{}}, NICs: []vm.NIC{{Type: vm.NICBridge}}, Display: vm.DisplayVNC}.Defaults(host)
@@ -76,7 +76,7 @@ func checkGuestHardware(ctx context.Context) Finding {
 		return Finding{Bad, subject, spec.Machine + ": " + oneLine(err), advice}
 	}
 	if without := spec.DisabledDevices(); len(without) > 0 {
-		return Finding{Weak, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests do without these devices; the other host must have the same machine type"}
+		return Finding{Weak, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")), "new guests will not have these devices; the other host must have the same machine type"}
 	}
 	return Finding{Good, subject, "QEMU starts " + spec.Machine + " with every device", ""}
 }
@@ -93,10 +93,10 @@ func checkSnapshots(ctx context.Context) Finding {
 		return Finding{Weak, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	}
 	if len(missing) > 0 {
-		return Finding{Weak, subject, "QEMU cannot keep a disk as it was while a guest writes to it: it lacks " + strings.Join(missing, ", "),
-			"shut guests down to take snapshots of them or to export them; docs/distributions.md says what else works"}
+		return Finding{Weak, subject, "QEMU cannot take a point-in-time capture of a disk in use: it lacks " + strings.Join(missing, ", "),
+			"shut guests down to snapshot or export them; docs/distributions.md describes the alternatives"}
 	}
-	return Finding{Good, subject, "running guests can be kept as they are", ""}
+	return Finding{Good, subject, "snapshots of running guests are supported", ""}
 }
 
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
@@ -114,9 +114,9 @@ func checkKVM(ctx context.Context) Finding {
 	case err != nil:
 		return Finding{Weak, "KVM", "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
 	case found.Pending:
-		return Finding{Weak, "KVM", "has not answered yet: " + found.Reason, "this host may be too busy; the agent asks again by itself, and new guests wait for the answer; run `vmctl doctor` again when there is less to do"}
+		return Finding{Weak, "KVM", "has not answered yet: " + found.Reason, "this host may be too busy; the agent retries automatically, and new guests wait for the result; run `vmctl doctor` again when the load is lower"}
 	case found.Accel != host.KVM:
-		return Finding{Weak, "KVM", found.Reason, "guests run slowly, because QEMU emulates their CPUs; switch virtualization on in the BIOS or UEFI, load kvm_intel or kvm_amd, end other hypervisors such as VirtualBox, or use a physical host"}
+		return Finding{Weak, "KVM", found.Reason, "guests run slowly, because QEMU emulates their CPUs; enable virtualization in the BIOS or UEFI, load kvm_intel or kvm_amd, stop other hypervisors such as VirtualBox, or use a physical host"}
 	}
 	return Finding{Good, "KVM", found.Reason, ""}
 }
@@ -132,7 +132,7 @@ func checkMemory() Finding {
 func checkShm() Finding {
 	var stat unix.Statfs_t
 	if err := unix.Statfs("/dev/shm", &stat); err != nil || stat.Type != unix.TMPFS_MAGIC {
-		return Finding{Bad, "/dev/shm", "is not a tmpfs", "vmctl keeps the memory of guests there; mount a tmpfs there, or give the agent another one with --ram-dir"}
+		return Finding{Bad, "/dev/shm", "is not a tmpfs", "vmctl stores guest RAM there; mount a tmpfs there, or give the agent another one with --ram-dir"}
 	}
 	if setting, _ := os.ReadFile("/sys/kernel/mm/transparent_hugepage/shmem_enabled"); strings.Contains(string(setting), "[deny]") {
 		return Finding{Weak, "/dev/shm", "has no huge pages", "guests run slower under KVM; write `never` to /sys/kernel/mm/transparent_hugepage/shmem_enabled, which leaves the choice to each tmpfs"}
@@ -169,15 +169,15 @@ func checkMACFilter(err error) Finding {
 // sysctls in dir, whether the firewall sees bridged traffic at all.
 func checkBridgeFirewall(dir string, blockedBridges func() ([]string, error)) Finding {
 	if blocked, err := blockedBridges(); err == nil && len(blocked) > 0 {
-		return Finding{Bad, "bridges", "this host's firewall drops what crosses " + strings.Join(blocked, ", "), "nobody reaches guests on it; " + network.FirewallAdvice(blocked[0])}
+		return Finding{Bad, "bridges", "this host's firewall drops traffic across " + strings.Join(blocked, ", "), "guests on the bridge are unreachable; " + network.FirewallAdvice(blocked[0])}
 	}
 	for _, setting := range []string{"bridge-nf-call-iptables", "bridge-nf-call-ip6tables"} {
 		if data, err := os.ReadFile(filepath.Join(dir, setting)); err == nil && strings.TrimSpace(string(data)) != "0" {
-			return Finding{Weak, "bridges", "this host's firewall filters what crosses them (net.bridge." + setting + ")",
-				"if it forwards nothing by default, as with Docker, nobody reaches guests on a bridge; let their packets through, as with `iptables -I FORWARD -i br0 -o br0 -j ACCEPT`"}
+			return Finding{Weak, "bridges", "this host's firewall filters bridged traffic (net.bridge." + setting + ")",
+				"if its forward policy is drop, as with Docker, guests on a bridge are unreachable; allow their traffic, for example with `iptables -I FORWARD -i br0 -o br0 -j ACCEPT`"}
 		}
 	}
-	return Finding{Good, "bridges", "the firewall lets guests' packets cross them", ""}
+	return Finding{Good, "bridges", "the firewall does not filter bridged traffic", ""}
 }
 
 // maxHarmlessSTPDelay is how long a booting guest can be without a network before it matters.
@@ -198,10 +198,10 @@ func checkSpanningTree(dir string) Finding {
 		if wait := 2 * time.Duration(hundredths) * 10 * time.Millisecond; wait > maxHarmlessSTPDelay {
 			name := filepath.Base(filepath.Dir(filepath.Dir(path)))
 			return Finding{Weak, subject, fmt.Sprintf("guests that boot on %s have no network for %v", name, wait),
-				fmt.Sprintf("if no cables of this bridge make a ring, switch its spanning tree off: `ip link set %s type bridge stp_state 0`, and in netplan `parameters: {stp: false}`, or `nmcli connection modify %s bridge.stp no`", name, name)}
+				fmt.Sprintf("if this bridge is not part of a network loop, disable STP: `ip link set %s type bridge stp_state 0`, and in netplan `parameters: {stp: false}`, or `nmcli connection modify %s bridge.stp no`", name, name)}
 		}
 	}
-	return Finding{Good, subject, "no bridge keeps guests waiting", ""}
+	return Finding{Good, subject, "no bridge delays new guests", ""}
 }
 
 // checkDirtyTracking converts the result of the dirty-page tracker's self-test to a finding.
@@ -227,7 +227,7 @@ func checkDirtyTracking(mode uffd.Mode, err error) Finding {
 // because that would arm it.
 func checkWatchdog(device string) Finding {
 	if _, err := os.Stat(device); err != nil {
-		return Finding{Weak, "watchdog", "there is none", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
+		return Finding{Weak, "watchdog", "no device found", "nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
 			"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 	}
 	return watchdogFinding(device, watchdog.Inspect(device))
@@ -239,7 +239,7 @@ func watchdogFinding(device string, info watchdog.DeviceInfo) Finding {
 		found += " (softdog: cannot reset a kernel that hangs with interrupts off)"
 	}
 	lease := watchdog.ShortestLease(info.MinTimeout, ha.DefaultTiming().Stop)
-	found += fmt.Sprintf(", takes no timeout under %v, needs leases of at least %v", info.MinTimeout, lease)
+	found += fmt.Sprintf(", minimum timeout %v, needs leases of at least %v", info.MinTimeout, lease)
 	switch {
 	case info.NoWayOut:
 		return Finding{Weak, "watchdog", found + ", cannot be disarmed", "after a protected guest ran here, the device must be fed until the host shuts down, else it resets the host; load the driver with nowayout=0"}

@@ -156,7 +156,7 @@ func (n *Notifier) Run(ctx context.Context) {
 	defer n.mu.Unlock()
 	for _, t := range n.targets {
 		if lost := len(t.queue.items) + t.queue.dropped; lost > 0 {
-			n.log.Warn("notifications were not delivered; the next agent tries again", "target", t.name(), "count", lost)
+			n.log.Warn("notifications were not delivered; vmctl retries them after its next start", "target", t.name(), "count", lost)
 		}
 	}
 }

@@ -135,7 +135,7 @@ func (l *passwordAuth) Start(server *smtp.ServerInfo) (string, []byte, error) {
 
 func (l *passwordAuth) Next(_ []byte, more bool) (response []byte, err error) {
 	if more && len(*l) == 0 {
-		return nil, errors.New("the server asks for more than name and password")
+		return nil, errors.New("the server asks for more than a user name and a password")
 	}
 	if more {
 		response, *l = []byte((*l)[0]), (*l)[1:]
@@ -196,7 +196,7 @@ func (m *mailer) compose(d Delivery) []byte {
 	text := quotedprintable.NewWriter(&message)
 	fmt.Fprintf(text, "%s\n\nNode %s, %s.\n", d.Message, d.Node, d.Time)
 	if d.Repeated+d.Dropped > 0 {
-		fmt.Fprintf(text, "Not told before this one: %d equal events, and %d that were lost.\n", d.Repeated, d.Dropped)
+		fmt.Fprintf(text, "Not sent before this message: %d equal events, and %d that were lost.\n", d.Repeated, d.Dropped)
 	}
 	if d.State == AlarmOn {
 		fmt.Fprintf(text, "What to do: /usr/share/doc/vmctl/docs/alarms.md, under %s.\n", d.Kind)

@@ -44,13 +44,13 @@ func (s *syslog) write(ctx context.Context, network, path string, message []byte
 	defer cancel()
 	conn, err := new(net.Dialer).DialContext(ctx, network, path)
 	if err != nil {
-		return fmt.Errorf("reach the system's log: %w", err)
+		return fmt.Errorf("connect to the system log: %w", err)
 	}
 	defer conn.Close()
 	// A write blocks if the daemon does not read. Closing the connection makes the write honor ctx.
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if _, err := conn.Write(message); err != nil {
-		return fmt.Errorf("write to the system's log: %w", err)
+		return fmt.Errorf("write to the system log: %w", err)
 	}
 	return nil
 }

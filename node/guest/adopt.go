@@ -68,7 +68,7 @@ func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client
 		return nil, fmt.Errorf("adopt the guest's process: %w", err)
 	}
 	if halfway {
-		return nil, g.killUnadoptable(client, errors.New("its takeover did not finish, and the guest never ran here"))
+		return nil, g.killUnadoptable(client, errors.New("its failover did not finish, and the guest never ran here"))
 	}
 	m, err := g.adoptRunning(ctx, client, status)
 	if err != nil {
@@ -78,7 +78,7 @@ func (g *Guest) adoptInterruptedResume(ctx context.Context, client *guard.Client
 	if err := restoreRunState(ctx, m, savedState); err != nil {
 		g.Primary.CloseProtector()
 		m.Close()
-		return nil, fmt.Errorf("finish the interrupted takeover of the guest: %w", err)
+		return nil, fmt.Errorf("finish the interrupted failover of the guest: %w", err)
 	}
 	g.Secondary.FinishResume()
 	m.ResumedConnections = []byte{} // the list was lost with the previous agent
@@ -128,7 +128,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 		g.Log.Warn("cannot find out whether the guest is paused as the user asked", "error", err)
 	}
 	if err := g.abortInterruptedSwitchover(ctx, m); err != nil {
-		g.Log.Warn("cannot find out whether the guest stands still for a handover that was not made", "error", err)
+		g.Log.Warn("cannot determine whether the guest is still paused for an interrupted switchover", "error", err)
 	}
 	if err := m.DropStaleFiles(ctx); err != nil {
 		g.Log.Warn("QEMU still uses files of an earlier agent", "error", err)

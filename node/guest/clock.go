@@ -38,7 +38,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
 				if _, err := client.Thaw(ctx); err != nil {
 					return nil, errors.Join(err, client.Close())
 				}
-				record(events.Info, "guest-thawed", name, fmt.Sprintf("the file systems of %s were frozen for a snapshot; they are not any more", name))
+				record(events.Info, "guest-thawed", name, fmt.Sprintf("thawed the file systems of %s, which were still frozen for a snapshot", name))
 			}
 			return client, nil
 		},
@@ -54,7 +54,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.Syncer {
 		OnLate: func(lost time.Duration, cause error) {
 			behind := fmt.Sprintf("%.1f s behind because of checkpoints", lost.Seconds())
 			if resumed {
-				behind = "behind by the time that it was away"
+				behind = "behind by its downtime"
 			}
 			record(events.Warning, "clock-behind", name, fmt.Sprintf("the clock of %s is %s, unless the guest uses NTP. Install qemu-guest-agent in the guest: %v", name, behind, cause))
 		},

@@ -26,7 +26,7 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered,
 			WaitRunning: func(ctx context.Context) error { return awaitRunning(ctx, m) },
 			OnReset: func(number int) {
-				g.host.Journal.Record(events.Info, "connections-ended", name, fmt.Sprintf("reset %d TCP connections of %s, which could not go on from its last checkpoint", number, name))
+				g.host.Journal.Record(events.Info, "connections-ended", name, fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, name))
 			},
 		}
 	}

@@ -42,10 +42,10 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 	}
 	now := time.Now()
 	if lastRollback := record.Back; lastRollback != nil && now.Sub(*lastRollback) < crashLoopWindow {
-		return from, fmt.Errorf("it did so %v ago, and has crashed again", now.Sub(*lastRollback).Round(time.Second))
+		return from, fmt.Errorf("it was rolled back %v ago and has crashed again", now.Sub(*lastRollback).Round(time.Second))
 	}
 	if from == "checkpoint" && !lastAlive.IsZero() {
-		return from, errors.New("that is as silent")
+		return from, errors.New("the checkpoint has the same hang")
 	}
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Back = &now }); err != nil {
 		return from, err
@@ -66,7 +66,7 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 // resumeOnPeer transfers ownership to the peer, which resumes the guest from its last checkpoint.
 func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	if !spec.Protection.Resumes() {
-		return errors.New("it has none, for its protection is " + spec.Protection.Level)
+		return errors.New("it has no checkpoint, because its protection is " + spec.Protection.Level)
 	}
 	if err := g.host.CheckPeerAccepts(); err != nil {
 		return err

@@ -39,12 +39,12 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 	if runState == vm.StateIOError {
 		noSpace, err := vm.IsPausedByENOSPC(ctx, f.machine.Machine)
 		if err != nil {
-			f.Log.Warn("cannot find out why a guest stands still", "error", err)
+			f.Log.Warn("cannot determine why the guest is paused", "error", err)
 		}
 		dirs := strings.Join(diskDirs(f.Guest), " and ")
 		advice = fmt.Sprintf("Check %s for a full file system or a disk fault, then run `vmctl vm unpause %s`", dirs, name)
 		if noSpace {
-			advice = fmt.Sprintf("There is no room left in %s: make some, and %s goes on by itself", dirs, name)
+			advice = fmt.Sprintf("There is no free space left in %s: free some, and %s resumes automatically", dirs, name)
 			f.check = time.After(spaceCheckInterval)
 		}
 	}
@@ -66,7 +66,7 @@ func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	if err := vm.ResumeAfterENOSPC(ctx, f.machine.Machine); err != nil {
-		f.Log.Warn("cannot have a guest go on whose disk has room again", "error", err)
+		f.Log.Warn("cannot resume the guest after disk space became available", "error", err)
 	}
 }
 

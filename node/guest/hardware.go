@@ -72,7 +72,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 	defer g.OpLock.Unlock()
 	missing, err := g.Pluggable(m).MissingDevices(ctx)
 	if len(missing) > 0 {
-		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), fmt.Sprintf("%s lacks %s of its spec, and gets that again", g.Name(), strings.Join(missing, " and ")))
+		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and ")))
 		err = g.Primary.Hotplug(ctx, m, g.Spec())
 	}
 	return err == nil
@@ -92,7 +92,7 @@ func ApplySpec(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
 		err = g.Detach(ctx, g.host.Core)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
-		return api.Errorf(api.Conflict, "change %s: %v", old.Name, err).WithHint("It stays as it was. Free that in the guest, or stop the guest.")
+		return api.Errorf(api.Conflict, "change %s: %v", old.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
 	}
 	if err != nil {
 		return api.Errorf(api.Failed, "change %s: %v", old.Name, err)

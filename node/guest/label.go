@@ -26,7 +26,7 @@ type labelInputs struct {
 func (a *Manager) WriteLabels(membership Membership) {
 	for _, g := range a.List() {
 		if err := g.WriteLabel(membership); err != nil {
-			g.Log.Warn("the directory of the guest does not say what it is", "error", err)
+			g.Log.Warn("cannot write the label in the guest's directory", "error", err)
 		}
 	}
 }

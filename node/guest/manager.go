@@ -50,7 +50,7 @@ func (a *Manager) Load() error {
 			}
 			local, err := records.LocalStates.Get(tx, row.Key)
 			if err != nil && !errors.Is(err, store.ErrNotFound) {
-				return fmt.Errorf("load the place of guest %s: %w", row.Value.Spec.Name, err)
+				return fmt.Errorf("load the local state of guest %s: %w", row.Value.Spec.Name, err)
 			}
 			if row.Value.Removed {
 				a.loadRemoved(row.Key, row.Value, local.Value)
@@ -273,7 +273,7 @@ func (a *Manager) loadLocalState(id string) records.LocalState {
 		return label.LocalState()
 	}
 	if err != nil {
-		a.host.Runner.Log.Error("cannot read where the files of the guest are", "guest", id, "error", err)
+		a.host.Runner.Log.Error("cannot read the local state of the guest", "guest", id, "error", err)
 	}
 	return row.Value
 }

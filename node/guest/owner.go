@@ -36,7 +36,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 	}
 	g.Secondary.OnOwnership()
 	if err := g.RecordUserFiles(); err != nil {
-		g.Log.Error("cannot record the files that were given with path=; the disks will not return to them after a migration", "error", err)
+		g.Log.Error("cannot record the path= files; the disks will not return to them after a migration", "error", err)
 	}
 	defer g.clearStartAlarm() // starting the guest is now up to the next owner
 	defer sweepRetained(g)

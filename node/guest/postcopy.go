@@ -72,7 +72,7 @@ func (g *Guest) awaitMemory(ctx context.Context, m *state.Machine) (complete boo
 		return false
 	}
 	if err := m.ClosePostcopyStream(ctx); err != nil {
-		g.Log.Info("QEMU keeps the connection on which the guest's memory came", "reason", err)
+		g.Log.Info("cannot close QEMU's post-copy connection", "reason", err)
 	}
 	received, _ := m.PostCopy.Progress()
 	g.host.Journal.Record(events.Info, "memory-arrived", g.Name(), fmt.Sprintf("all of the memory of %s is here now, %d MiB", g.Name(), received>>20))
@@ -97,7 +97,7 @@ func (g *Guest) survivesGracePeriod(ctx context.Context, m *state.Machine) bool 
 
 func (g *Guest) recordMemoryArrived(ctx context.Context) {
 	if err := g.Secondary.PostCopy().Finish(ctx); err != nil {
-		g.Log.Warn("cannot store that all of the guest's memory is here", "error", err)
+		g.Log.Warn("cannot record that post-copy has finished", "error", err)
 	}
 }
 
@@ -111,7 +111,7 @@ func (g *Guest) resumePostCopy(ctx context.Context, m *state.Machine) (complete 
 	}
 	if err != nil && ctx.Err() == nil {
 		m.KillNow()
-		err = fmt.Errorf("the rest of the guest's memory cannot follow: %w", err)
+		err = fmt.Errorf("cannot resume the post-copy transfer of the guest's memory: %w", err)
 	}
 	return false, err
 }
@@ -126,7 +126,7 @@ func verifyMemoryComplete(ctx context.Context, m *state.Machine) error {
 	}
 	if err == nil && !complete {
 		m.KillNow()
-		err = errors.New("QEMU does not take the rest of the guest's memory any more")
+		err = errors.New("QEMU no longer accepts the rest of the guest's memory")
 	}
 	return err
 }

@@ -77,7 +77,7 @@ func (g *Guest) reportOrphanedFiles() {
 		return
 	}
 	if err != nil {
-		g.Log.Warn("the directory of the guest does not say whose it is", "error", err)
+		g.Log.Warn("cannot record the guest's owner in its directory label", "error", err)
 	}
 	files := []string{g.Layout.State}
 	for _, d := range g.State().Local.DiskFiles() {

@@ -49,7 +49,7 @@ func (g Restorer) startPending(ctx context.Context) (*state.Machine, error) {
 		g.host.Journal.Record(events.Warning, "snapshot-booted", name, fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s", name, restore.Name, events.OneLine(err.Error())))
 		return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
 	}
-	g.host.Journal.Record(events.Info, "guest-restored", name, fmt.Sprintf("%s goes on from snapshot %s, within %d ms", name, restore.Name, time.Since(began).Milliseconds()))
+	g.host.Journal.Record(events.Info, "guest-restored", name, fmt.Sprintf("%s resumed from snapshot %s in %d ms", name, restore.Name, time.Since(began).Milliseconds()))
 	return m, nil
 }
 
@@ -165,7 +165,7 @@ func sweep(g *Guest) {
 		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
 		g.host.Runner.RemoveReplicationFiles(g.Guest)
 		if err := removeIfExists(g.Layout.GuardConfig()); err != nil { // otherwise adopt would look for a guard
-			g.Log.Warn("cannot remove what the guard of the ended guest was told", "error", err)
+			g.Log.Warn("cannot remove the guard configuration of the stopped guest", "error", err)
 		}
 		return
 	}

@@ -116,11 +116,11 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	if restart && exit.Reason.IsCrash() {
 		from, err := (crashHandler{g}).rollBack(ctx, m.LastAlive)
 		if from != "" && err == nil {
-			record(events.Warning, "guest-restart", name, fmt.Sprintf("%s stopped (%s) and goes on from its last %s", name, exit, from))
+			record(events.Warning, "guest-restart", name, fmt.Sprintf("%s stopped (%s) and resumes from its last %s", name, exit, from))
 			return
 		}
 		if err != nil {
-			reason += fmt.Sprintf("; it boots, and does not go on from its last %s: %s", from, events.OneLine(err.Error()))
+			reason += fmt.Sprintf("; it boots instead of resuming from its last %s: %s", from, events.OneLine(err.Error()))
 		}
 	}
 	if restart {

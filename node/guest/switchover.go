@@ -123,13 +123,13 @@ func (g *Guest) switchOverCold(ctx context.Context, m *state.Machine) error {
 	g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = true, time.Now().Add(switchoverTimeout) })
 	ended, err := m.Shutdown(ctx, switchoverTimeout/2)
 	if err == nil && ended.WasForced() {
-		g.host.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), g.Name()+" did not shut down to be handed over and was ended by force")
+		g.host.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), g.Name()+" did not shut down for the switchover and was killed")
 	}
 	if err == nil {
 		err = g.waitForStop(ctx)
 	}
 	if err == nil {
-		g.Log.Info("the guest is stopped for the handover", "ended", ended)
+		g.Log.Info("the guest is stopped for the switchover", "ended", ended)
 		err = g.TransferOwnership(ctx, records.SwitchoverPoint{Epoch: m.Epoch}, func() {})
 	}
 	g.Update(func(s *state.State) {

@@ -20,6 +20,6 @@ func (a *Manager) KillTransferred(record ha.Record) {
 	defer cancel()
 	err := guard.KillUnresponsive(ctx, g.Layout.GuardConfig())
 	if err != nil && !errors.Is(err, guard.ErrNoGuard) && !errors.Is(err, guard.ErrGone) {
-		g.Log.Warn("cannot end the guest that this node has given away", "error", err)
+		g.Log.Warn("cannot kill a guest whose ownership was transferred to the peer", "error", err)
 	}
 }

@@ -140,7 +140,7 @@ func (d *Decoder) repeatLast(kind wire.Kind, seq uint64) (ha.Message, error) {
 			return m, nil
 		}
 	}
-	return nil, fmt.Errorf("lease connection: the first message says it repeats one: %w", wire.ErrMalformed)
+	return nil, fmt.Errorf("lease connection: repeat frame without a previous message: %w", wire.ErrMalformed)
 }
 
 func decodeAs[T ha.Message](body []byte) (ha.Message, error) {

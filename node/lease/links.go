@@ -38,7 +38,7 @@ const (
 )
 
 // errLeaseTimeChanged closes a connection whose timeouts were set for a different lease duration.
-var errLeaseTimeChanged = errors.New("leases have another length")
+var errLeaseTimeChanged = errors.New("the lease duration has changed")
 
 // Links carries the lease protocol's messages. Sending never blocks: a message is dropped if its
 // queue is full or its link is down, which the protocol tolerates.

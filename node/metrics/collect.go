@@ -103,47 +103,47 @@ func boolValue(yes bool) float64 {
 }
 
 func (t emitter) node(s api.Status) {
-	t.gauge("build_info", "The version of the agent, of QEMU, and how guests run. Always 1.", 1,
+	t.gauge("build_info", "Agent version, QEMU version and accelerator. Always 1.", 1,
 		labels{{"version", s.Node.Version}, {"qemu", s.Node.QEMU}, {"accel", s.Node.Accel}})
-	t.gauge("start_time_seconds", "When the agent was started.", float64(s.Node.Started.Unix()))
-	t.gauge("maintenance", "Whether the node is in maintenance: it takes no guests over.", boolValue(s.Node.Maintenance))
+	t.gauge("start_time_seconds", "Start time of the agent, as a Unix timestamp.", float64(s.Node.Started.Unix()))
+	t.gauge("maintenance", "Whether the node is in maintenance mode, in which no guests fail over to it.", boolValue(s.Node.Maintenance))
 	for _, a := range s.Node.Alarms {
-		t.gauge("alarm_start_time_seconds", "Since when an alarm stands.", float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
+		t.gauge("alarm_start_time_seconds", "Time at which an active alarm was raised, as a Unix timestamp.", float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
 	}
 	if s.Cluster == nil {
 		return
 	}
-	t.gauge("takeover_delay_seconds", "How long a node must be silent before its guests are taken over.", s.Cluster.TakeoverSeconds)
+	t.gauge("takeover_delay_seconds", "How long a node must be unreachable before its guests fail over.", s.Cluster.TakeoverSeconds)
 	for _, m := range s.Cluster.Members {
 		if m.Name == s.Node.Name {
 			continue
 		}
-		t.gauge("peer_up", "Whether the other node answers.", boolValue(m.Reachable), labels{{"peer", m.Name}})
+		t.gauge("peer_up", "Whether the peer is reachable.", boolValue(m.Reachable), labels{{"peer", m.Name}})
 		if m.Fits != nil {
-			t.gauge("peer_fits", "Whether the other node has room for all protected guests.", boolValue(*m.Fits), labels{{"peer", m.Name}})
+			t.gauge("peer_fits", "Whether the peer has capacity for all protected guests.", boolValue(*m.Fits), labels{{"peer", m.Name}})
 		}
 	}
 	if w := s.Cluster.Witness; w != nil {
-		t.gauge("witness_up", "Whether the witness answers.", boolValue(w.Reachable), labels{{"witness", w.Name}})
+		t.gauge("witness_up", "Whether the witness is reachable.", boolValue(w.Reachable), labels{{"witness", w.Name}})
 	}
 }
 
 func (t emitter) guest(v api.VM) {
 	vmLabels := labels{{"vm", v.Name}}
-	t.gauge("guest_info", "What a guest is, and its protection. Always 1.", 1, vmLabels, labels{{"uuid", v.UUID}, {"protection", v.Protection.Level}, {"state", v.State}})
+	t.gauge("guest_info", "UUID, protection level and state of the guest. Always 1.", 1, vmLabels, labels{{"uuid", v.UUID}, {"protection", v.Protection.Level}, {"state", v.State}})
 	if v.State != api.StateUnknown {
-		t.gauge("guest_up", "Whether the guest runs.", boolValue(v.State == string(vm.StateRunning)), vmLabels)
+		t.gauge("guest_up", "Whether the guest is running.", boolValue(v.State == string(vm.StateRunning)), vmLabels)
 	}
-	t.gauge("guest_wanted", "Whether its user wants the guest to run.", boolValue(v.Run), vmLabels)
-	t.gauge("guest_cpus", "Processors of the guest.", float64(v.CPUs), vmLabels)
+	t.gauge("guest_wanted", "Whether the guest's desired state is running.", boolValue(v.Run), vmLabels)
+	t.gauge("guest_cpus", "Number of vCPUs of the guest.", float64(v.CPUs), vmLabels)
 	if size, err := vm.ParseSize(v.Memory); err == nil {
-		t.gauge("guest_memory_bytes", "Memory that the guest was given.", float64(size), vmLabels)
+		t.gauge("guest_memory_bytes", "Configured memory size of the guest.", float64(size), vmLabels)
 	}
 	if v.Lease != nil && v.Lease.Required {
-		t.gauge("guest_lease_remaining_seconds", "How long the guest may run on without another word of peer or witness.", v.Lease.RemainingSeconds, vmLabels)
+		t.gauge("guest_lease_remaining_seconds", "How long the guest may keep running without a lease renewal from the peer or witness.", v.Lease.RemainingSeconds, vmLabels)
 	}
 	if v.GuestAgent != nil {
-		t.gauge("guest_agent_up", "Whether the agent inside the guest answers.", boolValue(v.GuestAgent.Answers), vmLabels)
+		t.gauge("guest_agent_up", "Whether the guest agent responds.", boolValue(v.GuestAgent.Answers), vmLabels)
 	}
 	t.protection(v, vmLabels)
 	t.backup(v.Backup, vmLabels)
@@ -153,28 +153,28 @@ func (t emitter) protection(v api.VM, vmLabels labels) {
 	if v.Protection.Level == vm.ProtectNone || v.PID == 0 {
 		return
 	}
-	t.gauge("guest_protected", "Whether the guest is protected as its level says.", boolValue(v.Protection.Now == v.Protection.Level), vmLabels)
+	t.gauge("guest_protected", "Whether the guest is protected at its configured level.", boolValue(v.Protection.Now == v.Protection.Level), vmLabels)
 	if r := v.Replica; r != nil {
-		t.gauge("guest_replica_synced", "Whether the other node has every acknowledged write.", boolValue(r.State == "synced"), vmLabels)
+		t.gauge("guest_replica_synced", "Whether the peer has every acknowledged write.", boolValue(r.State == "synced"), vmLabels)
 		if r.Resync != nil {
-			t.gauge("guest_replica_behind_bytes", "How much the replica's disks may lack.", float64(r.Resync.DirtyBytes), vmLabels)
+			t.gauge("guest_replica_behind_bytes", "Upper bound of the data that the replica's disks are missing.", float64(r.Resync.DirtyBytes), vmLabels)
 		}
 	}
 	if v.RPOSeconds != nil {
-		t.gauge("guest_checkpoint_age_seconds", "Age of the newest checkpoint on the other node: what a takeover would lose of memory.", *v.RPOSeconds, vmLabels)
+		t.gauge("guest_checkpoint_age_seconds", "Age of the newest checkpoint on the peer: the memory state that a failover would lose.", *v.RPOSeconds, vmLabels)
 	}
 	if c := v.Checkpoint; c != nil {
-		t.counter("guest_checkpoints_total", "Checkpoints that the other node has had of the guest.", float64(c.Sequence), vmLabels)
-		t.gauge("guest_checkpoint_pause_seconds", "How long the guest stood still for its last checkpoint.", c.PauseMS/1000, vmLabels)
-		t.gauge("guest_checkpoint_bytes", "Size of its last checkpoint.", float64(c.Bytes), vmLabels)
+		t.counter("guest_checkpoints_total", "Checkpoints of the guest that the peer has received.", float64(c.Sequence), vmLabels)
+		t.gauge("guest_checkpoint_pause_seconds", "How long the guest was paused for its last checkpoint.", c.PauseMS/1000, vmLabels)
+		t.gauge("guest_checkpoint_bytes", "Size of the guest's last checkpoint.", float64(c.Bytes), vmLabels)
 	}
 	if p := v.Protection; p.DirtyTracking != "" {
 		t.gauge("guest_dirty_tracking", "How checkpoints find the guest's dirty pages; always 1.", 1, vmLabels, labels{{"method", p.DirtyTracking}})
-		t.gauge("guest_checkpoint_buffer_bytes", "Memory that the buffer of dirty pages takes on the owner.", float64(p.BufferBytes), vmLabels)
-		t.gauge("guest_checkpoint_strained", "Whether checkpoints come less often than asked, or throttle the guest.", boolValue(p.Strain != ""), vmLabels)
+		t.gauge("guest_checkpoint_buffer_bytes", "Memory used by the dirty page buffer on the owner.", float64(p.BufferBytes), vmLabels)
+		t.gauge("guest_checkpoint_strained", "Whether checkpoints are less frequent than configured, or throttle the guest.", boolValue(p.Strain != ""), vmLabels)
 	}
 	if o := v.Protection.Output; o != nil {
-		const help = "How long what the guest sent lately was held until the other node had it."
+		const help = "How long recent guest output was buffered until the peer acknowledged its checkpoint."
 		t.gauge("guest_output_delay_seconds", help, o.MedianMS/1000, vmLabels, labels{{"part", "half"}})
 		t.gauge("guest_output_delay_seconds", help, o.P99MS/1000, vmLabels, labels{{"part", "99 of 100"}})
 	}
@@ -185,51 +185,51 @@ func (t emitter) backup(b *api.GuestBackup, vmLabels labels) {
 		return
 	}
 	if b.Time != nil {
-		t.gauge("guest_backup_time_seconds", "Of when the newest backup of the guest is.", float64(b.Time.Unix()), vmLabels)
+		t.gauge("guest_backup_time_seconds", "Time of the guest's newest backup, as a Unix timestamp.", float64(b.Time.Unix()), vmLabels)
 	}
 	if b.Tried != nil {
-		t.gauge("guest_tried_backup_time_seconds", "Of when the newest backup is that was started to see whether it works.", float64(b.Tried.Made.Unix()), vmLabels)
-		t.gauge("guest_tried_backup_works", "Whether it did.", boolValue(b.Tried.Failed == ""), vmLabels)
+		t.gauge("guest_tried_backup_time_seconds", "Time of the newest backup that had a restore test, as a Unix timestamp.", float64(b.Tried.Made.Unix()), vmLabels)
+		t.gauge("guest_tried_backup_works", "Whether the last restore test succeeded.", boolValue(b.Tried.Failed == ""), vmLabels)
 	}
 }
 
 func (t emitter) host(h api.HostUsage) {
-	t.gauge("host_cpus", "Processors of the host.", float64(h.CPUs))
-	t.counter("host_cpu_busy_seconds_total", "Time that processors were busy, with guests too.", h.BusySeconds)
-	t.counter("host_cpu_waiting_seconds_total", "Time that processors had nothing to do but to wait for disks.", h.WaitingSeconds)
-	t.counter("host_cpu_stolen_seconds_total", "Time that was taken by whoever runs this host as a guest.", h.StolenSeconds)
-	t.gauge("host_memory_bytes", "Memory of the host.", float64(h.MemoryBytes))
-	t.gauge("host_memory_available_bytes", "Memory that can still be had.", float64(h.AvailableBytes))
+	t.gauge("host_cpus", "Number of CPUs of the host.", float64(h.CPUs))
+	t.counter("host_cpu_busy_seconds_total", "Busy CPU time, including guests.", h.BusySeconds)
+	t.counter("host_cpu_waiting_seconds_total", "Idle CPU time spent waiting for disk I/O (iowait).", h.WaitingSeconds)
+	t.counter("host_cpu_stolen_seconds_total", "CPU time stolen by the hypervisor, if this host is itself a guest.", h.StolenSeconds)
+	t.gauge("host_memory_bytes", "Total memory of the host.", float64(h.MemoryBytes))
+	t.gauge("host_memory_available_bytes", "Available memory of the host.", float64(h.AvailableBytes))
 	if h.MemoryPressure != nil {
-		t.gauge("host_memory_pressure_ratio", "Part of the last ten seconds in which something waited for memory.", *h.MemoryPressure)
+		t.gauge("host_memory_pressure_ratio", "Fraction of the last ten seconds in which some task was stalled on memory.", *h.MemoryPressure)
 	}
 	if h.Celsius != nil {
 		t.gauge("host_temperature_celsius", "Temperature of the hottest sensor.", *h.Celsius)
 	}
 	if h.SpaceBytes > 0 {
 		t.gauge("host_disk_bytes", "Size of the file system with the guests' disks.", float64(h.SpaceBytes))
-		t.gauge("host_disk_free_bytes", "What is free on it.", float64(h.SpaceFreeBytes))
+		t.gauge("host_disk_free_bytes", "Free space on the file system with the guests' disks.", float64(h.SpaceFreeBytes))
 	}
 	t.nics("host", h.Cards, nil)
 }
 
 func (t emitter) guestUsage(g api.GuestUsage) {
 	vmLabels := labels{{"vm", g.VM}}
-	t.counter("guest_cpu_seconds_total", "Processor time that the guest has taken on this node, with all that QEMU does for it.", g.CPUSeconds, vmLabels)
-	t.gauge("guest_resident_memory_bytes", "Memory that the guest's QEMU has of the host.", float64(g.ResidentBytes), vmLabels)
+	t.counter("guest_cpu_seconds_total", "CPU time used by the guest on this node, including QEMU's overhead.", g.CPUSeconds, vmLabels)
+	t.gauge("guest_resident_memory_bytes", "Resident host memory of the guest's QEMU process.", float64(g.ResidentBytes), vmLabels)
 	if g.MemoryUsed != nil {
-		t.gauge("guest_memory_used_ratio", "Part of its memory that the guest uses, as the agent inside says.", *g.MemoryUsed, vmLabels)
+		t.gauge("guest_memory_used_ratio", "Fraction of the guest's memory in use, as reported by the guest agent.", *g.MemoryUsed, vmLabels)
 	}
 	for _, d := range g.Disks {
 		disk := labels{{"disk", d.Name}}
-		t.counter("guest_disk_read_bytes_total", "What the guest has read.", float64(d.ReadBytes), vmLabels, disk)
-		t.counter("guest_disk_written_bytes_total", "What the guest has written.", float64(d.WrittenBytes), vmLabels, disk)
-		t.counter("guest_disk_reads_total", "Reads of the guest.", float64(d.Reads), vmLabels, disk)
-		t.counter("guest_disk_writes_total", "Writes of the guest.", float64(d.Writes), vmLabels, disk)
-		t.counter("guest_disk_flushes_total", "How often the guest wanted its writes to be on the disk.", float64(d.Flushes), vmLabels, disk)
-		t.counter("guest_disk_read_time_seconds_total", "Time that reads took, all together.", d.ReadSeconds, vmLabels, disk)
-		t.counter("guest_disk_write_time_seconds_total", "Time that writes took, all together.", d.WriteSeconds, vmLabels, disk)
-		t.counter("guest_disk_flush_time_seconds_total", "Time that flushes took, all together.", d.FlushSeconds, vmLabels, disk)
+		t.counter("guest_disk_read_bytes_total", "Bytes read by the guest.", float64(d.ReadBytes), vmLabels, disk)
+		t.counter("guest_disk_written_bytes_total", "Bytes written by the guest.", float64(d.WrittenBytes), vmLabels, disk)
+		t.counter("guest_disk_reads_total", "Read requests of the guest.", float64(d.Reads), vmLabels, disk)
+		t.counter("guest_disk_writes_total", "Write requests of the guest.", float64(d.Writes), vmLabels, disk)
+		t.counter("guest_disk_flushes_total", "Flush requests of the guest.", float64(d.Flushes), vmLabels, disk)
+		t.counter("guest_disk_read_time_seconds_total", "Total time spent on reads.", d.ReadSeconds, vmLabels, disk)
+		t.counter("guest_disk_write_time_seconds_total", "Total time spent on writes.", d.WriteSeconds, vmLabels, disk)
+		t.counter("guest_disk_flush_time_seconds_total", "Total time spent on flushes.", d.FlushSeconds, vmLabels, disk)
 		t.counter("guest_disk_errors_total", "Reads, writes and flushes that failed.", float64(d.Failed), vmLabels, disk)
 	}
 	t.nics("guest", g.Cards, vmLabels)
@@ -238,11 +238,11 @@ func (t emitter) guestUsage(g api.GuestUsage) {
 func (t emitter) nics(prefix string, nics []api.CardUsage, vmLabels labels) {
 	for _, c := range nics {
 		nicLabels := labels{{"card", cmp.Or(c.Name, "unknown")}}
-		t.counter(prefix+"_network_receive_bytes_total", "What came in by a network card.", float64(c.ReceivedBytes), vmLabels, nicLabels)
-		t.counter(prefix+"_network_transmit_bytes_total", "What went out by a network card.", float64(c.SentBytes), vmLabels, nicLabels)
-		t.counter(prefix+"_network_receive_packets_total", "Packets that came in by a network card.", float64(c.ReceivedPackets), vmLabels, nicLabels)
-		t.counter(prefix+"_network_transmit_packets_total", "Packets that went out by a network card.", float64(c.SentPackets), vmLabels, nicLabels)
-		t.counter(prefix+"_network_errors_total", "Packets that were damaged, both ways.", float64(c.Errors), vmLabels, nicLabels)
-		t.counter(prefix+"_network_dropped_total", "Packets that were dropped, both ways.", float64(c.Dropped), vmLabels, nicLabels)
+		t.counter(prefix+"_network_receive_bytes_total", "Bytes received on a NIC.", float64(c.ReceivedBytes), vmLabels, nicLabels)
+		t.counter(prefix+"_network_transmit_bytes_total", "Bytes transmitted on a NIC.", float64(c.SentBytes), vmLabels, nicLabels)
+		t.counter(prefix+"_network_receive_packets_total", "Packets received on a NIC.", float64(c.ReceivedPackets), vmLabels, nicLabels)
+		t.counter(prefix+"_network_transmit_packets_total", "Packets transmitted on a NIC.", float64(c.SentPackets), vmLabels, nicLabels)
+		t.counter(prefix+"_network_errors_total", "Receive and transmit errors on a NIC.", float64(c.Errors), vmLabels, nicLabels)
+		t.counter(prefix+"_network_dropped_total", "Packets dropped on a NIC, in both directions.", float64(c.Dropped), vmLabels, nicLabels)
 	}
 }

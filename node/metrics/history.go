@@ -66,7 +66,7 @@ func (k *HistoryRecorder) Run(ctx context.Context) {
 		}
 		err := k.save(time.Now(), load)
 		if err != nil && !k.failed {
-			k.Log.Warn("the load of hosts and guests is not kept", "error", err)
+			k.Log.Warn("cannot record the load history", "error", err)
 		}
 		k.failed = err != nil
 		if k.OnSample != nil {
@@ -96,7 +96,7 @@ func (k *HistoryRecorder) open() (*store.DB, error) {
 	db, err := store.Open(k.Path, store.Options{Log: k.Log})
 	if errors.Is(err, store.ErrCorrupt) {
 		aside := k.Path + ".damaged"
-		k.Log.Warn("the load of the past is lost: its file is damaged, and is put aside", "file", aside, "error", err)
+		k.Log.Warn("the load history is lost: its file is corrupt and is moved aside", "file", aside, "error", err)
 		if err := os.Rename(k.Path, aside); err != nil {
 			return nil, err
 		}
@@ -115,7 +115,7 @@ func (k *HistoryRecorder) close() {
 	defer k.mu.Unlock()
 	if k.db != nil {
 		if err := k.db.Close(); err != nil {
-			k.Log.Warn("cannot close the load of the past", "error", err)
+			k.Log.Warn("cannot close the load history", "error", err)
 		}
 		k.db = nil
 	}
@@ -180,7 +180,7 @@ func (k *HistoryRecorder) History(_ context.Context, since time.Time, points int
 	out.Points = []api.LoadPoint{}
 	db, err := k.open()
 	if err != nil {
-		return out, fmt.Errorf("read the load of the past: %w", err)
+		return out, fmt.Errorf("read the load history: %w", err)
 	}
 	var records []record
 	err = db.View(func(tx *store.Tx) error {
@@ -188,7 +188,7 @@ func (k *HistoryRecorder) History(_ context.Context, since time.Time, points int
 		return nil
 	})
 	if err != nil {
-		return out, fmt.Errorf("read the load of the past: %w", err)
+		return out, fmt.Errorf("read the load history: %w", err)
 	}
 	widest := 1
 	for _, r := range records {

@@ -33,7 +33,7 @@ func CheckAddr(addr string) error {
 	}
 	_, port, err := net.SplitHostPort(addr)
 	if err != nil || port == "" || port == "0" {
-		return fmt.Errorf("%q is no address such as 127.0.0.1:9743, and no absolute path of a socket", addr)
+		return fmt.Errorf("%q is neither an address such as 127.0.0.1:9743 nor the absolute path of a socket", addr)
 	}
 	return nil
 }
@@ -54,7 +54,7 @@ type errorLog struct{ log *slog.Logger }
 
 // Println implements promhttp.Logger.
 func (l errorLog) Println(args ...any) {
-	l.log.Warn("metrics are not complete", "error", strings.TrimSpace(fmt.Sprintln(args...)))
+	l.log.Warn("metrics are incomplete", "error", strings.TrimSpace(fmt.Sprintln(args...)))
 }
 
 // listenRetryInterval is how often binding the address is retried.
@@ -65,7 +65,7 @@ func (s *Server) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		err := s.serve(ctx)
 		if err != nil && ctx.Err() == nil {
-			s.Alarm(true, "nobody can ask for metrics: "+err.Error())
+			s.Alarm(true, "cannot serve metrics: "+err.Error())
 		}
 		task.Sleep(ctx, listenRetryInterval)
 	}
@@ -91,7 +91,7 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 		return config.Listen(ctx, "tcp", s.Addr)
 	}
 	if info, err := os.Lstat(s.Addr); err == nil && info.Mode().Type() != os.ModeSocket {
-		return nil, fmt.Errorf("%s is there, and is no socket", s.Addr)
+		return nil, fmt.Errorf("%s exists and is not a socket", s.Addr)
 	}
 	if conn, err := net.DialTimeout("unix", s.Addr, time.Second); err == nil {
 		conn.Close()

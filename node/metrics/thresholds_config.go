@@ -63,10 +63,10 @@ func (t Thresholds) Check() error {
 	seen := map[string]bool{}
 	for _, g := range t.Guests {
 		if g.VM == "" {
-			return fmt.Errorf("thresholds: one of guests has no vm: give its name")
+			return fmt.Errorf("thresholds: an entry in guests has no vm: give the guest's name")
 		}
 		if seen[g.VM] {
-			return fmt.Errorf("thresholds: guest %s is there twice", g.VM)
+			return fmt.Errorf("thresholds: guest %s is listed twice", g.VM)
 		}
 		seen[g.VM], percents["cpu of "+g.VM], lowest = true, g.CPU, min(lowest, float64(firstSetOr(0, g.DiskLatency)))
 		percents["memory of "+g.VM], times["checkpoint-age of "+g.VM] = g.Memory, g.CheckpointAge

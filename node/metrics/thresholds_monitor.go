@@ -85,15 +85,15 @@ func (w *ThresholdMonitor) Step(now time.Time, load api.Load) {
 			continue
 		}
 		raiseAt := firstSetOr(defaultHostCPU, t.HostCPU)
-		observe(AlarmHostBusy, "", 100*h.CPU, raiseAt, max(raiseAt-10, raiseAt/2), fmt.Sprintf("the processors of this host are %.0f %% busy, and were above %.0f %% for a while: guests are slow, and checkpoints may be late", 100*h.CPU, raiseAt))
+		observe(AlarmHostBusy, "", 100*h.CPU, raiseAt, max(raiseAt-10, raiseAt/2), fmt.Sprintf("the CPUs of this host are %.0f %% busy and have been above %.0f %% for a while: guests are slow, and checkpoints may be late", 100*h.CPU, raiseAt))
 		if raiseAt := firstSetOr(defaultMemoryPressure, t.MemoryPressure); h.Pressure != nil {
-			observe(AlarmHostMemory, "", 100**h.Pressure, raiseAt, raiseAt/2, fmt.Sprintf("programs of this host wait for memory for %.0f %% of the time", 100**h.Pressure))
+			observe(AlarmHostMemory, "", 100**h.Pressure, raiseAt, raiseAt/2, fmt.Sprintf("processes on this host are stalled on memory %.0f %% of the time", 100**h.Pressure))
 		}
 		if raiseAt := firstSetOr(defaultTemperature, t.Temperature); h.Celsius != nil && raiseAt > 0 {
-			observe(AlarmHostHot, "", *h.Celsius, raiseAt, raiseAt-5, fmt.Sprintf("a sensor of this host has %.0f °C", *h.Celsius))
+			observe(AlarmHostHot, "", *h.Celsius, raiseAt, raiseAt-5, fmt.Sprintf("a sensor of this host reads %.0f °C", *h.Celsius))
 		}
 		if raiseAt := firstSetOr(defaultNetworkErrors, t.NetworkErrors); raiseAt > 0 {
-			observe(AlarmNetworkErrors, "", h.Errors, raiseAt, raiseAt/2, fmt.Sprintf("the network cards of this host count %.0f errors a minute", h.Errors))
+			observe(AlarmNetworkErrors, "", h.Errors, raiseAt, raiseAt/2, fmt.Sprintf("the NICs of this host report %.0f errors per minute", h.Errors))
 		}
 		observed[[2]string{AlarmDiskFilling, ""}] = true
 		w.stepDisk(now, h.Disk)
@@ -104,11 +104,11 @@ func (w *ThresholdMonitor) Step(now time.Time, load api.Load) {
 			continue
 		}
 		if raiseAt := firstSetOr(defaultDiskLatency, t.forGuest(g.VM).DiskLatency, t.DiskLatency); raiseAt > 0 && float64(g.Latency)/float64(raiseAt) > worst {
-			worst, slow = float64(g.Latency)/float64(raiseAt), fmt.Sprintf("guests wait for their disks: %s for %v a request", g.VM, g.Latency.Round(time.Millisecond))
+			worst, slow = float64(g.Latency)/float64(raiseAt), fmt.Sprintf("guest disk latency is high: %s for %v per request", g.VM, g.Latency.Round(time.Millisecond))
 		}
 		if raiseAt := firstSetOr(defaultGuestCPU, t.forGuest(g.VM).CPU, t.GuestCPU); g.CPUs > 0 && raiseAt < 100 {
 			busy := min(100, 100*g.CPU/float64(g.CPUs))
-			observe(AlarmGuestBusy, g.VM, busy, raiseAt, raiseAt*0.9, fmt.Sprintf("the processors of %s are %.0f %% busy", g.VM, busy))
+			observe(AlarmGuestBusy, g.VM, busy, raiseAt, raiseAt*0.9, fmt.Sprintf("the vCPUs of %s are %.0f %% busy", g.VM, busy))
 		}
 		if g.MemoryUsed != nil {
 			raiseAt := firstSetOr(defaultGuestMemory, t.forGuest(g.VM).Memory, t.GuestMemory)

@@ -69,7 +69,7 @@ func ReadLabel(dir string) (l Label, err error) {
 		err = json.Unmarshal(data, &l)
 	}
 	if err != nil {
-		return Label{}, fmt.Errorf("read what guest %s is of: %w", dir, err)
+		return Label{}, fmt.Errorf("read the guest label in %s: %w", dir, err)
 	}
 	return l, nil
 }

@@ -81,7 +81,7 @@ func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector)
 	task.Every(ctx, checkpointWatchInterval, func() {
 		age, late := checkpointLateness(s.guest.State().Phase == state.Synced, p.Last().Time, s.interval(), time.Now())
 		s.host.Alarms.Set(alarmCheckpoint, s.guest.Name(), late,
-			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a takeover would lose that much work", s.guest.Name(), age.Round(time.Second)))
+			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a failover would lose that much work", s.guest.Name(), age.Round(time.Second)))
 	})
 }
 

@@ -74,7 +74,7 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 		}
 	}()
 	if err := os.Mkdir(s.viewsDir(), 0o700); err != nil {
-		return capture, fmt.Errorf("keep the disks as they are: %w", err)
+		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
 	if err := m.DiskViews().Prepare(ctx, disk.Tool{Path: s.host.Runner.Host.QEMUImg}, s.viewsDir()); err != nil {
 		return capture, err
@@ -137,7 +137,7 @@ func (i *Capture) CheckValid() error {
 }
 
 // errExitedDuringCapture is returned when QEMU exits, because a live capture is read through QEMU.
-var errExitedDuringCapture = errors.New("the guest has ended before all of its disks were read")
+var errExitedDuringCapture = errors.New("the guest stopped before all of its disks were read")
 
 // WaitInvalid blocks until the capture can no longer be read, and returns the reason. It returns
 // nil if ctx is canceled first.
@@ -262,6 +262,6 @@ func (s *Capturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
 		err = os.RemoveAll(s.viewsDir())
 	}
 	if err != nil && ctx.Err() == nil {
-		s.guest.Log.Warn("cannot end what is left of a snapshot", "error", err)
+		s.guest.Log.Warn("cannot clean up an interrupted snapshot", "error", err)
 	}
 }

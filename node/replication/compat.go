@@ -133,7 +133,7 @@ func (s *Primary) reportCompat(name string, result api.Trial) {
 		return
 	}
 	s.host.Alarms.Set(alarmIncompatible, name, result.State == api.TrialRefused,
-		fmt.Sprintf("after a takeover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
+		fmt.Sprintf("after a failover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
 }
 
 // runCompatCheck asks the peer for its QEMU build and, unless a verdict is cached, has it load a

@@ -37,7 +37,7 @@ func (s *Capturer) withFrozenFS(m *state.Machine) func(context.Context, func(con
 			}
 			thawed, thawErr := s.thaw(ctx, agent)
 			if err == nil && thawErr == nil && frozen > 0 && thawed == 0 {
-				thawErr = errors.New("the guest's file systems did not stay frozen: somebody else has thawed them")
+				thawErr = errors.New("the guest's file systems did not stay frozen: another program thawed them")
 			}
 			return errors.Join(err, thawErr)
 		})

@@ -67,7 +67,7 @@ func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
 	}
 	s.exitDelayed.Store(wait)
 	if err := m.WaitAfterShutdown(ctx, wait); err != nil && ctx.Err() == nil {
-		s.guest.Log.Info("cannot set what QEMU does after a shutdown", "error", err)
+		s.guest.Log.Info("cannot set QEMU's shutdown action", "error", err)
 	}
 }
 
@@ -96,7 +96,7 @@ func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 		}
 	}
 	if err := m.Quit(ctx); err != nil && ctx.Err() == nil {
-		s.guest.Log.Error("cannot end the QEMU of a guest that has shut down", "error", err)
+		s.guest.Log.Error("cannot quit the QEMU of a guest that has shut down", "error", err)
 	}
 }
 

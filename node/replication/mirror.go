@@ -64,7 +64,7 @@ func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoi
 		err = p.AdoptMirror(timeoutCtx)
 	}
 	if err != nil {
-		s.guest.Log.Info("the disk mirrors start again", "reason", err)
+		s.guest.Log.Info("restarting the disk mirrors", "reason", err)
 	}
 	return err == nil
 }

@@ -164,7 +164,7 @@ func (s *Primary) openOfflineDisk(ctx context.Context, d vm.Disk, socket string,
 		}
 		select {
 		case exitErr := <-exited:
-			return opened, errors.Join(fmt.Errorf("nobody shows the disk: %w", err), exitErr)
+			return opened, errors.Join(fmt.Errorf("connect to qemu-nbd: %w", err), exitErr)
 		case <-time.After(5 * time.Millisecond):
 		}
 	}

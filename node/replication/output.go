@@ -66,7 +66,7 @@ func (o *OutputBuffer) StartBuffering(ctx context.Context) (again bool, err erro
 		case ctx.Err() != nil:
 			return false, context.Cause(ctx)
 		case time.Since(since) > gateTimeout:
-			return false, errors.New("what the guest sends cannot be held")
+			return false, errors.New("cannot buffer the guest's network output")
 		}
 	}
 	return false, nil
@@ -218,7 +218,7 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 				m.Gate = nil
 			}
 			if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
-				o.primary.guest.Log.Warn("cannot let the guest send by itself; trying again", "error", err)
+				o.primary.guest.Log.Warn("cannot turn off output buffering; retrying", "error", err)
 				task.Sleep(ctx, time.Second)
 				continue
 			}
@@ -237,7 +237,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	gate, err := o.attachGate(ctx, m)
 	if err != nil {
 		if !m.IsExitError(ctx, err) && ctx.Err() == nil {
-			alarms.Set(alarmOutput, guest.Name(), true, fmt.Sprintf("what %s sends cannot be held, and either leaves unprotected or is lost: %s", guest.Name(), events.OneLine(err.Error())))
+			alarms.Set(alarmOutput, guest.Name(), true, fmt.Sprintf("the network output of %s cannot be buffered, and either leaves unprotected or is lost: %s", guest.Name(), events.OneLine(err.Error())))
 		}
 		task.Sleep(ctx, minRetryDelay)
 		return
@@ -259,7 +259,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	case <-gate.Broken():
 	}
 	if err := o.detachGate(ctx, gate); err != nil {
-		guest.Log.Warn("cannot close the way of the guest's output", "error", err)
+		guest.Log.Warn("cannot close the guest's output buffer", "error", err)
 	}
 	if gateCtx.Err() == nil && time.Since(attachedAt) < minGateLifetime { // a new gate would probably break at once, too
 		task.Sleep(ctx, minRetryDelay)
@@ -278,7 +278,7 @@ func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64) {
 		o.onReplicaOutdated(epoch)
 		if dropped := o.DroppedBytes(); dropped > 2*logged { // log only when the count has doubled
 			logged = dropped
-			o.primary.guest.Log.Warn("the guest sends more than can be held; packets are dropped", "bytes", dropped)
+			o.primary.guest.Log.Warn("the guest's output buffer is full; packets are dropped", "bytes", dropped)
 		}
 		select {
 		case <-changed:
@@ -307,7 +307,7 @@ func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bypassTimeout)
 	defer cancel()
 	if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
-		guest.Log.Info("what the guest sends is dropped until an agent runs again", "reason", err)
+		guest.Log.Info("the guest's network output is dropped until an agent runs again", "reason", err)
 	}
 }
 

@@ -44,7 +44,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	defer conn.Close() // the peer keeps waiting for the guest for a while
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if err := transport.Call(conn, records.PostCopyRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
-		return fmt.Errorf("have the other node wait for the guest: %w", err)
+		return fmt.Errorf("prepare the other node for post-copy migration: %w", err)
 	}
 	ramStore, layout := postcopy.Store{Dir: filepath.Dir(s.guest.Layout.RAM())}, s.guest.Layout
 	defer func() {
@@ -79,7 +79,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 		}
 		defer hooks.Committed()
 		if err := ramStore.Commit(s.guest.ID, token); err != nil { // the peer owns the guest anyway and boots it
-			s.guest.Log.Error("the guest loses its memory", "error", err)
+			s.guest.Log.Error("cannot release the guest's memory to the new owner, which has to boot the guest", "error", err)
 		}
 		return nil
 	})

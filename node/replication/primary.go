@@ -177,12 +177,12 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	s.guest.Update(func(s *state.State) { s.Phase, s.Reason = state.Unreplicated, "" })
 	if len(s.guest.State().Local.Sizes) > 0 && ctx.Err() == nil { // the next agent need not look for mirrors
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
-			s.guest.Log.Warn("cannot store that the guest has no disk mirrors", "error", err)
+			s.guest.Log.Warn("cannot record that the guest has no disk mirrors", "error", err)
 		}
 	}
 	if m.Adopted {
 		if err := m.EndStalePause(ctx); err != nil {
-			s.guest.Log.Warn("cannot continue the guest that this agent adopted", "error", err)
+			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
 		}
 	}
 	<-ctx.Done()

@@ -224,7 +224,7 @@ func (s *Relocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
 		}
 	}
 	if err := s.settle(ctx, m); err != nil && ctx.Err() == nil {
-		s.guest.Log.Warn("cannot end the move of a disk", "error", err)
+		s.guest.Log.Warn("cannot clean up an interrupted disk move", "error", err)
 	}
 }
 
@@ -265,7 +265,7 @@ func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks
 			if ctx.Err() != nil || errors.Is(err, vm.ErrClosed) {
 				return err
 			}
-			s.guest.Log.Warn("cannot end the move of a disk; vmctl tries again", "error", err)
+			s.guest.Log.Warn("cannot finish the disk move; retrying", "error", err)
 			task.Sleep(ctx, time.Second)
 		}
 	}
@@ -306,7 +306,7 @@ func (s *Relocator) settleDisk(ctx context.Context, m *state.Machine, i int) (se
 
 func (s *Relocator) sweep() {
 	if err := s.guest.SweepUnused(); err != nil {
-		s.guest.Log.Warn("cannot delete what is left of the move of a disk; vmctl tries again", "error", err)
+		s.guest.Log.Warn("cannot delete the files left over from a disk move; will retry", "error", err)
 	}
 }
 
@@ -321,7 +321,7 @@ func (s *Relocator) Sweep() {
 }
 
 // ErrStarted is returned when a guest is started or changes owner while its disks are read offline.
-var ErrStarted = errors.New("the guest was started, or moved to the other node, meanwhile")
+var ErrStarted = errors.New("the guest was started or migrated to the other node in the meantime")
 
 // checkStillStopped returns ErrStarted unless this node owns the guest, and the guest is stopped
 // and not about to start.

@@ -272,7 +272,7 @@ func (s *Secondary) discardUndo() {
 	}
 	for _, d := range now.Record.Spec.Disks {
 		if err := checkpoint.DiscardUndo(s.replicaDisk(d.Name)); err != nil {
-			s.guest.Log.Warn("cannot delete what is left of the guest's replica", "error", err)
+			s.guest.Log.Warn("cannot delete the undo logs of the guest's former replica", "error", err)
 		}
 	}
 }

@@ -31,7 +31,7 @@ func (s *Secondary) OpenCheckpoint(ctx context.Context, opts CheckpointOptions) 
 	spec = s.guest.Spec()
 	switch at := time.Unix(0, view.Time); {
 	case view.Epoch != now.Epoch || at.Before(opts.After):
-		err = fmt.Errorf("the replica is behind: its last checkpoint is of %s", at.Format(time.DateTime))
+		err = fmt.Errorf("the replica is behind: its last checkpoint is from %s", at.Format(time.DateTime))
 	case !bytes.Equal(view.SpecHash, records.HardwareHash(spec)):
 		err = errors.New("the hardware of the guest has just changed")
 	}

@@ -47,7 +47,7 @@ func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, h
 		return records.CompatIdentity{QEMU: id}, err
 	})
 	if err != nil {
-		h.Runner.Log.Info("cannot test whether the peer can resume the guest", "error", err)
+		h.Runner.Log.Info("cannot answer the owner's compatibility check", "error", err)
 		return
 	}
 	var state vm.CompatState
@@ -67,7 +67,7 @@ func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, h
 		return verdict, nil
 	})
 	if err != nil {
-		h.Runner.Log.Debug("the test is over", "vm", hello.Guest, "reason", err)
+		h.Runner.Log.Debug("the compatibility check ended", "vm", hello.Guest, "reason", err)
 	}
 }
 

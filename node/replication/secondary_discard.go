@@ -37,10 +37,10 @@ func (s *Secondary) discardUnneededCopy() {
 		}
 	}
 	if err != nil {
-		s.guest.Log.Warn("cannot delete what is left here of a guest that was moved; vmctl tries again", "error", err)
+		s.guest.Log.Warn("cannot delete the local files of a migrated guest; will retry", "error", err)
 		return
 	}
-	s.host.Journal.Record(events.Info, "copy-removed", now.Record.Spec.Name, fmt.Sprintf("deleted what this node had of %s: it runs on node %s, and is not protected", now.Record.Spec.Name, now.OwnerName()))
+	s.host.Journal.Record(events.Info, "copy-removed", now.Record.Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and is not protected", now.Record.Spec.Name, now.OwnerName()))
 }
 
 // isCopyUnneeded reports whether the guest runs elsewhere without protection and its local files

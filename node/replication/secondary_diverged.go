@@ -35,7 +35,7 @@ const (
 func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
 	entries, err := os.ReadDir(s.guest.Layout.State)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("find kept disks: %w", err)
+		return nil, fmt.Errorf("list the diverged disks: %w", err)
 	}
 	var list []records.DivergedDisks
 	for _, entry := range entries {
@@ -46,7 +46,7 @@ func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
 		}
 		k := records.DivergedDisks{Epoch: epoch, Path: filepath.Join(s.guest.Layout.State, entry.Name())}
 		if err := statDiverged(&k); err != nil {
-			return nil, fmt.Errorf("read the kept disks: %w", err)
+			return nil, fmt.Errorf("read the diverged disks: %w", err)
 		}
 		retained := s.guest.State().Local.Retained
 		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
@@ -141,15 +141,15 @@ func (s *Secondary) RemoveDiverged(k records.DivergedDisks, reason string) error
 	s.host.Journal.Flush()
 	if now := s.guest.State(); now.Local.Retained != nil && now.Local.Retained.Epoch == k.Epoch {
 		if err := s.stopRetaining(); err != nil {
-			return fmt.Errorf("remove kept disks: %w", err)
+			return fmt.Errorf("remove the diverged disks: %w", err)
 		}
 	}
 	tombstone := k.Path + removedSuffix
 	if err := os.Rename(k.Path, tombstone); err != nil {
-		return fmt.Errorf("remove kept disks: %w", err)
+		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
 	if err := removeDivergedDir(tombstone); err != nil {
-		return fmt.Errorf("remove kept disks: %w", err)
+		return fmt.Errorf("remove the diverged disks: %w", err)
 	}
 	return nil
 }

@@ -216,7 +216,7 @@ func (s *Secondary) reportRetentionEnded(was *records.Retained, why string) {
 		severity = events.Warning
 	}
 	s.host.Journal.Record(severity, "kept-inexact", name, fmt.Sprintf(
-		"the kept blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks stay; an export takes all others from the current disks", name, was.Epoch, why))
+		"the diverged blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks are retained; an export takes all other blocks from the current disks", name, was.Epoch, why))
 	s.host.NotifyPeer()
 }
 

@@ -155,7 +155,7 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 func (s *Secondary) FinishResume() {
 	s.Close()
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
-		s.guest.Log.Warn("cannot store that the guest was resumed; the next agent will find out", "error", err)
+		s.guest.Log.Warn("cannot record that the guest was resumed; the next agent will detect it", "error", err)
 	}
 }
 

@@ -62,7 +62,7 @@ func (s *Secondary) finishGrowth() {
 		return
 	}
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Was = nil }); err != nil {
-		s.guest.Log.Warn("cannot store that the disks of the replica are larger now; the next start checks them again", "error", err)
+		s.guest.Log.Warn("cannot record the new sizes of the replica's disks; the next start checks them again", "error", err)
 	}
 }
 

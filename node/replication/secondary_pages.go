@@ -46,7 +46,7 @@ func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello w
 		}
 	}
 	if err != nil && ctx.Err() == nil {
-		h.Runner.Log.Info("the guest's memory is not served any more", "guest", hello.Guest, "reason", err)
+		h.Runner.Log.Info("stopped serving the guest's memory", "guest", hello.Guest, "reason", err)
 	}
 }
 
@@ -89,7 +89,7 @@ func (h *SecondaryHost) PrunePostCopyMemory(ctx context.Context) {
 	err := h.postCopyStore().RemoveUncommitted()
 	for {
 		if err != nil {
-			h.Runner.Log.Warn("cannot remove the memory of guests that were moved", "error", err)
+			h.Runner.Log.Warn("cannot remove the memory of migrated guests", "error", err)
 		}
 		if task.Sleep(ctx, time.Minute); ctx.Err() != nil {
 			return

@@ -105,7 +105,7 @@ func (h *SecondaryHost) servePostCopy(ctx context.Context, conn *wire.Conn, hell
 		err = transport.ServeCall(conn, &deviceState, func() (any, error) { return struct{}{}, s.loadDevices(ctx, a, deviceState) })
 	}
 	if err != nil {
-		h.Runner.Log.Info("the guest does not come ahead of its memory", "guest", hello.Guest, "reason", err)
+		h.Runner.Log.Info("the incoming post-copy migration failed", "guest", hello.Guest, "reason", err)
 		return
 	}
 	if transport.ServeCall(conn, &records.PostCopyAbort{}, func() (any, error) { return struct{}{}, nil }) == nil {
@@ -130,18 +130,18 @@ func (s PostCopy) prepareIncoming(ctx context.Context, from string, request reco
 	select {
 	case err := <-a.ready:
 		if err != nil {
-			err = refuse(api.Conflict, "no QEMU can wait for the guest: %v", err)
+			err = refuse(api.Conflict, "cannot start a QEMU for the incoming guest: %v", err)
 		}
 		return a, err
 	case <-ctx.Done():
-		return a, refuse(api.Failed, "no QEMU waits for the guest within %v", incomingTimeout)
+		return a, refuse(api.Failed, "the QEMU for the incoming guest was not ready within %v", incomingTimeout)
 	}
 }
 
 // runIncoming starts the incoming QEMU and supervises it until this node owns the guest or the
 // migration is aborted. It runs on the goroutine of maintainStandby.
 func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
-	s.StopStandby("the guest itself is about to come")
+	s.StopStandby("a post-copy migration is starting")
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = &a.memory }); err != nil {
 		a.ready <- err
 		return
@@ -151,7 +151,7 @@ func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
 			return
 		}
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Arriving = nil }); err != nil {
-			s.guest.Log.Warn("cannot store that the guest did not come", "error", err)
+			s.guest.Log.Warn("cannot record that the post-copy migration was aborted", "error", err)
 		}
 	}()
 	m, err := s.startIncomingQEMU(ctx)
@@ -171,9 +171,9 @@ func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
 			<-ctx.Done() // the role change is imminent
 			return
 		}
-		s.StopStandby("the guest did not come")
+		s.StopStandby("the post-copy migration was aborted")
 	case <-m.Done():
-		s.StopStandby("its QEMU has ended")
+		s.StopStandby("the incoming QEMU exited")
 	}
 }
 
@@ -214,7 +214,7 @@ func (s PostCopy) loadDevices(ctx context.Context, a *incomingMigration, deviceS
 	p := s.newPull(feed, a.memory)
 	if !a.setPull(p, deviceState.Ran) {
 		p.Close()
-		return errors.New("its QEMU has ended")
+		return errors.New("the incoming QEMU exited")
 	}
 	p.StartBackground() // prefetch: pages that arrive now will not stall the guest
 	if err := m.AwaitLoaded(ctx); err != nil {
@@ -306,7 +306,7 @@ func (s PostCopy) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*st
 	err := s.activateIncoming(ctx, failover, a, m)
 	if err != nil {
 		s.StopStandby(err.Error())
-		return nil, fmt.Errorf("take the guest over ahead of its memory: %w", err)
+		return nil, fmt.Errorf("resume the guest after the post-copy switchover: %w", err)
 	}
 	s.standby = nil
 	s.setStandbyStatus("", "")
@@ -322,13 +322,13 @@ func (s PostCopy) reportMissedSwitchover(ctx context.Context, failover ha.TakeOv
 	}
 	if conn, err := s.dialPages(ctx, records.PagesRequest{Token: memory.Token, Given: true}); err == nil {
 		conn.Close()
-		s.reportMemoryLost(errors.New("the agent of this node ended in that moment"))
+		s.reportMemoryLost(errors.New("the agent of this node stopped during the switchover"))
 	}
 }
 
 func (s PostCopy) reportMemoryLost(why error) {
 	name := s.guest.Name()
-	s.warn("memory-lost", fmt.Sprintf("%s cannot go on with the memory that it had before its migration: %s", name, events.OneLine(why.Error())))
+	s.warn("memory-lost", fmt.Sprintf("%s cannot resume with the memory that it had before its migration: %s", name, events.OneLine(why.Error())))
 }
 
 func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a *incomingMigration, m *state.Machine) error {
@@ -336,7 +336,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 	loaded, wasRunning, p := a.loaded, a.wasRunning, a.pull
 	a.mu.Unlock()
 	if !loaded || failover.Epoch != a.memory.Epoch+1 {
-		return errors.New("it was taken over before it had come")
+		return errors.New("a failover happened before the post-copy switchover was complete")
 	}
 	if err := s.confirmSwitchover(ctx, a); err != nil {
 		return err
@@ -359,7 +359,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 	}
 	now := s.guest.State()
 	if !now.HasLease() {
-		return errors.New("the lease ended while the guest came")
+		return errors.New("the lease expired during the switchover")
 	}
 	m.Epoch, m.PostCopy = failover.Epoch, p
 	if err := m.Guard().Claim(ctx, failover.Epoch, now.Deadline); err != nil {
@@ -368,14 +368,14 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 	m.StopLease = s.host.Runner.ForwardLease(s.guest, m.Guard(), failover.Epoch)
 	if targetState == string(vm.StateRunning) {
 		if err := m.Continue(ctx); err != nil {
-			return fmt.Errorf("continue the guest: %w", err)
+			return fmt.Errorf("resume the guest: %w", err)
 		}
 	}
 	if err := m.Announce(ctx); err != nil {
-		s.guest.Log.Info("cannot tell the network where the guest runs now", "error", err)
+		s.guest.Log.Info("cannot announce the guest's new location on the network", "error", err)
 	}
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Resuming = "" }); err != nil {
-		s.guest.Log.Warn("cannot store that the guest goes on; the next agent will find out", "error", err)
+		s.guest.Log.Warn("cannot record that the guest was resumed; the next agent will detect it", "error", err)
 	}
 	return nil
 }
@@ -440,7 +440,7 @@ func (s PostCopy) Finish(ctx context.Context) error {
 			break
 		}
 		if time.Now().After(until) {
-			s.guest.Log.Info("the other node keeps the guest's memory for some minutes", "reason", err)
+			s.guest.Log.Info("cannot tell the other node to free the guest's memory; it will do so in a few minutes", "reason", err)
 			break
 		}
 	}

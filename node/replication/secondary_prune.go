@@ -43,7 +43,7 @@ func (p DivergedPolicy) removable(list, onPeer []records.DivergedDisks, now time
 func (s *Secondary) PruneDiverged(policy DivergedPolicy, onPeer []records.DivergedDisks, isInSync func() bool) {
 	list, err := s.ListDiverged()
 	if err != nil {
-		s.guest.Log.Warn("cannot read the kept disks", "error", err)
+		s.guest.Log.Warn("cannot read the diverged disks", "error", err)
 		return
 	}
 	expired := policy.removable(list, onPeer, time.Now())

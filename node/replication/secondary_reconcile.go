@@ -206,7 +206,7 @@ func resizeImage(path string, size int64) error {
 		err = os.Truncate(path, size)
 	}
 	if err != nil {
-		return fmt.Errorf("give the replica's disk the size of the owner's: %w", err)
+		return fmt.Errorf("resize the replica's disk to match the owner's: %w", err)
 	}
 	return nil
 }

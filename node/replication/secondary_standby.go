@@ -145,7 +145,7 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 	case !status.Complete && status.IncomingRAMPath == "":
 		return "", "the replica has no checkpoint yet"
 	case len(now.Local.Disks) != len(now.Record.Spec.Disks):
-		return "", "the guest has other disks than its replica"
+		return "", "the guest's disks differ from those of its replica"
 	case now.MissingPrerequisites != "":
 		return "", now.MissingPrerequisites
 	case status.IncomingRAMPath != "": // the incoming image supersedes the existing one
@@ -203,7 +203,7 @@ func newStandbyQEMU(spec vm.Spec, files []string) (*standbyQEMU, error) {
 // if it could. Unlike mismatch, it also checks the CD drives.
 func (w *standbyQEMU) unfitReason(g *state.Guest, ram string) string {
 	if !slices.Equal(w.cds, vm.CDPaths(g.Spec(), g.Layout)) {
-		return "the guest has another CD"
+		return "the guest's CD has changed"
 	}
 	return w.mismatch(g.Spec(), ram)
 }
@@ -263,7 +263,7 @@ func (s *Secondary) StopStandby(reason string) {
 func (s *Secondary) reportStandbyFailure(err error) {
 	reason, name := events.OneLine(err.Error()), s.guest.Name()
 	s.setStandbyStatus(api.StandbyOff, reason)
-	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a takeover must start a new QEMU and takes longer: %s", name, reason))
+	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a failover must start a new QEMU and takes longer: %s", name, reason))
 }
 
 func (s *Secondary) setStandbyStatus(standbyState, reason string) {

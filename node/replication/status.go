@@ -15,7 +15,7 @@ import (
 func ReplicaStatus(now state.State, peerReachable bool) api.Replica {
 	view := api.Replica{State: string(now.Phase), Reason: now.Reason}
 	if now.Phase == state.Synced && !peerReachable {
-		view.State, view.Reason = string(state.Connecting), "the peer is not heard"
+		view.State, view.Reason = string(state.Connecting), "the peer is unreachable"
 	}
 	if now.Protector == nil {
 		return view

@@ -22,7 +22,7 @@ func (s *Primary) RecordSwitchover(at records.SwitchoverPoint) {
 		})
 	}
 	if err != nil {
-		s.guest.Log.Warn("cannot store that the guest was handed over; this node will keep an extra copy of its disks", "error", err)
+		s.guest.Log.Warn("cannot record the switchover; this node will keep an extra copy of the guest's disks", "error", err)
 	}
 }
 

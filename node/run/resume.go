@@ -118,7 +118,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		}
 	}
 	if err := m.Announce(ctx); err != nil {
-		g.Log.Info("cannot tell the network where the guest runs now", "error", err)
+		g.Log.Info("cannot announce the guest's new location to the network", "error", err)
 	}
 	return nil
 }

@@ -25,12 +25,12 @@ func (c *Commands) Autostart(ctx context.Context, bootID string) {
 				return
 			}
 			if err := c.autostart(ctx, g); err != nil {
-				c.Journal.Record(events.Warning, "start-failed", g.Name(), fmt.Sprintf("%s does not start with its host: %v", g.Name(), err))
+				c.Journal.Record(events.Warning, "start-failed", g.Name(), fmt.Sprintf("cannot autostart %s: %v", g.Name(), err))
 			}
 		}
 	}
 	if err := c.Self.RecordHostBoot(bootID); err != nil {
-		c.Log.Warn("cannot store that the guests were started with this host; the next agent does it again", "error", err)
+		c.Log.Warn("cannot record that autostart is complete; the next agent will repeat it", "error", err)
 	}
 }
 

@@ -61,7 +61,7 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 	}
 	pair, seconds, err := b.measure(ctx, status, sampleTime)
 	if err != nil && api.AsError(err).Code == api.NotFound {
-		out.Reason = "the other node has an earlier version of vmctl, which does not tell its load"
+		out.Reason = "the peer runs an older vmctl that does not report its load"
 		return out, nil
 	}
 	if err != nil {
@@ -101,7 +101,7 @@ func (b *Balancer) blockedReason(status api.Status) string {
 	}
 	for _, g := range c.Guests.List() {
 		if g.State().Record.Move != nil {
-			return g.Name() + " is being moved"
+			return g.Name() + " is being migrated"
 		}
 	}
 	return ""
@@ -125,15 +125,15 @@ func immovableReason(v api.VM, spec vm.Spec, used api.GuestUsage, capacity admis
 	case v.State != string(vm.StateRunning):
 		return "it is " + v.State
 	case used.Busy:
-		return "a command is at work on it"
+		return "another operation is in progress on it"
 	case v.Filling != nil || v.Arriving != nil:
 		return "its disks or its memory are being copied"
 	case v.Protection.Level != vm.ProtectNone && v.Covered() != v.Protection.Level:
 		return "its replica is not ready"
 	case slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Type != vm.NICBridge }):
-		return "a card of it belongs to its host"
+		return "one of its NICs is tied to its host"
 	case v.Protection.Level == vm.ProtectNone && slices.ContainsFunc(spec.Disks, func(d vm.Disk) bool { return d.Path != "" }):
-		return "a disk of it is a file of its host"
+		return "one of its disks is a user-supplied file on its host"
 	case fits == nil || !*fits:
 		return to + " alone could not hold it and all protected guests"
 	}

@@ -23,7 +23,7 @@ func (b *Balancer) Run(ctx context.Context) {
 		}
 		advice, err := b.advise(ctx, sampleTime)
 		if err != nil && ctx.Err() == nil {
-			c.Log.Warn("guests are not balanced this time", "error", err)
+			c.Log.Warn("skipping this round of load balancing", "error", err)
 		}
 		// The history may be missing the current minute and one minute at the start of the window.
 		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.isAuto() {
@@ -39,9 +39,9 @@ func (b *Balancer) Run(ctx context.Context) {
 // that fails or crashes the agent is not repeated every minute.
 func (b *Balancer) migrateAdvised(ctx context.Context, advice api.Balance) error {
 	if err := sharedSettings[time.Time](b, "tried").Set(advice.VM, new(time.Now())); err != nil {
-		return fmt.Errorf("note that %s is to move: %w", advice.VM, err)
+		return fmt.Errorf("record the migration attempt of %s: %w", advice.VM, err)
 	}
-	b.Commands.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("%s goes to %s: %s", advice.VM, advice.To, advice.Reason))
+	b.Commands.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("migrating %s to %s: %s", advice.VM, advice.To, advice.Reason))
 	_, err := b.Agent.Migrate(ctx, advice.VM, api.MigrationOptions{TimeoutSeconds: time.Hour.Seconds()}, func(api.Migration) error { return nil })
 	return err
 }

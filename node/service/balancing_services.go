@@ -38,7 +38,7 @@ func (b *Balancer) SetService(_ context.Context, s api.Service) (api.Service, er
 	}
 	all, err := sharedSettings[api.Service](b, "service").All()
 	if delete(all, s.Name); err != nil || len(all) >= maxServices {
-		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "there are %d services, which is the most", maxServices)))
+		return s, cmp.Or(err, error(api.Errorf(api.Conflict, "the limit of %d services is reached", maxServices)))
 	}
 	for _, other := range all {
 		if o, _ := parseService(other); o.Address.Addr() == parsed.Address.Addr() {

@@ -118,7 +118,7 @@ func (c *Commands) checkClusterConstraints(verb string, spec vm.Spec, before *vm
 	}
 	if peerInfo, received := c.Exchange.PeerInfo(); received != 0 && spec.Protection.Level != vm.ProtectNone {
 		if err := peerInfo.CheckSupports(spec); err != nil {
-			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can do without protection.")
+			return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 		}
 	}
 	after := spec.Recovery.After

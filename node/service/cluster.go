@@ -61,7 +61,7 @@ func (c *Cluster) enter(ctx context.Context, addr, token string) (mode ha.Mode, 
 	}
 	dropped, err := c.Exchange.DropSettings()
 	if len(dropped) > 0 {
-		c.Journal.Record(events.Warning, "cluster-joined", "", "this node takes the users, tokens and services of the cluster, and forgets its own: "+strings.Join(dropped, ", "))
+		c.Journal.Record(events.Warning, "cluster-joined", "", "this node adopts the cluster's users, tokens and services and discards its own: "+strings.Join(dropped, ", "))
 	}
 	return mode, err
 }
@@ -202,7 +202,7 @@ func (c *Cluster) configure(ctx context.Context, change func(*ha.Cluster)) error
 func (c *Cluster) Cluster(ctx context.Context) (api.Cluster, error) {
 	record, id := c.Members.Current()
 	if id == nil {
-		return api.Cluster{}, cluster.NotInClusterError("look at the cluster")
+		return api.Cluster{}, cluster.NotInClusterError("show the cluster")
 	}
 	core, err := c.coreStatus(ctx)
 	if err != nil {
@@ -266,7 +266,7 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witnes
 	if err != nil {
 		return api.Witness{}, err
 	}
-	c.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s has the third vote now", witness.Name, addr))
+	c.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s is now the tiebreaker", witness.Name, addr))
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
 }
 
@@ -284,7 +284,7 @@ func (c *Cluster) RemoveWitness(ctx context.Context) error {
 	}
 	err = c.configure(ctx, func(c *ha.Cluster) { c.Mode, c.Witness = ha.ModeNone, "" })
 	if err == nil {
-		c.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic takeover when a node dies")
+		c.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic failover when a node dies")
 	}
 	return err
 }

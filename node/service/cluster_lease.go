@@ -15,7 +15,7 @@ import (
 // guests of an unreachable node fail over.
 func (c *Cluster) SetLease(ctx context.Context, change api.LeaseChange) (api.Cluster, error) {
 	if c.Members.Identity() == nil {
-		return api.Cluster{}, cluster.NotInClusterError("set how long a lease lasts")
+		return api.Cluster{}, cluster.NotInClusterError("set the lease duration")
 	}
 	length := time.Duration(change.Seconds * float64(time.Second)).Round(time.Millisecond)
 	if length < ha.MinLease || length > ha.MaxLease {

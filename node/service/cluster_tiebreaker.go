@@ -21,7 +21,7 @@ const fenceCheckInterval = 10 * time.Minute
 func (c *Cluster) FencePeer(ctx context.Context, order ha.Fence) {
 	result := ha.Fenced{ID: order.ID, Err: "this node has no fencing device in its config file"}
 	if device := c.Fence; device != nil {
-		c.Journal.Record(events.Alarm, "fencing", "", fmt.Sprintf("%s is silent: switching it off with %s", order.Node, device.Agent))
+		c.Journal.Record(events.Alarm, "fencing", "", fmt.Sprintf("%s is unreachable: powering it off with %s", order.Node, device.Agent))
 		err := device.PowerOff(ctx, c.Log)
 		if ctx.Err() != nil {
 			return // the next agent orders its own fence operation
@@ -142,7 +142,7 @@ func (c *Cluster) SetMode(ctx context.Context, change api.ModeChange) (api.Clust
 		return api.Cluster{}, err
 	}
 	texts := map[ha.Mode]string{
-		ha.ModeNone: "mode none: there is no automatic takeover when a node dies", ha.ModeFence: "mode fence: the other node switches a silent node off, then takes its guests over",
+		ha.ModeNone: "mode none: there is no automatic failover when a node dies", ha.ModeFence: "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
 		ha.ModeBias: "mode bias: only " + change.Bias + " takes guests over automatically",
 	}
 	c.Journal.Record(events.Warning, "mode-changed", "", texts[mode])
@@ -160,8 +160,8 @@ func (c *Cluster) checkTiebreakerChange(ctx context.Context, what string) error 
 	if core.Cluster.Mode == ha.ModeNone || !paired || lease.IsRecent(core, core.PeerLastSeen) {
 		return nil
 	}
-	return api.Errorf(api.Unsafe, "%s: node %s is silent, and the current mode must still decide about its guests", what, other.Name).
-		WithHint("Wait until its guests are taken over, or bring %s back. If neither is possible, use `vmctl ha promote VM --confirm-peer-off`.", other.Name)
+	return api.Errorf(api.Unsafe, "%s: node %s is unreachable, and the current mode must still decide where its guests run", what, other.Name).
+		WithHint("Wait until its guests have failed over, or bring %s back. If neither is possible, use `vmctl ha promote VM --confirm-peer-off`.", other.Name)
 }
 
 // checkBothFences returns an error unless the fencing devices of both nodes work.

@@ -87,10 +87,10 @@ func (c *Commands) hostFor(ctx context.Context, spec vm.Spec) (host vm.Host, war
 	case found.Pending && spec.Accel == vm.AccelKVM:
 		host.Accel = vm.AccelKVM // trust the user while the probe is pending
 	case found.Passing && spec.Accel != vm.AccelKVM:
-		warning = spec.Name + " is made to run by emulation, slowly, because KVM runs no guests here at present (" + found.Reason + "); " +
-			"once it does, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
+		warning = spec.Name + " is configured for slow emulation, because KVM cannot run guests here at present (" + found.Reason + "); " +
+			"once it can, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
 	case found.Pending:
-		warning = "KVM has not answered yet whether it works, so " + spec.Name + " is made to run by emulation, slowly; " +
+		warning = "the KVM check has not finished yet, so " + spec.Name + " is configured for slow emulation; " +
 			"once it has, stop the guest and use `vmctl vm set " + spec.Name + " --accel auto --cpu auto`"
 	}
 	return host, warnNoKVM

@@ -104,7 +104,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	}
 	for _, other := range c.Provisioning.Specs() {
 		if other.Name == spec.Name || other.UUID == spec.UUID {
-			return api.VM{}, api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being made: %s", spec.Name, other.Name)
+			return api.VM{}, api.Errorf(api.Conflict, "create %s: a guest with that name or UUID is being created: %s", spec.Name, other.Name)
 		}
 	}
 	if err := c.checkClusterConstraints("create", spec, nil); err != nil {
@@ -135,8 +135,8 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	local, _ := images.RequiredSpace(spec)
 	defer c.Space.Reserve(c.StateDir, local.Initial, func() int64 { return dirUsage(g.Layout.PartialDir()) })()
 	if short := c.Space.Shortfall(); short > 0 && local.Initial > 0 && !force { // space was reserved for another guest meanwhile
-		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks take %v at once, and node %s has promised its room to guests that are being moved there: it lacks %v",
-			spec.Name, vm.Size(local.Initial), c.Node, vm.Size(short)).WithHint("Try again when they are there.")
+		return api.VM{}, api.Errorf(api.Unsafe, "create %s: its disks need %v immediately, but node %s has reserved its free space for incoming migrations and is short by %v",
+			spec.Name, vm.Size(local.Initial), c.Node, vm.Size(short)).WithHint("Try again when those migrations have finished.")
 	}
 	files := append(c.Guests.UsedDisks(""), c.Provisioning.Files()...)
 	endProvisioning := c.Provisioning.Begin(spec, vm.DiskPaths(spec, g.Layout, false))
@@ -148,7 +148,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 		return api.VM{}, specError(err)
 	}
 	if c.Self.InMaintenance() {
-		warnings = append(warnings, fmt.Sprintf("node %s has gone into maintenance meanwhile: %s stays there, and is off", c.Node, spec.Name))
+		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
 	}
 	if err := g.WriteLabel((&Registrar{Commands: c}).membership()); err != nil {
 		return api.VM{}, errors.Join(err, vm.Remove(g.Layout))
@@ -163,7 +163,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 		return api.VM{}, err
 	}
 	if uuidRetiring {
-		warnings = append(warnings, "the UUID in the spec is that of a removed guest, of which not everybody has heard, so "+spec.Name+" has another one: "+spec.UUID)
+		warnings = append(warnings, "the UUID in the spec belongs to a guest whose removal has not reached the whole cluster yet, so "+spec.Name+" got a new one: "+spec.UUID)
 	}
 	if missing := peerPrerequisiteWarning(c, g); missing != "" {
 		warnings = append(warnings, missing)
@@ -319,7 +319,7 @@ func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 	}
 	if g.State().Owner == "" {
 		return nil, api.Errorf(api.Conflict, "it is not known which node owns %s", name).
-			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` there takes the guest back, and `vmctl vm rm %s --force` removes it.", name, name)
+			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` on that host recovers the guest, and `vmctl vm rm %s --force` removes it.", name, name)
 	}
 	if !g.IsOwner() {
 		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", g.Name(), g.OwnerName()).WithHint("Try again.")

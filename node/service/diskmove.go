@@ -150,7 +150,7 @@ func (d *DiskMover) plan(ctx context.Context, g *guest.Guest, diskName string, o
 	status.To = relocation.To.Path
 	err = d.admit(ctx, g, &status, &relocation, options.Force)
 	if from.Path == diskSpec.Path {
-		status.Warnings = append(status.Warnings, fmt.Sprintf("%s stays, because it was there before the guest; delete it when you do not need it", from.Path))
+		status.Warnings = append(status.Warnings, fmt.Sprintf("%s is not removed, because you supplied it; delete it when you no longer need it", from.Path))
 	}
 	return status, relocation, err
 }
@@ -206,7 +206,7 @@ func (d *DiskMover) directory(g *guest.Guest, dir string) (string, error) {
 	}
 	guests, err := filepath.EvalSymlinks(filepath.Dir(g.Layout.State))
 	if err == nil && strings.HasPrefix(real+"/", guests+"/") {
-		return "", fmt.Errorf("%s belongs to vmctl; %q is where the guest's disks are made", dir, api.DefaultDirectory)
+		return "", fmt.Errorf("%s is managed by vmctl; use %q for the guest's default disk directory", dir, api.DefaultDirectory)
 	}
 	return filepath.Clean(dir), nil
 }

@@ -22,7 +22,7 @@ func (c *Commands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 	for _, g := range c.Guests.List() {
 		list, err := g.Secondary.ListDiverged()
 		if err != nil {
-			g.Log.Warn("cannot show the kept disks", "error", err)
+			g.Log.Warn("cannot list the diverged disks", "error", err)
 		}
 		if len(list) > 0 {
 			all[g.ID] = list
@@ -35,7 +35,7 @@ func (c *Commands) LocalDivergedDisks() map[string][]records.DivergedDisks {
 func (c *Commands) viewDivergedDisks(g *guest.Guest) []api.Kept {
 	list, err := g.Secondary.ListDiverged()
 	if err != nil {
-		g.Log.Warn("cannot show the kept disks", "error", err)
+		g.Log.Warn("cannot list the diverged disks", "error", err)
 	}
 	var view []api.Kept
 	add := func(node string, list []records.DivergedDisks) {
@@ -69,15 +69,15 @@ func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, lo
 	isOnPeer := slices.ContainsFunc(peerDisks, func(k records.DivergedDisks) bool { return k.Epoch == epoch })
 	switch {
 	case !isOnPeer || localOnly:
-		return api.Errorf(api.NotFound, "remove kept disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm kept %s` lists them.", name)
+		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm kept %s` lists them.", name)
 	case !c.Core.IsPeerReachable():
-		return api.Errorf(api.Unreachable, "remove kept disks of %s: they are on the peer, and the peer does not answer", name)
+		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", name)
 	}
 	if err := c.PeerClient().RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
 	if err := c.Exchange.Sync(ctx); err != nil { // so the removed disks are no longer listed
-		c.Log.Info("cannot exchange the list of guests with the peer after kept disks were removed", "error", err)
+		c.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 	if err != nil {
 		return result, err
 	}
-	what, isWanted := "export kept disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
+	what, isWanted := "export diverged disks of "+g.Name(), func(k records.DivergedDisks) bool { return k.Epoch == o.Epoch }
 	i := slices.IndexFunc(list, isWanted)
 	peer, peerDisks := c.Peer.DivergedDisks(g.ID)
 	switch info, err := os.Stat(o.Directory); {
@@ -117,7 +117,7 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 		return result, api.Errorf(api.Failed, "%s: %v", what, err)
 	}
 	result.Done = true
-	c.Journal.Record(events.Info, "kept-exported", g.Name(), fmt.Sprintf("exported the kept disks of %s, epoch %d, to %s", g.Name(), o.Epoch, o.Directory))
+	c.Journal.Record(events.Info, "kept-exported", g.Name(), fmt.Sprintf("exported the diverged disks of %s, epoch %d, to %s", g.Name(), o.Epoch, o.Directory))
 	return result, nil
 }
 

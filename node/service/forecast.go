@@ -44,7 +44,7 @@ func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([
 		switch {
 		case i < 0 || slices.ContainsFunc(list, func(o api.Outlook) bool { return o.VM == v.Name }):
 		case self:
-			list = append(list, api.Outlook{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node answers that could take it over"})
+			list = append(list, api.Outlook{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node is reachable to take it over"})
 		default:
 			list = append(list, o.predict(v, decided[i], status))
 		}
@@ -64,7 +64,7 @@ func (o Forecaster) predict(v api.VM, decided ha.Prediction, status api.Status) 
 	}
 	switch action := g.Spec().Recovery.Action; {
 	case action == vm.RecoverLeave:
-		out.Fate, out.Reason = string(ha.StaysDown), "its recovery is leave"
+		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
 	case g.State().MissingPrerequisites != "":
 		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingPrerequisites
 	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused:

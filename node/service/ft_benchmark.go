@@ -32,7 +32,7 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 	span := time.Duration(options.Seconds * float64(time.Second))
 	result := api.HeldTrial{VM: name, State: api.HeldMeasuring}
 	if span < minFTBenchmark || span > maxFTBenchmark {
-		return result, api.Errorf(api.Usage, "a trial lasts from %v to %v, not %v", minFTBenchmark, maxFTBenchmark, span)
+		return result, api.Errorf(api.Usage, "the measurement must last from %v to %v, not %v", minFTBenchmark, maxFTBenchmark, span)
 	}
 	g, err := h.ownGuest(name)
 	if err != nil {
@@ -40,9 +40,9 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 	}
 	switch now := g.State(); {
 	case now.ProtectionLevel() == vm.ProtectFT:
-		return result, api.Errorf(api.Conflict, "%s has protection ft", name).WithHint("`vmctl vm show %s` says how long its output is held.", name)
+		return result, api.Errorf(api.Conflict, "%s has protection ft", name).WithHint("`vmctl vm show %s` shows how long its output is buffered.", name)
 	case now.ProtectionLevel() != vm.ProtectResume:
-		return result, api.Errorf(api.Conflict, "try ft with %s: it is not protected at the level resume at present", name).
+		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", name).
 			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", name, name)
 	case now.Record.Spec.UsesVhost():
 		return result, api.Errorf(api.Conflict, "try ft with %s: its NICs use vhost-net, which bypasses output buffering", name).
@@ -65,7 +65,7 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 		}
 	})
 	if !acquired {
-		return result, api.Errorf(api.Conflict, "somebody else tries ft with %s", name)
+		return result, api.Errorf(api.Conflict, "another ft measurement of %s is in progress", name)
 	}
 	defer g.Update(func(s *state.State) { s.MeasuringFT = false })
 	result.State = api.HeldHolding
@@ -74,7 +74,7 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 	}
 	median, p99, buffered := g.Primary.Output.Delay()
 	if !buffered {
-		return result, api.Errorf(api.Failed, "the output of %s could not be held", name).WithHint("`vmctl events --vm %s` says why.", name)
+		return result, api.Errorf(api.Failed, "the output of %s could not be buffered", name).WithHint("`vmctl events --vm %s` says why.", name)
 	}
 	result.Latency = api.Output{MedianMS: milliseconds(median), P99MS: milliseconds(p99)}
 	result.State, result.Progress, result.DroppedBytes = api.HeldDone, 1, g.Primary.Output.DroppedBytes()
@@ -88,15 +88,15 @@ func recommendLevel(result api.HeldTrial, latency time.Duration) (level, reason 
 	wanted := milliseconds(latency)
 	switch {
 	case result.With.Stopped > maxPausedShare:
-		return vm.ProtectResume, fmt.Sprintf("it would stand still for %.0f %% of its time", 100*result.With.Stopped)
+		return vm.ProtectResume, fmt.Sprintf("it would be paused %.0f %% of the time", 100*result.With.Stopped)
 	case result.Latency.P99MS == 0:
 		return vm.ProtectResume, "it sent nothing, so the cost of ft is not known; try again while clients use it"
 	case result.DroppedBytes > 0:
-		return vm.ProtectResume, "it sends more than can be held"
+		return vm.ProtectResume, "it sends more than can be buffered"
 	case result.Latency.MedianMS > maxLatencyFactor*wanted:
-		return vm.ProtectResume, fmt.Sprintf("its answers would take %.0f ms longer, and not %.0f", result.Latency.MedianMS, wanted)
+		return vm.ProtectResume, fmt.Sprintf("its replies would be delayed by %.0f ms instead of %.0f", result.Latency.MedianMS, wanted)
 	}
-	return vm.ProtectFT, fmt.Sprintf("its answers take %.0f ms longer, and none is taken back", result.Latency.MedianMS)
+	return vm.ProtectFT, fmt.Sprintf("its replies are delayed by %.0f ms, and a failover rolls none of them back", result.Latency.MedianMS)
 }
 
 // measureOverhead measures the cost of the guest's checkpoints for the given time.
@@ -157,5 +157,5 @@ func ftRecoveryWarnings(s vm.Spec) []string {
 	if s.Protection.Level != vm.ProtectFT || s.Recovery.Action == vm.RecoverResume {
 		return nil
 	}
-	return []string{fmt.Sprintf("with --recovery %s a takeover loses the memory and the connections of %s, although it has protection ft: use --recovery resume", s.Recovery.Action, s.Name)}
+	return []string{fmt.Sprintf("with --recovery %s a failover loses the memory and the connections of %s, although it has protection ft: use --recovery resume", s.Recovery.Action, s.Name)}
 }

@@ -113,7 +113,7 @@ func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase boo
 		spec := g.Spec()
 		i := diskIndex(spec, which)
 		if i < 0 || spec.Disks[i].IsInternal() {
-			return SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no such disk that could go", which, name).WithHint("See `vmctl vm show %s`.", name)
+			return SpecChange{}, api.Errorf(api.NotFound, "remove disk %s of %s: it has no removable disk of that name", which, name).WithHint("See `vmctl vm show %s`.", name)
 		}
 		d := spec.Disks[i]
 		file := g.Disk(d)
@@ -131,7 +131,7 @@ func (h *Hardware) RemoveDisk(ctx context.Context, name, which string, erase boo
 			}
 			message, err := h.preserveFile(g, d, file)
 			if d.Path != "" && file.Path != d.Path {
-				return []string{message, fmt.Sprintf("%s stays too, and may be outdated: the guest did not use it any more", d.Path)}, err
+				return []string{message, fmt.Sprintf("%s is kept too, and may be outdated: the guest was no longer using it", d.Path)}, err
 			}
 			return []string{message}, err
 		}}, nil
@@ -145,7 +145,7 @@ func (h *Hardware) preserveFile(g *guest.Guest, d vm.Disk, file vm.DiskFile) (te
 	if err != nil {
 		return "", err
 	}
-	text = fmt.Sprintf("what disk %s of %s had is in %s on node %s, until you delete that", d.Name, g.Name(), path, h.Commands.Node)
+	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", d.Name, g.Name(), path, h.Commands.Node)
 	h.Commands.Journal.Record(events.Info, "disk-removed", g.Name(), text)
 	return text, nil
 }

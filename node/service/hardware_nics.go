@@ -31,8 +31,8 @@ func (h *Hardware) RemoveNIC(ctx context.Context, name, which string) (api.VM, e
 			i = slices.IndexFunc(spec.NICs, func(n vm.NIC) bool { return strings.EqualFold(n.MAC, which) })
 		}
 		if i < 0 || i >= len(spec.NICs) {
-			return SpecChange{}, api.Errorf(api.NotFound, "remove card %s of %s: it has no such card", which, name).
-				WithHint("Give its MAC address, or its place in the spec, from 0: see `vmctl vm show %s`.", name)
+			return SpecChange{}, api.Errorf(api.NotFound, "remove NIC %s of %s: it has no such NIC", which, name).
+				WithHint("Give the NIC's MAC address or its index in the spec, starting at 0; see `vmctl vm show %s`.", name)
 		}
 		return SpecChange{Spec: vm.EditNICs(spec, i)}, nil
 	})

@@ -42,7 +42,7 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 		pid, err = agent.StartShell(ctx, convert.TuneScript(dryRun))
 		return err
 	}) != nil {
-		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: no agent in the guest runs commands", name)
+		return api.Tuned{}, api.Errorf(api.Unreachable, "tune %s: the guest has no guest agent that runs commands", name)
 	}
 	for {
 		var output []byte
@@ -50,7 +50,7 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 		err := withAgent(func(agent *qga.Client) (err error) { output, exited, err = agent.ShellStatus(ctx, pid); return err })
 		var refused *qga.Error
 		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine != m {
-			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest has not said how it went: %v", name, err).WithHint("It does no harm to run the command again.")
+			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", name, err).WithHint("It does no harm to run the command again.")
 		}
 		if exited {
 			if !dryRun {

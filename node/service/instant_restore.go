@@ -15,11 +15,11 @@ func refuseIfStreaming(verb string, g *guest.Guest) error {
 	if restore == nil || restore.Whole {
 		return nil
 	}
-	refusal := api.Errorf(api.Conflict, "%s %s: not all of its disks is here yet, the rest comes from backup place %s", verb, g.Name(), restore.Place)
+	refusal := api.Errorf(api.Conflict, "%s %s: its disks are still being streamed from backup target %s", verb, g.Name(), restore.Place)
 	if now.ShouldRun() {
-		return refusal.WithHint("Try again when it is: `vmctl vm show %s` says how far it is.", g.Name())
+		return refusal.WithHint("Try again when they are complete; `vmctl vm show %s` shows the progress.", g.Name())
 	}
-	return refusal.WithHint("The rest comes while the guest runs: start it with `vmctl vm start %s`.", g.Name())
+	return refusal.WithHint("The disks are streamed only while the guest runs: start it with `vmctl vm start %s`.", g.Name())
 }
 
 // viewInstantRestore returns the progress of the guest's instant restore, or nil if its disks are

@@ -60,7 +60,7 @@ func (b InternalAPI) CheckPrerequisites(what string, spec vm.Spec, force bool) e
 		needs.NICs[i].Forward = nil
 	}
 	if err := b.CheckHost(needs); err != nil {
-		return api.Errorf(api.Unsafe, "%s: %v", what, err).WithHint("Nothing was copied. Mend that, and run the command again. With --force the guest is made all the same, and is off.")
+		return api.Errorf(api.Unsafe, "%s: %v", what, err).WithHint("Nothing was copied. Fix the problem and run the command again. With --force the guest is created anyway and stays stopped.")
 	}
 	return nil
 }
@@ -77,7 +77,7 @@ func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb stri
 	now := g.State()
 	switch {
 	case now.Record.Move != nil:
-		return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", verb, g.Name()).WithHint("Try again when it is there.")
+		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).WithHint("Try again when the migration has finished.")
 	case now.Local.Arriving != nil:
 		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", verb, g.Name()).WithHint("Try again in a moment.")
 	case now.MigratingOffline:

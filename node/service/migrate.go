@@ -70,7 +70,7 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	other, _ := c.Members.Peer()
 	job := &migrationJob{Migrator: m, guest: g, progress: progress, draining: draining, status: api.Migration{VM: g.Name(), From: c.Node, To: other.Name, Phases: []api.MigrationPhase{}}}
 	if !m.begin(g.ID) {
-		return job.status, api.Errorf(api.Conflict, "migrate %s: it is being moved already", g.Name())
+		return job.status, api.Errorf(api.Conflict, "migrate %s: it is already being migrated", g.Name())
 	}
 	defer m.end(g.ID)
 	if err := options.Check(); err != nil {
@@ -169,9 +169,9 @@ func (j *migrationJob) summaryText() string {
 		parts = append(parts, fmt.Sprintf("%s %.2f s", s.Phase, s.Took.Seconds()))
 		total += s.Took
 	}
-	text := fmt.Sprintf("moved %s to node %s in %.1f s", j.status.VM, j.status.To, total.Seconds())
+	text := fmt.Sprintf("migrated %s to node %s in %.1f s", j.status.VM, j.status.To, total.Seconds())
 	if j.status.DowntimeSeconds > 0 {
-		text += fmt.Sprintf("; it stood still for %.2f s", j.status.DowntimeSeconds)
+		text += fmt.Sprintf("; the downtime was %.2f s", j.status.DowntimeSeconds)
 	}
 	if j.status.SentBytes > 0 {
 		text += fmt.Sprintf("; %.1f MB of its memory were sent", float64(j.status.SentBytes)/1e6)
@@ -197,7 +197,7 @@ func (j *migrationJob) migrationSpec() vm.Spec {
 func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
 	for _, k := range diverged {
 		if k.Blocks && !k.Inexact && !k.Whole {
-			problems = append(problems, fmt.Sprintf("node %s keeps acknowledged writes that only it has, and can export them exactly only while it has the replica: "+
+			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, and can export them exactly only while it has the replica: "+
 				"run `vmctl vm kept %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
 		}
 	}
@@ -236,7 +236,7 @@ func (j *migrationJob) check(ctx context.Context, options api.MigrationOptions) 
 		}
 	}
 	if missing := peerInfo.Lacks[j.guest.ID]; missing != "" {
-		problems = append(problems, fmt.Sprintf("node %s lacks what it needs: %s", j.status.To, missing))
+		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
 	}
 	if problem := j.checkDiskSpace(ctx, peerInfo.Room); problem != "" {
 		problems = append(problems, problem)
@@ -246,7 +246,7 @@ func (j *migrationJob) check(ctx context.Context, options api.MigrationOptions) 
 	}
 	if now.IsRunning() {
 		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
-			j.status.Warnings = append(j.status.Warnings, fmt.Sprintf("connections of %s through --nic user end with its move: they have the address of node %s", name, c.Node))
+			j.status.Warnings = append(j.status.Warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, c.Node))
 		}
 		compat := now.CompatCheck
 		if options.DryRun && compat.State == api.TrialUnknown { // otherwise it is checked during pre-copy
@@ -320,7 +320,7 @@ func (j *migrationJob) runPreCopy(ctx context.Context, options api.MigrationOpti
 		runs <- j.awaitRunning(context.WithoutCancel(ctx))
 	}
 	if err != nil {
-		j.guest.Log.Warn("the guest was moved, with a fault", "error", err)
+		j.guest.Log.Warn("the guest was migrated, but the switchover reported an error", "error", err)
 	}
 	if err := <-runs; err != nil {
 		return err
@@ -340,13 +340,13 @@ func (j *migrationJob) runPreCopy(ctx context.Context, options api.MigrationOpti
 func (j *migrationJob) abort(err error) error {
 	g := j.guest
 	if finalizeErr := j.finalize(g); finalizeErr != nil { // also waits for a concurrent removal
-		g.Log.Warn("the guest keeps the protection of its move for a moment", "error", finalizeErr)
+		g.Log.Warn("cannot restore the guest's protection level yet after the failed migration", "error", finalizeErr)
 	}
 	if g.State().Removed {
 		return j.errRemoved()
 	}
 	if errors.Is(err, context.Canceled) {
-		err = errors.New("the move was cancelled")
+		err = errors.New("the migration was cancelled")
 	}
 	text, hint := j.describeAftermath()
 	failure := api.Errorf(api.Failed, "migrate %s: it stays on node %s: %v%s", g.Name(), j.Commands.Node, err, text)
@@ -355,7 +355,7 @@ func (j *migrationJob) abort(err error) error {
 }
 
 func (j *migrationJob) errRemoved() error {
-	return api.Errorf(api.Conflict, "migrate %s: it was removed in the middle of its move", j.status.VM)
+	return api.Errorf(api.Conflict, "migrate %s: it was removed during the migration", j.status.VM)
 }
 
 // reserve records the migration and enables checkpoints, which makes the destination reserve space
@@ -369,7 +369,7 @@ func (j *migrationJob) reserve(ctx context.Context, keepProtection bool) error {
 		return j.errRemoved()
 	}
 	if now.Record.Move != nil {
-		return api.Errorf(api.Conflict, "migrate %s: an earlier move is being ended", g.Name()).WithHint("Try again in a moment.")
+		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
 	}
 	if err := refuseIfDisksBusy("migrate", g); err != nil {
 		return err
@@ -398,7 +398,7 @@ func (j *migrationJob) confirmCapacity(ctx context.Context, force bool) error {
 	err := j.checkCapacity(ctx, force)
 	if err != nil {
 		if finalizeErr := j.finalize(j.guest); finalizeErr != nil {
-			j.guest.Log.Warn("the guest keeps the room that it was promised for a moment", "error", finalizeErr)
+			j.guest.Log.Warn("cannot release the guest's reservation on the destination yet", "error", finalizeErr)
 		}
 	}
 	return err
@@ -411,7 +411,7 @@ func (j *migrationJob) checkCapacity(ctx context.Context, force bool) error {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
 	}
 	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); peerInfo.Short > 0 && j.diskBytes > 0 {
-		return fmt.Errorf("its disks take %v, and node %s has promised its room to others: it lacks %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.Short))
+		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.Short))
 	}
 	if !j.guest.IsRunning() {
 		return nil
@@ -458,7 +458,7 @@ func (j *migrationJob) awaitRunning(ctx context.Context) error {
 			return j.errRemoved()
 		}
 		if task.Sleep(ctx, activationPollInterval); ctx.Err() != nil {
-			return api.Errorf(api.Failed, "migrate %s: it belongs to node %s, which does not say that it runs", j.guest.Name(), j.status.To).
+			return api.Errorf(api.Failed, "migrate %s: node %s owns it now, but has not reported it as running", j.guest.Name(), j.status.To).
 				WithHint("See `vmctl vm show %s`.", j.guest.Name())
 		}
 	}

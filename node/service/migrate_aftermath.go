@@ -27,7 +27,7 @@ func (o *migrationJob) describeAftermath() (text, hint string) {
 	case isFrozen(ctx, g):
 		return "; it is frozen there, because " + reasonNoLease, hint
 	case now.Deadline != guard.Forever && o.isIsolated(ctx):
-		return fmt.Sprintf("; neither the peer nor the witness answers, so that it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
+		return fmt.Sprintf("; neither the peer nor the witness answers, so it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
 	}
 	return "", ""
 }

@@ -33,7 +33,7 @@ func (m *Migrator) Run(ctx context.Context) {
 			workers.Go(func() {
 				defer finalizing.Delete(g.ID)
 				if err := m.finalize(g); err != nil {
-					g.Log.Warn("cannot end the move of the guest; vmctl tries again", "error", err)
+					g.Log.Warn("cannot finalize the guest's migration; will retry", "error", err)
 				}
 			})
 		}
@@ -130,10 +130,10 @@ func refuseIfMigrating(verb string, g *guest.Guest, node string) error {
 	case migration == nil:
 		return nil
 	case migration.From == node:
-		return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", verb, g.Name()).WithHint("Try again when it is there.")
+		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).WithHint("Try again when the migration has finished.")
 	case now.Failure != "": // resuming failed and will be retried
-		return api.Errorf(api.Conflict, "%s %s: it was moved here, and does not continue yet: %s", verb, g.Name(), now.Failure).
+		return api.Errorf(api.Conflict, "%s %s: it was migrated here, but has not resumed yet: %s", verb, g.Name(), now.Failure).
 			WithHint("First stop it with `vmctl vm stop %s`.", g.Name())
 	}
-	return api.Errorf(api.Conflict, "%s %s: its move to this node is being ended", verb, g.Name()).WithHint("Try again in a moment.")
+	return api.Errorf(api.Conflict, "%s %s: its migration to this node is being finalized", verb, g.Name()).WithHint("Try again in a moment.")
 }

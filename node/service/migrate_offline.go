@@ -58,7 +58,7 @@ func (j *migrationJob) reserveOffline(ctx context.Context, protect bool) error {
 		return j.errRemoved()
 	}
 	if now.Record.Move != nil {
-		return api.Errorf(api.Conflict, "migrate %s: an earlier move is being ended", g.Name()).WithHint("Try again in a moment.")
+		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
 	}
 	if err := refuseIfDisksBusy("migrate", g); err != nil {
 		return err
@@ -85,7 +85,7 @@ func (j *migrationJob) reserveOffline(ctx context.Context, protect bool) error {
 }
 
 func errStillStarting(g *guest.Guest) error {
-	return api.Errorf(api.Conflict, "migrate %s: it is to run, and does not run yet", g.Name()).
+	return api.Errorf(api.Conflict, "migrate %s: it is due to start, but is not running yet", g.Name()).
 		WithHint("Try again when it runs, or stop it first with `vmctl vm stop %s`.", g.Name())
 }
 
@@ -185,7 +185,7 @@ func (j *migrationJob) awaitOwned(ctx context.Context) error {
 			return j.errRemoved()
 		}
 		if task.Sleep(ctx, migrationProgressInterval/4); ctx.Err() != nil {
-			return api.Errorf(api.Failed, "migrate %s: it was given to node %s, which does not answer", j.guest.Name(), j.status.To).
+			return api.Errorf(api.Failed, "migrate %s: ownership was transferred to node %s, which does not answer", j.guest.Name(), j.status.To).
 				WithHint("See `vmctl vm show %s`.", j.guest.Name())
 		}
 	}
@@ -227,6 +227,6 @@ func refuseIfMigratingOffline(verb string, g *guest.Guest) error {
 	if !g.State().MigratingOffline {
 		return nil
 	}
-	return api.Errorf(api.Conflict, "%s %s: it is being moved to the other node", verb, g.Name()).
-		WithHint("Try again when it is there, or end the `vmctl migrate` that moves it first.")
+	return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).
+		WithHint("Try again when the migration has finished, or cancel the running `vmctl migrate` first.")
 }

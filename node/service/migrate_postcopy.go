@@ -53,7 +53,7 @@ func (j *migrationJob) runPostCopy(ctx context.Context, options api.MigrationOpt
 		runs <- j.awaitRunning(detachedCtx)
 	}
 	if err != nil {
-		j.guest.Log.Warn("the guest was moved, with a fault", "error", err)
+		j.guest.Log.Warn("the guest was migrated, but the switchover reported an error", "error", err)
 	}
 	if err := <-runs; err != nil {
 		return err
@@ -76,7 +76,7 @@ func (j *migrationJob) reserveDisks(ctx context.Context, keepProtection bool) er
 		return j.errRemoved()
 	}
 	if now.Record.Move != nil {
-		return api.Errorf(api.Conflict, "migrate %s: an earlier move is being ended", g.Name()).WithHint("Try again in a moment.")
+		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
 	}
 	if err := refuseIfDisksBusy("migrate", g); err != nil {
 		return err
@@ -142,10 +142,10 @@ func (j *migrationJob) awaitMemory(ctx context.Context, bytesBefore int64) error
 		case !runs && failingSince.IsZero(): // a restarted agent may not know the guest yet
 			failingSince = time.Now()
 		case err != nil && time.Since(failingSince) > guest.StartTimeout:
-			return api.Errorf(api.Unreachable, "migrate %s: it runs on node %s, which does not say whether its memory has arrived: %v", j.status.VM, j.status.To, err).
+			return api.Errorf(api.Unreachable, "migrate %s: it runs on node %s, which does not report whether all memory has arrived: %v", j.status.VM, j.status.To, err).
 				WithHint("Keep this node up, and see `vmctl vm show %s`.", j.status.VM)
 		case err == nil && !runs && time.Since(failingSince) > peerSilenceTimeout:
-			return api.Errorf(api.Failed, "migrate %s: it has stopped on node %s before all of its memory was there", j.status.VM, j.status.To).
+			return api.Errorf(api.Failed, "migrate %s: it stopped on node %s before all of its memory had arrived", j.status.VM, j.status.To).
 				WithHint("See `vmctl events --vm %s`.", j.status.VM)
 		case !runs:
 		case v.Arriving == nil && !j.guest.Secondary.PostCopy().IsServing():
@@ -153,7 +153,7 @@ func (j *migrationJob) awaitMemory(ctx context.Context, bytesBefore int64) error
 		case v.Arriving == nil && arrivedAt.IsZero():
 			arrivedAt = time.Now()
 		case v.Arriving == nil && time.Since(arrivedAt) > requestTimeout:
-			return api.Errorf(api.Failed, "migrate %s: it runs on node %s, but has not taken all of its memory from here", j.status.VM, j.status.To).
+			return api.Errorf(api.Failed, "migrate %s: it runs on node %s, but has not fetched all of its memory from this node", j.status.VM, j.status.To).
 				WithHint("See `vmctl events --vm %s`.", j.status.VM)
 		case v.Arriving != nil:
 			failingSince, arrivedAt = time.Time{}, time.Time{}

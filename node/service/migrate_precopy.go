@@ -31,7 +31,7 @@ const (
 func (j *migrationJob) checkCanContinue(now state.State, peerSeen time.Time) error {
 	switch {
 	case time.Since(peerSeen) > peerSilenceTimeout:
-		return fmt.Errorf("node %s has been silent for %v", j.status.To, peerSilenceTimeout)
+		return fmt.Errorf("node %s has been unreachable for %v", j.status.To, peerSilenceTimeout)
 	case !now.IsRunning():
 		return errors.New("it has stopped")
 	case !now.IsOwner():
@@ -166,13 +166,13 @@ func (j *migrationJob) applyRound(rule *migrate.Convergence, last checkpoint.Rep
 	case verdict == migrate.GiveUp:
 		return false, rule.Failure()
 	case rule.Slowdown() != slowdown:
-		j.warn(fmt.Sprintf("%s changes its memory faster than it can be copied: it is slowed by %.0f %%", j.status.VM, 100*rule.Slowdown()))
+		j.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: throttling it by %.0f %%", j.status.VM, 100*rule.Slowdown()))
 		j.guest.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { p.Slowdown = rule.Slowdown() })
 	case rule.AllowedDowntime() != allowed && !rule.IsDirtyRateBound():
-		j.warn(fmt.Sprintf("the hosts and the link between them take %v for the least change of its memory: %s may stand still for %v",
+		j.warn(fmt.Sprintf("the hosts and the link add a fixed overhead of %v to every round: the allowed downtime of %s is now %v",
 			rule.Overhead().Round(10*time.Millisecond), j.status.VM, rule.AllowedDowntime().Round(10*time.Millisecond)))
 	case rule.AllowedDowntime() != allowed:
-		j.warn(fmt.Sprintf("%s changes its memory faster than it can be copied: it may stand still for %v", j.status.VM, rule.AllowedDowntime()))
+		j.warn(fmt.Sprintf("%s dirties memory faster than it can be copied: the allowed downtime is now %v", j.status.VM, rule.AllowedDowntime()))
 	}
 	return verdict == migrate.SwitchOver, nil
 }

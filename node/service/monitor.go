@@ -46,7 +46,7 @@ func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	out := api.NodeUsage{Node: m.Commands.Node, Time: api.Time{Time: time.Now()}, Guests: []api.GuestUsage{}}
 	host, err := vm.SystemStats{}.Host()
 	if err != nil {
-		return out, fmt.Errorf("ask for the use of this host: %w", err)
+		return out, fmt.Errorf("read the resource usage of this host: %w", err)
 	}
 	out.Host = api.HostUsage{
 		CPUs: host.CPUs, BusySeconds: host.Busy.Seconds(), WaitingSeconds: host.IOWait.Seconds(), StolenSeconds: host.Stolen.Seconds(),
@@ -103,10 +103,10 @@ func (m *Monitor) usageOf(ctx context.Context, machine *state.Machine, nics map[
 // PeerUsage implements api.Measurer.
 func (m *Monitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	if _, paired := m.Commands.Members.Peer(); !paired {
-		return api.NodeUsage{}, api.Errorf(api.NotFound, "ask the other node for its use: there is none")
+		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the peer's resource usage: this node has no peer")
 	}
 	if !m.Commands.Core.IsPeerReachable() {
-		return api.NodeUsage{}, api.Errorf(api.Unreachable, "ask the other node for its use: it does not answer")
+		return api.NodeUsage{}, api.Errorf(api.Unreachable, "get the peer's resource usage: the peer does not answer")
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()

@@ -173,7 +173,7 @@ func (c *Commands) stop(ctx context.Context, g *guest.Guest, timeout time.Durati
 		began := time.Now()
 		exit, err := m.Shutdown(ctx, timeout)
 		if err == nil && exit.WasForced() {
-			text := fmt.Sprintf("%s did not shut down within %s and was ended by force", g.Name(), min(timeout, time.Since(began).Round(time.Millisecond)))
+			text := fmt.Sprintf("%s did not shut down within %s and was killed", g.Name(), min(timeout, time.Since(began).Round(time.Millisecond)))
 			warnings = append(warnings, text)
 			c.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), text)
 		}
@@ -247,7 +247,7 @@ func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool
 	}
 	name = g.Name()
 	c.Planner.Submit(scheduler.UserStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
-	c.Journal.Record(events.Warning, "promoted-by-hand", name, fmt.Sprintf("a user took %s over by hand and confirmed that the peer is off", name))
+	c.Journal.Record(events.Warning, "promoted-by-hand", name, fmt.Sprintf("a user promoted %s manually and confirmed that the peer is off", name))
 	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
 	defer cancel()
 	err = g.Await(ctx, func(s *state.State) bool {

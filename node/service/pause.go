@@ -29,7 +29,7 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
 		}
 		if full := guest.FullDiskDirs(ctx, g, m); full != "" && !paused {
-			warnings = append(warnings, fmt.Sprintf("there is still no room in %s: make some, and %s goes on by itself", full, g.Name()))
+			warnings = append(warnings, fmt.Sprintf("there is still no free space in %s: free some, and %s resumes automatically", full, g.Name()))
 		}
 		if err := act(m, ctx); err != nil {
 			return errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Paused = before }))
@@ -54,7 +54,7 @@ const syncTimeout = 2 * time.Second
 // syncWithPeer exchanges records with the peer now. It fails if the peer is unreachable.
 func (c *Commands) syncWithPeer(ctx context.Context) error {
 	if !c.Core.IsPeerReachable() {
-		return errors.New("the peer is silent")
+		return errors.New("the peer is unreachable")
 	}
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()

@@ -54,7 +54,7 @@ func isolationWarning(core ha.Status, node, peer string) string {
 	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
 		return ""
 	}
-	return fmt.Sprintf("%s hears neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
+	return fmt.Sprintf("%s reaches neither %s nor the witness, so it may be %s that is cut off", node, peer, node)
 }
 
 // ownerPromotionCost describes what a guest loses if its last owner runs it without a lease.
@@ -64,12 +64,12 @@ func isolationWarning(core ha.Status, node, peer string) string {
 func ownerPromotionCost(name, peer string, frozen, peerOutdated bool) string {
 	cost := name + " boots from its own disks, and loses nothing that it had written"
 	if frozen {
-		cost = name + " goes on where it stands still, and loses nothing"
+		cost = name + " resumes where it was frozen, and loses nothing"
 	}
 	if peerOutdated {
 		return cost
 	}
-	return fmt.Sprintf("%s, unless it has run on %s since. Then %s has the newer data: switch %s on instead, for it ends this copy when it is back", cost, peer, peer, peer)
+	return fmt.Sprintf("%s, unless it has run on %s since. In that case %s has the newer data: power on %s instead, because it stops this copy when it returns", cost, peer, peer, peer)
 }
 
 // PromoteCommand returns the command line that promotes a guest.
@@ -117,7 +117,7 @@ func replicaPromotionCost(name, owner string, from records.Fallback, outdated bo
 	}
 	at := stateTime.Local().Format(time.DateTime) + ", " + now.Sub(stateTime).Round(time.Second).String() + " ago"
 	if from.To == api.FallbackCheckpoint && !lastSeen.IsZero() && !outdated {
-		at = fmt.Sprintf("%s, %.1f s before %s fell silent", stateTime.Local().Format(time.DateTime), max(0, lastSeen.Sub(stateTime).Seconds()), owner)
+		at = fmt.Sprintf("%s, %.1f s before %s became unreachable", stateTime.Local().Format(time.DateTime), max(0, lastSeen.Sub(stateTime).Seconds()), owner)
 	}
 	switch {
 	case from.To == api.FallbackCheckpoint:
@@ -125,7 +125,7 @@ func replicaPromotionCost(name, owner string, from records.Fallback, outdated bo
 	case from.To == api.FallbackNothing:
 		return fmt.Sprintf("%s boots from disks that mix old and new data, because a copy was under way. Expect damaged files, and do it only if %s is lost for good", name, owner)
 	case stateTime.IsZero():
-		return fmt.Sprintf("%s boots from its disks as they were when %s was heard last. What was in its memory is lost, and what it wrote after that", name, owner)
+		return fmt.Sprintf("%s boots from its disks as they were when %s was last reachable. What was in its memory is lost, and what it wrote after that", name, owner)
 	case from.Unflushed:
 		return fmt.Sprintf("%s boots from its disks as they were at %s, when this host went down. What was in its memory is lost, and what it wrote after that "+
 			"and up to a second before: let it check its file systems", name, at)

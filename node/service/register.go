@@ -58,7 +58,7 @@ func (r *Registrar) Run(ctx context.Context) {
 			}
 		}
 		before = now
-		r.Alarms.Set(alarmUnregistered, "", len(texts) > 0, "this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists them and takes them back")
+		r.Alarms.Set(alarmUnregistered, "", len(texts) > 0, "this node has the files of guests that it does not know: "+strings.Join(texts, ", ")+". `vmctl vm register` lists and registers them")
 	})
 }
 
@@ -91,7 +91,7 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 		f.Name, f.Left = f.label.Spec.Name, f.label.Left != ""
 		switch {
 		case err != nil:
-			f.Problem = "it does not say what guest it was; create a new guest with copies of its disks (--disk image=FILE)"
+			f.Problem = "it has no readable label that describes the guest; create a new guest with copies of its disks (--disk image=FILE)"
 		case f.label.UUID != f.UUID:
 			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
 		case f.Left:
@@ -138,7 +138,7 @@ func (r *Registrar) Register(ctx context.Context, name string, option api.Regist
 		return api.VM{}, err
 	}
 	if f.Problem != "" {
-		return api.VM{}, api.Errorf(api.Conflict, "register %s: no guest can be made of %s: %s", name, f.Path, f.Problem)
+		return api.VM{}, api.Errorf(api.Conflict, "register %s: cannot use %s: %s", name, f.Path, f.Problem)
 	}
 	g, warnings, err := r.buildGuest(ctx, f, option.Name)
 	if err != nil {
@@ -151,7 +151,7 @@ func (r *Registrar) Register(ctx context.Context, name string, option api.Regist
 	if err := r.takeOwnership(ctx, f, g, epoch+2, option.ConfirmPeerOff); err != nil { // the peer may have used epoch+1
 		return api.VM{}, err
 	}
-	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s is known again, with its files in %s", g.Name(), f.Path))
+	c.Journal.Record(events.Info, "guest-registered", g.Name(), fmt.Sprintf("%s was registered from its files in %s", g.Name(), f.Path))
 	c.Exchange.Trigger()
 	v := c.view(ctx, g)
 	v.Warnings = warnings
@@ -252,7 +252,7 @@ func (r *Registrar) reclaim(ctx context.Context, name string) error {
 func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g *guest.Guest, warnings []string, err error) {
 	c := r.Commands
 	refuse := func(err error) error {
-		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("What the guest is stands in %s.", filepath.Join(f.Path, records.LabelName))
+		return api.Errorf(api.Conflict, "register %s: %v", f.Name, err).WithHint("The guest's definition is in %s.", filepath.Join(f.Path, records.LabelName))
 	}
 	g = f.known
 	if g == nil {
@@ -350,5 +350,5 @@ func (r *Registrar) awaitPeerAck(ctx context.Context, g *guest.Guest, epoch uint
 		}
 		task.Sleep(ctx, 100*time.Millisecond)
 	}
-	return api.Errorf(api.Unreachable, "register %s: the other node has not heard of it yet", g.Name()).WithHint("See `vmctl vm show %s`.", g.Name())
+	return api.Errorf(api.Unreachable, "register %s: the peer has not confirmed the new owner yet", g.Name()).WithHint("See `vmctl vm show %s`.", g.Name())
 }

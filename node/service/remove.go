@@ -77,7 +77,7 @@ func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Removal
 	}
 	_, diverged := c.Peer.DivergedDisks(g.ID)
 	for _, k := range diverged {
-		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("kept disks of epoch %d%s", k.Epoch, when)})
+		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
 	}
 	for _, d := range now.Record.Spec.Disks {
 		if _, here := now.Local.UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {

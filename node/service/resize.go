@@ -58,7 +58,7 @@ func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, 
 		return nil, err
 	}
 	if d := g.Spec().Disks[i]; d.IsInternal() {
-		return nil, api.Errorf(api.Usage, "resize disk %s of %s: it is the memory of the guest's %s, and has one size", diskName, g.Name(), d.Bus)
+		return nil, api.Errorf(api.Usage, "resize disk %s of %s: it stores the state of the guest's %s, and has a fixed size", diskName, g.Name(), d.Bus)
 	}
 	m, err := g.WaitForStart(ctx)
 	if err != nil {
@@ -100,7 +100,7 @@ func (c *Commands) resize(ctx context.Context, g *guest.Guest, diskName string, 
 	if err != nil {
 		return nil, err
 	}
-	c.Journal.Record(events.Info, "disk-resized", g.Name(), fmt.Sprintf("disk %s of %s has %v now; before it had %v", diskName, g.Name(), vm.Size(newSize), vm.Size(oldSize)))
+	c.Journal.Record(events.Info, "disk-resized", g.Name(), fmt.Sprintf("disk %s of %s was resized to %v from %v", diskName, g.Name(), vm.Size(newSize), vm.Size(oldSize)))
 	return warnings, nil
 }
 

@@ -45,13 +45,13 @@ func (b InternalAPI) checkHardwareChange(ctx context.Context, g *guest.Guest, ol
 	}
 	why := vm.RestartReason(old, spec)
 	if g.Primary.Output.Strict() && len(spec.NICs) > len(old.NICs) {
-		why = "with --degraded hold it gets a card only while it is stopped"
+		why = "with --degraded hold a NIC can be added only while it is stopped"
 	}
 	if why != "" {
 		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 	}
 	if runState, err := effectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
-		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, and would not notice", old.Name, runState).WithHint("Continue it, or stop it.")))
+		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).WithHint("Unpause it, or stop it.")))
 	}
 	return nil
 }

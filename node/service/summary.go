@@ -24,7 +24,7 @@ func protectionSummary(s api.Status) (bool, string) {
 		}
 		wanted++
 		if streaming {
-			missing, reason = v.Name, fmt.Sprintf("is protected when its disks are here, of which %.0f %% have come", 100*v.Filling.Progress)
+			missing, reason = v.Name, fmt.Sprintf("will be protected when its disks are restored (%.0f %% done)", 100*v.Filling.Progress)
 			continue
 		}
 		if v.State == api.StateFrozen {
@@ -44,34 +44,34 @@ func protectionSummary(s api.Status) (bool, string) {
 			missing, reason = v.Name, unprotectedReason(v, peerDownReason(s.Cluster))
 		}
 		if p := v.Protection; p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold && v.State == string(vm.StateRunning) && v.Replica != nil && v.Replica.State != "synced" {
-			missing, reason = v.Name, fmt.Sprintf("%s. It answers nobody meanwhile; `vmctl vm set %s --degraded run` lets it", unprotectedReason(v, peerDownReason(s.Cluster)), v.Name)
+			missing, reason = v.Name, fmt.Sprintf("%s. Its network output is blocked meanwhile; `vmctl vm set %s --degraded run` unblocks it", unprotectedReason(v, peerDownReason(s.Cluster)), v.Name)
 		}
 	}
 	switch {
 	case needsPromotion.Promote != nil && needsPromotion.Owner != needsPromotion.Node && needsPromotion.Promote.CutOff != "":
 		return false, fmt.Sprintf("%s. It cannot tell whether %s runs on %s", needsPromotion.Promote.CutOff, needsPromotion.Name, needsPromotion.Owner)
 	case needsPromotion.Promote != nil && needsPromotion.Owner != needsPromotion.Node:
-		return false, fmt.Sprintf("%s is down if its host %s is, which is silent. It is not taken over automatically; you can start it on %s", needsPromotion.Name, needsPromotion.Owner, needsPromotion.Node)
+		return false, fmt.Sprintf("%s may be down, because its host %s is unreachable. It does not fail over automatically; you can start it on %s", needsPromotion.Name, needsPromotion.Owner, needsPromotion.Node)
 	case frozen == 1:
 		return false, fmt.Sprintf("%s is frozen, because %s", firstFrozen.Name, firstFrozen.Reason)
 	case frozen > 1:
 		return false, fmt.Sprintf("%d guests are frozen, such as %s, because %s", frozen, firstFrozen.Name, firstFrozen.Reason)
 	case s.Cluster == nil || len(s.Cluster.Members) < 2:
-		return false, "this node has no peer, so there is no takeover when it dies"
+		return false, "this node has no peer, so there is no failover when it dies"
 	case wanted == 0:
 		return false, "no running guest has protection"
 	case covered < wanted:
 		return false, fmt.Sprintf("%d of %d protected guests have their full protection; %s %s", covered, wanted, missing, reason)
 	case shutDownPeer(s) != "":
-		return false, replicatedText(covered) + ", but " + shutDownPeer(s) + " was shut down on purpose, and takes nothing over"
+		return false, replicatedText(covered) + ", but " + shutDownPeer(s) + " was shut down on purpose, and cannot take over"
 	case undersized != nil:
 		return false, admission.ShortageText(undersized.Name, vm.ResourceUse{Memory: vm.Size(undersized.NeededBytes), Files: vm.Size(undersized.NeededFileBytes)}, vm.ResourceUse{Memory: vm.Size(undersized.MemoryBytes), Files: vm.Size(undersized.FileBytes)}) + ": some of these guests would not start"
 	case s.Cluster.Mode == string(ha.ModeNone):
-		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic takeover"
+		return false, replicatedText(covered) + ", but without a witness, fencing or bias there is no automatic failover"
 	case s.Cluster.Witness != nil && !s.Cluster.Witness.Reachable:
-		return false, replicatedText(covered) + ", but there is no automatic takeover while the witness cannot be reached"
+		return false, replicatedText(covered) + ", but there is no automatic failover while the witness cannot be reached"
 	}
-	return true, fmt.Sprintf("%d of %d protected guests will be taken over if their host dies", covered, wanted)
+	return true, fmt.Sprintf("%d of %d protected guests will fail over if their host dies", covered, wanted)
 }
 
 // peerDownReason returns why the peer is unreachable, or "" if it is reachable.

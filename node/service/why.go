@@ -86,7 +86,7 @@ func currentReason(verdict ha.Note, owner string, core ha.Status) string {
 	if verdict.Verdict != ha.LeaseAlive || core.PeerLastSeen == 0 {
 		return verdict.Reason
 	}
-	return fmt.Sprintf("not taking over: %s may run it until it has been silent for %.1f s, and was heard %.1f s ago",
+	return fmt.Sprintf("not taking over: %s may run it until it has been unreachable for %.1f s, and was last seen %.1f s ago",
 		owner, time.Duration(core.FailureTimeout).Seconds(), time.Duration(core.Now-core.PeerLastSeen).Seconds())
 }
 
@@ -97,7 +97,7 @@ const maxWhyEvents = 50
 func describeIsolation(spec vm.Spec) string {
 	switch {
 	case spec.Protection.Level == vm.ProtectNone:
-		return "not protected: the guest needs no lease and keeps running when peer and witness are silent"
+		return "not protected: the guest needs no lease and keeps running when the peer and the witness are unreachable"
 	case spec.Isolation == vm.IsolationStop:
 		return "stop: when its lease ends, the guest is stopped here. It boots when it has a lease again"
 	}
@@ -110,9 +110,9 @@ func (c *Commands) maintenanceNote(g *guest.Guest) string {
 	peer, inMaintenance := c.Peer.DescribeState(), c.Self.InMaintenance()
 	switch own := g.IsOwner(); {
 	case own && peer != "":
-		return fmt.Sprintf("%s: guests cannot be handed over to it, but it would still take %s over if this node died", peer, g.Name())
+		return fmt.Sprintf("%s: guests cannot be switched over to it, but it would still take %s over if this node died", peer, g.Name())
 	case !own && inMaintenance:
-		return fmt.Sprintf("this node is in maintenance: %s cannot be handed over to it, but it would still take %s over if %s died", g.Name(), g.Name(), g.OwnerName())
+		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but it would still take %s over if %s died", g.Name(), g.Name(), g.OwnerName())
 	}
 	return ""
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrSerialInUse is returned when another client is connected to the guest's serial console.
-var ErrSerialInUse = errors.New("somebody else has its serial line")
+var ErrSerialInUse = errors.New("its serial console is in use by another client")
 
 // serialWaitTimeout is how long to wait for the previous client to disconnect, as during a browser
 // reload.

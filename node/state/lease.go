@@ -123,15 +123,15 @@ const attachTimeout = 10 * time.Second
 // Attach marks the peer's replica in sync and waits until the peer knows. If this node fails any
 // time after Attach succeeds, the peer takes the guest over.
 func (g *Guest) Attach(ctx context.Context, core EventSink) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not say so"))
+	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
 	epoch := g.requestReplicaState(core, true)
 	err := g.Await(ctx, func(s *State) bool { return s.Epoch != epoch || !s.requestedInSync || s.Attached })
 	if err != nil {
-		return fmt.Errorf("wait until the peer knows that its replica counts: %w", err)
+		return fmt.Errorf("wait until the peer knows that its replica is in sync: %w", err)
 	}
 	if st := g.State(); !st.Attached || st.Epoch != epoch {
-		return errors.New("the replica has lacked writes again since it was complete")
+		return errors.New("the replica became outdated again right after its resync")
 	}
 	return nil
 }

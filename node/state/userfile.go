@@ -75,7 +75,7 @@ func (g *Guest) SetAside(name string, file vm.DiskFile) (string, error) {
 		err = errors.Join(disk.SyncDirectory(stateDir), disk.Rename(file.Path, path))
 	}
 	if err != nil {
-		return "", fmt.Errorf("put %s aside: %w", file.Path, err)
+		return "", fmt.Errorf("move %s out of the guest's directory: %w", file.Path, err)
 	}
 	return path, nil
 }

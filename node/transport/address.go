@@ -26,7 +26,7 @@ func CheckAddr(addr, defaultPort string) error {
 	}
 	host := strings.Trim(strings.TrimSuffix(addr, ":"), "[]")
 	if ip, last, ok := splitBareIPv6(addr); ok {
-		return fmt.Errorf("%q: an IPv6 address stands in brackets before its port: write %s", addr, net.JoinHostPort(ip, last))
+		return fmt.Errorf("%q: an IPv6 address must be in brackets before its port: write %s", addr, net.JoinHostPort(ip, last))
 	}
 	_, ipErr := netip.ParseAddr(host)
 	var addrErr *net.AddrError
@@ -55,10 +55,10 @@ var hostNamePattern = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[A-Za-z][A-Za-z0-9
 func checkHost(host string) error {
 	ip, err := netip.ParseAddr(host)
 	if err == nil && ip.Is6() && ip.IsLinkLocalUnicast() && ip.Zone() == "" {
-		return fmt.Errorf("%s is an address that every network card may have: name the card, as in %s%%eth0, or use another address", host, host)
+		return fmt.Errorf("%s is a link-local address: name the interface, as in %s%%eth0, or use another address", host, host)
 	}
 	if err == nil || host == "" || hostNamePattern.MatchString(host) {
 		return nil
 	}
-	return fmt.Errorf("%q is neither an address, such as 192.168.1.10, nor a host's name", host)
+	return fmt.Errorf("%q is neither an address, such as 192.168.1.10, nor a host name", host)
 }

@@ -18,7 +18,7 @@ var ErrUnreachable = errors.New("cannot be reached")
 
 // ErrHandshakeTimeout means that the TCP connection was established but the first large packet, the
 // TLS handshake, got no response. It is always wrapped together with ErrUnreachable.
-var ErrHandshakeTimeout = errors.New("it takes the connection and does not answer: its agent hangs, or large packets are lost on the way, as where the network cards have a larger MTU than the switch")
+var ErrHandshakeTimeout = errors.New("it accepts the connection but does not respond: its agent hangs, or large packets are dropped, for example because the NICs have a larger MTU than the switch")
 
 // dialTimeout limits the TCP connect and the TLS handshake together. It is short compared with a
 // lease, so that a recovered link is used before the lease expires.

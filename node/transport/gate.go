@@ -86,11 +86,11 @@ func WitnessID(fingerprint []byte) string {
 func NewWitnessKeyPair(name string) (certDER, keyDER []byte, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, nil, fmt.Errorf("make the witness's key: %w", err)
+		return nil, nil, fmt.Errorf("generate the witness's key: %w", err)
 	}
 	template := certificateTemplate(name, "vmctl witness")
 	if certDER, err = x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key); err != nil {
-		return nil, nil, fmt.Errorf("make the witness's certificate: %w", err)
+		return nil, nil, fmt.Errorf("create the witness's certificate: %w", err)
 	}
 	keyDER, err = x509.MarshalECPrivateKey(key)
 	return certDER, keyDER, err

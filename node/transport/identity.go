@@ -47,18 +47,18 @@ type Identity struct {
 func NewClusterIdentity(cluster, clusterName, node string) (*Identity, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's key: %w", err)
+		return nil, fmt.Errorf("generate the cluster's key: %w", err)
 	}
 	template := certificateTemplate("vmctl cluster "+clusterName, cluster)
 	template.IsCA, template.BasicConstraintsValid = true, true
 	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's certificate: %w", err)
+		return nil, fmt.Errorf("create the cluster's certificate: %w", err)
 	}
 	keyDER, err := x509.MarshalECPrivateKey(key)
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's key: %w", err)
+		return nil, fmt.Errorf("encode the cluster's key: %w", err)
 	}
 	creds := Credentials{Cluster: cluster, ClusterName: clusterName, CACert: der, CAKey: keyDER}
 	nodeKey, err := NewKey()
@@ -103,7 +103,7 @@ func ParseIdentity(s Credentials) (*Identity, error) {
 func NewKey() ([]byte, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make a node's key: %w", err)
+		return nil, fmt.Errorf("generate a node key: %w", err)
 	}
 	return x509.MarshalECPrivateKey(key)
 }
@@ -149,7 +149,7 @@ var ErrUntrusted = errors.New("not a node of this cluster")
 // leaf was issued to node. The wall clock is ignored.
 func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node string) error {
 	if len(chain) == 0 {
-		return fmt.Errorf("node %q showed no certificate: %w", node, ErrUntrusted)
+		return fmt.Errorf("node %q presented no certificate: %w", node, ErrUntrusted)
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(authority)

@@ -40,7 +40,7 @@ const tokenPrefix = "vmctl-"
 func NewToken(kind TokenKind, certDER []byte) (Token, error) {
 	secret := make([]byte, 20)
 	if _, err := rand.Read(secret); err != nil {
-		return Token{}, fmt.Errorf("make a token: %w", err)
+		return Token{}, fmt.Errorf("generate a token: %w", err)
 	}
 	return Token{Kind: kind, Secret: secret, Fingerprint: Fingerprint(certDER)}, nil
 }

@@ -99,9 +99,9 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	case a.User && (length < minPasswordLength || length > maxPasswordLength):
 		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, minPasswordLength, maxPasswordLength)
 	case exists && (!a.User || previous.Salt == ""):
-		err = api.Errorf(api.Conflict, "there is a user or token %s already", a.Name).WithHint("Take another name, or first `vmctl console rm %s`.", a.Name)
+		err = api.Errorf(api.Conflict, "a user or token named %s already exists", a.Name).WithHint("Choose another name, or first run `vmctl console rm %s`.", a.Name)
 	case !exists && len(all) >= maxAccounts:
-		err = api.Errorf(api.Conflict, "there are %d users and tokens, which is the most", maxAccounts)
+		err = api.Errorf(api.Conflict, "the limit of %d users and tokens is reached", maxAccounts)
 	}
 	if err != nil {
 		return api.Account{}, err
@@ -135,7 +135,7 @@ func (k *Authenticator) RemoveAccount(name string) error {
 		return api.Errorf(api.NotFound, "no user or token is named %q", name).WithHint("`vmctl console ls` lists them.")
 	}
 	if err = k.accounts.Set(name, nil); err == nil {
-		k.record("account-changed", name+" is removed")
+		k.record("account-changed", name+" was removed")
 	}
 	return err
 }

@@ -40,7 +40,7 @@ func (s *Server) certificate(options api.ConsoleOptions) (*tls.Certificate, erro
 		return pair, nil
 	}
 	if err := s.writeSelfSigned(certFile, keyFile); err != nil {
-		return nil, fmt.Errorf("make a certificate: %w", err)
+		return nil, fmt.Errorf("create a certificate: %w", err)
 	}
 	return loadKeyPair(certFile, keyFile)
 }

@@ -136,12 +136,12 @@ func (s *Server) requireRole(role api.Role, serve func(http.ResponseWriter, *htt
 		if !ok {
 			s.denied(r, "", "it has no valid session or token")
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			writeError(w, http.StatusUnauthorized, api.Errorf(codeUnauthorized, "log in, or give a token that is valid").WithHint("`vmctl console token NAME` makes one."))
+			writeError(w, http.StatusUnauthorized, api.Errorf(codeUnauthorized, "log in, or provide a valid token").WithHint("`vmctl console token NAME` creates one."))
 			return
 		}
 		if !who.Role.May(role) {
 			s.denied(r, who.Name, "it needs the role "+string(role))
-			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s may %s, and this needs the role %s", who.Name, who.Role, role))
+			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has the role %s, but this call needs the role %s", who.Name, who.Role, role))
 			return
 		}
 		r = withCaller(who, r)

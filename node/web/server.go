@@ -82,7 +82,7 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 		}
 		defer context.AfterFunc(ctx, func() { server.Close() })()
 		if err := server.ServeTLS(s.limit(server, listener), "", ""); ctx.Err() == nil {
-			s.Log.Error("the web console has ended", "error", err)
+			s.Log.Error("the web console stopped unexpectedly", "error", err)
 		}
 	})
 	return nil
@@ -117,7 +117,7 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 			if s.stopServing(); enabled {
 				_ = s.serve(previous) // Run reports a failure
 			}
-			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Give another address with --listen.")
+			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Choose another address with --listen.")
 		}
 		s.Record("console-changed", "the web console is served at "+options.Listen)
 	}

@@ -26,7 +26,7 @@ const (
 
 // Login errors.
 var (
-	ErrBadCredentials  = errors.New("the name or the password is wrong, or the link was used or is too old")
+	ErrBadCredentials  = errors.New("the name or password is wrong, or the link has expired or was already used")
 	ErrTooManyAttempts = errors.New("too many attempts: try again in five minutes")
 )
 
@@ -132,7 +132,7 @@ func (k *Authenticator) LogIn(ctx context.Context, from netip.Addr, name, secret
 		k.mu.Unlock()
 	}
 	s.link = false
-	k.record("login", s.Name+" has logged in from "+from.String())
+	k.record("login", s.Name+" logged in from "+from.String())
 	return k.startSession(s, SessionLifetime), nil
 }
 

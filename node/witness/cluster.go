@@ -74,7 +74,7 @@ func (c *cluster) put(tx *store.Tx, action ha.Action) error {
 		}
 		return err
 	}
-	return fmt.Errorf("no way to store %T", action)
+	return fmt.Errorf("cannot store an action of type %T", action)
 }
 
 func (c *cluster) key(guest ha.GuestID) string {

@@ -24,7 +24,7 @@ const (
 	linkTimeout = 5 * time.Second
 )
 
-var errLimit = errors.New("over the limit of a witness for one cluster")
+var errLimit = errors.New("the witness's per-cluster limit is exceeded")
 
 // checkLimits rejects a message that would grow the cluster's core beyond its limits. It checks
 // sizes only.

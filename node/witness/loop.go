@@ -46,14 +46,14 @@ type loop struct {
 func newLoop(w *writer, log *slog.Logger) (*loop, error) {
 	epollFD, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make the connections' poll: %w", err)
+		return nil, fmt.Errorf("create the epoll instance: %w", err)
 	}
 	wakeFD, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err == nil {
 		err = unix.EpollCtl(epollFD, unix.EPOLL_CTL_ADD, wakeFD, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(wakeFD)})
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make the connections' bell: %w", err)
+		return nil, fmt.Errorf("create the event loop's eventfd: %w", err)
 	}
 	return &loop{
 		log: log, epollFD: epollFD, wakeFD: wakeFD, writer: w, links: map[int]*link{},
@@ -132,7 +132,7 @@ func (p *loop) registerNewLinks() {
 		c := l.cluster
 		for _, older := range c.links {
 			if older.node == l.node {
-				p.drop(older, errors.New("the node made a new connection"))
+				p.drop(older, errors.New("the node opened a new connection"))
 				break
 			}
 		}
@@ -190,7 +190,7 @@ func (p *loop) withLink(l *link, work func() error) {
 		p.drop(l, err)
 	}
 	if p.buffered > maxBuffered {
-		p.drop(p.largestLink(), fmt.Errorf("unfinished messages of %d bytes in all: %w", p.buffered, errLimit))
+		p.drop(p.largestLink(), fmt.Errorf("incomplete messages of %d bytes in total: %w", p.buffered, errLimit))
 	}
 }
 

@@ -49,7 +49,7 @@ func dropFilePages() error {
 	for _, m := range files {
 		// Use the raw system call, because these addresses are outside the Go heap.
 		if _, _, errno := unix.Syscall(unix.SYS_MADVISE, m.start, m.end-m.start, unix.MADV_DONTNEED); errno != 0 {
-			return fmt.Errorf("let go of file pages: %w", errno)
+			return fmt.Errorf("drop file-backed pages: %w", errno)
 		}
 	}
 	return nil
@@ -76,19 +76,19 @@ const (
 func disableFaultAround() error {
 	fd, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK|uffdUserModeOnly, 0, 0)
 	if errno != 0 {
-		return fmt.Errorf("map pages of files one at a time: %w", errno)
+		return fmt.Errorf("disable fault-around: %w", errno)
 	}
 	api := struct{ api, features, ioctls uint64 }{api: uffdAPI, features: uffdWPAsync}
 	_, _, errno = unix.Syscall(unix.SYS_IOCTL, fd, uffdioAPI, uintptr(unsafe.Pointer(&api)))
 	if errno != 0 {
 		_ = unix.Close(int(fd))
-		return fmt.Errorf("map pages of files one at a time: %w", errno)
+		return fmt.Errorf("disable fault-around: %w", errno)
 	}
 	files, err := readOnlyFileMappings()
 	for _, m := range files {
 		part := struct{ start, length, mode, ioctls uint64 }{uint64(m.start), uint64(m.end - m.start), uffdModeWP, 0}
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, fd, uffdioRegister, uintptr(unsafe.Pointer(&part))); errno != 0 {
-			return fmt.Errorf("map pages of files one at a time: %w", errno)
+			return fmt.Errorf("disable fault-around: %w", errno)
 		}
 	}
 	return err

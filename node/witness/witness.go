@@ -44,7 +44,7 @@ func (c *Config) check() error {
 		return api.Errorf(api.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxNameLength)
 	}
 	if c.Porter.Path == "" {
-		return errors.New("start the witness: no program for its handshakes")
+		return errors.New("start the witness: no TLS handshake helper is configured")
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 		return err
 	}
 	if err := os.MkdirAll(config.StateDir, 0o700); err != nil {
-		return fmt.Errorf("make the state directory: %w", err)
+		return fmt.Errorf("create the state directory: %w", err)
 	}
 	db, err := store.Open(filepath.Join(config.StateDir, "witness.db"), store.Options{Log: config.Log})
 	if errors.Is(err, store.ErrLocked) {

@@ -60,14 +60,14 @@ func Build(ctx context.Context, o Options) (Packages, error) {
 	}
 	stage, err := os.MkdirTemp("", "vmctl-package")
 	if err != nil {
-		return p, fmt.Errorf("make a directory to pack: %w", err)
+		return p, fmt.Errorf("create the staging directory: %w", err)
 	}
 	defer os.RemoveAll(stage)
 	if err := populateStage(ctx, o, stage, date); err != nil {
 		return p, err
 	}
 	if err := os.MkdirAll(o.Out, 0o755); err != nil {
-		return p, fmt.Errorf("make the directory of the packages: %w", err)
+		return p, fmt.Errorf("create the output directory: %w", err)
 	}
 	p.Deb = filepath.Join(o.Out, "vmctl_"+p.Version+"_amd64.deb")
 	p.RPM = filepath.Join(o.Out, "vmctl-"+p.Version+"-1.x86_64.rpm")
@@ -79,10 +79,10 @@ func populateStage(ctx context.Context, o Options, stage string, date time.Time)
 	for _, name := range verbatimFiles {
 		data, err := os.ReadFile(filepath.Join(o.Root, name))
 		if err != nil {
-			return fmt.Errorf("copy what is packed: %w", err)
+			return fmt.Errorf("copy a file to the staging directory: %w", err)
 		}
 		if err := os.WriteFile(filepath.Join(stage, filepath.Base(name)), data, 0o644); err != nil {
-			return fmt.Errorf("copy what is packed: %w", err)
+			return fmt.Errorf("copy a file to the staging directory: %w", err)
 		}
 	}
 	if err := stageDocs(o.Root, stage); err != nil {
@@ -108,7 +108,7 @@ func populateStage(ctx context.Context, o Options, stage string, date time.Time)
 		return err
 	}
 	if err := os.WriteFile(filepath.Join(stage, "THIRD-PARTY"), notices, 0o644); err != nil {
-		return fmt.Errorf("write the licences of libraries: %w", err)
+		return fmt.Errorf("write the third-party licences: %w", err)
 	}
 	return nil
 }

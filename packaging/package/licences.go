@@ -20,7 +20,7 @@ func thirdPartyLicences(ctx context.Context, root string) ([]byte, error) {
 	cmd.Env = append(os.Environ(), targetEnv...)
 	listed, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("list the libraries that are linked: %w", err)
+		return nil, fmt.Errorf("list the linked modules: %w", err)
 	}
 	goroot, err := commandOutput(ctx, root, "go", "env", "GOROOT", "GOVERSION")
 	if err != nil {
@@ -87,7 +87,7 @@ func readLicences(dir string) ([]byte, error) {
 		text = append(append(text, data...), '\n')
 	}
 	if text == nil {
-		return nil, fmt.Errorf("none in %s", dir)
+		return nil, fmt.Errorf("no licence file in %s", dir)
 	}
 	return text, nil
 }

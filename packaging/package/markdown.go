@@ -17,7 +17,7 @@ func stageDocs(root, stage string) error {
 	names := []string{"README.md", "CHANGELOG.md"}
 	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	if err != nil {
-		return fmt.Errorf("find the pages to pack: %w", err)
+		return fmt.Errorf("list the documentation files: %w", err)
 	}
 	for _, name := range found {
 		names = append(names, "docs/"+filepath.Base(name))
@@ -26,23 +26,23 @@ func stageDocs(root, stage string) error {
 	// packages.
 	docs := filepath.Join(stage, "docs")
 	if err := os.MkdirAll(docs, 0o755); err != nil {
-		return fmt.Errorf("make the directory of pages: %w", err)
+		return fmt.Errorf("create the documentation directory: %w", err)
 	}
 	if err := os.Chmod(docs, 0o755); err != nil {
-		return fmt.Errorf("make the directory of pages: %w", err)
+		return fmt.Errorf("create the documentation directory: %w", err)
 	}
 	packaged := slices.Concat(names, []string{"LICENSE", "docs"})
 	for _, name := range names {
 		text, err := os.ReadFile(filepath.Join(root, name))
 		if err != nil {
-			return fmt.Errorf("copy a page: %w", err)
+			return fmt.Errorf("copy a documentation file: %w", err)
 		}
 		to := filepath.Join(stage, name)
 		if err := os.WriteFile(to, []byte(stripUnpackagedLinks(string(text), path.Dir(name), packaged)), 0o644); err != nil {
-			return fmt.Errorf("copy a page: %w", err)
+			return fmt.Errorf("copy a documentation file: %w", err)
 		}
 		if err := os.Chmod(to, 0o644); err != nil {
-			return fmt.Errorf("copy a page: %w", err)
+			return fmt.Errorf("copy a documentation file: %w", err)
 		}
 	}
 	return nil

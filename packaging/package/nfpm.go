@@ -23,15 +23,15 @@ func ensureNfpm(ctx context.Context, root string, log io.Writer) (string, error)
 	if _, err := os.Stat(program); err == nil {
 		return program, nil
 	}
-	fmt.Fprintf(log, "building nfpm %s, once\n", nfpmVersion)
+	fmt.Fprintf(log, "building nfpm %s (first use only)\n", nfpmVersion)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", fmt.Errorf("make the cache of nfpm: %w", err)
+		return "", fmt.Errorf("create the nfpm cache directory: %w", err)
 	}
 	// Install into a temporary directory and rename, because another build may be installing nfpm
 	// concurrently.
 	tempDir, err := os.MkdirTemp(dir, "new")
 	if err != nil {
-		return "", fmt.Errorf("make the cache of nfpm: %w", err)
+		return "", fmt.Errorf("create the nfpm cache directory: %w", err)
 	}
 	defer os.RemoveAll(tempDir)
 	cmd := exec.CommandContext(ctx, "go", "install", nfpmModule+"@"+nfpmVersion)

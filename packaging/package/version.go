@@ -36,5 +36,5 @@ func Version(described string, committed time.Time) (string, error) {
 	if m := untaggedPattern.FindStringSubmatch(described); m != nil {
 		return "0.0.0+" + committed.UTC().Format("20060102150405") + ".g" + m[1] + strings.Replace(m[2], "-", ".", 1), nil
 	}
-	return "", fmt.Errorf("%q is no version a package can have: use one like 1.2.3 or v1.2.3-rc1", described)
+	return "", fmt.Errorf("%q is not a valid package version: use a version such as 1.2.3 or v1.2.3-rc1", described)
 }

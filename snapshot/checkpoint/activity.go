@@ -142,14 +142,14 @@ func (a *activityLogger) run(ctx context.Context) {
 		if _, statusErr := a.p.config.Machine.QueryStatus(ctx); statusErr != nil {
 			err = nil
 		} else {
-			a.log.Warn("the guest runs without an activity log", "error", errors.Join(err, a.drop(err.Error())))
+			a.log.Warn("the guest is running without an activity log", "error", errors.Join(err, a.drop(err.Error())))
 		}
 		for errors.Is(err, vm.ErrNoFilter) || errors.Is(err, guard.ErrNoSentinel) {
 			if !sleep(ctx, coolAfter) {
 				return
 			}
 			if rotateErr := a.rotate(ctx, nil); rotateErr != nil {
-				a.log.Info("cannot renew the dirty bitmaps", "error", rotateErr)
+				a.log.Info("cannot rotate the dirty bitmaps", "error", rotateErr)
 			}
 		}
 		if !sleep(ctx, wait+activityTickInterval) {

@@ -33,17 +33,17 @@ func (p *Protector) AdoptMirror(ctx context.Context) error {
 	for began := time.Now(); ; {
 		loaded, disconnected := p.replicator.DirtyMapLoaded()
 		if !loaded {
-			return fmt.Errorf("keep the disk mirrors: it is not known what the guest wrote in the meantime")
+			return fmt.Errorf("adopt the disk mirrors: the guest's writes since the previous agent stopped are unknown")
 		}
 		blocked, err := p.config.Mirror.BlockedDisk(ctx, disconnected)
 		if err != nil {
-			return fmt.Errorf("keep the disks' mirrors: %w", err)
+			return fmt.Errorf("adopt the disk mirrors: %w", err)
 		}
 		if blocked == "" {
 			return p.afterMirrorsStart(ctx, true)
 		}
 		if time.Since(began) > reconnectTimeout {
-			return fmt.Errorf("keep the disks' mirrors: a write to disk %s waits for QEMU to come back", blocked)
+			return fmt.Errorf("adopt the disk mirrors: a write to disk %s is still waiting for QEMU to reconnect", blocked)
 		}
 		select {
 		case <-time.After(reconnectPollInterval):

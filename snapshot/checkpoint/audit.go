@@ -116,7 +116,7 @@ type loopTask struct {
 	done chan error // capacity 1
 }
 
-var errLinkClosed = fmt.Errorf("%w: it has ended", replica.ErrLink)
+var errLinkClosed = fmt.Errorf("%w: the link is closed", replica.ErrLink)
 
 // runBetweenCheckpoints runs do in the checkpoint loop, between two checkpoints. It fails if there
 // is no link to the peer.

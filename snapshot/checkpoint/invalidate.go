@@ -32,7 +32,7 @@ func (p *Protector) Invalidate(ctx context.Context, reason string) error {
 	case <-loop:
 		return replica.ErrLink
 	case <-ctx.Done():
-		return fmt.Errorf("void the replica's checkpoints: %w", ctx.Err())
+		return fmt.Errorf("invalidate the replica's checkpoints: %w", ctx.Err())
 	}
 }
 

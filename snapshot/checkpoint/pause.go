@@ -11,7 +11,7 @@ import (
 )
 
 // errPauseExpired means that the guard resumed the guest before the capture was complete.
-var errPauseExpired = errors.New("the guard stopped the pause, because it took too long")
+var errPauseExpired = errors.New("the guard resumed the guest because the pause took too long")
 
 // ErrNotYet means that the guest cannot be captured at the moment. The caller should retry later.
 var ErrNotYet = errors.New("no checkpoint is possible yet")
@@ -177,7 +177,7 @@ func (p *Protector) abortPause(ctx context.Context, id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortPauseTimeout)
 	defer cancel()
 	if _, err := p.config.Machine.EndPause(ctx, id); err != nil {
-		p.log.Debug("a pause that was not begun is not closed", "pause", id, "reason", err) // the guard refused the pause, or will get this request late
+		p.log.Debug("cannot close a pause that failed to begin", "pause", id, "reason", err) // the guard refused the pause, or will get this request late
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 func (p *Protector) SwitchOverPostCopy(ctx context.Context, load func(ctx context.Context, devices []byte, wasRunning bool) error, transfer func(context.Context) error) error {
 	postCopy := func(ctx context.Context) error {
 		if err := p.switchOverPostCopy(ctx, load, transfer); err != nil {
-			return fmt.Errorf("hand the guest over ahead of its memory: %w", err)
+			return fmt.Errorf("post-copy switchover: %w", err)
 		}
 		return nil
 	}
@@ -28,7 +28,7 @@ func (p *Protector) SwitchOverPostCopy(ctx context.Context, load func(ctx contex
 	case p.switchovers <- req:
 		return <-req.done
 	case <-ctx.Done():
-		return fmt.Errorf("hand the guest over: its replica is not ready: %w", ctx.Err())
+		return fmt.Errorf("switchover: the replica is not ready: %w", ctx.Err())
 	}
 }
 

@@ -213,7 +213,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		}
 		p.serving.Go(func() {
 			if err := p.activity.server().Serve(ctx, listener); err != nil {
-				p.log.Error("the activity log is not served any more", "error", errors.Join(err, p.activity.Ledger.DropActivityLog()))
+				p.log.Error("the activity log server has stopped", "error", errors.Join(err, p.activity.Ledger.DropActivityLog()))
 			}
 		})
 		options.Ledger, options.OnWrite, options.CheckMirrors = p.activity.Ledger, p.activity.onWrite, config.Mirror.Check

@@ -212,11 +212,11 @@ func (r *Replica) PromoteDisks(ctx context.Context, epoch uint64) error {
 		r.receiver.Stop()
 		asOf, err := r.receiver.Restore()
 		if err != nil {
-			return fmt.Errorf("set the disks back to their state before the resync: %w", err)
+			return fmt.Errorf("restore the disks to their state before the resync: %w", err)
 		}
 		if !asOf.IsZero() && r.config.OnEvent != nil {
-			r.config.OnEvent("disks-set-back", fmt.Sprintf("a resync of the disks was not complete. The disks are set back to their state before it, from %s, "+
-				"%s ago. Later writes are missing", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
+			r.config.OnEvent("disks-set-back", fmt.Sprintf("a disk resync was incomplete. The disks were restored to their state before the resync, from %s, "+
+				"%s ago. Later writes are lost", asOf.UTC().Format(time.RFC3339), time.Since(asOf).Round(time.Second)))
 		}
 		if err := r.identity.Forget(); err != nil {
 			return err
@@ -321,8 +321,8 @@ func (r *replicaDisks) MergeMarkers(keep, before uint64) error {
 		used += disk.LogBytes()
 	}
 	if merged && !r.mergeReported && r.config.OnEvent != nil {
-		r.config.OnEvent("undo-folded", fmt.Sprintf("no checkpoint was completed since number %d, although others were begun. "+
-			"The data that the guest has overwritten since then is kept: %d MiB now, at most the size of all its disks", keep, used>>20))
+		r.config.OnEvent("undo-folded", fmt.Sprintf("no checkpoint has been committed since number %d, although later checkpoints were started. "+
+			"The undo log retains the data that the guest has overwritten since then: %d MiB now, at most the size of all its disks", keep, used>>20))
 	}
 	r.mergeReported = r.mergeReported || merged
 	return nil

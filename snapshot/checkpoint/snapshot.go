@@ -63,7 +63,7 @@ func (t CaptureOptions) around(ctx context.Context, do func(context.Context) err
 }
 
 // errClosed means that the Protector has been closed.
-var errClosed = errors.New("the protection of the guest has ended")
+var errClosed = errors.New("the guest is no longer protected")
 
 // lockCapture serializes checkpoints and snapshots. The caller must call release.
 func (p *Protector) lockCapture(ctx context.Context) (release func(), err error) {
@@ -92,7 +92,7 @@ func (p *Protector) Capture(ctx context.Context, opts CaptureOptions, withMemory
 		result, err = p.captureDisksOnly(ctx, opts)
 	}
 	if err != nil {
-		err = fmt.Errorf("take the guest at one instant: %w", err)
+		err = fmt.Errorf("capture the guest: %w", err)
 	}
 	return result, err
 }

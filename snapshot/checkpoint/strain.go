@@ -44,7 +44,7 @@ func describeDelay(throttle float64, r rates) string {
 	if throttle > 0 {
 		return fmt.Sprintf("the next checkpoint is delayed, and the guest is throttled by %.0f %%: %v", 100*throttle, r)
 	}
-	return fmt.Sprintf("the next checkpoint is delayed, because the guest's dirty pages do not drain: %v", r)
+	return fmt.Sprintf("the next checkpoint is delayed because the guest's pre-copy does not converge: %v", r)
 }
 
 // Strain explains why checkpoints are less frequent than configured or slow the guest down. It

@@ -12,7 +12,7 @@ import (
 
 // ErrSwitchedOver is returned by Protect after ownership of the guest has been transferred to the
 // peer.
-var ErrSwitchedOver = errors.New("the guest was handed over to the peer")
+var ErrSwitchedOver = errors.New("the guest was switched over to the peer")
 
 // switchoverTimeout is the maximum pause for a switchover, including the transfer of the final
 // checkpoint. After the timeout the guest resumes on this host.
@@ -33,14 +33,14 @@ type switchoverRequest struct {
 // ends for a link with an in-sync replica.
 func (p *Protector) SwitchOver(ctx context.Context, transfer func(ctx context.Context, sequence uint64) error) error {
 	if p.sender == nil {
-		return errors.New("hand the guest over: there are no checkpoints of it")
+		return errors.New("switchover: the guest has no checkpoints")
 	}
 	req := switchoverRequest{ctx: ctx, transfer: transfer, done: make(chan error, 1)}
 	select {
 	case p.switchovers <- req:
 		return <-req.done
 	case <-ctx.Done():
-		return fmt.Errorf("hand the guest over: its replica is not ready: %w", ctx.Err())
+		return fmt.Errorf("switchover: the replica is not ready: %w", ctx.Err())
 	}
 }
 
@@ -64,7 +64,7 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 		captured.Sequence, err = p.sender.NextSequence()
 	}
 	if err != nil {
-		return fmt.Errorf("hand the guest over: %w", err)
+		return fmt.Errorf("switchover: %w", err)
 	}
 	err = p.pauseAndCapture(ctx, &captured, switchoverTimeout, func(ctx context.Context) error {
 		if err := p.sendOverflow(ctx, captured.Outgoing); err != nil {
@@ -79,7 +79,7 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 		return p.transferOwnership(ctx, captured, transfer)
 	})
 	if err != nil {
-		return fmt.Errorf("hand the guest over: %w", err)
+		return fmt.Errorf("switchover: %w", err)
 	}
 	return nil
 }

@@ -70,7 +70,7 @@ func (l *Ledger) match(r *Report, noLostWrites bool) (m Match) {
 	case l.Generation == "": // an invalidated ledger is removed, so a restart loses its reason
 		return Match{Reason: cmp.Or(m.Reason, "the owner's disk ledger is missing or was invalidated")}
 	default:
-		return Match{Reason: cmp.Or(m.Reason, "the replica is of another generation than the disks")}
+		return Match{Reason: cmp.Or(m.Reason, "the replica has another generation than the owner's disks")}
 	}
 	l.fold()
 	m.Differs = Maps{}

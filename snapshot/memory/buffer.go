@@ -21,7 +21,7 @@ type Buffer struct {
 func newBuffer(image *Image) (*Buffer, error) {
 	data, err := unix.Mmap(-1, 0, int(image.Size()), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE)
 	if err != nil {
-		return nil, fmt.Errorf("reserve addresses for a buffer of dirty pages: %w", err)
+		return nil, fmt.Errorf("reserve address space for the dirty page buffer: %w", err)
 	}
 	return &Buffer{pages: NewPageSet(image.Pages()), slots: map[uint64]int{}, data: data}, nil
 }

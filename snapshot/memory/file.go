@@ -32,7 +32,7 @@ func Create(path string, size int64) (*File, error) {
 		return nil, fmt.Errorf("create RAM file: %w", err)
 	}
 	if err := file.Truncate(size); err != nil {
-		return nil, errors.Join(fmt.Errorf("size RAM file %s: %w", path, err), file.Close(), os.Remove(path))
+		return nil, errors.Join(fmt.Errorf("resize RAM file %s: %w", path, err), file.Close(), os.Remove(path))
 	}
 	return newFile(file), nil
 }

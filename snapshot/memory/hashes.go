@@ -178,7 +178,7 @@ func (l HashList) each(blocks uint64, visit func(block uint64, sums *[blockPages
 		visit(block, &sums)
 	}
 	if len(rest) > 0 {
-		return fmt.Errorf("hashes of block %d are out of place: %w", binary.LittleEndian.Uint64(rest), ErrOutOfRange)
+		return fmt.Errorf("hashes of block %d are out of order or out of range: %w", binary.LittleEndian.Uint64(rest), ErrOutOfRange)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ func (s *session) sendAck(force bool) error {
 		return nil
 	}
 	if err := s.stream.Send(KindAck, &Ack{ID: id}); err != nil {
-		return fmt.Errorf("acknowledge to the owner: %w", err)
+		return fmt.Errorf("send an acknowledgement to the owner: %w", err)
 	}
 	s.lastAcked = id
 	return nil

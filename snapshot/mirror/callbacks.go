@@ -125,10 +125,10 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	defer cancel()
 	began := time.Now()
 	if err := r.opts.Degrade(ctx); err != nil {
-		r.log.Error("peer is lost and its replica could not be outdated; guest writes wait", "error", err)
+		r.log.Error("lost the peer and cannot mark its replica outdated; guest writes are blocked", "error", err)
 		return err
 	}
-	r.log.Warn("replica is outdated; the guest goes on without it", "took", time.Since(began))
+	r.log.Warn("replica is outdated; the guest continues without replication", "took", time.Since(began))
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.outdated = true

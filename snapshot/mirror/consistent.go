@@ -63,7 +63,7 @@ func (s *session) consistentLoop(ctx context.Context) error {
 			continue
 		}
 		if err := s.stream.Send(KindConsistent, &Consistent{ID: w.id}); err != nil {
-			return fmt.Errorf("tell the owner that the replica is whole: %w", err)
+			return fmt.Errorf("tell the owner that the replica is consistent: %w", err)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func (l *link) awaitConsistent(ctx context.Context) error {
 	case <-replied:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait until the peer's disks are whole and durable: %w", context.Cause(ctx))
+		return fmt.Errorf("wait until the peer's disks are consistent and durable: %w", context.Cause(ctx))
 	}
 }
 
@@ -94,7 +94,7 @@ func (l *link) deliverConsistent(m Consistent) error {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if m.ID == 0 || m.ID > l.lastConsistentID {
-		return fmt.Errorf("%w: whole at %d of %d", errMessage, m.ID, l.lastConsistentID)
+		return fmt.Errorf("%w: reply to consistency request %d, but %d was sent last", errMessage, m.ID, l.lastConsistentID)
 	}
 	l.lastHeard = time.Now()
 	if m.ID == l.awaitedConsistentID {

@@ -77,7 +77,7 @@ func openDirtyMap(o DirtyMapOptions, guest string, epoch uint64, disks []Disk) (
 		return nil, nil, nil, fmt.Errorf("remove an old dirty map: %w", err)
 	}
 	if err := m.create(disks); err != nil {
-		return nil, nil, nil, errors.Join(fmt.Errorf("make the dirty map %s: %w", o.Path, err), m.invalidate())
+		return nil, nil, nil, errors.Join(fmt.Errorf("create the dirty map %s: %w", o.Path, err), m.invalidate())
 	}
 	return m, nil, nil, nil
 }
@@ -205,7 +205,7 @@ func (m *dirtyMap) write(disk int, dirty []uint64, from, to int) error {
 }
 
 // errStaleDirtyMap means that an incomplete map could be neither erased nor removed.
-var errStaleDirtyMap = errors.New("an incomplete dirty map cannot be taken away")
+var errStaleDirtyMap = errors.New("cannot remove an incomplete dirty map")
 
 // invalidate makes the map unusable for the next agent.
 func (m *dirtyMap) invalidate() error {

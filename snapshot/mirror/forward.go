@@ -107,7 +107,7 @@ func (r *Replicator) stall(since time.Time) {
 // delayUnrecorded delays a write that could not be recorded in the dirty map, since the next agent
 // would miss it. r.mu must be held, and is released while sleeping.
 func (r *Replicator) delayUnrecorded(err error) {
-	r.log.Error("a write waits: it cannot be recorded for the resync", "error", err)
+	r.log.Error("cannot record a write in the dirty map; the write is blocked", "error", err)
 	r.mu.Unlock()
 	time.Sleep(unrecordedRetryDelay)
 	r.mu.Lock()

@@ -9,7 +9,7 @@ import (
 )
 
 // errHoldLimit means that the hold logs have outgrown their size limit.
-var errHoldLimit = errors.New("keeping it took more space than it may")
+var errHoldLimit = errors.New("the undo log exceeded its size limit")
 
 // needsDurableLog reports whether a write must wait until the data that it overwrites is durable in
 // a log.
@@ -37,7 +37,7 @@ func (r *Receiver) Recover() error {
 	}
 	for name, disk := range r.opts.Disks {
 		if err := disk.CheckHold(); err != nil {
-			r.recordEvent("the older content that the replica of %s kept cannot be restored (disk %s: %v): until the resync is complete, its disks are of no moment", r.opts.Guest, name, err)
+			r.recordEvent("the last consistent state of the replica of %s cannot be restored (disk %s: %v); its disks are inconsistent until the resync is complete", r.opts.Guest, name, err)
 			return r.dropHold()
 		}
 	}
@@ -68,10 +68,10 @@ func (r *Receiver) beginHold(streamID uint64, keep bool) error {
 		return r.opts.Identity.SetInconsistent()
 	}
 	if err := r.holdAll(); err != nil {
-		r.recordEvent("the content that the replica of %s has is not kept: until the resync is complete, its disks are of no moment: %v", r.opts.Guest, err)
+		r.recordEvent("cannot preserve the last consistent state of the replica of %s; its disks are inconsistent until the resync is complete: %v", r.opts.Guest, err)
 		return r.dropHold()
 	}
-	r.log.Info("replica keeps what it has during the resync")
+	r.log.Info("replica preserves its last consistent state during the resync")
 	return nil
 }
 
@@ -185,7 +185,7 @@ func (r *Receiver) abandonHold(streamID uint64, cause error) error {
 	if !r.holding {
 		return nil
 	}
-	r.recordEvent("the replica of %s does not keep its content of %s any more, %d MiB, so until the resync is complete its disks are of no moment: %v",
+	r.recordEvent("the replica of %s dropped its consistent state from %s (%d MiB); its disks are inconsistent until the resync is complete: %v",
 		r.opts.Guest, r.opts.Identity.Content().Time.UTC().Format(time.RFC3339), r.holdBytes()>>20, cause)
 	return r.dropHold()
 }
@@ -241,14 +241,14 @@ func (r *Receiver) Restore() (asOf time.Time, err error) {
 	asOf = r.opts.Identity.Content().Time
 	for name, disk := range r.opts.Disks { // restore all disks or none
 		if err := disk.VerifyHold(); errors.Is(err, undo.ErrDamaged) {
-			r.recordEvent("the older content that the replica of %s kept cannot be restored, its disks stay as they are, of no moment: disk %s: %v", r.opts.Guest, name, err)
+			r.recordEvent("the last consistent state of the replica of %s cannot be restored; its disks are left unchanged and inconsistent: disk %s: %v", r.opts.Guest, name, err)
 			return time.Time{}, r.dropHold()
 		} else if err != nil {
 			return time.Time{}, fmt.Errorf("disk %s: %w", name, err)
 		}
 	}
 	if r.opts.Ledger != nil { // the stored ledger does not cover the blocks about to change
-		if err := r.opts.Ledger.Invalidate("the disks were set back to their state before a resync"); err != nil {
+		if err := r.opts.Ledger.Invalidate("the disks were rolled back to their state before a resync"); err != nil {
 			return time.Time{}, err
 		}
 	}

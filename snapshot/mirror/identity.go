@@ -142,7 +142,7 @@ func (i *Identity) Forget() error {
 		return errIdentityClosed
 	}
 	if err := i.files.Remove(i.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("forget the identity of a replica: %w", err)
+		return fmt.Errorf("remove the identity of a replica: %w", err)
 	}
 	return nil
 }
@@ -229,7 +229,7 @@ func (i *Identity) write() error {
 	}
 	i.stale = err != nil // the file's state is unknown; BeginWrites rewrites it
 	if err != nil {
-		return fmt.Errorf("keep the identity of a replica: %w", err)
+		return fmt.Errorf("store the identity of a replica: %w", err)
 	}
 	return nil
 }

@@ -21,9 +21,9 @@ var (
 	// errStaleEpoch rejects an owner from an earlier epoch.
 	errStaleEpoch = errors.New("owner's epoch is stale")
 	// errDiskMismatch rejects an owner whose guest or disks do not match the replica.
-	errDiskMismatch = errors.New("owner's disks are not those of the replica")
+	errDiskMismatch = errors.New("owner's disks do not match the replica's")
 	// errIdentityMismatch rejects an owner that expects another replica identity.
-	errIdentityMismatch = errors.New("replica is not the one that the owner knows")
+	errIdentityMismatch = errors.New("replica identity differs from the one the owner expects")
 	// errSilentOwner ends the stream of an owner whose host may be down.
 	errSilentOwner = errors.New("owner is silent")
 	// ErrLinkLost is returned by WaitMark when there is no stream that could deliver the marker.
@@ -226,7 +226,7 @@ func (r *Receiver) broadcast() {
 // owner's order, the stream ID to write with, and the token for Identity.MarkClean.
 func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, token uint64, err error) {
 	if hello.Guest != r.opts.Guest || len(hello.Disks) != len(r.opts.Disks) {
-		return nil, 0, 0, fmt.Errorf("guest %q with %d disks, here it is %q with %d: %w",
+		return nil, 0, 0, fmt.Errorf("owner has guest %q with %d disks, replica has %q with %d: %w",
 			hello.Guest, len(hello.Disks), r.opts.Guest, len(r.opts.Disks), errDiskMismatch)
 	}
 	var disks []*undo.Disk
@@ -247,7 +247,7 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 	case r.stopped:
 		return nil, 0, 0, errStopped
 	case hello.Epoch < r.epoch:
-		return nil, 0, 0, fmt.Errorf("epoch %d, here it is %d: %w", hello.Epoch, r.epoch, errStaleEpoch)
+		return nil, 0, 0, fmt.Errorf("owner has epoch %d, replica has %d: %w", hello.Epoch, r.epoch, errStaleEpoch)
 	case len(hello.Replica) > 0 && !bytes.Equal(hello.Replica, r.opts.Identity.Value()):
 		return nil, 0, 0, errIdentityMismatch
 	}

@@ -18,7 +18,7 @@ var (
 	// callback.
 	ErrNotInSync = errors.New("replica is not in sync")
 	// errClosed means that Serve has returned or is shutting down.
-	errClosed = errors.New("replicator has ended")
+	errClosed = errors.New("replicator is closed")
 	// errReplaced ends a link when a newer one is attached.
 	errReplaced = errors.New("link was replaced by a newer one")
 	// ErrPeerTimeout ends a link whose peer does not reply in time.
@@ -170,7 +170,7 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	setDefault(&opts.MaxStall, 5*opts.AckTimeout)
 	setDefault(&opts.DegradeTimeout, 3*time.Second)
 	if opts.Degrade == nil || opts.InSync == nil || len(opts.Disks) == 0 {
-		return nil, fmt.Errorf("replicator of %s: Degrade, InSync and a disk are needed: %w", opts.Guest, errOptions)
+		return nil, fmt.Errorf("replicator of %s: Degrade, InSync and at least one disk are required: %w", opts.Guest, errOptions)
 	}
 	r := &Replicator{
 		opts: opts, log: log.With("guest", opts.Guest), outdated: opts.Outdated, forwardDelay: time.Second,
@@ -179,7 +179,7 @@ func New(opts Options, log *slog.Logger) (*Replicator, error) {
 	names := map[string]bool{}
 	for _, d := range opts.Disks {
 		if d.Name == "" || names[d.Name] || d.Size <= 0 || d.Source == nil {
-			return nil, fmt.Errorf("replicator of %s: disk %q has no name, size or source, or is there twice: %w", opts.Guest, d.Name, errOptions)
+			return nil, fmt.Errorf("replicator of %s: disk %q is a duplicate or has no name, size or source: %w", opts.Guest, d.Name, errOptions)
 		}
 		names[d.Name] = true
 		r.total += d.Size
@@ -216,7 +216,7 @@ func (r *Replicator) initBitmap() error {
 		r.bindLedger()
 		r.opts.Ledger.SetOutOfSync(r.outOfSync())
 	}
-	r.log.Info("what may differ from the replica is known from an earlier process", "bytes", r.bitmap.dirtyBytes)
+	r.log.Info("loaded the dirty map of the previous agent", "bytes", r.bitmap.dirtyBytes)
 	return nil
 }
 
@@ -299,7 +299,7 @@ func (r *Replicator) Recheck() error {
 	r.mu.Lock()
 	r.loaded = false
 	clear(r.expected)
-	const reason = "writes may have gone past a disk mirror"
+	const reason = "writes may have bypassed a disk mirror"
 	err := errors.Join(r.bitmap.addAll(), r.dropGeneration(reason))
 	r.maybeInconsistent = r.maybeInconsistent || r.newest != nil // writes may have bypassed only some of the mirrors
 	if l := r.link; l != nil {

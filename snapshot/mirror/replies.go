@@ -77,7 +77,7 @@ func (l *link) completeUpTo(id uint64) (callbacks []func(bool), err error) {
 	l.r.mu.Lock()
 	defer l.r.mu.Unlock()
 	if id > l.lastID || id < l.acked {
-		return nil, fmt.Errorf("%w: acknowledgement of %d, after %d of %d", errMessage, id, l.acked, l.lastID)
+		return nil, fmt.Errorf("%w: acknowledgement of frame %d, but %d was acknowledged and %d was sent last", errMessage, id, l.acked, l.lastID)
 	}
 	l.acked, l.lastHeard = id, time.Now()
 	done := 0
@@ -98,7 +98,7 @@ func (l *link) deliverHashes(reply HashReply) error {
 	defer l.r.mu.Unlock()
 	call := l.requests[reply.ID]
 	if call == nil || len(reply.Sums) != call.chunks*len(undo.Sum{}) {
-		return fmt.Errorf("%w: %d bytes of sums for request %d", errMessage, len(reply.Sums), reply.ID)
+		return fmt.Errorf("%w: %d bytes of hashes for request %d", errMessage, len(reply.Sums), reply.ID)
 	}
 	delete(l.requests, reply.ID)
 	l.lastHeard = time.Now()
@@ -146,15 +146,15 @@ func (l *link) checkTimeouts(now time.Time) error {
 	if len(l.pending) > 0 {
 		first := l.pending[0].since
 		if waited := now.Sub(later(first, l.lastHeard)); waited >= limit {
-			return fmt.Errorf("%w: a write waits for %v", ErrPeerTimeout, now.Sub(first).Round(time.Millisecond))
+			return fmt.Errorf("%w: a write has been waiting for %v", ErrPeerTimeout, now.Sub(first).Round(time.Millisecond))
 		}
 		if waited := now.Sub(first); waited >= l.r.opts.MaxStall {
-			return fmt.Errorf("%w fast enough: a write waits for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
+			return fmt.Errorf("%w fast enough: a write has been waiting for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
 		}
 	}
 	for _, call := range l.requests {
 		if waited := now.Sub(later(call.since, l.lastHeard)); waited >= hashTimeoutFactor*limit {
-			return fmt.Errorf("%w: sums are missing for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
+			return fmt.Errorf("%w: a hash request has been waiting for %v", ErrPeerTimeout, waited.Round(time.Millisecond))
 		}
 	}
 	return nil

@@ -79,7 +79,7 @@ func (l *link) resyncWorker(sources *sources) {
 		}
 		l.finishBatch(b, err, time.Since(began))
 		if err != nil && l.ctx.Err() == nil {
-			l.r.log.Warn("compare of a chunk failed, it will be tried again", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
+			l.r.log.Warn("cannot compare a chunk with the replica; retrying", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
 			select {
 			case <-l.ctx.Done():
 			case <-time.After(sourceRetryDelay):

@@ -117,7 +117,7 @@ func (r *Replicator) onConnect(disk int) func() {
 			return
 		}
 		if err := r.Recheck(); err != nil {
-			r.log.Error("everything is compared again, but not if this agent is killed now", "error", err)
+			r.log.Error("cannot record that a full resync is needed; it is skipped if this agent is killed now", "error", err)
 		}
 	}
 }

@@ -51,7 +51,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	admitted := err == nil
 	if admitted {
 		r.lastFrame.Store(time.Now().UnixNano())
-		r.log.Info("replica follows its owner", "epoch", hello.Epoch)
+		r.log.Info("replication stream from the owner started", "epoch", hello.Epoch)
 		err = s.run(ctx)
 		r.endStream(s.streamID)
 	}
@@ -63,10 +63,10 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	if ctx.Err() != nil || errors.Is(err, io.EOF) { // one side ended the stream on purpose
 		level = slog.LevelInfo
 	}
-	r.log.Log(context.WithoutCancel(ctx), level, "replica stops following its owner", "reason", err)
+	r.log.Log(context.WithoutCancel(ctx), level, "replication stream from the owner ended", "reason", err)
 	if admitted {
 		if failed := r.markClean(s.writeToken); failed != nil && !errors.Is(failed, undo.ErrClosed) && !errors.Is(failed, errIdentityClosed) {
-			r.log.Warn("the replica's disks were not made durable", "error", failed)
+			r.log.Warn("cannot flush the replica's disks", "error", failed)
 		}
 	}
 	return fmt.Errorf("replica of %s: %w", r.opts.Guest, err)
@@ -79,7 +79,7 @@ func receiveHello(stream Stream) (Hello, error) {
 	}
 	var hello Hello
 	if kind != KindHello {
-		return Hello{}, fmt.Errorf("%w: kind %d where Hello is due", errMessage, kind)
+		return Hello{}, fmt.Errorf("%w: got kind %d, expected Hello", errMessage, kind)
 	}
 	return hello, decode(body, &hello)
 }
@@ -215,7 +215,7 @@ func (s *session) queueHash(ctx context.Context, body []byte) error {
 	if int64(m.Disk) >= int64(len(s.disks)) || m.Count == 0 || m.Count > maxHashes ||
 		m.Offset < 0 || m.Offset >= s.disks[m.Disk].Size() || m.Offset%chunkSize != 0 ||
 		int64(m.Count-1)*chunkSize >= s.disks[m.Disk].Size()-m.Offset {
-		return fmt.Errorf("%w: sums of %d chunks at %d of disk %d", errMessage, m.Count, m.Offset, m.Disk)
+		return fmt.Errorf("%w: hashes of %d chunks at offset %d of disk %d", errMessage, m.Count, m.Offset, m.Disk)
 	}
 	select {
 	case s.hashes <- m:
@@ -250,7 +250,7 @@ func (s *session) hashLoop(ctx context.Context) error {
 			reply.Sums = append(reply.Sums, sum[:]...)
 		}
 		if err := s.stream.Send(wire.Kind(KindHashReply), &reply); err != nil {
-			return fmt.Errorf("send sums to the owner: %w", err)
+			return fmt.Errorf("send hashes to the owner: %w", err)
 		}
 	}
 }

@@ -23,7 +23,7 @@ func newSources(disks []Disk) *sources {
 func (s *sources) read(ctx context.Context, disk int, buf []byte, off int64) error {
 	source, err := s.get(ctx, disk)
 	if err != nil {
-		return fmt.Errorf("open the live disk %s for the compare: %w", s.disks[disk].Name, err)
+		return fmt.Errorf("open the live disk %s for comparison: %w", s.disks[disk].Name, err)
 	}
 	stop := context.AfterFunc(ctx, func() { s.drop(disk, source) })
 	defer stop()

@@ -118,7 +118,7 @@ func (l *link) deliverHoles(reply HoleReply) error {
 	defer l.r.mu.Unlock()
 	call := l.requests[reply.ID]
 	if call == nil || call.chunks != 0 || len(reply.Holes)%2 != 0 {
-		return fmt.Errorf("%w: %d bounds of holes for request %d", errMessage, len(reply.Holes), reply.ID)
+		return fmt.Errorf("%w: %d hole boundaries for request %d", errMessage, len(reply.Holes), reply.ID)
 	}
 	delete(l.requests, reply.ID)
 	l.lastHeard, call.holes = time.Now(), reply.Holes

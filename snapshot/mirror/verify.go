@@ -155,7 +155,7 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 	}
 	r.mu.Unlock()
 	if err != nil {
-		r.log.Error("the replica differs and is repaired, but not if this agent is killed now", "error", err)
+		r.log.Error("the replica differs, but the need for a repair cannot be recorded; the repair is skipped if this agent is killed now", "error", err)
 	}
 	r.wakeCallbackLoop()
 	select {
@@ -171,7 +171,7 @@ func (r *Replicator) degradeAfterMismatch(ctx context.Context, l *link) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.DegradeTimeout)
 	defer cancel()
 	if err := r.opts.Degrade(ctx); err != nil {
-		r.log.Error("the replica differs and could not be outdated yet; no checkpoint is taken", "error", err)
+		r.log.Error("the replica differs and cannot be marked outdated yet; checkpoints are suspended", "error", err)
 		return err
 	}
 	r.mu.Lock()

@@ -104,7 +104,7 @@ func (c *Client) option(option uint32, body []byte, each func(kind uint32, reply
 			return 0, "", err
 		}
 	}
-	return 0, "", fmt.Errorf("nbd handshake: endless answers to option %d: %w", option, errProtocol)
+	return 0, "", fmt.Errorf("nbd handshake: too many replies to option %d: %w", option, errProtocol)
 }
 
 func readReply(from io.Reader, option uint32) (kind uint32, body []byte, err error) {

@@ -91,7 +91,7 @@ var (
 	ErrNotSupported = errors.New("not supported by this export")
 	// ErrHangup, returned by a Device, closes the connection without a reply, so that the client
 	// reconnects and retries the request. QEMU treats an error reply as final.
-	ErrHangup = errors.New("connection is ended without an answer")
+	ErrHangup = errors.New("connection closed without a reply")
 	// errNoExport means that the server has no export of that name.
 	errNoExport = errors.New("no such nbd export")
 	// errClosed means that the client's connection is closed.

@@ -24,7 +24,7 @@ func (r *Replica) admit(b Begin) error {
 	case r.promoted:
 		return ErrPromoted
 	case r.broken != nil:
-		return fmt.Errorf("an earlier commit failed, the replica has to be opened again: %w", r.broken)
+		return fmt.Errorf("an earlier commit failed and the replica must be reopened: %w", r.broken)
 	case b.Epoch == 0 || b.Sequence == 0 || (b.Base == 0) != (b.Root == b.Sequence) || b.Base >= b.Sequence:
 		return fmt.Errorf("checkpoint %d/%d with base %d and root %d: %w", b.Epoch, b.Sequence, b.Base, b.Root, errProtocol)
 	case b.Epoch < r.floor.Load():
@@ -42,7 +42,7 @@ func (r *Replica) admit(b Begin) error {
 	case b.Base == 0:
 		return nil
 	case c == nil || !r.hasMemory:
-		return fmt.Errorf("there is no RAM to build on: %w", errNeedFull)
+		return fmt.Errorf("there is no RAM image to apply the delta to: %w", errNeedFull)
 	case c.Begin.Epoch != b.Epoch || c.Begin.Root != b.Root || b.Base < b.Root || b.Base > c.Begin.Sequence ||
 		c.Begin.RAMSize != b.RAMSize || !bytes.Equal(c.Begin.Spec, b.Spec):
 		return fmt.Errorf("base %d/%d of root %d, the replica is at %d/%d of root %d: %w",
@@ -58,7 +58,7 @@ func (r *Replica) admitNew(b Begin) error {
 		return err
 	}
 	if !r.highestStarted.isBefore(b.Epoch, b.Sequence) {
-		return fmt.Errorf("checkpoint %d/%d was begun before: %w", b.Epoch, b.Sequence, errSequenceUsed)
+		return fmt.Errorf("checkpoint %d/%d was already started: %w", b.Epoch, b.Sequence, errSequenceUsed)
 	}
 	r.highestStarted = b
 	return nil
@@ -124,10 +124,10 @@ func (r *Replica) checkCommittable(s *staged) error {
 		return err
 	}
 	if later := r.highestStarted; s.begin.isBefore(later.Epoch, later.Sequence) { // the marker of s may have been merged away
-		return fmt.Errorf("checkpoint %d/%d, %d/%d was begun since: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errSequenceUsed)
+		return fmt.Errorf("checkpoint %d/%d is superseded by %d/%d: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errSequenceUsed)
 	}
 	if s.loads != r.loads {
-		return fmt.Errorf("what was staged of checkpoint %d/%d was swept away after a failure: %w", s.begin.Epoch, s.begin.Sequence, errCommitFailed)
+		return fmt.Errorf("the staged files of checkpoint %d/%d were removed during recovery from a failure: %w", s.begin.Epoch, s.begin.Sequence, errCommitFailed)
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 	wait, cancel := context.WithTimeout(ctx, r.cfg.MarkerTimeout)
 	defer cancel()
 	if err := r.cfg.Disks.WaitForMarker(wait, s.begin.Sequence); err != nil {
-		return fmt.Errorf("wait for mark %d: %w: %w", s.begin.Sequence, errMarker, err)
+		return fmt.Errorf("wait for disk marker %d: %w: %w", s.begin.Sequence, errMarker, err)
 	}
 	if err := r.acquire(ctx); err != nil {
 		return err
@@ -222,7 +222,7 @@ func (r *Replica) finishCommit(s *staged, old *record) error {
 		r.views.markReplaced()
 		// This also removes a prepared RAM file that the image did not use.
 		if err := r.removeFiles(append(r.rec.ramFiles(), filepath.Base(r.volatilePath()))...); err != nil {
-			return fmt.Errorf("remove RAM of the checkpoint before: %w", err)
+			return fmt.Errorf("remove the RAM of the previous checkpoint: %w", err)
 		}
 	}
 	r.hasMemory = true

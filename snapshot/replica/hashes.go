@@ -101,7 +101,7 @@ func (in *receiver) handleListHashes(ctx context.Context, body []byte) error {
 		return err
 	}
 	if in.open {
-		return fmt.Errorf("hashes are asked for inside a checkpoint: %w", errProtocol)
+		return fmt.Errorf("hashes requested during a checkpoint: %w", errProtocol)
 	}
 	answer, err := in.replica.listHashes(ctx, req)
 	if err != nil {

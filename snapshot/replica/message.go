@@ -182,13 +182,13 @@ const (
 
 // Both ends use these errors. Those listed in codes keep their identity across the link.
 var (
-	errStaleEpoch   = errors.New("epoch is over")
+	errStaleEpoch   = errors.New("epoch is stale")
 	errSequenceUsed = errors.New("sequence was used before")
 	errNeedFull     = errors.New("replica needs a full image")
-	ErrInvalidated  = errors.New("checkpoint is void")
-	errMarker       = errors.New("disks did not reach the checkpoint's mark")
+	ErrInvalidated  = errors.New("checkpoint was invalidated")
+	errMarker       = errors.New("disks did not reach the checkpoint's marker")
 	errDamaged      = errors.New("checkpoint arrived damaged")
-	ErrPromoted     = errors.New("replica was taken over")
+	ErrPromoted     = errors.New("replica was promoted")
 	errCommitFailed = errors.New("replica could not commit")
 
 	errProtocol     = errors.New("unexpected frame on a checkpoint stream")

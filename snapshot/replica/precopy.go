@@ -78,7 +78,7 @@ func (s *Sender) precopyExceedsRAM() bool {
 // closed.
 func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 	if !s.CanFlush() {
-		return fmt.Errorf("send the memory of the running guest: no stream takes it: %w", ErrLink)
+		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLink)
 	}
 	if s.root != 0 && s.precopyExceedsRAM() { // from here on, a full image needs less of the peer's memory
 		s.wantFull = true
@@ -113,7 +113,7 @@ func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 		return s.sendPages(ctx, flow)
 	})
 	if err != nil {
-		return fmt.Errorf("send the memory of the running guest: %w", err)
+		return fmt.Errorf("send pre-copy pages: %w", err)
 	}
 	return nil
 }
@@ -137,7 +137,7 @@ func (in *receiver) abandonPrecopy() error {
 // continueFromPrecopy makes the received pre-copy data the start of checkpoint b.
 func (in *receiver) continueFromPrecopy(ctx context.Context, b Begin) error {
 	if b.Base != in.begin.Base || b.Base != 0 && b.Root != in.begin.Root || b.Epoch != in.begin.Epoch || b.RAMSize != in.begin.RAMSize {
-		return fmt.Errorf("checkpoint %d/%d does not go on from draft %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
+		return fmt.Errorf("checkpoint %d/%d does not match the pre-copy data of %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
 	}
 	if in.begin = b; in.refusal == nil {
 		in.refusal = in.staged.convertToCheckpoint(ctx, in.replica, b)
@@ -165,7 +165,7 @@ func (s *staged) convertToCheckpoint(ctx context.Context, r *Replica, b Begin) e
 		return err
 	}
 	if r.cfg.SpareMemory != nil && r.cfg.SpareMemory() < 0 {
-		return fmt.Errorf("%w: this host is short of it", errNoMemory)
+		return fmt.Errorf("%w: this host is short of memory", errNoMemory)
 	}
 	r.mergeAbandonedMarkers(b)
 	s.begin, s.bytes = b, 0

@@ -26,7 +26,7 @@ func (r *Replica) PrepareRAMFile(ctx context.Context) error {
 	name := r.fileName(Begin{Epoch: r.floor.Load(), Sequence: 1<<63 | uint64(time.Now().UnixNano())}, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), r.cfg.MaxRAM())
 	if err != nil {
-		return fmt.Errorf("make a file for the memory of %s: %w", r.cfg.Name, err)
+		return fmt.Errorf("create the RAM file of %s: %w", r.cfg.Name, err)
 	}
 	r.incomingFile, r.incomingUnused = name, true
 	return ram.Close()

@@ -38,9 +38,9 @@ func (r *Replica) savePrevious(s *staged) *commit {
 	previous := *c
 	previous.Delta = r.fileName(s.begin, "undo")
 	if err := r.writeReverseDelta(s, &previous); err != nil {
-		r.cfg.Log.Info("no way back to the checkpoint before is kept", "guest", r.cfg.Name, "sequence", s.begin.Sequence, "error", err)
+		r.cfg.Log.Info("the previous checkpoint is not retained", "guest", r.cfg.Name, "sequence", s.begin.Sequence, "error", err)
 		if err := r.files.remove(r.ramPath(previous.Delta)); err != nil {
-			r.cfg.Log.Warn("cannot remove a way back that was not finished", "guest", r.cfg.Name, "error", err)
+			r.cfg.Log.Warn("cannot remove an incomplete reverse delta", "guest", r.cfg.Name, "error", err)
 		}
 		return nil
 	}
@@ -69,7 +69,7 @@ func (r *Replica) removeReverseDelta(old *record) {
 		return
 	}
 	if err := r.files.remove(r.ramPath(old.Before.Delta)); err != nil {
-		r.cfg.Log.Warn("cannot remove the way back to an earlier checkpoint", "guest", r.cfg.Name, "error", err)
+		r.cfg.Log.Warn("cannot remove the reverse delta of an earlier checkpoint", "guest", r.cfg.Name, "error", err)
 	}
 }
 
@@ -78,11 +78,11 @@ func (r *Replica) removeReverseDelta(old *record) {
 // there is no previous checkpoint, RevertToPrevious returns ErrNoCheckpoint and changes nothing.
 func (r *Replica) RevertToPrevious(ctx context.Context) error {
 	if err := r.acquire(ctx); err != nil {
-		return fmt.Errorf("go back to the checkpoint before of %s: %w", r.cfg.Name, err)
+		return fmt.Errorf("revert %s to the previous checkpoint: %w", r.cfg.Name, err)
 	}
 	defer r.release()
 	if err := r.revertToPrevious(); err != nil {
-		return fmt.Errorf("go back to the checkpoint before of %s: %w", r.cfg.Name, err)
+		return fmt.Errorf("revert %s to the previous checkpoint: %w", r.cfg.Name, err)
 	}
 	return nil
 }
@@ -94,11 +94,11 @@ func (r *Replica) revertToPrevious() error {
 	previous := r.rec.Before
 	switch {
 	case !r.promoted:
-		return fmt.Errorf("the last one was not taken over: %w", ErrNoCheckpoint)
+		return fmt.Errorf("the replica has not been promoted: %w", ErrNoCheckpoint)
 	case previous == nil:
-		return fmt.Errorf("the way back was not kept: %w", ErrNoCheckpoint)
+		return fmt.Errorf("the previous checkpoint was not retained: %w", ErrNoCheckpoint)
 	case !r.hasMemory:
-		return fmt.Errorf("the last one's RAM is in use or gone: %w", ErrMemoryAbsent)
+		return fmt.Errorf("the RAM of the last checkpoint is in use or lost: %w", ErrMemoryAbsent)
 	}
 	if err := r.checkReverseDelta(previous); err != nil {
 		return fmt.Errorf("%w: %w", ErrNoCheckpoint, err)
@@ -117,7 +117,7 @@ func (r *Replica) revertToPrevious() error {
 		r.broken = err
 		return err
 	}
-	r.cfg.Log.Warn("replica went back to the checkpoint before", "guest", r.cfg.Name, "epoch", previous.Begin.Epoch, "sequence", previous.Begin.Sequence)
+	r.cfg.Log.Warn("replica reverted to the previous checkpoint", "guest", r.cfg.Name, "epoch", previous.Begin.Epoch, "sequence", previous.Begin.Sequence)
 	return nil
 }
 

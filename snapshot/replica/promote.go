@@ -94,15 +94,15 @@ func (r *Replica) store(next *record) error {
 // ErrMemoryAbsent.
 func (r *Replica) Promote(ctx context.Context, newEpoch uint64) (Checkpoint, error) {
 	if err := r.fence(ctx, newEpoch); err != nil {
-		return Checkpoint{}, fmt.Errorf("take over %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
+		return Checkpoint{}, fmt.Errorf("promote the replica of %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
 	}
 	defer r.release()
 	c, err := r.resumable(newEpoch)
 	if err != nil {
-		return Checkpoint{}, fmt.Errorf("take over %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
+		return Checkpoint{}, fmt.Errorf("promote the replica of %s at epoch %d: %w", r.cfg.Name, newEpoch, err)
 	}
 	r.promoted = true
-	r.cfg.Log.Info("replica taken over", "guest", r.cfg.Name, "epoch", newEpoch, "from", c.Begin.Epoch, "sequence", c.Begin.Sequence)
+	r.cfg.Log.Info("replica promoted", "guest", r.cfg.Name, "epoch", newEpoch, "from", c.Begin.Epoch, "sequence", c.Begin.Sequence)
 	return Checkpoint{Epoch: newEpoch, SourceEpoch: c.Begin.Epoch, Sequence: c.Begin.Sequence,
 		RAMPath: r.ramPath(c.RAM), RAMSize: c.Begin.RAMSize, DeviceState: c.BlobData, DiskPaths: r.cfg.DiskPaths,
 		RunState: c.Begin.RunState, Time: c.Begin.Time, SpecHash: c.Begin.Spec,
@@ -119,7 +119,7 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 	case c == nil:
 		return nil, ErrNoCheckpoint
 	case newEpoch <= c.Begin.Epoch:
-		return nil, fmt.Errorf("the checkpoint is of epoch %d itself: %w", c.Begin.Epoch, errStaleEpoch)
+		return nil, fmt.Errorf("the checkpoint is already from epoch %d: %w", c.Begin.Epoch, errStaleEpoch)
 	case !r.hasMemory:
 		return nil, ErrMemoryAbsent
 	}
@@ -142,7 +142,7 @@ func (r *Replica) Activate(ctx context.Context) (string, error) {
 	}
 	defer r.release()
 	if !r.promoted || !r.hasMemory {
-		return "", fmt.Errorf("activate %s: it was not taken over: %w", r.cfg.Name, ErrNoCheckpoint)
+		return "", fmt.Errorf("activate %s: the replica has not been promoted: %w", r.cfg.Name, ErrNoCheckpoint)
 	}
 	if err := r.rollBack(); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)
@@ -166,7 +166,7 @@ func (r *Replica) rollBack() error {
 		return fmt.Errorf("roll disks back to %d: %w", sequence, err)
 	}
 	if err := r.cfg.Disks.Close(); err != nil {
-		return fmt.Errorf("let go of the disks: %w", err)
+		return fmt.Errorf("release the disks: %w", err)
 	}
 	r.rolledBack = true
 	return nil
@@ -204,11 +204,11 @@ func (r *Replica) resumeRollback() error {
 // guest, remains valid.
 func (r *Replica) Invalidate(ctx context.Context, epoch, sequence uint64, reason string) error {
 	if err := r.acquire(ctx); err != nil {
-		return fmt.Errorf("void checkpoints of %s: %w", r.cfg.Name, err)
+		return fmt.Errorf("invalidate the checkpoints of %s: %w", r.cfg.Name, err)
 	}
 	defer r.release()
 	if err := r.invalidate(epoch, sequence, reason); err != nil {
-		return fmt.Errorf("void checkpoints of %s up to %d/%d: %w", r.cfg.Name, epoch, sequence, err)
+		return fmt.Errorf("invalidate the checkpoints of %s up to %d/%d: %w", r.cfg.Name, epoch, sequence, err)
 	}
 	return nil
 }
@@ -244,7 +244,7 @@ func (r *Replica) invalidate(epoch, sequence uint64, reason string) error {
 	r.hasMemory = false
 	r.removeReverseDelta(old)
 	if err := r.files.remove(r.ramPath(old.Commit.RAM)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		r.cfg.Log.Warn("cannot remove the RAM of a void checkpoint", "guest", r.cfg.Name, "error", err)
+		r.cfg.Log.Warn("cannot remove the RAM of an invalidated checkpoint", "guest", r.cfg.Name, "error", err)
 	}
 	return nil
 }

@@ -143,7 +143,7 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 		return err
 	}
 	if in.open {
-		return fmt.Errorf("checkpoint %d/%d begun inside %d/%d: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
+		return fmt.Errorf("checkpoint %d/%d started before %d/%d ended: %w", b.Epoch, b.Sequence, in.begin.Epoch, in.begin.Sequence, errProtocol)
 	}
 	in.open, in.begin = true, b
 	in.staged, in.refusal = in.replica.stage(ctx, b)
@@ -153,7 +153,7 @@ func (in *receiver) handleBegin(ctx context.Context, body []byte) error {
 // handlePart processes a RAM chunk or a piece of device state.
 func (in *receiver) handlePart(epoch, sequence uint64, add func() error) error {
 	if !in.open || epoch != in.begin.Epoch || sequence != in.begin.Sequence {
-		return fmt.Errorf("part of checkpoint %d/%d out of place: %w", epoch, sequence, errProtocol)
+		return fmt.Errorf("data of checkpoint %d/%d is out of order: %w", epoch, sequence, errProtocol)
 	}
 	if in.refusal == nil && epoch < in.replica.floor.Load() {
 		in.refusal = errStaleEpoch
@@ -176,7 +176,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 		return err
 	}
 	if !in.open || in.inPrecopy() || end.Epoch != in.begin.Epoch || end.Sequence != in.begin.Sequence {
-		return fmt.Errorf("end of checkpoint %d/%d out of place: %w", end.Epoch, end.Sequence, errProtocol)
+		return fmt.Errorf("end of checkpoint %d/%d is out of order: %w", end.Epoch, end.Sequence, errProtocol)
 	}
 	acknowledge := sync.OnceValue(func() error {
 		return in.stream.Send(KindAck, Ack{Epoch: end.Epoch, Sequence: end.Sequence})
@@ -190,7 +190,7 @@ func (in *receiver) handleEnd(ctx context.Context, body []byte) error {
 		in.replica.cfg.Log.Warn("cannot remove a staged checkpoint", "guest", in.replica.cfg.Name, "error", dropErr)
 	}
 	if committed && err != nil { // the next checkpoint finishes the commit or reports the error
-		in.replica.cfg.Log.Warn("checkpoint committed, and not applied yet", "guest", in.replica.cfg.Name, "error", err)
+		in.replica.cfg.Log.Warn("checkpoint committed but not yet applied", "guest", in.replica.cfg.Name, "error", err)
 		err = nil
 	}
 	if err != nil {
@@ -209,7 +209,7 @@ func (in *receiver) handleInvalidate(ctx context.Context, body []byte) error {
 		return err
 	}
 	if in.open {
-		return fmt.Errorf("void inside a checkpoint: %w", errProtocol)
+		return fmt.Errorf("invalidation during a checkpoint: %w", errProtocol)
 	}
 	if err := in.replica.Invalidate(ctx, v.Epoch, v.Sequence, v.Reason); err != nil {
 		return in.refuse(v.Epoch, v.Sequence, err)

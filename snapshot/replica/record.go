@@ -80,7 +80,7 @@ func decodeRecord(data []byte) (*record, error) {
 		return nil, fmt.Errorf("%w: %w", ErrRecord, err)
 	}
 	if r.Commit == nil && r.Before != nil {
-		return nil, fmt.Errorf("%w: a checkpoint before none", ErrRecord)
+		return nil, fmt.Errorf("%w: it has a previous checkpoint but no current checkpoint", ErrRecord)
 	}
 	for _, c := range []*commit{r.Commit, r.Before} {
 		if c == nil {
@@ -89,7 +89,7 @@ func decodeRecord(data []byte) (*record, error) {
 		sum := sha256.Sum256(c.BlobData)
 		if !isPlainName(c.RAM) || (c.Delta != "" && !isPlainName(c.Delta)) ||
 			c.Begin.RAMSize <= 0 || c.Begin.RAMSize%memory.PageSize != 0 || !bytes.Equal(sum[:], c.End.BlobSum) {
-			return nil, fmt.Errorf("%w: checkpoint %d/%d does not describe itself", ErrRecord, c.Begin.Epoch, c.Begin.Sequence)
+			return nil, fmt.Errorf("%w: the description of checkpoint %d/%d is invalid", ErrRecord, c.Begin.Epoch, c.Begin.Sequence)
 		}
 	}
 	return &r, nil
@@ -123,7 +123,7 @@ func readRecordFile(path string) (*record, error) {
 	}
 	r, err := decodeRecord(data)
 	if err != nil {
-		return nil, fmt.Errorf("read %s: %w; without it nothing here can be trusted: remove the replica and protect the guest again", path, err)
+		return nil, fmt.Errorf("read %s: %w; the replica cannot be trusted without its record: remove the replica and protect the guest again", path, err)
 	}
 	return r, nil
 }

@@ -105,7 +105,7 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 		cfg.MarkerTimeout = defaultMarkerTimeout
 	}
 	if !isPlainName(cfg.Name) {
-		return nil, fmt.Errorf("open replica: %q is no name of a guest", cfg.Name)
+		return nil, fmt.Errorf("open replica: %q is not a valid guest name", cfg.Name)
 	}
 	if cfg.BootID == "" {
 		id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
@@ -174,7 +174,7 @@ func (r *Replica) load() error {
 		return err
 	}
 	if err := r.removeFiles(keep...); err != nil {
-		return fmt.Errorf("remove what an earlier run left: %w", err)
+		return fmt.Errorf("remove leftover files: %w", err)
 	}
 	r.broken = nil
 	return nil
@@ -196,7 +196,7 @@ func (r *Replica) recoverIfBroken() error {
 // checkpoint's RAM is available.
 func (r *Replica) restoreRAM(c *commit) (bool, error) {
 	if c.BootID != r.cfg.BootID {
-		r.cfg.Log.Info("host was booted since the last checkpoint: its RAM is gone", "guest", r.cfg.Name, "sequence", c.Begin.Sequence)
+		r.cfg.Log.Info("the host has rebooted since the last checkpoint, so the checkpoint's RAM is lost", "guest", r.cfg.Name, "sequence", c.Begin.Sequence)
 		return false, nil
 	}
 	ram, err := r.files.openRAM(r.ramPath(c.RAM), c.Begin.RAMSize)
@@ -220,7 +220,7 @@ func (r *Replica) restoreRAM(c *commit) (bool, error) {
 	}
 	defer delta.Close()
 	if err := checkDelta(delta, c); err != nil {
-		r.cfg.Log.Error("staged delta of the last checkpoint is damaged: its RAM is of no use", "guest", r.cfg.Name, "error", err)
+		r.cfg.Log.Error("the staged delta of the last checkpoint is damaged, so the checkpoint's RAM is unusable", "guest", r.cfg.Name, "error", err)
 		return false, nil
 	}
 	decoder, err := memory.NewDecoder(c.pages())

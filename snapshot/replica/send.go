@@ -61,7 +61,7 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (SendStats, error) {
 	case s.stream == nil:
 		return SendStats{}, fmt.Errorf("no stream: %w", ErrLink)
 	case out.Sequence == 0 || out.Sequence > s.lastSequence.Load() || out.Sequence <= s.base || out.Sequence <= s.pending.Sequence:
-		return SendStats{}, fmt.Errorf("it is not the number given out last, %d: %w", s.lastSequence.Load(), errSequenceUsed)
+		return SendStats{}, fmt.Errorf("the sequence is not the last one issued, %d: %w", s.lastSequence.Load(), errSequenceUsed)
 	case s.cfg.Copy.Pending() > 0:
 		return SendStats{}, errIncomplete
 	case s.peerHasStalePrecopy: // only new pre-copy data replaces abandoned pre-copy data
@@ -118,7 +118,7 @@ func (s *Sender) SendConnections(ctx context.Context, connections []byte) error 
 		return s.stream.Send(KindConnections, Connections{Epoch: s.cfg.Epoch, Open: connections})
 	})
 	if err != nil {
-		return fmt.Errorf("tell of the guest's connections: %w", err)
+		return fmt.Errorf("send the guest's connections: %w", err)
 	}
 	return nil
 }
@@ -135,7 +135,7 @@ func (s *Sender) offerEmptyImage(b Begin) error {
 	if err := s.readReply(KindAck, b); err != nil {
 		return err
 	}
-	return fmt.Errorf("an image of which nothing was sent is acknowledged: %w", errProtocol)
+	return fmt.Errorf("the peer acknowledged an image that was never sent: %w", errProtocol)
 }
 
 // transmit writes the frames of a checkpoint and returns the size of the device state as sent.
@@ -253,7 +253,7 @@ func (s *Sender) readReply(want wire.Kind, b Begin) error {
 // Invalidate tells the replica that no checkpoint sent so far may be resumed.
 func (s *Sender) Invalidate(ctx context.Context, reason string) error {
 	if s.stream == nil {
-		return fmt.Errorf("void the replica's checkpoints: no stream: %w", ErrLink)
+		return fmt.Errorf("invalidate the replica's checkpoints: no stream: %w", ErrLink)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
 	defer cancel()
@@ -267,7 +267,7 @@ func (s *Sender) Invalidate(ctx context.Context, reason string) error {
 		return s.readReply(KindInvalidated, b)
 	})
 	if err != nil {
-		return fmt.Errorf("void the replica's checkpoints: %w", err)
+		return fmt.Errorf("invalidate the replica's checkpoints: %w", err)
 	}
 	return nil
 }

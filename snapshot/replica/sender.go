@@ -141,7 +141,7 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (Ready, error) {
 	}
 	if ready.Floor > s.cfg.Epoch || ready.Epoch > s.cfg.Epoch {
 		s.detach()
-		return ready, fmt.Errorf("attach to the replica: it is at epoch %d, we at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
+		return ready, fmt.Errorf("attach to the replica: the replica is at epoch %d and this node at %d: %w", max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
 	}
 	s.reconcile(ready)
 	s.peerSpace, s.peerAcceptsConnections, s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.Room, ready.Listens, ready.Unpacks, ready.Quick
@@ -164,7 +164,7 @@ func (s *Sender) reconcile(ready Ready) {
 	arrived := s.pending.Sequence != 0 && same && ready.Sequence == s.pending.Sequence && ready.Root == s.pending.Root
 	s.resolvePending(arrived)
 	if s.root != 0 && !(same && ready.Root == s.root && ready.Sequence >= s.base) {
-		s.cfg.Log.Info("replica is not what deltas build on: full image", "root", s.root, "base", s.base,
+		s.cfg.Log.Info("the replica does not have the base of the next delta; sending a full image", "root", s.root, "base", s.base,
 			"replica_root", ready.Root, "replica_sequence", ready.Sequence, "replica_memory", ready.Memory)
 		s.resetToFull()
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // errNoMemory means that the host has too little memory for an image of guest RAM.
-var errNoMemory = errors.New("no room for an image of the guest's memory")
+var errNoMemory = errors.New("not enough free memory for an image of the guest's RAM")
 
 // A new full image is staged while the current image still exists, so a guest needs twice its
 // memory until the commit. If there is not enough memory, the current image is discarded, provided
@@ -54,9 +54,9 @@ func (r *Replica) ensureMemory(b Begin) error {
 		return nil
 	}
 	if b.Base != 0 {
-		return fmt.Errorf("%w: this host is short of it", errNoMemory)
+		return fmt.Errorf("%w: this host is short of memory", errNoMemory)
 	}
-	return fmt.Errorf("%w: it takes %d MiB, %d MiB may be taken", errNoMemory, b.Needs>>20, max(0, free)>>20)
+	return fmt.Errorf("%w: the image needs %d MiB and %d MiB are available", errNoMemory, b.Needs>>20, max(0, free)>>20)
 }
 
 // freeMemoryAfterFailure discards the outdated image if a full image failed because memory ran out,
@@ -82,13 +82,13 @@ func (r *Replica) discardImage(lowMemory bool) {
 	r.hasMemory = false
 	r.removeReverseDelta(r.rec)
 	if err := r.files.remove(r.ramPath(c.RAM)); err != nil {
-		r.cfg.Log.Warn("cannot remove the RAM of a checkpoint that is given up", "guest", r.cfg.Name, "error", err)
+		r.cfg.Log.Warn("cannot remove the RAM of a discarded checkpoint", "guest", r.cfg.Name, "error", err)
 	}
-	text := fmt.Sprintf("the image of checkpoint %d/%d, which did not count any more, is given up: ", c.Begin.Epoch, c.Begin.Sequence)
+	text := fmt.Sprintf("the RAM image of outdated checkpoint %d/%d was discarded: ", c.Begin.Epoch, c.Begin.Sequence)
 	if lowMemory {
 		text += "this host is short of memory"
 	} else {
-		text += "there is no room for the next one beside it"
+		text += "there is not enough memory to keep it while the next image arrives"
 	}
 	r.cfg.Log.Warn(text, "guest", r.cfg.Name)
 	if r.cfg.OnEvent != nil {

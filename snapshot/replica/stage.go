@@ -38,7 +38,7 @@ type staged struct {
 // because an allocation must not fail after the commit point.
 func (s *staged) addChunk(m *Chunk) error {
 	if m.Index != s.chunks {
-		return fmt.Errorf("chunk %d of checkpoint %d/%d where %d was due: %w", m.Index, m.Epoch, m.Sequence, s.chunks, errProtocol)
+		return fmt.Errorf("got chunk %d of checkpoint %d/%d, expected chunk %d: %w", m.Index, m.Epoch, m.Sequence, s.chunks, errProtocol)
 	}
 	chunk := memory.Chunk(m.Data)
 	var image memory.Target // a full image is written directly, since its file is unused before the commit
@@ -96,7 +96,7 @@ func (s *staged) checkSize(added int64) error {
 
 func (s *staged) addBlob(m *Blob) error {
 	if m.Offset != int64(len(s.blob)) {
-		return fmt.Errorf("device state at %d where %d was due: %w", m.Offset, len(s.blob), errProtocol)
+		return fmt.Errorf("got device state at offset %d, expected offset %d: %w", m.Offset, len(s.blob), errProtocol)
 	}
 	if len(s.blob)+len(m.Data) > maxBlob {
 		return fmt.Errorf("device state of more than %d bytes: %w", maxBlob, errDamaged)
@@ -108,10 +108,10 @@ func (s *staged) addBlob(m *Blob) error {
 // verify checks the received data against the totals and checksums in end.
 func (s *staged) verify(end *End) error {
 	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // see offerEmptyImage
-		return fmt.Errorf("%w when its sender asked; there is some by this time", errNoMemory)
+		return fmt.Errorf("%w when the sender asked; there is enough now", errNoMemory)
 	}
 	if end.Chunks != s.chunks || end.Pages != s.pages || end.Zeros != s.zeros || end.Checksum != s.digest.Sum() {
-		return fmt.Errorf("%d chunks with %d and %d zero pages of %d, %d and %d: %w",
+		return fmt.Errorf("received %d chunks, %d data pages and %d zero pages, expected %d, %d and %d: %w",
 			s.chunks, s.pages, s.zeros, end.Chunks, end.Pages, end.Zeros, errDamaged)
 	}
 	if end.Packed {

@@ -23,7 +23,7 @@ type View struct {
 }
 
 // errReplaced means that the replica's memory was replaced while OpenView was copying it.
-var errReplaced = errors.New("a full image has taken the place of the replica's memory")
+var errReplaced = errors.New("a full image has replaced the replica's memory")
 
 // viewState is the state that OpenView keeps between calls. The commit lock guards it.
 type viewState struct {
@@ -69,7 +69,7 @@ var errBusy = errors.New("the guest changes too much of its memory")
 func (r *Replica) OpenView(ctx context.Context, id string, usable func(string) bool, disks func(sequence uint64) error) (view View, err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("look at the last checkpoint of %s: %w", r.cfg.Name, err)
+			err = fmt.Errorf("read the last checkpoint of %s: %w", r.cfg.Name, err)
 		}
 	}()
 	spool, err := r.beginView(ctx, usable)
@@ -117,7 +117,7 @@ func (r *Replica) OpenDiskView(ctx context.Context, disks func(sequence uint64) 
 	defer r.release()
 	c := r.rec.Commit
 	if r.promoted || r.broken != nil || c == nil {
-		return view, fmt.Errorf("look at the disks of %s: %w", r.cfg.Name, ErrNoCheckpoint)
+		return view, fmt.Errorf("read the replica disks of %s: %w", r.cfg.Name, ErrNoCheckpoint)
 	}
 	return c.view(), disks(c.Begin.Sequence)
 }
@@ -172,7 +172,7 @@ func (r *Replica) beginView(ctx context.Context, usable func(string) bool) (*mem
 	case !r.hasMemory:
 		return nil, ErrMemoryAbsent
 	case l.busy:
-		return nil, errors.New("somebody else does")
+		return nil, errors.New("another snapshot is already reading it")
 	}
 	if l.log == nil || l.log.Pages() != c.pages() {
 		l.log = memory.NewManualLog(c.pages())

@@ -69,10 +69,10 @@ func (r *Replica) readVolatile(durable *record) *record {
 	durable.Beside = false
 	rec, err := readRecordFile(r.volatilePath())
 	if err == nil && (rec.Commit == nil || rec.Commit.BootID != r.cfg.BootID || rec.Floor != durable.Floor) {
-		err = errors.New("it is of an earlier boot")
+		err = errors.New("its record is from an earlier boot")
 	}
 	if err != nil {
-		r.cfg.Log.Info("the last checkpoint went with this host's memory", "guest", r.cfg.Name, "reason", err)
+		r.cfg.Log.Info("the last checkpoint was lost with this host's memory", "guest", r.cfg.Name, "reason", err)
 		return durable
 	}
 	r.volatile = true

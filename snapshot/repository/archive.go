@@ -30,7 +30,7 @@ const (
 const introduction = "introduction.txt"
 
 // ErrNotArchive means that a file is not a vmctl export archive.
-var ErrNotArchive = errors.New("it is no guest that vmctl has exported")
+var ErrNotArchive = errors.New("not a guest exported by vmctl")
 
 // Archive is a Backend in a single tar file.
 type Archive struct {
@@ -93,7 +93,7 @@ func newArchive(path string, file *os.File) *Archive {
 // corrupted.
 func (f *Archive) resume(text string) error {
 	if err := unix.Flock(int(f.file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("somebody else writes %s: %w", f.path+partialSuffix, err)
+		return fmt.Errorf("another process is writing %s: %w", f.path+partialSuffix, err)
 	}
 	last := int64(0)
 	err := f.scanEntries(func(_ string, _ archiveEntry, headerOffset int64) { last = headerOffset })
@@ -135,7 +135,7 @@ func (f *Archive) loadEntries() error {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return errors.New("it is no file")
+		return errors.New("not a regular file")
 	}
 	minSize := int64(0)
 	if err := f.scanEntries(func(_ string, e archiveEntry, _ int64) { minSize = e.at + padded(e.size) + 2*tarBlockSize }); err != nil {
@@ -145,7 +145,7 @@ func (f *Archive) loadEntries() error {
 		return ErrNotArchive
 	}
 	if info.Size() < minSize {
-		return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, minSize-info.Size())
+		return fmt.Errorf("%w: at least %d bytes are missing: copy the file again", ErrDamaged, minSize-info.Size())
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (f *Archive) scanEntries(each func(name string, e archiveEntry, headerOffse
 			if len(f.entries) == 0 {
 				return ErrNotArchive
 			}
-			return fmt.Errorf("%w after %d bytes: copy it again", ErrDamaged, headerOffset)
+			return fmt.Errorf("%w after %d bytes: copy the file again", ErrDamaged, headerOffset)
 		}
 		at, err := f.file.Seek(0, io.SeekCurrent)
 		if err != nil {
@@ -178,7 +178,7 @@ func (f *Archive) scanEntries(each func(name string, e archiveEntry, headerOffse
 			return ErrNotArchive
 		}
 		if header.Size > info.Size()-at {
-			return fmt.Errorf("%w: %d bytes are missing at least: copy it again", ErrDamaged, header.Size-(info.Size()-at))
+			return fmt.Errorf("%w: at least %d bytes are missing: copy the file again", ErrDamaged, header.Size-(info.Size()-at))
 		}
 		e := archiveEntry{at, header.Size}
 		f.entries[header.Name] = e
@@ -248,7 +248,7 @@ func (f *Archive) checkSpace(length int64) error {
 	}
 	free, reserved := int64(stat.Bavail)*stat.Bsize, f.Leave(int64(stat.Blocks)*stat.Bsize)
 	if free-length < reserved {
-		return fmt.Errorf("%w for %s: %d MiB are free, and %d are left for others", ErrFull, f.path, free>>20, reserved>>20)
+		return fmt.Errorf("%w for %s: %d MiB are free, and %d MiB are reserved", ErrFull, f.path, free>>20, reserved>>20)
 	}
 	return nil
 }
@@ -328,7 +328,7 @@ func (f *Archive) Finish() error {
 			return err
 		}
 	} else if err != nil {
-		return fmt.Errorf("give %s its name: %w", f.path, err)
+		return fmt.Errorf("rename the finished file to %s: %w", f.path, err)
 	}
 	dir, err := os.Open(filepath.Dir(f.path))
 	if err != nil {

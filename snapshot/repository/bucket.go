@@ -77,10 +77,10 @@ func NewBucket(options BucketOptions) (*Bucket, error) {
 	}
 	bucket, prefix, _ := strings.Cut(strings.Trim(u.Path, "/"), "/")
 	if u.User != nil || strings.Contains(bucket, "@") {
-		return nil, fmt.Errorf("%q names no bucket: an access key does not belong into the URL", "s3:"+redact.URL(text))
+		return nil, fmt.Errorf("invalid bucket URL %q: the URL must not contain an access key", "s3:"+redact.URL(text))
 	}
 	if u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || bucket == "" || u.RawQuery != "" {
-		return nil, fmt.Errorf("%q names no bucket: it should look like https://HOST/BUCKET/PREFIX", redact.Text(options.URL))
+		return nil, fmt.Errorf("invalid bucket URL %q: it should look like https://HOST/BUCKET/PREFIX", redact.Text(options.URL))
 	}
 	if prefix != "" {
 		prefix += "/"
@@ -117,7 +117,7 @@ func bucketTransport(secure bool, ca string) (*http.Transport, error) {
 		roots = x509.NewCertPool()
 	}
 	if !roots.AppendCertsFromPEM([]byte(ca)) {
-		return nil, errors.New("its CA has no certificate in PEM form")
+		return nil, errors.New("the CA contains no certificate in PEM format")
 	}
 	transport.TLSClientConfig.RootCAs = roots
 	return transport, nil

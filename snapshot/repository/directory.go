@@ -35,7 +35,7 @@ func (d *Directory) String() string { return d.Path }
 func (d *Directory) path(name string) (string, error) {
 	name = strings.TrimSuffix(name, "/")
 	if !filepath.IsLocal(name) {
-		return "", fmt.Errorf("%q leads out of %s", name, d.Path)
+		return "", fmt.Errorf("%q is outside %s", name, d.Path)
 	}
 	return filepath.Join(d.Path, name), nil
 }
@@ -121,7 +121,7 @@ func (d *Directory) checkSpace(length int64) error {
 		reserved = d.Leave(int64(stat.Blocks) * stat.Bsize)
 	}
 	if free := int64(stat.Bavail) * stat.Bsize; free-length < reserved {
-		return fmt.Errorf("%w in %s: %d MiB are free, and %d are left for others", ErrFull, d.Path, free>>20, reserved>>20)
+		return fmt.Errorf("%w in %s: %d MiB are free, and %d MiB are reserved", ErrFull, d.Path, free>>20, reserved>>20)
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (d *Directory) List(ctx context.Context, prefix string, each func(name stri
 				err = ctx.Err()
 			}
 			if err == nil && entry.Type() == fs.ModeSymlink && (isValidID(entry.Name()) || len(entry.Name()) == 1) {
-				err = fmt.Errorf("%s is a symbolic link: replace it with what it leads to", path)
+				err = fmt.Errorf("%s is a symbolic link: replace it with the file or directory that it points to", path)
 			}
 			if err != nil || !entry.Type().IsRegular() {
 				return err

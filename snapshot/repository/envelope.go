@@ -62,18 +62,18 @@ func (f fileEnvelope) wrap(dst, part []byte, at int64) []byte {
 // unwrap verifies and decrypts the section at offset at. The result reuses the memory of wrapped.
 func (f fileEnvelope) unwrap(wrapped []byte, at int64) ([]byte, error) {
 	if len(wrapped) < envelopeOverhead {
-		return nil, fmt.Errorf("%w: %s ends early", ErrDamaged, f.name)
+		return nil, fmt.Errorf("%w: %s is truncated", ErrDamaged, f.name)
 	}
 	if f.aead != nil {
 		part, err := f.aead.Open(wrapped[:0], nonce(at), wrapped, nil)
 		if err != nil {
-			return nil, fmt.Errorf("%w: %s at %d is not what was sealed", ErrDamaged, f.name, at)
+			return nil, fmt.Errorf("%w: %s fails authentication at offset %d", ErrDamaged, f.name, at)
 		}
 		return part, nil
 	}
 	part, tag := wrapped[:len(wrapped)-envelopeOverhead], wrapped[len(wrapped)-envelopeOverhead:]
 	if sum := blake3.Sum256(part); subtle.ConstantTimeCompare(sum[:envelopeOverhead], tag) == 0 {
-		return nil, fmt.Errorf("%w: %s at %d has another checksum", ErrDamaged, f.name, at)
+		return nil, fmt.Errorf("%w: %s has a checksum mismatch at offset %d", ErrDamaged, f.name, at)
 	}
 	return part, nil
 }

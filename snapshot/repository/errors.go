@@ -10,7 +10,7 @@ var (
 	// ErrNotFound means that a file, snapshot or stream does not exist.
 	ErrNotFound = errors.New("not found")
 	// ErrExists means that the backend already holds a repository.
-	ErrExists = errors.New("there is a repository already")
+	ErrExists = errors.New("a repository already exists")
 	// ErrWrongKey means that the key is wrong or missing, or was given for an unencrypted
 	// repository.
 	ErrWrongKey = errors.New("wrong key")
@@ -19,12 +19,12 @@ var (
 	// ErrMissing means that the repository lacks records or packs; see Audit.
 	ErrMissing = errors.New("files are missing")
 	// ErrFull means that the backend is out of space. The file being written is absent.
-	ErrFull = errors.New("no room")
+	ErrFull = errors.New("not enough free space")
 	// ErrBusy means that another prune is running.
 	ErrBusy = errors.New("another prune is under way")
 	// ErrLockExpired means that a lock was not refreshed in time, so a prune may have removed data
 	// that its holder relies on.
-	ErrLockExpired = errors.New("the writer was given up")
+	ErrLockExpired = errors.New("the repository lock expired")
 )
 
 // RecordError identifies a snapshot in a listing whose record is unreadable.

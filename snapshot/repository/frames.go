@@ -176,7 +176,7 @@ func (r *Repository) decodeFrame(data []byte, l location) ([]byte, error) {
 		return nil, err
 	}
 	if len(data) != l.stored {
-		return nil, fmt.Errorf("%w: pack %s ends early", ErrDamaged, l.pack)
+		return nil, fmt.Errorf("%w: pack %s is truncated", ErrDamaged, l.pack)
 	}
 	content, err := f.unwrap(data, l.frameID.at)
 	if err != nil {
@@ -229,7 +229,7 @@ func (r *Repository) block(ctx context.Context, h Hash, length int) ([]byte, err
 		}
 	}
 	if failed == nil {
-		failed = errors.New("no pack has it")
+		failed = errors.New("no pack contains the block")
 	}
 	return nil, fmt.Errorf("%w: block %x cannot be read: %w", ErrDamaged, h[:4], failed)
 }
@@ -242,7 +242,7 @@ func (r *Repository) readCopy(ctx context.Context, h Hash, l location) ([]byte, 
 	}
 	data := content[l.at : l.at+l.length : l.at+l.length]
 	if hashOf(data) != h {
-		return nil, fmt.Errorf("%w: pack %s has something else in place of block %x", ErrDamaged, l.pack, h[:4])
+		return nil, fmt.Errorf("%w: pack %s has a hash mismatch in block %x", ErrDamaged, l.pack, h[:4])
 	}
 	return data, nil
 }

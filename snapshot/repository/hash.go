@@ -35,7 +35,7 @@ func (h Hash) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, h[:])
 // UnmarshalText decodes a hexadecimal hash.
 func (h *Hash) UnmarshalText(text []byte) error {
 	if len(text) != 2*hashSize {
-		return errors.New("a hash of another length")
+		return errors.New("invalid hash length")
 	}
 	_, err := hex.Decode(h[:], text)
 	return err

@@ -83,9 +83,9 @@ func (h header) masterKey(key []byte) ([]byte, error) {
 	case len(h.Keys) == 0 && len(key) == 0:
 		return nil, nil
 	case len(h.Keys) == 0:
-		return nil, fmt.Errorf("%w: the repository is not sealed, and a key was given: what is written there could be read by anyone", ErrWrongKey)
+		return nil, fmt.Errorf("%w: a key was given, but the repository is not encrypted: anyone could read what is written there", ErrWrongKey)
 	case len(key) == 0:
-		return nil, fmt.Errorf("%w: the repository is sealed, and no key was given", ErrWrongKey)
+		return nil, fmt.Errorf("%w: the repository is encrypted, and no key was given", ErrWrongKey)
 	}
 	for _, s := range h.Keys {
 		sealer, err := s.deriveEnvelope(key)
@@ -96,25 +96,25 @@ func (h header) masterKey(key []byte) ([]byte, error) {
 			return master, nil
 		}
 	}
-	return nil, fmt.Errorf("%w: it is not the one that the repository was sealed by", ErrWrongKey)
+	return nil, fmt.Errorf("%w: the repository was encrypted with a different key", ErrWrongKey)
 }
 
 func parseHeader(data []byte) (h header, err error) {
 	if len(data) > maxHeaderSize {
-		return h, fmt.Errorf("%w: it is too long", ErrDamaged)
+		return h, fmt.Errorf("%w: the header is too long", ErrDamaged)
 	}
 	if err := json.Unmarshal(data, &h); err != nil {
 		return h, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	if h.Format == formatName && h.Version > formatVersion {
-		return h, fmt.Errorf("it has version %d, and this vmctl knows %d: use a newer one", h.Version, formatVersion)
+		return h, fmt.Errorf("the repository has format version %d, and this vmctl supports up to %d: upgrade vmctl", h.Version, formatVersion)
 	}
 	if h.Format != formatName || h.Version < 1 || h.Block < minBlockSize || h.Block > maxBlockSize || h.Block&(h.Block-1) != 0 || len(h.Keys) > maxKeySlots {
-		return h, fmt.Errorf("%w: it does not describe a repository", ErrDamaged)
+		return h, fmt.Errorf("%w: the header does not describe a repository", ErrDamaged)
 	}
 	for _, s := range h.Keys { // limit the KDF cost that a forged header can impose
 		if s.Passes < 1 || s.Passes > 64 || s.Memory > 1<<20 || s.Lanes < 1 || len(s.Salt) > 64 || len(s.Master) != masterKeySize+envelopeOverhead {
-			return h, fmt.Errorf("%w: its keys make no sense", ErrDamaged)
+			return h, fmt.Errorf("%w: the header has an invalid key slot", ErrDamaged)
 		}
 	}
 	return h, nil
@@ -137,10 +137,10 @@ func readHeader(ctx context.Context, backend Backend) (header, error) {
 		}
 	}
 	if errors.Is(err, ErrNotFound) {
-		return header{}, fmt.Errorf("%w: %s has no repository; is the disk or share mounted? A new place has to be made ready first", ErrUnreachable, backend)
+		return header{}, fmt.Errorf("%w: %s has no repository; is the disk or share mounted? A new backup target must be initialized first", ErrUnreachable, backend)
 	}
 	if err != nil && !errors.Is(err, ErrUnreachable) {
-		err = fmt.Errorf("read %s of %s: %w", headerFile, backend, err)
+		err = fmt.Errorf("read %s from %s: %w", headerFile, backend, err)
 	}
 	return h, err
 }
@@ -198,7 +198,7 @@ func ChangeKey(ctx context.Context, backend Backend, old, key []byte) error {
 		return fmt.Errorf("change the key of %s: %w", backend, err)
 	}
 	if key = trimKey(key); master == nil || len(key) == 0 {
-		return fmt.Errorf("change the key of %s: %w: a repository is sealed from its beginning or never", backend, ErrWrongKey)
+		return fmt.Errorf("change the key of %s: %w: encryption cannot be turned on or off after a repository is created", backend, ErrWrongKey)
 	}
 	h.Keys = nil
 	if err := h.addKey(master, key); err != nil {

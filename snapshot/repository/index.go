@@ -37,7 +37,7 @@ func parseIndex(index []byte) (packs []indexEntry, err error) {
 		packs = append(packs, p)
 	}
 	if d.bad {
-		return nil, fmt.Errorf("%w: an index makes no sense", ErrDamaged)
+		return nil, fmt.Errorf("%w: malformed index file", ErrDamaged)
 	}
 	return packs, nil
 }

@@ -102,7 +102,7 @@ func (r *Repository) removeNotice(ctx context.Context, id string) error {
 func (r *Repository) refreshLock(ctx context.Context, n *notice) error {
 	_, err := r.backend.Get(ctx, workDir+n.id, 0, 1)
 	if errors.Is(err, ErrNotFound) || err == nil && r.now().Sub(n.Time) > lockTimeout/2 {
-		return fmt.Errorf("%w: it was silent since %s, and what it relies on may be gone; begin again", ErrLockExpired, n.Time.Format(time.RFC3339))
+		return fmt.Errorf("%w: it was last refreshed at %s, and data may have been pruned since; start again", ErrLockExpired, n.Time.Format(time.RFC3339))
 	}
 	if err != nil {
 		return err

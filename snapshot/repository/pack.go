@@ -96,7 +96,7 @@ func parseDirectory(directory []byte, size int64, each func(f frame, at int64)) 
 		at += int64(f.stored)
 	}
 	if d.bad {
-		return fmt.Errorf("%w: a pack's directory makes no sense", ErrDamaged)
+		return fmt.Errorf("%w: malformed pack directory", ErrDamaged)
 	}
 	return nil
 }

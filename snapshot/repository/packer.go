@@ -162,7 +162,7 @@ func (p *packer) upload() error {
 		p.resultMu.Lock()
 		defer p.resultMu.Unlock()
 		if err != nil {
-			p.failed = errors.Join(p.failed, fmt.Errorf("put a pack into %s: %w", p.r.backend, err))
+			p.failed = errors.Join(p.failed, fmt.Errorf("write a pack to %s: %w", p.r.backend, err))
 			return
 		}
 		p.packs = append(p.packs, next)

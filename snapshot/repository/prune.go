@@ -119,7 +119,7 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 	snapshots, err := p.r.Snapshots(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("nothing can be removed while it is not known what is needed; repair or remove the snapshot: %w", err)
+		return nil, fmt.Errorf("cannot prune while a snapshot record is unreadable; repair or remove the snapshot: %w", err)
 	}
 	packs = map[int]bool{}
 	w := p.r.newWalker(func(h Hash, _, kind int) {
@@ -147,7 +147,7 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 		p.visited[s.ID] = true
 		for _, part := range s.Parts {
 			if err := w.part(ctx, part); err != nil {
-				return nil, fmt.Errorf("it is not known what snapshot %s needs; remove it, or repair it by a check: %w", s.ID, err)
+				return nil, fmt.Errorf("cannot determine which blocks snapshot %s references; remove it, or run a check to repair it: %w", s.ID, err)
 			}
 		}
 	}

@@ -80,7 +80,7 @@ func (p *QuotaBackend) reserve(ctx context.Context, size int64) error {
 		}
 	}
 	if p.used+size > p.limit {
-		return fmt.Errorf("%w: %s has %d MiB, and %d are its limit", ErrFull, p, p.used>>20, p.limit>>20)
+		return fmt.Errorf("%w: %s holds %d MiB, and its limit is %d MiB", ErrFull, p, p.used>>20, p.limit>>20)
 	}
 	p.used += size
 	return nil

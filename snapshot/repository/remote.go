@@ -85,10 +85,10 @@ func (p *RemoteBackend) Get(ctx context.Context, name string, offset, length int
 	defer answer.Close()
 	data, err := io.ReadAll(io.LimitReader(answer, length+1))
 	if err == nil && int64(len(data)) > length {
-		err = fmt.Errorf("%s answered with more than was asked for", p)
+		err = fmt.Errorf("%s returned more data than requested", p)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: read %s of %s: %w", ErrUnreachable, name, p, err)
+		return nil, fmt.Errorf("%w: read %s from %s: %w", ErrUnreachable, name, p, err)
 	}
 	return data, nil
 }
@@ -108,14 +108,14 @@ func (p *RemoteBackend) List(ctx context.Context, prefix string, each func(name 
 		}
 		n, err := strconv.ParseInt(size, 10, 64)
 		if err != nil {
-			return fmt.Errorf("%s answered with %q: %w", p, lines.Text(), err)
+			return fmt.Errorf("%s returned the invalid list entry %q: %w", p, lines.Text(), err)
 		}
 		if err := each(name, n); err != nil {
 			return err
 		}
 	}
 	if !ended {
-		return fmt.Errorf("%w: the list of %s is incomplete (%v)", ErrUnreachable, p, lines.Err())
+		return fmt.Errorf("%w: the file list from %s is incomplete (%v)", ErrUnreachable, p, lines.Err())
 	}
 	return nil
 }

@@ -53,7 +53,7 @@ func serveGet(w http.ResponseWriter, r *http.Request, backend Backend, name stri
 	offset, err := strconv.ParseInt(r.URL.Query().Get("offset"), 10, 64)
 	length, bad := strconv.ParseInt(r.URL.Query().Get("length"), 10, 64)
 	if err = errors.Join(err, bad); err != nil || offset < 0 || length < 0 {
-		http.Error(w, fmt.Sprintf("%d bytes at %d: %v", length, offset, err), http.StatusBadRequest)
+		http.Error(w, fmt.Sprintf("invalid range of %d bytes at offset %d: %v", length, offset, err), http.StatusBadRequest)
 		return
 	}
 	data, err := backend.Get(r.Context(), name, offset, min(length, maxRemoteFileSize))

@@ -88,12 +88,12 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 		directories = append(directories, packsDir+string(digit)+"/")
 	}
 	if err := backend.Prepare(ctx, directories); err != nil {
-		return nil, fmt.Errorf("make a repository in %s: %w", backend, err)
+		return nil, fmt.Errorf("create a repository in %s: %w", backend, err)
 	}
 	errNotEmpty := errors.New("not empty")
 	err := backend.List(ctx, snapshotsDir, func(string, int64) error { return errNotEmpty })
 	if errors.Is(err, errNotEmpty) {
-		return nil, fmt.Errorf("%w in %s, which has lost its file %s: without that nothing there can be read", ErrExists, backend, headerFile)
+		return nil, fmt.Errorf("%w in %s, but its file %s is missing, and nothing there can be read without that file", ErrExists, backend, headerFile)
 	}
 	if err != nil {
 		return nil, err
@@ -108,7 +108,7 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 		}
 	}
 	if err := h.put(ctx, backend); err != nil {
-		return nil, fmt.Errorf("make a repository in %s: %w", backend, err)
+		return nil, fmt.Errorf("create a repository in %s: %w", backend, err)
 	}
 	r, err := open(backend, options, h, master)
 	if err != nil {

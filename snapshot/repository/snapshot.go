@@ -74,7 +74,7 @@ func parseRecord(id string, data []byte) (s Snapshot, err error) {
 	for i, p := range s.Parts {
 		_, duplicate := Snapshot{Parts: s.Parts[:i]}.Part(p.Name)
 		if !isValidPartName(p.Name) || duplicate || p.Size < 0 || p.Size > maxStreamSize || p.Blob && p.Size > maxBlobSize {
-			return s, fmt.Errorf("%w: snapshot %s has a part %q of %d bytes", ErrDamaged, id, p.Name, p.Size)
+			return s, fmt.Errorf("%w: snapshot %s has an invalid part %q of %d bytes", ErrDamaged, id, p.Name, p.Size)
 		}
 	}
 	return s, nil

@@ -97,7 +97,7 @@ func (w *Writer) BytesAdded() int64 {
 // AddBlob adds a small part that is read as a whole.
 func (w *Writer) AddBlob(name string, data []byte) error {
 	if len(data) > maxBlobSize {
-		return fmt.Errorf("%q has %d bytes: make it a stream", name, len(data))
+		return fmt.Errorf("blob %q is too large at %d bytes: store it as a stream", name, len(data))
 	}
 	return w.write(w.ctx, Part{Name: name, Size: int64(len(data)), Blob: true}, BytesSource(data), nil, kindData)
 }
@@ -117,12 +117,12 @@ func (w *Writer) AddRandomAccessStream(ctx context.Context, name string, size in
 
 func (w *Writer) write(ctx context.Context, p Part, content Source, changed Extents, kind int) error {
 	if !isValidPartName(p.Name) || p.Size < 0 || p.Size > maxStreamSize {
-		return fmt.Errorf("a snapshot cannot have a part %q of %d bytes", p.Name, p.Size)
+		return fmt.Errorf("invalid snapshot part %q of %d bytes", p.Name, p.Size)
 	}
 	w.mu.Lock()
 	if _, duplicate := (Snapshot{Parts: w.parts}).Part(p.Name); duplicate || w.ended {
 		w.mu.Unlock()
-		return fmt.Errorf("write %q: the snapshot has one already, or has ended", p.Name)
+		return fmt.Errorf("write %q: the snapshot already has this part, or the writer has ended", p.Name)
 	}
 	partIndex := len(w.parts)
 	w.parts = append(w.parts, p)
@@ -145,7 +145,7 @@ func (w *Writer) Commit(ctx context.Context, description Description) (Snapshot,
 	defer w.mu.Unlock()
 	s := Snapshot{ID: newID(), Description: description, Parts: slices.Clone(w.parts)}
 	if err := w.commit(ctx, &s); err != nil {
-		return Snapshot{}, fmt.Errorf("keep the snapshot in %s: %w", w.r.backend, err)
+		return Snapshot{}, fmt.Errorf("commit the snapshot to %s: %w", w.r.backend, err)
 	}
 	w.ended = true
 	// If this fails, the next writer, check or prune adds the snapshot to the catalog.
@@ -157,7 +157,7 @@ func (w *Writer) Commit(ctx context.Context, description Description) (Snapshot,
 
 func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 	if w.ended {
-		return errors.New("it has ended")
+		return errors.New("the writer has ended")
 	}
 	for _, p := range s.Parts {
 		if !p.complete {
@@ -188,7 +188,7 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 		return err
 	}
 	if len(data) > maxRecordSize {
-		return fmt.Errorf("its description has %d bytes, %d are the most", len(data), maxRecordSize)
+		return fmt.Errorf("the snapshot record has %d bytes, and the limit is %d", len(data), maxRecordSize)
 	}
 	if err := w.r.putWrapped(ctx, snapshotsDir+s.ID, data); err != nil {
 		// The record may exist despite the error. That is safe, because its blocks exist too.
@@ -197,7 +197,7 @@ func (w *Writer) commit(ctx context.Context, s *Snapshot) error {
 	// A host with a skewed clock may have considered the lock stale. Such a host removes the lock
 	// first, and then the packs that no record referenced at that time.
 	if _, err := w.r.backend.Get(ctx, workDir+w.lock.id, 0, 1); errors.Is(err, ErrNotFound) {
-		err = fmt.Errorf("%w by a host whose clock differs by hours; set the clocks, and begin again", ErrLockExpired)
+		err = fmt.Errorf("%w according to a host whose clock differs by hours; correct the clocks and start again", ErrLockExpired)
 		return errors.Join(err, w.r.backend.Remove(ctx, snapshotsDir+s.ID))
 	}
 	return nil
@@ -436,7 +436,7 @@ func (c *chunker) isHole(start, end int64) (bool, error) {
 			return false, err
 		}
 		if next.End <= start {
-			return false, fmt.Errorf("the source has data from %d to %d, and was asked from %d", next.Start, next.End, start)
+			return false, fmt.Errorf("the source reported data from %d to %d for a query from offset %d", next.Start, next.End, start)
 		}
 		c.next = next
 	}

@@ -150,7 +150,7 @@ func (c Calendar) CheckMinInterval(minInterval time.Duration) error {
 			return nil
 		}
 		if after := c.Next(next); !after.IsZero() && after.Sub(next) < minInterval {
-			return fmt.Errorf("%q is due every %s, and %s is the least", c.text, after.Sub(next), minInterval)
+			return fmt.Errorf("%q runs every %s, but the minimum interval is %s", c.text, after.Sub(next), minInterval)
 		}
 		t = next
 	}

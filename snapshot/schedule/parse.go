@@ -22,7 +22,7 @@ var shorthands = map[string]string{
 	"annually":     "*-01-01 00:00:00",
 }
 
-const syntaxHelp = `use hourly, daily, weekly, monthly, or systemd's words: "02:30", "Mon..Fri 22:00", "Sat *-*-1..7 18:00"`
+const syntaxHelp = `use hourly, daily, weekly, monthly, or systemd calendar syntax: "02:30", "Mon..Fri 22:00", "Sat *-*-1..7 18:00"`
 
 // Parse parses a shorthand such as hourly, daily or weekly, or a systemd.time(7) calendar
 // expression of weekdays, date, time and zone. Unix timestamps and fractional seconds are not
@@ -30,7 +30,7 @@ const syntaxHelp = `use hourly, daily, weekly, monthly, or systemd's words: "02:
 func Parse(text string) (Calendar, error) {
 	c, err := parse(text)
 	if same := fromCron(text); err != nil && same != "" {
-		return Calendar{}, fmt.Errorf("schedule %q: these are cron's words; here the same is %q", text, same)
+		return Calendar{}, fmt.Errorf("schedule %q: cron syntax is not supported; in calendar syntax the same is %q", text, same)
 	}
 	if err != nil {
 		return Calendar{}, fmt.Errorf("schedule %q: %w; %s", text, err, syntaxHelp)
@@ -69,7 +69,7 @@ func parse(text string) (c Calendar, err error) {
 		clock, fields = fields[0], fields[1:]
 	}
 	if len(fields) > 0 {
-		return c, fmt.Errorf("%q is one word too many", fields[0])
+		return c, fmt.Errorf("unexpected extra field %q", fields[0])
 	}
 	return c, c.parseTime(clock)
 }
@@ -96,7 +96,7 @@ func parseWeekdays(text string) (days []int, err error) {
 			to = number(last)
 		}
 		if from < 0 || to < 0 {
-			return nil, fmt.Errorf("%q is no weekday", part)
+			return nil, fmt.Errorf("%q is not a weekday", part)
 		}
 		for day := from; ; day = (day + 1) % 7 { // Sat..Mon wraps around
 			days = append(days, day)
@@ -113,7 +113,7 @@ func (c *Calendar) parseDate(text string) (err error) {
 	if !fromEnd {
 		at := strings.LastIndexByte(text, '-')
 		if at < 0 {
-			return fmt.Errorf("%q is no date", text)
+			return fmt.Errorf("%q is not a date", text)
 		}
 		month, day = text[:at], text[at+1:]
 	}
@@ -145,7 +145,7 @@ func (c *Calendar) parseTime(text string) (err error) {
 		parts = append(parts, "00")
 	}
 	if len(parts) != 3 {
-		return fmt.Errorf("%q is no time", text)
+		return fmt.Errorf("%q is not a time", text)
 	}
 	if c.hours, err = parseSet(parts[0], 0, 23); err != nil {
 		return err
@@ -166,7 +166,7 @@ func parseSet(text string, lowest, highest int) (s valueSet, err error) {
 	number := func(text string) int {
 		n, wrong := strconv.ParseUint(text, 10, 16)
 		if wrong != nil || int(n) < lowest || int(n) > highest {
-			err = fmt.Errorf("%q is no number from %d to %d", text, lowest, highest)
+			err = fmt.Errorf("%q is not a number from %d to %d", text, lowest, highest)
 		}
 		return int(n)
 	}
@@ -190,7 +190,7 @@ func parseSet(text string, lowest, highest int) (s valueSet, err error) {
 		if repeats {
 			n, wrong := strconv.ParseUint(every, 10, 16)
 			if wrong != nil || n == 0 {
-				return nil, fmt.Errorf("%q is no number of steps", every)
+				return nil, fmt.Errorf("%q is not a valid step", every)
 			}
 			r.every = int(n)
 		}

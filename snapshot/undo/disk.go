@@ -135,7 +135,7 @@ func (d *Disk) Size() int64 { return d.size }
 func (d *Disk) ModTime() (time.Time, error) {
 	info, err := os.Stat(d.path)
 	if err != nil {
-		return time.Time{}, fmt.Errorf("look at the age of a replica's disk: %w", err)
+		return time.Time{}, fmt.Errorf("read the modification time of a replica disk: %w", err)
 	}
 	return info.ModTime(), nil
 }
@@ -144,7 +144,7 @@ func (d *Disk) ModTime() (time.Time, error) {
 func (d *Disk) FreeSpace() (free, total uint64, err error) {
 	var s unix.Statfs_t
 	if err := unix.Statfs(d.path, &s); err != nil {
-		return 0, 0, fmt.Errorf("look at the room for %s: %w", d.path, err)
+		return 0, 0, fmt.Errorf("check the free space for %s: %w", d.path, err)
 	}
 	return s.Bavail * uint64(s.Bsize), s.Blocks * uint64(s.Bsize), nil
 }

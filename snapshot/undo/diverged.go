@@ -122,7 +122,7 @@ func (d *Disk) retain(off, length int64, flush bool) error {
 func (d *Disk) checkRetentionSpace() error {
 	r := d.retained
 	if r.Limit != 0 && r.log.end > r.Limit {
-		return fmt.Errorf("the kept blocks have reached their limit of %d MiB", r.Limit>>20)
+		return fmt.Errorf("the retained blocks have reached their limit of %d MiB", r.Limit>>20)
 	}
 	if r.log.end-r.checked < spaceCheckBytes {
 		return nil

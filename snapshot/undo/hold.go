@@ -78,7 +78,7 @@ func (d *Disk) CheckHold() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.held == nil {
-		return fmt.Errorf("nothing is held of %s: %w", d.path, ErrMarker)
+		return fmt.Errorf("%s has no hold: %w", d.path, ErrMarker)
 	}
 	return d.held.damage
 }
@@ -151,8 +151,8 @@ func (s *segment) syncLocked() error {
 // failSync marks the log damaged after a failed sync, because a later sync would not report what
 // was lost.
 func (s *segment) failSync(err error) error {
-	s.damage = fmt.Errorf("%w: it was not made durable: %w", ErrDamaged, err)
-	return fmt.Errorf("sync what is held: %w", err)
+	s.damage = fmt.Errorf("%w: sync failed: %w", ErrDamaged, err)
+	return fmt.Errorf("sync the hold log: %w", err)
 }
 
 // VerifyHold reads the whole hold log, and returns an error if Restore could not use it.
@@ -162,7 +162,7 @@ func (d *Disk) VerifyHold() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.closed || d.held == nil {
-		return fmt.Errorf("nothing is held of %s: %w", d.path, ErrMarker)
+		return fmt.Errorf("%s has no hold: %w", d.path, ErrMarker)
 	}
 	_, err := d.verifyHold(d.held)
 	return err
@@ -180,7 +180,7 @@ func (d *Disk) Restore() error {
 	case d.closed:
 		return fmt.Errorf("restore %s: %w", d.path, ErrClosed)
 	case d.held == nil:
-		return fmt.Errorf("restore %s: nothing is held: %w", d.path, ErrMarker)
+		return fmt.Errorf("restore %s: there is no hold: %w", d.path, ErrMarker)
 	}
 	all, err := d.verifyHold(d.held)
 	if err == nil {
@@ -209,7 +209,7 @@ func (d *Disk) Release() error {
 		return nil
 	}
 	if err := s.remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("release what is held of %s: %w", d.path, err)
+		return fmt.Errorf("release the hold of %s: %w", d.path, err)
 	}
 	return nil
 }

@@ -112,7 +112,7 @@ func (d *Disk) verify(s *segment) ([]record, error) {
 		return nil, err
 	}
 	if torn != s.end {
-		return nil, fmt.Errorf("%w: segment %d is cut off at %d", ErrDamaged, s.sequence, torn)
+		return nil, fmt.Errorf("%w: segment %d is truncated at offset %d", ErrDamaged, s.sequence, torn)
 	}
 	buf := make([]byte, maxContentLength(all))
 	for _, r := range all {

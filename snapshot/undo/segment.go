@@ -93,7 +93,7 @@ func parseHeader(head []byte, sequence uint64, diskSize, at int64) (record, erro
 	case r.magic != magicData && r.magic != magicZero:
 		return bad("unknown kind")
 	case r.stamp != sequence:
-		return bad("of another segment")
+		return bad("belongs to another segment")
 	case r.offset < 0 || r.length <= 0 || r.offset > diskSize || r.length > diskSize-r.offset:
 		return bad("outside of the disk")
 	case r.magic == magicData && r.length > maxRecord:
@@ -200,7 +200,7 @@ func (s *segment) resume(diskSize int64) error {
 	}
 	if torn < s.end {
 		if err := s.file.Truncate(torn); err != nil {
-			return fmt.Errorf("cut the torn tail of undo segment %d: %w", s.sequence, err)
+			return fmt.Errorf("truncate the torn tail of undo segment %d: %w", s.sequence, err)
 		}
 		s.end = torn
 	}
@@ -212,7 +212,7 @@ func (s *segment) resume(diskSize int64) error {
 func (s *segment) append(raw []byte) error {
 	if _, err := s.file.WriteAt(raw, s.end); err != nil {
 		if cut := s.file.Truncate(s.end); cut != nil {
-			s.damage = fmt.Errorf("%w: half a record could not be cut off: %w", ErrDamaged, cut)
+			s.damage = fmt.Errorf("%w: cannot truncate a partial record: %w", ErrDamaged, cut)
 		}
 		return fmt.Errorf("log old content in undo segment %d: %w", s.sequence, err)
 	}

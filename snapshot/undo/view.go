@@ -16,7 +16,7 @@ import (
 
 // ErrViewInvalid means that a view can no longer be read: the disk was rolled back, the view was
 // closed, or there was no space for the overwritten blocks.
-var ErrViewInvalid = errors.New("the view of the disk has ended")
+var ErrViewInvalid = errors.New("the view of the disk is no longer valid")
 
 // View is a read-only image of a disk at a marker. It stays valid while writes continue and markers
 // are set or dropped. It reads older content from the segment files, which it keeps open. Blocks
@@ -52,7 +52,7 @@ func (d *Disk) View(marker uint64, name string) (_ *View, err error) {
 	v := &View{disk: d, size: d.size, locations: map[int64]*[regionSpan]location{}}
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("look at %s as it was at %d: %w", d.path, marker, err)
+			err = fmt.Errorf("open a view of %s at marker %d: %w", d.path, marker, err)
 			if v.log != nil {
 				err = errors.Join(err, v.Close())
 			}
@@ -95,7 +95,7 @@ func (v *View) begin(marker uint64, name string) (older []*segment, err error) {
 	case first < 0:
 		return nil, ErrMarker
 	case d.view != nil:
-		return nil, errors.New("somebody else does")
+		return nil, errors.New("another view is already open")
 	}
 	for _, s := range d.segments[first:] {
 		if s.damage != nil {
@@ -211,7 +211,7 @@ func (v *View) patch(p []byte, off int64) error {
 	for _, o := range pieces { // no lock is held, so guest writes do not wait
 		file, data := v.files[o.at>>locationFileShift-1], int64(o.at&(1<<locationFileShift-1))
 		if _, err := file.ReadAt(o.into, data+o.skip); err != nil {
-			return fmt.Errorf("read what was overwritten in %s: %w", v.disk.path, err)
+			return fmt.Errorf("read the overwritten content of %s: %w", v.disk.path, err)
 		}
 	}
 	return nil
@@ -323,7 +323,7 @@ func (v *View) checkFreeSpace() error {
 
 // invalidateViews must be called before the image changes without logging. d.mu must be held.
 func (d *Disk) invalidateViews() {
-	d.view.invalidate(errors.New("the disk went back"))
+	d.view.invalidate(errors.New("the disk was rolled back"))
 	d.changes.reset()
 }
 

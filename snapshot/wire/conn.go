@@ -150,7 +150,7 @@ func readFrame(in io.Reader, limit int, buf *[]byte) ([]byte, error) {
 	var header [headerSize]byte
 	if _, err := io.ReadFull(in, header[:]); err != nil {
 		if errors.Is(err, io.ErrUnexpectedEOF) {
-			return nil, fmt.Errorf("receive frame: cut off in the header: %w", ErrMalformed)
+			return nil, fmt.Errorf("receive frame: truncated header: %w", ErrMalformed)
 		}
 		return nil, err
 	}
@@ -217,7 +217,7 @@ func Decode(body []byte, v any) (err error) {
 		return fmt.Errorf("decode %T: %w (%w)", v, ErrMalformed, err)
 	}
 	if reader.Len() != 0 {
-		return fmt.Errorf("decode %T: %d bytes too many: %w", v, reader.Len(), ErrMalformed)
+		return fmt.Errorf("decode %T: %d trailing bytes: %w", v, reader.Len(), ErrMalformed)
 	}
 	return nil
 }
@@ -261,7 +261,7 @@ func (c *Conn) Raw() net.Conn {
 // fails if bytes have been read ahead.
 func (c *Conn) Release() (net.Conn, error) {
 	if n := c.in.Buffered(); n > 0 {
-		return nil, fmt.Errorf("%d bytes came before they were asked for: %w", n, ErrMalformed)
+		return nil, fmt.Errorf("received %d unexpected bytes: %w", n, ErrMalformed)
 	}
 	return c.raw, nil
 }

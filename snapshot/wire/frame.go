@@ -17,7 +17,7 @@ func AppendFrame(dst []byte, limit int, kind Kind, body any) ([]byte, error) {
 	}
 	size := len(framed) - start - headerSize
 	if size > limit {
-		return dst, fmt.Errorf("make frame of kind %d, %d bytes (limit %d): %w", kind, size, limit, errFrameTooLarge)
+		return dst, fmt.Errorf("encode frame of kind %d, %d bytes (limit %d): %w", kind, size, limit, errFrameTooLarge)
 	}
 	binary.BigEndian.PutUint32(framed[start:], uint32(size))
 	return framed, nil

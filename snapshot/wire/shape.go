@@ -56,10 +56,10 @@ func skipHead(body []byte) (rest []byte, elements uint64, err error) {
 	}
 	head := heads[code-0xc0]
 	if head == (valueHead{}) {
-		return nil, 0, fmt.Errorf("no value begins with byte %#x: %w", code, ErrMalformed)
+		return nil, 0, fmt.Errorf("invalid msgpack type byte %#x: %w", code, ErrMalformed)
 	}
 	if len(body) < head.length {
-		return nil, 0, fmt.Errorf("cut in a length: %w", ErrMalformed)
+		return nil, 0, fmt.Errorf("truncated length field: %w", ErrMalformed)
 	}
 	var number [8]byte
 	copy(number[8-head.length:], body[:head.length])

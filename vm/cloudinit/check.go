@@ -35,7 +35,7 @@ func (c *CloudInit) Check(nicCount int) (problems []string) {
 		add("user %q: use 1 to 32 of a-z, 0-9, '_' and '-', and begin with a letter", c.User)
 	}
 	if c.User == "" && (len(c.SSHKeys) > 0 || c.Password != "") {
-		add("user is missing: who is to log in by that key or password?")
+		add("user is missing: name the user who logs in with that key or password")
 	}
 	if c.User != "" && len(c.SSHKeys) == 0 && c.Password == "" && c.UserData == "" {
 		add("user %s cannot log in: give a key or a password", c.User)
@@ -48,10 +48,10 @@ func (c *CloudInit) Check(nicCount int) (problems []string) {
 		}
 	}
 	if size > MaxTextSize {
-		add("ssh_keys have %d bytes together, %d are the most", size, MaxTextSize)
+		add("ssh_keys have %d bytes together, but the limit is %d", size, MaxTextSize)
 	}
 	if c.Password != "" && (!isHash(c.Password) || len(c.Password) > 512 || strings.ContainsFunc(c.Password, unicode.IsControl)) {
-		add("password is not one")
+		add("password is not a valid crypt(3) hash")
 	}
 	if c.Revision < 0 {
 		add("revision %d: leave it out", c.Revision)
@@ -68,7 +68,7 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
 	}
 	if len(c.IP) > nicCount {
-		add("ip: %d cards are given addresses, and the guest has %d; addresses of one card are separated by a comma", len(c.IP), nicCount)
+		add("ip: addresses are given for %d NICs, but the guest has %d; separate the addresses of one NIC with commas", len(c.IP), nicCount)
 	}
 	var nets []netip.Prefix
 	for i := range c.IP {
@@ -79,7 +79,7 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 			net, err := netip.ParsePrefix(text)
 			switch {
 			case err != nil:
-				add("ip %q: write the address with the length of its network, such as 10.0.0.5/24, or dhcp", text)
+				add("ip %q: write the address with its prefix length, such as 10.0.0.5/24, or dhcp", text)
 			case net.Addr().IsMulticast() || net.Addr().IsUnspecified() || net.Addr().IsLoopback() || net.Addr().Is4() && net.Bits() < 31 && net.Masked().Addr() == net.Addr():
 				add("ip %q cannot be the address of a guest", text)
 			default:
@@ -113,7 +113,7 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 // CheckKey validates a public SSH key in authorized_keys format, which may start with options.
 func CheckKey(key string) error {
 	if !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
-		return fmt.Errorf("%.40q: a key is text on one line", key)
+		return fmt.Errorf("%.40q: a key must be one line of text", key)
 	}
 	if _, _, _, _, err := ssh.ParseAuthorizedKey([]byte(key)); err == nil {
 		return nil
@@ -129,10 +129,10 @@ func checkUserData(text string) error {
 		return nil
 	}
 	if len(text) > MaxTextSize {
-		return fmt.Errorf("it has %d bytes, %d are the most: have the guest fetch the rest, by `#include` and a URL", len(text), MaxTextSize)
+		return fmt.Errorf("it has %d bytes, but the limit is %d: let the guest download the rest with `#include` and a URL", len(text), MaxTextSize)
 	}
 	if !utf8.ValidString(text) || strings.ContainsRune(text, 0) {
-		return errors.New("it is not text in UTF-8")
+		return errors.New("it is not UTF-8 text")
 	}
 	if !slices.ContainsFunc(userDataPrefixes, func(begin string) bool { return strings.HasPrefix(text, begin) }) {
 		return fmt.Errorf("it begins with %.20q, and cloud-init would not know what it is: begin with #cloud-config, or #! for a script", text)
@@ -146,7 +146,7 @@ func checkUserData(text string) error {
 		return errors.New(strings.TrimPrefix(err.Error(), "yaml: "))
 	}
 	if len(config.Content) > 0 && config.Content[0].Kind != yaml.MappingNode {
-		return errors.New("behind #cloud-config a mapping is expected, such as `packages: [nginx]`")
+		return errors.New("after #cloud-config a mapping is expected, such as `packages: [nginx]`")
 	}
 	return nil
 }

@@ -39,7 +39,7 @@ func (c *CloudInit) Image(g Guest) ([]byte, error) {
 	for i, f := range files {
 		fileSectors[i] = next
 		if next += (len(f.text) + sectorSize - 1) / sectorSize; next > ImageSize/sectorSize {
-			return nil, fmt.Errorf("what cloud-init is told has more than %d bytes", ImageSize-firstFileSector*sectorSize)
+			return nil, fmt.Errorf("the cloud-init data is larger than %d bytes", ImageSize-firstFileSector*sectorSize)
 		}
 		copy(image[fileSectors[i]*sectorSize:], f.text)
 	}

@@ -21,9 +21,9 @@ var (
 	// ErrBadBundle means that the files cannot be imported.
 	ErrBadBundle = errors.New("not a usable guest")
 	// ErrOutsideBundle means that a filename or link leads outside the guest's files.
-	ErrOutsideBundle = errors.New("it leads out of the guest's own files")
+	ErrOutsideBundle = errors.New("it leads outside the guest's own files")
 	// ErrCompressed means that a disk must be decompressed first; see Bundle.Unpack.
-	ErrCompressed = errors.New("it is packed")
+	ErrCompressed = errors.New("it is compressed")
 )
 
 const (
@@ -229,7 +229,7 @@ func (s *Bundle) readText(name string) ([]byte, error) {
 	defer r.Close()
 	text, err := io.ReadAll(io.LimitReader(r, MaxDescriptionSize+1))
 	if err == nil && len(text) > MaxDescriptionSize {
-		err = fmt.Errorf("%w: %s has more than %d MiB, and is text", ErrBadBundle, name, MaxDescriptionSize>>20)
+		err = fmt.Errorf("%w: the text file %s has more than %d MiB", ErrBadBundle, name, MaxDescriptionSize>>20)
 	}
 	return text, err
 }
@@ -276,7 +276,7 @@ func (s *Bundle) findLiteral(name string) (m member, err error) {
 		return m, nil
 	}
 	if disk.IsDownloaded(s.Path) && name != filepath.Base(s.Path) && name != s.disk && !strings.HasSuffix(name, ".mf") {
-		return m, fmt.Errorf("%w, and this one names %.200q; fetch an archive that has all files", disk.ErrDownloadedReference, name)
+		return m, fmt.Errorf("%w, and this one refers to %.200q; download an archive that contains all the files", disk.ErrDownloadedReference, name)
 	}
 	real, err := s.locate(name, slashed)
 	if err != nil {
@@ -284,7 +284,7 @@ func (s *Bundle) findLiteral(name string) (m member, err error) {
 	}
 	info, err := os.Stat(real)
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%w: %s is no file", ErrBadBundle, real)
+		err = fmt.Errorf("%w: %s is not a regular file", ErrBadBundle, real)
 	}
 	if err != nil {
 		return m, err

@@ -66,14 +66,14 @@ func (s *Bundle) indexTar(file *os.File, name string, size int64) error {
 			return err
 		}
 		if header.Size > size-at {
-			return fmt.Errorf("%w: it is cut off: %d bytes are missing at least; copy or download it again", ErrBadBundle, header.Size-(size-at))
+			return fmt.Errorf("%w: it is truncated: at least %d bytes are missing; copy or download it again", ErrBadBundle, header.Size-(size-at))
 		}
 		if header.Typeflag == tar.TypeDir {
 			continue
 		}
 		m := member{path: name, offset: at, size: header.Size, link: header.Typeflag != tar.TypeReg}
 		if isSparse(header) {
-			return fmt.Errorf("%w: the archive was made with tar --sparse: make it without", ErrBadBundle)
+			return fmt.Errorf("%w: the archive was created with tar --sparse: create it again without that flag", ErrBadBundle)
 		}
 		if err := s.addMember(header.Name, m); err != nil {
 			return err
@@ -91,7 +91,7 @@ func isSparse(h *tar.Header) bool {
 }
 
 func damagedError(err error) error {
-	return fmt.Errorf("%w: it is damaged or cut off (%w); copy or download it again", ErrBadBundle, err)
+	return fmt.Errorf("%w: it is damaged or truncated (%w); copy or download it again", ErrBadBundle, err)
 }
 
 // indexZip records the members of a zip. Stored (uncompressed) members are later read in place.
@@ -121,7 +121,7 @@ func (s *Bundle) indexZip(file *os.File, name string, size int64) error {
 				return err
 			}
 			if textBytes += len(m.text); textBytes > maxMetadataBytes {
-				return fmt.Errorf("%w: the archive has too much text", ErrBadBundle)
+				return fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrBadBundle)
 			}
 		}
 		if err := s.addMember(zipName(f), m); err != nil {
@@ -147,7 +147,7 @@ func readLimitedText(r io.Reader, name string) ([]byte, error) {
 		return nil, damagedError(err)
 	}
 	if len(text) > MaxDescriptionSize {
-		return nil, fmt.Errorf("%w: %.100q has more than %d MiB, and is text", ErrBadBundle, name, MaxDescriptionSize>>20)
+		return nil, fmt.Errorf("%w: the text file %.100q has more than %d MiB", ErrBadBundle, name, MaxDescriptionSize>>20)
 	}
 	return text, nil
 }
@@ -237,7 +237,7 @@ func (s *Bundle) scanCompressedTar(ctx context.Context) (isArchive bool, err err
 				return false, err
 			}
 			if textBytes += len(m.text); textBytes > maxMetadataBytes {
-				return false, fmt.Errorf("%w: the archive has too much text", ErrBadBundle)
+				return false, fmt.Errorf("%w: the descriptions and manifests in the archive are too large", ErrBadBundle)
 			}
 			described = described || path.Ext(h.Name) != ".mf" && !isAppleDouble(h.Name)
 		} else if described && h.Size > MaxDescriptionSize {

@@ -100,7 +100,7 @@ func (s *Bundle) verifyFile(ctx context.Context, name string, want manifestEntry
 		}
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); got != want.digest {
-		return fmt.Errorf("%w: %s is not as it was when the guest was exported: its %s differs from that in the manifest; copy or download it again", ErrBadBundle, name, want.algorithm)
+		return fmt.Errorf("%w: %s has changed since the guest was exported: its %s differs from the manifest; copy or download it again", ErrBadBundle, name, want.algorithm)
 	}
 	return nil
 }

@@ -90,7 +90,7 @@ type bundleFinder struct{ *Bundle }
 // description.
 func (s bundleFinder) Backing(referrer disk.File, name string) (disk.File, error) {
 	if s.dir == "" {
-		return disk.File{}, fmt.Errorf("%w: it has only what differs from %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
+		return disk.File{}, fmt.Errorf("%w: it is an overlay of %.100q: merge the two first, and export the guest again", ErrBadBundle, name)
 	}
 	name = strings.TrimPrefix(name, "file:")
 	if sibling, err := filepath.EvalSymlinks(filepath.Dir(referrer.Path) + "/" + name); err == nil && !path.IsAbs(name) && s.contains(sibling) {
@@ -118,10 +118,10 @@ func (s bundleFinder) Extent(referrer disk.File, name string) (disk.File, error)
 	sibling := filepath.Join(filepath.Dir(referrer.Path), name)
 	info, err := os.Lstat(sibling)
 	if errors.Is(err, os.ErrNotExist) {
-		return disk.File{}, fmt.Errorf("%w: the file %.100q, which has its content, is not beside it", ErrBadBundle, name)
+		return disk.File{}, fmt.Errorf("%w: its data file %.100q is not next to it", ErrBadBundle, name)
 	}
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%w: %s is a link, or no file", ErrOutsideBundle, sibling)
+		err = fmt.Errorf("%w: %s is a link or not a regular file", ErrOutsideBundle, sibling)
 	}
 	if err != nil {
 		return disk.File{}, err

@@ -14,7 +14,7 @@ import (
 )
 
 // ErrBadDescription means that a VM description cannot be used.
-var ErrBadDescription = errors.New("not a usable description of a guest")
+var ErrBadDescription = errors.New("not a usable guest description")
 
 // MaxDescriptionSize is the size in bytes of the largest description that is read.
 const MaxDescriptionSize = 2 << 20
@@ -119,7 +119,7 @@ func ParseNamedGuest(name string, data []byte, selector string) (g Guest, err er
 	case len(g.Disks) > maxDevices || len(g.NICs) > maxDevices:
 		return g, errTooManyDevices
 	case selector != "" && g.Kind != "OVF" && selector != g.Name:
-		return g, fmt.Errorf("%w: it has no guest %.80q, but %.80q: %w", ErrBadDescription, selector, g.Name, ErrSelectGuest)
+		return g, fmt.Errorf("%w: it has no guest %.80q, only %.80q: %w", ErrBadDescription, selector, g.Name, ErrSelectGuest)
 	}
 	g.mergeBuses()
 	if g.Omitted = collapseDuplicates(g.Omitted); len(g.Omitted) > maxListed {
@@ -213,7 +213,7 @@ func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 	}
 	number, err := strconv.ParseFloat(quantity, 64)
 	if err != nil || number < 0 || math.IsNaN(number) {
-		return 0, fmt.Errorf("%w: %.40q is no size", ErrBadDescription, quantity)
+		return 0, fmt.Errorf("%w: %.40q is not a size", ErrBadDescription, quantity)
 	}
 	factor := float64(defaultUnit)
 	unit = strings.ToLower(strings.TrimSpace(unit))
@@ -227,11 +227,11 @@ func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 			"gigabytes": 1 << 30, "gb": 1 << 30, "gib": 1 << 30, "g": 1 << 30, "terabytes": 1 << 40, "tb": 1 << 40, "tib": 1 << 40, "t": 1 << 40,
 		}
 		if factor = known[unit]; factor == 0 {
-			return 0, fmt.Errorf("%w: %.40q is no unit of a size", ErrBadDescription, unit)
+			return 0, fmt.Errorf("%w: %.40q is not a size unit", ErrBadDescription, unit)
 		}
 	}
 	if number*factor > 1<<60 {
-		return 0, fmt.Errorf("%w: a size of %.40s %.40s is out of reach", ErrBadDescription, quantity, unit)
+		return 0, fmt.Errorf("%w: a size of %.40s %.40s is out of range", ErrBadDescription, quantity, unit)
 	}
 	return int64(number * factor), nil
 }

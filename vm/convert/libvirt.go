@@ -54,7 +54,7 @@ type libvirtElement struct{ XMLName xml.Name }
 
 // libvirtOmitted describes the features that are not imported, by XML element name.
 var libvirtOmitted = map[string]string{
-	"hostdev": "a device of its host", "filesystem": "a directory of its host", "tpm": "a TPM, with all that is sealed by it", "sound": "a sound card",
+	"hostdev": "a passed-through host device", "filesystem": "a shared host directory", "tpm": "a TPM and the secrets sealed with it", "sound": "a sound card",
 	"redirdev": "USB redirection", "smartcard": "a smart card reader", "parallel": "a parallel port", "watchdog": "a watchdog", "shmem": "shared memory",
 	"vsock": "a vsock device", "memory": "a memory module", "cputune": "CPU pinning and limits", "numatune": "NUMA placement", "memtune": "memory limits",
 	"blkiotune": "I/O limits", "memoryBacking": "its memory backing, such as huge pages", "commandline": "its own QEMU arguments", "cpu": "its CPU model",
@@ -173,7 +173,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		return g, err
 	}
 	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
-		return g, fmt.Errorf("%w: the guest is made for %.20s processors, and those here are x86-64", ErrBadDescription, arch)
+		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", ErrBadDescription, arch)
 	}
 	g = Guest{Kind: "libvirt", Name: strings.TrimSpace(v.Name), UUID: strings.TrimSpace(v.UUID), OS: v.System.ID, CPUs: parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)), Firmware: BIOS}
 	if g.Memory, err = parseQuantity(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
@@ -185,7 +185,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 	g.LocalTime = v.usesLocalTime()
 	if hint := v.windowsHint(); hint != "" && (g.OS == "" || strings.HasSuffix(g.OS, "libosinfo.org/unknown")) {
 		g.OS = "Windows"
-		g.Notes = append(g.Notes, "it does not name its operating system, and is taken for Windows because it has "+hint)
+		g.Notes = append(g.Notes, "it does not name its operating system, and is assumed to be Windows because it has "+hint)
 	}
 	if len(v.Devices.Disks) > maxDevices {
 		return g, errTooManyDevices
@@ -201,7 +201,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 			g.Omitted = append(g.Omitted, "a floppy drive")
 			continue
 		case "lun":
-			g.Omitted = append(g.Omitted, "a device of its host")
+			g.Omitted = append(g.Omitted, "a passed-through host device")
 			continue
 		}
 		file := firstNonEmpty(d.Source.File, d.Source.Dev, d.Source.Volume)
@@ -212,13 +212,13 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 			g.BootDisk, first = len(g.Disks), order
 		}
 		if d.ReadOnly != nil {
-			g.Omitted = append(g.Omitted, "that a disk is read-only")
+			g.Omitted = append(g.Omitted, "a disk's read-only flag")
 		}
 		if d.Encrypted != nil || d.Source.Encrypted != nil {
 			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", ErrBadDescription, file)
 		}
 		if d.Limits != nil {
-			g.Omitted = append(g.Omitted, "a limit of a disk")
+			g.Omitted = append(g.Omitted, "a disk I/O limit")
 		}
 		disk := Disk{File: file, Bus: d.bus(), Slot: d.Target.Dev}
 		if d.Driver.Type == "raw" {
@@ -232,7 +232,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 			g.Omitted = append(g.Omitted, "firewall rules")
 		}
 		if n.Limits != nil {
-			g.Omitted = append(g.Omitted, "a limit of a network card")
+			g.Omitted = append(g.Omitted, "a NIC bandwidth limit")
 		}
 		switch {
 		case n.Link.State == "down":
@@ -240,7 +240,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		case len(n.Tags) == 1:
 			nic.VLAN = parseCount(n.Tags[0].ID)
 		case len(n.Tags) > 1:
-			g.Omitted = append(g.Omitted, "a card's list of VLANs: it hears all")
+			g.Omitted = append(g.Omitted, "a NIC's VLAN list (it receives all VLANs)")
 		}
 		g.NICs = append(g.NICs, nic)
 	}
@@ -250,7 +250,7 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		}
 	}
 	if v.OS.Kernel != "" {
-		g.Omitted = append(g.Omitted, "a kernel from a file of its host: to keep it, make the guest by `vmctl vm create --kernel FILE --image DISK`")
+		g.Omitted = append(g.Omitted, "direct kernel boot: to keep it, create the guest with `vmctl vm create --kernel FILE --image DISK`")
 	}
 	return g, nil
 }

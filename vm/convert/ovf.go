@@ -152,7 +152,7 @@ func parseOVF(d *xml.Decoder, root xml.StartElement, selector string) (g Guest, 
 		g.Omitted = append(g.Omitted, "settings for its first start (vApp properties)")
 	}
 	if len(s.Hardware) == 0 {
-		return g, fmt.Errorf("%w: it says nothing of the guest's hardware", ErrBadDescription)
+		return g, fmt.Errorf("%w: it does not describe the guest's hardware", ErrBadDescription)
 	}
 	for _, c := range s.Hardware[0].Config {
 		if strings.EqualFold(c.Key, "firmware") {
@@ -210,7 +210,7 @@ func (e ovfEnvelope) addHardware(g *Guest, section ovfSection, boot []ovfBoot) (
 				nic.Network = item.Connection[0]
 			}
 			if g.NICs = append(g.NICs, nic); strings.TrimSpace(item.Connected) == "false" && len(g.NICs) <= maxDevices {
-				g.Notes = append(g.Notes, fmt.Sprintf("NIC %d was not connected at power-on, and is here", len(g.NICs)))
+				g.Notes = append(g.Notes, fmt.Sprintf("NIC %d was not connected at power-on, but is connected here", len(g.NICs)))
 			}
 		default:
 			if omitted := item.omitted(); omitted != "" {
@@ -328,9 +328,9 @@ func (i ovfItem) omitted() string {
 	case resourceOther:
 		switch kind := strings.ToLower(i.SubType); {
 		case strings.Contains(kind, "passthrough"):
-			return "a device of its host"
+			return "a passed-through host device"
 		case strings.Contains(kind, "tpm"):
-			return "a TPM, with all that is sealed by it"
+			return "a TPM and the secrets sealed with it"
 		case strings.Contains(kind, "sound"):
 			return "a sound card"
 		case kind != "" && !strings.Contains(kind, "vmci"):
@@ -360,7 +360,7 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 				continue
 			}
 			if candidate.Parent != "" {
-				return d, fmt.Errorf("%w: disk %.60q has only what differs from another one: remove the guest's snapshots there, and export it again", ErrBadDescription, candidate.ID)
+				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again", ErrBadDescription, candidate.ID)
 			}
 			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok { // a property set at deployment; an image file has its own size
 				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || candidate.File != "" {
@@ -374,7 +374,7 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 			break
 		}
 		if !found {
-			return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more", ErrBadDescription, resource)
+			return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined", ErrBadDescription, resource)
 		}
 		if file == "" {
 			return d, nil

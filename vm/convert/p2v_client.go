@@ -36,7 +36,7 @@ func (c *P2VClient) sendRequest(q p2vRequest, sums []blockSum) error {
 
 func (c *P2VClient) readResponse() (a p2vResponse, err error) {
 	if err := readJSON(c.in, &a); err != nil {
-		return a, fmt.Errorf("the connection to the machine has ended: %w", err)
+		return a, fmt.Errorf("the connection to the machine was lost: %w", err)
 	}
 	return a, a.err()
 }
@@ -48,7 +48,7 @@ func (c *P2VClient) Describe() (PhysicalMachine, error) {
 	}
 	a, err := c.readResponse()
 	if err == nil && a.Machine == nil {
-		err = errors.New("the machine says nothing of itself")
+		err = errors.New("the machine sent no description of itself")
 	}
 	if err != nil {
 		return PhysicalMachine{}, err
@@ -101,16 +101,16 @@ func (c *P2VClient) CopyPass(p *DiskCopy, onProgress func(at, bytes int64)) (byt
 	for {
 		head, err := readBlockHeader(c.in)
 		if err != nil {
-			return bytes, fmt.Errorf("the connection to the machine has ended: %w", err)
+			return bytes, fmt.Errorf("the connection to the machine was lost: %w", err)
 		}
 		if head.Offset < 0 {
 			break
 		}
 		if head.Offset%p2vBlockSize != 0 || head.Offset >= p.disk.Size || int64(head.Length) != min(p2vBlockSize, p.disk.Size-head.Offset) || head.EncodedLength > head.Length {
-			return bytes, errors.New("the machine sends something that is not on its disk")
+			return bytes, errors.New("the machine sent a block that does not fit its disk")
 		}
 		if _, err := io.ReadFull(c.in, compressed[:head.EncodedLength]); err != nil {
-			return bytes, fmt.Errorf("the connection to the machine has ended: %w", err)
+			return bytes, fmt.Errorf("the connection to the machine was lost: %w", err)
 		}
 		content := compressed[:head.EncodedLength]
 		switch head.EncodedLength {
@@ -119,7 +119,7 @@ func (c *P2VClient) CopyPass(p *DiskCopy, onProgress func(at, bytes int64)) (byt
 			content = zeroBlock[:head.Length]
 		default:
 			if content, err = decoder.DecodeAll(content, decoded[:0]); err != nil || len(content) != int(head.Length) {
-				return bytes, errors.Join(errors.New("what the machine sends is damaged"), err)
+				return bytes, errors.Join(errors.New("the machine sent a damaged block"), err)
 			}
 		}
 		if _, err := p.to.WriteAt(content, head.Offset); err != nil {

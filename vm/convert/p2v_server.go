@@ -49,7 +49,7 @@ func (s *P2VServer) Serve(in io.Reader, out io.Writer) error {
 		case opThaw:
 			s.thawAll()
 		default:
-			err = fmt.Errorf("it is not known what %q is", q.Do)
+			err = fmt.Errorf("unknown request %q", q.Do)
 		}
 		if err != nil {
 			a.Error = err.Error()
@@ -79,7 +79,7 @@ func (s *P2VServer) freeze(disk string) error {
 			if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EBUSY) { // unsupported, or already frozen
 				continue
 			}
-			return fmt.Errorf("have %s stand still: %w", mountPoint, err)
+			return fmt.Errorf("freeze %s: %w", mountPoint, err)
 		}
 		s.frozen = append(s.frozen, dir)
 	}
@@ -116,7 +116,7 @@ type directDisk struct {
 func openDirectDisk(path string) (s directDisk, err error) {
 	s.file, err = os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0)
 	if err != nil {
-		return s, fmt.Errorf("read %s past the kernel's cache: %w", path, err)
+		return s, fmt.Errorf("open %s for direct I/O: %w", path, err)
 	}
 	s.size, err = s.file.Seek(0, io.SeekEnd)
 	return s, err
@@ -138,7 +138,7 @@ func sendChangedBlocks(r io.Reader, w io.Writer, q p2vRequest) error {
 	defer disk.file.Close()
 	blocks := int((disk.size + p2vBlockSize - 1) / p2vBlockSize)
 	if q.Sums != 0 && q.Sums != blocks {
-		return fmt.Errorf("%s has another size than before", q.Disk)
+		return fmt.Errorf("the size of %s has changed since the last pass", q.Disk)
 	}
 	var writeMu sync.Mutex
 	next, failed := make(chan int), make(chan error, runtime.GOMAXPROCS(0))

@@ -76,7 +76,7 @@ func readJSON(r io.Reader, value any) error {
 	}
 	n := binary.BigEndian.Uint32(length)
 	if n > maxMessageSize {
-		return fmt.Errorf("the other side says something of %d bytes, which is no vmctl's", n)
+		return fmt.Errorf("the remote side announced a message of %d bytes, so it is not vmctl", n)
 	}
 	text := make([]byte, n)
 	if _, err := io.ReadFull(r, text); err != nil {

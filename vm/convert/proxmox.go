@@ -30,14 +30,14 @@ func parseProxmox(text []byte) (g Guest, err error) {
 		}
 	}
 	if values["memory"] == "" && values["cores"] == "" && values["boot"] == "" && values["ostype"] == "" && values["smbios1"] == "" && values["bootdisk"] == "" {
-		return g, fmt.Errorf("%w: it is no .conf file of a guest of Proxmox VE", ErrBadDescription)
+		return g, fmt.Errorf("%w: it is not the .conf file of a Proxmox VE guest", ErrBadDescription)
 	}
 	g = Guest{
 		Kind: "Proxmox VE", Name: values["name"], OS: values["ostype"], CPUs: max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
 		Firmware: firstNonEmpty(parseFirmware(values["bios"]), BIOS), LocalTime: values["localtime"] == "1",
 	}
 	if arch := values["arch"]; arch != "" && arch != "x86_64" {
-		return g, fmt.Errorf("%w: it is a container, or made for %.20s processors", ErrBadDescription, arch)
+		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", ErrBadDescription, arch)
 	}
 	if online := parseCount(values["vcpus"]); online > 0 {
 		g.CPUs = online
@@ -75,10 +75,10 @@ func parseProxmox(text []byte) (g Guest, err error) {
 				d.Format = "raw"
 			}
 			if strings.Contains(value, ",mbps") || strings.Contains(value, ",iops") || strings.Contains(value, ",bps") {
-				g.Omitted = append(g.Omitted, "a limit of a disk")
+				g.Omitted = append(g.Omitted, "a disk I/O limit")
 			}
 			if _, readOnly := proxmoxOption(value, "ro"); readOnly == "1" {
-				g.Omitted = append(g.Omitted, "that a disk is read-only")
+				g.Omitted = append(g.Omitted, "a disk's read-only flag")
 			}
 			g.Disks = append(g.Disks, d)
 		case proxmoxNIC.MatchString(key):
@@ -100,16 +100,16 @@ func parseProxmox(text []byte) (g Guest, err error) {
 				g.Omitted = append(g.Omitted, "firewall rules")
 			}
 			if _, trunks := proxmoxOption(value, "trunks"); trunks != "" {
-				g.Omitted = append(g.Omitted, "a card's list of VLANs: it hears all")
+				g.Omitted = append(g.Omitted, "a NIC's VLAN list (it receives all VLANs)")
 			}
 			if _, rate := proxmoxOption(value, "rate"); rate != "" {
-				g.Omitted = append(g.Omitted, "a limit of a network card")
+				g.Omitted = append(g.Omitted, "a NIC bandwidth limit")
 			}
 			g.NICs = append(g.NICs, nic)
 		case key == "cpulimit" && value != "0":
-			g.Omitted = append(g.Omitted, "a limit of its CPUs")
+			g.Omitted = append(g.Omitted, "a CPU limit")
 		case key == "onboot" && value == "1":
-			g.Omitted = append(g.Omitted, "its start with the host")
+			g.Omitted = append(g.Omitted, "autostart with the host")
 		case key == "ipconfig0":
 			g.Omitted = append(g.Omitted, "settings for cloud-init")
 		case strings.HasPrefix(key, "unused"):
@@ -132,8 +132,8 @@ func parseProxmox(text []byte) (g Guest, err error) {
 
 // proxmoxOmitted describes the features that are not imported, by key without its number.
 var proxmoxOmitted = map[string]string{
-	"hostpci": "a device of its host", "usb": "a device of its host", "tpmstate": "a TPM, with all that is sealed by it", "audio": "a sound card",
-	"serial": "a serial port", "parallel": "a parallel port", "virtiofs": "a directory of its host", "watchdog": "a watchdog", "ivshmem": "shared memory",
+	"hostpci": "a passed-through host device", "usb": "a passed-through host device", "tpmstate": "a TPM and the secrets sealed with it", "audio": "a sound card",
+	"serial": "a serial port", "parallel": "a parallel port", "virtiofs": "a shared host directory", "watchdog": "a watchdog", "ivshmem": "shared memory",
 	"args": "its own QEMU arguments", "hookscript": "a hook script", "startup": "its start order", "affinity": "CPU pinning", "hugepages": "huge pages",
 	"cpu": "its CPU model", "vmstate": omittedMemory,
 }

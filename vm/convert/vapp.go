@@ -78,7 +78,7 @@ func (m vAppMembers) pick(selector string) (picked *ovfSystem, omitted []string,
 	case picked == nil && selector == "":
 		return nil, nil, fmt.Errorf("%w: it has %d guests, %s: %w", ErrBadDescription, len(m.guests), strings.Join(names, ", "), ErrSelectGuest)
 	case picked == nil:
-		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, but %s: %w", ErrBadDescription, selector, strings.Join(names, ", "), ErrSelectGuest)
+		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, only %s: %w", ErrBadDescription, selector, strings.Join(names, ", "), ErrSelectGuest)
 	case len(names) > 0:
 		omitted = append(omitted, "the other guests of the vApp ("+strings.Join(names, ", ")+")")
 	}

@@ -136,7 +136,7 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 		Firmware: firstNonEmpty(parseFirmware(m.Hardware.Firmware.Type), BIOS), NICs: m.nics(),
 	}
 	if len(m.OldDisks) > 0 {
-		return g, fmt.Errorf("%w: it is of a VirtualBox before 2.2: open it with a newer one first", ErrBadDescription)
+		return g, fmt.Errorf("%w: it is from a VirtualBox older than 2.2: open it with a newer version first", ErrBadDescription)
 	}
 	if g.Omitted = m.omitted(); len(m.Hardware.USB) > 0 {
 		g.Omitted = append(g.Omitted, "a USB controller")
@@ -154,7 +154,7 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 // cover.
 func (m vboxMachine) omitted() (features []string) {
 	if t := m.Hardware.TPM.Type; t != "" && !strings.EqualFold(t, "None") {
-		features = append(features, "a TPM, with all that is sealed by it")
+		features = append(features, "a TPM and the secrets sealed with it")
 	}
 	if slices.ContainsFunc(m.Hardware.Adapters, func(a vboxAdapter) bool { return len(a.Forwards) > 0 }) {
 		features = append(features, "forwarded ports")
@@ -234,7 +234,7 @@ func (r vboxRegistry) add(list []vboxMedium, parent *vboxImage) {
 func (r vboxRegistry) disk(g *Guest, uuid string) (d Disk, err error) {
 	top := r[strings.ToLower(uuid)]
 	if top == nil {
-		return d, fmt.Errorf("%w: the guest has a disk %.60q, of which there is nothing more; export a linked clone as an OVA", ErrBadDescription, uuid)
+		return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined; export a linked clone as an OVA", ErrBadDescription, uuid)
 	}
 	d.File = top.File
 	for image := top; image != nil; image = image.parent {
@@ -249,7 +249,7 @@ func (r vboxRegistry) disk(g *Guest, uuid string) (d Disk, err error) {
 			d.Parents = append(d.Parents, image.File)
 		}
 		if image.Type == "Immutable" {
-			g.Omitted = append(g.Omitted, "that a disk forgets its changes")
+			g.Omitted = append(g.Omitted, "a disk's non-persistent mode")
 		}
 	}
 	return d, nil

@@ -12,10 +12,10 @@ import (
 )
 
 // ErrNotVMA means that a file is not a Proxmox VE backup.
-var ErrNotVMA = errors.New("it is no backup of Proxmox VE")
+var ErrNotVMA = errors.New("it is not a Proxmox VE backup")
 
 // errVMADamaged means that a backup is corrupt or truncated.
-var errVMADamaged = errors.New("the backup is damaged or cut off; copy it again")
+var errVMADamaged = errors.New("the backup is damaged or truncated; copy it again")
 
 // Layout of the VMA format. All numbers are big-endian, except the lengths in the blob buffer.
 const (
@@ -86,7 +86,7 @@ func NewVMAReader(in io.Reader) (*VMAReader, error) {
 		}
 	}
 	if b.Config == nil {
-		return nil, fmt.Errorf("%w: it has no configuration of a guest", errVMADamaged)
+		return nil, fmt.Errorf("%w: it contains no guest configuration", errVMADamaged)
 	}
 	return b, nil
 }
@@ -133,7 +133,7 @@ func (b *VMAReader) Restore(ctx context.Context, targetFor func(name string) io.
 			}
 			t, known := targets[id]
 			if !known || at >= t.size {
-				return fmt.Errorf("%w: it has data of a disk that it does not have", errVMADamaged)
+				return fmt.Errorf("%w: it contains data outside its declared disks", errVMADamaged)
 			}
 			missing--
 			for j := range 16 {

@@ -90,7 +90,7 @@ func (w *vmdkWriter) writeMarker(kind uint32, sectors uint64) error {
 // file. onProgress receives the disk offset reached.
 func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, id uint32, onProgress func(done int64)) (written int64, err error) {
 	if size <= 0 || size%sectorSize != 0 {
-		return 0, fmt.Errorf("a disk of %d bytes has no whole sectors", size)
+		return 0, fmt.Errorf("a disk of %d bytes is not a whole number of sectors", size)
 	}
 	w := &vmdkWriter{Writer: out}
 	head := vmdkHeader{
@@ -134,7 +134,7 @@ func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, i
 	}
 	head.Directory = uint64(w.at / sectorSize)
 	if w.at/sectorSize > 1<<32-1 {
-		return w.at, errors.New("the disk has more data than a VMDK takes, which is 2 TiB")
+		return w.at, errors.New("the disk has more data than the VMDK limit of 2 TiB")
 	}
 	return w.at, errors.Join(w.writePadded(directory), w.writeMarker(markerFooter, 1), w.writePadded(head), w.writeMarker(markerEnd, 0))
 }

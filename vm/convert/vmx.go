@@ -22,8 +22,8 @@ var (
 
 // vmxOmitted describes the devices that are not imported, by key prefix.
 var vmxOmitted = map[string]string{
-	"vtpm": "a TPM, with all that is sealed by it", "usb": "a USB controller", "usb_xhci": "a USB controller", "sound": "a sound card", "floppy": "a floppy drive",
-	"serial": "a serial port", "parallel": "a parallel port", "pcipassthru": "a device of its host", "sharedfolder": "a shared folder",
+	"vtpm": "a TPM and the secrets sealed with it", "usb": "a USB controller", "usb_xhci": "a USB controller", "sound": "a sound card", "floppy": "a floppy drive",
+	"serial": "a serial port", "parallel": "a parallel port", "pcipassthru": "a passed-through host device", "sharedfolder": "a shared folder",
 	"nvdimm": "persistent memory", "vwdt": "a watchdog",
 }
 
@@ -61,7 +61,7 @@ func parseVMX(data []byte) (g Guest, err error) {
 		return g, err
 	}
 	if values["virtualhw.version"] == "" && values["config.version"] == "" {
-		return g, fmt.Errorf("%w: it is no .vmx file of VMware, or an encrypted one", ErrBadDescription)
+		return g, fmt.Errorf("%w: it is not a VMware .vmx file, or it is encrypted", ErrBadDescription)
 	}
 	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
 	g = Guest{
@@ -93,16 +93,16 @@ func parseVMX(data []byte) (g Guest, err error) {
 		switch {
 		case strings.EqualFold(values[device+".present"], "false"), strings.EqualFold(values[m[1]+m[2]+".present"], "false"):
 		case strings.Contains(kind, "passthru"):
-			g.Omitted = append(g.Omitted, "a device of its host")
+			g.Omitted = append(g.Omitted, "a passed-through host device")
 		case strings.Contains(kind, "cdrom") || values[key] == "auto detect" || strings.HasSuffix(strings.ToLower(values[key]), ".iso"):
 			g.Omitted = append(g.Omitted, "a CD-ROM drive")
 		case kind == "rawdisk":
-			return g, fmt.Errorf("%w: %s is a disk of its host", ErrBadDescription, device)
+			return g, fmt.Errorf("%w: %s is a raw disk of the source host", ErrBadDescription, device)
 		default:
 			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1], Slot: device})
 			snapshots = snapshots || vmxDelta.MatchString(values[key])
 			if strings.Contains(values[device+".mode"], "nonpersistent") {
-				g.Omitted = append(g.Omitted, "that a disk forgets its changes")
+				g.Omitted = append(g.Omitted, "a disk's non-persistent mode")
 			}
 		}
 	}

@@ -48,7 +48,7 @@ func parseXML(data []byte, selector string) (g Guest, err error) {
 		case "VirtualBox":
 			g, err = parseVBox(d, root)
 		default:
-			return g, fmt.Errorf("%w: it begins with <%.40s>; OVF has Envelope there, libvirt domain, and VirtualBox VirtualBox", ErrBadDescription, root.Name.Local)
+			return g, fmt.Errorf("%w: it begins with <%.40s>; expected Envelope (OVF), domain (libvirt) or VirtualBox", ErrBadDescription, root.Name.Local)
 		}
 		if err != nil && !errors.Is(err, ErrBadDescription) {
 			err = fmt.Errorf("%w: %w", ErrBadDescription, err)

@@ -56,7 +56,7 @@ const (
 // size.
 func scanContext(ctx context.Context, size int64) (context.Context, context.CancelFunc) {
 	seconds := min(size>>30, int64(maxScanTime/time.Second))
-	return context.WithTimeoutCause(ctx, openTimeout+time.Duration(seconds)*time.Second, errors.New("it takes too long to look at it"))
+	return context.WithTimeoutCause(ctx, openTimeout+time.Duration(seconds)*time.Second, errors.New("timed out reading its metadata"))
 }
 
 // sourceArgument is the placeholder for the image in the arguments of runLimited.
@@ -101,7 +101,7 @@ func (t Converter) runLimited(ctx context.Context, s *Source, stdout io.Writer, 
 	case ctx.Err() != nil:
 		return -1, fmt.Errorf("qemu-img %s: %w", args[0], context.Cause(ctx))
 	case limitErr != nil:
-		return -1, fmt.Errorf("bound the memory of qemu-img: %w", limitErr)
+		return -1, fmt.Errorf("limit the memory of qemu-img: %w", limitErr)
 	case err == nil:
 		return 0, nil
 	}
@@ -180,7 +180,7 @@ func (t Converter) checkLayer(ctx context.Context, s Source) (image SourceInfo, 
 	defer cancel()
 	switch {
 	case info.Size <= 0:
-		err = errors.New("the disk in it has no size")
+		err = errors.New("its virtual size is zero")
 	case info.Detail.Data.Corrupt:
 		err = errors.New(`it is marked as damaged, try "qemu-img check -r all" on a copy`)
 	case s.Format == "vdi": // qemu-img does not notice missing blocks
@@ -206,7 +206,7 @@ func (t Converter) runJSON(ctx context.Context, s Source, result any, args ...st
 	if json.Unmarshal(out.Bytes(), result) == nil {
 		err = nil
 	} else if err == nil {
-		err = fmt.Errorf("qemu-img %s said something unexpected", args[0])
+		err = fmt.Errorf("unexpected output from qemu-img %s", args[0])
 	}
 	return code, err
 }

@@ -146,7 +146,7 @@ func resizeRaw(r CreateOptions, file *os.File) error {
 		return nil
 	}
 	if err := unix.Fallocate(int(file.Fd()), 0, 0, r.Size); err != nil {
-		return fmt.Errorf("take %d bytes of space: %w", r.Size, err)
+		return fmt.Errorf("preallocate %d bytes: %w", r.Size, err)
 	}
 	return nil
 }

@@ -71,7 +71,7 @@ func parseQcow2Refs(header []byte) (n qcow2Refs) {
 }
 
 // ErrForbiddenReference means that a disk image refers to a file that its guest may not access.
-var ErrForbiddenReference = errors.New("it names a file that the guest may not have")
+var ErrForbiddenReference = errors.New("it refers to a file that the guest may not access")
 
 // CheckStandalone fails if a disk created by vmctl refers to another file. The only exception is
 // the NBD export set by SetNBDBacking.
@@ -83,7 +83,7 @@ func CheckStandalone(path, format, socket, export string) error {
 	if err != nil || n.dataFile == "" && (n.backing == "" || n.backing == nbdBackingName(socket, export)) {
 		return err
 	}
-	return fmt.Errorf("disk %s: %w, %.200q; if you did not write that there, its QEMU has: go back to a snapshot", path, ErrForbiddenReference, n.backing+n.dataFile)
+	return fmt.Errorf("disk %s: %w, %.200q; if you did not add this reference, the guest's QEMU did: restore a snapshot", path, ErrForbiddenReference, n.backing+n.dataFile)
 }
 
 // Dependencies lists the other files that a user-supplied disk needs.
@@ -103,7 +103,7 @@ func ResolveDependencies(disk, format string, otherDisks []string) (deps Depende
 			break
 		}
 		if err == nil && len(deps.ReadOnly) == maxBackingFiles {
-			err = fmt.Errorf("disk %s is based on more than %d files", disk, maxBackingFiles)
+			err = fmt.Errorf("disk %s has more than %d backing files", disk, maxBackingFiles)
 		}
 		if err != nil {
 			return deps, err
@@ -136,7 +136,7 @@ func resolveReference(disk, image, name string, readOnly bool, otherDisks []stri
 		return fmt.Errorf("disk %s: %w, %.200q: %s", disk, ErrForbiddenReference, path, remedy)
 	}
 	if protocol, _, found := strings.Cut(name, ":"); found && !strings.Contains(protocol, "/") {
-		return "", refuse("have it name a plain file, with `qemu-img rebase`")
+		return "", refuse("point it at a regular file with `qemu-img rebase`")
 	}
 	if !filepath.IsAbs(name) {
 		path = filepath.Dir(image) + "/" + name // not cleaned: symlinks resolve before ".."
@@ -152,9 +152,9 @@ func resolveReference(disk, image, name string, readOnly bool, otherDisks []stri
 	case other != "":
 		return "", refuse("it is the disk of a guest")
 	case !info.Mode().IsRegular():
-		return "", refuse("it is no plain file")
+		return "", refuse("it is not a regular file")
 	case !InSameDirectory(path, disk) && (!readOnly || info.Mode()&0o004 == 0):
-		return "", refuse("put it beside the disk, or let anybody read a base: chmod a+r")
+		return "", refuse("move it to the disk's directory, or make a backing file world-readable: chmod a+r")
 	}
 	return path, nil
 }

@@ -43,10 +43,10 @@ func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 	}
 	var stat unix.Stat_t
 	if err := unix.Stat(real, &stat); err != nil {
-		return nil, fmt.Errorf("look at %s: %w", real, err)
+		return nil, fmt.Errorf("stat %s: %w", real, err)
 	}
 	if stat.Mode&unix.S_IFMT != unix.S_IFBLK {
-		return nil, fmt.Errorf("%w: %s is no block device", errNotWritableDisk, path)
+		return nil, fmt.Errorf("%w: %s is not a block device", errNotWritableDisk, path)
 	}
 	number := fmt.Sprintf("%d:%d", unix.Major(stat.Rdev), unix.Minor(stat.Rdev))
 	sysfsDir, err := filepath.EvalSymlinks("/sys/dev/block/" + number)
@@ -64,14 +64,14 @@ func OpenDevice(ctx context.Context, path string) (d *Device, err error) {
 		return nil, fmt.Errorf("%w: %s is read-only", errNotWritableDisk, path)
 	}
 	if sector := attribute("queue/logical_block_size"); sector != "" && sector != "512" {
-		return nil, fmt.Errorf("%w: %s has sectors of %s bytes, and a guest's partitions are found only with 512", errNotWritableDisk, path, sector)
+		return nil, fmt.Errorf("%w: %s has %s-byte sectors, but a guest's partition table needs 512-byte sectors", errNotWritableDisk, path, sector)
 	}
 	if users := deviceUsers(sysfsDir); len(users) > 0 {
 		return nil, fmt.Errorf("%w: %s", errDeviceInUse, strings.Join(users, ", "))
 	}
 	file, err := os.OpenFile(real, os.O_RDWR|unix.O_EXCL, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return nil, fmt.Errorf("%w, as the kernel says", errDeviceInUse)
+		return nil, fmt.Errorf("%w, according to the kernel", errDeviceInUse)
 	}
 	if err != nil {
 		return nil, err

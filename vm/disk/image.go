@@ -38,7 +38,7 @@ func Inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 
 func inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	if !filepath.IsAbs(path) {
-		return Image{}, errors.New("give its absolute path")
+		return Image{}, errors.New("the path must be absolute")
 	}
 	file, err := Stat(path)
 	if err != nil {
@@ -100,7 +100,7 @@ func (hostFiles) Extent(referrer File, name string) (File, error) {
 func (h hostFiles) Backing(referrer File, name string) (File, error) {
 	name, isFile := strings.CutPrefix(name, "file:")
 	if protocol, _, found := strings.Cut(name, ":"); found && !isFile && !strings.Contains(protocol, "/") {
-		return File{}, fmt.Errorf("%.200q is no path of this host: have the image name a plain file, with `qemu-img rebase -u`", name)
+		return File{}, fmt.Errorf("%.200q is not a path on this host: point the image at a regular file with `qemu-img rebase -u`", name)
 	}
 	return h.Extent(referrer, name)
 }

@@ -94,9 +94,9 @@ func parseQcow2Header(r io.ReaderAt, start []byte) (h header, err error) {
 	version := binary.BigEndian.Uint32(start[4:])
 	switch {
 	case version != 2 && version != 3:
-		return h, fmt.Errorf("%w: version %d of the format qcow2 is not known", errBadImage, version)
+		return h, fmt.Errorf("%w: qcow2 version %d is not supported", errBadImage, version)
 	case binary.BigEndian.Uint32(start[32:]) != 0:
-		return h, fmt.Errorf("%w: it is encrypted, convert it to one that is not with \"qemu-img convert\" first", errBadImage)
+		return h, fmt.Errorf("%w: it is encrypted; decrypt it with \"qemu-img convert\" first", errBadImage)
 	case version == 3 && binary.BigEndian.Uint64(start[72:])&externalData != 0:
 		return h, fmt.Errorf("%w: its data is in another file, convert it with \"qemu-img convert\" first", errBadImage)
 	}
@@ -126,11 +126,11 @@ func parseQEDHeader(r io.ReaderAt, start []byte) (h header, err error) {
 
 func readBackingName(r io.ReaderAt, at uint64, length uint32) (fileRef, error) {
 	if length == 0 || length > 1023 || at > 1<<21 {
-		return fileRef{}, fmt.Errorf("%w: it is damaged: the name of the file it is based on has %d bytes", errBadImage, length)
+		return fileRef{}, fmt.Errorf("%w: it is damaged: its backing file name is %d bytes long", errBadImage, length)
 	}
 	data := make([]byte, length)
 	if _, err := r.ReadAt(data, int64(at)); err != nil {
-		return fileRef{}, fmt.Errorf("%w: it is cut off: %w", errBadImage, err)
+		return fileRef{}, fmt.Errorf("%w: it is truncated: %w", errBadImage, err)
 	}
 	return fileRef{string(data), string(data)}, nil
 }
@@ -141,7 +141,7 @@ func parseVHDHeader(r io.ReaderAt, foot []byte) (header, error) {
 	if h.differencing {
 		dynamic := make([]byte, 56)
 		if _, err := r.ReadAt(dynamic, int64(binary.BigEndian.Uint64(foot[16:]))); err != nil {
-			return h, fmt.Errorf("%w: it is cut off: %w", errBadImage, err)
+			return h, fmt.Errorf("%w: it is truncated: %w", errBadImage, err)
 		}
 		h.parentID = binaryUUID(dynamic[40:])
 	}
@@ -156,10 +156,10 @@ func checkFirstSector(start []byte) error {
 		}
 	}
 	if text := strings.ToLower(string(bytes.TrimSpace(start))); strings.HasPrefix(text, "<!doctype html") || strings.HasPrefix(text, "<html") {
-		return errors.New("it is a web page, such as a server sends instead of a file that it does not have")
+		return errors.New("it is a web page, probably a server's error page for a missing file")
 	}
 	if isText(start) {
-		return fmt.Errorf("it is text, which begins with %.40q: look for the image that belongs to it", start)
+		return fmt.Errorf("it is text, starting with %.40q: use the image that it describes", start)
 	}
 	return nil
 }

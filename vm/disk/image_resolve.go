@@ -7,7 +7,7 @@ import (
 )
 
 // ErrDownloadedReference means that a downloaded image refers to another file.
-var ErrDownloadedReference = errors.New("an image from the network may not name other files")
+var ErrDownloadedReference = errors.New("a downloaded image may not refer to other files")
 
 // maxChainDepth limits the length of a backing chain.
 const maxChainDepth = 64
@@ -35,7 +35,7 @@ func Resolve(file File, format string, parents []File, find Finder) (Source, err
 
 func resolve(file File, format string, parents []File, find Finder, depth int) (s Source, h header, err error) {
 	if depth > maxChainDepth {
-		return s, h, fmt.Errorf("%w: it is based on itself, or on too many others", errBadImage)
+		return s, h, fmt.Errorf("%w: it is based on itself, or its backing chain is too long", errBadImage)
 	}
 	err = file.Read(func(r *io.SectionReader) (err error) {
 		h, err = readHeader(r, format)
@@ -45,7 +45,7 @@ func resolve(file File, format string, parents []File, find Finder, depth int) (
 		return s, h, err
 	}
 	if reference := h.firstReference(); reference != "" && !file.InArchive() && IsDownloaded(file.Path) {
-		return s, h, fmt.Errorf("%w, and this one names %.200q; ask its publisher for a self-contained image", ErrDownloadedReference, reference)
+		return s, h, fmt.Errorf("%w, and this one refers to %.200q; ask its publisher for a self-contained image", ErrDownloadedReference, reference)
 	}
 	s = Source{File: file, Format: h.format}
 	if s.Extents, err = resolveExtents(file, h, find); err != nil {
@@ -62,7 +62,7 @@ func resolve(file File, format string, parents []File, find Finder, depth int) (
 			return s, h, &backingError{err}
 		}
 	case h.differencing:
-		return s, h, fmt.Errorf("%w: it has only what differs from another image: import the guest's .vbox file, or merge the two first (in Hyper-V by \"Edit Disk\")", errBadImage)
+		return s, h, fmt.Errorf("%w: it is a differencing image: import the guest's .vbox file, or merge it with its parent first (\"Edit Disk\" in Hyper-V)", errBadImage)
 	default:
 		return s, h, nil
 	}
@@ -98,7 +98,7 @@ var errInArchive = fmt.Errorf("%w: it is in several files: unpack the archive fi
 // generates a descriptor for it.
 func ensureExtents(s *Source) error {
 	if s.Format != "vmdk" {
-		return fmt.Errorf("%w: %s is the parent of a VMDK, and no VMDK itself", errBadImage, s.Path)
+		return fmt.Errorf("%w: %s is the parent of a VMDK but is not a VMDK itself", errBadImage, s.Path)
 	}
 	if len(s.Extents) == 0 { // QEMU takes the size of a sparse extent from its header
 		s.Extents = []Extent{{File: s.File, Type: "SPARSE", Sectors: 1}}

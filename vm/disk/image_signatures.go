@@ -15,17 +15,17 @@ var nonImageSignatures = []struct {
 	what  string
 	help  string
 }{
-	{"\x1f\x8b\x08", 0, "packed with gzip", "unpack it with gunzip"},
-	{"\xfd7zXZ\x00", 0, "packed with xz", "unpack it with unxz"},
-	{"\x28\xb5\x2f\xfd", 0, "packed with zstd", "unpack it with unzstd"},
-	{"\x04\x22\x4d\x18", 0, "packed with lz4", "unpack it with unlz4"},
-	{"\x02\x21\x4c\x18", 0, "packed with lz4", "unpack it with unlz4"}, // legacy format of kernels and initrds
-	{"\x89LZO\x00", 0, "packed with lzop", "unpack it with lzop -d"},
-	{"VMA\x00", 0, "a backup of Proxmox VE", "bring its guest here with \"vmctl import\""},
-	{"BZh", 0, "packed with bzip2", "unpack it with bunzip2"},
+	{"\x1f\x8b\x08", 0, "compressed with gzip", "unpack it with gunzip"},
+	{"\xfd7zXZ\x00", 0, "compressed with xz", "unpack it with unxz"},
+	{"\x28\xb5\x2f\xfd", 0, "compressed with zstd", "unpack it with unzstd"},
+	{"\x04\x22\x4d\x18", 0, "compressed with lz4", "unpack it with unlz4"},
+	{"\x02\x21\x4c\x18", 0, "compressed with lz4", "unpack it with unlz4"}, // legacy format of kernels and initrds
+	{"\x89LZO\x00", 0, "compressed with lzop", "unpack it with lzop -d"},
+	{"VMA\x00", 0, "a Proxmox VE backup", "import it with \"vmctl import\""},
+	{"BZh", 0, "compressed with bzip2", "unpack it with bunzip2"},
 	{"PK\x03\x04", 0, "a zip archive", "unpack it with unzip"},
 	{"7z\xbc\xaf\x27\x1c", 0, "a 7z archive", "unpack it with 7z"},
-	{"ustar", 257, "a tar archive, as .ova files are", "unpack it with tar and use the image in it"},
+	{"ustar", 257, "a tar archive, such as an .ova file", "unpack it with tar and use the image in it"},
 	{"WithoutFreeSpace", 0, "in format parallels", convertHint},
 	{"WithouFreSpacExt", 0, "in format parallels", convertHint},
 	{"Bochs Virtual HD Image", 0, "in format bochs", convertHint},

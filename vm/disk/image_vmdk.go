@@ -42,7 +42,7 @@ func parseVMDKHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	at, length := binary.LittleEndian.Uint64(start[28:]), binary.LittleEndian.Uint64(start[36:])
 	switch {
 	case at == 0 && capacity == 0:
-		return h, fmt.Errorf("%w: the disk in it has no size", errBadImage)
+		return h, fmt.Errorf("%w: its virtual size is zero", errBadImage)
 	case at == 0:
 		return header{format: "vmdk"}, nil
 	case at > 1<<31:
@@ -103,7 +103,7 @@ func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h head
 			e.kind = "FLAT"
 		case "FLAT", "SPARSE", "VMFSSPARSE", "SESPARSE":
 		default: // QEMU would skip it and shift all the data after it
-			return h, fmt.Errorf("%w: it has an extent of type %s, which is no file: clone the disk to an ordinary one first", errBadImage, e.kind)
+			return h, fmt.Errorf("%w: it has an extent of type %s, which is not a file: clone the disk to an ordinary one first", errBadImage, e.kind)
 		}
 		if e.name.decoded == "" || e.sectors <= 0 || e.sectors > 1<<40 || e.start > 1<<40 {
 			return h, fmt.Errorf("%w: its descriptor is damaged: %.100q", errBadImage, m[0])
@@ -117,7 +117,7 @@ func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h head
 func checkSparseExtent(r *io.SectionReader) error {
 	start := make([]byte, 20)
 	if _, err := r.ReadAt(start, 0); err != nil {
-		return fmt.Errorf("%w: it is cut off", errBadImage)
+		return fmt.Errorf("%w: it is truncated", errBadImage)
 	}
 	if bytes.HasPrefix(start, []byte("KDMV")) && binary.LittleEndian.Uint64(start[12:]) == 0 {
 		return fmt.Errorf("%w: it has no data, but names further files", errBadImage)

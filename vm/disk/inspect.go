@@ -72,7 +72,7 @@ func parseInfo(output []byte) (Info, error) {
 		} `json:"format-specific"`
 	}
 	if err := json.Unmarshal(output, &raw); err != nil {
-		return Info{}, fmt.Errorf("qemu-img info said something unexpected: %w", err)
+		return Info{}, fmt.Errorf("unexpected output from qemu-img info: %w", err)
 	}
 	backing := raw.FullBacking
 	if backing == "" {

@@ -43,7 +43,7 @@ type LibraryEntry struct {
 // or checksum of a download is invalid.
 var (
 	ErrImageNotFound  = errors.New("there is no such image")
-	ErrInvalidRequest = errors.New("wrong request")
+	ErrInvalidRequest = errors.New("invalid request")
 )
 
 const (
@@ -202,7 +202,7 @@ func (b *reserveWriter) Write(data []byte) (int, error) {
 		return 0, err
 	}
 	if left < int64(len(data)) {
-		return 0, fmt.Errorf("%w: %s has no room for it: the guests need the rest", ErrReserve, filepath.Dir(filepath.Dir(b.Name())))
+		return 0, fmt.Errorf("%w: %s is too full for it: the remaining space is reserved for guests", ErrReserve, filepath.Dir(filepath.Dir(b.Name())))
 	}
 	return b.File.Write(data)
 }

@@ -42,7 +42,7 @@ func parseChecksum(text string) (c checksum, err error) {
 	data, err := hex.DecodeString(sum)
 	algorithm := map[int]string{sha256.Size: "sha256", sha512.Size: "sha512"}[len(data)]
 	if err != nil || algorithm == "" || named && kind != algorithm {
-		return c, fmt.Errorf("%w: checksum %q is none: write sha256: or sha512: and its digits", ErrInvalidRequest, text)
+		return c, fmt.Errorf("%w: invalid checksum %q: write sha256: or sha512: followed by the hex digits", ErrInvalidRequest, text)
 	}
 	return checksum{algorithm, sum}, nil
 }
@@ -65,7 +65,7 @@ func (c checksum) verify(path string) error {
 		return err
 	}
 	if got := hex.EncodeToString(h.Sum(nil)); got != c.sum {
-		return fmt.Errorf("what has come is not what it should be: its %s is %s, not %s", c.kind, got, c.sum)
+		return fmt.Errorf("checksum mismatch: the download's %s is %s, not %s", c.kind, got, c.sum)
 	}
 	return nil
 }

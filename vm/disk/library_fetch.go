@@ -208,7 +208,7 @@ func (l *Library) download(ctx context.Context, u *url.URL, dir string, onProgre
 	switch {
 	case response.StatusCode == http.StatusPartialContent && header.Get("Range") != "":
 		if begins := fmt.Sprintf("bytes %d-", have); len(response.Header.Get("Content-Range")) < len(begins) || response.Header.Get("Content-Range")[:len(begins)] != begins {
-			return errors.Join(errors.New("the server goes on elsewhere in the file than it was asked to"), file.Truncate(0))
+			return errors.Join(errors.New("the server resumed the download at the wrong offset"), file.Truncate(0))
 		}
 	case response.StatusCode == http.StatusOK:
 		have, state = 0, downloadState{Version: contentVersion(response), Total: max(response.ContentLength, 0)}
@@ -216,7 +216,7 @@ func (l *Library) download(ctx context.Context, u *url.URL, dir string, onProgre
 			return permanentError{err}
 		}
 	case response.StatusCode == http.StatusRequestedRangeNotSatisfiable:
-		return errors.Join(errors.New("the file is another one by now"), file.Truncate(0))
+		return errors.Join(errors.New("the file has changed on the server"), file.Truncate(0))
 	case response.StatusCode >= 500 || response.StatusCode == http.StatusTooManyRequests:
 		return fmt.Errorf("the server answers %s", response.Status)
 	default:
@@ -230,7 +230,7 @@ func (l *Library) download(ctx context.Context, u *url.URL, dir string, onProgre
 		return permanentError{err}
 	}
 	if state.Total-have > out.available {
-		return permanentError{fmt.Errorf("it has %d MiB, and %s has no room for that: the guests need the rest", state.Total>>20, l.Dir)}
+		return permanentError{fmt.Errorf("it is %d MiB, and %s is too full for that: the remaining space is reserved for guests", state.Total>>20, l.Dir)}
 	}
 	buffer, lastReport := make([]byte, 1<<20), time.Time{}
 	for {
@@ -253,7 +253,7 @@ func (l *Library) download(ctx context.Context, u *url.URL, dir string, onProgre
 		}
 	}
 	if state.Total > 0 && have != state.Total {
-		return fmt.Errorf("%d of %d bytes have come", have, state.Total)
+		return fmt.Errorf("received only %d of %d bytes", have, state.Total)
 	}
 	onProgress(FetchProgress{have, have})
 	if err := file.Sync(); err != nil {

@@ -42,7 +42,7 @@ func unpack(ctx context.Context, file, dir, name string) (path string, err error
 	defer in.Close()
 	magic := make([]byte, 6)
 	if _, err := io.ReadFull(in, magic); err != nil {
-		return "", errors.Join(errors.New("it is no image: it has less than 6 bytes"), os.Remove(file))
+		return "", errors.Join(errors.New("it is not an image: it is shorter than 6 bytes"), os.Remove(file))
 	}
 	if _, err := in.Seek(0, io.SeekStart); err != nil {
 		return "", err

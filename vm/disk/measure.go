@@ -17,7 +17,7 @@ func (t Tool) Measure(ctx context.Context, path string, info Info) (int64, error
 		Required int64 `json:"required"`
 	}
 	if err := json.Unmarshal(output, &found); err != nil {
-		return 0, fmt.Errorf("measure %s: qemu-img said something unexpected: %w", path, err)
+		return 0, fmt.Errorf("measure %s: unexpected output from qemu-img: %w", path, err)
 	}
 	if info.Format == "vhdx" { // qemu-img does not see VHDX holes, and VHDX is never compressed
 		return min(found.Required, info.ActualSize), nil

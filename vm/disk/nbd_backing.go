@@ -22,7 +22,7 @@ const (
 // not have to be running yet.
 func (t Tool) SetNBDBacking(ctx context.Context, path, socket, export string) error {
 	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", nbdBackingName(socket, export), path); err != nil {
-		return fmt.Errorf("base %s on an export: %w", path, err)
+		return fmt.Errorf("set an NBD export as the backing file of %s: %w", path, err)
 	}
 	return Sync(path)
 }
@@ -60,7 +60,7 @@ func (t Tool) ZeroRanges(ctx context.Context, path string, ranges [][2]int64) er
 	command.Stdin = &commands
 	// qemu-io exits with status 0 even if a command fails.
 	if out, err := command.CombinedOutput(); err != nil || strings.Contains(strings.ReplaceAll(string(out), "qemu-io> ", ""), "failed") {
-		return fmt.Errorf("make parts of %s empty: %w: %s", path, err, out)
+		return fmt.Errorf("zero ranges of %s: %w: %s", path, err, out)
 	}
 	return Sync(path)
 }

@@ -18,7 +18,7 @@ import (
 // exited channel then yields nil after a clean exit, and an error otherwise.
 func (t Tool) ServeNBD(ctx context.Context, path, format, socket string, shared bool) (exited <-chan error, err error) {
 	if err := checkFormat(format); err != nil {
-		return nil, fmt.Errorf("show %s: %w", path, err)
+		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
 	program := "qemu-nbd" // installed next to qemu-img
 	if t.Path != "" {
@@ -44,12 +44,12 @@ func (t Tool) ServeNBD(ctx context.Context, path, format, socket string, shared 
 			return
 		}
 		if err := command.Wait(); err != nil {
-			done <- fmt.Errorf("show %s: qemu-nbd: %w: %s", path, err, strings.TrimSpace(stderr.String()))
+			done <- fmt.Errorf("export %s over NBD: qemu-nbd: %w: %s", path, err, strings.TrimSpace(stderr.String()))
 		}
 		close(done)
 	}()
 	if err := <-started; err != nil {
-		return nil, fmt.Errorf("show %s: %w", path, err)
+		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
 	return done, nil
 }

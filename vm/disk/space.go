@@ -14,10 +14,10 @@ import (
 func Sync(path string) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
-		return fmt.Errorf("make disk durable: %w", err)
+		return fmt.Errorf("sync disk: %w", err)
 	}
 	if err := errors.Join(file.Sync(), file.Close()); err != nil {
-		return fmt.Errorf("make disk %s durable: %w", path, err)
+		return fmt.Errorf("sync disk %s: %w", path, err)
 	}
 	return nil
 }
@@ -26,11 +26,11 @@ func Sync(path string) error {
 func Preallocate(path string, from, to int64) error {
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
-		return fmt.Errorf("take space for disk: %w", err)
+		return fmt.Errorf("preallocate disk: %w", err)
 	}
 	err = unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_KEEP_SIZE, from, to-from)
 	if err = errors.Join(err, file.Close()); err != nil {
-		return fmt.Errorf("take %d bytes of space for disk %s: %w", to-from, path, err)
+		return fmt.Errorf("preallocate %d bytes for disk %s: %w", to-from, path, err)
 	}
 	return nil
 }
@@ -41,7 +41,7 @@ func Preallocate(path string, from, to int64) error {
 func CheckMaxFileSize(path string, size int64) error {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
-		return fmt.Errorf("look at the file system of %s: %w", path, err)
+		return fmt.Errorf("check the file system of %s: %w", path, err)
 	}
 	file, err := os.OpenFile(filepath.Dir(real), unix.O_TMPFILE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -59,10 +59,10 @@ func CheckMaxFileSize(path string, size int64) error {
 func TmpfsSize(path string) (int64, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
-		return 0, fmt.Errorf("look at the size of the file system of %s: %w", path, err)
+		return 0, fmt.Errorf("get the size of the file system of %s: %w", path, err)
 	}
 	if stat.Type != unix.TMPFS_MAGIC || stat.Blocks == 0 {
-		return 0, fmt.Errorf("look at the size of the file system of %s: it is no tmpfs, or has no bound", path)
+		return 0, fmt.Errorf("get the size of the file system of %s: it is not a tmpfs, or has no size limit", path)
 	}
 	return int64(stat.Blocks) * stat.Bsize, nil
 }
@@ -77,7 +77,7 @@ func FreeSpace(path string) (int64, error) {
 func Space(path string) (free, total int64, err error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(path, &stat); err != nil {
-		return 0, 0, fmt.Errorf("look at the room for %s: %w", path, err)
+		return 0, 0, fmt.Errorf("get the free space for %s: %w", path, err)
 	}
 	return int64(stat.Bavail) * stat.Bsize, int64(stat.Blocks) * stat.Bsize, nil
 }
@@ -93,7 +93,7 @@ func OnSameFileSystem(one, other string) bool {
 func AllocatedBytes(path string) (int64, error) {
 	var stat unix.Stat_t
 	if err := unix.Stat(path, &stat); err != nil {
-		return 0, fmt.Errorf("look at disk %s: %w", path, err)
+		return 0, fmt.Errorf("stat disk %s: %w", path, err)
 	}
 	return stat.Blocks * 512, nil
 }

@@ -17,7 +17,7 @@ var (
 	// errInUse means that another guest or program has locked the image.
 	errInUse = errors.New("disk is in use")
 	// ErrShrink means that the new size is smaller than the current size.
-	ErrShrink = errors.New("a disk only grows")
+	ErrShrink = errors.New("a disk cannot shrink")
 	// ErrTooLarge means that the size exceeds the file system's maximum file size, regardless of
 	// free space.
 	ErrTooLarge = errors.New("the file system cannot hold so large a file")

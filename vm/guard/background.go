@@ -138,7 +138,7 @@ func (b *background) runResumer(ctx context.Context, socket string) {
 		case <-b.resumeRequests:
 		}
 		if err := resumeGuest(ctx, socket); err != nil {
-			b.log.Error("let the guest continue after a pause", "error", err)
+			b.log.Error("cannot resume the guest after a checkpoint pause", "error", err)
 		}
 		b.resumed.Store(true)
 		b.wake()

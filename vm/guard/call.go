@@ -71,7 +71,7 @@ func (c *Client) send(ctx context.Context, packet []byte) error {
 // exited.
 func (c *Client) disconnectError() error {
 	if r, ok := c.Exit(); ok {
-		return &GoneError{Record: &r, Detail: "the guard has ended"}
+		return &GoneError{Record: &r, Detail: "the guard has exited"}
 	}
 	select {
 	case <-c.done:
@@ -149,7 +149,7 @@ func (c *Client) callAndWaitExit(ctx context.Context, v verb, args ...uint64) er
 		return ErrDetached
 	case <-c.hangup:
 	case <-ctx.Done():
-		return fmt.Errorf("%s guest %s: QEMU (pid %d) is not gone yet: %w", verbs[v].name, c.launch.Guest.Name, c.pid, ctx.Err())
+		return fmt.Errorf("%s guest %s: QEMU (pid %d) has not exited yet: %w", verbs[v].name, c.launch.Guest.Name, c.pid, ctx.Err())
 	}
 	// The connection closed. If the guard exited, QEMU exits too, but the guard may only have
 	// dropped this client.

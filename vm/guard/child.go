@@ -32,7 +32,7 @@ type child struct {
 func spawn(l *Launch) (*child, error) {
 	program, err := exec.LookPath(l.Argv[0])
 	if err != nil {
-		return nil, fmt.Errorf("find QEMU: %w; install it or name it by its path", err)
+		return nil, fmt.Errorf("find QEMU: %w; install it or specify its full path", err)
 	}
 	null, err := os.Open(os.DevNull)
 	if err != nil {

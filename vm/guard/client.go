@@ -68,7 +68,7 @@ func (c *Client) identify(ctx context.Context) (Status, error) {
 		return s, err
 	}
 	if cred.Uid != 0 && int(cred.Uid) != os.Geteuid() || int(cred.Pid) != s.GuardPID {
-		return s, fmt.Errorf("socket %s belongs to process %d of user %d, not to a guard: remove it by hand", c.launch.Socket, cred.Pid, cred.Uid)
+		return s, fmt.Errorf("socket %s belongs to process %d of user %d, not to a guard: remove it manually", c.launch.Socket, cred.Pid, cred.Uid)
 	}
 	if s.UUID != c.launch.Guest.UUID {
 		return s, fmt.Errorf("socket %s belongs to the guard of guest %s, not of %s", c.launch.Socket, s.UUID, c.launch.Guest.UUID)

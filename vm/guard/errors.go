@@ -24,7 +24,7 @@ var (
 	// errNotStandby rejects a claim for a guest that is not, or no longer, a standby.
 	errNotStandby = errors.New("not a standby")
 	// errUnclaimed rejects a renewal or pause for a standby that has not been claimed.
-	errUnclaimed = errors.New("a standby that is not claimed")
+	errUnclaimed = errors.New("the standby has not been claimed")
 	// errNoUserfault means that userfaultfd injection failed or was never requested.
 	errNoUserfault = errors.New("the guard could not create a userfaultfd in QEMU")
 	// errMalformed means that the guard or the client could not parse a message.

@@ -65,7 +65,7 @@ func prefaultFreezeCode(text, end uintptr) error {
 
 func madvise(from, to uintptr, advice int) error {
 	if _, _, errno := unix.Syscall(unix.SYS_MADVISE, from, to-from, uintptr(advice)); errno != 0 {
-		return fmt.Errorf("advice %d: %w", advice, errno)
+		return fmt.Errorf("madvise %d: %w", advice, errno)
 	}
 	return nil
 }

@@ -53,7 +53,7 @@ func (g *eventLoop) drop(p *clientConn) {
 		g.userfault.supervised = uffd.Range{}
 	}
 	if g.pause.drop(serial) {
-		g.resume("the agent left in a pause: guest continued")
+		g.resume("the agent disconnected during a checkpoint pause: guest resumed")
 	}
 }
 

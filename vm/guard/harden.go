@@ -40,7 +40,7 @@ func harden() (hardening, error) {
 	var h hardening
 	var errs []error
 	if err := releaseStartupMemory(); err != nil {
-		errs = append(errs, fmt.Errorf("give back memory: %w", err))
+		errs = append(errs, fmt.Errorf("release startup memory: %w", err))
 	}
 	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | mclOnFault); err != nil {
 		errs = append(errs, fmt.Errorf("lock memory: %w", err))

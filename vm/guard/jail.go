@@ -15,7 +15,7 @@ import (
 )
 
 // ErrJailUnsupported means that the host or a file system lacks what a jail needs.
-var ErrJailUnsupported = errors.New("it cannot be confined")
+var ErrJailUnsupported = errors.New("cannot set up a jail on this host")
 
 // Jail describes the sandbox of a process: its user, and the files, devices and privileges it gets.
 type Jail struct {
@@ -111,7 +111,7 @@ func jailSetupError(err error) error {
 			return fmt.Errorf("%w: %w", ErrJailUnsupported, err)
 		}
 	}
-	return fmt.Errorf("confine it: %w", err)
+	return fmt.Errorf("set up the jail: %w", err)
 }
 
 // grantAccess gives the jail's user access to its files and to the socket directory.

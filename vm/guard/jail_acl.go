@@ -22,7 +22,7 @@ func chownToUser(path string, user int) error {
 		return err
 	}
 	if int(stat.Uid) != user {
-		return fmt.Errorf("the file system of %s keeps no owners: %w", path, errors.ErrUnsupported)
+		return fmt.Errorf("the file system of %s does not support file ownership: %w", path, errors.ErrUnsupported)
 	}
 	return nil
 }
@@ -74,7 +74,7 @@ func grantACL(path string, user int, perm uint16) error {
 		err = unix.Setxattr(path, aclXattr, data, 0)
 	}
 	if err != nil {
-		return fmt.Errorf("let user %d use %s: %w", user, path, err)
+		return fmt.Errorf("grant user %d access to %s: %w", user, path, err)
 	}
 	return nil
 }

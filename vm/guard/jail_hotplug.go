@@ -52,7 +52,7 @@ func (m *JailMounter) Execute(ctx context.Context, qemu Executor, command string
 	defer m.mu.Unlock()
 	if path != "" {
 		if err := m.grantAndMount(path, user); err != nil {
-			return fmt.Errorf("let QEMU use %s: %w; with `jail: false` in the settings it needs no rights of its own", path, err)
+			return fmt.Errorf("give QEMU access to %s: %w; set `jail: false` in the settings to run QEMU with the agent's permissions", path, err)
 		}
 	}
 	err := qemu.Execute(ctx, command, args, reply)

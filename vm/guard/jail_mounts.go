@@ -50,12 +50,12 @@ func InstallPaths(program string) (paths []string) {
 // buildRoot assembles the jail's root file system and pivots the current thread into it.
 func (j *Jail) buildRoot() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return fmt.Errorf("keep mounts from the host: %w", err)
+		return fmt.Errorf("stop mount propagation to the host: %w", err)
 	}
 	defer unix.Umask(unix.Umask(0o022))
 	const root = "/proc" // exists on every host, and the jail needs nothing below it
 	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
-		return fmt.Errorf("make a root: %w", err)
+		return fmt.Errorf("mount the jail's root: %w", err)
 	}
 	visible := slices.Concat(systemPaths, j.Shown)
 	if resolvConf, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && j.Network && filepath.Dir(resolvConf) != "/etc" {
@@ -80,7 +80,7 @@ func (j *Jail) buildRoot() error {
 			continue
 		}
 		if err := cmp.Or(os.MkdirAll(filepath.Dir(root+path), 0o755), unix.Mknod(root+path, unix.S_IFCHR|0o600, int(stat.Rdev)), chownToUser(root+path, j.User)); err != nil {
-			return fmt.Errorf("make %s: %w", path, err)
+			return fmt.Errorf("create device %s: %w", path, err)
 		}
 	}
 	if err := os.Chdir(root); err != nil {
@@ -102,7 +102,7 @@ func bindMount(path, root string) error {
 		err = unix.Mount(path, root+path, "", unix.MS_BIND|unix.MS_REC, "")
 	}
 	if err != nil {
-		return fmt.Errorf("show %s: %w", path, err)
+		return fmt.Errorf("bind-mount %s: %w", path, err)
 	}
 	return nil
 }

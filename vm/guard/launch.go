@@ -82,10 +82,10 @@ func (l *Launch) Validate() error {
 		bad("there is no program to run")
 	}
 	if !isSafeToken(l.Guest.UUID) || !isSafeToken(l.ID) {
-		bad("guest uuid %q and launch id %q must be words of at most 64 plain characters", l.Guest.UUID, l.ID)
+		bad("guest uuid %q and launch id %q must be 1 to 64 letters, digits, hyphens or underscores", l.Guest.UUID, l.ID)
 	}
 	if l.DeadlineNS <= 0 {
-		bad("deadline %d is not a time", l.DeadlineNS)
+		bad("deadline %d is not positive", l.DeadlineNS)
 	}
 	if _, ok := l.Isolation.wireNumber(); !ok {
 		bad("isolation %q is neither %s nor %s", l.Isolation, Freeze, Stop)

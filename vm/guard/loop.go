@@ -216,7 +216,7 @@ func (g *eventLoop) handleTimeouts(now int64) {
 	}
 	if g.pause.expire(now) {
 		g.unprotectMemory()
-		g.resume("pause exceeded its bound: guest continued")
+		g.resume("checkpoint pause timed out: guest resumed")
 	}
 	if now >= g.killAt {
 		g.kill(g.exitReason)

@@ -30,7 +30,7 @@ func Main(ctx context.Context, configPath string, log *slog.Logger) error {
 		return err
 	}
 	if err := redirectOutput(launch.LogPath); err != nil {
-		log.Warn("the guard's messages do not go to the guest's log", "error", err)
+		log.Warn("cannot redirect the guard's output to the guest's log", "error", err)
 	}
 	tuneRuntime()
 	srv, err := openServer(launch.Socket)
@@ -150,7 +150,7 @@ func startFailureRecord(l *Launch, err error) *ExitRecord {
 func reportExit(p *server, r *ExitRecord, path string, log *slog.Logger) {
 	err, ok := runWithTimeout(exitRecordTimeout, func() error { return writeExitRecord(path, r) })
 	if err != nil || !ok {
-		log.Error("leave an exit record", "error", err, "finished", ok)
+		log.Error("cannot write the exit record", "error", err, "finished", ok)
 	}
 	p.stopListening()
 	p.broadcast(appendExit(nil, r))

@@ -15,7 +15,7 @@ const (
 	qmpRecheckDelay  = 250 * time.Millisecond // a dead agent's `stop` may still be unread in QEMU's socket
 )
 
-var errTransientRunState = errors.New("QEMU is in a passing state")
+var errTransientRunState = errors.New("QEMU is in a transient run state")
 
 // resumeGuest resumes a guest that was stopped for a checkpoint. It checks again after a short
 // delay, because the agent may have died with its `stop` still unread in QEMU's socket. resumeGuest

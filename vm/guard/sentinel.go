@@ -68,7 +68,7 @@ func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 		case <-time.After(SentinelDelay):
 		}
 		if err := removeDurably(s.file); err != nil {
-			log.Error("cannot remove an activity log that nobody serves", "error", err)
+			log.Error("cannot remove the activity log after the agent disconnected", "error", err)
 		}
 	}
 }

@@ -107,7 +107,7 @@ func waitForGuard(ctx context.Context, l Launch, gone <-chan struct{}, logOffset
 			if r, ok := launchExitRecord(l); ok {
 				return nil, startError(r)
 			}
-			return nil, fmt.Errorf("the guard ended before it answered: %s", describeLogTail(l.LogPath, logOffset))
+			return nil, fmt.Errorf("the guard exited before it responded: %s", describeLogTail(l.LogPath, logOffset))
 		case <-ctx.Done():
 			return nil, fmt.Errorf("the guard does not answer (%w): %w; %s", err, ctx.Err(), describeLogTail(l.LogPath, logOffset))
 		}
@@ -189,14 +189,14 @@ func startError(r *ExitRecord) error {
 	case ReasonFailed:
 		return errors.New(r.Message)
 	}
-	return &GoneError{Record: r, Detail: "it ended at once"}
+	return &GoneError{Record: r, Detail: "QEMU exited immediately"}
 }
 
 func describeLogTail(path string, from int64) string {
 	if text := strings.TrimSpace(tail(path, from)); text != "" {
 		return "its log says:\n" + text
 	}
-	return "its log " + path + " says nothing"
+	return "its log " + path + " has no new output"
 }
 
 // Attach connects to a running guard, for example after an agent restart, and verifies the identity

@@ -76,10 +76,10 @@ func decodeStatus(fields []string) (Status, error) {
 	for _, w := range fields {
 		key, value, ok := strings.Cut(w, "=")
 		if !ok {
-			return Status{}, fmt.Errorf("%w: status word %.40q", errMalformed, w)
+			return Status{}, fmt.Errorf("%w: status field %.40q", errMalformed, w)
 		}
 		if err := s.set(key, value); err != nil {
-			return Status{}, fmt.Errorf("%w: status word %.40q", errMalformed, w)
+			return Status{}, fmt.Errorf("%w: status field %.40q", errMalformed, w)
 		}
 	}
 	if s.PID <= 0 || s.GuardPID <= 0 {

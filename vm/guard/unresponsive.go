@@ -18,13 +18,13 @@ import (
 func KillUnresponsive(ctx context.Context, configPath string) error {
 	l, err := readLaunch(configPath)
 	if errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("end guard: %w: %w", ErrNoGuard, err)
+		return fmt.Errorf("kill guard: %w: %w", ErrNoGuard, err)
 	}
 	if err != nil {
-		return fmt.Errorf("end guard: %w", err)
+		return fmt.Errorf("kill guard: %w", err)
 	}
 	if err := killGuardAndChildren(ctx, l); err != nil {
-		return fmt.Errorf("end the guard of %s: %w", l.Guest.Name, err)
+		return fmt.Errorf("kill the guard of %s: %w", l.Guest.Name, err)
 	}
 	return nil
 }
@@ -34,7 +34,7 @@ func KillUnresponsive(ctx context.Context, configPath string) error {
 func UnresponsiveHint(qemuPID int) string {
 	const text = "its guard does not answer"
 	if pid := parentPID(fmt.Sprintf("/proc/%d/stat", qemuPID)); pid > 1 {
-		return fmt.Sprintf("%s; if somebody has stopped that process, `kill -CONT %d` has it go on", text, pid)
+		return fmt.Sprintf("%s; if that process was stopped, resume it with `kill -CONT %d`", text, pid)
 	}
 	return text
 }
@@ -63,7 +63,7 @@ func killGuardAndChildren(ctx context.Context, l Launch) error {
 	// will be killed.
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil || !bytes.Contains(line, []byte("guard\x00"+l.ConfigPath+"\x00")) {
-		return fmt.Errorf("socket %s belongs to process %d, which is no guard of it: remove it by hand", l.Socket, pid)
+		return fmt.Errorf("socket %s belongs to process %d, which is not this guest's guard: remove it manually", l.Socket, pid)
 	}
 	children, err := openChildren(pid)
 	if err != nil {

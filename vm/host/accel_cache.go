@@ -81,11 +81,11 @@ func readAccelCache(path string, s accelCacheKey) (AccelResult, bool) {
 func writeAccelCache(path string, m accelCacheEntry) error {
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
-		return fmt.Errorf("keep the verdict on KVM: %w", err)
+		return fmt.Errorf("cache the KVM test result: %w", err)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
 	if err != nil {
-		return fmt.Errorf("keep the verdict on KVM: %w", err)
+		return fmt.Errorf("cache the KVM test result: %w", err)
 	}
 	_, err = f.Write(data)
 	if closeErr := f.Close(); err == nil {
@@ -96,7 +96,7 @@ func writeAccelCache(path string, m accelCacheEntry) error {
 	}
 	if err != nil {
 		_ = os.Remove(f.Name())
-		return fmt.Errorf("keep the verdict on KVM: %w", err)
+		return fmt.Errorf("cache the KVM test result: %w", err)
 	}
 	return nil
 }

@@ -53,7 +53,7 @@ func (d *AccelDetector) probeAndCache(ctx context.Context, timeout time.Duration
 		return nil
 	}
 	if err := writeAccelCache(d.cachePath, accelCacheEntry{Subject: d.cacheKey, AccelResult: r}); err != nil {
-		d.log.Warn("the next start tests KVM again", "error", err)
+		d.log.Warn("cannot cache the KVM test result; the next start tests KVM again", "error", err)
 	}
 	return nil
 }
@@ -83,7 +83,7 @@ func (d *AccelDetector) Current() AccelResult {
 func (d *AccelDetector) Wait(ctx context.Context, timeout time.Duration) AccelResult {
 	if d.Current().Passing {
 		if err := d.probeAndCache(ctx, quickProbeTimeout); err != nil && ctx.Err() == nil {
-			d.log.Warn("cannot test KVM; it is tried again", "error", err)
+			d.log.Warn("cannot test KVM; will retry", "error", err)
 		}
 	}
 	select {
@@ -121,7 +121,7 @@ func (d *AccelDetector) Run(ctx context.Context) {
 			timeout = min(3*timeout, maxProbeTimeout)
 		}
 		if err := d.probeAndCache(ctx, timeout); err != nil && ctx.Err() == nil {
-			d.log.Warn("cannot test KVM; it is tried again", "error", err)
+			d.log.Warn("cannot test KVM; will retry", "error", err)
 		}
 	}
 }

@@ -85,7 +85,7 @@ func (p *guestProgress) activity() string {
 func guestFile(image []byte) (*os.File, error) {
 	fd, err := unix.MemfdCreate("accel-guest", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make a file for the test guest: %w", err)
+		return nil, fmt.Errorf("create a file for the test guest: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), "accel-guest")
 	if _, err := f.Write(image); err != nil {

@@ -53,7 +53,7 @@ func (r AccelResult) logTo(log *slog.Logger) {
 	case r.Accel == KVM:
 		log.Info("guests run with KVM", "reason", r.Reason)
 	case r.Pending:
-		log.Warn("KVM has not answered yet whether it works; it is asked again", "reason", r.Reason)
+		log.Warn("the KVM test was inconclusive; will retry", "reason", r.Reason)
 	default:
 		log.Warn("guests run slowly with TCG, because KVM does not work on this host", "reason", r.Reason)
 	}
@@ -96,7 +96,7 @@ var kvmDeviceProblem = func(device string) string {
 	defer f.Close()
 	const getAPIVersion = 0xae00
 	if version, err := unix.IoctlRetInt(int(f.Fd()), getAPIVersion); err != nil || version != 12 {
-		return fmt.Sprintf("%s does not speak KVM's API 12 (it says %d, %v)", device, version, err)
+		return fmt.Sprintf("%s does not support KVM API version 12 (got %d, %v)", device, version, err)
 	}
 	return ""
 }

@@ -70,7 +70,7 @@ func (t accelProbe) run(ctx context.Context, image []byte) (probeOutcome, error)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
-		return probeOutcome{}, fmt.Errorf("start QEMU to try %s: %w", t.accel, err)
+		return probeOutcome{}, fmt.Errorf("start QEMU to test %s: %w", t.accel, err)
 	}
 	err = cmd.Wait()
 	if ctx.Err() != nil {

@@ -86,7 +86,7 @@ func (p *QEMUProber) Current() (QEMUCapabilities, error) {
 	}
 	info, err := os.Stat(p.program)
 	if err != nil {
-		return QEMUCapabilities{}, fmt.Errorf("look at QEMU's program: %w", err)
+		return QEMUCapabilities{}, fmt.Errorf("stat the QEMU binary: %w", err)
 	}
 	p.probeMu.Lock()
 	defer p.probeMu.Unlock()
@@ -142,7 +142,7 @@ func probeQEMU(program string, devices []string) (caps QEMUCapabilities, err err
 	list := func(option string) string {
 		out, failed := exec.CommandContext(ctx, program, option, "help").Output()
 		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("ask QEMU what it has (%s %s help): %w", program, option, failed))
+			err = errors.Join(err, fmt.Errorf("query QEMU's capabilities (%s %s help): %w", program, option, failed))
 			return ""
 		}
 		return string(out)

@@ -17,11 +17,11 @@ type System struct{ Root string }
 func (s System) AvailableMemory() (int64, error) {
 	data, err := os.ReadFile(s.path("/proc/meminfo"))
 	if err != nil {
-		return 0, fmt.Errorf("find out how much memory is left: %w", err)
+		return 0, fmt.Errorf("read available memory: %w", err)
 	}
 	kilobytes, ok := statValue(string(data), "MemAvailable:")
 	if !ok {
-		return 0, fmt.Errorf("find out how much memory is left: %s has no MemAvailable", s.path("/proc/meminfo"))
+		return 0, fmt.Errorf("read available memory: %s has no MemAvailable", s.path("/proc/meminfo"))
 	}
 	left := kilobytes << 10
 	for _, g := range s.memoryCgroups() {

@@ -96,7 +96,7 @@ func (t *connTable) restore(all []connInfo) {
 }
 
 // errConnList means that the connection list of a checkpoint cannot be decoded.
-var errConnList = errors.New("the list of the guest's connections is damaged")
+var errConnList = errors.New("the guest's TCP connection list is corrupt")
 
 // encodedIPv6 marks an IPv6 connection in an encoded list. Each entry holds the NIC index, a byte
 // with this bit and the number of VLAN tags, the tags, both MAC addresses, and the IP address and

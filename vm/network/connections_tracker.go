@@ -99,7 +99,7 @@ func (w *ConnTracker) Run(ctx context.Context) {
 	if resumed != nil {
 		var err error
 		if open, err = decodeConns(resumed.Connections); err != nil {
-			w.config.Log.Warn("after the resume only connections on which somebody speaks are judged", "error", err)
+			w.config.Log.Warn("cannot read the checkpoint's connection list; idle TCP connections are not checked after the resume", "error", err)
 		}
 		for i := range w.nics {
 			w.nics[i].restore(open[i])
@@ -113,7 +113,7 @@ func (w *ConnTracker) Run(ctx context.Context) {
 		if c := &w.nics[i]; c.tap != "" {
 			wg.Go(func() {
 				if err := w.trackNIC(ctx, c, open[i]); err != nil && ctx.Err() == nil {
-					w.config.Log.Warn("cannot watch the connections of a card of the guest: those that a takeover breaks hang", "error", err)
+					w.config.Log.Warn("cannot track the TCP connections of a guest NIC; connections broken by a failover will hang", "error", err)
 				}
 			})
 		}
@@ -178,7 +178,7 @@ func (w *ConnTracker) detectBreaks(c *trackedNIC, socket *packetSocket, detector
 	send := func(frames []frame) {
 		for _, f := range frames {
 			if err := socket.send(f); err != nil {
-				w.config.Log.Debug("cannot send to an end of a connection", "error", err)
+				w.config.Log.Debug("cannot inject a frame into a TCP connection", "error", err)
 			}
 		}
 	}

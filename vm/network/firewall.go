@@ -16,7 +16,7 @@ import (
 
 // FirewallAdvice returns instructions for unblocking a bridge that BlockedBridges reports.
 func FirewallAdvice(bridge string) string {
-	return fmt.Sprintf("let it through, as with `iptables -I FORWARD -i %s -o %[1]s -j ACCEPT`, at every boot", bridge)
+	return fmt.Sprintf("allow the traffic at every boot, for example with `iptables -I FORWARD -i %s -o %[1]s -j ACCEPT`", bridge)
 }
 
 // bridgeNFCallPath is the sysctl that makes bridged traffic pass through the host's firewall.
@@ -52,7 +52,7 @@ func BlockedBridges() ([]string, error) {
 	}
 	links, err := retryDump(netlink.LinkList)
 	if err != nil {
-		return nil, fmt.Errorf("list the network's links: %w", err)
+		return nil, fmt.Errorf("list network interfaces: %w", err)
 	}
 	var blocked []string
 	for _, link := range links {
@@ -99,7 +99,7 @@ type nlAttrs map[uint16][]byte
 func parseAttrs(data []byte) (nlAttrs, error) {
 	list, err := nl.ParseRouteAttr(data)
 	if err != nil {
-		return nil, fmt.Errorf("read an answer of nf_tables: %w", err)
+		return nil, fmt.Errorf("parse an nf_tables reply: %w", err)
 	}
 	found := nlAttrs{}
 	for _, a := range list {

@@ -31,7 +31,7 @@ func legacyForwardFilter() (forwardFilter, error) {
 		t, err = readLegacyFilter()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the firewall's old rules: %w", err)
+		return nil, fmt.Errorf("read the iptables-legacy rules: %w", err)
 	}
 	policy, err := t.rule(t.last)
 	if err != nil || policy.verdict != -verdictDrop-1 {

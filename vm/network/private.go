@@ -48,7 +48,7 @@ func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePre
 func CheckPrivate(name, bridge string) error {
 	switch {
 	case name == "" && isPrivate(bridge):
-		return fmt.Errorf("bridge %s: say network=%s", bridge, strings.TrimPrefix(bridge, privatePrefix))
+		return fmt.Errorf("bridge %s belongs to a private network: use network=%s", bridge, strings.TrimPrefix(bridge, privatePrefix))
 	case name != "" && !privateNamePattern.MatchString(name):
 		return fmt.Errorf("network %q: use 1 to 11 of a-z, 0-9 and '-'", name)
 	case name != "" && bridge != PrivateBridge(name):
@@ -62,14 +62,14 @@ func ensurePrivateBridge(name string) (netlink.Link, error) {
 	defer privateBridgeMu.Unlock()
 	err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}, MulticastSnooping: new(false)})
 	if err != nil && !errors.Is(err, unix.EEXIST) {
-		return nil, fmt.Errorf("make bridge %s: %w", name, err)
+		return nil, fmt.Errorf("create bridge %s: %w", name, err)
 	}
 	link, err := netlink.LinkByName(name)
 	if err != nil || link.Attrs().RawFlags&unix.IFF_UP != 0 {
 		return link, err
 	}
 	if err := errors.Join(attachProgram(link, netlink.HANDLE_MIN_INGRESS, constantProgram(tcDrop)), attachProgram(link, netlink.HANDLE_MIN_EGRESS, constantProgram(tcDrop))); err != nil {
-		return nil, fmt.Errorf("keep the host off bridge %s: %w", name, err)
+		return nil, fmt.Errorf("isolate the host from bridge %s: %w", name, err)
 	}
 	return link, netlink.LinkSetUp(link)
 }
@@ -90,7 +90,7 @@ func OpenTrunk(name string) (*os.File, error) {
 		LinkAttrs: netlink.LinkAttrs{Name: trunkPrefix + name}, Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true, Queues: 1,
 	}
 	if err := netlink.LinkAdd(tap); err != nil {
-		return nil, fmt.Errorf("make tap %s: %w", tap.Name, err)
+		return nil, fmt.Errorf("create tap %s: %w", tap.Name, err)
 	}
 	disableIPv6(tap.Name)
 	if err := errors.Join(enslave(tap, bridge), netlink.LinkSetUp(tap)); err != nil {

@@ -46,9 +46,9 @@ func (r Rules) Check(bridged bool) error {
 	case r.VLAN < 0 || r.VLAN > 4094:
 		return fmt.Errorf("vlan %d: use 1 to 4094", r.VLAN)
 	case len(r.IP) > maxFilterAddresses:
-		return fmt.Errorf("%d times ip: at most %d", len(r.IP), maxFilterAddresses)
+		return fmt.Errorf("ip is given %d times: use at most %d", len(r.IP), maxFilterAddresses)
 	case !bridged && (r.filtersSource() || r.VLAN != 0):
-		return errors.New("vlan, filter and ip are for a card on a bridge or a network")
+		return errors.New("vlan, filter and ip require a NIC on a bridge or a network")
 	}
 	_, err := r.prefixes()
 	return err
@@ -84,7 +84,7 @@ func (r Rules) PrepareTap(tap string, user int) error {
 	}
 	// Ignore EINVAL: in a container the user may not exist, and QEMU then runs without a sandbox.
 	if err := withExistingTap(tap, func(fd int) error { return unix.IoctlSetInt(fd, unix.TUNSETOWNER, user) }); err != nil && !errors.Is(err, unix.EINVAL) {
-		return fmt.Errorf("give tap %s to QEMU: %w", tap, err)
+		return fmt.Errorf("make QEMU the owner of tap %s: %w", tap, err)
 	}
 	if !r.filtersSource() && r.VLAN == 0 {
 		return nil
@@ -104,7 +104,7 @@ func (r Rules) Apply(tap string) error {
 		err = r.AddBridgeVLAN(tap)
 	}
 	if err != nil {
-		return fmt.Errorf("filter what passes tap %s: %w; a card with filter=off, and without vlan and ip, needs no filter", tap, err)
+		return fmt.Errorf("install the traffic filter on tap %s: %w; a NIC with filter=off, and without vlan and ip, needs no filter", tap, err)
 	}
 	return nil
 }

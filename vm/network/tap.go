@@ -48,14 +48,14 @@ func AttachTap(tap, bridge, guestMAC string, queues int) (err error) {
 		}
 	}()
 	if !managedTapPattern.MatchString(tap) {
-		return errors.New("not a name given by this program")
+		return errors.New("not a name given by vmctl")
 	}
 	mac, err := net.ParseMAC(guestMAC)
 	if err != nil {
 		return err
 	}
 	if len(mac) != 6 {
-		return fmt.Errorf("%q is not the MAC address of a card", guestMAC)
+		return fmt.Errorf("%q is not a 48-bit MAC address", guestMAC)
 	}
 	master, err := findBridge(bridge)
 	if err != nil {
@@ -93,7 +93,7 @@ func pinBridgeMAC(bridge netlink.Link, tap net.HardwareAddr) error {
 		}
 	}
 	if err := netlink.LinkSetHardwareAddr(bridge, bridge.Attrs().HardwareAddr); err != nil {
-		return fmt.Errorf("keep the bridge's address: %w", err)
+		return fmt.Errorf("pin the bridge's MAC address: %w", err)
 	}
 	return nil
 }
@@ -118,13 +118,13 @@ func joinBridge(tap string, master netlink.Link, mac net.HardwareAddr) error {
 		return err
 	}
 	if err := netlink.LinkSetHardwareAddr(link, mac); err != nil {
-		return fmt.Errorf("set its address: %w", err)
+		return fmt.Errorf("set the MAC address: %w", err)
 	}
 	if err := enslave(link, master); err != nil {
 		return err
 	}
 	if err := netlink.LinkSetUp(link); err != nil {
-		return fmt.Errorf("set it up: %w", err)
+		return fmt.Errorf("bring the link up: %w", err)
 	}
 	return nil
 }
@@ -132,10 +132,10 @@ func joinBridge(tap string, master netlink.Link, mac net.HardwareAddr) error {
 func enslave(link, master netlink.Link) error {
 	// A bridge takes the smallest MTU of its ports.
 	if err := netlink.LinkSetMTU(link, master.Attrs().MTU); err != nil {
-		return fmt.Errorf("set its MTU: %w", err)
+		return fmt.Errorf("set the MTU: %w", err)
 	}
 	if err := netlink.LinkSetMaster(link, master); err != nil {
-		return fmt.Errorf("join: %w", err)
+		return fmt.Errorf("add the port to the bridge: %w", err)
 	}
 	return nil
 }
@@ -146,7 +146,7 @@ func enslave(link, master netlink.Link) error {
 // alone.
 func ReattachTap(tap, bridge string) (joined bool, err error) {
 	if !managedTapPattern.MatchString(tap) {
-		return false, fmt.Errorf("put tap %s on bridge %s again: not a name given by this program", tap, bridge)
+		return false, fmt.Errorf("reattach tap %s to bridge %s: not a name given by vmctl", tap, bridge)
 	}
 	link, err := netlink.LinkByName(tap)
 	if isLinkNotFound(err) || err == nil && link.Attrs().MasterIndex != 0 {
@@ -163,7 +163,7 @@ func ReattachTap(tap, bridge string) (joined bool, err error) {
 		err = enslave(link, master)
 	}
 	if err != nil && !isLinkNotFound(err) {
-		return false, fmt.Errorf("put tap %s on its bridge again: %w", tap, err)
+		return false, fmt.Errorf("reattach tap %s to its bridge: %w", tap, err)
 	}
 	return err == nil, nil
 }
@@ -187,7 +187,7 @@ const tapQueueLen = 1000
 // the guest arrives.
 func SetLink(tap string, to LinkState) error {
 	if !managedTapPattern.MatchString(tap) {
-		return fmt.Errorf("set link of tap %s: not a name given by this program", tap)
+		return fmt.Errorf("set link of tap %s: not a name given by vmctl", tap)
 	}
 	link, err := netlink.LinkByName(tap)
 	if err == nil {
@@ -209,7 +209,7 @@ func SetLink(tap string, to LinkState) error {
 // RemoveTap deletes a tap created by AttachTap, and its IFB device. A missing tap is not an error.
 func RemoveTap(tap string) error {
 	if !managedTapPattern.MatchString(tap) {
-		return fmt.Errorf("remove tap %s: not a name given by this program", tap)
+		return fmt.Errorf("remove tap %s: not a name given by vmctl", tap)
 	}
 	link, err := netlink.LinkByName(tap)
 	if isLinkNotFound(err) {
@@ -231,7 +231,7 @@ func RemoveTap(tap string) error {
 func CheckTap(name string) error {
 	link, err := netlink.LinkByName(name)
 	if isLinkNotFound(err) {
-		return fmt.Errorf("%w: %s: make it with \"ip tuntap add %s mode tap vnet_hdr\"", errNoTap, name, name)
+		return fmt.Errorf("%w: %s: create it with \"ip tuntap add %s mode tap vnet_hdr\"", errNoTap, name, name)
 	}
 	if err != nil {
 		return fmt.Errorf("look up tap %s: %w", name, err)
@@ -263,7 +263,7 @@ func findBridge(name string) (netlink.Link, error) {
 		return nil, fmt.Errorf("look up bridge %s: %w", name, err)
 	}
 	if link.Type() != "bridge" {
-		return nil, fmt.Errorf("%w: %s is a %s, not a bridge of Linux: make one, and %s", errNoBridge, name, link.Type(), BridgeAdvice)
+		return nil, fmt.Errorf("%w: %s is a %s, not a Linux bridge: create one, and %s", errNoBridge, name, link.Type(), BridgeAdvice)
 	}
 	return link, nil
 }
@@ -286,7 +286,7 @@ func recreateTap(name string, multiqueue bool) error {
 		return err
 	}
 	return withTap(name, multiqueue, func(fd int) error {
-		return os.NewSyscallError("keep it", unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1))
+		return os.NewSyscallError("make the tap persistent", unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1))
 	})
 }
 
@@ -329,7 +329,7 @@ func withTap(name string, multiqueue bool, do func(fd int) error) error {
 		if errors.Is(err, unix.EBUSY) {
 			return ErrTapInUse
 		}
-		return fmt.Errorf("take hold of it: %w", err)
+		return fmt.Errorf("open the tap: %w", err)
 	}
 	return do(fd)
 }

@@ -14,11 +14,11 @@ import (
 func BridgesWithUplink() ([]string, error) {
 	links, err := retryDump(netlink.LinkList)
 	if err != nil {
-		return nil, fmt.Errorf("list the network's links: %w", err)
+		return nil, fmt.Errorf("list network interfaces: %w", err)
 	}
 	addrs, err := retryDump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
-		return nil, fmt.Errorf("list the network's addresses: %w", err)
+		return nil, fmt.Errorf("list network addresses: %w", err)
 	}
 	hasUplink := map[int]bool{}
 	for _, link := range links {

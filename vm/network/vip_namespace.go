@@ -69,7 +69,7 @@ func openServiceNamespace(node string, vip VIP) (_ *serviceNamespace, err error)
 	sum := sha256.Sum256(fmt.Append(nil, node, vip.Address.Addr()))
 	s := &serviceNamespace{VIP: vip, port: fmt.Sprintf("%s%x", ServicePortPrefix, vip.Address.Addr().As4()), mac: slices.Concat(serviceMACPrefix, sum[:4]), seen: map[netip.AddrPort]bool{}}
 	if err := onLockedThread(func() (err error) { s.handle, err = netns.New(); return err }); err != nil {
-		return nil, fmt.Errorf("make a network namespace: %w", err)
+		return nil, fmt.Errorf("create a network namespace: %w", err)
 	}
 	defer func() {
 		if err != nil {
@@ -105,7 +105,7 @@ func (s *serviceNamespace) close() {
 // it also sends a gratuitous ARP.
 func (s *serviceNamespace) probe(announce bool) (h probeResult, err error) {
 	if port, err := netlink.LinkByName(s.port); err != nil || port.Attrs().MasterIndex == 0 || port.Attrs().Flags&net.FlagUp == 0 {
-		return h, fmt.Errorf("it is off the bridge %s", s.Bridge)
+		return h, fmt.Errorf("the service's port is down or detached from bridge %s", s.Bridge)
 	}
 	address := s.Address.Addr().AsSlice()
 	request := func(from []byte) {
@@ -182,7 +182,7 @@ func (s *serviceNamespace) route(instances []netip.AddrPort) error {
 		}})
 	}
 	if err := s.inside(c.Flush); err != nil {
-		return fmt.Errorf("have nftables spread connections: %w", err)
+		return fmt.Errorf("install the nftables load-balancing rules: %w", err)
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ type ServiceState struct {
 func RunService(ctx context.Context, node string, service func() *Service, report func(ServiceState)) {
 	for ctx.Err() == nil {
 		if err := runServiceOnce(ctx, node, service, report); err != nil {
-			report(ServiceState{Problem: fmt.Sprintf("node %s cannot have its address: %v", node, err)})
+			report(ServiceState{Problem: fmt.Sprintf("node %s cannot hold the service's address: %v", node, err)})
 			select {
 			case <-time.After(2 * time.Second):
 			case <-ctx.Done():

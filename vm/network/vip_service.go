@@ -30,7 +30,7 @@ type Service struct {
 func ParseService(bridge, address, gateway, check string, ports []int, to []string) (s Service, err error) {
 	s.Bridge, s.Check = bridge, check
 	if s.Address, err = netip.ParsePrefix(address); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {
-		return s, fmt.Errorf("address %q: use one of IPv4 with the length of its network, such as 192.168.1.80/24", address)
+		return s, fmt.Errorf("address %q: use an IPv4 address with a prefix length, such as 192.168.1.80/24", address)
 	}
 	parseOnLink := func(option, text string) (netip.Addr, error) {
 		addr, err := netip.ParseAddr(text)
@@ -46,7 +46,7 @@ func ParseService(bridge, address, gateway, check string, ports []int, to []stri
 		return s, fmt.Errorf("check %q: use a path, such as /health", check)
 	}
 	if n := len(ports) * len(to); n == 0 || n > maxInstances || bridge == "" {
-		return s, fmt.Errorf("give a bridge, a port, and an instance to go to; ports times instances are %d at most", maxInstances)
+		return s, fmt.Errorf("a service needs a bridge, a port and an instance; ports times instances may be %d at most", maxInstances)
 	}
 	for _, port := range ports {
 		for _, text := range to {

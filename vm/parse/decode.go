@@ -37,7 +37,7 @@ type Hints struct {
 
 // builtinExpected is Hints.Expected for the built-in types.
 var builtinExpected = map[string]string{
-	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of words",
+	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of strings",
 	"map[string]string": "a mapping (name: value)",
 }
 
@@ -75,9 +75,9 @@ func decodeDocument(data []byte, into any, hints Hints) error {
 		return Problems{hint}
 	}
 	if err := decoder.Decode(&more); err == nil {
-		return Problems{fmt.Sprintf("line %d: a second YAML document begins here: put all into the first one, or into a file of its own", more.Line)}
+		return Problems{fmt.Sprintf("line %d: a second YAML document begins here: merge it into the first one, or move it to its own file", more.Line)}
 	} else if !errors.Is(err, io.EOF) {
-		return Problems{"the file goes on behind its end: begin its words in the same column, and leave out `---` and `...`"}
+		return Problems{"the file continues after the end of the document: indent top-level keys equally, and remove `---` and `...`"}
 	}
 	if err := checkShape(&document); err != nil {
 		return err

@@ -13,7 +13,7 @@ var missingSpace = regexp.MustCompile(`^ *(?:- +)?([\w-]+):([^ /\r]+)`)
 
 // yamlErrorHints rewrites messages of the YAML parser into advice.
 var yamlErrorHints = strings.NewReplacer(
-	"mapping values are not allowed in this context", "begin words that belong together in the same column, and put a value that has a colon and a blank into quotes",
+	"mapping values are not allowed in this context", "indent keys of the same level equally, and quote a value that contains a colon followed by a space",
 )
 
 // syntaxHint describes the first common mistake in a file that is not valid YAML, or returns "" if
@@ -24,10 +24,10 @@ func syntaxHint(data []byte) string {
 			return fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", i+1, strings.TrimSpace(line))
 		}
 		if content := strings.TrimLeft(line, " "); strings.HasPrefix(content, "\t") && strings.TrimSpace(content) != "" {
-			return fmt.Sprintf("line %d: a tab stands before the words: write blanks instead", i+1)
+			return fmt.Sprintf("line %d: a tab is used for indentation: use spaces instead", i+1)
 		}
 		if m := missingSpace.FindStringSubmatch(line); m != nil {
-			return fmt.Sprintf("line %d: write a plain blank behind the colon: `%s: %s`", i+1, m[1], strings.Trim(m[2], "\u00a0\u202f\u2009"))
+			return fmt.Sprintf("line %d: put an ordinary space after the colon: `%s: %s`", i+1, m[1], strings.Trim(m[2], "\u00a0\u202f\u2009"))
 		}
 	}
 	return ""

@@ -19,7 +19,7 @@ import (
 
 // ErrStreamEnded means that QEMU accepts no more pages, because the migration has completed or
 // failed.
-var ErrStreamEnded = errors.New("QEMU takes no more memory")
+var ErrStreamEnded = errors.New("QEMU accepts no more post-copy pages")
 
 // socketNamePrefix starts the abstract address of the source's socket, by which Reattach finds it.
 const socketNamePrefix = "@vmctl-feed-"
@@ -48,7 +48,7 @@ func Reattach(ctx context.Context, pid int, ramPath, ramBlock string, size int64
 		return nil, ErrStreamEnded
 	}
 	if err != nil {
-		return nil, fmt.Errorf("find the connection on which the memory comes: %w", err)
+		return nil, fmt.Errorf("find QEMU's post-copy connection: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	file, err := os.Open(ramPath)
@@ -82,7 +82,7 @@ func presenceChecker(ram *os.File) func(page int64) (bool, error) {
 				to, err = unix.Seek(int(ram.Fd()), from, unix.SEEK_HOLE)
 			}
 			if err != nil {
-				return false, fmt.Errorf("look which memory is there: %w", err)
+				return false, fmt.Errorf("find the pages present in the RAM file: %w", err)
 			}
 		}
 		return at >= from, nil

@@ -41,13 +41,13 @@ func Start(conn io.ReadWriteCloser, state []byte, ramBlock string, size int64, o
 		return nil, err
 	}
 	if _, err := conn.Write(preamble); err != nil {
-		return nil, fmt.Errorf("send the devices' state to QEMU: %w", err)
+		return nil, fmt.Errorf("send the device state to QEMU: %w", err)
 	}
 	return newSource(conn, ramBlock, size), nil
 }
 
 // errProtocol means that QEMU sent an unexpected message. The Source is unusable afterwards.
-var errProtocol = errors.New("QEMU says something else than expected")
+var errProtocol = errors.New("unexpected post-copy message from QEMU")
 
 // Resume continues a stream that another process started. It pings QEMU, whose reply proves that
 // all earlier pages have been placed, and then calls isPresent for each page.
@@ -55,13 +55,13 @@ func Resume(conn io.ReadWriteCloser, ramBlock string, size int64, isPresent func
 	s := newSource(conn, ramBlock, size)
 	const pingValue = 0x766d6374
 	if _, err := conn.Write(appendCommand(nil, commandPing, binary.BigEndian.AppendUint32(nil, pingValue))); err != nil {
-		return nil, fmt.Errorf("ask QEMU for a sign: %w", err)
+		return nil, fmt.Errorf("ping QEMU: %w", err)
 	}
 	for {
 		// Earlier page requests are discarded. Those pages arrive with the background transfer.
 		kind, data, err := s.readMessage()
 		if err != nil {
-			return nil, fmt.Errorf("wait for a sign of QEMU: %w", err)
+			return nil, fmt.Errorf("wait for QEMU's reply to the ping: %w", err)
 		}
 		if kind == returnPong && len(data) == 4 && binary.BigEndian.Uint32(data) == pingValue {
 			break
@@ -103,13 +103,13 @@ func (s *Source) NextRequest() (offset int64, err error) {
 			err = io.ErrUnexpectedEOF
 		}
 		if err != nil {
-			return 0, fmt.Errorf("listen to QEMU: %w", err)
+			return 0, fmt.Errorf("read QEMU's page requests: %w", err)
 		}
 		switch {
 		case kind == returnShut && len(data) == 4 && binary.BigEndian.Uint32(data) == 0:
 			return 0, io.EOF
 		case kind == returnShut:
-			return 0, fmt.Errorf("QEMU did not take the memory: %w", errProtocol)
+			return 0, fmt.Errorf("QEMU failed to load the guest's memory: %w", errProtocol)
 		case kind != returnPong:
 			return s.parsePageRequest(kind, data)
 		}
@@ -118,11 +118,11 @@ func (s *Source) NextRequest() (offset int64, err error) {
 
 func (s *Source) parsePageRequest(kind uint16, data []byte) (int64, error) {
 	if len(data) < 12 || kind == returnRequestPagesID && (len(data) < 13 || string(data[13:]) != s.ramBlock) {
-		return 0, fmt.Errorf("it wants memory that is no RAM, %q: %w", data, errProtocol)
+		return 0, fmt.Errorf("page request %q is not for guest RAM: %w", data, errProtocol)
 	}
 	offset := int64(binary.BigEndian.Uint64(data))
 	if offset < 0 || offset%PageSize != 0 || offset >= s.size {
-		return 0, fmt.Errorf("it wants the page at %d: %w", offset, errProtocol)
+		return 0, fmt.Errorf("page request for invalid offset %d: %w", offset, errProtocol)
 	}
 	return offset, nil
 }
@@ -139,7 +139,7 @@ func (s *Source) isSent(page int64) bool { return s.sent[page/64]&(1<<(page%64))
 // SendPages sends whole pages, starting at offset. It skips pages that QEMU already has.
 func (s *Source) SendPages(offset int64, data []byte) error {
 	if offset%PageSize != 0 || len(data)%PageSize != 0 || offset < 0 || offset+int64(len(data)) > s.size {
-		return fmt.Errorf("send %d bytes at %d of the guest's memory to QEMU: they are not in it", len(data), offset)
+		return fmt.Errorf("send %d bytes at offset %d to QEMU: the range is unaligned or outside guest RAM", len(data), offset)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

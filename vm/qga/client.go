@@ -22,7 +22,7 @@ var (
 	// errClosed means that either side closed the connection.
 	errClosed = errors.New("the connection to the guest agent is closed")
 	// errProtocol means that the other end does not speak the guest agent protocol.
-	errProtocol = errors.New("not the words of a guest agent")
+	errProtocol = errors.New("invalid response from the guest agent")
 )
 
 // Error is an error reply from the agent.

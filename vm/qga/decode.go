@@ -75,7 +75,7 @@ func (r *reader) skipTo(id int64) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: too much without the answer to a sync", errProtocol)
+	return fmt.Errorf("%w: too much data before the reply to guest-sync-delimited", errProtocol)
 }
 
 // decodeReply parses one reply. It returns an *Error for an error reply.

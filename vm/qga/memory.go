@@ -31,7 +31,7 @@ func (c *Client) MemoryUsed(ctx context.Context) (float64, error) {
 	}
 	total, available := sizes["MemTotal"], sizes["MemAvailable"]
 	if !(total > 0 && available >= 0 && available <= total) || !strings.Contains(string(read.Text), "MemAvailable:") {
-		return 0, fmt.Errorf("%w: its %s says nothing of its memory", errProtocol, path)
+		return 0, fmt.Errorf("%w: the guest's %s has no valid MemTotal and MemAvailable", errProtocol, path)
 	}
 	return 1 - available/total, nil
 }

@@ -21,7 +21,7 @@ func QueryActivity(ctx context.Context, c Executor, port string) (s Activity, er
 		Open  bool   `json:"frontend-open"`
 	}
 	if err := c.Execute(ctx, "query-chardev", nil, &ports); err != nil {
-		return s, fmt.Errorf("look for signs of life: %w", err)
+		return s, fmt.Errorf("query guest activity: %w", err)
 	}
 	for _, p := range ports {
 		s.PortOpen = s.PortOpen || p.Label == port && p.Open
@@ -35,7 +35,7 @@ func QueryActivity(ctx context.Context, c Executor, port string) (s Activity, er
 		} `json:"stats"`
 	}
 	if err := c.Execute(ctx, "query-blockstats", nil, &disks); err != nil {
-		return s, fmt.Errorf("look for signs of life: %w", err)
+		return s, fmt.Errorf("query guest activity: %w", err)
 	}
 	for _, d := range disks {
 		s.DiskOps += d.Stats.Reads + d.Stats.Writes + d.Stats.Flushes + d.Stats.Discards

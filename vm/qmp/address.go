@@ -9,7 +9,7 @@ import (
 )
 
 // ErrNotMapped means that a guest address is unmapped or belongs to a different memory region.
-var ErrNotMapped = errors.New("it is not at its address")
+var ErrNotMapped = errors.New("the memory is not mapped at the expected guest address")
 
 var gpa2hvaPattern = regexp.MustCompile(`^Host virtual address for 0x[0-9a-f]+ \((.+)\) is 0x([0-9a-f]+)`)
 

@@ -44,7 +44,7 @@ func (e *Error) Error() string {
 // canceledError returns the error for a command whose context ended before the reply arrived.
 func canceledError(ctx context.Context, command string, sent bool) error {
 	if !sent {
-		return fmt.Errorf("qmp: %s: %w, its turn did not come in time: %w", command, ErrNotSent, ctx.Err())
+		return fmt.Errorf("qmp: %s: %w, still queued behind another command: %w", command, ErrNotSent, ctx.Err())
 	}
 	return fmt.Errorf("qmp: %s: no reply in time, QEMU may still carry it out: %w", command, ctx.Err())
 }

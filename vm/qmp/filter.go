@@ -105,7 +105,7 @@ func qomList(ctx context.Context, c Executor, path string) (map[string]bool, err
 		Name string `json:"name"`
 	}
 	if err := c.Execute(ctx, "qom-list", map[string]any{"path": path}, &found); err != nil {
-		return nil, fmt.Errorf("look what QEMU has in %s: %w", path, err)
+		return nil, fmt.Errorf("list QEMU's objects in %s: %w", path, err)
 	}
 	names := map[string]bool{}
 	for _, f := range found {

@@ -101,7 +101,7 @@ func isLoaded(ctx context.Context, c Executor) (bool, error) {
 		return true, nil
 	case StateInMigrate:
 	default:
-		return false, fmt.Errorf("QEMU is in the state %q instead", status.Status)
+		return false, fmt.Errorf("QEMU is in the unexpected run state %q", status.Status)
 	}
 	var migration struct {
 		Status string `json:"status"`

@@ -83,7 +83,7 @@ func RAMBlocks(ctx context.Context, c Executor) (map[string]int64, error) {
 	return parseRAMBlocks(output)
 }
 
-var errRAMBlocks = errors.New("qmp: QEMU does not say what memory it has")
+var errRAMBlocks = errors.New("qmp: cannot parse QEMU's list of RAM blocks")
 
 // parseRAMBlocks parses lines such as "pc.rom 4 KiB 0x0000000000040000 0x0000000000020000
 // 0x0000000000020000 0x..".

@@ -13,7 +13,7 @@ import (
 const requestTimeout = 2 * time.Second
 
 // ErrGone means that the connection to the daemon is closed.
-var ErrGone = errors.New("the keeper of the watchdog is gone")
+var ErrGone = errors.New("the watchdog daemon is gone")
 
 // Client is an agent's connection to the watchdog daemon. It is not safe for concurrent use.
 type Client struct {
@@ -27,7 +27,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unixpacket", socket)
 	if err != nil {
-		return nil, fmt.Errorf("connect to the keeper of the watchdog: %w", err)
+		return nil, fmt.Errorf("connect to the watchdog daemon: %w", err)
 	}
 	c := &Client{conn.(*net.UnixConn), make(chan State, 1), make(chan struct{})}
 	go c.readLoop() // runs until Close or until the daemon exits
@@ -86,7 +86,7 @@ func (c *Client) exchange(ctx context.Context, r request) (State, error) {
 		return State{}, ErrGone
 	case <-ctx.Done():
 		_ = c.Close()
-		return State{}, fmt.Errorf("the keeper of the watchdog does not answer: %w", ctx.Err())
+		return State{}, fmt.Errorf("the watchdog daemon does not respond: %w", ctx.Err())
 	}
 }
 

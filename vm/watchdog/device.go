@@ -49,7 +49,7 @@ func Open(path string) (Device, error) {
 	if getErr != nil || accepted <= 0 {
 		d := &kernelDevice{file: file}
 		_ = d.Disarm()
-		return nil, fmt.Errorf("open the watchdog: %s does not tell its timeout (%v, %v): is it a watchdog?", path, err, getErr)
+		return nil, fmt.Errorf("open the watchdog: %s does not report its timeout (%v, %v): is it a watchdog?", path, err, getErr)
 	}
 	return &kernelDevice{file: file, timeout: time.Duration(accepted) * time.Second, canDisarm: !Inspect(path).NoWayOut}, nil
 }

@@ -18,17 +18,17 @@ import (
 const attachTimeout = 500 * time.Millisecond
 
 // errRunning means that another daemon serves the socket.
-var errRunning = errors.New("a keeper of the watchdog runs already")
+var errRunning = errors.New("a watchdog daemon is already running")
 
 // Main runs the watchdog daemon until the device is no longer needed. After ctx is canceled, Main
 // returns as soon as no guest needs the device.
 func Main(ctx context.Context, c Config) error {
 	listener, err := listen(c.Socket)
 	if err != nil {
-		return fmt.Errorf("keep the watchdog %s: %w", c.Device, err)
+		return fmt.Errorf("start the watchdog daemon for %s: %w", c.Device, err)
 	}
 	if err := guard.Harden(); err != nil {
-		c.Log.Warn("the keeper is not fully protected", "error", err)
+		c.Log.Warn("the watchdog daemon is not fully protected", "error", err)
 	}
 	return runDaemon(ctx, c, listener)
 }
@@ -71,7 +71,7 @@ func (d *daemon) serve(ctx context.Context, l *net.UnixListener) {
 			return
 		}
 		if err != nil {
-			d.config.Log.Error("an agent was not heard", "error", err)
+			d.config.Log.Error("cannot accept a connection from an agent", "error", err)
 			time.Sleep(attachTimeout) // possibly out of descriptors
 			continue
 		}
@@ -144,7 +144,7 @@ func (d *daemon) watch(ctx context.Context, path string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("look after the guard of %s: %w", path, err)
+		return fmt.Errorf("monitor the guard of %s: %w", path, err)
 	}
 	select {
 	case d.added <- client:

@@ -67,11 +67,11 @@ func (s schemaRegistry) operation(c Call) object {
 		responses["200"] = s.body("done", "json", object{})
 	case ndjson:
 		line := object{"anyOf": []object{s.schemaFor(reflect.TypeOf(out.item)), s.schemaFor(reflect.TypeFor[failure]())}}
-		responses["200"] = object{"description": "one object a line; the last may be a failure", "content": object{"application/x-ndjson": object{"schema": line}}}
+		responses["200"] = object{"description": "one JSON object per line; the last may be an error", "content": object{"application/x-ndjson": object{"schema": line}}}
 	case octetStream:
 		responses["200"] = s.body("bytes", "octet-stream", "")
 	case protocolUpgrade:
-		responses["101"] = object{"description": "bytes both ways"}
+		responses["101"] = object{"description": "bidirectional byte stream"}
 	default:
 		responses["200"] = s.body("done", "json", out)
 	}
@@ -80,7 +80,7 @@ func (s schemaRegistry) operation(c Call) object {
 		"summary":     c.summary, "description": "Needs the role " + string(c.Role) + ".", "parameters": parameters, "responses": responses,
 	}
 	if c.in != nil {
-		body := s.body("what is left out has its default", "json", c.in)
+		body := s.body("omitted fields take their defaults", "json", c.in)
 		body["required"], operation["requestBody"] = true, body
 	}
 	return operation

@@ -57,8 +57,10 @@ func measureIdle(ctx context.Context, binary string, files lab.GuestFiles) (tabl
 			}
 			fmt.Fprintf(&rows, "| %s | %.1f | %.2f |\n", p.name, float64(rss)/1e6, 100*float64(used-before[i])/float64(idleTime))
 		}
-		table = "# Idle\n\nOne unprotected Linux guest on node a, a cluster of two nodes and a witness, leases renewed five times a second.\n" +
-			"Resident memory (VmRSS) at the end, processor time (utime+stime) over " + idleTime.String() + ". Command: `make bench`.\n\n" +
+		table = "# Idle\n" +
+			"\n" +
+			"A cluster of two nodes and a witness runs one unprotected Linux guest on node a. Leases are renewed five times per second.\n" +
+			"The table shows resident memory (VmRSS) at the end of the run and CPU time (utime+stime) over " + idleTime.String() + ". Command: `make bench`.\n\n" +
 			"| process | MB resident | % of one core |\n|---|---|---|\n" + rows.String() + "\nGoal for an agent: < 60 MB, < 2 %.\n"
 		return nil
 	})

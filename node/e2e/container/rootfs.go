@@ -25,15 +25,15 @@ const (
 // unless cacheDir already has it.
 func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string) (string, error) {
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
-		return "", fmt.Errorf("make the hosts' file system: %w", err)
+		return "", fmt.Errorf("create the root file system cache: %w", err)
 	}
 	lock, err := os.OpenFile(filepath.Join(cacheDir, "lock"), os.O_CREATE|os.O_RDWR, 0o644)
 	if err != nil {
-		return "", fmt.Errorf("make the hosts' file system: %w", err)
+		return "", fmt.Errorf("open the lock file of the root file system cache: %w", err)
 	}
 	defer lock.Close()
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX); err != nil {
-		return "", fmt.Errorf("wait for another maker of the hosts' file system: %w", err)
+		return "", fmt.Errorf("lock the root file system cache: %w", err)
 	}
 	sum := sha256.Sum256([]byte(suite + " " + strings.Join(packages, ",")))
 	tree := filepath.Join(cacheDir, hex.EncodeToString(sum[:8]))
@@ -42,12 +42,12 @@ func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string
 	}
 	partial := tree + ".half"
 	if err := os.RemoveAll(partial); err != nil {
-		return "", fmt.Errorf("remove a half made file system: %w", err)
+		return "", fmt.Errorf("remove a partially built root file system: %w", err)
 	}
 	cmd := exec.CommandContext(ctx, "mmdebstrap", "--quiet", "--variant=minbase", "--aptopt=APT::Install-Recommends false",
 		"--include="+strings.Join(packages, ","), suite, partial)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", errors.Join(fmt.Errorf("make the hosts' file system: %w: %s", err, out), os.RemoveAll(partial))
+		return "", errors.Join(fmt.Errorf("build the root file system with mmdebstrap: %w: %s", err, out), os.RemoveAll(partial))
 	}
 	return tree, os.Rename(partial, tree)
 }

@@ -50,7 +50,7 @@ func run(ctx context.Context) (err error) {
 	}()
 	if err := scenario(ctx, l, files); err != nil {
 		for _, h := range []*lab.Host{l.A, l.B} {
-			fmt.Fprintf(os.Stderr, "--- the last of host %s's log\n%s", h.Name, lab.Tail(h.LogFile(), 15))
+			fmt.Fprintf(os.Stderr, "--- end of host %s's log\n%s", h.Name, lab.Tail(h.LogFile(), 15))
 		}
 		return err
 	}
@@ -58,7 +58,7 @@ func run(ctx context.Context) (err error) {
 }
 
 func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
-	logStep("starting nodes a and b and a witness, each in a network of its own, as one cluster")
+	logStep("forming a cluster of nodes a and b and a witness, each in its own network namespace")
 	if err := l.FormCluster(ctx); err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 	if v, err = l.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now())); err != nil {
 		return err
 	}
-	logStep("b has the guest's memory, devices and disk: checkpoint %d, guest stopped for %.1f ms, %d kB", v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
+	logStep("b has replicated the guest's memory, devices and disk: checkpoint %d, guest paused for %.1f ms, %d kB", v.Checkpoint.Sequence, v.Checkpoint.PauseMS, v.Checkpoint.Bytes/1000)
 	for range 3 {
 		time.Sleep(time.Second)
 		proof, err := l.QueryGuest(ctx)
@@ -95,9 +95,9 @@ func scenario(ctx context.Context, l *lab.Lab, files lab.GuestFiles) error {
 		return err
 	}
 	if overlaps := recorder.Stop(); len(overlaps) > 0 {
-		return fmt.Errorf("two hosts executed the guest: %v", overlaps)
+		return fmt.Errorf("split brain: both hosts ran the guest: %v", overlaps)
 	}
-	logStep("at no time did both hosts execute the guest (its own records and its vCPU threads were watched)")
+	logStep("no split brain: the guest never ran on both hosts (checked by its own records and its vCPU threads)")
 	return finish(ctx, l, v)
 }
 
@@ -123,14 +123,14 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	}
 	answered := time.Since(cut)
 	if proof.Token != first.Token || proof.Broken {
-		return fmt.Errorf("this is not the guest that ran on a, or it is broken: %+v", proof)
+		return fmt.Errorf("the guest on b has rebooted or is corrupted: %+v", proof)
 	}
 	if minCounter := recorder.CounterAt(v.Checkpoint.Time.Time); stint.From < minCounter {
-		return fmt.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, v.Checkpoint.Sequence, minCounter)
+		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", stint.From, v.Checkpoint.Sequence, minCounter)
 	}
 	lost := int64(before.Counter) - int64(stint.From) + 1
-	logStep("b RESUMED the guest: its first word came %.2f s after the cut, an HTTP answer at %.2f s (goal 3 s)", stint.First.Sub(cut).Seconds(), answered.Seconds())
-	logStep("   same token %s, counter goes on at %d, chain unbroken", proof.Token, proof.Counter)
+	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)", stint.First.Sub(cut).Seconds(), answered.Seconds())
+	logStep("   same token %s, counter continues at %d, hash chain intact", proof.Token, proof.Counter)
 	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchStepsPerSecond, v.Protection.IntervalSeconds)
 	return nil
 }
@@ -168,7 +168,7 @@ func finish(ctx context.Context, l *lab.Lab, v api.VM) error {
 	if err != nil {
 		return err
 	}
-	logStep("the guest's disk is clean and its records are one unbroken chain: %s", report)
-	fmt.Println("\nThe guest went on, and nothing but the time since its last checkpoint was lost.")
+	logStep("the guest's disk is clean and its records form an intact hash chain: %s", report)
+	fmt.Println("\nThe guest survived the power cut and lost only the work since its last checkpoint.")
 	return nil
 }

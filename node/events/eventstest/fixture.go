@@ -59,12 +59,12 @@ func (d *Fixture) Kinds() (list []string) {
 func (d *Fixture) Want(t *testing.T, step string, kinds, notified []string) {
 	t.Helper()
 	if got := d.Kinds(); !slices.Equal(got, kinds) {
-		t.Errorf("%s: raised are %q, want %q", step, got, kinds)
+		t.Errorf("%s: active alarms are %q, want %q", step, got, kinds)
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !slices.Equal(d.Notified, notified) {
-		t.Errorf("%s: told was %q, want %q", step, d.Notified, notified)
+		t.Errorf("%s: notifications were %q, want %q", step, d.Notified, notified)
 	}
 	d.Notified = nil
 }

@@ -11,8 +11,8 @@ import (
 )
 
 func main() {
-	version := flag.String("version", "", "what `git describe` says, or 1.2.3; default: ask git")
-	out := flag.String("out", "dist", "`directory` of the packages")
+	version := flag.String("version", "", "version in `git describe` format, such as 1.2.3; default: ask git")
+	out := flag.String("out", "dist", "output `directory` for the packages")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	err := run(ctx, *version, *out)

@@ -26,7 +26,7 @@ const (
 )
 
 // ErrNotInstalled means that no supported S3 server is installed.
-var ErrNotInstalled = errors.New("there is no S3 server: `make s3` gets one")
+var ErrNotInstalled = errors.New("no S3 server is installed: run `make s3` to get one")
 
 // Server is a running S3 server that stores its objects in a directory. It exits no later than the
 // process that started it.
@@ -162,7 +162,7 @@ func findFreePorts() (port int, err error) {
 			return port, nil
 		}
 	}
-	return 0, fmt.Errorf("there are no %d free ports in a row", portCount)
+	return 0, fmt.Errorf("cannot find %d consecutive free ports", portCount)
 }
 
 // Close stops the server.

@@ -226,7 +226,7 @@ func (s *Server) accept() {
 func mustEncode(v any) []byte {
 	data, err := json.Marshal(v)
 	if err != nil {
-		panic("qmptest: a scripted value has no JSON: " + err.Error())
+		panic("qmptest: cannot encode a scripted value as JSON: " + err.Error())
 	}
 	return append(data, '\r', '\n')
 }

@@ -153,7 +153,7 @@ func (g *Guest) Protect(ctx context.Context, level string, flags ...string) erro
 	if level != "none" {
 		_, err := g.A.WaitState(ctx, waitTimeout, func(v api.VM) error {
 			if v.Protection.Level != level {
-				return errors.New("the protection does not change")
+				return errors.New("the protection level has not changed yet")
 			}
 			return lab.SyncedSince(began)(v)
 		})
@@ -167,7 +167,7 @@ func (g *Guest) Protect(ctx context.Context, level string, flags ...string) erro
 func (g *Guest) checkUnmirrored(ctx context.Context) error {
 	v, err := g.A.ShowGuest(ctx)
 	if err != nil || v.Protection.Level != "none" {
-		return errors.Join(errors.New("the protection does not change"), err)
+		return errors.Join(errors.New("the protection level has not changed yet"), err)
 	}
 	var nodes []struct {
 		Name   string `json:"node-name"`

@@ -51,7 +51,7 @@ func Start(ctx context.Context, namespace, guest string) (*Prober, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("call the guest at %s: %w", guest, err)
+		return nil, fmt.Errorf("probe the guest at %s: %w", guest, err)
 	}
 	ctx, c.stop = context.WithCancel(ctx)
 	c.tasks.Go(func() { c.sendProbes(ctx) })
@@ -131,7 +131,7 @@ func (c *Prober) NextReply(ctx context.Context, timeout time.Duration) (Reply, e
 func PinMAC(ctx context.Context, namespace, device, guest string) error {
 	out, err := exec.CommandContext(ctx, "ip", "-n", namespace, "neigh", "show", guest, "dev", device).Output()
 	if err != nil {
-		return fmt.Errorf("look up the guest's hardware address: %w", err)
+		return fmt.Errorf("look up the guest's MAC address: %w", err)
 	}
 	fields := strings.Fields(string(out))
 	for i, field := range fields {
@@ -139,5 +139,5 @@ func PinMAC(ctx context.Context, namespace, device, guest string) error {
 			return exec.CommandContext(ctx, "ip", "-n", namespace, "neigh", "replace", guest, "lladdr", fields[i+1], "dev", device, "nud", "permanent").Run()
 		}
 	}
-	return fmt.Errorf("the hardware address of %s is not known in %s: %q", guest, namespace, out)
+	return fmt.Errorf("no MAC address is known for %s in namespace %s: %q", guest, namespace, out)
 }

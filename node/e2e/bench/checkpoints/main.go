@@ -12,15 +12,15 @@ import (
 )
 
 var (
-	parts         = flag.String("parts", "sizes,pauses,many", "what to measure")
-	onlySizes     = flag.String("sizes", "", "measure only the guests with so many MiB of RAM, separated by commas")
-	rounds        = flag.Int("rounds", 4, "rounds of checkpoints and savevm at every rate")
-	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	roundDuration = flag.Duration("time", 8*time.Second, "how long checkpoints are watched in a round")
-	manyDuration  = flag.Duration("watch", time.Minute, "how long the eight guests are watched")
-	busyGuests    = flag.Bool("busy", false, "the eight guests work, instead of being quiet")
-	out           = flag.String("out", "bench/checkpoints", "the page's file, without .md")
+	parts         = flag.String("parts", "sizes,pauses,many", "comma-separated parts to measure")
+	onlySizes     = flag.String("sizes", "", "measure only the guests with these RAM sizes (MiB, comma-separated)")
+	rounds        = flag.Int("rounds", 4, "rounds of checkpoints and savevm at each dirty rate")
+	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	roundDuration = flag.Duration("time", 8*time.Second, "how long to observe checkpoints in each round")
+	manyDuration  = flag.Duration("watch", time.Minute, "how long to observe the eight guests")
+	busyGuests    = flag.Bool("busy", false, "run a workload in the eight guests instead of leaving them idle")
+	out           = flag.String("out", "bench/checkpoints", "path of the report, without .md")
 )
 
 func main() {

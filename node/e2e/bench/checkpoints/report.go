@@ -23,16 +23,16 @@ func report(all []Sample) string {
 
 const head = `# Checkpoints
 
-Everything on one machine with two processors, hosts as namespaces, guests emulated (TCG), one CPU. Command: ` + "`make bench-checkpoints`" + `.
-What is to be known of the figures is in [checkpoints-notes.md](checkpoints-notes.md).
+Everything runs on one machine with two CPUs. Hosts are namespaces, and guests are emulated (TCG) with one vCPU. Command: ` + "`make bench-checkpoints`" + `.
+See [checkpoints-notes.md](checkpoints-notes.md) for how to read the results.
 `
 
 const pauseHead = `
 ## Pause and bytes
 
-A Linux guest rewrites whole pages (half of each random) all over half of its memory, at the default interval (0.5 s) and budget
-(a twentieth of the time), beside savevm of the same guest into its qcow2 disk, in turns. The pause is from the guard's permission to the
-guest running again; bytes of a checkpoint are those on the link.
+A Linux guest rewrites whole pages, each half random, across half of its memory. Checkpoints use the default interval (0.5 s) and pause
+budget (5 % of the time), and alternate with savevm of the same guest to its qcow2 disk. A pause lasts from the guard's permission until
+the guest runs again. The size of a checkpoint is the number of bytes sent over the link.
 
 | memory | guest writes | n | pause ms, median | p99 | longest | bytes, median | savevm: n | pause ms, median | longest | bytes | savevm's pause to ours |
 |---|---|---|---|---|---|---|---|---|---|---|---|
@@ -66,9 +66,9 @@ func bytesOf(s Sample) float64 { return float64(s.Bytes) }
 const manyHead = `
 ## Eight protected guests on one pair
 
-128 MiB each, protection resume at the default interval and budget. All of them, both agents, the witness, both replicas and a standby
-for each share two processors, and are watched once all have booted and are in sync. A checkpoint that comes after two intervals (1 s)
-has missed one, after three two; the ends of the watch count like checkpoints.
+Each guest has 128 MiB and protection resume with the default interval and pause budget. The guests, their replicas and standbys, both
+agents and the witness share two CPUs. The measurement starts once all guests have booted and are in sync. A gap of two intervals (1 s)
+counts as one missed checkpoint, a gap of three as two. Both ends of the measurement window are treated as checkpoints.
 `
 
 // manyTable renders one table for idle guests and one for busy guests.
@@ -90,10 +90,10 @@ func manyRows(list []Sample, busy bool) string {
 		return ""
 	}
 	var out strings.Builder
-	out.WriteString("\nQuiet guests: one step of work a second, which rewrites 64 KiB of memory and a block of the disk.\n")
+	out.WriteString("\nIdle guests: once per second, each rewrites 64 KiB of memory and one disk block.\n")
 	if busy {
 		out.Reset()
-		out.WriteString("\nGuests at work: each rewrites and checks memory (2 MB a second) and writes to its disk, 20 times a second.\n")
+		out.WriteString("\nBusy guests: 20 times per second, each rewrites and verifies memory (2 MB/s) and writes to its disk.\n")
 	}
 	out.WriteString("\n| guest | checkpoints | interval, median, s | longest, s | missed | pause ms, median | processors in use, of 2 |\n|---|---|---|---|---|---|---|\n")
 	taken, missed := 0, 0

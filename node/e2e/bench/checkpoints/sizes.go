@@ -134,10 +134,10 @@ func anonymousRSS(pid int) (kilobytes int64, err error) {
 }
 
 const sizeHead = `
-## By the guest's size
+## By guest size
 
-A Linux guest with a screen fills so much of its RAM with pages that compress by half, and then rewrites single pages all over them.
-The interval asked for is 0.5 s. The agent's figures are the owner's; its memory is anonymous resident memory.
+A Linux guest with a display fills part of its RAM with pages that compress to half, and then rewrites single pages throughout that part.
+The configured interval is 0.5 s. The agent columns show the owner's agent; its memory is anonymous resident memory.
 
 | version | RAM, GiB | in use, GiB | guest writes | n | pause ms, median | longest | interval s, median | agent, % of a core | agent, MiB |
 |---|---|---|---|---|---|---|---|---|---|

@@ -31,7 +31,7 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Probe
 	}
 	defer func() {
 		if overlaps := recorder.Stop(); len(overlaps) > 0 {
-			err = errors.Join(err, fmt.Errorf("two hosts executed the guest, or it is broken: %v", overlaps))
+			err = errors.Join(err, fmt.Errorf("the guest ran on two hosts at once or is corrupt: %v", overlaps))
 		}
 	}()
 	time.Sleep(delay)

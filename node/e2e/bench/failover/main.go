@@ -15,10 +15,10 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 20, "make so many rounds; a round is two power cuts of ours and one of theirs")
-	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	vmctlOnly     = flag.Bool("alone", false, "measure ours only")
+	rounds        = flag.Int("rounds", 20, "number of rounds; a round is two power cuts with vmctl and one with Pacemaker")
+	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	vmctlOnly     = flag.Bool("alone", false, "measure vmctl only")
 )
 
 func main() {

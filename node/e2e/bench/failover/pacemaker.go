@@ -64,7 +64,7 @@ func (t *pacemakerCluster) round(ctx context.Context) (s Sample, err error) {
 	}
 	before, now := seen.before.Proof, seen.answer.Proof
 	if now.Token == before.Token || now.Boots != before.Boots+1 || now.Broken {
-		return s, fmt.Errorf("this guest was not booted once more, or it is broken: it was %+v, is %+v", before, now)
+		return s, fmt.Errorf("the guest did not reboot exactly once or is corrupt: before %+v, after %+v", before, now)
 	}
 	s = seen.sample(map[bool]string{false: pacemakerDefault, true: pacemakerTuned}[t.tuned], owner, other)
 	s.Lost = float64(before.Counter) / lab.BenchStepsPerSecond

@@ -40,29 +40,30 @@ func report(all []Sample, pacemakerVersions string) string {
 	for _, s := range all {
 		runs[s.Run] = true
 	}
-	fmt.Fprintf(&page, "\nSeconds; %d power cuts in %d invocations. p99 is the nearest rank: of a hundred samples or fewer that is the largest.\n"+
-		"Other work on the machine makes all of them slower: below, the lines of the vCPU that waits say by how much.\n", len(all), len(runs))
+	fmt.Fprintf(&page, "\nTimes are in seconds, from %d power cuts in %d invocations. p99 is the nearest rank, which is the maximum for fewer than 100 samples.\n"+
+		"Other load on the machine slows every configuration down; the rows for vCPU wait time below show by how much.\n", len(all), len(runs))
 	page.WriteString(phaseTable(all))
 	return page.String()
 }
 
 const head = `# Failover
 
-How long a guest is silent when its host loses power: from just before the first process is killed to the first answer
-that a client outside gets over UDP (asked every 20 ms). Command: ` + "`make bench-failover`" + `.
-All on one machine, hosts as namespaces, guests emulated (TCG) with one CPU. vmctl's guest has 4 GiB, of which 3.4 GiB hold data;
-pacemaker's has 128 MB.
+This page shows a guest's downtime when its host loses power. Downtime lasts from just before the first process is killed until
+an external client receives a UDP reply (it probes every 20 ms). Command: ` + "`make bench-failover`" + `.
+Everything runs on one machine. Hosts are namespaces, and guests are emulated (TCG) with one vCPU. vmctl's guest has 4 GiB, of which
+3.4 GiB hold data; Pacemaker's guest has 128 MB.
 
-*vmctl*: defaults (lease 2 s) and a lease of 0.5 s (` + "`vmctl ha timing 0.5s`" + `) in turns, a witness, protection resume, cut at a random moment between two checkpoints. The guest
-**goes on** with its memory, checked by its token; never did both hosts execute it.
+*vmctl*: rounds alternate between the default lease of 2 s and a lease of 0.5 s (` + "`vmctl ha timing 0.5s`" + `). The cluster has a witness, the guest has protection resume,
+and the power is cut at a random point between two checkpoints. The guest **resumes** with its memory, which its token proves. It never ran
+on both hosts at once.
 `
 
 const pacemakerHead = `
-*pacemaker*: two containers with systemd, corosync (two_node) and VirtualDomain from Debian's packages (%s),
-the same kernel, initramfs, memory and devices; the disk is on a directory that both share. Its guest **boots cold**: what it had in
-memory is gone. Fencing is by an agent of the bench that asks a power switch over the network, which confirms "off" at once;
-a real board takes seconds. Default: Debian's settings (token 3 s). Tuned: token 1 s, consensus 1.2 s. libvirtd is
-kept running, and nothing delays fencing, in both. The contestants took turns; each one's idle pair stayed up in the other's turn.
+*pacemaker*: two containers run systemd, corosync (two_node) and VirtualDomain from Debian's packages (%s).
+The guest has the same kernel, initramfs, memory and devices, and its disk is in a shared directory. The guest **cold boots** and loses its
+memory. The benchmark's fence agent contacts a power switch over the network, which confirms "off" immediately; a real BMC takes
+seconds. The default row uses Debian's settings (token 3 s), the tuned row token 1 s and consensus 1.2 s. In both, libvirtd stays
+running and fencing has no delay. vmctl and Pacemaker alternate, and each idle cluster stays up while the other is measured.
 `
 
 // phase is one stage of a failover, delimited by two of a sample's times.
@@ -87,23 +88,23 @@ var phasesByContestant = map[string][]phase{
 
 func vmctlPhases(window string) []phase {
 	return []phase{
-		{"the lease may still run (" + window + "); the witness votes", zero, decided},
-		{"replica rolled back, QEMU started, state loaded, lease claimed, running", decided, running},
-		{"the guest warms up (all its code is translated anew) and answers", running, answer},
+		{"wait for the lease to expire (" + window + "); the witness votes", zero, decided},
+		{"roll the replica back, start QEMU, load the state, acquire the lease, resume", decided, running},
+		{"the guest warms up (TCG retranslates all its code) and replies", running, answer},
 	}
 }
 
 var pacemakerPhases = []phase{
-	{"membership lost and decided to fence", zero, fencing},
+	{"detect the lost member and decide to fence it", zero, fencing},
 	{"power off confirmed", fencing, fenced},
-	{"decided to start, libvirt starts QEMU", fenced, running},
+	{"decide to start the guest; libvirt starts QEMU", fenced, running},
 	{"the guest boots", running, answer},
 }
 
 // vcpuPhases show how much time a machine with more CPUs would have saved.
 var vcpuPhases = []phase{
-	{"in all that time the new vCPU executed", zero, func(s Sample) float64 { return s.Ran }},
-	{"in all that time the new vCPU waited, ready, for a processor of the machine", zero, func(s Sample) float64 { return s.Waited }},
+	{"total run time of the new vCPU", zero, func(s Sample) float64 { return s.Ran }},
+	{"total time the new vCPU was runnable but waited for a host CPU", zero, func(s Sample) float64 { return s.Waited }},
 }
 
 // phaseTable renders the duration of each failover phase.

@@ -82,7 +82,7 @@ func (o *vmctlCluster) round(ctx context.Context) (s Sample, err error) {
 		return s, err
 	}
 	if now := seen.answer.Proof; now.Token != seen.last.Token || now.Token != seen.before.Proof.Token || now.Broken {
-		return s, fmt.Errorf("not the guest that ran before, or broken: it was %+v, is %+v", seen.last, now)
+		return s, fmt.Errorf("the guest rebooted or is corrupt: before %+v, after %+v", seen.last, now)
 	}
 	s = seen.sample(map[bool]string{false: vmctl, true: vmctlShortLease}[o.shortLease], o.owner, o.peer)
 	s.Lost = float64(max(0, int64(seen.last.Counter)-int64(seen.stint.From)+1)) / lab.BenchStepsPerSecond
@@ -111,7 +111,7 @@ func (o *vmctlCluster) setLease(ctx context.Context) error {
 		err := lab.Eventually(ctx, waitTimeout, func() error {
 			cluster, err := h.API().Cluster(ctx)
 			if err == nil && (cluster.LeaseSeconds != length || cluster.TakeoverSeconds > length+0.5) {
-				err = fmt.Errorf("%s: a lease lasts %g s, a takeover waits %g s", h.Name, cluster.LeaseSeconds, cluster.TakeoverSeconds)
+				err = fmt.Errorf("%s: the lease lasts %g s and failover waits %g s", h.Name, cluster.LeaseSeconds, cluster.TakeoverSeconds)
 			}
 			return err
 		})
@@ -139,7 +139,7 @@ func resumeTimes(ctx context.Context, h *lab.Host, cut time.Time) (decided, runn
 		return err
 	})
 	if err == nil && running == 0 {
-		err = fmt.Errorf("host %s has no event of the resume", h.Name)
+		err = fmt.Errorf("host %s logged no guest-resumed event", h.Name)
 	}
 	return decided, running, err
 }

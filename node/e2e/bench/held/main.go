@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	rounds          = flag.Int("rounds", 2, "measure each way so many times, in turns")
-	requestDuration = flag.Duration("span", 3*time.Second, "ask the guest for so long each time")
-	onlyPattern     = flag.String("only", "", "measure only guests whose words, such as \"1 CPU, 0 MB/s\", match this expression")
-	appendSamples   = flag.Bool("append", false, "keep the samples that are there")
-	out             = flag.String("out", "bench/held", "the page's file, without .md")
+	rounds          = flag.Int("rounds", 2, "number of measurements per protection setting; the settings alternate")
+	requestDuration = flag.Duration("span", 3*time.Second, "how long to send requests in each measurement")
+	onlyPattern     = flag.String("only", "", "measure only guests whose description, such as \"1 CPU, 0 MB/s\", matches this regexp")
+	appendSamples   = flag.Bool("append", false, "keep the existing samples")
+	out             = flag.String("out", "bench/held", "path of the report, without .md")
 )
 
 func main() {
@@ -105,7 +105,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, k guestCo
 			if err := samples.Append(samplesPath, s); err != nil {
 				return err
 			}
-			fmt.Printf("%v, round %d, %v: answers in %.1f ms (p99 %.1f), %.0f a second, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",
+			fmt.Printf("%v, round %d, %v: latency %.1f ms (p99 %.1f), %.0f requests/s, %.1f MB/s out, %.1f in, agent %.0f %%, link %.1f MB/s, %v\n",
 				k, round, w, s.Median, s.P99, s.Rate, s.Bulk, s.In, 100*s.CPU, s.Link, s.Steps)
 		}
 	}

@@ -127,7 +127,7 @@ func measureNeighbourStates(ctx context.Context, l *lab.Lab, names, addresses []
 		}
 		time.Sleep(2 * time.Second) // let the checkpoint intervals adapt
 		if err := measureConcurrently(l, addresses, latency, state, samplesPath); err != nil {
-			return fmt.Errorf("the fourth %s: %w", state, err)
+			return fmt.Errorf("while the fourth guest %s: %w", state, err)
 		}
 	}
 	return nil
@@ -153,7 +153,7 @@ func setNeighbourState(ctx context.Context, h *lab.Host, state string) error {
 	return lab.Eventually(ctx, waitTimeout, func() error {
 		v, err := h.API().VM(ctx, "wild")
 		if err == nil && level == "ft" && v.Protection.Now != level {
-			err = errors.New("the fourth is not protected yet")
+			err = errors.New("the fourth guest is not protected yet")
 		}
 		return err
 	})
@@ -186,7 +186,7 @@ func measureConcurrently(l *lab.Lab, addresses []string, latency, state, samples
 			continue
 		}
 		s := Sample{Time: time.Now(), Level: "ft", Latency: latency, Beside: state, Median: samples.Median(a.waits), P99: samples.Quantile(a.waits, 0.99)}
-		fmt.Printf("%s, the fourth %s: answers in %.1f ms (p99 %.1f)\n", fourGuestsPart, state, s.Median, s.P99)
+		fmt.Printf("%s, the fourth %s: latency %.1f ms (p99 %.1f)\n", fourGuestsPart, state, s.Median, s.P99)
 		failed = errors.Join(failed, samples.Append(samplesPath, s))
 	}
 	return failed

@@ -83,7 +83,7 @@ func (p *pair) measureWith(ctx context.Context, w protection) (s Sample, err err
 	}
 	_, err = owner.WaitState(ctx, waitTimeout, func(v api.VM) error {
 		if v.Protection.Level != "none" && (v.Protection.Now != v.Protection.Level || v.RPOSeconds == nil) {
-			return errors.New("it is not protected yet")
+			return errors.New("the guest is not protected yet")
 		}
 		return nil
 	})
@@ -112,7 +112,7 @@ func (p *pair) measureWith(ctx context.Context, w protection) (s Sample, err err
 	began = time.Now()
 	n, err := fetch(conn, reader, fmt.Sprintf("/bytes?n=%d", bulkSize), nil)
 	if err == nil && n != bulkSize {
-		err = fmt.Errorf("%d bytes came, not %d", n, bulkSize)
+		err = fmt.Errorf("received %d bytes, want %d", n, bulkSize)
 	}
 	if err != nil {
 		return s, err

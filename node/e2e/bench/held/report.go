@@ -27,12 +27,12 @@ type Sample struct {
 	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing
 }
 
-const head = `# Held output
+const head = `# Output buffering
 
-One client asks a guest over one TCP connection, one question after the other, then fetches 4 MB, and gives it as much. With ` + "`ft`" + ` each
-packet of the guest waits until the other host has a checkpoint that contains it. All ways take turns on one guest. Command:
-` + "`make bench-ft`" + `. All on one machine with two processors, hosts as namespaces, the guest emulated (TCG). The guest of 4 GiB has
-3.4 GiB in use. "75 %" is ` + "`--max-slowdown 75`" + `. Medians.
+One client sends sequential requests to a guest over one TCP connection, then downloads 4 MB and uploads 4 MB. With ` + "`ft`" + ` each
+packet from the guest is buffered until the peer has a checkpoint that contains it. All settings alternate on one guest. Command:
+` + "`make bench-ft`" + `. Everything runs on one machine with two CPUs. Hosts are namespaces, and the guest is emulated (TCG). The 4 GiB guest has
+3.4 GiB in use. "75 %" means ` + "`--max-slowdown 75`" + `. Medians.
 
 | CPUs | RAM | guest changes | protection | n | answer, ms | p99, ms | answers a second | out, MB/s | in, MB/s | agent, of a core | link, MB/s |
 |---|---|---|---|---|---|---|---|---|---|---|---|
@@ -41,16 +41,16 @@ packet of the guest waits until the other host has a checkpoint that contains it
 const stepsHead = `
 ## Where the time goes
 
-The steps of a checkpoint with ` + "`ft`" + `, in ms, as ` + "`vmctl node run --verbose`" + ` logs them. Memory and devices are taken at the same time; the pause
-has all up to *continue*.
+The steps of a checkpoint with ` + "`ft`" + `, in ms, as ` + "`vmctl node run --verbose`" + ` logs them. Memory and device state are captured concurrently. The pause
+covers all steps up to *continue*.
 
 `
 
 const fourGuestsHead = `
 ## Four guests
 
-All four have ` + "`ft`" + ` and are on one host. A client asks each of three, and the fourth has one CPU's work. In the last row a client
-asks each of four guests, which have 1.5 GiB in use.
+All four guests have ` + "`ft`" + ` and run on one host. Three guests each serve one client, while the fourth generates one CPU's worth of load. In the last row all
+four guests serve a client and have 1.5 GiB in use.
 
 | latency | the fourth | n | answer, ms | 1 of 100, ms |
 |---|---|---|---|---|

@@ -16,11 +16,11 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 20, "make so many rounds: each way once, for each load and link")
-	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	only          = flag.String("only", "", "measure only this way, load or link, such as \"QEMU\" or \"idle\"; several are joined by a semicolon")
-	out           = flag.String("out", "bench/migrate", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 20, "number of rounds; a round runs each method once for each load and link")
+	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	only          = flag.String("only", "", "measure only these methods, loads or links (semicolon-separated), such as \"QEMU\" or \"idle\"")
+	out           = flag.String("out", "bench/migrate", "path of the report, without .md")
 )
 
 func main() {
@@ -113,7 +113,7 @@ func measure(ctx context.Context, binary string, files lab.GuestFiles, samplesPa
 						if err := samples.Append(samplesPath, sample); err != nil {
 							return err
 						}
-						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, silent for %.0f ms, %.1f MB\n", round, load.name, slow, method, sample.Total, sample.Gap, sample.Sent)
+						fmt.Printf("round %d, %s, 1 Gbit/s %t, %s: %.0f ms, downtime %.0f ms, %.1f MB\n", round, load.name, slow, method, sample.Total, sample.Gap, sample.Sent)
 					}
 				}
 			}

@@ -85,7 +85,7 @@ func (p *plainGuest) start(ctx context.Context, at *lab.Host, extraArgs ...strin
 func (p *plainGuest) recreateTap(ctx context.Context, at *lab.Host) error {
 	script := strings.ReplaceAll("ip -n NS link del plain0 2>/dev/null; ip -n NS tuntap add dev plain0 mode tap && ip -n NS link set plain0 master br0 up", "NS", at.Namespace())
 	if out, err := exec.CommandContext(ctx, "sh", "-c", script).CombinedOutput(); err != nil {
-		return fmt.Errorf("make a tap on host %s: %w: %s", at.Name, err, out)
+		return fmt.Errorf("create a tap device on host %s: %w: %s", at.Name, err, out)
 	}
 	return nil
 }

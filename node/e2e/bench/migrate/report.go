@@ -22,35 +22,35 @@ type Sample struct {
 	Lost    bool      `json:"lost"`    // the guest hung or rebooted
 }
 
-const head = `# Migration
+const head = `# Live migration
 
-A running guest is moved to the other host: by QEMU's own ` + "`migrate tcp:`" + `, and by ` + "`vmctl migrate`" + `. They take turns. Command:
-` + "`make bench-migrate`" + `. All on one machine with two processors, hosts as namespaces, Linux guests (TCG, 224 MB, one CPU)
-that send %d datagrams a second. The idle one has 92 MB of memory that compress to half, and writes a durable record a second; the
-other has 64 MB of those and 32 MB that do not compress, and writes 100 records. The idle ones of 1 and 4 GiB have 840 and 3,400 MB. Medians; the gap is the time in which nobody
-heard the guest. *Lost* are guests that hung before or after a move, or booted anew, and count nowhere else: QEMU can miss
-memory that an emulated processor writes while it is copied.
+A running guest is migrated to the other host, alternately by QEMU's native ` + "`migrate tcp:`" + `, and by ` + "`vmctl migrate`" + `. Command:
+` + "`make bench-migrate`" + `. Everything runs on one machine with two CPUs. Hosts are namespaces. The Linux guests (TCG, 224 MB, one vCPU)
+send %d datagrams per second. The idle guest has 92 MB of memory that compresses to half, and writes one durable record per second. The
+busy guest has 64 MB of such memory and 32 MB of incompressible memory, and writes 100 records per second. The idle guests of 1 and 4 GiB
+use 840 and 3,400 MB. Values are medians. The *gap* is the downtime, during which no datagram arrived. *Lost* counts guests that hung before
+or after a migration, or rebooted; these runs are excluded from the other columns. QEMU can miss pages that an emulated CPU writes during the copy.
 
 | way | what the total has |
 |---|---|
-| QEMU | the start of the QEMU that takes the guest, and its memory. *Without start* leaves out the first. Both hosts have its disk and kernel already; nothing is encrypted |
-| vmctl, protected | what has changed since the last checkpoint |
-| vmctl, disks there | the same as QEMU's, and checks; disk, kernel and initrd are compared. The guest is not protected |
-| vmctl, not protected | the same, but the other host has nothing: disk, kernel and initrd, 37 MB, are sent |
+| QEMU | starting the destination QEMU and copying the memory. *Without start* excludes the startup. Both hosts already have the disk and kernel; nothing is encrypted |
+| vmctl, protected | sending the changes since the last checkpoint |
+| vmctl, disks there | the same as QEMU, plus compatibility checks and comparing disk, kernel and initrd. The guest is not protected |
+| vmctl, not protected | the same, but the peer has no files yet, so disk, kernel and initrd (37 MB) are sent |
 
 | guest changes | link | way | n | lost | total, ms | of QEMU's | without start, ms | gap, ms | longest | of QEMU's | memory sent, MB |
 |---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
 const tail = `
-## Where QEMU's times are missed
+## Missed goals compared with QEMU
 
 | wanted | what is in the way |
 |---|---|
-| protected: a fifth of QEMU's total | 0.1 s of a move are the same for any guest and link: checks on both hosts, a last checkpoint, the change of owner |
-| not protected: 0.6 of it on 1 Gbit/s | the small guests compress to 0.56 and more, and disk, kernel and initrd are another 0.22 |
-| not protected: no longer than QEMU | the memory is hashed, compressed and encrypted. Both hosts and the guest share two processors here |
-| no longer gap than QEMU's | the last checkpoint and the new owner are made durable on both hosts, 40 ms, and QEMU loads its devices, 30 ms. The rest QEMU has as well: the guest's code is translated anew |
+| protected: a fifth of QEMU's total | every migration has a fixed cost of 0.1 s: checks on both hosts, the final checkpoint and the switchover |
+| not protected: 0.6 of QEMU's total on 1 Gbit/s | the small guests compress to 0.56 at best, and disk, kernel and initrd add 0.22 |
+| not protected: no longer than QEMU | the memory is hashed, compressed and encrypted, while both hosts and the guest share two CPUs |
+| no more downtime than QEMU | persisting the final checkpoint and the new owner on both hosts takes 40 ms, and loading the device state 30 ms. The rest also applies to QEMU: TCG retranslates the guest's code |
 `
 
 // report renders the samples as a Markdown page.

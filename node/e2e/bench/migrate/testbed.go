@@ -144,7 +144,7 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 	before := stints[len(stints)-2]
 	sample.Gap = milliseconds(stint.First.Sub(before.Last))
 	if sample.Lost = stint.Token != before.Token; sample.Lost && method != byQEMU {
-		return sample, fmt.Errorf("the guest was booted anew: %+v, then %+v", before, stint)
+		return sample, fmt.Errorf("the guest rebooted: before %+v, after %+v", before, stint)
 	}
 	hosts.at, hosts.to = hosts.to, hosts.at
 	if method != byQEMU {
@@ -186,7 +186,7 @@ func (s *testbed) setProtection(ctx context.Context, level string) error {
 	_, err := s.vmctlHosts.at.WaitState(ctx, waitTimeout, func(v api.VM) error {
 		switch {
 		case v.Protection.Level != level:
-			return errors.New("the protection does not change")
+			return errors.New("the protection level has not changed yet")
 		case level == "none":
 			return nil
 		case level == "restart":

@@ -39,7 +39,7 @@ func (p *Pair) SetTiming(ctx context.Context, on *lab.Host, timing Timing) error
 		return err
 	}
 	if out, err := p.run(ctx, on, "corosync-cfgtool", "-R"); err != nil {
-		return fmt.Errorf("have corosync read its configuration: %w: %s", err, out)
+		return fmt.Errorf("reload the corosync configuration: %w: %s", err, out)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func Versions(ctx context.Context, tree string) (string, error) {
 	out, err := exec.CommandContext(ctx, "dpkg-query", "--admindir="+filepath.Join(tree, "var/lib/dpkg"), "-W", "-f", "${Package} ${Version}, ",
 		"pacemaker", "corosync", "resource-agents", "libvirt-daemon-system", "qemu-system-x86").Output()
 	if err != nil {
-		return "", fmt.Errorf("look up the peer's packages: %w", err)
+		return "", fmt.Errorf("look up the versions of the Pacemaker packages: %w", err)
 	}
 	return strings.TrimSuffix(string(out), ", "), nil
 }

@@ -115,10 +115,10 @@ func (c *client) runSession(ctx context.Context) error {
 			if committed {
 				c.withLock(func() { c.responses = append(c.responses, response{time.Now(), true}) })
 			}
-			return fmt.Errorf("the connection has ended: %w", cmd.Wait())
+			return fmt.Errorf("the connection was closed: %w", cmd.Wait())
 		}
 		if got, _ := strconv.Atoi(line[:len(line)-1]); got != n {
-			return fmt.Errorf("psql says %q after transaction %d", line, n)
+			return fmt.Errorf("unexpected psql output %q after transaction %d", line, n)
 		}
 		now := time.Now()
 		c.withLock(func() { c.responses = append(c.responses, response{now, false}); c.commits[n] = now })

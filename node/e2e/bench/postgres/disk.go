@@ -48,7 +48,7 @@ func serverFiles(ctx context.Context, root, dir string, files lab.GuestFiles) (l
 	disk := filepath.Join(root, ".cache", "postgres", fmt.Sprintf("scale%d.raw", scale))
 	if _, err := os.Stat(disk); err != nil {
 		if err := buildDisk(ctx, disk); err != nil {
-			return files, fmt.Errorf("make the server's disk: %w", err)
+			return files, fmt.Errorf("build the server's disk image: %w", err)
 		}
 	}
 	files.Initrd, files.Disk = initrd, disk

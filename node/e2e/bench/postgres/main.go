@@ -13,10 +13,10 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 10, "cut the power so many times with resume and ft, and a quarter as often with restart; with 0 and -append only the page is made anew")
-	level         = flag.String("level", "", "measure only this one")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	out           = flag.String("out", "bench/postgres", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 10, "power cuts with resume and ft (a quarter as many with restart); 0 with -append only regenerates the report")
+	level         = flag.String("level", "", "measure only this protection level")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	out           = flag.String("out", "bench/postgres", "path of the report, without .md")
 )
 
 var (
@@ -104,7 +104,7 @@ func measurePowerCuts(ctx context.Context, p *pair, level, samplesPath string) e
 		if err := samples.Append(samplesPath, s); err != nil {
 			return err
 		}
-		fmt.Printf("%s, round %d: away %.1f s, %d connections reset, the last %.1f s later, a commit on the others within %.1f s, %d rows locked, %d of %d commits lost, up to %.2f s before the cut\n",
+		fmt.Printf("%s, round %d: down %.1f s, %d connections reset, the last after %.1f s, the others committed within %.1f s, %d rows locked, %d of %d commits lost, up to %.2f s before the cut\n",
 			level, round, s.Away, s.Ended, s.Hang, s.Commit, s.Locked, s.Lost, s.Commits, s.Since)
 	}
 	return nil

@@ -91,7 +91,7 @@ func (p *pgbench) verify(ctx context.Context, s *Sample) error {
 		return fmt.Errorf("pgbench: %v: %s", err, &p.output)
 	}
 	if s.Time.After(p.deadline) {
-		return fmt.Errorf("pgbench had ended before the cut: the machine is too slow")
+		return fmt.Errorf("pgbench finished before the power cut: the machine is too slow")
 	}
 	s.Pgbench, _ = strconv.Atoi(string(found[1])) // the pattern matches only digits
 	rows, err := p.historyRows(ctx)

@@ -28,9 +28,10 @@ type Sample struct {
 
 const head = `# PostgreSQL
 
-A PostgreSQL server from Debian's packages runs in a protected guest. Four clients (psql) outside commit all the time, each over one
-connection, while the power of the guest's host is cut. Command: ` + "`make bench-postgres`" + `. All on one machine with two processors,
-hosts as namespaces, the guest emulated (TCG, one CPU). The guest has 4 GiB, and pgbench's tables of 1.9 GiB are in its page cache. Seconds; *back* is when the guest runs again, and with
+A PostgreSQL server from Debian's packages runs in a protected guest. Four external clients (psql) commit continuously, each over one
+connection, while the guest's host loses power. Command: ` + "`make bench-postgres`" + `. Everything runs on one machine with two CPUs.
+Hosts are namespaces, and the guest is emulated (TCG, one vCPU). The guest has 4 GiB, and pgbench's 1.9 GiB of tables are in its page cache.
+Times are in seconds. *Back* is when the guest runs again or, with
 ` + "`restart`" + ` when the server answers.
 
 | protection | power cuts | cut until back: median | connections reset after that | the last of them | next commit on the others: the last | rows left locked | known commits lost | cuts that lost some | oldest lost commit before the cut |
@@ -65,11 +66,17 @@ func report(all []Sample) string {
 			sum(func(s Sample) int { return s.Ended }), longest(func(s Sample) float64 { return s.Hang }), longest(func(s Sample) float64 { return s.Commit }),
 			sum(func(s Sample) int { return s.Locked }), sum(func(s Sample) int { return s.Lost }), sum(func(s Sample) int { return s.Commits }), len(since), span)
 	}
-	page.WriteString("\nWith `restart` the server boots and knows no connection. There psql has keepalives, or one that only waits would wait for ever.\n")
+	page.WriteString("\nWith `restart` the server reboots and forgets all connections. psql then uses TCP keepalives, because a client that is waiting for a reply would otherwise hang forever.\n")
 	if known := samples.Values(all, func(s Sample) bool { return s.Pgbench > 0 }, func(s Sample) float64 { return float64(s.Pgbench) }); len(known) > 0 {
-		fmt.Fprintf(&page, "In %d of the cuts with `ft`, `pgbench` ran beside them with two connections, and kept both; its commits are counted.\n", len(known))
+		fmt.Fprintf(&page, "In %d of the power cuts with `ft`, `pgbench` also ran with two connections and kept both; its commits are included.\n", len(known))
 	}
-	page.WriteString("\n## Throughput\n\n`pgbench` alone, with its usual transaction of seven round trips, for 15 s.\n\n| protection | clients | transactions a second |\n|---|---|---|\n")
+	page.WriteString("\n" +
+		"## Throughput\n" +
+		"\n" +
+		"`pgbench` runs alone for 15 s with its default transaction of seven round trips.\n" +
+		"\n" +
+		"| protection | clients | transactions a second |\n" +
+		"|---|---|---|\n")
 	for _, level := range levels {
 		for _, n := range pgbenchClients {
 			if tps := samples.Values(all, func(s Sample) bool { return s.Level == level && s.Clients == n }, func(s Sample) float64 { return s.TPS }); len(tps) > 0 {

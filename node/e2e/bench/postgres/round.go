@@ -78,7 +78,7 @@ func (p *pair) protect(ctx context.Context, level string) error {
 func (p *pair) waitProtected(ctx context.Context) error {
 	_, err := p.owner.WaitState(ctx, waitTimeout, func(v api.VM) error {
 		if p.level != "none" && v.Protection.Now != p.level {
-			return fmt.Errorf("the guest is protected as %q", v.Protection.Now)
+			return fmt.Errorf("the guest's effective protection is still %q", v.Protection.Now)
 		}
 		return nil
 	})
@@ -194,7 +194,7 @@ func (p *pair) measureStalls(ctx context.Context, recovered time.Time, s *Sample
 		for _, c := range p.clients {
 			first, ok := c.firstResponse(recovered)
 			if !ok {
-				return fmt.Errorf("client %d has heard nothing for %v", c.id, time.Since(recovered))
+				return fmt.Errorf("client %d has had no response for %v", c.id, time.Since(recovered))
 			}
 			if waited := first.at.Sub(recovered).Seconds(); first.disconnected {
 				s.Ended++

@@ -237,7 +237,7 @@ func (b *blockRig) close() (err error) {
 		err = errors.Join(err, s.secondary.stop())
 	}
 	if err != nil {
-		return fmt.Errorf("end the bench: %w", err)
+		return fmt.Errorf("tear down the benchmark: %w", err)
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ func readCPUUsage(all []process) (cpuUsage, error) {
 	for i, proc := range all {
 		var spec unix.Timespec
 		if err := unix.ClockGettime(cpuClockID(proc.pid), &spec); err != nil {
-			return cpuUsage{}, fmt.Errorf("read the processor time of process %d (%s): %w", proc.pid, proc.name, err)
+			return cpuUsage{}, fmt.Errorf("read the CPU time of process %d (%s): %w", proc.pid, proc.name, err)
 		}
 		p.used[i] = time.Duration(spec.Nano())
 	}

@@ -101,7 +101,7 @@ func (b blockGraph) stopMirror(ctx context.Context, i int) error {
 		}
 		for _, j := range jobs {
 			if j.Device == mirrorJob(i) {
-				return errors.New("the mirror does not end")
+				return errors.New("the mirror job is still running")
 			}
 		}
 		return nil
@@ -123,5 +123,5 @@ func (b blockGraph) mirrorFilter(ctx context.Context) (string, error) {
 			return n.Name, nil
 		}
 	}
-	return "", errors.New("there is no mirror")
+	return "", errors.New("the block graph has no mirror_top node")
 }

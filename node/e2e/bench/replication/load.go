@@ -55,7 +55,7 @@ func dialWriter(socket, export string) (_ *writer, err error) {
 	}
 	var exportInfo [10]byte
 	if _, err := io.ReadFull(w.conn, exportInfo[:]); err != nil {
-		return nil, fmt.Errorf("enter export %s: %w", export, err)
+		return nil, fmt.Errorf("open NBD export %s: %w", export, err)
 	}
 	w.size = int64(binary.BigEndian.Uint64(exportInfo[:]))
 	return w, nil

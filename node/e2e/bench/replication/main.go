@@ -15,18 +15,18 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 15, "make so many rounds; in a round every way of replicating has its turn")
-	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	loadDuration  = flag.Duration("turn", time.Second, "how long one load writes at a time")
-	size          = flag.Int64("size", 256, "the MiB of the disk below the guest")
-	dir           = flag.String("dir", "/dev/shm", "where the disks are; in memory, replication costs most against the writing itself")
-	part          = flag.String("part", "", "measure only below the guest (blocks) or only in it (guest)")
-	out           = flag.String("out", "bench/replication", "the page's file, without .md")
-	otherBuild    = flag.String("against", "", "another build of this program, whose two sides have turns too")
-	armPattern    = flag.String("ways", "", "only these ways of replicating (a regular expression)")
+	rounds        = flag.Int("rounds", 15, "number of rounds; each round runs every replication method once")
+	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	loadDuration  = flag.Duration("turn", time.Second, "duration of each load")
+	size          = flag.Int64("size", 256, "disk size in MiB for the block-layer measurement")
+	dir           = flag.String("dir", "/dev/shm", "directory for the disks; tmpfs shows the highest relative cost of replication")
+	part          = flag.String("part", "", "measure only at the block layer (blocks) or only inside a guest (guest)")
+	out           = flag.String("out", "bench/replication", "path of the report, without .md")
+	otherBuild    = flag.String("against", "", "another build of this program, whose primary and secondary are measured too")
+	armPattern    = flag.String("ways", "", "measure only these replication methods (a regular expression)")
 	loadPattern   = flag.String("loads", "", "only these loads (a regular expression)")
-	profile       = flag.String("profile", "", "leave CPU profiles of our two processes in this directory")
+	profile       = flag.String("profile", "", "write CPU profiles of the primary and the secondary to this directory")
 )
 
 func main() {
@@ -152,7 +152,7 @@ func measureArm(ctx context.Context, r rig, samplesPath string, s Sample) (err e
 		if err := samples.Append(samplesPath, s); err != nil {
 			return err
 		}
-		fmt.Printf("%s round %d, %s, %s: %.0f a second, median %.0f us; processor, us a write: %s\n", s.Part, s.Round, s.Arm, s.Load, s.rate(), s.Median,
+		fmt.Printf("%s round %d, %s, %s: %.0f ops/s, median %.0f us; CPU us per write: %s\n", s.Part, s.Round, s.Arm, s.Load, s.rate(), s.Median,
 			after.format(parts, done.Ops))
 	}
 	return nil

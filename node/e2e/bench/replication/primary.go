@@ -86,7 +86,7 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	go func() { detached <- r.Attach(serving, conn, mirror.PeerInfo{}) }()
 	err = lab.Eventually(ctx, time.Minute, func() error {
 		if r.State().Phase != mirror.InSync {
-			return errors.New("the replica does not become complete")
+			return errors.New("the replica is not in sync yet")
 		}
 		return nil
 	})

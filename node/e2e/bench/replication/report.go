@@ -17,7 +17,7 @@ func report(all []Sample) string {
 		loads             []load
 		arms              []string
 	}{
-		{partBlocks, "Below the guest", blocksText, blockLoads, append(slices.Clone(blockArms), armOtherBuild)},
+		{partBlocks, "At the block layer", blocksText, blockLoads, append(slices.Clone(blockArms), armOtherBuild)},
 		{partGuest, "In a guest", guestText, guestLoads, guestArms},
 	} {
 		list := filterSamples(all, func(s Sample) bool { return s.Part == p.name })
@@ -102,7 +102,13 @@ func goals(all []Sample) string {
 		return ""
 	}
 	var out strings.Builder
-	out.WriteString("\n## Goals\n\nBelow the guest. A write that goes to two disks takes at least as long as two.\n\n| goal | measured | |\n|---|---|---|\n")
+	out.WriteString("\n" +
+		"## Goals\n" +
+		"\n" +
+		"The goals apply at the block layer. A write that goes to two disks takes at least as long as two writes.\n" +
+		"\n" +
+		"| goal | measured | |\n" +
+		"|---|---|---|\n")
 	line := func(goal string, value, limit float64) {
 		verdict := "met"
 		if !(value <= limit) {

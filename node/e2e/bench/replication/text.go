@@ -7,30 +7,30 @@ var (
 	guestArms  = []string{armNone, armQEMUMirror, armRestart, armResume}
 )
 
-const head = `# Replication of disks
+const head = `# Disk replication
 
-What replicating a disk costs its writer. Everything on one machine with two processors, the disks of all in memory (tmpfs), where
-replication costs most against the writing itself. Command: ` + "`make bench-replication`" + `.
-In a round every way of replicating has its turn, and another one is the first; figures are
-medians over the rounds, ratios those of ratios within a round.
+This page shows the write overhead of disk replication. Everything runs on one machine with two CPUs. All disks are in memory (tmpfs), where
+the relative cost of replication is highest. Command: ` + "`make bench-replication`" + `.
+Each round runs every replication method, in rotating order. Values are medians over the rounds,
+and ratios compare samples from the same round.
 
 - *not replicated*: the disk alone.
-- *written twice here*: QEMU's write-blocking mirror to a second file of the same machine, without any network: what a second write costs.
-- *QEMU's mirror*: the same mirror to qemu-storage-daemon (NBD over TCP, not encrypted), which keeps no log: it could not go back to a checkpoint.
-- *QEMU's mirror, copied on*: the same, with a process between that only copies the bytes both ways: what it costs to be there at all, as ours has to
-  be, without encryption, log, or a bound on waiting.
-- *ours*: the mirror to our replicator, mutual TLS to the peer, which keeps the undo log, with a marker twice a second and what a commit does.
+- *written twice here*: QEMU's write-blocking mirror to a second local file, without a network. This is the cost of a second write.
+- *QEMU's mirror*: the same mirror to qemu-storage-daemon (NBD over unencrypted TCP), which has no undo log and cannot roll back to a checkpoint.
+- *QEMU's mirror, copied on*: the same, through a proxy that only forwards bytes. This is the cost of an extra process in the data path, which
+  vmctl needs too, without encryption, undo log or timeouts.
+- *ours*: the mirror to vmctl's replicator, and mutual TLS from there to the peer. The peer keeps the undo log and commits two markers per second.
 
-A guest's flush does not reach the other side in any of them. Where the time goes, by profiles: [replication-notes.md](replication-notes.md).
+No method forwards a guest's flush to the secondary. See [replication-notes.md](replication-notes.md) for CPU profiles.
 `
 
-const blocksText = `QEMU's block layer in qemu-storage-daemon with the nodes of a guest's disk (256 MiB), an NBD client on a unix socket that writes where
-the device would, and our two sides in processes of their own. No processor time of a guest is in it. *processor* is what one write
-costs all these processes together.
+const blocksText = `qemu-storage-daemon runs QEMU's block layer with the block graph of a guest's disk (256 MiB). An NBD client on a Unix socket takes the place
+of the disk device, and vmctl's primary and secondary run as separate processes. No guest CPU time is included. *processor* is the CPU time
+per write, summed over all these processes.
 `
 
-const guestText = `The product in two namespaces with a switch between, a Linux guest (TCG, 128 MB, one CPU) whose second disk is written past its page
-cache, each write durable when it returns (O_DIRECT, O_DSYNC: a write and a flush). sqlite: Debian's, write-ahead log, synchronous=FULL; a
-transaction adds a row and changes one of 20,000 at random. *ours, restart* keeps the disks only; *ours, resume* takes a
-checkpoint twice a second beside, whose pauses are in it: rates are by the clock outside, times of one write by the guest's.
+const guestText = `vmctl runs in two namespaces connected by a switch. A Linux guest (TCG, 128 MB, one vCPU) writes to its second disk with O_DIRECT and
+O_DSYNC, so each operation is a write and a flush. sqlite is Debian's, with a write-ahead log and synchronous=FULL; a transaction inserts one
+row and updates a random one of 20,000. *ours, restart* replicates only the disks. *ours, resume* also takes two checkpoints per second, and
+the results include their pauses. Rates are measured by the host's clock, latencies by the guest's.
 `

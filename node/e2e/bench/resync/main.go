@@ -19,7 +19,7 @@ var (
 	sizes         = flag.String("gib", "2,20", "GiB of data on the guest's disk")
 	versions      = flag.String("versions", release+","+current, "versions to measure")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
-	out           = flag.String("out", "bench/resync", "the page's file, without .md")
+	out           = flag.String("out", "bench/resync", "path of the report, without .md")
 )
 
 const release, current = "release", "current"

@@ -66,7 +66,7 @@ var events = []event{
 		pid := p.vm.PID
 		return errors.Join(syscall.Kill(pid, syscall.SIGKILL), p.await(ctx, func(v api.VM) error {
 			if v.PID == pid {
-				return errors.New("the agent has not noticed the end of QEMU")
+				return errors.New("the agent has not noticed that QEMU exited")
 			}
 			return nil
 		}))

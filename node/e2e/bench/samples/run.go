@@ -30,7 +30,7 @@ const cacheDir = ".cache/bench"
 func Measure[S any](out string, keepExisting bool, measure func(samplesPath string) error, report func([]S) string) error {
 	samplesPath := filepath.Join(cacheDir, filepath.Base(out)+".jsonl")
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
-		return fmt.Errorf("make the directory of samples: %w", err)
+		return fmt.Errorf("create the samples directory: %w", err)
 	}
 	if !keepExisting {
 		if err := os.RemoveAll(samplesPath); err != nil {

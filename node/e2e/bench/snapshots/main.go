@@ -20,12 +20,12 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 5, "make so many rounds with each size of memory")
-	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	onlySize      = flag.Int("only", 0, "measure only the guest with so many MiB")
-	skipLibvirt   = flag.Bool("alone", false, "leave libvirt out")
-	out           = flag.String("out", "bench/snapshots", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 5, "number of rounds for each memory size")
+	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	onlySize      = flag.Int("only", 0, "measure only the guest with this much RAM in MiB")
+	skipLibvirt   = flag.Bool("alone", false, "do not measure libvirt")
+	out           = flag.String("out", "bench/snapshots", "path of the report, without .md")
 )
 
 // memorySizes lists the guests' RAM sizes in MiB. Each guest fills half of its RAM with data.
@@ -70,7 +70,7 @@ func run(ctx context.Context) (err error) {
 				}
 				record := func(s Sample) error {
 					s.Memory = memory
-					fmt.Printf("%d MiB, %s: %.0f ms, stood still for %.0f ms, %.1f MB; first word after %.0f ms, answer after %.0f\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Word, s.Restore)
+					fmt.Printf("%d MiB, %s: %.0f ms, paused for %.0f ms, %.1f MB; first datagram after %.0f ms, HTTP response after %.0f\n", memory, s.Way, s.Total, s.Pause, float64(s.Bytes)/1e6, s.Word, s.Restore)
 					return samples.Append(samplesPath, s)
 				}
 				err := withGuest(ctx, binary, files, memory, func(g *burdened.Guest) error { return measureVmctlAndQEMU(ctx, g, memory, record) })

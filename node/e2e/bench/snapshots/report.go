@@ -31,12 +31,13 @@ const (
 
 const head = `# Snapshots
 
-A running guest is kept with its memory, half of which has data, and goes back: by ` + "`vmctl snapshot`" + `, by QEMU itself and by libvirt, in turns.
-"virsh save" keeps no disks, and the guest stands still until it is restored.
-"5 % changed": the guest has written to a twentieth of its memory, 256 KiB here and there, as programs and a cache of files do. Single pages all over the
-memory add more, for each takes the 64 KiB around it.
-The guest sends 100 datagrams a second: its *first word* is the first of them after the command to go back. Then it is asked by HTTP, and *answers*.
-All on one machine with two processors, Linux guests (TCG, one CPU). Command: ` + "`make bench-snapshot`" + `. Medians (longest), in ms.
+A running guest is saved with its memory, half of which holds data, and then restored. Rounds alternate between ` + "`vmctl snapshot`" + `, QEMU itself and libvirt.
+"virsh save" does not save disks, and the guest stays stopped until it is restored.
+"5 % changed" means that the guest has rewritten 5 % of its memory in scattered runs of 256 KiB, as programs and the page cache do. Scattered
+single pages would add more data, because each one stores the surrounding 64 KiB.
+The guest sends 100 datagrams per second. *First word* is the time from the restore command to the first datagram, and *answers* is the time
+to the response to an HTTP request sent after that.
+Everything runs on one machine with two CPUs, with Linux guests (TCG, one vCPU). Command: ` + "`make bench-snapshot`" + `. Medians (longest), in ms.
 
 | memory | way | n | stands still | of savevm's | total | of a first one | MB added | first word | of loadvm's | answers | of loadvm's |
 |---|---|---|---|---|---|---|---|---|---|---|---|

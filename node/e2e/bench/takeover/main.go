@@ -14,10 +14,10 @@ import (
 )
 
 var (
-	rounds        = flag.Int("rounds", 30, "make so many rounds, of one power cut with a standby and one without")
-	timeBudget    = flag.Duration("for", time.Hour, "begin no round after so long; -append goes on later")
-	appendSamples = flag.Bool("append", false, "keep the samples that are there")
-	out           = flag.String("out", "bench/takeover", "the page's file, without .md")
+	rounds        = flag.Int("rounds", 30, "number of rounds; a round is one power cut with a standby and one without")
+	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
+	appendSamples = flag.Bool("append", false, "keep the existing samples")
+	out           = flag.String("out", "bench/takeover", "path of the report, without .md")
 )
 
 func main() {

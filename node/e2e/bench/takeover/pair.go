@@ -63,7 +63,7 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err
 	}
 	defer func() {
 		if overlaps := recorder.Stop(); len(overlaps) > 0 {
-			err = errors.Join(err, fmt.Errorf("two hosts executed the guest, or it is broken: %v", overlaps))
+			err = errors.Join(err, fmt.Errorf("the guest ran on two hosts at once or is corrupt: %v", overlaps))
 		}
 	}()
 	time.Sleep(time.Second + rand.N(500*time.Millisecond))
@@ -77,7 +77,7 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err
 		return s, err
 	}
 	if stint.Token != last.Token {
-		return s, errors.New("this is not the guest that ran before")
+		return s, errors.New("the guest rebooted instead of resuming")
 	}
 	decided, running, err := p.resumeTimes(ctx, s.Time, standby)
 	if err != nil {
@@ -142,7 +142,7 @@ func (p *pair) resumeTimes(ctx context.Context, cut time.Time, standby bool) (de
 		return err
 	})
 	if err == nil && running.IsZero() {
-		err = fmt.Errorf("host %s has no event of the resume", p.peer.Name)
+		err = fmt.Errorf("host %s logged no guest-resumed event", p.peer.Name)
 	}
 	return decided, running, err
 }

@@ -19,12 +19,12 @@ type Sample struct {
 	Output  float64   `json:"output"`  // from the same point until the guest's first datagram
 }
 
-const head = `# Takeover
+const head = `# Failover after lease expiry
 
-How long a guest takes from the end of its lease (the other host has the witness's vote and is the owner) to its first datagram from
-there. In a QEMU that waited (*standby: true*, the default), or in one that is started for it (*standby: false*): nothing else differs,
-the two take turns on one guest. Command: ` + "`make bench-takeover`" + `. All on one
-machine with two processors, hosts as namespaces, a Linux guest (TCG, 128 MB, one CPU) that sends %d datagrams a second. Milliseconds.
+This page shows the time from lease expiry (the peer has the witness's vote and is the owner) to the guest's first datagram from the peer.
+The guest resumes in a pre-started QEMU (*standby: true*, the default) or in a QEMU started on demand (*standby: false*). Nothing else
+differs, and the two settings alternate on one guest. Command: ` + "`make bench-takeover`" + `. Everything runs on one
+machine with two CPUs. Hosts are namespaces. The Linux guest (TCG, 128 MB, one vCPU) sends %d datagrams per second. Times are in milliseconds.
 
 | | n | lease's end to the first output: median | p90 | longest | of it until it was let run: median | longest | after that, until the output: median |
 |---|---|---|---|---|---|---|---|
@@ -42,11 +42,11 @@ func report(all []Sample) string {
 		if len(output) == 0 {
 			continue
 		}
-		fmt.Fprintf(&page, "| %s | %d | %.0f | %.0f | %.0f | %.0f | %.0f | %.0f |\n", map[bool]string{true: "a QEMU waited", false: "started for it"}[standby],
+		fmt.Fprintf(&page, "| %s | %d | %.0f | %.0f | %.0f | %.0f | %.0f | %.0f |\n", map[bool]string{true: "standby QEMU", false: "QEMU started on demand"}[standby],
 			len(output), samples.Median(output), samples.Quantile(output, 0.9), samples.Quantile(output, 1),
 			samples.Median(running), samples.Quantile(running, 1), samples.Median(pick(func(s Sample) float64 { return s.Output - s.Running })))
 	}
-	fmt.Fprintf(&page, "\nFrom the power cut to the lease's end, with both: median %.0f, longest %.0f.\n",
+	fmt.Fprintf(&page, "\nFrom the power cut to lease expiry, over both settings: median %.0f, longest %.0f.\n",
 		samples.Median(samples.Values(all, func(Sample) bool { return true }, leaseOf)), samples.Quantile(samples.Values(all, func(Sample) bool { return true }, leaseOf), 1))
 	return page.String()
 }

@@ -35,8 +35,9 @@ func ms(d time.Duration) float64 { return float64(d) / 1e6 }
 func heading() string {
 	return fmt.Sprintf(`# Witness
 
-One witness process serves N pairs: two nodes each, %d guests, an identity a node, real lease links. The first %d pairs have real lease
-cores; the others repeat what a calm core says, as often. It is watched for %s, after every link stood for %s. Command: `+"`make bench-witness`"+`.
+One witness process serves N pairs. Each pair has two nodes and %d guests, and each node has its own identity and a real lease link. The first
+%d pairs run real lease cores; the others send steady-state heartbeats at the same rate. The measurement lasts %s and starts once every link
+has been up for %s. Command: `+"`make bench-witness`"+`.
 
 | pairs | MB resident | at most | of the first anonymous | of it file | %% of one core | bytes/s a pair | packets/s a pair | heartbeats/s a pair | answer ms, median | p99 | longest | unanswered | MB of handshakes |
 |---|---|---|---|---|---|---|---|---|---|---|---|---|---|
@@ -44,12 +45,12 @@ cores; the others repeat what a calm core says, as often. It is watched for %s, 
 }
 
 const notes = `
-Goals: < 10 MB resident with 1,000 pairs, < 1,000 bytes/s a pair.
+Goals: < 10 MB resident with 1,000 pairs, < 1,000 bytes/s per pair.
 
-Resident is VmRSS of /proc/PID/status at the end of the watch: everything of the process, anonymous pages (RssAnon) and pages of files
-(RssFile); at most is VmHWM, counted anew from the beginning of the watch. Bytes are both directions together as the loopback of a namespace of their own counts
-them, less its 14 bytes of link header a packet: TCP/IP headers, TLS and payload, acknowledgements of TCP included. An answer's time
-is from the core's Send to the delivery of its acknowledgement, in the load's process: the load and the witness share this machine.
-"-1 of 100" unanswered: one more answer came during the watch than heartbeats were sent. MB of handshakes is the most that the process for
-handshakes had resident, as seen when the last link stood; during the watch there is none, or the measurement fails.
+*Resident* is VmRSS from /proc/PID/status at the end of the measurement, and includes anonymous (RssAnon) and file-backed (RssFile) pages.
+*At most* is VmHWM, which is reset when the measurement starts. Bytes are counted in both directions on the loopback of a private network
+namespace, minus 14 bytes of link header per packet. They include TCP/IP headers, TLS, payload and TCP acknowledgements. Latency is measured
+in the load generator, from the core's Send to the delivery of the acknowledgement. The load generator and the witness share this machine.
+"-1 of 100" unanswered means that the measurement saw one more reply than heartbeats. *MB of handshakes* is the peak RSS of the TLS handshake
+helper, read when the last link came up. The measurement fails if the helper is running at its start or end.
 `

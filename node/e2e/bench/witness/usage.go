@@ -179,7 +179,7 @@ func waitForHelperExit(ctx context.Context, pid int, timeout time.Duration) erro
 			return err
 		}
 		if time.Since(began) > timeout {
-			return fmt.Errorf("the process for handshakes, %v, is there: links are made anew, this machine is too busy", pids)
+			return fmt.Errorf("the TLS handshake helper %v is running: links are reconnecting because this machine is too busy", pids)
 		}
 		select {
 		case <-time.After(200 * time.Millisecond):
