@@ -19,7 +19,7 @@ import (
 func TestCrashResumes(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--on-crash", "resume")
 	killed := time.Now()
-	b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	b.expectResumed(b.B, killed)
 	b.recovered = time.Now()
 	stints := b.recorder.Stints()
@@ -29,7 +29,7 @@ func TestCrashResumes(t *testing.T) {
 	// the guest, so that the peer does not wait for the lease to expire.
 	switchover := false
 	b.must(b.B.API().Events(t.Context(), api.EventFilter{Since: killed}, func(e api.Event) error {
-		switchover = switchover || e.Kind == "recovery-starts" && strings.Contains(e.Message, "it was handed over")
+		switchover = switchover || e.Kind == "recovery-starts" && strings.Contains(e.Message, "it was switched over")
 		return nil
 	}))
 	if !switchover {
@@ -52,7 +52,7 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	if stint.Token == last.Token {
 		b.t.Errorf("it went on with %+v, and was to boot", stint)
 	}
-	b.expectWhyContains(on, "guest-panicked", "it did so", "has crashed again")
+	b.expectWhyContains(on, "guest-panicked", "it was rolled back", "has crashed again")
 }
 
 // TestCrashRestoresSnapshot hangs the kernel of an unprotected guest. The guest must resume from
@@ -82,14 +82,14 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	if stint.Token != b.initial.Token || stint.From < counter || stint.From > counter+5 {
 		t.Errorf("it went on with %+v, snapshot %s has counter %d", stint, taken.Name, counter)
 	}
-	b.expectWhyContains(b.A, "has hung", "goes on from its last snapshot")
+	b.expectWhyContains(b.A, "has hung", "resumes from its last snapshot")
 	list, err := b.A.API().Snapshots(t.Context(), lab.GuestName)
 	b.must(err)
 	if len(list) != 3 {
 		t.Errorf("what it was at its end is not kept: %+v", list)
 	}
 	again := time.Now()
-	b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	stint, err = b.recorder.WaitForStint(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
 	if stint.Token == b.initial.Token {

@@ -32,7 +32,7 @@ func TestDiskRelocationFailures(t *testing.T) {
 		{"no such file", 2, []string{"disk0", filepath.Join(dir, "none")}},
 		{"not a directory", 2, []string{"disk0", "/etc/passwd"}},
 		{"no disk format", 2, []string{"disk0", dir, "--format", "vmdk"}},
-		{"belongs to vmctl", 2, []string{"disk0", filepath.Join(b.A.StateDir(), "guests")}},
+		{"is managed by vmctl", 2, []string{"disk0", filepath.Join(b.A.StateDir(), "guests")}},
 		{"free", 6, []string{"disk0", small}},
 		{"No space", 1, []string{"disk0", small, "--force"}},
 	} {
@@ -136,7 +136,7 @@ func TestRelocatedDiskIsFound(t *testing.T) {
 			result <- err
 		}()
 		time.Sleep(after)
-		b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+		b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 		err := <-result
 		_, waitErr := b.A.WaitState(t.Context(), 20*time.Second, lab.InState("running"))
 		b.must(waitErr)

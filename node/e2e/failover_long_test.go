@@ -85,7 +85,7 @@ func TestGuardStopped(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
-	b.must(syscall.Kill(guard, syscall.SIGSTOP))
+	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	cut := time.Now()
 	b.must(b.A.Unplug(t.Context()))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
@@ -97,7 +97,7 @@ func TestGuardStopped(t *testing.T) {
 	b.expectResumed(b.B, cut)
 	b.must(b.A.Plug(t.Context()))
 	b.waitSynced(b.B)
-	if err := syscall.Kill(guard, 0); !errors.Is(err, syscall.ESRCH) {
+	if err := lab.SignalProcess(guard, 0); !errors.Is(err, syscall.ESRCH) {
 		t.Errorf("the stopped guard, process %d, is still there: %v", guard, err)
 	}
 }
@@ -139,7 +139,7 @@ func TestGuardStoppedAgentKilled(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
-	b.must(syscall.Kill(guard, syscall.SIGSTOP))
+	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	cut := b.killAgent(b.A)
 	b.must(b.A.Unplug(t.Context()))
 	b.must(b.A.StartAgent(t.Context()))

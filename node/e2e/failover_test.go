@@ -39,7 +39,7 @@ func TestQEMUKilled(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.waitUntilStable()
 	killed := time.Now()
-	b.must(syscall.Kill(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
 	if stint.Token == b.initial.Token {

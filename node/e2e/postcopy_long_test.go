@@ -147,7 +147,9 @@ func TestPostcopyLosesItsSource(t *testing.T) {
 }
 
 func TestPostcopyLosesItsQEMU(t *testing.T) {
-	losePostcopyMemory(t, func(b *testbed) { b.must(syscall.Kill(b.B.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL)) })
+	losePostcopyMemory(t, func(b *testbed) {
+		b.must(lab.SignalProcess(b.B.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
+	})
 }
 
 // TestPostcopyFailsToStart checks that a guest keeps running on the source if the destination has

@@ -146,9 +146,9 @@ func TestSwitchoverWithStoppedGuard(t *testing.T) {
 	v := b.waitSynced(b.A)
 	guard, err := lab.ParentPID(v.PID)
 	b.must(err)
-	b.must(syscall.Kill(guard, syscall.SIGSTOP))
+	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	out, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
-	b.must(syscall.Kill(guard, syscall.SIGCONT))
+	b.must(lab.SignalProcess(guard, syscall.SIGCONT))
 	if err == nil || !strings.Contains(out, "STAYS") || !strings.Contains(out, "pause-begin") {
 		t.Errorf("%s, %v", out, err)
 	}
@@ -166,10 +166,10 @@ func TestReplicaOutlivesQEMU(t *testing.T) {
 	b := disposableTestbed(t, restartLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
 	b.must(err)
-	b.must(syscall.Kill(guard, syscall.SIGSTOP))
+	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	_, err = b.A.CLI(t.Context(), "vm", "stop", lab.GuestName, "--timeout", "20s")
 	b.must(err)
-	b.must(syscall.Kill(guard, syscall.SIGCONT))
+	b.must(lab.SignalProcess(guard, syscall.SIGCONT))
 	b.must(b.A.API().Events(t.Context(), api.EventFilter{VM: lab.GuestName, Since: b.began}, func(e api.Event) error {
 		if e.Kind == "replication-lost" {
 			t.Error(e.Message)

@@ -36,7 +36,7 @@ func TestStandbyDies(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.waitForStandby(b.A, b.B)
 	first := b.B.QEMUPID(t.Context(), b.vm.UUID)
-	b.must(syscall.Kill(first, syscall.SIGKILL))
+	b.must(lab.SignalProcess(first, syscall.SIGKILL))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		if now := b.B.QEMUPID(t.Context(), b.vm.UUID); now == first || now == 0 || !b.B.HasStandby(t.Context(), b.vm.UUID) {
 			return fmt.Errorf("process %d waited, now %d does", first, now)
@@ -91,7 +91,7 @@ func (b *testbed) makeStandbyIncompatible() {
 	b.waitForStandby(b.A, b.B)
 	first := b.B.QEMUPID(b.t.Context(), b.vm.UUID)
 	b.must(b.B.SetIncompatibleQEMU(true))
-	b.must(syscall.Kill(first, syscall.SIGKILL))
+	b.must(lab.SignalProcess(first, syscall.SIGKILL))
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
 		if now := b.B.QEMUPID(b.t.Context(), b.vm.UUID); now == 0 || now == first || !b.B.HasStandby(b.t.Context(), b.vm.UUID) {
 			return fmt.Errorf("process %d waited, now %d does", first, now)
@@ -132,7 +132,7 @@ func TestStandbysGuardHangs(t *testing.T) {
 func (b *testbed) failOverWithStoppedProcess(pid int) {
 	b.t.Helper()
 	b.flushNotifications(b.A)
-	b.must(syscall.Kill(pid, syscall.SIGSTOP))
+	b.must(lab.SignalProcess(pid, syscall.SIGSTOP))
 	cut := time.Now()
 	b.must(b.A.PowerCut(b.t.Context()))
 	b.expectResumed(b.B, cut)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -88,6 +89,19 @@ func (p Process) Is(kind string) bool {
 		return strings.Contains(filepath.Base(p.Args[0]), "qemu-system")
 	}
 	return len(p.Args) > 1 && p.Args[1] == kind
+}
+
+// SignalProcess sends s to a single process. It fails for the PID 0, which QEMUPID returns if there
+// is no QEMU and which kill(2) takes to mean the test's own process group. It also fails for init,
+// which ParentPID returns for a QEMU whose guard has exited.
+func SignalProcess(pid int, s syscall.Signal) error {
+	if pid <= 1 {
+		return fmt.Errorf("send signal %d: the process was not found (PID %d)", s, pid)
+	}
+	if err := syscall.Kill(pid, s); err != nil {
+		return fmt.Errorf("send signal %d to process %d: %w", s, pid, err)
+	}
+	return nil
 }
 
 // IsStopped reports whether every thread of a process is stopped by a signal.
