@@ -20,7 +20,7 @@ func TestBalanceWithOldPeer(t *testing.T) {
 	}
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--pinned"}, prepare: func(l *lab.Lab) error { l.B.Upgrade(old); return nil }})
 	b.cli(b.A, "balance --auto on")
-	b.waitForAdvice(b.A, "", "an earlier version")
+	b.waitForAdvice(b.A, "", "runs an older vmctl")
 	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --to "+lab.GuestAddr)
 	b.waitForEvenSpread(lab.GuestAddr)
 	b.waitSynced(b.A)

@@ -81,7 +81,7 @@ func TestBalance(t *testing.T) {
 	b.waitSynced(b.B)
 	b.waitForAdvice(b.A, "", "none of its guests", "it is pinned", "kept apart from dns2")
 	fakeLoad(0.05, 0.4)
-	b.waitForAdvice(b.A, "", "it was moved within the last 6 hours")
+	b.waitForAdvice(b.A, "", "it was migrated within the last 6 hours")
 	for name, owner := range map[string]*lab.Host{"dns1": b.A, "fixed": b.A, lab.GuestName: b.B} {
 		if v, err := b.A.API().VM(ctx, name); err != nil || v.Owner != owner.Name || v.State != "running" {
 			t.Errorf("%s is %s on %s: %v", name, v.State, v.Owner, err)

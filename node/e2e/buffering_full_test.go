@@ -26,7 +26,7 @@ func TestOutputBufferFull(t *testing.T) {
 	_, err := io.WriteString(filler.conn, strings.Repeat("GET /frames?card=eth0&kind=jumbo HTTP/1.1\r\nHost: guest\r\n\r\n", 22))
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
-		if !bytes.Contains(b.logOf(b.A), []byte("sends more than can be held")) {
+		if !bytes.Contains(b.logOf(b.A), []byte("output buffer is full")) {
 			return errors.New("the gate is not full")
 		}
 		return nil

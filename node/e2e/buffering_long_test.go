@@ -58,7 +58,7 @@ func TestBufferingOverheadReport(t *testing.T) {
 	out, err := b.A.CLI(t.Context(), "ft", "try", lab.GuestName, "--for", "12s")
 	b.must(err)
 	t.Log(out)
-	for _, want := range []string{"checkpoints a second", "the guest sends", "answers take longer by", "Use "} {
+	for _, want := range []string{"checkpoints per second", "guest traffic sent", "added latency", "Use "} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q", want)
 		}

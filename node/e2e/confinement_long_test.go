@@ -101,7 +101,7 @@ func TestBackingFileAccess(t *testing.T) {
 	s.vmctl("vm", "create", "two", "--memory", "32M", "--disk", "1M,format=qcow2")
 	disks := s.host.StateDir() + "/guests/*/disks/disk0"
 	s.sh("qemu-img rebase -u -F raw -b " + disks + ".raw " + disks + ".qcow2")
-	const refusal = "names a file that the guest may not have"
+	const refusal = "refers to a file that the guest may not access"
 	s.expectRefusal(refusal, "export", "two", s.dir+"/two.vmctl")
 	s.expectRefusal(refusal, "vm", "disk", "move", "two", "disk0", s.dir, "--format", "raw")
 	s.expectRefusal(refusal, "vm", "disk", "resize", "two", "disk0", "2M")

@@ -189,7 +189,7 @@ func TestExportV2V(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	if _, err := s.host.CLI(ctx, "export", "web", "--to-disk", loop); err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "nobody is there to be asked") {
+	if _, err := s.host.CLI(ctx, "export", "web", "--to-disk", loop); err == nil || !strings.Contains(err.Error(), "exit status 6") || !strings.Contains(err.Error(), "no terminal to ask for confirmation") {
 		t.Errorf("without a question: %v", err)
 	}
 	s.sh("head -c 64K target | cmp - <(yes old | head -c 64K)")

@@ -221,7 +221,7 @@ func TestMaintenanceDrainsAllGuests(t *testing.T) {
 		began := time.Now()
 		out, err := from.CLI(t.Context(), "node", "maintenance", "on")
 		b.must(err)
-		if !strings.Contains(out, lab.GuestName+"  goes on on the peer") || !strings.Contains(out, "db    is stopped and belongs to the peer") {
+		if !strings.Contains(out, lab.GuestName+"  continues on the peer") || !strings.Contains(out, "db    is stopped and belongs to the peer") {
 			t.Error(out)
 		}
 		if _, err := b.recorder.WaitForStint(t.Context(), to.Name, began, 10*time.Second); err != nil {
@@ -258,7 +258,7 @@ func TestShutdownMigratesUnprotectedGuests(t *testing.T) {
 	began := time.Now()
 	out, err := b.A.CLI(t.Context(), "node", "shutdown")
 	b.must(err)
-	if !strings.Contains(out, "goes on on the peer") {
+	if !strings.Contains(out, "continues on the peer") {
 		t.Error(out)
 	}
 	b.waitForAgentExit(b.A)

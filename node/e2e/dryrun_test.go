@@ -21,7 +21,7 @@ func TestDryRunChecksCompatibility(t *testing.T) {
 		}
 		for _, mode := range []string{"precopy", "postcopy"} {
 			out, err := b.A.CLI(t.Context(), "migrate", lab.GuestName, "--dry-run", "--mode", mode)
-			if refused := err != nil && strings.Contains(err.Error(), "the peer cannot load its state"); refused != incompatible || !incompatible && !strings.Contains(out, "can be moved to node b") {
+			if refused := err != nil && strings.Contains(err.Error(), "the peer cannot load its state"); refused != incompatible || !incompatible && !strings.Contains(out, "can be migrated to node b") {
 				t.Errorf("%s, another QEMU: %t: %s, %v", mode, incompatible, out, err)
 			}
 		}

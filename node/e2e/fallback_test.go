@@ -57,7 +57,7 @@ func TestPromotedDuringResync(t *testing.T) {
 	}
 	out, err := b.A.CLI(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
-	if !strings.Contains(out, "it would begin from its disks as they were when they were last complete") {
+	if !strings.Contains(out, "the guest would start from its disks as they were when they were last complete") {
 		t.Errorf("ha why: %s", out)
 	}
 	b.powerCut(b.A)

@@ -41,7 +41,7 @@ func TestInstaller(t *testing.T) {
 	expectBoot("old", installer)
 	s.vmctl("vm", "cdrom", "old", "eject")
 	expectBoot("old", bootMessage)
-	if _, err := s.host.CLI(t.Context(), "vm", "cdrom", "old", filepath.Join(s.dir, "disk.raw")); err == nil || !strings.Contains(err.Error(), "no image of a CD") {
+	if _, err := s.host.CLI(t.Context(), "vm", "cdrom", "old", filepath.Join(s.dir, "disk.raw")); err == nil || !strings.Contains(err.Error(), "not a CD or DVD image") {
 		t.Errorf("a disk as a CD: %v", err)
 	}
 }

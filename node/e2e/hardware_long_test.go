@@ -27,7 +27,7 @@ func TestFirstHotplug(t *testing.T) {
 	s.vmctl("export", "web", s.dir+"/web.vmctl")
 	s.vmctl("export", "web", s.dir+"/web.ova")
 	s.vmctl("vm", "rm", "web", "--force")
-	if output := s.vmctl("import", s.dir+"/web.vmctl") + s.vmctl("vm", "show", "web"); !strings.Contains(output, "web goes on here") || !strings.Contains(output, "10.77.0.61/24") {
+	if output := s.vmctl("import", s.dir+"/web.vmctl") + s.vmctl("vm", "show", "web"); !strings.Contains(output, "web was imported and resumed here") || !strings.Contains(output, "10.77.0.61/24") {
 		t.Error(output)
 	}
 	s.must(g.Expect(t.Context(), countDevices, "4"))

@@ -56,7 +56,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b.must(err)
 	b.waitForSteps(20)
 	b.runBackup(b.A, "--no-memory")
-	if _, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant"); err == nil || !strings.Contains(err.Error(), "still there") {
+	if _, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant"); err == nil || !strings.Contains(err.Error(), "the guest still exists") {
 		t.Errorf("a guest that is there: %v", err)
 	}
 	_, err = b.A.CLI(t.Context(), "vm", "rm", lab.GuestName, "--force")
@@ -85,7 +85,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 		{"snapshot", "create", lab.GuestName}, {"vm", "disk", "resize", lab.GuestName, "disk0", "+1G"},
 		{"vm", "set", lab.GuestName, "--protection", "restart"}, {"migrate", lab.GuestName},
 	} {
-		if _, err := b.A.CLI(t.Context(), c...); err == nil || !strings.Contains(err.Error(), "not all of its disks is here") {
+		if _, err := b.A.CLI(t.Context(), c...); err == nil || !strings.Contains(err.Error(), "its disks are still being streamed") {
 			t.Errorf("%q: %v", c, err)
 		}
 	}

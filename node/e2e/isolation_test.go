@@ -30,7 +30,7 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 	b.expectRefusedWhileFrozen(b.A, "start", "unpause", "pause", "reset")
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
 		status, err := b.A.CLI(t.Context(), "status")
-		if err == nil && !strings.Contains(status, "vmctl ha promote "+lab.GuestName+" --confirm-peer-off\n      "+lab.GuestName+" goes on where it stands still") {
+		if err == nil && !strings.Contains(status, "vmctl ha promote "+lab.GuestName+" --confirm-peer-off\n      "+lab.GuestName+" resumes where it was frozen") {
 			err = fmt.Errorf("a does not say how it can go on:\n%s", status)
 		}
 		return err

@@ -62,7 +62,7 @@ func TestNodeShutdown(t *testing.T) {
 	began := time.Now()
 	out, err := b.A.CLI(t.Context(), "node", "shutdown")
 	b.must(err)
-	if !strings.Contains(out, "goes on on the peer") {
+	if !strings.Contains(out, "continues on the peer") {
 		t.Error(out)
 	}
 	b.waitForAgentExit(b.A)

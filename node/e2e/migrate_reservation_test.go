@@ -37,7 +37,7 @@ func TestMigrationsReserveSpace(t *testing.T) {
 		}()
 	}
 	refused := <-moved
-	if refused.err == nil || !strings.Contains(refused.err.Error(), "promised its room") && !strings.Contains(refused.err.Error(), "free") {
+	if refused.err == nil || !strings.Contains(refused.err.Error(), "reserved its free space") && !strings.Contains(refused.err.Error(), "free") {
 		t.Errorf("%s: %v", refused.name, refused.err)
 	}
 	if _, err := b.B.CLI(t.Context(), "vm", "create", "third", "--memory", "64M", "--disk", "image="+guests["one"].image); err == nil || !strings.Contains(err.Error(), "exit status 6") {

@@ -41,7 +41,7 @@ func TestMaintenance(t *testing.T) {
 		began := time.Now()
 		out, err := from.CLI(t.Context(), "node", "maintenance", "on")
 		b.must(err)
-		if !strings.Contains(out, "goes on on the peer") {
+		if !strings.Contains(out, "continues on the peer") {
 			t.Errorf("round %d: %s", round, out)
 		}
 		stint := b.expectResumed(to, began)

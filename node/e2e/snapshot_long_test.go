@@ -89,7 +89,7 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	b.waitForSnapshots(b.A, map[string]string{"paused": "a", "off": "a"})
 	out, err := b.A.CLI(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
-	if !strings.Contains(out, "paused: whole") || !strings.Contains(out, "off: whole") || strings.Contains(out, "disks") {
+	if !strings.Contains(out, "paused: intact") || !strings.Contains(out, "off: intact") || strings.Contains(out, "disks") {
 		t.Errorf("verified: %s", out)
 	}
 	_, err = b.A.CLI(t.Context(), "snapshot", "clone", lab.GuestName, "off", "twin")

@@ -69,7 +69,7 @@ func TestSnapshotsAgainstAModel(t *testing.T) {
 		operation.do()
 		done[operation.name]++
 	}
-	if out := m.vmctl("snapshot", "verify", lab.GuestName); strings.Count(out, ": whole\n") < len(m.snapshots) {
+	if out := m.vmctl("snapshot", "verify", lab.GuestName); strings.Count(out, ": intact\n") < len(m.snapshots) {
 		t.Errorf("there are %d snapshots, and whole are:\n%s", len(m.snapshots), out)
 	}
 	m.vmctl("backup", "check", "nas", "--read-data")

@@ -99,7 +99,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	}
 	out, err := b.A.CLI(t.Context(), "snapshot", "verify", lab.GuestName)
 	b.must(err)
-	if intact := strings.Count(out, ": whole\n"); intact != len(snapshots) {
+	if intact := strings.Count(out, ": intact\n"); intact != len(snapshots) {
 		t.Errorf("%d of %d snapshots are whole: %s", intact, len(snapshots), out)
 	}
 }
