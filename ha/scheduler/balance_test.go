@@ -27,7 +27,7 @@ func TestDecide(t *testing.T) {
 		"the other's word": {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].AntiAffinity = []string{"web"} }, false, "none of its guests", "apart from db"},
 		"moved today":      {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-5 * time.Hour) }, false, "none of its guests", "last 6 hours"},
 		"moved yesterday":  {func(_ *BalanceInput, web *BalanceGuest) { web.LastMigrated = now.Add(-GuestCooldown) }, true, "a is above", ""},
-		"one at a time":    {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].LastMigrated = now.Add(-9 * time.Minute) }, false, "db was moved a moment ago", ""},
+		"one at a time":    {func(p *BalanceInput, _ *BalanceGuest) { p.Guests[1].LastMigrated = now.Add(-9 * time.Minute) }, false, "db was migrated a moment ago", ""},
 	} {
 		p := BalanceInput{
 			Hosts:      [2]Host{{"a", Load{10, 64 * giga}, Load{9.5, 20 * giga}}, {"b", Load{10, 64 * giga}, Load{1, 20 * giga}}},
