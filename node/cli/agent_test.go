@@ -274,9 +274,9 @@ func TestSingularAndPlural(t *testing.T) {
 		{"node status", api.Status{Node: api.Node{CPUs: 1}}, "1 CPU, "},
 		{"node status", api.Status{Node: api.Node{Alarms: []api.Alarm{{Kind: "clock", Text: "t"}}}}, "clock: t"},
 		{"status", api.Status{Node: api.Node{Guests: 1}}, ", 1 guest\n"},
-		{"status", api.Status{Cluster: &api.Cluster{Members: []api.Member{{Name: "b"}}}}, "NOT REACHABLE, never heard\n"},
+		{"status", api.Status{Cluster: &api.Cluster{Members: []api.Member{{Name: "b"}}}}, "NOT REACHABLE, never seen\n"},
 		{"cluster status", api.Cluster{Self: "a", Members: []api.Member{{Name: "b"}}}, "never"},
-		{"witness status", api.Cluster{Witness: &api.Witness{}}, "NOT REACHABLE, never heard\n"},
+		{"witness status", api.Cluster{Witness: &api.Witness{}}, "NOT REACHABLE, never seen\n"},
 	} {
 		startFakeAgent(t, c.answer)
 		if _, stdout, stderr := run("", splitArgs(c.line)...); !strings.Contains(stdout+stderr, c.say) || strings.Contains(stdout, "never ago") {

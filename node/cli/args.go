@@ -30,6 +30,37 @@ func exactArgs(c *cli.Context, names ...string) ([]string, error) {
 	return given, nil
 }
 
+// optionalArg returns the command's only argument, or "" if there is none.
+func optionalArg(c *cli.Context, name string) (string, error) {
+	if !c.Args().Present() {
+		return "", nil
+	}
+	if _, err := exactArgs(c, name); err != nil {
+		return "", err
+	}
+	return c.Args().First(), nil
+}
+
+// forceFlag returns a --force flag.
+func forceFlag(usage string) cli.Flag {
+	return &cli.BoolFlag{Name: "force", Usage: usage, DisableDefaultText: true}
+}
+
+// checksumFlag returns the --checksum flag of a command that can download a file.
+func checksumFlag(download string) cli.Flag {
+	return &cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of " + download + ": sha256:... or sha512:...", DefaultText: "the one published next to it"}
+}
+
+// rejectEmpty fails if one of the flags was given an empty value.
+func rejectEmpty(c *cli.Context, flags ...string) error {
+	for _, flag := range flags {
+		if c.IsSet(flag) && c.String(flag) == "" {
+			return usageErrorf(c, "--%s is empty; leave the flag out for the default", flag)
+		}
+	}
+	return nil
+}
+
 // requiredFlag returns the value of a mandatory flag, or a usage error if the flag is missing or
 // empty.
 func requiredFlag(c *cli.Context, flag string) (string, error) {

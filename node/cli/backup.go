@@ -92,7 +92,7 @@ func backupRun(c *cli.Context) error {
 			failed = api.Errorf(api.AsError(err).Code, "not all guests were backed up")
 			continue
 		}
-		printSnapshotWarnings(c, work.SnapshotWork)
+		printWarnings(c, work.Warnings...)
 		list = append(list, *work.Backup)
 	}
 	if err := printResult(c, list, func(w *tabwriter.Writer) {
@@ -118,13 +118,9 @@ func backupListCommand() *cli.Command {
 }
 
 func backupList(c *cli.Context) error {
-	vm := ""
-	if c.Args().Present() {
-		args, err := exactArgs(c, "VM")
-		if err != nil {
-			return err
-		}
-		vm = args[0]
+	vm, err := optionalArg(c, "VM")
+	if err != nil {
+		return err
 	}
 	list, err := backupClient(c).List(c.Context, vm)
 	if err != nil {
@@ -134,9 +130,9 @@ func backupList(c *cli.Context) error {
 		return api.Errorf(api.Unreachable, "backup target %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup place ls` lists all backup targets.")
 	}
 	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
-		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: backup target %s cannot be read: %s\n", place, list.Away[place])
+		printWarnings(c, fmt.Sprintf("backup target %s cannot be read: %s", place, list.Away[place]))
 	}
-	printSnapshotWarnings(c, api.SnapshotWork{Warnings: list.Warnings})
+	printWarnings(c, list.Warnings...)
 	return printResult(c, append([]api.Backup{}, list.Backups...), func(w *tabwriter.Writer) {
 		if len(list.Backups) == 0 {
 			fmt.Fprintln(w, "there are no backups")
@@ -186,7 +182,7 @@ func backupRestoreCommand() *cli.Command {
 			&cli.BoolFlag{Name: "instant", Usage: "start the guest at once and stream its disks from the backup (deleted or new guests only)", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity and free space checks", DisableDefaultText: true},
+			forceFlag("skip the failover capacity and free space checks"),
 		},
 		Action: backupRestore,
 	}
@@ -206,7 +202,7 @@ func backupRestore(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work.SnapshotWork)
+	printWarnings(c, work.Warnings...)
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		how := "had its disks restored from"
 		switch {

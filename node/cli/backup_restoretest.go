@@ -28,7 +28,7 @@ func backupTestCommand() *cli.Command {
 			originFlag(),
 			&cli.StringFlag{Name: "console", Usage: "`TEXT` that the guest prints on its serial console once it is up", DefaultText: "login:"},
 			&cli.DurationFlag{Name: "timeout", Usage: "fail if the guest is not up within `TIME`, such as 5m", Value: 10 * time.Minute},
-			&cli.BoolFlag{Name: "force", Usage: "skip the free memory and free space checks", DisableDefaultText: true},
+			forceFlag("skip the free memory and free space checks"),
 		},
 		Action: backupTest,
 	}

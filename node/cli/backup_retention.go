@@ -66,14 +66,10 @@ func hasScheduleFlags(c *cli.Context) bool {
 
 func backupSchedule(c *cli.Context) error {
 	plan := api.BackupPlan{Schedule: c.String("schedule"), NoMemory: c.Bool("no-memory"), Quiesce: c.Bool("quiesce"), Off: c.String("schedule") == "off"}
-	if c.Args().Present() {
-		args, err := exactArgs(c, "VM")
-		if err != nil {
-			return err
-		}
-		plan.VM = args[0]
-	}
 	var err error
+	if plan.VM, err = optionalArg(c, "VM"); err != nil {
+		return err
+	}
 	if plan.Keep, err = parseRetention(c); err != nil {
 		return err
 	}
@@ -87,7 +83,7 @@ func backupSchedule(c *cli.Context) error {
 			return err
 		}
 		if len(targets) != 1 {
-			return usageErrorf(c, "--to is missing: there are %s", pluralize(len(targets), "place"))
+			return usageErrorf(c, "--to is missing: there are %s", pluralize(len(targets), "backup target"))
 		}
 		target = targets[0].Name
 	}
@@ -148,7 +144,7 @@ func backupCheck(c *cli.Context) error {
 		return err
 	}
 	found := work.Check
-	printSnapshotWarnings(c, api.SnapshotWork{Warnings: found.Warnings})
+	printWarnings(c, found.Warnings...)
 	if err := printResult(c, found, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s in %s checked", pluralize(found.Backups, "backup"), work.Place)
 		if found.ReadBytes > 0 {

@@ -16,7 +16,7 @@ func backupRemoveCommand() *cli.Command {
 		Description: "BACKUP is an ID from `vmctl backup ls`. The next `vmctl backup prune` frees the space.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "from", Usage: "remove from the target `PLACE`; needed if several targets have the backup"},
-			&cli.BoolFlag{Name: "force", Usage: "remove the backup even if it is the guest's last good one", DisableDefaultText: true},
+			forceFlag("remove the backup even if it is the guest's last good one"),
 		},
 		Action: backupRemove,
 	}

@@ -94,13 +94,11 @@ func targetAdd(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, warning := range target.Warnings {
-		fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: "+warning)
-	}
+	printWarnings(c, target.Warnings...)
 	stored := false
 	if file != "" && target.Key != "" {
 		if err := writeKeyFile(file, target.Key); err != nil { // not fatal: the key is still printed below, this one time
-			fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: the key could not be stored: %v\n", err)
+			printWarnings(c, fmt.Sprintf("the key could not be stored: %v", err))
 		} else {
 			stored = true
 		}

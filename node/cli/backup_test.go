@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/snapshot/repository"
 )
 
 // TestBucketNeedsAnAccessKey checks that adding a bucket requires an access key, and that
@@ -62,11 +63,16 @@ func TestRetentionText(t *testing.T) {
 // TestMissingKeyFile checks that a missing key file, whose name may be mistyped, is reported as
 // missing and not only as a wrong key.
 func TestMissingKeyFile(t *testing.T) {
-	a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": "wrong key: the repository is sealed, and no key was given"}})
-	a.status = 400
-	file := filepath.Join(t.TempDir(), "key")
-	if code, _, stderr := run("", "backup", "place", "add", "nas", "dir:/mnt/nas", "--key-file", file); code != 2 || !strings.Contains(stderr, "There is no file "+file) {
-		t.Errorf("exit code %d, %s", code, stderr)
+	for _, message := range []string{
+		"wrong key: the repository is encrypted, and no key was given",
+		"wrong key: the repository is sealed, and no key was given", // from an older agent
+	} {
+		a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": message}})
+		a.status = 400
+		file := filepath.Join(t.TempDir(), "key")
+		if code, _, stderr := run("", "backup", "place", "add", "nas", "dir:/mnt/nas", "--key-file", file); code != 2 || !strings.Contains(stderr, "There is no file "+file) {
+			t.Errorf("%s: exit code %d, %s", message, code, stderr)
+		}
 	}
 }
 
@@ -88,5 +94,16 @@ func TestReadOnlyTarget(t *testing.T) {
 	startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
 	if _, out, stderr := run("", "backup", "place", "ls"); !strings.Contains(out, "READ-ONLY") || strings.Contains(out, "ready") {
 		t.Errorf("%s%s", out, stderr)
+	}
+}
+
+// TestUnreachableTarget checks that the list does not repeat the state in the reason, whether the
+// agent is of this version or an older one.
+func TestUnreachableTarget(t *testing.T) {
+	for _, prefix := range []string{repository.ErrUnreachable.Error(), "the place is away"} {
+		startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Reason: prefix + ": not mounted"}})
+		if _, out, stderr := run("", "backup", "place", "ls"); !strings.Contains(out, "AWAY: not mounted\n") {
+			t.Errorf("%s: %s%s", prefix, out, stderr)
+		}
 	}
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -12,19 +11,12 @@ import (
 
 // TestBalance checks the requests that the balance commands send and how they print the responses.
 func TestBalance(t *testing.T) {
-	socket := filepath.Join(t.TempDir(), "s")
-	listener, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
 	requests, responses := make(chan string, 1), make(chan string, 1)
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		requests <- strings.TrimSpace(fmt.Sprintf("%s %s %s", r.Method, r.URL.Path, body))
 		fmt.Fprint(w, <-responses)
-	})}
-	go server.Serve(listener)
-	defer server.Close()
+	}), nil)
 	for _, c := range []struct{ line, asks, answer, says string }{
 		{"balance", "GET /v1/balance",
 			`{"vm":"web","to":"b","bytes":1048576,"reason":"why","seconds":600,"stay":{"db":"it is pinned"},"hosts":[{"name":"a","cpu":0.9,"cpu_after":0.6,"needed_bytes":2048,"memory_bytes":1024}]}`,
@@ -37,7 +29,7 @@ func TestBalance(t *testing.T) {
 		{"balance service rm shop", "DELETE /v1/services/shop", `{}`, "shop removed"},
 	} {
 		responses <- c.answer
-		code, out, stderr := run("", append(splitArgs(c.line), "--socket", socket)...)
+		code, out, stderr := run("", splitArgs(c.line)...)
 		if code != 0 {
 			t.Fatalf("%s: exit code %d: %s", c.line, code, stderr)
 		}
@@ -50,11 +42,12 @@ func TestBalance(t *testing.T) {
 			}
 		}
 	}
+	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
 	for line, want := range map[string]string{
 		"balance --auto": "needs a value", "balance --auto maybe": "use on or off", "balance web": "unknown command", "balance service set shop": "ADDRESS/LENGTH is missing",
 		"balance --auto on service ls": "--auto",
 	} {
-		if code, _, stderr := run("", append([]string{"--socket", socket + "-none"}, splitArgs(line)...)...); code != 2 || !strings.Contains(stderr, want) {
+		if code, _, stderr := run("", splitArgs(line)...); code != 2 || !strings.Contains(stderr, want) {
 			t.Errorf("%s: exit code %d: %s", line, code, stderr)
 		}
 	}

@@ -136,7 +136,7 @@ func TestParseDeviceOptions(t *testing.T) {
 		{"disk", "", "size has no value"},
 		{"disk", ",", "size has no value"},
 		{"disk", "size=", "size has no value"},
-		{"disk", "=1G", "no word before"},
+		{"disk", "=1G", "no key before"},
 		{"disk", "image=https://example.org/x.qcow2", `{"image":"https://example.org/x.qcow2"}`},
 		{"disk", "path=https://example.org/x.qcow2", "download https://example.org/x.qcow2 first"},
 		{"disk", "image=ftp://example.org/x.qcow2", "download ftp://example.org/x.qcow2 first"},
@@ -244,7 +244,7 @@ func TestGuestAgentText(t *testing.T) {
 // TestPeerStateText checks that only a guest that runs on the peer is reported as continuing there.
 func TestPeerStateText(t *testing.T) {
 	for state, want := range map[string]string{
-		"": "goes on on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
+		"": "continues on the peer", api.MovedStarting: "is starting on the peer", api.MovedStopped: "is stopped and belongs to the peer",
 	} {
 		if got := peerStateText(state); got != want {
 			t.Errorf("%q: %s", state, got)

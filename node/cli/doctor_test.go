@@ -16,6 +16,7 @@ func TestDoctor(t *testing.T) {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Fatal("needs QEMU:", err)
 	}
+	t.Setenv("VMCTL_SOCKET", filepath.Join(t.TempDir(), "none"))
 	if code, out, stderr := run("", "doctor"); code != 0 || stderr != "" || !strings.Contains(out, "QEMU") {
 		t.Errorf("exit code %d, %s, %s", code, out, stderr)
 	}

@@ -47,7 +47,7 @@ func eventsCommand() *cli.Command {
 				return usageErrorf(c, "--nodes %s: use both or here", nodes)
 			}
 			lines := json.NewEncoder(c.App.Writer)
-			w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
+			w := newTable(c.App.Writer)
 			err = read(c.Context, filter, func(e api.Event) error {
 				if isJSONOutput(c) {
 					return lines.Encode(e)

@@ -35,10 +35,7 @@ func reportError(err error, stderr io.Writer) int {
 	if errors.Is(err, context.Canceled) {
 		return exitInterrupted
 	}
-	e := api.AsError(err)
-	if errors.Is(err, vm.ErrBadSpec) {
-		e = &api.Error{Code: api.Usage, Message: err.Error()}
-	}
+	e := classifyError(err)
 	message := e.Message
 	if message == "" {
 		message = "the command failed, and the agent gave no reason"
@@ -55,4 +52,12 @@ func reportError(err error, stderr io.Writer) int {
 		return code
 	}
 	return exitCodes[api.Failed]
+}
+
+// classifyError returns a copy of err as an API error. An invalid spec is a usage error.
+func classifyError(err error) api.Error {
+	if errors.Is(err, vm.ErrBadSpec) {
+		return api.Error{Code: api.Usage, Message: err.Error()}
+	}
+	return *api.AsError(err)
 }

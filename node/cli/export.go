@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bufio"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -34,35 +33,19 @@ func exportCommand() *cli.Command {
 			&cli.StringFlag{Name: "format", Usage: "file `FORMAT`: vmctl, ova, qcow2, vmdk or vhdx; default: the file's extension, or vmctl"},
 			&cli.StringFlag{Name: "disk", Usage: "`DISK` to export, if the guest has several and the format holds only one"},
 			&cli.StringFlag{Name: "to-disk", Usage: "write a guest disk to the host's block `DEVICE` instead of a file, to boot a machine from it"},
-			&cli.BoolFlag{Name: "force", Usage: "with --to-disk: overwrite the device without asking", DisableDefaultText: true},
+			forceFlag("with --to-disk: overwrite the device without asking"),
 		},
 		Action: exportGuest,
 	}
 }
 
+// transferProgress is snapshotProgress for an export or import, with the time left.
 func transferProgress(c *cli.Context) (onProgress func(api.ExportWork) error, done func()) {
-	var line *progressLine
-	if !isJSONOutput(c) {
-		line = newProgressLine(c.App.ErrWriter)
-	}
+	line := newProgressLine(c)
 	return func(w api.ExportWork) error {
-		text := snapshotProgressText(w.SnapshotWork)
-		if w.RemainingSeconds > 0 {
-			text += fmt.Sprintf(", %s left", formatSeconds(w.RemainingSeconds))
-		}
-		line.Set(text)
+		line.Set(snapshotProgressText(w.SnapshotWork) + remainingText(w.RemainingSeconds))
 		return nil
-	}, func() { line.Set("") }
-}
-
-// absTransferPath makes an export or import path absolute, because the agent has a different
-// working directory. An empty path stays empty.
-func absTransferPath(file string) string {
-	absolute, err := filepath.Abs(file)
-	if err != nil || file == "" {
-		return file
-	}
-	return absolute
+	}, line.Clear
 }
 
 // exportNameProblem explains why file is not a usable export destination, for example because its
@@ -90,12 +73,10 @@ func exportGuest(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, flag := range []string{"snapshot", "format", "disk", "to-disk"} {
-		if c.IsSet(flag) && c.String(flag) == "" {
-			return usageErrorf(c, "--%s is empty; leave the flag out for the default", flag)
-		}
+	if err := rejectEmpty(c, "snapshot", "format", "disk", "to-disk"); err != nil {
+		return err
 	}
-	options := api.ExportOptions{Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"), Disk: c.String("disk"), Device: absTransferPath(c.String("to-disk"))}
+	options := api.ExportOptions{Snapshot: c.String("snapshot"), NoMemory: c.Bool("no-memory"), Format: c.String("format"), Disk: c.String("disk"), Device: absPath(c.String("to-disk"))}
 	if options.Device != "" {
 		if options.Format != "" {
 			return usageErrorf(c, "--format applies only to files and cannot be used with --to-disk")
@@ -126,7 +107,7 @@ func exportGuest(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work.SnapshotWork)
+	printWarnings(c, work.Warnings...)
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s exported to %s, as of %s\n", work.Guest.VM, options.Path, work.Guest.Time.Local().Format(time.DateTime))
 	})
@@ -157,8 +138,7 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 			return api.Errorf(api.Unsafe, "all data on %s would be overwritten, and there is no terminal to ask for confirmation", d.Path).WithHint("To overwrite the device, use --force.")
 		}
 		fmt.Fprintf(c.App.ErrWriter, "All data on this device will be overwritten with %s. Continue? [y/N] ", vm)
-		answer, _ := bufio.NewReader(c.App.Reader).ReadString('\n')
-		if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
+		if !readConfirmation(c.App.Reader) {
 			return api.Errorf(api.Failed, "nothing was written to %s", d.Path)
 		}
 	}
@@ -169,7 +149,7 @@ func exportDevice(c *cli.Context, vm string, options api.ExportOptions) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work.SnapshotWork)
+	printWarnings(c, work.Warnings...)
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s written to %s, as of %s\n", vm, d.Path, work.Guest.Time.Local().Format(time.DateTime))
 	})

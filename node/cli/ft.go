@@ -3,7 +3,6 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
-	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
 
@@ -35,22 +34,19 @@ func ftTry(c *cli.Context) error {
 	if err != nil {
 		return usageErrorf(c, "--for: %v", err)
 	}
-	lines, live := json.NewEncoder(c.App.Writer), isTerminal(c.App.ErrWriter)
+	lines, line := json.NewEncoder(c.App.Writer), newProgressLine(c)
 	trial, err := agentClient(c).TryHeld(c.Context, args[0], api.HeldOptions{Seconds: duration.Seconds()}, func(t api.HeldTrial) error {
-		switch {
-		case isJSONOutput(c):
+		if isJSONOutput(c) {
 			return lines.Encode(t)
-		case live && t.State != api.HeldDone:
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", fmt.Sprintf("%s %s: %.0f %%", t.State, t.VM, 100*t.Progress))
-		case live:
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", "")
 		}
+		line.Set(fmt.Sprintf("%s %s: %.0f %%", t.State, t.VM, 100*t.Progress))
 		return nil
 	})
+	line.Clear()
 	if err != nil || isJSONOutput(c) {
 		return err
 	}
-	w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
+	w := newTable(c.App.Writer)
 	fmt.Fprintln(w, "\tresume\tft")
 	row := func(what, format string, before, with float64) {
 		fmt.Fprintf(w, "%s\t"+format+"\t"+format+"\n", what, before, with)

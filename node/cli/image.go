@@ -109,7 +109,7 @@ func diskImageNodes(document *yaml.Node) (images []*yaml.Node) {
 // downloadImage asks the agent to download a file, shows the progress, and returns the file's path
 // on the node.
 func downloadImage(c *cli.Context, options api.ImageOptions) (path string, err error) {
-	live := newProgressLine(c.App.ErrWriter)
+	live := newProgressLine(c)
 	began, first := time.Now(), int64(-1)
 	work, err := agentClient(c).FetchImage(c.Context, options, func(w api.ImageWork) error {
 		if first < 0 {
@@ -120,17 +120,17 @@ func downloadImage(c *cli.Context, options api.ImageOptions) (path string, err e
 			text += fmt.Sprintf(" of %s, %.0f %%", formatBytes(w.TotalBytes), 100*float64(w.DoneBytes)/float64(w.TotalBytes))
 		}
 		if rate := float64(w.DoneBytes-first) / time.Since(began).Seconds(); rate > 0 && w.TotalBytes > w.DoneBytes {
-			text += ", " + formatSeconds(float64(w.TotalBytes-w.DoneBytes)/rate) + " left"
+			text += remainingText(float64(w.TotalBytes-w.DoneBytes) / rate)
 		}
 		live.Set(text)
 		return nil
 	})
-	live.Set("")
+	live.Clear()
 	if err != nil {
 		return "", err
 	}
 	if work.Image.Checksum == "" {
-		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: %s was not checked, because its server publishes no checksum for it; give one with --checksum\n", work.Image.Name)
+		printWarnings(c, fmt.Sprintf("%s was not checked, because its server publishes no checksum for it; give one with --checksum", work.Image.Name))
 	}
 	return work.Image.Path, nil
 }

@@ -31,7 +31,7 @@ func importCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "name", Usage: "name the guest `NAME`; a vmctl export then becomes a new guest with a new UUID and addresses"},
 			&cli.StringFlag{Name: "guest", Usage: "import the guest `NAME` from an OVF that contains several (a vApp)"},
-			&cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of the download: sha256:... or sha512:...", DefaultText: "the one published next to it"},
+			checksumFlag("the download"),
 			&cli.BoolFlag{Name: "start", Usage: "start the guest even if it was stopped when it was exported", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "no-memory", Usage: "import only the disks; the guest is left stopped and boots when started", DisableDefaultText: true},
 			&cli.StringFlag{Name: "bridge", Usage: "attach the NICs of a converted guest to `BRIDGE`; default: a bridge with the original name"},
@@ -39,7 +39,7 @@ func importCommand() *cli.Command {
 			&cli.StringFlag{Name: "memory", Usage: "memory `SIZE` for a converted guest, such as 4G; default: same as the original"},
 			&cli.StringFlag{Name: "disk-dir", Usage: "also allow the guest's definition to refer to disks in `DIR`, outside its own directory"},
 			&cli.StringSliceFlag{Name: "disk", Usage: "copy only this `DEVICE` of a running machine, such as /dev/sda; can be repeated"},
-			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity and free space checks", DisableDefaultText: true},
+			forceFlag("skip the failover capacity and free space checks"),
 			&cli.BoolFlag{Name: "dry-run", Usage: "show what the file contains and whether it can be imported, without importing it", DisableDefaultText: true},
 		},
 		Action: importGuest,
@@ -51,10 +51,8 @@ func importGuest(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, flag := range []string{"name", "guest", "bridge", "disk-dir", "memory"} {
-		if c.IsSet(flag) && c.String(flag) == "" {
-			return usageErrorf(c, "--%s is empty; leave the flag out for the default", flag)
-		}
+	if err := rejectEmpty(c, "name", "guest", "bridge", "disk-dir", "memory"); err != nil {
+		return err
 	}
 	path, isP2V := args[0], strings.HasPrefix(args[0], "ssh://")
 	switch {
@@ -77,7 +75,7 @@ func importGuest(c *cli.Context) error {
 	}
 	options := api.ImportOptions{
 		Path: path, Name: c.String("name"), Start: c.Bool("start"), NoMemory: c.Bool("no-memory"), Force: c.Bool("force"), DryRun: c.Bool("dry-run"),
-		Guest: c.String("guest"), Bridge: c.String("bridge"), DiskDir: absTransferPath(c.String("disk-dir")), Devices: c.StringSlice("disk"), CPUs: c.Int("cpus"),
+		Guest: c.String("guest"), Bridge: c.String("bridge"), DiskDir: absPath(c.String("disk-dir")), Devices: c.StringSlice("disk"), CPUs: c.Int("cpus"),
 	}
 	if c.IsSet("cpus") && options.CPUs < 1 {
 		return usageErrorf(c, "--cpus %d: use more than 0", options.CPUs)
@@ -94,7 +92,7 @@ func importGuest(c *cli.Context) error {
 	onProgress := func(w api.ExportWork) error {
 		if w.Foreign != nil && !planPrinted && !isJSONOutput(c) {
 			planPrinted = true
-			lines := tabwriter.NewWriter(sanitizeOutput(c.App.ErrWriter), 0, 4, 2, ' ', 0)
+			lines := newTable(sanitizeOutput(c.App.ErrWriter))
 			printImportPlan(lines, w)
 			if err := lines.Flush(); err != nil {
 				return err
@@ -110,7 +108,7 @@ func importGuest(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work.SnapshotWork)
+	printWarnings(c, work.Warnings...)
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		g := work.Guest
 		switch {

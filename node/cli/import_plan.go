@@ -27,7 +27,7 @@ func printImportPlan(w io.Writer, work api.ExportWork) {
 	for _, d := range f.Disks {
 		text := "empty"
 		if d.File != "" {
-			text = fmt.Sprintf("%s, %s", d.File, ifElse(d.Format == "", "packed", d.Format))
+			text = fmt.Sprintf("%s, %s", d.File, ifElse(d.Format == "", "compressed", d.Format))
 		}
 		fmt.Fprintf(w, "%s\t%s, %s\n", d.Name, ifElse(d.Size > 0, formatBytes(d.Size), "size not known yet"), text)
 	}

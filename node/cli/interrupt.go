@@ -1,12 +1,10 @@
 package cli
 
 import (
-	"bufio"
 	"context"
 	"fmt"
 	"os"
 	"os/signal"
-	"strings"
 	"sync"
 	"syscall"
 
@@ -25,7 +23,7 @@ func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, sho
 	ctx, cancel := context.WithCancel(context.WithoutCancel(c.Context))
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	answers := make(chan string)
+	answers := make(chan bool)
 	var outputMu sync.Mutex
 	prompting := false // written with outputMu held
 	printText := func(text string, isPrompt bool) {
@@ -53,14 +51,13 @@ func confirmInterrupt(c *cli.Context, question string) (ctx context.Context, sho
 				}
 				printText("\n"+question+" [y/N] ", true)
 				go func() { // may stay blocked until the process exits
-					line, _ := bufio.NewReader(c.App.Reader).ReadString('\n')
 					select {
-					case answers <- strings.ToLower(strings.TrimSpace(line)):
+					case answers <- readConfirmation(c.App.Reader):
 					case <-ctx.Done():
 					}
 				}()
-			case answer := <-answers:
-				if answer == "y" || answer == "yes" {
+			case confirmed := <-answers:
+				if confirmed {
 					cancel()
 					return
 				}

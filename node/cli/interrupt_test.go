@@ -57,7 +57,7 @@ func TestCtrlCAsksForConfirmation(t *testing.T) {
 	from := bufio.NewReader(userEnd)
 	until := func(text string) { t.Helper(); readUntil(t, from, text) }
 	until("pre-copy")
-	for _, step := range [][2]string{{"n", "goes on"}, {"y", "\n"}} {
+	for _, step := range [][2]string{{"n", "Continuing."}, {"y", "\n"}} {
 		answer, then := step[0], step[1]
 		if err := syscall.Kill(os.Getpid(), syscall.SIGINT); err != nil {
 			t.Fatal(err)

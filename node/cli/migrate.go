@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -32,7 +31,7 @@ func migrateCommand() *cli.Command {
 			&cli.StringFlag{Name: "max-slowdown", Value: fmt.Sprintf("%v%%", 100*phase.DefaultSlowdown), Usage: "throttle such a guest by at most `PERCENT` so that the migration converges"},
 			&cli.StringFlag{Name: "max-bandwidth", Usage: "limit the transfer of disks and memory to `SIZE` per second; default: no limit"},
 			&cli.StringFlag{Name: "timeout", Usage: "cancel the migration if the copy takes longer than `TIME`; default: no limit"},
-			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity check", DisableDefaultText: true},
+			forceFlag("skip the failover capacity check"),
 		},
 		Action: migrateGuest,
 	}
@@ -48,14 +47,14 @@ func migrateGuest(c *cli.Context) error {
 		return err
 	}
 	lines := json.NewEncoder(c.App.Writer)
-	line := newProgressLine(c.App.ErrWriter)
+	line := newProgressLine(c)
 	ctx, show, done := confirmInterrupt(c, fmt.Sprintf("Cancel the migration? %s stays where it was, unless it has already switched over.", args[0]))
 	defer done()
 	warned := 0 // number printed; each update repeats all earlier warnings
 	showUpdate := func(warnings []string, progress string) {
 		for ; warned < len(warnings) && !isJSONOutput(c); warned++ {
-			line.Set("")
-			fmt.Fprintln(c.App.ErrWriter, "warning: "+warnings[warned])
+			line.Clear()
+			printWarnings(c, warnings[warned])
 		}
 		line.Set(progress)
 	}
@@ -169,11 +168,4 @@ func migrationProgress(m api.Migration) string {
 	}
 	return fmt.Sprintf("%s: %s, round %d, downtime %.2f s, dirty %.1f MB/s, link %.1f MB/s",
 		m.VM, m.Phase, m.Rounds, m.ExpectedDowntimeSeconds, float64(m.WrittenPerSecond)/1e6, float64(m.LinkPerSecond)/1e6)
-}
-
-func remainingText(seconds float64) string {
-	if seconds <= 0 {
-		return ""
-	}
-	return fmt.Sprintf(", %v left", time.Duration(seconds*float64(time.Second)).Round(time.Second))
 }

@@ -22,7 +22,7 @@ func showDrainProgress(c *cli.Context) (done func()) {
 	if isJSONOutput(c) {
 		return func() {}
 	}
-	agent, line := agentClient(c), newProgressLine(c.App.ErrWriter)
+	agent, line := agentClient(c), newProgressLine(c)
 	lastPhase := map[string]string{}
 	stop := task.Start(c.Context, func(ctx context.Context) {
 		task.Every(ctx, drainPollInterval, func() {
@@ -42,7 +42,7 @@ func showDrainProgress(c *cli.Context) (done func()) {
 	return func() {
 		stop()
 		agent.Close()
-		line.Set("")
+		line.Clear()
 	}
 }
 

@@ -37,7 +37,7 @@ func TestDrainProgress(t *testing.T) {
 	for _, command := range []string{"node maintenance on", "node shutdown"} {
 		code, stdout, stderr := run("", splitArgs(command)...)
 		want := "db: pre-copy (1 of 3 guests done)\nweb: stop-and-copy (1 of 3 guests done)\n"
-		if code != 0 || stderr != want || !strings.Contains(stdout, "db  goes on on the peer") {
+		if code != 0 || stderr != want || !strings.Contains(stdout, "db  continues on the peer") {
 			t.Errorf("%s: %d, %q, %q", command, code, stdout, stderr)
 		}
 	}

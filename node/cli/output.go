@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"os/user"
 	"strconv"
@@ -38,14 +39,17 @@ func printResult(c *cli.Context, value any, printTable func(*tabwriter.Writer)) 
 		encoder.SetIndent("", "  ")
 		return encoder.Encode(value)
 	}
-	w := tabwriter.NewWriter(sanitizeOutput(c.App.Writer), 0, 4, 2, ' ', 0)
+	w := newTable(sanitizeOutput(c.App.Writer))
 	printTable(w)
 	return w.Flush()
 }
 
-// printVMWarnings prints the warnings that the agent returned with a guest to standard error.
-func printVMWarnings(c *cli.Context, v api.VM) {
-	for _, text := range v.Warnings {
+// newTable returns a writer that aligns tab-separated columns.
+func newTable(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(w, 0, 4, 2, ' ', 0) }
+
+// printWarnings prints warnings to standard error, without secrets or control characters.
+func printWarnings(c *cli.Context, warnings ...string) {
+	for _, text := range warnings {
 		fmt.Fprintf(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: %s\n", redact.Text(text))
 	}
 }
@@ -58,13 +62,13 @@ func pluralize(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// lastSeenText formats how long ago a node or the witness was last heard from. A nil value means
+// lastSeenText formats how long ago a node or the witness was last seen. A nil value means
 // never.
 func lastSeenText(seconds *float64) string {
 	if seconds == nil {
-		return "never heard"
+		return "never seen"
 	}
-	return "heard " + formatAgo(seconds)
+	return "last seen " + formatAgo(seconds)
 }
 
 // formatAgo formats an age, such as "1.5 s ago". A nil value means never.
@@ -129,10 +133,16 @@ func formatProgress(done float64, bytesPerSecond int64, remainingSeconds float64
 	if bytesPerSecond > 0 {
 		text += fmt.Sprintf(", %s/s", formatBytes(bytesPerSecond))
 	}
-	if remainingSeconds > 0 {
-		text += fmt.Sprintf(", %s left", formatSeconds(remainingSeconds))
+	return text + remainingText(remainingSeconds)
+}
+
+// remainingText formats the time left, to be appended to a progress text. It returns "" if the time
+// is not known.
+func remainingText(seconds float64) string {
+	if seconds <= 0 {
+		return ""
 	}
-	return text
+	return ", " + formatSeconds(seconds) + " left"
 }
 
 // protectionText summarizes a guest's protection level and the current state of its replication.
@@ -156,9 +166,9 @@ func protectionText(v api.VM) string {
 	if p := v.Protection; p.Level == "ft" && p.Degraded == "hold" && v.State == "running" && v.Replica != nil && v.Replica.State != "synced" {
 		parts = append(parts, "SILENT (--degraded hold)")
 	} else if o := p.Output; o != nil && o.P99MS == 0 && o.DroppedBytes == 0 {
-		parts = append(parts, "output held (nothing sent yet)")
+		parts = append(parts, "output buffered (nothing sent yet)")
 	} else if o != nil {
-		parts = append(parts, fmt.Sprintf("output held for %.0f ms (p99 %.0f ms)", o.MedianMS, o.P99MS))
+		parts = append(parts, fmt.Sprintf("output buffered for %.0f ms (p99 %.0f ms)", o.MedianMS, o.P99MS))
 		if o.DroppedBytes > 0 {
 			parts = append(parts, formatBytes(o.DroppedBytes)+" dropped")
 		}

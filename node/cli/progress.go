@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"os"
 
-	"golang.org/x/sys/unix"
+	"github.com/urfave/cli/v2"
 
 	"vmctl/vm/redact"
 )
@@ -13,12 +13,14 @@ import (
 // *progressLine prints nothing.
 type progressLine struct{ to *os.File }
 
-// newProgressLine returns a progress line on stream, or nil if stream is not a terminal.
-func newProgressLine(stream any) *progressLine {
-	if !isTerminal(stream) {
+// newProgressLine returns a progress line on standard error. It returns nil if standard error is
+// not a terminal or the output is JSON.
+func newProgressLine(c *cli.Context) *progressLine {
+	to := terminalFile(c.App.ErrWriter)
+	if to == nil || isJSONOutput(c) {
 		return nil
 	}
-	return &progressLine{fileOf(stream)}
+	return &progressLine{to}
 }
 
 // Set replaces the line's contents with text; an empty text clears the line. Text is truncated to
@@ -28,31 +30,12 @@ func (l *progressLine) Set(text string) {
 		return
 	}
 	text = redact.Text(stripEscapes(text))
-	width := 80
-	if size, err := unix.IoctlGetWinsize(int(l.to.Fd()), unix.TIOCGWINSZ); err == nil && size.Col > 0 {
-		width = int(size.Col)
-	}
+	width, _ := terminalSize(l.to)
 	if runes := []rune(text); len(runes) >= width {
 		text = string(runes[:width-1])
 	}
 	fmt.Fprintf(l.to, "\r\x1b[K%s\r", text)
 }
 
-// isTerminal reports whether stream is a character device, which is taken to be a terminal.
-func isTerminal(stream any) bool {
-	file := fileOf(stream)
-	if file == nil {
-		return false
-	}
-	info, err := file.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
-}
-
-// fileOf returns the file behind a stream, or nil.
-func fileOf(stream any) *os.File {
-	if t, ok := stream.(*filteredTerminal); ok {
-		return t.file
-	}
-	file, _ := stream.(*os.File)
-	return file
-}
+// Clear erases the line.
+func (l *progressLine) Clear() { l.Set("") }

@@ -29,7 +29,7 @@ func TestStatusShowsPromotionAdvice(t *testing.T) {
 	out.Reset()
 	promotion.CutOff = "node-b hears nobody"
 	printStatus(w, api.Status{VMs: []api.VM{{Name: "till", Promote: promotion}}})
-	if err := w.Flush(); err != nil || !strings.Contains(out.String(), "node-b hears nobody. Look at its cable") ||
+	if err := w.Flush(); err != nil || !strings.Contains(out.String(), "node-b hears nobody. Check its cable") ||
 		strings.Index(out.String(), "cable") > strings.Index(out.String(), "Is host node-a switched off?") {
 		t.Errorf("whose own network has failed is not told to look there first: %v\n%s", err, out.String())
 	}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"strings"
 
-	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/redact"
 )
 
@@ -16,10 +14,7 @@ func redactArgSecrets(err error, args []string) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
-	e, secrets := *api.AsError(err), secretsIn(args)
-	if errors.Is(err, vm.ErrBadSpec) {
-		e = api.Error{Code: api.Usage, Message: err.Error()}
-	}
+	e, secrets := classifyError(err), secretsIn(args)
 	e.Message, e.Hint = redact.Values(e.Message, secrets), redact.Values(e.Hint, secrets)
 	return &e
 }

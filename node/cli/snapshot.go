@@ -21,13 +21,8 @@ func snapshotCommand() *cli.Command {
 // snapshotProgress returns a callback that shows the progress of a snapshot operation on a
 // terminal, and a function that clears the progress line.
 func snapshotProgress(c *cli.Context) (onProgress func(api.SnapshotWork) error, done func()) {
-	live := isTerminal(c.App.ErrWriter) && !isJSONOutput(c)
-	line := func(text string) {
-		if live {
-			fmt.Fprintf(c.App.ErrWriter, "\r%-78s\r", text)
-		}
-	}
-	return func(w api.SnapshotWork) error { line(snapshotProgressText(w)); return nil }, func() { line("") }
+	line := newProgressLine(c)
+	return func(w api.SnapshotWork) error { line.Set(snapshotProgressText(w)); return nil }, line.Clear
 }
 
 // snapshotProgressText formats the phase and progress of a snapshot operation.
@@ -37,13 +32,6 @@ func snapshotProgressText(w api.SnapshotWork) string {
 		text += fmt.Sprintf(" %.0f %%, %s of %s", 100*w.Progress, formatBytes(w.DoneBytes), formatBytes(w.TotalBytes))
 	}
 	return text
-}
-
-// printSnapshotWarnings prints the warnings that the agent returned for an operation.
-func printSnapshotWarnings(c *cli.Context, w api.SnapshotWork) {
-	for _, text := range w.Warnings {
-		fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: "+text)
-	}
 }
 
 // snapshotContentsText lists what a snapshot contains, such as "disks, memory".

@@ -20,7 +20,7 @@ func snapshotCloneCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "memory", Usage: "resume from the snapshot's memory, with the addresses that the original guest had", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "start", Usage: "start the new guest", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "force", Usage: "skip the failover capacity and free space checks", DisableDefaultText: true},
+			forceFlag("skip the failover capacity and free space checks"),
 		},
 		Action: snapshotClone,
 	}
@@ -37,7 +37,7 @@ func snapshotClone(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work)
+	printWarnings(c, work.Warnings...)
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s created from snapshot %s of %s\n", args[2], args[1], args[0])
 	})

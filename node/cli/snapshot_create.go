@@ -55,7 +55,7 @@ func snapshotCreate(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work)
+	printWarnings(c, work.Warnings...)
 	s := *work.Result
 	return printResult(c, s, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "snapshot %s of %s: %s, %s, of which %s are new\n", s.Name, s.VM, snapshotContentsText(s), formatBytes(s.Bytes), formatBytes(s.StoredBytes))

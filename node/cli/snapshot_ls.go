@@ -20,13 +20,9 @@ func snapshotListCommand() *cli.Command {
 }
 
 func snapshotList(c *cli.Context) error {
-	var vm string
-	if c.Args().Present() {
-		args, err := exactArgs(c, "VM")
-		if err != nil {
-			return err
-		}
-		vm = args[0]
+	vm, err := optionalArg(c, "VM")
+	if err != nil {
+		return err
 	}
 	list, err := agentClient(c).Snapshots(c.Context, vm)
 	if err != nil {

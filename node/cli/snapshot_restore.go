@@ -22,7 +22,7 @@ func snapshotRestoreCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
-			&cli.BoolFlag{Name: "force", Usage: "skip the check for free disk space", DisableDefaultText: true},
+			forceFlag("skip the check for free disk space"),
 		},
 		Action: snapshotRestore,
 	}
@@ -40,7 +40,7 @@ func snapshotRestore(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work)
+	printWarnings(c, work.Warnings...)
 	return printResult(c, work, func(w *tabwriter.Writer) {
 		how := "had its disks restored from"
 		if work.Resumed {

@@ -34,7 +34,7 @@ func snapshotVerify(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printSnapshotWarnings(c, work)
+	printWarnings(c, work.Warnings...)
 	err = printResult(c, work, func(w *tabwriter.Writer) {
 		for _, name := range work.Checked {
 			if work.Damaged[name] == "" {

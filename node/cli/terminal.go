@@ -6,24 +6,43 @@ import (
 	"sync"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/term"
 )
+
+// terminalFile returns the unfiltered file behind stream if stream is a terminal, and nil otherwise.
+// It asks the kernel, because character devices such as /dev/null are not terminals.
+func terminalFile(stream any) *os.File {
+	if t, ok := stream.(*filteredTerminal); ok {
+		return t.file
+	}
+	if file, ok := stream.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+		return file
+	}
+	return nil
+}
+
+func isTerminal(stream any) bool { return terminalFile(stream) != nil }
+
+// terminalSize returns the size of a terminal, or 80 by 24 if the terminal reports none.
+func terminalSize(terminal *os.File) (width, height int) {
+	width, height, _ = term.GetSize(int(terminal.Fd()))
+	if width < 1 {
+		width = 80
+	}
+	if height < 1 {
+		height = 24
+	}
+	return width, height
+}
 
 // filterTerminal returns a writer that strips escape sequences and control characters if stream is
 // a terminal. Other streams are returned unchanged. The output of every command passes through this
 // filter, because guests control the contents of logs, names and messages. If progress is set,
 // carriage returns pass, so that progress lines can overwrite themselves.
 func filterTerminal(stream io.Writer, progress bool) io.Writer {
-	if file, ok := stream.(*os.File); ok && isTerminal(file) {
+	if file := terminalFile(stream); file != nil {
 		return &filteredTerminal{file: file, filter: escapeFilter{allowCR: progress}}
-	}
-	return stream
-}
-
-// unfilteredStream returns the stream that filterTerminal wrapped, for commands that control the
-// terminal themselves.
-func unfilteredStream(stream io.Writer) io.Writer {
-	if t, ok := stream.(*filteredTerminal); ok {
-		return t.file
 	}
 	return stream
 }

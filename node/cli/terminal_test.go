@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"os"
 	"strings"
 	"testing"
 	"unicode"
@@ -40,4 +41,25 @@ func FuzzFilter(f *testing.F) {
 			t.Errorf("%q becomes %q, and byte by byte %q", text, atOnce, byBytes)
 		}
 	})
+}
+
+// TestIsTerminal checks that a character device is not mistaken for a terminal.
+func TestIsTerminal(t *testing.T) {
+	null, err := os.Open(os.DevNull)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer null.Close()
+	_, terminal := openPTY(t)
+	for name, test := range map[string]struct {
+		stream any
+		want   bool
+	}{
+		"terminal": {terminal, true}, "filtered terminal": {filterTerminal(terminal, false), true},
+		os.DevNull: {null, false}, "buffer": {new(strings.Builder), false}, "nil": {nil, false},
+	} {
+		if got := isTerminal(test.stream); got != test.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
 }

@@ -140,7 +140,7 @@ func (s *loadView) print(w *tabwriter.Writer) {
 
 // runLiveTop redraws the screen at every interval until the user quits.
 func runLiveTop(c *cli.Context, sampler *usageSampler, interval time.Duration, sortKey string) error {
-	to, from := unfilteredStream(c.App.Writer).(*os.File), c.App.Reader.(*os.File)
+	to, from := terminalFile(c.App.Writer), terminalFile(c.App.Reader)
 	before, err := term.MakeRaw(int(from.Fd()))
 	if err != nil {
 		return fmt.Errorf("read keys from the terminal: %w", err)
@@ -198,7 +198,7 @@ func runLiveTop(c *cli.Context, sampler *usageSampler, interval time.Duration, s
 
 func (s *loadView) text(sortKey string) string {
 	var table bytes.Buffer
-	w := tabwriter.NewWriter(&table, 0, 4, 2, ' ', 0)
+	w := newTable(&table)
 	s.print(w)
 	_ = w.Flush()
 	return fmt.Sprintf("%s, sorted by %s\n\n%s", time.Now().Format(time.TimeOnly), sortKey, table.String())
@@ -206,10 +206,7 @@ func (s *loadView) text(sortKey string) string {
 
 // drawScreen replaces the terminal's contents with text, clipped to the terminal's size.
 func drawScreen(to *os.File, text string) {
-	width, height, err := term.GetSize(int(to.Fd()))
-	if err != nil || width < 1 || height < 1 {
-		width, height = 80, 24
-	}
+	width, height := terminalSize(to)
 	lines := strings.Split(strings.TrimRight(stripEscapes(text), "\n"), "\n")
 	var out strings.Builder
 	out.WriteString("\x1b[H")

@@ -143,8 +143,8 @@ func TestWrongUsage(t *testing.T) {
 		{"vm set web --latency fast", "such as 25ms"},
 		{"vm set web --latency 25", "such as 25ms"},
 		{"vm set web --max-slowdown 1m", "max-slowdown"},
-		{"migrate web --max-slowdown half", `"half" is no percentage`},
-		{"migrate web --max-bandwidth 50", "a bandwidth of 50 bytes a second: use 1M or more"},
+		{"migrate web --max-slowdown half", `"half" is not a percentage`},
+		{"migrate web --max-bandwidth 50", "a bandwidth of 50 bytes a second is too low: use 1M or more"},
 		{"migrate web --max-bandwidth 50MB/s", "unit MB is ambiguous, write M or MiB"},
 		{"snapshot create", "VM and NAME are missing"},
 		{"snapshot create web first now", "too many arguments"},
@@ -167,7 +167,7 @@ func TestWrongUsage(t *testing.T) {
 		{"export web web.ova --disk disk0", "formats that take one disk"},
 		{"export web web.vmdk --force", "a file is never replaced"},
 		{"export web web.img --to-disk /dev/sdx", "too many arguments"},
-		{"export web --to-disk /dev/sdx --format ova", "--to-disk writes none"},
+		{"export web --to-disk /dev/sdx --format ova", "cannot be used with --to-disk"},
 		{"guard", "CONFIG is missing"},
 		{"guard --nope", "unknown flag --nope"},
 		{"doctor now", "too many"},
@@ -186,7 +186,7 @@ func TestWrongUsage(t *testing.T) {
 // TestCommaInAPath checks that a comma in a file name gives a specific error instead of being read
 // as another option.
 func TestCommaInAPath(t *testing.T) {
-	if _, err := parseDeviceOptions("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma ends a word") {
+	if _, err := parseDeviceOptions("disk", "image=my disk, copy.raw"); err == nil || !strings.Contains(err.Error(), "a comma separates options") {
 		t.Error(err)
 	}
 }

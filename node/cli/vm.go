@@ -29,7 +29,7 @@ func vmCommand() *cli.Command {
 		vmVerbCommand(api.Unpause, "resume a paused guest"),
 		&cli.Command{
 			Name: "rm", Usage: "remove a stopped guest with its disks and its replica", ArgsUsage: "NAME",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "stop the guest if it is running, and remove it even if the peer is unreachable", DisableDefaultText: true}},
+			Flags:  []cli.Flag{forceFlag("stop the guest if it is running, and remove it even if the peer is unreachable")},
 			Action: vmRemove,
 		},
 		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(), vmRegisterCommand(), vmVerifyCommand(), vmDiskCommand(), vmNICCommand(), vmCDROMCommand(),
@@ -54,7 +54,7 @@ func vmVerbCommand(verb api.Verb, usage string, flags ...cli.Flag) *cli.Command 
 			if err != nil {
 				return err
 			}
-			printVMWarnings(c, v)
+			printWarnings(c, v.Warnings...)
 			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is %s on %s\n", v.Name, v.State, v.Owner) })
 		},
 	}

@@ -3,17 +3,16 @@ package cli
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"regexp"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 	"golang.org/x/crypto/ssh"
-	"golang.org/x/term"
 
 	"vmctl/node/api"
 	"vmctl/vm/cloudinit"
@@ -66,7 +65,9 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 		password := c.String("password")
 		if password == "-" {
 			var err error
-			if password, err = readGuestPassword(c.App.Reader, c.App.ErrWriter); err != nil {
+			if password, err = readGuestPassword(c.App.Reader, c.App.ErrWriter); errors.Is(err, context.Canceled) {
+				return nil, err
+			} else if err != nil {
 				return nil, api.Errorf(api.Usage, "--password: %v", err)
 			}
 		}
@@ -135,26 +136,12 @@ func toOpenSSHKey(encoded []byte) []byte {
 // readGuestPassword reads a password. On a terminal it prompts twice without echo; otherwise it
 // reads one line.
 func readGuestPassword(in io.Reader, out io.Writer) (string, error) {
-	file, ok := in.(*os.File)
-	if !ok || !term.IsTerminal(int(file.Fd())) {
-		line, err := bufio.NewReader(in).ReadString('\n')
-		if line = strings.TrimRight(line, "\r\n"); line == "" {
-			return "", errors.Join(errors.New("no password on standard input"), err)
-		}
-		return line, nil
+	if terminal := terminalFile(in); terminal != nil {
+		return promptPassword(terminal, out)
 	}
-	var typed [2]string
-	for i, prompt := range []string{"Password: ", "Again: "} {
-		fmt.Fprint(out, prompt)
-		input, err := term.ReadPassword(int(file.Fd()))
-		fmt.Fprintln(out)
-		if err != nil {
-			return "", err
-		}
-		typed[i] = string(input)
+	line, err := bufio.NewReader(in).ReadString('\n')
+	if line = strings.TrimRight(line, "\r\n"); line == "" {
+		return "", errors.Join(errors.New("no password on standard input"), err)
 	}
-	if typed[0] != typed[1] || typed[0] == "" {
-		return "", errors.New("the password is empty, or the two entries differ")
-	}
-	return typed[0], nil
+	return line, nil
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
@@ -37,8 +36,10 @@ func vmConsoleCommand() *cli.Command {
 			}
 			defer conn.Close()
 			out := c.App.Writer
-			if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-				out = unfilteredStream(out) // an interactive console needs the guest's escape sequences
+			if file := terminalFile(c.App.Reader); file != nil {
+				if screen := terminalFile(out); screen != nil {
+					out = screen // an interactive console needs the guest's escape sequences
+				}
 				fmt.Fprintf(c.App.ErrWriter, "connected to the console of %s; press Ctrl-] to disconnect\r\n", args[0])
 				state, err := term.MakeRaw(int(file.Fd()))
 				if err == nil {
@@ -58,7 +59,7 @@ func vmConsoleCommand() *cli.Command {
 // relayVNC connects standard input and output to the guest's VNC server until either side closes.
 // VNC is a binary protocol, so there is no escape key.
 func relayVNC(c *cli.Context, guest string) error {
-	if file, ok := c.App.Reader.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+	if isTerminal(c.App.Reader) {
 		return usageErrorf(c, "--screen speaks the VNC protocol; to offer it to a viewer on a port, run: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
 	}
 	conn, err := api.OpenScreen(c.Context, agentClient(c), guest)

@@ -33,7 +33,7 @@ Examples:
    vmctl vm create web --memory 1G --disk image=debian.qcow2 --nic bridge=br0 --protection resume --start
    vmctl vm create -f web.yaml`,
 		Flags: append(specFlags(false),
-			&cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of a downloaded image: sha256:... or sha512:...", DefaultText: "the one published next to it"},
+			checksumFlag("a downloaded image"),
 			&cli.StringFlag{Name: "file", Aliases: []string{"f"}, Usage: "read the spec from `FILE`; - is standard input"},
 			&cli.BoolFlag{Name: "start", Usage: "start the guest after creating it", DisableDefaultText: true},
 			forceFlag("skip the failover capacity, free space and MAC address checks")),
@@ -57,14 +57,14 @@ func vmCreate(c *cli.Context) error {
 		return err
 	}
 	v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
-	printVMWarnings(c, v)
+	printWarnings(c, v.Warnings...)
 	if c.Bool("start") {
 		created := v
 		if v, err = agent.Act(c.Context, created.Name, api.Start, 0); err != nil {
 			return withCreatedHint(created.Name, err)
 		}
 		v.Warnings = slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(created.Warnings, text) })
-		printVMWarnings(c, v)
+		printWarnings(c, v.Warnings...)
 		v.Warnings = append(created.Warnings, v.Warnings...) // JSON output includes the warnings of both calls
 	}
 	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s created, %s\n", v.Name, v.State) })
@@ -157,11 +157,6 @@ func readFileOrStdin(stdin io.Reader, file string) ([]byte, error) {
 	return parse.ReadFile(file)
 }
 
-// forceFlag returns the --force flag, which bypasses admission control.
-func forceFlag(usage string) cli.Flag {
-	return &cli.BoolFlag{Name: "force", Usage: usage, DisableDefaultText: true}
-}
-
 func vmSetCommand() *cli.Command {
 	return &cli.Command{
 		Name: "set", Usage: "change the settings of a guest", ArgsUsage: "NAME",
@@ -207,7 +202,7 @@ Examples:
 			if c.IsSet("apart-from") {
 				v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
 			}
-			printVMWarnings(c, v)
+			printWarnings(c, v.Warnings...)
 			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
 		},
 	}

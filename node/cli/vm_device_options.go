@@ -64,7 +64,7 @@ func addDeviceOption(options map[string]any, key, value string) error {
 	}
 	switch key {
 	case "image", "path":
-		if key == "image" && (strings.HasPrefix(value, "https://") || strings.HasPrefix(value, "http://")) {
+		if key == "image" && isHTTPURL(value) {
 			options[key] = value
 			break
 		}

@@ -23,7 +23,7 @@ func vmDiskCommand() *cli.Command {
 			"preallocated qcow2 disk that is resized while the guest runs.\n" +
 			"\n" +
 			"Examples:\n   vmctl vm disk resize till disk0 40G\n   vmctl vm disk resize till disk0 +10G",
-		Flags:  []cli.Flag{&cli.BoolFlag{Name: "force", Usage: "skip the check for free disk space", DisableDefaultText: true}},
+		Flags:  []cli.Flag{forceFlag("skip the check for free disk space")},
 		Action: vmDiskResize,
 	})
 }
@@ -39,7 +39,7 @@ func vmDiskResize(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printVMWarnings(c, v)
+	printWarnings(c, v.Warnings...)
 	return printResult(c, v, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "disk %s of %s resized; protection: %s\n", args[1], v.Name, protectionText(v))
 	})

@@ -21,7 +21,7 @@ func vmDiskMoveCommand() *cli.Command {
 			"Examples:\n   vmctl vm disk move till disk0 /srv/fast\n   vmctl vm disk move till disk0 default --format qcow2",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "format", Usage: "convert the disk to `FORMAT`: raw or qcow2; default: unchanged"},
-			&cli.BoolFlag{Name: "force", Usage: "skip the check for free disk space", DisableDefaultText: true},
+			forceFlag("skip the check for free disk space"),
 		},
 		Action: vmDiskMove,
 	}
@@ -38,29 +38,19 @@ func vmDiskMove(c *cli.Context) error {
 			return usageErrorf(c, "%s: %v", args[2], err)
 		}
 	}
-	lines := json.NewEncoder(c.App.Writer)
-	live := isTerminal(c.App.ErrWriter)
+	lines, line := json.NewEncoder(c.App.Writer), newProgressLine(c)
 	m, err := agentClient(c).MoveDisk(c.Context, args[0], args[1], options, func(m api.DiskMove) error {
-		switch {
-		case isJSONOutput(c):
+		if isJSONOutput(c) {
 			return lines.Encode(m)
-		case live:
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", diskMoveProgress(m))
 		}
+		line.Set(diskMoveProgress(m))
 		return nil
 	})
-	if err != nil {
-		if live && !isJSONOutput(c) {
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", "")
-		}
+	line.Clear()
+	if err != nil || isJSONOutput(c) {
 		return err
 	}
-	if isJSONOutput(c) {
-		return nil
-	}
-	for _, warning := range m.Warnings {
-		fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), "vmctl: warning: "+warning)
-	}
+	printWarnings(c, m.Warnings...)
 	fmt.Fprintf(c.App.Writer, "disk %s of %s is in %s on %s\n", m.Disk, m.VM, m.To, m.Node)
 	if m.PauseMS > 0 {
 		fmt.Fprintf(c.App.Writer, "the guest was paused for %.0f ms\n", m.PauseMS)
@@ -87,9 +77,5 @@ func diskMoveProgress(m api.DiskMove) string {
 	case m.TotalBytes == 0:
 		return fmt.Sprintf("%s of %s: starting the copy", m.Disk, m.VM)
 	}
-	text := fmt.Sprintf("%s of %s: %.0f %%, %s of %s", m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes))
-	if m.RemainingSeconds > 0 {
-		text += fmt.Sprintf(", %s left", formatSeconds(m.RemainingSeconds))
-	}
-	return text
+	return fmt.Sprintf("%s of %s: %.0f %%, %s of %s%s", m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes), remainingText(m.RemainingSeconds))
 }

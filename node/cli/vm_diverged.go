@@ -74,18 +74,17 @@ func vmDivergedExport(c *cli.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	live := isTerminal(c.App.ErrWriter)
+	line := newProgressLine(c)
 	result, err := agentClient(c).ExportKept(c.Context, name, api.KeptExportOptions{Epoch: c.Uint64("export"), Directory: dir}, func(e api.KeptExport) error {
-		if live {
-			fmt.Fprintf(c.App.ErrWriter, "\r%-70s\r", ifElse(e.Done, "", fmt.Sprintf("%s of %s copied", formatBytes(e.DoneBytes), formatBytes(e.TotalBytes))))
-		}
+		line.Set(fmt.Sprintf("%s of %s copied", formatBytes(e.DoneBytes), formatBytes(e.TotalBytes)))
 		return nil
 	})
+	line.Clear()
 	if err != nil {
 		return err
 	}
 	if !result.Exact {
-		fmt.Fprintln(c.App.ErrWriter, "vmctl: warning: the images are not exact: they combine the diverged blocks with the current contents of all other blocks; check their file systems")
+		printWarnings(c, "the images are not exact: they combine the diverged blocks with the current contents of all other blocks; check their file systems")
 	}
 	return printResult(c, result, func(w *tabwriter.Writer) {
 		for _, path := range result.Files {

@@ -22,7 +22,7 @@ const hotplugResyncNote = "A protected guest's replica is incomplete until all o
 func deviceAddCommand(kind, argument, example string) *cli.Command {
 	flags := []cli.Flag{forceFlag("skip the free space and MAC address checks")}
 	if kind == "disk" {
-		flags = append(flags, &cli.StringFlag{Name: "checksum", Usage: "checksum `SUM` of a downloaded image: sha256:... or sha512:...", DefaultText: "the one published next to it"})
+		flags = append(flags, checksumFlag("a downloaded image"))
 	}
 	return &cli.Command{
 		Name: "add", Usage: "add a " + strings.ToLower(argument), ArgsUsage: "NAME " + argument,
@@ -81,9 +81,9 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.Fitting, na
 			devices = append(devices, "disk "+d.Name)
 		}
 		for _, n := range spec.NICs {
-			devices = append(devices, "card "+n.MAC)
+			devices = append(devices, "NIC "+n.MAC)
 		}
-		printVMWarnings(c, v)
+		printWarnings(c, v.Warnings...)
 		return printResult(c, v, func(w *tabwriter.Writer) {
 			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(devices, ", "), "no disks and no NICs"))
 		})

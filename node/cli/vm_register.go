@@ -45,7 +45,7 @@ func vmRegister(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	printVMWarnings(c, v)
+	printWarnings(c, v.Warnings...)
 	return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s registered, %s\n", v.Name, v.State) })
 }
 

@@ -81,7 +81,7 @@ const nicOptionsHelp = `   --nic user,forward=tcp:127.0.0.1:8080:80
 // specFields converts the given flags into spec file fields, so that the same strict parser
 // validates flags and files.
 func specFields(c *cli.Context) (map[string]any, error) {
-	if err := rejectEmptyFlags(c); err != nil {
+	if err := checkSpecFlags(c); err != nil {
 		return nil, err
 	}
 	fields := map[string]any{}
@@ -198,10 +198,10 @@ func recoveryFields(c *cli.Context) map[string]any {
 	return fields
 }
 
-// rejectEmptyFlags rejects empty and zero flag values. An unset variable in a script, or a 0 that
+// checkSpecFlags rejects empty and zero flag values. An unset variable in a script, or a 0 that
 // the spec reads as unset, must not silently select the default. Sizes are parsed here so that an
 // error names the flag rather than the spec field.
-func rejectEmptyFlags(c *cli.Context) error {
+func checkSpecFlags(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]
 		_, isBool := flag.(*cli.BoolFlag)

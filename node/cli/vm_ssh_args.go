@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"encoding/json"
 	"strings"
 
 	"vmctl/node/api"
@@ -14,10 +13,7 @@ func sshCommandLine(v api.VM, localNode, user, identity string, command []string
 	if v.State != string(vm.StateRunning) {
 		return nil, api.Errorf(api.Conflict, "log in to %s: it is %s", v.Name, v.State).WithHint("`vmctl vm show %s` says why.", v.Name)
 	}
-	var spec vm.Spec // spec fields unknown to this version are irrelevant here
-	if data, err := json.Marshal(v.Spec); err == nil {
-		_ = json.Unmarshal(data, &spec)
-	}
+	spec, _ := decodeSpec(v) // fields that this version cannot decode are irrelevant here
 	if user == "" && spec.CloudInit != nil {
 		user = spec.CloudInit.User
 	}

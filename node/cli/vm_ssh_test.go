@@ -65,7 +65,7 @@ func TestSSHCommandLine(t *testing.T) {
 		{web, "b", "bob", "k", "-i k -p 22 -l bob -- 10.0.0.5 ls -l"},
 		{behindNAT, "a", "bob", "", "-p 2222 -l bob -- 127.0.0.1 ls -l"},
 		{behindNAT, "b", "bob", "", "address is not known"},
-		{behindNAT, "a", "", "", "as whom"},
+		{behindNAT, "a", "", "", "no user name is known"},
 		{off, "a", "", "", "it is stopped"},
 		{noAddress, "a", "", "", "address is not known"},
 	} {

@@ -3,7 +3,6 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
-	"text/tabwriter"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -26,26 +25,20 @@ func vmVerify(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	lines := json.NewEncoder(c.App.Writer)
-	live := isTerminal(c.App.ErrWriter)
+	lines, line := json.NewEncoder(c.App.Writer), newProgressLine(c)
 	v, err := agentClient(c).Verify(c.Context, args[0], func(v api.Verification) error {
-		switch {
-		case isJSONOutput(c):
+		if isJSONOutput(c) {
 			return lines.Encode(v)
-		case live && !v.Over():
-			fmt.Fprintf(c.App.ErrWriter, "\r%-79s\r", verifyProgress(v))
-		case live:
-			fmt.Fprintf(c.App.ErrWriter, "\r%-79s\r", "")
 		}
+		line.Set(verifyProgress(v))
 		return nil
 	})
+	line.Clear()
 	if err != nil {
 		return err
 	}
 	if !isJSONOutput(c) {
-		w := tabwriter.NewWriter(c.App.Writer, 0, 4, 2, ' ', 0)
-		fmt.Fprintf(w, "%s: %s\n", v.VM, verifiedText(v))
-		if err := w.Flush(); err != nil {
+		if _, err := fmt.Fprintf(c.App.Writer, "%s: %s\n", v.VM, verifiedText(v)); err != nil {
 			return err
 		}
 	}

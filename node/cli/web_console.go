@@ -1,15 +1,12 @@
 package cli
 
 import (
-	"context"
 	"fmt"
-	"os"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/term"
 
 	"vmctl/node/api"
 	"vmctl/node/api/openapi"
@@ -94,27 +91,11 @@ func accountSet(c *cli.Context, gate api.Gate) (err error) {
 }
 
 func readAccountPassword(c *cli.Context) (string, error) {
-	terminal, ok := c.App.Reader.(*os.File)
-	if !ok || !isTerminal(terminal) {
-		data, err := parse.ReadAll(c.App.Reader, "the password")
-		return strings.TrimRight(string(parse.NormalizeText(data)), "\r\n"), err
+	if terminal := terminalFile(c.App.Reader); terminal != nil {
+		return promptPassword(terminal, c.App.ErrWriter)
 	}
-	oldState, err := term.MakeRaw(int(terminal.Fd())) // raw mode lets Ctrl-C end the prompt with the terminal restored
-	if err != nil {
-		return "", err
-	}
-	defer func() { _ = term.Restore(int(terminal.Fd()), oldState) }()
-	prompter := term.NewTerminal(terminal, "")
-	var typed [2]string
-	for i, question := range []string{"Password: ", "Once more: "} {
-		if typed[i], err = prompter.ReadPassword(question); err != nil {
-			return "", context.Canceled
-		}
-	}
-	if typed[0] != typed[1] {
-		return "", api.Errorf(api.Usage, "the two passwords differ")
-	}
-	return typed[0], nil
+	data, err := parse.ReadAll(c.App.Reader, "the password")
+	return strings.TrimRight(string(parse.NormalizeText(data)), "\r\n"), err
 }
 
 func accountList(c *cli.Context, gate api.Gate) error {

@@ -4,15 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
 )
@@ -58,21 +54,11 @@ type consoleResult struct {
 // startConsoleAgent starts a fake agent and returns a function that runs `vmctl console` with the
 // given arguments and standard input.
 func startConsoleAgent(t *testing.T) (fakeGatekeeper, func(args, input string) consoleResult) {
-	k, socket := fakeGatekeeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}, filepath.Join(t.TempDir(), "s")
-	listener, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := &http.Server{Handler: (&api.Backend{Gatekeeper: k, Log: slog.New(slog.DiscardHandler)}).Handler()}
-	go func() { _ = server.Serve(listener) }()
-	t.Cleanup(func() { server.Close() })
+	k := fakeGatekeeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}
+	serveAgent(t, (&api.Backend{Gatekeeper: k, Log: slog.New(slog.DiscardHandler)}).Handler(), nil)
 	return k, func(args, input string) consoleResult {
 		var out, errOut strings.Builder
-		app := &cli.App{
-			Commands: []*cli.Command{webConsoleCommand()}, Flags: []cli.Flag{&cli.StringFlag{Name: "socket", Value: socket}},
-			Reader: strings.NewReader(input), Writer: &out, ErrWriter: &errOut, ExitErrHandler: func(*cli.Context, error) {},
-		}
-		err := app.RunContext(t.Context(), strings.Fields("vmctl console "+args))
+		err := newApp(strings.NewReader(input), &out, &errOut).RunContext(t.Context(), strings.Fields("vmctl console "+args))
 		return consoleResult{out.String(), errOut.String(), err}
 	}
 }

@@ -1,0 +1,44 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"os"
+	"strings"
+
+	"golang.org/x/term"
+
+	"vmctl/node/api"
+)
+
+// readConfirmation reads one line and reports whether the answer is yes.
+func readConfirmation(in io.Reader) bool {
+	line, _ := bufio.NewReader(in).ReadString('\n')
+	answer := strings.ToLower(strings.TrimSpace(line))
+	return answer == "y" || answer == "yes"
+}
+
+// promptPassword asks twice for a password on a terminal, without echo. It writes the prompts to
+// out, and returns context.Canceled after Ctrl-C.
+func promptPassword(terminal *os.File, out io.Writer) (string, error) {
+	oldState, err := term.MakeRaw(int(terminal.Fd())) // raw mode lets Ctrl-C end the prompt with the terminal restored
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = term.Restore(int(terminal.Fd()), oldState) }()
+	prompter := term.NewTerminal(struct {
+		io.Reader
+		io.Writer
+	}{terminal, out}, "")
+	var typed [2]string
+	for i, question := range []string{"Password: ", "Repeat the password: "} {
+		if typed[i], err = prompter.ReadPassword(question); err != nil {
+			return "", context.Canceled
+		}
+	}
+	if typed[0] != typed[1] || typed[0] == "" {
+		return "", api.Errorf(api.Usage, "the password is empty, or the two entries differ")
+	}
+	return typed[0], nil
+}
