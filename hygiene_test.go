@@ -36,7 +36,7 @@ func TestNoMarkersOrPanics(t *testing.T) {
 		}
 		for _, marker := range []string{"TODO", "FIXME", "XXX", "not implemented"} {
 			if bytes.Contains(data, []byte(marker)) {
-				t.Errorf("%s: %s: finish it, or say in docs what is missing", path, marker)
+				t.Errorf("%s contains %s: finish the work, or document what is missing", path, marker)
 			}
 		}
 		for i, line := range bytes.Split(data, []byte("\n")) {

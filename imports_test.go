@@ -95,7 +95,7 @@ func layerOf(importPath string) (layer string, known bool) {
 func checkImport(from, to string, test bool) string {
 	layer, known := layerOf(from)
 	if !known {
-		return from + " is in no room"
+		return from + " belongs to no layer"
 	}
 	internal := within(to, "vmctl")
 	if layer == "ha" && !internal && strings.Contains(to, ".") {
@@ -112,13 +112,13 @@ func checkImport(from, to string, test bool) string {
 	target, known := layerOf(to)
 	switch {
 	case !known:
-		return to + " is in no room"
+		return to + " belongs to no layer"
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
 	case layer == "node/e2e" && within(to, "vmctl/packaging/testguest"):
 		return "" // the guest that these tests run
 	}
-	return from + " imports " + to + ": arrows run down only"
+	return from + " imports " + to + ": a package may import only from its own layer or a lower one"
 }
 
 // within reports whether path is dir or lies below dir.

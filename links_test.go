@@ -154,6 +154,6 @@ func TestDeadLinksAreDetected(t *testing.T) {
 	}
 	want := []string{"none.md", "other.md#no-heading", "#there", "other.md#twice-2", "/docs/other.md", "other.md#Twice", ".#here", "gone.md"}
 	if !slices.Equal(seen, want) {
-		t.Errorf("seen are %q, want %q", seen, want)
+		t.Errorf("dead links: got %q, want %q", seen, want)
 	}
 }

@@ -74,7 +74,7 @@ func TestConvergence(t *testing.T) {
 		if link := float64(c.LinkRate()); link < 0.7*test.guest.link || link > 1.3*test.guest.link {
 			t.Errorf("%s: the link takes %.1f MB/s, measured are %.1f", test.name, test.guest.link/mb, link/mb)
 		}
-		why := map[bool]string{true: "the link takes 11", false: "take 3s for the least change"}[test.slowed]
+		why := map[bool]string{true: "the link carries 11", false: "a fixed overhead of 3s to every round"}[test.slowed]
 		if verdict == GiveUp && !strings.Contains(c.Failure().Error(), why) {
 			t.Errorf("%s: %v", test.name, c.Failure())
 		}
