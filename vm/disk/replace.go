@@ -2,6 +2,7 @@ package disk
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -63,15 +64,30 @@ func UnusedPath(path string) string {
 	}
 }
 
-// Rename durably renames a file within its directory. It never replaces another file.
+// Rename atomically and durably renames a file or directory. It fails with os.ErrExist if the new
+// name is taken.
 func Rename(from, to string) error {
-	if _, err := os.Lstat(to); err == nil {
+	switch err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE); {
+	case errors.Is(err, unix.EEXIST):
 		return &os.LinkError{Op: "rename", Old: from, New: to, Err: os.ErrExist}
-	}
-	if err := os.Rename(from, to); err != nil {
-		return err
+	case err != nil: // the fallback also reports any error that is not about the flag
+		if err := renameIfAbsent(from, to); err != nil {
+			return err
+		}
 	}
 	return SyncDirectory(filepath.Dir(to))
+}
+
+// renameIfAbsent is the fallback for file systems without RENAME_NOREPLACE, such as NFS. It renames
+// only if the new name is known to be free, but cannot see a file that appears after that check.
+// Link and unlink would be worse: after a crash between the two, a disk that was set aside would
+// still have its old name, and would be overwritten through it.
+func renameIfAbsent(from, to string) error {
+	_, err := os.Lstat(to)
+	if errors.Is(err, os.ErrNotExist) {
+		return os.Rename(from, to)
+	}
+	return &os.LinkError{Op: "rename", Old: from, New: to, Err: cmp.Or(err, os.ErrExist)}
 }
 
 // Replace durably renames staged over path. It can be repeated after a crash.
