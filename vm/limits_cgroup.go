@@ -54,7 +54,8 @@ func (g cgroup) set(pairs ...any) error {
 		if err != nil {
 			return err
 		}
-		if _, err := fmt.Fprint(file, pair[1]); errors.Join(err, file.Close()) != nil {
+		_, err = fmt.Fprint(file, pair[1])
+		if err := errors.Join(err, file.Close()); err != nil {
 			return err
 		}
 	}
