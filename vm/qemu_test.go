@@ -138,7 +138,8 @@ func (q *textQMP) read() (map[string]json.RawMessage, error) {
 		return nil, err
 	}
 	var message map[string]json.RawMessage
-	return message, json.Unmarshal(line, &message)
+	err = json.Unmarshal(line, &message)
+	return message, err
 }
 
 func (q *textQMP) Execute(_ context.Context, command string, args, reply any) error {

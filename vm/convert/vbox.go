@@ -147,7 +147,8 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g Guest, err error) {
 	if slices.Contains(m.Hardware.Serial, vboxSwitch{true}) {
 		g.Omitted = append(g.Omitted, "a serial port")
 	}
-	return g, m.addDisks(&g)
+	err = m.addDisks(&g)
+	return g, err
 }
 
 // omitted lists the features that are not imported and that the items of an OVF do not already

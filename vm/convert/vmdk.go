@@ -39,7 +39,7 @@ const (
 	markerFooter
 )
 
-// parseVMDKHeader is the header of a sparse extent, stored little-endian without padding.
+// vmdkHeader is the header of a sparse extent, stored little-endian without padding.
 type vmdkHeader struct {
 	Magic, Version, Flags           uint32
 	Capacity, Grain                 uint64
@@ -136,7 +136,8 @@ func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, i
 	if w.at/sectorSize > 1<<32-1 {
 		return w.at, errors.New("the disk has more data than the VMDK limit of 2 TiB")
 	}
-	return w.at, errors.Join(w.writePadded(directory), w.writeMarker(markerFooter, 1), w.writePadded(head), w.writeMarker(markerEnd, 0))
+	err = errors.Join(w.writePadded(directory), w.writeMarker(markerFooter, 1), w.writePadded(head), w.writeMarker(markerEnd, 0))
+	return w.at, err
 }
 
 func vmdkDescriptor(size int64, id uint32) string {

@@ -11,15 +11,17 @@ const freezeTimeout = 15 * time.Second
 // Freeze flushes and freezes the guest's file systems and returns their number. Until Thaw, the
 // agent rejects most other commands. The file systems may be frozen even after an error.
 func (c *Client) Freeze(ctx context.Context) (count int, err error) {
-	return count, c.executeWithTimeout(ctx, freezeTimeout, "guest-fsfreeze-freeze", nil, &count)
+	err = c.executeWithTimeout(ctx, freezeTimeout, "guest-fsfreeze-freeze", nil, &count)
+	return count, err
 }
 
 // Thaw unfreezes the guest's file systems and returns how many were frozen.
 func (c *Client) Thaw(ctx context.Context) (count int, err error) {
-	return count, c.execute(ctx, "guest-fsfreeze-thaw", nil, &count)
+	err = c.execute(ctx, "guest-fsfreeze-thaw", nil, &count)
+	return count, err
 }
 
-// isFrozenByGuard reports whether the agent has frozen the guest's file systems.
+// IsFrozen reports whether the agent has frozen the guest's file systems.
 func (c *Client) IsFrozen(ctx context.Context) (bool, error) {
 	var status string
 	err := c.execute(ctx, "guest-fsfreeze-status", nil, &status)

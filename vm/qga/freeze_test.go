@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Freeze and Thaw return the agent's count, isFrozenByGuard tracks the state, and a second Freeze returns
+// Freeze and Thaw return the agent's count, IsFrozen tracks the state, and a second Freeze returns
 // the agent's error.
 func TestFreeze(t *testing.T) {
 	frozen := false
