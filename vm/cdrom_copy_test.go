@@ -22,8 +22,8 @@ func writeTestISO(t *testing.T, kind string, sectors uint32) string {
 
 func TestCheckISO(t *testing.T) {
 	for path, want := range map[string]string{
-		writeTestISO(t, "\x01CD001", 20): "", writeTestISO(t, "\x00BEA01", 0): "", writeTestISO(t, "\x01CD001", 300000): "cut off",
-		writeTestISO(t, "<html>", 0): "no image of a CD", t.TempDir(): "not a file", "/nowhere.iso": "no such file",
+		writeTestISO(t, "\x01CD001", 20): "", writeTestISO(t, "\x00BEA01", 0): "", writeTestISO(t, "\x01CD001", 300000): "is truncated",
+		writeTestISO(t, "<html>", 0): "not a CD or DVD image", t.TempDir(): "not a file", "/nowhere.iso": "no such file",
 	} {
 		if _, err := checkISO(path); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)

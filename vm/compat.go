@@ -18,7 +18,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// ErrIncompatibleCPU means that QEMU cannot load the state or provides an incompatible CPU. The
+// ErrIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
 // wrapping error explains why.
 var ErrIncompatible = errors.New("the state would not load")
 
@@ -93,7 +93,7 @@ func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state Compat
 }
 
 // LoadCompatState loads a state that SaveCompatState produced on another host. The error wraps
-// ErrIncompatibleCPU if QEMU or its CPU is the cause; any other error means that the check was
+// ErrIncompatible if QEMU or its CPU is the cause; any other error means that the check was
 // inconclusive.
 func LoadCompatState(ctx context.Context, p CompatEnv, shape Spec, state CompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {

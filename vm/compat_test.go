@@ -112,7 +112,7 @@ func TestCompatCheckWithDisplay(t *testing.T) {
 }
 
 // TestCompatCheckInconclusive checks that errors not caused by QEMU are not reported as
-// ErrIncompatibleCPU.
+// ErrIncompatible.
 func TestCompatCheckInconclusive(t *testing.T) {
 	p := newCompatEnv(t)
 	cancelled, cancel := context.WithCancel(t.Context())

@@ -35,7 +35,7 @@ func hotplugDevices(s Spec, l Layout, o Options) (list []hotplugDevice) {
 		known[fmt.Sprint("vd", s.DiskNumber(i))] = hotplugDevice{name: "disk " + d.Name, removable: d.Removable}
 	}
 	for i, n := range s.NICs {
-		known[fmt.Sprint("net", s.NICNumber(i))] = hotplugDevice{name: "card " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
+		known[fmt.Sprint("net", s.NICNumber(i))] = hotplugDevice{name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i)}
 	}
 	for i := range s.CPUs {
 		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}

@@ -31,7 +31,7 @@ func (l Limits) Check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []st
 			problems = append(problems, "limits "+fmt.Sprintf(format, args...))
 		}
 	}
-	add(l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "cpu %v: use 0.1 to 1024 processors, or 0 for no limit", l.CPU)
+	add(l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "cpu %v: use 0.1 to 1024 CPUs, or 0 for no limit", l.CPU)
 	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; the default is 100", l.CPUWeight)
 	add(l.Memory != 0 && l.Memory < minMemory, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (minMemory+1<<20-1)>>20)
 	for i, rate := range []parse.Size{l.IORead, l.IOWrite, l.NetRate} {

@@ -30,7 +30,7 @@ func DecideRestart(policy Restart, history []time.Time, now time.Time, exit Exit
 	case policy.Policy != RestartAlways && policy.Policy != RestartOnFailure:
 		return false, 0, "restart policy is " + orDefault(policy.Policy, RestartNever)
 	case exit == ExitShutdown && policy.Policy == RestartOnFailure:
-		return false, 0, "the guest shut itself down, which is no failure"
+		return false, 0, "the guest shut itself down, which is not a failure"
 	}
 	window := seconds(policy.WindowSeconds)
 	recent := 0

@@ -32,7 +32,7 @@ func TestDecideRestart(t *testing.T) {
 		{"panic", policy(RestartOnFailure), nil, ExitPanicked, true, 2 * time.Second, "guest-panicked"},
 		{"host reset", policy(RestartOnFailure), nil, ExitLost, true, 2 * time.Second, "lost"},
 		{"launch failed", policy(RestartOnFailure), nil, ExitFailed, true, 2 * time.Second, "launch-failed"},
-		{"shut down", policy(RestartOnFailure), nil, ExitShutdown, false, 0, "no failure"},
+		{"shut down", policy(RestartOnFailure), nil, ExitShutdown, false, 0, "not a failure"},
 		{"shut down, always", policy(RestartAlways), nil, ExitShutdown, true, 2 * time.Second, "guest-shutdown"},
 		{"stopped, always", policy(RestartAlways), nil, ExitStopped, false, 0, "on request"},
 		{"isolated, never", policy(RestartNever), nil, ExitIsolated, true, 0, "lease"},

@@ -6,7 +6,8 @@ import (
 )
 
 // NewSpecFields lists the spec fields that the last release does not know. That release would
-// ignore them and run different virtual hardware.
+// ignore them and run different virtual hardware. Nodes exchange these names, so they must not
+// change.
 var NewSpecFields = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
 
 func (s Spec) newFieldUse() map[string]bool {

@@ -78,7 +78,7 @@ func meminfoBytes(text, key string) int64 {
 	return n << 10
 }
 
-// defaultMemoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
+// memoryPressure parses the kernel's pressure stall information, such as "some avg10=1.53
 // avg60=...".
 func (s SystemStats) memoryPressure() *float64 {
 	data, err := os.ReadFile(s.path("/proc/pressure/memory"))

@@ -73,7 +73,7 @@ func TestValidateRefuses(t *testing.T) {
 			}
 		}, "at most 12"},
 		{"bad mac", func(s *Spec) { s.NICs[0].MAC = "52:54:00" }, "mac"},
-		{"group mac", func(s *Spec) { s.NICs[0].MAC = "01:00:5e:00:00:01" }, "cannot be the address of a card"},
+		{"group mac", func(s *Spec) { s.NICs[0].MAC = "01:00:5e:00:00:01" }, "is not a valid unicast address"},
 		{"same mac", func(s *Spec) { s.NICs = append(s.NICs, s.NICs[0]); s.NICs[1].MAC = strings.ToUpper(s.NICs[0].MAC) }, "another nic already uses"},
 		{"nic type", func(s *Spec) { s.NICs[0].Type = "vde" }, "use user, bridge or tap"},
 		{"bridge without bridge", func(s *Spec) { s.NICs[0].Type = NICBridge }, "needs bridge"},

@@ -102,9 +102,9 @@ func TestSnapshotChains(t *testing.T) {
 		}
 		shell(t, dir, "head -c 1500000 Snapshots/1 >cut")
 		for want, d := range map[string]Disk{
-			"only what differs": {File: "Snapshots/2"},
-			"is not the parent": {File: "Snapshots/1", Parents: []string{"other"}},
-			"damaged":           {File: "cut", Parents: []string{"base"}},
+			"differencing image": {File: "Snapshots/2"},
+			"is not the parent":  {File: "Snapshots/1", Parents: []string{"other"}},
+			"damaged":            {File: "cut", Parents: []string{"base"}},
 		} {
 			if _, err := readChain(t, dir+"/a.vbox", d); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, want %q", format, err, want)

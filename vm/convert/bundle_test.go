@@ -140,7 +140,7 @@ func TestBundleRejectsBadInput(t *testing.T) {
 		"absolute":         {"printf x >web.ovf", "web.ovf", secret, ErrOutsideBundle, "another directory"},
 		"link":             {"printf x >web.ovf; ln -s " + secret + " a.raw", "web.ovf", "a.raw", ErrOutsideBundle, ""},
 		"directory link":   {"printf x >web.ovf; ln -s " + filepath.Dir(secret) + " d", "web.ovf", "d/secret.raw", ErrOutsideBundle, ""},
-		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrBadBundle, "no file"},
+		"fifo":             {"printf x >web.ovf; mkfifo a.raw", "web.ovf", "a.raw", ErrBadBundle, "not a regular file"},
 		"backing":          {"qemu-img create -q -u -f qcow2 -F raw -b " + secret + " a.qcow2 4M", "a.qcow2", "a.qcow2", ErrOutsideBundle, ""},
 		"backing of json":  {`qemu-img create -q -u -f qcow2 -F raw -b 'json:{"driver":"file","filename":"` + secret + `"}' a.qcow2 4M`, "a.qcow2", "a.qcow2", ErrBadBundle, "not there"},
 		"based on itself":  {"qemu-img create -q -f qcow2 a.qcow2 4M; qemu-img rebase -u -F qcow2 -b a.qcow2 a.qcow2", "a.qcow2", "a.qcow2", ErrBadBundle, "itself"},
@@ -151,10 +151,10 @@ func TestBundleRejectsBadInput(t *testing.T) {
 		"tar up":           {"printf x >web.ovf; tar -cPf a.ova web.ovf --transform 's|disk|../disk|' disk.raw", "a.ova", "", ErrOutsideBundle, ""},
 		"tar link":         {"printf x >web.ovf; ln -s " + secret + " b.raw; tar -cf a.ova web.ovf b.raw", "a.ova", "b.raw", ErrOutsideBundle, "link"},
 		"tar cut":          {"printf x >web.ovf; tar -cf b.ova web.ovf disk.raw; head -c 3000000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "bytes are missing"},
-		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "cut off"},
-		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", ErrBadBundle, "cut off"},
-		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", ErrBadBundle, "cut off"},
-		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "cut off"},
+		"gzip cut":         {"printf x >web.ovf; tar -czf b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "truncated"},
+		"packed disk cut":  {"gzip disk.raw; head -c 900000 disk.raw.gz >a.gz", "a.gz", "a.gz", ErrBadBundle, "truncated"},
+		"xz cut":           {"xz disk.raw; head -c 900000 disk.raw.xz >a.xz", "a.xz", "a.xz", ErrBadBundle, "truncated"},
+		"zip cut":          {"printf x >web.ovf; zip -q b.ova disk.raw web.ovf; head -c 900000 b.ova >a.ova", "a.ova", "", ErrBadBundle, "truncated"},
 		"much text":        {"truncate -s 10G web.ovf", "web.ovf", "", ErrBadBundle, "more than 2 MiB"},
 		"much packed text": {"truncate -s 30M web.ovf; tar -czf a.ova web.ovf", "a.ova", "", ErrBadBundle, "more than 2 MiB"},
 		"many guests":      {"touch a.ovf b.ovf", ".", "", ErrBadBundle, "2 guests"},
@@ -236,7 +236,7 @@ func TestManifest(t *testing.T) {
 					t.Fatal(err)
 				}
 				known, err := s.VerifyManifest(t.Context(), "web.ovf", "disk.raw")
-				if !known || (bad == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), bad+" is not as it was") {
+				if !known || (bad == "") != (err == nil) || err != nil && !strings.Contains(err.Error(), bad+" has changed since") {
 					t.Errorf("%s, bad %q: %v, %v", archive, bad, known, err)
 				}
 			}

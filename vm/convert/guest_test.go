@@ -14,7 +14,7 @@ import (
 // formats' public documentation.
 func TestParse(t *testing.T) {
 	const gib = 1 << 30
-	tpm, cd, floppy := "a TPM, with all that is sealed by it", "a CD-ROM drive", "a floppy drive"
+	tpm, cd, floppy := "a TPM and the secrets sealed with it", "a CD-ROM drive", "a floppy drive"
 	for name, want := range map[string]Guest{
 		"vmware.ovf": {
 			Kind: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "debian11_64Guest",
@@ -95,12 +95,12 @@ func TestParseRefuses(t *testing.T) {
 		{"a.ovf", "<Envelope></Envelope>", "0 guests"},
 		{"a.ovf", change("<VirtualSystem ", "<VirtualSystem/><VirtualSystem "), "2 guests"},
 		{"a.ovf", change(`fileRef="file1"`, `fileRef="file1" ovf:parentRef="x"`), "snapshots"},
-		{"a.ovf", change(`ovf:capacity="64"`, `ovf:capacity="99999999999999999999"`), "out of reach"},
-		{"a.ovf", change(`ovf:capacity="64"`, `ovf:capacity="-1"`), "no size"},
-		{"a.ovf", change("/disk/vmdisk1", "/disk/other"), "nothing more"},
+		{"a.ovf", change(`ovf:capacity="64"`, `ovf:capacity="99999999999999999999"`), "out of range"},
+		{"a.ovf", change(`ovf:capacity="64"`, `ovf:capacity="-1"`), "not a size"},
+		{"a.ovf", change("/disk/vmdisk1", "/disk/other"), "not defined"},
 		{"a.ovf", change(`href="disk.vmdk"`, `href="disk.vmdk" ovf:chunkSize="1000"`), "join them"},
-		{"a.vmx", "hello", "no .vmx file"},
-		{"a.conf", "hello", "no .conf file"},
+		{"a.vmx", "hello", "not a VMware .vmx file"},
+		{"a.conf", "hello", "not the .conf file"},
 		{"a.xml", "<domain><os><type arch='aarch64'>hvm</type></os></domain>", "aarch64"},
 		{"a.xml", "<domain><devices><disk type='network'><source name='pool/web'/></disk></devices></domain>", "not in a file (pool/web)"},
 	} {

@@ -100,8 +100,8 @@ func TestReferencedFiles(t *testing.T) {
 func TestForbiddenReferences(t *testing.T) {
 	host := hostDir(t)
 	for name, test := range map[string]struct{ make, want string }{
-		"json:":           {`qemu-img create -q -u -f qcow2 -F raw -b "json:{\"driver\":\"file\",\"filename\":\"$H/f\"}" a 1M`, "no path of this host"},
-		"a protocol":      {"qemu-img create -q -u -f qcow2 -F raw -b nbd:unix:$H/socket a 1M", "no path of this host"},
+		"json:":           {`qemu-img create -q -u -f qcow2 -F raw -b "json:{\"driver\":\"file\",\"filename\":\"$H/f\"}" a 1M`, "not a path on this host"},
+		"a protocol":      {"qemu-img create -q -u -f qcow2 -F raw -b nbd:unix:$H/socket a 1M", "not a path on this host"},
 		"a pipe":          {"mkfifo p; qemu-img create -q -u -f qcow2 -F raw -b p a 1M", "not a regular file"},
 		"a data file":     {"qemu-img create -q -f qcow2 -o data_file=d a 1M", "its data is in another file"},
 		"one in the base": {"qemu-img create -q -f qcow2 -o data_file=d b 1M; qemu-img create -q -u -f qcow2 -F qcow2 -b b a 1M", "its data is in another file"},

@@ -170,7 +170,7 @@ func TestFetchValidatesChecksumAndURL(t *testing.T) {
 	url := s.put("a.raw", image, true)
 	s.files["a.raw"] = append(randomBytes(1<<20-1), 0)
 	wrong := s.files["a.raw"]
-	if _, err := l.Fetch(t.Context(), url, "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "is not what it should be") {
+	if _, err := l.Fetch(t.Context(), url, "", func(FetchProgress) {}); err == nil || !strings.Contains(err.Error(), "checksum mismatch") {
 		t.Errorf("another file: %v", err)
 	}
 	if list, _ := l.List(); len(list) != 0 {

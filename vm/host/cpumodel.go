@@ -17,7 +17,7 @@ const (
 	vendorIntel  = "GenuineIntel"
 )
 
-// checkCPULevel is a microarchitecture level of the x86-64 psABI, with the features that it adds to the
+// cpuLevel is a microarchitecture level of the x86-64 psABI, with the features that it adds to the
 // previous level.
 type cpuLevel struct {
 	name string

@@ -25,7 +25,7 @@ var (
 )
 
 // BridgeAdvice tells the user how to give a bridge an uplink.
-const BridgeAdvice = `make the host's network card a port of it, as /usr/share/doc/vmctl/docs/install.md says under "Bridge"`
+const BridgeAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/install.md under "Bridge"`
 
 const tapPrefix = "vmc"
 
@@ -257,7 +257,7 @@ func findBridge(name string) (netlink.Link, error) {
 	}
 	link, err := netlink.LinkByName(name)
 	if isLinkNotFound(err) {
-		return nil, fmt.Errorf("%w: %s: make it, and %s", errNoBridge, name, BridgeAdvice)
+		return nil, fmt.Errorf("%w: %s: create it, and %s", errNoBridge, name, BridgeAdvice)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up bridge %s: %w", name, err)

@@ -209,7 +209,7 @@ func TestAttachFails(t *testing.T) {
 		is               error
 		says             string
 	}{
-		"no bridge":    {tap, "br7", testMAC, errNoBridge, "br7: make it, and make the host's network card a port of it"},
+		"no bridge":    {tap, "br7", testMAC, errNoBridge, "br7: create it, and add the host's NIC to it"},
 		"not a bridge": {tap, dummy.Name, testMAC, errNoBridge, dummy.Name + " is a"},
 		"not our name": {"eth0", "br0", testMAC, nil, "not a name given"},
 		"bad mac":      {tap, "br0", "x", nil, "invalid MAC"},

@@ -54,16 +54,16 @@ func TestDecode(t *testing.T) {
 // reported.
 func TestDecodeRejects(t *testing.T) {
 	for file, want := range map[string]string{
-		" name: a\ncount: 2\n":            "goes on behind its end",
-		"name: a\n...\ncount: 2\n":        "goes on behind its end",
+		" name: a\ncount: 2\n":            "continues after the end",
+		"name: a\n...\ncount: 2\n":        "continues after the end",
 		"name: a\n---\ncount: 2\n":        "line 2: a second YAML document",
 		"name: [\n":                       "line 1",
-		"name: a\n count: 2\n":            "line 2: begin words that belong together in the same column",
+		"name: a\n count: 2\n":            "line 2: indent keys of the same level equally",
 		"# x\n\tname: a\n":                "line 2: a tab",
 		"name: a\n# k\xfcche\n":           `line 2: "# k\xfcche" is not UTF-8`,
-		"name:a\n":                        "line 1: write a plain blank behind the colon: `name: a`",
-		"name: a\ncount:2\n":              "line 2: write a plain blank behind the colon: `count: 2`",
-		"name:\u00a0a\ncount: 2\n":        "line 1: write a plain blank behind the colon: `name: a`",
+		"name:a\n":                        "line 1: put an ordinary space after the colon: `name: a`",
+		"name: a\ncount:2\n":              "line 2: put an ordinary space after the colon: `count: 2`",
+		"name:\u00a0a\ncount: 2\n":        "line 1: put an ordinary space after the colon: `name: a`",
 		"nmae: a\n":                       `line 1: unknown field "nmae" of a thing; did you mean "name"?`,
 		"on_start: yes\n":                 `did you mean "on-start"?`,
 		"part: {weight: 3}\n":             `unknown field "weight" of ; it has more, wait`,
@@ -75,7 +75,7 @@ func TestDecodeRejects(t *testing.T) {
 		"[1]":                             "line 1: a thing is expected here",
 	} {
 		var w whole
-		err := Decode([]byte(file), &w, Hints{StructNames: map[string]string{"whole": "a thing"}, Expected: map[string]string{"text.whole": "a thing"}})
+		err := Decode([]byte(file), &w, Hints{StructNames: map[string]string{"whole": "a thing"}, Expected: map[string]string{"parse.whole": "a thing"}})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v; want %s", file, err, want)
 		}
