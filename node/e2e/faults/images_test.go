@@ -58,7 +58,7 @@ func (s *site) firstDisk(guest string) []byte {
 // a host file (a backing file or VMDK extent). For a local image, vmctl names the file instead.
 func TestUntrustedImages(t *testing.T) {
 	var url string
-	const refusal = "may not name other files"
+	const refusal = "may not refer to other files"
 	// run returns a check that the command line prints want. URL and DIR are placeholders for the
 	// file server and its directory.
 	run := func(want, line string) func(*site) string {
@@ -131,10 +131,10 @@ func TestImportDialects(t *testing.T) {
 			qemu-img create -q -f vdi now.vdi 2M; qemu-io -c 'write -P 66 1M 1M' now.vdi; printf '\4' | dd of=now.vdi bs=1 seek=76 conv=notrunc status=none`)
 	}, []fault{
 		{"a nested vApp", "it is done", imports(`"web", "db"`, "a.ovf", vApp, "--dry-run")},
-		{"one guest of a vApp", "guest", imports("db is made", "a.ovf", vApp, "--guest", "db")},
+		{"one guest of a vApp", "guest", imports("db imported from", "a.ovf", vApp, "--guest", "db")},
 		{"a code page", "not there", imports("Büro.vmdk", "a.vmx", ".encoding = \"windows-1252\"\nconfig.version = \"8\"\nscsi0:0.fileName = \"B\xfcro.vmdk\"\n", "--dry-run")},
 		{"Windows under libvirt", "it is done", func(s *site) string {
-			return imports("taken for Windows", "a.xml", `<domain><name>office</name><features><hyperv/></features><devices><interface><model type="e1000e"/></interface></devices></domain>`)(s) +
+			return imports("assumed to be Windows", "a.xml", `<domain><name>office</name><features><hyperv/></features><devices><interface><model type="e1000e"/></interface></devices></domain>`)(s) +
 				expectOutput(`"e1000e"`, "vm", "show", "office", "--output", "json")(s) + expectOutput(`"windows"`, "vm", "show", "office", "--output", "json")(s)
 		}},
 		{"merged buses", "not the first", func(s *site) string {

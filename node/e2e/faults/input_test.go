@@ -50,12 +50,12 @@ func expectSpecResult(text, wantError string) func(*site) string {
 // images, spec files and flags.
 func TestCreateInput(t *testing.T) {
 	regressFirstRelease(t, startStandalone, []fault{
-		badImageFault("packed with gzip", "disk.raw.gz", "gzip -k disk.raw"),
-		badImageFault("packed with xz", "disk.raw.xz", `printf '\375\067zXZ\000\000 and more' >disk.raw.xz`),
-		badImageFault("packed with zstd", "disk.raw.zst", `printf '\050\265\057\375 and more' >disk.raw.zst`),
+		badImageFault("compressed with gzip", "disk.raw.gz", "gzip -k disk.raw"),
+		badImageFault("compressed with xz", "disk.raw.xz", `printf '\375\067zXZ\000\000 and more' >disk.raw.xz`),
+		badImageFault("compressed with zstd", "disk.raw.zst", `printf '\050\265\057\375 and more' >disk.raw.zst`),
 		badImageFault("a zip archive", "disk.zip", `printf 'PK\003\004 and more' >disk.zip`),
 		badImageFault("a tar archive", "disk.tar", "tar cf disk.tar disk.raw"),
-		badImageFault("a tar archive, as .ova", "disk.ova", "echo '<Envelope/>' >disk.ovf; tar cf disk.ova disk.ovf disk.raw"),
+		badImageFault("a tar archive, such as an .ova file", "disk.ova", "echo '<Envelope/>' >disk.ovf; tar cf disk.ova disk.ovf disk.raw"),
 		badImageFault("a web page", "page.qcow2", "echo '<!DOCTYPE html><title>404 Not Found</title>' >page.qcow2"),
 		badImageFault("damaged or incomplete", "cut.qcow2", "qemu-img create -q -f qcow2 whole.qcow2 64M; qemu-io -c 'write 0 4M' whole.qcow2; head -c 2M whole.qcow2 >cut.qcow2"),
 		badImageFault("a VHD of fixed size", "disk.vhd", "qemu-img convert -O vpc -o subformat=fixed,force_size=on disk.raw disk.vhd"),
@@ -66,7 +66,7 @@ func TestCreateInput(t *testing.T) {
 		{"cpu for cpus", "it is done", expectSpecResult("{name: model, memory: 32M, cpu: 2}", "the number of CPUs is cpus")},
 		{"disk for disks", `unknown field "disk"`, expectSpecResult("{name: disk, memory: 32M, disk: [{size: 1M}]}", `did you mean "disks"`)},
 		{"priority outside recovery", `unknown field "priority"`, expectSpecResult("{name: prior, memory: 32M, priority: 3}", "recovery: {priority")},
-		{"a blank before the first word of a spec", "did not find expected", expectSpecResult(" name: blank\nmemory: 32M\n", "in the same column")},
+		{"a blank before the first word of a spec", "did not find expected", expectSpecResult(" name: blank\nmemory: 32M\n", "indent top-level keys equally")},
 		{"a disk without its format", `format ""`, expectSpecResult("{name: form, memory: 32M, disks: [{path: /srv/disk}]}", "say the format of /srv/disk")},
 
 		{"a spec that was shown", "bad spec", func(s *site) string {
@@ -132,7 +132,7 @@ func expectConfigResult(text, wantError string, applied func(api.Node) bool) fun
 func TestConfigFileInput(t *testing.T) {
 	anyNode := func(api.Node) bool { return true }
 	regressFirstRelease(t, startStandalone, []fault{
-		{"a blank before the first word", "not taken", expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "in the same column", func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
+		{"a blank before the first word", "not taken", expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "indent top-level keys equally", func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
 		{"seconds without a unit", "cannot unmarshal", expectConfigResult("shutdown-timeout: 120\n", "", anyNode)},
 		{"days", "cannot unmarshal", expectConfigResult("kept-for: 7d\n", "", anyNode)},
 		{"a switch that is a flag, too", `unknown word "verbose"`, expectConfigResult("verbose: true\n", "", anyNode)},

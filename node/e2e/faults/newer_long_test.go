@@ -45,7 +45,9 @@ func expectStateLoads(guest string, flags ...string) func(*site) string {
 			}
 			return err
 		}))
-		if strings.HasPrefix(result, "state-tried") && !strings.Contains(result, "it loads: false") {
+		// The first text is the current version's, the second is the release's.
+		refused := strings.Contains(result, "cannot load the state") || strings.Contains(result, "it loads: false")
+		if strings.HasPrefix(result, "state-tried") && !refused {
 			return ""
 		}
 		return result
