@@ -60,10 +60,11 @@ on both hosts at once.
 
 const pacemakerHead = `
 *pacemaker*: two containers run systemd, corosync (two_node) and VirtualDomain from Debian's packages (%s).
-The guest has the same kernel, initramfs, memory and devices, and its disk is in a shared directory. The guest **cold boots** and loses its
-memory. The benchmark's fence agent contacts a power switch over the network, which confirms "off" immediately; a real BMC takes
-seconds. The default row uses Debian's settings (token 3 s), the tuned row token 1 s and consensus 1.2 s. In both, libvirtd stays
-running and fencing has no delay. vmctl and Pacemaker alternate, and each idle cluster stays up while the other is measured.
+The guest has the same kernel, initramfs and devices as vmctl's, but only 128 MB of memory. Its disk is in a shared directory.
+The guest **cold boots** and loses its memory. The benchmark's fence agent contacts a power switch over the network, which confirms "off"
+immediately; a real BMC takes seconds. The default row uses Debian's settings (token 3 s), the tuned row token 1 s and consensus 1.2 s.
+In both, libvirtd stays running and fencing has no delay.
+vmctl and Pacemaker alternate, and each idle cluster stays up while the other is measured.
 `
 
 // phase is one stage of a failover, delimited by two of a sample's times.
