@@ -47,7 +47,7 @@ func (u *user) testLoginLink() {
 	u.checkPage("empty")
 	const background = `getComputedStyle(document.body).backgroundColor`
 	for _, colour := range []string{"rgb(15, 18, 23)", "rgb(244, 245, 247)"} {
-		u.click("[aria-label='Light or dark']", "")
+		u.click("[aria-label='Toggle dark mode']", "")
 		u.waitUntil(background + " === '" + colour + "'")
 	}
 }
@@ -74,7 +74,7 @@ func (u *user) testAccounts() {
 	u.fill("days", "30")
 	u.checkPage("new-user")
 	u.pressKey("Enter", 13, 0)
-	u.awaitElement("[data-account=anna]", "ends on")
+	u.awaitElement("[data-account=anna]", "expires on")
 	u.awaitJobs()
 	u.checkPage("access")
 	u.click("[data-account=robot] button", "Remove")
@@ -90,11 +90,11 @@ func (u *user) testAccounts() {
 		}
 	}
 	u.logInAsAnna()
-	u.awaitElement("h1", "needs the role administer")
+	u.awaitElement("h1", "requires the administer role")
 	u.pressKey("/", 0, 0)
 	u.awaitElement("dialog[open]", "Go to a guest")
 	u.typeLine("til")
 	u.awaitElement(".tabs", "Graphs")
-	u.awaitNoElement(".tabs", "Serial line")
+	u.awaitNoElement(".tabs", "Serial")
 	u.awaitNoElement(".heading button", "")
 }

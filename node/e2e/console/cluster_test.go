@@ -13,8 +13,8 @@ func (u *user) testMigration() {
 	// Without a replica and over a slow link, the migration lasts long enough to show its progress.
 	u.vmctl(u.B, "vm", "set", "till", "--protection", "none")
 	must(u.t, u.A.LimitBandwidth(u.t.Context(), 10e6))
-	u.click("button", "Move to a")
-	u.click("dialog button.primary", "Move")
+	u.click("button", "Migrate to a")
+	u.click("dialog button.primary", "Migrate")
 	u.click("nav a", "Pair")
 	const progress = `document.querySelector('.job [role=progressbar]')?.ariaValueNow`
 	u.waitUntil(progress + " > 3 && (window.first = " + progress + ")")
@@ -22,7 +22,7 @@ func (u *user) testMigration() {
 	u.awaitElement(".flow.moves", "%")
 	u.screenshot("move-1440-light")
 	must(u.t, u.A.RemoveBandwidthLimit(u.t.Context()))
-	u.awaitElement(".job.good", "It is on a")
+	u.awaitElement(".job.good", "Migrated to a")
 	u.awaitElement("[data-guest=till][data-host=a]", "running")
 	u.awaitJobs()
 	u.vmctl(u.A, "vm", "set", "till", "--protection", "resume")
@@ -37,8 +37,8 @@ func (u *user) testWhatIf() {
 			"--disk", "image="+u.files.Disk, "--protection", guest.level)
 		must(u.t, err)
 	}
-	u.awaitElement(".verdict", "2 of 2 protected guests will be taken over")
-	u.awaitElement("h1", "All is well")
+	u.awaitElement(".verdict", "2 of 2 protected guests will fail over")
+	u.awaitElement("h1", "Healthy")
 	u.checkPage("pair")
 	u.click("[data-plug=b]", "")
 	u.awaitElement("[data-fate=boots]", "stock boots on a")
@@ -71,10 +71,10 @@ func (u *user) testFailover() {
 	u.openPage("")
 	u.awaitElement("h1", "kiosk may be down")
 	u.awaitElement("[data-guest=stock]", "running")
-	u.awaitElement(".verdict a", "b took till over")
+	u.awaitElement(".verdict a", "till failed over to b")
 	u.checkPage("power-cut")
 	u.pressKey("t", 0, 0)
-	u.awaitElement(".failover h3", "b took till over from a")
+	u.awaitElement(".failover h3", "till failed over from a to b")
 	u.awaitElement(".failover .badge", "resumed after")
 	u.awaitElement(".vote.good", "granted epoch")
 	u.waitUntil(`document.querySelectorAll('.failover').length === 1`)
@@ -82,12 +82,12 @@ func (u *user) testFailover() {
 
 	must(u.t, u.A.PowerOn(u.t.Context()))
 	u.openPage("")
-	u.awaitElement("h1", "All is well")
+	u.awaitElement("h1", "Healthy")
 }
 
 func (u *user) testConsoleHostLost() {
 	u.pressKey("p", 0, 0)
-	u.awaitElement("h1", "All is well")
+	u.awaitElement("h1", "Healthy")
 	must(u.t, u.W.PowerCut(u.t.Context()))
 	u.awaitElement("h1", "Needs attention")
 	u.awaitElement(".alarms li", "witness-lost · on a") // an alarm of the peer
@@ -97,8 +97,8 @@ func (u *user) testConsoleHostLost() {
 		u.t.Error(browserError)
 	}
 	must(u.t, u.B.PowerCut(u.t.Context()))
-	u.awaitElement(".silence", "b has not answered")
-	u.awaitElement(".top .badge", "No contact")
+	u.awaitElement(".silence", "b has not responded")
+	u.awaitElement(".top .badge", "Disconnected")
 	u.checkPage("no-contact")
 	u.click(".silence a", "console of a")
 	u.awaitElement("button", "Log in")
@@ -116,6 +116,6 @@ func (u *user) testManualFailover() {
 	u.vmctl(u.A, command[1:]...)
 	u.awaitElement(".heading", "running on a")
 	u.openPage("timeline")
-	u.awaitElement(".failover h3", "a took till over")
-	u.awaitElement(".vote.good", "An operator")
+	u.awaitElement(".failover h3", "till failed over to a")
+	u.awaitElement(".vote.good", "Operator")
 }

@@ -43,11 +43,11 @@ func TestConsole(t *testing.T) {
 		name string
 		run  func()
 	}{
-		{"a host alone", u.testStandaloneHost}, {"log in by the link", u.testLoginLink}, {"make a guest", u.testCreateGuest},
-		{"type on its serial line", u.testSerialConsole}, {"type on its screen", u.testScreen},
-		{"change its CD", u.testChangeCD}, {"take snapshots", u.testTakeSnapshots}, {"move it", u.testMigration}, {"ask what if", u.testWhatIf},
-		{"pull the plug", u.testFailover}, {"restore a snapshot", u.testRestoreSnapshot}, {"graphs", u.testGraphs}, {"power", u.testPowerButtons},
-		{"users and tokens", u.testAccounts}, {"lose the console's host", u.testConsoleHostLost}, {"take over by hand", u.testManualFailover},
+		{"standalone host", u.testStandaloneHost}, {"login link", u.testLoginLink}, {"create a guest", u.testCreateGuest},
+		{"serial console", u.testSerialConsole}, {"VNC screen", u.testScreen},
+		{"change the CD", u.testChangeCD}, {"take snapshots", u.testTakeSnapshots}, {"live migration", u.testMigration}, {"what-if simulation", u.testWhatIf},
+		{"failover", u.testFailover}, {"restore a snapshot", u.testRestoreSnapshot}, {"graphs", u.testGraphs}, {"power", u.testPowerButtons},
+		{"users and tokens", u.testAccounts}, {"lose the console's host", u.testConsoleHostLost}, {"manual failover", u.testManualFailover},
 	} {
 		var completed bool
 		t.Run(step.name, func(t *testing.T) {

@@ -93,7 +93,7 @@ func (u *user) testSerialConsole() {
 		}
 		return err
 	}))
-	u.click(".tabs a", "Serial line")
+	u.click(".tabs a", "Serial")
 	u.awaitElement(terminalSelector, "ready>")
 	u.awaitElement(terminalSelector, "EXT4-fs") // from the boot log
 	u.runInGuest(`clear; kept=$((6*7)); echo "said:$kept`+xssPayload+`"`, "said:42"+xssPayload)
@@ -112,7 +112,7 @@ func (u *user) testScreen() {
 	u.click(".tabs a", "Screen")
 	u.click("button", "Paste as keys")
 	u.fill("text", text+"\n")
-	u.click("dialog button", "Type it")
+	u.click("dialog button", "Type")
 	u.awaitElement(".job", "")
 	u.awaitJobs()
 	u.waitUntil(`(c => c.getContext('2d').getImageData(0, 0, c.width, c.height).data.some((v, i) => i % 4 < 3 && v > 100))(document.querySelector('.glass canvas'))`)
@@ -155,7 +155,7 @@ func (u *user) testRestoreSnapshot() {
 	u.openPage("guests/till/snapshots")
 	u.click("[data-snapshot=installed] button", "Restore")
 	u.click("dialog button", "Restore")
-	u.awaitElement(".job.good", "is kept as")
+	u.awaitElement(".job.good", "is saved as snapshot")
 	u.awaitJobs()
 	u.awaitElement(".tree .tree [data-snapshot=before-update]", "")
 	u.checkPage("snapshots")
@@ -185,7 +185,7 @@ func (u *user) testPowerButtons() {
 	u.awaitElement(terminalSelector, "recovery complete") // printed by ext4 during the reboot
 	u.awaitElement(terminalSelector, "ready>")
 	u.runInGuest(`echo booted:${kept:-$((3*3))}`, "booted:9")
-	for _, step := range [][3]string{{"Pause", "", "paused"}, {"Continue", "", "running"}, {"Switch off", "asks", "stopped"}, {"Start", "", "running"}} {
+	for _, step := range [][3]string{{"Pause", "", "paused"}, {"Resume", "", "running"}, {"Force off", "asks", "stopped"}, {"Start", "", "running"}} {
 		u.click(".heading button", step[0])
 		if step[1] != "" {
 			u.click("dialog button", step[0])

@@ -1,4 +1,4 @@
-// Who is there, and which page they see.
+// Entry point: establishes the session and selects the view.
 import { html, render, useEffect, useState } from './lib/ui.js';
 import { call, whenUnknown } from './lib/api.js';
 import { usePair } from './lib/pair.js';
@@ -25,7 +25,7 @@ function Inside({ who, leave }) {
   <//>`;
 }
 
-// arrive uses up the link that `vmctl console enable` has printed, or finds the session.
+// arrive redeems the one-time link from `vmctl console enable`, or fetches the existing session.
 function arrive() {
   const secret = location.hash.match(/^#link=(\w+)$/)?.[1];
   if (!secret) return call('GET', '/session');

@@ -1,9 +1,9 @@
-// Calls of the API. A failure is an Error with the API's message and hint.
+// API client. A failed call throws an Error that carries the API's message and hint.
 import { t } from '../words.js';
 
 let unknown = () => {};
 
-// whenUnknown says what to do when the session has ended.
+// whenUnknown registers the callback that runs when the session has expired.
 export function whenUnknown(then) { unknown = then; }
 
 const failure = said => Object.assign(new Error(said.message), said);
@@ -25,7 +25,7 @@ export async function request(method, path, body, signal) {
 
 export const call = async (...what) => (await request(...what)).json();
 
-// stream hands on each line of an answer, and returns the last.
+// stream passes each line of a newline-delimited JSON response to each, and returns the last line.
 export async function stream(method, path, body, signal, each) {
   const reader = (await request(method, path, body, signal)).body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = '', last;

@@ -1,11 +1,11 @@
-// The events of both nodes, as they happen.
+// Live event streams of both nodes.
 import { stream } from './api.js';
 import { pause } from './poll.js';
 import { useEffect, useState } from './ui.js';
 
 const mostKept = 20000;
 
-// useSource follows one node, and goes on where it was after a break.
+// useSource follows the events of one node, and resumes after the last event when it reconnects.
 function useSource(query, hours, wanted) {
   const [events, setEvents] = useState([]);
   useEffect(() => {
@@ -20,7 +20,7 @@ function useSource(query, hours, wanted) {
     (async () => {
       while (!end.signal.aborted) {
         const since = all.at(-1)?.time ?? new Date(Date.now() - hours * 3600e3).toISOString();
-        // The frame of the page tells of a node that is silent.
+        // Errors are ignored here because Frame reports an unreachable node.
         await stream('GET', `/v1/events?follow=true&since=${since}${query}`, undefined, end.signal, add).catch(() => {});
         await pause(3000);
       }
@@ -30,7 +30,7 @@ function useSource(query, hours, wanted) {
   return events;
 }
 
-// useEvents gives those of the last hours, oldest first.
+// useEvents returns the events of the last hours from both nodes, oldest first.
 export function useEvents(pair, hours) {
   const own = useSource('', hours, !pair.error);
   const theirs = useSource('&peer=true', hours, !pair.error && Boolean(pair.peer?.reachable));

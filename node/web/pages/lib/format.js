@@ -1,4 +1,4 @@
-// Figures and times as people read them.
+// Formatting of numbers and times for display.
 import { t } from '../words.js';
 
 const number = (value, digits) => value.toLocaleString(t.language, { maximumFractionDigits: digits });

@@ -1,21 +1,22 @@
-// What the user has asked for and is not over, or was not read yet. It outlives a change of page.
+// Operations that the user has started and that are running or not yet dismissed. Jobs survive navigation.
 import { stream } from './api.js';
 import { shared } from './ui.js';
 import { t } from '../words.js';
 
 export const jobs = shared([]);
 
-// changes counts the jobs that have ended: what shows the pair asks again.
+// changes counts finished jobs. Views use it as a poll key, so that they refresh after each job.
 export const changes = shared(0);
 
 const shownFor = 6000;
 
-// The agent gives up what nobody waits for.
+// The agent cancels an operation when its client disconnects, so warn before the page closes.
 addEventListener('beforeunload', event => jobs.get().some(job => !job.over) && event.preventDefault());
 
 export const dismiss = id => jobs.set(jobs.get().filter(job => job.id !== id));
 
-// run does work(tell, signal), which may return { text, warnings }. It says whether that went well.
+// run executes work(tell, signal) as a job, and reports whether it succeeded. work reports progress
+// through tell, and may return { text, warnings }.
 export async function run(about, work) {
   const id = crypto.randomUUID(), end = new AbortController();
   const tell = news => jobs.set(jobs.get().map(job => job.id === id ? { ...job, ...news } : job));
@@ -33,7 +34,8 @@ export async function run(about, work) {
   }
 }
 
-// carryOut follows a call that tells its phases, to the last one.
+// carryOut calls an endpoint that streams its phases, and returns the final message. It throws if the
+// stream ends before the phase "done".
 export async function carryOut(path, options, signal, each) {
   const last = await stream('POST', path, options, signal, each);
   if (last?.phase !== 'done') throw new Error(t.brokenOff);

@@ -1,17 +1,17 @@
-// Typing a text on a guest's keyboard, which is taken to be a US one.
+// Types text on a guest's keyboard, assuming a US layout.
 import { pause } from './poll.js';
 
 const shift = 0xffe1;
 const named = { '\n': 0xff0d, '\t': 0xff09 };
 const shifted = /[A-Z~!@#$%^&*()_+{}|:"<>?]/;
 
-// A keyboard's buffer holds a few keys, and a busy guest empties it late.
+// The delay between keys, in ms. The keyboard buffer holds only a few keys, and a busy guest drains it slowly.
 const keyEvery = 25;
 
-// untypable is the first character of a text for which there is no key.
+// untypable returns the first character of text that has no key, if there is one.
 export const untypable = text => text.match(/[^\x20-\x7e\n\t]/u)?.[0];
 
-// type has press(key, down) press one key after the other.
+// type sends text one key at a time through press(key, down).
 export async function type(text, press, tell, signal) {
   for (const [i, character] of [...text].entries()) {
     signal.throwIfAborted();

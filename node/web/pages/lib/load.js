@@ -1,9 +1,9 @@
-// The load of hosts and guests: of the past from the agent's history, live from its counters.
+// Resource usage of hosts and guests: past values from the agent's history, live values from its counters.
 import { call } from './api.js';
 import { usePoll } from './poll.js';
 import { useRef } from './ui.js';
 
-// useHistory gives points of the last hours, oldest first; of 0 hours, none.
+// useHistory returns the data points of the last hours, oldest first. It fetches nothing if hours is 0.
 export function useHistory(hours, points) {
   const since = () => new Date(Date.now() - hours * 3600e3).toISOString();
   const ask = hours && (signal => call('GET', `/v1/usage/history?points=${points}&since=${since()}`, undefined, signal));
@@ -24,7 +24,7 @@ function loadBetween(before, after, seconds) {
   };
 }
 
-// useLive gives points of one guest in the same form, from when it was first asked.
+// useLive returns data points for one guest in the format of useHistory, starting at the first poll.
 export function useLive(guest, wanted, self) {
   const seen = useRef({ points: [] }).current;
   const ask = async signal => {

@@ -1,4 +1,4 @@
-// What is known of the pair, and what that means.
+// The status of the pair, and the health derived from it.
 import { call } from './api.js';
 import { changes } from './jobs.js';
 import { usePoll } from './poll.js';
@@ -21,14 +21,14 @@ export function usePair() {
 export const isUp = guest => guest.state === 'running' || guest.state === 'paused';
 export const isProtected = guest => guest.protection.level !== 'none';
 
-// toneOf is good, warn, bad or idle.
+// toneOf returns the status colour of a guest: good, warn, bad or idle.
 export function toneOf(guest) {
   if (guest.state === 'running') return 'good';
   if (guest.state === 'paused' || guest.recovery?.state === 'starting') return 'warn';
   return guest.run ? 'bad' : 'idle';
 }
 
-// coverOf says what the other host has of a guest.
+// coverOf describes the state of a guest's replica on the peer.
 export function coverOf(guest) {
   const { replica, protection } = guest;
   if (!isProtected(guest)) return { tone: 'idle', text: t.notProtected };
@@ -41,7 +41,7 @@ export function coverOf(guest) {
   return replica.trial?.state === 'loads' ? { tone: 'good', text: t.readyToResume, flows: true } : { tone: 'warn', text: t.readyToBoot, flows: true };
 }
 
-// verdictOf is the one thing to know.
+// verdictOf returns the overall status, which is the most serious condition that applies.
 export function verdictOf({ status, alarms, untold, peer, error }) {
   if (error) return { tone: 'bad', text: t.noContact };
   if (!status) return { tone: 'idle', text: t.asking };

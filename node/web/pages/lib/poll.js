@@ -1,9 +1,9 @@
-// Asking again and again, while somebody looks.
+// Polling, which slows down while the tab is hidden.
 import { useEffect, useState } from './ui.js';
 
 export const pause = ms => new Promise(done => setTimeout(done, ms));
 
-// A host without power refuses nothing: it is silent.
+// The request timeout, in ms. A host without power does not refuse connections; requests just hang.
 const patience = 8000;
 const hiddenEvery = 20000;
 
@@ -17,8 +17,9 @@ function rest(ms, signal) {
   });
 }
 
-// usePoll gives { value, error, at }; value stays the last good one. It asks at once when a key
-// changes; without every, only then or after a failure; without ask, never.
+// usePoll calls ask periodically and returns { value, error, at }; value keeps the last good result.
+// A change of keys triggers a call at once. Without every, usePoll repeats only a failed call. Without
+// ask, it does nothing.
 export function usePoll(ask, every, keys) {
   const [state, setState] = useState({});
   useEffect(() => {

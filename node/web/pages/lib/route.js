@@ -1,4 +1,4 @@
-// The page is named behind the # of the address, which no server is told.
+// Routing by URL fragment, which the browser never sends to the server.
 import { shared } from './ui.js';
 
 const hash = shared(location.hash);

@@ -1,4 +1,4 @@
-// What the form for a new guest stands for: a spec for the API, and the command that makes the same.
+// Converts the form for a new guest into an API spec and the equivalent command line.
 
 const quoted = word => /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 

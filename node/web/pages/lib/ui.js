@@ -1,4 +1,4 @@
-// Templates. A value in one becomes text or an attribute, never markup.
+// Templates and shared state. An interpolated value becomes text or an attribute, never markup.
 import { h } from '../vendor/preact/preact.mjs';
 import { useEffect, useState } from '../vendor/preact/hooks.mjs';
 import htm from '../vendor/htm/htm.mjs';
@@ -7,7 +7,7 @@ export { render } from '../vendor/preact/preact.mjs';
 export * from '../vendor/preact/hooks.mjs';
 export const html = htm.bind(h);
 
-// shared is a value that parts of the page follow with use().
+// shared returns an observable value. A component that calls use() renders again when the value changes.
 export function shared(value) {
   const followers = new Set();
   return {

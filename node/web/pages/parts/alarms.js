@@ -1,4 +1,4 @@
-// Alarms that stand.
+// The list of active alarms.
 import { html } from '../lib/ui.js';
 import { moment } from '../lib/format.js';
 import { to } from '../lib/route.js';

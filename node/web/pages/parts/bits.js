@@ -1,11 +1,11 @@
-// What many pages have.
+// Small components that several views share.
 import { html, useId, useState } from '../lib/ui.js';
 import { Icon } from './icon.js';
 import { t } from '../words.js';
 
 export const Badge = ({ tone, children }) => html`<span class="badge ${tone}">${children}</span>`;
 
-// Bar without a part only shows that something goes on.
+// Bar is a progress bar. It is indeterminate if part is undefined.
 export const Bar = ({ part, label }) => html`
   <div class="bar ${part === undefined ? 'endless' : ''}" role="progressbar" aria-label=${label} aria-valuenow=${part === undefined ? part : Math.round(part * 100)}>
     <div style=${{ width: `${Math.min(1, part ?? 0.3) * 100}%` }}></div>
@@ -16,7 +16,7 @@ export const Failure = ({ error }) => error && html`
 
 export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
 
-// Field is an input with its label; with options, { value: words }, a choice.
+// Field is a labelled input. With options, given as { value: label }, it is a drop-down list.
 export function Field({ label, hint, options, lines, ...rest }) {
   const id = useId(), all = { id, 'aria-describedby': hint && `${id}-hint`, ...rest };
   const typed = { autocomplete: 'off', autocapitalize: 'none', spellcheck: false, ...all };
@@ -30,13 +30,13 @@ export function Field({ label, hint, options, lines, ...rest }) {
 
 export const Check = ({ label, ...rest }) => html`<label class="check"><input type="checkbox" ...${rest} />${label}</label>`;
 
-// Switch chooses one of a few options, given as [value, words].
+// Switch is a segmented control. Its options are [value, label] pairs.
 export const Switch = ({ label, options, value, choose }) => html`
   <div class="switch" role="group" aria-label=${label}>
     ${options.map(([one, words]) => html`<button type="button" aria-pressed=${one === value} onClick=${() => choose(one)}>${words}</button>`)}
   </div>`;
 
-// Code is a text to be copied.
+// Code shows preformatted text with a copy button.
 export function Code({ text }) {
   const [copied, setCopied] = useState();
   return html`<div class="code">
@@ -47,7 +47,7 @@ export function Code({ text }) {
   </div>`;
 }
 
-// submitted hands the values of a form on.
+// submitted returns a submit handler that passes the form's values to then.
 export const submitted = then => event => {
   event.preventDefault();
   then(Object.fromEntries(new FormData(event.target)));

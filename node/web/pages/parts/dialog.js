@@ -1,12 +1,12 @@
-// One question at a time, above the page.
+// The modal dialog. Only one is open at a time.
 import { html, shared, useLayoutEffect, useRef } from '../lib/ui.js';
 import { submitted } from './bits.js';
 import { t } from '../words.js';
 
 const question = shared(null);
 
-// ask shows { title, text, fields, verb, danger }, and gives the values of the fields, or null.
-// Without a verb it only tells.
+// ask opens a dialog with { title, text, fields, verb, danger }, and resolves to the field values, or to
+// null if the user cancels. Without verb, the dialog has only a Close button.
 export const ask = what => new Promise(answer => question.set({ ...what, answer }));
 
 function Question({ asked }) {

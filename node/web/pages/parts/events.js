@@ -1,4 +1,4 @@
-// A list of events, newest first, under their days.
+// A list of events, newest first, grouped by day.
 import { html } from '../lib/ui.js';
 import { clock, day } from '../lib/format.js';
 import { Empty } from './bits.js';

@@ -1,4 +1,4 @@
-// What a guest is, how it is protected, and its CDs.
+// A guest's protection, hardware and CD drives.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { seconds } from '../lib/format.js';
@@ -11,7 +11,7 @@ import { t } from '../words.js';
 const List = ({ rows }) => html`<dl class="facts">${rows.filter(([, value]) => value).map(([name, value]) => html`<dt>${name}</dt><dd>${value}</dd>`)}</dl>`;
 const lines = list => list?.length > 0 && list.map(line => html`<div>${line}</div>`);
 
-// A list is replaced whole, so it is read again first.
+// PATCH replaces the whole list of drives, so setDrive fetches the current list first.
 function setDrive(guest, number, drive, title) {
   run({ title }, async () => {
     const { spec } = await call('GET', ofGuest(guest.name));

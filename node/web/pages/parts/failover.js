@@ -1,4 +1,4 @@
-// One failover: who voted how, and what happened when.
+// One failover, with its votes and the sequence of its steps.
 import { html } from '../lib/ui.js';
 import { moment, seconds } from '../lib/format.js';
 import { Badge } from './bits.js';
@@ -7,7 +7,7 @@ import { t } from '../words.js';
 
 const Vote = ({ tone, who, says }) => html`<li class="vote ${tone}"><${Icon} name=${tone} /><strong>${who}</strong><small>${says}</small></li>`;
 
-// Span shows where the time went.
+// Span shows the duration of each phase as a stacked bar.
 function Span({ parts }) {
   return html`<div class="span">
     <div aria-hidden="true">${parts.map(([, ms], i) => html`<i class="part-${i}" style=${{ flexGrow: Math.max(ms, 1) }}></i>`)}</div>

@@ -1,4 +1,4 @@
-// What is around every page: where to go, the verdict, and word of a node that is silent.
+// The layout around every view: navigation, overall status, and a banner when the node is unreachable.
 import { html, useEffect, useLayoutEffect, useRef } from '../lib/ui.js';
 import { clock } from '../lib/format.js';
 import { run } from '../lib/jobs.js';
@@ -13,7 +13,7 @@ import { t } from '../words.js';
 const root = document.documentElement;
 root.style.colorScheme = localStorage.getItem('scheme') ?? '';
 
-// A choice that is the system's is forgotten, so the page follows the system again.
+// A choice that equals the system's colour scheme is not stored, so the page follows the system again.
 function turnLight() {
   const system = matchMedia('(prefers-color-scheme: dark)').matches ? 'dark' : 'light';
   const next = (root.style.colorScheme || system) === 'dark' ? 'light' : 'dark';

@@ -1,10 +1,11 @@
-// The frame of a screen or a serial line, which connects again wherever the guest runs.
+// The container for a VNC screen or serial console. It reconnects after a migration or failover.
 import { html, useEffect, useRef, useState } from '../lib/ui.js';
 import { pause } from '../lib/poll.js';
 import { Badge } from './bits.js';
 import { t } from '../words.js';
 
-// useLine keeps connect(signal, opened) going; that ends with its connection, and may say why.
+// useLine calls connect(signal, opened) in a loop while the guest runs. connect resolves when its
+// connection closes, optionally with the reason.
 export function useLine(guest, connect) {
   const [line, setLine] = useState({});
   const there = !['stopped', 'unknown', 'frozen'].includes(guest.state);
@@ -25,7 +26,7 @@ export function useLine(guest, connect) {
 
 export function Glass({ line, inside, kind, children }) {
   const bar = useRef();
-  // Every other key is the guest's, Tab too.
+  // Ctrl+] releases the keyboard. All other keys go to the guest, including Tab.
   const leave = event => {
     if (!event.ctrlKey || event.key !== ']') return;
     event.preventDefault();

@@ -1,18 +1,18 @@
-// A graph of one or two figures over time. Where nobody looked there is a gap.
+// A graph of one or two time series. Missing samples appear as gaps.
 import { html, useState } from '../lib/ui.js';
 import { clock, weekTime } from '../lib/format.js';
 import { t } from '../words.js';
 
 const width = 600, height = 100;
 
-// runsOf divides points, [time, value], where some are missing.
+// runsOf splits [time, value] points into contiguous runs at each gap.
 function runsOf(points, step) {
   const runs = [];
   points.forEach((point, i) => i && point[0] - points[i - 1][0] < 2.5 * step ? runs.at(-1).push(point) : runs.push([point]));
   return runs;
 }
 
-// Graph draws series, { label, points }. least is the lowest that its top may be.
+// Graph draws series, each given as { label, points }. least is the minimum range of the y-axis.
 export function Graph({ title, series, format, least, from, until, step }) {
   const [pointed, point] = useState();
   const all = series.flatMap(one => one.points), most = Math.max(0, ...all.map(([, value]) => value));
@@ -42,15 +42,15 @@ export function Graph({ title, series, format, least, from, until, step }) {
   </figure>`;
 }
 
-// seriesOf picks one figure of each point of a history.
+// seriesOf extracts one metric from each point of a history.
 export const seriesOf = (history, from, label, pick) => ({
   label, points: history.map(one => [Date.parse(one.time), pick(one)]).filter(([time, value]) => time >= from && Number.isFinite(value)),
 });
 
 export const graphPoints = 180;
 
-// frameOf is the time that a graph of the last hours shows. The history has a point a minute for
-// a day, and one in ten minutes before that.
+// frameOf returns the time range and step for a graph of the last hours. The history has one point per
+// minute for the last day, and one per ten minutes before that.
 export function frameOf(hours) {
   const until = Date.now(), span = hours * 3600e3;
   return { from: until - span, until, step: Math.max(60e3, span / graphPoints) };

@@ -1,4 +1,4 @@
-// Small drawings. Words stand beside each, so readers of the screen skip them.
+// Icons. Each is accompanied by a label, so screen readers skip them.
 import { html } from '../lib/ui.js';
 
 const ring = 'M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18z';

@@ -1,4 +1,4 @@
-// How far what the user asked for is.
+// Progress and results of the user's jobs.
 import { html } from '../lib/ui.js';
 import { dismiss, jobs } from '../lib/jobs.js';
 import { Bar, Failure } from './bits.js';

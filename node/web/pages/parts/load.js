@@ -1,4 +1,4 @@
-// The graphs of a guest, and of the hosts.
+// Resource usage graphs for a guest and for the hosts.
 import { html, useState } from '../lib/ui.js';
 import { bytes, percent, rate, seconds } from '../lib/format.js';
 import { liveEvery, useHistory, useLive } from '../lib/load.js';
@@ -9,7 +9,7 @@ import { t } from '../words.js';
 
 const ranges = [[1, t.hour], [24, t.day], [168, t.week]];
 
-// The counters' own clock is used: the browser's may be off by more than a live graph is wide.
+// liveFrame uses the agent's timestamps, because the browser's clock may be off by more than the graph's range.
 function liveFrame(points) {
   const until = points.length ? Date.parse(points.at(-1).time) : Date.now();
   return { until, from: until - Math.max(30e3, points.length * liveEvery), step: 2 * liveEvery };

@@ -1,4 +1,4 @@
-// The pair as a picture: a column a host, a row a guest, and between them what flows.
+// The diagram of the pair: one column per host, one row per guest, and replication traffic in between.
 import { html } from '../lib/ui.js';
 import { bytes, percent, seconds } from '../lib/format.js';
 import { jobs } from '../lib/jobs.js';
@@ -40,7 +40,7 @@ function Host({ host, side, self, load, plug }) {
   </div>`;
 }
 
-// Of the other host's link to the witness, its alarms tell.
+// Third shows the tiebreaker. The state of the peer's link to the witness is inferred from the peer's alarms.
 function Third({ cluster, hosts, self, alarms, plug }) {
   const witness = cluster.witness, health = witness && healthOf(witness);
   const isCut = host => !host.reachable || alarms.some(alarm => alarm.node === host.name && alarm.kind === 'witness-lost');

@@ -1,4 +1,4 @@
-// Starting, stopping and moving a guest.
+// The buttons that start, stop, migrate and remove a guest.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { seconds } from '../lib/format.js';
@@ -16,7 +16,7 @@ async function act(guest, verb) {
   run({ title }, () => call('POST', ofGuest(guest.name, verb)));
 }
 
-// Disks are copied before memory; the end of the bar is the handover.
+// partOf returns the overall progress of a migration: disks first, then memory, then the switchover.
 function partOf(move) {
   if (['pre-migration', 'reservation'].includes(move.phase)) return 0.03;
   return move.phase === 'pre-copy' ? 0.05 + 0.45 * move.progress + 0.4 * move.memory_progress : 0.95;

@@ -1,4 +1,4 @@
-// A guest's screen, with its keyboard and mouse.
+// A guest's VNC screen, with keyboard and mouse.
 import { html, useRef } from '../lib/ui.js';
 import { lineOf } from '../lib/api.js';
 import { run } from '../lib/jobs.js';
@@ -17,7 +17,7 @@ export function Screen({ guest }) {
     const hangUp = () => rfb.disconnect();
     signal.addEventListener('abort', hangUp);
     rfb.addEventListener('connect', () => {
-      if (!inside.current) return; // the user has left the page, and the abort is still to come
+      if (!inside.current) return; // the user has left the page, but the abort has not fired yet
       viewer.current = rfb;
       Object.assign(inside.current.querySelector('canvas'), { tabIndex: 0, role: 'application', ariaLabel: t.screenOf(guest.name) });
       opened();

@@ -1,4 +1,4 @@
-// A guest's serial line, below the end of its log.
+// A guest's serial console, preceded by the tail of its log.
 import { html, useEffect, useRef } from '../lib/ui.js';
 import { lineOf, ofGuest, request } from '../lib/api.js';
 import { Glass, useLine } from './glass.js';
@@ -11,13 +11,14 @@ async function openTerminal(inside, name, signal) {
   const log = await (await request('GET', ofGuest(name, 'logs'), undefined, signal)).arrayBuffer();
   signal.throwIfAborted();
   const fontSize = inside.clientWidth < 600 ? 11 : 14;
-  // A link that a guest writes leads nowhere.
+  // The link handler does nothing, because links in a guest's output are untrusted.
   const terminal = new Terminal({ rows: 26, fontSize, fontFamily, lineHeight: 1.15, minimumContrastRatio: 4.5, theme: { background: '#0b0e13' }, linkHandler: { activate() {} } });
   terminal.open(inside);
   const cell = inside.querySelector('.xterm-screen').offsetWidth / terminal.cols;
   const fit = new ResizeObserver(() => terminal.resize(Math.max(20, Math.floor((inside.clientWidth - 14) / cell)), terminal.rows));
   fit.observe(inside);
-  // The terminal answers questions that are in the log; it does so before the guest listens.
+  // The terminal replies to query sequences in the log. Replay the log before connecting, so that the
+  // replies do not reach the guest.
   const ready = new Promise(written => terminal.write(new Uint8Array(log.slice(-replayed)), written));
   return { terminal, ready, close() { fit.disconnect(); terminal.dispose(); } };
 }

@@ -1,4 +1,4 @@
-// Keys that lead from page to page.
+// Keyboard shortcuts for navigation.
 import { html, useEffect, useRef } from '../lib/ui.js';
 import { go } from '../lib/route.js';
 import { Field } from './bits.js';

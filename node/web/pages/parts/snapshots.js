@@ -1,4 +1,4 @@
-// A guest's snapshots as a tree: each below the one that the guest went on from.
+// A guest's snapshots as a tree, each below its parent.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { bytes, moment } from '../lib/format.js';
@@ -42,7 +42,7 @@ const Node = ({ snapshot, may }) => html`<div class="snapshot row" data-snapshot
   ${may('administer') && html`<button class="small" onClick=${() => remove(snapshot)}>${t.remove}</button>`}
 </div>`;
 
-// Branch is a line of snapshots. Only a fork is indented, so a long history stays narrow.
+// Branch renders a chain of snapshots. Only forks are indented, so a long history stays narrow.
 function Branch({ first, all, may }) {
   const items = [];
   for (let snapshot = first; snapshot;) {

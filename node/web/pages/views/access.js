@@ -9,7 +9,7 @@ import { ask } from '../parts/dialog.js';
 import { Icon } from '../parts/icon.js';
 import { t } from '../words.js';
 
-// set makes a user or a token, or changes the user who is given.
+// set creates a user or a token, or edits the existing user was.
 async function set(user, was) {
   const title = was ? t.changeNamed(was.name) : user ? t.newUser : t.newToken;
   const roles = Object.keys(t.roles).sort((a, b) => (b === was?.role) - (a === was?.role));

@@ -1,4 +1,4 @@
-// The form for a new guest, beside the command that it stands for.
+// The form for a new guest, next to the equivalent command.
 import { html, useState } from '../lib/ui.js';
 import { call, ofGuest, stream } from '../lib/api.js';
 import { run } from '../lib/jobs.js';
@@ -10,7 +10,7 @@ import { t } from '../words.js';
 const sizes = { linux: { cpus: '1', memory: '1G', size: '10G' }, windows: { cpus: '2', memory: '4G', size: '64G' } };
 const usual = { name: '', os: 'linux', ...sizes.linux, network: 'bridge', bridge: 'br0', screen: true, start: true };
 
-// An address is fetched first, as the command does.
+// fetched downloads an image URL, as the CLI does, and returns the local path. A path is returned unchanged.
 async function fetched(url, tell, signal) {
   if (!/^https?:\/\//.test(url)) return url;
   const last = await stream('POST', '/v1/images', { url }, signal, now => tell({ text: t.fetching, progress: now.total_bytes ? now.done_bytes / now.total_bytes : undefined }));
@@ -18,7 +18,7 @@ async function fetched(url, tell, signal) {
   return last.image.path;
 }
 
-// create gives what kept the guest from being made, which belongs beside the form.
+// create returns the error that prevented the guest's creation, if any, for display in the form.
 async function create(form) {
   const { spec } = wishOf(form);
   let made, refusal;

@@ -22,7 +22,8 @@ const History = ({ guest, pair }) => html`<section class="card">
   <${Events} events=${useEvents(pair, 168).filter(event => event.vm === guest.name).slice(-60)} />
 </section>`;
 
-// Only a person at the host can know that it is off, so no button does this.
+// ByHand shows the command for a manual failover. There is no button, because only a person at the host
+// can confirm that it is powered off.
 const ByHand = ({ promote, here }) => html`<div class="note bad stack tight">
   ${promote.cut_off && html`<p>${promote.cut_off}</p>`}
   <strong>${t.onlyIfOff(promote.peer_off, here)}</strong>

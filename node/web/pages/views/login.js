@@ -1,4 +1,4 @@
-// Logging in with a password.
+// The password login form.
 import { html, useEffect, useState } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { Failure, Field, submitted } from '../parts/bits.js';

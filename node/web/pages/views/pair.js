@@ -1,4 +1,4 @@
-// The first page: whether all is well, and the pair as a picture.
+// The start page: overall status and the diagram of the pair.
 import { html, useState } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { useEvents } from '../lib/events.js';

@@ -1,4 +1,4 @@
-// What has happened: failovers with their votes, and every event.
+// The timeline: failovers with their votes, and the event log.
 import { html, useState } from '../lib/ui.js';
 import { useEvents } from '../lib/events.js';
 import { failoversIn } from '../lib/failovers.js';
