@@ -24,8 +24,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: vmctl, instance: "a:9743"}
             exp_annotations:
-              summary: "a:9743 does not answer"
-              description: Its protected guests go on at the other node. See peer-lost in alarms.md.
+              summary: "a:9743 is unreachable"
+              description: Its protected guests fail over to the peer. See peer-lost in alarms.md.
       - eval_time: 5m
         alertname: VmctlGuestUnprotected
         exp_alerts: []
@@ -34,12 +34,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: "b:9743", vm: till}
             exp_annotations:
-              summary: till would not go on if its host died
+              summary: till could not fail over if its host died
               description: "`vmctl status` has the reason. See unprotected in alarms.md."
       - eval_time: 2m
         alertname: VmctlGuestDown
         exp_alerts:
           - exp_labels: {severity: critical, instance: "b:9743", vm: shop}
             exp_annotations:
-              summary: shop is to run, and does not
+              summary: shop should be running, but is down
               description: "`vmctl ha why shop` has the reason."

@@ -48,7 +48,7 @@ case "$*" in
 esac
 [ -e /agent ] || exit 5
 echo "vmctl $*" >>/calls
-case "$2" in shutdown) if [ -e /slow ]; then (busybox usleep 300000; rm /proc/*/cmdline) & else rm /proc/*/cmdline; fi; echo "till goes on on the peer";; esac
+case "$2" in shutdown) if [ -e /slow ]; then (busybox usleep 300000; rm /proc/*/cmdline) & else rm /proc/*/cmdline; fi; echo "till continues on the peer";; esac
 `, 0o755)
 	h.mkdir(t, "etc/vmctl")
 	h.mkdir(t, "usr/share/vmctl")
@@ -235,16 +235,16 @@ func TestScripts(t *testing.T) {
 		{"postinst", "configure", "", "daemon-reload", ""},
 		{"postinst", "configure 0.1", "", restart, ""},
 		{"postinst", "configure 0.1", "broken", restart, "journalctl -u vmctl.service"},
-		{"postinst", "configure 0.1", "mistake", restartWitness, "the agent of the earlier version runs on"},
+		{"postinst", "configure 0.1", "mistake", restartWitness, "the agent of the previous version keeps running"},
 		{"postinst", "abort-remove", "", "daemon-reload; is-enabled --quiet vmctl.service; is-enabled --quiet vmctl-witness.service", ""},
 		{"postinst", "abort-remove", "enabled", "daemon-reload; is-enabled --quiet vmctl.service; start vmctl.service; " +
 			"is-enabled --quiet vmctl-witness.service; start vmctl-witness.service", ""},
 		{"prerm", "upgrade 0.2", "guests", "", ""},
 		{"prerm", "upgrade 0.2", "agent", "", ""},
 		{"prerm", "remove", "", "stop vmctl.service; stop vmctl-witness.service", ""},
-		{"prerm", "remove", "agent", drained + "stop vmctl-witness.service", "till goes on on the peer"},
-		{"prerm", "remove", "slow", drained + "stop vmctl-witness.service", "till goes on on the peer"},
-		{"prerm", "remove", "guests", refused, "processes by hand: 1 42"},
+		{"prerm", "remove", "agent", drained + "stop vmctl-witness.service", "till continues on the peer"},
+		{"prerm", "remove", "slow", drained + "stop vmctl-witness.service", "till continues on the peer"},
+		{"prerm", "remove", "guests", refused, "processes manually: 1 42"},
 		{"postrm", "upgrade 0.2", "disks", "", ""},
 		{"postrm", "remove", "disks", "daemon-reload", ""},
 		{"postrm", "purge", "", "daemon-reload", ""},
@@ -252,13 +252,13 @@ func TestScripts(t *testing.T) {
 		{"post", "1", "", "daemon-reload", ""},
 		{"post", "2", "", restart, ""},
 		{"post", "2", "broken", restart, "journalctl -u vmctl.service"},
-		{"post", "2", "mistake", restartWitness, "the agent of the earlier version runs on"},
+		{"post", "2", "mistake", restartWitness, "the agent of the previous version keeps running"},
 		{"preun", "1", "guests", "", ""},
 		{"preun", "1", "agent", "", ""},
 		{"preun", "0", "", "stop vmctl.service; " + disabled, ""},
-		{"preun", "0", "agent", drained + disabled, "till goes on on the peer"},
-		{"preun", "0", "slow", drained + disabled, "till goes on on the peer"},
-		{"preun", "0", "guests", refused, "processes by hand: 1 42"},
+		{"preun", "0", "agent", drained + disabled, "till continues on the peer"},
+		{"preun", "0", "slow", drained + disabled, "till continues on the peer"},
+		{"preun", "0", "guests", refused, "processes manually: 1 42"},
 		{"postun", "1", "disks", "daemon-reload", ""},
 		{"postun", "0", "disks", "daemon-reload", "/var/lib/vmctl is kept"},
 	} {

@@ -1,6 +1,6 @@
 # Alert rules for vmctl. In prometheus.yml:
 #   rule_files: [/usr/share/vmctl/prometheus/alerts.yml]
-# A job called vmctl asks both nodes. What to do: /usr/share/doc/vmctl/docs/alarms.md.
+# The rules expect a job named vmctl that scrapes both nodes. Runbook: /usr/share/doc/vmctl/docs/alarms.md.
 groups:
   - name: vmctl
     rules:
@@ -9,8 +9,8 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: Its protected guests go on at the other node. See peer-lost in alarms.md.
+          summary: "{{ $labels.instance }} is unreachable"
+          description: Its protected guests fail over to the peer. See peer-lost in alarms.md.
       - alert: VmctlAlarm
         expr: vmctl_alarm_start_time_seconds
         for: 1m
@@ -23,33 +23,33 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.vm }} is to run, and does not"
+          summary: "{{ $labels.vm }} should be running, but is down"
           description: "`vmctl ha why {{ $labels.vm }}` has the reason."
       - alert: VmctlGuestUnprotected
         expr: vmctl_guest_protected == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.vm }} would not go on if its host died"
+          summary: "{{ $labels.vm }} could not fail over if its host died"
           description: "`vmctl status` has the reason. See unprotected in alarms.md."
       - alert: VmctlBackupUntried
         expr: time() - vmctl_guest_tried_backup_time_seconds > 14 * 86400 or vmctl_guest_tried_backup_works == 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.vm }} has no backup of the last two weeks that is known to start"
-          description: "Try the newest one with `vmctl backup test {{ $labels.vm }}`."
+          summary: "{{ $labels.vm }} has no backup from the last two weeks that passed a restore test"
+          description: "Test the newest backup with `vmctl backup test {{ $labels.vm }}`."
       - alert: VmctlDiskFillsUp
         expr: predict_linear(vmctl_host_disk_free_bytes[6h], 2 * 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the disk of the guests is full in two days"
+          summary: "{{ $labels.instance }}: guest storage will be full within two days"
           description: See disk-low in alarms.md.
       - alert: VmctlMemoryShort
         expr: vmctl_host_memory_pressure_ratio > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is short of memory"
-          description: Move a guest to the other node with `vmctl migrate`, or give guests less memory.
+          summary: "{{ $labels.instance }} is under memory pressure"
+          description: Migrate a guest to the peer with `vmctl migrate`, or give guests less memory.

@@ -12,7 +12,7 @@
 # the network and cannot have a peer: guests run here, but are not protected.
 #listen: 192.168.1.10:7440
 
-# Address to tell the peer, if it is not the one above (for example, if that is :7440).
+# Address to advertise to the peer, if it is not the one above (for example, if that is :7440).
 #advertise: 192.168.1.10:7440
 
 # How guests run: auto, kvm or tcg (slow, but works on every host).
@@ -23,9 +23,9 @@
 #jail: true
 #jail-paths: [/opt/qemu/lib]
 
-# How this node switches the OTHER node off (see `vmctl ha mode --help`): a fence agent
+# How this node fences the OTHER node (see `vmctl ha mode --help`): a fence agent
 # from the package fence-agents, with its options. Put secrets into files that only root
-# may read. To test this without switching anything off, use `vmctl ha fence-check`.
+# may read. To test this without powering anything off, use `vmctl ha fence-check`.
 #fence:
 #  agent: fence_ipmilan
 #  options:
@@ -63,24 +63,23 @@
 #runtime-dir: /run/vmctl
 
 # Watchdog device. It resets this host when nothing else can stop a guest whose lease
-# has ended: when the kernel hangs, or when guard and agent are stopped together. It does
+# has expired: when the kernel hangs, or when guard and agent are stopped together. It does
 # not reset a host that has only lost its network. Leases must last 0.5 s longer than its
 # shortest timeout (`vmctl doctor` says how long), and no other program may use it.
 # Default: none, so nothing resets this host.
 #watchdog: /dev/watchdog
 
-# Address, or path of a socket, where a Prometheus server asks for metrics. Whoever
-# reaches it can read them. Default: none.
+# Address, or path of a socket, on which to serve Prometheus metrics. There is no
+# authentication. Default: none.
 #metrics: 192.168.1.10:9743
 
-# When load is an alarm: percent of the host's processors that are busy, percent of its
-# memory that a guest uses, time until the guests' disks have no room, age of a guest's
-# newest checkpoint, percent of the time that programs wait for memory, degrees Celsius,
-# errors of network cards in a minute, time of a request to a guest's disk, percent of a
-# guest's processors. Single guests may have others. With 100 percent, or with 0 for the
-# rest, there is no alarm.
-# From balance-cpu or balance-memory percent of a host, `vmctl balance` looks for a guest
-# to move. It takes the mean load of processors over balance-after.
+# Alarm thresholds, in the order below: host CPU usage (percent), a guest's usage of its
+# own memory (percent), time until guest storage is full, age of a guest's newest
+# checkpoint, memory pressure (percent of time stalled), temperature (degrees Celsius),
+# NIC errors per minute, guest disk latency, and guest CPU usage (percent). Entries under
+# `guests` override them per guest. 100 disables a percentage alarm, and 0 any other.
+# When a host reaches balance-cpu or balance-memory percent, `vmctl balance` looks for a
+# guest to migrate. CPU usage is averaged over balance-after.
 #thresholds:
 #  host-cpu: 90
 #  guest-memory: 95
@@ -127,14 +126,14 @@
 #  - exec: /usr/local/sbin/page-me
 #  - syslog: true
 
-# When the host shuts down or reboots: maximum time to hand guests over to the peer, or
-# to shut them down. Guests that are not done then are killed.
+# When the host shuts down or reboots: maximum time to migrate guests to the peer, or
+# to shut them down. Guests that still run after this timeout are killed.
 #shutdown-timeout: 2m
 
-# When a node comes back after its guest was taken over, it keeps the guest's disks as it
-# wrote them last. kept-copies: how many of these per guest are always kept, on both nodes
-# together (a number, or all). kept-for: how long each one is kept at least. Default: 168h
-# for those with writes that the peer did not have when it took over, 0 for others. See
+# A node that returns after a failover retains the guest's diverged disks, as it last
+# wrote them. kept-copies: how many such copies per guest are always retained, on both
+# nodes together (a number, or all). kept-for: the minimum retention of each copy. Default:
+# 168h for copies with writes that the peer lacked at the failover, 0 for others. See
 # `vmctl vm kept --help`.
 #kept-copies: 2
 #kept-for: 168h

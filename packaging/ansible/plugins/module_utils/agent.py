@@ -1,4 +1,4 @@
-"""Calls of the vmctl agent on this host."""
+"""API client for the vmctl agent on this host."""
 
 import http.client
 import json
@@ -8,7 +8,7 @@ SOCKET = dict(type="path", default="/run/vmctl/vmctl.sock")
 
 
 class Agent:
-    """A call that fails ends the module with the agent's own words."""
+    """A failed call fails the module with the agent's message and hint."""
 
     def __init__(self, module):
         self.module = module
@@ -24,7 +24,7 @@ class Agent:
             response = connection.getresponse()
             answer = json.load(response)
         except (OSError, ValueError, http.client.HTTPException) as error:
-            self.fail("ask the agent at %s: %s. It must run, and the task needs root (become: true)." % (where, error))
+            self.fail("call the agent at %s: %s. The agent must be running, and the task needs root (become: true)." % (where, error))
         finally:
             connection.close()
         if response.status == 200:
@@ -35,7 +35,7 @@ class Agent:
         self.fail(" ".join(filter(None, [error["message"], error.get("hint")])))
 
     def change(self, method, path, body=None):
-        """Makes a call that changes something; in check mode it only notes that."""
+        """Makes a modifying call. In check mode it only records that a change is due."""
         answer = {} if self.module.check_mode else self.call(method, path, body)
         self.changed = True
         for warning in answer.get("warnings", []):

@@ -4,13 +4,13 @@ DOCUMENTATION = """
 module: cluster
 short_description: Make a node a member of a cluster
 description:
-  - Founds the cluster, or joins it. A node in another cluster is an error; it never leaves one.
+  - Creates the cluster, or joins it. Fails if the node is in another cluster; the module never leaves a cluster.
   - The role vmctl.hosts.pair uses it, and fetches the tokens.
 options:
   name: {description: Name of the cluster., type: str, required: true}
-  join: {description: Address and port of the other node. Without it the cluster is founded., type: str}
-  witness: {description: Address and port of the witness that the cluster is to have., type: str}
-  token: {description: Of the other node or of the witness; needed only for a change., type: str}
+  join: {description: Address and port of the other node. Without it the cluster is created., type: str}
+  witness: {description: Address and port of the cluster's witness., type: str}
+  token: {description: Token from the other node or from the witness; needed only for a change., type: str}
   socket: {description: Socket of the agent., type: path, default: /run/vmctl/vmctl.sock}
 author: the maintainers of vmctl
 """

@@ -4,15 +4,15 @@ DOCUMENTATION = """
 module: guest
 short_description: Create, change, start, stop and remove a guest
 description:
-  - Run it on one node; it finds the guest on either. Words that the spec leaves out stay as they are.
-  - Disks are added and grow, and are never removed.
-  - kernel, initrd, cloud_init and the image of a disk count only when they are first made.
+  - Run it on one node; it finds the guest on either. Fields that the spec omits are left unchanged.
+  - Disks are added and enlarged, but never removed.
+  - kernel, initrd, cloud_init and the image of a disk apply only at creation.
 options:
   name: {description: Name of the guest., type: str, required: true}
-  spec: {description: The words of a spec file. Files are those of the node., type: dict, default: {}}
-  cloud_init: {description: That part of a spec. It is kept out of logs., type: dict}
+  spec: {description: The fields of a spec file. Paths refer to files on the node., type: dict, default: {}}
+  cloud_init: {description: The cloud_init section of the spec. It is kept out of logs., type: dict}
   state:
-    description: With present it is neither started nor stopped. absent removes its disks, too.
+    description: With present the guest is neither started nor stopped. absent also removes its disks.
     type: str
     choices: [present, started, stopped, absent]
     default: present
@@ -47,13 +47,13 @@ SIZES = ("memory", "max_memory", "size", "resync_rate", "hot_set", "io_read", "i
 
 
 def size(value):
-    """Is the bytes of a size. What is none is left for the agent to refuse."""
+    """Returns a size in bytes. An invalid value is returned unchanged, for the agent to reject."""
     found = re.fullmatch(r"(\d+(?:\.\d+)?) *(?:([KMGTP])(?:IB)?|B)?", str(value).upper())
     return Fraction(found[1]) * 1024 ** " KMGTP".index(found[2] or " ") if found else value
 
 
 def holds(wanted, has, word=""):
-    """Says whether a spec has all that is wanted. It leaves out what is empty."""
+    """Reports whether a spec already has the wanted values. The agent omits empty fields from a spec."""
     if word == "cdroms":  # a drive that names no image is empty
         wanted = [dict({"image": ""}, **drive) for drive in wanted or []]
     if isinstance(wanted, dict):
@@ -66,7 +66,7 @@ def holds(wanted, has, word=""):
 
 
 def paired(cards, had):
-    """Gives each card the one that it was: one that has all its words, or else the next that is left."""
+    """Pairs each wanted NIC with an existing one: a NIC that matches all its fields, or else the next unpaired NIC."""
     left, changed = list(had), []
     for card in cards:
         was = next((was for was in left if holds(card, was)), None)
@@ -81,7 +81,7 @@ def paired(cards, had):
 def refit(agent, path, spec, has):
     change = {word: value for word, value in spec.items() if word not in ONCE and not holds(value, has.get(word), word)}
     for card, was in paired(change.get("nics") or [], has.get("nics", [])):
-        # The list is replaced whole. A card that stays on a bridge or a network keeps its rules.
+        # PATCH replaces the whole list. A NIC that stays on a bridge or a network keeps its rules.
         bridged = was.get("type") == "bridge" and ("bridge" in card or "network" in card)
         if not set(card) & {"type", "bridge", "network", "tap"}:
             card.update({word: value for word, value in was.items() if word not in card})
@@ -90,7 +90,7 @@ def refit(agent, path, spec, has):
                 card.setdefault(word, was[word])
     if change:
         before = agent.changed
-        if agent.change("PATCH", path, change).get("spec") == has:  # it was said in other words
+        if agent.change("PATCH", path, change).get("spec") == has:  # the same spec in a different notation
             agent.changed = before
     disks = has.get("disks", [])
     for i, disk in enumerate(spec.get("disks") or []):
@@ -114,7 +114,7 @@ def main():
     )
     agent, name, spec, state = Agent(module), module.params["name"], module.params["spec"], module.params["state"]
     if "cloud_init" in spec:
-        module.fail_json(msg="give cloud_init beside spec: what is in spec is written to the node's log")
+        module.fail_json(msg="pass cloud_init as its own option, not inside spec: spec is written to the node's log")
     if module.params["cloud_init"]:
         spec = dict(spec, cloud_init=module.params["cloud_init"])
     path = "/vms/" + quote(name, safe="")
@@ -125,7 +125,7 @@ def main():
         if vm:
             agent.change("DELETE", path)
     else:
-        if vm and vm["run"] and state == "stopped":  # first: more can be changed then
+        if vm and vm["run"] and state == "stopped":  # stop first, because a stopped guest allows more changes
             agent.change("POST", path + "/stop")
         if vm:
             refit(agent, path, spec, vm["spec"])

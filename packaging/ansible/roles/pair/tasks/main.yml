@@ -1,4 +1,4 @@
-- name: See that the play has a pair
+- name: Check that the play has two nodes
   ansible.builtin.assert:
     that:
       - ansible_play_batch | length == 2
@@ -6,7 +6,7 @@
     fail_msg: Run this role on two nodes at once, and give both vmctl_witness and vmctl_witness_address or neither.
     quiet: true
 
-- name: Look whether the node is in the cluster
+- name: Check whether the node is in the cluster
   vmctl.hosts.cluster: {name: "{{ vmctl_cluster }}", socket: "{{ vmctl_socket }}"}
   check_mode: true
   changed_when: false
@@ -17,7 +17,7 @@
   ansible.builtin.set_fact:
     vmctl_first: "{{ ansible_play_batch[1 if hostvars[ansible_play_batch[1]].vmctl_found.cluster and not hostvars[ansible_play_batch[0]].vmctl_found.cluster else 0] }}"
 
-- name: Found the cluster
+- name: Create the cluster
   vmctl.hosts.cluster: {name: "{{ vmctl_cluster }}", socket: "{{ vmctl_socket }}"}
   when: inventory_hostname == vmctl_first
   register: vmctl_founded
@@ -41,10 +41,10 @@
         token: "{{ vmctl_token.stdout | default(omit, true) }}"
         socket: "{{ vmctl_socket }}"
 
-- name: See that both are in one cluster
+- name: Check that both nodes are in the same cluster
   ansible.builtin.assert:
     that: vmctl_found.cluster.id == hostvars[vmctl_first].vmctl_found.cluster.id
-    fail_msg: Each node has founded a cluster of this name. Use `vmctl cluster leave` on one.
+    fail_msg: Each node has created its own cluster with this name. Use `vmctl cluster leave` on one.
     quiet: true
   when: vmctl_found.cluster is not none
 
