@@ -46,7 +46,7 @@ func (b *Backups) reschedule(ctx context.Context, from storedBackup, uuid, name 
 		reason = "it is a new guest"
 	case plan == nil:
 	case isReadOnly(from.target):
-		reason = "place " + target + " is read-only"
+		reason = "target " + target + " is read-only"
 	default:
 		restored := *plan
 		restored.VM, restored.Off = uuid, false

@@ -108,7 +108,7 @@ func (g *Guest) managedFiles() (files []api.RemovalFile) {
 	}
 	diverged, _ := g.Secondary.ListDiverged() // the deletion itself reports any error
 	for _, k := range diverged {
-		files = append(files, g.removalFile(k.Path, fmt.Sprintf("kept disks of epoch %d", k.Epoch)))
+		files = append(files, g.removalFile(k.Path, fmt.Sprintf("diverged disks of epoch %d", k.Epoch)))
 	}
 	return files
 }
