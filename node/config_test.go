@@ -22,7 +22,7 @@ func TestConfigFile(t *testing.T) {
 		return node.ReadConfig(file)
 	}
 	for text, wantText := range map[string]string{
-		" name: a\nlisten: 127.0.0.1:1\n":     "goes on behind its end",
+		" name: a\nlisten: 127.0.0.1:1\n":     "continues after the end of the document",
 		"name: a\n---\nlisten: 127.0.0.1:1\n": "second YAML document",
 		"nmae: a\n":                           `unknown field "nmae" of the settings; did you mean "name"?`,
 		"timeout: 3\n":                        "`fence: {timeout: ...}`",

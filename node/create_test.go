@@ -322,7 +322,7 @@ func TestSlowCreateDoesNotBlock(t *testing.T) {
 		t.Error(err)
 	}
 	_, err = a.Create(ctx, []byte("{name: long}"))
-	wantError(t, "the same name", err, api.Conflict, "is being made")
+	wantError(t, "the same name", err, api.Conflict, "is being created")
 	if _, err := a.Maintenance(ctx, true); err != nil {
 		t.Error(err)
 	}

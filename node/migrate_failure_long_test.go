@@ -57,7 +57,7 @@ func TestFailedMigrationReportsFrozenGuest(t *testing.T) {
 	_, moved := a.startSlowMigration(t)
 	b.stop()
 	err := <-moved
-	wantError(t, "a move to a node that is gone", err, api.Failed, "it stays on node a: node b has been silent for 10s; it is frozen there")
+	wantError(t, "a move to a node that is gone", err, api.Failed, "it stays on node a: node b has been unreachable for 10s; it is frozen there")
 	wantError(t, "the same", err, api.Failed, "it is frozen there, because its lease has ended: neither the peer nor the witness confirms that this node may run it web continues by itself as soon as the peer or the witness answers")
 	runAgent(t, b.config)
 	eventually(t, "the guest to continue", func() bool {
@@ -74,7 +74,7 @@ func TestRemoveDuringMigration(t *testing.T) {
 	if err := a.Remove(t.Context(), "web", true); err != nil {
 		t.Fatal(err)
 	}
-	wantError(t, "a move of a guest that is removed", <-moved, api.Conflict, "migrate web: it was removed in the middle of its move")
+	wantError(t, "a move of a guest that is removed", <-moved, api.Conflict, "migrate web: it was removed during the migration")
 	b.wantNoDisks(t, v)
 }
 

@@ -48,7 +48,7 @@ func TestMigratePausedGuest(t *testing.T) {
 		}
 		return nil
 	})
-	wantError(t, "a downtime that cannot be met", err, api.Failed, "would stand still")
+	wantError(t, "a downtime that cannot be met", err, api.Failed, "so the downtime would be")
 	a.mustAct(t, "web", api.Pause)
 	if _, err := a.Change(t.Context(), "web", []byte("{protection: {resync_rate: 0}}")); err != nil {
 		t.Fatal(err)

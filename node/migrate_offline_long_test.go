@@ -158,11 +158,11 @@ func TestOfflineMigrationInProgress(t *testing.T) {
 	case err := <-moved:
 		t.Fatalf("moved before it was copied: %v", err)
 	}
-	wantError(t, "start", errOf(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being moved to the other node")
-	wantError(t, "resize", errOf(a.ResizeDisk(ctx, "web", "r", "+1M")), api.Conflict, "being moved")
-	wantError(t, "remove", a.Remove(ctx, "web", false), api.Conflict, "being moved")
-	wantError(t, "change", errOf(a.Change(ctx, "web", []byte("{cpus: 2}"))), api.Conflict, "being moved")
-	wantError(t, "a second move", errOf(a.migrate(ctx, "web", api.MigrationOptions{})), api.Conflict, "being moved already")
+	wantError(t, "start", errOf(a.Act(ctx, "web", api.Start, 0)), api.Conflict, "it is being migrated to the other node")
+	wantError(t, "resize", errOf(a.ResizeDisk(ctx, "web", "r", "+1M")), api.Conflict, "being migrated")
+	wantError(t, "remove", a.Remove(ctx, "web", false), api.Conflict, "being migrated")
+	wantError(t, "change", errOf(a.Change(ctx, "web", []byte("{cpus: 2}"))), api.Conflict, "being migrated")
+	wantError(t, "a second move", errOf(a.migrate(ctx, "web", api.MigrationOptions{})), api.Conflict, "already being migrated")
 	cancel()
 	if err := <-moved; err == nil {
 		t.Error("it was moved although that was broken off")

@@ -71,7 +71,7 @@ func TestQuorumModes(t *testing.T) {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && !cluster.Members[1].Reachable
 	})
-	wantError(t, "a change while the peer is silent", set(a, api.ModeChange{Mode: "none"}), api.Unsafe, "silent")
+	wantError(t, "a change while the peer is silent", set(a, api.ModeChange{Mode: "none"}), api.Unsafe, "node b is unreachable")
 	wantError(t, "a witness while the peer is silent", errOf(a.AddWitness(ctx, "127.0.0.1:1", "vmctl-x")), api.Usage, "token")
 }
 

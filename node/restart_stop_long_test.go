@@ -33,7 +33,7 @@ func TestStopWhileRestarting(t *testing.T) {
 	if v, err = a.Act(ctx, "web", api.Stop, 100*time.Millisecond); err != nil || v.State != "stopped" || v.Run {
 		t.Errorf("stopped: %s, wanted %v, %v", v.State, v.Run, err)
 	}
-	if warnings := strings.Join(v.Warnings, "; "); warnings != "web did not shut down within 100ms and was ended by force" {
+	if warnings := strings.Join(v.Warnings, "; "); warnings != "web did not shut down within 100ms and was killed" {
 		t.Errorf("a guest that ignores its power button: %q", warnings)
 	}
 	if left := qemuPIDs(t, v.UUID, 0); len(left) > 0 {

@@ -282,7 +282,7 @@ func TestMaintenanceMode(t *testing.T) {
 		t.Errorf("%+v, %v", report, err)
 	}
 	why, err := b.Why(ctx, "web")
-	if err != nil || !strings.Contains(why.Reason, "a is in maintenance: guests cannot be handed over to it") {
+	if err != nil || !strings.Contains(why.Reason, "a is in maintenance: guests cannot be switched over to it") {
 		t.Errorf("why: %+v, %v", why, err)
 	}
 	eventually(t, "the guest to be known to the peer", func() bool { return errOf(a.VM(ctx, "web")) == nil })

@@ -20,7 +20,7 @@ func TestCheckNewDisks(t *testing.T) {
 	}{
 		"it fits":           {needs: []DiskDemand{need("a", vm.GiB, 0, vm.GiB)}},
 		"it may grow":       {needs: []DiskDemand{need("a", vm.GiB, 0, 2*vm.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
-		"the peer is small": {needs: []DiskDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "take 1GiB at once, but b has only 512MiB free"},
+		"the peer is small": {needs: []DiskDemand{need("a", 9*vm.GiB, vm.GiB, 2*vm.GiB), need("b", vm.GiB/2, vm.GiB, 2*vm.GiB)}, refused: "need 1GiB immediately, but b has only 512MiB free"},
 	} {
 		a, err := CheckNewDisks("web", c.needs, false)
 		if (err != nil) != (c.refused != "") || err != nil && !strings.Contains(err.Error(), c.refused) {

@@ -209,12 +209,12 @@ func TestDirectoryTarget(t *testing.T) {
 		wantText       string
 	}{
 		{"nas", "dir:" + dir, "", api.Usage, "no key was given"},
-		{"nas", "dir:" + dir, "guess", api.Usage, "not the one"},
+		{"nas", "dir:" + dir, "guess", api.Usage, "encrypted with a different key"},
 		{"gone", "dir:" + filepath.Join(dir, "nowhere"), "", api.NotFound, "no directory"},
 		{"full", "dir:" + full, "", api.Conflict, "other files, such as mine"},
-		{"here", "dir:here", "", api.Usage, "slash"},
-		{"ftp", "ftp://x", "", api.Usage, "no place for backups"},
-		{"../x", "dir:" + dir, "", api.Usage, "no name"},
+		{"here", "dir:here", "", api.Usage, "must be an absolute path"},
+		{"ftp", "ftp://x", "", api.Usage, "not a valid backup target"},
+		{"../x", "dir:" + dir, "", api.Usage, "not a valid target name"},
 	} {
 		if _, err := add(other, bad.name, bad.url, bad.key); errorCode(err) != bad.code || !strings.Contains(fmt.Sprint(err), bad.wantText) {
 			t.Errorf("%s at %s: %v", bad.name, bad.url, err)

@@ -23,7 +23,7 @@ func TestExportToDirectory(t *testing.T) {
 
 // TestExportFileTooLarge checks that a file size limit is not reported as a lack of free space.
 func TestExportFileTooLarge(t *testing.T) {
-	for errno, want := range map[unix.Errno]string{unix.EFBIG: "no file that large", unix.ENOSPC: "has no room"} {
+	for errno, want := range map[unix.Errno]string{unix.EFBIG: "too large for the file system", unix.ENOSPC: "not enough free space on the file system"} {
 		if err := fileError("export web", "/mnt/usb/web", fmt.Errorf("%w for it: %w", repository.ErrFull, errno)); !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v", errno, err)
 		}

@@ -41,7 +41,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[1] {
 		t.Errorf("removed are %q of %q", removed, ids)
 	}
-	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again still gets its disks from there") {
+	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again is still streaming its disks from there") {
 		t.Errorf("its place is removed: %v", err)
 	}
 	g.Update(func(s *state.State) { s.Record.Filling = nil })

@@ -92,7 +92,7 @@ func TestDuplicateTargetIsRejected(t *testing.T) {
 	_, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	b.must(err)
 	for _, url := range []string{"dir:" + dir, "dir:" + dir + "/", "dir:" + link} {
-		if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: url, Key: "key"}); errorCode(err) != api.Conflict || !strings.Contains(err.Error(), "is place nas already") {
+		if _, err := b.AddPlace(t.Context(), api.BackupPlaceOptions{Name: "usb", URL: url, Key: "key"}); errorCode(err) != api.Conflict || !strings.Contains(err.Error(), "is already target nas") {
 			t.Errorf("%s: %v", url, err)
 		}
 	}

@@ -39,7 +39,7 @@ func TestNewestBackupUnreachable(t *testing.T) {
 	if errorCode(err) != api.Unreachable {
 		t.Fatalf("without the disk: %v", err)
 	}
-	if apiErr := api.AsError(err); !strings.Contains(apiErr.Message, "in place usb") || !strings.Contains(apiErr.Hint, "--id "+first.ID[:8]) {
+	if apiErr := api.AsError(err); !strings.Contains(apiErr.Message, "in target usb") || !strings.Contains(apiErr.Hint, "--id "+first.ID[:8]) {
 		t.Errorf("without the disk: %+v", apiErr)
 	}
 	for _, o := range []api.BackupRestoreOptions{{ID: first.ID[:8]}, {Place: "nas"}} {

@@ -29,7 +29,7 @@ func TestRestoredSpec(t *testing.T) {
 func TestNotStartedError(t *testing.T) {
 	startErr := api.Errorf(api.Unsafe, "start till: no such bridge: br0").WithHint("Make it.")
 	apiErr := api.AsError(notStartedError("till", startErr))
-	if apiErr.Code != api.Unsafe || !strings.Contains(apiErr.Message, "till is here") || !strings.Contains(apiErr.Message, "br0") || apiErr.Hint != "Make it. When that is mended, start it: `vmctl vm start till`." {
+	if apiErr.Code != api.Unsafe || !strings.Contains(apiErr.Message, "till and its disks are in place") || !strings.Contains(apiErr.Message, "br0") || apiErr.Hint != "Make it. When that is fixed, start it: `vmctl vm start till`." {
 		t.Errorf("%+v", apiErr)
 	}
 	if startErr.Hint != "Make it." {

@@ -17,14 +17,14 @@ func TestImmovableReason(t *testing.T) {
 		used api.GuestUsage
 	}
 	for why, change := range map[string]func(*facts){
-		"pinned":              func(f *facts) { f.spec.Recovery.Pinned = true },
-		"paused":              func(f *facts) { f.v.State = "paused" },
-		"at work":             func(f *facts) { f.used.Busy = true },
-		"being copied":        func(f *facts) { f.v.Arriving = &api.Arriving{} },
-		"replica is not":      func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
-		"belongs to its host": func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
-		"a file of its host":  func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },
-		"b alone could not":   func(*facts) {}, // b's capacity is unknown
+		"pinned":                         func(f *facts) { f.spec.Recovery.Pinned = true },
+		"paused":                         func(f *facts) { f.v.State = "paused" },
+		"another operation":              func(f *facts) { f.used.Busy = true },
+		"being copied":                   func(f *facts) { f.v.Arriving = &api.Arriving{} },
+		"replica is not":                 func(f *facts) { f.v.Protection.Level = vm.ProtectResume },
+		"tied to its host":               func(f *facts) { f.spec.NICs = []vm.NIC{{Type: vm.NICUser}} },
+		"user-supplied file on its host": func(f *facts) { f.spec.Disks = []vm.Disk{{Path: "/dev/sdb"}} },
+		"b alone could not":              func(*facts) {}, // b's capacity is unknown
 	} {
 		f := facts{v: api.VM{Name: "web", State: "running", Protection: api.Protection{Level: vm.ProtectNone}}}
 		change(&f)

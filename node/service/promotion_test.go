@@ -20,11 +20,11 @@ func TestReplicaPromotionCost(t *testing.T) {
 		lastSeen time.Time
 		want     string
 	}{
-		{records.Fallback{To: api.FallbackCheckpoint, Time: at}, false, at.Add(400 * time.Millisecond), "as it was at 2026-03-04 05:05:00, 0.4 s before a fell silent"},
+		{records.Fallback{To: api.FallbackCheckpoint, Time: at}, false, at.Add(400 * time.Millisecond), "as it was at 2026-03-04 05:05:00, 0.4 s before a became unreachable"},
 		{records.Fallback{To: api.FallbackCheckpoint, Time: at}, true, time.Time{}, "as it was at 2026-03-04 05:05:00, 1m0s ago"},
 		{records.Fallback{To: api.FallbackDisks, Time: at}, false, time.Time{}, "as they were at 2026-03-04 05:05:00, 1m0s ago. What was in its memory is lost, and what it wrote after that"},
 		{records.Fallback{}, false, at, "as they were at 2026-03-04 05:05:00, 1m0s ago"},
-		{records.Fallback{}, true, time.Time{}, "when a was heard last"},
+		{records.Fallback{}, true, time.Time{}, "when a was last reachable"},
 		{records.Fallback{To: api.FallbackDisks, Time: at, Unflushed: true}, false, time.Time{}, "up to a second before"},
 		{records.Fallback{To: api.FallbackNothing}, true, time.Time{}, "Expect damaged files"},
 	} {
@@ -40,7 +40,7 @@ func TestOwnerPromotionCost(t *testing.T) {
 	for _, frozen := range []bool{false, true} {
 		for _, outdated := range []bool{false, true} {
 			got := ownerPromotionCost("till", "b", frozen, outdated)
-			if !strings.Contains(got, "loses nothing") || strings.Contains(got, "stands still") != frozen || strings.Contains(got, "unless it has run on b since") == outdated {
+			if !strings.Contains(got, "loses nothing") || strings.Contains(got, "where it was frozen") != frozen || strings.Contains(got, "unless it has run on b since") == outdated {
 				t.Errorf("frozen %t, outdated %t: %s", frozen, outdated, got)
 			}
 		}

@@ -50,7 +50,7 @@ func TestSummaryInstantRestore(t *testing.T) {
 		{Name: "web", Run: true, Protection: level, Replica: &api.Replica{State: "synced"}},
 		{Name: "db", Run: true, Protection: api.Protection{Level: "none"}, Filling: &api.Filling{Progress: 0.42, Protection: "resume"}},
 	}, Cluster: &api.Cluster{Mode: "witness", Members: make([]api.Member, 2)}}
-	if protected, text := protectionSummary(s); protected || text != "1 of 2 protected guests have their full protection; db is protected when its disks are here, of which 42 % have come" {
+	if protected, text := protectionSummary(s); protected || text != "1 of 2 protected guests have their full protection; db will be protected when its disks are restored (42 % done)" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs[1].Filling.Protection = ""
@@ -64,7 +64,7 @@ func TestSummaryInstantRestore(t *testing.T) {
 func TestCurrentReason(t *testing.T) {
 	note := ha.Note{Verdict: ha.LeaseAlive, Reason: "a's lease was renewed by b 0.0 s ago"}
 	core := ha.Status{Now: 20e9, PeerLastSeen: 8e9, FailureTimeout: 30.5e9}
-	if got := currentReason(note, "a", core); got != "not taking over: a may run it until it has been silent for 30.5 s, and was heard 12.0 s ago" {
+	if got := currentReason(note, "a", core); got != "not taking over: a may run it until it has been unreachable for 30.5 s, and was last seen 12.0 s ago" {
 		t.Error(got)
 	}
 	note.Verdict = ha.NoWitness
@@ -77,11 +77,11 @@ func TestCurrentReason(t *testing.T) {
 func TestSummaryPlural(t *testing.T) {
 	one := api.VM{Name: "web", Run: true, Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{one}, Cluster: &api.Cluster{Mode: string(ha.ModeNone), Members: make([]api.Member, 2)}}
-	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic takeover" {
+	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but without a witness, fencing or bias there is no automatic failover" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs, s.Cluster.Mode, s.Cluster.Witness = append(s.VMs, one), "witness", &api.Witness{}
-	if protected, text := protectionSummary(s); protected || text != "2 guests are replicated, but there is no automatic takeover while the witness cannot be reached" {
+	if protected, text := protectionSummary(s); protected || text != "2 guests are replicated, but there is no automatic failover while the witness cannot be reached" {
 		t.Errorf("%t, %s", protected, text)
 	}
 }
@@ -143,7 +143,7 @@ func TestSummaryGuestNotRunning(t *testing.T) {
 func TestSummaryPeerShuttingDown(t *testing.T) {
 	web := api.VM{Name: "web", Run: true, Owner: "a", Protection: api.Protection{Level: "restart"}, Replica: &api.Replica{State: "synced"}}
 	s := api.Status{VMs: []api.VM{web}, Cluster: &api.Cluster{Mode: "witness", Members: []api.Member{{Name: "a"}, {Name: "b", State: api.MemberDown}}}}
-	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and takes nothing over" {
+	if protected, text := protectionSummary(s); protected || text != "1 guest is replicated, but b was shut down on purpose, and cannot take over" {
 		t.Errorf("%t, %s", protected, text)
 	}
 	s.VMs[0].Owner = "b" // about to move to a
