@@ -149,7 +149,7 @@ func TestCreateSendsASpec(t *testing.T) {
 		"vm create -f web.json", "vm create --file=" + file, "vm create -f -",
 		"vm set web --autostart=false --protection none", "vm set --memory 2G web",
 		"vm set web --append ''", "vm set web --kernel ''",
-		"vm create web --recovery restart --priority 10 --after db --after cache --attempts 2 --backoff 1.5 --failback when-synced --settle 30 --home b --force",
+		"vm create web --recovery restart --priority 10 --after db --after cache --attempts 2 --backoff 1.5 --failback when-synced --failback-delay 30 --home b --force",
 		"vm set web --priority 0 --after ''", "vm set web --resync-rate 0", "vm start web --force", "vm disk resize web disk0 +10G",
 	} {
 		a.calls = nil
@@ -174,7 +174,7 @@ func TestJSONOutput(t *testing.T) {
 		"ha promote web": exampleVM, "vm show web": exampleVM, "vm create web": exampleVM, "vm set web --cpus 1": exampleVM,
 		"vm start web": exampleVM, "vm stop web": exampleVM, "vm rm web": struct{}{}, "vm wait web": exampleVM,
 		"vm wait web --state synced": exampleVM, "events": api.Event{Kind: "x"},
-		"vm disk resize web disk0 20G": exampleVM, "vm kept web": exampleVM, "vm kept web --rm 3": struct{}{},
+		"vm disk resize web disk0 20G": exampleVM, "vm diverged web": exampleVM, "vm diverged web --rm 3": struct{}{},
 		"node maintenance on": api.Maintenance{On: true}, "node shutdown": api.Shutdown{Moved: []string{"web"}}, "node notify-test": []api.NotifyTest{{OK: true}},
 	}
 	for line, answer := range lists {
@@ -354,7 +354,7 @@ func TestNodeProblemsAreReported(t *testing.T) {
 			Stopped: []api.Stay{{VM: "old", Reason: "its replica is outdated"}}}, 4, "old  is stopped and stays here: its replica is outdated"},
 		"node shutdown": {api.Shutdown{Stopped: []api.Stay{{VM: "db", Reason: "guest; it is not protected"}}, Stay: []api.Stay{{VM: "web", Reason: "hangs"}}}, 1,
 			"db   was stopped: guest; it is not protected"},
-		"vm kept web": {api.VM{Kept: []api.Kept{{Node: "b", Epoch: 3, Path: "/p", Bytes: 3 << 20, ReplicaComplete: true}}}, 0, "b     3      complete"},
+		"vm diverged web": {api.VM{Kept: []api.Kept{{Node: "b", Epoch: 3, Path: "/p", Bytes: 3 << 20, ReplicaComplete: true}}}, 0, "b     3      complete"},
 		"node status": {api.Status{Node: api.Node{Notify: []api.NotifyTarget{{Target: "webhook x", Delivered: 3, Waiting: 2, Lost: 1, Error: "no route"}}}}, 0,
 			"webhook x: 3 delivered, 2 WAITING, 1 LOST: no route"},
 		"status":         {api.Status{Cluster: &api.Cluster{Members: []api.Member{{Name: "b", State: api.MemberMaintenance}}}}, 0, "in maintenance, not reachable"},

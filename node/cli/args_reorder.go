@@ -17,15 +17,17 @@ const completionFlag = "--generate-bash-completion"
 // reorderArgs rewrites a command line into the order that the parser requires, so that users can
 // put flags before or after the arguments. The result has the global flags first, then the command
 // and its flags, then the arguments. Everything after "--" is an argument. A repeated single-value
-// command flag is an error, because the intended value is ambiguous.
+// command flag is an error, because the intended value is ambiguous. Former flag names are replaced
+// with the current ones.
 func reorderArgs(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == completionFlag {
 		return args, nil
 	}
 	s := argSorter{global: app.Flags, command: app.Flags, out: args[:1:1]}
-	rest, commands := args[1:], app.Commands
+	rest, commands := slices.Clone(args[1:]), app.Commands
 	for len(rest) > 0 && rest[0] != "--" {
 		if strings.HasPrefix(rest[0], "-") && len(rest[0]) > 1 {
+			rest[0] = withCurrentFlagName(s.command, rest[0])
 			if rest = s.consumeFlag(rest); rest == nil {
 				return s.incomplete, nil
 			}

@@ -16,7 +16,7 @@ import (
 // backupCommand returns the `vmctl backup` command group.
 func backupCommand() *cli.Command {
 	return commandGroup("backup", "back up and restore guests",
-		targetAddCommand("init", "add a backup target (alias of 'vmctl backup place add')"), backupTargetCommand(), backupRunCommand(), backupListCommand(),
+		targetAddCommand("init", "add a backup target (alias of 'vmctl backup target add')"), backupTargetCommand(), backupRunCommand(), backupListCommand(),
 		backupRestoreCommand(), backupRemoveCommand(), backupTestCommand(), backupCheckCommand(), backupPruneCommand())
 }
 
@@ -42,7 +42,7 @@ func backupRunCommand() *cli.Command {
 			"Examples:\n   vmctl backup run till --to nas\n   vmctl backup run --to nas --schedule daily --keep-daily 7 --keep-weekly 4",
 		Flags: append([]cli.Flag{
 			&cli.StringFlag{Name: "schedule", Usage: "`WHEN` to run: hourly, daily, weekly, a systemd time such as \"Mon..Fri 22:00\", or off"},
-			&cli.StringFlag{Name: "to", Usage: "back up to the target named `PLACE`; optional if there is only one"},
+			&cli.StringFlag{Name: "to", Usage: "back up to `TARGET`; optional if there is only one"},
 			&cli.BoolFlag{Name: "no-memory", Usage: "back up only the disks; the guest boots when it is restored", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "quiesce", Usage: "freeze the guest's file systems during the snapshot; needs qemu-guest-agent", DisableDefaultText: true},
 			&cli.StringFlag{Name: "description", Usage: "describe the backup with `TEXT`"},
@@ -127,7 +127,7 @@ func backupList(c *cli.Context) error {
 		return err
 	}
 	if unreachableTargets := slices.Sorted(maps.Keys(list.Away)); len(list.Backups) == 0 && len(unreachableTargets) > 0 {
-		return api.Errorf(api.Unreachable, "backup target %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup place ls` lists all backup targets.")
+		return api.Errorf(api.Unreachable, "backup target %s cannot be read: %s", unreachableTargets[0], list.Away[unreachableTargets[0]]).WithHint("`vmctl backup target ls` lists all backup targets.")
 	}
 	for _, place := range slices.Sorted(maps.Keys(list.Away)) {
 		printWarnings(c, fmt.Sprintf("backup target %s cannot be read: %s", place, list.Away[place]))
@@ -175,7 +175,7 @@ func backupRestoreCommand() *cli.Command {
 			"Examples:\n   vmctl backup restore till\n   vmctl backup restore till --id 4KQX7ZPA --as till-monday --start",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "id", Usage: "ID of the `BACKUP`, as listed by `vmctl backup ls`"},
-			&cli.StringFlag{Name: "from", Usage: "search only the backup target `PLACE`"},
+			&cli.StringFlag{Name: "from", Usage: "search only this backup `TARGET`"},
 			originFlag(),
 			&cli.StringFlag{Name: "as", Usage: "restore as a new guest called `NAME`; the original is not changed"},
 			&cli.BoolFlag{Name: "start", Usage: "start the guest even if it was stopped when it was backed up", DisableDefaultText: true},

@@ -42,7 +42,7 @@ func TestBucketSettingsReachTheAgent(t *testing.T) {
 		t.Setenv(name, value)
 	}
 	a := startFakeAgent(t, api.BackupPlace{Name: "cloud"})
-	if code, _, stderr := run("", "backup", "place", "add", "cloud", "s3://bucket/site"); code != 0 {
+	if code, _, stderr := run("", "backup", "target", "add", "cloud", "s3://bucket/site"); code != 0 {
 		t.Fatal(stderr)
 	}
 	want := api.BackupPlaceOptions{Name: "cloud", URL: "s3:https://s3.example.com/bucket/site", AccessKey: "id", SecretKey: "secret", SessionToken: "token", Region: "eu-west-3", CA: certificate}

@@ -24,7 +24,7 @@ func backupTestCommand() *cli.Command {
 			"Example:\n   vmctl backup test till --console 'till is ready'",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "id", Usage: "ID of the `BACKUP`, as listed by `vmctl backup ls`; default: the newest"},
-			&cli.StringFlag{Name: "from", Usage: "search only the backup target `PLACE`"},
+			&cli.StringFlag{Name: "from", Usage: "search only this backup `TARGET`"},
 			originFlag(),
 			&cli.StringFlag{Name: "console", Usage: "`TEXT` that the guest prints on its serial console once it is up", DefaultText: "login:"},
 			&cli.DurationFlag{Name: "timeout", Usage: "fail if the guest is not up within `TIME`, such as 5m", Value: 10 * time.Minute},

@@ -119,7 +119,7 @@ func printScheduleTable(w *tabwriter.Writer, targets []api.BackupPlace) {
 
 func backupCheckCommand() *cli.Command {
 	return &cli.Command{
-		Name: "check", Usage: "check the integrity of the backups in a target", ArgsUsage: "PLACE",
+		Name: "check", Usage: "check the integrity of the backups in a target", ArgsUsage: "TARGET",
 		Description: "Damaged blocks are repaired if this host still has a copy. The exit code is 1 if a backup is\n" +
 			"missing or cannot be fully restored.\n" +
 			"\n" +
@@ -133,7 +133,7 @@ func backupCheckCommand() *cli.Command {
 }
 
 func backupCheck(c *cli.Context) error {
-	args, err := exactArgs(c, "PLACE")
+	args, err := exactArgs(c, "TARGET")
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func backupCheck(c *cli.Context) error {
 
 func backupPruneCommand() *cli.Command {
 	return &cli.Command{
-		Name: "prune", Usage: "remove old backups from a target and free their space", ArgsUsage: "PLACE",
+		Name: "prune", Usage: "remove old backups from a target and free their space", ArgsUsage: "TARGET",
 		Description: "Without --keep flags, the retention of each guest's schedule applies, and guests without a\nschedule keep all their backups. A guest's newest good backup is never removed.\n" +
 			"Backups from other clusters are removed only if --origin selects them.\n\n" +
 			"Examples:\n   vmctl backup prune nas\n   vmctl backup prune nas --keep-daily 7 --keep-monthly 12 --dry-run",
@@ -189,7 +189,7 @@ func backupPruneCommand() *cli.Command {
 }
 
 func backupPrune(c *cli.Context) error {
-	args, err := exactArgs(c, "PLACE")
+	args, err := exactArgs(c, "TARGET")
 	if err != nil {
 		return err
 	}

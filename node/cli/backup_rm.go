@@ -15,7 +15,7 @@ func backupRemoveCommand() *cli.Command {
 		Name: "rm", Usage: "remove a backup; other backups are not affected", ArgsUsage: "VM BACKUP",
 		Description: "BACKUP is an ID from `vmctl backup ls`. The next `vmctl backup prune` frees the space.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "from", Usage: "remove from the target `PLACE`; needed if several targets have the backup"},
+			&cli.StringFlag{Name: "from", Usage: "remove from `TARGET`; needed if several targets have the backup"},
 			forceFlag("remove the backup even if it is the guest's last good one"),
 		},
 		Action: backupRemove,

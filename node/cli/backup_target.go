@@ -17,12 +17,14 @@ import (
 )
 
 func backupTargetCommand() *cli.Command {
-	return commandGroup("place", "manage backup targets (places): directories and S3 buckets", targetAddCommand("add", "add a directory or an S3 bucket as a backup target"), &cli.Command{
+	command := commandGroup("target", "manage backup targets: directories and S3 buckets", targetAddCommand("add", "add a directory or an S3 bucket as a backup target"), &cli.Command{
 		Name: "ls", Usage: "list backup targets with their status and schedules", Action: targetList,
 	}, &cli.Command{
 		Name: "rm", Usage: "remove a backup target; the backups in it are not deleted", ArgsUsage: "NAME", Action: targetRemove,
 		Description: "You need the target's encryption key to add it again.",
 	})
+	command.Aliases = []string{"place"}
+	return command
 }
 
 // targetAddCommand returns the command that adds a backup target. It is registered under two names,
@@ -39,8 +41,8 @@ func targetAddCommand(name, usage string) *cli.Command {
 			"AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and related variables, or in a profile in ~/.aws.\n" +
 			"Both nodes store these settings.\n" +
 			"\n" +
-			"Examples:\n   vmctl backup place add nas dir:/mnt/nas/vmctl --key-file /root/backup.key\n" +
-			"   vmctl backup place add cloud s3:https://s3.example.com/bucket/site --credentials /root/s3",
+			"Examples:\n   vmctl backup target add nas dir:/mnt/nas/vmctl --key-file /root/backup.key\n" +
+			"   vmctl backup target add cloud s3:https://s3.example.com/bucket/site --credentials /root/s3",
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "key-file", Usage: "read the encryption key from `FILE`, or write a new key to it", EnvVars: []string{"VMCTL_BACKUP_KEY_FILE"}},
 			&cli.StringFlag{Name: "credentials", Usage: "read the bucket's access key from this `FILE`"},
@@ -54,7 +56,7 @@ func targetAddCommand(name, usage string) *cli.Command {
 }
 
 func targetAdd(c *cli.Context) error {
-	args, err := exactArgs(c, "NAME", "PLACE")
+	args, err := exactArgs(c, "NAME", "dir:PATH|s3:URL")
 	if err != nil {
 		return err
 	}
@@ -139,7 +141,7 @@ func targetList(c *cli.Context) error {
 	}
 	return printResult(c, append([]api.BackupPlace{}, list...), func(w *tabwriter.Writer) {
 		if len(list) == 0 {
-			fmt.Fprintln(w, "there are no backup targets yet; see `vmctl backup place add --help`")
+			fmt.Fprintln(w, "there are no backup targets yet; see `vmctl backup target add --help`")
 			return
 		}
 		fmt.Fprintln(w, "PLACE\tURL\tBACKUPS\tLEFT\tSTATE")

@@ -27,12 +27,12 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		code, _, stderr := run("", "backup", "place", "add", "cloud", "s3:https://s3.example.com/site", "--credentials", file)
+		code, _, stderr := run("", "backup", "target", "add", "cloud", "s3:https://s3.example.com/site", "--credentials", file)
 		if code != want.code || !strings.Contains(stderr, want.say) {
 			t.Errorf("%q: exit code %d, %s", text, code, stderr)
 		}
 	}
-	if code, _, stderr := run("", "backup", "place", "add", "cloud", "s3:https://s3.example.com/site"); code != 2 || !strings.Contains(stderr, "AWS_ACCESS_KEY_ID") {
+	if code, _, stderr := run("", "backup", "target", "add", "cloud", "s3:https://s3.example.com/site"); code != 2 || !strings.Contains(stderr, "AWS_ACCESS_KEY_ID") {
 		t.Errorf("without any: exit code %d, %s", code, stderr)
 	}
 }
@@ -70,7 +70,7 @@ func TestMissingKeyFile(t *testing.T) {
 		a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": message}})
 		a.status = 400
 		file := filepath.Join(t.TempDir(), "key")
-		if code, _, stderr := run("", "backup", "place", "add", "nas", "dir:/mnt/nas", "--key-file", file); code != 2 || !strings.Contains(stderr, "There is no file "+file) {
+		if code, _, stderr := run("", "backup", "target", "add", "nas", "dir:/mnt/nas", "--key-file", file); code != 2 || !strings.Contains(stderr, "There is no file "+file) {
 			t.Errorf("%s: exit code %d, %s", message, code, stderr)
 		}
 	}
@@ -92,7 +92,7 @@ func TestBackupInit(t *testing.T) {
 // TestReadOnlyTarget checks that a read-only target is not listed as ready.
 func TestReadOnlyTarget(t *testing.T) {
 	startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Sealed: true, ReadOnly: true, Backups: 3}})
-	if _, out, stderr := run("", "backup", "place", "ls"); !strings.Contains(out, "READ-ONLY") || strings.Contains(out, "ready") {
+	if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "READ-ONLY") || strings.Contains(out, "ready") {
 		t.Errorf("%s%s", out, stderr)
 	}
 }
@@ -102,7 +102,7 @@ func TestReadOnlyTarget(t *testing.T) {
 func TestUnreachableTarget(t *testing.T) {
 	for _, prefix := range []string{repository.ErrUnreachable.Error(), "the place is away"} {
 		startFakeAgent(t, []api.BackupPlace{{Name: "nas", URL: "dir:/mnt/nas", Reason: prefix + ": not mounted"}})
-		if _, out, stderr := run("", "backup", "place", "ls"); !strings.Contains(out, "AWAY: not mounted\n") {
+		if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "AWAY: not mounted\n") {
 			t.Errorf("%s: %s%s", prefix, out, stderr)
 		}
 	}

@@ -54,6 +54,7 @@ func TestReorderArgs(t *testing.T) {
 		"vm create web --append=--quiet":    "vm create --append=--quiet web",
 		"vm create web --disk 1G --disk 2G": "vm create --disk 1G --disk 2G web",
 		"vm stop --timeout -5s web":         "vm stop --timeout -5s web",
+		"vm set web --append --settle":      "vm set --append --settle web",
 		"vm show -- --force":                "vm show -- --force",
 		"vm show -- web":                    "vm show web",
 		"vm show -- -- web":                 "vm show -- -- web",
@@ -61,7 +62,7 @@ func TestReorderArgs(t *testing.T) {
 		// Durations and booleans are normalized for the parser.
 		"vm stop web --timeout 120":                        "vm stop --timeout 2m0s web",
 		"vm wait web --timeout=7d":                         "vm wait --timeout=168h0m0s web",
-		"vm set web --interval 500ms --settle=5m":          "vm set --interval 0.5 --settle=300 web",
+		"vm set web --interval 500ms --failback-delay=5m":  "vm set --interval 0.5 --failback-delay=300 web",
 		"vm set web --autostart=on --standby=no --home on": "vm set --autostart=true --standby=false --home on web",
 		// An argument never becomes the value of a flag that has none.
 		"vm create web --memory": "vm create --memory",

@@ -10,6 +10,8 @@
 //   - The exit code identifies the class of the failure; see exitCodes.
 //   - Flags may appear before, between or after the arguments; see reorderArgs.
 //   - Each command or verb has its own file.
+//   - A released name keeps working after a rename: see Command.Aliases, renamedFlags and roleNames.
+//   - docs/reference/cli.md is generated from the command tree by `go test -update`.
 //
 // # S3 settings
 //

@@ -19,7 +19,7 @@ func eventsCommand() *cli.Command {
 			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new events until Ctrl-C", DisableDefaultText: true},
 			&cli.DurationFlag{Name: "since", Usage: "show only events from the last `TIME`, such as 10m or 24h", DefaultText: "all"},
 			&cli.StringFlag{Name: "vm", Usage: "show only events of the guest `NAME`"},
-			&cli.StringFlag{Name: "nodes", Usage: "show the events of both nodes merged by time, or only this node's: `both|here`", DefaultText: "both; here with --output json"},
+			&cli.StringFlag{Name: "nodes", Usage: "show the events of both nodes merged by time, or only this node's: `both|local`", DefaultText: "both; local with --output json"},
 			&cli.BoolFlag{Name: "decisions", Usage: "also show each decision on whether a node may run a guest, as 'vmctl ha why' does", DisableDefaultText: true},
 		},
 		Description: "With --output json, each line is one JSON object, and decisions are always included.\n" +
@@ -43,8 +43,8 @@ func eventsCommand() *cli.Command {
 			switch nodes := c.String("nodes"); {
 			case nodes == "both", nodes == "" && !isJSONOutput(c):
 				read = eventMerger{Read: read, OnPeerError: func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: showing only this node's events: %v\n", err) }}.Events
-			case nodes != "here" && nodes != "":
-				return usageErrorf(c, "--nodes %s: use both or here", nodes)
+			case nodes != "local" && nodes != "here" && nodes != "": // "here" is the former name of "local"
+				return usageErrorf(c, "--nodes %s: use both or local", nodes)
 			}
 			lines := json.NewEncoder(c.App.Writer)
 			w := newTable(c.App.Writer)

@@ -12,7 +12,7 @@ import (
 
 func ftCommand() *cli.Command {
 	return commandGroup("ft", "measure the overhead of fault tolerance for a guest", &cli.Command{
-		Name: "try", Usage: "enable output buffering for a guest temporarily, and measure the overhead", ArgsUsage: "VM",
+		Name: "measure", Aliases: []string{"try"}, Usage: "enable output buffering for a guest temporarily, and measure the overhead", ArgsUsage: "VM",
 		Description: "The guest needs protection level resume. It keeps running, but its network latency is higher\n" +
 			"during the measurement. Its previous settings apply again afterwards.\n" +
 			"\n" +
@@ -20,19 +20,19 @@ func ftCommand() *cli.Command {
 			"--max-slowdown settings; see 'vmctl vm set'.\n" +
 			"\n" +
 			"To enable fault tolerance permanently, run 'vmctl vm set VM --protection ft'.",
-		Flags:  []cli.Flag{&cli.StringFlag{Name: "for", Value: "1m", Usage: "measure for `TIME`, from 5s to 1h"}},
-		Action: ftTry,
+		Flags:  []cli.Flag{&cli.StringFlag{Name: "duration", Value: "1m", Usage: "measure for `TIME`, from 5s to 1h"}},
+		Action: ftMeasure,
 	})
 }
 
-func ftTry(c *cli.Context) error {
+func ftMeasure(c *cli.Context) error {
 	args, err := exactArgs(c, "VM")
 	if err != nil {
 		return err
 	}
-	duration, err := parse.Duration(c.String("for"))
+	duration, err := parse.Duration(c.String("duration"))
 	if err != nil {
-		return usageErrorf(c, "--for: %v", err)
+		return usageErrorf(c, "--duration: %v", err)
 	}
 	lines, line := json.NewEncoder(c.App.Writer), newProgressLine(c)
 	trial, err := agentClient(c).TryHeld(c.Context, args[0], api.HeldOptions{Seconds: duration.Seconds()}, func(t api.HeldTrial) error {

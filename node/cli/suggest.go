@@ -73,7 +73,7 @@ func suggestCommand(c *cli.Context, typed string) string {
 	}
 	candidate := cmp.Or(commandEquivalents[typed], typed)
 	for _, command := range c.Command.Subcommands {
-		if !command.Hidden && (command.Name == candidate || parse.IsTypo(typed, command.Name)) {
+		if !command.Hidden && (command.HasName(candidate) || parse.IsTypo(typed, command.Name)) {
 			return "; did you mean `" + strings.TrimSpace(c.Command.HelpName+" "+command.Name) + "`?"
 		}
 	}
@@ -83,7 +83,7 @@ func suggestCommand(c *cli.Context, typed string) string {
 			return "; did you mean `vmctl " + group.Name + "`?"
 		}
 		for _, command := range group.Subcommands {
-			if command.Name == candidate && !command.Hidden && (found == "" || group.Name == "vm") {
+			if command.HasName(candidate) && !command.Hidden && (found == "" || group.Name == "vm") {
 				found = "; did you mean `vmctl " + group.Name + " " + command.Name + "`?"
 			}
 		}

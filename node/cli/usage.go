@@ -11,11 +11,11 @@ func commandGroup(name, usage string, commands ...*cli.Command) *cli.Command {
 	return &cli.Command{Name: name, Usage: usage, Subcommands: commands, Action: unknownCommand}
 }
 
-// setUsageHandlers gives the commands and all their subcommands the same handling of usage errors
-// and of "help".
+// setUsageHandlers gives the commands and all their subcommands the same handling of usage errors,
+// completion and "help".
 func setUsageHandlers(commands []*cli.Command) []*cli.Command {
 	for _, command := range commands {
-		command.OnUsageError = onUsageError
+		command.OnUsageError, command.BashComplete = onUsageError, completeWithoutAliases
 		// A guest may be named "help", so "help" is a command only where no argument can follow, as
 		// in `vmctl status help`.
 		command.HideHelpCommand = command.ArgsUsage != "" || len(command.Subcommands) > 0 || command.Hidden

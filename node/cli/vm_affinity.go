@@ -8,7 +8,7 @@ import (
 	"vmctl/node/api"
 )
 
-// antiAffinityWarnings returns a warning for each --apart-from name that matches no guest. Unknown
+// antiAffinityWarnings returns a warning for each --anti-affinity name that matches no guest. Unknown
 // names are not an error, because that guest may be created next.
 func antiAffinityWarnings(ctx context.Context, agent *api.Client, v api.VM) (warnings []string) {
 	spec, _ := v.Spec.(map[string]any)

@@ -10,7 +10,7 @@ import (
 	"vmctl/vm"
 )
 
-// TestApartFromUnknownGuest checks that a mistyped --apart-from name gives a warning, because the
+// TestApartFromUnknownGuest checks that a mistyped --anti-affinity name gives a warning, because the
 // rule would have no effect.
 func TestApartFromUnknownGuest(t *testing.T) {
 	web := exampleVM
@@ -23,7 +23,7 @@ func TestApartFromUnknownGuest(t *testing.T) {
 		_ = json.NewEncoder(w).Encode(answer)
 	}), nil)
 	for _, verb := range []string{"create", "set"} {
-		code, _, stderr := run("", "vm", verb, "web", "--apart-from", "db,dsn")
+		code, _, stderr := run("", "vm", verb, "web", "--anti-affinity", "db,dsn")
 		if code != 0 || strings.Count(stderr, "warning") != 1 || !strings.Contains(stderr, "apart from dsn, but no guest") {
 			t.Errorf("%s: exit code %d, %s", verb, code, stderr)
 		}

@@ -21,13 +21,13 @@ func vmConsoleCommand() *cli.Command {
 		Description: "Only one user can be connected at a time. If standard input is not a terminal, it is sent to\n" +
 			"the guest, and the console stays open after the input ends. `vmctl vm logs` also shows all\n" +
 			"console output.",
-		Flags: []cli.Flag{&cli.BoolFlag{Name: "screen", Usage: "connect standard input and output to the guest's VNC display, for a VNC viewer", DisableDefaultText: true}},
+		Flags: []cli.Flag{&cli.BoolFlag{Name: "vnc", Usage: "connect standard input and output to the guest's VNC display, for a VNC viewer", DisableDefaultText: true}},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NAME")
 			if err != nil {
 				return err
 			}
-			if c.Bool("screen") {
+			if c.Bool("vnc") {
 				return relayVNC(c, args[0])
 			}
 			conn, err := agentClient(c).Console(c.Context, args[0])
@@ -60,7 +60,7 @@ func vmConsoleCommand() *cli.Command {
 // VNC is a binary protocol, so there is no escape key.
 func relayVNC(c *cli.Context, guest string) error {
 	if isTerminal(c.App.Reader) {
-		return usageErrorf(c, "--screen speaks the VNC protocol; to offer it to a viewer on a port, run: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --screen'", guest)
+		return usageErrorf(c, "--vnc speaks the VNC protocol; to offer it to a viewer on a port, run: socat TCP-LISTEN:5900,bind=localhost,fork EXEC:'vmctl vm console %s --vnc'", guest)
 	}
 	conn, err := api.OpenScreen(c.Context, agentClient(c), guest)
 	if err != nil {

@@ -199,7 +199,7 @@ Examples:
 			if err != nil {
 				return err
 			}
-			if c.IsSet("apart-from") {
+			if c.IsSet("anti-affinity") {
 				v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
 			}
 			printWarnings(c, v.Warnings...)

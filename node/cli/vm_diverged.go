@@ -13,7 +13,7 @@ import (
 
 func vmDivergedCommand() *cli.Command {
 	return &cli.Command{
-		Name: "kept", Usage: "list, export or remove the diverged disks that a former owner kept after a failover", ArgsUsage: "NAME",
+		Name: "diverged", Aliases: []string{"kept"}, Usage: "list, export or remove the diverged disks that a former owner kept after a failover", ArgsUsage: "NAME",
 		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\nThese diverged disks may contain writes that the peer never received. If the REPLICA column\n" +
 			"shows \"complete\", these are only the writes made after the last checkpoint.\n\n" +
 			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
@@ -22,7 +22,7 @@ func vmDivergedCommand() *cli.Command {
 			"Copies whose REPLICA was not complete are retained for a\n" +
 			"week (kept-for). Each removal is recorded in the event log.\n" +
 			"\n" +
-			"Examples:\n   vmctl vm kept till\n   vmctl vm kept till --export 3 --to /mnt/usb\n   vmctl vm kept till --rm 3",
+			"Examples:\n   vmctl vm diverged till\n   vmctl vm diverged till --export 3 --to /mnt/usb\n   vmctl vm diverged till --rm 3",
 		Flags: []cli.Flag{
 			&cli.Uint64Flag{Name: "export", Usage: "export the disks of `EPOCH` as raw images", DefaultText: "none"},
 			&cli.StringFlag{Name: "to", Usage: "write the exported images to `DIRECTORY`", Value: "."},

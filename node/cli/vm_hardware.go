@@ -14,7 +14,7 @@ import (
 
 func vmNICCommand() *cli.Command {
 	return commandGroup("nic", "add and remove NICs, even while the guest runs",
-		deviceAddCommand("nic", "CARD", "bridge=br0,vlan=20"), deviceRemoveCommand("nic", "MAC|NUMBER", "NICs are numbered from 0, in the order of the spec."))
+		deviceAddCommand("nic", "NIC", "bridge=br0,vlan=20"), deviceRemoveCommand("nic", "MAC|NUMBER", "NICs are numbered from 0, in the order of the spec."))
 }
 
 const hotplugResyncNote = "A protected guest's replica is incomplete until all of its data has been compared again."
@@ -25,7 +25,7 @@ func deviceAddCommand(kind, argument, example string) *cli.Command {
 		flags = append(flags, checksumFlag("a downloaded image"))
 	}
 	return &cli.Command{
-		Name: "add", Usage: "add a " + strings.ToLower(argument), ArgsUsage: "NAME " + argument,
+		Name: "add", Usage: "add a " + ifElse(kind == "nic", "NIC", kind), ArgsUsage: "NAME " + argument,
 		Description: fmt.Sprintf("%s takes the same options as 'vmctl vm create --%s'.\n"+
 			"%s\n"+
 			"\n"+

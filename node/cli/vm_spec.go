@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/parse"
 )
 
-// specFlags returns the flags that describe a guest, named after the keys of the spec file. change
-// is set for `vm set`, where an omitted flag leaves its setting unchanged.
+// specFlags returns the flags that describe a guest, mostly named after the keys of the spec file.
+// change is set for `vm set`, where an omitted flag leaves its setting unchanged.
 func specFlags(change bool) []cli.Flag {
 	defaultText := func(text string) string {
 		if change {
@@ -42,11 +42,11 @@ func specFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "latency", Usage: "with ft: target median `TIME` that network output is buffered, such as 25ms", DefaultText: defaultText("25ms")},
 		&cli.Float64Flag{Name: "max-slowdown", Usage: "with ft: pause the guest for at most `PERCENT` of the time", DefaultText: defaultText("33, more if it is mostly idle")},
 		&cli.StringFlag{Name: "degraded", Usage: "with ft: `ACTION` while there is no peer: run (send output unbuffered) or hold (block it)", DefaultText: defaultText("run")},
-		&cli.StringFlag{Name: "hot-set", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`", DefaultText: defaultText("4G")},
+		&cli.StringFlag{Name: "activity-log", Usage: "limit the activity log, which a resync compares after a crash, to `SIZE`", DefaultText: defaultText("4G")},
 		&cli.StringFlag{Name: "resync-rate", Usage: "limit disk resync to `SIZE` per second; 0: no limit", DefaultText: defaultText("0")},
 		&cli.StringFlag{Name: "restart", Usage: "`WHEN` to restart the guest on this node after it exits: never, on-failure or always", DefaultText: defaultText("on-failure")},
 		&cli.StringFlag{Name: "on-crash", Usage: "recover from a guest crash with `METHOD`: restart (boot), resume (checkpoint) or snapshot", DefaultText: defaultText("restart")},
-		&cli.Float64Flag{Name: "silence", Usage: "with --on-crash: treat the guest as crashed after `SECONDS` without a sign of life", DefaultText: defaultText("120")},
+		&cli.Float64Flag{Name: "hang-timeout", Usage: "with --on-crash: treat the guest as crashed after `SECONDS` without a sign of life", DefaultText: defaultText("120")},
 		&cli.StringFlag{Name: "isolation", Usage: "`ACTION` on the owner when the guest's lease expires: freeze or stop", DefaultText: defaultText("freeze")},
 		&cli.StringFlag{Name: "recovery", Usage: "`ACTION` on the peer after a failover: resume, restart (boot) or leave (do not start)", DefaultText: defaultText("resume")},
 		&cli.IntFlag{Name: "priority", Usage: "start priority: guests with a higher `NUMBER` start first", DefaultText: defaultText("0")},
@@ -54,10 +54,10 @@ func specFlags(change bool) []cli.Flag {
 		&cli.IntFlag{Name: "attempts", Usage: "give up after `NUMBER` consecutive failed starts", DefaultText: defaultText("3")},
 		&cli.Float64Flag{Name: "backoff", Usage: "wait `SECONDS` after a failed start; doubles each time", DefaultText: defaultText("5")},
 		&cli.StringFlag{Name: "failback", Usage: "`WHEN` to migrate back to the home node after a failover: never or when-synced", DefaultText: defaultText("never")},
-		&cli.Float64Flag{Name: "settle", Usage: "fail back only after `SECONDS` without problems", DefaultText: defaultText("60")},
+		&cli.Float64Flag{Name: "failback-delay", Usage: "fail back only after `SECONDS` without problems", DefaultText: defaultText("60")},
 		&cli.StringFlag{Name: "home", Usage: "home `NODE` of the guest", DefaultText: defaultText("the node that creates it")},
 		&cli.BoolFlag{Name: "pinned", Usage: "exclude the guest from migration by 'vmctl balance'", DisableDefaultText: true},
-		&cli.StringFlag{Name: "apart-from", Usage: "anti-affinity: 'vmctl balance' never moves the guest next to these `GUESTS`, such as db1,db2"},
+		&cli.StringFlag{Name: "anti-affinity", Usage: "'vmctl balance' never moves the guest next to these `GUESTS`, such as db1,db2"},
 		&cli.BoolFlag{Name: "standby", Usage: "keep a standby QEMU on the peer for faster failover; uses 53 MB there", DefaultText: defaultText("true"), Value: true},
 		&cli.BoolFlag{Name: "autostart", Usage: "start the guest when its home node boots, even if it was stopped", DisableDefaultText: true},
 	}, platformFlags(change), limitFlags(change), cloudInitFlags(change))
@@ -124,8 +124,8 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	if c.IsSet("degraded") {
 		protection["degraded"] = c.String("degraded")
 	}
-	if c.IsSet("hot-set") {
-		protection["hot_set"] = c.String("hot-set")
+	if c.IsSet("activity-log") {
+		protection["hot_set"] = c.String("activity-log")
 	}
 	if c.IsSet("resync-rate") {
 		protection["resync_rate"] = c.String("resync-rate")
@@ -140,8 +140,8 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	if c.IsSet("on-crash") {
 		restart["on_crash"] = c.String("on-crash")
 	}
-	if c.IsSet("silence") {
-		restart["silence_seconds"] = c.Float64("silence")
+	if c.IsSet("hang-timeout") {
+		restart["silence_seconds"] = c.Float64("hang-timeout")
 	}
 	if len(restart) > 0 {
 		fields["restart"] = restart
@@ -177,14 +177,14 @@ func recoveryFields(c *cli.Context) map[string]any {
 	fields := map[string]any{}
 	for flag, field := range map[string]string{
 		"recovery": "action", "priority": "priority", "attempts": "attempts", "backoff": "backoff_seconds",
-		"failback": "failback", "settle": "settle_seconds", "home": "home", "pinned": "pinned",
+		"failback": "failback", "failback-delay": "settle_seconds", "home": "home", "pinned": "pinned",
 	} {
 		if c.IsSet(flag) {
 			fields[field] = c.Value(flag)
 		}
 	}
-	if c.IsSet("apart-from") {
-		fields["apart_from"] = append([]string{}, strings.Fields(strings.ReplaceAll(c.String("apart-from"), ",", " "))...)
+	if c.IsSet("anti-affinity") {
+		fields["apart_from"] = append([]string{}, strings.Fields(strings.ReplaceAll(c.String("anti-affinity"), ",", " "))...)
 	}
 	if c.IsSet("after") {
 		after := []string{}
@@ -216,7 +216,7 @@ func checkSpecFlags(c *cli.Context) error {
 		if value == "" {
 			return usageErrorf(c, "--%s is empty; leave the flag out %s", name, ifElse(c.Command.Name == "set", "to change nothing", "for the default"))
 		}
-		if name == "memory" || name == "resync-rate" || name == "hot-set" {
+		if name == "memory" || name == "resync-rate" || name == "activity-log" {
 			size, err := vm.ParseSize(c.String(name))
 			if err != nil {
 				return usageErrorf(c, "--%s: %v", name, err)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"text/tabwriter"
@@ -17,7 +18,7 @@ import (
 func webConsoleCommand() *cli.Command {
 	accountFlags := func() []cli.Flag {
 		return []cli.Flag{
-			&cli.StringFlag{Name: "role", Usage: "`ROLE`: look (view only), operate (power, displays, migration, snapshots) or administer (as root)", DefaultText: "look"},
+			&cli.StringFlag{Name: "role", Usage: "`ROLE`: viewer (read-only), operator (power, displays, migration, snapshots) or admin (as root)", DefaultText: "viewer"},
 			&cli.StringFlag{Name: "expire", Usage: "expire after `TIME`, such as 90d", DefaultText: "never"},
 		}
 	}
@@ -68,8 +69,32 @@ func webConsoleDisable(c *cli.Context, gate api.Gate) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "the console of this node is off") })
 }
 
+// roleNames maps the API's roles to their names on the command line. JSON output has the API's
+// values, and --role accepts both.
+var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
+
+func roleName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
+
+// parseRole returns the API's value for --role. Without the flag it returns "", so that an existing
+// user keeps their role.
+func parseRole(c *cli.Context) (api.Role, error) {
+	given := c.String("role")
+	if given == "" {
+		return "", nil
+	}
+	for role, name := range roleNames {
+		if given == name || given == string(role) {
+			return role, nil
+		}
+	}
+	return "", usageErrorf(c, "--role %q: use viewer, operator or admin", given)
+}
+
 func accountSet(c *cli.Context, gate api.Gate) (err error) {
-	a := api.Account{Name: c.Args().First(), Role: api.Role(c.String("role")), User: c.Command.Name == "user"}
+	a := api.Account{Name: c.Args().First(), User: c.Command.Name == "user"}
+	if a.Role, err = parseRole(c); err != nil {
+		return err
+	}
 	if c.IsSet("expire") {
 		lifetime, err := parse.Duration(c.String("expire"))
 		if err != nil || lifetime <= 0 {
@@ -86,7 +111,7 @@ func accountSet(c *cli.Context, gate api.Gate) (err error) {
 		return err
 	}
 	return printResult(c, a, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, ifElse(a.User, a.Name+" may "+string(a.Role), a.Secret))
+		fmt.Fprintln(w, ifElse(a.User, a.Name+" has the role "+roleName(a.Role), a.Secret))
 	})
 }
 
@@ -110,7 +135,7 @@ func accountList(c *cli.Context, gate api.Gate) error {
 			if a.Expires != nil {
 				expires = a.Expires.Local().Format(time.DateTime)
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), a.Role, expires)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), roleName(a.Role), expires)
 		}
 	})
 }

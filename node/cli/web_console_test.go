@@ -77,13 +77,13 @@ func TestWebConsoleEnable(t *testing.T) {
 
 func TestWebConsoleAccounts(t *testing.T) {
 	k, run := startConsoleAgent(t)
-	if got := run("token --role operate --expire 2d robot", ""); got.err != nil || got.out != "vmctl_SECRET\n" {
+	if got := run("token --role operator --expire 2d robot", ""); got.err != nil || got.out != "vmctl_SECRET\n" {
 		t.Fatalf("%+v", got)
 	}
 	if a := <-k.accounts; a.User || a.Role != api.Operate || time.Until(a.Expires.Time).Round(time.Hour) != 48*time.Hour {
 		t.Errorf("asked for %+v", a)
 	}
-	if got := run("user --role look anna", " with spaces \r\n"); got.err != nil || got.out != "anna may look\n" {
+	if got := run("user --role viewer anna", " with spaces \r\n"); got.err != nil || got.out != "anna has the role viewer\n" {
 		t.Fatalf("%+v", got)
 	}
 	if a := <-k.accounts; !a.User || a.Secret != " with spaces " || a.Expires != nil {
@@ -94,7 +94,7 @@ func TestWebConsoleAccounts(t *testing.T) {
 func TestWebConsoleOutput(t *testing.T) {
 	k, run := startConsoleAgent(t)
 	for args, want := range map[string]string{
-		"ls":      "NAME KIND ROLE ENDS anna user operate never robot token look 2030-01-02 03:04:05",
+		"ls":      "NAME KIND ROLE ENDS anna user operator never robot token viewer 2030-01-02 03:04:05",
 		"rm anna": "anna removed", "disable": "the console of this node is off",
 	} {
 		if got := run(args, ""); got.err != nil || strings.Join(strings.Fields(got.out), " ") != want {
@@ -103,6 +103,7 @@ func TestWebConsoleOutput(t *testing.T) {
 	}
 	for args, code := range map[string]api.Code{
 		"rm bert": api.NotFound, "token": api.Usage, "token --expire soon robot": api.Usage, "token --expire 0s robot": api.Usage, "enable more": api.Usage,
+		"token --role root robot": api.Usage,
 	} {
 		if got := run(args, ""); got.err == nil || api.AsError(got.err).Code != code || got.out != "" {
 			t.Errorf("%s: %+v", args, got)
