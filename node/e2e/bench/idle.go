@@ -57,11 +57,11 @@ func measureIdle(ctx context.Context, binary string, files lab.GuestFiles) (tabl
 			}
 			fmt.Fprintf(&rows, "| %s | %.1f | %.2f |\n", p.name, float64(rss)/1e6, 100*float64(used-before[i])/float64(idleTime))
 		}
-		table = "# Idle\n" +
+		table = "# Idle cluster\n" +
 			"\n" +
 			"A cluster of two nodes and a witness runs one unprotected Linux guest on node a. Leases are renewed five times per second.\n" +
 			"The table shows resident memory (VmRSS) at the end of the run and CPU time (utime+stime) over " + idleTime.String() + ". Command: `make bench`.\n\n" +
-			"| process | MB resident | % of one core |\n|---|---|---|\n" + rows.String() + "\nGoal for an agent: < 60 MB, < 2 %.\n"
+			"| process | resident memory, MB | CPU, % of a core |\n|---|---|---|\n" + rows.String()
 		return nil
 	})
 	return table, err

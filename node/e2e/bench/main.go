@@ -24,15 +24,12 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Join(root, "bench"), 0o755); err != nil {
-		return err
-	}
 	table, err := measureIdle(ctx, binary, files)
 	if err != nil {
 		return err
 	}
 	fmt.Print(table)
-	return os.WriteFile(filepath.Join(root, "bench", "idle.md"), []byte(table), 0o644)
+	return os.WriteFile(filepath.Join(root, "docs", "benchmarks", "idle.md"), []byte(table), 0o644)
 }
 
 // inLab runs measure in a new lab and then closes the lab.

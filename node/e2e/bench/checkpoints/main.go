@@ -20,7 +20,7 @@ var (
 	roundDuration = flag.Duration("time", 8*time.Second, "how long to observe checkpoints in each round")
 	manyDuration  = flag.Duration("watch", time.Minute, "how long to observe the eight guests")
 	busyGuests    = flag.Bool("busy", false, "run a workload in the eight guests instead of leaving them idle")
-	out           = flag.String("out", "bench/checkpoints", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/checkpoints", "path of the report, without .md")
 )
 
 func main() {

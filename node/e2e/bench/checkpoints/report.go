@@ -34,7 +34,7 @@ A Linux guest rewrites whole pages, each half random, across half of its memory.
 budget (5 % of the time), and alternate with savevm of the same guest to its qcow2 disk. A pause lasts from the guard's permission until
 the guest runs again. The size of a checkpoint is the number of bytes sent over the link.
 
-| memory | guest writes | n | pause ms, median | p99 | longest | bytes, median | savevm: n | pause ms, median | longest | bytes | savevm's pause to ours |
+| memory | dirty rate | checkpoints | pause, median, ms | pause, p99, ms | pause, max, ms | size, median | savevm runs | savevm pause, median, ms | savevm pause, max, ms | savevm size | savevm pause relative to vmctl |
 |---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
@@ -95,11 +95,11 @@ func manyRows(list []Sample, busy bool) string {
 		out.Reset()
 		out.WriteString("\nBusy guests: 20 times per second, each rewrites and verifies memory (2 MB/s) and writes to its disk.\n")
 	}
-	out.WriteString("\n| guest | checkpoints | interval, median, s | longest, s | missed | pause ms, median | processors in use, of 2 |\n|---|---|---|---|---|---|---|\n")
+	out.WriteString("\n| guest | checkpoints | interval, median, s | interval, max, s | missed | pause, median, ms | CPUs in use, of 2 |\n|---|---|---|---|---|---|---|\n")
 	taken, missed := 0, 0
 	for _, s := range list {
 		fmt.Fprintf(&out, "| %s | %d | %.2f | %.2f | %d | %.1f | %.2f |\n", s.Guest, s.Taken, s.Interval, s.Longest, s.Missed, s.Pause, s.Processors)
 		taken, missed = taken+s.Taken, missed+s.Missed
 	}
-	return out.String() + fmt.Sprintf("\nGoal: none missed. Checkpoints: %d; intervals missed: %d.\n", taken, missed)
+	return out.String() + fmt.Sprintf("\nCheckpoints: %d; intervals missed: %d.\n", taken, missed)
 }

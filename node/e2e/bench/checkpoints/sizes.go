@@ -139,7 +139,7 @@ const sizeHead = `
 A Linux guest with a display fills part of its RAM with pages that compress to half, and then rewrites single pages throughout that part.
 The configured interval is 0.5 s. The agent columns show the owner's agent; its memory is anonymous resident memory.
 
-| version | RAM, GiB | in use, GiB | guest writes | n | pause ms, median | longest | interval s, median | agent, % of a core | agent, MiB |
+| version | RAM, GiB | in use, GiB | dirty rate | checkpoints | pause, median, ms | pause, max, ms | interval, median, s | agent CPU, % of a core | agent memory, MiB |
 |---|---|---|---|---|---|---|---|---|---|
 `
 

@@ -44,7 +44,7 @@ func run(ctx context.Context) error {
 			return err
 		}
 	}
-	return samples.Measure(filepath.Join(root, "bench", "failover"), *appendSamples,
+	return samples.Measure(filepath.Join(root, "docs", "benchmarks", "failover"), *appendSamples,
 		func(samplesPath string) error { return measure(ctx, binary, tree, files, samplesPath) },
 		func(all []Sample) string { return report(all, versions) })
 }

@@ -19,8 +19,8 @@ func report(all []Sample, pacemakerVersions string) string {
 	if pacemakerVersions != "" {
 		fmt.Fprintf(&page, pacemakerHead, pacemakerVersions)
 	}
-	page.WriteString("\n| power cut to the guest's answer | n | median | p99 | max | median to ours | over HTTP | own record | work in memory lost, median (max) |\n" +
-		"|---|---|---|---|---|---|---|---|---|\n")
+	page.WriteString("\n| configuration | power cuts | downtime, median | downtime, p99 | downtime, max | median relative to vmctl | until an HTTP response, median | until the guest's own datagram, median | lost work, median | lost work, max |\n" +
+		"|---|---|---|---|---|---|---|---|---|---|\n")
 	base := median(samplesOf(all, vmctl), answer)
 	for _, contestant := range contestants {
 		list := samplesOf(all, contestant)
@@ -28,10 +28,10 @@ func report(all []Sample, pacemakerVersions string) string {
 			continue
 		}
 		all := values(list, answer)
-		lost := "all of it"
+		lost := "all | all"
 		if contestant == vmctl || contestant == vmctlShortLease {
 			work := values(list, func(s Sample) float64 { return s.Lost })
-			lost = fmt.Sprintf("%.2f (%.2f)", quantile(work, 0.5), quantile(work, 1))
+			lost = fmt.Sprintf("%.2f | %.2f", quantile(work, 0.5), quantile(work, 1))
 		}
 		fmt.Fprintf(&page, "| %s | %d | %.2f | %.2f | %.2f | %.1fx | %.2f | %.2f | %s |\n", contestant, len(list), quantile(all, 0.5), quantile(all, 0.99), quantile(all, 1),
 			quantile(all, 0.5)/base, median(list, func(s Sample) float64 { return s.HTTP }), median(list, func(s Sample) float64 { return s.Record }), lost)
@@ -40,7 +40,7 @@ func report(all []Sample, pacemakerVersions string) string {
 	for _, s := range all {
 		runs[s.Run] = true
 	}
-	fmt.Fprintf(&page, "\nTimes are in seconds, from %d power cuts in %d invocations. p99 is the nearest rank, which is the maximum for fewer than 100 samples.\n"+
+	fmt.Fprintf(&page, "\nTimes are in seconds, from %d power cuts in %d run(s). p99 is the nearest rank, which is the maximum for fewer than 100 samples.\n"+
 		"Other load on the machine slows every configuration down; the rows for vCPU wait time below show by how much.\n", len(all), len(runs))
 	page.WriteString(phaseTable(all))
 	return page.String()
@@ -51,10 +51,10 @@ const head = `# Failover
 This page shows a guest's downtime when its host loses power. Downtime lasts from just before the first process is killed until
 an external client receives a UDP reply (it probes every 20 ms). Command: ` + "`make bench-failover`" + `.
 Everything runs on one machine. Hosts are namespaces, and guests are emulated (TCG) with one vCPU. vmctl's guest has 4 GiB, of which
-3.4 GiB hold data; Pacemaker's guest has 128 MB.
+3.4 GiB hold data. *Lost work* is the run time that the failover rolled back.
 
 *vmctl*: rounds alternate between the default lease of 2 s and a lease of 0.5 s (` + "`vmctl ha timing 0.5s`" + `). The cluster has a witness, the guest has protection resume,
-and the power is cut at a random point between two checkpoints. The guest **resumes** with its memory, which its token proves. It never ran
+and the power is cut at a random point between two checkpoints. The guest **resumes** with its memory, which a token in its RAM proves. It never ran
 on both hosts at once.
 `
 
@@ -111,7 +111,7 @@ var vcpuPhases = []phase{
 // phaseTable renders the duration of each failover phase.
 func phaseTable(all []Sample) string {
 	var out strings.Builder
-	out.WriteString("\n## Where the time goes\n\n| | stretch | median | max |\n|---|---|---|---|\n")
+	out.WriteString("\n## Where the time goes\n\n| configuration | phase | median, s | max, s |\n|---|---|---|---|\n")
 	for _, contestant := range contestants {
 		list := samplesOf(all, contestant)
 		if len(list) == 0 {

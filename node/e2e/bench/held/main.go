@@ -20,7 +20,7 @@ var (
 	requestDuration = flag.Duration("span", 3*time.Second, "how long to send requests in each measurement")
 	onlyPattern     = flag.String("only", "", "measure only guests whose description, such as \"1 CPU, 0 MB/s\", matches this regexp")
 	appendSamples   = flag.Bool("append", false, "keep the existing samples")
-	out             = flag.String("out", "bench/held", "path of the report, without .md")
+	out             = flag.String("out", "docs/benchmarks/held", "path of the report, without .md")
 )
 
 func main() {

@@ -14,13 +14,13 @@ import (
 // fourth guest does, and are stored in Sample.Beside.
 const (
 	fourGuestsPart  = "four guests"
-	neighbourPaused = "stands still"
-	neighbourBusy   = "changes 50 MB of memory a second"
+	neighbourPaused = "paused"
+	neighbourBusy   = "dirties 50 MB/s"
 	// neighbourUnprotected isolates the cost of the fourth guest's workload from that of its
 	// checkpoints.
-	neighbourUnprotected = "does the same without protection"
+	neighbourUnprotected = "dirties 50 MB/s, unprotected"
 	// allQuiet is measured in a separate lab.
-	allQuiet = "is quiet too, and all have 4 GiB"
+	allQuiet = "serves a client too; all have 4 GiB"
 )
 
 var names, addresses = []string{"one", "two", "three", "wild"}, []string{"10.77.0.51", "10.77.0.52", "10.77.0.53", "10.77.0.54"}

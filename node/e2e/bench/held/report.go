@@ -27,14 +27,14 @@ type Sample struct {
 	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing
 }
 
-const head = `# Output buffering
+const head = `# Fault tolerance: output buffering
 
 One client sends sequential requests to a guest over one TCP connection, then downloads 4 MB and uploads 4 MB. With ` + "`ft`" + ` each
 packet from the guest is buffered until the peer has a checkpoint that contains it. All settings alternate on one guest. Command:
 ` + "`make bench-ft`" + `. Everything runs on one machine with two CPUs. Hosts are namespaces, and the guest is emulated (TCG). The 4 GiB guest has
-3.4 GiB in use. "75 %" means ` + "`--max-slowdown 75`" + `. Medians.
+3.4 GiB in use. "75 %" means ` + "`--max-slowdown 75`" + `. Values are medians.
 
-| CPUs | RAM | guest changes | protection | n | answer, ms | p99, ms | answers a second | out, MB/s | in, MB/s | agent, of a core | link, MB/s |
+| vCPUs | RAM | dirty rate | protection, latency setting | runs | latency, ms | latency, p99, ms | requests/s | download, MB/s | upload, MB/s | agent CPU, of a core | link traffic, MB/s |
 |---|---|---|---|---|---|---|---|---|---|---|---|
 `
 
@@ -52,27 +52,27 @@ const fourGuestsHead = `
 All four guests have ` + "`ft`" + ` and run on one host. Three guests each serve one client, while the fourth generates one CPU's worth of load. In the last row all
 four guests serve a client and have 1.5 GiB in use.
 
-| latency | the fourth | n | answer, ms | 1 of 100, ms |
+| latency setting | fourth guest | samples | latency, ms | latency, p99, ms |
 |---|---|---|---|---|
 `
 
 const publishedResults = `
-## What others publish
+## Published figures of other systems
 
-On other hardware, and none of it for emulated guests:
+These figures come from other hardware, and none is for emulated guests.
 
-| | holds back | published |
+| system | buffers | published behaviour |
 |---|---|---|
-| [Remus](https://www.usenix.org/legacy/event/nsdi08/tech/full_papers/cully/cully_html/index.html) (Xen) | all output until the next checkpoint is there | up to 40 checkpoints a second, so 25 ms and the way to the other host |
-| [COLO](https://documents.pub/document/colo-coarse-grained-lock-stepping-virtual-machines-for-sm2283paperssocc13pdf.html) (Xen, QEMU) | only packets in which two running copies differ | checkpoints when they do; it takes the processors twice |
-| [vSphere FT](https://docs.vmware.com/en/VMware-vSphere/8.0/vsphere-availability/GUID-6F893381-BD0B-4825-B4CD-414854A9D9D9.html) | all output until the next checkpoint is there | "on the order of milliseconds" on a link of 10 Gbit/s; in [normal operation](https://knowledge.broadcom.com/external/article/406486/increased-network-latency-in-vmware-ft-v.html) less than 1 to about 100 ms |
+| [Remus](https://www.usenix.org/legacy/event/nsdi08/tech/full_papers/cully/cully_html/index.html) (Xen) | all output until the secondary has the next checkpoint | up to 40 checkpoints per second, which adds 25 ms plus the transfer time |
+| [COLO](https://documents.pub/document/colo-coarse-grained-lock-stepping-virtual-machines-for-sm2283paperssocc13pdf.html) (Xen, QEMU) | only packets in which two running copies differ | takes a checkpoint when the copies diverge; needs twice the CPU time |
+| [vSphere FT](https://docs.vmware.com/en/VMware-vSphere/8.0/vsphere-availability/GUID-6F893381-BD0B-4825-B4CD-414854A9D9D9.html) | all output until the secondary has the next checkpoint | "on the order of milliseconds" on a link of 10 Gbit/s; in [normal operation](https://knowledge.broadcom.com/external/article/406486/increased-network-latency-in-vmware-ft-v.html) less than 1 to about 100 ms |
 `
 
 // report renders the samples as a Markdown page.
 func report(all []Sample) string {
 	var page, times strings.Builder
 	page.WriteString(head)
-	fmt.Fprintf(&times, "| CPUs | RAM | guest changes | protection | a second | %s |\n|---|---|---|---|---|%s\n", strings.Join(steps, " | "), strings.Repeat("---|", len(steps)))
+	fmt.Fprintf(&times, "| vCPUs | RAM | dirty rate | protection, latency setting | checkpoints/s | %s |\n|---|---|---|---|---|%s\n", strings.Join(steps, " | "), strings.Repeat("---|", len(steps)))
 	for _, k := range guestConfigs {
 		for _, w := range protections {
 			pick := func(value func(Sample) float64) []float64 {

@@ -20,7 +20,7 @@ var (
 	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
 	only          = flag.String("only", "", "measure only these methods, loads or links (semicolon-separated), such as \"QEMU\" or \"idle\"")
-	out           = flag.String("out", "bench/migrate", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/migrate", "path of the report, without .md")
 )
 
 func main() {

@@ -28,29 +28,18 @@ A running guest is migrated to the other host, alternately by QEMU's native ` + 
 ` + "`make bench-migrate`" + `. Everything runs on one machine with two CPUs. Hosts are namespaces. The Linux guests (TCG, 224 MB, one vCPU)
 send %d datagrams per second. The idle guest has 92 MB of memory that compresses to half, and writes one durable record per second. The
 busy guest has 64 MB of such memory and 32 MB of incompressible memory, and writes 100 records per second. The idle guests of 1 and 4 GiB
-use 840 and 3,400 MB. Values are medians. The *gap* is the downtime, during which no datagram arrived. *Lost* counts guests that hung before
+use 840 and 3,400 MB. Values are medians. *Downtime* lasts from the last datagram of the source to the first of the destination. *Lost* counts guests that hung before
 or after a migration, or rebooted; these runs are excluded from the other columns. QEMU can miss pages that an emulated CPU writes during the copy.
 
-| way | what the total has |
+| method | what the total time includes |
 |---|---|
 | QEMU | starting the destination QEMU and copying the memory. *Without start* excludes the startup. Both hosts already have the disk and kernel; nothing is encrypted |
 | vmctl, protected | sending the changes since the last checkpoint |
 | vmctl, disks there | the same as QEMU, plus compatibility checks and comparing disk, kernel and initrd. The guest is not protected |
 | vmctl, not protected | the same, but the peer has no files yet, so disk, kernel and initrd (37 MB) are sent |
 
-| guest changes | link | way | n | lost | total, ms | of QEMU's | without start, ms | gap, ms | longest | of QEMU's | memory sent, MB |
+| guest load | link | method | runs | lost | total, ms | total relative to QEMU | total without start, ms | downtime, ms | downtime, max, ms | downtime relative to QEMU | memory sent, MB |
 |---|---|---|---|---|---|---|---|---|---|---|---|
-`
-
-const tail = `
-## Missed goals compared with QEMU
-
-| wanted | what is in the way |
-|---|---|
-| protected: a fifth of QEMU's total | every migration has a fixed cost of 0.1 s: checks on both hosts, the final checkpoint and the switchover |
-| not protected: 0.6 of QEMU's total on 1 Gbit/s | the small guests compress to 0.56 at best, and disk, kernel and initrd add 0.22 |
-| not protected: no longer than QEMU | the memory is hashed, compressed and encrypted, while both hosts and the guest share two CPUs |
-| no more downtime than QEMU | persisting the final checkpoint and the new owner on both hosts takes 40 ms, and loading the device state 30 ms. The rest also applies to QEMU: TCG retranslates the guest's code |
 `
 
 // report renders the samples as a Markdown page.
@@ -83,6 +72,5 @@ func report(all []Sample) string {
 			}
 		}
 	}
-	page.WriteString(tail)
 	return page.String()
 }

@@ -16,7 +16,7 @@ var (
 	rounds        = flag.Int("rounds", 10, "power cuts with resume and ft (a quarter as many with restart); 0 with -append only regenerates the report")
 	level         = flag.String("level", "", "measure only this protection level")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
-	out           = flag.String("out", "bench/postgres", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/postgres", "path of the report, without .md")
 )
 
 var (

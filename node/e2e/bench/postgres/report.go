@@ -31,10 +31,10 @@ const head = `# PostgreSQL
 A PostgreSQL server from Debian's packages runs in a protected guest. Four external clients (psql) commit continuously, each over one
 connection, while the guest's host loses power. Command: ` + "`make bench-postgres`" + `. Everything runs on one machine with two CPUs.
 Hosts are namespaces, and the guest is emulated (TCG, one vCPU). The guest has 4 GiB, and pgbench's 1.9 GiB of tables are in its page cache.
-Times are in seconds. *Back* is when the guest runs again or, with
-` + "`restart`" + ` when the server answers.
+Times are in seconds. *Downtime* ends when the guest runs again or, with ` + "`restart`" + `, when the server answers. The time until a
+connection is reset, and until a surviving connection commits again, counts from then.
 
-| protection | power cuts | cut until back: median | connections reset after that | the last of them | next commit on the others: the last | rows left locked | known commits lost | cuts that lost some | oldest lost commit before the cut |
+| protection | power cuts | downtime, median | connections reset | time until reset, max | time until next commit, max | rows left locked | acknowledged commits lost | power cuts that lost commits | age of the oldest lost commit |
 |---|---|---|---|---|---|---|---|---|---|
 `
 
@@ -75,7 +75,7 @@ func report(all []Sample) string {
 		"\n" +
 		"`pgbench` runs alone for 15 s with its default transaction of seven round trips.\n" +
 		"\n" +
-		"| protection | clients | transactions a second |\n" +
+		"| protection | clients | transactions/s |\n" +
 		"|---|---|---|\n")
 	for _, level := range levels {
 		for _, n := range pgbenchClients {

@@ -19,11 +19,11 @@ import (
 // The replication methods, called arms as in an experiment. The values are stored in Sample.Arm.
 const (
 	armNone        = "not replicated"
-	armLocalMirror = "written twice here"
+	armLocalMirror = "local mirror"
 	armQEMUMirror  = "QEMU's mirror"
-	armProxied     = "QEMU's mirror, copied on"
-	armVmctl       = "ours"
-	armOtherBuild  = "ours, another build"
+	armProxied     = "QEMU's mirror through a proxy"
+	armVmctl       = "vmctl"
+	armOtherBuild  = "vmctl, another build"
 )
 
 // diskSize returns the size in bytes of the disk for the block-layer measurement.

@@ -1,6 +1,6 @@
 // Command replication measures the write overhead of disk replication. It alternates on one machine
 // between an unreplicated disk, QEMU's own mirror job and vmctl's replicator, and writes
-// bench/replication.md. Run it with `make bench-replication`.
+// docs/benchmarks/replication.md. Run it with `make bench-replication`.
 //
 // It measures at two levels: inside a real guest, and at the block layer, where a slow emulated CPU
 // cannot mask the overhead. For the latter, QEMU's block layer runs in qemu-storage-daemon and an

@@ -16,8 +16,8 @@ import (
 
 // Additional arms for the measurement inside a guest.
 const (
-	armRestart = "ours, restart"
-	armResume  = "ours, resume"
+	armRestart = "vmctl, restart"
+	armResume  = "vmctl, resume"
 )
 
 // sqliteLoad runs SQLite transactions instead of single writes; see packaging/testguest/burden.

@@ -22,7 +22,7 @@ var (
 	size          = flag.Int64("size", 256, "disk size in MiB for the block-layer measurement")
 	dir           = flag.String("dir", "/dev/shm", "directory for the disks; tmpfs shows the highest relative cost of replication")
 	part          = flag.String("part", "", "measure only at the block layer (blocks) or only inside a guest (guest)")
-	out           = flag.String("out", "bench/replication", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/replication", "path of the report, without .md")
 	otherBuild    = flag.String("against", "", "another build of this program, whose primary and secondary are measured too")
 	armPattern    = flag.String("ways", "", "measure only these replication methods (a regular expression)")
 	loadPattern   = flag.String("loads", "", "only these loads (a regular expression)")

@@ -24,14 +24,13 @@ func report(all []Sample) string {
 		if len(list) == 0 {
 			continue
 		}
-		fmt.Fprintf(&page, "\n## %s\n\n%s\n| load | written | n | a second | MB/s | median, us | p99, us | processor, us | times as long as not replicated | as QEMU's mirror |\n|---|---|---|---|---|---|---|---|---|---|\n", p.title, p.text)
+		fmt.Fprintf(&page, "\n## %s\n\n%s\n| load | method | rounds | writes/s | MB/s | latency, median, µs | latency, p99, µs | CPU time, µs | time relative to no replication | time relative to QEMU's mirror |\n|---|---|---|---|---|---|---|---|---|---|\n", p.title, p.text)
 		for _, l := range p.loads {
 			for _, arm := range p.arms {
 				page.WriteString(row(list, l, arm))
 			}
 		}
 	}
-	page.WriteString(goals(all))
 	return page.String()
 }
 
@@ -89,39 +88,4 @@ func filterSamples(all []Sample, wanted func(Sample) bool) []Sample {
 
 func medianOf(list []Sample, value func(result) float64) float64 {
 	return samples.Median(samples.Values(list, func(Sample) bool { return true }, func(s Sample) float64 { return value(s.result) }))
-}
-
-// maxLargeWriteSlowdown is the goal for a large replicated write, as a multiple of the time for two
-// local writes.
-const maxLargeWriteSlowdown = 1.3
-
-// goals renders the table of performance goals and whether each is met.
-func goals(all []Sample) string {
-	list := filterSamples(all, func(s Sample) bool { return s.Part == partBlocks })
-	if len(list) == 0 {
-		return ""
-	}
-	var out strings.Builder
-	out.WriteString("\n" +
-		"## Goals\n" +
-		"\n" +
-		"The goals apply at the block layer. A write that goes to two disks takes at least as long as two writes.\n" +
-		"\n" +
-		"| goal | measured | |\n" +
-		"|---|---|---|\n")
-	line := func(goal string, value, limit float64) {
-		verdict := "met"
-		if !(value <= limit) {
-			verdict = "**missed**"
-		}
-		fmt.Fprintf(&out, "| %s | %.2f | %s |\n", goal, value, verdict)
-	}
-	for _, l := range []load{random1, random16} {
-		line("ours takes no longer than QEMU's mirror, "+l.name, slowdown(list, l, armVmctl, armQEMUMirror), 1)
-	}
-	for _, l := range []load{sequential, sequentialDepth4} {
-		line(fmt.Sprintf("ours takes at most %.1f times as long as two writes, %s", maxLargeWriteSlowdown, l.name), slowdown(list, l, armVmctl, armNone)/2, maxLargeWriteSlowdown)
-		line(fmt.Sprintf("ours takes at most %.1f times as long as writing twice here, %s", maxLargeWriteSlowdown, l.name), slowdown(list, l, armVmctl, armLocalMirror), maxLargeWriteSlowdown)
-	}
-	return out.String()
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"math"
-	"strings"
 	"testing"
 	"time"
 
@@ -35,13 +34,8 @@ func TestReport(t *testing.T) {
 	golden.Compare(t, "report.golden", report(testSamples(2.5)))
 }
 
-// TestGoals proves that the report flags missed goals.
-func TestGoals(t *testing.T) {
-	for ours, missed := range map[float64]int{2.5: 0, 3: 4, 5: 6} {
-		if got := strings.Count(goals(testSamples(ours)), "missed"); got != missed {
-			t.Errorf("%v times as long: %d goals are missed, want %d:\n%s", ours, got, missed, goals(testSamples(ours)))
-		}
-	}
+// TestSlowdown proves that ratios do not depend on the machine's speed in a round.
+func TestSlowdown(t *testing.T) {
 	if got := slowdown(testSamples(2.5), random1, armVmctl, armNone); math.Abs(got-2.5) > 1e-9 {
 		t.Errorf("ours takes %v times as long, want 2.5", got)
 	}

@@ -15,22 +15,22 @@ Each round runs every replication method, in rotating order. Values are medians 
 and ratios compare samples from the same round.
 
 - *not replicated*: the disk alone.
-- *written twice here*: QEMU's write-blocking mirror to a second local file, without a network. This is the cost of a second write.
+- *local mirror*: QEMU's write-blocking mirror to a second local file, without a network. This is the cost of a second write.
 - *QEMU's mirror*: the same mirror to qemu-storage-daemon (NBD over unencrypted TCP), which has no undo log and cannot roll back to a checkpoint.
-- *QEMU's mirror, copied on*: the same, through a proxy that only forwards bytes. This is the cost of an extra process in the data path, which
+- *QEMU's mirror through a proxy*: the same, through a proxy that only forwards bytes. This is the cost of an extra process in the data path, which
   vmctl needs too, without encryption, undo log or timeouts.
-- *ours*: the mirror to vmctl's replicator, and mutual TLS from there to the peer. The peer keeps the undo log and commits two markers per second.
+- *vmctl*: the mirror to vmctl's replicator, and mutual TLS from there to the peer. The peer keeps the undo log and commits two markers per second.
 
 No method forwards a guest's flush to the secondary. See [replication-notes.md](replication-notes.md) for CPU profiles.
 `
 
 const blocksText = `qemu-storage-daemon runs QEMU's block layer with the block graph of a guest's disk (256 MiB). An NBD client on a Unix socket takes the place
-of the disk device, and vmctl's primary and secondary run as separate processes. No guest CPU time is included. *processor* is the CPU time
+of the disk device, and vmctl's primary and secondary run as separate processes. No guest CPU time is included. *CPU time* is
 per write, summed over all these processes.
 `
 
 const guestText = `vmctl runs in two namespaces connected by a switch. A Linux guest (TCG, 128 MB, one vCPU) writes to its second disk with O_DIRECT and
 O_DSYNC, so each operation is a write and a flush. sqlite is Debian's, with a write-ahead log and synchronous=FULL; a transaction inserts one
-row and updates a random one of 20,000. *ours, restart* replicates only the disks. *ours, resume* also takes two checkpoints per second, and
+row and updates a random one of 20,000. *vmctl, restart* replicates only the disks. *vmctl, resume* also takes two checkpoints per second, and
 the results include their pauses. Rates are measured by the host's clock, latencies by the guest's.
 `

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -19,7 +18,7 @@ var (
 	sizes         = flag.String("gib", "2,20", "GiB of data on the guest's disk")
 	versions      = flag.String("versions", release+","+current, "versions to measure")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
-	out           = flag.String("out", "bench/resync", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/resync", "path of the report, without .md")
 )
 
 const release, current = "release", "current"
@@ -88,33 +87,25 @@ func measure(ctx context.Context, binary string, sample Sample, samplesPath stri
 	return nil
 }
 
+// report renders the samples as a Markdown page.
 func report(all []Sample) string {
-	column := func(s Sample) string { return fmt.Sprintf("%s, %d GiB", s.Version, s.GiB) }
-	var columns []string
-	for _, s := range all {
-		if !slices.Contains(columns, column(s)) {
-			columns = append(columns, column(s))
-		}
-	}
 	var page strings.Builder
 	fmt.Fprintf(&page, `# Resync
 
-`+"`make bench-resync`"+` writes this page. A guest with protection `+"`restart`"+` has a disk full of random data, and writes 290 blocks
-of 4 KiB a second to %d MiB of it. Both images are dropped from the page cache before each event. A cell has the seconds from the
-moment when both agents and the guest run until the replica is complete, the MiB that both hosts have read from files and sockets,
-and the MiB that the resync has sent. Each event is measured once. The release is 74ae0454.
+This page shows how long a guest is unprotected after an event, and how much I/O the resync needs. The guest has protection restart and a disk
+full of random data, and writes 290 blocks of 4 KiB per second to %d MiB of that disk. Both images are dropped from the page cache before each
+event. The time runs from when both agents and the guest are running until the replica is in sync. *Read* counts what both hosts read from
+files and sockets. Each event is measured once. The version *release* is 74ae0454. Command: `+"`make bench-resync`"+`.
 
-| event | %s |
-|---|%s
-`, writtenBytes>>20, strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
+| event | version | data, GiB | time until in sync, s | read, MiB | sent, MiB |
+|---|---|---|---|---|---|
+`, writtenBytes>>20)
 	for _, e := range events {
-		cells := make([]string, len(columns))
 		for _, s := range all {
 			if s.Event == e.name {
-				cells[slices.Index(columns, column(s))] = fmt.Sprintf("%.1f s, %d, %d", s.Seconds, s.Read>>20, s.Sent>>20)
+				fmt.Fprintf(&page, "| %s | %s | %d | %.1f | %d | %d |\n", e.name, s.Version, s.GiB, s.Seconds, s.Read>>20, s.Sent>>20)
 			}
 		}
-		fmt.Fprintf(&page, "| %s | %s |\n", e.name, strings.Join(cells, " | "))
 	}
 	return page.String()
 }

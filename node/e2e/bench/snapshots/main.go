@@ -25,7 +25,7 @@ var (
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
 	onlySize      = flag.Int("only", 0, "measure only the guest with this much RAM in MiB")
 	skipLibvirt   = flag.Bool("alone", false, "do not measure libvirt")
-	out           = flag.String("out", "bench/snapshots", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/snapshots", "path of the report, without .md")
 )
 
 // memorySizes lists the guests' RAM sizes in MiB. Each guest fills half of its RAM with data.

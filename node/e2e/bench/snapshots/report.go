@@ -35,17 +35,28 @@ A running guest is saved with its memory, half of which holds data, and then res
 "virsh save" does not save disks, and the guest stays stopped until it is restored.
 "5 % changed" means that the guest has rewritten 5 % of its memory in scattered runs of 256 KiB, as programs and the page cache do. Scattered
 single pages would add more data, because each one stores the surrounding 64 KiB.
-The guest sends 100 datagrams per second. *First word* is the time from the restore command to the first datagram, and *answers* is the time
-to the response to an HTTP request sent after that.
-Everything runs on one machine with two CPUs, with Linux guests (TCG, one vCPU). Command: ` + "`make bench-snapshot`" + `. Medians (longest), in ms.
+Everything runs on one machine with two CPUs, with Linux guests (TCG, one vCPU). Command: ` + "`make bench-snapshot`" + `.
+Times are in milliseconds. Values are medians unless marked as max.
 
-| memory | way | n | stands still | of savevm's | total | of a first one | MB added | first word | of loadvm's | answers | of loadvm's |
-|---|---|---|---|---|---|---|---|---|---|---|---|
+## Taking a snapshot
+
+| memory | method | runs | pause | pause, max | pause relative to savevm | total | total, max | total relative to a first snapshot | space added, MB |
+|---|---|---|---|---|---|---|---|---|---|
+`
+
+const restoreHead = `
+## Restoring a snapshot
+
+The guest sends 100 datagrams per second. Times run from the restore command to the first datagram, and to the response to an HTTP request
+sent after that.
+
+| memory | method | runs | first datagram | first datagram, max | relative to loadvm | HTTP response | HTTP response, max | relative to loadvm |
+|---|---|---|---|---|---|---|---|---|
 `
 
 // report renders the samples as a Markdown page.
 func report(all []Sample) string {
-	var page strings.Builder
+	var page, restores strings.Builder
 	page.WriteString(head)
 	for _, memory := range memorySizes {
 		pick := func(method string, value func(Sample) float64) []float64 {
@@ -57,23 +68,23 @@ func report(all []Sample) string {
 			if n == 0 {
 				continue
 			}
-			cell := func(value func(Sample) float64) string {
+			cells := func(value func(Sample) float64) string {
 				list := pick(method, value)
-				return fmt.Sprintf("%.0f (%.0f)", samples.Median(list), samples.Quantile(list, 1))
+				return fmt.Sprintf("%.0f | %.0f", samples.Median(list), samples.Quantile(list, 1))
 			}
 			ratio := func(value func(Sample) float64, other string) string {
 				return fmt.Sprintf("%.2f", samples.Median(pick(method, value))/samples.Median(pick(other, value)))
 			}
-			first, restoreCells := "-", "- | - | - | -"
+			row, first := fmt.Sprintf("| %d MiB | %s | %d |", memory, method, n), "-"
 			if method == byVmctlIncremental {
 				first = ratio(total, byVmctl)
 			} else {
 				firstDatagram := func(s Sample) float64 { return s.Word }
-				restoreCells = strings.Join([]string{cell(firstDatagram), ratio(firstDatagram, bySavevm), cell(restore), ratio(restore, bySavevm)}, " | ")
+				fmt.Fprintf(&restores, "%s %s | %s | %s | %s |\n", row, cells(firstDatagram), ratio(firstDatagram, bySavevm), cells(restore), ratio(restore, bySavevm))
 			}
-			fmt.Fprintf(&page, "| %d MiB | %s | %d | %s | %s | %s | %s | %.1f | %s |\n", memory, method, n, cell(pause), ratio(pause, bySavevm), cell(total), first,
-				samples.Median(pick(method, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })), restoreCells)
+			fmt.Fprintf(&page, "%s %s | %s | %s | %s | %.1f |\n", row, cells(pause), ratio(pause, bySavevm), cells(total), first,
+				samples.Median(pick(method, func(s Sample) float64 { return float64(s.Bytes) / 1e6 })))
 		}
 	}
-	return page.String()
+	return page.String() + restoreHead + restores.String()
 }

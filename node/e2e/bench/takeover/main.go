@@ -17,7 +17,7 @@ var (
 	rounds        = flag.Int("rounds", 30, "number of rounds; a round is one power cut with a standby and one without")
 	timeBudget    = flag.Duration("for", time.Hour, "start no new round after this time; continue later with -append")
 	appendSamples = flag.Bool("append", false, "keep the existing samples")
-	out           = flag.String("out", "bench/takeover", "path of the report, without .md")
+	out           = flag.String("out", "docs/benchmarks/takeover", "path of the report, without .md")
 )
 
 func main() {

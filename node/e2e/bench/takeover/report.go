@@ -26,7 +26,7 @@ The guest resumes in a pre-started QEMU (*standby: true*, the default) or in a Q
 differs, and the two settings alternate on one guest. Command: ` + "`make bench-takeover`" + `. Everything runs on one
 machine with two CPUs. Hosts are namespaces. The Linux guest (TCG, 128 MB, one vCPU) sends %d datagrams per second. Times are in milliseconds.
 
-| | n | lease's end to the first output: median | p90 | longest | of it until it was let run: median | longest | after that, until the output: median |
+| QEMU on the peer | failovers | until first output, median | until first output, p90 | until first output, max | until resumed, median | until resumed, max | from resume to output, median |
 |---|---|---|---|---|---|---|---|
 `
 

@@ -29,7 +29,7 @@ var (
 	cores  = flag.Int("cores", 100, "number of pairs with real lease cores; the others send steady-state heartbeats")
 	guests = flag.Int("guests", 3, "guests per pair")
 	binary = flag.String("binary", "", "vmctl binary to measure instead of building this tree")
-	out    = flag.String("out", "bench/witness.md", "path of the report, or - for none")
+	out    = flag.String("out", "docs/benchmarks/witness.md", "path of the report, or - for none")
 )
 
 func main() {
