@@ -141,9 +141,15 @@ func TestNoTestSkips(t *testing.T) {
 	}
 }
 
-// goFiles lists the module's Go files. It walks the file system rather than asking git, so that a
-// new file invalidates the `go test` cache.
-func goFiles(t *testing.T) (files []string) {
+// goFiles lists the module's Go files.
+func goFiles(t *testing.T) []string {
+	t.Helper()
+	return sourceFiles(t, ".go")
+}
+
+// sourceFiles lists the module's files with the given suffix, at any depth. It walks the file system
+// rather than asking git, so that a new file invalidates the `go test` cache.
+func sourceFiles(t *testing.T, suffix string) (files []string) {
 	t.Helper()
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
 		switch {
@@ -151,7 +157,7 @@ func goFiles(t *testing.T) (files []string) {
 			return err
 		case entry.IsDir() && (path == "dist" || path != "." && strings.HasPrefix(entry.Name(), ".")):
 			return fs.SkipDir
-		case entry.Type().IsRegular() && strings.HasSuffix(path, ".go"):
+		case entry.Type().IsRegular() && strings.HasSuffix(path, suffix):
 			files = append(files, path)
 		}
 		return nil

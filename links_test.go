@@ -12,18 +12,10 @@ import (
 	"unicode"
 )
 
-// TestLinks checks that every relative link in the documentation leads to an existing file and
+// TestLinks checks that every relative link in a Markdown file leads to an existing file and
 // anchor.
 func TestLinks(t *testing.T) {
-	var pages []string
-	for _, pattern := range []string{"README.md", "CHANGELOG.md", "docs/*.md", "ha/*.md", "bench/*.md"} {
-		found, err := filepath.Glob(pattern)
-		if err != nil {
-			t.Fatal(err)
-		}
-		pages = append(pages, found...)
-	}
-	for _, page := range pages {
+	for _, page := range sourceFiles(t, ".md") {
 		for _, bad := range deadLinks(t, page) {
 			t.Error(bad)
 		}

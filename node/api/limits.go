@@ -14,7 +14,7 @@ import (
 )
 
 // Lanes holds separate admission queues for three classes of calls, so that a flood in one class
-// does not delay the others. docs/limits.md documents the limits.
+// does not delay the others. docs/reference/limits.md documents the limits.
 type Lanes struct {
 	Reads   *throttle.Lane
 	Streams *throttle.Lane // events, logs, serial consoles and VNC

@@ -199,7 +199,7 @@ func (m *mailer) compose(d Delivery) []byte {
 		fmt.Fprintf(text, "Not sent before this message: %d equal events, and %d that were lost.\n", d.Repeated, d.Dropped)
 	}
 	if d.State == AlarmOn {
-		fmt.Fprintf(text, "What to do: /usr/share/doc/vmctl/docs/alarms.md, under %s.\n", d.Kind)
+		fmt.Fprintf(text, "What to do: /usr/share/doc/vmctl/docs/reference/alarms.md, under %s.\n", d.Kind)
 	}
 	_ = text.Close() // writes to a bytes.Buffer cannot fail
 	return message.Bytes()

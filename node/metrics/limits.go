@@ -8,7 +8,8 @@ import (
 	"vmctl/node/throttle"
 )
 
-// limit applies the limits in docs/limits.md to the server, and returns the listener to serve.
+// limit applies the limits in docs/reference/limits.md to the server, and returns the listener to
+// serve.
 func limit(server *http.Server, listener net.Listener) net.Listener {
 	next := server.Handler
 	lane := throttle.NewLane(throttle.Limits{

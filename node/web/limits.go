@@ -9,7 +9,7 @@ import (
 	"vmctl/node/throttle"
 )
 
-// The limits in this file are documented in docs/limits.md.
+// The limits in this file are documented in docs/reference/limits.md.
 const (
 	queueTimeout = 5 * time.Second
 	// refusalDelay slows down clients that ignore Retry-After.

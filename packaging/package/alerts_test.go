@@ -28,7 +28,7 @@ func TestReferencedMetricsExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	name := regexp.MustCompile(`vmctl_[a-z_]+`)
-	for _, file := range []string{"files/alerts.yml", "files/dashboard.json", "../../docs/metrics.md"} {
+	for _, file := range []string{"files/alerts.yml", "files/dashboard.json", "../../docs/guides/monitoring.md"} {
 		data, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)

@@ -1,6 +1,7 @@
 package packages
 
 import (
+	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -10,7 +11,7 @@ import (
 	"testing"
 )
 
-// commonFiles maps the paths in both packages, except for docs/*.md, to their modes.
+// commonFiles maps the paths in both packages, except for those below docs/, to their modes.
 var commonFiles = map[string]string{
 	"/etc/needrestart/conf.d/vmctl.conf":            "-rw-r--r--",
 	"/etc/vmctl/":                                   "drwxr-xr-x",
@@ -36,13 +37,20 @@ var commonFiles = map[string]string{
 // expectedFiles returns commonFiles plus the documentation files in the sources.
 func expectedFiles(t *testing.T) map[string]string {
 	t.Helper()
-	pages, err := filepath.Glob(filepath.Join(sharedBuild(t).sources, "docs", "*.md"))
+	want := maps.Clone(commonFiles)
+	err := fs.WalkDir(os.DirFS(sharedBuild(t).sources), "docs", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir():
+			want["/usr/share/doc/vmctl/"+name+"/"] = "drwxr-xr-x"
+		case !strings.HasPrefix(entry.Name(), "."):
+			want["/usr/share/doc/vmctl/"+name] = "-rw-r--r--"
+		}
+		return nil
+	})
 	if err != nil {
 		t.Fatal(err)
-	}
-	want := maps.Clone(commonFiles)
-	for _, page := range pages {
-		want["/usr/share/doc/vmctl/docs/"+filepath.Base(page)] = "-rw-r--r--"
 	}
 	return want
 }

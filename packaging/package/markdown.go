@@ -1,7 +1,9 @@
 package packages
 
 import (
+	"cmp"
 	"fmt"
+	"io/fs"
 	"os"
 	"path"
 	"path/filepath"
@@ -10,38 +12,45 @@ import (
 	"strings"
 )
 
-// stageDocs copies README.md, CHANGELOG.md and docs/*.md to the staging directory in their source
-// layout, so that links between them keep working. A link to a file that is not packaged is
+// stageDocs copies README.md, CHANGELOG.md and the docs tree to the staging directory in their
+// source layout, so that links between them keep working. A link to a file that is not packaged is
 // replaced by its text.
 func stageDocs(root, stage string) error {
-	names := []string{"README.md", "CHANGELOG.md"}
-	found, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
+	files := []string{"README.md", "CHANGELOG.md"}
+	var dirs []string
+	err := fs.WalkDir(os.DirFS(root), "docs", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case entry.IsDir():
+			dirs = append(dirs, name)
+		case !strings.HasPrefix(entry.Name(), "."): // skips editors' swap files
+			files = append(files, name)
+		}
+		return nil
+	})
 	if err != nil {
 		return fmt.Errorf("list the documentation files: %w", err)
 	}
-	for _, name := range found {
-		names = append(names, "docs/"+filepath.Base(name))
-	}
 	// Set the modes explicitly, regardless of the umask, because nfpm copies them into the
 	// packages.
-	docs := filepath.Join(stage, "docs")
-	if err := os.MkdirAll(docs, 0o755); err != nil {
-		return fmt.Errorf("create the documentation directory: %w", err)
+	for _, name := range dirs {
+		to := filepath.Join(stage, name)
+		if err := cmp.Or(os.MkdirAll(to, 0o755), os.Chmod(to, 0o755)); err != nil {
+			return fmt.Errorf("create a documentation directory: %w", err)
+		}
 	}
-	if err := os.Chmod(docs, 0o755); err != nil {
-		return fmt.Errorf("create the documentation directory: %w", err)
-	}
-	packaged := slices.Concat(names, []string{"LICENSE", "docs"})
-	for _, name := range names {
-		text, err := os.ReadFile(filepath.Join(root, name))
+	packaged := slices.Concat(files, dirs, []string{"LICENSE"})
+	for _, name := range files {
+		data, err := os.ReadFile(filepath.Join(root, name))
 		if err != nil {
 			return fmt.Errorf("copy a documentation file: %w", err)
 		}
-		to := filepath.Join(stage, name)
-		if err := os.WriteFile(to, []byte(stripUnpackagedLinks(string(text), path.Dir(name), packaged)), 0o644); err != nil {
-			return fmt.Errorf("copy a documentation file: %w", err)
+		if path.Ext(name) == ".md" {
+			data = []byte(stripUnpackagedLinks(string(data), path.Dir(name), packaged))
 		}
-		if err := os.Chmod(to, 0o644); err != nil {
+		to := filepath.Join(stage, name)
+		if err := cmp.Or(os.WriteFile(to, data, 0o644), os.Chmod(to, 0o644)); err != nil {
 			return fmt.Errorf("copy a documentation file: %w", err)
 		}
 	}

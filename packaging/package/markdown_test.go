@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/fstest"
 )
 
 func TestStripUnpackagedLinks(t *testing.T) {
@@ -21,6 +23,54 @@ func TestStripUnpackagedLinks(t *testing.T) {
 			t.Errorf("%q became %q, want %q", test.text, got, test.want)
 		}
 	}
+}
+
+// TestStageDocs proves that subdirectories and images are staged, that only Markdown files are
+// rewritten, and that the modes do not depend on the umask.
+func TestStageDocs(t *testing.T) {
+	const image = "\x89PNG[not](a-link)"
+	root, stage := t.TempDir(), t.TempDir()
+	err := os.CopyFS(root, fstest.MapFS{
+		"README.md":             {Data: []byte("![console](docs/images/a.png) [guides](docs/guides) [code](main.go)")},
+		"CHANGELOG.md":          {},
+		"docs/guides/a.md":      {Data: []byte("[home](../../README.md) [design](../../ha/DESIGN.md)")},
+		"docs/guides/.a.md.swp": {},
+		"docs/images/a.png":     {Data: []byte(image)},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Umask(syscall.Umask(0o077))
+	if err := stageDocs(root, stage); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]string{
+		"README.md":         "![console](docs/images/a.png) [guides](docs/guides) code",
+		"docs/guides/a.md":  "[home](../../README.md) design",
+		"docs/images/a.png": image,
+	} {
+		if got, err := os.ReadFile(filepath.Join(stage, name)); err != nil || string(got) != want {
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, want)
+		}
+	}
+	modes := map[string]string{}
+	err = fs.WalkDir(os.DirFS(stage), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return err
+		}
+		info, err := entry.Info()
+		if err == nil {
+			modes[name] = info.Mode().String()
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const dir, file = "drwxr-xr-x", "-rw-r--r--"
+	compareFiles(t, "stage", modes, map[string]string{
+		"README.md": file, "CHANGELOG.md": file, "docs": dir, "docs/guides": dir, "docs/guides/a.md": file, "docs/images": dir, "docs/images/a.png": file,
+	})
 }
 
 // TestPackagedDocLinks proves that every relative link in the packaged documentation points to a

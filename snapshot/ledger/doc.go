@@ -4,7 +4,7 @@
 // its role.
 //
 // The package identifies image files only by inode and change time. It must not depend on QEMU,
-// streams or leases. docs/resync.md describes the protocol.
+// streams or leases. docs/design/resync.md describes the protocol.
 //
 // # Invariants
 //

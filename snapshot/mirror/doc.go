@@ -66,7 +66,7 @@
 // The dirty map is never synced. It is bound to one host boot and one QEMU process, belongs on a
 // tmpfs, and is suspended while the mirrors are down. Without a usable map, or for a replica with
 // another Identity, the ledgers of both hosts determine what may differ. Without ledgers,
-// everything is compared. docs/resync.md lists the cases.
+// everything is compared. docs/design/resync.md lists the cases.
 //
 // All of this assumes that nothing else modifies either disk. Verify checks that assumption.
 //

@@ -4,7 +4,7 @@
 // A snapshot consists of streams (disks, memory) and small blobs. A stream is split into fixed-size
 // blocks that are addressed by their hashes. A block is stored once, whichever snapshot or guest it
 // belongs to, and all-zero blocks are not stored at all. Blocks are compressed in frames, and
-// frames are grouped into pack files. docs/repository.md describes the file format.
+// frames are grouped into pack files. docs/design/repository-format.md describes the file format.
 //
 // Processes that share a repository coordinate through small files in work/, called notices. A lock
 // is a non-exclusive, expiring notice that announces a writer or a prune. Other notices list

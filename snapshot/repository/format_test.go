@@ -34,7 +34,7 @@ func goldenDisk() []byte {
 }
 
 // TestGoldenRepositories checks that repositories written by an earlier version can be read, both
-// by this package and by an independent reader that follows docs/repository.md.
+// by this package and by an independent reader that follows docs/design/repository-format.md.
 func TestGoldenRepositories(t *testing.T) {
 	for name, key := range map[string]string{"plain": "", "sealed": "a key of 2026"} {
 		t.Run(name, func(t *testing.T) {

@@ -48,7 +48,7 @@ func (d sparseDisk) hashes() map[int64]Hash {
 	return names
 }
 
-// naiveRoot builds the tree block by block, as docs/repository.md describes it.
+// naiveRoot builds the tree block by block, as docs/design/repository-format.md describes it.
 func (d sparseDisk) naiveRoot() Hash {
 	list := make([]byte, (d.size+d.block-1)/d.block*hashSize)
 	for i, name := range d.hashes() {

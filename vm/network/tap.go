@@ -25,7 +25,7 @@ var (
 )
 
 // BridgeAdvice tells the user how to give a bridge an uplink.
-const BridgeAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/install.md under "Bridge"`
+const BridgeAdvice = `add the host's NIC to it, as described in /usr/share/doc/vmctl/docs/guides/production-hosts.md under "Bridge"`
 
 const tapPrefix = "vmc"
 
