@@ -385,7 +385,7 @@ func TestDivergedDisks(t *testing.T) {
 		}
 		return true
 	})
-	wantError(t, "disks of no epoch", a.RemoveKept(ctx, "web", 8, false), api.NotFound, "vm kept")
+	wantError(t, "disks of no epoch", a.RemoveKept(ctx, "web", 8, false), api.NotFound, "vm diverged")
 	if err := a.RemoveKept(ctx, "web", 7, false); err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ func (c BackupClient) RemovePlace(ctx context.Context, name string) error {
 
 func targetPath(name, rest string) (string, error) {
 	if name == "" || name == "." || name == ".." { // would change the URL path
-		return "", Errorf(NotFound, "no backup target is named %q", name).WithHint("`vmctl backup place ls` lists them.")
+		return "", Errorf(NotFound, "no backup target is named %q", name).WithHint("`vmctl backup target ls` lists them.")
 	}
 	return "/v1/backup/places/" + url.PathEscape(name) + rest, nil
 }
@@ -39,7 +39,7 @@ func targetPath(name, rest string) (string, error) {
 // Plan sets the backup schedule and retention policy for a target.
 func (c BackupClient) Plan(ctx context.Context, target string, plan BackupPlan) (out BackupPlan, err error) {
 	if target == "" {
-		return out, Errorf(Usage, "the name of the backup target is missing").WithHint("Specify it with --to. `vmctl backup place ls` lists the targets.")
+		return out, Errorf(Usage, "the name of the backup target is missing").WithHint("Specify it with --to. `vmctl backup target ls` lists the targets.")
 	}
 	path, err := targetPath(target, "/plan")
 	if err != nil {
@@ -63,7 +63,7 @@ func (c BackupClient) streamTargetCall(ctx context.Context, target, verb string,
 	if err != nil {
 		return BackupWork{}, err
 	}
-	return requireBackupDone(streamCall(ctx, c.Client, path, verb+" place "+target, options, onProgress))
+	return requireBackupDone(streamCall(ctx, c.Client, path, verb+" target "+target, options, onProgress))
 }
 
 // List returns the backups of a guest, or of all guests if vm is empty.

@@ -99,12 +99,12 @@ func (c *Catalog) target(name string) (records.BackupTarget, error) {
 		return all[i], nil
 	}
 	if len(all) == 0 {
-		return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is configured").WithHint("Add one: `vmctl backup place add nas dir:/mnt/nas/vmctl`.")
+		return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is configured").WithHint("Add one: `vmctl backup target add nas dir:/mnt/nas/vmctl`.")
 	}
 	if name == "" {
-		return records.BackupTarget{}, api.Errorf(api.Usage, "there are %d backup targets, and none was specified", len(all)).WithHint("Use --to, or --from. `vmctl backup place ls` lists them.")
+		return records.BackupTarget{}, api.Errorf(api.Usage, "there are %d backup targets, and none was specified", len(all)).WithHint("Use --to, or --from. `vmctl backup target ls` lists them.")
 	}
-	return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is named %q", name).WithHint("`vmctl backup place ls` lists them.")
+	return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is named %q", name).WithHint("`vmctl backup target ls` lists them.")
 }
 
 // guestStatuses returns a guest's backup status in each target, including its last restore test. An

@@ -2,7 +2,7 @@ package backup
 
 import "strings"
 
-// normalizeKey recovers a generated key, in the form that `backup place add` prints, from text that
+// normalizeKey recovers a generated key, in the form that `backup target add` prints, from text that
 // a person saved. It tolerates retyping from paper, a leading "key" label, and whitespace or byte
 // order marks added by an editor. It returns "" if text is not such a key.
 func normalizeKey(text string) string {

@@ -239,9 +239,9 @@ func targetError(op string, err error) error {
 	case errors.Is(err, repository.ErrWrongKey):
 		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Specify the file with the right key: --key-file FILE.")
 	case errors.Is(err, repository.ErrUntrustedCert):
-		return api.Errorf(api.Unreachable, "%s: %v", op, err).WithHint("If the server has a private CA, give its certificate: `vmctl backup place add NAME URL --ca-file FILE`.")
+		return api.Errorf(api.Unreachable, "%s: %v", op, err).WithHint("If the server has a private CA, give its certificate: `vmctl backup target add NAME URL --ca-file FILE`.")
 	case errors.Is(err, repository.ErrSessionToken):
-		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("Run `vmctl backup place add NAME URL` again with new credentials. The target's backups and plans are preserved.")
+		return api.Errorf(api.Failed, "%s: %v", op, err).WithHint("Run `vmctl backup target add NAME URL` again with new credentials. The target's backups and plans are preserved.")
 	case errors.Is(err, repository.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
 		return api.Errorf(api.Unreachable, "%s: %v", op, err)
 	case errors.Is(err, syscall.EROFS):

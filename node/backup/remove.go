@@ -37,7 +37,7 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 		return t.VM != found.VM || t.Key == found.Key && t.target.Name == found.target.Name
 	})
 	if i := slices.IndexFunc(others, func(t storedBackup) bool { return t.ID == found.ID }); i >= 0 && o.Place == "" {
-		return api.Backup{}, api.Errorf(api.Usage, "%s: it is in %s and in %s", op, found.target.Name, others[i].target.Name).WithHint("Select the target with --from PLACE.")
+		return api.Backup{}, api.Errorf(api.Usage, "%s: it is in %s and in %s", op, found.target.Name, others[i].target.Name).WithHint("Select the target with --from TARGET.")
 	}
 	remaining, err := goodBackups(b, slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.origin != found.origin }))
 	if err != nil {
@@ -51,7 +51,7 @@ func (b *Backups) RemoveBackup(ctx context.Context, name, id string, o api.Backu
 			hint = fmt.Sprintf("Its origin is %s, not this cluster. --force removes it anyway.", found.origin)
 		}
 		if len(unreachable) > 0 {
-			hint = "Other backups may exist in targets that cannot be read now: see `vmctl backup place ls`. " + hint
+			hint = "Other backups may exist in targets that cannot be read now: see `vmctl backup target ls`. " + hint
 		}
 		return api.Backup{}, api.Errorf(api.Unsafe, "%s: it is the last good one", op).WithHint("%s", hint)
 	}

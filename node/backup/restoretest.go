@@ -276,7 +276,7 @@ func testNextDue(ctx context.Context, b *Backups, now time.Time) {
 		if err == nil || ctx.Err() != nil {
 			return // one test per round
 		}
-		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "place", r.Place, "reason", err)
+		b.Commands.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Place, "reason", err)
 	}
 }
 

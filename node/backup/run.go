@@ -63,7 +63,7 @@ func (b *Backups) Backup(ctx context.Context, name string, o api.BackupOptions, 
 // later.
 func withPendingHint(err error, snapshotName string) error {
 	apiErr := *api.AsError(err)
-	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is saved in snapshot %s, which will be copied when the target is usable again. See `vmctl backup place ls`.", apiErr.Hint, snapshotName))
+	apiErr.Hint = strings.TrimSpace(fmt.Sprintf("%s The guest is saved in snapshot %s, which will be copied when the target is usable again. See `vmctl backup target ls`.", apiErr.Hint, snapshotName))
 	return &apiErr
 }
 

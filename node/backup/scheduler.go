@@ -84,7 +84,7 @@ func (b *Backups) Run(ctx context.Context) {
 			jobs.Go(func() {
 				defer w.busy.Store(false)
 				if err := w.runOnce(ctx, p, time.Now()); err != nil && ctx.Err() == nil {
-					b.Commands.Log.Warn("cannot run the scheduled work of a backup target", "place", p.Name, "error", err)
+					b.Commands.Log.Warn("cannot run the scheduled work of a backup target", "target", p.Name, "error", err)
 				}
 			})
 		}
@@ -159,7 +159,7 @@ func (w *targetWorker) runOnce(ctx context.Context, target records.BackupTarget,
 		}
 		err = w.startScheduledBackup(ctx, target.Name, *plan, g, since)
 		if w.recordAttempt(g.ID, err); err != nil && ctx.Err() == nil {
-			w.Commands.Log.Warn("cannot snapshot a guest for its backup; will retry", "vm", g.Name(), "place", target.Name, "error", err)
+			w.Commands.Log.Warn("cannot snapshot a guest for its backup; will retry", "vm", g.Name(), "target", target.Name, "error", err)
 		}
 	}
 	return w.copyAllPending(ctx, target, now)
@@ -188,7 +188,7 @@ func (w *targetWorker) copyAllPending(ctx context.Context, target records.Backup
 		}
 		err := w.copyPending(ctx, target, r)
 		if w.recordAttempt(copyRetryKey(r), err); err != nil {
-			w.Commands.Log.Info("cannot copy a backup to its target yet", "vm", g.Name(), "place", target.Name, "reason", err)
+			w.Commands.Log.Info("cannot copy a backup to its target yet", "vm", g.Name(), "target", target.Name, "reason", err)
 		}
 		if errors.Is(err, repository.ErrUnreachable) { // the other copies would fail too
 			w.recordAttempt("", err)

@@ -89,7 +89,7 @@ func (b *Backups) noBackupError(ctx context.Context, name string, o api.BackupRe
 	if l, target := b.findMissing(ctx, o.Place, unreachable, func(l catalogEntry) bool { return l.name == name || l.Guest == name }); target != "" {
 		return api.Errorf(api.NotFound, "%s is missing from target %s", l, target).WithHint("%s", acceptHint(target))
 	}
-	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If the backup is in a target that this node does not know, add the target: `vmctl backup place add`.")
+	return api.Errorf(api.NotFound, "there is no backup of %s", name).WithHint("`vmctl backup ls` lists all backups. If the backup is in a target that this node does not know, add the target: `vmctl backup target add`.")
 }
 
 // checkNoNewerMissing fails if the record of a newer backup from the same origin is missing.

@@ -31,7 +31,7 @@ func TestNewestBackupUnreachable(t *testing.T) {
 	if found, err := b.selectBackup(t.Context(), "web", api.BackupRestoreOptions{}); err != nil || found.ID != later.ID {
 		t.Errorf("with both: %s, %v", found.ID, err)
 	}
-	if _, err := b.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.NotFound || !strings.Contains(api.AsError(err).Hint, "place add") {
+	if _, err := b.selectBackup(t.Context(), "db", api.BackupRestoreOptions{}); errorCode(err) != api.NotFound || !strings.Contains(api.AsError(err).Hint, "target add") {
 		t.Errorf("a guest without any: %v", err)
 	}
 	b.must(os.Rename(usb, usb+"-pulled"))

@@ -51,7 +51,7 @@ func (b *Backups) AddPlace(ctx context.Context, o api.BackupPlaceOptions) (api.B
 			p.OtherKeys = strings.Join(slices.DeleteFunc(targetKeys(old), func(key string) bool { return key == p.Key }), "\x00")
 		}
 		if old.Name == p.Name && old.URL != p.URL {
-			return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).WithHint("Use another name, or remove the existing target: `vmctl backup place rm %s`. Its backups are not deleted.", o.Name)
+			return api.BackupPlace{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).WithHint("Use another name, or remove the existing target: `vmctl backup target rm %s`. Its backups are not deleted.", o.Name)
 		}
 	}
 	if other, err := duplicateTarget(p, all); err != nil {

@@ -51,11 +51,11 @@ func TestBufferingWithoutPeer(t *testing.T) {
 	b.waitForProgress(last)
 }
 
-// TestBufferingOverheadReport checks that `vmctl ft try` reports the overhead of output buffering
+// TestBufferingOverheadReport checks that `vmctl ft measure` reports the overhead of output buffering
 // and leaves the guest's protection unchanged.
 func TestBufferingOverheadReport(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
-	out, err := b.A.CLI(t.Context(), "ft", "try", lab.GuestName, "--for", "12s")
+	out, err := b.A.CLI(t.Context(), "ft", "measure", lab.GuestName, "--duration", "12s")
 	b.must(err)
 	t.Log(out)
 	for _, want := range []string{"checkpoints per second", "guest traffic sent", "added latency", "Use "} {

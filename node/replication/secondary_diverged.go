@@ -119,9 +119,9 @@ func (s *Secondary) clearForReplica(place records.LocalState, request records.Op
 	if err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	text := fmt.Sprintf("kept the old disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, dir)
+	text := fmt.Sprintf("retained the diverged disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, place.Epoch, dir)
 	if len(reused) > 0 {
-		text += fmt.Sprintf(". Only the blocks that differ from the replica are kept: `vmctl vm kept %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
+		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: `vmctl vm diverged %s --export %d` on this node gives exact images until the guest runs here again", name, place.Epoch)
 	}
 	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
 	s.host.NotifyPeer() // the peer lists diverged disks too
@@ -136,7 +136,7 @@ func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []recor
 // stops halfway, SweepDiverged completes the removal.
 func (s *Secondary) RemoveDiverged(k records.DivergedDisks, reason string) error {
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the old disks of %s, epoch %d, which were kept in %s since %s (%d MiB): %s",
+	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
 		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, reason))
 	s.host.Journal.Flush()
 	if now := s.guest.State(); now.Local.Retained != nil && now.Local.Retained.Epoch == k.Epoch {

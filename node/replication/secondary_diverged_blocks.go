@@ -171,7 +171,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 		},
 		Abandon: func(why error) error {
 			if now := s.guest.State().Local.Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
-				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or give them up with `vmctl vm kept %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
+				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
 			return s.endRetention(events.OneLine(why.Error()))
 		},
@@ -240,7 +240,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		case err != nil && place.Retained.Resynced:
 			return s.endRetention(removed)
 		case err != nil: // only the image has the blocks that the resync has not reached
-			return fmt.Errorf("%w; export it with `vmctl vm kept %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), place.Retained.Epoch)
+			return fmt.Errorf("%w; export it with `vmctl vm diverged %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), place.Retained.Epoch)
 		}
 		delete(s.opened, s.replicaDisk(name))
 	}

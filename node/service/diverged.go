@@ -69,7 +69,7 @@ func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, lo
 	isOnPeer := slices.ContainsFunc(peerDisks, func(k records.DivergedDisks) bool { return k.Epoch == epoch })
 	switch {
 	case !isOnPeer || localOnly:
-		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm kept %s` lists them.", name)
+		return api.Errorf(api.NotFound, "remove diverged disks of %s: there are none of epoch %d", name, epoch).WithHint("`vmctl vm diverged %s` lists them.", name)
 	case !c.Core.IsPeerReachable():
 		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", name)
 	}
@@ -99,7 +99,7 @@ func (c *Commands) ExportKept(ctx context.Context, name string, o api.KeptExport
 	case i < 0 && slices.ContainsFunc(peerDisks, isWanted):
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are on node %s", what, o.Epoch, peer).WithHint("Run the command there.")
 	case i < 0:
-		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm kept %s` lists them.", name)
+		return result, api.Errorf(api.NotFound, "%s: there are none of epoch %d", what, o.Epoch).WithHint("`vmctl vm diverged %s` lists them.", name)
 	case !list[i].Blocks:
 		return result, api.Errorf(api.Conflict, "%s: those of epoch %d are images already, in %s", what, o.Epoch, list[i].Path)
 	case !filepath.IsAbs(o.Directory) || err != nil || !info.IsDir():

@@ -198,7 +198,7 @@ func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks)
 	for _, k := range diverged {
 		if k.Blocks && !k.Inexact && !k.Whole {
 			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, and can export them exactly only while it has the replica: "+
-				"run `vmctl vm kept %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
+				"run `vmctl vm diverged %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
 		}
 	}
 	return problems

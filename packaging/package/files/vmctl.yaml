@@ -134,7 +134,7 @@
 # wrote them. kept-copies: how many such copies per guest are always retained, on both
 # nodes together (a number, or all). kept-for: the minimum retention of each copy. Default:
 # 168h for copies with writes that the peer lacked at the failover, 0 for others. See
-# `vmctl vm kept --help`.
+# `vmctl vm diverged --help`.
 #kept-copies: 2
 #kept-for: 168h
 
