@@ -186,7 +186,7 @@ func TestFlood(t *testing.T) {
 		}
 		j.events = nil
 		forwardCall(trail, respondWith(200, "{}"), "POST /v1/vms/web/kill", "")
-		trail.Denied(httptest.NewRequest(http.MethodDelete, "/v1/cluster", nil), "monitor", "it needs the role administer")
+		trail.Denied(httptest.NewRequest(http.MethodDelete, "/v1/cluster", nil), "monitor", "it needs the role admin")
 		if len(j.events) != 2 || j.events[0].kind != Requested || j.events[0].expendable || j.events[1].detail["user"] != "monitor" {
 			t.Fatalf("after the flood: %+v", j.events)
 		}

@@ -10,7 +10,7 @@
 //   - The exit code identifies the class of the failure; see exitCodes.
 //   - Flags may appear before, between or after the arguments; see reorderArgs.
 //   - Each command or verb has its own file.
-//   - A released name keeps working after a rename: see Command.Aliases, renamedFlags and roleNames.
+//   - A released name keeps working after a rename: see Command.Aliases, renamedFlags and parseRole.
 //   - docs/reference/cli.md is generated from the command tree by `go test -update`.
 //
 // # S3 settings

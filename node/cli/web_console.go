@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"text/tabwriter"
@@ -11,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/api/openapi"
+	"vmctl/node/web"
 	"vmctl/vm/parse"
 )
 
@@ -69,21 +69,15 @@ func webConsoleDisable(c *cli.Context, gate api.Gate) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "the console of this node is off") })
 }
 
-// roleNames maps the API's roles to their names on the command line. JSON output has the API's
-// values, and --role accepts both.
-var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
-
-func roleName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
-
-// parseRole returns the API's value for --role. Without the flag it returns "", so that an existing
-// user keeps their role.
+// parseRole returns the API's value for --role, which accepts that value too. Without the flag it
+// returns "", so that an existing user keeps their role.
 func parseRole(c *cli.Context) (api.Role, error) {
 	given := c.String("role")
 	if given == "" {
 		return "", nil
 	}
-	for role, name := range roleNames {
-		if given == name || given == string(role) {
+	for _, role := range []api.Role{api.Look, api.Operate, api.Administer} {
+		if given == web.RoleName(role) || given == string(role) {
 			return role, nil
 		}
 	}
@@ -111,7 +105,7 @@ func accountSet(c *cli.Context, gate api.Gate) (err error) {
 		return err
 	}
 	return printResult(c, a, func(w *tabwriter.Writer) {
-		fmt.Fprintln(w, ifElse(a.User, a.Name+" has the role "+roleName(a.Role), a.Secret))
+		fmt.Fprintln(w, ifElse(a.User, a.Name+" has the role "+web.RoleName(a.Role), a.Secret))
 	})
 }
 
@@ -135,7 +129,7 @@ func accountList(c *cli.Context, gate api.Gate) error {
 			if a.Expires != nil {
 				expires = a.Expires.Local().Format(time.DateTime)
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), roleName(a.Role), expires)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), web.RoleName(a.Role), expires)
 		}
 	})
 }

@@ -26,6 +26,11 @@ const (
 
 var accountNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._@-]*$`)
 
+var roleNames = map[api.Role]string{api.Look: "viewer", api.Operate: "operator", api.Administer: "admin"}
+
+// RoleName returns the name that users know a role by. JSON keeps the API's values.
+func RoleName(role api.Role) string { return cmp.Or(roleNames[role], string(role)) }
+
 type account struct {
 	Role    api.Role
 	Salt    string // empty for a token
@@ -124,7 +129,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	if err != nil {
 		return api.Account{}, err
 	}
-	k.record("account-changed", a.Name+" may "+string(a.Role))
+	k.record("account-changed", a.Name+" has the role "+RoleName(a.Role))
 	return a, nil
 }
 

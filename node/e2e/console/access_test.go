@@ -75,6 +75,7 @@ func (u *user) testAccounts() {
 	u.checkPage("new-user")
 	u.pressKey("Enter", 13, 0)
 	u.awaitElement("[data-account=anna]", "expires on")
+	u.awaitElement("[data-account=anna]", "viewer")
 	u.awaitJobs()
 	u.checkPage("access")
 	u.click("[data-account=robot] button", "Remove")
@@ -90,7 +91,7 @@ func (u *user) testAccounts() {
 		}
 	}
 	u.logInAsAnna()
-	u.awaitElement("h1", "requires the administer role")
+	u.awaitElement("h1", "requires the admin role")
 	u.pressKey("/", 0, 0)
 	u.awaitElement("dialog[open]", "Go to a guest")
 	u.typeLine("til")

@@ -135,7 +135,7 @@ func TestAuditTrail(t *testing.T) {
 			if out, _ := s.vmctl(s.A, "events"); strings.Count(out, "/kill") > 25 {
 				return out
 			}
-			return s.expectEvent(s.A, "there", "request-refused", "monitor", "/kill", "role operate")
+			return s.expectEvent(s.A, "there", "request-refused", "monitor", "/kill", "role operator")
 		}},
 		{"the password of a bucket's URL is echoed", "hunter", expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
 		{"the password of an image's URL is echoed", "hunter", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},

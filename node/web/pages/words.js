@@ -12,7 +12,7 @@ export const t = {
   jobs: 'Tasks', done: 'Done.', cancelled: 'Cancelled. Steps that had already finished were not undone.',
   brokenOff: 'The host stopped reporting progress. Check the timeline for the result.',
   noAnswer: 'The host is not responding.', refused: status => `The request failed with HTTP status ${status}.`,
-  administratorsOnly: 'This page requires the administer role', cannotUndo: 'This cannot be undone.',
+  administratorsOnly: 'This page requires the admin role', cannotUndo: 'This cannot be undone.',
   removeNamed: name => `Remove ${name}`, on: node => `on ${node}`,
   shortcuts: 'Keyboard shortcuts', findGuest: 'Go to a guest',
   keys: { p: 'Pair overview', t: 'Timeline', n: 'New guest', a: 'Users and tokens', '/': 'Go to a guest', 'Ctrl+]': 'Leave the screen or serial console', '?': 'This list' },
@@ -132,6 +132,7 @@ export const t = {
   neverEnds: 'never expires', ends: time => `expires on ${time}`, ended: time => `expired on ${time}`,
   shownOnce: 'Copy the token now. It is shown only once.', removeAccountText: 'All sessions and connections of this account are closed within seconds.',
   whatRolesMay: 'Roles', apiDescription: 'OpenAPI description',
+  roleNames: { look: 'viewer', operate: 'operator', administer: 'admin' },
   roles: {
     look: 'View status, graphs and events.',
     operate: 'Also control power, use screens and serial consoles, migrate guests, and take and restore snapshots.',

@@ -16,7 +16,7 @@ async function set(user, was) {
   const fields = html`
     ${!was && html`<${Field} label=${t.name} hint=${t.accountNameHint} name="name" required />`}
     ${user && html`<${Field} label=${t.password} hint=${t.passwordHint} name="secret" type="password" autocomplete="new-password" minlength="12" required />`}
-    <${Field} label=${t.role} name="role" options=${Object.fromEntries(roles.map(role => [role, role]))} />
+    <${Field} label=${t.role} name="role" options=${Object.fromEntries(roles.map(role => [role, t.roleNames[role]]))} />
     <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />`;
   const said = await ask({ title, fields, verb: t.save });
   if (!said) return;
@@ -43,7 +43,7 @@ const Accounts = ({ user, all }) => html`<section class="card stack">
   ${!all.length && html`<${Empty}>${user ? t.noUsers : t.noTokens}<//>`}
   ${all.map(account => html`<div class="row account" key=${account.name} data-account=${account.name}>
     <div class="grow"><strong>${account.name}</strong><br /><small>${endOf(account)}</small></div>
-    <${Badge} tone="idle">${account.role}<//>
+    <${Badge} tone="idle">${t.roleNames[account.role]}<//>
     ${user && html`<button class="small" onClick=${() => set(user, account)}>${t.change}</button>`}
     <button class="small" onClick=${() => remove(account)}>${t.remove}</button>
   </div>`)}
@@ -58,7 +58,7 @@ export function Access({ may }) {
       <div class="stack">${[true, false].map(user => html`<${Accounts} user=${user} all=${value.filter(account => account.user === user)} />`)}</div>
       <section class="card stack">
         <h2>${t.whatRolesMay}</h2>
-        <dl class="facts">${Object.entries(t.roles).map(([role, words]) => html`<dt>${role}</dt><dd>${words}</dd>`)}</dl>
+        <dl class="facts">${Object.entries(t.roles).map(([role, words]) => html`<dt>${t.roleNames[role]}</dt><dd>${words}</dd>`)}</dl>
         <a href="openapi.json">${t.apiDescription}</a>
       </section>
     </div>`}`;
