@@ -140,7 +140,7 @@ func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResu
 	return all
 }
 
-// requireReplicated reports whether the guest is protected and the peer has the data to resume it
+// isReplicated reports whether the guest is protected and the peer has the data to resume it
 // immediately. It returns false for a running guest whose replica is still resyncing.
 func isReplicated(g *guest.Guest) bool {
 	now := g.State()
@@ -168,7 +168,7 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 			return g.SwitchOver(ctx)
 		}
 		if g.TransferStopped(ctx) == nil {
-			n.journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("handed %s, which is stopped, over to %s", g.Name(), g.OwnerName()))
+			n.journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s, which is stopped, switched over to %s", g.Name(), g.OwnerName()))
 			return nil
 		}
 	}

@@ -91,7 +91,7 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 		n.drainGuests(ctx, pending, refusal, copyDeadline, &report)
 	}
 	n.guests.WaitForPostCopy(ctx)
-	n.journal.Record(events.Info, "node-empty", "", fmt.Sprintf("guests handed over: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
+	n.journal.Record(events.Info, "node-empty", "", fmt.Sprintf("guests moved to the peer: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
 	return report, nil
 }
 
@@ -193,10 +193,10 @@ func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverE
 	// QEMU is killed after the timeout, because the host goes down regardless.
 	outcome, err := m.Shutdown(context.WithoutCancel(ctx), timeout)
 	if err != nil {
-		return false, "", fmt.Errorf("it could not be handed over (%w) and could not be stopped: %w", switchoverErr, err)
+		return false, "", fmt.Errorf("it could not be moved to the peer (%w) and could not be stopped: %w", switchoverErr, err)
 	}
 	reason = fmt.Sprintf("%s; %s", outcome, switchoverErr)
-	n.journal.Record(events.Warning, "guest-stopped-for-shutdown", g.Name(), fmt.Sprintf("%s was stopped because this node shuts down (%s). It was not handed over to the peer: %s", g.Name(), outcome, switchoverErr))
+	n.journal.Record(events.Warning, "guest-stopped-for-shutdown", g.Name(), fmt.Sprintf("%s was stopped because this node shuts down (%s). It could not be moved to the peer: %s", g.Name(), outcome, switchoverErr))
 	return false, reason, nil
 }
 

@@ -75,7 +75,7 @@ func (h *Systemd) IsStopping(ctx context.Context) bool {
 // again.
 func (h *Systemd) ExtendTimeout(d time.Duration) {
 	if h.isService {
-		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=handing guests over", d.Microseconds()))
+		h.notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d\nSTATUS=moving guests to the peer", d.Microseconds()))
 	}
 }
 

@@ -324,7 +324,7 @@ func TestMaintenanceWithoutFreeSpace(t *testing.T) {
 	s := b.createStopped(b.A, "db", 1<<20)
 	b.must(b.B.FillDisk())
 	out, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
-	if err == nil || !strings.Contains(err.Error(), "exit status 4") || !strings.Contains(out, lab.GuestName+"  STAYS: it could not run on node b: its disks take") || !strings.Contains(out, "db    is stopped and stays here: it could not run on node b: its disks take") {
+	if err == nil || !strings.Contains(err.Error(), "exit status 4") || !strings.Contains(out, lab.GuestName+"  STAYS: it could not run on node b: its disks need") || !strings.Contains(out, "db    is stopped and stays here: it could not run on node b: its disks need") {
 		t.Errorf("%s: %v", out, err)
 	}
 	b.must(b.B.RemoveBallast())

@@ -159,7 +159,7 @@ func TestMaintenanceSurvivesReboot(t *testing.T) {
 	b.must(err)
 	why, err := b.A.CLI(t.Context(), "ha", "why", lab.GuestName)
 	b.must(err)
-	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still take") {
+	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still fail over to it") {
 		t.Errorf("a does not say what it would do: %s", why)
 	}
 	b.waitForAlarm(b.B, "rpo-exceeded", false) // b's next agent would take half a minute to clear it

@@ -177,7 +177,7 @@ func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
 		return nil
 	}
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = failover.Run }); err != nil {
-		return fmt.Errorf("take %s over: %w", g.Name(), err)
+		return fmt.Errorf("take ownership of %s: %w", g.Name(), err)
 	}
 	return nil
 }

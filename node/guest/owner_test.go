@@ -20,7 +20,7 @@ import (
 // resource is retried as a resume a second later. Any other failure leads to an immediate boot,
 // which loses the guest's memory.
 func TestFullDiskRetriesResume(t *testing.T) {
-	full := fmt.Errorf("take web over: %w", &fs.PathError{Op: "write", Path: "checkpoint.new", Err: syscall.ENOSPC})
+	full := fmt.Errorf("take ownership of web: %w", &fs.PathError{Op: "write", Path: "checkpoint.new", Err: syscall.ENOSPC})
 	for _, c := range []struct {
 		name   string
 		err    error

@@ -53,7 +53,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 	if err != nil {
 		return err
 	}
-	g.host.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("handed %s over to %s in %d ms", g.Name(), g.OwnerName(), time.Since(began).Milliseconds()))
+	g.host.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s switched over to %s in %d ms", g.Name(), g.OwnerName(), time.Since(began).Milliseconds()))
 	return nil
 }
 

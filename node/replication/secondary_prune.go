@@ -53,7 +53,7 @@ func (s *Secondary) PruneDiverged(policy DivergedPolicy, onPeer []records.Diverg
 	for _, k := range expired {
 		why := fmt.Sprintf("the replica is complete, the newest %d copies are kept, and these disks are older than %v", policy.KeepNewest, policy.MinAge)
 		if k.Whole && !policy.MinAgeForAll {
-			why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the node that took over from these disks had every acknowledged write", policy.KeepNewest)
+			why = fmt.Sprintf("the replica is complete, the newest %d copies are kept, and the new owner had every acknowledged write at the failover", policy.KeepNewest)
 		}
 		if err := s.RemoveDiverged(k, why); err != nil {
 			s.host.Journal.Record(events.Warning, "kept-stays", s.guest.Name(), err.Error())

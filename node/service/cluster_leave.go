@@ -95,5 +95,5 @@ func (c *Cluster) checkCanLeave(g *guest.Guest) error {
 			WithHint("First run `vmctl vm set %s --protection none`. The guest keeps running.", name)
 	}
 	return api.Errorf(api.Conflict, "leave the cluster: this node has the replica of %s, which node %s owns", name, owner).
-		WithHint("First run `vmctl vm set %s --protection none`. If node %s is lost and will not come back, take the guest over with `vmctl ha promote %s --confirm-peer-off`.", name, owner, name)
+		WithHint("First run `vmctl vm set %s --protection none`. If node %s is lost and will not come back, fail the guest over with `vmctl ha promote %s --confirm-peer-off`.", name, owner, name)
 }

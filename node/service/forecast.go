@@ -44,7 +44,7 @@ func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([
 		switch {
 		case i < 0 || slices.ContainsFunc(list, func(o api.Outlook) bool { return o.VM == v.Name }):
 		case self:
-			list = append(list, api.Outlook{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node is reachable to take it over"})
+			list = append(list, api.Outlook{VM: v.Name, Fate: string(ha.StaysDown), Node: c.Node, Reason: "no other node is reachable for a failover"})
 		default:
 			list = append(list, o.predict(v, decided[i], status))
 		}

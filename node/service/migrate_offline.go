@@ -109,7 +109,7 @@ func (j *migrationJob) copyOffline(ctx context.Context, timeout time.Duration) e
 		why := errors.New("it is being started")
 		changed := func(s *state.State) bool {
 			if !s.IsOwner() {
-				why = errors.New("it was taken over")
+				why = errors.New("this node no longer owns it")
 			}
 			return s.Removed || !s.IsOwner() || s.ShouldRun()
 		}
@@ -218,7 +218,7 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context, free int64) string {
 	if j.diskBytes <= free {
 		return ""
 	}
-	return fmt.Sprintf("its disks take %v, but node %s has only %v free", vm.Size(j.diskBytes), j.status.To, vm.Size(free))
+	return fmt.Sprintf("its disks need %v, but node %s has only %v free", vm.Size(j.diskBytes), j.status.To, vm.Size(free))
 }
 
 // refuseIfMigratingOffline returns an error during an offline migration, when the guest's disks

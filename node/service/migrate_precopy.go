@@ -35,7 +35,7 @@ func (j *migrationJob) checkCanContinue(now state.State, peerSeen time.Time) err
 	case !now.IsRunning():
 		return errors.New("it has stopped")
 	case !now.IsOwner():
-		return errors.New("it was taken over")
+		return errors.New("this node no longer owns it")
 	case now.ResyncFailure != "":
 		return fmt.Errorf("it cannot be copied: %s", now.ResyncFailure)
 	}

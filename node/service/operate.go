@@ -214,7 +214,7 @@ func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, t
 	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.HandlingExit }); err != nil || g.IsOwner() {
 		return err
 	}
-	return api.Errorf(api.Conflict, "%s %s: node %s has taken the guest over", verb, g.Name(), g.OwnerName()).WithHint("Try again.")
+	return api.Errorf(api.Conflict, "%s %s: node %s now owns the guest", verb, g.Name(), g.OwnerName()).WithHint("Try again.")
 }
 
 func (c *Commands) reset(ctx context.Context, g *guest.Guest, _ time.Duration) error {

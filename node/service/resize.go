@@ -116,7 +116,7 @@ func checkDisksChangeable(g *guest.Guest, verb string) error {
 		return api.Errorf(api.Unsafe, "%s a disk of %s: neither the peer nor the witness confirms that this node may run the guest", verb, g.Name()).
 			WithHint("See `vmctl ha why %s`.", g.Name())
 	case !now.IsRunning() && now.Failover != nil: // its files are still a replica's
-		return api.Errorf(api.Conflict, "%s a disk of %s: this node is still taking the guest over", verb, g.Name()).WithHint("Try again in a moment.")
+		return api.Errorf(api.Conflict, "%s a disk of %s: the failover or switchover to this node has not finished", verb, g.Name()).WithHint("Try again in a moment.")
 	case !now.IsRunning() && now.ShouldRun():
 		return api.Errorf(api.Conflict, "%s a disk of %s: the guest is still starting", verb, g.Name()).
 			WithHint("Try again when the guest runs, or stop it first with `vmctl vm stop %s`.", g.Name())

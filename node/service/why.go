@@ -110,9 +110,9 @@ func (c *Commands) maintenanceNote(g *guest.Guest) string {
 	peer, inMaintenance := c.Peer.DescribeState(), c.Self.InMaintenance()
 	switch own := g.IsOwner(); {
 	case own && peer != "":
-		return fmt.Sprintf("%s: guests cannot be switched over to it, but it would still take %s over if this node died", peer, g.Name())
+		return fmt.Sprintf("%s: guests cannot be switched over to it, but %s would still fail over to it if this node died", peer, g.Name())
 	case !own && inMaintenance:
-		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but it would still take %s over if %s died", g.Name(), g.Name(), g.OwnerName())
+		return fmt.Sprintf("this node is in maintenance: %s cannot be switched over to it, but %s would still fail over to it if %s died", g.Name(), g.Name(), g.OwnerName())
 	}
 	return ""
 }

@@ -51,7 +51,7 @@ else say fstab fine "it names no disk by its place"; fi
 if grep -qE "(^| )root=$placed" /proc/cmdline; then say root failed "have the boot loader say root=UUID=$(findmnt -n -o UUID /), and boot"
 else say root fine "the kernel finds it on any bus"; fi
 
-# Cards that no file names get the names of those that are gone, in order. The others keep theirs.
+# NICs that no file names get the names of the missing NICs, in order. The others keep theirs.
 known=$(cat /etc/network/interfaces /etc/network/interfaces.d/* /etc/netplan/*.yaml /etc/systemd/network/*.network \
   /etc/NetworkManager/system-connections/* /etc/sysconfig/network-scripts/ifcfg-* 2>/dev/null | sed 's/#.*//' |
   grep -owE '(eth|em|en[opsX])[0-9][0-9a-z]*|enx[0-9a-f]{12}' | sort -uV)
@@ -72,7 +72,7 @@ network() {
   done
   ! has update-initramfs || update-initramfs -u
 }
-if [ -n "$names" ]; then change network "from the next boot:$names" network; else say network fine "its cards are named by their addresses"; fi
+if [ -n "$names" ]; then change network "from the next boot:$names" network; else say network fine "its NICs are named by their MAC addresses"; fi
 
 utc() { keep /etc/adjtime && sed -i 's/^LOCAL$/UTC/' /etc/adjtime; }
 if grep -qsx LOCAL /etc/adjtime; then change clock "the hardware clock is UTC" utc; else say clock fine "the hardware clock is UTC"; fi

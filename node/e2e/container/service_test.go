@@ -214,7 +214,7 @@ func (s service) checkPoweroff() {
 	// The order of the messages shows that the agent stopped the guest by its ACPI power button,
 	// and that systemd did not kill it.
 	last := -1
-	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)", "guests handed over: 0; stopped: 1; still running: 0", "Stopped vmctl.service"} {
+	for _, message := range []string{"this node shuts down together with its host", "web was stopped because this node shuts down (guest)", "guests moved to the peer: 0; stopped: 1; still running: 0", "Stopped vmctl.service"} {
 		at := bytes.LastIndex(journal, []byte(message))
 		if at <= last {
 			s.Errorf("%q is at %d of the journal, what comes before it at %d:\n%s", message, at, last, journal[max(0, len(journal)-6000):])
