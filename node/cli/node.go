@@ -56,10 +56,10 @@ func nodeCommand() *cli.Command {
 		&cli.Command{
 			Name: "maintenance", Usage: "on: drain this node's guests to the peer; off: accept guests again", ArgsUsage: "on|off",
 			Description: "Turn maintenance on before you work on this host. Guests with protection resume switch over to\n" +
-				"the peer immediately. Guests with protection restart are shut down here and booted there.\n" +
-				"Unprotected and stopped guests are copied first and then migrated. Guests that cannot be moved\nstay here and are listed with the reason. " +
-				"After maintenance, only guests with\n" +
-				"--failback when-synced return automatically.\n" +
+				"the peer immediately. Guests with protection restart are live-migrated; only if that fails are\n" +
+				"they shut down here and booted there. Unprotected and stopped guests are copied first and then\n" +
+				"migrated. Guests that cannot be moved stay here and are listed with the reason. After\n" +
+				"maintenance, only guests with --failback when-synced return automatically.\n" +
 				"\n" +
 				"Maintenance stays on across reboots. While this node is down, the peer reports \"protection is\n" +
 				"reduced\" instead of raising an alarm. No guest can be migrated to, created on or started on a\n" +
