@@ -45,7 +45,7 @@ func TestStandaloneHost(t *testing.T) {
 			s.startSmallGuest(s.A, "signalled")
 			v, err := s.A.API().VM(s.t.Context(), "signalled")
 			s.must(err)
-			s.must(syscall.Kill(v.PID, syscall.SIGTERM)) // as systemd does on behalf of needrestart
+			s.must(lab.SignalProcess(v.PID, syscall.SIGTERM)) // as systemd does on behalf of needrestart
 			s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error {
 				if now, err := s.A.API().VM(s.t.Context(), "signalled"); err != nil || now.PID == v.PID {
 					return fmt.Errorf("it still runs: %w", err)

@@ -16,7 +16,7 @@ import (
 const (
 	guestName    = "db"
 	writtenBytes = 64 << 20
-	// failbackDelay lets the guest write and the effects of the previous event subside.
+	// settleTime lets the guest write and the effects of the previous event subside.
 	settleTime = 8 * time.Second
 )
 
@@ -64,7 +64,7 @@ var events = []event{
 	}},
 	{"killed QEMU", func(ctx context.Context, p *pair) error {
 		pid := p.vm.PID
-		return errors.Join(syscall.Kill(pid, syscall.SIGKILL), p.await(ctx, func(v api.VM) error {
+		return errors.Join(lab.SignalProcess(pid, syscall.SIGKILL), p.await(ctx, func(v api.VM) error {
 			if v.PID == pid {
 				return errors.New("the agent has not noticed that QEMU exited")
 			}
