@@ -36,6 +36,7 @@ type Client struct {
 type call struct {
 	off     int64
 	buf     []byte
+	filled  uint64 // bytes of buf that the chunks of a structured reply have covered
 	extents []Extent
 	err     error
 	result  chan error

@@ -38,6 +38,10 @@ func (c *Client) structuredReply(in io.Reader, k chunk) error {
 	if err != nil || k.flags&chunkFlagDone == 0 {
 		return err
 	}
+	// A gap would leave the buffer's previous content in the result.
+	if waiter.err == nil && waiter.filled != uint64(len(waiter.buf)) {
+		return fmt.Errorf("reply covers %d of %d bytes: %w", waiter.filled, len(waiter.buf), errProtocol)
+	}
 	if _, err := c.lookupCall(k.handle, true); err != nil {
 		return err
 	}
@@ -67,6 +71,7 @@ func (w *call) readRange(in io.Reader, k chunk) error {
 		return fmt.Errorf("data chunk outside of the request: %w", errProtocol)
 	}
 	part := w.buf[start : start+length]
+	w.filled += length
 	if k.kind == chunkOffsetHole {
 		clear(part)
 		return nil
