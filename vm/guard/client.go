@@ -24,6 +24,7 @@ type Client struct {
 	conn      *net.UnixConn
 	process   *process
 	pid       int
+	initial   Status
 	workers   sync.WaitGroup
 	closing   chan struct{}
 	closeOnce sync.Once
@@ -82,7 +83,7 @@ func (c *Client) identify(ctx context.Context) (Status, error) {
 	if err != nil || start != s.StartTime {
 		return s, &GoneError{Detail: fmt.Sprintf("process %d is not the QEMU of this guard (started at tick %d, not %d)", s.PID, start, s.StartTime)}
 	}
-	c.pid = s.PID
+	c.pid, c.initial = s.PID, s
 	c.workers.Go(c.waitForExit)
 	return s, nil
 }
@@ -195,6 +196,9 @@ func (c *Client) PID() int { return c.pid }
 
 // Launch returns the configuration that the guard was started with.
 func (c *Client) Launch() Launch { return c.launch }
+
+// InitialStatus returns the status that the guard reported when this client connected.
+func (c *Client) InitialStatus() Status { return c.initial }
 
 // KillNow sends SIGKILL directly to QEMU, for use when the guard is unresponsive. The caller must
 // wait for Done, because a process in uninterruptible sleep does not exit immediately.

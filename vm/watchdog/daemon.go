@@ -188,7 +188,8 @@ func (d *daemon) addGuest(ctx context.Context, c *guard.Client) {
 	d.serial++
 	id := d.serial
 	d.idByLaunch[c.Launch().ID] = id
-	d.guests[id] = guestState{deadline: guard.Forever} // placeholder until the first report
+	// A guard that hangs before the first poll must still count as having a lease.
+	d.guests[id] = stateOf(c.InitialStatus(), guard.Now())
 	d.tasks.Go(func() { d.monitorGuard(ctx, id, c) })
 }
 

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"context"
 	"errors"
 	"os"
 	"syscall"
@@ -194,5 +195,23 @@ func TestOpenRejectsNonWatchdog(t *testing.T) {
 	}
 	if s := Inspect(path + "/none"); s != (DeviceInfo{MinTimeout: time.Second}) {
 		t.Errorf("%+v", s)
+	}
+}
+
+// A guard's lease counts from the moment the guard is added, even if the guard answers no poll.
+func TestLeaseCountsBeforeTheFirstPoll(t *testing.T) {
+	t.Parallel()
+	deadline := guard.Now() + 600*second
+	attached, err := guard.Attach(t.Context(), newFixture(t).startGuest(deadline).Launch().ConfigPath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	d := newDaemon(Config{StopTimeout: stopTimeout})
+	d.addGuest(ctx, attached)
+	d.tasks.Wait()
+	if got := d.guests[d.serial].deadline; got != deadline {
+		t.Errorf("deadline %d, want %d", got, deadline)
 	}
 }

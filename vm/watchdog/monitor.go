@@ -41,12 +41,17 @@ func (d *daemon) pollGuard(ctx context.Context, id int, c *guard.Client) time.Du
 		}
 		return statusTimeout / 5
 	}
-	r := report{id: id, guestState: guestState{deadline: s.Deadline}}
-	if s.Stopped {
-		r.stoppedAt = askedAt
-	}
-	d.send(ctx, r)
+	d.send(ctx, report{id: id, guestState: stateOf(s, askedAt)})
 	return nextPollDelay(s, guard.Now())
+}
+
+// stateOf converts the status that a guard reported at the given time.
+func stateOf(s guard.Status, at int64) guestState {
+	state := guestState{deadline: s.Deadline}
+	if s.Stopped {
+		state.stoppedAt = at
+	}
+	return state
 }
 
 func (d *daemon) send(ctx context.Context, r report) {
