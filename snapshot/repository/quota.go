@@ -34,7 +34,8 @@ func NewQuotaBackend(backend Backend, limit int64) *QuotaBackend {
 func (p *QuotaBackend) Used(ctx context.Context) (int64, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.used, p.count(ctx, recountInterval)
+	err := p.count(ctx, recountInterval)
+	return p.used, err
 }
 
 // count measures the usage unless the last measurement is younger than maxAge. The caller must hold
