@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"math"
 	"net/http"
 	"sync"
 	"sync/atomic"
@@ -90,6 +91,7 @@ func streamCall[T any](ctx context.Context, c *Client, path, operation string, o
 	}
 	defer response.Body.Close()
 	lines := bufio.NewScanner(response.Body)
+	lines.Buffer(nil, math.MaxInt) // a result has no size limit: a prune lists every removed backup
 	for lines.Scan() {
 		var failure struct {
 			Error *Error `json:"error"`

@@ -1,7 +1,10 @@
 package api
 
 import (
+	"context"
+	"log/slog"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -34,4 +37,28 @@ func TestSuspendedClient(t *testing.T) {
 			t.Errorf("it read %q", got)
 		}
 	})
+}
+
+// fakePruner is a BackupKeeper whose prune reports the given backups as removed.
+type fakePruner struct {
+	BackupKeeper
+	removed []Backup
+}
+
+func (f fakePruner) PrunePlace(context.Context, string, BackupPruneOptions, func(BackupWork)) (BackupWork, error) {
+	return BackupWork{SnapshotWork: SnapshotWork{Phase: SnapshotDone}, Pruned: &BackupPruned{Removed: f.removed}}, nil
+}
+
+// TestLargeResult checks that the client accepts a result line of any length. The result of a prune
+// describes every removed backup.
+func TestLargeResult(t *testing.T) {
+	backup := Backup{VM: "web", Description: strings.Repeat("x", 400)}
+	for _, n := range []int{150, 5000} { // more than 64 KiB, and more than 1 MiB
+		backend := &Backend{Backups: fakePruner{removed: slices.Repeat([]Backup{backup}, n)}, Log: slog.New(slog.DiscardHandler)}
+		client := BackupClient{NewRemoteClient("a", handlerTransport(backend.Handler().ServeHTTP))}
+		last, err := client.Prune(t.Context(), "nas", BackupPruneOptions{}, func(BackupWork) error { return nil })
+		if err != nil || len(last.Pruned.Removed) != n {
+			t.Errorf("pruning %d backups: %v", n, err)
+		}
+	}
 }
