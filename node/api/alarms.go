@@ -17,10 +17,8 @@ type Alarmer interface {
 	Standing(ctx context.Context, here bool) []NodeAlarms
 }
 
-func (b *Backend) alarmRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/alarms", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Alarmer.Standing(r.Context(), r.Header.Get(forwardedHeader) != ""), nil
-	}))
+func (b *Backend) listAlarms(r request) ([]NodeAlarms, error) {
+	return b.Alarmer.Standing(r.Context(), r.fromPeer()), nil
 }
 
 // StandingAlarms returns the active alarms of both nodes.

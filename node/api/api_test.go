@@ -128,7 +128,7 @@ func TestBadRequests(t *testing.T) {
 		{"POST", "/v1/cluster/init", ``, 400, "EOF"},
 		{"POST", "/v1/cluster/init", `[]`, 400, "cannot unmarshal"},
 		{"POST", "/v1/cluster/init", `{"name":"` + big + `"}`, 400, "too large"},
-		{"POST", "/v1/cluster/join", `{"addr":1}`, 400, "Addr"},
+		{"POST", "/v1/cluster/join", `{"addr":1}`, 400, "addr"},
 		{"POST", "/v1/witness", `{`, 400, "EOF"},
 		{"POST", "/v1/ha/web/promote", `{"confirm":true}`, 400, "confirm"},
 		{"POST", "/v1/vms", "name: web\ncpuz: 2\n", 400, "cpuz"},

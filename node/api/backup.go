@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 
 	"vmctl/snapshot/schedule"
 )
@@ -259,52 +258,47 @@ type BackupKeeper interface {
 	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, tell func(BackupWork)) (BackupWork, error)
 }
 
-func (b *Backend) backupRoutes(mux *routeMux) {
-	b.replicaRoutes(mux)
-	mux.HandleFunc("GET /v1/backup/places", jsonHandler(b, func(r *http.Request) (any, error) { return b.Backups.Places(r.Context()) }))
-	mux.HandleFunc("POST /v1/backup/places", jsonHandler(b, func(r *http.Request) (any, error) {
-		var options BackupPlaceOptions
-		if err := readJSON(r, &options); err != nil {
-			return nil, err
-		}
-		return b.Backups.AddPlace(r.Context(), options)
-	}))
-	mux.HandleFunc("DELETE /v1/backup/places/{place}", jsonHandler(b, func(r *http.Request) (any, error) {
-		return nil, b.Backups.RemovePlace(r.Context(), r.PathValue("place"))
-	}))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/test", backupHandler(b, "vm", b.Backups.TestBackup))
-	mux.HandleFunc("DELETE /v1/backup/backups/{vm}/{backup}", jsonHandler(b, func(r *http.Request) (any, error) {
-		options := BackupRemoveOptions{Place: r.URL.Query().Get("place"), Force: isForced(r)}
-		return b.Backups.RemoveBackup(r.Context(), r.PathValue("vm"), r.PathValue("backup"), options)
-	}))
-	mux.HandleFunc("PUT /v1/backup/places/{place}/plan", jsonHandler(b, func(r *http.Request) (any, error) {
-		var plan BackupPlan
-		if err := readJSON(r, &plan); err != nil {
-			return nil, err
-		}
-		return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
-	}))
-	mux.HandleFunc("POST /v1/backup/places/{place}/check", backupHandler(b, "place", b.Backups.CheckPlace))
-	mux.HandleFunc("POST /v1/backup/places/{place}/prune", backupHandler(b, "place", b.Backups.PrunePlace))
-	mux.HandleFunc("GET /v1/backup/backups", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Backups.Backups(r.Context(), r.URL.Query().Get("vm"))
-	}))
-	mux.HandleFunc("POST /v1/vms/{vm}/backup", b.forwardToOwner(backupHandler(b, "vm", b.Backups.Backup)))
-	mux.HandleFunc("POST /v1/vms/{vm}/restore-backup", b.forwardToOwner(backupHandler(b, "vm", b.Backups.RestoreBackup)))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/clone", backupHandler(b, "vm", b.Backups.RestoreBackup)) // not forwarded: the owner may be gone
+func (b *Backend) runBackup(r request, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.Backup(r.Context(), r.guest(), options, onProgress)
 }
 
-// backupHandler returns a handler that decodes options, runs do and streams its progress. pathParam
-// names the path wildcard whose value is passed to do.
-func backupHandler[T any](b *Backend, pathParam string, do func(context.Context, string, T, func(BackupWork)) (BackupWork, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var options T
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(BackupWork)) (BackupWork, error) {
-			return do(r.Context(), r.PathValue(pathParam), options, onProgress)
-		})
-	}
+func (b *Backend) restoreBackup(r request, options BackupRestoreOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.RestoreBackup(r.Context(), r.guest(), options, onProgress)
+}
+
+func (b *Backend) listBackups(r request) (BackupList, error) {
+	return b.Backups.Backups(r.Context(), r.query("vm"))
+}
+
+func (b *Backend) testBackup(r request, options BackupTestOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.TestBackup(r.Context(), r.guest(), options, onProgress)
+}
+
+func (b *Backend) removeBackup(r request) (Backup, error) {
+	options := BackupRemoveOptions{Place: r.query("place"), Force: r.flag("force")}
+	return b.Backups.RemoveBackup(r.Context(), r.guest(), r.PathValue("backup"), options)
+}
+
+func (b *Backend) listTargets(r request) ([]BackupPlace, error) {
+	return b.Backups.Places(r.Context())
+}
+
+func (b *Backend) addTarget(r request, options BackupPlaceOptions) (BackupPlace, error) {
+	return b.Backups.AddPlace(r.Context(), options)
+}
+
+func (b *Backend) removeTarget(r request) (empty, error) {
+	return empty{}, b.Backups.RemovePlace(r.Context(), r.PathValue("place"))
+}
+
+func (b *Backend) planBackups(r request, plan BackupPlan) (BackupPlan, error) {
+	return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
+}
+
+func (b *Backend) checkTarget(r request, options BackupCheckOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.CheckPlace(r.Context(), r.PathValue("place"), options, onProgress)
+}
+
+func (b *Backend) pruneTarget(r request, options BackupPruneOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.PrunePlace(r.Context(), r.PathValue("place"), options, onProgress)
 }

@@ -77,19 +77,28 @@ type Forecaster interface {
 	Without(ctx context.Context, lost string, here bool) ([]Outlook, error)
 }
 
-func (b *Backend) balanceRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/balance", jsonHandler(b, func(r *http.Request) (any, error) { return b.Balancer.Balance(r.Context()) }))
-	mux.HandleFunc("PUT /v1/balance/auto", jsonBodyHandler(b, func(r *http.Request, in Switch) (any, error) { return b.Balancer.SetAuto(r.Context(), in.On) }))
-	mux.HandleFunc("GET /v1/services", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Balancer.Services(r.Context(), r.Header.Get(forwardedHeader) != "")
-	}))
-	mux.HandleFunc("POST /v1/services", jsonBodyHandler(b, func(r *http.Request, in Service) (any, error) { return b.Balancer.SetService(r.Context(), in) }))
-	mux.HandleFunc("DELETE /v1/services/{name}", jsonHandler(b, func(r *http.Request) (any, error) {
-		return nil, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
-	}))
-	mux.HandleFunc("GET /v1/what-if", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Forecaster.Without(r.Context(), r.URL.Query().Get("lost"), r.Header.Get(forwardedHeader) != "")
-	}))
+func (b *Backend) predictFailure(r request) ([]Outlook, error) {
+	return b.Forecaster.Without(r.Context(), r.query("lost"), r.fromPeer())
+}
+
+func (b *Backend) showBalance(r request) (Balance, error) {
+	return b.Balancer.Balance(r.Context())
+}
+
+func (b *Backend) setAutoBalance(r request, in Switch) (Balance, error) {
+	return b.Balancer.SetAuto(r.Context(), in.On)
+}
+
+func (b *Backend) listServices(r request) ([]Service, error) {
+	return b.Balancer.Services(r.Context(), r.fromPeer())
+}
+
+func (b *Backend) setService(r request, in Service) (Service, error) {
+	return b.Balancer.SetService(r.Context(), in)
+}
+
+func (b *Backend) removeService(r request) (empty, error) {
+	return empty{}, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
 }
 
 // Balance returns the load balancer's recommendation. If auto is not nil, Balance first turns

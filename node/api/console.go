@@ -56,12 +56,24 @@ type Gatekeeper interface {
 	RemoveAccount(name string) error
 }
 
-func (b *Backend) consoleRoutes(mux *routeMux) {
-	mux.HandleFunc("PUT /v1/console", jsonBodyHandler(b, func(r *http.Request, in ConsoleOptions) (any, error) { return b.Gatekeeper.Enable(r.Context(), in) }))
-	mux.HandleFunc("DELETE /v1/console", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Gatekeeper.Disable(r.Context()) }))
-	mux.HandleFunc("GET /v1/accounts", jsonHandler(b, func(*http.Request) (any, error) { return b.Gatekeeper.Accounts() }))
-	mux.HandleFunc("POST /v1/accounts", jsonBodyHandler(b, func(_ *http.Request, in Account) (any, error) { return b.Gatekeeper.SetAccount(in) }))
-	mux.HandleFunc("DELETE /v1/accounts/{name}", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Gatekeeper.RemoveAccount(r.PathValue("name")) }))
+func (b *Backend) enableWebConsole(r request, in ConsoleOptions) (ConsoleLink, error) {
+	return b.Gatekeeper.Enable(r.Context(), in)
+}
+
+func (b *Backend) disableWebConsole(r request) (empty, error) {
+	return empty{}, b.Gatekeeper.Disable(r.Context())
+}
+
+func (b *Backend) listAccounts(request) ([]Account, error) {
+	return b.Gatekeeper.Accounts()
+}
+
+func (b *Backend) setAccount(_ request, in Account) (Account, error) {
+	return b.Gatekeeper.SetAccount(in)
+}
+
+func (b *Backend) removeAccount(r request) (empty, error) {
+	return empty{}, b.Gatekeeper.RemoveAccount(r.PathValue("name"))
 }
 
 // Gate is the client for the web console and account API.

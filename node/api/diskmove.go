@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 	"net/url"
 )
 
@@ -52,15 +51,8 @@ type DiskMover interface {
 	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, tell func(DiskMove)) (DiskMove, error)
 }
 
-func (b *Backend) moveDisk(w http.ResponseWriter, r *http.Request) {
-	var options DiskMoveOptions
-	if err := readJSON(r, &options); err != nil {
-		b.writeError(w, r, err)
-		return
-	}
-	streamProgress(b, w, r, func(onProgress func(DiskMove)) (DiskMove, error) {
-		return b.DiskMover.MoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), options, onProgress)
-	})
+func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error) {
+	return b.DiskMover.MoveDisk(r.Context(), r.guest(), r.PathValue("disk"), options, onProgress)
 }
 
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally

@@ -2,7 +2,7 @@ package api
 
 import (
 	"context"
-	"net/http"
+	"strconv"
 )
 
 // KeptExportOptions selects diverged disks by epoch, and the directory to export them to. Both are
@@ -29,15 +29,16 @@ type KeptExporter interface {
 	ExportKept(ctx context.Context, name string, options KeptExportOptions, tell func(KeptExport)) (KeptExport, error)
 }
 
-func (b *Backend) exportKept(w http.ResponseWriter, r *http.Request) {
-	var options KeptExportOptions
-	if err := readJSON(r, &options); err != nil {
-		b.writeError(w, r, err)
-		return
+func (b *Backend) exportDiverged(r request, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error) {
+	return b.KeptExporter.ExportKept(r.Context(), r.guest(), options, onProgress)
+}
+
+func (b *Backend) removeDiverged(r request) (empty, error) {
+	epoch, err := strconv.ParseUint(r.PathValue("epoch"), 10, 64)
+	if err != nil {
+		return empty{}, Errorf(Usage, "epoch %q is not a number", r.PathValue("epoch"))
 	}
-	streamProgress(b, w, r, func(onProgress func(KeptExport)) (KeptExport, error) {
-		return b.KeptExporter.ExportKept(r.Context(), r.PathValue("vm"), options, onProgress)
-	})
+	return empty{}, b.Machines.RemoveKept(r.Context(), r.guest(), epoch, r.flag("here"))
 }
 
 // ExportKept writes diverged disks to image files. It calls onProgress with each progress update,

@@ -1,6 +1,9 @@
 // Package api defines the agent's HTTP+JSON interface on a unix socket: the request and response
 // types that scripts see, the server, the client and the event stream.
 //
+// One table, Routes, lists every call with its role and its handler. The server and the OpenAPI
+// document are built from that table. Handlers sit next to the types that they exchange.
+//
 // The package implements no operation. The server calls the small interfaces that Backend collects,
 // and the node implements them. The package must not depend on the CLI either.
 //

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 )
 
 // ExportedGuest describes the guest in an export file.
@@ -93,27 +92,12 @@ type Exporter interface {
 	ImportGuest(ctx context.Context, options ImportOptions, tell func(ExportWork)) (ExportWork, error)
 }
 
-func (b *Backend) exportRoutes(mux *routeMux) {
-	mux.HandleFunc("POST /v1/vms/{vm}/export", func(w http.ResponseWriter, r *http.Request) { // not forwarded: the file is written on this node
-		var options ExportOptions
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(ExportWork)) (ExportWork, error) {
-			return b.Exporter.ExportGuest(r.Context(), r.PathValue("vm"), options, onProgress)
-		})
-	})
-	mux.HandleFunc("POST /v1/import", func(w http.ResponseWriter, r *http.Request) {
-		var options ImportOptions
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(ExportWork)) (ExportWork, error) {
-			return b.Exporter.ImportGuest(r.Context(), options, onProgress)
-		})
-	})
+func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(ExportWork)) (ExportWork, error) {
+	return b.Exporter.ExportGuest(r.Context(), r.guest(), options, onProgress)
+}
+
+func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(ExportWork)) (ExportWork, error) {
+	return b.Exporter.ImportGuest(r.Context(), options, onProgress)
 }
 
 // ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 )
 
 // HeldTrial is the progress or result of measuring the overhead of output buffering, which
@@ -54,15 +53,8 @@ type Holder interface {
 	TryHeld(ctx context.Context, name string, options HeldOptions, tell func(HeldTrial)) (HeldTrial, error)
 }
 
-func (b *Backend) measureFT(w http.ResponseWriter, r *http.Request) {
-	var options HeldOptions
-	if err := readJSON(r, &options); err != nil {
-		b.writeError(w, r, err)
-		return
-	}
-	streamProgress(b, w, r, func(onProgress func(HeldTrial)) (HeldTrial, error) {
-		return b.Holder.TryHeld(r.Context(), r.PathValue("vm"), options, onProgress)
-	})
+func (b *Backend) measureFT(r request, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error) {
+	return b.Holder.TryHeld(r.Context(), r.guest(), options, onProgress)
 }
 
 // TryHeld buffers a guest's output for a limited time and measures the overhead. It calls

@@ -27,30 +27,32 @@ type Fitter interface {
 	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
 }
 
-func (b *Backend) hardwareRoutes(mux *routeMux) {
-	mux.HandleFunc("POST /v1/vms/{vm}/disks", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		spec, err := readSpecItem(r, "disks")
-		if err != nil {
-			return nil, err
-		}
-		return b.Fitter.AddDisk(r.Context(), r.PathValue("vm"), spec.Disks[0], isForced(r))
-	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/disks/{disk}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Fitter.RemoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), r.URL.Query().Get("delete") == "true")
-	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/nics", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		spec, err := readSpecItem(r, "nics")
-		if err != nil {
-			return nil, err
-		}
-		return b.Fitter.AddNIC(r.Context(), r.PathValue("vm"), spec.NICs[0], isForced(r))
-	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/nics/{nic}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Fitter.RemoveNIC(r.Context(), r.PathValue("vm"), r.PathValue("nic"))
-	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/tune", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Fitter.Tune(r.Context(), r.PathValue("vm"), r.URL.Query().Get("dry_run") == "true")
-	})))
+func (b *Backend) addDisk(r request) (VM, error) {
+	spec, err := readSpecItem(r.Request, "disks")
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Fitter.AddDisk(r.Context(), r.guest(), spec.Disks[0], r.flag("force"))
+}
+
+func (b *Backend) removeDisk(r request) (VM, error) {
+	return b.Fitter.RemoveDisk(r.Context(), r.guest(), r.PathValue("disk"), r.flag("delete"))
+}
+
+func (b *Backend) addNIC(r request) (VM, error) {
+	spec, err := readSpecItem(r.Request, "nics")
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Fitter.AddNIC(r.Context(), r.guest(), spec.NICs[0], r.flag("force"))
+}
+
+func (b *Backend) removeNIC(r request) (VM, error) {
+	return b.Fitter.RemoveNIC(r.Context(), r.guest(), r.PathValue("nic"))
+}
+
+func (b *Backend) tune(r request) (Tuned, error) {
+	return b.Fitter.Tune(r.Context(), r.guest(), r.flag("dry_run"))
 }
 
 // readSpecItem parses the request body with the spec parser, as the only item of the named spec

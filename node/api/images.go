@@ -38,21 +38,16 @@ type ImageKeeper interface {
 	RemoveImage(ctx context.Context, name string) error
 }
 
-func (b *Backend) imageRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/images", jsonHandler(b, func(r *http.Request) (any, error) { return b.Images.ListImages(r.Context()) }))
-	mux.HandleFunc("DELETE /v1/images", jsonHandler(b, func(r *http.Request) (any, error) {
-		return nil, b.Images.RemoveImage(r.Context(), r.URL.Query().Get("name"))
-	}))
-	mux.HandleFunc("POST /v1/images", func(w http.ResponseWriter, r *http.Request) {
-		var options ImageOptions
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(ImageWork)) (ImageWork, error) {
-			return b.Images.FetchImage(r.Context(), options, onProgress)
-		})
-	})
+func (b *Backend) listImages(r request) ([]Image, error) {
+	return b.Images.ListImages(r.Context())
+}
+
+func (b *Backend) fetchImage(r request, options ImageOptions, onProgress func(ImageWork)) (ImageWork, error) {
+	return b.Images.FetchImage(r.Context(), options, onProgress)
+}
+
+func (b *Backend) removeImage(r request) (empty, error) {
+	return empty{}, b.Images.RemoveImage(r.Context(), r.query("name"))
 }
 
 // FetchImage makes the node download an image, unless the image is already cached. It calls

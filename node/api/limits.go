@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"sync"
 	"time"
 
 	"vmctl/node/throttle"
@@ -32,19 +33,20 @@ const (
 const maxMessage = 8 << 10
 
 // streamRoutes matches the calls that use Lanes.Streams, including the web console's WebSockets.
-var streamRoutes = func() *http.ServeMux {
+var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 	mux := http.NewServeMux()
-	for _, pattern := range []string{
-		"GET /v1/events", "GET /v1/vms/{vm}/logs", "POST /v1/vms/{vm}/console", "POST /v1/vms/{vm}/screen", "GET /lines/{vm}/{line}",
-	} {
-		mux.Handle(pattern, http.NotFoundHandler())
+	mux.Handle("GET /lines/{vm}/{line}", http.NotFoundHandler())
+	for _, route := range Routes() {
+		if route.longLived {
+			mux.Handle(route.Pattern, http.NotFoundHandler())
+		}
 	}
 	return mux
-}()
+})
 
 // For returns the lane of a request.
 func (l Lanes) For(r *http.Request) *throttle.Lane {
-	if _, pattern := streamRoutes.Handler(r); pattern != "" {
+	if _, pattern := streamRoutes().Handler(r); pattern != "" {
 		return l.Streams
 	}
 	if r.Method == http.MethodGet || r.Method == http.MethodHead {

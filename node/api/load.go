@@ -137,23 +137,20 @@ type Historian interface {
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 }
 
-func (b *Backend) historyRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/usage/history", jsonHandler(b, func(r *http.Request) (any, error) {
-		query := r.URL.Query()
-		since, points := time.Now().Add(-24*time.Hour), DefaultLoadPoints
-		var err error
-		if text := query.Get("since"); text != "" {
-			if since, err = time.Parse(time.RFC3339, text); err != nil {
-				return nil, Errorf(Usage, "since: %q is not an RFC 3339 time", text)
-			}
+func (b *Backend) showLoadHistory(r request) (LoadHistory, error) {
+	since, points := time.Now().Add(-24*time.Hour), DefaultLoadPoints
+	var err error
+	if text := r.query("since"); text != "" {
+		if since, err = time.Parse(time.RFC3339, text); err != nil {
+			return LoadHistory{}, Errorf(Usage, "since: %q is not an RFC 3339 time", text)
 		}
-		if text := query.Get("points"); text != "" {
-			if points, err = strconv.Atoi(text); err != nil || points < 1 || points > MostLoadPoints {
-				return nil, Errorf(Usage, "points: %q is not a number from 1 to %d", text, MostLoadPoints)
-			}
+	}
+	if text := r.query("points"); text != "" {
+		if points, err = strconv.Atoi(text); err != nil || points < 1 || points > MostLoadPoints {
+			return LoadHistory{}, Errorf(Usage, "points: %q is not a number from 1 to %d", text, MostLoadPoints)
 		}
-		return b.Historian.History(r.Context(), since, points)
-	}))
+	}
+	return b.Historian.History(r.Context(), since, points)
 }
 
 // Loads is the client for load history, balancing and services.

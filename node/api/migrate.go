@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 )
 
 // Migration is the progress or result of migrating a guest to the peer.
@@ -118,15 +117,8 @@ type Migrator interface {
 	Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error)
 }
 
-func (b *Backend) migrate(w http.ResponseWriter, r *http.Request) {
-	var options MigrationOptions
-	if err := readJSON(r, &options); err != nil {
-		b.writeError(w, r, err)
-		return
-	}
-	streamProgress(b, w, r, func(onProgress func(Migration)) (Migration, error) {
-		return b.Migrator.Migrate(r.Context(), r.PathValue("vm"), options, onProgress)
-	})
+func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	return b.Migrator.Migrate(r.Context(), r.guest(), options, onProgress)
 }
 
 // Migrate migrates a guest to the peer. It calls onProgress with each progress update, and finally

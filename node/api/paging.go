@@ -11,8 +11,8 @@ import (
 const eventPageSize = 5000
 
 // count parses a query parameter as an unsigned integer. It returns 0 if the parameter is absent.
-func count(r *http.Request, name string) (uint64, error) {
-	text := r.URL.Query().Get(name)
+func (r request) count(name string) (uint64, error) {
+	text := r.query(name)
 	if text == "" {
 		return 0, nil
 	}
@@ -25,16 +25,16 @@ func count(r *http.Request, name string) (uint64, error) {
 
 // paginate applies the offset and limit parameters to the result of a GET request, if the result is
 // a slice.
-func paginate(r *http.Request, result any) (any, error) {
+func paginate(r request, result any) (any, error) {
 	list := reflect.ValueOf(result)
 	if r.Method != http.MethodGet || list.Kind() != reflect.Slice {
 		return result, nil
 	}
-	offset, err := count(r, "offset")
+	offset, err := r.count("offset")
 	if err != nil {
 		return nil, err
 	}
-	limit, err := count(r, "limit")
+	limit, err := r.count("limit")
 	if err != nil {
 		return nil, err
 	}

@@ -32,11 +32,11 @@ type Remover interface {
 	RemoveVM(ctx context.Context, name string, force bool) (Removal, error)
 }
 
-func (b *Backend) removeVM(r *http.Request) (any, error) {
+func (b *Backend) removeVM(r request) (Removal, error) {
 	if remover, ok := b.Machines.(Remover); ok {
-		return remover.RemoveVM(r.Context(), r.PathValue("vm"), isForced(r))
+		return remover.RemoveVM(r.Context(), r.guest(), r.flag("force"))
 	}
-	return nil, b.Machines.Remove(r.Context(), r.PathValue("vm"), isForced(r))
+	return Removal{}, b.Machines.Remove(r.Context(), r.guest(), r.flag("force"))
 }
 
 // RemoveVM is like Remove, but also returns a report. Older agents return an empty report.

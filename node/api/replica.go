@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 )
 
 // ReplicaOptions is a request from a guest's owner to the node that holds the replica: either
@@ -49,15 +48,6 @@ func (c BackupClient) KeepReplica(ctx context.Context, vm string, options Replic
 	return last, err
 }
 
-func (b *Backend) replicaRoutes(mux *routeMux) {
-	mux.HandleFunc("POST /v1/backup/replicas/{vm}", func(w http.ResponseWriter, r *http.Request) {
-		var options ReplicaOptions
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(ReplicaWork)) (ReplicaWork, error) {
-			return b.Backups.KeepReplica(r.Context(), r.PathValue("vm"), options, onProgress)
-		})
-	})
+func (b *Backend) backUpReplica(r request, options ReplicaOptions, onProgress func(ReplicaWork)) (ReplicaWork, error) {
+	return b.Backups.KeepReplica(r.Context(), r.guest(), options, onProgress)
 }

@@ -13,12 +13,12 @@ type Resizer interface {
 	ResizeDisk(ctx context.Context, name, disk, size string, force bool) (VM, error)
 }
 
-func (b *Backend) resizeDisk(r *http.Request) (any, error) {
-	var in struct{ Size string }
-	if err := readJSON(r, &in); err != nil {
-		return nil, err
-	}
-	return b.Resizer.ResizeDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), in.Size, isForced(r))
+type resizeRequest struct {
+	Size string `json:"size"`
+}
+
+func (b *Backend) resizeDisk(r request, in resizeRequest) (VM, error) {
+	return b.Resizer.ResizeDisk(r.Context(), r.guest(), r.PathValue("disk"), in.Size, r.flag("force"))
 }
 
 // ResizeDisk enlarges a guest's disk. See Resizer for the format of size.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/http"
 	"runtime/debug"
+	"slices"
 	"strconv"
 	"time"
 
@@ -23,7 +24,7 @@ const forwardedHeader = "Vmctl-Forwarded-By"
 
 // Backend holds the implementations that the API server calls.
 type Backend struct {
-	Node         string
+	Node         string // name of this node
 	Machines     Machines
 	Operator     Operator
 	Clusters     Clusters
@@ -39,19 +40,20 @@ type Backend struct {
 	Holder       Holder
 	Router       Router
 	Registrar    Registrar
+	Fitter       Fitter
+	Balancer     Balancer
+	Forecaster   Forecaster
+	Gatekeeper   Gatekeeper
+	Alarmer      Alarmer
 	Log          *slog.Logger
 
+	// The routes of these implementations are served only if the implementation is set.
 	Snapshotter Snapshotter
 	Backups     BackupKeeper
 	Exporter    Exporter
 	Measurer    Measurer
 	Historian   Historian
 	Images      ImageKeeper
-	Fitter      Fitter
-	Balancer    Balancer
-	Forecaster  Forecaster
-	Gatekeeper  Gatekeeper
-	Alarmer     Alarmer
 
 	// Adopted is closed once the agent has adopted the guests that were already running. Requests
 	// that change state wait for it, because they would otherwise treat those guests as stopped. If
@@ -61,7 +63,10 @@ type Backend struct {
 
 // Handler returns the HTTP handler of the API.
 func (b *Backend) Handler() http.Handler {
-	mux := b.routes()
+	mux := http.NewServeMux()
+	for _, route := range b.routes() {
+		mux.Handle(route.Pattern, route.handler(b))
+	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		b.writeError(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
 	})
@@ -82,47 +87,17 @@ func (b *Backend) waitForAdoption(next http.Handler) http.Handler {
 	})
 }
 
-// Patterns returns the http.ServeMux patterns of all routes.
-func (b *Backend) Patterns() []string { return b.routes().patterns }
-
-// routeMux is an http.ServeMux that records the patterns registered through HandleFunc.
-type routeMux struct {
-	http.ServeMux
-	patterns []string
+// Patterns returns the http.ServeMux patterns of the routes that b serves.
+func (b *Backend) Patterns() (patterns []string) {
+	for _, route := range b.routes() {
+		patterns = append(patterns, route.Pattern)
+	}
+	return patterns
 }
 
-func (r *routeMux) HandleFunc(pattern string, serve http.HandlerFunc) {
-	r.patterns = append(r.patterns, pattern)
-	r.Handle(pattern, serve)
-}
-
-func (b *Backend) routes() *routeMux {
-	mux := new(routeMux)
-	b.balanceRoutes(mux)
-	b.consoleRoutes(mux)
-	b.alarmRoutes(mux)
-	b.nodeRoutes(mux)
-	b.machineRoutes(mux)
-	b.hardwareRoutes(mux)
-	if b.Snapshotter != nil {
-		b.snapshotRoutes(mux)
-	}
-	if b.Backups != nil {
-		b.backupRoutes(mux)
-	}
-	if b.Exporter != nil {
-		b.exportRoutes(mux)
-	}
-	if b.Measurer != nil {
-		b.usageRoutes(mux)
-	}
-	if b.Historian != nil {
-		b.historyRoutes(mux)
-	}
-	if b.Images != nil {
-		b.imageRoutes(mux)
-	}
-	return mux
+// routes returns the routes that b serves.
+func (b *Backend) routes() []Route {
+	return slices.DeleteFunc(Routes(), func(r Route) bool { return r.available != nil && !r.available(b) })
 }
 
 // recoverPanics confines a panic in a handler to a failure of that one call.
@@ -140,172 +115,6 @@ func (b *Backend) recoverPanics(next http.Handler) http.Handler {
 			b.writeError(w, r, Errorf(Failed, "%s %s: the call failed because of a bug in the agent; see its log", r.Method, r.URL.Path))
 		}()
 		next.ServeHTTP(w, r)
-	})
-}
-
-func (b *Backend) nodeRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/status", jsonHandler(b, func(r *http.Request) (any, error) { return b.Observer.Status(r.Context()) }))
-	mux.HandleFunc("GET /v1/ha", jsonHandler(b, func(r *http.Request) (any, error) { return b.Observer.HA(r.Context()) }))
-	mux.HandleFunc("GET /v1/ha/{vm}", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Observer.Why(r.Context(), r.PathValue("vm"))
-	}))
-	mux.HandleFunc("POST /v1/ha/{vm}/promote", jsonHandler(b, b.promote))
-	mux.HandleFunc("GET /v1/events", b.events)
-	mux.HandleFunc("POST /v1/node/maintenance", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in struct{ On bool }
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Hosts.Maintenance(r.Context(), in.On)
-	}))
-	mux.HandleFunc("GET /v1/node/emptying", jsonHandler(b, func(r *http.Request) (any, error) { return b.Hosts.Emptying(r.Context()) }))
-	mux.HandleFunc("POST /v1/node/shutdown", jsonHandler(b, func(r *http.Request) (any, error) { return b.Hosts.Shutdown(r.Context()) }))
-	mux.HandleFunc("POST /v1/node/notify-test", jsonHandler(b, func(r *http.Request) (any, error) { return b.Hosts.NotifyTest(r.Context()) }))
-	mux.HandleFunc("GET /v1/node/unregistered", jsonHandler(b, func(r *http.Request) (any, error) { return b.Registrar.Unregistered(r.Context()) }))
-	mux.HandleFunc("POST /v1/node/unregistered/{vm}", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in Registration
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Registrar.Register(r.Context(), r.PathValue("vm"), in)
-	}))
-	mux.HandleFunc("GET /v1/cluster", jsonHandler(b, func(r *http.Request) (any, error) { return b.Clusters.Cluster(r.Context()) }))
-	mux.HandleFunc("POST /v1/cluster/init", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in struct{ Name string }
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Clusters.Init(r.Context(), in.Name)
-	}))
-	mux.HandleFunc("POST /v1/cluster/token", jsonHandler(b, func(r *http.Request) (any, error) { return b.Clusters.NewToken(r.Context()) }))
-	mux.HandleFunc("POST /v1/cluster/join", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in struct{ Addr, Token string }
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Clusters.Join(r.Context(), in.Addr, in.Token)
-	}))
-	mux.HandleFunc("DELETE /v1/cluster", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Clusters.Leave(r.Context()) }))
-	mux.HandleFunc("PUT /v1/cluster/mode", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in ModeChange
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Thirds.SetMode(r.Context(), in)
-	}))
-	mux.HandleFunc("PUT /v1/cluster/lease", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in LeaseChange
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Thirds.SetLease(r.Context(), in)
-	}))
-	mux.HandleFunc("POST /v1/cluster/fence/check", jsonHandler(b, func(r *http.Request) (any, error) { return b.Thirds.CheckFence(r.Context()) }))
-	mux.HandleFunc("POST /v1/witness", jsonHandler(b, func(r *http.Request) (any, error) {
-		var in struct{ Addr, Token string }
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return b.Witnesses.AddWitness(r.Context(), in.Addr, in.Token)
-	}))
-	mux.HandleFunc("DELETE /v1/witness", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Witnesses.RemoveWitness(r.Context()) }))
-}
-
-func (b *Backend) machineRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/vms", jsonHandler(b, func(r *http.Request) (any, error) { return b.Machines.List(r.Context()) }))
-	mux.HandleFunc("POST /v1/vms", jsonHandler(b, func(r *http.Request) (any, error) {
-		body, err := readBody(r)
-		if err != nil {
-			return nil, err
-		}
-		spec, err := vm.ParseSpec(body)
-		if err != nil {
-			return nil, err
-		}
-		return b.Machines.Create(r.Context(), spec, isForced(r))
-	}))
-	mux.HandleFunc("GET /v1/vms/{vm}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Machines.Show(r.Context(), r.PathValue("vm"))
-	})))
-	mux.HandleFunc("PATCH /v1/vms/{vm}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		body, err := readBody(r)
-		if err != nil {
-			return nil, err
-		}
-		return b.Machines.Change(r.Context(), r.PathValue("vm"), body, isForced(r))
-	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}", b.forwardToOwner(jsonHandler(b, b.removeVM)))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/kept/{epoch}", jsonHandler(b, func(r *http.Request) (any, error) {
-		epoch, err := strconv.ParseUint(r.PathValue("epoch"), 10, 64)
-		if err != nil {
-			return nil, Errorf(Usage, "epoch %q is not a number", r.PathValue("epoch"))
-		}
-		return nil, b.Machines.RemoveKept(r.Context(), r.PathValue("vm"), epoch, r.URL.Query().Get("here") == "true")
-	}))
-	for _, verb := range []Verb{Start, Stop, Kill, Reset, Pause, Unpause} {
-		mux.HandleFunc("POST /v1/vms/{vm}/"+string(verb), b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-			timeout, err := seconds(r, "timeout")
-			if err != nil {
-				return nil, err
-			}
-			return b.Operator.Act(r.Context(), r.PathValue("vm"), verb, Option{Bound: timeout, Force: isForced(r)})
-		})))
-	}
-	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/resize", b.forwardToOwner(jsonHandler(b, b.resizeDisk)))
-	mux.HandleFunc("POST /v1/vms/{vm}/disks/{disk}/move", b.forwardToOwner(b.moveDisk))
-	mux.HandleFunc("POST /v1/vms/{vm}/export-kept", b.exportKept)
-	mux.HandleFunc("POST /v1/vms/{vm}/verify", b.forwardToOwner(b.verify))
-	mux.HandleFunc("POST /v1/vms/{vm}/migrate", b.forwardToOwner(b.migrate))
-	mux.HandleFunc("POST /v1/vms/{vm}/try-ft", b.forwardToOwner(b.measureFT))
-	mux.HandleFunc("POST /v1/vms/{vm}/console", b.forwardToOwner(b.console))
-	mux.HandleFunc("POST /v1/vms/{vm}/screen", b.forwardToOwner(b.console))
-	mux.HandleFunc("GET /v1/vms/{vm}/logs", b.forwardToOwner(b.logs))
-}
-
-func (b *Backend) promote(r *http.Request) (any, error) {
-	var in struct {
-		ConfirmPeerOff bool `json:"confirm_peer_off"`
-	}
-	if err := readJSON(r, &in); err != nil {
-		return nil, err
-	}
-	return b.Operator.Promote(r.Context(), r.PathValue("vm"), in.ConfirmPeerOff)
-}
-
-// jsonHandler returns a handler that calls serve and encodes the result as JSON.
-func jsonHandler(b *Backend, serve func(*http.Request) (any, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		value, err := serve(r)
-		if err == nil {
-			value, err = paginate(r, value)
-		}
-		if err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		if value == nil {
-			value = struct{}{}
-		}
-		body, err := json.Marshal(value)
-		if err != nil {
-			b.writeError(w, r, Errorf(Failed, "encode the answer: %v", err))
-			return
-		}
-		w.Header().Set("Content-Type", "application/json")
-		if _, err := w.Write(append(body, '\n')); err != nil {
-			b.Log.Debug("reply not delivered", "path", r.URL.Path, "error", err)
-		}
-	}
-}
-
-// jsonBodyHandler is like jsonHandler, but first decodes the JSON request body into a T.
-func jsonBodyHandler[T any](b *Backend, serve func(*http.Request, T) (any, error)) http.HandlerFunc {
-	return jsonHandler(b, func(r *http.Request) (any, error) {
-		var in T
-		if err := readJSON(r, &in); err != nil {
-			return nil, err
-		}
-		return serve(r, in)
 	})
 }
 
@@ -349,10 +158,9 @@ func readJSON(r *http.Request, v any) error {
 	return nil
 }
 
-func isForced(r *http.Request) bool { return r.URL.Query().Get("force") == "true" }
-
-func seconds(r *http.Request, name string) (time.Duration, error) {
-	text := r.URL.Query().Get(name)
+// seconds parses a query parameter as a duration. It returns 0 if the parameter is absent.
+func (r request) seconds(name string) (time.Duration, error) {
+	text := r.query(name)
 	if text == "" {
 		return 0, nil
 	}

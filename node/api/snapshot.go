@@ -120,43 +120,33 @@ type Snapshotter interface {
 	VerifySnapshots(ctx context.Context, vm, name string, tell func(SnapshotWork)) (SnapshotWork, error)
 }
 
-func (b *Backend) snapshotRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/snapshots", jsonHandler(b, func(r *http.Request) (any, error) { return b.Snapshotter.Snapshots(r.Context(), "") }))
-	mux.HandleFunc("GET /v1/vms/{vm}/snapshots", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Snapshotter.Snapshots(r.Context(), r.PathValue("vm"))
-	})))
-	mux.HandleFunc("GET /v1/vms/{vm}/snapshots/{snapshot}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Snapshotter.ShowSnapshot(r.Context(), r.PathValue("vm"), r.PathValue("snapshot"))
-	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/snapshots/{snapshot}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return nil, b.Snapshotter.RemoveSnapshot(r.Context(), r.PathValue("vm"), r.PathValue("snapshot"))
-	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/snapshots", b.forwardToOwner(snapshotHandler(b, b.Snapshotter.TakeSnapshot)))
-	mux.HandleFunc("POST /v1/vms/{vm}/snapshots/{snapshot}/restore", b.forwardToOwner(namedSnapshotHandler(b, b.Snapshotter.RestoreSnapshot)))
-	mux.HandleFunc("POST /v1/vms/{vm}/snapshots/{snapshot}/clone", b.forwardToOwner(namedSnapshotHandler(b, b.Snapshotter.CloneSnapshot)))
-	mux.HandleFunc("POST /v1/vms/{vm}/verify-snapshots", b.forwardToOwner(snapshotHandler(b, b.Snapshotter.VerifySnapshots)))
+// listSnapshots lists the snapshots of all guests if the path names no guest.
+func (b *Backend) listSnapshots(r request) ([]Snapshot, error) {
+	return b.Snapshotter.Snapshots(r.Context(), r.guest())
 }
 
-// snapshotHandler returns a handler that decodes options, runs do and streams its progress.
-func snapshotHandler[T any](b *Backend, do func(context.Context, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var options T
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(SnapshotWork)) (SnapshotWork, error) {
-			return do(r.Context(), r.PathValue("vm"), options, onProgress)
-		})
-	}
+func (b *Backend) takeSnapshot(r request, options SnapshotOptions, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+	return b.Snapshotter.TakeSnapshot(r.Context(), r.guest(), options, onProgress)
 }
 
-func namedSnapshotHandler[T any](b *Backend, do func(context.Context, string, string, T, func(SnapshotWork)) (SnapshotWork, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		snapshotHandler(b, func(ctx context.Context, vm string, options T, onProgress func(SnapshotWork)) (SnapshotWork, error) {
-			return do(ctx, vm, r.PathValue("snapshot"), options, onProgress)
-		})(w, r)
-	}
+func (b *Backend) showSnapshot(r request) (Snapshot, error) {
+	return b.Snapshotter.ShowSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"))
+}
+
+func (b *Backend) removeSnapshot(r request) (empty, error) {
+	return empty{}, b.Snapshotter.RemoveSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"))
+}
+
+func (b *Backend) restoreSnapshot(r request, options RestoreOptions, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+	return b.Snapshotter.RestoreSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
+}
+
+func (b *Backend) cloneSnapshot(r request, options CloneOptions, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+	return b.Snapshotter.CloneSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
+}
+
+func (b *Backend) verifySnapshots(r request, name string, onProgress func(SnapshotWork)) (SnapshotWork, error) {
+	return b.Snapshotter.VerifySnapshots(r.Context(), r.guest(), name, onProgress)
 }
 
 // snapshotPath returns the URL path of a snapshot, relative to its guest.

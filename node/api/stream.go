@@ -17,23 +17,22 @@ import (
 const consoleProtocol = "vmctl-console"
 
 // events streams the event log as one JSON object per line.
-func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
-	query := r.URL.Query()
-	filter := EventFilter{VM: query.Get("vm"), Follow: query.Get("follow") == "true", Peer: query.Get("peer") == "true"}
-	if text := query.Get("since"); text != "" {
+func (b *Backend) events(w http.ResponseWriter, r request) {
+	filter := EventFilter{VM: r.query("vm"), Follow: r.flag("follow"), Peer: r.flag("peer")}
+	if text := r.query("since"); text != "" {
 		since, err := time.Parse(time.RFC3339, text)
 		if err != nil {
-			b.writeError(w, r, Errorf(Usage, "since: %q is not an RFC 3339 time", text))
+			b.writeError(w, r.Request, Errorf(Usage, "since: %q is not an RFC 3339 time", text))
 			return
 		}
 		filter.Since = since
 	}
-	limit, err := count(r, "limit")
+	limit, err := r.count("limit")
 	if err == nil {
-		filter.After, err = count(r, "after")
+		filter.After, err = r.count("after")
 	}
 	if err != nil {
-		b.writeError(w, r, err)
+		b.writeError(w, r.Request, err)
 		return
 	}
 	var sent uint64
@@ -53,14 +52,14 @@ func (b *Backend) events(w http.ResponseWriter, r *http.Request) {
 }
 
 // console connects the client to the guest's serial console or VNC server until either side closes.
-func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
+func (b *Backend) console(w http.ResponseWriter, r request) {
 	if r.Header.Get("Upgrade") != consoleProtocol {
-		b.writeError(w, r, Errorf(Usage, "a console needs an Upgrade to %s", consoleProtocol))
+		b.writeError(w, r.Request, Errorf(Usage, "a console needs an Upgrade to %s", consoleProtocol))
 		return
 	}
-	line, err := b.Operator.Console(r.Context(), r.PathValue("vm"), strings.HasSuffix(r.URL.Path, "/screen"))
+	line, err := b.Operator.Console(r.Context(), r.guest(), strings.HasSuffix(r.URL.Path, "/screen"))
 	if err != nil {
-		b.writeError(w, r, err)
+		b.writeError(w, r.Request, err)
 		return
 	}
 	defer line.Close()
@@ -87,19 +86,20 @@ func (b *Backend) console(w http.ResponseWriter, r *http.Request) {
 }
 
 // logs sends the serial log. With follow=true it also streams new output.
-func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
-	path, err := b.Operator.SerialLog(r.Context(), r.PathValue("vm"))
+func (b *Backend) logs(w http.ResponseWriter, r request) {
+	follow := r.flag("follow")
+	path, err := b.Operator.SerialLog(r.Context(), r.guest())
 	if err != nil {
-		b.writeError(w, r, err)
+		b.writeError(w, r.Request, err)
 		return
 	}
 	file, err := os.Open(path)
 	if errors.Is(err, os.ErrNotExist) {
-		b.writeError(w, r, Errorf(NotFound, "no serial log yet: %s has never run on this node", r.PathValue("vm")))
+		b.writeError(w, r.Request, Errorf(NotFound, "no serial log yet: %s has never run on this node", r.guest()))
 		return
 	}
 	if err != nil {
-		b.writeError(w, r, Errorf(Failed, "open the serial log: %v", err))
+		b.writeError(w, r.Request, Errorf(Failed, "open the serial log: %v", err))
 		return
 	}
 	defer file.Close()
@@ -110,7 +110,7 @@ func (b *Backend) logs(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if _, err := io.Copy(w, file); err != nil || r.URL.Query().Get("follow") != "true" {
+	if _, err := io.Copy(w, file); err != nil || !follow {
 		return
 	}
 	followLog(r.Context(), w, file)

@@ -79,13 +79,11 @@ type Measurer interface {
 	PeerUsage(ctx context.Context) (NodeUsage, error)
 }
 
-func (b *Backend) usageRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/usage", jsonHandler(b, func(r *http.Request) (any, error) {
-		if r.URL.Query().Get("peer") == "true" {
-			return b.Measurer.PeerUsage(r.Context())
-		}
-		return b.Measurer.Usage(r.Context())
-	}))
+func (b *Backend) showUsage(r request) (NodeUsage, error) {
+	if r.flag("peer") {
+		return b.Measurer.PeerUsage(r.Context())
+	}
+	return b.Measurer.Usage(r.Context())
 }
 
 // Usage returns the resource counters of the agent's node and its guests.

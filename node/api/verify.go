@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 )
 
 // Verification is the progress or result of comparing a guest's replica with the owner's copy.
@@ -51,10 +50,8 @@ type Verifier interface {
 	Verify(ctx context.Context, name string, tell func(Verification)) (Verification, error)
 }
 
-func (b *Backend) verify(w http.ResponseWriter, r *http.Request) {
-	streamProgress(b, w, r, func(onProgress func(Verification)) (Verification, error) {
-		return b.Verifier.Verify(r.Context(), r.PathValue("vm"), onProgress)
-	})
+func (b *Backend) verify(r request, _ empty, onProgress func(Verification)) (Verification, error) {
+	return b.Verifier.Verify(r.Context(), r.guest(), onProgress)
 }
 
 // Verify compares a guest's replica with the owner's disks and repairs any differences. It calls

@@ -2,7 +2,7 @@
 // forced, and which calls and logins were refused.
 //
 // Invariants:
-//   - Every call in the route table (openapi.Calls) except GET is audited, both on the node that
+//   - Every call in the route table (api.Routes) except GET is audited, both on the node that
 //     the client called and on the node to which the call is forwarded.
 //   - An event shows only fields that the call defines, and never the value of a secret field.
 //   - An accepted change is always recorded. Refusals are rate-limited, counted when they are

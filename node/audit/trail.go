@@ -17,7 +17,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/api/openapi"
 	"vmctl/node/events"
 	"vmctl/node/task"
 	"vmctl/vm"
@@ -77,7 +76,7 @@ func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) 
 	changes := sync.OnceValue(func() http.Handler { // built lazily: most peer connections only read
 		mux := http.NewServeMux()
 		mux.Handle("/", next)
-		for _, route := range openapi.Calls() {
+		for _, route := range api.Routes() {
 			if !strings.HasPrefix(route.Pattern, "GET ") {
 				mux.HandleFunc(route.Pattern, func(w http.ResponseWriter, r *http.Request) { t.serve(w, r, route, identify(r), next) })
 			}
@@ -124,7 +123,7 @@ const maxBodyBytes = 1<<20 + 1
 // serve records a call before executing it, so that the event precedes the call's effects and a
 // call that hangs is still on record. If the source's calls keep failing, serve records the call
 // only once it is accepted; otherwise refused calls could fill the log.
-func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route openapi.Call, who origin, next http.Handler) {
+func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, who origin, next http.Handler) {
 	body, _ := io.ReadAll(io.LimitReader(r.Body, maxBodyBytes)) // the handler will get the same error
 	r = r.Clone(api.WithCaller(r.Context(), who.Caller))
 	r.Body = struct {

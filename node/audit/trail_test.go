@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
-	"vmctl/node/api/openapi"
 	"vmctl/vm"
 )
 
@@ -69,10 +68,9 @@ func forwardCall(t *Trail, agent http.Handler, call, body string) {
 
 var wildcard = regexp.MustCompile(`\{\w+\}`)
 
-// TestEveryRoute checks that every route in the table is audited without leaking secrets. The tests
-// of package openapi check that the table matches the routes that the agent serves.
+// TestEveryRoute checks that every route in the table is audited without leaking secrets.
 func TestEveryRoute(t *testing.T) {
-	for _, route := range openapi.Calls() {
+	for _, route := range api.Routes() {
 		call := wildcard.ReplaceAllString(strings.ReplaceAll(route.Pattern, "{vm}", webID), "x")
 		guest := map[bool]string{true: "web"}[strings.Contains(route.Pattern, "{vm}")]
 		denying, denied := newTrail()

@@ -12,7 +12,6 @@ import (
 	"golang.org/x/term"
 
 	"vmctl/node/api"
-	"vmctl/node/api/openapi"
 	"vmctl/vm/parse"
 )
 
@@ -142,7 +141,7 @@ func accountRemove(c *cli.Context, gate api.Gate) error {
 }
 
 func printOpenAPI(c *cli.Context, _ api.Gate) error {
-	document, err := openapi.Document()
+	document, err := api.OpenAPI()
 	if err == nil {
 		_, err = fmt.Fprintf(c.App.Writer, "%s\n", document)
 	}

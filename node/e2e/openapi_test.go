@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/node/api/openapi/openapitest"
+	"vmctl/node/api/openapitest"
 	"vmctl/node/e2e/lab"
 )
 

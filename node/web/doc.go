@@ -6,7 +6,7 @@
 //
 // Invariants:
 //   - Everything the package knows about guests and hosts comes from the agent's API socket.
-//   - A call is proxied only if package openapi lists it and the caller has the required role. The
+//   - A call is proxied only if api.Routes lists it and the caller has the required role. The
 //     call is cancelled when the caller's session or token becomes invalid.
 //   - Pages load nothing from other origins, and render user input as text, never as markup.
 //   - Secrets are stored only as hashes.

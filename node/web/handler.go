@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/api/openapi"
 	"vmctl/node/task"
 )
 
@@ -33,7 +32,7 @@ func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/", serveStatic)
 	mux.HandleFunc("GET /openapi.json", func(w http.ResponseWriter, _ *http.Request) {
-		document, _ := openapi.Document() // a test proves that it cannot fail
+		document, _ := api.OpenAPI() // a test proves that it cannot fail
 		writeJSON(w, http.StatusOK, json.RawMessage(document))
 	})
 	mux.HandleFunc("POST /session", s.logIn)
@@ -51,8 +50,8 @@ func (s *Server) handler() http.Handler {
 	})
 	mux.Handle("GET /lines/{vm}/serial", s.requireRole(api.Operate, s.serveGuestConsole))
 	mux.Handle("GET /lines/{vm}/screen", s.requireRole(api.Operate, s.serveGuestConsole))
-	for _, call := range openapi.Calls() {
-		mux.Handle(call.Pattern, s.requireRole(call.Role, s.proxyToAgent))
+	for _, route := range api.Routes() {
+		mux.Handle(route.Pattern, s.requireRole(route.Role, s.proxyToAgent))
 	}
 	mux.HandleFunc("/v1/", func(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusNotFound, api.Errorf(api.NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/api/openapi"
 )
 
 func TestEveryCallNeedsItsRole(t *testing.T) {
@@ -16,7 +15,7 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 	s := newSite(t, func(http.ResponseWriter, *http.Request) { passed.Add(1) })
 	callers := map[api.Role]http.Header{"": nil, api.Look: s.token(api.Look), api.Operate: s.token(api.Operate), api.Administer: s.token(api.Administer)}
 	rank := map[api.Role]int{api.Look: 1, api.Operate: 2, api.Administer: 3}
-	for _, call := range openapi.Calls() {
+	for _, call := range api.Routes() {
 		if call.Role == api.Look && !strings.HasPrefix(call.Pattern, "GET ") {
 			t.Errorf("who may look may %s", call.Pattern)
 		}

@@ -1,4 +1,4 @@
-package openapi
+package api
 
 import (
 	"cmp"
@@ -9,27 +9,28 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/vm"
+	"vmctl/vm/cloudinit"
+	"vmctl/vm/convert"
 )
 
 type object = map[string]any
 
-// Document returns the OpenAPI 3.0 description of the API as JSON.
-func Document() ([]byte, error) {
+// OpenAPI returns the OpenAPI 3.0 description of the API as JSON.
+func OpenAPI() ([]byte, error) {
 	paths, types := map[string]object{}, schemaRegistry{named: map[string]object{}}
-	for _, c := range Calls() { // request types first, so that none of their fields is marked required
-		if c.in != nil {
-			types.schemaFor(reflect.TypeOf(c.in))
+	for _, route := range Routes() { // request types first, so that none of their fields is marked required
+		if route.in != nil {
+			types.schemaFor(route.in)
 		}
 	}
 	types.responsesOnly = true
-	for _, c := range Calls() {
-		method, urlPath, _ := strings.Cut(c.Pattern, " ")
+	for _, route := range Routes() {
+		method, urlPath, _ := strings.Cut(route.Pattern, " ")
 		if paths[urlPath] == nil {
 			paths[urlPath] = object{}
 		}
-		paths[urlPath][strings.ToLower(method)] = types.operation(c)
+		paths[urlPath][strings.ToLower(method)] = types.operation(route)
 	}
 	return json.MarshalIndent(object{
 		"openapi": "3.0.3", "info": object{"title": "vmctl", "version": "1"}, "paths": paths, "security": []object{{"token": []string{}}},
@@ -37,8 +38,9 @@ func Document() ([]byte, error) {
 	}, "", " ")
 }
 
-type failure struct {
-	Error api.Error `json:"error"`
+// errorResponse is the body of every failure.
+type errorResponse struct {
+	Error Error `json:"error"`
 }
 
 // schemaRegistry collects the schemas of named struct types.
@@ -47,40 +49,38 @@ type schemaRegistry struct {
 	responsesOnly bool // types added from now on appear only in responses
 }
 
-func (s schemaRegistry) body(description, kind string, value any) object {
-	return object{"description": description, "content": object{"application/" + kind: object{"schema": s.schemaFor(reflect.TypeOf(value))}}}
+func (s schemaRegistry) body(description, kind string, t reflect.Type) object {
+	return object{"description": description, "content": object{"application/" + kind: object{"schema": s.schemaFor(t)}}}
 }
 
-func (s schemaRegistry) operation(c Call) object {
-	parameters, responses := []object{}, object{"default": s.body("a failure", "json", failure{})}
-	for segment := range strings.SplitSeq(c.Pattern, "/") {
+func (s schemaRegistry) operation(route Route) object {
+	parameters, responses := []object{}, object{"default": s.body("a failure", "json", reflect.TypeFor[errorResponse]())}
+	for segment := range strings.SplitSeq(route.Pattern, "/") {
 		if name := strings.Trim(segment, "{}"); name != segment {
 			parameters = append(parameters, object{"name": name, "in": "path", "required": true, "schema": object{"type": "string"}})
 		}
 	}
-	for param := range strings.FieldsSeq(c.query) {
+	for param := range strings.FieldsSeq(route.query) {
 		name, isBool := strings.CutSuffix(param, "?")
 		parameters = append(parameters, object{"name": name, "in": "query", "schema": object{"type": map[bool]string{true: "boolean", false: "string"}[isBool]}})
 	}
-	switch out := c.out.(type) {
-	case nil:
-		responses["200"] = s.body("done", "json", object{})
-	case ndjson:
-		line := object{"anyOf": []object{s.schemaFor(reflect.TypeOf(out.item)), s.schemaFor(reflect.TypeFor[failure]())}}
+	switch route.format {
+	case jsonValue:
+		responses["200"] = s.body("done", "json", cmp.Or(route.out, reflect.TypeFor[object]()))
+	case jsonLines:
+		line := object{"anyOf": []object{s.schemaFor(route.out), s.schemaFor(reflect.TypeFor[errorResponse]())}}
 		responses["200"] = object{"description": "one JSON object per line; the last may be an error", "content": object{"application/x-ndjson": object{"schema": line}}}
 	case octetStream:
-		responses["200"] = s.body("bytes", "octet-stream", "")
+		responses["200"] = s.body("bytes", "octet-stream", reflect.TypeFor[string]())
 	case protocolUpgrade:
 		responses["101"] = object{"description": "bidirectional byte stream"}
-	default:
-		responses["200"] = s.body("done", "json", out)
 	}
 	operation := object{
-		"operationId": strings.NewReplacer(" /v1", "", "/", "_", "-", "_", "{", "", "}", "").Replace(strings.ToLower(c.Pattern)),
-		"summary":     c.summary, "description": "Needs the role " + string(c.Role) + ".", "parameters": parameters, "responses": responses,
+		"operationId": strings.NewReplacer(" /v1", "", "/", "_", "-", "_", "{", "", "}", "").Replace(strings.ToLower(route.Pattern)),
+		"summary":     route.summary, "description": "Needs the role " + string(route.Role) + ".", "parameters": parameters, "responses": responses,
 	}
-	if c.in != nil {
-		body := s.body("omitted fields take their defaults", "json", c.in)
+	if route.in != nil {
+		body := s.body("omitted fields take their defaults", "json", route.in)
 		body["required"], operation["requestBody"] = true, body
 	}
 	return operation
@@ -88,7 +88,7 @@ func (s schemaRegistry) operation(c Call) object {
 
 func (s schemaRegistry) schemaFor(t reflect.Type) object {
 	switch t {
-	case reflect.TypeFor[api.Time](), reflect.TypeFor[time.Time]():
+	case reflect.TypeFor[Time](), reflect.TypeFor[time.Time]():
 		return object{"type": "string", "format": "date-time"}
 	case reflect.TypeFor[vm.Size]():
 		return object{"oneOf": []object{{"type": "string"}, {"type": "integer", "format": "int64"}}, "description": "bytes, or a size such as 2G"}
@@ -106,11 +106,8 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 	case reflect.Map:
 		return object{"type": "object", "additionalProperties": s.schemaFor(t.Elem()), "nullable": true}
 	case reflect.Struct:
-		name := t.Name()
-		if pkg := path.Base(t.PkgPath()); !strings.HasSuffix(pkg, "api") {
-			name = pkg + name
-		}
-		if name = strings.ToUpper(name[:1]) + name[1:]; s.named[name] == nil {
+		name := schemaName(t)
+		if s.named[name] == nil {
 			s.named[name] = object{"type": "object"}
 			fields, required := s.fields(t)
 			if s.named[name]["properties"] = fields; s.responsesOnly && len(required) > 0 {
@@ -128,6 +125,39 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 		return object{}
 	}
 	return object{"type": "integer", "format": "int64"}
+}
+
+// schemaName returns the name of a struct type in the document: the type's name, prefixed with its
+// package unless that is this one. Generated clients depend on the names, so a type that is renamed
+// or moved needs a case here to keep its released name.
+func schemaName(t reflect.Type) string {
+	switch t {
+	case reflect.TypeFor[errorResponse]():
+		return "Failure"
+	case reflect.TypeFor[initRequest]():
+		return "Founding"
+	case reflect.TypeFor[joinRequest]():
+		return "Joining"
+	case reflect.TypeFor[promoteRequest]():
+		return "Promoting"
+	case reflect.TypeFor[resizeRequest]():
+		return "Resizing"
+	case reflect.TypeFor[vm.Drive]():
+		return "CdromDrive"
+	case reflect.TypeFor[vm.Limits]():
+		return "LimitsLimits"
+	case reflect.TypeFor[cloudinit.CloudInit]():
+		return "SeedCloudInit"
+	case reflect.TypeFor[convert.Step]():
+		return "TuneStep"
+	case reflect.TypeFor[BackupKeep]():
+		return "RetentionPolicy"
+	}
+	name := t.Name()
+	if pkg := path.Base(t.PkgPath()); pkg != "api" {
+		name = pkg + name
+	}
+	return strings.ToUpper(name[:1]) + name[1:]
 }
 
 // fields returns the property schemas of a struct type, and the names of the properties that are

@@ -1,0 +1,142 @@
+package api
+
+import (
+	"encoding/json"
+	"net/http"
+	"reflect"
+)
+
+// request is an HTTP request as a route's handler sees it.
+type request struct {
+	*http.Request
+	// query returns a query parameter. Handlers read parameters only through query, which lets a
+	// test compare them with the route table.
+	query func(name string) string
+}
+
+// guest returns the name of the guest in the request's path.
+func (r request) guest() string { return r.PathValue("vm") }
+
+// flag returns a boolean query parameter.
+func (r request) flag(name string) bool { return r.query(name) == "true" }
+
+// fromPeer reports whether the peer's agent sent the request.
+func (r request) fromPeer() bool { return r.Header.Get(forwardedHeader) != "" }
+
+// empty stands for an absent request body, or for the response {}.
+type empty struct{}
+
+// responseFormat is the encoding of a successful response.
+type responseFormat int
+
+const (
+	jsonValue       responseFormat = iota
+	jsonLines                      // one JSON object per line
+	octetStream                    // raw bytes
+	protocolUpgrade                // a bidirectional byte stream
+)
+
+// endpoint is a handler together with its body types. The functions below derive the types from the
+// handler's signature, so the OpenAPI document cannot differ from what the handler accepts and
+// returns.
+type endpoint struct {
+	serve   func(*Backend, http.ResponseWriter, request)
+	in, out reflect.Type // nil if there is no JSON body
+	format  responseFormat
+
+	forwarded bool                // the guest's owner serves the request
+	longLived bool                // the request uses Lanes.Streams
+	available func(*Backend) bool // nil if every backend serves the route
+}
+
+// bodyType returns the type T, or nil if T is empty.
+func bodyType[T any]() reflect.Type {
+	if t := reflect.TypeFor[T](); t != reflect.TypeFor[empty]() {
+		return t
+	}
+	return nil
+}
+
+// decodeBody decodes the JSON request body. If In is empty, it leaves the body unread.
+func decodeBody[In any](r request) (in In, err error) {
+	if bodyType[In]() != nil {
+		err = readJSON(r.Request, &in)
+	}
+	return in, err
+}
+
+// returnsJSON returns an endpoint that responds with the handler's result.
+func returnsJSON[Out any](handle func(*Backend, request) (Out, error)) endpoint {
+	return exchangesJSON(func(b *Backend, r request, _ empty) (Out, error) { return handle(b, r) })
+}
+
+// exchangesJSON is like returnsJSON, but first decodes the request body for the handler.
+func exchangesJSON[In, Out any](handle func(*Backend, request, In) (Out, error)) endpoint {
+	return endpoint{in: bodyType[In](), out: bodyType[Out](), serve: func(b *Backend, w http.ResponseWriter, r request) {
+		var out any
+		in, err := decodeBody[In](r)
+		if err == nil {
+			out, err = handle(b, r, in)
+		}
+		if err == nil {
+			out, err = paginate(r, out)
+		}
+		if err != nil {
+			b.writeError(w, r.Request, err)
+			return
+		}
+		b.writeJSON(w, r.Request, out)
+	}}
+}
+
+// reportsProgress returns an endpoint that decodes the request body, and responds with the handler's
+// progress updates followed by its result.
+func reportsProgress[In, Out any](handle func(*Backend, request, In, func(Out)) (Out, error)) endpoint {
+	return endpoint{in: bodyType[In](), out: bodyType[Out](), format: jsonLines, serve: func(b *Backend, w http.ResponseWriter, r request) {
+		in, err := decodeBody[In](r)
+		if err != nil {
+			b.writeError(w, r.Request, err)
+			return
+		}
+		streamProgress(b, w, r.Request, func(onProgress func(Out)) (Out, error) { return handle(b, r, in, onProgress) })
+	}}
+}
+
+// streams returns an endpoint whose handler writes the response itself, possibly for as long as the
+// client stays connected. Out is the type of a line for jsonLines, and empty for other formats.
+func streams[Out any](format responseFormat, handle func(*Backend, http.ResponseWriter, request)) endpoint {
+	return endpoint{out: bodyType[Out](), format: format, longLived: true, serve: handle}
+}
+
+// parsing declares the request body of a handler that parses the body itself.
+func parsing[In any](e endpoint) endpoint {
+	e.in = bodyType[In]()
+	return e
+}
+
+// onOwner has the request forwarded to the peer if the peer owns the guest in the path.
+func onOwner(e endpoint) endpoint {
+	e.forwarded = true
+	return e
+}
+
+// handler binds the endpoint to a backend.
+func (e endpoint) handler(b *Backend) http.HandlerFunc {
+	local := func(w http.ResponseWriter, r *http.Request) { e.serve(b, w, request{r, r.URL.Query().Get}) }
+	if e.forwarded {
+		return b.forwardToOwner(local)
+	}
+	return local
+}
+
+func (b *Backend) writeJSON(w http.ResponseWriter, r *http.Request, value any) {
+	body, err := json.Marshal(value)
+	if err != nil {
+		b.writeError(w, r, Errorf(Failed, "encode the answer: %v", err))
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	if _, err := w.Write(append(body, '\n')); err != nil {
+		b.Log.Debug("reply not delivered", "path", r.URL.Path, "error", err)
+	}
+}

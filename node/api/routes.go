@@ -1,0 +1,171 @@
+package api
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"vmctl/vm"
+)
+
+// Route is an entry of the API's route table.
+type Route struct {
+	Pattern string // method and path, in the syntax of http.ServeMux
+	Role    Role   // role that a client of the HTTPS API needs
+
+	summary string
+	query   string // space-separated parameter names; a trailing "?" marks a boolean
+	endpoint
+}
+
+// Routes returns the route table. The agent's server, the role checks of the HTTPS API, the audit
+// trail and the OpenAPI document are all built from it, so a new route needs only an entry here and
+// a handler.
+func Routes() []Route {
+	return slices.Concat([]Route{
+		// Status and high availability
+		{"GET /v1/status", Look, "show the protection status", "", returnsJSON((*Backend).showStatus)},
+		{"GET /v1/alarms", Look, "list the active alarms of both nodes", "", returnsJSON((*Backend).listAlarms)},
+		{"GET /v1/events", Look, "list events, or stream them with follow", "vm since after limit follow? peer?", streams[Event](jsonLines, (*Backend).events)},
+		{"GET /v1/ha", Look, "show the lease state of all guests", "", returnsJSON((*Backend).showHA)},
+		{"GET /v1/ha/{vm}", Look, "explain the placement of a guest", "", returnsJSON((*Backend).explainPlacement)},
+		{"POST /v1/ha/{vm}/promote", Administer, "fail a guest over to this node manually", "", exchangesJSON((*Backend).promote)},
+		{"GET /v1/what-if", Look, "predict what happens to the guests if a node or the witness fails", "lost", returnsJSON((*Backend).predictFailure)},
+
+		// Load balancing
+		{"GET /v1/balance", Look, "recommend a guest to migrate", "", returnsJSON((*Backend).showBalance)},
+		{"PUT /v1/balance/auto", Administer, "turn automatic load balancing on or off", "", exchangesJSON((*Backend).setAutoBalance)},
+		{"GET /v1/services", Look, "list services", "", returnsJSON((*Backend).listServices)},
+		{"POST /v1/services", Administer, "add or replace a service", "", exchangesJSON((*Backend).setService)},
+		{"DELETE /v1/services/{name}", Administer, "remove a service", "", returnsJSON((*Backend).removeService)},
+
+		// This node
+		{"POST /v1/node/maintenance", Operate, "drain this node, or return it to service", "", exchangesJSON((*Backend).setMaintenance)},
+		{"GET /v1/node/emptying", Look, "show the progress of a drain", "", returnsJSON((*Backend).showDrain)},
+		{"POST /v1/node/shutdown", Administer, "drain this node and stop its agent", "", returnsJSON((*Backend).shutDown)},
+		{"POST /v1/node/notify-test", Operate, "send a test notification to every target", "", returnsJSON((*Backend).testNotifications)},
+		{"GET /v1/node/unregistered", Administer, "list guests that have files on this node but no record", "", returnsJSON((*Backend).listUnregistered)},
+		{"POST /v1/node/unregistered/{vm}", Administer, "register a guest from its files", "", exchangesJSON((*Backend).register)},
+
+		// Cluster membership and quorum
+		{"GET /v1/cluster", Look, "show the cluster", "", returnsJSON((*Backend).showCluster)},
+		{"DELETE /v1/cluster", Administer, "leave the cluster", "", returnsJSON((*Backend).leaveCluster)},
+		{"POST /v1/cluster/init", Administer, "create a cluster", "", exchangesJSON((*Backend).initCluster)},
+		{"POST /v1/cluster/token", Administer, "create a join token for the other node", "", returnsJSON((*Backend).createJoinToken)},
+		{"POST /v1/cluster/join", Administer, "join a cluster", "", exchangesJSON((*Backend).joinCluster)},
+		{"PUT /v1/cluster/mode", Administer, "choose the tiebreaker", "", exchangesJSON((*Backend).setMode)},
+		{"PUT /v1/cluster/lease", Administer, "set the lease duration", "", exchangesJSON((*Backend).setLease)},
+		{"POST /v1/cluster/fence/check", Operate, "query the peer's power state through the fencing device", "", returnsJSON((*Backend).checkFence)},
+		{"POST /v1/witness", Administer, "add a witness", "", exchangesJSON((*Backend).addWitness)},
+		{"DELETE /v1/witness", Administer, "remove the witness", "", returnsJSON((*Backend).removeWitness)},
+
+		// Web console and accounts
+		{"PUT /v1/console", Administer, "enable the web console and return a login link", "", exchangesJSON((*Backend).enableWebConsole)},
+		{"DELETE /v1/console", Administer, "disable the web console", "", returnsJSON((*Backend).disableWebConsole)},
+		{"GET /v1/accounts", Administer, "list users and tokens", "", returnsJSON((*Backend).listAccounts)},
+		{"POST /v1/accounts", Administer, "create or replace a user or token", "", exchangesJSON((*Backend).setAccount)},
+		{"DELETE /v1/accounts/{name}", Administer, "remove a user or token", "", returnsJSON((*Backend).removeAccount)},
+
+		// Guests
+		{"GET /v1/vms", Look, "list guests", "offset limit", returnsJSON((*Backend).listVMs)},
+		{"POST /v1/vms", Administer, "create a guest", "force?", parsing[vm.Spec](returnsJSON((*Backend).createVM))},
+		{"GET /v1/vms/{vm}", Look, "show a guest", "", onOwner(returnsJSON((*Backend).showVM))},
+		{"PATCH /v1/vms/{vm}", Administer, "update the given spec fields; lists are replaced entirely", "force?", onOwner(parsing[vm.Spec](returnsJSON((*Backend).updateVM)))},
+		{"DELETE /v1/vms/{vm}", Administer, "remove a guest with its disks", "force?", onOwner(returnsJSON((*Backend).removeVM))},
+		{"POST /v1/vms/{vm}/start", Operate, "start a guest", "force?", onOwner(returnsJSON(lifecycle(Start)))},
+		{"POST /v1/vms/{vm}/stop", Operate, "shut a guest down", "timeout", onOwner(returnsJSON(lifecycle(Stop)))},
+		{"POST /v1/vms/{vm}/kill", Operate, "power a guest off", "", onOwner(returnsJSON(lifecycle(Kill)))},
+		{"POST /v1/vms/{vm}/reset", Operate, "reset a guest", "", onOwner(returnsJSON(lifecycle(Reset)))},
+		{"POST /v1/vms/{vm}/pause", Operate, "pause a guest", "", onOwner(returnsJSON(lifecycle(Pause)))},
+		{"POST /v1/vms/{vm}/unpause", Operate, "resume a paused guest", "", onOwner(returnsJSON(lifecycle(Unpause)))},
+		{"POST /v1/vms/{vm}/migrate", Operate, "migrate a guest to the peer", "", onOwner(reportsProgress((*Backend).migrate))},
+		{"POST /v1/vms/{vm}/verify", Operate, "compare a guest with its replica", "", onOwner(reportsProgress((*Backend).verify))},
+		{"POST /v1/vms/{vm}/try-ft", Operate, "measure the overhead of fault tolerance for a guest", "", onOwner(reportsProgress((*Backend).measureFT))},
+		{"POST /v1/vms/{vm}/console", Operate, "connect to the serial console, with Upgrade: vmctl-console", "", onOwner(streams[empty](protocolUpgrade, (*Backend).console))},
+		{"POST /v1/vms/{vm}/screen", Operate, "connect to the VNC server, with Upgrade: vmctl-console", "", onOwner(streams[empty](protocolUpgrade, (*Backend).console))},
+		{"GET /v1/vms/{vm}/logs", Operate, "read the serial log of a guest", "follow?", onOwner(streams[empty](octetStream, (*Backend).logs))},
+		{"POST /v1/vms/{vm}/export-kept", Administer, "export diverged disks to image files on this node", "", reportsProgress((*Backend).exportDiverged)},
+		{"DELETE /v1/vms/{vm}/kept/{epoch}", Administer, "remove diverged disks", "here?", returnsJSON((*Backend).removeDiverged)},
+
+		// Guest hardware
+		{"POST /v1/vms/{vm}/disks", Administer, "add a disk", "force?", onOwner(parsing[vm.Disk](returnsJSON((*Backend).addDisk)))},
+		{"DELETE /v1/vms/{vm}/disks/{disk}", Administer, "remove a disk", "delete?", onOwner(returnsJSON((*Backend).removeDisk))},
+		{"POST /v1/vms/{vm}/disks/{disk}/resize", Administer, "enlarge a disk", "force?", onOwner(exchangesJSON((*Backend).resizeDisk))},
+		{"POST /v1/vms/{vm}/disks/{disk}/move", Administer, "relocate a disk", "", onOwner(reportsProgress((*Backend).moveDisk))},
+		{"POST /v1/vms/{vm}/nics", Administer, "add a NIC", "force?", onOwner(parsing[vm.NIC](returnsJSON((*Backend).addNIC)))},
+		{"DELETE /v1/vms/{vm}/nics/{nic}", Administer, "remove a NIC", "", onOwner(returnsJSON((*Backend).removeNIC))},
+		{"POST /v1/vms/{vm}/tune", Administer, "tune a guest through its guest agent", "dry_run?", onOwner(returnsJSON((*Backend).tune))},
+	}, optional(func(b *Backend) bool { return b.Snapshotter != nil }, []Route{
+		{"GET /v1/snapshots", Look, "list all snapshots", "offset limit", returnsJSON((*Backend).listSnapshots)},
+		{"GET /v1/vms/{vm}/snapshots", Look, "list a guest's snapshots", "offset limit", onOwner(returnsJSON((*Backend).listSnapshots))},
+		{"POST /v1/vms/{vm}/snapshots", Operate, "take a snapshot", "", onOwner(reportsProgress((*Backend).takeSnapshot))},
+		{"GET /v1/vms/{vm}/snapshots/{snapshot}", Look, "show a snapshot", "", onOwner(returnsJSON((*Backend).showSnapshot))},
+		{"DELETE /v1/vms/{vm}/snapshots/{snapshot}", Administer, "remove a snapshot", "", onOwner(returnsJSON((*Backend).removeSnapshot))},
+		{"POST /v1/vms/{vm}/snapshots/{snapshot}/restore", Operate, "revert a guest to a snapshot", "", onOwner(reportsProgress((*Backend).restoreSnapshot))},
+		{"POST /v1/vms/{vm}/snapshots/{snapshot}/clone", Administer, "create a guest from a snapshot", "", onOwner(reportsProgress((*Backend).cloneSnapshot))},
+		{"POST /v1/vms/{vm}/verify-snapshots", Operate, "verify the named snapshot, or all snapshots of a guest", "", onOwner(reportsProgress((*Backend).verifySnapshots))},
+	}), optional(func(b *Backend) bool { return b.Backups != nil }, []Route{
+		{"POST /v1/vms/{vm}/backup", Operate, "back a guest up", "", onOwner(reportsProgress((*Backend).runBackup))},
+		{"POST /v1/vms/{vm}/restore-backup", Administer, "restore a guest from a backup", "", onOwner(reportsProgress((*Backend).restoreBackup))},
+		{"GET /v1/backup/backups", Look, "list backups", "vm", returnsJSON((*Backend).listBackups)},
+		// A clone is not forwarded, because the owner may be gone.
+		{"POST /v1/backup/backups/{vm}/clone", Administer, "create a guest from a backup", "", reportsProgress((*Backend).restoreBackup)},
+		{"POST /v1/backup/backups/{vm}/test", Operate, "run a restore test", "", reportsProgress((*Backend).testBackup)},
+		{"DELETE /v1/backup/backups/{vm}/{backup}", Administer, "remove a backup", "place force?", returnsJSON((*Backend).removeBackup)},
+		{"POST /v1/backup/replicas/{vm}", Administer, "back up a replica (internal, between nodes)", "", reportsProgress((*Backend).backUpReplica)},
+		{"GET /v1/backup/places", Administer, "list backup targets", "", returnsJSON((*Backend).listTargets)},
+		{"POST /v1/backup/places", Administer, "add a backup target", "", exchangesJSON((*Backend).addTarget)},
+		{"DELETE /v1/backup/places/{place}", Administer, "remove a backup target without deleting its data", "", returnsJSON((*Backend).removeTarget)},
+		{"PUT /v1/backup/places/{place}/plan", Administer, "set schedule and retention", "", exchangesJSON((*Backend).planBackups)},
+		{"POST /v1/backup/places/{place}/check", Administer, "check the integrity of a backup target", "", reportsProgress((*Backend).checkTarget)},
+		{"POST /v1/backup/places/{place}/prune", Administer, "remove old backups", "", reportsProgress((*Backend).pruneTarget)},
+	}), optional(func(b *Backend) bool { return b.Exporter != nil }, []Route{
+		// An export is not forwarded, because the file is written on this node.
+		{"POST /v1/vms/{vm}/export", Administer, "export a guest to a file or a block device", "", reportsProgress((*Backend).exportGuest)},
+		{"POST /v1/import", Administer, "import a guest from a file or a running machine", "", reportsProgress((*Backend).importGuest)},
+	}), optional(func(b *Backend) bool { return b.Images != nil }, []Route{
+		{"GET /v1/images", Administer, "list downloaded images", "", returnsJSON((*Backend).listImages)},
+		{"POST /v1/images", Administer, "download an image", "", reportsProgress((*Backend).fetchImage)},
+		{"DELETE /v1/images", Administer, "remove an image", "name", returnsJSON((*Backend).removeImage)},
+	}), optional(func(b *Backend) bool { return b.Measurer != nil }, []Route{
+		{"GET /v1/usage", Look, "show the resource counters of a node and its guests", "peer?", returnsJSON((*Backend).showUsage)},
+	}), optional(func(b *Backend) bool { return b.Historian != nil }, []Route{
+		{"GET /v1/usage/history", Look, "show the load history", "since points", returnsJSON((*Backend).showLoadHistory)},
+	}))
+}
+
+// optional marks routes that only a backend for which available returns true serves.
+func optional(available func(*Backend) bool, routes []Route) []Route {
+	for i := range routes {
+		routes[i].available = available
+	}
+	return routes
+}
+
+// Fields returns the names of the route's query parameters, and of the fields of its request body at
+// any depth.
+func (r Route) Fields() map[string]bool {
+	names := map[string]bool{}
+	for name := range strings.FieldsSeq(r.query) {
+		names[strings.TrimSuffix(name, "?")] = true
+	}
+	if r.in != nil {
+		addFields(r.in, names)
+	}
+	return names
+}
+
+func addFields(t reflect.Type, names map[string]bool) {
+	switch t.Kind() {
+	case reflect.Pointer, reflect.Slice:
+		addFields(t.Elem(), names)
+	case reflect.Struct:
+		for field := range t.Fields() {
+			if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); field.IsExported() && name != "-" {
+				names[name] = true
+				addFields(field.Type, names)
+			}
+		}
+		delete(names, "")
+	}
+}

@@ -1,0 +1,135 @@
+package api
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"vmctl/ha/golden"
+)
+
+// TestRouteTable guards what clients rely on in each route: its role, the node that serves it, its
+// query parameters and the schemas of its bodies.
+func TestRouteTable(t *testing.T) {
+	var describe func(reflect.Type) string
+	describe = func(body reflect.Type) string {
+		switch {
+		case body == nil:
+			return "-"
+		case body.Kind() == reflect.Slice:
+			return "[]" + describe(body.Elem())
+		case body.Kind() == reflect.Struct:
+			return schemaName(body)
+		}
+		return body.Kind().String()
+	}
+	formats := map[responseFormat]string{jsonValue: "json", jsonLines: "ndjson", octetStream: "bytes", protocolUpgrade: "upgrade"}
+	var lines []string
+	for _, route := range Routes() {
+		if route.Role == Look && !strings.HasPrefix(route.Pattern, "GET ") {
+			t.Errorf("a read-only role may call %s", route.Pattern)
+		}
+		lines = append(lines, fmt.Sprintf("%s role=%s forwarded=%t query=%s in=%s out=%s format=%s\n",
+			route.Pattern, route.Role, route.forwarded, strings.ReplaceAll(route.query, " ", ","), describe(route.in), describe(route.out), formats[route.format]))
+	}
+	slices.Sort(lines)
+	golden.Compare(t, "routes.golden", strings.Join(lines, ""))
+}
+
+// panickingBackend returns a backend that serves every route. Its implementations panic when they
+// are called, which shows that a handler has accepted the request.
+func panickingBackend() *Backend {
+	var all struct {
+		Machines
+		Operator
+		Observer
+		Snapshotter
+		BackupKeeper
+		Exporter
+		Measurer
+		Historian
+		ImageKeeper
+	}
+	return &Backend{
+		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
+		Log: slog.New(slog.DiscardHandler),
+	}
+}
+
+// documentedRequest returns a request for the route with every documented body field set.
+func documentedRequest(route Route) *http.Request {
+	var body []byte
+	if route.in != nil {
+		body, _ = json.Marshal(filled(route.in).Interface())
+	}
+	method, path, _ := strings.Cut(route.Pattern, " ")
+	segments := strings.Split(path, "/")
+	for i, segment := range segments {
+		if strings.HasPrefix(segment, "{") {
+			segments[i] = "1"
+		}
+	}
+	r := httptest.NewRequest(method, strings.Join(segments, "/"), bytes.NewReader(body))
+	r.Header.Set(forwardedHeader, "b") // prevents forwarding
+	r.Header.Set("Upgrade", consoleProtocol)
+	return r
+}
+
+// TestServerAcceptsDocumentedRequests checks that the server accepts every documented field, and
+// requires no body where none is documented.
+func TestServerAcceptsDocumentedRequests(t *testing.T) {
+	server := panickingBackend().Handler()
+	for _, route := range Routes() {
+		response := httptest.NewRecorder()
+		if server.ServeHTTP(response, documentedRequest(route)); !strings.Contains(response.Body.String(), "a bug in the agent") {
+			t.Errorf("%s does not reach the backend: %s", route.Pattern, response.Body)
+		}
+	}
+}
+
+// TestQueryParametersAreDocumented checks that each handler reads exactly the query parameters that
+// its route lists.
+func TestQueryParametersAreDocumented(t *testing.T) {
+	backend := panickingBackend()
+	for _, route := range Routes() {
+		read, documented := map[string]bool{}, map[string]bool{}
+		record := func(name string) string { read[name] = true; return "" }
+		mux := http.NewServeMux()
+		mux.HandleFunc(route.Pattern, func(w http.ResponseWriter, r *http.Request) { route.serve(backend, w, request{r, record}) })
+		r := documentedRequest(route)
+		backend.recoverPanics(mux).ServeHTTP(httptest.NewRecorder(), r)
+		for name := range strings.FieldsSeq(route.query) {
+			documented[strings.TrimSuffix(name, "?")] = true
+		}
+		if documented["offset"] { // every list can be paginated, but only long lists advertise that
+			_, _ = paginate(request{r, record}, reflect.Zero(route.out).Interface())
+		}
+		if slices.Contains([]Verb{Start, Stop, Kill, Reset, Pause, Unpause}, Verb(strings.TrimPrefix(route.Pattern, "POST /v1/vms/{vm}/"))) {
+			documented["force"], documented["timeout"] = true, true // accepted by all, listed where they have an effect
+		}
+		if !maps.Equal(read, documented) {
+			t.Errorf("%s reads %v, but documents %v", route.Pattern, slices.Sorted(maps.Keys(read)), slices.Sorted(maps.Keys(documented)))
+		}
+	}
+}
+
+func TestOptionalRoutes(t *testing.T) {
+	if served := panickingBackend().Patterns(); len(served) != len(Routes()) {
+		t.Errorf("a complete backend serves %d of %d routes", len(served), len(Routes()))
+	}
+	backend := panickingBackend()
+	backend.Images = nil
+	response := httptest.NewRecorder()
+	backend.Handler().ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/v1/images", nil))
+	if response.Code != http.StatusNotFound || slices.Contains(backend.Patterns(), "GET /v1/images") {
+		t.Errorf("a route without an implementation is served, with status %d", response.Code)
+	}
+}

@@ -1,0 +1,95 @@
+package api
+
+// Request bodies that have no exported type.
+type (
+	promoteRequest struct {
+		ConfirmPeerOff bool `json:"confirm_peer_off"`
+	}
+	initRequest struct {
+		Name string `json:"name"`
+	}
+	joinRequest struct {
+		Addr  string `json:"addr"`
+		Token string `json:"token"`
+	}
+)
+
+func (b *Backend) showStatus(r request) (Status, error) {
+	return b.Observer.Status(r.Context())
+}
+
+func (b *Backend) showHA(r request) (HAStatus, error) {
+	return b.Observer.HA(r.Context())
+}
+
+func (b *Backend) explainPlacement(r request) (Why, error) {
+	return b.Observer.Why(r.Context(), r.guest())
+}
+
+func (b *Backend) promote(r request, in promoteRequest) (VM, error) {
+	return b.Operator.Promote(r.Context(), r.guest(), in.ConfirmPeerOff)
+}
+
+func (b *Backend) setMaintenance(r request, in Switch) (Maintenance, error) {
+	return b.Hosts.Maintenance(r.Context(), in.On)
+}
+
+func (b *Backend) showDrain(r request) (Emptying, error) {
+	return b.Hosts.Emptying(r.Context())
+}
+
+func (b *Backend) shutDown(r request) (Shutdown, error) {
+	return b.Hosts.Shutdown(r.Context())
+}
+
+func (b *Backend) testNotifications(r request) ([]NotifyTest, error) {
+	return b.Hosts.NotifyTest(r.Context())
+}
+
+func (b *Backend) listUnregistered(r request) ([]Unregistered, error) {
+	return b.Registrar.Unregistered(r.Context())
+}
+
+func (b *Backend) register(r request, in Registration) (VM, error) {
+	return b.Registrar.Register(r.Context(), r.guest(), in)
+}
+
+func (b *Backend) showCluster(r request) (Cluster, error) {
+	return b.Clusters.Cluster(r.Context())
+}
+
+func (b *Backend) leaveCluster(r request) (empty, error) {
+	return empty{}, b.Clusters.Leave(r.Context())
+}
+
+func (b *Backend) initCluster(r request, in initRequest) (Cluster, error) {
+	return b.Clusters.Init(r.Context(), in.Name)
+}
+
+func (b *Backend) createJoinToken(r request) (Token, error) {
+	return b.Clusters.NewToken(r.Context())
+}
+
+func (b *Backend) joinCluster(r request, in joinRequest) (Cluster, error) {
+	return b.Clusters.Join(r.Context(), in.Addr, in.Token)
+}
+
+func (b *Backend) setMode(r request, in ModeChange) (Cluster, error) {
+	return b.Thirds.SetMode(r.Context(), in)
+}
+
+func (b *Backend) setLease(r request, in LeaseChange) (Cluster, error) {
+	return b.Thirds.SetLease(r.Context(), in)
+}
+
+func (b *Backend) checkFence(r request) (FenceCheck, error) {
+	return b.Thirds.CheckFence(r.Context())
+}
+
+func (b *Backend) addWitness(r request, in joinRequest) (Witness, error) {
+	return b.Witnesses.AddWitness(r.Context(), in.Addr, in.Token)
+}
+
+func (b *Backend) removeWitness(r request) (empty, error) {
+	return empty{}, b.Witnesses.RemoveWitness(r.Context())
+}
