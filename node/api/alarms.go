@@ -11,9 +11,10 @@ type NodeAlarms struct {
 	Alarms []Alarm `json:"alarms"`
 }
 
-// Alarmer lists active alarms. Standing returns the alarms of this node and of a reachable peer. If
-// here is true, it does not ask the peer.
+// Alarmer lists active alarms.
 type Alarmer interface {
+	// Standing returns the alarms of this node and of a reachable peer. If here is true, it does
+	// not ask the peer.
 	Standing(ctx context.Context, here bool) []NodeAlarms
 }
 

@@ -12,12 +12,17 @@ import (
 
 // Machines creates, changes, lists and removes guests.
 type Machines interface {
-	// In Create and Change, force skips the checks of failover capacity, disk space and MAC
+	// Create creates a guest. force skips the checks of failover capacity, disk space and MAC
 	// addresses.
 	Create(ctx context.Context, spec vm.Spec, force bool) (VM, error)
+	// Change applies a partial spec, in YAML or JSON, to a guest. force skips the same checks as in
+	// Create.
 	Change(ctx context.Context, name string, change []byte, force bool) (VM, error)
+	// List returns all guests.
 	List(ctx context.Context) ([]VM, error)
+	// Show returns the named guest.
 	Show(ctx context.Context, name string) (VM, error)
+	// Remove deletes a guest, its disks and its replica.
 	Remove(ctx context.Context, name string, force bool) error
 	// RemoveKept deletes the diverged disks that a former owner retained: on both nodes, or only on
 	// this node if here is true.
@@ -46,40 +51,57 @@ type Option struct {
 
 // Operator controls the lifecycle of guests and gives access to their consoles.
 type Operator interface {
+	// Act starts, stops, kills, resets, pauses or unpauses a guest.
 	Act(ctx context.Context, name string, verb Verb, option Option) (VM, error)
 	// Console connects to the guest's serial console or, if screen is set, to its VNC server.
 	Console(ctx context.Context, name string, screen bool) (io.ReadWriteCloser, error)
+	// SerialLog returns the path of the guest's serial log on this node.
 	SerialLog(ctx context.Context, name string) (path string, err error)
+	// Promote performs a manual failover of a guest to this node. confirmPeerOff is the operator's
+	// confirmation that the peer's host is powered off.
 	Promote(ctx context.Context, name string, confirmPeerOff bool) (VM, error)
 }
 
 // Clusters manages cluster membership.
 type Clusters interface {
+	// Init creates a cluster with this node as its first member.
 	Init(ctx context.Context, name string) (Cluster, error)
+	// NewToken creates a token with which another node can join.
 	NewToken(ctx context.Context) (Token, error)
+	// Join adds this node to the cluster of the node at addr.
 	Join(ctx context.Context, addr, token string) (Cluster, error)
+	// Leave removes this node from its cluster.
 	Leave(ctx context.Context) error
+	// Cluster returns the cluster's configuration and members.
 	Cluster(ctx context.Context) (Cluster, error)
 }
 
 // Witnesses adds and removes the cluster's witness.
 type Witnesses interface {
+	// AddWitness enrolls the cluster with the witness at addr.
 	AddWitness(ctx context.Context, addr, token string) (Witness, error)
+	// RemoveWitness removes the witness from the cluster.
 	RemoveWitness(ctx context.Context) error
 }
 
 // Thirds configures quorum: the tiebreaker of a pair without a witness (fencing, bias or none) and
 // the lease duration.
 type Thirds interface {
+	// SetMode changes the tiebreaker.
 	SetMode(ctx context.Context, change ModeChange) (Cluster, error)
+	// SetLease changes the lease duration.
 	SetLease(ctx context.Context, change LeaseChange) (Cluster, error)
+	// CheckFence queries the peer's power state through this node's fencing device.
 	CheckFence(ctx context.Context) (FenceCheck, error)
 }
 
 // Observer reports the state of the node and its guests.
 type Observer interface {
+	// Status returns the status summary of the node, the cluster and the guests.
 	Status(ctx context.Context) (Status, error)
+	// HA returns the state of the lease protocol as this node sees it.
 	HA(ctx context.Context) (HAStatus, error)
+	// Why explains why a guest does or does not run on this node.
 	Why(ctx context.Context, name string) (Why, error)
 	// Events yields the events that match filter. If filter.Follow is set, it continues with new
 	// events until ctx is done.
@@ -88,6 +110,7 @@ type Observer interface {
 
 // Hosts takes the node out of service and returns it to service.
 type Hosts interface {
+	// Maintenance drains the node or, if on is false, returns it to service.
 	Maintenance(ctx context.Context, on bool) (Maintenance, error)
 	// Emptying returns the progress of a drain for maintenance or shutdown.
 	Emptying(ctx context.Context) (Emptying, error)
@@ -99,6 +122,7 @@ type Hosts interface {
 
 // Registrar re-registers guests that have files on this node but no record.
 type Registrar interface {
+	// Unregistered lists the guests that have files on this node but no record.
 	Unregistered(ctx context.Context) ([]Unregistered, error)
 	// Register creates a stopped guest from the files. guest is a UUID or a name.
 	Register(ctx context.Context, guest string, option Registration) (VM, error)
@@ -113,9 +137,9 @@ type EventFilter struct {
 	Peer   bool // read the peer's event log; the peer must be reachable
 }
 
-// Router locates the node that must serve a request about a guest. Route returns nil if this node
-// serves the request, a transport to the peer if the peer owns the guest, and an error if that peer
-// is unreachable.
+// Router locates the node that must serve a request about a guest.
 type Router interface {
+	// Route returns nil if this node serves the request, a transport to the peer if the peer owns
+	// the guest, and an error if that peer is unreachable.
 	Route(name string) (http.RoundTripper, error)
 }

@@ -230,32 +230,38 @@ type BackupRestoreOptions struct {
 	Force          bool `json:"force,omitempty"`           // skip the checks of disk space and failover capacity
 }
 
-// BackupKeeper manages backup targets and backups. tell is a progress callback and may be called
-// frequently.
+// BackupKeeper manages backup targets and backups. onProgress may be called frequently.
 type BackupKeeper interface {
+	// AddPlace adds a backup target to both nodes.
 	AddPlace(ctx context.Context, options BackupPlaceOptions) (BackupPlace, error)
+	// Places lists the backup targets.
 	Places(ctx context.Context) ([]BackupPlace, error)
 	// RemovePlace removes a target from both nodes. The data on the target is not deleted.
 	RemovePlace(ctx context.Context, name string) error
 
 	// Backups lists the backups of a guest, or of all guests if vm is empty.
 	Backups(ctx context.Context, vm string) (BackupList, error)
-	Backup(ctx context.Context, vm string, options BackupOptions, tell func(BackupWork)) (BackupWork, error)
+	// Backup backs up a guest to a target.
+	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error)
 	// KeepReplica backs up this node's replica of a guest on behalf of the guest's owner.
-	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, tell func(ReplicaWork)) (ReplicaWork, error)
-	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, tell func(BackupWork)) (BackupWork, error)
+	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, onProgress func(ReplicaWork)) (ReplicaWork, error)
+	// RestoreBackup restores a guest from a backup or, if options.As is set, creates a new guest
+	// from the backup.
+	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupWork)) (BackupWork, error)
 
 	// RemoveBackup removes a backup and returns its description.
 	RemoveBackup(ctx context.Context, vm, id string, options BackupRemoveOptions) (Backup, error)
 
 	// TestBackup runs a restore test: it starts a guest from the backup on this node, without a
 	// network, and then removes that guest.
-	TestBackup(ctx context.Context, vm string, options BackupTestOptions, tell func(BackupWork)) (BackupWork, error)
+	TestBackup(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupWork)) (BackupWork, error)
 
 	// PlanBackups sets the backup schedule and retention policy for a target.
 	PlanBackups(ctx context.Context, place string, plan BackupPlan) (BackupPlan, error)
-	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, tell func(BackupWork)) (BackupWork, error)
-	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, tell func(BackupWork)) (BackupWork, error)
+	// CheckPlace checks the integrity of the backups on a target.
+	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, onProgress func(BackupWork)) (BackupWork, error)
+	// PrunePlace removes expired backups and unreferenced data from a target.
+	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, onProgress func(BackupWork)) (BackupWork, error)
 }
 
 func (b *Backend) runBackup(r request, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error) {

@@ -53,12 +53,16 @@ type Service struct {
 
 // Balancer balances guests across the hosts and connections across the instances of services.
 type Balancer interface {
+	// Balance returns the current recommendation.
 	Balance(ctx context.Context) (Balance, error)
+	// SetAuto turns automatic balancing on or off.
 	SetAuto(ctx context.Context, on bool) (Balance, error)
 	// Services lists the services. If here is true, it returns this node's view without asking the
 	// peer.
 	Services(ctx context.Context, here bool) ([]Service, error)
+	// SetService adds a service, or replaces the service with the same name.
 	SetService(ctx context.Context, s Service) (Service, error)
+	// RemoveService removes the named service.
 	RemoveService(ctx context.Context, name string) error
 }
 
@@ -71,9 +75,10 @@ type Outlook struct {
 	Reason  string  `json:"reason"`
 }
 
-// Forecaster asks the nodes' lease state machines to predict the effect of a failure. lost is the
-// name of a node or of the witness.
+// Forecaster asks the nodes' lease state machines to predict the effect of a failure.
 type Forecaster interface {
+	// Without predicts what happens to each guest if the node or witness named lost fails. If here
+	// is true, it does not ask the peer.
 	Without(ctx context.Context, lost string, here bool) ([]Outlook, error)
 }
 

@@ -49,10 +49,15 @@ type Account struct {
 
 // Gatekeeper controls network access: the web console's listener and the accounts.
 type Gatekeeper interface {
+	// Enable starts the web console and returns a new login link.
 	Enable(ctx context.Context, options ConsoleOptions) (ConsoleLink, error)
+	// Disable stops the web console and ends all sessions.
 	Disable(ctx context.Context) error
+	// Accounts lists the users and tokens.
 	Accounts() ([]Account, error)
+	// SetAccount creates an account, or replaces the account with the same name.
 	SetAccount(a Account) (Account, error)
+	// RemoveAccount removes the named user or token.
 	RemoveAccount(name string) error
 }
 

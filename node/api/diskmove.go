@@ -45,10 +45,11 @@ type DiskMoveOptions struct {
 	Force     bool   `json:"force"`     // skip the check for free disk space
 }
 
-// DiskMover relocates guest disks to other directories on the same host. tell is a progress
-// callback and may be called frequently.
+// DiskMover relocates guest disks to other directories on the same host. onProgress may be called
+// frequently.
 type DiskMover interface {
-	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, tell func(DiskMove)) (DiskMove, error)
+	// MoveDisk relocates a disk of the named guest.
+	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error)
 }
 
 func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error) {

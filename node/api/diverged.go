@@ -26,7 +26,8 @@ type KeptExport struct {
 
 // KeptExporter rebuilds disk images from the retained blocks of diverged disks.
 type KeptExporter interface {
-	ExportKept(ctx context.Context, name string, options KeptExportOptions, tell func(KeptExport)) (KeptExport, error)
+	// ExportKept writes the diverged disks of the named guest to image files.
+	ExportKept(ctx context.Context, name string, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error)
 }
 
 func (b *Backend) exportDiverged(r request, options KeptExportOptions, onProgress func(KeptExport)) (KeptExport, error) {

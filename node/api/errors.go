@@ -27,6 +27,7 @@ type Error struct {
 	Hint    string `json:"hint,omitempty"`
 }
 
+// Error returns the message, followed by the hint on a second line.
 func (e *Error) Error() string {
 	if e.Hint == "" {
 		return e.Message

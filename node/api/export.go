@@ -88,8 +88,10 @@ type ImportOptions struct {
 
 // Exporter exports guests to files and imports guests from files.
 type Exporter interface {
-	ExportGuest(ctx context.Context, vm string, options ExportOptions, tell func(ExportWork)) (ExportWork, error)
-	ImportGuest(ctx context.Context, options ImportOptions, tell func(ExportWork)) (ExportWork, error)
+	// ExportGuest writes a guest to a file or a block device of this node.
+	ExportGuest(ctx context.Context, vm string, options ExportOptions, onProgress func(ExportWork)) (ExportWork, error)
+	// ImportGuest creates a guest from a file or a running machine.
+	ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ExportWork)) (ExportWork, error)
 }
 
 func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(ExportWork)) (ExportWork, error) {

@@ -50,7 +50,8 @@ type HeldOptions struct {
 
 // Holder measures the overhead of buffering a guest's output.
 type Holder interface {
-	TryHeld(ctx context.Context, name string, options HeldOptions, tell func(HeldTrial)) (HeldTrial, error)
+	// TryHeld buffers the guest's output for a limited time and recommends a protection level.
+	TryHeld(ctx context.Context, name string, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error)
 }
 
 func (b *Backend) measureFT(r request, options HeldOptions, onProgress func(HeldTrial)) (HeldTrial, error) {

@@ -18,12 +18,16 @@ type Tuned struct {
 
 // Fitter adds and removes the disks and NICs of guests, including running guests.
 type Fitter interface {
+	// AddDisk attaches a disk to a guest.
 	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
 	// RemoveDisk detaches a disk. The disk's file is deleted only if erase is set.
 	RemoveDisk(ctx context.Context, name, disk string, erase bool) (VM, error)
+	// AddNIC attaches a NIC to a guest.
 	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
 	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
+	// Tune applies tuning steps inside a guest through the guest agent. If dry is true, it only
+	// reports the steps.
 	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
 }
 

@@ -32,7 +32,9 @@ type ImageWork struct {
 
 // ImageKeeper manages this node's image cache.
 type ImageKeeper interface {
-	FetchImage(ctx context.Context, options ImageOptions, tell func(ImageWork)) (ImageWork, error)
+	// FetchImage downloads an image, unless the image is already cached.
+	FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageWork)) (ImageWork, error)
+	// ListImages lists the cached images.
 	ListImages(ctx context.Context) ([]Image, error)
 	// RemoveImage deletes an image, identified by its name or URL.
 	RemoveImage(ctx context.Context, name string) error

@@ -134,6 +134,8 @@ const (
 
 // Historian returns historical load.
 type Historian interface {
+	// History returns the load of both nodes since the given time, with a resolution of the given
+	// number of points.
 	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 }
 

@@ -112,9 +112,10 @@ func (o *MigrationOptions) Check() error {
 	return nil
 }
 
-// Migrator migrates guests to the peer. tell is a progress callback and may be called frequently.
+// Migrator migrates guests to the peer. onProgress may be called frequently.
 type Migrator interface {
-	Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error)
+	// Migrate migrates the named guest or, in a dry run, only checks that it can be migrated.
+	Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error)
 }
 
 func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(Migration)) (Migration, error) {

@@ -29,6 +29,7 @@ func (f RemovalFile) String() string {
 
 // Remover is an optional interface of Machines that reports which files a removal deleted.
 type Remover interface {
+	// RemoveVM is like Machines.Remove, but also returns a report.
 	RemoveVM(ctx context.Context, name string, force bool) (Removal, error)
 }
 

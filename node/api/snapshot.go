@@ -106,18 +106,23 @@ type CloneOptions struct {
 	Force  bool `json:"force"`
 }
 
-// Snapshotter manages snapshots. tell is a progress callback and may be called frequently.
+// Snapshotter manages snapshots. onProgress may be called frequently.
 type Snapshotter interface {
-	TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, tell func(SnapshotWork)) (SnapshotWork, error)
+	// TakeSnapshot takes a snapshot of a guest.
+	TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, onProgress func(SnapshotWork)) (SnapshotWork, error)
 	// Snapshots lists the snapshots of a guest, or of all guests if vm is empty.
 	Snapshots(ctx context.Context, vm string) ([]Snapshot, error)
+	// ShowSnapshot returns the named snapshot, including its spec.
 	ShowSnapshot(ctx context.Context, vm, name string) (Snapshot, error)
-	RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, tell func(SnapshotWork)) (SnapshotWork, error)
-	CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, tell func(SnapshotWork)) (SnapshotWork, error)
+	// RestoreSnapshot reverts a guest to the named snapshot.
+	RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, onProgress func(SnapshotWork)) (SnapshotWork, error)
+	// CloneSnapshot creates a new guest from the named snapshot.
+	CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, onProgress func(SnapshotWork)) (SnapshotWork, error)
+	// RemoveSnapshot removes the named snapshot.
 	RemoveSnapshot(ctx context.Context, vm, name string) error
 	// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
 	// name is empty.
-	VerifySnapshots(ctx context.Context, vm, name string, tell func(SnapshotWork)) (SnapshotWork, error)
+	VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotWork)) (SnapshotWork, error)
 }
 
 // listSnapshots lists the snapshots of all guests if the path names no guest.

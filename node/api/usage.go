@@ -74,6 +74,7 @@ type CardUsage struct {
 
 // Measurer returns the resource counters of nodes and their guests.
 type Measurer interface {
+	// Usage returns the counters of this node.
 	Usage(ctx context.Context) (NodeUsage, error)
 	// PeerUsage returns the counters that the peer reports.
 	PeerUsage(ctx context.Context) (NodeUsage, error)

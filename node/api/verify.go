@@ -44,10 +44,10 @@ func (v Verification) Progress() float64 {
 	return float64(v.ComparedBytes-v.HoleBytes) / float64(v.TotalBytes-v.HoleBytes)
 }
 
-// Verifier compares a guest's replica with the owner's copy. tell is a progress callback and may be
-// called frequently.
+// Verifier compares a guest's replica with the owner's copy. onProgress may be called frequently.
 type Verifier interface {
-	Verify(ctx context.Context, name string, tell func(Verification)) (Verification, error)
+	// Verify compares the replica of the named guest and repairs any differences.
+	Verify(ctx context.Context, name string, onProgress func(Verification)) (Verification, error)
 }
 
 func (b *Backend) verify(r request, _ empty, onProgress func(Verification)) (Verification, error) {

@@ -34,7 +34,10 @@ const (
 
 // Journal is the event log to which a Trail writes.
 type Journal interface {
+	// Record appends an event. detail holds alternating keys and values.
 	Record(severity, kind, guest, message string, detail ...string)
+	// RecordExpendable is like Record, for an event that a client can trigger at will. Expendable
+	// events evict only each other from the log.
 	RecordExpendable(severity, kind, guest, message string, detail ...string)
 }
 

@@ -11,7 +11,9 @@ import (
 // Auditor records the requests that the console rejects. The agent itself records the calls that
 // reach its socket.
 type Auditor interface {
+	// Denied records a refused call. user is empty if the client is not authenticated.
 	Denied(r *http.Request, user, reason string)
+	// LoginFailed records a failed login. user is empty unless the account exists.
 	LoginFailed(r *http.Request, user, reason string)
 }
 
