@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 	"net/url"
 )
 
@@ -46,21 +45,15 @@ type DiskMoveOptions struct {
 	Force     bool   `json:"force"`     // skip the check for free disk space
 }
 
-// DiskMover relocates guest disks to other directories on the same host. tell is a progress
-// callback and may be called frequently.
+// DiskMover relocates guest disks to other directories on the same host. onProgress may be called
+// frequently.
 type DiskMover interface {
-	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, tell func(DiskMove)) (DiskMove, error)
+	// MoveDisk relocates a disk of the named guest.
+	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error)
 }
 
-func (b *Backend) moveDisk(w http.ResponseWriter, r *http.Request) {
-	var options DiskMoveOptions
-	if err := readJSON(r, &options); err != nil {
-		b.writeError(w, r, err)
-		return
-	}
-	streamProgress(b, w, r, func(onProgress func(DiskMove)) (DiskMove, error) {
-		return b.DiskMover.MoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), options, onProgress)
-	})
+func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error) {
+	return b.DiskMover.MoveDisk(r.Context(), r.guest(), r.PathValue("disk"), options, onProgress)
 }
 
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally

@@ -29,14 +29,15 @@ func (f RemovalFile) String() string {
 
 // Remover is an optional interface of Machines that reports which files a removal deleted.
 type Remover interface {
+	// RemoveVM is like Machines.Remove, but also returns a report.
 	RemoveVM(ctx context.Context, name string, force bool) (Removal, error)
 }
 
-func (b *Backend) removeVM(r *http.Request) (any, error) {
+func (b *Backend) removeVM(r request) (Removal, error) {
 	if remover, ok := b.Machines.(Remover); ok {
-		return remover.RemoveVM(r.Context(), r.PathValue("vm"), isForced(r))
+		return remover.RemoveVM(r.Context(), r.guest(), r.flag("force"))
 	}
-	return nil, b.Machines.Remove(r.Context(), r.PathValue("vm"), isForced(r))
+	return Removal{}, b.Machines.Remove(r.Context(), r.guest(), r.flag("force"))
 }
 
 // RemoveVM is like Remove, but also returns a report. Older agents return an empty report.

@@ -74,18 +74,17 @@ type CardUsage struct {
 
 // Measurer returns the resource counters of nodes and their guests.
 type Measurer interface {
+	// Usage returns the counters of this node.
 	Usage(ctx context.Context) (NodeUsage, error)
 	// PeerUsage returns the counters that the peer reports.
 	PeerUsage(ctx context.Context) (NodeUsage, error)
 }
 
-func (b *Backend) usageRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/usage", jsonHandler(b, func(r *http.Request) (any, error) {
-		if r.URL.Query().Get("peer") == "true" {
-			return b.Measurer.PeerUsage(r.Context())
-		}
-		return b.Measurer.Usage(r.Context())
-	}))
+func (b *Backend) showUsage(r request) (NodeUsage, error) {
+	if r.flag("peer") {
+		return b.Measurer.PeerUsage(r.Context())
+	}
+	return b.Measurer.Usage(r.Context())
 }
 
 // Usage returns the resource counters of the agent's node and its guests.
