@@ -17,7 +17,7 @@ func TestCheckAddr(t *testing.T) {
 		"fe80::1":       "no port: write [fe80::1]:7440",
 		"[fe80::1]":     "no port: write [fe80::1]:7440",
 		"fe80::1:7440":  "in brackets before its port: write [fe80::1]:7440", "2001:db8::1:7441": "write [2001:db8::1]:7441", "2001:db8::1:22": "no port",
-		"[fe80::1]:7440": "name the card, as in fe80::1%eth0",
+		"[fe80::1]:7440": "name the interface, as in fe80::1%eth0",
 		"7440":           "not ADDR:PORT", ":": "not ADDR:PORT", "": "not ADDR:PORT",
 		"node-a:0": "not ADDR:PORT", "node-a:x": "not ADDR:PORT", "node-a:70000": "not ADDR:PORT", "a:b:c": "not ADDR:PORT",
 	} {

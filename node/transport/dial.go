@@ -92,7 +92,8 @@ func dialTLS(ctx context.Context, addr string, cert *tls.Certificate, check func
 }
 
 // verifyPinned returns a verifier that accepts only the certificate with the given fingerprint, or
-// a certificate signed by it. A join token pins the cluster's CA.
+// a certificate signed by it. A join token pins the cluster's CA and names no node, so any member
+// may answer a join.
 func verifyPinned(fingerprint []byte) func([]*x509.Certificate) error {
 	return func(chain []*x509.Certificate) error {
 		for i, cert := range chain {
@@ -102,7 +103,7 @@ func verifyPinned(fingerprint []byte) func([]*x509.Certificate) error {
 			if i == 0 {
 				return nil
 			}
-			return verifyMember(cert, chain, "")
+			return verifySignedBy(cert, chain[0])
 		}
 		return fmt.Errorf("its certificate is not the one in the token or in the cluster: %w", ErrUntrusted)
 	}

@@ -142,27 +142,38 @@ func certificateTemplate(name, cluster string) *x509.Certificate {
 	}
 }
 
-// ErrUntrustedCert means that the remote end did not present a certificate that this cluster trusts.
+// ErrUntrusted means that the remote end did not present a certificate that this cluster trusts.
 var ErrUntrusted = errors.New("not a node of this cluster")
 
-// verifyMember checks that authority signed the leaf of chain and, unless node is empty, that the
-// leaf was issued to node. The wall clock is ignored.
+// verifyMember checks that authority issued the leaf of chain to node. An empty name matches no
+// certificate.
 func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node string) error {
 	if len(chain) == 0 {
 		return fmt.Errorf("node %q presented no certificate: %w", node, ErrUntrusted)
 	}
+	if node == "" {
+		return fmt.Errorf("verify the certificate of %q: no node name was given: %w", chain[0].Subject.CommonName, ErrUntrusted)
+	}
+	if err := verifySignedBy(authority, chain[0]); err != nil {
+		return err
+	}
+	if chain[0].Subject.CommonName != node {
+		return fmt.Errorf("certificate is for node %q, not %q: %w", chain[0].Subject.CommonName, node, ErrUntrusted)
+	}
+	return nil
+}
+
+// verifySignedBy checks that authority signed cert, for whichever node. The wall clock is ignored.
+func verifySignedBy(authority, cert *x509.Certificate) error {
 	roots := x509.NewCertPool()
 	roots.AddCert(authority)
-	_, err := chain[0].Verify(x509.VerifyOptions{
+	_, err := cert.Verify(x509.VerifyOptions{
 		Roots:       roots,
 		CurrentTime: validFrom.Add(time.Hour),
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
 	})
 	if err != nil {
-		return fmt.Errorf("certificate of %q (%s) was not signed by this cluster: %w", node, chain[0].Subject.CommonName, ErrUntrusted)
-	}
-	if node != "" && chain[0].Subject.CommonName != node {
-		return fmt.Errorf("certificate is for node %q, not %q: %w", chain[0].Subject.CommonName, node, ErrUntrusted)
+		return fmt.Errorf("certificate of %q was not signed by this cluster: %w", cert.Subject.CommonName, ErrUntrusted)
 	}
 	return nil
 }

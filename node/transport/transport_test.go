@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"log/slog"
 	"net"
@@ -160,6 +161,35 @@ func TestUntrustedNodesAreRefused(t *testing.T) {
 				t.Fatalf("got %v, want %q", err, test.want)
 			}
 		})
+	}
+}
+
+// TestEmptyNodeNameIsRefused checks that an empty name does not disable the check of the
+// certificate's name, on either end of a connection.
+func TestEmptyNodeNameIsRefused(t *testing.T) {
+	a := startNode(t, newTestIdentity(t, "a"), "a", "")
+	if _, err := a.id.Dial(t.Context(), Remote{Addr: a.addr}, purposeEcho, "", wire.Options{}); !errors.Is(err, ErrUntrusted) {
+		t.Errorf("dial without a name or a fingerprint: %v", err)
+	}
+	gates := map[string]Gate{
+		"node":    NodeGate{Identity: func() *Identity { return a.id }, CheckMember: func(string) error { return nil }},
+		"witness": WitnessGate{LookupCA: func(string) ([]byte, error) { return a.id.CACert, nil }},
+	}
+	for _, issuedTo := range []string{"a", ""} {
+		id, err := a.id.issueIdentity(issuedTo, a.id.Key)
+		if err != nil {
+			t.Fatal(err)
+		}
+		cert, err := x509.ParseCertificate(id.Cert)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, gate := range gates {
+			err := gate.Admit(wire.Hello{Cluster: id.Cluster, Purpose: purposeEcho}, []*x509.Certificate{cert})
+			if !errors.Is(err, ErrUntrusted) {
+				t.Errorf("%s gate, hello without a name, certificate of %q: %v", name, issuedTo, err)
+			}
+		}
 	}
 }
 
