@@ -12,22 +12,14 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/witness"
-	"vmctl/node/witness/porter"
 	"vmctl/vm/guard"
 )
 
-// TestMain lets the test binary act as the guard, porter and watchdog subprocesses, which are
-// started by re-executing the current program.
+// TestMain lets the test binary act as the guard and watchdog subprocesses, which are started by
+// re-executing the current program.
 func TestMain(m *testing.M) {
 	if len(os.Args) == 3 && os.Args[1] == "guard" {
 		if err := guard.Main(context.Background(), os.Args[2], slog.New(slog.DiscardHandler)); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-		os.Exit(0)
-	}
-	if len(os.Args) == 2 && os.Args[1] == "porter" {
-		if err := porter.Main(context.Background(), slog.New(slog.DiscardHandler)); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -80,10 +72,7 @@ func TestAddAndRemoveWitness(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ready, done := make(chan string, 1), make(chan error, 1)
 	go func() {
-		config := witness.Config{
-			Name: "w", StateDir: dir, Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler),
-			Porter: porter.Command{Path: "/proc/self/exe", Args: []string{"porter", "porter"}, Env: os.Environ()},
-		}
+		config := witness.Config{Name: "w", StateDir: dir, Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)}
 		done <- witness.Run(ctx, config, func(addr string) { ready <- addr })
 	}()
 	var addr string

@@ -17,7 +17,6 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/witness"
-	"vmctl/node/witness/porter"
 	"vmctl/store"
 	"vmctl/vm"
 )
@@ -171,7 +170,6 @@ func formPair(b *testing.B, first, second *benchAgent) {
 	b.Cleanup(serveUntilStopped(b, func(ctx context.Context, ready func()) error {
 		return witness.Run(ctx, witness.Config{
 			Name: "w", StateDir: dir, Listen: addr, Log: slog.New(slog.DiscardHandler),
-			Porter: porter.Command{Path: "/proc/self/exe", Args: []string{"porter", "porter"}, Env: os.Environ()},
 		}, func(string) { ready() })
 	}))
 	await(b, "the nodes to hear each other", func() bool {

@@ -53,7 +53,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Before: checkGlobalFlags,
 		Commands: setUsageHandlers([]*cli.Command{
 			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), exportCommand(), importCommand(), imageCommand(), migrateCommand(), haCommand(), ftCommand(),
-			eventsCommand(), statusCommand(), topCommand(), balanceCommand(), webConsoleCommand(), doctorCommand(), guardCommand(), handshakeHelperCommand(), senderCommand(), watchdogCommand(),
+			eventsCommand(), statusCommand(), topCommand(), balanceCommand(), webConsoleCommand(), doctorCommand(), guardCommand(), senderCommand(), watchdogCommand(),
 		}),
 		Reader:                 stdin,
 		Writer:                 stdout,

@@ -10,7 +10,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/witness"
-	"vmctl/node/witness/porter"
 )
 
 const (
@@ -59,38 +58,11 @@ func witnessRun(c *cli.Context) error {
 		}
 		name = host
 	}
-	witness.MinimizeMemory()
-	config := witness.Config{
-		Name: name, StateDir: c.String("state-dir"), Listen: c.String("listen"), LowMemory: true, Porter: handshakeHelperExec(c), Log: logger(c),
-	}
+	config := witness.Config{Name: name, StateDir: c.String("state-dir"), Listen: c.String("listen"), Log: logger(c)}
 	return witness.Run(c.Context, config, func(addr string) {
 		config.Log.Info("witness is ready", "name", name, "listen", addr)
 		_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)
 	})
-}
-
-// handshakeHelperExec returns the command line of the TLS handshake helper. It uses /proc/self/exe,
-// so that the helper is the running binary even if the file has since been replaced.
-func handshakeHelperExec(c *cli.Context) porter.Command {
-	args := []string{"vmctl"}
-	if c.Bool("verbose") {
-		args = append(args, "--verbose")
-	}
-	return porter.Command{Path: "/proc/self/exe", Args: append(args, "porter"), Env: os.Environ()}
-}
-
-// handshakeHelperCommand returns the hidden command that performs TLS handshakes for a witness.
-// Only the witness starts it.
-func handshakeHelperCommand() *cli.Command {
-	return &cli.Command{
-		Name: "porter", Hidden: true,
-		Action: func(c *cli.Context) error {
-			if _, err := exactArgs(c); err != nil {
-				return err
-			}
-			return porter.Main(c.Context, logger(c))
-		},
-	}
 }
 
 func witnessToken(c *cli.Context) error {

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"vmctl/node/throttle"
-	"vmctl/node/transport/record"
 	"vmctl/snapshot/wire"
 )
 
@@ -50,7 +49,7 @@ type Server struct {
 	Gate      Gate
 	Handlers  map[string]Handler
 	Options   wire.Options // applied after the handshake
-	LowMemory bool         // saves memory but is slow for bulk data; see package record
+	LowMemory bool         // omits a 64 KiB buffer per connection that speeds up bulk data
 	Log       *slog.Logger
 }
 
@@ -114,21 +113,24 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.En
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	tlsConn, state, err := s.handshakeTLS(ctx, raw, &tls.Config{
+	if !s.LowMemory {
+		raw = wire.NewCoalescingConn(raw)
+	}
+	tlsConn := tls.Server(raw, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{*cert},
 		ClientAuth:             tls.RequestClientCert, // Admit verifies it, without a clock
 		SessionTicketsDisabled: true,
 		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitHandshake() },
 	})
-	if err != nil {
-		return nil, wire.Hello{}, err
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
+		return nil, wire.Hello{}, fmt.Errorf("TLS: %w", err)
 	}
 	conn := wire.NewConn(tlsConn, wire.Options{
 		MaxFrame: s.Options.MaxFrame, Buffer: s.Options.Buffer, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
 	})
 	conn.LimitReceive(maxUnauthenticatedFrame)
-	chain := state.PeerCertificates
+	chain := tlsConn.ConnectionState().PeerCertificates
 	hello, err := wire.Accept(conn, s.Self, func(h wire.Hello) error {
 		if s.Handlers[h.Purpose] == nil {
 			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
@@ -140,24 +142,4 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.En
 	}
 	conn.SetTimeouts(s.Options.ReadTimeout, s.Options.WriteTimeout)
 	return conn, hello, nil
-}
-
-// handshakeTLS performs the server side of the TLS handshake.
-func (s *Server) handshakeTLS(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
-	if s.LowMemory {
-		return handshakeLowMemory(ctx, raw, config)
-	}
-	tlsConn := tls.Server(wire.NewCoalescingConn(raw), config)
-	if err := tlsConn.HandshakeContext(ctx); err != nil {
-		return nil, tls.ConnectionState{}, fmt.Errorf("TLS: %w", err)
-	}
-	return tlsConn, tlsConn.ConnectionState(), nil
-}
-
-func handshakeLowMemory(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, tls.ConnectionState, error) {
-	conn, state, err := record.Server(ctx, raw, config)
-	if err != nil {
-		return nil, state, err
-	}
-	return conn, state, nil
 }

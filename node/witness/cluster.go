@@ -1,26 +1,34 @@
 package witness
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
+	"sync"
 
 	"vmctl/ha"
 	"vmctl/store"
 	"vmctl/vm/guard"
 )
 
-// cluster is the state of one enrolled cluster. Only the event loop may access it, except for id
-// and name, which are immutable.
+// cluster is the state of one enrolled cluster.
 type cluster struct {
-	id    string
-	name  string
-	core  *ha.Witness
-	links []*link
-	usage coreUsage
-	// pending holds the actions of the core's last step while the leading ones are being persisted.
-	// Until then the core must not be stepped and the remaining actions must not be executed.
-	pending []ha.Action
+	id     string
+	name   string
+	writer *writer
+	log    *slog.Logger
+
+	// coreLock guards core and usage, and is held until a step's votes are stored. It is a channel
+	// so that a dropped link stops waiting; otherwise reconnecting nodes would pile up goroutines
+	// behind a stalled disk.
+	coreLock chan struct{}
+	core     *ha.Witness
+	usage    coreUsage
+
+	mu    sync.Mutex
+	links map[ha.NodeID]*link
 }
 
 // openCluster loads a cluster so that it can be served. A cluster that enrols again keeps its core,
@@ -31,7 +39,10 @@ func (w *Witness) openCluster(id, name string) error {
 	if w.clusters[id] != nil {
 		return nil
 	}
-	c := &cluster{id: id, name: name}
+	c := &cluster{
+		id: id, name: name, writer: w.writer, log: w.config.Log,
+		coreLock: make(chan struct{}, 1), links: map[ha.NodeID]*link{},
+	}
 	records, err := c.load(w.db)
 	if err != nil {
 		return err
@@ -81,20 +92,78 @@ func (c *cluster) key(guest ha.GuestID) string {
 	return c.id + "/" + strings.ReplaceAll(string(guest), "/", "_")
 }
 
-func (c *cluster) linkTo(node ha.NodeID) *link {
-	for _, l := range c.links {
-		if l.node == node {
-			return l
+// handle steps the core with a node's message and returns the replies. A witness only ever replies
+// to the sender.
+func (c *cluster) handle(ctx context.Context, m ha.Message) ([]ha.Message, error) {
+	select {
+	case c.coreLock <- struct{}{}:
+		defer func() { <-c.coreLock }()
+	case <-ctx.Done():
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	if err := c.checkLimits(m); err != nil {
+		return nil, err
+	}
+	return c.step(ha.Received{Message: m}), nil
+}
+
+// step feeds one event to the core and returns the messages to send. It stores the votes first. If
+// that fails, the core is rolled back and the step's other actions are discarded.
+func (c *cluster) step(event ha.Event) (replies []ha.Message) {
+	actions := c.core.Step(ha.Time(guard.Now()), event)
+	durable := countDurable(actions)
+	if durable > 0 {
+		if err := c.writer.persist(c, actions[:durable]); err != nil {
+			return c.step(ha.PersistFailed{Err: err.Error()})
 		}
 	}
+	for _, action := range actions[durable:] {
+		switch a := action.(type) {
+		case ha.Send:
+			replies = append(replies, a.Message)
+		case ha.Note:
+			c.log.Info("vote", "cluster", c.name, "guest", a.Guest, "verdict", a.Verdict, "reason", a.Reason)
+		case ha.Alarm:
+			c.log.Debug("alarm", "cluster", c.name, "kind", a.Kind, "on", a.On, "text", a.Text)
+		}
+	}
+	return replies
+}
+
+// countDurable returns the number of leading actions that must be persisted.
+func countDurable(actions []ha.Action) int {
+	for i, action := range actions {
+		switch action.(type) {
+		case ha.Persist, ha.Erase:
+		default:
+			return i
+		}
+	}
+	return len(actions)
+}
+
+// addLink registers a link. A node's new link replaces its previous one.
+func (c *cluster) addLink(l *link) error {
+	if err := checkIDLengths(string(l.node)); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if previous := c.links[l.node]; previous != nil {
+		previous.drop(errors.New("the node opened a new connection"))
+	} else if len(c.links) >= maxLinks {
+		return fmt.Errorf("%d connections: %w", len(c.links), errLimit)
+	}
+	c.links[l.node] = l
 	return nil
 }
 
-func (c *cluster) removeLink(gone *link) {
-	for i, l := range c.links {
-		if l == gone {
-			c.links = append(c.links[:i], c.links[i+1:]...)
-			return
-		}
+func (c *cluster) removeLink(l *link) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.links[l.node] == l {
+		delete(c.links, l.node)
 	}
 }

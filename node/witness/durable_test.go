@@ -42,7 +42,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 	acks, early := 0, 0
 	const rounds = 30
 	for round := range rounds {
-		process, addr := startProcess(t, dir)
+		process, addr := startProcess(t, os.Args[0], dir)
 		if round == 0 {
 			if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 				t.Fatal(err)
@@ -226,7 +226,7 @@ func (v *voter) isHeartbeatIgnored(t *testing.T, addr, dir string, renewals ...h
 	return true
 }
 
-// createWorkDisk uses up the free space in dir and returns the path of the filler file.
+// fillDisk uses up the free space in dir and returns the path of the filler file.
 func fillDisk(t *testing.T, dir string) string {
 	t.Helper()
 	path := filepath.Join(dir, "filler")

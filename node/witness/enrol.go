@@ -2,6 +2,8 @@ package witness
 
 import (
 	"bytes"
+	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"strings"
@@ -15,11 +17,37 @@ import (
 	"vmctl/store"
 )
 
-// Enrol registers a cluster if the request carries the current token. The porter calls it.
-func (w *Witness) Enrol(request transport.EnrolRequest) error {
+// maxEnrolments limits concurrent enrolments, whose clients are not authenticated.
+const maxEnrolments = 16
+
+// serveEnrol is the transport.Handler for enrolments.
+func (w *Witness) serveEnrol(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+	select {
+	case w.enrolments <- struct{}{}:
+		defer func() { <-w.enrolments }()
+	default:
+		w.config.Log.Warn("enrolment refused", "cluster", hello.Cluster, "error", fmt.Errorf("%d enrolments are in progress", maxEnrolments))
+		return
+	}
+	var request transport.EnrolRequest
+	err := transport.ServeCall(conn, &request, func() (any, error) {
+		if request.Cluster != hello.Cluster {
+			return nil, refuse(api.Usage, "the request names two clusters")
+		}
+		return transport.EnrolReply{Witness: w.self.Name}, w.enrol(request)
+	})
+	if err != nil {
+		w.config.Log.Info("enrolment refused", "cluster", hello.Cluster, "error", err)
+	}
+}
+
+// enrol registers a cluster if the request carries the current token.
+func (w *Witness) enrol(request transport.EnrolRequest) error {
 	if err := checkRequest(request); err != nil {
 		return err
 	}
+	w.enrolMu.Lock()
+	defer w.enrolMu.Unlock()
 	if err := w.useToken(request.Secret, func() error { return w.checkIDUnclaimed(request) }); err != nil {
 		return err
 	}
@@ -39,13 +67,12 @@ func (w *Witness) Enrol(request transport.EnrolRequest) error {
 }
 
 // checkRequest rejects a malformed enrolment request. The cluster ID is part of the lease keys, so
-// only a canonical UUID is accepted: any other form could reach into another cluster's keys. The
-// porter has already parsed the certificate.
+// only a canonical UUID is accepted: any other form could reach into another cluster's keys.
 func checkRequest(request transport.EnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
 		return refuse(api.Usage, "the request has no cluster id")
 	}
-	if len(request.CACert) == 0 {
+	if _, err := x509.ParseCertificate(request.CACert); err != nil {
 		return refuse(api.Usage, "the request has no certificate of the cluster")
 	}
 	name := request.ClusterName

@@ -5,8 +5,11 @@ package witness
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -19,7 +22,9 @@ import (
 // that connections are dropped when their incomplete messages exceed the shared buffer limit.
 func TestConnectionAndBufferLimits(t *testing.T) {
 	dir := t.TempDir()
-	addr, _ := start(t, dir)
+	log, logged := &logBuffer{}, config(dir)
+	logged.Log = slog.New(slog.NewTextHandler(log, nil))
+	addr, _ := startWith(t, logged)
 	evil, good := enrolTwoClusters(t, dir, addr)
 	healthy := dial(t, good, addr, dir)
 	var links []*voter
@@ -68,9 +73,39 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 	if cut < n-maxBuffered/maxFrame {
 		t.Errorf("%d of %d unfinished messages of one MiB are kept", n-cut, n)
 	}
+	// The link timeout also closes these connections, so check the reason too.
+	if got := log.count("incomplete messages"); got < n-maxBuffered/maxFrame {
+		t.Errorf("%d of %d connections were dropped for the buffer limit", got, n)
+	}
 	healthy = dial(t, good, addr, dir)
 	healthy.seq = 1 << 20
 	healthy.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+}
+
+// TestSilentConnectionsTimeOut checks that the witness closes a stalled handshake, a stalled
+// enrolment and a silent link. An active link continues, and a new node is admitted afterwards.
+func TestSilentConnectionsTimeOut(t *testing.T) {
+	dir := t.TempDir()
+	addr, _ := start(t, dir)
+	evil, good := enrolTwoClusters(t, dir, addr)
+	owner := dial(t, good, addr, dir)
+	stopHeartbeats := keepAlive(owner)
+	stranger := dialTCP(t, addr)
+	enrolment, silent := dialEnrol(t, evil, addr, dir), dial(t, evil, addr, dir)
+	if !isClosed(stranger) {
+		t.Error("a stalled handshake stays open")
+	}
+	if !enrolment.isDisconnected() {
+		t.Error("a stalled enrolment stays open")
+	}
+	if !silent.isDisconnected() {
+		t.Error("a silent link stays open")
+	}
+	if err := stopHeartbeats(); err != nil {
+		t.Errorf("the active link: %v", err)
+	}
+	owner.heartbeat(t, ha.Record{Guest: "g", Epoch: 1, Owner: "a"})
+	dial(t, joinNode(t, good, "b"), addr, dir).ask(t, ha.Ask{Guest: "g", Epoch: 2})
 }
 
 // TestTenThousandConnections floods the witness from one address with silent, slow and malformed
@@ -78,7 +113,8 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 // another host.
 func TestTenThousandConnections(t *testing.T) {
 	dir := t.TempDir()
-	process, addr := startProcess(t, dir)
+	t.Setenv("GOGC", "100")
+	process, addr := startProcess(t, buildWithoutRace(t), dir)
 	shop := newCluster(t, "shop", "a")
 	if err := enrol(shop, addr, readToken(t, dir)); err != nil {
 		t.Fatal(err)
@@ -126,6 +162,19 @@ func TestTenThousandConnections(t *testing.T) {
 	if after > before+20e6 {
 		t.Errorf("the witness grew from %d to %d bytes", before, after)
 	}
+}
+
+// buildWithoutRace builds this package's test binary without the race detector, whose shadow memory
+// would dominate the resident size.
+func buildWithoutRace(t *testing.T) string {
+	t.Helper()
+	binary := filepath.Join(t.TempDir(), "witness.test")
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-race=false", "-o", binary, ".")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the test binary: %v\n%s", err, out)
+	}
+	return binary
 }
 
 func countOpenFiles(t *testing.T, pid int) int {

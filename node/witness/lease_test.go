@@ -31,7 +31,6 @@ type voter struct {
 
 func dial(t *testing.T, id *transport.Identity, addr, dir string) *voter {
 	t.Helper()
-	waitForPorter(addr)
 	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.Purpose, "", lease.Options())
 	if err != nil {
 		t.Fatal(err)

@@ -3,6 +3,7 @@ package witness
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"vmctl/ha"
@@ -20,7 +21,7 @@ const (
 	maxBuffered    = 4 << 20 // bytes of incomplete messages across all clusters
 
 	// linkTimeout is how long a connection may deliver no message before it is dropped. It also
-	// catches a node that stops reading, because a link with unsent data is not read.
+	// catches a node that stops reading, because a link is not read while its reply is unsent.
 	linkTimeout = 5 * time.Second
 )
 
@@ -118,13 +119,53 @@ func (k *coreUsage) checkRenewals(core *ha.Witness, renewals []ha.Record) error 
 	return nil
 }
 
-// largestLink returns the link with the most buffered bytes. When the shared buffer limit is
-// exceeded, this link is dropped rather than the one that added the last few bytes.
-func (p *loop) largestLink() (largest *link) {
-	for _, l := range p.links {
-		if largest == nil || l.accounted > largest.accounted {
-			largest = l
+// messageRate enforces maxMessageRate on one link, in windows of one second.
+type messageRate struct {
+	since    time.Time
+	messages int
+}
+
+func (r *messageRate) count(now time.Time) error {
+	if now.Sub(r.since) >= time.Second {
+		r.since, r.messages = now, 0
+	}
+	if r.messages++; r.messages > maxMessageRate {
+		return fmt.Errorf("more than %d messages a second: %w", maxMessageRate, errLimit)
+	}
+	return nil
+}
+
+// bufferBudget enforces maxBuffered across all links. The zero value is ready for use.
+type bufferBudget struct {
+	mu    sync.Mutex
+	held  map[*link]int
+	total int
+}
+
+// charge records that a link now buffers size bytes. If the budget is exceeded, it drops the link
+// that buffers most rather than the one that added the last few bytes.
+func (b *bufferBudget) charge(l *link, size int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.total += size - b.held[l]
+	if size == 0 {
+		delete(b.held, l)
+		return
+	}
+	if b.held == nil {
+		b.held = map[*link]int{}
+	}
+	b.held[l] = size
+	if b.total <= maxBuffered {
+		return
+	}
+	largest := l
+	for other, held := range b.held {
+		if held > b.held[largest] {
+			largest = other
 		}
 	}
-	return largest
+	largest.drop(fmt.Errorf("incomplete messages of %d bytes in total: %w", b.total, errLimit))
+	b.total -= b.held[largest]
+	delete(b.held, largest)
 }

@@ -1,137 +1,139 @@
 package witness
 
 import (
-	"fmt"
-
-	"golang.org/x/sys/unix"
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"slices"
+	"time"
 
 	"vmctl/ha"
 	"vmctl/node/lease"
-	"vmctl/node/transport/record"
-	"vmctl/node/witness/porter"
 	"vmctl/snapshot/wire"
-	"vmctl/vm/guard"
 )
 
-// link is a node's lease connection. Only the event loop may access it. An idle link uses a few
-// hundred bytes.
+// readSize is the size of an idle link's read buffer. It fits a typical heartbeat.
+const readSize = 512
+
+// link is a node's lease connection. One goroutine reads a message, steps the cluster's core and
+// writes the reply, so a node that does not read its replies stalls only its own link. Other
+// goroutines may use only node and drop.
+//
+// A link parses frames itself, because wire.Conn keeps the buffer of its largest frame and cannot
+// charge an incomplete frame to the bufferBudget.
 type link struct {
-	fd      int
-	cluster *cluster
-	node    ha.NodeID
-	in, out record.Keys
+	node ha.NodeID
+	drop context.CancelCauseFunc // closes the connection
+
+	stream  net.Conn
+	budget  *bufferBudget
 	decoder lease.Decoder
 	encoder lease.Encoder
-
-	ciphertext []byte // incomplete TLS record
-	plaintext  []byte // incomplete frame, or frames waiting for the cluster's pending write
-	unsent     []byte
-
-	accounted   int // buffered bytes included in loop.buffered
-	lastSeen    ha.Time
-	frames      uint32 // received since the last sweep
-	epollEvents uint32 // events registered with epoll
-	closed      bool
+	rate    messageRate
+	unread  []byte // received, but not yet decoded
 }
 
-// newLink takes over a connection from the porter, which performed its handshake.
-func newLink(accepted porter.Link, c *cluster) *link {
-	return &link{
-		fd: accepted.FD, cluster: c, node: ha.NodeID(accepted.Node), in: accepted.In, out: accepted.Out, lastSeen: ha.Time(guard.Now()),
-		decoder: lease.NewDecoder(ha.NodeID(accepted.Node)),
+// serveLink is the transport.Handler for lease connections.
+func (w *Witness) serveLink(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
+	ctx, drop := context.WithCancelCause(ctx)
+	defer drop(nil)
+	stop := context.AfterFunc(ctx, func() { conn.Close() })
+	defer stop()
+	c := w.findCluster(hello.Cluster)
+	if c == nil {
+		w.config.Log.Info("connection refused", "cluster", hello.Cluster, "node", hello.Node, "error", errUnknownCluster)
+		return
 	}
+	node := ha.NodeID(hello.Node)
+	l := &link{node: node, drop: drop, stream: conn.Raw(), budget: &w.budget, decoder: lease.NewDecoder(node)}
+	if err := c.addLink(l); err != nil {
+		w.config.Log.Warn("connection refused", "cluster", c.name, "node", node, "error", err)
+		return
+	}
+	defer c.removeLink(l)
+	defer w.budget.charge(l, 0)
+	drop(l.run(ctx, c))
+	reason := context.Cause(ctx) // an earlier drop takes precedence over the I/O error that it caused
+	level := slog.LevelDebug
+	if errors.Is(reason, errLimit) || errors.Is(reason, wire.ErrMalformed) {
+		level = slog.LevelWarn
+	}
+	w.config.Log.Log(ctx, level, "lease connection ended", "cluster", c.name, "node", node, "error", reason)
 }
 
-// buffered returns the number of bytes in the link's buffers.
-func (l *link) buffered() int { return len(l.ciphertext) + len(l.plaintext) + len(l.unsent) }
-
-// smallReadSize is the read size for a link with no buffered data, enough for a few heartbeats. It
-// limits how much of a loop iteration one link can take.
-const smallReadSize = 4 << 10
-
-// receive reads from the socket, decrypts all complete records, and appends their contents to
-// plain.
-func (l *link) receive(scratch, plain []byte) ([]byte, error) {
-	n := copy(scratch, l.ciphertext)
-	limit := len(scratch)
-	if l.buffered() == 0 {
-		limit = smallReadSize
+// run answers messages until the link fails or is dropped.
+func (l *link) run(ctx context.Context, c *cluster) error {
+	if err := l.stream.SetDeadline(time.Now().Add(linkTimeout)); err != nil {
+		return err
 	}
-	got, err := unix.Read(l.fd, scratch[n:limit])
-	switch {
-	case err == unix.EAGAIN || err == unix.EINTR:
-		return plain, nil
-	case err != nil:
-		return plain, fmt.Errorf("read: %w", err)
-	case got == 0:
-		return plain, record.ErrClosed
-	}
-	data := scratch[:n+got]
 	for {
-		size, err := record.Length(data)
+		message, err := l.receive()
 		if err != nil {
-			return plain, err
+			return err
 		}
-		if size == 0 || size > len(data) {
-			break
-		}
-		decrypted, err := l.in.Open(data[:size])
+		replies, err := c.handle(ctx, message)
 		if err != nil {
-			return plain, err
+			return err
 		}
-		if len(decrypted) == 0 {
-			return plain, fmt.Errorf("an empty record: %w", record.ErrRecord)
+		for _, reply := range replies {
+			if err := l.send(reply); err != nil {
+				return err
+			}
 		}
-		plain = append(plain, decrypted...)
-		data = data[size:]
 	}
-	l.ciphertext = saveRemainder(l.ciphertext, data)
-	return plain, nil
 }
 
-// saveRemainder copies rest into dst. It returns nil if rest is empty, so that an idle link holds
-// no buffers.
-func saveRemainder(dst, rest []byte) []byte {
-	if len(rest) == 0 {
-		return nil
+// receive waits for the next message and then extends the link's deadline.
+func (l *link) receive() (ha.Message, error) {
+	for {
+		size, kind, body, err := wire.CutFrame(l.unread, maxFrame)
+		if err != nil {
+			return nil, err
+		}
+		if size == 0 {
+			if err := l.readMore(); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		now := time.Now()
+		if err := l.rate.count(now); err != nil {
+			return nil, err
+		}
+		message, err := l.decoder.Message(kind, body)
+		if err != nil {
+			return nil, err
+		}
+		l.unread = append([]byte(nil), l.unread[size:]...) // copying frees the buffer of a large frame
+		l.budget.charge(l, len(l.unread))
+		return message, l.stream.SetDeadline(now.Add(linkTimeout))
 	}
-	return append(dst[:0], rest...)
 }
 
-// send encodes and encrypts a message, writes as much as the socket accepts, and buffers the rest.
-// scratch is reused to avoid allocations.
-func (l *link) send(m ha.Message, scratch *[]byte) error {
+func (l *link) readMore() error {
+	have := len(l.unread)
+	buf := slices.Grow(l.unread, readSize)
+	n, err := l.stream.Read(buf[have:cap(buf)])
+	l.unread = buf[:have+n]
+	l.budget.charge(l, len(l.unread))
+	if n > 0 {
+		return nil // TLS returns the error again on the next read
+	}
+	return err
+}
+
+func (l *link) send(m ha.Message) error {
 	kind, body, err := l.encoder.Frame(m)
 	if err != nil {
 		return err
 	}
-	frame, err := wire.AppendFrame((*scratch)[:0], maxFrame, kind, body)
+	frame, err := wire.AppendFrame(nil, maxFrame, kind, body)
 	if err != nil {
 		return err
 	}
-	encrypted, err := l.out.Seal(frame, frame)
-	if err != nil {
-		return err
-	}
-	if cap(encrypted) <= smallReadSize {
-		*scratch = encrypted
-	}
-	encrypted = encrypted[len(frame):]
-	if l.unsent != nil {
-		l.unsent = append(l.unsent, encrypted...)
-		return nil
-	}
-	return l.write(encrypted)
-}
-
-func (l *link) write(data []byte) error {
-	n, err := unix.Write(l.fd, data)
-	switch {
-	case err == unix.EAGAIN || err == unix.EINTR:
-		n = 0
-	case err != nil:
-		return fmt.Errorf("write: %w", err)
-	}
-	l.unsent = saveRemainder(nil, data[n:])
-	return nil
+	l.budget.charge(l, len(l.unread)+len(frame))
+	defer l.budget.charge(l, len(l.unread))
+	_, err = l.stream.Write(frame)
+	return err
 }

@@ -54,10 +54,8 @@ func (w *Witness) newToken() error {
 }
 
 // useToken verifies secret against the current token and calls check. If both succeed, it replaces
-// the token, so that each token is valid once.
+// the token, so that each token is valid once. The caller must hold enrolMu.
 func (w *Witness) useToken(secret []byte, check func() error) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	text, err := ReadToken(w.config.StateDir)
 	if err != nil {
 		return err

@@ -11,26 +11,22 @@ import (
 	"strings"
 	"sync"
 	"syscall"
-	"time"
 	"unicode"
-
-	"golang.org/x/sys/unix"
 
 	"vmctl/ha"
 	"vmctl/node/api"
+	"vmctl/node/lease"
 	"vmctl/node/transport"
-	"vmctl/node/witness/porter"
+	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
 
 // Config holds the settings of a witness.
 type Config struct {
-	Name      string
-	StateDir  string
-	Listen    string
-	LowMemory bool           // return memory to the OS; for a process that runs only this witness
-	Porter    porter.Command // command that runs the TLS handshake helper, porter.Main
-	Log       *slog.Logger
+	Name     string
+	StateDir string
+	Listen   string
+	Log      *slog.Logger
 }
 
 func (c *Config) check() error {
@@ -42,9 +38,6 @@ func (c *Config) check() error {
 	}
 	if c.Name == "" || len(c.Name) > maxNameLength || strings.ContainsFunc(c.Name, unicode.IsControl) {
 		return api.Errorf(api.Usage, "start the witness: --name %q is not a name of 1 to %d characters", c.Name, maxNameLength)
-	}
-	if c.Porter.Path == "" {
-		return errors.New("start the witness: no TLS handshake helper is configured")
 	}
 	return nil
 }
@@ -80,8 +73,11 @@ type Witness struct {
 	config Config
 	db     *store.DB
 	self   selfRecord
-	ready  func(addr string)
-	loop   *loop
+	writer *writer
+	budget bufferBudget
+
+	enrolments chan struct{} // one element per enrolment in progress
+	enrolMu    sync.Mutex    // serializes enrolments, from checking the token to storing the cluster
 
 	mu       sync.Mutex
 	clusters map[string]*cluster
@@ -103,78 +99,58 @@ func Run(ctx context.Context, config Config, ready func(addr string)) (err error
 		return fmt.Errorf("start the witness: %w", err)
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	w := &Witness{config: config, db: db, clusters: map[string]*cluster{}, ready: ready}
-	if err := w.load(); err != nil {
+	w, err := newWitness(config, db)
+	if err != nil {
 		return err
 	}
-	if err := w.ensureToken(); err != nil {
-		return err
-	}
-	listener, err := listenWithRetry(config.Listen)
+	listener, err := net.Listen("tcp", config.Listen)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return api.Errorf(api.Conflict, "listen for clusters: %v", err).WithHint("Another program uses this address. Give this witness another --listen.")
 	}
 	if err != nil {
 		return api.Errorf(api.Usage, "listen for clusters: %v", err).WithHint("Check that --listen is an address of this machine.")
 	}
+	ready(listener.Addr().String())
 	return w.serve(ctx, listener)
 }
 
-// bindRetryTimeout is how long the porter of a killed witness may still hold the listening address.
-const bindRetryTimeout = 2 * time.Second
-
-func listenWithRetry(addr string) (*net.TCPListener, error) {
-	listener, err := net.Listen("tcp", addr)
-	for end := time.Now().Add(bindRetryTimeout); errors.Is(err, syscall.EADDRINUSE) && time.Now().Before(end); {
-		time.Sleep(bindRetryTimeout / 100)
-		listener, err = net.Listen("tcp", addr)
+func newWitness(config Config, db *store.DB) (*Witness, error) {
+	w := &Witness{
+		config: config, db: db, writer: newWriter(db, config.Log),
+		enrolments: make(chan struct{}, maxEnrolments), clusters: map[string]*cluster{},
 	}
-	if err != nil {
+	if err := w.load(); err != nil {
 		return nil, err
 	}
-	return listener.(*net.TCPListener), nil
+	if err := w.ensureToken(); err != nil {
+		return nil, err
+	}
+	return w, nil
 }
 
-// serve runs the event loop, the writer and the porter's supervisor. Each is stopped only after the
-// components that use it.
-func (w *Witness) serve(ctx context.Context, listener *net.TCPListener) error {
+// serve accepts connections until ctx is done or the store fails permanently. The writer stops
+// last, because a link may be waiting for it.
+func (w *Witness) serve(ctx context.Context, listener net.Listener) error {
+	defer listener.Close()
+	keyPair, err := transport.ParseWitnessKeyPair(w.self.Cert, w.self.Key)
+	if err != nil {
+		return err
+	}
+	server := &transport.Server{
+		Self:      w.self.Name,
+		Gate:      transport.WitnessGate{KeyPair: keyPair, LookupCA: w.lookupCA},
+		Handlers:  map[string]transport.Handler{lease.Purpose: w.serveLink, transport.PurposeEnrol: w.serveEnrol},
+		Options:   wire.Options{Buffer: readSize, ReadTimeout: linkTimeout, WriteTimeout: linkTimeout},
+		LowMemory: true,
+		Log:       w.config.Log,
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	writer := newWriter(w.db)
-	loop, err := newLoop(writer, w.config.Log)
-	if err != nil {
-		return errors.Join(err, listener.Close())
-	}
-	writer.wakeLoop = loop.wake
-	if w.config.LowMemory {
-		loop.trim = trimMemory
-	}
-	w.loop = loop
-	supervisor := &porter.Keeper{
-		Command: w.config.Porter, Name: w.self.Name, Cert: w.self.Cert, Key: w.self.Key, House: w, Log: w.config.Log,
-	}
-	var looping, writing sync.WaitGroup
-	var loopErr error
-	writing.Go(writer.run)
-	looping.Go(func() { loopErr = loop.run(ctx); cancel() })
-	w.ready(listener.Addr().String())
-	err = supervisor.Run(ctx, listener)
-	cancel()
-	looping.Wait()
-	close(writer.batches)
-	writing.Wait()
-	return errors.Join(loopErr, err, loop.close())
-}
-
-// Take passes an authenticated link from the porter to the event loop.
-func (w *Witness) Take(l porter.Link) {
-	c := w.findCluster(l.Cluster)
-	if c == nil {
-		_ = unix.Close(l.FD)
-		w.config.Log.Info("connection refused", "cluster", l.Cluster, "node", l.Node, "error", errUnknownCluster)
-		return
-	}
-	w.loop.add(newLink(l, c))
+	storeErr := make(chan error, 1)
+	go func() { storeErr <- w.writer.run(cancel) }()
+	err = server.Serve(ctx, listener)
+	close(w.writer.writes)
+	return errors.Join(<-storeErr, err)
 }
 
 // load loads or creates the witness's identity, increments its boot counter, and opens the enrolled
@@ -224,9 +200,8 @@ func newSelfRecord(name string) (selfRecord, error) {
 
 var errUnknownCluster = errors.New("this witness does not know the cluster")
 
-// Authority returns the CA certificate of an enrolled cluster. The porter uses it to authenticate
-// nodes.
-func (w *Witness) Authority(id string) ([]byte, error) {
+// lookupCA returns the CA certificate of an enrolled cluster.
+func (w *Witness) lookupCA(id string) ([]byte, error) {
 	record, err := w.loadClusterRecord(id)
 	if errors.Is(err, store.ErrNotFound) {
 		return nil, fmt.Errorf("this witness does not serve cluster %s; enrol it with `vmctl witness add`", id)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -14,31 +13,19 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/google/uuid"
 
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/transport"
-	"vmctl/node/witness/porter"
 	"vmctl/snapshot/wire"
 )
 
 // witnessDirEnv, if set, makes the test binary run a witness with that state directory.
 const witnessDirEnv = "VMCTL_TEST_WITNESS"
 
-// porterEnv, if set, makes the test binary run a porter.
-const porterEnv = "VMCTL_TEST_PORTER"
-
 func TestMain(m *testing.M) {
-	if os.Getenv(porterEnv) != "" {
-		if err := porter.Main(context.Background(), slog.New(slog.DiscardHandler)); err != nil {
-			fmt.Fprintln(os.Stderr, "porter:", err)
-			os.Exit(1)
-		}
-		os.Exit(0)
-	}
 	if dir := os.Getenv(witnessDirEnv); dir != "" {
 		ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 		defer stop()
@@ -52,10 +39,10 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// startProcess runs a witness in a child process.
-func startProcess(t *testing.T, dir string) (cmd *exec.Cmd, addr string) {
+// startProcess runs a witness in a child process. binary is a test binary of this package.
+func startProcess(t *testing.T, binary, dir string) (cmd *exec.Cmd, addr string) {
 	t.Helper()
-	cmd = exec.Command(os.Args[0])
+	cmd = exec.Command(binary)
 	cmd.Env = append(os.Environ(), witnessDirEnv+"="+dir)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.StdoutPipe()
@@ -80,10 +67,7 @@ func kill(cmd *exec.Cmd) {
 }
 
 func config(dir string) Config {
-	return Config{
-		Name: "w", StateDir: dir, Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler),
-		Porter: porter.Command{Path: "/proc/self/exe", Args: []string{"porter"}, Env: append(os.Environ(), porterEnv+"=1")},
-	}
+	return Config{Name: "w", StateDir: dir, Listen: "127.0.0.1:0", Log: slog.New(slog.DiscardHandler)}
 }
 
 // start runs a witness in this process. stop waits for the witness to exit.
@@ -196,21 +180,7 @@ func TestEnrolOnce(t *testing.T) {
 	}
 }
 
-// waitForPorter waits until the witness responds to a connection. Starting a porter can take longer
-// than the dial timeout on a slow test machine.
-func waitForPorter(addr string) {
-	conn, err := net.Dial("tcp", addr)
-	if err != nil {
-		return // the caller's next step reports the error
-	}
-	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(30 * time.Second))
-	_, _ = conn.Write([]byte("nothing of TLS\n"))
-	_, _ = conn.Read(make([]byte, 1))
-}
-
 func enrol(id *transport.Identity, addr string, token transport.Token) error {
-	waitForPorter(addr)
 	_, err := id.Enrol(context.Background(), addr, token)
 	return err
 }
@@ -237,6 +207,8 @@ func TestEnrolCannotAffectOtherClusters(t *testing.T) {
 		"an id inside another's keys":  func(s *transport.Credentials) { s.Cluster = shop.Cluster + "/x" },
 		"an id in another form":        func(s *transport.Credentials) { s.Cluster = strings.ToUpper(s.Cluster) },
 		"no id":                        func(s *transport.Credentials) { s.Cluster = "" },
+		"no certificate":               func(s *transport.Credentials) { s.CACert = nil },
+		"a damaged certificate":        func(s *transport.Credentials) { s.CACert = s.CACert[1:] },
 		"no name":                      func(s *transport.Credentials) { s.ClusterName = "" },
 		"a name that moves the cursor": func(s *transport.Credentials) { s.ClusterName = "\x1b[2J" },
 	} {

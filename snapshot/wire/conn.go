@@ -251,19 +251,10 @@ func (c *Conn) Close() error {
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
 // Raw returns the underlying byte stream, including any bytes read ahead, for a protocol that
-// continues without frames (HTTP between agents). The Conn must not be used afterwards.
+// continues without frames (HTTP between agents). Only Close may be called afterwards.
 func (c *Conn) Raw() net.Conn {
 	_ = c.raw.SetDeadline(time.Time{})
 	return &unframed{Conn: c.raw, in: c.in}
-}
-
-// Release returns the underlying connection to a caller that does its own framing from now on. It
-// fails if bytes have been read ahead.
-func (c *Conn) Release() (net.Conn, error) {
-	if n := c.in.Buffered(); n > 0 {
-		return nil, fmt.Errorf("received %d unexpected bytes: %w", n, ErrMalformed)
-	}
-	return c.raw, nil
 }
 
 type unframed struct {

@@ -181,8 +181,7 @@ func (s service) guestCounter(uuid string) int64 {
 }
 
 // checkWitness enrolls the host's cluster with the packaged witness service, and again after a
-// restart of that service. The witness runs as an unprivileged user and must still be able to start
-// its TLS handshake helper processes.
+// restart of that service. The witness must run as an unprivileged user.
 func (s service) checkWitness() {
 	s.Helper()
 	s.run("systemctl start vmctl-witness; vmctl cluster init shop")

@@ -36,7 +36,6 @@ func readToken(dir string) (transport.Token, error) {
 func startWitness(ctx context.Context, dir string) (pid int, stop func(), err error) {
 	cmd := exec.CommandContext(ctx, *binary, "witness", "run", "--state-dir", dir, "--listen", listenAddr, "--name", "w")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	cmd.Env = append(os.Environ(), "GOMAXPROCS=1") // as in its systemd unit
 	log, err := cmd.StderrPipe()
 	if err != nil {
 		return 0, nil, err
@@ -94,14 +93,7 @@ func measure(ctx context.Context, n int) (f result, err error) {
 	if err := waitForLinks(ctx, pid, 2*n); err != nil {
 		return f, err
 	}
-	helperRSS, err := helperPeakRSS(pid)
-	if err != nil {
-		return f, err
-	}
 	time.Sleep(settleTime)
-	if err := waitForHelperExit(ctx, pid, settleTime); err != nil {
-		return f, err
-	}
 	if err := resetPeakRSS(pid); err != nil {
 		return f, err
 	}
@@ -115,10 +107,7 @@ func measure(ctx context.Context, n int) (f result, err error) {
 	if err != nil {
 		return f, err
 	}
-	if err := waitForHelperExit(ctx, pid, 0); err != nil {
-		return f, err
-	}
-	f = result{pairs: n, span: after.at.Sub(before.at), before: before, after: after, helperRSS: helperRSS}
+	f = result{pairs: n, span: after.at.Sub(before.at), before: before, after: after}
 	f.sent, f.latencies = answers.take()
 	return f, nil
 }

@@ -16,16 +16,16 @@ func (f result) bytesPerPairPerSecond() float64 {
 
 func (f result) row() string {
 	perSecond := 1 / f.span.Seconds() / float64(f.pairs)
-	return fmt.Sprintf("| %d | %.1f | %.1f | %.1f | %.1f | %.2f | %.0f | %.1f | %.1f | %.2f | %.2f | %.1f | %d of %d | %.1f |\n",
+	return fmt.Sprintf("| %d | %.1f | %.1f | %.1f | %.1f | %.2f | %.0f | %.1f | %.1f | %.2f | %.2f | %.1f | %d of %d |\n",
 		f.pairs, mb(f.after.rss), mb(f.after.peakRSS), mb(f.after.anon), mb(f.after.file),
 		100*float64(f.after.cpu-f.before.cpu)/float64(f.span), f.bytesPerPairPerSecond(),
 		float64(f.after.packets-f.before.packets)*perSecond, float64(f.sent)*perSecond,
-		ms(percentile(f.latencies, 0.5)), ms(percentile(f.latencies, 0.99)), ms(percentile(f.latencies, 1)), f.sent-len(f.latencies), f.sent, mb(f.helperRSS))
+		ms(percentile(f.latencies, 0.5)), ms(percentile(f.latencies, 0.99)), ms(percentile(f.latencies, 1)), f.sent-len(f.latencies), f.sent)
 }
 
 // String returns the table row with a short header, for printing to a terminal.
 func (f result) String() string {
-	return "| pairs | RSS | most | anon | file | % CPU | B/s/pair | pkt/s/pair | hb/s/pair | p50 ms | p99 ms | max ms | unanswered | porter |\n" + f.row()
+	return "| pairs | RSS | most | anon | file | % CPU | B/s/pair | pkt/s/pair | hb/s/pair | p50 ms | p99 ms | max ms | unanswered |\n" + f.row()
 }
 
 func mb(bytes int64) float64 { return float64(bytes) / 1e6 }
@@ -39,18 +39,17 @@ One witness process serves N pairs. Each pair has two nodes and %d guests, and e
 %d pairs run real lease cores; the others send steady-state heartbeats at the same rate. The measurement lasts %s and starts once every link
 has been up for %s. Command: `+"`make bench-witness`"+`.
 
-| pairs | MB resident | at most | of the first anonymous | of it file | %% of one core | bytes/s a pair | packets/s a pair | heartbeats/s a pair | answer ms, median | p99 | longest | unanswered | MB of handshakes |
-|---|---|---|---|---|---|---|---|---|---|---|---|---|---|
+| pairs | MB resident | at most | of the first anonymous | of it file | %% of one core | bytes/s a pair | packets/s a pair | heartbeats/s a pair | answer ms, median | p99 | longest | unanswered |
+|---|---|---|---|---|---|---|---|---|---|---|---|---|
 `, *guests, *cores, *window, settleTime)
 }
 
 const notes = `
-Goals: < 10 MB resident with 1,000 pairs, < 1,000 bytes/s per pair.
+Goal: < 1,000 bytes/s per pair.
 
 *Resident* is VmRSS from /proc/PID/status at the end of the measurement, and includes anonymous (RssAnon) and file-backed (RssFile) pages.
 *At most* is VmHWM, which is reset when the measurement starts. Bytes are counted in both directions on the loopback of a private network
 namespace, minus 14 bytes of link header per packet. They include TCP/IP headers, TLS, payload and TCP acknowledgements. Latency is measured
 in the load generator, from the core's Send to the delivery of the acknowledgement. The load generator and the witness share this machine.
-"-1 of 100" unanswered means that the measurement saw one more reply than heartbeats. *MB of handshakes* is the peak RSS of the TLS handshake
-helper, read when the last link came up. The measurement fails if the helper is running at its start or end.
+"-1 of 100" unanswered means that the measurement saw one more reply than heartbeats.
 `

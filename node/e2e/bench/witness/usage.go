@@ -17,7 +17,6 @@ type result struct {
 	before, after usage
 	sent          int // number of heartbeats sent
 	latencies     []time.Duration
-	helperRSS     int64 // peak RSS of the TLS handshake helper, bytes
 }
 
 // usage is a reading of the witness's resource counters.
@@ -113,7 +112,7 @@ func waitForLinks(ctx context.Context, pid, links int) error {
 }
 
 // countConnections counts a process's established TCP connections. That excludes the witness's
-// listener and its socket to the handshake helper.
+// listener.
 func countConnections(pid int) (n int, err error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/tcp", pid))
 	if err != nil {
@@ -136,55 +135,4 @@ func countConnections(pid int) (n int, err error) {
 		}
 	}
 	return n, nil
-}
-
-// helperPIDs returns the PIDs of the witness's children, which are its TLS handshake helpers.
-func helperPIDs(pid int) (pids []int, err error) {
-	tasks, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid))
-	for _, path := range tasks {
-		data, err := os.ReadFile(path)
-		if err != nil {
-			continue // the thread has exited
-		}
-		for _, text := range strings.Fields(string(data)) {
-			child, err := strconv.Atoi(text)
-			if err != nil {
-				return nil, err
-			}
-			pids = append(pids, child)
-		}
-	}
-	return pids, err
-}
-
-// helperPeakRSS returns the highest peak RSS of any running handshake helper, in bytes.
-func helperPeakRSS(pid int) (peak int64, err error) {
-	pids, err := helperPIDs(pid)
-	for _, child := range pids {
-		n, err := procStatusBytes(child, "VmHWM:")
-		if err != nil {
-			return 0, err
-		}
-		peak = max(peak, n)
-	}
-	return peak, err
-}
-
-// waitForHelperExit waits until the witness has no handshake helper, because a helper's resource
-// use would be missing from the results.
-func waitForHelperExit(ctx context.Context, pid int, timeout time.Duration) error {
-	for began := time.Now(); ; {
-		pids, err := helperPIDs(pid)
-		if err != nil || len(pids) == 0 {
-			return err
-		}
-		if time.Since(began) > timeout {
-			return fmt.Errorf("the TLS handshake helper %v is running: links are reconnecting because this machine is too busy", pids)
-		}
-		select {
-		case <-time.After(200 * time.Millisecond):
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
 }
