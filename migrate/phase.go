@@ -16,6 +16,12 @@ const (
 	PostCopy     Phase = "post-copy"     // post-copy mode only: fetch memory while the guest runs
 )
 
+// The final states of a migration that has not failed.
+const (
+	Done    Phase = "done"    // the destination has the guest
+	Checked Phase = "checked" // a dry run found no problem
+)
+
 // PhaseTime is a completed phase and its duration.
 type PhaseTime struct {
 	Phase Phase

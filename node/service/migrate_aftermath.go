@@ -9,11 +9,10 @@ import (
 	"vmctl/vm/guard"
 )
 
-// describeAftermath returns a suffix for the error of a failed migration, and a hint, if the guest
-// is not simply running as before. During a migration even an unprotected guest needs a lease, and
-// it gets none while its host is cut off from both the peer and the witness.
-func (o *migrationJob) describeAftermath() (text, hint string) {
-	g := o.guest
+// Aftermath implements migrate.Source. During a migration even an unprotected guest needs a lease,
+// and it gets none while its host is cut off from both the peer and the witness.
+func (j *migrationJob) Aftermath() (text, hint string) {
+	g := j.guest
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	_ = g.WaitForExitHandling(ctx)
@@ -26,15 +25,15 @@ func (o *migrationJob) describeAftermath() (text, hint string) {
 		return "", ""
 	case isFrozen(ctx, g):
 		return "; it is frozen there, because " + reasonNoLease, hint
-	case now.Deadline != guard.Forever && o.isIsolated(ctx):
+	case now.Deadline != guard.Forever && j.isIsolated(ctx):
 		return fmt.Sprintf("; neither the peer nor the witness answers, so it will be frozen there in %.1f s, when its lease ends", max(left, 0)), hint
 	}
 	return "", ""
 }
 
 // isIsolated reports whether this node can reach neither the peer nor the witness.
-func (o *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
-	err := o.Commands.Core.Inspect(ctx, func(c *ha.Core) {
+func (j *migrationJob) isIsolated(ctx context.Context) (isolated bool) {
+	err := j.Commands.Core.Inspect(ctx, func(c *ha.Core) {
 		now := c.Status()
 		isolated = !lease.IsRecent(now, now.PeerLastSeen) && !lease.IsRecent(now, now.WitnessLastSeen)
 	})

@@ -20,7 +20,7 @@ var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 // caller waits for all guests at the end.
 func (m *Migrator) Evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	for m.isMigrating(g.ID) {
-		if task.Sleep(ctx, migrationProgressInterval); ctx.Err() != nil {
+		if task.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 	}

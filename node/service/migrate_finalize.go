@@ -81,12 +81,15 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 			return err
 		}
 	}
-	return m.setProtection(ctx, g, func(r *records.Guest) {
+	if err := changeLeaseLevel(ctx, g, g.Spec().Protection.Level, migration.Protection.Level); err != nil {
+		return err
+	}
+	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec.Protection, r.Move, r.Single = migration.Protection, nil, unprotected
 		if migration.From != m.Commands.Node && r.Spec.Recovery.Home == migration.From && !migration.Away {
 			r.Spec.Recovery.Home = m.Commands.Node // the user chose this node
 		}
-	}, migration.Protection.Level)
+	})
 }
 
 // resumeAfterMigration unpauses a guest that was paused for its migration, unless the user already

@@ -1,0 +1,169 @@
+package migrate
+
+import (
+	"context"
+	"time"
+)
+
+// Source is the guest on the node that it leaves.
+type Source interface {
+	State() GuestState
+	// Await waits until test returns true or ctx is done. test must not block.
+	Await(ctx context.Context, test func(GuestState) bool) error
+	// Aftermath returns a suffix for the error of an aborted migration, and a hint, if the guest is
+	// not simply running as before.
+	Aftermath() (suffix, hint string)
+}
+
+// GuestState is the guest's state on the source at one moment.
+type GuestState struct {
+	Owned     bool // the source owns the guest
+	Removed   bool
+	Running   bool // the guest has a QEMU process, which may be paused
+	ShouldRun bool // the desired state is running
+	Paused    bool
+	// ResumeAfter is set if the migration paused the guest, which is therefore unpaused afterwards.
+	ResumeAfter bool
+
+	Replication   Replication // nil until replication has started
+	InSync        bool        // the destination's replica is complete
+	ResyncFailure string      // why the replica cannot be brought in sync, or ""
+	Compat        Compat
+}
+
+// Compat is the result of the check whether the destination's QEMU can load the guest's state.
+type Compat struct {
+	Passed  bool
+	Refused bool
+	Problem string // why the state was refused or the check could not run; "" while it is pending
+}
+
+// Replication is the stream of disk writes and memory checkpoints from a running guest to the
+// destination. Each checkpoint is one pre-copy round.
+type Replication interface {
+	DiskProgress() DiskProgress
+	MemoryProgress() MemoryProgress
+	// Watch returns the latest round, its sequence number or 0 if there is none yet, and a channel
+	// that is closed when the next round completes.
+	Watch() (latest Round, sequence uint64, next <-chan struct{})
+	// LastPause returns when the guest was paused for the latest round.
+	LastPause() time.Time
+	// Overrun reports whether, and why, a round that began after since had to be abandoned.
+	Overrun(since time.Time) (why string, overrun bool)
+}
+
+// DiskProgress is the progress of the disk copy.
+type DiskProgress struct {
+	Fraction         float64 // 0 to 1
+	RemainingSeconds float64 // 0 if unknown
+}
+
+// MemoryProgress is the progress of the memory copy.
+type MemoryProgress struct {
+	Pages, TotalPages uint64 // of the round that is being sent
+	Bytes             uint64 // sent since replication started, which may predate the migration
+}
+
+// Reserver prepares both nodes for a migration, and undoes that.
+type Reserver interface {
+	// Check returns an error if the guest could not run on the destination. It changes nothing.
+	Check(ctx context.Context) (warnings []string, err error)
+	// Reserve records the migration, which makes the destination reserve space. It also starts the
+	// replication that a live migration needs, or blocks starts of a stopped guest. If Reserve
+	// fails, there is nothing to release.
+	Reserve(ctx context.Context, kind Kind) error
+	// CheckCapacity returns an error if the destination cannot honour the reservation.
+	CheckCapacity(ctx context.Context) error
+	// Release restores the guest's own protection level and run state, and drops the reservation.
+	// It may be called repeatedly. If it fails, the node retries in the background.
+	Release() error
+}
+
+// Pacer controls how fast the guest is replicated.
+type Pacer interface {
+	// SetPace sets the pace of a migration. nil restores the guest's normal pace.
+	SetPace(*Pace)
+	ChangePace(change func(*Pace))
+}
+
+// Pace is the speed of replication during a migration.
+type Pace struct {
+	Interval    time.Duration // between rounds; 0 for the guest's normal interval
+	Slowdown    float64       // fraction of time that the guest is paused
+	MaxSlowdown float64
+	Rate        int64 // bytes per second while the guest runs; 0 for no limit
+}
+
+// PreCopySource holds the mechanisms of a pre-copy migration.
+type PreCopySource interface {
+	// Pause pauses the guest for the whole migration and returns when it did so. It returns the
+	// zero time if the guest was not running its CPUs anyway.
+	Pause(ctx context.Context) (time.Time, error)
+	// SwitchOver sends the last round and transfers ownership. It calls onPhase with Commitment
+	// before the transfer, and with Activation once the transfer is confirmed. If it fails before
+	// the transfer, the guest resumes on the source.
+	SwitchOver(ctx context.Context, onPhase func(Phase)) error
+}
+
+// PostCopySource holds the mechanisms of a post-copy migration.
+type PostCopySource interface {
+	// SwitchOverPostCopy is like PreCopySource.SwitchOver, but sends no memory. It also calls
+	// onPhase with StopAndCopy when the guest is paused.
+	SwitchOverPostCopy(ctx context.Context, onPhase func(Phase)) error
+	// ServedBytes returns the amount of memory served in all post-copy migrations of the guest.
+	ServedBytes() int64
+	// IsServing reports whether the source still holds memory for the destination to fetch.
+	IsServing() bool
+}
+
+// OfflineSource holds the mechanisms of an offline migration.
+type OfflineSource interface {
+	// ReuseReplica reports whether the destination's replica is usable without a copy.
+	ReuseReplica(ctx context.Context) bool
+	// CopyDisks copies the disk data that the destination lacks.
+	CopyDisks(ctx context.Context, progress func(DiskProgress)) error
+	// TransferStopped transfers ownership, unless the guest has been started.
+	TransferStopped(ctx context.Context) error
+	// AllowStart lifts the block that Reserver.Reserve put on starts.
+	AllowStart()
+}
+
+// Destination is the node that receives the guest.
+type Destination interface {
+	IsReachable() bool
+	// Standby reports whether the destination has yet to start a standby QEMU for the guest, and
+	// why its latest attempt failed, if it did.
+	Standby() (pending bool, failure string)
+	// Connect returns a connection for polling the guest's state. The caller must close it.
+	Connect() Connection
+	// AwaitDiskFiles waits briefly for the disks of the migrated guest to reach their final files,
+	// and returns a warning for each disk that has not.
+	AwaitDiskFiles(ctx context.Context) (warnings []string)
+}
+
+// Connection queries the destination.
+type Connection interface {
+	Guest(ctx context.Context) (RemoteState, error)
+	Close()
+}
+
+// RemoteState is the guest's state as the destination reports it.
+type RemoteState struct {
+	Owned      bool // the destination owns the guest
+	TakingOver bool // the destination has not finished taking the guest over
+	HasProcess bool
+	Running    bool
+	Paused     bool
+	Booted     bool // the guest was booted from its disks instead of being resumed
+
+	Fetching bool    // post-copy is in progress
+	Fetched  float64 // fraction of the memory that has arrived, while Fetching
+}
+
+// Observer is told how a migration proceeds. Calls never overlap, but may come from different
+// goroutines. Neither Failed nor Completed is called for a dry run or if the checks fail.
+type Observer interface {
+	Progress(Status)
+	Failed(Status, error)
+	Completed(Status)
+}

@@ -1,0 +1,88 @@
+package migrate
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Status is the progress or result of a migration.
+type Status struct {
+	Phase     Phase
+	Completed []PhaseTime
+	Warnings  []string
+
+	Stopped bool // the migration is offline
+	Paused  bool // the user has paused the guest, which stays paused
+
+	Disks     DiskProgress
+	Memory    float64 // fraction of the memory copied
+	SentBytes int64   // of memory
+
+	Rounds           int
+	DirtyRate        int64 // bytes per second
+	LinkRate         int64 // bytes per second
+	Slowdown         float64
+	ExpectedDowntime time.Duration
+	// Downtime lasts until the source learned that the guest runs on the destination. It is 0 if it
+	// was not measured.
+	Downtime time.Duration
+}
+
+// Summary describes a completed migration of guest to the given node.
+func (s Status) Summary(guest, to string) string {
+	var parts []string
+	total := time.Duration(0)
+	for _, p := range s.Completed {
+		parts = append(parts, fmt.Sprintf("%s %.2f s", p.Phase, p.Took.Seconds()))
+		total += p.Took
+	}
+	text := fmt.Sprintf("migrated %s to node %s in %.1f s", guest, to, total.Seconds())
+	if s.Downtime > 0 {
+		text += fmt.Sprintf("; the downtime was %.2f s", s.Downtime.Seconds())
+	}
+	if s.SentBytes > 0 {
+		text += fmt.Sprintf("; %.1f MB of its memory were sent", float64(s.SentBytes)/1e6)
+	}
+	if s.Rounds > 0 {
+		text += fmt.Sprintf(" in %d rounds", s.Rounds)
+	}
+	return text + ": " + strings.Join(parts, ", ")
+}
+
+// Outcome says what became of the guest in a failed migration.
+type Outcome string
+
+// The outcomes.
+const (
+	// Aborted means that the migration was rolled back without transferring ownership.
+	Aborted Outcome = "aborted"
+	// Removed means that the user removed the guest during the migration.
+	Removed Outcome = "removed"
+	// MemoryLost means that the destination owns the guest, but did not receive all of its memory.
+	MemoryLost Outcome = "memory lost"
+	// ActivationUnconfirmed means that the source no longer owns the guest, and that the
+	// destination has not reported it as activated.
+	ActivationUnconfirmed Outcome = "activation unconfirmed"
+	// MemoryUnconfirmed means that the destination became unreachable during post-copy. The guest
+	// may still depend on the source.
+	MemoryUnconfirmed Outcome = "memory unconfirmed"
+)
+
+// Error is the failure of a migration that had made its reservation.
+type Error struct {
+	Outcome Outcome
+	Message string
+	Hint    string // what the user can do, or ""
+}
+
+func (e *Error) Error() string { return e.Message }
+
+// RemovedError returns the error for a guest that was removed during its migration.
+func RemovedError(guest string) error {
+	return &Error{Outcome: Removed, Message: fmt.Sprintf("migrate %s: it was removed during the migration", guest)}
+}
+
+func (m *machine) errorf(outcome Outcome, hint, format string, args ...any) error {
+	return &Error{Outcome: outcome, Message: "migrate " + m.Guest + ": " + fmt.Sprintf(format, args...), Hint: hint}
+}

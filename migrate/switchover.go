@@ -1,0 +1,72 @@
+package migrate
+
+import (
+	"context"
+	"fmt"
+	"time"
+)
+
+// activationPollInterval is the time between checks that the guest runs on the destination. It is
+// short because it adds to the measured downtime.
+const activationPollInterval = 10 * time.Millisecond
+
+// switchOver calls transfer, which hands a running guest over and reports its phases, and then
+// waits until the guest runs on the destination. It aborts the migration if the source still owns
+// the guest. resumedAt is zero if the transfer was not confirmed.
+func (m *machine) switchOver(ctx context.Context, transfer func(onPhase func(Phase)) error) (resumedAt time.Time, err error) {
+	ctx = context.WithoutCancel(ctx)
+	runs := make(chan error, 1)
+	var seenAt time.Time // written before the send on runs
+	err = transfer(func(phase Phase) {
+		m.enter(phase)
+		if phase == Activation { // do not wait for the source's QEMU to exit
+			go func() {
+				err := m.awaitRunning(ctx)
+				seenAt = time.Now()
+				runs <- err
+			}()
+		}
+	})
+	switch {
+	case m.timeline.Phase() == Activation:
+	case !m.hasLeft():
+		return time.Time{}, m.abort(err)
+	default: // ownership moved, but was not confirmed in time
+		runs <- m.awaitRunning(ctx)
+	}
+	if err != nil {
+		m.Log.Warn("the guest was migrated, but the switchover reported an error", "error", err)
+	}
+	if err := <-runs; err != nil {
+		return time.Time{}, err
+	}
+	return seenAt, nil
+}
+
+// awaitRunning waits until the destination reports that the guest runs.
+func (m *machine) awaitRunning(ctx context.Context) error {
+	if m.Options.Draining {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.StartTimeout)
+	defer cancel()
+	conn := m.Destination.Connect()
+	defer conn.Close()
+	for {
+		remote, err := conn.Guest(ctx)
+		if err == nil && remote.Owned && (remote.Running || remote.Paused && !m.resumeAfter) {
+			if remote.Booted {
+				return m.errorf(MemoryLost, fmt.Sprintf("`vmctl events --vm %s` has the reason.", m.Guest),
+					"node %s could not resume it and has booted it from its disks, so it has lost its memory", m.To)
+			}
+			return nil
+		}
+		if m.Source.State().Removed {
+			return RemovedError(m.Guest)
+		}
+		if sleep(ctx, activationPollInterval); ctx.Err() != nil {
+			return m.errorf(ActivationUnconfirmed, fmt.Sprintf("See `vmctl vm show %s`.", m.Guest),
+				"node %s owns it now, but has not reported it as running", m.To)
+		}
+	}
+}

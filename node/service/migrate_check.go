@@ -1,0 +1,132 @@
+package service
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/disk"
+)
+
+// Check implements migrate.Reserver. It reports together all the problems that would keep the guest
+// from running on the destination.
+func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
+	c, options, name, now := j.Commands, j.options, j.guest.Name(), j.guest.State()
+	if j.status.To == "" {
+		return nil, api.Errorf(api.Conflict, "migrate %s: node %s has no peer", name, c.Node).WithHint("See `vmctl cluster join --help`.")
+	}
+	if !now.IsRunning() && (now.MayBeStarting() || now.ShouldRun()) {
+		return nil, errStillStarting(j.guest)
+	}
+	if restore := now.PendingRestore(); restore != nil && !now.IsRunning() { // the new epoch would invalidate the restore
+		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).WithHint("Complete it with `vmctl vm start %s`.", name)
+	}
+	if err := refuseIfStreaming("migrate", j.guest); err != nil {
+		return nil, err
+	}
+	var problems []string
+	exchangeCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	if err := c.Exchange.Sync(exchangeCtx); err != nil {
+		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
+	}
+	if err := c.Peer.CheckAcceptsGuests(); err != nil {
+		problems = append(problems, err.Error())
+	}
+	peerInfo, _ := c.Exchange.PeerInfo()
+	if !peerInfo.Moves {
+		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
+			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
+		}
+	}
+	if missing := peerInfo.Lacks[j.guest.ID]; missing != "" {
+		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
+	}
+	if problem := j.checkDiskSpace(ctx, peerInfo.Room); problem != "" {
+		problems = append(problems, problem)
+	}
+	if _, diverged := c.Peer.DivergedDisks(j.guest.ID); !options.Force && !j.draining {
+		problems = append(problems, divergedAtRisk(name, j.status.To, diverged)...)
+	}
+	if now.IsRunning() {
+		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
+			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, c.Node))
+		}
+		compat := now.CompatCheck
+		if options.DryRun && compat.State == api.TrialUnknown { // otherwise it is checked during pre-copy
+			var err error
+			if compat, err = j.guest.Primary.CheckCompat(ctx); err != nil {
+				warnings = append(warnings, fmt.Sprintf("it is not known whether the QEMU of node %s can load its state: %v", j.status.To, err))
+			}
+		}
+		if compat.State == api.TrialRefused {
+			problems = append(problems, compat.Why())
+		}
+		admissionWarnings, err := c.admitForFailover("migrate", j.migrationSpec(), options.Force)
+		if err != nil {
+			problems = append(problems, api.AsError(err).Message)
+		}
+		warnings = append(warnings, admissionWarnings...)
+	}
+	if len(problems) > 0 {
+		return warnings, api.Errorf(api.Conflict, "migrate %s: it could not run on node %s:\n  %s", name, j.status.To, strings.Join(problems, "\n  "))
+	}
+	return warnings, nil
+}
+
+// requiredFlags returns the flags needed to migrate to a node that predates migration support, or
+// "" if none are missing. Such a node never finalizes a migration, so the guest stays as it
+// arrives.
+func requiredFlags(options api.MigrationOptions, protection vm.Protection, runs bool) string {
+	var flags []string
+	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
+		flags = append(flags, "--mode "+api.MovePrecopy)
+	}
+	if !options.Protect && !protection.Resumes() {
+		flags = append(flags, "--protect")
+	}
+	return strings.Join(flags, " ")
+}
+
+// divergedAtRisk describes the destination's diverged blocks that hold acknowledged writes and that
+// a migration would make inexact.
+func divergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
+	for _, k := range diverged {
+		if k.Blocks && !k.Inexact && !k.Whole {
+			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, and can export them exactly only while it has the replica: "+
+				"run `vmctl vm kept %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))
+		}
+	}
+	return problems
+}
+
+// checkDiskSpace returns why the disks of a guest without a replica do not fit on the destination,
+// or "". It also sets diskBytes.
+func (j *migrationJob) checkDiskSpace(ctx context.Context, free int64) string {
+	if j.guest.Spec().Protection.Level != vm.ProtectNone {
+		return ""
+	}
+	j.diskBytes = 0
+	for _, d := range j.guest.Spec().Disks {
+		file := j.guest.Disk(d)
+		info, err := (disk.Tool{Path: j.Commands.Host.QEMUImg}).InfoWithFormat(ctx, file.Path, file.Format)
+		if err != nil {
+			return err.Error()
+		}
+		j.diskBytes += info.ActualSize
+	}
+	if j.diskBytes <= free {
+		return ""
+	}
+	return fmt.Sprintf("its disks take %v, but node %s has only %v free", vm.Size(j.diskBytes), j.status.To, vm.Size(free))
+}
+
+func errStillStarting(g *guest.Guest) error {
+	return api.Errorf(api.Conflict, "migrate %s: it is due to start, but is not running yet", g.Name()).
+		WithHint("Try again when it runs, or stop it first with `vmctl vm stop %s`.", g.Name())
+}

@@ -1,0 +1,129 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"vmctl/ha"
+	"vmctl/migrate"
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm"
+)
+
+// Reserve implements migrate.Reserver. The destination reserves space for the guest as long as the
+// migration record exists.
+func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
+	g := j.guest
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	if kind == migrate.KindOffline {
+		if err := g.WaitForExitHandling(ctx); err != nil {
+			return err
+		}
+	}
+	now, withCheckpoints := g.State(), j.migrationSpec()
+	if now.Removed {
+		return migrate.RemovedError(j.status.VM)
+	}
+	if now.Record.Move != nil {
+		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
+	}
+	if err := refuseIfDisksBusy("migrate", g); err != nil {
+		return err
+	}
+	spec := now.Record.Spec
+	record := &records.Migration{From: j.Commands.Node, Protection: spec.Protection, Away: j.draining, Takes: j.diskBytes}
+	if j.options.Protect {
+		record.Protection = withCheckpoints.Protection
+	}
+	switch {
+	case kind == migrate.KindOffline:
+		return j.reserveOffline(record)
+	case kind == migrate.KindPreCopy:
+		spec = withCheckpoints
+	case spec.Protection.Level == vm.ProtectNone: // post-copy needs only the disks, but keeps any checkpoints
+		spec.Protection.Level = vm.ProtectRestart
+		spec = spec.Defaults(j.Commands.Host)
+	}
+	return j.reserveLive(ctx, spec, record)
+}
+
+// reserveLive gives a running guest the spec that it has during the migration, and stores record.
+func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *records.Migration) error {
+	g := j.guest
+	before := g.Spec().Protection.Level
+	if err := changeLeaseLevel(ctx, g, before, spec.Protection.Level); err != nil {
+		return err
+	}
+	err := g.UpdateRecord(func(r *records.Guest) { r.Spec, r.Single, r.Move = spec, false, record })
+	if err != nil { // without the migration record, no finalization will lower the level again
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		defer cancel()
+		if undoErr := changeLeaseLevel(ctx, g, spec.Protection.Level, before); undoErr != nil {
+			g.Log.Warn("cannot restore the protection level in the guest's lease record after the failed migration", "error", undoErr)
+		}
+	}
+	return err
+}
+
+// reserveOffline keeps the guest stopped during the migration, and stores record.
+func (j *migrationJob) reserveOffline(record *records.Migration) error {
+	g := j.guest
+	stopped := false
+	g.Update(func(s *state.State) {
+		stopped = !s.IsRunning() && !s.MayBeStarting() && !s.ShouldRun() && !s.Removed
+		s.MigratingOffline = stopped
+	})
+	if !stopped {
+		return errStillStarting(g)
+	}
+	err := g.UpdateRecord(func(r *records.Guest) { r.Single, r.Move = false, record })
+	if err != nil {
+		j.AllowStart()
+	}
+	return err
+}
+
+// migrationSpec returns the guest's spec during the migration, with checkpoints enabled.
+func (j *migrationJob) migrationSpec() vm.Spec {
+	spec := j.guest.Spec()
+	if !spec.Protection.Resumes() {
+		spec.Protection.Level = vm.ProtectResume
+		spec = spec.Defaults(j.Commands.Host)
+	}
+	return spec
+}
+
+// changeLeaseLevel passes a changed protection level to the lease core.
+func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) error {
+	if from == to {
+		return nil
+	}
+	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+		return ha.SetLevel{ID: id, Guest: guest, Level: ha.Level(to)}
+	})
+}
+
+// CheckCapacity implements migrate.Reserver.
+func (j *migrationJob) CheckCapacity(ctx context.Context) error {
+	if err := j.Commands.Exchange.Sync(ctx); err != nil {
+		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
+	}
+	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); peerInfo.Short > 0 && j.diskBytes > 0 {
+		return fmt.Errorf("its disks need %v, but node %s has reserved its free space for other guests and is short by %v", vm.Size(j.diskBytes), j.status.To, vm.Size(peerInfo.Short))
+	}
+	if !j.guest.IsRunning() {
+		return nil
+	}
+	if _, err := j.Commands.AdmissionState().CheckFailoverCapacity("migrate", j.migrationSpec(), j.options.Force); err != nil {
+		return errors.New(migrationFailureReason(j.status.VM, j.Commands.Node, err))
+	}
+	return nil
+}
+
+// Release implements migrate.Reserver.
+func (j *migrationJob) Release() error { return j.finalize(j.guest) }

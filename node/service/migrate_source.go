@@ -1,0 +1,115 @@
+package service
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"vmctl/migrate"
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/replication"
+	"vmctl/node/state"
+	"vmctl/snapshot/checkpoint"
+	"vmctl/vm"
+)
+
+// State implements migrate.Source.
+func (j *migrationJob) State() migrate.GuestState { return migrationState(j.guest.State()) }
+
+// Await implements migrate.Source.
+func (j *migrationJob) Await(ctx context.Context, test func(migrate.GuestState) bool) error {
+	return j.guest.Await(ctx, func(s *state.State) bool { return test(migrationState(*s)) })
+}
+
+// migrationState converts a guest's state. It may run under the guest's lock, so it takes no locks.
+func migrationState(now state.State) migrate.GuestState {
+	compat := now.CompatCheck
+	s := migrate.GuestState{
+		Owned: now.IsOwner(), Removed: now.Removed, Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
+		Paused:      now.Record.Paused != nil && *now.Record.Paused,
+		ResumeAfter: now.Record.Move != nil && now.Record.Move.Still,
+		InSync:      now.Phase == state.Synced, ResyncFailure: now.ResyncFailure,
+		Compat: migrate.Compat{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
+	}
+	if s.Compat.Refused || compat.Reason != "" {
+		s.Compat.Problem = compat.Why()
+	}
+	if now.Protector != nil {
+		s.Replication = guestReplication{now}
+	}
+	return s
+}
+
+// guestReplication implements migrate.Replication for a state that has a protector.
+type guestReplication struct{ now state.State }
+
+func (r guestReplication) DiskProgress() migrate.DiskProgress {
+	view := replication.ReplicaStatus(r.now, true)
+	return migrate.DiskProgress{Fraction: view.Progress, RemainingSeconds: view.RemainingSeconds}
+}
+
+func (r guestReplication) MemoryProgress() migrate.MemoryProgress {
+	p := r.now.Protector.Progress()
+	return migrate.MemoryProgress{Pages: p.Pages, TotalPages: p.TotalPages, Bytes: p.Bytes}
+}
+
+func (r guestReplication) Watch() (migrate.Round, uint64, <-chan struct{}) {
+	last, next := r.now.Protector.Watch()
+	return migrate.Round{Bytes: last.PageBytes, Span: last.SincePrevious, Sent: last.SendTime, Waited: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
+}
+
+func (r guestReplication) LastPause() time.Time { return r.now.Protector.Last().Time }
+
+func (r guestReplication) Overrun(since time.Time) (why string, overrun bool) {
+	if !r.now.Protector.FailedToConvergeSince(since) {
+		return "", false
+	}
+	return r.now.Protector.Strain(), true
+}
+
+// SetPace implements migrate.Pacer.
+func (j *migrationJob) SetPace(pace *migrate.Pace) {
+	j.guest.Update(func(s *state.State) { s.Pace = (*checkpoint.MigrationPace)(pace) })
+}
+
+// ChangePace implements migrate.Pacer.
+func (j *migrationJob) ChangePace(change func(*migrate.Pace)) {
+	j.guest.Primary.Pacer.Change(func(p *checkpoint.MigrationPace) { change((*migrate.Pace)(p)) })
+}
+
+// Pause implements migrate.PreCopySource. The node that finalizes the migration unpauses the guest.
+func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
+	g := j.guest
+	g.OpLock.Lock()
+	defer g.OpLock.Unlock()
+	m := g.State().Machine
+	if m == nil {
+		return time.Time{}, errors.New("it has stopped")
+	}
+	if runState, err := effectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
+		return time.Time{}, err
+	}
+	if err := g.UpdateRecord(func(r *records.Guest) { move := *r.Move; move.Still = true; r.Move = &move }); err != nil {
+		return time.Time{}, err
+	}
+	pausedAt := time.Now()
+	_, err := j.Commands.setPaused(ctx, g, true)
+	return pausedAt, err
+}
+
+// SwitchOver implements migrate.PreCopySource.
+func (j *migrationJob) SwitchOver(ctx context.Context, onPhase func(migrate.Phase)) error {
+	return j.guest.SwitchOverWithProgress(ctx, onPhase)
+}
+
+// SwitchOverPostCopy implements migrate.PostCopySource.
+func (j *migrationJob) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
+	return j.guest.SwitchOverPostCopy(ctx, onPhase)
+}
+
+// ServedBytes implements migrate.PostCopySource.
+func (j *migrationJob) ServedBytes() int64 { return j.guest.Secondary.PostCopy().ServedBytes() }
+
+// IsServing implements migrate.PostCopySource.
+func (j *migrationJob) IsServing() bool { return j.guest.Secondary.PostCopy().IsServing() }
