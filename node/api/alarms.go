@@ -11,16 +11,15 @@ type NodeAlarms struct {
 	Alarms []Alarm `json:"alarms"`
 }
 
-// Alarmer lists active alarms. Standing returns the alarms of this node and of a reachable peer. If
-// here is true, it does not ask the peer.
+// Alarmer lists active alarms.
 type Alarmer interface {
+	// Standing returns the alarms of this node and of a reachable peer. If here is true, it does
+	// not ask the peer.
 	Standing(ctx context.Context, here bool) []NodeAlarms
 }
 
-func (b *Backend) alarmRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/alarms", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Alarmer.Standing(r.Context(), r.Header.Get(forwardedHeader) != ""), nil
-	}))
+func (b *Backend) listAlarms(r request) ([]NodeAlarms, error) {
+	return b.Alarmer.Standing(r.Context(), r.fromPeer()), nil
 }
 
 // StandingAlarms returns the active alarms of both nodes.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 
 	"vmctl/snapshot/schedule"
 )
@@ -231,80 +230,81 @@ type BackupRestoreOptions struct {
 	Force          bool `json:"force,omitempty"`           // skip the checks of disk space and failover capacity
 }
 
-// BackupKeeper manages backup targets and backups. tell is a progress callback and may be called
-// frequently.
+// BackupKeeper manages backup targets and backups. onProgress may be called frequently.
 type BackupKeeper interface {
+	// AddPlace adds a backup target to both nodes.
 	AddPlace(ctx context.Context, options BackupPlaceOptions) (BackupPlace, error)
+	// Places lists the backup targets.
 	Places(ctx context.Context) ([]BackupPlace, error)
 	// RemovePlace removes a target from both nodes. The data on the target is not deleted.
 	RemovePlace(ctx context.Context, name string) error
 
 	// Backups lists the backups of a guest, or of all guests if vm is empty.
 	Backups(ctx context.Context, vm string) (BackupList, error)
-	Backup(ctx context.Context, vm string, options BackupOptions, tell func(BackupWork)) (BackupWork, error)
+	// Backup backs up a guest to a target.
+	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error)
 	// KeepReplica backs up this node's replica of a guest on behalf of the guest's owner.
-	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, tell func(ReplicaWork)) (ReplicaWork, error)
-	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, tell func(BackupWork)) (BackupWork, error)
+	KeepReplica(ctx context.Context, vm string, options ReplicaOptions, onProgress func(ReplicaWork)) (ReplicaWork, error)
+	// RestoreBackup restores a guest from a backup or, if options.As is set, creates a new guest
+	// from the backup.
+	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupWork)) (BackupWork, error)
 
 	// RemoveBackup removes a backup and returns its description.
 	RemoveBackup(ctx context.Context, vm, id string, options BackupRemoveOptions) (Backup, error)
 
 	// TestBackup runs a restore test: it starts a guest from the backup on this node, without a
 	// network, and then removes that guest.
-	TestBackup(ctx context.Context, vm string, options BackupTestOptions, tell func(BackupWork)) (BackupWork, error)
+	TestBackup(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupWork)) (BackupWork, error)
 
 	// PlanBackups sets the backup schedule and retention policy for a target.
 	PlanBackups(ctx context.Context, place string, plan BackupPlan) (BackupPlan, error)
-	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, tell func(BackupWork)) (BackupWork, error)
-	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, tell func(BackupWork)) (BackupWork, error)
+	// CheckPlace checks the integrity of the backups on a target.
+	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, onProgress func(BackupWork)) (BackupWork, error)
+	// PrunePlace removes expired backups and unreferenced data from a target.
+	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, onProgress func(BackupWork)) (BackupWork, error)
 }
 
-func (b *Backend) backupRoutes(mux *routeMux) {
-	b.replicaRoutes(mux)
-	mux.HandleFunc("GET /v1/backup/places", jsonHandler(b, func(r *http.Request) (any, error) { return b.Backups.Places(r.Context()) }))
-	mux.HandleFunc("POST /v1/backup/places", jsonHandler(b, func(r *http.Request) (any, error) {
-		var options BackupPlaceOptions
-		if err := readJSON(r, &options); err != nil {
-			return nil, err
-		}
-		return b.Backups.AddPlace(r.Context(), options)
-	}))
-	mux.HandleFunc("DELETE /v1/backup/places/{place}", jsonHandler(b, func(r *http.Request) (any, error) {
-		return nil, b.Backups.RemovePlace(r.Context(), r.PathValue("place"))
-	}))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/test", backupHandler(b, "vm", b.Backups.TestBackup))
-	mux.HandleFunc("DELETE /v1/backup/backups/{vm}/{backup}", jsonHandler(b, func(r *http.Request) (any, error) {
-		options := BackupRemoveOptions{Place: r.URL.Query().Get("place"), Force: isForced(r)}
-		return b.Backups.RemoveBackup(r.Context(), r.PathValue("vm"), r.PathValue("backup"), options)
-	}))
-	mux.HandleFunc("PUT /v1/backup/places/{place}/plan", jsonHandler(b, func(r *http.Request) (any, error) {
-		var plan BackupPlan
-		if err := readJSON(r, &plan); err != nil {
-			return nil, err
-		}
-		return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
-	}))
-	mux.HandleFunc("POST /v1/backup/places/{place}/check", backupHandler(b, "place", b.Backups.CheckPlace))
-	mux.HandleFunc("POST /v1/backup/places/{place}/prune", backupHandler(b, "place", b.Backups.PrunePlace))
-	mux.HandleFunc("GET /v1/backup/backups", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Backups.Backups(r.Context(), r.URL.Query().Get("vm"))
-	}))
-	mux.HandleFunc("POST /v1/vms/{vm}/backup", b.forwardToOwner(backupHandler(b, "vm", b.Backups.Backup)))
-	mux.HandleFunc("POST /v1/vms/{vm}/restore-backup", b.forwardToOwner(backupHandler(b, "vm", b.Backups.RestoreBackup)))
-	mux.HandleFunc("POST /v1/backup/backups/{vm}/clone", backupHandler(b, "vm", b.Backups.RestoreBackup)) // not forwarded: the owner may be gone
+func (b *Backend) runBackup(r request, options BackupOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.Backup(r.Context(), r.guest(), options, onProgress)
 }
 
-// backupHandler returns a handler that decodes options, runs do and streams its progress. pathParam
-// names the path wildcard whose value is passed to do.
-func backupHandler[T any](b *Backend, pathParam string, do func(context.Context, string, T, func(BackupWork)) (BackupWork, error)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		var options T
-		if err := readJSON(r, &options); err != nil {
-			b.writeError(w, r, err)
-			return
-		}
-		streamProgress(b, w, r, func(onProgress func(BackupWork)) (BackupWork, error) {
-			return do(r.Context(), r.PathValue(pathParam), options, onProgress)
-		})
-	}
+func (b *Backend) restoreBackup(r request, options BackupRestoreOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.RestoreBackup(r.Context(), r.guest(), options, onProgress)
+}
+
+func (b *Backend) listBackups(r request) (BackupList, error) {
+	return b.Backups.Backups(r.Context(), r.query("vm"))
+}
+
+func (b *Backend) testBackup(r request, options BackupTestOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.TestBackup(r.Context(), r.guest(), options, onProgress)
+}
+
+func (b *Backend) removeBackup(r request) (Backup, error) {
+	options := BackupRemoveOptions{Place: r.query("place"), Force: r.flag("force")}
+	return b.Backups.RemoveBackup(r.Context(), r.guest(), r.PathValue("backup"), options)
+}
+
+func (b *Backend) listTargets(r request) ([]BackupPlace, error) {
+	return b.Backups.Places(r.Context())
+}
+
+func (b *Backend) addTarget(r request, options BackupPlaceOptions) (BackupPlace, error) {
+	return b.Backups.AddPlace(r.Context(), options)
+}
+
+func (b *Backend) removeTarget(r request) (empty, error) {
+	return empty{}, b.Backups.RemovePlace(r.Context(), r.PathValue("place"))
+}
+
+func (b *Backend) planBackups(r request, plan BackupPlan) (BackupPlan, error) {
+	return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
+}
+
+func (b *Backend) checkTarget(r request, options BackupCheckOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.CheckPlace(r.Context(), r.PathValue("place"), options, onProgress)
+}
+
+func (b *Backend) pruneTarget(r request, options BackupPruneOptions, onProgress func(BackupWork)) (BackupWork, error) {
+	return b.Backups.PrunePlace(r.Context(), r.PathValue("place"), options, onProgress)
 }

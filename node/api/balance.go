@@ -53,12 +53,16 @@ type Service struct {
 
 // Balancer balances guests across the hosts and connections across the instances of services.
 type Balancer interface {
+	// Balance returns the current recommendation.
 	Balance(ctx context.Context) (Balance, error)
+	// SetAuto turns automatic balancing on or off.
 	SetAuto(ctx context.Context, on bool) (Balance, error)
 	// Services lists the services. If here is true, it returns this node's view without asking the
 	// peer.
 	Services(ctx context.Context, here bool) ([]Service, error)
+	// SetService adds a service, or replaces the service with the same name.
 	SetService(ctx context.Context, s Service) (Service, error)
+	// RemoveService removes the named service.
 	RemoveService(ctx context.Context, name string) error
 }
 
@@ -71,25 +75,35 @@ type Outlook struct {
 	Reason  string  `json:"reason"`
 }
 
-// Forecaster asks the nodes' lease state machines to predict the effect of a failure. lost is the
-// name of a node or of the witness.
+// Forecaster asks the nodes' lease state machines to predict the effect of a failure.
 type Forecaster interface {
+	// Without predicts what happens to each guest if the node or witness named lost fails. If here
+	// is true, it does not ask the peer.
 	Without(ctx context.Context, lost string, here bool) ([]Outlook, error)
 }
 
-func (b *Backend) balanceRoutes(mux *routeMux) {
-	mux.HandleFunc("GET /v1/balance", jsonHandler(b, func(r *http.Request) (any, error) { return b.Balancer.Balance(r.Context()) }))
-	mux.HandleFunc("PUT /v1/balance/auto", jsonBodyHandler(b, func(r *http.Request, in Switch) (any, error) { return b.Balancer.SetAuto(r.Context(), in.On) }))
-	mux.HandleFunc("GET /v1/services", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Balancer.Services(r.Context(), r.Header.Get(forwardedHeader) != "")
-	}))
-	mux.HandleFunc("POST /v1/services", jsonBodyHandler(b, func(r *http.Request, in Service) (any, error) { return b.Balancer.SetService(r.Context(), in) }))
-	mux.HandleFunc("DELETE /v1/services/{name}", jsonHandler(b, func(r *http.Request) (any, error) {
-		return nil, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
-	}))
-	mux.HandleFunc("GET /v1/what-if", jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Forecaster.Without(r.Context(), r.URL.Query().Get("lost"), r.Header.Get(forwardedHeader) != "")
-	}))
+func (b *Backend) predictFailure(r request) ([]Outlook, error) {
+	return b.Forecaster.Without(r.Context(), r.query("lost"), r.fromPeer())
+}
+
+func (b *Backend) showBalance(r request) (Balance, error) {
+	return b.Balancer.Balance(r.Context())
+}
+
+func (b *Backend) setAutoBalance(r request, in Switch) (Balance, error) {
+	return b.Balancer.SetAuto(r.Context(), in.On)
+}
+
+func (b *Backend) listServices(r request) ([]Service, error) {
+	return b.Balancer.Services(r.Context(), r.fromPeer())
+}
+
+func (b *Backend) setService(r request, in Service) (Service, error) {
+	return b.Balancer.SetService(r.Context(), in)
+}
+
+func (b *Backend) removeService(r request) (empty, error) {
+	return empty{}, b.Balancer.RemoveService(r.Context(), r.PathValue("name"))
 }
 
 // Balance returns the load balancer's recommendation. If auto is not nil, Balance first turns

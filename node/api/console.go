@@ -49,19 +49,36 @@ type Account struct {
 
 // Gatekeeper controls network access: the web console's listener and the accounts.
 type Gatekeeper interface {
+	// Enable starts the web console and returns a new login link.
 	Enable(ctx context.Context, options ConsoleOptions) (ConsoleLink, error)
+	// Disable stops the web console and ends all sessions.
 	Disable(ctx context.Context) error
+	// Accounts lists the users and tokens.
 	Accounts() ([]Account, error)
+	// SetAccount creates an account, or replaces the account with the same name.
 	SetAccount(a Account) (Account, error)
+	// RemoveAccount removes the named user or token.
 	RemoveAccount(name string) error
 }
 
-func (b *Backend) consoleRoutes(mux *routeMux) {
-	mux.HandleFunc("PUT /v1/console", jsonBodyHandler(b, func(r *http.Request, in ConsoleOptions) (any, error) { return b.Gatekeeper.Enable(r.Context(), in) }))
-	mux.HandleFunc("DELETE /v1/console", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Gatekeeper.Disable(r.Context()) }))
-	mux.HandleFunc("GET /v1/accounts", jsonHandler(b, func(*http.Request) (any, error) { return b.Gatekeeper.Accounts() }))
-	mux.HandleFunc("POST /v1/accounts", jsonBodyHandler(b, func(_ *http.Request, in Account) (any, error) { return b.Gatekeeper.SetAccount(in) }))
-	mux.HandleFunc("DELETE /v1/accounts/{name}", jsonHandler(b, func(r *http.Request) (any, error) { return nil, b.Gatekeeper.RemoveAccount(r.PathValue("name")) }))
+func (b *Backend) enableWebConsole(r request, in ConsoleOptions) (ConsoleLink, error) {
+	return b.Gatekeeper.Enable(r.Context(), in)
+}
+
+func (b *Backend) disableWebConsole(r request) (empty, error) {
+	return empty{}, b.Gatekeeper.Disable(r.Context())
+}
+
+func (b *Backend) listAccounts(request) ([]Account, error) {
+	return b.Gatekeeper.Accounts()
+}
+
+func (b *Backend) setAccount(_ request, in Account) (Account, error) {
+	return b.Gatekeeper.SetAccount(in)
+}
+
+func (b *Backend) removeAccount(r request) (empty, error) {
+	return empty{}, b.Gatekeeper.RemoveAccount(r.PathValue("name"))
 }
 
 // Gate is the client for the web console and account API.

@@ -18,39 +18,45 @@ type Tuned struct {
 
 // Fitter adds and removes the disks and NICs of guests, including running guests.
 type Fitter interface {
+	// AddDisk attaches a disk to a guest.
 	AddDisk(ctx context.Context, name string, d vm.Disk, force bool) (VM, error)
 	// RemoveDisk detaches a disk. The disk's file is deleted only if erase is set.
 	RemoveDisk(ctx context.Context, name, disk string, erase bool) (VM, error)
+	// AddNIC attaches a NIC to a guest.
 	AddNIC(ctx context.Context, name string, n vm.NIC, force bool) (VM, error)
 	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
 	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
+	// Tune applies tuning steps inside a guest through the guest agent. If dry is true, it only
+	// reports the steps.
 	Tune(ctx context.Context, name string, dry bool) (Tuned, error)
 }
 
-func (b *Backend) hardwareRoutes(mux *routeMux) {
-	mux.HandleFunc("POST /v1/vms/{vm}/disks", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		spec, err := readSpecItem(r, "disks")
-		if err != nil {
-			return nil, err
-		}
-		return b.Fitter.AddDisk(r.Context(), r.PathValue("vm"), spec.Disks[0], isForced(r))
-	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/disks/{disk}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Fitter.RemoveDisk(r.Context(), r.PathValue("vm"), r.PathValue("disk"), r.URL.Query().Get("delete") == "true")
-	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/nics", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		spec, err := readSpecItem(r, "nics")
-		if err != nil {
-			return nil, err
-		}
-		return b.Fitter.AddNIC(r.Context(), r.PathValue("vm"), spec.NICs[0], isForced(r))
-	})))
-	mux.HandleFunc("DELETE /v1/vms/{vm}/nics/{nic}", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Fitter.RemoveNIC(r.Context(), r.PathValue("vm"), r.PathValue("nic"))
-	})))
-	mux.HandleFunc("POST /v1/vms/{vm}/tune", b.forwardToOwner(jsonHandler(b, func(r *http.Request) (any, error) {
-		return b.Fitter.Tune(r.Context(), r.PathValue("vm"), r.URL.Query().Get("dry_run") == "true")
-	})))
+func (b *Backend) addDisk(r request) (VM, error) {
+	spec, err := readSpecItem(r.Request, "disks")
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Fitter.AddDisk(r.Context(), r.guest(), spec.Disks[0], r.flag("force"))
+}
+
+func (b *Backend) removeDisk(r request) (VM, error) {
+	return b.Fitter.RemoveDisk(r.Context(), r.guest(), r.PathValue("disk"), r.flag("delete"))
+}
+
+func (b *Backend) addNIC(r request) (VM, error) {
+	spec, err := readSpecItem(r.Request, "nics")
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Fitter.AddNIC(r.Context(), r.guest(), spec.NICs[0], r.flag("force"))
+}
+
+func (b *Backend) removeNIC(r request) (VM, error) {
+	return b.Fitter.RemoveNIC(r.Context(), r.guest(), r.PathValue("nic"))
+}
+
+func (b *Backend) tune(r request) (Tuned, error) {
+	return b.Fitter.Tune(r.Context(), r.guest(), r.flag("dry_run"))
 }
 
 // readSpecItem parses the request body with the spec parser, as the only item of the named spec

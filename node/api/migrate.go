@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net/http"
 )
 
 // Migration is the progress or result of migrating a guest to the peer.
@@ -113,20 +112,14 @@ func (o *MigrationOptions) Check() error {
 	return nil
 }
 
-// Migrator migrates guests to the peer. tell is a progress callback and may be called frequently.
+// Migrator migrates guests to the peer. onProgress may be called frequently.
 type Migrator interface {
-	Migrate(ctx context.Context, name string, options MigrationOptions, tell func(Migration)) (Migration, error)
+	// Migrate migrates the named guest or, in a dry run, only checks that it can be migrated.
+	Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error)
 }
 
-func (b *Backend) migrate(w http.ResponseWriter, r *http.Request) {
-	var options MigrationOptions
-	if err := readJSON(r, &options); err != nil {
-		b.writeError(w, r, err)
-		return
-	}
-	streamProgress(b, w, r, func(onProgress func(Migration)) (Migration, error) {
-		return b.Migrator.Migrate(r.Context(), r.PathValue("vm"), options, onProgress)
-	})
+func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	return b.Migrator.Migrate(r.Context(), r.guest(), options, onProgress)
 }
 
 // Migrate migrates a guest to the peer. It calls onProgress with each progress update, and finally

@@ -9,7 +9,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/api/openapi"
 	"vmctl/vm/parse"
 )
 
@@ -123,7 +122,7 @@ func accountRemove(c *cli.Context, gate api.Gate) error {
 }
 
 func printOpenAPI(c *cli.Context, _ api.Gate) error {
-	document, err := openapi.Document()
+	document, err := api.OpenAPI()
 	if err == nil {
 		_, err = fmt.Fprintf(c.App.Writer, "%s\n", document)
 	}
