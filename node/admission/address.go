@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/vm"
 )
 
@@ -30,7 +30,7 @@ func (p Pair) CheckMACs(verb string, spec vm.Spec, before *vm.Spec, force bool) 
 				case nic.Type != vm.NICBridge || nic.Bridge != other.Bridge:
 					a.warn(text + ". If both are on one network, neither can be reached reliably")
 				case !force:
-					return a, api.Errorf(api.Unsafe, "%s %s: %s, on the same bridge %s", verb, spec.Name, text, nic.Bridge).
+					return a, model.Errorf(model.Unsafe, "%s %s: %s, on the same bridge %s", verb, spec.Name, text, nic.Bridge).
 						WithHint("Omit the NIC's `mac` to generate a unique one. With --force the command works, but while both guests run, neither can be reached reliably.")
 				default:
 					a.force(text + ", on the same bridge " + nic.Bridge)

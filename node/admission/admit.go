@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
@@ -30,16 +30,16 @@ const MaxGuests = 1016
 // memory of other guests is ignored, because a stopped guest uses none.
 func (p Pair) CheckDefine(verb string, spec vm.Spec, ramDir string) error {
 	if len(p.Guests) >= MaxGuests {
-		return api.Errorf(api.Conflict, "%s %s: %d guests are defined, which is the limit", verb, spec.Name, len(p.Guests)).
+		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", verb, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
 	}
 	need, has := spec.ResourceUse(), p.Host(p.Self).Capacity
 	if has.Memory > 0 && need.Memory > has.Memory {
-		return api.Errorf(api.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", verb, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but this host has only %v for guests", verb, spec.Name, roundToMiB(need.Memory), roundToMiB(has.Memory)).
 			WithHint("Give the guest less memory.")
 	}
 	if has.Files > 0 && need.Files > has.Files {
-		return api.Errorf(api.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", verb, spec.Name, roundToMiB(need.Files), ramDir, roundToMiB(has.Files)).
+		return model.Errorf(model.Conflict, "%s %s: it needs %v of memory, but the tmpfs %s has only %v", verb, spec.Name, roundToMiB(need.Files), ramDir, roundToMiB(has.Files)).
 			WithHint("Enlarge the tmpfs (`mount -o remount,size=...`, and /etc/fstab), start the agent with another --ram-dir, or give the guest less memory.")
 	}
 	return nil
@@ -54,7 +54,7 @@ func (p Pair) CheckLocalMemory(verb string, spec vm.Spec, force bool) (a Result,
 	}
 	text := fmt.Sprintf("node %s would have to run %s", p.Self, short)
 	if !force {
-		return a, api.Errorf(api.Conflict, "%s %s: %s", verb, spec.Name, text).
+		return a, model.Errorf(model.Conflict, "%s %s: %s", verb, spec.Name, text).
 			WithHint("Stop another guest, or give this one less memory. `vmctl vm start %s --force` skips the check, but a guest is killed if the host runs out of memory.", spec.Name)
 	}
 	a.force(text)
@@ -76,7 +76,7 @@ func (p Pair) CheckFailoverCapacity(verb string, spec vm.Spec, force bool) (a Re
 		if shortage(need, host.Capacity) != "" && (need.Memory > before.Memory || need.Files > before.Files) {
 			text := ShortageText(host.Name, need, host.Capacity)
 			if !force {
-				return a, api.Errorf(api.Unsafe, "%s %s: %s", verb, spec.Name, text).
+				return a, model.Errorf(model.Unsafe, "%s %s: %s", verb, spec.Name, text).
 					WithHint("Stop guests, or give them less memory or less protection. With --force the command works, but some guests may not start after a failure.")
 			}
 			shortages = append(shortages, text)

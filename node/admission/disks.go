@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/vm"
 )
 
@@ -30,7 +30,7 @@ func CheckNewDisks(guest string, needs []DiskDemand, force bool) (a Result, err 
 		case n.Required.Initial > n.Free:
 			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free", guest, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
 			if !force {
-				return a, api.Errorf(api.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
+				return a, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
 			}
 			a.force(text)
 		case n.Required.Full > n.Free:
@@ -62,7 +62,7 @@ func CheckGrowth(guest, disk string, extraBytes int64, spaces []FreeSpace, force
 		}
 		text := fmt.Sprintf("resize disk %s of %s: the disk may need %v more space, but %s has only %v free", disk, guest, vm.Size(extraBytes), r.Node, roundToMiB(vm.Size(r.Free)))
 		if !force {
-			return a, api.Errorf(api.Unsafe, "%s", text).
+			return a, model.Errorf(model.Unsafe, "%s", text).
 				WithHint("Free some space. With --force the command works, but when the space is full, the guest is paused or loses its protection.")
 		}
 		a.force(text)
@@ -77,7 +77,7 @@ func CheckRelocation(guest, disk, dir string, allocated, fullSize, free int64, f
 	case allocated > free:
 		text := fmt.Sprintf("move disk %s of %s: the disk takes %v, but %s has only %v free", disk, guest, roundSize(allocated), dir, roundSize(free))
 		if !force {
-			return a, api.Errorf(api.Unsafe, "%s", text).WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
+			return a, model.Errorf(model.Unsafe, "%s", text).WithHint("Free some space there. With --force it is attempted anyway; if the space runs out, the disk stays where it is.")
 		}
 		a.force(text)
 	case fullSize > free:

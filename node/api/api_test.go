@@ -98,7 +98,7 @@ func TestCodesAndStatus(t *testing.T) {
 		}
 		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		var e *Error
-		if !errors.As(err, &e) || *e != (Error{code, "it is so", "do that"}) {
+		if !errors.As(err, &e) || *e != (Error{Code: code, Message: "it is so", Hint: "do that"}) {
 			t.Errorf("%s came back as %+v", code, err)
 		}
 	}

@@ -128,15 +128,6 @@ type Registrar interface {
 	Register(ctx context.Context, guest string, option Registration) (VM, error)
 }
 
-// EventFilter selects events.
-type EventFilter struct {
-	VM     string
-	Since  time.Time
-	After  uint64 // select only events with a higher sequence number
-	Follow bool
-	Peer   bool // read the peer's event log; the peer must be reachable
-}
-
 // Router locates the node that must serve a request about a guest.
 type Router interface {
 	// Route returns nil if this node serves the request, a transport to the peer if the peer owns

@@ -2,12 +2,8 @@ package api
 
 import (
 	"context"
-	"encoding/json"
 	"net/http"
 	"net/url"
-
-	"vmctl/vm/parse"
-	"vmctl/vm/redact"
 )
 
 // callerHeader is the HTTP header that carries a Caller. An agent trusts the header from its own
@@ -46,10 +42,4 @@ func (c Caller) set(header http.Header) {
 func ClaimedCaller(header http.Header) Caller {
 	v, _ := url.ParseQuery(header.Get(callerHeader)) // use whichever fields parse
 	return Caller{User: v.Get("user"), SudoUser: v.Get("sudo"), Login: v.Get("login"), Address: v.Get("address")}
-}
-
-// MarshalJSON redacts secrets from every error that an agent sends, and limits the error's length.
-func (e *Error) MarshalJSON() ([]byte, error) {
-	type plain Error
-	return json.Marshal(plain{e.Code, parse.Shorten(redact.Text(e.Message), maxMessage), parse.Shorten(redact.Text(e.Hint), maxMessage)})
 }

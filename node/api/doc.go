@@ -7,6 +7,9 @@
 // The package implements no operation. The server calls the small interfaces that Backend collects,
 // and the node implements them. The package must not depend on the CLI either.
 //
+// Only the packages at the edge of the agent import this package. Values that the core also uses
+// are defined in package model and have aliases here.
+//
 // Invariants:
 //   - Every failure is JSON: {"error": {"code", "message", "hint"}}.
 //   - Fields may be added to the types in this package, but never renamed or removed.

@@ -52,7 +52,7 @@ func TestForwardedToOwnerOnce(t *testing.T) {
 	second.err = Errorf(Conflict, "it is running").WithHint("stop it")
 	_, err = c.Act(t.Context(), "web", Start, 0)
 	var e *Error
-	if !errors.As(err, &e) || *e != (Error{Conflict, "it is running", "stop it"}) {
+	if !errors.As(err, &e) || *e != (Error{Code: Conflict, Message: "it is running", Hint: "stop it"}) {
 		t.Errorf("the owner's refusal came as %v", err)
 	}
 }

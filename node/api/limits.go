@@ -29,9 +29,6 @@ const (
 	MaxOtherBody = 4 << 10
 )
 
-// maxMessage is the maximum length of an error's message or hint, in bytes.
-const maxMessage = 8 << 10
-
 // streamRoutes matches the calls that use Lanes.Streams, including the web console's WebSockets.
 var streamRoutes = sync.OnceValue(func() *http.ServeMux {
 	mux := http.NewServeMux()

@@ -128,8 +128,8 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 }
 
 // schemaName returns the name of a struct type in the document: the type's name, prefixed with its
-// package unless that is this one. Generated clients depend on the names, so a type that is renamed
-// or moved needs a case here to keep its released name.
+// package unless that is api or model. Generated clients depend on the names, so a type that is
+// renamed or moved needs a case here to keep its released name.
 func schemaName(t reflect.Type) string {
 	switch t {
 	case reflect.TypeFor[errorResponse]():
@@ -154,7 +154,7 @@ func schemaName(t reflect.Type) string {
 		return "RetentionPolicy"
 	}
 	name := t.Name()
-	if pkg := path.Base(t.PkgPath()); pkg != "api" {
+	if pkg := path.Base(t.PkgPath()); pkg != "api" && pkg != "model" {
 		name = pkg + name
 	}
 	return strings.ToUpper(name[:1]) + name[1:]

@@ -6,27 +6,6 @@ import (
 	"net/http"
 )
 
-// Removal lists the files that removing a guest deleted and the files that it left in place.
-type Removal struct {
-	Deleted []RemovalFile `json:"deleted,omitempty"`
-	Left    []RemovalFile `json:"left,omitempty"`
-}
-
-// RemovalFile is a file or directory of a removed guest.
-type RemovalFile struct {
-	Node string `json:"node"`
-	Path string `json:"path,omitempty"` // empty if only that node knows it
-	What string `json:"what"`           // human-readable description
-}
-
-// String returns a human-readable description of the file.
-func (f RemovalFile) String() string {
-	if f.Path == "" {
-		return fmt.Sprintf("%s on %s", f.What, f.Node)
-	}
-	return fmt.Sprintf("%s on %s (%s)", f.Path, f.Node, f.What)
-}
-
 // Remover is an optional interface of Machines that reports which files a removal deleted.
 type Remover interface {
 	// RemoveVM is like Machines.Remove, but also returns a report.

@@ -127,7 +127,7 @@ func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) 
 		e = &Error{Code: Usage, Message: err.Error()}
 	}
 	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(e.Code.httpStatus())
+	w.WriteHeader(httpStatus(e.Code))
 	_ = json.NewEncoder(w).Encode(map[string]*Error{"error": e})
 }
 

@@ -1,35 +1,5 @@
 package api
 
-import "time"
-
-// Time is a time.Time that is encoded in JSON as RFC 3339 with milliseconds.
-type Time struct{ time.Time }
-
-const timeLayout = "2006-01-02T15:04:05.000Z07:00"
-
-// MarshalText implements encoding.TextMarshaler.
-func (t Time) MarshalText() ([]byte, error) { return []byte(t.UTC().Format(timeLayout)), nil }
-
-// UnmarshalText implements encoding.TextUnmarshaler.
-func (t *Time) UnmarshalText(text []byte) (err error) {
-	t.Time, err = time.Parse(time.RFC3339, string(text))
-	return err
-}
-
-// MarshalJSON overrides the encoding of the embedded time.Time.
-func (t Time) MarshalJSON() ([]byte, error) {
-	text, err := t.MarshalText()
-	return append(append([]byte{'"'}, text...), '"'), err
-}
-
-// UnmarshalJSON is the inverse of MarshalJSON.
-func (t *Time) UnmarshalJSON(data []byte) error {
-	if len(data) < 2 || data[0] != '"' {
-		return Errorf(Usage, "not a time: %s", data)
-	}
-	return t.UnmarshalText(data[1 : len(data)-1])
-}
-
 // Values of VM.State in addition to QEMU's run states.
 const (
 	StateFrozen  = "frozen"
@@ -82,6 +52,20 @@ type VM struct {
 
 	// Verified is the last replica verification by the current owner.
 	Verified *Verification `json:"verified,omitempty"`
+}
+
+// Covered returns the guest's effective protection level, which may be lower than the configured
+// level.
+func (v VM) Covered() string {
+	switch {
+	case v.Replica == nil || v.Replica.State != "synced" || v.Replica.Lacks != "":
+		return "none"
+	case v.Protection.Level == "ft" && v.Protection.Output == nil && v.Replica.Trial != nil && v.Replica.Trial.State == TrialLoads:
+		return "resume"
+	case v.Protection.Resumes() && (v.Replica.Trial == nil || v.Replica.Trial.State != TrialLoads):
+		return "restart"
+	}
+	return v.Protection.Level
 }
 
 // DiskFile is the location of a guest's disk.
@@ -188,6 +172,18 @@ type Replica struct {
 	Fallback *Fallback `json:"fallback,omitempty"` // omitted while the replica is in sync
 }
 
+// Fallback is the state from which a guest would start if a user promoted a replica that is not in
+// sync. Such a promotion never happens automatically.
+type Fallback struct {
+	To         string   `json:"to"`
+	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
+	AgeSeconds *float64 `json:"age_seconds,omitempty"` // age of the fallback state
+	Bytes      int64    `json:"bytes"`                 // disk space that the fallback state uses on the peer
+	// Unflushed is set if the replica's host lost power or crashed while the disks were being
+	// written. Up to one second of the last writes is then missing.
+	Unflushed bool `json:"unflushed,omitempty"`
+}
+
 // Values of Resync.Kind.
 const (
 	ResyncFull    = "full"    // all data is compared
@@ -216,13 +212,6 @@ type ActivityLog struct {
 	Reason     string `json:"reason,omitempty"` // why the log is currently inactive
 }
 
-// Values of Replica.Standby.
-const (
-	StandbyReady    = "ready"
-	StandbyStarting = "starting"
-	StandbyOff      = "off"
-)
-
 // Lease describes a node's time-limited permission to run a guest.
 type Lease struct {
 	Required         bool    `json:"required"`
@@ -248,14 +237,6 @@ type Node struct {
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`
 
 	Notify []NotifyTarget `json:"notify,omitempty"` // notification targets for events and alarms
-}
-
-// Alarm is a problem that stays active until its cause is resolved.
-type Alarm struct {
-	Kind  string `json:"kind"`
-	VM    string `json:"vm,omitempty"`
-	Text  string `json:"text"`
-	Since Time   `json:"since"`
 }
 
 // Cluster describes the cluster that this node belongs to.
@@ -318,16 +299,6 @@ type Member struct {
 	State MemberState `json:"state,omitempty"` // the peer's last announced state
 }
 
-// MemberState is the service state that a node announces.
-type MemberState string
-
-// Values of MemberState.
-const (
-	MemberInService   MemberState = ""
-	MemberMaintenance MemberState = "maintenance"
-	MemberDown        MemberState = "down" // the node was shut down deliberately
-)
-
 // Witness describes the cluster's witness, which acts as the tiebreaker.
 type Witness struct {
 	Name      string   `json:"name"`
@@ -340,18 +311,6 @@ type Witness struct {
 type Token struct {
 	Token   string `json:"token"`
 	Expires Time   `json:"expires"`
-}
-
-// Event is one entry of the event log.
-type Event struct {
-	Sequence uint64            `json:"sequence"`
-	Time     Time              `json:"time"`
-	Node     string            `json:"node"`
-	Kind     string            `json:"kind"`
-	VM       string            `json:"vm,omitempty"`
-	Severity string            `json:"severity"` // info, warning, alarm
-	Message  string            `json:"message"`
-	Detail   map[string]string `json:"detail,omitempty"`
 }
 
 // Why explains a guest's placement: the current verdict and the events that led to it.

@@ -16,14 +16,14 @@ func exampleVM() VM {
 		Checkpoint: &Checkpoint{Epoch: 3, Sequence: 41, Time: exampleTime(), PauseMS: 4.5, Bytes: 123456},
 		Replica:    &Replica{Node: "b", State: "synced", SyncedSequence: 41},
 		Lease:      &Lease{Required: true, RemainingSeconds: 1.75},
-		GuestAgent: &GuestAgent{Answers: true, Seen: &Time{exampleTime().Time}, ClockBehindSeconds: &age},
+		GuestAgent: &GuestAgent{Answers: true, Seen: &Time{Time: exampleTime().Time}, ClockBehindSeconds: &age},
 		PID:        4711, QMPSocket: "/run/vmctl/g/11111111/qmp.sock", SerialLog: "/var/lib/vmctl/guests/x/serial.log",
 		CPUs: 2, Memory: "1GiB",
 	}
 }
 
 func exampleTime() Time {
-	return Time{time.Date(2026, 1, 2, 3, 4, 5, 7_000_000, time.UTC)}
+	return Time{Time: time.Date(2026, 1, 2, 3, 4, 5, 7_000_000, time.UTC)}
 }
 
 func TestGoldenJSON(t *testing.T) {
@@ -92,7 +92,7 @@ func TestTime(t *testing.T) {
 		`"2026-01-02T03:04:05.007Z"`: time.Date(2026, 1, 2, 3, 4, 5, 7_999_999, time.UTC),
 		`"2026-01-02T03:04:05.000Z"`: time.Date(2026, 1, 2, 5, 4, 5, 0, zone),
 	} {
-		if got, err := json.Marshal(Time{value}); err != nil || string(got) != text {
+		if got, err := json.Marshal(Time{Time: value}); err != nil || string(got) != text {
 			t.Errorf("%v: %s, %v", value, got, err)
 		}
 	}

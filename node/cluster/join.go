@@ -11,7 +11,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/ha"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
@@ -20,14 +20,15 @@ import (
 // tokenTTL is how long a join token is valid.
 const tokenTTL = time.Hour
 
-func (m *Members) NewToken() (api.Token, error) {
+// NewToken creates and stores a token that admits one node until the returned expiry time.
+func (m *Members) NewToken() (string, time.Time, error) {
 	_, id := m.Current()
 	if id == nil {
-		return api.Token{}, NotInClusterError("make a token")
+		return "", time.Time{}, NotInClusterError("make a token")
 	}
 	token, err := transport.NewToken(transport.JoinToken, id.CACert)
 	if err != nil {
-		return api.Token{}, err
+		return "", time.Time{}, err
 	}
 	expires := time.Now().Add(tokenTTL)
 	err = m.db.Update(func(tx *store.Tx) error {
@@ -35,9 +36,9 @@ func (m *Members) NewToken() (api.Token, error) {
 		return err
 	})
 	if err != nil {
-		return api.Token{}, fmt.Errorf("store the token: %w", err)
+		return "", time.Time{}, fmt.Errorf("store the token: %w", err)
 	}
-	return api.Token{Token: token.String(), Expires: api.Time{Time: expires}}, nil
+	return token.String(), expires, nil
 }
 
 // joinExtra is the cluster state that a joining node receives along with its identity.
@@ -55,20 +56,20 @@ type joinExtra struct {
 func (m *Members) Admit(request transport.JoinRequest, from net.Addr, mode ha.Mode) (transport.JoinReply, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	refuse := func(code api.Code, format string, args ...any) (transport.JoinReply, error) {
+	refuse := func(code model.Code, format string, args ...any) (transport.JoinReply, error) {
 		return transport.JoinReply{}, &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
 	}
 	if m.identity == nil {
-		return refuse(api.Conflict, "node %s is not in a cluster", m.self)
+		return refuse(model.Conflict, "node %s is not in a cluster", m.self)
 	}
 	if !IsValidName(request.Node) {
-		return refuse(api.Usage, "node name %q is not usable", request.Node)
+		return refuse(model.Usage, "node name %q is not usable", request.Node)
 	}
 	if request.Node == m.self {
-		return refuse(api.Conflict, "this cluster already has a node named %s; start the agent here with another --name, or `name` in /etc/vmctl/vmctl.yaml", request.Node)
+		return refuse(model.Conflict, "this cluster already has a node named %s; start the agent here with another --name, or `name` in /etc/vmctl/vmctl.yaml", request.Node)
 	}
 	if other, ok := m.record.PeerOf(m.self); ok && other.Name != request.Node {
-		return refuse(api.Conflict, "the cluster already has two nodes: %s and %s", m.self, other.Name)
+		return refuse(model.Conflict, "the cluster already has two nodes: %s and %s", m.self, other.Name)
 	}
 	if err := m.useToken(transport.Token{Secret: request.Secret}.Hash(), request.Node); err != nil {
 		return transport.JoinReply{}, err
@@ -93,13 +94,13 @@ func (m *Members) useToken(hash, node string) error {
 		row, err := tokenTable.Get(tx, hash)
 		switch {
 		case errors.Is(err, store.ErrNotFound):
-			return &wire.Refused{Code: string(api.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
+			return &wire.Refused{Code: string(model.Unsafe), Message: "the token is not from this cluster; create one with `vmctl cluster token`"}
 		case err != nil:
 			return err
 		case row.Value.UsedBy != "":
-			return &wire.Refused{Code: string(api.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
+			return &wire.Refused{Code: string(model.Unsafe), Message: fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)}
 		case time.Now().After(row.Value.Expires):
-			return &wire.Refused{Code: string(api.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
+			return &wire.Refused{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
 		}
 		row.Value.UsedBy = node
 		_, err = tokenTable.Put(tx, hash, row.Value)
@@ -152,20 +153,20 @@ func (m *Members) Join(ctx context.Context, addr, tokenText string) (ha.Mode, er
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
-		return "", api.Errorf(api.Conflict, "join through %s: this node is already in cluster %s", addr, m.record.Identity.ClusterName).
+		return "", model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s", addr, m.record.Identity.ClusterName).
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
 	if m.addr == "" {
-		return "", api.Errorf(api.Conflict, "join through %s: this agent does not listen for a peer", addr).
+		return "", model.Errorf(model.Conflict, "join through %s: this agent does not listen for a peer", addr).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
 	if isOwnAddr(addr, m.addr) {
-		return "", api.Errorf(api.Unreachable, "join through %s: that is the address of this node itself", addr).
+		return "", model.Errorf(model.Unreachable, "join through %s: that is the address of this node itself", addr).
 			WithHint("Give the address of the other node, where the token is from.")
 	}
 	token, err := transport.ParseToken(tokenText, transport.JoinToken)
 	if err != nil {
-		return "", api.Errorf(api.Usage, "%v", err)
+		return "", model.Errorf(model.Usage, "%v", err)
 	}
 	id, extraBytes, err := transport.Join(ctx, addr, token, m.self, m.addr)
 	if err != nil {
@@ -188,11 +189,11 @@ func (m *Members) SetPeerAddr(ctx context.Context, addr string) error {
 	record, id := m.Current()
 	peerNode, ok := record.PeerOf(m.self)
 	if id == nil || !ok {
-		return api.Errorf(api.Conflict, "look for the peer at %s: this node has none", addr)
+		return model.Errorf(model.Conflict, "look for the peer at %s: this node has none", addr)
 	}
 	conn, err := id.Dial(ctx, transport.Remote{Name: peerNode.Name, Addr: addr}, PurposeRecords, "", wire.Options{})
 	if err != nil {
-		return api.Errorf(api.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v", addr, record.Identity.ClusterName, peerNode.Name, err).
+		return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and its peer %s does not answer there: %v", addr, record.Identity.ClusterName, peerNode.Name, err).
 			WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", peerNode.Name)
 	}
 	m.mu.Lock()
@@ -222,14 +223,14 @@ func ConnectError(err error, unreachableHint, wrongPeerHint string) error {
 	var refused *wire.Refused
 	switch {
 	case errors.As(err, &refused):
-		return &api.Error{Code: api.ParseCode(refused.Code), Message: err.Error()}
+		return &model.Error{Code: model.ParseCode(refused.Code), Message: err.Error()}
 	case errors.Is(err, transport.ErrUntrusted), errors.Is(err, transport.ErrToken):
-		return &api.Error{Code: api.Unsafe, Message: err.Error(), Hint: wrongPeerHint}
+		return &model.Error{Code: model.Unsafe, Message: err.Error(), Hint: wrongPeerHint}
 	case errors.Is(err, transport.ErrHandshakeTimeout):
-		return &api.Error{Code: api.Unreachable, Message: err.Error(),
+		return &model.Error{Code: model.Unreachable, Message: err.Error(),
 			Hint: "If the agent there runs, set the NICs of both hosts to the MTU of the switch between them, usually 1500: `ip link set dev eno1 mtu 1500`, and the same in the network configuration."}
 	case errors.Is(err, transport.ErrUnreachable):
-		return &api.Error{Code: api.Unreachable, Message: err.Error(), Hint: unreachableHint}
+		return &model.Error{Code: model.Unreachable, Message: err.Error(), Hint: unreachableHint}
 	}
 	return err
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/google/uuid"
 
 	"vmctl/ha"
-	"vmctl/node/api"
 	"vmctl/node/lease"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
@@ -47,7 +47,7 @@ func NewMembers(db *store.DB, self, addr string) *Members {
 
 // NotInClusterError returns the API error for an operation that requires a cluster.
 func NotInClusterError(operation string) error {
-	return api.Errorf(api.Conflict, "%s: this node is not in a cluster", operation).
+	return model.Errorf(model.Conflict, "%s: this node is not in a cluster", operation).
 		WithHint("Run `vmctl cluster init NAME` or `vmctl cluster join ADDR:PORT --token TOKEN` on this node.")
 }
 
@@ -159,7 +159,7 @@ func (m *Members) CheckMember(node string) error {
 func (m *Members) Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	to, ok := m.Peer()
 	if !ok {
-		return nil, api.Errorf(api.Unreachable, "this node has no peer")
+		return nil, model.Errorf(model.Unreachable, "this node has no peer")
 	}
 	conn, err := m.Identity().Dial(ctx, transport.Remote{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)
 	var refused *wire.Refused
@@ -173,14 +173,14 @@ func (m *Members) CreateCluster(name string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
-		return api.Errorf(api.Conflict, "create cluster %s: this node is already in cluster %s", name, m.record.Identity.ClusterName).
+		return model.Errorf(model.Conflict, "create cluster %s: this node is already in cluster %s", name, m.record.Identity.ClusterName).
 			WithHint("To leave that cluster, use `vmctl cluster leave`.")
 	}
 	if !IsValidName(name) {
-		return api.Errorf(api.Usage, "cluster name %q: use lower-case letters, digits, '-' and '.', 63 at most", name)
+		return model.Errorf(model.Usage, "cluster name %q: use lower-case letters, digits, '-' and '.', 63 at most", name)
 	}
 	if m.addr == "" {
-		return api.Errorf(api.Conflict, "create cluster %s: this agent does not listen for a peer", name).
+		return model.Errorf(model.Conflict, "create cluster %s: this agent does not listen for a peer", name).
 			WithHint("Start the agent with --listen ADDR:PORT.")
 	}
 	id, err := transport.NewClusterIdentity(uuid.NewString(), name, m.self)

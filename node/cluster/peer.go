@@ -7,8 +7,8 @@ import (
 	"sync"
 
 	"vmctl/ha"
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
 )
@@ -191,15 +191,15 @@ func (p *Peer) CheckAcceptsGuests() error {
 	return fmt.Errorf("the peer does not accept guests: %s (%s)", state.describe(), state.remedy())
 }
 
-// MemberState returns the peer's state as shown in the API.
-func (p *Peer) MemberState() api.MemberState {
+// MemberState returns the service state that the peer last announced.
+func (p *Peer) MemberState() model.MemberState {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case p.state.Down:
-		return api.MemberDown
+		return model.MemberDown
 	case p.state.Maintenance:
-		return api.MemberMaintenance
+		return model.MemberMaintenance
 	}
-	return api.MemberInService
+	return model.MemberInService
 }

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"vmctl/ha"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
 )
@@ -83,7 +83,7 @@ func renameNode(tx *store.Tx, old, name string) error {
 	}
 	_, err = Clusters.Get(tx, store.SingletonKey)
 	if err == nil || len(leases) > 0 {
-		return api.Errorf(api.Conflict, "start the agent as %s: this state directory belongs to node %s, which keeps its name while it has guests or a cluster: take `name` out of the configuration", name, old).
+		return model.Errorf(model.Conflict, "start the agent as %s: this state directory belongs to node %s, which keeps its name while it has guests or a cluster: take `name` out of the configuration", name, old).
 			WithHint("Use --name %s, or another --state-dir.", old)
 	}
 	if !errors.Is(err, store.ErrNotFound) {

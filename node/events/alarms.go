@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/store"
 	"vmctl/vm/redact"
 )
@@ -21,8 +21,8 @@ type Alarms struct {
 	journal *Journal
 
 	mu        sync.Mutex
-	raised    map[[2]string]api.Alarm // keyed by kind and guest
-	inherited map[[2]string]bool      // raised by a previous agent and not yet confirmed by this one
+	raised    map[[2]string]model.Alarm // keyed by kind and guest
+	inherited map[[2]string]bool        // raised by a previous agent and not yet confirmed by this one
 }
 
 var alarmTable = store.NewTable[alarmRecord]("alarms")
@@ -38,7 +38,7 @@ type alarmRecord struct {
 func (r alarmRecord) key() string { return r.Kind + "/" + r.Guest }
 
 func NewAlarms(j *Journal) *Alarms {
-	return &Alarms{journal: j, raised: map[[2]string]api.Alarm{}, inherited: map[[2]string]bool{}}
+	return &Alarms{journal: j, raised: map[[2]string]model.Alarm{}, inherited: map[[2]string]bool{}}
 }
 
 // Load restores the alarms that a previous agent left active.
@@ -52,7 +52,7 @@ func (a *Alarms) Load() error {
 			}
 			r := row.Value
 			key := [2]string{r.Kind, r.Guest}
-			a.raised[key] = api.Alarm{Kind: r.Kind, VM: r.Guest, Text: r.Text, Since: api.Time{Time: r.Since}}
+			a.raised[key] = model.Alarm{Kind: r.Kind, VM: r.Guest, Text: r.Text, Since: model.Time{Time: r.Since}}
 			a.inherited[key] = true
 		}
 		return nil
@@ -142,7 +142,7 @@ func (a *Alarms) Set(kind, guest string, on bool, text string, advice ...string)
 		a.raised[key] = active
 		delete(a.inherited, key) // no new event: the targets were or will be notified of the original
 	case on:
-		alarm := api.Alarm{Kind: kind, VM: guest, Text: text, Since: api.Time{Time: time.Now()}}
+		alarm := model.Alarm{Kind: kind, VM: guest, Text: text, Since: model.Time{Time: time.Now()}}
 		a.raised[key] = alarm
 		a.journal.add(entry{
 			Event: eventRecord{Time: alarm.Since.Time, Kind: kind, Guest: guest, Severity: Alarm, Message: strings.Join(append([]string{text}, advice...), ". "), State: AlarmOn},
@@ -194,14 +194,14 @@ func (a *Alarms) ClearLeaseAlarms() {
 	}
 }
 
-func (a *Alarms) List() []api.Alarm {
+func (a *Alarms) List() []model.Alarm {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	list := make([]api.Alarm, 0, len(a.raised))
+	list := make([]model.Alarm, 0, len(a.raised))
 	for _, alarm := range a.raised {
 		list = append(list, alarm)
 	}
-	slices.SortFunc(list, func(x, y api.Alarm) int { return strings.Compare(x.Kind+x.VM, y.Kind+y.VM) })
+	slices.SortFunc(list, func(x, y model.Alarm) int { return strings.Compare(x.Kind+x.VM, y.Kind+y.VM) })
 	return list
 }
 

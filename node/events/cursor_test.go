@@ -16,7 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/store"
 )
 
@@ -205,7 +205,7 @@ func TestRemovedTargetIsReported(t *testing.T) {
 		n.journal.Flush()
 	}
 	count := 0
-	for e, err := range d.journal.Events(t.Context(), api.EventFilter{}) {
+	for e, err := range d.journal.Events(t.Context(), model.EventFilter{}) {
 		if err != nil {
 			t.Fatal(err)
 		}

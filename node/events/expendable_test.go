@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"testing"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/store"
 )
 
@@ -32,7 +32,7 @@ func TestFloodDisplacesNoEvent(t *testing.T) {
 	}
 	j.Flush()
 	count, last := map[string]int{}, ""
-	for e, err := range j.Events(t.Context(), api.EventFilter{}) {
+	for e, err := range j.Events(t.Context(), model.EventFilter{}) {
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/store"
 	"vmctl/vm/parse"
 	"vmctl/vm/redact"
@@ -234,15 +234,15 @@ func (j *Journal) storePending(cursorsAlone bool) {
 }
 
 // Events yields the events that match filter, oldest first.
-func (j *Journal) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[api.Event, error] {
-	return func(yield func(api.Event, error) bool) {
+func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq2[model.Event, error] {
+	return func(yield func(model.Event, error) bool) {
 		for last := filter.After; ctx.Err() == nil; {
 			j.Mu.Lock()
 			more := j.stored
 			j.Mu.Unlock()
 			page, err := j.scan(ctx, last)
 			if err != nil {
-				yield(api.Event{}, err)
+				yield(model.Event{}, err)
 				return
 			}
 			for _, event := range page {
@@ -266,7 +266,7 @@ func (j *Journal) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[
 			}
 		}
 		if !filter.Follow {
-			yield(api.Event{}, ctx.Err()) // the list is incomplete
+			yield(model.Event{}, ctx.Err()) // the list is incomplete
 		}
 	}
 }
@@ -274,13 +274,13 @@ func (j *Journal) Events(ctx context.Context, filter api.EventFilter) iter.Seq2[
 // pageSize is the maximum number of events read in one transaction.
 const pageSize = 500
 
-func (j *Journal) EventsAfter(last uint64) ([]api.Event, error) {
-	var page []api.Event
+func (j *Journal) EventsAfter(last uint64) ([]model.Event, error) {
+	var page []model.Event
 	err := j.db.View(func(tx *store.Tx) error {
 		entries, err := eventLog.Since(tx, last, pageSize)
 		for _, e := range entries {
-			page = append(page, api.Event{
-				Sequence: e.Seq, Time: api.Time{Time: e.Value.Time}, Node: j.node, Kind: e.Value.Kind, VM: e.Value.Guest,
+			page = append(page, model.Event{
+				Sequence: e.Seq, Time: model.Time{Time: e.Value.Time}, Node: j.node, Kind: e.Value.Kind, VM: e.Value.Guest,
 				Severity: e.Value.Severity, Message: e.Value.Message, Detail: e.Value.Detail,
 			})
 		}

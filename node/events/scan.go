@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/task"
 )
 
@@ -15,7 +15,7 @@ const maxMessage = 8 << 10
 // scan is a throttled EventsAfter for readers that traverse the whole log, which is expensive even
 // if their filter matches few events. Such readers take turns, and sleep after each full page for
 // as long as the read took, so that together they use at most half a CPU.
-func (j *Journal) scan(ctx context.Context, last uint64) ([]api.Event, error) {
+func (j *Journal) scan(ctx context.Context, last uint64) ([]model.Event, error) {
 	j.scanning <- struct{}{}
 	defer func() { <-j.scanning }()
 	began := time.Now()

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
@@ -16,13 +16,13 @@ import (
 
 // Removal returns the files that the guest's removal deleted and left on this node. The result is
 // valid once Cleaned is closed.
-func (g *Guest) Removal() api.Removal { return g.removal }
+func (g *Guest) Removal() model.Removal { return g.removal }
 
 // deleteFiles deletes the local files of a removed guest. It leaves the user's files, and the
 // current copy of a path= disk if that copy is in another file.
 func (g *Guest) deleteFiles() error {
 	left, err := g.preserveUserDisks()
-	g.removal = api.Removal{Left: left}
+	g.removal = model.Removal{Left: left}
 	if err != nil {
 		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.OneLine(err.Error())))
 		return err
@@ -46,12 +46,12 @@ func (g *Guest) deleteFiles() error {
 	return err
 }
 
-func (g *Guest) removalFile(path, what string) api.RemovalFile {
-	return api.RemovalFile{Node: g.host.Name, Path: path, What: what}
+func (g *Guest) removalFile(path, what string) model.RemovalFile {
+	return model.RemovalFile{Node: g.host.Name, Path: path, What: what}
 }
 
 // preserveUserDisks protects the data of path= disks from deletion and returns the preserved files.
-func (g *Guest) preserveUserDisks() (left []api.RemovalFile, err error) {
+func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	st := g.State()
 	if !slices.ContainsFunc(st.Record.Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil, nil
@@ -100,7 +100,7 @@ func (g *Guest) preserveUserDisks() (left []api.RemovalFile, err error) {
 }
 
 // managedFiles returns the disks and diverged disks that a removal deletes.
-func (g *Guest) managedFiles() (files []api.RemovalFile) {
+func (g *Guest) managedFiles() (files []model.RemovalFile) {
 	for _, d := range g.Spec().Disks {
 		if path := g.Disk(d).Path; path != d.Path && !disk.IsMissing(path) {
 			files = append(files, g.removalFile(path, "disk "+d.Name))

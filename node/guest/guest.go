@@ -9,9 +9,9 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
-	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/lease"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/run"
@@ -61,7 +61,7 @@ type Guest struct {
 	OpLock    sync.Mutex             // serializes operator commands
 
 	host         *Host
-	removal      api.Removal      // set by clean
+	removal      model.Removal    // set by clean
 	cleaned      chan struct{}    // closed when the cleanup of a removed guest has finished
 	probed       chan struct{}    // closed once leftover processes have been checked for
 	markProbed   func()           // closes probed; reconcile goroutine only

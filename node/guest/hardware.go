@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/task"
@@ -92,10 +92,10 @@ func ApplySpec(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
 		err = g.Detach(ctx, g.host.Core)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
-		return api.Errorf(api.Conflict, "change %s: %v", old.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
+		return model.Errorf(model.Conflict, "change %s: %v", old.Name, err).WithHint("Nothing was changed. Release the device in the guest, or stop the guest.")
 	}
 	if err != nil {
-		return api.Errorf(api.Failed, "change %s: %v", old.Name, err)
+		return model.Errorf(model.Failed, "change %s: %v", old.Name, err)
 	}
 	return nil
 }

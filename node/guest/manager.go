@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/transport"
@@ -197,7 +197,7 @@ func (a *Manager) Lookup(name string) (found *Guest, err error) {
 			continue
 		}
 		if found != nil {
-			return nil, api.Errorf(api.Conflict, "two guests have the name %q: %s on node %s and %s on node %s", name, found.ID, found.OwnerName(), g.ID, g.OwnerName()).
+			return nil, model.Errorf(model.Conflict, "two guests have the name %q: %s on node %s and %s on node %s", name, found.ID, found.OwnerName(), g.ID, g.OwnerName()).
 				WithHint("Use the UUID of the guest instead of its name.")
 		}
 		found = g
@@ -205,7 +205,7 @@ func (a *Manager) Lookup(name string) (found *Guest, err error) {
 	if found != nil {
 		return found, nil
 	}
-	return nil, api.Errorf(api.NotFound, "no guest is named %q", name).WithHint("`vmctl vm ls` lists them.")
+	return nil, model.Errorf(model.NotFound, "no guest is named %q", name).WithHint("`vmctl vm ls` lists them.")
 }
 
 // NameOf returns a guest's name for display, or its UUID if the guest is unknown.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/state"
 )
 
@@ -23,7 +23,7 @@ func (g *Guest) WaitForStart(ctx context.Context) (m *state.Machine, err error) 
 	defer cancel()
 	err = g.Await(timeoutCtx, func(s *state.State) bool { m = s.Machine; return m != nil || !s.MayBeStarting() })
 	if err != nil && ctx.Err() == nil {
-		return nil, api.Errorf(api.Failed, "%s is still starting after %v", g.Name(), StartTimeout).WithHint("Try again.")
+		return nil, model.Errorf(model.Failed, "%s is still starting after %v", g.Name(), StartTimeout).WithHint("Try again.")
 	}
 	return m, err
 }

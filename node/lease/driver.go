@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
 	"vmctl/vm/guard"
@@ -149,7 +149,7 @@ func (d *Driver) Inspect(ctx context.Context, query func(*ha.Core)) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-d.done:
-		return api.Errorf(api.Unreachable, "the agent is stopping")
+		return model.Errorf(model.Unreachable, "the agent is stopping")
 	}
 }
 
@@ -175,7 +175,7 @@ func (d *Driver) Request(ctx context.Context, newEvent func(id uint64) ha.Event)
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-d.done:
-		return api.Errorf(api.Unreachable, "the agent is stopping")
+		return model.Errorf(model.Unreachable, "the agent is stopping")
 	}
 }
 
@@ -183,18 +183,18 @@ func (d *Driver) newReplyChan() chan ha.Reply { return make(chan ha.Reply, 1) }
 
 // replyError converts a refusal by the core to an API error. It returns nil for success.
 func replyError(r ha.Reply) error {
-	codes := map[ha.Code]api.Code{
-		ha.CodeNotFound: api.NotFound, ha.CodeConflict: api.Conflict, ha.CodeNotOwner: api.Conflict, ha.CodeUnsafe: api.Unsafe,
-		ha.CodeOutdated: api.Unsafe, ha.CodeUnreachable: api.Unreachable, ha.CodeStorage: api.Failed, ha.CodeInvalid: api.Usage,
+	codes := map[ha.Code]model.Code{
+		ha.CodeNotFound: model.NotFound, ha.CodeConflict: model.Conflict, ha.CodeNotOwner: model.Conflict, ha.CodeUnsafe: model.Unsafe,
+		ha.CodeOutdated: model.Unsafe, ha.CodeUnreachable: model.Unreachable, ha.CodeStorage: model.Failed, ha.CodeInvalid: model.Usage,
 	}
 	if r.Code == ha.OK {
 		return nil
 	}
 	code, known := codes[r.Code]
 	if !known {
-		code = api.Failed
+		code = model.Failed
 	}
-	return &api.Error{Code: code, Message: r.Text}
+	return &model.Error{Code: code, Message: r.Text}
 }
 
 // step feeds one event to the core and executes the resulting actions. If a durable action fails,

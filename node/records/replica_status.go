@@ -4,7 +4,7 @@ import "time"
 
 // Standby is the status of the QEMU that waits to take over a guest. Both nodes show it to users.
 type Standby struct {
-	State  string `msgpack:"state"` // such as api.StandbyReady; empty if not checked yet
+	State  string `msgpack:"state"` // such as model.StandbyReady; empty if not checked yet
 	Reason string `msgpack:"reason"`
 }
 
@@ -22,7 +22,7 @@ func (s Standby) String() string {
 // Fallback is the state from which a replica that lacks writes would be promoted. Only an operator
 // can order that. The secondary determines the state and reports it to the primary.
 type Fallback struct {
-	To    string    `msgpack:"to"` // such as api.FallbackCheckpoint; empty if the replica is in sync
+	To    string    `msgpack:"to"` // such as model.FallbackCheckpoint; empty if the replica is in sync
 	Time  time.Time `msgpack:"time"`
 	Bytes int64     `msgpack:"bytes"` // space used to retain this state
 	// Unflushed is set if the host crashed or lost power while the disks were being written.

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/transport"
@@ -75,11 +75,11 @@ func (t *CompatChecker) store(key compatKey, verdict records.CompatResult) (chan
 func (s *Primary) WatchCompat(ctx context.Context) {
 	name := s.guest.Name()
 	defer s.clearAlarms(alarmIncompatible)
-	s.guest.Update(func(s *state.State) { s.CompatCheck = api.Trial{State: api.TrialUnknown} })
+	s.guest.Update(func(s *state.State) { s.CompatCheck = model.Trial{State: model.TrialUnknown} })
 	retry := minCompatRetryDelay
 	waitAfterResume(ctx, s.guest.State().Machine)
 	for ctx.Err() == nil {
-		result, wait := api.Trial{State: api.TrialUnknown}, compatCheckInterval
+		result, wait := model.Trial{State: model.TrialUnknown}, compatCheckInterval
 		shape := vm.HardwareShape(s.guest.Spec())
 		level, wasSynced := s.level(), s.guest.State().Phase == state.Synced
 		if (vm.Protection{Level: level}).Resumes() {
@@ -88,9 +88,9 @@ func (s *Primary) WatchCompat(ctx context.Context) {
 			case err != nil:
 				result.Reason, wait, retry = events.OneLine(err.Error()), retry, min(2*retry, maxCompatRetryDelay)
 			case verdict.Loads:
-				result.State, retry = api.TrialLoads, minCompatRetryDelay
+				result.State, retry = model.TrialLoads, minCompatRetryDelay
 			default:
-				result.State, result.Reason, retry = api.TrialRefused, events.OneLine(verdict.Reason), minCompatRetryDelay
+				result.State, result.Reason, retry = model.TrialRefused, events.OneLine(verdict.Reason), minCompatRetryDelay
 			}
 		}
 		if ctx.Err() != nil {
@@ -108,31 +108,31 @@ func (s *Primary) WatchCompat(ctx context.Context) {
 
 // CheckCompat checks whether the peer could resume the running guest, whatever its protection
 // level. An error means that no verdict could be obtained.
-func (s *Primary) CheckCompat(ctx context.Context) (api.Trial, error) {
+func (s *Primary) CheckCompat(ctx context.Context) (model.Trial, error) {
 	verdict, err := s.runCompatCheck(ctx)
 	switch {
 	case err != nil:
-		return api.Trial{State: api.TrialUnknown}, err
+		return model.Trial{State: model.TrialUnknown}, err
 	case verdict.Loads:
-		return api.Trial{State: api.TrialLoads}, nil
+		return model.Trial{State: model.TrialLoads}, nil
 	}
-	return api.Trial{State: api.TrialRefused, Reason: events.OneLine(verdict.Reason)}, nil
+	return model.Trial{State: model.TrialRefused, Reason: events.OneLine(verdict.Reason)}, nil
 }
 
 // reportCompat publishes the result of a check and updates the alarm. An earlier verdict, even one
 // from a previous agent, stands while the peer is unreachable, because it depends on the QEMU
 // builds and not on the link.
-func (s *Primary) reportCompat(name string, result api.Trial) {
+func (s *Primary) reportCompat(name string, result model.Trial) {
 	now := s.guest.State()
-	noAnswer := result.State == api.TrialUnknown && now.Record.Spec.Protection.Resumes()
-	if noAnswer && now.CompatCheck.State != api.TrialUnknown {
+	noAnswer := result.State == model.TrialUnknown && now.Record.Spec.Protection.Resumes()
+	if noAnswer && now.CompatCheck.State != model.TrialUnknown {
 		return
 	}
 	s.guest.Update(func(s *state.State) { s.CompatCheck = result })
 	if noAnswer {
 		return
 	}
-	s.host.Alarms.Set(alarmIncompatible, name, result.State == api.TrialRefused,
+	s.host.Alarms.Set(alarmIncompatible, name, result.State == model.TrialRefused,
 		fmt.Sprintf("after a failover, the peer could only boot %s from its disks, not resume it: %s. Install the same QEMU on both nodes, and use a CPU model that both hosts support", name, result.Reason))
 }
 

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 )
@@ -58,13 +58,13 @@ func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	s := newTestPrimary(t)
 	d, shuttingDown := s.test.Desk, false
 	s.host.IsShuttingDown = func() bool { return shuttingDown }
-	unknown, refused := api.Trial{State: api.TrialUnknown, Reason: "nobody answers"}, api.Trial{State: api.TrialRefused, Reason: "another QEMU"}
+	unknown, refused := model.Trial{State: model.TrialUnknown, Reason: "nobody answers"}, model.Trial{State: model.TrialRefused, Reason: "another QEMU"}
 	raised := []string{"web/state-would-not-load"}
 	s.reportCompat("web", refused)
 	d.Want(t, "refused", raised, []string{"web/state-would-not-loadon"})
 	s.reportCompat("web", unknown)
 	d.Want(t, "the peer is away", raised, nil)
-	s.test.Update(func(s *state.State) { s.CompatCheck = api.Trial{State: api.TrialUnknown} })
+	s.test.Update(func(s *state.State) { s.CompatCheck = model.Trial{State: model.TrialUnknown} })
 	s.reportCompat("web", unknown)
 	d.Want(t, "another agent, and the peer is away", raised, nil)
 

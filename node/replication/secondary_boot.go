@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
@@ -35,7 +35,7 @@ func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire
 		s.replicaMu.Lock() // do not report files that are being discarded as present
 		defer s.replicaMu.Unlock()
 		if now := s.guest.State(); now.IsOwner() || now.Record.Single || len(offered) > maxBootFiles {
-			return nil, refuse(api.Conflict, "this node does not need these boot files")
+			return nil, refuse(model.Conflict, "this node does not need these boot files")
 		}
 		dir = s.guest.Layout.Boot()
 		var wanted records.BootWanted
@@ -46,7 +46,7 @@ func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire
 			}
 			if vm.IsISOCopyName(f.Name) {
 				if err := vm.CheckISOSpace(dir, f.Size); err != nil {
-					return nil, refuse(api.Unsafe, "%v", err)
+					return nil, refuse(model.Unsafe, "%v", err)
 				}
 			}
 			missing, wanted.Names = append(missing, f), append(wanted.Names, f.Name)

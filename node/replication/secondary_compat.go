@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
@@ -54,7 +54,7 @@ func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, h
 	err = transport.ServeCall(conn, &state, func() (any, error) {
 		s := h.Find(hello.Guest)
 		if s == nil {
-			return nil, refuse(api.NotFound, "this node does not know the guest any more")
+			return nil, refuse(model.NotFound, "this node does not know the guest any more")
 		}
 		err := h.Compat.load(ctx, vm.HardwareShape(s.guest.Spec()), state)
 		if err != nil && !errors.Is(err, vm.ErrIncompatible) {

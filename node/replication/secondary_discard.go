@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"os"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 )
 
@@ -23,7 +23,7 @@ func (s *Secondary) discardUnneededCopy() {
 		return
 	}
 	now := s.guest.State()
-	if now.Standby.State == api.StandbyReady || now.Standby.State == api.StandbyStarting {
+	if now.Standby.State == model.StandbyReady || now.Standby.State == model.StandbyStarting {
 		return // maintainStandby has to stop the standby first
 	}
 	s.closeLocked()

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 )
@@ -26,9 +26,9 @@ func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
 		standby string
 		stay    bool
 	}{
-		{"the move is under way", false, api.StandbyOff, true},
-		{"a standby starts", true, api.StandbyStarting, true},
-		{"the move has ended", true, api.StandbyOff, false},
+		{"the move is under way", false, model.StandbyOff, true},
+		{"a standby starts", true, model.StandbyStarting, true},
+		{"the move has ended", true, model.StandbyOff, false},
 	} {
 		s.guest.Update(func(s *state.State) {
 			s.Record.Single, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
@@ -16,16 +16,16 @@ func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Repl
 	content := replica.Content()
 	if spec.Protection.Resumes() {
 		if status, err := replica.Status(ctx); err == nil && status.Complete {
-			return records.Fallback{To: api.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
+			return records.Fallback{To: model.FallbackCheckpoint, Time: time.Unix(0, status.Time), Bytes: content.Bytes}
 		}
 	}
 	switch {
 	case len(spec.Disks) == 0, content.Consistent && content.Replicating:
 		return records.Fallback{}
 	case content.Consistent, content.Held, content.Unflushed:
-		return records.Fallback{To: api.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
+		return records.Fallback{To: model.FallbackDisks, Time: content.Time, Bytes: content.Bytes, Unflushed: content.Unflushed && !content.Held}
 	}
-	return records.Fallback{To: api.FallbackNothing}
+	return records.Fallback{To: model.FallbackNothing}
 }
 
 // refreshFallback updates the replica's fallback in the guest's state. It notifies the owner of
@@ -41,7 +41,7 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 		return
 	}
 	s.guest.Update(func(s *state.State) { s.Fallback = fallback })
-	if fallback.To != previous.To || fallback.To == api.FallbackDisks && !fallback.Time.Equal(previous.Time) {
+	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
 		s.host.NotifyPeer()
 	}
 }

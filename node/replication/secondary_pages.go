@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"vmctl/migrate/postcopy"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
@@ -31,7 +31,7 @@ func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello w
 		}
 		memory, err = h.openPages(ctx, hello.Guest, request)
 		if errors.Is(err, postcopy.ErrGone) {
-			return nil, refuse(api.NotFound, "it does not have the guest's memory")
+			return nil, refuse(model.NotFound, "it does not have the guest's memory")
 		}
 		return struct{}{}, err
 	})

@@ -9,8 +9,8 @@ import (
 
 	"vmctl/ha"
 	"vmctl/migrate/postcopy"
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
@@ -121,7 +121,7 @@ func (h *SecondaryHost) servePostCopy(ctx context.Context, conn *wire.Conn, hell
 func (s PostCopy) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
 	now := s.guest.State()
 	if now.Owner != ha.NodeID(from) || now.Epoch != request.Epoch || now.Local.Prepared != request.Epoch {
-		return nil, refuse(api.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
+		return nil, refuse(model.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
 	}
 	a := &incomingMigration{memory: records.IncomingMemory{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
 	s.incoming.put(a)
@@ -130,11 +130,11 @@ func (s PostCopy) prepareIncoming(ctx context.Context, from string, request reco
 	select {
 	case err := <-a.ready:
 		if err != nil {
-			err = refuse(api.Conflict, "cannot start a QEMU for the incoming guest: %v", err)
+			err = refuse(model.Conflict, "cannot start a QEMU for the incoming guest: %v", err)
 		}
 		return a, err
 	case <-ctx.Done():
-		return a, refuse(api.Failed, "the QEMU for the incoming guest was not ready within %v", incomingTimeout)
+		return a, refuse(model.Failed, "the QEMU for the incoming guest was not ready within %v", incomingTimeout)
 	}
 }
 
@@ -288,7 +288,7 @@ func (s PostCopy) dialPages(ctx context.Context, request records.PagesRequest) (
 		return conn, nil
 	}
 	conn.Close()
-	if refused := new(wire.Refused); errors.As(err, &refused) && refused.Code == string(api.NotFound) {
+	if refused := new(wire.Refused); errors.As(err, &refused) && refused.Code == string(model.NotFound) {
 		return nil, fmt.Errorf("%w: %w", postcopy.ErrGone, err)
 	}
 	return nil, err

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
@@ -26,7 +26,7 @@ import (
 func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
 	switch place := s.guest.State().Local; {
 	case request.Grow && len(s.lostImages()) > 0:
-		return nil, refuse(api.Conflict, "a file of the replica was deleted or replaced")
+		return nil, refuse(model.Conflict, "a file of the replica was deleted or replaced")
 	case len(s.detachedUserFiles(request))+len(s.lostImages()) > 0 && !request.Grow:
 		return s.rebuild(ctx, request)
 	case place.Prepared == request.Epoch && slices.Equal(place.Disks, request.Disks):
@@ -34,7 +34,7 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) 
 	case isGrowth(place, request):
 		replica, err = s.grow(ctx, place, request)
 	case request.Grow:
-		return nil, refuse(api.Conflict, "this node has no replica of that epoch")
+		return nil, refuse(model.Conflict, "this node has no replica of that epoch")
 	default:
 		return s.rebuild(ctx, request)
 	}

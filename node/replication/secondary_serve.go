@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/transport"
@@ -33,10 +33,10 @@ func (h *SecondaryHost) lookup(hello wire.Hello) (*Secondary, error) {
 		return s, nil
 	}
 	h.NotifyPeer()
-	return nil, refuse(api.NotFound, "this node does not know the guest yet")
+	return nil, refuse(model.NotFound, "this node does not know the guest yet")
 }
 
-func refuse(code api.Code, format string, args ...any) error {
+func refuse(code model.Code, format string, args ...any) error {
 	return &wire.Refused{Code: string(code), Message: fmt.Sprintf(format, args...)}
 }
 
@@ -79,7 +79,7 @@ func (s *Secondary) awaitRevision(ctx context.Context, want records.Revision) er
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record.IsAtLeast(want) }) != nil {
-		return refuse(api.Conflict, "this node has not received the guest's current spec yet")
+		return refuse(model.Conflict, "this node has not received the guest's current spec yet")
 	}
 	return nil
 }
@@ -91,7 +91,7 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	defer cancel()
 	// The heartbeat that announces the new epoch may arrive slightly after the request.
 	if err := s.guest.Await(wait, func(s *state.State) bool { return s.Owner == from && s.Epoch >= request.Epoch }); err != nil {
-		return nil, refuse(api.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
+		return nil, refuse(model.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
 	}
 	if err := s.awaitSpec(wait, request); err != nil {
 		return nil, err
@@ -101,11 +101,11 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	now := s.guest.State()
 	switch {
 	case now.Epoch != request.Epoch:
-		return nil, refuse(api.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch)
+		return nil, refuse(model.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch)
 	case now.IsRunning():
-		return nil, refuse(api.Conflict, "the process of the former owner still runs")
+		return nil, refuse(model.Conflict, "the process of the former owner still runs")
 	case s.unmountedDisk() != "":
-		return nil, refuse(api.Conflict, "%s", s.unmountedDisk())
+		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
 	return s.reconcile(ctx, request)
 }

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
@@ -69,7 +69,7 @@ func (s *Secondary) maintainStandby(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case reason != "":
-			s.setStandbyStatus(api.StandbyOff, reason)
+			s.setStandbyStatus(model.StandbyOff, reason)
 		case s.standby == nil && time.Now().After(notBefore):
 			if err := s.startStandby(ctx, ram); err == nil {
 				continue
@@ -157,11 +157,11 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 // startStandby starts the standby. It needs no lease, because it executes no guest code and its
 // guard only allows a claim under a future epoch.
 func (s *Secondary) startStandby(ctx context.Context, ram string) error {
-	s.setStandbyStatus(api.StandbyStarting, "")
+	s.setStandbyStatus(model.StandbyStarting, "")
 	// Check again: until the status was set, the files of a guest that had lost its protection
 	// could have been deleted.
 	if why := s.guest.Spec().NoStandbyReason(); why != "" {
-		s.setStandbyStatus(api.StandbyOff, why)
+		s.setStandbyStatus(model.StandbyOff, why)
 		return nil
 	}
 	prepared := s.guest.State().Local.Prepared
@@ -180,7 +180,7 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	}
 	w.Machine = m
 	s.standby = w
-	s.setStandbyStatus(api.StandbyReady, "")
+	s.setStandbyStatus(model.StandbyReady, "")
 	name := s.guest.Name()
 	s.host.Journal.Record(events.Info, "standby-ready", name, fmt.Sprintf("the standby of %s is ready on this node: process %d, started in %d ms", name, m.Guard().PID(), time.Since(w.startedAt).Milliseconds()))
 	return nil
@@ -256,13 +256,13 @@ func (s *Secondary) StopStandby(reason string) {
 	}
 	w.Close()
 	s.host.Runner.Sweep(s.guest)
-	s.setStandbyStatus(api.StandbyOff, reason)
+	s.setStandbyStatus(model.StandbyOff, reason)
 	s.guest.Log.Info("the guest's standby was stopped", "reason", reason)
 }
 
 func (s *Secondary) reportStandbyFailure(err error) {
 	reason, name := events.OneLine(err.Error()), s.guest.Name()
-	s.setStandbyStatus(api.StandbyOff, reason)
+	s.setStandbyStatus(model.StandbyOff, reason)
 	s.host.Journal.Record(events.Warning, "standby-failed", name, fmt.Sprintf("%s has no standby on this node, so a failover must start a new QEMU and takes longer: %s", name, reason))
 }
 

@@ -4,46 +4,34 @@ import (
 	"fmt"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/state"
 	"vmctl/snapshot/mirror"
 )
 
-// ReplicaStatus returns the API view of the peer's replica. During a resync it includes the
-// progress from 0 to 1 and, if known, the remaining time. A synced replica is shown as connecting
-// while the peer is unreachable, because its real state is unknown.
-func ReplicaStatus(now state.State, peerReachable bool) api.Replica {
-	view := api.Replica{State: string(now.Phase), Reason: now.Reason}
-	if now.Phase == state.Synced && !peerReachable {
-		view.State, view.Reason = string(state.Connecting), "the peer is unreachable"
-	}
-	if now.Protector == nil {
-		return view
-	}
-	disks := now.Protector.Disks()
-	view.Resync, view.Verifying = resyncView(disks), now.Verifying
-	if log := now.Protector.Activity(); log != nil {
-		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record.Spec.Protection.HotSetLimit(), Reason: log.Reason}
-	}
-	if now.Phase != state.Resync || disks.Phase == mirror.Detached {
-		return view
-	}
-	view.Progress, view.RemainingSeconds = disks.Progress(), disks.Remaining(time.Now()).Seconds()
-	return view
+// Status is the state of the peer's replica, as the primary knows it.
+type Status struct {
+	State            state.Phase
+	Reason           string       // explains State
+	Disks            mirror.State // zero if the guest is not being replicated
+	Progress         float64      // resync progress, 0 to 1
+	RemainingSeconds float64      // estimated time left for the resync; 0 if unknown
 }
 
-// resyncView describes the running resync, or the last resync of the current connection. Without a
-// connection it returns the minimum that the next resync has to copy.
-func resyncView(s mirror.State) *api.Resync {
-	if s.Phase == mirror.Detached {
-		return &api.Resync{DirtyBytes: s.Dirty}
+// ReplicaStatus returns the status of the peer's replica. A synced replica is reported as
+// connecting while the peer is unreachable, because its real state is unknown.
+func ReplicaStatus(now state.State, peerReachable bool) Status {
+	status := Status{State: now.Phase, Reason: now.Reason}
+	if now.Phase == state.Synced && !peerReachable {
+		status.State, status.Reason = state.Connecting, "the peer is unreachable"
 	}
-	kind := api.ResyncPartial
-	if s.Full {
-		kind = api.ResyncFull
+	if now.Protector == nil {
+		return status
 	}
-	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty,
-		HoleBytes: s.Skipped, BytesPerSecond: int64(s.Rate(time.Now())), Reason: s.Reason}
+	status.Disks = now.Protector.Disks()
+	if now.Phase == state.Resync && status.Disks.Phase != mirror.Detached {
+		status.Progress, status.RemainingSeconds = status.Disks.Progress(), status.Disks.Remaining(time.Now()).Seconds()
+	}
+	return status
 }
 
 // resyncText summarizes a completed resync for the event log.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/task"
@@ -29,16 +29,16 @@ const alarmDiffers = "replica-differed"
 // Verify compares the guest's disks and memory with the replica, and waits until any differences
 // are repaired. If inBackground is set, it idles half of the time to spare the disks and the link,
 // and a foreground verification preempts it.
-func (s *Primary) Verify(ctx context.Context, report func(api.Verification), inBackground bool) (api.Verification, error) {
+func (s *Primary) Verify(ctx context.Context, report func(model.Verification), inBackground bool) (model.Verification, error) {
 	now, name := s.guest.State(), s.guest.Name()
 	switch {
 	case now.Record.Spec.Protection.Level == vm.ProtectNone:
-		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
 			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
 	case !now.IsRunning():
-		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
 	case now.Protector == nil || now.Phase != state.Synced:
-		return api.Verification{}, api.Errorf(api.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase).
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase).
 			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
 	}
 	if inBackground {
@@ -57,16 +57,16 @@ func (s *Primary) Verify(ctx context.Context, report func(api.Verification), inB
 			s.guest.UpdateQuietly(func(s *state.State) { s.Verifying = nil })
 		}
 	}()
-	return s.verify(ctx, now.Protector, func(v api.Verification) {
+	return s.verify(ctx, now.Protector, func(v model.Verification) {
 		published = true
 		s.guest.UpdateQuietly(func(s *state.State) { s.Verifying = &v })
 		report(v)
 	}, inBackground)
 }
 
-func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report func(api.Verification), inBackground bool) (api.Verification, error) {
+func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report func(model.Verification), inBackground bool) (model.Verification, error) {
 	name, began := s.guest.Name(), time.Now()
-	v := api.Verification{VM: name, State: api.VerifyComparing, Time: api.Time{Time: began}}
+	v := model.Verification{VM: name, State: model.VerifyComparing, Time: model.Time{Time: began}}
 	var lastReport time.Time
 	step := began
 	found, err := p.Verify(ctx, func(now mirror.VerifyResult) {
@@ -89,15 +89,15 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 	})
 	v.ComparedBytes, v.TotalBytes, v.UnsettledBytes, v.DifferedBytes = found.Compared, found.Total, found.Unsettled, found.DifferingBytes()
 	if v.HoleBytes = found.Skipped; len(found.Differs) > 0 {
-		v.State = api.VerifyRepairing
+		v.State = model.VerifyRepairing
 	}
 	switch {
 	case errors.Is(err, mirror.ErrNotInSync), errors.Is(err, mirror.ErrVerifyRunning):
-		return v, api.Errorf(api.Conflict, "verify the replica of %s: %v", name, err).WithHint("Try again.")
+		return v, model.Errorf(model.Conflict, "verify the replica of %s: %v", name, err).WithHint("Try again.")
 	case err != nil:
 		return v, err
 	case len(found.Differs) == 0:
-		v.State = api.VerifyEqual
+		v.State = model.VerifyEqual
 	default:
 		report(v)
 		if err := s.awaitRepair(ctx, p, &v, report); err != nil {
@@ -112,7 +112,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 }
 
 // verifyMemory compares the guest's memory with the replica's and adds the result to v.
-func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *api.Verification, report func(api.Verification), inBackground bool) error {
+func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification), inBackground bool) error {
 	lastReport, step := time.Now(), time.Now()
 	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerification) {
 		if inBackground {
@@ -121,7 +121,7 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 		}
 		if time.Since(lastReport) >= verifyProgressInterval {
 			progress := *v
-			lastReport, progress.State, progress.MemoryComparedBytes = time.Now(), api.VerifyComparing, now.Compared
+			lastReport, progress.State, progress.MemoryComparedBytes = time.Now(), model.VerifyComparing, now.Compared
 			report(progress)
 		}
 	})
@@ -130,17 +130,17 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 		s.host.Journal.Record(events.Warning, "replica-repaired", v.VM, fmt.Sprintf("%d bytes of the replica's memory of %s differed and are sent again; check the memory of the other host", found.Differed, v.VM))
 	}
 	if found.Differed > 0 || found.Missed {
-		v.State = api.VerifyRepaired
+		v.State = model.VerifyRepaired
 	}
 	if errors.Is(err, replica.ErrCompareUnavailable) || errors.Is(err, replica.ErrLink) {
-		return api.Errorf(api.Conflict, "verify the replica of %s: %v", v.VM, err).WithHint("Try again.")
+		return model.Errorf(model.Conflict, "verify the replica of %s: %v", v.VM, err).WithHint("Try again.")
 	}
 	return err
 }
 
 // awaitRepair waits until the replica is in sync again. The protector performs the resync and the
 // checkpoint, and continues even if the caller stops waiting.
-func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *api.Verification, report func(api.Verification)) error {
+func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification)) error {
 	ticker := time.NewTicker(verifyProgressInterval)
 	defer ticker.Stop()
 	for {
@@ -148,10 +148,10 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *a
 		v.RepairedBytes, _ = p.Repaired()
 		switch {
 		case now.Protector != p:
-			return api.Errorf(api.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
+			return model.Errorf(model.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
 				WithHint("The replica is outdated until the repair is complete. See `vmctl vm show %s`.", v.VM)
 		case !now.ReplicaDiffers:
-			v.State = api.VerifyRepaired
+			v.State = model.VerifyRepaired
 			return nil
 		}
 		report(*v)
@@ -201,7 +201,7 @@ func rangesText(ranges []mirror.Range) string {
 	return strings.Join(parts, ", ")
 }
 
-func (s *Primary) storeVerification(v api.Verification) error {
+func (s *Primary) storeVerification(v model.Verification) error {
 	record := records.Verification{Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes, Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes}
 	err := s.host.DB.Update(func(tx *store.Tx) error {
 		_, err := records.Verifications.Put(tx, s.guest.ID, record)
@@ -214,7 +214,7 @@ func (s *Primary) storeVerification(v api.Verification) error {
 }
 
 // LastVerified returns the last verification completed on this node, or nil if there is none.
-func (s *Primary) LastVerified() *api.Verification {
+func (s *Primary) LastVerified() *model.Verification {
 	var row store.Row[records.Verification]
 	err := s.host.DB.View(func(tx *store.Tx) (err error) {
 		row, err = records.Verifications.Get(tx, s.guest.ID)
@@ -224,6 +224,6 @@ func (s *Primary) LastVerified() *api.Verification {
 		return nil // includes an unreadable record, which the next verification overwrites
 	}
 	r := row.Value
-	return &api.Verification{VM: s.guest.Name(), State: r.State, Time: api.Time{Time: r.Time}, ComparedBytes: r.Compared, TotalBytes: r.Compared,
+	return &model.Verification{VM: s.guest.Name(), State: r.State, Time: model.Time{Time: r.Time}, ComparedBytes: r.Compared, TotalBytes: r.Compared,
 		DifferedBytes: r.Differed, RepairedBytes: r.Repaired, UnsettledBytes: r.Unsettled}
 }

@@ -26,7 +26,10 @@ func (c *Cluster) Init(ctx context.Context, name string) (api.Cluster, error) {
 }
 
 // NewToken implements api.Clusters.
-func (c *Cluster) NewToken(context.Context) (api.Token, error) { return c.Members.NewToken() }
+func (c *Cluster) NewToken(context.Context) (api.Token, error) {
+	token, expires, err := c.Members.NewToken()
+	return api.Token{Token: token, Expires: api.Time{Time: expires}}, err
+}
 
 // Join implements api.Clusters.
 func (c *Cluster) Join(ctx context.Context, addr, token string) (api.Cluster, error) {

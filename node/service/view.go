@@ -11,6 +11,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/replication"
 	"vmctl/node/state"
+	"vmctl/snapshot/mirror"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
@@ -92,7 +93,7 @@ func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	other, _ := c.Members.Peer()
 	peerInfo, _ := c.Exchange.PeerInfo()
 	standby, now := peerInfo.Standbys[g.ID], g.State()
-	replica := replication.ReplicaStatus(now, c.Core.IsPeerReachable())
+	replica := viewReplica(now, c.Core.IsPeerReachable())
 	replica.Lacks = peerInfo.Lacks[g.ID]
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.Resumes() {
@@ -120,6 +121,34 @@ func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 		age := time.Since(last.Time).Seconds()
 		v.RPOSeconds, v.Replica.SyncedSequence = &age, last.Sequence
 	}
+}
+
+// viewReplica describes the peer's replica as far as the owner's own state tells.
+func viewReplica(now state.State, peerReachable bool) api.Replica {
+	status := replication.ReplicaStatus(now, peerReachable)
+	view := api.Replica{State: string(status.State), Reason: status.Reason, Progress: status.Progress, RemainingSeconds: status.RemainingSeconds}
+	if now.Protector == nil {
+		return view
+	}
+	view.Resync, view.Verifying = viewResync(status.Disks), now.Verifying
+	if log := now.Protector.Activity(); log != nil {
+		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record.Spec.Protection.HotSetLimit(), Reason: log.Reason}
+	}
+	return view
+}
+
+// viewResync describes the running resync, or the last resync of the current connection. Without a
+// connection it returns the minimum that the next resync has to copy.
+func viewResync(s mirror.State) *api.Resync {
+	if s.Phase == mirror.Detached {
+		return &api.Resync{DirtyBytes: s.Dirty}
+	}
+	kind := api.ResyncPartial
+	if s.Full {
+		kind = api.ResyncFull
+	}
+	return &api.Resync{Kind: kind, TotalBytes: s.Total, ComparedBytes: s.Compared, SentBytes: s.Sent, DirtyBytes: s.Dirty,
+		HoleBytes: s.Skipped, BytesPerSecond: int64(s.Rate(time.Now())), Reason: s.Reason}
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

@@ -5,7 +5,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
-	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
@@ -63,12 +63,12 @@ type State struct {
 	StreamedFraction float64   // fraction of the disks streamed so far in an instant restore
 
 	// State in the owner role.
-	Phase          Phase             // of the peer's replica
-	Reason         string            // explains Phase
-	ResyncFailure  string            // why resync keeps failing; empty otherwise
-	ReplicaDiffers bool              // an in-sync replica was found to differ; set until repaired
-	Verifying      *api.Verification // the verification in progress, or nil
-	CompatCheck    api.Trial
+	Phase          Phase               // of the peer's replica
+	Reason         string              // explains Phase
+	ResyncFailure  string              // why resync keeps failing; empty otherwise
+	ReplicaDiffers bool                // an in-sync replica was found to differ; set until repaired
+	Verifying      *model.Verification // the verification in progress, or nil
+	CompatCheck    model.Trial
 	MeasuringFT    bool                      // output is buffered temporarily to measure the overhead
 	Pace           *checkpoint.MigrationPace // set while the guest is about to be migrated
 

@@ -1,4 +1,4 @@
-package api
+package model
 
 // Values of Trial.State.
 const (
@@ -24,18 +24,4 @@ func (t *Trial) Why() string {
 		return "it is not known whether the peer can load its state: " + t.Reason
 	}
 	return "it is not known yet whether the peer can load its state"
-}
-
-// Covered returns the guest's effective protection level, which may be lower than the configured
-// level.
-func (v VM) Covered() string {
-	switch {
-	case v.Replica == nil || v.Replica.State != "synced" || v.Replica.Lacks != "":
-		return "none"
-	case v.Protection.Level == "ft" && v.Protection.Output == nil && v.Replica.Trial != nil && v.Replica.Trial.State == TrialLoads:
-		return "resume"
-	case v.Protection.Resumes() && (v.Replica.Trial == nil || v.Replica.Trial.State != TrialLoads):
-		return "restart"
-	}
-	return v.Protection.Level
 }

@@ -1,0 +1,67 @@
+package api
+
+import "vmctl/node/model"
+
+// Time is a time.Time that is encoded in JSON as RFC 3339 with milliseconds.
+type Time = model.Time
+
+// Event is one entry of the event log.
+type Event = model.Event
+
+// EventFilter selects events.
+type EventFilter = model.EventFilter
+
+// Alarm is a problem that stays active until its cause is resolved.
+type Alarm = model.Alarm
+
+// MemberState is the service state that a node announces.
+type MemberState = model.MemberState
+
+// Values of MemberState.
+const (
+	MemberInService   = model.MemberInService
+	MemberMaintenance = model.MemberMaintenance
+	MemberDown        = model.MemberDown
+)
+
+// Trial is the result of the compatibility check, which tests whether the peer's QEMU can load the
+// guest's machine state.
+type Trial = model.Trial
+
+// Values of Trial.State.
+const (
+	TrialUnknown = model.TrialUnknown
+	TrialLoads   = model.TrialLoads
+	TrialRefused = model.TrialRefused
+)
+
+// Verification is the progress or result of comparing a guest's replica with the owner's copy.
+type Verification = model.Verification
+
+// Values of Verification.State.
+const (
+	VerifyComparing = model.VerifyComparing
+	VerifyRepairing = model.VerifyRepairing
+	VerifyEqual     = model.VerifyEqual
+	VerifyRepaired  = model.VerifyRepaired
+)
+
+// Values of Replica.Standby.
+const (
+	StandbyReady    = model.StandbyReady
+	StandbyStarting = model.StandbyStarting
+	StandbyOff      = model.StandbyOff
+)
+
+// Values of Fallback.To.
+const (
+	FallbackCheckpoint = model.FallbackCheckpoint
+	FallbackDisks      = model.FallbackDisks
+	FallbackNothing    = model.FallbackNothing
+)
+
+// Removal lists the files that removing a guest deleted and the files that it left in place.
+type Removal = model.Removal
+
+// RemovalFile is a file or directory of a removed guest.
+type RemovalFile = model.RemovalFile

@@ -1,0 +1,77 @@
+package model
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"vmctl/vm/parse"
+	"vmctl/vm/redact"
+)
+
+// Code classifies a failure. The CLI maps each code to an exit code.
+type Code string
+
+// Error codes, in the order of the CLI's exit codes 1 to 6.
+const (
+	Failed      Code = "failed"
+	Usage       Code = "usage"
+	NotFound    Code = "not_found"
+	Conflict    Code = "conflict"
+	Unreachable Code = "unreachable"
+	Unsafe      Code = "unsafe"
+)
+
+// Error is a user-facing failure. Message states what was attempted and why it failed. Hint states
+// what to do next.
+type Error struct {
+	Code    Code   `json:"code"`
+	Message string `json:"message"`
+	Hint    string `json:"hint,omitempty"`
+}
+
+// Error returns the message, followed by the hint on a second line.
+func (e *Error) Error() string {
+	if e.Hint == "" {
+		return e.Message
+	}
+	return e.Message + "\n  " + e.Hint
+}
+
+// maxMessage is the maximum length of an error's message or hint, in bytes.
+const maxMessage = 8 << 10
+
+// MarshalJSON redacts secrets from every error that an agent sends, and limits the error's length.
+func (e *Error) MarshalJSON() ([]byte, error) {
+	type plain Error
+	return json.Marshal(plain{e.Code, parse.Shorten(redact.Text(e.Message), maxMessage), parse.Shorten(redact.Text(e.Hint), maxMessage)})
+}
+
+// Errorf returns an Error with a formatted message and no hint.
+func Errorf(code Code, format string, args ...any) *Error {
+	return &Error{Code: code, Message: fmt.Sprintf(format, args...)}
+}
+
+// WithHint sets the hint of e and returns e.
+func (e *Error) WithHint(format string, args ...any) *Error {
+	e.Hint = fmt.Sprintf(format, args...)
+	return e
+}
+
+// AsError converts err to an *Error. An error that wraps no *Error gets the code Failed.
+func AsError(err error) *Error {
+	var e *Error
+	if errors.As(err, &e) {
+		return e
+	}
+	return &Error{Code: Failed, Message: err.Error()}
+}
+
+// ParseCode parses a code sent by another program. Unknown codes become Failed.
+func ParseCode(text string) Code {
+	switch code := Code(text); code {
+	case Usage, NotFound, Conflict, Unreachable, Unsafe:
+		return code
+	}
+	return Failed
+}
