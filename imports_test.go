@@ -26,7 +26,7 @@ var layers = []string{
 	"node/audit node/cluster",
 	"node/events node/lease node/admission node/clock node/doctor node/metrics node/web",
 	"node/api node/records node/task node/transport",
-	"migrate node/throttle",
+	"migrate node/model node/throttle",
 	"snapshot",
 	"vm",
 	"ha store",
@@ -52,6 +52,18 @@ var allowedImporters = map[string][]string{
 	"github.com/digitalocean/go-qemu/qmp": {"vm"},
 	"github.com/minio/minio-go/v7":        {"snapshot"},
 	"vmctl/vm/qmp":                        {"vm", "node/e2e"},
+}
+
+// edge lists the directories whose packages serve, call or present the HTTP API. Together with
+// package node, which wires them to the core, only they may import node/api. The core uses
+// node/model instead, so that HTTP types do not become the domain model.
+var edge = []string{
+	"node/api", "node/audit", "node/backup", "node/cli", "node/e2e", "node/metrics", "node/service", "node/web", "node/witness", "packaging",
+}
+
+// isEdge reports whether a package may import node/api. A new package below node may not.
+func isEdge(importPath string) bool {
+	return importPath == "vmctl/node" || slices.ContainsFunc(edge, func(dir string) bool { return within(importPath, "vmctl/"+dir) })
 }
 
 type goPackage struct {
@@ -113,6 +125,10 @@ func checkImport(from, to string, test bool) string {
 	switch {
 	case !known:
 		return to + " belongs to no layer"
+	case !isEdge(from) && within(to, "vmctl/node/api"):
+		return from + " imports " + to + ", which belongs to the packages at the edge: use node/model"
+	case !isEdge(from) && isEdge(to) && layer != "." && !test:
+		return from + " imports " + to + ": the core must not depend on a package at the edge"
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
 	case layer == "node/e2e" && within(to, "vmctl/packaging/testguest"):
@@ -174,6 +190,21 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/snapshot", "vmctl/vm/qmp/qmptest", false, true},
 		{"vmctl/node", "go.etcd.io/bbolt", false, false},
 		{"vmctl/node/api", "github.com/urfave/cli/v2", false, false},
+		{"vmctl/node", "vmctl/node/api", true, true},
+		{"vmctl/node/service", "vmctl/node/api", true, true},
+		{"vmctl/node/metrics", "vmctl/node/api", true, true},
+		{"vmctl/node/e2e/lab", "vmctl/node/api", true, true},
+		{"vmctl/node/guest", "vmctl/node/api", false, false},
+		{"vmctl/node/events", "vmctl/node/api", false, false},
+		{"vmctl/node/state/statetest", "vmctl/node/api", false, false},
+		{"vmctl/node/records", "vmctl/node/api", false, false},
+		{"vmctl/node/lease", "vmctl/node/api/openapitest", false, false},
+		{"vmctl/node/unheard/of", "vmctl/node/api", false, false},
+		{"vmctl/node/guest", "vmctl/node/metrics", false, true},
+		{"vmctl/node/guest", "vmctl/node/model", true, true},
+		{"vmctl/node/api", "vmctl/node/model", true, true},
+		{"vmctl/node/model", "vmctl/node/api", false, false},
+		{"vmctl/node/model", "vmctl/node/records", false, false},
 		{"vmctl/attic", "fmt", false, false},
 	} {
 		if bad := checkImport(test.from, test.to, false); (bad == "") != test.allowed {
