@@ -176,7 +176,7 @@ func TestCopyIsInterrupted(t *testing.T) {
 		kinds  []Kind
 	}{
 		"it has stopped":                {func(s *GuestState) { s.Running = false }, liveKinds},
-		"this node no longer owns it":             {func(s *GuestState) { s.Owned = false }, liveKinds},
+		"this node no longer owns it":   {func(s *GuestState) { s.Owned = false }, liveKinds},
 		"it cannot be copied: no space": {func(s *GuestState) { s.ResyncFailure = "no space" }, liveKinds},
 		"it is being started":           {func(s *GuestState) { s.ShouldRun = true }, []Kind{KindOffline}},
 		"wrong machine type":            {func(s *GuestState) { s.Compat = Compat{Refused: true, Problem: "wrong machine type"} }, []Kind{KindPreCopy}},

@@ -51,7 +51,7 @@ func inspect(ctx context.Context, tool Tool, path string) (Image, error) {
 	if err := rejectImportOnlyFormats(source); err != nil {
 		return Image{}, err
 	}
-	found, err := Converter{Path: tool.Path}.Examine(ctx, source)
+	found, err := Converter(tool).Examine(ctx, source)
 	if err != nil {
 		return Image{}, err
 	}
@@ -81,7 +81,7 @@ func (i Image) CopyTo(ctx context.Context, tool Tool, r CreateOptions) error {
 	}
 	r.Size = max(r.Size, i.Size)
 	r.Fill = func(ctx context.Context, path string) error {
-		return Converter{Path: tool.Path}.Convert(ctx, i.source, path, r.Format, func(float64) {})
+		return Converter(tool).Convert(ctx, i.source, path, r.Format, func(float64) {})
 	}
 	return tool.Create(ctx, r)
 }
