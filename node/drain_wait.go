@@ -23,7 +23,7 @@ func (n *Node) waitForMigratedGuests(ctx context.Context, names []string) map[st
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerStartTimeout)
 	defer cancel()
-	peer := n.peerClient()
+	peer := n.peerClient(n.members.PeerName())
 	defer peer.Close()
 	return pollMigratedGuests(ctx, names, peer.VM)
 }

@@ -183,7 +183,7 @@ const peerSyncTimeout = 3 * time.Second
 func (n *Node) checkPeerAcceptsGuests(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, peerSyncTimeout)
 	defer cancel()
-	if err := n.exchange.Sync(ctx); err != nil {
+	if err := n.exchange.Sync(ctx, n.members.PeerName()); err != nil {
 		return fmt.Errorf("the peer does not answer: %w", err)
 	}
 	return n.peer.CheckAcceptsGuests()
@@ -206,10 +206,11 @@ func (n *Node) onPeerState(state cluster.NodeState, diverged map[string][]record
 func (n *Node) notifyPeer(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, peerSyncTimeout)
 	defer cancel()
-	if _, paired := n.members.Peer(); !paired {
+	other, paired := n.members.Peer()
+	if !paired {
 		return
 	}
-	if err := n.exchange.Sync(ctx); err != nil {
+	if err := n.exchange.Sync(ctx, other.Name); err != nil {
 		n.log.Info("cannot send this node's state to the peer; it will be sent when the peer is reachable again", "error", err)
 	}
 }

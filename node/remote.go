@@ -41,18 +41,19 @@ func (n *Node) Route(name string) (http.RoundTripper, error) {
 		return nil, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", name, owner).
 			WithHint("See `vmctl ha why %s`.", name)
 	}
-	return n.peerTransport(), nil
+	return n.peerTransport(owner), nil
 }
 
-// peerTransport returns an HTTP transport to the peer's agent.
-func (n *Node) peerTransport() http.RoundTripper {
-	return &http.Transport{DisableKeepAlives: true, DialContext: peerDialer(n.members, purposeAPI)}
+// peerTransport returns an HTTP transport to the named node's agent.
+func (n *Node) peerTransport(node string) http.RoundTripper {
+	return &http.Transport{DisableKeepAlives: true, DialContext: peerDialer(n.members, node, purposeAPI)}
 }
 
-// peerDialer returns a DialContext function that connects to the peer for the given purpose.
-func peerDialer(members *cluster.Members, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
+// peerDialer returns a DialContext function that connects to the named node for the given
+// purpose.
+func peerDialer(members *cluster.Members, node, purpose string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
-		conn, err := members.Dial(ctx, purpose, "", wire.Options{})
+		conn, err := members.Dial(ctx, node, purpose, "", wire.Options{})
 		if err != nil {
 			return nil, err
 		}
@@ -128,8 +129,7 @@ func (c *closeNotifyConn) Close() error {
 // that wait for a guest poll frequently, and each new connection costs both hosts milliseconds.
 const peerIdleTimeout = time.Second
 
-// peerClient returns an API client for the peer's agent.
-func (n *Node) peerClient() *api.Client {
-	other, _ := n.members.Peer()
-	return api.NewRemoteClient(other.Name, &http.Transport{IdleConnTimeout: peerIdleTimeout, DialContext: peerDialer(n.members, purposeAPI)})
+// peerClient returns an API client for the named node's agent.
+func (n *Node) peerClient(node string) *api.Client {
+	return api.NewRemoteClient(node, &http.Transport{IdleConnTimeout: peerIdleTimeout, DialContext: peerDialer(n.members, node, purposeAPI)})
 }

@@ -22,7 +22,9 @@ type snapshotSharing struct{ *Node }
 
 // peer returns a client for the peer's snapshot store.
 func (n snapshotSharing) peer() *backup.Peer {
-	return &backup.Peer{Name: n.peerName, Transport: &http.Transport{DialContext: peerDialer(n.members, purposeSnapshots), IdleConnTimeout: snapshotIdleTimeout}}
+	return &backup.Peer{Name: n.peerName, Transport: func(node string) http.RoundTripper {
+		return &http.Transport{DialContext: peerDialer(n.members, node, purposeSnapshots), IdleConnTimeout: snapshotIdleTimeout}
+	}}
 }
 
 // peerName returns the peer's name, or "" if there is no reachable peer that supports snapshots.

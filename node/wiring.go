@@ -71,6 +71,7 @@ func (n *Node) wireGuests(ctx context.Context) error {
 			PeerUplinkedBridges: func() []string { peerInfo, _ := n.exchange.PeerInfo(); return peerInfo.Leading },
 			SpareMemory:         func(g *state.Guest) int64 { return n.guests.SpareMemoryForImage(n.budget, g) },
 			Find:                func(id string) *replication.Secondary { return n.guests.Secondary(id) },
+			PartnerOf:           n.members.PartnerOf,
 			Dial:                n.members.Dial, Unmounted: disk.MissingMount, Inspect: n.core.Inspect,
 		},
 		Primary: &replication.PrimaryHost{
@@ -110,7 +111,7 @@ func (n *Node) wireServices() {
 		Core: n.core, Guests: n.guests, Fence: n.config.Fence, Watchdog: n.watchdog.Device, NodeStatus: n.describe, LockAdmission: n.commands.LockAdmission, AdmissionState: n.commands.AdmissionState, LoadCore: n.loadCore, PeerClient: n.peerClient,
 	}
 	n.commands.Cluster = n.cluster
-	n.networks = &cluster.Networks{Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
+	n.networks = &cluster.Networks{Peer: n.members.PeerName, Dial: n.members.Dial, Log: n.log, Specs: func() (specs []vm.Spec) {
 		for _, g := range n.guests.List() {
 			if spec := g.Spec(); slices.ContainsFunc(spec.NICs, func(n vm.NIC) bool { return n.Network != "" }) {
 				specs = append(specs, spec)

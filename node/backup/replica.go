@@ -47,7 +47,7 @@ func (b *Backups) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOp
 		return snap, err
 	}
 	options := api.ReplicaOptions{Name: backupSnapshotPrefix + time.Now().Format("20060102-150405.000"), Description: o.Description, NoMemory: o.NoMemory, After: api.Time{Time: time.Now().Add(-maxReplicaAge)}}
-	work, err := b.peer().KeepReplica(ctx, g.ID, options, func(w api.ReplicaWork) error { progress(w.SnapshotWork); return nil })
+	work, err := b.peer(g.ID).KeepReplica(ctx, g.ID, options, func(w api.ReplicaWork) error { progress(w.SnapshotWork); return nil })
 	if err != nil {
 		return snap, err
 	}
@@ -58,7 +58,9 @@ func (b *Backups) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOp
 	return snap, g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.Lineage() })
 }
 
-func (b *Backups) peer() api.BackupClient { return api.BackupClient{Client: b.Commands.PeerClient()} }
+func (b *Backups) peer(guest string) api.BackupClient {
+	return api.BackupClient{Client: b.Commands.PeerClient(b.Commands.Members.PartnerOf(guest))}
+}
 
 // KeepReplica implements api.BackupKeeper. The guest's owner calls it on the peer, first to
 // snapshot the replica and then, with o.Snapshot set, to copy that snapshot to a target.
@@ -132,7 +134,7 @@ func (b *Backups) copyReplicaSnapshot(ctx context.Context, g *guest.Guest, o api
 // copyFromPeer asks the peer to copy its snapshot to the target. If the peer cannot reach the
 // target, this node relays the copy.
 func (b *Backups) copyFromPeer(ctx context.Context, p records.BackupTarget, snap LocatedSnapshot, progress func(read int64)) (view api.Backup, err error) {
-	work, err := b.peer().KeepReplica(ctx, snap.VM, api.ReplicaOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaWork) error {
+	work, err := b.peer(snap.VM).KeepReplica(ctx, snap.VM, api.ReplicaOptions{Snapshot: snap.ID, Place: p.Name}, func(w api.ReplicaWork) error {
 		progress(w.DoneBytes)
 		return nil
 	})

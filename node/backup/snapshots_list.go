@@ -27,10 +27,11 @@ func (k storedSnapshot) isOn(node string) bool { return slices.Contains(k.nodes,
 type Peer struct {
 	// Name returns the peer's name, or "" if there is no reachable peer that supports snapshots.
 	Name      func() string
-	Transport http.RoundTripper // connects to the peer's snapshot store
+	Transport func(node string) http.RoundTripper // connects to the named node's snapshot store
 
 	mu        sync.Mutex
-	storeNode string
+	storeNode string // the node that transport and store belong to
+	transport http.RoundTripper
 	store     *snapshot.Store // cached by open
 }
 
@@ -45,14 +46,17 @@ func (p *Peer) open(ctx context.Context) (*snapshot.Store, string, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.store != nil && p.storeNode == name {
+	if p.storeNode != name {
+		p.storeNode, p.transport, p.store = name, p.Transport(name), nil
+	}
+	if p.store != nil {
 		return p.store, name, nil
 	}
-	repo, err := repository.Open(ctx, repository.NewRemoteBackend(name, p.Transport), repository.Options{})
+	repo, err := repository.Open(ctx, repository.NewRemoteBackend(name, p.transport), repository.Options{})
 	if err != nil {
 		return nil, "", err
 	}
-	p.store, p.storeNode = snapshot.NewStore(repo), name
+	p.store = snapshot.NewStore(repo)
 	return p.store, name, nil
 }
 

@@ -8,6 +8,8 @@
 //   - A node stores its state durably before it advertises it.
 //   - Records may arrive late, twice, or in any order. The newer record wins.
 //   - A node that has left a cluster accepts no further records from it.
+//   - Every call to another node names that node. Members resolves the name when it dials, and
+//     refuses any name but the current peer's.
 //
 // # Fencing
 //

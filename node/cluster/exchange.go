@@ -138,21 +138,22 @@ func (x *Exchange) Run(ctx context.Context) {
 		case <-ticker.C:
 		case <-x.kick:
 		}
-		if _, ok := x.members.Peer(); !ok {
+		other, ok := x.members.Peer()
+		if !ok {
 			continue
 		}
-		if err := x.Sync(ctx); err != nil {
+		if err := x.Sync(ctx, other.Name); err != nil {
 			x.log.Debug("cannot exchange the list of guests with the peer", "error", err)
 		}
 		task.Sleep(ctx, minSyncGap)
 	}
 }
 
-// Sync synchronizes once and returns when each node has the other's records.
-func (x *Exchange) Sync(ctx context.Context) error {
+// Sync synchronizes once with the named node and returns when each node has the other's records.
+func (x *Exchange) Sync(ctx context.Context, node string) error {
 	x.BlockMerges()() // a joining node must not send before it has dropped its settings
 	for range maxRounds {
-		if done, err := x.round(ctx); done || err != nil {
+		if done, err := x.round(ctx, node); done || err != nil {
 			return err
 		}
 	}
@@ -164,7 +165,7 @@ const maxRounds = 256
 
 // round sends one message and reads the answer. done is false if either node is still missing
 // records.
-func (x *Exchange) round(ctx context.Context) (done bool, err error) {
+func (x *Exchange) round(ctx context.Context, node string) (done bool, err error) {
 	all, err := x.collect()
 	if err != nil {
 		return false, err
@@ -176,7 +177,7 @@ func (x *Exchange) round(ctx context.Context) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	conn, err := x.members.Dial(ctx, PurposeRecords, "", wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
+	conn, err := x.members.Dial(ctx, node, PurposeRecords, "", wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return false, err
 	}

@@ -14,13 +14,16 @@ type Link struct {
 	Core     *lease.Driver
 }
 
-// Dial opens a connection to the peer for the given purpose.
-func (l Link) Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
-	return l.Members.Dial(ctx, purpose, guest, opts)
+// PartnerOf returns the name of the node that shares a guest with this node.
+func (l Link) PartnerOf(guest string) string { return l.Members.PartnerOf(guest) }
+
+// Dial opens a connection to the named node for the given purpose.
+func (l Link) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+	return l.Members.Dial(ctx, node, purpose, guest, opts)
 }
 
-// SyncRecords synchronizes the guest records with the peer.
-func (l Link) SyncRecords(ctx context.Context) error { return l.Exchange.Sync(ctx) }
+// SyncRecords synchronizes the guest records with the named node.
+func (l Link) SyncRecords(ctx context.Context, node string) error { return l.Exchange.Sync(ctx, node) }
 
 // IsReachable reports whether the lease core has recently received a message from the peer.
 func (l Link) IsReachable() bool { return l.Core.IsPeerReachable() }

@@ -109,6 +109,18 @@ func (m *Members) Peer() (Member, bool) {
 	return record.PeerOf(m.self)
 }
 
+// PeerName returns the name of the other node, or "" if there is none. The peer can be replaced, so
+// callers ask again for each operation.
+func (m *Members) PeerName() string {
+	other, _ := m.Peer()
+	return other.Name
+}
+
+// PartnerOf returns the name of the node that shares a guest with this node: the guest's replica
+// node if this node owns the guest, and its owner otherwise. In a cluster of two nodes that is the
+// peer for every guest, or "" if there is no peer.
+func (m *Members) PartnerOf(guest string) string { return m.PeerName() }
+
 func (r Cluster) PeerOf(self string) (Member, bool) {
 	for _, member := range r.Members {
 		if member.Name != self {
@@ -155,10 +167,11 @@ func (m *Members) CheckMember(node string) error {
 	return nil
 }
 
-// Dial opens a connection to the peer for the given purpose.
-func (m *Members) Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
+// Dial opens a connection to the named node for the given purpose. The node must be the current
+// peer, and must present a certificate for that name.
+func (m *Members) Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
 	to, ok := m.Peer()
-	if !ok {
+	if !ok || to.Name != node {
 		return nil, model.Errorf(model.Unreachable, "this node has no peer")
 	}
 	conn, err := m.Identity().Dial(ctx, transport.Remote{Name: to.Name, Addr: to.Addr}, purpose, guest, opts)

@@ -1,12 +1,16 @@
 package cluster
 
 import (
+	"errors"
 	"log/slog"
 	"net"
 	"path/filepath"
 	"testing"
 
+	"vmctl/ha"
+	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/transport"
 	"vmctl/snapshot/wire"
 	"vmctl/store"
 )
@@ -45,10 +49,60 @@ func TestWildcardPeerChangesAddress(t *testing.T) {
 		}
 	}
 	at("nobody has missed it", ":7440", old)
-	if _, err := m.Dial(t.Context(), PurposeRecords, "", wire.Options{}); err == nil {
+	if _, err := m.Dial(t.Context(), "b", PurposeRecords, "", wire.Options{}); err == nil {
 		t.Fatal("somebody answers")
 	}
 	at("it does not answer there", ":7440", "192.168.1.22:7440")
 	at("it says where it is", "192.168.1.30:7440", "192.168.1.30:7440")
 	at("it says so again", "192.168.1.30:7440", "192.168.1.30:7440")
+}
+
+// TestDialRefusesUnknownNode checks that only the current peer's name is dialed, from before a peer
+// has joined until after it has been replaced.
+func TestDialRefusesUnknownNode(t *testing.T) {
+	db, err := store.Open(filepath.Join(t.TempDir(), "db"), store.Options{Schema: records.Schema, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close() // it never answers, so a dial that is not refused ends as unreachable
+	m := NewMembers(db, "a", "127.0.0.1:7440")
+	check := func(when, peer string) {
+		t.Helper()
+		if got := m.PartnerOf("guest"); got != peer {
+			t.Errorf("%s: the guest's partner is %q, want %q", when, got, peer)
+		}
+		for _, node := range []string{"", "a", "b", "c"} {
+			_, err := m.Dial(t.Context(), node, PurposeRecords, "", wire.Options{})
+			var refusal *model.Error
+			if node != "" && node == peer {
+				if !errors.Is(err, transport.ErrUnreachable) {
+					t.Errorf("%s: the peer %q was not dialed: %v", when, node, err)
+				}
+			} else if !errors.As(err, &refusal) || refusal.Code != model.Unreachable || refusal.Message != "this node has no peer" {
+				t.Errorf("%s: the call to %q was not refused: %v", when, node, err)
+			}
+		}
+	}
+	check("outside a cluster", "")
+	for _, peer := range []string{"b", "c"} {
+		if err := m.CreateCluster("shop"); err != nil {
+			t.Fatal(err)
+		}
+		check("before "+peer+" has joined", "")
+		record, _ := m.Current()
+		record.Members = append(record.Members, Member{Name: peer, Addr: listener.Addr().String()})
+		if err := m.save(record); err != nil {
+			t.Fatal(err)
+		}
+		check("paired with "+peer, peer)
+		if err := m.Leave(ha.Cluster{}, nil); err != nil {
+			t.Fatal(err)
+		}
+		check("after leaving "+peer, "")
+	}
 }

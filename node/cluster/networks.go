@@ -27,7 +27,8 @@ const (
 // Networks connects the private guest networks of the two nodes.
 type Networks struct {
 	Specs func() []vm.Spec
-	Dial  func(ctx context.Context, purpose, name string, opts wire.Options) (*wire.Conn, error)
+	Peer  func() string // returns the name of the node to connect the networks to
+	Dial  func(ctx context.Context, node, purpose, name string, opts wire.Options) (*wire.Conn, error)
 	Log   *slog.Logger
 
 	trunks sync.Map // network name to *os.File
@@ -62,7 +63,7 @@ func (n *Networks) Run(ctx context.Context) {
 
 func (n *Networks) join(ctx context.Context, name string) {
 	for ; ctx.Err() == nil; task.Sleep(ctx, networkPollInterval) {
-		conn, err := n.Dial(ctx, PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
+		conn, err := n.Dial(ctx, n.Peer(), PurposeNetwork, name, wire.Options{ReadTimeout: networkTimeout, WriteTimeout: networkTimeout})
 		if err != nil {
 			continue // an unreachable peer has its own alarm
 		}

@@ -73,7 +73,7 @@ func (g crashHandler) resumeOnPeer(ctx context.Context, spec vm.Spec) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Primary.Peer.SyncRecords(ctx); err != nil { // the peer must know of this rollback, or it would repeat it
+	if err := g.host.Primary.Peer.SyncRecords(ctx, g.Primary.ReplicaNode()); err != nil { // the peer must know of this rollback, or it would repeat it
 		return err
 	}
 	return g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })

@@ -31,7 +31,7 @@ func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReques
 // syncRecords synchronizes the guest records with the peer. It fails if the peer does not support
 // every field of the guest's spec, because such a peer must not get a replica.
 func syncRecords(ctx context.Context, s *Primary) error {
-	if err := s.host.Peer.SyncRecords(ctx); err != nil {
+	if err := s.host.Peer.SyncRecords(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}
 	return s.host.Peer.Info().CheckSupports(s.guest.Spec())
@@ -49,7 +49,7 @@ func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 	if err != nil || len(files)+len(spec.CDROMs) == 0 { // the peer deletes CD images that are not offered
 		return err
 	}
-	conn, err := s.host.Peer.Dial(ctx, records.PurposeBoot, s.guest.ID, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
+	conn, err := s.dial(ctx, records.PurposeBoot, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

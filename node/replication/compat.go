@@ -157,7 +157,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatRes
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*vm.CompatCheckTimeout)
 	defer cancel()
-	conn, err := s.host.Peer.Dial(ctx, records.PurposeCompatCheck, s.guest.ID, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
+	conn, err := s.dial(ctx, records.PurposeCompatCheck, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return verdict, err
 	}

@@ -121,7 +121,7 @@ func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) err
 	if !s.host.Peer.Info().Grows {
 		return errors.New("the peer runs an older version that cannot do this")
 	}
-	conn, err := s.host.Peer.Dial(ctx, records.PurposeDisks, s.guest.ID, wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
+	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

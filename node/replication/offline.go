@@ -120,7 +120,7 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	if err := s.sendCurrentBootFiles(ctx); err != nil {
 		return err
 	}
-	conn, err := s.host.Peer.Dial(ctx, records.PurposeDisks, s.guest.ID, wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ type resyncingPeer struct {
 	begun func()
 }
 
-func (c *resyncingPeer) SyncRecords(context.Context) error {
+func (c *resyncingPeer) SyncRecords(context.Context, string) error {
 	c.begun()
 	return errors.New("cut off")
 }

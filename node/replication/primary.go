@@ -50,9 +50,12 @@ type PrimaryHost struct {
 
 // Peer is what replication needs from the other node.
 type Peer interface {
-	Dial(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error)
-	// SyncRecords synchronizes the guest records of both nodes.
-	SyncRecords(ctx context.Context) error
+	// PartnerOf returns the name of the node that holds the replica of a guest, or "" if there is
+	// no such node.
+	PartnerOf(guest string) string
+	Dial(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
+	// SyncRecords synchronizes the guest records with the named node.
+	SyncRecords(ctx context.Context, node string) error
 	// IsReachable reports whether the lease core receives the peer's heartbeats.
 	IsReachable() bool
 	// Info returns what the peer last advertised about itself.
@@ -88,6 +91,15 @@ func NewPrimary(host *PrimaryHost, guest *state.Guest) *Primary {
 	s := &Primary{Pacer: Pacer{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
 	s.Relocator, s.Capturer, s.Output = &Relocator{primary: s, guest: guest}, &Capturer{primary: s, guest: guest, host: host}, &OutputBuffer{primary: s}
 	return s
+}
+
+// ReplicaNode returns the name of the node that the guest is replicated to, or "" if there is none.
+// It can change while the guest runs, so every connection asks again.
+func (s *Primary) ReplicaNode() string { return s.host.Peer.PartnerOf(s.guest.ID) }
+
+// dial opens a connection to the guest's replica node.
+func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error) {
+	return s.host.Peer.Dial(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
 }
 
 // Range of the backoff between attempts to connect to the peer's replica.
@@ -364,7 +376,7 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 
 // openReplication opens one stream to the peer's replica.
 func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string) (checkpoint.Stream, mirror.PeerInfo, error) {
-	conn, err := s.host.Peer.Dial(ctx, purpose, s.guest.ID, wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := s.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return nil, mirror.PeerInfo{}, err
 	}

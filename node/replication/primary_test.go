@@ -26,12 +26,13 @@ type silentPeer struct {
 	info      cluster.NodeInfo
 }
 
-func (p *silentPeer) Dial(context.Context, string, string, wire.Options) (*wire.Conn, error) {
+func (p *silentPeer) PartnerOf(string) string { return "b" }
+func (p *silentPeer) Dial(context.Context, string, string, string, wire.Options) (*wire.Conn, error) {
 	return nil, errors.New("nobody answers")
 }
-func (p *silentPeer) SyncRecords(context.Context) error { return errors.New("nobody answers") }
-func (p *silentPeer) IsReachable() bool                 { return p.reachable }
-func (p *silentPeer) Info() cluster.NodeInfo            { return p.info }
+func (p *silentPeer) SyncRecords(context.Context, string) error { return errors.New("nobody answers") }
+func (p *silentPeer) IsReachable() bool                         { return p.reachable }
+func (p *silentPeer) Info() cluster.NodeInfo                    { return p.info }
 
 // testPrimary is a Primary together with its test guest and fake peer.
 type testPrimary struct {

@@ -30,8 +30,10 @@ type SecondaryHost struct {
 	Journal *events.Journal
 	RAMDir  string
 	Compat  *CompatLoader
-	// Dial connects to the other node.
-	Dial func(ctx context.Context, purpose, guest string, opts wire.Options) (*wire.Conn, error)
+	// PartnerOf returns the name of the node that shares a guest with this node.
+	PartnerOf func(guest string) string
+	// Dial connects to the named node.
+	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
 	// NotifyPeer schedules sending this node's state to the peer. It does not block.
 	NotifyPeer func()
 	// PeerSilentAt returns when the owner last became unreachable, or the zero Time if it never

@@ -275,7 +275,7 @@ func (s PostCopy) newPull(feed postcopy.GuestMemory, memory records.IncomingMemo
 // dialPages connects to the node that holds the guest's memory. The error wraps postcopy.ErrGone if
 // that node no longer has the memory.
 func (s PostCopy) dialPages(ctx context.Context, request records.PagesRequest) (*wire.Conn, error) {
-	conn, err := s.host.Dial(ctx, records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
+	conn, err := s.host.Dial(ctx, s.host.PartnerOf(s.guest.ID), records.PurposePages, s.guest.ID, wire.Options{ReadTimeout: pageRequestTimeout, WriteTimeout: pageRequestTimeout})
 	if err != nil {
 		return nil, err
 	}

@@ -22,6 +22,6 @@ func (a Alarms) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms {
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerAlarmsTimeout)
 	defer cancel()
-	peerAlarms, _ := api.StandingAlarms(ctx, c.PeerClient()) // a peer that does not answer is omitted
+	peerAlarms, _ := api.StandingAlarms(ctx, c.PeerClient(c.Members.PeerName())) // a peer that does not answer is omitted
 	return append(all, peerAlarms...)
 }

@@ -63,7 +63,7 @@ func (b *Balancer) Services(ctx context.Context, localOnly bool) ([]api.Service,
 	if !localOnly && len(all) > 0 && b.Commands.Core.IsPeerReachable() {
 		peerCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		peerServices, _ = api.Loads{Client: b.Commands.PeerClient()}.Services(peerCtx) // on failure no node is shown
+		peerServices, _ = api.Loads{Client: b.Commands.PeerClient(b.Commands.Members.PeerName())}.Services(peerCtx) // on failure no node is shown
 	}
 	list := []api.Service{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {

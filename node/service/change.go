@@ -79,7 +79,7 @@ func (b InternalAPI) Reconfigure(ctx context.Context, name string, force bool, p
 		}
 	}
 	if spec.Protection.Level != vm.ProtectNone { // the peer must know before we reply
-		if err := c.syncWithPeer(ctx); err != nil {
+		if err := c.syncWithPeer(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 			g.Log.Info("the peer will learn of the change later", "reason", err)
 		}
 	}

@@ -261,7 +261,7 @@ func (c *Cluster) AddWitness(ctx context.Context, addr, text string) (api.Witnes
 		return api.Witness{}, err
 	}
 	if c.Core.IsPeerReachable() { // the peer needs the address before using the witness
-		if err := c.Exchange.Sync(ctx); err != nil {
+		if err := c.Exchange.Sync(ctx, c.Members.PeerName()); err != nil {
 			c.Log.Warn("the peer does not know the witness yet; it will learn of it later", "error", err)
 		}
 	}

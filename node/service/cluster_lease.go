@@ -51,7 +51,7 @@ func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration
 	}
 	nodes := []api.Node{c.NodeStatus()}
 	if c.Core.IsPeerReachable() {
-		if status, err := c.PeerClient().Status(ctx); err == nil {
+		if status, err := c.PeerClient(c.Members.PeerName()).Status(ctx); err == nil {
 			nodes = append(nodes, status.Node)
 		}
 	}
@@ -69,7 +69,7 @@ func (c *Cluster) checkWatchdogMinimum(ctx context.Context, length time.Duration
 func (c *Cluster) requireNoWatchdog(ctx context.Context, length time.Duration) error {
 	devices := map[string]string{c.Node: c.Watchdog(ctx)}
 	if other, paired := c.Members.Peer(); paired {
-		status, err := c.PeerClient().Status(ctx)
+		status, err := c.PeerClient(other.Name).Status(ctx)
 		if err != nil {
 			return api.Errorf(api.Unreachable, "a lease of %v: node %s must answer first, because a host with a watchdog needs at least %v: %v",
 				length, other.Name, cluster.MinWatchdogLease, err)

@@ -38,8 +38,8 @@ type Cluster struct {
 	LoadCore func() error
 	// NodeStatus returns the status of this node.
 	NodeStatus func() api.Node
-	// PeerClient returns a client for the peer's agent.
-	PeerClient func() *api.Client
+	// PeerClient returns a client for the named node's agent.
+	PeerClient func(node string) *api.Client
 }
 
 // coreStatus returns the status of the lease core.

@@ -172,6 +172,6 @@ func (c *Cluster) checkBothFences(ctx context.Context, other string) error {
 	if !c.Core.IsPeerReachable() {
 		return api.Errorf(api.Unreachable, "set the mode fence: node %s does not answer, so its fencing device cannot be checked", other)
 	}
-	_, err := c.PeerClient().CheckFence(ctx)
+	_, err := c.PeerClient(other).CheckFence(ctx)
 	return err
 }

@@ -54,8 +54,8 @@ type Commands struct {
 	Backup func(uuid string) *api.GuestBackup
 	// NodeStatus returns the status of this node.
 	NodeStatus func() api.Node
-	// PeerClient returns a client for the peer's agent.
-	PeerClient func() *api.Client
+	// PeerClient returns a client for the named node's agent.
+	PeerClient func(node string) *api.Client
 
 	admitMu sync.Mutex // serializes the admission of new guests
 	startMu sync.Mutex // held from a guest's memory check until it is marked as wanted

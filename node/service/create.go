@@ -89,7 +89,7 @@ func create(ctx context.Context, c *Commands, spec vm.Spec, opts createOptions, 
 	}
 	if c.Core.IsPeerReachable() {
 		// The peer may have a guest of this name that this node has not learned of yet.
-		if err := c.Exchange.Sync(ctx); err != nil {
+		if err := c.Exchange.Sync(ctx, c.Members.PeerName()); err != nil {
 			c.Log.Info("cannot exchange the list of guests with the peer before a guest is created", "error", err)
 		}
 	}
@@ -187,7 +187,7 @@ func (c *Commands) awaitPeerCPU(ctx context.Context) {
 		if requested {
 			task.Sleep(ctx, 100*time.Millisecond)
 		}
-		if c.Exchange.Sync(ctx) != nil {
+		if c.Exchange.Sync(ctx, c.Members.PeerName()) != nil {
 			return
 		}
 	}
@@ -230,7 +230,7 @@ func (c *Commands) resolveNameConflict(ctx context.Context, g *guest.Guest) erro
 		c.Exchange.Trigger()
 		return nil
 	}
-	if err := c.Exchange.Sync(ctx); err != nil {
+	if err := c.Exchange.Sync(ctx, c.Members.PeerName()); err != nil {
 		c.Log.Info("cannot exchange the list of guests with the peer after a guest was created", "error", err)
 		return nil
 	}

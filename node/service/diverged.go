@@ -73,10 +73,10 @@ func (c *Commands) RemoveKept(ctx context.Context, name string, epoch uint64, lo
 	case !c.Core.IsPeerReachable():
 		return api.Errorf(api.Unreachable, "remove diverged disks of %s: they are on the peer, and the peer does not answer", name)
 	}
-	if err := c.PeerClient().RemoveKept(ctx, g.ID, epoch, true); err != nil {
+	if err := c.PeerClient(c.Members.PartnerOf(g.ID)).RemoveKept(ctx, g.ID, epoch, true); err != nil {
 		return err
 	}
-	if err := c.Exchange.Sync(ctx); err != nil { // so the removed disks are no longer listed
+	if err := c.Exchange.Sync(ctx, c.Members.PartnerOf(g.ID)); err != nil { // so the removed disks are no longer listed
 		c.Log.Info("cannot exchange the list of guests with the peer after diverged disks were removed", "error", err)
 	}
 	return nil

@@ -31,7 +31,7 @@ func (o Forecaster) Without(ctx context.Context, lost string, localOnly bool) ([
 	if !peer && !localOnly && paired && c.Core.IsPeerReachable() {
 		peerCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
-		if list, err = api.WhatIf(peerCtx, c.PeerClient(), lost); err != nil {
+		if list, err = api.WhatIf(peerCtx, c.PeerClient(other.Name), lost); err != nil {
 			return nil, api.Errorf(api.Unreachable, "ask node %s, which would decide: %v", other.Name, err)
 		}
 	}

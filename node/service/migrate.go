@@ -53,8 +53,7 @@ func (m *Migrator) Migrate(ctx context.Context, name string, options api.Migrati
 }
 
 func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api.MigrationOptions, draining bool, progress func(api.Migration)) (api.Migration, error) {
-	other, _ := m.Commands.Members.Peer()
-	initial := api.Migration{VM: g.Name(), From: m.Commands.Node, To: other.Name, Phases: []api.MigrationPhase{}}
+	initial := api.Migration{VM: g.Name(), From: m.Commands.Node, To: m.Commands.Members.PartnerOf(g.ID), Phases: []api.MigrationPhase{}}
 	if !m.begin(g.ID) {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is already being migrated", g.Name())
 	}

@@ -32,7 +32,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	var problems []string
 	exchangeCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if err := c.Exchange.Sync(exchangeCtx); err != nil {
+	if err := c.Exchange.Sync(exchangeCtx, j.status.To); err != nil {
 		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
 	}
 	if err := c.Peer.CheckAcceptsGuests(); err != nil {

@@ -29,7 +29,7 @@ func (j *migrationJob) AwaitDiskFiles(ctx context.Context) []string { return j.a
 
 // Connect implements migrate.Destination.
 func (j *migrationJob) Connect() migrate.Connection {
-	return peerGuest{j.Commands.PeerClient(), j.guest}
+	return peerGuest{j.Commands.PeerClient(j.status.To), j.guest}
 }
 
 // peerGuest implements migrate.Connection with the peer's API.

@@ -110,7 +110,7 @@ func changeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 
 // CheckCapacity implements migrate.Reserver.
 func (j *migrationJob) CheckCapacity(ctx context.Context) error {
-	if err := j.Commands.Exchange.Sync(ctx); err != nil {
+	if err := j.Commands.Exchange.Sync(ctx, j.status.To); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", j.status.To, err)
 	}
 	if peerInfo, _ := j.Commands.Exchange.PeerInfo(); peerInfo.Short > 0 && j.diskBytes > 0 {

@@ -110,7 +110,7 @@ func (m *Monitor) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	return m.Commands.PeerClient().Usage(ctx)
+	return m.Commands.PeerClient(m.Commands.Members.PeerName()).Usage(ctx)
 }
 
 // viewGuestUsage converts a guest's usage for the API, labelling disks by name and NICs by MAC

@@ -45,7 +45,7 @@ func (c *Commands) peerVMs(ctx context.Context) map[string]api.VM {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	peer := c.PeerClient()
+	peer := c.PeerClient(c.Members.PeerName())
 	defer peer.Close()
 	if peerInfo, _ := c.Exchange.PeerInfo(); peerInfo.Lists {
 		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
@@ -119,7 +119,7 @@ func peerEvents(ctx context.Context, c *Commands, filter api.EventFilter) iter.S
 			yield(api.Event{}, api.Errorf(api.Unreachable, "read the events of the other node: it does not answer"))
 			return
 		}
-		err := c.PeerClient().Events(ctx, filter, func(event api.Event) error {
+		err := c.PeerClient(c.Members.PeerName()).Events(ctx, filter, func(event api.Event) error {
 			if !yield(event, nil) {
 				return errStopIteration
 			}

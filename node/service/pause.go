@@ -25,7 +25,7 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 		if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }); err != nil {
 			return err
 		}
-		if protected && c.syncWithPeer(ctx) != nil {
+		if protected && c.syncWithPeer(ctx, c.Members.PartnerOf(g.ID)) != nil {
 			warnings = append(warnings, fmt.Sprintf("the peer does not know about the %s yet: if this host dies now, %s continues there as it was at its last checkpoint", verb, g.Name()))
 		}
 		if full := guest.FullDiskDirs(ctx, g, m); full != "" && !paused {
@@ -51,12 +51,12 @@ func keepPausedAfterMigration(g *guest.Guest) error {
 // syncTimeout is how long a command waits for the peer to learn of a change.
 const syncTimeout = 2 * time.Second
 
-// syncWithPeer exchanges records with the peer now. It fails if the peer is unreachable.
-func (c *Commands) syncWithPeer(ctx context.Context) error {
+// syncWithPeer exchanges records with the named node now. It fails if that node is unreachable.
+func (c *Commands) syncWithPeer(ctx context.Context, node string) error {
 	if !c.Core.IsPeerReachable() {
 		return errors.New("the peer is unreachable")
 	}
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	return c.Exchange.Sync(ctx)
+	return c.Exchange.Sync(ctx, node)
 }

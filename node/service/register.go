@@ -171,7 +171,7 @@ func (r *Registrar) fetchPeerRecords(ctx context.Context, name string, confirmed
 		return nil
 	}
 	other, _ := r.Commands.Members.Peer()
-	if err := r.Commands.Exchange.Sync(ctx); err != nil {
+	if err := r.Commands.Exchange.Sync(ctx, other.Name); err != nil {
 		return api.Errorf(api.Unsafe, "register %s: node %s does not answer, and may run the guest: %v", name, other.Name, err).
 			WithHint("Wait for it. If it is switched off, and stays so, give --confirm-peer-off.")
 	}
@@ -208,7 +208,7 @@ func (r *Registrar) findOrphan(name string) (match orphanDir, err error) {
 func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) (uint64, error) {
 	c, here := r.Commands, r.membership()
 	if f.known != nil && !r.canSkipPeer(confirmed) {
-		v, err := c.PeerClient().VM(ctx, f.UUID)
+		v, err := c.PeerClient(c.Members.PartnerOf(f.UUID)).VM(ctx, f.UUID)
 		if err != nil {
 			return 0, err
 		}
@@ -345,7 +345,7 @@ func (r *Registrar) awaitPeerAck(ctx context.Context, g *guest.Guest, epoch uint
 	ctx, cancel := context.WithTimeout(ctx, peerAckTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		if v, err := c.PeerClient().VM(ctx, g.ID); err == nil && v.Owner == c.Node && v.Epoch >= epoch {
+		if v, err := c.PeerClient(c.Members.PartnerOf(g.ID)).VM(ctx, g.ID); err == nil && v.Owner == c.Node && v.Epoch >= epoch {
 			return nil
 		}
 		task.Sleep(ctx, 100*time.Millisecond)

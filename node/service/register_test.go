@@ -40,7 +40,9 @@ func TestRegisterAsksPeerForOwner(t *testing.T) {
 	}
 	r := Registrar{Commands: &Commands{
 		Node: "a", Members: members, Core: &lease.Driver{},
-		PeerClient: func() *api.Client { return api.NewRemoteClient("b", cannedResponse(`{"owner": "b", "epoch": 6}`)) },
+		PeerClient: func(node string) *api.Client {
+			return api.NewRemoteClient(node, cannedResponse(`{"owner": "b", "epoch": 6}`))
+		},
 	}}
 	f := orphanDir{Unregistered: api.Unregistered{UUID: statetest.ID, Name: "web"}, known: &guest.Guest{Guest: statetest.New(t, "").Guest}}
 	if _, err := r.lastEpoch(t.Context(), f, false); err == nil || !strings.Contains(err.Error(), "belongs to node b") {

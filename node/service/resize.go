@@ -151,7 +151,7 @@ func (c *Commands) growStopped(ctx context.Context, g *guest.Guest, i int, sizes
 		return nil
 	}
 	sizes[i].Size = size
-	err := c.Exchange.Sync(ctx)
+	err := c.Exchange.Sync(ctx, c.Members.PartnerOf(g.ID))
 	if err == nil {
 		err = g.Primary.GrowReplica(ctx, sizes)
 	}
@@ -172,7 +172,7 @@ func (c *Commands) admitGrowth(ctx context.Context, g *guest.Guest, i int, more 
 	spaces := []admission.FreeSpace{{Node: c.Node, Free: free}}
 	if other, paired := c.Members.Peer(); paired && spec.Protection.Level != vm.ProtectNone {
 		if c.Core.IsPeerReachable() {
-			if err := c.Exchange.Sync(ctx); err != nil {
+			if err := c.Exchange.Sync(ctx, c.Members.PartnerOf(g.ID)); err != nil {
 				c.Log.Info("cannot exchange the list of guests with the peer before a disk is enlarged", "error", err)
 			}
 		}

@@ -237,7 +237,7 @@ func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, returnTimeout)
 	defer cancel()
-	peer := j.Commands.PeerClient()
+	peer := j.Commands.PeerClient(j.status.To)
 	defer peer.Close()
 	var files []api.DiskFile
 	for ctx.Err() == nil {
