@@ -88,7 +88,7 @@ const initialSyncGrace = 10 * time.Second
 // does not qualify. A migrating guest always qualifies: the migration may rebuild the replica and
 // reports its own errors.
 func isInitialSync(now state.State) bool {
-	return now.Record.Move != nil || now.Reason == "" && (now.Phase == state.Unreplicated || now.Phase == state.Connecting || now.Phase == state.Resync)
+	return now.Record().Move != nil || now.Reason() == "" && (now.Phase() == state.Unreplicated || now.Phase() == state.Connecting || now.Phase() == state.Resync)
 }
 
 // isPeerAvailable reports whether the peer was seen within the last two seconds and has not

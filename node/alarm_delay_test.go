@@ -8,6 +8,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 )
 
 // TestDelayedAlarms checks that an alarm that clears while held back is never raised, and that a
@@ -54,8 +55,7 @@ func TestDelayedAlarms(t *testing.T) {
 
 // TestIsInitialSync checks that only a replica's first sync, or a migration, delays the alarm.
 func TestIsInitialSync(t *testing.T) {
-	moved := state.State{Phase: state.Synced}
-	moved.Record.Move = &records.Migration{}
+	moved := statetest.Fields{Phase: state.Synced, Record: records.Guest{Move: &records.Migration{}}}.State()
 	if !isInitialSync(moved) {
 		t.Error("the replica of a guest that is moved is made anew")
 	}
@@ -67,7 +67,7 @@ func TestIsInitialSync(t *testing.T) {
 		{state.Unreplicated, "", true}, {state.Connecting, "", true}, {state.Resync, "", true},
 		{state.Connecting, "connection refused", false}, {state.Outdated, "", false}, {state.Synced, "", false},
 	} {
-		if got := isInitialSync(state.State{Phase: test.phase, Reason: test.reason}); got != test.want {
+		if got := isInitialSync(statetest.Fields{Phase: test.phase, Reason: test.reason}.State()); got != test.want {
 			t.Errorf("%s, %q: %t", test.phase, test.reason, got)
 		}
 	}

@@ -23,11 +23,11 @@ func (n *Node) watchBridges(ctx context.Context) {
 	task.Every(ctx, bridgeCheckInterval, func() {
 		for _, g := range n.guests.List() {
 			now := g.State()
-			if !now.IsRunning() && (now.IsOwner() || now.Standby.State != api.StandbyReady) {
+			if !now.IsRunning() && (now.IsOwner() || now.Standby().State != api.StandbyReady) {
 				n.alarms.Set(alarmNetworkLost, g.Name(), false, "")
 				continue // a guest attaches its NICs when it starts
 			}
-			bridges, err := n.platform.ReattachTaps(now.Record.Spec)
+			bridges, err := n.platform.ReattachTaps(now.Record().Spec)
 			if len(bridges) > 0 {
 				n.journal.Record(events.Warning, "network-joined", g.Name(), g.Name()+" was reattached to "+strings.Join(bridges, ", ")+" because the bridge had been recreated")
 			}

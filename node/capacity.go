@@ -30,8 +30,8 @@ func (n *Node) watchFailoverCapacity(ctx context.Context) {
 		peerInfo, received := n.exchange.PeerInfo()
 		for _, g := range n.guests.List() {
 			now, missing := g.State(), peerInfo.Lacks[g.ID]
-			active := received != 0 && now.IsOwner() && now.IsRunning() && now.Record.Spec.Protection.Level != vm.ProtectNone && missing != ""
-			name, text := now.Record.Spec.Name, ""
+			active := received != 0 && now.IsOwner() && now.IsRunning() && now.Record().Spec.Protection.Level != vm.ProtectNone && missing != ""
+			name, text := now.Record().Spec.Name, ""
 			if active {
 				text = fmt.Sprintf("%s would not work on the peer: %s", name, missing)
 			}

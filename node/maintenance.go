@@ -43,7 +43,7 @@ func (n *Node) Maintenance(ctx context.Context, on bool) (api.Maintenance, error
 	for _, result := range n.evacuateAll(drainCtx, refusal) {
 		g, err := result.guest, result.err
 		switch {
-		case g.State().Removed: // removed by the user
+		case g.State().Removed(): // removed by the user
 		case err == nil:
 			report.Moved = append(report.Moved, g.Name())
 		case g.IsRunning() || g.ShouldRun():
@@ -144,7 +144,7 @@ func (n *Node) evacuateAll(ctx context.Context, refusal error) (all []*drainResu
 // immediately. It returns false for a running guest whose replica is still resyncing.
 func isReplicated(g *guest.Guest) bool {
 	now := g.State()
-	return service.IsProtected(g) && (!now.IsRunning() || now.Phase == state.Synced)
+	return service.IsProtected(g) && (!now.IsRunning() || now.Phase() == state.Synced)
 }
 
 // evacuateGuest moves a running or stopped guest to the peer. If the live migration of an unpaused
@@ -161,7 +161,7 @@ func (n *Node) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 		n.journal.Record(events.Warning, "guest-boots", g.Name(), fmt.Sprintf("%s will be shut down and booted on the peer, because its live migration failed: %v", g.Name(), migrateErr))
 		synced, cancel := context.WithTimeout(ctx, reprotectTimeout) // the migration changed the protection level
 		defer cancel()
-		_ = g.Await(synced, func(s *state.State) bool { return s.Phase == state.Synced || !s.IsRunning() })
+		_ = g.Await(synced, func(s *state.State) bool { return s.Phase() == state.Synced || !s.IsRunning() })
 		return g.SwitchOver(ctx)
 	case isReplicated(g):
 		if g.IsRunning() || g.ShouldRun() {

@@ -23,7 +23,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/service"
-	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/node/web"
 	"vmctl/snapshot"
@@ -203,7 +202,7 @@ func (n *Node) loadCore() error {
 		}
 	}
 	for _, g := range n.guests.List() {
-		g.Update(func(*state.State) {}) // wake the guests only after all are loaded
+		g.Wake() // wake the guests only after all are loaded
 	}
 	return nil
 }

@@ -39,7 +39,7 @@ func (n *Node) raiseCoreAlarm(a ha.Alarm) {
 	}
 	name := n.guests.NameOf(a.Guest)
 	var advice []string
-	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.IsPersistentVerdict(g.State().Verdict.Verdict) {
+	if g := n.guests.Get(string(a.Guest)); a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.IsPersistentVerdict(g.State().Verdict().Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), n.config.Name, service.PromoteCommand(name)))
 	}
 	n.alarms.Set(string(a.Kind), name, a.On, text, advice...)

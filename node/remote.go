@@ -33,7 +33,7 @@ func (n *Node) Route(name string) (http.RoundTripper, error) {
 	wait, cancel := context.WithTimeout(context.Background(), ownerWaitTimeout)
 	defer cancel()
 	owner := ""
-	_ = g.Await(wait, func(s *state.State) bool { owner = string(s.Owner); return owner != "" })
+	_ = g.Await(wait, func(s *state.State) bool { owner = string(s.Owner()); return owner != "" })
 	if owner == n.config.Name || owner == "" {
 		return nil, nil
 	}

@@ -57,8 +57,8 @@ func (n *Node) advertisedInfo() cluster.NodeInfo {
 			info.Running = append(info.Running, g.ID)
 		}
 		now := g.State()
-		if now.MissingPrerequisites != "" && !now.IsOwner() {
-			info.Lacks[g.ID] = now.MissingPrerequisites
+		if now.MissingPrerequisites() != "" && !now.IsOwner() {
+			info.Lacks[g.ID] = now.MissingPrerequisites()
 		}
 		if s, ok := replication.StandbyStatus(&now); ok {
 			info.Standbys[g.ID] = s

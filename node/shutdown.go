@@ -80,7 +80,7 @@ func (n *Node) drainForShutdown(ctx context.Context, cause string) (api.Shutdown
 		var pending []*guest.Guest
 		for _, g := range n.guests.List() {
 			// No new starts are admitted, but wait for a start in progress.
-			_ = g.Await(ctx, func(s *state.State) bool { return !s.Starting })
+			_ = g.Await(ctx, func(s *state.State) bool { return !s.Starting() })
 			if g.IsOwner() && g.IsRunning() && !tried[g.ID] {
 				pending, tried[g.ID] = append(pending, g), true
 			}
@@ -123,7 +123,7 @@ func (n *Node) drainGuests(ctx context.Context, pending []*guest.Guest, refusal 
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
-			case g.State().Removed: // removed by the user
+			case g.State().Removed(): // removed by the user
 			case moved:
 				report.Moved = append(report.Moved, g.Name())
 			case err == nil:
@@ -181,11 +181,11 @@ func (n *Node) switchOverOrStop(ctx context.Context, g *guest.Guest, switchoverE
 	}
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
-	m := g.State().Machine
+	m := g.State().Machine()
 	if m == nil {
 		return !g.IsOwner(), "it has stopped", nil
 	}
-	g.Update(func(s *state.State) { s.PlannedStop = true }) // prevents a restart on this node
+	g.BeginShutdownStop() // prevents a restart on this node
 	timeout := service.DefaultStopTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, powerdownTimeout(time.Until(deadline), cmp.Or(n.config.ShutdownTimeout, defaultShutdownTimeout)))

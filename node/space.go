@@ -54,7 +54,7 @@ func (n *Node) watchSpace(ctx context.Context) {
 func (n *Node) diskDirectories() []string {
 	dirs := []string{n.config.StateDir}
 	for _, g := range n.guests.List() {
-		for _, d := range g.State().Local.DiskFiles() {
+		for _, d := range g.State().Local().DiskFiles() {
 			dirs = append(dirs, filepath.Dir(d.Path))
 		}
 	}

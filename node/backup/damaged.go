@@ -40,7 +40,7 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 // The wording of the event is fixed, because unlistedRemoval matches it.
 func removeDamagedBackup(ctx context.Context, b *Backups, target, key string, others []storedBackup) error {
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record.Filling; from != nil && !from.Whole && from.Key == key {
+		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Key == key {
 			return api.Errorf(api.Conflict, "%s is still streaming its disks from that backup", g.Name())
 		}
 	}

@@ -88,7 +88,7 @@ func (b *Backups) beginStreaming(ctx context.Context, uuid string, found storedB
 func (b *Backups) backupsInUse() map[string]bool {
 	ids := map[string]bool{}
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record.Filling; from != nil && !from.Whole {
+		if from := g.State().Record().Filling; from != nil && !from.Whole {
 			ids[from.Backup] = true
 		}
 	}

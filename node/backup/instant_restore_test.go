@@ -7,7 +7,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/snapshot/schedule"
 	"vmctl/vm"
 )
@@ -28,7 +28,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	}
 	g := b.Commands.Guests.New(vm.Spec{Name: "again", UUID: "again-uuid"})
 	b.Commands.Guests.Add(g)
-	g.Update(func(s *state.State) { s.Record.Filling = &records.InstantRestore{Place: "nas", Backup: ids[0]} })
+	statetest.Set(g, func(s *statetest.Fields) { s.Record.Filling = &records.InstantRestore{Place: "nas", Backup: ids[0]} })
 	prune := func() (removed []string) {
 		t.Helper()
 		work, err := b.PrunePlace(t.Context(), "nas", api.BackupPruneOptions{Keep: schedule.Policy{Last: 1}}, func(api.BackupWork) {})
@@ -44,7 +44,7 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again is still streaming its disks from there") {
 		t.Errorf("its place is removed: %v", err)
 	}
-	g.Update(func(s *state.State) { s.Record.Filling = nil })
+	statetest.Set(g, func(s *statetest.Fields) { s.Record.Filling = nil })
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[0] {
 		t.Errorf("afterwards removed are %q of %q", removed, ids)
 	}

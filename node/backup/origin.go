@@ -140,7 +140,7 @@ func (b *Backups) assignOrigins(ctx context.Context, list []storedBackup) error 
 		t.provenance = provenanceOf(t.Snapshot)
 		var created time.Time
 		if g := b.Commands.Guests.Get(t.VM); g != nil {
-			created = g.State().Record.Created
+			created = g.State().Record().Created
 		}
 		if t.foreign = !s.owns(*t, known[t.VM], created); !t.foreign {
 			continue

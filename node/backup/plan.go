@@ -64,7 +64,7 @@ func effectivePlan(plans []records.BackupPlan, g *guest.Guest) *records.BackupPl
 		return nil
 	}
 	adjusted := *plan
-	if created := g.State().Record.Created; created.After(adjusted.Since) {
+	if created := g.State().Record().Created; created.After(adjusted.Since) {
 		adjusted.Since = created
 	}
 	return &adjusted

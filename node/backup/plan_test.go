@@ -139,7 +139,7 @@ func TestUserGuestWithTestPrefix(t *testing.T) {
 		t.Error("it is not backed up")
 	}
 	b.removeStaleTestGuests(t.Context())
-	if b.Commands.Guests.Get(g.ID) == nil || g.State().Removed {
+	if b.Commands.Guests.Get(g.ID) == nil || g.State().Removed() {
 		t.Error("it was removed")
 	}
 }

@@ -31,11 +31,11 @@ var errReplicaNotApplicable = errors.New("the guest has no replica with its memo
 func (b *Backups) checkReplicaUsable(g *guest.Guest, o api.BackupOptions) error {
 	now := g.State()
 	switch {
-	case o.Quiesce, !now.Record.Spec.Protection.Resumes(), !now.IsRunning():
+	case o.Quiesce, !now.Record().Spec.Protection.Resumes(), !now.IsRunning():
 		return errReplicaNotApplicable
 	case !b.Commands.Core.IsPeerReachable():
 		return errors.New("the other node does not answer")
-	case now.Phase != state.Synced:
+	case now.Phase() != state.Synced:
 		return errors.New("its replica is not in sync")
 	}
 	return nil
@@ -53,7 +53,7 @@ func (b *Backups) takeOnPeer(ctx context.Context, g *guest.Guest, o api.BackupOp
 	}
 	created := work.Result
 	snap.Record = snapshot.Record{
-		ID: created.ID, VM: g.ID, Name: created.Name, Node: created.Node, Time: created.Time.Time, Before: g.State().Record.Snapshots, Spec: g.Spec(), Bytes: created.Bytes,
+		ID: created.ID, VM: g.ID, Name: created.Name, Node: created.Node, Time: created.Time.Time, Before: g.State().Record().Snapshots, Spec: g.Spec(), Bytes: created.Bytes,
 	}
 	return snap, g.UpdateRecord(func(r *records.Guest) { r.Snapshots = snap.Lineage() })
 }

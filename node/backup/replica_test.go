@@ -8,6 +8,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/lease"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -18,7 +19,7 @@ func TestReplicaBackupEligibility(t *testing.T) {
 	b.Commands.Core = lease.NewDriver(b.Commands.DB, slog.New(slog.DiscardHandler)) // has no peer contact
 	for level, notApplicable := range map[string]bool{vm.ProtectRestart: true, vm.ProtectFT: false} {
 		g := b.Commands.Guests.New(vm.Spec{Name: "web", UUID: "web", Protection: vm.Protection{Level: level}})
-		g.Update(func(s *state.State) { s.Machine = &state.Machine{} })
+		statetest.Set(g, func(s *statetest.Fields) { s.Machine = &state.Machine{} })
 		if err := b.checkReplicaUsable(g, api.BackupOptions{}); errors.Is(err, errReplicaNotApplicable) != notApplicable {
 			t.Errorf("%s: %v", level, err)
 		}

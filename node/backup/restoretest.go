@@ -219,7 +219,7 @@ func hasBooted(g *guest.Guest, marker string) bool {
 
 // hasGuestAgent reports whether the guest agent responds.
 func hasGuestAgent(g *guest.Guest) bool {
-	m := g.State().Machine
+	m := g.State().Machine()
 	return m != nil && m.Clock != nil && m.Clock.Status().Responding
 }
 

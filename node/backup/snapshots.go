@@ -93,7 +93,7 @@ func (s *Snapshots) view(list []storedSnapshot, snap storedSnapshot) api.Snapsho
 	}
 	if g := s.Commands.Guests.Get(snap.VM); g != nil {
 		now := g.State()
-		v.VM, v.Current = now.Record.Spec.Name, snapshot.Parent(snapshots, now.Record.Snapshots) == snap.ID
+		v.VM, v.Current = now.Record().Spec.Name, snapshot.Parent(snapshots, now.Record().Snapshots) == snap.ID
 	}
 	return v
 }

@@ -154,6 +154,6 @@ func (s *Snapshots) ResumeFromMemory(ctx context.Context, snap snapshot.Snapshot
 	if err := s.Commands.StartGuestWithin(ctx, g, false, timeout); err != nil {
 		return false, err
 	}
-	m := g.State().Machine
+	m := g.State().Machine()
 	return m != nil && m.Restored, nil
 }

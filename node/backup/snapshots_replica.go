@@ -48,7 +48,7 @@ func (s *Snapshots) storeReplicaView(ctx context.Context, g *guest.Guest, option
 	defer func() { err = errors.Join(err, replicaView.Close()) }()
 	t := snapshot.PutRequest{
 		Record: snapshot.Record{
-			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record.Snapshots,
+			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: g.State().Record().Snapshots,
 			Spec: spec, QEMU: s.QEMU, RunState: replicaView.RunState, Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 		},
 		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil }, // the replica's view reports its own invalidation

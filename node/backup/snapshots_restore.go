@@ -83,10 +83,10 @@ func (s *Snapshots) RestoreSnapshot(ctx context.Context, vmName, name string, op
 		if err := s.Commands.StartGuest(ctx, g, wanted); err != nil {
 			return work, err
 		}
-		m := g.State().Machine
+		m := g.State().Machine()
 		work.Resumed = m != nil && m.Restored
 	}
-	if g.State().Machine == nil { // a running guest cleans up in the background
+	if g.State().Machine() == nil { // a running guest cleans up in the background
 		g.Primary.Relocator.Sweep()
 	}
 	if resumes && !work.Resumed {

@@ -9,7 +9,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/state"
 )
 
 // RollBackAfterCrash resumes a crashed guest from its newest snapshot with memory. If before is not
@@ -20,13 +19,13 @@ func (s *Snapshots) RollBackAfterCrash(ctx context.Context, uuid string, before 
 	if g == nil {
 		return
 	}
-	name, err := s.rollbackSnapshot(ctx, uuid, g.State().Record.Snapshots, before)
+	name, err := s.rollbackSnapshot(ctx, uuid, g.State().Record().Snapshots, before)
 	if err == nil {
 		_, err = s.RestoreSnapshot(ctx, uuid, name, api.RestoreOptions{}, func(api.SnapshotWork) {})
 	}
 	if err != nil {
 		s.Commands.Journal.Record(events.Warning, "snapshot-booted", g.Name(), fmt.Sprintf("%s boots after its crash, because it cannot resume from a snapshot: %s", g.Name(), events.OneLine(err.Error())))
-		g.Update(func(s *state.State) { s.NoStartBefore = time.Time{} })
+		g.ClearStartDelay()
 	}
 }
 

@@ -160,7 +160,7 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 		return t, nil, err
 	}
 	t.Record = snapshot.Record{
-		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: now.Record.Snapshots,
+		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Commands.Node, Description: options.Description, Before: now.Record().Snapshots,
 		Spec: spec, QEMU: s.QEMU, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
 	}
 	for _, d := range sizes {
@@ -188,7 +188,7 @@ func (s *Snapshots) capture(ctx context.Context, g *guest.Guest, store *snapshot
 		s.Commands.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
 	}
 	if t.Changed = captured.ChangedExtents; m == nil {
-		t.Bases, t.Changed = append(t.Bases, now.Record.Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
+		t.Bases, t.Changed = append(t.Bases, now.Record().Snapshots...), func(ctx context.Context, disk int, earlier string) (repository.Extents, error) {
 			if changed, err := captured.ChangedExtents(ctx, disk, earlier); err == nil {
 				return changed, nil
 			}

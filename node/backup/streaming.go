@@ -82,7 +82,7 @@ func (b *Backups) RunStreaming(ctx context.Context) {
 	defer waitForShutdown(&jobs)
 	for ctx.Err() == nil {
 		for _, g := range b.Commands.Guests.List() {
-			if now := g.State(); now.Record.Filling == nil || !now.IsOwner() || now.Removed || !b.streams.begin(g.ID) {
+			if now := g.State(); now.Record().Filling == nil || !now.IsOwner() || now.Removed() || !b.streams.begin(g.ID) {
 				continue
 			}
 			jobs.Go(func() {
@@ -110,11 +110,11 @@ func (b *Backups) completeInstantRestore(ctx context.Context, g *guest.Guest) er
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer task.Start(ctx, func(ctx context.Context) {
-		if g.Await(ctx, func(s *state.State) bool { return s.Removed || !s.IsOwner() }) == nil {
+		if g.Await(ctx, func(s *state.State) bool { return s.Removed() || !s.IsOwner() }) == nil {
 			cancel(errNotOwner)
 		}
 	})()
-	from := *g.State().Record.Filling
+	from := *g.State().Record().Filling
 	if !from.Whole {
 		if err := b.serveFromBackup(ctx, g, from); err != nil {
 			return err
@@ -203,7 +203,7 @@ func (l *stalledDisks) update(disk, target string, cause error) {
 func (b *Backups) streamUntilDone(ctx context.Context, g *guest.Guest) error {
 	for {
 		var m *state.Machine
-		if err := g.Await(ctx, func(s *state.State) bool { m = s.Machine; return m != nil }); err != nil {
+		if err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil }); err != nil {
 			return err
 		}
 		err := streamDisks(ctx, g, m)
@@ -220,14 +220,14 @@ func (b *Backups) streamUntilDone(ctx context.Context, g *guest.Guest) error {
 // streamDisks streams the disks of a running guest one at a time, and publishes the progress.
 func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 	var before, totalSize int64
-	disks := g.State().Record.Filling.Disks
+	disks := g.State().Record().Filling.Disks
 	for _, d := range disks {
 		totalSize += d.Size
 	}
 	for i, d := range disks {
 		err := m.StreamDisk(ctx, i, func(done, total int64) {
 			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
-			g.UpdateQuietly(func(s *state.State) { s.StreamedFraction = (float64(before) + part) / float64(max(totalSize, 1)) })
+			g.SetStreamedFraction((float64(before) + part) / float64(max(totalSize, 1)))
 		})
 		if err != nil {
 			return err

@@ -160,7 +160,7 @@ func (b *Backups) RemovePlace(_ context.Context, name string) error {
 		return err
 	}
 	for _, g := range b.Commands.Guests.List() {
-		if from := g.State().Record.Filling; from != nil && !from.Whole && from.Place == name {
+		if from := g.State().Record().Filling; from != nil && !from.Whole && from.Place == name {
 			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", name, g.Name()).WithHint("`vmctl vm show %s` shows the progress.", g.Name())
 		}
 	}

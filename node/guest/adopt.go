@@ -36,8 +36,8 @@ func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 	st := g.State()
 	if err == nil && status.Standby {
 		err = errors.New("it is a standby from an earlier agent and never ran the guest")
-	} else if err == nil && status.Epoch != st.Epoch {
-		err = fmt.Errorf("it runs at epoch %d, but the guest is at epoch %d", status.Epoch, st.Epoch)
+	} else if err == nil && status.Epoch != st.Epoch() {
+		err = fmt.Errorf("it runs at epoch %d, but the guest is at epoch %d", status.Epoch, st.Epoch())
 	}
 	if err == nil && st.PendingRestore() != nil {
 		err = fmt.Errorf("the guest was being restored from snapshot %s", st.PendingRestore().Name)
@@ -45,8 +45,8 @@ func (g *Guest) adopt(ctx context.Context) (*state.Machine, error) {
 	if err != nil {
 		return nil, g.killUnadoptable(client, err)
 	}
-	if st.Local.Resuming != "" && st.Local.Epoch == status.Epoch {
-		return g.adoptInterruptedResume(ctx, client, status, st.Local.Resuming)
+	if st.Local().Resuming != "" && st.Local().Epoch == status.Epoch {
+		return g.adoptInterruptedResume(ctx, client, status, st.Local().Resuming)
 	}
 	m, err := g.adoptRunning(ctx, client, status)
 	if err != nil {
@@ -141,10 +141,10 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 // did not happen. The guard does not continue a guest that was paused for that purpose.
 func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine) error {
 	st := g.State()
-	if st.Local.Giving == 0 {
+	if st.Local().Giving == 0 {
 		return nil
 	}
-	if paused := st.Record.Paused; st.Local.Giving == m.Epoch && (paused == nil || !*paused) {
+	if paused := st.Record().Paused; st.Local().Giving == m.Epoch && (paused == nil || !*paused) {
 		if err := restoreRunState(ctx, m, string(vm.StateRunning)); err != nil {
 			return err
 		}
@@ -158,13 +158,13 @@ func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) er
 	for {
 		st, changed := g.Watch()
 		if st.HasLease() {
-			if err := client.Renew(ctx, epoch, st.Deadline); err == nil {
+			if err := client.Renew(ctx, epoch, st.Deadline()); err == nil {
 				return nil
 			} else if errors.Is(err, guard.ErrGone) {
 				return err
 			}
 		}
-		if st.Epoch != epoch || !st.IsOwner() {
+		if st.Epoch() != epoch || !st.IsOwner() {
 			return errYielded
 		}
 		select {

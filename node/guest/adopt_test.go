@@ -19,14 +19,14 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		g, client, monitor := newLeftoverGuest(t)
 		monitor.Return("query-status", map[string]any{"status": vm.StateRunning, "running": true})
 		m := mustAdopt(t, g, client)
-		if g.State().Protector == nil {
+		if g.State().Protector() == nil {
 			t.Fatal("its mirrors are not served")
 		}
 		g.markProbed = func() {}
 		role, yield := context.WithCancelCause(t.Context())
 		yield(errYielded)
 		g.supervise(role, m)
-		if g.State().Protector != nil {
+		if g.State().Protector() != nil {
 			t.Error("its protector is left")
 		}
 	})
@@ -48,7 +48,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		}
 		defer again.Close()
 		defer func() { _ = again.KillNow() }()
-		if g.State().Protector != nil {
+		if g.State().Protector() != nil {
 			t.Error("its protector is left")
 		}
 	})

@@ -20,8 +20,8 @@ func (a *Manager) ReplicaImages() (list []host.RAMCopy) {
 
 // replicaImageSize returns the bytes that the guest's replica memory image occupies on this host.
 func replicaImageSize(st state.State) int64 {
-	if !st.IsOwner() && st.Replica != nil {
-		return st.ImageSize
+	if !st.IsOwner() && st.Replica() != nil {
+		return st.ImageSize()
 	}
 	return 0
 }
@@ -49,8 +49,8 @@ func (a *Manager) reservedMemory(exceptID string) (reserved int64) {
 			continue
 		}
 		st := g.State()
-		size, allocated := int64(st.Record.Spec.MemoryFileSize()), st.ImageSize
-		replica := st.Replica != nil && !st.IsOwner() && !st.IsDormant() && st.Record.Spec.Protection.Resumes()
+		size, allocated := int64(st.Record().Spec.MemoryFileSize()), st.ImageSize()
+		replica := st.Replica() != nil && !st.IsOwner() && !st.IsDormant() && st.Record().Spec.Protection.Resumes()
 		if st.IsRunning() {
 			var err error
 			if allocated, err = memory.Allocated(g.Layout.RAM()); err != nil {

@@ -11,6 +11,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 	"vmctl/vm/host"
@@ -21,7 +22,7 @@ import (
 func TestIsInSync(t *testing.T) {
 	own := newTestGuest(t, "a")
 	for _, phase := range []state.Phase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
-		own.Update(func(s *state.State) { s.Phase = phase })
+		statetest.Set(own, func(s *statetest.Fields) { s.Phase = phase })
 		if inSync := own.IsInSync(t.Context()); inSync != (phase == state.Synced) {
 			t.Errorf("%s: %t", phase, inSync)
 		}
@@ -72,25 +73,25 @@ func TestImageLeavesSpaceForGuests(t *testing.T) {
 		Name: "a", Layout: func(id string) vm.Layout { return vm.NewLayout("/s", "/r", dir, id) }, Log: slog.New(slog.DiscardHandler),
 	}}
 	all, budget := NewManager(hostInfo), host.NewMemoryBudget(0)
-	add := func(id string, size vm.Size, level string, change func(*state.State)) *Guest {
+	add := func(id string, size vm.Size, level string, change func(*statetest.Fields)) *Guest {
 		g := New(hostInfo, id, records.Guest{Spec: vm.Spec{Name: id, Memory: size, Protection: vm.Protection{Level: level}}}, records.LocalState{})
 		g.Guest.SetOwner("b", 1)
-		g.Update(change)
+		statetest.Set(g, change)
 		all.Add(g)
 		return g
 	}
-	replica := func(s *state.State) { s.Replica = &checkpoint.Replica{} }
+	replica := func(s *statetest.Fields) { s.Replica = &checkpoint.Replica{} }
 	asked := add("asked", 100*vm.MiB, vm.ProtectResume, replica)
-	runs := add("runs", 50*vm.MiB, vm.ProtectNone, func(s *state.State) { s.Owner, s.Machine = "a", &state.Machine{} })
+	runs := add("runs", 50*vm.MiB, vm.ProtectNone, func(s *statetest.Fields) { s.Owner, s.Machine = "a", &state.Machine{} })
 	if err := os.MkdirAll(filepath.Dir(runs.Layout.RAM()), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(runs.Layout.RAM(), make([]byte, 10*vm.MiB), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	add("other", 30*vm.MiB, vm.ProtectResume, func(s *state.State) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*vm.MiB) })
+	add("other", 30*vm.MiB, vm.ProtectResume, func(s *statetest.Fields) { s.Replica, s.ImageSize = &checkpoint.Replica{}, int64(25*vm.MiB) })
 	add("disks", 1000*vm.MiB, vm.ProtectRestart, replica)
-	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *state.State) { s.Owner = "a" })
+	add("stopped", 1000*vm.MiB, vm.ProtectNone, func(s *statetest.Fields) { s.Owner = "a" })
 	if got, want := all.reservedMemory(asked.ID), int64((40+5)*vm.MiB); got != want {
 		t.Errorf("%d bytes are promised, want %d", got, want)
 	}

@@ -13,7 +13,7 @@ import (
 func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
 	st := g.State()
 	for i, d := range spec.CDROMs {
-		if old := st.Record.Spec.CDROMs; i < len(old) && old[i] == d {
+		if old := st.Record().Spec.CDROMs; i < len(old) && old[i] == d {
 			continue
 		}
 		if err := d.CopyTo(ctx, g.Layout.Boot()); err != nil {
@@ -23,8 +23,8 @@ func (g *Guest) LoadCDs(ctx context.Context, spec vm.Spec) error {
 		if err != nil {
 			return err
 		}
-		if st.Protector != nil {
-			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && g.State().Phase == state.Synced { // otherwise they are sent when replication reconnects
+		if st.Protector() != nil {
+			if err := g.Primary.SendBootFiles(ctx, spec); err != nil && g.State().Phase() == state.Synced { // otherwise they are sent when replication reconnects
 				return fmt.Errorf("copy the CD to the other node: %w", err)
 			}
 		}

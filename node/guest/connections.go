@@ -36,11 +36,11 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 // watchConnections tracks the TCP connections of a guest that may be resumed on the peer. It also
 // resets the connections that broke when the guest was resumed here.
 func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
-	resumable := func(s *state.State) bool { return s.Record.Spec.Protection.Resumes() }
+	resumable := func(s *state.State) bool { return s.Record().Spec.Protection.Resumes() }
 	for nics := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
 		stop := task.Start(ctx, m.Connections.Load().Run)
 		_ = g.Await(ctx, func(s *state.State) bool { // a new protector appears once the new NICs are plugged
-			return s.Protector != nil && !reflect.DeepEqual(nics, s.Record.Spec.NICs)
+			return s.Protector() != nil && !reflect.DeepEqual(nics, s.Record().Spec.NICs)
 		})
 		stop()
 		nics = g.Spec().NICs

@@ -8,7 +8,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/records"
-	"vmctl/node/state"
 	"vmctl/vm"
 )
 
@@ -31,7 +30,7 @@ type crashHandler struct{ *Guest }
 // rollBack fails, for example after a second crash within crashLoopWindow. lastAlive is the last
 // sign of life of a hung guest, and zero if the guest did not hang.
 func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
-	record := g.State().Record
+	record := g.State().Record()
 	switch record.Spec.Restart.OnCrash {
 	case vm.CrashResume:
 		from = "checkpoint"
@@ -53,13 +52,13 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 	if from == "checkpoint" {
 		err = g.resumeOnPeer(ctx, record.Spec)
 	} else {
-		g.Update(func(s *state.State) { s.NoStartBefore = now.Add(rollbackTimeout) })
+		g.DelayStartUntil(now.Add(rollbackTimeout))
 		g.host.RollBack(g.ID, lastAlive)
 	}
 	if err != nil {
 		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.Back = record.Back }))
 	}
-	g.Update(func(s *state.State) { s.Restarts = append(s.Restarts, now) })
+	g.CountRestart(now)
 	return from, nil
 }
 

@@ -58,7 +58,7 @@ func (f *diskFullHandler) onRunState(ctx context.Context, runState vm.RunState) 
 // being migrated.
 func (f *diskFullHandler) retryWrite(ctx context.Context) {
 	f.check = time.After(spaceCheckInterval)
-	record := f.State().Record
+	record := f.State().Record()
 	if record.Paused != nil && *record.Paused || record.Move != nil || time.Since(f.lastRetry) < f.backoff || !haveFreeSpace(diskDirs(f.Guest)) {
 		return
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/vm/qmp/qmptest"
 )
@@ -65,7 +65,7 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 			if err := os.MkdirAll(diskDirs(g.Guest)[0], 0o700); err != nil {
 				t.Fatal(err)
 			}
-			g.Update(func(s *state.State) { c.change(&s.Record) })
+			statetest.Set(g, func(s *statetest.Fields) { c.change(&s.Record) })
 			before := len(monitor.Calls("cont"))
 			full := diskFullHandler{Guest: g.Guest, machine: m}
 			full.retryWrite(t.Context())

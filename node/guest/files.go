@@ -53,7 +53,7 @@ func (g *Guest) removalFile(path, what string) model.RemovalFile {
 // preserveUserDisks protects the data of path= disks from deletion and returns the preserved files.
 func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	st := g.State()
-	if !slices.ContainsFunc(st.Record.Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
+	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d vm.Disk) bool { return d.Path != "" }) {
 		return nil, nil
 	}
 	// Sweep and clear Unused first. It may list a file that must be preserved, or the half-written
@@ -67,9 +67,9 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	if err := g.ReinstateUserFiles(); err != nil {
 		return nil, err
 	}
-	local := st.Local
+	local := st.Local()
 	current := st.IsOwner() || local.Left == nil && (local.Epoch != 0 || !local.Replica && len(local.Moved) > 0)
-	for _, d := range st.Record.Spec.Disks {
+	for _, d := range st.Record().Spec.Disks {
 		if d.Path == "" {
 			continue
 		}

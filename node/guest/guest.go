@@ -90,13 +90,13 @@ func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	defer g.Secondary.StopStandby("the agent stops")
 	g.markProbed = sync.OnceFunc(func() {
 		close(g.probed)
-		g.Update(func(s *state.State) { s.Probed = true })
+		g.FinishProbe()
 	})
 	defer g.markProbed()
 	for ctx.Err() == nil {
 		st := g.State()
 		switch {
-		case st.Removed:
+		case st.Lifecycle() == state.Removed:
 			g.clean(ctx, onRemoved)
 			return
 		case st.IsOwner():
@@ -114,7 +114,7 @@ func (g *Guest) roleContext(ctx context.Context, owner bool) (context.Context, f
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		err := g.Await(roleCtx, func(s *state.State) bool { return s.Removed || s.IsOwner() != owner })
+		err := g.Await(roleCtx, func(s *state.State) bool { return s.Removed() || s.IsOwner() != owner })
 		if err == nil {
 			cancel(errYielded)
 		}
@@ -127,7 +127,7 @@ func (g *Guest) runAsPeer(ctx context.Context) {
 	roleCtx, endRole := g.roleContext(ctx, false)
 	defer endRole()
 	reason := fmt.Sprintf("node %s owns the guest now", g.OwnerName())
-	if g.State().Owner == "" {
+	if g.State().Owner() == "" {
 		reason = "this node is not known to own the guest"
 	}
 	if g.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
@@ -139,12 +139,6 @@ func (g *Guest) runAsPeer(ctx context.Context) {
 
 // Cleaned returns a channel that is closed when the cleanup of a removed guest has finished.
 func (g *Guest) Cleaned() <-chan struct{} { return g.cleaned }
-
-// MarkRemoved starts the local cleanup of a guest that its owner has removed.
-func (g *Guest) MarkRemoved() { g.Update(func(s *state.State) { s.Removed = true }) }
-
-// Leave drops a guest of a cluster that this node has left. The guest's files are not deleted.
-func (g *Guest) Leave() { g.Update(func(s *state.State) { s.Removed, s.LeftCluster = true, true }) }
 
 // Request sends a request about this guest to the lease core and waits for the reply.
 func (g *Guest) Request(ctx context.Context, newEvent func(id uint64, guest ha.GuestID) ha.Event) error {

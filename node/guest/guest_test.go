@@ -67,7 +67,7 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 		},
 	}
 	st := fixture.State()
-	g := New(host, statetest.ID, st.Record, st.Local)
+	g := New(host, statetest.ID, st.Record(), st.Local())
 	g.Guest.SetOwner(owner, 1)
 	return &testGuest{g, desk, planner}
 }
@@ -83,7 +83,7 @@ func newLeftoverGuest(t *testing.T) (*testGuest, *guard.Client, *qmptest.Server)
 	g := newTestGuest(t, "a")
 	g.Layout = vm.Layout{State: path(""), Runtime: path(""), RAMFile: path("ram")}
 	g.Guest.SetOwner("a", 3)
-	g.Update(func(s *state.State) {
+	statetest.Set(g, func(s *statetest.Fields) {
 		s.Record.Spec.Disks, s.Record.Spec.Protection.Level = []vm.Disk{{Name: "d"}}, vm.ProtectRestart
 		s.Local.Sizes = []records.DiskSize{{Name: "d", Size: 1 << 20}}
 	})

@@ -55,9 +55,9 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 	var detector hangDetector
 	task.Every(ctx, hangCheckInterval, func() {
 		st := g.State()
-		timeout := st.Record.Spec.Restart.SilenceTimeout()
+		timeout := st.Record().Spec.Restart.SilenceTimeout()
 		// A guest that waits for streamed disk blocks or post-copy pages would look hung.
-		if timeout == 0 || st.Record.Filling != nil || st.Local.Arriving != nil {
+		if timeout == 0 || st.Record().Filling != nil || st.Local().Arriving != nil {
 			detector = hangDetector{}
 			return
 		}

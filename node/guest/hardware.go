@@ -81,7 +81,7 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 // ApplySpec adapts the guest's running machine, or its replica, to a spec that is about to be
 // stored.
 func ApplySpec(ctx context.Context, g *Guest, old, spec vm.Spec) (err error) {
-	switch m := g.State().Machine; {
+	switch m := g.State().Machine(); {
 	case m != nil && records.HardwareDiffers(old, spec):
 		err = g.Primary.Hotplug(ctx, m, spec)
 	case m != nil && old.Limits != spec.Limits:

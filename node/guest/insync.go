@@ -13,8 +13,8 @@ import (
 // the owner and the peer.
 func (g *Guest) IsInSync(ctx context.Context) bool {
 	st := g.State()
-	if owned := st.IsOwner(); owned || st.Record.Spec.Protection.Level == vm.ProtectNone {
-		return owned && st.Phase == state.Synced
+	if owned := st.IsOwner(); owned || st.Record().Spec.Protection.Level == vm.ProtectNone {
+		return owned && st.Phase() == state.Synced
 	}
 	inSync := false
 	err := g.host.Core.Inspect(ctx, func(c *ha.Core) {

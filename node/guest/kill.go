@@ -6,5 +6,5 @@ import "context"
 // OpLock, which is held by the command that waits for the shutdown.
 func KillIfStopping(ctx context.Context, g *Guest) bool {
 	st := g.State()
-	return st.IsRunning() && !st.ShouldRun() && st.Machine.Kill(ctx) == nil
+	return st.IsRunning() && !st.ShouldRun() && st.Machine().Kill(ctx) == nil
 }

@@ -35,8 +35,8 @@ func (a *Manager) WriteLabels(membership Membership) {
 // has changed. A guest without a directory has no label.
 func (g *Guest) WriteLabel(membership Membership) error {
 	return g.WithStoreLock(func(s state.State) error {
-		inputs := labelInputs{membership, s.Record.Epoch, s.Record.Version, s.Local.Epoch, s.Local.Replica, fmt.Sprint(s.Local.Moved, s.Local.UserFiles)}
-		if s.Removed || inputs == g.lastLabel {
+		inputs := labelInputs{membership, s.Record().Epoch, s.Record().Version, s.Local().Epoch, s.Local().Replica, fmt.Sprint(s.Local().Moved, s.Local().UserFiles)}
+		if s.Removed() || inputs == g.lastLabel {
 			return nil
 		}
 		if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
@@ -55,7 +55,7 @@ func (g *Guest) WriteLabel(membership Membership) error {
 
 func (g *Guest) labelOf(s state.State, membership Membership) records.Label {
 	return records.Label{
-		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.Local.Replica, Epoch: s.Local.Epoch, Spec: s.Record.Spec,
-		Moved: s.Local.Moved, UserFiles: s.Local.UserFiles, Filling: s.Record.Filling,
+		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer, Replica: s.Local().Replica, Epoch: s.Local().Epoch, Spec: s.Record().Spec,
+		Moved: s.Local().Moved, UserFiles: s.Local().UserFiles, Filling: s.Record().Filling,
 	}
 }

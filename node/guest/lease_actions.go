@@ -2,7 +2,6 @@ package guest
 
 import (
 	"vmctl/ha"
-	"vmctl/node/state"
 )
 
 // The methods in this file forward the lease core's actions to the guests; see lease.Guests.
@@ -51,14 +50,14 @@ func (a *Manager) ConfirmReplicaState(id ha.GuestID, epoch uint64, attached bool
 // Settled records that a second voter has acknowledged the latest change of a guest's lease record.
 func (a *Manager) Settled(settled ha.Settled) {
 	if g := a.Get(string(settled.Guest)); g != nil {
-		g.Update(func(s *state.State) { s.Settled++ })
+		g.CountSettled()
 	}
 }
 
 // Explain stores the lease core's explanation of its latest decision about a guest.
 func (a *Manager) Explain(note ha.Note) {
 	if g := a.Get(string(note.Guest)); g != nil {
-		g.Update(func(s *state.State) { s.Verdict = note })
+		g.SetVerdict(note)
 	}
 }
 

@@ -23,7 +23,7 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) {
 		task.Sleep(ctx, time.Second/5)
 	}
 	defer g.OpLock.Unlock()
-	record := g.State().Record
+	record := g.State().Record()
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.SetLevel{ID: id, Guest: guest, Level: ha.Level(record.Spec.Protection.Level)}
 	})
@@ -40,6 +40,6 @@ func (g *Guest) leaseRecordDiffers(ctx context.Context) bool {
 	if ctx.Err() != nil || g.host.Core.Inspect(ctx, func(c *ha.Core) { leases = c.StatusOf(ha.GuestID(g.ID)).Guests }) != nil || len(leases) == 0 {
 		return false
 	}
-	lease, record := leases[0], g.State().Record
+	lease, record := leases[0], g.State().Record()
 	return lease.Level != ha.Level(record.Spec.Protection.Level) || record.Run && !lease.Run
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"vmctl/ha"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 )
 
 func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
@@ -14,7 +14,7 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newTestGuest(t, "a")
-			g.Update(func(s *state.State) { s.Record.Run = true })
+			statetest.Set(g, func(s *statetest.Fields) { s.Record.Run = true })
 			err := g.Request(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
 				interrupted.Guest = guest
 				return ha.AddGuest{ID: id, Record: interrupted}

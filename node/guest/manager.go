@@ -147,7 +147,7 @@ func (a *Manager) drop(g *Guest) {
 func (a *Manager) pendingRemoval(id string) *Guest {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if g := a.byID[id]; g != nil && g.State().Removed {
+	if g := a.byID[id]; g != nil && g.State().Removed() {
 		return g
 	}
 	return a.cleaning[id]

@@ -23,7 +23,7 @@ const alarmStart = "guest-failed"
 // waitForFailoverState waits until the outcome for an open replica is known. The lease core reports
 // ownership shortly before it reports the failover.
 func waitForFailoverState(ctx context.Context, g *state.Guest) error {
-	return g.Await(ctx, func(s *state.State) bool { return s.Replica == nil || s.Failover != nil || s.Deadline != 0 })
+	return g.Await(ctx, func(s *state.State) bool { return s.Replica() == nil || s.Failover() != nil || s.Deadline() != 0 })
 }
 
 // runAsOwner is the role of the node that owns the guest. It keeps the guest in the desired state.
@@ -43,7 +43,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 	for roleCtx.Err() == nil {
 		m, err := g.bringUp(roleCtx)
 		if err != nil {
-			g.Update(func(s *state.State) { s.Starting = false })
+			g.AbortStart()
 			if roleCtx.Err() != nil || errors.Is(err, errYielded) {
 				return
 			}
@@ -111,24 +111,24 @@ func (g *Guest) resumeMode() replication.StartMode {
 func (g *Guest) waitForStartPermission(ctx context.Context) (failover *ha.TakeOver, err error) {
 	for {
 		st, changed := g.Watch()
-		if failover = st.Failover; failover != nil && failover.Epoch != st.Epoch {
+		if failover = st.Failover(); failover != nil && failover.Epoch != st.Epoch() {
 			failover = nil
 		}
-		if st.Arm != 0 { // no QEMU process here could outlive a deadline
-			g.ClearArm(st.Arm)
-			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.Arm})
+		if st.Arm() != 0 { // no QEMU process here could outlive a deadline
+			g.ClearArm(st.Arm())
+			g.host.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: st.Arm()})
 		}
 		if failover != nil {
 			if err := g.storeDesiredState(*failover); err != nil {
 				return nil, err
 			}
 		}
-		wait := time.Until(st.NoStartBefore)
+		wait := time.Until(st.NoStartBefore())
 		switch {
-		case !g.hasLease() || wait > 0 || g.host.IsShuttingDown() || st.MigratingOffline:
+		case !g.hasLease() || wait > 0 || g.host.IsShuttingDown() || st.MigratingOffline():
 		case failover != nil && !st.ShouldRun():
 			return failover, nil
-		case st.ShouldRun() && st.Plan != nil && g.beginStart(st.Plan):
+		case st.ShouldRun() && st.Plan() != nil && g.beginStart(st.Plan()):
 			return failover, nil
 		}
 		if wait <= 0 {
@@ -157,15 +157,11 @@ func (g *Guest) hasLease() bool {
 	return st.HasLease()
 }
 
-// beginStart makes plan the current attempt and reports whether it did. It refuses if the plan was
-// withdrawn, the guest should no longer run, or an offline migration is in progress. From now on a
-// stop request waits for the start to finish.
+// beginStart makes plan the current attempt and reports whether it did.
 func (g *Guest) beginStart(plan *scheduler.Start) (begun bool) {
-	g.Update(func(s *state.State) {
-		if begun = s.Plan == plan && s.ShouldRun() && !s.MigratingOffline; begun {
-			s.Plan, g.attempt, s.Starting = nil, plan, true
-		}
-	})
+	if begun = g.BeginStart(plan); begun {
+		g.attempt = plan
+	}
 	return begun
 }
 
@@ -173,7 +169,7 @@ func (g *Guest) beginStart(plan *scheduler.Start) (begun bool) {
 // which moves the record to the new epoch. Later requests on the former owner, made without
 // knowledge of this epoch, must not affect the guest here.
 func (g *Guest) storeDesiredState(failover ha.TakeOver) error {
-	if g.State().Record.Epoch >= failover.Epoch {
+	if g.State().Record().Epoch >= failover.Epoch {
 		return nil
 	}
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = failover.Run }); err != nil {
@@ -195,14 +191,14 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 		return m, err
 	}
 	st := g.State()
-	epoch := st.Epoch
+	epoch := st.Epoch()
 	if err := g.UpdateLocal(func(p *records.LocalState) { p.Epoch, p.Left, p.Arriving = epoch, nil, nil }); err != nil {
 		return nil, err
 	}
 	if err := g.clearPaused(); err != nil {
 		return nil, err
 	}
-	m, err := g.host.Runner.Start(ctx, g.Guest, epoch, vm.Options{Replica: st.Local.Replica})
+	m, err := g.host.Runner.Start(ctx, g.Guest, epoch, vm.Options{Replica: st.Local().Replica})
 	if err != nil {
 		return nil, err
 	}
@@ -222,7 +218,7 @@ func (g *Guest) handleStartError(err error) {
 		// A missing host resource is not the fault of the guest or its checkpoint. Wait for the
 		// resource, and do not count the attempt.
 		g.host.Alarms.Set(alarmStart, name, true, err.Error())
-		g.Update(func(s *state.State) { s.Failure, s.NoStartBefore = err.Error(), time.Now().Add(time.Second) })
+		g.FailAndDelayStart(err.Error(), time.Second)
 		g.host.Planner.Submit(scheduler.Exited{ID: ha.GuestID(g.ID)})
 		return
 	case attempt != nil && attempt.How == scheduler.Resume: // the planner falls back to a boot
@@ -231,13 +227,10 @@ func (g *Guest) handleStartError(err error) {
 	}
 	g.host.Journal.Record(events.Warning, "start-failed", name, err.Error())
 	g.host.Alarms.Set(alarmStart, name, true, err.Error())
-	g.Update(func(s *state.State) {
-		s.Failure = err.Error()
-		if attempt == nil {
-			s.NoStartBefore = time.Now().Add(5 * time.Second)
-		}
-	})
-	if attempt != nil {
-		g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
+	if attempt == nil {
+		g.FailAndDelayStart(err.Error(), 5*time.Second)
+		return
 	}
+	g.Fail(err.Error())
+	g.host.Planner.Submit(scheduler.StartFailed{ID: attempt.ID, How: attempt.How, Reason: err.Error()})
 }

@@ -11,7 +11,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
-	"vmctl/node/state"
 	"vmctl/snapshot/checkpoint"
 	"vmctl/vm"
 )
@@ -47,11 +46,11 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		g.handleStartError(c.err)
 		failed := time.Now()
 		held := g.State()
-		if waits := held.NoStartBefore.After(began); waits != c.waits || held.NoStartBefore.After(failed.Add(2*time.Second)) {
-			t.Errorf("%s: it is held back until %v after", c.name, held.NoStartBefore.Sub(began))
+		if waits := held.NoStartBefore().After(began); waits != c.waits || held.NoStartBefore().After(failed.Add(2*time.Second)) {
+			t.Errorf("%s: it is held back until %v after", c.name, held.NoStartBefore().Sub(began))
 		}
-		if c.waits && held.Failure != c.err.Error() {
-			t.Errorf("%s: people are told %q", c.name, held.Failure)
+		if c.waits && held.Failure() != c.err.Error() {
+			t.Errorf("%s: people are told %q", c.name, held.Failure())
 		}
 		var second *scheduler.Start
 		for _, event := range g.planned.events {
@@ -90,11 +89,11 @@ func TestOwnerWaitsForFailoverState(t *testing.T) {
 	outcomes := map[string]func(*testGuest){
 		"a takeover": func(g *testGuest) { g.TakeOver(ha.TakeOver{Epoch: 2, Deadline: 1}) },
 		"a lease":    func(g *testGuest) { g.Renew(ha.Renew{Epoch: 2, Deadline: 1}) },
-		"no replica": func(g *testGuest) { g.Update(func(s *state.State) { s.Replica = nil }) },
+		"no replica": func(g *testGuest) { g.SetReplica(nil) },
 	}
 	for name, apply := range outcomes {
 		g := newTestGuest(t, "b")
-		g.Update(func(s *state.State) { s.Replica = &checkpoint.Replica{} })
+		g.SetReplica(&checkpoint.Replica{})
 		g.Guest.SetOwner("a", 2)
 		if waitForFailoverState(canceled, g.Guest.Guest) == nil {
 			t.Errorf("%s: not waited for", name)

@@ -14,7 +14,7 @@ import (
 
 // clearPaused removes the pause request from the guest record.
 func (g *Guest) clearPaused() error {
-	if g.State().Record.Paused == nil {
+	if g.State().Record().Paused == nil {
 		return nil
 	}
 	return g.UpdateRecord(func(r *records.Guest) { r.Paused = nil })
@@ -35,7 +35,7 @@ func (g *Guest) reconcileRunState(ctx context.Context, m *state.Machine) error {
 		}
 		return m.Continue(ctx)
 	}
-	if paused := g.State().Record.Paused; paused == nil || !*paused {
+	if paused := g.State().Record().Paused; paused == nil || !*paused {
 		return nil
 	}
 	if runState, err := m.RunState(ctx); err != nil || runState != vm.StateRunning {

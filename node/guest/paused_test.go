@@ -3,7 +3,7 @@ package guest
 import (
 	"testing"
 
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
 )
@@ -17,12 +17,12 @@ func TestPauseThatWasNotCarriedOut(t *testing.T) {
 			t.Parallel()
 			g, client, monitor := newLeftoverGuest(t)
 			yes := true
-			g.Update(func(s *state.State) { s.Record.Paused = &yes })
+			statetest.Set(g, func(s *statetest.Fields) { s.Record.Paused = &yes })
 			monitor.Handle("query-status", func(*qmptest.Call) (any, error) {
 				return map[string]any{"status": runState, "running": runState == string(vm.StateRunning)}, nil
 			})
 			mustAdopt(t, g, client)
-			if got := g.State().Record.Paused; (got != nil) != stays {
+			if got := g.State().Record().Paused; (got != nil) != stays {
 				t.Errorf("the word stays: %v, want %v", got != nil, stays)
 			}
 		})

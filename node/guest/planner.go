@@ -12,7 +12,6 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/lease"
 	"vmctl/node/records"
-	"vmctl/node/state"
 	"vmctl/vm/guard"
 )
 
@@ -127,11 +126,7 @@ func (p *StartPlanner) execute(ctx context.Context, action scheduler.Action) {
 	switch a := action.(type) {
 	case scheduler.Start:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
-			g.Update(func(s *state.State) {
-				if s.Epoch == a.Epoch && s.IsOwner() {
-					s.Plan = &a
-				}
-			})
+			g.PermitStart(a)
 		}
 	case scheduler.PersistGaveUp:
 		if g := p.Guests.Get(string(a.ID)); g != nil {
@@ -196,8 +191,8 @@ func (p *StartPlanner) observe(ctx context.Context) {
 		p.Exchange.Trigger()
 	}
 	for _, g := range p.Guests.List() {
-		if text := guestAlarms[g.Name()]; g.State().Alarm != text {
-			g.Update(func(s *state.State) { s.Alarm = text })
+		if text := guestAlarms[g.Name()]; g.State().Alarm() != text {
+			g.SetAlarm(text)
 		}
 	}
 	// The peer's state goes first, because a queued failover is a consequence of it.

@@ -15,7 +15,7 @@ import (
 func plannerObserver(planner Planner, id string) func(*state.State) {
 	var lastSent scheduler.Guest
 	return func(s *state.State) {
-		if s.Removed {
+		if s.Removed() {
 			return
 		}
 		if view := plannerView(id, s); !reflect.DeepEqual(view, lastSent) {
@@ -27,13 +27,13 @@ func plannerObserver(planner Planner, id string) func(*state.State) {
 
 // plannerView converts a guest's state to the planner's view of it.
 func plannerView(id string, s *state.State) scheduler.Guest {
-	spec, failingOver := s.Record.Spec, s.Failover != nil && s.Failover.Epoch == s.Epoch && s.IsOwner()
+	spec, failingOver := s.Record().Spec, s.Failover() != nil && s.Failover().Epoch == s.Epoch() && s.IsOwner()
 	return scheduler.Guest{
 		ID: ha.GuestID(id), Name: spec.Name, Policy: policyOf(spec), Home: spec.Recovery.Home, Run: s.ShouldRun(),
-		Mine: s.IsOwner(), Epoch: s.Epoch, Covered: spec.Protection.Level != vm.ProtectNone,
-		Taking: failingOver, Resumable: failingOver && s.Failover.Level != ha.LevelRestart && !s.MemoryLost,
-		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.Probed || s.Deadline == 0 && s.Failover == nil), GaveUp: s.Local.GaveUp,
-		Synced: s.Phase == state.Synced && spec.Protection.Resumes(), Alarm: s.Alarm,
+		Mine: s.IsOwner(), Epoch: s.Epoch(), Covered: spec.Protection.Level != vm.ProtectNone,
+		Taking: failingOver, Resumable: failingOver && s.Failover().Level != ha.LevelRestart && !s.MemoryLost(),
+		Running: s.IsRunning(), Looking: s.IsOwner() && (!s.Probed() || s.Deadline() == 0 && s.Failover() == nil), GaveUp: s.Local().GaveUp,
+		Synced: s.Phase() == state.Synced && spec.Protection.Resumes(), Alarm: s.Alarm(),
 	}
 }
 

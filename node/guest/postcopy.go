@@ -27,13 +27,13 @@ func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Pha
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()
-	m := st.Machine
+	m := st.Machine()
 	switch {
 	case m == nil:
 		return errors.New("it does not run")
 	case g.host.CheckPeerAccepts() != nil:
 		return g.host.CheckPeerAccepts()
-	case st.Phase != state.Synced:
+	case st.Phase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
 	err := g.Primary.SwitchOverPostCopy(ctx, m, replication.SwitchoverHooks{

@@ -46,7 +46,7 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	onRemoved(g)
 	g.host.Planner.Submit(scheduler.GuestRemoved{ID: ha.GuestID(g.ID)})
 	g.host.Alarms.ClearGuest(g.Name())
-	if g.State().LeftCluster {
+	if g.State().LeftCluster() {
 		g.reportOrphanedFiles()
 		return
 	}
@@ -80,7 +80,7 @@ func (g *Guest) reportOrphanedFiles() {
 		g.Log.Warn("cannot record the guest's owner in its directory label", "error", err)
 	}
 	files := []string{g.Layout.State}
-	for _, d := range g.State().Local.DiskFiles() {
+	for _, d := range g.State().Local().DiskFiles() {
 		files = append(files, d.Path)
 	}
 	g.host.Journal.Record(events.Warning, "guest-left", g.Name(), fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them", g.Name(), g.OwnerName(), strings.Join(files, ", ")))

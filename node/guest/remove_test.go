@@ -7,6 +7,7 @@ import (
 
 	"vmctl/ha/scheduler"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 )
 
 // TestNoPlannerEventsAfterRemoval checks that a guest's removal is the last event that the planner
@@ -16,7 +17,7 @@ func TestNoPlannerEventsAfterRemoval(t *testing.T) {
 	g := newTestGuest(t, "a")
 	g.MarkRemoved()
 	g.reconcile(t.Context(), func(*Guest) {})
-	g.Update(func(s *state.State) { s.Alarm = "one that was about it" })
+	g.SetAlarm("one that was about it")
 	if last := g.planned.events[len(g.planned.events)-1]; last != (scheduler.GuestRemoved{ID: "11111111-2222-4333-8444-555555555555"}) {
 		t.Errorf("the last word is %+v", last)
 	}
@@ -27,7 +28,7 @@ func TestNoPlannerEventsAfterRemoval(t *testing.T) {
 func TestRemovalEndsOwnerRole(t *testing.T) {
 	t.Parallel()
 	g := newTestGuest(t, "a")
-	g.Update(func(s *state.State) { s.Machine = &state.Machine{} })
+	statetest.Set(g, func(s *statetest.Fields) { s.Machine = &state.Machine{} })
 	role, end := g.roleContext(t.Context(), true)
 	defer end()
 	g.MarkRemoved()

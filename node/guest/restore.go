@@ -28,7 +28,7 @@ func (g Restorer) startPending(ctx context.Context) (*state.Machine, error) {
 	st := g.State()
 	restore := st.PendingRestore()
 	if restore == nil {
-		if st.Local.Restore != nil { // obsolete: another node has run the guest since
+		if st.Local().Restore != nil { // obsolete: another node has run the guest since
 			return nil, g.UpdateLocal(func(p *records.LocalState) { p.Restore = nil })
 		}
 		return nil, nil
@@ -56,7 +56,7 @@ func (g Restorer) startPending(ctx context.Context) (*state.Machine, error) {
 // applyDisks installs the snapshot's spec and disks in the stopped guest. It is idempotent. For a
 // snapshot without memory, this completes the restore.
 func (g Restorer) applyDisks(restore records.Restore) error {
-	epoch := g.State().Epoch
+	epoch := g.State().Epoch()
 	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
 	}
@@ -82,7 +82,7 @@ func (g Restorer) applyDisks(restore records.Restore) error {
 // may be the old ones, or a mixture of old and new ones, under the snapshot's spec.
 func (g Restorer) finishInterrupted() error {
 	st := g.State()
-	if restore := st.PendingRestore(); restore != nil && !st.PlannedStop && !st.ShouldRun() {
+	if restore := st.PendingRestore(); restore != nil && !st.PlannedStop() && !st.ShouldRun() {
 		return g.applyDisks(*restore)
 	}
 	return nil
@@ -160,8 +160,8 @@ const retainTimeout = 10 * time.Second
 // snapshot with memory, its memory file and taps are retained briefly for reuse.
 func sweep(g *Guest) {
 	st := g.State()
-	restore, protected := st.PendingRestore(), st.Record.Spec.Protection.Level != vm.ProtectNone
-	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record.Spec) {
+	restore, protected := st.PendingRestore(), st.Record().Spec.Protection.Level != vm.ProtectNone
+	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
 		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
 		g.host.Runner.RemoveReplicationFiles(g.Guest)
 		if err := removeIfExists(g.Layout.GuardConfig()); err != nil { // otherwise adopt would look for a guard
@@ -191,8 +191,8 @@ func removeIfExists(path string) error {
 // this node. A running guest is killed first. A stopped guest stays stopped if the snapshot has no
 // memory.
 func (g Restorer) From(ctx context.Context, restore records.Restore) error {
-	g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = true, time.Now().Add(StartTimeout) })
-	defer g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = false, time.Time{} })
+	g.BeginPlannedStop(StartTimeout)
+	defer g.EndPlannedStop(true)
 	m, err := g.WaitForStart(ctx)
 	if err != nil {
 		return err
@@ -205,23 +205,23 @@ func (g Restorer) From(ctx context.Context, restore records.Restore) error {
 		}
 	}
 	checkOwner := func(st state.State) error {
-		if !st.IsOwner() || st.Removed {
+		if !st.IsOwner() || st.Removed() {
 			return fmt.Errorf("node %s owns the guest now", st.OwnerName())
 		}
-		restore.Epoch = st.Epoch
+		restore.Epoch = st.Epoch()
 		return nil
 	}
 	if err := g.UpdateLocalIf(checkOwner, func(p *records.LocalState) { p.Restore = &restore }); err != nil {
 		return err
 	}
 	if m == nil {
-		m = g.State().Machine
+		m = g.State().Machine()
 	}
 	if m != nil {
 		if err := m.Kill(context.WithoutCancel(ctx)); err != nil {
 			return err
 		}
-		if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.HandlingExit }); err != nil {
+		if err := g.Await(ctx, func(s *state.State) bool { return s.Machine() != m && !s.HandlingExit() }); err != nil {
 			return err
 		}
 	}
@@ -250,7 +250,7 @@ func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Mach
 	}
 	var captured time.Time
 	wasRunning, savedState := false, string(vm.StatePaused)
-	m, err := g.host.Runner.StartFrom(ctx, g.Guest.Guest, st.Epoch, run.SavedState{
+	m, err := g.host.Runner.StartFrom(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
 		RAM: ram, ShouldRun: func() bool { return wasRunning }, CapturedAt: func() time.Time { return captured },
 		Fill: func(ctx context.Context) (devices []byte, err error) {
 			if wasRunning, captured, devices, err = g.readMemory(ctx, from, file, live); wasRunning {
@@ -265,7 +265,7 @@ func (g Restorer) resume(ctx context.Context, from records.Restore) (*state.Mach
 				g.UpdateLocal(func(p *records.LocalState) { p.Restore, p.Resuming = nil, savedState }),
 			)
 		},
-	}, vm.Options{Replica: st.Local.Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
+	}, vm.Options{Replica: st.Local().Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, errors.Join(err, removeIfExists(ram))
 	}

@@ -23,7 +23,7 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	g.retainedAt = time.Time{} // any retained memory file and taps have been consumed
 	m.Clock = g.newClockSyncer(m)
 	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
-	g.Update(func(s *state.State) { s.Machine, s.Plan, s.Failure, s.Starting = m, nil, "", false })
+	g.FinishStart(m)
 	g.markProbed()
 	g.host.Alarms.Set(alarmStart, g.Name(), false, "")
 	tasksCtx, cancel := context.WithCancel(ctx)
@@ -59,24 +59,24 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	if exited {
 		g.Primary.RecordExit(exit)
 	}
-	g.Update(func(s *state.State) { s.Machine, s.Phase, s.HandlingExit = nil, state.Unreplicated, exited })
+	g.ReleaseMachine(exited)
 	if exited {
 		sweep(g)
 		if !g.handleLostMemory(m) {
 			g.handleExit(ctx, m, exit, time.Since(began))
 		}
-		g.Update(func(s *state.State) { s.HandlingExit = false })
+		g.FinishExit()
 	}
 }
 
 // confirmAdoptedFailover reports a pending failover of an adopted guest to the lease core as
 // complete. The agent that performed the failover may have died before that was stored.
 func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
-	pending := func(s *state.State) bool { return s.Failover != nil && s.Failover.Epoch == m.Epoch }
+	pending := func(s *state.State) bool { return s.Failover() != nil && s.Failover().Epoch == m.Epoch }
 	if !m.Adopted || g.Await(ctx, pending) != nil {
 		return
 	}
-	g.Update(func(s *state.State) { s.Failover = nil })
+	g.FinishFailover()
 	g.host.Core.Submit(ha.TakenOver{Guest: ha.GuestID(g.ID), Epoch: m.Epoch})
 }
 
@@ -85,25 +85,25 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	var plannerEvent scheduler.Event = scheduler.Exited{ID: ha.GuestID(g.ID)}
 	defer func() { g.host.Planner.Submit(plannerEvent) }()
 	st := g.State()
-	name, record := st.Record.Spec.Name, g.host.Journal.Record
+	name, record := st.Record().Spec.Name, g.host.Journal.Record
 	switch {
 	case !st.IsOwner():
 		severity := events.Warning
-		if st.Local.Left != nil { // a planned switchover
+		if st.Local().Left != nil { // a planned switchover
 			severity = events.Info
 		}
-		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner))
+		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner()))
 		return
-	case st.PlannedStop:
+	case st.PlannedStop():
 		return
-	case !st.Record.Run:
+	case !st.Record().Run:
 		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))
 		return
 	}
 	if exit.Reason == vm.ExitIsolated {
 		reason := fmt.Sprintf("%s was stopped on this node because its lease ended (isolation: stop); it boots when it has a lease again", name)
 		record(events.Warning, "guest-isolated", name, reason)
-		g.Update(func(s *state.State) { s.Failure = reason })
+		g.Fail(reason)
 		return
 	}
 	if a := g.attempt; a != nil && isFailure(exit) && a.IsFailedStart(uptime, scheduler.DefaultTiming()) {
@@ -112,7 +112,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		plannerEvent = scheduler.StartFailed{ID: a.ID, How: a.How, Reason: reason}
 		return
 	}
-	restart, delay, reason := vm.DecideRestart(st.Record.Spec.Restart, st.Restarts, time.Now(), exit.Reason)
+	restart, delay, reason := vm.DecideRestart(st.Record().Spec.Restart, st.Restarts(), time.Now(), exit.Reason)
 	if restart && exit.Reason.IsCrash() {
 		from, err := (crashHandler{g}).rollBack(ctx, m.LastAlive)
 		if from != "" && err == nil {
@@ -125,10 +125,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 	}
 	if restart {
 		record(events.Warning, "guest-restart", name, fmt.Sprintf("%s stopped (%s) and starts again in %s: %s", name, exit, delay.Round(time.Millisecond), reason))
-		g.Update(func(s *state.State) {
-			s.Restarts = append(s.Restarts, time.Now())
-			s.NoStartBefore = time.Now().Add(delay)
-		})
+		g.ScheduleRestart(delay)
 		return
 	}
 	severity := events.Alarm
@@ -136,7 +133,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		severity = events.Info
 	}
 	record(severity, "guest-ended", name, fmt.Sprintf("%s stopped (%s) and stays stopped: %s", name, exit, reason))
-	g.Update(func(s *state.State) { s.Failure = reason })
+	g.Fail(reason)
 	if err := g.SetRun(context.WithoutCancel(ctx), false); err != nil {
 		g.Log.Error("cannot store that the guest has stopped", "error", err)
 	}
@@ -168,14 +165,14 @@ func (g *Guest) SetRun(ctx context.Context, run bool) error {
 		return err
 	}
 	g.clearStartAlarm() // a stopped guest is not expected to start
-	if before.Record.Run == run {
+	if before.Record().Run == run {
 		return nil
 	}
 	// Until a second voter knows of the stop, a failover would restart the guest. The stop remains
 	// in effect even if no voter answers.
 	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
 	defer cancel()
-	if g.Await(confirmCtx, func(s *state.State) bool { return s.Settled != before.Settled }) != nil {
+	if g.Await(confirmCtx, func(s *state.State) bool { return s.Settled() != before.Settled() }) != nil {
 		g.Log.Warn("neither the peer nor the witness has confirmed that the guest must stay stopped")
 	}
 	return nil

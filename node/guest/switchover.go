@@ -32,7 +32,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()
-	m, protection := st.Machine, st.Record.Spec.Protection
+	m, protection := st.Machine(), st.Record().Spec.Protection
 	switch {
 	case protection.Level == vm.ProtectNone:
 		return errors.New("it is not protected, so the peer has no copy of it")
@@ -40,7 +40,7 @@ func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate
 		return errors.New("it does not run")
 	case g.host.CheckPeerAccepts() != nil: // last known state; a drain queries the peer itself
 		return g.host.CheckPeerAccepts()
-	case st.Phase != state.Synced:
+	case st.Phase() != state.Synced:
 		return errors.New("its replica is not complete")
 	}
 	began := time.Now()
@@ -83,7 +83,7 @@ func (g *Guest) TransferStopped(ctx context.Context) error {
 	}
 	// Nothing writes to the disks. Record that they are released before the transfer, because this
 	// host may fail as soon as the peer owns them.
-	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.Local.Epoch})
+	g.Primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.Local().Epoch})
 	err := g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 	if err != nil && g.IsOwner() {
 		return errors.Join(err, g.Primary.ClearSwitchover())
@@ -92,7 +92,7 @@ func (g *Guest) TransferStopped(ctx context.Context) error {
 }
 
 func (g *Guest) switchOverLive(ctx context.Context, m *state.Machine, onPhase func(migrate.Phase)) error {
-	protector := g.State().Protector
+	protector := g.State().Protector()
 	if protector == nil {
 		return errors.New("its protection is being changed")
 	}
@@ -120,7 +120,7 @@ func (g *Guest) waitForStop(ctx context.Context) error {
 // switchOverCold shuts the guest down and then transfers it. The desired state remains "running",
 // so the peer boots the guest. A start delay prevents a restart on this node in the meantime.
 func (g *Guest) switchOverCold(ctx context.Context, m *state.Machine) error {
-	g.Update(func(s *state.State) { s.PlannedStop, s.NoStartBefore = true, time.Now().Add(switchoverTimeout) })
+	g.BeginPlannedStop(switchoverTimeout)
 	ended, err := m.Shutdown(ctx, switchoverTimeout/2)
 	if err == nil && ended.WasForced() {
 		g.host.Journal.Record(events.Warning, "guest-stopped-hard", g.Name(), g.Name()+" did not shut down for the switchover and was killed")
@@ -132,11 +132,6 @@ func (g *Guest) switchOverCold(ctx context.Context, m *state.Machine) error {
 		g.Log.Info("the guest is stopped for the switchover", "ended", ended)
 		err = g.TransferOwnership(ctx, records.SwitchoverPoint{Epoch: m.Epoch}, func() {})
 	}
-	g.Update(func(s *state.State) {
-		s.PlannedStop = false
-		if err != nil { // let the guest restart here
-			s.NoStartBefore = time.Time{}
-		}
-	})
+	g.EndPlannedStop(err != nil) // after a failure, let the guest restart here
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -21,7 +22,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	g := newTestGuest(t, "a")
-	g.Update(func(s *state.State) {
+	statetest.Set(g, func(s *statetest.Fields) {
 		s.Probed, s.Record.Run = true, true
 		s.Record.Spec.Disks = []vm.Disk{{Name: "d0", Path: disk, Format: vm.FormatRaw}}
 	})
@@ -50,17 +51,17 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 func TestTransferStopped(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		started func(*state.State)
+		started func(*statetest.Fields)
 		refused bool
 	}{
-		"off":     {func(*state.State) {}, false},
-		"wanted":  {func(s *state.State) { s.Record.Run = true }, true},
-		"starts":  {func(s *state.State) { s.Starting = true }, true},
-		"running": {func(s *state.State) { s.Machine = &state.Machine{} }, true},
+		"off":     {func(*statetest.Fields) {}, false},
+		"wanted":  {func(s *statetest.Fields) { s.Record.Run = true }, true},
+		"starts":  {func(s *statetest.Fields) { s.Starting = true }, true},
+		"running": {func(s *statetest.Fields) { s.Machine = &state.Machine{} }, true},
 	} {
 		g := newTestGuest(t, "a")
-		g.Update(func(s *state.State) { s.Probed = true })
-		g.Update(c.started)
+		g.FinishProbe()
+		statetest.Set(g, c.started)
 		err := g.TransferStopped(t.Context())
 		if refused := err != nil && err.Error() == "it is being started"; refused != c.refused {
 			t.Errorf("%s: %v", name, err)

@@ -13,7 +13,7 @@ const StartTimeout = time.Minute
 
 // WaitForExitHandling waits until the agent has decided what follows an exit of QEMU.
 func (g *Guest) WaitForExitHandling(ctx context.Context) error {
-	return g.Await(ctx, func(s *state.State) bool { return !s.HandlingExit })
+	return g.Await(ctx, func(s *state.State) bool { return !s.HandlingExit() })
 }
 
 // WaitForStart waits for a start in progress to finish, because a stop request does not cancel such
@@ -21,7 +21,7 @@ func (g *Guest) WaitForExitHandling(ctx context.Context) error {
 func (g *Guest) WaitForStart(ctx context.Context) (m *state.Machine, err error) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, StartTimeout)
 	defer cancel()
-	err = g.Await(timeoutCtx, func(s *state.State) bool { m = s.Machine; return m != nil || !s.MayBeStarting() })
+	err = g.Await(timeoutCtx, func(s *state.State) bool { m = s.Machine(); return m != nil || !s.MayBeStarting() })
 	if err != nil && ctx.Err() == nil {
 		return nil, model.Errorf(model.Failed, "%s is still starting after %v", g.Name(), StartTimeout).WithHint("Try again.")
 	}

@@ -8,6 +8,7 @@ import (
 	"vmctl/ha/scheduler"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -20,11 +21,11 @@ func TestStopDuringStart(t *testing.T) {
 				host := &Host{Planner: &fakePlanner{}, State: state.Host{Layout: func(string) vm.Layout { return vm.Layout{} }, Log: slog.New(slog.DiscardHandler)}}
 				g := New(host, "u", records.Guest{Run: true}, records.LocalState{})
 				plan := &scheduler.Start{}
-				g.Update(func(s *state.State) { s.Plan = plan })
+				statetest.Set(g, func(s *statetest.Fields) { s.Plan = plan })
 				if !g.beginStart(plan) {
 					t.Fatal("an allowed start does not begin")
 				}
-				g.Update(func(s *state.State) { s.Record.Run = false }) // the stop request
+				statetest.Set(g, func(s *statetest.Fields) { s.Record.Run = false }) // the stop request
 				got, done := (*state.Machine)(nil), make(chan struct{})
 				go func() {
 					defer close(done)
@@ -33,11 +34,11 @@ func TestStopDuringStart(t *testing.T) {
 						t.Error(err)
 					}
 				}()
-				for _, step := range []func(*state.State){
-					func(s *state.State) { s.Probed = true }, // no leftover process was found
-					func(s *state.State) { s.Failure = "not yet" },
+				for _, step := range []func(*statetest.Fields){
+					func(s *statetest.Fields) { s.Probed = true }, // no leftover process was found
+					func(s *statetest.Fields) { s.Failure = "not yet" },
 				} {
-					g.Update(step)
+					statetest.Set(g, step)
 					synctest.Wait()
 					select {
 					case <-done:
@@ -45,12 +46,12 @@ func TestStopDuringStart(t *testing.T) {
 					default:
 					}
 				}
-				g.Update(func(s *state.State) { s.Machine, s.Starting = started, false })
+				statetest.Set(g, func(s *statetest.Fields) { s.Machine, s.Starting = started, false })
 				<-done
 				if got != started {
 					t.Errorf("got %v, want %v", got, started)
 				}
-				g.Update(func(s *state.State) { s.Machine, s.Plan = nil, plan })
+				statetest.Set(g, func(s *statetest.Fields) { s.Machine, s.Plan = nil, plan })
 				if g.beginStart(plan) {
 					t.Error("a start that was allowed before the stop begins after it")
 				}

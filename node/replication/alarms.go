@@ -65,7 +65,7 @@ func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, 
 
 // setFailing publishes why the resync keeps failing, so that callers waiting for it can give up.
 func (s *Primary) setFailing(reason string) {
-	s.guest.Update(func(s *state.State) { s.ResyncFailure = reason })
+	s.guest.SetResyncFailure(reason)
 }
 
 // Check interval and thresholds of the checkpoint-late alarm.
@@ -79,7 +79,7 @@ const (
 // overdue.
 func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	task.Every(ctx, checkpointWatchInterval, func() {
-		age, late := checkpointLateness(s.guest.State().Phase == state.Synced, p.Last().Time, s.interval(), time.Now())
+		age, late := checkpointLateness(s.guest.State().Phase() == state.Synced, p.Last().Time, s.interval(), time.Now())
 		s.host.Alarms.Set(alarmCheckpoint, s.guest.Name(), late,
 			fmt.Sprintf("the newest checkpoint of %s on the peer was %s old: a failover would lose that much work", s.guest.Name(), age.Round(time.Second)))
 	})
@@ -143,8 +143,8 @@ func (s *Primary) WatchRPO(ctx context.Context) {
 	var watch rpoWatch
 	for ctx.Err() == nil {
 		now, name := s.guest.State(), s.guest.Name()
-		if protection := now.Record.Spec.Protection; protection.Resumes() {
-			rpo, limit := RPO(now.Protector), s.host.RPOLimit(name, protection.Interval())
+		if protection := now.Record().Spec.Protection; protection.Resumes() {
+			rpo, limit := RPO(now.Protector()), s.host.RPOLimit(name, protection.Interval())
 			on := watch.step(time.Now(), rpo, limit)
 			s.host.Alarms.Set(alarmRPO, name, on, watch.text(name, limit))
 		} else {

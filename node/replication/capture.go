@@ -96,7 +96,7 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 			take.Spool.Baseline = last
 		}
 	}
-	if p := s.guest.State().Protector; p != nil && p.HasCheckpoints() { // the protector numbers the guest's pauses
+	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // the protector numbers the guest's pauses
 		capture.Capture, err = p.Capture(ctx, take, withMemory)
 		return capture, err
 	}
@@ -222,7 +222,7 @@ func (i *Capture) Commit(ctx context.Context) error {
 		return err
 	}
 	i.capturer.primary.delayExit(ctx, i.machine)
-	if p := i.capturer.guest.State().Protector; p != nil {
+	if p := i.capturer.guest.State().Protector(); p != nil {
 		p.ShareChanges()
 	}
 	return errors.Join(err, i.machine.DiskViews().DropBitmaps(ctx, func(id string) bool { return id != i.id }))

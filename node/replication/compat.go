@@ -75,13 +75,13 @@ func (t *CompatChecker) store(key compatKey, verdict records.CompatResult) (chan
 func (s *Primary) WatchCompat(ctx context.Context) {
 	name := s.guest.Name()
 	defer s.clearAlarms(alarmIncompatible)
-	s.guest.Update(func(s *state.State) { s.CompatCheck = model.Trial{State: model.TrialUnknown} })
+	s.guest.SetCompatCheck(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
-	waitAfterResume(ctx, s.guest.State().Machine)
+	waitAfterResume(ctx, s.guest.State().Machine())
 	for ctx.Err() == nil {
 		result, wait := model.Trial{State: model.TrialUnknown}, compatCheckInterval
 		shape := vm.HardwareShape(s.guest.Spec())
-		level, wasSynced := s.level(), s.guest.State().Phase == state.Synced
+		level, wasSynced := s.level(), s.guest.State().Phase() == state.Synced
 		if (vm.Protection{Level: level}).Resumes() {
 			verdict, err := s.runCompatCheck(ctx)
 			switch {
@@ -99,8 +99,8 @@ func (s *Primary) WatchCompat(ctx context.Context) {
 		s.reportCompat(name, result)
 		waitCtx, cancel := context.WithTimeout(ctx, wait)
 		_ = s.guest.Await(waitCtx, func(now *state.State) bool {
-			peerIsBack := result.Reason != "" && !wasSynced && now.Phase == state.Synced // the unreachable peer is back
-			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareShape(now.Record.Spec))
+			peerIsBack := result.Reason != "" && !wasSynced && now.Phase() == state.Synced // the unreachable peer is back
+			return now.ProtectionLevel() != level || peerIsBack || !reflect.DeepEqual(shape, vm.HardwareShape(now.Record().Spec))
 		})
 		cancel()
 	}
@@ -124,11 +124,11 @@ func (s *Primary) CheckCompat(ctx context.Context) (model.Trial, error) {
 // builds and not on the link.
 func (s *Primary) reportCompat(name string, result model.Trial) {
 	now := s.guest.State()
-	noAnswer := result.State == model.TrialUnknown && now.Record.Spec.Protection.Resumes()
-	if noAnswer && now.CompatCheck.State != model.TrialUnknown {
+	noAnswer := result.State == model.TrialUnknown && now.Record().Spec.Protection.Resumes()
+	if noAnswer && now.CompatCheck().State != model.TrialUnknown {
 		return
 	}
-	s.guest.Update(func(s *state.State) { s.CompatCheck = result })
+	s.guest.SetCompatCheck(result)
 	if noAnswer {
 		return
 	}
@@ -147,7 +147,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatRes
 	if err := s.host.Peer.Info().CheckSupports(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
-	record := s.guest.State().Record
+	record := s.guest.State().Record()
 	t, shape := s.host.Compat, vm.HardwareShape(record.Spec)
 	select {
 	case t.checking <- struct{}{}:

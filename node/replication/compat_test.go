@@ -8,7 +8,6 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/node/state"
 )
 
 // TestVerdictAppliesOnlyToItsKey checks that a cached verdict is not used for other hardware or
@@ -64,7 +63,7 @@ func TestCompatAlarmDoesNotFlap(t *testing.T) {
 	d.Want(t, "refused", raised, []string{"web/state-would-not-loadon"})
 	s.reportCompat("web", unknown)
 	d.Want(t, "the peer is away", raised, nil)
-	s.test.Update(func(s *state.State) { s.CompatCheck = model.Trial{State: model.TrialUnknown} })
+	s.test.SetCompatCheck(model.Trial{State: model.TrialUnknown})
 	s.reportCompat("web", unknown)
 	d.Want(t, "another agent, and the peer is away", raised, nil)
 

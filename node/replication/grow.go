@@ -60,12 +60,12 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		}
 		return
 	}
-	if s.guest.State().Protector != nil && !slices.Equal(s.disks, sizes) {
+	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, sizes) {
 		// A previous agent died after stopping the mirrors, so the adopted protector still has the
 		// old disk sizes.
 		s.CloseProtector()
 	}
-	mirrored := s.guest.State().Protector != nil
+	mirrored := s.guest.State().Protector() != nil
 	for i, d := range spec.Disks {
 		specSize, actualSize := int64(d.Size), sizes[i].Size
 		switch {
@@ -102,7 +102,7 @@ func queryDiskSizes(ctx context.Context, m *state.Machine) ([]records.DiskSize, 
 func (s *Primary) DiskSizes(ctx context.Context) ([]records.DiskSize, error) {
 	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
-	if m := s.guest.State().Machine; m != nil {
+	if m := s.guest.State().Machine(); m != nil {
 		return queryDiskSizes(ctx, m)
 	}
 	var sizes []records.DiskSize
@@ -126,6 +126,6 @@ func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) err
 		return err
 	}
 	defer conn.Close()
-	_, err = openStream(ctx, conn, records.OpenRequest{Epoch: s.guest.State().Epoch, Disks: sizes, Grow: true})
+	_, err = openStream(ctx, conn, records.OpenRequest{Epoch: s.guest.State().Epoch(), Disks: sizes, Grow: true})
 	return err
 }

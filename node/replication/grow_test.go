@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/guard"
@@ -44,7 +45,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 	t.Helper()
 	s := &resizableGuest{testPrimary: newTestPrimary(t)}
 	s.test.SetDisks(disks...)
-	s.guest.Update(func(s *state.State) {
+	statetest.Set(s.guest, func(s *statetest.Fields) {
 		s.Detached, s.Deadline, s.Record.Spec.Protection.Level = true, 1<<62, vm.ProtectNone
 	})
 	if err := os.MkdirAll(s.guest.Layout.Disks(), 0o700); err != nil {
@@ -88,7 +89,7 @@ func newResizableGuest(t *testing.T, disks ...vm.Disk) *resizableGuest {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.m.Machine.Close() })
-	s.guest.Update(func(now *state.State) { now.Machine = s.m })
+	statetest.Set(s.guest, func(now *statetest.Fields) { now.Machine = s.m })
 	return s
 }
 
@@ -158,7 +159,7 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 // replica is marked outdated.
 func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
-	s.guest.Update(func(s *state.State) { s.Detached = false }) // and no lease core answers
+	statetest.Set(s.guest, func(s *statetest.Fields) { s.Detached = false }) // and no lease core answers
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {

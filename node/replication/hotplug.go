@@ -52,7 +52,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) err
 // completeHotplug adds the devices that a previous agent did not get to add to an adopted guest. A
 // guest in that state has no mirrors.
 func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
-	if m == nil || !m.Adopted || s.guest.State().Protector != nil {
+	if m == nil || !m.Adopted || s.guest.State().Protector() != nil {
 		return
 	}
 	machine := s.guest.Pluggable(m)

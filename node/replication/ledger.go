@@ -27,7 +27,7 @@ func (s *Primary) RecordExit(exit vm.Exit) {
 // while no agent was running, so an open run counts as unclean.
 func (s *Primary) RecordUnobservedExit() {
 	s.endRun(false)
-	if s.guest.State().Failover != nil {
+	if s.guest.State().Failover() != nil {
 		return
 	}
 	if err := s.guest.Ledger().SealPromoted(); err != nil { // covers a promoted replica that failed to start
@@ -89,7 +89,7 @@ func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 	}
 	s.Capturer.pauseMu.Lock()
 	defer s.Capturer.pauseMu.Unlock()
-	if s.guest.State().Protector == nil {
+	if s.guest.State().Protector() == nil {
 		err := checkpoint.AbsorbBitmaps(ctx, s.diskTracking(m), s.guest.Ledger())
 		if s.guest.Ledger().SetExact(err == nil); err != nil {
 			s.guest.Log.Warn("the next snapshot reads the disks completely", "error", err)
@@ -109,7 +109,7 @@ func (s *Primary) hasShutDown(ctx context.Context, m *state.Machine) bool {
 // be taken. If the guest is running, the caller must hold pauseMu.
 func (s *Capturer) trackChanges(ctx context.Context, m *state.Machine, id string) {
 	diskLedger := s.guest.Ledger()
-	if m != nil && s.guest.State().Protector == nil && s.primary.level() == vm.ProtectNone {
+	if m != nil && s.guest.State().Protector() == nil && s.primary.level() == vm.ProtectNone {
 		if err := checkpoint.AbsorbBitmaps(ctx, s.primary.diskTracking(m), diskLedger); err != nil {
 			s.guest.Log.Info("the changed blocks since this snapshot are not stored", "error", err)
 			return

@@ -17,7 +17,7 @@ const (
 
 // stopMirror marks the replica outdated and stops the mirrors of a guest that keeps running.
 func (s *Primary) stopMirror(ctx context.Context) error {
-	protector := s.guest.State().Protector
+	protector := s.guest.State().Protector()
 	if protector == nil {
 		return nil
 	}

@@ -32,8 +32,8 @@ func (s *Primary) SyncOffline(ctx context.Context, progress func(mirror.State)) 
 	}
 	// Even the disks of a guest that never ran are an owner's disks and must not be mistaken for a
 	// replica.
-	if now := s.guest.State(); now.Local.Epoch == 0 {
-		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Epoch = now.Epoch }); err != nil {
+	if now := s.guest.State(); now.Local().Epoch == 0 {
+		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Epoch = now.Epoch() }); err != nil {
 			return err
 		}
 	}
@@ -60,7 +60,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 	finish := sync.OnceFunc(func() { close(done); cancel() })
 	var copier *mirror.Replicator
 	options := mirror.Options{
-		Guest: s.guest.ID, Epoch: s.guest.State().Epoch, Outdated: true, Degrade: s.markOutdated,
+		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, Degrade: s.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
 		InSync: func(ctx context.Context) error {
 			copier.AwaitGeneration(ctx) // otherwise migrating back needs a full resync
@@ -125,7 +125,7 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 		return err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenRequest{Epoch: now.Epoch, Disks: sizes, From: now.Local.From, Spec: now.Record.Revision()})
+	answer, err := openStream(ctx, conn, records.OpenRequest{Epoch: now.Epoch(), Disks: sizes, From: now.Local().From, Spec: now.Record().Revision()})
 	if err != nil {
 		return err
 	}

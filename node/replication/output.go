@@ -107,7 +107,7 @@ func (o *OutputBuffer) Release(n uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	// The peer cannot fail over to an outdated replica, so a later checkpoint releases the output.
-	if o.gate == nil || o.Strict() && !o.primary.guest.State().Attached {
+	if o.gate == nil || o.Strict() && !o.primary.guest.State().Attached() {
 		return
 	}
 	o.gate.Release(n)

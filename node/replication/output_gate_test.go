@@ -12,6 +12,7 @@ import (
 
 	"vmctl/node/run/runtest"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/guard"
@@ -52,7 +53,7 @@ func newGatedGuest(t *testing.T) *gatedGuest {
 	server.Return("qom-list", []any{})
 	server.Return("chardev-add", nil)
 	server.Return("object-add", nil)
-	g.guest.Update(func(s *state.State) { s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}} })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}} })
 	g.setProtection(vm.ProtectFT, vm.DegradedRun)
 	platform := vm.NewPlatform("", nil, slog.New(slog.DiscardHandler))
 	platform.Dial = func(ctx context.Context, _ string) (vm.Monitor, error) { return qmp.Dial(ctx, server.Path(), nil) }
@@ -81,7 +82,7 @@ func (g *gatedGuest) listen(path string) net.Listener {
 }
 
 func (g *gatedGuest) setProtection(level, degraded string) {
-	g.guest.Update(func(s *state.State) { s.Record.Spec.Protection = vm.Protection{Level: level, Degraded: degraded} })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.Record.Spec.Protection = vm.Protection{Level: level, Degraded: degraded} })
 }
 
 func (g *gatedGuest) start() {
@@ -139,7 +140,7 @@ func TestHeldOnlyOncePeerCoversOutput(t *testing.T) {
 	check("a newer one is on its way", false)
 	g.Output.Release(2)
 	check("the peer has it", true)
-	g.guest.Update(func(s *state.State) { s.Detached = true })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = true })
 	g.Output.onReplicaOutdated(1)
 	check("the peer is gone", false)
 	g.Output.Mark(3)
@@ -156,7 +157,7 @@ func TestHeldOnlyOncePeerCoversOutput(t *testing.T) {
 // the resync to end.
 func TestDegradedModeAppliesImmediately(t *testing.T) {
 	g := newGatedGuest(t)
-	g.guest.Update(func(s *state.State) { s.Detached = true })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = true })
 	g.startAndAwaitGate()
 	g.setProtection(vm.ProtectFT, vm.DegradedHold)
 	g.waitUntil("nothing leaves", func() bool { return !g.Output.isOpen() })
@@ -169,7 +170,7 @@ func TestDegradedModeAppliesImmediately(t *testing.T) {
 func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 	g := newGatedGuest(t)
 	g.setProtection(vm.ProtectResume, vm.DegradedHold)
-	g.guest.Update(func(s *state.State) { s.MeasuringFT, s.Detached = true, true })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.MeasuringFT, s.Detached = true, true })
 	if g.startAndAwaitGate(); !g.Output.isOpen() {
 		t.Error("the guest is silent without its peer")
 	}
@@ -180,9 +181,9 @@ func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 func TestDegradedHoldClosesOpenGate(t *testing.T) {
 	g := newGatedGuest(t)
 	g.setProtection(vm.ProtectRestart, "")
-	g.guest.Update(func(s *state.State) { s.Detached = true })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = true })
 	g.Output.onReplicaOutdated(1)
-	g.guest.Update(func(s *state.State) { s.Detached = false })
+	statetest.Set(g.guest, func(s *statetest.Fields) { s.Detached = false })
 	g.setProtection(vm.ProtectFT, vm.DegradedHold)
 	if g.startAndAwaitGate(); g.Output.isOpen() {
 		t.Error("what the guest sends leaves")
@@ -222,7 +223,7 @@ func TestDegradedHoldBlocksUntilInSync(t *testing.T) {
 	_, err = io.WriteString(out, "\x00\x00\x00\x06\x00\x00\x00\x00answer")
 	g.must(err)
 	for n, inSync := range []bool{false, true} {
-		g.guest.Update(func(s *state.State) { s.Attached = inSync })
+		statetest.Set(g.guest, func(s *statetest.Fields) { s.Attached = inSync })
 		g.Output.Mark(uint64(n + 1))
 		g.Output.Release(uint64(n + 1))
 		if waited, _ := g.Output.currentGate().Delay(); (waited > 0) != inSync {

@@ -30,7 +30,7 @@ type SwitchoverHooks struct {
 // SwitchOverPostCopy transfers the running guest to the peer, which resumes it immediately. The
 // guest's memory stays on this node until the peer has pulled it.
 func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hooks SwitchoverHooks) (err error) {
-	protector := s.guest.State().Protector
+	protector := s.guest.State().Protector()
 	if protector == nil {
 		return errors.New("its protection is being changed")
 	}

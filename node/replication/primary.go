@@ -113,7 +113,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		s.delayExit(ctx, m)
 		s.reconcileDiskSizes(ctx, m)
 		level := s.level()
-		if s.guest.State().Protector != nil && (s.mode != replicationMode(level) || level == vm.ProtectNone) {
+		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == vm.ProtectNone) {
 			// The level changed during adoption, or the previous agent was killed before it had
 			// stopped the mirrors. stopMirror reports its own failure.
 			_ = s.stopMirror(ctx)
@@ -135,8 +135,8 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		}
 		stopErr := ctx.Err()
 		if stopErr == nil {
-			if s.guest.State().Phase == state.Synced { // a migration must not rely on mirrors that are being stopped
-				s.guest.Update(func(s *state.State) { s.Phase, s.Reason = state.Outdated, "its protection is being changed" })
+			if s.guest.State().Phase() == state.Synced { // a migration must not rely on mirrors that are being stopped
+				s.guest.MarkOutdated("its protection is being changed")
 			}
 			s.reportPendingReconfig()
 			stopErr = s.stopMirror(ctx)
@@ -174,8 +174,8 @@ func (s *Primary) level() string {
 // runUnprotected marks the guest as unreplicated, resumes it if a previous agent left it paused,
 // and blocks until ctx is canceled.
 func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
-	s.guest.Update(func(s *state.State) { s.Phase, s.Reason = state.Unreplicated, "" })
-	if len(s.guest.State().Local.Sizes) > 0 && ctx.Err() == nil { // the next agent need not look for mirrors
+	s.guest.MarkUnreplicated()
+	if len(s.guest.State().Local().Sizes) > 0 && ctx.Err() == nil { // the next agent need not look for mirrors
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the guest has no disk mirrors", "error", err)
 		}
@@ -191,11 +191,11 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 // CloseProtector closes the protector that serves the mirrors, if there is one. Call it only when
 // QEMU has exited, is being left to the next agent, or has no mirrors any more.
 func (s *Primary) CloseProtector() {
-	protector := s.guest.State().Protector
+	protector := s.guest.State().Protector()
 	if protector == nil {
 		return
 	}
-	s.guest.Update(func(s *state.State) { s.Protector = nil })
+	s.guest.SetProtector(nil)
 	s.onReplicaRepaired(nil)
 	s.quiesced = protector.Quiesced()
 	if err := protector.Close(); err != nil {
@@ -271,7 +271,7 @@ func (s *Primary) onReplicationLost(err error) {
 		reason = events.OneLine(err.Error())
 	}
 	before := s.setStopReason(reason)
-	s.guest.Update(func(s *state.State) { s.Phase, s.Reason = state.Outdated, reason })
+	s.guest.MarkOutdated(reason)
 	if withoutNumbers(before) != withoutNumbers(reason) {
 		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to the peer has stopped: "+reason)
 	}
@@ -297,11 +297,7 @@ func (s *Primary) lastStopReason() string {
 // they explain why the replica is outdated.
 func (s *Primary) beginAttempt(phase state.Phase) {
 	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable()
-	s.guest.Update(func(s *state.State) {
-		if s.Phase = phase; reachable && s.Reason == stopReason {
-			s.Reason = ""
-		}
-	})
+	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
 }
 
 // waitBeforeRetry waits for delay. It returns true early if an unreachable peer becomes reachable.
@@ -369,7 +365,7 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 		return nil, mirror.PeerInfo{}, err
 	}
 	now := s.guest.State()
-	answer, err := openStream(ctx, conn, records.OpenRequest{Epoch: m.Epoch, Disks: s.disks, From: now.Local.From, Spec: now.Record.Revision()})
+	answer, err := openStream(ctx, conn, records.OpenRequest{Epoch: m.Epoch, Disks: s.disks, From: now.Local().From, Spec: now.Record().Revision()})
 	if err != nil {
 		return nil, mirror.PeerInfo{}, err
 	}
@@ -386,7 +382,7 @@ func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.In
 type Pacer struct{ guest *state.Guest }
 
 func (p Pacer) current() checkpoint.MigrationPace {
-	if pace := p.guest.State().Pace; pace != nil {
+	if pace := p.guest.State().Pace(); pace != nil {
 		return *pace
 	}
 	return checkpoint.MigrationPace{}
@@ -394,13 +390,7 @@ func (p Pacer) current() checkpoint.MigrationPace {
 
 // Change modifies the pace of the guest's migration. It does nothing if no migration is running.
 func (p Pacer) Change(change func(*checkpoint.MigrationPace)) {
-	p.guest.Update(func(s *state.State) {
-		if s.Pace != nil {
-			pace := *s.Pace
-			change(&pace)
-			s.Pace = &pace
-		}
-	})
+	p.guest.ChangePace(change)
 }
 
 // diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
@@ -420,16 +410,16 @@ func (s *Primary) ListenForMirrors(m *state.Machine) error {
 		return err
 	}
 	now := s.guest.State()
-	if m.PostCopy != nil || len(now.Local.Sizes) != len(now.Record.Spec.Disks) {
+	if m.PostCopy != nil || len(now.Local().Sizes) != len(now.Record().Spec.Disks) {
 		return nil
 	}
-	if now.Record.Spec.Protection.Level == vm.ProtectNone && len(now.Local.Sizes) == 0 { // with recorded sizes it may still have mirrors
+	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.Local().Sizes) == 0 { // with recorded sizes it may still have mirrors
 		return nil
 	}
-	s.disks = now.Local.Sizes
+	s.disks = now.Local().Sizes
 	protector, err := s.newProtector(m)
 	if err == nil {
-		s.guest.Update(func(s *state.State) { s.Protector = protector })
+		s.guest.SetProtector(protector)
 	}
 	return err
 }
@@ -437,7 +427,7 @@ func (s *Primary) ListenForMirrors(m *state.Machine) error {
 // ensureProtector returns the machine's protector and creates it if necessary. An adopted machine
 // already has one.
 func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*checkpoint.Protector, error) {
-	if p := s.guest.State().Protector; p != nil {
+	if p := s.guest.State().Protector(); p != nil {
 		return p, nil
 	}
 	sizes, err := queryDiskSizes(ctx, m)
@@ -450,7 +440,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 	s.disks = sizes
 	protector, err := s.newProtector(m)
 	if err == nil {
-		s.guest.Update(func(s *state.State) { s.Protector = protector })
+		s.guest.SetProtector(protector)
 	}
 	return protector, err
 }
@@ -458,7 +448,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 // isOutdatedIn reports whether the peer's replica is durably marked outdated in the given epoch.
 func (s *Primary) isOutdatedIn(epoch uint64) bool {
 	now := s.guest.State()
-	return now.Detached && now.Epoch == epoch
+	return now.Detached() && now.Epoch() == epoch
 }
 
 // newProtector creates a protector for the machine. The protector starts listening immediately.
@@ -500,10 +490,10 @@ func (s *Primary) onSynced(ctx context.Context) error {
 		return err
 	}
 	s.setStopReason("")
-	s.guest.Update(func(s *state.State) { s.Phase, s.Reason, s.ResyncFailure = state.Synced, "", "" })
+	s.guest.MarkSynced()
 	name := s.guest.Name()
 	s.host.Alarms.Set(alarmResync, name, false, "")
-	protector := s.guest.State().Protector
+	protector := s.guest.State().Protector()
 	s.onReplicaRepaired(protector)
 	text := fmt.Sprintf("the replica of %s is complete", name)
 	if protector != nil {
@@ -519,7 +509,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 // InvalidateCheckpoints tells the peer that the guest was stopped on purpose, so that a failover
 // does not resume it from a checkpoint.
 func (s *Primary) InvalidateCheckpoints(ctx context.Context, reason string) {
-	p := s.guest.State().Protector
+	p := s.guest.State().Protector()
 	if p == nil {
 		return
 	}

@@ -110,7 +110,7 @@ func TestResyncAlarm(t *testing.T) {
 	if got := fmt.Sprint(d.Kinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
 		t.Errorf("after %+v: %s", f, got)
 	}
-	if got := s.guest.State().ResyncFailure; got != errDisk.Error() { // this aborts a migration
+	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // this aborts a migration
 		t.Errorf("it fails because %q", got)
 	}
 	s.clearAlarms(alarmResync)
@@ -125,8 +125,8 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 	s := newTestPrimary(t)
 	want := func(step, reason string) {
 		t.Helper()
-		if now := s.guest.State(); now.Reason != reason {
-			t.Errorf("%s: %s: %q", step, now.Phase, now.Reason)
+		if now := s.guest.State(); now.Reason() != reason {
+			t.Errorf("%s: %s: %q", step, now.Phase(), now.Reason())
 		}
 	}
 	s.onReplicationLost(errDisk)
@@ -138,7 +138,7 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 	s.onReplicationLost(errDisk)
 	s.beginAttempt(state.Resync)
 	want("the resync has begun", "")
-	s.guest.Update(func(s *state.State) { s.Reason = "disk0 is made larger" })
+	statetest.Set(s.guest, func(s *statetest.Fields) { s.Reason = "disk0 is made larger" })
 	s.beginAttempt(state.Resync)
 	want("a disk has grown", "disk0 is made larger")
 }
@@ -146,7 +146,7 @@ func TestBeginAttemptClearsStaleReason(t *testing.T) {
 // TestUnreachablePeerIsNotSynced checks that the replica of an unreachable peer is not shown as
 // synced.
 func TestUnreachablePeerIsNotSynced(t *testing.T) {
-	now := state.State{Phase: state.Synced}
+	now := statetest.Fields{Phase: state.Synced}.State()
 	if v := ReplicaStatus(now, true); v.State != "synced" {
 		t.Errorf("heard: %+v", v)
 	}
@@ -181,7 +181,7 @@ func TestRecordSwitchover(t *testing.T) {
 	left := func(place records.LocalState, sequence uint64) *records.SwitchoverPoint {
 		s.test.SetLocal(place)
 		s.RecordSwitchover(records.SwitchoverPoint{Epoch: 3, Sequence: sequence})
-		return s.guest.State().Local.Left
+		return s.guest.State().Local().Left
 	}
 	if at := left(records.LocalState{Epoch: 3}, 78); at == nil || *at != (records.SwitchoverPoint{Epoch: 3, Sequence: 78}) {
 		t.Errorf("left at %+v", at)

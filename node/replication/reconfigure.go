@@ -33,7 +33,7 @@ func (w *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
 	if !w.pending.CompareAndSwap(old, next) {
 		return false
 	}
-	w.guest.Update(func(*state.State) {}) // wakes goroutines that wait for a request
+	w.guest.Wake() // wakes goroutines that wait for a request
 	return true
 }
 
@@ -72,10 +72,7 @@ func (s *Primary) reportPendingReconfig() {
 	if request == nil || spec.Protection.Level == vm.ProtectNone {
 		return
 	}
-	s.guest.Update(func(s *state.State) {
-		s.Phase = state.Outdated
-		s.Reason = request.reason
-	})
+	s.guest.MarkOutdated(request.reason)
 }
 
 // applyPendingReconfig applies the pending reconfiguration, if any. If stopErr is not nil, the

@@ -151,7 +151,7 @@ func (s *Relocator) pivot(ctx context.Context, m *state.Machine, r Relocation) e
 			return err
 		}
 		checkSameMachine := func(now state.State) error { // otherwise the files may be a replica by now
-			if now.Machine != m {
+			if now.Machine() != m {
 				return vm.ErrStopped
 			}
 			return nil
@@ -213,7 +213,7 @@ func (s *Relocator) commitFunc(r Relocation) func(*records.LocalState) {
 
 // recoverInterrupted cleans up a relocation that a previous agent left unfinished.
 func (s *Relocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
-	if len(s.guest.State().Local.Unused) == 0 || !s.opMu.TryLock() { // a running relocation has already cleaned up
+	if len(s.guest.State().Local().Unused) == 0 || !s.opMu.TryLock() { // a running relocation has already cleaned up
 		return
 	}
 	defer s.opMu.Unlock()
@@ -231,7 +231,7 @@ func (s *Relocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
 // settle completes or rolls back an unfinished relocation of the running guest's disks. It resumes
 // the guest if the relocation paused it, and deletes the unused files.
 func (s *Relocator) settle(ctx context.Context, m *state.Machine) error {
-	if len(s.guest.State().Local.Unused) == 0 {
+	if len(s.guest.State().Local().Unused) == 0 {
 		return nil
 	}
 	var all []int
@@ -270,10 +270,10 @@ func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks
 		}
 	}
 	now := s.guest.State()
-	if !now.Local.Standing {
+	if !now.Local().Standing {
 		return cleanupErr
 	}
-	if now.Record.Paused == nil || !*now.Record.Paused {
+	if now.Record().Paused == nil || !*now.Record().Paused {
 		if err := m.Continue(ctx); err != nil {
 			return err
 		}
@@ -326,8 +326,8 @@ var ErrStarted = errors.New("the guest was started or migrated to the other node
 // checkStillStopped returns ErrStarted unless this node owns the guest, and the guest is stopped
 // and not about to start.
 func checkStillStopped(now state.State) error {
-	startDue := now.ShouldRun() && time.Until(now.NoStartBefore) <= 0
-	if startDue || now.IsRunning() || now.Starting || !now.IsOwner() || now.Failover != nil || now.Removed {
+	startDue := now.ShouldRun() && time.Until(now.NoStartBefore()) <= 0
+	if startDue || now.IsRunning() || now.Starting() || !now.IsOwner() || now.Failover() != nil || now.Removed() {
 		return ErrStarted
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -57,8 +57,8 @@ func (s *stoppedGuest) wantOnlyFile(t *testing.T, want string) {
 			files = append(files, filepath.Join(dir, e.Name()))
 		}
 	}
-	if len(files) != 1 || files[0] != want || len(s.guest.State().Local.Unused) != 0 {
-		t.Errorf("there are %v, on record are %v", files, s.guest.State().Local.Unused)
+	if len(files) != 1 || files[0] != want || len(s.guest.State().Local().Unused) != 0 {
+		t.Errorf("there are %v, on record are %v", files, s.guest.State().Local().Unused)
 	}
 }
 
@@ -84,8 +84,8 @@ func TestRelocateOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantOnlyFile(t, s.from)
-	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().Local.Moved) != 0 {
-		t.Errorf("the disk has other content: %v; moved are %v", err, s.guest.State().Local.Moved)
+	if after, err := os.ReadFile(s.from); err != nil || !bytes.Equal(before, after) || len(s.guest.State().Local().Moved) != 0 {
+		t.Errorf("the disk has other content: %v; moved are %v", err, s.guest.State().Local().Moved)
 	}
 }
 
@@ -105,7 +105,7 @@ func TestRelocateOfflineFails(t *testing.T) {
 		t.Errorf("broken off: %v", err)
 	}
 	s.wantOnlyFile(t, s.from)
-	s.guest.Update(func(s *state.State) { s.Record.Run = true })
+	statetest.Set(s.guest, func(s *statetest.Fields) { s.Record.Run = true })
 	if err := s.Relocator.RelocateOffline(t.Context(), s.relocation(vm.FormatRaw)); !errors.Is(err, ErrStarted) {
 		t.Errorf("started meanwhile: %v", err)
 	}

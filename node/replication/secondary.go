@@ -105,7 +105,7 @@ func (s *Secondary) Run(ctx context.Context) {
 		}
 		s.refreshFallback(ctx)
 		s.discardUnneededCopy()
-		if pending := s.releaseImage(ctx, &last); !pending && (current.Replica == nil || current.IsDormant()) {
+		if pending := s.releaseImage(ctx, &last); !pending && (current.Replica() == nil || current.IsDormant()) {
 			awaitChange(ctx, changed, nil)
 		}
 		select {
@@ -138,27 +138,27 @@ func awaitChange(ctx context.Context, changed, wake <-chan struct{}) (woken bool
 func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 	candidate := ha.CandidateState{Guest: ha.GuestID(s.guest.ID)}
 	now := s.guest.State()
-	if now.Replica == nil {
+	if now.Replica() == nil {
 		return candidate
 	}
-	status, err := now.Replica.Status(ctx)
+	status, err := now.Replica().Status(ctx)
 	if err != nil {
 		return candidate
 	}
 	s.ages.observe(status.Time, guard.Now())
-	rebooted := now.Local.BootID != vm.BootID()
-	if memoryLost := rebooted && !status.Complete; memoryLost != now.MemoryLost {
-		s.guest.Update(func(s *state.State) { s.MemoryLost = memoryLost })
+	rebooted := now.Local().BootID != vm.BootID()
+	if memoryLost := rebooted && !status.Complete; memoryLost != now.MemoryLost() {
+		s.guest.SetMemoryLost(memoryLost)
 	}
-	if now.Record.Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
+	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
 		// The owner's outdated flag determines whether the disks are in sync. After a reboot of
 		// this host they also must have been durable when it went down. The memory image is lost
 		// then, so the guest boots from its disks at any protection level.
-		candidate.Ready, candidate.Epoch = now.Local.Prepared != 0 && (!rebooted || now.Replica.Content().Consistent), now.Local.Prepared
+		candidate.Ready, candidate.Epoch = now.Local().Prepared != 0 && (!rebooted || now.Replica().Content().Consistent), now.Local().Prepared
 		return candidate
 	}
 	candidate.Ready, candidate.Epoch, candidate.Sequence = status.Complete, status.Epoch, status.Sequence
-	s.guest.UpdateQuietly(func(s *state.State) { s.Sequence, s.ImageSize = status.Sequence, status.Bytes })
+	s.guest.SetCheckpoint(status.Sequence, status.Bytes)
 	return candidate
 }
 
@@ -174,10 +174,10 @@ func (s *Secondary) open(ctx context.Context) (*checkpoint.Replica, error) {
 
 func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error) {
 	now := s.guest.State()
-	if now.Replica != nil {
-		return now.Replica, nil
+	if now.Replica() != nil {
+		return now.Replica(), nil
 	}
-	place := now.Local
+	place := now.Local()
 	if place.Prepared == 0 {
 		return nil, errNoReplica
 	}
@@ -209,7 +209,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	if err := errors.Join(s.checkRetention(place, rep), s.markSwitchoverDisksConsistent(place, rep), s.recordOpenedImages(place)); err != nil {
 		return nil, errors.Join(err, rep.Close())
 	}
-	s.guest.Update(func(s *state.State) { s.Replica = rep })
+	s.guest.SetReplica(rep)
 	s.finishGrowth()
 	return rep, nil
 }
@@ -233,20 +233,20 @@ func (s *Secondary) Close() {
 }
 
 func (s *Secondary) closeLocked() {
-	replica := s.guest.State().Replica
+	replica := s.guest.State().Replica()
 	if replica == nil {
 		return
 	}
 	if err := replica.Close(); err != nil {
 		s.guest.Log.Warn("cannot close the replica cleanly", "error", err)
 	}
-	s.guest.Update(func(s *state.State) { s.Replica = nil })
+	s.guest.SetReplica(nil)
 }
 
 // OnOwnership stops the standby, closes the replica and deletes its undo logs once this node owns
 // the guest. It does nothing while a failover is pending, which still needs them.
 func (s *Secondary) OnOwnership() {
-	if s.guest.State().Failover == nil {
+	if s.guest.State().Failover() == nil {
 		s.StopStandby("this node owns the guest")
 		s.Close()
 		s.discardUndo()
@@ -256,7 +256,7 @@ func (s *Secondary) OnOwnership() {
 // CleanUpAfterFailover waits until the failover of the guest to this node is complete, then deletes
 // the replica's undo logs.
 func (s *Secondary) CleanUpAfterFailover(ctx context.Context) {
-	if s.guest.Await(ctx, func(s *state.State) bool { return s.Failover == nil }) == nil {
+	if s.guest.Await(ctx, func(s *state.State) bool { return s.Failover() == nil }) == nil {
 		s.discardUndo()
 	}
 }
@@ -267,10 +267,10 @@ func (s *Secondary) discardUndo() {
 	s.replicaMu.Lock() // the disks become a replica again as soon as the owner changes
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()
-	if !now.IsOwner() || now.Failover != nil || now.Local.Prepared != 0 || now.Replica != nil {
+	if !now.IsOwner() || now.Failover() != nil || now.Local().Prepared != 0 || now.Replica() != nil {
 		return
 	}
-	for _, d := range now.Record.Spec.Disks {
+	for _, d := range now.Record().Spec.Disks {
 		if err := checkpoint.DiscardUndo(s.replicaDisk(d.Name)); err != nil {
 			s.guest.Log.Warn("cannot delete the undo logs of the guest's former replica", "error", err)
 		}
@@ -294,7 +294,7 @@ func (s *Secondary) IsFailoverIncomplete(ctx context.Context) (bool, error) {
 // StandbyStatus returns the state of the local standby, as reported to the guest's owner. The bool
 // is false if this node owns the guest or has no state to report.
 func StandbyStatus(s *state.State) (records.Standby, bool) {
-	return s.Standby, !s.IsOwner() && s.Standby.State != ""
+	return s.Standby(), !s.IsOwner() && s.Standby().State != ""
 }
 
 // RemoveReplica deletes the replica's metadata and memory image, but not its disk images.

@@ -34,7 +34,7 @@ func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire
 		}
 		s.replicaMu.Lock() // do not report files that are being discarded as present
 		defer s.replicaMu.Unlock()
-		if now := s.guest.State(); now.IsOwner() || now.Record.Single || len(offered) > maxBootFiles {
+		if now := s.guest.State(); now.IsOwner() || now.Record().Single || len(offered) > maxBootFiles {
 			return nil, refuse(model.Conflict, "this node does not need these boot files")
 		}
 		dir = s.guest.Layout.Boot()

@@ -22,15 +22,15 @@ type CheckpointOptions struct {
 // matches it. Replication continues while the view is open. The caller must close the view.
 func (s *Secondary) OpenCheckpoint(ctx context.Context, opts CheckpointOptions) (view checkpoint.ReplicaView, spec vm.Spec, err error) {
 	now := s.guest.State()
-	if now.Replica == nil || now.IsOwner() || now.Local.Prepared != now.Epoch {
+	if now.Replica() == nil || now.IsOwner() || now.Local().Prepared != now.Epoch() {
 		return view, spec, errNoReplica
 	}
-	if view, err = now.Replica.OpenView(ctx, opts.ViewOptions); err != nil {
+	if view, err = now.Replica().OpenView(ctx, opts.ViewOptions); err != nil {
 		return view, spec, err
 	}
 	spec = s.guest.Spec()
 	switch at := time.Unix(0, view.Time); {
-	case view.Epoch != now.Epoch || at.Before(opts.After):
+	case view.Epoch != now.Epoch() || at.Before(opts.After):
 		err = fmt.Errorf("the replica is behind: its last checkpoint is from %s", at.Format(time.DateTime))
 	case !bytes.Equal(view.SpecHash, records.HardwareHash(spec)):
 		err = errors.New("the hardware of the guest has just changed")

@@ -23,14 +23,14 @@ func (s *Secondary) discardUnneededCopy() {
 		return
 	}
 	now := s.guest.State()
-	if now.Standby.State == model.StandbyReady || now.Standby.State == model.StandbyStarting {
+	if now.Standby().State == model.StandbyReady || now.Standby().State == model.StandbyStarting {
 		return // maintainStandby has to stop the standby first
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.Boot())
-	if hasDisks(now.Local) {
+	if hasDisks(now.Local()) {
 		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
-			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.Local), os.RemoveAll(s.guest.Layout.Disks()))
+			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.Local()), os.RemoveAll(s.guest.Layout.Disks()))
 		}
 		if err == nil {
 			err = s.forgetReplica()
@@ -40,7 +40,7 @@ func (s *Secondary) discardUnneededCopy() {
 		s.guest.Log.Warn("cannot delete the local files of a migrated guest; will retry", "error", err)
 		return
 	}
-	s.host.Journal.Record(events.Info, "copy-removed", now.Record.Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and is not protected", now.Record.Spec.Name, now.OwnerName()))
+	s.host.Journal.Record(events.Info, "copy-removed", now.Record().Spec.Name, fmt.Sprintf("deleted this node's copy of %s: it runs on node %s, and is not protected", now.Record().Spec.Name, now.OwnerName()))
 }
 
 // isCopyUnneeded reports whether the guest runs elsewhere without protection and its local files
@@ -48,10 +48,10 @@ func (s *Secondary) discardUnneededCopy() {
 // owner, and for the boot files of a migration that ended before any disk was copied.
 func (s *Secondary) isCopyUnneeded() bool {
 	now := s.guest.State()
-	if !now.Record.Single || now.IsOwner() || now.Owner == "" || now.IsRunning() || now.Record.Epoch != now.Epoch {
+	if !now.Record().Single || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}
-	place := now.Local
+	place := now.Local()
 	if hasDisks(place) {
 		return place.Prepared != 0 || place.Left != nil || s.guest.EndedInSync(place.Epoch)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 )
 
 // TestDiscardBootFilesOfAbortedMigration checks that the boot files are deleted once the owner no
@@ -30,7 +30,7 @@ func TestDiscardBootFilesOfAbortedMigration(t *testing.T) {
 		{"a standby starts", true, model.StandbyStarting, true},
 		{"the move has ended", true, model.StandbyOff, false},
 	} {
-		s.guest.Update(func(s *state.State) {
+		statetest.Set(s.guest, func(s *statetest.Fields) {
 			s.Record.Single, s.Record.Epoch, s.Standby.State = step.single, s.Epoch, step.standby
 		})
 		s.discardUnneededCopy()

@@ -48,7 +48,7 @@ func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
 		if err := statDiverged(&k); err != nil {
 			return nil, fmt.Errorf("read the diverged disks: %w", err)
 		}
-		retained := s.guest.State().Local.Retained
+		retained := s.guest.State().Local().Retained
 		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
 		list = append(list, k)
 	}
@@ -139,7 +139,7 @@ func (s *Secondary) RemoveDiverged(k records.DivergedDisks, reason string) error
 	s.host.Journal.Record(events.Warning, "kept-removed", name, fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
 		name, k.Epoch, k.Path, k.Since.Format(time.DateTime), k.Bytes>>20, reason))
 	s.host.Journal.Flush()
-	if now := s.guest.State(); now.Local.Retained != nil && now.Local.Retained.Epoch == k.Epoch {
+	if now := s.guest.State(); now.Local().Retained != nil && now.Local().Retained.Epoch == k.Epoch {
 		if err := s.stopRetaining(); err != nil {
 			return fmt.Errorf("remove the diverged disks: %w", err)
 		}
@@ -160,7 +160,7 @@ func (s *Secondary) stopRetaining() error {
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Retained = nil }); err != nil {
 		return err
 	}
-	if replica := s.guest.State().Replica; replica != nil {
+	if replica := s.guest.State().Replica(); replica != nil {
 		replica.StopRetaining()
 	}
 	return nil

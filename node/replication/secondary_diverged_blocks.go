@@ -170,7 +170,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 			})
 		},
 		Abandon: func(why error) error {
-			if now := s.guest.State().Local.Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
+			if now := s.guest.State().Local().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
 				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}
 			return s.endRetention(events.OneLine(why.Error()))
@@ -196,7 +196,7 @@ func isFromEarlierBoot(r records.Retained) bool { return r.Resynced && r.BootID 
 
 // endRetention records that the logs of diverged blocks no longer track writes to the replica.
 func (s *Secondary) endRetention(why string) error {
-	was := s.guest.State().Local.Retained
+	was := s.guest.State().Local().Retained
 	if was == nil {
 		return nil
 	}
@@ -224,7 +224,7 @@ func (s *Secondary) reportRetentionEnded(was *records.Retained, why string) {
 // unreplicated writes, it moves the image to the diverged disks and applies the log, which restores
 // the old disk. Otherwise it ends the retention.
 func (s *Secondary) rescueDiverged(name string) error {
-	place := s.guest.State().Local
+	place := s.guest.State().Local()
 	log := s.divergedLog(place, name)
 	if log == "" {
 		return nil
@@ -263,7 +263,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 // rescueBeforeRemoval calls rescueDiverged for each disk that is missing from wanted or smaller
 // there.
 func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
-	for _, d := range s.guest.State().Local.Disks {
+	for _, d := range s.guest.State().Local().Disks {
 		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
 			continue
 		}
@@ -295,7 +295,7 @@ func (s *Secondary) ExportDiverged(ctx context.Context, k records.DivergedDisks,
 		}
 		files = append(files, path)
 	}
-	retained := s.guest.State().Local.Retained
+	retained := s.guest.State().Local().Retained
 	return files, exact && retained != nil && retained.Epoch == k.Epoch && !isFromEarlierBoot(*retained), nil
 }
 
@@ -305,7 +305,7 @@ func (s *Secondary) exportBase(k records.DivergedDisks, name string) string {
 	if rescued := filepath.Join(k.Path, name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
 		return rescued
 	}
-	if image := s.replicaImage(name); hasDisk(s.guest.State().Local.Disks, name) && !disk.IsMissing(image) {
+	if image := s.replicaImage(name); hasDisk(s.guest.State().Local().Disks, name) && !disk.IsMissing(image) {
 		return image
 	}
 	for _, d := range s.guest.Spec().Disks {

@@ -24,11 +24,11 @@ type testSecondary struct {
 	test *statetest.Guest
 }
 
-func (s *testSecondary) place() records.LocalState { return s.guest.State().Local }
+func (s *testSecondary) place() records.LocalState { return s.guest.State().Local() }
 
 // put modifies the record of the local files, to simulate what a previous agent left behind.
 func (s *testSecondary) put(change func(*records.LocalState)) {
-	s.guest.Update(func(s *state.State) { change(&s.Local) })
+	statetest.Set(s.guest, func(s *statetest.Fields) { change(&s.Local) })
 }
 
 // newTestSecondary returns a secondary that has diverged disks of the epochs 3, 9 and 10.

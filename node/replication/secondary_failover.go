@@ -41,13 +41,13 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Star
 	var failure error
 	s.guest.Ledger().Promote()
 	defer func(was *records.Retained) {
-		if s.guest.State().Local.Retained == nil {
+		if s.guest.State().Local().Retained == nil {
 			s.reportRetentionEnded(was, "this node owns the guest again")
 		}
-	}(s.guest.State().Local.Retained)
+	}(s.guest.State().Local().Retained)
 	if mode != StayStopped {
 		if m, err = s.PostCopy().resumeIncoming(ctx, failover); m != nil {
-			how = "ahead of its memory, which follows from node " + s.guest.State().Local.Arriving.From
+			how = "ahead of its memory, which follows from node " + s.guest.State().Local().Arriving.From
 		} else if err != nil && ctx.Err() == nil {
 			s.PostCopy().reportMemoryLost(err)
 		}
@@ -72,7 +72,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Star
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
 	}
-	s.guest.Update(func(s *state.State) { s.Failover = nil })
+	s.guest.FinishFailover()
 	s.host.Runner.Core.Submit(ha.TakenOver{Guest: ha.GuestID(s.guest.ID), Epoch: failover.Epoch})
 	severity := events.Warning
 	if began.Sub(s.host.PeerLastSeen()) < switchoverWindow {
@@ -207,7 +207,7 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 // promoteDisks makes the replica's disks the guest's own, including the last replicated write. The
 // extra functions modify the stored state in the same update.
 func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...func(*records.LocalState)) error {
-	if place := s.guest.State().Local; place.Prepared == 0 && place.Epoch == epoch {
+	if place := s.guest.State().Local(); place.Prepared == 0 && place.Epoch == epoch {
 		return nil // a previous agent did this and died before the lease core stored it
 	}
 	rep, err := s.open(ctx)
@@ -234,7 +234,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 // warnIfUnflushed logs a warning if this host has rebooted since the replica was last written. The
 // replica is flushed once a second, so a power loss may have dropped the last writes.
 func (s *Secondary) warnIfUnflushed() {
-	if place := s.guest.State().Local; place.BootID == "" || place.BootID == vm.BootID() {
+	if place := s.guest.State().Local(); place.BootID == "" || place.BootID == vm.BootID() {
 		return
 	}
 	s.warn("disks-unflushed", fmt.Sprintf(

@@ -7,7 +7,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -54,7 +54,7 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 		}
 	}
 	// The undo logs stay once the same disks are a replica again.
-	s.guest.Update(func(s *state.State) { s.Owner, s.Epoch = "b", 6 })
+	statetest.Set(s.guest, func(s *statetest.Fields) { s.Owner, s.Epoch = "b", 6 })
 	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 6, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}

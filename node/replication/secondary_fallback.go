@@ -33,14 +33,14 @@ func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Repl
 func (s *Secondary) refreshFallback(ctx context.Context) {
 	var fallback records.Fallback
 	current := s.guest.State()
-	if current.Replica != nil {
-		fallback = computeFallback(ctx, current.Record.Spec, current.Replica)
+	if current.Replica() != nil {
+		fallback = computeFallback(ctx, current.Record().Spec, current.Replica())
 	}
-	previous := current.Fallback
+	previous := current.Fallback()
 	if fallback == previous {
 		return
 	}
-	s.guest.Update(func(s *state.State) { s.Fallback = fallback })
+	s.guest.SetFallback(fallback)
 	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
 		s.host.NotifyPeer()
 	}
@@ -49,5 +49,5 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 // Fallback returns the last consistent state that the local replica can be rolled back to. The bool
 // is false if this node owns the guest or there is no fallback to report.
 func Fallback(s *state.State) (records.Fallback, bool) {
-	return s.Fallback, !s.IsOwner() && s.Fallback.To != ""
+	return s.Fallback(), !s.IsOwner() && s.Fallback().To != ""
 }

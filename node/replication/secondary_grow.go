@@ -58,7 +58,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 
 // finishGrowth records that all images have reached their new sizes.
 func (s *Secondary) finishGrowth() {
-	if s.guest.State().Local.Was == nil {
+	if s.guest.State().Local().Was == nil {
 		return
 	}
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Was = nil }); err != nil {

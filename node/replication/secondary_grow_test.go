@@ -81,7 +81,7 @@ func TestReplicaGrows(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantGrownDisks(t, "grown and joined", 12*kib, 32*kib)
-	if s.place().BootID != vm.BootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.State().Replica {
+	if s.place().BootID != vm.BootID() || s.place().Prepared != 4 || !s.place().Replica || replica != s.guest.State().Replica() {
 		t.Errorf("the place is %+v", s.place())
 	}
 	for what, request := range map[string]records.OpenRequest{

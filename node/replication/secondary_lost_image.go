@@ -41,7 +41,7 @@ func (s *Secondary) recordOpenedImages(place records.LocalState) error {
 // lostImages returns the paths of the images that were deleted or replaced after the replica opened
 // them. The caller must hold s.replicaMu.
 func (s *Secondary) lostImages() (lost []string) {
-	place := s.guest.State().Local
+	place := s.guest.State().Local()
 	if place.Prepared == 0 {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (s *Secondary) lostImages() (lost []string) {
 // closeIfImageLost ends the streams of a replica that has lost a file, so that the owner marks
 // it outdated and has it rebuilt. Until then nothing is deleted: the user may put the file back.
 func (s *Secondary) closeIfImageLost() {
-	if s.guest.State().Replica == nil || !s.replicaMu.TryLock() {
+	if s.guest.State().Replica() == nil || !s.replicaMu.TryLock() {
 		return
 	}
 	defer s.replicaMu.Unlock()

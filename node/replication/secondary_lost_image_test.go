@@ -24,7 +24,7 @@ func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", handover); err == nil {
 		t.Error("a stopped guest could be handed over to a replica without its disk")
 	}
-	if s.closeIfImageLost(); s.guest.State().Replica != nil {
+	if s.closeIfImageLost(); s.guest.State().Replica() != nil {
 		t.Error("a replica without its disk stays open")
 	}
 	second, err := s.prepare(t.Context(), "b", request)

@@ -54,8 +54,8 @@ func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello w
 // no limit while this node still owns the guest, which is paused until its video memory has been
 // sent.
 func (s PostCopy) rateLimit() int64 {
-	if now := s.guest.State(); now.Pace != nil && !now.IsOwner() {
-		return now.Pace.Rate
+	if now := s.guest.State(); now.Pace() != nil && !now.IsOwner() {
+		return now.Pace().Rate
 	}
 	return 0
 }

@@ -114,13 +114,13 @@ func (h *SecondaryHost) servePostCopy(ctx context.Context, conn *wire.Conn, hell
 	// Wait until the lease core learns the new owner, possibly through the witness.
 	timeoutCtx, cancel := context.WithTimeout(ctx, postCopyStallTimeout)
 	defer cancel()
-	_ = s.guest.Await(timeoutCtx, func(now *state.State) bool { return now.Epoch != request.Epoch })
+	_ = s.guest.Await(timeoutCtx, func(now *state.State) bool { return now.Epoch() != request.Epoch })
 }
 
 // prepareIncoming has maintainStandby start an incoming QEMU, and waits until that QEMU is ready.
 func (s PostCopy) prepareIncoming(ctx context.Context, from string, request records.PostCopyRequest) (*incomingMigration, error) {
 	now := s.guest.State()
-	if now.Owner != ha.NodeID(from) || now.Epoch != request.Epoch || now.Local.Prepared != request.Epoch {
+	if now.Owner() != ha.NodeID(from) || now.Epoch() != request.Epoch || now.Local().Prepared != request.Epoch {
 		return nil, refuse(model.Conflict, "this node has no replica of the guest at epoch %d", request.Epoch)
 	}
 	a := &incomingMigration{memory: records.IncomingMemory{Epoch: request.Epoch, Token: request.Token, From: from}, ready: make(chan error, 1), requestDone: make(chan struct{})}
@@ -178,7 +178,7 @@ func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
 }
 
 func (s PostCopy) startIncomingQEMU(ctx context.Context) (*state.Machine, error) {
-	prepared := s.guest.State().Local.Prepared
+	prepared := s.guest.State().Local().Prepared
 	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Postcopy: true, Replica: true, Disconnected: true})
 	machine, err := vm.Start(ctx, s.host.Runner.Platform, request)
 	if err != nil {
@@ -316,7 +316,7 @@ func (s PostCopy) resumeIncoming(ctx context.Context, failover ha.TakeOver) (*st
 // reportMissedSwitchover logs an event if a post-copy switchover was committed while no agent was
 // running here to resume the guest.
 func (s PostCopy) reportMissedSwitchover(ctx context.Context, failover ha.TakeOver) {
-	memory := s.guest.State().Local.Arriving
+	memory := s.guest.State().Local().Arriving
 	if memory == nil || memory.Epoch+1 != failover.Epoch {
 		return
 	}
@@ -362,7 +362,7 @@ func (s PostCopy) activateIncoming(ctx context.Context, failover ha.TakeOver, a 
 		return errors.New("the lease expired during the switchover")
 	}
 	m.Epoch, m.PostCopy = failover.Epoch, p
-	if err := m.Guard().Claim(ctx, failover.Epoch, now.Deadline); err != nil {
+	if err := m.Guard().Claim(ctx, failover.Epoch, now.Deadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
 	m.StopLease = s.host.Runner.ForwardLease(s.guest, m.Guard(), failover.Epoch)
@@ -406,14 +406,14 @@ func runStateFor(running bool) vm.RunState {
 // monitor.
 func (s PostCopy) ResumePull(ctx context.Context, pid int) (*postcopy.Pull, error) {
 	now := s.guest.State()
-	if now.Local.Arriving == nil {
+	if now.Local().Arriving == nil {
 		return nil, nil
 	}
-	feed, err := vm.FindPostcopyFeed(ctx, pid, s.guest.Layout, now.Record.Spec.RAM())
+	feed, err := vm.FindPostcopyFeed(ctx, pid, s.guest.Layout, now.Record().Spec.RAM())
 	if err != nil {
 		return nil, err
 	}
-	p := s.newPull(feed, *now.Local.Arriving)
+	p := s.newPull(feed, *now.Local().Arriving)
 	p.StartBackground()
 	return p, nil
 }
@@ -429,7 +429,7 @@ func (s PostCopy) ServedBytes() int64 { return s.servedBytes.Load() }
 // the migration is complete. Retrying for a while costs nothing: an unreachable source could not
 // hold the guest's replica either.
 func (s PostCopy) Finish(ctx context.Context) error {
-	memory := s.guest.State().Local.Arriving
+	memory := s.guest.State().Local().Arriving
 	if memory == nil {
 		return nil
 	}

@@ -34,7 +34,7 @@ func TestIncomingMigrationIsRecordedFirst(t *testing.T) {
 		if err := <-a.ready; err == nil || started != stored {
 			t.Errorf("can be stored: %v; a QEMU was started: %v, %v", stored, started, err)
 		}
-		if s.guest.State().Local.Arriving != nil {
+		if s.guest.State().Local().Arriving != nil {
 			t.Error("a guest that does not come is on record")
 		}
 	}

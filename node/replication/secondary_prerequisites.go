@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"vmctl/node/events"
-	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/network"
@@ -23,7 +22,7 @@ func (s *Secondary) watchPrerequisites(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := s.guest.Watch()
 		s.CheckPrerequisites()
-		if now := s.guest.State(); now.IsDormant() && now.MissingPrerequisites == "" {
+		if now := s.guest.State(); now.IsDormant() && now.MissingPrerequisites() == "" {
 			awaitChange(ctx, changed, nil)
 		}
 		task.Sleep(ctx, hostCheckInterval)
@@ -45,10 +44,10 @@ func (s *Secondary) CheckPrerequisites() {
 			missing = findIsolatedNIC(spec, s.host.PeerUplinkedBridges(), localUplinked, firewalled)
 		}
 	}
-	if s.guest.State().MissingPrerequisites == missing {
+	if s.guest.State().MissingPrerequisites() == missing {
 		return
 	}
-	s.guest.Update(func(s *state.State) { s.MissingPrerequisites = missing })
+	s.guest.SetMissingPrerequisites(missing)
 	s.host.NotifyPeer()
 }
 

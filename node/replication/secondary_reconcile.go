@@ -24,7 +24,7 @@ import (
 // record. That is safe because an owner marks the replica outdated before it opens a stream. A Grow
 // request comes without that mark, so it never rebuilds.
 func (s *Secondary) reconcile(ctx context.Context, request records.OpenRequest) (replica *checkpoint.Replica, err error) {
-	switch place := s.guest.State().Local; {
+	switch place := s.guest.State().Local(); {
 	case request.Grow && len(s.lostImages()) > 0:
 		return nil, refuse(model.Conflict, "a file of the replica was deleted or replaced")
 	case len(s.detachedUserFiles(request))+len(s.lostImages()) > 0 && !request.Grow:
@@ -85,7 +85,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenRequest) (*
 	if err := s.releaseLost(); err != nil {
 		return nil, err
 	}
-	place := s.guest.State().Local
+	place := s.guest.State().Local()
 	left := s.switchoverMoment(place, request)
 	retained, reused := place.Retained, []records.DiskSize(nil)
 	if place.Epoch != 0 && left == nil {

@@ -23,11 +23,11 @@ type lastCheckpoint struct {
 // affected. pending is true while there is an image to release.
 func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pending bool) {
 	now := s.guest.State()
-	if now.Replica == nil || !now.IsDormant() {
+	if now.Replica() == nil || !now.IsDormant() {
 		*last = lastCheckpoint{}
 		return false
 	}
-	status, err := now.Replica.Status(ctx)
+	status, err := now.Replica().Status(ctx)
 	if err != nil || !status.Complete {
 		return false
 	}
@@ -44,7 +44,7 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 		stopped = len(known) == 1 && !known[0].Run
 	})
 	if err == nil && stopped {
-		err = now.Replica.Invalidate(ctx, status.Epoch, status.Sequence, "the guest was stopped")
+		err = now.Replica().Invalidate(ctx, status.Epoch, status.Sequence, "the guest was stopped")
 	}
 	if err != nil && ctx.Err() == nil {
 		s.guest.Log.Warn("cannot free the memory image of a stopped guest", "error", err)

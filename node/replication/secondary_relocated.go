@@ -28,7 +28,7 @@ func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
 // unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *Secondary) unmountedDisk() string {
-	place := s.guest.State().Local
+	place := s.guest.State().Local()
 	disks := slices.Concat(place.Moved, place.Former)
 	for _, f := range place.UserFiles {
 		if !f.Outdated || !hasDisks(place) {
@@ -137,5 +137,5 @@ func (s *Secondary) RemoveExternalFiles() error {
 	for _, dir := range list {
 		err = errors.Join(err, removeDivergedDir(dir))
 	}
-	return errors.Join(err, s.removeRelocated(s.guest.State().Local))
+	return errors.Join(err, s.removeRelocated(s.guest.State().Local()))
 }

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -146,7 +146,7 @@ func TestRelocatedDisksRemovedWithGuest(t *testing.T) {
 // behind.
 func TestRelocatedDiskDiscardedAfterMigration(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
-	s.guest.Update(func(s *state.State) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
+	statetest.Set(s.guest, func(s *statetest.Fields) { s.Record.Single, s.Record.Epoch = true, s.Epoch })
 	s.discardUnneededCopy()
 	if files := dirNames(t, dir); len(files) != 0 || len(s.place().Moved) != 0 {
 		t.Errorf("left are %v, on record %+v", files, s.place())

@@ -26,7 +26,7 @@ var errNoStandby = errors.New("there was no standby")
 func (s *Secondary) resumeInStandby(ctx context.Context, epoch uint64, from replica.Checkpoint, rep *checkpoint.Replica) (*state.Machine, error) {
 	w := s.standby
 	if w == nil {
-		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().Standby)
+		return nil, fmt.Errorf("%w: %s", errNoStandby, s.guest.State().Standby())
 	}
 	ctx, cancel := context.WithTimeout(ctx, standbyResumeTimeout)
 	defer cancel()
@@ -69,7 +69,7 @@ func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica)
 // runStateAfterResume returns the QEMU run state for a guest resumed from a checkpoint. The user's
 // last pause or resume command overrides the state in the checkpoint.
 func (s *Secondary) runStateAfterResume(from replica.Checkpoint) string {
-	return runStateAfterResume(s.guest.State().Record, from)
+	return runStateAfterResume(s.guest.State().Record(), from)
 }
 
 func runStateAfterResume(record records.Guest, from replica.Checkpoint) string {

@@ -78,7 +78,7 @@ func (h *SecondaryHost) streamHandler(serve func(*checkpoint.Replica, context.Co
 func (s *Secondary) awaitRevision(ctx context.Context, want records.Revision) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record.IsAtLeast(want) }) != nil {
+	if s.guest.Await(ctx, func(now *state.State) bool { return now.Record().IsAtLeast(want) }) != nil {
 		return refuse(model.Conflict, "this node has not received the guest's current spec yet")
 	}
 	return nil
@@ -90,7 +90,7 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	wait, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	// The heartbeat that announces the new epoch may arrive slightly after the request.
-	if err := s.guest.Await(wait, func(s *state.State) bool { return s.Owner == from && s.Epoch >= request.Epoch }); err != nil {
+	if err := s.guest.Await(wait, func(s *state.State) bool { return s.Owner() == from && s.Epoch() >= request.Epoch }); err != nil {
 		return nil, refuse(model.Conflict, "this node does not know %s as the owner at epoch %d", from, request.Epoch)
 	}
 	if err := s.awaitSpec(wait, request); err != nil {
@@ -100,8 +100,8 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	defer s.replicaMu.Unlock()
 	now := s.guest.State()
 	switch {
-	case now.Epoch != request.Epoch:
-		return nil, refuse(model.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch)
+	case now.Epoch() != request.Epoch:
+		return nil, refuse(model.Conflict, "epoch %d is over; the current epoch is %d", request.Epoch, now.Epoch())
 	case now.IsRunning():
 		return nil, refuse(model.Conflict, "the process of the former owner still runs")
 	case s.unmountedDisk() != "":

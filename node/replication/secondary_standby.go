@@ -78,7 +78,7 @@ func (s *Secondary) maintainStandby(ctx context.Context) {
 				notBefore, backoff = time.Now().Add(backoff), min(2*backoff, maxStandbyBackoff)
 			}
 		}
-		if reason != "" && s.standby == nil && (current.Replica == nil || current.IsDormant()) && awaitChange(ctx, changed, s.firstCheckpoint) {
+		if reason != "" && s.standby == nil && (current.Replica() == nil || current.IsDormant()) && awaitChange(ctx, changed, s.firstCheckpoint) {
 			continue
 		}
 		select {
@@ -132,22 +132,22 @@ func (s *Secondary) expectFirstCheckpoint(ctx context.Context, replica *checkpoi
 // no standby.
 func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 	now := s.guest.State()
-	if why := now.Record.Spec.NoStandbyReason(); why != "" {
+	if why := now.Record().Spec.NoStandbyReason(); why != "" {
 		return "", why
 	}
-	if now.Replica == nil || now.Local.Prepared == 0 {
+	if now.Replica() == nil || now.Local().Prepared == 0 {
 		return "", "this node has no replica"
 	}
-	status, err := now.Replica.Status(ctx)
+	status, err := now.Replica().Status(ctx)
 	switch {
 	case err != nil:
 		return "", "the replica does not answer: " + err.Error()
 	case !status.Complete && status.IncomingRAMPath == "":
 		return "", "the replica has no checkpoint yet"
-	case len(now.Local.Disks) != len(now.Record.Spec.Disks):
+	case len(now.Local().Disks) != len(now.Record().Spec.Disks):
 		return "", "the guest's disks differ from those of its replica"
-	case now.MissingPrerequisites != "":
-		return "", now.MissingPrerequisites
+	case now.MissingPrerequisites() != "":
+		return "", now.MissingPrerequisites()
 	case status.IncomingRAMPath != "": // the incoming image supersedes the existing one
 		return status.IncomingRAMPath, ""
 	}
@@ -164,7 +164,7 @@ func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 		s.setStandbyStatus(model.StandbyOff, why)
 		return nil
 	}
-	prepared := s.guest.State().Local.Prepared
+	prepared := s.guest.State().Local().Prepared
 	request := s.host.Runner.Request(s.guest, prepared+1, guard.Forever, vm.Options{Incoming: true, Replica: true, Disconnected: true})
 	request.Layout.RAMFile = ram
 	// Track the QEMU binary too, because the compatibility check only covers the version installed
@@ -268,9 +268,9 @@ func (s *Secondary) reportStandbyFailure(err error) {
 
 func (s *Secondary) setStandbyStatus(standbyState, reason string) {
 	status := records.Standby{State: standbyState, Reason: reason}
-	if s.guest.State().Standby == status {
+	if s.guest.State().Standby() == status {
 		return
 	}
-	s.guest.Update(func(s *state.State) { s.Standby = status })
+	s.guest.SetStandby(status)
 	s.host.NotifyPeer() // the owner displays the status
 }

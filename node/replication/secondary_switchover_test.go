@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -43,22 +43,22 @@ func hasOldData(t *testing.T, dir string) bool {
 func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 	from, sizes := &records.SwitchoverPoint{Epoch: 3, Sequence: 77}, diskSizes(8*kib, 16*kib)
 	for what, c := range map[string]struct {
-		change func(*state.State)
+		change func(*statetest.Fields)
 		from   *records.SwitchoverPoint
 		sizes  []records.DiskSize
 		link   bool // replace the second disk with a symbolic link
 		keeps  bool
 	}{
 		"handed over":                            {from: from},
-		"again a replica's disks":                {from: from, change: func(s *state.State) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
+		"again a replica's disks":                {from: from, change: func(s *statetest.Fields) { s.Local.Replica, s.Record.Spec.Disks[0].Format = true, vm.FormatQcow2 }},
 		"an owner of the version before":         {keeps: true},
 		"resumed from the checkpoint before":     {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 76}, keeps: true},
 		"booted, not resumed":                    {from: &records.SwitchoverPoint{Epoch: 3, Sequence: 0}, keeps: true},
 		"taken over in another epoch":            {from: &records.SwitchoverPoint{Epoch: 2, Sequence: 77}, keeps: true},
-		"lost to a failover":                     {from: from, change: func(s *state.State) { s.Local.Left = nil }, keeps: true},
-		"run here since":                         {from: from, change: func(s *state.State) { s.Local.Epoch = 5 }, keeps: true},
-		"another format":                         {from: from, change: func(s *state.State) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
-		"a disk outside":                         {from: from, change: func(s *state.State) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
+		"lost to a failover":                     {from: from, change: func(s *statetest.Fields) { s.Local.Left = nil }, keeps: true},
+		"run here since":                         {from: from, change: func(s *statetest.Fields) { s.Local.Epoch = 5 }, keeps: true},
+		"another format":                         {from: from, change: func(s *statetest.Fields) { s.Record.Spec.Disks[1].Format = vm.FormatQcow2 }, keeps: true},
+		"a disk outside":                         {from: from, change: func(s *statetest.Fields) { s.Record.Spec.Disks[0].Path = "/dev/null" }, keeps: true},
 		"a disk that grew":                       {from: from, sizes: diskSizes(8*kib, 32*kib), keeps: true},
 		"a disk of another name":                 {from: from, sizes: []records.DiskSize{{Name: "d0", Size: 8 * kib}, {Name: "x", Size: 16 * kib}}, keeps: true},
 		"a disk whose place is another's":        {from: from, link: true, keeps: true},
@@ -67,7 +67,7 @@ func TestSwitchoverDisksBecomeReplica(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			s := newFormerOwner(t)
 			if c.change != nil {
-				s.guest.Update(c.change)
+				statetest.Set(s.guest, c.change)
 			}
 			if c.link {
 				s.replaceWithLink(t)

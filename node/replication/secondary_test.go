@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -18,7 +18,7 @@ func TestCandidateAfterHostReboot(t *testing.T) {
 			"written to": {false, false},
 		} {
 			s := newTestSecondary(t, "b")
-			s.guest.Update(func(g *state.State) { g.Record.Spec.Protection.Level = level })
+			statetest.Set(s.guest, func(g *statetest.Fields) { g.Record.Spec.Protection.Level = level })
 			s.put(func(p *records.LocalState) {
 				*p = records.LocalState{Replica: true, Prepared: 1, BootID: "an earlier one", Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
 			})
@@ -32,8 +32,8 @@ func TestCandidateAfterHostReboot(t *testing.T) {
 				}
 			}
 			got := s.candidate(t.Context())
-			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.State().MemoryLost {
-				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.State().MemoryLost)
+			if got.Ready != c.ready || got.Epoch != 1 || !s.guest.State().MemoryLost() {
+				t.Errorf("%s, %s: %+v, has no memory: %t", level, name, got, s.guest.State().MemoryLost())
 			}
 			s.Close()
 		}

@@ -24,13 +24,13 @@ import (
 // awaitSpec waits for the spec that a request is based on. The owner may have detached a user file
 // and added another disk of the same name, whose replica must not overwrite that file.
 func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenRequest) error {
-	place := s.guest.State().Local
+	place := s.guest.State().Local()
 	switch {
 	case len(place.UserFiles) == 0:
 	case request.Spec != nil:
 		return s.awaitRevision(ctx, *request.Spec)
 	case place.Prepared != request.Epoch: // an owner of an older version may not write a record in each epoch
-		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record.Epoch >= request.Epoch })
+		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record().Epoch >= request.Epoch })
 	}
 	return nil
 }
@@ -38,8 +38,8 @@ func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenRequest) 
 // detachedUserFiles returns the user files that are no longer disks of the guest.
 func (s *Secondary) detachedUserFiles(request records.OpenRequest) []records.UserFile {
 	now := s.guest.State()
-	return slices.DeleteFunc(slices.Clone(now.Local.UserFiles), func(f records.UserFile) bool {
-		return f.IsIn(now.Record.Spec) && hasDisk(request.Disks, f.Name)
+	return slices.DeleteFunc(slices.Clone(now.Local().UserFiles), func(f records.UserFile) bool {
+		return f.IsIn(now.Record().Spec) && hasDisk(request.Disks, f.Name)
 	})
 }
 
@@ -66,7 +66,7 @@ func (s *Secondary) releaseDetached(request records.OpenRequest) error {
 // restoreDivergedName gives a path= file its name back if an interrupted rebuild has set the file
 // aside. Otherwise the file would be deleted with the diverged disks.
 func (s *Secondary) restoreDivergedName(f records.UserFile) error {
-	epoch := s.guest.State().Local.Epoch
+	epoch := s.guest.State().Local().Epoch
 	target, preserved := disk.LinkTarget(f.Path), s.divergedPath(f, epoch)
 	if epoch == 0 || !disk.IsMissing(target) || disk.IsMissing(preserved) {
 		return nil
@@ -85,7 +85,7 @@ func (s *Secondary) restoreDivergedName(f records.UserFile) error {
 // not created by vmctl and is not followed.
 func (s *Secondary) replicaImage(name string) string {
 	path := s.replicaDisk(name)
-	if f, _ := s.guest.State().Local.UserFile(name); f.Path == path {
+	if f, _ := s.guest.State().Local().UserFile(name); f.Path == path {
 		return disk.LinkTarget(path)
 	}
 	return path
@@ -179,7 +179,7 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 // createUserFiles creates the user files that a new replica is missing, with the owner and
 // permissions that they had in the given former epoch.
 func (s *Secondary) createUserFiles(epoch uint64) error {
-	for _, f := range s.guest.State().Local.UserFiles {
+	for _, f := range s.guest.State().Local().UserFiles {
 		if f.Outdated || !disk.IsMissing(f.Path) {
 			continue
 		}
@@ -200,7 +200,7 @@ func (s *Secondary) createUserFiles(epoch uint64) error {
 // forgetReplica clears the record of a deleted replica. It retains the disk locations that the user
 // chose, in case the guest returns.
 func (s *Secondary) forgetReplica() error {
-	place := s.guest.State().Local
+	place := s.guest.State().Local()
 	remaining := records.LocalState{UserFiles: slices.Clone(place.UserFiles), Former: place.Moved}
 	for i, f := range remaining.UserFiles {
 		if f.Outdated {

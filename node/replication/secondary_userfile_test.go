@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"vmctl/node/records"
-	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -18,7 +18,7 @@ import (
 func newWithUserFile(t *testing.T) (s *testSecondary, path string, content []byte) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
 	d := vm.Disk{Name: "d1", Path: filepath.Join(dir, "web-d1.raw"), Format: vm.FormatRaw}
-	s.guest.Update(func(s *state.State) {
+	statetest.Set(s.guest, func(s *statetest.Fields) {
 		s.Record.Epoch, s.Record.Spec.Disks = 4, []vm.Disk{s.Record.Spec.Disks[0], d}
 	})
 	s.put(func(p *records.LocalState) { p.UseUserFile(d) })
@@ -77,7 +77,7 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 // The new owner has replaced the disk by another one of the same name and size.
 func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	s.guest.Update(func(s *state.State) {
+	statetest.Set(s.guest, func(s *statetest.Fields) {
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
 	if _, err := s.prepare(t.Context(), "b", records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}); err != nil {
@@ -92,12 +92,12 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 // The stream of a disk that replaced the user file may arrive before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	s, path, content := newWithUserFile(t)
-	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record.Revision()}
+	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record().Revision()}
 	request.Spec.Version++
 	if _, err := s.prepare(t.Context(), "b", request); err == nil {
 		t.Fatal("the replica was opened before the spec arrived")
 	}
-	s.guest.Update(func(s *state.State) {
+	statetest.Set(s.guest, func(s *statetest.Fields) {
 		s.Record.Version++
 		s.Record.Spec.Disks = []vm.Disk{s.Record.Spec.Disks[0], {Name: "d1", Format: vm.FormatRaw, Size: 16 * kib}}
 	})
@@ -128,7 +128,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfImageLost(); s.guest.State().Replica != first {
+			if s.closeIfImageLost(); s.guest.State().Replica() != first {
 				t.Fatal("an intact replica was closed")
 			}
 			if err = os.Remove(path); err == nil && other != nil {
@@ -137,7 +137,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfImageLost(); s.candidate(t.Context()).Ready || s.guest.State().Replica != nil {
+			if s.closeIfImageLost(); s.candidate(t.Context()).Ready || s.guest.State().Replica() != nil {
 				t.Error("a replica without its disk stays open")
 			}
 			if _, err := s.open(t.Context()); err == nil {

@@ -20,15 +20,15 @@ type Status struct {
 // ReplicaStatus returns the status of the peer's replica. A synced replica is reported as
 // connecting while the peer is unreachable, because its real state is unknown.
 func ReplicaStatus(now state.State, peerReachable bool) Status {
-	status := Status{State: now.Phase, Reason: now.Reason}
-	if now.Phase == state.Synced && !peerReachable {
+	status := Status{State: now.Phase(), Reason: now.Reason()}
+	if now.Phase() == state.Synced && !peerReachable {
 		status.State, status.Reason = state.Connecting, "the peer is unreachable"
 	}
-	if now.Protector == nil {
+	if now.Protector() == nil {
 		return status
 	}
-	status.Disks = now.Protector.Disks()
-	if now.Phase == state.Resync && status.Disks.Phase != mirror.Detached {
+	status.Disks = now.Protector().Disks()
+	if now.Phase() == state.Resync && status.Disks.Phase != mirror.Detached {
 		status.Progress, status.RemainingSeconds = status.Disks.Progress(), status.Disks.Remaining(time.Now()).Seconds()
 	}
 	return status

@@ -28,7 +28,7 @@ func (s *Primary) RecordSwitchover(at records.SwitchoverPoint) {
 
 // ClearSwitchover undoes RecordSwitchover when ownership was not transferred after all.
 func (s *Primary) ClearSwitchover() error {
-	if s.guest.State().Local.Left == nil {
+	if s.guest.State().Local().Left == nil {
 		return nil
 	}
 	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })

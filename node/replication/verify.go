@@ -32,13 +32,13 @@ const alarmDiffers = "replica-differed"
 func (s *Primary) Verify(ctx context.Context, report func(model.Verification), inBackground bool) (model.Verification, error) {
 	now, name := s.guest.State(), s.guest.Name()
 	switch {
-	case now.Record.Spec.Protection.Level == vm.ProtectNone:
+	case now.Record().Spec.Protection.Level == vm.ProtectNone:
 		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is not protected and has no replica", name).
 			WithHint("To protect it, use `vmctl vm set %s --protection resume`.", name)
 	case !now.IsRunning():
 		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
-	case now.Protector == nil || now.Phase != state.Synced:
-		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase).
+	case now.Protector() == nil || now.Phase() != state.Synced:
+		return model.Verification{}, model.Errorf(model.Conflict, "verify the replica of %s: the replica is not complete, it is %s", name, now.Phase()).
 			WithHint("vmctl already compares such a replica. To wait for it, use `vmctl vm wait %s --state synced`.", name)
 	}
 	if inBackground {
@@ -54,12 +54,12 @@ func (s *Primary) Verify(ctx context.Context, report func(model.Verification), i
 	published := false
 	defer func() {
 		if published {
-			s.guest.UpdateQuietly(func(s *state.State) { s.Verifying = nil })
+			s.guest.SetVerifying(nil)
 		}
 	}()
-	return s.verify(ctx, now.Protector, func(v model.Verification) {
+	return s.verify(ctx, now.Protector(), func(v model.Verification) {
 		published = true
-		s.guest.UpdateQuietly(func(s *state.State) { s.Verifying = &v })
+		s.guest.SetVerifying(&v)
 		report(v)
 	}, inBackground)
 }
@@ -147,10 +147,10 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 		now := s.guest.State()
 		v.RepairedBytes, _ = p.Repaired()
 		switch {
-		case now.Protector != p:
+		case now.Protector() != p:
 			return model.Errorf(model.Conflict, "verify the replica of %s: the guest stopped or moved before the repair was complete", v.VM).
 				WithHint("The replica is outdated until the repair is complete. See `vmctl vm show %s`.", v.VM)
-		case !now.ReplicaDiffers:
+		case !now.ReplicaDiffers():
 			v.State = model.VerifyRepaired
 			return nil
 		}
@@ -166,7 +166,7 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 // onReplicaDiffers raises the alarm for a replica that differs and is being repaired.
 func (s *Primary) onReplicaDiffers(ranges []mirror.Range) {
 	name := s.guest.Name()
-	s.guest.UpdateQuietly(func(s *state.State) { s.ReplicaDiffers = true })
+	s.guest.MarkReplicaDiffers()
 	s.host.Alarms.Set(alarmDiffers, name, true, fmt.Sprintf(
 		"the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again", name, rangesText(ranges)))
 }
@@ -174,9 +174,7 @@ func (s *Primary) onReplicaDiffers(ranges []mirror.Range) {
 // onReplicaRepaired clears alarmDiffers when the replica is in sync again. It is called with a nil
 // protector when replication ends.
 func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
-	var differs bool
-	s.guest.UpdateQuietly(func(s *state.State) { differs, s.ReplicaDiffers = s.ReplicaDiffers, false })
-	if !differs {
+	if !s.guest.ClearReplicaDiffers() {
 		return
 	}
 	name := s.guest.Name()

@@ -45,13 +45,13 @@ func (r *Runner) ForwardLease(g *state.Guest, client vm.Guard, epoch uint64) (st
 		defer expiry.Stop()
 		for {
 			s, changed := g.Watch()
-			if wanted := guard.Isolation(s.Record.Spec.Isolation); wanted != isolation {
+			if wanted := guard.Isolation(s.Record().Spec.Isolation); wanted != isolation {
 				isolation = wanted
 				updateIsolation(ctx, g, client, wanted)
 			}
-			if s.Epoch == epoch && s.Deadline != sent && s.Deadline > guard.Now() {
+			if s.Epoch() == epoch && s.Deadline() != sent && s.Deadline() > guard.Now() {
 				if err := r.renew(ctx, g, client, s, enforced); err == nil {
-					sent, enforced = s.Deadline, s.Deadline
+					sent, enforced = s.Deadline(), s.Deadline()
 				}
 			}
 			if enforced != 0 && enforced != guard.Forever {
@@ -125,11 +125,11 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var err error
-	if s.Arm != 0 { // the new lease may be shorter than a former witness's, and a guard only shortens Forever
-		err = client.Renew(ctx, s.Epoch, guard.Forever)
+	if s.Arm() != 0 { // the new lease may be shorter than a former witness's, and a guard only shortens Forever
+		err = client.Renew(ctx, s.Epoch(), guard.Forever)
 	}
 	if err == nil {
-		err = client.Renew(ctx, s.Epoch, s.Deadline)
+		err = client.Renew(ctx, s.Epoch(), s.Deadline())
 	}
 	if err != nil {
 		if ctx.Err() == nil {
@@ -137,9 +137,9 @@ func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s s
 		}
 		return err
 	}
-	if s.Arm != 0 {
-		g.ClearArm(s.Arm)
-		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.Arm})
+	if s.Arm() != 0 {
+		g.ClearArm(s.Arm())
+		r.Core.Submit(ha.Armed{Guest: ha.GuestID(g.ID), Arm: s.Arm()})
 	}
 	return nil
 }

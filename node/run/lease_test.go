@@ -10,7 +10,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/run/runtest"
-	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/vm/guard"
 )
@@ -128,7 +127,7 @@ func TestArmedLeaseIsShorter(t *testing.T) {
 		arm  uint64
 		want int64
 	}{{0, long}, {1, short}} {
-		if err := runner.renew(t.Context(), g.Guest, client, state.State{Epoch: 3, Deadline: short, Arm: c.arm}, long); err != nil {
+		if err := runner.renew(t.Context(), g.Guest, client, statetest.Fields{Epoch: 3, Deadline: short, Arm: c.arm}.State(), long); err != nil {
 			t.Fatal(err)
 		}
 		if s, err := client.Status(t.Context()); err != nil || s.Deadline != c.want {

@@ -102,7 +102,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 		m.CapturedAt = saved.CapturedAt()
 	}
 	m.Epoch, m.ResumedConnections = epoch, append([]byte{}, saved.Connections...)
-	if err := m.Guard().Claim(ctx, epoch, st.Deadline); err != nil {
+	if err := m.Guard().Claim(ctx, epoch, st.Deadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
 	m.StopLease = r.ForwardLease(g, m.Guard(), epoch)

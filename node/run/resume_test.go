@@ -68,7 +68,7 @@ func TestOutputBlockedBeforeResume(t *testing.T) {
 				return nil, nil
 			})
 			g := statetest.New(t, "a")
-			g.Update(func(s *state.State) {
+			statetest.Set(g, func(s *statetest.Fields) {
 				s.Record.Spec.NICs = []vm.NIC{{Type: vm.NICUser}}
 				s.Record.Spec.Protection = vm.Protection{Level: vm.ProtectFT, Degraded: degraded}
 			})

@@ -45,11 +45,11 @@ func (r *Runner) Start(ctx context.Context, g *state.Guest, epoch uint64, option
 	m := &state.Machine{Epoch: epoch}
 	gated := mustBlockOutput(g) && !options.Paused
 	options.Paused = options.Paused || gated
-	request := r.Request(g, epoch, s.Deadline, options)
+	request := r.Request(g, epoch, s.Deadline(), options)
 	request.OnGuardStarted = func(guard vm.Guard) { m.StopLease = r.ForwardLease(g, guard, epoch) }
 	request.CurrentDeadline = func() int64 {
-		if st := g.State(); st.Epoch == epoch && st.HasLease() {
-			return st.Deadline
+		if st := g.State(); st.Epoch() == epoch && st.HasLease() {
+			return st.Deadline()
 		}
 		return 0
 	}

@@ -38,8 +38,8 @@ func (c *Commands) autostart(ctx context.Context, g *guest.Guest) error {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
 	now := g.State()
-	spec := now.Record.Spec
-	if !spec.Autostart || spec.Recovery.Home != c.Node || !now.IsOwner() || now.Removed || now.ShouldRun() {
+	spec := now.Record().Spec
+	if !spec.Autostart || spec.Recovery.Home != c.Node || !now.IsOwner() || now.Removed() || now.ShouldRun() {
 		return nil
 	}
 	c.startMu.Lock()

@@ -100,7 +100,7 @@ func (b *Balancer) blockedReason(status api.Status) string {
 		return err.Error()
 	}
 	for _, g := range c.Guests.List() {
-		if g.State().Record.Move != nil {
+		if g.State().Record().Move != nil {
 			return g.Name() + " is being migrated"
 		}
 	}

@@ -46,7 +46,7 @@ func (c *Commands) AdmissionState() admission.Pair {
 	}
 	for _, g := range guests {
 		now := g.State()
-		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record.Spec, Owner: string(now.Owner), Wanted: (now.ShouldRun() || now.IsRunning()) && !now.Removed})
+		p.Guests = append(p.Guests, admission.Guest{Spec: now.Record().Spec, Owner: string(now.Owner()), Wanted: (now.ShouldRun() || now.IsRunning()) && !now.Removed()})
 	}
 	for _, spec := range c.Provisioning.Specs() {
 		p.Guests = append(p.Guests, admission.Guest{Spec: spec, Owner: c.Node})

@@ -249,7 +249,7 @@ func (c *Commands) resolveNameConflict(ctx context.Context, g *guest.Guest) erro
 // register stores a new guest and makes this node its owner. On failure it removes the guest
 // completely.
 func (c *Commands) register(ctx context.Context, g *guest.Guest) error {
-	record := g.State().Record
+	record := g.State().Record()
 	var former *records.Guest // a removed guest with the same UUID
 	err := c.DB.Update(func(tx *store.Tx) error {
 		for row, err := range records.Guests.Prefix(tx, "") {
@@ -317,7 +317,7 @@ func (c *Commands) ownGuest(name string) (*guest.Guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	if g.State().Owner == "" {
+	if g.State().Owner() == "" {
 		return nil, api.Errorf(api.Conflict, "it is not known which node owns %s", name).
 			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` on that host recovers the guest, and `vmctl vm rm %s --force` removes it.", name, name)
 	}

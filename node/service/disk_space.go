@@ -84,8 +84,8 @@ func (s *DiskSpace) reservationsOn(path string) (list []admission.Reservation) {
 	}
 	for _, g := range s.Guests.List() {
 		now := g.State()
-		if migration := now.Record.Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.Removed {
-			list = append(list, admission.Reservation{Bytes: migration.Takes, Used: replicaUsage(g, now.Local), Unreachable: time.Since(s.PeerLastSeen())})
+		if migration := now.Record().Move; migration != nil && migration.From != s.Node && !now.IsOwner() && !now.Removed() {
+			list = append(list, admission.Reservation{Bytes: migration.Takes, Used: replicaUsage(g, now.Local()), Unreachable: time.Since(s.PeerLastSeen())})
 		}
 	}
 	return list

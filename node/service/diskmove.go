@@ -69,7 +69,7 @@ func (d *DiskMover) execute(ctx context.Context, g *guest.Guest, status api.Disk
 		progress(now)
 	}
 	relocation.OnDowntime = func(pause time.Duration) { status.PauseMS = float64(pause.Microseconds()) / 1000 }
-	if m := g.State().Machine; m != nil {
+	if m := g.State().Machine(); m != nil {
 		err = g.Primary.Relocator.RelocateLive(ctx, m, relocation)
 	} else {
 		err = g.Primary.Relocator.RelocateOffline(ctx, relocation)

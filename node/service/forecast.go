@@ -65,8 +65,8 @@ func (o Forecaster) predict(v api.VM, decided ha.Prediction, status api.Status) 
 	switch action := g.Spec().Recovery.Action; {
 	case action == vm.RecoverLeave:
 		out.Fate, out.Reason = string(ha.StaysDown), "its recovery action is leave"
-	case g.State().MissingPrerequisites != "":
-		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingPrerequisites
+	case g.State().MissingPrerequisites() != "":
+		out.Fate, out.Reason = string(ha.StaysDown), g.State().MissingPrerequisites()
 	case action == vm.RecoverRestart || !v.Protection.Resumes() || v.Replica != nil && v.Replica.Trial != nil && v.Replica.Trial.State == api.TrialRefused:
 		out.Fate, out.Seconds = "boots", status.Cluster.TakeoverSeconds
 	default:

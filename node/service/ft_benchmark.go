@@ -44,10 +44,10 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 	case now.ProtectionLevel() != vm.ProtectResume:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it is not currently protected at level resume", name).
 			WithHint("Run `vmctl vm set %s --protection resume`, and then `vmctl vm wait %s --state synced`.", name, name)
-	case now.Record.Spec.UsesVhost():
+	case now.Record().Spec.UsesVhost():
 		return result, api.Errorf(api.Conflict, "try ft with %s: its NICs use vhost-net, which bypasses output buffering", name).
 			WithHint("Stop it, run `vmctl vm set %s --vhost=false`, and start it again.", name)
-	case now.Phase != state.Synced || now.Protector == nil:
+	case now.Phase() != state.Synced || now.Protector() == nil:
 		return result, api.Errorf(api.Conflict, "try ft with %s: it has to run, with its replica in sync", name).WithHint("`vmctl vm show %s` says what is missing.", name)
 	}
 	report := func(done time.Duration) {
@@ -58,16 +58,10 @@ func (h *FTBenchmark) TryHeld(ctx context.Context, name string, options api.Held
 	if result.Before, err = measureOverhead(ctx, g, before, report); err != nil {
 		return result, err
 	}
-	acquired := false
-	g.Update(func(s *state.State) {
-		if acquired = !s.MeasuringFT; acquired {
-			s.MeasuringFT = true
-		}
-	})
-	if !acquired {
+	if !g.BeginFTMeasurement() {
 		return result, api.Errorf(api.Conflict, "another ft measurement of %s is in progress", name)
 	}
-	defer g.Update(func(s *state.State) { s.MeasuringFT = false })
+	defer g.EndFTMeasurement()
 	result.State = api.HeldHolding
 	if result.With, err = measureOverhead(ctx, g, span-before, func(done time.Duration) { report(before + done) }); err != nil {
 		return result, err
@@ -111,7 +105,7 @@ func measureOverhead(ctx context.Context, g *guest.Guest, span time.Duration, pr
 		if ctx.Err() != nil {
 			return cost, context.Cause(ctx)
 		}
-		protector := g.State().Protector
+		protector := g.State().Protector()
 		if protector == nil {
 			return cost, errors.New("the guest is not protected any more")
 		}

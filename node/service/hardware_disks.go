@@ -89,7 +89,7 @@ func (h *Hardware) createDiskFile(ctx context.Context, g *guest.Guest, d vm.Disk
 	}
 	// After a restore or relocation, the default path may belong to another disk or be awaiting
 	// deletion.
-	if taken := slices.Concat(used, g.State().Local.Unused); slices.Contains(taken, file.Path) {
+	if taken := slices.Concat(used, g.State().Local().Unused); slices.Contains(taken, file.Path) {
 		for n := 2; slices.Contains(taken, file.Path); n++ {
 			file.Path = vm.NewDiskPath(g.Layout.Disks(), fmt.Sprintf("%s-%d", d.Name, n), file.Format)
 		}

@@ -21,7 +21,7 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 	if err != nil {
 		return api.Tuned{}, err
 	}
-	m := g.State().Machine
+	m := g.State().Machine()
 	if m == nil {
 		return api.Tuned{}, api.Errorf(api.Conflict, "tune %s: it does not run", name).WithHint("Start it with `vmctl vm start %s`.", name)
 	}
@@ -49,7 +49,7 @@ func (h *Hardware) Tune(ctx context.Context, name string, dryRun bool) (api.Tune
 		var exited bool
 		err := withAgent(func(agent *qga.Client) (err error) { output, exited, err = agent.ShellStatus(ctx, pid); return err })
 		var refused *qga.Error
-		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine != m {
+		if errors.As(err, &refused) || ctx.Err() != nil || g.State().Machine() != m {
 			return api.Tuned{}, api.Errorf(api.Failed, "tune %s: the guest did not report a result: %v", name, err).WithHint("It does no harm to run the command again.")
 		}
 		if exited {

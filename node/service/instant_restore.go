@@ -11,7 +11,7 @@ import (
 // from a backup.
 func refuseIfStreaming(verb string, g *guest.Guest) error {
 	now := g.State()
-	restore := now.Record.Filling
+	restore := now.Record().Filling
 	if restore == nil || restore.Whole {
 		return nil
 	}
@@ -25,11 +25,11 @@ func refuseIfStreaming(verb string, g *guest.Guest) error {
 // viewInstantRestore returns the progress of the guest's instant restore, or nil if its disks are
 // complete.
 func viewInstantRestore(now state.State) *api.Filling {
-	restore := now.Record.Filling
+	restore := now.Record().Filling
 	if restore == nil || restore.Whole {
 		return nil
 	}
-	view := &api.Filling{Place: restore.Place, Backup: restore.Backup, Progress: now.StreamedFraction}
+	view := &api.Filling{Place: restore.Place, Backup: restore.Backup, Progress: now.StreamedFraction()}
 	if level := restore.Protection.Level; level != vm.ProtectNone {
 		view.Protection = level
 	}

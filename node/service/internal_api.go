@@ -76,11 +76,11 @@ func (b InternalAPI) CheckSettled(ctx context.Context, g *guest.Guest, verb stri
 	}
 	now := g.State()
 	switch {
-	case now.Record.Move != nil:
+	case now.Record().Move != nil:
 		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).WithHint("Try again when the migration has finished.")
-	case now.Local.Arriving != nil:
+	case now.Local().Arriving != nil:
 		return api.Errorf(api.Conflict, "%s %s: its memory is still arriving from the other node", verb, g.Name()).WithHint("Try again in a moment.")
-	case now.MigratingOffline:
+	case now.MigratingOffline():
 		return refuseIfMigratingOffline(verb, g)
 	}
 	return refuseIfStreaming(verb, g)

@@ -36,7 +36,7 @@ func newMigrationJob(t *testing.T) (job *migrationJob, host state.Host, leaseLev
 	record := records.Guest{Spec: vm.Spec{Name: "web", UUID: statetest.ID, Protection: vm.Protection{Level: vm.ProtectNone}}, Single: true}
 	g := guest.New(&guest.Host{Core: core, Planner: idlePlanner{}, State: host}, statetest.ID, record, records.LocalState{})
 	g.Guest.SetOwner("a", 1)
-	g.Update(func(s *state.State) { s.Probed = true })
+	g.FinishProbe()
 	err := g.Request(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.AddGuest{ID: id, Record: ha.Record{Guest: guest, Level: ha.LevelNone}}
 	})
@@ -66,10 +66,10 @@ func TestReserveRecordsTheMigration(t *testing.T) {
 				t.Fatalf("%s: %v", kind, err)
 			}
 			now := job.guest.State()
-			if now.Record.Spec.Protection.Level != level || leaseLevel() != level || now.Record.Single || now.MigratingOffline != (kind == migrate.KindOffline) {
+			if now.Record().Spec.Protection.Level != level || leaseLevel() != level || now.Record().Single || now.MigratingOffline() != (kind == migrate.KindOffline) {
 				t.Errorf("%s: the lease has level %s and the state is %+v", kind, leaseLevel(), now)
 			}
-			if move := now.Record.Move; move.From != "a" || move.Protection.Level != finalLevel || move.Takes != 42 {
+			if move := now.Record().Move; move.From != "a" || move.Protection.Level != finalLevel || move.Takes != 42 {
 				t.Errorf("%s, protect %t: the migration record is %+v", kind, protect, move)
 			}
 		}
@@ -85,8 +85,8 @@ func TestReserveChangesNothingIfTheStoreFails(t *testing.T) {
 		if err := job.Reserve(t.Context(), kind); err == nil {
 			t.Fatalf("%s: the reservation succeeded without a store", kind)
 		}
-		if now := job.guest.State(); leaseLevel() != vm.ProtectNone || now.Record.Move != nil || now.MigratingOffline {
-			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t", kind, leaseLevel(), now.Record.Move, now.MigratingOffline)
+		if now := job.guest.State(); leaseLevel() != vm.ProtectNone || now.Record().Move != nil || now.MigratingOffline() {
+			t.Errorf("%s: the lease has level %s, the migration record is %v, starts blocked: %t", kind, leaseLevel(), now.Record().Move, now.MigratingOffline())
 		}
 	}
 }

@@ -57,7 +57,7 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		if slices.ContainsFunc(j.guest.Spec().NICs, func(n vm.NIC) bool { return n.Type == vm.NICUser }) {
 			warnings = append(warnings, fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, c.Node))
 		}
-		compat := now.CompatCheck
+		compat := now.CompatCheck()
 		if options.DryRun && compat.State == api.TrialUnknown { // otherwise it is checked during pre-copy
 			var err error
 			if compat, err = j.guest.Primary.CheckCompat(ctx); err != nil {

@@ -44,7 +44,7 @@ func migrationFailureReason(name, node string, err error) string {
 // IsProtected reports whether the user has configured protection for the guest. It ignores the
 // temporary level used during a migration.
 func IsProtected(g *guest.Guest) bool {
-	record := g.State().Record
+	record := g.State().Record()
 	if record.Move != nil {
 		return record.Move.Protection.Level != vm.ProtectNone
 	}
@@ -55,11 +55,11 @@ func IsProtected(g *guest.Guest) bool {
 // only its disks are replicated.
 func RebootsOnSwitchover(g *guest.Guest) bool {
 	now := g.State()
-	return now.IsRunning() && now.Record.Spec.Protection.Level == vm.ProtectRestart
+	return now.IsRunning() && now.Record().Spec.Protection.Level == vm.ProtectRestart
 }
 
 // IsPaused reports whether the user has paused the guest.
 func IsPaused(g *guest.Guest) bool {
-	paused := g.State().Record.Paused
+	paused := g.State().Record().Paused
 	return paused != nil && *paused
 }

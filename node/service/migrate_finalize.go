@@ -45,10 +45,10 @@ func (m *Migrator) Run(ctx context.Context) {
 // not otherwise change what keeps it from starting. It excludes a frozen guest, whose QEMU does not
 // respond.
 func needsFinalizing(now state.State) bool {
-	if now.Record.Move == nil || !now.IsOwner() || now.Failover != nil || !now.HasLease() {
+	if now.Record().Move == nil || !now.IsOwner() || now.Failover() != nil || !now.HasLease() {
 		return false
 	}
-	fails := !now.Starting && (now.Failure != "" || now.Local.GaveUp != "")
+	fails := !now.Starting() && (now.Failure() != "" || now.Local().GaveUp != "")
 	return now.IsRunning() || !now.ShouldRun() || fails
 }
 
@@ -58,7 +58,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	// The source then deletes an unprotected guest's disks, so the copy here must be durable first.
 	// Flush before taking the lock, so that other commands do not wait.
 	before := g.State()
-	if migration := before.Record.Move; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
+	if migration := before.Record().Move; migration != nil && migration.From != m.Commands.Node && migration.Protection.Level == vm.ProtectNone {
 		if err := flushDisks(g); err != nil {
 			return err
 		}
@@ -66,8 +66,8 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
 	now := g.State()
-	migration := now.Record.Move
-	if migration == nil || !now.IsOwner() || now.Removed || now.Epoch != before.Epoch {
+	migration := now.Record().Move
+	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch() {
 		return nil
 	}
 	if err := m.resumeAfterMigration(g, migration); err != nil {
@@ -96,7 +96,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 // has.
 func (m *Migrator) resumeAfterMigration(g *guest.Guest, migration *records.Migration) error {
 	now := g.State()
-	if paused := now.Record.Paused; !migration.Still || paused == nil || !*paused || !now.IsRunning() {
+	if paused := now.Record().Paused; !migration.Still || paused == nil || !*paused || !now.IsRunning() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
@@ -122,20 +122,20 @@ func flushDisks(g *guest.Guest) (err error) {
 func awaitFinalized(ctx context.Context, g *guest.Guest, node string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_ = g.Await(ctx, func(s *state.State) bool { return s.Record.Move == nil || s.Record.Move.From == node })
+	_ = g.Await(ctx, func(s *state.State) bool { return s.Record().Move == nil || s.Record().Move.From == node })
 }
 
 // refuseIfMigrating returns an error if the guest has a migration that is not finalized.
 func refuseIfMigrating(verb string, g *guest.Guest, node string) error {
 	now := g.State()
-	migration := now.Record.Move
+	migration := now.Record().Move
 	switch {
 	case migration == nil:
 		return nil
 	case migration.From == node:
 		return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).WithHint("Try again when the migration has finished.")
-	case now.Failure != "": // resuming failed and will be retried
-		return api.Errorf(api.Conflict, "%s %s: it was migrated here, but has not resumed yet: %s", verb, g.Name(), now.Failure).
+	case now.Failure() != "": // resuming failed and will be retried
+		return api.Errorf(api.Conflict, "%s %s: it was migrated here, but has not resumed yet: %s", verb, g.Name(), now.Failure()).
 			WithHint("First stop it with `vmctl vm stop %s`.", g.Name())
 	}
 	return api.Errorf(api.Conflict, "%s %s: its migration to this node is being finalized", verb, g.Name()).WithHint("Try again in a moment.")

@@ -26,7 +26,7 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	}
 	fixture := statetest.New(t, "a")
 	fixture.SetDisks(vm.Disk{Name: "d0", Path: disk, Format: vm.FormatRaw})
-	fixture.Update(func(s *state.State) {
+	statetest.Set(fixture, func(s *statetest.Fields) {
 		s.Record.Move = &records.Migration{From: "b", Protection: vm.Protection{Level: vm.ProtectNone}}
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
@@ -45,7 +45,7 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 			break
 		}
 	}
-	fixture.Update(func(s *state.State) { s.Removed = true })
+	fixture.MarkRemoved()
 	g.OpLock.Unlock()
 	<-done
 }
@@ -54,23 +54,23 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 // stopped or fails to start, but never before the switchover is complete.
 func TestNeedsFinalizing(t *testing.T) {
 	for name, c := range map[string]struct {
-		change func(*state.State)
+		change func(*statetest.Fields)
 		want   bool
 	}{
-		"it is about to start":      {func(*state.State) {}, false},
-		"it runs":                   {func(s *state.State) { s.Machine = &state.Machine{} }, true},
-		"it is frozen":              {func(s *state.State) { s.Machine, s.Deadline = &state.Machine{}, 1 }, false},
-		"it is off":                 {func(s *state.State) { s.Record.Run = false }, true},
-		"it is off, without lease":  {func(s *state.State) { s.Record.Run, s.Deadline = false, 0 }, false},
-		"it does not start":         {func(s *state.State) { s.Failure = "no room" }, true},
-		"it is not tried any more":  {func(s *state.State) { s.Local.GaveUp = "no room" }, true},
-		"it is tried again":         {func(s *state.State) { s.Failure, s.Starting = "no room", true }, false},
-		"it waits for its takeover": {func(s *state.State) { s.Failure, s.Failover = "no room", &ha.TakeOver{} }, false},
-		"it is the other node's":    {func(s *state.State) { s.Owner, s.Failure = "b", "no room" }, false},
-		"it was not moved":          {func(s *state.State) { s.Record.Move, s.Failure = nil, "no room" }, false},
+		"it is about to start":      {func(*statetest.Fields) {}, false},
+		"it runs":                   {func(s *statetest.Fields) { s.Machine = &state.Machine{} }, true},
+		"it is frozen":              {func(s *statetest.Fields) { s.Machine, s.Deadline = &state.Machine{}, 1 }, false},
+		"it is off":                 {func(s *statetest.Fields) { s.Record.Run = false }, true},
+		"it is off, without lease":  {func(s *statetest.Fields) { s.Record.Run, s.Deadline = false, 0 }, false},
+		"it does not start":         {func(s *statetest.Fields) { s.Failure = "no room" }, true},
+		"it is not tried any more":  {func(s *statetest.Fields) { s.Local.GaveUp = "no room" }, true},
+		"it is tried again":         {func(s *statetest.Fields) { s.Failure, s.Starting = "no room", true }, false},
+		"it waits for its takeover": {func(s *statetest.Fields) { s.Failure, s.Failover = "no room", &ha.TakeOver{} }, false},
+		"it is the other node's":    {func(s *statetest.Fields) { s.Owner, s.Failure = "b", "no room" }, false},
+		"it was not moved":          {func(s *statetest.Fields) { s.Record.Move, s.Failure = nil, "no room" }, false},
 	} {
 		g := statetest.New(t, "a")
-		g.Update(func(s *state.State) {
+		statetest.Set(g, func(s *statetest.Fields) {
 			s.Record.Run, s.Record.Move, s.Deadline = true, &records.Migration{From: "b"}, guard.Forever
 			c.change(s)
 		})

@@ -11,7 +11,6 @@ import (
 	"vmctl/migrate"
 	"vmctl/node/api"
 	"vmctl/node/guest"
-	"vmctl/node/state"
 	"vmctl/snapshot/mirror"
 	"vmctl/vm"
 )
@@ -41,7 +40,7 @@ func (j *migrationJob) TransferStopped(ctx context.Context) error {
 
 // AllowStart implements migrate.OfflineSource.
 func (j *migrationJob) AllowStart() {
-	j.guest.Update(func(s *state.State) { s.MigratingOffline = false })
+	j.guest.EndOfflineMigration()
 }
 
 // mayBeEdited reports whether a disk may have been changed since QEMU ended, as by fsck or
@@ -97,7 +96,7 @@ func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from strin
 // refuseIfMigratingOffline returns an error during an offline migration, when the guest's disks
 // must not change.
 func refuseIfMigratingOffline(verb string, g *guest.Guest) error {
-	if !g.State().MigratingOffline {
+	if !g.State().MigratingOffline() {
 		return nil
 	}
 	return api.Errorf(api.Conflict, "%s %s: it is being migrated to the other node", verb, g.Name()).

@@ -10,7 +10,6 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
-	"vmctl/node/state"
 	"vmctl/vm"
 )
 
@@ -26,16 +25,16 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 		}
 	}
 	now, withCheckpoints := g.State(), j.migrationSpec()
-	if now.Removed {
+	if now.Removed() {
 		return migrate.RemovedError(j.status.VM)
 	}
-	if now.Record.Move != nil {
+	if now.Record().Move != nil {
 		return api.Errorf(api.Conflict, "migrate %s: an earlier migration is being finalized", g.Name()).WithHint("Try again in a moment.")
 	}
 	if err := refuseIfDisksBusy("migrate", g); err != nil {
 		return err
 	}
-	spec := now.Record.Spec
+	spec := now.Record().Spec
 	record := &records.Migration{From: j.Commands.Node, Protection: spec.Protection, Away: j.draining, Takes: j.diskBytes}
 	if j.options.Protect {
 		record.Protection = withCheckpoints.Protection
@@ -73,12 +72,7 @@ func (j *migrationJob) reserveLive(ctx context.Context, spec vm.Spec, record *re
 // reserveOffline keeps the guest stopped during the migration, and stores record.
 func (j *migrationJob) reserveOffline(record *records.Migration) error {
 	g := j.guest
-	stopped := false
-	g.Update(func(s *state.State) {
-		stopped = !s.IsRunning() && !s.MayBeStarting() && !s.ShouldRun() && !s.Removed
-		s.MigratingOffline = stopped
-	})
-	if !stopped {
+	if !g.BeginOfflineMigration() {
 		return errStillStarting(g)
 	}
 	err := g.UpdateRecord(func(r *records.Guest) { r.Single, r.Move = false, record })

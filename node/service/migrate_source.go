@@ -24,18 +24,18 @@ func (j *migrationJob) Await(ctx context.Context, test func(migrate.GuestState) 
 
 // migrationState converts a guest's state. It may run under the guest's lock, so it takes no locks.
 func migrationState(now state.State) migrate.GuestState {
-	compat := now.CompatCheck
+	compat := now.CompatCheck()
 	s := migrate.GuestState{
-		Owned: now.IsOwner(), Removed: now.Removed, Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
-		Paused:      now.Record.Paused != nil && *now.Record.Paused,
-		ResumeAfter: now.Record.Move != nil && now.Record.Move.Still,
-		InSync:      now.Phase == state.Synced, ResyncFailure: now.ResyncFailure,
+		Owned: now.IsOwner(), Removed: now.Removed(), Running: now.IsRunning(), ShouldRun: now.ShouldRun(),
+		Paused:      now.Record().Paused != nil && *now.Record().Paused,
+		ResumeAfter: now.Record().Move != nil && now.Record().Move.Still,
+		InSync:      now.Phase() == state.Synced, ResyncFailure: now.ResyncFailure(),
 		Compat: migrate.Compat{Passed: compat.State == api.TrialLoads, Refused: compat.State == api.TrialRefused},
 	}
 	if s.Compat.Refused || compat.Reason != "" {
 		s.Compat.Problem = compat.Why()
 	}
-	if now.Protector != nil {
+	if now.Protector() != nil {
 		s.Replication = guestReplication{now}
 	}
 	return s
@@ -50,27 +50,27 @@ func (r guestReplication) DiskProgress() migrate.DiskProgress {
 }
 
 func (r guestReplication) MemoryProgress() migrate.MemoryProgress {
-	p := r.now.Protector.Progress()
+	p := r.now.Protector().Progress()
 	return migrate.MemoryProgress{Pages: p.Pages, TotalPages: p.TotalPages, Bytes: p.Bytes}
 }
 
 func (r guestReplication) Watch() (migrate.Round, uint64, <-chan struct{}) {
-	last, next := r.now.Protector.Watch()
+	last, next := r.now.Protector().Watch()
 	return migrate.Round{Bytes: last.PageBytes, Span: last.SincePrevious, Sent: last.SendTime, Waited: last.RateLimitWait, Pause: last.Pause - last.SlowdownTime, Rate: last.Rate}, last.Sequence, next
 }
 
-func (r guestReplication) LastPause() time.Time { return r.now.Protector.Last().Time }
+func (r guestReplication) LastPause() time.Time { return r.now.Protector().Last().Time }
 
 func (r guestReplication) Overrun(since time.Time) (why string, overrun bool) {
-	if !r.now.Protector.FailedToConvergeSince(since) {
+	if !r.now.Protector().FailedToConvergeSince(since) {
 		return "", false
 	}
-	return r.now.Protector.Strain(), true
+	return r.now.Protector().Strain(), true
 }
 
 // SetPace implements migrate.Pacer.
 func (j *migrationJob) SetPace(pace *migrate.Pace) {
-	j.guest.Update(func(s *state.State) { s.Pace = (*checkpoint.MigrationPace)(pace) })
+	j.guest.SetPace((*checkpoint.MigrationPace)(pace))
 }
 
 // ChangePace implements migrate.Pacer.
@@ -83,7 +83,7 @@ func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
 	g := j.guest
 	g.OpLock.Lock()
 	defer g.OpLock.Unlock()
-	m := g.State().Machine
+	m := g.State().Machine()
 	if m == nil {
 		return time.Time{}, errors.New("it has stopped")
 	}

@@ -66,7 +66,7 @@ func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 	var guests []running
 	for _, g := range m.Commands.Guests.List() {
 		if now := g.State(); now.HasLease() && now.IsRunning() { // a frozen guest does not respond
-			guests = append(guests, running{g, now.Machine})
+			guests = append(guests, running{g, now.Machine()})
 		}
 	}
 	found, nics := make([]*api.GuestUsage, len(guests)), vm.SystemStats{}.NICs()
@@ -76,7 +76,7 @@ func (m *Monitor) Usage(ctx context.Context) (api.NodeUsage, error) {
 		if used, err := m.usageOf(ctx, guests[i].machine, nics); err == nil {
 			found[i] = viewGuestUsage(guests[i].Guest, used)
 			found[i].MemoryUsed = guests[i].machine.MemoryUsage.UsedFraction()
-			if age := replication.RPO(guests[i].State().Protector); age > 0 {
+			if age := replication.RPO(guests[i].State().Protector()); age > 0 {
 				seconds := age.Seconds()
 				found[i].CheckpointAge = &seconds
 			}

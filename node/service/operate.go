@@ -73,7 +73,7 @@ func refuseIfFrozen(ctx context.Context, g *guest.Guest, what string) error {
 }
 
 func isFrozen(ctx context.Context, g *guest.Guest) bool {
-	m := g.State().Machine
+	m := g.State().Machine()
 	return m != nil && isFrozenByGuard(ctx, m.Guard())
 }
 
@@ -115,7 +115,7 @@ func (c *Commands) orderStart(ctx context.Context, g *guest.Guest, admit func() 
 	if err := admit(); err != nil {
 		return err
 	}
-	g.Update(func(s *state.State) { s.NoStartBefore, s.Restarts, s.Failure = time.Time{}, nil, "" })
+	g.ResetFailures()
 	c.Planner.Submit(scheduler.UserStart{ID: ha.GuestID(g.ID)})
 	return g.SetRun(ctx, true)
 }
@@ -126,7 +126,7 @@ func (c *Commands) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var failure string
-	err := g.Await(ctx, func(s *state.State) bool { failure = s.Failure; return s.IsRunning() || failure != "" })
+	err := g.Await(ctx, func(s *state.State) bool { failure = s.Failure(); return s.IsRunning() || failure != "" })
 	if err == nil && failure == "" {
 		return nil
 	}
@@ -156,7 +156,7 @@ func (c *Commands) awaitLease(ctx context.Context, g *guest.Guest) error {
 		select {
 		case <-ticker.C:
 		case <-wait.Done():
-			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.Verdict.Reason).
+			return api.Errorf(api.Unsafe, "start %s: neither the peer nor the witness confirms that this node may run it: %s", g.Name(), now.Verdict().Reason).
 				WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
 		}
 	}
@@ -194,14 +194,14 @@ const stateKnownTimeout = time.Second
 func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
 	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
 	defer cancel()
-	_ = g.Await(known, func(s *state.State) bool { return s.Probed }) // unknown just after creation or an agent restart
+	_ = g.Await(known, func(s *state.State) bool { return s.Probed() }) // unknown just after creation or an agent restart
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
 	if err := g.SetRun(ctx, false); err != nil {
 		return err
 	}
-	if g.State().Starting {
+	if g.State().Starting() {
 		ctx = context.WithoutCancel(ctx)
 	}
 	m, err := g.WaitForStart(ctx)
@@ -211,7 +211,7 @@ func (c *Commands) bringDown(ctx context.Context, g *guest.Guest, verb string, t
 	if err := terminate(ctx, m); err != nil {
 		return err
 	}
-	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine != m && !s.HandlingExit }); err != nil || g.IsOwner() {
+	if err := g.Await(ctx, func(s *state.State) bool { return s.Machine() != m && !s.HandlingExit() }); err != nil || g.IsOwner() {
 		return err
 	}
 	return api.Errorf(api.Conflict, "%s %s: node %s now owns the guest", verb, g.Name(), g.OwnerName()).WithHint("Try again.")
@@ -222,7 +222,7 @@ func (c *Commands) reset(ctx context.Context, g *guest.Guest, _ time.Duration) e
 }
 
 func (c *Commands) onRunning(g *guest.Guest, verb string, act func(*state.Machine) error) error {
-	m := g.State().Machine
+	m := g.State().Machine()
 	if m == nil {
 		return api.Errorf(api.Conflict, "%s %s: the guest is stopped", verb, g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
 	}
@@ -251,7 +251,7 @@ func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool
 	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
 	defer cancel()
 	err = g.Await(ctx, func(s *state.State) bool {
-		return s.Failover == nil && (s.IsRunning() || !s.ShouldRun() || s.Failure != "")
+		return s.Failover() == nil && (s.IsRunning() || !s.ShouldRun() || s.Failure() != "")
 	})
 	if err != nil {
 		return api.VM{}, api.Errorf(api.Failed, "promote %s: this node owns the guest now, but the guest did not run after %s", name, guest.StartTimeout)
@@ -278,7 +278,7 @@ func (c *Commands) Console(ctx context.Context, name string, screen bool) (io.Re
 	if err != nil {
 		return nil, err
 	}
-	m := g.State().Machine
+	m := g.State().Machine()
 	if m == nil {
 		return nil, api.Errorf(api.Conflict, "open the console of %s: it is stopped", name)
 	}

@@ -19,7 +19,7 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 	if paused {
 		verb, act = "pause", (*state.Machine).Pause
 	}
-	record := g.State().Record
+	record := g.State().Record()
 	before, protected := record.Paused, record.Spec.Protection.Level != vm.ProtectNone
 	err = c.onRunning(g, verb, func(m *state.Machine) error {
 		if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = &paused }); err != nil {
@@ -42,7 +42,7 @@ func (c *Commands) setPaused(ctx context.Context, g *guest.Guest, paused bool) (
 // keepPausedAfterMigration records that a guest that was paused for a migration must stay paused
 // afterwards, because the user has paused it too.
 func keepPausedAfterMigration(g *guest.Guest) error {
-	if migration := g.State().Record.Move; migration == nil || !migration.Still {
+	if migration := g.State().Record().Move; migration == nil || !migration.Still {
 		return nil
 	}
 	return g.UpdateRecord(func(r *records.Guest) { move := *r.Move; move.Still = false; r.Move = &move })

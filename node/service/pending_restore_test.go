@@ -6,7 +6,6 @@ import (
 
 	"vmctl/node/guest"
 	"vmctl/node/records"
-	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 )
 
@@ -14,12 +13,14 @@ import (
 // pending. The next start takes the spec and disks from the restore, which would undo the change.
 func TestPendingRestoreBlocksDiskChanges(t *testing.T) {
 	fixture := statetest.New(t, "a")
-	fixture.Update(func(s *state.State) { s.Probed, s.Owner, s.Record.Run = true, "a", false })
+	statetest.Set(fixture, func(s *statetest.Fields) { s.Probed, s.Owner, s.Record.Run = true, "a", false })
 	g := &guest.Guest{Guest: fixture.Guest}
 	if err := checkDisksChangeable(g, "move"); err != nil {
 		t.Fatal(err)
 	}
-	fixture.Update(func(s *state.State) { s.Local.Restore = &records.Restore{Epoch: s.Epoch, Name: "monday", Memory: true} })
+	statetest.Set(fixture, func(s *statetest.Fields) {
+		s.Local.Restore = &records.Restore{Epoch: s.Epoch, Name: "monday", Memory: true}
+	})
 	if err := checkDisksChangeable(g, "move"); err == nil || !strings.Contains(err.Error(), "monday") {
 		t.Errorf("the move is answered with %v", err)
 	}

@@ -18,7 +18,7 @@ import (
 // start automatically. It returns nil if no promotion is needed or possible.
 func promotionAdvice(ctx context.Context, c *Commands, g *guest.Guest) *api.Promotion {
 	now := g.State()
-	if !now.ShouldRun() || now.Record.Spec.Protection.Level == vm.ProtectNone {
+	if !now.ShouldRun() || now.Record().Spec.Protection.Level == vm.ProtectNone {
 		return nil
 	}
 	var core ha.Status
@@ -31,10 +31,10 @@ func promotionAdvice(ctx context.Context, c *Commands, g *guest.Guest) *api.Prom
 	}
 	advice := &api.Promotion{Command: PromoteCommand(g.Name()), PeerOff: peer.Name, CutOff: isolationWarning(core, c.Node, peer.Name)}
 	if now.IsOwner() {
-		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.Detached)
+		advice.Cost = ownerPromotionCost(g.Name(), peer.Name, now.IsRunning(), now.Detached())
 		return advice
 	}
-	if now.Local.Prepared == 0 {
+	if now.Local().Prepared == 0 {
 		return nil // there is no replica
 	}
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })

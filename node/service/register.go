@@ -15,7 +15,6 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/records"
-	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/store"
 	"vmctl/vm"
@@ -81,7 +80,7 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 	for _, entry := range entries {
 		f := orphanDir{Unregistered: api.Unregistered{UUID: entry.Name(), Path: filepath.Join(dir, entry.Name())}}
 		f.known = r.Commands.Guests.Get(f.UUID)
-		if !entry.IsDir() || vm.IsPartialDir(f.Path) || f.known != nil && f.known.State().Owner != "" || f.known == nil && r.isRecorded(f.UUID) {
+		if !entry.IsDir() || vm.IsPartialDir(f.Path) || f.known != nil && f.known.State().Owner() != "" || f.known == nil && r.isRecorded(f.UUID) {
 			continue
 		}
 		f.label, err = records.ReadLabel(f.Path)
@@ -218,7 +217,7 @@ func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) 
 		return max(v.Epoch, f.label.Epoch), nil
 	}
 	if f.known != nil {
-		return max(f.known.State().Record.Epoch, f.label.Epoch), nil
+		return max(f.known.State().Record().Epoch, f.label.Epoch), nil
 	}
 	if at := f.label; !confirmed && (at.Node != c.Node || at.Cluster != "" && at.Cluster != here.Cluster) {
 		where, other := "on node "+at.Node, at.Node
@@ -235,7 +234,7 @@ func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) 
 // the state of the guest's files. It does not change the owner of any other guest.
 func (r *Registrar) reclaim(ctx context.Context, name string) error {
 	g, err := r.Commands.Guests.Lookup(name)
-	if err != nil || g.State().Owner != "" || !r.Commands.Core.IsPeerReachable() {
+	if err != nil || g.State().Owner() != "" || !r.Commands.Core.IsPeerReachable() {
 		return err
 	}
 	defer r.Commands.LockAdmission()()
@@ -272,7 +271,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 		}
 		warnNoKVM()
 		g = c.Guests.NewFromFiles(spec, f.label.LocalState())
-		g.UpdateQuietly(func(s *state.State) { s.Record.Filling = f.label.Filling })
+		g.SetInstantRestore(f.label.Filling)
 	}
 	spec := g.Spec()
 	for _, other := range c.Guests.List() {
@@ -280,7 +279,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 			return nil, nil, api.Errorf(api.Conflict, "register %s: there is another guest of that name on node %s", spec.Name, other.OwnerName()).WithHint("Give this one another name with --name.")
 		}
 	}
-	if err := vm.CheckReusable(spec, g.DiskLayout(), g.State().Local.Replica, c.Guests.UsedDisks(g.ID)); err != nil {
+	if err := vm.CheckReusable(spec, g.DiskLayout(), g.State().Local().Replica, c.Guests.UsedDisks(g.ID)); err != nil {
 		return nil, nil, refuse(err)
 	}
 	if c.Guests.Get(g.ID) == nil {
@@ -296,12 +295,12 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
 	g.OpLock.Lock() // no start before the peer knows the new owner
 	defer g.OpLock.Unlock()
-	c, record := r.Commands, g.State().Record
+	c, record := r.Commands, g.State().Record()
 	ctx = context.WithoutCancel(ctx) // must run to completion from here
 	if f.known == nil {
 		record.Epoch = epoch
 		err := c.DB.Update(func(tx *store.Tx) error {
-			_, err := records.LocalStates.Put(tx, g.ID, g.State().Local)
+			_, err := records.LocalStates.Put(tx, g.ID, g.State().Local())
 			if err == nil {
 				_, err = records.Guests.Create(tx, g.ID, record)
 			}

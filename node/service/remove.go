@@ -72,15 +72,15 @@ func (c *Commands) peerRemovalFiles(g *guest.Guest) (deleted, left []api.Removal
 	if !c.Core.IsPeerReachable() {
 		when = ", as soon as that node is back"
 	}
-	if now.Record.Spec.Protection.Level != vm.ProtectNone {
+	if now.Record().Spec.Protection.Level != vm.ProtectNone {
 		deleted = append(deleted, api.RemovalFile{Node: peer.Name, What: "the replica" + when})
 	}
 	_, diverged := c.Peer.DivergedDisks(g.ID)
 	for _, k := range diverged {
 		deleted = append(deleted, api.RemovalFile{Node: peer.Name, Path: k.Path, What: fmt.Sprintf("diverged disks of epoch %d%s", k.Epoch, when)})
 	}
-	for _, d := range now.Record.Spec.Disks {
-		if _, here := now.Local.UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
+	for _, d := range now.Record().Spec.Disks {
+		if _, here := now.Local().UserFile(d.Name); d.Path != "" && !here && g.Disk(d).Path != d.Path {
 			node := peer.Name
 			if !disk.IsMissing(d.Path) { // this node cannot tell which node has the user's file
 				node = c.Node + " or " + peer.Name
@@ -107,7 +107,7 @@ func (c *Commands) stopForRemoval(ctx context.Context, g *guest.Guest, force boo
 			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).WithHint("First stop it with `vmctl vm stop %s`, or give --force.", g.Name())
 		}
 	}
-	if now := g.State(); !now.Probed || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
+	if now := g.State(); !now.Probed() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return nil
 	}
 	return specError(c.kill(ctx, g, 0))

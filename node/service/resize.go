@@ -110,12 +110,12 @@ func checkDisksChangeable(g *guest.Guest, verb string) error {
 	awaitAdopted(g)
 	now := g.State()
 	switch {
-	case now.MigratingOffline:
+	case now.MigratingOffline():
 		return refuseIfMigratingOffline(verb+" a disk of", g)
 	case now.IsRunning() && !now.HasLease():
 		return api.Errorf(api.Unsafe, "%s a disk of %s: neither the peer nor the witness confirms that this node may run the guest", verb, g.Name()).
 			WithHint("See `vmctl ha why %s`.", g.Name())
-	case !now.IsRunning() && now.Failover != nil: // its files are still a replica's
+	case !now.IsRunning() && now.Failover() != nil: // its files are still a replica's
 		return api.Errorf(api.Conflict, "%s a disk of %s: the failover or switchover to this node has not finished", verb, g.Name()).WithHint("Try again in a moment.")
 	case !now.IsRunning() && now.ShouldRun():
 		return api.Errorf(api.Conflict, "%s a disk of %s: the guest is still starting", verb, g.Name()).
@@ -132,7 +132,7 @@ func checkDisksChangeable(g *guest.Guest, verb string) error {
 func awaitAdopted(g *guest.Guest) {
 	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	_ = g.Await(ctx, func(s *state.State) bool { return s.Probed && (!s.IsRunning() || s.Deadline != 0) })
+	_ = g.Await(ctx, func(s *state.State) bool { return s.Probed() && (!s.IsRunning() || s.Deadline() != 0) })
 }
 
 // growStopped enlarges a stopped guest's disk locally, in the spec and on the peer. An unreachable

@@ -34,7 +34,7 @@ const (
 // keeps the path, because the disk returns there.
 func shownSpec(g *guest.Guest) vm.Spec {
 	now := g.State()
-	spec := now.Record.Spec
+	spec := now.Record().Spec
 	spec.Disks = slices.Clone(spec.Disks)
 	for i, d := range spec.Disks {
 		if d.Path == "" {
@@ -42,7 +42,7 @@ func shownSpec(g *guest.Guest) vm.Spec {
 		}
 		if file := g.Disk(d); now.IsOwner() && file.Path != d.Path {
 			d.Path, d.Format, d.Size = "", file.Format, vm.Size(disk.VirtualSize(file.Path, file.Format))
-		} else if _, here := now.Local.UserFile(d.Name); here && !now.IsOwner() && now.Owner != "" {
+		} else if _, here := now.Local().UserFile(d.Name); here && !now.IsOwner() && now.Owner() != "" {
 			d.Path, d.Format, d.Size = "", vm.FormatRaw, vm.Size(disk.VirtualSize(d.Path, d.Format))
 		}
 		spec.Disks[i] = d
@@ -64,9 +64,9 @@ func storedDisks(changed, shown, stored []vm.Disk) []vm.Disk {
 // diskFiles lists the files that a guest of this node uses.
 func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 	now := g.State()
-	for _, d := range now.Record.Spec.Disks {
+	for _, d := range now.Record().Spec.Disks {
 		file := g.Disk(d)
-		user, _ := now.Local.UserFile(d.Name)
+		user, _ := now.Local().UserFile(d.Name)
 		files = append(files, api.DiskFile{
 			Name: d.Name, Path: file.Path, Format: file.Format, Displaced: d.Path != "" && file.Path != d.Path, Returning: user.Outdated,
 		})
@@ -76,12 +76,12 @@ func diskFiles(g *guest.Guest) (files []api.DiskFile) {
 
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	busy := now.Record.Move != nil || now.Failover != nil || now.Local.Arriving != nil || now.PendingRestore() != nil || now.MigratingOffline || now.PlannedStop || now.Starting
-	if len(now.Local.UserFiles) == 0 || !now.IsOwner() || now.Removed || !now.Probed || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
+	busy := now.Record().Move != nil || now.Failover() != nil || now.Local().Arriving != nil || now.PendingRestore() != nil || now.MigratingOffline() || now.PlannedStop() || now.Starting()
+	if len(now.Local().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !now.Probed() || !now.HasLease() || busy || now.ShouldRun() != now.IsRunning() {
 		return -1
 	}
-	return slices.IndexFunc(now.Record.Spec.Disks, func(d vm.Disk) bool {
-		f, _ := now.Local.UserFile(d.Name)
+	return slices.IndexFunc(now.Record().Spec.Disks, func(d vm.Disk) bool {
+		f, _ := now.Local().UserFile(d.Name)
 		return f.Outdated && f.Path == d.Path
 	})
 }
@@ -127,17 +127,17 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 		return nil
 	}
 	defer g.Primary.Relocator.End()
-	diskSpec := now.Record.Spec.Disks[i]
+	diskSpec := now.Record().Spec.Disks[i]
 	if !now.IsRunning() {
 		g.Primary.Relocator.Sweep()
 	}
-	if len(g.State().Local.Unused) > 0 { // an earlier relocation is still being cleaned up
+	if len(g.State().Local().Unused) > 0 { // an earlier relocation is still being cleaned up
 		return nil
 	}
 	if err := g.ReinstateUserFiles(); err != nil {
 		return err
 	}
-	if f, _ := now.Local.UserFile(diskSpec.Name); !f.Overwritable() && !disk.IsMissing(f.Path) {
+	if f, _ := now.Local().UserFile(diskSpec.Name); !f.Overwritable() && !disk.IsMissing(f.Path) {
 		d.Commands.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
 			"disk %s of %s stays in %s, because %s was changed while the guest did not use it; `vmctl vm disk move %s %s %s` returns the disk and keeps that file under another name",
 			diskSpec.Name, g.Name(), g.Disk(diskSpec).Path, f.Path, g.Name(), diskSpec.Name, api.OriginalFile))
@@ -147,7 +147,7 @@ func (d *DiskMover) returnDisk(ctx context.Context, g *guest.Guest) error {
 	if err == nil {
 		_, err = d.execute(ctx, g, status, relocation, func(api.DiskMove) {})
 	}
-	if after := g.State(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrStarted) || after.Machine != now.Machine || dueToReturn(after) < 0 {
+	if after := g.State(); err == nil || ctx.Err() != nil || errors.Is(err, replication.ErrStarted) || after.Machine() != now.Machine() || dueToReturn(after) < 0 {
 		return nil
 	}
 	return fmt.Errorf("cannot return disk %s of %s to %s: %w", diskSpec.Name, g.Name(), diskSpec.Path, err)
@@ -176,7 +176,7 @@ func (d *DiskMover) planReturn(ctx context.Context, g *guest.Guest, i int, optio
 	if err := g.ReinstateUserFiles(); err != nil {
 		return status, relocation, err
 	}
-	f, known := g.State().Local.UserFile(diskSpec.Name)
+	f, known := g.State().Local().UserFile(diskSpec.Name)
 	relocation = replication.Relocation{Disk: i, To: vm.DiskFile{Path: diskSpec.Path, Format: diskSpec.Format}, ToUserFile: true}
 	relocation.KeepOutdated = !disk.IsMissing(diskSpec.Path) && (!known || !f.Overwritable() || disk.HasSnapshots(diskSpec.Path, diskSpec.Format))
 	if disk.IsMissing(diskSpec.Path) { // an interrupted attempt may still hold the user's file under its temporary name
@@ -251,7 +251,7 @@ func (j *migrationJob) awaitReturned(ctx context.Context) (warnings []string) {
 		task.Sleep(ctx, returnPollInterval)
 	}
 	for _, f := range files {
-		switch user, here := j.guest.State().Local.UserFile(f.Name); {
+		switch user, here := j.guest.State().Local().UserFile(f.Name); {
 		case f.Returning:
 			warnings = append(warnings, fmt.Sprintf("disk %s is in %s until it is copied back to the file given with path=; `vmctl vm show %s` says when that is done", f.Name, f.Path, j.status.VM))
 		case here:

@@ -62,7 +62,7 @@ func (c *Commands) verifyInBackground(ctx context.Context, g *guest.Guest) {
 func (c *Commands) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
 	for _, g := range c.Guests.List() {
 		s := g.State()
-		eligible, last := s.IsOwner() && s.IsRunning() && s.Phase == state.Synced, s.Record.Created
+		eligible, last := s.IsOwner() && s.IsRunning() && s.Phase() == state.Synced, s.Record().Created
 		if v := g.Primary.LastVerified(); v != nil {
 			last = v.Time.Time
 		} else {

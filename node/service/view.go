@@ -21,7 +21,7 @@ import (
 func (c *Commands) view(ctx context.Context, g *guest.Guest) api.VM {
 	v := viewBrief(ctx, c, g, queryState)
 	if now := g.State(); v.PID != 0 && now.IsRunning() {
-		v.Addresses = guestAddresses(g.Spec(), now.Machine.Addresses.NICs())
+		v.Addresses = guestAddresses(g.Spec(), now.Machine().Addresses.NICs())
 	}
 	return v
 }
@@ -34,13 +34,13 @@ const reasonTakingOver = "this node is taking it over"
 // neighbour table.
 func viewBrief(ctx context.Context, c *Commands, g *guest.Guest, query stateQuery) api.VM {
 	now := g.State()
-	spec := now.Record.Spec
+	spec := now.Record().Spec
 	v := api.VM{
-		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.Failure, Owner: string(now.Owner), Epoch: now.Epoch,
+		Name: spec.Name, UUID: g.ID, State: string(vm.StateStopped), Reason: now.Failure(), Owner: string(now.Owner()), Epoch: now.Epoch(),
 		Node: c.Node, Run: now.ShouldRun(), Home: spec.Recovery.Home, CPUs: spec.CPUs, CPUModel: host.DescribeCPU(spec.CPU), Memory: spec.Memory.String(), Spec: vm.WithExplicitFilters(shownSpec(g)),
 		Protection: api.Protection{Level: spec.Protection.Level, IntervalSeconds: spec.Protection.IntervalSeconds, ResyncRate: int64(spec.Protection.ResyncRate),
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown},
-		SerialLog: g.Layout.SerialLog(), Restarts: len(now.Restarts), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
+		SerialLog: g.Layout.SerialLog(), Restarts: len(now.Restarts()), Kept: c.viewDivergedDisks(g), Promote: promotionAdvice(ctx, c, g), Filling: viewInstantRestore(now),
 	}
 	if c.Backup != nil {
 		v.Backup = c.Backup(g.ID)
@@ -48,28 +48,28 @@ func viewBrief(ctx context.Context, c *Commands, g *guest.Guest, query stateQuer
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
 		v.Replica = &api.Replica{
-			Node: c.Node, State: "standby", SyncedSequence: now.Sequence,
-			Standby: now.Standby.State, StandbyReason: now.Standby.Reason, Fallback: c.viewFallback(g),
+			Node: c.Node, State: "standby", SyncedSequence: now.Sequence(),
+			Standby: now.Standby().State, StandbyReason: now.Standby().Reason, Fallback: c.viewFallback(g),
 		}
 		return v
 	}
 	v.Disks = diskFiles(g)
-	if now.Deadline != 0 {
-		v.Lease = &api.Lease{Required: now.Deadline != guard.Forever}
+	if now.Deadline() != 0 {
+		v.Lease = &api.Lease{Required: now.Deadline() != guard.Forever}
 		if v.Lease.Required {
-			v.Lease.RemainingSeconds = float64(now.Deadline-guard.Now()) / 1e9
+			v.Lease.RemainingSeconds = float64(now.Deadline()-guard.Now()) / 1e9
 		}
 	}
 	if now.IsRunning() {
-		c.viewMachine(ctx, g, now.Machine, query, &v)
-		v.Booted = !now.Machine.Adopted && now.Machine.ResumedConnections == nil && now.Machine.PostCopy == nil
+		c.viewMachine(ctx, g, now.Machine(), query, &v)
+		v.Booted = !now.Machine().Adopted && now.Machine().ResumedConnections == nil && now.Machine().PostCopy == nil
 	}
 	start := c.Planner.State(g.ID)
 	v.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}
-	if !now.IsRunning() && !v.Run && (now.Failover != nil || now.Local.Prepared != 0) { // Taking is set only with the first lease
+	if !now.IsRunning() && !v.Run && (now.Failover() != nil || now.Local().Prepared != 0) { // Taking is set only with the first lease
 		v.Reason = cmp.Or(v.Reason, reasonTakingOver)
 	}
 	return v
@@ -97,7 +97,8 @@ func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	replica.Lacks = peerInfo.Lacks[g.ID]
 	replica.Node, replica.Standby, replica.StandbyReason, replica.Fallback = other.Name, standby.State, standby.Reason, c.viewFallback(g)
 	if g.Spec().Protection.Resumes() {
-		replica.Trial = &now.CompatCheck
+		compat := now.CompatCheck()
+		replica.Trial = &compat
 	}
 	v.Replica = &replica
 	if median, p99, buffered := g.Primary.Output.Delay(); buffered {
@@ -105,15 +106,15 @@ func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 	}
 	v.Protection.Now = v.Covered()
 	v.Verified = g.Primary.LastVerified()
-	if now.Protector == nil {
+	if now.Protector() == nil {
 		return
 	}
-	tracking := now.Protector.Tracking()
-	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector.Buffered(), now.Protector.Strain()
+	tracking := now.Protector().Tracking()
+	v.Protection.DirtyTracking, v.Protection.BufferBytes, v.Protection.Strain = tracking.Name, now.Protector().Buffered(), now.Protector().Strain()
 	if tracking.Reason != nil {
 		v.Protection.DirtyTrackingReason = events.OneLine(tracking.Reason.Error())
 	}
-	if last := now.Protector.Last(); last.Sequence != 0 {
+	if last := now.Protector().Last(); last.Sequence != 0 {
 		v.Checkpoint = &api.Checkpoint{
 			Epoch: m.Epoch, Sequence: last.Sequence, Time: api.Time{Time: last.Time},
 			PauseMS: milliseconds(last.Pause), Bytes: last.Bytes,
@@ -127,12 +128,12 @@ func (c *Commands) viewProtection(g *guest.Guest, m *state.Machine, v *api.VM) {
 func viewReplica(now state.State, peerReachable bool) api.Replica {
 	status := replication.ReplicaStatus(now, peerReachable)
 	view := api.Replica{State: string(status.State), Reason: status.Reason, Progress: status.Progress, RemainingSeconds: status.RemainingSeconds}
-	if now.Protector == nil {
+	if now.Protector() == nil {
 		return view
 	}
-	view.Resync, view.Verifying = viewResync(status.Disks), now.Verifying
-	if log := now.Protector.Activity(); log != nil {
-		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record.Spec.Protection.HotSetLimit(), Reason: log.Reason}
+	view.Resync, view.Verifying = viewResync(status.Disks), now.Verifying()
+	if log := now.Protector().Activity(); log != nil {
+		view.ActivityLog = &api.ActivityLog{HotBytes: log.Hot, LimitBytes: now.Record().Spec.Protection.HotSetLimit(), Reason: log.Reason}
 	}
 	return view
 }
@@ -156,7 +157,7 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 // viewPostCopy returns the progress of an incoming post-copy migration, or nil if all memory has
 // arrived.
 func viewPostCopy(g *guest.Guest, m *state.Machine) *api.Arriving {
-	memory := g.State().Local.Arriving
+	memory := g.State().Local().Arriving
 	if m.PostCopy == nil || memory == nil {
 		return nil
 	}
@@ -186,7 +187,7 @@ func (c *Commands) viewFallback(g *guest.Guest) *api.Fallback {
 	if now.IsOwner() {
 		peerInfo, _ := c.Exchange.PeerInfo()
 		fallback, ok = peerInfo.Fallbacks[g.ID]
-		ok = ok && now.Phase != state.Synced && now.Record.Spec.Protection.Level != vm.ProtectNone
+		ok = ok && now.Phase() != state.Synced && now.Record().Spec.Protection.Level != vm.ProtectNone
 	}
 	if !ok {
 		return nil

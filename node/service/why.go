@@ -34,7 +34,7 @@ func (c *Commands) HA(ctx context.Context) (api.HAStatus, error) {
 func (c *Commands) haGuest(g *guest.Guest, core ha.Status) api.HAGuest {
 	v := c.view(context.Background(), g)
 	out := api.HAGuest{VM: v.Name, Owner: v.Owner, Epoch: v.Epoch, Run: v.Run, Protection: v.Protection.Level, Lease: v.Lease}
-	verdict := g.State().Verdict
+	verdict := g.State().Verdict()
 	out.Verdict, out.Reason = string(verdict.Verdict), currentReason(verdict, v.Owner, core)
 	for _, k := range core.Guests {
 		if string(k.Guest) == g.ID {
@@ -55,12 +55,12 @@ func (c *Commands) Why(ctx context.Context, name string) (api.Why, error) {
 		return api.Why{}, err
 	}
 	now := g.State()
-	spec := now.Record.Spec
+	spec := now.Record().Spec
 	var core ha.Status
 	if err := c.Core.Inspect(ctx, func(c *ha.Core) { core = c.Status() }); err != nil {
 		return api.Why{}, err
 	}
-	why := api.Why{VM: spec.Name, Verdict: string(now.Verdict.Verdict), Reason: currentReason(now.Verdict, g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
+	why := api.Why{VM: spec.Name, Verdict: string(now.Verdict().Verdict), Reason: currentReason(now.Verdict(), g.OwnerName(), core), Isolation: describeIsolation(spec), Fallback: c.viewFallback(g), Promote: promotionAdvice(ctx, c, g), History: []api.Event{}}
 	if start := c.Planner.State(g.ID); now.IsOwner() {
 		why.Recovery = &api.Recovery{State: start.Phase, Reason: start.Text}
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"vmctl/ha"
-	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 )
 
@@ -63,7 +62,7 @@ func TestLateAnswer(t *testing.T) {
 		go func() { _ = g.Attach(t.Context(), silent) }()
 		synctest.Wait()
 		g.ConfirmReplicaState(1, false) // the late answer to DetachAsync
-		g.UpdateQuietly(func(s *state.State) {
+		statetest.SetQuietly(g, func(s *statetest.Fields) {
 			if s.Detached {
 				t.Error("the replica is taken for outdated, and counts")
 			}

@@ -1,9 +1,40 @@
 // Package state holds what this node knows about one guest: the record that both nodes share, the
 // state of the local files, the lease core's decisions, and the running QEMU process.
 //
-// The package makes no decisions. It stores changes and wakes the goroutines that wait for them.
+// Other packages read a State, which is a copy, and change the original only through the named
+// transitions of Guest. A transition is atomic and wakes the goroutines that wait for a change,
+// unless its comment says otherwise. The callers decide what happens; a transition checks only what
+// must be checked under the lock.
+//
+// # Life cycle
+//
+// State.Lifecycle derives the stage from facts that the guest's goroutine, the lease core and user
+// requests change independently. The usual transitions are:
+//
+//	From                   Transition                          To
+//	Probing                FinishProbe                         Stopped, StartPending, Failed, Remote
+//	Probing                FinishStart (adoption)              Running
+//	Remote                 SetOwner, Renew, TakeOver           Stopped, StartPending
+//	Stopped                UpdateRecord (run)                  StartPending
+//	StartPending, Failed   PermitStart, then BeginStart        Starting
+//	StartPending, Failed   UpdateRecord (stop)                 Stopped
+//	Starting               FinishStart                         Running
+//	Starting               AbortStart                          StartPending, Failed
+//	StartPending           Fail, FailAndDelayStart             Failed
+//	Failed                 ResetFailures                       StartPending
+//	Running                UpdateRecord (stop), Yield,         Stopping
+//	                       BeginPlannedStop, BeginShutdownStop
+//	Stopping               EndPlannedStop                      Running
+//	Running, Stopping      ReleaseMachine                      Exiting
+//	Exiting                FinishExit                          Stopped, StartPending, Failed, Remote
+//	Stopped                BeginOfflineMigration               MigratingOffline
+//	MigratingOffline       EndOfflineMigration                 Stopped
+//	any without QEMU       SetOwner, Yield                     Remote
+//	any                    MarkRemoved, Leave, MergeRecord     Removed
 //
 // Invariants:
 //   - One lock guards the whole state, and no code blocks while holding it.
 //   - A record is durable before it becomes visible.
+//   - Only the guest's goroutine enters and leaves Starting and Exiting, and sets the machine.
+//   - BeginStart and BeginOfflineMigration exclude each other.
 package state

@@ -27,7 +27,7 @@ type Guest struct {
 	Ledger func() *ledger.Ledger
 
 	mu      sync.Mutex
-	changed chan struct{} // closed and replaced on every Update
+	changed chan struct{} // closed and replaced on every update
 	state   State
 }
 
@@ -41,12 +41,12 @@ type Host struct {
 	OnRecordWritten func()
 }
 
-// New returns a Guest with the given stored state. onChange is called for every Update, in order
+// New returns a Guest with the given stored state. onChange is called for every update, in order
 // and under the lock, so it must not block or call methods of the Guest.
 func New(host Host, id string, record records.Guest, local records.LocalState, onChange func(*State)) *Guest {
 	g := &Guest{
 		ID: id, Layout: host.Layout(id), Log: host.Log.With("vm", record.Spec.Name), host: host, onChange: onChange, changed: make(chan struct{}),
-		state: State{Record: record, Local: local, Phase: Unreplicated, self: ha.NodeID(host.Name)},
+		state: State{record: record, local: local, phase: Unreplicated, self: ha.NodeID(host.Name)},
 	}
 	g.Ledger = sync.OnceValue(func() *ledger.Ledger { return g.openLedger(local) })
 	return g
@@ -59,8 +59,8 @@ func (g *Guest) State() State {
 	return g.state
 }
 
-// Update applies change under the lock and wakes all waiters.
-func (g *Guest) Update(change func(*State)) {
+// update applies change under the lock and wakes all waiters.
+func (g *Guest) update(change func(*State)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(&g.state)
@@ -69,15 +69,18 @@ func (g *Guest) Update(change func(*State)) {
 	g.changed = make(chan struct{})
 }
 
-// UpdateQuietly applies change under the lock without waking waiters or calling onChange. Use it
+// updateQuietly applies change under the lock without waking waiters or calling onChange. Use it
 // only for changes that nothing waits for.
-func (g *Guest) UpdateQuietly(change func(*State)) {
+func (g *Guest) updateQuietly(change func(*State)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(&g.state)
 }
 
-// Watch returns the current state and a channel that is closed on the next Update.
+// Wake wakes all waiters without a change, for conditions that depend on more than the state.
+func (g *Guest) Wake() { g.update(func(*State) {}) }
+
+// Watch returns the current state and a channel that is closed on the next update.
 func (g *Guest) Watch() (State, <-chan struct{}) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -105,35 +108,35 @@ func (g *Guest) Await(ctx context.Context, test func(*State) bool) error {
 func (g *Guest) Name() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.state.Record.Spec.Name
+	return g.state.record.Spec.Name
 }
 
 // Spec returns the guest's current spec.
 func (g *Guest) Spec() vm.Spec {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.state.Record.Spec
+	return g.state.record.Spec
 }
 
 // DiskLayout returns the guest's layout, including the paths of relocated disks.
 func (g *Guest) DiskLayout() vm.Layout {
 	layout := g.Layout
-	layout.Relocated = g.State().Local.DiskFiles()
+	layout.Relocated = g.State().local.DiskFiles()
 	return layout
 }
 
 // Disk returns the file that backs disk d on this host.
-func (g *Guest) Disk(d vm.Disk) vm.DiskFile { return g.DiskLayout().Disk(d, g.State().Local.Replica) }
+func (g *Guest) Disk(d vm.Disk) vm.DiskFile { return g.DiskLayout().Disk(d, g.State().local.Replica) }
 
 // MergeRecord applies an already stored record if it is newer than the current one. Records may
 // arrive out of order.
 func (g *Guest) MergeRecord(record records.Guest) {
-	g.Update(func(s *State) {
-		if !record.NewerThan(s.Record) {
+	g.update(func(s *State) {
+		if !record.NewerThan(s.record) {
 			return
 		}
-		s.Record = record
-		s.Removed = s.Removed || record.Removed
+		s.record = record
+		s.removed = s.removed || record.Removed
 	})
 }
 
@@ -144,7 +147,7 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	s := g.State()
-	record := s.Record
+	record := s.record
 	err := g.host.DB.Update(func(tx *store.Tx) error {
 		stored, err := records.Guests.Get(tx, g.ID)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -154,8 +157,8 @@ func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
 			record = stored.Value
 		}
 		change(&record)
-		if s.Epoch > record.Epoch {
-			record.Epoch, record.Version = s.Epoch, 0
+		if s.epoch > record.Epoch {
+			record.Epoch, record.Version = s.epoch, 0
 		}
 		record.Version++
 		_, err = records.Guests.Put(tx, g.ID, record)
@@ -183,7 +186,7 @@ func (g *Guest) UpdateLocalIf(allowed func(State) error, change func(*records.Lo
 	if err := allowed(st); err != nil {
 		return err
 	}
-	local := st.Local
+	local := st.local
 	change(&local)
 	err := g.host.DB.Update(func(tx *store.Tx) error {
 		_, err := records.LocalStates.Put(tx, g.ID, local)
@@ -192,7 +195,7 @@ func (g *Guest) UpdateLocalIf(allowed func(State) error, change func(*records.Lo
 	if err != nil {
 		return err
 	}
-	g.Update(func(s *State) { s.Local = local })
+	g.update(func(s *State) { s.local = local })
 	return nil
 }
 

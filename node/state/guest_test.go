@@ -24,7 +24,7 @@ func TestUpdateRecordKeepsPeerChanges(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			g := statetest.New(t, "a")
-			theirs := g.State().Record
+			theirs := g.State().Record()
 			theirs.Epoch, theirs.Version, theirs.Spec.CPUs = 1, 5, 7
 			err := g.Host.DB.Update(func(tx *store.Tx) error {
 				_, err := records.Guests.Put(tx, g.ID, theirs)
@@ -44,7 +44,7 @@ func TestUpdateRecordKeepsPeerChanges(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			for where, r := range map[string]records.Guest{"stored": stored.Value, "seen": g.State().Record} {
+			for where, r := range map[string]records.Guest{"stored": stored.Value, "seen": g.State().Record()} {
 				if !r.Run || r.Spec.CPUs != 7 || !r.NewerThan(theirs) {
 					t.Errorf("%s: wanted %t, %d CPUs, version %d", where, r.Run, r.Spec.CPUs, r.Version)
 				}
@@ -59,7 +59,7 @@ func TestLatestOwnerWins(t *testing.T) {
 	g := statetest.New(t, "b")
 	for epoch := uint64(2); epoch < 2000; epoch += 2 {
 		var late sync.WaitGroup
-		g.UpdateQuietly(func(*state.State) { // hold the lock so that all goroutines queue up
+		statetest.SetQuietly(g, func(*statetest.Fields) { // hold the lock so that all goroutines queue up
 			for range 4 {
 				late.Go(func() { g.SetOwner("b", epoch) })
 			}
@@ -67,8 +67,8 @@ func TestLatestOwnerWins(t *testing.T) {
 			time.Sleep(10 * time.Microsecond)
 		})
 		late.Wait()
-		if now := g.State(); now.Epoch != epoch+1 || !now.IsOwner() {
-			t.Fatalf("owner %s, epoch %d; this node took it over at %d", now.Owner, now.Epoch, epoch+1)
+		if now := g.State(); now.Epoch() != epoch+1 || !now.IsOwner() {
+			t.Fatalf("owner %s, epoch %d; this node took it over at %d", now.Owner(), now.Epoch(), epoch+1)
 		}
 	}
 }
@@ -88,7 +88,7 @@ func TestProtectionLevel(t *testing.T) {
 		{"b", vm.ProtectResume, false, vm.ProtectResume},
 		{"a", vm.ProtectNone, false, vm.ProtectResume},
 	} {
-		g.Update(func(s *state.State) {
+		statetest.Set(g, func(s *statetest.Fields) {
 			s.Machine, s.Record.Move = &state.Machine{Adopted: test.adopted}, nil
 			if test.from != "" {
 				s.Record.Move = &records.Migration{From: test.from, Protection: vm.Protection{Level: test.keeps}}

@@ -15,16 +15,16 @@ import (
 // SetOwner sets the guest's owner and epoch, unless a later epoch is already known. It resets the
 // lease, the planned start and the replica status of the previous epoch.
 func (g *Guest) SetOwner(owner ha.NodeID, epoch uint64) {
-	known := func(s *State) bool { return s.Owner == owner && s.Epoch == epoch || epoch < s.Epoch }
+	known := func(s *State) bool { return s.owner == owner && s.epoch == epoch || epoch < s.epoch }
 	if st := g.State(); known(&st) {
 		return
 	}
-	g.Update(func(s *State) {
+	g.update(func(s *State) {
 		if known(s) { // check again under the lock
 			return
 		}
-		s.Owner, s.Epoch, s.Deadline, s.Plan = owner, epoch, 0, nil
-		s.Detached, s.Attached = false, false
+		s.owner, s.epoch, s.deadline, s.plan = owner, epoch, 0, nil
+		s.detached, s.attached = false, false
 	})
 }
 
@@ -33,21 +33,21 @@ func (g *Guest) SetOwner(owner ha.NodeID, epoch uint64) {
 func (g *Guest) Renew(a ha.Renew) {
 	// Nothing waits for the renewal of a stopped guest's lease, so do not wake any waiters.
 	extended := false
-	g.UpdateQuietly(func(s *State) {
-		if extended = s.IsDormant() && s.HasLease() && s.Epoch == a.Epoch && a.Arm == 0; extended {
-			s.Deadline = int64(a.Deadline)
+	g.updateQuietly(func(s *State) {
+		if extended = s.IsDormant() && s.HasLease() && s.epoch == a.Epoch && a.Arm == 0; extended {
+			s.deadline = int64(a.Deadline)
 		}
 	})
 	if extended {
 		return
 	}
-	g.Update(func(s *State) {
-		if s.Epoch != a.Epoch {
-			s.Detached, s.Attached, s.Plan = false, false, nil
+	g.update(func(s *State) {
+		if s.epoch != a.Epoch {
+			s.detached, s.attached, s.plan = false, false, nil
 		}
-		s.Owner, s.Epoch, s.Deadline = s.self, a.Epoch, int64(a.Deadline)
+		s.owner, s.epoch, s.deadline = s.self, a.Epoch, int64(a.Deadline)
 		if a.Arm != 0 {
-			s.Arm = a.Arm
+			s.arm = a.Arm
 		}
 	})
 }
@@ -55,21 +55,21 @@ func (g *Guest) Renew(a ha.Renew) {
 // TakeOver makes this node the owner of a guest whose replica it holds, and marks the failover as
 // pending.
 func (g *Guest) TakeOver(a ha.TakeOver) {
-	g.Update(func(s *State) {
-		s.Owner, s.Epoch, s.Deadline = s.self, a.Epoch, int64(a.Deadline)
-		s.Detached, s.Attached = true, false
-		s.Failover, s.Plan, s.NoStartBefore = &a, nil, time.Time{}
+	g.update(func(s *State) {
+		s.owner, s.epoch, s.deadline = s.self, a.Epoch, int64(a.Deadline)
+		s.detached, s.attached = true, false
+		s.failover, s.plan, s.noStartBefore = &a, nil, time.Time{}
 	})
 }
 
 // Yield kills the guest immediately and records that another node owns it.
 func (g *Guest) Yield(a ha.Yield) {
-	if m := g.State().Machine; m != nil {
+	if m := g.State().machine; m != nil {
 		_ = m.Guard().KillNow()
 	}
-	g.Update(func(s *State) {
-		s.Owner, s.Epoch, s.Deadline, s.Failover, s.Plan = a.Owner, a.Epoch, 0, nil, nil
-		s.Detached, s.Attached = false, false
+	g.update(func(s *State) {
+		s.owner, s.epoch, s.deadline, s.failover, s.plan = a.Owner, a.Epoch, 0, nil, nil
+		s.detached, s.attached = false, false
 	})
 }
 
@@ -77,13 +77,13 @@ func (g *Guest) Yield(a ha.Yield) {
 // outdated. A confirmation that does not match the latest request is ignored. Accepting it could
 // let the guest make unreplicated writes while the replica is still eligible for failover.
 func (g *Guest) ConfirmReplicaState(epoch uint64, attached bool) {
-	g.Update(func(s *State) {
-		if s.Epoch != epoch || s.requestedInSync != attached {
+	g.update(func(s *State) {
+		if s.epoch != epoch || s.requestedInSync != attached {
 			return
 		}
-		s.Attached, s.Detached = attached, !attached
-		if !attached && s.Phase == Synced { // even if replication is still waiting for an acknowledgement
-			s.Phase, s.Reason = Outdated, "the peer did not acknowledge in time"
+		s.attached, s.detached = attached, !attached
+		if !attached && s.phase == Synced { // even if replication is still waiting for an acknowledgement
+			s.phase, s.reason = Outdated, "the peer did not acknowledge in time"
 		}
 	})
 }
@@ -94,9 +94,9 @@ type EventSink interface{ Submit(ha.Event) }
 // requestReplicaState tells the lease core whether the replica is in sync. The answer arrives later
 // through ConfirmReplicaState.
 func (g *Guest) requestReplicaState(core EventSink, inSync bool) (epoch uint64) {
-	g.UpdateQuietly(func(s *State) {
-		epoch, s.requestedInSync = s.Epoch, inSync
-		s.Attached, s.Detached = false, false
+	g.updateQuietly(func(s *State) {
+		epoch, s.requestedInSync = s.epoch, inSync
+		s.attached, s.detached = false, false
 	})
 	core.Submit(ha.ReplicaState{Guest: ha.GuestID(g.ID), Epoch: epoch, InSync: inSync})
 	return epoch
@@ -107,11 +107,11 @@ func (g *Guest) DetachAsync(core EventSink) { g.requestReplicaState(core, false)
 
 // Detach marks the peer's replica outdated and waits until that is durable.
 func (g *Guest) Detach(ctx context.Context, core EventSink) error {
-	if g.State().Detached {
+	if g.State().detached {
 		return nil
 	}
 	epoch := g.requestReplicaState(core, false)
-	if err := g.Await(ctx, func(s *State) bool { return s.Detached && s.Epoch == epoch }); err != nil {
+	if err := g.Await(ctx, func(s *State) bool { return s.detached && s.epoch == epoch }); err != nil {
 		return fmt.Errorf("mark the peer's replica outdated: %w", err)
 	}
 	return nil
@@ -126,11 +126,11 @@ func (g *Guest) Attach(ctx context.Context, core EventSink) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, attachTimeout, errors.New("its heartbeats do not confirm it"))
 	defer cancel()
 	epoch := g.requestReplicaState(core, true)
-	err := g.Await(ctx, func(s *State) bool { return s.Epoch != epoch || !s.requestedInSync || s.Attached })
+	err := g.Await(ctx, func(s *State) bool { return s.epoch != epoch || !s.requestedInSync || s.attached })
 	if err != nil {
 		return fmt.Errorf("wait until the peer knows that its replica is in sync: %w", err)
 	}
-	if st := g.State(); !st.Attached || st.Epoch != epoch {
+	if st := g.State(); !st.attached || st.epoch != epoch {
 		return errors.New("the replica became outdated again right after its resync")
 	}
 	return nil
@@ -138,9 +138,15 @@ func (g *Guest) Attach(ctx context.Context, core EventSink) error {
 
 // ClearArm records that the arm request with the given number has been fulfilled.
 func (g *Guest) ClearArm(arm uint64) {
-	g.UpdateQuietly(func(s *State) {
-		if s.Arm == arm {
-			s.Arm = 0
+	g.updateQuietly(func(s *State) {
+		if s.arm == arm {
+			s.arm = 0
 		}
 	})
 }
+
+// CountSettled records that a second voter has acknowledged the latest change of the lease record.
+func (g *Guest) CountSettled() { g.update(func(s *State) { s.settled++ }) }
+
+// SetVerdict stores the lease core's explanation of its latest decision.
+func (g *Guest) SetVerdict(note ha.Note) { g.update(func(s *State) { s.verdict = note }) }

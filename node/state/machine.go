@@ -58,7 +58,7 @@ func (m *Machine) Close() {
 
 // Pluggable returns the machine prepared for hot-plugging devices.
 func (g *Guest) Pluggable(m *Machine) vm.Hotplugger {
-	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().Local.Replica}
+	return vm.Hotplugger{Machine: m.Machine, DiskLayout: g.DiskLayout(), Replica: g.State().local.Replica}
 }
 
 // LostTime returns the time that the guest's clock has lost and not regained, including a pause in

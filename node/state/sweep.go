@@ -12,7 +12,7 @@ import (
 // SweepUnused deletes the source files of finished disk relocations and the target files of failed
 // ones. No relocation may be in progress.
 func (g *Guest) SweepUnused() (err error) {
-	unused := g.State().Local.Unused
+	unused := g.State().local.Unused
 	if len(unused) == 0 { // a relocation records its files before anything else
 		return nil
 	}
@@ -44,7 +44,7 @@ func (g *Guest) SweepUnused() (err error) {
 		}
 		done = append(done, path)
 	}
-	if g.State().Removed { // the local state is deleted with the guest
+	if g.State().removed { // the local state is deleted with the guest
 		return err
 	}
 	return errors.Join(err, g.UpdateLocal(func(p *records.LocalState) {

@@ -24,11 +24,11 @@ func (g *Guest) RecordUserFiles() error {
 		return d.Path != "" && !p.Replica && !placed
 	}
 	st := g.State()
-	if !slices.ContainsFunc(st.Record.Spec.Disks, func(d vm.Disk) bool { return missing(st.Local, d) }) {
+	if !slices.ContainsFunc(st.record.Spec.Disks, func(d vm.Disk) bool { return missing(st.local, d) }) {
 		return nil
 	}
 	return g.UpdateLocal(func(p *records.LocalState) {
-		for _, d := range st.Record.Spec.Disks {
+		for _, d := range st.record.Spec.Disks {
 			if missing(*p, d) {
 				p.UseUserFile(d)
 			}
@@ -40,14 +40,14 @@ func (g *Guest) RecordUserFiles() error {
 // move a disk back to its path= file. No disk relocation of the guest may be in progress.
 func (g *Guest) ReinstateUserFiles() (err error) {
 	st := g.State()
-	local := st.Local
+	local := st.local
 	var paths []string
 	for _, f := range local.UserFiles {
 		if f.Outdated {
 			paths = append(paths, f.Path)
 		}
 	}
-	for _, d := range st.Record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
+	for _, d := range st.record.Spec.Disks { // a relocated disk has no UserFiles entry for its original file
 		if d.Path != "" && st.IsOwner() && g.Disk(d).Path != d.Path {
 			paths = append(paths, d.Path)
 		}

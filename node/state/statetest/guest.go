@@ -42,12 +42,12 @@ func New(t *testing.T, owner ha.NodeID) *Guest {
 
 // SetLocal sets the guest's local state in memory, as if a previous agent had left it.
 func (g *Guest) SetLocal(local records.LocalState) {
-	g.Update(func(s *state.State) { s.Local = local })
+	Set(g, func(s *Fields) { s.Local = local })
 }
 
 // SetDisks sets the disks of the guest's spec.
 func (g *Guest) SetDisks(disks ...vm.Disk) {
-	g.Update(func(s *state.State) { s.Record.Spec.Disks = disks })
+	Set(g, func(s *Fields) { s.Record.Spec.Disks = disks })
 }
 
 // Core is a fake lease core that only records events.

@@ -1,0 +1,184 @@
+package state
+
+import (
+	"time"
+
+	"vmctl/ha/scheduler"
+	"vmctl/node/records"
+)
+
+// Lifecycle is the stage of a guest's life on this node. The package comment lists the transitions.
+type Lifecycle string
+
+// Values of Lifecycle.
+const (
+	Probing          Lifecycle = "probing"           // a previous agent's QEMU process may still exist
+	Remote           Lifecycle = "remote"            // this node is not known to own the guest
+	Stopped          Lifecycle = "stopped"           // the guest should not run
+	StartPending     Lifecycle = "start pending"     // the guest waits for a lease, a delay or the planner
+	Starting         Lifecycle = "starting"          // a start attempt is in progress
+	Running          Lifecycle = "running"           // QEMU runs, although the guest may be paused
+	Stopping         Lifecycle = "stopping"          // QEMU still runs, but is meant to exit
+	Exiting          Lifecycle = "exiting"           // QEMU has exited, and the exit is being handled
+	Failed           Lifecycle = "failed"            // the guest should run, but could not; a retry may follow
+	MigratingOffline Lifecycle = "migrating offline" // the stopped guest's disks are copied to the peer
+	Removed          Lifecycle = "removed"           // final; QEMU and the files may not be gone yet
+)
+
+// Lifecycle derives the guest's stage. The underlying facts overlap, for example when a running
+// guest is removed, so the first case that applies wins.
+func (s State) Lifecycle() Lifecycle {
+	switch {
+	case s.removed:
+		return Removed
+	case s.IsRunning() && (s.plannedStop || !s.ShouldRun() || !s.IsOwner()):
+		return Stopping
+	case s.IsRunning():
+		return Running
+	case s.handlingExit:
+		return Exiting
+	case s.starting:
+		return Starting
+	case !s.probed:
+		return Probing
+	case !s.IsOwner():
+		return Remote
+	case s.migratingOffline:
+		return MigratingOffline
+	case !s.ShouldRun():
+		return Stopped
+	case s.failure != "" || s.local.GaveUp != "":
+		return Failed
+	}
+	return StartPending
+}
+
+// FinishProbe records that the check for a previous agent's QEMU process is done.
+func (g *Guest) FinishProbe() { g.update(func(s *State) { s.probed = true }) }
+
+// PermitStart stores the planner's permission to start the guest. It ignores a permission for
+// another epoch, or for a guest that this node does not own.
+func (g *Guest) PermitStart(plan scheduler.Start) {
+	g.update(func(s *State) {
+		if s.epoch == plan.Epoch && s.IsOwner() {
+			s.plan = &plan
+		}
+	})
+}
+
+// BeginStart consumes plan and reports whether the start may begin. It refuses if the plan was
+// withdrawn, the guest should no longer run, or an offline migration is in progress. From now on a
+// stop request waits for the start to finish.
+func (g *Guest) BeginStart(plan *scheduler.Start) (begun bool) {
+	g.update(func(s *State) {
+		if begun = s.plan == plan && s.ShouldRun() && !s.migratingOffline; begun {
+			s.plan, s.starting = nil, true
+		}
+	})
+	return begun
+}
+
+// AbortStart ends a start attempt that produced no QEMU process.
+func (g *Guest) AbortStart() { g.update(func(s *State) { s.starting = false }) }
+
+// FinishStart records that the guest runs in m, which was booted, resumed or adopted.
+func (g *Guest) FinishStart(m *Machine) {
+	g.update(func(s *State) { s.machine, s.plan, s.failure, s.starting = m, nil, "", false })
+}
+
+// FinishFailover records that the failover to this node is no longer pending.
+func (g *Guest) FinishFailover() { g.update(func(s *State) { s.failover = nil }) }
+
+// ReleaseMachine records that the agent no longer supervises QEMU. If QEMU has exited, the caller
+// must handle the exit and then call FinishExit.
+func (g *Guest) ReleaseMachine(exited bool) {
+	g.update(func(s *State) { s.machine, s.phase, s.handlingExit = nil, Unreplicated, exited })
+}
+
+// FinishExit records that QEMU's exit has been handled.
+func (g *Guest) FinishExit() { g.update(func(s *State) { s.handlingExit = false }) }
+
+// Fail records why the guest is not running.
+func (g *Guest) Fail(reason string) { g.update(func(s *State) { s.failure = reason }) }
+
+// FailAndDelayStart records why the guest is not running, and delays the next start.
+func (g *Guest) FailAndDelayStart(reason string, delay time.Duration) {
+	g.update(func(s *State) { s.failure, s.noStartBefore = reason, time.Now().Add(delay) })
+}
+
+// ResetFailures forgets the failure, the restarts and the start delay when a user starts the guest.
+func (g *Guest) ResetFailures() {
+	g.update(func(s *State) { s.noStartBefore, s.restarts, s.failure = time.Time{}, nil, "" })
+}
+
+// ScheduleRestart counts an automatic restart and delays it.
+func (g *Guest) ScheduleRestart(delay time.Duration) {
+	g.update(func(s *State) {
+		s.restarts = append(s.restarts, time.Now())
+		s.noStartBefore = time.Now().Add(delay)
+	})
+}
+
+// CountRestart counts an automatic restart and leaves the start delay as it is.
+func (g *Guest) CountRestart(at time.Time) {
+	g.update(func(s *State) { s.restarts = append(s.restarts, at) })
+}
+
+// DelayStartUntil prevents a start before the given time.
+func (g *Guest) DelayStartUntil(at time.Time) { g.update(func(s *State) { s.noStartBefore = at }) }
+
+// ClearStartDelay ends the start delay.
+func (g *Guest) ClearStartDelay() { g.DelayStartUntil(time.Time{}) }
+
+// BeginPlannedStop suspends the restart policy for a switchover or restore, and delays the next
+// start.
+func (g *Guest) BeginPlannedStop(delay time.Duration) {
+	g.update(func(s *State) { s.plannedStop, s.noStartBefore = true, time.Now().Add(delay) })
+}
+
+// EndPlannedStop puts the restart policy back in force. The start delay ends only if allowStart is
+// true.
+func (g *Guest) EndPlannedStop(allowStart bool) {
+	g.update(func(s *State) {
+		s.plannedStop = false
+		if allowStart {
+			s.noStartBefore = time.Time{}
+		}
+	})
+}
+
+// BeginShutdownStop suspends the restart policy because this node shuts down.
+func (g *Guest) BeginShutdownStop() { g.update(func(s *State) { s.plannedStop = true }) }
+
+// BeginOfflineMigration blocks starts if the guest is stopped and is meant to stay so, and reports
+// whether it did. A refusal leaves starts unblocked.
+func (g *Guest) BeginOfflineMigration() (begun bool) {
+	g.update(func(s *State) {
+		begun = !s.IsRunning() && !s.MayBeStarting() && !s.ShouldRun() && !s.removed
+		s.migratingOffline = begun
+	})
+	return begun
+}
+
+// EndOfflineMigration allows starts again.
+func (g *Guest) EndOfflineMigration() { g.update(func(s *State) { s.migratingOffline = false }) }
+
+// MarkRemoved starts the local cleanup of a guest that its owner has removed.
+func (g *Guest) MarkRemoved() { g.update(func(s *State) { s.removed = true }) }
+
+// Leave drops a guest of a cluster that this node has left. The guest's files are not deleted.
+func (g *Guest) Leave() { g.update(func(s *State) { s.removed, s.leftCluster = true, true }) }
+
+// SetAlarm stores the text of the active alarm about the guest, or "" if there is none.
+func (g *Guest) SetAlarm(text string) { g.update(func(s *State) { s.alarm = text }) }
+
+// SetInstantRestore sets the instant restore in the record of a guest that is not stored yet. It
+// wakes no waiters.
+func (g *Guest) SetInstantRestore(restore *records.InstantRestore) {
+	g.updateQuietly(func(s *State) { s.record.Filling = restore })
+}
+
+// SetStreamedFraction stores the progress of an instant restore. It wakes no waiters.
+func (g *Guest) SetStreamedFraction(fraction float64) {
+	g.updateQuietly(func(s *State) { s.streamedFraction = fraction })
+}

@@ -1,0 +1,110 @@
+package state
+
+import (
+	"vmctl/node/model"
+	"vmctl/node/records"
+	"vmctl/snapshot/checkpoint"
+)
+
+// Transitions in the owner role.
+
+// BeginReplicationAttempt enters phase. If the peer is reachable, it also clears the reason,
+// provided that it is still stopReason, the reason why the previous attempt ended.
+func (g *Guest) BeginReplicationAttempt(phase Phase, reachable bool, stopReason string) {
+	g.update(func(s *State) {
+		if s.phase = phase; reachable && s.reason == stopReason {
+			s.reason = ""
+		}
+	})
+}
+
+// MarkSynced enters the phase Synced and forgets earlier failures.
+func (g *Guest) MarkSynced() {
+	g.update(func(s *State) { s.phase, s.reason, s.resyncFailure = Synced, "", "" })
+}
+
+// MarkOutdated enters the phase Outdated. Unlike Detach, it does not tell the lease core.
+func (g *Guest) MarkOutdated(reason string) {
+	g.update(func(s *State) { s.phase, s.reason = Outdated, reason })
+}
+
+// MarkUnreplicated enters the phase Unreplicated.
+func (g *Guest) MarkUnreplicated() { g.update(func(s *State) { s.phase, s.reason = Unreplicated, "" }) }
+
+// SetResyncFailure stores why the resync keeps failing, or "" if it does not.
+func (g *Guest) SetResyncFailure(reason string) {
+	g.update(func(s *State) { s.resyncFailure = reason })
+}
+
+// SetProtector stores what replicates the machine, or nil when replication ends.
+func (g *Guest) SetProtector(p *checkpoint.Protector) { g.update(func(s *State) { s.protector = p }) }
+
+// SetVerifying stores the progress of a verification, or nil when it ends. It wakes no waiters.
+func (g *Guest) SetVerifying(v *model.Verification) {
+	g.updateQuietly(func(s *State) { s.verifying = v })
+}
+
+// MarkReplicaDiffers records that an in-sync replica was found to differ. It wakes no waiters.
+func (g *Guest) MarkReplicaDiffers() { g.updateQuietly(func(s *State) { s.replicaDiffers = true }) }
+
+// ClearReplicaDiffers undoes MarkReplicaDiffers and reports whether the mark was set. It wakes no
+// waiters.
+func (g *Guest) ClearReplicaDiffers() (differed bool) {
+	g.updateQuietly(func(s *State) { differed, s.replicaDiffers = s.replicaDiffers, false })
+	return differed
+}
+
+// SetCompatCheck stores the result of the check whether the peer can resume the guest.
+func (g *Guest) SetCompatCheck(result model.Trial) {
+	g.update(func(s *State) { s.compatCheck = result })
+}
+
+// BeginFTMeasurement turns temporary output buffering on. It returns false if another measurement
+// is in progress.
+func (g *Guest) BeginFTMeasurement() (begun bool) {
+	g.update(func(s *State) { begun, s.measuringFT = !s.measuringFT, true })
+	return begun
+}
+
+// EndFTMeasurement turns temporary output buffering off.
+func (g *Guest) EndFTMeasurement() { g.update(func(s *State) { s.measuringFT = false }) }
+
+// SetPace stores the pace of a migration, or nil when the migration ends.
+func (g *Guest) SetPace(pace *checkpoint.MigrationPace) { g.update(func(s *State) { s.pace = pace }) }
+
+// ChangePace replaces the pace of the migration, if there is one, with a changed copy. It calls
+// change under the lock.
+func (g *Guest) ChangePace(change func(*checkpoint.MigrationPace)) {
+	g.update(func(s *State) {
+		if s.pace != nil {
+			pace := *s.pace
+			change(&pace)
+			s.pace = &pace
+		}
+	})
+}
+
+// Transitions in the peer role.
+
+// SetReplica stores the open replica, or nil after it was closed.
+func (g *Guest) SetReplica(r *checkpoint.Replica) { g.update(func(s *State) { s.replica = r }) }
+
+// SetCheckpoint stores the replica's newest checkpoint and the size of its memory image. It wakes no
+// waiters.
+func (g *Guest) SetCheckpoint(sequence uint64, imageSize int64) {
+	g.updateQuietly(func(s *State) { s.sequence, s.imageSize = sequence, imageSize })
+}
+
+// SetMemoryLost stores whether a host reboot lost the replica's memory.
+func (g *Guest) SetMemoryLost(lost bool) { g.update(func(s *State) { s.memoryLost = lost }) }
+
+// SetStandby stores the status of the standby QEMU process.
+func (g *Guest) SetStandby(status records.Standby) { g.update(func(s *State) { s.standby = status }) }
+
+// SetFallback stores the earlier state that the replica could roll back to.
+func (g *Guest) SetFallback(f records.Fallback) { g.update(func(s *State) { s.fallback = f }) }
+
+// SetMissingPrerequisites stores what this host is missing to run the guest, or "" if nothing.
+func (g *Guest) SetMissingPrerequisites(missing string) {
+	g.update(func(s *State) { s.missingPrerequisites = missing })
+}

@@ -1,0 +1,79 @@
+package statetest
+
+import (
+	"context"
+	"reflect"
+	"strings"
+
+	"vmctl/ha"
+	"vmctl/ha/scheduler"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/snapshot/checkpoint"
+)
+
+// Fields mirrors private fields of state.State, so that a test can begin in any state without the
+// lease core, the database writes and the QEMU process that lead there.
+type Fields struct {
+	Record      records.Guest
+	Local       records.LocalState
+	Owner       ha.NodeID
+	Epoch       uint64
+	Deadline    int64
+	Arm         uint64
+	Failover    *ha.TakeOver
+	Detached    bool
+	Attached    bool
+	Plan        *scheduler.Start
+	Machine     *state.Machine
+	Protector   *checkpoint.Protector
+	Replica     *checkpoint.Replica
+	Probed      bool
+	Starting    bool
+	Failure     string
+	Phase       state.Phase
+	Reason      string
+	MeasuringFT bool
+	ImageSize   int64
+	Standby     records.Standby
+}
+
+// State returns a state with the given fields.
+func (f Fields) State() (s state.State) {
+	f.pair(&s, func(mirror, field reflect.Value) { field.Set(mirror) })
+	return s
+}
+
+// pair calls do for each field of f and the field of s that it mirrors.
+func (f *Fields) pair(s *state.State, do func(mirror, field reflect.Value)) {
+	mirrors, fields := reflect.ValueOf(f).Elem(), reflect.ValueOf(s).Elem()
+	for i := range mirrors.NumField() {
+		name := mirrors.Type().Field(i).Name
+		field := fields.FieldByName(strings.ToLower(name[:1]) + name[1:])
+		do(mirrors.Field(i), reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem())
+	}
+}
+
+// Holder is a *state.Guest or a type that embeds one.
+type Holder interface {
+	Await(context.Context, func(*state.State) bool) error
+	Wake()
+}
+
+// Set changes the guest's state in memory and wakes all waiters.
+func Set(g Holder, change func(*Fields)) {
+	SetQuietly(g, change)
+	g.Wake()
+}
+
+// SetQuietly changes the guest's state in memory without waking waiters. It calls change under the
+// guest's lock.
+func SetQuietly(g Holder, change func(*Fields)) {
+	_ = g.Await(context.Background(), func(s *state.State) bool {
+		var f Fields
+		f.pair(s, func(mirror, field reflect.Value) { mirror.Set(field) })
+		change(&f)
+		f.pair(s, func(mirror, field reflect.Value) { field.Set(mirror) })
+		return true
+	})
+}
