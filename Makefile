@@ -1,13 +1,13 @@
-# vmctl: `make demo` shows it, `make test` proves it. Both install what they
-# need from Debian packages by name; they want root and Go.
+# `make demo` shows a failover, and `make test` runs the tests (see docs/testing.md). Both need
+# root and Go, and install the Debian packages that they use.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 S3 := $(CURDIR)/.cache/s3
 PROMETHEUS := $(CURDIR)/.cache/prometheus
 export PATH := $(PATH):/usr/local/go/bin:/usr/sbin:/sbin:$(S3)/bin:$(PROMETHEUS)/usr/bin
 export CGO_ENABLED ?= 0
-# As everything that is released or put into a guest is built, whatever else the
-# shell says: nothing twice. No debugger reads these programs.
+# Use the flags of release and test guest builds everywhere, so that the build cache is shared.
+# No debugger reads these programs.
 FLAGS := -trimpath -gcflags=all=-dwarf=false
 export GOFLAGS := $(filter-out $(FLAGS),$(GOFLAGS)) $(FLAGS)
 
@@ -149,13 +149,13 @@ e2e-long: guest newer-qemu s3 prometheus
 newer: newer-qemu
 	PATH=$(NEWER)/bin:$$PATH $(GOTEST) -tags long -p 2 ./vm ./vm/host ./snapshot ./snapshot/checkpoint ./snapshot/nbd ./snapshot/mirror
 
-# The simulator for as long as one likes; SOAK=-resume continues an interrupted run.
+# A million simulator schedules; SOAK=-resume continues an interrupted run.
 SOAK ?=
 .PHONY: soak
 soak:
 	go run ./ha/sim/soak -count 1000000 -state .cache/soak.json $(SOAK)
 
-# Guests under KVM, in a host that is emulated, so that no machine has to have KVM:
+# Guests under KVM inside an emulated host, so that the test machine needs no KVM.
 # KVM=-kvm.cuts=5 cuts the power more often, a minute each. The host is built once, in .cache/kvm.
 KVM ?= -kvm.cuts=2
 .PHONY: test-kvm
@@ -163,20 +163,20 @@ test-kvm: guest
 	$(GOTEST) -tags long ./node/e2e/kvm $(KVM)
 	$(GOTEST) -tags long ./node/e2e/kvm $(KVM) -kvm.suite=trixie
 
-# Guests as people download them: Debian with cloud-init, built once from its packages, which
-# takes some minutes. Emulated, each boots for one or two.
+# Cloud images: Debian with cloud-init, built once from its packages, which takes some minutes.
+# Under emulation, each boot takes one or two minutes.
 .PHONY: test-cloud
 test-cloud: PACKAGES += mtools fdisk openssh-client openssh-server isolinux syslinux-common debian-installer-12-netboot-amd64
 test-cloud: deps
 	$(GOTEST) -tags long -v ./node/e2e/cloud | grep -v '^=== '
 
-# The Ansible collection makes a pair and a guest in the lab, twice.
+# The Ansible collection creates a cluster and a guest in the lab, and then runs again.
 .PHONY: test-ansible
 test-ansible: PACKAGES += ansible-core
 test-ansible: guest
 	$(GOTEST) -tags long -v ./node/e2e/ansible | grep -v '^=== '
 
-# The web console in Debian's Chromium; pictures of its pages are left in dist/console.
+# The web console in Debian's Chromium; screenshots of its pages are written to dist/console.
 AXE := $(CURDIR)/.cache/axe-core-4.14.1
 .PHONY: test-console
 test-console: PACKAGES += chromium fonts-inter fonts-dejavu-core $(if $(shell command -v npm),,npm)
@@ -199,17 +199,17 @@ bench: deps guest
 bench-metrics: guest
 	go test -tags long -vet=off -run '^$$' -bench Scrape -benchtime 36x ./node/e2e
 
-# One witness for up to a thousand pairs: no guests, no QEMU.
+# One witness for up to a thousand clusters, without guests or QEMU.
 .PHONY: bench-witness
 bench-witness:
 	go run ./node/e2e/bench/witness
 
-# When a busy guest has its last tick after its lease has ended.
+# How long a busy guest keeps running after its lease has expired.
 .PHONY: bench-guard
 bench-guard:
 	go test -tags long -count=1 -timeout 30m -v -run '^TestLastTick$$' ./vm/guard -deadline.n=120 -deadline.claim=1ms
 
-# Power cut to the guest's answer, ours and pacemaker's in turns: half an hour.
+# Time from a power cut to the guest's first reply, for vmctl and Pacemaker in turns: half an hour.
 # FAILOVER="-append -for 8m" does a part of it and keeps the samples.
 FAILOVER ?=
 .PHONY: bench-failover
@@ -217,7 +217,7 @@ bench-failover: PACKAGES += systemd-container
 bench-failover: deps guest
 	go run ./node/e2e/bench/failover $(FAILOVER)
 
-# What replicating a disk costs its writer: ours, and QEMU's own mirror, in turns.
+# The write overhead of disk replication, for vmctl and QEMU's own mirror in turns.
 # REPLICATION="-append -for 8m" does a part of it and keeps the samples.
 REPLICATION ?=
 .PHONY: bench-replication
@@ -226,39 +226,39 @@ bench-replication: deps guest
 	@mkdir -p dist # `go run` would not hand a signal on that is for this process alone
 	go build -o dist/bench-replication ./node/e2e/bench/replication && exec dist/bench-replication $(REPLICATION)
 
-# What checkpoints cost a guest, by its size, beside the release and savevm; eight guests.
+# What checkpoints cost a guest, by its size, compared with the release and savevm; eight guests.
 CHECKPOINTS ?=
 .PHONY: bench-checkpoints
 bench-checkpoints: PACKAGES += sqlite3
 bench-checkpoints: deps guest
 	go run ./node/e2e/bench/checkpoints $(CHECKPOINTS)
 
-# Time unprotected and bytes read after restarts, migrations and crashes, beside the release.
+# Time unprotected and bytes read after restarts, migrations and crashes, compared with the release.
 RESYNC ?=
 .PHONY: bench-resync
 bench-resync: deps
 	go run ./node/e2e/bench/resync $(RESYNC)
 
-# A lease's end to the guest's first output, with a QEMU that waits and without.
+# Time from lease expiry to the guest's first output, with and without a standby QEMU.
 TAKEOVER ?=
 .PHONY: bench-takeover
 bench-takeover: deps guest
 	go run ./node/e2e/bench/takeover $(TAKEOVER)
 
-# Moving a running guest: ours without and with protection, and QEMU's own migration.
+# Live migration: vmctl with unprotected and protected guests, and QEMU's own migration.
 MIGRATE ?=
 .PHONY: bench-migrate
 bench-migrate: deps guest
 	go run ./node/e2e/bench/migrate $(MIGRATE)
 
-# Keeping a running guest and going back: ours, QEMU's savevm and loadvm, and libvirt's.
+# Snapshot and restore of a running guest: vmctl, QEMU's savevm and loadvm, and libvirt's.
 SNAPSHOT ?=
 .PHONY: bench-snapshot
 bench-snapshot: PACKAGES += systemd-container
 bench-snapshot: deps guest
 	go run ./node/e2e/bench/snapshots $(SNAPSHOT)
 
-# What it costs a guest that no answer is taken back: a quarter of an hour.
+# The overhead of fault tolerance (output buffering): a quarter of an hour.
 .PHONY: bench-ft
 bench-ft: deps guest
 	go run ./node/e2e/bench/held $(FT)
