@@ -1,0 +1,283 @@
+package guest
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/ha/scheduler"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/lease/leasetest"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/store"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+)
+
+// plannerFixture is the running start planner of node a, whose peer is b. The guests' goroutines do
+// not run, so a start that the planner permits stays visible.
+type plannerFixture struct {
+	*StartPlanner
+	t    *testing.T
+	host *Host
+	desk *eventstest.Fixture
+}
+
+// withPlanner runs test in a bubble. At first the peer is reachable and runs no guests.
+func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		f := &plannerFixture{StartPlanner: NewStartPlanner("a"), t: t}
+		dir, err := os.MkdirTemp("/dev/shm", "vmctl-") // fsync is free
+		f.must(err)
+		t.Cleanup(func() { _ = os.RemoveAll(dir) })
+		db, log := eventstest.OpenDB(t, filepath.Join(dir, "db")), slog.New(slog.DiscardHandler)
+		t.Cleanup(func() { _ = db.Close() })
+
+		f.Members = cluster.NewMembers(db, "a", "a:7440")
+		f.must(f.Members.CreateCluster("pair"))
+		record, _ := f.Members.Current()
+		record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
+		f.must(db.Update(func(tx *store.Tx) error { _, err := cluster.Clusters.Put(tx, store.SingletonKey, record); return err }))
+		f.must(f.Members.Load())
+
+		f.desk = eventstest.NewFixture(t, db)
+		f.host = &Host{Name: "a", DB: db, Planner: f.StartPlanner, Journal: f.desk.Journal, Alarms: f.desk.Alarms, State: state.Host{
+			Name: "a", DB: db, Log: log, OnRecordWritten: func() {}, Layout: func(id string) vm.Layout { return vm.NewLayout(dir, dir, dir, id) },
+		}}
+		f.Guests, f.Exchange, f.Journal, f.Alarms = NewManager(f.host), cluster.NewExchange(db, f.Members, log), f.desk.Journal, f.desk.Alarms
+		f.Core = leasetest.New(t, db, "a", ha.Cluster{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone})
+		f.advanceLeaseClock(24 * time.Hour)
+		t.Cleanup(task.Start(t.Context(), f.Run))
+		f.hearFromPeer()
+		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
+		test(t, f)
+	})
+}
+
+func (f *plannerFixture) must(err error) {
+	f.t.Helper()
+	if err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+// advanceLeaseClock moves the lease core's clock forward, without waking the planner. The driver
+// feeds the core CLOCK_BOOTTIME, which synctest does not fake. But a core never lets its clock go
+// back, so once it is ahead of the real one, only this function moves it.
+func (f *plannerFixture) advanceLeaseClock(d time.Duration) {
+	synctest.Wait()
+	f.must(f.Core.Inspect(f.t.Context(), func(c *ha.Core) { c.Step(c.Status().Now+ha.Time(d), ha.Tick{}) }))
+}
+
+// settle lets the planner sample the peer and the alarms, and waits until it is idle.
+func (f *plannerFixture) settle() {
+	synctest.Wait()
+	f.Submit(scheduler.Tick{})
+	synctest.Wait()
+}
+
+func (f *plannerFixture) hearFromPeer() {
+	f.Core.Deliver(ha.Ack{From: "b", FromBoot: 1})
+	f.settle()
+}
+
+func (f *plannerFixture) syncFromPeer(info cluster.NodeInfo) {
+	f.must(f.Exchange.Merge(cluster.SyncMessage{Node: info}))
+	f.settle()
+}
+
+// add adds a guest that should run, with its name as its UUID.
+func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery) *Guest {
+	spec := vm.Spec{Name: name, Recovery: recovery, Protection: vm.Protection{Level: vm.ProtectResume}}
+	g := New(f.host, name, records.Guest{Spec: spec, Epoch: 1, Run: true}, records.LocalState{})
+	f.Guests.Add(g)
+	g.SetOwner(owner, 1)
+	if g.IsOwner() {
+		g.Renew(ha.Renew{Epoch: 1, Deadline: ha.Time(guard.Forever)})
+	}
+	f.reportRunning(g, false)
+	return g
+}
+
+// reportRunning does the part of the guest's goroutine. A running guest has a replica in sync.
+func (f *plannerFixture) reportRunning(g *Guest, running bool) {
+	g.Update(func(s *state.State) {
+		if s.Probed = true; running {
+			s.Machine, s.Plan, s.Phase = &state.Machine{}, nil, state.Synced
+		}
+	})
+	f.settle()
+}
+
+// wantStart checks how the planner lets a guest start. An empty method means not at all.
+func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMethod) {
+	f.t.Helper()
+	f.settle()
+	var got scheduler.StartMethod
+	if plan := g.State().Plan; plan != nil {
+		got = plan.How
+	}
+	if got != want {
+		f.t.Errorf("%s: the start of %s is %q, want %q; the planner says %+v", step, g.Name(), got, want, f.State(g.ID))
+	}
+}
+
+// wantReason checks the explanation that the user sees for a guest.
+func (f *plannerFixture) wantReason(g *Guest, says string) {
+	f.t.Helper()
+	f.settle()
+	if got := f.State(g.ID).Text; !strings.Contains(got, says) {
+		f.t.Errorf("the planner says %q about %s, want %q", got, g.Name(), says)
+	}
+}
+
+func TestPlannerWaitsForLocalDependency(t *testing.T) {
+	withPlanner(t, func(t *testing.T, f *plannerFixture) {
+		db := f.add("db", "a", vm.Recovery{})
+		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
+		f.wantStart("at first", db, scheduler.Restart)
+		f.wantStart("while db starts", web, "")
+		f.wantReason(web, "waits for db")
+		f.reportRunning(db, true)
+		f.wantStart("when db runs", web, scheduler.Restart)
+	})
+}
+
+// TestPlannerIgnoresStalePeerInfo checks that a guest that ran on the peer before the peer was lost
+// does not count as running when the peer returns, because its host may have rebooted.
+func TestPlannerIgnoresStalePeerInfo(t *testing.T) {
+	withPlanner(t, func(t *testing.T, f *plannerFixture) {
+		f.add("db", "b", vm.Recovery{})
+		runsDB := cluster.NodeInfo{Memory: 1, Running: []string{"db"}}
+		f.syncFromPeer(runsDB)
+		f.advanceLeaseClock(peerDownTimeout)
+		f.settle()
+		f.hearFromPeer()
+		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
+		f.wantStart("before a new sync", web, "")
+		f.syncFromPeer(runsDB)
+		f.wantStart("after a new sync", web, scheduler.Restart)
+	})
+}
+
+// TestPlannerWithOlderPeer checks that a guest does not wait for a report that an older agent never
+// sends.
+func TestPlannerWithOlderPeer(t *testing.T) {
+	withPlanner(t, func(t *testing.T, f *plannerFixture) {
+		f.add("db", "b", vm.Recovery{})
+		web := f.add("web", "a", vm.Recovery{After: []string{"db"}})
+		f.wantStart("the peer reports no running guest", web, "")
+		f.syncFromPeer(cluster.NodeInfo{})
+		f.wantStart("the peer cannot report", web, scheduler.Restart)
+	})
+}
+
+// TestPlannerTellsFailoverFromSwitchover checks that the recovery action applies to a failover but
+// not to a switchover, even if the planner learns of the peer's loss and of the failover at once.
+func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {
+	for _, test := range []struct {
+		name, action string
+		silence      time.Duration
+		level        ha.Level
+		want         scheduler.StartMethod
+		alarms       []string
+	}{
+		{"failover", "resume", peerDownTimeout, ha.LevelResume, scheduler.Resume, nil},
+		{"failover without a checkpoint", "resume", peerDownTimeout, ha.LevelRestart, scheduler.Restart, nil},
+		{"failover with action restart", "restart", peerDownTimeout, ha.LevelResume, scheduler.Restart, nil},
+		{"failover with action leave", "leave", peerDownTimeout, ha.LevelResume, "", []string{"web/recovery-left"}},
+		{"switchover with action restart", "restart", peerDownTimeout / 2, ha.LevelResume, scheduler.Resume, nil},
+		{"switchover with action leave", "leave", peerDownTimeout / 2, ha.LevelResume, scheduler.Resume, nil},
+	} {
+		withPlanner(t, func(t *testing.T, f *plannerFixture) {
+			web := f.add("web", "b", vm.Recovery{Action: test.action})
+			f.advanceLeaseClock(test.silence)
+			web.TakeOver(ha.TakeOver{Epoch: 2, Deadline: ha.Time(guard.Forever), Run: true, Level: test.level})
+			f.wantStart(test.name, web, test.want)
+			if got := f.desk.Kinds(); !slices.Equal(got, test.alarms) {
+				t.Errorf("%s: the alarms are %q, want %q", test.name, got, test.alarms)
+			}
+		})
+	}
+}
+
+// TestPlannerDropsOvertakenStart checks that a start is void if the guest changed owner or epoch
+// after the scheduler's decision.
+func TestPlannerDropsOvertakenStart(t *testing.T) {
+	withPlanner(t, func(t *testing.T, f *plannerFixture) {
+		web := f.add("web", "a", vm.Recovery{})
+		web.Yield(ha.Yield{Owner: "b", Epoch: 2})
+		f.execute(t.Context(), scheduler.Start{ID: "web", Epoch: 2, How: scheduler.Restart})
+		f.wantStart("the peer owns it", web, "")
+		web.SetOwner("a", 3)
+		f.execute(t.Context(), scheduler.Start{ID: "web", Epoch: 1, How: scheduler.Restart})
+		f.wantStart("it came back in a later epoch", web, "")
+	})
+}
+
+// TestPlannerStoresGivingUp checks that a guest that cannot start raises an alarm and is not retried
+// by the next agent, until the user starts it.
+func TestPlannerStoresGivingUp(t *testing.T) {
+	withPlanner(t, func(t *testing.T, f *plannerFixture) {
+		web := f.add("web", "a", vm.Recovery{Attempts: 1})
+		f.Submit(scheduler.StartFailed{ID: "web", How: scheduler.Restart, Reason: "no such bridge"})
+		f.wantReason(web, "no such bridge")
+		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.Kinds(); stored == "" || !slices.Equal(alarms, []string{"web/recovery-failed"}) {
+			t.Errorf("after the failure: stored %q, alarms %q", stored, alarms)
+		}
+		f.Submit(scheduler.UserStart{ID: "web"})
+		f.wantReason(web, "")
+		if stored, alarms := f.Guests.loadLocalState("web").GaveUp, f.desk.Kinds(); stored != "" || alarms != nil || f.State("web").Phase != scheduler.PhaseStarting {
+			t.Errorf("after the user's start: stored %q, alarms %q, state %+v", stored, alarms, f.State("web"))
+		}
+	})
+}
+
+// TestPlannerFailsBackOnlyWhenHealthy checks every condition that the planner samples for a failback,
+// and that a failed failback is reported and not repeated at once.
+func TestPlannerFailsBackOnlyWhenHealthy(t *testing.T) {
+	withPlanner(t, func(t *testing.T, f *plannerFixture) {
+		f.host.CheckPeerAccepts = func() error { return errors.New("the peer refuses") } // ends the switchover
+		f.Alarms.Set(string(ha.AlarmWitnessLost), "", true, "alarm of the node")
+		f.Alarms.Set(alarmLimits, "web", true, "alarm of the guest")
+		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Maintenance: true})
+		// The scheduler runs on the real clock, so this settle time must round to zero.
+		web := f.add("web", "a", vm.Recovery{Home: "b", Failback: string(scheduler.FailbackWhenSynced), SettleSeconds: 1e-12})
+		f.reportRunning(web, true)
+
+		f.wantReason(web, "maintenance")
+		f.syncFromPeer(cluster.NodeInfo{Memory: 1, Alarm: "alarm of the peer"})
+		f.wantReason(web, "alarm of the peer")
+		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
+		f.wantReason(web, "alarm of the guest")
+		f.Alarms.Set(alarmLimits, "web", false, "")
+		f.wantReason(web, "alarm of the node")
+		f.Alarms.Set(string(ha.AlarmWitnessLost), "", false, "")
+		f.wantReason(web, "retried later")
+
+		f.Journal.Flush()
+		logged, err := f.Journal.EventsAfter(0)
+		f.must(err)
+		var failures []string
+		for _, event := range logged {
+			if event.Kind == string(scheduler.KindFailbackFailed) && event.Severity == events.Warning {
+				failures = append(failures, event.Message)
+			}
+		}
+		if len(failures) != 1 || !strings.Contains(failures[0], "the peer refuses") {
+			t.Errorf("the warnings about failed failbacks are %q, want one with the reason", failures)
+		}
+	})
+}
