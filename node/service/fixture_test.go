@@ -1,0 +1,382 @@
+package service
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/ha"
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events/eventstest"
+	"vmctl/node/guest"
+	"vmctl/node/lease"
+	"vmctl/node/records"
+	"vmctl/node/replication"
+	"vmctl/node/run"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/node/transport"
+	"vmctl/store"
+	"vmctl/vm"
+	"vmctl/vm/guard"
+	"vmctl/vm/host"
+)
+
+// testNode is a node's services on top of a real store, lease core, start planner and guest
+// manager. QEMU and the peer are fakes. It belongs in a synctest bubble, where timeouts cost no
+// time.
+type testNode struct {
+	*Commands
+	t       *testing.T
+	dir     string
+	cluster *Cluster
+	desk    *eventstest.Fixture
+	qemu    *fakeHypervisor
+	peer    *fakePeer
+}
+
+// testHostMemory is the memory that each node has for guests: enough for one guest of
+// largeGuestMemory, but not for two.
+const (
+	testHostMemory   = 1024 * vm.MiB
+	largeGuestMemory = 512 * vm.MiB
+)
+
+// withNode runs test in a bubble with node a, which is not in a cluster.
+func withNode(t *testing.T, test func(*testing.T, *testNode)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) { test(t, newTestNode(t, "a", "a:7440")) })
+}
+
+// withPair runs test in a bubble with node a, whose peer b is reachable.
+func withPair(t *testing.T, test func(*testing.T, *testNode)) {
+	t.Helper()
+	withNode(t, func(t *testing.T, n *testNode) {
+		n.pair()
+		test(t, n)
+	})
+}
+
+func newTestNode(t *testing.T, name, addr string) *testNode {
+	t.Helper()
+	dir, err := os.MkdirTemp("/dev/shm", "vmctl-") // fsync is free, and socket paths are short
+	mustSucceed(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	db, log := eventstest.OpenDB(t, filepath.Join(dir, "vmctl.db")), slog.New(slog.DiscardHandler)
+	t.Cleanup(func() { _ = db.Close() })
+	self, err := cluster.RecordAgentStart(db, name)
+	mustSucceed(t, err)
+
+	n := &testNode{t: t, dir: dir, desk: eventstest.NewFixture(t, db), qemu: &fakeHypervisor{}}
+	journal, alarms := n.desk.Journal, n.desk.Alarms
+	members, peer := cluster.NewMembers(db, name, addr), cluster.NewPeer(db, journal, alarms, log)
+	exchange, core, planner := cluster.NewExchange(db, members, log), lease.NewDriver(db, log), guest.NewStartPlanner(name)
+	n.peer = &fakePeer{deliver: core.Deliver, replies: map[string]any{}}
+	machine := vm.Host{CPUs: 4, Memory: testHostMemory, QEMUImg: filepath.Join(dir, "qemu-img")}
+	runner := &run.Runner{
+		Host: machine, Platform: vm.Platform{Launch: n.qemu.launch, Dial: n.qemu.dial, Network: noTaps{}, Log: log}, Core: core, Journal: journal, Log: log,
+		WatchGuard: func(guard.Launch) func() { return func() {} }, UsedDisks: func(string) []string { return nil },
+	}
+	never := func() bool { return false }
+	guests := guest.NewManager(&guest.Host{
+		Name: name, RAMDir: dir, DB: db, Core: core, Planner: planner, Journal: journal, Alarms: alarms, Runner: runner,
+		IsShuttingDown: never, CheckPeerAccepts: peer.CheckAcceptsGuests,
+		State: state.Host{Name: name, DB: db, Log: log, Layout: n.layout, OnRecordWritten: func() {}},
+		Secondary: &replication.SecondaryHost{
+			Runner: runner, Journal: journal, RAMDir: dir, NotifyPeer: func() {}, Unmounted: func(string) string { return "" },
+			PeerLastSeen: func() time.Time { return time.Time{} }, PeerSilentAt: func() time.Time { return time.Time{} },
+		},
+		Primary: &replication.PrimaryHost{
+			Runner: runner, DB: db, Journal: journal, Alarms: alarms, Peer: cluster.Link{Members: members, Exchange: exchange, Core: core}, IsShuttingDown: never,
+		},
+	})
+	core.Guests, core.Send, core.OnClusterChange, core.OnNotice = guests, n.peer.receive, func(ha.Cluster) {}, func(ha.Action) {}
+	exchange.OnGuestRecord, exchange.LocalInfo = guests.MergeRecord, func() cluster.NodeInfo { return cluster.NodeInfo{} }
+	exchange.LocalState = func() (cluster.NodeState, map[string][]records.DivergedDisks) {
+		return cluster.NodeState{Node: name}, nil
+	}
+	exchange.OnPeerState = func(s cluster.NodeState, _ map[string][]records.DivergedDisks) { peer.SetState(s) }
+	planner.Guests, planner.Core, planner.Members, planner.Exchange, planner.Journal, planner.Alarms = guests, core, members, exchange, journal, alarms
+	n.Commands = &Commands{
+		Node: name, StateDir: dir, RAMDir: dir, Host: machine, Memory: 4 * testHostMemory, Budget: host.NewMemoryBudget(0),
+		Accel:      func(context.Context) host.AccelResult { return host.AccelResult{Accel: vm.AccelTCG} },
+		Space:      &DiskSpace{Node: name, StateDir: dir, Guests: guests},
+		StartProbe: vm.NewStartChecker(vm.CompatEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
+		DB:         db, Log: log, Journal: journal, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Planner: planner, Guests: guests,
+		NodeStatus: func() api.Node { return api.Node{Name: name} },
+		PeerClient: func() *api.Client { return api.NewRemoteClient("b", n.peer) },
+	}
+	n.cluster = &Cluster{
+		Node: name, Log: log, Journal: journal, Alarms: alarms, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
+		LockAdmission: n.LockAdmission, AdmissionState: n.AdmissionState, NodeStatus: n.NodeStatus, PeerClient: n.PeerClient,
+		Watchdog: func(context.Context) string { return "" },
+		LoadCore: func() error { _, err := core.Load(name, self.Current().Boot); return err },
+	}
+	mustSucceed(t, n.cluster.LoadCore())
+	t.Cleanup(task.Start(t.Context(), core.Run))
+	n.advanceLeaseClock(24 * time.Hour)
+	t.Cleanup(task.Start(t.Context(), planner.Run))
+	t.Cleanup(task.Start(t.Context(), guests.Run))
+	return n
+}
+
+func (n *testNode) layout(id string) vm.Layout { return vm.NewLayout(n.dir, n.dir, n.dir, id) }
+
+// advanceLeaseClock moves the lease core's clock forward. The driver feeds the core CLOCK_BOOTTIME,
+// which synctest does not fake. But a core never lets its clock go back, so once it is ahead of the
+// real one, only this function moves it.
+func (n *testNode) advanceLeaseClock(d time.Duration) {
+	n.t.Helper()
+	mustSucceed(n.t, n.Core.Inspect(n.t.Context(), func(core *ha.Core) {
+		for _, action := range core.Step(core.Status().Now+ha.Time(d), ha.Tick{}) {
+			switch action.(type) {
+			case ha.Send, ha.Alarm, ha.Note, ha.Renew: // without a new message, a Renew only repeats a lease
+			default:
+				n.t.Errorf("the fixture dropped the lease core's action %#v", action)
+			}
+		}
+	}))
+}
+
+// leaseStatus returns the status of the node's lease core.
+func (n *testNode) leaseStatus() ha.Status {
+	n.t.Helper()
+	status, err := n.cluster.coreStatus(n.t.Context())
+	mustSucceed(n.t, err)
+	return status
+}
+
+// pair creates a cluster with node b. Node b has no address, so every connection to it fails before
+// it reaches the network.
+func (n *testNode) pair() {
+	n.t.Helper()
+	mustSucceed(n.t, n.Members.CreateCluster("pair"))
+	record, _ := n.Members.Current()
+	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}
+	mustSucceed(n.t, n.DB.Update(func(tx *store.Tx) error {
+		_, err := cluster.Clusters.Put(tx, store.SingletonKey, record)
+		return err
+	}))
+	mustSucceed(n.t, n.Members.Load())
+	core, err := ha.NewCore(ha.Setup{Self: "b", Boot: 1, Timing: ha.DefaultTiming(), Cluster: ha.Cluster{Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone}})
+	mustSucceed(n.t, err)
+	n.peer.setCore(core)
+	mustSucceed(n.t, n.cluster.configureMembers(n.t.Context()))
+	n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo()})
+}
+
+// currentPeerInfo is what a peer of this release advertises.
+func currentPeerInfo() cluster.NodeInfo {
+	return cluster.NodeInfo{
+		CPUs: 4, Memory: int64(testHostMemory), Room: 1 << 40, Grows: true, Holds: true, Words: vm.NewSpecFields,
+	}
+}
+
+// syncFromPeer merges a message from the peer and waits until the node has acted on it.
+func (n *testNode) syncFromPeer(message cluster.SyncMessage) {
+	n.t.Helper()
+	message.State.Node = "b"
+	mustSucceed(n.t, n.Exchange.Merge(message))
+	synctest.Wait()
+}
+
+// losePeer makes the peer unreachable.
+func (n *testNode) losePeer() {
+	n.t.Helper()
+	synctest.Wait()
+	n.peer.setCore(nil)
+	synctest.Wait()
+	n.advanceLeaseClock(time.Minute)
+}
+
+// addPeerGuest adds a guest that runs on the peer, and returns its UUID.
+func (n *testNode) addPeerGuest(spec vm.Spec) string {
+	n.t.Helper()
+	spec = spec.Defaults(n.Host)
+	n.syncFromPeer(cluster.SyncMessage{Node: currentPeerInfo(), Guests: map[string]records.Guest{spec.UUID: {Spec: spec, Epoch: 1, Version: 1, Run: true}}})
+	n.peer.step(ha.AddGuest{Record: ha.Record{Guest: ha.GuestID(spec.UUID), Level: ha.Level(spec.Protection.Level), Run: true}})
+	synctest.Wait()
+	return spec.UUID
+}
+
+// guestSpec returns the spec of a small guest without disks.
+func guestSpec(name, level string) vm.Spec {
+	return vm.Spec{Name: name, Memory: 64 * vm.MiB, GuestAgent: new(false), Protection: vm.Protection{Level: level}}
+}
+
+func largeGuestSpec(name, level string) vm.Spec {
+	spec := guestSpec(name, level)
+	spec.Memory = largeGuestMemory
+	return spec
+}
+
+// mustCreate creates a guest and returns its UUID.
+func (n *testNode) mustCreate(spec vm.Spec) string {
+	n.t.Helper()
+	v, err := n.Create(n.t.Context(), spec, false)
+	mustSucceed(n.t, err)
+	synctest.Wait()
+	return v.UUID
+}
+
+// mustRun creates and starts a guest, and returns its UUID.
+func (n *testNode) mustRun(spec vm.Spec) string {
+	n.t.Helper()
+	id := n.mustCreate(spec)
+	mustSucceed(n.t, n.do(spec.Name, api.Start))
+	if v := n.show(spec.Name); v.State != string(vm.StateRunning) {
+		n.t.Fatalf("%s is %s after its start: %s", v.Name, v.State, v.Reason)
+	}
+	return id
+}
+
+func (n *testNode) do(name string, verb api.Verb) error {
+	_, err := n.Act(n.t.Context(), name, verb, api.Option{})
+	return err
+}
+
+// show describes a guest as `vm show` does.
+func (n *testNode) show(name string) api.VM {
+	n.t.Helper()
+	synctest.Wait()
+	g, err := n.Guests.Lookup(name)
+	mustSucceed(n.t, err)
+	return n.view(n.t.Context(), g)
+}
+
+// logged returns the messages of the logged events of one kind.
+func (n *testNode) logged(kind string) (messages []string) {
+	n.t.Helper()
+	n.Journal.Flush()
+	list, err := n.Journal.EventsAfter(0)
+	mustSucceed(n.t, err)
+	for _, event := range list {
+		if event.Kind == kind {
+			messages = append(messages, event.Message)
+		}
+	}
+	return messages
+}
+
+// writeScript creates a shell script in the node's directory and returns its path.
+func (n *testNode) writeScript(name, body string) string {
+	n.t.Helper()
+	// A concurrently forked child would hold the file open for writing, and exec would fail.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	path := filepath.Join(n.dir, name)
+	mustSucceed(n.t, os.WriteFile(path, []byte("#!/bin/sh\n"+body), 0o700))
+	return path
+}
+
+// fakePeer is node b. Its lease core is real, but its clock stands still, so it only reacts. Its
+// API gives canned replies.
+type fakePeer struct {
+	deliver func(ha.Message)
+
+	mu      sync.Mutex
+	core    *ha.Core       // nil while the peer is unreachable
+	replies map[string]any // by URL path; any other request fails
+}
+
+func (p *fakePeer) setCore(core *ha.Core) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.core = core
+}
+
+func (p *fakePeer) receive(to ha.NodeID, m ha.Message) {
+	if to == "b" {
+		p.step(ha.Received{Message: m})
+	}
+}
+
+func (p *fakePeer) step(event ha.Event) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.core == nil {
+		return
+	}
+	for _, action := range p.core.Step(1, event) {
+		if send, ok := action.(ha.Send); ok && send.To == "a" {
+			p.deliver(send.Message)
+		}
+	}
+}
+
+// status returns what the peer knows about the cluster and about one guest.
+func (p *fakePeer) status(id string) (ha.Cluster, ha.Record) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	status := p.core.StatusOf(ha.GuestID(id))
+	if len(status.Guests) == 0 {
+		return status.Cluster, ha.Record{}
+	}
+	return status.Cluster, status.Guests[0].Record
+}
+
+func (p *fakePeer) setReply(path string, reply any) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.replies[path] = reply
+}
+
+func (p *fakePeer) RoundTrip(r *http.Request) (*http.Response, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	reply, ok := p.replies[r.URL.Path]
+	if !ok {
+		return nil, errors.New("no reply from b")
+	}
+	body, err := json.Marshal(reply)
+	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{}, Body: io.NopCloser(bytes.NewReader(body)), Request: r}, err
+}
+
+// listenLoopback opens a port for serveOn. Both must be called outside a bubble, because a
+// goroutine that waits for a connection would stop the bubble's clock.
+func listenLoopback(t *testing.T) net.Listener {
+	t.Helper()
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	mustSucceed(t, err)
+	return listener
+}
+
+func serveOn(t *testing.T, listener net.Listener, gate transport.Gate, purpose string, handler transport.Handler) {
+	server := &transport.Server{Self: "server", Gate: gate, Handlers: map[string]transport.Handler{purpose: handler}, Log: slog.New(slog.DiscardHandler)}
+	t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { _ = server.Serve(ctx, listener) }))
+}
+
+func mustSucceed(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantRefusal checks an error's code, which determines the exit code, and a part of its message or
+// hint.
+func wantRefusal(t *testing.T, err error, code api.Code, says string) {
+	t.Helper()
+	got := api.AsError(cmp.Or(err, errors.New("no error")))
+	if err == nil || got.Code != code || !strings.Contains(got.Message+" "+got.Hint, says) {
+		t.Errorf("got %s: %s (hint %q), want %s with %q", got.Code, got.Message, got.Hint, code, says)
+	}
+}
+
+// errorOf discards the result of a command.
+func errorOf[T any](_ T, err error) error { return err }
