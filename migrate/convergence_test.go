@@ -14,7 +14,7 @@ type simulatedGuest struct {
 	busy                  time.Duration // occasional extra delay from load on the hosts
 }
 
-// defaultGuestMemory is the size of the initial round.
+// guestMemory is the size of the initial round.
 const guestMemory = 512 << 20
 
 // migrate simulates rounds until Convergence decides.

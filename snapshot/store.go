@@ -305,7 +305,7 @@ func (s *Store) RestoreBootFile(ctx context.Context, key, name string, to Target
 	return s.write(ctx, key, name, to, func(int) {})
 }
 
-// MemoryFileSize is the file that backs a guest's RAM. It may already hold much of the content to be
+// MemoryFile is the file that backs a guest's RAM. It may already hold much of the content to be
 // restored.
 type MemoryFile interface {
 	io.ReaderAt
@@ -315,12 +315,12 @@ type MemoryFile interface {
 	Zero(off, length int64) error
 }
 
-// memoryTarget adapts a MemoryFileSize to repository.SyncTarget.
+// memoryTarget adapts a MemoryFile to repository.SyncTarget.
 type memoryTarget struct{ MemoryFile }
 
 func (r memoryTarget) Punch(off, length int64) error { return r.Zero(off, length) }
 
-// KnownMemory describes the current content of a MemoryFileSize: the memory of the guest's snapshot ID,
+// KnownMemory describes the current content of a MemoryFile: the memory of the guest's snapshot ID,
 // except for the Changed extents.
 type KnownMemory struct {
 	ID      string

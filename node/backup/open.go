@@ -204,7 +204,7 @@ func (o *repositoryCache) openOrInit(ctx context.Context, p *records.BackupTarge
 	return created, err
 }
 
-// rejectEmptyFlags fails if a new repository cannot be created in backend. A directory must exist and be
+// checkEmpty fails if a new repository cannot be created in backend. A directory must exist and be
 // empty.
 func checkEmpty(ctx context.Context, backend repository.Backend) error {
 	directory, ok := backend.(*repository.Directory)

@@ -114,7 +114,7 @@ func (p *Peer) Forget(name string) error {
 	return p.db.Update(func(tx *store.Tx) error { return peerTable.Remove(tx, name) })
 }
 
-// SetDeviceState stores the peer's advertised state, unless a newer version is already known.
+// SetState stores the peer's advertised state, unless a newer version is already known.
 func (p *Peer) SetState(state NodeState) {
 	p.storeMu.Lock()
 	defer p.storeMu.Unlock()

@@ -7,7 +7,7 @@ import (
 	"vmctl/ha"
 )
 
-// defaultRestartWindow is the protocol's window at the default lease duration. A voter that has been
+// defaultWindow is the protocol's window at the default lease duration. A voter that has been
 // silent for longer is shown as unreachable, even if a long lease makes the protocol wait longer.
 var defaultWindow = ha.Time(ha.DefaultTiming().Window())
 

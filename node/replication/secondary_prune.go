@@ -21,7 +21,7 @@ type DivergedPolicy struct {
 	MinAgeForAll bool
 }
 
-// removable returns the entries of list that may be pruned. peerRemovalFiles lists the other node's diverged
+// removable returns the entries of list that may be pruned. onPeer lists the other node's diverged
 // disks.
 func (p DivergedPolicy) removable(list, onPeer []records.DivergedDisks, now time.Time) (expired []records.DivergedDisks) {
 	for _, k := range list {

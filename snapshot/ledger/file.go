@@ -156,7 +156,7 @@ func (l *Ledger) replace(path string, content []byte) error {
 	return file.Close()
 }
 
-// writeFileAtomic durably creates or replaces a file, and returns it open.
+// writeFile durably creates or replaces a file, and returns it open.
 func (l *Ledger) writeFile(path string, content []byte) (*durable.File, error) {
 	file, err := l.opts.Files.WriteAtomic(path, func(file *durable.File) error {
 		if _, err := file.Write(content); err != nil {

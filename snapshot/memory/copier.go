@@ -177,7 +177,7 @@ func (c *Copier) expandAll() (err error) {
 	return nil
 }
 
-// streamJob is the shared state of one Fill call. A block belongs to the thread that removed it from
+// fillJob is the shared state of one Fill call. A block belongs to the thread that removed it from
 // pending.
 type fillJob struct {
 	*Copier

@@ -215,7 +215,7 @@ func (s *source) restartWithFullImage() {
 	s.sender.wantFull = true
 }
 
-// checkDirtyTracking modifies n random pages and zeroes some of them.
+// dirtyPages modifies n random pages and zeroes some of them.
 func (s *source) dirtyPages(n int) {
 	for range n {
 		page := s.ram[s.rng.IntN(ramPages)*memory.PageSize:][:memory.PageSize]

@@ -94,7 +94,7 @@ func TestChaos(t *testing.T) {
 	c.logf("%s", c.summary())
 }
 
-// checkSetup creates the lab, the cluster and the protected guest.
+// setUp creates the lab, the cluster and the protected guest.
 func (c *chaos) setUp() {
 	t, ctx := c.t, c.t.Context()
 	root, err := filepath.Abs("../../..")

@@ -171,7 +171,7 @@ func expectOutput(want string, args ...string) func(*site) string {
 	}
 }
 
-// writeFileAtomic writes a file in the scratch directory and returns its path.
+// writeFile writes a file in the scratch directory and returns its path.
 func (s *site) writeFile(name, text string) string {
 	s.t.Helper()
 	path := filepath.Join(s.dir, name)

@@ -15,7 +15,7 @@ func (h *Host) HasStandby(ctx context.Context, uuid string) bool {
 	return err == nil && status.Standby
 }
 
-// isFrozenByGuard reports whether the guest's guard on this host has frozen the guest.
+// IsFrozen reports whether the guest's guard on this host has frozen the guest.
 func (h *Host) IsFrozen(ctx context.Context, uuid string) bool {
 	status, err := h.guardStatus(ctx, uuid)
 	return err == nil && status.Frozen

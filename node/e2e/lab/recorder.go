@@ -177,7 +177,7 @@ func (r *Recorder) RecordCount() int {
 	return len(r.receipts)
 }
 
-// KindRecoveryUnordered describes the duplicated and reordered records from either host, ignoring the given
+// OutOfOrder describes the duplicated and reordered records from either host, ignoring the given
 // number of initial records. Gaps are not reported, because buffered UDP output may be lost.
 func (r *Recorder) OutOfOrder(skip int) (wrong []string) {
 	r.mu.Lock()

@@ -124,7 +124,7 @@ func bootAll(ctx context.Context, h *lab.Host, files lab.GuestFiles) error {
 	return lab.Eventually(ctx, 2*time.Minute, func() error { return checkAllProtected(ctx, h) })
 }
 
-// failbackDelay is how long the guests run protected before the measurement starts.
+// settleTime is how long the guests run protected before the measurement starts.
 const settleTime = 5 * time.Second
 
 // checkAllProtected returns nil if every guest of a host has an in-sync replica and a ready
