@@ -101,6 +101,10 @@ func (l *link) receive() (ha.Message, error) {
 		if err := l.rate.count(now); err != nil {
 			return nil, err
 		}
+		// All links decode at the same time, so a frame must not expand before checkLimits sees it.
+		if err := wire.CheckElements(body, 2*maxGuests); err != nil {
+			return nil, err
+		}
 		message, err := l.decoder.Message(kind, body)
 		if err != nil {
 			return nil, err

@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 )
 
 // maxDepth limits the nesting of values. The decoder recurses for each level, and no vmctl message
@@ -11,7 +12,12 @@ const maxDepth = 32
 
 // checkShape scans one msgpack value and rejects input that would exhaust the decoder's memory or
 // stack: an array or map with more elements than there are bytes left, or nesting beyond maxDepth.
-func checkShape(body []byte) error {
+func checkShape(body []byte) error { return CheckElements(body, math.MaxUint64) }
+
+// CheckElements is like the check that precedes all decoding, and also rejects an array or map with
+// more than limit elements. An element of one byte can decode to a large struct, so the size of a
+// frame alone does not bound the decoder's memory.
+func CheckElements(body []byte, limit uint64) error {
 	var open [maxDepth]uint64 // remaining elements per level
 	open[0] = 1
 	for depth := 0; depth >= 0; {
@@ -26,6 +32,8 @@ func checkShape(body []byte) error {
 			return err
 		case elements > uint64(len(rest)):
 			return fmt.Errorf("%d elements in %d bytes: %w", elements, len(rest), ErrMalformed)
+		case elements > limit:
+			return fmt.Errorf("%d elements, but the limit is %d: %w", elements, limit, ErrMalformed)
 		case elements > 0 && depth == maxDepth-1:
 			return fmt.Errorf("nested deeper than %d: %w", maxDepth, ErrMalformed)
 		case elements > 0:
