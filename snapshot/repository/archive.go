@@ -322,12 +322,15 @@ func (f *Archive) Finish() error {
 		return fmt.Errorf("complete %s: %w", f.path, err)
 	}
 	// Do not overwrite a file that was created in the meantime.
-	if err := unix.Renameat2(unix.AT_FDCWD, f.path+partialSuffix, unix.AT_FDCWD, f.path, unix.RENAME_NOREPLACE); errors.Is(err, unix.EINVAL) {
-		err = os.Rename(f.path+partialSuffix, f.path) // RENAME_NOREPLACE is unsupported
-		if err != nil {
-			return err
+	err = unix.Renameat2(unix.AT_FDCWD, f.path+partialSuffix, unix.AT_FDCWD, f.path, unix.RENAME_NOREPLACE)
+	if errors.Is(err, unix.EINVAL) { // the file system lacks RENAME_NOREPLACE
+		if _, err = os.Lstat(f.path); err == nil {
+			err = unix.EEXIST
+		} else if errors.Is(err, os.ErrNotExist) {
+			err = os.Rename(f.path+partialSuffix, f.path)
 		}
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("rename the finished file to %s: %w", f.path, err)
 	}
 	dir, err := os.Open(filepath.Dir(f.path))
