@@ -175,7 +175,7 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/node/api", "vmctl/node/lease", false, false},
 		{"vmctl/node/events", "vmctl/node/lease", false, true},
 		{"vmctl/node/lease", "vmctl/node/transport", true, true},
-		{"vmctl/node/unheard/of", "vmctl/node/witness/porter", false, true},
+		{"vmctl/node/unheard/of", "vmctl/node/witness", false, true},
 		{"vmctl/migrate", "vmctl/snapshot/mirror", true, true},
 		{"vmctl/snapshot/memory", "vmctl/node", false, false},
 		{"vmctl/snapshot", "vmctl/migrate", false, false},

@@ -14,9 +14,10 @@
 //	post-copy      -                     serve the memory      -
 //
 // Commitment is the point of no return. A failure or cancellation before it rolls the reservation
-// back and leaves the guest on the source. After it, the migration ignores cancellation and never
-// rolls back: it waits for the destination, and reports an unconfirmed [Outcome] if no answer
-// comes. When a switchover fails, the source's ownership decides which case applies, not the error.
+// back and leaves the guest on the source; a live migration ignores cancellation from stop-and-copy
+// on. After commitment the migration never rolls back: it waits for the destination, and reports an
+// unconfirmed [Outcome] if no answer comes. When a switchover fails, the source's ownership decides
+// which case applies, not the error.
 //
 // The package only decides: it holds the order of the steps, the timeouts and the [Convergence]
 // rule. It reaches QEMU, leases, stored records and the destination through the interfaces in

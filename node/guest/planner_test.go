@@ -19,6 +19,7 @@ import (
 	"vmctl/node/lease/leasetest"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/store"
 	"vmctl/vm"
@@ -113,7 +114,7 @@ func (f *plannerFixture) add(name string, owner ha.NodeID, recovery vm.Recovery)
 
 // reportRunning does the part of the guest's goroutine. A running guest has a replica in sync.
 func (f *plannerFixture) reportRunning(g *Guest, running bool) {
-	g.Update(func(s *state.State) {
+	statetest.Set(g, func(s *statetest.Fields) {
 		if s.Probed = true; running {
 			s.Machine, s.Plan, s.Phase = &state.Machine{}, nil, state.Synced
 		}
@@ -126,7 +127,7 @@ func (f *plannerFixture) wantStart(step string, g *Guest, want scheduler.StartMe
 	f.t.Helper()
 	f.settle()
 	var got scheduler.StartMethod
-	if plan := g.State().Plan; plan != nil {
+	if plan := g.State().Plan(); plan != nil {
 		got = plan.How
 	}
 	if got != want {

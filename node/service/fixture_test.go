@@ -119,7 +119,7 @@ func newTestNode(t *testing.T, name, addr string) *testNode {
 		StartProbe: vm.NewStartChecker(vm.CompatEnv{}, vm.NewInstalledQEMU("")), // without a QEMU it accepts every spec
 		DB:         db, Log: log, Journal: journal, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Planner: planner, Guests: guests,
 		NodeStatus: func() api.Node { return api.Node{Name: name} },
-		PeerClient: func() *api.Client { return api.NewRemoteClient("b", n.peer) },
+		PeerClient: func(node string) *api.Client { return api.NewRemoteClient(node, n.peer) },
 	}
 	n.cluster = &Cluster{
 		Node: name, Log: log, Journal: journal, Alarms: alarms, Members: members, Exchange: exchange, Peer: peer, Self: self, Core: core, Guests: guests,
