@@ -129,6 +129,10 @@ type LocalState struct {
 	Standing bool `msgpack:"standing,omitempty"`
 }
 
+// HasDisks reports whether this node has a replica of the guest's disks, or the disks of an epoch
+// in which it owned the guest.
+func (p LocalState) HasDisks() bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }
+
 // Retained describes the log of diverged blocks that is kept up to date as the replica changes.
 type Retained struct {
 	Epoch    uint64 `msgpack:"epoch"`

@@ -28,7 +28,7 @@ func (s *Secondary) discardUnneededCopy() {
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.Boot())
-	if hasDisks(now.Local()) {
+	if now.Local().HasDisks() {
 		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
 			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.Local()), os.RemoveAll(s.guest.Layout.Disks()))
 		}
@@ -52,11 +52,9 @@ func (s *Secondary) isCopyUnneeded() bool {
 		return false
 	}
 	place := now.Local()
-	if hasDisks(place) {
+	if place.HasDisks() {
 		return place.Prepared != 0 || place.Left != nil || s.guest.EndedInSync(place.Epoch)
 	}
 	_, err := os.Stat(s.guest.Layout.Boot())
 	return err == nil
 }
-
-func hasDisks(p records.LocalState) bool { return p.Prepared != 0 || p.Left != nil || p.Epoch != 0 }

@@ -31,7 +31,7 @@ func (s *Secondary) unmountedDisk() string {
 	place := s.guest.State().Local()
 	disks := slices.Concat(place.Moved, place.Former)
 	for _, f := range place.UserFiles {
-		if !f.Outdated || !hasDisks(place) {
+		if !f.Outdated || !place.HasDisks() {
 			disks = append(disks, records.RelocatedDisk{Name: f.Name, Path: disk.LinkTarget(f.Path)})
 		}
 	}

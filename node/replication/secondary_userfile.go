@@ -105,7 +105,7 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 	for i := range files {
 		f := &files[i]
 		if f.Outdated {
-			f.Outdated = f.Format != vm.FormatRaw || hasDisks(place) || !f.Overwritable()
+			f.Outdated = f.Format != vm.FormatRaw || place.HasDisks() || !f.Overwritable()
 			continue
 		}
 		if place.Epoch != 0 && !switchedOver && !hasDisk(reused, f.Name) {
@@ -169,7 +169,7 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 	for _, f := range files {
 		if before, _ := place.UserFile(f.Name); !f.Outdated {
 			moved = slices.DeleteFunc(moved, func(d records.RelocatedDisk) bool { return d.Name == f.Name })
-		} else if !before.Outdated || !hasDisks(place) {
+		} else if !before.Outdated || !place.HasDisks() {
 			add(records.RelocatedDisk{Name: f.Name, Path: disk.LinkTarget(f.Path)})
 		}
 	}

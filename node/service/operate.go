@@ -239,6 +239,12 @@ func (c *Commands) Promote(ctx context.Context, name string, confirmPeerOff bool
 	if err != nil {
 		return api.VM{}, err
 	}
+	// The lease core cannot tell an outdated replica from none. Promoting none would take the guest
+	// from the only node that has its disks.
+	if now := g.State(); confirmPeerOff && !c.Core.IsPeerReachable() && string(now.Owner()) != c.Node && !now.Local().HasDisks() {
+		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), c.Node).
+			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore`.", now.Owner())
+	}
 	err = g.Request(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.Promote{ID: id, Guest: guest, ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
 	})

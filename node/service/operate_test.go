@@ -193,6 +193,7 @@ func TestPromoteRefusals(t *testing.T) {
 		wantRefusal(t, errorOf(n.Promote(t.Context(), "db", true)), api.Unsafe, "b is alive")
 		n.losePeer()
 		wantRefusal(t, errorOf(n.Promote(t.Context(), "db", false)), api.Unsafe, "ha promote db --confirm-peer-off")
+		wantRefusal(t, errorOf(n.Promote(t.Context(), "db", true)), api.Conflict, "has no replica")
 		if v := n.show("db"); v.Owner != "b" || v.Epoch != 1 {
 			t.Errorf("the guest belongs to %s at epoch %d", v.Owner, v.Epoch)
 		}
