@@ -7,7 +7,6 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/model"
-	"vmctl/node/records"
 )
 
 // discardUnneededCopy deletes the local files of an unprotected guest that has migrated away, once
