@@ -116,8 +116,15 @@ func (p *pair) must(err error) {
 	must(p.T, err)
 }
 
-// dumpLogs prints the agents' logs, the guest's console and the recorded stints after a failure.
+// dumpLogs prints the logs of the kernel, the agents and the QEMUs, the guest's console and the
+// recorded stints after a failure.
 func (p *pair) dumpLogs() {
+	// The host's console omits the line that says where a process crashed.
+	kernelLog, err := exec.CommandContext(p.suiteCtx, "dmesg").CombinedOutput()
+	fmt.Printf("--- dmesg of the emulated host\n%s", lab.LastLines(kernelLog, 100))
+	if err != nil {
+		fmt.Println("dmesg:", err)
+	}
 	if p.Lab == nil {
 		return
 	}
@@ -127,6 +134,10 @@ func (p *pair) dumpLogs() {
 			if !strings.Contains(line, "the lease connection is down") { // logged every second after a power cut
 				fmt.Print(line)
 			}
+		}
+		qemuLogs, _ := filepath.Glob(filepath.Join(h.StateDir(), "guests", "*", "qemu.log")) // the pattern is valid
+		for _, path := range qemuLogs {
+			fmt.Printf("--- %s\n%s", path, lab.Tail(path, 40))
 		}
 		if console := h.ConsoleTail(p.vm.UUID); console != "" {
 			fmt.Printf("--- the guest's console on %s\n%s\n", h.Name, console)
@@ -355,6 +366,9 @@ func (p *pair) removeGuest() {
 	p.Helper()
 	for _, overlap := range p.recorder.Stop() {
 		p.Error("the guest ran twice, or is broken:", overlap)
+	}
+	if p.Failed() {
+		p.FailNow() // removing the guest would delete the QEMU logs that dumpLogs prints
 	}
 	p.awaitSynced()
 	for _, args := range [][]string{{"vm", "stop", lab.GuestName, "--timeout", "60s"}, {"vm", "rm", lab.GuestName}} {
