@@ -12,9 +12,11 @@ import (
 	"vmctl/vm/host"
 )
 
-// annex holds data that belongs to a device state but that QEMU does not save. It is the first
-// section of the state: a nested migration stream that ends immediately, followed by the annex as
-// JSON. QEMU skips those bytes, so release 74ae0454, which predates the annex, can load such a
+// annex holds data that belongs to a device state but that QEMU does not save: the guest's CPUID
+// and its SynIC pages.
+//
+// The annex is stored in the first section of the state, as JSON after an empty nested migration
+// stream. QEMU skips those bytes, so vmctl release 74ae0454, which knows no annex, can load such a
 // state. States saved by that release have no annex.
 type annex struct {
 	CPU host.CPUID `json:"cpu"`
@@ -25,8 +27,8 @@ type annex struct {
 const (
 	// streamHeader is the length of a migration stream's magic and version.
 	streamHeader = 8
-	// packagedCommand is QEMU's MIG_CMD_PACKAGED up to its argument, which is the length of the
-	// nested stream.
+	// packagedCommand is the encoding of QEMU's MIG_CMD_PACKAGED without its argument, the length
+	// of the nested stream.
 	packagedCommand = "\x08\x00\x07\x00\x04"
 	// annexMark ends the nested stream and identifies the bytes that follow.
 	annexMark = "\x00vmctl"
@@ -69,7 +71,8 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	return slices.Concat(state[:streamHeader], nested[end:]), a, nil
 }
 
-// collectAnnex returns the annex for a state that was just saved. The caller holds m.devices.mu.
+// collectAnnex returns the CPUID and SynIC pages to store with a device state that was just saved.
+// The caller holds m.devices.mu.
 func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err error) {
 	if m.devices.cpuid.Words == nil {
 		if m.devices.cpuid, err = host.QueryCPUID(ctx, m.monitor, m.Spec().Accel == AccelKVM); err != nil {
@@ -83,8 +86,8 @@ func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err 
 	return a, err
 }
 
-// acceptState removes the annex from state. It fails with ErrDeviceState if this machine's CPU
-// lacks a feature that the saved guest has seen.
+// acceptState splits a saved device state into QEMU's part and the annex that vmctl added. It fails
+// with ErrDeviceState if this machine's CPU lacks a feature that the saved guest has seen.
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {

@@ -11,8 +11,9 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// WriteTracker controls how QEMU records writes to a guest's disks: in dirty bitmaps, which last as
-// long as the QEMU process, and through the activity log filter.
+// WriteTracker controls the two ways in which QEMU records writes to a guest's disks. Dirty bitmaps
+// last as long as the QEMU process. The activity log filter reports writes to the agent, whose
+// activity log survives a crash.
 type WriteTracker struct {
 	Monitor           qmp.Executor
 	Disks             []BlockDevice
@@ -24,8 +25,9 @@ type WriteTracker struct {
 // every write since the oldest was added.
 const writtenPrefix = "written-"
 
-// Rotate adds an empty bitmap to every disk and returns its name. QEMU drains in-flight writes
-// first, so every write that only an older bitmap records has been mirrored by then.
+// Rotate adds an empty dirty bitmap to every disk and returns its name. QEMU drains in-flight
+// writes first. Every write that is missing from the new bitmap has therefore already been
+// mirrored.
 func (t *WriteTracker) Rotate(ctx context.Context) (name string, err error) {
 	name = writtenPrefix + rand.Text()
 	var actions []qmpObject
@@ -39,7 +41,7 @@ func (t *WriteTracker) Rotate(ctx context.Context) (name string, err error) {
 	return name, nil
 }
 
-// DropBitmaps removes all of the tracker's bitmaps except keep, a name returned by Rotate.
+// DropBitmaps removes all of the tracker's bitmaps except keep, a name returned by RotateBitmaps.
 func (t *WriteTracker) DropBitmaps(ctx context.Context, keep string) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
@@ -66,9 +68,9 @@ func writtenBitmaps(top blockNodeInfo) (names []string, bytes int64) {
 	return names, bytes
 }
 
-// ReadBitmaps calls read for each disk that has bitmaps. export names both an NBD export and the
-// merged bitmap in that export; it is empty if nothing was written. Concurrent callers must use
-// different labels.
+// ReadBitmaps merges the tracker's bitmaps of each disk that has any, and calls read for that disk.
+// export is the name of an NBD export and of the merged bitmap in it, or "" if nothing was written.
+// Export names start with exportPrefix, so concurrent callers must use different prefixes.
 func (t *WriteTracker) ReadBitmaps(ctx context.Context, label string, read func(disk, export string) error) error {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
@@ -101,7 +103,7 @@ func (t *WriteTracker) readBitmap(ctx context.Context, d BlockDevice, name strin
 		return err
 	}
 	add := qmpObject{"node": top, "name": name, "granularity": dirtyChunk, "disabled": true}
-	if d.execute(ctx, "block-dirty-bitmap-add", add) != nil { // possibly left by an earlier agent
+	if d.execute(ctx, "block-dirty-bitmap-add", add) != nil { // an earlier agent may have left a bitmap of this name
 		if err := errors.Join(remove(), d.execute(ctx, "block-dirty-bitmap-add", add)); err != nil {
 			return err
 		}

@@ -10,18 +10,22 @@ import (
 	"strings"
 )
 
-// The activity log uses a copy-before-write filter. Before the first write to a cluster, the filter
-// sends the old data to the agent, which discards the data and stores one bit. A discard through
-// the snapshot-access node unlocks a range, whose writes then bypass the agent.
+// The activity log records which disk ranges may have been written, so that a resync after a crash
+// compares only those. QEMU feeds the log through a copy-before-write filter. Every range starts
+// out locked: before the first write to a cluster, the filter sends the old data to the agent,
+// which discards the data and stores one bit. The agent unlocks a range by discarding it through
+// the snapshot-access node. Writes to an unlocked range bypass the agent.
 //
 //	top -> intent (copy-before-write) -> low
 //	       |  `-> log (NBD client of the agent)
 //	unlock (snapshot-access, exported)
 //
-// A range cannot be locked again, so shrinking the hot set replaces the whole filter.
+// A range cannot be locked again, so shrinking the set of unlocked ranges (the hot set) replaces
+// the whole filter.
 
-// ActivityLogReconnectSeconds is how long a write to a locked range waits for an unreachable agent.
-// After that the filter lets all writes pass; the guard has removed the log by then.
+// ActivityLogReconnectSeconds is how long a guest write waits for an unreachable agent to record it
+// in the activity log. After that time QEMU lets all writes pass unrecorded. The guard has deleted
+// the log by then, so nobody relies on an incomplete log.
 const ActivityLogReconnectSeconds = 4
 
 // ErrNoFilter means that the activity log filter can never be installed in this QEMU process.
@@ -31,8 +35,10 @@ func (d BlockDevice) intentPrefix() string { return fmt.Sprintf("intent%d-", d.N
 func (d BlockDevice) logPrefix() string    { return fmt.Sprintf("log%d-", d.Number) }
 func (d BlockDevice) unlockNode() string   { return fmt.Sprintf("unlock%d", d.Number) }
 
-// InstallFilters gives every disk a new filter with all ranges locked, and returns the exports that
-// unlock them. It waits for the writes that have passed the previous filters.
+// InstallFilters gives every disk a new activity log filter, which reports the first write to each
+// range to the agent. It returns one NBD export per disk; discarding a range there exempts the
+// range from being reported. InstallFilters waits for the writes that have passed the previous
+// filters.
 func (t *WriteTracker) InstallFilters(ctx context.Context) (exports []string, err error) {
 	graph, err := queryBlockNodes(ctx, t.Monitor)
 	if err != nil {
@@ -42,7 +48,7 @@ func (t *WriteTracker) InstallFilters(ctx context.Context) (exports []string, er
 	inserted := false
 	defer func() {
 		for _, d := range t.Disks {
-			if !inserted { // or each retry leaks two nodes; QEMU rejects missing or busy ones
+			if !inserted { // a retry would leak both nodes; deleting a missing or busy node just fails
 				_ = d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.intentPrefix() + suffix})
 				_ = d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.logPrefix() + suffix})
 			}

@@ -65,9 +65,9 @@ func (m *DiskMirror) Start(ctx context.Context) error {
 func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodes) error {
 	target := qmpObject{
 		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": MirrorReconnectSeconds,
-		// Zeroes take no space in the replica either. If QEMU's mirror forwards a discard (up to
-		// 10.0 its filter node drops discards before they reach any disk), the target must not
-		// ignore it, or the disks would diverge.
+		// Written zeroes become holes in the replica too. The target must also honour any discard
+		// that QEMU's mirror forwards, or the disks would diverge. Up to QEMU 10.0 the mirror's
+		// filter node drops discards before they reach any disk.
 		"discard": "unmap", "detect-zeroes": "unmap",
 		"server": qmpObject{"type": "unix", "path": m.TargetSocket},
 	}
@@ -85,12 +85,12 @@ func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk Blo
 	return m.execute(ctx, "block-export-add", export)
 }
 
-// Stop removes all mirror jobs, targets and exports, and waits for in-flight writes. It returns
+// Stop waits for in-flight writes and removes all mirror jobs, targets and exports. It returns
 // ErrMirror if a job has failed or its target does not answer; such a job needs ForceStop.
 func (m *DiskMirror) Stop(ctx context.Context) error { return m.cancelJobs(ctx, false) }
 
-// ForceStop is Stop for failed mirror jobs. No guest write may be in flight, or QEMU crashes with a
-// use after free.
+// ForceStop is like Stop but also removes failed mirror jobs. No guest write may be in flight, or
+// QEMU crashes with a use after free.
 func (m *DiskMirror) ForceStop(ctx context.Context) error { return m.cancelJobs(ctx, true) }
 
 func (m *DiskMirror) cancelJobs(ctx context.Context, force bool) error {
@@ -141,7 +141,7 @@ func (m *DiskMirror) removeTargets(ctx context.Context) error {
 }
 
 // waitForJobsToEnd waits for the cancelled jobs to end. A cancelled job may block on its target;
-// yank then cuts the connection, which fails the job.
+// QEMU's yank command then cuts the connection, which fails the job.
 func (m *DiskMirror) waitForJobsToEnd(ctx context.Context, force bool) error {
 	ctx, cancel := context.WithTimeout(ctx, mirrorCancelTimeout)
 	defer cancel()
@@ -220,8 +220,8 @@ func (m *DiskMirror) Check(ctx context.Context) error {
 	return nil
 }
 
-// BlockedDisk returns the name of a disk in disconnected that has a write in flight, or "" if there
-// is none. disconnected lists the disks whose mirror has not connected to the target. BlockedDisk
+// BlockedDisk returns the name of a disk whose write is waiting for the mirror to connect to its
+// target, or "" if there is none. Only the disks listed in disconnected are considered. BlockedDisk
 // fails if a mirror job or an export is unhealthy.
 func (m *DiskMirror) BlockedDisk(ctx context.Context, disconnected []string) (blocked string, err error) {
 	if err := m.Check(ctx); err != nil {

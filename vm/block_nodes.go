@@ -14,7 +14,7 @@ type qmpObject = map[string]any
 // BlockNodes holds the names of the nodes in a disk's block graph.
 type BlockNodes struct {
 	Top  string // used by the device and the mirror job
-	Low  string // reopened by views and relocations, below the activity log filter
+	Low  string // below the activity log filter; captures and relocations replace its child
 	Base string // the format node
 	File string
 }
@@ -83,8 +83,9 @@ func queryBlockNodes(ctx context.Context, monitor qmp.Executor) (map[string]bloc
 	return byName, nil
 }
 
-// reopenParent returns the node whose child is replaced by views and relocations. A QEMU started by
-// an earlier release has no Low node.
+// reopenParent returns the node whose child is replaced, with blockdev-reopen, to capture or
+// relocate a disk. That is the Low node, or Top in a QEMU that an earlier release started without a
+// Low node.
 func reopenParent(graph map[string]blockNodeInfo, disk int) string {
 	if nodes := InitialNodes(disk); graph[nodes.Low].Name == "" {
 		return nodes.Top

@@ -40,8 +40,8 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 	return d.Monitor.Execute(ctx, command, args, nil)
 }
 
-// Copy starts a relocation. It copies the disk to path, an existing empty image of the same size,
-// while the guest runs, until at most maxFinalCopy bytes differ. The caller must follow with
+// Copy starts to relocate the disk to targetPath, an existing empty image of the same size. It
+// copies while the guest runs, until at most maxFinalCopy bytes differ. The caller must follow with
 // FinishCopy or SettleRelocation. progress receives the bytes copied and the total.
 func (d BlockDevice) Copy(ctx context.Context, path, format string, progress func(done, total int64)) error {
 	graph, err := queryBlockNodes(ctx, d.Monitor)
@@ -81,7 +81,7 @@ func (d BlockDevice) Copy(ctx context.Context, path, format string, progress fun
 		return fmt.Errorf("copy to %s: %w", path, err)
 	}
 	for throttle := writeThrottle(0); ; {
-		if err := disk.Sync(path); err != nil { // now, so that the final pause need not
+		if err := disk.Sync(path); err != nil { // sync now to keep the final pause short
 			return err
 		}
 		dirty, err := d.dirtyBytes(ctx, used)
@@ -178,8 +178,8 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 }
 
 // fileNodes returns the blockdev-add options of the file and format nodes for path, matching those
-// on the command line. While copying is set the nodes ignore flushes, which every checkpoint pause
-// would otherwise wait for.
+// on the command line. If copying is set, the nodes ignore flushes, so that checkpoint pauses do
+// not wait for the new file.
 func (d BlockDevice) fileNodes(n BlockNodes, path, format string, copying bool) []qmpObject {
 	file := qmpObject{"driver": "file", "node-name": n.File, "filename": path, "aio": "threads"}
 	base := qmpObject{"driver": format, "node-name": n.Base, "file": n.File, "detect-zeroes": "unmap"}
@@ -202,8 +202,8 @@ func (d BlockDevice) withCommonOptions(options qmpObject) qmpObject {
 	return options
 }
 
-// throttleWrites limits the guest's writes to the disk to rate chunks per second. A rate of 0
-// removes that limit.
+// throttleWrites limits the guest's writes to the disk to rate operations per second, each of at
+// most dirtyChunk bytes. A rate of 0 removes that limit.
 func (d BlockDevice) throttleWrites(ctx context.Context, rate int64) error {
 	if d.ThrottleID == "" {
 		return nil

@@ -114,7 +114,7 @@ func TestRelocate(t *testing.T) {
 		}
 		b.write()
 		b.checkDisk(to)
-		b.qemu.IO(t, "flush") // or other programs cannot see the write in a qcow2 image
+		b.qemu.IO(t, "flush") // without a flush, other programs cannot see the write in a qcow2 image
 		var stat syscall.Stat_t
 		if err := syscall.Stat(to, &stat); err != nil || stat.Blocks*512 > 4<<20 {
 			t.Errorf("%s takes %d bytes: %v", to, stat.Blocks*512, err)

@@ -9,9 +9,11 @@ import (
 )
 
 // SettleRelocation completes or rolls back a relocation, wherever it was interrupted. If the guest
-// is paused and QEMU has the image at path open, the disk switches to that image; otherwise it
-// stays where it is. current and format describe the image in use as soon as that is certain. An
-// error returned along with them concerns only the cleanup, such as closing the other image.
+// is paused and QEMU has the image at wantedPath open, the disk switches to that image; otherwise
+// the disk keeps its image.
+//
+// currentPath and format describe the image in use, and are empty if that is unknown. An error that
+// comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.
 func (d BlockDevice) SettleRelocation(ctx context.Context, path string) (current, format string, err error) {
 	if err := d.cancelRelocationJob(ctx); err != nil {
 		return "", "", err

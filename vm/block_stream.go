@@ -13,7 +13,7 @@ const streamRate = 256 << 20
 const streamPollInterval = 100 * time.Millisecond
 
 // Stream copies all missing data from the disk's backing image while the guest runs, and then drops
-// the backing image. Concurrent guest writes are preserved. Stream continues a job that an earlier
+// the backing image. Concurrent guest writes are preserved. It continues a job that an earlier
 // agent started.
 func (d BlockDevice) Stream(ctx context.Context, progress func(done, total int64)) error {
 	status, err := d.streamJob(ctx)

@@ -8,7 +8,7 @@ import "time"
 
 const (
 	dirtyChunk   = 64 << 10 // granularity of the dirty bitmaps
-	maxFinalCopy = 2 << 20  // most bytes left for the paused final pass
+	maxFinalCopy = 2 << 20  // most bytes to copy in the final pass, while the guest is paused
 	minWriteRate = 16       // floor of the throttle, in writes per second
 )
 

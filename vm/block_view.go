@@ -22,26 +22,26 @@ import (
 //
 // A slow or full scratch file breaks the view rather than the guest's write.
 
-// ViewReadSize is the largest read from a view, and its required alignment. QEMU before 8.0 serves
-// a longer read from the live disk if the guest has overwritten its first cluster but not all of
-// them. For the same reason a view must not be queried for holes.
+// ViewReadSize is the largest read from a point-in-time view of a disk, and the required alignment.
+// If the guest has overwritten the first cluster of a longer read but not all of its clusters, QEMU
+// before 8.0 returns the live data. For the same reason a view must not be queried for holes.
 const ViewReadSize = 64 << 10
 
-// ViewExports holds the NBD export names of a view, the live disk and the scratch file. A cluster
-// that is allocated in the view is allocated in Live, or in Old provided that Old is queried after
-// Live.
+// ViewExports holds the NBD export names for one disk: View is its point-in-time view, Live the
+// live disk, and Old the scratch file with the overwritten data. To find the view's allocated
+// clusters, query Live first and then Old; each such cluster is allocated in at least one of them.
 type ViewExports struct {
 	View, Live, Old string
-	// Changed is the export whose bitmap ChangesBitmap marks what the guest may have written since
-	// an earlier view. It is empty if that is unknown.
+	// Changed is the export that has the dirty bitmap ChangesBitmap, which marks what the guest may
+	// have written since an earlier view. Changed is empty if those writes are unknown.
 	Changed string
 }
 
 // ChangesBitmap is the name of the dirty bitmap in the export ViewExports.Changed.
 const ChangesBitmap = "changes"
 
-// sincePrefix is the prefix of the bitmaps that record the guest's writes since the start of a
-// view.
+// sincePrefix starts the name of each bitmap that records the guest's writes since a point-in-time
+// view began.
 const sincePrefix = "since-"
 
 // cbwTimeoutSeconds is how long a guest write waits for the old data to be copied. QEMU before 9.1
@@ -58,7 +58,8 @@ func (d BlockDevice) viewExports() ViewExports {
 	return ViewExports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
 }
 
-// errNoViews means that QEMU's driver whitelist excludes the block drivers that a view needs.
+// errNoViews means that QEMU's driver whitelist excludes the block drivers that a point-in-time
+// view needs.
 var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest (the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
 
 // prepareView creates an empty scratch file and adds the scratch and filter nodes to QEMU.
@@ -94,8 +95,8 @@ func (d BlockDevice) prepareView(ctx context.Context, tool disk.Tool, scratch st
 // DiskViews manages the point-in-time views of all disks of a running guest.
 type DiskViews []BlockDevice
 
-// Prepare creates the scratch files and nodes of the views. scratch is an existing empty directory.
-// The caller must call End, even after an error.
+// Prepare creates the scratch files and block nodes of the point-in-time views. scratchDir is an
+// existing empty directory. The caller must call End, even after an error.
 func (v DiskViews) Prepare(ctx context.Context, tool disk.Tool, scratch string) error {
 	for _, d := range v {
 		if err := d.prepareView(ctx, tool, filepath.Join(scratch, d.Name)); err != nil {
@@ -106,7 +107,7 @@ func (v DiskViews) Prepare(ctx context.Context, tool disk.Tool, scratch string) 
 }
 
 // Begin activates the prepared views atomically, so that all show the same point in time. It also
-// starts to record the guest's writes in bitmaps called name.
+// starts to record the guest's writes in dirty bitmaps named after viewName.
 func (v DiskViews) Begin(ctx context.Context, name string) error {
 	if len(v) == 0 {
 		return nil
@@ -123,7 +124,7 @@ func (v DiskViews) Begin(ctx context.Context, name string) error {
 		return fmt.Errorf("insert the copy-before-write filters: %w", err)
 	}
 	var actions []qmpObject
-	for _, d := range v { // on the top node, which survives a relocation
+	for _, d := range v { // the bitmap is on the top node, which survives a relocation
 		bitmap := qmpObject{"node": InitialNodes(d.Number).Top, "name": sincePrefix + name, "granularity": dirtyChunk}
 		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
 	}
@@ -133,8 +134,9 @@ func (v DiskViews) Begin(ctx context.Context, name string) error {
 	return nil
 }
 
-// IncrementalBases returns the names of the earlier views that have a dirty bitmap on every disk,
-// ordered by the amount written since, smallest first.
+// IncrementalBases returns the names of the earlier views on which an incremental capture can be
+// based: those that have a dirty bitmap on every disk. The view with the fewest bytes written since
+// comes first.
 func (v DiskViews) IncrementalBases(ctx context.Context) (names []string, err error) {
 	if len(v) == 0 {
 		return nil, nil
@@ -187,9 +189,9 @@ func (d BlockDevice) rawNode(name, child string) qmpObject {
 	return d.withCommonOptions(qmpObject{"driver": "raw", "node-name": name, "file": child})
 }
 
-// Export exports the view of the i-th disk on QEMU's NBD server at socket. If earlier names a
-// previous view, the writes since that view are exported too. DiskMirror.Start restarts the NBD
-// server, after which Export must be called again.
+// Export exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If baseView
+// names an earlier view, a bitmap of the writes since that view is exported too. DiskMirror.Start
+// restarts the NBD server, after which Export must be called again.
 func (v DiskViews) Export(ctx context.Context, i int, socket, earlier string) (ViewExports, error) {
 	names := v[i].viewExports()
 	if earlier == "" {

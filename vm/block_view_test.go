@@ -89,7 +89,7 @@ func TestView(t *testing.T) {
 		if _, err := views.Export(t.Context(), 0, socket, earlier); err != nil {
 			t.Fatal(err)
 		}
-		names, err := views.Export(t.Context(), 0, socket, earlier) // again, as after an NBD server restart
+		names, err := views.Export(t.Context(), 0, socket, earlier) // export again, as after an NBD server restart
 		if err != nil {
 			t.Fatal(err)
 		}

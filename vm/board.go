@@ -40,9 +40,9 @@ func (s Spec) firstDiskOn(bus string) int {
 	return slices.IndexFunc(s.Disks, func(d Disk) bool { return d.Bus == bus })
 }
 
-// boardDefaults selects the hardware that Windows needs for installation, and adds the firmware and
-// TPM disks. For other guests, fields with the default value are cleared so that a peer running
-// version 0.1.0 understands the spec.
+// boardDefaults adds the firmware and TPM disks, and gives a Windows guest the hardware that its
+// installer needs. For other guests it clears the fields that have their default value, so that a
+// peer running vmctl 0.1.0 understands the spec.
 func (s Spec) boardDefaults(h Host) Spec {
 	windows := s.OS == OSWindows
 	normalize := func(value *string, usual, forWindows string) {
@@ -161,13 +161,13 @@ func (s Spec) diskDeviceArguments(i int, l Layout) []string {
 			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 		}
 		return line
-	case BusTPM: // tpm-crb and ppi have memory that the device state omits
+	case BusTPM: // use tpm-tis without PPI: the device state omits the memory of tpm-crb and PPI
 		return []string{
 			"-chardev", "socket,id=swtpm,path=" + escapeOption(l.TPMSocket()),
 			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
 		}
 	case BusSATA:
-		if s.Protection.Level != ProtectNone { // a drain during a TRIM hangs QEMU before 10.0.10; the mirror drops TRIMs anyway
+		if s.Protection.Level != ProtectNone { // disable TRIM: draining one hangs QEMU before 10.0.10, and the mirror drops it anyway
 			rest += ",discard_granularity=0"
 		}
 		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.sataPort(i), top, rest)}

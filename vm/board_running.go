@@ -33,9 +33,9 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 	return r.Layout.TPM().PrepareBoot(content)
 }
 
-// StoreTPM writes the TPM's persistent state to the TPM disk if it has changed. read returns the
-// content of that disk. Nothing is written while the guest is paused, because another host may be
-// about to become its owner.
+// StoreTPM writes the TPM's persistent state to the TPM disk if it has changed. readTPMDisk returns
+// the content of that disk. Nothing is written while the guest is paused, because another host may
+// be about to become its owner.
 func (m Board) StoreTPM(ctx context.Context, read func() ([]byte, error)) error {
 	if !m.layout.TPM().HasUnsavedChanges() {
 		return nil
@@ -85,8 +85,8 @@ func CDPaths(s Spec, l Layout) (paths []string) {
 	return paths
 }
 
-// ChangeCD inserts the image of d into the given drive, or ejects the medium if d has none on this
-// host.
+// ChangeCD inserts the ISO image of drive into the CD-ROM drive with the given index. It ejects the
+// medium if drive is empty or this host has no copy of the image.
 func (m Board) ChangeCD(ctx context.Context, drive int, d Drive) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error { return changeMedium(ctx, m.monitor, drive, d.PathIn(m.layout.Boot())) })
 }

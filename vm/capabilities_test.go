@@ -125,7 +125,7 @@ func TestHardwareOfDistributions(t *testing.T) {
 }
 
 // TestUnsupportedHardware checks that hardware which QEMU lacks is rejected by name, and that
-// Defaults does not alter a stored spec.
+// WithDefaults does not alter a stored spec.
 func TestUnsupportedHardware(t *testing.T) {
 	h := fakeQEMU(t, rhel9, someDevices)
 	released := Spec{Name: "web", CPU: "pdp11"}.Defaults(testHost())

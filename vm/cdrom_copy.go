@@ -55,10 +55,11 @@ func AssignISOCopyNames(drives []Drive) []Drive {
 	return drives
 }
 
-// EmptyDrives returns the same number of drives, without media.
+// EmptyDrives returns as many empty CD-ROM drives as there are in drives.
 func EmptyDrives(drives []Drive) []Drive { return append([]Drive(nil), make([]Drive, len(drives))...) }
 
-// PathIn returns the path of the drive's private copy in dir, or "" if there is none.
+// PathIn returns the path in dir of the guest's private copy of the drive's ISO image, or "" if
+// there is no copy.
 func (d Drive) PathIn(dir string) string {
 	path := filepath.Join(dir, d.Copy)
 	if _, err := os.Stat(path); err != nil || !IsISOCopyName(d.Copy) {
@@ -97,7 +98,8 @@ func checkISO(path string) (size int64, err error) {
 	return info.Size(), nil
 }
 
-// CopyTo creates the drive's private copy in dir, unless it already exists.
+// CopyTo creates the guest's private copy of the drive's ISO image in dir, unless the copy already
+// exists.
 func (d Drive) CopyTo(ctx context.Context, dir string) error {
 	if d.Image == "" || d.PathIn(dir) != "" {
 		return nil

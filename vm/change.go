@@ -9,15 +9,15 @@ import (
 	"vmctl/vm/parse"
 )
 
-// ChangeSpec applies change, a partial spec in YAML or JSON, to s. Lists are replaced rather than
-// merged. The result still needs Defaults and Validate.
+// ChangeSpec applies patch, a partial spec in YAML or JSON, to s. Lists are replaced rather than
+// merged. The result still needs WithDefaults and Validate.
 func ChangeSpec(s Spec, change []byte) (Spec, error) {
 	if len(change) > maxSpecSize {
 		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
 	}
 	s.Disks, s.NICs, s.CloudInit = slices.Clone(s.Disks), slices.Clone(s.NICs), s.CloudInit.Clone()
 	for _, b := range []**bool{&s.PVPanic, &s.RNG, &s.GuestAgent, &s.Standby, &s.SecureBoot, &s.TPM, &s.Tablet, &s.Hotplug, &s.Vhost} {
-		if *b != nil { // or the decoder would modify the caller's spec
+		if *b != nil { // copy the value, or the decoder would modify the caller's spec
 			value := **b
 			*b = &value
 		}

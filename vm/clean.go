@@ -8,7 +8,7 @@ import (
 )
 
 // Clean removes what a stopped guest left outside its state directory: taps, sockets and, unless
-// keepRAM is set, the memory file. Set keepRAM if the memory file belongs to a replica.
+// keepRAMFile is set, the memory file. Set keepRAMFile if the memory file belongs to a replica.
 func Clean(p Platform, s Spec, l Layout, keepRAM bool) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("clean up after guest %q: %w", s.Name, ErrRunning)

@@ -16,12 +16,13 @@ type Options struct {
 	// Postcopy, with Incoming, starts with empty memory that is filled on demand; see
 	// Machine.LoadPostcopy.
 	Postcopy bool
-	// Disconnected keeps network traffic from the NICs of a QEMU that may wait a long time for its
-	// guest; see Machine.ConnectNICs.
+	// Disconnected starts with the taps cut off from network traffic, for a QEMU that may wait a
+	// long time for an incoming guest. Machine.ConnectNICs connects them.
 	Disconnected bool
 	// Paused starts with the vCPUs stopped.
 	Paused bool
-	// Replica runs from the replica's disks, which are raw files in the guest's state directory.
+	// Replica makes the guest use this host's replica disks, which are raw files in the guest's
+	// state directory.
 	Replica bool
 	// NoHostNetwork connects bridge and tap NICs to dummy hubs. The host's network is untouched,
 	// and the device state is the same as with taps.
@@ -44,8 +45,8 @@ const (
 	slotVGA           = 0x5
 	slotUSB           = 0x6
 	slotHotplugBridge = 0x7
-	slotDisk          = 0x8  // to 0x13
-	slotNIC           = 0x14 // to 0x1b
+	slotDisk          = 0x8  // disks use the slots from here to 0x13
+	slotNIC           = 0x14 // NICs use the slots from here to 0x1b
 	slotSeed          = 0x1c
 	slotBalloon       = 0x1d
 )
@@ -127,7 +128,7 @@ func ramAlignment(ram Size) string {
 	return ",align=2M"
 }
 
-// TapName returns the tap device of the i-th NIC: a generated name for a bridge NIC, the user's tap
+// TapName returns the tap device of a NIC: a generated name for a bridge NIC, the user's tap
 // for a tap NIC, and "" for user networking.
 func (s Spec) TapName(i int) string {
 	switch n := s.NICs[i]; n.Type {
@@ -176,9 +177,9 @@ func controlArguments(s Spec, l Layout) []string {
 	return line
 }
 
-// diskArguments returns the QEMU arguments of the block graph top -> low -> d -> file. The upper
-// two nodes are pass-through: the mirror and the activity log attach to top, views and relocations
-// to low.
+// diskArguments returns the QEMU arguments of a disk's block graph: top -> low -> format -> file.
+// top and low are pass-through nodes. The mirror and the activity log attach to top; point-in-time
+// views and relocations attach to low.
 func diskArguments(i int, d Disk, file DiskFile) []string {
 	// Use the page cache and honour the guest's flushes. That is safe on every file system,
 	// including tmpfs.

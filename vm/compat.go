@@ -37,8 +37,8 @@ type CompatEnv struct {
 	Runtime, RAMDir string
 }
 
-// HardwareShape reduces a spec to its virtual hardware. Guests with the same shape share the result
-// of one compatibility check.
+// HardwareShape returns the shape of a guest: its spec reduced to the virtual hardware. Guests with
+// the same shape share the result of one compatibility check.
 func HardwareShape(s Spec) Spec {
 	shape := Spec{
 		Name: "trial", Machine: s.Machine, CPU: s.CPU, CPUs: s.CPUs, Memory: s.Memory, Accel: s.Accel, Display: s.Display,
@@ -71,7 +71,8 @@ func ShapeKey(shape Spec) string {
 	return fmt.Sprintf("%x", sha256.Sum256(data))
 }
 
-// SaveCompatState starts a paused machine with the given shape and returns its state.
+// SaveCompatState starts a temporary paused QEMU with the given hardware, a result of
+// HardwareShape, and returns its device state and CPU description.
 func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state CompatState, err error) {
 	err = withCompatMachine(ctx, p, shape, Options{Paused: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
 		id, err := host.QueryCPUID(ctx, m.monitor, shape.Accel == AccelKVM)
@@ -97,7 +98,7 @@ func SaveCompatState(ctx context.Context, p CompatEnv, shape Spec) (state Compat
 // inconclusive.
 func LoadCompatState(ctx context.Context, p CompatEnv, shape Spec, state CompatState) error {
 	if bytes.Contains(state.Devices, slirpSectionName) {
-		// Version 0.1.0 saves every NIC with user networking.
+		// A peer running vmctl 0.1.0 saves its state with user networking on every NIC.
 		shape.NICs = slices.Clone(shape.NICs)
 		for i := range shape.NICs {
 			shape.NICs[i].Type = NICUser

@@ -13,15 +13,16 @@ type InstalledQEMU struct {
 	program string
 
 	mu   sync.Mutex
-	info os.FileInfo // of the file that id was computed from
+	info os.FileInfo // stat of the executable when id was computed
 	id   string
 }
 
 // NewInstalledQEMU returns an InstalledQEMU for the executable at the path program.
 func NewInstalledQEMU(program string) *InstalledQEMU { return &InstalledQEMU{program: program} }
 
-// Identity returns a string that changes whenever the set of loadable states may change: with the
-// QEMU executable, with each boot (for the kernel and its settings) and with the CPU microcode.
+// Identity returns a string that changes whenever this host may load different device states than
+// before. It covers the QEMU executable, the CPU microcode and the boot ID, which stands for the
+// kernel and its settings.
 func (i *InstalledQEMU) Identity() (string, error) {
 	id, err := i.programIdentity()
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// CompatCheckTimeout limits each half of a compatibility check.
+// CompatCheckTimeout limits each of the two steps of a compatibility check: SaveCompatState and
+// LoadCompatState.
 const CompatCheckTimeout = 20 * time.Second
 
 // compatDiskSize is the size of the dummy disks in bytes. The device state does not depend on it.
@@ -30,8 +31,8 @@ type compatMachine struct {
 	stderrPath string // the file that receives QEMU's standard error
 }
 
-// withCompatMachine starts a machine with the given shape, calls use, and then removes the machine
-// and its files.
+// withCompatMachine starts a temporary QEMU with the hardware in shape, calls use, and then removes
+// the QEMU and its files.
 func withCompatMachine(ctx context.Context, p CompatEnv, shape Spec, o Options, use func(context.Context, *compatMachine) error) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, CompatCheckTimeout)
 	defer cancel()
@@ -43,7 +44,7 @@ func withCompatMachine(ctx context.Context, p CompatEnv, shape Spec, o Options, 
 	// Pdeathsig kills QEMU when the thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	p.Host.VGAROM = "" // nothing boots
+	p.Host.VGAROM = "" // not needed, because this QEMU never boots
 	line := Cmdline(shape, m.layout, p.Host, o)
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -14,7 +14,7 @@ type StartChecker struct {
 	installed *InstalledQEMU
 
 	mu    sync.Mutex
-	known map[string]bool // keyed by shape and QEMU identity
+	known map[string]bool // hardware that started, keyed by its hash and the QEMU fingerprint
 }
 
 // NewStartChecker returns a StartChecker with an empty cache.
@@ -22,9 +22,9 @@ func NewStartChecker(env CompatEnv, installed *InstalledQEMU) *StartChecker {
 	return &StartChecker{env: env, installed: installed, known: map[string]bool{}}
 }
 
-// Check starts a paused machine with the guest's hardware, unless the same shape has already
-// passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the check was
-// inconclusive.
+// Check starts a temporary paused QEMU with the guest's hardware, unless the same hardware has
+// already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
+// check was inconclusive.
 func (s *StartChecker) Check(ctx context.Context, spec Spec) error {
 	shape := HardwareShape(spec)
 	id, err := s.installed.Identity()

@@ -92,8 +92,8 @@ func TestCompatCheck(t *testing.T) {
 	}
 }
 
-// TestCompatCheckWithDisplay checks that a display changes the guest's shape, and that such a guest
-// passes the check.
+// TestCompatCheckWithDisplay checks that a display counts as different hardware, and that a guest
+// with a display passes the compatibility check.
 func TestCompatCheckWithDisplay(t *testing.T) {
 	p := newCompatEnv(t)
 	s := compatTestSpec(p)
@@ -130,8 +130,8 @@ func TestCompatCheckInconclusive(t *testing.T) {
 	}
 }
 
-// TestHardwareShape checks that guests with the same hardware have the same shape key, whatever
-// else differs.
+// TestHardwareShape checks that guests with the same hardware have the same ShapeKey, whatever else
+// differs.
 func TestHardwareShape(t *testing.T) {
 	p := newCompatEnv(t)
 	one, two := compatTestSpec(p), compatTestSpec(p)
@@ -145,8 +145,9 @@ func TestHardwareShape(t *testing.T) {
 	}
 }
 
-// TestCompatCheckWithReleasedPeer checks against version 0.1.0, which saves all NICs with user
-// networking and, on a newer QEMU, includes the CPU features derived from the vCPU count.
+// TestCompatCheckWithReleasedPeer runs the compatibility check against a peer with vmctl 0.1.0.
+// That version saves all NICs with user networking. On a newer QEMU it also reports the CPU
+// features that depend on the vCPU count.
 func TestCompatCheckWithReleasedPeer(t *testing.T) {
 	p := newCompatEnv(t)
 	s := compatTestSpec(p)
@@ -160,7 +161,7 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 	}
 	for i, w := range state.CPU {
 		if w.EAX == 1 && w.Register == "EDX" {
-			state.CPU[i].Features |= 1 << 28 // HTT
+			state.CPU[i].Features |= 1 << 28 // the CPUID bit for hyper-threading (HTT)
 		}
 	}
 	state.Vendor = ""
@@ -176,8 +177,8 @@ func TestCompatCheckWithReleasedPeer(t *testing.T) {
 	}
 }
 
-// TestStartChecker checks that a success is cached per shape, a refusal carries QEMU's reason, and
-// an inconclusive check returns nil.
+// TestStartChecker checks that a success is cached per hardware configuration, a refusal carries
+// QEMU's reason, and an inconclusive check returns nil.
 func TestStartChecker(t *testing.T) {
 	p := newCompatEnv(t)
 	checker := NewStartChecker(p, NewInstalledQEMU(p.Host.QEMU))

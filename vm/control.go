@@ -70,7 +70,8 @@ func (m *Machine) execute(ctx context.Context, command string, reply any) error 
 	return nil
 }
 
-// changeRunState runs a QMP command under Exclusive. verb names the operation in errors.
+// changeRunState runs a QMP command while it holds the run state lock; see Exclusive. verb names
+// the operation in errors.
 func (m *Machine) changeRunState(ctx context.Context, verb, command string) error {
 	return m.Exclusive(ctx, func(ctx context.Context) error {
 		if err := m.execute(ctx, command, nil); err != nil {
@@ -174,7 +175,7 @@ func (m *Machine) powerdown(ctx context.Context, timeout time.Duration) bool {
 		case <-ctx.Done():
 			return false
 		case <-retry.C:
-			// A guest that was still booting has missed the previous press.
+			// Press again, because a guest that was still booting has missed the previous press.
 		}
 	}
 }
@@ -210,15 +211,15 @@ func (m *Machine) pressPowerButton(ctx context.Context) bool {
 	return err == nil
 }
 
-// WaitAfterShutdown sets whether QEMU waits for Quit after the guest has shut down, instead of
-// exiting.
+// WaitAfterShutdown sets whether QEMU stays paused after the guest has shut down, until Quit is
+// called, instead of exiting.
 func (m *Machine) WaitAfterShutdown(ctx context.Context, wait bool) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	return m.monitor.Execute(ctx, "set-action", map[string]any{"shutdown": map[bool]string{false: "poweroff", true: "pause"}[wait]}, nil)
 }
 
-// Quit makes a QEMU exit that is waiting after the guest's shutdown.
+// Quit terminates a QEMU that has stayed paused after the guest's shutdown; see WaitAfterShutdown.
 func (m *Machine) Quit(ctx context.Context) error {
 	if err := m.execute(ctx, "quit", nil); !errors.Is(err, qmp.ErrClosed) { // QEMU may exit before it replies
 		return err

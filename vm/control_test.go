@@ -177,7 +177,7 @@ func TestShortPausesAreNotReported(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
-		for range 20 { // checkpoints
+		for range 20 { // the short pauses of checkpoints
 			s.events <- qmp.Event{Name: "STOP"}
 			time.Sleep(runStateDebounce / 2)
 			s.events <- qmp.Event{Name: "RESUME"}

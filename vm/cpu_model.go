@@ -7,7 +7,8 @@ import (
 	"vmctl/vm/host"
 )
 
-// cpuTarget returns the hosts whose CPUs must be able to run a guest with this accelerator.
+// cpuTarget returns the CPU support of each host that must be able to run a guest with this
+// accelerator: this host and its peer, if any.
 func (h Host) cpuTarget(accel string) host.CPUTarget {
 	t := host.CPUTarget{Hosts: []host.CPUSupport{h.capabilities().CPU(accel)}, KVM: accel == AccelKVM}
 	if h.Paired {
@@ -39,8 +40,8 @@ func (s Spec) WithTunedCPU(h Host) Spec {
 	return s
 }
 
-// cpuArgument returns the value of -cpu. It reduces the physical address width of a guest created
-// on a host with a wider one, or the firmware would map devices at addresses that this host cannot
+// cpuArgument returns the value of -cpu. If the guest's physical address width exceeds this host's,
+// the width is reduced. The firmware would otherwise map devices at addresses that this host cannot
 // reach.
 func (s Spec) cpuArgument(h Host) string {
 	if s.Accel != AccelKVM {
@@ -65,7 +66,9 @@ func (s Spec) CheckCPULevel(h Host) error {
 	return f.err(s.Name)
 }
 
-// CPUWarning returns a warning about the expansion of the spec's CPU level, or "" if there is none.
+// CPUWarning returns a warning about the CPU model that the guest gets, or "" if there is none. It
+// covers invtsc without a fixed frequency, a node whose CPU is unknown, and nodes with different
+// CPU vendors.
 func (s Spec) CPUWarning(h Host) string {
 	t := h.cpuTarget(s.Accel)
 	switch model := t.Expand(s.CPU); {
@@ -82,8 +85,9 @@ func (s Spec) CPUWarning(h Host) string {
 	return ""
 }
 
-// CheckAutoCPU returns a *SpecError if the spec asks for the best common CPU level and that level
-// is unknown. Falling back to the baseline could prevent an existing guest from booting.
+// CheckAutoCPU returns a *SpecError if the spec asks for CPU "auto", the best level that both hosts
+// support, while a host's CPU is unknown. Falling back to the baseline level could prevent an
+// existing guest from booting.
 func (s Spec) CheckAutoCPU(h Host) error {
 	var f problemList
 	if host.IsAutoCPU(s.CPU) && !h.cpuTarget(s.Accel).Known() {

@@ -13,10 +13,12 @@ import (
 )
 
 // Create creates a guest's state directory on this host: its disks, empty or copied from images,
-// and copies of its kernel, initrd and ISO images. The spec must be complete and valid. images
-// comes from FindImages, and used lists the disk files of all other guests (see DiskPaths). fill,
-// if not nil, writes the disks' content at the paths of the Layout that it receives. If Create
-// fails or ctx ends, nothing is left behind.
+// and copies of its kernel, initrd and ISO images. If it fails or ctx ends, nothing is left
+// behind.
+//
+// The spec must be complete and valid. images comes from FindImages, and usedDisks lists the disk
+// files of all other guests (see DiskPaths). writeDisks, if not nil, writes the disks' content at
+// the paths of the Layout that it receives.
 func Create(ctx context.Context, s Spec, l Layout, h Host, images SourceImages, used []string, fill func(context.Context, Layout) error) (err error) {
 	defer func() { err = wrapCreateError(s, err) }()
 	if err := l.Check(); err != nil {
@@ -81,7 +83,7 @@ func (l Layout) PartialDir() string { return l.State + partialSuffix }
 func IsPartialDir(dir string) bool { return strings.HasSuffix(dir, partialSuffix) }
 
 // RemovePartialDirs removes the directories of guests whose creation was interrupted by an agent's
-// exit. It must not run concurrently with Create.
+// exit. It must not run concurrently with CreateGuestFiles.
 func RemovePartialDirs(stateDir string) error {
 	parts, err := filepath.Glob(NewLayout(stateDir, "", "", "*"+partialSuffix).State)
 	for _, dir := range parts {
@@ -102,7 +104,7 @@ func wrapCreateError(s Spec, err error) error {
 }
 
 func createDisk(ctx context.Context, tool disk.Tool, d Disk, l Layout, source disk.Image) error {
-	if d.Path != "" || d.Size == 0 && d.Image == "" { // an existing file, or the flash, which is created later
+	if d.Path != "" || d.Size == 0 && d.Image == "" { // an existing file, or the UEFI flash, which installUEFI creates later
 		return nil
 	}
 	file := l.Disk(d, false)
@@ -178,7 +180,7 @@ func checkConflicts(s Spec, l Layout, o Options, used []string) error {
 }
 
 // CheckReusable returns an error if the guest cannot be run from its existing files on this host.
-// used lists the disk files of all other guests.
+// usedDisks lists the disk files of all other guests.
 func CheckReusable(s Spec, l Layout, replica bool, used []string) error {
 	if isGuardRunning(l) {
 		return fmt.Errorf("%w: its QEMU process still exists", ErrRunning)

@@ -10,16 +10,18 @@ import (
 
 const (
 	maxQueues = 16
-	// defaultQueues limits the default, because every checkpoint stops and starts every queue.
+	// defaultQueues caps the default of one virtio queue per vCPU, because every checkpoint stops
+	// and starts every queue.
 	defaultQueues = 4
-	// maxSynICsForVhost keeps a guest within the 64 memory regions of vhost-net. The two SynIC
-	// pages of a vCPU take up to four regions.
+	// maxSynICsForVhost is the most vCPUs with which a Hyper-V guest stays within the 64 memory
+	// regions of vhost-net. The two SynIC pages of a vCPU take up to four regions.
 	maxSynICsForVhost = 12
 )
 
-// WithFastIO enables one queue per vCPU and vhost-net for a new KVM guest, as far as both hosts
-// support them and requested leaves them unset. s is requested with its defaults applied. A guest
-// with protection ft gets neither, because it is paused many times a second.
+// WithFastIO enables multiqueue, with one queue per vCPU up to defaultQueues, and vhost-net for a
+// new KVM guest, as far as both hosts support them. requested is the user's spec before defaults
+// were applied; its settings are preserved. A guest with protection ft gets neither feature,
+// because it is paused many times a second.
 func (s Spec) WithFastIO(requested Spec, h Host) Spec {
 	if h.Paired {
 		return s.withFastIO(requested, h.capabilities(), h.Peer)
@@ -66,12 +68,13 @@ func (n NIC) supportsVhost() bool {
 	return n.Type == NICBridge && orDefault(n.Model, ModelVirtio) == ModelVirtio
 }
 
-// UsesVhost reports whether a NIC's packets bypass QEMU, which then cannot buffer them for ft.
+// UsesVhost reports whether any NIC uses vhost-net. Such a NIC's packets bypass QEMU, so output
+// buffering is impossible.
 func (s Spec) UsesVhost() bool {
 	return isTrue(s.Vhost) && slices.ContainsFunc(s.NICs, NIC.supportsVhost)
 }
 
-// NICQueues returns the number of queue pairs of the i-th NIC.
+// NICQueues returns the number of queue pairs of a NIC.
 func (s Spec) NICQueues(i int) int {
 	if isTrue(s.Vhost) && s.NICs[i].supportsVhost() {
 		return max(s.Queues, 1)
@@ -99,8 +102,8 @@ func (s Spec) nicOptions(i int) (options string) {
 	if !isTrue(s.Vhost) || !s.NICs[i].supportsVhost() {
 		return options
 	}
-	// The kernel offers these features only from Linux 6.2, and a guest that has accepted one could
-	// not be resumed on an older host.
+	// Disable queue reset and USO. The kernel offers them only from Linux 6.2, and a guest that has
+	// accepted one could not be resumed on an older host.
 	if host.IsMachineAtLeast(s.Machine, "7.2", "9.2.0") {
 		options += ",queue_reset=off"
 	}

@@ -57,7 +57,7 @@ func (s Spec) Defaults(h Host) Spec {
 	s.Recovery = s.Recovery.Defaults()
 	for device, p := range map[string]**bool{devicePanic: &s.PVPanic, deviceRNG: &s.RNG, deviceSerialBus: &s.GuestAgent} {
 		value := isTrueOrUnset(*p)
-		if *p == nil { // optional, so enabled only if both hosts have it
+		if *p == nil { // an optional device is enabled only if both hosts support it
 			value = isSupported(h.capabilities().Devices, device) && isSupported(h.Peer.Devices, device)
 		}
 		*p = &value

@@ -24,8 +24,8 @@ type deviceStateSaver struct {
 	synic host.SynIC
 }
 
-// SaveDevices returns the device state, including the annex and any UEFI variables. The guest must
-// be paused.
+// SaveDevices returns QEMU's device state, extended with the guest's CPUID, its SynIC pages and any
+// UEFI variables. The guest must be paused.
 func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	m.devices.mu.Lock()
 	defer m.devices.mu.Unlock()
@@ -58,9 +58,9 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 const stateFileCloseTimeout = 500 * time.Millisecond
 
 func (d *deviceStateSaver) close() error {
-	_ = d.synic.Close() // read-only
+	_ = d.synic.Close() // opened read-only, so the error does not matter
 	if d.flash != nil {
-		_ = d.flash.Close() // read-only
+		_ = d.flash.Close() // opened read-only, so the error does not matter
 	}
 	if d.file == nil {
 		return nil
@@ -70,9 +70,9 @@ func (d *deviceStateSaver) close() error {
 	return d.file.Close(ctx)
 }
 
-// LoadDevices loads a device state into a machine that was started with Options.Incoming, and
-// restores the video memory from the memory file ram. It fails with ErrDeviceState if the CPU is
-// incompatible or QEMU rejects the state; the machine is then unusable.
+// LoadDevices loads a device state into a machine that was started with StartOptions.Incoming, and
+// restores the video memory from the memory file at ramPath. It fails with ErrDeviceState if the
+// CPU is incompatible or QEMU rejects the state; the machine is then unusable.
 func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) error {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
@@ -107,8 +107,8 @@ func (m *Machine) LoadDevices(ctx context.Context, state []byte, ram string) err
 	return nil
 }
 
-// DropStaleFiles makes QEMU close the state files that an earlier agent passed to it. The guest
-// must be running.
+// DropStaleFiles makes QEMU close the descriptors that an earlier agent passed to it for saving the
+// device state. The guest must be running.
 func (m *Machine) DropStaleFiles(ctx context.Context) error {
 	_, err := qmp.RemoveStaleFDs(ctx, m.monitor)
 	return err

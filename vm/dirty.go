@@ -21,8 +21,9 @@ func (p Platform) trackingMode() (mode uffd.Mode) {
 	return mode
 }
 
-// prepareTracking gives a new QEMU its userfaultfd. Every guest gets one, because it may be
-// protected or migrated later. Without one, checkpoints fall back to hashing.
+// prepareTracking gives a new QEMU the userfaultfd for dirty page tracking. Every guest gets one,
+// because it may be protected or migrated later. Without a userfaultfd, checkpoints find changed
+// pages by hashing.
 func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uffd.Mode) (err error) {
 	if mode == "" {
 		return nil
@@ -40,7 +41,7 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 		if err := monitor.ExecuteWithFile(ctx, "getfd", name, nil, device); err != nil {
 			return err
 		}
-		// The guest must never run while QEMU holds the device.
+		// The guest must never run while QEMU has /dev/userfaultfd open.
 		defer func() { err = errors.Join(err, monitor.Execute(ctx, "closefd", name, nil)) }()
 	}
 	if err := m.guard.CreateUserfault(ctx, mode); err != nil {
@@ -49,8 +50,8 @@ func (m *Machine) prepareTracking(ctx context.Context, monitor Monitor, mode uff
 	return nil
 }
 
-// AbandonTracking revokes /dev/userfaultfd from a QEMU whose start an earlier agent left
-// unfinished.
+// AbandonTracking makes QEMU close /dev/userfaultfd, which is still open if an earlier agent died
+// while it set up dirty page tracking.
 func (m *Machine) AbandonTracking(ctx context.Context) error {
 	var refused *qmp.Error
 	if err := m.monitor.Execute(ctx, "closefd", map[string]any{"fdname": userfaultName}, nil); !errors.As(err, &refused) {
@@ -59,7 +60,8 @@ func (m *Machine) AbandonTracking(ctx context.Context) error {
 	return nil // QEMU does not hold the device
 }
 
-// DistrustTracking prevents later agents from tracking the dirty pages of this QEMU.
+// DistrustTracking records that dirty page tracking is unreliable for this QEMU process, so that
+// TrackDirtyPages fails in later agents too.
 func (m *Machine) DistrustTracking() error {
 	// QEMU can write to this directory. Unlike creating a file, mkdir does not follow a symlink
 	// planted there.
@@ -69,7 +71,7 @@ func (m *Machine) DistrustTracking() error {
 	return nil
 }
 
-// TrackDirtyPages starts to track QEMU's writes to the guest's memory file. ram is the file's
+// TrackDirtyPages starts to track QEMU's writes to the guest's memory file. ramPath is the file's
 // current path, which a failover may have changed since the launch. Only one tracker may exist at a
 // time.
 func (m *Machine) TrackDirtyPages(ram string) (*uffd.Tracker, error) {

@@ -8,7 +8,7 @@
 // devices or block nodes.
 //
 // Invariants:
-//   - A stored Spec is complete (see [Spec.Defaults]). Cmdline reads only its arguments, so a spec
+//   - A stored Spec is complete (see [Spec.WithDefaults]). Cmdline reads only its arguments, so a spec
 //     yields the same virtual hardware on every host: the same device IDs, PCI addresses, MAC
 //     addresses and block nodes. Only paths and disk formats differ, and the device state contains
 //     neither.

@@ -21,7 +21,7 @@ const (
 	ExitSilent   ExitReason = "guest-silent"   // the guest showed no sign of life
 	ExitCrashed  ExitReason = "crashed"        // QEMU failed or was killed
 	ExitRevoked  ExitReason = "revoked"        // killed by the guard: no lease
-	ExitIsolated ExitReason = "isolated"       // killed by the guard at lease expiry, per Spec.Isolation
+	ExitIsolated ExitReason = "isolated"       // killed by the guard at lease expiry, because Spec.Isolation is "stop"
 	ExitFailed   ExitReason = "launch-failed"  // QEMU did not start
 	ExitLost     ExitReason = "lost"           // no exit record: guard killed, or host reset
 )
@@ -69,7 +69,8 @@ type ExitEvidence struct {
 	DiskError bool
 }
 
-// Exit combines the evidence with the guard's exit record, which is nil if there is none.
+// Exit determines how QEMU exited, from the agent's observations and the guard's exit record.
+// record is nil if the guard left none.
 func (e ExitEvidence) Exit(record *guard.ExitRecord) Exit {
 	if record == nil {
 		exit := Exit{Reason: ExitLost, Code: -1}
@@ -102,7 +103,8 @@ func (e ExitEvidence) Exit(record *guard.ExitRecord) Exit {
 	return exit
 }
 
-// ExitFromGuard is Exit with the record that the given guard reports.
+// ExitFromGuard determines how QEMU exited, from the agent's observations and the exit record that
+// guardConn reports.
 func (e ExitEvidence) ExitFromGuard(guardConn interface {
 	Exit() (guard.ExitRecord, bool)
 }) Exit {

@@ -22,8 +22,8 @@ const (
 	flashEndAddress = 1 << 32
 	// maxVariableStore covers the variable store of every OVMF build. The 4 MiB build has 528 KiB.
 	maxVariableStore = 528 << 10
-	// variablesTrailer ends a device state that includes UEFI variables. QEMU's own state ends with
-	// a zero byte.
+	// variablesTrailer ends a device state that includes UEFI variables. It is unambiguous because
+	// QEMU's own state ends with a zero byte.
 	variablesTrailer = "VARS"
 )
 
@@ -39,7 +39,7 @@ type uefiFlash struct {
 // writing to the flash.
 func openFlash(ctx context.Context, monitor qmp.Executor, pid int) (_ *uefiFlash, err error) {
 	f := &uefiFlash{}
-	// Open the memory first: if QEMU answers afterwards, the PID cannot have been reused.
+	// Open /proc/PID/mem first: if QEMU answers afterwards, the PID cannot have been reused.
 	if f.process, err = os.Open(fmt.Sprintf("/proc/%d/mem", pid)); err != nil {
 		return nil, fmt.Errorf("find the guest's firmware: %w", err)
 	}
@@ -78,8 +78,8 @@ func (f *uefiFlash) AppendVariables(state []byte) ([]byte, error) {
 }
 
 func appendVariables(state, variables []byte) []byte {
-	// The firmware volume header gives the length of the variable store. The code that follows does
-	// not compress.
+	// Save only the variable store, whose length is in the firmware volume header. The firmware
+	// code after it does not compress.
 	const lengthAt = 0x20
 	if n := binary.LittleEndian.Uint64(variables[lengthAt:]); n > 0 && n < uint64(len(variables)) && n%flashPageSize == 0 {
 		variables = variables[:n]

@@ -7,9 +7,9 @@ import (
 	"unicode/utf16"
 )
 
-// bootLoaderPaths lists where operating systems install their boot loaders. An installed system
-// relies on a boot variable of the machine it was installed on; without one, UEFI starts only the
-// loader in \EFI\BOOT.
+// bootLoaderPaths lists where operating systems install their UEFI boot loaders. An installed
+// system relies on a boot variable of the machine it was installed on. Without that variable, UEFI
+// starts only the loader in \EFI\BOOT.
 var bootLoaderPaths = func() []string {
 	paths := []string{`\EFI\Microsoft\Boot\bootmgfw.efi`, `\EFI\systemd\systemd-bootx64.efi`}
 	for _, system := range []string{"debian", "ubuntu", "proxmox", "redhat", "rocky", "almalinux", "centos", "fedora", "opensuse", "sles", "grub"} {
@@ -26,14 +26,14 @@ const (
 	// writes.
 	authenticatedStoreGUID = "\x78\x2c\xf3\xaa\x7b\x94\x9a\x43\xa1\x80\x2e\x14\x4e\xc3\x77\x92"
 	globalVariableGUID     = "\x61\xdf\xe4\x8b\xca\x93\xd2\x11\xaa\x0d\x00\xe0\x98\x03\x2b\x8c"
-	firstBootEntry         = 0x80 // the firmware numbers its own entries from 0
+	firstBootEntry         = 0x80 // number of the first Boot#### entry added here; the firmware's own start at 0
 )
 
 var littleEndian = binary.LittleEndian
 
 // addBootEntries adds a boot entry for each of bootLoaderPaths to an empty variable store. The
-// firmware tries these entries on all disks if no disk boots by itself. Any other store is returned
-// unchanged.
+// firmware tries these entries on all disks if no disk boots by itself. A store that is not empty
+// or has an unknown format is returned unchanged.
 func addBootEntries(variables []byte) []byte {
 	if len(variables) < headerLengthOffset+2 {
 		return variables

@@ -24,8 +24,8 @@ func ParseDiskResize(text string) (DiskResize, error) {
 	return DiskResize{size, relative}, nil
 }
 
-// TargetSize returns the new size in bytes of a disk whose size is current. The result may be
-// smaller than current.
+// TargetSize returns the new size in bytes of a disk that has currentSize bytes. The result may be
+// smaller than currentSize.
 func (g DiskResize) TargetSize(current int64) (int64, error) {
 	size := g.Size
 	if g.Relative {
@@ -75,8 +75,8 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 	return sizes, nil
 }
 
-// GrowDisk durably enlarges the i-th disk of the running guest, which is stored in file. QEMU
-// refuses to resize a disk that has a mirror job.
+// GrowDisk durably enlarges a disk of the running guest. file is the disk's image. QEMU refuses to
+// resize a disk that has a mirror job.
 func (m *Machine) GrowDisk(ctx context.Context, i int, file DiskFile, size int64) error {
 	nodes, current, err := queryDiskNodes(ctx, m.monitor, m.Spec().diskNumbers()...)
 	if err != nil {

@@ -67,7 +67,7 @@ func (m Hotplugger) MissingDevices(ctx context.Context) (missing []string, err e
 	return missing, err
 }
 
-// Add makes s the machine's spec and hotplugs the devices of s that QEMU lacks.
+// Add makes wanted the machine's spec and hotplugs those of its devices that QEMU lacks.
 func (m Hotplugger) Add(ctx context.Context, s Spec) error {
 	m.SetSpec(s)
 	current, err := m.existingNames(ctx)
@@ -88,7 +88,8 @@ func (m Hotplugger) Add(ctx context.Context, s Spec) error {
 	return nil
 }
 
-// addBackends creates a device's backends. They already exist if the guest has ejected the device.
+// addBackends creates a device's block nodes or netdev. They already exist if the guest has ejected
+// the device.
 func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current map[any]bool) error {
 	if d.tap != "" {
 		err := network.AttachTap(d.tap, d.nic.Bridge, d.nic.MAC, d.queues)
@@ -116,8 +117,8 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 	return nil
 }
 
-// Remove unplugs the devices that s does not have and shrinks the memory to s.Memory. It fails with
-// ErrUnplugTimeout if the guest does not cooperate.
+// Remove unplugs the devices that target does not have and shrinks the memory to target.Memory. It
+// fails with ErrUnplugTimeout if the guest does not cooperate.
 func (m Hotplugger) Remove(ctx context.Context, s Spec) error {
 	wanted := m.devices(s)
 	for _, d := range slices.Backward(m.devices(m.Spec())) {
@@ -170,7 +171,7 @@ func (m Hotplugger) removeBackends(ctx context.Context, d hotplugDevice) error {
 		return errors.Join(removeOutputFilter(ctx, m.Machine, d.tap), network.RemoveTap(d.tap))
 	}
 	for _, node := range slices.Backward(d.backends) {
-		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // "b" is the suffix of alternateNodes
+		for _, name := range []any{node["node-name"], fmt.Sprint(node["node-name"], "b")} { // a relocated disk's nodes end in "b"; see alternateNodes
 			var last error
 			err := pollUntilReleased(ctx, func() (bool, error) { // the device releases its node shortly after the unplug
 				current, err := m.existingNames(ctx)

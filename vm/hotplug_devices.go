@@ -48,7 +48,7 @@ func hotplugDevices(s Spec, l Layout, o Options) (list []hotplugDevice) {
 			backends = append(backends, parseQEMUOptions(line[i+1], "type"))
 		case "-device":
 			args := parseQEMUOptions(line[i+1], "driver")
-			delete(args, "bootindex") // not in the device state, and another device may have the index
+			delete(args, "bootindex") // safe to omit, as it is not in the device state; another device may be using the index
 			if d, ok := known[args["id"]]; ok {
 				d.id, d.args, d.backends = fmt.Sprint(args["id"]), args, backends
 				list = append(list, d)

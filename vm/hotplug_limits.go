@@ -8,8 +8,8 @@ import (
 	"vmctl/vm/network"
 )
 
-// ApplyLimits applies the resource limits, NIC filter rules and balloon size of s to a running
-// machine. A limit that is set in neither s nor before is skipped, so the host need not support it.
+// ApplyLimits applies the resource limits, NIC filter rules and balloon size of newSpec to a
+// running machine. A limit that is set in neither spec is skipped, so the host need not support it.
 func ApplyLimits(ctx context.Context, m *Machine, before, s Spec) (err error) {
 	l, old := s.Limits, before.Limits
 	if l.CPU+old.CPU != 0 || l.CPUWeight+old.CPUWeight != 0 || l.Memory+old.Memory != 0 {
@@ -35,8 +35,8 @@ func ApplyLimits(ctx context.Context, m *Machine, before, s Spec) (err error) {
 	return errors.Join(err, ApplyNICRules(before, s))
 }
 
-// ApplyNICRules applies the filter rules of those bridge NICs whose rules differ between before and
-// s. NICs are matched by MAC address.
+// ApplyNICRules applies the filter rules of those bridge NICs whose rules differ between the two
+// specs. NICs are matched by MAC address.
 func ApplyNICRules(before, s Spec) (err error) {
 	for i, n := range s.NICs {
 		for _, old := range before.NICs {

@@ -20,8 +20,8 @@ func WithCreationDefaults(s Spec) Spec {
 	return s
 }
 
-// WithDefaultFilter enables the MAC filter on a bridge or network NIC that has no filter setting,
-// if the host supports filtering.
+// WithDefaultFilter enables the MAC anti-spoofing filter on a NIC that is on a bridge or a private
+// network and has no filter setting, if the host supports filtering.
 func WithDefaultFilter(n NIC) NIC {
 	if n.Bridge+n.Network != "" && n.Filter == "" && network.CanFilter() {
 		n.Filter = network.FilterMAC
@@ -41,9 +41,9 @@ func WithExplicitFilters(s Spec) Spec {
 	return s
 }
 
-// InheritNICSettings returns to with each replacement NIC inheriting the slot, removability and
-// filter of the NIC at the same index in from, unless it sets its own. Added NICs get the default
-// filter if the guest has hotplug.
+// InheritNICSettings returns newSpec with unset NIC settings filled in. A NIC that replaces the one
+// at the same index in oldSpec inherits its slot, removability and filter. An added NIC gets the
+// default filter if the guest has hotplug.
 func InheritNICSettings(from, to Spec) Spec {
 	if reflect.DeepEqual(from.NICs, to.NICs) {
 		return to
@@ -99,7 +99,8 @@ func editSlotted[T any](list []T, slot func(*T) *int, i int, more ...T) (edited 
 	return edited
 }
 
-// EditDisks returns the spec without its i-th disk, unless i is -1, and with more appended.
+// EditDisks returns the spec without the disk at removeIndex, unless that is -1, and with the added
+// disks appended.
 func EditDisks(s Spec, i int, more ...Disk) Spec {
 	if i >= 0 {
 		s.Boot = slices.DeleteFunc(slices.Clone(s.Boot), func(name string) bool { return name == s.Disks[i].Name })
@@ -108,7 +109,8 @@ func EditDisks(s Spec, i int, more ...Disk) Spec {
 	return s
 }
 
-// EditNICs returns the spec without its i-th NIC, unless i is -1, and with more appended.
+// EditNICs returns the spec without the NIC at removeIndex, unless that is -1, and with the added
+// NICs appended.
 func EditNICs(s Spec, i int, more ...NIC) Spec {
 	if i >= 0 {
 		s.CloudInit = s.CloudInit.WithoutNIC(i)

@@ -64,8 +64,8 @@ func (l Layout) VNC() string { return filepath.Join(l.Runtime, "vnc.sock") }
 // Guard returns the path of the guard's control socket.
 func (l Layout) Guard() string { return filepath.Join(l.Runtime, "guard.sock") }
 
-// Sentinel returns the path of the socket through which the guard watches the activity log's
-// server.
+// Sentinel returns the path of a guard socket to which the agent stays connected while it serves
+// the activity log. The guard deletes the log when that connection ends.
 func (l Layout) Sentinel() string { return filepath.Join(l.Runtime, "watch.sock") }
 
 // ActivityLog returns the path of the activity log. The guard removes the file when no agent serves
@@ -85,14 +85,14 @@ func (l Layout) TPM() TPMDir { return TPMDir(filepath.Join(l.State, "tpm")) }
 // instant restore.
 func (l Layout) Backing() string { return filepath.Join(l.Runtime, "base.sock") }
 
-// OutputSockets returns the paths of the output buffering sockets of NIC number i. QEMU writes
-// outgoing frames to out and reads released frames from in.
+// OutputSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing frames
+// to fromQEMU and reads released frames from toQEMU.
 func (l Layout) OutputSockets(i int) (out, in string) {
 	return filepath.Join(l.Runtime, fmt.Sprintf("out%d.sock", i)), filepath.Join(l.Runtime, fmt.Sprintf("in%d.sock", i))
 }
 
-// DistrustMarker returns the path of a marker that exists once an audit has found that the dirty
-// page tracker of the running QEMU missed a page.
+// DistrustMarker returns the path of a marker which records that dirty page tracking has missed a
+// written page in the running QEMU, and must not be used for that process again.
 func (l Layout) DistrustMarker() string { return filepath.Join(l.Runtime, "distrusted") }
 
 // GuardConfig returns the path of the guard's launch configuration.

@@ -24,7 +24,7 @@ type Limits struct {
 func (l Limits) IsZero() bool { return l == Limits{} }
 
 // Check returns the problems with the limits, for a guest that needs minMemory. hasNonBridgeNIC is
-// set if a NIC has no tap created by vmctl.
+// set if the guest has a NIC that is not on a bridge, and so cannot be rate-limited.
 func (l Limits) Check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []string) {
 	add := func(wrong bool, format string, args ...any) {
 		if wrong {

@@ -64,8 +64,9 @@ func (g cgroup) set(pairs ...any) error {
 
 func (g cgroup) isGuestGroup() bool { return strings.HasPrefix(filepath.Base(g.dir), cgroupPrefix) }
 
-// guestParent returns the cgroup under which to create a guest cgroup for a process of g. In the
-// unified hierarchy a cgroup cannot contain both processes and child cgroups.
+// guestParent returns the cgroup under which to create the cgroup for a QEMU that is now in g. With
+// cgroup v2 that is the parent of a non-root g, because a cgroup cannot contain both processes and
+// child cgroups.
 func (g cgroup) guestParent() cgroup {
 	if g.isGuestGroup() || g.unified && g.dir != cgroupRoot {
 		g.dir = filepath.Dir(g.dir)

@@ -41,9 +41,9 @@ type Machine struct {
 	exclusive       chan struct{} // lock on the run state; holds a token while unlocked
 	failureReason   atomic.Value  // the ExitReason passed to KillAsFailed, or nil
 	stopRequested   chan struct{} // closed once this agent has requested a stop
-	stopRequestOnce chan struct{} // one token: the right to close stopRequested
+	stopRequestOnce chan struct{} // holds one token; whoever takes it closes stopRequested
 	closing         chan struct{}
-	closeOnce       chan struct{} // one token: the right to close closing
+	closeOnce       chan struct{} // holds one token; whoever takes it closes the closing channel
 	watcherDone     chan struct{} // closed when the watcher has returned
 	done            chan struct{} // closed when QEMU has exited and exit is set
 	exit            Exit
@@ -64,7 +64,8 @@ func NewMachine(p Platform, s Spec, l Layout, guardConn Guard) *Machine {
 	return m
 }
 
-// attach takes over monitor, reads the run state and starts the watcher.
+// attach takes ownership of monitor, reads the run state and starts the goroutine that watches
+// QEMU's events.
 func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.PID(), Lent: func(path string) (disk.Dependencies, bool, error) { return externalDiskNeeds(m.Spec(), path) }}}
 	// Subscribe before reading the state, so that no change is missed.
@@ -81,7 +82,7 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		}
 	}
 	if m.Spec().Firmware == FirmwareUEFI {
-		_, _ = Board{m}.flash(ctx) // open early, as it fails during flash writes; retried on save
+		_, _ = Board{m}.flash(ctx) // opening fails while the guest writes the flash, so try early; a save retries
 	}
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked
@@ -135,7 +136,7 @@ func (m *Machine) Exit() Exit {
 	return m.exit
 }
 
-// Exited is the non-blocking form of Exit. It reports whether QEMU has exited.
+// Exited reports whether QEMU has exited, and if so how. It does not block.
 func (m *Machine) Exited() (exit Exit, exited bool) {
 	select {
 	case <-m.done:
@@ -159,9 +160,9 @@ func (m *Machine) Close() error {
 	return errors.Join(m.devices.close(), m.screen.close(), m.monitor.Close())
 }
 
-// Exclusive runs f while no other operation can pause, unpause, reset or checkpoint the guest. It
-// waits for the lock until ctx ends. f must not call a method that takes the same lock, such as
-// Pause or Reset.
+// Exclusive runs f while it holds the run state lock, so that no other operation can pause,
+// unpause, reset or checkpoint the guest. It waits for the lock until ctx ends. f must not call a
+// method that takes the same lock, such as Pause or Reset.
 func (m *Machine) Exclusive(ctx context.Context, f func(context.Context) error) error {
 	select {
 	case <-m.exclusive:

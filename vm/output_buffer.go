@@ -13,16 +13,16 @@ import (
 // outgoing frames to Out and reads released frames from In.
 type redirectorSockets struct{ Out, In string }
 
-// OutputBuffer holds a guest's outgoing frames until their checkpoint is released. A new
-// OutputBuffer is buffering.
+// OutputBuffer holds a guest's outgoing network frames until the checkpoint that covers them has
+// reached the peer. A new OutputBuffer starts out buffering.
 type OutputBuffer struct {
 	nics    []*nicBuffer
 	delays  delayWindow
 	workers sync.WaitGroup
 	once    sync.Once
-	pending chan time.Time // arrival time of the first frame without a checkpoint
+	pending chan time.Time // arrival time of the first frame not yet assigned to a checkpoint
 	broken  chan struct{}  // closed when a NIC's connection is lost
-	err     error          // the reason for broken
+	err     error          // why the broken channel was closed
 }
 
 // connectOutputBuffer connects to the redirector sockets of a guest's NICs and starts buffering.
@@ -64,8 +64,8 @@ func (g *OutputBuffer) fail(err error) {
 // closed.
 func (g *OutputBuffer) Broken() <-chan struct{} { return g.broken }
 
-// Mark assigns all frames sent since the previous Mark to checkpoint n. The guest must be paused
-// for that checkpoint.
+// Mark assigns all frames sent since the previous Mark to the given checkpoint. The guest must be
+// paused for that checkpoint.
 func (g *OutputBuffer) Mark(n uint64) {
 	for _, c := range g.nics {
 		c.mark(n)
@@ -80,7 +80,7 @@ func (g *OutputBuffer) Mark(n uint64) {
 // last Mark.
 func (g *OutputBuffer) Pending() <-chan time.Time { return g.pending }
 
-// Release sends the frames of checkpoint n and all earlier checkpoints.
+// Release sends the frames of the given checkpoint and of all earlier checkpoints.
 func (g *OutputBuffer) Release(n uint64) {
 	for _, c := range g.nics {
 		c.release(n)
@@ -112,8 +112,8 @@ func (g *OutputBuffer) Flush(ctx context.Context) {
 	}
 }
 
-// Hold resumes buffering. The next checkpoint that a failover may use must be taken after this
-// call.
+// Hold resumes buffering after PassThrough. From then on, a failover may use only checkpoints that
+// were taken after this call.
 func (g *OutputBuffer) Hold() {
 	g.delays.reset()
 	for _, c := range g.nics {

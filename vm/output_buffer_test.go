@@ -243,7 +243,7 @@ func TestOutputBufferFull(t *testing.T) {
 	}
 }
 
-// TestOutputBufferBroken checks that Broken fires when QEMU closes the connection or sends a
+// TestOutputBufferBroken checks that Disconnected fires when QEMU closes the connection or sends a
 // malformed frame.
 func TestOutputBufferBroken(t *testing.T) {
 	for name, end := range map[string]func(*fakeRedirector){

@@ -37,7 +37,7 @@ func StartOutputBuffering(ctx context.Context, m *Machine) (*OutputBuffer, error
 		}
 		sockets = append(sockets, redirectorSockets{Out: f.Out, In: f.In})
 	}
-	buffer, err := connectOutputBuffer(ctx, sockets) // before adding the filters, or frames would be dropped
+	buffer, err := connectOutputBuffer(ctx, sockets) // connect before adding the filters, or frames would be dropped
 	if err != nil {
 		return nil, fmt.Errorf("buffer the network output of %s: %w", m.Spec().Name, err)
 	}

@@ -31,7 +31,7 @@ const (
 // frameBatch holds frames that were sent at about the same time and belong to the same checkpoint.
 type frameBatch struct {
 	frames     []byte
-	checkpoint uint64 // 0 until the next checkpoint is marked
+	checkpoint uint64 // 0 until OutputBuffer.Mark assigns a checkpoint
 	since      time.Time
 }
 
@@ -130,7 +130,7 @@ func (c *nicBuffer) splitFrames(now time.Time) error {
 // would mistake the start of the frame for the header.
 func ensureVnetHeader(frame []byte) []byte {
 	vnetLen := binary.BigEndian.Uint32(frame[4:])
-	if vnetLen == 0 || vnetLen > maxFrameSize || !bytes.HasPrefix(frame[frameHeaderSize:], broadcastMAC) { // no vnet header starts like that
+	if vnetLen == 0 || vnetLen > maxFrameSize || !bytes.HasPrefix(frame[frameHeaderSize:], broadcastMAC) { // a vnet header never starts with the broadcast address
 		return frame
 	}
 	size := uint32(len(frame) - frameHeaderSize)
@@ -178,8 +178,8 @@ func (c *nicBuffer) releaseBatches(n int) {
 }
 
 // mark assigns all unassigned frames to checkpoint n. The guest is paused, so QEMU has already
-// written them all. Read errors are ignored here: receive reports a lost connection, and no frame
-// leaves early.
+// written them all to the socket. mark ignores read errors: the receive method reports a lost
+// connection, and an error cannot make a frame leave early.
 func (c *nicBuffer) mark(n uint64) {
 	_ = c.raw.Control(func(fd uintptr) { _ = c.drain(fd) })
 	c.mu.Lock()

@@ -25,7 +25,7 @@ func (m *Machine) StopCPUs(ctx context.Context) error { return qmp.Stop(ctx, m.m
 func (m *Machine) Continue(ctx context.Context) error { return qmp.Cont(ctx, m.monitor) }
 
 // BeginPause notifies the guard that the guest is about to be paused. The guard resumes the guest
-// itself after timeout.
+// itself unless EndPause is called with the same pauseID within timeout.
 func (m *Machine) BeginPause(ctx context.Context, id uint64, timeout time.Duration) error {
 	return m.guard.BeginPause(ctx, id, timeout)
 }
@@ -50,7 +50,7 @@ func (m *Machine) EndStalePause(ctx context.Context) error {
 
 // WatchPauses calls onResume with the length of each pause, whatever its cause. It returns when ctx
 // ends or the monitor closes.
-func (m *Machine) WatchPauses(ctx context.Context, onResume func(time.Duration)) {
+func (m *Machine) WatchPauses(ctx context.Context, onResume func(pausedFor time.Duration)) {
 	events, cancel := m.monitor.Events()
 	defer cancel()
 	if state, err := m.RunState(ctx); err == nil && state != StateRunning { // adopted or loaded while paused

@@ -79,8 +79,8 @@ type Platform struct {
 	Log           *slog.Logger
 }
 
-// NewPlatform returns the Platform of this host. launcher starts each guard by running program, the
-// vmctl executable.
+// NewPlatform returns the Platform of this host. launcher starts each guard by running the vmctl
+// executable at vmctlPath.
 func NewPlatform(program string, launcher guard.Launcher, log *slog.Logger) Platform {
 	return Platform{
 		Launch: func(ctx context.Context, l guard.Launch) (Guard, error) {

@@ -25,7 +25,7 @@ const (
 // ErrPostcopyUnsupported means that this host cannot receive the guest by post-copy.
 var ErrPostcopyUnsupported = errors.New("this host does not support post-copy")
 
-// PreparePostcopy enables post-copy on a machine that was started with Options.Incoming and empty
+// PreparePostcopy enables post-copy on a machine that was started with StartOptions.Incoming and empty
 // memory.
 func (m *Machine) PreparePostcopy(ctx context.Context) error {
 	if err := qmp.EnablePostcopy(ctx, m.monitor); err != nil {
@@ -35,9 +35,9 @@ func (m *Machine) PreparePostcopy(ctx context.Context) error {
 	return err
 }
 
-// LoadPostcopy loads the device state and the video memory after PreparePostcopy, and returns the
-// feed that delivers the pages. Devices request pages while they load; AwaitLoaded waits until the
-// guest can be resumed.
+// LoadPostcopy loads the device state and the video memory after PreparePostcopy. It returns the
+// Source through which the caller sends RAM pages to QEMU. Devices request pages while they load;
+// AwaitPostcopyLoaded waits until the guest can be resumed.
 func (m *Machine) LoadPostcopy(ctx context.Context, h Host, state, vram []byte) (_ *postcopy.Source, err error) {
 	state, a, err := m.acceptState(ctx, state)
 	if err != nil {
@@ -60,7 +60,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, state, vram []byte) 
 	if err := qmp.StartIncoming(ctx, m.monitor, qemuEnd, agentEnd, postcopyFDName); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDeviceState, err)
 	}
-	conn, err := net.FileConn(agentEnd) // last, since QEMU makes the shared socket blocking
+	conn, err := net.FileConn(agentEnd) // must follow StartIncoming, in which QEMU puts the shared socket into blocking mode
 	if err != nil {
 		return nil, fmt.Errorf("connect to QEMU: %w", err)
 	}
@@ -73,8 +73,8 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, state, vram []byte) 
 	return feed, nil
 }
 
-// AwaitLoaded waits until the guest can be resumed after LoadPostcopy. The caller must serve the
-// feed meanwhile.
+// AwaitLoaded waits until the guest can be resumed after LoadPostcopy. Meanwhile the caller must
+// answer the page requests of the Source that LoadPostcopy returned.
 func (m *Machine) AwaitLoaded(ctx context.Context) error {
 	if err := qmp.AwaitLoaded(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", ErrDeviceState, err)
@@ -92,8 +92,9 @@ func (m *Machine) ClosePostcopyStream(ctx context.Context) error {
 	return qmp.CloseFD(ctx, m.monitor, postcopyFDName)
 }
 
-// auxiliaryRAMBlocks returns QEMU's RAM blocks other than the guest's RAM, with their content. QEMU
-// discards these blocks when post-copy starts, and a reboot needs the firmware.
+// auxiliaryRAMBlocks returns QEMU's RAM blocks other than the guest's RAM, with their content. They
+// must be sent again, because QEMU discards them when post-copy starts and a reboot needs the
+// firmware.
 func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, synic map[string][]byte) (blocks []postcopy.RAMBlock, err error) {
 	sizes, err := qmp.RAMBlocks(ctx, m.monitor)
 	if err != nil {

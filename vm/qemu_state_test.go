@@ -94,7 +94,8 @@ func TestQEMUStateLoadsOnReplica(t *testing.T) {
 			awaitCount(t, here, 5)
 			checkBoot(t, s, serialLines(t, here))
 			source.execute("stop", nil)
-			// Release 74ae0454 passes the state to QEMU with the annex still in it.
+			// vmctl release 74ae0454 does not remove the annex, the section that vmctl adds to a
+			// device state, so QEMU must be able to skip it.
 			blob, err := someAnnex.addTo(source.saveState())
 			if err != nil {
 				t.Fatal(err)

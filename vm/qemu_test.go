@@ -217,9 +217,9 @@ func serialLines(t *testing.T, l Layout) []string {
 	return lines[:len(lines)-1]
 }
 
-// lastCount returns the guest's latest counter value. A value counts only after the boot marker or
-// another value, because the kernel prints its initrd size in the same format after its command
-// line.
+// lastCount returns the latest counter value on the guest's serial console. It accepts a number
+// only after the boot marker or another counter value, because the kernel prints its initrd size in
+// the same format after its command line.
 func lastCount(t *testing.T, l Layout) uint64 {
 	lines := serialLines(t, l)
 	if len(lines) < 2 {

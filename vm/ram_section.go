@@ -28,9 +28,9 @@ var errNotDeviceState = errors.New("not a QEMU device state")
 
 var zeroPage [videoPage]byte
 
-// InsertRAMBlock returns state with a RAM section that holds the full content of one RAM block, in
-// the format of a migration. The section comes first, because devices read the memory while they
-// load. Other blocks are unaffected.
+// InsertRAMBlock returns deviceState with a RAM section that holds the full content of one RAM
+// block, in the format of a migration. The section comes first, because devices read the memory
+// while they load. Other blocks are unaffected.
 func InsertRAMBlock(state []byte, block string, content []byte) ([]byte, error) {
 	return insertRAMSection(state, block, content, true)
 }

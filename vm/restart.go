@@ -9,12 +9,14 @@ import (
 const maxBackoff = 10 * time.Minute
 
 // DecideRestart reports whether a guest that has exited should be restarted on this host, with the
-// delay and the reason. history holds the times of earlier restarts. It is a pure function.
+// delay and the reason. It is a pure function.
 //
-// Some exits override the policy. A guest stopped on request stays stopped, and a guest whose lease
-// was revoked may no longer start on this host. A guest killed at lease expiry has not failed and
-// always restarts. A guest terminated by another program, such as the service manager, also
-// restarts, but only a limited number of times.
+// Some exits override the policy:
+//   - A guest stopped on request stays stopped.
+//   - A guest whose lease was revoked must not start on this host.
+//   - A guest killed at lease expiry has not failed and always restarts.
+//   - A guest terminated by another program, such as the service manager, restarts a limited number
+//     of times.
 func DecideRestart(policy Restart, history []time.Time, now time.Time, exit ExitReason) (restart bool, after time.Duration, reason string) {
 	switch {
 	case exit == ExitStopped:

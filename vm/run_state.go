@@ -95,7 +95,7 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 		t.Evidence.DiskError = true
 	case "GUEST_PANICKED":
 		if detail.Action == "run" {
-			return "" // a crash kernel takes over
+			return "" // the guest's kdump kernel takes over
 		}
 		t.Evidence.Panicked, t.State, t.Reported = true, StatePanicked, StatePanicked
 		return EventPanicked
@@ -105,7 +105,7 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 			return EventReset
 		}
 	case "SHUTDOWN":
-		if t.State == StateShutdown { // caused by Quit after the guest's shutdown
+		if t.State == StateShutdown { // a second SHUTDOWN event, caused by Quit after the guest's shutdown
 			return ""
 		}
 		t.Evidence.Cause = detail.Reason

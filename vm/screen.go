@@ -11,8 +11,8 @@ var ErrScreenHidden = ErrVRAMUnmapped
 type screenCopier struct{ mirror *VRAMMirror } // nil until first used
 
 // RefreshScreen updates the copy of the video memory that follows the guest's RAM in the memory
-// file ram. It calls written with the file offset of each changed page. The guest must have a
-// display and be paused, and calls must not overlap.
+// file at ramPath. It calls onPageChanged with the file offset of each changed page. The guest must
+// have a display and be paused, and calls must not overlap.
 func (m *Machine) RefreshScreen(ctx context.Context, ram string, written func(offset int64)) (err error) {
 	if m.screen.mirror == nil {
 		m.screen.mirror, err = OpenVRAMMirror(ctx, m.monitor, m.guard.PID(), videoDevice, ram, int64(m.Spec().RAM()), int64(m.Spec().VideoMemory()))

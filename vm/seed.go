@@ -34,8 +34,8 @@ func WriteSeed(s Spec, l Layout) (err error) {
 	if err != nil {
 		return fmt.Errorf("write the disk for cloud-init: %w", err)
 	}
-	// With fs.protected_regular, which Debian enables, not even root can open a file of the
-	// sandbox's user with O_CREATE.
+	// Try without O_CREATE first. With fs.protected_regular, which Debian enables, not even root
+	// can use that flag on a file of the sandbox's user.
 	file, err := os.OpenFile(l.Seed(), os.O_WRONLY, 0)
 	if errors.Is(err, os.ErrNotExist) {
 		file, err = os.OpenFile(l.Seed(), os.O_CREATE|os.O_WRONLY, 0o600)

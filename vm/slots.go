@@ -6,15 +6,15 @@ import (
 	"strings"
 )
 
-// DiskNumber returns the number that determines the i-th disk's PCI slot and its names in QEMU. It
-// does not change when other disks are added or removed.
+// DiskNumber returns the number that determines a disk's PCI slot and its names in QEMU. Unlike the
+// index in Spec.Disks, it does not change when other disks are added or removed.
 func (s Spec) DiskNumber(i int) int { return orDefault(s.Disks[i].Slot, i+1) - 1 }
 
-// NICNumber is like DiskNumber for the i-th NIC.
+// NICNumber is like DiskNumber for a NIC.
 func (s Spec) NICNumber(i int) int { return orDefault(s.NICs[i].Slot, i+1) - 1 }
 
-// DiskThrottleID returns the device ID by which QEMU throttles the i-th disk, or "" for an internal
-// disk.
+// DiskThrottleID returns the device ID by which QEMU throttles a disk, or "" for the UEFI flash and
+// the TPM disk.
 func (s Spec) DiskThrottleID(i int) string {
 	switch id := fmt.Sprint("vd", s.DiskNumber(i)); {
 	case s.Disks[i].IsInternal():
@@ -57,10 +57,10 @@ func smpArgument(s Spec) string {
 }
 
 func slotArguments(s Spec) (line []string) {
-	if s.HasHotplug() { // the firmware assigns an empty bridge only the ranges it reserves
+	if s.HasHotplug() { // reserve I/O and memory ranges, or the firmware assigns none to the empty bridge
 		line = append(line, "-device", rootBusDevice("pci-bridge", "plugs", slotHotplugBridge)+",chassis_nr=1,shpc=off,io-reserve=4k,mem-reserve=8M,pref32-reserve=8M")
 	}
-	if s.HasHotplug() && s.Firmware == FirmwareUEFI { // OVMF ignores the reservation, so add a dummy device
+	if s.HasHotplug() && s.Firmware == FirmwareUEFI { // OVMF ignores the bridge's reserved ranges, so add a dummy device
 		line = append(line, "-device", pciDevice(deviceSerialBus, "keeper", 1, true)+",max_ports=1")
 	}
 	if s.MaxMemory != 0 {

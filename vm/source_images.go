@@ -45,7 +45,7 @@ func (i SourceImages) Warnings(s Spec) (warnings []string) {
 }
 
 // CheckFileSizes fails if a new disk would exceed the maximum file size of the file system that
-// holds file, regardless of free space.
+// holds targetPath, regardless of free space.
 func (i SourceImages) CheckFileSizes(s Spec, file string) error {
 	for _, d := range s.Disks {
 		if d.Path != "" || d.Format == FormatQcow2 && !d.Preallocate {

@@ -9,14 +9,14 @@ import (
 )
 
 // Spec is the configuration of a guest. Its field names are those of the command line and the spec
-// file. A stored spec has passed Defaults and Validate.
+// file. A stored spec has passed WithDefaults and Validate.
 type Spec struct {
 	Name    string `yaml:"name" json:"name" msgpack:"name"`
 	UUID    string `yaml:"uuid,omitempty" json:"uuid,omitempty" msgpack:"uuid,omitempty"`
 	CPUs    int    `yaml:"cpus,omitempty" json:"cpus,omitempty" msgpack:"cpus,omitempty"`
 	Memory  Size   `yaml:"memory,omitempty" json:"memory,omitempty" msgpack:"memory,omitempty"`
 	Machine string `yaml:"machine,omitempty" json:"machine,omitempty" msgpack:"machine,omitempty"`
-	// CPU is QEMU's CPU model, with its +feature list if any. Defaults expands "auto" and the
+	// CPU is QEMU's CPU model, with its +feature list if any. WithDefaults expands "auto" and the
 	// names of levels, such as x86-64-v3.
 	CPU   string `yaml:"cpu,omitempty" json:"cpu,omitempty" msgpack:"cpu,omitempty"`
 	Accel string `yaml:"accel,omitempty" json:"accel,omitempty" msgpack:"accel,omitempty"`
@@ -129,13 +129,14 @@ type Protection struct {
 	// ResyncRate limits the bytes per second that a resync compares with and sends to the replica.
 	// 0 means no limit.
 	ResyncRate Size `yaml:"resync_rate,omitempty" json:"resync_rate,omitempty" msgpack:"resync_rate,omitempty"`
-	// HotSet limits the activity log: how much of the disks a resync compares after a crash.
+	// HotSet limits the size of the disk ranges that the activity log marks as recently written. A
+	// resync after a crash compares those ranges.
 	HotSet Size `yaml:"hot_set,omitempty" json:"hot_set,omitempty" msgpack:"hot_set,omitempty"`
 	// LatencySeconds is the target for the median delay of output buffering. It applies to
 	// ProtectFT.
 	LatencySeconds float64 `yaml:"latency_seconds,omitempty" json:"latency_seconds,omitempty" msgpack:"latency_seconds,omitempty"`
-	// MaxSlowdown is the percentage of time for which the guest may be paused to meet that target.
-	// 0 means 25 percent, or more for a mostly idle guest.
+	// MaxSlowdown is the percentage of time for which checkpoints may pause the guest to meet
+	// LatencySeconds. 0 means 25 percent, or more for a mostly idle guest.
 	MaxSlowdown float64 `yaml:"max_slowdown,omitempty" json:"max_slowdown,omitempty" msgpack:"max_slowdown,omitempty"`
 	// Degraded selects what happens to the guest's output while the peer is unavailable. It applies
 	// to ProtectFT.
@@ -150,7 +151,7 @@ func (p Protection) Latency() time.Duration {
 	return time.Duration(orDefault(p.LatencySeconds, defaultLatency) * float64(time.Second))
 }
 
-// HotSetLimit returns the limit of the activity log in bytes.
+// HotSetLimit returns how many bytes of the disks the activity log may mark as recently written.
 func (p Protection) HotSetLimit() int64 { return int64(orDefault(p.HotSet, 4*GiB)) }
 
 // Interval returns the time between two checkpoints.
@@ -170,7 +171,7 @@ type Restart struct {
 	// OnCrash selects the state from which a crashed guest restarts. Empty means CrashRestart.
 	OnCrash string `yaml:"on_crash,omitempty" json:"on_crash,omitempty" msgpack:"on_crash,omitempty"`
 	// SilenceSeconds is how long a guest may show no sign of life before it counts as crashed. It
-	// needs OnCrash.
+	// applies only if OnCrash is set.
 	SilenceSeconds float64 `yaml:"silence_seconds,omitempty" json:"silence_seconds,omitempty" msgpack:"silence_seconds,omitempty"`
 }
 
@@ -245,8 +246,8 @@ type ResourceUse struct {
 	CPUs   int
 }
 
-// QEMU's own memory. A small guest was measured at about 55 MB, plus page tables and I/O buffers.
-// TCG adds its translation cache.
+// Estimates of QEMU's own memory use. QEMU with a small guest was measured at about 55 MB, plus
+// page tables and I/O buffers. TCG adds its translation cache.
 const (
 	qemuOverhead = 128 * MiB
 	tcgCacheSize = 256 * MiB

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// NewSpecFields lists the spec fields that the last release does not know. That release would
-// ignore them and run different virtual hardware. Nodes exchange these names, so they must not
-// change.
+// NewSpecFields lists the spec fields that were added since the last vmctl release. A peer running
+// that release would ignore them and run different virtual hardware. Nodes exchange these names, so
+// they must not change.
 var NewSpecFields = slices.Sorted(maps.Keys(Spec{}.newFieldUse()))
 
 func (s Spec) newFieldUse() map[string]bool {

@@ -31,19 +31,21 @@ type StartRequest struct {
 	// guest starts.
 	Epoch      uint64
 	DeadlineNS int64
-	// CurrentDeadline, if set, returns the current deadline of that lease, or 0. Preparing a start
-	// may take longer than DeadlineNS allows.
+	// CurrentDeadline, if set, returns the lease's current deadline, or 0 to keep DeadlineNS. Start
+	// calls it just before launching QEMU, because DeadlineNS may have passed during the
+	// preparations.
 	CurrentDeadline func() int64
 	Limits          guard.Limits
 	// OnGuardStarted, if set, is called as soon as the guard is running, so that the caller can
 	// renew the lease. QEMU may take longer to start than the lease lasts.
 	OnGuardStarted func(Guard)
 	// OnWritesTracked, if set, makes QEMU record all disk writes in dirty bitmaps. It is called
-	// before the guest can write, except with Options.Incoming.
+	// once the bitmaps exist and before the guest can write. With StartOptions.Incoming the bitmaps are
+	// added but it is not called.
 	OnWritesTracked func() error
 }
 
-// Start boots a guest made by Create or, with Options.Incoming, starts a QEMU that waits for a
+// Start boots a guest made by CreateGuestFiles or, with StartOptions.Incoming, starts a QEMU that waits for a
 // device state. It returns once the monitor answers. A failed start leaves nothing behind. The
 // error wraps ErrRunning if the guest is already running, and includes QEMU's message if QEMU
 // refused to start.
@@ -89,15 +91,16 @@ func Start(ctx context.Context, p Platform, r StartRequest) (_ *Machine, err err
 	}
 	if r.Options.Disconnected {
 		link := network.LinkReady
-		if r.Options.Postcopy { // QEMU announces the guest before the switchover
+		if r.Options.Postcopy { // keep the link down, as QEMU announces the guest's MACs before the switchover
 			link = network.LinkDown
 		}
 		if err := setLinks(p.Network, r.Spec, link); err != nil {
 			return nil, err
 		}
 	}
-	// The guest starts paused if tracking must be set up first. In particular, no guest code may
-	// run while QEMU holds /dev/userfaultfd for synchronous tracking.
+	// The guest starts paused if the tracking of dirty pages or disk writes must be set up first.
+	// In particular, no guest code may run while QEMU holds /dev/userfaultfd for synchronous
+	// tracking.
 	tracking := p.trackingMode()
 	tracked := r.OnWritesTracked != nil && len(r.Spec.Disks) > 0
 	pausedForSetup := (tracking == uffd.Sync || tracked) && !r.Options.Paused && !r.Options.Incoming
@@ -140,7 +143,7 @@ func Start(ctx context.Context, p Platform, r StartRequest) (_ *Machine, err err
 	} else {
 		err = m.attach(ctx, monitor)
 	}
-	if errors.Is(err, context.DeadlineExceeded) { // drop the advice to kill QEMU, which undo does
+	if errors.Is(err, context.DeadlineExceeded) { // replace the error, which advises killing QEMU; the rollback does that
 		err = fmt.Errorf("its monitor did not answer in time: %w", context.DeadlineExceeded)
 	}
 	if err != nil {
@@ -273,7 +276,7 @@ func (p Platform) ReattachTaps(s Spec) (bridges []string, err error) {
 	return bridges, err
 }
 
-// ConnectNICs brings up the links of a machine that was started with Options.Disconnected.
+// ConnectNICs brings up the links of a machine that was started with StartOptions.Disconnected.
 func (m *Machine) ConnectNICs() error { return setLinks(m.platform.Network, m.Spec(), network.LinkUp) }
 
 func setLinks(n Network, s Spec, to network.LinkState) error {

@@ -36,7 +36,7 @@ cd /; shift 2; exec "$@"`
 // TPMDir is swtpm's state directory for one guest.
 type TPMDir string
 
-// WrapCommand returns a command line that starts swtpm on socket and then runs qemu.
+// WrapCommand returns a command line that starts swtpm on socket and then runs qemuCmdline.
 func (d TPMDir) WrapCommand(socket string, qemu []string) []string {
 	return append([]string{"/bin/sh", "-c", swtpmWrapperScript, "tpm", string(d), socket}, qemu...)
 }
@@ -44,15 +44,15 @@ func (d TPMDir) WrapCommand(socket string, qemu []string) []string {
 // statePath returns the path of swtpm's persistent state.
 func (d TPMDir) statePath() string { return filepath.Join(string(d), "tpm2-00.permall") }
 
-// storedPath returns the path of a copy of the record that this host last wrote to the TPM disk.
+// storedPath returns the path of a local copy of what this host last wrote to the TPM disk.
 func (d TPMDir) storedPath() string { return filepath.Join(string(d), "stored") }
 
 // Clear removes the directory, for a QEMU that receives its TPM state with the device state.
 func (d TPMDir) Clear() error { return os.RemoveAll(string(d)) }
 
-// PrepareBoot restores swtpm's state from content, the TPM disk. If the disk is unchanged since
-// this host last wrote it, swtpm's file is retained, because it may also hold the guest's last
-// changes.
+// PrepareBoot restores swtpm's state from diskContent, the content of the TPM disk. If the disk is
+// unchanged since this host last wrote it, swtpm's file is retained, because that file may hold
+// newer changes.
 func (d TPMDir) PrepareBoot(content []byte) error {
 	record, state, err := newestTPMRecord(content)
 	if err != nil {
@@ -76,8 +76,9 @@ func (d TPMDir) HasUnsavedChanges() bool {
 	return err == nil && !bytes.Equal(stored[min(tpmRecordHeaderSize, len(stored)):], state)
 }
 
-// Store writes swtpm's state to the TPM disk. The guest must have run in this QEMU. read returns
-// the disk's content to verify each write, because the monitor does not report write errors.
+// Store writes swtpm's state to the TPM disk. The guest must have run in this QEMU. Store verifies
+// each write with readTPMDisk, which returns the disk's content, because the monitor does not
+// report write errors.
 func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read func() ([]byte, error)) error {
 	state, err := os.ReadFile(d.statePath()) // swtpm replaces the file atomically
 	if err != nil {
@@ -100,7 +101,7 @@ func (d TPMDir) Store(ctx context.Context, monitor qmp.Executor, pid int, read f
 	if err != nil {
 		return err
 	}
-	for _, at := range tpmRecordOffsets { // one copy is intact whenever the power fails
+	for _, at := range tpmRecordOffsets { // write the two copies in turn, so that a power failure leaves one intact
 		line := fmt.Sprintf(`qemu-io %s "write -q -f -s %s %d %d"`, tpmDriveID, name, at, len(record))
 		var output string
 		if err := monitor.Execute(ctx, "human-monitor-command", map[string]any{"command-line": line}, &output); err != nil {

@@ -15,7 +15,7 @@ type GuestUsage struct {
 	NICs       []*NICStats      // from the guest's side; nil for a NIC without a tap
 }
 
-// ReadGuestUsage returns the guest's resource usage. nics holds the counters of all host
+// ReadGuestUsage returns the guest's resource usage. hostNICs holds the counters of all host
 // interfaces. If cached is not nil and covers the guest's current disks, it is used instead of
 // querying QEMU.
 func ReadGuestUsage(ctx context.Context, m *Machine, nics map[string]NICStats, cached *DiskStatsSample) (g GuestUsage, err error) {

@@ -29,7 +29,7 @@ func (f *problemList) add(format string, args ...any) {
 	*f = append(*f, fmt.Sprintf(format, args...))
 }
 
-// Validate checks a complete spec (see Defaults), including the files that it names, against the
+// Validate checks a complete spec (see WithDefaults), including the files that it names, against the
 // host that will run it. The error is a *SpecError that lists every problem.
 func (s Spec) Validate(h Host) error {
 	f := s.check(h)
@@ -37,8 +37,8 @@ func (s Spec) Validate(h Host) error {
 	return f.err(s.Name)
 }
 
-// ValidateChange checks a complete spec that replaces before. It reports only the problems that the
-// change introduces, because a guest may run on a smaller host than it was created on, and its
+// ValidateChange checks a complete spec that replaces oldSpec. It reports only the problems that
+// the change introduces, because a guest may run on a smaller host than it was created on, and its
 // source files may be gone.
 func (s Spec) ValidateChange(before Spec, h Host) error {
 	existing := before.check(h)

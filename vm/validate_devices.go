@@ -134,7 +134,7 @@ func (s Spec) checkFiles(f *problemList) {
 			f.add("cdrom: %v", err)
 		}
 	}
-	if i := s.firstDiskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // otherwise the disk supplies the firmware
+	if i := s.firstDiskOn(BusFirmware); i >= 0 && s.Disks[i] == (Disk{Name: BusFirmware, Bus: BusFirmware, Format: FormatRaw}) { // a flash disk with its own image or path needs no firmware on the host
 		if _, err := findUEFI(firmwareDescriptorDirs, isTrue(s.SecureBoot)); err != nil {
 			f.add("firmware: %v", err)
 		}

@@ -31,17 +31,17 @@ type VRAMMirror struct {
 	pid     int
 	process *os.File // /proc/PID/mem
 	pagemap *os.File
-	address uint64 // of the video memory in the QEMU process
+	address uint64 // address of the video memory in the QEMU process
 	file    *os.File
 	offset  int64
-	shadow  []byte // the file's content from offset on
+	shadow  []byte // the memory file's copy of the video memory
 	blank   []bool // pages of shadow that are known to be zero
 	readBuf []byte
 }
 
-// OpenVRAMMirror locates size bytes of VGA memory in the QEMU process behind c, and mirrors them to
-// the memory file at offset. The file must be large enough. ErrVRAMUnmapped is transient, so the
-// caller may retry later.
+// OpenVRAMMirror locates size bytes of VGA memory in the QEMU process behind monitor, and mirrors
+// them to the memory file at offset. The file must be large enough. ErrVRAMUnmapped is transient,
+// so the caller may retry later.
 func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file string, offset, size int64) (_ *VRAMMirror, err error) {
 	m := &VRAMMirror{pid: pid, offset: offset, shadow: make([]byte, size), blank: make([]bool, size/videoPage), readBuf: make([]byte, vramReadSize)}
 	defer func() {
@@ -49,8 +49,8 @@ func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file s
 			err = errors.Join(err, m.Close())
 		}
 	}()
-	// Open the memory first: if QEMU answers afterwards, the PID cannot have been reused by another
-	// process.
+	// Open /proc/PID/mem first: if QEMU answers afterwards, the PID cannot have been reused by
+	// another process.
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	if m.process, err = os.Open(filepath.Join(proc, "mem")); err != nil {
 		return nil, fmt.Errorf("copy the video memory: %w", err)
@@ -71,7 +71,7 @@ func OpenVRAMMirror(ctx context.Context, c qmp.Executor, pid int, device, file s
 }
 
 // Refresh brings the copy up to date with the video memory. The guest must stay paused until
-// Refresh returns. written receives the file offset of every changed page, because dirty page
+// Refresh returns. onPageChanged receives the file offset of every changed page, because dirty page
 // tracking of QEMU does not see these writes.
 func (m *VRAMMirror) Refresh(written func(offset int64)) error {
 	for at := 0; at < len(m.shadow); at += vramReadSize {
@@ -128,9 +128,9 @@ func (m *VRAMMirror) refreshRun(at, size int, present bool, written func(int64))
 	return nil
 }
 
-// fetch reads part of the video memory into m.readBuf. process_vm_readv copies once where
-// /proc/PID/mem copies twice, but it addresses the process by PID. Reading one more byte through
-// the open file proves that the PID is still QEMU's.
+// fetch reads part of the video memory into m.readBuf. It prefers process_vm_readv, which copies
+// once where /proc/PID/mem copies twice. That call addresses the process by PID, so fetch then
+// reads one byte through the open /proc/PID/mem to prove that the PID is still QEMU's.
 func (m *VRAMMirror) fetch(at, size int) error {
 	address := m.address + uint64(at)
 	local := []unix.Iovec{{Base: &m.readBuf[0], Len: uint64(size)}}

@@ -28,7 +28,8 @@ func (w *watcher) run() {
 			return
 		case e, ok := <-w.events:
 			if !ok {
-				// Usually this is the first sign that QEMU has exited.
+				// The monitor connection has closed, which is usually the first sign that QEMU has
+				// exited.
 				w.events = nil
 				monitorLost.Reset(exitGracePeriod)
 				continue
@@ -39,8 +40,8 @@ func (w *watcher) run() {
 			case w.tracker.State == w.tracker.Reported:
 				debounce.Stop()
 			case w.tracker.State == StateRunning:
-				// Report this immediately, because checkpoints may pause the guest again before the
-				// debounce timer fires.
+				// Report the running state immediately, because checkpoints may pause the guest
+				// again before the debounce timer fires.
 				debounce.Stop()
 				w.tracker.MarkReported()
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})

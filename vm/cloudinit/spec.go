@@ -51,8 +51,8 @@ func (c *CloudInit) Normalized() *CloudInit {
 	return c
 }
 
-// WithRevisionAfter returns a copy of c that replaces before. Its revision is that of before, plus
-// one if anything changed, so that cloud-init applies the change.
+// WithRevisionAfter returns a copy of c with the revision of previous, plus one if any setting
+// differs. The new revision makes cloud-init apply the change.
 func (c *CloudInit) WithRevisionAfter(before *CloudInit) *CloudInit {
 	if c == nil || before == nil {
 		return c
@@ -64,8 +64,9 @@ func (c *CloudInit) WithRevisionAfter(before *CloudInit) *CloudInit {
 	return c
 }
 
-// ForClone returns the configuration for a new guest with copies of the same disks. cloud-init sees
-// a new instance, and the addresses stay with the original guest.
+// ForClone returns the configuration for a guest that is cloned from this one: without addresses,
+// gateway, DNS servers and revision. cloud-init sees a new instance, and the addresses stay with
+// the original guest.
 func (c *CloudInit) ForClone() *CloudInit {
 	if c = c.Clone(); c != nil {
 		c.IP, c.Gateway, c.DNS, c.Revision = nil, "", nil, 0
@@ -73,7 +74,7 @@ func (c *CloudInit) ForClone() *CloudInit {
 	return c
 }
 
-// WithoutNIC returns the configuration after NIC i is removed, without the gateways and DNS servers
+// WithoutNIC returns the configuration after a NIC is removed, without the gateways and DNS servers
 // that only that NIC could reach.
 func (c *CloudInit) WithoutNIC(i int) *CloudInit {
 	if c == nil || i >= len(c.IP) {
@@ -99,8 +100,8 @@ func (c *CloudInit) WithoutNIC(i int) *CloudInit {
 	return c
 }
 
-// canUseGateway returns a predicate that reports whether an address can use gateway. A
-// single-address prefix, as hosting providers assign, may have its gateway outside its network.
+// canUseGateway returns a predicate that reports whether an address can use gateway. A /32 or /128
+// address, as hosting providers assign, may have its gateway outside its network.
 func canUseGateway(gateway netip.Addr) func(netip.Prefix) bool {
 	return func(net netip.Prefix) bool {
 		return net.Addr() != gateway && net.Addr().BitLen() == gateway.BitLen() && (net.Contains(gateway) || net.IsSingleIP() || net.Addr().Is6() && gateway.IsLinkLocalUnicast())

@@ -22,7 +22,7 @@ var (
 	ErrBadBundle = errors.New("not a usable guest")
 	// ErrOutsideBundle means that a filename or link leads outside the guest's files.
 	ErrOutsideBundle = errors.New("it leads outside the guest's own files")
-	// ErrCompressed means that a disk must be decompressed first; see Bundle.Unpack.
+	// ErrCompressed means that a disk must be decompressed first; see SourceBundle.Unpack.
 	ErrCompressed = errors.New("it is compressed")
 )
 
@@ -31,14 +31,14 @@ const (
 	maxMetadataBytes = 16 << 20 // total bytes of metadata files held in memory
 )
 
-// member is one file of a Bundle: a range of a file on this host, or an entry of a compressed
+// member is one file of a SourceBundle: a range of a file on this host, or an entry of a compressed
 // archive.
 type member struct {
 	path         string // empty until it is unpacked
 	offset, size int64
 	link         bool
 	text         []byte // contents of a compressed metadata file
-	compressed   bool   // by the archive; see Unpack
+	compressed   bool   // compressed as part of the archive; see Unpack
 }
 
 // Bundle is the set of files of one guest to import: a directory, an archive or a single disk.
@@ -60,8 +60,8 @@ type Bundle struct {
 // descriptionExtensions lists the filename extensions of descriptions, in order of preference.
 var descriptionExtensions = []string{".ovf", ".vmx", ".vbox", ".conf", ".xml"}
 
-// OpenBundle finds the files of the guest at name. diskDir optionally names another directory that
-// holds disks; it is ignored for a downloaded guest.
+// OpenBundle finds the files of the guest at sourcePath. extraDiskDir optionally names another
+// directory that holds disks; it is ignored for a downloaded guest.
 func OpenBundle(ctx context.Context, name, diskDir string) (*Bundle, error) {
 	s := &Bundle{Path: name, members: map[string]member{}}
 	if diskDir != "" && !disk.IsDownloaded(name) {
@@ -200,8 +200,8 @@ func (s *Bundle) findDescription() error {
 // isAppleDouble reports whether name is one of the "._" files that macOS puts next to other files.
 func isAppleDouble(name string) bool { return strings.HasPrefix(path.Base(name), "._") }
 
-// Description returns the name and text of the guest's description. The name is empty if the bundle
-// is just a disk.
+// Description returns the filename and text of the guest's description, such as an OVF or VMX file.
+// The filename is empty if the bundle is just a disk.
 func (s *Bundle) Description() (name string, text []byte, err error) {
 	if s.description == "" {
 		return "", nil, nil
@@ -308,7 +308,8 @@ func (s *Bundle) contains(real string) bool {
 
 // locate returns the real path of a file in the description's directory or in DiskDir.
 func (s *Bundle) locate(name, slashed string) (string, error) {
-	// The last two path elements find Snapshots/disk.vdi after its directory was moved.
+	// Also try the last two path elements, which find Snapshots/disk.vdi after the guest's
+	// directory was moved.
 	base := path.Base(slashed)
 	tail := path.Join(path.Base(path.Dir(slashed)), base)
 	candidates := []struct{ dir, name string }{{s.dir, slashed}, {s.dir, base}, {s.DiskDir, base}, {s.dir, tail}, {s.DiskDir, tail}}

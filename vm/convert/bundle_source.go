@@ -11,8 +11,8 @@ import (
 	"vmctl/vm/disk"
 )
 
-// Source resolves a disk of the description. The result consists only of existing files of this
-// bundle.
+// Source returns the image files of a disk that the VM description names, including extents and
+// backing files. The result consists only of existing files of this bundle.
 func (s *Bundle) Source(d Disk) (disk.Source, error) {
 	var chain []disk.File
 	for _, name := range d.Files() {
@@ -83,7 +83,7 @@ func (m member) file() (disk.File, error) {
 	return file, err
 }
 
-// bundleFinder is a disk.Finder that confines the references in an image to the files of a Bundle.
+// bundleFinder is a disk.Finder that confines the references in an image to the files of a SourceBundle.
 type bundleFinder struct{ *Bundle }
 
 // Backing looks for a backing file next to the overlay first, and then like any file in a

@@ -3,14 +3,14 @@
 //
 // # VM descriptions
 //
-// ParseDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a Guest.
+// ParseDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a SourceGuest.
 // The parsers open no files and know nothing about this host. Invariants:
-//   - Features that cannot be imported are listed in Guest.Omitted for the user.
+//   - Features that cannot be imported are listed in SourceGuest.Omitted for the user.
 //   - Parsing uses memory linear in the size of the description, which is limited.
 //
 // # Source files
 //
-// A Bundle locates the description, disks and manifest of a guest in a directory, in a tar or zip
+// A SourceBundle locates the description, disks and manifest of a guest in a directory, in a tar or zip
 // archive (compressed or not), or as a single disk. Disks are read in place; only compressed data
 // is unpacked, into a directory chosen by the caller. Invariants:
 //   - No filename or symlink in a description or image leads outside the directory or archive,

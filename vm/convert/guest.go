@@ -45,28 +45,28 @@ const maxDevices = 256
 
 var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", ErrBadDescription, maxDevices)
 
-// Entries of Guest.Omitted that several formats share.
+// Entries of SourceGuest.Omitted that several formats share.
 const (
 	omittedSnapshots = "its snapshots (the current state is imported)"
 	omittedMemory    = "its saved memory (it boots as after a power cut)"
 )
 
-// Values of Guest.Firmware.
+// Values of SourceGuest.Firmware.
 const (
 	BIOS = "bios"
 	UEFI = "uefi"
 )
 
-// Disk is a disk of a Guest.
+// Disk is a disk of a SourceGuest.
 type Disk struct {
 	File string // filename in the description; empty for a blank disk
 	Size int64  // declared size in bytes; 0 if unspecified
 	Bus  string // ide, sata, scsi, virtio or nvme; empty if unspecified
 	Slot string // where it was attached, such as scsi0 or vda
-	// Format is "raw" if the description says so. Such a file is not probed: its guest may have
-	// written what looks like another format.
+	// Format is "raw" if the description says so. The format of such a file is not probed, because
+	// its guest may have written data that looks like another format's header.
 	Format string
-	// Parents are the files that File is an overlay of, nearest first, if the description names them.
+	// Parents is the backing chain of File, nearest first, if the description lists one.
 	Parents []string
 }
 
@@ -78,7 +78,7 @@ func (d Disk) Files() []string {
 	return append([]string{d.File}, d.Parents...)
 }
 
-// NIC is a network interface of a Guest.
+// NIC is a network interface of a SourceGuest.
 type NIC struct {
 	MAC     string // in the form 52:54:00:12:34:56; empty if unspecified
 	Network string // network name on the source hypervisor
@@ -137,9 +137,10 @@ func ParseNamedGuest(name string, data []byte, selector string) (g Guest, err er
 	return g, nil
 }
 
-// HasVirtio reports whether the guest can be expected to find the given disk on a virtio bus.
-// format is the disk's image format. A Linux guest that comes from QEMU can; from another
-// hypervisor, its initramfs may hold only the drivers for the old machine.
+// HasVirtio reports whether the guest can be expected to have the driver to find the given disk on
+// a virtio bus. format is the disk's image format. A Linux guest that comes from QEMU normally has
+// the driver. The initramfs of a guest from another hypervisor may hold only the drivers for the
+// old machine.
 func (g Guest) HasVirtio(disk int, format string) bool {
 	bus := ""
 	if disk < len(g.Disks) {

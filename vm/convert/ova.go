@@ -44,7 +44,7 @@ func (m ovaMember) writeHeader(out io.WriterAt, now time.Time) error {
 
 // WriteOVA writes g as an OVA. Each of its disks must have File and Size set. writeDisk writes disk
 // i as a VMDK and returns the number of bytes written.
-func WriteOVA(out io.WriterAt, g Guest, writeDisk func(i int, to io.Writer) (int64, error)) error {
+func WriteOVA(out io.WriterAt, g Guest, writeDisk func(i int, to io.Writer) (written int64, err error)) error {
 	now, lengths, sums := time.Now().Truncate(time.Second), make([]int64, len(g.Disks)), make([]hash.Hash, len(g.Disks)+1)
 	for i := range lengths {
 		lengths[i] = math.MaxInt64 // reserves room for the longest possible number

@@ -362,7 +362,7 @@ func (e ovfEnvelope) resolveDisk(resource string) (d Disk, err error) {
 			if candidate.Parent != "" {
 				return d, fmt.Errorf("%w: disk %.60q is a differencing disk: remove the guest's snapshots on the source, and export it again", ErrBadDescription, candidate.ID)
 			}
-			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok { // a property set at deployment; an image file has its own size
+			if key, ok := strings.CutPrefix(candidate.Capacity, "${"); ok { // the capacity is a property that is set at deployment; an image file has its own size
 				if value, known := e.properties[strings.TrimSuffix(key, "}")]; known || candidate.File != "" {
 					candidate.Capacity = value
 				}

@@ -12,8 +12,9 @@ func escapeXML(text string) string {
 	return out.String()
 }
 
-// BuildOVF returns an OVF descriptor of g that VMware, VirtualBox and virt-v2v accept. lengths are
-// the sizes of the disk files. VMware requires the elements of an item in alphabetical order.
+// BuildOVF returns an OVF descriptor of g that VMware, VirtualBox and virt-v2v accept.
+// diskFileSizes holds the size of each disk file. VMware requires the elements of an item in
+// alphabetical order.
 func BuildOVF(g Guest, lengths []int64) []byte {
 	var out stdbytes.Buffer
 	line := func(format string, args ...any) { fmt.Fprintf(&out, format+"\n", args...) }
@@ -44,7 +45,7 @@ func BuildOVF(g Guest, lengths []int64) []byte {
 	line(`    <Info>A virtual machine</Info>`)
 	line(`    <Name>%s</Name>`, escapeXML(g.Name))
 	if g.IsWindows() {
-		line(`    <OperatingSystemSection ovf:id="1" vmw:osType="windows8_64Guest">`) // a type that this hardware version knows
+		line(`    <OperatingSystemSection ovf:id="1" vmw:osType="windows8_64Guest">`) // a Windows type that the declared VMware hardware version knows
 	} else {
 		line(`    <OperatingSystemSection ovf:id="102" vmw:osType="otherGuest64">`)
 	}

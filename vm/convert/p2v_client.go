@@ -56,7 +56,7 @@ func (c *P2VClient) Describe() (PhysicalMachine, error) {
 	return *a.Machine, nil
 }
 
-// Freeze freezes the file systems on a disk until Thaw is called.
+// Freeze freezes the file systems on a disk until ThawFileSystems is called.
 func (c *P2VClient) Freeze(disk string) error { return c.call(p2vRequest{Do: opFreeze, Disk: disk}) }
 
 // Thaw thaws all frozen file systems.
@@ -74,10 +74,11 @@ func (c *P2VClient) call(q p2vRequest) error {
 type DiskCopy struct {
 	disk PhysicalDisk
 	to   io.WriterAt
-	sums []blockSum // of the blocks copied so far; nil before the first pass
+	sums []blockSum // checksums of the blocks copied so far; nil before the first pass
 }
 
-// NewDiskCopy returns a copy of disk into to, which must be of the same size and zeroed.
+// NewDiskCopy prepares the incremental copy of disk to target, which must be of the same size and
+// zeroed.
 func NewDiskCopy(disk PhysicalDisk, to io.WriterAt) *DiskCopy { return &DiskCopy{disk: disk, to: to} }
 
 // CopyPass copies the blocks that differ from the local copy, and returns the number of bytes

@@ -24,8 +24,8 @@ type p2vRequest struct {
 
 const (
 	opDescribe = "describe"
-	opSend     = "send"   // blocks that differ from the checksums; without checksums, nonzero blocks
-	opFreeze   = "freeze" // the file systems on a disk
+	opSend     = "send"   // send the blocks that differ from the checksums; without checksums, all nonzero blocks
+	opFreeze   = "freeze" // freeze the file systems on a disk
 	opThaw     = "thaw"
 )
 
@@ -98,8 +98,8 @@ func (a p2vResponse) err() error {
 	return errors.New(a.Error)
 }
 
-// blockHeader precedes the data of a block. An EncodedLength of 0 means that the block is all
-// zeros, and one equal to Length that it is uncompressed. An Offset of -1 ends the sequence.
+// blockHeader precedes the data of a block. If EncodedLength is 0, the block is all zeros. If
+// EncodedLength equals Length, the block is uncompressed. An Offset of -1 ends the sequence.
 type blockHeader struct {
 	Offset                int64
 	Length, EncodedLength uint32

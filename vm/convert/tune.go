@@ -18,14 +18,15 @@ func TuneScript(dryRun bool) string {
 	return "dry=\n" + tuneScript
 }
 
-// Step is the result of one step of the tune script.
+// Step is the result of one step of the script that adapts an imported Linux guest to its new
+// virtual hardware.
 type Step struct {
 	Name  string `json:"name"`
 	State string `json:"state"` // fine, changed, wanted (in a dry run) or failed
 	Text  string `json:"text"`
 }
 
-// ParseTuneOutput extracts the steps from the output of the tune script.
+// ParseTuneOutput extracts the step results from the output of the script that TuneScript returns.
 func ParseTuneOutput(output string) []Step {
 	steps := []Step{}
 	for line := range strings.Lines(output) {

@@ -27,7 +27,7 @@ const (
 	grainsPerTable = 512      // entries in a grain table
 	// firstGrainOffset is where the grains start, after the header and the descriptor.
 	firstGrainOffset  = 64 << 10
-	descriptorSectors = 20 // sectors
+	descriptorSectors = 20 // space for the descriptor, in sectors
 	directoryAtEnd    = 1<<64 - 1
 )
 
@@ -86,8 +86,8 @@ func (w *vmdkWriter) writeMarker(kind uint32, sectors uint64) error {
 	}{sectors, 0, kind})
 }
 
-// WriteVMDK writes a disk of size bytes as a streamOptimized VMDK, and returns the length of the
-// file. onProgress receives the disk offset reached.
+// WriteVMDK writes a disk of size bytes as a streamOptimized VMDK with the given content ID (CID),
+// and returns the length of the file. onProgress receives the disk offset reached.
 func WriteVMDK(ctx context.Context, out io.Writer, d SparseReader, size int64, id uint32, onProgress func(done int64)) (written int64, err error) {
 	if size <= 0 || size%sectorSize != 0 {
 		return 0, fmt.Errorf("a disk of %d bytes is not a whole number of sectors", size)

@@ -9,7 +9,7 @@ import (
 )
 
 // ReadAll returns the guest-visible contents of a small disk, which must not be written meanwhile.
-// scratch is a directory private to the caller.
+// scratchDir is a directory private to the caller.
 func (t Tool) ReadAll(ctx context.Context, path, format, scratch string) ([]byte, error) {
 	if format == "raw" {
 		return os.ReadFile(path)

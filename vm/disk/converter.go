@@ -32,14 +32,14 @@ type Converter struct {
 	Path string // path of the program; empty means "qemu-img"
 }
 
-// SourceInfo holds the measured sizes of a Source.
+// SourceInfo holds the measured sizes of a SourceImage.
 type SourceInfo struct {
 	Size     int64 // virtual size in bytes
 	DataSize int64 // estimated size of a sparse copy in bytes
 }
 
-// Limits of qemu-img's address space. A valid image needs about a tenth of maxMemory, and each
-// layer of a backing chain has its own caches.
+// Limits of qemu-img's address space. A valid image needs about a tenth of maxMemory. Each layer of
+// a backing chain gets an extra allowance, because it has its own caches.
 const (
 	maxMemory      = 1 << 30
 	memoryPerLayer = 64 << 20
@@ -230,7 +230,7 @@ func (t Converter) CopyToRaw(ctx context.Context, s Source, path string, onProgr
 func (t Converter) Convert(ctx context.Context, s Source, path, format string, onProgress func(fraction float64)) error {
 	return WithReserve(ctx, filepath.Dir(path), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
-		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot represent such a path
+		if len(windows) == 1 || !utf8.ValidString(path) { // JSON cannot represent a path that is not UTF-8
 			return t.convert(ctx, s, path, format, onProgress)
 		}
 		done := int64(0)
@@ -277,8 +277,8 @@ func (p *progressParser) Write(output []byte) (int, error) {
 	return len(output), nil
 }
 
-// CopyFromNBD writes the contents of the NBD export at socket to a new image at path, replacing any
-// existing file.
+// CopyFromNBD writes the contents of the NBD export at socket to a new image at targetPath,
+// replacing any existing file.
 func (t Converter) CopyFromNBD(ctx context.Context, socket, format, path string, onProgress func(fraction float64)) error {
 	name, err := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}})
 	if err != nil {

@@ -20,7 +20,7 @@ type CreateOptions struct {
 
 	// Image is a guest disk to copy. Its backing chain is flattened, so the new disk depends on no
 	// other file. If Image is empty, the new disk is blank. qemu-img follows the references in
-	// Image, so untrusted images must go through Inspect and Image.CopyTo instead.
+	// Image, so untrusted images must go through InspectImage and Image.CopyTo instead.
 	Image       string
 	ImageFormat string // as reported by Info
 	// ImageShared lets other processes open and write Image during the copy. If one does, the

@@ -73,8 +73,8 @@ func parseQcow2Refs(header []byte) (n qcow2Refs) {
 // ErrForbiddenReference means that a disk image refers to a file that its guest may not access.
 var ErrForbiddenReference = errors.New("it refers to a file that the guest may not access")
 
-// CheckStandalone fails if a disk created by vmctl refers to another file. The only exception is
-// the NBD export set by SetNBDBacking.
+// CheckStandalone fails if a disk created by vmctl refers to another file. The only backing file
+// allowed is the given NBD export, as set by SetNBDBacking.
 func CheckStandalone(path, format, socket, export string) error {
 	if format == "raw" {
 		return nil
@@ -92,10 +92,10 @@ type Dependencies struct {
 	Writable []string // opened read-write: the disk's external data file
 }
 
-// ResolveDependencies walks the backing chain of disk and returns the files it needs. Each file
-// must be in the disk's directory, or be a world-readable file that is only read, and none may be
-// listed in otherDisks. A missing file ends the chain without an error; opening the disk reports it
-// later.
+// ResolveDependencies walks the backing chain of the disk at diskPath and returns the files that
+// the disk needs. Each file must be in the disk's directory, or be world-readable and opened
+// read-only. No file may be listed in otherDisks. A missing file ends the chain without an error;
+// opening the disk reports it later.
 func ResolveDependencies(disk, format string, otherDisks []string) (deps Dependencies, err error) {
 	for path := disk; format != "raw" && path != ""; {
 		n, err := readQcow2Refs(path)
@@ -126,8 +126,8 @@ func ResolveDependencies(disk, format string, otherDisks []string) (deps Depende
 	return deps, nil
 }
 
-// resolveReference returns the path of the file that image, a layer of disk's backing chain, refers
-// to by name. It fails if the guest may not access that file.
+// resolveReference returns the path of the file called name in the header of image, which is a
+// layer of disk's backing chain. It fails if the guest may not access that file.
 func resolveReference(disk, image, name string, readOnly bool, otherDisks []string) (path string, err error) {
 	if path = name; name == "" {
 		return "", nil

@@ -24,7 +24,7 @@ func (s Source) isDifferencing() bool {
 // diffRange is a range of the disk that a differencing image overrides.
 type diffRange struct {
 	to, length int64
-	from       int64 // offset in the image file, or zeroed
+	from       int64 // offset in the image file, or the constant zeroed if the range reads as zeros
 }
 
 const zeroed = -1

@@ -4,28 +4,28 @@
 //
 // # Creating disks
 //
-// Tool operates on disks that belong to vmctl or its user. Invariants:
+// QEMUImg operates on disks that belong to vmctl or its user. Invariants:
 //   - A file under its final name is complete and on stable storage. Work in progress has a name
 //     that ends in ".partial" and is removed on failure or cancellation.
 //   - Creating a disk never overwrites an existing file.
-//   - qemu-img is always given the format. Only Tool.Info, which just reads, probes it.
+//   - qemu-img is always given the format. Only QEMUImg.Info, which just reads, probes it.
 //
 // # Untrusted images
 //
-// Inspect and Resolve validate the images that disks are created from. Every image is untrusted, so
+// InspectImage and ResolveSource validate the images that disks are created from. Every image is untrusted, so
 // this package parses its header instead of letting qemu-img open it. Converter then runs qemu-img
-// under a memory limit to import or export the data, and Device writes to a block device of the
+// under a memory limit to import or export the data, and HostBlockDevice writes to a block device of the
 // host. Invariants:
 //   - An accepted image consists only of existing regular files on this host. Protocols, json:
 //     filenames and devices are rejected.
 //   - A downloaded image refers to no other file.
-//   - A copy opens only the files that Resolve has listed in the Source.
-//   - A Device is written only while it is open exclusively.
+//   - A copy opens only the files that ResolveSource has listed in the SourceImage.
+//   - A HostBlockDevice is written only while it is open exclusively.
 //
 // # Image library
 //
-// Library caches downloaded images so that many guests can share one download. It does not validate
-// their contents; Inspect does. Invariants:
+// ImageLibrary caches downloaded images so that many guests can share one download. It does not validate
+// their contents; InspectImage does. Invariants:
 //   - A listed image is complete: it has the length that the server announced, and matches its
 //     checksum if one is known.
 //   - A download interrupted by a broken connection or a killed agent is resumed, unless the remote

@@ -70,8 +70,8 @@ func realPaths(paths []string) (real []string, err error) {
 	return real, nil
 }
 
-// CopyTo creates the disk described by r with the contents of the image. The zero Image creates a
-// blank disk. The copy fails rather than fill the file system.
+// CopyTo creates the disk described by options with the contents of the image. The zero Image
+// creates a blank disk. The copy fails rather than fill the file system.
 func (i Image) CopyTo(ctx context.Context, tool Tool, r CreateOptions) error {
 	if i.Path == "" {
 		return tool.Create(ctx, r)
@@ -86,7 +86,7 @@ func (i Image) CopyTo(ctx context.Context, tool Tool, r CreateOptions) error {
 	return tool.Create(ctx, r)
 }
 
-// hostFiles is a Finder that lets a local image refer to any regular file on this host, but not to
+// hostFiles is a ReferenceFinder that lets a local image refer to any regular file on this host, but not to
 // a protocol.
 type hostFiles struct{}
 

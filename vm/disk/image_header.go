@@ -46,7 +46,7 @@ func readHeader(r *io.SectionReader, declared string) (h header, err error) {
 	switch {
 	case declared == "raw" && !isText(start):
 		return header{format: "raw"}, nil
-	case declared == "raw": // a backing file such as /etc/shadow, rejected below
+	case declared == "raw": // text declared raw, such as /etc/shadow as a backing file, is rejected below
 	case bytes.HasPrefix(start, []byte("QFI\xfb")):
 		return parseQcow2Header(r, sector)
 	case bytes.HasPrefix(start, []byte("QED\x00")):

@@ -7,9 +7,9 @@ import (
 	"slices"
 )
 
-// InspectInPlace measures a disk that a guest will use in place. It fails only for a downloaded
-// image that refers to other files, or an overlay of such an image. Any other problem is reported
-// when the guest starts.
+// InspectInPlace measures an existing disk that a guest will use directly, without a copy. It fails
+// only for a downloaded image that refers to other files, or an overlay of such an image. Any other
+// problem is reported when the guest starts.
 func InspectInPlace(ctx context.Context, tool Tool, path, format string) (Image, error) {
 	image := Image{Path: path, Format: format}
 	if _, err := Stat(path); err != nil {

@@ -19,9 +19,9 @@ type Finder interface {
 }
 
 // Resolve finds every file of an image by parsing headers; it runs no external program. Pass format
-// "raw" for a file that must not be probed because its guest may have written anything to it.
-// parents is the backing chain, nearest first, if a VM description rather than the image itself
-// defines it.
+// "raw" for a file that must not be probed because its guest may have written anything to it. If a
+// VM description defines the backing chain instead of the image, pass the chain as parents, nearest
+// first.
 func Resolve(file File, format string, parents []File, find Finder) (Source, error) {
 	source, _, err := resolve(file, format, parents, find, 0)
 	if err == nil && len(source.Extents) == 1 && source.Backing == nil {

@@ -137,7 +137,7 @@ func TestRawBackingIsNotProbed(t *testing.T) {
 	}
 }
 
-// TestReplacedImage checks that a copy fails if the image was replaced after Inspect, as happens
+// TestReplacedImage checks that a copy fails if the image was replaced after InspectImage, as happens
 // when the library downloads a new version.
 func TestReplacedImage(t *testing.T) {
 	dir := hostDir(t)

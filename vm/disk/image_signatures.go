@@ -52,11 +52,12 @@ func isText(start []byte) bool {
 }
 
 // rejectImportOnlyFormats rejects two kinds of image that only `vmctl import` accepts: a fixed-size
-// VHD, and a LUKS volume, which QEMU sees as an encrypted image and a guest as a raw disk.
+// VHD and a LUKS volume. A LUKS volume is ambiguous, because QEMU sees an encrypted image where a
+// guest sees a raw disk.
 func rejectImportOnlyFormats(s Source) error {
 	return s.Read(func(r *io.SectionReader) error {
 		start := make([]byte, len(vhdFooterMagic))
-		_, _ = r.ReadAt(start, 0) // a shorter file is neither
+		_, _ = r.ReadAt(start, 0) // a file too short to read is neither a VHD nor a LUKS volume
 		switch {
 		case s.Format == "vpc" && string(start) != vhdFooterMagic:
 			return errors.New("it is a VHD of fixed size: convert it with \"qemu-img convert -f vpc -O qcow2\"")

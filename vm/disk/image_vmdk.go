@@ -53,8 +53,8 @@ func parseVMDKHeader(r io.ReaderAt, start []byte) (h header, err error) {
 	return parseVMDKDescriptor(r, int64(at)*512, int64(length)*512, capacity == 0)
 }
 
-// parseVMDKDescriptor parses a descriptor. The extent lines are used only if the data is external;
-// a sparse file lists itself there.
+// parseVMDKDescriptor parses a VMDK descriptor. It uses the extent lines only if external is set,
+// because the descriptor embedded in a sparse file lists that same file as its extent.
 func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h header, err error) {
 	data := make([]byte, length)
 	n, err := r.ReadAt(data, at)
@@ -102,7 +102,7 @@ func parseVMDKDescriptor(r io.ReaderAt, at, length int64, external bool) (h head
 		case "VMFS":
 			e.kind = "FLAT"
 		case "FLAT", "SPARSE", "VMFSSPARSE", "SESPARSE":
-		default: // QEMU would skip it and shift all the data after it
+		default: // QEMU would skip an extent of another type and shift all the data after it
 			return h, fmt.Errorf("%w: it has an extent of type %s, which is not a file: clone the disk to an ordinary one first", errBadImage, e.kind)
 		}
 		if e.name.decoded == "" || e.sectors <= 0 || e.sectors > 1<<40 || e.start > 1<<40 {

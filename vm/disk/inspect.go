@@ -119,9 +119,9 @@ func (t Tool) grow(ctx context.Context, path, format string, size int64, preallo
 	return err
 }
 
-// FindSameFile returns the entry of used that is the same file as path, following symlinks and hard
-// links, or "" if there is none. A guest must not start if one of its disks is also another guest's
-// disk.
+// FindSameFile returns the entry of candidates that is the same file as path, following symlinks
+// and hard links, or "" if there is none. A guest must not start if one of its disks is also
+// another guest's disk.
 func FindSameFile(path string, used []string) (string, error) {
 	pathInfo, err := os.Stat(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {

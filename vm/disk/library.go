@@ -178,13 +178,15 @@ func (l *Library) Remove(ctx context.Context, name string) error {
 // libraryReserve is the free space that downloads leave to guests, capped at 5% of the file system.
 const libraryReserve = 5 << 30
 
-// spaceAboveReserve returns how many bytes the library may still write to dir.
+// spaceAboveReserve returns how many bytes the library may still write to dir without using the
+// free space that is reserved for guests.
 func spaceAboveReserve(dir string) (int64, error) {
 	free, total, err := Space(dir)
 	return free - min(libraryReserve, total/20), err
 }
 
-// reserveWriter is a file whose writes fail rather than use up the free space reserve.
+// reserveWriter is a file whose writes fail rather than use up the free space that is reserved for
+// guests.
 type reserveWriter struct {
 	*os.File
 	available int64 // bytes available before the first write

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 )
 
-// IsDownloaded reports whether a file was downloaded by a Library, whichever path or symlink names
+// IsDownloaded reports whether a file was downloaded by an ImageLibrary, whichever path or symlink names
 // it. It looks for the library's metadata files next to the file, which move with the state
 // directory.
 func IsDownloaded(path string) bool {
@@ -13,7 +13,7 @@ func IsDownloaded(path string) bool {
 	if err != nil {
 		return false
 	}
-	for _, record := range []string{downloadStateFileName, entryFileName} { // the second is written before the first is removed
+	for _, record := range []string{downloadStateFileName, entryFileName} { // in this order, as the entry file is written before the state file is removed
 		if _, err := os.Lstat(filepath.Join(filepath.Dir(real), record)); err == nil {
 			return true
 		}

@@ -39,9 +39,9 @@ type downloadState struct {
 	Total   int64  `json:"total"`
 }
 
-// Fetch returns the image at a URL, downloading it unless the cached copy is current. checksum is
-// that of the remote file; if it is empty, Fetch uses a checksum published next to the file, if
-// any. Compressed images are decompressed.
+// Fetch returns the image at a URL, downloading it unless the cached copy is current. Compressed
+// images are decompressed. checksum is the expected checksum of the remote file. If it is empty,
+// Fetch uses the checksum that the server publishes next to the file, if there is one.
 func (l *Library) Fetch(ctx context.Context, rawURL, checksum string, onProgress func(FetchProgress)) (LibraryEntry, error) {
 	u, err := parseImageURL(rawURL)
 	if err != nil {
@@ -238,7 +238,7 @@ func (l *Library) download(ctx context.Context, u *url.URL, dir string, onProgre
 		if n > 0 {
 			idleTimer.Reset(fetchIdleTimeout)
 			if _, err := out.Write(buffer[:n]); err != nil {
-				return permanentError{errors.Join(err, file.Truncate(0))} // return the space to the guests
+				return permanentError{errors.Join(err, file.Truncate(0))} // truncate the download to free its space for the guests
 			}
 			if have += int64(n); time.Since(lastReport) > progressInterval {
 				lastReport = time.Now()

@@ -146,7 +146,7 @@ func (x *xzReader) Read(p []byte) (int, error) {
 }
 
 func (x *xzReader) Close() error {
-	_ = x.ReadCloser.Close() // or xz would block forever on unread output
+	_ = x.ReadCloser.Close() // close the pipe, or xz would block forever on unread output
 	if err := x.cmd.Wait(); err != nil && x.drained {
 		return fmt.Errorf("xz: %w: %s", err, strings.TrimSpace(x.stderr.String()))
 	}

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// MissingMount returns the mount point of a file system that path should be on according to
-// /etc/fstab, but that is not mounted. It returns "" if there is none.
+// MissingMount returns the mount point that /etc/fstab lists for path, if that file system is not
+// mounted. Otherwise it returns "".
 func MissingMount(path string) string {
 	fstab, err := os.ReadFile("/etc/fstab")
 	if err != nil {

@@ -13,9 +13,9 @@ import (
 )
 
 // ServeNBD exports an idle image read-only on a Unix socket with qemu-nbd, to the first client that
-// connects. If shared is set, the image is not locked, so another process may start writing to it.
-// qemu-nbd exits when the client disconnects, when ctx is done, or when this process dies. The
-// exited channel then yields nil after a clean exit, and an error otherwise.
+// connects. If allowWriters is set, the image is not locked, so another process may start writing
+// to it. qemu-nbd exits when the client disconnects, when ctx is done, or when this process dies.
+// The exited channel then yields nil after a clean exit, and an error otherwise.
 func (t Tool) ServeNBD(ctx context.Context, path, format, socket string, shared bool) (exited <-chan error, err error) {
 	if err := checkFormat(format); err != nil {
 		return nil, fmt.Errorf("export %s over NBD: %w", path, err)

@@ -37,8 +37,9 @@ func LinkTarget(path string) string {
 	return path
 }
 
-// Fingerprint returns a string that changes when a file is written, or "" if stat fails. Unlike
-// ChangeStamp, it survives renames, new hard links and permission changes.
+// Fingerprint returns a file's size and modification time as a string, which changes when the file
+// is written, or "" if stat fails. Unlike ChangeStamp, the string survives renames, new hard links
+// and permission changes.
 func Fingerprint(path string) string {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -70,7 +71,7 @@ func Rename(from, to string) error {
 	switch err := unix.Renameat2(unix.AT_FDCWD, from, unix.AT_FDCWD, to, unix.RENAME_NOREPLACE); {
 	case errors.Is(err, unix.EEXIST):
 		return &os.LinkError{Op: "rename", Old: from, New: to, Err: os.ErrExist}
-	case err != nil: // the fallback also reports any error that is not about the flag
+	case err != nil: // renameIfAbsent also reports any error that is not caused by RENAME_NOREPLACE
 		if err := renameIfAbsent(from, to); err != nil {
 			return err
 		}
@@ -80,8 +81,9 @@ func Rename(from, to string) error {
 
 // renameIfAbsent is the fallback for file systems without RENAME_NOREPLACE, such as NFS. It renames
 // only if the new name is known to be free, but cannot see a file that appears after that check.
-// Link and unlink would be worse: after a crash between the two, a disk that was set aside would
-// still have its old name, and would be overwritten through it.
+//
+// Link followed by unlink would be worse. A crash between the two leaves the file under both names,
+// so a write to the old name would destroy a disk that was renamed to preserve it.
 func renameIfAbsent(from, to string) error {
 	_, err := os.Lstat(to)
 	if errors.Is(err, os.ErrNotExist) {
@@ -90,7 +92,7 @@ func renameIfAbsent(from, to string) error {
 	return &os.LinkError{Op: "rename", Old: from, New: to, Err: cmp.Or(err, os.ErrExist)}
 }
 
-// Replace durably renames staged over path. It can be repeated after a crash.
+// Replace durably renames the file at stagedPath over path. It can be repeated after a crash.
 func Replace(staged, path string) error {
 	if !IsMissing(staged) || IsMissing(path) {
 		if err := os.Rename(staged, path); err != nil {

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestReplaceCanBeRepeated checks that Replace is idempotent, because an interrupted restore
+// TestReplaceCanBeRepeated checks that DurableReplace is idempotent, because an interrupted restore
 // repeats its renames.
 func TestReplaceCanBeRepeated(t *testing.T) {
 	dir := t.TempDir()
@@ -36,7 +36,7 @@ func TestReplaceCanBeRepeated(t *testing.T) {
 	}
 }
 
-// TestRenameRefusesATakenName checks that Rename and its fallback replace neither a file, nor a
+// TestRenameRefusesATakenName checks that DurableRenameNoReplace and its fallback replace neither a file, nor a
 // dangling link, nor an empty directory.
 func TestRenameRefusesATakenName(t *testing.T) {
 	for name, rename := range map[string]func(from, to string) error{"Rename": Rename, "fallback": renameIfAbsent} {

@@ -10,8 +10,8 @@ import (
 // ErrReserve means that writing more would take the free space that running guests need.
 var ErrReserve = errors.New("not enough free space")
 
-// CheckReserve fails if writing the given number of bytes at path would leave less than the reserve
-// free. The reserve is 2 GiB or 2% of the file system, whichever is smaller.
+// CheckReserve fails if writing the given number of bytes at path would use the free space that is
+// reserved for running guests. The reserve is 2 GiB or 2% of the file system, whichever is smaller.
 func CheckReserve(path string, bytes int64) error {
 	free, total, err := Space(path)
 	if reserve := min(total/50, 2<<30); err == nil && free-bytes < reserve {
@@ -20,11 +20,12 @@ func CheckReserve(path string, bytes int64) error {
 	return err
 }
 
-// reservePollInterval is short enough that a fast disk uses up only a small part of the reserve
-// between two checks.
+// reservePollInterval is the time between two checks of the free space. It is short enough that a
+// fast disk uses up only a small part of the guests' reserve in between.
 const reservePollInterval = 10 * time.Millisecond
 
-// WithReserve runs write, and cancels it when the free space at path falls below the reserve.
+// WithReserve runs write, and cancels it when the free space at path falls below what is reserved
+// for running guests.
 func WithReserve(ctx context.Context, path string, write func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})

@@ -81,7 +81,7 @@ type Source struct {
 	// Backing is the backing image, or nil.
 	Backing *Source
 
-	window window // the part of the disk that qemu-img sees
+	window window // the byte range of the disk that qemu-img sees
 }
 
 // Files returns the paths of all files that a copy reads, the image itself first.
@@ -101,7 +101,7 @@ func (s Source) Files() (paths []string) {
 	return paths
 }
 
-// graph is the block graph of a Source for one qemu-img run: a json: filename and the open files
+// graph is the block graph of a SourceImage for one qemu-img run: a json: filename and the open files
 // that the process inherits.
 type graph struct {
 	name  string
@@ -174,8 +174,9 @@ func (g *graph) options(s Source) (map[string]any, error) {
 // Each inherited file takes two.
 const maxInherited = 100
 
-// descriptor generates a VMDK descriptor in a memfd. All descriptors get the same CID, because QEMU
-// requires an overlay's parent CID to match; Resolve has already compared the real CIDs.
+// descriptor generates a VMDK descriptor in a memfd. All descriptors get the same content ID (CID),
+// because QEMU requires an overlay's parent CID to match its base. ResolveSource has already
+// compared the real CIDs.
 func (g *graph) descriptor(extents []Extent) (*os.File, error) {
 	text := []byte("# Disk DescriptorFile\nversion=1\nCID=1\nparentCID=1\ncreateType=\"twoGbMaxExtentSparse\"\n")
 	for _, e := range extents {

@@ -36,8 +36,8 @@ func Preallocate(path string, from, to int64) error {
 }
 
 // CheckMaxFileSize returns ErrTooLarge if the file system of path cannot hold a file of size bytes,
-// regardless of free space. It returns nil if the file system cannot be tested with an O_TMPFILE
-// file, which leaves no trace.
+// regardless of free space. It tests that with an O_TMPFILE file, which leaves no trace, and
+// returns nil if it cannot create one.
 func CheckMaxFileSize(path string, size int64) error {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {

@@ -45,8 +45,9 @@ type allocationTable struct {
 	next func() (used bool, err error)
 }
 
-// windows returns ranges that together hold all the data of the image, and their total length. For
-// an image that it cannot parse it returns the whole disk, leaving qemu-img to report any error.
+// windows returns the byte ranges of the disk that together hold all of the image's data, and their
+// total length. For an image that it cannot parse it returns the whole disk, leaving qemu-img to
+// report any error.
 func (s Source) windows(ctx context.Context) (found []window, total int64) {
 	open := map[string]func(*io.SectionReader) (allocationTable, bool){"vmdk": grainDirectory, "vhdx": blockAllocationTable}[s.Format]
 	if open == nil || s.Backing != nil || len(s.Extents) > 0 {
@@ -176,7 +177,7 @@ func blockAllocationTable(r *io.SectionReader) (table allocationTable, ok bool) 
 		}
 		index++
 		_, err := io.ReadFull(entries, entry)
-		const unmapped = 3 // states up to this one read as zeros
+		const unmapped = 3 // block states up to this value read as zeros
 		return entry[0]&7 > unmapped, err
 	}}, true
 }

@@ -17,7 +17,7 @@ var codePageNames = map[string]string{
 	"cp932": "shift_jis", "cp936": "gbk", "cp949": "euc-kr", "cp950": "big5",
 }
 
-// FromCodePage converts text in the named code page to UTF-8. An empty name means Windows-1252.
+// FromCodePage converts text in the given code page to UTF-8. An empty codePage means Windows-1252.
 // Text that is already UTF-8 is returned unchanged, because editors convert a file without updating
 // its declaration.
 func FromCodePage(name string, data []byte) ([]byte, error) {

@@ -35,7 +35,7 @@ type Hints struct {
 	Synonyms    map[string]string // top-level field names of other tools, mapped to ours
 }
 
-// builtinExpected is Hints.Expected for the built-in types.
+// builtinExpected is ErrorHints.Expected for the built-in types.
 var builtinExpected = map[string]string{
 	"int": "a whole number", "float64": "a number", "bool": "true or false", "string": "text", "[]string": "a list of strings",
 	"map[string]string": "a mapping (name: value)",
@@ -49,7 +49,7 @@ func Decode(data []byte, into any, hints Hints) error {
 	err := decodeDocument(NormalizeText(data), into, hints)
 	if problems, ok := errors.AsType[Problems](err); ok {
 		secrets := redact.FindSecrets(string(NormalizeText(data)))
-		for i, problem := range problems { // problems quote the file
+		for i, problem := range problems { // the problems quote the file, which may hold secrets
 			problems[i] = redact.Text(redact.Values(problem, secrets))
 		}
 		return problems.shortened()
@@ -57,7 +57,7 @@ func Decode(data []byte, into any, hints Hints) error {
 	return err
 }
 
-// decodeMu serializes Decode, so that the memory use of concurrent requests does not add up.
+// decodeMu serializes DecodeYAML, so that the memory use of concurrent requests does not add up.
 var decodeMu sync.Mutex
 
 func decodeDocument(data []byte, into any, hints Hints) error {

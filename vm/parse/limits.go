@@ -25,7 +25,7 @@ const (
 	maxProblemLength = 400 // bytes
 )
 
-// Unmarshal is yaml.Unmarshal for untrusted input: it applies the same limits as Decode.
+// Unmarshal is yaml.Unmarshal for untrusted input: it applies the same limits as DecodeYAML.
 func Unmarshal(data []byte, into any) error {
 	if err := CheckDocumentSize(data); err != nil {
 		return err
@@ -134,7 +134,7 @@ func (p Problems) shortened() Problems {
 	return short
 }
 
-// Shorten removes the middle of a message that is longer than limit bytes. It keeps both ends,
+// Shorten removes the middle of a message that is longer than maxBytes. It keeps both ends,
 // because a message names its subject first and its reason last.
 func Shorten(message string, limit int) string {
 	const gap = " [...] "

@@ -24,7 +24,7 @@ func ReadFile(path string) ([]byte, error) {
 	return ReadAll(file, path)
 }
 
-// ReadAll is like ReadFile for an open reader. name is used in error messages.
+// ReadAll is like ReadFile for an open reader. displayName is used in error messages.
 func ReadAll(in io.Reader, name string) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(in, MaxFileSize+1))
 	if err != nil {

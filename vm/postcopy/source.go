@@ -33,8 +33,8 @@ func newSource(conn io.ReadWriteCloser, ramBlock string, size int64) *Source {
 	return &Source{conn: conn, in: bufio.NewReaderSize(conn, 64<<10), ramBlock: ramBlock, size: size, sent: make([]uint64, (size/PageSize+63)/64)}
 }
 
-// Start sends the device state and the other RAM blocks to a QEMU that waits for an incoming
-// migration. QEMU then requests pages of the guest's RAM on demand.
+// Start sends the device state and the RAM blocks other than the guest's RAM to a QEMU that waits
+// for an incoming migration. QEMU then requests pages of the guest's RAM on demand.
 func Start(conn io.ReadWriteCloser, state []byte, ramBlock string, size int64, others []RAMBlock) (*Source, error) {
 	preamble, err := buildPreamble(state, ramBlock, others)
 	if err != nil {

@@ -50,7 +50,8 @@ func (r *reader) skipTo(id int64) error {
 		if err != nil {
 			return err
 		}
-		// This sync's delimiter may have truncated the reply to an earlier sync.
+		// Two delimiters can follow each other, if this sync has cut off the reply to an earlier
+		// sync.
 		next, err := r.in.Peek(1)
 		if err != nil {
 			return err
@@ -58,7 +59,8 @@ func (r *reader) skipTo(id int64) error {
 		if next[0] == syncByte {
 			continue
 		}
-		// Parsing a candidate reply costs more than skipping, so charge it a full line.
+		// Parsing a candidate reply costs more than skipping bytes, so it counts as a full line
+		// towards maxSkipped.
 		skipped += maxLine
 		line, err := r.line()
 		if errors.Is(err, errProtocol) {

@@ -8,8 +8,9 @@ import (
 // freezeTimeout is how long the guest may take to flush its file systems.
 const freezeTimeout = 15 * time.Second
 
-// Freeze flushes and freezes the guest's file systems and returns their number. Until Thaw, the
-// agent rejects most other commands. The file systems may be frozen even after an error.
+// Freeze flushes and freezes the guest's file systems and returns their number. Until they are
+// thawed, the agent rejects most other commands. The file systems may be frozen even after an
+// error.
 func (c *Client) Freeze(ctx context.Context) (count int, err error) {
 	err = c.executeWithTimeout(ctx, freezeTimeout, "guest-fsfreeze-freeze", nil, &count)
 	return count, err

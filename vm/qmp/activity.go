@@ -13,8 +13,8 @@ type Activity struct {
 	DiskOps uint64
 }
 
-// QueryActivity returns a guest's activity. port is the ID of the chardev behind the virtio-serial
-// port to check.
+// QueryActivity returns a guest's activity. portChardev is the ID of the chardev behind the
+// virtio-serial port to check.
 func QueryActivity(ctx context.Context, c Executor, port string) (s Activity, err error) {
 	var ports []struct {
 		Label string `json:"label"`

@@ -173,9 +173,10 @@ func encode(id string, req commandRequest) ([]byte, error) {
 		ID string `json:"id"`
 	}{goqemu.Command{Execute: req.command, Args: req.args}, id})
 	if req.file != nil {
-		// No byte may follow a command that passes a file. QEMU starts the command at its closing
-		// brace and frees the list of received files, while its monitor thread walks that list without
-		// a lock for every byte that it reads (tcp_chr_recv). A newline can crash QEMU.
+		// Send no newline after a command that passes a file, because any further byte can crash
+		// QEMU. QEMU starts the command at its closing brace and frees the list of received files.
+		// Meanwhile its monitor thread walks that list without a lock for every byte that it reads
+		// (tcp_chr_recv).
 		return body, err
 	}
 	return append(body, '\n'), err

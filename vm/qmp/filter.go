@@ -48,7 +48,7 @@ func (f NetFilter) Listen(ctx context.Context, c Executor) error {
 func (f NetFilter) redirectorIDs() (divert, inject string) { return f.Name + "-give", f.Name + "-take" }
 
 // Add starts filtering. While nothing is connected to the filter's sockets, the NIC's frames are
-// dropped. Call Add again after reconnecting.
+// dropped. Call it again after reconnecting.
 func (f NetFilter) Add(ctx context.Context, c Executor) error {
 	existing, err := qomList(ctx, c, "/objects")
 	if err != nil {
@@ -56,8 +56,9 @@ func (f NetFilter) Add(ctx context.Context, c Executor) error {
 	}
 	out, in := f.chardevIDs()
 	divert, inject := f.redirectorIDs()
-	// The injecting redirector ignores a second connection, so it is recreated. A NIC's frames
-	// traverse the filter list from the tail, so they cannot bypass the diverting redirector.
+	// The redirector that injects released frames ignores a second connection, so it is recreated.
+	// No frame escapes meanwhile: a NIC's frames traverse the filter list from the tail, so they
+	// cannot bypass the redirector that diverts them.
 	if existing[inject] {
 		if err := c.Execute(ctx, "object-del", map[string]any{"id": inject}, nil); err != nil {
 			return err

@@ -21,8 +21,8 @@ const (
 )
 
 // LoadDeviceState loads a saved device state into a QEMU that was started with the same options
-// plus "-incoming defer -S". It returns once the guest can be resumed with Cont. All of blob is
-// read before any command is sent.
+// plus "-incoming defer -S". It returns once the guest can be resumed with Cont. All of deviceState
+// is read before any command is sent.
 //
 // A QEMU that fails to load the state is unusable. QEMU 7.2 exits (ErrClosed), and newer versions
 // may stay in the "inmigrate" state.
@@ -53,8 +53,8 @@ func LoadDeviceState(ctx context.Context, c FileExecutor, blob io.Reader) error 
 	err = load(ctx, c, r)
 	_, _ = r.Close(), w.Close()
 	if writeErr := <-written; err == nil && writeErr != nil {
-		// QEMU stops reading at the end of the state, so a write error means that blob had trailing
-		// bytes.
+		// QEMU stops reading at the end of the state, so a write error means that the input had
+		// trailing bytes.
 		err = fmt.Errorf("qmp: QEMU did not take the whole device state: %w", writeErr)
 	}
 	return err

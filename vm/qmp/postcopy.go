@@ -22,8 +22,8 @@ func EnablePostcopy(ctx context.Context, c Executor) error {
 	}{[]capability{{"postcopy-ram", true}}}, nil)
 }
 
-// StartIncoming starts an incoming migration from the connected socket. It also passes the socket's
-// other end to QEMU under the name otherName, so that the connection survives if the calling
+// StartIncoming starts an incoming migration from qemuEnd, one end of a socket pair. QEMU also
+// keeps sourceEnd open under the name sourceFDName, so that the connection survives if the calling
 // process dies.
 func StartIncoming(ctx context.Context, c FileExecutor, socket, other *os.File, otherName string) error {
 	type named struct {

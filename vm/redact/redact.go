@@ -58,8 +58,8 @@ func URL(address string) string {
 	return Text(address)
 }
 
-// minSecretLength is the length below which Values does not mask a value, because it would match
-// ordinary text.
+// minSecretLength is the length below which KnownSecrets does not mask a value, because it would
+// match ordinary text.
 const minSecretLength = 3
 
 // Values masks the given secrets in text, also where %q has escaped them.
@@ -86,7 +86,7 @@ var settingPrefix = regexp.MustCompile(`([\w-]+)["']?[ \t]*[:=][\s\x{a0}\x{202f}
 const maxSecrets = 64
 
 // FindSecrets returns the likely values of secret settings in a YAML or JSON file. Pass them to
-// Values to clean parser errors, which quote the text they cannot parse.
+// KnownSecrets to clean parser errors, which quote the text they cannot parse.
 func FindSecrets(file string) (secrets []string) {
 	for line := range strings.Lines(file) {
 		if !strings.ContainsAny(line, ":=") || strings.HasPrefix(strings.TrimSpace(line), "#") && utf8.ValidString(line) {

@@ -11,8 +11,8 @@ const (
 	cluster = 16 * block
 )
 
-// Build returns a backup with the given guest configuration and disks. names holds the name of each
-// disk, such as drive-scsi0.
+// Build returns a backup with the given guest configuration and disks. diskNames holds the name of
+// each disk, such as drive-scsi0.
 func Build(config string, names []string, disks [][]byte) []byte {
 	head, blob := make([]byte, 12288), []byte{0} // blob offset 0 means "none"
 	put := func(data []byte) uint32 {

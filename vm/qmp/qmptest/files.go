@@ -10,7 +10,7 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// This file implements Machine's descriptor and device state commands, with the behavior of QEMU
+// This file implements FakeMachine's descriptor and device state commands, with the behavior of QEMU
 // 7.2.
 
 func (m *Machine) addFD(call *Call) (any, error) {

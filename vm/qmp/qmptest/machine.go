@@ -44,7 +44,7 @@ func FakeDeviceState(size int) []byte {
 	return state
 }
 
-// StartMachine returns a listening Machine in the given run state: "prelaunch", or "inmigrate" to
+// StartMachine returns a listening FakeMachine in the given run state: "prelaunch", or "inmigrate" to
 // wait for a device state.
 func StartMachine(t testing.TB, state string) *Machine {
 	t.Helper()

@@ -177,7 +177,7 @@ func (s *Server) Hangup() {
 }
 
 // Kill stops the server and leaves the socket file behind, as SIGKILL does for QEMU. It waits for
-// handlers, so a handler must use Call.Kill instead.
+// handlers, so a handler must use Call.KillServer instead.
 func (s *Server) Kill() {
 	s.kill()
 	s.running.Wait()
