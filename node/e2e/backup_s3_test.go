@@ -40,7 +40,8 @@ func writeSparseImage(t *testing.T, size, used int64) string {
 	return path
 }
 
-// addS3Target starts an S3 server on the switch and adds it as the backup target "cloud".
+// addS3Target starts an S3 server on the lab's network switch and adds it as the backup target
+// "cloud".
 func (b *testbed) addS3Target() {
 	b.t.Helper()
 	dir, clients := b.t.TempDir(), b.SwitchNS()
@@ -78,10 +79,10 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 		out, err := b.A.CLI(t.Context(), args...)
 		b.must(err)
 		commandTime := time.Since(began)
-		stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
+		runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
 		b.must(err)
-		t.Logf("%v to the end of the command, %v to the first word: %s", commandTime.Round(time.Millisecond), stint.First.Sub(began).Round(time.Millisecond), out)
-		return stint, stint.First.Sub(began)
+		t.Logf("%v to the end of the command, %v to the first word: %s", commandTime.Round(time.Millisecond), runPeriod.First.Sub(began).Round(time.Millisecond), out)
+		return runPeriod, runPeriod.First.Sub(began)
 	}
 	remove := func() {
 		b.t.Helper()
@@ -98,9 +99,9 @@ func TestInstantRestoreFromABucket(t *testing.T) {
 	}
 	remove()
 	began := time.Now()
-	stint, _ := timeStart("backup", "restore", lab.GuestName, "--instant")
-	if stint.Token != b.initial.Token || stint.From < at || stint.From > at+5 {
-		t.Errorf("it went on with %+v; the backup has counter %d", stint, at)
+	runPeriod, _ := timeStart("backup", "restore", lab.GuestName, "--instant")
+	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
+		t.Errorf("it went on with %+v; the backup has counter %d", runPeriod, at)
 	}
 	v, err := b.A.WaitState(t.Context(), 5*time.Minute, func(v api.VM) error {
 		if v.Filling != nil {

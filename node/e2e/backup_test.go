@@ -53,18 +53,18 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	out, err = b.B.CLI(t.Context(), "backup", "restore", lab.GuestName)
 	b.must(err)
 	t.Logf("restored within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
-	if stint.Token != b.initial.Token || stint.From < at || stint.From > at+5 {
-		t.Errorf("the guest went on with %+v; the backup has counter %d", stint, at)
+	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
+		t.Errorf("the guest went on with %+v; the backup has counter %d", runPeriod, at)
 	}
 	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)
 	t.Logf("the guest's disks: %s", found)
 }
 
-// runBackup backs up the guest, and returns the backup and a lower bound for the guest's counter in
-// it.
+// runBackup backs up the guest. It returns the backup and a lower bound for the step counter that
+// the guest's workload has in that backup.
 func (b *testbed) runBackup(on *lab.Host, args ...string) (backup api.Backup, counter uint64) {
 	b.t.Helper()
 	began := time.Now()

@@ -10,8 +10,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestBalanceWithOldPeer checks that no guest is rebalanced while the peer runs the first release,
-// and that the peer has the balancing settings and pins after its upgrade.
+// TestBalanceWithOldPeer checks that no guest is rebalanced while the peer runs vmctl's first
+// release. After its upgrade, the peer must know the balancing settings and which guests are pinned
+// to a node.
 func TestBalanceWithOldPeer(t *testing.T) {
 	root, _ := filepath.Abs("../..")
 	old, err := lab.FirstRelease.Binary(t.Context(), root)

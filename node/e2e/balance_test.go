@@ -73,7 +73,7 @@ func TestBalance(t *testing.T) {
 	}
 
 	allowed := time.Now()
-	b.cli(b.B, "balance --auto on") // the setting must reach a, which does the migration
+	b.cli(b.B, "balance --auto on") // set on host b; host a migrates the guest, so it must receive the setting
 	_, err := b.recorder.WaitForStint(ctx, b.B.Name, allowed, 2*time.Minute)
 	b.must(err)
 	b.expectResumed(b.B, allowed)

@@ -22,11 +22,13 @@ var bufferingFaultsRandom = seedtest.New()
 
 var bufferingFaultCount = flag.Int("held.faults", 3, "take a guest whose output is held over so many times while clients talk with it")
 
-// TestHeldAmidFaults checks output buffering under faults. Clients use persistent connections while
-// the owner loses power, link or agent at random times, and the agent is stopped in the middle of
-// forwarding frames. No response may be rolled back and no connection may break. As a control, the
-// test first shows that the same clients soon see such a failure with checkpoints alone. TCP hides
-// duplicated and reordered frames, so the guest's numbered records are checked for those.
+// TestHeldAmidFaults checks output buffering under faults, with clients on persistent TCP
+// connections. At random times the owner loses its power, link or agent, or its agent is suspended
+// while it forwards frames. No response may be rolled back and no connection may break.
+//
+// As a control, the test first shows that the same clients soon see such a failure without output
+// buffering. TCP hides duplicated and reordered frames, so the test looks for those in the guest's
+// numbered UDP status records.
 func TestHeldAmidFaults(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.onReset("vm", "set", lab.GuestName, "--protection", "resume")
@@ -50,15 +52,15 @@ func TestHeldAmidFaults(t *testing.T) {
 	clients = b.startTraffic()
 	for n := range *bufferingFaultCount {
 		fault := hostFaults[n%len(hostFaults)]
-		for range bufferingFaultsRandom.IntN(6) { // often in mid-frame, since one client downloads continuously
+		for range bufferingFaultsRandom.IntN(6) { // suspend the agent, often in mid-frame: one client downloads continuously
 			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(300 * time.Millisecond))))
 			b.must(b.A.Signal(syscall.SIGSTOP))
 			time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(80 * time.Millisecond))))
 			b.must(b.A.Signal(syscall.SIGCONT))
 		}
-		last, stint := b.failOverWith(fault)
-		t.Logf("%d, %s: heard until counter %d, goes on at %d", n+1, fault.name, last, stint.From)
-		if stint.From <= last {
+		last, runPeriod := b.failOverWith(fault)
+		t.Logf("%d, %s: heard until counter %d, goes on at %d", n+1, fault.name, last, runPeriod.From)
+		if runPeriod.From <= last {
 			t.Errorf("what it has sent is taken back")
 		}
 		if err := clients.waitForError(0); err != nil {
@@ -83,20 +85,20 @@ var hostFaults = []hostFault{
 	{"agent stopped", func(b *testbed) error { return b.A.Signal(syscall.SIGSTOP) }, func(b *testbed) error { return b.A.Signal(syscall.SIGCONT) }},
 }
 
-// failOverWith injects a fault, waits for the failover and repairs the fault. last is the last
-// counter received from the old owner.
-func (b *testbed) failOverWith(fault hostFault) (last uint64, stint lab.Stint) {
+// failOverWith injects a fault, waits for the failover and repairs the fault. last is the last step
+// counter that the guest reported from the old owner.
+func (b *testbed) failOverWith(fault hostFault) (last uint64, runPeriod lab.Stint) {
 	b.t.Helper()
 	time.Sleep(time.Duration(bufferingFaultsRandom.Int64N(int64(time.Second))))
 	injected := time.Now()
 	b.must(fault.inject(b))
-	stint = b.expectResumed(b.B, injected)
-	stints := b.recorder.Stints()
-	last = stints[len(stints)-2].To
+	runPeriod = b.expectResumed(b.B, injected)
+	runPeriods := b.recorder.Stints()
+	last = runPeriods[len(runPeriods)-2].To
 	b.must(fault.repair(b))
 	b.swap()
 	b.waitSynced(b.A)
-	return last, stint
+	return last, runPeriod
 }
 
 // trafficClients send requests to the guest continuously until they see an error.

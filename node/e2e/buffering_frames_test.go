@@ -69,7 +69,7 @@ func TestBufferedFrames(t *testing.T) {
 	})
 
 	announceCount := make(chan int, 1)
-	go func() { // the standby's NIC already exists on b
+	go func() { // count RARP announcements on host b, where the standby's NIC already exists
 		announced := 0
 		defer func() { announceCount <- announced }()
 		capture, err := lab.CaptureFrames(t.Context(), b.B, "br1")

@@ -22,7 +22,8 @@ func TestOutputBufferFull(t *testing.T) {
 	b.waitForBuffering()
 	filler, c := b.dialGuest(), b.dialGuest()
 	b.must(b.Partition(t.Context(), b.A, b.B))
-	// Request 39 MB of raw frames, because TCP output alone would stop at its window.
+	// Fill the output buffer with 39 MB of raw Ethernet frames. TCP output could not fill it,
+	// because the guest would stop sending at the TCP window.
 	_, err := io.WriteString(filler.conn, strings.Repeat("GET /frames?card=eth0&kind=jumbo HTTP/1.1\r\nHost: guest\r\n\r\n", 22))
 	b.must(err)
 	b.must(lab.Eventually(t.Context(), time.Minute, func() error {

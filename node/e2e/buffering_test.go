@@ -35,12 +35,12 @@ func TestOutputBuffering(t *testing.T) {
 		})
 		b.must(err)
 		cut := b.powerCut(b.A)
-		stint := b.expectResumed(b.B, cut)
-		stints := b.recorder.Stints()
-		last := stints[len(stints)-2].To
-		t.Logf("%s: %+v; heard until counter %d, goes on at %d", level, v.Protection.Output, last, stint.From)
-		if buffered := stint.From > last; buffered != (level == "ft") {
-			t.Errorf("%s: the guest goes on at %d, and %d was heard", level, stint.From, last)
+		runPeriod := b.expectResumed(b.B, cut)
+		runPeriods := b.recorder.Stints()
+		last := runPeriods[len(runPeriods)-2].To
+		t.Logf("%s: %+v; heard until counter %d, goes on at %d", level, v.Protection.Output, last, runPeriod.From)
+		if buffered := runPeriod.From > last; buffered != (level == "ft") {
+			t.Errorf("%s: the guest goes on at %d, and %d was heard", level, runPeriod.From, last)
 		}
 		b.must(b.A.PowerOn(t.Context()))
 		b.swap()

@@ -1,7 +1,7 @@
 package e2e
 
-// cliLab is a bareLab with helpers that run vmctl on the current host and use a guest's serial
-// console. uuid selects the guest for the serial helpers.
+// cliLab extends bareLab, a lab without the test guest, with helpers that run vmctl on bareLab.host
+// and use a guest's serial console. uuid selects the guest for the serial helpers.
 type cliLab struct {
 	*bareLab
 	uuid string

@@ -120,7 +120,7 @@ func TestClock(t *testing.T) {
 	b.must(err)
 	t.Logf("guest agent: %+v, clock %v s behind", v.GuestAgent, *v.GuestAgent.ClockBehindSeconds)
 
-	// Fail back to a while the guest runs. The clock must be correct soon afterwards.
+	// Fail the running guest back to host a. The guest's clock must be correct soon afterwards.
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	cut := time.Now()

@@ -90,8 +90,8 @@ func TestMemoryLimit(t *testing.T) {
 }
 
 // TestBackingFileAccess checks that a user-supplied disk can use its backing file, even when
-// hot-plugged. A qcow2 header that a compromised QEMU could have written must not lead the agent,
-// which runs as root, to another guest's disk.
+// hot-plugged. It also forges a qcow2 header, as a compromised QEMU could, to name another guest's
+// disk as the backing file. The agent runs as root and must refuse to follow that reference.
 func TestBackingFileAccess(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
 	s.must(s.host.PowerOn(t.Context()))

@@ -11,7 +11,7 @@ import (
 )
 
 // TestConnectionsAfterAPowerCut cuts the owner's power while clients send requests continuously.
-// Unless the last checkpoint was taken at the very end, the clients have seen output that the
+// Unless the last checkpoint was taken just before the cut, the clients have seen output that the
 // resumed guest has forgotten. Their connections must then be reset rather than hang. Idle
 // connections must survive.
 func TestConnectionsAfterAPowerCut(t *testing.T) {
@@ -37,9 +37,9 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 	}
 	time.Sleep(time.Second)
 	cut := b.powerCut(b.A)
-	stint := b.expectResumed(b.B, cut)
+	runPeriod := b.expectResumed(b.B, cut)
 	const timeout = 2 * time.Second
-	time.Sleep(time.Until(stint.First.Add(timeout)))
+	time.Sleep(time.Until(runPeriod.First.Add(timeout)))
 	last := time.Now()
 	for _, c := range busy {
 		_ = c.conn.SetDeadline(last)
@@ -50,7 +50,7 @@ func TestConnectionsAfterAPowerCut(t *testing.T) {
 		switch {
 		case !resetAt[i].IsZero():
 			resets++
-			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", resetAt[i].Sub(cut).Seconds(), stint.First.Sub(cut).Seconds())
+			t.Logf("reset %.2f s after the power cut; the guest was seen again after %.2f s", resetAt[i].Sub(cut).Seconds(), runPeriod.First.Sub(cut).Seconds())
 		case last.Sub(answered[i]) > timeout/2:
 			t.Errorf("a client waits in vain since %v", last.Sub(answered[i]))
 		}

@@ -33,8 +33,8 @@ const ovfTemplate = `<?xml version="1.0"?>
 </Envelope>
 `
 
-// bareLab is a lab without the test guest, plus a directory with a bootable disk image. Commands
-// run on host.
+// bareLab is a lab without the test guest, plus a directory with a bootable disk image. The field
+// host selects where its vmctl commands run.
 type bareLab struct {
 	t    *testing.T
 	lab  *lab.Lab

@@ -22,11 +22,12 @@ func TestCrashResumes(t *testing.T) {
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
 	b.expectResumed(b.B, killed)
 	b.recovered = time.Now()
-	stints := b.recorder.Stints()
-	downtime := stints[len(stints)-1].First.Sub(stints[len(stints)-2].Last)
+	runPeriods := b.recorder.Stints()
+	downtime := runPeriods[len(runPeriods)-1].First.Sub(runPeriods[len(runPeriods)-2].Last)
 	t.Logf("silent for %v", downtime.Round(time.Millisecond))
-	// The downtime depends on the load of the machine. vmctl only promises that the owner gives up
-	// the guest, so that the peer does not wait for the lease to expire.
+	// The test does not check the downtime, which depends on the load of the machine. vmctl only
+	// promises that the owner transfers ownership, so that the peer does not wait for the lease to
+	// expire.
 	switchover := false
 	b.must(b.B.API().Events(t.Context(), api.EventFilter{Since: killed}, func(e api.Event) error {
 		switchover = switchover || e.Kind == "recovery-starts" && strings.Contains(e.Message, "it was switched over")
@@ -47,10 +48,10 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 	last, _, _ := b.recorder.Last()
 	crashed := time.Now()
 	b.must(b.PanicGuest(b.t.Context()))
-	stint, err := b.recorder.WaitForStint(b.t.Context(), on.Name, crashed, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(b.t.Context(), on.Name, crashed, time.Minute)
 	b.must(err)
-	if stint.Token == last.Token {
-		b.t.Errorf("it went on with %+v, and was to boot", stint)
+	if runPeriod.Token == last.Token {
+		b.t.Errorf("it went on with %+v, and was to boot", runPeriod)
 	}
 	b.expectWhyContains(on, "guest-panicked", "it was rolled back", "has crashed again")
 }
@@ -64,7 +65,7 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	taken, counter := b.takeSnapshot(b.A, "good")
-	b.waitForSteps(60) // liveness is polled every 2 s and dated to the previous poll
+	b.waitForSteps(60) // the snapshot must clearly predate the hang, which vmctl dates by polls 2 s apart
 	b.recorder.AllowRewind()
 	hung := time.Now()
 	b.must(b.PanicGuest(t.Context()))
@@ -76,11 +77,11 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	}))
 	_, err = b.A.CLI(t.Context(), "snapshot", "create", lab.GuestName, "hung")
 	b.must(err)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, hung.Add(2*time.Second), time.Minute)
 	b.must(err)
-	t.Logf("back after %v", stint.First.Sub(hung).Round(time.Millisecond))
-	if stint.Token != b.initial.Token || stint.From < counter || stint.From > counter+5 {
-		t.Errorf("it went on with %+v, snapshot %s has counter %d", stint, taken.Name, counter)
+	t.Logf("back after %v", runPeriod.First.Sub(hung).Round(time.Millisecond))
+	if runPeriod.Token != b.initial.Token || runPeriod.From < counter || runPeriod.From > counter+5 {
+		t.Errorf("it went on with %+v, snapshot %s has counter %d", runPeriod, taken.Name, counter)
 	}
 	b.expectWhyContains(b.A, "has hung", "resumes from its last snapshot")
 	list, err := b.A.API().Snapshots(t.Context(), lab.GuestName)
@@ -90,9 +91,9 @@ func TestCrashRestoresSnapshot(t *testing.T) {
 	}
 	again := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	stint, err = b.recorder.WaitForStint(t.Context(), b.A.Name, again, time.Minute)
+	runPeriod, err = b.recorder.WaitForStint(t.Context(), b.A.Name, again, time.Minute)
 	b.must(err)
-	if stint.Token == b.initial.Token {
-		t.Errorf("it crashed again, and went on with %+v", stint)
+	if runPeriod.Token == b.initial.Token {
+		t.Errorf("it crashed again, and went on with %+v", runPeriod)
 	}
 }

@@ -39,7 +39,8 @@ func testTrackerLifecycle(t *testing.T, setting, method string) {
 	b.restartAgent(b.A)
 	b.expectTracking(b.A, method)
 
-	// The guard freezes the guest while no agent handles its write faults.
+	// Suspend both agents, so that the lease expires. The guard must freeze the guest even though
+	// no agent handles the guest's write-protection faults.
 	pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
 	b.must(errors.Join(b.B.Signal(syscall.SIGSTOP), b.A.Signal(syscall.SIGSTOP)))
 	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
@@ -139,9 +140,9 @@ func (b *testbed) hasMapping(content []byte) bool {
 	return false
 }
 
-// TestGuestOutrunsLink checks a guest that dirties more memory than the buffer holds, faster than
-// the link can carry it. The guest must keep running and getting checkpoints, and status must
-// explain why they are late.
+// TestGuestOutrunsLink runs a guest that dirties more memory than the checkpoint's page buffer
+// holds, faster than the replication link can carry it. The guest must keep running and getting
+// checkpoints, and `vmctl status` must explain why the checkpoints are late.
 func TestGuestOutrunsLink(t *testing.T) {
 	text := lab.KernelCmdline() + " GOGC=25 guest.memory=96M guest.dirty=24M"
 	b := disposableTestbed(t, &labKind{prepare: prepareNothing, flags: []string{"--protection", "resume", "--memory", "256M", "--append", text}})
@@ -170,8 +171,8 @@ func TestGuestOutrunsLink(t *testing.T) {
 	b.expectResumed(b.B, b.powerCut(b.A))
 }
 
-// TestMissedPage writes directly to the guest's RAM file, which no tracker sees. The agent must
-// raise an alarm and fall back to hashing until the guest migrates.
+// TestMissedPage writes directly to the guest's RAM file, which bypasses dirty-page tracking. The
+// agent must raise an alarm, and must find changed pages by hashing until the guest migrates.
 func TestMissedPage(t *testing.T) {
 	b := trackingTestbed(t, "auto")
 	b.expectTracking(b.A, "uffd")

@@ -11,8 +11,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// expectTracking checks that dirty pages are tracked by the given method, and that neither the
-// audit of all guest memory nor a comparison with the replica finds a wrong page.
+// expectTracking checks that dirty pages are tracked by the given method and that no write was
+// missed. Neither the agent's audit of all guest memory nor a comparison with the replica may find
+// a wrong page.
 func (b *testbed) expectTracking(on *lab.Host, method string) {
 	b.t.Helper()
 	b.waitSynced(on)

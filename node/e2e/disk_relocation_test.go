@@ -114,7 +114,7 @@ func TestDiskRelocation(t *testing.T) {
 		t.Errorf("the guest was not protected all the time: %s", notifications)
 	}
 	b.verifyReplica(b.A)
-	b.killAgent(b.A) // the next agent finds block nodes other than those it would create
+	b.killAgent(b.A) // the next agent must adopt the QEMU block nodes that the relocation created
 	b.must(b.A.StartAgent(t.Context()))
 	b.verifyReplica(b.A)
 	if now := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); now != pid {

@@ -64,8 +64,8 @@ func (b *testbed) waitForSoleOwner(s stoppedGuest) (owner *lab.Host) {
 	return owner
 }
 
-// soleOwner returns the owner of a stopped guest. It fails unless exactly one host claims the guest
-// and no processes or files of a migration remain.
+// soleOwner returns the owner of a stopped guest. It fails unless exactly one host reports itself
+// as the owner and no processes or files of a migration remain.
 func (b *testbed) soleOwner(s stoppedGuest) (owner *lab.Host, err error) {
 	for _, h := range []*lab.Host{b.A, b.B} {
 		v, err := h.API().VM(b.t.Context(), s.Name)
@@ -148,8 +148,8 @@ func TestOfflineMigrationFailures(t *testing.T) {
 		{"the other host", true, true, false},
 		{"its host", false, true, false},
 	} {
-		b.must(b.B.LimitBandwidth(t.Context(), 200_000_000))    // 64 MiB take 3 s
-		moved := b.migrateUntil(from, s.Name, "pre-copy", 0.02) // 20 MiB of the 64
+		b.must(b.B.LimitBandwidth(t.Context(), 200_000_000))    // copying the disk's 64 MiB of data takes 3 s
+		moved := b.migrateUntil(from, s.Name, "pre-copy", 0.02) // 2 % of the 1 GiB disk: 20 of its 64 MiB of data
 		h := from
 		if c.other {
 			h = to

@@ -16,7 +16,7 @@ func TestDryRunChecksCompatibility(t *testing.T) {
 	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: []string{"--protection", "none"}})
 	b.must(b.B.SetIncompatibleQEMU(true))
 	for _, incompatible := range []bool{true, false} {
-		if !incompatible { // a changed QEMU binary is checked again
+		if !incompatible { // replacing the peer's QEMU must trigger a new compatibility check
 			b.must(b.B.Install("qemu-system-x86_64", fmt.Sprintf("exec %s \"$@\"\n", b.B.DefaultQEMU())))
 		}
 		for _, mode := range []string{"precopy", "postcopy"} {

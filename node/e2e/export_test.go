@@ -48,7 +48,7 @@ func TestExport(t *testing.T) {
 			t.Log(err)
 		}
 	}
-	if remaining, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(remaining) > 2 { // those of the interrupted exports remain for a day
+	if remaining, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(remaining) > 2 { // the snapshots of the interrupted exports remain for a day
 		t.Errorf("snapshots are left: %+v, %v", remaining, err)
 	}
 
@@ -66,10 +66,10 @@ func TestExport(t *testing.T) {
 	out, err = b.B.CLI(t.Context(), "import", file)
 	b.must(err)
 	t.Logf("imported within %v: %s", time.Since(began).Round(time.Millisecond), out)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, 20*time.Second)
 	b.must(err)
-	if stint.Token != b.initial.Token || stint.From < at || stint.From > at+5 {
-		t.Errorf("the guest went on with %+v; the file has counter %d", stint, at)
+	if runPeriod.Token != b.initial.Token || runPeriod.From < at || runPeriod.From > at+5 {
+		t.Errorf("the guest went on with %+v; the file has counter %d", runPeriod, at)
 	}
 	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
 	b.must(err)

@@ -15,9 +15,10 @@ import (
 
 var interruptedFailoverRandom = seedtest.New()
 
-// TestAgentKilledDuringFailover kills the new owner's agent within milliseconds of the standby
-// being claimed for the new epoch: before the disks are rolled back, before the guest is resumed,
-// or just after. In each case the next agent must complete the failover with the guest's memory.
+// TestAgentKilledDuringFailover kills the new owner's agent within milliseconds after that agent
+// has assigned its standby QEMU to the new epoch. The kill lands before the disks are rolled back,
+// before the guest is resumed, or just after. In each case the restarted agent must complete the
+// failover with the guest's memory.
 func TestAgentKilledDuringFailover(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	owner, other := b.A, b.B
@@ -37,8 +38,9 @@ func TestAgentKilledDuringFailover(t *testing.T) {
 		b.must(other.KillAgent())
 		logged := len(b.logOf(other))
 		b.must(other.StartAgent(t.Context()))
-		// An agent that finds an unfinished failover renews no lease for one window, so a guest
-		// that is already running is frozen near the end of that window.
+		// A restarted agent that finds an unfinished failover renews no lease for one failover
+		// window (the lease duration plus a safety margin). A guest that is already running is
+		// frozen near the end of that time, so wait until the agent holds a lease.
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error {
 			if !bytes.Contains(b.logOf(other)[logged:], []byte("runs with leases")) {
 				return errors.New("the next agent has no lease")
@@ -46,8 +48,8 @@ func TestAgentKilledDuringFailover(t *testing.T) {
 			return nil
 		}))
 		b.waitForRecordAfter(time.Now())
-		stint := b.expectResumed(other, cut)
-		t.Logf("round %d: killed %v after the claim, back %.2f s after the cut; %s%s%s", round, wait, stint.First.Sub(cut).Seconds(),
+		runPeriod := b.expectResumed(other, cut)
+		t.Logf("round %d: killed %v after the claim, back %.2f s after the cut; %s%s%s", round, wait, runPeriod.First.Sub(cut).Seconds(),
 			b.lastEventMessage(other, "guest-resumed"), b.lastEventMessage(other, "guest-adopted"), b.lastEventMessage(other, "process-ended"))
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner

@@ -29,10 +29,10 @@ func TestPowerCutAtRandomMoments(t *testing.T) {
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
 		before, _, _ := b.recorder.Last()
-		stint := b.expectResumed(other, cut)
-		lost := float64(int64(before.Counter)-int64(stint.From)+1) / lab.StepsPerSecond
+		runPeriod := b.expectResumed(other, cut)
+		lost := float64(int64(before.Counter)-int64(runPeriod.From)+1) / lab.StepsPerSecond
 		t.Logf("round %d: cut %v after sync, resumed after %.2f s, %.2f s of work lost, checkpoint %d", round, wait.Round(time.Millisecond),
-			stint.First.Sub(cut).Seconds(), lost, v.Checkpoint.Sequence)
+			runPeriod.First.Sub(cut).Seconds(), lost, v.Checkpoint.Sequence)
 		b.verifyDisksAtRest(owner)
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner
@@ -59,9 +59,9 @@ func TestNetworkRestarted(t *testing.T) {
 	b.expectResumed(b.B, cut)
 }
 
-// TestOwnerAgentDies kills the owner's agent for longer than a lease, so the guard freezes the
-// guest and it fails over to b. The next agent on a must kill the old QEMU and leave only the
-// guard's lock file.
+// TestOwnerAgentDies kills the agent of the owner, host a, for longer than a lease. The guard then
+// freezes the guest, which fails over to host b. The restarted agent on host a must kill the old
+// QEMU and leave only the guard's lock file.
 func TestOwnerAgentDies(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.disableStandby()
@@ -79,8 +79,8 @@ func TestOwnerAgentDies(t *testing.T) {
 	}
 }
 
-// TestGuardStopped stops the guard and isolates the owner. The guard cannot freeze the guest, so
-// the agent, which also holds QEMU's pidfd, must kill QEMU.
+// TestGuardStopped suspends the guard with SIGSTOP and isolates the owner. The guard cannot freeze
+// the guest, so the agent, which also holds QEMU's pidfd, must kill QEMU.
 func TestGuardStopped(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
@@ -120,9 +120,9 @@ func TestIsolationStop(t *testing.T) {
 	}))
 	back := time.Now()
 	b.must(b.A.Plug(t.Context()))
-	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
-	if stint.Token == b.initial.Token {
+	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest was not booted anew")
 	}
 	v := b.waitSynced(b.A)
@@ -133,8 +133,9 @@ func TestIsolationStop(t *testing.T) {
 	b.must(b.W.PowerOn(t.Context()))
 }
 
-// TestGuardStoppedAgentKilled stops the guard, kills the agent, which held the other pidfd of QEMU,
-// and isolates the owner. The next agent must kill QEMU before b may run the guest.
+// TestGuardStoppedAgentKilled suspends the guard with SIGSTOP, kills the agent and isolates the
+// owner. Only those two processes hold a pidfd of QEMU. The restarted agent must kill QEMU before
+// the peer may run the guest.
 func TestGuardStoppedAgentKilled(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))

@@ -26,8 +26,8 @@ func TestAgentKilled(t *testing.T) {
 	if v.Checkpoint.Sequence <= before.Checkpoint.Sequence {
 		t.Errorf("checkpoint %d before the kill, %d after", before.Checkpoint.Sequence, v.Checkpoint.Sequence)
 	}
-	if stints := b.recorder.Stints(); len(stints) != 1 {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -40,9 +40,9 @@ func TestQEMUKilled(t *testing.T) {
 	b.waitUntilStable()
 	killed := time.Now()
 	b.must(lab.SignalProcess(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID), syscall.SIGKILL))
-	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, killed, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, killed, time.Minute)
 	b.must(err)
-	if stint.Token == b.initial.Token {
+	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest was not booted anew")
 	}
 	v := b.waitSynced(b.A)
@@ -52,8 +52,8 @@ func TestQEMUKilled(t *testing.T) {
 	b.expectEvent(b.A, "guest-restart")
 }
 
-// waitUntilStable sleeps until the guest's last recovery is old enough that a QEMU exit no longer
-// counts as a failure of that recovery.
+// waitUntilStable sleeps until the guest has run for 10 s since its last recovery (a failover or
+// restart). vmctl counts an earlier QEMU exit as a failure of that recovery.
 func (b *testbed) waitUntilStable() {
 	const stable = 10 * time.Second
 	time.Sleep(time.Until(b.recovered.Add(stable + time.Second)))
@@ -69,8 +69,8 @@ func TestWitnessLost(t *testing.T) {
 	b.waitSynced(b.A)
 	b.must(b.W.PowerOn(t.Context()))
 	b.waitForAlarm(b.A, "witness-lost", false)
-	if stints := b.recorder.Stints(); len(stints) != 1 || stints[0].Node != b.A.Name {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestCableCut(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.must(b.Partition(t.Context(), b.A, b.B))
 	b.waitForAlarm(b.A, "peer-lost", true)
-	time.Sleep(4 * time.Second) // longer than the lease and the failover window
+	time.Sleep(4 * time.Second) // longer than the peer would wait before a failover
 	v, err := b.A.ShowGuest(t.Context())
 	b.must(err)
 	if v.State != "running" || v.Epoch != b.vm.Epoch {
@@ -95,13 +95,14 @@ func TestCableCut(t *testing.T) {
 	b.waitSynced(b.A)
 	b.waitForNotification(b.A, "peer-lost", "off")
 	b.waitForNotification(b.A, "unprotected", "off")
-	if stints := b.recorder.Stints(); len(stints) != 1 {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 }
 
-// TestOwnerSuspended stops the owner's agent and partitions the nodes. The guard freezes the guest,
-// b takes over, and a must kill its QEMU when the agent continues.
+// TestOwnerSuspended suspends the owner's agent with SIGSTOP and partitions the nodes. The guard
+// freezes the guest and the peer takes over. After SIGCONT, the old owner's agent must kill its
+// QEMU.
 func TestOwnerSuspended(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	stopped := time.Now()

@@ -118,7 +118,7 @@ func TestPromotedAfterSwitchover(t *testing.T) {
 	b.must(err)
 	status, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
-	if status.Boots != b.initial.Boots+1 || status.Broken { // these disks do not contain the boot on b
+	if status.Boots != b.initial.Boots+1 || status.Broken { // the boot on host b never reached these disks
 		t.Errorf("first %+v, promoted %+v", b.initial, status)
 	}
 	found, err := b.A.VerifyRunningDisks(t.Context(), b.vm.UUID)

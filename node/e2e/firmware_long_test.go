@@ -75,7 +75,8 @@ func TestScreenFromThePeer(t *testing.T) {
 	s.must(viewer.Wait())
 }
 
-// expectSerial calls do and waits until the guest has written want to its serial log since then.
+// expectSerial calls do, and waits until want appears in the serial output that the guest has
+// written since the call.
 func (s cliLab) expectSerial(want string, do func()) {
 	s.t.Helper()
 	log := filepath.Join(s.host.StateDir(), "guests", s.uuid, "serial.log")
@@ -128,7 +129,7 @@ func TestUEFI(t *testing.T) {
 	s.vmctl("vm", "cdrom", lab.GuestName, filepath.Join(s.dir, "SECOND.iso"))
 	s.sh("rm *.iso")
 	s.waitState(lab.SyncedSince(time.Now().Add(2 * time.Second)))
-	s.waitState(lab.StandbyReady) // the standby has now loaded the current flash content
+	s.waitState(lab.StandbyReady) // the standby QEMU has now loaded the current UEFI flash
 	s.expectReply(setvarCommand+" -nv -bs =AA01", uefiPrompt)
 	s.vmctl("snapshot", "create", lab.GuestName, "one")
 	s.expectReply(setvarCommand+" -nv -bs =BB02", uefiPrompt)
@@ -146,7 +147,8 @@ func TestUEFI(t *testing.T) {
 	if events := s.vmctl("events"); !strings.Contains(events, "guest-resumed") {
 		t.Fatalf("it was not resumed:\n%s", events)
 	}
-	// A cold boot reads the flash rather than the firmware's copy in RAM.
+	// A cold boot reads the UEFI variables from the flash image rather than from the firmware's
+	// copy in RAM.
 	s.vmctl("vm", "kill", lab.GuestName)
 	s.must(os.RemoveAll(filepath.Join(b.StateDir(), "guests", s.uuid, "tpm")))
 	s.expectSerial(uefiPrompt, func() { s.vmctl("vm", "start", lab.GuestName) })

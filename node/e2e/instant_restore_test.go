@@ -23,8 +23,8 @@ func TestInstantRestore(t *testing.T) {
 	instantRestore(t, func(h *lab.Host) error { return errors.Join(h.KillAgent(), h.StartAgent(t.Context())) }, false)
 }
 
-// TestInstantRestoreOverAPowerCut cuts the host's power during streaming. The guest must boot again
-// from the local data plus the backup.
+// TestInstantRestoreOverAPowerCut cuts the host's power while an instant restore streams the disks.
+// The guest must boot again from the local data plus the backup.
 func TestInstantRestoreOverAPowerCut(t *testing.T) {
 	instantRestore(t, func(h *lab.Host) error { return errors.Join(h.PowerCut(t.Context()), h.PowerOn(t.Context())) }, true)
 }
@@ -67,9 +67,9 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	out, err := b.A.CLI(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	b.must(err)
 	t.Logf("%v after the command: %s", time.Since(began).Round(time.Millisecond), out)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, time.Minute)
 	b.must(err)
-	t.Logf("first word %v after the command", stint.First.Sub(began).Round(time.Millisecond))
+	t.Logf("first word %v after the command", runPeriod.First.Sub(began).Round(time.Millisecond))
 
 	b.must(os.Rename(target, target+"-away"))
 	v, err := b.A.ShowGuest(t.Context())
@@ -97,7 +97,7 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b.must(cut(b.A))
 	b.must(os.Rename(target+"-away", target))
 	if boots {
-		stint, err = b.recorder.WaitForStint(t.Context(), b.A.Name, interrupted, time.Minute)
+		runPeriod, err = b.recorder.WaitForStint(t.Context(), b.A.Name, interrupted, time.Minute)
 		b.must(err)
 	}
 	v, err = b.A.WaitState(t.Context(), 3*time.Minute, func(v api.VM) error {
@@ -113,8 +113,8 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 			t.Errorf("disk %s is based on %q: %v", d.Name, info.Backing, err)
 		}
 	}
-	if last, _, _ := b.recorder.Last(); last.Token != stint.Token || last.Broken {
-		t.Errorf("it began as %+v and is %+v", stint, last)
+	if last, _, _ := b.recorder.Last(); last.Token != runPeriod.Token || last.Broken {
+		t.Errorf("it began as %+v and is %+v", runPeriod, last)
 	}
 	found, err := b.A.VerifyRunningDisks(t.Context(), v.UUID)
 	b.must(err)

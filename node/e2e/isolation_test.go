@@ -19,9 +19,9 @@ const (
 	freezeTolerance = 300 * time.Millisecond
 )
 
-// TestIsolatedOwnerFreezesAndThaws isolates the owner while the peer is stopped and cannot fail
-// over. The guest must freeze when its lease expires, and continue where it was once the owner
-// learns that it is still the owner. No process on the owner restarts.
+// TestIsolatedOwnerFreezesAndThaws isolates the owner while the peer's agent is suspended and
+// cannot take over. The guest must freeze when its lease expires, and continue where it was once
+// its host learns that it is still the owner. No process on the owner restarts.
 func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	before := b.processList(b.A)
@@ -43,8 +43,8 @@ func TestIsolatedOwnerFreezesAndThaws(t *testing.T) {
 		}
 		return nil
 	}))
-	if stints := b.recorder.Stints(); len(stints) != 1 {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	if now := b.processList(b.A); now != before {
 		t.Errorf("a's processes were %s, are %s", before, now)
@@ -100,7 +100,7 @@ func (b *testbed) isolateAndExpectFreeze(h *lab.Host) {
 		if checked.Sub(cut) > leaseTime+freezeTolerance {
 			b.t.Fatalf("the guest still runs %v after the last renewal that can have been acknowledged", checked.Sub(cut))
 		}
-		checked = time.Now() // before the check, as the test process may stall in between
+		checked = time.Now() // read the clock before polling QEMU, as the test may stall in between
 	}
 	b.t.Logf("frozen %v after the links were cut", time.Since(cut).Round(time.Millisecond))
 	_, err := h.WaitState(b.t.Context(), 5*time.Second, lab.InState("frozen"))

@@ -12,8 +12,8 @@ import (
 )
 
 // Creating a lab and booting its guest takes longer than most tests, so labs rather than CPUs are
-// the bottleneck. Tests that leave a lab clean and do not depend on its history therefore pass it
-// on.
+// the bottleneck. A test that leaves its lab clean and does not depend on the lab's history
+// therefore passes the lab on to the next test.
 
 // labKind describes how a lab and its guest are set up. Only tests with the same *labKind share a
 // lab.
@@ -24,8 +24,8 @@ type labKind struct {
 }
 
 var (
-	// resumeLab has a guest that fails over with its memory, and hosts whose disks can be filled
-	// and whose QEMU can be switched.
+	// resumeLab has a guest that fails over with its memory. A test can fill its hosts' disks, and
+	// can make a host's QEMU unable to load the other host's device state.
 	resumeLab = &labKind{prepare: prepareFaults, flags: []string{"--protection", "resume"}}
 	// restartLab has a guest that fails over by booting on the peer.
 	restartLab = &labKind{prepare: prepareNothing, flags: []string{"--protection", "restart"}}
@@ -35,8 +35,9 @@ var (
 
 func prepareNothing(*lab.Lab) error { return nil }
 
-// prepareFaults gives the hosts disks and RAM directories small enough for a test to fill, and
-// gives both nodes a switchable QEMU.
+// prepareFaults gives the hosts disks and RAM directories small enough for a test to fill. It also
+// installs on both nodes a QEMU wrapper that a test can make incompatible with the other node's
+// QEMU.
 func prepareFaults(l *lab.Lab) error {
 	for _, h := range l.Hosts() {
 		if err := h.MountSmallDisk(512 << 20); err != nil {
@@ -50,7 +51,7 @@ func prepareFaults(l *lab.Lab) error {
 type labPool struct {
 	mu        sync.Mutex
 	freeSlots int // how many more labs may be created
-	expected  int // tests yet to queue; no lab is granted before they have
+	expected  int // tests in acquire but not yet in waiting; no lab is granted until this is 0
 	waiting   []*waiter
 	live      map[*labKind]int
 }
@@ -73,7 +74,7 @@ func (s *labPool) init() error {
 }
 
 // acquire marks the test as parallel and waits for a lab. It returns nil if the test must create
-// the lab. The test owns the lab or its slot until it calls handOver or freeSlot.
+// the lab. The test occupies one slot of the pool until it calls handOver or freeSlot.
 func (s *labPool) acquire(t *testing.T, k *labKind, disposable bool) *testbed {
 	t.Helper()
 	s.mu.Lock()

@@ -18,8 +18,8 @@ import (
 )
 
 // waitForEvent waits until a host has logged an event of this kind since the test began. It reads
-// the event log rather than the webhook, because an ordinary event is not notified twice within
-// half a minute and the previous test may have caused it.
+// the event log rather than the webhook: an agent does not send the same non-alarm event twice
+// within half a minute, and the previous test may have caused that event too.
 func (b *testbed) waitForEvent(h *lab.Host, kind string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
@@ -34,8 +34,8 @@ func (b *testbed) waitForEvent(h *lab.Host, kind string) {
 	}))
 }
 
-// TestAgentTerminated stops the owner's agent with SIGTERM, as an upgrade does. The guest must keep
-// running on the same host.
+// TestAgentTerminated terminates the owner's agent with SIGTERM, as an upgrade does. The guest must
+// keep running on the same host.
 func TestAgentTerminated(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	before := b.waitSynced(b.A)
@@ -69,10 +69,10 @@ func TestNodeShutdown(t *testing.T) {
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
-	stint := b.expectResumed(b.B, began)
-	stints := b.recorder.Stints()
-	if before := stints[len(stints)-2]; stint.From <= before.To {
-		t.Errorf("work was lost or done twice: counter %d on a, %d on b", before.To, stint.From)
+	runPeriod := b.expectResumed(b.B, began)
+	runPeriods := b.recorder.Stints()
+	if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
+		t.Errorf("work was lost or done twice: counter %d on a, %d on b", before.To, runPeriod.From)
 	}
 	b.must(b.A.PowerCut(t.Context()))
 	b.waitForNotification(b.B, "peer-off", "on")
@@ -128,8 +128,9 @@ func TestNodeShutdownUnprotected(t *testing.T) {
 }
 
 // TestMaintenanceSurvivesReboot checks that a host in maintenance can go down and return without a
-// failure alarm, and is still in maintenance. It must still take over when its peer dies, because
-// no other host can. The peer-away event is rate-limited, so b's agent is restarted first.
+// failure alarm, and is then still in maintenance. That host must still take over when its peer
+// dies, because no other host can. The test first restarts the agent of host b, to reset the rate
+// limit of the peer-away event.
 func TestMaintenanceSurvivesReboot(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.killAgent(b.B)
@@ -138,7 +139,7 @@ func TestMaintenanceSurvivesReboot(t *testing.T) {
 	began := time.Now()
 	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	b.onReset("node", "maintenance", "off") // a is the owner again by then
+	b.onReset("node", "maintenance", "off") // runs on the owner, which is host a again at the end
 	b.expectResumed(b.B, began)
 	b.waitSynced(b.B)
 	b.powerCut(b.A)
@@ -162,14 +163,14 @@ func TestMaintenanceSurvivesReboot(t *testing.T) {
 	if !strings.Contains(why, "this node is in maintenance") || !strings.Contains(why, "would still fail over to it") {
 		t.Errorf("a does not say what it would do: %s", why)
 	}
-	b.waitForAlarm(b.B, "rpo-exceeded", false) // b's next agent would take half a minute to clear it
+	b.waitForAlarm(b.B, "rpo-exceeded", false) // after the power cut, a new agent would need 30 s to clear the alarm
 	b.waitSynced(b.B)
 	cut := b.powerCut(b.B)
 	b.expectResumed(b.A, cut)
 }
 
-// waitUntilAheadOfCheckpoint waits until the guest on A has written for about a second since its
-// last checkpoint, so that with a long interval the next checkpoint is not imminent.
+// waitUntilAheadOfCheckpoint waits until the guest on host A has written for about a second since
+// its last checkpoint. With a long checkpoint interval, the next checkpoint is then not imminent.
 func (b *testbed) waitUntilAheadOfCheckpoint() {
 	b.t.Helper()
 	var sequence, counterAtCheckpoint uint64
@@ -205,9 +206,9 @@ func TestRejoin(t *testing.T) {
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
 	before, _, _ := b.recorder.Last()
-	stint := b.expectResumed(b.B, cut)
-	if stint.From > before.Counter {
-		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, stint.From)
+	runPeriod := b.expectResumed(b.B, cut)
+	if runPeriod.From > before.Counter {
+		t.Fatalf("nothing diverged: counter %d on a, from %d on b; the test shows nothing", before.Counter, runPeriod.From)
 	}
 	b.must(b.A.PowerOn(t.Context()))
 	v := b.waitSynced(b.B)
@@ -230,15 +231,15 @@ func TestRejoin(t *testing.T) {
 	b.must(err)
 	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, diverged.Epoch)))
 	b.must(err)
-	t.Logf("a wrote up to counter %d, b went on from %d; kept: %s", before.Counter, stint.From, report)
+	t.Logf("a wrote up to counter %d, b went on from %d; kept: %s", before.Counter, runPeriod.From, report)
 	var counter uint64
 	if i := strings.Index(report, "(counter "); i < 0 {
 		t.Error("no counter in the report")
 	} else if _, err := fmt.Sscanf(report[i:], "(counter %d,", &counter); err != nil {
 		t.Error(err)
 	}
-	if counter < stint.From {
-		t.Errorf("kept are records up to counter %d only: what a wrote alone, from %d on, is lost", counter, stint.From)
+	if counter < runPeriod.From {
+		t.Errorf("kept are records up to counter %d only: what a wrote alone, from %d on, is lost", counter, runPeriod.From)
 	}
 	out, err := b.B.CLI(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
 	b.must(err)

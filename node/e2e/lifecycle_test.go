@@ -19,10 +19,10 @@ func (b *testbed) waitForNotification(h *lab.Host, kind, state string) {
 	}))
 }
 
-// flushNotifications waits until a host has delivered all queued notifications, which would be lost
-// with its agent. The end of an alarm is stored, but a receiver that only got its start would wait
-// forever, and the lab would not look clean. After a partition, the agent retries only every few
-// seconds.
+// flushNotifications waits until a host has delivered all queued notifications, because the queue
+// is lost when the agent dies. The event log records that an alarm has cleared, but a webhook that
+// missed that notification would show the alarm forever, and the lab would not look clean. After a
+// partition, the agent retries the delivery only every few seconds.
 func (b *testbed) flushNotifications(h *lab.Host) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 30*time.Second, func() error {

@@ -21,8 +21,8 @@ import (
 
 const serviceAddr = "10.77.0.80"
 
-// startBackend starts an HTTP server on the switch that responds with its address. Its health check
-// fails while the returned flag is set.
+// startBackend starts an HTTP server on the lab's network switch that responds with its own
+// address. The server's health check fails while the returned flag is set.
 func (b *testbed) startBackend(addr string) (unhealthy *atomic.Bool) {
 	b.t.Helper()
 	b.must(exec.Command("ip", "-n", b.SwitchNS(), "addr", "add", addr+"/24", "dev", "sw0").Run())
@@ -133,7 +133,7 @@ func TestSpread(t *testing.T) {
 	t.Logf("the address moved from %s to %s in %v", holder.Name, other.Name, time.Since(cut).Round(time.Second/10))
 	b.waitForEvenSpread(lab.GuestAddr, second, third)
 	b.must(holder.PowerOn(t.Context()))
-	time.Sleep(4 * time.Second) // long enough for the host to reclaim the address if it would
+	time.Sleep(4 * time.Second) // gives the returning host time to wrongly take the virtual IP back
 	if now, _ := b.waitForVIPHolder(holder); now != other {
 		t.Error("the host that is back has taken the address")
 	}

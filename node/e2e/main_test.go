@@ -19,7 +19,8 @@ var (
 	files  lab.GuestFiles
 )
 
-// release is used to show that a regression test fails on the release that had the bug.
+// release selects a released vmctl to test, to show that a regression test fails on the release
+// that had the bug.
 var release = flag.String("release", "", "run the vmctl of this commit in place of the current one")
 
 func TestMain(m *testing.M) {
@@ -58,7 +59,8 @@ func buildAndRun(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// testbed is a lab with the test guest running on A and a recorder watching it.
+// testbed is a lab with the test guest running on host A, and a recorder that watches the guest for
+// split brain and corruption.
 type testbed struct {
 	*lab.Lab
 	A, B              *lab.Host // the guest's owner at the start of the test, and its peer
@@ -68,13 +70,13 @@ type testbed struct {
 	vm                api.VM // the guest at the start of the test
 	recorder          *lab.Recorder
 	initial           lab.GuestStatus
-	lastSynced        api.VM // the guest when its replica was last seen in sync
+	lastSynced        api.VM // the guest's API state when its replica was last seen in sync
 	webhook           *lab.Webhook
 	began             time.Time
 	logOffsets        map[*lab.Host]int // size of each host's log at the start of the test
 	baselineProcesses []string          // process kinds on owner, peer and witness in the new lab
 	undo              [][]string        // vmctl commands that revert the test's changes
-	// recovered is an upper bound for the time of the guest's last recovery.
+	// recovered is a time at or after the guest's last recovery (a failover or restart).
 	recovered time.Time
 	reusable  bool // the lab is clean and can go to another test
 }
@@ -141,8 +143,8 @@ func (b *testbed) begin() {
 	})
 }
 
-// watch starts the recorder, which fails the test on any violation. It waits until the guest
-// responds and, if it is protected, its replica is up to date.
+// watch starts the recorder, which fails the test on split brain or corruption. watch then waits
+// until the guest responds and, if the guest is protected, until its replica is up to date.
 func (b *testbed) watch() {
 	b.t.Helper()
 	ctx := b.t.Context()
@@ -159,7 +161,7 @@ func (b *testbed) watch() {
 	})
 	b.initial, err = b.WaitForGuest(ctx, 3*time.Minute) // several emulated guests may be booting at once
 	b.must(err)
-	b.waitForRecordAfter(b.began) // tests need a first record, which may follow the first response
+	b.waitForRecordAfter(b.began) // the first UDP status record may arrive after the first HTTP response
 	if b.vm.Protection.Level != "none" {
 		b.lastSynced, err = b.A.WaitState(ctx, time.Minute, lab.SyncedSince(time.Now()))
 		b.must(err)
@@ -189,8 +191,8 @@ func (b *testbed) must(err error) {
 	}
 }
 
-// waitSynced waits until owner reports that the replica is in sync, and stores that view in
-// lastSynced.
+// waitSynced waits until owner reports that the replica is in sync, and stores the reported guest
+// state in lastSynced.
 func (b *testbed) waitSynced(owner *lab.Host) api.VM {
 	b.t.Helper()
 	v, err := owner.WaitState(b.t.Context(), time.Minute, lab.Synced)
@@ -199,30 +201,30 @@ func (b *testbed) waitSynced(owner *lab.Host) api.VM {
 	return v
 }
 
-// expectResumed checks that the guest resumed on a host after the given time: it has not rebooted,
-// its state is no older than its last checkpoint, its counter advances, and its memory and disks
-// are intact.
+// expectResumed checks that the guest resumed on a host after the given time. The guest must not
+// have rebooted, its state must be no older than its last checkpoint, its step counter must
+// advance, and its memory and disks must be intact.
 func (b *testbed) expectResumed(on *lab.Host, after time.Time) lab.Stint {
 	b.t.Helper()
-	stint, err := b.recorder.WaitForStint(b.t.Context(), on.Name, after, 30*time.Second)
+	runPeriod, err := b.recorder.WaitForStint(b.t.Context(), on.Name, after, 30*time.Second)
 	b.must(err)
 	status, err := b.WaitForGuest(b.t.Context(), 10*time.Second)
 	b.must(err)
-	if status.Token != b.initial.Token || status.Broken || status.Counter < stint.From {
+	if status.Token != b.initial.Token || status.Broken || status.Counter < runPeriod.From {
 		b.t.Fatalf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
-	if minCounter := b.recorder.CounterAt(b.lastSynced.Checkpoint.Time.Time); stint.From < minCounter {
-		b.t.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, b.lastSynced.Checkpoint.Sequence, minCounter)
+	if minCounter := b.recorder.CounterAt(b.lastSynced.Checkpoint.Time.Time); runPeriod.From < minCounter {
+		b.t.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, b.lastSynced.Checkpoint.Sequence, minCounter)
 	}
 	found, err := on.VerifyRunningDisks(b.t.Context(), b.vm.UUID)
 	b.must(err)
 	b.t.Logf("the guest's disks on %s: %s", on.Name, found)
-	return stint
+	return runPeriod
 }
 
-// expectNoFailover checks that B has noticed the loss of the owner but has not started the guest,
-// long after the lease and the failover window have ended. B uses the same clock as the test, so a
-// slow machine does not shorten the wait.
+// expectNoFailover checks that host B has noticed the loss of the owner, and has not started the
+// guest long after a failover would have been due. B uses the same clock as the test, so a slow
+// machine does not shorten the wait.
 func (b *testbed) expectNoFailover() {
 	b.t.Helper()
 	b.waitForAlarm(b.B, "peer-lost", true)
@@ -232,8 +234,8 @@ func (b *testbed) expectNoFailover() {
 	}
 }
 
-// dumpDiagnostics logs the hosts' logs, the guest's console, the notifications and the stints after
-// a failure.
+// dumpDiagnostics logs, after a test failure, the hosts' logs, the guest's console, the
+// notifications, and when the guest ran on which host.
 func (b *testbed) dumpDiagnostics() {
 	for _, h := range b.Hosts() {
 		b.t.Logf("--- log of %s\n%s", h.Name, lab.LastLines(b.logOf(h), 40))

@@ -28,8 +28,8 @@ type prometheus struct {
 
 func metricsAddr(h *lab.Host) string { return h.Addr + ":9743" }
 
-// startPrometheus starts a real Prometheus server on the switch with the packaged alert rules.
-// Their "for" durations are shortened to one second.
+// startPrometheus starts a real Prometheus server on the lab's network switch with the packaged
+// alert rules. The rules' "for" durations are shortened to one second.
 func startPrometheus(b *testbed) *prometheus {
 	b.t.Helper()
 	program, err := exec.LookPath("prometheus")

@@ -120,7 +120,7 @@ func TestMigrateAmidFaults(t *testing.T) {
 		_, err := from.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{Mode: m.mode, MaxDowntimeSeconds: 15}, func(now api.Migration) error {
 			if now.Phase == string(m.phase) && len(injected) == 0 {
 				injected <- m.fault.inject(b, from, to)
-				go func() { // the migration may be waiting for the failed component
+				go func() { // repair concurrently, since the migration may block until the repair
 					time.Sleep(3 * time.Second)
 					if m.fault.repair == nil {
 						repaired <- nil

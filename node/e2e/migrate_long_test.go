@@ -116,8 +116,8 @@ func TestMigrationFailures(t *testing.T) {
 	<-moved
 	b.must(b.A.StartAgent(t.Context()))
 	b.must(lab.Eventually(t.Context(), 30*time.Second, func() error { return b.checkMigrated(b.B, b.A, "none") }))
-	if stints := b.recorder.Stints(); len(stints) != 1 || stints[0].Node != b.A.Name {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	if _, err := os.Stat(filepath.Join(b.A.StateDir(), "guests", b.vm.UUID, "disks")); err != nil {
 		t.Error(err)
@@ -184,9 +184,9 @@ func TestMigrateRemoved(t *testing.T) {
 	}
 }
 
-// TestMigrateToBrokenQEMU migrates to a peer whose QEMU cannot load state. The guest must stay on
-// the source if the failure is detected in time. Otherwise the command must report the reboot as a
-// failure.
+// TestMigrateToBrokenQEMU migrates to a peer whose QEMU cannot load state. If the peer starts a
+// standby QEMU, the failure shows before the switchover and the guest must stay on the source.
+// Without a standby the guest reboots, and the command must report that as a failure.
 func TestMigrateToBrokenQEMU(t *testing.T) {
 	const broken = "case \"$*\" in *guest=shop,*-incoming*) echo no state today >&2; exit 1;; esac\nexec %s \"$@\"\n"
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error {

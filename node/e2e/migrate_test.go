@@ -24,14 +24,14 @@ func TestMigrate(t *testing.T) {
 		began := time.Now()
 		m, err := other.API().Migrate(t.Context(), lab.GuestName, api.MigrationOptions{}, func(api.Migration) error { return nil }) // either node accepts the request
 		b.must(err)
-		stint, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
+		runPeriod, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
-		stints := b.recorder.Stints()
-		before := stints[len(stints)-2]
-		if stint.Token != b.initial.Token || stint.From != before.To+1 {
-			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, stint)
+		runPeriods := b.recorder.Stints()
+		before := runPeriods[len(runPeriods)-2]
+		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
+			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, runPeriod)
 		}
-		t.Logf("%s: moved in %v, silent for %v: %+v", level, time.Since(began).Round(time.Millisecond), stint.First.Sub(before.Last).Round(time.Millisecond), m)
+		t.Logf("%s: moved in %v, silent for %v: %+v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond), m)
 		b.must(lab.Eventually(t.Context(), 20*time.Second, func() error { return b.checkMigrated(owner, other, level) }))
 		owner, other = other, owner
 	}

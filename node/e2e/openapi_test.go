@@ -17,8 +17,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestOpenAPI checks a pair's responses against the document from `vmctl console openapi`, for
-// every GET route and for the calls of a guest's life cycle. It also checks that events are
+// TestOpenAPI checks the responses of both nodes against the document from `vmctl console openapi`,
+// for every GET route and for the calls of a guest's life cycle. It also checks that events are
 // streamed as they occur.
 func TestOpenAPI(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
@@ -26,8 +26,8 @@ func TestOpenAPI(t *testing.T) {
 	defer cancel()
 	document := openapitest.Load(t, []byte(b.cli(b.A, "console openapi")))
 	answered := map[string]bool{}
-	// open sends a request. next returns each JSON value of the response after validating it
-	// against the document, and then nil.
+	// open sends a request. The returned function next yields each JSON value of the response,
+	// validated against the OpenAPI document, and nil at the end.
 	open := func(on *lab.Host, call, vm, body string, status int) (next func() any) {
 		t.Helper()
 		method, target, _ := strings.Cut(call, " ")

@@ -41,7 +41,7 @@ func TestOutageOneByOne(t *testing.T) {
 // may lack the latest writes, so an operator has to promote it with the command that status prints.
 func TestOutageAtOnce(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	for _, h := range []*lab.Host{b.B, b.A, b.W} { // b first, so that it cannot notice the loss of a
+	for _, h := range []*lab.Host{b.B, b.A, b.W} { // the peer first, so that it cannot notice the loss of the owner
 		b.must(h.PowerCut(t.Context()))
 	}
 	b.must(b.B.PowerOn(t.Context()))
@@ -62,7 +62,7 @@ func TestOutageAtOnce(t *testing.T) {
 func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	b.t.Helper()
 	const bootTimeout = 90 * time.Second // an emulated guest boots slowly on a busy machine
-	stint, err := b.recorder.WaitForStint(b.t.Context(), h.Name, after, bootTimeout)
+	runPeriod, err := b.recorder.WaitForStint(b.t.Context(), h.Name, after, bootTimeout)
 	b.must(err)
 	status, err := b.WaitForGuest(b.t.Context(), 10*time.Second)
 	b.must(err)
@@ -71,12 +71,12 @@ func (b *testbed) expectBootedOn(h *lab.Host, after time.Time) {
 	if v.Owner != h.Name || v.Epoch != b.vm.Epoch+1 || status.Broken || status.Boots != b.initial.Boots+1 || v.Promote != nil {
 		b.t.Errorf("owner %s, epoch %d, still to be promoted: %+v, the guest says %+v; before %+v", v.Owner, v.Epoch, v.Promote, status, b.initial)
 	}
-	b.t.Logf("it runs %v after that", stint.First.Sub(after).Round(time.Millisecond))
+	b.t.Logf("it runs %v after that", runPeriod.First.Sub(after).Round(time.Millisecond))
 }
 
 // waitForPromoteHint waits until `status` and `ha why` on a host show the command that promotes the
-// guest and mention its cost. It checks that the alarm names the same command, and returns the
-// command's arguments.
+// guest, and contain cost, a text that says what the promotion loses. It checks that the
+// not-taken-over alarm names the same command, and returns the command's arguments.
 func (b *testbed) waitForPromoteHint(h *lab.Host, cost string) (command []string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), 10*time.Second, func() error {

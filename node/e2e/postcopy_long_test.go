@@ -32,10 +32,10 @@ func TestPostcopyPaused(t *testing.T) {
 	unpaused := time.Now()
 	_, err = b.B.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, unpaused, 20*time.Second)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, unpaused, 20*time.Second)
 	b.must(err)
-	if stint.Token != b.initial.Token {
-		t.Errorf("not the same guest: %+v", stint)
+	if runPeriod.Token != b.initial.Token {
+		t.Errorf("not the same guest: %+v", runPeriod)
 	}
 }
 
@@ -161,8 +161,8 @@ func TestPostcopyFailsToStart(t *testing.T) {
 		t.Errorf("moved to a host without memory: %s", out)
 	}
 	b.must(b.B.RemoveBallast())
-	if stints := b.recorder.Stints(); len(stints) != 1 || stints[0].Node != b.A.Name {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 || runPeriods[0].Node != b.A.Name {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	if leftovers := append(postcopySourceFiles(b.A), postcopySourceFiles(b.B)...); len(leftovers) > 0 {
 		t.Errorf("%v are left", leftovers)

@@ -14,8 +14,8 @@ import (
 // TestPostcopy migrates a guest by post-copy at the protection levels none, restart and resume. The
 // guest must lose no work, and none of its memory may remain on the source.
 func TestPostcopy(t *testing.T) {
-	// On a tmpfs with huge pages, placing one page must not make its neighbours appear as zero
-	// pages.
+	// Use a tmpfs with huge pages. There, filling one missing page by post-copy must not make the
+	// rest of its huge page read as zeroes.
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "none"}, prepare: func(l *lab.Lab) error { return l.MountHugePageRAM(1 << 30) }})
 	owner, other := b.A, b.B
 	for _, level := range []string{"none", "restart", "resume"} {
@@ -27,14 +27,14 @@ func TestPostcopy(t *testing.T) {
 		if m.SentBytes < 4<<20 || m.SentBytes > 200<<20 {
 			t.Errorf("%s: %d bytes of its memory are said to have been sent", level, m.SentBytes)
 		}
-		stint, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
+		runPeriod, err := b.recorder.WaitForStint(t.Context(), other.Name, began, 10*time.Second)
 		b.must(err)
-		stints := b.recorder.Stints()
-		before := stints[len(stints)-2]
-		if stint.Token != b.initial.Token || stint.From != before.To+1 {
-			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, stint)
+		runPeriods := b.recorder.Stints()
+		before := runPeriods[len(runPeriods)-2]
+		if runPeriod.Token != b.initial.Token || runPeriod.From != before.To+1 {
+			t.Errorf("%s: not the same guest, or work is lost: %+v, then %+v", level, before, runPeriod)
 		}
-		t.Logf("%s: moved in %v, silent for %v", level, time.Since(began).Round(time.Millisecond), stint.First.Sub(before.Last).Round(time.Millisecond))
+		t.Logf("%s: moved in %v, silent for %v", level, time.Since(began).Round(time.Millisecond), runPeriod.First.Sub(before.Last).Round(time.Millisecond))
 		b.expectEvent(other, "memory-arrived")
 		if leftovers := postcopySourceFiles(owner); len(leftovers) > 0 {
 			t.Errorf("%s: %v are left on %s", level, leftovers, owner.Name)

@@ -15,9 +15,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestPeerSilent stops the peer's agent without closing its connections. After the timeout the
-// replica must be outdated and the guest's writes must continue. The replica must be resynced when
-// the peer is back.
+// TestPeerSilent suspends the peer's agent with SIGSTOP, which leaves its connections open. Once
+// replication has timed out, the replica must be outdated and the guest's writes must continue. The
+// replica must be resynced when the peer is back.
 func TestPeerSilent(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.must(b.B.Signal(syscall.SIGSTOP))
@@ -58,9 +58,9 @@ func TestOutdatedIsNotPromoted(t *testing.T) {
 	b.must(b.Heal(t.Context()))
 	back := time.Now()
 	b.must(b.A.PowerOn(t.Context()))
-	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, back, time.Minute)
 	b.must(err)
-	if stint.Token == b.initial.Token {
+	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest cannot have kept its memory")
 	}
 	b.waitSynced(b.A)
@@ -138,9 +138,9 @@ func TestManualPromotion(t *testing.T) {
 	b.restoreWitness()
 }
 
-// TestSwitchoverWithStoppedGuard stops the guard before a switchover. The guest must stay on its
-// owner. It must be protected as before once the guard continues and handles the abandoned pause
-// request.
+// TestSwitchoverWithStoppedGuard suspends the guard with SIGSTOP before a switchover. The guest
+// must stay on its owner. After SIGCONT the guard handles the pause request of the abandoned
+// switchover, and the guest must then be protected as before.
 func TestSwitchoverWithStoppedGuard(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	v := b.waitSynced(b.A)
@@ -160,8 +160,8 @@ func TestSwitchoverWithStoppedGuard(t *testing.T) {
 }
 
 // TestReplicaOutlivesQEMU checks that a guest shutdown leaves the replica in sync, even if the
-// guard is late to report that QEMU has exited. Otherwise a switchover by shutdown would leave the
-// guest on its old owner.
+// guard is late to report that QEMU has exited. Otherwise a switchover that shuts the guest down
+// would leave the guest on its old owner.
 func TestReplicaOutlivesQEMU(t *testing.T) {
 	b := disposableTestbed(t, restartLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
@@ -186,11 +186,11 @@ func TestMaintenanceAtRestartLevel(t *testing.T) {
 	began := time.Now()
 	_, err := b.A.CLI(t.Context(), "node", "maintenance", "on")
 	b.must(err)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, began, time.Minute)
 	b.must(err)
 	guestStatus, err := b.WaitForGuest(t.Context(), 10*time.Second)
 	b.must(err)
-	if stint.Token != b.initial.Token || guestStatus.Boots != b.initial.Boots || guestStatus.Broken {
+	if runPeriod.Token != b.initial.Token || guestStatus.Boots != b.initial.Boots || guestStatus.Broken {
 		t.Errorf("first %+v, on b %+v", b.initial, guestStatus)
 	}
 	b.waitSynced(b.B)

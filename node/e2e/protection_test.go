@@ -44,12 +44,12 @@ func TestMaintenance(t *testing.T) {
 		if !strings.Contains(out, "continues on the peer") {
 			t.Errorf("round %d: %s", round, out)
 		}
-		stint := b.expectResumed(to, began)
-		stints := b.recorder.Stints()
-		if before := stints[len(stints)-2]; stint.From <= before.To {
-			t.Errorf("round %d: work was lost or done twice: counter %d here, %d there", round, before.To, stint.From)
+		runPeriod := b.expectResumed(to, began)
+		runPeriods := b.recorder.Stints()
+		if before := runPeriods[len(runPeriods)-2]; runPeriod.From <= before.To {
+			t.Errorf("round %d: work was lost or done twice: counter %d here, %d there", round, before.To, runPeriod.From)
 		} else {
-			t.Logf("round %d: the guest's gap was %v, its counter went from %d to %d", round, stint.First.Sub(before.Last).Round(time.Millisecond), before.To, stint.From)
+			t.Logf("round %d: the guest's gap was %v, its counter went from %d to %d", round, runPeriod.First.Sub(before.Last).Round(time.Millisecond), before.To, runPeriod.From)
 		}
 		if now := b.waitSynced(to); now.Epoch != v.Epoch+1 {
 			t.Errorf("round %d: epoch %d after %d", round, now.Epoch, v.Epoch)

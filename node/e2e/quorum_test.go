@@ -82,17 +82,17 @@ func TestFence(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.enableFencing()
 	b.testFencedPartition()
-	b.waitForAlarm(b.A, "rpo-exceeded", false) // a's next agent would take half a minute to clear it
+	b.waitForAlarm(b.A, "rpo-exceeded", false) // after a power cut, a new agent would need 30 s to clear the alarm
 	b.must(os.Remove(b.FenceLog()))
 	b.testFencedFailover()
-	b.swap() // b is now the owner
+	b.swap() // host b owns the guest now, so it becomes b.A
 	b.must(b.ConfigureWebhook())
 	b.restartBothAgents()
 	b.restoreWitness()
 }
 
-// testFencedFailover checks that b fences a before it takes over the guest, and that a returns as
-// the secondary.
+// testFencedFailover checks that the peer fences the owner before it takes over the guest, and that
+// the fenced host returns as the secondary.
 func (b *testbed) testFencedFailover() {
 	t := b.t
 	for _, h := range []*lab.Host{b.A, b.B} {
@@ -104,21 +104,21 @@ func (b *testbed) testFencedFailover() {
 	}
 	cut := time.Now()
 	b.must(b.A.Signal(syscall.SIGSTOP)) // the guest keeps running, but the agent is unresponsive
-	stint := b.expectResumed(b.B, cut)
+	runPeriod := b.expectResumed(b.B, cut)
 	if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
 		t.Errorf("a still has a QEMU, process %d", pid)
 	}
 	if requests := b.fenceLog(); !strings.Contains(requests, "off "+b.A.Name) || strings.Contains(requests, "off "+b.B.Name) {
 		t.Errorf("the device was asked:\n%s", requests)
 	}
-	t.Logf("the guest was back after %v", stint.First.Sub(cut).Round(time.Millisecond))
-	b.must(b.A.PowerCut(t.Context())) // cleans up the lab's own state of the host
+	t.Logf("the guest was back after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
+	b.must(b.A.PowerCut(t.Context())) // the host is fenced already; this clears its RAM directory and taps
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 }
 
 // testFencedPartition partitions the nodes. The owner must win the fence race without interrupting
-// its guest. When the peer boots behind the partition, it must neither fence the owner nor start
+// its guest. When the peer boots while still partitioned, it must neither fence the owner nor start
 // the guest.
 func (b *testbed) testFencedPartition() {
 	t := b.t
@@ -154,15 +154,15 @@ func (b *testbed) testFencedPartition() {
 	b.waitSynced(b.A)
 }
 
-// TestBias uses b as a fixed tiebreaker instead of a witness. A guest on a must fail over to b, but
-// if b fails, a guest on a must freeze.
+// TestBias makes host b the fixed tiebreaker instead of a witness. If host a fails, its guest must
+// fail over to host b. If host b fails, a guest on host a must freeze.
 func TestBias(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.setQuorumMode(true, "bias", "--bias", b.B.Name)
 	b.must(b.W.PowerCut(t.Context()))
 	cut := b.powerCut(b.A)
-	stint := b.expectResumed(b.B, cut)
-	t.Logf("the guest was back after %v", stint.First.Sub(cut).Round(time.Millisecond))
+	runPeriod := b.expectResumed(b.B, cut)
+	t.Logf("the guest was back after %v", runPeriod.First.Sub(cut).Round(time.Millisecond))
 	b.must(b.A.PowerOn(t.Context()))
 	b.waitSynced(b.B)
 	began := time.Now()

@@ -60,8 +60,8 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	if status.Token != b.initial.Token || status.Broken {
 		t.Errorf("not the guest that was started, or broken: first %+v, now %+v", b.initial, status)
 	}
-	stints := b.recorder.Stints()
-	away := stints[len(stints)-2]
+	runPeriods := b.recorder.Stints()
+	away := runPeriods[len(runPeriods)-2]
 	if away.Node != b.B.Name || home.From <= away.To {
 		t.Errorf("work was lost on the way home: away %+v, home %+v", away, home)
 	}

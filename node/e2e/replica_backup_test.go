@@ -130,8 +130,8 @@ func TestOwnerDiesInABackup(t *testing.T) {
 	}))
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	stint := b.expectResumed(b.B, cut)
-	t.Logf("the command said %v; the guest went on with %+v", <-result, stint)
+	runPeriod := b.expectResumed(b.B, cut)
+	t.Logf("the command said %v; the guest went on with %+v", <-result, runPeriod)
 	backup, _ := b.runBackup(b.B)
 	if backup.Node != b.B.Name {
 		t.Errorf("backed up again: %+v", backup)

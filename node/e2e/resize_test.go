@@ -137,7 +137,8 @@ func TestDisksGrowAmidFaults(t *testing.T) {
 	size := int64(80 << 20)
 	for what, shouldKill := range map[string]func() bool{
 		"at once": func() bool { return true },
-		// Before the spec is updated and before the guest is protected again.
+		// Kill the agent after the image has grown, but before the spec is updated and the guest is
+		// protected again.
 		"when it has grown": func() bool {
 			info, err := os.Stat(image)
 			return err == nil && info.Size() > size

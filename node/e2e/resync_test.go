@@ -36,7 +36,7 @@ func TestPartialResync(t *testing.T) {
 		t.Errorf("QEMU is process %d, it was %d", v.PID, pid)
 	}
 
-	b.killAgent(b.A) // in sync, so nothing needs comparing
+	b.killAgent(b.A) // the replica is in sync, so the resync has nothing to compare
 	b.must(b.A.StartAgent(t.Context()))
 	b.expectResync("after a kill in sync", api.ResyncPartial)
 
@@ -49,9 +49,10 @@ func TestPartialResync(t *testing.T) {
 	b.expectBoundedReplica(b.B)
 }
 
-// expectBoundedReplica checks the space that a replica uses: one RAM image, at most one incoming
-// delta and one memory undo file, and at most four disk undo segments totalling no more than three
-// times the disk size.
+// expectBoundedReplica checks that a replica uses no more space than:
+//   - one RAM image;
+//   - one incoming checkpoint delta and one memory undo file;
+//   - four segments of the disk undo log, totalling three times the disk size.
 func (b *testbed) expectBoundedReplica(h *lab.Host) {
 	b.t.Helper()
 	ram, err := filepath.Glob(filepath.Join(h.RAMDir(), b.vm.UUID+"-*"))
@@ -108,7 +109,7 @@ func (b *testbed) expectResync(what, kind string) api.VM {
 	b.t.Logf("%s: %+v", what, r)
 	limit := int64(16 << 20)
 	if strings.Contains(what, "power cut") {
-		limit = 256 << 20 // whole extents of the activity log
+		limit = 256 << 20 // the resync compares whole extents of the activity log
 	}
 	if r.Kind != kind || kind == api.ResyncPartial && (r.TotalBytes > limit || r.SentBytes > r.TotalBytes) || r.TotalBytes < r.SentBytes {
 		b.t.Errorf("%s: %+v, want %s", what, r, kind)

@@ -51,7 +51,8 @@ func BenchmarkScrape(b *testing.B) {
 	processes, err := l.A.Processes(ctx)
 	must(err)
 	var agent, all time.Duration
-	// count adds the host's CPU time so far, multiplied by sign, to the totals.
+	// count adds the CPU time that the host's processes have used so far, multiplied by sign, to
+	// the totals all and agent.
 	count := func(sign time.Duration) {
 		for _, p := range processes {
 			var t unix.Timespec
@@ -63,7 +64,7 @@ func BenchmarkScrape(b *testing.B) {
 	}
 	time.Sleep(5 * time.Second) // lets the last guests boot
 	scrape()
-	for b.Loop() { // a period with a scrape, minus an equal period without
+	for b.Loop() { // measures the CPU time of a period with a scrape, minus that of an equal period without
 		count(-1)
 		began := time.Now()
 		scrape()

@@ -38,7 +38,8 @@ func (b *testbed) pauseAndCapture(on *lab.Host) lab.Screen {
 }
 
 // expectPausedAndUnpause checks that the guest is paused on a host, that its guest-resumed event
-// contains how, and that its screen equals before. It then unpauses the guest.
+// contains the text in how, and that its screen equals the screenshot in before. It then unpauses
+// the guest.
 func (b *testbed) expectPausedAndUnpause(on *lab.Host, how string, before lab.Screen) {
 	b.t.Helper()
 	_, err := on.WaitState(b.t.Context(), 30*time.Second, func(v api.VM) error {

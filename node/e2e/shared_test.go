@@ -14,13 +14,13 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// sharedTestbed returns a lab of the given kind with a protected guest on A. The lab may come from
-// an earlier test. If this test passes, the lab is reset and passed on, and the reset must succeed
-// for the test to pass.
+// sharedTestbed returns a lab of the given kind with a protected guest on host A. The lab may come
+// from an earlier test. If this test passes, the lab is reset and passed on, and the reset must
+// succeed for the test to pass.
 //
 // The test may assert only what happened since it began. It must not depend on when the guest was
-// last recovered, or on receiving the same ordinary notification as an earlier test. The hosts may
-// be swapped: A is whichever host owns the guest.
+// last recovered, or on being notified of a non-alarm event that an earlier test also caused. The
+// hosts may be swapped: A is whichever host owns the guest.
 func sharedTestbed(t *testing.T, k *labKind) *testbed { return acquireTestbed(t, k, false) }
 
 // disposableTestbed returns a lab of the given kind that is destroyed after this test. The lab may
@@ -77,7 +77,7 @@ func (b *testbed) releaseLab() {
 // onReset registers a vmctl command to run on the owner when the lab is reset.
 func (b *testbed) onReset(args ...string) { b.undo = append(b.undo, args) }
 
-// swap exchanges A and B.
+// swap exchanges the hosts b.A and b.B, so that b.A is the owner again after the guest has moved.
 func (b *testbed) swap() { b.A, b.B = b.B, b.A }
 
 // reset repairs all faults and waits until the lab is as new: the same kinds of processes run, the
@@ -111,8 +111,8 @@ func (b *testbed) reset(ctx context.Context) error {
 		return err
 	}
 	b.reusable = true
-	if stints := b.recorder.Stints(); len(stints) > 1 {
-		b.recovered = stints[len(stints)-1].First
+	if runPeriods := b.recorder.Stints(); len(runPeriods) > 1 {
+		b.recovered = runPeriods[len(runPeriods)-1].First
 	}
 	return nil
 }

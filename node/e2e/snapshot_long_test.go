@@ -61,10 +61,10 @@ func TestSnapshotsOfPausedAndStopped(t *testing.T) {
 	began := time.Now()
 	_, err = b.A.CLI(t.Context(), "vm", "unpause", lab.GuestName)
 	b.must(err)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, 10*time.Second)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.A.Name, began, 10*time.Second)
 	b.must(err)
-	if stint.From < at || stint.From > at+5 || stint.Token != b.initial.Token {
-		t.Errorf("it went on with %+v, the snapshot has %d", stint, at)
+	if runPeriod.From < at || runPeriod.From > at+5 || runPeriod.Token != b.initial.Token {
+		t.Errorf("it went on with %+v, the snapshot has %d", runPeriod, at)
 	}
 
 	_, err = b.A.CLI(t.Context(), "vm", "kill", lab.GuestName)
@@ -129,7 +129,7 @@ func TestSnapshotOfProtected(t *testing.T) {
 	if notifications := strings.Join(b.webhook.Notifications(), " "); strings.Contains(notifications, "replication-lost") || strings.Contains(notifications, "unprotected") {
 		t.Errorf("the guest was not protected all the time: %s", notifications)
 	}
-	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // the snapshot's disk is smaller
+	_, err := b.A.CLI(t.Context(), "vm", "disk", "resize", lab.GuestName, "disk0", "+16M") // so that the restore brings back a smaller disk
 	b.must(err)
 	b.verifyReplica(b.A)
 	work := b.restoreAndCheck(b.A, first, at)
@@ -139,9 +139,9 @@ func TestSnapshotOfProtected(t *testing.T) {
 	b.waitForSnapshots(b.A, map[string]string{"first": "a b", work.Kept: "a b"})
 	cut := time.Now()
 	b.must(b.A.PowerCut(t.Context()))
-	stint := b.expectResumed(b.B, cut)
-	if stint.From < now.Counter {
-		t.Errorf("after the takeover it goes on at %d, it was at %d before", stint.From, now.Counter)
+	runPeriod := b.expectResumed(b.B, cut)
+	if runPeriod.From < now.Counter {
+		t.Errorf("after the takeover it goes on at %d, it was at %d before", runPeriod.From, now.Counter)
 	}
 	b.waitForSnapshots(b.B, map[string]string{"first": "b", work.Kept: "b"})
 	b.restoreAndCheck(b.B, first, at, "--discard-current")
@@ -172,8 +172,8 @@ func (b *testbed) waitForSnapshots(asked *lab.Host, want map[string]string) {
 }
 
 // TestQuiesced checks that a quiesced snapshot has clean file systems. The guest's file systems
-// must never stay frozen, even if vmctl's agent dies during the snapshot or the snapshot is
-// restored.
+// must never stay frozen (fsfreeze), even if vmctl's agent dies during the snapshot or the snapshot
+// is restored.
 func TestQuiesced(t *testing.T) {
 	b := newTestbed(t, "--protection", "none", "--append", lab.KernelCmdline()+" guest.agent=1", "--initrd", files.AgentInitrd)
 	_, err := b.A.WaitState(t.Context(), 20*time.Second, guestAgentResponds)

@@ -20,7 +20,8 @@ var (
 	snapshotSeed  = flag.Uint64("snapshot.seed", 0, "of the random steps; 0: VMCTL_TEST_SEED")
 )
 
-// knownSnapshot is a snapshot with the boot token and the minimum counter of the guest in it.
+// knownSnapshot is a snapshot with what a restore must reproduce: the token that identifies the
+// guest's boot, and a lower bound for the guest's step counter.
 type knownSnapshot struct {
 	api.Snapshot
 	token   string
@@ -46,7 +47,7 @@ func TestSnapshotsAtRandom(t *testing.T) {
 	}
 	take := func(args ...string) {
 		t.Helper()
-		status := b.waitForRecordAfter(time.Now()) // the last record may be from the previous boot
+		status := b.waitForRecordAfter(time.Now()) // the latest status record may be from the previous boot
 		s, counter := b.takeSnapshot(b.A, args...)
 		snapshots[s.Name] = knownSnapshot{s, status.Token, counter}
 	}

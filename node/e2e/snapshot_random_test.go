@@ -7,8 +7,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// waitForRecordAfter waits for a record from the guest that arrives after the given time, and
-// returns it.
+// waitForRecordAfter waits for a UDP status record from the guest that arrives after the given
+// time, and returns it.
 func (b *testbed) waitForRecordAfter(at time.Time) (status lab.GuestStatus) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {

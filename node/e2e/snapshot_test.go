@@ -10,8 +10,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// takeSnapshot takes a snapshot of the guest, and returns it with a lower bound for the guest's
-// counter in it.
+// takeSnapshot takes a snapshot of the guest. It returns the snapshot and a lower bound for the
+// step counter that the guest's workload has in that snapshot.
 func (b *testbed) takeSnapshot(on *lab.Host, args ...string) (s api.Snapshot, counter uint64) {
 	b.t.Helper()
 	out, err := on.CLI(b.t.Context(), append([]string{"--output", "json", "snapshot", "create", lab.GuestName}, args...)...)
@@ -21,7 +21,7 @@ func (b *testbed) takeSnapshot(on *lab.Host, args ...string) (s api.Snapshot, co
 	return s, b.recorder.CounterAt(s.Time.Time)
 }
 
-// waitForSteps waits until the guest has done the given number of further steps.
+// waitForSteps waits until the guest's workload has done the given number of further steps.
 func (b *testbed) waitForSteps(steps uint64) {
 	b.t.Helper()
 	from, _, _ := b.recorder.Last()
@@ -54,8 +54,8 @@ func (b *testbed) restoreAndCheck(on *lab.Host, to api.Snapshot, counter uint64,
 	return work
 }
 
-// TestSnapshots restores a running guest to an earlier snapshot and then to the state that the
-// restore saved. It also resumes a clone with the snapshot's memory.
+// TestSnapshots restores a running guest to an earlier snapshot, and then to the snapshot that the
+// first restore took of the state it replaced. It also resumes a clone with the snapshot's memory.
 func TestSnapshots(t *testing.T) {
 	b := newTestbed(t, "--protection", "none", "--disk", "16M,format=qcow2", "--display", "vnc", "--cpus", "2")
 	first, at := b.takeSnapshot(b.A, "first", "--description", "as it was")

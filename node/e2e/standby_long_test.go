@@ -29,9 +29,11 @@ func TestPowerCutWithoutStandby(t *testing.T) {
 	}
 }
 
-// TestStandbyDies checks that a killed standby is soon replaced, that a standby exits with its
-// agent, and that the standby of a killed agent is replaced by the next agent. The guest must run
-// undisturbed throughout.
+// TestStandbyDies checks the life cycle of the standby QEMU on the peer, while the guest runs
+// undisturbed:
+//   - A killed standby is soon replaced.
+//   - A standby exits when its agent terminates.
+//   - If the agent is killed, the restarted agent replaces the standby.
 func TestStandbyDies(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.waitForStandby(b.A, b.B)
@@ -63,8 +65,8 @@ func TestStandbyDies(t *testing.T) {
 	if text := b.lastEventMessage(b.B, "process-ended"); text != "" {
 		t.Errorf("a standby was taken for a guest: %s", text)
 	}
-	if stints := b.recorder.Stints(); len(stints) != 1 {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != 1 {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 	cut := b.powerCut(b.A)
 	b.expectResumed(b.B, cut)
@@ -112,14 +114,15 @@ func TestStandbyRefusesState(t *testing.T) {
 	b.expectStandbyFallback("load the device state")
 }
 
-// TestStandbyHangs checks a failover with a stopped standby, which is noticed only when the standby
-// is needed.
+// TestStandbyHangs checks a failover while the standby QEMU is suspended with SIGSTOP. The agent
+// notices the hang only when it needs the standby.
 func TestStandbyHangs(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.failOverWithStoppedProcess(b.B.QEMUPID(t.Context(), b.vm.UUID))
 }
 
-// TestStandbysGuardHangs checks a failover while the standby's guard is stopped.
+// TestStandbysGuardHangs checks a failover while the guard of the standby QEMU is suspended with
+// SIGSTOP.
 func TestStandbysGuardHangs(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	guard, err := lab.ParentPID(b.B.QEMUPID(t.Context(), b.vm.UUID))
@@ -127,8 +130,8 @@ func TestStandbysGuardHangs(t *testing.T) {
 	b.failOverWithStoppedProcess(guard)
 }
 
-// failOverWithStoppedProcess stops a process of the standby, and checks that the guest fails over
-// without the standby.
+// failOverWithStoppedProcess suspends pid, the standby QEMU or its guard, with SIGSTOP. It checks
+// that the guest then fails over without the standby.
 func (b *testbed) failOverWithStoppedProcess(pid int) {
 	b.t.Helper()
 	b.flushNotifications(b.A)
@@ -154,16 +157,16 @@ func (b *testbed) expectStandbyFallback(reason string) {
 	}
 }
 
-// TestStateRefused gives b a QEMU that can load neither of the last two checkpoints. The guest must
-// boot from its disks, and `ha why` must give the reasons.
+// TestStateRefused gives the peer a QEMU that can load neither of the last two checkpoints. The
+// guest must boot from its disks, and `ha why` must give the reasons.
 func TestStateRefused(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	b.makeStandbyIncompatible()
 	b.waitSynced(b.A)
 	cut := b.powerCut(b.A)
-	stint, err := b.recorder.WaitForStint(t.Context(), b.B.Name, cut, time.Minute)
+	runPeriod, err := b.recorder.WaitForStint(t.Context(), b.B.Name, cut, time.Minute)
 	b.must(err)
-	if stint.Token == b.initial.Token {
+	if runPeriod.Token == b.initial.Token {
 		t.Error("the guest cannot have kept its memory")
 	}
 	found, err := b.B.VerifyRunningDisks(t.Context(), b.vm.UUID)
@@ -181,8 +184,8 @@ func TestStateRefused(t *testing.T) {
 	b.must(err)
 }
 
-// TestPreviousCheckpoint corrupts the device state of the latest checkpoint on b. The guest must
-// resume from the previous checkpoint, with matching memory and disks.
+// TestPreviousCheckpoint corrupts the device state of the latest checkpoint on the peer. The guest
+// must resume from the previous checkpoint, with matching memory and disks.
 func TestPreviousCheckpoint(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume", "--disk", "size=16M,format=qcow2")
 	b.waitForStandby(b.A, b.B)
@@ -232,7 +235,7 @@ func TestPowerCutWithStandby(t *testing.T) {
 		standbyPID := other.QEMUPID(t.Context(), b.vm.UUID)
 		cut := time.Now()
 		b.must(owner.PowerCut(t.Context()))
-		stint := b.expectResumed(other, cut)
+		runPeriod := b.expectResumed(other, cut)
 		if now := other.ActiveQEMUPID(t.Context(), b.vm.UUID); now != standbyPID {
 			t.Errorf("process %d waited on %s, %d has the guest", standbyPID, other.Name, now)
 		}
@@ -240,7 +243,7 @@ func TestPowerCutWithStandby(t *testing.T) {
 		if !strings.Contains(text, "by its standby") {
 			t.Errorf("%s says: %s", other.Name, text)
 		}
-		t.Logf("back after %v; %s", stint.First.Sub(cut).Round(time.Millisecond), text)
+		t.Logf("back after %v; %s", runPeriod.First.Sub(cut).Round(time.Millisecond), text)
 		b.verifyDisksAtRest(owner)
 		b.must(owner.PowerOn(t.Context()))
 		owner, other = other, owner

@@ -53,8 +53,8 @@ func TestTiming(t *testing.T) {
 	if v.Epoch != epoch {
 		t.Errorf("epoch %d became %d", epoch, v.Epoch)
 	}
-	if stints := b.recorder.Stints(); len(stints) != before {
-		t.Errorf("the guest was seen to change: %+v", stints)
+	if runPeriods := b.recorder.Stints(); len(runPeriods) != before {
+		t.Errorf("the guest was seen to change: %+v", runPeriods)
 	}
 
 	b.setLeaseTime(b.A, "1s", 1.5) // applies once the long leases have expired

@@ -13,9 +13,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// TestRollingUpgrade upgrades one host to the QEMU named by VMCTL_NEWER_QEMU (`make newer-qemu`)
-// and, if VMCTL_RELEASED names an earlier vmctl, the hosts one by one from that version. The guest
-// must be protected and fail over in both directions.
+// TestRollingUpgrade upgrades one host to the QEMU named by VMCTL_NEWER_QEMU (`make newer-qemu`).
+// If VMCTL_RELEASED names an earlier vmctl, the test also upgrades the hosts one by one from that
+// version. The guest must be protected and fail over in both directions.
 func TestRollingUpgrade(t *testing.T) {
 	newer, released, currentBinary := os.Getenv("VMCTL_NEWER_QEMU"), os.Getenv("VMCTL_RELEASED"), ""
 	if newer == "" {

@@ -66,8 +66,9 @@ func TestRepositoriesOfTheRelease(t *testing.T) {
 	expectResumes("import " + dir + "/guest.vmctl")
 }
 
-// upgradeHostByHost checks that the release's stored data opens intact, that both versions protect
-// each other's guests, and that the release's guest fails over in both directions.
+// upgradeHostByHost upgrades a cluster from a released vmctl to the current version, one host at a
+// time. The data that the release stored must open intact, both versions must protect each other's
+// guests, and the guest that the release created must fail over in both directions.
 func upgradeHostByHost(b *testbed) {
 	t := b.t
 	ctx := t.Context()
@@ -79,7 +80,7 @@ func upgradeHostByHost(b *testbed) {
 	cut := b.powerCut(b.A) // fails over from the release to the current version
 	b.expectResumed(b.B, cut)
 	b.verifyDisksAtRest(b.A)
-	b.must(b.A.PowerOn(ctx)) // a still runs the release, for the opposite direction
+	b.must(b.A.PowerOn(ctx)) // host a still runs the release, for the failover back to it
 	b.waitSynced(b.B)
 	cut = b.powerCut(b.B)
 	b.expectResumed(b.A, cut)
@@ -87,7 +88,7 @@ func upgradeHostByHost(b *testbed) {
 
 	b.waitSynced(b.A)
 	before := b.A.ActiveQEMUPID(ctx, b.vm.UUID)
-	b.upgrade(b.A) // while a runs the guest
+	b.upgrade(b.A) // host a is running the guest during its upgrade
 	if now := b.waitSynced(b.A).PID; now != before || now == pid {
 		t.Errorf("process %d had the guest, %d has it after the upgrade", before, now)
 	}

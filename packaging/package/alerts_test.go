@@ -38,7 +38,7 @@ func TestReferencedMetricsExist(t *testing.T) {
 		}
 		for _, found := range name.FindAllString(string(data), -1) {
 			suffix := strings.TrimPrefix(found, "vmctl_")
-			suffix = strings.TrimPrefix(strings.TrimPrefix(suffix, "host_network"), "guest_network") // one function emits both families
+			suffix = strings.TrimPrefix(strings.TrimPrefix(suffix, "host_network"), "guest_network") // the exporter's source builds both prefixes in one function
 			if strings.HasSuffix(suffix, "_") || suffix == "" {
 				continue // a wildcard such as vmctl_guest_disk_*
 			}

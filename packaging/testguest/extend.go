@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 )
 
-// Extend writes to path a copy of the image's initramfs with files added or replaced. files maps
-// guest paths to host paths.
+// Extend writes to path a copy of the image's initramfs in which the given files from the host are
+// added or replaced.
 func (i Image) Extend(path string, files map[string]string) error {
 	extra := &bytes.Buffer{}
 	archive := &cpio{out: extra}
@@ -28,7 +28,7 @@ func (i Image) Extend(path string, files map[string]string) error {
 }
 
 // BuildLoadGenerator is like Build, but replaces the workload with the benchmarks' load generator
-// (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to dir.
+// (command burden) and adds Debian's sqlite3. It writes the resulting initramfs to outDir.
 func BuildLoadGenerator(ctx context.Context, cacheDir, dir string) (Image, error) {
 	image, err := Build(ctx, cacheDir)
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 )
 
 // Image holds the paths of a bootable guest: the kernel, the initramfs, a variant of the initramfs
-// with the guest agent, and an ext4 disk image with an empty log that each guest must copy.
+// with the guest agent, and an ext4 disk image with an empty workload log. Each guest must use its
+// own copy of the disk image.
 type Image struct {
 	Kernel, Initrd, AgentInitrd, DiskBase string
 }

@@ -148,7 +148,7 @@ func checkStaleDiskDetected(t *testing.T, m *machine) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	now, err := m.status() // the counter may be far past 20
+	now, err := m.status() // the step counter may be far past the 20 awaited above
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -179,8 +179,8 @@ func checkStaleDiskDetected(t *testing.T, m *machine) {
 		return err
 	})
 	m.stop()
-	// A record that the guest was about to write during the swap has landed on the stale disk.
-	// Carry it over.
+	// A record that the guest was about to write when the test swapped the disk has landed on the
+	// stale image. Copy that record into the newer image.
 	written, err := os.ReadFile(m.disks[1])
 	if err != nil {
 		t.Fatal(err)

@@ -15,9 +15,9 @@ import (
 const LogName = "log"
 
 // VerifyDisk checks a copy of a raw image of the guest's first disk. After journal replay the file
-// system must be clean and the log's records must form an unbroken chain. It returns a
-// human-readable summary.
-func VerifyDisk(ctx context.Context, image string) (string, error) {
+// system must be clean, and the records in the workload's log must form an unbroken hash chain. It
+// returns a human-readable summary.
+func VerifyDisk(ctx context.Context, image string) (summary string, err error) {
 	dir, err := os.MkdirTemp("", "verify-")
 	if err != nil {
 		return "", err
@@ -48,7 +48,7 @@ func VerifyDisk(ctx context.Context, image string) (string, error) {
 
 // VerifyLog checks that the records in a workload log form an unbroken chain, and returns a
 // human-readable summary. The log is a file or the raw image of an additional disk.
-func VerifyLog(_ context.Context, log string) (string, error) {
+func VerifyLog(_ context.Context, log string) (summary string, err error) {
 	file, err := os.Open(log)
 	if err != nil {
 		return "", fmt.Errorf("there is no log of the workload: %w", err)

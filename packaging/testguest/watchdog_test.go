@@ -64,8 +64,8 @@ func TestWatchdog(t *testing.T) {
 	}
 }
 
-// trialLines returns the console lines that watchdogtrial printed, and the time of its last sign of
-// life in milliseconds after the lease deadline.
+// trialLines returns the console lines that the program watchdogtrial printed in the guest, and the
+// time of that program's last sign of life in milliseconds after the lease deadline.
 func trialLines(consoleLog []byte) (lines string, last int) {
 	last = 1 << 20
 	for line := range strings.Lines(strings.ReplaceAll(string(consoleLog), "\r", "")) {

@@ -95,7 +95,7 @@ func TestPlaybook(t *testing.T) {
 		t.Fatalf("%+v, %v", status.Cluster, err)
 	}
 
-	_, err = l.A.CLI(ctx, "migrate", lab.GuestName) // the play always talks to a, whichever node owns the guest
+	_, err = l.A.CLI(ctx, "migrate", lab.GuestName) // the play always talks to host a, whichever node owns the guest
 	must(err)
 	twice("-t", "guest", "-e", `{"pinned": true}`)
 	twice("-t", "guest", "-e", `{"state": "stopped", "memory": "160M", "more": [{"size": "2M"}]}`)

@@ -16,7 +16,7 @@ func TestUnexplainedBoots(t *testing.T) {
 		return lab.Stint{Node: node, Token: token, First: at(first), Last: at(last)}
 	}
 	for name, test := range map[string]struct {
-		stints     []lab.Stint
+		runPeriods []lab.Stint
 		causes     []bootCause
 		violations int
 	}{
@@ -31,10 +31,10 @@ func TestUnexplainedBoots(t *testing.T) {
 		"a user's stop, asked for anywhere":             {[]lab.Stint{on("a", "x", 1, 10), on("a", "y", 13, 20)}, []bootCause{{at(10), "", "stop"}}, 0},
 	} {
 		var j bootChecker
-		started := func(node string, from, to time.Time) bool { // only one case has a logged boot, at second 11
+		started := func(node string, from, to time.Time) bool { // only one test case has a logged boot, 11 s after its start
 			return name == "power lost here twice, booted here in between" && node == "a" && from.Before(at(11)) && to.After(at(11))
 		}
-		if violations := j.unexplainedBoots(test.stints, test.causes, started); len(violations) != test.violations {
+		if violations := j.unexplainedBoots(test.runPeriods, test.causes, started); len(violations) != test.violations {
 			t.Errorf("%s: %v", name, violations)
 		}
 	}

@@ -147,7 +147,7 @@ func (c *chaos) must(err error) {
 	}
 }
 
-// violationf reports a violated invariant. The run ends after the current batch.
+// violationf reports a violated invariant. The run ends after the current batch of faults.
 func (c *chaos) violationf(format string, args ...any) {
 	c.logf("WRONG: "+format, args...)
 	c.t.Errorf(format, args...)

@@ -28,7 +28,7 @@ func (c *chaos) heal() {
 }
 
 // check waits until the cluster is healthy, and then checks the invariants against what was
-// recorded during the batch.
+// recorded during the last batch of faults.
 func (c *chaos) check() {
 	ctx := c.t.Context()
 	healed := time.Now()
@@ -42,8 +42,8 @@ func (c *chaos) check() {
 	c.mu.Lock()
 	causes := slices.Clone(c.causes)
 	c.mu.Unlock()
-	stints := c.recorder.Stints()
-	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(stints, causes, c.hasBootedOn), c.claims.check(stints, c.recorder.CounterAt)) {
+	runPeriods := c.recorder.Stints()
+	for _, line := range slices.Concat(c.bootChecker.unexplainedBoots(runPeriods, causes, c.hasBootedOn), c.claims.check(runPeriods, c.recorder.CounterAt)) {
 		c.violationf("%s", line)
 	}
 	for _, h := range c.Hosts() {
@@ -119,9 +119,9 @@ func (c *chaos) checkHealthy(ctx context.Context, since time.Time) error {
 	return errors.Join(c.checkResources(ctx, owner, true), c.checkResources(ctx, standby, false))
 }
 
-// resumeIfExpected starts or unpauses the guest if the batch included a stop, a pause or a full
-// disk that explains its state. Otherwise it does nothing, and checkHealthy reports the guest as an
-// error.
+// resumeIfExpected starts or unpauses the guest if the last batch of faults included a stop, a
+// pause or a full disk that explains the guest's state. Otherwise it does nothing, and checkHealthy
+// reports that state as an error.
 func (c *chaos) resumeIfExpected(ctx context.Context, owner *lab.Host, v api.VM) error {
 	c.mu.Lock()
 	paused, stopped := c.batchKinds["pause"] || c.batchKinds["full-disk"], c.batchKinds["stop"]
@@ -176,16 +176,17 @@ func (c *chaos) checkResources(ctx context.Context, h *lab.Host, isOwner bool) e
 	return c.checkFiles(h, isOwner)
 }
 
-// bootChecker checks that every boot of the guest had a cause. seen is the number of stints already
-// checked.
+// bootChecker checks that every boot of the guest had a cause. seen is the number of the guest's
+// run periods that are already checked.
 type bootChecker struct{ seen int }
 
-// unexplainedBoots returns a violation for each new boot that had no cause. The guest keeps its
-// token when it resumes on another host, so a new token means a boot. A boot requires a fault that
-// terminated the guest, either on its previous host or on the host that runs it now.
-func (j *bootChecker) unexplainedBoots(stints []lab.Stint, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
-	for i := max(j.seen, 1); i < len(stints); i++ {
-		before, now := stints[i-1], stints[i]
+// unexplainedBoots returns a violation for each new boot that had no cause. The guest generates a
+// random token at boot and keeps it when it resumes on another host, so a new token means a boot. A
+// boot requires a fault that terminated the guest, either on its previous host or on the host that
+// runs it now.
+func (j *bootChecker) unexplainedBoots(runPeriods []lab.Stint, causes []bootCause, started func(node string, from, to time.Time) bool) (violations []string) {
+	for i := max(j.seen, 1); i < len(runPeriods); i++ {
+		before, now := runPeriods[i-1], runPeriods[i]
 		if before.Token == now.Token {
 			continue
 		}
@@ -193,8 +194,8 @@ func (j *bootChecker) unexplainedBoots(stints []lab.Stint, causes []bootCause, s
 			return (k.host == now.Node || k.host == "") && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First)
 		}) || slices.ContainsFunc(causes, func(k bootCause) bool {
 			// The guest may have been terminated and rebooted on its previous host, and then failed
-			// over before it sent its first record. A power cut explains this only if that host
-			// logged a boot; otherwise the guest should have resumed.
+			// over before it sent its first status record. A power cut explains the new boot only
+			// if the previous host logged a boot; otherwise the guest should have resumed.
 			return k.host == before.Node && k.at.After(before.Last.Add(-time.Second)) && k.at.Before(now.First) &&
 				(k.kind != "power-cut" || started(before.Node, k.at, now.First))
 		})
@@ -203,7 +204,7 @@ func (j *bootChecker) unexplainedBoots(stints []lab.Stint, causes []bootCause, s
 				now.Node, now.First.Format("15:04:05.000"), before.Node, before.Last.Format("15:04:05.000")))
 		}
 	}
-	j.seen = len(stints)
+	j.seen = len(runPeriods)
 	return violations
 }
 

@@ -15,11 +15,11 @@ import (
 // claims records what the nodes report through the API, as a user would see it: which node runs the
 // guest in which epoch, and which checkpoints the peer has committed.
 type claims struct {
-	mu            sync.Mutex
-	owners        map[uint64]string    // node name by epoch
-	checkpoints   []reportedCheckpoint // in the order they were reported
-	checkedStints int                  // number of stints already checked
-	violations    []string
+	mu             sync.Mutex
+	owners         map[uint64]string    // node name by epoch
+	checkpoints    []reportedCheckpoint // in the order they were reported
+	checkedPeriods int                  // number of the guest's run periods already checked
+	violations     []string
 }
 
 // reportedCheckpoint is a checkpoint as the owner reported it.
@@ -79,13 +79,14 @@ func (l *claims) record(s reportedCheckpoint) {
 	}
 }
 
-// check returns the violations since the last call: an epoch that both nodes claimed, or a guest
-// that resumed from a state older than a checkpoint reported before the resume.
-func (l *claims) check(stints []lab.Stint, counterAt func(time.Time) uint64) (violations []string) {
+// check returns the violations since the last call. There are two kinds:
+//   - Both nodes reported running the guest in the same epoch.
+//   - The guest resumed from a state older than a checkpoint that was reported before the resume.
+func (l *claims) check(runPeriods []lab.Stint, counterAt func(time.Time) uint64) (violations []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i := max(l.checkedStints, 1); i < len(stints); i++ {
-		before, now := stints[i-1], stints[i]
+	for i := max(l.checkedPeriods, 1); i < len(runPeriods); i++ {
+		before, now := runPeriods[i-1], runPeriods[i]
 		if before.Token != now.Token {
 			continue // the guest rebooted
 		}
@@ -99,7 +100,7 @@ func (l *claims) check(stints []lab.Stint, counterAt func(time.Time) uint64) (vi
 			}
 		}
 	}
-	l.checkedStints = len(stints)
+	l.checkedPeriods = len(runPeriods)
 	violations = append(violations, l.violations...)
 	l.violations = nil
 	return violations
@@ -108,9 +109,9 @@ func (l *claims) check(stints []lab.Stint, counterAt func(time.Time) uint64) (vi
 // summary returns the statistics of the run.
 func (c *chaos) summary() string {
 	resumed, booted := 0, 0
-	stints := c.recorder.Stints()
-	for i := 1; i < len(stints); i++ {
-		if stints[i].Token == stints[i-1].Token {
+	runPeriods := c.recorder.Stints()
+	for i := 1; i < len(runPeriods); i++ {
+		if runPeriods[i].Token == runPeriods[i-1].Token {
 			resumed++
 		} else {
 			booted++
@@ -125,7 +126,7 @@ func (c *chaos) summary() string {
 // TestClaimsCheck proves that claims.check detects violations, and reports each only once.
 func TestClaimsCheck(t *testing.T) {
 	at := func(s int) time.Time { return time.Unix(int64(s), 0) }
-	stints := []lab.Stint{
+	runPeriods := []lab.Stint{
 		{Node: "a", First: at(1), Last: at(10), From: 1, To: 90, Token: "x"},
 		{Node: "b", First: at(13), Last: at(20), From: 80, To: 160, Token: "x"},
 		{Node: "b", First: at(30), Last: at(40), From: 1, To: 100, Token: "y"},
@@ -145,10 +146,10 @@ func TestClaimsCheck(t *testing.T) {
 		var l claims
 		l.record(reportedCheckpoint{node: "a", epoch: 1, reported: at(2)})
 		l.record(test.checkpoint)
-		if violations := l.check(stints, counterAt); len(violations) != test.violations {
+		if violations := l.check(runPeriods, counterAt); len(violations) != test.violations {
 			t.Errorf("%s: %v", name, violations)
 		}
-		if again := l.check(stints, counterAt); len(again) != 0 {
+		if again := l.check(runPeriods, counterAt); len(again) != 0 {
 			t.Errorf("%s: judged twice: %v", name, again)
 		}
 	}

@@ -20,8 +20,9 @@ func (f fault) String() string {
 	return fmt.Sprintf("%s on %s, ended after %v", f.kind, f.host, f.duration.Round(time.Millisecond))
 }
 
-// faultKinds lists all kinds of fault. The target is a random letter of targets, so repeating a
-// letter makes that role more likely.
+// faultKinds lists all kinds of fault. Each letter in targets is a role: o (owner), s (standby) or
+// w (witness). A fault hits the role of a randomly chosen letter, so repeating a letter makes that
+// role more likely.
 var faultKinds = []struct {
 	name        string
 	weight      int
@@ -32,7 +33,7 @@ var faultKinds = []struct {
 	{"stop-agent", 3, "oos", 6 * time.Second},
 	{"restart-agent", 2, "oos", time.Second},
 	{"kill-guard", 1, "oooos", 0},
-	// Only the guard enforces a lease, so a guard that is stopped for longer than the failover
+	// Only the guard enforces a lease, so a guard that is suspended for longer than the failover
 	// safety margin must not coincide with a partition. See isExclusive.
 	{"stop-guard", 1, "oooos", 3 * time.Second},
 	{"kill-qemu", 1, "oooos", 0},

@@ -14,7 +14,7 @@ import (
 )
 
 // checkFiles returns an error if h has a file of the guest that its role (owner or standby) does
-// not need. The first call for each role records the baseline.
+// not need. The first call for each role records the files that it finds as the baseline.
 func (c *chaos) checkFiles(h *lab.Host, isOwner bool) error {
 	have, err := c.guestFiles(h)
 	if err != nil {
@@ -39,8 +39,8 @@ func (c *chaos) checkFiles(h *lab.Host, isOwner bool) error {
 	return nil
 }
 
-// optionalFiles may exist in addition to the baseline. They are harmless remains of earlier
-// activity.
+// optionalFiles may exist in addition to the files that the first check found on a host (the
+// baseline). They are harmless remains of earlier activity.
 var optionalFiles = []string{
 	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
 	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
@@ -48,8 +48,8 @@ var optionalFiles = []string{
 	"s/guests/UUID/guest.json",    // written every few seconds, so the baseline may predate it
 	"r/g/UUID8/guard.sock.lock",   // a lock file is never removed, as another process may be waiting on it
 	"/UUID-N-N.undo",              // undo data for the previous checkpoint, retained if few pages changed
-	// These remain of a replica that was resumed. The first stream from the next owner removes
-	// them.
+	// These files remain on a host after the guest has resumed from its replica there. The host
+	// removes them when it next receives a replication stream as the secondary.
 	"s/guests/UUID/disks/disk0.raw.undo/N.seg", "s/guests/UUID/replica/checkpoint", "s/guests/UUID/replica/lock", "/UUID-N-N.ram",
 }
 

@@ -159,9 +159,9 @@ func (c *chaos) suspend(ctx context.Context, h *supervisedHost, kind string, f f
 	}
 	time.Sleep(f.duration)
 	if kind == "qemu" && h.IsFrozen(ctx, c.vm.UUID) {
-		// The guard has frozen the guest with a SIGSTOP of its own, so a QEMU that had really hung
-		// would stay stopped now. SIGCONT would briefly undo the freeze on a host that is not
-		// allowed to run the guest.
+		// Do not send SIGCONT. The guard has meanwhile frozen the guest with a SIGSTOP of its own,
+		// and SIGCONT would briefly undo that freeze on a host that is not allowed to run the
+		// guest. A QEMU that had really hung would also stay stopped now.
 		c.logf("    the guest is frozen: left to its guard")
 		return true
 	}
@@ -181,7 +181,7 @@ func (c *chaos) runUserCommands(ctx context.Context, h *supervisedHost, f fault)
 	}
 	_, err := h.CLI(ctx, append([]string{"vm", verbs[0], lab.GuestName}, args...)...)
 	if f.kind == "stop" {
-		c.recordBootCause(f) // the guest may have run until now
+		c.recordBootCause(f) // record again, since the guest may have run until the command returned
 	}
 	if err != nil {
 		c.logf("    refused: %v", err)

@@ -66,7 +66,7 @@ func TestSecureBoot(t *testing.T) {
 	}
 
 	must(l.A.PowerOn(ctx))
-	awaitProtected(l.B) // the standby on a has cleared the old swtpm state there
+	awaitProtected(l.B) // by then, starting the standby on host a has cleared the old swtpm state there
 	vmctl(l.B, "vm", "set", lab.GuestName, "--recovery", "restart")
 	must(l.B.PowerCut(ctx))
 	if out := run(l.A, unseal+"; "+bootID); !strings.HasPrefix(out, "the-secret\n") || strings.Contains(out, first) {

@@ -51,8 +51,8 @@ func (u *user) testWhatIf() {
 	u.checkPage("what-if")
 }
 
-// testFailover cuts the power of host a, as the what-if step simulated, while the guest's serial
-// console is open.
+// testFailover cuts the power of host a while the guest's serial console is open in the browser. An
+// earlier step simulated the same failure with the web console's what-if feature.
 func (u *user) testFailover() {
 	u.runInGuest(`echo before:$kept`, "before:43")
 	typed := time.Now()

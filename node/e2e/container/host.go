@@ -59,7 +59,7 @@ func cgroups(name string) (list []string) {
 }
 
 // Run runs a command in the container and returns its combined output.
-func (h *Host) Run(ctx context.Context, args ...string) (string, error) {
+func (h *Host) Run(ctx context.Context, args ...string) (output string, err error) {
 	pid, err := h.initPID(ctx)
 	if err != nil {
 		return "", err

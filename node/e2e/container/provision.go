@@ -15,14 +15,14 @@ import (
 
 // DebianRootFS returns the root file system of a minimal virtualization host with systemd and QEMU.
 // It also has needrestart, which Ubuntu runs after every upgrade.
-func DebianRootFS(ctx context.Context, cacheDir, suite string) (string, error) {
+func DebianRootFS(ctx context.Context, cacheDir, suite string) (dir string, err error) {
 	return BuildRootFS(ctx, cacheDir, suite, "systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "needrestart")
 }
 
 // bootTimeout is long enough for a busy test machine.
 const bootTimeout = 2 * time.Minute
 
-// Provision boots the host, installs the vmctl package deb, and starts the agent as a systemd
+// Provision boots the host, installs the given vmctl package, and starts the agent as a systemd
 // service. The agent's socket is at the same path as on any other lab host.
 func (h *Host) Provision(ctx context.Context, deb string) error {
 	runtime := filepath.Dir(h.Socket())
@@ -62,7 +62,7 @@ func (h *Host) Provision(ctx context.Context, deb string) error {
 
 // Install copies a package from the test machine to the host, and installs or upgrades it with
 // dpkg.
-func (h *Host) Install(ctx context.Context, deb string) (string, error) {
+func (h *Host) Install(ctx context.Context, deb string) (output string, err error) {
 	if err := h.CopyFile(ctx, deb, "/root/vmctl.deb"); err != nil {
 		return "", err
 	}
@@ -93,7 +93,7 @@ func (h *Host) CopyFile(ctx context.Context, from, to string) error {
 
 // Shell formats a script with args, runs it in the container, and returns its output. The script
 // stops at the first failing command; the error then includes the end of the host's journal.
-func (h *Host) Shell(ctx context.Context, script string, args ...any) (string, error) {
+func (h *Host) Shell(ctx context.Context, script string, args ...any) (output string, err error) {
 	script = fmt.Sprintf(script, args...)
 	out, err := h.Run(ctx, "sh", "-ec", script)
 	if err != nil {

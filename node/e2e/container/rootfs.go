@@ -23,7 +23,7 @@ const (
 // BuildRootFS returns the path of a Debian root file system with the given packages, without their
 // recommended packages. It builds the file system with mmdebstrap, which takes a minute or two,
 // unless cacheDir already has it.
-func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string) (string, error) {
+func BuildRootFS(ctx context.Context, cacheDir, suite string, packages ...string) (dir string, err error) {
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return "", fmt.Errorf("create the root file system cache: %w", err)
 	}

@@ -142,8 +142,8 @@ type guestIdentity struct {
 	guard, qemu int
 }
 
-// identify returns the identity of guest web. The unit comes from the processes' cgroups in /proc,
-// not from what the agent reports.
+// identify returns the properties of the guest "web" that an agent restart must not change. It
+// reads the systemd unit from the processes' cgroups in /proc, not from what the agent reports.
 func (s service) identify() guestIdentity {
 	s.Helper()
 	var shown struct {

@@ -113,7 +113,7 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	}
 	before, _, _ := recorder.Last()
 	logStep("POWER CUT on a: every process killed, link down. Last counter seen: %d", before.Counter)
-	stint, err := recorder.WaitForStint(ctx, "b", cut, 30*time.Second)
+	runPeriod, err := recorder.WaitForStint(ctx, "b", cut, 30*time.Second)
 	if err != nil {
 		return err
 	}
@@ -125,11 +125,11 @@ func failover(ctx context.Context, l *lab.Lab, recorder *lab.Recorder, first lab
 	if proof.Token != first.Token || proof.Broken {
 		return fmt.Errorf("the guest on b has rebooted or is corrupted: %+v", proof)
 	}
-	if minCounter := recorder.CounterAt(v.Checkpoint.Time.Time); stint.From < minCounter {
-		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", stint.From, v.Checkpoint.Sequence, minCounter)
+	if minCounter := recorder.CounterAt(v.Checkpoint.Time.Time); runPeriod.From < minCounter {
+		return fmt.Errorf("the guest resumed at counter %d, but checkpoint %d has counter %d", runPeriod.From, v.Checkpoint.Sequence, minCounter)
 	}
-	lost := int64(before.Counter) - int64(stint.From) + 1
-	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)", stint.First.Sub(cut).Seconds(), answered.Seconds())
+	lost := int64(before.Counter) - int64(runPeriod.From) + 1
+	logStep("b RESUMED the guest: first packet %.2f s after the power cut, first HTTP response after %.2f s (goal 3 s)", runPeriod.First.Sub(cut).Seconds(), answered.Seconds())
 	logStep("   same token %s, counter continues at %d, hash chain intact", proof.Token, proof.Counter)
 	logStep("   work lost: %d steps, %.2f s (one checkpoint interval is %.1f s)", max(lost, 0), float64(max(lost, 0))/lab.BenchStepsPerSecond, v.Protection.IntervalSeconds)
 	return nil

@@ -20,7 +20,8 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// expectEvent returns a problem unless a single event on h contains all of the substrings.
+// expectEvent returns "" if a single event on h contains all of the substrings, and a description
+// of the problem otherwise.
 func (s *site) expectEvent(h *lab.Host, guest string, substrings ...string) string {
 	out, _ := s.vmctl(h, "events", "--nodes", "here", "--vm", guest)
 	for line := range strings.Lines(out) {

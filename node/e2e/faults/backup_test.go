@@ -73,8 +73,9 @@ func (s *site) restoreAndReadLabel(h *lab.Host, flags ...string) string {
 	return label
 }
 
-// expectMissingRecordDetected temporarily removes a snapshot record from the repository. It returns
-// a problem unless both check and prune fail on h and prune leaves all packs in place.
+// expectMissingRecordDetected temporarily removes a snapshot record from the repository. The check
+// and prune commands must then both fail on h, and prune must leave all packs in place. It returns
+// a description of the problem, or "".
 func (s *site) expectMissingRecordDetected(h *lab.Host, target, record string) string {
 	s.t.Helper()
 	aside, packs := filepath.Join(s.dir, "aside"), s.repositoryFiles(target, "packs/*/*")
@@ -100,7 +101,7 @@ func TestBackupRepository(t *testing.T) {
 		s.mustVmctl(s.A, "vm", "create", "db", "--memory", "32M", "--disk", "1M")
 		s.addBackupTarget(s.A, "nas", "key")
 		records = []string{s.backUpWithLabel(s.A, "nas", "first")}
-		s.mustVmctl(s.A, "cluster", "init", "shop") // the host must keep ownership of its earlier backup
+		s.mustVmctl(s.A, "cluster", "init", "shop") // creating a cluster must not make the host's earlier backup look like another cluster's
 		s.mustVmctl(s.B, "cluster", "init", "drill")
 		s.mustVmctl(s.A, "backup", "run", "db", "--schedule", "yearly", "--keep-last", "7")
 		records = append(records, s.backUpWithLabel(s.A, "nas", "second"), s.backUpWithLabel(s.A, "nas", "production"))

@@ -78,7 +78,7 @@ func TestStatusReporting(t *testing.T) {
 				return nil
 			}))
 			s.must(s.Heal(s.t.Context()))
-			for alarmText := text(); alarmText != ""; alarmText = text() { // the alarm stays active for 3 s more
+			for alarmText := text(); alarmText != ""; alarmText = text() { // the alarm stays active for 3 s after the partition heals
 				var ages []time.Duration
 				for _, span := range durationRE.FindAllString(alarmText, -1) {
 					age, err := time.ParseDuration(span)
@@ -178,7 +178,7 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 		{"it is shutting down", "it says PROTECTED", func(s *site) (problem string) {
 			s.ip(s.B, "link add lonely0 type bridge")
 			s.startSmallGuest(s.B, "stays", "--nic", "bridge=lonely0") // ignores the power button and cannot migrate
-			expectSuccess("vm", "rm", "--force", "there")(s)           // would otherwise move to a and be unprotected there
+			expectSuccess("vm", "rm", "--force", "there")(s)           // this guest would move to host a and be unprotected there
 			s.startSmallGuest(s.A, "here", "--protection", "restart", "--disk", "1M")
 			s.awaitProtected(s.A, "here")
 			down := exec.Command(s.Binary, "--socket", s.B.Socket(), "node", "shutdown")

@@ -33,9 +33,10 @@ func TestMissedResize(t *testing.T) {
 	})
 }
 
-// TestAgentKilledWhileUnprotecting checks that a new agent removes leftover disk mirrors. The agent
-// is killed when the protection level is already none but the mirrors still run: the owner reaches
-// no other voter, so it cannot mark the replica outdated.
+// TestAgentKilledWhileUnprotecting checks that a restarted agent removes leftover disk mirrors. The
+// test kills the agent when the protection level is already none but the mirrors still run. The
+// owner stays in that state because it reaches neither peer nor witness, and so cannot mark the
+// replica outdated.
 func TestAgentKilledWhileUnprotecting(t *testing.T) {
 	regress(t, formWithRestartSafeLease, []fault{{"the mirrors stay", "resize disk", func(s *site) string {
 		g := newModelGuest(s, "unprotected")

@@ -97,8 +97,10 @@ func (g *modelGuest) randomData(size int) []byte {
 	return data
 }
 
-// mustRun runs a vmctl command on the owner and fails the test on error. It retries only while
-// vmctl says to try again, or while a restarted agent whose peer is down waits for its first lease.
+// mustRun runs a vmctl command on the owner and fails the test on error. It retries in only two
+// cases:
+//   - vmctl says to try again.
+//   - The peer is down and the owner's restarted agent still waits for its first lease.
 func (g *modelGuest) mustRun(args ...string) {
 	g.t.Helper()
 	var out string
@@ -226,9 +228,9 @@ func (g *modelGuest) killAndRestartAgent(h *lab.Host) {
 	g.restartAgent(h, func() {})
 }
 
-// checkConverged starts and protects the guest if necessary, and returns a problem or "". Both
-// nodes must report PROTECTED, the owner's disks must match the model, and the replica must be
-// identical to them.
+// checkConverged starts and protects the guest if necessary. Both nodes must then report PROTECTED,
+// the owner's disks must match the model, and the replica must be identical to them. It returns a
+// description of the problem, or "".
 func (g *modelGuest) checkConverged() string {
 	g.t.Helper()
 	g.regainPeer()
@@ -318,7 +320,7 @@ func (g *modelGuest) read(d api.DiskFile) []byte {
 	return data
 }
 
-// finish checks that the guest converges, and removes it.
+// finish checks that the guest's disks and replica match the model, and removes the guest.
 func (g *modelGuest) finish() string {
 	g.t.Helper()
 	problem := g.checkConverged()

@@ -53,7 +53,7 @@ func runRandomOperations(t *testing.T, seed uint64, steps int) {
 		g, random := newModelGuest(s, "random"), rand.New(rand.NewPCG(seed, 0))
 		var deck []func()
 		for step := 1; step <= steps; step++ {
-			if len(deck) == 0 { // every kind of operation runs before the deck is refilled
+			if len(deck) == 0 { // deck is a shuffled list of all operations, so each runs once before any repeats
 				deck = g.operations(random)
 				random.Shuffle(len(deck), func(i, j int) { deck[i], deck[j] = deck[j], deck[i] })
 			}

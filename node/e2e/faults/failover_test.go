@@ -21,10 +21,10 @@ func TestFailovers(t *testing.T) {
 			s.startSmallGuest(s.A, "till", "--protection", "resume", "--nic", "bridge=till0")
 			s.awaitProtected(s.A, "till")
 			s.must(s.A.PowerCut(s.t.Context()))
-			time.Sleep(5 * time.Second) // let b attempt the resume without the bridge
+			time.Sleep(5 * time.Second) // let host b attempt the resume without the bridge
 			s.ip(s.B, "link add till0 type bridge")
 			timeout := defaultTimeout
-			if s.isRelease() { // the release has given up by now
+			if s.isRelease() { // the released vmctl has stopped retrying the resume by now
 				timeout /= 6
 			}
 			if problem := s.eventually(timeout, s.checkRunning(s.B, "till")); problem != "" {

@@ -13,9 +13,10 @@ import (
 // defaultTimeout limits the wait for something that the agents do on their own.
 const defaultTimeout = 40 * time.Second
 
-// eventually polls check until it returns "" or the timeout expires, and returns the last result. A
-// release's known symptom is permanent, so polling ends early if the symptom shows after a sixth of
-// the timeout. Any other problem may be transient and gets the full timeout.
+// eventually polls check until it returns "" or the timeout expires, and returns the last result.
+// On a released vmctl, the symptom of the bug under test is permanent, so polling ends early if
+// that symptom shows after a sixth of the timeout. Any other problem may be transient and gets the
+// full timeout.
 func (s *site) eventually(timeout time.Duration, check func() string) (problem string) {
 	began := time.Now()
 	_ = lab.Eventually(s.t.Context(), timeout, func() error {

@@ -14,9 +14,9 @@ import (
 // startStandalone powers on host a, without a cluster.
 func startStandalone(s *site) { s.must(s.A.PowerOn(s.t.Context())) }
 
-// badImageFault returns a case that creates the file name with a shell command, which may use the
-// raw image disk.raw. Creating a guest from that file must print a message that says what kind of
-// file it is.
+// badImageFault returns a test case in which `vmctl vm create` gets an unsuitable image and must
+// say what kind of file it is. The shell command creates that file, called name, and may use the
+// raw image disk.raw.
 func badImageFault(kind, name, command string) fault {
 	return fault{"an image that is " + kind, "it is done", func(s *site) string {
 		cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "[ -e disk.raw ] || qemu-img create -q -f raw disk.raw 4M; "+command)
@@ -92,9 +92,10 @@ func TestCreateInput(t *testing.T) {
 	})
 }
 
-// expectConfigResult returns a check that starts the agent of host a with a config file. Either the
-// log or an alarm must contain wantError, or the agent must start without alarms and applied must
-// report true.
+// expectConfigResult returns a check that starts the agent of host a with text as its config file.
+// The check passes in two cases:
+//   - The agent's log or an alarm contains wantError.
+//   - The agent starts without alarms, and the function applied returns true for the node's status.
 func expectConfigResult(text, wantError string, applied func(api.Node) bool) func(*site) string {
 	return func(s *site) string {
 		if !s.A.IsOff() {

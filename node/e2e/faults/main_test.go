@@ -67,7 +67,8 @@ type site struct {
 	upgradePackage string          // path of the package to upgrade that host to
 }
 
-// regressFirstRelease is like regress, but for bugs of the first release.
+// regressFirstRelease is like regress, but reproduces bugs of vmctl's first release instead of the
+// latest.
 func regressFirstRelease(t *testing.T, prepare func(*site), faults []fault) {
 	t.Helper()
 	compareWithRelease(t, lab.FirstRelease, prepare, faults)
@@ -156,8 +157,8 @@ func expectSuccess(args ...string) func(*site) string {
 }
 
 // expectOutput returns a check that the command's output on host a contains want, whatever the exit
-// code. If the command succeeds without printing want, the problem starts with "it is done", which
-// many cases use as their symptom.
+// code. If the command succeeds without printing want, the check returns a description that starts
+// with "it is done". Many test cases use that text as their fault.symptom.
 func expectOutput(want string, args ...string) func(*site) string {
 	return func(s *site) string {
 		switch out, code := s.vmctl(s.A, args...); {

@@ -65,8 +65,9 @@ func (u userDisk) resyncAfter(action func()) (owner, peer *lab.Host) {
 	return owner, peer
 }
 
-// stopAndAwaitSeals stops the guest on host a and waits until both hosts have sealed their images
-// in the ledger.
+// stopAndAwaitSeals stops the guest on host a and waits until both hosts have sealed their images.
+// A seal is an entry in a host's resync metadata (the ledger) that identifies an image file and its
+// last modification.
 func (u userDisk) stopAndAwaitSeals() {
 	u.t.Helper()
 	u.mustRun(u.A, "vm", "stop", u.guest, "--timeout", "1s")
@@ -82,7 +83,8 @@ func (u userDisk) takeBaseSnapshot(owner *lab.Host, name string) {
 	u.awaitSnapshotCopies(owner)
 }
 
-// compareWithDisk returns a problem if the image at path differs from disk in content or size.
+// compareWithDisk returns "" if the image at path equals disk in content and size, and a
+// description of the difference otherwise.
 func (u userDisk) compareWithDisk(what, path, format string, disk api.DiskFile) string {
 	out, err := exec.CommandContext(u.t.Context(), "qemu-img", "compare", "-U", "-f", format, "-F", disk.Format, path, disk.Path).CombinedOutput()
 	if err != nil || bytes.Contains(out, []byte("size mismatch")) { // qemu-img only warns if the extra part is zero
@@ -139,7 +141,7 @@ func TestCopiesStayEqual(t *testing.T) {
 			defer u.remove()
 			u.takeBaseSnapshot(s.A, "older")
 			u.awaitWrites(s.A)
-			u.takeBaseSnapshot(s.A, "newer") // the replica still tracks this snapshot after the revert
+			u.takeBaseSnapshot(s.A, "newer") // after the revert, the replica still tracks changes relative to this snapshot
 			u.resyncAfter(func() { u.mustRun(s.A, "snapshot", "restore", u.guest, "older", "--discard-current") })
 			u.resyncAfter(func() { s.reboot(s.A, func() { u.await(s.checkRunning(s.B, u.guest)) }) })
 			return u.expectCopiesEqual()
@@ -186,7 +188,7 @@ func TestCopiesStayEqual(t *testing.T) {
 				}
 				return ""
 			})
-			u.mustRun(s.A, "snapshot", "create", u.guest, "alone") // flushes the dirty bitmap into the ledger
+			u.mustRun(s.A, "snapshot", "create", u.guest, "alone") // flushes QEMU's dirty bitmap into the resync metadata
 			s.restartAgent(s.A, func() {})
 			u.await(s.checkRunning(s.A, u.guest))
 			u.awaitWrites(s.A)
@@ -208,7 +210,8 @@ func TestCopiesStayEqual(t *testing.T) {
 				}
 				return ""
 			})
-			// Both hosts have the same generation by now. Only the owner's ledger records what
+			// Interrupt the full resync. Both hosts have already stored the same generation ID, as
+			// they do when in sync, so only the owner's resync metadata (its ledger) records what
 			// remains to be resynced.
 			s.reboot(s.B, func() { u.mustRun(s.A, "vm", "stop", u.guest, "--timeout", "1s") })
 			u.mustRun(s.A, "vm", "set", u.guest, "--resync-rate", "0")

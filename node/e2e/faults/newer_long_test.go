@@ -45,7 +45,8 @@ func expectStateLoads(guest string, flags ...string) func(*site) string {
 			}
 			return err
 		}))
-		// The first text is the current version's, the second is the release's.
+		// The current version reports a refused state with the first text, and the released vmctl
+		// with the second.
 		refused := strings.Contains(result, "cannot load the state") || strings.Contains(result, "it loads: false")
 		if strings.HasPrefix(result, "state-tried") && !refused {
 			return ""

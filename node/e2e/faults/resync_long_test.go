@@ -99,8 +99,9 @@ func (u userDisk) ledgerPath(h *lab.Host) string {
 	return filepath.Join(h.StateDir(), "guests", u.show(h).UUID, "ledger")
 }
 
-// awaitSeal waits until the stored ledger on h is in the state "idle", the only state in which its
-// seals are valid.
+// awaitSeal waits until the resync metadata (the ledger) stored on h is in the state "idle". Only
+// in that state are its seals valid, the entries that identify each image file and its last
+// modification.
 func (u userDisk) awaitSeal(h *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
@@ -127,7 +128,7 @@ func (u userDisk) hashFile(path string) string {
 }
 
 // compareImages pauses the guest and hashes the whole image on both hosts. It returns the owner's
-// hash, and a problem if the hashes differ.
+// hash and, if the hashes differ, a description of the problem.
 func (u userDisk) compareImages(owner, peer *lab.Host) (sum, problem string) {
 	u.t.Helper()
 	u.mustRun(owner, "vm", "pause", u.guest)
@@ -250,9 +251,9 @@ func TestSnapshotsReadWhatChanged(t *testing.T) {
 	})
 }
 
-// TestResyncFallsBack checks the fallback to a full resync when an image was edited behind the
-// ledger's back, or when the ledger is damaged or belongs to the peer. The event must give the
-// reason, and the images must end up identical.
+// TestResyncFallsBack checks the fallback to a full resync when an image was edited outside vmctl,
+// or when the resync metadata (the ledger) is damaged or belongs to the peer. The event must give
+// the reason, and the images must end up identical.
 func TestResyncFallsBack(t *testing.T) {
 	var u userDisk
 	pattern := 0
@@ -301,8 +302,9 @@ func TestResyncFallsBack(t *testing.T) {
 
 // TestRandomCrashes checks that the replica is identical to the disk after power cuts and process
 // kills at random moments, and that at least half of the resyncs are partial. The guest writes to
-// more than its hot set can cover, so extents keep leaving the activity log. About half of the
-// rounds inject a second fault before or during the resync. Host b runs the newer QEMU.
+// more extents than the activity log holds, so extents keep leaving the log. About half of the
+// rounds inject a second fault before or during the resync. Host b runs the QEMU that
+// VMCTL_NEWER_QEMU names.
 func TestRandomCrashes(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
 		t.Fatal("VMCTL_NEWER_QEMU names no other QEMU")

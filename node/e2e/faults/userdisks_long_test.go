@@ -15,13 +15,15 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// expectEventuallyInPlace waits until the disk is back in the user's file and contains the pattern.
+// expectEventuallyInPlace waits until the disk is stored in the user's path= file again, and its
+// second MiB is filled with the byte pattern.
 func (u userDisk) expectEventuallyInPlace(pattern int) string {
 	return u.eventually(30*time.Second, func() string { return u.expectInPlace(pattern) })
 }
 
 // liveRoundTrip live-migrates the guest to host b and back, and writes to the disk in between. The
-// disk must end up in the user's file, with the write and the original ownership.
+// disk must end up in the user's path= file, which must contain the write and have its original UID
+// and GID.
 func (u userDisk) liveRoundTrip(flags ...string) string {
 	migrate := append([]string{"migrate", u.guest}, flags...)
 	u.mustRun(u.A, "vm", "start", u.guest)
@@ -190,8 +192,9 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 	})
 }
 
-// TestDiskAbandonedByRelease checks that, after an upgrade, the data of path= disks whose files the
-// release has abandoned is not lost and can be moved back to those files.
+// TestDiskAbandonedByRelease covers a bug of the released vmctl, which moved a path= disk out of
+// the user's file. After an upgrade, the disk's data must be intact, and it must be possible to
+// move the disk back to that file.
 func TestDiskAbandonedByRelease(t *testing.T) {
 	release, err := lab.LatestRelease.Binary(t.Context(), "../../..")
 	if err != nil {

@@ -30,9 +30,9 @@ func TestUserDeletesTheReplica(t *testing.T) {
 	})
 }
 
-// TestRestoreWithoutMemoryChangesNothing checks that a snapshot restore that admission control
-// refuses leaves the disk unchanged, even after the next start. The host has memory for one running
-// guest.
+// TestRestoreWithoutMemoryChangesNothing has admission control refuse a snapshot restore, on a host
+// with memory for one running guest. The disk must stay unchanged, even after the guest's next
+// start.
 func TestRestoreWithoutMemoryChangesNothing(t *testing.T) {
 	runFaults(t, currentBinary, func(s *site) {
 		s.must(s.A.Configure("guest-memory: 600M\n"))

@@ -69,8 +69,8 @@ func (u userDisk) writePattern(h *lab.Host, pattern int) {
 	u.runTool("qemu-io", "-f", file.Format, "-c", fmt.Sprintf("write -P %d 1M 1M", pattern), file.Path)
 }
 
-// expectPattern returns a problem unless the second MiB of the image is filled with the byte
-// pattern.
+// expectPattern returns "" if the second MiB of the image is filled with the byte pattern, and a
+// description of the problem otherwise.
 func (u userDisk) expectPattern(path, format string, pattern int) string {
 	out, err := exec.CommandContext(u.t.Context(), "qemu-io", "-r", "-U", "-f", format, "-c", fmt.Sprintf("read -P %d 1M 1M", pattern), path).CombinedOutput()
 	if err != nil || strings.Contains(string(out), "failed") {
@@ -79,8 +79,8 @@ func (u userDisk) expectPattern(path, format string, pattern int) string {
 	return ""
 }
 
-// expectInPlace returns a problem unless the disk is stored in the user's file and contains the
-// pattern.
+// expectInPlace returns "" if the disk is stored in the user's path= file and contains the byte
+// pattern, and a description of the problem otherwise.
 func (u userDisk) expectInPlace(pattern int) string {
 	if file := u.show(u.A).Disks[0]; file.Path != u.path || file.Format != u.format {
 		return fmt.Sprintf("the disk is in %s (%s), not in %s", file.Path, file.Format, u.path)
@@ -88,8 +88,9 @@ func (u userDisk) expectInPlace(pattern int) string {
 	return u.expectPattern(u.path, u.format, pattern)
 }
 
-// expectOnlyFiles returns a problem unless the directory of the user's file comes to contain
-// exactly the given names, which must be sorted.
+// expectOnlyFiles waits until the directory of the user's path= file contains exactly the given
+// names, which must be sorted. It returns "" on success, and a description of the problem
+// otherwise.
 func (u userDisk) expectOnlyFiles(names ...string) string {
 	return u.eventually(10*time.Second, func() string {
 		entries, err := os.ReadDir(filepath.Dir(u.path))
@@ -105,7 +106,8 @@ func (u userDisk) expectOnlyFiles(names ...string) string {
 	})
 }
 
-// expectOwnershipKept returns a problem if the UID or GID of the user's file has changed.
+// expectOwnershipKept returns a description of the problem if the UID or GID of the user's path=
+// file has changed, and "" otherwise.
 func (u userDisk) expectOwnershipKept() string {
 	out, err := exec.CommandContext(u.t.Context(), "stat", "-Lc", "%u:%g", u.path).Output()
 	if err != nil || string(out) != "1234:1234\n" {
@@ -197,7 +199,7 @@ func TestDiskStaysInPlace(t *testing.T) {
 			if strings.Contains(shown, u.path) {
 				return "the spec names " + u.path
 			}
-			u.mustRun(s.B, "vm", "set", u.guest, "--bus", "sata") // sends the disks back as vm show reports them
+			u.mustRun(s.B, "vm", "set", u.guest, "--bus", "sata") // this command sends the disk specs back as `vm show` reports them
 			out, left := u.mustRun(s.A, "vm", "rm", u.guest), filepath.Join(s.B.StateDir(), "removed", "away-disk0.raw")
 			if !strings.Contains(out, left) || !strings.Contains(out, u.path) {
 				return "vm rm does not name what it leaves: " + out

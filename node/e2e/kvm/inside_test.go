@@ -24,7 +24,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// step is one stage of the inner test. It starts from the state that the previous step left.
+// step is one stage of the test that runs inside the emulated KVM host. It starts from the state
+// that the previous step left.
 type step struct {
 	name string
 	run  func(*pair)
@@ -37,7 +38,8 @@ var (
 )
 
 // suites maps each Debian release that the emulated host can run to its steps. The bookworm kernel
-// tracks dirty pages synchronously; trixie has the asynchronous mode and QEMU 10.
+// has only synchronous userfaultfd write protection for dirty-page tracking; trixie has the
+// asynchronous mode and QEMU 10.
 var suites = map[string][]step{
 	"bookworm": {
 		detectKVMStep,
@@ -116,8 +118,8 @@ func (p *pair) must(err error) {
 	must(p.T, err)
 }
 
-// dumpLogs prints the logs of the kernel, the agents and the QEMUs, the guest's console and the
-// recorded stints after a failure.
+// dumpLogs prints, after a test failure, the logs of the kernel, the agents and the QEMUs, the
+// guest's console, and when the guest ran on which host.
 func (p *pair) dumpLogs() {
 	// The host's console omits the line that says where a process crashed.
 	kernelLog, err := exec.CommandContext(p.suiteCtx, "dmesg").CombinedOutput()
@@ -222,16 +224,16 @@ func (p *pair) awaitStandby() {
 // checkpoint in saved. It then swaps owner and peer.
 func (p *pair) expectResumed(since time.Time, saved api.VM) {
 	p.Helper()
-	stint, err := p.recorder.WaitForStint(p.Context(), p.peer.Name, since, waitTimeout)
+	runPeriod, err := p.recorder.WaitForStint(p.Context(), p.peer.Name, since, waitTimeout)
 	p.must(err)
-	p.Logf("on %s after %v", p.peer.Name, stint.First.Sub(since).Round(time.Millisecond))
+	p.Logf("on %s after %v", p.peer.Name, runPeriod.First.Sub(since).Round(time.Millisecond))
 	proof, err := p.WaitForGuest(p.Context(), waitTimeout)
 	p.must(err)
-	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < stint.From {
+	if proof.Token != p.firstProof.Token || proof.Broken || proof.Counter < runPeriod.From {
 		p.Fatalf("not the guest that was started, or broken: first %+v, then %+v", p.firstProof, proof)
 	}
-	if minCounter := p.recorder.CounterAt(saved.Checkpoint.Time.Time); stint.From < minCounter {
-		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", stint.From, saved.Checkpoint.Sequence, minCounter)
+	if minCounter := p.recorder.CounterAt(saved.Checkpoint.Time.Time); runPeriod.From < minCounter {
+		p.Errorf("it goes on at counter %d, but checkpoint %d has counter %d", runPeriod.From, saved.Checkpoint.Sequence, minCounter)
 	}
 	p.owner, p.peer = p.peer, p.owner
 }
@@ -293,8 +295,9 @@ func (p *pair) checkDirtyTracking() {
 
 func (p *pair) checkFailoverWithStandby() { p.failOver("by its standby") }
 
-// checkRepeatedFailovers fails the same guest over until -kvm.cuts is reached. The guest's token
-// and hash chain must survive every failover. A standby does not have to be ready in time.
+// checkRepeatedFailovers fails the same guest over until it has survived -kvm.cuts power cuts. The
+// guest must never reboot, and its workload's hash chain must stay unbroken. The test does not
+// require a standby QEMU to be ready before each cut.
 func (p *pair) checkRepeatedFailovers() {
 	for p.powerCuts < *wantPowerCuts {
 		p.failOver("resumed here")
@@ -318,8 +321,8 @@ func (p *pair) checkSwitchover() {
 	_, err := p.owner.CLI(p.Context(), "node", "maintenance", "on")
 	p.must(err)
 	p.expectResumed(since, saved)
-	stints := p.recorder.Stints()
-	if turn := stints[len(stints)-2:]; turn[1].From <= turn[0].To {
+	runPeriods := p.recorder.Stints()
+	if turn := runPeriods[len(runPeriods)-2:]; turn[1].From <= turn[0].To {
 		p.Errorf("work was lost: %+v", turn)
 	}
 	_, err = p.peer.CLI(p.Context(), "node", "maintenance", "off")
@@ -339,12 +342,12 @@ func (p *pair) checkReboot() {
 		_, readErr := io.ReadAll(conn)
 		return errors.Join(err, readErr)
 	}))
-	stint, err := p.recorder.WaitForStint(p.Context(), p.owner.Name, since, waitTimeout)
+	runPeriod, err := p.recorder.WaitForStint(p.Context(), p.owner.Name, since, waitTimeout)
 	p.must(err)
-	if p.firstProof, err = p.WaitForGuest(p.Context(), waitTimeout); err != nil || p.firstProof.Token != stint.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
+	if p.firstProof, err = p.WaitForGuest(p.Context(), waitTimeout); err != nil || p.firstProof.Token != runPeriod.Token || p.firstProof.Broken || p.firstProof.Boots != 2 {
 		p.Fatalf("after its reboot: %+v, %v", p.firstProof, err)
 	}
-	p.Logf("booted after %v", stint.First.Sub(since).Round(time.Millisecond))
+	p.Logf("booted after %v", runPeriod.First.Sub(since).Round(time.Millisecond))
 }
 
 func (p *pair) checkFailoverWithoutStandby() {
@@ -425,7 +428,8 @@ func (p *pair) checkLimits() {
 
 // awaitCPUReports waits until both nodes have reported their CPU model. A restarted agent on a busy
 // host may need more than a minute, and until then a new guest gets a baseline CPU without the
-// Hyper-V SynIC. `vm set --cpu auto` is refused during that time, which serves as the probe.
+// Hyper-V synthetic interrupt controller (SynIC). `vm set --cpu auto` is refused during that time,
+// so the function retries that command on a temporary guest.
 func (p *pair) awaitCPUReports() {
 	p.Helper()
 	_, err := p.owner.CLI(p.Context(), "vm", "create", "probe", "--memory", "64M", "--disk", "1M")

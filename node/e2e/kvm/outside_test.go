@@ -29,7 +29,8 @@ const (
 	// insideHostEnv is the environment variable that tells the test binary that it runs in the
 	// emulated host.
 	insideHostEnv = "VMCTL_KVM_HOST"
-	// stepResultPrefix starts the line with which the inner test reports the result of a step.
+	// stepResultPrefix starts the line with which the test inside the emulated host reports the
+	// result of a step.
 	stepResultPrefix = "@step "
 
 	buildTimeout = 15 * time.Minute // includes downloading the packages

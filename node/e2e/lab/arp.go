@@ -23,7 +23,7 @@ type ARPProbe struct {
 	lastReply  time.Time
 }
 
-// StartARPProbe starts probing addr.
+// StartARPProbe starts sending ARP requests for the given IP address.
 func StartARPProbe(l *Lab, addr string) (*ARPProbe, error) {
 	p := &ARPProbe{done: make(chan struct{}), lastReply: time.Now()}
 	var iface *net.Interface

@@ -29,8 +29,8 @@ var bootCode = []byte{
 	0xeb, 0xfd, // jmp end
 }
 
-// WriteBootDisk creates a raw image that boots on any BIOS, prints message on the serial port and
-// halts. The first 2 MiB hold data and the rest is a hole.
+// WriteBootDisk creates a raw image that boots on any BIOS, prints the given message on the serial
+// port and halts. The first 2 MiB hold data and the rest is a hole.
 func WriteBootDisk(path, message string, size int64) (err error) {
 	const data = 2 << 20
 	if len(bootCode)+len(message)+1 > 440 || size < data {

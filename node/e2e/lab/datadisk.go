@@ -42,7 +42,7 @@ var writerCode = []byte{
 }
 
 // WriteDataDisk creates a raw image full of random data. A guest that boots from the image writes
-// to random offsets below written, or halts if written is 0.
+// to random offsets below guestWriteRange, or halts if guestWriteRange is 0.
 func WriteDataDisk(path string, size, written int64) (err error) {
 	sector := make([]byte, 512)
 	copy(sector, bootCode)
@@ -81,7 +81,7 @@ type processReads struct {
 	bytes  int64
 }
 
-// ReadCounters returns the counters of the processes that are running now.
+// ReadCounters returns how many bytes each process that is now running in the lab has read.
 func (l *Lab) ReadCounters(ctx context.Context) (ReadCounters, error) {
 	reads := ReadCounters{}
 	for _, h := range l.hosts() {

@@ -21,13 +21,13 @@ func (h *Host) diskDir(uuid string) string {
 }
 
 // VerifyDisks checks the disks of a guest that is not running on this host. See checkDisks.
-func (h *Host) VerifyDisks(ctx context.Context, uuid string) (string, error) {
+func (h *Host) VerifyDisks(ctx context.Context, uuid string) (summary string, err error) {
 	return h.verify(ctx, func(dir string) error { return h.copyDisks(ctx, uuid, dir) })
 }
 
 // VerifyRunningDisks checks the disks of the test guest, which must be running on this host. The
 // guest is paused while the disks are copied, so the copies are consistent with each other.
-func (h *Host) VerifyRunningDisks(ctx context.Context, uuid string) (string, error) {
+func (h *Host) VerifyRunningDisks(ctx context.Context, uuid string) (summary string, err error) {
 	return h.verify(ctx, func(dir string) error {
 		if _, err := h.CLI(ctx, "vm", "pause", GuestName); err != nil {
 			return err
@@ -80,8 +80,8 @@ func copyRelocatedDisks(ctx context.Context, h *Host, uuid, dir string) error {
 }
 
 // checkDisks verifies copies of the test guest's disks and returns a summary. A qcow2 image must
-// pass qemu-img check, the file system on the first disk must be clean after journal replay, and
-// the records on each disk must form an unbroken chain.
+// pass qemu-img check, and the file system on the first disk must be clean after journal replay.
+// The records that the guest's workload wrote to each disk must form an unbroken hash chain.
 func checkDisks(ctx context.Context, dir string) (summary string, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -145,9 +145,9 @@ func checkQcow2(ctx context.Context, path string) (raw, summary string, err erro
 	return raw, fmt.Sprintf("qemu-img check: sound, %d clusters leaked of %d", report.Leaks, report.Allocated), nil
 }
 
-// CreateFilledDisk copies the guest's disk into dir and adds a file of size random bytes, because a
-// resync has to compare data but can skip holes. It returns the path of the copy.
-func (f GuestFiles) CreateFilledDisk(ctx context.Context, dir string, size int64) (string, error) {
+// CreateFilledDisk copies the guest's disk into dir and adds a file of random data to the copy,
+// because a resync has to compare data but can skip holes. It returns the path of the copy.
+func (f GuestFiles) CreateFilledDisk(ctx context.Context, dir string, size int64) (path string, err error) {
 	disk, load := filepath.Join(dir, "laden.raw"), filepath.Join(dir, "load")
 	data := make([]byte, size)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)

@@ -17,14 +17,14 @@ import (
 //
 // Every QEMU therefore logs the trace event vm_state_notify before it starts its vCPUs
 // (vm_prepare_start in softmmu/cpus.c). A QEMU whose trace lacks that event has executed nothing,
-// even if it was killed immediately. A QEMU without a readable trace counts as executing, unless
-// its threads were already stopped and only used the time to exit.
+// even if it was killed immediately. A QEMU without a readable trace counts as executing, unless it
+// was killed while stopped by a signal and so used its CPU time only to exit.
 
 // busyQEMU is a QEMU whose vCPU threads used CPU time since the previous sample.
 type busyQEMU struct {
 	*watchedHost
 	pid        int
-	onlyExited bool // killed while stopped, so it used the time to exit
+	onlyExited bool // killed while stopped by a signal, so it used the CPU time only to exit
 }
 
 // hasExecuted reports whether the QEMU counts as having executed the guest by the given time, and
@@ -67,8 +67,9 @@ func firstRun(trace string) (time.Time, error) {
 	return time.Time{}, nil
 }
 
-// checkOverlap takes QEMUs whose vCPU threads used CPU time in the same sample. It records a
-// violation if all of them had executed the guest by then, and a benign overlap otherwise.
+// checkOverlap examines QEMUs whose vCPU threads used CPU time in the same sampling interval. It
+// records split brain if all of them had executed guest code by then, and a benign overlap
+// otherwise.
 func (r *Recorder) checkOverlap(at time.Time, both []busyQEMU) {
 	text, executions := at.Format(time.StampMilli)+": vCPUs ran on both hosts", 0
 	for _, q := range both {

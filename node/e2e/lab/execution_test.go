@@ -102,7 +102,7 @@ func TestRecorderSeesExecution(t *testing.T) {
 	// The trace exists from the first moment in which the standby's vCPUs can use CPU time.
 	r.checkOverlap(time.Now(), []busyQEMU{{watchedHost: primary, pid: primary.qemuPID(ctx)}, {watchedHost: standby, pid: standby.qemuPID(ctx)}})
 	r.tasks.Go(func() { r.sample(ctx) })
-	time.Sleep(time.Second) // the last step proves that sampling is active
+	time.Sleep(time.Second) // let the recorder sample; the end of the test proves that it does
 	expectNoViolation := func(when string) {
 		r.mu.Lock()
 		defer r.mu.Unlock()

@@ -39,9 +39,9 @@ func (h *Host) DropFrom(ctx context.Context, from *Host) error { return h.dropFr
 func (h *Host) LimitBandwidth(ctx context.Context, bitsPerSecond int) error {
 	h.commandMu.RLock()
 	defer h.commandMu.RUnlock()
-	// A token bucket smaller than one millisecond of traffic does not reach its rate. It also
-	// splits TCP segments into small packets, as a NIC would, but on the CPUs that hosts and guests
-	// need.
+	// The burst size covers at least one millisecond of traffic. A smaller token bucket does not
+	// reach its rate. It also makes the kernel split TCP segments into small packets, which costs
+	// CPU time that hosts and guests need.
 	shape := fmt.Sprintf(" root tbf rate %dbit burst %d latency 500ms", bitsPerSecond, max(32<<10, bitsPerSecond/8/1000))
 	return runScript(ctx, []string{
 		"tc -n " + h.lab.switchNS() + " qdisc replace dev p" + h.Name + shape,
@@ -132,10 +132,10 @@ func (h *Host) Processes(context.Context) (list []Process, err error) {
 	return list, err
 }
 
-// pids returns the processes in the host's network namespace. It skips the PIDs in foreign, which
-// may be nil, and adds the PIDs of other namespaces to that cache. It reads /proc directly because
-// the recorder calls it so often that running a command each time would cost more CPU than the
-// guest.
+// pids returns the processes in the host's network namespace. foreign, which may be nil, caches the
+// PIDs of other namespaces: pids skips those and adds any new ones. It reads /proc directly,
+// because the recorder calls it so often that running a command each time would cost more CPU than
+// the guest.
 func (h *Host) pids(foreign map[int]bool) ([]int, error) {
 	var own, other unix.Stat_t
 	if err := unix.Stat(filepath.Join("/run/netns", h.ns), &own); err != nil {
@@ -178,13 +178,14 @@ func (h *Host) Taps(ctx context.Context) ([]string, error) {
 	return taps, nil
 }
 
-// Hosts returns the hosts a, b and w.
+// Hosts returns the two nodes, a and b, and the witness, w.
 func (l *Lab) Hosts() []*Host { return l.hosts() }
 
 // RAMDir returns the directory that holds the RAM files of the host's guests.
 func (h *Host) RAMDir() string { return h.ram }
 
-// IsOff reports whether the agent, or the witness on w, has exited.
+// IsOff reports whether the host's agent has exited. On the witness host, it reports on the witness
+// process.
 func (h *Host) IsOff() bool {
 	select {
 	case <-h.exited:

@@ -57,7 +57,7 @@ func CaptureFrames(ctx context.Context, h *Host, bridge string) (*FrameCapture, 
 }
 
 // Next waits for the next frame with the given EtherType. It returns false on timeout.
-func (f *FrameCapture) Next(protocol int, timeout time.Duration) (Frame, bool) {
+func (f *FrameCapture) Next(protocol int, timeout time.Duration) (captured Frame, ok bool) {
 	data, aux := make([]byte, 64<<10), make([]byte, 256)
 	for began := time.Now(); time.Since(began) < timeout; {
 		n, length, _, _, err := unix.Recvmsg(f.fd, data, aux, 0)

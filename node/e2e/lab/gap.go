@@ -8,11 +8,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RecordAddr returns the UDP address to which a guest sends its records.
+// RecordAddr returns the UDP address to which a test guest sends a status record after each step of
+// its workload.
 func RecordAddr() string { return fmt.Sprintf("%s:%d", SwitchAddr, recordPort) }
 
-// FirstRecordAfterGap calls do, which must interrupt and resume the guest on h. It returns the
-// arrival time of the record that followed the longest gap.
+// FirstRecordAfterGap calls interruptGuest, which must interrupt and resume the guest on h. It
+// watches the guest's UDP status records meanwhile, and returns the arrival time of the record that
+// followed the longest silence.
 func (l *Lab) FirstRecordAfterGap(ctx context.Context, h *Host, timeout time.Duration, do func() error) (first time.Time, err error) {
 	fd, err := l.sniff("p" + h.Name)
 	if err != nil {

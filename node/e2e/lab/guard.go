@@ -33,8 +33,8 @@ func (h *Host) guardStatus(ctx context.Context, uuid string) (guard.Status, erro
 	return client.Status(ctx)
 }
 
-// WaitForStandbyClaim polls the guard, without sleeping, until the standby on this host is put
-// under the new owner's epoch.
+// WaitForStandbyClaim waits until a failover has assigned the standby QEMU on this host to the new
+// owner's epoch, which happens before the guest resumes. It polls the guard without sleeping.
 func (h *Host) WaitForStandbyClaim(ctx context.Context, uuid string) error {
 	client, err := guard.Attach(ctx, vm.NewLayout(h.StateDir(), filepath.Dir(h.Socket()), h.ram, uuid).GuardConfig())
 	if err != nil {

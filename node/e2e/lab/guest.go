@@ -32,9 +32,9 @@ const (
 	BenchStepsPerSecond = 20
 )
 
-// KernelCmdline returns the test guest's kernel command line, which sets its address, the
-// destination of its records and its workload. A step is the same amount of work in tests and
-// benchmarks.
+// KernelCmdline returns the test guest's kernel command line, which sets the guest's IP address,
+// the destination of its UDP status records and its workload. One step of the workload is the same
+// amount of work in tests and benchmarks.
 func KernelCmdline() string { return kernelCmdline(StepsPerSecond) + " guest.memory=8M" }
 
 // BenchCmdline returns the test guest's kernel command line for benchmarks.
@@ -45,8 +45,9 @@ func kernelCmdline(rate int) string {
 		testguest.KernelArgs, GuestAddr, subnetSuffix, SwitchAddr, recordPort, rate, rate*50)
 }
 
-// CreateGuest creates and starts the test guest on the host, passing flags to `vmctl vm create`.
-// The guest gets little more memory than it needs to boot, because both hosts pay for every page.
+// CreateGuest creates and starts the test guest on the host, passing the given flags to `vmctl vm
+// create`. The guest gets little more memory than it needs to boot, because both hosts store every
+// page.
 func (h *Host) CreateGuest(ctx context.Context, files GuestFiles, flags ...string) (v api.VM, err error) {
 	memory := "96M"
 	if slices.Contains(flags, files.AgentInitrd) { // this initrd is larger and may not unpack in 96M
@@ -109,8 +110,8 @@ func (h *Host) CheckBooted(uuid string) error {
 // ShowGuest returns the test guest as the host's agent sees it.
 func (h *Host) ShowGuest(ctx context.Context) (api.VM, error) { return h.API().VM(ctx, GuestName) }
 
-// WaitState polls the host's view of the test guest until condition returns nil, and returns the
-// last view.
+// WaitState polls the host's agent for the test guest's state until condition returns nil, and
+// returns the last state that the agent reported.
 func (h *Host) WaitState(ctx context.Context, timeout time.Duration, condition func(api.VM) error) (v api.VM, err error) {
 	err = Eventually(ctx, timeout, func() error {
 		var err error
@@ -175,8 +176,8 @@ func (h *Host) ConsoleTail(uuid string) string {
 	return Tail(path, 20)
 }
 
-// Build builds what every lab needs from the sources at root: vmctl in dir, and the test guest in
-// the repository's cache.
+// Build builds what every lab needs from the sources in repoRoot. It writes vmctl to outDir, and
+// the test guest to the repository's cache.
 func Build(ctx context.Context, root, dir string) (binary string, files GuestFiles, err error) {
 	if binary, err = BuildBinary(ctx, root, dir); err != nil {
 		return "", files, err
@@ -185,9 +186,9 @@ func Build(ctx context.Context, root, dir string) (binary string, files GuestFil
 	return binary, GuestFiles{Kernel: image.Kernel, Initrd: image.Initrd, AgentInitrd: image.AgentInitrd, Disk: image.DiskBase}, err
 }
 
-// BuildBinary builds vmctl into dir. If VMCTL_RACE is set it enables the race detector, whose
+// BuildBinary builds vmctl into outDir. If VMCTL_RACE is set it enables the race detector, whose
 // reports go to the hosts' logs.
-func BuildBinary(ctx context.Context, root, dir string) (string, error) {
+func BuildBinary(ctx context.Context, root, dir string) (path string, err error) {
 	binary := filepath.Join(dir, "vmctl")
 	args, cgo := []string{"build", "-trimpath", "-ldflags", "-s -w", "-o", binary}, "0"
 	if os.Getenv("VMCTL_RACE") != "" {

@@ -57,13 +57,14 @@ func (h *Host) Socket() string { return filepath.Join(h.dir, "r", "vmctl.sock") 
 // API returns a client for the host's agent.
 func (h *Host) API() *api.Client { return api.NewClient(h.Socket()) }
 
-// PowerOn brings the link up, starts the agent (the witness on w) and waits until it serves
-// requests.
+// PowerOn brings the host's network link up, starts its agent and waits until the agent serves
+// requests. On the witness host, the witness takes the place of the agent.
 func (h *Host) PowerOn(ctx context.Context) error {
 	return errors.Join(h.setLink(ctx, "up"), h.StartAgent(ctx))
 }
 
-// StartAgent starts the agent (the witness on w) and waits until it serves requests.
+// StartAgent starts the host's agent and waits until it serves requests. On the witness host, it
+// starts the witness.
 func (h *Host) StartAgent(ctx context.Context) error {
 	if err := h.Launch(); err != nil {
 		return err
@@ -71,7 +72,8 @@ func (h *Host) StartAgent(ctx context.Context) error {
 	return Eventually(ctx, 20*time.Second, h.checkServing)
 }
 
-// Launch starts the agent (the witness on w) without waiting for it.
+// Launch starts the host's agent without waiting for it. On the witness host, it starts the
+// witness.
 func (h *Host) Launch() error {
 	bootID, err := h.kernel.boot(h.dir + ".boot")
 	if err != nil {
@@ -88,7 +90,7 @@ func (h *Host) Launch() error {
 		}
 	}
 	agent := exec.Command("ip", args...)
-	if h.Cgroups { // needs a mount namespace, or the boot ID would change machine-wide
+	if h.Cgroups { // unshare the mounts, or the fake boot ID would be visible machine-wide
 		agent = exec.Command("nsenter", append([]string{"--net=/run/netns/" + h.ns, "unshare", "--mount", "--propagation=slave"}, args[3:]...)...)
 	}
 	if err := h.installQEMU(); err != nil {
@@ -226,9 +228,10 @@ func (h *Host) dropTaps(ctx context.Context) error {
 	})
 }
 
-// dropServicePorts detaches the namespaces of load-balanced services. A socket with unacknowledged
-// data keeps such a namespace alive after its agent is killed, and the namespace would answer for
-// the service's address when the host is powered on again.
+// dropServicePorts deletes the veth devices that connect the network namespaces of load-balanced
+// services to the host. A socket with unacknowledged data keeps such a namespace alive after its
+// agent is killed, and the namespace would answer for the service's address when the host is
+// powered on again.
 func (h *Host) dropServicePorts(ctx context.Context) error {
 	return Eventually(ctx, 2*time.Second, func() error {
 		out, err := exec.CommandContext(ctx, "ip", "-n", h.ns, "-br", "link", "show", "type", "veth").Output()
@@ -272,7 +275,7 @@ func (h *Host) findQEMU(pids []int, uuid string) int {
 
 // CLI runs vmctl against the host's agent and returns its standard output. An error includes the
 // standard error output.
-func (h *Host) CLI(ctx context.Context, args ...string) (string, error) {
+func (h *Host) CLI(ctx context.Context, args ...string) (stdout string, err error) {
 	cmd := exec.CommandContext(ctx, h.lab.Binary, append([]string{"--socket", h.Socket()}, args...)...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr

@@ -21,8 +21,8 @@ func (h *Host) InstallSwitchableQEMU() error {
 	return h.Install(filepath.Base(h.DefaultQEMU()), strings.Replace(switchableQEMUScript, "QEMU", h.DefaultQEMU(), 1))
 }
 
-// SetIncompatibleQEMU turns the incompatibility of InstallSwitchableQEMU on or off. It takes effect
-// when the next QEMU starts.
+// SetIncompatibleQEMU sets whether the host's QEMU is unable to load the other host's device state.
+// It requires InstallSwitchableQEMU, and takes effect when the next QEMU starts.
 func (h *Host) SetIncompatibleQEMU(on bool) error {
 	flagFile := filepath.Join(h.binDir(), filepath.Base(h.DefaultQEMU())) + ".another"
 	if on {

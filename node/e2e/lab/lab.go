@@ -38,7 +38,7 @@ type Lab struct {
 	janitorPipe *os.File // pipe to the janitor, closed when this process dies
 }
 
-// New creates a lab's network with all hosts powered off. binary is the vmctl that they run.
+// New creates a lab's network with all hosts powered off. The hosts run the given vmctl binary.
 func New(ctx context.Context, binary string, log func(string, ...any)) (_ *Lab, err error) {
 	id := make([]byte, 3)
 	if _, err := rand.Read(id); err != nil {
@@ -178,7 +178,8 @@ func (l *Lab) Partition(ctx context.Context, x, y *Host) error {
 	return errors.Join(x.dropFrom(ctx, y), y.dropFrom(ctx, x))
 }
 
-// Heal removes all partitions, bandwidth limits and ballast files, and brings all links up.
+// Heal removes all partitions and bandwidth limits, frees the space taken by FillDisk and FillRAM,
+// and brings all links up.
 func (l *Lab) Heal(ctx context.Context) error {
 	var failed error
 	for _, h := range l.hosts() {

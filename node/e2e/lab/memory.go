@@ -9,7 +9,7 @@ import (
 )
 
 // MemoryUsage returns the anonymous and shared resident memory of a process plus the page cache
-// used by the file at path, in bytes. It does not rely on cgroup accounting.
+// used by the given file, in bytes. It does not rely on cgroup accounting.
 func MemoryUsage(pid int, path string) (used int64, err error) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {

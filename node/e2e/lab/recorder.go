@@ -11,8 +11,10 @@ import (
 )
 
 // Recorder detects split brain from outside: two QEMUs must never execute the guest at once. It
-// watches the UDP status records that the guest sends, attributed to a host by switch port, and the
-// CPU time of the guest's vCPU threads on both hosts.
+// watches two things:
+//   - the UDP status records that the guest sends, which it attributes to a host by their switch
+//     port;
+//   - the CPU time of the guest's vCPU threads on both hosts.
 type Recorder struct {
 	hosts  []*watchedHost
 	cancel context.CancelFunc
@@ -22,14 +24,15 @@ type Recorder struct {
 	last           GuestStatus
 	node           string    // host that sent the last record
 	lastSeen       time.Time // when the last record arrived
-	stints         []Stint   // oldest first
+	runPeriods     []Stint   // oldest first
 	violations     []string  // split brain, corruption or unexpected rewinds
 	benignOverlaps []string  // vCPU time on both hosts that was not split brain
 	allowedRewinds int       // rewinds still allowed by AllowRewind
 	receipts       []receipt // one entry per record
 }
 
-// receipt is the arrival time and counter of one record.
+// receipt holds the arrival time of one status record from the guest, and the step counter in that
+// record.
 type receipt struct {
 	at      time.Time
 	counter uint64
@@ -39,11 +42,11 @@ type receipt struct {
 type Stint struct {
 	Node        string
 	First, Last time.Time
-	From, To    uint64 // first and last counter
+	From, To    uint64 // first and last step counter of the guest's workload
 	Token       string
 }
 
-// StartRecorder starts watching a guest.
+// StartRecorder starts watching a guest for split brain and corruption.
 func (l *Lab) StartRecorder(ctx context.Context, uuid string) (*Recorder, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	r := &Recorder{cancel: cancel, hosts: []*watchedHost{l.A.watch(uuid), l.B.watch(uuid)}}
@@ -59,7 +62,7 @@ func (l *Lab) StartRecorder(ctx context.Context, uuid string) (*Recorder, error)
 	return r, nil
 }
 
-// listen receives the guest's records from one switch port.
+// listen receives the guest's UDP status records from one switch port.
 func (r *Recorder) listen(ctx context.Context, fd int, node string) {
 	defer unix.Close(fd)
 	packet := make([]byte, 4096)
@@ -80,9 +83,11 @@ func (r *Recorder) listen(ctx context.Context, fd int, node string) {
 	}
 }
 
-// addRecord processes one record. A new stint begins when the host or the boot token changes, or
-// with an allowed rewind. It is a violation if the guest reports corruption, if records from both
-// hosts interleave, or if the counter decreases within a stint.
+// addRecord processes one status record from the guest. A new run period begins when the host or
+// the guest's boot token changes, or with an expected restore. addRecord notes a violation if:
+//   - the guest reports corruption;
+//   - records from both hosts interleave;
+//   - the step counter decreases within a run period.
 func (r *Recorder) addRecord(node string, status GuestStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -91,19 +96,19 @@ func (r *Recorder) addRecord(node string, status GuestStatus) {
 	if status.Broken {
 		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s says that it is broken: %s", now.Format(time.StampMilli), node, status.Reason))
 	}
-	n := len(r.stints)
-	rewound := n > 0 && r.allowedRewinds > 0 && r.stints[n-1].Token == status.Token && (status.Counter < r.stints[n-1].To || status.Counter > r.stints[n-1].To+maxCounterJump)
+	n := len(r.runPeriods)
+	rewound := n > 0 && r.allowedRewinds > 0 && r.runPeriods[n-1].Token == status.Token && (status.Counter < r.runPeriods[n-1].To || status.Counter > r.runPeriods[n-1].To+maxCounterJump)
 	if rewound {
 		r.allowedRewinds--
 	}
-	if n == 0 || r.stints[n-1].Node != node || r.stints[n-1].Token != status.Token || rewound {
-		if n >= 2 && r.stints[n-2].Node == node && r.stints[n-2].Token == status.Token && status.Counter > r.stints[n-2].To && now.Sub(r.stints[n-1].First) < 500*time.Millisecond {
-			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.stints[n-1].Node))
+	if n == 0 || r.runPeriods[n-1].Node != node || r.runPeriods[n-1].Token != status.Token || rewound {
+		if n >= 2 && r.runPeriods[n-2].Node == node && r.runPeriods[n-2].Token == status.Token && status.Counter > r.runPeriods[n-2].To && now.Sub(r.runPeriods[n-1].First) < 500*time.Millisecond {
+			r.violations = append(r.violations, fmt.Sprintf("%s: records from %s and %s at the same time", now.Format(time.StampMilli), node, r.runPeriods[n-1].Node))
 		}
-		r.stints = append(r.stints, Stint{Node: node, First: now, From: status.Counter, Token: status.Token})
+		r.runPeriods = append(r.runPeriods, Stint{Node: node, First: now, From: status.Counter, Token: status.Token})
 		n++
 	}
-	s := &r.stints[n-1]
+	s := &r.runPeriods[n-1]
 	if status.Counter < s.To {
 		r.violations = append(r.violations, fmt.Sprintf("%s: the guest on %s went back from counter %d to %d", now.Format(time.StampMilli), node, s.To, status.Counter))
 	}
@@ -151,34 +156,35 @@ func (r *Recorder) sample(ctx context.Context) {
 	}
 }
 
-// maxCounterJump is the largest counter increase between two records that counts as normal progress
-// rather than as a restore of a later state.
+// maxCounterJump is the largest increase of the guest's step counter between two status records
+// that counts as normal progress rather than as a restore of a later state.
 const maxCounterJump = 20
 
 // AllowRewind permits one jump of the guest to an earlier or later state, as caused by a restore.
-// The jump begins a new stint.
+// The jump begins a new run period.
 func (r *Recorder) AllowRewind() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.allowedRewinds++
 }
 
-// Last returns the latest record, the host that sent it and its arrival time.
-func (r *Recorder) Last() (GuestStatus, string, time.Time) {
+// Last returns the guest's latest status record, the host that sent it and its arrival time.
+func (r *Recorder) Last() (status GuestStatus, node string, received time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.last, r.node, r.lastSeen
 }
 
-// RecordCount returns the number of records received.
+// RecordCount returns the number of status records received from the guest.
 func (r *Recorder) RecordCount() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.receipts)
 }
 
-// OutOfOrder describes the duplicated and reordered records from either host, ignoring the given
-// number of initial records. Gaps are not reported, because buffered UDP output may be lost.
+// OutOfOrder describes the guest's duplicated and reordered status records from either host,
+// ignoring the given number of initial records. Gaps are not reported, because buffered UDP output
+// may be lost.
 func (r *Recorder) OutOfOrder(skip int) (wrong []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -190,8 +196,8 @@ func (r *Recorder) OutOfOrder(skip int) (wrong []string) {
 	return wrong
 }
 
-// CounterAt returns the latest counter received by the given time. Any guest state saved at or
-// after that time has at least this counter.
+// CounterAt returns the latest step counter received from the guest by the given time. Any guest
+// state saved at or after that time has at least this counter.
 func (r *Recorder) CounterAt(at time.Time) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -203,23 +209,25 @@ func (r *Recorder) CounterAt(at time.Time) uint64 {
 	return 0
 }
 
-// Stints returns the stints so far, oldest first.
+// Stints returns the periods in which the guest has run on one host without a reboot or a restore,
+// oldest first.
 func (r *Recorder) Stints() []Stint {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]Stint(nil), r.stints...)
+	return append([]Stint(nil), r.runPeriods...)
 }
 
 // BenignOverlaps describes the samples in which vCPU threads used CPU time on both hosts although
 // one of the QEMUs had not executed the guest. Each entry gives the reason.
-func (r *Recorder) BenignOverlaps() []string {
+func (r *Recorder) BenignOverlaps() (descriptions []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.benignOverlaps...)
 }
 
-// Stop stops the recorder and returns the violations that it found.
-func (r *Recorder) Stop() []string {
+// Stop stops the recorder and describes the violations that it found: split brain, corruption, or
+// an unexpected jump back to an earlier state.
+func (r *Recorder) Stop() (violations []string) {
 	r.cancel()
 	r.tasks.Wait()
 	r.mu.Lock()
@@ -227,7 +235,8 @@ func (r *Recorder) Stop() []string {
 	return r.violations
 }
 
-// WaitForStint waits for the first stint on node that began after the given time, and returns it.
+// WaitForStint waits until the guest has begun to run on node after the given time, and returns the
+// first such run period.
 func (r *Recorder) WaitForStint(ctx context.Context, node string, after time.Time, timeout time.Duration) (Stint, error) {
 	var found Stint
 	err := eventually(ctx, fastPollInterval, timeout, func() error {

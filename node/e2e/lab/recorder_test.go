@@ -2,8 +2,8 @@ package lab
 
 import "testing"
 
-// TestRecorderFindsViolations checks which sequences of records count as violations. No end-to-end
-// test can find a violation that the recorder misses.
+// TestRecorderFindsViolations checks which sequences of status records the recorder reports as
+// split brain or corruption. The end-to-end tests rely on the recorder to detect both.
 func TestRecorderFindsViolations(t *testing.T) {
 	type record struct {
 		node, token string

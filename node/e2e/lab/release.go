@@ -20,14 +20,13 @@ const (
 	LatestRelease Release = "74ae0454"
 )
 
-// Binary builds the release's vmctl from the history of the repository at root, and caches
-// it there.
-func (r Release) Binary(ctx context.Context, root string) (string, error) {
+// Binary builds the release's vmctl from the Git history in repoRoot, and caches it there.
+func (r Release) Binary(ctx context.Context, root string) (path string, err error) {
 	return r.build(ctx, root, "vmctl", `CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$4" .`)
 }
 
 // Package builds the release's Debian package.
-func (r Release) Package(ctx context.Context, root string) (string, error) {
+func (r Release) Package(ctx context.Context, root string) (path string, err error) {
 	return r.build(ctx, root, "vmctl.deb", `ln -s "$1/.cache" .cache && go run ./packaging/package/build -version 0.1.0 -out out &&
 		cp out/vmctl_0.1.0_amd64.deb "$4"`)
 }

@@ -18,8 +18,8 @@ type Shell struct {
 	Name, UUID string
 }
 
-// NewShell creates and starts a Shell guest and waits for its prompt. The guest has the NICs given
-// in flags, and the first NIC gets address.
+// NewShell creates and starts a guest that runs only a shell, and waits for its prompt. The guest
+// has the NICs that the `vmctl vm create` flags give it, and the first NIC gets address.
 func NewShell(ctx context.Context, h *Host, name, address string, files GuestFiles, flags ...string) (*Shell, error) {
 	cmdline := strings.Replace(KernelCmdline(), "guest.ip="+GuestAddr, "guest.shell=1 guest.ip="+address, 1)
 	args := []string{"vm", "create", name, "--memory", "128M", "--kernel", files.Kernel, "--initrd", files.Initrd, "--append", cmdline, "--start"}
@@ -50,7 +50,7 @@ func (s *Shell) waitForOutputBetween(ctx context.Context, first, last string) (o
 
 // Run runs a command in the guest and returns its output, with each run of white space collapsed to
 // one space.
-func (s *Shell) Run(ctx context.Context, command string) (string, error) {
+func (s *Shell) Run(ctx context.Context, command string) (output string, err error) {
 	var console io.ReadWriteCloser
 	if err := Eventually(ctx, 10*time.Second, func() (err error) { console, err = s.Host.API().Console(ctx, s.Name); return err }); err != nil {
 		return "", err
@@ -77,7 +77,7 @@ func (s *Shell) Expect(ctx context.Context, command, want string) error {
 }
 
 // CPUUsage returns the average number of CPUs that a process uses over the next span.
-func CPUUsage(pid int, span time.Duration) float64 {
+func CPUUsage(pid int, span time.Duration) (cpus float64) {
 	cpuTime := func() int64 {
 		var t unix.Timespec
 		_ = unix.ClockGettime(int32(^pid<<3|2), &t) // the process's CPU clock; 0 if it has exited

@@ -21,8 +21,9 @@ func (l *Lab) sniff(port string) (fd int, err error) {
 }
 
 // openSniffer opens a packet socket on one network device. The socket is bound to all protocols,
-// because a bridge consumes its ports' packets before a socket for a single protocol sees them. It
-// is created with protocol 0, or it would receive from every device until it is bound.
+// because a bridge consumes its ports' packets before a socket for a single protocol sees them. The
+// socket is created with protocol 0, which receives nothing, so that no packet of another device
+// arrives before the bind.
 func openSniffer(index int) (fd int, err error) {
 	if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0); err != nil {
 		return -1, fmt.Errorf("open a packet socket: %w", err)

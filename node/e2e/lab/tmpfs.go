@@ -64,7 +64,8 @@ func (h *Host) clearRAM() error {
 	return h.mountSmall(h.ram, h.ramSize)
 }
 
-// FillDisk uses up all free space on the host's small disk until RemoveBallast is called.
+// FillDisk uses up all free space in the tmpfs that MountSmallDisk mounted, until RemoveBallast is
+// called.
 func (h *Host) FillDisk() error { return h.fill(h.StateDir()) }
 
 // FillRAM uses up all free space in the host's RAM directory until RemoveBallast is called.

@@ -38,10 +38,10 @@ func (m vcpuSample) usedCPUSince(before vcpuSample) bool {
 	return m.pid != 0 && m.pid == before.pid && m.ns > before.ns+uint64(time.Millisecond)
 }
 
-// onlyExitedSince reports whether the CPU time since an earlier sample was spent exiting: the
-// threads were stopped or exiting then, and are exiting now. The last thread frees the guest's
-// memory, which takes 40 to 50 ms for 128 MB. A test in vm/guard shows that a stopped QEMU executes
-// nothing more when it is killed.
+// onlyExitedSince reports whether the vCPU threads used their CPU time since an earlier sample only
+// to exit: they were stopped or exiting then, and are exiting now. Exiting takes CPU time because
+// the last thread frees the guest's memory, 40 to 50 ms for 128 MB. A test in vm/guard shows that a
+// stopped QEMU executes nothing more when it is killed.
 func (m vcpuSample) onlyExitedSince(before vcpuSample) bool {
 	return m.state == vcpuExiting && before.state != vcpuRunning
 }
@@ -63,8 +63,8 @@ func (w *watchedHost) sampleVCPUs(pid int) vcpuSample {
 			m.ns += ns
 		}
 	}
-	// Read the state after the CPU time: a thread that is exiting after it used the time was not
-	// resumed in between.
+	// Read the threads' state after their CPU time. If a thread is then exiting, it cannot have
+	// been resumed to use that CPU time.
 	killed := false
 	for i, t := range w.vcpus {
 		n, err := t.stat.ReadAt(text, 0)

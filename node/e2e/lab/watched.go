@@ -47,7 +47,7 @@ func (w *watchedHost) mayHaveLaunched() bool {
 		return true
 	}
 	if at := info.ModTime(); !at.Equal(w.traceDirModified) {
-		w.traceDirModified, w.rescansLeft = at, rescansAfterLaunch // file timestamps may advance only every 10 ms
+		w.traceDirModified, w.rescansLeft = at, rescansAfterLaunch // rescan several times: timestamps may advance only every 10 ms
 	}
 	if w.rescansLeft == 0 {
 		return false

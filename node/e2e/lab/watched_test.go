@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// TestExitTimeIsNotExecution checks that the CPU time of a QEMU killed while stopped is attributed
-// to its exit. A QEMU that was running or had been resumed when it was killed counts as executing.
+// TestExitTimeIsNotExecution checks that the CPU time of a QEMU killed after SIGSTOP is attributed
+// to its exit. A QEMU that was running or had received SIGCONT when it was killed counts as
+// executing the guest.
 func TestExitTimeIsNotExecution(t *testing.T) {
 	for name, test := range map[string]struct {
 		before []syscall.Signal

@@ -71,8 +71,8 @@ func (e *Webhook) handle(w http.ResponseWriter, r *http.Request) {
 	e.received = append(e.received, d.Node+" "+d.Kind+" "+d.State)
 }
 
-// Count returns how often a host has sent a notification of this kind and state. For an alarm,
-// state is "on" or "off".
+// Count returns how often a host has sent a notification of this kind and state. The state of an
+// alarm is "on" or "off".
 func (e *Webhook) Count(h *Host, kind, state string) (n int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

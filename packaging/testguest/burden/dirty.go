@@ -22,7 +22,8 @@ type dirtyConfig struct {
 }
 
 // dirty sets the rate and pattern at which memory is dirtied from now on. The first call allocates
-// and fills memory bytes, rounded down to whole pages; later calls ignore that argument.
+// and fills a buffer of the size in memory, rounded down to whole pages; later calls ignore that
+// argument.
 func (b *generator) dirty(memory int, o dirtyConfig) error {
 	if b.writer == nil {
 		b.writer = &dirtier{memory: work.AlignedBuffer(max(memory, work.PageSize) / work.PageSize * work.PageSize), configs: make(chan dirtyConfig)}
@@ -46,8 +47,8 @@ func (d *dirtier) fillPage(at int) {
 	}
 }
 
-// run writes the pages that are due every 5 ms. After a pause it catches up on at most 0.1 s of
-// writes.
+// run wakes every 5 ms and writes the pages that are due. After a pause it catches up on at most
+// 0.1 s of writes.
 func (d *dirtier) run() {
 	ticker := time.NewTicker(5 * time.Millisecond)
 	config, area, written, due, last := dirtyConfig{runLength: 1}, 0, 0, 0.0, time.Now()

@@ -20,7 +20,7 @@ func NewToken() Token {
 
 func (t Token) String() string { return hex.EncodeToString(t[:]) }
 
-// Chain is the running hash over all steps so far.
+// Chain is the current value of a hash chain over all steps of the workload so far.
 type Chain [sha256.Size]byte
 
 func (c Chain) String() string { return hex.EncodeToString(c[:]) }
@@ -28,8 +28,8 @@ func (c Chain) String() string { return hex.EncodeToString(c[:]) }
 // Sample is a 32-byte excerpt of the guest's memory.
 type Sample [32]byte
 
-// StartChain returns the initial chain of a boot. last is the chain of the last record on disk, or
-// zero if the disks are empty.
+// StartChain returns the value with which the hash chain starts after a boot. last is the chain's
+// value in the last record on disk, or zero if the disks are empty.
 func StartChain(last Chain, token Token) Chain {
 	h := sha256.New()
 	h.Write([]byte("start"))
@@ -38,7 +38,7 @@ func StartChain(last Chain, token Token) Chain {
 	return Chain(h.Sum(nil))
 }
 
-// NextChain returns the chain after one step.
+// NextChain returns the value of the hash chain after one more step of the workload.
 func NextChain(previous Chain, counter uint64, sample Sample) Chain {
 	h := sha256.New()
 	h.Write(previous[:])

@@ -17,7 +17,7 @@ const (
 	FrameVLAN     = 42
 )
 
-// Frame returns the n-th Ethernet frame of a kind, with source MAC address from.
+// Frame returns the numbered Ethernet test frame of one of the FrameKinds.
 func Frame(kind string, n int, from []byte) []byte {
 	to := []byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 	if kind == "multicast" {
@@ -38,8 +38,8 @@ func FramePayload(kind string, n int) []byte {
 	return append(content, bytes.Repeat([]byte{byte(n), byte(n >> 8), 7}, FrameKinds[kind]/3)...)
 }
 
-// FrameNumber returns the number in a payload built by FramePayload. ok is false if content is of
-// another kind, truncated or corrupt.
+// FrameNumber returns the frame number in a payload built by FramePayload. ok is false if the
+// payload is of another kind, truncated or corrupt.
 func FrameNumber(kind string, content []byte) (n int, ok bool) {
 	head := append([]byte(kind), 0)
 	if !bytes.HasPrefix(content, head) || len(content) < len(head)+4 {

@@ -72,8 +72,8 @@ func (h *History) walk(records []*Record) error {
 	if visited != h.Records {
 		return fmt.Errorf("record %d is the newest, %d records lead to it, but the log holds %d", h.Last.Sequence, visited, h.Records)
 	}
-	// A full log lacks one record for the zero slot after the newest record, and a second if the
-	// last append was torn.
+	// A full log has one record fewer than slots, because the slot after the newest record is zero.
+	// It has two fewer if a crash tore the last append.
 	if want := min(h.Last.Sequence, slots-2); uint64(visited) < want {
 		return fmt.Errorf("record %d is missing: the log holds only %d records up to %d", h.First.Sequence-1, visited, h.Last.Sequence)
 	}

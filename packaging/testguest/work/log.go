@@ -23,8 +23,8 @@ type Log struct {
 	buffer   []byte // page-aligned buffer for direct I/O of up to three sectors
 }
 
-// OpenLog reads and validates the log in file. buffer must be one aligned page, and is used for all
-// later I/O.
+// OpenLog reads and validates the log in file. The caller supplies one page-aligned page, which the
+// log uses as the buffer for all later I/O.
 func OpenLog(name string, file File, slots int, buffer []byte) (*Log, History, error) {
 	content := AlignedBuffer(slots * RecordSize)
 	if _, err := file.ReadAt(content, 0); err != nil {
@@ -62,9 +62,9 @@ func (l *Log) Append(r Record) error {
 }
 
 // Check reads the last two records and the following slot back from the disk, and fails if they
-// differ from what was written. Adjacent slots are read together, because each read takes a
-// millisecond under emulation. Checking only the last record is not enough: a write that was in
-// flight when the disk was swapped lands on the new disk.
+// differ from what was written. Checking only the last record would miss a stale disk: a write that
+// was in flight when the disk was replaced lands on the replacement. Adjacent slots are read
+// together, because each read takes a millisecond under emulation.
 func (l *Log) Check() error {
 	if l.last.Sequence == 0 {
 		return l.checkNext(slot(1, l.slots))

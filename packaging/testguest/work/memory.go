@@ -9,8 +9,8 @@ import (
 const PageSize = 4096
 
 // Memory is a buffer whose pages are rewritten round-robin. A page's expected content is derived
-// from the token, the page number and the total number of pages written, so a page from another
-// point in time is detected.
+// from the boot token, the page number and the total number of pages written, so a page from
+// another point in time is detected.
 type Memory struct {
 	token   Token
 	bytes   []byte
@@ -19,7 +19,8 @@ type Memory struct {
 	next    uint64 // the page that Sweep checks next
 }
 
-// NewMemory initializes bytes, which must consist of one or more whole pages.
+// NewMemory fills the given buffer with its initial content. The buffer must consist of one or more
+// whole pages.
 func NewMemory(token Token, bytes []byte) *Memory {
 	m := &Memory{token: token, bytes: bytes, pages: uint64(len(bytes) / PageSize)}
 	for page := range m.pages {
@@ -52,7 +53,8 @@ func (m *Memory) Sweep(n int) error {
 	return nil
 }
 
-// Sample returns the excerpt of memory to hash into the chain link after previous.
+// Sample returns the excerpt of memory that the next step adds to the hash chain. previous, the
+// chain's current value, selects the excerpt.
 func (m *Memory) Sample(previous Chain) Sample {
 	page, offset := samplePosition(previous, m.pages)
 	return Sample(m.page(page)[offset:])
@@ -74,7 +76,8 @@ func (m *Memory) check(page uint64) error {
 	return nil
 }
 
-// ExpectedSample returns what Memory.Sample must return after written pages have been rewritten.
+// ExpectedSample returns the excerpt that an intact memory of the given number of pages yields for
+// the hash chain. written is the total number of page writes so far.
 func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 	var s Sample
 	page, offset := samplePosition(previous, pages)
@@ -85,15 +88,16 @@ func ExpectedSample(token Token, previous Chain, pages, written uint64) Sample {
 	return s
 }
 
-// samplePosition derives the position of the next link's sample from the chain, which makes the
-// position unpredictable. A sample is 32 bytes long and aligned.
+// samplePosition derives the position of the next memory sample from the hash chain, which makes
+// the position unpredictable. A sample is 32 bytes long and aligned.
 func samplePosition(c Chain, pages uint64) (page uint64, offset int) {
 	page = binary.LittleEndian.Uint64(c[:]) % pages
 	offset = int(binary.LittleEndian.Uint64(c[8:]) % (PageSize / 32) * 32)
 	return page, offset
 }
 
-// generation returns how often page has been rewritten after written round-robin page writes.
+// generation returns how often a page has been rewritten. written is the total number of
+// round-robin page writes so far.
 func generation(page, pages, written uint64) uint64 {
 	return (written + pages - 1 - page) / pages
 }

@@ -77,8 +77,8 @@ func ParseRecord(sector []byte) (Record, error) {
 	return r, nil
 }
 
-// Check returns an error unless the record is self-consistent: the sample must match the expected
-// memory content, and the chain must follow from the sample.
+// Check returns an error unless the record is self-consistent: its memory sample must match the
+// expected memory content, and its hash chain value must follow from that sample.
 func (r Record) Check() error {
 	switch {
 	case r.Sequence == 0 || r.Boot == 0 || r.Every == 0 || r.Pages == 0 || r.Counter == 0 || r.Counter%uint64(r.Every) != 0:

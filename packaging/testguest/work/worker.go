@@ -14,8 +14,9 @@ type Worker struct {
 	reason  error
 }
 
-// NewWorker starts a new boot on any number of logs, including none. All logs must have the same
-// history. If they do not, the worker starts out broken and only increments its counter.
+// NewWorker returns the worker for a new boot of the guest. The worker continues the given on-disk
+// logs, of which there may be none. All logs must have the same history; otherwise the worker
+// starts out broken and only increments its step counter.
 func NewWorker(token Token, memory *Memory, every int, logs []*Log) *Worker {
 	w := &Worker{token: token, memory: memory, every: uint64(every), logs: logs, boot: 1}
 	var last Record
@@ -48,9 +49,9 @@ func (l *Log) catchUp(last Record) error {
 	return l.Append(last)
 }
 
-// Step performs one unit of work: it rewrites dirty pages, verifies sweep pages, and appends a
-// record if one is due. After a failure Step only increments the counter, which preserves the disks
-// for inspection.
+// Step performs one unit of work: it rewrites and verifies the given numbers of memory pages, and
+// appends a record to the logs if one is due. After a failure Step only increments the step
+// counter, which preserves the disks for inspection.
 func (w *Worker) Step(dirty, sweep int) {
 	w.counter++
 	if w.reason == nil {

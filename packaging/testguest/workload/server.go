@@ -127,8 +127,9 @@ func (s sender) send(status work.Status) {
 	if err != nil {
 		return
 	}
-	// The recorder only sniffs the network, so its host replies with ICMP port unreachable. The
-	// next write then fails without sending, and must be repeated.
+	// The recorder only sniffs these datagrams and has no socket for them, so the destination
+	// replies with ICMP port unreachable. The next write then fails without sending, and must be
+	// repeated.
 	if _, err := s.conn.Write(data); err != nil {
 		_, _ = s.conn.Write(data)
 	}

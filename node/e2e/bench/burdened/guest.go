@@ -82,8 +82,8 @@ func StartWith(ctx context.Context, binary string, files lab.GuestFiles, prepare
 	return g, g.Connect(ctx, monitor)
 }
 
-// Connect waits until the guest responds over HTTP and then dials the benchmark's QMP socket at
-// monitor. The guest need not have been started by vmctl.
+// Connect waits until the guest responds over HTTP and then dials the QMP socket that is reserved
+// for the benchmark. The guest need not have been started by vmctl.
 func (g *Guest) Connect(ctx context.Context, monitor string) (err error) {
 	g.http = &http.Client{Transport: &http.Transport{DialContext: g.dial, DisableKeepAlives: true}}
 	err = lab.Eventually(ctx, waitTimeout, func() error {

@@ -43,7 +43,7 @@ type waiter struct {
 	found chan Reply // capacity 1
 }
 
-// Start begins probing the address guest from the given network namespace.
+// Start begins probing the guest's IP address over UDP from the given network namespace.
 func Start(ctx context.Context, namespace, guest string) (*Prober, error) {
 	c := &Prober{}
 	err := lab.InNamespace(namespace, func() (err error) {

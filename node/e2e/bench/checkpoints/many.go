@@ -25,7 +25,7 @@ func collectCheckpoints(ctx context.Context, g *burdened.Guest, span time.Durati
 const pollInterval = 200 * time.Millisecond
 
 // collectHostCheckpoints returns, by guest name, the checkpoints that a host's guests commit during
-// the next span. The first checkpoint seen for each guest predates the window and is omitted.
+// the next span. The first checkpoint seen for each guest predates the call and is omitted.
 func collectHostCheckpoints(ctx context.Context, h *lab.Host, span time.Duration) (map[string][]api.Checkpoint, error) {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -146,8 +146,8 @@ func checkAllProtected(ctx context.Context, h *lab.Host) error {
 const defaultIntervalSeconds = 0.5
 
 // summarizeIntervals summarizes how regularly one guest was checkpointed between from and to. A gap
-// of two intervals counts as one missed checkpoint, a gap of three as two, and so on. Both ends of
-// the window are treated as checkpoints.
+// of two intervals counts as one missed checkpoint, a gap of three as two, and so on. The times
+// from and to are treated as checkpoints.
 func summarizeIntervals(list []api.Checkpoint, from, to time.Time) Sample {
 	slices.SortFunc(list, func(x, y api.Checkpoint) int { return int(int64(x.Sequence) - int64(y.Sequence)) })
 	var pauses, gaps []float64

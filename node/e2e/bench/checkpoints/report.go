@@ -71,7 +71,8 @@ agents and the witness share two CPUs. The measurement starts once all guests ha
 counts as one missed checkpoint, a gap of three as two. Both ends of the measurement window are treated as checkpoints.
 `
 
-// manyTable renders one table for idle guests and one for busy guests.
+// manyTable renders the results for many guests on one pair of hosts: one table for idle guests and
+// one for busy guests.
 func manyTable(all []Sample) string {
 	list := slices.DeleteFunc(slices.Clone(all), func(s Sample) bool { return s.Of != ofMany })
 	if len(list) == 0 {

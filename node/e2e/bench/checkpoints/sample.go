@@ -2,8 +2,8 @@ package main
 
 import "time"
 
-// Sample is one stored measurement. Of identifies the part of the benchmark that produced the
-// sample, and thereby which fields are set.
+// Sample is one stored measurement. The field Of identifies the part of the benchmark that produced
+// the sample, and thereby which other fields are set.
 type Sample struct {
 	Run  string    `json:"run"`
 	Time time.Time `json:"time"`

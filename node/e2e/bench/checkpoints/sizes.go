@@ -21,7 +21,7 @@ import (
 type guestSize struct{ memory, used int }
 
 // isTooLargeForRelease reports whether only the current version is measured at this size. The
-// release needs memory for one more copy of the data.
+// released vmctl needs host memory for one more copy of the guest's data.
 func (s guestSize) isTooLargeForRelease() bool { return s.used == 4096 }
 
 // A guest may not have more RAM than its host, so the largest guest is about the size of the
@@ -63,7 +63,8 @@ func (b *bench) measureSizes(ctx context.Context) error {
 }
 
 func (b *bench) measureSize(ctx context.Context, binary string, files lab.GuestFiles, s Sample) (err error) {
-	// Give each version the kind of tmpfs that it uses by default.
+	// Give the released vmctl and the current version each the kind of RAM tmpfs that it uses by
+	// default.
 	tmpfs := (*lab.Host).MountSmallRAM
 	if s.Of == ofPresent {
 		tmpfs = (*lab.Host).MountHugePageRAM

@@ -17,13 +17,14 @@ type outage struct {
 	answer    caller.Reply    // first UDP reply after the cut
 	firstHTTP time.Time       // time of the first HTTP response
 	last      lab.GuestStatus // the guest's last datagram before the cut
-	stint     lab.Stint       // the guest's run on the new host
+	runPeriod lab.Stint       // the guest's run on the new host
 
 	ran, waited time.Duration // vCPU run time and run-queue wait on the new host
 }
 
 // cutPower waits for delay, calls cut to power off the guest's host, and waits until the guest
-// responds from host to. It fails if the guest ran on both hosts at once or reports corruption.
+// responds from the surviving host, to. It fails if the guest ran on both hosts at once or reports
+// corruption.
 func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Prober, to *lab.Host, cut func(context.Context) error, delay time.Duration) (s outage, err error) {
 	recorder, err := l.StartRecorder(ctx, uuid)
 	if err != nil {
@@ -49,12 +50,12 @@ func cutPower(ctx context.Context, l *lab.Lab, uuid string, prober *caller.Probe
 		return s, err
 	}
 	s.firstHTTP = time.Now()
-	s.stint, err = recorder.WaitForStint(ctx, to.Name, s.cut, waitTimeout)
+	s.runPeriod, err = recorder.WaitForStint(ctx, to.Name, s.cut, waitTimeout)
 	return s, err
 }
 
 // sample returns the measurements that vmctl and Pacemaker have in common.
 func (s outage) sample(contestant string, from, to *lab.Host) Sample {
 	return Sample{Of: contestant, Time: s.cut, From: from.Name, To: to.Name, Answer: secondsSince(s.cut, s.answer.At), HTTP: secondsSince(s.cut, s.firstHTTP),
-		Record: secondsSince(s.cut, s.stint.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}
+		Record: secondsSince(s.cut, s.runPeriod.First), Ran: seconds(s.ran), Waited: seconds(s.waited)}
 }

@@ -10,8 +10,8 @@ const (
 	pacemakerTuned   = "pacemaker tuned"
 )
 
-// Sample is the result of one power cut. Times are in seconds since just before the first process
-// was killed.
+// Sample is the result of one power cut. Times are in seconds since just before the cut killed the
+// host's first process.
 type Sample struct {
 	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`

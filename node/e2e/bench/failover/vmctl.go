@@ -85,7 +85,7 @@ func (o *vmctlCluster) round(ctx context.Context) (s Sample, err error) {
 		return s, fmt.Errorf("the guest rebooted or is corrupt: before %+v, after %+v", seen.last, now)
 	}
 	s = seen.sample(map[bool]string{false: vmctl, true: vmctlShortLease}[o.shortLease], o.owner, o.peer)
-	s.Lost = float64(max(0, int64(seen.last.Counter)-int64(seen.stint.From)+1)) / lab.BenchStepsPerSecond
+	s.Lost = float64(max(0, int64(seen.last.Counter)-int64(seen.runPeriod.From)+1)) / lab.BenchStepsPerSecond
 	if s.Decided, s.Running, err = resumeTimes(ctx, o.peer, seen.cut); err != nil {
 		return s, err
 	}
@@ -100,8 +100,8 @@ func (o *vmctlCluster) round(ctx context.Context) (s Sample, err error) {
 	return s, o.setLease(ctx)
 }
 
-// setLease sets the lease duration for the next round and waits until neither host allows for a
-// longer lease.
+// setLease sets the lease duration for the next round, and waits until both hosts report that
+// duration and a failover delay that matches it.
 func (o *vmctlCluster) setLease(ctx context.Context) error {
 	length := map[bool]float64{false: 2, true: 0.5}[o.shortLease]
 	if _, err := o.owner.API().SetLease(ctx, length); err != nil {

@@ -10,8 +10,9 @@ import (
 	"vmctl/node/e2e/lab"
 )
 
-// fourGuestsPart names this part of the benchmark for -only. The other constants describe what the
-// fourth guest does, and are stored in Sample.Beside.
+// fourGuestsPart is the value of the -only flag that selects the measurement with four guests on
+// one host. The other constants describe what the fourth guest does, and are stored in
+// Sample.Beside.
 const (
 	fourGuestsPart  = "four guests"
 	neighbourPaused = "paused"
@@ -19,7 +20,7 @@ const (
 	// neighbourUnprotected isolates the cost of the fourth guest's workload from that of its
 	// checkpoints.
 	neighbourUnprotected = "dirties 50 MB/s, unprotected"
-	// allQuiet is measured in a separate lab.
+	// allQuiet means that all four guests only serve requests. It is measured in a separate lab.
 	allQuiet = "serves a client too; all have 4 GiB"
 )
 
@@ -110,7 +111,7 @@ func awaitProtected(ctx context.Context, l *lab.Lab) error {
 }
 
 // latencies are the --latency settings to measure. With four guests, two host CPUs cannot achieve
-// the first one.
+// 25 ms.
 var latencies = []string{"25ms", "100ms"}
 
 // measureNeighbourStates sets the latency of all guests and measures the guests at addresses once
@@ -145,7 +146,7 @@ func setNeighbourState(ctx context.Context, h *lab.Host, state string) error {
 	if _, err := h.CLI(ctx, "vm", "set", "wild", "--protection", level); err != nil {
 		return err
 	}
-	if state != neighbourBusy { // in that state the guest is already running
+	if state != neighbourBusy { // the guest is already unpaused when it enters neighbourBusy
 		if _, err := h.CLI(ctx, "vm", verb, "wild"); err != nil {
 			return err
 		}

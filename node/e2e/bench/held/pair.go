@@ -26,8 +26,8 @@ const waitTimeout = 5 * time.Minute
 // bulkSize is the size in bytes of a bulk download or upload.
 const bulkSize = 4 << 20
 
-// quietArgs is the kernel argument that limits the guest to one durable record and one datagram per
-// second.
+// quietArgs is the kernel argument that limits the test guest's workload to one disk write and one
+// status datagram per second.
 const quietArgs = "guest.rate=1"
 
 // pair is a two-host lab with a guest on host a.

@@ -24,7 +24,7 @@ type Sample struct {
 	Link        float64            `json:"link"` // traffic sent by the host, MB/s
 	Checkpoints float64            `json:"checkpoints"`
 	Steps       map[string]float64 `json:"steps"`            // median duration of each checkpoint step
-	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing
+	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing, in the measurement with four guests
 }
 
 const head = `# Fault tolerance: output buffering

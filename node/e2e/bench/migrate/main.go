@@ -58,8 +58,8 @@ const gigabit = 1_000_000_000
 // links maps Sample.Gigabit to the name of the link.
 var links = map[bool]string{false: "unbounded", true: "1 Gbit/s"}
 
-// selector returns a predicate that reports whether -only selects a name from all. If -only
-// mentions none of these names, every name is selected.
+// selector returns a predicate that reports whether the -only flag selects a name. If the flag
+// mentions none of the names in all, every name is selected.
 func selector(all ...string) func(string) bool {
 	var selected []string
 	for _, name := range strings.Split(*only, ";") {

@@ -97,9 +97,9 @@ func (p *plainGuest) resume(ctx context.Context) error {
 	return p.monitor.Execute(ctx, "cont", nil, nil)
 }
 
-// migrate runs QEMU's native migration to host to. It returns the megabytes of RAM sent and the
-// startup time of the destination QEMU in milliseconds. QEMU must be given the link speed in bits
-// per second, or it misestimates the downtime.
+// migrate runs QEMU's native migration to the given host. It returns the megabytes of RAM sent and
+// the startup time of the destination QEMU in milliseconds. link is the link speed in bits per
+// second, without which QEMU misestimates the downtime.
 func (p *plainGuest) migrate(ctx context.Context, to *lab.Host, link int) (sent, start float64, err error) {
 	began := time.Now()
 	next, monitor, err := p.start(ctx, to, "-incoming", fmt.Sprintf("tcp:%s:%d", to.Addr, migrationPort))

@@ -116,7 +116,7 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 	defer recorder.Stop()
 	time.Sleep(time.Second)
 	if _, err := recorder.WaitForStint(ctx, hosts.at.Name, time.Time{}, firstDatagramTimeout); err != nil && method == byQEMU && ctx.Err() == nil {
-		return s.rebootLostGuest(ctx) // hung since its previous migration
+		return s.rebootLostGuest(ctx) // the guest has hung since its previous migration
 	} else if err != nil {
 		return sample, err
 	}
@@ -133,18 +133,18 @@ func (s *testbed) migrate(ctx context.Context, method string) (sample Sample, er
 		return sample, err
 	}
 	sample.Total = milliseconds(time.Since(began))
-	stint, err := recorder.WaitForStint(ctx, hosts.to.Name, began, firstDatagramTimeout)
+	runPeriod, err := recorder.WaitForStint(ctx, hosts.to.Name, began, firstDatagramTimeout)
 	if err != nil && method == byQEMU && ctx.Err() == nil {
 		return s.rebootLostGuest(ctx)
 	}
 	if err != nil {
 		return sample, err
 	}
-	stints := recorder.Stints()
-	before := stints[len(stints)-2]
-	sample.Gap = milliseconds(stint.First.Sub(before.Last))
-	if sample.Lost = stint.Token != before.Token; sample.Lost && method != byQEMU {
-		return sample, fmt.Errorf("the guest rebooted: before %+v, after %+v", before, stint)
+	runPeriods := recorder.Stints()
+	before := runPeriods[len(runPeriods)-2]
+	sample.Gap = milliseconds(runPeriod.First.Sub(before.Last))
+	if sample.Lost = runPeriod.Token != before.Token; sample.Lost && method != byQEMU {
+		return sample, fmt.Errorf("the guest rebooted: before %+v, after %+v", before, runPeriod)
 	}
 	hosts.at, hosts.to = hosts.to, hosts.at
 	if method != byQEMU {
@@ -170,7 +170,7 @@ func (s *testbed) prepareFor(ctx context.Context, method string) error {
 	if err := s.setProtection(ctx, "none"); err != nil || !s.peerHasDisks {
 		return err
 	}
-	if _, err := s.vmctlHosts.at.CLI(ctx, "migrate", lab.GuestName); err != nil { // leaves no disks behind
+	if _, err := s.vmctlHosts.at.CLI(ctx, "migrate", lab.GuestName); err != nil { // leaves no copy of the disks on the source
 		return err
 	}
 	s.vmctlHosts.at, s.vmctlHosts.to, s.peerHasDisks = s.vmctlHosts.to, s.vmctlHosts.at, false

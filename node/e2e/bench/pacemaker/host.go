@@ -32,8 +32,8 @@ func (p *Pair) PowerCut(ctx context.Context, h *lab.Host) error {
 // FenceOps returns the power-off requests that fence agents made after the given time.
 func (p *Pair) FenceOps(after time.Time) []FenceOp { return p.power.fenceOpsAfter(after) }
 
-// SetTiming changes the corosync timing while one host is powered off. The running host, on,
-// reloads the configuration immediately; the other host reads it at boot.
+// SetTiming changes the corosync timing while one host is powered off. The running host reloads the
+// configuration immediately; the other host reads it at boot.
 func (p *Pair) SetTiming(ctx context.Context, on *lab.Host, timing Timing) error {
 	if err := p.writeConfig(timing); err != nil {
 		return err

@@ -23,7 +23,8 @@ func renderFile(name string, replacements ...string) (string, error) {
 	return strings.NewReplacer(replacements...).Replace(string(data)), nil
 }
 
-// writeLayer writes a host's configuration files into its overlay layer.
+// writeLayer writes a host's configuration files into the upper layer of its container's overlay
+// file system.
 func (p *Pair) writeLayer(h *lab.Host) error {
 	fence, err := renderFile("fence_lab")
 	if err != nil {

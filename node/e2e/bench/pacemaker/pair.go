@@ -30,7 +30,7 @@ type Pair struct {
 	power     *powerSwitch
 }
 
-// New creates the lab network, boots both hosts from the root file system tree and starts the
+// New creates the lab network, boots both hosts from the given root file system and starts the
 // guest.
 func New(ctx context.Context, tree string, guest lab.GuestFiles, timing Timing) (_ *Pair, err error) {
 	l, err := lab.New(ctx, "", func(string, ...any) {})

@@ -18,7 +18,7 @@ var packages = []string{
 }
 
 // RootFS returns the path of the hosts' root file system, building it if it is not cached.
-func RootFS(ctx context.Context, cacheDir string) (string, error) {
+func RootFS(ctx context.Context, cacheDir string) (dir string, err error) {
 	return container.BuildRootFS(ctx, cacheDir, container.Debian12, packages...)
 }
 

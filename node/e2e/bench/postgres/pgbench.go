@@ -82,8 +82,8 @@ func (p *pgbench) historyRows(ctx context.Context) (int, error) {
 
 var processedPattern = regexp.MustCompile(`number of transactions actually processed: (\d+)`)
 
-// verify waits for pgbench to exit, and adds to s the commits that were acknowledged to pgbench and
-// the number of those that the server no longer has.
+// verify waits for pgbench to exit. It adds to s the number of commits that were acknowledged to
+// pgbench, and the number of those that the server has lost.
 func (p *pgbench) verify(ctx context.Context, s *Sample) error {
 	err := p.cmd.Wait()
 	found := processedPattern.FindSubmatch(p.output.Bytes())

@@ -15,8 +15,8 @@ type Sample struct {
 	Time    time.Time `json:"time"`
 	Away    float64   `json:"away"`   // downtime until the guest resumed, or the rebooted server responded
 	Ended   int       `json:"ended"`  // number of broken connections
-	Hang    float64   `json:"hang"`   // time from recovery until the last of them was reset
-	Commit  float64   `json:"commit"` // time from recovery until every other connection had committed
+	Hang    float64   `json:"hang"`   // time from recovery until the last broken connection was reset
+	Commit  float64   `json:"commit"` // time from recovery until all surviving connections had committed
 	Locked  int       `json:"locked"`
 	Commits int       `json:"commits"`           // commits acknowledged to clients
 	Pgbench int       `json:"pgbench,omitempty"` // pgbench's share of Commits

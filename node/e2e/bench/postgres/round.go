@@ -221,8 +221,8 @@ func (p *pair) countLockedRows(ctx context.Context) (n int, err error) {
 	return n, nil
 }
 
-// countLostCommits compares the commits acknowledged to the clients with the server's table,
-// records the result in s, and clears both for the next round.
+// countLostCommits compares the commits acknowledged to the clients with the server's table, and
+// records the result in s. It then clears the clients' lists and the table for the next round.
 func (p *pair) countLostCommits(ctx context.Context, s *Sample) error {
 	out, err := query(ctx, p.lab, "select client, n from done")
 	if err != nil {

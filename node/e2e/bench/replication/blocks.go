@@ -36,7 +36,7 @@ type build struct {
 	addr      transport.Remote
 }
 
-// blockRig is the rig that measures at the block layer, without a guest.
+// blockRig is the test setup that measures writes at QEMU's block layer, without a guest.
 type blockRig struct {
 	dir      string
 	local    *daemon // stands in for the guest's QEMU
@@ -45,8 +45,8 @@ type blockRig struct {
 	self     string  // path of this program
 	builds   map[string]*build
 	identity transport.Credentials
-	primary  *child  // the primary or the proxy, while its arm is active
-	load     *writer // connected while an arm is active
+	primary  *child  // vmctl's primary or the proxy, while a method that needs it is active
+	load     *writer // NBD client; connected while a replication method is active
 }
 
 func newBlockRig(ctx context.Context, dir string) (_ rig, err error) {
@@ -94,7 +94,8 @@ func newBlockRig(ctx context.Context, dir string) (_ rig, err error) {
 	return b, b.startSecondary(ctx, armOtherBuild, *otherBuild, "peer/other")
 }
 
-// startSecondary starts program as the secondary for one of vmctl's arms.
+// startSecondary starts program, a build of this benchmark, as the replication secondary for arm,
+// which is armVmctl or armOtherBuild.
 func (b *blockRig) startSecondary(ctx context.Context, arm, program, replica string) (err error) {
 	s := &build{program: program, addr: transport.Remote{Name: b.identity.Node}}
 	s.secondary, err = startChild(ctx, program, rolePeer, secondaryConfig{Replica: b.path(replica), Size: diskSize(), Identity: b.identity, Profile: *profile}, &s.addr.Addr)
@@ -161,7 +162,7 @@ func (b *blockRig) start(ctx context.Context, arm string) (err error) {
 	if err != nil {
 		return err
 	}
-	if b.builds[arm] == nil { // in vmctl's arms, the mirror has already started the NBD server
+	if b.builds[arm] == nil { // for vmctl's replication, the mirror has already started the NBD server
 		if err := near.serve(ctx, object{"type": "unix", "data": object{"path": socket}}); err != nil {
 			return err
 		}
@@ -225,7 +226,7 @@ func (b *blockRig) stop(ctx context.Context, arm string) error {
 }
 
 func (b *blockRig) close() (err error) {
-	if b.primary != nil { // left over from an arm that failed to start
+	if b.primary != nil { // left over from a replication method that failed to start
 		err = b.primary.stop()
 	}
 	for _, d := range []*daemon{b.local, b.remote} {

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process identifies a process whose CPU time is charged to a load.
+// process identifies a process whose CPU time counts towards the cost of the measured writes.
 type process struct {
 	name string
 	pid  int

@@ -16,8 +16,8 @@ import (
 
 type object = map[string]any
 
-// daemon is a qemu-storage-daemon with one disk. Its block graph matches that of a guest: the
-// device would attach to top0, and d0 holds the content.
+// daemon is a qemu-storage-daemon with one disk. Its block graph matches that of a guest: a disk
+// device would attach to the node "top0", and the node "d0" holds the content.
 type daemon struct {
 	cmd          *exec.Cmd
 	monitor      *qmp.Client

@@ -14,7 +14,7 @@ import (
 	"vmctl/node/e2e/bench/burdened"
 )
 
-// Additional arms for the measurement inside a guest.
+// Replication methods (arms) that are measured only inside a guest.
 const (
 	armRestart = "vmctl, restart"
 	armResume  = "vmctl, resume"
@@ -29,8 +29,8 @@ const secondDiskSize = 64 << 20
 // remotePort is the NBD port of the storage daemon on host b, the target of QEMU's own mirror.
 const remotePort = "10809"
 
-// guestRig is the rig that measures inside a guest that vmctl runs in a lab. The guest has two
-// disks; the single-write loads use the second.
+// guestRig is the test setup that measures writes inside a guest that vmctl runs in a lab. The
+// guest has two disks; all loads except sqliteLoad write to the second.
 type guestRig struct {
 	*burdened.Guest
 	remote *exec.Cmd

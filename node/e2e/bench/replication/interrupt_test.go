@@ -23,8 +23,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestInterrupted proves that a signal sent only to the benchmark process stops it promptly during
-// any arm, and leaves no child processes or files behind.
+// TestInterrupted proves that a signal sent only to the benchmark process stops it promptly under
+// any replication method, and leaves no child processes or files behind.
 func TestInterrupted(t *testing.T) {
 	for i, when := range []string{"", armNone, armLocalMirror, armQEMUMirror, armProxied, armVmctl} {
 		dir := t.TempDir()
@@ -39,8 +39,8 @@ func TestInterrupted(t *testing.T) {
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
 		}
-		// Signal once the arm has finished its first load, so that it is running the next. If when
-		// is empty, signal during startup.
+		// Send the signal once the replication method has finished its first write pattern and is
+		// running the next. If the variable when is empty, send the signal during startup.
 		lines := bufio.NewScanner(out)
 		for when != "" && lines.Scan() && !strings.Contains(lines.Text(), ", "+when+", ") {
 		}

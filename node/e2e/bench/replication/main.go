@@ -47,8 +47,8 @@ func measureAll(ctx context.Context) error {
 	return samples.Measure(*out, *appendSamples, func(samplesPath string) error { return measure(ctx, samplesPath) }, report)
 }
 
-// measure runs rounds until there are enough samples or the time budget is spent. Every arm runs in
-// each round, so that background load on the machine affects all arms.
+// measure runs rounds until there are enough samples or the time budget is spent. Every replication
+// method runs in each round, so that background load on the machine affects all methods.
 func measure(ctx context.Context, samplesPath string) (err error) {
 	work, err := os.MkdirTemp(*dir, "bench-replication-")
 	if err != nil {
@@ -74,12 +74,12 @@ func measure(ctx context.Context, samplesPath string) (err error) {
 type rig interface {
 	arms() []string
 	loads() []load
-	// start enables an arm, and stop disables it.
+	// start enables the replication method named arm, and stop disables it.
 	start(ctx context.Context, arm string) error
 	stop(ctx context.Context, arm string) error
 	run(ctx context.Context, l load, turn time.Duration) (result, error)
-	// processes returns the processes whose CPU time is measured, or nil if the rig does not
-	// measure CPU time.
+	// processes returns the processes whose CPU time is measured, or nil if this test setup does
+	// not measure CPU time.
 	processes() []process
 	close() error
 }
@@ -121,7 +121,7 @@ func matching[T any](all []T, pattern string, name func(T) string) []T {
 	return slices.DeleteFunc(slices.Clone(all), func(item T) bool { return !re.MatchString(name(item)) })
 }
 
-// stopTimeout limits the time to disable an arm.
+// stopTimeout limits the time to disable a replication method.
 const stopTimeout = 30 * time.Second
 
 func measureArm(ctx context.Context, r rig, samplesPath string, s Sample) (err error) {

@@ -18,10 +18,12 @@ import (
 	"vmctl/vm/qmp"
 )
 
-// connPurpose is the transport purpose of the connection between primary and secondary.
+// connPurpose is the label with which the transport identifies the connection between primary and
+// secondary.
 const connPurpose = "bench-disks"
 
-// markerInterval is the time between markers. It equals a guest's default checkpoint interval.
+// markerInterval is the time between the markers that delimit checkpoints in the stream of
+// replicated writes. It equals a guest's default checkpoint interval.
 const markerInterval = 500 * time.Millisecond
 
 // primaryConfig configures the primary process.
@@ -98,7 +100,7 @@ func serveMirror(ctx, runCtx context.Context, r *mirror.Replicator, qemuMirror *
 	}
 	err = errors.Join(err, qemuMirror.Stop(ctx))
 	cancel()
-	<-detached // only reports the cancellation
+	<-detached // the error on this channel only reports the cancellation
 	return errors.Join(err, <-served)
 }
 

@@ -45,7 +45,7 @@ func runProxy(ctx context.Context) error {
 	for _, direction := range [][2]net.Conn{{near, far}, {far, near}} {
 		go func() { done <- forward(direction[0], direction[1]) }()
 	}
-	err = <-done // QEMU ends both directions
+	err = <-done // when QEMU disconnects, both directions end
 	if ctx.Err() != nil {
 		return ignoreClosed(<-done)
 	}

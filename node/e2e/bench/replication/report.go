@@ -34,7 +34,8 @@ func report(all []Sample) string {
 	return page.String()
 }
 
-// row renders the table row for one load and arm. Ratios compare samples from the same round.
+// row renders the table row for one write pattern and one replication method (arm). Ratios compare
+// samples from the same round.
 func row(list []Sample, l load, arm string) string {
 	selected := filterSamples(list, func(s Sample) bool { return s.Load == l.name && s.Arm == arm })
 	if len(selected) == 0 {
@@ -59,10 +60,10 @@ func cpuPerOp(selected []Sample) string {
 	return fmt.Sprintf("%.0f", medianOf(known, func(r result) float64 { return r.CPU }))
 }
 
-// slowdown returns the median, over all rounds, of how many times longer a write takes with arm
-// than with baseline.
+// slowdown returns the median, over all rounds, of how many times longer a write takes with the
+// replication method arm than with the method baseline.
 func slowdown(list []Sample, l load, arm, baseline string) float64 {
-	rates := map[string]map[string]float64{} // by round and arm
+	rates := map[string]map[string]float64{} // by round and replication method
 	for _, s := range list {
 		if s.Load != l.name {
 			continue

@@ -22,7 +22,8 @@ const (
 	roleCopier   = "copier"
 )
 
-// child is a child process in one of the roles. It runs until its standard input is closed.
+// child is a child process that acts as primary, secondary or proxy. It runs until its standard
+// input is closed.
 type child struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser

@@ -11,7 +11,7 @@ const (
 	partGuest  = "guest"
 )
 
-// Sample is the result of running one load under one arm.
+// Sample is the result of running one write pattern under one replication method.
 type Sample struct {
 	Run   string    `json:"run"` // start time of the benchmark invocation
 	Round int       `json:"round"`

@@ -68,15 +68,15 @@ func runSecondary(ctx context.Context) (err error) {
 	return errors.Join(server.Serve(ctx, listener), <-committing)
 }
 
-// commitMarkers does the disk work of a checkpoint commit for each marker: it syncs the replica and
-// trims the undo log.
+// commitMarkers does the disk work of a checkpoint commit for each checkpoint marker from the
+// primary: it syncs the replica and trims the undo log.
 func commitMarkers(ctx context.Context, receiver *mirror.Receiver, disk *undo.Disk) error {
 	for newest := uint64(0); ; {
 		err := receiver.WaitMark(ctx, newest+1)
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case errors.Is(err, mirror.ErrLinkLost): // no primary runs between arms
+		case errors.Is(err, mirror.ErrLinkLost): // no primary runs between two replication methods
 			time.Sleep(20 * time.Millisecond)
 			continue
 		case err != nil:

@@ -23,7 +23,7 @@ var (
 
 const release, current = "release", "current"
 
-// Sample is the measurement of the resync after one event.
+// Sample is the measurement of the resync after one interruption of replication, such as a reboot.
 type Sample struct {
 	Version, Event string
 	GiB            int

@@ -16,7 +16,8 @@ import (
 const (
 	guestName    = "db"
 	writtenBytes = 64 << 20
-	// settleTime lets the guest write and the effects of the previous event subside.
+	// settleTime is the pause before an interruption of replication. It lets the guest write, and
+	// lets the effects of the previous interruption subside.
 	settleTime = 8 * time.Second
 )
 
@@ -42,7 +43,8 @@ func command(args ...string) func(context.Context, *pair) error {
 	return func(ctx context.Context, p *pair) error { return vmctl(ctx, p.owner, args...) }
 }
 
-// events lists the unclean shutdowns last, because each of them triggers a verification.
+// events lists the interruptions to measure. The unclean shutdowns come last, because each of them
+// triggers a verification of the replica.
 var events = []event{
 	{"stop and start", func(ctx context.Context, p *pair) error {
 		return errors.Join(p.stop(ctx), vmctl(ctx, p.owner, "vm", "start", guestName))
@@ -151,8 +153,8 @@ func (p *pair) measure(ctx context.Context, e event, sample *Sample) error {
 		return err
 	}
 	began := time.Now()
-	// The owner may report an in-sync replica until it notices the event. Some events cause no
-	// resync.
+	// The owner may report an in-sync replica until it notices the interruption. Some interruptions
+	// cause no resync.
 	err = p.await(ctx, func(v api.VM) error {
 		at, err := p.lastResync(ctx)
 		if err == nil && at.Before(injected) && time.Since(began) < 5*time.Second {

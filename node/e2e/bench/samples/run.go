@@ -26,7 +26,8 @@ const cacheDir = ".cache/bench"
 
 // Measure calls measure with the path of the samples file, which is first removed unless
 // keepExisting is set. It then renders all samples with report, prints the result and writes it to
-// out + ".md". If measure fails, the report is still written from any samples collected so far.
+// reportBase + ".md". If measure fails, the report is still written from any samples collected so
+// far.
 func Measure[S any](out string, keepExisting bool, measure func(samplesPath string) error, report func([]S) string) error {
 	samplesPath := filepath.Join(cacheDir, filepath.Base(out)+".jsonl")
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {

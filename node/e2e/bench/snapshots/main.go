@@ -166,8 +166,8 @@ func measureVmctlAndQEMU(ctx context.Context, g *burdened.Guest, memory int, rec
 	return errors.Join(record(first), record(second), record(savevm))
 }
 
-// measureRestore runs command and records in s the time until the guest's first datagram, and until
-// its response to an HTTP request sent after that datagram.
+// measureRestore runs command and records two times in s: until the guest's first datagram, and
+// until the guest responds to an HTTP request sent after that datagram.
 func measureRestore(ctx context.Context, g *burdened.Guest, s *Sample, command func() error) error {
 	began := time.Now()
 	firstDatagram, err := g.FirstRecordAfterGap(ctx, g.A, waitTimeout, command)

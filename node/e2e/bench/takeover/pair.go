@@ -18,8 +18,8 @@ import (
 // waitTimeout limits every wait for a host to boot or a guest to become protected.
 const waitTimeout = 2 * time.Minute
 
-// datagramRate is the number of datagrams that the guest sends per second. The first one is seen up
-// to one period late, and half a period on average.
+// datagramRate is the number of datagrams that the guest sends per second. The first datagram after
+// a resume is up to one period late, and half a period on average.
 const datagramRate = 200
 
 // pair is a two-host lab that runs one guest with protection resume.
@@ -72,11 +72,11 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err
 		return s, err
 	}
 	last, _, _ := recorder.Last()
-	stint, err := recorder.WaitForStint(ctx, p.peer.Name, s.Time, waitTimeout)
+	runPeriod, err := recorder.WaitForStint(ctx, p.peer.Name, s.Time, waitTimeout)
 	if err != nil {
 		return s, err
 	}
-	if stint.Token != last.Token {
+	if runPeriod.Token != last.Token {
 		return s, errors.New("the guest rebooted instead of resuming")
 	}
 	decided, running, err := p.resumeTimes(ctx, s.Time, standby)
@@ -84,7 +84,7 @@ func (p *pair) measurePowerCut(ctx context.Context, standby bool) (s Sample, err
 		return s, err
 	}
 	s.Lease = milliseconds(decided.Sub(s.Time))
-	s.Running, s.Output = milliseconds(running.Sub(decided)), milliseconds(stint.First.Sub(decided))
+	s.Running, s.Output = milliseconds(running.Sub(decided)), milliseconds(runPeriod.First.Sub(decided))
 	if err := p.owner.PowerOn(ctx); err != nil {
 		return s, err
 	}

@@ -15,8 +15,8 @@ type Sample struct {
 	Time    time.Time `json:"time"`
 	Standby bool      `json:"standby"`
 	Lease   float64   `json:"lease"`   // from the power cut until lease expiry and the witness's vote
-	Running float64   `json:"running"` // from then until the guest resumed
-	Output  float64   `json:"output"`  // from the same point until the guest's first datagram
+	Running float64   `json:"running"` // from the end of Lease until the guest resumed
+	Output  float64   `json:"output"`  // from the end of Lease until the guest's first datagram
 }
 
 const head = `# Failover after lease expiry

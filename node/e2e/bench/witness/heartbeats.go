@@ -10,9 +10,9 @@ import (
 	"vmctl/ha"
 )
 
-// sendHeartbeats simulates a node in steady state without running a core: it sends the same
-// heartbeats at the same rate. A thousand pairs of real cores would load this machine more than the
-// witness does.
+// sendHeartbeats simulates a node in steady state without running the lease state machine: it sends
+// the same heartbeats at the same rate. A thousand pairs of real state machines would load this
+// machine more than the witness does.
 func (n *node) sendHeartbeats(ctx context.Context, to ha.NodeID, guests int, delay time.Duration) {
 	hb := ha.Heartbeat{From: n.self, Boot: 1, Cluster: ha.Cluster{
 		Gen: 1, By: "a", Nodes: [2]ha.NodeID{n.self, n.peer.self}, Mode: ha.ModeWitness, Witness: to,
@@ -32,7 +32,7 @@ func (n *node) sendHeartbeats(ctx context.Context, to ha.NodeID, guests int, del
 		case <-next.C:
 			hb.Seq++
 			n.send(ha.Send{To: to, Message: hb})
-			next.Reset(timing.Lease/3 + rand.N(timing.Tick)) // a core sends on its next tick
+			next.Reset(timing.Lease/3 + rand.N(timing.Tick)) // a real node delays a due heartbeat until its next tick
 		case <-ctx.Done():
 			return
 		}

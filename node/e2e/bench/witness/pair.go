@@ -17,7 +17,8 @@ import (
 	"vmctl/vm/guard"
 )
 
-// node simulates one host of a pair: a lease core and its link to the witness.
+// node simulates one host of a two-node cluster: its lease state machine (core) and its connection
+// to the witness.
 type node struct {
 	self   ha.NodeID
 	core   *ha.Core
@@ -56,7 +57,7 @@ func newIdentityPair(name string) (a, b *transport.Identity, err error) {
 	return a, b, err
 }
 
-// newNode creates a node whose only lease link is to the witness.
+// newNode creates a node whose only network connection is the one to the witness.
 func newNode(ctx context.Context, id, other *transport.Identity, to transport.Remote, stats *heartbeatStats) (*node, error) {
 	n := &node{
 		self: ha.NodeID(id.Node), events: make(chan ha.Event, 1024), sent: map[uint64]time.Time{}, stats: stats,
@@ -89,7 +90,8 @@ func (n *node) enqueue(event ha.Event) {
 	}
 }
 
-// onWitnessMessage records the latency of an acknowledgement and queues the message for the core.
+// onWitnessMessage records the latency of an acknowledgement and queues the message for the lease
+// state machine.
 func (n *node) onWitnessMessage(m ha.Message) {
 	if ack, ok := m.(ha.Ack); ok {
 		n.mu.Lock()
@@ -102,8 +104,8 @@ func (n *node) onWitnessMessage(m ha.Message) {
 	n.enqueue(ha.Received{Message: m})
 }
 
-// run waits for delay, takes ownership of the given number of guests, and steps the core until ctx
-// is cancelled.
+// run waits for delay, takes ownership of the given number of guests, and drives the lease state
+// machine until ctx is cancelled.
 func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 	select {
 	case <-time.After(delay):
@@ -128,8 +130,8 @@ func (n *node) run(ctx context.Context, guests int, delay time.Duration) {
 	}
 }
 
-// step feeds an event to the core and performs the resulting actions. It simulates a guard that
-// arms immediately and a replica that is in sync.
+// step feeds an event to the lease state machine and performs the resulting actions. It simulates a
+// guard that accepts each lease deadline immediately, and a replica that is in sync.
 func (n *node) step(event ha.Event) {
 	for _, action := range n.core.Step(ha.Time(guard.Now()), event) {
 		switch a := action.(type) {
