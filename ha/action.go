@@ -25,9 +25,11 @@ type Send struct {
 }
 
 // Renew allows this node to run the guest until Deadline (local CLOCK_BOOTTIME, or Forever). The
-// caller passes the deadline to the guard, and may start a guest that should be running under it.
-// If Arm is not 0, the caller answers with Armed once the guard enforces the deadline. Only such a
-// Renew may lower the deadline.
+// caller passes the deadline to the guard, QEMU's supervisor process. If the guest should be
+// running but is not, the caller may start it with this deadline.
+//
+// A non-zero Arm puts a guest that ran without a lease under a lease. The caller must answer with
+// Armed once the guard enforces the deadline. Only such a Renew may lower the deadline.
 type Renew struct {
 	Guest    GuestID
 	Epoch    uint64
@@ -47,8 +49,9 @@ type TakeOver struct {
 	Level    Level
 }
 
-// Yield reports that Owner owns the guest at Epoch. The caller must kill the local QEMU before
-// executing any later action in the list, and then becomes the guest's standby.
+// Yield reports that this node has lost the guest to the node Owner, at the given epoch. The caller
+// must kill the local QEMU before it executes any later action in the list. This node then becomes
+// the guest's standby.
 type Yield struct {
 	Guest GuestID
 	Epoch uint64
@@ -62,16 +65,16 @@ type ReplicaDetached struct {
 	Epoch uint64
 }
 
-// ReplicaAttached reports that the standby's replica is marked in sync and that the peer has stored
-// this.
+// ReplicaAttached reports that the guest's record marks the standby's replica as in sync, and that
+// the peer has stored that record.
 type ReplicaAttached struct {
 	Guest GuestID
 	Epoch uint64
 }
 
-// Settled reports that a second voter has stored revision Rev of the owner's record, or that no
-// second voter is needed. After a SetRun with Run false, it means that no failover will restart the
-// guest.
+// Settled reports that revision Rev of the guest's record will survive a failover: the peer or the
+// witness has stored the revision, or no failover is possible. After a SetRun with Run false,
+// Settled therefore means that no failover will restart the guest.
 type Settled struct {
 	Guest GuestID
 	Epoch uint64
@@ -88,7 +91,7 @@ type Fence struct {
 	Node NodeID
 }
 
-// Reply answers a request. The Code is OK on success.
+// Reply answers the request event with the same ID, such as Promote. Code is OK on success.
 type Reply struct {
 	ID   uint64
 	Code Code
@@ -102,10 +105,10 @@ type Code string
 const (
 	OK              Code = ""
 	CodeNotFound    Code = "not-found"
-	CodeConflict    Code = "conflict"    // not possible in the current state
-	CodeNotOwner    Code = "not-owner"   // send the request to the owner
-	CodeUnsafe      Code = "unsafe"      // could cause split brain
-	CodeOutdated    Code = "outdated"    // would lose acknowledged writes
+	CodeConflict    Code = "conflict"    // the request is not possible in the current state
+	CodeNotOwner    Code = "not-owner"   // only the guest's owner can handle the request
+	CodeUnsafe      Code = "unsafe"      // the request could cause split brain
+	CodeOutdated    Code = "outdated"    // the request would lose acknowledged writes
 	CodeUnreachable Code = "unreachable" // a required voter did not answer
 	CodeStorage     Code = "storage"     // the record could not be stored
 	CodeInvalid     Code = "invalid"
@@ -119,8 +122,8 @@ type Alarm struct {
 	Text  string
 }
 
-// Note explains a decision about a guest, or why none was taken. It is emitted whenever the verdict
-// changes.
+// Note explains to the operator a failover or lease decision about a guest, or why none was taken.
+// A Note is emitted whenever the guest's Verdict changes.
 type Note struct {
 	Guest   GuestID
 	Verdict Verdict

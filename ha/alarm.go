@@ -12,13 +12,13 @@ type AlarmKind string
 const (
 	AlarmPeerLost      AlarmKind = "peer-lost"
 	AlarmWitnessLost   AlarmKind = "witness-lost"
-	AlarmModePending   AlarmKind = "witness-not-in-force" // the mode does not cover every guest yet
+	AlarmModePending   AlarmKind = "witness-not-in-force" // the configured tiebreaker does not protect every guest yet
 	AlarmUnprotected   AlarmKind = "unprotected"          // the replica is not in sync
 	AlarmLeaseExpiring AlarmKind = "lease-expiring"
 	AlarmLeaseExpired  AlarmKind = "lease-expired"
 	AlarmStorage       AlarmKind = "storage"
 	AlarmClock         AlarmKind = "clock"
-	AlarmPromiseStuck  AlarmKind = "promise-stuck" // the witness does not answer a claim
+	AlarmPromiseStuck  AlarmKind = "promise-stuck" // the witness does not answer this node's request to take a guest over
 	AlarmFenceFailed   AlarmKind = "fence-failed"
 	AlarmNotTakenOver  AlarmKind = "not-taken-over" // an unreachable peer's guest has not failed over
 )
@@ -85,9 +85,9 @@ func (c *Core) updateAlarms() {
 }
 
 // updateNotTakenOverAlarm raises an alarm for a guest that should be running but, as far as this
-// node can tell, runs nowhere. A guest that this node has only just lost to the peer is assumed to
-// run there, because a node that was isolated may learn of the new owner before it reaches the
-// peer.
+// node can tell, runs nowhere. If this node has only just lost the guest to the peer, it assumes
+// that the guest runs there. After a network partition, this node may learn of the new owner before
+// it can reach the peer.
 func (c *Core) updateNotTakenOverAlarm(g *guest) {
 	r := &g.rec
 	unreachableFor := c.now - max(c.contact(r.Owner).lastSeen, c.configuredAt, g.hold.since)

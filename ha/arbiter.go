@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// advanceArbiter moves an owned guest towards its desired arbiter, one safe step per call. A change
-// from one arbiter to another passes through a state without an arbiter, in which the guest cannot
-// be claimed. See "Changing the third vote" in ha/DESIGN.md.
+// advanceArbiter switches a guest that this node owns to the arbiter (tiebreaker) that the
+// configuration requires, one safe step per call. Between the old and the new arbiter, the guest
+// has none and cannot fail over. See "Changing the third vote" in ha/DESIGN.md.
 func (c *Core) advanceArbiter(g *guest) {
 	want, h, r := c.desiredArbiter(g), &g.hold, &g.rec
 	switch {
@@ -21,7 +21,7 @@ func (c *Core) advanceArbiter(g *guest) {
 			c.bumpRevision(g)
 		}
 	case r.Arbiter != "":
-		r.Arbiter = "" // blocks all claims once a voter has stored it
+		r.Arbiter = "" // prevents any failover once the peer or the witness has stored this change
 		c.bumpRevision(g)
 		if c.mutant.has(mutantForeverAtOnce) {
 			r.Bound = ""
@@ -31,8 +31,9 @@ func (c *Core) advanceArbiter(g *guest) {
 	}
 }
 
-// desiredArbiter returns the arbiter that an owned guest should have. An unprotected guest never
-// fails over, so it needs no lease and keeps running when both the peer and the witness are lost.
+// desiredArbiter returns the arbiter (tiebreaker) that a guest of this node should have, or "" for
+// an unprotected guest. An unprotected guest never fails over, so it needs no lease and keeps
+// running when both the peer and the witness are lost.
 func (c *Core) desiredArbiter(g *guest) NodeID {
 	if g.rec.Level == LevelNone {
 		return ""
@@ -40,9 +41,9 @@ func (c *Core) desiredArbiter(g *guest) NodeID {
 	return c.cluster.arbiter(c.self)
 }
 
-// bindArbiter starts to put a guest under an arbiter. Before any voter may learn that the guest can
-// be claimed, the arbiter must have stored the current record and granted a lease, and the guard
-// must enforce that lease.
+// bindArbiter starts to make a guest depend on the arbiter (tiebreaker) want. The other voters may
+// learn that the guest can fail over only after three steps: the arbiter has stored the current
+// record, the arbiter has granted a lease, and the guard enforces that lease.
 func (c *Core) bindArbiter(g *guest, want NodeID) {
 	h := &g.hold
 	if h.arm != 0 && h.armFor == want {
@@ -94,8 +95,8 @@ func (c *Core) setCluster(e SetCluster) {
 	c.reply(e.ID, OK, "")
 }
 
-// clusterRefusal returns why a configuration cannot be applied now, or "" if it can. The peer must
-// not be replaced while it could still claim a guest.
+// clusterRefusal returns why a configuration cannot be applied now, or "" if it can. In particular,
+// the peer must not be replaced while it could still take a guest over.
 func (c *Core) clusterRefusal(n Cluster) string {
 	switch {
 	case !n.has(c.self):

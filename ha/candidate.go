@@ -29,7 +29,8 @@ func (c *Core) stepStandby(g *guest) {
 	c.askWitness(g)
 }
 
-// askWitness asks the witness whether it would grant a claim, at most once per heartbeat interval.
+// askWitness asks the witness whether it would let this node take the guest over. It sends at most
+// one Ask per heartbeat interval.
 func (c *Core) askWitness(g *guest) {
 	if g.cand.force && c.now > g.cand.promoteDeadline {
 		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the witness %s did not answer", c.cluster.witness()))
@@ -90,8 +91,9 @@ func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
 		return NoWitness, func() string { return fmt.Sprintf("%s is unreachable, and so is the witness %s", r.Owner, arbiter) }
 	}
 	if k := c.contact(arbiter); !g.cand.force && g.rec.Promised == 0 && c.now-k.reachableSince < 2*Time(c.timing.Heartbeat) {
-		// After a network outage the owner is probably about to return too, with the guest's memory
-		// intact. A failover would roll the guest back.
+		// The witness has only just become reachable, so a network outage may be ending. The owner
+		// will then probably return too, with the guest's memory intact, whereas a failover would
+		// roll the guest back.
 		return NoWitness, func() string {
 			return fmt.Sprintf("the witness %s is reachable again; waiting briefly for %s to return too", arbiter, r.Owner)
 		}
@@ -99,8 +101,8 @@ func (c *Core) failoverBlocker(g *guest) (Verdict, func() string) {
 	return "", nil
 }
 
-// recordBlocker returns the blockers that follow from the guest's record and replica. An operator's
-// Promote overrides these.
+// recordBlocker returns what in the guest's record or replica prevents a failover, or "" if nothing
+// does. An operator's Promote request skips these checks.
 func (c *Core) recordBlocker(g *guest, arbiter NodeID) (Verdict, func() string) {
 	r := &g.rec
 	switch {
@@ -137,8 +139,8 @@ func (c *Core) onCandidateState(e CandidateState) {
 	g.cand.ready, g.cand.epoch, g.cand.sequence = e.Ready, e.Epoch, e.Sequence
 }
 
-// onAskReply handles the witness's answer to an Ask. If the witness agrees, this node promises the
-// next epoch and claims it.
+// onAskReply handles the witness's answer to an Ask. If the witness would allow the failover, this
+// node stores a promise to renew no more leases of the owner, and sends a Claim for the next epoch.
 func (c *Core) onAskReply(m AskReply) {
 	g := c.find(m.Guest)
 	if g == nil || m.From != c.cluster.witness() {
@@ -158,7 +160,7 @@ func (c *Core) onAskReply(m AskReply) {
 	}
 	if !m.Would {
 		verdict := WitnessRefuses
-		if m.Verdict == ReplicaOutdated { // only the owner or a user can change that
+		if m.Verdict == ReplicaOutdated { // lasts until the owner resyncs the replica or a user intervenes
 			verdict = ReplicaOutdated
 		}
 		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a failover: %s", m.From, m.Reason) })
@@ -181,7 +183,8 @@ func (c *Core) onAskReply(m AskReply) {
 	c.startClaim(g, m.FromBoot)
 }
 
-// startClaim starts a new claim. The promise is durable before the claim is sent.
+// startClaim asks the witness to make this node the guest's owner, in a Claim with a new ID. The
+// promise to renew no more leases of the current owner is stored before the Claim is sent.
 func (c *Core) startClaim(g *guest, witnessBoot uint64) {
 	c.lastClaimID++
 	g.cand.claimID, g.cand.witnessBoot = c.lastClaimID, witnessBoot
@@ -199,8 +202,9 @@ func (c *Core) sendClaim(g *guest) {
 	}})
 }
 
-// claimWitness returns the witness that decides a claim: the guest's arbiter, or the configured
-// witness when an operator promotes a guest that runs without a lease.
+// claimWitness returns the witness to which a Claim for the guest is sent. That is normally the
+// arbiter in the guest's record. If an operator promotes a guest that runs without a lease, it is
+// the cluster's configured witness.
 func (c *Core) claimWitness(g *guest) NodeID {
 	if a := g.rec.Arbiter; a != "" && a != FenceVote && !c.cluster.has(a) {
 		return a
@@ -208,8 +212,9 @@ func (c *Core) claimWitness(g *guest) NodeID {
 	return c.cluster.witness()
 }
 
-// retryClaim resends the outstanding claim. For a promise made by an earlier incarnation it starts
-// a new claim, whose answer also ends that incarnation's claims.
+// retryClaim resends the Claim that the witness has not answered. If the Claim was sent before this
+// agent restarted, retryClaim sends a Claim with a new ID instead. The witness's answer to the new
+// Claim also settles the earlier ones.
 func (c *Core) retryClaim(g *guest) {
 	w := c.contact(c.claimWitness(g))
 	switch {

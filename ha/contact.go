@@ -8,7 +8,8 @@ type sentMessage struct {
 	at  Time
 }
 
-// contact records when a voter was last seen, and its incarnation.
+// contact records when the peer or a witness was last seen, and its incarnation (the number of its
+// current process run).
 type contact struct {
 	id             NodeID
 	lastSeen       Time
@@ -71,8 +72,9 @@ func (c *Core) nextSeq() uint64 {
 	return c.seq
 }
 
-// leaseDeadline returns the deadline granted by an acknowledgement of seq, or 0 if seq is too old.
-// The lease counts from the send time, which always precedes the start of the granter's wait.
+// leaseDeadline returns the end of the lease that is granted by acknowledging message number seq,
+// or 0 if that message is too old. The lease counts from the message's send time, so it always
+// starts before the acknowledging voter starts to wait for its expiry.
 func (c *Core) leaseDeadline(seq uint64, length Time) Time {
 	if c.mutant.has(mutantLeaseFromReceipt) {
 		return c.now + length
@@ -115,9 +117,11 @@ func (c *Core) isReachable(id NodeID) bool {
 	return k.boot != 0 && c.now-k.lastSeen <= c.timers.failureTimeout
 }
 
-// canSkipWitness reports whether the next heartbeat may go to the peer alone: the peer is
-// acknowledging, and the witness has every current revision and was sent a heartbeat within the
-// last third of a lease. A witness serves many clusters, often over a slow link.
+// canSkipWitness reports whether the next heartbeat may go to the peer alone. Skipping saves
+// traffic, because a witness serves many clusters, often over a slow link. All of these must hold:
+//   - The peer is acknowledging heartbeats.
+//   - The witness has stored the current revision of every record.
+//   - The witness was sent a heartbeat within the last third of a lease.
 func (c *Core) canSkipWitness() bool {
 	peer := c.peer()
 	if peer == "" || c.sendNow || c.now-c.witnessBeatAt >= min(c.timers.lease, Time(c.timing.Lease))/3 || c.now-c.contact(peer).lastSeen > 2*c.timers.heartbeat {

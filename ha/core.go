@@ -2,9 +2,9 @@ package ha
 
 import "fmt"
 
-// Setup is the initial state of a Core. Boot is the incarnation number: it must be higher than in
-// every earlier incarnation, and stored before it is used. Start is the local time at startup.
-// Cluster and Records are the persisted state.
+// Setup is the initial state of a Core. Boot is the incarnation number, which counts the starts of
+// the agent: it must be higher than at every earlier start, and stored before it is used. Start is
+// the local time at startup. Cluster and Records are the persisted state.
 type Setup struct {
 	Self    NodeID
 	Boot    uint64
@@ -15,8 +15,8 @@ type Setup struct {
 }
 
 // Core is the lease state machine of one node. It holds the leases of the guests that the node
-// owns. For the peer's guests it grants leases and is the failover candidate. A Core is not safe
-// for concurrent use.
+// owns. For the peer's guests it grants leases and is the failover candidate. It is not safe for
+// concurrent use.
 type Core struct {
 	voter
 	cluster       Cluster
@@ -24,7 +24,7 @@ type Core struct {
 	clusterStored bool // the store is known to hold storedCluster
 
 	seq           uint64
-	lastClaimID   uint64 // last claim ID used
+	lastClaimID   uint64 // ID of the most recent Claim
 	lastArm       uint64 // last Renew.Arm used
 	heartbeatAt   Time
 	witnessBeatAt Time // when the witnesses were last sent a heartbeat
@@ -38,14 +38,14 @@ type Core struct {
 	timers        timers
 	retry         []Event
 	alarms        []alarmKey // raised alarms, sorted
-	peerSawBoot   bool       // the peer has seen this incarnation
+	peerSawBoot   bool       // the peer has sent a heartbeat addressed to this run of the agent
 	fence         fenceState
 
 	event Event // the event being handled
 	undo  *Core
 }
 
-// NewCore returns a Core that holds no leases yet.
+// NewCore returns a node's state machine, which holds no leases yet.
 func NewCore(s Setup) (*Core, error) {
 	if s.Self == "" || s.Boot == 0 {
 		return nil, fmt.Errorf("ha core: a node name and an incarnation number are required")
@@ -69,8 +69,8 @@ func NewCore(s Setup) (*Core, error) {
 	c.timers = c.timersFor(c.cluster)
 	for i := range c.guests {
 		c.guests[i].nodeRoles = &nodeRoles{}
-		// The record does not say how an unfinished takeover began, so leases that this node
-		// granted to the former owner may still be valid.
+		// The agent restarted in the middle of a takeover. The record does not say how that
+		// takeover began, so leases that this node granted to the former owner may still be valid.
 		if g := &c.guests[i]; g.rec.Owner == c.self && g.rec.Taking {
 			g.hold.quietUntil = c.start + c.windowOf(&g.rec)
 		}
@@ -91,7 +91,7 @@ func (c *Core) Step(now Time, ev Event) []Action {
 		c.storeFailed = false
 		c.setAlarm(AlarmStorage, "", false, "")
 	}
-	replay := c.retry // replayed first, because the order of the engine's events matters
+	replay := c.retry // events of steps that failed to persist; they go first, because replication events must stay in order
 	c.retry = nil
 	for _, e := range replay {
 		c.handle(e)

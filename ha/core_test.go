@@ -76,8 +76,8 @@ func TestClockGoesBack(t *testing.T) {
 	}
 }
 
-// A node that learns from the witness that it owns a guest, without having promised the epoch,
-// waits for the leases that it granted to expire.
+// A node may learn from the witness that it owns a guest for which it sent no Claim. The node then
+// waits until the leases that it granted to the former owner have expired.
 func TestInheritedOwnerWaitsForOldLeases(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.addProtectedGuest()
@@ -101,8 +101,8 @@ func TestInheritedOwnerWaitsForOldLeases(t *testing.T) {
 	}
 }
 
-// The wait for old leases ends as soon as the former owner itself announces the switchover, however
-// late that message arrives.
+// A new owner stops waiting for the former owner's leases as soon as the former owner itself
+// announces the switchover, however late that message arrives.
 func TestLateSwitchoverMessageEndsWait(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.addProtectedGuest()
@@ -119,8 +119,9 @@ func TestLateSwitchoverMessageEndsWait(t *testing.T) {
 	}
 }
 
-// If the first announcement of a switchover is lost and the new owner learns of it from the
-// witness, the former owner keeps announcing it, even after it has seen the new owner's heartbeats.
+// The first announcement of a switchover is lost, and the new owner learns of the switchover from
+// the witness. The former owner must keep announcing it, even after it has seen the new owner's
+// heartbeats.
 func TestSwitchoverIsRepeated(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.addProtectedGuest()
@@ -167,7 +168,8 @@ func TestOldLeaseWaitSurvivesRestart(t *testing.T) {
 	}
 }
 
-// A promise survives a restart, is claimed again, and ends with the witness's answer.
+// A standby that restarts while its Claim is unanswered still renews no lease of the owner. It
+// sends the Claim again, and the witness's answer ends that state.
 func TestPromiseSurvivesRestart(t *testing.T) {
 	for _, grant := range []bool{true, false} {
 		b := newHarness(t, ModeWitness)
@@ -200,7 +202,8 @@ func TestPromiseSurvivesRestart(t *testing.T) {
 	}
 }
 
-// Engine events received while the store is failing are replayed later, in order.
+// Events from the replication engine that arrive while the store is failing are replayed later, in
+// order.
 func TestEngineEventsSurviveStoreFailure(t *testing.T) {
 	b := newHarness(t, ModeWitness)
 	b.addProtectedGuest()

@@ -31,7 +31,7 @@ func (d *digest) flags(bits ...bool) {
 	d.num(n)
 }
 
-// time encodes t relative to now, clamped to cap in both directions.
+// time encodes t relative to now, limited to the range from -d.cap to d.cap.
 func (d *digest) time(t Time) {
 	if t == Forever {
 		d.buf = binary.AppendVarint(d.buf, math.MaxInt64)
@@ -146,7 +146,8 @@ func (c *Core) Digest(now Time) string {
 	return string(d.buf)
 }
 
-// Digest returns a canonical encoding of the witness's state. See Core.Digest.
+// Digest returns a canonical encoding of the witness's state: witnesses with equal digests behave
+// the same.
 func (w *Witness) Digest(now Time) string {
 	d := &digest{now: now, cap: w.maxWindow(w.window) + 1}
 	d.voter(&w.voter)

@@ -1,8 +1,8 @@
 // Package ha implements the lease protocol that decides which node may run a guest, and so prevents
 // split brain.
 //
-// A Core (one per node) and a Witness (one per cluster, optional) are state machines. They receive
-// events with the local time and return actions:
+// A LeaseCore (one per node) and a Witness (one per cluster, optional) are state machines. They
+// receive events with the local time and return actions:
 //
 //	actions := core.Step(now, event)
 //
@@ -18,7 +18,7 @@
 // The voters are the two nodes and the witness. A guest's owner runs the guest, and its standby
 // holds the replica. The arbiter is the tiebreaker whose vote the standby needs for a failover: the
 // witness, a fencing device, or the node chosen in ModeBias. An incarnation is one run of a voter's
-// process, numbered by Boot. The window (Timing.Window) is how long a voter waits after
+// process, numbered by Boot. The window (Timing.LeaseExpiryWait) is how long a voter waits after
 // acknowledging a lease before it treats the lease as expired.
 //
 // # Invariants

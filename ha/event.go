@@ -22,16 +22,18 @@ type PeerLink struct{ Up bool }
 type WitnessLink struct{ Up bool }
 
 // AddGuest makes this node the owner of a new guest. The caller sets Guest, Run and Level in
-// Record, and the core fills in the rest. To re-add a guest whose record this node has lost, the
-// caller also sets an Epoch above all earlier ones, and must be sure that no other node runs or can
-// claim the guest.
+// Record, and the core fills in the rest.
+//
+// The event can also add a guest again whose record this node has lost. The caller then sets an
+// Epoch above all earlier ones, and must be sure that no other node runs the guest or can take it
+// over.
 type AddGuest struct {
 	ID     uint64
 	Record Record
 }
 
-// RemoveGuest removes a guest that this node owns and that the caller has stopped. Until Settled
-// follows, a standby that is cut off may still fail the guest over and so revive it.
+// RemoveGuest removes a guest that this node owns and that the caller has stopped. Until the core
+// emits Settled, an unreachable standby may still take the guest over and so revive it.
 type RemoveGuest struct {
 	ID    uint64
 	Guest GuestID
@@ -51,18 +53,20 @@ type SetLevel struct {
 	Level Level
 }
 
-// SetCluster changes the configuration on one node. The peer learns of the change from heartbeats.
-// Gen must be higher than the current generation. Changing the nodes is refused while any guest has
-// an arbiter; set ModeNone first.
+// SetCluster changes the cluster configuration on one node. The peer learns of the change from
+// heartbeats. The configuration's Gen must be higher than the current one. Replacing the peer is
+// refused while any guest has an arbiter (tiebreaker); set ModeNone first.
 type SetCluster struct {
 	ID      uint64
 	Cluster Cluster
 }
 
-// ReplicaState is the owner's replication engine reporting on the standby's replica. With InSync
-// false, the engine asks for permission to acknowledge writes that the standby lacks, and must wait
-// for ReplicaDetached. With InSync true, the standby has every write, and from now on the engine
-// acknowledges none that the standby lacks. Epoch is the owner's epoch.
+// ReplicaState is a report from the owner's replication engine about the standby's replica. Epoch
+// is the owner's epoch.
+//   - With InSync false, the engine asks for permission to acknowledge writes that the standby
+//     lacks. It must wait for ReplicaDetached before it does so.
+//   - With InSync true, the standby has every write. From now on the engine acknowledges a write
+//     only when the standby has it.
 type ReplicaState struct {
 	Guest  GuestID
 	Epoch  uint64
@@ -80,8 +84,9 @@ type CandidateState struct {
 	Sequence uint64
 }
 
-// Armed answers a Renew with a non-zero Arm. It reports that the guard now enforces a finite
-// deadline, or that the guest has no QEMU on this node.
+// Armed answers a Renew whose Arm is not 0, which puts a guest that ran without a lease under a
+// lease. Armed reports that the guard now enforces a finite deadline, or that the guest has no QEMU
+// on this node.
 type Armed struct {
 	Guest GuestID
 	Arm   uint64

@@ -41,10 +41,12 @@ func (c *Core) Mutate(m Mutant) { c.mutate(m) }
 // Mutate disables rules in a new witness.
 func (w *Witness) Mutate(m Mutant) { w.mutate(m) }
 
-// OmitWindowTerm removes one term ("drift", "stop" or "tick") from the core's window.
+// OmitWindowTerm shortens the core's wait for a lease to expire, by leaving out one term: "drift",
+// "stop" or "tick".
 func (c *Core) OmitWindowTerm(term string) { c.omitWindowTerm(term) }
 
-// OmitWindowTerm removes one term ("drift", "stop" or "tick") from the witness's window.
+// OmitWindowTerm shortens the witness's wait for a lease to expire, by leaving out one term:
+// "drift", "stop" or "tick".
 func (w *Witness) OmitWindowTerm(term string) { w.omitWindowTerm(term) }
 
 func (v *voter) omitWindowTerm(term string) {

@@ -8,16 +8,17 @@ import "fmt"
 
 // fenceState tracks the fence operations against the peer.
 type fenceState struct {
-	id       uint64 // outstanding operation, or 0
+	id       uint64 // ID of the fence operation in progress, or 0
 	peerSeen bool   // the peer sent a heartbeat since the operation began, so it may be back
 	lastID   uint64 // highest ID used
 	retryAt  Time   // earliest retry after a failure
 	offAt    Time   // when the peer was last confirmed off
 }
 
-// witnesslessBlocker returns what prevents a failover in ModeFence or ModeBias. After startup, this
-// node and its peer must first have seen each other: while this node was down, the peer may have
-// continued without it, or an operator may have moved the guest.
+// witnesslessBlocker returns what prevents a failover in ModeFence or ModeBias, or "" if nothing
+// does. In these modes the two nodes must have exchanged heartbeats since this agent started. While
+// this node was down, the peer may have continued without it, or an operator may have moved the
+// guest.
 func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
 	if (!c.peerSawBoot || c.contact(g.rec.Owner).boot == 0) && !c.mutant.has(mutantUnseenOwner) {
 		return OwnerNotSeen, func() string {
@@ -38,8 +39,9 @@ func (c *Core) witnesslessBlocker(g *guest) (Verdict, func() string) {
 	return "", nil
 }
 
-// takeOverByBias fails a guest over on this node's vote alone. That is safe because only this node
-// grants the owner's leases, and the last lease has expired.
+// takeOverByBias takes a guest over in ModeBias, where this node is the preferred node and needs no
+// other vote. That is safe because only this node grants the owner's leases, and the last lease has
+// expired.
 func (c *Core) takeOverByBias(g *guest) {
 	former := g.rec.Owner
 	c.becomeOwner(g, g.rec.Epoch+1, "")
@@ -71,9 +73,9 @@ func (c *Core) startFence() {
 	c.emit(Fence{ID: c.fence.id, Node: c.peer()})
 }
 
-// fencePreemptively fences an unreachable peer before the peer fences this node. It does so if the
-// peer could take over one of this node's guests, or if a guest's writes are blocked until the
-// peer's replica can no longer be promoted.
+// fencePreemptively powers off an unreachable peer in either of two cases:
+//   - The peer could fence this node first and take one of its guests over.
+//   - A guest's writes are blocked for as long as the peer could promote its outdated replica.
 func (c *Core) fencePreemptively() {
 	peer := c.peer()
 	if c.cluster.Mode != ModeFence || peer == "" || c.now < c.fence.retryAt || c.isReachable(peer) || c.now-max(c.contact(peer).lastSeen, c.configuredAt) <= c.timers.failureTimeout+c.fenceDelay() {
@@ -105,8 +107,9 @@ func (c *Core) isClaimable(g *guest) bool {
 		c.fence.offAt <= c.contact(c.peer()).lastSeen
 }
 
-// fenceDelay returns how long this node waits beyond the window before it fences the peer. The node
-// that owns protected guests fences first. If both do, the cluster's first node does.
+// fenceDelay returns how long this node waits, beyond the failure timeout, before it fences the
+// peer. The node that owns protected guests fences first. If both nodes own some, the cluster's
+// first node fences first.
 func (c *Core) fenceDelay() Time {
 	mine, theirs := false, false
 	for i := range c.guests {
@@ -148,9 +151,9 @@ func (c *Core) onFenced(e Fenced) {
 	}
 }
 
-// finishFenceFailover decides whether to take over one guest of the fenced node. What was known
-// about the owner when fencing began still holds, but the user's settings or the local replica may
-// have changed.
+// finishFenceFailover decides, after a fence operation, whether to take over one guest of the peer.
+// It checks the guest's record and the local replica again, because they may have changed during
+// the operation. The checks that the owner is gone need not be repeated.
 func (c *Core) finishFenceFailover(g *guest, e Fenced) {
 	g.cand.awaitFence = false
 	if !e.OK {

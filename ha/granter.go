@@ -52,8 +52,8 @@ func (v *voter) renewalRefusal(g *guest, from NodeID, r Record) Verdict {
 	return ""
 }
 
-// adopt replaces the guest's record with the owner's version. The local fields survive unless the
-// epoch changes.
+// adopt replaces the guest's record with the owner's version r. It keeps the fields that are never
+// sent (Promised, Bound, Taking, Handed, Alone), unless the epoch changes.
 func (g *guest) adopt(r Record) {
 	local := g.rec
 	g.rec = r.shared()
@@ -82,8 +82,8 @@ func (v *voter) acknowledge(hb Heartbeat) Ack {
 	return ack
 }
 
-// storeSwitchover records that a guest's owner transferred it to another node. It ignores a
-// transfer to this voter, which Core.acceptSwitchover handles.
+// storeSwitchover records that a guest's owner has transferred the guest to the other node. It
+// ignores a transfer to the local node, which acceptSwitchover handles.
 func (v *voter) storeSwitchover(from NodeID, r Record) {
 	g := v.find(r.Guest)
 	if g == nil || r.Owner == v.self || g.rec.Owner != from || g.rec.Epoch+1 != r.Epoch {
@@ -117,7 +117,8 @@ func containsGuest(renewals []Record, id GuestID) bool {
 	return false
 }
 
-// claimRefusal returns why the witness refuses an Ask or a Claim, or "" if it agrees.
+// claimRefusal returns why the witness refuses to make the node from the guest's owner at the given
+// epoch, or "" if the witness agrees. The same rules apply to an Ask and to a Claim.
 func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (Verdict, string) {
 	r := g.rec
 	switch {
@@ -149,8 +150,8 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force bool) (V
 	return "", ""
 }
 
-// leaseBlocker returns a verdict while a lease that this voter acknowledged may still be valid, and
-// "" afterwards.
+// leaseBlocker returns a reason to refuse a failover while a lease that this voter granted may
+// still be valid. It returns "" once all such leases have expired.
 func (v *voter) leaseBlocker(g *guest) (Verdict, func() string) {
 	switch {
 	case v.now-g.lastGranted > v.windowOf(&g.rec):

@@ -157,7 +157,8 @@ func TestOldMessagesAreDropped(t *testing.T) {
 	}
 }
 
-// A refused claim stays refused, whatever changes afterwards.
+// Once the witness has refused a Claim, it refuses every copy of that Claim, whatever changes
+// afterwards.
 func TestRefusalIsFinal(t *testing.T) {
 	w, err := NewWitness(WitnessSetup{Self: witness1, Boot: 4, Timing: DefaultTiming(), Records: []Record{
 		{Guest: "web", Epoch: 5, Owner: nodeA, Standby: nodeB, Arbiter: witness1, Run: true, Level: LevelResume},
@@ -178,13 +179,13 @@ func TestRefusalIsFinal(t *testing.T) {
 		boot, id, to uint64
 		answered, ok bool
 	}{
-		{time.Second, 1, 1, 4, true, false},       // within the restart wait
+		{time.Second, 1, 1, 4, true, false},       // too soon after the witness's start
 		{10 * time.Second, 1, 1, 4, true, false},  // the same claim again
-		{10 * time.Second, 1, 2, 3, true, false},  // addressed to an earlier witness incarnation
+		{10 * time.Second, 1, 2, 3, true, false},  // addressed to the witness before its last restart
 		{10 * time.Second, 1, 1, 4, false, false}, // older than the newest claim
 		{10 * time.Second, 2, 1, 4, true, true},   // a new claim
 		{11 * time.Second, 2, 1, 4, true, true},   // repeated: granted again
-		{11 * time.Second, 1, 9, 4, false, false}, // from an earlier incarnation
+		{11 * time.Second, 1, 9, 4, false, false}, // sent before the node's last restart
 		{11 * time.Second, 3, 1, 99, true, true},  // after a restart of the new owner
 	} {
 		answered, ok := claim(c.at, c.boot, c.id, c.to)

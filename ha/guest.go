@@ -1,14 +1,14 @@
 package ha
 
-// guest is one voter's state for one guest. All fields are plain values except nodeRoles, so use
-// copyGuests to copy guests.
+// guest is the state that a voter (a node or the witness) keeps for one guest. It contains a
+// pointer, nodeRoles, so copy guests with copyGuests rather than by assignment.
 type guest struct {
 	rec       Record
-	persisted bool // between steps: the store is believed to hold rec
+	persisted bool // rec is believed to be on disk; valid only between calls of Step
 
-	// lastGranted is when this voter last acknowledged a lease for the guest. It starts at the
-	// voter's own start time, because the acknowledgements of earlier incarnations are not stored.
-	// One comparison therefore covers both the lease wait and the restart wait.
+	// lastGranted is when this voter last acknowledged a lease for the guest. Acknowledgements are
+	// not stored, so after a restart lastGranted is the voter's start time. Waiting for the last
+	// lease to expire thus also covers the leases granted before the restart.
 	lastGranted Time
 
 	lastVerdict Verdict
@@ -48,24 +48,24 @@ type ownerState struct {
 	witnessDeadline Time   // end of the lease granted by the witness
 	witnessID       NodeID // the witness that witnessDeadline and witnessRev refer to
 	peerRev         uint64 // highest revision the peer has stored
-	fenceRev        uint64 // revision when the outstanding fence operation began
-	removalBoot     uint64 // with removalSeq: the peer's last heartbeat from before it knew of the removal
+	fenceRev        uint64 // the record's revision when the current fence operation began
+	removalBoot     uint64 // with removalSeq, identifies the last heartbeat that the peer sent before it knew of the guest's removal
 	removalSeq      uint64
-	peerOffRev      uint64 // the peer was off after this revision, so must see it before claiming
+	peerOffRev      uint64 // the peer was powered off after this revision, so it will learn of the revision before any failover
 	witnessRev      uint64 // highest revision the witness has stored
 	deadline        Time   // last deadline passed to the guard
 	renewedAt       Time   // when that deadline was passed
-	quietUntil      Time   // no lease is used before this: the former owner's leases may be valid
-	since           Time   // when this incarnation gained ownership or lost it to the peer
+	quietUntil      Time   // the guest must not run before this time, because the former owner's leases may still be valid
+	since           Time   // when this node gained or lost ownership during this run of the agent
 	leaseRev        uint64 // revision that set the current lease length
 	leaseLength     Time   // length of the last acknowledged lease
-	arm             uint64 // non-zero while the guard switches from Forever to a lease
-	armFor          NodeID // the arbiter that grants that lease
+	arm             uint64 // Renew.Arm while the guard is being switched from no lease to a lease; otherwise 0
+	armFor          NodeID // the arbiter (tiebreaker) that the guest is bound to once Armed arrives
 	armSent         bool
-	confirmed       bool // without a lease: the peer did not promote the guest while this node was down
-	takeOverSent    bool // this incarnation has emitted TakeOver
-	awaitDetach     bool // the engine waits for ReplicaDetached
-	awaitAttach     bool // the engine waits for ReplicaAttached
+	confirmed       bool // the peer is known not to have promoted the guest while this node was down; matters only without a lease
+	takeOverSent    bool // TakeOver was emitted since the agent started
+	awaitDetach     bool // the replication engine waits for ReplicaDetached
+	awaitAttach     bool // the replication engine waits for ReplicaAttached
 	settledRev      uint64
 	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover
 }
@@ -78,12 +78,12 @@ type candidacy struct {
 
 	firstAskSeq     uint64 // Seq of the first Ask, or 0
 	askedAt         Time
-	claimID         uint64 // outstanding claim, or 0
+	claimID         uint64 // ID of the unanswered Claim, or 0
 	witnessBoot     uint64
 	claimSentAt     Time // when the claim was last sent
 	awaitFence      bool // fencing is in progress; no lease or revision is acknowledged
 	force           bool
-	acceptOutdated  bool   // with force: the operator accepts losing writes
+	acceptOutdated  bool   // the operator's Promote request accepts losing writes
 	promoteID       uint64 // ID of the Promote request to answer
 	promoteDeadline Time
 }

@@ -111,7 +111,8 @@ func (b *harness) feed(id NodeID, ev Event) {
 	}
 }
 
-// step steps a voter and checks that a clone of it behaves identically.
+// step passes an event to a node or the witness, and checks that a clone of that state machine
+// behaves identically.
 func (b *harness) step(id NodeID, ev Event) []Action {
 	if id == witness1 {
 		twin := b.witness.Clone()

@@ -35,7 +35,7 @@ func (c *Core) onAck(m Ack) {
 			g.hold.removalBoot, g.hold.removalSeq = m.FromBoot, m.Beat
 		}
 		var deadline Time
-		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // otherwise the voter waits for a different lease length
+		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // for an older revision, the voter may assume a different lease length
 			g.hold.leaseLength = c.timers.grantLength(m.Lengths, Time(c.timing.Lease))
 			deadline = c.leaseDeadline(m.Seq, g.hold.leaseLength)
 		}
@@ -64,8 +64,9 @@ func (c *Core) recordGrant(g *guest, from NodeID, rev uint64, deadline Time) {
 	h.confirmed = true
 }
 
-// leaseArbiter returns the arbiter whose acknowledgements count for the guest: the one that the
-// guest is bound to, or else the one that it is about to be bound to.
+// leaseArbiter returns the arbiter (tiebreaker) from which the guest accepts leases. That is the
+// arbiter in the record's Bound field or, if that field is empty, the arbiter that the
+// configuration requires.
 func (c *Core) leaseArbiter(g *guest) NodeID {
 	if g.rec.Bound != "" {
 		return g.rec.Bound
@@ -73,12 +74,13 @@ func (c *Core) leaseArbiter(g *guest) NodeID {
 	return c.desiredArbiter(g)
 }
 
-// isRevisionStored reports whether at least one voter that a claim would need has stored the
-// owner's current revision.
+// isRevisionStored reports whether a failover is certain to see the current revision of the guest's
+// record. A failover needs the votes of both the peer and the arbiter (tiebreaker), so it is enough
+// that one of them has stored the revision.
 func (c *Core) isRevisionStored(g *guest) bool {
 	h := &g.hold
 	if g.rec.Bound == "" && g.rec.Arbiter == "" {
-		return true // no claim is possible
+		return true // the guest cannot fail over
 	}
 	if c.mutant.has(mutantKnownAnyRevision) && (h.peerRev > 0 || h.witnessID == g.rec.Bound && h.witnessRev > 0) {
 		return true
@@ -125,7 +127,7 @@ func (c *Core) deadline(g *guest) Time {
 		}
 		return 0
 	}
-	if c.leaseArbiter(g) == c.peer() { // in ModeBias the peer waits only for its own leases, not a former witness's
+	if c.leaseArbiter(g) == c.peer() { // ModeBias: the peer would take over without waiting for a former witness's lease to expire
 		return h.peerDeadline
 	}
 	return max(h.peerDeadline, h.witnessDeadline)
@@ -166,14 +168,14 @@ func (c *Core) publishLease(g *guest) {
 		h.takeOverSent, h.deadline = true, d
 		c.emit(TakeOver{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Run: r.Run, Level: r.Level})
 	case d > h.deadline || (h.arm != 0 && !h.armSent) || (d == Forever && c.now-h.renewedAt > Time(c.timing.Lease)/2):
-		// Forever is repeated periodically, in case the guard missed it.
+		// The deadline Forever is sent again periodically, in case the guard missed it.
 		h.deadline, h.renewedAt = d, c.now
 		h.armSent = h.arm != 0
 		c.emit(Renew{Guest: r.Guest, Epoch: r.Epoch, Deadline: d, Arm: h.arm})
 	}
 	if d == Forever {
 		if c.fence.id != 0 && (c.writesStalled(g) || c.isClaimable(g)) {
-			return // keep the verdict about the fence operation
+			return // keep showing the operator the note about the fence operation
 		}
 		c.explain(g, Unleased, func() string {
 			if r.Bound == FenceVote {
@@ -224,7 +226,8 @@ func (c *Core) onReplicaState(e ReplicaState) {
 	}
 }
 
-// bumpRevision numbers a change to an owned record and has it sent to the other voters immediately.
+// bumpRevision gives the changed record of a guest that this node owns a new revision number, and
+// makes the current step send a heartbeat.
 func (c *Core) bumpRevision(g *guest) {
 	g.rec.Rev++
 	c.sendNow = true

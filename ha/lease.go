@@ -2,18 +2,17 @@ package ha
 
 import "time"
 
-// The lease length is a cluster setting (Cluster.Lease) that can change while guests run. After an
-// acknowledgement, a voter waits for the length in its own stored copy of the guest's record. The
-// owner therefore
-//
-//   - uses a longer lease only from acknowledgements of the record with the longer length, and
-//   - shortens the length in the record only when no lease that it holds outlasts a lease of the
-//     new length.
+// The lease length is a cluster setting (ClusterConfig.Lease) that can change while guests run. A
+// voter that has granted a lease assumes the length that is in its own stored copy of the guest's
+// record. The owner therefore follows two rules:
+//   - It uses a longer lease only when a voter has acknowledged the record with the longer length.
+//   - It shortens the length in the record only when none of its current leases outlasts a lease of
+//     the new length.
 //
 // See "Length of a lease" in ha/DESIGN.md.
 
-// Limits of Cluster.Lease. On a busy host a shorter lease would expire before the next
-// acknowledgement. A longer one would make failover too slow to be useful.
+// Limits of the configurable lease length. On a busy host a shorter lease would expire before the
+// next acknowledgement. A longer one would make failover too slow to be useful.
 const (
 	MinLease = 500 * time.Millisecond
 	MaxLease = 30 * time.Second
@@ -72,7 +71,8 @@ func (v *voter) windowFor(length time.Duration) Time {
 	return Time(t.Window())
 }
 
-// maxWindow returns the longest of w and the windows of all records.
+// maxWindow returns the longest time for which any guest may still run after an acknowledgement, or
+// w if w is longer.
 func (v *voter) maxWindow(w Time) Time {
 	for i := range v.guests {
 		w = max(w, v.windowOf(&v.guests[i].rec))

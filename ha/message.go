@@ -8,9 +8,9 @@ type Message interface{ Sender() NodeID }
 // and the witness periodically, and immediately after an urgent change.
 type Heartbeat struct {
 	From      NodeID
-	Boot      uint64 // the sender's incarnation
-	Seq       uint64 // increases within an incarnation
-	To        uint64 // the peer's incarnation, or 0 if not seen yet
+	Boot      uint64 // the sender's incarnation, which increases with every start of its agent
+	Seq       uint64 // message number; increases until the sender restarts
+	To        uint64 // the peer's Boot, or 0 if the sender has not seen the peer yet
 	Cluster   Cluster
 	Renewals  []Record // every guest the sender owns, running or not
 	Handovers []Record // switchovers that the new owner has not acknowledged yet
@@ -19,15 +19,15 @@ type Heartbeat struct {
 // Ack answers a Heartbeat.
 type Ack struct {
 	From     NodeID
-	FromBoot uint64 // the acknowledging voter's incarnation
+	FromBoot uint64 // the sender's incarnation, which increases with every start of its process
 	Boot     uint64 // copied from the heartbeat
 	Seq      uint64 // copied from the heartbeat
-	Beat     uint64 // set for a removed guest: this voter's heartbeats up to this Seq predate the grant
+	Beat     uint64 // if the heartbeat lists a removed guest: Seq of the last message that this voter sent before it knew of the removal
 	Grants   []Grant
-	// Lengths reports that this voter honours Record.Lease. If it is false, the voter's grants last
-	// at most Timing.Lease.
+	// Lengths reports that the sender supports configurable lease lengths (GuestRecord.Lease). If
+	// it is false, the sender's grants last at most Timing.Lease.
 	Lengths bool     `msgpack:",omitempty"`
-	Records []Record // guests that this voter has as the receiver's, but the heartbeat omitted
+	Records []Record // guests that the heartbeat omitted, although the sender's records say that the receiver owns them
 }
 
 // Grant is the answer to one lease renewal.
@@ -40,14 +40,15 @@ type Grant struct {
 	Verdict Verdict
 }
 
-// Ask asks the witness whether it would grant a Claim, like a Raft pre-vote. It changes no state.
+// Ask asks the witness whether it would grant a Claim, the standby's request to take a guest over.
+// Like a Raft pre-vote, an Ask changes no state.
 type Ask struct {
 	From  NodeID
 	Boot  uint64
 	Seq   uint64
 	Guest GuestID
 	Epoch uint64 // the epoch to be claimed
-	Force bool   // an operator confirmed that the owner is off: ignore the record's flags, but not leases
+	Force bool   // an operator confirmed that the owner is off, so the witness skips the checks of the record but still waits for leases
 }
 
 // AskReply answers an Ask. Would reports whether the witness would grant the claim.
@@ -70,11 +71,11 @@ type Claim struct {
 	From  NodeID
 	Boot  uint64
 	Seq   uint64 // a granted lease counts from this message's send time
-	ID    uint64 // increases within an incarnation; a refusal of an ID is final
-	To    uint64 // the witness incarnation that the claim is addressed to
+	ID    uint64 // increases until the sender restarts; a refused ID is never granted later
+	To    uint64 // the witness's incarnation (its process run); a restarted witness refuses the claim
 	Guest GuestID
 	Prior uint64
-	Epoch uint64 // Prior + 1
+	Epoch uint64 // the epoch to be claimed: Prior + 1
 	Force bool
 }
 

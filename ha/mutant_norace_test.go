@@ -23,19 +23,19 @@ type mutation struct {
 	rule         ha.Mutant
 	node         ha.Mutant // applied to nodes only
 	witness      ha.Mutant // applied to witnesses only
-	window       string    // term to omit from the window
+	window       string    // term to omit from the wait for a lease to expire; see OmitWindowTerm
 	mode         ha.Mode
 	races        bool
 	mix          []sim.Kind // fault kinds; nil means all
 	falseConfirm bool       // operators falsely confirm that the peer is off
 	varyLease    bool       // the lease length changes during the run
 	want         string
-	seed         uint64 // a seed known to expose it, tried first; 0 if any early seed does
+	seed         uint64 // a seed known to expose the mutation, tried first; 0 if a low seed exposes it
 }
 
 // Expected violation texts, with alternatives separated by "|".
 const (
-	splitBrain = "runs on|after epoch|was node-" // two executions, or one at a stale epoch
+	splitBrain = "runs on|after epoch|was node-" // the guest runs on two nodes, or under a stale epoch
 	lostWrites = "was acknowledged|was outdated|void checkpoint"
 	noRecovery = "after healing"
 	notDurable = "but stored|comes after an action"

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// promote handles an operator's Promote request. A reachable witness still checks for valid leases.
-// Without one, safety rests on the operator's confirmation alone.
+// promote handles an operator's Promote request. If the witness is reachable, it still verifies
+// that the owner's leases have expired. Otherwise safety rests only on the operator's confirmation
+// that the peer is off.
 func (c *Core) promote(e Promote) {
 	g := c.find(e.Guest)
 	refuse := func(code Code, format string, args ...any) {
@@ -96,7 +97,7 @@ func (c *Core) addGuest(e AddGuest) {
 		Guest: e.Record.Guest, Epoch: max(1, e.Record.Epoch), Rev: 1, Owner: c.self, Standby: c.peer(),
 		Run: e.Record.Run, Level: level, Outdated: true, Lease: c.cluster.Lease,
 	}
-	g.rec.Arbiter = c.desiredArbiter(g) // the guest never ran without a lease, so no arming is needed
+	g.rec.Arbiter = c.desiredArbiter(g) // a new guest has never run without a lease, so there is no need to wait for Armed
 	g.rec.Bound = g.rec.Arbiter
 	g.hold.since = c.now
 	if g.rec.Epoch == 1 { // no other voter knows the guest yet

@@ -4,7 +4,8 @@ import "fmt"
 
 // This file holds the transitions by which a node gains or loses ownership of a guest.
 
-// applyHeartbeatChanges reacts to guests whose owner a heartbeat changed, or that it removed.
+// applyHeartbeatChanges emits the actions for the guests that the heartbeat just received has
+// removed or given a new owner.
 func (c *Core) applyHeartbeatChanges() {
 	for i := range c.guests {
 		g := &c.guests[i]
@@ -55,10 +56,10 @@ func (c *Core) learnRecord(r Record) {
 	g.cand = g.cand.reset()
 }
 
-// inheritOwnership handles learning from another voter that this node owns a guest. That happens
-// when the answer to a claim was lost, or when news of a switchover arrives through the witness.
-// Unless this node had promised the epoch, leases that it granted to the former owner may still be
-// valid, and it waits for them to expire.
+// inheritOwnership makes this node the guest's owner because another voter's record says so. That
+// happens when the answer to a Claim was lost, or when news of a switchover arrives through the
+// witness. The guest does not run until the leases that this node granted to the former owner have
+// expired. A node that sent a Claim for this epoch has already waited for that.
 func (c *Core) inheritOwnership(g *guest, r Record) {
 	quietUntil := g.lastGranted + c.windowOf(&g.rec)
 	if g.rec.Promised == r.Epoch || c.mutant.has(mutantNoQuietWait) {
@@ -97,8 +98,9 @@ func (c *Core) acceptSwitchover(from NodeID, r Record) {
 		return
 	}
 	if g.rec.Owner == c.self && g.rec.Standby == from && g.rec.Epoch == r.Epoch && g.hold.quietUntil > c.now {
-		// The witness reported the switchover first, but only the former owner can confirm that the
-		// guest is stopped there. End the wait now.
+		// This node learned of the switchover from the witness, and is waiting for the former
+		// owner's leases to expire. The former owner now confirms that it has stopped the guest, so
+		// the wait can end.
 		g.hold.quietUntil, g.hold.confirmed = 0, true
 		c.sendNow = true
 		c.explain(g, TookOver, func() string { return fmt.Sprintf("%s confirms the switchover at epoch %d", from, r.Epoch) })
@@ -108,7 +110,7 @@ func (c *Core) acceptSwitchover(from NodeID, r Record) {
 		return
 	}
 	run, level, arbiter := r.Run, r.Level, r.Arbiter
-	if arbiter == c.self { // the former owner ran on this node's leases
+	if arbiter == c.self { // ModeBias: this node is the preferred node, whose own guests need no tiebreaker
 		arbiter = ""
 	}
 	c.becomeOwner(g, r.Epoch, arbiter)

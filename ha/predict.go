@@ -1,9 +1,9 @@
 package ha
 
-// Outcome is what happens to a guest when a voter is lost.
+// Outcome is what happens to a guest when the peer or the witness becomes unreachable.
 type Outcome string
 
-// Values of Outcome.
+// The possible outcomes for a guest.
 const (
 	KeepsRunning Outcome = "goes-on"
 	Halts        Outcome = "halts" // the guest's lease expires
@@ -18,9 +18,9 @@ type Prediction struct {
 	Reason  string
 }
 
-// PredictLoss returns what this node would decide if the peer (or the witness, if peer is false)
-// became unreachable now. It covers the guests that should run on this node and, if the peer is
-// lost, the peer's guests. It does not modify c.
+// PredictLoss returns what would happen to each guest if the peer became unreachable now or, with
+// peerLost false, the witness. It covers the guests that should run on this node and, if the peer
+// is lost, the peer's guests. It does not modify the core.
 func PredictLoss(c *Core, peer bool) (list []Prediction) {
 	c = c.Clone()
 	for i := range c.guests {

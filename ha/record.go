@@ -20,50 +20,51 @@ const (
 	LevelFT      Level = "ft"
 )
 
-// Record is a voter's durable state for one guest. Only the owner changes it, numbering each change
-// in Rev, and the other voters copy it. (Epoch, Rev) orders all versions of a record, so a delayed
-// message can never revert a flag.
+// Record is the durable state that a voter (a node or the witness) keeps for one guest. Only the
+// owner changes it, numbering each change in Rev, and the other voters copy it. (Epoch, Rev) orders
+// all versions of a record, so a delayed message can never undo a newer change.
 type Record struct {
 	Guest GuestID
 	Epoch uint64 // increases by one with every change of owner
 	Rev   uint64 // increases with every change by the owner within an epoch
 	Owner NodeID // the only node that may run the guest
-	// Standby holds the replica and is the only node that may claim the guest.
+	// Standby is the node that holds the replica. No other node may take the guest over.
 	Standby NodeID
 	// Arbiter is the tiebreaker whose vote the standby needs for a failover: a witness, the standby
 	// itself (ModeBias) or FenceVote. If it is empty, the owner runs without a lease and the guest
-	// cannot be claimed.
+	// cannot fail over automatically.
 	Arbiter  NodeID
 	Run      bool // the user wants the guest running
 	Level    Level
 	Outdated bool // the standby's replica lacks writes; set until the owner clears it
-	Gone     bool // the guest was removed; a tombstone until every voter knows
+	Gone     bool // the guest was removed; the record remains as a tombstone until every voter has stored it
 	// Lease is the longest time for which an acknowledgement of this record lets the owner run the
 	// guest. Zero means Timing.Lease. See lease.go.
 	Lease time.Duration `msgpack:",omitempty"`
 
 	// The remaining fields are local to the voter that stores the record, and are never sent.
 
-	// Promised is the epoch that this standby is claiming, or 0. Until the claim is answered, the
-	// standby acknowledges no lease for a lower epoch.
+	// Promised is the epoch at which this standby has asked the witness to make it the owner, or 0.
+	// Until the witness answers, the standby acknowledges no lease for a lower epoch.
 	Promised uint64
-	// Bound is the arbiter that this owner still obeys. After Arbiter changes, Bound retains the
-	// old value until another voter has stored the change.
+	// Bound is the arbiter (tiebreaker) on whose leases the owner currently runs the guest. After
+	// Arbiter changes, Bound keeps the old value until another voter has stored the change.
 	Bound NodeID
 	// Taking is set until this owner has finished resuming the guest from its replica.
 	Taking bool
-	// Handed is set on the former owner after a switchover. The former owner keeps announcing the
-	// switchover until the new owner acknowledges it. Seeing the new owner's heartbeats is not
-	// enough: the new owner may have learned from the witness, and be waiting for leases that no
-	// longer exist.
+	// Handed is set on the former owner after a switchover, and makes it announce the switchover
+	// until the new owner acknowledges the announcement. Heartbeats from the new owner are not
+	// enough. The new owner may have learned of the switchover from the witness, and then waits
+	// needlessly for the former owner's leases to expire.
 	Handed bool
-	// Alone is set in ModeFence when the standby can no longer claim the guest, because it has
-	// stored that its replica is outdated or has been powered off since. After a restart, the owner
-	// may then run the guest without contact with the peer.
+	// Alone is set in ModeFence when the standby can no longer take the guest over. Either the
+	// standby has stored that its replica is outdated, or it was powered off after the replica
+	// became outdated. After a restart, the owner may then run the guest without contact with the
+	// peer.
 	Alone bool
 }
 
-// FenceVote is the value of Record.Arbiter in ModeFence, where the deciding vote is a device's
+// FenceVote is the value of GuestRecord.Arbiter in ModeFence, where the deciding vote is a device's
 // confirmation that the owner is powered off.
 const FenceVote NodeID = "!fence"
 
@@ -85,7 +86,7 @@ const (
 	ModeNone    Mode = "none"    // no tiebreaker: detect and alert, but never fail over
 	ModeWitness Mode = "witness" // a witness on a third machine
 	ModeFence   Mode = "fence"   // a fencing device that confirms that the owner is off
-	ModeBias    Mode = "bias"    // one of the two nodes, chosen in advance
+	ModeBias    Mode = "bias"    // one of the two nodes, chosen in advance, is the tiebreaker
 )
 
 // Cluster is the configuration that both nodes share. Heartbeats carry it, and the newer version,
@@ -95,8 +96,8 @@ type Cluster struct {
 	By      NodeID // the node that made the change
 	Nodes   [2]NodeID
 	Mode    Mode
-	Witness NodeID // for ModeWitness
-	Bias    NodeID // for ModeBias: the only node that takes guests over
+	Witness NodeID // the witness to use in ModeWitness
+	Bias    NodeID // in ModeBias: the preferred node, which alone takes guests over
 	// FenceDelay is how much longer one node waits than the other before fencing in ModeFence, so
 	// that a network partition does not end with both nodes powered off. It should be longer than a
 	// fence operation takes.
@@ -105,8 +106,8 @@ type Cluster struct {
 	Lease time.Duration `msgpack:",omitempty"`
 }
 
-// newerThan reports whether c supersedes o. The lease length breaks ties, because a configuration
-// relayed by an older release differs only in lacking that field.
+// newerThan reports whether c supersedes o. If Gen and By are equal, the longer lease wins, because
+// a node of an older release drops the Lease field when it passes a configuration on.
 func (c Cluster) newerThan(o Cluster) bool {
 	if c.Gen != o.Gen {
 		return c.Gen > o.Gen
@@ -134,7 +135,7 @@ func (c Cluster) witness() NodeID {
 	return c.Witness
 }
 
-// arbiter returns the value of Record.Arbiter for the guests of the given owner.
+// arbiter returns the tiebreaker that the guests of the given owner need, or "" if there is none.
 func (c Cluster) arbiter(owner NodeID) NodeID {
 	switch {
 	case c.Nodes[0] == "" || c.Nodes[1] == "":

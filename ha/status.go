@@ -6,8 +6,8 @@ type Status struct {
 	Boot            uint64
 	Now             Time
 	Cluster         Cluster
-	PeerLastSeen    Time // 0 if not seen in this incarnation
-	WitnessLastSeen Time // 0 if not seen in this incarnation
+	PeerLastSeen    Time // 0 if not seen since the agent started
+	WitnessLastSeen Time // 0 if not seen since the agent started
 	StorageOK       bool // the record store works
 	Lease           Time // configured lease length
 	FailureTimeout  Time // a node unreachable for longer holds no valid lease
@@ -15,14 +15,14 @@ type Status struct {
 	Alarms          []AlarmStatus
 }
 
-// GuestStatus is this node's view of one guest.
+// GuestStatus is what this node knows about one guest's ownership, lease and replica.
 type GuestStatus struct {
 	Record
 	Deadline    Time // on the owner: until when the guest may run, or 0
 	LastGranted Time // on the standby: when it last acknowledged a lease, or 0
 	Ready       bool // on the standby: the replica could be resumed
 	Sequence    uint64
-	Verdict     Verdict // the verdict of the latest Note
+	Verdict     Verdict // the latest decision about the guest, or why none was taken
 }
 
 // AlarmStatus identifies a raised alarm.

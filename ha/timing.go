@@ -13,15 +13,16 @@ type Time int64
 // Forever is the deadline of a guest that needs no lease.
 const Forever Time = math.MaxInt64
 
-// Timing holds the protocol's durations. All voters of a cluster must use the same values, because
-// the safety argument relates one voter's lease to another's window.
+// Timing holds the protocol's durations. Both nodes and the witness must use the same values,
+// because each of them computes from its own values when another's lease has expired. The letters
+// L, D, q and r are the terms of the formula in LeaseExpiryWait.
 type Timing struct {
-	Lease     time.Duration // L: a renewal is valid until its send time + L
-	Stop      time.Duration // D: the guard stops a guest within D of its deadline
-	Tick      time.Duration // q: the longest regular interval between Tick events
+	Lease     time.Duration // default lease length (L), counted from the sending of the heartbeat
+	Stop      time.Duration // the longest that the guard takes to stop a guest after its deadline (D)
+	Tick      time.Duration // the longest regular interval between Tick events (q)
 	Heartbeat time.Duration // interval between heartbeats
 	Grace     time.Duration // without a witness: how long a starting node waits for its peer
-	DriftPPM  int64         // r: each clock's rate is within 1 ± r, in parts per million
+	DriftPPM  int64         // the largest error of any clock's rate, in parts per million (r)
 }
 
 // DefaultTiming returns the timing used in production.
@@ -37,7 +38,8 @@ func DefaultTiming() Timing {
 }
 
 // Window returns how long a voter must wait after its last acknowledgement before it may vote for a
-// failover: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
+// failover. The wait covers the lease L, the stop time D, the clock drift r and the tick interval
+// q: (L+D)(1+r)/(1-r)+q, rounded up to a millisecond.
 func (t Timing) Window() time.Duration {
 	maxRun := int64(t.Lease + t.Stop)
 	up, down := 1_000_000+t.DriftPPM, 1_000_000-t.DriftPPM

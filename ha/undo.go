@@ -52,7 +52,7 @@ func (c *Core) copyTo(dst *Core) {
 	dst.undo, dst.event = nil, nil
 }
 
-// Clone returns a deep copy, for exploring possible futures.
+// Clone returns a deep copy, which can be stepped without affecting c.
 func (c *Core) Clone() *Core {
 	n := &Core{}
 	c.copyTo(n)
@@ -64,5 +64,5 @@ func (c *Core) Clone() *Core {
 	return n
 }
 
-// String returns the node's name and incarnation.
+// String returns the node's name and its incarnation number, as in "node-a#3".
 func (c *Core) String() string { return fmt.Sprintf("%s#%d", c.self, c.boot) }

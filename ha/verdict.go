@@ -1,25 +1,26 @@
 package ha
 
-// Verdict is the machine-readable name of a decision, or of the reason why none was taken.
+// Verdict is the machine-readable name of a failover or lease decision, or of the reason why none
+// was taken.
 type Verdict string
 
-// Verdicts of a standby about its peer's guest, of an owner about its own guest, and of a granter
-// about a renewal or claim.
+// The verdicts, in three groups: a standby's about a failover, an owner's about its own guest, and
+// any voter's about a request for a lease or for ownership.
 const (
 	// Verdicts of a standby.
 	NoTiebreaker    Verdict = "no-third-vote"     // the cluster is in ModeNone
 	Stopped         Verdict = "stopped"           // the user wants the guest stopped
 	Unprotected     Verdict = "unprotected"       // the protection level is none
-	OwnerUnleased   Verdict = "owner-unleased"    // the owner is not (yet) bound to the arbiter
+	OwnerUnleased   Verdict = "owner-unleased"    // the owner does not depend on the configured tiebreaker yet
 	ReplicaOutdated Verdict = "replica-outdated"  // the replica lacks acknowledged writes
-	ReplicaNotReady Verdict = "replica-not-ready" // incomplete, or from another epoch
+	ReplicaNotReady Verdict = "replica-not-ready" // the replica is incomplete, or from another epoch
 	NotStandby      Verdict = "not-standby"
 	JustStarted     Verdict = "just-started" // leases granted before the restart may be valid
 	LeaseAlive      Verdict = "lease-alive"  // the owner's lease may still be valid
 	NoWitness       Verdict = "no-witness"   // the witness is unreachable
 	Asking          Verdict = "asking"
-	OwnerNotSeen    Verdict = "owner-unheard" // not seen since this node started
-	FenceDelayed    Verdict = "fence-delayed" // the owner gets to fence first
+	OwnerNotSeen    Verdict = "owner-unheard" // the owner has not been seen since this node started
+	FenceDelayed    Verdict = "fence-delayed" // this node waits so that the owner can fence first
 	Fencing         Verdict = "fencing"
 	FenceFailed     Verdict = "fence-failed"
 	WitnessRefuses  Verdict = "witness-refuses"
@@ -28,7 +29,7 @@ const (
 
 	// Verdicts of an owner.
 	TookOver            Verdict = "took-over"
-	Promoted            Verdict = "promoted" // by an operator
+	Promoted            Verdict = "promoted" // an operator promoted the guest
 	SwitchedOver        Verdict = "handed-over"
 	Yielded             Verdict = "yielded"
 	Leased              Verdict = "leased"
@@ -36,7 +37,7 @@ const (
 	WaitingForLease     Verdict = "waiting-for-lease"
 	WaitingForOldLeases Verdict = "waiting-for-old-leases"
 
-	// Verdicts of a granter.
+	// Verdicts of a voter that is asked for a lease or for ownership.
 	Granted       Verdict = "granted"
 	UnknownGuest  Verdict = "unknown-guest"
 	Removed       Verdict = "removed"

@@ -5,7 +5,7 @@ import (
 	"sort"
 )
 
-// voter is the state that Core and Witness have in common: the durable table of guests, each
+// voter is the state that a node and a witness have in common: the durable table of guests, each
 // sender's latest message number, and the actions of the current step.
 type voter struct {
 	self   NodeID
@@ -131,8 +131,9 @@ func (v *voter) flush(before *voter, durable []Action) []Action {
 	return list
 }
 
-// markUnpersisted marks every record that the failed step tried to store as unknown, since the
-// store may hold either version. The next action list begins by storing the current version again.
+// markUnpersisted flags every record that the failed step tried to store, because the store may now
+// hold either the old or the new version. The next action list begins by storing the flagged
+// records again.
 func (v *voter) markUnpersisted(failed *voter) {
 	for i := range v.guests {
 		g := &v.guests[i]

@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// WitnessSetup is the initial state of a Witness. Boot is the incarnation number: it must be higher
-// than in every earlier incarnation, and stored before it is used. Start is the local time at
-// startup. Records are the persisted records.
+// WitnessSetup is the initial state of a Witness. Boot is the incarnation number, which counts the
+// starts of the witness: it must be higher than at every earlier start, and stored before it is
+// used. Start is the local time at startup. Records are the persisted records.
 type WitnessSetup struct {
 	Self    NodeID
 	Boot    uint64
@@ -17,8 +17,8 @@ type WitnessSetup struct {
 	Records []Record
 }
 
-// Witness is the state machine of the cluster's tiebreaker. It grants leases and decides claims,
-// but runs no guests.
+// Witness is the state machine of the cluster's tiebreaker. It grants leases and decides whether a
+// standby may take a guest over, but runs no guests.
 type Witness struct {
 	voter
 	claims []lastClaim // sorted by (from, guest)
@@ -34,7 +34,8 @@ type lastClaim struct {
 	refused  bool
 }
 
-// NewWitness returns a Witness. It grants no claim until one window after its start.
+// NewWitness returns a Witness. The witness allows no failover until every lease that it may have
+// granted before its start has expired.
 func NewWitness(s WitnessSetup) (*Witness, error) {
 	if s.Self == "" || s.Boot == 0 {
 		return nil, fmt.Errorf("ha witness: a name and an incarnation number are required")
@@ -71,7 +72,7 @@ func (w *Witness) Step(now Time, ev Event) []Action {
 		}
 	}
 	actions := w.flush(&w.undo.voter, nil)
-	if !w.didPersist { // nothing can fail, so the undo copy is not needed; true of almost every step
+	if !w.didPersist { // almost every step stores nothing, so it cannot fail and needs no undo copy
 		undoPool.Put(w.undo)
 		w.undo = nil
 	}
@@ -158,7 +159,7 @@ func (w *Witness) decideClaim(g *guest, m Claim, refused bool) (Verdict, string)
 	case g == nil:
 		return UnknownGuest, "the witness does not know the guest"
 	case g.rec.Epoch == m.Epoch && g.rec.Owner == m.From && !g.rec.Gone:
-		return "", "" // a repeat of a granted claim
+		return "", "" // the claim was granted before, so grant it again
 	case m.To != w.boot:
 		return StaleClaim, "the claim was sent before the witness restarted"
 	}

@@ -113,8 +113,8 @@ func (w *world) fenceEvent(k Kind, i int) {
 	}
 }
 
-// requestFence records a Fence action of node i. The device may still execute a request from an
-// earlier incarnation.
+// requestFence records a Fence action of node i. The fencing device may also still execute a
+// request that the node made before its agent restarted.
 func (w *world) requestFence(i int, a ha.Fence) {
 	s := &w.fences[i]
 	s.stray = s.stray || s.id != 0 && !s.executed

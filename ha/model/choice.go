@@ -7,16 +7,18 @@ import (
 	"vmctl/ha"
 )
 
-// Kind is a kind of transition.
+// Kind says what happens in a transition of the model: time passes, a message arrives, a fault
+// occurs, and so on.
 type Kind uint8
 
-// Kinds of transition, where A and B are the fields of Choice. Those from Cut onwards are faults
-// and operator actions, which count against Bounds.Faults.
+// Kinds of transition. In the comments below, A and B are the operands of the transition: indexes
+// of hosts, guests or delayed messages. The kinds from Cut onwards are faults and operator actions,
+// whose number on a path is limited.
 const (
 	PassSecond   Kind = iota // one second passes on every clock
 	Write                    // guest A makes a write that cannot be replicated
 	Heal                     // restore the link between A and B, both ways
-	Deliver                  // deliver held message A
+	Deliver                  // deliver the delayed message with index A
 	Start                    // power on host A and start its agent
 	Resume                   // resume the paused agent or suspended host A
 	FreeStore                // the store of A has free space again
@@ -25,8 +27,8 @@ const (
 	Cut                      // cut the link between A and B, both ways
 	Isolate                  // cut all links of A
 	CutOneWay                // cut the link from A to B
-	Hold                     // hold the messages from A to B
-	Duplicate                // deliver held message A and keep a copy
+	Hold                     // delay the messages from host A to host B until a Deliver
+	Duplicate                // deliver the delayed message with index A and keep a copy
 	Crash                    // crash the agent of A
 	Restart                  // restart the agent of A immediately
 	PowerOff                 // power off host A
@@ -36,7 +38,7 @@ const (
 	Drift                    // switch the clocks to rates[A]
 	Switchover               // switch guest A over to the peer
 	SetMode                  // add (A=1) or remove (A=0) the witness
-	SetLease                 // set the lease length to leaseLengths[A]; only if listed in Bounds.Only
+	SetLease                 // set the lease length to leaseLengths[A]; only if the search's Only list includes it
 	FenceFail                // the device reports failure to A, but may still power the node off
 )
 
@@ -49,7 +51,8 @@ var kindNames = [...]string{
 	"hand %s over", "mode %s", "leases of %s", "the shot of %s fails",
 }
 
-// Choice is one transition. The meaning of A and B depends on Kind.
+// Choice is one transition from a state of the model. The meaning of its operands A and B depends
+// on Kind.
 type Choice struct {
 	Kind Kind
 	A, B uint8

@@ -2,7 +2,8 @@ package model
 
 import "vmctl/ha"
 
-// Variant is a protocol with one rule broken from outside the state machines.
+// Variant is a version of the protocol with one safety rule broken. The model breaks the rule; the
+// production state machines are unchanged.
 type Variant string
 
 // Variants that are known to be unsafe.
@@ -14,10 +15,10 @@ const (
 	GatewayArbiter   Variant = "gateway-as-arbiter"      // the tiebreaker is a stateless ping target
 	NoArbiter        Variant = "no-arbiter"              // an unreachable peer is assumed to be dead
 	UnconfirmedFence Variant = "fence-unconfirmed"       // an accepted fence request counts as a confirmed power-off
-	OldHeartbeat     Variant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat sent to an earlier incarnation
+	OldHeartbeat     Variant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
 )
 
-// Variants lists every Variant.
+// Variants lists all unsafe variants of the protocol.
 var Variants = []Variant{LeaseFromReceipt, RelativeTimer, AgentEnforced, ForgetfulWitness, GatewayArbiter, NoArbiter, UnconfirmedFence, OldHeartbeat}
 
 // extendFromReceipt implements LeaseFromReceipt: it counts a lease from the arrival of its
@@ -63,8 +64,8 @@ func gateway(ev ha.Event) []ha.Action {
 	return nil
 }
 
-// replayOldHeartbeat implements OldHeartbeat: it gives a restarted node the last heartbeat that an
-// earlier incarnation received, readdressed to the new one.
+// replayOldHeartbeat implements OldHeartbeat. It gives a restarted node the last heartbeat that the
+// node received before the restart, altered to look current.
 func (w *world) replayOldHeartbeat(i int) {
 	if beat := w.lastHeartbeat[i]; w.variant == OldHeartbeat && beat.Boot != 0 {
 		beat.To = w.host[i].boot

@@ -21,8 +21,9 @@ var (
 	guests = [maxGuests]ha.GuestID{"g0", "g1"}
 )
 
-// timing returns short and tight durations: with the clocks at their extreme rates, the window ends
-// one millisecond after the last instant at which a guest may run.
+// timing returns short durations with almost no safety margin. With the clocks at their extreme
+// rates, a failover is allowed one millisecond after the last instant at which the guest may still
+// run.
 func timing() ha.Timing {
 	return ha.Timing{
 		Lease: 3 * time.Second, Stop: 600 * time.Millisecond, Tick: time.Millisecond,
@@ -103,9 +104,9 @@ type envelope struct {
 
 // fenceRequest is a request to the fencing device to power off the other node.
 type fenceRequest struct {
-	id, boot uint64 // identify the request; id 0 means none
+	id, boot uint64 // the request's ID and the incarnation of the agent that made it; id 0 means no request
 	executed bool   // the other node is off, but the requester does not know yet
-	stray    bool   // an abandoned request, or an earlier incarnation's, may still be executed
+	stray    bool   // the device may still execute a request that was abandoned or made before a restart
 }
 
 // world is one state of the model. Copies share the state machines until they step them (copy on
@@ -116,7 +117,7 @@ type world struct {
 	core          [nodes]*ha.Core
 	witness       *ha.Witness
 	exclusive     [hosts]bool   // the state machine is not shared with another copy
-	agentKeys     [hosts]string // each agent's cached part of the key; "" if stale
+	agentKeys     [hosts]string // each agent's cached part of world.key; "" if stale
 	host          [hosts]host
 	link          [hosts][hosts]linkMode
 	held          []envelope
@@ -124,7 +125,7 @@ type world struct {
 	fences        [nodes]fenceRequest
 	mode          ha.Mode
 	lastHeartbeat [nodes]ha.Heartbeat // the peer's last heartbeat, for OldHeartbeat
-	topEpoch      [maxGuests]uint64   // highest epoch taken over
+	topEpoch      [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
 	rate          int
 	gen           uint64
 	faults        int

@@ -10,26 +10,26 @@ import (
 type Action interface{ action() }
 
 // Start tells the caller to make one attempt to start the guest, as soon as its lease allows. The
-// caller answers with Guest (with Running set), StartFailed or Exited, even if the user no longer
-// wants the guest running. If the epoch has changed, the caller drops the action.
+// caller answers with GuestReport (with Running set), StartFailed or GuestExited, even if the user
+// no longer wants the guest running. If the epoch has changed, the caller drops the action.
 type Start struct {
 	ID    ha.GuestID
 	Epoch uint64
 	How   StartMethod // Resume or Restart
-	// Counts is set if a failure within Timing.StableAfter must be reported as StartFailed
-	// rather than handled by the guest's restart policy.
+	// Counts is set if a guest that fails within Timing.StableAfter must be reported with
+	// StartFailed. Otherwise the guest's restart policy handles the failure.
 	Counts bool
 	Reason string
 }
 
-// IsFailedStart reports whether a guest that failed after running for ran counts as having failed
+// IsFailedStart reports whether a guest that failed after the given uptime counts as having failed
 // to start.
 func (s Start) IsFailedStart(ran time.Duration, t Timing) bool {
 	return s.Counts && ran < t.StableAfter
 }
 
-// PersistGaveUp durably stores why the planner gave up on a guest, for the next planner to read. An
-// empty GaveUp clears the stored reason.
+// PersistGaveUp tells the caller to store durably why the planner stopped trying to start a guest,
+// so that the reason survives an agent restart. An empty GaveUp clears the stored reason.
 type PersistGaveUp struct {
 	ID     ha.GuestID
 	GaveUp string
@@ -50,8 +50,8 @@ type Alarm struct {
 	Text string
 }
 
-// Note explains why something is being done, or is not done yet. It is emitted whenever the
-// explanation changes.
+// Note explains to the user why a start or failback is happening, or is not happening yet. It is
+// emitted whenever the explanation changes.
 type Note struct {
 	ID   ha.GuestID
 	Word Kind
@@ -61,17 +61,17 @@ type Note struct {
 // Kind is the machine-readable name of an alarm or a note.
 type Kind string
 
-// Values of Kind.
+// Kinds of alarms and notes.
 const (
 	// Alarms.
 	KindRecoveryFailed Kind = "recovery-failed" // every start attempt failed
-	KindRecoveryLeft   Kind = "recovery-left"   // the policy leaves the start to the user
+	KindRecoveryLeft   Kind = "recovery-left"   // the recovery policy leaves the guest stopped until the user starts it
 
 	// Notes.
-	KindRecoveryWaits     Kind = "recovery-waits"     // waiting for other guests
+	KindRecoveryWaits     Kind = "recovery-waits"     // the guest waits for other guests to start first
 	KindRecoveryStarts    Kind = "recovery-starts"    // a start begins
-	KindRecoveryUnordered Kind = "recovery-unordered" // starting although a dependency is not running
-	KindResumeFailed      Kind = "resume-failed"      // booting although there was a checkpoint
+	KindRecoveryUnordered Kind = "recovery-unordered" // the guest starts although a guest that it depends on is not running
+	KindResumeFailed      Kind = "resume-failed"      // the resume from a checkpoint failed, so the guest boots
 	KindRecoveryRetry     Kind = "recovery-retry"     // a start failed and will be retried
 	KindFailbackWaits     Kind = "failback-waits"     // a failback is waiting
 	KindFailbackStarts    Kind = "failback-starts"    // a failback begins

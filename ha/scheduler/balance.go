@@ -10,8 +10,8 @@ const (
 	// GuestCooldown is how long the balancer leaves a guest alone after a migration or an attempt.
 	GuestCooldown = 6 * time.Hour
 
-	paybackPeriod  = 10 * time.Minute // a migration must repay its cost within this time
-	minImprovement = 0.05             // as a fraction of a threshold
+	paybackPeriod  = 10 * time.Minute // a migration's CPU cost is spread over this period and weighed against its gain
+	minImprovement = 0.05             // the least by which a migration must lower the busier host's load, as a fraction of the threshold
 	copyRate       = 100 << 20        // bytes per second; a migration at this rate uses one CPU on each host
 )
 
@@ -38,7 +38,7 @@ type BalanceGuest struct {
 	CopyBytes    float64   // how much a migration would copy
 	LastMigrated time.Time // the last migration or attempt
 	AntiAffinity []string
-	PinReason    string // the caller's reason why it must not migrate, or ""
+	PinReason    string // why the guest must not migrate, or "" if it may
 }
 
 // BalanceInput is everything that a load balancing decision is based on.
@@ -62,7 +62,8 @@ func (p BalanceInput) Pressure(h Host) float64 {
 	return max(h.Used.CPU/h.Capacity.CPU/p.Thresholds.CPU, h.Used.Memory/h.Capacity.Memory/p.Thresholds.Memory)
 }
 
-// Decide returns the migration that reduces pressure most, net of its cost, if any is worthwhile.
+// Decide returns the migration that lowers the busier host's load most, net of the migration's own
+// cost. The advice names no guest if no migration is worthwhile.
 func (p BalanceInput) Decide(now time.Time) BalanceAdvice {
 	a, busier := BalanceAdvice{Guest: -1, After: p.Hosts, StayReasons: map[string]string{}}, 0
 	if p.Pressure(p.Hosts[1]) > p.Pressure(p.Hosts[0]) {

@@ -13,9 +13,9 @@ import (
 // outcome holds the totals of one or more simulated days.
 type outcome struct{ moves, bounces, forbidden, above, imbalance, gigabytes float64 }
 
-// simulateDay simulates 30 guests with daytime or nightly load and bursts, two thirds of which
-// start on the first host. decide receives the mean load of the last ten minutes and of the last
-// minute, and returns the guest to migrate, or -1.
+// simulateDay simulates one day of 30 guests, two thirds of which start on the first host. The
+// guests have daytime or nightly load, and bursts. decide receives the mean load of the last ten
+// minutes and of the last minute, and returns the guest to migrate, or -1.
 func simulateDay(seed uint64, sum *outcome, decide func(mean, last BalanceInput, now time.Time) int) {
 	const guests, minutes, giga = 30, 24 * 60, 1 << 30
 	random := rand.New(rand.NewPCG(seed, 1))

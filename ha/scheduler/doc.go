@@ -8,15 +8,15 @@
 //
 // Step is pure: it does no I/O, reads no clock and starts no goroutine, and the same inputs produce
 // the same actions in the same order. One goroutine drives the planner, executes the actions in
-// list order, and reports the result of each Start.
+// list order, and reports the result of each AttemptStart.
 //
 // # Starts and failback
 //
 // A randomized test checks these invariants:
 //
-//   - A Start allows one attempt. No second Start follows before StartFailed, Exited or a new
-//     epoch.
-//   - No Start is issued for a guest that this node does not own, that should not run or that
+//   - An AttemptStart allows one attempt. No second one follows before StartFailed, GuestExited or
+//     a new epoch.
+//   - No start is issued for a guest that this node does not own, that should not run or that
 //     already runs. A guest that is to be left stopped, or that the planner gave up on, starts only
 //     at the user's request.
 //   - Nothing waits forever: every wait for another guest has a timeout, and dependency cycles are
@@ -26,7 +26,7 @@
 //
 // # Load balancing
 //
-// BalanceInput.Decide picks a guest to migrate to the other host. It does no I/O either.
+// BalanceInput.ChooseMigration picks a guest to migrate to the other host. It does no I/O either.
 //
 //   - No guest migrates while both hosts are below their thresholds, or soon after another
 //     migration.

@@ -9,8 +9,8 @@ import (
 // Event is an input to Planner.Step.
 type Event interface{ event() }
 
-// Tick reports the passing of time, which ends waits. Planner.Next returns when the next Tick is
-// due.
+// Tick reports the passing of time, so that the planner can apply its timeouts. Planner.NextTickAt
+// returns when the next Tick is due.
 type Tick struct{}
 
 // Guest reports the full current state of one guest and replaces any earlier report. The caller
@@ -19,7 +19,7 @@ type Guest struct {
 	ID     ha.GuestID
 	Name   string
 	Policy Policy
-	Home   string // the node where it was created or last placed; "" if unknown
+	Home   string // the node where the guest was created or last placed; "" if unknown
 	Run    bool   // the user wants the guest running
 
 	Mine  bool   // this node is the owner
@@ -29,13 +29,14 @@ type Guest struct {
 	// Taking is set if this node has just taken the guest over and has not used its replica
 	// yet. If the peer is up at that moment, the planner treats it as a switchover.
 	Taking bool
-	// Resumable is set, while TakingOver, if there is a checkpoint to resume from.
+	// Resumable is set if Taking is set and there is a checkpoint to resume from.
 	Resumable bool
 	Running   bool // its QEMU runs on this node
-	// Looking is set while it is unknown whether an earlier agent left the guest running here, or
-	// while no lease has arrived. The planner decides nothing about the guest until then.
+	// Looking is set while the agent does not know yet whether its predecessor left the guest
+	// running on this node, or while no lease has arrived. The planner decides nothing about the
+	// guest while Looking is set.
 	Looking bool
-	// GaveUp is the reason stored by an earlier PersistGaveUp, or "".
+	// GaveUp is why a planner stopped trying to start the guest, as stored by PersistGaveUp, or "".
 	GaveUp string
 	Synced bool   // while Running: the peer's replica is in sync, including memory
 	Alarm  string // the guest's alarm, or ""
@@ -56,10 +57,10 @@ type Peer struct {
 // Health reports this node's alarm, or "" if it has none.
 type Health struct{ Alarm string }
 
-// StartFailed reports that a Start failed.
+// StartFailed reports that an attempt to start a guest failed.
 type StartFailed struct {
 	ID     ha.GuestID
-	How    StartMethod // copied from the Start
+	How    StartMethod // copied from the AttemptStart action
 	Reason string
 }
 
@@ -68,7 +69,7 @@ type StartFailed struct {
 type Exited struct{ ID ha.GuestID }
 
 // UserStart reports that the user asked to start the guest. The start waits for no other guest, and
-// the attempt count is reset. Send it before the Guest event that sets Run.
+// the attempt count is reset. Send this event before the GuestReport that sets Run.
 type UserStart struct{ ID ha.GuestID }
 
 // FailbackDone answers StartFailback. Err is empty if the guest now runs on its home node.
@@ -89,7 +90,8 @@ func (FailbackDone) event() {}
 
 // Timing holds the planner's durations.
 type Timing struct {
-	// DependencyTimeout is the longest that a guest waits for the guests in its Policy.After.
+	// DependencyTimeout is the longest that a guest waits for the guests that it depends on
+	// (RecoveryPolicy.After).
 	DependencyTimeout time.Duration
 	// FailoverTimeout is the longest that a guest waits, after its own failover, for
 	// higher-priority guests that the failed peer still owns.
@@ -98,8 +100,9 @@ type Timing struct {
 	PriorityTimeout time.Duration
 	// StableAfter is how long a guest must run for its start to count as successful.
 	StableAfter time.Duration
-	// FailbackRetry is the first delay after a failed failback. MaxFailbackDelay caps the growing
-	// delays, and is also how long a completed failback keeps lengthening the guest's next one.
+	// FailbackRetry is the delay after the first failed failback. MaxFailbackDelay is the upper
+	// limit of all failback delays. A completed failback also doubles the delay before the guest's
+	// next failback, until MaxFailbackDelay has passed.
 	FailbackRetry, MaxFailbackDelay time.Duration
 }
 

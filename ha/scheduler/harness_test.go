@@ -12,8 +12,8 @@ import (
 
 const second = time.Second
 
-// harness drives one node's planner as a well-behaved caller: a Start succeeds after startTime
-// unless the guest is set to fail. Its log records events and actions.
+// harness drives one node's planner as a well-behaved caller: a start succeeds after startTime
+// unless the guest is set to fail. The harness logs events and actions.
 type harness struct {
 	t           *testing.T
 	now         ha.Time
@@ -115,7 +115,7 @@ func (b *harness) later(d time.Duration, f func()) {
 	b.pending = append(b.pending, pending{b.now + ha.Time(d), f})
 }
 
-// finishStart reports the result of a Start to the planner.
+// finishStart reports the result of a start attempt to the planner.
 func (b *harness) finishStart(s Start) {
 	g := b.guests[s.ID]
 	if g.Epoch != s.Epoch || !g.Mine {

@@ -6,8 +6,8 @@ import (
 	"vmctl/ha"
 )
 
-// ranks returns each guest's effective priority. A guest inherits the priority of a guest that
-// depends on it, if that is higher, because it must start first anyway.
+// ranks returns each guest's effective start priority. If guest A depends on guest B and has the
+// higher priority, B inherits A's priority, because B must start first anyway.
 func (p *Planner) ranks() map[ha.GuestID]int {
 	ranks := map[ha.GuestID]int{}
 	for _, g := range p.guests {
@@ -29,8 +29,9 @@ func (p *Planner) ranks() map[ha.GuestID]int {
 	return ranks
 }
 
-// ranked returns the guests that match, sorted by rank, then by name and id, and the ranks of
-// all guests. Most steps match no guest, and then compute no ranks.
+// ranked returns the guests for which match is true, sorted by effective priority (rank), then by
+// name and ID. It also returns the ranks of all guests. If no guest matches, which is the usual
+// case, it computes no ranks.
 func (p *Planner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.GuestID]int) {
 	for _, g := range p.guests {
 		if match(g) {
@@ -54,8 +55,9 @@ func (p *Planner) ranked(match func(*guest) bool) (list []*guest, ranks map[ha.G
 	return list, ranks
 }
 
-// dependsOn reports whether from waits for to, directly or indirectly. Cycles are refused when a
-// spec is set, but each of the two nodes may set half of one.
+// dependsOn reports whether guest from must start after guest to, directly or indirectly. Cycles
+// are possible: a spec that closes a cycle is refused, but the two nodes may each accept one half
+// at the same time.
 func (p *Planner) dependsOn(from, to *guest) bool {
 	seen := map[*guest]bool{}
 	var visit func(*guest) bool

@@ -31,7 +31,7 @@ type phase int
 const (
 	idle     phase = iota // not owned, or not wanted running
 	waiting               // waiting for other guests
-	starting              // a Start is outstanding
+	starting              // the caller has not answered AttemptStart yet
 	running
 	backOff // between two attempts
 	gaveUp
@@ -45,20 +45,20 @@ type guest struct {
 	until        ha.Time // when the back-off ends
 	failed       int     // consecutive failed attempts
 	resumeErr    string  // why the resume failed in this epoch
-	startPending bool    // a Start of this epoch is unanswered
+	startPending bool    // the caller has not answered an AttemptStart of this epoch
 	switchedOver bool    // the peer was up at the takeover, so it was a switchover
 	skipWait     bool    // start without waiting: a user's start or a retry
 	byUser       bool    // the user asked for this start and is told its result
-	isRecovery   bool    // this start is a recovery, not a user's start
+	isRecovery   bool    // the planner, not a user, initiated this start
 
-	healthySince  ha.Time // 0 while a failback is blocked
+	healthySince  ha.Time // since when nothing has blocked a failback; 0 while something does
 	failbackTimes []ha.Time
 	lastNote      Note
 	alarm         Kind
 	alarmText     string
 }
 
-// New returns a planner for the node self, with no guests yet.
+// New returns a planner for the named local node, with no guests yet.
 func New(self string, t Timing) *Planner { return &Planner{self: self, timing: t} }
 
 // Step handles one event that happened at local time now and returns the actions to execute. If the
@@ -86,7 +86,7 @@ func (p *Planner) handle(ev Event) {
 	case Exited:
 		if g := p.find(e.ID); g != nil {
 			g.startPending = false
-			if g.phase == running || g.phase == starting { // restart in place
+			if g.phase == running || g.phase == starting { // start the guest again at once, without waiting for other guests
 				g.phase, g.since, g.skipWait = waiting, p.now, true
 			}
 		}
@@ -126,7 +126,7 @@ func (p *Planner) updateGuest(e Guest) {
 		g.phase, g.since = running, p.now
 		g.skipWait, g.byUser, g.healthySince = false, false, 0
 	case e.Running || g.phase != idle:
-	case g.startPending: // stopped and wanted again before the start finished
+	case g.startPending: // the user stopped and started the guest while an earlier start was still in progress
 		g.phase, g.since = starting, p.now
 	case e.GaveUp != "" && !g.skipWait && !e.Taking:
 		g.phase = gaveUp
@@ -190,7 +190,7 @@ func (p *Planner) reconcile() {
 	p.planFailback()
 }
 
-// Next returns the latest time for the next Tick, or 0 if none is needed.
+// Next returns the time by which the caller must send the next Tick, or 0 if none is needed.
 func (p *Planner) Next() (next ha.Time) {
 	sooner := func(at ha.Time) {
 		if at > p.now && (next == 0 || at < next) {
@@ -235,7 +235,7 @@ func (p *Planner) findByName(name string) *guest {
 
 func (p *Planner) emit(a Action) { p.out = append(p.out, a) }
 
-// note emits a Note unless it repeats the guest's previous one.
+// note emits a DecisionNote unless it repeats the guest's previous one.
 func (p *Planner) note(g *guest, kind Kind, text string) {
 	n := Note{ID: g.ID, Word: kind, Text: text}
 	if g.lastNote == n {

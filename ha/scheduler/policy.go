@@ -9,7 +9,7 @@ import (
 // StartMethod is how a guest is started after its owner has failed.
 type StartMethod string
 
-// Values of Policy.Action. A Start uses only Resume or Restart.
+// Values of RecoveryPolicy.Action. An AttemptStart uses only Resume or Restart.
 const (
 	Resume  StartMethod = "resume"  // resume from the last checkpoint, or cold-boot if there is none
 	Restart StartMethod = "restart" // cold-boot from the newest consistent disks
@@ -19,7 +19,7 @@ const (
 // Failback selects when a guest returns to its home node after a failover.
 type Failback string
 
-// Values of Policy.Failback.
+// Values of RecoveryPolicy.Failback.
 const (
 	FailbackNever      Failback = "never"
 	FailbackWhenSynced Failback = "when-synced"
@@ -39,8 +39,9 @@ type Policy struct {
 // maxBackoff is the longest delay between two start attempts.
 const maxBackoff = 10 * time.Minute
 
-// CheckOrder returns why the guest name cannot start after the guests in after, or "" if it can.
-// known maps every guest in the cluster to its current dependencies.
+// CheckOrder returns why the named guest cannot be made to start after the guests in after, or ""
+// if it can. dependenciesByGuest maps every guest in the cluster to the guests that it currently
+// starts after.
 func CheckOrder(name string, after []string, known map[string][]string) string {
 	for _, other := range after {
 		if _, ok := known[other]; !ok {

@@ -16,7 +16,7 @@ import (
 func TestInvariants(t *testing.T) {
 	seeds := uint64(1000)
 	switch {
-	case underRace: // a planner has no goroutines; make sim runs all seeds
+	case underRace: // a planner has no goroutines, so a few seeds suffice; `make sim` runs all
 		seeds = 50
 	case testing.Short():
 		seeds = 300
@@ -41,7 +41,7 @@ func runSeed(seed uint64, verbose bool) (violation string, trace *strings.Builde
 	return w.violation, &w.trace
 }
 
-// world simulates one node, with a caller that eventually answers every Start.
+// world simulates one node, with a caller that eventually answers every AttemptStart.
 type world struct {
 	rand          *rand.Rand
 	now           ha.Time
@@ -187,7 +187,7 @@ func (w *world) act() {
 	w.feed(Tick{})
 }
 
-// answer reports the result of an outstanding Start.
+// answer reports the result of an outstanding start attempt.
 func (w *world) answer(g *Guest, succeed bool) {
 	s := w.pendingStarts[g.ID]
 	if s == nil || s.Epoch != g.Epoch || !g.Mine {
@@ -207,7 +207,7 @@ func (w *world) answer(g *Guest, succeed bool) {
 	w.feed(*g)
 }
 
-// changeOwner changes a guest's owner, as a takeover or a yield does.
+// changeOwner makes this node gain or lose ownership of a guest.
 func (w *world) changeOwner(g *Guest, mine bool) {
 	g.Epoch++
 	g.Mine, g.Taking, g.Resumable, g.Running, g.Synced, g.GaveUp = mine, mine, mine && w.rand.IntN(3) > 0, false, false, ""

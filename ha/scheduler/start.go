@@ -37,9 +37,9 @@ func (p *Planner) start(g *guest) {
 	p.emit(s)
 }
 
-// startMethod returns how to start the guest now. The policy's action applies only to failures: a
-// guest that was switched over resumes, and so does a guest with the policy Leave that the user
-// starts.
+// startMethod returns whether to resume or boot the guest now. The recovery policy's action applies
+// only after a failure, so a guest that was switched over resumes. A guest with the action Leave
+// also resumes when the user starts it.
 func (p *Planner) startMethod(g *guest) StartMethod {
 	if g.Taking && g.Resumable && g.resumeErr == "" && (g.switchedOver || g.Policy.Action != Restart) {
 		return Resume

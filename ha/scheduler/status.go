@@ -9,7 +9,7 @@ type State struct {
 	Text  string
 }
 
-// Values of State.Phase. A guest is idle if another node owns it or if it should not run.
+// Values of RecoveryStatus.Phase. A guest is idle if another node owns it or if it should not run.
 const (
 	PhaseIdle     = "idle"
 	PhaseWaiting  = "waiting"

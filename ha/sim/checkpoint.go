@@ -9,8 +9,8 @@ import (
 // checkpoint is a guest's memory and disks at one instant.
 type checkpoint struct {
 	epoch, number uint64
-	ram, disk     uint64 // the newest write that each contains
-	boot          uint64 // the guest boot that it belongs to
+	ram, disk     uint64 // number of the newest write that the memory and the disks contain
+	boot          uint64 // the boot of the guest during which the checkpoint was taken
 	complete      bool
 }
 
@@ -18,16 +18,16 @@ type checkpoint struct {
 // the means to roll back to it.
 type replica struct {
 	version      uint64     // the newest write in the images
-	epoch        uint64     // the epoch of the owner that replicates to it
+	epoch        uint64     // the epoch of the owner that writes to this replica
 	complete     bool       // the images are consistent
 	last         checkpoint // the last committed checkpoint
 	hasMemory    bool       // the checkpoint's memory exists; a host reboot loses it
-	replicatedAt int64      // when the owner's writes could last arrive
+	replicatedAt int64      // the last time at which the owner's writes could reach this replica
 	flushed      bool       // all writes were durable when the host lost power
 }
 
-// flushDelay is how long a replica waits for an unreachable owner before it flushes its writes, and
-// records that fact for after a reboot.
+// flushDelay is how long a standby waits for an unreachable owner before it flushes the replica.
+// The standby records the flush, so that it can trust the replica after a reboot.
 const flushDelay = 6 * time.Second
 
 // noteReplication records that the owner's writes can currently reach the standby.
@@ -67,7 +67,7 @@ func (v *volume) sendCheckpoint() {
 	}
 	id, life, target := v.id, h.agentGen, &v.replica[peer.index]
 	if w.opt.Broken.TornCheckpoint {
-		target.last, target.hasMemory = c, true // before its memory has arrived
+		target.last, target.hasMemory = c, true // injected bug: commit the checkpoint before its memory has arrived
 	}
 	w.after(w.between(2*time.Millisecond, 150*time.Millisecond), func() {
 		if v.id != id {
@@ -103,7 +103,8 @@ func (v *volume) capture(h *host) (checkpoint, bool) {
 }
 
 // commit commits a checkpoint on the standby and reports whether it succeeded. The checkpoint must
-// have arrived in full, the disks must have reached its marker, and the store must work.
+// have arrived in full, the replica's disks must have all writes up to the checkpoint, and the
+// store must work.
 func (v *volume) commit(peer *host, c checkpoint) bool {
 	r := &v.replica[peer.index]
 	if !peer.running() || peer.storeFaults > 0 || peer.full > 0 || !v.acceptsReplication(peer, c.epoch) {
@@ -119,7 +120,8 @@ func (v *volume) commit(peer *host, c checkpoint) bool {
 	return true
 }
 
-// reportCandidate tells the standby's core what it could resume from.
+// reportCandidate sends ha.CandidateState to the standby's core, to report whether the guest could
+// be resumed from the replica.
 func (v *volume) reportCandidate(h *host) {
 	r := v.replica[h.index]
 	h.deliverSoon(ha.CandidateState{Guest: v.id, Ready: r.complete && (r.hasMemory || r.flushed), Epoch: r.epoch, Sequence: r.last.number}, 5*time.Millisecond)

@@ -15,7 +15,7 @@ func (h *host) localAt(t int64) ha.Time {
 
 // readClock returns the time as the agent sees it. An event is timestamped on one thread and
 // handled on another, so a reading may be older than the previous one by less than a tick. The
-// window's term q allows for that.
+// protocol allows for that by waiting one tick longer for a lease to expire.
 func (h *host) readClock() ha.Time {
 	now := h.local()
 	if h.stale > 0 {
@@ -41,8 +41,8 @@ func (w *world) drawRate() int64 {
 	return w.rng.Int64N(2*maxPPM+1) - maxPPM
 }
 
-// drawTiming returns random protocol durations, varying above all the drift, so that every term of
-// the window matters. Half of the runs use the production values.
+// drawTiming returns random protocol durations. It varies the clock drift most, so that every term
+// of ha.Timing.LeaseExpiryWait is needed in some run. Half of the runs use the production values.
 func (w *world) drawTiming() ha.Timing {
 	t := ha.DefaultTiming()
 	switch w.rng.IntN(8) {

@@ -1,6 +1,6 @@
 // Package sim is a deterministic fault simulator for the lease protocol. It drives two production
-// ha.Cores and the witnesses through seeded fault schedules, and checks after every event that no
-// guest runs twice and that no acknowledged write is lost.
+// node state machines and the witnesses through seeded fault schedules, and checks after every
+// event that no guest runs twice and that no acknowledged write is lost.
 //
 // Everything around the cores is modelled:
 //

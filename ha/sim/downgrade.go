@@ -19,8 +19,8 @@ func downgradeEvent(ev ha.Event) ha.Event {
 	return ev
 }
 
-// downgradeMessage removes from a message the fields that such an agent neither sends nor
-// understands.
+// downgradeMessage removes the lease length fields from a message, as an agent does whose release
+// predates configurable lease lengths.
 func downgradeMessage(m ha.Message) ha.Message {
 	switch m := m.(type) {
 	case ha.Heartbeat:

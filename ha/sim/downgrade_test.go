@@ -6,14 +6,15 @@ import (
 	"vmctl/ha/sim"
 )
 
-// TestUpgradedVoters is a regression test. A record that a voter stored before its upgrade lacked
-// the lease length, yet the owner assumed that the upgraded voter would wait for longer leases.
+// TestUpgradedVoters checks runs in which a voter is upgraded from a release without configurable
+// lease lengths. The voter's stored records lack the length, but the owner assumes that the
+// upgraded voter waits for the longer leases.
 func TestUpgradedVoters(t *testing.T) {
 	runSeeds(t, true, 4011, 5198, 5677, 10087, 13088)
 }
 
-// TestFormerWitness is a regression test. After a change to mode bias, a guest kept running under a
-// longer lease from its former witness, for which the other node does not wait.
+// TestFormerWitness checks that, after a change to ModeBias, a guest does not keep running on a
+// longer lease from its former witness. The other node does not wait for that lease to expire.
 func TestFormerWitness(t *testing.T) { runSeeds(t, false, 6664, 11144, 11635, 13585) }
 
 func runSeeds(t *testing.T, races bool, seeds ...uint64) {

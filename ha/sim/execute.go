@@ -24,7 +24,7 @@ func (h *host) act(a ha.Action) {
 	case ha.Renew:
 		if v := w.volume(a.Guest); v != nil {
 			h.renew(v, a)
-		} else if a.Arm != 0 { // removed by the user, but revived by a failover
+		} else if a.Arm != 0 { // the user removed the guest, but a failover revived it
 			h.deliverSoon(ha.Armed{Guest: a.Guest, Arm: a.Arm}, 50*time.Millisecond)
 		}
 	case ha.TakeOver:
@@ -72,7 +72,7 @@ func (h *host) countMessage(m ha.Message) {
 func (h *host) renew(v *volume, a ha.Renew) {
 	w := h.w
 	if !w.healed && w.chance(0.01) {
-		return // the guard's socket failed
+		return // simulate a lost message to the guard
 	}
 	m := &h.machine[v.index]
 	rec := h.records[v.id]

@@ -8,7 +8,8 @@ import (
 // Kind is a kind of fault or operator action.
 type Kind string
 
-// Kinds of fault. Where, Other and For are the fields of Fault.
+// Kinds of fault. In the comments below, Where, Other and For are the fields of Fault: a host, a
+// second host or a guest, and a duration.
 const (
 	CutLink       Kind = "cut"      // cut the link between hosts Where and Other, both ways
 	CutOneWay     Kind = "cut1"     // cut the link from Where to Other
@@ -19,7 +20,7 @@ const (
 	Suspend       Kind = "suspend"  // suspend host Where; its clock keeps running
 	LaggyLink     Kind = "lag"      // delay messages from Where to Other by up to For
 	DuplicateLink Kind = "copy"     // duplicate messages from Where to Other, delayed by up to For
-	NoisyLink     Kind = "noise"    // from Where to Other: drop half, duplicate half
+	NoisyLink     Kind = "noise"    // drop half and duplicate half of the messages from host Where to host Other
 	FailStore     Kind = "store"    // the store of Where fails intermittently
 	FullStore     Kind = "full"     // the store of Where is full, for the replica too
 	SlowStore     Kind = "slow"     // the store of Where is slow
@@ -33,15 +34,16 @@ const (
 	SetBias       Kind = "bias"     // node Where sets mode bias
 	SetLease      Kind = "length"   // node Where sets the lease length to For; 0 is the default
 	FailFence     Kind = "device"   // the fencing device of node Where fails
-	LoseWitness   Kind = "lost"     // the witness stays off; another is added after For
+	LoseWitness   Kind = "lost"     // the witness is powered off and stays off; a spare witness replaces it after For
 	StopGuest     Kind = "stop"     // the user stops guest Other and starts it after For
 	Unprotect     Kind = "level"    // the user sets guest Other's level to none, and back after For
 	Switchover    Kind = "handover" // switch guest Other over to the peer
 	Replace       Kind = "replace"  // remove guest Other; create a new guest after For
 	UnsafePromote Kind = "tempt"    // promote guest Other while its owner may be alive
-	PromoteOff    Kind = "promote"  // Where stays off; promote its guests on the peer after For
+	PromoteOff    Kind = "promote"  // node Where is powered off and stays off; after For, an operator promotes its guests on the peer
 
-	// Faults that the protocol does not claim to survive, for use with Options.Broken.
+	// Faults that the protocol does not claim to survive. They occur only if Options.Broken enables
+	// them.
 	LossyStore Kind = "lie"  // the store of Where loses its last writes on power loss
 	ClockJump  Kind = "jump" // the clock of Where jumps forward by For
 )
@@ -110,8 +112,9 @@ func (w *world) applyFault(f Fault) bool {
 	return true
 }
 
-// applyProcessFault applies a fault to a host's processes. It never stops a host's guard and agent
-// together, which only a watchdog could survive, unless Broken.BothStopped is set.
+// applyProcessFault applies a fault to a host's processes. It stops a host's guard and agent
+// together only if BothStopped is set, because only a hardware watchdog could then prevent split
+// brain.
 func (w *world) applyProcessFault(f Fault, h *host, end func(func())) bool {
 	switch f.Kind {
 	case PowerOff:

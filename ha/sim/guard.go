@@ -24,9 +24,9 @@ type pendingBoot struct {
 	deadline ha.Time
 }
 
-// executes reports whether the guest's vCPUs may be running on this host now. The guard is assumed
-// to take its full stop time D. A stopped guard enforces nothing, which leaves only the agent to do
-// so.
+// executes reports whether the guest's vCPUs may be running on this host now. It assumes that the
+// guard takes the full Timing.Stop to freeze the guest. If the guard itself is stopped, only the
+// agent enforces the deadline.
 func (h *host) executes(g int) bool {
 	m := &h.machine[g]
 	if !m.alive || !h.power || h.suspended > 0 {

@@ -9,7 +9,7 @@ import (
 	"vmctl/ha"
 )
 
-// stepper is a Core or a Witness.
+// stepper is the state machine of a node or of a witness.
 type stepper interface {
 	Step(ha.Time, ha.Event) []ha.Action
 }
@@ -31,7 +31,7 @@ type host struct {
 	paused      int
 	busy        bool   // the agent is blocked on a slow store
 	agentGen    uint64 // changes whenever the agent process starts or exits
-	boot        uint64 // durable incarnation counter
+	boot        uint64 // number of starts of the agent; survives a power loss
 	records     map[ha.GuestID]ha.Record
 	cluster     ha.Cluster
 	storeFaults int     // active faults that make the store fail
@@ -67,7 +67,7 @@ func (h *host) startAgent() {
 	if h.oldRelease {
 		w.stats.Upgrades++
 	}
-	h.oldRelease = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // the seed's lower bits select Upgrades
+	h.oldRelease = h.boot == 1 && w.opt.Upgrades && w.opt.Seed>>(3+h.index)&1 == 1 // one seed bit per host decides; the three lowest bits already select Upgrades
 	w.logf("%s agent starts, incarnation %d", h.id, h.boot)
 	if err := h.newStepper(); err != nil {
 		w.violate("%v", err)
@@ -79,7 +79,7 @@ func (h *host) startAgent() {
 	}
 }
 
-// newStepper creates the host's Core or Witness from its stored state.
+// newStepper creates the host's state machine, as a node or as a witness, from its stored state.
 func (h *host) newStepper() error {
 	w := h.w
 	if h.isWitness() && w.opt.Broken.ForgetfulVoter {

@@ -6,12 +6,12 @@ import (
 	"vmctl/ha"
 )
 
-// IDs of the requests whose replies are checked. Promote requests add the guest's index, and create
-// requests add the attempt's number.
+// Base IDs of the requests whose replies the simulator checks. A Promote request's ID is its base
+// plus the guest's index. A create request's ID is its base plus the attempt's number.
 const (
 	idSwitchover = 7
 	idUnsafe     = 100 // promote without confirming that the peer is off
-	idPromotion  = 200 // promote with that confirmation
+	idPromotion  = 200 // promote and confirm that the peer is off
 	idCreate     = 1000
 )
 
@@ -195,7 +195,7 @@ func (w *world) repeatCommand(v *volume, request func(*host, ha.Record) (ha.Even
 		if v.id != id || !v.exists || !wanted() {
 			return true
 		}
-		done, missed, top := false, false, uint64(0) // a former owner may still believe that it owns the guest
+		done, missed, top := false, false, uint64(0) // top is the highest epoch seen, because a former owner may still believe that it owns the guest
 		for _, h := range w.hosts[:nodes] {
 			r, ok := h.records[v.id]
 			if !ok || r.Owner != h.id {
@@ -255,7 +255,7 @@ func (w *world) replace(v *volume, later int64) bool {
 	v.wantRunning, v.exists = false, false
 	w.after(later, func() {
 		for _, k := range w.hosts[:nodes] {
-			k.killGuest(v) // the agent's own clean-up
+			k.killGuest(v) // a real agent also kills the QEMU of a removed guest
 		}
 		n := newVolume(w, v.index)
 		n.renames, n.storeFailed = v.renames, v.storeFailed

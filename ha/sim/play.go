@@ -125,8 +125,8 @@ func (w *world) drawLeaseChanges(until time.Duration) (list []Fault) {
 }
 
 // heal ends every fault permanently. A node that an operator kept powered off returns last, and
-// reaches the new owner before it reaches a witness; see "Operator's word" under "Known limits" in
-// ha/DESIGN.md.
+// reaches the new owner before it reaches a witness. See "Manual promotion without the witness"
+// under "Known limits" in ha/DESIGN.md.
 func (w *world) heal() {
 	if w.fail != nil {
 		return
@@ -161,7 +161,7 @@ func (w *world) heal() {
 		h.drain()
 	}
 	for _, v := range w.guests {
-		w.setRun(v, v.wantRunning) // a promotion may have lost the latest setting
+		w.setRun(v, v.wantRunning) // a promotion may have lost the user's latest start or stop
 		w.setLevel(v, v.protectedLevel)
 	}
 }
@@ -184,8 +184,8 @@ func (w *world) rejoin(h *host) {
 
 // Limits of the recovery after the faults end. Delayed messages arrive within minRecovery, and the
 // cluster must be healthy within maxRecovery. The slowest case is a fence operation that has just
-// failed: the retry follows after Grace (10 s), the fence delay (6.5 s) and the device (3 s), and
-// the fenced host then stays off for 8 s.
+// failed. The retry waits for Timing.Grace (10 s) and the fence delay (6.5 s), the device takes 3
+// s, and the fenced host stays off for 8 s.
 const (
 	minRecovery = 5 * time.Second
 	maxRecovery = 30 * time.Second

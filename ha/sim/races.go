@@ -3,8 +3,8 @@ package sim
 import "time"
 
 // drawRace returns faults that provoke a race around a failover. The basic race isolates one node
-// for about as long as the other needs to claim its guests, reconnects the two while the claim is
-// in flight, and sometimes restarts a voter in between.
+// until the other node is about to take its guests over. It reconnects the two nodes while the
+// Claim is on its way to the witness, and sometimes restarts a node or the witness.
 func (w *world) drawRace(at time.Duration) []Fault {
 	a := w.rng.IntN(nodes)
 	b, witness := 1-a, nodes
@@ -53,9 +53,9 @@ func (w *world) restartRace(at time.Duration, a, b, witness int) []Fault {
 	}
 }
 
-// staleClaimRace lets the witness see the owner just as the claim arrives, so that it refuses the
-// claim. A duplicate of the claim stays in the network until the owner runs on the other node's
-// leases alone.
+// staleClaimRace reconnects the owner to the witness just as the standby's Claim arrives, so that
+// the witness refuses the Claim. A duplicate of the Claim stays in the network until the owner runs
+// on the standby's leases alone.
 func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.Window()
 	reconnect := window + time.Duration(w.between(100*time.Millisecond, 500*time.Millisecond))
@@ -73,7 +73,7 @@ func (w *world) staleClaimRace(at time.Duration, a, b, witness int) []Fault {
 }
 
 // incarnationRace restarts the owner's agent twice while acknowledgements are delayed, so that two
-// incarnations use the same heartbeat numbers. It then isolates the owner.
+// runs of the agent use the same heartbeat numbers. It then isolates the owner.
 func (w *world) incarnationRace(at time.Duration, a, b, witness int) []Fault {
 	window := w.timing.Window()
 	second := at + time.Second + time.Duration(w.between(200*time.Millisecond, time.Second))

@@ -75,7 +75,7 @@ func LoadScenario(dir string) (*Scenario, error) {
 
 // Play runs the scenario and returns its log. The error names the first violated invariant and
 // every unmet expectation.
-func (s *Scenario) Play() (string, error) {
+func (s *Scenario) Play() (decisionLog string, _ error) {
 	st, err := newStage(s)
 	if err != nil {
 		return "", fmt.Errorf("scenario %s: %w", s.Name, err)

@@ -183,8 +183,8 @@ func (st *stage) logTransition(h *host, v *volume, was, now state) {
 	}
 }
 
-// wakeAt schedules an empty event at a lease deadline, so that the expiry is observed at its exact
-// time.
+// wakeAt schedules an empty event at a lease deadline, so that the log shows the expiry at its
+// exact time.
 func (st *stage) wakeAt(h *host, deadline ha.Time) {
 	if deadline == ha.Forever || st.woken[deadline] {
 		return

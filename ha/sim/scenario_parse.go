@@ -100,7 +100,8 @@ func match(known []verb, words []string, guests []guestLine) (*verb, args, error
 	return nil, args{}, fmt.Errorf("there is no such verb%s", nearest)
 }
 
-// match parses a line as this verb. matched counts the words that fit.
+// match parses a script line as this statement. matched is the number of words that fit the
+// statement's pattern.
 func (v *verb) match(words []string, guests []guestLine) (a args, matched int, err error) {
 	a.flags = map[string]bool{}
 	rest := words

@@ -18,11 +18,11 @@ type plannerDriver struct {
 	agentGen uint64
 	planner  *scheduler.Planner
 	reported map[ha.GuestID]guestView
-	probing  bool // the agent has just started
+	probing  bool // the agent has just started and does not know yet which guests are running
 	peer     scheduler.Peer
 	health   scheduler.Health
 	taking   map[ha.GuestID]ha.TakeOver  // takeovers that are not carried out yet
-	starts   map[ha.GuestID]startedGuest // each guest's last Start, and when the guest began to run
+	starts   map[ha.GuestID]startedGuest // each guest's last start attempt, and when the guest began to run
 	leases   map[ha.GuestID]lease        // each guest's latest lease
 	alarms   map[ha.GuestID][]ha.AlarmKind
 }
@@ -138,7 +138,7 @@ func (s *plannerDriver) reportGuests() {
 	}
 }
 
-// guestView holds the changeable state of a guest.
+// guestView is the part of a guest's state whose changes are reported to the planner.
 type guestView struct {
 	rec                            ha.Record
 	taking, alive, probing, synced bool
@@ -146,8 +146,9 @@ type guestView struct {
 	gaveUp, alarm                  string
 }
 
-// viewOf returns a guest's current state. A guest that was taken over counts as probing until the
-// core has emitted TakeOver, because until then it has neither a lease nor its memory.
+// viewOf returns a guest's current state. For a guest that was just taken over, it sets probing,
+// which makes the planner wait, until the core has emitted TakeOver. Before that, the guest has
+// neither a lease nor its memory.
 func (s *plannerDriver) viewOf(v *volume, r ha.Record) guestView {
 	taking, ordered := s.taking[v.id]
 	g := guestView{rec: r, taking: ordered && taking.Epoch == r.Epoch, alive: s.h.machine[v.index].alive, alarm: s.alarm(v.id)}

@@ -8,8 +8,9 @@ import (
 	"vmctl/ha"
 )
 
-// stage runs one scenario. It holds the simulated world, the agents' logic around their cores, and
-// the decision log. Log times count from the start of the scenario.
+// stage runs one scenario. It holds the simulated cluster, models of the agent code that surrounds
+// each node's lease state machine, and the decision log. Log times count from the start of the
+// scenario.
 type stage struct {
 	w             *world
 	config        settings
@@ -154,8 +155,8 @@ func (st *stage) newest(id ha.GuestID) (ha.Record, bool) {
 	return a, known
 }
 
-// replication is the engine state that scenarios add to the volume model: the engine waits a second
-// for an unreachable peer, and a resync takes time.
+// replication is the additional state of a guest's replication engine in a scenario. Unlike in a
+// random run, the engine waits a second for an unreachable peer, and a resync takes time.
 type replication struct {
 	lastAccepted  int64 // when the peer last accepted writes
 	resyncDoneAt  int64 // when the resync finishes; 0 if none is running

@@ -7,7 +7,7 @@ import (
 	"vmctl/ha/scheduler"
 )
 
-// start executes a Start as soon as the lease allows.
+// start executes the planner's start action as soon as the lease allows.
 func (s *plannerDriver) start(a scheduler.Start) {
 	st, v := s.st, s.st.w.volume(a.ID)
 	r := s.h.records[a.ID]

@@ -11,9 +11,9 @@ import (
 // finalCheckpointTime is how long a guest is paused before its owner transfers it.
 const finalCheckpointTime = 100 * time.Millisecond
 
-// switchOver transfers a guest to the peer. After the preparation time the guest is paused, the
-// peer receives the final checkpoint, and the core decides. After any failure before that, the
-// guest continues on this node.
+// switchOver transfers a guest to the peer. After the preparation time, it pauses the guest, sends
+// the peer the final checkpoint, and asks the core to transfer ownership. If any step before the
+// transfer fails, the guest continues on this node.
 func (st *stage) switchOver(text string, v *volume, streamed bool, preparation time.Duration, then func(ha.Reply)) {
 	done := func(r ha.Reply) {
 		if text != "" {

@@ -26,8 +26,8 @@ func scenarioDirs(t *testing.T) []string {
 
 // TestScenario runs every scenario in testdata and compares its log with the golden log. With -v it
 // prints the log, and with -update it rewrites it; the script's expectations must hold either way.
-// A simulation has one goroutine, so the race detector runs only one scenario in eight. make sim
-// runs all of them, twice.
+// A simulation has one goroutine, so under the race detector only one scenario in eight runs. `make
+// sim` runs all of them, twice.
 func TestScenario(t *testing.T) {
 	step := 1
 	if underRace {

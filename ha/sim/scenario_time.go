@@ -13,15 +13,15 @@ import (
 type moment struct {
 	at      time.Duration // offset from the origin
 	from    origin
-	verdict ha.Verdict // for fromVerdict
+	verdict ha.Verdict // the verdict to wait for, if the time counts from a verdict
 }
 
 type origin int
 
 const (
-	fromLast      origin = iota // the previous line
-	fromBeginning               // the start of the scenario
-	fromVerdict                 // the next Note with the verdict
+	fromLast      origin = iota // the time counts from the previous line
+	fromBeginning               // the time counts from the start of the scenario
+	fromVerdict                 // the time counts from the next Note with the given verdict
 )
 
 // verdictTimeout limits the wait for a verdict.
@@ -62,7 +62,7 @@ func isWaitable(v ha.Verdict) bool {
 	return false
 }
 
-// runUntil runs the simulation up to a line's moment.
+// runUntil runs the simulation up to the time at which a script line takes effect.
 func (st *stage) runUntil(m moment) error {
 	now := time.Duration(st.w.now - st.begin)
 	switch m.from {

@@ -29,7 +29,8 @@ func (w *world) isLongEnough(list []Fault, at time.Duration) bool {
 	return len(list) >= minFaults
 }
 
-// schedule returns random faults that overlap on the protocol's time scale.
+// schedule returns random faults that are close enough in time to overlap with each other and with
+// lease expiries.
 func (w *world) schedule(changeModes bool) []Fault {
 	var list []Fault
 	at := 2 * time.Second

@@ -17,7 +17,7 @@ var (
 	seed      = flag.Uint64("ha.seed", 1, "first seed; with -ha.schedules=1 that one is replayed with its log")
 )
 
-// defaultSchedules is raised by the build tag "long".
+// defaultSchedules is the number of random fault schedules to run. The build tag "long" raises it.
 var defaultSchedules = 2000
 
 // TestSchedules runs random fault schedules. A failing seed is replayed with its log.
@@ -29,7 +29,7 @@ func TestSchedules(t *testing.T) {
 			count = 50
 		}
 	}
-	defer debug.SetGCPercent(debug.SetGCPercent(1600)) // worlds are small and short-lived
+	defer debug.SetGCPercent(debug.SetGCPercent(1600)) // each run allocates little and briefly, so collect garbage less often
 	begin := time.Now()
 	total, failures := Sweep(*seed, uint64(count), runtime.GOMAXPROCS(0), OptionsForSeed)
 	for _, f := range failures {
@@ -50,7 +50,7 @@ func TestSchedules(t *testing.T) {
 	}
 }
 
-// TestSeedsThatFailedOnce replays the seeds with which make soak found bugs.
+// TestSeedsThatFailedOnce replays the seeds with which `make soak` found bugs.
 func TestSeedsThatFailedOnce(t *testing.T) {
 	for _, s := range []uint64{
 		116312, // a late heartbeat brought a removed guest back
@@ -100,8 +100,8 @@ func TestReplay(t *testing.T) {
 }
 
 // TestFailoverTime checks the time from a power cut to the TakeOver action, with production timing.
-// The rest of the three-second failover budget is for the restore. make sim runs all seeds, and the
-// race detector only some.
+// A failover may take three seconds in all, which must leave time to resume the guest. `make sim`
+// runs all seeds; under the race detector only some run.
 func TestFailoverTime(t *testing.T) {
 	const limit = 2750 * time.Millisecond
 	seeds := uint64(200)

@@ -113,8 +113,8 @@ type diskState struct {
 }
 
 // beginLossyStore starts a period in which a power loss discards writes that the store reported as
-// durable. That rolls a voter back to an older state and breaks the safety argument (see "Known
-// limits" in ha/DESIGN.md), so only runs with Options.Broken do it.
+// durable. Such a loss rolls a voter back to an older state and breaks the safety argument (see
+// "Known limits" in ha/DESIGN.md). It therefore happens only if Options.Broken enables it.
 func (h *host) beginLossyStore() {
 	d := &diskState{records: maps.Clone(h.records), cluster: h.cluster, boot: h.boot}
 	for _, v := range h.w.guests {

@@ -11,11 +11,12 @@ type Failure struct {
 	Err  error
 }
 
-// maxFailures ends a sweep early, since five failures are as informative as a thousand.
+// maxFailures is the number of failed seeds after which SweepSeeds stops, since five failures are
+// as informative as a thousand.
 const maxFailures = 5
 
-// Sweep runs the schedules of count consecutive seeds, starting at first, on several workers. The
-// totals do not depend on the order in which the runs finish.
+// Sweep runs one fault schedule for each of seedCount consecutive seeds, starting at firstSeed, on
+// several workers. The totals do not depend on the order in which the runs finish.
 func Sweep(first, count uint64, workers int, options func(seed uint64) Options) (Stats, []Failure) {
 	var (
 		next     atomic.Uint64

@@ -13,7 +13,7 @@ type volume struct {
 	w              *world
 	index          int
 	id             ha.GuestID
-	renames        int  // how many new IDs this slot has been given
+	renames        int  // how often this guest has been given a new ID
 	wantRunning    bool // the user wants the guest running
 	exists         bool
 	level          ha.Level // the level that the user currently wants
@@ -24,20 +24,21 @@ type volume struct {
 	replica        [nodes]replica
 	starting       [nodes]pendingBoot
 	sequence       [nodes]uint64 // each node's stored checkpoint counter
-	numbered       checkpoint    // the last checkpoint that was numbered
+	numbered       checkpoint    // the last checkpoint that was given a sequence number
 	boots          uint64        // number of guest boots
 	currentBoot    uint64        // the current boot
 	engine         engine
-	topEpoch       uint64 // highest epoch that was taken over
+	topEpoch       uint64 // the highest epoch at which a node has taken the guest over
 	owners         map[uint64]ha.NodeID
 	manual         bool // an operator promoted the guest, so writes may be lost
-	// revived is set when an operator let a former owner continue that did not know it had been
-	// replaced, while the new owner was off. The new owner's writes are then discarded.
+	// revived is set when an operator promoted the guest on a former owner while the new owner was
+	// off. The former owner did not know that it had been replaced, so the new owner's writes are
+	// discarded.
 	revived   bool
 	lastUp    int64
-	writeRate float64 // write probability; an idle guest stays claimable while isolated
-	// storeFailed is set once a store has failed in this run. An older record may then overwrite a
-	// newer one that was never acted on.
+	writeRate float64 // probability of a write; without writes, the replica stays in sync during a partition
+	// storeFailed is set once any store has failed in this run. A write that reported failure may
+	// have reached the disk, so the checks then allow an older record to overwrite a newer one.
 	storeFailed bool
 }
 
@@ -48,7 +49,7 @@ type engine struct {
 	epoch           uint64
 	detached        bool   // writes need not reach the standby
 	attached        bool   // the standby has every write
-	detachRequested bool   // InSync=false was reported
+	detachRequested bool   // the engine has sent ha.ReplicaState with InSync false
 	inFlight        bool   // a checkpoint is being sent
 	lastAcked       uint64 // the last checkpoint that the standby acknowledged
 }
@@ -91,7 +92,8 @@ func (v *volume) promoteReplica(h *host, a ha.TakeOver) (machine, bool) {
 	return m, resumed
 }
 
-// resetEngine creates the engine for a new execution. It knows nothing about the standby yet.
+// resetEngine creates the replication engine for a guest that has just started on h. The new engine
+// knows nothing about the standby yet.
 func (v *volume) resetEngine(h *host, epoch uint64) {
 	v.engine = engine{host: h, agentGen: h.agentGen, epoch: epoch}
 }
@@ -111,7 +113,8 @@ func (v *volume) agentStarted(h *host) {
 	}
 }
 
-// activeHost returns the engine's host, or nil if the engine no longer serves the guest.
+// activeHost returns the host on which the guest's replication engine runs, or nil if that engine
+// has stopped serving the guest.
 func (v *volume) activeHost() *host {
 	e := &v.engine
 	if e.host == nil || !e.host.running() || e.host.agentGen != e.agentGen {
@@ -148,7 +151,7 @@ func (v *volume) write() {
 	v.acked = v.writes
 	v.replica[h.index].version = v.writes
 	h.machine[v.index].ram = v.writes
-	if e.detached { // no failover can roll the guest back
+	if e.detached { // the replica is marked outdated, so no failover can roll the guest back
 		v.released = v.writes
 	}
 }

@@ -13,7 +13,7 @@ import (
 type Options struct {
 	Seed   uint64
 	Guests int           // 0 means one or two, depending on the seed
-	Length time.Duration // duration of the faults; 0 means until twenty faults were injected
+	Length time.Duration // how long faults are injected; 0 means until twenty have been injected
 	Timing ha.Timing     // zero means the default with a Script, and random otherwise
 	Log    io.Writer     // nil disables logging
 	Script []Fault       // nil means a random schedule
@@ -31,18 +31,20 @@ type Options struct {
 
 	Broken Broken
 
-	// Prepare and PrepareWitness are called with every newly created Core and Witness.
+	// Prepare and PrepareWitness are called with every newly created state machine of a node and of
+	// a witness.
 	Prepare        func(*ha.Core)
 	PrepareWitness func(*ha.Witness)
 }
 
-// OptionsForSeed returns the options that a sweep uses. The lease length changes in every fourth
-// schedule, and in every eighth some agents are also upgraded.
+// OptionsForSeed returns the standard options for a seed. The lease length changes for every fourth
+// seed, and for every eighth some agents are also upgraded.
 func OptionsForSeed(seed uint64) Options {
 	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7}
 }
 
-// Broken violates assumptions of the protocol or the engine, to prove that the checks can fail.
+// Broken selects assumptions of the lease protocol or the replication engine that a run violates,
+// to prove that the simulator's checks can fail.
 type Broken struct {
 	NoGuard         bool // the agent enforces deadlines, so a paused agent enforces none
 	ForgetfulVoter  bool // a restarted witness has lost its records
@@ -50,7 +52,7 @@ type Broken struct {
 	LateGuard       bool // after a suspension, the guest runs before its guard does
 	LossyStore      bool // stores lose durable writes on power loss
 	JumpingClock    bool // clocks jump forward independently
-	TornCheckpoint  bool // a checkpoint counts before it has fully arrived
+	TornCheckpoint  bool // a checkpoint is committed before it has fully arrived
 	EarlyOutput     bool // output is released when a checkpoint is sent, not when it is acknowledged
 	MixedCheckpoint bool // memory is restored, but the disks are not rolled back to match
 	ReusedNumber    bool // a checkpoint's number is not stored before use
@@ -70,13 +72,13 @@ type world struct {
 	guests   []*volume
 	attempts []createAttempt     // create attempts, by number
 	orphans  []ha.GuestID        // guests of unconfirmed create attempts
-	removed  map[ha.GuestID]bool // guests whose removal every voter knows
+	removed  map[ha.GuestID]bool // guests whose removal both nodes and the witness know of
 	stats    Stats
 	fail     error
 	gen      uint64 // the latest cluster configuration generation
 	healed   bool   // the faults have ended
 	// falseConfirm is set if operators falsely confirm that the peer is off, for guests that run
-	// under leases. Such a run never changes the mode or unprotects a guest.
+	// under leases. Such a run never changes the mode or sets a guest's protection to none.
 	falseConfirm bool
 
 	scripted *scenarioHooks // set for a scenario, which has no randomness

@@ -38,7 +38,8 @@ func fakeAgent() error {
 	}
 }
 
-// fakeStarter starts a guard that depends on this process's lifeline.
+// fakeStarter stands in for a test process. It starts a guard that must exit when this process
+// dies.
 func fakeStarter() error {
 	l, err := readLaunch(os.Getenv("AGENT_CONFIG"))
 	if err != nil {
@@ -61,7 +62,8 @@ func fakeStarter() error {
 	select {}
 }
 
-// runRole starts the test binary in a role and returns the command and its first line of output.
+// runRole starts the test binary as the named helper process, and returns the command and its first
+// line of output.
 func (b *fixture) runRole(role string, env ...string) (*exec.Cmd, string) {
 	b.Helper()
 	cmd := exec.Command(b.exe)

@@ -14,15 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// background runs all work that may block: signal handling, logging and QMP. Its goroutines never
-// touch the loop's state. They publish results in atomic fields and wake the loop through an
-// eventfd.
+// background runs all of the guard's work that may block: signal handling, logging and QMP. Its
+// goroutines never touch the event loop's state. They publish results in atomic fields and wake the
+// loop through an eventfd.
 type background struct {
 	eventFD           int
 	log               *slog.Logger
 	logQueue          chan logEntry
 	resumeRequests    chan struct{}
-	jobs              chan func() // buffers the single userfaultfd injection
+	jobs              chan func() // has room for the only job, which creates a userfaultfd inside QEMU
 	unprotectRequests chan unprotectRequest
 	stop              context.CancelFunc
 	workers           sync.WaitGroup
@@ -75,8 +75,8 @@ func (b *background) close() {
 	}
 }
 
-// watchSignals turns a termination signal or the cancellation of outer into a terminate event for
-// the loop.
+// watchSignals tells the event loop to terminate QEMU when the guard receives a termination signal
+// or outer is canceled. It returns when inner is canceled.
 func (b *background) watchSignals(outer, inner context.Context) {
 	ch := make(chan os.Signal, 4)
 	// SIGHUP is caught and discarded rather than ignored, because QEMU would inherit SIG_IGN.
@@ -126,8 +126,8 @@ func (b *background) logAsync(level slog.Level, message string, value int64) {
 	}
 }
 
-// requestResume never blocks, because the loop requests another resume only after the previous one
-// has completed.
+// requestResume asks a background goroutine to send the QMP command `cont`. It never blocks,
+// because the event loop requests another resume only after the previous one has completed.
 func (b *background) requestResume() { b.resumeRequests <- struct{}{} }
 
 func (b *background) runResumer(ctx context.Context, socket string) {
@@ -145,8 +145,8 @@ func (b *background) runResumer(ctx context.Context, socket string) {
 	}
 }
 
-// takeEvents returns and clears the pending events. Only the loop calls it. resumed means that the
-// requested `cont` has completed and none is in flight.
+// takeEvents returns and clears the pending events. Only the event loop calls it. resumed means
+// that the requested QMP `cont` has completed and no other is in flight.
 func (b *background) takeEvents() (terminate, resumed bool) {
 	var count [8]byte
 	_, _ = unix.Read(b.eventFD, count[:])

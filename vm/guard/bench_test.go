@@ -13,7 +13,7 @@ func BenchmarkFreeze(b *testing.B) {
 	guest.waitForTicks()
 	var late, sent []float64
 	for b.Loop() {
-		// A deadline can only move earlier from Forever.
+		// A deadline can move earlier only from Forever, so set Forever first.
 		guest.renew(Forever)
 		deadline := deadlineIn(50 * time.Millisecond)
 		guest.renew(deadline)

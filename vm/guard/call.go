@@ -37,7 +37,7 @@ func (c *Client) exchange(ctx context.Context, v verb, args []uint64) ([]string,
 	}()
 	if err := c.send(ctx, appendRequest(nil, r)); err != nil {
 		if d, ok := ctx.Deadline(); ok && errors.Is(err, os.ErrDeadlineExceeded) && !time.Now().Before(d) {
-			<-ctx.Done() // the ctx timer lags the socket deadline; the connection is still usable
+			<-ctx.Done() // the socket deadline fired just before ctx's timer; the connection is still usable
 			return nil, ctx.Err()
 		}
 		return nil, errors.Join(c.disconnectError(), err)
@@ -103,16 +103,17 @@ func (c *Client) Renew(ctx context.Context, epoch uint64, deadline int64) error 
 	return err
 }
 
-// Claim promotes a standby QEMU (Launch.Standby) to the running guest under the given epoch and
-// deadline. The epoch must not be lower than the launch epoch. A standby can be claimed only once.
-// Claim fails with errNotStandby, errStaleEpoch, errPastDeadline or ErrGone.
+// Claim puts a standby QEMU, which was started with -incoming and no lease, under a lease with the
+// given epoch and deadline. From then on that QEMU is the running guest. The epoch must not be
+// lower than the one that the guard was started with, and Claim succeeds only once. It fails with
+// errNotStandby, errStaleEpoch, errPastDeadline or ErrGone.
 func (c *Client) Claim(ctx context.Context, epoch uint64, deadline int64) error {
 	_, err := c.call(ctx, verbClaim, epoch, uint64(max(deadline, 0)))
 	return err
 }
 
-// SetIsolation changes what happens when the lease expires. It fails with errMalformed if the guard
-// predates this request.
+// SetIsolation sets whether the guard freezes or kills the guest when the lease expires. It fails
+// with errMalformed if the guard is from a release that lacks this request.
 func (c *Client) SetIsolation(ctx context.Context, i Isolation) error {
 	n, ok := i.wireNumber()
 	if !ok {
@@ -151,7 +152,7 @@ func (c *Client) callAndWaitExit(ctx context.Context, v verb, args ...uint64) er
 	case <-ctx.Done():
 		return fmt.Errorf("%s guest %s: QEMU (pid %d) has not exited yet: %w", verbs[v].name, c.launch.Guest.Name, c.pid, ctx.Err())
 	}
-	// The connection closed. If the guard exited, QEMU exits too, but the guard may only have
+	// The connection closed. Either the guard exited, which also kills QEMU, or the guard only
 	// dropped this client.
 	select {
 	case <-c.done:

@@ -90,10 +90,10 @@ func (c *child) signal(sig unix.Signal) error {
 	return unix.PidfdSendSignal(c.pidfd, sig, nil, 0)
 }
 
-// freeze sends SIGSTOP to the process and then to each of its threads. With the process-wide signal
-// alone, the other threads keep running until the chosen thread is scheduled, which took up to 159
-// ms on a loaded machine. With per-thread signals, the first thread that runs stops the whole
-// process.
+// freeze sends SIGSTOP to the process and then to each of its threads. The kernel delivers a
+// process-wide signal to one thread, and the others keep running until that thread is scheduled.
+// That took up to 159 ms on a loaded machine. With per-thread signals, the first thread that runs
+// stops the whole process.
 //
 // Cached thread IDs are signalled first, because reading /proc can block on another process that
 // reads the same directory.
@@ -117,8 +117,8 @@ func (c *child) prefault() {
 	clear(c.tids[:])
 }
 
-// scanThreads refreshes the cached thread IDs. Threads that do not fit are skipped: one thread that
-// handles SIGSTOP stops them all.
+// scanThreads refreshes the cached thread IDs. It skips threads that do not fit into the cache,
+// which is safe because one thread that handles SIGSTOP stops them all.
 func (c *child) scanThreads() {
 	if _, err := unix.Seek(c.taskDirFD, 0, unix.SEEK_SET); err != nil {
 		return

@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	writeTimeout      = 5 * time.Second // for a guard that does not read its socket
-	exitReportTimeout = 7 * time.Second // from QEMU's exit to the guard's exit event
+	writeTimeout      = 5 * time.Second // limits a write to a guard that does not read its socket
+	exitReportTimeout = 7 * time.Second // the longest wait for the guard's exit event after QEMU has exited
 )
 
 // Client is the agent's connection to a guard. It is safe for concurrent use. Client also holds a
@@ -39,7 +39,7 @@ type Client struct {
 
 	hangup chan struct{} // closed when the connection closes
 	dead   chan struct{} // closed when QEMU has exited
-	done   chan struct{} // closed after dead, once the guard has reported the exit or timed out
+	done   chan struct{} // closed after the channel dead, once the guard has reported the exit or the wait for that has timed out
 }
 
 // dial connects to the guard's socket. The caller verifies the other end with identify.
@@ -182,7 +182,7 @@ func (c *Client) Dead() <-chan struct{} { return c.dead }
 
 // Exit returns QEMU's exit record. It returns false if QEMU is still running or the guard was
 // killed too.
-func (c *Client) Exit() (ExitRecord, bool) {
+func (c *Client) Exit() (record ExitRecord, known bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.record == nil {

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// resumePollInterval is how often EndPause checks whether the guard's `cont` has completed.
+// resumePollInterval is how often EndPause checks whether the guard has finished resuming the guest
+// after an aborted pause.
 const resumePollInterval = 20 * time.Millisecond
 
 // BeginPause announces that the guest is about to be stopped for a checkpoint. If EndPause does not

@@ -21,11 +21,14 @@ var (
 	errPauseUsed = errors.New("pause id was used before")
 	// errPauseUnknown means that the pause is neither open nor among the recently aborted pauses.
 	errPauseUnknown = errors.New("unknown pause")
-	// errNotStandby rejects a claim for a guest that is not, or no longer, a standby.
+	// errNotStandby means that Claim was called for a QEMU that is not a standby, or was already
+	// claimed.
 	errNotStandby = errors.New("not a standby")
-	// errUnclaimed rejects a renewal or pause for a standby that has not been claimed.
+	// errUnclaimed means that a renewal or pause was requested for a standby QEMU before Claim made
+	// it the running guest.
 	errUnclaimed = errors.New("the standby has not been claimed")
-	// errNoUserfault means that userfaultfd injection failed or was never requested.
+	// errNoUserfault means that the guard failed to create a userfaultfd inside QEMU, or was never
+	// asked to.
 	errNoUserfault = errors.New("the guard could not create a userfaultfd in QEMU")
 	// errMalformed means that the guard or the client could not parse a message.
 	errMalformed = errors.New("malformed guard message")

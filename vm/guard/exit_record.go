@@ -18,13 +18,13 @@ const (
 	ReasonExited     Reason = "exited"     // exited on its own or by a signal from outside the guard
 	ReasonRevoked    Reason = "revoked"    // killed because its epoch was revoked
 	ReasonKilled     Reason = "killed"     // killed on request
-	ReasonIsolated   Reason = "isolated"   // killed because its lease expired under the Stop policy
+	ReasonIsolated   Reason = "isolated"   // killed because its lease expired and its isolation policy is Stop
 	ReasonTerminated Reason = "terminated" // terminated by Terminate or by a signal to the guard
 	ReasonExpired    Reason = "expired"    // not started because the deadline had passed
 	ReasonFailed     Reason = "failed"     // not started; see ExitRecord.Message
 )
 
-// ExitRecord describes how QEMU exited. The guard writes it to Launch.ExitPath.
+// ExitRecord describes how QEMU exited. The guard writes it to the file LaunchConfig.ExitPath.
 type ExitRecord struct {
 	LaunchID string    `json:"launch_id"`
 	Guest    Guest     `json:"guest"`

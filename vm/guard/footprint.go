@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// releaseStartupMemory frees memory that only startup needed, before mlockall pins it: garbage, and
-// the executable's pages that initialized the packages of other commands. The freeze path is
-// faulted back in immediately, and everything else on demand.
+// releaseStartupMemory frees the memory that only startup needed, before mlockall pins it. That is
+// Go garbage and the executable's pages, most of which belong to other vmctl commands. The code
+// that freezes the guest is faulted back in immediately, and everything else on demand.
 func releaseStartupMemory() error {
 	debug.FreeOSMemory()
 	exe, err := os.Readlink("/proc/self/exe")
@@ -43,8 +43,9 @@ func releaseStartupMemory() error {
 	return errors.Join(errs...)
 }
 
-// prefaultFreezeCode faults in the code that runs at a deadline. It relies on the linker's layout:
-// the runtime comes first, the packages that depend on it follow, and each package is contiguous.
+// prefaultFreezeCode faults in the code that freezes the guest when its lease expires. It relies on
+// the linker's layout: the runtime comes first, the packages that depend on it follow, and each
+// package is contiguous.
 func prefaultFreezeCode(text, end uintptr) error {
 	entry := func(f any) uintptr { return reflect.ValueOf(f).Pointer() }
 	const page = 4096

@@ -43,8 +43,8 @@ func (g *eventLoop) receive(p *clientConn, events uint32) {
 	}
 }
 
-// drop closes a connection, aborts its open pause and write-unprotects the memory that it
-// supervised.
+// drop closes a client's connection. It aborts the client's open checkpoint pause, and lifts the
+// write protection of any guest RAM whose write faults the client was handling.
 func (g *eventLoop) drop(p *clientConn) {
 	serial := p.serial
 	p.close()
@@ -117,7 +117,7 @@ func (g *eventLoop) handleRequest(out []byte, p *clientConn, r *request) ([]byte
 			return out, errMalformed
 		}
 		if g.lease.standby {
-			return out, errUnclaimed // an aborted pause would resume the standby
+			return out, errUnclaimed // refused, because the guard would resume the standby QEMU if the pause timed out
 		}
 		return out, g.pause.begin(now, r.args[0], int64(r.args[1]), p.serial)
 	}

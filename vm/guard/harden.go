@@ -14,7 +14,7 @@ import (
 
 const (
 	mclOnFault      = 4  // MCL_ONFAULT: lock pages on first access, not the whole binary
-	guardPriority   = 40 // below the kernel's interrupt threads (50)
+	guardPriority   = 40 // SCHED_FIFO priority, below that of the kernel's interrupt threads (50)
 	guardOOMScore   = -999
 	heapLimit       = 48 << 20
 	guardProcessors = 4
@@ -30,7 +30,7 @@ func tuneRuntime() {
 	runtime.GOMAXPROCS(guardProcessors)
 }
 
-// hardening records which protections the host granted.
+// hardening records whether the host let the guard lock its memory and use real-time priority.
 type hardening struct{ locked, realTime bool }
 
 // harden protects the guard against swapping, CPU load and the OOM killer. It must run on the
@@ -65,13 +65,14 @@ func Harden() error {
 	return err
 }
 
-// setRealTimePriority puts all threads of the guard under SCHED_FIFO with the same priority.
+// setRealTimePriority puts all threads of the guard under SCHED_FIFO with the same priority. New
+// threads inherit the priority, and the guard starts no more processes that could inherit it.
 //
-// Raising only the loop's thread would livelock. If that thread returns from a system call while
-// the runtime's sysmon thread is working on it, it spins on sched_yield, which never yields to a
-// normal-class thread on the same CPU. Both would stall until the kernel throttles real-time
-// threads. With equal priorities sched_yield works as the runtime expects. New threads inherit the
-// priority, and the guard starts no more processes.
+// Raising only the event loop's thread would livelock. On returning from a system call, that thread
+// may have to wait for the Go runtime's sysmon thread, and spins on sched_yield to do so. But
+// sched_yield never yields to a normal-class thread on the same CPU, so both threads would stall
+// until the kernel throttles real-time threads. With equal priorities, sched_yield works as the
+// runtime expects.
 func setRealTimePriority() error {
 	attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Priority: guardPriority}
 	return setSchedAttr(&attr)

@@ -15,8 +15,9 @@ import (
 	"time"
 )
 
-// TestMain lets the test binary act as the helper processes. Helpers watch a lifeline, a FIFO that
-// this process holds open. If the tests are killed, the guards exit and take their QEMUs with them.
+// TestMain lets the test binary act as the helper processes. The helpers watch a FIFO, the
+// lifeline, that this process holds open. If the tests are killed, the FIFO closes, and the guards
+// exit and take their QEMUs with them.
 func TestMain(m *testing.M) {
 	var err error
 	switch role := os.Getenv("GUARD_TEST_ROLE"); {

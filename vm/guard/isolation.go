@@ -1,10 +1,10 @@
 package guard
 
-// Isolation is the policy for a guest whose lease expires. Under either policy the guest stops
-// executing.
+// Isolation selects whether the guard freezes or kills a guest whose lease expires. Either way, the
+// guest stops executing.
 type Isolation string
 
-// Values of Isolation.
+// Policies for a guest whose lease expires.
 const (
 	Freeze Isolation = "freeze" // a later renewal thaws the guest
 	Stop   Isolation = "stop"   // QEMU is killed with ReasonIsolated

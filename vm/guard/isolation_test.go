@@ -12,7 +12,7 @@ func TestIsolation(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		launch  Isolation
-		set     Isolation // set at run time, unless empty
+		set     Isolation // the policy to set while the guest runs; empty sets none
 		stopped bool
 	}{
 		{"default", "", "", false},

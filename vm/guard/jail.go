@@ -20,9 +20,9 @@ var ErrJailUnsupported = errors.New("cannot set up a jail on this host")
 // Jail describes the sandbox of a process: its user, and the files, devices and privileges it gets.
 type Jail struct {
 	User    int      `json:"user"`    // UID and GID
-	Own     []string `json:"own"`     // files and directories (one level) that are chowned to User
-	Lent    []string `json:"lent"`    // files made writable by ACL; their owner is unchanged
-	Shown   []string `json:"shown"`   // paths that are mounted without granting extra permissions
+	Own     []string `json:"own"`     // files and directories that are chowned to User, with each directory's direct entries
+	Lent    []string `json:"lent"`    // files that User may write through an ACL; their owner is unchanged
+	Shown   []string `json:"shown"`   // paths that are visible in the jail, with their existing permissions
 	Sockets string   `json:"sockets"` // socket directory, shared with root
 	Devices []string `json:"devices"`
 
@@ -76,7 +76,7 @@ func JailUIDOfProcess(pid int) int {
 
 // Run builds the jail, adds its credentials and capabilities to attr, and calls start, which must
 // spawn the process with attr. The caller must stay locked to its OS thread permanently, because
-// the thread keeps the seccomp filter. If Run fails with ErrJailUnsupported, start was not called.
+// the thread keeps the seccomp filter. If the error is ErrJailUnsupported, start was not called.
 func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
 	if err := j.grantAccess(); err != nil {
 		return jailSetupError(err)
@@ -99,7 +99,7 @@ func (j *Jail) Run(attr *syscall.SysProcAttr, start func() error) (err error) {
 	if j.LowPorts {
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_NET_BIND_SERVICE)
 	}
-	if j.Faults { // without /proc and the tracing syscalls, the capability allows nothing else
+	if j.Faults { // userfaultfd needs CAP_SYS_PTRACE; the jail has no /proc or tracing syscalls, so it allows nothing else
 		attr.AmbientCaps = append(attr.AmbientCaps, unix.CAP_SYS_PTRACE)
 	}
 	return start()

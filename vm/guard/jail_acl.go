@@ -16,7 +16,7 @@ const permRead, permWrite = 4, 2
 func chownToUser(path string, user int) error {
 	var stat unix.Stat_t
 	if unix.Stat(path, &stat) == nil && int(stat.Uid) == user && int(stat.Gid) == user {
-		return nil // chown would update the ctime, which seals a disk image
+		return nil // skip chown: it would update the ctime, and a disk image with a new ctime counts as modified
 	}
 	if err := cmp.Or(os.Chown(path, user, user), unix.Stat(path, &stat)); err != nil {
 		return err
@@ -65,7 +65,7 @@ func grantACL(path string, user int, perm uint16) error {
 	list = slices.DeleteFunc(list, func(e aclEntry) bool { return e.Tag == tagMask || e.Tag == tagUser && e.ID == uint32(user) })
 	for i, e := range list {
 		if e.Tag != tagOwner && e.Tag != tagOther {
-			list[i].May &= mask // so that widening the mask grants them nothing new
+			list[i].May &= mask // apply the old ACL mask to the entry, so that a wider mask grants it nothing new
 		}
 	}
 	list = append(list, aclEntry{tagUser, perm, uint32(user)}, aclEntry{tagMask, mask | perm, aclUndefinedID})

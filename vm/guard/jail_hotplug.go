@@ -143,8 +143,9 @@ func (m *JailMounter) runInJail(f func() error) error {
 	return <-done
 }
 
-// jailWorker returns the queue of the only thread that enters jails. That thread must never exit,
-// because the parent-death signal would kill any process it spawned earlier.
+// jailWorker returns the work queue of the only thread that enters jails. That thread must never
+// exit: the Go runtime may have used it to spawn a process, which the parent-death signal would
+// then kill.
 var jailWorker = sync.OnceValue(func() chan<- func() {
 	work := make(chan func())
 	go runJailWorker(work)
@@ -158,8 +159,8 @@ func runJailWorker(work <-chan func()) {
 			do()
 		}
 	}
-	// This is the main thread, whose mount namespace /proc/self shows, so it must not enter jails.
-	// Keep it locked until the worker has locked another thread.
+	// This goroutine is on the main thread, which must not enter jails because /proc/self shows its
+	// mount namespace. Keep the main thread locked until a new worker has locked another thread.
 	defer runtime.UnlockOSThread()
 	other := make(chan struct{})
 	go func() { runtime.LockOSThread(); close(other); runJailWorker(work) }()
@@ -180,7 +181,8 @@ func runInMountNamespace(mounts, root *os.File, f func() error) (err error) {
 }
 
 // ExposeFile returns a path without spaces from which process pid can read a small file. The path
-// is valid while file stays open. A jailed process gets a copy of content instead.
+// is valid while file stays open. A jailed process cannot reach file, so content is copied into its
+// jail instead.
 func ExposeFile(pid int, file *os.File, content []byte) (name string, err error) {
 	if JailUIDOfProcess(pid) == 0 {
 		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), file.Fd()), nil

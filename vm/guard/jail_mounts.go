@@ -53,7 +53,7 @@ func (j *Jail) buildRoot() error {
 		return fmt.Errorf("stop mount propagation to the host: %w", err)
 	}
 	defer unix.Umask(unix.Umask(0o022))
-	const root = "/proc" // exists on every host, and the jail needs nothing below it
+	const root = "/proc" // used as the mount point of the new root: it exists on every host, and the jail needs nothing below it
 	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
 		return fmt.Errorf("mount the jail's root: %w", err)
 	}

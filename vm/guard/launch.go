@@ -44,12 +44,12 @@ type Launch struct {
 
 	Epoch      uint64 `json:"epoch"`
 	DeadlineNS int64  `json:"deadline_ns"` // CLOCK_BOOTTIME, or Forever for no lease
-	// Standby is set for a QEMU that waits with -incoming and does not run the guest yet. Epoch is
-	// then the lowest epoch that Claim accepts.
+	// Standby is set for a QEMU that waits with -incoming and does not run the guest yet.
+	// Client.Claim later gives it a lease, whose epoch must not be lower than Epoch.
 	Standby bool `json:"standby,omitempty"`
 
-	// Isolation is the policy for lease expiry and defaults to Freeze. A standby has no lease until
-	// it is claimed.
+	// Isolation selects whether the guest is frozen (the default) or killed when its lease expires.
+	// A standby QEMU has no lease until Client.Claim is called.
 	Isolation Isolation `json:"isolation,omitempty"`
 
 	Sentinel *Sentinel `json:"sentinel,omitempty"`

@@ -4,7 +4,7 @@ package guard
 type lease struct {
 	epoch    uint64
 	deadline int64
-	standby  bool // not claimed yet; a claim may raise the epoch
+	standby  bool // QEMU does not run the guest yet; claim ends this state and may raise the epoch
 }
 
 // isExpired reports whether the guest must be stopped at time now.
@@ -32,8 +32,8 @@ func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
 	return nil
 }
 
-// claim promotes a standby. The final epoch may not have been known at launch, but it cannot be
-// lower than the launch epoch.
+// claim gives a standby QEMU its first lease, which makes it the running guest. The epoch may be
+// higher than the one that the guard was started with, but not lower.
 func (l *lease) claim(now int64, epoch uint64, deadline int64) error {
 	switch {
 	case !l.standby:

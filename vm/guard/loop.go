@@ -13,8 +13,8 @@ import (
 // stopped. A stray SIGCONT would thaw the guest.
 const refreezeInterval = 10 * time.Millisecond
 
-// scanMargin is the period before the deadline in which renewals skip the thread scan, because the
-// scan can block.
+// scanMargin is the period before the lease deadline in which a renewal does not refresh the list
+// of QEMU's threads, because reading /proc could block and delay the freeze.
 const scanMargin = 500 * time.Millisecond
 
 // eventLoop owns all state of a running guard. Its methods run on one thread and block only in
@@ -33,13 +33,13 @@ type eventLoop struct {
 
 	epoll      int
 	leaseTimer timerFD // fires at the lease deadline
-	auxTimer   timerFD // fires at the pause, kill or agent-stall deadline
+	auxTimer   timerFD // fires when a pause times out, SIGKILL is due, or the agent counts as stalled
 	events     [maxClients + 8]unix.EpollEvent
 	in         [maxMessage + 1]byte
 	out        [maxMessage]byte
 
 	frozen     bool
-	refreezeAt int64 // when to check the freeze again
+	refreezeAt int64 // when to check again that an expired guest is still stopped
 	freezes    uint64
 	freezeNS   int64
 
@@ -167,8 +167,8 @@ func (g *eventLoop) enforceLease(now int64) {
 	}
 }
 
-// warmFreezePath does a dry run of the freeze path, so that its code, data and stack are resident
-// and locked before the host can run short of memory.
+// warmFreezePath does a dry run of the code that freezes the guest. That code, its data and its
+// stack are then resident and locked before the host can run short of memory.
 func (g *eventLoop) warmFreezePath() {
 	growStack()
 	g.leaseTimer.clear()
@@ -209,7 +209,8 @@ func (g *eventLoop) armLeaseTimer() error {
 	return g.leaseTimer.set(g.lease.deadline, int64(refreezeInterval))
 }
 
-// handleTimeouts handles the agent-stall, pause and kill deadlines, and re-arms auxTimer.
+// handleTimeouts acts on the timeouts that have passed, and re-arms auxTimer. They concern a
+// stalled agent, an unfinished checkpoint pause, and a QEMU that ignores SIGTERM.
 func (g *eventLoop) handleTimeouts(now int64) {
 	if now >= g.userfault.stallAt {
 		g.unprotectMemory()
@@ -250,8 +251,8 @@ func (g *eventLoop) terminate(timeout int64) {
 	_ = g.child.signal(unix.SIGTERM)
 }
 
-// resume logs why and asks the background worker to resume the guest. The caller has already marked
-// the pause as aborted.
+// resume logs the reason and asks a background goroutine to resume the guest. The caller has
+// already marked the checkpoint pause as aborted.
 func (g *eventLoop) resume(why string) {
 	g.background.logAsync(slog.LevelWarn, why, int64(g.pause.id))
 	if g.pause.wantResume() {

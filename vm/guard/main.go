@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exitRecordTimeout limits the I/O for the exit record. Clients are notified after it regardless,
-// so that a hung state disk cannot hide QEMU's exit.
+// exitRecordTimeout limits how long the guard tries to write the exit record. The guard then
+// notifies its clients even if the write has not finished, so that a hung disk cannot hide QEMU's
+// exit.
 const exitRecordTimeout = 5 * time.Second
 
 // Main runs a guard: it starts QEMU as configured in configPath and returns when QEMU has exited.

@@ -13,11 +13,11 @@ type pauseTracker struct {
 	open    bool
 	aborted bool // the guard aborted the open pause
 	id      uint64
-	owner   uint64 // serial of the connection that began the pause
+	owner   uint64 // serial number of the client connection that began the pause
 	timeout int64
 	due     int64 // when to abort or recheck the pause; Forever if none is open
 
-	resuming    bool       // a `cont` from the guard may be in flight
+	resuming    bool       // the guard has sent the QMP command `cont` and it may not have completed
 	resumeAgain bool       // another `cont` must follow the one in flight
 	abortedIDs  [64]uint64 // ring buffer of aborted IDs, indexed by numAborted
 	numAborted  uint64
@@ -26,8 +26,8 @@ type pauseTracker struct {
 
 func newPauseTracker() pauseTracker { return pauseTracker{due: Forever} }
 
-// begin opens a pause. It fails while a `cont` is in flight, because that command could resume the
-// guest in the middle of the pause.
+// begin opens a checkpoint pause. It fails while the guard's QMP `cont` for an earlier pause is in
+// flight, because that command could resume the guest in the middle of the new pause.
 func (p *pauseTracker) begin(now int64, id uint64, timeout int64, owner uint64) error {
 	switch {
 	case timeout <= 0 || timeout > int64(maxPause) || id == 0:
@@ -57,8 +57,8 @@ func (p *pauseTracker) end(id uint64) (aborted bool, err error) {
 }
 
 // expire aborts the open pause if it has timed out, and reports whether the guest must be resumed
-// now. An aborted pause that stays open expires repeatedly, because a late `stop` from its owner
-// may arrive after the guard's `cont`.
+// now. An aborted pause expires again and again until the client ends it, because the client's QMP
+// `stop` may reach QEMU after the guard's `cont`.
 func (p *pauseTracker) expire(now int64) bool {
 	if !p.open || now < p.due {
 		return false
@@ -87,8 +87,9 @@ func (p *pauseTracker) markAborted() {
 	p.numAborted++
 }
 
-// wantResume reports whether the caller should send a `cont` now. If one is in flight, wantResume
-// queues another, because the guest may have been stopped after the first checked its run state.
+// wantResume reports whether the caller should send the QMP command `cont` now. If a `cont` is
+// already in flight, wantResume queues a second one. The guest may have been stopped after the
+// first attempt checked its run state.
 func (p *pauseTracker) wantResume() bool {
 	if p.resuming {
 		p.resumeAgain = true

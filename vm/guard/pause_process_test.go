@@ -49,7 +49,8 @@ func TestPauseAbortedByGuard(t *testing.T) {
 		if s := b.status(); !s.PauseEnded {
 			t.Errorf("the guest runs, but its pause does not count as ended: %+v", s)
 		}
-		// A late stop must not leave the guest paused.
+		// A QMP `stop` that arrives after the guard has aborted the pause must not leave the guest
+		// paused.
 		stopGuest(t, b.launch.QMPSocket)
 		b.waitForTicks()
 		if aborted, err := b.client.EndPause(ctx, 1); !aborted || err != nil {

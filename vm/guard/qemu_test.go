@@ -83,8 +83,8 @@ func TestRealQEMU(t *testing.T) {
 	}
 }
 
-// A standby has the same run state as a guest in a checkpoint pause, but no request makes the guard
-// resume it before Claim.
+// A standby QEMU, which waits to take the guest over, has the same run state as a guest in a
+// checkpoint pause. Even so, no request may make the guard resume it before Claim.
 func TestGuardLeavesStandbyPaused(t *testing.T) {
 	t.Parallel()
 	b := newFixture(t)

@@ -12,7 +12,7 @@ import (
 const (
 	qmpTimeout       = 2 * time.Second        // for QMP exchanges that are safe to abandon
 	qmpRetryInterval = 500 * time.Millisecond // after a failed attempt
-	qmpRecheckDelay  = 250 * time.Millisecond // a dead agent's `stop` may still be unread in QEMU's socket
+	qmpRecheckDelay  = 250 * time.Millisecond // delay before a second check, in case QEMU has yet to read a dead agent's `stop`
 )
 
 var errTransientRunState = errors.New("QEMU is in a transient run state")
@@ -69,8 +69,8 @@ func resumeOnce(ctx context.Context, socket string) error {
 	}
 	switch state.Status {
 	case "paused", "postmigrate":
-		// There is no timeout: once sent, `cont` may execute at any later time, and no new pause
-		// may begin until it has.
+		// Wait without a timeout. Once sent, `cont` may execute at any later time, and no new pause
+		// may begin until it has executed.
 		return m.execute("cont", 0, nil)
 	case "finish-migrate", "save-vm", "restore-vm":
 		return fmt.Errorf("%w: %s", errTransientRunState, state.Status)

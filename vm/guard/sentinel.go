@@ -14,15 +14,16 @@ import (
 )
 
 // Sentinel configures the guard to delete File when the agent disconnects from Socket. File is the
-// activity log. QEMU stops waiting for that log when no agent serves it, so the log must be deleted
-// before it can become stale.
+// activity log, in which the agent records the recently written disk extents, as in DRBD. Without
+// an agent, QEMU's writes proceed unrecorded, so the log must be deleted before a resync can rely
+// on it.
 type Sentinel struct {
 	Socket string `json:"socket"`
 	File   string `json:"file"`
 }
 
-// SentinelDelay is the time between the agent's disconnect and the deletion of the file. If QEMU
-// exits within that time, the file is kept.
+// SentinelDelay is the time between the agent's disconnect and the deletion of the activity log. If
+// QEMU exits within that time, the log is kept.
 const SentinelDelay = time.Second
 
 type sentinelServer struct {
@@ -45,8 +46,8 @@ func (s *Sentinel) listen() (*sentinelServer, error) {
 	return &sentinelServer{s.File, listener}, nil
 }
 
-// run serves one agent at a time. It greets the next agent only after it has removed the previous
-// agent's file.
+// run accepts one agent at a time, and deletes the activity log after that agent has disconnected.
+// Only then does it send the next agent the byte that ConnectSentinel waits for.
 func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 	defer s.listener.Close()
 	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
@@ -86,11 +87,13 @@ func removeDurably(path string) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// ErrNoSentinel means that the guard was started by a version without sentinels.
+// ErrNoSentinel means that the guard is from a release that does not delete the activity log when
+// the agent disconnects.
 var ErrNoSentinel = errors.New("the guest was started by an earlier version of vmctl")
 
-// ConnectSentinel connects to a guard's sentinel socket. The caller may create the sentinel's file
-// only while the connection is open.
+// ConnectSentinel connects to the socket on which a guard watches for the agent's exit. The caller
+// may create the activity log only while the connection is open. The guard deletes the log after
+// the connection closes.
 func ConnectSentinel(ctx context.Context, socket string) (io.Closer, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if errors.Is(err, fs.ErrNotExist) {

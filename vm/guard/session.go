@@ -23,7 +23,7 @@ func isGuardGone(err error) bool {
 type SessionLauncher struct{ children sync.WaitGroup }
 
 // Launch implements Launcher. The guard's output goes to the guest's log.
-func (s *SessionLauncher) Launch(_ context.Context, exe, config string, l Launch) (<-chan struct{}, error) {
+func (s *SessionLauncher) Launch(_ context.Context, exe, config string, l Launch) (gone <-chan struct{}, err error) {
 	return s.Run(l.LogPath, exe, "guard", config)
 }
 

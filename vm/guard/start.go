@@ -18,7 +18,7 @@ const (
 	abortStartTimeout = 2 * time.Second
 )
 
-// Launcher starts `exe guard config` as a process that outlives the caller.
+// Launcher starts the command `vmctl guard CONFIGFILE` as a process that outlives the caller.
 type Launcher interface {
 	// Launch returns once the process has started. gone is closed when the process exits, and is
 	// nil if the launcher does not track that.
@@ -114,9 +114,9 @@ func waitForGuard(ctx context.Context, l Launch, gone <-chan struct{}, logOffset
 	}
 }
 
-// abortStart kills whatever a canceled Start has launched. The caller assumes that the guest is not
-// running, but its lease may be Forever. abortStart also removes the configuration file, so a guard
-// that has not read it yet cannot start.
+// abortStart kills whatever a canceled Start has launched. Otherwise a guest whose deadline is
+// Forever would keep running, although Start's caller believes that it is not. abortStart also
+// removes the configuration file, so a guard that has not read it yet cannot start.
 func abortStart(ctx context.Context, l Launch) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortStartTimeout)
 	defer cancel()
@@ -200,9 +200,9 @@ func describeLogTail(path string, from int64) string {
 }
 
 // Attach connects to a running guard, for example after an agent restart, and verifies the identity
-// of its QEMU process. It fails with a *GoneError (ErrGone), including the exit record if there is
-// one, when the guest has exited. It fails with ErrNoGuard if the configuration file does not
-// exist.
+// of its QEMU process. If the guest has exited, Attach fails with a *GoneError (ErrGone), which
+// holds the exit record if there is one. If the configuration file does not exist, Attach fails
+// with ErrNoGuard.
 func Attach(ctx context.Context, configPath string) (*Client, error) {
 	l, err := readLaunch(configPath)
 	if errors.Is(err, os.ErrNotExist) {

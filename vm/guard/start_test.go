@@ -131,7 +131,7 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 	if err := b.client.BeginPause(ctx, 1, time.Millisecond); !errors.Is(err, errUnclaimed) {
 		t.Errorf("pause before the claim: %v", err)
 	}
-	for { // retry like expireIn
+	for { // retry if this process is delayed past the deadline
 		deadline := deadlineIn(200 * time.Millisecond)
 		if err := b.client.Claim(ctx, 9, deadline); err == nil {
 			break

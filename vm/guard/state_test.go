@@ -111,8 +111,9 @@ func TestPauses(t *testing.T) {
 	must("remembered", aborted && err == nil)
 }
 
-// A pause that times out and is then dropped is recorded as aborted once. The guest is still
-// checked again, because the owner may have stopped it late.
+// If a pause times out and its client then disconnects, the pause is recorded as aborted only once.
+// The guard still resumes the guest again, because the client may have stopped it after the
+// timeout.
 func TestDropAfterPauseTimeout(t *testing.T) {
 	p := newPauseTracker()
 	if p.begin(0, 1, 10, 1) != nil || !p.expire(10) || !p.drop(1) || p.numAborted != 1 {

@@ -12,11 +12,11 @@ type Status struct {
 	PID       int    // QEMU's process ID
 	StartTime uint64 // QEMU's start time in clock ticks since boot (/proc/PID/stat field 22)
 	UUID      string // the guest's UUID
-	LaunchID  string // Launch.ID of this guard
+	LaunchID  string // LaunchConfig.ID of this guard
 
 	Epoch    uint64
 	Deadline int64
-	Standby  bool // the guard is waiting for Claim
+	Standby  bool // QEMU is a standby that has no lease and does not run the guest yet
 
 	Frozen   bool   // the lease has expired and every thread was sent SIGSTOP
 	Stopped  bool   // frozen, and the kernel confirms that all threads have stopped
@@ -27,7 +27,7 @@ type Status struct {
 	Pause      uint64 // ID of the open checkpoint pause, or 0
 	PauseEnded bool   // the guard aborted the open pause
 	LastPause  uint64 // highest pause ID so far; the next must be higher
-	Resuming   bool   // a `cont` from the guard may be in flight
+	Resuming   bool   // the guard is resuming the guest after an aborted pause
 
 	MemoryLocked bool // mlockall succeeded, so swapping cannot delay the guard
 	RealTime     bool // SCHED_FIFO was granted, so CPU load cannot delay the guard

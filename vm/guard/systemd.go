@@ -60,7 +60,7 @@ func unitName(uuid string) string {
 
 // Launch implements Launcher and returns once QEMU has been spawned. The returned channel is nil,
 // because systemd itself reports a failed start.
-func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch Launch) (<-chan struct{}, error) {
+func (l *UnitLauncher) Launch(ctx context.Context, exe, config string, launch Launch) (gone <-chan struct{}, _ error) {
 	name := unitName(launch.Guest.UUID)
 	m, err := l.dial(ctx)
 	if err != nil {

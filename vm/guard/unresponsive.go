@@ -12,9 +12,9 @@ import (
 	"strings"
 )
 
-// KillUnresponsive kills an unresponsive guard together with its QEMU, which such a guard could not
-// freeze when the lease expires. On success both processes have exited. ErrNoGuard and ErrGone mean
-// the same as for Attach.
+// KillUnresponsive kills an unresponsive guard together with its QEMU, because such a guard could
+// not freeze QEMU when the lease expires. On success both processes have exited. ErrNoGuard and
+// ErrGone mean the same as for Attach.
 func KillUnresponsive(ctx context.Context, configPath string) error {
 	l, err := readLaunch(configPath)
 	if errors.Is(err, os.ErrNotExist) {

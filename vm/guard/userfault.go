@@ -26,18 +26,19 @@ type userfault struct {
 	fd   int // -1 if there is none
 	mode uint64
 
-	requested   bool   // injection is attempted only once per QEMU
-	tag, serial uint64 // identify the request that awaits the injection
+	requested   bool   // the guard tries only once to create a userfaultfd inside QEMU
+	tag, serial uint64 // tag and connection of the request that waits for the userfaultfd to be created
 
-	supervised  uffd.Range // in Sync mode, writes to this range block on the agent
-	agentSerial uint64     // serial of the supervising agent's connection
+	supervised  uffd.Range // guest RAM whose writes wait for the agent's fault handler, in uffd.Sync mode
+	agentSerial uint64     // serial number of the connection of the agent that handles those faults
 	stallAt     int64      // when the agent is considered stalled, or Forever
 }
 
 // injection is the result of uffd.Inject.
 type injection struct{ fd int }
 
-// createUserfault starts the injection in the background, because it blocks on QEMU.
+// createUserfault starts to create a userfaultfd inside QEMU with ptrace. The work runs in the
+// background, because it waits for QEMU.
 func (g *eventLoop) createUserfault(p *clientConn, r *request) error {
 	if r.args[0] >= uint64(len(uffdModes)) || g.userfault.requested {
 		return errMalformed
@@ -73,9 +74,9 @@ func (g *eventLoop) userfaultCreated(fd int) {
 // guest without a lease is never frozen, so nothing else would detect a stalled agent.
 const agentStallTimeout = 3 * uffd.Heartbeat
 
-// unprotectMemory write-unprotects the supervised range, which wakes the threads blocked on the
-// agent's fault handler. A thread blocked inside KVM cannot be frozen, and a guest must not hang
-// because its agent died.
+// unprotectMemory lifts the write protection of guest RAM, which wakes the QEMU threads that wait
+// for the agent's fault handler. A thread that waits inside KVM cannot be frozen, and a guest must
+// not hang because its agent died.
 func (g *eventLoop) unprotectMemory() {
 	u := &g.userfault
 	if u.stallAt = Forever; u.supervised.Length == 0 {
@@ -109,7 +110,7 @@ func (b *background) runUserfaultWorker(ctx context.Context) {
 }
 
 // CreateUserfault asks the guard to create QEMU's userfaultfd, which is possible only once. Call it
-// before the guest first runs, because for uffd.Sync QEMU holds an extra privilege during the call.
+// before the guest first runs: for uffd.Sync, QEMU has /dev/userfaultfd open during the call.
 func (c *Client) CreateUserfault(ctx context.Context, mode uffd.Mode) error {
 	_, err := c.call(ctx, verbUffdCreate, uint64(slices.Index(uffdModes[:], mode)))
 	return err
@@ -155,9 +156,11 @@ func (c *Client) dupGuardFD(guardFD int) (int, error) {
 	return fd, os.NewSyscallError("pidfd_getfd", err)
 }
 
-// Supervise registers the memory range whose write faults this client handles. The guard
-// write-unprotects the range when it freezes the guest, aborts a pause or loses this connection,
-// and when the call is not repeated every uffd.Heartbeat. An empty range cancels the registration.
+// Supervise tells the guard that this client handles the write faults of a memory range. The client
+// must repeat the call every uffd.Heartbeat, and an empty range cancels it. So that the guest
+// cannot hang, the guard lifts the range's write protection in these cases:
+//   - The guard freezes the guest or aborts a checkpoint pause.
+//   - This connection closes, or the call is not repeated.
 func (c *Client) Supervise(ctx context.Context, memory uffd.Range) error {
 	_, err := c.call(ctx, verbUffdSupervise, memory.Start, memory.Length)
 	return err

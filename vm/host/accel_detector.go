@@ -18,14 +18,14 @@ type AccelDetector struct {
 	mu          sync.Mutex
 	result      AccelResult
 	resolveOnce sync.Once
-	resolved    chan struct{} // closed when further waiting for a result is pointless
-	probeNow    chan struct{} // a caller is waiting, so skip the backoff
+	resolved    chan struct{} // closed once the result is conclusive or the longest probe was inconclusive
+	probeNow    chan struct{} // requests the next probe at once, because a caller is waiting for the result
 }
 
-// DetectAccel returns a detector with an initial result, taken from the cache file at path or from
-// a probe of at most three seconds. The cache is valid until the host reboots or its kernel, KVM
-// modules, QEMU or firmware change. An inconclusive result stays pending until Run resolves it.
-// DetectAccel fails only if ctx ends or QEMU cannot be started.
+// DetectAccel returns a detector with an initial result, taken from the file at cachePath or from a
+// probe of at most three seconds. The cache is valid until the host reboots or its kernel, KVM
+// modules, QEMU or firmware change. An inconclusive result stays pending until ProbeUntilConclusive
+// resolves it. DetectAccel fails only if ctx ends or QEMU cannot be started.
 func DetectAccel(ctx context.Context, path, qemu, firmware string, log *slog.Logger) (*AccelDetector, error) {
 	return detectAccel(ctx, path, currentAccelCacheKey(ctx, qemu, firmware), kvmDeviceProblem("/dev/kvm") == "", log, func(ctx context.Context, timeout time.Duration) (AccelResult, error) {
 		return ProbeKVM(ctx, qemu, firmware, timeout)
@@ -77,9 +77,10 @@ func (d *AccelDetector) Current() AccelResult {
 	return d.result
 }
 
-// Wait returns the latest result, after waiting up to timeout for a pending result to be resolved.
-// Run must be running for that. Wait does not block once even the longest probe was inconclusive.
-// After a transient failure, Wait first probes KVM again.
+// Wait returns the latest result. If the result is inconclusive, the call first waits up to timeout
+// for ProbeUntilConclusive, which must be running, to resolve it. The call does not wait once a
+// probe with the longest timeout has been inconclusive. If the last probe failed for a transient
+// reason, the call first probes KVM again.
 func (d *AccelDetector) Wait(ctx context.Context, timeout time.Duration) AccelResult {
 	if d.Current().Passing {
 		if err := d.probeAndCache(ctx, quickProbeTimeout); err != nil && ctx.Err() == nil {
@@ -100,9 +101,9 @@ func (d *AccelDetector) Wait(ctx context.Context, timeout time.Duration) AccelRe
 	return d.Current()
 }
 
-// Run probes KVM until the result is neither pending nor transient, or ctx ends. The probe timeout
-// grows while the result is pending. The backoff between probes grows to ten minutes and is skipped
-// when a caller of Wait is waiting.
+// Run probes KVM until the result is neither inconclusive nor a transient failure, or ctx ends. The
+// probe timeout grows while the result is inconclusive. The backoff between probes grows to ten
+// minutes, and is skipped while a caller is waiting for the result.
 func (d *AccelDetector) Run(ctx context.Context) {
 	const maxBackoff = 10 * time.Minute
 	timeout, backoff := quickProbeTimeout, quickProbeTimeout

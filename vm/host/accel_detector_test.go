@@ -158,8 +158,9 @@ func TestDetectorRetriesUntilConclusive(t *testing.T) {
 	})
 }
 
-// After a transient failure, such as another hypervisor or missing modules, KVM is detected
-// eventually by Run and immediately by Wait.
+// KVM may be unusable for a while, because its modules are missing or another hypervisor holds the
+// CPU. Afterwards the background probes detect KVM eventually, and a waiting caller detects it
+// immediately.
 func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 	for _, asked := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -190,12 +191,13 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 			if r.Accel != KVM {
 				t.Errorf("free, asked %v: %+v", asked, r)
 			}
-			time.Sleep(11 * time.Minute) // let Run finish
+			time.Sleep(11 * time.Minute) // let ProbeUntilConclusive finish
 		})
 	}
 }
 
-// If probes stay inconclusive, Run keeps retrying occasionally but Wait stops blocking.
+// If probes stay inconclusive, the detector keeps retrying occasionally, but callers no longer wait
+// for the result.
 func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probes atomic.Int32

@@ -15,8 +15,8 @@ var guestImage []byte
 
 // Bytes that the test guest writes to its serial port.
 const (
-	stageRun  = '.' // written once per chunk of plain instructions
-	stageEnd  = 'O' // followed by K and a newline
+	stageRun  = '.' // written after each batch of the test guest's busy loop
+	stageEnd  = 'O' // first letter of the final "OK" line
 	wrongMark = '!'
 
 	chunkInstructions = 4_000_000
@@ -42,7 +42,7 @@ var stages = []struct {
 // guestProgress is the state parsed from the test guest's output so far.
 type guestProgress struct {
 	stage       byte // last marker, or 0 before the first
-	chunks      int  // completed chunks of plain instructions
+	chunks      int  // number of completed batches of the busy loop
 	wrongResult bool
 	finished    bool
 }

@@ -23,8 +23,8 @@ const (
 	quickProbeTimeout = 3 * time.Second // the most that a probe may delay the agent's start
 	maxProbeTimeout   = 90 * time.Second
 
-	// conclusiveCPUTime is the CPU time after which an unfinished probe counts as a failure. Such a
-	// KVM is slower than TCG, regardless of other load on the host.
+	// conclusiveCPUTime is the CPU time after which an unfinished probe counts as a failure. A KVM
+	// that needs so much CPU time is slower than TCG, regardless of other load on the host.
 	conclusiveCPUTime = 30 * time.Second
 )
 

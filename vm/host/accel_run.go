@@ -33,7 +33,7 @@ type probeOutcome struct {
 	kvmError  bool          // QEMU reported a KVM internal error
 	status    string        // QEMU's exit status, if it exited on its own
 	message   string        // first lines of QEMU's standard error
-	chunkTime time.Duration // time from the first instruction chunk to the last
+	chunkTime time.Duration // time from the first batch of the test guest's busy loop to the last
 	cpuTime   time.Duration // CPU time used by QEMU
 }
 
@@ -93,7 +93,7 @@ type probeWatcher struct {
 	mu          sync.Mutex
 	o           probeOutcome
 	stderr      []byte
-	first, last time.Time // times of the first and last instruction chunk
+	first, last time.Time // when the first and the last batch of the busy loop ended
 }
 
 const maxStderrBytes = 2048

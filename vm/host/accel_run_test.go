@@ -91,7 +91,7 @@ func TestProbeResult(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			pids := filepath.Join(t.TempDir(), "pids")
-			timeout := 1500 * time.Millisecond // the fake needs 20 ms
+			timeout := 1500 * time.Millisecond // ample, since the fake QEMU needs 20 ms
 			if test.accel == KVM || slices.Contains([]string{"0", "1"}, test.end) || test.errors != "" {
 				timeout = testTimeout // the probe must end before the timeout
 			}
@@ -109,7 +109,7 @@ func TestProbeResult(t *testing.T) {
 			if r.Accel != test.accel || r.Reason == "" {
 				t.Errorf("got %+v, want %s", r, test.accel)
 			}
-			// The CPU time that a spinning fake gets depends on the machine's load.
+			// The CPU time that a spinning fake QEMU gets depends on the machine's load.
 			if r.Pending != test.pending && test.end != "spin" {
 				t.Errorf("pending is %v: %+v", r.Pending, r)
 			}

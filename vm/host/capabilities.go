@@ -26,7 +26,8 @@ type QEMUCapabilities struct {
 	// Devices lists the supported devices among those passed to NewQEMUProber.
 	Devices []string `msgpack:"devices,omitempty"`
 	CPUs    []string `msgpack:"-"` // CPU model names
-	// KVM and TCG are the CPU features of each accelerator. Release 74ae0454 does not report them.
+	// KVM and TCG are the CPU features of each accelerator. They are empty for a peer that runs the
+	// older vmctl release 74ae0454.
 	KVM CPUSupport `msgpack:"kvm,omitempty"`
 	TCG CPUSupport `msgpack:"tcg,omitempty"`
 	// Vhost is set if the kernel has vhost-net.
@@ -41,8 +42,8 @@ func (c QEMUCapabilities) CPU(accel string) CPUSupport {
 	return c.TCG
 }
 
-// IsMachineAtLeast reports whether a machine type is at least version qemu or, for a RHEL machine
-// type, version rhel.
+// IsMachineAtLeast reports whether a machine type has at least the version minQEMUVersion or, if it
+// is a RHEL machine type, minRHELVersion.
 func IsMachineAtLeast(machine, qemu, rhel string) bool {
 	if strings.HasPrefix(machine, "pc-q35-rhel") {
 		return newerFirst(machine, "pc-q35-rhel"+rhel) <= 0
@@ -119,7 +120,7 @@ func (p *QEMUProber) Cached() QEMUCapabilities {
 	return p.cached
 }
 
-// Run refreshes the cached capabilities periodically until ctx ends, so that Cached reflects QEMU
+// Run refreshes the cached capabilities periodically until ctx ends, so that they reflect QEMU
 // upgrades.
 func (p *QEMUProber) Run(ctx context.Context) {
 	const interval = 10 * time.Second

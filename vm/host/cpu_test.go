@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// fakeCPU returns the support of a host with the given level and optional features.
+// fakeCPU returns the CPU features of a host with the given x86-64 level and optional features.
 func fakeCPU(vendor string, level int, options ...string) CPUSupport {
 	s := CPUSupport{Vendor: vendor, Features: options}
 	for _, l := range cpuLevels[:level] {
@@ -52,7 +52,8 @@ func TestExpand(t *testing.T) {
 	}
 }
 
-// The peer may run release 74ae0454, which rejects models longer than 512 bytes.
+// The longest generated CPU model must fit in 512 bytes, the limit of a peer that runs the older
+// vmctl release 74ae0454.
 func TestLongestModelFits(t *testing.T) {
 	target := CPUTarget{Hosts: []CPUSupport{{vendorIntel, trackedFeatures(), 39}, {"AuthenticAMD", trackedFeatures(), 48}}, KVM: true}
 	if model := target.WithHyperV(target.WithPhysBits(target.Expand("x86-64-v4"))); len(model) > 512 {

@@ -15,11 +15,11 @@ var ErrIncompatibleCPU = errors.New("the CPU is incompatible")
 
 // CPUID describes the CPU as a guest sees it.
 type CPUID struct {
-	// Vendor is empty when sent by release 74ae0454.
+	// Vendor is empty if it comes from a peer that runs the older vmctl release 74ae0454.
 	Vendor string        `json:"vendor,omitempty"`
 	Words  []FeatureWord `json:"words"`
-	// PhysBits is the physical address width that the guest can use. It is 0 when sent by release
-	// 74ae0454.
+	// PhysBits is the physical address width that the guest can use. It is 0 if it comes from a
+	// peer that runs the older vmctl release 74ae0454.
 	PhysBits int `json:"phys_bits,omitempty"`
 }
 
@@ -52,7 +52,8 @@ var topologyBits = map[cpuidRegister]uint32{
 	{0x80000001, -1, "ECX"}: 1 << 1,  // CmpLegacy
 }
 
-// featureNames maps CPUID bits to QEMU's names, for the features of the levels and their options.
+// featureNames maps CPUID bits to QEMU's feature names. It covers the features of the x86-64 levels
+// (such as x86-64-v3) and the optional features that vmctl adds to them.
 var featureNames = map[cpuidRegister]map[int]string{
 	{1, -1, "ECX"}: {
 		0: "pni", 1: "pclmulqdq", 9: "ssse3", 12: "fma", 13: "cx16", 17: "pcid", 19: "sse4.1", 20: "sse4.2",
@@ -87,7 +88,7 @@ func QueryCPUID(ctx context.Context, monitor qmp.Executor, kvm bool) (id CPUID, 
 	if kvm && PhysBits() != 0 {
 		id.PhysBits = min(id.PhysBits, PhysBits())
 	}
-	for i, w := range id.Words { // a peer of version 0.1.0 compares every bit it receives
+	for i, w := range id.Words { // clear the topology bits, because a peer that runs vmctl 0.1.0 compares every bit
 		id.Words[i].Features &^= topologyBits[w.register()]
 	}
 	return id, nil

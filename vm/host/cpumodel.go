@@ -7,7 +7,8 @@ import (
 )
 
 const (
-	// AutoCPU is the CPU model name that selects the best level supported by all hosts.
+	// AutoCPU is the CPU model name that selects the highest x86-64 level, such as x86-64-v3, that
+	// all hosts support.
 	AutoCPU = "auto"
 	// BaselineCPU is x86-64-v2 with AES, which every server since 2011 supports and every QEMU
 	// emulates. A guest gets this model when the features of a host are unknown.
@@ -27,8 +28,8 @@ type cpuLevel struct {
 var cpuLevels = []cpuLevel{
 	{"x86-64-v1", nil},
 	{"x86-64-v2", []string{"cx16", "lahf-lm", "popcnt", "pni", "sse4.1", "sse4.2", "ssse3"}},
-	// Every such CPU also has xsaveopt. Without it, QEMU 7.2 does not let an emulated guest enable
-	// xsave.
+	// xsaveopt is not part of x86-64-v3, but every CPU of that level has it. Without it, QEMU 7.2
+	// does not let an emulated guest enable xsave.
 	{"x86-64-v3", []string{"abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave", "xsaveopt"}},
 	{"x86-64-v4", []string{"avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl"}},
 }
@@ -51,7 +52,8 @@ var (
 // value means unknown.
 type CPUSupport struct {
 	Vendor string `msgpack:"vendor,omitempty"`
-	// Features includes only the features that belong to a level or its options.
+	// Features lists only the features that belong to an x86-64 level or that vmctl optionally adds
+	// to one.
 	Features []string `msgpack:"features,omitempty"`
 	// PhysBits is the physical address width under KVM. It is 0 for emulation, which supports any
 	// width.
@@ -61,7 +63,8 @@ type CPUSupport struct {
 // Known reports whether the host has reported its features.
 func (s CPUSupport) Known() bool { return s.Vendor != "" }
 
-// Level returns the highest level that the host fully supports.
+// Level returns the name of the highest x86-64 level that the host fully supports, such as
+// "x86-64-v3".
 func (s CPUSupport) Level() string { return cpuLevels[highestLevel(len(cpuLevels)-1, s.has)].name }
 
 func (s CPUSupport) has(feature string) bool { return slices.Contains(s.Features, feature) }
@@ -90,8 +93,8 @@ func (t CPUTarget) allSupport(feature string) bool {
 	return t.Known() && !slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return !s.has(feature) })
 }
 
-// Expand turns "", AutoCPU or a level name into a QEMU CPU model, and keeps any flags that follow
-// the name. It returns any other model unchanged.
+// Expand turns "", AutoCPU or a level name such as x86-64-v3 into a QEMU CPU model, and keeps any
+// flags that follow the name. It returns any other model unchanged.
 func (t CPUTarget) Expand(model string) string {
 	name, flags, _ := strings.Cut(model, ",")
 	name, withAES := strings.CutSuffix(strings.ToLower(name), "-aes") // Proxmox's spelling
@@ -116,7 +119,7 @@ func (t CPUTarget) Expand(model string) string {
 	return strings.Join(append(parts, userFlags...), ",")
 }
 
-// IsAutoCPU reports whether a CPU model leaves the choice of level to vmctl.
+// IsAutoCPU reports whether a CPU model leaves the choice of the x86-64 level to vmctl.
 func IsAutoCPU(model string) bool {
 	name, _, _ := strings.Cut(model, ",")
 	return model == "" || strings.EqualFold(name, AutoCPU)
@@ -149,9 +152,9 @@ func (t CPUTarget) buildModel(index int, withAES bool) string {
 			parts = append(parts, "+"+feature)
 		}
 	}
-	// Under KVM a guest sees its host's vendor, which must not change while it runs. Intel is the
-	// safe choice, because a guest that mistook an Intel host for AMD would skip its Meltdown
-	// mitigation.
+	// Under KVM a guest sees its host's CPU vendor by default, but the vendor must not change when
+	// the guest migrates. With mixed hosts the model therefore names Intel: a guest that mistook an
+	// Intel host for AMD would skip its Meltdown mitigation.
 	if t.MixesVendors() {
 		parts = append(parts, "vendor="+vendorIntel)
 	}
@@ -172,8 +175,8 @@ func parseCPUFlags(model string) (features, others []string, ok bool) {
 	return features, others, parts[0] == baseCPUModel
 }
 
-// Missing returns the features of the model's level that the host lacks. It returns nil if the host
-// is unknown or the model is not an expanded level.
+// Missing returns the features of the model's x86-64 level that the host lacks. It returns nil if
+// the host's features are unknown, or if the model was not produced by ExpandModel.
 func (s CPUSupport) Missing(model string) (missing []string) {
 	features, _, ok := parseCPUFlags(model)
 	if !ok || !s.Known() {
@@ -189,8 +192,8 @@ func (s CPUSupport) Missing(model string) (missing []string) {
 	return missing
 }
 
-// DescribeCPU returns a short, readable form of an expanded model, such as "x86-64-v3 with aes,
-// pcid, Hyper-V enlightenments".
+// DescribeCPU returns a short, readable form of a QEMU CPU model string, such as "x86-64-v3 with
+// aes, pcid, Hyper-V enlightenments".
 func DescribeCPU(model string) string {
 	features, others, ok := parseCPUFlags(model)
 	if !ok {
@@ -211,16 +214,18 @@ func DescribeCPU(model string) string {
 }
 
 const (
-	// hyperVClock keeps Windows from mistaking a pause for a hung processor, and gives it a cheap
-	// clock source.
+	// hyperVClock lists the enlightenments that keep Windows from mistaking a pause for a hung
+	// processor, and give it a cheap clock source.
 	hyperVClock = ",hv-relaxed,hv-vapic,hv-time,hv-spinlocks=0x1fff"
-	// hyperVTimers keep an idle Windows from polling the emulated HPET or RTC.
+	// hyperVTimers lists the enlightenments that keep an idle Windows from polling the emulated
+	// HPET or RTC.
 	hyperVTimers = ",hv-vpindex,hv-runtime,hv-synic,hv-stimer,hv-ipi"
 )
 
-// WithHyperV adds the Hyper-V enlightenments to a model, unless the user has set any. The timers
-// are added only if all hosts report their features: they need the SynIC, and older hosts cannot
-// restore its pages.
+// WithHyperV adds the Hyper-V enlightenments to a model, unless the user has set any. The synthetic
+// timers need Hyper-V's synthetic interrupt controller (SynIC), whose pages older vmctl releases
+// cannot restore. Those releases report no CPU features either, so the timers are added only if all
+// hosts have reported theirs.
 func (t CPUTarget) WithHyperV(model string) string {
 	switch {
 	case HasHyperV(model):

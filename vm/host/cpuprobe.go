@@ -58,7 +58,8 @@ func parseCPUSupport(replies []byte) (s CPUSupport) {
 	return s
 }
 
-// trackedFeatures returns all features that belong to a level or its options.
+// trackedFeatures returns all CPU features that belong to an x86-64 level or that vmctl optionally
+// adds to one.
 func trackedFeatures() []string {
 	features := slices.Concat(cryptoFeatures, mitigationFeatures)
 	for _, l := range cpuLevels {

@@ -41,9 +41,9 @@
 //
 // # Memory
 //
-// [System.AvailableMemory] estimates how much can be allocated before the OOM killer acts. The
-// estimate is MemAvailable from /proc/meminfo, capped by each enclosing cgroup's limit minus its
-// usage, not counting reclaimable file cache.
+// [KernelFiles.AvailableMemoryBytes] estimates how much can be allocated before the OOM killer
+// acts. The estimate is MemAvailable from /proc/meminfo, capped by each enclosing cgroup's limit
+// minus its usage, not counting reclaimable file cache.
 //
 // [MemoryBudget] uses that figure to decide which copies of guest RAM the host can afford. It does
 // not know what the copies are for or how they are dropped, and its decisions depend only on the

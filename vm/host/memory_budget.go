@@ -5,18 +5,20 @@ import (
 	"time"
 )
 
-// When a host runs out of memory, the OOM killer is likely to pick a guest, since guests are the
-// largest processes. The copies of guest RAM that checkpoints need, for local guests and the
-// peer's, are therefore evicted first. A guest without a checkpoint raises an alarm and regains
-// protection automatically, whereas a killed guest has lost its work.
+// Checkpoints need copies of guest RAM, for local guests and for the peer's. A host that is short
+// of memory evicts those copies, because the OOM killer would probably pick a guest, the largest
+// process. A guest that loses its copy raises an alarm and regains protection automatically,
+// whereas a killed guest has lost its work.
 
 const (
-	// evictionInterval is the time allowed for an evicted copy's memory to be freed.
+	// evictionInterval is the minimum time between two evictions, which lets the kernel free the
+	// first copy's memory.
 	evictionInterval = 2 * time.Second
-	// After an eviction, a guest gets no new copy for a backoff period that doubles each time.
+	// After an eviction, the guest gets no new copy of its RAM for a backoff period that doubles
+	// with each eviction.
 	minEvictionBackoff, maxEvictionBackoff = 30 * time.Second, 16 * time.Minute
-	// evictionBackoffReset is how long after a backoff has ended the next one starts at the minimum
-	// again.
+	// evictionBackoffReset is how long after the end of its last backoff a guest's next backoff
+	// starts at the minimum again.
 	evictionBackoffReset = time.Hour
 )
 
@@ -31,13 +33,13 @@ func DefaultMemoryReserve(total int64) int64 {
 	return min(max(total/20, 256*mib), 2*gib, total/4)
 }
 
-// MemoryBudget decides which copies of guest RAM this host can afford. It is safe for concurrent
-// use.
+// MemoryBudget decides which of the copies of guest RAM that checkpoints need this host can afford.
+// It is safe for concurrent use.
 type MemoryBudget struct {
 	reserve int64 // new copies must leave this much free; eviction starts below half of it
 
 	mu           sync.Mutex
-	available    int64                      // available bytes at the last Update
+	available    int64                      // the host's available bytes, as last reported
 	lastEviction time.Time                  // time of the last eviction
 	backoffs     map[string]evictionBackoff // guests whose copy was evicted
 }
@@ -47,7 +49,7 @@ func NewMemoryBudget(reserve int64) *MemoryBudget {
 	return &MemoryBudget{reserve: reserve, backoffs: map[string]evictionBackoff{}}
 }
 
-// evictionBackoff is a period during which a guest gets no copy.
+// evictionBackoff is a period after an eviction during which a guest gets no new copy of its RAM.
 type evictionBackoff struct {
 	until    time.Time
 	duration time.Duration
@@ -89,9 +91,9 @@ func (b *MemoryBudget) Update(now time.Time, available int64, held []RAMCopy) (v
 	return victim, true
 }
 
-// Allowance returns how many more bytes a guest's copy may use. A negative result means that the
-// copy must be dropped. An existing copy, even a partial one, may grow down to the eviction
-// threshold.
+// Allowance returns by how many more bytes the copy of a guest's RAM may grow. A negative result
+// means that the copy must be dropped. A new copy must leave the whole reserve free. An existing
+// copy, even a partial one, must leave only half of it free.
 func (b *MemoryBudget) Allowance(guest string, hasCopy bool, now time.Time) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Below half of the reserve, copies are evicted one at a time, largest first, with a growing
-// backoff per guest. New copies are allowed only above the reserve.
+// When less than half of the reserve is free, RAM copies are evicted one at a time, largest first,
+// with a growing backoff per guest. New copies are allowed only while more than the reserve is
+// free.
 func TestMemoryBudget(t *testing.T) {
 	const reserve = 1000
 	b := NewMemoryBudget(reserve)

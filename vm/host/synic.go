@@ -15,8 +15,9 @@ import (
 
 const (
 	pageSize = 4096
-	// synicSection starts one vCPU's SynIC registers in a device state: QEMU's subsection marker,
-	// name and version. The control, event page and message page MSRs follow.
+	// synicSection is the byte sequence that precedes one vCPU's Hyper-V SynIC registers in a saved
+	// device state: QEMU's subsection marker, name and version. The control, event page and message
+	// page MSRs follow.
 	synicSection = "\x05\x14cpu/msr_hyperv_synic\x00\x00\x00\x01"
 	// maxSynICPages allows two pages per vCPU for the maximum number of vCPUs.
 	maxSynICPages = 2 * 255
@@ -25,7 +26,8 @@ const (
 // synicBlock matches QEMU's names for the RAM blocks of a SynIC.
 var synicBlock = regexp.MustCompile(`^synic-[0-9]+-(msg|event)-page$`)
 
-// IsSynICBlock reports whether a RAM block belongs to a SynIC.
+// IsSynICBlock reports whether a QEMU RAM block belongs to Hyper-V's synthetic interrupt controller
+// (SynIC).
 func IsSynICBlock(name string) bool { return synicBlock.MatchString(name) }
 
 // SynIC reads the message and event pages of Hyper-V's synthetic interrupt controller. QEMU keeps
@@ -34,12 +36,12 @@ func IsSynICBlock(name string) bool { return synicBlock.MatchString(name) }
 // to use.
 type SynIC struct {
 	process *os.File
-	mapped  []int64          // guest physical addresses at the last Read
+	mapped  []int64          // guest physical addresses of the pages at the last ReadPages
 	blocks  map[string]int64 // host virtual addresses in QEMU, by RAM block name
 }
 
-// Read returns the pages that the guest has mapped, by the name of their RAM block. The guest must
-// have been stopped since its device state was saved.
+// Read returns the contents of the SynIC pages that the guest has mapped, by the name of their RAM
+// block. The guest must not have run since deviceState was saved.
 func (s *SynIC) Read(ctx context.Context, monitor qmp.Executor, pid int, state []byte) (map[string][]byte, error) {
 	if mapped := synicAddresses(state); !slices.Equal(mapped, s.mapped) {
 		if err := s.locate(ctx, monitor, pid, mapped); err != nil {
@@ -68,7 +70,7 @@ func (s *SynIC) locate(ctx context.Context, monitor qmp.Executor, pid int, mappe
 		if err != nil && !errors.Is(err, qmp.ErrNotMapped) {
 			return err
 		}
-		if IsSynICBlock(name) { // guest register contents can mimic a section
+		if IsSynICBlock(name) { // other bytes of the device state can look like synicSection by chance
 			blocks[name] = at
 		}
 	}
@@ -95,8 +97,8 @@ func synicAddresses(state []byte) (addresses []int64) {
 	return addresses
 }
 
-// Close releases QEMU's memory and discards the cached page locations. Also call it after vCPU
-// hotplug or unplug.
+// Close closes the handle on QEMU's memory and discards the cached page locations. Also call it
+// after vCPU hotplug or unplug.
 func (s *SynIC) Close() (err error) {
 	if s.process != nil {
 		err = s.process.Close()

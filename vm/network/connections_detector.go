@@ -9,9 +9,11 @@ const (
 	minProbeInterval = 600 * time.Millisecond
 	// maxProbeInterval caps the exponential backoff of probes.
 	maxProbeInterval = 10 * time.Second
-	// gapTimeout is how long a client may take to retransmit the data that the guest expects.
+	// gapTimeout is how long a client may take to retransmit data that the resumed guest is
+	// missing, before the connection counts as broken.
 	gapTimeout = 1200 * time.Millisecond
-	// nudgeInterval is how often the client is prompted by ICMP to retransmit during that time.
+	// nudgeInterval is how often an ICMP message prompts the client to retransmit the data that the
+	// guest is missing.
 	nudgeInterval = 100 * time.Millisecond
 )
 
@@ -19,9 +21,9 @@ const (
 // after the resume.
 const maxCheckedConns = 2 * maxTrackedConns
 
-// maxSeqLead is the sequence number difference from which a number counts as behind rather than
-// ahead. The split is asymmetric: at most one window (1 GiB) is ever in flight, but a fast guest
-// may have lost more than that.
+// maxSeqLead is the distance from which one TCP sequence number counts as behind another rather
+// than ahead of it. It is more than the usual half of the number space. A number lags by at most
+// one TCP window (1 GiB), but a fast guest may have lost more than that in a rollback.
 const maxSeqLead = 1<<32 - 1<<30
 
 // seqLead returns how far sequence number a is ahead of b, or 0 if a is not ahead.
@@ -32,15 +34,17 @@ func seqLead(a, b uint32) uint32 {
 	return 0
 }
 
-// breakDetector finds the connections that a resume has broken. It probes both ends for their
-// sequence numbers:
+// breakDetector finds the TCP connections that resuming a guest from a checkpoint has broken. It
+// probes both ends for their sequence numbers:
 //   - The guest gets a SYN. On an established connection it replies with a challenge ACK and does
 //     nothing else (RFC 5961).
 //   - The client gets a segment just below the guest's sequence number, like a keepalive.
 //
-// A client that acknowledges data the guest has not sent has received output that the guest lost in
-// the rollback. A client that sends beyond the byte the guest expects, and never fills the gap, has
-// received an ACK that the guest lost. The second case cannot occur with output buffering.
+// A connection is broken in two cases:
+//   - The client acknowledges data that the guest has not sent. The guest sent that data after the
+//     checkpoint.
+//   - The client sends beyond the byte that the guest expects, and never fills the gap. The guest
+//     acknowledged the missing data after the checkpoint. Output buffering rules this case out.
 type breakDetector struct {
 	conns          map[flow]*checkedConn
 	outputBuffered bool // see ResumeInfo.OutputBuffered
@@ -55,7 +59,7 @@ type checkedConn struct {
 	probedAt      time.Time     // time of the last probe; zero if none was sent
 	probeInterval time.Duration // how long to wait for its answer
 
-	answers       int    // probe answers from the guest; if 0, the next two are unknown
+	answers       int    // number of probes that the guest has answered; if 0, guestSendNext and guestRcvNext are unknown
 	guestSendNext uint32 // the guest's SND.NXT
 	guestRcvNext  uint32 // the guest's RCV.NXT
 
@@ -82,8 +86,10 @@ func newBreakDetector(all []connInfo) *breakDetector {
 	return d
 }
 
-// tick returns the frames that are due: probes for undecided connections, retransmission prompts
-// for those with a gap, and resets for those whose gap has lasted gapTimeout.
+// tick returns the frames that are due now:
+//   - probes, for connections that are not yet known to be intact or broken;
+//   - retransmission prompts, for connections on which the guest is missing data;
+//   - resets, for connections on which that data has been missing for gapTimeout.
 func (d *breakDetector) tick(now time.Time) (send []frame) {
 	for _, s := range d.conns {
 		switch {
@@ -131,7 +137,7 @@ func (d *breakDetector) onCaptureLoss() {
 	}
 }
 
-// isUndecided reports whether the segment's connection has no verdict yet.
+// isUndecided reports whether the segment's connection is not yet known to be intact or broken.
 func (d *breakDetector) isUndecided(seg segment) bool {
 	s := d.conns[seg.flow]
 	return s == nil || s.verdict == connUndecided
@@ -156,8 +162,8 @@ func (d *breakDetector) observe(now time.Time, seg segment) []frame {
 	case s.verdict == connBroken:
 		return s.resetAgain(seg)
 	case seg.has(flagSYN|flagRST) && seg.fromGuest && s.answers == 0:
-		// The guest does not know the connection. Probe the client, so that the guest resets it on
-		// the reply.
+		// The guest does not know the connection. Probe the client: the guest will answer the
+		// client's reply with a reset.
 		s.verdict = connIntact
 		return []frame{buildSegment(s.flow, s.macPair, false, flagACK, seg.seq, seg.ack)}
 	case seg.has(flagRST):
@@ -230,9 +236,9 @@ func (d *breakDetector) onClientSegment(now time.Time, s *checkedConn, seg segme
 	return nil
 }
 
-// reset marks the connection as broken and returns resets for both ends. The last frame provokes a
-// reset from the guest to the client as well, because the guest may use a route that this host does
-// not know.
+// reset marks the connection as broken and returns a reset for each end. It adds a third frame that
+// makes the guest send its own reset to the client, because the guest may reach the client by a
+// route that this host does not know.
 func (d *breakDetector) reset(s *checkedConn) []frame {
 	s.verdict = connBroken
 	d.resets++

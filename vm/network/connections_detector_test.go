@@ -127,13 +127,13 @@ type simEndpoint struct {
 	at                      time.Time
 }
 
-// simConn simulates a connection with the detector at the guest's NIC. The guest's segments are
-// lost after the detector sees them, and the client's before.
+// simConn simulates a TCP connection with a breakDetector at the guest's NIC. The detector
+// therefore sees the guest's segments even if they are lost, but not the client's lost segments.
 type simConn struct {
 	r        *rand.Rand
 	now      time.Time
 	detector *breakDetector
-	ends     map[bool]*simEndpoint // true is the guest
+	ends     map[bool]*simEndpoint // the key true is the guest's end, and false the client's
 	inFlight []inFlightSegment
 	loss     float64
 	reset    bool

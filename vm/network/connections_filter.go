@@ -5,8 +5,9 @@ import "golang.org/x/sys/unix"
 // snapLen is the number of bytes captured per frame, enough for the headers of a TCP segment.
 const snapLen = 256
 
-// sampleRate is the N of the 1-in-N sampling of mid-connection segments while no breakDetector
-// runs. Sampling finds connections whose handshake was not captured. It must be a power of two.
+// sampleRate sets how many mid-connection segments are captured while no breakDetector runs: one in
+// sampleRate. Sampling finds connections whose handshake was not captured. The value must be a
+// power of two.
 const sampleRate = 32
 
 // bpfRandomOffset is the ancillary offset from which a classic BPF program loads a random number.
@@ -41,8 +42,9 @@ func tcpFilter(all bool) []unix.SockFilter {
 	})
 }
 
-// bpfStep is one filter instruction: either a plain instruction (code, k) or a comparison (is,
-// has). A comparison jumps to the label yes or no; an empty label means the next step.
+// bpfStep is one instruction of a classic BPF filter. A plain instruction sets the fields code and
+// k. A comparison sets the field is or has, and jumps to the label in yes or no. An empty label
+// means the next step.
 type bpfStep struct {
 	label   string
 	code    uint16

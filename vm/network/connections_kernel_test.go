@@ -338,7 +338,7 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 				c.transfer(c.guest, c.client, "answer")
 				c.checkpoint()
 			}
-			// The guest loses everything from here on, including these two connections.
+			// The rollback discards everything from here on, including these two connections.
 			unknown, refused := w.connect(t, network), w.connect(t, network)
 			for _, c := range []*kernelConn{unknown, refused} {
 				c.transfer(c.client, c.guest, "request")
@@ -362,7 +362,7 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 			late.must(err)
 			_, err = busy.client.Write([]byte("next"))
 			busy.must(err)
-			time.Sleep(1700 * time.Millisecond) // back the clients' retransmissions off beyond gapTimeout
+			time.Sleep(1700 * time.Millisecond) // let the clients' retransmission interval grow beyond gapTimeout
 			for _, c := range all {
 				c.resume()
 			}
@@ -375,7 +375,7 @@ func TestResumeResetsOnlyBrokenConnections(t *testing.T) {
 			})
 			resumed := time.Now()
 			w.run(t, &ResumeInfo{Connections: list, WaitRunning: func(context.Context) error { return nil }, OnReset: func(n int) { ended.Add(int64(n)) }})
-			late.expectRead(late.guest, "late") // retransmitted in time, so not taken for broken
+			late.expectRead(late.guest, "late") // the client retransmitted in time, so the connection was not reset
 			for _, c := range []*kernelConn{answered, busy, asked} {
 				_ = c.client.SetReadDeadline(time.Now().Add(5 * time.Second))
 				if _, err := c.client.Read(make([]byte, 1)); !isReset(err) {

@@ -16,14 +16,14 @@ const maxTrackedConns = 1024
 type connTable struct {
 	byFlow  map[flow]*list.Element
 	order   *list.List // of *connEntry, most recently seen first
-	changed bool       // since the last call of list
+	changed bool       // the table has changed since the last call of list
 }
 
 type connEntry struct {
 	flow
 	macPair
 	halfClosed    bool // one end has sent FIN
-	closedByGuest bool // that end was the guest
+	closedByGuest bool // the end that sent FIN was the guest
 }
 
 func newConnTable() *connTable {
@@ -42,7 +42,7 @@ func (t *connTable) observe(s segment) {
 		t.drop(e) // the ports are being reused
 		return
 	case e == nil && (s.has(flagFIN) || !s.fromGuest && !s.has(flagSYN)):
-		return // closing, or flooded by the bridge and not meant for this guest
+		return // an unknown connection that is closing, or a frame that the bridge flooded to all ports
 	case e == nil:
 		if t.order.Len() >= maxTrackedConns {
 			t.drop(t.order.Back())

@@ -21,11 +21,12 @@ type TrackerConfig struct {
 
 // ResumeInfo describes the resume of a guest from a checkpoint.
 type ResumeInfo struct {
-	// Connections is what ConnTracker.List returned at the checkpoint or later. It is empty if
-	// nothing is known.
+	// Connections lists the guest's open TCP connections, as EncodedConnections returned them at
+	// the checkpoint or later. It is empty if nothing is known.
 	Connections []byte
-	// OutputBuffered means that no client has received an ACK for data the guest has lost. Clients
-	// will retransmit whatever the guest expects, even if that takes a minute.
+	// OutputBuffered means that the guest's output was buffered until each checkpoint, so no client
+	// has received an ACK for data that the guest has lost. Clients will retransmit whatever the
+	// guest expects, even if that takes a minute.
 	OutputBuffered bool
 	// WaitRunning blocks until the guest runs. A guest that its user has paused answers no probes.
 	WaitRunning func(ctx context.Context) error
@@ -34,12 +35,12 @@ type ResumeInfo struct {
 }
 
 // detectionPeriod is how long after a resume the breakDetector sees every segment. A connection
-// missing from the list is checked only when its client sends, and retransmission backoff can delay
-// that by as long as the guest was down.
+// that the checkpoint does not list is checked only when its client sends. The client's
+// retransmission backoff can delay that by as long as the guest was down.
 const detectionPeriod = 20 * time.Second
 
-// reportDelays are the times after a resume at which resets are reported. The listed connections
-// have been checked by the first.
+// reportDelays are the times after a resume at which the number of reset connections is reported.
+// By the first of them, all connections that the checkpoint lists have been checked.
 var reportDelays = []time.Duration{3 * time.Second, detectionPeriod}
 
 // ConnTracker tracks the open TCP connections of one running guest and resets those that a resume
@@ -59,7 +60,7 @@ type trackedNIC struct {
 	list  []byte // encoded table; valid until the table changes
 }
 
-// NewConnTracker returns a tracker. Capturing starts with Run.
+// NewConnTracker returns a tracker that captures nothing until its Run method is called.
 func NewConnTracker(config TrackerConfig) *ConnTracker {
 	w := &ConnTracker{config: config, nics: make([]trackedNIC, len(config.Taps)), open: func(tap string, all bool) (*packetSocket, error) {
 		s, err := openCapture(tap, all)

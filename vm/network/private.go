@@ -14,8 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A private network is a bridge on which the host neither sends nor receives. A trunk port links it
-// to the bridge of the same name on the other host.
+// Name prefixes of the bridge and the trunk port of a private network. A private network is a
+// bridge for guests only, on which the host neither sends nor receives. The trunk port links it to
+// the bridge of the same name on the other host.
 const privatePrefix, trunkPrefix = "vmn-", "vmt-"
 
 var privateNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,10}$`)
@@ -43,8 +44,8 @@ func SanitizePrivateName(plain string) string {
 
 func isPrivate(bridge string) bool { return strings.HasPrefix(bridge, privatePrefix) }
 
-// CheckPrivate validates the network and bridge options of a NIC. name is empty if the NIC is not
-// on a private network.
+// CheckPrivate validates the network and bridge options of a NIC. networkName is empty if the NIC
+// is not on a private network.
 func CheckPrivate(name, bridge string) error {
 	switch {
 	case name == "" && isPrivate(bridge):
@@ -79,8 +80,9 @@ func disableIPv6(port string) {
 	_ = os.WriteFile("/proc/sys/net/ipv6/conf/"+port+"/disable_ipv6", []byte("1"), 0) // the kernel may lack IPv6
 }
 
-// OpenTrunk adds a trunk port to a private network. The port exists until the file is closed. Each
-// Read or Write transfers one frame.
+// OpenTrunk adds a tap to a private network's bridge, through which the caller exchanges frames
+// with the other host. The tap exists until the file is closed. Each Read or Write transfers one
+// frame.
 func OpenTrunk(name string) (*os.File, error) {
 	bridge, err := ensurePrivateBridge(PrivateBridge(name))
 	if err != nil {

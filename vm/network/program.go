@@ -44,8 +44,8 @@ func (p *program) read(at int) {
 		asm.FnSkbLoadBytes.Call(), asm.JNE.Imm(asm.R0, 0, "drop"), asm.LoadMem(asm.R0, asm.RFP, -4, asm.Word), asm.HostTo(asm.BE, asm.R0, asm.Word))
 }
 
-// want emits code that jumps to the label otherwise unless the frame, at the given offset, matches
-// the leading bits of bytes.
+// want emits code that compares the frame, at offset at, with the first bits bits of bytes. If they
+// differ, the code jumps to the label named by the parameter otherwise.
 func (p *program) want(at int, bytes []byte, bits int, otherwise string) {
 	bytes = append(bytes[:len(bytes):len(bytes)], 0, 0, 0)
 	for i := 0; i == 0 || i*8 < bits; i += 4 {
@@ -109,7 +109,7 @@ func (r Rules) fromGuest(mac net.HardwareAddr, sources []netip.Prefix) asm.Instr
 		p.wantNumber(atType, unix.ETH_P_IPV6, "other")
 		p.allow(atIP6, 128, sources, "fe80::/10", "::/128")
 		p.label("other")
-		p.wantNumber(atType, unix.ETH_P_RARP, "drop") // QEMU's self-announcement
+		p.wantNumber(atType, unix.ETH_P_RARP, "drop") // QEMU announces a migrated guest with RARP
 	}
 	p.label("good")
 	if r.VLAN != 0 {

@@ -13,7 +13,7 @@ import (
 // egress traffic.
 func ifbName(tap string) string { return "vmq" + strings.TrimPrefix(tap, tapPrefix) }
 
-// SetRate limits a tap to rate bytes per second in each direction. A rate of 0 removes the limit.
+// SetRate limits a tap to bytesPerSecond in each direction. Zero removes the limit.
 func SetRate(tap string, rate int64) error {
 	if err := setRate(tap, rate); err != nil {
 		return fmt.Errorf("limit the rate of tap %s: %w", tap, err)

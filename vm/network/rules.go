@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Values of Rules.Filter. Empty means FilterOff.
+// Values of NICRules.Filter. Empty means FilterOff.
 const (
 	FilterMAC = "mac"
 	FilterOff = "off"
@@ -32,7 +32,7 @@ type Rules struct {
 	MAC    string   // the NIC's address
 	Filter string   // FilterMAC drops frames with any other source MAC
 	IP     []string // allowed source addresses and networks; if any, implies FilterMAC
-	VLAN   int      // access VLAN: tag sent frames, deliver only those with the tag; 0 passes all unchanged
+	VLAN   int      // access VLAN: the guest's frames get this tag, and it receives only frames with the tag; 0 means no VLAN
 }
 
 func (r Rules) filtersSource() bool { return r.Filter == FilterMAC || len(r.IP) > 0 }
@@ -73,8 +73,8 @@ func (r Rules) prefixes() (list []netip.Prefix, err error) {
 	return list, nil
 }
 
-// PrepareTap makes user the owner of a tap, so that QEMU can open it, and applies the rules. The
-// tap must not be open.
+// PrepareTap makes ownerUID the owner of a tap, so that QEMU can open it, and applies the rules.
+// The tap must not be open.
 func (r Rules) PrepareTap(tap string, user int) error {
 	if !managedTapPattern.MatchString(tap) {
 		link, err := netlink.LinkByName(tap)
@@ -151,7 +151,8 @@ func attachProgramAt(link netlink.Link, hook uint32, priority uint16, code asm.I
 	})
 }
 
-// CanFilter reports whether this host can load the eBPF programs that enforce Rules.
+// CanFilter reports whether this host can load the eBPF programs that enforce a NIC's anti-spoofing
+// and VLAN rules.
 func CanFilter() bool { return ProbeFilter() == nil }
 
 // ProbeFilter returns the reason why this host cannot load a filter's eBPF program, or nil if it

@@ -31,16 +31,16 @@ const tapPrefix = "vmc"
 
 var managedTapPattern = regexp.MustCompile(`^` + tapPrefix + `[0-9a-f]{8}n[0-9]{1,2}$`)
 
-// TapName returns the tap name for a guest's i-th NIC. It has at most 14 characters; the kernel
+// TapName returns the tap name for one NIC of a guest. It has at most 14 characters; the kernel
 // allows 15.
 func TapName(uuid string, i int) string {
 	return tapPrefix + uuid[:min(8, len(uuid))] + "n" + strconv.Itoa(i)
 }
 
-// AttachTap creates a tap and attaches it to the bridge. guestMAC is the NIC's address. The tap
-// gets the same address with the first byte set to fe, which is higher than any physical NIC's, so
-// that the bridge does not adopt it. QEMU must open the tap as multiqueue if and only if queues is
-// greater than one.
+// AttachTap creates a tap and attaches it to the bridge. The tap's MAC address is guestMAC with the
+// first byte set to fe. A bridge adopts the lowest address among its ports, and this one is higher
+// than any physical NIC's. QEMU must open the tap as multiqueue if and only if queues is greater
+// than one.
 func AttachTap(tap, bridge, guestMAC string, queues int) (err error) {
 	defer func() {
 		if err != nil {
@@ -77,11 +77,12 @@ func AttachTap(tap, bridge, guestMAC string, queues int) (err error) {
 	return joinBridge(tap, master, mac)
 }
 
-// pinBridgeMAC fixes the MAC address of a bridge that would otherwise adopt the tap's: a bridge
-// without ports, or whose ports all have higher addresses. Guests have cached the old address.
-// Also, a guest's tap has the same address on both hosts, and a bridge does not forward frames
-// addressed to its own ports, so a bridge with that address would be unreachable from the other
-// host.
+// pinBridgeMAC keeps a bridge from adopting the MAC address of a new tap, as it would if it had no
+// port with a lower address. The address must not change, for two reasons:
+//   - Guests have cached the bridge's current address.
+//   - A guest's tap has the same address on both hosts, and a bridge does not forward frames
+//     addressed to its own ports. The other host could therefore not reach a bridge with that
+//     address.
 func pinBridgeMAC(bridge netlink.Link, tap net.HardwareAddr) error {
 	links, err := retryDump(netlink.LinkList)
 	if err != nil {
@@ -171,7 +172,7 @@ func ReattachTap(tap, bridge string) (joined bool, err error) {
 // LinkState is the state of a tap as a bridge port.
 type LinkState int
 
-// Values of LinkState.
+// States of a tap as a bridge port.
 const (
 	LinkDown  LinkState = iota
 	LinkReady           // up for the bridge, but frames for the guest are dropped
@@ -181,10 +182,10 @@ const (
 // tapQueueLen is the number of packets queued for the tap's reader. It is the kernel's default.
 const tapQueueLen = 1000
 
-// SetLink sets the state of a tap created by AttachTap. In LinkDown and LinkReady the tap queues
-// nothing for a process that is not reading yet. A bridge with STP, the default of netplan and
-// NetworkManager, blocks a port for its first 30 seconds up; LinkReady lets that time pass before
-// the guest arrives.
+// SetLink sets the state of a tap created by AttachTap. In LinkDown and LinkReady, frames for the
+// guest are dropped, so none pile up before QEMU reads them. LinkReady is for a guest that may soon
+// arrive on this host. A bridge with STP, the default of netplan and NetworkManager, blocks a port
+// for 30 seconds after it comes up, and LinkReady lets that time pass in advance.
 func SetLink(tap string, to LinkState) error {
 	if !managedTapPattern.MatchString(tap) {
 		return fmt.Errorf("set link of tap %s: not a name given by vmctl", tap)
@@ -227,7 +228,8 @@ func RemoveTap(tap string) error {
 	return nil
 }
 
-// CheckTap returns an error unless the host has the named tap, which its administrator creates.
+// CheckTap returns an error unless the host has the named tap. It is for taps that the
+// administrator creates, not vmctl.
 func CheckTap(name string) error {
 	link, err := netlink.LinkByName(name)
 	if isLinkNotFound(err) {
@@ -245,7 +247,7 @@ func CheckTap(name string) error {
 // CheckBridge returns an error unless the host has the named bridge.
 func CheckBridge(name string) error {
 	if isPrivate(name) {
-		return nil // created on demand
+		return nil // the bridge of a private network is created on demand
 	}
 	_, err := findBridge(name)
 	return err

@@ -8,9 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BridgesWithUplink returns the bridges through which a guest can reach more than other guests.
-// Such a bridge has a port that is neither a tap nor a service port, or a host address that is not
-// link-local, as on a host that routes.
+// BridgesWithUplink returns the bridges through which a guest can reach something other than
+// guests. A bridge qualifies in either of two cases:
+//   - It has a port that is neither a tap nor the veth of a virtual IP.
+//   - The host has an address on it that is not link-local, as on a host that routes.
 func BridgesWithUplink() ([]string, error) {
 	links, err := retryDump(netlink.LinkList)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// ServicePortPrefix is the name prefix of the bridge ports that AttachNamespace creates for
-// services.
+// ServicePortPrefix is the name prefix of the veth ports that connect the network namespace of a
+// virtual IP to a bridge.
 const ServicePortPrefix = "vms-"
 
 // AttachNamespace connects a network namespace to a bridge with a veth pair. The bridge end is

@@ -6,12 +6,13 @@ import (
 )
 
 const (
-	claimAfterRounds     = 3  // consecutive unanswered rounds before the VIP is claimed
-	announceRounds       = 6  // rounds in each burst of gratuitous ARP
-	announcePeriodRounds = 30 // rounds from one burst to the next
+	claimAfterRounds     = 3  // consecutive unanswered ARP probes after which this host takes the VIP
+	announceRounds       = 6  // number of ARP probe rounds in each burst of gratuitous ARP
+	announcePeriodRounds = 30 // number of ARP probe rounds from one burst to the next
 )
 
-// serviceMACPrefix is the prefix of the MAC addresses of service namespaces.
+// serviceMACPrefix starts the MAC address of every network namespace that vmctl creates for a
+// virtual IP.
 var serviceMACPrefix = []byte{0x52, 0x56}
 
 func isServiceMAC(mac net.HardwareAddr) bool { return bytes.HasPrefix(mac, serviceMACPrefix) }
@@ -27,22 +28,22 @@ type probeResult struct {
 type vipClaim struct {
 	mac           net.HardwareAddr
 	held          bool
-	silentRounds  int  // consecutive rounds without a holder
-	announceRound int  // rounds since clients may have learned another holder
-	rivalSeen     bool // a rival was seen in the last round
+	silentRounds  int  // consecutive ARP probe rounds in which nobody answered for the VIP
+	announceRound int  // rounds since clients may last have learned another MAC address for the VIP
+	rivalSeen     bool // another host was probing for the VIP in the last round
 }
 
 func (c *vipClaim) step(h probeResult) {
 	outranks := func(other net.HardwareAddr) bool { return other != nil && bytes.Compare(other, c.mac) < 0 }
 	if c.announceRound++; !c.held || h.holder != nil || h.rival != nil && !c.rivalSeen {
-		c.announceRound = 0 // a rival that reappears may have held the VIP while partitioned
+		c.announceRound = 0 // announce again: a host that reappears may have held the VIP during a partition
 	}
 	c.rivalSeen = h.rival != nil
 	switch {
 	case h.holder != nil:
 		c.silentRounds, c.held = 0, c.held && isServiceMAC(h.holder) && !outranks(h.holder)
 	case outranks(h.rival):
-		c.silentRounds = 0 // the rival is about to claim it
+		c.silentRounds = 0 // the other host has the lower MAC address and is about to take the VIP
 	case !h.stalled:
 		c.silentRounds++
 		c.held = c.held || c.silentRounds >= claimAfterRounds

@@ -7,7 +7,7 @@ import (
 
 var lowMAC, highMAC = net.HardwareAddr{0x52, 0x56, 0, 0, 0, 1}, net.HardwareAddr{0x52, 0x56, 0, 0, 0, 2}
 
-// asSeenByPeer returns what the other host observes of this claim in one round.
+// asSeenByPeer returns what the other host observes of this host in one round of ARP probing.
 func (c vipClaim) asSeenByPeer() probeResult {
 	if c.held {
 		return probeResult{rival: c.mac, holder: c.mac}

@@ -21,7 +21,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// serviceNamespace is the network namespace of a service on this host.
+// serviceNamespace is the network namespace in which this host holds a virtual IP and balances its
+// connections.
 type serviceNamespace struct {
 	VIP
 	handle netns.NsHandle
@@ -37,8 +38,8 @@ type serviceNamespace struct {
 func onLockedThread(f func() error) error {
 	runtime.LockOSThread()
 	if unix.Gettid() == unix.Getpid() {
-		// The main thread must not switch, because /proc/net shows its namespace. While it is
-		// locked here, a new goroutine gets another thread.
+		// The main thread must not change its network namespace, because /proc/net shows that
+		// namespace. While the main thread is locked here, a new goroutine gets another thread.
 		defer runtime.UnlockOSThread()
 		done := make(chan error)
 		go func() { done <- onLockedThread(f) }()

@@ -18,16 +18,18 @@ const (
 	healthCheckTimeout = time.Second     // for one health check
 )
 
-// ServiceState is the state of a service on this host. Here is true if this host holds the VIP.
+// ServiceState is the state of a load-balanced virtual IP on this host. Here is true if this host
+// holds the address.
 type ServiceState struct {
 	Here    bool
 	Healthy []string
 	Problem string
 }
 
-// RunService competes for a service's VIP and balances its connections until ctx is done. It calls
-// service each round for the current configuration and passes the resulting state to report.
-// Established connections survive any change that leaves the VIP settings the same.
+// RunService competes with the other host for a service's virtual IP (VIP), and balances the
+// service's connections, until ctx is done. In each round of ARP probing it calls currentConfig,
+// and passes the resulting state to report. Established connections survive any change that leaves
+// the VIP settings the same.
 func RunService(ctx context.Context, node string, service func() *Service, report func(ServiceState)) {
 	for ctx.Err() == nil {
 		if err := runServiceOnce(ctx, node, service, report); err != nil {
@@ -85,8 +87,8 @@ func runServiceOnce(ctx context.Context, node string, service func() *Service, r
 	return nil
 }
 
-// checkHealth checks all instances. An instance that has never answered gets no connections, but is
-// reported down only after the usual number of failures.
+// checkHealth checks all backend instances of a service. An instance that has never answered gets
+// no connections, but is reported down only after maxCheckFailures failed checks.
 func (s *serviceNamespace) checkHealth(ctx context.Context, service *Service, failed map[netip.AddrPort]int) (healthy []netip.AddrPort, down []string) {
 	ctx, cancel := context.WithTimeout(ctx, healthCheckTimeout)
 	defer cancel()
@@ -94,7 +96,7 @@ func (s *serviceNamespace) checkHealth(ctx context.Context, service *Service, fa
 	var all sync.WaitGroup
 	for i, target := range service.Instances {
 		path := service.Check
-		if target.Port() != service.Instances[0].Port() { // the other ports may use TLS
+		if target.Port() != service.Instances[0].Port() { // send the HTTP check only to the first port, because the others may use TLS
 			path = ""
 		}
 		all.Go(func() { good[i] = s.isHealthy(ctx, target, path) })

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-const maxInstances = 32 // each address and port pair counts as one
+const maxInstances = 32 // limit on a service's backends; each pair of address and port counts as one
 
 // VIP is the virtual IP of a service and its attachment to the network.
 type VIP struct {
@@ -25,8 +25,8 @@ type Service struct {
 	Check     string // HTTP path of the health check; if empty, a TCP connect suffices
 }
 
-// ParseService validates a service as users specify it. Each address in to becomes one instance per
-// port.
+// ParseService validates a service as users specify it. Each address in backendIPs becomes one
+// instance per port.
 func ParseService(bridge, address, gateway, check string, ports []int, to []string) (s Service, err error) {
 	s.Bridge, s.Check = bridge, check
 	if s.Address, err = netip.ParsePrefix(address); err != nil || !s.Address.Addr().Is4() || !s.Address.Addr().IsGlobalUnicast() || s.Address == s.Address.Masked() {

@@ -2,9 +2,9 @@
 // protection on QEMU's own mapping of the RAM file.
 //
 // A userfaultfd belongs to the address space that created it. The guard therefore injects the
-// system call into QEMU before the guest first runs ([Inject]) and keeps the descriptor. Any
-// process that holds the descriptor can then issue its ioctls. The agent gets a duplicate and runs
-// a [Tracker].
+// system call into QEMU before the guest first runs ([InjectIntoProcess]) and keeps the descriptor.
+// Any process that holds the descriptor can then issue its ioctls. The agent gets a duplicate and
+// runs a [DirtyPageTracker].
 //
 // A self-test selects one of two modes ([SupportedMode]):
 //   - Async: the kernel resolves write faults itself, and PAGEMAP_SCAN lists the written pages.

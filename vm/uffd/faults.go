@@ -13,15 +13,16 @@ import (
 
 const (
 	messageSize = 32 // struct uffd_msg
-	// faultAround is the number of faults after which an entire group of 64 pages is marked dirty.
-	// Hashing the group costs about as much as those faults, and the guest does not wait for
-	// hashing.
+	// faultAround is the number of write faults in a group of 64 pages after which the whole group
+	// is marked dirty. Hashing the group to find the changed pages costs about as much as those
+	// faults, and the guest does not wait for hashing.
 	faultAround = 3
-	// handlerNice lets the handler run before the agent's other threads, because a vCPU blocks on
-	// every fault. Real-time priority could livelock with the Go runtime's spinning.
+	// handlerNice is the nice value of the fault handler's thread. It lets the handler run before
+	// the agent's other threads, because a vCPU blocks on every fault. Real-time priority could
+	// livelock with the Go runtime's spinning.
 	handlerNice = -19
-	// spareProcessors is added to GOMAXPROCS so that a handler does not queue behind goroutines
-	// that hash and compress. That would stall a vCPU for up to 10 ms per page.
+	// spareProcessors is added to GOMAXPROCS so that a fault handler does not queue behind
+	// goroutines that hash and compress. Such queueing would stall a vCPU for up to 10 ms per page.
 	spareProcessors = 8
 )
 
@@ -117,8 +118,8 @@ func (h *faultHandler) resolve(address uint64) error {
 	return err
 }
 
-// forEachDirty calls each for every run of dirty pages in r, which must be chunk-aligned. If reset
-// is set, it clears the whole dirty set.
+// forEachDirty calls the function each for every run of dirty pages in r, which must be aligned to
+// 2 MiB chunks. If reset is set, it clears the whole dirty set.
 func (h *faultHandler) forEachDirty(r Range, reset bool, each func(Range) error) error {
 	var runs []Range
 	h.mu.Lock()

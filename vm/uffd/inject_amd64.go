@@ -16,10 +16,10 @@ import (
 )
 
 // Inject uses ptrace to create a userfaultfd inside process pid, moves the descriptor into the
-// calling process and returns it. For Sync the target must have Device open. The target's main
-// thread stops for about a millisecond, and its code is not modified. If the caller dies during the
-// injection, the target is killed, because its registers would be corrupt. Inject never reaps the
-// target.
+// calling process and returns it. For Sync mode, the target must have /dev/userfaultfd open. The
+// target's main thread stops for about a millisecond, and its code is not modified. If the caller
+// dies during the injection, the target is killed, because its registers would be corrupt. The
+// function never reaps the target.
 func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 	defer func() {
 		if err != nil {
@@ -57,7 +57,7 @@ func Inject(pid, pidfd int, mode Mode) (fd int, err error) {
 	return fd, err
 }
 
-// findDeviceFD returns the descriptor number under which a process has Device open.
+// findDeviceFD returns the descriptor number under which a process has /dev/userfaultfd open.
 func findDeviceFD(pid int) (uint64, error) {
 	var device, open unix.Stat_t
 	if err := unix.Stat(Device, &device); err != nil {
@@ -163,9 +163,9 @@ func (t *tracee) syscall(number, a, b, c uint64) (uint64, error) {
 	return r.Rax, nil
 }
 
-// pendingSignal returns the signal that a stop intercepted, or 0. The signal must always be
-// forwarded: the guard's SIGSTOP has to freeze the other threads, and the kernel stops this thread
-// again on detach.
+// pendingSignal returns the signal that a ptrace stop intercepted, or 0. The caller must always
+// forward the signal, because it may be the guard's SIGSTOP, which has to freeze the other threads.
+// The kernel stops the traced thread again on detach.
 func pendingSignal(status int32) uintptr {
 	if status == stopSyscall || status&stopInterrupt == stopInterrupt {
 		return 0

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Mode selects how write faults are resolved.
+// Mode selects who resolves write faults: the kernel (Async) or a thread of the agent (Sync).
 type Mode string
 
 // The modes, in order of preference.
@@ -100,7 +100,7 @@ func register(fd int, r Range) error {
 }
 
 // Release unregisters a range, which ends its write protection. It also wakes the threads blocked
-// in the range, because Linux 6.1 and 6.12 do not.
+// in the range, because Linux 6.1 and 6.12 do not wake them on unregistering.
 func Release(fd int, r Range) error {
 	_, unregisterErr := ioctl(fd, "UFFDIO_UNREGISTER", ioctlUnregister, unsafe.Pointer(&r))
 	return errors.Join(unregisterErr, wake(fd, r))
@@ -125,8 +125,8 @@ func writeProtect(fd int, r Range, on bool) error {
 	return err
 }
 
-// scanQuery is a PAGEMAP_SCAN filter. It matches pages that have all categories in mask after those
-// in inverted are negated.
+// scanQuery is a PAGEMAP_SCAN filter. The kernel flips a page's category bits that are set in
+// inverted. The page matches if it then has all the bits in mask.
 type scanQuery struct{ flags, mask, inverted uint64 }
 
 var (

@@ -37,7 +37,8 @@ func Open(mode Mode) (*os.File, error) {
 	return file, nil
 }
 
-// create makes the same system calls that Inject injects into QEMU.
+// create creates a userfaultfd in this process, with the same system calls that the guard injects
+// into QEMU.
 func create(mode Mode) (int, error) {
 	number, first, second := uintptr(unix.SYS_USERFAULTFD), uintptr(unix.O_CLOEXEC|userModeOnly), uintptr(0)
 	if mode == Sync {

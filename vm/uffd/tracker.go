@@ -16,7 +16,8 @@ type Target struct {
 	PID  int
 	RAM  string
 	Mode Mode
-	// Descriptor is a userfaultfd of the process. The Tracker closes it, even if Track fails.
+	// Descriptor is a userfaultfd of the process. The tracker closes it, even if tracking fails to
+	// start.
 	Descriptor *os.File
 	// Supervise tells the guard which range to unprotect if this process stalls or dies. An empty
 	// range cancels that. Supervise is used only in Sync mode and may be nil.
@@ -38,17 +39,19 @@ const (
 
 type chunk struct {
 	state       chunkState
-	dirtyRounds uint8  // recent rounds in which the whole chunk was dirty
-	lastDirty   uint32 // when the chunk was last dirty, in seconds since Track
+	dirtyRounds uint8  // number of recent Collect calls that found the whole chunk dirty
+	lastDirty   uint32 // when the chunk was last dirty, in seconds since tracking started
 }
 
 const (
-	// splitAfter is the number of dirty rounds after which a huge page is split. Memory that is
-	// written once and then only read, such as a page cache, stays in huge pages.
+	// splitAfter is the number of Collect calls that must find a huge page dirty before it is
+	// split. Memory that is written once and then only read, such as a page cache, stays in huge
+	// pages.
 	splitAfter = 3
 	// mergeAfter is how many seconds a split chunk must stay clean to become a huge page again.
 	mergeAfter = 60
-	// A merged chunk must be read again, so merging is limited to 32 MiB per second.
+	// A chunk that is merged into a huge page counts as dirty and must be read again. Merging is
+	// therefore limited to mergeBatch chunks per mergeInterval, or 32 MiB per second.
 	mergeBatch    = 4
 	mergeInterval = 250 * time.Millisecond
 	// mergeRetryInterval is the delay after the kernel failed to provide a huge page.
@@ -56,7 +59,7 @@ const (
 )
 
 // Tracker reports the pages of a RAM file that a process has dirtied. Pages are numbered from the
-// start of the file. A Tracker is not safe for concurrent use.
+// start of the file. It is not safe for concurrent use.
 type Tracker struct {
 	target  Target
 	fd      int
@@ -66,8 +69,8 @@ type Tracker struct {
 	chunks  []chunk
 
 	pagemap       *pagemap
-	stopHeartbeat func()        // Sync only
-	faults        *faultHandler // Sync only
+	stopHeartbeat func()        // set only in Sync mode
+	faults        *faultHandler // set only in Sync mode
 
 	huge      bool // the file system allocates huge pages, and the mapping is aligned for them
 	now       func() time.Time
@@ -104,7 +107,8 @@ func Track(target Target) (_ *Tracker, err error) {
 	return t, nil
 }
 
-// Heartbeat is the interval at which a Tracker repeats Target.Supervise.
+// Heartbeat is the interval at which a tracker calls TrackingTarget.Supervise again, to show the
+// guard that this process is not stalled.
 const Heartbeat = time.Second
 
 // startHeartbeat calls Supervise periodically, to show that this process is not stalled, until stop
@@ -218,8 +222,9 @@ func (t *Tracker) Peek(first, end uint64, add func(first, count uint64)) error {
 		func(c int) { t.report(t.span(c, c+1), add) }))
 }
 
-// checkRegistration registers the range again if the guard has released it, as it does in Sync mode
-// when it freezes the guest. Writes since then are unknown, so all memory with data becomes dirty.
+// checkRegistration registers guest RAM with the userfaultfd again if the guard has unregistered
+// it, as the guard does in Sync mode when it freezes the guest. Writes since then are unknown, so
+// all memory with data becomes dirty.
 func (t *Tracker) checkRegistration() error {
 	if t.faults == nil {
 		return nil
@@ -232,7 +237,8 @@ func (t *Tracker) checkRegistration() error {
 	return register(t.fd, t.mapping)
 }
 
-// findDirty calls pages for the dirty pages of split chunks, and dirty for every other dirty chunk.
+// findDirty looks for dirty memory in a range of 2 MiB chunks. For a chunk that is tracked page by
+// page, it calls pages with each dirty run. For any other dirty chunk, it calls dirty.
 func (t *Tracker) findDirty(from, to int, reset bool, pages func(Range) error, dirty func(chunk int)) error {
 	if t.faults != nil {
 		if err := t.faults.forEachDirty(t.span(from, to), reset, pages); err != nil {
@@ -261,8 +267,8 @@ func (t *Tracker) findDirty(from, to int, reset bool, pages func(Range) error, d
 	return t.checkAlive()
 }
 
-// checkAlive fails if the process is exiting. It must follow the scans, which would then succeed
-// and find nothing.
+// checkAlive fails if the tracked process is exiting. Call it after scanning the page tables,
+// because a scan of an exiting process succeeds and finds nothing.
 func (t *Tracker) checkAlive() error {
 	if t.faults != nil {
 		return nil
@@ -321,9 +327,10 @@ func (t *Tracker) protect(index int, second uint32) error {
 	return writeProtect(t.fd, r, true)
 }
 
-// protectChecked repeats the write protection until the page table confirms it. Linux 6.1 reports
-// success without protecting anything if a vCPU maps the huge page again while the kernel splits
-// it. Async mode would then find the chunk dirty, but Sync mode would miss all further writes.
+// protectChecked repeats the write protection until the page table confirms it. On Linux 6.1, a
+// vCPU can map a huge page again while the kernel splits it, and the call then reports success
+// without protecting anything. Async mode would merely find the chunk dirty, but Sync mode would
+// miss all further writes.
 func (t *Tracker) protectChecked(r Range) error {
 	t.faults.mu.Lock() // keep the handler from unprotecting pages
 	defer t.faults.mu.Unlock()
@@ -338,8 +345,9 @@ func (t *Tracker) protectChecked(r Range) error {
 	return errors.New("the kernel does not write-protect the memory")
 }
 
-// mapsHugePage reports whether the process maps r as one huge page. It first reads a byte through
-// the process, because QEMU has not mapped most memory yet after a failover, migration or restore.
+// mapsHugePage reports whether the process maps r as one huge page. It first reads a byte of r in
+// the process, to fault the page in. After a failover, migration or restore, QEMU has not touched
+// most of its memory yet.
 func (t *Tracker) mapsHugePage(r Range) (huge bool) {
 	if !t.isResident(r) {
 		return false
@@ -376,7 +384,7 @@ func (t *Tracker) merge(now time.Time, second uint32) (merged []int, err error) 
 		if err := Release(t.fd, r); err != nil {
 			return nil, err
 		}
-		// A Range has the layout of an iovec.
+		// The address range r has the layout of an iovec.
 		_, _, errno := unix.Syscall6(unix.SYS_PROCESS_MADVISE, uintptr(t.pidfd), uintptr(unsafe.Pointer(&r)), 1, unix.MADV_COLLAPSE, 0, 0)
 		if err := register(t.fd, r); err != nil {
 			return nil, err
@@ -414,7 +422,7 @@ func (t *Tracker) wrapError(err error) error {
 	return fmt.Errorf("track the dirty pages of process %d: %w", t.target.PID, err)
 }
 
-// Close unprotects all memory and releases the Tracker's resources.
+// Close unprotects all memory and releases the tracker's resources.
 func (t *Tracker) Close() error {
 	err := t.wrapError(Release(t.fd, t.mapping))
 	if t.faults != nil {

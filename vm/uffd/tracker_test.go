@@ -175,7 +175,8 @@ func TestHugePagesAreSplitAndMerged(t *testing.T) {
 	})
 }
 
-// After the guard releases the range, as it does on a freeze, all memory with data is dirty.
+// After the guard unregisters guest RAM, as it does when it freezes the guest, all memory with data
+// is dirty.
 func TestReleasedRangeIsAllDirty(t *testing.T) {
 	g := newTrackedRAM(t, Sync, "never", 3*chunkSize)
 	g.ram[0], g.ram[chunkSize] = 1, 1

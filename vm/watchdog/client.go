@@ -54,12 +54,13 @@ func (c *Client) readLoop() {
 func (c *Client) Gone() <-chan struct{} { return c.gone }
 
 // Watch asks the daemon to monitor the guard with the given configuration file. If the daemon
-// cannot, State.Refused gives the reason.
+// cannot, the reply's Refused field gives the reason.
 func (c *Client) Watch(ctx context.Context, config string) (State, error) {
 	return c.exchange(ctx, request{Watch: config})
 }
 
-// SetLease sends the lease duration, which limits how early the daemon stops feeding.
+// SetLease tells the daemon the lease duration, which limits how long before a guest's deadline the
+// daemon stops feeding the device.
 func (c *Client) SetLease(ctx context.Context, lease time.Duration) (State, error) {
 	return c.exchange(ctx, request{LeaseSeconds: lease.Seconds()})
 }

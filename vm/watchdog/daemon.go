@@ -12,14 +12,14 @@ import (
 // retryInterval is the delay before the device is opened again after a failure.
 const retryInterval = time.Second
 
-// finalFeedLead is how long before the feeding deadline the device is fed one last time.
+// finalFeedLead is how long before feeding must stop the daemon feeds the device one last time.
 const finalFeedLead = 2 * time.Millisecond
 
 // Config configures the watchdog daemon.
 type Config struct {
 	Device      string
 	Socket      string        // socket on which the daemon serves agents
-	StopTimeout time.Duration // D, the time that a failover allows for stopping a guest
+	StopTimeout time.Duration // how long a failover allows for stopping a guest after its lease has expired
 	Open        func(path string) (Device, error)
 	Log         *slog.Logger
 }
@@ -36,12 +36,12 @@ type daemon struct {
 	agentDeltas   chan int // +1 when an agent connects, -1 when it disconnects
 
 	guests     map[int]guestState
-	idByLaunch map[string]int // guest IDs by launch ID
+	idByLaunch map[string]int // keys into guests, by the guard's launch ID
 	serial     int
 	numAgents  int // number of connected agents
 
 	device        Device
-	lease         time.Duration // last duration reported by an agent, or 0
+	lease         time.Duration // the last lease duration that an agent reported, or 0
 	timing        timing
 	shortestLease time.Duration // shortest lease the device supports; 0 until it is opened
 	lastFeed      int64         // time of the last feed, or 0

@@ -30,7 +30,7 @@ type kernelDevice struct {
 	canDisarm bool
 }
 
-// maxTimeoutSeconds is the longest timeout that Open tries.
+// maxTimeoutSeconds is the longest timeout that OpenAndArm tries.
 const maxTimeoutSeconds = 60
 
 // Open arms the watchdog at path with the shortest timeout that the device accepts.

@@ -58,7 +58,7 @@ type fakeDevice struct {
 	noWayOut bool
 	opens    int
 	open     bool
-	fed      int64   // time of the last feed, or of Open
+	fed      int64   // when the device was last fed or opened
 	fired    []int64 // times at which the timeout expired
 	broken   error
 }
@@ -142,7 +142,7 @@ func measureStalls(t *testing.T) func() time.Duration {
 	}
 }
 
-// stopTimeout is D, the time that a failover allows for stopping a guest.
+// stopTimeout is how long a failover allows for stopping a guest after its lease has expired.
 const stopTimeout = 300 * time.Millisecond
 
 // fixture is a daemon with a fake device and real guards.

@@ -15,7 +15,7 @@ type State struct {
 	Armed          bool    `json:"armed"`
 	Guests         int     `json:"guests"`          // number of monitored guests
 	TimeoutSeconds float64 `json:"timeout_seconds"` // the device's timeout; 0 unless armed
-	LateSeconds    float64 `json:"late_seconds"`    // how much too late the device would reset the host
+	LateSeconds    float64 `json:"late_seconds"`    // how long after a failover may begin the device would reset the host; 0 if it is in time
 	NoWayOut       bool    `json:"no_way_out"`      // the device cannot be disarmed
 	Feeds          uint64  `json:"feeds"`
 	Failure        string  `json:"failure,omitempty"` // last device error

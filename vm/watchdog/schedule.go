@@ -11,30 +11,34 @@ const (
 	margin = 50 * time.Millisecond
 	// maxRenewalDelay is how much of a lease may elapse before a healthy node has renewed it.
 	maxRenewalDelay = 750 * time.Millisecond
-	// minEarlyLimit is how long before a deadline feeding may always stop, however short the lease.
+	// minEarlyLimit is how long before a guest's deadline the daemon may stop feeding the device
+	// even if the lease is very short. A longer lease allows it to stop earlier.
 	minEarlyLimit = time.Second
 	// stoppedValidity is how long a report that a guest is stopped remains valid. The guest may
 	// have been thawed right afterwards under a new deadline.
 	stoppedValidity = 250 * time.Millisecond
 )
 
-// timing holds the device's timeout, how early before a deadline feeding stops, and how much too
-// late the reset would come. All values are in nanoseconds.
+// timing holds three durations in nanoseconds:
+//   - timeout is the watchdog device's timeout.
+//   - early is how long before a guest's deadline feeding stops.
+//   - late is how long after a failover may begin the device would reset the host, or 0.
 type timing struct {
 	timeout, early, late int64
 }
 
 // computeTiming derives the timing from the device's timeout, the time that a failover allows for
-// stopping a guest (D), and the lease duration (0 if unknown). A lease shorter than ShortestLease
-// makes the reset late, because feeding must not stop before a healthy node has renewed.
+// stopping a guest, and the lease duration (0 if unknown). Feeding must not stop before a healthy
+// node has had time to renew its lease. With a lease shorter than ShortestLease, the reset
+// therefore comes after a failover may have begun.
 func computeTiming(timeout, stop, lease time.Duration) timing {
 	wanted := timeout + margin - stop
 	early := max(0, min(wanted, max(minEarlyLimit, lease-maxRenewalDelay)))
 	return timing{timeout: int64(timeout), early: int64(early), late: int64(max(0, wanted-early))}
 }
 
-// ShortestLease returns the shortest lease with which a device of that timeout resets the host
-// before a failover. stop is what a failover allows for stopping a guest.
+// ShortestLease returns the shortest lease with which a watchdog device resets the host before a
+// failover can begin. guestStopTimeout is how long a failover allows for stopping a guest.
 func ShortestLease(timeout, stop time.Duration) time.Duration {
 	return max(0, timeout+margin-stop) + maxRenewalDelay
 }

@@ -22,7 +22,8 @@ func TestComputeTiming(t *testing.T) {
 		if got != (timing{int64(c.timeout), int64(c.early), int64(c.late)}) {
 			t.Errorf("%v, stop %v: %+v", c.timeout, c.stop, got)
 		}
-		// After the last feed, the timeout must expire within D of the deadline.
+		// After the last feed, the device must fire no later than the stop timeout after the
+		// guest's deadline.
 		if end := c.timeout - time.Duration(got.early) + margin - time.Duration(got.late); end > c.stop {
 			t.Errorf("%v, stop %v: it fires %v after the deadline", c.timeout, c.stop, end)
 		}

@@ -33,7 +33,7 @@ func main() {
 	path := flag.String("state", "", "file that keeps the sums; empty: none")
 	resume := flag.Bool("resume", false, "go on where the state file ends")
 	flag.Parse()
-	debug.SetGCPercent(400) // worlds are small and short-lived
+	debug.SetGCPercent(400) // each run allocates little and briefly, so collect garbage less often
 	if err := soak(*from, *count, *workers, *path, *resume); err != nil {
 		fmt.Fprintln(os.Stderr, "soak:", err)
 		os.Exit(1)
