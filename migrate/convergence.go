@@ -12,24 +12,25 @@ type Goal struct {
 	Slowdown    float64       // maximum throttling, as a fraction of run time (0 to 1)
 }
 
-// DefaultSlowdown is the Goal.Slowdown used if the user sets none.
+// DefaultSlowdown is the maximum throttling of a guest during pre-copy, as a fraction of its run
+// time, if the user sets none.
 const DefaultSlowdown = 0.5
 
 // Round describes one pre-copy round, which sends the memory dirtied since the previous round.
 type Round struct {
-	Bytes  int64         // dirty memory, uncompressed
-	Span   time.Duration // time in which it was dirtied; 0 for the initial full copy
-	Sent   time.Duration // time until the destination had received it
+	Bytes  int64         // uncompressed size of the dirty memory
+	Span   time.Duration // time in which the guest dirtied Bytes; 0 for the initial full copy
+	Sent   time.Duration // time from the start of the transfer until the destination had the round
 	Waited time.Duration // part of Sent spent on the bandwidth limit
 	Pause  time.Duration // time the guest was paused, excluding throttling
 	// Rate is the throughput in bytes per second measured during bulk transfers, or 0 if unknown.
 	Rate int64
 }
 
-// Verdict is the decision after a round.
+// Verdict is the decision on how a migration proceeds after a pre-copy round.
 type Verdict string
 
-// The verdicts.
+// The possible decisions after a pre-copy round.
 const (
 	Again      Verdict = "again"     // run another round
 	SwitchOver Verdict = "hand over" // the remainder is small enough for stop-and-copy
@@ -37,8 +38,8 @@ const (
 )
 
 const (
-	// progressRatio is the fraction of the best expected downtime that a round must beat to count
-	// as progress.
+	// progressRatio defines progress: a round's expected downtime must be below this fraction of
+	// the lowest expected downtime so far.
 	progressRatio = 0.8
 	// maxStalledRounds is the number of rounds without progress after which throttling or the
 	// allowed downtime is increased.
@@ -99,11 +100,12 @@ func (c *Convergence) updateLinkRate(now transfer, knownRate int64) {
 	if more >= minSizeDifference && longer >= short.took {
 		c.linkRate = rate(more, longer)
 	} else {
-		c.linkRate = max(c.linkRate, rate(now.bytes, now.took)) // a lower bound
+		c.linkRate = max(c.linkRate, rate(now.bytes, now.took)) // a lower bound, because now.took includes the fixed overhead
 	}
 }
 
-// Next records a completed round and returns what to do next.
+// Next records a completed pre-copy round and returns whether to run another round, switch over or
+// give up.
 func (c *Convergence) Next(r Round) Verdict {
 	now := transfer{r.Bytes, r.Sent - r.Waited}
 	c.updateLinkRate(now, r.Rate)

@@ -49,7 +49,7 @@ func TestConvergence(t *testing.T) {
 		guest           simulatedGuest
 		goal            Goal
 		verdict         Verdict
-		rounds          int // at most
+		rounds          int // maximum number of rounds
 		slowed, relaxed bool
 	}{
 		{"idle", simulatedGuest{0.1 * mb, 10 * mb, 100 * mb, time.Millisecond, 0}, goal, SwitchOver, 1, false, false},

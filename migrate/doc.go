@@ -16,7 +16,7 @@
 // Commitment is the point of no return. A failure or cancellation before it rolls the reservation
 // back and leaves the guest on the source; a live migration ignores cancellation from stop-and-copy
 // on. After commitment the migration never rolls back: it waits for the destination, and reports an
-// unconfirmed [Outcome] if no answer comes. When a switchover fails, the source's ownership decides
+// unconfirmed outcome if no answer comes. When a switchover fails, the source's ownership decides
 // which case applies, not the error.
 //
 // The package only decides: it holds the order of the steps, the timeouts and the [Convergence]

@@ -19,8 +19,8 @@ const (
 
 var errInjected = errors.New("injected failure")
 
-// fake plays both nodes in the migration of guest web from a to b. By default everything succeeds.
-// It must be used in a synctest bubble.
+// fake simulates both nodes in the migration of the guest "web" from node "a" to node "b". By
+// default every step succeeds. It must be used in a synctest bubble.
 type fake struct {
 	t       *testing.T
 	kind    Kind
@@ -32,7 +32,8 @@ type fake struct {
 	// at holds hooks by step name. A hook runs at the start of its step, and its error fails the
 	// step.
 	at map[string]func(context.Context) error
-	// These functions describe the world at a time since the migration began.
+	// The following functions return the simulated conditions at a given time since the migration
+	// began.
 	reachable func(time.Duration) bool
 	standby   func(time.Duration) (pending bool, failure string)
 	remote    func(time.Duration) (RemoteState, error)
@@ -51,7 +52,7 @@ type fake struct {
 	lastPace  Pace
 	lastPause time.Time
 	served    int64
-	open      int // connections
+	open      int // number of open connections to the destination
 	reserved  bool
 	blocked   bool // starts are blocked
 }

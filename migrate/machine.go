@@ -18,7 +18,7 @@ const (
 // Kind is the method by which a guest is migrated.
 type Kind string
 
-// The kinds. A stopped guest is always migrated offline.
+// The methods of migration. A stopped guest is always migrated offline.
 const (
 	KindPreCopy  Kind = "pre-copy"
 	KindPostCopy Kind = "post-copy"
@@ -33,8 +33,8 @@ type Options struct {
 	Timeout   time.Duration // limits the pre-copy phase; 0 for no limit
 	Bandwidth int64         // bytes per second while the guest runs; 0 for no limit
 	Goal      Goal
-	// Draining skips the wait for the guest's activation, because a drain waits for all guests at
-	// its end.
+	// Draining is set if the migration is part of draining a node. The migration then does not wait
+	// for the guest to run on the destination, because the drain waits for all guests at its end.
 	Draining bool
 }
 
@@ -53,7 +53,7 @@ type Migration struct {
 	Destination Destination
 	Observer    Observer
 	Log         *slog.Logger
-	// CapacityLock is shared by all migrations from the source.
+	// CapacityLock serializes the capacity checks of all migrations from the source.
 	CapacityLock sync.Locker
 }
 
@@ -66,10 +66,10 @@ type machine struct {
 	pausedAt    time.Time // when the guest was paused, if it is paused for the whole migration
 	resumeAfter bool      // the destination unpauses the guest
 
-	// Pre-copy only.
-	replication  Replication // the latest one seen; the source drops it at the switchover
-	bytesBefore  uint64      // memory replicated before the migration
-	standbyError string      // see standbyFailure
+	// The following fields are used only by a pre-copy migration.
+	replication  Replication // last non-nil GuestState.Replication, which becomes nil at the switchover
+	bytesBefore  uint64      // bytes of memory replicated before the migration began
+	standbyError string      // why the destination's standby QEMU last failed to start, or ""
 }
 
 // Run performs a migration and returns its final status, even if it fails. Errors of Reserver.Check
@@ -126,15 +126,16 @@ func (m *machine) migrate(ctx context.Context) error {
 	switch {
 	case err == nil:
 		return commit(ctx)
-	case kind == KindOffline && m.hasLeft(): // a failover has moved the guest, and no memory was at stake
+	case kind == KindOffline && m.hasLeft(): // a failover has moved the stopped guest, which has no memory to lose
 		return m.activateOffline(ctx)
 	}
 	return m.abort(err)
 }
 
-// confirmCapacity checks that the destination can honour the reservation. Either node may have made
-// other reservations since the pre-migration check, and by now both nodes know of them all. A guest
-// that does not fit releases its reservation before the next guest is checked.
+// confirmCapacity checks that the destination still has the capacity that was reserved for the
+// guest. Either node may have made other reservations since the pre-migration check, and by now
+// both nodes know of all reservations. A guest that does not fit releases its reservation before
+// the next guest is checked.
 func (m *machine) confirmCapacity(ctx context.Context) error {
 	m.CapacityLock.Lock()
 	defer m.CapacityLock.Unlock()
@@ -149,7 +150,8 @@ func (m *machine) confirmCapacity(ctx context.Context) error {
 	return err
 }
 
-// withCopyTimeout applies Options.Timeout to ctx. problem begins the error of an expired timeout.
+// withCopyTimeout applies Options.Timeout to ctx. If the timeout expires, the context's cause reads
+// "<problem> within <timeout>".
 func (m *machine) withCopyTimeout(ctx context.Context, problem string) (context.Context, context.CancelFunc) {
 	if m.Options.Timeout <= 0 {
 		return ctx, func() {}
@@ -213,8 +215,8 @@ func (m *machine) finish(result Phase) {
 	m.status.Phase, m.status.Completed = result, m.timeline.Completed()
 }
 
-// updatePaused reports whether the guest is paused now, and records whether it stays paused
-// afterwards. The user may change both until the switchover.
+// updatePaused reports whether the guest is paused now, and records whether the guest stays paused
+// after the migration. The user may pause or resume the guest until the switchover.
 func (m *machine) updatePaused() bool {
 	now := m.Source.State()
 	paused := now.Paused && now.Running

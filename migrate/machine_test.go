@@ -15,7 +15,7 @@ var (
 	allKinds  = []Kind{KindPreCopy, KindPostCopy, KindOffline}
 )
 
-// scenario runs test once for each of the kinds, on fake time.
+// scenario runs test once for each of the given migration kinds, with a fake clock.
 func scenario(t *testing.T, name string, test func(*testing.T, *fake), kinds ...Kind) {
 	t.Helper()
 	for _, kind := range kinds {
@@ -277,7 +277,7 @@ func TestPreCopy(t *testing.T) {
 		quiet := f.round
 		f.round = busy
 		f.on("change-pace", func() {
-			if f.count("change-pace") == 3 { // the first two set the interval and the limit
+			if f.count("change-pace") == 3 { // the first two changes set the round interval and the maximum slowdown
 				f.round = quiet
 			}
 		})

@@ -5,7 +5,7 @@ import "time"
 // Phase is a stage of a migration.
 type Phase string
 
-// The phases, in order.
+// The phases of a migration, in order.
 const (
 	PreMigration Phase = "pre-migration" // check everything that could fail later
 	Reservation  Phase = "reservation"   // the destination reserves space for the guest
@@ -22,7 +22,7 @@ const (
 	Checked Phase = "checked" // a dry run found no problem
 )
 
-// PhaseTime is a completed phase and its duration.
+// PhaseTime is a completed phase of a migration and its duration.
 type PhaseTime struct {
 	Phase Phase
 	Took  time.Duration

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// servingTimeout is how long the source may still hold the guest's memory after the destination has
-// stopped fetching it.
+// servingTimeout is how long the source may keep its copy of the guest's memory after the
+// destination has stopped fetching. If the copy remains longer, the destination did not get all of
+// it.
 const servingTimeout = 3 * time.Second
 
 // copyDisks waits until the destination's copy of the running guest's disks is in sync.
@@ -64,7 +65,7 @@ func (m *machine) awaitMemory(ctx context.Context, bytesBefore int64) error {
 	count := func() { m.status.SentBytes = m.PostCopy.ServedBytes() - bytesBefore }
 	defer count()
 	seeEvents := fmt.Sprintf("See `vmctl events --vm %s`.", m.Guest)
-	var failingSince, arrivedAt time.Time // when the guest was first seen not running, and complete
+	var failingSince, arrivedAt time.Time // when the destination first reported the guest as not running, and as no longer fetching
 	for ; ; sleep(ctx, progressInterval) {
 		remote, err := conn.Guest(ctx)
 		runs := err == nil && remote.Owned && remote.HasProcess

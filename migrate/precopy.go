@@ -13,11 +13,13 @@ const (
 	roundInterval = 100 * time.Millisecond
 	// roundPollInterval is how often the guest's state is checked between rounds.
 	roundPollInterval = 20 * time.Millisecond
-	// compatCheckTimeout is how long a fully copied guest waits for a compatibility check on the
-	// destination that keeps failing for reasons other than the guest's state.
+	// compatCheckTimeout is how long a migration waits, once the replica is in sync, for a
+	// compatibility check that cannot run. The check tests whether the destination's QEMU can load
+	// the guest's state.
 	compatCheckTimeout = time.Minute
-	// standbyTimeout is how long a fully copied guest waits for the standby QEMU. Without a standby,
-	// the downtime includes starting QEMU.
+	// standbyTimeout is how long a migration waits, once the replica is in sync, for the
+	// destination to start its standby QEMU. Without a standby, the downtime includes starting
+	// QEMU.
 	standbyTimeout = 5 * time.Second
 	// standbyRetryTimeout is long enough for the destination to retry starting a failed standby.
 	standbyRetryTimeout = 35 * time.Second
@@ -58,7 +60,7 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 		var next <-chan struct{} // closed when the next round completes
 		if now.Replication != nil {
 			m.replication = now.Replication
-			if why, overrun := now.Replication.Overrun(began); overrun { // no round completes, so convergence cannot decide
+			if why, overrun := now.Replication.Overrun(began); overrun { // abandoned rounds never reach the convergence rule, so give up here
 				return fmt.Errorf("pre-copy does not converge (%s); raise --max-slowdown, or use --mode stop", why)
 			}
 			var round Round
@@ -92,7 +94,8 @@ func (m *machine) copyInRounds(ctx context.Context) error {
 }
 
 // checkCanResume returns an error if the destination has shown that it could not resume the guest.
-// Problems that may pass are tolerated for a while after synced.
+// A problem that may be temporary is tolerated until a timeout after synced, the time at which the
+// replica was first in sync.
 func (m *machine) checkCanResume(compat Compat, synced time.Time) error {
 	if compat.Refused || compat.Problem != "" && !synced.IsZero() && time.Since(synced) > compatCheckTimeout {
 		return errors.New(compat.Problem)
@@ -103,20 +106,22 @@ func (m *machine) checkCanResume(compat Compat, synced time.Time) error {
 	return nil
 }
 
-// isStandbyWaitOver reports whether to stop waiting for the standby: it is ready, the guest cannot
-// have one, or it has not failed and standbyTimeout has passed since synced.
+// isStandbyWaitOver reports whether to stop waiting for the destination's standby QEMU. The wait is
+// over if the standby is ready or the guest cannot have one. It is also over standbyTimeout after
+// synced, unless the standby has failed to start.
 func (m *machine) isStandbyWaitOver(synced time.Time) bool {
 	pending, _ := m.Destination.Standby()
 	return !pending || time.Since(synced) > standbyTimeout && m.standbyFailure() == ""
 }
 
-// standbyFailure returns why the guest's standby does not start, or "". The QEMU that takes over
-// the guest would fail in the same way, when it is too late to keep the guest on the source.
+// standbyFailure returns why the destination's standby QEMU fails to start, or "". A QEMU started
+// after the ownership transfer would fail in the same way, and the guest could then not return to
+// the source.
 func (m *machine) standbyFailure() string {
 	switch pending, failure := m.Destination.Standby(); {
 	case !pending:
 		m.standbyError = ""
-	case failure != "": // remembered during the next attempt
+	case failure != "": // keep the failure while the destination retries
 		m.standbyError = failure
 	}
 	return m.standbyError

@@ -5,13 +5,14 @@ import (
 	"time"
 )
 
-// Source is the guest on the node that it leaves.
+// Source gives access to the migrating guest on the source node.
 type Source interface {
 	State() GuestState
 	// Await waits until test returns true or ctx is done. test must not block.
 	Await(ctx context.Context, test func(GuestState) bool) error
-	// Aftermath returns a suffix for the error of an aborted migration, and a hint, if the guest is
-	// not simply running as before.
+	// Aftermath describes a guest that does not run normally after an aborted migration, for
+	// example because it is frozen. suffix is appended to the error message, and hint tells the
+	// user what to do. Both are empty if there is nothing to add.
 	Aftermath() (suffix, hint string)
 }
 
@@ -22,7 +23,8 @@ type GuestState struct {
 	Running   bool // the guest has a QEMU process, which may be paused
 	ShouldRun bool // the desired state is running
 	Paused    bool
-	// ResumeAfter is set if the migration paused the guest, which is therefore unpaused afterwards.
+	// ResumeAfter is set if the migration, not the user, paused the guest. The guest is then
+	// unpaused when the migration ends.
 	ResumeAfter bool
 
 	Replication   Replication // nil until replication has started
@@ -48,7 +50,8 @@ type Replication interface {
 	Watch() (latest Round, sequence uint64, next <-chan struct{})
 	// LastPause returns when the guest was paused for the latest round.
 	LastPause() time.Time
-	// Overrun reports whether, and why, a round that began after since had to be abandoned.
+	// Overrun reports whether, and why, a pre-copy round that began after since was abandoned
+	// because the guest dirtied memory too fast.
 	Overrun(since time.Time) (why string, overrun bool)
 }
 
@@ -60,11 +63,12 @@ type DiskProgress struct {
 
 // MemoryProgress is the progress of the memory copy.
 type MemoryProgress struct {
-	Pages, TotalPages uint64 // of the round that is being sent
-	Bytes             uint64 // sent since replication started, which may predate the migration
+	Pages, TotalPages uint64 // pages sent so far in the current round, and the round's total
+	Bytes             uint64 // bytes sent since replication started, which may be before the migration
 }
 
-// Reserver prepares both nodes for a migration, and undoes that.
+// Reserver checks that the destination can run the guest, reserves capacity there, and releases the
+// reservation if the migration is aborted.
 type Reserver interface {
 	// Check returns an error if the guest could not run on the destination. It changes nothing.
 	Check(ctx context.Context) (warnings []string, err error)
@@ -72,7 +76,8 @@ type Reserver interface {
 	// replication that a live migration needs, or blocks starts of a stopped guest. If Reserve
 	// fails, there is nothing to release.
 	Reserve(ctx context.Context, kind Kind) error
-	// CheckCapacity returns an error if the destination cannot honour the reservation.
+	// CheckCapacity returns an error if the destination lacks the capacity that Reserve has
+	// reserved.
 	CheckCapacity(ctx context.Context) error
 	// Release restores the guest's own protection level and run state, and drops the reservation.
 	// It may be called repeatedly. If it fails, the node retries in the background.
@@ -94,10 +99,10 @@ type Pace struct {
 	Rate        int64 // bytes per second while the guest runs; 0 for no limit
 }
 
-// PreCopySource holds the mechanisms of a pre-copy migration.
+// PreCopySource performs the source node's steps of a pre-copy migration.
 type PreCopySource interface {
-	// Pause pauses the guest for the whole migration and returns when it did so. It returns the
-	// zero time if the guest was not running its CPUs anyway.
+	// Pause pauses the guest for the whole migration and returns the time of the pause. It returns
+	// the zero time if the guest's CPUs were already stopped.
 	Pause(ctx context.Context) (time.Time, error)
 	// SwitchOver sends the last round and transfers ownership. It calls onPhase with Commitment
 	// before the transfer, and with Activation once the transfer is confirmed. If it fails before
@@ -105,7 +110,7 @@ type PreCopySource interface {
 	SwitchOver(ctx context.Context, onPhase func(Phase)) error
 }
 
-// PostCopySource holds the mechanisms of a post-copy migration.
+// PostCopySource performs the source node's steps of a post-copy migration.
 type PostCopySource interface {
 	// SwitchOverPostCopy is like PreCopySource.SwitchOver, but sends no memory. It also calls
 	// onPhase with StopAndCopy when the guest is paused.
@@ -116,7 +121,7 @@ type PostCopySource interface {
 	IsServing() bool
 }
 
-// OfflineSource holds the mechanisms of an offline migration.
+// OfflineSource performs the source node's steps of migrating a stopped guest.
 type OfflineSource interface {
 	// ReuseReplica reports whether the destination's replica is usable without a copy.
 	ReuseReplica(ctx context.Context) bool
@@ -124,7 +129,8 @@ type OfflineSource interface {
 	CopyDisks(ctx context.Context, progress func(DiskProgress)) error
 	// TransferStopped transfers ownership, unless the guest has been started.
 	TransferStopped(ctx context.Context) error
-	// AllowStart lifts the block that Reserver.Reserve put on starts.
+	// AllowStart lets the guest be started again. Reserver.Reserve blocks starts during an offline
+	// migration.
 	AllowStart()
 }
 
@@ -136,12 +142,12 @@ type Destination interface {
 	Standby() (pending bool, failure string)
 	// Connect returns a connection for polling the guest's state. The caller must close it.
 	Connect() Connection
-	// AwaitDiskFiles waits briefly for the disks of the migrated guest to reach their final files,
-	// and returns a warning for each disk that has not.
+	// AwaitDiskFiles waits briefly until the destination has moved the guest's disks back into
+	// their path= files. It returns a warning for each disk that is still in another file.
 	AwaitDiskFiles(ctx context.Context) (warnings []string)
 }
 
-// Connection queries the destination.
+// Connection queries the destination node for the state of the migrating guest.
 type Connection interface {
 	Guest(ctx context.Context) (RemoteState, error)
 	Close()

@@ -17,19 +17,19 @@ type Status struct {
 
 	Disks     DiskProgress
 	Memory    float64 // fraction of the memory copied
-	SentBytes int64   // of memory
+	SentBytes int64   // bytes of guest memory sent
 
 	Rounds           int
 	DirtyRate        int64 // bytes per second
 	LinkRate         int64 // bytes per second
 	Slowdown         float64
 	ExpectedDowntime time.Duration
-	// Downtime lasts until the source learned that the guest runs on the destination. It is 0 if it
-	// was not measured.
+	// Downtime is the time from pausing the guest until the source learned that the guest runs on
+	// the destination. It is 0 if it was not measured.
 	Downtime time.Duration
 }
 
-// Summary describes a completed migration of guest to the given node.
+// Summary returns one line that describes a completed migration: its duration, downtime and phases.
 func (s Status) Summary(guest, to string) string {
 	var parts []string
 	total := time.Duration(0)
@@ -53,7 +53,7 @@ func (s Status) Summary(guest, to string) string {
 // Outcome says what became of the guest in a failed migration.
 type Outcome string
 
-// The outcomes.
+// The possible outcomes of a failed migration.
 const (
 	// Aborted means that the migration was rolled back without transferring ownership.
 	Aborted Outcome = "aborted"
@@ -69,7 +69,7 @@ const (
 	MemoryUnconfirmed Outcome = "memory unconfirmed"
 )
 
-// Error is the failure of a migration that had made its reservation.
+// Error describes a migration that failed after it had reserved capacity on the destination.
 type Error struct {
 	Outcome Outcome
 	Message string

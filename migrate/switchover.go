@@ -10,13 +10,13 @@ import (
 // short because it adds to the measured downtime.
 const activationPollInterval = 10 * time.Millisecond
 
-// switchOver calls transfer, which hands a running guest over and reports its phases, and then
-// waits until the guest runs on the destination. It aborts the migration if the source still owns
-// the guest. resumedAt is zero if the transfer was not confirmed.
+// switchOver calls transfer, which transfers the ownership of a running guest and reports its
+// phases. It then waits until the guest runs on the destination. If the source still owns the guest
+// after transfer, the migration is aborted. resumedAt is zero if the transfer was not confirmed.
 func (m *machine) switchOver(ctx context.Context, transfer func(onPhase func(Phase)) error) (resumedAt time.Time, err error) {
 	ctx = context.WithoutCancel(ctx)
 	runs := make(chan error, 1)
-	var seenAt time.Time // written before the send on runs
+	var seenAt time.Time // when the guest was seen running; safe to read after receiving from runs
 	err = transfer(func(phase Phase) {
 		m.enter(phase)
 		if phase == Activation { // do not wait for the source's QEMU to exit

@@ -6,5 +6,5 @@
 // Invariants:
 //   - The memory on the source does not change, so any page may be requested again over any
 //     connection.
-//   - A lost connection only blocks the guest, until Config.ReconnectTimeout expires.
+//   - A lost connection only blocks the guest, until the configured ReconnectTimeout expires.
 package postcopy

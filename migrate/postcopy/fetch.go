@@ -11,7 +11,8 @@ import (
 
 var zeroes [pageSize]byte
 
-// serveFaults fetches faulted pages one at a time, each with its surrounding faultWindow.
+// serveFaults fetches faulted pages one at a time, each with the aligned faultWindow bytes around
+// it.
 func (p *Pull) serveFaults(ctx context.Context, conn *wire.Conn) error {
 	reader, err := newReader(conn)
 	if err != nil {
@@ -225,7 +226,7 @@ func (r *reader) receiveFrame(wanted wire.Kind, into any) error {
 	return wire.Decode(body, into)
 }
 
-// Read fetches a range of memory from a connection that Serve answers.
+// Read fetches a range of guest memory from the migration's source node over conn.
 func Read(conn *wire.Conn, offset int64, size int) ([]byte, error) {
 	reader, err := newReader(conn)
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// GuestMemory is the RAM of the running guest, which is filled page by page. Put skips pages that
-// are already present. End declares all remaining pages to be zero.
+// GuestMemory is the RAM of the running guest, which is filled page by page. SendPages skips pages
+// that are already present. Finish declares all remaining pages to be zero.
 type GuestMemory interface {
 	// NextRequest waits for the next page fault and returns its offset. It returns io.EOF once all pages
 	// are present.
@@ -67,7 +67,7 @@ type Pull struct {
 	lastReceived time.Time // when data last arrived
 	received     int64     // bytes of background chunks received
 	total        int64
-	finished     bool // err is final
+	finished     bool // the transfer has ended, and err holds its result
 	err          error
 }
 

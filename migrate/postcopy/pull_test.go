@@ -109,7 +109,7 @@ func memoryFile(t *testing.T, size int) (*os.File, []byte) {
 	return file, content
 }
 
-// flakyLink dials connections to Serve and cuts each after a number of bytes.
+// flakyLink dials connections to the memory server and cuts each after a number of bytes.
 type flakyLink struct {
 	t      *testing.T
 	memory *os.File
@@ -177,7 +177,7 @@ func TestAllMemoryArrives(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			guest, link := newFakeGuest(t, size), &flakyLink{t: t, memory: file, cut: cut}
 			p := Start(Config{Memory: guest, Size: size, Dial: link.Dial, ReconnectTimeout: time.Minute, Log: slog.New(slog.DiscardHandler)})
-			guest.fault(7 * pageSize) // as while QEMU loads the device state
+			guest.fault(7 * pageSize) // QEMU faults pages in like this while it loads the device state
 			for !guest.HasSent(7 * pageSize) {
 				time.Sleep(time.Millisecond)
 			}

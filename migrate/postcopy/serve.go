@@ -49,9 +49,10 @@ func (f chunkMap) has(n int64) bool {
 	return n/8 < int64(len(f.Chunks)) && f.Chunks[n/8]&(1<<(n%8)) != 0
 }
 
-// Serve answers requests for a memory file until the connection ends. The file must no longer be
-// written to. sent is called with the payload size of each response. rate returns the limit for
-// background transfers in bytes per second, or 0 for none; page faults are never delayed.
+// Serve answers requests for a memory file until the connection ends. The file must not be written
+// to any more. The first callback receives the payload size of each response. The second returns
+// the limit for background transfers in bytes per second, or 0 for none; page faults are never
+// delayed.
 func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	info, err := memory.Stat()
@@ -105,7 +106,8 @@ func Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(byte
 	}
 }
 
-// maxBurst is how much idle time the rate limiter may make up for.
+// maxBurst limits the burst after an idle period to the bytes that the rate limit allows in this
+// time.
 const maxBurst = 50 * time.Millisecond
 
 // throttle waits until due, and returns when the next chunk is due.

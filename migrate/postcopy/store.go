@@ -13,19 +13,19 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Store holds, on the source, the memory files of guests in a post-copy migration. Dir must be on
-// the file system of guest memory, because the files are hard links. They outlive both QEMU and the
-// agent.
+// Store holds, on the source node, the RAM files of guests in a post-copy migration. Each file is
+// identified by the guest's ID and a random token of the migration. Dir must be on the file system
+// of guest memory, because the files are hard links. They outlive both QEMU and the agent.
 type Store struct{ Dir string }
 
 const (
-	// retention is how long memory is kept without requests. The destination has given up long
-	// before.
+	// retention is how long a memory file is kept without requests. It is much longer than the
+	// destination keeps trying to reconnect.
 	retention = 5 * time.Minute
 	// touchInterval is how often the mtime of a file is refreshed while the file is being served.
 	touchInterval = 10 * time.Second
-	// inUseWindow is how long after the last refresh a guest may still be waiting for the file. A
-	// guest waits for one minute after the link is known to be lost.
+	// inUseWindow is how long after the last mtime refresh the destination may still need a memory
+	// file. The destination tries to reconnect for one minute after it has detected a lost link.
 	inUseWindow = time.Minute + 2*touchInterval
 )
 
@@ -96,7 +96,8 @@ func (s Store) openWith(open func(string) (*os.File, error), guest, token string
 	return nil, ErrGone
 }
 
-// Serve calls the package's Serve, and keeps the file from being pruned meanwhile.
+// Serve answers the destination's requests for a memory file until the connection ends, and keeps
+// the file from being pruned meanwhile. The callbacks are those of the function that it wraps.
 func (s Store) Serve(ctx context.Context, conn *wire.Conn, memory *os.File, sent func(bytes int), rate func() int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})

@@ -45,10 +45,10 @@ type failureStreak struct {
 	since time.Time
 }
 
-// countFailure adds a failed attempt to the streak and raises the resync alarm once the streak is
-// long enough. An attempt that began or ended with the peer unreachable resets the streak, because
-// another alarm covers that case. The first failure after the replica was in sync starts a new
-// streak, whatever the replica's phase is by then.
+// countFailure adds a failed replication attempt to the streak of consecutive failures, and raises
+// the resync alarm once the streak is long enough. An attempt that began or ended with the peer
+// unreachable resets the streak, because another alarm covers that case. The first failure after
+// the replica was in sync starts a new streak, whatever the replica's phase is by then.
 func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
 	if wasUnreachable || !s.host.Peer.IsReachable() {
 		return failureStreak{}
@@ -105,7 +105,7 @@ const (
 // rpoWatch debounces a guest's measured recovery point objective (RPO) into an alarm state.
 type rpoWatch struct {
 	on    bool
-	since time.Time // when the RPO last crossed its limit; zero if it agrees with on
+	since time.Time // when the RPO crossed its limit; zero if the alarm already reflects that
 	worst time.Duration
 }
 

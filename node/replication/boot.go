@@ -42,11 +42,11 @@ func (s *Primary) sendCurrentBootFiles(ctx context.Context) error {
 	return s.SendBootFiles(ctx, s.guest.Spec())
 }
 
-// SendBootFiles sends the kernel, initrd and CD images of spec that the peer is missing. The spec
-// may be one that the guest is about to get.
+// SendBootFiles sends the kernel, initrd and CD images of spec that the peer is missing. spec may
+// be a new spec that has not been stored yet.
 func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
-	if err != nil || len(files)+len(spec.CDROMs) == 0 { // the peer deletes CD images that are not offered
+	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the peer deletes CD images that are not offered
 		return err
 	}
 	conn, err := s.dial(ctx, records.PurposeBoot, wire.Options{ReadTimeout: time.Minute, WriteTimeout: 10 * time.Second})
@@ -72,7 +72,7 @@ func (s *Primary) SendBootFiles(ctx context.Context, spec vm.Spec) error {
 }
 
 func bootFiles(spec vm.Spec, layout vm.Layout) (files []records.BootFile, err error) {
-	for _, path := range slices.Compact(vm.CDPaths(spec, layout)) { // too large to hash; identified by name
+	for _, path := range slices.Compact(vm.CDPaths(spec, layout)) { // CD images are too large to hash, so their names identify them
 		if info, err := os.Stat(path); err == nil {
 			files = append(files, records.BootFile{Name: info.Name(), Size: info.Size()})
 		}

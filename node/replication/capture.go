@@ -34,7 +34,8 @@ type Capturer struct {
 	baseline atomic.Pointer[memory.Baseline]
 }
 
-// LastBaseline returns the memory baseline of the guest's last snapshot, or nil if it is unknown.
+// LastBaseline returns the page hashes of the guest's last snapshot with memory, or nil if they are
+// unknown. They let the next capture copy only the changed pages.
 func (s *Capturer) LastBaseline() *memory.Baseline { return s.baseline.Load() }
 
 // Capture is a point-in-time view of a guest that stays readable while the guest keeps running. The
@@ -46,7 +47,7 @@ type Capture struct {
 	dir         string         // socket directory, if the guest is stopped
 	qemuBitmaps []string       // earlier snapshots that have their own dirty bitmap in QEMU
 	committed   bool           // a snapshot of the capture has been stored
-	id          string         // ID of that snapshot
+	id          string         // ID of the snapshot that this capture is stored as
 }
 
 // viewsDir returns the directory for the old content of blocks that the guest overwrites while a
@@ -96,7 +97,7 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 			take.Spool.Baseline = last
 		}
 	}
-	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // the protector numbers the guest's pauses
+	if p := s.guest.State().Protector(); p != nil && p.HasCheckpoints() { // the protector assigns the pause IDs, so it must make the pause
 		capture.Capture, err = p.Capture(ctx, take, withMemory)
 		return capture, err
 	}
@@ -112,8 +113,8 @@ func (s *Capturer) CaptureLive(ctx context.Context, m *state.Machine, opts Captu
 	return capture, err
 }
 
-// DropBaseline discards the memory baseline, so that the next capture copies all of the guest's
-// memory.
+// DropBaseline discards the page hashes of the last snapshot, so that the next capture copies all
+// of the guest's memory.
 func (i *Capture) DropBaseline() { i.capturer.baseline.Swap(nil).Close() }
 
 // CaptureOffline captures a stopped guest. It does not prevent the guest from being started;
@@ -178,20 +179,22 @@ func (i *Capture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.Di
 	return view, nil
 }
 
-// TrackedSnapshots returns the earlier snapshots since which the changed disk blocks are known.
+// TrackedSnapshots returns the IDs of the earlier snapshots that can be the base of an incremental
+// snapshot, because the disk blocks changed since then are known.
 func (i *Capture) TrackedSnapshots(ctx context.Context) ([]string, error) {
 	stored := i.capturer.guest.Ledger().Snapshots()
 	if i.machine == nil {
 		return stored, nil
 	}
 	known, err := i.machine.DiskViews().IncrementalBases(ctx)
-	// QEMU's bitmaps outlive what invalidates the ledger, such as a verification that finds a difference.
+	// Trust a QEMU bitmap only if the ledger still tracks its snapshot. The bitmaps survive events
+	// that invalidate the ledger, such as a verification that finds a difference.
 	i.qemuBitmaps = slices.DeleteFunc(known, func(id string) bool { return id == i.id || !slices.Contains(stored, id) })
 	return slices.Concat(i.qemuBitmaps, stored), err
 }
 
-// ChangedExtents returns the extents of a disk that may have changed since earlier, which is one of
-// TrackedSnapshots.
+// ChangedExtents returns the extents of a disk that may have changed since an earlier snapshot,
+// which must be one that TrackedSnapshots returns.
 func (i *Capture) ChangedExtents(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
 	if !slices.Contains(i.qemuBitmaps, earlier) {
 		return i.changedExtentsFromLedger(ctx, diskIndex, earlier)
@@ -252,7 +255,8 @@ func (s *Capturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
 		return
 	}
 	if m.Adopted && s.guest.Spec().Protection.Level != vm.ProtectNone {
-		// QEMU's monitor blocks while it waits for writes that the mirrors hold back.
+		// Mark the replica outdated so that mirrored writes complete without the peer. QEMU's
+		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}

@@ -22,8 +22,8 @@ const (
 	compatCheckInterval = 20 * time.Second
 	minCompatRetryDelay = time.Second
 	maxCompatRetryDelay = 30 * time.Second
-	// refusalTTL is how long a negative verdict is cached. The load may have failed for a temporary
-	// reason, such as a lack of memory on the peer.
+	// refusalTTL is how long to cache the result that the peer's QEMU cannot load a guest's state.
+	// The load may have failed for a temporary reason, such as a lack of memory on the peer.
 	refusalTTL = 5 * time.Minute
 )
 
@@ -184,7 +184,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.CompatRes
 	if verdict.QEMU != key.targetQEMU {
 		return verdict, errors.New("the QEMU of the peer has changed")
 	}
-	if !verdict.Loads && key.shape != vm.ShapeKey(vm.HardwareShape(s.guest.Spec())) { // the peer may have had the new spec
+	if !verdict.Loads && key.shape != vm.ShapeKey(vm.HardwareShape(s.guest.Spec())) { // the peer may have tested the old state against the new spec
 		return verdict, errors.New("the guest's hardware changed during the test")
 	}
 	if !t.store(key, verdict) {

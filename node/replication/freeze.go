@@ -12,8 +12,8 @@ import (
 	"vmctl/vm/qga"
 )
 
-// thawTimeout limits the attempts to thaw a guest here. Afterwards the guest's clock.Syncer keeps
-// trying, as it does when an agent dies while the guest is frozen.
+// thawTimeout is how long a capture tries to thaw the guest's file systems. Afterwards the guest's
+// clock.Syncer keeps trying, as it does when an agent dies while the file systems are frozen.
 const thawTimeout = 10 * time.Second
 
 // errNoGuestAgent is returned when there is no guest agent to freeze the file systems.

@@ -16,7 +16,7 @@ import (
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
 const resizeTimeout = 10 * time.Second
 
-// GrowDisk enlarges disk i of the running guest. It waits for the resize but not for the replica.
+// GrowDisk enlarges a disk of the running guest. It waits for the resize but not for the replica.
 // The disk may have grown even if GrowDisk fails; reconcileDiskSizes then corrects the spec.
 func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, i int, size int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[i].Name)
@@ -38,7 +38,7 @@ func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, s
 	return s.RecordDiskSize(i, size)
 }
 
-// RecordDiskSize stores the size of disk i in the spec. It does nothing for a path= disk.
+// RecordDiskSize stores the size of a disk in the spec. It does nothing for a path= disk.
 func (s *Primary) RecordDiskSize(i int, size int64) error {
 	if spec := s.guest.Spec(); spec.Disks[i].Path != "" || int64(spec.Disks[i].Size) == size {
 		return nil

@@ -159,7 +159,7 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 // replica is marked outdated.
 func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 	s := newResizableGuest(t, vm.Disk{Name: "d0", Size: vm.MiB, Format: vm.FormatRaw})
-	statetest.Set(s.guest, func(s *statetest.Fields) { s.Detached = false }) // and no lease core answers
+	statetest.Set(s.guest, func(s *statetest.Fields) { s.Detached = false }) // the replica is not outdated, and no lease core answers a request to mark it
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.growUnmirrored(timeoutCtx, s.m, 0, int64(4*vm.MiB)); err == nil || len(s.resizes) != 0 || s.guest.Spec().Disks[0].Size != vm.MiB {

@@ -14,10 +14,10 @@ import (
 // hotplugTimeout limits a hardware change, including the time the guest takes to release a device.
 const hotplugTimeout = 5 * time.Minute
 
-// Hotplug changes the running guest's hardware to match the spec to, and stores that spec. Devices
+// Hotplug changes the running guest's hardware to match a new spec, and stores that spec. Devices
 // are removed before the spec is stored and added afterwards, so recovery from a crash only has to
-// add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's Op
-// lock.
+// add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
+// OpLock.
 func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) error {
 	return s.reconfigure(ctx, m, "its hardware has changed; the replica is outdated until its next resync", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)
@@ -49,8 +49,8 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, to vm.Spec) err
 	})
 }
 
-// completeHotplug adds the devices that a previous agent did not get to add to an adopted guest. A
-// guest in that state has no mirrors.
+// completeHotplug finishes a hotplug that a previous agent left incomplete, by adding the missing
+// devices to the adopted guest. A guest in the middle of a hotplug has no disk mirrors.
 func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
 	if m == nil || !m.Adopted || s.guest.State().Protector() != nil {
 		return
@@ -63,8 +63,8 @@ func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// renewGate closes the current gate and waits until it is detached, so that run creates a new gate
-// for the guest's current NICs.
+// renewGate closes the packet buffer on the guest's NICs (the gate) and waits until it is detached.
+// OutputBuffer.run then creates a new gate for the guest's current NICs.
 func (o *OutputBuffer) renewGate(ctx context.Context) {
 	gate := o.currentGate()
 	if gate == nil {

@@ -16,15 +16,17 @@ func (s *Primary) diskTracking(m *state.Machine) *vm.WriteTracker {
 	return m.WriteTracker(run.IntentSocket(s.guest.Layout), run.ExportSocket(s.guest.Layout))
 }
 
-// RecordExit records in the disk ledger whether the QEMU that Replicate served exited cleanly.
+// RecordExit records in the disk ledger whether the guest's QEMU exited cleanly. Call it after
+// Replicate has returned.
 func (s *Primary) RecordExit(exit vm.Exit) {
 	clean := exit.Flushed() || s.quiesced && !exit.DiskError
 	s.quiesced = false
 	s.endRun(clean)
 }
 
-// RecordUnobservedExit records in the disk ledger that no QEMU is running. A QEMU may have exited
-// while no agent was running, so an open run counts as unclean.
+// RecordUnobservedExit records in the disk ledger that no QEMU is running. If the ledger still
+// shows a running QEMU, that QEMU exited while no agent was watching, and its exit counts as
+// unclean.
 func (s *Primary) RecordUnobservedExit() {
 	s.endRun(false)
 	if s.guest.State().Failover() != nil {
@@ -35,8 +37,8 @@ func (s *Primary) RecordUnobservedExit() {
 	}
 }
 
-// storePromotion saves the ledger of a guest that was migrated here without protection. For a
-// protected guest, replication saves it.
+// storePromotion saves the disk ledger of an unprotected guest that was migrated to this node. For
+// a protected guest, replication saves the ledger.
 func (s *Primary) storePromotion() {
 	if err := s.guest.Ledger().SavePromotion(); err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
@@ -59,7 +61,8 @@ func (s *Primary) markLedgerVerified() {
 // the guest has snapshots, QEMU must outlive the guest's shutdown until the agent has read the
 // bitmaps.
 
-// delayExit tells QEMU whether to wait after the guest has shut down.
+// delayExit tells QEMU whether to stay alive after the guest has shut down, so that the agent can
+// still read its dirty bitmaps.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
 	wait := s.level() == vm.ProtectNone && len(s.guest.Ledger().Snapshots()) > 0
 	if wait == s.exitDelayed.Load() && !m.Adopted {
@@ -71,8 +74,8 @@ func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// finishShutdown waits until the guest has shut down and QEMU has stayed alive. It then merges the
-// dirty bitmaps into the ledger and quits QEMU.
+// finishShutdown waits for a guest shutdown after which QEMU stays alive (see delayExit). It then
+// merges QEMU's dirty bitmaps into the ledger and quits QEMU.
 func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 	qemuEvents, cancel := m.Events()
 	defer cancel()
@@ -129,7 +132,7 @@ var errUntracked = errors.New("the changed blocks since that snapshot are unknow
 func (i *Capture) changedExtentsFromLedger(ctx context.Context, diskIndex int, earlier string) (repository.Extents, error) {
 	name := i.capturer.guest.Spec().Disks[diskIndex].Name
 	var recent ledger.Maps
-	if i.machine != nil { // read the bitmaps first, because they are drained into the ledger
+	if i.machine != nil { // read the bitmaps before the ledger, because their content may move into the ledger at any time
 		t := i.capturer.primary.diskTracking(i.machine)
 		t.Disks = t.Disks[diskIndex : diskIndex+1]
 		var err error

@@ -47,7 +47,7 @@ func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	return p.StartMirror(timeoutCtx)
 }
 
-// adoptMirror reuses the mirrors of a previous agent if all writes since then are known, and
+// adoptMirror reuses the disk mirrors of a previous agent if no guest write has bypassed them, and
 // reports whether it succeeded. It marks the replica outdated, so that writes before the next
 // connection are recorded as dirty instead of blocking.
 func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) bool {

@@ -30,8 +30,8 @@ func (s *Primary) SyncOffline(ctx context.Context, progress func(mirror.State)) 
 	if err := s.markOutdated(ctx); err != nil {
 		return err
 	}
-	// Even the disks of a guest that never ran are an owner's disks and must not be mistaken for a
-	// replica.
+	// Record the epoch even for a guest that never ran. Without an epoch, its disks would be
+	// mistaken for a replica.
 	if now := s.guest.State(); now.Local().Epoch == 0 {
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Epoch = now.Epoch() }); err != nil {
 			return err
@@ -63,7 +63,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, progr
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, Degrade: s.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: s.guest.Ledger(),
 		InSync: func(ctx context.Context) error {
-			copier.AwaitGeneration(ctx) // otherwise migrating back needs a full resync
+			copier.AwaitGeneration(ctx) // without a ledger generation common to both hosts, migrating back needs a full resync
 			finish()
 			return nil
 		},

@@ -19,22 +19,27 @@ import (
 // unbuffered.
 const alarmOutput = "output-not-held"
 
-// bypassTimeout limits how long QEMU may take to bypass the gate when the agent shuts down.
+// bypassTimeout limits how long QEMU may take to stop routing packets through the output buffer
+// when the agent shuts down.
 const bypassTimeout = 2 * time.Second
 
-// flushTimeout limits how long QEMU may take to send the packets buffered in a gate that is being
-// removed.
+// flushTimeout limits how long QEMU may take to send the remaining buffered packets when output
+// buffering is turned off.
 const flushTimeout = time.Second
 
-// minGateLifetime is the time within which a gate closed by QEMU indicates a persistent fault.
+// minGateLifetime is how long a new packet buffer (gate) must last. If QEMU closes it sooner, the
+// fault is probably persistent, and the next attempt is delayed.
 const minGateLifetime = time.Second
 
-// gateTimeout limits how long Hold waits for a gate on the guest's NICs. The replica cannot be in
-// sync without one.
+// gateTimeout limits how long StartBuffering waits for the packet buffer (gate) to be installed on
+// the guest's NICs. The replica cannot be in sync without that buffer.
 const gateTimeout = 10 * time.Second
 
-// OutputBuffer buffers a guest's outgoing packets in a vm.OutputBuffer. With protection level ft, packets
-// are held whenever a failover could roll the guest back:
+// OutputBuffer decides when a guest's outgoing packets are held back. The packets wait in a
+// vm.OutputBuffer, called the gate. An open gate passes packets through, and a closed gate holds
+// them until the peer has their checkpoint.
+//
+// With protection level ft, the gate is closed whenever a failover could roll the guest back:
 //   - from before the first checkpoint that the peer could resume, until the lease core confirms
 //     that the replica is outdated and no failover can happen;
 //   - with `degraded: hold`, always.
@@ -42,16 +47,17 @@ type OutputBuffer struct {
 	primary *Primary
 
 	mu        sync.Mutex
-	gate      *vm.OutputBuffer // if nil, QEMU drops the packets of a guest that ever had a gate
+	gate      *vm.OutputBuffer // the packet buffer; while nil, QEMU drops the packets of a guest that had one before
 	connected bool             // checkpoints are being taken
 	open      bool
-	marked    uint64 // last checkpoint taken with the gate closed; 0 if none
-	safe      bool   // the peer has such a checkpoint, which covers all released output
+	marked    uint64 // sequence of the last checkpoint taken while packets were held; 0 if none
+	safe      bool   // the peer has committed checkpoint marked, so a failover rolls back no released output
 }
 
 var _ checkpoint.StrictOutput = (*OutputBuffer)(nil)
 
-// StartBuffering implements checkpoint.Output.
+// StartBuffering starts holding the guest's packets and waits until the packet buffer is installed,
+// if the protection level needs one. It implements checkpoint.Output.
 func (o *OutputBuffer) StartBuffering(ctx context.Context) (again bool, err error) {
 	o.mu.Lock()
 	o.connected, o.open = true, false
@@ -88,7 +94,8 @@ func (o *OutputBuffer) budget() checkpoint.OutputBudget {
 	return checkpoint.OutputBudget{Latency: p.Latency(), Slowdown: p.MaxSlowdown / 100}
 }
 
-// Mark implements checkpoint.Output.
+// Mark assigns the packets buffered so far to a checkpoint, and reports whether later packets are
+// held. It implements checkpoint.Output.
 func (o *OutputBuffer) Mark(n uint64) (held bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -102,11 +109,13 @@ func (o *OutputBuffer) Mark(n uint64) (held bool) {
 	return !o.open
 }
 
-// Release implements checkpoint.Output.
+// Release sends the packets of a checkpoint that the peer has committed. It implements
+// checkpoint.Output.
 func (o *OutputBuffer) Release(n uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	// The peer cannot fail over to an outdated replica, so a later checkpoint releases the output.
+	// With `degraded: hold`, keep the packets while the replica is outdated, because the peer could
+	// not fail over to this checkpoint. A later checkpoint releases them.
 	if o.gate == nil || o.Strict() && !o.primary.guest.State().Attached() {
 		return
 	}
@@ -120,7 +129,8 @@ func (o *OutputBuffer) Strict() bool {
 	return p.Level == vm.ProtectFT && p.Degraded == vm.DegradedHold
 }
 
-// Pending implements checkpoint.Output.
+// Pending returns a channel that receives the time at which packets started to wait for a
+// checkpoint. It implements checkpoint.Output.
 func (o *OutputBuffer) Pending() <-chan time.Time {
 	if gate := o.currentGate(); gate != nil {
 		return gate.Pending()
@@ -147,8 +157,8 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	wantOpen := !o.Strict()
-	// isOutdatedIn must be checked under the lock: a new connection calls Hold, which takes the
-	// lock, before it marks the replica in sync.
+	// isOutdatedIn must be checked under o.mu: a new connection calls StartBuffering, which takes
+	// o.mu, before it marks the replica in sync.
 	if o.connected || o.open == wantOpen || wantOpen && !o.primary.isOutdatedIn(epoch) {
 		return
 	}
@@ -168,8 +178,8 @@ func (o *OutputBuffer) isOpen() bool {
 	return o.open
 }
 
-// attachGate installs a gate on the guest's NICs. It reuses the gate that was installed when the
-// guest resumed, if there is one.
+// attachGate installs the packet buffer (gate) on the guest's NICs. It reuses the buffer that was
+// installed when the guest resumed, if there is one.
 func (o *OutputBuffer) attachGate(ctx context.Context, m *state.Machine) (gate *vm.OutputBuffer, err error) {
 	if gate, m.Gate = m.Gate, nil; gate == nil {
 		if gate, err = vm.StartOutputBuffering(ctx, m.Machine); err != nil {
@@ -184,8 +194,8 @@ func (o *OutputBuffer) attachGate(ctx context.Context, m *state.Machine) (gate *
 	return gate, nil
 }
 
-// detachGate closes the gate. If buffering is no longer wanted, it first releases the buffered
-// packets.
+// detachGate removes the packet buffer (gate). If output buffering has been turned off, it first
+// sends the buffered packets.
 func (o *OutputBuffer) detachGate(ctx context.Context, gate *vm.OutputBuffer) error {
 	o.mu.Lock()
 	o.gate, o.marked, o.safe = nil, 0, false
@@ -198,11 +208,11 @@ func (o *OutputBuffer) detachGate(ctx context.Context, gate *vm.OutputBuffer) er
 	return gate.Close()
 }
 
-// run keeps a gate on the guest's NICs whenever output buffering is wanted, until QEMU exits or ctx
-// is canceled.
+// run keeps a packet buffer (gate) on the guest's NICs whenever the guest needs output buffering,
+// until QEMU exits or ctx is canceled.
 func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 	defer o.onStop(ctx, m)
-	installed := m.Adopted || m.Gate != nil // a previous agent may have installed one
+	installed := m.Adopted || m.Gate != nil // a previous agent may have installed a packet buffer
 	for ctx.Err() == nil {
 		if _, ended := m.Exited(); ended {
 			return
@@ -229,7 +239,8 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// runGate installs a gate and operates it until QEMU closes it or buffering is no longer wanted.
+// runGate installs a packet buffer (gate) and operates it until QEMU closes it or output buffering
+// is turned off.
 func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	guest, alarms := o.primary.guest, o.primary.host.Alarms
 	o.onReplicaOutdated(m.Epoch)
@@ -243,7 +254,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 		return
 	}
 	alarms.Set(alarmOutput, guest.Name(), false, "")
-	if !reflect.DeepEqual(nics, m.Spec().NICs) { // the NICs changed while renewGate had no gate to close
+	if !reflect.DeepEqual(nics, m.Spec().NICs) { // a hotplug changed the NICs while the buffer was being installed
 		_ = gate.Close()
 	}
 	attachedAt := time.Now()
@@ -261,13 +272,13 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 	if err := o.detachGate(ctx, gate); err != nil {
 		guest.Log.Warn("cannot close the guest's output buffer", "error", err)
 	}
-	if gateCtx.Err() == nil && time.Since(attachedAt) < minGateLifetime { // a new gate would probably break at once, too
+	if gateCtx.Err() == nil && time.Since(attachedAt) < minGateLifetime { // a new packet buffer would probably break at once, too
 		task.Sleep(ctx, minRetryDelay)
 	}
 }
 
-// controlGate opens and closes the gate according to the replica's state and the user's settings.
-// It returns when buffering is no longer wanted.
+// controlGate switches between holding packets and passing them through, according to the replica's
+// state and the user's settings. It returns when output buffering is turned off.
 func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64) {
 	var logged int64
 	for ctx.Err() == nil {
@@ -288,7 +299,7 @@ func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64) {
 	}
 }
 
-// DroppedBytes returns how many bytes the current gate has dropped because it was full.
+// DroppedBytes returns how many bytes the current packet buffer has dropped because it was full.
 func (o *OutputBuffer) DroppedBytes() (dropped int64) {
 	if gate := o.currentGate(); gate != nil {
 		_, dropped = gate.Stats()
@@ -296,8 +307,9 @@ func (o *OutputBuffer) DroppedBytes() (dropped int64) {
 	return dropped
 }
 
-// onStop bypasses an open gate, so that the guest can send while no agent is running. That is safe
-// because the gate is only open while failover is impossible.
+// onStop takes the packet buffer out of the network path if it is passing packets through, so that
+// the guest can send while no agent is running. That is safe because packets pass through only
+// while failover is impossible.
 func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	guest := o.primary.guest
 	o.primary.host.Alarms.Set(alarmOutput, guest.Name(), false, "")
@@ -311,9 +323,9 @@ func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// Delay returns the recent buffering delay of the guest's packets. held reports whether output is
-// being buffered and the peer has a checkpoint that covers all released output. If held is false,
-// the delays are zero.
+// Delay returns how long the guest's packets have recently waited in the buffer. The bool is true
+// if output is being buffered and a failover would roll back no released output. Otherwise the
+// delays are zero.
 func (o *OutputBuffer) Delay() (median, p99 time.Duration, held bool) {
 	o.mu.Lock()
 	gate, safe := o.gate, o.safe

@@ -35,7 +35,8 @@ func (idleGuard) Status(context.Context) (guard.Status, error) {
 	return guard.Status{Deadline: guard.Forever}, nil
 }
 
-// gatedGuest is a guest with protection level ft and one NIC, together with a fake of QEMU's side.
+// gatedGuest is a guest with protection level ft and one NIC, together with a fake of QEMU's side
+// of the packet buffer.
 type gatedGuest struct {
 	*testPrimary
 	t       *testing.T
@@ -111,15 +112,15 @@ func TestOutputAlarmClears(t *testing.T) {
 	g.waitUntil("the alarm ends", func() bool { return len(g.host.Alarms.List()) == 0 })
 }
 
-// startAndAwaitGate runs the output buffer and waits until it has a gate.
+// startAndAwaitGate runs the OutputBuffer and waits until it has installed its packet buffer.
 func (g *gatedGuest) startAndAwaitGate() {
 	g.t.Helper()
 	g.start()
 	g.waitUntil("there is a gate", func() bool { return g.Output.currentGate() != nil })
 }
 
-// TestHeldOnlyOncePeerCoversOutput checks that output counts as held only when the peer has a
-// checkpoint that covers all released output, and never while the gate is open.
+// TestHeldOnlyOncePeerCoversOutput checks that output is reported as buffered only when the peer
+// has a checkpoint that covers all released output, and never while packets pass through.
 func TestHeldOnlyOncePeerCoversOutput(t *testing.T) {
 	g := newGatedGuest(t)
 	check := func(when string, want bool) {
@@ -176,7 +177,7 @@ func TestOverheadTestIgnoresDegradedHold(t *testing.T) {
 	}
 }
 
-// TestDegradedHoldClosesOpenGate checks that `degraded: hold` starts with a closed gate, even if
+// TestDegradedHoldClosesOpenGate checks that `degraded: hold` holds packets from the start, even if
 // output was unbuffered at the previous protection level.
 func TestDegradedHoldClosesOpenGate(t *testing.T) {
 	g := newGatedGuest(t)
@@ -232,8 +233,8 @@ func TestDegradedHoldBlocksUntilInSync(t *testing.T) {
 	}
 }
 
-// TestNoOutputAlarmOnQEMUExit checks that no alarm is raised when an exiting QEMU closes its gate
-// before the exit is known.
+// TestNoOutputAlarmOnQEMUExit checks that no alarm is raised when an exiting QEMU closes the packet
+// buffer's connection before the agent knows of the exit.
 func TestNoOutputAlarmOnQEMUExit(t *testing.T) {
 	g := newGatedGuest(t)
 	g.server.Kill()

@@ -67,8 +67,8 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 	}
 }
 
-// TestStaleOutdatedStateDoesNotOpenGate checks that onReplicaOutdated does not open the gate when
-// it races with a replica that becomes in sync.
+// TestStaleOutdatedStateDoesNotOpenGate checks that onReplicaOutdated does not let packets pass
+// unbuffered when it races with a replica that becomes in sync.
 func TestStaleOutdatedStateDoesNotOpenGate(t *testing.T) {
 	s := newTestPrimary(t)
 	for range 20_000 {

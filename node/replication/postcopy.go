@@ -41,7 +41,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	if err != nil {
 		return err
 	}
-	defer conn.Close() // the peer keeps waiting for the guest for a while
+	defer conn.Close() // closing does not abort: the peer keeps waiting for the ownership transfer for a while
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	if err := transport.Call(conn, records.PostCopyRequest{Epoch: m.Epoch, Token: token}, &struct{}{}); err != nil {
 		return fmt.Errorf("prepare the other node for post-copy migration: %w", err)
@@ -78,7 +78,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 			return err
 		}
 		defer hooks.Committed()
-		if err := ramStore.Commit(s.guest.ID, token); err != nil { // the peer owns the guest anyway and boots it
+		if err := ramStore.Commit(s.guest.ID, token); err != nil { // the peer already owns the guest, and boots it if it cannot get the memory
 			s.guest.Log.Error("cannot release the guest's memory to the new owner, which has to boot the guest", "error", err)
 		}
 		return nil

@@ -71,12 +71,13 @@ type Primary struct {
 
 	guest    *state.Guest
 	host     *PrimaryHost
-	disks    []records.DiskSize // virtual sizes; owned by Replicate
-	mode     string             // replicationMode of the current protector; owned by Replicate
+	disks    []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
+	mode     string             // replicationMode of the current protector; only the Replicate goroutine uses it
 	reconfig reconfigSlot
 	dirty    dirtyLogCache
-	// quiesced is set if the last protector completed a switchover. Replicate owns the field, and
-	// RecordExit does after Replicate has returned.
+	// quiesced is set if the last protector completed a switchover, so that QEMU was killed with no
+	// write in flight. Only the Replicate goroutine uses the field, and then RecordExit after
+	// Replicate has returned.
 	quiesced    bool
 	exitDelayed atomic.Bool // QEMU stays alive after the guest's shutdown
 	// backgroundVerify is the running background verification, or nil.
@@ -109,8 +110,9 @@ const (
 )
 
 // Replicate keeps the running guest's replica in sync at the currently configured protection level,
-// until ctx is canceled. A level change or a reconfiguration replaces the protector.
-// Reconfigurations are applied in between, while the disks have no mirrors.
+// until ctx is canceled. When the level changes, or a disk resize or hotplug is requested,
+// Replicate closes its checkpoint.Protector and creates a new one. It applies the resize or hotplug
+// in between, while the disks have no mirrors.
 func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	defer s.CloseProtector() // an adopted machine has a protector even if ctx is already canceled
 	defer s.clearAlarms(alarmTracking)
@@ -126,8 +128,9 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		s.reconcileDiskSizes(ctx, m)
 		level := s.level()
 		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == vm.ProtectNone) {
-			// The level changed during adoption, or the previous agent was killed before it had
-			// stopped the mirrors. stopMirror reports its own failure.
+			// The protection level changed while this agent adopted the guest, or the previous
+			// agent was killed before it had stopped the mirrors. stopMirror reports its own
+			// failure.
 			_ = s.stopMirror(ctx)
 			s.CloseProtector()
 		}
@@ -187,7 +190,7 @@ func (s *Primary) level() string {
 // and blocks until ctx is canceled.
 func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 	s.guest.MarkUnreplicated()
-	if len(s.guest.State().Local().Sizes) > 0 && ctx.Err() == nil { // the next agent need not look for mirrors
+	if len(s.guest.State().Local().Sizes) > 0 && ctx.Err() == nil { // clear the sizes, so that the next agent does not look for mirrors
 		if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Sizes = nil }); err != nil {
 			s.guest.Log.Warn("cannot record that the guest has no disk mirrors", "error", err)
 		}
@@ -220,7 +223,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.setFailing("")
 	name := s.guest.Name()
-	s.Capturer.pauseMu.Lock() // only one party at a time may number the guest's pauses
+	s.Capturer.pauseMu.Lock() // a snapshot and the new protector must not both assign pause IDs
 	protector, err := s.ensureProtector(ctx, m)
 	s.Capturer.pauseMu.Unlock()
 	if err != nil {
@@ -241,7 +244,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			mirrored = err == nil
 		}
 		if mirrored {
-			s.Output.onReplicaOutdated(m.Epoch) // the resync and the first checkpoint may take long
+			s.Output.onReplicaOutdated(m.Epoch) // do not hold output during the resync and the first checkpoint, which may take long
 			err = s.replicateOnce(ctx, m, protector)
 			s.Output.onDisconnected()
 		}
@@ -304,9 +307,9 @@ func (s *Primary) lastStopReason() string {
 	return s.stopReason
 }
 
-// beginAttempt sets the phase for a new attempt. It clears the failure reason of the previous
-// attempt unless the peer is still unreachable. Other reasons, such as a disk resize, stay because
-// they explain why the replica is outdated.
+// beginAttempt sets the replication phase for a new attempt to connect and resync. It clears the
+// failure reason of the previous attempt unless the peer is still unreachable. Other reasons, such
+// as a disk resize, stay because they explain why the replica is outdated.
 func (s *Primary) beginAttempt(phase state.Phase) {
 	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peer.IsReachable()
 	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
@@ -415,8 +418,8 @@ func (p Pacer) diskRate() int64 {
 	return min(resyncRate, migrationRate)
 }
 
-// ListenForMirrors starts serving the recorded mirrors of an adopted machine. Call it before the
-// first QMP command, because QEMU may hang until its mirrors are served.
+// ListenForMirrors starts serving the disk mirrors that a previous agent set up in an adopted QEMU.
+// Call it before the first QMP command, because QEMU may hang until its mirrors are served.
 func (s *Primary) ListenForMirrors(m *state.Machine) error {
 	if err := s.guest.Ledger().Adopt(); err != nil {
 		return err
@@ -425,7 +428,7 @@ func (s *Primary) ListenForMirrors(m *state.Machine) error {
 	if m.PostCopy != nil || len(now.Local().Sizes) != len(now.Record().Spec.Disks) {
 		return nil
 	}
-	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.Local().Sizes) == 0 { // with recorded sizes it may still have mirrors
+	if now.Record().Spec.Protection.Level == vm.ProtectNone && len(now.Local().Sizes) == 0 { // an unprotected guest may still have mirrors if disk sizes are recorded
 		return nil
 	}
 	s.disks = now.Local().Sizes
@@ -490,7 +493,7 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 		config.RAM, config.RAMSize = layout.RAM(), int64(spec.MemoryFileSize())
 		config.Output, config.Budget = s.Output, s.Output.budget
 		config.ClockLag = m.LostTime
-		config.Connections = func() []byte { return m.Connections.Load().List() } // set before the first checkpoint
+		config.Connections = func() []byte { return m.Connections.Load().List() } // m.Connections is set before the first checkpoint
 		config.Dirty, config.SyncVideoRAM = s.dirtyLog(m), s.screenRefresher(m)
 	}
 	return checkpoint.NewProtector(config)

@@ -111,7 +111,7 @@ func TestResyncAlarm(t *testing.T) {
 	if got := fmt.Sprint(d.Kinds()); got != "[web/resync-failing]" || !strings.Contains(d.Alarms.List()[0].Text, errDisk.Error()) {
 		t.Errorf("after %+v: %s", f, got)
 	}
-	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // this aborts a migration
+	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // a migration aborts when it sees this failure
 		t.Errorf("it fails because %q", got)
 	}
 	s.clearAlarms(alarmResync)
@@ -198,7 +198,8 @@ func TestRecordSwitchover(t *testing.T) {
 	}
 }
 
-// TestWaitAfterResume checks that only a guest that has just resumed here gets the grace period.
+// TestWaitAfterResume checks that replication waits for resumeGracePeriod only if the guest has
+// just resumed on this node.
 func TestWaitAfterResume(t *testing.T) {
 	for _, test := range []struct {
 		machine *state.Machine

@@ -11,8 +11,9 @@ import (
 	"vmctl/vm"
 )
 
-// reconfiguration is a change to a running guest that neither disk mirrors nor checkpoints
-// tolerate. Replicate applies it after closing one protector and before creating the next.
+// reconfiguration is a change to a running guest, such as a disk resize or a hotplug, that is
+// impossible while disk mirrors or checkpoints are active. Replicate applies it after closing one
+// protector and before creating the next.
 type reconfiguration struct {
 	reason string // shown as the reason for the outdated replica
 	do     func(context.Context) error
@@ -28,7 +29,8 @@ type reconfigSlot struct {
 	pending atomic.Pointer[reconfiguration] // nil if there is none
 }
 
-// compareAndSwap replaces the pending request with next if it is old, and reports whether it did.
+// compareAndSwap replaces the pending request with next if the pending request equals old, and
+// reports whether it did.
 func (w *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
 	if !w.pending.CompareAndSwap(old, next) {
 		return false
@@ -57,7 +59,7 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, reason stri
 	if s.reconfig.compareAndSwap(request, nil) { // withdrawn before it started
 		return failure
 	}
-	select { // already started, and it has its own timeout
+	select { // the request has already started, and has its own timeout
 	case err := <-request.done:
 		return err
 	case <-m.Done():

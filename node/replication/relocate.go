@@ -16,7 +16,7 @@ import (
 )
 
 // A disk relocation has three steps, each recorded durably before the next begins:
-//   - The new file is listed in Unused, the files that may have to be deleted.
+//   - The new file is listed in records.LocalState.Unused, the files that may have to be deleted.
 //   - The disk switches to the new file, and the old file is listed in Unused.
 //   - The unused file is deleted and the list is cleared.
 //
@@ -45,8 +45,9 @@ const (
 	copyProgressInterval = 200 * time.Millisecond // between progress reports
 )
 
-// Relocator relocates the disks of one guest, one at a time. Snapshots and restores also take its
-// reservation (TryBegin), so that they do not overlap with a relocation.
+// Relocator moves the disks of one guest to other files on the same host, one at a time. A
+// relocation first reserves the guest's disks with TryBegin. Snapshots and restores do the same, so
+// that they do not overlap with a relocation.
 type Relocator struct {
 	primary *Primary
 	guest   *state.Guest
@@ -54,15 +55,15 @@ type Relocator struct {
 	opMu sync.Mutex // held while relocating a running guest's disk or cleaning up
 
 	mu      sync.Mutex
-	busy    bool // the reservation is taken
-	copying bool // files are being written outside QEMU; do not sweep
+	busy    bool // an operation has reserved the guest's disks
+	copying bool // files are being written outside QEMU, so unused files must not be deleted
 
 	background *backgroundJob // the current relocation, if it is preemptible
 }
 
-// TryBegin preempts any background relocation and tries to reserve the guest's disks. If it returns
-// true, the caller must call End.
-func (s *Relocator) TryBegin() bool {
+// TryBegin cancels any background relocation and tries to reserve the guest's disks. If it returns
+// true, the caller must release the reservation.
+func (s *Relocator) TryBegin() (reserved bool) {
 	s.Preempt()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,7 +113,7 @@ func (s *Relocator) RelocateLive(ctx context.Context, m *state.Machine, r Reloca
 	switch {
 	case current == r.To:
 		return s.reseal(r)
-	case exited && r.ToUserFile: // the next sweep deletes only this relocation's files
+	case exited && r.ToUserFile: // leave the path= file alone; the next cleanup deletes only what this relocation created
 		return errors.New("the guest does not run here any more")
 	case exited:
 		return errors.Join(errors.New("the guest does not run here any more"), disk.Remove(r.To.Path))
@@ -123,8 +124,8 @@ func (s *Relocator) RelocateLive(ctx context.Context, m *state.Machine, r Reloca
 }
 
 // pivot pauses the guest, as for a checkpoint, and switches the disk to the new file. The guest
-// resumes only once QEMU uses the recorded file. Otherwise an agent crash in between could leave
-// one of the two files without the latest writes.
+// resumes only once QEMU uses the file that the stored state names. Otherwise an agent crash in
+// between could leave one of the two files without the latest writes.
 func (s *Relocator) pivot(ctx context.Context, m *state.Machine, r Relocation) error {
 	return m.Exclusive(ctx, func(ctx context.Context) (err error) {
 		status, err := m.QueryStatus(ctx)
@@ -150,7 +151,7 @@ func (s *Relocator) pivot(ctx context.Context, m *state.Machine, r Relocation) e
 		if err := m.FinishDiskCopy(timeoutCtx, r.Disk); err != nil {
 			return err
 		}
-		checkSameMachine := func(now state.State) error { // otherwise the files may be a replica by now
+		checkSameMachine := func(now state.State) error { // if this QEMU is gone, the files may have become a replica
 			if now.Machine() != m {
 				return vm.ErrStopped
 			}
@@ -213,12 +214,13 @@ func (s *Relocator) commitFunc(r Relocation) func(*records.LocalState) {
 
 // recoverInterrupted cleans up a relocation that a previous agent left unfinished.
 func (s *Relocator) recoverInterrupted(ctx context.Context, m *state.Machine) {
-	if len(s.guest.State().Local().Unused) == 0 || !s.opMu.TryLock() { // a running relocation has already cleaned up
+	if len(s.guest.State().Local().Unused) == 0 || !s.opMu.TryLock() { // a running relocation holds opMu and has already cleaned up
 		return
 	}
 	defer s.opMu.Unlock()
 	if m.Adopted && s.guest.Spec().Protection.Level != vm.ProtectNone {
-		// QEMU's monitor blocks while it waits for writes that the mirrors hold back.
+		// Mark the replica outdated so that mirrored writes complete without the peer. QEMU's
+		// monitor would block while such writes are pending.
 		if err := s.primary.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
@@ -251,9 +253,9 @@ func (s *Relocator) settle(ctx context.Context, m *state.Machine) error {
 	}
 }
 
-// settleAndResume makes QEMU use the recorded files for the given disks, then resumes the guest if
-// a relocation paused it. It retries until QEMU complies or exits. An error may only mean that QEMU
-// could not close a leftover file.
+// settleAndResume makes QEMU use the files that the stored state names for the given disks, then
+// resumes the guest if a relocation paused it. It retries until QEMU complies or exits. An error
+// does not imply a failed switch: QEMU may merely have failed to close a leftover file.
 func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks ...int) (cleanupErr error) {
 	for _, i := range disks {
 		for {
@@ -281,7 +283,8 @@ func (s *Relocator) settleAndResume(ctx context.Context, m *state.Machine, disks
 	return errors.Join(cleanupErr, s.guest.UpdateLocal(func(p *records.LocalState) { p.Standing = false }))
 }
 
-// settleDisk makes the record and QEMU agree on the file of disk i, and reports whether they do.
+// settleDisk makes the stored state and QEMU agree on the file of disk i, and reports whether they
+// do.
 func (s *Relocator) settleDisk(ctx context.Context, m *state.Machine, i int) (settled bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, releaseFileTimeout)
 	defer cancel()
@@ -291,7 +294,8 @@ func (s *Relocator) settleDisk(ctx context.Context, m *state.Machine, i int) (se
 	if actual.Path == "" || actual.Path == recorded.Path {
 		return actual.Path != "", err
 	}
-	// QEMU's file wins, because it has the guest's latest writes.
+	// QEMU uses another file than the stored state names. Store QEMU's file, because it has the
+	// guest's latest writes.
 	s.primary.host.Journal.Record(events.Warning, "disk-elsewhere", name, fmt.Sprintf("disk %s of %s is in %s, and not in %s", d.Name, name, actual.Path, recorded.Path))
 	writeErr := s.guest.UpdateLocal(func(p *records.LocalState) {
 		if p.SetDiskFile(d.Name, actual); actual.Path == d.Path {
@@ -375,9 +379,9 @@ func (s *Relocator) reseal(r Relocation) error {
 	return s.guest.Ledger().Reseal(s.guest.Spec().Disks[r.Disk].Name)
 }
 
-// StageFiles calls fill to write files that are to become disks of the guest, which may be running
-// or stopped. fill also commits the files. Afterwards any of paths that is neither a disk nor
-// recorded as a future disk is deleted.
+// StageFiles calls a function that writes new disk files of the guest, which may be running or
+// stopped. That function must also record the files as disks. Afterwards any of paths that is
+// neither a disk nor recorded as a future disk is deleted.
 func (s *Relocator) StageFiles(ctx context.Context, paths []string, fill func(context.Context) error) error {
 	s.opMu.Lock()
 	defer s.opMu.Unlock()

@@ -112,7 +112,7 @@ func TestRelocateOfflineFails(t *testing.T) {
 	s.wantOnlyFile(t, s.from)
 }
 
-// TestSweep checks that Sweep deletes the leftovers of an interrupted relocation, but never the
+// TestSweep checks that the leftover files of an interrupted relocation are deleted, but never the
 // disk.
 func TestSweep(t *testing.T) {
 	s := newStoppedGuest(t)

@@ -30,7 +30,8 @@ type SecondaryHost struct {
 	Journal *events.Journal
 	RAMDir  string
 	Compat  *CompatLoader
-	// PartnerOf returns the name of the node that shares a guest with this node.
+	// PartnerOf returns the name of the other node of a guest: its owner or the holder of its
+	// replica.
 	PartnerOf func(guest string) string
 	// Dial connects to the named node.
 	Dial func(ctx context.Context, node, purpose, guest string, opts wire.Options) (*wire.Conn, error)
@@ -41,12 +42,13 @@ type SecondaryHost struct {
 	PeerSilentAt func() time.Time
 	// PeerLastSeen returns when the last message from the owner arrived.
 	PeerLastSeen func() time.Time
-	// PeerUplinkedBridges returns the owner's bridges that connect to more than other guests.
+	// PeerUplinkedBridges returns the names of the owner's network bridges that have an uplink,
+	// which is a port that does not belong to a guest.
 	PeerUplinkedBridges func() []string
 	// SpareMemory returns how many more bytes the guest's memory image may use on this host.
 	SpareMemory func(g *state.Guest) int64
-	// Unmounted returns the mount point of the file system that path belongs on if that file system
-	// is not mounted, and "" otherwise.
+	// Unmounted checks that the file system for path is mounted. It returns the mount point if not,
+	// and "" otherwise.
 	Unmounted func(path string) string
 	// Inspect runs a query in the lease core.
 	Inspect func(ctx context.Context, query func(*ha.Core)) error
@@ -60,7 +62,7 @@ type Secondary struct {
 	guest     *state.Guest
 	host      *SecondaryHost
 	replicaMu sync.Mutex   // held while the replica is opened, closed or prepared
-	standby   *standbyQEMU // owned by maintainStandby while that runs, else by the guest's goroutine
+	standby   *standbyQEMU // used only by maintainStandby while that runs, else by the guest's goroutine
 	incoming  incomingSlot
 	reported  bool // Run has been called before; only the guest's goroutine uses it
 	ages      ageEstimator
@@ -94,7 +96,7 @@ func (s *Secondary) Run(ctx context.Context) {
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
 	lastReport := ha.CandidateState{}
-	if !s.reported { // a new lease core assumes no replica, and each report costs it a pass over all guests
+	if !s.reported { // skip the first report if it says "no replica": the lease core assumes that, and each report costs a pass over all guests
 		lastReport, s.reported = ha.CandidateState{Guest: ha.GuestID(s.guest.ID)}, true
 	}
 	var last lastCheckpoint
@@ -118,7 +120,8 @@ func (s *Secondary) Run(ctx context.Context) {
 	}
 }
 
-// dormantPollInterval is how often a guest is checked that is stopped or has no replica here.
+// dormantPollInterval is the time between checks of a guest that is stopped or has no replica on
+// this node.
 const dormantPollInterval = 30 * time.Second
 
 // awaitChange waits until changed or wake is ready, for at most dormantPollInterval. It reports
@@ -153,9 +156,10 @@ func (s *Secondary) candidate(ctx context.Context) ha.CandidateState {
 		s.guest.SetMemoryLost(memoryLost)
 	}
 	if now.Record().Spec.Protection.Level == vm.ProtectRestart || rebooted && !status.Complete {
-		// The owner's outdated flag determines whether the disks are in sync. After a reboot of
-		// this host they also must have been durable when it went down. The memory image is lost
-		// then, so the guest boots from its disks at any protection level.
+		// Without a checkpoint, the guest would boot from the replica's disks. That applies to
+		// protection level restart, and to any level after a reboot of this host, which loses the
+		// memory image. The owner's outdated flag determines whether the disks are in sync. After a
+		// reboot, the disks must also have been durable when this host went down.
 		candidate.Ready, candidate.Epoch = now.Local().Prepared != 0 && (!rebooted || now.Replica().Content().Consistent), now.Local().Prepared
 		return candidate
 	}
@@ -246,7 +250,7 @@ func (s *Secondary) closeLocked() {
 }
 
 // OnOwnership stops the standby, closes the replica and deletes its undo logs once this node owns
-// the guest. It does nothing while a failover is pending, which still needs them.
+// the guest. It does nothing while a failover is pending, because the failover needs all three.
 func (s *Secondary) OnOwnership() {
 	if s.guest.State().Failover() == nil {
 		s.StopStandby("this node owns the guest")
@@ -293,9 +297,9 @@ func (s *Secondary) IsFailoverIncomplete(ctx context.Context) (bool, error) {
 	return err != nil || status.HasMemory, err
 }
 
-// StandbyStatus returns the state of the local standby, as reported to the guest's owner. The bool
+// StandbyStatus returns the state of the local standby, as reported to the guest's owner. ok
 // is false if this node owns the guest or has no state to report.
-func StandbyStatus(s *state.State) (records.Standby, bool) {
+func StandbyStatus(s *state.State) (standby records.Standby, ok bool) {
 	return s.Standby(), !s.IsOwner() && s.Standby().State != ""
 }
 

@@ -12,18 +12,19 @@ type ageEstimator struct {
 	mu       sync.Mutex
 	watching bool
 	last     int64
-	lags     []int64 // CLOCK_BOOTTIME at arrival minus the stamp, for recent checkpoints
+	lags     []int64 // local CLOCK_BOOTTIME at arrival minus the owner's timestamp, for recent checkpoints
 }
 
-// lagWindow is how many recent checkpoints are sampled. The smallest lag approximates the clock
-// offset.
+// lagWindow is the number of recent checkpoints whose arrival delay is sampled. The smallest delay
+// approximates the offset between the two hosts' clocks.
 const lagWindow = 16
 
-// observe notes the stamp of the replica's newest checkpoint, or 0 if it has none.
+// observe records the owner's timestamp of the replica's newest checkpoint. stamp is 0 if there is
+// no checkpoint.
 func (s *ageEstimator) observe(stamp, boottime int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.watching && stamp != s.last && stamp != 0 { // the first one seen may have arrived long ago
+	if s.watching && stamp != s.last && stamp != 0 { // skip the first checkpoint seen, which may have arrived long ago
 		s.lags = append(s.lags[max(0, len(s.lags)+1-lagWindow):], boottime-stamp)
 	}
 	s.watching, s.last = true, stamp

@@ -32,7 +32,7 @@ func (h *SecondaryHost) serveBoot(_ context.Context, conn *wire.Conn, hello wire
 		if err != nil {
 			return nil, err
 		}
-		s.replicaMu.Lock() // do not report files that are being discarded as present
+		s.replicaMu.Lock() // keeps files that are being deleted from being reported as present
 		defer s.replicaMu.Unlock()
 		if now := s.guest.State(); now.IsOwner() || now.Record().Single || len(offered) > maxBootFiles {
 			return nil, refuse(model.Conflict, "this node does not need these boot files")

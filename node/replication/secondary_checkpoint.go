@@ -15,7 +15,7 @@ import (
 // CheckpointOptions are the options of OpenCheckpoint.
 type CheckpointOptions struct {
 	checkpoint.ViewOptions
-	After time.Time // reject older checkpoints; by the owner's clock
+	After time.Time // a checkpoint taken before this time, by the owner's clock, is an error
 }
 
 // OpenCheckpoint returns a read-only view of the replica's last checkpoint, and the spec that

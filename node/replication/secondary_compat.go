@@ -21,7 +21,7 @@ type CompatLoader struct {
 	loading   chan struct{} // semaphore of capacity 1
 }
 
-// NewCompatLoader returns a CompatLoader that runs the installed QEMU in the directories of place.
+// NewCompatLoader returns a CompatLoader that runs the installed QEMU in the given environment.
 func NewCompatLoader(place vm.CompatEnv, installed *vm.InstalledQEMU) *CompatLoader {
 	return &CompatLoader{place: place, installed: installed, loading: make(chan struct{}, 1)}
 }
@@ -37,7 +37,8 @@ func (h *SecondaryHost) serveCompatCheck(ctx context.Context, conn *wire.Conn, h
 		if err != nil {
 			return nil, err
 		}
-		// With a stale spec this node's QEMU would refuse a device that was just added.
+		// Wait for the owner's version of the spec. With a stale spec, this node's QEMU would
+		// refuse a device that was just added.
 		if question.Spec != nil {
 			if err := s.awaitRevision(ctx, *question.Spec); err != nil {
 				return nil, err

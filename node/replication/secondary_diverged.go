@@ -56,7 +56,8 @@ func (s *Secondary) ListDiverged() ([]records.DivergedDisks, error) {
 	return list, nil
 }
 
-// statDiverged fills in k from its directory. Since is the directory's ctime, which the rename set.
+// statDiverged fills in k from its directory. k.Since becomes the directory's ctime, which is when
+// the disks were set aside.
 func statDiverged(k *records.DivergedDisks) error {
 	_, err := os.Lstat(filepath.Join(k.Path, inSyncMarker))
 	k.Whole = err == nil
@@ -80,8 +81,8 @@ func statDiverged(k *records.DivergedDisks) error {
 }
 
 // clearForReplica removes the old replica state and preserves a former owner's disks as diverged,
-// because they may hold writes that exist nowhere else. The disks stay in place and become the
-// replica if switchedOver is set, as do the disks in reused.
+// because they may hold writes that exist nowhere else. The disks listed in reused stay in place
+// and become the replica. If switchedOver is set, all disks do.
 func (s *Secondary) clearForReplica(place records.LocalState, request records.OpenRequest, switchedOver bool, reused []records.DiskSize) error {
 	s.closeLocked()
 	if err := s.RemoveReplica(); err != nil {

@@ -46,8 +46,8 @@ func (s *Secondary) reusableDisks(place records.LocalState, request records.Open
 }
 
 // distrustUserFiles forces a full resync if a reused disk is a path= file. The user may have
-// changed the file from another system while this host was down, and no ledger seal would show
-// that.
+// changed the file from another system while this host was down, and the ledger has no recorded
+// inode and ctime (seal) that would reveal the change.
 func (s *Secondary) distrustUserFiles(place records.LocalState, reused []records.DiskSize) error {
 	for _, d := range reused {
 		if _, isUserFile := place.UserFile(d.Name); isUserFile {
@@ -76,8 +76,8 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 			return err
 		}
 	}
-	// Logs from an interrupted attempt are empty. If their disk is no longer reused, they would
-	// wrongly record the content of its new replica.
+	// Remove the logs of an interrupted attempt, which are empty. A log whose disk is not reused
+	// this time would wrongly record the content of the disk's new replica.
 	logs, _ := filepath.Glob(filepath.Join(dir, "*"+divergedSuffix))
 	for _, log := range logs {
 		if err := os.Remove(log); err != nil {
@@ -99,8 +99,9 @@ func (s *Secondary) preserveInPlace(dir string, reused []records.DiskSize) error
 	return disk.SyncDirectory(s.guest.Layout.Disks())
 }
 
-// moveToDiverged moves a file into a directory of diverged disks. Each attempt creates the marker
-// and the links to relocated disks anew, so an interrupted attempt may have moved them already.
+// moveToDiverged moves a file into a directory of diverged disks. It tolerates an inSyncMarker or a
+// link to a relocated disk that is already there, because each attempt creates those files anew and
+// an interrupted attempt may have moved them.
 func moveToDiverged(from, to string) error {
 	err := disk.Rename(from, to)
 	sameLink := linkTarget(from) != "" && linkTarget(from) == linkTarget(to)
@@ -134,8 +135,8 @@ func (s *Secondary) hasUnreplicatedWrites(epoch uint64) bool {
 	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
 }
 
-// retentionLimit returns the log size at which retention ends. It returns 0, meaning no limit,
-// until the resync has completed.
+// retentionLimit returns the size at which a log of diverged blocks stops recording. It returns 0,
+// meaning no limit, until the resync has completed.
 func (s *Secondary) retentionLimit(r records.Retained, diskSize int64) int64 {
 	switch {
 	case !r.Resynced:
@@ -156,7 +157,7 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 	return &checkpoint.Retention{
 		Log: func(name string) string {
 			if rescued := filepath.Join(s.divergedDir(r.Epoch), name+"."+vm.FormatRaw); !disk.IsMissing(rescued) {
-				return "" // the log belongs to the rescued image, not to the replica that took its place
+				return "" // the log belongs to the image that rescueDiverged moved aside, not to the new replica
 			}
 			return s.divergedLog(place, name)
 		},
@@ -178,7 +179,8 @@ func (s *Secondary) retention(place records.LocalState) *checkpoint.Retention {
 	}
 }
 
-// checkRetention ends the retention if a reboot may have lost the tail of its logs.
+// checkRetention stops the logging of diverged blocks if a reboot of this host may have lost the
+// tail of the logs.
 func (s *Secondary) checkRetention(place records.LocalState, rep *checkpoint.Replica) error {
 	if place.Retained == nil || !isFromEarlierBoot(*place.Retained) {
 		return nil
@@ -220,9 +222,10 @@ func (s *Secondary) reportRetentionEnded(was *records.Retained, why string) {
 	s.host.NotifyPeer()
 }
 
-// rescueDiverged is called before a replica's image is deleted or shrunk. If the old disk has
-// unreplicated writes, it moves the image to the diverged disks and applies the log, which restores
-// the old disk. Otherwise it ends the retention.
+// rescueDiverged preserves a former owner's disk before the replica image that shares its blocks is
+// deleted or shrunk. If the old disk has unreplicated writes, the image is moved to the diverged
+// disks and the log of diverged blocks is applied to it, which restores the old disk. Otherwise the
+// logging of diverged blocks just stops.
 func (s *Secondary) rescueDiverged(name string) error {
 	place := s.guest.State().Local()
 	log := s.divergedLog(place, name)
@@ -239,7 +242,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		switch err := disk.Rename(s.replicaImage(name), image); {
 		case err != nil && place.Retained.Resynced:
 			return s.endRetention(removed)
-		case err != nil: // only the image has the blocks that the resync has not reached
+		case err != nil: // the resync is incomplete, so diverged blocks that it has not reached exist only in the image
 			return fmt.Errorf("%w; export it with `vmctl vm diverged %s --export %d --to DIR` on this node, then remove it with --rm", err, s.guest.Name(), place.Retained.Epoch)
 		}
 		delete(s.opened, s.replicaDisk(name))

@@ -106,8 +106,9 @@ func TestExportDivergedOverwritesNothing(t *testing.T) {
 	wantContent(t, taken, []byte("mine"))
 }
 
-// If the agent dies after it has set the old disks aside, and before it has stored that, the next
-// agent repeats the step. The owner may have changed its disks in between.
+// TestSettingDisksAsideIsRepeated checks that the next agent can preserve the diverged disks again
+// if an agent dies after moving them and before recording the move. The owner may have changed its
+// disks in between.
 func TestSettingDisksAsideIsRepeated(t *testing.T) {
 	both, first := diskSizes(8*kib, 16*kib), diskSizes(8*kib)
 	for name, c := range map[string]struct {

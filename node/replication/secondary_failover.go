@@ -67,7 +67,7 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Star
 			return nil, err
 		}
 	}
-	if mode == StayStopped { // store it before the migration returns and the user can edit the disks
+	if mode == StayStopped { // store the ledger now: once the migration returns, the user may edit the disks
 		if err := s.guest.Ledger().SealPromoted(); err != nil {
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
@@ -120,8 +120,8 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver)
 		}
 		m, how, err = s.resumeFromPrevious(ctx, failover.Epoch, last, rep, err)
 	} else if err == nil {
-		// The level becomes ft before the gate is installed, and changes before the gate is
-		// removed.
+		// Check the protection level too, because buffering may have stopped after the checkpoint.
+		// The level becomes ft before buffering starts, and changes before buffering stops.
 		m.OutputWasBuffered = last.OutputBuffered && s.guest.Spec().Protection.Level == vm.ProtectFT
 	}
 	if err != nil {
@@ -150,8 +150,9 @@ func (s *Secondary) checkMemorySpace(from replica.Checkpoint) error {
 	return nil
 }
 
-// FinishResume closes a replica that has become the guest, and records that. If the agent dies
-// before the record is stored, the next agent has to check IsFailoverIncomplete.
+// FinishResume closes the replica after the guest has resumed from it, and records that the
+// failover is complete. If the agent dies before the record is stored, the next agent has to check
+// IsFailoverIncomplete.
 func (s *Secondary) FinishResume() {
 	s.Close()
 	if err := s.guest.UpdateLocal(func(p *records.LocalState) { p.Prepared, p.Resuming = 0, "" }); err != nil {
@@ -172,7 +173,8 @@ func (s *Secondary) resumeFromCheckpoint(ctx context.Context, epoch uint64, last
 	if !errors.Is(standbyErr, errNoStandby) {
 		s.warn("standby-failed", fmt.Sprintf("resuming %s in a new QEMU, because its standby failed: %s", s.guest.Name(), events.OneLine(standbyErr.Error())))
 	}
-	// The checkpoint is still intact unless the guest may already have run.
+	// Promote again for the new QEMU. That succeeds unless the standby may already have run the
+	// guest.
 	if last, err = rep.Promote(ctx, epoch); err != nil {
 		return nil, "", errors.Join(standbyErr, err)
 	}
@@ -208,7 +210,7 @@ func (s *Secondary) resumeFromPrevious(ctx context.Context, epoch uint64, last r
 // extra functions modify the stored state in the same update.
 func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...func(*records.LocalState)) error {
 	if place := s.guest.State().Local(); place.Prepared == 0 && place.Epoch == epoch {
-		return nil // a previous agent did this and died before the lease core stored it
+		return nil // a previous agent promoted the disks and died before the lease core stored the failover
 	}
 	rep, err := s.open(ctx)
 	if err != nil {

@@ -42,7 +42,8 @@ func TestUndoLogsDeletedAfterFailover(t *testing.T) {
 	if logs := s.undoLogs(t); len(logs) != 0 {
 		t.Errorf("a guest that was taken over has %v", logs)
 	}
-	// The same holds for a running guest, and for a guest that a previous agent promoted.
+	// The undo logs are also deleted for a running guest, and for a guest that a previous agent
+	// promoted.
 	for name, end := range map[string]func(){"runs": func() { s.CleanUpAfterFailover(t.Context()) }, "is found": s.OnOwnership} {
 		for _, d := range []string{"d0", "d1"} {
 			if err := os.Mkdir(s.replicaDisk(d)+".undo", 0o700); err != nil {

@@ -28,8 +28,9 @@ func computeFallback(ctx context.Context, spec vm.Spec, replica *checkpoint.Repl
 	return records.Fallback{To: model.FallbackNothing}
 }
 
-// refreshFallback updates the replica's fallback in the guest's state. It notifies the owner of
-// significant changes, because the owner displays the fallback too.
+// refreshFallback stores in the guest's state what a failover to the local replica would fall back
+// to: a checkpoint, the disks or nothing. It notifies the owner of significant changes, because the
+// owner displays the fallback too.
 func (s *Secondary) refreshFallback(ctx context.Context) {
 	var fallback records.Fallback
 	current := s.guest.State()
@@ -46,8 +47,8 @@ func (s *Secondary) refreshFallback(ctx context.Context) {
 	}
 }
 
-// Fallback returns the last consistent state that the local replica can be rolled back to. The bool
+// Fallback returns the last consistent state that the local replica can be rolled back to. ok
 // is false if this node owns the guest or there is no fallback to report.
-func Fallback(s *state.State) (records.Fallback, bool) {
+func Fallback(s *state.State) (fallback records.Fallback, ok bool) {
 	return s.Fallback(), !s.IsOwner() && s.Fallback().To != ""
 }

@@ -22,9 +22,9 @@ func isGrowth(place records.LocalState, request records.OpenRequest) bool {
 	})
 }
 
-// grow enlarges the replica's disks and preserves their content and fallback. Only the owner marks
-// the replica in sync again, after a resync. The new sizes are recorded before any image is
-// resized, so opening the replica after a crash completes the resize.
+// grow enlarges the replica's disks and preserves their content and their last consistent state.
+// Only the owner marks the replica in sync again, after a resync. The new sizes are recorded before
+// any image is resized, so opening the replica after a crash completes the resize.
 func (s *Secondary) grow(ctx context.Context, place records.LocalState, request records.OpenRequest) (*checkpoint.Replica, error) {
 	if place.Was != nil { // finish an interrupted resize first
 		if _, err := s.openLocked(ctx); err != nil {
@@ -44,7 +44,7 @@ func (s *Secondary) grow(ctx context.Context, place records.LocalState, request 
 		return nil, err
 	}
 	replica, err := s.openLocked(ctx)
-	if err == nil && request.Grow { // no stream may follow, and closing seals the images again
+	if err == nil && request.Grow { // no stream may follow, so close now to record the resized images in the ledger
 		s.closeLocked()
 		replica, err = s.openLocked(ctx)
 	}

@@ -70,7 +70,7 @@ func TestReplicaGrows(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantGrownDisks(t, "grown only", 12*kib, 16*kib)
-	if s.place().BootID != "before" { // otherwise writes lost in a reboot would go unnoticed
+	if s.place().BootID != "before" { // the old boot ID must stay, or writes lost in a reboot would go unnoticed
 		t.Errorf("it is joined, at boot %q", s.place().BootID)
 	}
 	if _, err := s.prepare(ctx, "b", grow); err != nil || s.place().BootID != "before" {
@@ -115,7 +115,7 @@ func TestReplicaGrowsAfterACrash(t *testing.T) {
 	}
 	s.wantGrownDisks(t, "opened", 12*kib, 32*kib)
 	s.Close()
-	if err := os.Truncate(s.replicaDisk("d0"), 8*kib); err != nil { // not done by vmctl
+	if err := os.Truncate(s.replicaDisk("d0"), 8*kib); err != nil { // simulates a resize from outside vmctl
 		t.Fatal(err)
 	}
 	if _, err := s.open(t.Context()); err == nil || !strings.Contains(err.Error(), "another size") {

@@ -72,8 +72,9 @@ func (s *Secondary) closeIfImageLost() {
 	}
 }
 
-// releaseLost prepares the rebuild of a replica that has lost a file. A deleted file is created
-// again. A file that has replaced a path= file gets no fingerprint, so nothing overwrites it.
+// releaseLost prepares the rebuild of a replica whose image file was deleted or replaced. The
+// rebuild creates a deleted file again. A file that has replaced a path= file is never overwritten,
+// because its records.UserFile.Fingerprint is left empty.
 func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()

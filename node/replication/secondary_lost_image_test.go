@@ -7,7 +7,8 @@ import (
 	"vmctl/node/records"
 )
 
-// The user mistakes a replica image that vmctl created for a leftover and deletes it.
+// TestReplicaNoticesThatItsImageIsGone covers a user who mistakes a replica image that vmctl
+// created for a leftover and deletes it.
 func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	s, _, _ := newWithUserFile(t)
 	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left}
@@ -43,7 +44,7 @@ func TestUserFileReplacedWithoutAgentIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Close()
-	s.opened = nil // as in a new agent
+	s.opened = nil // a new agent does not know which files were open
 	other := []byte("another file of the user")
 	if err := os.Rename(path, path+".bak"); err != nil {
 		t.Fatal(err)

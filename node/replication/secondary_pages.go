@@ -51,8 +51,8 @@ func (h *SecondaryHost) servePages(ctx context.Context, conn *wire.Conn, hello w
 }
 
 // rateLimit returns the bandwidth limit for serving the guest's memory, or 0 for no limit. There is
-// no limit while this node still owns the guest, which is paused until its video memory has been
-// sent.
+// no limit while this node still owns the guest, because the guest is then paused until its video
+// memory has been sent.
 func (s PostCopy) rateLimit() int64 {
 	if now := s.guest.State(); now.Pace() != nil && !now.IsOwner() {
 		return now.Pace().Rate
@@ -67,7 +67,7 @@ func (h *SecondaryHost) openPages(ctx context.Context, guest string, request rec
 			return memory, err
 		}
 		if staged, err := h.postCopyStore().Open(guest, request.Token, false); err != nil {
-			return nil, err // no commit is pending either
+			return nil, err // the memory is not staged either, so no commit will follow
 		} else {
 			staged.Close()
 		}

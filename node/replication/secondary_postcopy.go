@@ -22,11 +22,13 @@ import (
 	"vmctl/vm/guard"
 )
 
-// A post-copy migration reaches this node in these steps. The owner asks for an incoming QEMU,
-// pauses the guest and sends its device state. Pages needed to load that state are pulled from the
-// owner, where the memory stays. Only if all of that succeeds does the owner transfer ownership.
-// This node then asks the source to confirm that it committed the switchover with that memory and
-// has not run the guest since. A confirmation is final.
+// A post-copy migration to this node has these steps:
+//   - The source asks this node to start an incoming QEMU.
+//   - The source pauses the guest and sends its device state. This node pulls the pages that QEMU
+//     needs to load that state; the memory stays on the source.
+//   - Only if all of that succeeds does the source transfer ownership.
+//   - This node asks the source to confirm that it committed the switchover with that memory and
+//     has not run the guest since. A confirmation is final.
 
 const (
 	// postCopyStallTimeout is how long a guest waits for unreachable memory. After that the memory
@@ -165,10 +167,10 @@ func (s PostCopy) runIncoming(ctx context.Context, a *incomingMigration) {
 	s.standby = &standbyQEMU{Machine: m, startedAt: time.Now(), incoming: a}
 	a.ready <- nil
 	select {
-	case <-ctx.Done(): // the caller takes over the QEMU
+	case <-ctx.Done(): // leave the QEMU running for the promotion that follows
 	case <-a.requestDone:
 		if s.guest.IsOwner() {
-			<-ctx.Done() // the role change is imminent
+			<-ctx.Done() // this node now owns the guest, so ctx is about to be canceled
 			return
 		}
 		s.StopStandby("the post-copy migration was aborted")
@@ -426,8 +428,8 @@ func (s PostCopy) IsServing() bool { return s.host.postCopyStore().HasCommitted(
 func (s PostCopy) ServedBytes() int64 { return s.servedBytes.Load() }
 
 // Finish tells the source to free the guest's memory, all of which has arrived, and records that
-// the migration is complete. Retrying for a while costs nothing: an unreachable source could not
-// hold the guest's replica either.
+// the migration is complete. It retries an unreachable source for a while. That delays nothing,
+// because replication to that node could not start either.
 func (s PostCopy) Finish(ctx context.Context) error {
 	memory := s.guest.State().Local().Arriving
 	if memory == nil {

@@ -12,11 +12,11 @@ import (
 // DivergedPolicy decides which diverged disks may be pruned. Each removal is logged as an event
 // first.
 type DivergedPolicy struct {
-	// KeepNewest is how many epochs of a guest are always retained, counted across both nodes. A
-	// negative value retains all.
+	// KeepNewest is how many of a guest's newest sets of diverged disks, one per epoch, are always
+	// retained, counted across both nodes. A negative value retains all.
 	KeepNewest int
-	// MinAge is how long older epochs are retained if they have acknowledged writes that the new
-	// owner never received. If MinAgeForAll is set, it applies to every epoch.
+	// MinAge is how long older diverged disks are retained if they have acknowledged writes that
+	// the new owner never received. If MinAgeForAll is set, MinAge applies to all diverged disks.
 	MinAge       time.Duration
 	MinAgeForAll bool
 }

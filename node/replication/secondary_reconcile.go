@@ -143,7 +143,7 @@ func (s *Secondary) dropUnwanted(place records.LocalState, wanted []records.Disk
 	for _, d := range wanted {
 		needed[s.replicaDisk(d.Name)] = true
 	}
-	if switchedOver { // these are not mere copies, so the spec must confirm the removal
+	if switchedOver { // these files were the guest's own disks, so keep every disk that the spec still lists
 		for _, d := range s.guest.Spec().Disks {
 			needed[s.guest.Disk(d).Path] = true
 		}
@@ -185,7 +185,8 @@ func (s *Secondary) nonDefaultImages(moved []records.RelocatedDisk, wanted []rec
 		}
 	}
 	for _, d := range wanted {
-		// A restore may have put the disk "data" into data-2.raw, the default path of "data-2".
+		// Another disk may occupy this disk's default path. For example, a restore may have put the
+		// disk "data" into data-2.raw, the default path of "data-2".
 		path := s.guest.Layout.Disk(vm.Disk{Name: d.Name}, true).Path
 		placed := slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Name == d.Name })
 		if !placed && slices.ContainsFunc(images, func(m records.RelocatedDisk) bool { return m.Path == path }) {

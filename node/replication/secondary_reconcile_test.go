@@ -24,10 +24,10 @@ func TestReplicaFollowsAnyLayout(t *testing.T) {
 	states := map[string]func(*testing.T, *testSecondary){
 		"intact":            func(*testing.T, *testSecondary) {},
 		"of an older epoch": func(_ *testing.T, s *testSecondary) { s.put(func(p *records.LocalState) { p.Prepared = 3 }) },
-		"smaller than on record": func(_ *testing.T, s *testSecondary) { // older versions left this after a resize and an add
+		"smaller than on record": func(_ *testing.T, s *testSecondary) { // older releases left this state after a disk was resized and another was added
 			s.put(func(p *records.LocalState) { p.Disks = diskSizes(12*kib, 16*kib, 4*kib) })
 		},
-		"smaller than before a growth": func(_ *testing.T, s *testSecondary) { // the same after a further resize
+		"smaller than before a growth": func(_ *testing.T, s *testSecondary) { // an image smaller than on record, followed by a further resize
 			s.put(func(p *records.LocalState) {
 				p.Was, p.Disks = diskSizes(10*kib, 16*kib), diskSizes(12*kib, 16*kib)
 			})

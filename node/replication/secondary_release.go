@@ -37,7 +37,8 @@ func (s *Secondary) releaseImage(ctx context.Context, last *lastCheckpoint) (pen
 	if time.Since(last.since) < releaseDelay {
 		return true
 	}
-	// The guest's record may be stale. The lease core decides whether a failover resumes it.
+	// Ask the lease core whether the guest is stopped. The guest's record may be stale, and the
+	// lease core decides whether a failover resumes the guest.
 	stopped := false
 	err = s.host.Inspect(ctx, func(c *ha.Core) {
 		known := c.StatusOf(ha.GuestID(s.guest.ID)).Guests

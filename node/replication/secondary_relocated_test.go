@@ -102,8 +102,8 @@ func TestRelocationLeftoverIsDeleted(t *testing.T) {
 	}
 }
 
-// TestRelocatedDiskDirectoryIsGone checks that the replica then falls back to the guest's own
-// directory.
+// TestRelocatedDiskDirectoryIsGone checks that the replica is created in the guest's own directory
+// if the directory of a relocated disk has been removed.
 func TestRelocatedDiskDirectoryIsGone(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, vm.FormatRaw)
 	if err := os.RemoveAll(dir); err != nil {

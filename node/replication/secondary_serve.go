@@ -73,8 +73,8 @@ func (h *SecondaryHost) streamHandler(serve func(*checkpoint.Replica, context.Co
 	}
 }
 
-// awaitRevision waits for the owner's record of the guest, which travels on another connection
-// than the request that depends on it.
+// awaitRevision waits until this node has the wanted revision of the guest's record. The record
+// arrives on another connection than the request that depends on it.
 func (s *Secondary) awaitRevision(ctx context.Context, want records.Revision) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()

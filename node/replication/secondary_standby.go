@@ -38,8 +38,8 @@ const (
 const (
 	// standbyKillTimeout is how long a killed standby may take to exit.
 	standbyKillTimeout = 15 * time.Second
-	// guardExitTimeout is how long its guard may then take to exit, and also limits killing a stuck
-	// guard.
+	// guardExitTimeout is how long the guard of a killed standby may take to exit after its QEMU.
+	// It also limits the attempt to kill a stuck guard.
 	guardExitTimeout = time.Second
 )
 
@@ -158,8 +158,8 @@ func (s *Secondary) standbyRAM(ctx context.Context) (ram, reason string) {
 // guard only allows a claim under a future epoch.
 func (s *Secondary) startStandby(ctx context.Context, ram string) error {
 	s.setStandbyStatus(model.StandbyStarting, "")
-	// Check again: until the status was set, the files of a guest that had lost its protection
-	// could have been deleted.
+	// Check the spec again. If the guest has just lost its protection, discardUnneededCopy may have
+	// deleted its files before the status above was set.
 	if why := s.guest.Spec().NoStandbyReason(); why != "" {
 		s.setStandbyStatus(model.StandbyOff, why)
 		return nil
@@ -243,7 +243,7 @@ func (s *Secondary) StopStandby(reason string) {
 	}
 	select {
 	case <-w.Guard().Dead():
-	case <-time.After(standbyKillTimeout): // stuck in the kernel; the next start reports it
+	case <-time.After(standbyKillTimeout): // QEMU is stuck in the kernel; the next start reports that
 	}
 	select {
 	case <-w.Done():

@@ -16,8 +16,8 @@ import (
 // the switchover and writes nothing afterwards. The new owner derives it from the state that it
 // resumed or booted, so it names a different moment if it had to use an older checkpoint.
 
-// switchoverMoment returns the moment at which this node gave up the guest, if the local disks can
-// become the replica unchanged. Otherwise it returns nil.
+// switchoverMoment returns the epoch and checkpoint at which this node transferred the guest, if
+// the local disks can become the replica unchanged. Otherwise it returns nil.
 func (s *Secondary) switchoverMoment(place records.LocalState, request records.OpenRequest) *records.SwitchoverPoint {
 	if place.Left == nil || request.From == nil || *place.Left != *request.From || place.Left.Epoch != place.Epoch {
 		return nil
@@ -46,8 +46,8 @@ func (s *Secondary) isUsableAsReplica(d records.DiskSize, replica bool) bool {
 }
 
 // markSwitchoverDisksConsistent records in the replica that its disks are consistent as of the
-// switchover, so that they remain a fallback during the resync. It takes effect only once, before
-// the first write to the disks.
+// switchover, so that a failover can fall back to that state during the resync. It takes effect
+// only once, before the first write to the disks.
 func (s *Secondary) markSwitchoverDisksConsistent(place records.LocalState, replica *checkpoint.Replica) error {
 	if place.Left == nil {
 		return nil

@@ -21,21 +21,22 @@ import (
 // so the replica of a qcow2 user file is a separate file in the same directory. It is copied back
 // when this node next owns the guest.
 
-// awaitSpec waits for the spec that a request is based on. The owner may have detached a user file
-// and added another disk of the same name, whose replica must not overwrite that file.
+// awaitSpec waits until this node has the version of the spec that a request is based on. The owner
+// may have detached a path= file and added another disk of the same name, whose replica must not
+// overwrite that file.
 func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenRequest) error {
 	place := s.guest.State().Local()
 	switch {
 	case len(place.UserFiles) == 0:
 	case request.Spec != nil:
 		return s.awaitRevision(ctx, *request.Spec)
-	case place.Prepared != request.Epoch: // an owner of an older version may not write a record in each epoch
+	case place.Prepared != request.Epoch: // ignore a timeout: an owner on an older release may not write a record in each epoch
 		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record().Epoch >= request.Epoch })
 	}
 	return nil
 }
 
-// detachedUserFiles returns the user files that are no longer disks of the guest.
+// detachedUserFiles returns the path= files that the owner has detached from the guest.
 func (s *Secondary) detachedUserFiles(request records.OpenRequest) []records.UserFile {
 	now := s.guest.State()
 	return slices.DeleteFunc(slices.Clone(now.Local().UserFiles), func(f records.UserFile) bool {
@@ -43,7 +44,8 @@ func (s *Secondary) detachedUserFiles(request records.OpenRequest) []records.Use
 	})
 }
 
-// releaseDetached stops using the user files that are no longer disks of the guest.
+// releaseDetached stops using the path= files that the owner has detached from the guest. The files
+// are not deleted.
 func (s *Secondary) releaseDetached(request records.OpenRequest) error {
 	if err := s.guest.ReinstateUserFiles(); err != nil {
 		return err
@@ -81,8 +83,8 @@ func (s *Secondary) restoreDivergedName(f records.UserFile) error {
 	return disk.Rename(preserved, target)
 }
 
-// replicaImage is like replicaDisk, but resolves symbolic links for a user file. Any other link was
-// not created by vmctl and is not followed.
+// replicaImage is like replicaDisk, but resolves symbolic links for a path= file. Any other link
+// was not created by vmctl and is not followed.
 func (s *Secondary) replicaImage(name string) string {
 	path := s.replicaDisk(name)
 	if f, _ := s.guest.State().Local().UserFile(name); f.Path == path {
@@ -91,13 +93,13 @@ func (s *Secondary) replicaImage(name string) string {
 	return path
 }
 
-// divergedPath returns the path under which the diverged content of a user file is preserved.
+// divergedPath returns the path under which the diverged content of a path= file is preserved.
 func (s *Secondary) divergedPath(f records.UserFile, epoch uint64) string {
 	return fmt.Sprintf("%s.%s%d-%.8s", disk.LinkTarget(f.Path), divergedDirPrefix, epoch, s.guest.ID)
 }
 
-// replicaUserFiles returns the user file records for a new replica, and preserves diverged content
-// on the way. It is idempotent until its result is stored.
+// replicaUserFiles returns the records of the path= files for a new replica. It first preserves the
+// diverged content of those files. It is idempotent until its result is stored.
 func (s *Secondary) replicaUserFiles(place records.LocalState, request records.OpenRequest, reused []records.DiskSize) ([]records.UserFile, error) {
 	s.closeLocked()
 	switchedOver := place.Left != nil && request.From != nil && *place.Left == *request.From && place.Left.Epoch == place.Epoch
@@ -113,7 +115,7 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 			if err != nil {
 				return nil, err
 			}
-			if !retained { // without a fingerprint nothing overwrites it
+			if !retained { // an empty Fingerprint keeps the file from being overwritten
 				f.Outdated, f.Fingerprint = true, ""
 				continue
 			}
@@ -124,15 +126,16 @@ func (s *Secondary) replicaUserFiles(place records.LocalState, request records.O
 	return files, nil
 }
 
-// retainDiverged adds the content of a user file to the diverged disks of an epoch, without copying
-// it. It reports whether the file may be overwritten.
+// retainDiverged adds the content of a path= file to the diverged disks of an epoch, without
+// copying it. It reports whether the file may be overwritten.
 func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, error) {
 	target, preserved := disk.LinkTarget(f.Path), s.divergedPath(f, epoch)
 	if disk.IsMissing(preserved) {
 		if disk.IsMissing(target) {
 			return true, nil
 		}
-		// Nothing writes to a qcow2 file any more, so it can keep its name as well.
+		// A qcow2 file never becomes the replica, so it is hard-linked and keeps its name. A raw
+		// file is renamed.
 		if f.Format == vm.FormatRaw || os.Link(target, preserved) != nil {
 			if err := disk.Rename(target, preserved); err != nil {
 				s.warn("disk-displaced", fmt.Sprintf("the replica of disk %s of %s is not in %s, which may have writes that the new owner never received and cannot be renamed: %v", f.Name, s.guest.Name(), f.Path, err))
@@ -142,7 +145,7 @@ func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, erro
 	}
 	dir := s.divergedDir(epoch)
 	if disk.IsMissing(dir) {
-		dir = s.guest.Layout.Disks() // which is about to be renamed to the diverged directory
+		dir = s.guest.Layout.Disks() // this directory is about to be renamed to the directory of diverged disks
 	}
 	err := os.MkdirAll(dir, 0o700)
 	if err == nil {
@@ -154,8 +157,9 @@ func (s *Secondary) retainDiverged(f records.UserFile, epoch uint64) (bool, erro
 	return true, errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(preserved)))
 }
 
-// withUserFiles completes the list of a new replica's images. A disk in a user file needs no other
-// image. Any other disk without an image is placed in the directory that the user chose for it.
+// withUserFiles completes the list of a new replica's images. A disk that is replicated into its
+// path= file needs no other image. Any other disk without an image is placed in the directory that
+// the user chose for it.
 func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.LocalState, files []records.UserFile) []records.RelocatedDisk {
 	moved = slices.Clone(moved)
 	add := func(former records.RelocatedDisk) {
@@ -176,7 +180,7 @@ func (s *Secondary) withUserFiles(moved []records.RelocatedDisk, place records.L
 	return moved
 }
 
-// createUserFiles creates the user files that a new replica is missing, with the owner and
+// createUserFiles creates the path= files that a new replica is missing, with the owner and
 // permissions that they had in the given former epoch.
 func (s *Secondary) createUserFiles(epoch uint64) error {
 	for _, f := range s.guest.State().Local().UserFiles {
@@ -184,7 +188,7 @@ func (s *Secondary) createUserFiles(epoch uint64) error {
 			continue
 		}
 		err := os.WriteFile(f.Path, nil, 0o600)
-		if err == nil { // the replica syncs only the directory of a symbolic link
+		if err == nil { // if the path is a symbolic link, the replica would not sync the target's directory
 			err = disk.SyncDirectory(filepath.Dir(disk.LinkTarget(f.Path)))
 		}
 		if err != nil {

@@ -36,7 +36,8 @@ func wantContent(t *testing.T, path string, want []byte) {
 	}
 }
 
-// The agent may die after each step that turns a diverged user file into a replica.
+// TestDivergedUserFileSurvivesInterruptions simulates an agent that dies after each step of turning
+// a diverged path= file into a replica.
 func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 	for steps := range 3 {
 		t.Run(fmt.Sprint(steps, " steps"), func(t *testing.T) {
@@ -58,7 +59,7 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 			if s.replicaDisk("d1") != path {
 				t.Errorf("the replica is in %s", s.replicaDisk("d1"))
 			}
-			if steps > 0 { // those steps set the file aside, as for one that cannot be reused
+			if steps > 0 { // the interrupted attempt had renamed the file, as it does with a file that cannot be reused
 				wantContent(t, filepath.Join(s.guest.Layout.State, divergedDirPrefix+"3", "d1.moved.raw"), content)
 			} else if !bytes.Equal(s.exported(t, "d1"), content) {
 				t.Error("the export lacks the content of the user's file")
@@ -74,7 +75,8 @@ func TestDivergedUserFileSurvivesInterruptions(t *testing.T) {
 	}
 }
 
-// The new owner has replaced the disk by another one of the same name and size.
+// TestDetachedUserFileIsLeftAlone checks that a path= file is not overwritten after the new owner
+// has replaced its disk by another disk of the same name and size.
 func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	s, path, content := newWithUserFile(t)
 	statetest.Set(s.guest, func(s *statetest.Fields) {
@@ -89,7 +91,8 @@ func TestDetachedUserFileIsLeftAlone(t *testing.T) {
 	wantContent(t, path, content)
 }
 
-// The stream of a disk that replaced the user file may arrive before the updated spec.
+// TestUserFileIsNotOpenedWithAStaleSpec covers a disk that has replaced a path= file, and whose
+// replication stream arrives before the updated spec.
 func TestUserFileIsNotOpenedWithAStaleSpec(t *testing.T) {
 	s, path, content := newWithUserFile(t)
 	request := records.OpenRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), From: s.place().Left, Spec: s.guest.State().Record().Revision()}
@@ -118,7 +121,8 @@ func TestUserFileIsReplicaInPlaceAfterSwitchover(t *testing.T) {
 	wantContent(t, path, content)
 }
 
-// The user mistakes the file for a leftover while it is the replica.
+// TestReplicaNoticesThatTheUserFileIsGone covers a user who mistakes a path= file for a leftover
+// while it is the replica.
 func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 	for name, other := range map[string][]byte{"deleted": nil, "replaced": []byte("another file of the user")} {
 		t.Run(name, func(t *testing.T) {

@@ -8,10 +8,10 @@ import (
 	"vmctl/node/records"
 )
 
-// RecordSwitchover syncs the disks of a paused or stopped guest and records that the peer took the
-// guest over at the given moment. The new owner continues from the same content, so the local disks
-// can become its replica in place. Nothing is recorded if the new owner has already turned them
-// into a replica.
+// RecordSwitchover syncs the disks of a paused or stopped guest and records the epoch and
+// checkpoint at which the peer took the guest over. The new owner continues from the same content,
+// so the local disks can become its replica in place. Nothing is recorded if the new owner has
+// already turned them into a replica.
 func (s *Primary) RecordSwitchover(at records.SwitchoverPoint) {
 	err := s.SyncDisks()
 	if err == nil {
@@ -34,7 +34,7 @@ func (s *Primary) ClearSwitchover() error {
 	return s.guest.UpdateLocal(func(p *records.LocalState) { p.Left = nil })
 }
 
-// SyncDisks fsyncs the guest's disk files. The disks of a records.SwitchoverPoint must be durable.
+// SyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.
 func (s *Primary) SyncDisks() (err error) {
 	for _, d := range s.guest.Spec().Disks {
 		file, openErr := os.Open(s.guest.Disk(d).Path)

@@ -10,8 +10,9 @@ import (
 	"vmctl/vm/disk"
 )
 
-// A disk returns to the user's path= file by an ordinary relocation. The outdated file is renamed
-// first, and is deleted only after the disk is complete under the original name.
+// A disk that was replicated into another file is moved back into the user's path= file by an
+// ordinary relocation. The outdated path= file is renamed first, and is deleted only after the disk
+// is complete under the original name.
 
 // backgroundJob is a preemptible relocation or verification that no user waits for.
 type backgroundJob struct {
@@ -19,9 +20,9 @@ type backgroundJob struct {
 	done   chan struct{}
 }
 
-// TryBeginBackground is like TryBegin, for a relocation that yields to user commands. Preempt calls
-// cancel.
-func (s *Relocator) TryBeginBackground(cancel context.CancelFunc) bool {
+// TryBeginBackground reserves the guest's disks for a background relocation, and reports whether
+// they were free. cancel is called when a user's command needs the disks.
+func (s *Relocator) TryBeginBackground(cancel context.CancelFunc) (reserved bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.busy {
@@ -49,7 +50,7 @@ func renameOutdated(path string) (string, error) {
 	if disk.IsMissing(target) {
 		return target, nil
 	}
-	if outdated := target + state.OutdatedSuffix; !disk.IsMissing(outdated) { // this relocation must not delete that file
+	if outdated := target + state.OutdatedSuffix; !disk.IsMissing(outdated) { // move an older renamed file aside, because this relocation must not delete it
 		if err := disk.Rename(outdated, disk.UnusedPath(target+".old")); err != nil {
 			return "", err
 		}
@@ -57,7 +58,8 @@ func renameOutdated(path string) (string, error) {
 	return target, disk.Rename(target, target+state.OutdatedSuffix)
 }
 
-// useUserFile records that a disk is in the user's file, which no sweep may delete from then on.
+// useUserFile records that a disk is in the user's path= file, and removes that file from the list
+// of files to delete.
 func useUserFile(p *records.LocalState, d vm.Disk) {
 	p.UseUserFile(d)
 	target := disk.LinkTarget(d.Path)

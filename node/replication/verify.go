@@ -73,7 +73,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 		if len(now.Differs) > 0 {
 			s.onReplicaDiffers(now.Differs)
 		} else if inBackground {
-			task.Sleep(ctx, min(time.Since(step), time.Second)) // as long as the previous step took
+			task.Sleep(ctx, min(time.Since(step), time.Second)) // idle for as long as the previous step took
 			step = time.Now()
 		}
 		if time.Since(lastReport) < verifyProgressInterval {

@@ -16,36 +16,41 @@ import (
 	"vmctl/vm/guard"
 )
 
-// ActivityConfig describes how a guest's disk writes are tracked in addition to the mirrors.
+// ActivityConfig configures the activity log and the dirty bitmaps, which limit the resync after a
+// crash. As in DRBD, a write waits until its extent is durably marked hot in the activity log.
 type ActivityConfig struct {
 	Ledger   *ledger.Ledger
 	Tracking *vm.WriteTracker
-	// Watch connects to the guard's sentinel.
+	// Watch connects to the guard's sentinel socket. The activity log may be created only while
+	// that connection is open.
 	Watch func(context.Context) (io.Closer, error)
-	// HotSet returns the maximum size of the hot set in bytes.
+	// HotSet returns the maximum total size, in bytes, of the extents that the activity log marks
+	// as recently written (hot).
 	HotSet func() int64
 }
 
-// Activity is the state of a guest's activity log.
+// Activity is the state of a guest's DRBD-style activity log.
 type Activity struct {
-	Hot    int64  // size of the hot set in bytes
+	Hot    int64  // bytes of recently written extents, which a resync compares after a crash
 	Reason string // why there is no log; empty if the log is active
 }
 
 const (
 	activityTickInterval = time.Second
-	// coolAfter is how long an extent stays hot without a write. It is also the age at which QEMU's
-	// dirty bitmaps are rotated.
+	// coolAfter is how long an extent stays in the activity log without a write. It is also the age
+	// at which QEMU's dirty bitmaps are saved to the ledger and replaced.
 	coolAfter = 5 * time.Minute
-	// minCoolInterval is the minimum time between two coolings of idle extents.
+	// minCoolInterval is the minimum time between two removals of idle extents from the activity
+	// log.
 	minCoolInterval = time.Minute
 	coolTimeout     = 30 * time.Second
 	maxRearmBackoff = 10 * time.Second
-	// coolBackoffFactor is the wait after a cooling, as a multiple of the time that the cooling
-	// took.
+	// coolBackoffFactor sets the wait after extents were removed from the activity log, as a
+	// multiple of the time that the removal took.
 	coolBackoffFactor = 4
-	// filterCluster is the filter's granularity. QEMU before 9.0 may abort if only part of a
-	// cluster is unlocked.
+	// filterCluster is the granularity of QEMU's copy-before-write filter, which reports writes to
+	// the activity log. QEMU before 9.0 may abort if only part of a cluster is exempted from the
+	// filter.
 	filterCluster = 64 << 10
 )
 
@@ -66,9 +71,9 @@ type activityLogger struct {
 	untracked     bool // a disk has no dirty bitmap yet
 }
 
-// newActivityLogger creates a logger and removes any log of a previous agent. That log would be
-// incomplete, because requests from the filter that is still installed are acknowledged without
-// being logged.
+// newActivityLogger creates a logger and removes any activity log of a previous agent. That log
+// would become incomplete: QEMU's write filter is still installed, and this agent acknowledges its
+// requests without logging them there.
 func newActivityLogger(p *Protector) (*activityLogger, error) {
 	a := &activityLogger{ActivityConfig: *p.config.Activity, p: p, log: p.log}
 	a.reason.Store(new("it is being started"))
@@ -83,8 +88,8 @@ func (a *activityLogger) server() *nbd.Server {
 	return nbd.NewServer(exports, a.log)
 }
 
-// intentDevice is the NBD target of a disk's filter. It logs the range of each write and discards
-// the data.
+// intentDevice is the NBD target of a disk's copy-before-write filter, through which QEMU announces
+// each write to a cold extent. It logs the range of the write and discards the data.
 type intentDevice struct {
 	a    *activityLogger
 	disk int
@@ -220,7 +225,8 @@ func (a *activityLogger) create(ctx context.Context) (log *ledger.ActivityLog, e
 	return log, nil
 }
 
-// unlock lets writes to hot extents bypass the filter.
+// unlock lets writes to extents that are already in the activity log bypass QEMU's write filter, so
+// that they do not wait for the agent.
 func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) error {
 	for _, client := range a.unlockClients {
 		defer context.AfterFunc(ctx, func() { client.Close() })() // a hung QEMU never answers the trim
@@ -238,7 +244,9 @@ func (a *activityLogger) unlock(ctx context.Context, log *ledger.ActivityLog) er
 	return nil
 }
 
-// cool replaces the filters and shrinks the hot set to at most half of its limit.
+// cool removes the least recently written extents from the activity log, until the rest is at most
+// half of the size limit. It replaces QEMU's write filters, so that writes to the removed extents
+// are reported again.
 func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) error {
 	if err := a.preflush(ctx, log); err != nil {
 		return err
@@ -248,8 +256,8 @@ func (a *activityLogger) cool(ctx context.Context, log *ledger.ActivityLog) erro
 	return a.rotate(ctx, log)
 }
 
-// preflush writes back the page cache while the guest runs. QEMU blocks guest I/O and flushes when
-// it replaces a filter, and preflush keeps that stall short.
+// preflush writes back the disks' page cache while the guest runs. QEMU blocks guest I/O and
+// flushes when it replaces a write filter, and preflush keeps that stall short.
 func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	if len(a.unlockClients) == 0 {
 		return nil
@@ -270,7 +278,8 @@ func (a *activityLogger) preflush(ctx context.Context, log *ledger.ActivityLog) 
 }
 
 // rotate saves the contents of QEMU's dirty bitmaps in the ledger and starts new bitmaps. If log is
-// not nil, rotate also installs new filters and completes the cooling.
+// not nil, rotate also installs new write filters and completes the removal of extents that cool
+// has begun.
 func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, coolTimeout)
 	defer cancel()
@@ -278,7 +287,7 @@ func (a *activityLogger) rotate(ctx context.Context, log *ledger.ActivityLog) (e
 	a.wrote.Store(false)
 	var exports []string
 	var bitmap string
-	maybeIncomplete := false // a disk's first bitmap omits earlier writes, which only an intact mirror has reported
+	maybeIncomplete := false // set while a disk's first bitmap exists but the mirror, the only record of earlier writes, is unchecked
 	defer func() {
 		if maybeIncomplete {
 			err = errors.Join(err, a.Ledger.Invalidate("a mirror failed before QEMU had a dirty bitmap"))
@@ -328,7 +337,7 @@ func (a *activityLogger) closeUnlockClients() {
 	a.unlockClients = nil
 }
 
-// drop removes the log and only then lets writes proceed unlogged.
+// drop removes the activity log and only then lets writes proceed unlogged.
 func (a *activityLogger) drop(reason string) error {
 	a.reason.Store(&reason)
 	a.closeUnlockClients()

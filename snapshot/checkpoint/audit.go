@@ -19,15 +19,17 @@ const (
 	minAuditSweepInterval = 10 * time.Second // minimum time between the starts of two sweeps
 )
 
-// auditor is the progress of the audit. The checkpoint loop owns it.
+// auditor is the progress of the background audit, which hashes guest memory to find writes that
+// the dirty-page tracker missed. Only the checkpoint loop uses it.
 type auditor struct {
-	spentUntil time.Time // the rate budget is spent up to this time
-	sweepStart time.Time // start of the current sweep
-	sweeps     int       // number of completed sweeps
+	spentUntil time.Time // the audit has used up its auditRate allowance until this time
+	sweepStart time.Time // start of the current pass over all of guest memory
+	sweeps     int       // number of completed passes over all of guest memory
 	missed     bool      // the tracker has missed a page at least once
 }
 
-// audit runs the next audit step if it is due, and reports whether the replica needs a repair.
+// audit hashes the next part of guest memory, if that is due, to find writes that the dirty-page
+// tracker missed. It reports whether the replica needs a repair.
 func (p *Protector) audit(now time.Time) (repair bool, err error) {
 	due := min(int64(now.Sub(p.auditor.spentUntil).Seconds()*auditRate), auditStepBytes)
 	if due < auditStepBytes/4 {

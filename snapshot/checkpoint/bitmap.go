@@ -10,7 +10,7 @@ import (
 )
 
 // ReadBitmaps returns the ranges that QEMU's dirty bitmaps mark as written. A disk without a bitmap
-// has no entry. See vm.WriteTracker.ReadBitmaps for the meaning of label.
+// has no entry. Concurrent callers must use different labels.
 func ReadBitmaps(ctx context.Context, t *vm.WriteTracker, label string) (ledger.Maps, error) {
 	written := ledger.Maps{}
 	err := t.ReadBitmaps(ctx, label, func(disk, export string) (err error) {
@@ -50,8 +50,8 @@ func AbsorbBitmaps(ctx context.Context, t *vm.WriteTracker, changes *ledger.Ledg
 	for _, d := range t.Disks {
 		disks = append(disks, d.Name)
 	}
-	// A new bitmap would make an untracked disk look tracked, so the ledger must record untracked
-	// disks before the rotation.
+	// Save the ledger before starting new bitmaps. A new bitmap would make a disk that had none
+	// look tracked, so the ledger must first record that the disk was untracked.
 	absorb := func() error {
 		written, err := ReadBitmaps(ctx, t, "absorb")
 		if err != nil {
@@ -98,7 +98,7 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	} else if err := p.replicator.Remirror(written); err != nil {
 		return err
 	}
-	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // save before the disk gets a bitmap and looks tracked
+	if p.activity.untracked = len(written) < len(p.config.Disks); p.activity.untracked { // record the untracked disk now; once it gets a bitmap, it looks tracked
 		if err := p.activity.Ledger.Save(); err != nil {
 			return err
 		}
@@ -107,8 +107,8 @@ func (p *Protector) afterMirrorsStart(ctx context.Context, adopted bool) error {
 	return nil
 }
 
-// ShareChanges asks the replica to start tracking changes since the ledger's newest snapshots. It
-// does not wait.
+// ShareChanges asks the replica to start tracking the disk blocks that change after the ledger's
+// newest snapshots, so that backups from the replica can be incremental. It does not wait.
 func (p *Protector) ShareChanges() {
 	if p.replicator != nil {
 		p.replicator.RequestGeneration()

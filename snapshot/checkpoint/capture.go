@@ -106,7 +106,7 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 		}
 		if !synced && !transient {
 			synced = true
-			if gated { // buffered output needs checkpoints while the peer records that it is in sync
+			if gated { // output is buffered, so keep taking checkpoints while Synced runs
 				syncResult = make(chan error, 1)
 				take = func(ctx context.Context) (Report, error) { return takeCheckpoint(ctx, p, nil) }
 				syncCall.Go(func() { syncResult <- p.config.Synced(ctx) })
@@ -132,15 +132,16 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 	}
 }
 
-// StrictOutput is an Output that can keep buffering after the link has closed.
+// StrictOutput is an output buffer that may keep holding packets after the link to the peer has
+// closed, as with `degraded: hold`.
 type StrictOutput interface {
 	Output
 	Strict() bool
 }
 
 // isOutputStarved reports whether buffered output has waited so long for a checkpoint that the link
-// should be closed to release the output. It returns false for strict output: closing the link
-// would release nothing and would only make the replica outdated.
+// should be closed to release the output. It returns false with `degraded: hold`, because closing
+// the link would then release nothing and would only make the replica outdated.
 func isOutputStarved(p *Protector, since time.Time) bool {
 	if output, ok := p.config.Output.(StrictOutput); ok && output.Strict() {
 		return false
@@ -203,7 +204,8 @@ func (p *Protector) waitForNextCheckpoint(ctx context.Context, next func() time.
 	}
 }
 
-// outputPending returns output's Pending channel, or nil if output is nil.
+// outputPending returns the channel that reports packets waiting for a checkpoint, or nil if output
+// is nil.
 func outputPending(output Output) <-chan time.Time {
 	if output == nil {
 		return nil

@@ -280,8 +280,8 @@ func (g *lateGuard) Continue(ctx context.Context) error {
 	return g.fakeGuest.Continue(ctx)
 }
 
-// TestPauseIsClosedThoughQEMUHangs checks that the pause is closed at the guard even if QEMU does
-// not answer before the timeout.
+// TestPauseIsClosedThoughQEMUHangs checks that the guard receives EndPause even if QEMU does not
+// answer before the timeout.
 func TestPauseIsClosedThoughQEMUHangs(t *testing.T) {
 	t.Parallel()
 	g := newFakeGuest(t, 1<<20, nil)
@@ -299,8 +299,8 @@ func TestPauseIsClosedThoughQEMUHangs(t *testing.T) {
 	}
 }
 
-// TestPauseIsClosedAfterLateGuardReply checks that a pause which a stalled guard opens late does
-// not block all later pauses.
+// TestPauseIsClosedAfterLateGuardReply checks that a BeginPause which a stalled guard answers late
+// does not block all later pauses.
 func TestPauseIsClosedAfterLateGuardReply(t *testing.T) {
 	g := newFakeGuest(t, 1<<20, nil)
 	p, dial := g.protect(t, nil)

@@ -7,8 +7,9 @@ import (
 	"slices"
 )
 
-// writerLog lists the writes of one writer in order. The writer waits for each write before it
-// starts the next. Times are ticks of the write history, and done is 0 for an unacknowledged write.
+// writerLog lists the writes of one simulated writer in order. The writer waits for each write
+// before it starts the next. Times are values of the writeHistory's logical clock, and done is 0
+// for an unacknowledged write.
 type writerLog []*timedWrite
 
 type timedWrite struct {

@@ -44,7 +44,7 @@ func TestCutAtEveryChange(t *testing.T) {
 			last := len(traceScenario(t, ending))
 			first := 1
 			if ending != "resume" && ending != "resync" && ending != "grown, booted" {
-				first = last * 4 / 5 // the "resume" ending covers the earlier points
+				first = last * 4 / 5 // the scenario named "resume" already tests the earlier file operations
 			}
 			for worker := range cutWorkers {
 				t.Run(fmt.Sprintf("%s %d", ending, worker), func(t *testing.T) {
@@ -62,7 +62,8 @@ func TestCutAtEveryChange(t *testing.T) {
 	}
 }
 
-// cutWorkers is the number of parallel subtests that share the cut points of one ending.
+// cutWorkers is the number of parallel subtests among which the interruption points of one scenario
+// are divided.
 const cutWorkers = 4
 
 // cutAt tests a failure at one file operation. For a write it also tests a torn write.

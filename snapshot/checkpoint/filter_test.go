@@ -17,8 +17,8 @@ import (
 	"vmctl/vm/qmp/qmptest"
 )
 
-// intentRecorder is a filter's NBD target. It records the offset, in MiB, of each write that QEMU
-// announces.
+// intentRecorder is the NBD target of a copy-before-write filter. It records the offset, in MiB, of
+// each write that QEMU announces.
 type intentRecorder struct {
 	t     *testing.T
 	image string
@@ -83,7 +83,8 @@ func (b *trackedDisk) tracked() *vm.WriteTracker {
 	}
 }
 
-// filtered adds the disk's Low node and serves the filter's target.
+// filtered adds the block node that the copy-before-write filter needs, and serves the filter's NBD
+// target.
 func (b *trackedDisk) filtered() (*vm.WriteTracker, *intentRecorder) {
 	t, tracking, nodes := b.t, b.tracked(), vm.InitialNodes(0)
 	raw := func(name, child string) map[string]any {
@@ -126,7 +127,7 @@ func TestFilterAnnouncesEachKindOfWrite(t *testing.T) {
 	b.writeAt(0, newData)
 	b.qemu.IO(t, "write -z 1M 64k")
 	b.qemu.IO(t, "discard 2M 64k")
-	b.writeAt(9, newData) // a hole
+	b.writeAt(9, newData) // writes into a hole of the image
 	b.qemu.IO(t, "read 20M 64k")
 	target.expect(0, 1, 2, 9)
 }

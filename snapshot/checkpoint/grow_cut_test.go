@@ -24,8 +24,8 @@ func init() {
 	}
 }
 
-// grow closes the replica and reopens it with larger disks. In production the new sizes are durable
-// before the first disk grows; g.config plays that role here.
+// grow closes the replica and reopens it with larger disks. In production the new sizes are stored
+// durably before the first disk grows; here g.config holds them across a simulated crash.
 func (g *scriptedOwner) grow() error {
 	if err := g.closeSender(); err != nil {
 		return err

@@ -20,7 +20,7 @@ type writeHistory struct {
 	last  uint64
 	marks map[uint64]map[string]historyMark
 
-	writerLogs map[int]writerLog // see checkCrashConsistent
+	writerLogs map[int]writerLog // the writes of each writer, in order
 	tick       int
 }
 

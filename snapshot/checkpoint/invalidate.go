@@ -15,7 +15,7 @@ type invalidateRequest struct {
 }
 
 // Invalidate tells the replica that the guest was stopped deliberately and must not be resumed. A
-// checkpoint in progress is sent first. Invalidate fails if there is no link.
+// checkpoint in progress is sent first. The call fails if there is no link.
 func (p *Protector) Invalidate(ctx context.Context, reason string) error {
 	ctx, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()

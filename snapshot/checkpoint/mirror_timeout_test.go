@@ -80,8 +80,8 @@ func (g *orphanedGuest) agent() *Protector {
 	return p
 }
 
-// protect runs Protect until the until function returns true or the link fails. It retries a link
-// that failed only because the test machine was slow.
+// protect replicates the guest until the until function returns true or the link fails. It retries
+// a link that failed only because the test machine was slow.
 func (g *orphanedGuest) protect(p *Protector, until func() bool) error {
 	g.t.Helper()
 	for {

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// fakeOutput is an Output that always buffers, and calls released on each Release.
+// fakeOutput is an output buffer that always holds packets. It calls released whenever a
+// checkpoint's output is released.
 type fakeOutput struct {
 	strict   bool
 	released func()

@@ -15,13 +15,14 @@ type MigrationPace struct {
 	// Slowdown is the fraction of time, below 1, that the guest is paused so that it dirties less
 	// memory.
 	Slowdown float64
-	// MaxSlowdown limits Slowdown, and also the throttling of a pre-copy that outgrows the buffer.
+	// MaxSlowdown is the upper limit of Slowdown. It also limits how much the guest is throttled
+	// when its dirty pages exceed the page buffer during pre-copy.
 	MaxSlowdown float64
 	Rate        int64 // bytes per second that may be sent while the guest runs; 0 for no limit
 }
 
-// maxSlowdownPause limits a single pause that slows the guest down. It is well below both network
-// timeouts and the guard's limit.
+// maxSlowdownPause limits a single pause that slows the guest down. It is well below network
+// timeouts and below pauseTimeout, after which the guard resumes the guest.
 const maxSlowdownPause = 250 * time.Millisecond
 
 func (p *Protector) pace() MigrationPace {

@@ -33,13 +33,13 @@ type capturedState struct {
 	pausedAt               time.Time     // when the guest was paused
 	pause                  time.Duration // from the request until the guest resumed
 	slowdownTime           time.Duration // part of pause added to slow the guest down
-	releaseSlot            func()        // lets other guests pause; nil if no slot is held
+	releaseSlot            func()        // lets other guests on this node pause; nil if the PauseScheduler is not involved
 	memory                 memory.Stats  // pages copied during the pause
 	deviceTime, resumeTime time.Duration // parts of pause spent saving devices and resuming
 
 	precopy   memory.Stats // first pre-copy pass
-	buffer    bufferLevel  // buffer level at the end of pre-copy
-	throttled float64      // see Report.Throttled
+	buffer    bufferLevel  // how large the page buffer was allowed to grow at the end of pre-copy
+	throttled float64      // fraction of time that the guest was paused during pre-copy
 	rates     rates
 
 	// copyMemory copies the dirty pages of the paused guest.
@@ -70,7 +70,7 @@ func (p *Protector) pauseAndCapture(ctx context.Context, captured *capturedState
 			}
 			expired, endErr := p.resumeGuest(ctx, captured)
 			p.cpu.markResumed(p.config.PID)
-			captured.pause = p.cpu.resumedAt.Sub(captured.requestedAt) // QEMU stops the vCPUs first and then flushes the disks
+			captured.pause = p.cpu.resumedAt.Sub(captured.requestedAt) // measured from the request, because QEMU stops the vCPUs before it flushes the disks and replies
 			if err == nil && endErr == nil && expired {
 				endErr = errPauseExpired
 			}
@@ -171,8 +171,8 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	return nil
 }
 
-// abortPause closes a pause after BeginPause has failed. If only the guard's reply was late, the
-// pause is open at the guard and would block all further pauses until this agent exits.
+// abortPause calls EndPause after BeginPause has failed. If only the guard's reply was late, the
+// guard considers the pause begun and would refuse all further pauses until this agent exits.
 func (p *Protector) abortPause(ctx context.Context, id uint64) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortPauseTimeout)
 	defer cancel()

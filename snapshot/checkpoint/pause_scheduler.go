@@ -16,7 +16,7 @@ const pauseSlotTimeout = 200 * time.Millisecond
 // limit.
 type PauseScheduler struct {
 	slot      chan struct{}
-	lastLight atomic.Pointer[lightCheckpoint] // the last small checkpoint that output waited for
+	lastLight atomic.Pointer[lightCheckpoint] // the last guest with small checkpoints that had buffered output waiting, and when
 }
 
 type lightCheckpoint struct {
@@ -27,8 +27,9 @@ type lightCheckpoint struct {
 // NewPauseScheduler returns an idle PauseScheduler.
 func NewPauseScheduler() *PauseScheduler { return &PauseScheduler{slot: make(chan struct{}, 1)} }
 
-// acquire waits for the pause slot and returns an idempotent function that releases it. After
-// pauseSlotTimeout, acquire returns without the slot.
+// acquire waits until no other guest is paused, and returns an idempotent function that lets the
+// next guest pause. After pauseSlotTimeout, acquire returns even though another guest is still
+// paused.
 func (t *PauseScheduler) acquire(ctx context.Context) (release func()) {
 	if t == nil {
 		return func() {}
@@ -44,13 +45,13 @@ func (t *PauseScheduler) acquire(ctx context.Context) (release func()) {
 	return func() {}
 }
 
-// yieldPeriod is how long heavy guests yield after output has waited for a light guest's
-// checkpoint.
+// yieldPeriod is how long guests with large checkpoints (see heavyBytes) postpone them after a
+// guest with small checkpoints has had buffered output waiting.
 const yieldPeriod = time.Second
 
-// shouldYield reports whether guest should postpone its checkpoints because it is heavy and a light
-// guest has recently had output waiting. outputWaiting tells whether guest itself has output
-// waiting.
+// shouldYield reports whether guest should postpone its checkpoints. It should if its checkpoints
+// are large (see heavyBytes) and another guest, with small checkpoints, has recently had buffered
+// output waiting. outputWaiting tells whether guest itself has output waiting.
 func (t *PauseScheduler) shouldYield(guest *checkpointTiming, outputWaiting bool, now time.Time) bool {
 	if t == nil {
 		return false

@@ -42,7 +42,7 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 		pauses := NewPauseScheduler()
 		hanging := pauses.acquire(t.Context())
 		began := time.Now()
-		pauses.acquire(t.Context())() // times out without the slot, so the release has no effect
+		pauses.acquire(t.Context())() // acquire times out, so calling the returned release function has no effect
 		if waited := time.Since(began); waited != pauseSlotTimeout {
 			t.Errorf("waited %v", waited)
 		}
@@ -61,8 +61,8 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 	})
 }
 
-// TestSlowdownReleasesThePauseSlot checks that a guest does not hold the pause slot while its pause
-// is extended to slow it down.
+// TestSlowdownReleasesThePauseSlot checks that other guests may pause while one guest's pause is
+// extended to slow it down.
 func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := &Protector{config: ProtectorConfig{Pauses: NewPauseScheduler(), Pace: func() MigrationPace { return MigrationPace{Slowdown: 0.5} }}, cpu: cpuUsage{resumedAt: time.Now()}}

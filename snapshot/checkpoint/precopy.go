@@ -27,11 +27,13 @@ var (
 )
 
 const (
-	// convergedPages is the number of pages that a pause copies in about half a millisecond.
+	// convergedPages is the number of dirty pages at which pre-copy ends. A pause copies that many
+	// in about half a millisecond.
 	convergedPages = 512
 	// streamBatch is the number of bytes sent at a time when the dirty pages exceed the buffer.
 	streamBatch = 4 << 20
-	// throttleStep and defaultMaxThrottle are fractions of the guest's time.
+	// throttleStep is the amount by which throttling increases, and defaultMaxThrottle is its
+	// default limit. Both are fractions of time that the guest is paused.
 	throttleStep       = 0.25
 	defaultMaxThrottle = 0.5
 	// unknownPages is the dirty-page estimate before the first measurement.
@@ -48,7 +50,7 @@ func burstSize(ram int64) int64 { return max(ram/8, 64<<20) }
 // Overhead returns the memory that the owner needs to checkpoint a guest with the given RAM size:
 // the buffer, plus 0.2 % of RAM each for page hashes, the garbage they create, and QEMU's page
 // tables.
-func Overhead(ram int64) int64 { return min(bufferSize(ram), ram) + 3*ram/512 }
+func Overhead(ram int64) (bytes int64) { return min(bufferSize(ram), ram) + 3*ram/512 }
 
 // precopyStep is the action that follows a pre-copy pass.
 type precopyStep int
@@ -63,14 +65,15 @@ const (
 type bufferLevel int
 
 const (
-	bufferNormal    bufferLevel = iota // bufferSize
-	bufferBurst                        // burstSize
-	bufferUnlimited                    // all dirty pages
+	bufferNormal    bufferLevel = iota // up to bufferSize
+	bufferBurst                        // up to burstSize
+	bufferUnlimited                    // large enough for all dirty pages
 )
 
-// convergence decides how pre-copy proceeds. Passes continue while they shrink. If the link is the
-// bottleneck, convergence escalates: it enlarges the buffer, then throttles the guest, then lets
-// the buffer take all dirty pages. If the host lacks the memory for that, the attempt is abandoned.
+// convergence decides how pre-copy proceeds. Passes continue while each leaves fewer dirty pages.
+// If the link is the bottleneck, convergence escalates: it enlarges the buffer, then throttles the
+// guest, then lets the buffer take all dirty pages. If the host lacks the memory for that, the
+// attempt is abandoned.
 type convergence struct {
 	buffer      bufferLevel
 	throttle    float64 // fraction of time that the guest is paused
@@ -81,8 +84,8 @@ type convergence struct {
 	stallTime    time.Duration
 }
 
-// Pre-copy escalates after maxStalls passes, or maxStallTime, of waiting for the link without
-// shrinking.
+// Pre-copy enlarges the buffer or throttles the guest further after maxStalls passes, or
+// maxStallTime, in which it waited for the link and the number of dirty pages did not fall.
 const (
 	maxStalls    = 3
 	maxStallTime = 2 * time.Second
@@ -97,7 +100,7 @@ func (c *convergence) next(remaining uint64, sending time.Duration) precopyStep 
 	case c.minRemaining == 0 || remaining < c.minRemaining-c.minRemaining/4:
 		c.minRemaining, c.stalls, c.stallTime = remaining, 0, 0
 		return copyAgain
-	case sending == 0: // the guest rewrites buffered pages, which the pause copies as fast as a pass
+	case sending == 0: // the link is not the bottleneck: the guest rewrites buffered pages, and another pass gains nothing
 		return pauseNow
 	case c.buffer == bufferNormal:
 		c.buffer = bufferBurst
@@ -142,7 +145,7 @@ func (p *Protector) bufferLimit(level bufferLevel) int64 {
 		limit = 2 * ram
 	case level == bufferNormal:
 		return guaranteed
-	case level == bufferUnlimited, p.pace().Interval > 0: // a live migration controls convergence itself
+	case level == bufferUnlimited, p.pace().Interval > 0: // a live migration decides itself when to throttle or give up
 		limit = 2 * ram
 	}
 	if p.config.SpareMemory != nil {
@@ -151,8 +154,8 @@ func (p *Protector) bufferLimit(level bufferLevel) int64 {
 	return max(guaranteed, limit)
 }
 
-// remainingPages refreshes the dirty pages and returns their number. For a guest without a tracker
-// it returns the estimate changed.
+// remainingPages collects the dirty pages and returns their number. For a guest without a
+// dirty-page tracker it returns the argument changed as an estimate.
 func (p *Protector) remainingPages(changed uint64) uint64 {
 	if pending := p.copy.Refresh(); p.copy.IsTracked() {
 		return pending
@@ -195,7 +198,7 @@ func (p *Protector) precopy(ctx context.Context, captured *capturedState) error 
 			continue
 		}
 		sending, captured.rates = time.Since(began), rates{float64(remaining*memory.PageSize) / took, float64(stats.Pages*memory.PageSize) / took}
-		if time.Since(started) > maxStallTime && remaining > stats.Pages/2 { // the next report may be minutes away
+		if time.Since(started) > maxStallTime && remaining > stats.Pages/2 { // explain the delay now, because the checkpoint may take minutes to complete
 			p.setStrain(describeDelay(c.throttle, captured.rates))
 		}
 	}
@@ -234,7 +237,7 @@ func (p *Protector) pass(ctx context.Context, level bufferLevel, outdated bool) 
 		}
 		if !p.sender.CanFlush() {
 			if p.copy.Buffer().Used() < p.bufferLimit(level)/4*3 {
-				continue // pre-copy has reached the limit that a peer on release 74ae0454 accepts
+				continue // a peer on release 74ae0454 accepts no more pre-copy data, so fill the rest of the buffer
 			}
 			if p.sender.FallBackToFull() {
 				continue

@@ -14,9 +14,9 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// converge simulates pre-copy for a guest that dirties memory at ratio times the link rate, within
-// a hot set of hot pages. A pass over the link takes the duration pass, and the host can spare
-// spare pages.
+// converge simulates pre-copy for a guest that dirties memory at ratio times the link rate. hot is
+// the size of the guest's working set in pages, spare is the host's spare memory in pages, and pass
+// is the duration of one pass over the link.
 func converge(ratio float64, hot, spare uint64, pass time.Duration) (end precopyStep, c convergence, passes int) {
 	c.maxThrottle = defaultMaxThrottle
 	holds := map[bufferLevel]uint64{bufferNormal: 10_000, bufferBurst: 100_000, bufferUnlimited: max(100_000, spare)}
@@ -42,7 +42,7 @@ func TestConvergence(t *testing.T) {
 		end        precopyStep
 		buffer     bufferLevel
 		throttle   float64
-		passes     int // maximum
+		passes     int // maximum number of passes
 	}{
 		"quiet":                         {0.01, 100, 0, quick, pauseNow, bufferNormal, 0, 0},
 		"slower than the link":          {0.5, 1_000_000, 0, quick, pauseNow, bufferNormal, 0, 10},
@@ -176,7 +176,7 @@ func TestThrottleLeavesTheGuestRunning(t *testing.T) {
 	}
 }
 
-// startProtecting runs Protect until the test ends, and returns after the first checkpoint.
+// startProtecting replicates the guest until the test ends, and returns after the first checkpoint.
 func startProtecting(t *testing.T, p *Protector, dial Dial) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var link sync.WaitGroup

@@ -27,10 +27,10 @@ type Machine interface {
 	SaveDevices(ctx context.Context) ([]byte, error)
 	// BeginPause notifies the guard that the guest is about to be paused for a checkpoint. The
 	// guard resumes the guest itself after timeout.
-	BeginPause(ctx context.Context, id uint64, bound time.Duration) error
+	BeginPause(ctx context.Context, id uint64, timeout time.Duration) error
 	// EndPause notifies the guard that the pause is over. expired reports whether the guard had
 	// already resumed the guest.
-	EndPause(ctx context.Context, id uint64) (ended bool, err error)
+	EndPause(ctx context.Context, id uint64) (expired bool, err error)
 	// Exclusive runs f while nothing else can change the run state.
 	Exclusive(ctx context.Context, f func(context.Context) error) error
 }
@@ -48,8 +48,8 @@ type Mirror interface {
 	// Check returns nil if every write to every disk has been mirrored since Start, and the mirrors
 	// are still active.
 	Check(ctx context.Context) error
-	// BlockedDisk performs Check and returns one of the disconnected disks that has a write in
-	// flight, or "" if there is none.
+	// BlockedDisk performs Check and returns one of the disks in missing that has a write in
+	// flight, or "" if there is none. missing names the disks whose mirrors have not reconnected.
 	BlockedDisk(ctx context.Context, missing []string) (disk string, err error)
 }
 
@@ -59,12 +59,12 @@ type Output interface {
 	// StartBuffering starts output buffering. needsCheckpoint reports whether output that has
 	// already left may be newer than the last checkpoint. The replica is then in sync only from the
 	// next checkpoint on.
-	StartBuffering(ctx context.Context) (again bool, err error)
-	// Mark is called while the guest is paused, and assigns the output so far to checkpoint n. It
-	// reports whether later output is buffered.
-	Mark(n uint64) (held bool)
-	// Release sends the output of checkpoint n, which the peer has committed.
-	Release(n uint64)
+	StartBuffering(ctx context.Context) (needsCheckpoint bool, err error)
+	// Mark is called while the guest is paused, and assigns the output so far to the checkpoint
+	// with the given sequence number. It reports whether later output is buffered.
+	Mark(sequence uint64) (buffering bool)
+	// Release sends the output of a checkpoint that the peer has committed.
+	Release(sequence uint64)
 	// Pending returns a channel that receives the time at which output started to wait for a
 	// checkpoint. The channel is nil while output is not buffered.
 	Pending() <-chan time.Time
@@ -114,8 +114,9 @@ type ProtectorConfig struct {
 	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
 	// is not tracked.
 	ClockLag func() time.Duration
-	// Outdated means that the peer's replica is durably outdated or does not exist. Only then may
-	// writes complete without the replica from the start.
+	// Outdated means that the peer's replica is durably outdated or does not exist when the
+	// Protector is created. Only then may guest writes complete without the replica before the
+	// first connection.
 	Outdated   bool
 	IsOutdated func() bool // reports whether the replica is outdated now; nil if unknown
 	// SpareMemory returns how many bytes of memory this host can spare. It is nil if that is
@@ -157,9 +158,9 @@ type Protector struct {
 	switchovers        chan switchoverRequest
 	invalidations      chan invalidateRequest
 	tasks              chan loopTask
-	captureLock        chan struct{} // held while numbering and making a pause, or while using copy
+	captureLock        chan struct{} // held while assigning a pause ID and pausing the guest, or while using the copy field
 	closed             chan struct{}
-	writing            atomic.Bool // a write-behind is in progress
+	writing            atomic.Bool // writeBehind is writing back the disks' page cache
 
 	mu            sync.Mutex
 	last          Report
@@ -269,7 +270,7 @@ func (p *Protector) StartMirror(ctx context.Context) error {
 
 // StopMirror stops QEMU's mirrors, after which writes go only to the local disks. Writes that are
 // waiting for the lost link complete immediately, so the replica must be durably outdated and
-// Protect must not be running.
+// no link may be replicating.
 func (p *Protector) StopMirror(ctx context.Context) error {
 	if p.replicator == nil {
 		return nil
@@ -311,7 +312,7 @@ func (p *Protector) onDisksSynced(ctx context.Context) error {
 		return err
 	}
 	if p.sender != nil {
-		return nil // the replica is in sync only after its first checkpoint
+		return nil // with checkpoints, the replica is in sync only after the first one
 	}
 	return p.config.Synced(ctx)
 }
@@ -399,16 +400,16 @@ func (p *Protector) waitForDiskSync(ctx context.Context) error {
 	return nil
 }
 
-// Last returns the report of the newest committed checkpoint, or the zero Report if there is none.
+// Last returns the report of the newest committed checkpoint, or the zero value if there is none.
 func (p *Protector) Last() Report {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.last
 }
 
-// Watch returns the same report as Last, and a channel that is closed when a newer report is
-// available.
-func (p *Protector) Watch() (Report, <-chan struct{}) {
+// Watch returns the report of the newest committed checkpoint, and a channel that is closed when a
+// newer report is available.
+func (p *Protector) Watch() (latest Report, updated <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.reportChanged == nil {
@@ -425,7 +426,7 @@ func (p *Protector) Disks() mirror.State {
 	return p.replicator.State()
 }
 
-// Close releases all resources. Protect must not be running. QEMU must have exited or its mirrors
+// Close releases all resources. No link may be replicating. QEMU must have exited or its mirrors
 // must be stopped, because nothing serves mirrored writes afterwards.
 func (p *Protector) Close() error {
 	close(p.closed)

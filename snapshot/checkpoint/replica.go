@@ -42,10 +42,10 @@ type ReplicaConfig struct {
 	// HoldLimit is the maximum number of bytes used to preserve the disks' consistent content
 	// during a resync. 0 means a quarter of their size.
 	HoldLimit        int64
-	Ledger           *ledger.Ledger   // may be nil
-	Retention        *Retention       // may be nil
-	OwnerSilentSince func() time.Time // see mirror.ReceiverOptions
-	OwnerLastSeen    func() time.Time // see mirror.ReceiverOptions
+	Ledger           *ledger.Ledger   // resync metadata of this host's copy of the disks; may be nil
+	Retention        *Retention       // preserves the diverged blocks of a former owner's disks; may be nil
+	OwnerSilentSince func() time.Time // when the owner last became unreachable; may be nil
+	OwnerLastSeen    func() time.Time // when the last message from the owner arrived; may be nil
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	OnEvent func(kind, text string)
 	Log     *slog.Logger
@@ -151,8 +151,9 @@ func (r *Replica) ServeCheckpoints(ctx context.Context, stream Stream) error {
 // PrepareRAMFile creates the RAM file for the first checkpoint before that checkpoint arrives.
 func (r *Replica) PrepareRAMFile(ctx context.Context) error { return r.replica.PrepareRAMFile(ctx) }
 
-// Describe returns what the owner must know before it opens a disk stream. It also persists
-// whatever must be durable before the first write, so that no guest write has to wait for that.
+// Describe returns the replica's identity, capabilities and ledger state, which the owner needs
+// before it opens a disk stream. It also persists whatever must be durable before the first write,
+// so that no guest write has to wait for that.
 func (r *Replica) Describe() (mirror.PeerInfo, error) {
 	if r.receiver == nil {
 		return mirror.PeerInfo{SupportsHold: true}, nil
@@ -198,8 +199,11 @@ func (r *Replica) Promote(ctx context.Context, epoch uint64) (replica.Checkpoint
 // replica.Replica.RevertToPrevious.
 func (r *Replica) RevertToPrevious(ctx context.Context) error { return r.replica.RevertToPrevious(ctx) }
 
-// Activate must be called immediately before the guest runs; see replica.Replica.Activate.
-func (r *Replica) Activate(ctx context.Context) (string, error) { return r.replica.Activate(ctx) }
+// Activate rolls the disks back to the promoted checkpoint and returns the path of the guest's RAM
+// file. It must be called immediately before the guest runs; see replica.Replica.Activate.
+func (r *Replica) Activate(ctx context.Context) (ramPath string, err error) {
+	return r.replica.Activate(ctx)
+}
 
 // PromoteDisks fences earlier owners and releases the disks, for a guest that will be booted
 // instead of resumed. The disks keep their last write. If a resync was in progress, the disks are
@@ -266,8 +270,9 @@ func (r *replicaDisks) Rollback(sequence uint64, ready func() error) error {
 			return err
 		}
 	}
-	// Content preserved for a resync belongs to another point in time and must never be restored
-	// over the checkpoint. From here on the rollback completes even after a crash.
+	// Drop the old disk content that was preserved for an unfinished resync. It belongs to another
+	// point in time and must never be restored over the checkpoint. From here on the rollback
+	// completes even after a crash.
 	if err := errors.Join(r.receiver.DropHold(), r.identity.Forget()); err != nil {
 		return err
 	}
@@ -308,7 +313,8 @@ func (r *replicaDisks) DropMarkers(before uint64) error {
 	return nil
 }
 
-// MergeMarkers emits an event the first time that it removes a marker after a commit.
+// MergeMarkers removes the disk markers of abandoned checkpoints from the undo logs. It emits an
+// event the first time that it removes a marker after a commit.
 func (r *replicaDisks) MergeMarkers(keep, before uint64) error {
 	merged := false
 	var used int64

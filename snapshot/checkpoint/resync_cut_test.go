@@ -13,7 +13,8 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// holdMarks is the first write-history marker used for states that a resync must preserve.
+// holdMarks is the first marker number under which the write history records a disk state that a
+// resync must preserve. It is above every checkpoint's sequence number.
 const holdMarks = 1 << 40
 
 // resyncSteps returns a scenario in which a consistent replica receives resync writes in an order
@@ -50,7 +51,8 @@ func (g *scriptedOwner) beginResync() error {
 	if err := g.disks.Send(mirror.KindHold, &mirror.Hold{Keep: true}); err != nil {
 		return err
 	}
-	// An empty Zero frame is a barrier: its acknowledgement proves that the Hold was processed.
+	// An empty Zero frame is a barrier: its acknowledgement proves that the replica has processed
+	// the preceding request to preserve its disks.
 	err := g.frame(mirror.KindZero, func(id uint64) any { return &mirror.Zero{Disk: 0, ID: id, Offset: 0, Length: 0} })
 	g.preserved = err == nil && g.holdMark != 0
 	return err

@@ -5,16 +5,16 @@ import "vmctl/snapshot/undo"
 // Retention preserves the diverged content of a former owner's disks when they are reused as the
 // replica.
 type Retention struct {
-	Log     func(disk string) string   // path of the disk's retention log; empty if it has none
-	Limit   func(diskSize int64) int64 // see undo.Retention
-	Abandon func(why error) error      // see undo.Retention
+	Log     func(disk string) string   // path of the log of the disk's diverged blocks; empty if it has none
+	Limit   func(diskSize int64) int64 // size at which a log is abandoned; 0 for no limit
+	Abandon func(why error) error      // called before a write that cannot be logged; an error fails the write, and nil ends logging
 	// Resynced is called with the total size of the logs when the first resync is complete. From
 	// then on, Limit must return more than 0.
 	Resynced func(bytes int64) error
 }
 
-// retain opens the retention logs. It returns the function that the receiver calls after the first
-// resync, or nil if that resync is already complete.
+// retain opens the logs that preserve the disks' diverged blocks. It returns the function that the
+// receiver calls after the first resync, or nil if that resync is already complete.
 func (r *Replica) retain() (resynced func() error, err error) {
 	retention := r.config.Retention
 	if retention == nil {
@@ -45,7 +45,7 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	}, nil
 }
 
-// StopRetaining closes the retention logs.
+// StopRetaining closes the logs that preserve the disks' diverged blocks.
 func (r *Replica) StopRetaining() {
 	for _, disk := range r.disks {
 		disk.StopRetaining()

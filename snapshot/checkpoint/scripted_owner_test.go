@@ -46,7 +46,7 @@ type scriptedOwner struct {
 	ramAtPause map[uint64][]byte
 
 	tried, acked uint64 // last checkpoint sent, and last acknowledged
-	floor        uint64 // acknowledged epoch floor
+	floor        uint64 // the replica has confirmed that it refuses epochs below this one
 	invalidating bool
 	invalidated  bool
 	promoting    bool // a promotion has started
@@ -54,8 +54,8 @@ type scriptedOwner struct {
 	promoted     bool // the promotion is complete
 
 	holdMark        uint64 // marker of the state that a resync must preserve; 0 for none
-	preserved       bool   // the replica has confirmed that it preserves that state
-	finishingResync bool   // the resync is ending, so that state may be dropped
+	preserved       bool   // the replica has confirmed that it preserves the state at holdMark
+	finishingResync bool   // the resync is ending, so the state at holdMark may be dropped
 	wasConsistent   bool   // the replica has been consistent at least once
 }
 

@@ -21,8 +21,8 @@ type Capture struct {
 	// Since names an earlier capture. Memory then holds only the pages that may have changed since
 	// that capture. If Since is empty, Memory is complete.
 	Since string
-	// Baseline lets the next capture be incremental. Close closes Baseline unless the caller has
-	// taken it and set the field to nil.
+	// Baseline holds the page hashes that let the next capture be incremental. Close closes
+	// Baseline unless the caller has taken it and set the field to nil.
 	Baseline *memory.Baseline
 }
 
@@ -38,8 +38,8 @@ type CaptureConfig struct {
 	RAMSize      int64
 	Dirty        *memory.DirtyLog
 	PID          int                         // QEMU's process ID
-	DiskFiles    func() []string             // see ProtectorConfig
-	SyncVideoRAM func(context.Context) error // see ProtectorConfig
+	DiskFiles    func() []string             // returns the current paths of the disk images; may be nil
+	SyncVideoRAM func(context.Context) error // copies QEMU's private video memory into the RAM file; may be nil
 
 	CaptureOptions
 }
@@ -97,7 +97,7 @@ func (p *Protector) Capture(ctx context.Context, opts CaptureOptions, withMemory
 	return result, err
 }
 
-// CaptureGuest captures a guest that has no checkpoints.
+// CaptureGuest captures a guest for a snapshot when no Protector is taking checkpoints of it.
 func CaptureGuest(ctx context.Context, c CaptureConfig) (result Capture, err error) {
 	p := &Protector{log: c.Log.With("guest", c.UUID), captureLock: make(chan struct{}, 1), config: ProtectorConfig{
 		UUID: c.UUID, Machine: c.Machine, CounterPath: c.CounterPath, Pauses: c.Pauses, Log: c.Log,
@@ -120,8 +120,8 @@ func (s *Capture) Close() (err error) {
 	return err
 }
 
-// captureWithMemory spools most of the memory while the guest runs, and the remainder while it is
-// paused.
+// captureWithMemory copies most of the guest's memory to a temporary file while the guest runs, and
+// the remainder while it is paused.
 func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) (result Capture, err error) {
 	image, err := memory.Open(p.config.RAM, p.config.RAMSize)
 	if err != nil {
@@ -145,7 +145,8 @@ func (p *Protector) captureWithMemory(ctx context.Context, opts CaptureOptions) 
 	return result, err
 }
 
-// precopyToSpool spools the running guest's memory for as long as the passes shrink.
+// precopyToSpool copies the running guest's memory to the spool for as long as each pass leaves
+// fewer dirty pages.
 func precopyToSpool(ctx context.Context, spool *memory.Spool) error {
 	var c convergence
 	for changed := uint64(unknownPages); ; {

@@ -69,7 +69,7 @@ func TestSparse(t *testing.T) {
 		{"write -P 7 0 32M", 32, 32},
 		{"write -P 0 16M 8M", 24, 24},
 		{"write -z -u 8M 4M", 24, 20}, // QEMU's mirror drops the unmap flag for the owner's disk
-		{"discard 0 4M", 24, 20},      // and drops the owner's discard entirely
+		{"discard 0 4M", 24, 20},      // QEMU's mirror does not apply a discard to the owner's disk at all
 		{"write -P 9 8M 1M", 24, 21},
 		{"write -P 0 0 64M", 0, 0},
 	} {

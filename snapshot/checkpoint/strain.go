@@ -61,7 +61,8 @@ func (p *Protector) setStrain(strain string) {
 	p.strain = strain
 }
 
-// FailedToConvergeSince reports whether pre-copy has abandoned an attempt that started after t.
+// FailedToConvergeSince reports whether a checkpoint that started after t was abandoned because its
+// pre-copy did not converge.
 func (p *Protector) FailedToConvergeSince(t time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -10,8 +10,7 @@ import (
 	"vmctl/snapshot/replica"
 )
 
-// ErrSwitchedOver is returned by Protect after ownership of the guest has been transferred to the
-// peer.
+// ErrSwitchedOver ends replication after ownership of the guest has been transferred to the peer.
 var ErrSwitchedOver = errors.New("the guest was switched over to the peer")
 
 // switchoverTimeout is the maximum pause for a switchover, including the transfer of the final
@@ -27,10 +26,10 @@ type switchoverRequest struct {
 	done     chan error // capacity 1
 }
 
-// SwitchOver pauses the guest, sends a final checkpoint to the peer, and calls transfer with the
-// checkpoint's sequence number. transfer makes the peer the owner and terminates the local QEMU. If
-// any step fails, including transfer, the guest resumes on this host. SwitchOver waits until ctx
-// ends for a link with an in-sync replica.
+// SwitchOver pauses the guest, sends a final checkpoint to the peer, and passes the checkpoint's
+// sequence number to the callback. The callback makes the peer the owner and terminates the local
+// QEMU. If any step fails, including the callback, the guest resumes on this host. If there is no
+// link with an in-sync replica, SwitchOver waits for one until ctx ends.
 func (p *Protector) SwitchOver(ctx context.Context, transfer func(ctx context.Context, sequence uint64) error) error {
 	if p.sender == nil {
 		return errors.New("switchover: the guest has no checkpoints")
@@ -84,8 +83,8 @@ func (p *Protector) switchOver(ctx context.Context, transfer func(context.Contex
 	return nil
 }
 
-// transferOwnership calls transfer if the guest has stayed paused throughout. It first closes the
-// pause at the guard, so that the guard can no longer resume the guest.
+// transferOwnership calls transfer if the guest has stayed paused throughout. It first calls
+// EndPause, so that the guard's pause timeout cannot resume the guest.
 func (p *Protector) transferOwnership(ctx context.Context, captured capturedState, transfer func(context.Context, uint64) error) error {
 	if captured.wasRunning {
 		expired, err := p.config.Machine.EndPause(ctx, captured.Sequence)

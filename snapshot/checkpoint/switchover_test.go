@@ -8,8 +8,7 @@ import (
 )
 
 // TestGuestStaysPausedAfterSwitchover checks that a guest is not resumed locally after a successful
-// switchover, and is resumed after a failed switchover even if the guard's pause was already
-// closed.
+// switchover, and is resumed after a failed switchover even if EndPause was already called.
 func TestGuestStaysPausedAfterSwitchover(t *testing.T) {
 	refused := errors.New("refused")
 	for _, test := range []struct {

@@ -146,7 +146,7 @@ func (g *syntheticGuest) write(random *rand.Rand, n int) error {
 	return nil
 }
 
-// healthyMirror is a Mirror that never fails. The test delivers the writes itself.
+// healthyMirror is a disk mirror that never fails. The test delivers the writes itself.
 type healthyMirror struct{}
 
 func (healthyMirror) Start(context.Context) error                           { return nil }

@@ -54,14 +54,14 @@ func (r *medianWindow) add(sample time.Duration) time.Duration {
 // checkpointTiming computes when checkpoints are due from the cost of recent checkpoints.
 type checkpointTiming struct {
 	pauses, costs medianWindow
-	pause, cost   time.Duration // medians of pauses and costs
+	pause, cost   time.Duration // median pause, and median time from the start of a checkpoint to its acknowledgement
 	busy          float64       // fraction of time that the guest uses the CPU
 	bytes         float64       // moving average of memory bytes per checkpoint
-	yields        bool          // the guest yields to guests with cheaper checkpoints
+	yields        bool          // the guest postpones its checkpoints in favour of guests with smaller ones
 }
 
-// heavyBytes is the checkpoint size above which a guest counts as heavy. It is more than a guest
-// dirties to answer a client.
+// heavyBytes is the average checkpoint size above which a guest postpones its checkpoints in favour
+// of guests with smaller ones. It is more than a guest dirties to answer a client.
 const heavyBytes = 3 << 20
 
 func (r *checkpointTiming) isHeavy() bool { return r.bytes > heavyBytes }

@@ -22,7 +22,7 @@ func (p *Protector) Verify(ctx context.Context, progress func(mirror.VerifyResul
 
 // Repaired returns how many bytes the resync on the current link has sent, and the first ranges
 // that differed.
-func (p *Protector) Repaired() (int64, []mirror.Range) {
+func (p *Protector) Repaired() (sentBytes int64, differences []mirror.Range) {
 	if p.replicator == nil {
 		return 0, nil
 	}

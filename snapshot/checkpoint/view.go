@@ -26,11 +26,11 @@ type ReplicaView struct {
 type ViewOptions struct {
 	ID     string               // name of the snapshot, which MarkStored records
 	Memory bool                 // include guest memory
-	Usable func(id string) bool // see replica.Replica.OpenView
+	Usable func(id string) bool // reports whether an earlier snapshot can be the base of incremental memory
 }
 
-// OpenView returns a view of the guest at the last committed checkpoint; see
-// replica.Replica.OpenView. The view stays valid until the replica is promoted.
+// OpenView returns a read-only view of the guest at the last committed checkpoint, for storing as a
+// snapshot. The view stays valid until the replica is promoted.
 func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result ReplicaView, err error) {
 	result.source, result.id = r, opts.ID
 	disks := func(sequence uint64) error {
@@ -54,8 +54,8 @@ func (r *Replica) OpenView(ctx context.Context, opts ViewOptions) (result Replic
 	return result, nil
 }
 
-// BaseCandidates returns the snapshots for which the blocks changed since may be known, best
-// candidate first.
+// BaseCandidates returns the snapshots that may serve as the base of an incremental snapshot, best
+// candidate first. The blocks changed since a candidate may still turn out to be unknown.
 func (s *ReplicaView) BaseCandidates() (names []string) {
 	if last, known := s.LastStored(); known {
 		names = append(names, last)
@@ -81,7 +81,7 @@ func (s *ReplicaView) LastStored() (name string, known bool) {
 
 // Changed returns the ranges in which a disk may differ from the named snapshot, and reports
 // whether those ranges are known.
-func (s *ReplicaView) Changed(disk int, name string) ([]undo.Span, bool) {
+func (s *ReplicaView) Changed(disk int, name string) (changedSpans []undo.Span, ok bool) {
 	image, changes := s.source.config.Disks[disk], s.source.config.Ledger
 	spans, known := s.source.disks[image.Name].Changed(name)
 	if known || changes == nil {

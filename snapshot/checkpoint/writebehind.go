@@ -11,7 +11,8 @@ import (
 // QEMU's "stop" command syncs the guest's disks, so any dirty page cache lengthens the pause.
 
 const (
-	// longPass is the time in which a guest can dirty enough page cache to lengthen a pause.
+	// longPass is the duration of a pre-copy pass after which the disks' page cache is written back
+	// again. In that time a guest can dirty enough page cache to lengthen a pause.
 	longPass = 20 * time.Millisecond
 	// writeBehindTimeout is how long a checkpoint waits for a slow disk before it pauses the guest
 	// anyway.

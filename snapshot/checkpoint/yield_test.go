@@ -8,7 +8,7 @@ import (
 func TestHeavyGuestYieldsOnlyToOtherGuests(t *testing.T) {
 	pauses, now, budget := NewPauseScheduler(), time.Now(), OutputBudget{Latency: 25 * time.Millisecond}
 	var heavy checkpointTiming
-	pauses.shouldYield(&heavy, true, now) // the guest itself was light a moment ago
+	pauses.shouldYield(&heavy, true, now) // the same guest had small checkpoints a moment ago
 	for range 5 {
 		heavy.add(Report{Pause: 10 * time.Millisecond, SendTime: 10 * time.Millisecond, PageBytes: 8 << 20})
 	}

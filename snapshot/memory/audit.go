@@ -4,8 +4,9 @@ import "fmt"
 
 // Audit checks roughly the given number of bytes of the running guest's memory against their
 // hashes. It reports whether it reached the end of memory, in which case the next call starts over.
-// If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and the
-// guest falls back to hashing, which repairs every destination.
+// If a page has changed that the tracker reports as clean, Audit returns ErrMissedWrite and
+// disables the tracker. Every Copier of the guest then hashes all memory, which repairs its
+// destination.
 func (c *Copier) Audit(bytes int64) (end bool, err error) {
 	r := newBlockReader(hashKey)
 	defer r.release()

@@ -14,7 +14,7 @@ type Buffer struct {
 	slots     map[uint64]int // page number to offset in data; a page without a slot is all zeros
 	data      []byte
 	used      int
-	warm      int // bytes used by recent rounds, which stay allocated
+	warm      int // bytes that recent checkpoints have used, which stay allocated
 	allocated atomic.Int64
 }
 
@@ -67,8 +67,8 @@ func (b *Buffer) Reset() {
 	b.warm, b.used = max(b.warm, b.used), 0
 }
 
-// Trim frees the memory that recent rounds have not used, and all unused memory above limit bytes.
-// Retaining some memory avoids page faults during the next pause.
+// Trim frees the memory that recent checkpoints have not used, and all unused memory above limit
+// bytes. Retaining some memory avoids page faults during the next pause.
 func (b *Buffer) Trim(limit int64) {
 	const step = 1 << 20
 	b.warm = min(b.warm-b.warm/8, int(limit))

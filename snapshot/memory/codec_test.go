@@ -195,7 +195,7 @@ func FuzzDecoder(f *testing.F) {
 	})
 }
 
-// boundsCheckingTarget is a Target that fails the test on a write outside the first 1 MiB.
+// boundsCheckingTarget is a decode target that fails the test on a write outside the first 1 MiB.
 type boundsCheckingTarget struct {
 	t      *testing.T
 	writes int

@@ -9,12 +9,14 @@ import (
 	"time"
 )
 
-// Copier incrementally copies a guest's RAM for one destination. Its hashes describe the
-// destination as it will be after receiving the buffer. It is not safe for concurrent use.
+// Copier incrementally copies a guest's RAM for one destination, a replica or a snapshot. Its page
+// hashes describe the destination as it will be after receiving the buffer. It is not safe for
+// concurrent use.
 //
-// While the guest runs, callers alternate Refresh and Fill. Pages copied then may be torn, but such
-// pages are dirty again. After RefreshStopped and a complete Fill, with the guest paused for both,
-// the destination plus the buffer equal the guest's RAM at that point in time.
+// While the guest runs, callers alternately collect the dirty pages and fill the buffer. Pages
+// copied then may be torn, but such pages are dirty again. Finally the caller pauses the guest,
+// calls RefreshStopped and fills the buffer until no page is pending. The destination plus the
+// buffer then equal the guest's RAM at that point in time.
 type Copier struct {
 	image   *Image
 	log     *DirtyLog
@@ -24,21 +26,21 @@ type Copier struct {
 	pending *PageSet // pages that may differ from their hashes
 	all     bool     // every page is pending
 
-	// units, if not nil, holds the pages of the 64 KiB units that were copied so far. The
-	// destination then accepts only complete units.
+	// units is set for an incremental snapshot, whose repository stores memory only in complete 64
+	// KiB units. It holds the pages of the units that were copied so far.
 	units *PageSet
 
 	auditNext uint64 // block at which the next Audit starts
 }
 
-// Stats describes the work done by Fill.
+// Stats describes the work of copying dirty pages into a Copier's buffer.
 type Stats struct {
 	Read     uint64 // pages that were read and hashed
 	Pages    uint64 // pages that had changed
 	Duration time.Duration
 }
 
-// Plus returns the sum of s and t.
+// Plus returns the field-by-field sum of two results.
 func (s Stats) Plus(t Stats) Stats {
 	return Stats{s.Read + t.Read, s.Pages + t.Pages, s.Duration + t.Duration}
 }
@@ -69,18 +71,18 @@ func (c *Copier) Buffer() *Buffer { return c.buffer }
 // IsTracked reports whether dirty pages are found by a tracker rather than by hashing all memory.
 func (c *Copier) IsTracked() bool { return c.log.Tracking().Name != Hashing }
 
-// Refresh fetches the pages that the running guest has written, and returns the number of pending
-// pages.
-func (c *Copier) Refresh() uint64 {
+// Refresh collects the pages that the running guest has written, and returns the number of pages
+// that are waiting to be copied.
+func (c *Copier) Refresh() (pendingPages uint64) {
 	c.all = c.log.fetch(c.cursor, false, c.pending) || c.all
 	return c.Pending()
 }
 
-// RefreshStopped is like Refresh for a paused guest. It does not reset the tracker, which keeps the
-// pause short.
+// RefreshStopped collects the dirty pages of a paused guest. It does not reset the tracker, which
+// keeps the pause short.
 func (c *Copier) RefreshStopped() { c.all = c.log.fetch(c.cursor, true, c.pending) || c.all }
 
-// Pending returns the maximum number of pages that Fill has to read.
+// Pending returns the maximum number of pages that still have to be read.
 func (c *Copier) Pending() uint64 {
 	if c.all {
 		return c.image.Pages()
@@ -110,8 +112,9 @@ func (c *Copier) Restart() {
 	c.all = true
 }
 
-// AdoptHashes imports the hashes of the pages that the destination already has. Call it after
-// Restart. It reports whether list reaches the end of the image.
+// AdoptHashes imports the hashes of the pages that the destination already has. The Copier must
+// have been reset to an all-zero destination first. AdoptHashes reports whether the hashes reach
+// the end of the image.
 func (c *Copier) AdoptHashes(list HashList) (last bool, err error) {
 	return list.Next == c.image.blocks(), list.each(c.image.blocks(), func(block uint64, sums *[blockPages]uint64) {
 		if sums != nil {
@@ -120,9 +123,9 @@ func (c *Copier) AdoptHashes(list HashList) (last bool, err error) {
 	})
 }
 
-// Verify compares the destination's hashes in list with the expected hashes, and schedules
-// differing pages to be copied again. The destination must have received everything except the
-// current buffer. last reports whether list reaches the end of the image.
+// Verify compares the destination's page hashes with the expected hashes, and schedules differing
+// pages to be copied again. The destination must have received everything except the current
+// buffer. The bool reports whether the hashes reach the end of the image.
 func (c *Copier) Verify(list HashList) (compared, differed uint64, last bool, err error) {
 	err = list.each(c.image.blocks(), func(block uint64, theirs *[blockPages]uint64) {
 		if theirs == nil && c.hashes[block] == nil {
@@ -146,8 +149,8 @@ func (c *Copier) Verify(list HashList) (compared, differed uint64, last bool, er
 const pagesPerThread = 1024
 
 // Fill reads the pending pages with up to the given number of threads, and puts the changed pages
-// into the buffer. It stops early once the buffer holds limit bytes; Pending is then not zero.
-// After an error the pages that were not copied are still pending.
+// into the buffer. It stops early once the buffer has reached the given size in bytes. After an
+// early stop or an error, the pages that were not copied are still pending.
 func (c *Copier) Fill(ctx context.Context, limit int64, threads int) (Stats, error) {
 	started := time.Now()
 	if err := c.expandAll(); err != nil {
@@ -164,7 +167,7 @@ func (c *Copier) Fill(ctx context.Context, limit int64, threads int) (Stats, err
 	return f.stats, f.err
 }
 
-// expandAll converts the all flag into explicit pending pages. It skips holes that were never read.
+// expandAll replaces c.all by explicit entries in c.pending. It skips holes that were never read.
 func (c *Copier) expandAll() (err error) {
 	for block := uint64(0); c.all; block++ {
 		if block, err = c.hashes.nextUsed(c.image, block); err != nil {
@@ -177,8 +180,8 @@ func (c *Copier) expandAll() (err error) {
 	return nil
 }
 
-// fillJob is the shared state of one Fill call. A block belongs to the thread that removed it from
-// pending.
+// fillJob is the state shared by the threads that fill the buffer. A block belongs to the thread
+// that removed it from pending.
 type fillJob struct {
 	*Copier
 	limit int64
@@ -206,8 +209,9 @@ func (f *fillJob) work(ctx context.Context) {
 	}
 }
 
-// take removes the next block from pending and returns its pending pages, or no pages if the job is
-// done. present has the block's pages in units that the destination already has.
+// take removes the next block from pending and returns a bitmap of its pending pages, or 0 if the
+// job is done. present is a bitmap of the block's pages whose 64 KiB units need not be copied
+// whole.
 func (f *fillJob) take(ctx context.Context) (block, pages, present uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -260,5 +264,6 @@ func (c *Copier) Close() error {
 	return c.closeKeepingCursor()
 }
 
-// closeKeepingCursor is like Close, but the cursor keeps collecting dirty pages.
+// closeKeepingCursor is like Close, but the DirtyLog keeps recording the pages dirtied since this
+// copy, for a later incremental snapshot.
 func (c *Copier) closeKeepingCursor() error { return errors.Join(c.log.release(), c.buffer.close()) }

@@ -19,7 +19,7 @@ type Tracker interface {
 	Close() error
 }
 
-// Hashing is the Tracking.Name of the fallback mode, in which every page counts as dirty and is
+// Hashing is the name of the fallback mode, in which every page counts as dirty and is
 // hashed.
 const Hashing = "hashing"
 
@@ -43,7 +43,7 @@ type DirtyLog struct {
 	mu      sync.Mutex
 	tracker Tracker // if nil, every page is dirty
 	failed  error   // why tracking is permanently disabled
-	retries int     // open fails until QEMU has cleaned up after a post-copy migration
+	retries int     // attempts to start the tracker, which fails until QEMU has cleaned up after a post-copy migration
 	copiers int
 	cursors map[*cursor]struct{}
 }
@@ -67,7 +67,7 @@ func NewUntrackedLog(pages uint64) *DirtyLog {
 	return NewDirtyLog(pages, func() (Tracker, error) { return nil, errors.New("there is no tracker") }, nil)
 }
 
-// NewManualLog returns a log for an image whose only writer reports its writes with Mark.
+// NewManualLog returns a log for an image whose only writer marks the pages that it writes.
 func NewManualLog(pages uint64) *DirtyLog {
 	l := NewDirtyLog(pages, nil, nil)
 	l.tracker, l.copiers = manualTracker{}, 1
@@ -118,7 +118,8 @@ func (l *DirtyLog) add(first, count uint64) {
 }
 
 // subscribe starts the tracker if necessary and returns a new cursor. The cursor inherits the dirty
-// pages of from if from belongs to this log. Otherwise all its pages are dirty.
+// pages of the cursor from, if that cursor belongs to this log. Otherwise all pages of the new
+// cursor are dirty.
 func (l *DirtyLog) subscribe(from *cursor) *cursor {
 	l.mu.Lock()
 	defer l.mu.Unlock()

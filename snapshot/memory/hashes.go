@@ -117,8 +117,8 @@ func (r *blockReader) differing(image *Image, block, pages uint64, known *[block
 	return differ, nil
 }
 
-// HashList is the wire form of the page hashes of the blocks in [First, Next). A block in that
-// range that is not listed is all zeros.
+// HashList is the wire form of the page hashes of the 256 KiB blocks in [First, Next). A block in
+// that range that is not listed is all zeros.
 type HashList struct {
 	First uint64 `msgpack:"first"`
 	Next  uint64 `msgpack:"next"`
@@ -132,11 +132,12 @@ const (
 	maxListBlocks = 64 // 16 MiB of RAM, hashed in a few milliseconds
 )
 
-// HashKey returns the key that another host must pass to ListHashes to produce hashes for this
-// process.
+// HashKey returns the random seed of this process's page hashes. Another host must hash with the
+// same seed for its hashes to be comparable.
 func HashKey() uint64 { return hashKey }
 
-// ListHashes hashes the next batch of blocks that have data, starting at block first.
+// ListHashes returns the page hashes of the next batch of blocks that have data, starting at the
+// given block.
 func (m *Image) ListHashes(key, first uint64) (HashList, error) {
 	r := newBlockReader(key)
 	defer r.release()

@@ -92,7 +92,8 @@ func (m *Image) nextData(block uint64) (uint64, error) {
 	return min(uint64(start)/blockSize, m.blocks()), nil
 }
 
-// read copies the given pages of a block to their offsets in to, which has the size of one block.
+// read copies pages of a block to their offsets in the block-sized slice to. pages is a bitmap of
+// the pages to copy.
 func (m *Image) read(block, pages uint64, to []byte) error {
 	for first, count := range runsOf(pages) {
 		_, err := m.file.ReadAt(to[first*PageSize:][:count*PageSize], int64(block*blockSize+first*PageSize))

@@ -39,7 +39,7 @@ func (d *PageSet) mask(block uint64) uint64 { return lowBits(d.pages - block*blo
 
 func lowBits(n uint64) uint64 { return 1<<min(n, 64) - 1 }
 
-// put adds pages of one block.
+// put adds pages of one block to the set. pages has one bit per page.
 func (d *PageSet) put(block, pages uint64) {
 	if pages &^= d.words[block]; pages != 0 {
 		d.words[block] |= pages
@@ -48,7 +48,7 @@ func (d *PageSet) put(block, pages uint64) {
 	}
 }
 
-// take removes the pages of one block and returns them.
+// take removes the pages of one block from the set and returns them, one bit per page.
 func (d *PageSet) take(block uint64) uint64 {
 	pages := d.words[block]
 	d.words[block] = 0
@@ -148,10 +148,11 @@ func bitsOf(word uint64) iter.Seq[uint64] {
 	}
 }
 
-// unitPages is the number of pages in a 64 KiB unit, in which a repository stores memory.
+// unitPages is the number of pages in 64 KiB, the unit in which a snapshot repository stores
+// memory.
 const unitPages = 16
 
-// widenToUnits extends a block's page bits to complete units.
+// widenToUnits extends a block's page bitmap so that it covers complete 64 KiB units.
 func widenToUnits(pages uint64) uint64 {
 	for unit := lowBits(unitPages); unit != 0; unit <<= unitPages {
 		if pages&unit != 0 {

@@ -13,12 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNotCopied is returned for a read of a page that an incremental Content does not include.
+// ErrNotCopied is returned for a read of a page that an incremental copy of guest memory does not
+// include.
 var ErrNotCopied = errors.New("this part of the memory was not copied")
 
-// Baseline holds the page hashes of a stored snapshot's memory. While the guest's tracker keeps
-// running, it also accumulates the pages dirtied since. Its hashes are immutable, so it may be
-// shared.
+// Baseline holds the page hashes of a stored snapshot's memory, so that the next snapshot can be
+// incremental. While the guest's dirty-page tracker keeps running, it also accumulates the pages
+// dirtied since the snapshot. Its hashes are immutable, so it may be shared.
 type Baseline struct {
 	ID     string // ID of the snapshot
 	size   int64
@@ -27,7 +28,7 @@ type Baseline struct {
 	cursor *cursor
 }
 
-// Close stops collecting dirty pages; the hashes stay valid. It does nothing on a nil Baseline.
+// Close stops collecting dirty pages; the hashes stay valid. It does nothing on a nil receiver.
 func (b *Baseline) Close() {
 	if b != nil {
 		b.log.remove(b.cursor)
@@ -79,8 +80,8 @@ func (b *Baseline) compare(ctx context.Context, image *Image, first, n uint64, c
 }
 
 const (
-	// maxSpoolInRAM is the largest amount of used guest memory that is spooled in RAM, if the host
-	// can spare it.
+	// maxSpoolInRAM is the largest amount of used guest memory whose temporary copy is held in RAM
+	// rather than on disk, if the host can spare it.
 	maxSpoolInRAM = 256 << 20
 	// spoolBatch is how many bytes are buffered between writes while the guest runs.
 	spoolBatch = 4 << 20
@@ -147,8 +148,8 @@ func (s *Spool) create(dir string) (*os.File, error) {
 	return file, nil
 }
 
-// BaseID returns the ID of the snapshot that has the rest of the memory, or "" if the spool gets
-// all of it.
+// BaseID returns the ID of the earlier snapshot on which an incremental spool builds, or "" if the
+// spool receives all memory.
 func (s *Spool) BaseID() string { return s.baseID }
 
 // Pass writes all pending pages to the file. It uses one thread, to leave the CPUs to the running
@@ -221,8 +222,8 @@ func (s *Spool) checkSpace() error {
 	return nil
 }
 
-// Finish completes a spool that has caught up with a paused guest. The caller must close both
-// results.
+// Finish returns the copied memory and the page hashes for the next incremental snapshot. All dirty
+// pages must have been copied while the guest was paused. The caller must close both results.
 func (s *Spool) Finish(id string) (*Content, *Baseline, error) {
 	if err := s.flush(); err != nil {
 		return nil, nil, err
@@ -281,7 +282,8 @@ func (c *Content) Runs() (runs []Run, incremental bool) {
 	return slices.Collect(c.copied.Runs()), true
 }
 
-// maxDataBlocks limits the length of a range that Data returns, and thus the cost of one call.
+// maxDataBlocks limits the length of one reported range of non-zero memory, and thus the cost of
+// finding it.
 const maxDataBlocks = 256
 
 // Data returns the first byte range at or after from that may contain non-zero bytes. It returns

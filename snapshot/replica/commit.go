@@ -123,7 +123,7 @@ func (r *Replica) checkCommittable(s *staged) error {
 	if err := r.admit(s.begin); err != nil {
 		return err
 	}
-	if later := r.highestStarted; s.begin.isBefore(later.Epoch, later.Sequence) { // the marker of s may have been merged away
+	if later := r.highestStarted; s.begin.isBefore(later.Epoch, later.Sequence) { // once a later checkpoint has started, the disk marker of s may be gone
 		return fmt.Errorf("checkpoint %d/%d is superseded by %d/%d: %w", s.begin.Epoch, s.begin.Sequence, later.Epoch, later.Sequence, errSequenceUsed)
 	}
 	if s.loads != r.loads {
@@ -142,14 +142,14 @@ func (r *Replica) precheckCommit(ctx context.Context, s *staged) error {
 	return r.checkCommittable(s)
 }
 
-// commit makes a staged checkpoint the current checkpoint. For a volatile commit, which output is
-// waiting for, it calls committed right after the commit point. The remaining steps take time, and
-// a crash during them is harmless.
+// commit makes a staged checkpoint the current checkpoint. If buffered output is waiting for the
+// checkpoint and its record goes to tmpfs (see volatile.go), commit calls committed right after the
+// commit point. The remaining steps take time, and a crash during them is harmless.
 func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed func()) error {
 	if err := s.verify(end); err != nil {
 		return err
 	}
-	if err := r.precheckCommit(ctx, s); err != nil { // do not wait for the marker of a doomed checkpoint
+	if err := r.precheckCommit(ctx, s); err != nil { // do not wait for the disk marker of a checkpoint that would be refused
 		return err
 	}
 	wait, cancel := context.WithTimeout(ctx, r.cfg.MarkerTimeout)
@@ -165,7 +165,7 @@ func (r *Replica) commit(ctx context.Context, s *staged, end *End, committed fun
 		return err
 	}
 	volatile := r.canCommitVolatile(s)
-	if !volatile { // sync under the lock, because a promotion closes the disks under it
+	if !volatile { // sync under the commit lock, because a promotion closes the disks under that lock
 		if err := r.cfg.Disks.Sync(); err != nil {
 			return fmt.Errorf("flush disks before the commit: %w", err)
 		}

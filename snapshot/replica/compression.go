@@ -7,7 +7,7 @@ const (
 	// as a sample if it has at least minSampleBytes.
 	sampleBytes    = 4 << 20
 	minSampleBytes = 1 << 20
-	// fastLinkRate, in bytes per second, is faster than any encoder. Compression is never probed on
+	// fastLinkRate, in bytes per second, is faster than any encoder. Compression is never tried on
 	// a link that reaches this rate without compression.
 	fastLinkRate = 1 << 30
 	// slowLinkRate is the link rate, in bytes per second, that zstd can saturate.
@@ -15,8 +15,9 @@ const (
 	// bufferedSamples is how many samples at the start of a checkpoint may fit in the connection's
 	// buffers. Such samples make a new link look fast.
 	bufferedSamples = 2
-	// probeSamples is how many samples a probe of the other mode lasts. Between minProbeGap and
-	// maxProbeGap samples pass between two probes.
+	// probeSamples is the length of a probe, in throughput samples. A probe briefly turns
+	// compression on if it is off, or off if it is on, to measure that mode. Between minProbeGap
+	// and maxProbeGap samples pass between two probes.
 	probeSamples    = 4
 	probeRetryGap   = 2   // samples until the next probe after an inconclusive probe
 	probeAbortRatio = 1.2 // a probe ends early if its mode is this many times slower
@@ -39,7 +40,7 @@ type compressionTuner struct {
 	wireBytes  int64      // bytes actually sent for those pages
 	began      time.Time
 	samples    int     // samples completed in this checkpoint
-	unreliable [2]bool // the cost may reflect only the connection's buffers
+	unreliable [2]bool // the entry in cost may have measured only the connection's buffers, not the link
 }
 
 // begin records the time of a checkpoint's first frame.
@@ -129,7 +130,8 @@ func (p *compressionTuner) rate() int64 {
 	return int64(1 / cost)
 }
 
-// decide ends or starts a probe.
+// decide ends a trial of the other compression mode and picks the better mode, or starts a trial if
+// one is due.
 func (p *compressionTuner) decide() {
 	if p.probeLeft > 0 {
 		p.probeLeft--

@@ -14,7 +14,7 @@ import (
 )
 
 // Counter issues the sequence numbers of a guest's checkpoints on the owner. The numbers increase
-// across crashes and epochs. Counter durably reserves a block of numbers before it issues the
+// across crashes and epochs. The counter durably reserves a block of numbers before it issues the
 // first, so a crash skips numbers but never repeats them.
 type Counter struct {
 	dir, path string
@@ -50,9 +50,9 @@ func OpenCounter(path string) (*Counter, error) {
 	return c, nil
 }
 
-// Next returns a number greater than above and than all earlier numbers. One call in 4096 writes to
-// disk, so call Next before pausing the guest.
-func (c *Counter) Next(above uint64) (uint64, error) {
+// Next returns a number that is greater than its argument and than all earlier numbers. One call in
+// 4096 writes to disk, so call Next before pausing the guest.
+func (c *Counter) Next(above uint64) (sequence uint64, _ error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	next := max(c.last, above) + 1

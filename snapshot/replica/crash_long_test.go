@@ -22,7 +22,8 @@ func TestCrashAtEveryChange(t *testing.T) {
 	crashAtEveryChange(t, false)
 }
 
-// TestCrashAtEveryChangeAwaited is TestCrashAtEveryChange with volatile commits.
+// TestCrashAtEveryChangeAwaited is TestCrashAtEveryChange for checkpoints that buffered output
+// waits for, whose records are on tmpfs.
 func TestCrashAtEveryChangeAwaited(t *testing.T) {
 	crashAtEveryChange(t, true)
 }

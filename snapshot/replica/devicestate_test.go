@@ -34,7 +34,7 @@ func TestCompressState(t *testing.T) {
 }
 
 // TestOlderPeerGetsUncompressedState checks that device state is sent uncompressed to a peer that
-// does not set Ready.Unpacks.
+// does not announce Unpacks.
 func TestOlderPeerGetsUncompressedState(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))

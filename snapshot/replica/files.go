@@ -9,9 +9,10 @@ import (
 	"vmctl/snapshot/memory"
 )
 
-// files performs all of a replica's file system changes. Tests set hook, which runs before each
-// change. An error from hook fails the change, so a test can simulate a crash or kill the process
-// between any two changes. Changes that must survive a power cut also go through durable.
+// files performs all of a replica's file system changes. Tests set the hook field, which runs
+// before each change. An error from the hook fails the change, so a test can simulate a crash or
+// kill the process between any two changes. Changes that must survive a power cut also go through
+// package durable.
 type files struct {
 	hook    func(change, path string) error
 	durable durable.Files

@@ -329,7 +329,8 @@ func (l *link) Receive() (wire.Kind, []byte, error) {
 	return kind, body, l.step(kind)
 }
 
-// dial connects a stream to a replica. The returned channel delivers the result of Receive.
+// dial connects a stream to a replica. The returned channel delivers the error with which the
+// replica stopped receiving.
 func dial(r *Replica) (*link, <-chan error) {
 	near, far := net.Pipe()
 	done := make(chan error, 1)

@@ -35,16 +35,17 @@ func (s *Sender) adopt(ctx context.Context, ready Ready) error {
 	return nil
 }
 
-// CompareResult is the result of one step of Compare. Pages and Differed are page counts.
+// CompareResult is the result of comparing one batch of the replica's RAM. Pages and Differed are
+// page counts.
 type CompareResult struct {
 	Pages, Differed uint64
-	Next            uint64 // where the next step starts
+	Next            uint64 // block at which the next batch starts
 	Last            bool
 }
 
-// Compare checks part of the replica's RAM against what was sent to it. Differing pages are sent
-// with the next checkpoint. first is 0 for the first step. Nothing is compared if the peer runs
-// release 74ae0454.
+// Compare checks one batch of the replica's RAM against what was sent to it, starting at the given
+// block (0 for the first batch). Differing pages are sent with the next checkpoint. Nothing is
+// compared if the peer runs release 74ae0454.
 func (s *Sender) Compare(ctx context.Context, first uint64) (c CompareResult, err error) {
 	if !s.peerAcceptsPrecopy {
 		return CompareResult{Last: true}, nil

@@ -9,21 +9,21 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// These are the frame kinds of a checkpoint stream. The receiver sends Ready first. It answers each
-// End and each Invalidation exactly once, with KindAck, KindInvalidated or KindRefused.
+// These are the frame kinds of a checkpoint stream. The receiver sends KindReady first. It answers
+// each KindEnd and each KindInvalidate exactly once, with KindAck, KindInvalidated or KindRefused.
 const (
-	KindReady       wire.Kind = 16 + iota // receiver: Ready
-	KindBegin                             // sender: Begin, then Chunk..., Blob..., End
-	KindChunk                             // sender: Chunk
-	KindBlob                              // sender: Blob
-	KindEnd                               // sender: End
-	KindInvalidate                        // sender: Invalidation
-	KindAck                               // receiver: Ack
-	KindInvalidated                       // receiver: Ack
-	KindRefused                           // receiver: Refused
-	KindConnections                       // sender, between checkpoints, if Ready.Listens: Connections
-	KindListHashes                        // sender, between checkpoints, if Ready.Precopy: ListHashes
-	KindHashes                            // receiver: Hashes
+	KindReady       wire.Kind = 16 + iota // from the receiver: its state and capabilities
+	KindBegin                             // from the sender: starts a checkpoint; chunks, blobs and KindEnd follow
+	KindChunk                             // from the sender: pages of RAM
+	KindBlob                              // from the sender: part of the device state
+	KindEnd                               // from the sender: completes a checkpoint
+	KindInvalidate                        // from the sender: invalidates the checkpoints so far
+	KindAck                               // from the receiver: the checkpoint is committed
+	KindInvalidated                       // from the receiver: the invalidation is durable
+	KindRefused                           // from the receiver: the request was refused
+	KindConnections                       // from the sender, between checkpoints: the guest's open connections
+	KindListHashes                        // from the sender, between checkpoints: requests page hashes
+	KindHashes                            // from the receiver: the requested page hashes
 )
 
 // Stream is the connection between a Sender and a Replica. wire.Conn implements it.
@@ -46,7 +46,7 @@ type Ready struct {
 	// Room is the number of bytes available for a full image if the current RAM is discarded, or 0
 	// if unknown.
 	Room int64 `msgpack:"room,omitempty"`
-	// Listens means that the receiver accepts Connections messages.
+	// Listens means that the receiver accepts KindConnections frames.
 	Listens bool `msgpack:"listens,omitempty"`
 	// Unpacks means that the receiver accepts compressed device state.
 	Unpacks bool `msgpack:"unpacks,omitempty"`
@@ -54,9 +54,9 @@ type Ready struct {
 	Quick bool `msgpack:"quick,omitempty"`
 	// Drafts means that the receiver accepts pre-copy data before a full image.
 	Drafts bool `msgpack:"drafts,omitempty"`
-	// Precopy means that the receiver also accepts pre-copy data before a delta, in several passes,
-	// and as a replacement for earlier pre-copy data, and that it answers ListHashes. Release
-	// 74ae0454 does not set it.
+	// Precopy means that the receiver answers KindListHashes and accepts more pre-copy data than
+	// Drafts promises: before a delta, in several passes, and as a replacement for earlier pre-copy
+	// data. Release 74ae0454 does not set it.
 	Precopy bool `msgpack:"precopy,omitempty"`
 	// RAMSize and Spec describe the committed checkpoint. They are sent only together with Precopy.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`
@@ -68,7 +68,7 @@ type Begin struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
 	Base     uint64 `msgpack:"base"`      // last acknowledged sequence; 0 for a full image
-	Root     uint64 `msgpack:"root"`      // sequence of the underlying full image; Sequence for a full image
+	Root     uint64 `msgpack:"root"`      // sequence of the full image that a delta builds on; a full image has its own Sequence here
 	RAMSize  int64  `msgpack:"ram_size"`  // bytes
 	RunState string `msgpack:"run_state"` // QEMU's run state before the pause
 	Time     int64  `msgpack:"time"`      // wall-clock time of the pause, in Unix nanoseconds
@@ -81,21 +81,23 @@ type Begin struct {
 	// Connections lists the guest's open network connections; see package vm/network. Older
 	// releases do not send it.
 	Connections []byte `msgpack:"connections,omitempty"`
-	// Awaited means that buffered output is waiting for the acknowledgement. The commit need not
-	// survive a reboot of the peer, because the memory would not. Older releases commit durably
-	// anyway.
+	// Awaited means that the guest's buffered network output is waiting for the acknowledgement.
+	// The commit need not survive a reboot of the peer, because the checkpoint's RAM would not.
+	// Older releases commit durably anyway.
 	Awaited bool `msgpack:"awaited,omitempty"`
-	// Held means that output after this checkpoint is buffered until the next checkpoint.
+	// Held means that the guest's network output after this checkpoint is buffered until the next
+	// checkpoint.
 	Held bool `msgpack:"held,omitempty"`
 	// Lost is the time that the guest's clock had lost in earlier pauses, as of Time.
 	Lost time.Duration `msgpack:"lost,omitempty"`
-	// Draft marks pre-copy data. Its chunks are followed by the checkpoint's own Begin instead of
-	// an End; see precopy.go.
+	// Draft marks pre-copy data. Its chunks are followed by the checkpoint's own KindBegin frame
+	// instead of KindEnd; see precopy.go.
 	Draft bool `msgpack:"draft,omitempty"`
 }
 
-// Connections carries the same list as Begin.Connections, but is sent as soon as the list changes.
-// A client may be waiting on a connection that the guest accepted after its last checkpoint.
+// Connections lists the guest's open network connections. Each checkpoint carries the same list,
+// but this message is sent as soon as the list changes, because a client may be waiting on a
+// connection that the guest accepted after its last checkpoint.
 type Connections struct {
 	Epoch uint64 `msgpack:"epoch"`
 	Open  []byte `msgpack:"open"`
@@ -110,8 +112,8 @@ type ListHashes struct {
 	First    uint64 `msgpack:"first"` // index of the first block
 }
 
-// Hashes is the reply to ListHashes. Sequence is 0 if the replica has no RAM from the requested
-// epoch.
+// Hashes is the reply to a request for page hashes. Sequence is 0 if the replica has no RAM from
+// the requested epoch.
 type Hashes struct {
 	Sequence uint64          `msgpack:"sequence"`
 	Root     uint64          `msgpack:"root"`
@@ -144,7 +146,8 @@ type End struct {
 	Zeros    uint64 `msgpack:"zeros"`
 	Checksum uint64 `msgpack:"checksum"` // memory.Digest over the chunks
 	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 of the uncompressed device state
-	// Packed means that the device state was sent compressed, which requires Ready.Unpacks.
+	// Packed means that the device state was sent compressed. It may be set only if the receiver
+	// has announced Unpacks.
 	Packed bool `msgpack:"packed,omitempty"`
 }
 
@@ -156,7 +159,7 @@ type Invalidation struct {
 	Reason   string `msgpack:"reason"`
 }
 
-// Ack confirms that a checkpoint is committed or that an Invalidation is durable.
+// Ack confirms that a checkpoint is committed or that an invalidation is durable.
 type Ack struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
@@ -180,7 +183,8 @@ const (
 	maxConnections = 512 << 10
 )
 
-// Both ends use these errors. Those listed in codes keep their identity across the link.
+// Errors of both the sender and the receiver. An error that is listed in the codes table still
+// matches errors.Is after it has crossed the link.
 var (
 	errStaleEpoch   = errors.New("epoch is stale")
 	errSequenceUsed = errors.New("sequence was used before")

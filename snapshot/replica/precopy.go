@@ -14,7 +14,8 @@ import (
 // its counts and checksum cover the chunks of both. If a page is sent twice, the last copy wins.
 
 // Reserve checks that the peer has enough memory for a full image, before the first page is copied.
-// See Outgoing.Outdated for outdated.
+// The flag tells whether the replica is durably outdated, in which case the peer may discard its
+// current image to make space.
 func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
 	if s.root != 0 || s.precopyTransfer != nil || s.fullImageSize != 0 || s.stream == nil {
 		return nil
@@ -51,15 +52,15 @@ func (s *Sender) Reserve(ctx context.Context, outdated bool) (err error) {
 // IsNextFull reports whether the next checkpoint is a full image.
 func (s *Sender) IsNextFull() bool { return s.root == 0 }
 
-// CanFlush reports whether the peer accepts the buffer as pre-copy data. Release 74ae0454 accepts
-// pre-copy data only for a full image, and only slightly more than one pass of it.
+// CanFlush reports whether the peer accepts the buffered pages as pre-copy data. Release 74ae0454
+// accepts pre-copy data only for a full image, and only slightly more than one pass of it.
 func (s *Sender) CanFlush() bool {
 	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())
 }
 
 // FallBackToFull abandons a delta in favour of a full image if the peer accepts pre-copy data for
 // full images. It reports whether it did so.
-func (s *Sender) FallBackToFull() bool {
+func (s *Sender) FallBackToFull() (fellBack bool) {
 	if !s.peerAcceptsFullPrecopy || s.root == 0 {
 		return false
 	}
@@ -73,14 +74,14 @@ func (s *Sender) precopyExceedsRAM() bool {
 	return s.precopyTransfer != nil && int64(s.precopyTransfer.Pages)*memory.PageSize+s.cfg.Copy.Buffer().Used() > s.cfg.Copy.Image().Size()
 }
 
-// Flush sends the buffer as pre-copy data for the next checkpoint. out.Sequence is 0 while the
-// guest runs, and the checkpoint's sequence number during a pause. After an error the stream is
-// closed.
+// Flush sends the buffered pages as pre-copy data for the next checkpoint. The given Sequence must
+// be 0 while the guest runs, and the checkpoint's sequence number during a pause. After an error
+// the stream is closed.
 func (s *Sender) Flush(ctx context.Context, out Outgoing) (err error) {
 	if !s.CanFlush() {
 		return fmt.Errorf("send pre-copy pages: no stream accepts them: %w", ErrLink)
 	}
-	if s.root != 0 && s.precopyExceedsRAM() { // from here on, a full image needs less of the peer's memory
+	if s.root != 0 && s.precopyExceedsRAM() { // the delta has outgrown the guest's RAM, so a full image needs less of the peer's memory
 		s.wantFull = true
 		s.resetToFull()
 		return nil

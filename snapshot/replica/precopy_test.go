@@ -266,7 +266,7 @@ func TestPrecopyOnHostLowOnMemory(t *testing.T) {
 }
 
 // TestNextSequenceDuringInvalidate lets the race detector check that a snapshot can take a sequence
-// number concurrently with Invalidate.
+// number while checkpoints are being invalidated.
 func TestNextSequenceDuringInvalidate(t *testing.T) {
 	cfg, src, r, _ := startPrecopy(t, 4)
 	result := make(chan error)

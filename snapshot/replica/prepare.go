@@ -22,7 +22,8 @@ func (r *Replica) PrepareRAMFile(ctx context.Context) error {
 	if r.hasMemory || r.promoted || r.incomingPath() != "" {
 		return nil
 	}
-	// No checkpoint has such a sequence number, and the timestamp makes the name unique.
+	// Name the file after a sequence number that no checkpoint can have. The timestamp makes the
+	// name unique.
 	name := r.fileName(Begin{Epoch: r.floor.Load(), Sequence: 1<<63 | uint64(time.Now().UnixNano())}, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), r.cfg.MaxRAM())
 	if err != nil {
@@ -56,7 +57,7 @@ func (r *Replica) imageFile(b Begin) (*ramFile, error) {
 	}
 	name := r.fileName(b, "ram")
 	ram, err := r.files.createRAM(r.ramPath(name), b.RAMSize)
-	if err == nil && b.Outdated { // otherwise a failover may still need the current image
+	if err == nil && b.Outdated { // offer the file to a standby only if outdated; otherwise a failover may still need the current image
 		r.incomingFile, r.incomingUnused = name, false
 	}
 	return ram, err

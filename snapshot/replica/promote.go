@@ -26,8 +26,8 @@ type Checkpoint struct {
 	SpecHash    []byte   // hash of the spec that the device state belongs to
 
 	Connections    []byte        // connections open at the checkpoint or since; empty if none are known
-	OutputBuffered bool          // see Begin.Held
-	ClockLag       time.Duration // see Begin.Lost
+	OutputBuffered bool          // the guest's network output after this checkpoint was buffered
+	ClockLag       time.Duration // time that the guest's clock had lost in earlier pauses
 }
 
 // Fence durably refuses all epochs below epoch. A commit that has started to write its record
@@ -40,7 +40,7 @@ func (r *Replica) Fence(ctx context.Context, epoch uint64) error {
 	return nil
 }
 
-// fence implements Fence. On success it returns with the commit lock held.
+// fence durably refuses all epochs below epoch. On success it returns with the commit lock held.
 func (r *Replica) fence(ctx context.Context, epoch uint64) error {
 	if floor := r.floor.Load(); epoch < floor {
 		return fmt.Errorf("the replica is at epoch %d: %w", floor, errStaleEpoch)
@@ -68,8 +68,8 @@ func (r *Replica) fenceLocked(epoch uint64) error {
 	return r.store(&next)
 }
 
-// store durably writes next as the record, if next raises the floor or changes Rolling. The caller
-// holds the commit lock.
+// store durably writes next as the replica's record, but only if next raises the lowest accepted
+// epoch (Floor) or changes Rolling. The caller holds the commit lock.
 func (r *Replica) store(next *record) error {
 	if r.rec.Floor >= next.Floor && r.rec.Rolling == next.Rolling {
 		return nil
@@ -136,7 +136,7 @@ func (r *Replica) resumable(newEpoch uint64) (*commit, error) {
 // yet. It renames the RAM file to RAMDir/Name.ram, the name for a running guest, and returns that
 // path. A QEMU that has the file open is unaffected. The RAM then no longer holds the checkpoint,
 // and no later Promote offers it.
-func (r *Replica) Activate(ctx context.Context) (string, error) {
+func (r *Replica) Activate(ctx context.Context) (ramPath string, _ error) {
 	if err := r.acquire(ctx); err != nil {
 		return "", fmt.Errorf("activate %s: %w", r.cfg.Name, err)
 	}

@@ -14,8 +14,8 @@ type Progress struct {
 	TotalPages uint64
 }
 
-// progress holds the counters behind Progress. The sender writes them, and any goroutine may read
-// them.
+// progress holds the counters of bytes and pages sent. The sender writes them, and any goroutine
+// may read them.
 type progress struct{ bytes, pages, total atomic.Uint64 }
 
 func (p *progress) begin(pages uint64) {

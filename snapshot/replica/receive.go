@@ -44,10 +44,10 @@ func (r *Replica) Receive(ctx context.Context, stream Stream) error {
 type receiver struct {
 	replica *Replica
 	stream  Stream
-	open    bool    // between Begin and End
+	open    bool    // a checkpoint has begun and has not ended yet
 	begin   Begin   // header of the open checkpoint
 	staged  *staged // nil if the checkpoint was refused
-	refusal error   // reported after End, when the sender reads the reply
+	refusal error   // reported at the end of the checkpoint, when the sender reads the reply
 	chunk   Chunk   // reused to avoid allocating a buffer per chunk
 }
 
@@ -217,8 +217,8 @@ func (in *receiver) handleInvalidate(ctx context.Context, body []byte) error {
 	return in.stream.Send(KindInvalidated, Ack{Epoch: v.Epoch, Sequence: v.Sequence})
 }
 
-// handleConnections stores the guest's open connections for a failover. They are kept only in
-// memory, because no client would wait through an agent restart.
+// handleConnections stores the guest's open network connections for a failover. The list is not
+// persisted, because the clients would time out before a restarted agent could use it.
 func (in *receiver) handleConnections(ctx context.Context, body []byte) error {
 	var m Connections
 	if err := wire.Decode(body, &m); err != nil {

@@ -31,10 +31,12 @@ type Disks interface {
 	// succeeds, Rollback restores every disk to its state at the marker. If all disks are already
 	// in that state, it may skip the sync and ready.
 	Rollback(sequence uint64, ready func() error) error
-	// DropMarkers discards the undo data for markers below before.
+	// DropMarkers discards the undo data for all markers with a sequence number less than the
+	// argument before.
 	DropMarkers(before uint64) error
-	// MergeMarkers removes the markers of abandoned checkpoints between keep and before, while
-	// preserving the ability to roll back to keep. The newest marker may remain.
+	// MergeMarkers removes the markers of abandoned checkpoints whose sequence numbers lie between
+	// the two arguments. The disks can still be rolled back to the marker keep. The newest marker
+	// may remain.
 	MergeMarkers(keep, before uint64) error
 	// Close releases the images so that another program can write to them.
 	Close() error
@@ -48,7 +50,7 @@ type Config struct {
 	Dir           string        // persistent directory of this replica; created if missing
 	RAMDir        string        // tmpfs directory; may be shared with other guests
 	Name          string        // the guest's UUID, used as the prefix of its files in RAMDir
-	Disks         Disks         // nil without disks; the caller closes them unless Activate has
+	Disks         Disks         // nil for a guest without disks; the caller must close them, unless Activate has done so
 	DiskPaths     []string      // images behind Disks, which Promote returns
 	MaxRAM        func() int64  // checkpoints with more bytes of RAM are refused; nil for no limit
 	SpareMemory   func() int64  // bytes still available in RAMDir; nil if unknown
@@ -59,7 +61,7 @@ type Config struct {
 	// OnEvent, if set, receives the kind and text of each event that the operator should see.
 	OnEvent func(kind, text string)
 
-	fileHook func(change, path string) error // for tests; see files
+	fileHook func(change, path string) error // for tests; runs before each file system change
 }
 
 // Replica is the peer's copy of one guest. All methods are safe for concurrent use. After Promote,
@@ -68,7 +70,7 @@ type Replica struct {
 	cfg   Config
 	files files
 	flock *os.File
-	floor atomic.Uint64 // raised before taking the lock, so frames waiting for the lock are refused too
+	floor atomic.Uint64 // lowest accepted epoch; raised before taking the lock, so frames waiting for the lock are refused too
 
 	lock           chan struct{} // the commit lock; holds one token
 	rec            *record
@@ -78,7 +80,7 @@ type Replica struct {
 	rolledBack     bool   // the disks have been rolled back and released
 	broken         error  // a commit failed after its rename, so load must run again
 	loads          uint64 // how often load has cleaned the RAM directory
-	volatile       bool   // rec is the volatile record; see volatile.go
+	volatile       bool   // rec is stored on tmpfs rather than durably; see volatile.go
 	views          viewState
 
 	incomingFile   string // file for an incoming full image; see PrepareRAMFile
@@ -266,7 +268,7 @@ func (r *Replica) ownsFile(name string) bool {
 
 func (r *Replica) ramPath(name string) string { return filepath.Join(r.cfg.RAMDir, name) }
 
-// raiseFloor raises the epoch floor to epoch. The floor never decreases.
+// raiseFloor raises the lowest accepted epoch to epoch. It never lowers it.
 func (r *Replica) raiseFloor(epoch uint64) {
 	for {
 		old := r.floor.Load()

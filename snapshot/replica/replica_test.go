@@ -110,7 +110,8 @@ func TestLinkCutAtEveryFrame(t *testing.T) {
 	}
 }
 
-// TestLostAcknowledgement checks that the next Ready substitutes for a lost Ack.
+// TestLostAcknowledgement checks that the first message of the next stream substitutes for a lost
+// acknowledgement.
 func TestLostAcknowledgement(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))

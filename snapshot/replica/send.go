@@ -11,10 +11,10 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// Send sends a checkpoint whose pages have all been copied, and waits for the Ack. After ErrLink
-// the stream is closed and it is unknown whether the checkpoint was committed. After a refusal the
-// stream remains usable. errNeedFull makes the next checkpoint a full image. errStaleEpoch and
-// ErrPromoted mean that the replica accepts no more checkpoints.
+// Send sends a checkpoint whose pages have all been copied, and waits for the acknowledgement.
+// After ErrLink the stream is closed and it is unknown whether the checkpoint was committed. After
+// a refusal the stream remains usable. errNeedFull makes the next checkpoint a full image.
+// errStaleEpoch and ErrPromoted mean that the replica accepts no more checkpoints.
 func (s *Sender) Send(ctx context.Context, out Outgoing) (sent SendStats, err error) {
 	if sent, err = s.send(ctx, out); err != nil {
 		return sent, fmt.Errorf("send checkpoint %d/%d: %w", s.cfg.Epoch, out.Sequence, err)
@@ -37,14 +37,15 @@ type transfer struct {
 	begin        Begin
 	digest       *memory.Digest
 	bulk         bool          // the transfer yields to other guests' deltas
-	urgent       bool          // see Outgoing.Urgent
+	urgent       bool          // the guest is paused for the transfer, so the rate limit does not apply
 	took, waited time.Duration // duration and rate-limit wait of pre-copy
-	idleSince    time.Time     // when the last Flush ended
+	idleSince    time.Time     // when the last batch of pre-copy data was sent
 }
 
 func newTransfer(b Begin) *transfer { return &transfer{begin: b, digest: memory.NewDigest()} }
 
-// header returns the Begin fields that a checkpoint shares with its pre-copy data.
+// header returns a checkpoint header with the fields that a checkpoint shares with its pre-copy
+// data.
 func (s *Sender) header(sequence uint64, outdated bool) Begin {
 	b := Begin{Epoch: s.cfg.Epoch, Sequence: sequence, Base: s.base, Root: s.root, Outdated: outdated, RAMSize: s.cfg.Copy.Image().Size(), Spec: s.cfg.SpecHash}
 	if s.root == 0 {
@@ -64,7 +65,7 @@ func (s *Sender) send(ctx context.Context, out Outgoing) (SendStats, error) {
 		return SendStats{}, fmt.Errorf("the sequence is not the last one issued, %d: %w", s.lastSequence.Load(), errSequenceUsed)
 	case s.cfg.Copy.Pending() > 0:
 		return SendStats{}, errIncomplete
-	case s.peerHasStalePrecopy: // only new pre-copy data replaces abandoned pre-copy data
+	case s.peerHasStalePrecopy: // the peer drops abandoned pre-copy data only when new pre-copy data arrives
 		if err := s.Flush(ctx, out); err != nil {
 			return SendStats{}, err
 		}
@@ -221,7 +222,7 @@ type refusedError struct{ error }
 
 func (e refusedError) Unwrap() error { return e.error }
 
-// readReply reads the reply to an End or an Invalidation.
+// readReply reads the reply to a KindEnd or KindInvalidate frame.
 func (s *Sender) readReply(want wire.Kind, b Begin) error {
 	kind, body, err := s.stream.Receive()
 	if err != nil {
@@ -281,7 +282,7 @@ func (s *Sender) withStream(ctx context.Context, do func() error) error {
 	expired := !stop()
 	var refused refusedError
 	if expired && (err == nil || errors.As(err, &refused)) {
-		s.detach() // the reply arrived just in time and is still valid
+		s.detach() // the stream is being closed, but the reply arrived first and is valid
 		return err
 	}
 	if err == nil || errors.As(err, &refused) {

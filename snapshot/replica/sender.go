@@ -12,10 +12,11 @@ import (
 	"vmctl/snapshot/wire"
 )
 
-// defaultAckTimeout limits both the time without a chunk being sent and the wait for the Ack.
+// defaultAckTimeout limits both the time without a chunk being sent and the wait for the
+// acknowledgement.
 const defaultAckTimeout = 30 * time.Second
 
-// Sequencer issues sequence numbers. Counter implements it.
+// Sequencer issues the sequence numbers of checkpoints.
 type Sequencer interface {
 	// Next returns a number greater than above. It never returns the same number twice.
 	Next(above uint64) (uint64, error)
@@ -39,25 +40,25 @@ type SenderConfig struct {
 // outlives its streams: after ErrLink, call Attach with a new stream.
 //
 // A failed checkpoint loses no pages. The Sender remembers the pages it has sent until the commit
-// is confirmed, by an Ack or by the Ready of the next stream. If the checkpoint was not committed,
-// the memory.Copier forgets the hashes of those pages. The next checkpoint then has the same base and
-// includes the pages with their current content.
+// is confirmed, by an acknowledgement or by the first message of the next stream. If the checkpoint
+// was not committed, the memory.Copier forgets the hashes of those pages. The next checkpoint then
+// has the same base and includes the pages with their current content.
 type Sender struct {
 	cfg                        SenderConfig
 	stream                     Stream
 	encoder                    *memory.Encoder
 	unconfirmed                *memory.PageSet // pages sent but not confirmed
-	pending                    Begin           // the checkpoint of those pages; Sequence is 0 if there is none
+	pending                    Begin           // header of the checkpoint that has the unconfirmed pages; Sequence is 0 if there is none
 	base                       uint64          // last sequence known to be committed
 	root                       uint64          // full image that deltas build on; 0 if a full image is next
-	lastSequence               atomic.Uint64   // last number issued; atomic because a snapshot may take one during Invalidate
+	lastSequence               atomic.Uint64   // last number issued; atomic because a snapshot may take one while checkpoints are being invalidated
 	peerHighest                uint64          // highest sequence that the peer has seen
 	peerSpace                  int64           // bytes that the peer has for a full image; 0 if unknown
-	peerAcceptsConnections     bool            // Ready.Listens
-	peerAcceptsCompressedState bool            // Ready.Unpacks
-	peerAcceptsS2              bool            // Ready.Quick
-	peerAcceptsFullPrecopy     bool            // Ready.Drafts
-	peerAcceptsPrecopy         bool            // Ready.Precopy
+	peerAcceptsConnections     bool            // the peer announced Listens
+	peerAcceptsCompressedState bool            // the peer announced Unpacks
+	peerAcceptsS2              bool            // the peer announced Quick
+	peerAcceptsFullPrecopy     bool            // the peer announced Drafts: pre-copy data before a full image
+	peerAcceptsPrecopy         bool            // the peer announced Precopy: pre-copy data before any checkpoint
 	peerHasImage               bool            // the peer keeps its current image while a new full image arrives
 	fullImageSize              int64           // size of the next full image, once it is known to fit on the peer
 	wantFull                   bool            // the peer has refused a delta
@@ -69,8 +70,8 @@ type Sender struct {
 	progress                   progress
 }
 
-// Outgoing describes a checkpoint to send. Its RAM pages are in the buffer or have already been
-// sent by Flush.
+// Outgoing describes a checkpoint to send. Its RAM pages are in the Copier's buffer or have already
+// been sent as pre-copy data.
 type Outgoing struct {
 	Sequence    uint64 // from NextSequence
 	DeviceState []byte
@@ -82,11 +83,12 @@ type Outgoing struct {
 	Outdated bool
 	// Awaited means that buffered output is waiting for the peer to commit this checkpoint.
 	Awaited bool
-	// OutputBuffered and ClockLag are sent as Begin.Held and Begin.Lost.
+	// OutputBuffered means that the guest's network output after this checkpoint is buffered.
+	// ClockLag is the time that the guest's clock has lost in earlier pauses.
 	OutputBuffered bool
 	ClockLag       time.Duration
-	// BeforeCommit, if not nil, is called just before the End frame. An error prevents the commit
-	// and closes the stream.
+	// BeforeCommit, if not nil, is called just before the checkpoint's last frame. An error
+	// prevents the commit and closes the stream.
 	BeforeCommit func() error
 	// Urgent means that the guest stays paused until the checkpoint has arrived, so the rate limit
 	// does not apply.
@@ -98,7 +100,7 @@ type SendStats struct {
 	memory.Summary
 	Full             bool
 	DeviceStateBytes int           // size of the device state as sent
-	Duration         time.Duration // from the first frame to the Ack
+	Duration         time.Duration // from the first frame to the acknowledgement
 	PrecopyTime      time.Duration // part of Duration before the pause
 	WriteTime        time.Duration // part of Duration until the last frame was written
 	RateLimitWait    time.Duration // part of Duration spent in the rate limiter

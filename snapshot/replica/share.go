@@ -9,8 +9,8 @@ import (
 const (
 	// bulkShareDivisor lets full images send one byte for every eight bytes that deltas send.
 	bulkShareDivisor = 8
-	// maxBulkCredit limits the bytes of credit that full images can accumulate, so that a delta
-	// never waits for more than a chunk or two.
+	// maxBulkCredit limits how many bytes full images may save up and then send in one burst, so
+	// that a delta never waits for more than a chunk or two.
 	maxBulkCredit = 512 << 10
 	// maxBulkWait is the longest that a full image waits to send one chunk. It is shorter than
 	// every stream timeout.

@@ -43,8 +43,8 @@ func (p *pipe) send(ctx context.Context, s *LinkShare, bulk bool, bytes int) err
 }
 
 // TestFullImageDoesNotStarveDeltas has seven guests send 1.5 MiB per second over a 16 MiB/s link
-// while another guest sends a full image. The full image must delay no delta by more than its
-// eighth, and must use the remaining bandwidth.
+// while another guest sends a full image. The full image may delay a delta only by its guaranteed
+// share, an eighth of the deltas' bytes, and must use the remaining bandwidth.
 func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 	for _, share := range []bool{false, true} {
 		t.Run(fmt.Sprintf("share=%v", share), func(t *testing.T) {

@@ -107,7 +107,7 @@ func (s *staged) addBlob(m *Blob) error {
 
 // verify checks the received data against the totals and checksums in end.
 func (s *staged) verify(end *End) error {
-	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // see offerEmptyImage
+	if s.delta == nil && end.Chunks == 0 && len(end.BlobSum) == 0 { // the sender only announced a full image that does not fit; see offerEmptyImage
 		return fmt.Errorf("%w when the sender asked; there is enough now", errNoMemory)
 	}
 	if end.Chunks != s.chunks || end.Pages != s.pages || end.Zeros != s.zeros || end.Checksum != s.digest.Sum() {

@@ -19,7 +19,7 @@ type Status struct {
 	RunState         string // QEMU's run state before the pause
 	HasMemory        bool   // the checkpoint's RAM is available
 	Complete         bool   // the guest can be resumed from the checkpoint
-	InvalidReason    string // why there is no checkpoint, after Invalidate
+	InvalidReason    string // why there is no checkpoint, if the checkpoints were invalidated
 	RAMPath          string // the checkpoint's RAM file; changes with every full image
 	IncomingRAMPath  string // RAM file of an incoming image, if no valid image exists; see PrepareRAMFile
 	RAMSize          int64  // bytes

@@ -154,7 +154,8 @@ func TestSweptStageIsNotCommitted(t *testing.T) {
 
 var emptySum = []byte("\xe3\xb0\xc4\x42\x98\xfc\x1c\x14\x9a\xfb\xf4\xc8\x99\x6f\xb9\x24\x27\xae\x41\xe4\x64\x9b\x93\x4c\xa4\x95\x99\x1b\x78\x52\xb8\x55")
 
-// TestSilentPeer checks that Attach and Send time out if the peer never answers.
+// TestSilentPeer checks that attaching a stream and sending a checkpoint time out if the peer never
+// answers.
 func TestSilentPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newSource(t, 1, 1, testDisks{dir: t.TempDir()})

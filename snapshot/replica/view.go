@@ -19,7 +19,7 @@ type View struct {
 	SpecHash    []byte // hash of the spec that the device state belongs to
 	DeviceState []byte
 	Memory      *memory.Content
-	Since       string // base of an incremental Memory; see OpenView
+	Since       string // ID of the snapshot that Memory builds on; empty if Memory is complete
 }
 
 // errReplaced means that the replica's memory was replaced while OpenView was copying it.
@@ -53,19 +53,22 @@ const (
 	// maxLockedPages is how many pages (64 MiB) may be copied while the next checkpoint waits for
 	// the commit lock.
 	maxLockedPages = 16 << 10
-	// maxViewPasses limits the passes that try to get down to maxLockedPages. The last pass accepts
-	// four times as many pages, but no more, because a failover would also wait for the lock.
+	// maxViewPasses limits the passes that copy memory without the commit lock while more than
+	// maxLockedPages remain dirty. After the last pass, four times as many pages are accepted, but
+	// no more, because a failover would also wait for the lock.
 	maxViewPasses = 6
 )
 
 // errBusy means that the guest changes its memory faster than OpenView can copy it.
 var errBusy = errors.New("the guest changes too much of its memory")
 
-// OpenView copies the last checkpoint for a snapshot named id. Checkpoints continue during the
-// copy, except in the final step, in which disks is called with the checkpoint's sequence number.
-// If usable accepts the last stored snapshot, the copy holds only the pages that may have changed
-// since, and View.Since names that snapshot. OpenView returns ErrNoCheckpoint or ErrMemoryAbsent if
-// there is no checkpoint with memory.
+// OpenView copies the last checkpoint for a snapshot with the given ID. Checkpoints continue during
+// the copy, except in the final step, in which the second callback opens the disks at the
+// checkpoint's sequence number.
+//
+// If the first callback accepts the last stored snapshot as a base, the copy holds only the pages
+// that may have changed since, and the result's Since field names that snapshot. OpenView returns
+// ErrNoCheckpoint or ErrMemoryAbsent if there is no checkpoint with memory.
 func (r *Replica) OpenView(ctx context.Context, id string, usable func(string) bool, disks func(sequence uint64) error) (view View, err error) {
 	defer func() {
 		if err != nil {
@@ -144,8 +147,8 @@ func (r *Replica) copyUntilConverged(ctx context.Context, spool *memory.Spool) e
 	}
 }
 
-// MarkStored records that the view named id has been stored as a snapshot, so that the next view
-// can be incremental.
+// MarkStored records that the view with the given ID has been stored as a snapshot, so that the
+// next view can be incremental.
 func (r *Replica) MarkStored(ctx context.Context, id string) error {
 	if err := r.acquire(ctx); err != nil {
 		return err

@@ -14,13 +14,13 @@ import "errors"
 
 func (r *Replica) volatilePath() string { return r.ramPath(r.fileName(Begin{}, "record")) }
 
-// canCommitVolatile reports whether a staged checkpoint can be committed with a volatile record.
-// The caller holds the commit lock.
+// canCommitVolatile reports whether a staged checkpoint can be committed with a record on tmpfs,
+// without any disk sync. The caller holds the commit lock.
 func (r *Replica) canCommitVolatile(s *staged) bool {
 	return s.begin.Awaited && s.delta != nil && s.begin.Epoch == r.rec.Floor && r.rec.Rolling == 0
 }
 
-// writeRecord writes next as the durable record, which supersedes any volatile record.
+// writeRecord writes next as the durable record, which supersedes any record on tmpfs.
 func (r *Replica) writeRecord(next *record) error {
 	err := r.files.writeRecord(r.cfg.Dir, next)
 	if err == nil {
@@ -29,7 +29,8 @@ func (r *Replica) writeRecord(next *record) error {
 	return err
 }
 
-// writeVolatile writes next as the volatile record. A failure leaves the old record in effect.
+// writeVolatile writes next as the volatile record, which is on tmpfs. A failure leaves the old
+// record in effect.
 func (r *Replica) writeVolatile(next *record) error {
 	if !r.volatile {
 		if err := r.switchToVolatile(); err != nil {

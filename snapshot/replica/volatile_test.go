@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestVolatileCommit checks that an awaited checkpoint needs no sync and survives a process restart
-// but not a host reboot, and that an older release treats its memory as lost.
+// TestVolatileCommit checks that a checkpoint that buffered output waits for needs no sync, and
+// survives a process restart but not a host reboot. An older release must treat its memory as lost.
 func TestVolatileCommit(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src, changes := newSource(t, 1, 3, cfg.Disks.(testDisks)), &crashInjector{}
@@ -76,8 +76,8 @@ func TestFenceAfterVolatileCommit(t *testing.T) {
 	}
 }
 
-// TestAwaitedCheckpointCannotBeReverted checks that an awaited checkpoint has no reverse delta. The
-// previous checkpoint lacks writes that clients have seen acknowledged.
+// TestAwaitedCheckpointCannotBeReverted checks that a checkpoint that releases buffered output has
+// no reverse delta. The previous checkpoint lacks writes that clients have seen acknowledged.
 func TestAwaitedCheckpointCannotBeReverted(t *testing.T) {
 	for _, awaited := range []bool{false, true} {
 		cfg := configIn(t, t.TempDir())
